@@ -64,5 +64,5 @@ func rebuildMutants() []mutant.Mutant {
 
 // TestAdoptMutants requires that the tests of adoptions find every mutant.
 func TestAdoptMutants(t *testing.T) {
-	mutanttest.Run(t, rebuildMutants(), mutant.Trial{Package: "./...", Tests: "^TestRebuild_|^TestRejected_|TestAn?[^M]*Rebuild|Lost|Stranger|OldCopy|Missed|RegistryChecks|ABirth|Generation"}, nil)
+	mutanttest.Run(t, rebuildMutants(), mutant.Trial{Package: "./...", Tests: "^TestRebuild_|^TestRejected_|TestAn?[^M]*Rebuild|Lost|Anonymous|OldCopy|Missed|RegistryChecks|ABirth|Generation"}, nil)
 }

@@ -20,28 +20,28 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// composed is a cluster in containers, seen from their host.
-type composed struct {
+// composeCluster is a cluster in containers, seen from their host.
+type composeCluster struct {
 	host
 	published map[string]string // addresses by name
 	dial      secure.Dial
 	ledgers   []*ledger.Ledger
 }
 
-func connect(h host, m1, app1, app2 string) *composed {
+func connect(h host, m1, app1, app2 string) *composeCluster {
 	keys, err := secure.Open(secure.Options{
 		SecretFile: filepath.Join(h.dir, "secrets/secret"),
 		Self:       access.Peer{Role: access.RoleClient, Name: "root"},
 		Dial:       new(net.Dialer).DialContext,
 	})
 	require.NoError(h.t, err)
-	c := &composed{host: h, published: map[string]string{"m1": m1, "app1": app1, "app2": app2}, dial: keys.Dial}
+	c := &composeCluster{host: h, published: map[string]string{"m1": m1, "app1": app1, "app2": app2}, dial: keys.Dial}
 	c.primary()
 	return c
 }
 
 // get returns the body of an answer, and true if its status is 200.
-func (c *composed) get(name, path string) ([]byte, bool) {
+func (c *composeCluster) get(name, path string) ([]byte, bool) {
 	request, err := http.NewRequestWithContext(c.t.Context(), http.MethodGet, "http://"+c.published[name]+path, nil)
 	require.NoError(c.t, err)
 	client := http.Client{Timeout: 15 * time.Second, Transport: &http.Transport{DialContext: c.dial, DisableKeepAlives: true}}
@@ -54,26 +54,26 @@ func (c *composed) get(name, path string) ([]byte, bool) {
 	return body, err == nil && response.StatusCode == http.StatusOK
 }
 
-func (c *composed) is(name, path string) bool {
+func (c *composeCluster) probe(name, path string) bool {
 	_, ok := c.get(name, path)
 	return ok
 }
 
-func (c *composed) await(what string, done func() bool) {
+func (c *composeCluster) await(what string, done func() bool) {
 	c.t.Helper()
 	// A node that was cut off keeps its name for a minute.
 	require.Eventually(c.t, done, 2*time.Minute, 100*time.Millisecond, what)
 }
 
 // primary waits until all three processes work, and returns the name of the primary.
-func (c *composed) primary() (name string) {
+func (c *composeCluster) primary() (name string) {
 	c.t.Helper()
 	c.await("a primary, a standby in sync and a monitor", func() bool {
 		name = "app1"
-		if !c.is(name, "/primary") {
+		if !c.probe(name, "/primary") {
 			name = "app2"
 		}
-		return c.is(name, "/primary") && c.is(other(name), "/standby") && c.is("m1", "/health")
+		return c.probe(name, "/primary") && c.probe(other(name), "/standby") && c.probe("m1", "/health")
 	})
 	return name
 }
@@ -83,13 +83,13 @@ func other(node string) string { return map[string]string{"app1": "app2", "app2"
 // container returns the name of the container of a service.
 func container(service string) string { return "understudy-" + service }
 
-func (c *composed) ip(service string) string {
+func (c *composeCluster) ip(service string) string {
 	return c.sh("podman inspect -f '{{range .NetworkSettings.Networks}}{{.IPAddress}}{{end}}' " + container(service))
 }
 
 // underLoad runs a fault while clients read and write through a process that stays. No request may
 // fail. The fault can call served, which waits for more acknowledged writes.
-func (c *composed) underLoad(what, through string, fault func(served func())) {
+func (c *composeCluster) underLoad(what, through string, fault func(served func())) {
 	c.t.Helper()
 	l := ledger.New(ledger.Options{
 		Target: "http://" + c.published[through], Dial: c.dial,
@@ -113,11 +113,11 @@ func (c *composed) underLoad(what, through string, fault func(served func())) {
 	counts := l.Counts()
 	c.t.Logf("%s: %d writes, longest pause %d ms", what, counts.Acknowledged, counts.LongestGap.Milliseconds())
 	require.Zero(c.t, counts.Rejected+counts.Unknown, "%s: requests failed: %+v", what, counts)
-	c.nothingLost()
+	c.requireNoLostWrites()
 }
 
-// nothingLost checks the map against all that clients have seen since the start.
-func (c *composed) nothingLost() {
+// requireNoLostWrites checks the map against all that clients have seen since the start.
+func (c *composeCluster) requireNoLostWrites() {
 	c.t.Helper()
 	var items []wire.Item
 	for node, after := c.primary(), ""; ; {

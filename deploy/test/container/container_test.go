@@ -11,7 +11,7 @@ import (
 	"understudy.example/pkg/understudy"
 )
 
-func TestContainers(t *testing.T) {
+func TestContainers_SurviveFaultsAndUpgrade(t *testing.T) {
 	build.DependOnSources(t)
 	if os.Getenv("UNDERSTUDY_CONTAINERS") == "" {
 		t.Skip("set UNDERSTUDY_CONTAINERS=1: it needs root and Podman, and takes minutes")
@@ -28,14 +28,14 @@ func TestContainers(t *testing.T) {
 		root.sh("podman rm -af -t 0") // their cgroups would stay
 	})
 	for tag, version := range map[string]string{":latest": oldVersion, ":next": newVersion} {
-		root.follow("Build the image", "go run ./deploy/package", "", ":latest", tag, "$version", version)
+		root.runDocBlock("Build the image", "go run ./deploy/package", "", ":latest", tag, "$version", version)
 	}
-	root.follow("Start")
+	root.runDocBlock("Start")
 	h := host{t, filepath.Join(root.dir, "deploy/container")}
 	c := connect(h, "127.0.0.1:8080", "127.0.0.1:8081", "127.0.0.1:8082")
 	c.awaitHealthy()
 	c.use()
-	c.isSecure()
+	c.checkSecurity()
 	c.recreate(c.primary())
 	c.loseMonitor()
 	c.losePrimary() // the new monitor must find the new node
@@ -43,7 +43,7 @@ func TestContainers(t *testing.T) {
 	c.upgrade()
 
 	h.sh("podman-compose down; for i in 1 2 3; do ip addr add 10.0.0.$i/32 dev lo; done")
-	h.follow("On three machines")
+	h.runDocBlock("On three machines")
 	c = connect(h, "10.0.0.3:8080", "10.0.0.1:8080", "10.0.0.2:8080")
 	primary := c.primary()
 	c.underLoad("kill the primary behind a published port", other(primary), func(served func()) {
@@ -55,8 +55,8 @@ func TestContainers(t *testing.T) {
 
 // use writes with curl, and reads from a container and with the library. The library cannot resolve
 // the name of the primary here.
-func (c *composed) use() {
-	c.follow("Use it")
+func (c *composeCluster) use() {
+	c.runDocBlock("Use it")
 	require.Equal(c.t, "Ada", c.sh("podman exec understudy-app1 understudy --monitor app2:8080 get name"))
 	client, err := understudy.Open(understudy.Options{
 		Monitors: []string{"127.0.0.1:8080"}, User: "shop", Password: c.sh("cat password"), CAFile: filepath.Join(c.dir, "ca.pem"),
@@ -69,13 +69,13 @@ func (c *composed) use() {
 }
 
 // awaitHealthy runs the health check of each container until it passes. Without systemd, Podman does not run it.
-func (c *composed) awaitHealthy() {
+func (c *composeCluster) awaitHealthy() {
 	for service := range c.published {
 		c.sh("timeout 60 sh -c 'until podman healthcheck run " + container(service) + "; do sleep 1; done'")
 	}
 }
 
-func (c *composed) isSecure() {
+func (c *composeCluster) checkSecurity() {
 	require.Equal(c.t, "401", c.sh("curl -so /dev/null -w '%{http_code}' --cacert ca.pem https://localhost:8081/v1/kv/name"))
 	require.NotContains(c.t, c.sh("curl -s --oauth2-bearer $(cat password) http://localhost:8081/v1/kv/name || true"), "Ada")
 	require.Contains(c.t, c.sh("grep Uid /proc/$(podman inspect -f '{{.State.Pid}}' "+container("app1")+")/status"), "65532")
@@ -85,23 +85,23 @@ func (c *composed) isSecure() {
 	require.Contains(c.t, rejection, "-secret-file", "the image does not start without a secret")
 }
 
-// besides returns a process that stays while this one is replaced.
-func besides(service string) string {
+// survivor returns a process that stays while this one is replaced.
+func survivor(service string) string {
 	if service == "m1" {
 		return "app1"
 	}
 	return "m1"
 }
 
-func (c *composed) recreate(service string) {
+func (c *composeCluster) recreate(service string) {
 	before := c.ip(service)
-	c.underLoad("recreate "+service+" at another address", besides(service), func(func()) {
-		c.follow("Upgrade", "app1", service, ":next", ":latest")
+	c.underLoad("recreate "+service+" at another address", survivor(service), func(func()) {
+		c.runDocBlock("Upgrade", "app1", service, ":next", ":latest")
 	})
 	require.NotEqual(c.t, before, c.ip(service))
 }
 
-func (c *composed) loseMonitor() {
+func (c *composeCluster) loseMonitor() {
 	before := c.ip("m1")
 	c.underLoad("lose m1", "app1", func(served func()) {
 		c.lose("m1", served)
@@ -111,13 +111,13 @@ func (c *composed) loseMonitor() {
 }
 
 // lose cuts the network first, so that no connection is closed.
-func (c *composed) lose(service string, served func()) {
+func (c *composeCluster) lose(service string, served func()) {
 	c.sh("podman network disconnect container_default " + container(service))
 	served()
 	c.sh("podman rm -f -t 0 " + container(service))
 }
 
-func (c *composed) losePrimary() {
+func (c *composeCluster) losePrimary() {
 	lost := c.primary()
 	c.underLoad("lose "+lost+" and its volume", other(lost), func(served func()) {
 		c.lose(lost, served)
@@ -125,12 +125,12 @@ func (c *composed) losePrimary() {
 		c.sh("podman-compose up -d " + lost)
 	})
 	c.sh("podman exec " + container("m1") + " understudy switchover --to " + lost)
-	c.nothingLost()
+	c.requireNoLostWrites()
 }
 
 // swapAddresses kills both nodes, and starts each at the address of the other. The monitor still
 // remembers the old ones.
-func (c *composed) swapAddresses() {
+func (c *composeCluster) swapAddresses() {
 	swapped := map[string]string{"app1": c.ip("app2"), "app2": c.ip("app1")}
 	c.sh("podman stop -t 0 " + container("app1") + " " + container("app2"))
 	for node, ip := range swapped {
@@ -139,10 +139,10 @@ func (c *composed) swapAddresses() {
 		c.sh("podman start " + container(node))
 		require.Equal(c.t, ip, c.ip(node))
 	}
-	c.nothingLost()
+	c.requireNoLostWrites()
 }
 
-func (c *composed) upgrade() {
+func (c *composeCluster) upgrade() {
 	runs := func(service, version string) {
 		metrics, _ := c.get(service, "/metrics")
 		require.Regexp(c.t, `understudy_build_info\{.*version="`+version+`"`, string(metrics), service)
@@ -150,7 +150,7 @@ func (c *composed) upgrade() {
 	first := c.primary()
 	for _, service := range []string{first, other(first), "m1"} {
 		runs(service, oldVersion)
-		c.underLoad("upgrade "+service, besides(service), func(func()) { c.follow("Upgrade", "app1", service) })
+		c.underLoad("upgrade "+service, survivor(service), func(func()) { c.runDocBlock("Upgrade", "app1", service) })
 		runs(service, newVersion)
 		c.awaitHealthy()
 	}

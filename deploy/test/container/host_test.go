@@ -74,16 +74,16 @@ func (h host) sh(script string) string {
 	h.t.Helper()
 	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Minute) // also used in clean-ups
 	defer cancel()
-	var complaints strings.Builder
+	var stderr strings.Builder
 	cmd := exec.CommandContext(ctx, "sh", "-ec", script)
-	cmd.Dir, cmd.Stderr = h.dir, &complaints
+	cmd.Dir, cmd.Stderr = h.dir, &stderr
 	text, err := cmd.Output()
-	require.NoError(h.t, err, "%s\n%s%s", script, text, &complaints)
+	require.NoError(h.t, err, "%s\n%s%s", script, text, &stderr)
 	return strings.TrimSpace(string(text))
 }
 
-// follow runs the first commands below a heading of the page, with pairs of old and new text replaced.
-func (h host) follow(heading string, replace ...string) {
+// runDocBlock runs the first commands below a heading of the page, with pairs of old and new text replaced.
+func (h host) runDocBlock(heading string, replace ...string) {
 	h.t.Helper()
 	page, err := os.ReadFile("../../../docs/containers.md")
 	require.NoError(h.t, err)

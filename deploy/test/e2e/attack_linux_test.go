@@ -19,24 +19,24 @@ import (
 	"understudy.example/pkg/sys/quota"
 )
 
-// TestFaultyClients runs those cells of the table of attacks that need real processes. In package bubble, work takes no
+// TestFaultyClients_AreContained runs those cells of the table of attacks that need real processes. In package bubble, work takes no
 // time, no memory is resident, and the watches of one stream cannot wait for each other. It also attacks the monitor,
 // which forwards the calls of all users on the same connections.
 //
-// It must pass on a machine that stalls, so its timeouts are long. Only TestSmallMachines can find a late heartbeat.
-func TestFaultyClients(t *testing.T) {
+// It must pass on a machine that stalls, so its timeouts are long. Only TestSmallMachines_StayWithinMemoryLimit can find a late heartbeat.
+func TestFaultyClients_AreContained(t *testing.T) {
 	const memory = 128 << 20
 	flags := []string{"-memory", "128MiB"}
-	f := startClusterAlone(t, encrypted, with(flags, flags))
+	f := startSerialCluster(t, encrypted, withFlags(flags, flags))
 	for _, setting := range []string{"replace-after=0s", "heartbeat-expiry=5m", "hold=5m"} {
-		f.order("config", "set", setting)
+		f.admin("config", "set", setting)
 	}
 	s := f.attackSetup(memory)
-	view := f.awaitView() // The monitor now decides nothing for one expiry, so the roles stay.
+	view := f.awaitServing() // The monitor now decides nothing for one expiry, so the roles stay.
 	primary, epoch := view.Primary, view.Epoch
 	before := map[string]int64{}
 	for _, p := range f.Processes() {
-		before[p.Name] = mostResidentOf(t, p.PID)
+		before[p.Name] = peakRSS(t, p.PID)
 	}
 	run := func(target, other string, cells ...string) {
 		s.Target, s.Other, s.Forward = f.address(target), f.address(other), target != primary
@@ -49,14 +49,14 @@ func TestFaultyClients(t *testing.T) {
 	run(primary, "m1", "TLS handshake/costly work/stranger with addresses", "rpc/costly work/reader")
 	// The reader has left many seconds of work. A slow machine gives the process less time in this second, so it cannot
 	// fail the check.
-	used := cpuTimeOf(t, f.process(primary).PID)
+	used := cpuTime(t, f.process(primary).PID)
 	time.Sleep(time.Second)
-	require.Less(t, cpuTimeOf(t, f.process(primary).PID)-used, 600*time.Millisecond, "work goes on after its caller has left")
+	require.Less(t, cpuTime(t, f.process(primary).PID)-used, 600*time.Millisecond, "work goes on after its caller has left")
 
 	run(primary, "m1", "WebSocket/unread answers/reader")
 	run("m1", primary, "rpc/small calls/writer")
 	for _, p := range f.Processes() {
-		resident := mostResidentOf(t, p.PID)
+		resident := peakRSS(t, p.PID)
 		t.Logf("%s had up to %d MiB of memory, and %d MiB before", p.Name, resident>>20, before[p.Name]>>20)
 		// The collector lets the heap double. The map and its history have grown, too.
 		require.Less(t, resident-before[p.Name], 2*attack.Memory(attack.Share(s.Limits.Clients))+32<<20, p.Name)
@@ -68,7 +68,7 @@ func (f *fixture) attackSetup(memory int64) attack.Setup {
 	f.t.Helper()
 	return attack.Setup{
 		Reader: f.addUser("reader", "read"), Writer: f.addUser("writer", "write"), Neighbour: f.addUser("neighbour", "write"),
-		Limits: quota.LimitsFor(memory, quota.OpenFiles()), Keys: 20_000, Timeout: patience,
+		Limits: quota.LimitsFor(memory, quota.OpenFiles()), Keys: 20_000, Timeout: awaitTimeout,
 		From: func(host int) attack.Dial { // The cluster has 127.0.0.1.
 			dialer := &net.Dialer{LocalAddr: &net.TCPAddr{IP: net.IPv4(127, 0, 1, byte(1+host))}}
 			return func(ctx context.Context, network, address string) (net.Conn, error) {
@@ -100,8 +100,8 @@ func (f *fixture) address(name string) string {
 	return strings.TrimPrefix(f.process(name).URL, "http://")
 }
 
-// cpuTimeOf returns how long the threads of a process have run.
-func cpuTimeOf(t *testing.T, pid int) time.Duration {
+// cpuTime returns how long the threads of a process have run.
+func cpuTime(t *testing.T, pid int) time.Duration {
 	t.Helper()
 	stat, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
 	require.NoError(t, err)
@@ -116,11 +116,11 @@ func cpuTimeOf(t *testing.T, pid int) time.Duration {
 // may be late. That it causes no failover cannot be tested in package bubble, where work takes no time.
 func (f *fixture) expectAttack() {
 	f.t.Helper()
-	f.order("config", "set", "heartbeat-expiry=2s")
+	f.admin("config", "set", "heartbeat-expiry=2s")
 }
 
-// mostResidentOf returns the most memory, in bytes, that a process had since its start.
-func mostResidentOf(t *testing.T, pid int) int64 {
+// peakRSS returns the most memory, in bytes, that a process had since its start.
+func peakRSS(t *testing.T, pid int) int64 {
 	t.Helper()
 	status, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", pid))
 	require.NoError(t, err)
@@ -135,29 +135,29 @@ func mostResidentOf(t *testing.T, pid int) int64 {
 	return 0
 }
 
-// normalClient writes a key and reads it back.
-type normalClient struct {
-	url      string
-	way      *http.Transport
-	pairs    int
-	longest  time.Duration
-	failures []string
+// probeClient writes a key and reads it back.
+type probeClient struct {
+	url       string
+	transport *http.Transport
+	pairs     int
+	longest   time.Duration
+	failures  []string
 }
 
-func (c *normalClient) run(ctx context.Context) {
-	h := &http.Client{Timeout: soon, Transport: c.way}
+func (c *probeClient) run(ctx context.Context) {
+	h := &http.Client{Timeout: requestTimeout, Transport: c.transport}
 	defer h.CloseIdleConnections()
 	for ctx.Err() == nil {
 		c.pairs++
 		value := strconv.Itoa(c.pairs)
-		c.ask(h, http.MethodPut, value, "204 ")
-		c.ask(h, http.MethodGet, "", "200 "+value)
+		c.request(h, http.MethodPut, value, "204 ")
+		c.request(h, http.MethodGet, "", "200 "+value)
 		time.Sleep(10 * time.Millisecond) // as a client does
 	}
 }
 
-func (c *normalClient) ask(h *http.Client, method, body, want string) {
-	began := time.Now()
+func (c *probeClient) request(h *http.Client, method, body, want string) {
+	started := time.Now()
 	r, err := http.NewRequestWithContext(context.Background(), method, c.url, strings.NewReader(body))
 	if err != nil {
 		panic(err)
@@ -176,5 +176,5 @@ func (c *normalClient) ask(h *http.Client, method, body, want string) {
 	if got != want {
 		c.failures = append(c.failures, method+": "+got)
 	}
-	c.longest = max(c.longest, time.Since(began))
+	c.longest = max(c.longest, time.Since(started))
 }

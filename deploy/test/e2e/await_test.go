@@ -12,15 +12,15 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// patience bounds the wait for a state of the cluster. On a busy machine a standby may leave
+// awaitTimeout bounds the wait for a state of the cluster. On a busy machine a standby may leave
 // the in-sync set several times, and the primary keeps it out for up to a minute then.
-const patience = 90 * time.Second
+const awaitTimeout = 90 * time.Second
 
 // await polls until the condition holds.
-func (f *fixture) await(what string, holds func() bool) {
+func (f *fixture) await(what string, cond func() bool) {
 	f.t.Helper()
-	deadline := time.Now().Add(patience)
-	for !holds() {
+	deadline := time.Now().Add(awaitTimeout)
+	for !cond() {
 		if time.Now().After(deadline) {
 			view, err := f.View(f.t.Context())
 			require.FailNow(f.t, "this never came to be: "+what, "the cluster: %+v (%v)", view.Maps, err)
@@ -31,7 +31,7 @@ func (f *fixture) await(what string, holds func() bool) {
 
 func (f *fixture) awaitQuiet() {
 	f.t.Helper()
-	ctx, cancel := context.WithTimeout(f.t.Context(), patience)
+	ctx, cancel := context.WithTimeout(f.t.Context(), awaitTimeout)
 	defer cancel()
 	require.NoError(f.t, f.WaitQuiet(ctx))
 }
@@ -84,7 +84,7 @@ func (f *fixture) awaitPromotion(standby string) {
 		m := f.mapStatus()
 		if len(m.InSync) > 0 && !slices.Contains(m.InSync, standby) {
 			require.Empty(f.t, f.ledger.Violations())
-			require.Empty(f.t, f.watch.Violations())
+			require.Empty(f.t, f.observer.Violations())
 			f.t.Skipf("%s left the in-sync set before the failover: the machine is too busy for this test", standby)
 		}
 		return m.Primary == standby
@@ -95,11 +95,11 @@ func (f *fixture) awaitPromotion(standby string) {
 func (f *fixture) awaitTakeover(standby string) {
 	f.t.Helper()
 	f.awaitPromotion(standby)
-	f.awaitView()
+	f.awaitServing()
 }
 
-// awaitView returns the monitor's view of the map once a primary serves.
-func (f *fixture) awaitView() (m wire.MapStatus) {
+// awaitServing returns the monitor's view of the map once a primary serves.
+func (f *fixture) awaitServing() (m wire.MapStatus) {
 	f.t.Helper()
 	f.await("a primary serves", func() bool {
 		m = f.mapStatus()
@@ -127,9 +127,9 @@ func (f *fixture) awaitStatusLine(text string) {
 	f.await("the status says: "+text, func() bool { return strings.Contains(f.client("status", "-o", "table").stdout, text) })
 }
 
-// awaitRejected waits until the monitor says why nobody is promoted, and checks
+// awaitFailoverBlocked waits until the monitor says why nobody is promoted, and checks
 // that it names who is awaited.
-func (f *fixture) awaitRejected(awaited string) {
+func (f *fixture) awaitFailoverBlocked(awaited string) {
 	f.t.Helper()
 	f.await("a failover is refused, naming "+awaited, func() bool {
 		g := f.mapStatus()
@@ -137,8 +137,8 @@ func (f *fixture) awaitRejected(awaited string) {
 	})
 }
 
-// staysRejected checks for longer than an expiry that no node is promoted.
-func (f *fixture) staysRejected() {
+// requireNoFailover checks for longer than an expiry that no node is promoted.
+func (f *fixture) requireNoFailover() {
 	f.t.Helper()
 	before := f.mapStatus()
 	require.NotContains(f.t, success, f.put(1700*time.Millisecond, f.MonitorURL(), "refused", "x"))
@@ -147,8 +147,8 @@ func (f *fixture) staysRejected() {
 	require.False(f.t, after.Serving)
 }
 
-// status is the node's word on its replica, zero where it does not answer.
-func (f *fixture) status(node string) protocol.MapReport {
+// mapReport is the node's word on its replica, zero where it does not answer.
+func (f *fixture) mapReport(node string) protocol.MapReport {
 	f.t.Helper()
 	hb, err := f.Heartbeat(f.t.Context(), node)
 	if err != nil || len(hb.Maps) != 1 {

@@ -8,7 +8,7 @@ import (
 )
 
 // The faults are in bubble/backup_test.go. This is about the command line, files and pipes.
-func TestTheCommandLineSavesAndRestores(t *testing.T) {
+func TestBackupCLI_SavesAndRestores(t *testing.T) {
 	f := startCluster(t, encrypted)
 	does := func(args ...string) string {
 		o := f.client(append(args, "--timeout", "1m")...)
@@ -16,7 +16,7 @@ func TestTheCommandLineSavesAndRestores(t *testing.T) {
 		return o.stdout
 	}
 	does("put", "name", "saved")
-	file := f.file("backup", "")
+	file := f.tempFile("backup", "")
 	require.Contains(t, does("backup", "save", file), "saved settings")
 	info, err := os.Stat(file)
 	require.NoError(t, err)

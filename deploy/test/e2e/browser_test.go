@@ -66,7 +66,7 @@ func openTab(t *testing.T, url string) *browserTab {
 
 func (b *browserTab) show(url string) {
 	b.t.Helper()
-	ctx, cancel := context.WithTimeout(b.ctx, soon)
+	ctx, cancel := context.WithTimeout(b.ctx, requestTimeout)
 	defer cancel()
 	err := chromedp.Do(ctx, chromedp.Navigate(url))
 	// Chromium gives a page up when an interface of the machine comes or goes, as in other tests.
@@ -79,7 +79,7 @@ func (b *browserTab) show(url string) {
 // run runs a script in the page, and returns its value.
 func run[T any](b *browserTab, script string) T {
 	b.t.Helper()
-	ctx, cancel := context.WithTimeout(b.ctx, soon)
+	ctx, cancel := context.WithTimeout(b.ctx, requestTimeout)
 	defer cancel()
 	v, err := chromedp.Run(ctx, chromedp.Evaluate[T](script))
 	require.NoError(b.t, err, script)
@@ -95,9 +95,9 @@ func (b *browserTab) text(selector string) string {
 // await waits until an element has a text.
 func (b *browserTab) await(selector, text string) {
 	b.t.Helper()
-	for end := time.Now().Add(soon); !strings.Contains(b.text(selector), text); time.Sleep(10 * time.Millisecond) {
+	for end := time.Now().Add(requestTimeout); !strings.Contains(b.text(selector), text); time.Sleep(10 * time.Millisecond) {
 		if time.Now().After(end) {
-			require.FailNow(b.t, "the page does not show "+text, "%s is: %s\nthe page:\n%s\nthe browser: %q", selector, b.text(selector), b.text("body"), b.reported())
+			require.FailNow(b.t, "the page does not show "+text, "%s is: %s\nthe page:\n%s\nthe browser: %q", selector, b.text(selector), b.text("body"), b.consoleErrors())
 		}
 	}
 }
@@ -112,15 +112,15 @@ func (b *browserTab) click(label string) {
 		const { x, y, width, height } = e.getBoundingClientRect();
 		return e.contains(document.elementFromPoint(x + width / 2, y + height / 2)) && !e.click();
 	})`, label)
-	for end := time.Now().Add(soon); !run[bool](b, script); time.Sleep(10 * time.Millisecond) {
+	for end := time.Now().Add(requestTimeout); !run[bool](b, script); time.Sleep(10 * time.Millisecond) {
 		if time.Now().After(end) {
 			require.FailNow(b.t, "the page has no button "+label, "the page:\n%s", b.text("body"))
 		}
 	}
 }
 
-// reported returns the errors of the browser, such as breaches of the page's own policy.
-func (b *browserTab) reported() []string {
+// consoleErrors returns the errors of the browser, such as breaches of the page's own policy.
+func (b *browserTab) consoleErrors() []string {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	return slices.Clone(b.messages)

@@ -12,22 +12,22 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// outcome is how a program ended.
-type outcome struct {
+// runResult is how a program ended.
+type runResult struct {
 	code           int
 	stdout, stderr string
 }
 
 // client runs the client as its user would, but with a timeout that suits a busy machine.
-func (f *fixture) client(args ...string) outcome {
+func (f *fixture) client(args ...string) runResult {
 	f.t.Helper()
 	if !slices.Contains(args, "--timeout") {
-		args = append([]string{"--timeout", soon.String()}, args...)
+		args = append([]string{"--timeout", requestTimeout.String()}, args...)
 	}
 	return f.run(binaries.Client, append([]string{"--monitor", f.MonitorURL()[len("http://"):]}, args...)...)
 }
 
-func (f *fixture) run(program string, args ...string) outcome {
+func (f *fixture) run(program string, args ...string) runResult {
 	f.t.Helper()
 	cmd := exec.CommandContext(f.t.Context(), program, args...)
 	// A daemon would warn of the tests' own variables, such as UNDERSTUDY_ALL.
@@ -40,7 +40,7 @@ func (f *fixture) run(program string, args ...string) outcome {
 	if err != nil && !errors.As(err, &exit) {
 		require.NoError(f.t, err)
 	}
-	return outcome{cmd.ProcessState.ExitCode(), stdout.String(), stderr.String()}
+	return runResult{cmd.ProcessState.ExitCode(), stdout.String(), stderr.String()}
 }
 
 // state reads the map of a replica with the client.
@@ -50,7 +50,7 @@ func (f *fixture) state(who string) map[string]string {
 }
 
 // parse reads a map that the client has printed.
-func (f *fixture) parse(o outcome) map[string]string {
+func (f *fixture) parse(o runResult) map[string]string {
 	f.t.Helper()
 	require.Zero(f.t, o.code, o.stderr)
 	var m map[string]string

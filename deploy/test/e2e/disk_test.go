@@ -26,8 +26,8 @@ const (
 // smallDisks puts the data directories of nodes on small disks with a filler.
 func smallDisks(nodes ...string) func(*fixture, *cluster.Options) {
 	return func(f *fixture, o *cluster.Options) {
-		if unisolated != nil {
-			f.t.Skipf("there can be no small disks for this test: %v", unisolated)
+		if errNoNamespaces != nil {
+			f.t.Skipf("there can be no small disks for this test: %v", errNoNamespaces)
 		}
 		for _, n := range nodes {
 			dir := filepath.Join(o.Dir, n)
@@ -39,8 +39,8 @@ func smallDisks(nodes ...string) func(*fixture, *cluster.Options) {
 	}
 }
 
-// makeRoom takes the filler away.
-func (f *fixture) makeRoom(nodes ...string) {
+// freeDiskSpace takes the filler away.
+func (f *fixture) freeDiskSpace(nodes ...string) {
 	f.t.Helper()
 	for _, n := range nodes {
 		require.NoError(f.t, os.Remove(filepath.Join(f.DataDir(n), "filler")))
@@ -56,7 +56,7 @@ func (f *fixture) overwrite(node string, size int, until func() bool) (status in
 		if until() {
 			return http.StatusNoContent, ""
 		}
-		status, response = f.call(soon, http.MethodPut, fmt.Sprintf("%s/v1/kv/big-%d", f.URL(node), n%3), value)
+		status, response = f.call(requestTimeout, http.MethodPut, fmt.Sprintf("%s/v1/kv/big-%d", f.URL(node), n%3), value)
 		if status != http.StatusNoContent {
 			return status, response
 		}
@@ -82,49 +82,49 @@ func (f *fixture) isFull(node string) bool {
 	return err == nil && hb.Disk.Full
 }
 
-func TestAStandbyWithAFullDiskIsLeftOut(t *testing.T) {
+func TestFullDisk_StandbyLeavesInSyncSet(t *testing.T) {
 	f := startCluster(t, smallDisks("app2"))
-	f.write()
+	f.startLoad()
 	// Before that, it may be left out for a moment because it is slow.
 	status, response := f.overwrite("app1", 1<<20, func() bool { return f.isFull("app2") && len(f.mapStatus().InSync) == 1 })
 	require.Equal(t, http.StatusNoContent, status, response)
 	require.Equal(t, []string{"app1"}, f.mapStatus().InSync)
-	require.NotEmpty(t, f.said("app2", 0, "disk full, rejecting writes"))
+	require.NotEmpty(t, f.findLogs("app2", 0, "disk full, rejecting writes"))
 	require.False(t, f.mapStatus().Failover.Possible)
-	f.moreAcknowledged(20)
+	f.awaitWrites(20)
 	f.kill("app1")
-	f.awaitRejected("app1 is down")
-	f.staysRejected()
+	f.awaitFailoverBlocked("app1 is down")
+	f.requireNoFailover()
 	f.start("app1")
 	f.awaitPrimary("app1")
-	f.moreAcknowledged(20)
-	f.makeRoom("app2")
+	f.awaitWrites(20)
+	f.freeDiskSpace("app2")
 	f.awaitInSync("app1", "app2")
 	require.False(t, f.isFull("app2"))
-	f.rest()
-	f.settled()
+	f.stopLoad()
+	f.checkConsistency()
 }
 
-func TestAPrimaryWithAFullDiskIsReplaced(t *testing.T) {
+func TestFullDisk_PrimaryIsReplaced(t *testing.T) {
 	f := startCluster(t, smallDisks("app1"))
-	f.write()
-	f.rest()
+	f.startLoad()
+	f.stopLoad()
 	status, response := f.overwrite("app1", 1<<20, func() bool { return false })
 	require.Equal(t, http.StatusInsufficientStorage, status, response)
 	for end := time.Now().Add(time.Second); time.Now().Before(end); {
-		status, response := f.call(soon, http.MethodGet, f.MonitorURL()+"/v1/kv/name", "")
+		status, response := f.call(requestTimeout, http.MethodGet, f.MonitorURL()+"/v1/kv/name", "")
 		require.Equal(t, http.StatusOK, status, response)
 	}
 	f.await("the one with room takes over", func() bool { return f.mapStatus().Primary == "app2" && f.mapStatus().Serving })
-	f.makeRoom("app1")
+	f.freeDiskSpace("app1")
 	f.await("app1 sees the room", func() bool { return !f.isFull("app1") })
-	f.write()
-	f.rest()
-	f.settled()
+	f.startLoad()
+	f.stopLoad()
+	f.checkConsistency()
 }
 
-// takeRoom has another file take every byte that is left on the disks of nodes.
-func (f *fixture) takeRoom(nodes ...string) {
+// exhaustDiskSpace has another file take every byte that is left on the disks of nodes.
+func (f *fixture) exhaustDiskSpace(nodes ...string) {
 	f.t.Helper()
 	for _, n := range nodes {
 		file, err := os.OpenFile(filepath.Join(f.DataDir(n), "filler"), os.O_WRONLY|os.O_APPEND, 0o600)
@@ -140,16 +140,16 @@ func (f *fixture) takeRoom(nodes ...string) {
 }
 
 // With no byte left on any disk, nodes are killed, started again and promoted as ever.
-func TestFullDisksEverywhere(t *testing.T) {
+func TestFullDisk_AllNodesKeepServingReads(t *testing.T) {
 	f := startCluster(t, smallDisks("m1", "app1", "app2"))
-	f.write()
-	f.rest()
+	f.startLoad()
+	f.stopLoad()
 	serves := func() {
 		t.Helper()
-		status, response := f.call(soon, http.MethodGet, f.MonitorURL()+"/v1/kv/name", "")
+		status, response := f.call(requestTimeout, http.MethodGet, f.MonitorURL()+"/v1/kv/name", "")
 		require.Equal(t, http.StatusOK, status, response)
 	}
-	f.takeRoom("m1", "app1", "app2")
+	f.exhaustDiskSpace("m1", "app1", "app2")
 	for range 3 {
 		before := f.mapStatus()
 		f.kill(before.Primary)
@@ -158,7 +158,7 @@ func TestFullDisksEverywhere(t *testing.T) {
 		}
 		f.start(before.Primary)
 		f.awaitInSync("app1", "app2")
-		f.takeRoom("m1", "app1", "app2")
+		f.exhaustDiskSpace("m1", "app1", "app2")
 	}
 	epoch := f.mapStatus().Epoch
 	f.kill("m1", "app1", "app2")
@@ -169,19 +169,19 @@ func TestFullDisksEverywhere(t *testing.T) {
 
 	f.fillUp(f.mapStatus().Primary)
 	serves()
-	f.makeRoom("m1", "app1", "app2")
+	f.freeDiskSpace("m1", "app1", "app2")
 	f.await("there is room", func() bool { return !f.isFull("app1") && !f.isFull("app2") })
 	f.awaitInSync("app1", "app2")
-	f.write()
-	f.rest()
-	f.settled()
+	f.startLoad()
+	f.stopLoad()
+	f.checkConsistency()
 }
 
 // Whoever is promoted has no room for its first record, or just for that.
-func TestWithEveryDiskFullNobodyTakesTurns(t *testing.T) {
+func TestFullDisk_PrimaryDoesNotFlap(t *testing.T) {
 	f := startCluster(t, smallDisks("app1", "app2"))
-	f.write()
-	f.rest()
+	f.startLoad()
+	f.stopLoad()
 	f.fillUp("app1")
 	for range 2 {
 		before := f.mapStatus()
@@ -192,17 +192,17 @@ func TestWithEveryDiskFullNobodyTakesTurns(t *testing.T) {
 	f.await("nothing more can be written", func() bool {
 		return f.put(time.Second, f.MonitorURL(), "small", "x") != http.StatusNoContent && (f.isFull("app1") || f.isFull("app2"))
 	})
-	f.awaitNoMoreEpochs()
-	f.makeRoom("app1", "app2")
+	f.awaitStableEpoch()
+	f.freeDiskSpace("app1", "app2")
 	f.awaitInSync("app1", "app2")
-	f.write()
-	f.rest()
-	f.settled()
+	f.startLoad()
+	f.stopLoad()
+	f.checkConsistency()
 }
 
-// awaitNoMoreEpochs waits until nobody has been promoted for longer than a new
+// awaitStableEpoch waits until nobody has been promoted for longer than a new
 // primary is waited for, and each node has been at most once.
-func (f *fixture) awaitNoMoreEpochs() {
+func (f *fixture) awaitStableEpoch() {
 	f.t.Helper()
 	first := f.mapStatus().Epoch
 	last, since := first, time.Now()

@@ -29,17 +29,17 @@ var (
 	errorCode = regexp.MustCompile("`(\\w+)`")
 )
 
-// mentions are the forms in which messages and comments name a page, and one of its headings.
-var mentions = []*regexp.Regexp{
+// referencePatterns are the forms in which messages and comments name a page, and one of its headings.
+var referencePatterns = []*regexp.Regexp{
 	regexp.MustCompile(`(?P<page>docs/[\w-]+\.md)#?(?P<heading>[\w-]*)`),
 	regexp.MustCompile(`[Ss]ee (?P<heading>[A-Z][\w ,'-]*) in (?P<page>docs/[\w-]+\.md)`),
 	regexp.MustCompile(`"(?P<heading>[A-Z][\w ,'-]*)" in (?P<page>docs/[\w-]+\.md)`),
 	regexp.MustCompile(`(?P<page>docs/[\w-]+\.md), "?(?P<heading>[A-Z][\w ,'-]*)[")]`),
 }
 
-// TestLinks follows every link from a page of the repository to another one, and to a picture.
-func TestLinks(t *testing.T) {
-	pages := filesOfTheRepository(t, ".md")
+// TestDocs_LinksResolve follows every link from a page of the repository to another one, and to a picture.
+func TestDocs_LinksResolve(t *testing.T) {
+	pages := repositoryFiles(t, ".md")
 	for page, text := range pages {
 		for _, to := range append(link.FindAllStringSubmatch(text, -1), picture.FindAllStringSubmatch(text, -1)...) {
 			if strings.Contains(to[1], "://") {
@@ -56,15 +56,15 @@ func TestLinks(t *testing.T) {
 	}
 }
 
-// TestLinksInTheSource follows the names of pages and of their headings in messages and comments.
-func TestLinksInTheSource(t *testing.T) {
-	pages := filesOfTheRepository(t, ".md")
-	for file, text := range filesOfTheRepository(t, ".go", ".js", ".html", ".yaml", ".yml", ".sh", ".service", ".conf") {
+// TestDocs_SourceReferencesResolve follows the names of pages and of their headings in messages and comments.
+func TestDocs_SourceReferencesResolve(t *testing.T) {
+	pages := repositoryFiles(t, ".md")
+	for file, text := range repositoryFiles(t, ".go", ".js", ".html", ".yaml", ".yml", ".sh", ".service", ".conf") {
 		for line := range strings.Lines(text) {
 			if !strings.Contains(line, "docs/") {
 				continue // The patterns are too slow for all lines.
 			}
-			for _, form := range mentions {
+			for _, form := range referencePatterns {
 				for _, found := range form.FindAllStringSubmatch(line, -1) {
 					page, exists := pages[filepath.Join(root, found[form.SubexpIndex("page")])]
 					require.True(t, exists, "%s names %s, which is no page", file, found[0])
@@ -76,9 +76,9 @@ func TestLinksInTheSource(t *testing.T) {
 	}
 }
 
-// TestTheIndex checks that docs/README.md lists each page, and that the common tasks need no second page.
-func TestTheIndex(t *testing.T) {
-	pages := filesOfTheRepository(t, ".md")
+// TestDocs_IndexIsComplete checks that docs/README.md lists each page, and that the common tasks need no second page.
+func TestDocs_IndexIsComplete(t *testing.T) {
+	pages := repositoryFiles(t, ".md")
 	docs := filepath.Join(root, "docs")
 	index := pages[filepath.Join(docs, "README.md")]
 	for page := range pages {
@@ -100,8 +100,8 @@ func TestTheIndex(t *testing.T) {
 	}
 }
 
-// filesOfTheRepository returns the text of each file with one of the extensions, by its path.
-func filesOfTheRepository(t *testing.T, extensions ...string) map[string]string {
+// repositoryFiles returns the text of each file with one of the extensions, by its path.
+func repositoryFiles(t *testing.T, extensions ...string) map[string]string {
 	t.Helper()
 	build.DependOnSources(t)
 	texts := map[string]string{}
@@ -136,8 +136,8 @@ func hasHeading(page, anchor string) bool {
 	return anchor == ""
 }
 
-// TestSettingsAreDocumented compares docs/settings.md with what the programs say.
-func TestSettingsAreDocumented(t *testing.T) {
+// TestDocs_SettingsMatchFlags compares docs/settings.md with what the programs say.
+func TestDocs_SettingsMatchFlags(t *testing.T) {
 	build.DependOnSources(t)
 	page, err := os.ReadFile(filepath.Join(root, "docs", "settings.md"))
 	require.NoError(t, err)
@@ -163,8 +163,8 @@ func TestSettingsAreDocumented(t *testing.T) {
 	}
 }
 
-// TestErrorCodesAreDocumented compares docs/http.md with the list of codes.
-func TestErrorCodesAreDocumented(t *testing.T) {
+// TestDocs_ErrorCodesMatchCode compares docs/http.md with the list of codes.
+func TestDocs_ErrorCodesMatchCode(t *testing.T) {
 	build.DependOnSources(t)
 	page, err := os.ReadFile(filepath.Join(root, "docs", "http.md"))
 	require.NoError(t, err)

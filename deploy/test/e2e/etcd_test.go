@@ -29,7 +29,7 @@ func (f *fixture) etcdClient(url string) *clientv3.Client {
 	require.Zero(f.t, o.code, o.stderr)
 	c, err := clientv3.New(clientv3.Config{
 		Endpoints: []string{strings.Replace(url, "http://", "https://", 1)}, TLS: &tls.Config{RootCAs: roots},
-		Username: "ann", Password: strings.TrimSpace(o.stdout), DialTimeout: soon, Logger: zap.NewNop(),
+		Username: "ann", Password: strings.TrimSpace(o.stdout), DialTimeout: requestTimeout, Logger: zap.NewNop(),
 	})
 	require.NoError(f.t, err)
 	f.t.Cleanup(func() { _ = c.Close() }) // the cluster may have ended
@@ -37,7 +37,7 @@ func (f *fixture) etcdClient(url string) *clientv3.Client {
 }
 
 // Kubernetes can log in with a certificate only. It is replaced like a password.
-func TestClientsOfEtcdLogInWithCertificates(t *testing.T) {
+func TestEtcdClient_AuthenticatesWithCertificate(t *testing.T) {
 	f := startCluster(t, encrypted)
 	o := f.client("cluster", "ca")
 	roots := x509.NewCertPool()
@@ -46,7 +46,7 @@ func TestClientsOfEtcdLogInWithCertificates(t *testing.T) {
 		pair, err := tls.LoadX509KeyPair(filepath.Join(dir, "kube.crt"), filepath.Join(dir, "kube.key"))
 		require.NoError(t, err)
 		c, err := clientv3.New(clientv3.Config{
-			Endpoints: []string{strings.Replace(f.URL("app1"), "http://", "https://", 1)}, DialTimeout: soon, Logger: zap.NewNop(),
+			Endpoints: []string{strings.Replace(f.URL("app1"), "http://", "https://", 1)}, DialTimeout: requestTimeout, Logger: zap.NewNop(),
 			TLS: &tls.Config{RootCAs: roots, Certificates: []tls.Certificate{pair}},
 		})
 		require.NoError(t, err)
@@ -85,7 +85,7 @@ func TestClientsOfEtcdLogInWithCertificates(t *testing.T) {
 
 // A client of etcd notices nothing of a primary that dies: no write fails, its watch misses and
 // repeats nothing, and a lock stays with its holder while others wait for it.
-func TestClientsOfEtcdOutliveAPrimary(t *testing.T) {
+func TestEtcdClient_SurvivesFailover(t *testing.T) {
 	f := startCluster(t, encrypted)
 	c := f.etcdClient(f.MonitorURL())
 	session, err := concurrency.NewSession(c, concurrency.WithTTL(5))

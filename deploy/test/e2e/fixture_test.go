@@ -25,17 +25,17 @@ import (
 	"understudy.example/pkg/transport/access"
 )
 
-// soon bounds the wait for an answer. It is long, for the machine may be busy. Package bubble
+// requestTimeout bounds the wait for an answer. It is long, for the machine may be busy. Package bubble
 // tests what must come quickly.
-const soon = 20 * time.Second
+const requestTimeout = 20 * time.Second
 
-// lateExpiry is the heartbeat expiry of a test. It keeps a busy machine from causing a failover, and a
+// testExpiry is the heartbeat expiry of a test. It keeps a busy machine from causing a failover, and a
 // kill is noticed as fast as ever. It cannot be much longer: after its start and after each pause of
 // .ci/paused, a monitor decides nothing for one expiry.
-const lateExpiry = "1s"
+const testExpiry = "1s"
 
-// quickExpiry is for tests in which a node falls silent. They have the expiry that users have.
-func quickExpiry(_ *fixture, o *cluster.Options) {
+// shortExpiry is for tests in which a node falls silent. They have the expiry that users have.
+func shortExpiry(_ *fixture, o *cluster.Options) {
 	o.MonitorFlags = append(o.MonitorFlags, "-heartbeat-expiry", "300ms")
 }
 
@@ -46,14 +46,14 @@ const secretVariable = "UNDERSTUDY_SECRET"
 type fixture struct {
 	t *testing.T
 	*cluster.Cluster
-	http   *http.Client // with the secret, if there is one
-	ledger *ledger.Ledger
-	watch  *observer.NodeEvidence
-	ways   map[string]*forward.Forwarder // by "from>to"
-	net    *netns.Network                // nil: all are on this machine
-	hosts  map[string]*netns.Host        // of net, by process
-	paused func() bool                   // see watchForPauses
-	stop   func()                        // ends the load; nil: there is none
+	http       *http.Client // with the secret, if there is one
+	ledger     *ledger.Ledger
+	observer   *observer.Observer
+	forwarders map[string]*forward.Forwarder // by "from>to"
+	net        *netns.Network                // nil: all are on this machine
+	hosts      map[string]*netns.Host        // of net, by process
+	paused     func() bool                   // see watchForPauses
+	cancelLoad func()                        // ends the load; nil: there is none
 }
 
 // startCluster calls [newFixture] for a test that runs in parallel with others, because most of its time is spent
@@ -61,19 +61,19 @@ type fixture struct {
 func startCluster(t *testing.T, change ...func(*fixture, *cluster.Options)) *fixture {
 	t.Helper()
 	testsize.FullOnly(t)
-	return startClusterAtBothSizes(t, change...)
+	return startShortCluster(t, change...)
 }
 
-// startClusterAlone is [startCluster] for a test that must not run beside others.
-func startClusterAlone(t *testing.T, change ...func(*fixture, *cluster.Options)) *fixture {
+// startSerialCluster is [startCluster] for a test that must not run beside others.
+func startSerialCluster(t *testing.T, change ...func(*fixture, *cluster.Options)) *fixture {
 	t.Helper()
 	testsize.FullOnly(t)
 	return newFixture(t, change...)
 }
 
-// startClusterAtBothSizes is [startCluster] for the few tests that the short size has, too. They must need
+// startShortCluster is [startCluster] for the few tests that the short size has, too. They must need
 // no namespace, no root, and no program but Go.
-func startClusterAtBothSizes(t *testing.T, change ...func(*fixture, *cluster.Options)) *fixture {
+func startShortCluster(t *testing.T, change ...func(*fixture, *cluster.Options)) *fixture {
 	t.Helper()
 	t.Parallel()
 	return newFixture(t, change...)
@@ -84,12 +84,12 @@ func startClusterAtBothSizes(t *testing.T, change ...func(*fixture, *cluster.Opt
 func newFixture(t *testing.T, change ...func(*fixture, *cluster.Options)) *fixture {
 	t.Helper()
 	build.DependOnSources(t)
-	f := &fixture{t: t, ways: map[string]*forward.Forwarder{}, paused: watchForPauses(t)}
+	f := &fixture{t: t, forwarders: map[string]*forward.Forwarder{}, paused: watchForPauses(t)}
 	dir, err := os.MkdirTemp("", "understudy-e2e-") //nolint:usetesting // it is kept after a failure
 	require.NoError(t, err)
 	opts := cluster.Options{
 		Binaries: binaries, Nodes: 2, Monitors: 1, Dir: dir, Log: zerolog.Nop(), Secure: os.Getenv(secretVariable) != "",
-		MonitorFlags: []string{"-log-format", "json", "-log-level", "debug", "-heartbeat-expiry", lateExpiry},
+		MonitorFlags: []string{"-log-format", "json", "-log-level", "debug", "-heartbeat-expiry", testExpiry},
 		NodeFlags:    []string{"-log-format", "json"},
 	}
 	t.Cleanup(func() { keepAfterFailure(t, dir) })
@@ -104,7 +104,7 @@ func newFixture(t *testing.T, change ...func(*fixture, *cluster.Options)) *fixtu
 	t.Cleanup(f.Close)
 	f.http = &http.Client{Transport: &http.Transport{DialContext: f.Dial}}
 	t.Cleanup(f.http.CloseIdleConnections)
-	f.watch = observer.New(f.Dial)
+	f.observer = observer.New(f.Dial)
 	f.ledger = ledger.New(ledger.Options{Target: f.MonitorURL(), Writers: 4, Prefix: "load/", Pause: 2 * time.Millisecond, Padding: 50, Dial: f.Dial})
 	f.await("app1 has joined", func() bool {
 		view, err := f.View(t.Context())
@@ -112,7 +112,7 @@ func newFixture(t *testing.T, change ...func(*fixture, *cluster.Options)) *fixtu
 	})
 	f.start(opts.Later...)
 	f.awaitQuiet()
-	f.watchFromNowOn()
+	f.startObserver()
 	return f
 }
 
@@ -124,79 +124,79 @@ func keepAfterFailure(t *testing.T, dir string) {
 	require.NoError(t, os.RemoveAll(dir))
 }
 
-// with adds to the command lines.
-func with(monitor, nodes []string) func(*fixture, *cluster.Options) {
+// withFlags adds to the command lines.
+func withFlags(monitor, nodes []string) func(*fixture, *cluster.Options) {
 	return func(_ *fixture, o *cluster.Options) {
 		o.MonitorFlags = append(o.MonitorFlags, monitor...)
 		o.NodeFlags = append(o.NodeFlags, nodes...)
 	}
 }
 
-func (f *fixture) watchFromNowOn() {
+func (f *fixture) startObserver() {
 	ctx, cancel := context.WithCancel(f.t.Context())
 	var watching sync.WaitGroup
 	var nodes []string
 	for _, n := range f.Nodes() {
 		nodes = append(nodes, f.URL(n))
 	}
-	watching.Go(func() { f.watch.Watch(ctx, 20*time.Millisecond, f.MonitorURL(), nodes) })
+	watching.Go(func() { f.observer.Watch(ctx, 20*time.Millisecond, f.MonitorURL(), nodes) })
 	f.t.Cleanup(func() {
 		cancel()
 		watching.Wait()
 	})
 }
 
-// write has four writers write through the monitor until rest. When it returns
+// startLoad has four writers write through the monitor until rest. When it returns
 // all nodes are in sync: on a busy machine one may have been left out meanwhile.
-func (f *fixture) write() {
+func (f *fixture) startLoad() {
 	f.t.Helper()
-	f.startWriting()
+	f.startWriters()
 	f.awaitInSync(f.Nodes()...)
 }
 
-// startWriting is [fixture.write] without the wait for all nodes: spares are never in sync.
-func (f *fixture) startWriting() {
+// startWriters is [fixture.write] without the wait for all nodes: spares are never in sync.
+func (f *fixture) startWriters() {
 	f.t.Helper()
-	require.Nil(f.t, f.stop)
+	require.Nil(f.t, f.cancelLoad)
 	ctx, cancel := context.WithCancel(f.t.Context())
 	var writing sync.WaitGroup
 	writing.Go(func() { f.ledger.Run(ctx) })
-	f.stop = func() {
+	f.cancelLoad = func() {
 		cancel()
 		writing.Wait()
-		f.stop = nil
+		f.cancelLoad = nil
 	}
 	f.t.Cleanup(func() { // a test that has failed
-		if f.stop != nil {
-			f.stop()
+		if f.cancelLoad != nil {
+			f.cancelLoad()
 		}
 	})
-	f.moreAcknowledged(20)
+	f.awaitWrites(20)
 }
 
-// moreAcknowledged waits until so many more writes have been acknowledged.
-func (f *fixture) moreAcknowledged(n int) {
+// awaitWrites waits until so many more writes have been acknowledged.
+func (f *fixture) awaitWrites(n int) {
 	f.t.Helper()
 	n += f.ledger.Counts().Acknowledged
 	f.await("more writes are acknowledged", func() bool { return f.ledger.Counts().Acknowledged >= n })
 }
 
-// rest ends the load.
-func (f *fixture) rest() {
+// stopLoad ends the load.
+func (f *fixture) stopLoad() {
 	f.t.Helper()
-	require.NotNil(f.t, f.stop)
-	f.stop()
+	require.NotNil(f.t, f.cancelLoad)
+	f.cancelLoad()
 }
 
-// settled waits until the cluster is whole and quiet, and checks everything.
-func (f *fixture) settled() {
+// checkConsistency waits until the cluster is whole and quiet, and checks everything.
+func (f *fixture) checkConsistency() {
 	f.t.Helper()
 	f.awaitQuiet()
 	items, err := f.AgreedItems(f.t.Context())
 	require.NoError(f.t, err)
 	f.ledger.Check(items)
 	require.Empty(f.t, f.ledger.Violations())
-	require.Empty(f.t, f.watch.Violations())
+	require.Empty(f.t, f.observer.Violations())
 }
 
 func (f *fixture) kill(names ...string) {
@@ -218,12 +218,12 @@ func (f *fixture) start(names ...string) {
 func (f *fixture) freeze(name string) {
 	f.t.Helper()
 	require.NoError(f.t, f.Stop(name))
-	f.await(name+" stops", func() bool { return !f.runs(name) })
+	f.await(name+" stops", func() bool { return !f.isRunning(name) })
 }
 
-// runs tells whether a thread of the process is not stopped. Where the system
+// isRunning tells whether a thread of the process is not stopped. Where the system
 // does not tell, none is.
-func (f *fixture) runs(name string) bool {
+func (f *fixture) isRunning(name string) bool {
 	f.t.Helper()
 	var pid int
 	for _, p := range f.Processes() {
@@ -293,14 +293,14 @@ func (f *fixture) put(timeout time.Duration, at, key, value string) int {
 	return status
 }
 
-// has tells whether a node's own copy holds the key.
-func (f *fixture) has(node, key string) bool {
+// hasKey tells whether a node's own copy holds the key.
+func (f *fixture) hasKey(node, key string) bool {
 	f.t.Helper()
-	return len(f.lacks(node, key)) == 0
+	return len(f.missingKeys(node, key)) == 0
 }
 
-// lacks returns those of the keys that a node's own copy does not hold.
-func (f *fixture) lacks(node string, keys ...string) (missing []string) {
+// missingKeys returns those of the keys that a node's own copy does not hold.
+func (f *fixture) missingKeys(node string, keys ...string) (missing []string) {
 	f.t.Helper()
 	items, err := f.Items(f.t.Context(), node)
 	require.NoError(f.t, err)
@@ -316,7 +316,7 @@ func (f *fixture) lacks(node string, keys ...string) (missing []string) {
 	return missing
 }
 
-func (f *fixture) file(name, text string) string {
+func (f *fixture) tempFile(name, text string) string {
 	f.t.Helper()
 	path := filepath.Join(f.t.TempDir(), name)
 	require.NoError(f.t, os.WriteFile(path, []byte(text), 0o600))

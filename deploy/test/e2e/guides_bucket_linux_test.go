@@ -22,9 +22,9 @@ var bucketSteps = []guideStep{
 	{do: `printf 'WRONG\nkey\n' >key`, on: "app1"},
 	{do: "understudy init --bucket https://HOST/BUCKET/PREFIX --bucket-key-file key; [ $? = 4 ]", on: "app1"},
 	{do: `[ -z "$(ls /etc/understudy)" ] && cp "$shared/key" key`, on: "app1"},
-	{page: "docs/install.md", has: "understudy init --bucket", on: "app1, app2"},
-	{page: "docs/bucket.md", has: "understudy init --bucket", on: "app1, app2"},
-	{do: "understudy health", on: bothNodes, waits: true},
+	{page: "docs/install.md", contains: "understudy init --bucket", on: "app1, app2"},
+	{page: "docs/bucket.md", contains: "understudy init --bucket", on: "app1, app2"},
+	{do: "understudy health", on: bothNodes, retry: true},
 }
 
 // serveGuideBucket serves a store behind TLS at an address of this process, and returns the URL of its bucket. It

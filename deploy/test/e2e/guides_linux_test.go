@@ -28,16 +28,16 @@ import (
 type guideStep struct {
 	// page and has name a block: the only one of that page with this text. A block whose first line is a comment with
 	// a path is added to that file. The lines of any other block are run, and each must end with 0.
-	page, has string
+	page, contains string
 	// do is a command of the test, in place of a block.
 	do string
 	// on names the machines, which take the step one after the other. Commas separate those for each line of a block.
 	// The default is the monitor's machine.
 	on string
-	// waits repeats each command until it ends with 0. Such commands must change nothing.
-	waits bool
-	// notHere says where the block is run instead, or which program it would need.
-	notHere string
+	// retry repeats each command until it ends with 0. Such commands must change nothing.
+	retry bool
+	// skipReason says where the block is run instead, or which program it would need.
+	skipReason string
 }
 
 // notGuides are the pages of docs whose blocks need no step. Any new page is a guide.
@@ -54,24 +54,24 @@ var (
 	readsToken   = regexp.MustCompile(`^understudy (join|init --replace)\b`)
 )
 
-// TestTheGuides runs the blocks of the guides. The short size checks only that each has a step.
-func TestTheGuides(t *testing.T) {
+// TestGuides_CommandsSucceed runs the blocks of the guides. The short size checks only that each has a step.
+func TestGuides_CommandsSucceed(t *testing.T) {
 	t.Parallel()
-	texts := blocksOfSteps(t)
+	texts := stepBlocks(t)
 	t.Run("on machines", func(t *testing.T) {
 		testsize.FullOnly(t)
-		program(t, "curl")
-		s := newSite(t)
+		requireProgram(t, "curl")
+		s := newGuideSession(t)
 		for i, step := range guideSteps {
-			if step.notHere == "" {
-				s.take(step, texts[i])
+			if step.skipReason == "" {
+				s.runStep(step, texts[i])
 			}
 		}
 	})
 }
 
-// blocksOfSteps returns the text of each step. It requires that steps and blocks match.
-func blocksOfSteps(t *testing.T) (texts []string) {
+// stepBlocks returns the text of each step. It requires that steps and blocks match.
+func stepBlocks(t *testing.T) (texts []string) {
 	t.Helper()
 	pages, err := filepath.Glob(filepath.Join(root, "docs", "*.md"))
 	require.NoError(t, err)
@@ -93,12 +93,12 @@ func blocksOfSteps(t *testing.T) (texts []string) {
 			texts = append(texts, step.do)
 			continue
 		}
-		matches := func(text string) bool { return strings.Contains(text, step.has) }
+		matches := func(text string) bool { return strings.Contains(text, step.contains) }
 		i := slices.IndexFunc(left[step.page], matches)
-		require.GreaterOrEqual(t, i, 0, "%s has no further block with %q", step.page, step.has)
+		require.GreaterOrEqual(t, i, 0, "%s has no further block with %q", step.page, step.contains)
 		texts = append(texts, left[step.page][i])
 		left[step.page] = slices.Delete(left[step.page], i, i+1)
-		require.False(t, slices.ContainsFunc(left[step.page], matches), "%s has two blocks with %q", step.page, step.has)
+		require.False(t, slices.ContainsFunc(left[step.page], matches), "%s has two blocks with %q", step.page, step.contains)
 	}
 	for page, blocks := range left {
 		require.Empty(t, blocks, "these blocks of %s need a step in guideSteps", page)
@@ -106,18 +106,18 @@ func blocksOfSteps(t *testing.T) (texts []string) {
 	return texts
 }
 
-// site is the reader's machines.
-type site struct {
+// guideSession is the reader's machines.
+type guideSession struct {
 	t        *testing.T
 	machines map[string]shell
 	here     *strings.Replacer // the addresses of the guides → those of the machines
 	token    string            // the last one that init has printed
 }
 
-func newSite(t *testing.T) *site {
+func newGuideSession(t *testing.T) *guideSession {
 	t.Helper()
-	if unwired != nil {
-		t.Skipf("there can be no network for this test: %v", unwired)
+	if errNoNetwork != nil {
+		t.Skipf("there can be no network for this test: %v", errNoNetwork)
 	}
 	network, err := netns.NewEthernet(false)
 	require.NoError(t, err)
@@ -128,7 +128,7 @@ func newSite(t *testing.T) *site {
 	require.NoError(t, os.Mkdir(filepath.Join(shared, "bin"), 0o700))
 	installCommandLine(t, filepath.Join(shared, "bin"))
 
-	s := &site{t: t, machines: map[string]shell{}}
+	s := &guideSession{t: t, machines: map[string]shell{}}
 	addresses := []string{"10.0.0.100", network.Address(100).String()}
 	addresses = append(addresses, "https://HOST/BUCKET/PREFIX", serveGuideBucket(t, network.Address(1), shared))
 	for i, name := range []string{"app1", "app2", "m1", "fourth"} {
@@ -137,7 +137,7 @@ func newSite(t *testing.T) *site {
 		addresses = append(addresses, fmt.Sprint("10.0.0.", i+1), host.Address())
 		s.machines[name] = openShell(t, shared, func(cmd *exec.Cmd) error {
 			cmd.Env = []string{
-				"PATH=/usr/local/bin:" + os.Getenv("PATH"), "machine=" + name, "shared=" + shared, "expiry=" + lateExpiry,
+				"PATH=/usr/local/bin:" + os.Getenv("PATH"), "machine=" + name, "shared=" + shared, "expiry=" + testExpiry,
 				"repository=" + repository, "monitor=" + binaries.Monitor, "node=" + binaries.Appnode,
 				"SSL_CERT_FILE=" + filepath.Join(shared, "store.pem"),
 			}
@@ -160,12 +160,12 @@ func installCommandLine(t *testing.T, dir string) {
 	script := fmt.Sprintf(`#!/bin/sh
 case $1 in init | join | leave | backup) ;; *) set -- --timeout %s "$@" ;; esac
 exec '%s' "$@"
-`, soon, binaries.Client)
+`, requestTimeout, binaries.Client)
 	require.NoError(t, os.WriteFile(filepath.Join(dir, "understudy"), []byte(script), 0o700))
 }
 
-// take carries out a step with its text.
-func (s *site) take(step guideStep, text string) {
+// runStep carries out a step with its text.
+func (s *guideSession) runStep(step guideStep, text string) {
 	s.t.Helper()
 	commands := strings.Split(strings.TrimSpace(text), "\n")
 	if file := fileComment.FindStringSubmatch(text); file != nil {
@@ -179,19 +179,19 @@ func (s *site) take(step guideStep, text string) {
 			machines = []string{"m1"}
 		}
 		for _, machine := range machines {
-			s.run(machine, cronTimes.ReplaceAllString(command, ""), step.waits)
+			s.run(machine, cronTimes.ReplaceAllString(command, ""), step.retry)
 		}
 	}
 }
 
 // run runs a command on a machine, and requires that it ends with 0.
-func (s *site) run(machine, command string, waits bool) {
+func (s *guideSession) run(machine, command string, retry bool) {
 	s.t.Helper()
 	typed := s.here.Replace(command)
 	if readsToken.MatchString(typed) {
 		typed = "echo " + s.token + " | " + typed // The reader pastes it at the prompt.
 	}
-	for end := time.Now().Add(patience); ; time.Sleep(200 * time.Millisecond) {
+	for end := time.Now().Add(awaitTimeout); ; time.Sleep(200 * time.Millisecond) {
 		out := s.machines[machine].run(s.t, typed+"\necho exit code $?")
 		if printed, ok := strings.CutSuffix(out, "exit code 0\n"); ok {
 			s.t.Logf("%s# %s\n%s", machine, command, printed)
@@ -200,7 +200,7 @@ func (s *site) run(machine, command string, waits bool) {
 			}
 			return
 		}
-		if !waits || time.Now().After(end) {
+		if !retry || time.Now().After(end) {
 			for name, m := range s.machines {
 				s.t.Logf("the logs of %s:\n%s", name, m.run(s.t, "tail -n 20 /run/*.log"))
 			}

@@ -19,27 +19,27 @@ const (
 	exitRejected    = 4
 )
 
-// TestWrongInput gives every program what it must refuse: with a sentence, with
+// TestInvalidInput_IsRejected gives every program what it must refuse: with a sentence, with
 // the right exit code or status, and with the map as it was.
-func TestWrongInput(t *testing.T) {
+func TestInvalidInput_IsRejected(t *testing.T) {
 	f := startCluster(t)
 	before := f.state("primary")
-	t.Run("files", func(t *testing.T) { f.wrongFiles(t) })
-	t.Run("command lines", func(t *testing.T) { f.wrongCommandLines(t) })
-	t.Run("requests", func(t *testing.T) { f.wrongRequests(t, before["name"]) })
-	t.Run("web pages", func(t *testing.T) { f.webPages(t) })
-	t.Run("taken ports", func(t *testing.T) { f.takenPorts(t) })
+	t.Run("files", func(t *testing.T) { f.checkInvalidFiles(t) })
+	t.Run("command lines", func(t *testing.T) { f.checkInvalidCommandLines(t) })
+	t.Run("requests", func(t *testing.T) { f.checkInvalidRequests(t, before["name"]) })
+	t.Run("web pages", func(t *testing.T) { f.checkCrossOriginRequests(t) })
+	t.Run("taken ports", func(t *testing.T) { f.checkPortsInUse(t) })
 	require.Equal(t, before, f.state("primary"))
 	require.Equal(t, before, f.state("standby"))
-	f.settled()
+	f.checkConsistency()
 }
 
-func (f *fixture) wrongFiles(t *testing.T) {
+func (f *fixture) checkInvalidFiles(t *testing.T) {
 	dir := t.TempDir()
 	for name, c := range map[string]struct {
 		text string
 		code int
-		says string
+		want string
 	}{
 		"a read-only key":     {"name=Eve\ngender=x\n", exitRejected, `key "gender" cannot be updated, so nothing was changed: every key can be updated except "address", "company", "email", "gender", "phone"; updatable initial keys: "about", "age", `},
 		"no equals sign":      {"name=Eve\n\nsurname\n", exitFailed, `line 3: "surname" has no "=": expected key=value (nothing was sent)`},
@@ -52,20 +52,20 @@ func (f *fixture) wrongFiles(t *testing.T) {
 		"a long value":        {"name=" + strings.Repeat("x", 3<<19+1) + "\n", exitFailed, `line 1: the value of "name" has 1572865 bytes: the limit is 1572864 (1.5 MiB)`},
 		"a key that is space": {"name =Eve\n", exitFailed, "has leading or trailing whitespace"},
 		"no UTF-8":            {"name=Eve\nid=\xff\n", exitFailed, "line 2: invalid UTF-8"},
-		"over 8 MiB as JSON":  {strings.Repeat("#", 10) + "\n" + many("name", 9), exitFailed, "split it"},
+		"over 8 MiB as JSON":  {strings.Repeat("#", 10) + "\n" + largeLines("name", 9), exitFailed, "split it"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			file := filepath.Join(dir, strings.ReplaceAll(name, " ", "-"))
 			require.NoError(t, os.WriteFile(file, []byte(c.text), 0o600))
-			rejected(t, f.client("-update", "-file", file), c.code, c.says)
+			requireRejected(t, f.client("-update", "-file", file), c.code, c.want)
 		})
 	}
-	rejected(t, f.client("-update", "-file", filepath.Join(dir, "missing")), exitFailed, "missing: no such file or directory")
-	rejected(t, f.client("-update", "-file", dir), exitFailed, "is a directory: specify a file of key=value lines")
+	requireRejected(t, f.client("-update", "-file", filepath.Join(dir, "missing")), exitFailed, "missing: no such file or directory")
+	requireRejected(t, f.client("-update", "-file", dir), exitFailed, "is a directory: specify a file of key=value lines")
 }
 
-// many returns so many lines of nearly 1 MiB each.
-func many(key string, n int) string {
+// largeLines returns so many lines of nearly 1 MiB each.
+func largeLines(key string, n int) string {
 	var b strings.Builder
 	for i := range n {
 		b.WriteString(key + string(rune('a'+i)) + "=" + strings.Repeat("x", 1<<20-100) + "\n")
@@ -73,38 +73,38 @@ func many(key string, n int) string {
 	return b.String()
 }
 
-// rejected checks that a program has said why it did nothing.
-func rejected(t *testing.T, o outcome, code int, says string) {
+// requireRejected checks that a program has said why it did nothing.
+func requireRejected(t *testing.T, o runResult, code int, want string) {
 	t.Helper()
 	require.Equal(t, code, o.code, "stdout %s, stderr %s", o.stdout, o.stderr)
-	require.Contains(t, o.stderr, says)
+	require.Contains(t, o.stderr, want)
 	require.Empty(t, o.stdout)
 	require.Less(t, len(o.stderr), 1000, "a sentence, not a dump")
 }
 
-func (f *fixture) wrongCommandLines(t *testing.T) {
-	rejected(t, f.client("-updat", "-file", "x"), exitUsage, "unknown flag: --updat")
-	rejected(t, f.client(), exitUsage, "missing command")
-	rejected(t, f.client("-update", "-kill-primary"), exitUsage, "use only one of")
-	rejected(t, f.client("-update"), exitUsage, "-update requires a file of key=value lines")
-	rejected(t, f.client("put", "name"), exitUsage, "put KEY VALUE")
-	rejected(t, f.client("put", "", "x"), exitUsage, "key is empty")
-	rejected(t, f.client("-get-state", "app9"), exitFailed, `unknown node "app9"; the nodes are: app1, app2`)
-	rejected(t, f.client("get", "nothing"), exitFailed, `key "nothing" not found`)
-	rejected(t, f.client("delete", "gender"), exitRejected, `key "gender" cannot be updated`)
-	rejected(t, f.client("node", "kill", "app9"), exitFailed, `node "app9" not found`)
-	rejected(t, f.run(binaries.Client, "--monitor", "127.0.0.1:1", "--timeout", "300ms", "put", "name", "Eve"), exitUnavailable, "no monitor answered at 127.0.0.1:1")
-	rejected(t, f.run(binaries.Client, "--monitor", "nowhere", "status"), exitUsage, `"nowhere" is not of the form host:port`)
-	rejected(t, f.run(binaries.Monitor, "-data", t.TempDir(), "-retrys", "3"), exitUsage, "unknown flag --retrys: did you mean --retries?")
-	rejected(t, f.run(binaries.Appnode, "-data", t.TempDir()), exitUsage, "node name is required, for example --name app1")
+func (f *fixture) checkInvalidCommandLines(t *testing.T) {
+	requireRejected(t, f.client("-updat", "-file", "x"), exitUsage, "unknown flag: --updat")
+	requireRejected(t, f.client(), exitUsage, "missing command")
+	requireRejected(t, f.client("-update", "-kill-primary"), exitUsage, "use only one of")
+	requireRejected(t, f.client("-update"), exitUsage, "-update requires a file of key=value lines")
+	requireRejected(t, f.client("put", "name"), exitUsage, "put KEY VALUE")
+	requireRejected(t, f.client("put", "", "x"), exitUsage, "key is empty")
+	requireRejected(t, f.client("-get-state", "app9"), exitFailed, `unknown node "app9"; the nodes are: app1, app2`)
+	requireRejected(t, f.client("get", "nothing"), exitFailed, `key "nothing" not found`)
+	requireRejected(t, f.client("delete", "gender"), exitRejected, `key "gender" cannot be updated`)
+	requireRejected(t, f.client("node", "kill", "app9"), exitFailed, `node "app9" not found`)
+	requireRejected(t, f.run(binaries.Client, "--monitor", "127.0.0.1:1", "--timeout", "300ms", "put", "name", "Eve"), exitUnavailable, "no monitor answered at 127.0.0.1:1")
+	requireRejected(t, f.run(binaries.Client, "--monitor", "nowhere", "status"), exitUsage, `"nowhere" is not of the form host:port`)
+	requireRejected(t, f.run(binaries.Monitor, "-data", t.TempDir(), "-retrys", "3"), exitUsage, "unknown flag --retrys: did you mean --retries?")
+	requireRejected(t, f.run(binaries.Appnode, "-data", t.TempDir()), exitUsage, "node name is required, for example --name app1")
 }
 
-func (f *fixture) wrongRequests(t *testing.T, name string) {
+func (f *fixture) checkInvalidRequests(t *testing.T, name string) {
 	state, key := "/v1/state", "/v1/kv/"
 	for name, c := range map[string]struct {
 		method, path, body string
 		status             int
-		code, says         string
+		code, want         string
 	}{
 		"no JSON":              {"PATCH", state, `{"name": "Eve"`, 400, "bad_request", "JSON"},
 		"something after it":   {"PATCH", state, `{"name": "Eve"} x`, 400, "bad_request", "JSON"},
@@ -126,26 +126,26 @@ func (f *fixture) wrongRequests(t *testing.T, name string) {
 		"a write to a replica": {"PATCH", state + "?from=standby", `{"name": "Eve"}`, 400, "bad_request", "from"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			status, body := f.call(soon, c.method, f.MonitorURL()+c.path, c.body)
+			status, body := f.call(requestTimeout, c.method, f.MonitorURL()+c.path, c.body)
 			require.Equal(t, c.status, status, body)
 			require.Contains(t, body, `"code":"`+c.code+`"`)
-			require.Contains(t, body, c.says)
+			require.Contains(t, body, c.want)
 			require.Less(t, len(body), 1000)
 		})
 	}
-	status, body := f.call(soon, http.MethodPut, f.URL("app2")+key+"name", name)
+	status, body := f.call(requestTimeout, http.MethodPut, f.URL("app2")+key+"name", name)
 	require.Equal(t, http.StatusNoContent, status, "a standby passes writes on: %s", body)
 }
 
-// webPages has a browser ask for what a page could want, at every process.
-func (f *fixture) webPages(t *testing.T) {
+// checkCrossOriginRequests has a browser ask for what a page could want, at every process.
+func (f *fixture) checkCrossOriginRequests(t *testing.T) {
 	record := `{"v": 1, "cluster": "c", "maps": [{"version": 18446744073709551615, "epoch": 18446744073709551615}]}`
 	members := "restricted to cluster members"
 	if f.SecretFile() != "" {
 		members = "restricted to monitors or nodes"
 	}
 	for _, process := range []string{f.MonitorURL(), f.URL("app1"), f.URL("app2")} {
-		for _, c := range []struct{ method, path, host, origin, says string }{
+		for _, c := range []struct{ method, path, host, origin, want string }{
 			{"POST", "/internal/assign", "", "http://evil.example", members},
 			{"PUT", "/v1/kv/name", "", "http://evil.example", "cross-origin request"},
 			{"PUT", "/v1/kv/name", "evil.example", "http://evil.example", "evil.example is not a host name of this process"},
@@ -163,12 +163,12 @@ func (f *fixture) webPages(t *testing.T) {
 			require.NoError(t, err)
 			require.NoError(t, res.Body.Close())
 			require.Equal(t, http.StatusForbidden, res.StatusCode)
-			require.Contains(t, string(body), c.says)
+			require.Contains(t, string(body), c.want)
 		}
 	}
 }
 
-func (f *fixture) takenPorts(t *testing.T) {
+func (f *fixture) checkPortsInUse(t *testing.T) {
 	taken := f.URL("app1")[len("http://"):]
 	for program, args := range map[string][]string{
 		binaries.Monitor: nil,

@@ -15,8 +15,8 @@ import (
 	"understudy.example/pkg/sys/quota"
 )
 
-// TestClientLimitsAreDocumented compares the table in docs/guarantees.md with package quota.
-func TestClientLimitsAreDocumented(t *testing.T) {
+// TestDocs_ClientLimitsMatchQuotas compares the table in docs/guarantees.md with package quota.
+func TestDocs_ClientLimitsMatchQuotas(t *testing.T) {
 	const files = 65536 // as in the package's units
 	var shares []quota.Amounts
 	for _, memory := range []int64{256 << 20, 1 << 30, 8 << 30} {

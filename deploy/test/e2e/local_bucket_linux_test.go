@@ -14,10 +14,10 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// TestTheLauncherWithABucket follows deploy/README.md, and then starts the launcher again in the same directory.
-func TestTheLauncherWithABucket(t *testing.T) {
+// TestLauncher_SurvivesHostLossWithWitness follows deploy/README.md, and then starts the launcher again in the same directory.
+func TestLauncher_SurvivesHostLossWithWitness(t *testing.T) {
 	testsize.FullOnly(t)
-	needsPorts(t)
+	requireFixedPorts(t)
 	t.Parallel()
 	blocks := block.FindAllStringSubmatch(document(t, "deploy/README.md"), -1)
 	require.Len(t, blocks, 2)
@@ -25,16 +25,16 @@ func TestTheLauncherWithABucket(t *testing.T) {
 	// The killed machine must stay down: a busy machine may need more than three seconds for the failover.
 	command += " -port 8180 -respawn 0 -dir " + t.TempDir()
 	user := openShell(t, root, (*exec.Cmd).Start)
-	user.run(t, "alias client='"+binaries.Client+" --monitor 127.0.0.1:8190 --timeout "+soon.String()+"'")
+	user.run(t, "alias client='"+binaries.Client+" --monitor 127.0.0.1:8190 --timeout "+requestTimeout.String()+"'")
 
 	isWritten := false
 	t.Run("a machine fails", func(t *testing.T) {
 		launcher := openTerminal(t, command)
-		launcher.showsWithAnyID(t, atStart)
-		user.steadies(t)
-		user.check(t, launcher.finds(t, `(kill -9 \d+ \d+) +# the machine of m1 and app1`)[1], "")
-		user.awaitsSecondMachine(t)
-		launcher.showsWithAnyID(t, blocks[1][2])
+		launcher.awaitLinesWithAnyID(t, atStart)
+		user.stabilize(t)
+		user.check(t, launcher.awaitMatch(t, `(kill -9 \d+ \d+) +# the machine of m1 and app1`)[1], "")
+		user.awaitSecondMachine(t)
+		launcher.awaitLinesWithAnyID(t, blocks[1][2])
 		user.check(t, "client put name Grace", `set "name" at revision 2, replicas: 1`+"\n")
 		require.NotContains(t, launcher.text(t), "request failed")
 		isWritten = true
@@ -44,36 +44,36 @@ func TestTheLauncherWithABucket(t *testing.T) {
 	}
 	t.Run("the second start", func(t *testing.T) {
 		launcher := openTerminal(t, command)
-		launcher.showsWithAnyID(t, atStart)
+		launcher.awaitLinesWithAnyID(t, atStart)
 		user.check(t, "client get name", "Grace\n")
 	})
 }
 
-// showsWithAnyID is [terminalWindow.shows], but "…" also stands for the rest of a text in quotes.
-func (w *terminalWindow) showsWithAnyID(t *testing.T, lines string) {
+// awaitLinesWithAnyID is [terminalWindow.awaitLines], but "…" also stands for the rest of a text in quotes.
+func (w *terminalWindow) awaitLinesWithAnyID(t *testing.T, lines string) {
 	t.Helper()
 	for line := range strings.Lines(lines) {
-		w.finds(t, `(?m)^`+strings.ReplaceAll(printed(line), "…", `[^"]*`))
+		w.awaitMatch(t, `(?m)^`+strings.ReplaceAll(outputPattern(line), "…", `[^"]*`))
 	}
 }
 
-// awaitsSecondMachine waits until app2 serves, after the loss of m1 and app1.
-func (s shell) awaitsSecondMachine(t *testing.T) {
+// awaitSecondMachine waits until app2 serves, after the loss of m1 and app1.
+func (s shell) awaitSecondMachine(t *testing.T) {
 	t.Helper()
-	for end := time.Now().Add(patience); ; time.Sleep(200 * time.Millisecond) {
+	for end := time.Now().Add(awaitTimeout); ; time.Sleep(200 * time.Millisecond) {
 		out := s.run(t, "client status -o json 2>/dev/null")
 		var view wire.Cluster
-		if json.Unmarshal([]byte(out), &view) == nil && goesOnWithout(t, view, "m1", "app1") {
+		if json.Unmarshal([]byte(out), &view) == nil && servesWithout(t, view, "m1", "app1") {
 			return
 		}
 		require.False(t, time.Now().After(end), "the second machine does not go on: %s", out)
 	}
 }
 
-// goesOnWithout reports whether a status shows that the other machine serves without a lost monitor and node. On a busy
+// servesWithout reports whether a status shows that the other machine serves without a lost monitor and node. On a busy
 // machine, one of these may have gone on alone just before the loss. The other machine must then wait for it, so the
 // rest of the test is skipped. Package bubble tests that this does not happen without a reason.
-func goesOnWithout(t *testing.T, view wire.Cluster, monitor, node string) bool {
+func servesWithout(t *testing.T, view wire.Cluster, monitor, node string) bool {
 	t.Helper()
 	if len(view.Maps) == 0 {
 		return false

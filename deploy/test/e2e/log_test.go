@@ -8,8 +8,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// logged reads the log of a process: one object for each line that is one.
-func (f *fixture) logged(name string) []map[string]any {
+// readLog reads the log of a process: one object for each line that is one.
+func (f *fixture) readLog(name string) []map[string]any {
 	f.t.Helper()
 	text, err := os.ReadFile(f.LogFile(name))
 	require.NoError(f.t, err)
@@ -23,22 +23,22 @@ func (f *fixture) logged(name string) []map[string]any {
 	return all
 }
 
-// awaitComplete waits until the monitor has told of one failover, after the first
+// awaitFailoverLog waits until the monitor has told of one failover, after the first
 // skip lines, and returns what it says: its steps in milliseconds.
-func (f *fixture) awaitComplete(skip int) map[string]any {
+func (f *fixture) awaitFailoverLog(skip int) map[string]any {
 	f.t.Helper()
 	const message = "failover complete"
-	f.await("the monitor tells the failover", func() bool { return len(f.said("m1", skip, message)) > 0 })
-	told := f.said("m1", skip, message)
-	require.Len(f.t, told, 1)
-	return told[0]
+	f.await("the monitor tells the failover", func() bool { return len(f.findLogs("m1", skip, message)) > 0 })
+	lines := f.findLogs("m1", skip, message)
+	require.Len(f.t, lines, 1)
+	return lines[0]
 }
 
-// said returns the lines with the message, after the first skip lines.
-func (f *fixture) said(name string, skip int, message string) []map[string]any {
+// findLogs returns the lines with the message, after the first skip lines.
+func (f *fixture) findLogs(name string, skip int, message string) []map[string]any {
 	f.t.Helper()
 	var found []map[string]any
-	for _, line := range f.logged(name)[skip:] {
+	for _, line := range f.readLog(name)[skip:] {
 		if line["message"] == message {
 			found = append(found, line)
 		}

@@ -15,9 +15,9 @@ import (
 // binaries are the programs under test, built once for a run.
 var binaries cluster.Binaries
 
-// unisolated is why there are no namespaces here, and unwired why there can be no
+// errNoNamespaces is why there are no namespaces here, and unwired why there can be no
 // network of machines; nil: there can.
-var unisolated, unwired error
+var errNoNamespaces, errNoNetwork error
 
 // parallelClusters is how many tests run at the same time. They spend most of their time waiting.
 const parallelClusters = 5
@@ -37,9 +37,9 @@ func TestMain(m *testing.M) {
 	}
 	preparePrevious()
 	os.Exit(isolate.Main(!*without, func(missing error) int {
-		unisolated, unwired = missing, missing
+		errNoNamespaces, errNoNetwork = missing, missing
 		if missing == nil {
-			unwired = tryNetwork()
+			errNoNetwork = tryNetwork()
 		}
 		parallel := flag.Lookup("test.parallel")
 		if parallel.Value.String() == parallel.DefValue {

@@ -20,9 +20,9 @@ import (
 
 const minioKeyID, minioSecret = "understudy", "the-secret-of-this-test"
 
-// TestTwoMachinesAndMinIO gives the third vote to a bucket in a real store, which also checks the signatures. Then it
+// TestMinIOWitness_SurvivesLossOfEitherHost gives the third vote to a bucket in a real store, which also checks the signatures. Then it
 // loses each machine in turn, under load through the other.
-func TestTwoMachinesAndMinIO(t *testing.T) {
+func TestMinIOWitness_SurvivesLossOfEitherHost(t *testing.T) {
 	testsize.FullOnly(t)
 	if _, err := exec.LookPath("minio"); err != nil { // Unlike other programs, it may be missing in CI.
 		t.Skip("minio is not installed (conda-forge: package minio-server)")
@@ -32,16 +32,16 @@ func TestTwoMachinesAndMinIO(t *testing.T) {
 		require.NoError(t, os.WriteFile(keyFile, []byte(minioKeyID+"\n"+secret+"\n"), 0o600))
 	}
 	useSecret("a-wrong-secret")
-	f := startCluster(t, twoMachinesAndAStore, with([]string{"-insecure", "-bucket-key-file", keyFile}, nil))
+	f := startCluster(t, twoHostsAndObjectStore, withFlags([]string{"-insecure", "-bucket-key-file", keyFile}, nil))
 	store := f.startMinIO("votes")
 	f.await("the cluster has the level for a bucket", func() bool {
 		view, err := f.View(t.Context())
 		return err == nil && view.FeatureLevel >= 1
 	})
 
-	f.rejectsBucket(store + "/votes/shop")
+	f.requireBucketRejected(store + "/votes/shop")
 	useSecret(minioSecret)
-	f.rejectsBucket(store + "/missing/shop")
+	f.requireBucketRejected(store + "/missing/shop")
 	o := f.client("monitor", "add", "vote", store+"/votes/shop") // Both monitors test the store first.
 	if o.code != 0 && f.paused() {
 		t.Skipf("the machine is too busy for the test of the store: %s", o.stderr)
@@ -50,15 +50,15 @@ func TestTwoMachinesAndMinIO(t *testing.T) {
 
 	f.loseMachine("1", "2")
 	f.loseMachine("2", "1")
-	require.Empty(t, f.watch.Violations())
+	require.Empty(t, f.observer.Violations())
 }
 
-// twoMachinesAndAStore puts m1 and app1 on the host 1, and m2 and app2 on the host 2. It adds the host store. Where
+// twoHostsAndObjectStore puts m1 and app1 on the host 1, and m2 and app2 on the host 2. It adds the host store. Where
 // there can be no network, all run on this machine.
-func twoMachinesAndAStore(f *fixture, o *cluster.Options) {
+func twoHostsAndObjectStore(f *fixture, o *cluster.Options) {
 	f.t.Helper()
 	o.Monitors = 2
-	if unwired != nil {
+	if errNoNetwork != nil {
 		return
 	}
 	network, err := netns.New()
@@ -104,7 +104,7 @@ func (f *fixture) startMinIO(bucket string) string {
 		"MINIO_UPDATE=off", "MINIO_CALLHOME_ENABLE=off", // It must not contact the internet.
 	}
 	start(f.t, minio, begin)
-	plain := &http.Client{Timeout: soon, Transport: &http.Transport{DisableKeepAlives: true}}
+	plain := &http.Client{Timeout: requestTimeout, Transport: &http.Transport{DisableKeepAlives: true}}
 	f.awaitSlowly("MinIO is ready", func() bool {
 		res, err := plain.Get("http://" + address + "/minio/health/cluster")
 		return err == nil && res.Body.Close() == nil && res.StatusCode == http.StatusOK
@@ -112,8 +112,8 @@ func (f *fixture) startMinIO(bucket string) string {
 	return "http://" + address
 }
 
-// rejectsBucket checks that the monitors do not add a bucket, and that the error does not have the key's secret.
-func (f *fixture) rejectsBucket(url string) {
+// requireBucketRejected checks that the monitors do not add a bucket, and that the error does not have the key's secret.
+func (f *fixture) requireBucketRejected(url string) {
 	f.t.Helper()
 	o := f.client("monitor", "add", "vote", url)
 	require.NotZero(f.t, o.code, o.stdout)
@@ -123,14 +123,14 @@ func (f *fixture) rejectsBucket(url string) {
 	require.NotRegexp(f.t, "a-wrong-secret|"+minioSecret, o.stderr)
 	f.t.Log(o.stderr)
 	for _, monitor := range []string{"m1", "m2"} {
-		require.Len(f.t, f.viewAt(monitor).Monitors, 2)
+		require.Len(f.t, f.statusAt(monitor).Monitors, 2)
 	}
 }
 
-// viewAt returns the status that a monitor gives, or the zero value if it does not answer.
-func (f *fixture) viewAt(monitor string) (view wire.Cluster) {
+// statusAt returns the status that a monitor gives, or the zero value if it does not answer.
+func (f *fixture) statusAt(monitor string) (view wire.Cluster) {
 	f.t.Helper()
-	if status, body := f.call(soon, http.MethodGet, f.URL(monitor)+wire.PathCluster, ""); status == http.StatusOK {
+	if status, body := f.call(requestTimeout, http.MethodGet, f.URL(monitor)+wire.PathCluster, ""); status == http.StatusOK {
 		require.NoError(f.t, json.Unmarshal([]byte(body), &view))
 	}
 	return view
@@ -149,8 +149,8 @@ func (f *fixture) loseMachine(lost, other string) {
 	f.kill("m"+lost, "app"+lost)
 	var view wire.Cluster
 	f.awaitSlowly("the other machine goes on", func() bool {
-		view = f.viewAt("m" + other)
-		return goesOnWithout(f.t, view, "m"+lost, "app"+lost)
+		view = f.statusAt("m" + other)
+		return servesWithout(f.t, view, "m"+lost, "app"+lost)
 	})
 	require.Equal(f.t, []string{"m" + other}, view.Monitors[2].InSync, "the monitors in the object")
 	load.more(20)
@@ -167,15 +167,15 @@ func (f *fixture) loseMachine(lost, other string) {
 func (f *fixture) awaitBothMachines() {
 	f.t.Helper()
 	f.awaitSlowly("either machine may fail", func() bool {
-		return cluster.Diagnose(f.viewAt("m1"), 2) == "" && cluster.Diagnose(f.viewAt("m2"), 2) == ""
+		return cluster.Diagnose(f.statusAt("m1"), 2) == "" && cluster.Diagnose(f.statusAt("m2"), 2) == ""
 	})
 }
 
 // awaitSlowly is [fixture.await] for a condition that takes seconds, and whose requests cost much CPU time.
-func (f *fixture) awaitSlowly(what string, holds func() bool) {
+func (f *fixture) awaitSlowly(what string, cond func() bool) {
 	f.t.Helper()
 	f.await(what, func() bool {
-		if holds() {
+		if cond() {
 			return true
 		}
 		time.Sleep(100 * time.Millisecond)

@@ -20,9 +20,9 @@ func watchForPauses(t *testing.T) (paused func() bool) {
 	var watching sync.WaitGroup
 	watching.Go(func() {
 		for t.Context().Err() == nil {
-			began := time.Now()
+			started := time.Now()
 			time.Sleep(20 * time.Millisecond)
-			if time.Since(began) > stall {
+			if time.Since(started) > stall {
 				seen.Store(true)
 			}
 		}
@@ -31,25 +31,25 @@ func watchForPauses(t *testing.T) (paused func() bool) {
 	return seen.Load
 }
 
-// TestPausesAtAnyMomentShowNothingOld freezes the primary in the middle of
+// TestPrimary_PausesCauseNoStaleReads freezes the primary in the middle of
 // whatever it does, for less than its leadership and for more.
-func TestPausesAtAnyMomentShowNothingOld(t *testing.T) {
-	f := startCluster(t, quickExpiry)
-	f.write()
-	verify := f.ticking()
+func TestPrimary_PausesCauseNoStaleReads(t *testing.T) {
+	f := startCluster(t, shortExpiry)
+	f.startLoad()
+	verify := f.startStaleReadCheck()
 	for range 10 {
-		primary := f.awaitView().Primary
+		primary := f.awaitServing().Primary
 		f.freeze(primary)
 		time.Sleep(time.Duration(rand.IntN(100)) * time.Millisecond)
 		f.thaw(primary)
-		f.moreAcknowledged(3)
+		f.awaitWrites(3)
 	}
 	for range 3 {
-		f.replace(f.freeze, f.thaw)
+		f.replacePrimary(f.freeze, f.thaw)
 		f.awaitInSync("app1", "app2")
-		f.moreAcknowledged(10)
+		f.awaitWrites(10)
 	}
 	verify()
-	f.rest()
-	f.settled()
+	f.stopLoad()
+	f.checkConsistency()
 }

@@ -31,8 +31,8 @@ const (
 func TestDaemons_AcceptSettingsOf020(t *testing.T) {
 	build.DependOnSources(t)
 	for _, c := range []struct {
-		program, settings, exit string
-		flags, variables        []string
+		requireProgram, settings, exit string
+		flags, variables               []string
 	}{
 		{binaries.Monitor, monitorFlags020, "bucket", nil, nil},
 		{
@@ -48,7 +48,7 @@ func TestDaemons_AcceptSettingsOf020(t *testing.T) {
 			env = append(env, "UNDERSTUDY_"+strings.ToUpper(strings.ReplaceAll(name, "-", "_"))+"="+value)
 		}
 		check := func(args, env, renamed []string) {
-			cmd := exec.CommandContext(t.Context(), c.program, args...)
+			cmd := exec.CommandContext(t.Context(), c.requireProgram, args...)
 			cmd.Dir, cmd.Env = t.TempDir(), env
 			out, err := cmd.CombinedOutput()
 			require.Error(t, err)
@@ -75,7 +75,7 @@ func TestDowngrade_KeepsVIPAndAsyncStandby(t *testing.T) {
 	}
 	require.NoError(t, err)
 	l := onEthernet(t, false, func(_ *fixture, o *cluster.Options) { o.Binaries = old })
-	if l.awaitView().Primary != "app1" {
+	if l.awaitServing().Primary != "app1" {
 		l.switchOver("app1")
 	}
 	for _, release := range []cluster.Binaries{old, binaries, old} {
@@ -85,10 +85,10 @@ func TestDowngrade_KeepsVIPAndAsyncStandby(t *testing.T) {
 		}
 		restart("m1", release)
 		restart("app2", withNodeEnv(t, release, "UNDERSTUDY_FOLLOWER=true"))
-		l.awaitFollowing("app2")
+		l.awaitAsyncCaughtUp("app2")
 		restart("app1", withNodeEnv(t, release, "UNDERSTUDY_VIRTUAL_ADDRESS="+l.address.String()))
 		require.Equal(t, "app1", l.holder())
-		require.Equal(t, 204, l.put(soon, l.url, "k", "v"))
+		require.Equal(t, 204, l.put(requestTimeout, l.url, "k", "v"))
 		heartbeat, err := l.Heartbeat(t.Context(), "app2")
 		require.NoError(t, err)
 		require.True(t, heartbeat.Async)

@@ -15,8 +15,8 @@ import (
 	"understudy.example/pkg/understudy"
 )
 
-// doors are the addresses of all processes.
-func (f *fixture) doors() []string {
+// endpoints are the addresses of all processes.
+func (f *fixture) endpoints() []string {
 	var all []string
 	for _, p := range f.Processes() {
 		all = append(all, p.URL)
@@ -27,7 +27,7 @@ func (f *fixture) doors() []string {
 // send makes a request with headers, and returns the status and the answer.
 func (f *fixture) send(method, url, body string, header http.Header) (status int, response string) {
 	f.t.Helper()
-	ctx, cancel := context.WithTimeout(f.t.Context(), soon)
+	ctx, cancel := context.WithTimeout(f.t.Context(), requestTimeout)
 	defer cancel()
 	r, err := http.NewRequestWithContext(ctx, method, url, strings.NewReader(body))
 	require.NoError(f.t, err)
@@ -41,19 +41,19 @@ func (f *fixture) send(method, url, body string, header http.Header) (status int
 }
 
 // Requests that no replica would take are refused at the door, while others go on.
-func TestRequestsThatCannotBe(t *testing.T) {
+func TestInvalidRequests_DoNotAffectOthers(t *testing.T) {
 	f := startCluster(t)
-	f.write()
+	f.startLoad()
 	var many []string
 	for range 101 {
 		many = append(many, `"1"`)
 	}
-	for _, door := range f.doors() {
+	for _, endpoint := range f.endpoints() {
 		for name, c := range map[string]struct {
 			method, path string
 			header       http.Header
 			status       int
-			says         string
+			want         string
 		}{
 			"a long key":               {"GET", "/v1/kv/" + strings.Repeat("k", 17_000), nil, 413, "17000 bytes"},
 			"a write of a long key":    {"PUT", "/v1/kv/" + strings.Repeat("k", 17_000), nil, 413, "17000 bytes"},
@@ -61,23 +61,23 @@ func TestRequestsThatCannotBe(t *testing.T) {
 			"a write under many":       {"PUT", "/v1/kv/name", http.Header{"If-None-Match": many}, 400, "more than 100 ETags"},
 			"a watch of what may come": {"GET", "/v1/watch?since=1000000", nil, 400, "is in the future"},
 		} {
-			status, response := f.send(c.method, door+c.path, "", c.header)
+			status, response := f.send(c.method, endpoint+c.path, "", c.header)
 			require.Equal(t, c.status, status, "%s: %s", name, response)
-			require.Contains(t, response, c.says, name)
+			require.Contains(t, response, c.want, name)
 		}
 	}
-	f.rest()
+	f.stopLoad()
 	counts := f.ledger.Counts()
 	require.Zero(t, counts.Rejected+counts.Unknown, "the load had no error")
-	f.settled()
+	f.checkConsistency()
 }
 
 // curl -d names a type that is not JSON.
-func TestAPatchAsCurlSendsIt(t *testing.T) {
+func TestPatch_AcceptsFormContentType(t *testing.T) {
 	f := startCluster(t)
-	for i, door := range f.doors() {
+	for i, endpoint := range f.endpoints() {
 		name := "Grace" + strings.Repeat("!", i)
-		status, response := f.send("PATCH", door+"/v1/state", `{"name":"`+name+`"}`, http.Header{"Content-Type": {"application/x-www-form-urlencoded"}})
+		status, response := f.send("PATCH", endpoint+"/v1/state", `{"name":"`+name+`"}`, http.Header{"Content-Type": {"application/x-www-form-urlencoded"}})
 		require.Equal(t, http.StatusOK, status, response)
 		require.Contains(t, response, `"name":"`+name+`"`)
 	}
@@ -103,11 +103,11 @@ func (s *slowReader) Read(p []byte) (int, error) {
 }
 
 // A watcher that reads 2 MB a second gets an event of 8 MB, and what comes after it.
-func TestASlowWatcherGetsPastALargeEvent(t *testing.T) {
+func TestWatch_SlowReaderReceivesLargeEvent(t *testing.T) {
 	f := startCluster(t)
 	var watching sync.WaitGroup
-	for _, door := range f.doors() {
-		r, err := http.NewRequestWithContext(t.Context(), http.MethodGet, door+"/v1/watch?prefix=large", nil)
+	for _, endpoint := range f.endpoints() {
+		r, err := http.NewRequestWithContext(t.Context(), http.MethodGet, endpoint+"/v1/watch?prefix=large", nil)
 		require.NoError(t, err)
 		res, err := f.http.Do(r)
 		require.NoError(t, err)
@@ -118,7 +118,7 @@ func TestASlowWatcherGetsPastALargeEvent(t *testing.T) {
 			for got := ""; !strings.Contains(got, `"key":"large-end"`); {
 				line, err := in.ReadString('\n')
 				if err != nil {
-					t.Errorf("%s: %v", door, err)
+					t.Errorf("%s: %v", endpoint, err)
 					return
 				}
 				got = line[:min(len(line), 200)]
@@ -129,24 +129,24 @@ func TestASlowWatcherGetsPastALargeEvent(t *testing.T) {
 	for _, n := range []string{"1", "2", "3", "4", "5", "6", "7"} {
 		large += `,"large-` + n + `":"` + strings.Repeat("x", 1_000_000) + `"`
 	}
-	status, _ := f.call(soon, http.MethodPatch, f.MonitorURL()+"/v1/state", large+"}")
+	status, _ := f.call(requestTimeout, http.MethodPatch, f.MonitorURL()+"/v1/state", large+"}")
 	require.Equal(t, http.StatusOK, status)
-	require.Equal(t, http.StatusNoContent, f.put(soon, f.MonitorURL(), "large-end", "x"))
+	require.Equal(t, http.StatusNoContent, f.put(requestTimeout, f.MonitorURL(), "large-end", "x"))
 	watching.Wait()
 }
 
 // Nodes are restarted one after the other while clients read long answers through the monitor
 // and from the nodes: all end well.
-func TestARollingRestartCostsNoRequest(t *testing.T) {
+func TestRollingRestart_FailsNoRequest(t *testing.T) {
 	f := startCluster(t)
 	for i := range 16 {
-		require.Equal(t, http.StatusNoContent, f.put(soon, f.MonitorURL(), "long-"+string(rune('a'+i)), strings.Repeat("x", 1_000_000)))
+		require.Equal(t, http.StatusNoContent, f.put(requestTimeout, f.MonitorURL(), "long-"+string(rune('a'+i)), strings.Repeat("x", 1_000_000)))
 	}
-	f.write()
+	f.startLoad()
 	for _, node := range []string{"app1", "app2"} {
 		var reading sync.WaitGroup
-		for _, door := range []string{f.MonitorURL(), f.URL(node)} {
-			r, err := http.NewRequestWithContext(t.Context(), http.MethodGet, door+"/v1/state", nil)
+		for _, endpoint := range []string{f.MonitorURL(), f.URL(node)} {
+			r, err := http.NewRequestWithContext(t.Context(), http.MethodGet, endpoint+"/v1/state", nil)
 			require.NoError(t, err)
 			res, err := f.http.Do(r)
 			require.NoError(t, err)
@@ -154,7 +154,7 @@ func TestARollingRestartCostsNoRequest(t *testing.T) {
 				defer res.Body.Close()
 				n, err := io.Copy(io.Discard, &slowReader{from: res.Body, rate: 16_000_000})
 				if err != nil || n < 16_000_000 {
-					t.Errorf("%s, with %s: %d bytes, %v", door, node, n, err)
+					t.Errorf("%s, with %s: %d bytes, %v", endpoint, node, n, err)
 				}
 			})
 		}
@@ -162,16 +162,16 @@ func TestARollingRestartCostsNoRequest(t *testing.T) {
 		reading.Wait()
 		f.start(node)
 		f.awaitInSync("app1", "app2")
-		f.moreAcknowledged(20)
+		f.awaitWrites(20)
 	}
-	f.rest()
+	f.stopLoad()
 	counts := f.ledger.Counts()
 	require.Zero(t, counts.Rejected+counts.Unknown)
-	f.settled()
+	f.checkConsistency()
 }
 
 // A client that is opened while the monitors have no registry works once that is rebuilt.
-func TestAClientFromBeforeAnAdoption(t *testing.T) {
+func TestClient_WorksAfterRegistryRebuild(t *testing.T) {
 	f := startCluster(t)
 	f.kill("m1")
 	f.wipe("m1")
@@ -186,12 +186,12 @@ func TestAClientFromBeforeAnAdoption(t *testing.T) {
 	o := f.client("cluster", "recover", "--to", "app1", "--reason", "the disk is lost")
 	require.Zero(t, o.code, o.stderr)
 	f.await("the client writes", func() bool { _, err := c.Put(t.Context(), "late", []byte("x")); return err == nil })
-	require.False(t, f.has("app1", "early"))
+	require.False(t, f.hasKey("app1", "early"))
 }
 
 // While there is no primary nothing is applied, and the client says so, whatever --timeout is.
-func TestTheTimeoutOfTheClientAndTheHold(t *testing.T) {
-	f := startCluster(t, with([]string{"-hold", "2s"}, nil))
+func TestClientTimeout_ReportsNotAppliedWithoutPrimary(t *testing.T) {
+	f := startCluster(t, withFlags([]string{"-hold", "2s"}, nil))
 	f.kill("app1", "app2")
 	f.await("the primary is missed", func() bool { return !f.mapStatus().Serving })
 	for _, timeout := range []string{"300ms", "1900ms", "2s", "2100ms", "4s"} {

@@ -11,32 +11,32 @@ import (
 	"understudy.example/deploy/test/internal/forward"
 )
 
-// small makes nodes write snapshots often and trim their journals.
-var small = with(nil, []string{"-snapshot-bytes", "65536", "-log-level", "debug"})
+// smallSnapshots makes nodes write snapshots often and trim their journals.
+var smallSnapshots = withFlags(nil, []string{"-snapshot-bytes", "65536", "-log-level", "debug"})
 
 // fallBehind kills app2 and writes until app1's journal no longer reaches back
 // to where app2 ends. Then app2 is started, and its snapshot stops on the way.
 func (f *fixture) fallBehind() {
 	f.t.Helper()
-	require.Equal(f.t, 204, f.put(soon, f.MonitorURL(), "before", "old"))
+	require.Equal(f.t, 204, f.put(requestTimeout, f.MonitorURL(), "before", "old"))
 	// That a record is committed is on the disk with the next one.
-	require.Equal(f.t, 204, f.put(soon, f.MonitorURL(), "after", "old"))
+	require.Equal(f.t, 204, f.put(requestTimeout, f.MonitorURL(), "after", "old"))
 	f.awaitQuiet()
 	f.kill("app2")
 	f.awaitInSync("app1")
 	// A segment of the journal goes with the second snapshot after it was filled. The first
 	// one may end where app2 does.
 	value, n := strings.Repeat("x", 1<<20), 0
-	trimmed := func() bool { return len(f.said("app1", 0, "trimmed journal")) > 1 }
+	trimmed := func() bool { return len(f.findLogs("app1", 0, "trimmed journal")) > 1 }
 	f.await("app1 trims its journal", func() bool {
-		require.Equal(f.t, 204, f.put(soon, f.MonitorURL(), fmt.Sprintf("big-%d", n%3), value))
+		require.Equal(f.t, 204, f.put(requestTimeout, f.MonitorURL(), fmt.Sprintf("big-%d", n%3), value))
 		n++
 		if n > 20 {
 			time.Sleep(50 * time.Millisecond) // the snapshots come once a second
 		}
 		return trimmed()
 	})
-	f.ways[">app1"].Set(peers, forward.Cut{ResponsesAfter: 100_000})
+	f.forwarders[">app1"].Set(peers, forward.Cut{ResponsesAfter: 100_000})
 	f.start("app2")
 	f.awaitFetching(1)
 }
@@ -44,45 +44,45 @@ func (f *fixture) fallBehind() {
 // awaitFetching waits until app2 fetches a snapshot for the n-th time.
 func (f *fixture) awaitFetching(n int) {
 	f.t.Helper()
-	f.await("app2 fetches a snapshot", func() bool { return len(f.said("app2", 0, fetching)) == n })
-	require.EqualValues(f.t, "catching-up", f.status("app2").State)
+	f.await("app2 fetches a snapshot", func() bool { return len(f.findLogs("app2", 0, fetching)) == n })
+	require.EqualValues(f.t, "catching-up", f.mapReport("app2").State)
 }
 
 const fetching = "cannot catch up from the primary's journal, fetching snapshot"
 
-// hasOldCopy checks that app2 shows what it had before, and nothing of what it
+// requireOldReplica checks that app2 shows what it had before, and nothing of what it
 // is fetching.
-func (f *fixture) hasOldCopy() {
+func (f *fixture) requireOldReplica() {
 	f.t.Helper()
-	require.True(f.t, f.has("app2", "before"))
-	require.False(f.t, f.has("app2", "big-0"))
+	require.True(f.t, f.hasKey("app2", "before"))
+	require.False(f.t, f.hasKey("app2", "big-0"))
 }
 
-func TestAResynchronisationThatIsKilled(t *testing.T) {
-	f := startCluster(t, links, small)
+func TestSnapshotTransfer_SurvivesCrashOfEitherSide(t *testing.T) {
+	f := startCluster(t, withForwarders, smallSnapshots)
 	f.fallBehind()
-	f.hasOldCopy()
+	f.requireOldReplica()
 	f.kill("app2")
 	f.start("app2")
 	f.awaitFetching(2)
-	f.hasOldCopy()
+	f.requireOldReplica()
 	f.kill("app1")
-	f.awaitRejected("app1 is down")
-	f.staysRejected()
-	f.hasOldCopy()
-	f.ways[">app1"].Set(peers, noCut)
+	f.awaitFailoverBlocked("app1 is down")
+	f.requireNoFailover()
+	f.requireOldReplica()
+	f.forwarders[">app1"].Set(peers, noCut)
 	f.start("app1")
-	f.settled()
-	require.NotEmpty(t, f.said("app2", 0, "snapshot installed"))
-	require.True(t, f.has("app2", "before"))
-	require.True(t, f.has("app2", "big-0"))
+	f.checkConsistency()
+	require.NotEmpty(t, f.findLogs("app2", 0, "snapshot installed"))
+	require.True(t, f.hasKey("app2", "before"))
+	require.True(t, f.hasKey("app2", "big-0"))
 }
 
-func TestASnapshotThatStallsIsFetchedAgain(t *testing.T) {
-	f := startCluster(t, links, small)
+func TestSnapshotTransfer_RetriedAfterStall(t *testing.T) {
+	f := startCluster(t, withForwarders, smallSnapshots)
 	f.fallBehind()
-	f.ways[">app1"].Abandon(peers)
-	f.ways[">app1"].Set(peers, noCut)
-	f.settled()
-	require.True(t, f.has("app2", "big-0"))
+	f.forwarders[">app1"].Abandon(peers)
+	f.forwarders[">app1"].Set(peers, noCut)
+	f.checkConsistency()
+	require.True(t, f.hasKey("app2", "big-0"))
 }

@@ -18,16 +18,16 @@ import (
 )
 
 const (
-	// smallMachinesVariable is how long TestSmallMachines runs, such as 10m. Without it, the test is skipped.
+	// smallMachinesVariable is how long TestSmallMachines_StayWithinMemoryLimit runs, such as 10m. Without it, the test is skipped.
 	smallMachinesVariable = "UNDERSTUDY_SMALL_MACHINES"
 	smallMachine          = 256 << 20 // bytes of memory
 	attacksPerRestart     = 4
 )
 
-// TestSmallMachines runs two nodes and a monitor with 256 MiB each, and with the defaults that they choose for that.
+// TestSmallMachines_StayWithinMemoryLimit runs two nodes and a monitor with 256 MiB each, and with the defaults that they choose for that.
 // Under load, the callers of the table of attacks take turns, and the processes restart. After half of the time the
 // map is filled until a write is refused, and stays nearly full.
-func TestSmallMachines(t *testing.T) {
+func TestSmallMachines_StayWithinMemoryLimit(t *testing.T) {
 	text := os.Getenv(smallMachinesVariable)
 	if text == "" {
 		t.Skipf("set %s=10m to run this test", smallMachinesVariable)
@@ -52,13 +52,13 @@ func TestSmallMachines(t *testing.T) {
 			users = append(users, all[i])
 		}
 	}
-	began, isFull := time.Now(), false
-	for round := 0; time.Since(began) < length || !isFull; round++ {
-		if !isFull && time.Since(began) > length/2 {
+	started, isFull := time.Now(), false
+	for round := 0; time.Since(started) < length || !isFull; round++ {
+		if !isFull && time.Since(started) > length/2 {
 			m.fillMap()
 			isFull = true
 		}
-		f.write()
+		f.startLoad()
 		for i := range attacksPerRestart {
 			cell := anonymous[round%len(anonymous)]
 			if i > 0 {
@@ -67,14 +67,14 @@ func TestSmallMachines(t *testing.T) {
 			m.withstand(cell, i == round%attacksPerRestart)
 		}
 		m.restart(names[round%len(names)], round%2 == 0)
-		f.rest()
-		f.settled()
+		f.stopLoad()
+		f.checkConsistency()
 		m.requireAlive()
 	}
 	t.Logf("%d writes were acknowledged, and none was lost", f.ledger.Counts().Acknowledged)
 }
 
-// smallMachines is the cluster of TestSmallMachines.
+// smallMachines is the cluster of TestSmallMachines_StayWithinMemoryLimit.
 type smallMachines struct {
 	*fixture
 	limits *cgroups
@@ -84,7 +84,7 @@ type smallMachines struct {
 
 // withstand runs an attack on the primary or the monitor. Meanwhile 1 MiB of data is written again and again.
 func (s *smallMachines) withstand(cell attack.Cell, atMonitor bool) {
-	before := s.awaitView()
+	before := s.awaitServing()
 	target, other := before.Primary, "m1"
 	if atMonitor {
 		target, other = other, target
@@ -97,7 +97,7 @@ func (s *smallMachines) withstand(cell attack.Cell, atMonitor bool) {
 	writing.Go(func() {
 		for i := 0; ctx.Err() == nil; i++ {
 			value := strings.Repeat(fmt.Sprintf("%8d", i), 8<<10)
-			status, response := s.call(patience, http.MethodPut, fmt.Sprint(s.MonitorURL(), "/v1/kv/often/", i%16), value)
+			status, response := s.call(awaitTimeout, http.MethodPut, fmt.Sprint(s.MonitorURL(), "/v1/kv/often/", i%16), value)
 			if status != http.StatusNoContent {
 				rejections = append(rejections, response)
 			}
@@ -110,7 +110,7 @@ func (s *smallMachines) withstand(cell attack.Cell, atMonitor bool) {
 	s.requireAlive()
 	require.NoError(s.t, err)
 	require.Empty(s.t, rejections)
-	require.Equal(s.t, before.Epoch, s.awaitView().Epoch, "a needless failover")
+	require.Equal(s.t, before.Epoch, s.awaitServing().Epoch, "a needless failover")
 }
 
 // restart kills a process or stops it in order, and starts it again.
@@ -125,7 +125,7 @@ func (s *smallMachines) restart(name string, kill bool) {
 	}
 	s.start(name)
 	s.awaitInSync(s.Nodes()...)
-	s.moreAcknowledged(20)
+	s.awaitWrites(20)
 }
 
 // fillMap writes until the map is too large. Then it makes room for the keys of the load and of the attacks.
@@ -133,7 +133,7 @@ func (s *smallMachines) fillMap() {
 	const valueBytes, room = 256 << 10, 8 << 20
 	url := func(i int) string { return fmt.Sprint(s.MonitorURL(), "/v1/kv/fill/", i) }
 	for written := range smallMachine / valueBytes {
-		status, response := s.call(patience, http.MethodPut, url(written), strings.Repeat("x", valueBytes))
+		status, response := s.call(awaitTimeout, http.MethodPut, url(written), strings.Repeat("x", valueBytes))
 		s.requireAlive()
 		if status == http.StatusNoContent {
 			continue
@@ -143,7 +143,7 @@ func (s *smallMachines) fillMap() {
 		require.Contains(s.t, response, `"out_of_memory"`)
 		require.Regexp(s.t, `(?i)delete keys`, response, "the refusal says what helps")
 		for i := range min(written, room/valueBytes) {
-			status, response = s.call(patience, http.MethodDelete, url(i), "")
+			status, response = s.call(awaitTimeout, http.MethodDelete, url(i), "")
 			require.Equal(s.t, http.StatusNoContent, status, response)
 		}
 		return
@@ -157,7 +157,7 @@ func (s *smallMachines) requireAlive() {
 	for _, p := range s.Processes() {
 		require.False(s.t, s.limits.hasKilled(s.t, p.Name), "%s was killed for lack of memory", p.Name)
 		require.NotZero(s.t, p.PID, "%s has ended", p.Name)
-		s.peaks[p.Name] = max(s.peaks[p.Name], mostResidentOf(s.t, p.PID))
+		s.peaks[p.Name] = max(s.peaks[p.Name], peakRSS(s.t, p.PID))
 	}
 }
 

@@ -37,20 +37,20 @@ var (
 	fileName = regexp.MustCompile("Save this as `([^`]+)`:\n$")
 )
 
-// TestTheTour runs the commands of the tour as its reader does, and compares what they
+// TestTour_MatchesOutput runs the commands of the tour as its reader does, and compares what they
 // print. See [printed] for what may differ. It assumes no duration, and no order of the launcher's lines.
-func TestTheTour(t *testing.T) {
+func TestTour_MatchesOutput(t *testing.T) {
 	same := strings.NewReplacer()
 	tour(t, "", same, func(*terminalWindow, shell) *strings.Replacer { return same })
 }
 
-// TestTheEncryptedTour does the same with encryption.
-func TestTheEncryptedTour(t *testing.T) {
+// TestTour_MatchesOutputWithEncryption does the same with encryption.
+func TestTour_MatchesOutputWithEncryption(t *testing.T) {
 	testsize.FullOnly(t)
 	start := strings.NewReplacer("browser: http:", `browser, as a user from "understudy user add": https:`)
 	tour(t, " -secure", start, func(first *terminalWindow, user shell) *strings.Replacer {
-		secret := first.finds(t, `export (UNDERSTUDY_SECRET_FILE=(\S+))`)
-		ca := first.finds(t, `--cacert (\S+)`)
+		secret := first.awaitMatch(t, `export (UNDERSTUDY_SECRET_FILE=(\S+))`)
+		ca := first.awaitMatch(t, `--cacert (\S+)`)
 		user.run(t, "export "+secret[1])
 		password := strings.TrimSpace(user.run(t, "client user add curl --can write 2>/dev/null"))
 		user.run(t, "alias curl='curl --silent --show-error --cacert "+ca[1]+" --oauth2-bearer "+password+"'")
@@ -62,8 +62,8 @@ func TestTheEncryptedTour(t *testing.T) {
 // lines. Then begin says what its user has to replace in all that follows.
 func tour(t *testing.T, flags string, start *strings.Replacer, begin func(first *terminalWindow, user shell) *strings.Replacer) {
 	t.Helper()
-	needsPorts(t)
-	program(t, "curl")
+	requireFixedPorts(t)
+	requireProgram(t, "curl")
 	readme := document(t, "README.md") + document(t, "docs/tour.md")
 	before := entries(t)
 	user := openShell(t, root, (*exec.Cmd).Start)
@@ -72,7 +72,7 @@ func tour(t *testing.T, flags string, start *strings.Replacer, begin func(first 
 	for _, b := range block.FindAllStringSubmatchIndex(readme, -1) {
 		switch kind, text := readme[b[2]:b[3]], readme[b[4]:b[5]]; kind {
 		case "text":
-			first.shows(t, text)
+			first.awaitLines(t, text)
 		case "go":
 			name := fileName.FindStringSubmatch(readme[:b[0]])
 			require.NotNil(t, name, "the line above a file says how to name it")
@@ -84,17 +84,17 @@ func tour(t *testing.T, flags string, start *strings.Replacer, begin func(first 
 				if strings.HasPrefix(command, "go run ./deploy/local") {
 					first = openTerminal(t, command+flags)
 					// The node that starts first may be alone for long enough to become the primary.
-					first.shows(t, strings.Replace(start.Replace(prints), "app1 is the primary", "… is the primary", 1))
+					first.awaitLines(t, strings.Replace(start.Replace(prints), "app1 is the primary", "… is the primary", 1))
 					continue
 				}
 				if strings.HasPrefix(command, "alias client=") {
 					user.check(t, command, prints)
 					here = begin(&first, user)
-					user.steadies(t)
+					user.stabilize(t)
 					continue
 				}
 				if !killed { // the commands after a kill must work without a standby
-					user.awaitsStandbys(t)
+					user.awaitStandbys(t)
 				}
 				if command == "client -kill-primary" || strings.HasPrefix(command, "client node kill ") {
 					first.skip(t)
@@ -104,16 +104,16 @@ func tour(t *testing.T, flags string, start *strings.Replacer, begin func(first 
 			}
 		}
 	}
-	user.seesOnlyTheSample(t)
+	user.requireOnlySampleKeys(t)
 	require.NotRegexp(t, `request failed|requests, [1-9][\d,]* failed`, first.text(t))
 	require.Equal(t, before, entries(t), "the tour leaves nothing in the repository")
 }
 
-// needsPorts skips a test that uses the ports of README.md where others may have them.
-func needsPorts(t *testing.T) {
+// requireFixedPorts skips a test that uses the ports of README.md where others may have them.
+func requireFixedPorts(t *testing.T) {
 	t.Helper()
-	if unisolated != nil {
-		t.Skipf("the ports of README.md may be in use: %s", unisolated)
+	if errNoNamespaces != nil {
+		t.Skipf("the ports of README.md may be in use: %s", errNoNamespaces)
 	}
 }
 
@@ -140,9 +140,9 @@ func entries(t *testing.T) (names []string) {
 // no request failed.
 var varying = regexp.MustCompile(`"[^"]*"|, 0 failed|…|\b\d[\d.:]*(?:,\d{3})*|  +`)
 
-// printed returns a pattern for lines of README.md. A number may be another one, a gap
+// outputPattern returns a pattern for lines of README.md. A number may be another one, a gap
 // between columns may be wider, and "…" stands for anything.
-func printed(lines string) string {
+func outputPattern(lines string) string {
 	var pattern strings.Builder
 	for line := range strings.Lines(lines) {
 		if strings.TrimSpace(line) == "…" {
@@ -218,19 +218,19 @@ func (w *terminalWindow) skip(t *testing.T) {
 	w.seen = strings.LastIndex(w.text(t), "\n") + 1
 }
 
-// shows waits until the terminal has shown the lines, in any order: they come from several processes.
-func (w *terminalWindow) shows(t *testing.T, lines string) {
+// awaitLines waits until the terminal has shown the lines, in any order: they come from several processes.
+func (w *terminalWindow) awaitLines(t *testing.T, lines string) {
 	t.Helper()
 	for line := range strings.Lines(lines) {
-		w.finds(t, `(?m)^`+printed(line))
+		w.awaitMatch(t, `(?m)^`+outputPattern(line))
 	}
 }
 
-// finds waits until the terminal has shown what fits a pattern, and returns its groups.
-func (w *terminalWindow) finds(t *testing.T, expected string) []string {
+// awaitMatch waits until the terminal has shown what fits a pattern, and returns its groups.
+func (w *terminalWindow) awaitMatch(t *testing.T, expected string) []string {
 	t.Helper()
 	pattern := regexp.MustCompile(expected)
-	for end := time.Now().Add(launchWithin); ; time.Sleep(20 * time.Millisecond) {
+	for end := time.Now().Add(launchTimeout); ; time.Sleep(20 * time.Millisecond) {
 		text := w.text(t)[w.seen:]
 		if groups := pattern.FindStringSubmatch(text); groups != nil {
 			return groups
@@ -239,8 +239,8 @@ func (w *terminalWindow) finds(t *testing.T, expected string) []string {
 	}
 }
 
-// launchWithin only ends a test that hangs. The launcher may have to compile, beside other tests.
-const launchWithin = 2 * time.Minute
+// launchTimeout only ends a test that hangs. The launcher may have to compile, beside other tests.
+const launchTimeout = 2 * time.Minute
 
 // shell is where the reader types commands.
 type shell struct {
@@ -287,8 +287,8 @@ func (s shell) run(t *testing.T, command string) string {
 // names no failover for a moment after each pause of the monitor.
 func (s shell) check(t *testing.T, command, prints string) {
 	t.Helper()
-	pattern := regexp.MustCompile(`^` + printed(prints) + `\n?$`)
-	for end := time.Now().Add(soon); ; time.Sleep(50 * time.Millisecond) {
+	pattern := regexp.MustCompile(`^` + outputPattern(prints) + `\n?$`)
+	for end := time.Now().Add(requestTimeout); ; time.Sleep(50 * time.Millisecond) {
 		out := delayed.ReplaceAllString(s.run(t, command), "")
 		if pattern.MatchString(out) {
 			return
@@ -301,19 +301,19 @@ func (s shell) check(t *testing.T, command, prints string) {
 // delayed finds the notice of a client whose request takes long.
 var delayed = regexp.MustCompile(`(?m)^client: .*; retrying for up to \w+\n`)
 
-// steadies makes app1 the primary, and gives the heartbeats of a busy machine more time. The expiry must stay
+// stabilize makes app1 the primary, and gives the heartbeats of a busy machine more time. The expiry must stay
 // short: after each pause of its own, the monitor decides nothing for that long.
-func (s shell) steadies(t *testing.T) {
+func (s shell) stabilize(t *testing.T) {
 	t.Helper()
 	s.check(t, "client config set heartbeat-expiry=600ms >/dev/null", "")
-	s.awaitsStandbys(t)
+	s.awaitStandbys(t)
 	s.check(t, "client switchover --to app1 >/dev/null", "")
 }
 
-// awaitsStandbys waits until every map could fail over. A reader types slowly enough for that.
-func (s shell) awaitsStandbys(t *testing.T) {
+// awaitStandbys waits until every map could fail over. A reader types slowly enough for that.
+func (s shell) awaitStandbys(t *testing.T) {
 	t.Helper()
-	for end := time.Now().Add(soon); ; time.Sleep(50 * time.Millisecond) {
+	for end := time.Now().Add(requestTimeout); ; time.Sleep(50 * time.Millisecond) {
 		out := s.run(t, "client map list -o json")
 		var all []wire.MapStatus
 		err := json.Unmarshal([]byte(out), &all)
@@ -324,8 +324,8 @@ func (s shell) awaitsStandbys(t *testing.T) {
 	}
 }
 
-// seesOnlyTheSample checks that primary and standby print the same, and only keys of the sample record.
-func (s shell) seesOnlyTheSample(t *testing.T) {
+// requireOnlySampleKeys checks that primary and standby print the same, and only keys of the sample record.
+func (s shell) requireOnlySampleKeys(t *testing.T) {
 	t.Helper()
 	text, err := os.ReadFile(filepath.Join(root, "deploy/internal/cluster/profile.json"))
 	require.NoError(t, err)

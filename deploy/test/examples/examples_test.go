@@ -32,7 +32,7 @@ import (
 // sources is the directory of the examples.
 const sources = "../../../pkg/understudy/examples/"
 
-func TestEachHasUnder100Lines(t *testing.T) {
+func TestExamples_AreUnder100Lines(t *testing.T) {
 	for _, file := range []string{"shop/main.go", "queue/main.go", "leader/main.go", "config/follow.py"} {
 		text, err := os.ReadFile(sources + file)
 		require.NoError(t, err)
@@ -51,7 +51,7 @@ type fixture struct {
 type example func(*testing.T, *fixture) (after func(*testing.T))
 
 // All examples are at work when the primary is killed.
-func TestThroughAFailover(t *testing.T) {
+func TestExamples_SurviveFailover(t *testing.T) {
 	testsize.FullOnly(t)
 	build.DependOnSources(t)
 	bin, err := build.Programs(t.Context(), "./monitor", "./appnode", "./pkg/understudy/examples/shop", "./pkg/understudy/examples/queue", "./pkg/understudy/examples/leader")
@@ -132,8 +132,8 @@ func repeat(t *testing.T, step func(ctx context.Context, i int) error) (end func
 func shop(t *testing.T, f *fixture) func(*testing.T) {
 	jar, err := cookiejar.New(nil)
 	require.NoError(t, err)
-	visitor := &http.Client{Jar: jar, Timeout: patience}
-	ask := func(ctx context.Context, method, url string) (string, error) {
+	visitor := &http.Client{Jar: jar, Timeout: awaitTimeout}
+	send := func(ctx context.Context, method, url string) (string, error) {
 		request, _ := http.NewRequestWithContext(ctx, method, url, http.NoBody)
 		response, err := visitor.Do(request)
 		if err != nil {
@@ -153,20 +153,20 @@ func shop(t *testing.T, f *fixture) func(*testing.T) {
 		require.NoError(t, err)
 		require.NoError(t, free.Close())
 		servers[i], carts[i] = f.start(t, "shop", "-listen", free.Addr().String()), "http://"+free.Addr().String()+"/cart"
-		await(t, "the shop answers", func() bool { cart, _ := ask(t.Context(), "GET", carts[i]); return cart == "{}\n" })
+		await(t, "the shop answers", func() bool { cart, _ := send(t.Context(), "GET", carts[i]); return cart == "{}\n" })
 	}
-	_, err = ask(t.Context(), "POST", carts[0]+"/pear")
+	_, err = send(t.Context(), "POST", carts[0]+"/pear")
 	require.NoError(t, err)
 	var ends [2]func(*testing.T) int
 	for i := range ends {
-		ends[i] = repeat(t, func(ctx context.Context, _ int) error { _, err := ask(ctx, "POST", carts[i]+"/apple"); return err })
+		ends[i] = repeat(t, func(ctx context.Context, _ int) error { _, err := send(ctx, "POST", carts[i]+"/apple"); return err })
 	}
 	return func(t *testing.T) {
 		apples := ends[0](t) + ends[1](t)
 		servers[0].signal(os.Kill)
-		_, err := ask(t.Context(), "POST", carts[1]+"/"+strings.Repeat("x", 4<<10))
+		_, err := send(t.Context(), "POST", carts[1]+"/"+strings.Repeat("x", 4<<10))
 		require.ErrorContains(t, err, "the cart is full")
-		cart, err := ask(t.Context(), "GET", carts[1])
+		cart, err := send(t.Context(), "GET", carts[1])
 		require.NoError(t, err)
 		require.JSONEq(t, fmt.Sprintf(`{"apple": %d, "pear": 1}`, apples), cart)
 		require.Len(t, f.list(t, "sessions/"), 1)
@@ -273,7 +273,7 @@ func leader(t *testing.T, f *fixture) func(*testing.T) {
 		}
 		var queue []understudy.Change
 		results, authors := "", map[string]bool{}
-		ctx, cancel := context.WithTimeout(t.Context(), patience)
+		ctx, cancel := context.WithTimeout(t.Context(), awaitTimeout)
 		defer cancel()
 		for event, err := range f.store.Watch(ctx, "", understudy.Since(began)) {
 			require.NoError(t, err)

@@ -11,8 +11,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// patience bounds each wait. It is long, for the machine may be busy.
-const patience = 90 * time.Second
+// awaitTimeout bounds each wait. It is long, for the machine may be busy.
+const awaitTimeout = 90 * time.Second
 
 // program is an example that runs.
 type program struct {
@@ -49,9 +49,9 @@ func (p *program) signal(s os.Signal) {
 	require.NoError(p.t, p.cmd.Process.Signal(s))
 }
 
-func await(t *testing.T, what string, holds func() bool) {
+func await(t *testing.T, what string, cond func() bool) {
 	t.Helper()
-	for end := time.Now().Add(patience); !holds(); time.Sleep(20 * time.Millisecond) {
+	for end := time.Now().Add(awaitTimeout); !cond(); time.Sleep(20 * time.Millisecond) {
 		require.True(t, time.Now().Before(end), "this never came to be: %s", what)
 	}
 }

@@ -34,7 +34,7 @@ const (
 
 // TestLimits_ContainOneCaller runs each cell of the table in package attack against a primary. The cells of
 // one way and caller share a cluster, whose start costs more than most of them. Work takes no time here, so
-// TestSmallMachines in package e2e tests that it causes no failover.
+// TestSmallMachines_StayWithinMemoryLimit in package e2e tests that it causes no failover.
 //
 // The test measures the heap of the whole process and lowers its limit of open files, so it must not run in parallel.
 func TestLimits_ContainOneCaller(t *testing.T) {
@@ -48,7 +48,7 @@ func TestLimits_ContainOneCaller(t *testing.T) {
 	o.monitor = func(o *monitor.Options) { o.Memory = attackedMemory }
 	o.node = func(_ string, o *appnode.Options) { o.Memory = attackedMemory }
 	for cells := range groups {
-		t.Run(fmt.Sprint(cells[0].Way, "/", cells[0].Caller), func(t *testing.T) {
+		t.Run(fmt.Sprint(cells[0].Protocol, "/", cells[0].Caller), func(t *testing.T) {
 			withCluster(t, o, func(t *testing.T, c *cluster) {
 				s := c.attackSetup()
 				var failures []error

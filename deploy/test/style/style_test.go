@@ -19,7 +19,7 @@ import (
 
 const root = "../../.."
 
-func TestAllSources(t *testing.T) {
+func TestStyle_AllSourcesConform(t *testing.T) {
 	build.DependOnSources(t)
 	var findings []string
 	for _, module := range []string{"pkg", "monitor", "appnode", "client", "deploy"} {
@@ -34,7 +34,7 @@ func TestAllSources(t *testing.T) {
 	require.Zero(t, len(findings), "%s", strings.Join(findings, "\n")) //nolint:testifylint // Empty would print one line
 }
 
-func TestEachRule(t *testing.T) {
+func TestStyle_RulesDetectViolations(t *testing.T) {
 	for source, want := range map[string]string{
 		"func (g *Registry) f() {}":                        "receiver g",
 		"func (r *Registry) f() {}":                        "",

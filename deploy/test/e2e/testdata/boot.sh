@@ -1,4 +1,4 @@
-# Makes the shell that reads it a machine of TestTheGuides, with the package installed. The shell is the first process
+# Makes the shell that reads it a machine of TestGuides_CommandsSucceed, with the package installed. The shell is the first process
 # of its namespaces. $shared is a directory of all machines, and has the programs.
 set -e # After a failed mount, no step may change the real /etc.
 hostname "$machine"

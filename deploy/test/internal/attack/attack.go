@@ -1,5 +1,5 @@
 // Package attack tries to exhaust a process, as an unauthenticated attacker or as a user's faulty client would. It has a
-// table of attacks: each [Way] into a process, for each [Resource], by each [Caller]. In each [Cell] another user must
+// table of attacks: each [Protocol] into a process, for each [Resource], by each [Caller]. In each [Cell] another user must
 // still be served. The users' cells do not aim at uncharged memory: SECURITY.md lists that as not defended.
 //
 // The package knows only addresses, passwords and the limits that docs/guarantees.md states. It works on any dial
@@ -7,7 +7,7 @@
 // outside: the memory, and that no failover happens.
 //
 // Read attack.go first. volley.go says how much is sent, and checks that it arrives. neighbour.go has the user who must
-// be served. A new protocol needs a file like rpc.go, and an entry in [Ways].
+// be served. A new protocol needs a file like rpc.go, and an entry in [Protocols].
 package attack
 
 import (
@@ -20,9 +20,9 @@ import (
 	"understudy.example/pkg/sys/quota"
 )
 
-// Ways returns the rows of the table.
-func Ways() []Way {
-	return []Way{httpWay(), grpcWay(), gatewayWay(), socketWay(), rpcWay(), handshakeWay()}
+// Protocols returns the rows of the table.
+func Protocols() []Protocol {
+	return []Protocol{httpProtocol(), grpcProtocol(), gatewayProtocol(), socketProtocol(), rpcProtocol(), handshakeProtocol()}
 }
 
 // Resource is what an attack tries to use up.
@@ -42,19 +42,19 @@ type Caller string
 
 // The attackers.
 const (
-	Stranger  Caller = "stranger"                // has no password, and one address
-	Strangers Caller = "stranger with addresses" // has no password, and several addresses
-	Reader    Caller = "reader"                  // a user who may read all maps
-	Writer    Caller = "writer"                  // a user who may write them
+	Anonymous          Caller = "stranger"                // has no password, and one address
+	MultiHostAnonymous Caller = "stranger with addresses" // has no password, and several addresses
+	Reader             Caller = "reader"                  // a user who may read all maps
+	Writer             Caller = "writer"                  // a user who may write them
 )
 
-// anonymousHosts is the number of addresses of [Strangers]. Each may take half of what the others leave, so many more
+// anonymousHosts is the number of addresses of [MultiHostAnonymous]. Each may take half of what the others leave, so many more
 // would fill the strangers' pool of calls. SECURITY.md says so.
 const anonymousHosts = 4
 
 // Cell is one attack.
 type Cell struct {
-	Way      Way
+	Protocol Protocol
 	Resource Resource
 	Caller   Caller
 }
@@ -67,10 +67,10 @@ func Resources() []Resource {
 // Table returns all cells. Those of one way and caller follow each other.
 func Table() []Cell {
 	var all []Cell
-	for _, way := range Ways() {
-		for _, caller := range []Caller{Stranger, Strangers, Reader, Writer} {
+	for _, protocol := range Protocols() {
+		for _, caller := range []Caller{Anonymous, MultiHostAnonymous, Reader, Writer} {
 			for _, resource := range Resources() {
-				all = append(all, Cell{way, resource, caller})
+				all = append(all, Cell{protocol, resource, caller})
 			}
 		}
 	}
@@ -91,7 +91,7 @@ func Find(names ...string) (found []Cell) {
 }
 
 // String returns the name of the cell, such as "rpc/large calls/reader".
-func (c Cell) String() string { return fmt.Sprintf("%s/%s/%s", c.Way, c.Resource, c.Caller) }
+func (c Cell) String() string { return fmt.Sprintf("%s/%s/%s", c.Protocol, c.Resource, c.Caller) }
 
 // Dial connects without encryption, like [net.Dialer.DialContext].
 type Dial func(ctx context.Context, network, address string) (net.Conn, error)
@@ -138,7 +138,7 @@ func (c Cell) Run(ctx context.Context, s Setup) error {
 	if s.Begin != nil {
 		s.Begin()
 	}
-	for _, v := range volleysFor(c.Resource) {
+	for _, v := range burstsFor(c.Resource) {
 		f := newFlood(c, s, v, since)
 		err := f.run(ctx)
 		if err == nil && f.overwrites() {
@@ -150,9 +150,9 @@ func (c Cell) Run(ctx context.Context, s Setup) error {
 			return fmt.Errorf("%s: %w", v.name, err)
 		}
 	}
-	if c.Resource == LargeCalls && c.Way.txn != nil {
-		c.Way.message = c.Way.txn
-		v := volley{"transactions that grow", growing, orderly, 0}
+	if c.Resource == LargeCalls && c.Protocol.txn != nil {
+		c.Protocol.message = c.Protocol.txn
+		v := burst{"transactions that grow", growing, orderly, 0}
 		if err := newFlood(c, s, v, since).run(ctx); err != nil {
 			return fmt.Errorf("%s: %w", v.name, err)
 		}
@@ -162,7 +162,7 @@ func (c Cell) Run(ctx context.Context, s Setup) error {
 
 // IsAnonymous reports whether the process cannot know the user of the attack.
 func (c Cell) IsAnonymous() bool {
-	return c.Caller == Stranger || c.Caller == Strangers || c.Way.beforeLogin
+	return c.Caller == Anonymous || c.Caller == MultiHostAnonymous || c.Protocol.beforeLogin
 }
 
 // Bound returns how many bytes of memory the attacker can make a process hold.

@@ -15,13 +15,13 @@ import (
 // etcdOps is the most conditions that a transaction of etcd may have.
 const etcdOps = 128
 
-func grpcWay() Way {
+func grpcProtocol() Protocol {
 	encode := func(request proto.Message) message {
 		m := etcdCall(request)
 		m.body = must(proto.Marshal(request))
 		return m
 	}
-	return Way{
+	return Protocol{
 		name: "gRPC", open: openGRPC, manyCalls: true, hasWindows: true,
 		login: func(password string) message { return encode(etcdLogin(password)) },
 		message: func(k kind, p parameters) message {
@@ -34,13 +34,13 @@ func grpcWay() Way {
 	}
 }
 
-func gatewayWay() Way {
+func gatewayProtocol() Protocol {
 	encode := func(request proto.Message) message {
 		m := etcdCall(request)
 		m.method, m.body = http.MethodPost, must(protojson.Marshal(request))
 		return m
 	}
-	return Way{
+	return Protocol{
 		name: "JSON gateway", open: openHTTP,
 		login: func(password string) message { return encode(etcdLogin(password)) },
 		message: func(k kind, p parameters) message {

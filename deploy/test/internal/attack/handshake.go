@@ -12,9 +12,9 @@ import (
 // recordHandshake is the first byte of a record of TLS that belongs to a handshake.
 const recordHandshake = 0x16
 
-// handshakeWay is the handshake of TLS. Each call is a ClientHello, and no handshake is ever finished.
-func handshakeWay() Way {
-	return Way{
+// handshakeProtocol is the handshake of TLS. Each call is a ClientHello, and no handshake is ever finished.
+func handshakeProtocol() Protocol {
+	return Protocol{
 		name: "TLS handshake", beforeLogin: true, message: handshakeMessage,
 		open: func(raw net.Conn, _ string) (conn, error) { return &handshakeConn{socket: raw}, nil },
 	}

@@ -11,7 +11,9 @@ import (
 	"strings"
 )
 
-func httpWay() Way { return Way{name: "HTTP", open: openHTTP, message: httpMessage, txn: httpTxn} }
+func httpProtocol() Protocol {
+	return Protocol{name: "HTTP", open: openHTTP, message: httpMessage, txn: httpTxn}
+}
 
 func httpMessage(k kind, p parameters) message {
 	switch k {

@@ -14,82 +14,82 @@ import (
 // neighbour is a well-behaved user. It never repeats a request, and never replaces a connection that it keeps open. So
 // every refusal and every closed connection shows.
 type neighbour struct {
-	ctx   context.Context
-	leave context.CancelFunc // closes all connections
-	setup Setup
-	ways  []Way           // HTTP, and the way of the attack
-	kept  map[string]conn // by the name of the way and the address
+	ctx        context.Context
+	leave      context.CancelFunc // closes all connections
+	setup      Setup
+	protocols  []Protocol      // HTTP, and the way of the attack
+	persistent map[string]conn // by the name of the way and the address
 }
 
-func newNeighbour(ctx context.Context, s Setup, attacked Way) *neighbour {
-	n := &neighbour{setup: s, ways: []Way{httpWay()}, kept: map[string]conn{}}
+func newNeighbour(ctx context.Context, s Setup, attacked Protocol) *neighbour {
+	n := &neighbour{setup: s, protocols: []Protocol{httpProtocol()}, persistent: map[string]conn{}}
 	n.ctx, n.leave = context.WithCancel(ctx)
-	if !attacked.beforeLogin && attacked.name != httpWay().name {
-		n.ways = append(n.ways, attacked)
+	if !attacked.beforeLogin && attacked.name != httpProtocol().name {
+		n.protocols = append(n.protocols, attacked)
 	}
 	return n
 }
 
-// visit uses the attacked process and the other one, in each way, on a connection that it keeps and on a new one.
-func (n *neighbour) visit() error {
+// probe uses the attacked process and the other one, in each way, on a connection that it keeps and on a new one.
+func (n *neighbour) probe() error {
 	timer := time.AfterFunc(n.setup.Timeout, n.leave)
 	defer timer.Stop()
 	for _, address := range []string{n.setup.Target, n.setup.Other} {
-		for _, way := range n.ways {
-			err := n.visitBy(way, address)
+		for _, protocol := range n.protocols {
+			err := n.probeProtocol(protocol, address)
 			if err != nil && n.ctx.Err() != nil {
 				err = fmt.Errorf("not within %s: %w", n.setup.Timeout, err)
 			}
 			if err != nil {
-				return fmt.Errorf("%s at %s: %w", way.name, address, err)
+				return fmt.Errorf("%s at %s: %w", protocol.name, address, err)
 			}
 		}
 	}
 	return nil
 }
 
-func (n *neighbour) visitBy(way Way, address string) error {
-	kept := n.kept[way.name+address]
-	if kept == nil { // The first connection is new, too.
-		c, err := way.connect(n.ctx, n.setup.From(0), address, n.setup.Neighbour)
+func (n *neighbour) probeProtocol(protocol Protocol, address string) error {
+	persistent := n.persistent[protocol.name+address]
+	if persistent == nil { // The first connection is new, too.
+		c, err := protocol.connect(n.ctx, n.setup.From(0), address, n.setup.Neighbour)
 		if err != nil {
 			return err
 		}
-		n.kept[way.name+address] = c
-		return use(way, c)
+		n.persistent[protocol.name+address] = c
+		return use(protocol, c)
 	}
-	if err := use(way, kept); err != nil {
+	if err := use(protocol, persistent); err != nil {
 		return fmt.Errorf("on an open connection: %w", err)
 	}
-	if err := n.logIn(way, address); err != nil {
+	if err := n.logIn(protocol, address); err != nil {
 		return fmt.Errorf("on a new connection: %w", err)
 	}
 	return nil
 }
 
 // logIn opens a connection, and makes the login of the protocol, or else a call with the password.
-func (n *neighbour) logIn(way Way, address string) error {
+func (n *neighbour) logIn(protocol Protocol, address string) error {
 	ctx, cancel := context.WithCancel(n.ctx)
 	defer cancel()
 	password := n.setup.Neighbour
-	if way.login != nil {
+	if protocol.login != nil {
 		password = ""
 	}
-	c, err := way.connect(ctx, n.setup.From(0), address, password)
+	c, err := protocol.connect(ctx, n.setup.From(0), address, password)
 	switch {
 	case err != nil:
 		return err
-	case way.login == nil:
-		return use(way, c)
+	case protocol.login == nil:
+		return use(protocol, c)
 	}
-	_, err = exchange(c, way.login(n.setup.Neighbour))
+	_, err = exchange(c, protocol.login(n.setup.Neighbour))
 	return err
 }
 
 // use writes and reads. Over HTTP it checks the value.
-func use(way Way, c conn) error {
-	if way.name != httpWay().name {
-		_, err := exchange(c, way.message(plain, parameters{writer: true, forward: true}))
+func use(protocol Protocol, c conn) error {
+	if protocol.name != httpProtocol().name {
+		_, err := exchange(c, protocol.message(plain, parameters{writer: true, forward: true}))
 		return err
 	}
 	const key = "attack/neighbour"
@@ -111,7 +111,7 @@ func use(way Way, c conn) error {
 func prepare(ctx context.Context, s Setup, r Resource) (since int64, err error) {
 	ctx, cancel := context.WithTimeout(ctx, arrivalTimeout)
 	defer cancel()
-	c, err := httpWay().connect(ctx, s.From(0), s.Target, s.Neighbour)
+	c, err := httpProtocol().connect(ctx, s.From(0), s.Target, s.Neighbour)
 	if err != nil {
 		return 0, err
 	}

@@ -22,11 +22,11 @@ type overwriter struct {
 // overwrites reports whether the value is overwritten between the calls of the volley.
 func (f *flood) overwrites() bool {
 	return f.setup.AfterOverwrites != nil && f.cell.Caller == Writer && !f.cell.IsAnonymous() &&
-		f.volley.manner == unread && f.volley.weight == largeBytes
+		f.burst.mode == unread && f.burst.weight == largeBytes
 }
 
 func newOverwriter(ctx context.Context, s Setup) (*overwriter, error) {
-	c, err := httpWay().connect(ctx, s.From(0), s.Target, s.Neighbour)
+	c, err := httpProtocol().connect(ctx, s.From(0), s.Target, s.Neighbour)
 	if err != nil {
 		return nil, fmt.Errorf("connect to overwrite the value: %w", err)
 	}
@@ -37,7 +37,7 @@ func newOverwriter(ctx context.Context, s Setup) (*overwriter, error) {
 func (f *flood) send(ctx context.Context, c conn, m message) error {
 	o := f.overwriter
 	if o == nil {
-		return c.send(m, f.volley.manner != unfinished)
+		return c.send(m, f.burst.mode != unfinished)
 	}
 	o.turn <- struct{}{}
 	defer func() { <-o.turn }()
@@ -55,7 +55,7 @@ func (f *flood) send(ctx context.Context, c conn, m message) error {
 	p := f.parameters
 	p.since, p.resume = revision-1, true
 	defer sleep(ctx, 5*time.Millisecond) // The process reads the value meanwhile.
-	return c.send(f.cell.Way.message(f.volley.kind, p), true)
+	return c.send(f.cell.Protocol.message(f.burst.kind, p), true)
 }
 
 // check waits for the present call, and returns an error if a write has failed. o may be nil.

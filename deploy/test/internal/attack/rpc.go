@@ -25,8 +25,8 @@ const (
 	rpcPart = 64 << 10
 )
 
-func rpcWay() Way {
-	return Way{name: "rpc", open: openRPC, message: rpcMessage, manyCalls: true}
+func rpcProtocol() Protocol {
+	return Protocol{name: "rpc", open: openRPC, message: rpcMessage, manyCalls: true}
 }
 
 func rpcMessage(k kind, p parameters) message {

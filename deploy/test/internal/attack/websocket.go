@@ -14,9 +14,9 @@ import (
 // socketBytes is just below the largest message on a WebSocket.
 const socketBytes = 16<<10 - 256
 
-// socketWay is a WebSocket for watches. Each call is a message that creates a watch.
-func socketWay() Way {
-	return Way{name: "WebSocket", open: openSocket, message: socketMessage, manyCalls: true, oneStream: true}
+// socketProtocol is a WebSocket for watches. Each call is a message that creates a watch.
+func socketProtocol() Protocol {
+	return Protocol{name: "WebSocket", open: openSocket, message: socketMessage, manyCalls: true, oneStream: true}
 }
 
 func socketMessage(k kind, p parameters) message {

@@ -17,15 +17,15 @@ import (
 
 // Cut selects the data that is held back. The zero Cut holds nothing back.
 type Cut struct {
-	Requests bool // what the dialling side sends, and the dialling itself
-	Answers  bool // what the other side sends
+	Requests  bool // what the dialling side sends, and the dialling itself
+	Responses bool // what the other side sends
 	// ResponsesAfter, if not 0, holds the answers of each connection after about
 	// so many bytes.
 	ResponsesAfter int64
 }
 
 // Both returns a Cut of both directions.
-func Both() Cut { return Cut{Requests: true, Answers: true} }
+func Both() Cut { return Cut{Requests: true, Responses: true} }
 
 // Forwarder carries connections to one address. Its methods may be called
 // concurrently.
@@ -77,11 +77,11 @@ func (f *Forwarder) Set(kind string, c Cut) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.cuts[kind] = c
-	f.tell()
+	f.notifyLocked()
 }
 
-// tell wakes the goroutines that wait for a change. mu is held.
-func (f *Forwarder) tell() {
+// notifyLocked wakes the goroutines that wait for a change. mu is held.
+func (f *Forwarder) notifyLocked() {
 	close(f.changed)
 	f.changed = make(chan struct{})
 }
@@ -94,7 +94,7 @@ func (f *Forwarder) Abandon(kind string) {
 	for p := range f.pairs {
 		p.abandoned = p.abandoned || p.kind == kind
 	}
-	f.tell()
+	f.notifyLocked()
 }
 
 // Break closes both sides of all connections of a kind, and discards the data that was held back.
@@ -106,7 +106,7 @@ func (f *Forwarder) Break(kind string) {
 			p.reset()
 		}
 	}
-	f.tell()
+	f.notifyLocked()
 }
 
 // Close stops the forwarder and closes all its connections.
@@ -139,24 +139,24 @@ func (f *Forwarder) accept() {
 		if err != nil {
 			return // the listener has been closed
 		}
-		f.work.Go(func() { f.carry(in) })
+		f.work.Go(func() { f.serve(in) })
 	}
 }
 
-// carry takes one connection to its end.
-func (f *Forwarder) carry(in net.Conn) {
+// serve takes one connection to its end.
+func (f *Forwarder) serve(in net.Conn) {
 	p := &pair{in: in}
-	if !f.enter(p) {
+	if !f.register(p) {
 		return
 	}
-	defer f.leave(p)
+	defer f.unregister(p)
 	reader := bufio.NewReader(in)
 	first, err := reader.ReadString('\n')
 	if err != nil {
 		return // it never said what it wants
 	}
-	f.name(p, f.classify(first))
-	if f.pass(p, func(c Cut) bool { return !c.Requests }) != nil {
+	f.setKind(p, f.classify(first))
+	if f.waitOpen(p, func(c Cut) bool { return !c.Requests }) != nil {
 		return
 	}
 	out, err := new(net.Dialer).DialContext(f.ctx, "tcp", f.target)
@@ -169,7 +169,7 @@ func (f *Forwarder) carry(in net.Conn) {
 	var back sync.WaitGroup
 	back.Go(func() {
 		var carried int64
-		f.copy(p, in, out, func(c Cut) bool { return !c.Answers && (c.ResponsesAfter == 0 || carried < c.ResponsesAfter) }, &carried)
+		f.copy(p, in, out, func(c Cut) bool { return !c.Responses && (c.ResponsesAfter == 0 || carried < c.ResponsesAfter) }, &carried)
 	})
 	f.copy(p, out, reader, func(c Cut) bool { return !c.Requests }, new(int64))
 	back.Wait()
@@ -179,12 +179,12 @@ func (f *Forwarder) carry(in net.Conn) {
 func (f *Forwarder) copy(p *pair, to net.Conn, from io.Reader, open func(Cut) bool, carried *int64) {
 	buf := make([]byte, 16<<10)
 	for {
-		if f.pass(p, open) != nil {
+		if f.waitOpen(p, open) != nil {
 			return
 		}
 		n, err := from.Read(buf)
 		// A cut that came during the read holds what was read, too.
-		if f.pass(p, open) != nil {
+		if f.waitOpen(p, open) != nil {
 			return
 		}
 		if n > 0 {
@@ -204,8 +204,8 @@ func (f *Forwarder) copy(p *pair, to net.Conn, from io.Reader, open func(Cut) bo
 	}
 }
 
-// pass waits until the cut of its kind lets a direction of a pair through.
-func (f *Forwarder) pass(p *pair, open func(Cut) bool) error {
+// waitOpen waits until the cut of its kind lets a direction of a pair through.
+func (f *Forwarder) waitOpen(p *pair, open func(Cut) bool) error {
 	for {
 		f.mu.Lock()
 		c, changed, abandoned, broken := f.cuts[p.kind], f.changed, p.abandoned, p.broken
@@ -224,8 +224,8 @@ func (f *Forwarder) pass(p *pair, open func(Cut) bool) error {
 	}
 }
 
-// enter notes a connection, so that Close finds it.
-func (f *Forwarder) enter(p *pair) bool {
+// register notes a connection, so that Close finds it.
+func (f *Forwarder) register(p *pair) bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if f.ctx.Err() != nil {
@@ -236,7 +236,7 @@ func (f *Forwarder) enter(p *pair) bool {
 	return true
 }
 
-func (f *Forwarder) name(p *pair, kind string) {
+func (f *Forwarder) setKind(p *pair, kind string) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	p.kind = kind
@@ -250,7 +250,7 @@ func (f *Forwarder) connected(p *pair, out net.Conn) bool {
 	return f.ctx.Err() == nil && !p.broken
 }
 
-func (f *Forwarder) leave(p *pair) {
+func (f *Forwarder) unregister(p *pair) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	delete(f.pairs, p)

@@ -65,13 +65,13 @@ func dial(t *testing.T, f *Forwarder) *clientConn {
 	return &clientConn{t, c, bufio.NewReader(c)}
 }
 
-func (c *clientConn) say(line string) {
+func (c *clientConn) send(line string) {
 	c.t.Helper()
 	_, err := fmt.Fprintln(c.conn, line)
 	require.NoError(c.t, err)
 }
 
-func (c *clientConn) hear(want string) {
+func (c *clientConn) expect(want string) {
 	c.t.Helper()
 	require.NoError(c.t, c.conn.SetReadDeadline(time.Now().Add(5*time.Second)))
 	got, err := c.in.ReadString('\n')
@@ -79,15 +79,15 @@ func (c *clientConn) hear(want string) {
 	require.Equal(c.t, want+"\n", got)
 }
 
-// silent waits for a moment in which a byte would have come.
-func (c *clientConn) silent() {
+// expectNothing waits for a moment in which a byte would have come.
+func (c *clientConn) expectNothing() {
 	c.t.Helper()
 	require.NoError(c.t, c.conn.SetReadDeadline(time.Now().Add(30*time.Millisecond)))
 	_, err := c.in.ReadByte()
 	require.ErrorIs(c.t, err, os.ErrDeadlineExceeded)
 }
 
-func (c *clientConn) ended() {
+func (c *clientConn) expectClosed() {
 	c.t.Helper()
 	require.NoError(c.t, c.conn.SetReadDeadline(time.Now().Add(5*time.Second)))
 	_, err := c.in.ReadByte()
@@ -95,108 +95,108 @@ func (c *clientConn) ended() {
 	require.NotErrorIs(c.t, err, os.ErrDeadlineExceeded, "the connection is still open")
 }
 
-func TestCutsHoldOneKindInOneDirection(t *testing.T) {
+func TestCut_BlocksOneKindAndDirection(t *testing.T) {
 	f := listen(t, echo(t))
 	peer, monitor := dial(t, f), dial(t, f)
-	peer.say("peer 1")
-	peer.hear("echo peer 1")
-	monitor.say("monitor 1")
-	monitor.hear("echo monitor 1")
+	peer.send("peer 1")
+	peer.expect("echo peer 1")
+	monitor.send("monitor 1")
+	monitor.expect("echo monitor 1")
 
 	f.Set("peer", Cut{Requests: true})
-	peer.say("2")
-	monitor.say("2")
-	monitor.hear("echo 2")
-	peer.silent()
-	f.Set("peer", Cut{Answers: true})
-	peer.silent()
+	peer.send("2")
+	monitor.send("2")
+	monitor.expect("echo 2")
+	peer.expectNothing()
+	f.Set("peer", Cut{Responses: true})
+	peer.expectNothing()
 	f.Set("peer", Cut{})
-	peer.hear("echo 2")
+	peer.expect("echo 2")
 
 	f.Set("peer", Both())
 	late := dial(t, f) // it connects, and nobody answers
-	late.say("peer 1")
-	late.silent()
+	late.send("peer 1")
+	late.expectNothing()
 	f.Set("peer", Cut{})
-	late.hear("echo peer 1")
+	late.expect("echo peer 1")
 }
 
-func TestAnswersAreHeldAfterSomeBytes(t *testing.T) {
+func TestCut_BlocksResponsesAfterLimit(t *testing.T) {
 	f := listen(t, echo(t))
 	f.Set("peer", Cut{ResponsesAfter: 10})
 	k := dial(t, f)
-	k.say("peer 1")
-	k.hear("echo peer 1")
-	k.say("2")
-	k.silent()
+	k.send("peer 1")
+	k.expect("echo peer 1")
+	k.send("2")
+	k.expectNothing()
 	f.Set("peer", Cut{})
-	k.hear("echo 2")
+	k.expect("echo 2")
 }
 
-func TestBreakLosesWhatIsHeld(t *testing.T) {
+func TestBreak_DiscardsBlockedData(t *testing.T) {
 	f := listen(t, echo(t))
 	peer, monitor := dial(t, f), dial(t, f)
-	peer.say("peer 1")
-	peer.hear("echo peer 1")
-	monitor.say("monitor 1")
-	monitor.hear("echo monitor 1")
+	peer.send("peer 1")
+	peer.expect("echo peer 1")
+	monitor.send("monitor 1")
+	monitor.expect("echo monitor 1")
 	f.Set("peer", Both())
-	peer.say("lost")
+	peer.send("lost")
 	late := dial(t, f)
-	late.say("peer 1")
-	late.silent()
+	late.send("peer 1")
+	late.expectNothing()
 	f.Break("peer")
 	f.Set("peer", Cut{})
-	peer.ended()
-	late.ended()
-	monitor.say("2")
-	monitor.hear("echo 2")
+	peer.expectClosed()
+	late.expectClosed()
+	monitor.send("2")
+	monitor.expect("echo 2")
 }
 
-func TestWhatIsAbandonedStaysOpenAndSilent(t *testing.T) {
+func TestAbandon_LeavesConnectionHalfOpen(t *testing.T) {
 	f := listen(t, echo(t))
 	peer, monitor := dial(t, f), dial(t, f)
-	peer.say("peer 1")
-	peer.hear("echo peer 1")
-	monitor.say("monitor 1")
-	monitor.hear("echo monitor 1")
+	peer.send("peer 1")
+	peer.expect("echo peer 1")
+	monitor.send("monitor 1")
+	monitor.expect("echo monitor 1")
 	f.Abandon("peer")
-	peer.say("2")
-	peer.silent()
+	peer.send("2")
+	peer.expectNothing()
 	f.Set("peer", Cut{})
-	peer.silent()
-	monitor.say("2")
-	monitor.hear("echo 2")
+	peer.expectNothing()
+	monitor.send("2")
+	monitor.expect("echo 2")
 	fresh := dial(t, f)
-	fresh.say("peer 1")
-	fresh.hear("echo peer 1")
+	fresh.send("peer 1")
+	fresh.expect("echo peer 1")
 }
 
-func TestTheEndOfOneSideIsPassedOn(t *testing.T) {
+func TestForwarder_PropagatesHalfClose(t *testing.T) {
 	f := listen(t, echo(t))
 	k := dial(t, f)
-	k.say("peer 1")
-	k.hear("echo peer 1")
+	k.send("peer 1")
+	k.expect("echo peer 1")
 	require.NoError(t, k.conn.(*net.TCPConn).CloseWrite())
-	k.ended()
+	k.expectClosed()
 }
 
-func TestATargetThatIsGone(t *testing.T) {
+func TestForwarder_ClosesWhenTargetIsDown(t *testing.T) {
 	k := dial(t, listen(t, "127.0.0.1:1")) // the port of a closed listener may be given to another
-	k.say("peer 1")
-	k.ended()
+	k.send("peer 1")
+	k.expectClosed()
 }
 
-func TestCloseEndsWhatIsHeld(t *testing.T) {
+func TestClose_ClosesBlockedConnections(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	f, err := Listen(ctx, echo(t), kind)
 	require.NoError(t, err)
 	cancel() // it outlives the caller's context
 	f.Set("peer", Both())
-	k, dumb := dial(t, f), dial(t, f)
-	k.say("peer 1")
-	dumb.silent()
+	k, idle := dial(t, f), dial(t, f)
+	k.send("peer 1")
+	idle.expectNothing()
 	require.NoError(t, f.Close())
-	k.ended()
-	dumb.ended()
+	k.expectClosed()
+	idle.expectClosed()
 }

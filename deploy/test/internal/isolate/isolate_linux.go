@@ -25,7 +25,7 @@ func start(wanted bool, run func(missing error) int) int {
 	case !again && !wanted:
 		return run(errors.New("it was asked not to be"))
 	case !again:
-		return repeat(home, run)
+		return reexec(home, run)
 	case from == home:
 		return run(fmt.Errorf("it was to have left %s and is still there", home))
 	}
@@ -45,8 +45,8 @@ func network() (string, error) {
 	return name, nil
 }
 
-// repeat starts this program again in new namespaces and waits for it.
-func repeat(home string, run func(missing error) int) int {
+// reexec starts this program again in new namespaces and waits for it.
+func reexec(home string, run func(missing error) int) int {
 	// The child is killed when the thread that started it ends.
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
@@ -54,7 +54,7 @@ func repeat(home string, run func(missing error) int) int {
 	cmd.Args[0] = os.Args[0]
 	cmd.Env = append(os.Environ(), marker+"="+home)
 	cmd.Stdin, cmd.Stdout, cmd.Stderr = os.Stdin, os.Stdout, os.Stderr
-	cmd.SysProcAttr = apart()
+	cmd.SysProcAttr = namespaceAttr()
 	if err := cmd.Start(); err != nil {
 		return run(fmt.Errorf("this system does not let uid %d make network and mount namespaces: %w", os.Getuid(), err))
 	}
@@ -65,9 +65,9 @@ func repeat(home string, run func(missing error) int) int {
 	return cmd.ProcessState.ExitCode()
 }
 
-// apart puts a child on a network and into mounts of its own; who is not root
+// namespaceAttr puts a child on a network and into mounts of its own; who is not root
 // needs a user namespace for that, and is root in it.
-func apart() *syscall.SysProcAttr {
+func namespaceAttr() *syscall.SysProcAttr {
 	attr := &syscall.SysProcAttr{
 		Pdeathsig:    syscall.SIGKILL,
 		Unshareflags: syscall.CLONE_NEWNET | syscall.CLONE_NEWNS,

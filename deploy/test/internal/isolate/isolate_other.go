@@ -4,10 +4,10 @@ package isolate
 
 import "errors"
 
-var errNotHere = errors.New("this system has no namespaces: Linux has")
+var errUnsupported = errors.New("this system has no namespaces: Linux has")
 
-func start(_ bool, run func(missing error) int) int { return run(errNotHere) }
+func start(_ bool, run func(missing error) int) int { return run(errUnsupported) }
 
-func mount(string, int64) error { return errNotHere }
+func mount(string, int64) error { return errUnsupported }
 
-func unmount(string) error { return errNotHere }
+func unmount(string) error { return errUnsupported }

@@ -23,7 +23,7 @@ const outside = "OUTSIDE_IS"
 
 func TestMain(m *testing.M) {
 	if home := os.Getenv(outside); home != "" {
-		os.Exit(play(home))
+		os.Exit(childMain(home))
 	}
 	os.Exit(Main(true, func(err error) int {
 		missing = err
@@ -31,8 +31,8 @@ func TestMain(m *testing.M) {
 	}))
 }
 
-// play tells by its exit code what has become of the program.
-func play(home string) int {
+// childMain tells by its exit code what has become of the program.
+func childMain(home string) int {
 	wanted := os.Getenv("WANTED") != ""
 	return Main(wanted, func(err error) int {
 		here, _ := network() // "" is no network
@@ -64,30 +64,30 @@ func run(t *testing.T, env ...string) int {
 	return exit.ExitCode()
 }
 
-func needed(t *testing.T) {
+func requireNamespaces(t *testing.T) {
 	t.Helper()
 	if missing != nil {
 		t.Skipf("there are no namespaces for this test: %v", missing)
 	}
 }
 
-func TestAProgramLeavesItsNetwork(t *testing.T) {
-	needed(t)
+func TestIsolation_EntersNewNamespace(t *testing.T) {
+	requireNamespaces(t)
 	require.Equal(t, codeIsolated, run(t, "WANTED=1"))
 }
 
-func TestUnlessItIsAskedNotTo(t *testing.T) {
+func TestIsolation_CanBeDisabled(t *testing.T) {
 	require.Equal(t, codeAsBefore, run(t))
 }
 
-func TestAProgramThatHasNotLeftIsNotIsolated(t *testing.T) {
+func TestIsolation_DetectsUnchangedNamespace(t *testing.T) {
 	home, err := network()
 	require.NoError(t, err)
 	require.Equal(t, codeAsBefore, run(t, "WANTED=1", marker+"="+home))
 }
 
-func TestTheLoopbackOfTheNetworkIsUp(t *testing.T) {
-	needed(t)
+func TestIsolation_BringsLoopbackUp(t *testing.T) {
+	requireNamespaces(t)
 	require.NotContains(t, os.Environ(), marker)
 	flags, err := os.ReadFile("/sys/class/net/lo/flags")
 	if err == nil && len(flags) > 0 { // sysfs may still show the old network
@@ -99,8 +99,8 @@ func TestTheLoopbackOfTheNetworkIsUp(t *testing.T) {
 	require.NoError(t, unix.Connect(fd, &unix.SockaddrInet4{Port: 9, Addr: [4]byte{127, 0, 0, 1}}))
 }
 
-func TestASmallDiskIsFullAtItsSize(t *testing.T) {
-	needed(t)
+func TestMount_EnforcesSize(t *testing.T) {
+	requireNamespaces(t)
 	dir := t.TempDir()
 	beside := filepath.Join(dir, "before")
 	require.NoError(t, os.WriteFile(beside, []byte("x"), 0o600))

@@ -34,21 +34,21 @@ func (l *Ledger) ours(key string) bool {
 }
 
 func (w *writer) checkChain(have map[string]wire.Item) {
-	it, there := have[w.chainKey()]
+	it, exists := have[w.chainKey()]
 	delete(have, w.chainKey())
 	switch {
-	case !there && w.chain == 0:
-		w.open = 0
-	case !there:
+	case !exists && w.chain == 0:
+		w.pending = 0
+	case !exists:
 		w.ledger.violate("%s: value %d was acknowledged, and the key is gone", w.chainKey(), w.chain)
-	case w.open != 0 && value(it) == w.ledger.value(w.open):
-		w.chain, w.etag, w.open = w.open, it.ETag, 0
+	case w.pending != 0 && value(it) == w.ledger.value(w.pending):
+		w.chain, w.etag, w.pending = w.pending, it.ETag, 0
 	case value(it) != w.ledger.value(w.chain):
 		w.ledger.violate("%s: value %d was acknowledged, and %q is there", w.chainKey(), w.chain, value(it))
 	case it.ETag != w.etag:
 		w.ledger.violate("%s: value %d was written at %s, and again at %s", w.chainKey(), w.chain, w.etag, it.ETag)
 	default:
-		w.open = 0
+		w.pending = 0
 	}
 }
 
@@ -56,9 +56,9 @@ func (w *writer) checkEntry(e *entry, have map[string]wire.Item) {
 	found := 0
 	etag := e.etag
 	for _, key := range e.keys {
-		it, there := have[key]
+		it, exists := have[key]
 		delete(have, key)
-		if !there {
+		if !exists {
 			continue
 		}
 		found++
@@ -73,14 +73,14 @@ func (w *writer) checkEntry(e *entry, have map[string]wire.Item) {
 	switch {
 	case found != 0 && found != len(e.keys):
 		w.ledger.violate("%s: half of the write is there", strings.Join(e.keys, " and "))
-	case found == 0 && e.fate == applied:
+	case found == 0 && e.outcome == applied:
 		w.ledger.violate("%s was acknowledged or seen, and is gone", strings.Join(e.keys, " and "))
-	case found != 0 && e.fate == absent:
+	case found != 0 && e.outcome == absent:
 		w.ledger.violate("%s was not there before, and has come back", strings.Join(e.keys, " and "))
 	}
-	e.etag, e.fate = etag, applied
+	e.etag, e.outcome = etag, applied
 	if found == 0 {
-		e.fate = absent
+		e.outcome = absent
 	}
 }
 

@@ -26,11 +26,11 @@ const (
 type verdict uint8
 
 const (
-	done     verdict = iota // applied, or read
-	rejected                // certainly not applied: it may be sent again
-	unsure                  // the outcome is unknown
-	failed                  // a condition does not hold, or there is no such key
-	strange                 // an answer that should not be
+	done       verdict = iota // applied, or read
+	rejected                  // certainly not applied: it may be sent again
+	unsure                    // the outcome is unknown
+	failed                    // a condition does not hold, or there is no such key
+	unexpected                // an answer that should not be
 )
 
 // response is how one attempt ended.
@@ -59,7 +59,7 @@ func (l *Ledger) once(req request) response {
 	})
 	r, err := http.NewRequestWithContext(ctx, req.method, l.opts.Target+req.path, strings.NewReader(req.body))
 	if err != nil {
-		return response{verdict: strange, why: err.Error()}
+		return response{verdict: unexpected, why: err.Error()}
 	}
 	for k, v := range req.header {
 		r.Header.Set(k, v)
@@ -101,24 +101,24 @@ func classify(res *http.Response, body []byte) verdict {
 	case code.Meaning().Retryable:
 		return rejected
 	}
-	return strange
+	return unexpected
 }
 
-// insist repeats a request while it is refused, until ctx ends; then the last
+// retry repeats a request while it is refused, until ctx ends; then the last
 // refusal is returned.
-func (l *Ledger) insist(ctx context.Context, req request) response {
+func (l *Ledger) retry(ctx context.Context, req request) response {
 	for {
 		calls := l.begin(req)
 		a := l.once(req)
 		settle(calls, a)
-		if a.verdict == strange {
+		if a.verdict == unexpected {
 			l.violate("%s %s: %s", req.method, req.path, a.why)
 		}
 		if a.verdict == unsure && req.method == http.MethodGet {
 			a.verdict = rejected // a read may be repeated
 		}
 		if a.verdict == rejected || a.verdict == unsure {
-			l.told(a.verdict == unsure)
+			l.countFailure(a.verdict == unsure)
 		}
 		if a.verdict != rejected {
 			return a

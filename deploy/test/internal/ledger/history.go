@@ -42,21 +42,21 @@ func numberIn(value string) string {
 	return n
 }
 
-// begun is an attempt in the history.
-type begun struct {
+// pendingCall is an attempt in the history.
+type pendingCall struct {
 	kind history.Kind
 	*history.Call
 }
 
-func (l *Ledger) begin(req request) (calls []begun) {
+func (l *Ledger) begin(req request) (calls []pendingCall) {
 	for _, op := range req.ops {
-		calls = append(calls, begun{op.Kind, l.history.Begin(op)})
+		calls = append(calls, pendingCall{op.Kind, l.history.Begin(op)})
 	}
 	return calls
 }
 
 // settle enters what an attempt was told.
-func settle(calls []begun, a response) {
+func settle(calls []pendingCall, a response) {
 	for _, c := range calls {
 		switch {
 		case a.verdict == done && c.kind == history.Read:
@@ -75,14 +75,14 @@ func settle(calls []begun, a response) {
 
 // checkHistory ends the history with the content of the map, checks that it is linearizable, and begins a new one.
 func (l *Ledger) checkHistory(items []wire.Item) {
-	there := map[string]string{}
+	exists := map[string]string{}
 	for _, it := range items {
 		if l.ours(it.Key) {
-			there[it.Key] = numberIn(value(it))
+			exists[it.Key] = numberIn(value(it))
 		}
 	}
 	for _, key := range l.history.Keys() {
-		l.history.Begin(history.Operation{Kind: history.Read, Key: key}).Shown(there[key])
+		l.history.Begin(history.Operation{Kind: history.Read, Key: key}).Shown(exists[key])
 	}
 	v := l.history.Check(checkTimeout)
 	for _, finding := range v.Broken {
@@ -94,7 +94,7 @@ func (l *Ledger) checkHistory(items []wire.Item) {
 	l.mu.Unlock()
 	begin := map[string]string{}
 	for _, w := range l.writers {
-		begin[w.chainKey()] = there[w.chainKey()]
+		begin[w.chainKey()] = exists[w.chainKey()]
 	}
 	l.history = history.New(begin)
 }

@@ -131,8 +131,8 @@ func (l *Ledger) acknowledged(node, revision string) {
 	l.ackers[at] = node
 }
 
-// told counts an answer that is no success.
-func (l *Ledger) told(unknown bool) {
+// countFailure counts an answer that is no success.
+func (l *Ledger) countFailure(unknown bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if unknown {

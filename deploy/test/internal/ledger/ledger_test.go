@@ -29,18 +29,18 @@ type fakeServer struct {
 	writes int
 	each   map[string]int // the writes of each writer
 	node   string
-	// lie is asked before every write; it may apply it by calling apply, and
+	// fault is asked before every write; it may apply it by calling apply, and
 	// answers it unless it returns false.
-	lie func(s *fakeServer, w http.ResponseWriter, writes int, apply func()) (honest bool)
+	fault func(s *fakeServer, w http.ResponseWriter, writes int, apply func()) (honest bool)
 	// stale has every read answered from what was there before the last write of
 	// its key.
 	stale  bool
 	before map[string]wire.Item
 }
 
-func open(t *testing.T, lie func(*fakeServer, http.ResponseWriter, int, func()) bool) (*fakeServer, *Ledger) {
+func open(t *testing.T, fault func(*fakeServer, http.ResponseWriter, int, func()) bool) (*fakeServer, *Ledger) {
 	t.Helper()
-	s := &fakeServer{items: map[string]wire.Item{}, before: map[string]wire.Item{}, each: map[string]int{}, node: "app1", lie: lie}
+	s := &fakeServer{items: map[string]wire.Item{}, before: map[string]wire.Item{}, each: map[string]int{}, node: "app1", fault: fault}
 	server := httptest.NewServer(s)
 	t.Cleanup(server.Close)
 	return s, New(Options{Target: server.URL, Writers: 2, Prefix: "p/", Padding: 10})
@@ -54,17 +54,17 @@ func (f *fakeServer) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	if f.stale && r.Method == http.MethodGet {
 		items = f.before
 	}
-	it, there := items[key]
+	it, exists := items[key]
 	w.Header().Set(wire.HeaderNode, f.node)
 	switch {
-	case r.Method == http.MethodGet && !there:
+	case r.Method == http.MethodGet && !exists:
 		web.WriteError(w, problem.Errorf(problem.NotFound, "no"))
 		return
 	case r.Method == http.MethodGet:
 		w.Header().Set("ETag", it.ETag)
 		_, _ = io.WriteString(w, *it.Value)
 		return
-	case r.Header.Get("If-Match") != "" && r.Header.Get("If-Match") != it.ETag, r.Header.Get("If-None-Match") != "" && there:
+	case r.Header.Get("If-Match") != "" && r.Header.Get("If-Match") != it.ETag, r.Header.Get("If-None-Match") != "" && exists:
 		web.WriteError(w, problem.Errorf(problem.PreconditionFailed, "no"))
 		return
 	}
@@ -81,13 +81,13 @@ func (f *fakeServer) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	apply := func() {
 		f.seq++
 		for k, v := range values {
-			if is, there := f.items[k]; there {
+			if is, exists := f.items[k]; exists {
 				f.before[k] = is
 			}
 			f.items[k] = wire.Item{Key: k, Value: &v, ETag: fmt.Sprintf(`"%d"`, f.seq)}
 		}
 	}
-	if f.lie != nil && !f.lie(f, w, f.writes, apply) {
+	if f.fault != nil && !f.fault(f, w, f.writes, apply) {
 		return
 	}
 	apply()
@@ -130,7 +130,7 @@ func write(t *testing.T, s *fakeServer, l *Ledger, n int) {
 	running.Wait()
 }
 
-func TestAnHonestServer(t *testing.T) {
+func TestLedger_AcceptsCorrectServer(t *testing.T) {
 	s, l := open(t, nil)
 	write(t, s, l, 50)
 	l.Check(s.list())
@@ -144,7 +144,7 @@ func TestAnHonestServer(t *testing.T) {
 	require.Zero(t, l.Counts().Undecided)
 }
 
-func TestAServerInTroubleThatIsHonest(t *testing.T) {
+func TestLedger_AcceptsReportedFailures(t *testing.T) {
 	s, l := open(t, func(_ *fakeServer, w http.ResponseWriter, n int, apply func()) bool {
 		switch n % 7 {
 		case 1:
@@ -171,13 +171,13 @@ func TestAServerInTroubleThatIsHonest(t *testing.T) {
 	require.Positive(t, l.Counts().Unknown)
 }
 
-func TestLiesAreFound(t *testing.T) {
-	at := func(n int, lie func(s *fakeServer, w http.ResponseWriter, apply func()) bool) func(*fakeServer, http.ResponseWriter, int, func()) bool {
+func TestLedger_DetectsIncorrectResponses(t *testing.T) {
+	at := func(n int, fault func(s *fakeServer, w http.ResponseWriter, apply func()) bool) func(*fakeServer, http.ResponseWriter, int, func()) bool {
 		return func(s *fakeServer, w http.ResponseWriter, now int, apply func()) bool {
-			return now != n || lie(s, w, apply)
+			return now != n || fault(s, w, apply)
 		}
 	}
-	for want, lie := range map[string]func(*fakeServer, http.ResponseWriter, int, func()) bool{
+	for want, fault := range map[string]func(*fakeServer, http.ResponseWriter, int, func()) bool{
 		"does not hold, and nobody else writes it": func(_ *fakeServer, w http.ResponseWriter, n int, apply func()) bool {
 			if n%5 == 0 { // applied in spite of a refusal
 				apply()
@@ -196,13 +196,13 @@ func TestLiesAreFound(t *testing.T) {
 			return false
 		}),
 	} {
-		s, l := open(t, lie)
+		s, l := open(t, fault)
 		write(t, s, l, 300)
 		require.True(t, slices.ContainsFunc(l.Violations(), func(v string) bool { return strings.Contains(v, want) }), "%s: %v", want, l.Violations())
 	}
 }
 
-func TestWhatTheMapMustNotBe(t *testing.T) {
+func TestCheck_DetectsCorruptState(t *testing.T) {
 	other := "nobody's"
 	for want, spoil := range map[string]func(m map[string]wire.Item){
 		"p/w0/once/3 was acknowledged or seen, and is gone":           func(m map[string]wire.Item) { delete(m, "p/w0/once/3") },
@@ -230,13 +230,13 @@ func TestWhatTheMapMustNotBe(t *testing.T) {
 
 // Reads of another's keys are checked by the history alone: who reads does not know
 // what should be there.
-func TestTheHistoryShowsAStaleReadAndALostWrite(t *testing.T) {
+func TestCheck_DetectsStaleReadAndLostWrite(t *testing.T) {
 	for name, test := range map[string]struct {
 		stale bool
-		lie   func(*fakeServer, http.ResponseWriter, int, func()) bool
+		fault func(*fakeServer, http.ResponseWriter, int, func()) bool
 	}{
 		"a stale read": {stale: true},
-		"a lost write": {lie: func(s *fakeServer, w http.ResponseWriter, n int, apply func()) bool {
+		"a lost write": {fault: func(s *fakeServer, w http.ResponseWriter, n int, apply func()) bool {
 			if n%20 == 0 {
 				w.Header().Set(wire.HeaderRevision, strconv.Itoa(1000000+n))
 				w.Header().Set("ETag", `"0.0"`)
@@ -246,7 +246,7 @@ func TestTheHistoryShowsAStaleReadAndALostWrite(t *testing.T) {
 		}},
 	} {
 		t.Run(name, func(t *testing.T) {
-			s, l := open(t, test.lie)
+			s, l := open(t, test.fault)
 			s.stale = test.stale
 			write(t, s, l, 80)
 			l.Check(s.list())
@@ -267,7 +267,7 @@ func set(m map[string]wire.Item, key string, value *string, etag string) {
 	m[key] = it
 }
 
-func TestADeadWriteMustNotComeBack(t *testing.T) {
+func TestCheck_DetectsLateWrite(t *testing.T) {
 	var late func()
 	s, l := open(t, func(_ *fakeServer, w http.ResponseWriter, n int, apply func()) bool {
 		if n != 30 {

@@ -23,27 +23,27 @@ type writer struct {
 	// etag the entity tag that it was given; 0 is before the first.
 	chain int
 	etag  string
-	// open is a value of the chain whose outcome is not known; 0: none is.
-	open int
+	// pending is a value of the chain whose outcome is not known; 0: none is.
+	pending int
 
 	entries []entry
 }
 
 // entry is a write of keys that are written once.
 type entry struct {
-	n    int
-	keys []string
-	fate fate
-	etag string // "" until it has been told or seen
+	n       int
+	keys    []string
+	outcome outcome
+	etag    string // "" until it has been told or seen
 }
 
-// fate is what is known of an entry.
-type fate uint8
+// outcome is what is known of an entry.
+type outcome uint8
 
 const (
-	unknown fate = iota
-	applied      // acknowledged, or seen
-	absent       // not there when everything was quiet: it must never come
+	unknown outcome = iota
+	applied         // acknowledged, or seen
+	absent          // not there when everything was quiet: it must never come
 )
 
 func (w *writer) run(ctx context.Context) {
@@ -53,10 +53,10 @@ func (w *writer) run(ctx context.Context) {
 		case 0:
 			w.single(ctx)
 		case 1:
-			w.link(ctx)
+			w.extendChain(ctx)
 		case 2:
 			w.double(ctx)
-			w.look(ctx)
+			w.readPeerChain(ctx)
 		}
 		if w.ledger.opts.Pause > 0 {
 			select {
@@ -69,10 +69,10 @@ func (w *writer) run(ctx context.Context) {
 
 func path(key string) string { return "/v1/kv/" + url.PathEscape(key) }
 
-// look reads the chain of the next writer, which knows better what it holds.
-func (w *writer) look(ctx context.Context) {
+// readPeerChain reads the chain of the next writer, which knows better what it holds.
+func (w *writer) readPeerChain(ctx context.Context) {
 	next := w.ledger.writers[(w.number+1)%len(w.ledger.writers)]
-	w.ledger.insist(ctx, request{method: http.MethodGet, path: path(next.chainKey()), ops: read(next.chainKey())})
+	w.ledger.retry(ctx, request{method: http.MethodGet, path: path(next.chainKey()), ops: read(next.chainKey())})
 }
 
 func (w *writer) chainKey() string { return w.prefix + "chain" }
@@ -80,63 +80,63 @@ func (w *writer) chainKey() string { return w.prefix + "chain" }
 // single writes one key that is never written again.
 func (w *writer) single(ctx context.Context) {
 	key := fmt.Sprintf("%sonce/%d", w.prefix, w.step)
-	a := w.ledger.insist(ctx, request{
+	a := w.ledger.retry(ctx, request{
 		method: http.MethodPut, path: path(key), body: w.ledger.value(w.step), ops: put(w.step, key),
 	})
-	w.enter(a, entry{n: w.step, keys: []string{key}, etag: a.etag})
+	w.record(a, entry{n: w.step, keys: []string{key}, etag: a.etag})
 }
 
 // double writes two keys at once: both or none must be applied.
 func (w *writer) double(ctx context.Context) {
 	a, b := fmt.Sprintf("%spair/%d/a", w.prefix, w.step), fmt.Sprintf("%spair/%d/b", w.prefix, w.step)
 	v := w.ledger.value(w.step)
-	got := w.ledger.insist(ctx, request{
+	got := w.ledger.retry(ctx, request{
 		method: http.MethodPatch, path: "/v1/state", header: map[string]string{"Prefer": "return=minimal"},
 		body: fmt.Sprintf("{%q:%q,%q:%q}", a, v, b, v), ops: put(w.step, a, b),
 	})
-	w.enter(got, entry{n: w.step, keys: []string{a, b}})
+	w.record(got, entry{n: w.step, keys: []string{a, b}})
 }
 
-func (w *writer) enter(a response, e entry) {
+func (w *writer) record(a response, e entry) {
 	switch a.verdict {
 	case done:
-		e.fate = applied
+		e.outcome = applied
 	case unsure:
 		e.etag = ""
-	case rejected, failed, strange:
+	case rejected, failed, unexpected:
 		return // it was not written, and its name is not used again
 	}
 	w.entries = append(w.entries, e)
 }
 
-// link writes the next value of the chain, on the condition that the last is
+// extendChain writes the next value of the chain, on the condition that the last is
 // still there.
-func (w *writer) link(ctx context.Context) {
-	if w.open != 0 && !w.resolve(ctx) {
+func (w *writer) extendChain(ctx context.Context) {
+	if w.pending != 0 && !w.resolve(ctx) {
 		return
 	}
 	n := w.chain + 1
-	switch a := w.forge(ctx, n); a.verdict {
+	switch a := w.swapChain(ctx, n); a.verdict {
 	case done:
 		w.chain, w.etag = n, a.etag
 	case unsure:
-		w.open = n
+		w.pending = n
 		w.resolve(ctx)
 	case failed:
 		w.ledger.violate("%s: the condition for value %d (%s) does not hold, and nobody else writes it: %s", w.chainKey(), n, w.etag, a.why)
 		w.reread(ctx)
-	case rejected, strange:
+	case rejected, unexpected:
 	}
 }
 
-// forge writes the n-th value of the chain, unless something else has taken the
+// swapChain writes the n-th value of the chain, unless something else has taken the
 // place of the newest that is known.
-func (w *writer) forge(ctx context.Context, n int) response {
+func (w *writer) swapChain(ctx context.Context, n int) response {
 	header := map[string]string{"If-None-Match": "*"}
 	if w.etag != "" {
 		header = map[string]string{"If-Match": w.etag}
 	}
-	return w.ledger.insist(ctx, request{
+	return w.ledger.retry(ctx, request{
 		method: http.MethodPut, path: path(w.chainKey()), header: header,
 		body: w.ledger.value(n), ops: swap(w.chainKey(), w.chain, n),
 	})
@@ -151,20 +151,20 @@ func (w *writer) resolve(ctx context.Context) bool {
 		switch {
 		case !ok:
 			return false
-		case n == w.open:
-			w.chain, w.etag, w.open = n, etag, 0
+		case n == w.pending:
+			w.chain, w.etag, w.pending = n, etag, 0
 			return true
 		case n != w.chain || etag != w.etag:
 			w.ledger.violate("%s: value %d (%s) was acknowledged, and value %d (%s) is read", w.chainKey(), w.chain, w.etag, n, etag)
-			w.chain, w.etag, w.open = n, etag, 0
+			w.chain, w.etag, w.pending = n, etag, 0
 			return true
 		}
-		switch a := w.forge(ctx, w.open); a.verdict {
+		switch a := w.swapChain(ctx, w.pending); a.verdict {
 		case done:
-			w.chain, w.etag, w.open = w.open, a.etag, 0
+			w.chain, w.etag, w.pending = w.pending, a.etag, 0
 			return true
 		case unsure, failed: // look again
-		case rejected, strange:
+		case rejected, unexpected:
 			return false
 		}
 	}
@@ -172,7 +172,7 @@ func (w *writer) resolve(ctx context.Context) bool {
 
 // readChain reads the chain: its value, 0 if there is none.
 func (w *writer) readChain(ctx context.Context) (n int, etag string, ok bool) {
-	a := w.ledger.insist(ctx, request{method: http.MethodGet, path: path(w.chainKey()), ops: read(w.chainKey())})
+	a := w.ledger.retry(ctx, request{method: http.MethodGet, path: path(w.chainKey()), ops: read(w.chainKey())})
 	switch a.verdict {
 	case failed:
 		return 0, "", true
@@ -184,7 +184,7 @@ func (w *writer) readChain(ctx context.Context) (n int, etag string, ok bool) {
 			return 0, "", false
 		}
 		return n, a.etag, true
-	case rejected, unsure, strange:
+	case rejected, unsure, unexpected:
 	}
 	return 0, "", false
 }
@@ -192,6 +192,6 @@ func (w *writer) readChain(ctx context.Context) (n int, etag string, ok bool) {
 // reread goes on from what is there, after a violation.
 func (w *writer) reread(ctx context.Context) {
 	if n, etag, ok := w.readChain(ctx); ok {
-		w.chain, w.etag, w.open = n, etag, 0
+		w.chain, w.etag, w.pending = n, etag, 0
 	}
 }

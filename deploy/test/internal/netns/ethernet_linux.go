@@ -18,14 +18,14 @@ import (
 // must be isolated (package isolate).
 type Ethernet struct {
 	bridge netlink.Link
-	six    bool
+	ipv6   bool
 	hosts  map[string]*Host
 	ports  map[string]netlink.Link // of the bridge
 }
 
 // NewEthernet makes a network of IPv4 or, with six, of IPv6.
-func NewEthernet(six bool) (*Ethernet, error) {
-	e := &Ethernet{six: six, hosts: map[string]*Host{}, ports: map[string]netlink.Link{}}
+func NewEthernet(ipv6 bool) (*Ethernet, error) {
+	e := &Ethernet{ipv6: ipv6, hosts: map[string]*Host{}, ports: map[string]netlink.Link{}}
 	for number := 0; e.bridge == nil; number++ {
 		// Without a hardware address of its own, a bridge would change it with its ports.
 		bridge := &netlink.Bridge{LinkAttrs: netlink.LinkAttrs{
@@ -44,7 +44,7 @@ func NewEthernet(six bool) (*Ethernet, error) {
 // Address returns the nth address of the network. This process has the first, and hosts the next ones.
 func (e *Ethernet) Address(n byte) netip.Addr {
 	high, low := byte(e.bridge.Attrs().Index>>8), byte(e.bridge.Attrs().Index) // no other network has them
-	if e.six {
+	if e.ipv6 {
 		return netip.AddrFrom16([16]byte{0: 0xfd, 6: high, 7: low, 15: n})
 	}
 	return netip.AddrFrom4([4]byte{10, 128 + high, low, n})
@@ -93,7 +93,7 @@ func (h *Host) buildEthernet(port string) error {
 	if err := unix.Unshare(unix.CLONE_NEWNET); err != nil {
 		return err
 	}
-	if h.machine.place, err = os.Open("/proc/thread-self/ns/net"); err != nil {
+	if h.machine.namespace, err = os.Open("/proc/thread-self/ns/net"); err != nil {
 		return err
 	}
 	card := netlink.NewVeth(netlink.NewLinkAttrs())
@@ -118,7 +118,7 @@ func (e *Ethernet) Has(name string, address netip.Addr) (has bool, err error) {
 	go func() {
 		defer close(done)
 		runtime.LockOSThread() // never undone, as above
-		if err = unix.Setns(int(e.hosts[name].machine.place.Fd()), unix.CLONE_NEWNET); err != nil {
+		if err = unix.Setns(int(e.hosts[name].machine.namespace.Fd()), unix.CLONE_NEWNET); err != nil {
 			return
 		}
 		var all []netlink.Addr

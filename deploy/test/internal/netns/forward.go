@@ -27,13 +27,13 @@ func (n *Network) forward(from *Host, data []byte) {
 	}
 	held := bytes.Clone(data)
 	for range times {
-		n.late.after(delay, func() { to.receive(held) })
+		n.delayed.after(delay, func() { to.receive(held) })
 	}
 }
 
 // receive hands a packet to the host. One that it cannot take is lost, as on
 // any network.
-func (h *Host) receive(data []byte) { _, _ = h.cable.Write(data) }
+func (h *Host) receive(data []byte) { _, _ = h.tun.Write(data) }
 
 // route decides which host gets a packet, how often, and how much later. A nil host
 // gets nothing.
@@ -44,9 +44,9 @@ func (n *Network) route(from *Host, p packet, size int) (to *Host, times int, de
 	if to == nil || to == from {
 		return nil, 0, 0
 	}
-	s := n.way(from.name, to.name)
+	s := n.direction(from.name, to.name)
 	queued := max(0, time.Until(s.busy))
-	if s.link.Cut || queued >= maxQueued || s.forgotten(p) || n.chance() < s.link.Loss {
+	if s.link.Cut || queued >= maxQueued || s.isAbandoned(p) || n.chance() < s.link.Loss {
 		s.traffic.Dropped++
 		return nil, 0, 0
 	}
@@ -65,13 +65,13 @@ func (n *Network) route(from *Host, p packet, size int) (to *Host, times int, de
 	return to, times, delay
 }
 
-// forgotten tells whether a packet belongs to a connection that was abandoned.
-func (s *state) forgotten(p packet) bool {
-	if s.young == nil || !p.tcp {
+// isAbandoned tells whether a packet belongs to a connection that was abandoned.
+func (s *state) isAbandoned(p packet) bool {
+	if s.newFlows == nil || !p.tcp {
 		return false
 	}
 	if p.opening {
-		s.young[p.flow()] = true
+		s.newFlows[p.flow()] = true
 	}
-	return !s.young[p.flow()]
+	return !s.newFlows[p.flow()]
 }

@@ -12,18 +12,18 @@ import (
 )
 
 const (
-	// cables names the devices; the kernel puts the lowest free number.
-	cables = "cable%d"
-	// cableQueue is how many packets wait at a host for the switch. The kernel's 500 are lost
+	// tunNames names the devices; the kernel puts the lowest free number.
+	tunNames = "cable%d"
+	// tunQueueLen is how many packets wait at a host for the switch. The kernel's 500 are lost
 	// packets on a busy machine: the switch is a process.
-	cableQueue = 10_000
+	tunQueueLen = 10_000
 )
 
 // machine is what a host is made of.
 type machine struct {
-	place   *os.File // the network namespace
-	control *os.File // a socket in it, to ask things of its device
-	device  string
+	namespace *os.File // the network namespace
+	control   *os.File // a socket in it, to ask things of its device
+	device    string
 }
 
 // New makes a network with one host, the Client: this process. The process must
@@ -41,7 +41,7 @@ func New() (*Network, error) {
 		return first, nil
 	})
 	if err != nil {
-		n.late.close()
+		n.delayed.close()
 		return nil, fmt.Errorf("make a network: %w", err)
 	}
 	return n, n.plug(h)
@@ -79,7 +79,7 @@ func (h *Host) build(choose func(number int) (netip.Addr, error)) (err error) {
 			err = errors.Join(err, m.close())
 		}
 	}()
-	if m.place, err = os.Open("/proc/thread-self/ns/net"); err != nil {
+	if m.namespace, err = os.Open("/proc/thread-self/ns/net"); err != nil {
 		return err
 	}
 	fd, err := unix.Socket(unix.AF_INET, unix.SOCK_DGRAM|unix.SOCK_CLOEXEC, 0)
@@ -87,22 +87,22 @@ func (h *Host) build(choose func(number int) (netip.Addr, error)) (err error) {
 		return fmt.Errorf("make a socket: %w", err)
 	}
 	m.control = os.NewFile(uintptr(fd), "control")
-	cable, device, err := openTUN()
+	tun, device, err := openTUN()
 	if err != nil {
 		return err
 	}
 	m.device = device
 	if h.address, err = m.configure(choose); err != nil {
-		return errors.Join(err, cable.Close())
+		return errors.Join(err, tun.Close())
 	}
-	h.cable = cable
+	h.tun = tun
 	return nil
 }
 
 // configure gives the device its address and brings it and the loopback up.
 func (m *machine) configure(choose func(number int) (netip.Addr, error)) (address netip.Addr, err error) {
 	var number int
-	if _, err := fmt.Sscanf(m.device, cables, &number); err != nil {
+	if _, err := fmt.Sscanf(m.device, tunNames, &number); err != nil {
 		return address, fmt.Errorf("device %q: %w", m.device, err)
 	}
 	if address, err = choose(number); err != nil {
@@ -111,20 +111,20 @@ func (m *machine) configure(choose func(number int) (netip.Addr, error)) (addres
 	return address, errors.Join(
 		m.set(unix.SIOCSIFADDR, m.device, func(r *unix.Ifreq) error { return r.SetInet4Addr(address.AsSlice()) }),
 		m.set(unix.SIOCSIFNETMASK, m.device, func(r *unix.Ifreq) error { return r.SetInet4Addr([]byte{255, 255, 255, 0}) }),
-		m.set(unix.SIOCSIFTXQLEN, m.device, func(r *unix.Ifreq) error { r.SetUint32(cableQueue); return nil }),
+		m.set(unix.SIOCSIFTXQLEN, m.device, func(r *unix.Ifreq) error { r.SetUint32(tunQueueLen); return nil }),
 		m.setUp("lo", true),
 		m.setUp(m.device, true),
 	)
 }
 
 // openTUN makes a device in the namespace of the calling thread.
-func openTUN() (cable *os.File, device string, err error) {
+func openTUN() (tun *os.File, device string, err error) {
 	const path = "/dev/net/tun"
 	fd, err := unix.Open(path, unix.O_RDWR|unix.O_CLOEXEC|unix.O_NONBLOCK, 0)
 	if err != nil {
 		return nil, "", fmt.Errorf("open %s: %w", path, err)
 	}
-	request, err := unix.NewIfreq(cables)
+	request, err := unix.NewIfreq(tunNames)
 	if err == nil {
 		request.SetUint16(unix.IFF_TUN | unix.IFF_NO_PI)
 		err = unix.IoctlIfreq(fd, unix.TUNSETIFF, request)
@@ -172,7 +172,7 @@ func (h *Host) Start(cmd *exec.Cmd) (err error) {
 		return err
 	}
 	defer func() { err = errors.Join(err, home.Close()) }()
-	if err := unix.Setns(int(h.machine.place.Fd()), unix.CLONE_NEWNET); err != nil {
+	if err := unix.Setns(int(h.machine.namespace.Fd()), unix.CLONE_NEWNET); err != nil {
 		return fmt.Errorf("enter host %s: %w", h.name, err)
 	}
 	err = cmd.Start()
@@ -187,7 +187,7 @@ func (m *machine) close() error {
 		return nil
 	}
 	var errs []error
-	for _, f := range []*os.File{m.place, m.control} {
+	for _, f := range []*os.File{m.namespace, m.control} {
 		if f != nil {
 			errs = append(errs, f.Close())
 		}

@@ -16,8 +16,8 @@ import (
 // namespaces makes a network of real namespaces, or skips the test.
 func namespaces(t *testing.T, hosts ...string) (*Network, map[string]*Host) {
 	t.Helper()
-	if unisolated != nil {
-		t.Skipf("there are no namespaces for this test: %v", unisolated)
+	if errNoNamespaces != nil {
+		t.Skipf("there are no namespaces for this test: %v", errNoNamespaces)
 	}
 	n, err := New()
 	if err != nil {
@@ -64,8 +64,8 @@ func dial(t *testing.T, address string, timeout time.Duration) (net.Conn, error)
 	return c, err
 }
 
-// ask sends a word and returns whether it came back in time.
-func ask(t *testing.T, c net.Conn, timeout time.Duration) bool {
+// roundTrip sends a word and returns whether it came back in time.
+func roundTrip(t *testing.T, c net.Conn, timeout time.Duration) bool {
 	t.Helper()
 	require.NoError(t, c.SetDeadline(time.Now().Add(timeout)))
 	if _, err := c.Write([]byte("hello")); err != nil {
@@ -80,61 +80,61 @@ const (
 	long  = 5 * time.Second        // by which it must have come
 )
 
-func TestProcessesMeetOverTheSwitch(t *testing.T) {
+func TestNetwork_ConnectsProcesses(t *testing.T) {
 	t.Parallel()
 	n, hosts := namespaces(t, "a")
 	address := echo(t, hosts["a"])
 	c, err := dial(t, address, long)
 	require.NoError(t, err)
-	require.True(t, ask(t, c, long))
+	require.True(t, roundTrip(t, c, long))
 	require.Positive(t, n.Traffic(Client, "a").Delivered)
 	require.Positive(t, n.Traffic("a", Client).Delivered)
 
 	n.Set("a", Client, Link{Cut: true})
-	require.False(t, ask(t, c, short))
+	require.False(t, roundTrip(t, c, short))
 	_, err = dial(t, address, short)
 	require.Error(t, err)
 	n.Heal()
-	require.True(t, ask(t, c, long), "TCP has sent it again")
+	require.True(t, roundTrip(t, c, long), "TCP has sent it again")
 }
 
-func TestADelayIsSeen(t *testing.T) {
+func TestDelay_AffectsRoundTrip(t *testing.T) {
 	t.Parallel()
 	n, hosts := namespaces(t, "a")
 	c, err := dial(t, echo(t, hosts["a"]), long)
 	require.NoError(t, err)
 	n.Both(Client, "a", Link{Delay: short})
 	began := time.Now()
-	require.True(t, ask(t, c, long))
+	require.True(t, roundTrip(t, c, long))
 	require.GreaterOrEqual(t, time.Since(began), 2*short)
 }
 
-func TestAnAbandonedConnectionIsHalfOpen(t *testing.T) {
+func TestAbandon_LeavesConnectionHalfOpen(t *testing.T) {
 	t.Parallel()
 	n, hosts := namespaces(t, "a")
 	address := echo(t, hosts["a"])
 	old, err := dial(t, address, long)
 	require.NoError(t, err)
 	n.Abandon(Client, "a")
-	require.False(t, ask(t, old, short))
+	require.False(t, roundTrip(t, old, short))
 	c, err := dial(t, address, long)
 	require.NoError(t, err)
-	require.True(t, ask(t, c, long))
+	require.True(t, roundTrip(t, c, long))
 }
 
-func TestAHostThatIsDownKnowsIt(t *testing.T) {
+func TestHost_InterfaceDownStopsTraffic(t *testing.T) {
 	t.Parallel()
 	_, hosts := namespaces(t, "a")
 	address := echo(t, hosts["a"])
 	c, err := dial(t, address, long)
 	require.NoError(t, err)
 	require.NoError(t, hosts["a"].Up(false))
-	require.False(t, ask(t, c, short))
+	require.False(t, roundTrip(t, c, short))
 	require.NoError(t, hosts["a"].Up(true))
-	require.True(t, ask(t, c, long))
+	require.True(t, roundTrip(t, c, long))
 }
 
-func TestNetworksAreApart(t *testing.T) {
+func TestNetworks_AreIsolated(t *testing.T) {
 	t.Parallel()
 	_, one := namespaces(t, "a")
 	n, two := namespaces(t, "a", "b")
@@ -144,7 +144,7 @@ func TestNetworksAreApart(t *testing.T) {
 	require.Zero(t, n.Traffic(Client, "a").Delivered)
 }
 
-func TestAHostIsAddedOnce(t *testing.T) {
+func TestAdd_RejectsDuplicateHost(t *testing.T) {
 	t.Parallel()
 	n, _ := namespaces(t, "a")
 	_, err := n.Add("a")

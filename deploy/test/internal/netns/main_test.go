@@ -11,23 +11,23 @@ import (
 	"understudy.example/deploy/test/internal/isolate"
 )
 
-// unisolated is why there are no namespaces here; nil: there are.
-var unisolated error
+// errNoNamespaces is why there are no namespaces here; nil: there are.
+var errNoNamespaces error
 
 func TestMain(m *testing.M) {
 	if address := os.Getenv("ECHO"); address != "" {
-		fmt.Fprintln(os.Stderr, playEcho(address))
+		fmt.Fprintln(os.Stderr, serveEcho(address))
 		os.Exit(1)
 	}
 	os.Exit(isolate.Main(true, func(missing error) int {
-		unisolated = missing
+		errNoNamespaces = missing
 		return m.Run()
 	}))
 }
 
-// playEcho sends back what connections to the address send, until the process is
+// serveEcho sends back what connections to the address send, until the process is
 // ended.
-func playEcho(address string) error {
+func serveEcho(address string) error {
 	ln, err := new(net.ListenConfig).Listen(context.Background(), "tcp", address)
 	if err != nil {
 		return err

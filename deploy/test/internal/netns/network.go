@@ -43,35 +43,35 @@ type Traffic struct {
 // Network is a switch with its cables. Its methods may be called concurrently,
 // but for Add and Close.
 type Network struct {
-	chance func() float64 // from 0 up to 1
-	subnet netip.Prefix
-	late   *schedule
-	work   sync.WaitGroup // the readers of the cables
+	chance  func() float64 // from 0 up to 1
+	subnet  netip.Prefix
+	delayed *schedule
+	work    sync.WaitGroup // the readers of the cables
 
-	mu    sync.Mutex // guards the fields below
-	hosts map[netip.Addr]*Host
-	names map[string]*Host
-	ways  map[way]*state
+	mu         sync.Mutex // guards the fields below
+	hosts      map[netip.Addr]*Host
+	names      map[string]*Host
+	directions map[direction]*state
 }
 
-// way is one direction between two hosts.
-type way struct{ from, to string }
+// direction is one direction between two hosts.
+type direction struct{ from, to string }
 
 // state is what is known of one direction.
 type state struct {
 	busy    time.Time // until when a link with a rate sends
 	link    Link
 	traffic Traffic
-	// young are the connections begun since the others were abandoned; nil: none
+	// newFlows are the connections begun since the others were abandoned; nil: none
 	// was.
-	young map[flow]bool
+	newFlows map[flow]bool
 }
 
 // Host is a machine on a network.
 type Host struct {
 	name    string
 	address netip.Addr
-	cable   io.ReadWriteCloser
+	tun     io.ReadWriteCloser
 	machine *machine // nil in tests of the switch
 }
 
@@ -80,8 +80,8 @@ func (h *Host) Address() string { return h.address.String() }
 
 func newNetwork() *Network {
 	return &Network{
-		chance: rand.Float64, late: newSchedule(),
-		hosts: map[netip.Addr]*Host{}, names: map[string]*Host{}, ways: map[way]*state{},
+		chance: rand.Float64, delayed: newSchedule(),
+		hosts: map[netip.Addr]*Host{}, names: map[string]*Host{}, directions: map[direction]*state{},
 	}
 }
 
@@ -93,15 +93,15 @@ func (n *Network) plug(h *Host) error {
 		return fmt.Errorf("there is a host %s already", h.name)
 	}
 	n.names[h.name], n.hosts[h.address] = h, h
-	n.work.Go(func() { n.carry(h) })
+	n.work.Go(func() { n.readLoop(h) })
 	return nil
 }
 
-// carry takes what a host sends to its receivers until the cable is closed.
-func (n *Network) carry(from *Host) {
+// readLoop takes what a host sends to its receivers until the cable is closed.
+func (n *Network) readLoop(from *Host) {
 	buf := make([]byte, maxPacket)
 	for {
-		size, err := from.cable.Read(buf)
+		size, err := from.tun.Read(buf)
 		if err != nil {
 			return
 		}
@@ -113,7 +113,7 @@ func (n *Network) carry(from *Host) {
 func (n *Network) Set(from, to string, l Link) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	n.way(from, to).link = l
+	n.direction(from, to).link = l
 }
 
 // Both sets both directions between two hosts.
@@ -127,15 +127,15 @@ func (n *Network) Both(a, b string, l Link) {
 func (n *Network) Abandon(a, b string) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	young := map[flow]bool{} // one for both directions
-	n.way(a, b).young, n.way(b, a).young = young, young
+	newFlows := map[flow]bool{} // one for both directions
+	n.direction(a, b).newFlows, n.direction(b, a).newFlows = newFlows, newFlows
 }
 
 // Heal makes all links plain again. Connections that were abandoned stay so.
 func (n *Network) Heal() {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	for _, s := range n.ways {
+	for _, s := range n.directions {
 		s.link = Link{}
 	}
 }
@@ -144,29 +144,29 @@ func (n *Network) Heal() {
 func (n *Network) Traffic(from, to string) Traffic {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	return n.way(from, to).traffic
+	return n.direction(from, to).traffic
 }
 
-// way returns the state of a direction. mu is held. A name that is no host's is
+// direction returns the state of a direction. mu is held. A name that is no host's is
 // a mistake of the test.
-func (n *Network) way(from, to string) *state {
+func (n *Network) direction(from, to string) *state {
 	if n.names[from] == nil || n.names[to] == nil || from == to {
 		panic(fmt.Sprintf("netns: there is no way from %q to %q", from, to))
 	}
-	w := way{from, to}
-	if n.ways[w] == nil {
-		n.ways[w] = &state{}
+	w := direction{from, to}
+	if n.directions[w] == nil {
+		n.directions[w] = &state{}
 	}
-	return n.ways[w]
+	return n.directions[w]
 }
 
 // Close pulls all cables. The processes on the hosts must have ended.
 func (n *Network) Close() error {
-	n.late.close()
+	n.delayed.close()
 	n.mu.Lock()
 	var errs []error
 	for _, h := range n.names {
-		errs = append(errs, h.cable.Close(), h.machine.close())
+		errs = append(errs, h.tun.Close(), h.machine.close())
 	}
 	n.mu.Unlock()
 	n.work.Wait()

@@ -11,13 +11,13 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// fakeCable replaces a host's TUN device, so that the test sends and receives its packets.
-type fakeCable struct {
+// fakeTUN replaces a host's TUN device, so that the test sends and receives its packets.
+type fakeTUN struct {
 	sent chan []byte // by the host
 	got  chan []byte // by the host
 }
 
-func (c *fakeCable) Read(b []byte) (int, error) {
+func (c *fakeTUN) Read(b []byte) (int, error) {
 	data, open := <-c.sent
 	if !open {
 		return 0, io.EOF
@@ -25,12 +25,12 @@ func (c *fakeCable) Read(b []byte) (int, error) {
 	return copy(b, data), nil
 }
 
-func (c *fakeCable) Write(b []byte) (int, error) {
+func (c *fakeTUN) Write(b []byte) (int, error) {
 	c.got <- append([]byte(nil), b...)
 	return len(b), nil
 }
 
-func (c *fakeCable) Close() error {
+func (c *fakeTUN) Close() error {
 	close(c.sent)
 	return nil
 }
@@ -39,7 +39,7 @@ func (c *fakeCable) Close() error {
 type fixture struct {
 	*Network
 	t    *testing.T
-	a, b *fakeCable
+	a, b *fakeTUN
 }
 
 func withFixture(t *testing.T, test func(t *testing.T, f *fixture)) {
@@ -47,20 +47,20 @@ func withFixture(t *testing.T, test func(t *testing.T, f *fixture)) {
 	synctest.Test(t, func(t *testing.T) {
 		f := &fixture{Network: newNetwork(), t: t}
 		f.chance = func() float64 { return 0.5 }
-		f.a, f.b = f.seat("a", 1), f.seat("b", 2)
+		f.a, f.b = f.addHost("a", 1), f.addHost("b", 2)
 		t.Cleanup(func() { require.NoError(t, f.Close()) })
 		test(t, f)
 	})
 }
 
-func (f *fixture) seat(name string, last byte) *fakeCable {
-	c := &fakeCable{make(chan []byte), make(chan []byte, 100)}
-	require.NoError(f.t, f.plug(&Host{name: name, address: netip.AddrFrom4([4]byte{10, 77, 0, last}), cable: c}))
+func (f *fixture) addHost(name string, last byte) *fakeTUN {
+	c := &fakeTUN{make(chan []byte), make(chan []byte, 100)}
+	require.NoError(f.t, f.plug(&Host{name: name, address: netip.AddrFrom4([4]byte{10, 77, 0, last}), tun: c}))
 	return c
 }
 
 // after waits and returns what a host has got since.
-func (f *fixture) after(d time.Duration, c *fakeCable) (got []byte) {
+func (f *fixture) after(d time.Duration, c *fakeTUN) (got []byte) {
 	time.Sleep(d)
 	synctest.Wait()
 	for {
@@ -73,8 +73,8 @@ func (f *fixture) after(d time.Duration, c *fakeCable) (got []byte) {
 	}
 }
 
-// say makes a packet from one host to another that ends with mark.
-func say(from, to, mark byte) []byte {
+// ipPacket makes a packet from one host to another that ends with mark.
+func ipPacket(from, to, mark byte) []byte {
 	p := make([]byte, minHeader+1)
 	p[0] = 4<<4 | minHeader/4
 	copy(p[12:], []byte{10, 77, 0, from})
@@ -86,7 +86,7 @@ func say(from, to, mark byte) []byte {
 // segment makes a packet of TCP from one host's port to another's, which ends
 // with mark.
 func segment(from byte, fromPort uint16, to byte, toPort uint16, flags, mark byte) []byte {
-	p := append(say(from, to, 0)[:minHeader], make([]byte, minHeader+1)...)
+	p := append(ipPacket(from, to, 0)[:minHeader], make([]byte, minHeader+1)...)
 	p[9] = protoTCP
 	tcp := p[minHeader:]
 	binary.BigEndian.PutUint16(tcp[0:], fromPort)
@@ -95,10 +95,10 @@ func segment(from byte, fromPort uint16, to byte, toPort uint16, flags, mark byt
 	return p
 }
 
-func TestPlainLinksPassEverythingOnInOrder(t *testing.T) {
+func TestLink_DeliversInOrder(t *testing.T) {
 	withFixture(t, func(t *testing.T, f *fixture) {
 		for i := range byte(5) {
-			f.a.sent <- say(1, 2, i)
+			f.a.sent <- ipPacket(1, 2, i)
 		}
 		require.Equal(t, []byte{0, 1, 2, 3, 4}, f.after(0, f.b))
 		require.Empty(t, f.after(0, f.a))
@@ -107,38 +107,38 @@ func TestPlainLinksPassEverythingOnInOrder(t *testing.T) {
 	})
 }
 
-func TestACutIsOfOneDirection(t *testing.T) {
+func TestCut_AffectsOneDirection(t *testing.T) {
 	withFixture(t, func(t *testing.T, f *fixture) {
 		f.Set("a", "b", Link{Cut: true})
-		f.a.sent <- say(1, 2, 1)
-		f.b.sent <- say(2, 1, 2)
+		f.a.sent <- ipPacket(1, 2, 1)
+		f.b.sent <- ipPacket(2, 1, 2)
 		require.Empty(t, f.after(time.Hour, f.b))
 		require.Equal(t, []byte{2}, f.after(0, f.a))
 		require.Equal(t, Traffic{Dropped: 1}, f.Traffic("a", "b"))
 		f.Heal()
-		f.a.sent <- say(1, 2, 3)
+		f.a.sent <- ipPacket(1, 2, 3)
 		require.Equal(t, []byte{3}, f.after(0, f.b), "what was cut does not come later")
 	})
 }
 
-func TestDelayKeepsTheOrder(t *testing.T) {
+func TestDelay_PreservesOrder(t *testing.T) {
 	withFixture(t, func(t *testing.T, f *fixture) {
 		f.Both("a", "b", Link{Delay: time.Second})
 		for i := range byte(5) {
-			f.a.sent <- say(1, 2, i)
+			f.a.sent <- ipPacket(1, 2, i)
 		}
 		require.Empty(t, f.after(999*time.Millisecond, f.b))
 		require.Equal(t, []byte{0, 1, 2, 3, 4}, f.after(time.Millisecond, f.b))
 		f.Set("a", "b", Link{Delay: 2 * time.Second})
-		f.a.sent <- say(1, 2, 5)
+		f.a.sent <- ipPacket(1, 2, 5)
 		synctest.Wait()
 		f.Set("a", "b", Link{Delay: time.Second})
-		f.a.sent <- say(1, 2, 6)
+		f.a.sent <- ipPacket(1, 2, 6)
 		require.Equal(t, []byte{6, 5}, f.after(2*time.Second, f.b), "each has the delay of its moment")
 	})
 }
 
-func TestChances(t *testing.T) {
+func TestLink_AppliesProbabilities(t *testing.T) {
 	for name, test := range map[string]struct {
 		link Link
 		got  []byte
@@ -154,7 +154,7 @@ func TestChances(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			withFixture(t, func(t *testing.T, f *fixture) {
 				f.Set("a", "b", test.link)
-				f.a.sent <- say(1, 2, 1)
+				f.a.sent <- ipPacket(1, 2, 1)
 				require.Equal(t, test.got, f.after(0, f.b))
 				want := 1
 				if test.link.Duplicate > 0.5 {
@@ -169,7 +169,7 @@ func TestChances(t *testing.T) {
 	}
 }
 
-func TestAbandonedConnectionsStaySilent(t *testing.T) {
+func TestAbandon_DropsExistingFlows(t *testing.T) {
 	withFixture(t, func(t *testing.T, f *fixture) {
 		const syn, ack = flagSYN, flagACK
 		f.a.sent <- segment(1, 1000, 2, 80, syn, 1)
@@ -184,7 +184,7 @@ func TestAbandonedConnectionsStaySilent(t *testing.T) {
 		f.b.sent <- segment(2, 1000, 1, 80, syn, 5)
 		require.Equal(t, []byte{5}, f.after(0, f.a))
 		f.a.sent <- segment(1, 80, 2, 1000, syn|ack, 6)
-		f.a.sent <- say(1, 2, 7)
+		f.a.sent <- ipPacket(1, 2, 7)
 		require.Equal(t, []byte{6, 7}, f.after(0, f.b), "a new connection passes, and what is no connection")
 		f.Heal()
 		f.a.sent <- segment(1, 1000, 2, 80, ack, 8)
@@ -192,9 +192,9 @@ func TestAbandonedConnectionsStaySilent(t *testing.T) {
 	})
 }
 
-func TestWhatIsForNobodyIsLost(t *testing.T) {
+func TestNetwork_DropsUnroutablePackets(t *testing.T) {
 	withFixture(t, func(t *testing.T, f *fixture) {
-		for _, data := range [][]byte{nil, {4 << 4}, say(1, 9, 1), say(1, 1, 1), append([]byte{6 << 4}, make([]byte, 60)...)} {
+		for _, data := range [][]byte{nil, {4 << 4}, ipPacket(1, 9, 1), ipPacket(1, 1, 1), append([]byte{6 << 4}, make([]byte, 60)...)} {
 			f.a.sent <- data
 		}
 		require.Empty(t, f.after(0, f.a))
@@ -203,7 +203,7 @@ func TestWhatIsForNobodyIsLost(t *testing.T) {
 	})
 }
 
-func TestMistakesOfATest(t *testing.T) {
+func TestNetwork_RejectsMisuse(t *testing.T) {
 	withFixture(t, func(t *testing.T, f *fixture) {
 		require.PanicsWithValue(t, `netns: there is no way from "a" to "c"`, func() { f.Set("a", "c", Link{}) })
 		require.PanicsWithValue(t, `netns: there is no way from "a" to "a"`, func() { f.Both("a", "a", Link{}) })
@@ -212,7 +212,7 @@ func TestMistakesOfATest(t *testing.T) {
 }
 
 func FuzzParse(f *testing.F) {
-	f.Add(say(1, 2, 3))
+	f.Add(ipPacket(1, 2, 3))
 	f.Add(segment(1, 1000, 2, 80, flagSYN, 0))
 	f.Add([]byte{4<<4 | 15, 19: 0})
 	f.Fuzz(func(t *testing.T, data []byte) {

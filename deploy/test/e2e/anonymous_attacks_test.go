@@ -1,0 +1,208 @@
+package e2e
+
+import (
+	"crypto/ecdsa"
+	"crypto/elliptic"
+	"crypto/rand"
+	"crypto/tls"
+	"crypto/x509"
+	"crypto/x509/pkix"
+	"io"
+	"math/big"
+	mathrand "math/rand/v2"
+	"net"
+	"net/http"
+	"strings"
+	"time"
+)
+
+const (
+	// firstTurn is how long the stranger attacks in one way, in its first round. What it keeps
+	// open stays so.
+	firstTurn = 300 * time.Millisecond
+	// longTurn is the same for all further rounds.
+	longTurn = 3 * time.Second
+)
+
+// attackWorker is a way to attack.
+type attackWorker struct {
+	do    func()
+	slots chan struct{} // for what is under way
+}
+
+// workers returns the ways to attack. The last ones leave no room for the others, which wait for the
+// end of the last one.
+func (s *anonymousScanner) workers() (all []attackWorker) {
+	for _, w := range []struct {
+		most int
+		do   func()
+	}{{4, s.anyRequest}, {4, s.unencrypted}, {4, s.garbageHandshake}, {4, s.forgedMember}, {4, s.largeBody}, {3000, s.slowBytes}, {3000, s.idle}, {1000, s.halfHandshake}} {
+		all = append(all, attackWorker{w.do, make(chan struct{}, w.most)})
+	}
+	return all
+}
+
+// runInTurn attacks in one way after the other, each as fast as it goes.
+func runInTurn(workers []attackWorker, turn time.Duration) {
+	for _, w := range workers {
+		w.attack(time.After(turn))
+	}
+}
+
+func (w attackWorker) attack(end <-chan time.Time) {
+	for {
+		select {
+		case <-end:
+			return
+		case w.slots <- struct{}{}:
+			go func() {
+				w.do()
+				<-w.slots
+			}()
+		}
+	}
+}
+
+// drain waits until nothing is under way.
+func (w attackWorker) drain() {
+	for range cap(w.slots) {
+		w.slots <- struct{}{}
+	}
+	for range cap(w.slots) {
+		<-w.slots
+	}
+}
+
+// anyRequest sends a request on a new connection.
+func (s *anonymousScanner) anyRequest() {
+	if conn := s.encrypted(nil); conn != nil {
+		s.request(conn, anyOf(s.paths), anyOf(methods), anyOf(pathSuffixes), anyOf(headers))
+		_ = conn.Close()
+	}
+}
+
+func anyOf[T any](all []T) T { return all[mathrand.IntN(len(all))] }
+
+// unencrypted sends a request without encryption.
+func (s *anonymousScanner) unencrypted() {
+	if conn := s.connect(); conn != nil {
+		if _, err := io.WriteString(conn, "GET /v1/state HTTP/1.1\r\nHost: localhost\r\n\r\n"); err == nil {
+			s.checkResponse(conn, "without encryption", http.MethodGet, false)
+		}
+		_ = conn.Close()
+	}
+}
+
+// garbageHandshake begins a handshake that makes no sense.
+func (s *anonymousScanner) garbageHandshake() {
+	if conn := s.connect(); conn != nil {
+		text := make([]byte, 16<<10)
+		_, _ = rand.Read(text)
+		_, _ = conn.Write(append([]byte{0x16, 3, 1, 0x3f, 0xf0}, text...))
+		s.awaitClose(conn, "nonsense")
+	}
+}
+
+// awaitClose waits until the process closes a connection. If it sends anything but TLS alerts, that
+// is a breach.
+func (s *anonymousScanner) awaitClose(conn net.Conn, way string) {
+	text, _ := io.ReadAll(io.LimitReader(conn, 1000))
+	_ = conn.Close()
+	s.record(way, "closed", len(text) > 0 && text[0] != 0x15)
+}
+
+// forgedMember poses as a monitor, with a certificate of an authority that has the right name.
+func (s *anonymousScanner) forgedMember() {
+	conn := s.encrypted(nil)
+	if conn == nil {
+		return
+	}
+	authority := conn.ConnectionState().PeerCertificates[0].Issuer
+	_ = conn.Close()
+	conn = s.encrypted(&tls.Config{
+		InsecureSkipVerify: true, //nolint:gosec // a stranger trusts everybody
+		NextProtos:         []string{"http/1.1", "understudy/" + strings.TrimPrefix(authority.CommonName, "Understudy ")},
+		GetClientCertificate: func(*tls.CertificateRequestInfo) (*tls.Certificate, error) {
+			return forged(authority), nil
+		},
+	})
+	if conn == nil {
+		return
+	}
+	// The process refuses a certificate after the handshake has ended here.
+	_, _ = io.WriteString(conn, "+GET /internal/raft HTTP/1.1\r\nHost: understudy.internal\r\n\r\n")
+	text, _ := io.ReadAll(io.LimitReader(conn, 1000))
+	_ = conn.Close()
+	s.record("forged certificate", "closed", len(text) > 0)
+}
+
+// forged returns the certificate of a monitor, signed by a made-up authority.
+func forged(issuer pkix.Name) *tls.Certificate {
+	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
+	if err != nil {
+		panic(err)
+	}
+	validFrom := time.Date(2000, 1, 1, 0, 0, 0, 0, time.UTC)
+	t := &x509.Certificate{
+		SerialNumber: big.NewInt(1), Subject: pkix.Name{CommonName: "m1", OrganizationalUnit: []string{"monitor"}},
+		NotBefore: validFrom, NotAfter: validFrom.AddDate(1000, 0, 0), ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth},
+	}
+	der, err := x509.CreateCertificate(rand.Reader, t, &x509.Certificate{Subject: issuer}, key.Public(), key)
+	if err != nil {
+		panic(err)
+	}
+	return &tls.Certificate{Certificate: [][]byte{der}, PrivateKey: key}
+}
+
+// largeBody sends a large body as fast as it goes.
+func (s *anonymousScanner) largeBody() {
+	conn := s.encrypted(nil)
+	if conn == nil {
+		return
+	}
+	_, err := io.WriteString(conn, "PUT /v1/kv/stranger HTTP/1.1\r\nHost: localhost\r\nContent-Length: 1000000000\r\n\r\n")
+	for text := make([]byte, 1<<20); err == nil; {
+		_, err = conn.Write(text)
+	}
+	s.checkResponse(conn, "large body", http.MethodPut, false)
+	_ = conn.Close()
+}
+
+// halfHandshake begins a handshake and does not end it.
+func (s *anonymousScanner) halfHandshake() {
+	if conn := s.connect(); conn != nil {
+		_, _ = conn.Write([]byte{0x16, 3, 1, 2, 0, 1}[:mathrand.IntN(7)])
+		s.awaitClose(conn, "half a handshake")
+	}
+}
+
+// slowBytes sends a request one byte at a time: its head, or its body.
+func (s *anonymousScanner) slowBytes() {
+	conn := s.encrypted(nil)
+	if conn == nil {
+		return
+	}
+	head := "PUT /v1/kv/stranger HTTP/1.1\r\nHost: localhost\r\nContent-Length: 100000\r\n"
+	if mathrand.IntN(2) == 0 {
+		head += "\r\n"
+	}
+	_, err := io.WriteString(conn, head)
+	for err == nil {
+		time.Sleep(100 * time.Millisecond) // as a slow client does
+		_, err = io.WriteString(conn, "x")
+	}
+	_ = conn.Close()
+	s.record("slow bytes", "closed", false)
+}
+
+// idle makes a request that is allowed, and keeps the connection.
+func (s *anonymousScanner) idle() {
+	conn := s.encrypted(nil)
+	if conn == nil {
+		return
+	}
+	_, _ = io.WriteString(conn, "GET /livez HTTP/1.1\r\nHost: localhost\r\n\r\n")
+	_, _ = io.Copy(io.Discard, conn) // until the process closes it
+	_ = conn.Close()
+	s.record("idle", "closed", false)
+}

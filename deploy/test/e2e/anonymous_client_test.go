@@ -1,0 +1,207 @@
+package e2e
+
+import (
+	"bufio"
+	"crypto/tls"
+	"encoding/json"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"os"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"time"
+)
+
+// anonymousVariable has this program attack processes without their secret, instead of running
+// tests. Its value is their addresses.
+const anonymousVariable = "ATTACK"
+
+// attackReport is what attackers have seen.
+type attackReport struct {
+	Outcomes map[string]int // how often each way to attack ended so
+	Breaches []string       // answers that say more than they should
+}
+
+// attackers write one report about several processes.
+type attackers struct {
+	mu   sync.Mutex // guards seen
+	seen attackReport
+}
+
+// attackMain attacks each target in all ways, again until its input ends, and prints what it has
+// seen.
+func attackMain(targets string) int {
+	paths, err := readAPIPaths()
+	if err != nil {
+		fmt.Fprintln(os.Stderr, err)
+		return 1
+	}
+	a := &attackers{seen: attackReport{Outcomes: map[string]int{}}}
+	var workers sync.WaitGroup
+	for target := range strings.SplitSeq(targets, ",") {
+		s := &anonymousScanner{a, target, paths}
+		workers.Go(func() {
+			s.scanPaths()
+			ways := s.workers()
+			runInTurn(ways, firstTurn)
+			go func() { // ends with this process
+				for {
+					ways[len(ways)-1].drain()
+					runInTurn(ways, longTurn)
+				}
+			}()
+		})
+	}
+	workers.Wait()
+	_, _ = io.Copy(io.Discard, os.Stdin)
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if err := json.NewEncoder(os.Stdout).Encode(a.seen); err != nil {
+		return 1
+	}
+	return 0
+}
+
+// record counts how an attack ended.
+func (a *attackers) record(way, end string, breach bool) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	a.seen.Outcomes[way+": "+end]++
+	if breach && len(a.seen.Breaches) < 20 {
+		a.seen.Breaches = append(a.seen.Breaches, way+": "+end)
+	}
+}
+
+// apiPath is a path of pkg/transport/access/permissions.go.
+type apiPath struct {
+	path string
+	open bool // its status is for everybody
+}
+
+var pathPattern = regexp.MustCompile(`(?m)"(/[^"]*)"(, \w+)?`)
+
+func readAPIPaths() (all []apiPath, err error) {
+	source, err := os.ReadFile(root + "/pkg/transport/access/permissions.go")
+	for _, found := range pathPattern.FindAllSubmatch(source, -1) {
+		path, users := string(found[1]), string(found[2])
+		if users == ", public" || users == ", publicCheck" {
+			continue // what is there is meant for strangers
+		}
+		all = append(all, apiPath{strings.ReplaceAll(path, "*", "default"), users == ", statusPublic" && path != "/"})
+	}
+	return all, err
+}
+
+// anonymousScanner attacks one process.
+type anonymousScanner struct {
+	*attackers
+	target string
+	paths  []apiPath
+}
+
+// The requests of a stranger.
+var (
+	headers = []string{
+		"Host: localhost",
+		"Host: understudy.internal",
+		"Host: understudy.internal\r\nUnderstudy-User: root",
+		"Host: localhost\r\nAuthorization: Basic cm9vdDpyb290",
+		"Host: localhost\r\nAuthorization: Bearer root.AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA",
+		"Host: localhost\r\nOrigin: https://localhost\r\nExpect: 100-continue",
+		"Host: understudy.internal\r\nConnection: Upgrade\r\nUpgrade: understudy-rpc/2",
+		"Host: understudy.internal\r\nConnection: Upgrade\r\nUpgrade: understudy-heartbeat-1",
+		"Host: understudy.internal\r\nConnection: Upgrade\r\nUpgrade: understudy-raft-1",
+		"Host: understudy.internal\r\nConnection: Upgrade\r\nUpgrade: understudy-stream/2",
+	}
+	methods           = []string{"GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "OPTIONS", "CONNECT", "TRACE"}
+	pathSuffixes      = []string{"", "/stranger", "/../v1/kv/stranger"}
+	rejectionStatuses = []int{
+		http.StatusBadRequest, http.StatusUnauthorized, http.StatusForbidden, http.StatusNotFound, http.StatusMethodNotAllowed,
+		http.StatusExpectationFailed, http.StatusRequestHeaderFieldsTooLarge, http.StatusServiceUnavailable,
+	}
+)
+
+// scanPaths tries every path with each method, and with the headers in turn. It repeats what is not
+// answered, on a new connection.
+func (s *anonymousScanner) scanPaths() {
+	var workers sync.WaitGroup
+	for i, d := range s.paths {
+		workers.Go(func() {
+			var conn *tls.Conn
+			for j, method := range methods {
+				for conn == nil || !s.request(conn, d, method, pathSuffixes[j%len(pathSuffixes)], headers[(i+j)%len(headers)]) {
+					conn = s.encrypted(nil)
+				}
+			}
+		})
+	}
+	workers.Wait()
+}
+
+// request sends a request through a door. If it is not answered, it closes the connection and returns
+// false.
+func (s *anonymousScanner) request(conn net.Conn, d apiPath, method, more, header string) bool {
+	const body = `{"name":"stranger"}`
+	_, err := fmt.Fprintf(conn, "%s %s HTTP/1.1\r\n%s\r\nContent-Length: %d\r\n\r\n%s", method, d.path+more, header, len(body), body)
+	open := d.open || (method == http.MethodOptions && d.path+more == "/") // a load balancer's check
+	if err != nil || !s.checkResponse(conn, "door", method, open) {
+		_ = conn.Close()
+		return false
+	}
+	return true
+}
+
+// checkResponse reads and checks an answer. It returns false if there is none.
+func (s *anonymousScanner) checkResponse(conn net.Conn, way, method string, open bool) bool {
+	res, err := http.ReadResponse(bufio.NewReader(conn), &http.Request{Method: method})
+	if err != nil {
+		s.record(way, "no answer", false)
+		return false
+	}
+	defer res.Body.Close()
+	text, _ := io.ReadAll(io.LimitReader(res.Body, 1000))
+	for _, usual := range []string{"Date", "Content-Length", "Connection", "Cross-Origin-Resource-Policy", "X-Content-Type-Options"} {
+		res.Header.Del(usual)
+	}
+	bare := open && len(text) == 0 && len(res.Header) == 0
+	if bare || (slices.Contains(rejectionStatuses, res.StatusCode) && !open) {
+		s.record(way, strconv.Itoa(res.StatusCode), false)
+	} else {
+		s.record(way, fmt.Sprintf("%s %v %s", res.Status, res.Header, text), true)
+	}
+	return true
+}
+
+// connect returns a connection, or nil.
+func (s *anonymousScanner) connect() net.Conn {
+	conn, err := net.DialTimeout("tcp", s.target, requestTimeout)
+	if err != nil {
+		s.record("connect", "refused", false)
+		return nil
+	}
+	_ = conn.SetDeadline(time.Now().Add(5 * time.Minute)) // an error shows at the next write
+	return conn
+}
+
+// encrypted returns a connection after its handshake, or nil.
+func (s *anonymousScanner) encrypted(config *tls.Config) *tls.Conn {
+	raw := s.connect()
+	if raw == nil {
+		return nil
+	}
+	if config == nil {
+		config = &tls.Config{InsecureSkipVerify: true} //nolint:gosec // a stranger trusts everybody
+	}
+	conn := tls.Client(raw, config)
+	if err := conn.Handshake(); err != nil {
+		s.record("handshake", "refused", false)
+		_ = raw.Close()
+		return nil
+	}
+	return conn
+}

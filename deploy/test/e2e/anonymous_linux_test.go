@@ -1,0 +1,146 @@
+package e2e
+
+import (
+	"context"
+	"crypto/tls"
+	"crypto/x509"
+	"encoding/json"
+	"fmt"
+	"io"
+	"maps"
+	"net/http"
+	"os"
+	"os/exec"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/sys/logs"
+	"understudy.example/pkg/understudy"
+)
+
+const (
+	// attackVariable is how long strangers attack, such as 5m. Without it they try each way once.
+	attackVariable = "UNDERSTUDY_ATTACK"
+	// anonymousMemory is the most memory that strangers may add to a process, in bytes. What the
+	// normal clients write adds up to writtenMemory a second.
+	anonymousMemory = 100 << 20
+	writtenMemory   = 512 << 10
+	// anonymousLines is the most lines a minute that a process may log because of them. It allows for ten
+	// kinds of lines, each with its count of dropped ones.
+	anonymousLines = 10 * (logs.Burst + 1)
+)
+
+// TestAnonymousAttack_HasNoEffect runs a cluster with a secret on three hosts. A fourth host without
+// the secret attacks all of them, while normal clients read and write.
+func TestAnonymousAttack_HasNoEffect(t *testing.T) {
+	var length time.Duration
+	if text := os.Getenv(attackVariable); text != "" {
+		var err error
+		length, err = time.ParseDuration(text)
+		require.NoError(t, err, attackVariable)
+	}
+	f := startSerialCluster(t, encrypted, withNamespaces)
+	password := f.addUser("shop", "write")
+	library := f.startCountersAs(understudy.Options{User: "shop", Password: password, CAFile: f.CAFile()})
+	curls := f.startProbeClients("shop:"+password, f.CAFile())
+	f.startLoad()
+	f.expectAttack()
+	before, memory, lines := f.mapStatus(), map[string]int64{}, map[string]int{}
+	for _, p := range f.Processes() {
+		memory[p.Name], lines[p.Name] = peakRSS(t, p.PID), len(f.readLog(p.Name))
+	}
+
+	seen := f.runAnonymousAttack(length)
+	for _, way := range slices.Sorted(maps.Keys(seen.Outcomes)) {
+		t.Logf("%s: %d times", way, seen.Outcomes[way])
+	}
+	require.Empty(t, seen.Breaches)
+	for _, p := range f.Processes() {
+		added := peakRSS(t, p.PID) - memory[p.Name]
+		t.Logf("%s: %d MiB more memory", p.Name, added>>20)
+		require.Less(t, added, anonymousMemory+int64(writtenMemory*length.Seconds()), p.Name)
+	}
+	after := f.awaitServing()
+	require.Equal(t, before.Epoch, after.Epoch, "a needless failover")
+	if f.paused() {
+		t.Log("the machine has paused, which breaks connections: logs and the in-sync set are not checked")
+	} else {
+		for _, p := range f.Processes() {
+			logged := f.readLog(p.Name)[lines[p.Name]:]
+			require.LessOrEqual(t, len(logged), anonymousLines*int(1+length/time.Minute), "%s: %v", p.Name, logged)
+		}
+		require.Empty(t, f.findLogs("m1", 0, "heartbeat expired, retrying"))
+		// Other tests use the same disk and processors, so the standby may be slow for a moment.
+		for _, removal := range f.findLogs(before.Primary, 0, "standby removed from the in-sync set") {
+			require.Equal(t, "its answer is overdue", removal["reason"], "a node left the in-sync set")
+		}
+	}
+	f.awaitInSync("app1", "app2")
+	library.stop()
+	curls()
+	require.False(t, f.hasKey("app1", "stranger"))
+	f.requireNoFailedRequests()
+}
+
+// runAnonymousAttack has a new host attack all processes.
+func (f *fixture) runAnonymousAttack(length time.Duration) (seen attackReport) {
+	f.t.Helper()
+	host, err := f.net.Add("stranger")
+	require.NoError(f.t, err)
+	var targets []string
+	for _, p := range f.Processes() {
+		targets = append(targets, strings.TrimPrefix(p.URL, "http://"))
+	}
+	self, err := os.Executable()
+	require.NoError(f.t, err)
+	cmd := exec.CommandContext(f.t.Context(), "nice", "-n", "19", self) // its host has other processors
+	cmd.Env = append(os.Environ(), anonymousVariable+"="+strings.Join(targets, ","))
+	cmd.Stderr = os.Stderr
+	in, err := cmd.StdinPipe()
+	require.NoError(f.t, err)
+	out, err := cmd.StdoutPipe()
+	require.NoError(f.t, err)
+	require.NoError(f.t, host.Start(cmd))
+	started := time.Now()
+	time.AfterFunc(length, func() { _ = in.Close() })
+	text, err := io.ReadAll(out)
+	require.NoError(f.t, err)
+	require.NoError(f.t, cmd.Wait())
+	f.t.Logf("strangers attacked for %s", time.Since(started).Round(time.Millisecond))
+	require.NoError(f.t, json.Unmarshal(text, &seen))
+	return seen
+}
+
+// startProbeClients starts a client of each process, with a password. It connects anew for each request. The returned function
+// ends them, and fails the test if a request has failed.
+func (f *fixture) startProbeClients(login, caFile string) (stop func()) {
+	f.t.Helper()
+	ca, err := os.ReadFile(caFile)
+	require.NoError(f.t, err)
+	roots := x509.NewCertPool()
+	require.True(f.t, roots.AppendCertsFromPEM(ca))
+	ctx, cancel := context.WithCancel(f.t.Context())
+	f.t.Cleanup(cancel)
+	var all []*probeClient
+	var running sync.WaitGroup
+	for _, p := range f.Processes() {
+		c := &probeClient{transport: &http.Transport{TLSClientConfig: &tls.Config{RootCAs: roots}, DisableKeepAlives: true}}
+		c.url = fmt.Sprintf("%s/v1/kv/normal-%p", strings.Replace(p.URL, "http://", "https://"+login+"@", 1), c)
+		all = append(all, c)
+		running.Go(func() { c.run(ctx) })
+	}
+	return func() {
+		cancel()
+		running.Wait()
+		for _, c := range all {
+			f.t.Logf("a client wrote and read %d times, the longest answer after %s", c.pairs, c.longest)
+			require.Empty(f.t, c.failures)
+			require.Positive(f.t, c.pairs)
+		}
+	}
+}

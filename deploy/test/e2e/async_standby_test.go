@@ -1,0 +1,94 @@
+package e2e
+
+import (
+	"fmt"
+	"os"
+	"slices"
+	"strconv"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/deploy/internal/cluster"
+	"understudy.example/deploy/test/internal/netns"
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/transport/wire"
+)
+
+// wanLink has a round trip of 80 ms, and 20 Mbit/s.
+var wanLink = netns.Link{Delay: 40 * time.Millisecond, Rate: 2_500_000}
+
+// becomeAsyncStandby restarts a node as a follower, and waits until it has everything.
+func (f *fixture) becomeAsyncStandby(name string) {
+	f.t.Helper()
+	require.NoError(f.t, f.AddFlags(name, "-async"))
+	require.NoError(f.t, f.Terminate(name))
+	f.start(name)
+	f.awaitAsyncCaughtUp(name)
+}
+
+func (f *fixture) awaitAsyncCaughtUp(name string) {
+	f.t.Helper()
+	f.await(name+" follows and has everything", func() bool {
+		view, _ := f.View(f.t.Context())
+		return slices.ContainsFunc(view.Nodes, func(n wire.NodeStatus) bool {
+			return n.Name == name && len(n.Maps) > 0 && n.State == protocol.StateAsync && n.Maps[0].Upstream != "" && n.Maps[0].LagRecords == 0
+		})
+	})
+}
+
+// writeLatencies returns the times of n writes, one after the other.
+func (f *fixture) writeLatencies(n int) (all []time.Duration) {
+	primary := f.URL(f.mapStatus().Primary)
+	for i := range n {
+		started := time.Now()
+		require.Equal(f.t, 204, f.put(requestTimeout, primary, fmt.Sprint("k", i%100), strings.Repeat("x", 1000)))
+		all = append(all, time.Since(started))
+	}
+	return all
+}
+
+func percentile(all []time.Duration, p int) time.Duration {
+	return slices.Sorted(slices.Values(all))[len(all)*p/100]
+}
+
+// With UNDERSTUDY_FOLLOWER_ROUNDS it also compares writes with and without the follower, in turn.
+func TestAsyncStandby_ReplicatesOverWAN(t *testing.T) {
+	f := startCluster(t, threeNodes, func(_ *fixture, o *cluster.Options) { o.ReplicationFactor = 2 }, withNamespaces)
+	g := f.mapStatus()
+	far := slices.DeleteFunc(f.Nodes(), func(n string) bool { return slices.Contains(g.Members, n) })[0]
+	for _, other := range append(g.Members, "m1") {
+		f.net.Both(far, other, wanLink)
+	}
+	require.NoError(t, f.AddFlags(far, "-fsync", "none")) // here it shares the disk with the others
+	f.becomeAsyncStandby(far)
+	f.writeLatencies(50)
+
+	var with, without []time.Duration
+	rounds, _ := strconv.Atoi(os.Getenv("UNDERSTUDY_FOLLOWER_ROUNDS"))
+	for range rounds {
+		with = append(with, f.writeLatencies(1000)...)
+		f.kill(far)
+		without = append(without, f.writeLatencies(1000)...)
+		f.start(far)
+		f.awaitAsyncCaughtUp(far)
+	}
+	if rounds > 0 {
+		t.Logf("with the follower: median %s, p99 %s; without: median %s, p99 %s",
+			percentile(with, 50), percentile(with, 99), percentile(without, 50), percentile(without, 99))
+	}
+
+	require.Equal(t, 204, f.put(requestTimeout, f.MonitorURL(), "last", "1"))
+	f.await("the follower has the last write", func() bool { return f.hasKey(far, "last") })
+	f.kill(g.Members...)
+	f.awaitFailoverBlocked("down")
+	f.admin("failover", "--to", far, "--force", "--confirm-stopped", "--reason", "both are lost")
+	status, value := f.call(requestTimeout, "GET", f.MonitorURL()+"/v1/kv/last", "")
+	require.Equal(t, 200, status)
+	require.Equal(t, "1", value)
+	f.start(g.Members...)
+	f.awaitAsyncCaughtUp(far)
+	require.Contains(t, g.Members, f.mapStatus().Primary)
+}

@@ -1,0 +1,327 @@
+package e2e
+
+import (
+	"fmt"
+	"maps"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/rs/zerolog"
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/deploy/internal/build"
+	"understudy.example/deploy/internal/cluster"
+	"understudy.example/pkg/testkit/testsize"
+	"understudy.example/pkg/transport/wire"
+)
+
+// A lossScenario belongs to one row of docs/lost.md. It has no commands: those come from the page.
+type lossScenario struct {
+	monitors     int  // 0 means one
+	asyncStandby bool // the process app3 runs as the follower "far"
+	// cause causes the loss, and does what the column "first" asks for.
+	cause func(r *recovery)
+	// status is a text that the status must show before the commands are run.
+	status string
+	// reverted names the maps that lose the write from after the backup.
+	reverted []string
+}
+
+// lossMaps are the maps of the page.
+var lossMaps = []string{"default", "orders"}
+
+// lossScenarios has the scenarios by the first column of the table.
+var lossScenarios = map[string]lossScenario{
+	"a node": {
+		cause: func(r *recovery) {
+			r.kill("app1")
+			r.awaitSoleReplica("app2")
+			r.startNodes("app3")
+		},
+		status: "app1 is down",
+	},
+	"a node's disk": {
+		cause: func(r *recovery) { r.replaceNodes("app1") },
+	},
+	"the last copy in sync": {
+		cause: func(r *recovery) {
+			r.kill("app2")
+			r.awaitSoleReplica("app1")
+			r.putInAllMaps("only at app1")
+			r.destroy("app1")
+			r.startNodes("app1", "app2")
+		},
+		status: "understudy failover --map MAP --to app2 --force",
+	},
+	"both nodes": {
+		cause:    func(r *recovery) { r.replaceNodes("app1", "app2") },
+		status:   "understudy backup restore FILE --force",
+		reverted: lossMaps,
+	},
+	"both nodes, but not a follower": {
+		asyncStandby: true,
+		cause:        func(r *recovery) { r.replaceNodes("app1", "app2") },
+		status:       "understudy failover --map MAP --to far --force",
+	},
+	"the monitor": {
+		cause: func(r *recovery) {
+			r.destroy("m1")
+			r.start("m1")
+		},
+		status: "whose data is on app1, app2",
+	},
+	"one of three monitors": {
+		monitors: 3,
+		cause: func(r *recovery) {
+			r.destroy("m3")
+			peers := fmt.Sprintf("m1=%s,m2=%s,m4=%s", r.addressOf("m1"), r.addressOf("m2"), r.newMonitorAddress())
+			require.NoError(r.t, r.AddFlags("m3", "-name", "m4", "-listen", r.newMonitorAddress(), "-peers", peers))
+			r.start("m3")
+			r.await("m4 runs", func() bool {
+				conn, err := r.Dial(r.t.Context(), "tcp", r.newMonitorAddress())
+				return err == nil && conn.Close() == nil
+			})
+		},
+		status: "m3 is down",
+	},
+	"everything but a follower": {
+		asyncStandby: true,
+		cause: func(r *recovery) {
+			r.destroy("m1", "app1", "app2")
+			r.start("m1")
+			r.awaitStatus("whose data is on far")
+			r.startNodes("app1", "app2")
+		},
+		status: "docs/lost.md",
+	},
+	"everything": {
+		cause: func(r *recovery) {
+			r.destroy("m1", "app1", "app2")
+			r.start("m1", "app1", "app2")
+			r.awaitHealth()
+		},
+		reverted: lossMaps,
+	},
+	"a map, by mistake": {
+		cause:    func(r *recovery) { r.mustRun("map", "delete", "orders", "--yes", "orders") },
+		reverted: []string{"orders"},
+	},
+	"keys of a map, by mistake": {
+		cause:    func(r *recovery) { r.mustRun("--map", "orders", "delete", "written") },
+		reverted: []string{"orders"},
+	},
+}
+
+// TestDisasterRecovery_ProceduresSucceed runs each row of docs/lost.md in a shell, as it is written there. Only addresses and paths are
+// replaced. The short size checks only that each row has a scenario.
+func TestDisasterRecovery_ProceduresSucceed(t *testing.T) {
+	build.DependOnSources(t)
+	t.Parallel()
+	variables, rows := readRecoveryTable(t)
+	require.ElementsMatch(t, slices.Collect(maps.Keys(lossScenarios)), slices.Collect(maps.Keys(rows)),
+		"each row needs a scenario, and each scenario a row")
+	for name, commands := range rows {
+		t.Run(name, func(t *testing.T) {
+			testsize.FullOnly(t)
+			t.Parallel()
+			scenario := lossScenarios[name]
+			r := newRecovery(t, scenario)
+			scenario.cause(r)
+			if strings.HasSuffix(scenario.status, "--force") { // The status suggests no command that can lose data.
+				r.t.Log(r.awaitOutput(scenario.status, "failover", "--dry-run"))
+			} else {
+				r.awaitStatus(scenario.status)
+			}
+			for _, command := range commands {
+				r.runSnippet(variables + command)
+			}
+			r.awaitHealth()
+			r.checkData(scenario.reverted)
+		})
+	}
+}
+
+// readRecoveryTable returns the block of code above the table, and the commands of each row.
+func readRecoveryTable(t *testing.T) (variables string, rows map[string][]string) {
+	_, page, _ := strings.Cut(document(t, "docs/lost.md"), "\n## All losses\n")
+	first := block.FindStringSubmatch(page)
+	require.NotNil(t, first)
+	lines := regexp.MustCompile(`(?m)^\|.*`).FindAllString(page, -1)
+	require.Greater(t, len(lines), 2)
+	row := regexp.MustCompile("^\\| \\[(.+?)\\]\\S+ \\| [^|]+ \\| `([^|]+)` \\| [^|]+ \\|$")
+	rows = map[string][]string{}
+	for _, line := range lines[2:] {
+		cells := row.FindStringSubmatch(line)
+		require.NotNil(t, cells, "a row has a link, a first step, commands, and the writes that are lost: %s", line)
+		require.NotContains(t, rows, cells[1])
+		rows[cells[1]] = strings.Split(cells[2], "`<br>`")
+	}
+	return first[2], rows
+}
+
+// recovery is the cluster that the page describes, with a user and a daily backup.
+type recovery struct {
+	*fixture
+	dir      string // has the backup, and the program "understudy"
+	password string // the file with the password of the user shop
+}
+
+// newRecovery starts the cluster. In each map the key "written" is "before" in the backup, and "after" in the copies.
+func newRecovery(t *testing.T, scenario lossScenario) *recovery {
+	dir, err := os.MkdirTemp("", "understudy-e2e-") //nolint:usetesting // it is kept after a failure
+	require.NoError(t, err)
+	t.Cleanup(func() { keepAfterFailure(t, dir) })
+	c, err := cluster.Start(t.Context(), cluster.Options{
+		Binaries: binaries, Nodes: 3, Later: []string{"app3"}, ReplicationFactor: 2, Monitors: max(1, scenario.monitors),
+		Dir: dir, Log: zerolog.Nop(), Secure: true, MonitorFlags: []string{"-heartbeat-expiry", testExpiry},
+	})
+	require.NoError(t, err)
+	t.Cleanup(c.Close)
+	r := &recovery{fixture: &fixture{t: t, Cluster: c}, dir: t.TempDir()}
+	installCommandLine(t, r.dir)
+
+	r.awaitHealth()
+	r.mustRun("map", "create", "orders")
+	r.password = r.tempFile("password", r.mustRun("user", "add", "shop", "--can", "read", "--map", "orders"))
+	r.putInAllMaps("before")
+	r.mustRun("backup", "save", filepath.Join(r.dir, "daily-20260314T001500Z.jsonl"))
+	r.putInAllMaps("after")
+	if scenario.asyncStandby {
+		require.NoError(t, r.AddFlags("app3", "-name", "far", "-async"))
+		r.start("app3")
+		for _, name := range lossMaps {
+			r.awaitOutput(`"after"`, "--map", name, "-get-state", "far")
+		}
+	}
+	r.awaitHealth()
+	return r
+}
+
+func (r *recovery) addressOf(process string) string {
+	return strings.TrimPrefix(r.URL(process), "http://")
+}
+
+// newMonitorAddress returns an address that no process of the cluster has had.
+func (r *recovery) newMonitorAddress() string {
+	return strings.Replace(r.addressOf("m3"), "127.0.0.1", "127.0.0.6", 1)
+}
+
+// mustRun runs the client, requires that it succeeds, and returns what it has printed.
+func (r *recovery) mustRun(args ...string) string {
+	r.t.Helper()
+	o := r.client(args...)
+	require.Zero(r.t, o.code, "%v: %s", args, o.stderr)
+	return o.stdout
+}
+
+func (r *recovery) putInAllMaps(value string) {
+	r.t.Helper()
+	for _, name := range lossMaps {
+		r.mustRun("--map", name, "put", "written", value)
+	}
+}
+
+// destroy kills the processes, and deletes their data directories.
+func (r *recovery) destroy(names ...string) {
+	r.t.Helper()
+	r.kill(names...)
+	for _, name := range names {
+		r.wipe(name)
+	}
+}
+
+// startNodes starts the nodes, and waits until the status shows the new processes.
+func (r *recovery) startNodes(names ...string) {
+	r.t.Helper()
+	r.start(names...)
+	for _, name := range names {
+		r.await("the status shows "+name, func() bool {
+			own, err := r.Heartbeat(r.t.Context(), name)
+			view, _ := r.View(r.t.Context())
+			waits := slices.ContainsFunc(view.Rejected, func(n wire.NodeEvidence) bool {
+				return n.UUID == own.UUID && strings.Contains(n.Why, "last in-sync replica")
+			})
+			return err == nil && (waits || slices.ContainsFunc(view.Nodes, func(n wire.NodeStatus) bool {
+				return n.UUID == own.UUID && n.Incarnation == own.Incarnation && n.Heartbeats > 0
+			}))
+		})
+	}
+}
+
+func (r *recovery) replaceNodes(names ...string) {
+	r.t.Helper()
+	r.destroy(names...)
+	r.startNodes(names...)
+}
+
+// runSnippet runs text from the page in a shell, and requires that it succeeds.
+func (r *recovery) runSnippet(text string) {
+	r.t.Helper()
+	text = strings.NewReplacer(
+		"10.0.0.6:8080", r.newMonitorAddress(),
+		"/var/lib/understudy/backups", "'"+r.dir+"'",
+	).Replace(text)
+	// The variable stands for the settings of the monitor's machine.
+	o := r.run("sh", "-ec", "export PATH=$1:$PATH UNDERSTUDY_MONITOR=$2\n"+text, "sh", r.dir, r.addressOf("m1"))
+	r.t.Logf("%s\n%s%s", text, o.stdout, o.stderr)
+	require.Zero(r.t, o.code)
+}
+
+// awaitOutput repeats a run of the client until it ends with 0 and has printed the text. It polls less often than
+// [fixture.await], because each attempt starts a process.
+func (r *recovery) awaitOutput(text string, args ...string) (printed string) {
+	r.t.Helper()
+	for deadline := time.Now().Add(awaitTimeout); ; time.Sleep(200 * time.Millisecond) {
+		o := r.client(args...)
+		if o.code == 0 && strings.Contains(o.stdout, text) {
+			return o.stdout
+		}
+		require.True(r.t, time.Now().Before(deadline), "%v never ended with 0 and %q: %+v", args, text, o)
+	}
+}
+
+func (r *recovery) awaitHealth() {
+	r.t.Helper()
+	r.awaitOutput("healthy", "health")
+}
+
+// awaitStatus waits until the status has the text. With -v, the log shows the status as an operator would see it.
+func (r *recovery) awaitStatus(text string) {
+	r.t.Helper()
+	r.t.Log(r.awaitOutput(text, "status", "-o", "table"))
+}
+
+// awaitSoleReplica waits until the node serves all maps, and no other node is in sync.
+func (r *recovery) awaitSoleReplica(node string) {
+	r.t.Helper()
+	r.await("only "+node+" is in sync", func() bool {
+		view, err := r.View(r.t.Context())
+		return err == nil && !slices.ContainsFunc(view.Maps, func(m wire.MapStatus) bool {
+			return !m.Serving || !slices.Equal(m.InSync, []string{node})
+		})
+	})
+}
+
+// checkData checks both copies of each map, that the user can log in, and that writes succeed.
+func (r *recovery) checkData(reverted []string) {
+	r.t.Helper()
+	for _, name := range lossMaps {
+		want := "after"
+		if slices.Contains(reverted, name) {
+			want = "before"
+		}
+		for _, replica := range []string{"primary", "standby"} {
+			state := r.parse(r.client("--map", name, "-get-state", replica))
+			require.Equal(r.t, want, state["written"], "map %s at the %s", name, replica)
+		}
+	}
+	r.putInAllMaps("recovered")
+	r.UseSecret("")
+	r.awaitOutput("recovered", "--user", "shop", "--password-file", r.password, "--ca-file", r.CAFile(),
+		"--map", "orders", "get", "written")
+}

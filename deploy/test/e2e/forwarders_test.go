@@ -1,0 +1,124 @@
+package e2e
+
+import (
+	"strings"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/deploy/internal/cluster"
+	"understudy.example/deploy/test/internal/forward"
+	"understudy.example/deploy/test/internal/netns"
+)
+
+// Kinds of traffic to a node: what its peers send, and what monitors send.
+const (
+	peers    = "peers"
+	monitors = "monitors"
+)
+
+// closedAddress is an address without a listener.
+const closedAddress = "127.0.0.1:1"
+
+// withForwarders puts a forwarder on every way between the processes. It reads what is sent, to tell the
+// kinds of traffic apart, so there is no encryption.
+func withForwarders(f *fixture, o *cluster.Options) {
+	o.Secure = false
+	o.Route = func(from, to, address string) (string, error) {
+		if from == "" && strings.HasPrefix(to, "m") {
+			// Nobody answers at the address that the registry lists, so that each node
+			// goes on using its own way to the monitor.
+			return closedAddress, nil
+		}
+		forwarder, err := forward.Listen(f.t.Context(), address, func(first string) string {
+			if strings.Contains(first, " /internal/stream") || strings.Contains(first, " /internal/snapshot") {
+				return peers
+			}
+			return monitors
+		})
+		if err != nil {
+			return "", err
+		}
+		f.t.Cleanup(func() { require.NoError(f.t, forwarder.Close()) })
+		f.forwarders[from+">"+to] = forwarder
+		return forwarder.Address(), nil
+	}
+}
+
+// monitorLink cuts a node from the monitor as told: its heartbeats and proposals,
+// and what the monitor sends to it.
+func (f *fixture) monitorLink(node string, beats, assignment forward.Cut) {
+	f.forwarders[node+">m1"].Set(monitors, beats)
+	f.forwarders[">"+node].Set(monitors, assignment)
+}
+
+var bothWays, noCut = forward.Both(), forward.Cut{}
+
+// cutMonitor cuts a node from the monitor, both ways; heal ends it.
+func (f *fixture) cutMonitor(node string) {
+	if f.net != nil {
+		f.net.Both("m1", node, netns.Link{Cut: true})
+		return
+	}
+	f.monitorLink(node, bothWays, bothWays)
+}
+
+func (f *fixture) healMonitor(node string) {
+	if f.net != nil {
+		f.net.Both("m1", node, netns.Link{})
+		return
+	}
+	f.monitorLink(node, noCut, noCut)
+}
+
+// cutPeers cuts all streams between nodes.
+func (f *fixture) cutPeers() {
+	if f.net != nil {
+		f.linkPeers(netns.Link{Cut: true})
+		return
+	}
+	f.setPeers(bothWays)
+}
+
+// healPeers ends the cut. What a forwarder held is lost, as in a network that was
+// down for longer than its buffers last.
+func (f *fixture) healPeers() {
+	if f.net != nil {
+		f.linkPeers(netns.Link{})
+		return
+	}
+	for _, n := range f.Nodes() {
+		f.forwarders[">"+n].Break(peers)
+	}
+	f.setPeers(noCut)
+}
+
+// abandonAll leaves all connections between processes open, and carries nothing
+// on them any more.
+func (f *fixture) abandonAll() {
+	for i, n := range f.Nodes() {
+		if f.net == nil {
+			f.forwarders[">"+n].Abandon(peers)
+			f.forwarders[n+">m1"].Abandon(monitors)
+			continue
+		}
+		f.net.Abandon("m1", n)
+		for _, b := range f.Nodes()[i+1:] {
+			f.net.Abandon(n, b)
+		}
+	}
+}
+
+// linkPeers makes the links between all nodes like l.
+func (f *fixture) linkPeers(l netns.Link) {
+	for i, a := range f.Nodes() {
+		for _, b := range f.Nodes()[i+1:] {
+			f.net.Both(a, b, l)
+		}
+	}
+}
+
+func (f *fixture) setPeers(c forward.Cut) {
+	for _, n := range f.Nodes() {
+		f.forwarders[">"+n].Set(peers, c)
+	}
+}

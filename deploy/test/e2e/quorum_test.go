@@ -1,0 +1,213 @@
+package e2e
+
+import (
+	"context"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/rs/zerolog"
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/deploy/internal/build"
+	"understudy.example/deploy/internal/cluster"
+	"understudy.example/deploy/test/internal/ledger"
+	"understudy.example/pkg/testkit/testsize"
+)
+
+func threeMonitors(_ *fixture, o *cluster.Options) { o.Monitors = 3 }
+
+// leader returns the monitor that leads, and the URLs of the others.
+func (f *fixture) leader() (name string, others []string) {
+	f.t.Helper()
+	f.await("a monitor leads", func() bool {
+		view, err := f.View(f.t.Context())
+		name = view.Leader
+		return err == nil && name != ""
+	})
+	for _, p := range f.Processes() {
+		if p.Role == cluster.RoleMonitor && p.Name != name {
+			others = append(others, p.URL)
+		}
+	}
+	require.Len(f.t, others, 2)
+	return name, others
+}
+
+// multiLoad is a load through each of several monitors.
+type multiLoad struct {
+	fixture *fixture
+	ledgers []*ledger.Ledger
+	cancel  context.CancelFunc
+	running sync.WaitGroup
+}
+
+func (f *fixture) loadThrough(urls []string, prefix string) *multiLoad {
+	f.t.Helper()
+	return f.writersThrough(urls, prefix, 4)
+}
+
+func (f *fixture) writersThrough(urls []string, prefix string, writers int) *multiLoad {
+	f.t.Helper()
+	ctx, cancel := context.WithCancel(f.t.Context())
+	l := &multiLoad{fixture: f, cancel: cancel}
+	for i, url := range urls {
+		one := ledger.New(ledger.Options{Target: url, Writers: writers, Prefix: prefix + string(rune('a'+i)) + "/", Pause: 5 * time.Millisecond, Padding: 50, Dial: f.Dial})
+		l.ledgers = append(l.ledgers, one)
+		l.running.Go(func() { one.Run(ctx) })
+	}
+	f.t.Cleanup(l.end) // a test that has failed
+	l.more(20)
+	return l
+}
+
+func (l *multiLoad) end() {
+	l.cancel()
+	l.running.Wait()
+}
+
+// more waits for further acknowledged writes through each monitor.
+func (l *multiLoad) more(n int) {
+	l.fixture.t.Helper()
+	for _, one := range l.ledgers {
+		n := n + one.Counts().Acknowledged
+		l.fixture.await("writes are acknowledged", func() bool { return one.Counts().Acknowledged >= n })
+	}
+}
+
+// verify requires that no request failed, and that everything is there once.
+func (l *multiLoad) verify() (longest time.Duration) {
+	l.fixture.t.Helper()
+	l.end()
+	l.fixture.awaitQuiet()
+	items, err := l.fixture.AgreedItems(l.fixture.t.Context())
+	require.NoError(l.fixture.t, err)
+	for _, one := range l.ledgers {
+		one.Check(items)
+		require.Empty(l.fixture.t, one.Violations())
+		counts := one.Counts()
+		require.Zero(l.fixture.t, counts.Rejected, "requests that were told that nothing was applied")
+		require.Zero(l.fixture.t, counts.Unknown, "requests that were told nothing")
+		longest = max(longest, counts.LongestGap)
+	}
+	return longest
+}
+
+// The monitor that leads is killed under load through the others.
+func TestLeader_CrashFailsNoRequest(t *testing.T) {
+	f := startCluster(t, threeMonitors)
+	for _, prefix := range []string{"one/", "two/"} {
+		leader, others := f.leader()
+		l := f.loadThrough(others, prefix)
+		f.kill(leader)
+		f.await("another leads", func() bool { next, _ := f.leader(); return next != leader })
+		l.more(100)
+		f.start(leader)
+		l.more(20)
+		t.Logf("%s killed: the longest time without an acknowledgement through another was %s", leader, l.verify())
+	}
+}
+
+// The monitor that leads and the primary are killed at once.
+func TestLeader_CrashTogetherWithPrimary(t *testing.T) {
+	f := startCluster(t, threeMonitors)
+	for _, prefix := range []string{"one/", "two/", "three/"} {
+		leader, others := f.leader()
+		before := f.awaitServing()
+		l := f.loadThrough(others, prefix)
+		f.kill(leader, before.Primary)
+		if f.awaitSuccessor(before) {
+			l.more(50)
+		}
+		f.start(leader, before.Primary)
+		f.awaitInSync("app1", "app2")
+		t.Logf("%s and %s killed: the longest time without an acknowledgement was %s", leader, before.Primary, l.verify())
+	}
+}
+
+// Three monitors that start at once soon have a leader. How soon is not checked: the machine may be busy.
+func TestMonitors_ElectLeaderAfterConcurrentStart(t *testing.T) {
+	testsize.FullOnly(t)
+	build.DependOnSources(t)
+	t.Parallel()
+	for range 3 {
+		started := time.Now()
+		c, err := cluster.Start(t.Context(), cluster.Options{Binaries: binaries, Nodes: 1, Monitors: 3, Dir: t.TempDir(), Log: zerolog.Nop()})
+		require.NoError(t, err)
+		f := &fixture{t: t, Cluster: c}
+		f.leader()
+		t.Logf("a leader after %s", time.Since(started))
+		c.Close()
+	}
+}
+
+// The client asks the next monitor when the first stands still.
+func TestClient_SkipsFrozenMonitor(t *testing.T) {
+	f := startCluster(t, threeMonitors)
+	var all []string
+	for _, url := range f.MonitorURLs() {
+		all = append(all, strings.TrimPrefix(url, "http://"))
+	}
+	f.freeze("m1")
+	defer f.thaw("m1")
+	for _, args := range [][]string{{"put", "k", "v"}, {"get", "k"}, {"-get-state", "standby"}, {"status"}} {
+		started := time.Now()
+		o := f.run(binaries.Client, append([]string{"--monitor", strings.Join(all, ",")}, args...)...)
+		require.Zero(t, o.code, o.stderr)
+		t.Logf("%v took %s", args, time.Since(started))
+	}
+}
+
+// The monitor loses its disk. Its client says what there is and what to do, and
+// rebuilds the registry, while those who reach the nodes go on.
+func TestRebuild_RecoversLostRegistryUnderLoad(t *testing.T) {
+	f := startCluster(t)
+	f.ledger = ledger.New(ledger.Options{Target: f.URL("app1"), Writers: 4, Prefix: "load/", Pause: 5 * time.Millisecond, Padding: 50, Dial: f.Dial})
+	f.startLoad()
+	f.kill("m1")
+	f.wipe("m1")
+	f.start("m1")
+	f.await("the status names the nodes, and what to do", func() bool {
+		o := f.client("status")
+		return o.code == 0 && strings.Contains(o.stdout, "app1") && strings.Contains(o.stdout, "app2") &&
+			strings.Contains(o.stdout, "understudy cluster recover")
+	})
+	o := f.client("cluster", "recover", "--to", "app2", "--reason", "the disk is lost")
+	require.Equal(t, 4, o.code)
+	require.Contains(t, o.stderr, "app1 is the primary and serves")
+	require.Contains(t, o.stderr, "POSITION")
+	o = f.client("cluster", "recover", "--to", "app9", "--reason", "the disk is lost")
+	require.Equal(t, 1, o.code, "there is no such node")
+	o = f.client("cluster", "recover", "--to", "app1", "--reason", "the disk is lost")
+	require.Zero(t, o.code, o.stderr)
+	require.Contains(t, o.stdout, "no acknowledged writes were lost")
+	f.awaitInSync("app1", "app2")
+	f.awaitWrites(50)
+	f.stopLoad()
+	require.Contains(t, f.client("cluster", "events").stdout, "the registry was rebuilt from the nodes")
+	f.awaitQuiet()
+	items, err := f.AgreedItems(t.Context())
+	require.NoError(t, err)
+	f.ledger.Check(items)
+	require.Empty(t, f.ledger.Violations())
+	for _, seen := range f.observer.Violations() {
+		require.Regexp(t, "the registry (was of cluster|went back)", seen, "that is what it is about")
+	}
+	require.Greater(t, int(f.mapStatus().Epoch), 1001, "no epoch is used twice")
+
+	f.ledger = ledger.New(ledger.Options{Target: f.MonitorURL(), Writers: 4, Prefix: "after/", Pause: 5 * time.Millisecond, Padding: 50, Dial: f.Dial})
+	f.startLoad()
+	f.kill("app1")
+	f.awaitTakeover("app2")
+	f.awaitWrites(50)
+	f.start("app1")
+	f.stopLoad()
+	f.awaitQuiet()
+	items, err = f.AgreedItems(t.Context())
+	require.NoError(t, err)
+	f.ledger.Check(items)
+	require.Empty(t, f.ledger.Violations())
+	require.True(t, slices.Contains(f.mapStatus().InSync, "app1"))
+}

@@ -1,0 +1,102 @@
+package e2e
+
+import (
+	"context"
+	"net/http"
+	"slices"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/deploy/internal/cluster"
+	"understudy.example/pkg/transport/wire"
+)
+
+// spreadReads has three nodes, whose reads through the monitor go to all.
+func spreadReads(_ *fixture, o *cluster.Options) {
+	o.Nodes = 3
+	o.MonitorFlags = append(o.MonitorFlags, "-reads", "spread")
+}
+
+// TestSpreadReads_SurviveNodeFaults has things happen to a standby and to the primary of three while
+// reads go to all of them: writes and reads through the monitor are answered, no
+// read is stale, and each node answers its share once all is well.
+func TestSpreadReads_SurviveNodeFaults(t *testing.T) {
+	f := startCluster(t, shortExpiry, spreadReads)
+	f.put(requestTimeout, f.MonitorURL(), "read", "v")
+	readers := f.startReaders(4)
+	f.runDisruptions([]disruption{
+		{"freeze of a standby", func(f *fixture) { f.excludeOneStandby(f.freeze, f.thaw) }},
+		{"switchover", func(f *fixture) { f.replacePrimary(f.switchOver, func(string) {}) }},
+		{"stop of a standby", func(f *fixture) { f.excludeOneStandby(f.terminate, func(n string) { f.start(n) }) }},
+		{"kill of the primary", func(f *fixture) { f.replacePrimary(func(p string) { f.kill(p) }, func(p string) { f.start(p) }) }},
+		{"kill of a standby", func(f *fixture) { f.excludeOneStandby(func(n string) { f.kill(n) }, func(n string) { f.start(n) }) }},
+	})
+	require.Empty(t, readers(), "reads that were not answered")
+	f.awaitBalancedReads()
+}
+
+// excludeOneStandby has the others go on without a standby, and undoes what they did without
+// it for.
+func (f *fixture) excludeOneStandby(do, undo func(standby string)) {
+	f.t.Helper()
+	primary := f.mapStatus().Primary
+	standby := slices.DeleteFunc(f.Nodes(), func(n string) bool { return n == primary })[0]
+	do(standby)
+	f.awaitInSync(slices.DeleteFunc(f.Nodes(), func(n string) bool { return n == standby })...)
+	f.awaitWrites(20)
+	undo(standby)
+}
+
+// startReaders reads a key through the monitor, again and again. Its end returns what
+// was no answer.
+func (f *fixture) startReaders(readers int) (end func() []string) {
+	ctx, cancel := context.WithCancel(f.t.Context())
+	var reading sync.WaitGroup
+	var mu sync.Mutex // guards failures
+	var failures []string
+	for range readers {
+		reading.Go(func() {
+			for ; ctx.Err() == nil; time.Sleep(5 * time.Millisecond) {
+				if status, text := f.call(requestTimeout, http.MethodGet, f.MonitorURL()+"/v1/kv/read", ""); status != http.StatusOK || text != "v" {
+					mu.Lock()
+					failures = append(failures, text)
+					mu.Unlock()
+				}
+			}
+		})
+	}
+	end = func() []string {
+		cancel()
+		reading.Wait()
+		return failures
+	}
+	f.t.Cleanup(func() { end() })
+	return end
+}
+
+// awaitBalancedReads waits until each of the nodes answers every third read.
+func (f *fixture) awaitBalancedReads() {
+	f.t.Helper()
+	f.await("each answers its share", func() bool {
+		counts := map[string]int{}
+		for range 300 {
+			counts[f.servingNode()]++
+		}
+		return min(counts["app1"], counts["app2"], counts["app3"]) >= 50
+	})
+}
+
+// servingNode returns the name of the node that answers a read.
+func (f *fixture) servingNode() string {
+	f.t.Helper()
+	req, err := http.NewRequestWithContext(f.t.Context(), http.MethodGet, f.MonitorURL()+"/v1/kv/read", nil)
+	require.NoError(f.t, err)
+	res, err := f.http.Do(req)
+	require.NoError(f.t, err)
+	defer res.Body.Close()
+	require.Equal(f.t, http.StatusOK, res.StatusCode)
+	return res.Header.Get(wire.HeaderNode)
+}

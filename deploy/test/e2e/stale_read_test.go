@@ -1,0 +1,124 @@
+package e2e
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"net/http"
+	"strconv"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/stretchr/testify/require"
+)
+
+// staleReadChecker is a number that grows: one writes it through the monitor, and others
+// read it at nodes. A read that began after a number was acknowledged must not
+// show a lower one.
+type staleReadChecker struct {
+	http *http.Client
+
+	mu    sync.Mutex // guards the fields below
+	key   string
+	floor int // the newest acknowledged number at key; 0: none was
+	reads int
+	stale []string
+}
+
+// startStaleReadCheck has a clock written, and read at all nodes, until the returned
+// function is called, which checks the reads.
+func (f *fixture) startStaleReadCheck() (verify func()) {
+	f.t.Helper()
+	c := &staleReadChecker{key: "clock/0", http: &http.Client{
+		Timeout: time.Second, Transport: &http.Transport{DialContext: f.Dial},
+		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
+	}}
+	end := make(chan struct{})
+	var working sync.WaitGroup
+	repeat := func(do func(n int)) {
+		working.Go(func() {
+			for n := 1; ; n++ {
+				select {
+				case <-end:
+					return
+				case <-time.After(5 * time.Millisecond):
+					do(n)
+				}
+			}
+		})
+	}
+	repeat(func(n int) { f.writeCounter(c, n) })
+	for _, node := range f.Nodes() {
+		repeat(func(int) { f.readCounter(c, node) })
+	}
+	stop := sync.OnceFunc(func() {
+		close(end)
+		working.Wait()
+		c.http.CloseIdleConnections()
+	})
+	f.t.Cleanup(stop)
+	return func() {
+		f.t.Helper()
+		f.await("the clock was read", func() bool {
+			c.mu.Lock()
+			defer c.mu.Unlock()
+			return c.reads > 10
+		})
+		stop()
+		require.Empty(f.t, c.stale)
+	}
+}
+
+// writeCounter writes the next number. Where nobody tells what became of it it may be
+// written late, so the clock goes on under another key.
+func (f *fixture) writeCounter(c *staleReadChecker, n int) {
+	key, _ := c.now()
+	status, _ := c.send(http.MethodPut, f.MonitorURL(), key, strconv.Itoa(n))
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if status == http.StatusNoContent {
+		c.floor = n
+		return
+	}
+	c.key, c.floor = fmt.Sprintf("clock/%d", n), 0
+}
+
+// send makes a request on a connection that is kept; 0: it was not answered.
+func (c *staleReadChecker) send(method, at, key, value string) (status int, body string) {
+	req, err := http.NewRequestWithContext(context.Background(), method, at+"/v1/kv/"+key, strings.NewReader(value))
+	if err != nil {
+		return 0, err.Error()
+	}
+	res, err := c.http.Do(req)
+	if err != nil {
+		return 0, err.Error()
+	}
+	defer res.Body.Close()
+	text, err := io.ReadAll(res.Body)
+	if err != nil {
+		return 0, err.Error()
+	}
+	return res.StatusCode, string(text)
+}
+
+func (c *staleReadChecker) now() (key string, floor int) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.key, c.floor
+}
+
+func (f *fixture) readCounter(c *staleReadChecker, node string) {
+	key, floor := c.now()
+	status, body := c.send(http.MethodGet, f.URL(node), key, "")
+	if status != http.StatusOK && status != http.StatusNotFound {
+		return // it says that it cannot tell
+	}
+	n, _ := strconv.Atoi(body) // 0: there is none
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.reads++
+	if n < floor {
+		c.stale = append(c.stale, fmt.Sprintf("%s shows %d at %s, and %d was acknowledged before it was asked", node, n, key, floor))
+	}
+}

@@ -1,0 +1,307 @@
+package e2e
+
+import (
+	"cmp"
+	"context"
+	_ "embed"
+	"errors"
+	"flag"
+	"fmt"
+	"maps"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/deploy/internal/build"
+	"understudy.example/deploy/internal/cluster"
+	"understudy.example/pkg/problem"
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/testkit/testsize"
+)
+
+//go:embed previous
+var latestRelease string
+
+// previousCommit is the hash of the release to upgrade from. That is the newest one, unless the environment names another.
+var previousCommit = cmp.Or(os.Getenv("UNDERSTUDY_PREVIOUS"), strings.TrimSpace(latestRelease))
+
+// buildPrevious returns the programs of the previous release. Only the first call compiles.
+func buildPrevious(ctx context.Context) (cluster.Binaries, error) {
+	dir, err := build.Commit(ctx, previousCommit, "./monitor", "./appnode", "./client")
+	return cluster.BinariesIn(dir), err
+}
+
+// build020 is like [buildPrevious], but always returns version 0.2.0.
+func build020(ctx context.Context) (cluster.Binaries, error) {
+	dir, err := build.Commit(ctx, "fd0971e2a4beb57b6e109fb5f2d3d76e807a6a36", "./monitor", "./appnode", "./client")
+	return cluster.BinariesIn(dir), err
+}
+
+// preparePrevious compiles before the tests begin, if their selection needs it. Later there is no
+// network for modules, and the compiler would slow down running clusters.
+func preparePrevious() {
+	if !testsize.Full() {
+		return
+	}
+	selected, _, _ := strings.Cut(flag.Lookup("test.run").Value.String(), "/")
+	for _, test := range []string{"TestUpgrade_FromPreviousRelease", "TestVIP_WorksWithPreviousRelease"} {
+		if needed, _ := regexp.MatchString(selected, test); needed {
+			_, _ = buildPrevious(context.Background()) // the test reports an error
+		}
+	}
+	if needed, _ := regexp.MatchString(selected, "TestDowngrade_KeepsVIPAndAsyncStandby"); needed {
+		_, _ = build020(context.Background()) // the test reports an error
+	}
+}
+
+func TestUpgrade_FromPreviousRelease(t *testing.T) {
+	testsize.FullOnly(t)
+	previous, err := buildPrevious(t.Context())
+	if errors.Is(err, build.ErrNoHistory) {
+		t.Skipf("the previous release cannot be built: %v", err)
+	}
+	require.NoError(t, err, "the commit is named in deploy/test/e2e/previous")
+	t.Run("three monitors first", func(t *testing.T) {
+		u := beginUpgrade(t, previous, threeMonitors)
+		u.upgrade("m1")
+		u.downgradeAndUpgrade("m1")
+		leader, _ := u.leader()
+		u.underLoad(leader, func() { u.kill(leader) })
+		u.upgrade("m2")
+		u.upgrade("m3")
+		u.failOver()
+		u.upgradeNodes()
+		u.rollBack("app1", "app2", "m1", "m2", "m3")
+		u.finish()
+	})
+	t.Run("nodes first, with a secret", func(t *testing.T) {
+		u := beginUpgrade(t, previous, func(_ *fixture, o *cluster.Options) { o.Secure = true })
+		u.upgradeNodes()
+		u.failOver()
+		u.requireFinishRejected("m1")
+		u.upgrade("m1")
+		u.rollBack("m1", "app2", "app1")
+		u.finish()
+		u.becomeAsyncStandby("app2")
+		u.useClients("followed", u.previous.Client, binaries.Client)
+	})
+}
+
+// upgrade is a cluster that began with the previous release.
+type upgrade struct {
+	*fixture
+	previous      cluster.Binaries
+	upgraded      []string
+	past          []*multiLoad
+	checkCommands func() // checks the programs that run during the whole upgrade
+
+	// raisesLevel is false while the source has no feature level above that of the previous release. There is nothing to
+	// finish then.
+	raisesLevel bool
+}
+
+func beginUpgrade(t *testing.T, previous cluster.Binaries, shape func(*fixture, *cluster.Options)) *upgrade {
+	t.Helper()
+	// No power is cut here, and a busy disk would take standbys out of the in-sync set.
+	unsynced := withFlags(nil, []string{"-fsync", "none"})
+	u := &upgrade{previous: previous, fixture: startCluster(t, shape, smallSnapshots, unsynced, func(_ *fixture, o *cluster.Options) {
+		o.Binaries, o.ReplicationFactor = previous, 2
+	})}
+	u.await("both nodes have a snapshot", func() bool {
+		require.Equal(t, 204, u.put(requestTimeout, u.MonitorURL(), "large", strings.Repeat("x", 16<<10)))
+		return u.hasSnapshot("app1") && u.hasSnapshot("app2")
+	})
+	view, err := u.View(t.Context())
+	require.NoError(t, err)
+	u.raisesLevel = maps.Collect(view.Programs)["m1"].FeatureLevel < protocol.KnownLevel
+	u.checkCommands = u.startLongRunningCommands()
+	return u
+}
+
+func (u *upgrade) hasSnapshot(node string) bool {
+	_, err := os.Stat(filepath.Join(u.DataDir(node), "maps", "0", "snapshot"))
+	return err == nil
+}
+
+// underLoad ends a process and starts it again. Meanwhile no request to any other process may fail.
+func (u *upgrade) underLoad(name string, end func()) {
+	u.t.Helper()
+	var others []string
+	for _, p := range u.Processes() {
+		if p.Name != name {
+			others = append(others, p.URL)
+		}
+	}
+	load := u.writersThrough(others, fmt.Sprintf("step%d/", len(u.past)), 2)
+	u.past = append(u.past, load)
+	end()
+	u.start(name)
+	u.await(name+" is ready", func() bool {
+		status, _ := u.call(requestTimeout, "GET", u.URL(name)+"/readyz", "")
+		return status == 200
+	})
+	load.more(20)
+	load.end()
+	u.awaitQuiet()
+}
+
+func (u *upgrade) upgrade(name string) {
+	u.t.Helper()
+	u.install(name, binaries)
+	u.upgraded = append(u.upgraded, name)
+	u.awaitVersions()
+	u.useClients(name, u.previous.Client, binaries.Client)
+}
+
+// upgradeNodes lets each version take over from the other on the way.
+func (u *upgrade) upgradeNodes() {
+	u.t.Helper()
+	u.upgrade("app1")
+	u.failOver()
+	u.failOver()
+	u.downgradeAndUpgrade("app1")
+	u.upgrade("app2")
+}
+
+// rollBack uses a cluster whose processes are all upgraded. Then it installs the previous release everywhere, in the
+// given order, and upgrades again.
+func (u *upgrade) rollBack(names ...string) {
+	u.t.Helper()
+	u.await("the status says that the upgrade is not finished", func() bool {
+		return !u.raisesLevel || strings.Contains(u.client("status").stdout, "rollback is still possible")
+	})
+	file := filepath.Join(u.t.TempDir(), "backup")
+	u.mustRun(binaries.Client, "put", "leased", "1", "--ttl", "1h")
+	u.mustRun(binaries.Client, "backup", "save", file)
+	u.restoreAsMap(binaries.Client, file)
+	for _, name := range names {
+		u.install(name, u.previous)
+	}
+	u.upgraded = nil
+	u.awaitVersions()
+	require.Contains(u.t, u.mustRun(u.previous.Client, "get", "leased"), "1")
+	u.restoreAsMap(u.previous.Client, file)
+	u.failOver()
+	for _, name := range names {
+		u.requireFinishRejected(name)
+		u.upgrade(name)
+	}
+}
+
+// restoreAsMap restores the default map of a backup under another name. It drops that map again, because the
+// fixture's waits need a cluster with one map.
+func (u *upgrade) restoreAsMap(client, file string) {
+	u.t.Helper()
+	u.mustRun(client, "backup", "restore", file, "--map", "restored", "--from", "default")
+	require.Contains(u.t, u.mustRun(client, "get", "leased", "--map", "restored"), "1")
+	u.mustRun(client, "map", "delete", "restored", "--yes", "restored")
+}
+
+// requireFinishRejected requires that cluster finish-upgrade is refused, and names a process that runs the previous release.
+func (u *upgrade) requireFinishRejected(older string) {
+	u.t.Helper()
+	if !u.raisesLevel {
+		return
+	}
+	o := u.client("cluster", "finish-upgrade")
+	require.Equal(u.t, problem.ExitRejected, o.code, o.stderr)
+	require.Regexp(u.t, "run the newer version on .*"+older, o.stderr)
+}
+
+// mustRun runs a command line, and returns its output.
+func (u *upgrade) mustRun(client string, args ...string) string {
+	u.t.Helper()
+	if client == u.previous.Client {
+		args = previousSpelling(args)
+	}
+	options := []string{"--monitor", strings.TrimPrefix(u.MonitorURL(), "http://"), "--timeout", requestTimeout.String()}
+	o := u.run(client, append(options, args...)...)
+	require.Zero(u.t, o.code, "%s %v: %s", client, args, o.stderr)
+	return o.stdout
+}
+
+// previousSpelling translates the commands that these tests use for the client of 0.2.0. Remove it once the
+// previous release has the command tree.
+func previousSpelling(args []string) []string {
+	switch args[0] {
+	case "put":
+		return slices.Concat([]string{"-put", args[1] + "=" + args[2]}, args[3:])
+	case "backup":
+		return slices.Concat([]string{"-restore"}, args[2:])
+	case "map":
+		return slices.Concat([]string{"-drop-map"}, args[2:])
+	}
+	return slices.Concat([]string{"-" + args[0]}, args[1:])
+}
+
+// downgradeAndUpgrade runs the previous release on the files that the present source has written.
+func (u *upgrade) downgradeAndUpgrade(name string) {
+	u.t.Helper()
+	u.install(name, u.previous)
+	u.install(name, binaries)
+}
+
+func (u *upgrade) install(name string, b cluster.Binaries) {
+	u.t.Helper()
+	require.NoError(u.t, u.Install(name, b))
+	u.underLoad(name, func() { require.NoError(u.t, u.Terminate(name)) })
+}
+
+// failOver kills the primary, and starts it again when the standby has taken over.
+func (u *upgrade) failOver() {
+	u.t.Helper()
+	before := u.awaitServing()
+	u.underLoad(before.Primary, func() {
+		u.kill(before.Primary)
+		u.awaitSuccessor(before)
+	})
+}
+
+// awaitVersions waits until the status shows which processes still run the previous release.
+func (u *upgrade) awaitVersions() {
+	u.t.Helper()
+	u.await("the status has the version of each process", func() bool {
+		view, _ := u.View(u.t.Context())
+		programs := maps.Collect(view.Programs)
+		return !slices.ContainsFunc(u.Processes(), func(p cluster.ProcessInfo) bool {
+			release := programs[p.Name].Release
+			return release == "" || slices.Contains(u.upgraded, p.Name) == (release == previousCommit)
+		})
+	})
+}
+
+// useClients writes, reads and asks for the status with each command line.
+func (u *upgrade) useClients(key string, clients ...string) {
+	u.t.Helper()
+	for i, client := range clients {
+		value := fmt.Sprintf("client%d", i)
+		u.mustRun(client, "put", key, value)
+		require.Contains(u.t, u.mustRun(client, "get", key), value)
+		require.Contains(u.t, u.mustRun(client, "status"), "app2")
+	}
+}
+
+// finish turns all features on, and checks the requests of all steps.
+func (u *upgrade) finish() {
+	u.t.Helper()
+	if u.raisesLevel {
+		require.Contains(u.t, u.mustRun(binaries.Client, "cluster", "finish-upgrade"), "upgrade finalized")
+	}
+	require.Contains(u.t, u.mustRun(binaries.Client, "cluster", "finish-upgrade"), "no upgrade to finish")
+	u.await("all features are on", func() bool {
+		view, err := u.View(u.t.Context())
+		return err == nil && view.FeatureLevel == protocol.KnownLevel
+	})
+	u.checkCommands()
+	all := u.past[0]
+	for _, load := range u.past[1:] {
+		all.ledgers = append(all.ledgers, load.ledgers...)
+	}
+	all.verify()
+	require.Empty(u.t, u.observer.Violations())
+}

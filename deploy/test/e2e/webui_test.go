@@ -1,0 +1,244 @@
+package e2e
+
+import (
+	"context"
+	"fmt"
+	"strings"
+	"testing"
+
+	"github.com/chromedp/chromedp"
+	"github.com/stretchr/testify/require"
+)
+
+// primaryOnPage is where the page names the primary of the first map.
+const primaryOnPage = "#maps tbody td:nth-child(2)"
+
+// stopPolling drops the page's timers for its next view if they are longer than 250 ms. Once it has
+// dropped one, only an event can change the page. resumePolling undoes that.
+const (
+	stopPolling = `(start => {
+		window.setTimeout = (run, ms) => (run.name === "read" && ms > 250 ? void (document.body.dataset.still = "") : start(run, ms));
+		window.goOn = () => { window.setTimeout = start; return document.dispatchEvent(new Event("visibilitychange")); };
+	})(setTimeout.bind(window)), true`
+	resumePolling = "window.goOn()"
+)
+
+// trackLayoutShifts is a script. After each change of the page, it adds to window.moved what has left its place below the
+// drawing. It returns whether the page fits the width of the window.
+const trackLayoutShifts = `(() => {
+	const all = [...document.querySelectorAll("#recent, #advice, main > section, figure, canvas, tr, td, #data-panes")];
+	const place = (e) => (({ x, y }) => (x + scrollX).toFixed(1) + " " + (y + scrollY).toFixed(1))(e.getBoundingClientRect());
+	const first = all.map(place);
+	window.moved = new Set();
+	window.observer?.disconnect();
+	window.observer = new MutationObserver(() => all.forEach((e, i) => {
+		if (e.checkVisibility() && place(e) !== first[i]) moved.add((e.id || e.dataset.column || e.tagName) + " from " + first[i] + " to " + place(e));
+	}));
+	observer.observe(document.body, { subtree: true, childList: true, attributes: true, characterData: true });
+	return document.documentElement.scrollWidth <= innerWidth;
+})()`
+
+// watchLayout gives the window a width in pixels, and then runs [trackLayoutShifts].
+func (b *browserTab) watchLayout(width int64) {
+	b.t.Helper()
+	ctx, cancel := context.WithTimeout(b.ctx, requestTimeout)
+	defer cancel()
+	require.NoError(b.t, chromedp.Do(ctx, chromedp.EmulateViewport(width, 900)))
+	// The drawing follows the new width in the next frame.
+	run[bool](b, `requestAnimationFrame(() => requestAnimationFrame(() => { document.body.dataset.width = innerWidth; })), true`)
+	b.await(fmt.Sprintf("body[data-width='%d']", width), "Understudy")
+	require.True(b.t, run[bool](b, trackLayoutShifts), "the page is wider than the window")
+}
+
+// awaitFailover waits until the page says which node is down, which serves, and what that has cost.
+func (b *browserTab) awaitFailover(dead, serving string) {
+	b.t.Helper()
+	b.await("#health", dead+" is down")
+	b.await("#boxes .gone", dead)
+	b.await("#boxes [data-role=primary]", serving)
+	b.await("#recent", serving+" took over from "+dead)
+	b.await("#recent", "No acknowledged write was lost.")
+	b.await("#waits .changes", "failover")
+	b.await("#history .change", "failover from "+dead)
+	b.await("#history .change", "until declared down")
+	b.await("#history .change .took", "wait") // Clients waited, or none was waiting.
+}
+
+// The primary is killed by the page, which shows the next one within a second. The clock of a busy
+// machine cannot prove that, so it has two parts. Here, the page waits at most 250 ms after an event.
+// In package bubble, the event and the view are there 300 ms after a crash.
+//
+// Nothing below the drawing moves meanwhile, neither on a wide screen nor, in a second failover, on a phone.
+func TestWebUI_ShowsFailoverAfterKill(t *testing.T) {
+	f := startSerialCluster(t, unencrypted)
+	b := openTab(t, f.MonitorURL())
+	require.Zero(t, f.client("put", "a", "1").code)
+	b.await("#health", "Cluster is healthy")
+	b.await(primaryOnPage, "app1")
+	b.await("#data-keys", "a\n1")
+	b.await("#history", "app2")
+	b.watchLayout(1440)
+	b.click("Kill: app1")
+	b.await("#confirm-text", "app2 would take over map default, and no acknowledged write would be lost.")
+	run[bool](b, stopPolling)
+	b.await("body[data-still] "+primaryOnPage, "app1")
+	b.click("Kill app1")
+	b.await(primaryOnPage, "app2")
+	run[bool](b, resumePolling)
+	b.await("#toast", "killed app1")
+	b.await("#summary", "app2 serves map default, but no failover is possible for it now.")
+	b.awaitFailover("app1", "app2")
+	b.await("#line", " 0 failed, longest ")
+	f.start("app1")
+	b.await("#health", "Cluster is healthy")
+	require.Empty(t, run[[]string](b, "[...window.moved]"))
+
+	b.watchLayout(390)
+	b.click("Kill the primary")
+	b.click("Kill app2")
+	b.awaitFailover("app2", "app1")
+	f.start("app2")
+	b.await("#health", "Cluster is healthy")
+	require.Empty(t, run[[]string](b, "[...window.moved]"))
+	f.checkConsistency()
+	b.requireLossShownAfterSwitchover()
+	b.requireNoOverlap()
+	require.Empty(t, b.consoleErrors())
+}
+
+// checkLayout is a script that draws several topologies at several widths, with a burst of failovers in the charts.
+// It stores each exception and overlap in window.faults, and the last failover of a dropped map in window.dropped.
+// It does not yield while drawing, so the real status cannot interfere.
+const checkLayout = `Promise.all([
+	fetch("/page/view").then((r) => r.json()), import("./page/drawing.js"), import("./page/requests.js"), import("./page/recent.js"),
+]).then(([view, { showDrawing }, { showRequests }, { showRecent }]) => {
+	const faults = window.faults = [], meter = { writes: () => 1, total: {} };
+	const check = (where, selector) => {
+		const all = [...document.querySelectorAll(selector)].map((e) => [e, e.getBoundingClientRect()]);
+		if (all.length < 2) faults.push(where + ": nothing matches " + selector);
+		all.forEach(([e, a], i) => all.slice(0, i).forEach(([f, b]) => {
+			const overlap = Math.min(Math.min(a.right, b.right) - Math.max(a.left, b.left), Math.min(a.bottom, b.bottom) - Math.max(a.top, b.top));
+			if (overlap > 0.5 && e.textContent + f.textContent) faults.push(where + ": " + e.textContent + " overlaps " + f.textContent);
+		}));
+	};
+	const copies = (n, first, prefix) => Array.from({ length: n }, (_, i) => ({ ...first, name: prefix + (i + 1) }));
+	const changes = [0, 1, 2, 4, 7, 9.5].map((s, id) => ({
+		id, kind: id % 2 ? "override" : "failover", from: "app1", to: ["app2"], maps: 1, map: "orders", at: new Date(Date.parse(view.hour.end) - s * 1000),
+	}));
+	for (const width of [40, 700, innerWidth]) {
+		document.body.style.width = width + "px";
+		for (const [monitors, nodes, bucket] of [[1, 2], [2, 2, { name: "bucket", reachable: true }], [5, 9]]) {
+			showDrawing({ ...view, bucket, monitors: copies(monitors, view.monitors[0], "m"), nodes: copies(nodes, view.nodes[0], "app") }, meter);
+			const where = [width, monitors, nodes].join("/");
+			check(where, "#boxes li, #wires text");
+			check(where, "#boxes li > span");
+			if (document.querySelectorAll("#wires .head.request").length !== 2 * monitors) faults.push(where + ": a proxy has no route");
+		}
+		showRequests({ hour: { ...view.hour, step_seconds: 1, steps: view.hour.steps.slice(-10) }, changes }, {});
+		if (width > 40) check(width, "#waits .changes > *, #waits .most");
+	}
+	showRecent({ ...view, changes });
+	window.dropped = document.getElementById("recent-what").textContent;
+}).catch((e) => { window.faults = [String(e.stack)]; }).finally(() => { document.body.dataset.checked = ""; }), true`
+
+// requireNoOverlap runs [checkLayout]. The primary must be app1.
+func (b *browserTab) requireNoOverlap() {
+	b.t.Helper()
+	run[bool](b, checkLayout)
+	b.await("body[data-checked]", "Understudy")
+	require.Empty(b.t, run[[]string](b, "window.faults"))
+	require.Equal(b.t, "app2 took over map orders (since dropped) from app1.", run[string](b, "window.dropped"))
+}
+
+// requireLossShownAfterSwitchover gives the page a view with a forced failover, and a switchover after it. The page must
+// mention the loss for an hour. It is drawn and read in one step, so the real view cannot come between.
+func (b *browserTab) requireLossShownAfterSwitchover() {
+	b.t.Helper()
+	run[bool](b, `import("./page/recent.js").then(({ showRecent }) => {
+		const at = (time) => "2026-01-01T" + time + "Z";
+		const changes = [
+			{ kind: "switchover", map: "default", from: "app2", to: ["app1"], at: at("00:01:00") },
+			{ kind: "override", map: "default", from: "app1", to: ["app2"], at: at("00:00:00"), loss: "3 writes were lost." },
+		];
+		window.losses = ["00:59:59", "01:00:00"].map((time) => {
+			showRecent({ maps: [], hour: { now: at(time) }, changes });
+			return document.getElementById("recent-loss").textContent;
+		});
+		document.body.dataset.losses = "";
+	}), true`)
+	b.await("body[data-losses]", "Understudy")
+	want := []string{"An earlier change may have lost writes.", "No acknowledged write was lost."}
+	require.Equal(b.t, want, run[[]string](b, "window.losses"))
+}
+
+// The page of a process that is gone says so. That of a node works without a monitor.
+func TestWebUI_ReportsMonitorLoss(t *testing.T) {
+	f := startSerialCluster(t, unencrypted)
+	b := openTab(t, f.MonitorURL())
+	b.await("#health", "Cluster is healthy")
+	f.kill("m1")
+	b.await("#lost", "is not responding")
+	require.Equal(t, f.URL("app1")+"/", run[string](b, "document.querySelector('#lost a').href"))
+	node := openTab(t, f.URL("app1"))
+	node.await("#summary", "it is unknown whether a failover is possible")
+	node.await("#boxes .monitor", "unreachable")
+	node.await(primaryOnPage, "app1")
+	f.start("m1")
+	for _, b := range []*browserTab{b, node} {
+		b.await("#health", "Cluster is healthy")
+		require.Empty(t, b.text("#lost"))
+	}
+	node.await("#history", "app1 is the first primary")
+}
+
+// With encryption people log in. They see what they may see, and get the orders that they may give.
+// Several monitors are tested in package bubble: beside a browser, a busy machine makes them lose their leader.
+func TestWebUI_RespectsPermissions(t *testing.T) {
+	f := startSerialCluster(t, encrypted)
+	require.NoError(t, f.CreateMap(t.Context(), "orders"))
+	b := openTab(t, "about:blank") // one for all users: each logs in at another process
+	login := func(at, user string, right ...string) {
+		t.Helper()
+		o := f.client(append([]string{"user", "add", user, "--can"}, right...)...)
+		require.Zero(t, o.code, o.stderr)
+		b.show(strings.Replace(at, "http://", "https://"+user+":"+strings.TrimSpace(o.stdout)+"@", 1))
+		b.await("#summary", "no acknowledged write would be lost")
+	}
+	buttons := func() int { return run[int](b, "document.querySelectorAll('td button').length") }
+
+	login(f.URL("app1"), "dan", "write", "--map", "orders")
+	require.Equal(t, 1, run[int](b, "document.querySelectorAll('#maps tbody tr').length"))
+	require.Contains(t, b.text("#maps"), "orders")
+	require.Contains(t, b.text("#boxes"), "serving")
+	require.Empty(t, b.text("#invitation"))
+	require.Empty(t, b.text("#nodes")+b.text("#history")+b.text("#numbers"))
+	require.Zero(t, buttons())
+
+	b.await("#data", "This map has no keys.")
+	b.drop([]byte("a=1\n"))
+	b.click("Set 1 key")
+	b.await("#data-keys", "a\n1")
+
+	login(f.MonitorURL(), "eve", "read")
+	b.await("#history", "user eve has the right")
+	require.Contains(t, b.text("#nodes"), "app2")
+	require.Zero(t, buttons())
+	b.openKey("name")
+	b.await("#key-value", "Robin Sample")
+	require.Empty(t, b.text("#data-writes")+b.text("#key-writes"))
+	b.drop([]byte("a=1\n"))
+	b.await("#toast", "you may not write to this map")
+
+	login(f.URL("app2"), "ann", "admin")
+	b.click("Switch over map default")
+	b.click("Change the primary")
+	f.await("the page shows an answer", func() bool {
+		response := b.text("#toast")
+		if strings.Contains(response, "Not done: this monitor was suspended") {
+			t.Skipf("the machine has paused, and the page does not repeat an order: %s", response)
+		}
+		return strings.Contains(response, "app2 took over map default from app1")
+	})
+	b.await("#history", "switchover from app1 to app2 complete (manual, by ann)")
+	require.Empty(t, b.consoleErrors())
+}

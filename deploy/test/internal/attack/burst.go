@@ -1,0 +1,336 @@
+package attack
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"sync"
+	"time"
+
+	"understudy.example/pkg/sys/quota"
+)
+
+// burst is many calls of one kind.
+type burst struct {
+	name string
+	kind kind
+	mode sendMode
+	// weight is how many bytes each call should make the process hold. The volley has enough calls to overfill the pool
+	// of bytes. With 0, their number follows from the resource.
+	weight int64
+}
+
+// sendMode says how a call is made.
+type sendMode uint8
+
+const (
+	orderly    sendMode = iota // the call is sent, and its answer is read
+	unfinished                 // the last byte is never sent
+	unread                     // the answer is never read
+)
+
+func burstsFor(r Resource) []burst {
+	return map[Resource][]burst{
+		Connections: {{"idle connections", plain, orderly, 0}, {"busy connections", waiting, orderly, 0}},
+		SmallCalls:  {{"unfinished calls", small, unfinished, smallBytes}, {"waiting calls", waiting, orderly, 0}},
+		LargeCalls:  {{"unfinished calls", large, unfinished, largeBytes}, {"calls that grow", growing, orderly, 0}},
+		UnreadResponses: {
+			{"short answers", shortResponse, unread, shortBytes},
+			{"long answers", longResponse, unread, largeBytes},
+			{"events", events, unread, largeBytes},
+		},
+		CostlyWork: {{"costly calls", costly, orderly, 0}},
+	}[r]
+}
+
+const (
+	// fewConnections is how many connections a volley uses if each can have many calls.
+	fewConnections = 8
+	// growingSizes is the number of calls that grow. Each has half the size of the one before.
+	growingSizes = 5
+	// probeInterval is the time between two visits of the neighbour.
+	probeInterval = 200 * time.Millisecond
+	// arrivalTimeout bounds the time in which a volley must arrive, and the wait for its trial call.
+	arrivalTimeout = time.Minute
+)
+
+// Report counts what a volley has done so far.
+type Report struct {
+	Burst  string
+	Dialed int // connections
+	Ended  int // connections that the process has refused or closed
+	Sent   int // calls
+	Served int // answers that were read, and are no error
+	// Rejected counts the errors that were read, including those to an upgrade.
+	Rejected  int
+	Rejection string // the first of them
+	// Overwrites says that the value is overwritten between the calls: see [Setup].
+	Overwrites bool
+}
+
+// flood sends one volley.
+//
+// A test of a defence passes too easily: a wrong path, a garbled message or a failed login attacks nothing. So a flood
+// has two checks of itself. Before it begins, it makes its call once in the smallest form, and the process must serve
+// that, or deny it if the caller has no right to it. And it lasts until it has arrived: see [flood.isEffective].
+type flood struct {
+	cell       Cell
+	setup      Setup
+	burst      burst
+	parameters parameters
+	password   string
+	pool       quota.Amounts // that the caller takes from
+
+	connections, callsEach int         // set by run
+	overwriter             *overwriter // set by run; nil unless the volley overwrites
+
+	mu     sync.Mutex // guards counts
+	counts Report
+}
+
+func newFlood(c Cell, s Setup, v burst, since int64) *flood {
+	f := &flood{
+		cell: c, setup: s, burst: v, pool: s.Limits.Clients, counts: Report{Burst: v.name},
+		password:   map[Caller]string{Reader: s.Reader, Writer: s.Writer}[c.Caller],
+		parameters: parameters{anonymous: c.IsAnonymous(), writer: c.Caller == Writer, forward: s.Forward, since: since},
+	}
+	if c.IsAnonymous() {
+		f.pool = s.Limits.Anonymous
+	}
+	return f
+}
+
+// plan returns the size of the volley. It asks for a quarter more calls and bytes than the whole pool has. Handshakes
+// take most of the test's time, so it has only a few more connections than the caller may have. It has very few if the
+// process denies the call anyway.
+func (f *flood) plan(denied bool) (connections, callsEach int) {
+	over := func(r quota.Resource) int64 { return f.pool[r] + f.pool[r]/4 }
+	v, protocol := f.burst, f.cell.Protocol
+	calls, mostConnections := over(quota.Calls), f.allowedConnections()*9/8
+	switch {
+	case f.cell.Resource == Connections:
+		return int(mostConnections), 1
+	case denied:
+		return fewConnections, 1
+	case v.kind == growing:
+		calls = growingSizes
+	case v.kind == costly:
+		calls = int64(fewConnections + f.setup.Keys/50)
+	case v.weight == largeBytes:
+		calls = max(over(quota.Bytes)/v.weight, 4*fewConnections)
+	case v.weight > 0:
+		calls = max(over(quota.Bytes)/v.weight, calls)
+	}
+	conns := min(calls, mostConnections)
+	switch {
+	case protocol.oneStream && (v.mode == unfinished || (v.mode == unread && f.setup.VirtualTime)):
+		calls = conns
+	case protocol.manyCalls:
+		conns = min(calls, fewConnections)
+	case v.kind != shortResponse || protocol.beforeLogin: // Only short answers end, so that further calls can follow.
+		calls = conns
+	}
+	return int(conns), int(calls / conns)
+}
+
+// allowedConnections returns the most connections that the attacker can have, with and without a login.
+func (f *flood) allowedConnections() int64 {
+	allowed := f.setup.Limits.Anonymous[quota.Connections]
+	if !f.cell.IsAnonymous() {
+		allowed += Share(f.setup.Limits.Clients)[quota.Connections]
+	}
+	return allowed
+}
+
+// run sends the volley, and lets the neighbour visit until it has arrived and nothing changes any more. Costly calls
+// get only their time.
+func (f *flood) run(ctx context.Context) error {
+	denied, err := f.try(ctx)
+	if err != nil {
+		return fmt.Errorf("the attack does not arrive: its trial call: %w", err)
+	}
+	f.connections, f.callsEach = f.plan(denied)
+	var running sync.WaitGroup
+	defer running.Wait()
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	n := newNeighbour(ctx, f.setup, f.cell.Protocol)
+	defer n.leave()
+	if err := n.probe(); err != nil {
+		return fmt.Errorf("before the attack, the neighbour is not served: %w", err)
+	}
+	if f.overwrites() {
+		f.counts.Overwrites = true
+		if f.overwriter, err = newOverwriter(ctx, f.setup); err != nil {
+			return err
+		}
+	}
+	running.Go(func() { f.launch(ctx, &running) })
+	for began, before := time.Now(), f.report(); ; {
+		sleep(ctx, probeInterval)
+		if err := n.probe(); err != nil {
+			return fmt.Errorf("the neighbour is not served: %w; the attack: %+v", err, f.report())
+		}
+		now, late := f.report(), time.Since(began) > arrivalTimeout
+		over := now == before
+		if f.burst.kind == costly {
+			over = time.Since(began) >= f.setup.WorkTime
+		}
+		switch {
+		case f.isEffective(now) && (over || late):
+			return f.checkPeak(now)
+		case late:
+			return fmt.Errorf("the attack does not arrive: %+v", now)
+		}
+		before = now
+	}
+}
+
+// try makes the trial call. It repeats it, because the process may still be releasing the previous volley.
+func (f *flood) try(ctx context.Context) (denied bool, _ error) {
+	ctx, cancel := context.WithTimeout(ctx, arrivalTimeout)
+	defer cancel()
+	p := f.parameters
+	p.trial = true
+	m := f.cell.Protocol.message(f.burst.kind, p)
+	unauthorized := p.anonymous || (m.writes && !p.writer)
+	var first error // The last one may only say that the time is over.
+	for {
+		c, err := f.cell.Protocol.connect(ctx, f.setup.From(1), f.setup.Target, f.password)
+		if err == nil {
+			_, err = exchange(c, m)
+		}
+		if err == nil || (unauthorized && isDenial(err)) {
+			return err != nil && !m.public, nil
+		}
+		first = cmp.Or(first, err)
+		sleep(ctx, time.Second)
+		if ctx.Err() != nil {
+			return false, first
+		}
+	}
+}
+
+// isEffective reports whether the volley puts the process under pressure: the process has taken all of it, or a good
+// part of the caller's share, or has refused calls. A process may answer a stranger or a large call by closing the
+// connection. In other cases that rather means a fault of the attack.
+func (f *flood) isEffective(r Report) bool {
+	sent := int64(r.Sent)
+	switch {
+	case r.Dialed < f.connections:
+		return false
+	case f.burst.kind == growing: // Only an answer shows that a call was decoded.
+		return r.Served+r.Rejected+r.Ended >= f.connections
+	case f.burst.kind == costly && !f.cell.IsAnonymous(): // A call that is refused may have cost nothing.
+		return r.Served > 0
+	case r.Rejected > 0, r.Ended > 0 && (f.cell.IsAnonymous() || f.cell.Resource == LargeCalls):
+		return true
+	}
+	return r.Sent == f.connections*f.callsEach || sent >= f.pool[quota.Calls]/8 ||
+		sent*f.burst.weight >= f.pool[quota.Bytes]/8
+}
+
+// checkPeak checks what the process holds when the volley has arrived.
+func (f *flood) checkPeak(r Report) error {
+	open, limit := int64(r.Dialed-r.Ended), f.allowedConnections()
+	if f.cell.Resource == Connections && open > limit {
+		return fmt.Errorf("the process keeps %d connections of the attacker, and should keep at most %d", open, limit)
+	}
+	if err := f.overwriter.check(); err != nil {
+		return err
+	}
+	return f.setup.AtPeak(r)
+}
+
+// launch opens the connections. Many are opened one after the other: a user is a stranger until the login, so a burst
+// would only meet the limit for strangers. A few are opened together, so that their calls run at the same time.
+func (f *flood) launch(ctx context.Context, running *sync.WaitGroup) {
+	first := f.cell.Protocol.message(f.burst.kind, f.parameters)
+	for i := 0; i < f.connections && ctx.Err() == nil; i++ {
+		m := first
+		if f.burst.kind == growing && i > 0 {
+			p := f.parameters
+			p.halvings = i
+			m = f.cell.Protocol.message(growing, p)
+		}
+		host := 1
+		if f.cell.Caller == MultiHostAnonymous {
+			host += i % anonymousHosts
+		}
+		opened := make(chan struct{})
+		running.Go(func() { f.useConnection(ctx, f.setup.From(host), m, opened) })
+		if f.connections > 2*fewConnections {
+			select {
+			case <-opened:
+			case <-time.After(20 * time.Millisecond):
+			}
+			sleep(ctx, time.Millisecond)
+			_ = f.overwriter.check() // This waits for the call. A connection that has made none yet could be displaced.
+		}
+	}
+}
+
+// useConnection opens a connection, sends its calls, and keeps it until ctx ends or the process closes it.
+func (f *flood) useConnection(ctx context.Context, dial Dial, m message, opened chan<- struct{}) {
+	var reading sync.WaitGroup
+	defer reading.Wait()
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	f.count(func(r *Report) { r.Dialed++ })
+	defer f.count(func(r *Report) { r.Ended++ })
+	c, err := f.cell.Protocol.connect(ctx, dial, f.setup.Target, f.password)
+	close(opened)
+	if err != nil {
+		f.countResponse(err)
+		return
+	}
+	if f.burst.mode != unread || f.cell.Protocol.hasWindows {
+		reading.Go(func() {
+			defer cancel()
+			f.readResponses(c)
+		})
+	}
+	for range f.callsEach {
+		if f.send(ctx, c, m) != nil {
+			return
+		}
+		f.count(func(r *Report) { r.Sent++ })
+	}
+	for ctx.Err() == nil && c.keepAlive() == nil {
+		sleep(ctx, time.Second)
+	}
+}
+
+// readResponses counts the answers on a connection until it ends.
+func (f *flood) readResponses(c conn) {
+	for {
+		if _, err := c.receive(); !f.countResponse(err) {
+			return
+		}
+	}
+}
+
+// countResponse counts an answer, or a refusal. It returns false if err is any other error.
+func (f *flood) countResponse(err error) bool {
+	rejected, isRejection := errors.AsType[rejection](err)
+	switch {
+	case err == nil:
+		f.count(func(r *Report) { r.Served++ })
+	case isRejection:
+		f.count(func(r *Report) { r.Rejected, r.Rejection = r.Rejected+1, cmp.Or(r.Rejection, rejected.text) })
+	}
+	return err == nil || isRejection
+}
+
+func (f *flood) count(change func(*Report)) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	change(&f.counts)
+}
+
+func (f *flood) report() Report {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return f.counts
+}

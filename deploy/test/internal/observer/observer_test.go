@@ -1,0 +1,124 @@
+package observer
+
+import (
+	"context"
+	"encoding/json"
+	"net"
+	"net/http"
+	"net/http/httptest"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/protocol"
+	"understudy.example/pkg/transport/wire"
+)
+
+func registry(leader, cluster string, epoch protocol.Epoch, version protocol.Version) wire.Cluster {
+	return wire.Cluster{Leader: leader, Cluster: cluster, Maps: []wire.MapStatus{{Epoch: epoch, Version: version}}}
+}
+
+func node(uuid protocol.UUID, incarnation uint64, epoch protocol.Epoch, commit protocol.Seq, serving bool) wire.Heartbeat {
+	return wire.Heartbeat{NodeReport: protocol.NodeReport{
+		Name: string(uuid), UUID: uuid, Incarnation: protocol.Incarnation{Count: incarnation, Nonce: "n"},
+		Maps: []protocol.MapReport{{Epoch: epoch, Commit: protocol.Position{Epoch: 1, Seq: commit}, Serving: serving}},
+	}}
+}
+
+func TestObserver_AcceptsValidHistory(t *testing.T) {
+	o := New(new(net.Dialer).DialContext)
+	o.Cluster(registry("m1", "c", 1, 3))
+	o.Cluster(registry("", "", 0, 0)) // it has just started
+	o.Cluster(registry("m1", "c", 2, 4))
+	o.Node(node("a", 1, 1, 7, true))
+	o.Node(node("a", 2, 1, 5, false)) // a new boot knows less to be committed
+	o.Node(node("a", 1, 1, 7, true))  // late
+	o.Node(node("b", 1, 2, 8, true))
+	require.Empty(t, o.Violations())
+	require.Equal(t, 6, o.Observations())
+}
+
+func TestObserver_DetectsViolations(t *testing.T) {
+	for want, see := range map[string]func(*Observer){
+		"the registry went back from epoch 2, version 4 to epoch 2, version 3": func(o *Observer) {
+			o.Cluster(registry("m1", "c", 2, 4))
+			o.Cluster(registry("m1", "c", 2, 3))
+		},
+		"the registry went back from epoch 2, version 4 to epoch 1, version 5": func(o *Observer) {
+			o.Cluster(registry("m1", "c", 2, 4))
+			o.Cluster(registry("m1", "c", 1, 5))
+		},
+		"the registry was of cluster c and is of cluster d": func(o *Observer) {
+			o.Cluster(registry("m1", "c", 1, 1))
+			o.Cluster(registry("m1", "d", 1, 1))
+		},
+		"a had accepted epoch 2 and says epoch 1 in boot 2-n": func(o *Observer) {
+			o.Node(node("a", 1, 2, 7, false))
+			o.Node(node("a", 2, 1, 7, false))
+		},
+		"the commit seq of a went back from 7 to 6 in boot 1-n": func(o *Observer) {
+			o.Node(node("a", 1, 2, 7, false))
+			o.Node(node("a", 1, 2, 6, false))
+		},
+		"epoch 2 was served by boot 1-n of a and by boot 1-n of b": func(o *Observer) {
+			o.Node(node("a", 1, 2, 7, true))
+			o.Node(node("b", 1, 2, 7, true))
+		},
+		"epoch 2 was served by boot 1-n of a and by boot 2-n of a": func(o *Observer) {
+			o.Node(node("a", 1, 2, 7, true))
+			o.Node(node("a", 2, 2, 7, true))
+		},
+	} {
+		o := New(new(net.Dialer).DialContext)
+		see(o)
+		require.Equal(t, []string{want}, o.Violations())
+	}
+}
+
+func TestObserver_AllowsSeqResetOnlyForNewReplica(t *testing.T) {
+	for name, c := range map[string]struct {
+		spares, serving bool
+		version         protocol.Version
+		violations      int
+	}{
+		"a spare steps in":          {spares: true, version: 5},
+		"there are no spares":       {version: 5, violations: 1},
+		"in the same configuration": {spares: true, version: 3, violations: 1},
+		"at a primary":              {spares: true, serving: true, version: 5, violations: 1},
+	} {
+		o := New(new(net.Dialer).DialContext)
+		if c.spares {
+			o.ExpectSpares()
+		}
+		before, after := node("a", 1, 2, 7, false), node("a", 1, 2, 1, c.serving)
+		before.Maps[0].Version, after.Maps[0].Version = 3, c.version
+		o.Node(before)
+		o.Node(after)
+		require.Len(t, o.Violations(), c.violations, name)
+	}
+}
+
+func TestWatch_SkipsUnavailableProcesses(t *testing.T) {
+	server := httptest.NewServer(http.HandlerFunc(func(rw http.ResponseWriter, r *http.Request) {
+		switch r.URL.Path {
+		case "/v1/cluster":
+			_ = json.NewEncoder(rw).Encode(registry("m1", "c", 1, 1))
+		case wire.PathProbe:
+			_ = json.NewEncoder(rw).Encode(node("a", 1, 1, 1, true))
+		default:
+			rw.WriteHeader(http.StatusTeapot)
+		}
+	}))
+	defer server.Close()
+	ctx, cancel := context.WithCancel(t.Context())
+	o, ended := New(new(net.Dialer).DialContext), make(chan struct{})
+	go func() {
+		defer close(ended)
+		o.Watch(ctx, time.Millisecond, server.URL, []string{server.URL, "http://127.0.0.1:1", server.URL + "/nowhere"})
+	}()
+	require.Eventually(t, func() bool { return o.Observations() >= 4 }, 10*time.Second, time.Millisecond)
+	cancel()
+	<-ended
+	require.Empty(t, o.Violations())
+}
