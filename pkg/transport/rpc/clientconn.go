@@ -15,30 +15,31 @@ import (
 	"understudy.example/pkg/transport/frame"
 )
 
-// maxInlineCall is the estimated size in bytes up to which the body of a call is sent in its first frame. A longer body
-// follows in parts.
+// maxInlineCall is the largest estimated body size, in bytes, that is sent in a call's first frame. Larger bodies
+// follow in parts.
 const maxInlineCall = 16 << 10
 
-// errDraining means that a connection takes no more calls. Nothing was sent, and the call may try another connection.
+// errDraining indicates that a connection no longer accepts calls. Nothing was sent, so the call can be retried on
+// another connection.
 var errDraining = errors.New("connection is draining")
 
-// clientConn is the client's end of a connection. [conn] explains the goroutines, the flow control and the locks.
+// clientConn is the client side of a connection. See [conn] for goroutines, flow control and locking.
 //
-// The caller's goroutine runs roundTrip: it registers the call, posts it, and waits. The reader collects the answer and
-// wakes the caller. A caller that gives up only marks its call as abandoned. The call stays registered until its final
-// frame arrives or the connection ends, because the server counts it for that long.
+// The caller's goroutine runs roundTrip, which registers the call, queues it and waits. The reader assembles the
+// response and wakes the caller. A canceled call is only marked as abandoned. It remains registered until its final
+// frame arrives or the connection closes, because the server counts it against the limits until then.
 type clientConn struct {
 	conn
 	set       *connSet
 	createdAt time.Time
-	replaced  atomic.Bool // the set has replaced this connection, because it or another one was silent
+	replaced  atomic.Bool // replaced by the set because this or another connection was unresponsive
 
 	mu            sync.Mutex             // guards the fields below, and the state of every registered call
-	calls         map[uint64]*clientCall // the calls in flight, by number
+	calls         map[uint64]*clientCall // in-flight calls, by number
 	lastNumber    uint64
 	bytesInFlight int
-	draining      bool          // no more calls are registered, and the connection ends with the last one
-	capacityFreed chan struct{} // closed to wake the callers that wait for capacity; nil if there are none
+	draining      bool          // rejects new calls, and closes after the last one completes
+	capacityFreed chan struct{} // closed to wake callers waiting for capacity; nil if there are none
 }
 
 func newClientConn(set *connSet, socket net.Conn, in *bufio.Reader) *clientConn {
@@ -52,7 +53,7 @@ func newClientConn(set *connSet, socket net.Conn, in *bufio.Reader) *clientConn 
 	return c
 }
 
-// run serves the connection until it ends, and then fails all calls in flight.
+// run serves the connection until it closes, then fails all in-flight calls.
 func (c *clientConn) run() {
 	cause := c.serve(c.handleFrame)
 	if c.replaced.Load() {
@@ -68,7 +69,7 @@ func (c *clientConn) run() {
 	}
 }
 
-// roundTrip sends a call and waits for its answer. It returns errDraining if the connection takes no more calls.
+// roundTrip sends a call and waits for its response. It returns errDraining if the connection no longer accepts calls.
 func (c *clientConn) roundTrip(ctx context.Context, spec *callSpec) error {
 	call := c.set.newCall()
 	call.encode(ctx, spec)
@@ -85,13 +86,13 @@ func (c *clientConn) roundTrip(ctx context.Context, spec *callSpec) error {
 	}
 	call.seal()
 	if !c.post(call) {
-		return errDraining // The connection is ending, and run unregisters the call.
+		return errDraining // The connection is closing; run unregisters the call.
 	}
 	if err := c.await(ctx, call); err != nil {
 		return err
 	}
 	if c.awaited.Load() == 0 {
-		c.out.noteResponded(&call.message) // The next call may be a lone one.
+		c.out.noteResponded(&call.message) // May enable a direct write for the next call.
 	}
 	if call.longSize > 0 {
 		if err := spec.response.admitLong(ctx, call.longSize); err != nil {
@@ -111,7 +112,7 @@ func (c *clientConn) roundTrip(ctx context.Context, spec *callSpec) error {
 	return nil
 }
 
-// register gives a call its number. It waits until the call is within the limits of the connection.
+// register assigns the call a number, blocking until the connection has capacity for it.
 func (c *clientConn) register(ctx context.Context, call *clientCall) error {
 	for {
 		capacityFreed, err := c.tryRegister(call)
@@ -128,7 +129,7 @@ func (c *clientConn) register(ctx context.Context, call *clientCall) error {
 	}
 }
 
-// tryRegister is register without the wait. If the connection is full, it returns a channel to wait for.
+// tryRegister is a non-blocking register. If the connection is full, it returns a channel to wait on.
 func (c *clientConn) tryRegister(call *clientCall) (capacityFreed <-chan struct{}, err error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -137,7 +138,7 @@ func (c *clientConn) tryRegister(call *clientCall) (capacityFreed <-chan struct{
 	}
 	if len(c.calls) >= MaxInFlight || c.bytesInFlight+call.size > MaxBytesInFlight {
 		if call.clientClosed != nil {
-			return nil, errPoolFull // The connection is shared, and the calls of other maps may never end.
+			return nil, errPoolFull // On a shared connection, other maps' calls may never complete.
 		}
 		if c.capacityFreed == nil {
 			c.capacityFreed = make(chan struct{})
@@ -156,16 +157,16 @@ func (c *clientConn) tryRegister(call *clientCall) (capacityFreed <-chan struct{
 	return nil, nil
 }
 
-// post hands a call to the outbox. It returns false if the outbox is closed.
+// post queues a call in the outbox. It returns false if the outbox is closed.
 func (c *clientConn) post(call *clientCall) bool {
 	if c.awaited.Load() > 1 {
-		return c.out.post(&call.message, call.frame) // Other callers are active, and may share the write.
+		return c.out.post(&call.message, call.frame) // Batch the write with those of concurrent callers.
 	}
 	return c.out.postDirect(&call.message, call.frame)
 }
 
-// await waits for the next outcome of a call. It returns nil if the answer is complete, or if a long one was announced.
-// It cancels the call if ctx ends or the client is closed first.
+// await waits for the call's next outcome. It returns nil when the response is complete or a long response has been
+// announced. It cancels the call if ctx is done or the client is closed first.
 func (c *clientConn) await(ctx context.Context, call *clientCall) (err error) {
 	select {
 	case err = <-call.outcome:
@@ -173,7 +174,7 @@ func (c *clientConn) await(ctx context.Context, call *clientCall) (err error) {
 		if c.abandon(call) {
 			return c.callError(c.cancel(call), ctx.Err())
 		}
-		err = <-call.outcome // The outcome came first.
+		err = <-call.outcome // The outcome won the race.
 	case <-call.clientClosed:
 		if c.abandon(call) {
 			return c.callError(c.cancel(call), ErrClosed)
@@ -181,12 +182,12 @@ func (c *clientConn) await(ctx context.Context, call *clientCall) (err error) {
 		err = <-call.outcome
 	}
 	if call.body != nil {
-		c.out.dropBody(call.body) // The server can refuse a call before it has the whole body.
+		c.out.dropBody(call.body) // The server may reject a call before receiving the whole body.
 	}
 	return err
 }
 
-// fetch requests the long answer that was announced. It returns the call's error if the call has ended meanwhile.
+// fetch requests an announced long response. If the call has already failed, it returns the call's error.
 func (c *clientConn) fetch(call *clientCall) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -199,8 +200,8 @@ func (c *clientConn) fetch(call *clientCall) error {
 	return nil
 }
 
-// abandon makes the reader discard the answer to a call. It returns false, and does nothing, if the call has an outcome
-// already.
+// abandon tells the reader to discard the call's response. It does nothing and returns false if the call already has an
+// outcome.
 func (c *clientConn) abandon(call *clientCall) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -211,15 +212,15 @@ func (c *clientConn) abandon(call *clientCall) bool {
 	return true
 }
 
-// cancel withholds what is not yet sent of a call, and asks the server to end the call. It returns true if the server
-// will never have the whole call.
+// cancel retracts the unsent part of a call and asks the server to cancel it. It reports whether the server is
+// guaranteed never to receive the complete call.
 func (c *clientConn) cancel(call *clientCall) (unsent bool) {
 	unsent = c.out.retract(&call.message)
 	c.out.add(appendPart(nil, frameCancel, call.number, nil))
 	return unsent
 }
 
-// callError wraps cause in ErrNotSent if the call is certainly not executed, and otherwise in ErrLost.
+// callError wraps cause in ErrNotSent if the call was definitely not executed, and in ErrLost otherwise.
 func (c *clientConn) callError(unsent bool, cause error) error {
 	if unsent {
 		return c.set.notSentError(cause)
@@ -252,8 +253,8 @@ func (c *clientConn) handleFrame(t frame.Type, payload []byte) error {
 	return protocolError(fmt.Sprintf("frame of type %d from a server", t))
 }
 
-// handleLong processes the announcement of a long answer. The caller is woken to charge it, because the reader
-// must not wait for that.
+// handleLong processes the announcement of a long response. It wakes the caller to charge the response, because
+// charging may block and the reader must not.
 func (c *clientConn) handleLong(number uint64, payload []byte) error {
 	size, err := parseLongSize(payload)
 	if err != nil {
@@ -271,12 +272,12 @@ func (c *clientConn) handleLong(number uint64, payload []byte) error {
 	return nil
 }
 
-// handlePart processes a short answer, or a part of a long one.
+// handlePart processes a short response, or one part of a long response.
 func (c *clientConn) handlePart(number uint64, data []byte, last bool) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	call := c.calls[number]
-	if call == nil || call.notified { // If notified is set, a long answer was announced and not yet fetched.
+	if call == nil || call.notified { // notified: a long response was announced but not yet fetched.
 		return protocolError("unsolicited response part")
 	}
 	announced := call.longSize > 0
@@ -297,12 +298,13 @@ func (c *clientConn) handlePart(number uint64, data []byte, last bool) error {
 	}
 	if last {
 		c.unregister(call)
-		call.notify(nil) // This must come last, because the caller may recycle the call at once.
+		call.notify(nil) // Must come last: the caller may recycle the call immediately.
 	}
 	return nil
 }
 
-// handleFailure processes a final frame without an answer. refused means that the server has not executed the call.
+// handleFailure processes a final frame that carries no response. rejected means that the server did not execute the
+// call.
 func (c *clientConn) handleFailure(number uint64, rejected bool, cause error) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -315,7 +317,7 @@ func (c *clientConn) handleFailure(number uint64, rejected bool, cause error) er
 	return nil
 }
 
-// drain takes the connection out of use. It ends as soon as no call is in flight.
+// drain stops the connection from accepting calls. It closes once no calls are in flight.
 func (c *clientConn) drain() {
 	c.set.vacate(c)
 	c.mu.Lock()
@@ -325,7 +327,7 @@ func (c *clientConn) drain() {
 	c.endIfDrained()
 }
 
-// unregister stops counting a call against the limits of the connection. mu must be held.
+// unregister stops counting a call against the connection's limits. mu must be held.
 func (c *clientConn) unregister(call *clientCall) {
 	c.stopAwaiting(call)
 	call.ended = true
@@ -336,7 +338,7 @@ func (c *clientConn) unregister(call *clientCall) {
 	c.endIfDrained()
 }
 
-// stopAwaiting records that the answer to a call has begun, or will never come. mu must be held.
+// stopAwaiting records that the call's response has started to arrive, or never will. mu must be held.
 func (c *clientConn) stopAwaiting(call *clientCall) {
 	if call.awaited {
 		call.awaited = false
@@ -344,7 +346,7 @@ func (c *clientConn) stopAwaiting(call *clientCall) {
 	}
 }
 
-// wakeWaiters makes the callers that wait in register try again. mu must be held.
+// wakeWaiters wakes the callers blocked in register. mu must be held.
 func (c *clientConn) wakeWaiters() {
 	if c.capacityFreed != nil {
 		close(c.capacityFreed)
@@ -352,42 +354,42 @@ func (c *clientConn) wakeWaiters() {
 	}
 }
 
-// endIfDrained ends a draining connection that has no call in flight. mu must be held.
+// endIfDrained closes a draining connection if no calls are in flight. mu must be held.
 func (c *clientConn) endIfDrained() {
 	if c.draining && len(c.calls) == 0 {
 		c.end(errDraining)
 	}
 }
 
-// clientCall is a call and its answer, at the client. It belongs to the caller until it is registered.
+// clientCall is the client-side state of a call. The caller owns it until it is registered.
 type clientCall struct {
-	message // guarded by the outbox's mutex once it is posted
+	message // guarded by the outbox's mutex once posted
 
 	number       uint64
 	frame        []byte          // the frameCall
-	headEnd      int             // the offset in frame at which the head ends
-	size         int             // bytes of frame and of a long body
+	headEnd      int             // offset of the end of the head in frame
+	size         int             // total bytes in frame and the long body, if any
 	longPoll     bool            // see callSpec
 	writes       bool            // see callSpec
 	clientClosed <-chan struct{} // see callSpec
-	// response is charged by the reader if it is short, and so only while the caller waits for the outcome.
+	// response is charged by the reader if it is short, but only while the caller is still waiting for the outcome.
 	response *response
 
-	// outcome wakes the caller. It receives one value for a short answer or a failure. A long answer has two: one for
-	// the announcement, and one after the fetch. The capacity is 1, so the reader never blocks.
+	// outcome wakes the caller. It receives one value for a short response or a failure, and two for a long response:
+	// one for the announcement and one after the fetch. Its capacity is 1, so the reader never blocks.
 	outcome chan error
 
 	// The connection's mutex guards these fields while the call is registered.
-	text      strings.Builder // of the answer
-	longSize  int             // the announced size of a long answer; 0 if none was announced
-	err       error           // why the call ended without its answer
-	awaited   bool            // the call is counted in conn.awaited
-	ended     bool            // the final frame has arrived, or the connection has ended
-	notified  bool            // a value was sent on outcome; fetch resets this
-	abandoned bool            // the caller no longer waits
+	text      strings.Builder // encoded response
+	longSize  int             // announced size of a long response, or 0
+	err       error           // set if the call failed without a response
+	awaited   bool            // counted in conn.awaited
+	ended     bool            // the final frame has arrived or the connection has closed
+	notified  bool            // a value was sent on outcome; reset by fetch
+	abandoned bool            // the caller has stopped waiting
 }
 
-// encode builds the frame of the call, except for what seal fills in.
+// encode builds the call's frame, except for the fields that seal fills in.
 func (c *clientCall) encode(ctx context.Context, spec *callSpec) {
 	c.longPoll, c.writes, c.clientClosed, c.response = spec.longPoll, spec.writes, spec.clientClosed, spec.response
 	head := callHead{method: spec.method, forward: spec.forward, user: access.UserOf(ctx)}
@@ -403,8 +405,8 @@ func (c *clientCall) encode(ctx context.Context, spec *callSpec) {
 		c.size = c.headEnd + len(body)
 		return
 	}
-	// The head has the length of the body, so its own size is not known before the body is encoded. To do without a
-	// second buffer, the body is encoded behind the longest possible head, and then moved down.
+	// The head contains the body length as a varint, so its size is unknown until the body is encoded. To avoid a
+	// second buffer, encode the body after the largest possible head and then shift it down.
 	c.frame = beginCallFrame(c.frame[:0])
 	scratch := len(c.frame) + maxHead
 	if cap(c.frame) < scratch {
@@ -418,7 +420,7 @@ func (c *clientCall) encode(ctx context.Context, spec *callSpec) {
 	c.size = len(c.frame)
 }
 
-// seal completes the frame, once the call has its number.
+// seal completes the frame once the call has been assigned a number.
 func (c *clientCall) seal() {
 	sealCallFrame(c.frame, frameCall, c.number, c.headEnd)
 	if c.body != nil {
@@ -426,13 +428,13 @@ func (c *clientCall) seal() {
 	}
 }
 
-// fail ends the call with an error. The connection's mutex must be held.
+// fail completes the call with an error. The connection's mutex must be held.
 func (c *clientCall) fail(err error) {
 	c.err = err
 	c.notify(err)
 }
 
-// notify wakes the caller, unless it has left or has been woken already. The connection's mutex must be held.
+// notify wakes the caller, unless it has abandoned the call or was already woken. The connection's mutex must be held.
 func (c *clientCall) notify(err error) {
 	if c.abandoned || c.notified {
 		return

@@ -14,15 +14,15 @@ import (
 	"understudy.example/pkg/transport/frame"
 )
 
-// The liveness timeouts are counted in ticks, so each can expire up to one tick early or late.
+// Liveness timeouts are measured in ticks, so each may expire up to one tick early or late.
 const (
 	tick        = 500 * time.Millisecond
-	pingTicks   = 2  // With calls in flight, a peer is pinged after about 1 s of silence.
-	silentTicks = 6  // With calls in flight, a peer is disconnected after 3 s of silence.
-	stuckTicks  = 10 // A peer is disconnected when one write has been blocked for 5 s.
+	pingTicks   = 2  // With calls in flight, ping the peer after about 1 s without a frame.
+	silentTicks = 6  // With calls in flight, disconnect after 3 s without a frame.
+	stuckTicks  = 10 // Disconnect when a single write has been blocked for 5 s.
 )
 
-// byeTimeout bounds the write that tells a peer why it is disconnected.
+// byeTimeout is the write timeout for sending a frameBye.
 const byeTimeout = time.Second
 
 var (
@@ -31,86 +31,87 @@ var (
 	errPeerClosed = errors.New("the peer closed the connection")
 )
 
-// protocolError describes something that the peer did and that the protocol does not allow.
+// protocolError describes a protocol violation by the peer.
 type protocolError string
 
 // Error implements error.
 func (p protocolError) Error() string { return "protocol violation by peer: " + string(p) }
 
-// byeError is the reason that the peer gave for closing the connection.
+// byeError is the peer's reason for closing the connection.
 type byeError string
 
 // Error implements error.
 func (b byeError) Error() string { return "disconnected by peer: " + string(b) }
 
-// conn is the part of a connection that is the same at both ends. [clientConn] and [serverConn] embed it, and each
-// adds a table of the calls in flight. Thousands of calls of many maps share one socket. So no call may hold up the
-// others, memory must stay bounded whatever the peer does, and a dead peer must be noticed within seconds.
+// conn holds the connection state common to client and server. [clientConn] and [serverConn] embed it, and each adds a
+// table of in-flight calls. Thousands of calls for many maps are multiplexed over one socket, so no call may block the
+// others, memory must stay bounded regardless of the peer's behavior, and a dead peer must be detected within seconds.
 //
-// Goroutines. Three live as long as the connection. The reader (readLoop) passes each frame to the embedding type.
-// The writer (outbox.run) writes the frames that other goroutines have queued in the outbox. The keeper (keepAlive)
-// checks that the peer is alive. Any goroutine may call end, which closes the socket and the outbox, and stops all
+// Goroutines. Three goroutines run for the lifetime of the connection. The reader (readLoop) dispatches each frame to
+// the embedding type, the writer (outbox.run) writes the frames queued in the outbox, and the keepalive loop
+// (keepAlive) monitors the peer. Any goroutine may call end, which closes the socket and the outbox and stops all
 // three.
 //
-// Invariant. While the connection is in use, the reader waits for nothing but the next frame: not for a write, a
-// handler, a caller or memory. If it wrote its own replies, two peers with full sockets would wait for each other
-// forever. If it waited for one slow call, it would hold up all others, and would leave pings unanswered. There
-// is one exception: a server stops reading from a client that does not read its pongs and refusals. A client's reader
-// never stops, so the two cannot wait for each other.
+// Invariant. While the connection is in use, the reader blocks only on reading the next frame, never on a write, a
+// handler, a caller or memory. If it wrote its own replies, two peers with full socket buffers would deadlock. If it
+// waited for a slow call, it would stall all other calls and fail to respond to pings. The one exception is that a
+// server stops reading from a client that does not read its pongs and rejections. That cannot deadlock, because a
+// client's reader never stops.
 //
-// Flow control. Since the reader does not stop for a call, TCP's back pressure cannot limit the calls. Instead, both ends
-// count the calls in flight and their bytes. A client waits before it exceeds [MaxInFlight] or [MaxBytesInFlight], and
-// a server disconnects a client that exceeds either. The server ends every call with exactly one final frame, and stops
-// counting the call before it sends that. The client counts the call until that frame arrives, even if the caller has
-// cancelled. So the server's count is never above the client's. If a cancellation freed the call at once, a correct
-// client could exceed the limit at the server. A long answer is only announced, and is sent when the client has memory
-// for it.
+// Flow control. Because the reader never blocks on a call, TCP backpressure cannot limit the number of calls. Instead,
+// both sides count in-flight calls and their bytes. A client blocks rather than exceed [MaxInFlight] or
+// [MaxBytesInFlight], and a server disconnects a client that exceeds either. The server completes every call with
+// exactly one final frame, and stops counting the call before sending it. The client counts the call until that frame
+// arrives, even after cancellation, so the server's count never exceeds the client's. If cancellation freed capacity
+// immediately, a correct client could exceed the server's limit. A long response is first announced, and is sent only
+// once the client has reserved memory for it.
 //
-// Liveness. A timeout for each call cannot tell a slow handler from a dead peer, and TCP needs minutes to notice a
-// machine without power. So the keeper pings a silent peer, whose reader answers however busy the handlers are. Any
-// frame is a sign of life. The keeper ends the connection after 3 s of silence with calls in flight, or when a write
-// has been blocked for 5 s. An idle connection is not pinged. A client reacts sooner: if a call awaits its answer and
-// a ping stays unanswered for half a tick, it tries a new connection (see [connSet]).
+// Liveness. A per-call timeout cannot distinguish a slow handler from a dead peer, and TCP takes minutes to detect a
+// machine that has lost power. The keepalive loop therefore pings a quiet peer, whose reader responds no matter how
+// busy the handlers are. Any frame counts as proof of liveness. The connection is closed after 3 s without a frame
+// while calls are in flight, or when a write has been blocked for 5 s. Idle connections are not pinged. A client reacts
+// sooner: if a call is awaiting its response and a ping is outstanding for half a tick, it dials a new connection (see
+// [connSet]).
 //
-// Locks. conn has no mutex: the keeper reads only atomic counters. The embedding type guards its table with a mutex
-// of its own, and may take the outbox's mutex while it holds that, never the reverse. Neither is held during a read
-// or a write. See also "Long-lived goroutines" in docs/internals.md.
+// Locking. conn has no mutex, because the keepalive loop reads only atomic counters. The embedding type guards its
+// table with its own mutex, which is ordered before the outbox's mutex. Neither is held during I/O. See also
+// "Long-lived goroutines" in docs/internals.md.
 type conn struct {
 	socket net.Conn
 	in     *bufio.Reader // used only by the reader
 	out    outbox
-	stop   <-chan struct{} // closed when the client or server that owns the connection is closed
-	// onSilence is called by the keeper at each check that finds a ping unanswered while a call awaits its answer. It
-	// is nil at a server.
+	stop   <-chan struct{} // closed when the owning client or server is closed
+	// onSilence is called by the keepalive loop on every check that finds a ping outstanding while a call awaits its
+	// response. It is nil on the server.
 	onSilence func()
-	// afterFrame is called by the reader after each frame, and may block. It is nil at a client.
+	// afterFrame is called by the reader after each frame, and may block. It is nil on the client.
 	afterFrame func()
 
 	framesRead atomic.Uint64
-	// silentMark is the number of the frame that was overdue at the last call of onSilence; 0 if none. See isSilent.
+	// silentMark is the ordinal of the frame that was overdue when onSilence was last called, or 0. See isSilent.
 	silentMark atomic.Uint64
-	// inFlight counts the calls that have no final frame yet. A server that shuts down adds one, so that its keeper
-	// checks an idle client, too.
+	// inFlight counts the calls without a final frame. A server that is shutting down adds one, so that the keepalive
+	// loop also monitors idle clients.
 	inFlight atomic.Int64
-	// awaited counts the calls whose answer should come promptly and has not begun. The long polls of watches are not
-	// among them. It is always 0 at a server.
+	// awaited counts the calls whose response is expected promptly and has not started to arrive. It excludes the long
+	// polls of watches, and is always 0 on the server.
 	awaited atomic.Int64
 
 	endOnce sync.Once
 	ended   chan struct{} // closed by end
-	cause   error         // why the connection ended; valid once ended is closed
+	cause   error         // why the connection closed; valid once ended is closed
 }
 
-// frameHandler processes a frame on the reader's goroutine, and must not block. The payload is valid only until the
-// handler returns. An error ends the connection.
+// frameHandler processes a frame on the reader goroutine and must not block. The payload is valid only until it
+// returns. Returning an error closes the connection.
 type frameHandler func(t frame.Type, payload []byte) error
 
 func newConn(socket net.Conn, in *bufio.Reader, stop <-chan struct{}) conn {
 	return conn{socket: socket, in: in, stop: stop, ended: make(chan struct{}), out: newOutbox(socket)}
 }
 
-// serve runs the connection until it ends, and returns the cause. The calling goroutine becomes the reader. The writer
-// and the keeper have exited when serve returns.
+// serve runs the connection until it closes, and returns the cause. The calling goroutine becomes the reader. serve
+// waits for the writer and the keepalive loop to exit.
 func (c *conn) serve(handle frameHandler) error {
 	var goroutines sync.WaitGroup
 	goroutines.Go(func() {
@@ -124,13 +125,13 @@ func (c *conn) serve(handle frameHandler) error {
 	return c.cause
 }
 
-// end closes the connection, and discards the frames that are still queued. Only the first cause is kept.
+// end closes the connection and discards any queued frames. Only the first cause is recorded.
 func (c *conn) end(cause error) {
 	c.endOnce.Do(func() {
 		c.cause = cause
 		close(c.ended)
 		c.out.close(false)
-		_ = c.socket.Close() // The socket is not used again, whatever Close returns.
+		_ = c.socket.Close() // The socket is never used again, so the error is irrelevant.
 	})
 }
 
@@ -143,8 +144,8 @@ func (c *conn) hasEnded() bool {
 	}
 }
 
-// readLoop reads and dispatches frames until that fails, and returns the error. If the peer has broken the protocol,
-// readLoop first sends it the reason.
+// readLoop reads and dispatches frames until an error occurs, and returns it. On a protocol violation, it first sends
+// the reason to the peer.
 func (c *conn) readLoop(handle frameHandler) error {
 	var buf []byte
 	for {
@@ -175,7 +176,7 @@ func (c *conn) readLoop(handle frameHandler) error {
 	}
 }
 
-// dispatch processes the frames that concern the connection itself, and passes all others to handle.
+// dispatch processes connection-level frames and passes all others to handle.
 func (c *conn) dispatch(t frame.Type, payload []byte, handle frameHandler) error {
 	switch t {
 	case framePing:
@@ -190,8 +191,8 @@ func (c *conn) dispatch(t frame.Type, payload []byte, handle frameHandler) error
 	}
 }
 
-// sendBye sends the reason for which the connection is about to be closed. It waits until the writer has written all
-// queued frames, but at most for byeTimeout.
+// sendBye tells the peer why the connection is about to be closed. It waits up to byeTimeout for the writer to flush
+// all queued frames.
 func (c *conn) sendBye(reason string) {
 	c.out.add(frame.Append(nil, frameBye, 0, []byte(reason)))
 	_ = c.socket.SetWriteDeadline(time.Now().Add(byeTimeout)) // If this fails, so does the write.
@@ -199,9 +200,9 @@ func (c *conn) sendBye(reason string) {
 	<-c.out.stopped
 }
 
-// keepAlive is the keeper's loop. It ends the connection when the peer fails a liveness check, or when stop is closed.
-// It checks once a tick. A client checks twice as often while it receives frames or awaits answers, because it can
-// move further calls to another connection.
+// keepAlive closes the connection when the peer fails a liveness check or stop is closed. It checks once per tick. A
+// client checks twice as often while it is receiving frames or awaiting responses, because it can move subsequent calls
+// to another connection.
 func (c *conn) keepAlive() {
 	state := liveness{active: true}
 	for {
@@ -224,19 +225,19 @@ func (c *conn) keepAlive() {
 	}
 }
 
-// liveness is what the keeper remembers from one check to the next. It counts checks instead of reading the clock.
-// So a process that was frozen does not take its own pause for the silence of its peer.
+// liveness is the state of the keepalive loop. It counts checks instead of reading the clock, so that a process
+// resuming from a pause does not mistake it for an unresponsive peer.
 type liveness struct {
 	framesRead      uint64 // conn.framesRead at the last check
 	writeProgress   uint64 // outbox.progress at the last check
-	silentHalfTicks int    // for how long calls have been in flight and no frame has arrived
-	stuckHalfTicks  int    // for how long the same write has been blocked
-	pinged          bool   // a ping was sent during the present silence
+	silentHalfTicks int    // time with calls in flight and no frame received
+	stuckHalfTicks  int    // time for which the current write has been blocked
+	pinged          bool   // a ping was sent in the current quiet period
 	active          bool   // a frame arrived between the last two checks
 }
 
-// check accounts for the half ticks since the last check, and pings a silent peer. It returns an error if the
-// connection must end.
+// check accounts for the half ticks elapsed since the last check, and pings a quiet peer. It returns an error if the
+// connection must be closed.
 func (l *liveness) check(c *conn, halfTicks int) error {
 	framesRead := c.framesRead.Load()
 	l.active = framesRead != l.framesRead
@@ -271,6 +272,6 @@ func (l *liveness) check(c *conn, halfTicks int) error {
 	return nil
 }
 
-// isSilent reports whether the keeper has found a ping unanswered, and no frame has arrived since. The next frame makes
-// it false by raising framesRead, so the reader has no flag to clear.
+// isSilent reports whether a ping was found overdue and no frame has arrived since. The next frame resets the condition
+// by incrementing framesRead, so the reader has no flag to clear.
 func (c *conn) isSilent() bool { return c.silentMark.Load() == c.framesRead.Load()+1 }

@@ -15,67 +15,68 @@ import (
 )
 
 const (
-	// redialDelay is the least time from a failed dial to the next one of the same slot. All calls of that time wait
-	// for the same dial. A dead process refuses so quickly that each map would otherwise dial it by itself.
+	// redialDelay is the backoff between a failed dial and the slot's next dial. All calls made in the meantime share
+	// that dial. Dials to a dead process fail so quickly that each map would otherwise make its own.
 	redialDelay = 10 * time.Millisecond
-	// extraConnDelay is how old a connection must be before another one is added. One is enough for a short use.
+	// extraConnDelay is the minimum age of a connection before another is added. Short-lived clients need only one.
 	extraConnDelay = time.Second
-	// extraRedialDelay is the least time from a failed dial to the next one while another connection works.
+	// extraRedialDelay is the backoff after a failed dial while another connection is working.
 	extraRedialDelay = time.Second
 
-	// replaceInterval is the least time between two attempts to replace a silent connection.
+	// replaceInterval is the minimum interval between attempts to replace an unresponsive connection.
 	replaceInterval = time.Second
-	// needlessReplaceInterval is used instead after an attempt which showed that the peer was only slow.
+	// needlessReplaceInterval applies instead of replaceInterval after the peer turned out to be merely slow.
 	needlessReplaceInterval = 10 * time.Second
-	// recheckInterval is how long a server must refuse to serve before its address is dialed again, and the least time
-	// between two such dials.
+	// recheckInterval is how long a server must keep rejecting Serves before its address is redialed. It is also the
+	// minimum interval between such dials.
 	recheckInterval = time.Second
-	// separationPeriod is how long large and small calls use different connections after one was replaced.
+	// separationPeriod is how long large and small calls use separate connections after a replacement.
 	separationPeriod = time.Minute
-	// maxSmallCall is the size in bytes up to which a call is small. With all headers it fits into one packet on any
-	// usual network path.
+	// maxSmallCall is the maximum size of a small call, in bytes. Including all headers, such a call fits in one packet
+	// on any common network path.
 	maxSmallCall = 1 << 10
 )
 
-// connSet is a few connections to one process, each in a slot. It dials them when they are needed, and again after they
-// have failed. A call goes to the connection with the fewest calls in flight.
+// connSet manages a small, fixed number of connection slots for one process. It dials on demand, redials after
+// failures, and assigns each call to the connection with the fewest calls in flight.
 //
-// A connection can fall silent although the server is alive. A firewall may have forgotten it. Or the network may drop
-// the large packets of one call, which then holds up all calls behind it. Waiting for the keeper to end the connection
-// would stall them for 3 s. So as soon as a ping is unanswered, the set dials a new connection:
+// A connection can stall while the server is healthy: a firewall may have dropped its state, or the network may be
+// dropping one call's large packets, which blocks all calls behind it. Waiting for the keepalive timeout would delay
+// those calls by 3 s, so the set dials a new connection as soon as a ping is overdue:
 //
-//   - If the dial fails, the old connection stays in use.
-//   - If the old connection has received a frame meanwhile, the peer was only slow. The new connection is closed.
-//   - Otherwise further calls use the new connection. The calls in flight stay on the old one, until it recovers or
-//     ends: sent again at once, a large one would stall the new connection, too. For the same reason, large and small
-//     calls use different connections for the next minute.
+//   - If the dial fails, the old connection remains in use.
+//   - If the old connection has received a frame in the meantime, the peer was merely slow, and the new connection is
+//     closed.
+//   - Otherwise, subsequent calls use the new connection. In-flight calls stay on the old one until it recovers or
+//     closes, because retrying a large call immediately would stall the new connection too. For the same reason, large
+//     and small calls use separate connections for the next minute.
 //
-// Each connection has a goroutine that dials it and then becomes its reader. The set's mutex is never held together
-// with the mutex of a connection, nor during a dial.
+// Each connection has a goroutine that dials it and then becomes its reader. The set's mutex is never held during a
+// dial or together with a connection's mutex.
 type connSet struct {
 	options   ClientOptions
 	freeCalls sync.Pool // of *clientCall
 
-	ctx        context.Context // cancelled by close
+	ctx        context.Context // canceled by close
 	cancel     context.CancelFunc
-	goroutines sync.WaitGroup // one for each dial and its connection
+	goroutines sync.WaitGroup // one per dial and resulting connection
 
 	mu               sync.Mutex // guards the fields below
 	slots            []slot
 	closed           bool
-	replaceNotBefore time.Time // the earliest time for the next attempt to replace a silent connection
-	recheckNotBefore time.Time // the earliest time for the next dial of recheckAddress
-	separateUntil    time.Time // the end of the separation of large and small calls; zero if there never was one
+	replaceNotBefore time.Time // earliest next attempt to replace an unresponsive connection
+	recheckNotBefore time.Time // earliest next dial by recheckAddress
+	separateUntil    time.Time // when large and small calls stop being separated; zero if they never were
 }
 
-// slot holds one connection that takes new calls. A connection that only finishes its calls is in no slot.
+// slot holds a connection that accepts new calls. Draining connections do not occupy a slot.
 type slot struct {
-	conn     *clientConn  // nil if there is none
-	dial     *pendingDial // nil if there is none; if conn is set too, the dial is to replace it
+	conn     *clientConn  // may be nil
+	dial     *pendingDial // may be nil; if conn is also set, the dial is for its replacement
 	failedAt time.Time    // when the last dial failed
 }
 
-// pendingDial is a dial that calls can wait for.
+// pendingDial is an in-progress dial that calls can wait on.
 type pendingDial struct {
 	done chan struct{}
 	err  error // valid once done is closed
@@ -93,7 +94,7 @@ func newConnSet(o ClientOptions) *connSet {
 	return c
 }
 
-// close ends the connections and all calls on them, and waits for their goroutines.
+// close closes all connections, failing their calls, and waits for their goroutines to exit.
 func (c *connSet) close() {
 	c.mu.Lock()
 	c.closed = true
@@ -102,10 +103,10 @@ func (c *connSet) close() {
 	c.goroutines.Wait()
 }
 
-// roundTrip sends a call on one of the connections, and fills in spec.answer. Every error wraps ErrNotSent or ErrLost,
-// and also the error of ctx if that was the cause.
+// roundTrip sends a call on one of the connections and fills in spec.response. Every error wraps ErrNotSent or ErrLost,
+// and also ctx.Err() if that was the cause.
 func (c *connSet) roundTrip(ctx context.Context, spec *callSpec) error {
-	// A connection may stop taking calls just after it was chosen. Nothing was sent then, so another one is tried.
+	// A connection may start draining just after it is chosen. Nothing has been sent in that case, so try another.
 	for range len(c.slots) + 1 {
 		conn, err := c.awaitConn(ctx, spec)
 		if err != nil {
@@ -126,8 +127,8 @@ func (c *connSet) lostError(cause error) error {
 	return fmt.Errorf("%w from %s: %w", ErrLost, c.options.Address, cause)
 }
 
-// quotaError returns the error for an answer that the caller's account has refused. After a write, the refusal must not
-// stay wrapped: it would look like one by the server, which has executed the call.
+// quotaError returns the error for a response that exceeds the caller's quota. For a write, the quota error must not be
+// wrapped, because it would look like a rejection by the server, which did execute the call.
 func (c *connSet) quotaError(writes bool, rejection error) error {
 	if writes {
 		rejection = errors.New(rejection.Error())
@@ -135,7 +136,7 @@ func (c *connSet) quotaError(writes bool, rejection error) error {
 	return c.lostError(fmt.Errorf("%w: %w", ErrNoMemory, rejection))
 }
 
-// awaitConn returns a connection for a call. If there is none, it waits for a dial.
+// awaitConn returns a connection for a call, waiting for a dial if necessary.
 func (c *connSet) awaitConn(ctx context.Context, spec *callSpec) (*clientConn, error) {
 	for {
 		conn, dial, err := c.choose(ctx, spec.size)
@@ -155,8 +156,8 @@ func (c *connSet) awaitConn(ctx context.Context, spec *callSpec) (*clientConn, e
 	}
 }
 
-// choose returns the least busy connection for a call of size bytes, or else a dial to wait for. If even that
-// connection is busy, choose starts to dial another one for later calls.
+// choose returns the least loaded connection for a call of size bytes or, if there is none, a dial to wait on. If even
+// that connection is busy, it starts dialing another for later calls.
 func (c *connSet) choose(ctx context.Context, size int) (*clientConn, *pendingDial, error) {
 	if err := ctx.Err(); err != nil {
 		return nil, nil, err
@@ -206,12 +207,12 @@ func (c *connSet) slotsFor(size int) []slot {
 	return c.slots[:1]
 }
 
-// separatesBySize reports whether the first slot is reserved for small calls now. mu must be held.
+// separatesBySize reports whether the first slot is currently reserved for small calls. mu must be held.
 func (c *connSet) separatesBySize() bool {
 	return !c.separateUntil.IsZero() && time.Now().Before(c.separateUntil)
 }
 
-// startDial starts the goroutine that dials a connection for s, and then runs it. mu must be held.
+// startDial starts a goroutine that dials a connection for s and then serves it. mu must be held.
 func (c *connSet) startDial(s *slot) {
 	dial := &pendingDial{done: make(chan struct{})}
 	s.dial = dial
@@ -230,7 +231,7 @@ func (c *connSet) startDial(s *slot) {
 	})
 }
 
-// connect waits for delay, and then dials and upgrades a connection.
+// connect sleeps for delay, then dials and upgrades a connection.
 func (c *connSet) connect(delay time.Duration) (*clientConn, error) {
 	if delay > 0 && wake.Sleep(c.ctx, delay) != nil {
 		return nil, ErrClosed
@@ -251,8 +252,8 @@ func (c *connSet) connect(delay time.Duration) (*clientConn, error) {
 	return newClientConn(c, socket, in), nil
 }
 
-// finishDial records the result of the dial for s. It returns the connections that must take no more calls. These are
-// the old ones if one of them is still silent, or the new one if it is not needed.
+// finishDial records the result of the dial for s and returns the connections to drain: the old ones if any is still
+// unresponsive, or the new one if it is not needed.
 func (c *connSet) finishDial(s *slot, conn *clientConn, err error) (retired []*clientConn) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -263,7 +264,7 @@ func (c *connSet) finishDial(s *slot, conn *clientConn, err error) (retired []*c
 		s.failedAt = time.Now()
 		return nil
 	case anySilent:
-		// The first time, all connections are replaced: an idle one may be broken too, and has not been pinged.
+		// On the first replacement, replace all connections, because an idle one is not pinged and may be broken too.
 		replaceAll := !c.separatesBySize()
 		c.separateUntil = time.Now().Add(separationPeriod)
 		for i := range c.slots {
@@ -282,8 +283,8 @@ func (c *connSet) finishDial(s *slot, conn *clientConn, err error) (retired []*c
 	return retired
 }
 
-// replaceSilent starts to dial a replacement for a silent connection. It does nothing if any dial is in progress, or
-// if the last attempt was too recent.
+// replaceSilent starts dialing a replacement for an unresponsive connection. It does nothing if any dial is in progress
+// or the last attempt was too recent.
 func (c *connSet) replaceSilent(silent *clientConn) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -304,11 +305,11 @@ func (c *connSet) replaceSilent(silent *clientConn) {
 	c.startDial(silentSlot)
 }
 
-// recheckAddress dials once more, and drains the connections that lead to another IP address than the new one.
-//
-// A name can move to another machine, as when containers swap their addresses. A connection that was dialed with the
-// old answer of the resolver then leads to the wrong process. That process answers, so nothing else would end the
+// recheckAddress redials the address and drains any connection whose remote IP address differs from that of the new
 // connection.
+//
+// A host name can move to another machine, for example when containers swap addresses. A connection dialed from a stale
+// DNS result then leads to the wrong process, and because that process is responsive, nothing else would close it.
 func (c *connSet) recheckAddress() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -330,7 +331,7 @@ func (c *connSet) recheckAddress() {
 	})
 }
 
-// connsNotTo returns the connections in slots whose other end is not at an address.
+// connsNotTo returns the active connections whose remote address is not remote.
 func (c *connSet) connsNotTo(remote net.Addr) (conns []*clientConn) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -342,7 +343,7 @@ func (c *connSet) connsNotTo(remote net.Addr) (conns []*clientConn) {
 	return conns
 }
 
-// vacate removes a connection from its slot, if it is still in one.
+// vacate removes conn from its slot, if it still occupies one.
 func (c *connSet) vacate(conn *clientConn) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -353,7 +354,7 @@ func (c *connSet) vacate(conn *clientConn) {
 	}
 }
 
-// newCall returns an empty clientCall. It reuses the channel and the buffer of an earlier one if it can.
+// newCall returns an empty clientCall, reusing the channel and buffer of a recycled call if possible.
 func (c *connSet) newCall() *clientCall {
 	call, ok := c.freeCalls.Get().(*clientCall)
 	if !ok {
@@ -363,7 +364,7 @@ func (c *connSet) newCall() *clientCall {
 	return call
 }
 
-// recycle keeps a call for newCall. No other goroutine may refer to the call any more.
+// recycle makes call available for reuse by newCall. No other goroutine may still reference it.
 func (c *connSet) recycle(call *clientCall) {
 	call.text.Reset()
 	call.body, call.response = nil, nil

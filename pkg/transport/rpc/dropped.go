@@ -5,8 +5,8 @@ import (
 	"understudy.example/pkg/protocol"
 )
 
-// receivedError restores the code of the error for a dropped map. Version 0.2.0 sends it as not_found with a fixed
-// text, so nothing else identifies it. Remove this once 0.2.0 is no longer supported.
+// receivedError restores the error code for a deleted map. Version 0.2.0 sends that error as not_found, identifiable
+// only by its fixed text. Remove this once 0.2.0 is no longer supported.
 func receivedError(err *problem.Error) *problem.Error {
 	if dropped := protocol.MapDropped(); err.Code == problem.NotFound && err.Detail == dropped.Detail {
 		return dropped

@@ -12,102 +12,103 @@ import (
 	"understudy.example/pkg/transport/frame"
 )
 
-// These are sizes in bytes.
+// Size limits, in bytes.
 const (
-	// maxWrite is the most that one write hands to the socket. The keeper sees progress only between two writes.
+	// maxWrite limits a single socket write, because the keepalive loop observes progress only between writes.
 	maxWrite = 256 << 10
-	// maxBatchParts is about how much of long bodies one batch takes. Short frames wait for at most that much.
+	// maxBatchParts approximately limits the long-body data in one batch, and thus how long short frames wait.
 	maxBatchParts = 256 << 10
-	// maxReserved bounds the answers of medium size in the next batch. See [outbox.reserve].
+	// maxReserved limits the medium-sized responses in the next batch. See [outbox.reserve].
 	maxReserved = 1 << 20
-	// maxOwnBatch is the capacity up to which a connection keeps the buffer of a batch. A larger one, up to maxKeptBatch,
-	// is reused only for large batches, and is collected if there are none.
+	// maxOwnBatch is the largest batch buffer that a connection retains. Larger buffers, up to maxKeptBatch, are pooled
+	// for large batches and are garbage collected when unused.
 	maxOwnBatch, maxKeptBatch = 32 << 10, 1 << 20
-	// maxUncharged is how much of frames without a charge a server queues before it stops reading.
+	// maxUncharged limits the uncharged frames that a server queues before it stops reading.
 	maxUncharged = 16 << 10
 )
 
-// maxKeptCharges is the capacity up to which a list of charges is reused.
+// maxKeptCharges is the largest capacity at which a slice of charges is reused.
 const maxKeptCharges = 256
 
-// outbox queues the frames that are to be sent on a connection. The writer (run) takes all that is queued as one
-// batch, and writes it. What is queued meanwhile becomes the next batch. So many calls share a system call under load,
-// without a timer. Long bodies are cut into parts and take turns, so a short call never waits for a long one to end.
+// outbox queues a connection's outgoing frames. The writer (run) dequeues everything pending as one batch and writes
+// it, while newly queued frames accumulate for the next batch. Under load, many calls therefore share one system call,
+// without a timer. Long bodies are split into parts and sent round-robin, so a short call never waits for a long one to
+// complete.
 //
-// The outbox numbers its batches, and records where in them each message is. So it knows whether a call that fails
-// may have reached the peer completely. That is the difference between [ErrNotSent] and [ErrLost].
+// The outbox numbers its batches and records each message's position in them. This tells it whether a failed call may
+// have reached the peer in full, which distinguishes [ErrLost] from [ErrNotSent].
 //
-// The lone write. Waking the writer takes more CPU than a short write. So a goroutine that has the only message to
-// send writes it itself, as a batch of its own. The invariant is that at most one goroutine writes at a time. A
-// goroutine may begin a lone write only while idle is true, and sets idle to false. Until it has finished, the writer
-// is not woken, and other goroutines queue their frames and go on.
+// Direct writes. Waking the writer costs more CPU than a short write, so a goroutine with the only pending message
+// writes it directly, as its own batch. The invariant is that at most one goroutine writes at a time. A direct write
+// may start only while idle is true, and clears idle. Until it finishes, the writer is not woken, and other goroutines
+// queue their frames without blocking.
 //
-// Why not every lone message? A blocked write cannot be interrupted without losing the connection, and a caller must
-// return when its context ends. So a caller writes only if the write cannot block: the message has at most
-// [frame.NoWait] bytes, and the socket is empty. An answer to the last frame that was written proves that the socket
-// is empty. The absence of calls in flight does not: pings, cancellations and the rest of a refused call may be
-// unread. A server has no such proof, and needs none. Its worker has nothing else to do, and waits no longer than the
-// writer would.
+// Not every such message qualifies. A blocked write cannot be interrupted without losing the connection, yet a caller
+// must return when its context is done. A caller therefore writes directly only if the write cannot block: the message
+// is at most [frame.NoWait] bytes and the socket buffer is empty. A response to the last frame written proves that the
+// buffer is empty. Having no calls in flight does not, because pings, cancellations and the remainder of a rejected
+// call may be unread. A server has no such proof and needs none, because its worker has nothing else to do and blocks
+// no longer than the writer would.
 //
-// Memory. At a server, the final frame of a call brings the call's charge, which is released when the frame was written.
-// Pongs and refusals have no charge, because they must be sent also while the account is full. They are bounded for
-// each connection instead: see [outbox.awaitCapacity].
+// Memory. On the server, a call's final frame carries the call's charge, which is released once the frame is written.
+// Pongs and rejections are uncharged, because they must be sent even when the quota is exhausted. They are bounded per
+// connection instead; see [outbox.awaitCapacity].
 //
-// Locks. All methods may be called concurrently. mu is never held during a write, and no other mutex of this package
-// is taken while it is held.
+// Locking. An outbox is safe for concurrent use. mu is never held during a write, and no other mutex in this package is
+// acquired while it is held.
 type outbox struct {
 	socket  net.Conn
 	wake    wake.Notifier // wakes the writer
 	stopped chan struct{} // closed when the writer has exited
-	// progress is incremented before and after each write. If it stays at the same odd number, a write is blocked.
+	// progress is incremented before and after each write, so an unchanging odd value indicates a blocked write.
 	progress atomic.Uint64
-	// uncharged counts the bytes that add has queued for the next batch. It is written with mu held.
+	// uncharged counts the bytes queued by add for the next batch. It is modified only with mu held.
 	uncharged    atomic.Int64
 	batchTaken   wake.Notifier // wakes the goroutine in awaitCapacity
 	largeBuffers sync.Pool     // of *[]byte; see maxOwnBatch
 
-	mu       sync.Mutex  // guards the fields below, and every message and longBody that was posted
-	pending  []byte      // whole frames for the next batch
-	reserved int         // bytes that reserve has granted since the writer took the last batch
-	bodies   []*longBody // that have parts to send, in the order of their turns
+	mu       sync.Mutex  // guards the fields below, and every posted message and longBody
+	pending  []byte      // complete frames for the next batch
+	reserved int         // bytes granted by reserve since the last batch was dequeued
+	bodies   []*longBody // bodies with unsent parts, in round-robin order
 
-	charges      []quota.Charge // of the frames in pending
-	batchCharges []quota.Charge // of the batch that is being written; only the writer uses this field
+	charges      []quota.Charge // for the frames in pending
+	batchCharges []quota.Charge // for the batch being written; used only by the writer
 
-	lastBatch uint64 // number of the last batch that was taken to be written; the first is 1
-	lastSize  int    // bytes of that batch
-	failedAt  int    // bytes of that batch that the socket took before a write failed; -1 if no write has failed
-	peerRead  uint64 // number of the last batch that the peer has certainly read; only a client learns it
+	lastBatch uint64 // number of the last dequeued batch, starting at 1
+	lastSize  int    // size of that batch in bytes
+	failedAt  int    // bytes of that batch written before a write failed; -1 if none has
+	peerRead  uint64 // last batch the peer is known to have read; client only
 
-	directErr error // the error of a lone write, which the writer returns as its own
-	idle      bool  // the writer sleeps, and no lone write is in progress
+	directErr error // error from a direct write, to be returned by the writer
+	idle      bool  // the writer is asleep and no direct write is in progress
 	closed    bool  // no more frames are accepted
 	aborted   bool  // no more batches are written
 }
 
-// message is whole frames, and the long body that may follow them.
+// message is a run of complete frames, optionally followed by a long body.
 type message struct {
 	frames span
-	body   *longBody // nil if nothing follows
+	body   *longBody // may be nil
 }
 
-// span is the position of frames in a batch.
+// span locates frames within a batch.
 type span struct {
-	batch      uint64 // 0 if the frames are in no batch yet
+	batch      uint64 // 0 if not yet assigned to a batch
 	start, end int    // offsets in the batch
 }
 
-// longBody is the body of a call, or an answer, that is sent in parts.
+// longBody is a call body or response that is sent in parts.
 type longBody struct {
-	number   uint64     // of the call
-	partType frame.Type // of all frames but the last
+	number   uint64     // call number
+	partType frame.Type // type of all frames but the last
 	lastType frame.Type
-	data     []byte // what is in no batch yet
+	data     []byte // remainder not yet added to a batch
 	queued   bool   // the body is in outbox.bodies
-	dropped  bool   // the rest is never sent
+	dropped  bool   // the remainder will never be sent
 	lastPart span
-	charge   *quota.Charge // goes to the outbox with the last part; nil at a client
-	// released is closed when the outbox no longer refers to data. It is nil if no goroutine waits for that.
+	charge   *quota.Charge // transferred to the outbox with the last part; nil on the client
+	// released is closed when the outbox no longer references data. It is nil if no goroutine is waiting.
 	released chan struct{}
 }
 
@@ -117,7 +118,7 @@ func newOutbox(socket net.Conn) outbox {
 	}
 }
 
-// add queues a copy of whole frames, unless the outbox is closed. It does not block.
+// add queues a copy of complete frames, unless the outbox is closed. It does not block.
 func (o *outbox) add(frames []byte) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -126,7 +127,7 @@ func (o *outbox) add(frames []byte) {
 	}
 }
 
-// addCharged is add for the final frame of a call. It takes over all that charge holds.
+// addCharged is like add, for a call's final frame. It takes ownership of the amounts in charge.
 func (o *outbox) addCharged(frames []byte, charge *quota.Charge) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -137,13 +138,13 @@ func (o *outbox) addCharged(frames []byte, charge *quota.Charge) {
 	o.takeCharge(charge)
 }
 
-// takeCharge empties a charge, and holds its amounts until the next batch was written. mu must be held.
+// takeCharge empties charge and retains its amounts until the next batch has been written. mu must be held.
 func (o *outbox) takeCharge(charge *quota.Charge) {
 	o.charges = append(o.charges, *charge)
 	*charge = charge.Account().Charge()
 }
 
-// releaseAll releases charges, and returns an empty slice for further ones.
+// releaseAll releases charges and returns an empty slice for reuse.
 func releaseAll(charges []quota.Charge) []quota.Charge {
 	for i := range charges {
 		charges[i].Release()
@@ -154,8 +155,9 @@ func releaseAll(charges []quota.Charge) []quota.Charge {
 	return charges[:0]
 }
 
-// awaitCapacity waits while too many frames without a charge are queued, or until the writer has exited. Only a server's
-// reader calls it. So a client that sends and does not read makes nothing grow, and the keeper disconnects it.
+// awaitCapacity blocks while too many uncharged frames are queued, or until the writer exits. Only a server's reader
+// calls it. This backpressure prevents a client that sends without reading from growing the queue, and the keepalive
+// loop then disconnects that client.
 func (o *outbox) awaitCapacity() {
 	for o.uncharged.Load() > maxUncharged {
 		select {
@@ -166,8 +168,8 @@ func (o *outbox) awaitCapacity() {
 	}
 }
 
-// post is like add, but also queues m's body, and records the position of the frames in m. It returns false if the
-// outbox is closed.
+// post is like add, but also queues m's body and records the frames' position in m. It returns false if the outbox is
+// closed.
 func (o *outbox) post(m *message, frames []byte) bool {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -188,8 +190,8 @@ func (o *outbox) postLocked(m *message, frames []byte) bool {
 	return true
 }
 
-// bufferFor returns the buffer to which n more bytes of a batch are appended. That is a large one with the contents of
-// batch, if batch outgrows the connection's own.
+// bufferFor returns a buffer for appending n more bytes to batch. If the batch would outgrow the connection's own
+// buffer, it is copied to a pooled large one.
 func (o *outbox) bufferFor(batch []byte, n int) []byte {
 	if cap(batch) <= maxOwnBatch && len(batch)+n > maxOwnBatch {
 		if large, ok := o.largeBuffers.Get().(*[]byte); ok {
@@ -199,8 +201,8 @@ func (o *outbox) bufferFor(batch []byte, n int) []byte {
 	return batch
 }
 
-// reserve reports whether an answer of so many bytes may be queued without being announced first. Without this limit,
-// the large answers of one caller would pile up here, and the small ones of others would wait behind them.
+// reserve reports whether a response of the given size may be queued without being announced first. Without this limit,
+// one caller's large responses would accumulate and delay the small responses of others.
 func (o *outbox) reserve(bytes int) bool {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -211,7 +213,7 @@ func (o *outbox) reserve(bytes int) bool {
 	return true
 }
 
-// wakeWriter wakes the writer if it sleeps and has something to do. mu must be held.
+// wakeWriter wakes the writer if it is asleep and has work to do. mu must be held.
 func (o *outbox) wakeWriter() {
 	if o.idle && (len(o.pending) > 0 || len(o.bodies) > 0 || o.closed) {
 		o.idle = false
@@ -219,8 +221,7 @@ func (o *outbox) wakeWriter() {
 	}
 }
 
-// close makes the outbox refuse further frames, and drops the long bodies. The queued frames are still written if flush
-// is true.
+// close rejects further frames and drops all long bodies. If flush is true, queued frames are still written.
 func (o *outbox) close(flush bool) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -232,17 +233,17 @@ func (o *outbox) close(flush bool) {
 	o.wakeWriter()
 }
 
-// run is the writer's loop. It returns when the outbox is closed, or when a write has failed.
+// run is the writer loop. It returns when the outbox is closed or a write fails.
 func (o *outbox) run() error {
 	defer close(o.stopped)
 	defer o.discard()
 	var batch []byte
 	for {
-		runtime.Gosched() // Goroutines that are about to queue a frame get it into this batch.
+		runtime.Gosched() // Let runnable goroutines add their frames to this batch.
 		var open bool
 		batch, open = o.nextBatch(batch)
 		if !open {
-			return o.directErr // No lone write can be in progress or begin, so mu is not needed.
+			return o.directErr // No direct write is in progress or can start, so mu is not needed.
 		}
 		if len(batch) == 0 {
 			<-o.wake
@@ -256,7 +257,7 @@ func (o *outbox) run() error {
 	}
 }
 
-// discard closes the outbox when the writer exits, and releases the charges of the frames that were not written.
+// discard closes the outbox when the writer exits, and releases the charges of unwritten frames.
 func (o *outbox) discard() {
 	o.close(false)
 	o.mu.Lock()
@@ -264,8 +265,8 @@ func (o *outbox) discard() {
 	o.charges = releaseAll(o.charges)
 }
 
-// nextBatch takes the next batch, and reuses the buffer of the previous one for pending. If the batch is empty, the
-// writer must sleep. If open is false, it must exit.
+// nextBatch dequeues the next batch, reusing the previous batch's buffer for pending. The writer must sleep if the
+// batch is empty, and exit if open is false.
 func (o *outbox) nextBatch(previous []byte) (batch []byte, open bool) {
 	if cap(previous) > maxOwnBatch {
 		if cap(previous) <= maxKeptBatch {
@@ -294,7 +295,7 @@ func (o *outbox) nextBatch(previous []byte) (batch []byte, open bool) {
 	return batch, true
 }
 
-// write writes the batch that was taken last. mu must not be held.
+// write writes the most recently dequeued batch. mu must not be held.
 func (o *outbox) write(batch []byte) error {
 	for written := 0; written < len(batch); {
 		o.progress.Add(1)
@@ -311,8 +312,8 @@ func (o *outbox) write(batch []byte) error {
 	return nil
 }
 
-// postDirect is post for a call that no other call is likely to join. If the write cannot block, the calling
-// goroutine makes it.
+// postDirect is like post, for a call that is unlikely to be batched with others. If the write cannot block, the
+// calling goroutine performs it.
 func (o *outbox) postDirect(m *message, frames []byte) bool {
 	o.mu.Lock()
 	socketIsEmpty := o.peerRead == o.lastBatch
@@ -325,8 +326,8 @@ func (o *outbox) postDirect(m *message, frames []byte) bool {
 	return true
 }
 
-// addDirect is addCharged for an answer that no other answer is likely to join. It may block until the peer reads or
-// the connection ends.
+// addDirect is like addCharged, for a response that is unlikely to be batched with others. It may block until the peer
+// reads or the connection closes.
 func (o *outbox) addDirect(frames []byte, charge *quota.Charge) {
 	o.mu.Lock()
 	direct := o.beginDirectWrite(new(message), frames)
@@ -339,8 +340,8 @@ func (o *outbox) addDirect(frames []byte, charge *quota.Charge) {
 	charge.Release()
 }
 
-// beginDirectWrite makes a short message the next batch, if nothing else is being written or queued. If it returns true,
-// the caller must call finishDirectWrite. mu must be held.
+// beginDirectWrite claims the next batch for a short message, provided nothing else is queued or being written. If it
+// returns true, the caller must call finishDirectWrite. mu must be held.
 func (o *outbox) beginDirectWrite(m *message, frames []byte) bool {
 	if !o.idle || o.closed || m.body != nil || len(frames) > frame.NoWait {
 		return false
@@ -352,8 +353,8 @@ func (o *outbox) beginDirectWrite(m *message, frames []byte) bool {
 	return true
 }
 
-// finishDirectWrite writes the batch of beginDirectWrite, and hands the socket back to the writer. After an error the
-// writer wakes up only to return it, which ends the connection.
+// finishDirectWrite writes the batch claimed by beginDirectWrite and returns the socket to the writer. On error, it
+// wakes the writer, which returns the error and thereby closes the connection.
 func (o *outbox) finishDirectWrite(frames []byte) {
 	err := o.write(frames)
 	o.mu.Lock()
@@ -367,8 +368,8 @@ func (o *outbox) finishDirectWrite(frames []byte) {
 	o.wakeWriter()
 }
 
-// noteResponded records that the peer has answered m, and so has read everything up to m's end. If nothing was written
-// after m, the socket is empty.
+// noteResponded records that the peer has responded to m, and has therefore read everything up to the end of m. If
+// nothing was written after m, the socket buffer is empty.
 func (o *outbox) noteResponded(m *message) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -377,9 +378,9 @@ func (o *outbox) noteResponded(m *message) {
 	}
 }
 
-// retract withholds as much of a call as is in no batch yet. It returns true if the peer will never have the whole
-// call. A queued frameCall is not removed, but becomes a frameVoid: the positions of later frames stay valid, and the
-// server still ends the call's number with a final frame.
+// retract withdraws the parts of a call that have not been dequeued, and reports whether the peer is guaranteed never
+// to receive the complete call. A queued frameCall is converted to a frameVoid rather than removed, so that the offsets
+// of later frames remain valid and the server still sends a final frame for the call number.
 func (o *outbox) retract(m *message) (unsent bool) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -393,7 +394,7 @@ func (o *outbox) retract(m *message) (unsent bool) {
 	return unsent
 }
 
-// maybeSent reports whether the peer may receive all of m, or may have received it.
+// maybeSent reports whether the peer may have received, or may yet receive, all of m.
 func (o *outbox) maybeSent(m *message) bool {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -404,8 +405,8 @@ func (o *outbox) maybeSentLocked(m *message) bool {
 	return o.maybeWritten(m.frames) && (m.body == nil || o.maybeWritten(m.body.lastPart))
 }
 
-// maybeWritten reports whether the socket may have taken all of s. A batch counts as written as soon as it is taken,
-// unless its write has failed before the end of s. mu must be held.
+// maybeWritten reports whether all of s may have been written to the socket. A batch counts as written once it is
+// dequeued, unless its write failed before the end of s. mu must be held.
 func (o *outbox) maybeWritten(s span) bool {
 	if s.batch == o.lastBatch && o.failedAt >= 0 {
 		return s.end <= o.failedAt
@@ -413,8 +414,8 @@ func (o *outbox) maybeWritten(s span) bool {
 	return s.batch != 0 && s.batch <= o.lastBatch
 }
 
-// sendBody sends data as the body b, and waits until the outbox no longer refers to data. It returns false if the body
-// was dropped before its last part.
+// sendBody sends data as the body b, and blocks until the outbox no longer references data. It returns false if the
+// body was dropped before its last part.
 func (o *outbox) sendBody(b *longBody, data []byte) bool {
 	o.mu.Lock()
 	if o.closed || b.dropped {
@@ -432,13 +433,13 @@ func (o *outbox) sendBody(b *longBody, data []byte) bool {
 	return !b.dropped
 }
 
-// queueBody gives b a turn after all other bodies. mu must be held.
+// queueBody appends b to the round-robin queue. mu must be held.
 func (o *outbox) queueBody(b *longBody) {
 	b.queued = true
 	o.bodies = append(o.bodies, b)
 }
 
-// appendParts appends parts of the queued bodies to a batch, one part of each in turn. mu must be held.
+// appendParts appends parts of the queued bodies to batch in round-robin order. mu must be held.
 func (o *outbox) appendParts(batch []byte) []byte {
 	limit := len(batch) + maxBatchParts
 	for len(o.bodies) > 0 && len(batch) < limit {
@@ -482,7 +483,7 @@ func (o *outbox) dropBodyLocked(b *longBody) {
 	b.release()
 }
 
-// release lets go of the data, and wakes the goroutine that waits in sendBody.
+// release drops the reference to the data and wakes the goroutine blocked in sendBody.
 func (l *longBody) release() {
 	l.data = nil
 	if l.released != nil {

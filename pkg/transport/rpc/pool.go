@@ -7,52 +7,51 @@ import (
 	"sync/atomic"
 )
 
-// One client may have at most so many calls, and bytes of calls, on the pool's connections to a process.
+// Per-client limits on the calls and bytes in flight on the shared connections to one process.
 const (
 	maxMemberCalls = MaxInFlight / 8
 	maxMemberBytes = MaxBytesInFlight / 8
 )
 
-// errPoolFull means that a call was not sent on the pool's connections, and must use the private ones of its client.
+// errPoolFull indicates that a call was not sent on the shared connections and must use its client's private ones.
 var errPoolFull = errors.New("shared connections are at capacity")
 
-// Pool lets the clients of a process share their connections to other processes. There is a client for each map.
-// Without a pool, a failover of hundreds of maps would make hundreds of connections to each new primary, and each map
-// would dial the dead primary again and again.
+// Pool shares connections among the per-map clients of a process. Without it, a failover of hundreds of maps would open
+// hundreds of connections to each new primary, and every map would keep redialing the dead one.
 //
-// Sharing must not let one map block the others. A connection takes a bounded number of calls and bytes, and the calls
-// of a stuck map do not end. If calls waited for capacity on a shared connection, one stuck map would stop all maps.
-// So a call never waits for capacity there. It uses the private connections of its client instead, in two cases:
+// Sharing must not let one map block the others. A connection carries a bounded number of calls and bytes, and the
+// calls of a stuck map never complete, so waiting for capacity on a shared connection would let that map stall all
+// maps. A call therefore never waits there, and instead falls back to its client's private connections in two cases:
 //
-//   - Its client has an eighth of a connection's calls or bytes in the pool already.
-//   - Many clients together have filled the shared connection.
+//   - The client already uses an eighth of a connection's call or byte limit in the pool.
+//   - The shared connection has been filled by many clients together.
 //
-// On a private connection a call waits only for calls of its own map. Connections are dialed on demand, so most clients
-// never have a private one. A server cannot tell the two kinds apart, so every release serves both.
+// On a private connection, a call waits only for calls of the same map. Connections are dialed on demand, so most
+// clients never open a private one. The two kinds are indistinguishable to the server, so every release supports both.
 //
-// The clients of a pool must have the same options, except for Address, Map and Forward: the shared connections to an
-// address use the options of the first client. The zero value is ready for use, also by concurrent goroutines. A
-// call does not take the pool's mutex.
+// All clients of a pool must have the same options, except for Address, Map and Forward, because the shared connections
+// to an address use the first client's options. The zero value is ready to use and safe for concurrent use. Calls do
+// not acquire the pool's mutex.
 type Pool struct {
-	mu   sync.Mutex            // guards sets, and their counts of members
+	mu   sync.Mutex            // guards sets and their member counts
 	sets map[string]*sharedSet // by address
 }
 
-// sharedSet is the pool's connections to one process. It is closed when its last member leaves.
+// sharedSet holds the pool's connections to one process. It is closed when its last member leaves.
 type sharedSet struct {
 	*connSet
 	members int
 }
 
-// poolMember is one client's use of a sharedSet.
+// poolMember tracks one client's use of a sharedSet.
 type poolMember struct {
 	set   *sharedSet
-	leave func()       // ends the membership; may be called more than once
-	calls atomic.Int64 // counts the calls whose callers are in roundTrip
-	bytes atomic.Int64 // of those calls
+	leave func()       // leaves the set; idempotent
+	calls atomic.Int64 // number of callers in roundTrip
+	bytes atomic.Int64 // total size of those calls
 }
 
-// join makes a client a member of the set for o.Address, which it creates if necessary.
+// join adds a client to the set for o.Address, creating the set if necessary.
 func (p *Pool) join(o ClientOptions) *poolMember {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -68,7 +67,7 @@ func (p *Pool) join(o ClientOptions) *poolMember {
 	return &poolMember{set: set, leave: sync.OnceFunc(func() { p.leave(set) })}
 }
 
-// leave removes a member from a set. After the last one it closes the set, and waits for the set's goroutines.
+// leave removes a member from set. If it was the last, leave closes the set and waits for its goroutines to exit.
 func (p *Pool) leave(set *sharedSet) {
 	p.mu.Lock()
 	set.members--
@@ -82,8 +81,8 @@ func (p *Pool) leave(set *sharedSet) {
 	}
 }
 
-// roundTrip is [connSet.roundTrip] on the shared connections. They outlive the client, so the call also ends when
-// clientClosed is closed. If the error wraps errPoolFull, nothing was sent.
+// roundTrip is [connSet.roundTrip] on the shared connections. Because they outlive the client, the call is also
+// canceled when clientClosed is closed. If the error wraps errPoolFull, nothing was sent.
 func (p *poolMember) roundTrip(ctx context.Context, spec callSpec, clientClosed <-chan struct{}) error {
 	calls := p.calls.Add(1)
 	bytes := p.bytes.Add(int64(spec.size))

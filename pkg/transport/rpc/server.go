@@ -18,49 +18,49 @@ import (
 	"understudy.example/pkg/transport/web"
 )
 
-// maxKeptResponse is the capacity in bytes up to which the buffer of an answer is reused.
+// maxKeptResponse is the largest capacity, in bytes, at which a response buffer is reused.
 const maxKeptResponse = 2 * maxPart
 
-// maxIdleWorkers is how many workers are kept while they have nothing to do.
+// maxIdleWorkers is the maximum number of idle worker goroutines.
 const maxIdleWorkers = 256
 
-// Services execute the calls that a [Server] receives. They are called concurrently, and only for a call that has
-// arrived completely. Their context ends at the caller's deadline, when the caller cancels, and when the connection
-// ends.
+// Services execute the calls that a [Server] receives. They are invoked concurrently, and only once a call has been
+// received in full. Their context is canceled when the caller's deadline expires, the caller cancels or the connection
+// closes.
 type Services struct {
-	// Local executes the calls that the replica in this process must answer.
+	// Local executes calls that must be served by the local replica.
 	Local kv.Service
-	// Any executes the calls that may be forwarded to the primary.
+	// Any executes calls that may be forwarded to the primary.
 	Any kv.Service
-	// Serves returns nil if Local is the primary of a map, and serves. With forward, it returns nil if Any can reach
-	// such a primary.
+	// Serves returns nil if Local is the map's primary and is serving requests. With forward, it returns nil if Any can
+	// reach such a primary.
 	Serves func(ctx context.Context, id protocol.MapID, forward bool) error
-	// Users checks the rights for each call. If it is nil, all calls are allowed.
+	// Users authorizes each call. If nil, all calls are allowed.
 	Users *access.Users
 }
 
-// Server accepts connections and serves their calls. It is the [http.Handler] for [Path]. Its methods may be called
-// concurrently.
+// Server accepts connections and serves their calls. It is the [http.Handler] for [Path], and is safe for concurrent
+// use.
 type Server struct {
 	services    Services
 	ledger      *quota.Ledger
 	log         zerolog.Logger
-	freeBuffers sync.Pool     // of *[]byte, for answers
-	stop        chan struct{} // closed to end all connections
+	freeBuffers sync.Pool     // of *[]byte, for responses
+	stop        chan struct{} // closed to terminate all connections
 	stopOnce    sync.Once
 
-	// All connections share the workers. Otherwise each idle connection would keep the stacks of many.
+	// Workers are shared by all connections, so that an idle connection does not retain many goroutine stacks.
 	workers     sync.WaitGroup
 	work        chan *serverCall // unbuffered, so a send succeeds only if a worker is idle
 	idleWorkers atomic.Int32
 
-	mu      sync.Mutex // guards the fields below; taken before the mutex of a connection
+	mu      sync.Mutex // guards the fields below; acquired before any connection's mutex
 	conns   map[*serverConn]struct{}
 	closing bool          // no more connections or calls are accepted
-	drained chan struct{} // closed when closing is set and no connection is left
+	drained chan struct{} // closed once closing is set and no connections remain
 }
 
-// NewServer returns a server. It charges each call to its caller's account in ledger, which may be nil.
+// NewServer returns a server that charges each call to its caller's account in ledger, which may be nil.
 func NewServer(s Services, ledger *quota.Ledger, log zerolog.Logger) *Server {
 	return &Server{
 		services: s,
@@ -73,7 +73,7 @@ func NewServer(s Services, ledger *quota.Ledger, log zerolog.Logger) *Server {
 	}
 }
 
-// ServeHTTP upgrades the connection, and serves it until it ends.
+// ServeHTTP upgrades the connection and serves it until it closes.
 func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	ctx, cancel := context.WithCancel(context.WithoutCancel(r.Context()))
 	defer cancel()
@@ -91,7 +91,7 @@ func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	c.open(socket, in)
-	// The request's context ends when the port is no longer served, or when the user has lost all rights.
+	// The request's context is canceled when the listener shuts down or the user loses all permissions.
 	stopWatching := context.AfterFunc(r.Context(), func() { c.end(ErrClosed) })
 	defer stopWatching()
 	cause := c.serve(c.handleFrame)
@@ -102,9 +102,9 @@ func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	s.log.Debug().Func(logs.Sampled()).Err(cause).Str("peer", r.RemoteAddr).Msg("connection closed")
 }
 
-// Shutdown refuses new calls, and asks the clients to close their connections once they have their answers. When ctx
-// ends first, it closes the remaining connections, and returns the error of ctx. In both cases it waits for all
-// handlers.
+// Shutdown rejects new calls and asks clients to disconnect once they have received their responses. If ctx is done
+// first, it closes the remaining connections and returns ctx.Err(). In either case, it waits for all handlers to
+// return.
 func (s *Server) Shutdown(ctx context.Context) error {
 	s.mu.Lock()
 	if !s.closing {
@@ -127,11 +127,11 @@ func (s *Server) Shutdown(ctx context.Context) error {
 	return err
 }
 
-// Close closes all connections at once, which cancels the handlers. It waits for the handlers.
+// Close closes all connections immediately, which cancels their handlers, and waits for the handlers to return.
 func (s *Server) Close() {
 	ctx, cancel := context.WithCancel(context.Background())
 	cancel()
-	_ = s.Shutdown(ctx) // The only possible error is that of ctx.
+	_ = s.Shutdown(ctx) // The only possible error is ctx.Err().
 }
 
 // addConn registers a new connection. It returns false if the server is shutting down.
@@ -152,14 +152,14 @@ func (s *Server) removeConn(c *serverConn) {
 	s.signalIfDrained()
 }
 
-// signalIfDrained lets Shutdown return if no connection is left. mu must be held.
+// signalIfDrained unblocks Shutdown if no connections remain. mu must be held.
 func (s *Server) signalIfDrained() {
 	if s.closing && len(s.conns) == 0 {
 		close(s.drained)
 	}
 }
 
-// start hands a call to an idle worker, or to a new one.
+// start dispatches a call to an idle worker, or starts a new worker.
 func (s *Server) start(call *serverCall) {
 	select {
 	case s.work <- call:
@@ -168,8 +168,8 @@ func (s *Server) start(call *serverCall) {
 	}
 }
 
-// runWorker runs one call after the other, until the connection of its last call ends, or enough other workers are idle.
-// Workers are reused because a new goroutine for each call would have to grow its stack each time.
+// runWorker executes calls until the connection of its last call closes or enough other workers are idle. Workers are
+// reused to avoid growing a new goroutine's stack for every call.
 func (s *Server) runWorker(call *serverCall) {
 	for call != nil {
 		conn := call.conn
@@ -193,8 +193,8 @@ func (s *Server) awaitWork(ctx context.Context) *serverCall {
 	}
 }
 
-// responseBuffer returns a buffer to append an answer to. Its first partHeader bytes are reserved, so that a short answer
-// becomes a frame without being copied.
+// responseBuffer returns a buffer for encoding a response. The first partHeader bytes are reserved, so that a short
+// response can be framed without copying.
 func (s *Server) responseBuffer() []byte {
 	if b, ok := s.freeBuffers.Get().(*[]byte); ok {
 		return (*b)[:partHeader]
@@ -202,7 +202,7 @@ func (s *Server) responseBuffer() []byte {
 	return make([]byte, partHeader)
 }
 
-// recycle keeps the buffer of an answer that was sent, for responseBuffer.
+// recycle returns the buffer of a sent response to the pool.
 func (s *Server) recycle(b []byte) {
 	if cap(b) <= maxKeptResponse {
 		s.freeBuffers.Put(&b)

@@ -8,44 +8,45 @@ import (
 )
 
 const (
-	// watchPollTimeout is how long the server holds a poll while the map does not change.
+	// watchPollTimeout is how long the server blocks a poll while the map is unchanged.
 	watchPollTimeout = 30 * time.Second
-	// progressInterval is the shortest interval, and the unit of all intervals, at which a poll asks the server to check
-	// whether the map has a newer revision. If it has, the server responds with that revision.
+	// progressInterval is the minimum and the granularity of a poll's progress interval. At that interval, the server
+	// checks whether the map has a newer revision and, if so, responds with it.
 	progressInterval = time.Second
 )
 
-// watcher is the client's side of a watch, and implements [kv.Watcher].
+// watcher is the client side of a watch. It implements [kv.Watcher].
 //
-// A watch is not a stream, but a series of calls, the polls. Each poll asks for at most a page of the changes after a
-// revision. One transaction can have more changes than fit into a page, so a poll also says how many changes of the
-// next revision the client has already. The next poll is sent only when the application has consumed the last answer.
-// So a slow application holds one answer at the client, and nothing at the server. A stream would need a flow control
-// of its own. See section 5 of pkg/kv/DESIGN.md.
+// A watch uses long polling rather than a stream, which would need its own flow control. Each poll requests at most one
+// page of changes after a revision. Because a single transaction can exceed a page, a poll also specifies how many
+// changes of the next revision the client has already received. The next poll is sent only after the application has
+// consumed the previous response, so a slow application pins one response on the client and nothing on the server. See
+// section 5 of pkg/kv/DESIGN.md.
 //
-// A poll runs on a goroutine of its own, because it may last longer than one call of Next.
+// Each poll runs in its own goroutine, because it may outlast a call to Next.
 //
-// Each progress report costs a call, so a poll asks for progress only as often as the caller of Next needs it.
-// Otherwise every idle watcher of a busy map would make a call each second.
+// Each progress notification costs a call, so a poll requests progress only as often as the caller of Next needs it.
+// Otherwise every idle watcher of a busy map would make one call per second.
 type watcher struct {
 	client   *Client
-	request  kv.WatchRequest    // asks for what follows the buffered events
-	buffered []kv.Event         // received, and not yet returned by Next
-	response *response          // has the charge of the buffered events; may be nil
-	pending  chan pollResult    // receives the result of the poll in flight; nil if there is none
-	interval time.Duration      // the progress interval of that poll
+	request  kv.WatchRequest    // resumes after the buffered events
+	buffered []kv.Event         // received but not yet returned by Next
+	response *response          // holds the charge for the buffered events; may be nil
+	pending  chan pollResult    // receives the result of the in-flight poll; nil if there is none
+	interval time.Duration      // progress interval of that poll
 	cancel   context.CancelFunc // cancels that poll
-	ctx      context.Context    // the parent of the polls' contexts; never done
+	ctx      context.Context    // parent of the poll contexts; never done
 }
 
-// pollResult is the decoded answer to a poll, or its error.
+// pollResult is a poll's decoded response or error.
 type pollResult struct {
 	response *response
 	events   []kv.Event
 	err      error
 }
 
-// Watch implements [kv.Service]. ctx bounds only the first poll, which the server answers without waiting for changes.
+// Watch implements [kv.Service]. ctx applies only to the first poll, to which the server responds without waiting for
+// changes.
 func (c *Client) Watch(ctx context.Context, r *kv.WatchRequest) (kv.Watcher, error) {
 	w := &watcher{client: c, request: *r}
 	res := w.poll(ctx, 0)
@@ -78,13 +79,13 @@ func (w *watcher) Close() {
 	w.response.release()
 }
 
-// cancelPoll cancels the poll in flight, if any, and discards its result. The next poll asks for the same events.
+// cancelPoll cancels the in-flight poll, if any, and discards its result. The next poll requests the same events.
 func (w *watcher) cancelPoll() {
 	if w.pending == nil {
 		return
 	}
 	w.cancel()
-	res := <-w.pending // The cancellation ends the poll immediately.
+	res := <-w.pending // A canceled poll returns immediately.
 	res.response.release()
 	w.pending = nil
 }
@@ -102,14 +103,14 @@ func (w *watcher) startPoll(interval time.Duration) {
 	}()
 }
 
-// awaitPoll starts a poll unless a suitable one is in flight, and waits for its result, at most for quiet.
+// awaitPoll starts a poll unless a suitable one is in flight, and waits up to quiet for its result.
 func (w *watcher) awaitPoll(ctx context.Context, quiet time.Duration) error {
-	// The interval is shorter than quiet, so that the progress arrives before the timer fires.
+	// Keep the interval shorter than quiet, so that the progress notification arrives before the timer fires.
 	interval := min(max(quiet.Round(progressInterval)-progressInterval, progressInterval), watchPollTimeout)
 	switch {
 	case w.pending == nil:
 		w.startPoll(interval)
-	case interval < w.interval: // The caller now needs progress sooner than the poll in flight would report it.
+	case interval < w.interval: // The in-flight poll would report progress too late for this caller.
 		w.cancelPoll()
 		w.startPoll(0)
 	}
@@ -129,7 +130,7 @@ func (w *watcher) awaitPoll(ctx context.Context, quiet time.Duration) error {
 	}
 }
 
-// poll requests the next events. If there are none and interval is positive, the server waits: see [encodeEvents].
+// poll requests the next events. If there are none and interval is positive, the server blocks; see [encodeEvents].
 func (w *watcher) poll(ctx context.Context, interval time.Duration) (res pollResult) {
 	req := w.request
 	spec := callSpec{
@@ -151,9 +152,9 @@ func (w *watcher) accept(res *pollResult) {
 	}
 }
 
-// encodeEvents is the server's side of a poll. It opens a watch, encodes at most a page of its events, and closes the
-// watch again. If interval is positive, it first waits for a change, and checks for a newer revision at that interval.
-// grow is [serverCall.grow].
+// encodeEvents is the server side of a poll. It opens a watch, encodes at most one page of events and closes the watch.
+// If interval is positive, it first waits for a change, checking for a newer revision at that interval. grow is
+// [serverCall.grow].
 func encodeEvents(
 	ctx context.Context, grow func([]byte, int) ([]byte, error), s kv.Service, req *kv.WatchRequest,
 	interval time.Duration,
@@ -175,7 +176,7 @@ func encodeEvents(
 		return nil, err
 	}
 
-	b, err := grow(nil, 0) // A poll that waits has no buffer.
+	b, err := grow(nil, 0) // Allocated late, so that a blocked poll holds no buffer.
 	if err != nil {
 		return nil, err
 	}
@@ -185,7 +186,7 @@ func encodeEvents(
 		part, rest := event.Split(bytesLeft)
 		size, first := part.Size(), len(b) == start
 		if size > bytesLeft && !first {
-			break // The event does not fit, and is left to the next poll.
+			break // Leave the event for the next poll.
 		}
 		if b, err = grow(b, size); err != nil {
 			if first {
@@ -200,5 +201,5 @@ func encodeEvents(
 		}
 		event, err = events.Next(ctx, 0)
 	}
-	return b, nil // An error after the first event is left to the next poll, so that the events are not lost.
+	return b, nil // Defer any error after the first event to the next poll, so that no events are lost.
 }

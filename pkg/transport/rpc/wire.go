@@ -8,43 +8,43 @@ import (
 	"understudy.example/pkg/transport/frame"
 )
 
-// These are the types of frames. A payload begins with the number of its call, unless the frame concerns the whole
-// connection. A final frame is the last one that the server sends for a call.
+// Frame types. Except in connection-level frames, the payload starts with the call number. A final frame is the last
+// frame that the server sends for a call.
 const (
-	// The client sends these.
-	frameCall   frame.Type = iota + 1 // Begins a call. It has the head, and the body if that is short.
-	frameMore                         // Has a part of a long body.
-	frameCancel                       // The caller no longer waits for the answer.
-	frameFetch                        // Requests the long answer that frameLong has announced.
-	frameVoid                         // A frameCall that was retracted before it was written. It is not executed.
+	// Sent by the client.
+	frameCall   frame.Type = iota + 1 // Starts a call. Contains the head and, if short, the body.
+	frameMore                         // Contains part of a long body.
+	frameCancel                       // The caller has stopped waiting for the response.
+	frameFetch                        // Requests the response announced by frameLong.
+	frameVoid                         // A frameCall retracted before it was written. Not executed.
 
-	// The server sends these.
-	frameLong     // Announces the size of a long answer.
-	framePart     // Has a part of a long answer.
-	frameLast     // Final. Has a short answer, or the last part of a long one.
-	frameAbort    // Final. The answer stays incomplete, for the reason given.
-	frameReject   // Final. The call was not executed, for the reason given.
-	frameNoMemory // Final. Like frameReject, but the caller's account is full, which may pass.
-	frameGoAway   // Without a number. The client must begin no more calls on this connection.
+	// Sent by the server.
+	frameLong     // Announces the size of a long response.
+	framePart     // Contains part of a long response.
+	frameLast     // Final. Contains a short response, or the last part of a long one.
+	frameAbort    // Final. The response was aborted, for the given reason.
+	frameReject   // Final. The call was not executed, for the given reason.
+	frameNoMemory // Final. Like frameReject, but transient: the caller's quota is exhausted.
+	frameGoAway   // Connection-level. The client must not start more calls on this connection.
 
-	// Either end sends these. They have no number.
+	// Connection-level frames, sent by either side.
 	framePing
 	framePong
-	frameBye // The sender closes the connection, for the reason given.
+	frameBye // The sender is closing the connection, for the given reason.
 )
 
-// These are sizes in bytes. The payload of a frameCall has the call's number, the length of its head, the head (see
-// [callHead]), and then the body, as package kv encodes it.
+// Sizes, in bytes. A frameCall payload consists of the call number, the head length, the head (see [callHead]) and the
+// body as encoded by package kv.
 const (
 	numberSize     = 8
 	headLengthSize = 4
-	partHeader     = frame.HeaderSize + numberSize // precedes the data in a frame of appendPart
-	headOffset     = partHeader + headLengthSize   // precedes the head in a frameCall
+	partHeader     = frame.HeaderSize + numberSize // data offset in a frame built by appendPart
+	headOffset     = partHeader + headLengthSize   // head offset in a frameCall
 
-	maxHead    = 96       // a head, with the name of a user
-	maxPart    = 64 << 10 // the part of a body or an answer that one frame has
+	maxHead    = 96       // including the user name
+	maxPart    = 64 << 10 // body or response data per frame
 	maxPayload = numberSize + headLengthSize + maxHead + maxPart
-	maxReason  = 256 // the text that explains a failure
+	maxReason  = 256 // length of a failure reason
 )
 
 // Method identifies the operation that a call requests.
@@ -55,20 +55,20 @@ const (
 	methodTxn
 	methodWatch
 	methodLease
-	methodServes // asks whether the process has a primary that serves
+	methodServes // probes for a serving primary
 )
 
-// forwardBit is set in the method's byte if the server may forward the call to the primary. Without it, only the
-// server's own replica may answer.
+// forwardBit is set in the method byte if the server may forward the call to the primary. Otherwise only the server's
+// local replica may serve it.
 const forwardBit = 0x80
 
-// An answer begins with one of these bytes.
+// Response types, stored in the first byte of a response.
 const (
-	responseOK    = 0 // The result follows, as package kv encodes it.
-	responseError = 1 // An error follows, as kv.AppendError encodes it.
+	responseOK    = 0 // followed by the result, as encoded by package kv
+	responseError = 1 // followed by an error, as encoded by kv.AppendError
 )
 
-// errMalformed means that a frame's payload does not have the format of its type.
+// errMalformed indicates that a frame's payload is invalid for its type.
 var errMalformed = errors.New("malformed frame")
 
 // beginCallFrame reserves the bytes that precede the head of a frameCall. dst must be empty.
@@ -76,37 +76,37 @@ func beginCallFrame(dst []byte) []byte {
 	return append(dst, make([]byte, headOffset)...)
 }
 
-// sealCallFrame fills in the bytes that beginCallFrame has reserved. The head ends at the offset headEnd.
+// sealCallFrame fills in the bytes reserved by beginCallFrame. headEnd is the offset of the end of the head.
 func sealCallFrame(b []byte, t frame.Type, number uint64, headEnd int) {
 	frame.AppendHeader(b[:0], t, 0, len(b)-frame.HeaderSize)
 	binary.LittleEndian.PutUint64(b[frame.HeaderSize:], number)
 	binary.LittleEndian.PutUint32(b[partHeader:], uint32(headEnd-headOffset))
 }
 
-// sealLastFrame makes b a frameLast. It writes the header and the number into the first partHeader bytes.
+// sealLastFrame turns b into a frameLast by writing the header and call number into its first partHeader bytes.
 func sealLastFrame(b []byte, number uint64) {
 	frame.AppendHeader(b[:0], frameLast, 0, len(b)-frame.HeaderSize)
 	binary.LittleEndian.PutUint64(b[frame.HeaderSize:], number)
 }
 
-// appendPart appends a frame whose payload is a call's number and data.
+// appendPart appends a frame whose payload is a call number followed by data.
 func appendPart(dst []byte, t frame.Type, number uint64, data []byte) []byte {
 	dst = frame.AppendHeader(dst, t, 0, numberSize+len(data))
 	dst = binary.LittleEndian.AppendUint64(dst, number)
 	return append(dst, data...)
 }
 
-// reasonFrame returns a frame whose payload is a call's number and a reason, which is cut to maxReason bytes.
+// reasonFrame returns a frame whose payload is a call number followed by reason, truncated to maxReason bytes.
 func reasonFrame(t frame.Type, number uint64, reason string) []byte {
 	return appendPart(nil, t, number, []byte(reason[:min(len(reason), maxReason)]))
 }
 
-// longFrame returns the frameLong that announces an answer of size bytes.
+// longFrame returns a frameLong announcing a response of size bytes.
 func longFrame(number uint64, size int) []byte {
 	return appendPart(nil, frameLong, number, binary.LittleEndian.AppendUint32(nil, uint32(size)))
 }
 
-// parseLongSize parses what follows the number in a frameLong.
+// parseLongSize parses a frameLong payload, excluding the call number.
 func parseLongSize(payload []byte) (int, error) {
 	if len(payload) != 4 {
 		return 0, errMalformed
@@ -118,7 +118,7 @@ func parseLongSize(payload []byte) (int, error) {
 	return int(size), nil
 }
 
-// cutNumber splits a payload into the call's number and the rest.
+// cutNumber splits a payload into the call number and the remainder.
 func cutNumber(payload []byte) (number uint64, rest []byte, err error) {
 	if len(payload) < numberSize {
 		return 0, nil, errMalformed
@@ -126,7 +126,8 @@ func cutNumber(payload []byte) (number uint64, rest []byte, err error) {
 	return binary.LittleEndian.Uint64(payload), payload[numberSize:], nil
 }
 
-// cutHead splits what follows the number in a frameCall. The head is copied, but body is a slice of payload.
+// cutHead splits a frameCall payload, excluding the call number, into head and body. The head is copied, but body
+// aliases payload.
 func cutHead(payload []byte) (head headReader, body []byte, err error) {
 	if len(payload) < headLengthSize {
 		return headReader{}, nil, errMalformed
@@ -139,20 +140,19 @@ func cutHead(payload []byte) (head headReader, body []byte, err error) {
 	return headReader{rest: string(payload[:length])}, payload[length:], nil
 }
 
-// maxTimeout is the longest timeout that a head may have. Without a limit, a timeout could overflow and become a
-// deadline in the past.
+// maxTimeout is the maximum timeout in a head. Without a limit, a timeout could overflow into a deadline in the past.
 const maxTimeout = 24 * time.Hour
 
 // callHead precedes the body of a call.
 type callHead struct {
-	// timeout is the caller's deadline, counted from the arrival of the call, because the clocks of two machines may
-	// differ. 0 means that there is no deadline.
+	// timeout is the caller's deadline relative to the call's arrival, which makes it immune to clock skew. 0 means no
+	// deadline.
 	timeout time.Duration
-	length  int // of the body, in bytes
+	length  int // body length in bytes
 	method  Method
 	forward bool // see forwardBit
-	// user is the user on whose behalf a monitor or a node sends the call. Clients leave it empty, because their
-	// connection is logged in.
+	// user is the user on whose behalf a monitor or node sends the call. Clients leave it empty, because their
+	// connection is already authenticated.
 	user string
 }
 
@@ -167,13 +167,14 @@ func appendCallHead(dst []byte, h callHead) []byte {
 	return append(dst, h.user...)
 }
 
-// headReader decodes a head. A field that is missing or invalid sets failed, so one check at the end is enough.
+// headReader decodes a head. A missing or invalid field sets the sticky failed flag, so a single check at the end
+// suffices.
 type headReader struct {
 	rest   string
 	failed bool
 }
 
-// callHead decodes what appendCallHead has encoded.
+// callHead is the inverse of appendCallHead.
 func (h headReader) callHead() (callHead, error) {
 	var head callHead
 	head.timeout = time.Duration(h.uvarint(uint64(maxTimeout/time.Microsecond))) * time.Microsecond
@@ -188,7 +189,7 @@ func (h headReader) callHead() (callHead, error) {
 	return head, nil
 }
 
-// uvarint reads a number. One above limit is invalid.
+// uvarint reads an unsigned varint, and fails if it exceeds limit.
 func (h *headReader) uvarint(limit uint64) uint64 {
 	var n uint64
 	for shift := 0; shift < 63; shift += 7 {
