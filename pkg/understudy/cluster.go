@@ -16,22 +16,22 @@ import (
 )
 
 const (
-	// dialTimeout bounds an attempt to connect to a monitor.
+	// dialTimeout is the timeout for connecting to a monitor.
 	dialTimeout = time.Second
-	// responseTimeout bounds a request to a monitor.
+	// responseTimeout is the timeout for a request to a monitor.
 	responseTimeout = time.Second
 )
 
-// clusterClient is the state that the clients of all maps have in common. Each call of [Open] creates one.
+// clusterClient holds the state shared by the per-map clients. Each call to [Open] creates one.
 //
-// It runs these goroutines, which [Client.Close] ends and waits for: one reads a monitor's events into views,
-// one reports failed and slow requests, one reads the credentials again, and one for each map finds its
-// primary. Each [Lock] has two more, and one for its release.
+// It runs one goroutine each to update the routes from a monitor's event stream, report failed and slow requests, and
+// reload credentials, plus one per map to locate the primary. Each [Lock] adds two goroutines, and a third during
+// release. [Client.Close] stops them all and waits for them to exit.
 type clusterClient struct {
 	options    Options
 	login      *secure.Login
-	pool       rpc.Pool     // the connections that carry the requests of all maps
-	http       *http.Client // for the monitors' HTTP interface
+	pool       rpc.Pool     // connections shared by all maps
+	http       *http.Client // for the monitors' HTTP API
 	routes     *routeTable
 	unreported requestCounts
 
@@ -39,11 +39,11 @@ type clusterClient struct {
 	cancel  context.CancelFunc
 	running sync.WaitGroup
 
-	mu      sync.Mutex // guards clients, and is held to call cancel
+	mu      sync.Mutex // guards clients; must be held to call cancel
 	clients map[protocol.MapID]*Client
 }
 
-// open starts a clusterClient with valid options, and returns the client of the default map.
+// open starts a clusterClient and returns the default map's client. The options must be valid.
 func open(o Options, login *secure.Login) *Client {
 	c := &clusterClient{
 		options:    o,
@@ -64,7 +64,7 @@ func open(o Options, login *secure.Login) *Client {
 	c.ctx, c.cancel = context.WithCancel(context.Background())
 	defaultMap := c.client(protocol.DefaultMap)
 	searchDone := func() bool {
-		// Without access to the default map, another monitor would not lead to its primary either.
+		// If the user has no permission for the default map, switching monitors would not reveal its primary either.
 		found := defaultMap.rerouter.HasRoute() || c.routes.accessError(protocol.DefaultMap) != nil
 		return found && !c.routes.lacksNamedMap()
 	}
@@ -74,8 +74,8 @@ func open(o Options, login *secure.Login) *Client {
 	return defaultMap
 }
 
-// start runs fn in a goroutine that [Client.Close] waits for. It returns false instead if the client is closed. The
-// mutex keeps it from adding a goroutine while Close is already waiting.
+// start runs fn in a goroutine that [Client.Close] waits for, or returns false if the client is closed. The mutex
+// prevents a goroutine from being added once Close has started waiting.
 func (c *clusterClient) start(fn func()) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -86,7 +86,7 @@ func (c *clusterClient) start(fn func()) bool {
 	return true
 }
 
-// client returns the client of a map, and creates it at the first call.
+// client returns the client for a map, creating it on first use.
 func (c *clusterClient) client(id protocol.MapID) *Client {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -99,7 +99,7 @@ func (c *clusterClient) client(id protocol.MapID) *Client {
 	return m
 }
 
-// startRerouter returns a rerouter for a map. It follows the map's primary until ctx ends.
+// startRerouter returns a rerouter that tracks the map's primary until ctx is done.
 func (c *clusterClient) startRerouter(ctx context.Context, id protocol.MapID) *reroute.Client {
 	rerouter := reroute.New(reroute.Options{
 		Route:          func() (reroute.Route, <-chan struct{}) { return c.routes.get(id) },
@@ -118,6 +118,6 @@ func (c *clusterClient) startRerouter(ctx context.Context, id protocol.MapID) *r
 			})
 		},
 	})
-	c.running.Go(func() { _ = rerouter.Run(ctx) }) // Run ends only with ctx.
+	c.running.Go(func() { _ = rerouter.Run(ctx) }) // Run returns only when ctx is done.
 	return rerouter
 }

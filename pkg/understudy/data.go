@@ -12,16 +12,16 @@ import (
 	"understudy.example/pkg/sys/wake"
 )
 
-// Entry is a key with its value.
+// Entry is a key/value pair.
 type Entry struct {
 	Key      string
 	Value    []byte
-	Revision Revision // of the write that last set the key; see IfRevision and Unchanged
+	Revision Revision // revision of the key's last write; see IfRevision and Unchanged
 }
 
 func entryOf(e *kv.Entry) Entry { return Entry{e.Key, []byte(e.Value), e.Mod} }
 
-// Get returns the entry of a key, or [ErrNotFound].
+// Get returns the entry for key, or [ErrNotFound] if the key does not exist.
 func (c *Client) Get(ctx context.Context, key string, options ...ReadOption) (Entry, error) {
 	res, err := c.read(ctx, &kv.RangeRequest{Key: key}, options)
 	if err != nil {
@@ -34,14 +34,14 @@ func (c *Client) Get(ctx context.Context, key string, options ...ReadOption) (En
 	return entryOf(res.Entries[0]), nil
 }
 
-// maxListLimit is the most entries that one call of List returns.
+// maxListLimit is the maximum number of entries returned by one List call.
 const maxListLimit = 1000
 
-// List returns one page of the entries whose keys begin with the prefix, in the order of the keys. The page has
-// at most limit entries. A limit that is not between 1 and 1,000 means 1,000.
+// List returns a page of up to limit entries whose keys start with prefix, in key order. A limit outside the range 1 to
+// 1,000 is treated as 1,000.
 //
-// Pass "" as after for the first page, and the returned next for each further one. next is "" on the last page.
-// Each page is consistent in itself, but the map may change between two calls. [Client.Scan] reads one
+// Pass an empty after for the first page, and the returned next for each subsequent page. next is empty on the last
+// page. Each page is consistent, but the map may change between calls; use [Client.Scan] to read a whole range at one
 // revision.
 func (c *Client) List(
 	ctx context.Context, prefix, after string, limit int, options ...ReadOption,
@@ -49,10 +49,10 @@ func (c *Client) List(
 	if limit <= 0 || limit > maxListLimit {
 		limit = maxListLimit
 	}
-	// One more entry than the limit shows whether there is a next page.
+	// Request one extra entry to detect whether another page follows.
 	r := kv.RangeRequest{Key: prefix, End: kv.PrefixEnd(prefix), Limit: limit + 1}
 	if after != "" {
-		// Begin at the smallest key above after, but stay within the range of the prefix.
+		// Start at the successor of after, clamped to the prefix range.
 		r.Key = max(prefix, after+"\x00")
 		if r.End != kv.NoEnd {
 			r.Key = min(r.Key, r.End)
@@ -69,11 +69,11 @@ func (c *Client) List(
 	return entries, next, err
 }
 
-// Scan yields all entries whose keys begin with the prefix, in the order of the keys. They all belong to one
-// revision, even across a failover. Scan fetches them in small pages, so it suits ranges of any size.
+// Scan returns an iterator over the entries whose keys start with prefix, in key order. All entries are read at the
+// same revision, even across a failover. They are fetched in small pages, so the range can be of any size.
 //
-// An error is the last value that Scan yields. Its code is [problem.Compacted] if the loop took so long that
-// the map no longer keeps the revision: see [At].
+// Iteration stops after an error. The error code is [problem.Compacted] if the revision was compacted before the
+// iteration finished; see [At].
 func (c *Client) Scan(ctx context.Context, prefix string, options ...ReadOption) iter.Seq2[Entry, error] {
 	return func(yield func(Entry, error) bool) {
 		res, err := c.read(ctx, &kv.RangeRequest{Key: prefix, End: kv.PrefixEnd(prefix)}, options)
@@ -97,8 +97,8 @@ func (c *Client) Scan(ctx context.Context, prefix string, options ...ReadOption)
 	}
 }
 
-// State returns all keys and values of the map, at one revision. They must fit into memory: for a large map use
-// [Client.Scan].
+// State returns the map's entire contents at a single revision. The result must fit in memory; use [Client.Scan] for
+// large maps.
 func (c *Client) State(ctx context.Context, options ...ReadOption) (map[string]string, error) {
 	entries, err := c.readAll(ctx, kv.RangeRequest{End: kv.NoEnd}, options)
 	state := make(map[string]string, len(entries))
@@ -108,8 +108,7 @@ func (c *Client) State(ctx context.Context, options ...ReadOption) (map[string]s
 	return state, err
 }
 
-// read completes r from the options, sends it, and returns the first page of the answer. The caller must close
-// it.
+// read applies options to r, sends it, and returns the first page of the response. The caller must close the result.
 func (c *Client) read(ctx context.Context, r *kv.RangeRequest, options []ReadOption) (*kv.RangeResult, error) {
 	o, err := applyOptions(options)
 	if err != nil {
@@ -118,7 +117,7 @@ func (c *Client) read(ctx context.Context, r *kv.RangeRequest, options []ReadOpt
 	return c.readWith(ctx, r, o)
 }
 
-// readWith is read for options that are combined already.
+// readWith is like read, but takes options that have already been resolved.
 func (c *Client) readWith(ctx context.Context, r *kv.RangeRequest, o callOptions) (*kv.RangeResult, error) {
 	r.Map = c.id
 	r.Consistency = o.consistency
@@ -131,8 +130,8 @@ func (c *Client) readWith(ctx context.Context, r *kv.RangeRequest, o callOptions
 	return res, nil
 }
 
-// readAll returns all entries of a range, at one revision. If a later page cannot be read, for example because
-// the map no longer keeps that revision, it starts again until the hold is over.
+// readAll returns every entry in a range at a single revision. If a later page fails, for example because the revision
+// was compacted, it restarts the read until the request timeout expires.
 func (c *Client) readAll(ctx context.Context, r kv.RangeRequest, options []ReadOption) ([]*kv.Entry, error) {
 	start := time.Now()
 	for {
@@ -146,7 +145,7 @@ func (c *Client) readAll(ctx context.Context, r kv.RangeRequest, options []ReadO
 	}
 }
 
-// readAllOnce is one attempt of readAll. interrupted reports that the error occurred after the first page.
+// readAllOnce makes a single attempt for readAll. interrupted reports whether the error occurred after the first page.
 func (c *Client) readAllOnce(
 	ctx context.Context, r kv.RangeRequest, options []ReadOption,
 ) (all []*kv.Entry, interrupted bool, err error) {
@@ -168,9 +167,8 @@ func (c *Client) readAllOnce(
 	}
 }
 
-// Put sets the value of a key, and returns the revision of the write. The caller must not modify value until
-// Put returns. With [IfRevision], [IfAbsent] or [IfPresent] the write is conditional, and with [TTL] the key
-// expires.
+// Put sets key to value and returns the revision of the write. The caller must not modify value until Put returns. Use
+// [IfRevision], [IfAbsent] or [IfPresent] to make the write conditional, and [TTL] to make the key expire.
 func (c *Client) Put(ctx context.Context, key string, value []byte, options ...PutOption) (Revision, error) {
 	res, err := writeKey(ctx, c, kv.Op{Kind: kv.OpPut, Key: key, Value: string(value)}, options)
 	if err != nil {
@@ -179,8 +177,8 @@ func (c *Client) Put(ctx context.Context, key string, value []byte, options ...P
 	return res.Revision, nil
 }
 
-// Delete removes a key. It returns [ErrNotFound] if the key does not exist, and [ErrPrecondition] if a
-// condition such as [IfRevision] does not hold.
+// Delete removes key. It returns [ErrNotFound] if the key does not exist, or [ErrPrecondition] if a condition such as
+// [IfRevision] is not met.
 func (c *Client) Delete(ctx context.Context, key string, options ...DeleteOption) error {
 	res, err := writeKey(ctx, c, kv.Op{Kind: kv.OpDelete, Key: key}, options)
 	if err == nil && res.Op(0).Count == 0 {
@@ -189,9 +187,8 @@ func (c *Client) Delete(ctx context.Context, key string, options ...DeleteOption
 	return err
 }
 
-// Update changes several keys atomically. It sets each key of changes to its value, or deletes the key if the
-// value is nil. It returns the revision of the map afterwards. For conditions, and for keys that expire,
-// use [Client.Txn].
+// Update atomically sets each key in changes to its value, or deletes the key if the value is nil, and returns the
+// map's resulting revision. Use [Client.Txn] for conditions and expiring keys.
 func (c *Client) Update(ctx context.Context, changes map[string]*string, options ...WriteOption) (Revision, error) {
 	t := kv.Txn{}
 	for _, key := range slices.Sorted(maps.Keys(changes)) {
@@ -208,13 +205,13 @@ func (c *Client) Update(ctx context.Context, changes map[string]*string, options
 	return res.Revision, nil
 }
 
-// Txn executes a transaction atomically: the operations in t.Then if all conditions in t.If hold, and otherwise
-// those in t.Else. [If] builds the usual transactions. A condition that does not hold is not an error, so check
-// the field Succeeded of the result.
+// Txn executes a transaction atomically. It runs t.Then if every condition in t.If is met, and t.Else otherwise. Use
+// [If] to build common transactions. A failed condition is not an error, so the caller must check the result's
+// Succeeded field.
 //
-// Leave t.Map and t.ID empty: the client sets them. An id, the id of another map, or an [IdempotencyKey] for a
-// transaction that only reads fails with the code bad_request. The caller must not modify the slices of t until Txn
-// returns.
+// Leave t.Map and t.ID unset; the client fills them in. Txn fails with code bad_request if t.ID is set, t.Map refers to
+// a different map, or [IdempotencyKey] is used with a read-only transaction. The caller must not modify t's slices
+// until Txn returns.
 func (c *Client) Txn(ctx context.Context, t kv.Txn, options ...WriteOption) (*kv.TxnResult, error) {
 	o, err := applyOptions(options)
 	switch {
@@ -232,8 +229,8 @@ func (c *Client) Txn(ctx context.Context, t kv.Txn, options ...WriteOption) (*kv
 	return nil, c.annotate(ctx, err)
 }
 
-// writeKey executes one operation on a key, under the conditions in the options. A condition that does not hold is
-// an error.
+// writeKey executes a single-key operation, subject to the conditions in options. A failed condition is returned as an
+// error.
 func writeKey[O PutOption](ctx context.Context, c *Client, op kv.Op, options []O) (*kv.TxnResult, error) {
 	o, err := applyOptions(options)
 	if err != nil {
@@ -253,7 +250,7 @@ func writeKey[O PutOption](ctx context.Context, c *Client, op kv.Op, options []O
 	return res, err
 }
 
-// txn sends t to this client's map. Without an idempotency key, the rerouter gives a write its id.
+// txn sends t to the client's map. If there is no idempotency key, the rerouter assigns the write an ID.
 func (c *Client) txn(ctx context.Context, t *kv.Txn, o callOptions) (*kv.TxnResult, error) {
 	t.Map, t.ID = c.id, o.id
 	res, err := c.service.Txn(ctx, t)
@@ -263,5 +260,5 @@ func (c *Client) txn(ctx context.Context, t *kv.Txn, o callOptions) (*kv.TxnResu
 	return res, nil
 }
 
-// retryDelay is the pause before the client repeats a read, a watch or the search for a map.
+// retryDelay is the delay before retrying a read, watch or map lookup.
 const retryDelay = 50 * time.Millisecond

@@ -8,23 +8,23 @@ import (
 	"understudy.example/pkg/protocol"
 )
 
-// The errors of a [Client] wrap these, so test for them with [errors.Is]. One error can match several of them.
+// Sentinel errors wrapped by [Client] methods. Test for them with [errors.Is]; an error may match more than one.
 var (
-	// ErrNotFound means that the key does not exist.
+	// ErrNotFound is returned when a key does not exist.
 	ErrNotFound = errors.New("key not found")
-	// ErrNoSuchMap means that the map does not exist, or that the map of this client was dropped.
+	// ErrNoSuchMap is returned when a map does not exist, or the client's map has been deleted.
 	ErrNoSuchMap = errors.New("map not found")
-	// ErrPrecondition means that the condition of a Put or Delete did not hold, so nothing was changed.
+	// ErrPrecondition is returned when the condition of a Put or Delete is not met. Nothing was modified.
 	ErrPrecondition = errors.New("precondition failed")
-	// ErrOutcomeUnknown means that the write may or may not have been applied. See [RetryKey].
+	// ErrOutcomeUnknown is returned when a write may or may not have been applied. See [RetryKey].
 	ErrOutcomeUnknown = errors.New("write outcome unknown")
-	// ErrNoMonitor means that the request found no primary, and that no monitor answered either.
+	// ErrNoMonitor is returned when a request reached no primary and no monitor responded either.
 	ErrNoMonitor = errors.New("no monitor responded")
-	// ErrClosed means that the client was closed before or during the call.
+	// ErrClosed is returned when the client is closed before or during a call.
 	ErrClosed = errors.New("client is closed")
 )
 
-// sentinels maps error codes to the exported errors that they match.
+// sentinels maps error codes to their sentinel errors.
 var sentinels = map[problem.Code]error{
 	problem.NotFound:           ErrNotFound,
 	problem.NoSuchMap:          ErrNoSuchMap,
@@ -32,10 +32,10 @@ var sentinels = map[problem.Code]error{
 	problem.OutcomeUnknown:     ErrOutcomeUnknown,
 }
 
-// RetryKey returns the id of the write that failed with [ErrOutcomeUnknown], and "" for any other error.
+// RetryKey returns the idempotency key of a write that failed with [ErrOutcomeUnknown], or "" for any other error.
 //
-// Repeat the same call with [IdempotencyKey] and this key. If the write was applied, the call returns its
-// result. Otherwise the call applies it now. Do so soon: a map remembers a write for only about ten minutes.
+// Pass the key to [IdempotencyKey] and retry the same call. The retry returns the original result if the write was
+// applied, and applies the write otherwise. Retry promptly, because writes are deduplicated for only about ten minutes.
 func RetryKey(err error) string {
 	if e, ok := errors.AsType[*problem.Error](err); ok {
 		return e.Key
@@ -43,8 +43,8 @@ func RetryKey(err error) string {
 	return ""
 }
 
-// requestError is the error of a request. It has the text and the code of a [problem.Error], and also matches
-// the exported errors and the context's error that apply.
+// requestError is the error returned for a failed request. It carries the message and code of a [problem.Error], and
+// also matches any applicable sentinel errors and the context's error.
 type requestError struct {
 	problem *problem.Error
 	causes  []error
@@ -56,7 +56,7 @@ func (r *requestError) Error() string { return r.problem.Error() }
 // Unwrap returns the problem and its causes, for [errors.Is] and [errors.As].
 func (r *requestError) Unwrap() []error { return append([]error{r.problem}, r.causes...) }
 
-// newRequestError wraps a problem, so that it matches the exported error of its code.
+// newRequestError wraps p so that it matches the sentinel error for its code.
 func newRequestError(p *problem.Error) *requestError {
 	err := &requestError{problem: p}
 	if sentinel := sentinels[p.Code]; sentinel != nil {
@@ -65,10 +65,10 @@ func newRequestError(p *problem.Error) *requestError {
 	return err
 }
 
-// annotate turns the error of a request into the one that the application gets.
+// annotate converts a request's error into the error returned to the application.
 //
-// The rerouter reports no_primary whenever it reached no primary. The client may know the reason: the user has
-// no access, no monitor answers, the client was closed, or ctx has ended.
+// The rerouter returns no_primary whenever it fails to reach a primary. annotate adds the cause if it is known: access
+// was denied, no monitor is responding, the client was closed, or ctx is done.
 func (c *Client) annotate(ctx context.Context, err error) error {
 	if problem.CodeOf(err) == problem.NoSuchMap {
 		c.routes.setDropped(c.id)
@@ -76,7 +76,7 @@ func (c *Client) annotate(ctx context.Context, err error) error {
 	return c.annotateFor(ctx, c.id, err)
 }
 
-// annotateFor is annotate for a request that concerns the map id.
+// annotateFor is like annotate, for a request to the given map.
 func (c *Client) annotateFor(ctx context.Context, id protocol.MapID, err error) error {
 	original, ok := errors.AsType[*problem.Error](err)
 	if !ok {
@@ -86,7 +86,7 @@ func (c *Client) annotateFor(ctx context.Context, id protocol.MapID, err error) 
 		return err
 	}
 
-	p := *original // The original belongs to the rerouter, so change only a copy.
+	p := *original // Modify a copy, because the rerouter owns the original.
 	monitorErr := c.routes.monitorError()
 	noMonitor := monitorErr != nil && p.Code == problem.NoPrimary && c.ctx.Err() == nil
 	if denied, ok := errors.AsType[*problem.Error](c.routes.accessError(id)); ok && p.Code == problem.NoPrimary {

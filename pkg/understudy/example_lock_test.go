@@ -20,7 +20,7 @@ func ExampleClient_Lock() {
 	if err != nil {
 		log.Fatal(err)
 	}
-	ctx := lock.Context() // It ends before another process can get the lock.
+	ctx := lock.Context() // canceled before another process can acquire the lock
 	res, err := c.Txn(ctx, understudy.If(lock.Held()).Then(understudy.Put("total", []byte("42"))))
 	if err != nil {
 		log.Fatal(err)

@@ -12,7 +12,7 @@ import (
 	"understudy.example/pkg/understudy/understudytest"
 )
 
-// This example writes and reads a key of a cluster in memory. For a real cluster, the options are:
+// This example writes and reads a key in an in-memory cluster. To connect to a real cluster, use:
 //
 //	understudy.Options{LoginFile: "shop.login"}
 func Example() {
@@ -39,10 +39,11 @@ func Example() {
 	fmt.Println(errors.Is(err, understudy.ErrNotFound), err)
 	// Output:
 	// Ada, unchanged: true
-	// true there is no key "surname"
+	// true key "surname" not found
 }
 
-// This example increments a counter safely, however many other clients do the same. It needs a cluster.
+// This example increments a counter with compare-and-swap, which is safe with any number of concurrent clients. It
+// requires a running cluster.
 func ExampleClient_Put() {
 	c, err := understudy.Open(understudy.Options{Monitors: []string{"127.0.0.1:8080", "127.0.0.1:8081", "127.0.0.1:8082"}})
 	if err != nil {
@@ -68,11 +69,11 @@ func ExampleClient_Put() {
 		if !errors.Is(err, understudy.ErrPrecondition) {
 			log.Fatal(err)
 		}
-		// Another client has changed the counter, so read it again.
+		// Another client modified the counter, so retry.
 	}
 }
 
-// This example sets one key and deletes another, atomically. It needs a cluster.
+// This example atomically sets one key and deletes another. It requires a running cluster.
 func ExampleClient_Update() {
 	c, err := understudy.Open(understudy.Options{LoginFile: "shop.login"})
 	if err != nil {
@@ -88,7 +89,7 @@ func ExampleClient_Update() {
 	fmt.Println("the map is at revision", revision)
 }
 
-// This example keeps a local copy of all keys below "settings/". It needs a cluster.
+// This example maintains a local cache of the keys under "settings/". It requires a running cluster.
 func ExampleClient_Watch() {
 	c, err := understudy.Open(understudy.Options{LoginFile: "shop.login"})
 	if err != nil {
@@ -114,8 +115,8 @@ func ExampleClient_Watch() {
 	}
 }
 
-// This example repeats a write whose outcome is unknown, for example because the cluster was down for longer
-// than the hold. It needs a cluster.
+// This example retries a write whose outcome is unknown, as happens when an outage outlasts the request timeout. It
+// requires a running cluster.
 func ExampleRetryKey() {
 	c, err := understudy.Open(understudy.Options{LoginFile: "shop.login", RequestTimeout: time.Minute})
 	if err != nil {
@@ -133,8 +134,8 @@ func ExampleRetryKey() {
 	}
 }
 
-// This example reads the client's own write. The primary answers at once, without asking the standbys whether
-// it is still the primary. It needs a cluster.
+// This example demonstrates read-your-writes consistency. The primary responds immediately, without confirming with the
+// standbys that it is still the primary. It requires a running cluster.
 func ExampleSession() {
 	c, err := understudy.Open(understudy.Options{LoginFile: "shop.login"})
 	if err != nil {

@@ -9,7 +9,7 @@ import (
 	"understudy.example/pkg/understudy/understudytest"
 )
 
-// This example moves a job from one key to another. Two workers have read the job, and only one gets it.
+// This example claims a job by moving it to another key. Two workers have read the job, but only one succeeds.
 func ExampleIf() {
 	cluster := understudytest.Start(nil)
 	defer cluster.Close()

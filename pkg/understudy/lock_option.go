@@ -9,35 +9,35 @@ import (
 	"understudy.example/pkg/kv"
 )
 
-// These are the default and the limits of a [Lock].
+// Defaults and limits for a [Lock].
 const (
 	DefaultLockTTL = 15 * time.Second
-	MinLockTTL     = 5 * time.Second // With less, the work would have hardly any time to stop.
+	MinLockTTL     = 5 * time.Second // a shorter TTL would leave almost no time for the work to stop
 	MaxLockTTL     = time.Hour
 	MaxLockAtLeast = 31 * 24 * time.Hour
-	MaxLockName    = kv.MaxKey - len("/7fffffffffffffff"+holdSuffix) // in bytes; the rest of a key must fit
+	MaxLockName    = kv.MaxKey - len("/7fffffffffffffff"+holdSuffix) // in bytes; leaves space for the key suffix
 )
 
-// LockOption modifies a call of [Client.Lock] or [Client.TryLock]. A call with an invalid or repeated option fails with
-// the code bad_request, and changes nothing. The zero LockOption has no effect.
+// LockOption configures a call to [Client.Lock] or [Client.TryLock]. A call with an invalid or duplicate option fails
+// with code bad_request and has no side effects. The zero LockOption is a no-op.
 type LockOption struct {
 	name string
 	set  func(*lockOptions) error
 }
 
-// lockOptions is the combined effect of the options of one call.
+// lockOptions holds the resolved options of one call.
 type lockOptions struct {
-	try       bool // the call is TryLock
+	try       bool // set by TryLock
 	ttl       time.Duration
 	wait      time.Duration // 0 means no limit
-	atLeast   time.Duration // 0 means that Unlock frees the lock at once
+	atLeast   time.Duration // 0 means that Unlock releases the lock immediately
 	holder    string
 	onWait    func(ahead string)   // may be nil
-	suspended func() time.Duration // see newSuspensionClock; tests replace it
+	suspended func() time.Duration // see newSuspensionClock; overridden in tests
 }
 
 func defaultLockOptions() lockOptions {
-	host, _ := os.Hostname() // The name only appears in messages, so it may be missing.
+	host, _ := os.Hostname() // The host name is only informational, so ignore errors.
 	return lockOptions{
 		ttl:       DefaultLockTTL,
 		holder:    fmt.Sprintf("process %d on %s", os.Getpid(), host),
@@ -45,7 +45,7 @@ func defaultLockOptions() lockOptions {
 	}
 }
 
-// apply checks the name and the options of a call, and stores the options in l.
+// apply validates name and options, and stores the options in l.
 func (l *lockOptions) apply(name string, options []LockOption) error {
 	if name == "" || len(name) > MaxLockName {
 		return fmt.Errorf("invalid lock name length %d: must be 1 to %d bytes", len(name), MaxLockName)
@@ -69,9 +69,9 @@ func (l *lockOptions) apply(name string, options []LockOption) error {
 	return nil
 }
 
-// LockTTL sets the time of the lock's lease, in whole seconds from 5 s to 1 h. The default is 15 s. If the holder's
-// machine is lost, the lock stays taken for about that long. A holder keeps the lock through an outage of the cluster
-// that lasts up to about 40 % of it.
+// LockTTL sets the TTL of the lock's lease, in whole seconds from 5 s to 1 h. The default is 15 s. If the holder's
+// machine fails, the lock remains held for about one TTL. A holder retains the lock through a cluster outage of up to
+// about 40% of the TTL.
 func LockTTL(d time.Duration) LockOption {
 	return LockOption{"LockTTL", func(o *lockOptions) error {
 		if d < MinLockTTL || d > MaxLockTTL || d%time.Second != 0 {
@@ -82,9 +82,9 @@ func LockTTL(d time.Duration) LockOption {
 	}}
 }
 
-// LockWait makes [Client.Lock] return [ErrLocked] if the lock is still held after d, which must be above 0. Unlike the
-// deadline of a context, it does not cut a request short. So a free lock is acquired however short d is, and a cluster
-// that does not answer is another error.
+// LockWait makes [Client.Lock] return [ErrLocked] if the lock is still held after d, which must be positive. Unlike a
+// context deadline, it does not interrupt requests, so a free lock is acquired however small d is, and an unresponsive
+// cluster produces a different error.
 func LockWait(d time.Duration) LockOption {
 	return LockOption{"LockWait", func(o *lockOptions) error {
 		if d <= 0 {
@@ -95,9 +95,9 @@ func LockWait(d time.Duration) LockOption {
 	}}
 }
 
-// LockAtLeast keeps the lock taken for at least d after it was acquired, also if it is unlocked or its machine is
-// lost. So a job that several machines start at about the same time runs once. d is whole seconds, up to 31 days.
-// [Lock.Unlock] does not wait for that time to pass.
+// LockAtLeast keeps the lock held for at least d after acquisition, even if the holder unlocks it or its machine fails.
+// This ensures that a job started on several machines at about the same time runs only once. d must be a whole number
+// of seconds, up to 31 days. [Lock.Unlock] does not wait for d to elapse.
 func LockAtLeast(d time.Duration) LockOption {
 	return LockOption{"LockAtLeast", func(o *lockOptions) error {
 		if d <= 0 || d > MaxLockAtLeast || d%time.Second != 0 {
@@ -108,8 +108,8 @@ func LockAtLeast(d time.Duration) LockOption {
 	}}
 }
 
-// LockHolder sets the value of the lock's key, which other contenders show in their messages. The default names the
-// process and its host.
+// LockHolder sets the value of the lock key, which other contenders include in their messages. The default identifies
+// the process and its host.
 func LockHolder(text string) LockOption {
 	return LockOption{"LockHolder", func(o *lockOptions) error {
 		o.holder = text
@@ -117,8 +117,8 @@ func LockHolder(text string) LockOption {
 	}}
 }
 
-// LockOnWait makes [Client.Lock] call fn once if it has to wait, with a sentence about the contender that is ahead.
-// fn must not block, because the lease is not renewed meanwhile.
+// LockOnWait registers a callback that [Client.Lock] calls once if it has to wait, passing a description of the
+// contender ahead of it. fn must not block, because the lease is not renewed while it runs.
 func LockOnWait(fn func(ahead string)) LockOption {
 	return LockOption{"LockOnWait", func(o *lockOptions) error {
 		o.onWait = fn

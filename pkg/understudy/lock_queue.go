@@ -15,59 +15,59 @@ import (
 )
 
 const (
-	// renewalsPerTTL is the least number of renewals within the time of the lease.
+	// renewalsPerTTL is the minimum number of renewals per lease TTL.
 	renewalsPerTTL = 10
-	// releaseTimeout is how long a caller waits for the release of a lock.
+	// releaseTimeout limits how long a caller waits for a lock to be released.
 	releaseTimeout = 2 * time.Second
 )
 
-// holdSuffix ends the name of the second key of a contender with [LockAtLeast]. That key is created together with the
-// first, so it is ahead of all later contenders. When the lock is acquired, it gets a lease of its own for that time,
-// which is never renewed. So the lock stays taken even if this machine is lost, and no process has to wait for the end
-// of that time.
+// holdSuffix is the suffix of the hold key, a second key used to implement [LockAtLeast]. It is created together with
+// the contender's main key, so it precedes all later contenders. On acquisition it is moved to its own lease, whose TTL
+// is the minimum hold time and which is never renewed. The lock thus remains held even if this machine fails, and no
+// process has to wait for that time to elapse.
 const holdSuffix = "-hold"
 
-// errGone means that a contender is certainly out of the queue, so that it is useless to try again.
+// errGone indicates that a contender has definitely lost its place in the queue, so retrying is pointless.
 var errGone = errors.New("its key or map was deleted, or its lease expired")
 
-// contender is one call in the queue of a lock.
+// contender represents one call waiting in a lock's queue.
 //
-// The queue is the one that etcd's clients and package etcdapi use, so they can all compete for the same lock. Each
-// contender has a lease, and under that lease the key NAME/LEASE, with the lease's id in hex. The key with the lowest
-// revision of creation holds the lock. A contender leaves when its lease is revoked or expires. Each one watches only
-// its predecessor, so a release wakes one contender and not all.
+// The queue uses the same layout as etcd clients and package etcdapi, so all of them can compete for the same lock.
+// Each contender has a lease with the attached key NAME/LEASE, where LEASE is the lease ID in hex. The key with the
+// lowest create revision holds the lock. A contender leaves the queue when its lease is revoked or expires. Each
+// contender watches only its predecessor, so a release wakes one contender instead of a thundering herd.
 //
-// The goroutine of the call owns it until acquire returns. If that has succeeded, no field changes any more. Otherwise
-// it belongs to the goroutine that release starts.
+// The calling goroutine owns the contender until acquire returns. On success, it becomes immutable. On failure,
+// ownership passes to the goroutine started by release.
 type contender struct {
 	lockOptions
 	client *Client
 	name   string
-	start  time.Time // when the call began
+	start  time.Time // when the call started
 
-	lease       kv.LeaseID // 0 until it is granted
+	lease       kv.LeaseID // 0 until granted
 	key         string
-	created     kv.Revision // the revision that created key, and thus the position in the queue
-	renewalSent instant     // when the last successful renewal, or the grant, was sent
+	created     kv.Revision // key's create revision, which determines the queue position
+	renewalSent instant     // when the grant or last successful renewal was sent
 
-	// These two say what release must undo after a call that has failed.
-	pendingGrant    kv.ID // the id of a grant that may have been applied
-	holdKeyDetached bool  // the second key may have its own lease
+	// State that release must roll back after a failed call.
+	pendingGrant    kv.ID // ID of a grant whose outcome is unknown
+	holdKeyDetached bool  // the hold key may have its own lease
 }
 
 func (c *contender) now() instant {
 	return instant{before: c.suspended(), at: time.Now(), suspended: c.suspended}
 }
 
-// renewInterval returns the time between two renewals. It does not grow with a long lease. A holder notices only at a
-// renewal that its key was deleted, and the next holder is already running by then.
+// renewInterval returns the interval between renewals. It is capped for long leases, because a holder detects the
+// deletion of its key only when it renews, by which time the next holder is already running.
 func (c *contender) renewInterval() time.Duration { return min(c.ttl, DefaultLockTTL) / renewalsPerTTL }
 
 // prefix returns the prefix of all keys in the queue.
 func (c *contender) prefix() string { return c.name + "/" }
 
-// acquire joins the queue. It returns nil when the contender is the first, and its lease was renewed a moment ago.
-// After an error the caller must call release.
+// acquire joins the queue and returns nil once the contender is at the head with a freshly renewed lease. On error, the
+// caller must call release.
 func (c *contender) acquire(ctx context.Context) error {
 	c.start = time.Now()
 	waiting, cancel := context.WithCancel(ctx)
@@ -87,18 +87,19 @@ func (c *contender) acquire(ctx context.Context) error {
 	case ctx.Err() != nil:
 		return fmt.Errorf("wait for lock %s: %w", kv.Quote(c.name), ctx.Err())
 	case err == nil:
-		c.holdKeyDetached = false // It is meant to stay now.
+		c.holdKeyDetached = false // The hold key must now survive the release.
 	}
 	return err
 }
 
-// grant asks for the contender's lease. If an earlier attempt was not answered, it gets the answer to that one.
+// grant requests the contender's lease. If the outcome of an earlier attempt is unknown, it retries that attempt with
+// the same ID.
 func (c *contender) grant(ctx context.Context) error {
 	grant := []kv.Op{{Kind: kv.OpGrant, TTL: c.ttl}}
 	res, err := c.client.service.Txn(ctx, &kv.Txn{Map: c.client.id, ID: c.pendingGrant, Then: grant})
 	if err != nil {
 		if key := RetryKey(err); key != "" {
-			c.pendingGrant, _ = kv.ParseKey(key) // The rerouter makes only valid keys.
+			c.pendingGrant, _ = kv.ParseKey(key) // The rerouter generates only valid keys.
 		}
 		return c.client.annotate(ctx, err)
 	}
@@ -106,7 +107,7 @@ func (c *contender) grant(ctx context.Context) error {
 	return nil
 }
 
-// join gets a lease, and creates the contender's keys at the end of the queue.
+// join obtains a lease and creates the contender's keys at the tail of the queue.
 func (c *contender) join(ctx context.Context) error {
 	c.renewalSent = c.now()
 	if err := c.grant(ctx); err != nil {
@@ -117,8 +118,8 @@ func (c *contender) join(ctx context.Context) error {
 	if c.atLeast > 0 {
 		puts = append(puts, kv.Op{Kind: kv.OpPut, Key: c.key + holdSuffix, Value: c.holder, Lease: c.lease})
 	}
-	// A write with a condition marks the lease as one of a lock, and the primary then adds a margin to its time. The
-	// outcome of the condition needs no check: if nothing was written, the first renewal does not find the key.
+	// A conditional write marks the lease as a lock lease, which makes the primary add a margin to its TTL. The
+	// condition's outcome need not be checked: if nothing was written, the first renewal will not find the key.
 	res, err := c.client.Txn(ctx, If(Absent(c.key)).Then(puts...))
 	if err != nil {
 		return fmt.Errorf("request lock %s: %w", kv.Quote(c.name), err)
@@ -127,7 +128,7 @@ func (c *contender) join(ctx context.Context) error {
 	return nil
 }
 
-// detachHoldKey gives the second key its own lease: see holdSuffix.
+// detachHoldKey moves the hold key to its own lease. See holdSuffix.
 func (c *contender) detachHoldKey(ctx context.Context) error {
 	c.holdKeyDetached = true
 	value := c.holder + ", with --hold " + c.atLeast.String()
@@ -138,18 +139,18 @@ func (c *contender) detachHoldKey(ctx context.Context) error {
 	case !res.Succeeded:
 		return c.lostPositionError(errGone)
 	}
-	// The write may have waited for a failover, so the lease needs a fresh renewal.
+	// A failover may have delayed the write, so renew the lease again.
 	return c.awaitFirst(ctx)
 }
 
-// awaitFirst renews the lease until the contender is the first of the queue. It gives up if errors last for a whole
-// TTL, even if the renewals succeed. A contender that cannot use the lock must not block those behind it.
+// awaitFirst renews the lease until the contender reaches the head of the queue. It gives up if errors persist for a
+// full TTL, even if renewals succeed, because a contender that cannot use the lock must not block those behind it.
 func (c *contender) awaitFirst(ctx context.Context) error {
 	lastSuccess := c.renewalSent
 	for {
 		nextRound := time.Now().Add(c.renewInterval())
 		predecessor, revision, err := c.findPredecessor(ctx)
-		// Do not begin on an old renewal: the lock's context could end before the next one is answered.
+		// Require a recent renewal. Otherwise the lock's context could be canceled before the next renewal completes.
 		if err == nil && predecessor == nil && time.Now().After(c.renewalSent.add(c.ttl/4)) {
 			err = fmt.Errorf("responses are too slow for a TTL of %s", c.ttl)
 		}
@@ -166,7 +167,7 @@ func (c *contender) awaitFirst(ctx context.Context) error {
 		case errors.Is(err, errGone), err != nil && (timedOut || time.Since(lastSuccess.at) >= c.ttl):
 			return c.lostPositionError(err)
 		case err != nil:
-			// Try again in the next round.
+			// Retry in the next round.
 		case c.try || timedOut:
 			return c.lockedError(predecessor)
 		default:
@@ -193,8 +194,9 @@ func (c *contender) lostPositionError(cause error) error {
 		"lost position in the queue for lock %s: %v", kv.Quote(c.name), cause))
 }
 
-// lockedError returns the error of a contender that does not wait any longer. It is not [ErrLocked] for a key without a
-// lease. Such a key is a mistake that stays, and a caller that skips its work at ErrLocked would never report it.
+// lockedError returns the error for a contender that has stopped waiting. It does not match [ErrLocked] if the blocking
+// key has no lease. Such a key is a mistake that never clears itself, and a caller that skips its work on ErrLocked
+// would never report it.
 func (c *contender) lockedError(predecessor *kv.Entry) error {
 	state := "held"
 	if c.wait > 0 {
@@ -208,7 +210,7 @@ func (c *contender) lockedError(predecessor *kv.Entry) error {
 	return err
 }
 
-// describePredecessor returns a text for the user about the key that is ahead in the queue.
+// describePredecessor returns a user-facing description of the key ahead in the queue.
 func describePredecessor(e *kv.Entry) string {
 	if e.Lease == 0 {
 		return fmt.Sprintf("key %s has no lease and blocks the lock until it is deleted; "+
@@ -218,11 +220,11 @@ func describePredecessor(e *kv.Entry) string {
 		kv.Quote(cmp.Or(e.Value, "an etcd client")), kv.Quote(e.Key))
 }
 
-// findPredecessor renews the lease and reads the queue. It returns the key just ahead of the contender, or nil if the
-// contender is the first, and the revision at which it read. The renewal counts only if the contender's own key is
-// still in the queue. If it is not, the error is errGone.
+// findPredecessor renews the lease and reads the queue. It returns the entry directly ahead of the contender, or nil if
+// the contender is at the head, along with the revision of the read. The renewal is recorded only if the contender's
+// own key is still queued; otherwise the error is errGone.
 //
-// If a key ahead has no lease, findPredecessor returns that one, so that the messages name it.
+// A preceding key without a lease is returned in preference to others, so that messages identify it.
 func (c *contender) findPredecessor(ctx context.Context) (predecessor *kv.Entry, at kv.Revision, err error) {
 	sent := c.now()
 	if err := c.renew(ctx); err != nil {
@@ -248,7 +250,7 @@ func (c *contender) findPredecessor(ctx context.Context) (predecessor *kv.Entry,
 		}
 		for _, e := range entries {
 			if e.Key == c.key {
-				// After a forced takeover or a restore, the key may have another position in the queue.
+				// A forced failover or restore may have changed the key's queue position.
 				foundOwnKey = e.Create == c.created
 			}
 			if e.Create >= c.created {
@@ -261,8 +263,8 @@ func (c *contender) findPredecessor(ctx context.Context) (predecessor *kv.Entry,
 	}
 }
 
-// awaitDeletion watches a key from the given revision on, and reports whether it is deleted before the time until. It
-// returns false after an error, because the caller reads the queue again in any case.
+// awaitDeletion watches key from the given revision and reports whether it is deleted before until. It returns false on
+// error, because the caller rereads the queue in any case.
 func (c *contender) awaitDeletion(ctx context.Context, key string, after kv.Revision, until time.Time) bool {
 	ctx, cancel := context.WithDeadline(ctx, until)
 	defer cancel()
@@ -279,7 +281,8 @@ func (c *contender) awaitDeletion(ctx context.Context, key string, after kv.Revi
 	}
 }
 
-// renew renews the lease once. It returns errGone if the lease has ended or no longer has the contender's key.
+// renew renews the lease once. It returns errGone if the lease no longer exists or the contender's key is no longer
+// attached to it.
 func (c *contender) renew(ctx context.Context) error {
 	res, err := c.client.service.Lease(ctx, &kv.LeaseRequest{Map: c.client.id, ID: c.lease, Renew: true, Keys: true})
 	switch {
@@ -295,15 +298,15 @@ func (c *contender) renew(ctx context.Context) error {
 	return nil
 }
 
-// isGone reports whether a request has failed because the lease or its whole map no longer exists.
+// isGone reports whether err indicates that the lease or its map no longer exists.
 func (c *contender) isGone(err error) bool {
 	code := problem.CodeOf(err)
 	return code == problem.LeaseNotFound || code == problem.NoSuchMap
 }
 
-// release takes the contender out of the queue, and waits for that for at most releaseTimeout. After that it goes on
-// in the background, until the client is closed and for at most MaxLockTTL. Leases do not end while there is no
-// primary, so the key would otherwise block the lock for a whole TTL after the outage.
+// release removes the contender from the queue, waiting up to releaseTimeout. It then continues in the background until
+// the client is closed or MaxLockTTL elapses. Leases do not expire while there is no primary, so the key would
+// otherwise block the lock for a full TTL after the outage.
 func (c *contender) release() error {
 	if c.lease == 0 && c.pendingGrant.IsZero() {
 		return nil
@@ -323,7 +326,7 @@ func (c *contender) release() error {
 		"release of lock %s was not confirmed: it will expire with its %s lease", kv.Quote(c.name), c.ttl))
 }
 
-// leaveWithRetry repeats leave through an outage, and reports whether it has succeeded.
+// leaveWithRetry retries leave throughout an outage and reports whether it succeeded.
 func (c *contender) leaveWithRetry() bool {
 	ctx, cancel := context.WithTimeout(c.client.ctx, MaxLockTTL)
 	defer cancel()
@@ -340,8 +343,8 @@ func (c *contender) leaveWithRetry() bool {
 	}
 }
 
-// leave revokes the lease, which deletes its keys. A put that is still under way then fails, because it needs the
-// lease or the first key. That is why a detached second key is deleted afterwards, and not before.
+// leave revokes the lease, which deletes its keys. Any put still in flight then fails, because it depends on the lease
+// or the main key. A detached hold key must therefore be deleted after the revocation, not before.
 func (c *contender) leave(ctx context.Context) error {
 	if c.lease == 0 {
 		if err := c.grant(ctx); err != nil {

@@ -9,44 +9,45 @@ import (
 	"understudy.example/pkg/problem"
 )
 
-// The type of an option says which calls use it, so any other call does not compile. Options that contradict each
-// other fail with the code bad_request. A nil option has no effect.
+// An option's type determines which methods accept it, so misuse is a compile-time error. Conflicting options fail with
+// code bad_request. A nil option is a no-op.
 type (
-	// ReadOption is for [Client.Get], [Client.List], [Client.Scan], [Client.State], and the snapshot of
-	// [Client.Watch]. [Stale], [Session] and [At] return one.
+	// ReadOption configures [Client.Get], [Client.List], [Client.Scan], [Client.State] and the initial snapshot of
+	// [Client.Watch]. See [Stale], [Session] and [At].
 	ReadOption interface {
 		WatchOption
 		forReads()
 	}
-	// WatchOption is for [Client.Watch]. It is [Since], or a [ReadOption].
+	// WatchOption configures [Client.Watch]. It is either [Since] or a [ReadOption].
 	WatchOption interface {
 		option
 		forWatch()
 	}
-	// WriteOption is for [Client.Put], [Client.Delete], [Client.Update] and [Client.Txn]. [IdempotencyKey] returns one.
+	// WriteOption configures [Client.Put], [Client.Delete], [Client.Update] and [Client.Txn]. See [IdempotencyKey].
 	WriteOption interface {
 		DeleteOption
 		forWrites()
 	}
-	// DeleteOption is for [Client.Delete] and [Client.Put]. It is [IfRevision], [IfAbsent], [IfPresent], or a
+	// DeleteOption configures [Client.Delete] and [Client.Put]. It is [IfRevision], [IfAbsent], [IfPresent] or a
 	// [WriteOption].
 	DeleteOption interface {
 		PutOption
 		forDelete()
 	}
-	// PutOption is for [Client.Put]. It is [TTL], or a [DeleteOption].
+	// PutOption configures [Client.Put]. It is either [TTL] or a [DeleteOption].
 	PutOption interface {
 		option
 		forPut()
 	}
 )
 
-// option is what all options have in common.
+// option is the interface common to all options.
 type option interface{ apply(*callOptions) error }
 
-// setter implements all types of options. The result type of the function that returns it limits its use.
+// setter implements every option interface. The return type of each option's constructor restricts where it can be
+// used.
 type setter struct {
-	name string // of the option; empty if a call may have several of them
+	name string // empty if the option may be repeated
 	set  func(*callOptions) error
 }
 
@@ -66,20 +67,20 @@ func (s setter) apply(o *callOptions) error {
 	return s.set(o)
 }
 
-// callOptions is the combined effect of the options of one call.
+// callOptions holds the resolved options of one call.
 type callOptions struct {
-	names       []string // of the options that a call may have only once
+	names       []string // non-repeatable options seen so far
 	consistency kv.Consistency
 	revision    kv.Revision // the argument of Session or Since
 	at          kv.Revision
-	conditions  []kv.Cond // without their Key, which only the call knows
+	conditions  []kv.Cond // Key is filled in by the call
 	id          kv.ID
 	ttl         time.Duration
 }
 
 func (c *callOptions) has(name string) bool { return slices.Contains(c.names, name) }
 
-// applyOptions combines the options of a call. It returns an error if one is not valid, or would have no effect.
+// applyOptions resolves a call's options. It returns an error if an option is invalid or would have no effect.
 func applyOptions[O option](options []O) (result callOptions, err error) {
 	for _, o := range options {
 		if option(o) == nil {
@@ -105,8 +106,8 @@ func condition(c kv.Cond) DeleteOption {
 	}}
 }
 
-// IfRevision applies a Put or Delete only if the key was last written at one of the revisions. Otherwise the
-// error is [ErrPrecondition]. A key that does not exist has the revision 0.
+// IfRevision makes a Put or Delete fail with [ErrPrecondition] unless the key was last written at one of the given
+// revisions. A nonexistent key has revision 0.
 func IfRevision(revisions ...Revision) DeleteOption {
 	c := kv.Cond{Target: kv.TargetMod, Is: kv.Equal}
 	for _, r := range revisions {
@@ -115,13 +116,13 @@ func IfRevision(revisions ...Revision) DeleteOption {
 	return condition(c)
 }
 
-// IfAbsent applies a Put only if the key does not exist. Otherwise the error is [ErrPrecondition].
+// IfAbsent makes a Put fail with [ErrPrecondition] if the key exists.
 func IfAbsent() DeleteOption { return condition(kv.Absent("")) }
 
-// IfPresent applies a Put or Delete only if the key exists. Otherwise the error is [ErrPrecondition].
+// IfPresent makes a Put or Delete fail with [ErrPrecondition] if the key does not exist.
 func IfPresent() DeleteOption { return condition(kv.Exists("")) }
 
-// Stale makes a read faster, but allows an outdated answer. The primary answers from its memory, without first
+// Stale makes a read faster at the risk of returning stale data. The primary serves the read from memory without first
 // confirming with the standbys that it is still the primary.
 func Stale() ReadOption {
 	return setter{"Stale", func(o *callOptions) error {
@@ -130,11 +131,10 @@ func Stale() ReadOption {
 	}}
 }
 
-// Session lets a read return the state at the given revision or any later one. It is usually as fast as
-// [Stale].
+// Session makes a read return the state at revision at or later. It is usually as fast as [Stale].
 //
-// With [Client.Revision] as the argument, the read sees everything that this client has written or read. With
-// the revision of another process, it sees everything that process had seen.
+// Pass [Client.Revision] to observe everything this client has written or read. Pass a revision obtained from another
+// process to observe everything that process had seen.
 func Session(at Revision) ReadOption {
 	return setter{"Session", func(o *callOptions) error {
 		o.consistency, o.revision = kv.Session, at
@@ -142,12 +142,12 @@ func Session(at Revision) ReadOption {
 	}}
 }
 
-// IdempotencyKey gives a write an id. The map applies writes with the same id only once within ten minutes,
-// even if different clients send them, and answers each repetition with the first result. A different write
-// with the same id fails with the code id_reused.
+// IdempotencyKey makes a write idempotent. Writes with the same key are applied only once within ten minutes, even if
+// different clients send them, and each retry returns the original result. Reusing a key for a different write fails
+// with code id_reused.
 //
-// The key is either your own, of 1 to 64 printable ASCII characters, or the result of [RetryKey]. You need no
-// key for a failover, only to repeat a call yourself, for example after a restart of your program.
+// The key must be 1 to 64 printable ASCII characters, or the result of [RetryKey]. A key is not needed to survive a
+// failover, only to retry a call yourself, for example after the application restarts.
 func IdempotencyKey(key string) WriteOption {
 	return setter{"IdempotencyKey", func(o *callOptions) (err error) {
 		o.id, err = kv.ParseKey(key)
@@ -155,8 +155,8 @@ func IdempotencyKey(key string) WriteOption {
 	}}
 }
 
-// At makes a read return the state at an earlier revision. A map keeps its revisions for ten minutes, or less
-// if they take too much memory. For an older revision the error has the code compacted.
+// At makes a read return the state at a past revision. A map retains revisions for ten minutes, or less if they use too
+// much memory. Reading an older revision fails with code compacted.
 func At(revision Revision) ReadOption {
 	return setter{"At", func(o *callOptions) error {
 		if revision == 0 {
@@ -167,17 +167,17 @@ func At(revision Revision) ReadOption {
 	}}
 }
 
-// TTL makes the key of a Put expire after d, unless it is written again before. d must be a whole number of seconds,
-// and at least one. A key never expires early, but may expire late. Its time stands still while there is no primary,
-// and a failover can add about two minutes. In a few cases a failover restarts its time:
-// see section 4 of pkg/kv/DESIGN.md. In a transaction use [PutFor].
+// TTL makes the key written by a Put expire after d, unless it is overwritten first. d must be a positive whole number
+// of seconds. A key never expires early, but may expire late: the countdown pauses while there is no primary, and a
+// failover can add about two minutes. In a few cases a failover restarts the countdown; see section 4 of
+// pkg/kv/DESIGN.md. In a transaction, use [PutFor].
 //
-// A Put with TTL and [IfAbsent] acquires a lock: no other such Put succeeds until the key expires or is
-// deleted. Count the time from before the call, not from its return, because your process may be paused in
+// A Put with TTL and [IfAbsent] acquires a simple lock, because no other such Put succeeds until the key expires or is
+// deleted. Measure the TTL from before the call rather than from its return, because the process may be paused in
 // between.
 //
-// If a conditional Put was applied, but its key may have expired before the answer, the error has the code
-// lease_not_found. The caller does not hold the lock then.
+// If a conditional Put was applied but its key may have expired before the response, it fails with code
+// lease_not_found, and the caller does not hold the lock.
 func TTL(d time.Duration) PutOption {
 	return setter{"TTL", func(o *callOptions) error {
 		o.ttl = requestedTTL(d)
@@ -185,6 +185,6 @@ func TTL(d time.Duration) PutOption {
 	}}
 }
 
-// requestedTTL returns the TTL of a [kv.Op] whose key must expire after d. There, 0 means that the key stays for
-// ever. So 0 becomes a negative time, which [kv.Txn.Check] refuses.
+// requestedTTL converts d to the TTL of a [kv.Op]. A zero TTL there means no expiry, so zero is mapped to a negative
+// duration, which [kv.Txn.Check] rejects.
 func requestedTTL(d time.Duration) time.Duration { return cmp.Or(d, -1) }

@@ -15,30 +15,30 @@ import (
 )
 
 const (
-	// slowThreshold is the shortest duration of a request that is reported. For faster requests, the time that the
-	// replica measures is close enough.
+	// slowThreshold is the minimum latency that is reported. For faster requests, the latency measured by the replica
+	// is close enough.
 	slowThreshold = 10 * time.Millisecond
-	// reportDelay is the wait before a report, so that it includes all requests that waited for the same primary.
+	// reportDelay delays a report so that it covers all requests that were waiting for the same primary.
 	reportDelay = 100 * time.Millisecond
-	// reportInterval is the least time between two reports.
+	// reportInterval is the minimum interval between reports.
 	reportInterval = time.Second
-	// closeReportTimeout bounds the last report, which [Client.Close] sends.
+	// closeReportTimeout is the timeout for the final report, sent by [Client.Close].
 	closeReportTimeout = 250 * time.Millisecond
 )
 
-// requestCounts counts the failed and slow requests that have not been reported to a monitor yet.
+// requestCounts accumulates the failed and slow requests not yet reported to a monitor.
 //
-// A request that waits for a primary waits inside this library, where no server sees it. Without the reports,
-// the cluster's page would show no failure and no delay during an outage.
+// Requests waiting for a primary are buffered in the client, where no server can observe them. Without these reports,
+// the web UI would show no errors or added latency during an outage.
 type requestCounts struct {
-	added wake.Notifier // rings when there is something to report
+	added wake.Notifier // notified when there is something to report
 
 	mu     sync.Mutex // guards counts
 	counts wire.Waited
 }
 
-// withCounting wraps the service of a map so that its requests are counted. It leaves out failures that are due
-// to a wrong password, a missing right or a dropped map. Those requests find no primary, but the cluster is
+// withCounting wraps a map's service to count its requests. Failures caused by an incorrect password, a missing
+// permission or a deleted map are excluded, because those requests fail to reach a primary even though the cluster is
 // healthy.
 func (c *clusterClient) withCounting(id protocol.MapID, s kv.Service) kv.Service {
 	return tally.Observed(s, func(failed uint64, took time.Duration) {
@@ -51,7 +51,7 @@ func (c *clusterClient) withCounting(id protocol.MapID, s kv.Service) kv.Service
 	})
 }
 
-// add counts a request that has ended. failed is 1 if it failed, and otherwise 0.
+// add records a completed request. failed is 1 if the request failed and 0 otherwise.
 func (r *requestCounts) add(failed uint64, took time.Duration) {
 	if failed == 0 && took < slowThreshold {
 		return
@@ -72,7 +72,8 @@ func (r *requestCounts) take() wire.Waited {
 	return counts
 }
 
-// runReports sends the counts to the current monitor until ctx ends. While no monitor answers, it keeps them.
+// runReports sends the counts to the current monitor until ctx is done. Counts accumulate while no monitor is
+// connected.
 func (c *clusterClient) runReports(ctx context.Context) {
 	for {
 		select {
@@ -82,7 +83,7 @@ func (c *clusterClient) runReports(ctx context.Context) {
 		}
 		_ = wake.Sleep(ctx, reportDelay)
 		if monitor := c.routes.currentMonitor(); monitor == "" {
-			c.unreported.added.Notify() // Try again after the interval.
+			c.unreported.added.Notify() // Retry after the interval.
 		} else if counts := c.unreported.take(); counts != (wire.Waited{}) {
 			c.sendReport(ctx, responseTimeout, monitor, counts)
 		}
@@ -90,7 +91,7 @@ func (c *clusterClient) runReports(ctx context.Context) {
 	}
 }
 
-// sendReport sends counts to a monitor. It does not try again after an error: the requests could be counted twice.
+// sendReport sends counts to a monitor. It does not retry, because that could count requests twice.
 func (c *clusterClient) sendReport(ctx context.Context, timeout time.Duration, monitor string, counts wire.Waited) {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()

@@ -19,34 +19,33 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// routeTable keeps what the monitors have announced about the primary of each map. The rerouters read it to know
-// where to send requests.
+// routeTable caches each map's primary as announced by the monitors. The rerouters consult it to route requests.
 //
-// One goroutine, in follow, writes it from the event stream of one monitor at a time. Any goroutine may read
-// it. mu guards the state, and is never held during network access.
+// The follow goroutine updates it from one monitor's event stream at a time, and any goroutine may read it. mu guards
+// the state and is never held during network I/O.
 //
-// Believing the latest event would be wrong, because monitors differ. One may lag behind, be cut off from the
-// others, or belong to another cluster. So three rules hold:
+// The latest event cannot simply be trusted, because a monitor may be lagging, partitioned from its peers, or part of a
+// different cluster. Three rules apply:
 //
-//   - The epoch and the version of a map never go back, and a dropped map stays dropped.
-//   - The client stays with the first cluster that named a primary.
-//   - If a monitor's events do not lead to the primary of the default map, or lack a map that the client uses, the
-//     client tries the next monitor.
+//   - A map's epoch and version never decrease, and a deleted map stays deleted.
+//   - The client is pinned to the first cluster that announces a primary.
+//   - If a monitor's events do not lead to the default map's primary, or omit a map in use, the client switches to the
+//     next monitor.
 //
-// An outdated view only delays requests. It cannot cause a stale read or a lost write, because a node that is
-// no longer the primary cannot complete them: see pkg/protocol/DESIGN.md.
+// A stale route only delays requests. It cannot cause a stale read or a lost write, because a deposed primary cannot
+// complete them; see pkg/protocol/DESIGN.md.
 type routeTable struct {
 	monitors []string
 	log      zerolog.Logger
-	changed  wake.Signal // sent when the view of any map may have changed
+	changed  wake.Signal // signaled when any route may have changed
 
 	mu         sync.Mutex // guards the fields below
-	cluster    string     // the cluster's id; "" until a monitor has named a primary
+	cluster    string     // cluster ID; empty until a monitor announces a primary
 	primaries  map[protocol.MapID]wire.PrimaryEvent
-	visible    map[protocol.MapID]bool   // the maps in any event so far; monitors hide those that the user may not see
-	names      map[string]protocol.MapID // the results of [Client.Map]
-	monitor    string                    // the address of the monitor whose events arrive; "" if there is none
-	monitorErr error                     // why the last stream of events failed; nil once a valid event arrives
+	visible    map[protocol.MapID]bool   // maps announced so far; monitors omit those the user cannot access
+	names      map[string]protocol.MapID // cached results of [Client.Map]
+	monitor    string                    // address of the monitor providing events; empty if none
+	monitorErr error                     // error from the last event stream; cleared by a valid event
 }
 
 func newRouteTable(monitors []string, log zerolog.Logger) *routeTable {
@@ -59,7 +58,7 @@ func newRouteTable(monitors []string, log zerolog.Logger) *routeTable {
 	}
 }
 
-// get returns the view of a map, and a channel that is closed when that view may have changed.
+// get returns a map's route, and a channel that is closed when the route may have changed.
 func (t *routeTable) get(id protocol.MapID) (reroute.Route, <-chan struct{}) {
 	changed := t.changed.Next() // Subscribe before reading the state, so that no change is missed.
 	t.mu.Lock()
@@ -73,7 +72,7 @@ func (t *routeTable) get(id protocol.MapID) (reroute.Route, <-chan struct{}) {
 	return route, changed
 }
 
-// idOf returns the map that was last found under a name, unless it is known to be dropped.
+// idOf returns the cached ID for name, unless that map is known to have been deleted.
 func (t *routeTable) idOf(name string) (protocol.MapID, bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -93,8 +92,8 @@ func (t *routeTable) forgetName(name string) {
 	delete(t.names, name)
 }
 
-// lacksNamedMap reports whether [Client.Map] has found a map that no event has announced. The events then come from a
-// process that is behind.
+// lacksNamedMap reports whether [Client.Map] has resolved a map that no event has announced, which means that the event
+// source is lagging.
 func (t *routeTable) lacksNamedMap() bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -106,7 +105,8 @@ func (t *routeTable) lacksNamedMap() bool {
 	return false
 }
 
-// setDropped records a drop that the answer to a request has shown. The events of a node without a monitor lack it.
+// setDropped records a map deletion learned from a response. A node with no monitor connection does not announce
+// deletions in its event stream.
 func (t *routeTable) setDropped(id protocol.MapID) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -116,17 +116,17 @@ func (t *routeTable) setDropped(id protocol.MapID) {
 	}
 }
 
-// accessError returns why this client has no access to a map, or nil.
+// accessError returns an error if the client is denied access to the map.
 func (t *routeTable) accessError(id protocol.MapID) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return t.accessErrorLocked(id)
 }
 
-// accessErrorLocked is accessError for callers that hold mu.
+// accessErrorLocked is like accessError, but the caller must hold mu.
 //
-// Monitors announce the default map first. So if other maps were announced without it, the user may not see it.
-// For all other maps, [Client.Map] has already checked the right.
+// Monitors announce the default map first, so if only other maps have been announced, the user has no permission for
+// it. For other maps, [Client.Map] has already checked the permission.
 func (t *routeTable) accessErrorLocked(id protocol.MapID) error {
 	switch {
 	case problem.CodeOf(t.monitorErr) == problem.Unauthenticated:
@@ -138,32 +138,32 @@ func (t *routeTable) accessErrorLocked(id protocol.MapID) error {
 	return nil
 }
 
-// monitorError returns why no monitor answers, or nil.
+// monitorError returns the reason no monitor is responding, or nil.
 func (t *routeTable) monitorError() error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return t.monitorErr
 }
 
-// currentMonitor returns the monitor whose events arrive, or "".
+// currentMonitor returns the address of the monitor providing events, or "" if there is none.
 func (t *routeTable) currentMonitor() string {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return t.monitor
 }
 
-// searchTimeout is how long the client stays with a monitor whose events do not lead to the primary. Such a
-// monitor may be cut off from the others, and not know of a failover.
+// searchTimeout is how long the client stays connected to a monitor whose events do not lead to the primary. Such a
+// monitor may be partitioned from its peers and unaware of a failover.
 const searchTimeout = 500 * time.Millisecond
 
-// errPrimaryNotFound ends the event stream of a monitor after searchTimeout.
+// errPrimaryNotFound closes a monitor's event stream after searchTimeout.
 var errPrimaryNotFound = errors.New("monitor did not report a reachable primary")
 
-// follow reads the events of one monitor after the other until ctx ends. searchDone reports false while the
-// client is still looking for a primary.
+// follow consumes events from each monitor in turn until ctx is done. searchDone must return false while the client is
+// still looking for a primary.
 func (t *routeTable) follow(ctx context.Context, client *http.Client, searchDone func() bool) {
-	// searchStart is when this monitor's first event arrived, or when the primary was last known. It is zero before
-	// the first event. Keep-alive messages also reach OnEvent, so the timeout needs no timer.
+	// searchStart is when this monitor's first event arrived or the primary was last known, and is zero before the
+	// first event. Keep-alives also invoke OnEvent, so the timeout needs no timer.
 	var searchStart time.Time
 	stream := web.EventStream{HTTP: client, Monitors: t.monitors}
 	stream.OnEvent = func(monitor string, e web.Event) error {
@@ -186,11 +186,10 @@ func (t *routeTable) follow(ctx context.Context, client *http.Client, searchDone
 		t.log.Info().Str("monitor", monitor).Err(err).Msg("monitor lost")
 		return nil
 	}
-	_ = stream.Run(ctx) // Run ends only with ctx, because OnLost returns no error.
+	_ = stream.Run(ctx) // OnLost never fails, so Run returns only when ctx is done.
 }
 
-// handleEvent decodes and applies an event about a primary. An error makes the client change to the next
-// monitor.
+// handleEvent decodes and applies a primary event. Returning an error makes the client switch to the next monitor.
 func (t *routeTable) handleEvent(monitor string, data []byte) error {
 	var e wire.PrimaryEvent
 	if err := json.Unmarshal(data, &e); err != nil {
@@ -204,17 +203,16 @@ func (t *routeTable) handleEvent(monitor string, data []byte) error {
 	return err
 }
 
-// update applies an event about a primary, and reports whether it changed the view. It ignores an outdated
-// event. It returns an error for an event of another cluster, where the revisions that this client has seen
-// mean nothing.
+// update applies a primary event and reports whether the route changed. Stale events are ignored. An event from a
+// different cluster is an error, because the revisions this client has seen are meaningless there.
 func (t *routeTable) update(monitor string, e wire.PrimaryEvent) (changed bool, err error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.visible[e.Map] = true
 	t.monitor = monitor
 	if e.Cluster == "" || (e.Name == "" && e.Epoch == 0 && !e.Dropped) {
-		// The monitor's registry is empty, so its cluster id does not count. Monitors that have lost their registry
-		// have a new id until the old registry is rebuilt.
+		// The monitor's registry is empty, so ignore its cluster ID. Monitors that have lost their registry use a new
+		// ID until the registry is rebuilt.
 		t.setMonitorError(nil)
 		return false, nil
 	}
@@ -234,7 +232,7 @@ func (t *routeTable) update(monitor string, e wire.PrimaryEvent) (changed bool, 
 	return true, nil
 }
 
-// monitorLost records that the event stream of a monitor has ended, or could not be opened.
+// monitorLost records that a monitor's event stream was closed or could not be opened.
 func (t *routeTable) monitorLost(err error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -242,8 +240,8 @@ func (t *routeTable) monitorLost(err error) {
 	t.setMonitorError(err)
 }
 
-// setMonitorError records why no monitor answers. It wakes the rerouters if the error's code changes, because
-// requests must fail at once on a wrong password and wait again afterwards. The caller holds mu.
+// setMonitorError records why no monitor is responding. It wakes the rerouters when the error code changes, because
+// requests must fail immediately on an authentication error and resume waiting once it clears. The caller must hold mu.
 func (t *routeTable) setMonitorError(err error) {
 	before := problem.CodeOf(t.monitorErr)
 	t.monitorErr = err

@@ -4,8 +4,8 @@ package understudy
 
 import "time"
 
-// newSuspensionClock returns a function whose result grows by the time for which this machine is suspended. It compares
-// the wall clock with the monotonic one. So a wall clock that is set forward looks the same, and can end a lock early.
+// newSuspensionClock returns a clock that advances while the machine is suspended. It compares the wall clock with the
+// monotonic clock, so a forward wall clock jump looks like a suspension and can cause a lock to be lost early.
 func newSuspensionClock() func() time.Duration {
 	start := time.Now()
 	return func() time.Duration {

@@ -6,50 +6,49 @@ import (
 	"understudy.example/pkg/kv"
 )
 
-// Condition is a condition of a transaction. [Unchanged], [HasValue], [Present] and [Absent] return the usual
-// ones.
+// Condition is a transaction condition. [Unchanged], [HasValue], [Present] and [Absent] construct the common ones.
 type Condition = kv.Cond
 
-// Conditions is the result of [If]. [Conditions.Then] completes it to a transaction.
+// Conditions is a partial transaction returned by [If]. Complete it with [Conditions.Then].
 type Conditions []Condition
 
-// If begins a transaction for [Client.Txn]. The conditions can concern any keys of the map:
+// If starts building a transaction for [Client.Txn]. The conditions may refer to any keys in the map:
 //
 //	If(Unchanged(from, revision), Absent(to)).Then(Delete(from), Put(to, value))
 //
-// The field Succeeded of the result reports whether all conditions held. If not, nothing was changed.
+// The result's Succeeded field reports whether all conditions were met. If they were not, nothing is modified.
 func If(conditions ...Condition) Conditions { return conditions }
 
-// Then returns a transaction that makes all changes atomically, at one revision, if the conditions hold. [Put],
-// [PutFor] and [Delete] return the changes. A transaction must not change a key twice.
+// Then returns a transaction that applies changes atomically, at a single revision, if the conditions are met.
+// Construct the changes with [Put], [PutFor] and [Delete]. A transaction must not modify the same key twice.
 func (c Conditions) Then(changes ...kv.Op) kv.Txn { return kv.Txn{If: c, Then: changes} }
 
-// Unchanged holds if the key was last written at the revision, which is that of an [Entry] or the result of
-// [Client.Put]. A key that does not exist has the revision 0.
+// Unchanged returns a condition that is true if key was last written at revision, as reported by an [Entry] or by
+// [Client.Put]. A nonexistent key has revision 0.
 func Unchanged(key string, revision Revision) Condition {
 	return kv.Cond{Key: key, Target: kv.TargetMod, Is: kv.Equal, Numbers: []uint64{uint64(revision)}}
 }
 
-// HasValue holds if the key exists and has the value.
+// HasValue returns a condition that is true if key exists and is set to value.
 func HasValue(key string, value []byte) Condition {
 	return kv.Cond{Key: key, Target: kv.TargetValue, Is: kv.Equal, Value: string(value)}
 }
 
-// Present holds if the key exists.
+// Present returns a condition that is true if key exists.
 func Present(key string) Condition { return kv.Exists(key) }
 
-// Absent holds if the key does not exist.
+// Absent returns a condition that is true if key does not exist.
 func Absent(key string) Condition { return kv.Absent(key) }
 
-// Put returns the change that sets the value of a key, for [Conditions.Then].
+// Put returns an operation that sets key to value, for use with [Conditions.Then].
 func Put(key string, value []byte) kv.Op {
 	return kv.Op{Kind: kv.OpPut, Key: key, Value: string(value)}
 }
 
-// PutFor is like [Put], but the key expires after ttl, as with [TTL]. A ttl of 0 makes the transaction fail.
+// PutFor is like [Put], but the key expires after ttl, as with [TTL]. A zero ttl makes the transaction fail.
 func PutFor(key string, value []byte, ttl time.Duration) kv.Op {
 	return kv.Op{Kind: kv.OpPut, Key: key, Value: string(value), TTL: requestedTTL(ttl)}
 }
 
-// Delete returns the change that removes a key, for [Conditions.Then]. A missing key is not an error.
+// Delete returns an operation that removes key, for use with [Conditions.Then]. A missing key is not an error.
 func Delete(key string) kv.Op { return kv.Op{Kind: kv.OpDelete, Key: key} }

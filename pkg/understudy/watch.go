@@ -15,30 +15,30 @@ import (
 type Change struct {
 	Key      string
 	Value    []byte   // nil if the key was deleted
-	Revision Revision // of the write that set or deleted the key
+	Revision Revision // revision of the write that set or deleted the key
 	Deleted  bool
 }
 
-// Event is one step of [Client.Watch]. A watch begins with a snapshot of the existing keys, in one or more
-// events. Each later event has all changes that one write made to the watched keys.
+// Event is a batch of changes delivered by [Client.Watch]. A watch starts with a snapshot of the existing keys, split
+// over one or more events. Each subsequent event contains all changes that a single write made to the watched keys.
 //
-// To keep a copy of the keys, clear the copy if Reset is set, and then apply the changes.
+// To maintain a local cache, clear it if Reset is set, then apply Changes.
 type Event struct {
-	// Snapshot is set if the changes are existing keys, and not a new write.
+	// Snapshot is set if Changes describes existing keys rather than a new write.
 	Snapshot bool
-	// Reset is set in the first event of a snapshot: discard what earlier events have delivered. A snapshot that
-	// was interrupted starts again with such an event.
+	// Reset is set on the first event of a snapshot, and tells the caller to discard all previously delivered state. An
+	// interrupted snapshot restarts with another Reset event.
 	Reset bool
-	// Complete is set in the last event of a snapshot.
+	// Complete is set on the last event of a snapshot.
 	Complete bool
-	// Revision is the revision of the map after this event. Pass it to [Since] to resume from here. It is 0 until
-	// the snapshot is complete.
+	// Revision is the map's revision after this event, or 0 while the snapshot is incomplete. Pass it to [Since] to
+	// resume from this point.
 	Revision Revision
-	// Changes are in the order of the keys in a snapshot, and otherwise in the order of the write's operations.
+	// Changes is in key order for a snapshot, and in operation order for a write.
 	Changes []Change
 }
 
-// Since makes [Client.Watch] skip the snapshot, and begin with the first change after the revision.
+// Since makes [Client.Watch] skip the snapshot and start with the first change after revision at.
 func Since(at Revision) WatchOption {
 	return setter{"Since", func(o *callOptions) error {
 		o.revision = at
@@ -46,21 +46,21 @@ func Since(at Revision) WatchOption {
 	}}
 }
 
-// watchIdleTimeout is how long a watch waits for a change before it asks again.
+// watchIdleTimeout is how long a watch waits for a change before polling again.
 const watchIdleTimeout = time.Minute
 
-// Watch yields a snapshot of the keys that begin with the prefix, and then every committed change of such keys,
-// in order and exactly once. With [Since] there is no snapshot. Leave the loop to end the watch.
+// Watch returns an iterator that yields a snapshot of the keys that start with prefix, followed by every committed
+// change to such keys, in order and exactly once. [Since] skips the snapshot. Break out of the loop to stop watching.
 //
-// The start of a watch fails like any request if no primary answers within the hold. After that the watch
-// continues through failovers and outages of any length. It logs a warning for each hold that passes without a
-// primary.
+// Like any request, starting a watch fails if no primary responds within the request timeout. Once established, the
+// watch survives failovers and outages of any length, and logs a warning each time the request timeout elapses without
+// a primary.
 //
-// An error is the last value that Watch yields. It means that ctx has ended, the client was closed, the map was
-// dropped ([ErrNoSuchMap]), or the cluster has refused the watch.
+// Iteration stops after an error, which means that ctx is done, the client was closed, the map was deleted
+// ([ErrNoSuchMap]) or the cluster rejected the watch.
 //
-// The code is [problem.Compacted] if the map no longer keeps the next changes: the revision of Since is too old, or
-// the caller was too slow or disconnected for too long. Then start a watch without Since.
+// The error code is [problem.Compacted] if the next changes have been compacted, because the Since revision is too old
+// or the caller was too slow or disconnected for too long. To recover, start a new watch without Since.
 func (c *Client) Watch(ctx context.Context, prefix string, options ...WatchOption) iter.Seq2[Event, error] {
 	return func(yield func(Event, error) bool) {
 		err := c.watch(ctx, prefix, options, func(e Event) bool { return yield(e, nil) })
@@ -70,10 +70,10 @@ func (c *Client) Watch(ctx context.Context, prefix string, options ...WatchOptio
 	}
 }
 
-// errStopIteration means that the caller has left its loop over Watch, so nothing more may be yielded.
+// errStopIteration indicates that the caller broke out of its Watch loop, so yield must not be called again.
 var errStopIteration = errors.New("iteration stopped by caller")
 
-// watch runs a watch until it fails. It always returns an error.
+// watch runs a watch until it fails. It always returns a non-nil error.
 func (c *Client) watch(ctx context.Context, prefix string, options []WatchOption, yield func(Event) bool) error {
 	w := &kv.WatchRequest{Map: c.id, Key: prefix, End: kv.PrefixEnd(prefix)}
 	o, err := applyOptions(options)
@@ -90,7 +90,7 @@ func (c *Client) watch(ctx context.Context, prefix string, options []WatchOption
 		w.After = at
 	}
 	events, err := c.rerouter.Watch(ctx, w)
-	// After a snapshot the watch has already started for the caller, so an outage must not end it.
+	// Once the caller has received a snapshot, the watch counts as established and must survive an outage.
 	for err != nil && !o.has("Since") && c.retryWatch(ctx, c.annotate(ctx, err)) {
 		events, err = c.rerouter.Watch(ctx, w)
 	}
@@ -99,7 +99,7 @@ func (c *Client) watch(ctx context.Context, prefix string, options []WatchOption
 	}
 	defer events.Close()
 
-	next := Event{} // collects the parts in which a large write arrives
+	next := Event{} // reassembles a large write from its fragments
 	for {
 		e, err := events.Next(ctx, watchIdleTimeout)
 		if err != nil {
@@ -123,8 +123,8 @@ func (c *Client) watch(ctx context.Context, prefix string, options []WatchOption
 	}
 }
 
-// retryWatch reports whether a watch that has started should continue after err. If so, it first logs a warning
-// and waits briefly. An outage is not passed to the caller, which could only start the same watch again.
+// retryWatch reports whether an established watch should be retried after err, and if so logs a warning and sleeps
+// briefly first. Outages are hidden from the caller, which could only restart the same watch.
 func (c *Client) retryWatch(ctx context.Context, err error) bool {
 	code := problem.CodeOf(err)
 	outage := code == problem.NoPrimary || code == problem.Overloaded
@@ -133,7 +133,7 @@ func (c *Client) retryWatch(ctx context.Context, err error) bool {
 		return false
 	}
 	c.options.Log.Warn().Err(err).Msg("watch interrupted, waiting for a primary")
-	_ = wake.Sleep(ctx, retryDelay) // If ctx has ended, the next attempt reports that.
+	_ = wake.Sleep(ctx, retryDelay) // If ctx is done, the next attempt reports it.
 	return true
 }
 
@@ -145,8 +145,8 @@ func changeOf(e *kv.Entry) Change {
 	return c
 }
 
-// yieldSnapshot yields the present state of the watched keys, and returns its revision. If a page cannot be
-// read, it starts again with a newer state.
+// yieldSnapshot yields the current state of the watched keys and returns its revision. If a page cannot be read, it
+// restarts from a newer state.
 func (c *Client) yieldSnapshot(
 	ctx context.Context, w *kv.WatchRequest, o callOptions, yield func(Event) bool,
 ) (Revision, error) {
@@ -169,7 +169,7 @@ func (c *Client) yieldSnapshot(
 	}
 }
 
-// yieldPages yields each page of res as an event of a snapshot.
+// yieldPages yields each page of res as a snapshot event.
 func yieldPages(ctx context.Context, res *kv.RangeResult, yield func(Event) bool) error {
 	for reset := true; ; reset = false {
 		entries, err := res.Next(ctx)

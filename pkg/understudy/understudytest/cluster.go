@@ -1,37 +1,37 @@
-// Package understudytest provides a cluster in memory, for the tests of programs that use Understudy.
+// Package understudytest provides an in-memory cluster for testing applications that use Understudy.
 //
 //	func TestShop(t *testing.T) {
-//		shop := NewShop(understudytest.New(t))
-//		// ...
+//	\tshop := NewShop(understudytest.New(t))
+//	\t// ...
 //	}
 //
-// [New] returns a real [understudy.Client]. The data model behind it is also the real one, with conditions,
-// transactions, watches, earlier revisions, expiring keys, repeated writes and the limits of keys and values.
+// [New] returns a real [understudy.Client] backed by the production data model, including conditions, transactions,
+// watches, historical reads, expiring keys, write deduplication, and key and value size limits.
 //
-// # Faults
+// # Fault injection
 //
-// To test how your program handles faults, keep the [Cluster]:
+// To test how an application handles faults, use a [Cluster] directly:
 //
 //	cluster := understudytest.NewCluster(t)
 //	shop := NewShop(cluster.Client())
 //	cluster.Failover()
 //
-// A fault affects all maps and all clients. This is what a call of the client sees:
+// Faults affect all maps and clients. A client call observes them as follows:
 //
-//   - [Cluster.Failover]: a short pause, and no error.
+//   - [Cluster.Failover]: a short delay, and no error.
 //   - [Cluster.LoseResponse]: no error, and the write is applied once.
-//   - [Cluster.Hang]: an error with the code no_primary, once the call gives up.
-//   - [Cluster.HangAfterWrite]: [understudy.ErrOutcomeUnknown], once the call gives up.
+//   - [Cluster.Hang]: an error with code no_primary when the call times out.
+//   - [Cluster.HangAfterWrite]: [understudy.ErrOutcomeUnknown] when the call times out.
 //
 // # Virtual time
 //
-// Call New or [NewCluster] inside a bubble of [testing/synctest], and the test does not really wait for a key
-// to expire or for a call to give up.
+// Call New or [NewCluster] inside a [testing/synctest] bubble to avoid waiting in real time for keys to expire or calls
+// to time out.
 //
 // # Differences from a real cluster
 //
-// There is no disk, replication, encryption, login or API of etcd. A stale read is never outdated, and only
-// the memory of the process limits the size of a map. docs/testing.md in the repository has more.
+// There is no persistence, replication, encryption, authentication or etcd API. Stale reads always return current data,
+// and map size is limited only by process memory. See docs/testing.md in the repository for details.
 package understudytest
 
 import (
@@ -58,10 +58,10 @@ import (
 	"understudy.example/pkg/understudy"
 )
 
-// New returns a client of a new, empty cluster in memory. Both are closed when the test ends.
+// New returns a client for a new, empty in-memory cluster. Both are closed when the test completes.
 func New(t testing.TB) *understudy.Client { return NewCluster(t).Client() }
 
-// NewCluster returns a new, empty cluster in memory, which is closed when the test ends. It opens no network
+// NewCluster returns a new, empty in-memory cluster that is closed when the test completes. It does not open a network
 // port.
 func NewCluster(t testing.TB) *Cluster {
 	c := Start(nil)
@@ -69,33 +69,33 @@ func NewCluster(t testing.TB) *Cluster {
 	return c
 }
 
-// Cluster is a cluster in memory. It acts as one monitor and two nodes, app1 and app2, all at one address. It
-// begins with the empty map "default". It is safe for concurrent use.
+// Cluster is an in-memory cluster. It simulates one monitor and two nodes, app1 and app2, at a single address, and
+// initially contains only the empty map "default". It is safe for concurrent use.
 type Cluster struct {
 	id, address string
 	network     *memnet.Net        // nil if the cluster serves on the caller's listener
-	endpoint    *endpoint.Endpoint // the same client interfaces as in a real monitor or node
+	endpoint    *endpoint.Endpoint // serves the same client APIs as a real monitor or node
 	group       *daemon.Group
-	changed     wake.Signal // sent when a map is created or dropped, and at a failover
-	// grpcConn returns the connection of a call of gRPC. It is nil without the API of etcd.
+	changed     wake.Signal // signaled on map creation, map deletion and failover
+	// grpcConn returns the connection that carries a gRPC call. It is nil if the etcd API is disabled.
 	grpcConn func(context.Context) net.Conn
 
 	mu      sync.Mutex // guards the fields below
 	maps    map[protocol.MapID]*namedMap
-	lastID  protocol.MapID // of the newest map; no id is used twice
-	epoch   protocol.Epoch // of all maps; it decides which node is the primary
+	lastID  protocol.MapID // ID of the most recently created map; IDs are never reused
+	epoch   protocol.Epoch // shared by all maps; determines which node is the primary
 	faults  faults
-	clients []*understudy.Client // the results of Client, which Close closes
+	clients []*understudy.Client // returned by Client and closed by Close
 }
 
-// Start starts an empty cluster, for callers that have no [testing.TB]. It serves the Go library and HTTP on
-// ln. If ln is nil, it uses a network in memory. The caller must call [Cluster.Close].
+// Start starts an empty cluster, for callers without a [testing.TB]. It serves the Go client and the HTTP API on ln, or
+// on an in-memory network if ln is nil. The caller must call [Cluster.Close].
 func Start(ln net.Listener) *Cluster { return StartWithEtcd(ln, nil, nil) }
 
-// StartWithEtcd is for Understudy's own programs, and may change in any release.
+// StartWithEtcd is reserved for Understudy's own binaries and may change in any release.
 //
-// It is like [Start], and also serves the API of etcd. grpcConn returns the connection of a call of that API. Both
-// functions are arguments, so that this package does not bring gRPC into the build of a program.
+// It is like [Start], but also serves the etcd API. grpcConn returns the connection that carries an etcd call. Both
+// functions are injected so that importing this package does not add a dependency on gRPC.
 func StartWithEtcd(ln net.Listener, newEtcd endpoint.NewEtcd, grpcConn func(context.Context) net.Conn) *Cluster {
 	c := &Cluster{id: rand.Text(), epoch: 1, maps: map[protocol.MapID]*namedMap{}, grpcConn: grpcConn}
 	c.addMap(protocol.DefaultMapName)
@@ -124,8 +124,8 @@ func StartWithEtcd(ln net.Listener, newEtcd endpoint.NewEtcd, grpcConn func(cont
 	return c
 }
 
-// Options returns the options with which [understudy.Open] reaches this cluster. Use them if your program opens
-// its client itself, or to set another Hold. Clients of HTTP can connect with their Dial function.
+// Options returns the options for connecting to this cluster with [understudy.Open]. Use them if the application opens
+// its own client, or to set a different RequestTimeout. HTTP clients can connect through the Dial field.
 func (c *Cluster) Options() understudy.Options {
 	o := understudy.Options{Monitors: []string{c.address}, Dial: new(net.Dialer).DialContext}
 	if c.network != nil {
@@ -134,7 +134,7 @@ func (c *Cluster) Options() understudy.Options {
 	return o
 }
 
-// Client returns a new client of the map "default". [Cluster.Close] closes it.
+// Client returns a new client for the map "default". It is closed by [Cluster.Close].
 func (c *Cluster) Client() *understudy.Client {
 	client := must(understudy.Open(c.Options()))
 	c.mu.Lock()
@@ -143,8 +143,7 @@ func (c *Cluster) Client() *understudy.Client {
 	return client
 }
 
-// Close stops the cluster, and closes the clients that [Cluster.Client] has returned. It returns when their
-// goroutines have ended.
+// Close stops the cluster, closes the clients returned by [Cluster.Client], and waits for their goroutines to exit.
 func (c *Cluster) Close() {
 	c.mu.Lock()
 	clients := c.clients
@@ -160,8 +159,8 @@ func (c *Cluster) Close() {
 	_ = c.group.Wait() // The only possible error is that the listener was closed.
 }
 
-// runClock advances the clocks of the maps until ctx ends. As in a real cluster, they stand still while there
-// is no primary, because no client could renew a lease then.
+// runClock advances the maps' lease clocks until ctx is done. As in a real cluster, the clocks pause while there is no
+// primary, because clients cannot renew leases during that time.
 func (c *Cluster) runClock(ctx context.Context) error {
 	for last := time.Now(); wake.Sleep(ctx, fakemap.MaxStep/2) == nil; {
 		c.mu.Lock()
@@ -177,22 +176,22 @@ func (c *Cluster) runClock(ctx context.Context) error {
 	return nil
 }
 
-// namedMap is a map of the cluster, with its id and name.
+// namedMap is a map together with its ID and name.
 type namedMap struct {
 	*fakemap.Map
 	id   protocol.MapID
 	name string
 }
 
-// nodes returns the names of the nodes. They swap roles at each failover.
+// nodes returns the node names. The nodes swap roles on each failover.
 func nodes() []string { return []string{"app1", "app2"} }
 
-// primary and standby return the name of the node in that role. The caller holds mu.
+// primary and standby return the name of the node in that role. The caller must hold mu.
 func (c *Cluster) primary() string { return nodes()[(c.epoch+1)%2] }
 func (c *Cluster) standby() string { return nodes()[c.epoch%2] }
 
-// CreateMap adds an empty map, which [understudy.Client.Map] then finds. Like a real cluster, it returns an
-// error if the name is invalid or in use, or if there are 1,000 maps already.
+// CreateMap creates an empty map, which can then be opened with [understudy.Client.Map]. As in a real cluster, it
+// returns an error if the name is invalid or in use, or if 1,000 maps already exist.
 func (c *Cluster) CreateMap(name string) error {
 	if err := protocol.CheckName("map", name); err != nil {
 		return err
@@ -213,7 +212,7 @@ func (c *Cluster) CreateMap(name string) error {
 	return nil
 }
 
-// addMap adds an empty map. The caller holds mu, unless the cluster has not started yet.
+// addMap adds an empty map. The caller must hold mu once the cluster has started.
 func (c *Cluster) addMap(name string) {
 	m := &namedMap{fakemap.New(c.primary()), protocol.DefaultMap, name}
 	if name != protocol.DefaultMapName {
@@ -224,18 +223,19 @@ func (c *Cluster) addMap(name string) {
 	c.changed.Send()
 }
 
-// DeleteMap deletes a map with all its keys. Its requests and watches fail with [understudy.ErrNoSuchMap].
-// DeleteMap returns an error if there is no such map, and for the map "default".
+// DeleteMap deletes a map and all its keys. Requests and watches on the map then fail with [understudy.ErrNoSuchMap].
+// It returns an error if the map does not exist or is "default".
 func (c *Cluster) DeleteMap(name string) error {
 	id, err := c.removeMap(name)
 	if err == nil {
-		// mu must not be held here. Retain needs a lock under which the endpoint calls configureRerouter, which takes mu.
+		// Call Retain without mu to avoid a deadlock: the endpoint holds Retain's lock while it calls
+		// configureRerouter, which acquires mu.
 		c.endpoint.Maps.Retain(func(other protocol.MapID) bool { return other != id })
 	}
 	return err
 }
 
-// removeMap is the part of DeleteMap that runs under mu. It returns the id that the map had.
+// removeMap performs the part of DeleteMap that requires mu, and returns the deleted map's ID.
 func (c *Cluster) removeMap(name string) (protocol.MapID, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -252,7 +252,7 @@ func (c *Cluster) removeMap(name string) (protocol.MapID, error) {
 	return m.id, nil
 }
 
-// mapByID returns the map with this id. The caller holds mu.
+// mapByID looks up a map by ID. The caller must hold mu.
 func (c *Cluster) mapByID(id protocol.MapID) (*namedMap, error) {
 	if m := c.maps[id]; m != nil {
 		return m, nil
@@ -260,7 +260,7 @@ func (c *Cluster) mapByID(id protocol.MapID) (*namedMap, error) {
 	return nil, protocol.MapDropped()
 }
 
-// mapByName returns the map with this name. The caller holds mu.
+// mapByName looks up a map by name. The caller must hold mu.
 func (c *Cluster) mapByName(name string) (*namedMap, error) {
 	for _, m := range c.maps {
 		if m.name == name {
@@ -277,12 +277,12 @@ func (c *Cluster) mapID(name string) (protocol.MapID, error) {
 
 // defaultMapSize returns the size of the default map in bytes.
 func (c *Cluster) defaultMapSize() int64 {
-	status, _ := c.mapStatus(protocol.DefaultMapName) // The default map cannot be dropped.
+	status, _ := c.mapStatus(protocol.DefaultMapName) // The default map cannot be deleted.
 	return status.Size.Bytes
 }
 
-// configureRerouter gives the endpoint's rerouter for a map its view of the cluster. It returns an error if the
-// map does not exist.
+// configureRerouter supplies the route for the endpoint's per-map rerouter. It returns an error if the map does not
+// exist.
 func (c *Cluster) configureRerouter(o *reroute.Options) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -303,7 +303,7 @@ func (c *Cluster) configureRerouter(o *reroute.Options) error {
 	return err
 }
 
-// must panics on an error. It is for calls that can fail only through a bug in this package.
+// must panics if err is not nil. Use it only for calls whose failure indicates a bug in this package.
 func must[T any](v T, err error) T {
 	if err != nil {
 		panic(fmt.Sprintf("understudytest: %v", err))

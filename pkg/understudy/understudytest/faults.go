@@ -8,20 +8,20 @@ import (
 	"understudy.example/pkg/transport/web"
 )
 
-// failoverDelay is about how long a real cluster has no primary after a crash.
+// failoverDelay approximates how long a real cluster is without a primary after a crash.
 const failoverDelay = 100 * time.Millisecond
 
-// faults has the faults that a test has requested. The cluster's mutex guards it.
+// faults holds the faults injected by a test. It is guarded by Cluster.mu.
 type faults struct {
-	failoverUntil  time.Time // when the latest failover ends
+	failoverUntil  time.Time // when the latest failover completes
 	hanging        bool
 	loseResponse   bool // applies to the next write
 	hangAfterWrite bool // applies to the next write
 }
 
-// Failover makes the other node the primary of all maps, as after a crash. It returns at once. Requests wait
-// for 100 ms and then succeed, and watches continue. The time of renewed leases restarts. Other leases and
-// expiring keys go on, and lose up to two minutes of the time that has passed, as in a real cluster.
+// Failover simulates a crash by promoting the other node to primary of all maps. It returns immediately. Requests are
+// delayed by 100 ms and then succeed, and watches resume. As in a real cluster, the TTL of renewed leases restarts,
+// while other leases and expiring keys continue counting down but lose up to two minutes of elapsed time.
 func (c *Cluster) Failover() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -33,26 +33,23 @@ func (c *Cluster) Failover() {
 	c.changed.Send()
 }
 
-// Hang leaves the cluster without a primary until [Cluster.Resume]. Meanwhile no write is applied, and no key
-// expires. Requests wait, and fail with the code no_primary when the client's Hold or their context ends.
-// Watches that have started continue after Resume.
+// Hang leaves the cluster without a primary until [Cluster.Resume] is called. In the meantime, no writes are applied
+// and no keys expire. Requests block, and fail with code no_primary when the client's RequestTimeout expires or their
+// context is done. Established watches continue after Resume.
 //
-// Stale and session reads over HTTP are answered, as by a standby. Those of the Go library wait, because it asks only
-// the primary.
+// Stale and session reads over HTTP are still served, as they would be by a standby. The same reads from the Go client
+// block, because it queries only the primary.
 func (c *Cluster) Hang() { c.setFaults(func(f *faults) { f.hanging = true }) }
 
-// LoseResponse makes the cluster apply the next write, and then close its connection without an answer. The Go
-// library sends the write again and receives the stored answer. Clients of HTTP and of etcd see the broken
-// connection.
+// LoseResponse makes the cluster apply the next write and then close the connection without responding. The Go client
+// retries the write and receives the deduplicated response. HTTP and etcd clients see a broken connection.
 func (c *Cluster) LoseResponse() { c.setFaults(func(f *faults) { f.loseResponse = true }) }
 
-// HangAfterWrite makes the cluster apply the next write, and then hang as after [Cluster.Hang] without
-// answering it. That write fails with [understudy.ErrOutcomeUnknown], unless [Cluster.Resume] is called before
-// it gives up.
+// HangAfterWrite makes the cluster apply the next write and then hang, as with [Cluster.Hang], without responding. The
+// write fails with [understudy.ErrOutcomeUnknown] unless [Cluster.Resume] is called before it times out.
 func (c *Cluster) HangAfterWrite() { c.setFaults(func(f *faults) { f.hangAfterWrite = true }) }
 
-// Resume ends a hang. It also cancels a [Cluster.LoseResponse] or [Cluster.HangAfterWrite] that no write has
-// triggered yet.
+// Resume ends a hang, and disarms any [Cluster.LoseResponse] or [Cluster.HangAfterWrite] not yet triggered by a write.
 func (c *Cluster) Resume() {
 	c.setFaults(func(f *faults) { *f = faults{failoverUntil: f.failoverUntil} })
 }
@@ -63,7 +60,7 @@ func (c *Cluster) setFaults(change func(*faults)) {
 	change(&c.faults)
 }
 
-// check returns the error with which requests are refused now, or nil if the cluster serves.
+// check returns the error that requests should currently fail with, or nil if the cluster is available.
 func (f *faults) check() error {
 	switch {
 	case f.hanging:
@@ -74,8 +71,8 @@ func (f *faults) check() error {
 	return nil
 }
 
-// afterWrite triggers the faults that wait for a write. It is called when the write of ctx has been applied,
-// and returns an error if that write must not be answered. The caller holds mu.
+// afterWrite triggers any armed write faults once the write associated with ctx has been applied. It returns an error
+// if the response must be suppressed. The caller must hold mu.
 func (c *Cluster) afterWrite(ctx context.Context) error {
 	f := &c.faults
 	if !f.loseResponse && !f.hangAfterWrite {
@@ -89,7 +86,7 @@ func (c *Cluster) afterWrite(ctx context.Context) error {
 	return problem.Errorf(problem.OutcomeUnknown, "in-memory cluster is simulating a lost response")
 }
 
-// breakConnection closes the connection on which the request of ctx has arrived.
+// breakConnection closes the connection that carries the request associated with ctx.
 func (c *Cluster) breakConnection(ctx context.Context) {
 	conn := web.ConnOf(ctx)
 	if conn == nil && c.grpcConn != nil {

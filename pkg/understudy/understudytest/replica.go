@@ -10,20 +10,20 @@ import (
 	"understudy.example/pkg/transport/reroute"
 )
 
-// replica serves one map, subject to the cluster's faults. During a fault it refuses requests and does not
-// wait. Package reroute holds them and sends them again, as in a real cluster.
+// replica serves one map, subject to the injected faults. During a fault it rejects requests instead of blocking, and
+// package reroute buffers and retries them as in a real cluster.
 type replica struct {
 	*Cluster
 	id protocol.MapID
-	// servesStale is set for clients of HTTP and of etcd. In a real cluster a standby answers their stale reads while there
-	// is no primary. The Go library asks only the primary.
+	// servesStale is set for HTTP and etcd clients, whose stale reads a real cluster serves from a standby while there
+	// is no primary. The Go client queries only the primary.
 	servesStale bool
 }
 
 func (c *Cluster) replica(id protocol.MapID) reroute.LocalReplica { return replica{Cluster: c, id: id} }
 
-// servingMapLocked returns the map, and an error if it has no primary now. If the map was dropped, it
-// returns only an error. The caller holds mu.
+// servingMapLocked returns the map, along with an error if it currently has no primary. If the map has been deleted, it
+// returns nil and an error. The caller must hold mu.
 func (r replica) servingMapLocked() (*namedMap, error) {
 	m, err := r.mapByID(r.id)
 	if err != nil {
@@ -32,7 +32,7 @@ func (r replica) servingMapLocked() (*namedMap, error) {
 	return m, r.faults.check()
 }
 
-// servingMap is servingMapLocked for callers that do not hold mu.
+// servingMap is like servingMapLocked, but acquires mu.
 func (r replica) servingMap() (*namedMap, error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -45,7 +45,7 @@ func (r replica) Serves(context.Context) error {
 	return err
 }
 
-// Txn implements [kv.Service]. It holds mu, so that no write is applied after Hang has returned.
+// Txn implements [kv.Service]. It holds mu so that no write is applied after Hang returns.
 func (r replica) Txn(ctx context.Context, t *kv.Txn) (*kv.TxnResult, error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -99,8 +99,8 @@ func (r replica) Watch(ctx context.Context, q *kv.WatchRequest) (kv.Watcher, err
 	return watcher{w, r}, nil
 }
 
-// watcher wraps the watcher of a map. While the map has no primary, it returns an error in place of a progress
-// event, so that clients notice the outage.
+// watcher wraps a map's watcher. While the map has no primary, it returns an error instead of a progress event so that
+// clients detect the outage.
 type watcher struct {
 	kv.Watcher
 	replica replica

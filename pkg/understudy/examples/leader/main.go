@@ -1,5 +1,5 @@
-// Leader checks a web site again and again, and stores the result. Start it on several machines:
-// one of them is the leader and does the checks. If that one fails, another takes over.
+// Leader demonstrates leader election by periodically checking a website and storing the result. Run it on several
+// machines: only the leader performs the checks, and another instance takes over if it fails.
 package main
 
 import (
@@ -40,17 +40,17 @@ func main() {
 	}
 }
 
-// lead waits until this process is the leader, and then does the checks until it is stopped or loses the lock.
+// lead blocks until this process becomes the leader, then runs checks until it is stopped or loses the lock.
 func lead(stopping context.Context, c *u.Client, name, site string, every time.Duration) error {
 	lock, err := c.Lock(stopping, "leaders/"+url.PathEscape(site), u.LockHolder(name), u.LockTTL(5*time.Second))
 	if err != nil {
 		return err
 	}
-	defer func() { _ = lock.Unlock() }() // If this fails, the next leader waits until the lease ends.
-	ctx := lock.Context()                // It ends before another process can become the leader.
+	defer func() { _ = lock.Unlock() }() // On failure, the next leader waits for the lease to expire.
+	ctx := lock.Context()                // canceled before another process can become the leader
 	for {
 		result := fmt.Sprintf("%s %s: %s", time.Now().UTC().Format(time.RFC3339), name, check(ctx, site))
-		// A process that was frozen may notice too late that it no longer leads, so the write has a condition.
+		// Fence the write, because a paused process may not notice in time that it has lost leadership.
 		stored, err := c.Txn(ctx, u.If(lock.Held()).Then(u.Put("checks/"+site, []byte(result))))
 		if err != nil || !stored.Succeeded {
 			return err

@@ -1,5 +1,5 @@
-// Queue is a worker of a job queue. Start as many as you like. Each key jobs/ID is a job: a worker
-// gives its value to a command, and stores the output as done/ID. A job that fails is moved to fail/ID.
+// Queue is a job queue worker. Any number of workers can run concurrently. Each jobs/ID key is a job: a worker pipes
+// its value to a command and stores the output in done/ID. Failed jobs are moved to fail/ID.
 package main
 
 import (
@@ -18,7 +18,7 @@ import (
 
 const resultTTL = 24 * time.Hour
 
-type limitedBuffer []byte // collects the output of a job
+type limitedBuffer []byte // collects a job's output
 
 func (l *limitedBuffer) Write(p []byte) (int, error) {
 	*l = append(*l, p...)
@@ -37,13 +37,13 @@ func main() {
 		fmt.Fprintln(os.Stderr, "usage: queue [-monitors HOST:PORT,...] [-limit 30s] COMMAND [ARGUMENT...]")
 		os.Exit(2)
 	}
-	if _, err := exec.LookPath(flag.Arg(0)); err != nil { // all jobs would fail
+	if _, err := exec.LookPath(flag.Arg(0)); err != nil { // every job would fail
 		fmt.Fprintln(os.Stderr, err)
 		os.Exit(2)
 	}
 	for w := (worker{c, *limit, flag.Args()}); ; time.Sleep(250 * time.Millisecond) {
 		if err := w.tryAll(context.Background()); err != nil {
-			fmt.Fprintln(os.Stderr, err) // No job is lost: its claim expires, and it runs again.
+			fmt.Fprintln(os.Stderr, err) // The job is not lost: it runs again once its claim expires.
 		}
 	}
 }
@@ -54,7 +54,7 @@ type worker struct {
 	command []string
 }
 
-// tryAll tries each job once, in the order of the keys.
+// tryAll attempts each job once, in key order.
 func (w worker) tryAll(ctx context.Context) error {
 	for after := ""; ; {
 		jobs, next, err := w.store.List(ctx, "jobs/", after, 20)
@@ -68,8 +68,8 @@ func (w worker) tryAll(ctx context.Context) error {
 	}
 }
 
-// try runs a job, unless another worker has claimed it. The job stays in the queue until its result
-// is stored. So if this worker dies, the claim expires, and another worker runs the job.
+// try runs job unless another worker has claimed it. The job remains queued until its result is stored, so if this
+// worker crashes, another worker runs the job once the claim expires.
 func (w worker) try(ctx context.Context, job u.Entry) error {
 	id := strings.TrimPrefix(job.Key, "jobs/")
 	claim, waiting := "busy/"+id, u.Unchanged(job.Key, job.Revision)
@@ -89,7 +89,7 @@ func (w worker) try(ctx context.Context, job u.Entry) error {
 		fmt.Fprintln(os.Stderr, job.Key, err)
 		result, output = "fail/"+id, job.Value
 	}
-	// A worker that has lost its claim stores nothing. So each job has one result.
+	// Store the result only if the claim is still held, so that each job has exactly one result.
 	stored, err := w.store.Txn(ctx, u.If(waiting, u.Unchanged(claim, claimed.Revision)).
 		Then(u.Delete(job.Key), u.Delete(claim), u.PutFor(result, output, resultTTL)))
 	if err == nil && stored.Succeeded {

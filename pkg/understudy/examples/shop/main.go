@@ -1,5 +1,5 @@
-// Shop is a web server that keeps the carts of its visitors in Understudy. Start it on several
-// machines: each can answer each visitor.
+// Shop is a web server that stores shopping carts in Understudy. Run it on several machines: any instance can serve any
+// visitor.
 package main
 
 import (
@@ -17,7 +17,7 @@ import (
 )
 
 const (
-	sessionTTL = 30 * time.Minute // since the last change of the cart
+	sessionTTL = 30 * time.Minute // since the cart was last modified
 	maxCart    = 4 << 10          // bytes
 )
 
@@ -38,8 +38,7 @@ func main() {
 
 type shop struct{ store *understudy.Client }
 
-// session returns the visitor's session and cart. A new session has the revision 0, and an id that
-// the visitor did not choose.
+// session returns the visitor's session and cart. A new session has revision 0 and a server-generated ID.
 func (s shop) session(r *http.Request) (id string, revision understudy.Revision, cart map[string]int, err error) {
 	if cookie, err := r.Cookie("session"); err == nil && len(cookie.Value) <= 64 {
 		entry, err := s.store.Get(r.Context(), "sessions/"+cookie.Value)
@@ -59,14 +58,14 @@ func (s shop) show(w http.ResponseWriter, r *http.Request) {
 }
 
 func (s shop) add(w http.ResponseWriter, r *http.Request) {
-	for { // ends with the request's context at the latest
+	for { // bounded by the request context
 		id, revision, cart, err := s.session(r)
 		if err != nil {
 			respond(w, nil, err)
 			return
 		}
 		cart[r.PathValue("item")]++
-		value, _ := json.Marshal(cart) // a map of numbers cannot fail
+		value, _ := json.Marshal(cart) // cannot fail for a map of integers
 		if len(value) > maxCart {
 			http.Error(w, "the cart is full", http.StatusRequestEntityTooLarge)
 			return
@@ -74,7 +73,7 @@ func (s shop) add(w http.ResponseWriter, r *http.Request) {
 		_, err = s.store.Put(r.Context(), "sessions/"+id, value,
 			understudy.IfRevision(revision), understudy.TTL(sessionTTL))
 		if errors.Is(err, understudy.ErrPrecondition) {
-			continue // another request of this visitor came first
+			continue // lost a race with another request in this session
 		}
 		cookie := http.Cookie{Name: "session", Value: id, Path: "/", HttpOnly: true, SameSite: http.SameSiteLaxMode}
 		http.SetCookie(w, &cookie)
@@ -83,7 +82,7 @@ func (s shop) add(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// respond sends the cart. A failover is no error: the library waits for the next primary.
+// respond writes the cart. A failover does not cause an error, because the client waits for the new primary.
 func respond(w http.ResponseWriter, cart map[string]int, err error) {
 	if err != nil {
 		fmt.Fprintln(os.Stderr, err)
@@ -92,5 +91,5 @@ func respond(w http.ResponseWriter, cart map[string]int, err error) {
 	}
 	w.Header().Set("Content-Type", "application/json")
 	w.Header().Set("Cache-Control", "no-store")
-	_ = json.NewEncoder(w).Encode(cart) // the visitor may be gone
+	_ = json.NewEncoder(w).Encode(cart) // the visitor may have disconnected
 }
