@@ -18,7 +18,7 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// loseRegistry has every monitor die with its disk, and starts them again as new.
+// loseRegistry crashes every monitor, wipes its disk and restarts it.
 func (c *cluster) loseRegistry() {
 	c.logs.note("the registry is lost")
 	for _, name := range c.monitorNames() {
@@ -29,10 +29,10 @@ func (c *cluster) loseRegistry() {
 		c.startMonitorOf(name)
 	}
 	c.eventually("a leader", func() bool { return c.leader() != "" })
-	time.Sleep(2 * time.Second) // whoever is there has knocked
+	time.Sleep(2 * time.Second) // long enough for every running node to send a heartbeat
 }
 
-// rebuild orders that the registry be rebuilt with a node as the primary.
+// rebuild requests a registry rebuild with node as the primary.
 func (c *cluster) rebuild(node string, force bool) response {
 	order, err := json.Marshal(wire.RebuildRequest{Node: node, Reason: "the disk is lost", Force: force})
 	require.NoError(c.t, err)
@@ -56,9 +56,8 @@ func (c *cluster) rejectsRebuild(node string, code problem.Code, why string) {
 	require.ErrorContains(c.t, a.failure(), why)
 }
 
-// The monitor loses its disk under load, and both nodes live on: they are refused with
-// a way out, applications that reach them go on, and all that was acknowledged is there
-// when the registry is rebuilt.
+// The monitor loses its disk under load while both nodes keep running. The new monitor rejects them and logs the
+// remedy, clients that can reach the nodes are unaffected, and the rebuild preserves every acknowledged write.
 func TestRebuild_RecoversLostRegistryUnderLoad(t *testing.T) {
 	t.Parallel()
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
@@ -74,10 +73,10 @@ func TestRebuild_RecoversLostRegistryUnderLoad(t *testing.T) {
 
 		now := c.http.cluster()
 		require.NotEqual(t, cluster, now.Cluster)
-		require.Empty(t, now.Nodes, "an empty registry takes no journals")
+		require.Empty(t, now.Nodes, "an empty registry must reject nodes with data")
 		require.Len(t, now.Rejected, 2)
 		require.ElementsMatch(t, c.names(), now.NodesForRebuild())
-		require.NotZero(t, c.logs.count("understudy cluster recover"), "the log says what to do")
+		require.NotZero(t, c.logs.count("understudy cluster recover"), "the log should name the remedy")
 		c.requireMetric(monitorAddress, `understudy_has_primary{map="default"} 0`)
 		c.requireMetric(address(primary), `understudy_monitors_answering 0`) // UnderstudyHearsNoMonitor
 		c.rejectsRebuild(standby, problem.WouldLoseData, primary+" is the primary and serves")
@@ -90,31 +89,31 @@ func TestRebuild_RecoversLostRegistryUnderLoad(t *testing.T) {
 		time.Sleep(time.Second)
 		l.stop()
 		k.stop()
-		require.Less(t, k.longest, time.Second, "who reaches the nodes did without the monitor")
+		require.Less(t, k.longest, time.Second, "clients of the nodes should not need the monitor")
 		c.verify()
 		g := c.mapStatus()
-		require.EqualValues(t, 1002, g.Epoch, "no epoch is used twice")
+		require.EqualValues(t, 1002, g.Epoch, "epochs must not be reused")
 		require.Equal(t, primary, g.Primary)
 		require.Empty(t, c.http.cluster().Rejected)
 		require.True(t, slices.ContainsFunc(c.history(), func(e registry.HistoryEvent) bool { return e.Kind == registry.KindRebuilt }))
 
-		c.crash(primary) // and the cluster is what it was
+		c.crash(primary) // failover works again
 		c.eventually("the standby serves", func() bool { g := c.mapStatus(); return g.Serving && g.Primary == standby })
 		c.mustPut("after", "1")
 		c.start(primary)
 		c.verify()
-		require.Equal(t, problem.StaleVersion, c.rebuild(standby, true).code(), "it is in use")
+		require.Equal(t, problem.StaleVersion, c.rebuild(standby, true).code(), "the registry is in use")
 	})
 }
 
-// A node that lags is all that is left of the cluster. It is adopted by force, and
-// what it lacks is lost as it was said, also for whoever brings it back.
+// Only a lagging node survives. A forced rebuild from it loses the writes that it lacks, as the response warns, and the
+// node that has those writes discards them when it returns.
 func TestRebuild_ForcedFromLaggingNode(t *testing.T) {
 	t.Parallel()
 	for _, test := range []struct {
 		name  string
-		there bool // the one that is ahead is heard, too
-	}{{"alone", false}, {"beside the one that is ahead", true}} {
+		there bool // the node that is ahead also sends heartbeats
+	}{{"alone", false}, {"with a more recent node running", true}} {
 		t.Run(test.name, func(t *testing.T) {
 			withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 				first, second := c.roles()
@@ -132,7 +131,7 @@ func TestRebuild_ForcedFromLaggingNode(t *testing.T) {
 				}
 				c.waitInSync(first)
 				lost := put("lost", "1")
-				put("lost", "2") // whose record says that the first was committed
+				put("lost", "2") // this record marks the first write as committed
 				if !test.there {
 					c.powerOff(first)
 				}
@@ -148,7 +147,7 @@ func TestRebuild_ForcedFromLaggingNode(t *testing.T) {
 				c.rejectsRebuild(second, problem.WouldLoseData, why)
 				out := c.mustRebuild(second, true)
 				require.Contains(t, out.Loss, why)
-				require.Greater(t, out.Maps[0].Epoch, protocol.Epoch(1000), "no epoch is used twice, though somebody was not heard")
+				require.Greater(t, out.Maps[0].Epoch, protocol.Epoch(1000), "epochs must not be reused, even if a node was unreachable")
 				require.Equal(t, "1", string(c.http.get(monitorAddress, "kept").body))
 				require.Equal(t, problem.NotFound, c.http.get(monitorAddress, "lost").code())
 				put("after", "1")
@@ -170,8 +169,8 @@ func TestRebuild_ForcedFromLaggingNode(t *testing.T) {
 	}
 }
 
-// The primary is alone, alive and cut off from the new monitor: nothing is guessed.
-// Overruled, it learns of it as soon as it is reached, though it knew a higher version.
+// The primary is running alone and partitioned from the new monitor, so a rebuild requires force. The primary learns of
+// the forced rebuild as soon as it is reachable, even though it had seen a higher version.
 func TestRebuild_PartitionedPrimaryRequiresForce(t *testing.T) {
 	t.Parallel()
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
@@ -185,7 +184,7 @@ func TestRebuild_PartitionedPrimaryRequiresForce(t *testing.T) {
 		c.net.Cut(monitorName, first)
 		c.loseRegistry()
 		c.rejectsRebuild(second, problem.WouldLoseData, first+", which "+second+" knows, has not been heard")
-		require.Empty(t, c.http.put(address(first), "lost", "2").code(), "it cannot know")
+		require.Empty(t, c.http.put(address(first), "lost", "2").code(), "the partitioned primary is unaware of the loss")
 		c.mustRebuild(second, true)
 		c.net.HealAll()
 		c.lanLinks()
@@ -195,7 +194,7 @@ func TestRebuild_PartitionedPrimaryRequiresForce(t *testing.T) {
 	})
 }
 
-// The monitor comes back with an old copy of its disk.
+// The monitor restarts from an outdated copy of its disk.
 func TestRebuild_RecoversStaleRegistry(t *testing.T) {
 	t.Parallel()
 	withCluster(t, threeNodes(), func(t *testing.T, c *cluster) {
@@ -207,7 +206,7 @@ func TestRebuild_RecoversStaleRegistry(t *testing.T) {
 		c.waitInSync(c.names()...)
 		first, _ := c.roles()
 		c.crash(first)
-		c.eventually("a successor", func() bool { g := c.mapStatus(); return g.Serving && g.Epoch == 2 })
+		c.eventually("a new primary", func() bool { g := c.mapStatus(); return g.Serving && g.Epoch == 2 })
 		c.mustPut("kept", "1")
 		c.start(first)
 		c.waitInSync(c.names()...)
@@ -216,7 +215,7 @@ func TestRebuild_RecoversStaleRegistry(t *testing.T) {
 		c.wipeMonitor(monitorName)
 		require.NoError(t, os.CopyFS(data, os.DirFS(copied)))
 		c.startMonitor()
-		c.eventually("a refusal", func() bool { return c.logs.count("the registry is older than the nodes") > 0 })
+		c.eventually("the stale registry is detected", func() bool { return c.logs.count("the registry is older than the nodes") > 0 })
 		require.False(t, c.mapStatus().Failover.Possible)
 		require.Contains(t, c.mapStatus().Failover.Reason, "understudy cluster recover")
 		var serving string
@@ -234,8 +233,8 @@ func TestRebuild_RecoversStaleRegistry(t *testing.T) {
 	})
 }
 
-// The only monitor comes back with a copy of its disk that is over a minute old. Since
-// then, the standby was lost, and the primary went on alone. Only the standby returns.
+// The only monitor restarts from a copy of its disk that is over a minute old. Since the copy was taken, the standby
+// failed and the primary continued alone. Only the standby returns.
 func TestStaleRegistry_DoesNotPromoteStaleStandby(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
@@ -256,14 +255,14 @@ func TestStaleRegistry_DoesNotPromoteStaleStandby(t *testing.T) {
 		require.NoError(t, os.CopyFS(data, os.DirFS(copied)))
 		c.startMonitor()
 		c.start(standby)
-		time.Sleep(5 * time.Minute) // the copy has more stamps than the lost registry by then
+		time.Sleep(5 * time.Minute) // by now the copy's generation exceeds the lost registry's
 		require.EqualValues(t, 1, c.mapStatus().Epoch)
 		require.Contains(t, c.mapStatus().Failover.Reason, standby+" has seen a newer registry")
 		c.rejectsRebuild(standby, problem.WouldLoseData, primary)
 
 		c.start(primary)
 		time.Sleep(2 * time.Second)
-		require.EqualValues(t, 1, c.mapStatus().Epoch, "an operator decides")
+		require.EqualValues(t, 1, c.mapStatus().Epoch, "recovery must require an operator")
 		c.mustRebuild("", true)
 		c.waitInSync(c.names()...)
 		require.Equal(t, "1", string(c.http.get(monitorAddress, "kept").body))
@@ -271,7 +270,7 @@ func TestStaleRegistry_DoesNotPromoteStaleStandby(t *testing.T) {
 	})
 }
 
-// All of several monitors lose their disks. The order is given to one that follows.
+// All three monitors lose their disks. The rebuild request is sent to a follower.
 func TestRebuild_AfterAllMonitorsLoseDisks(t *testing.T) {
 	t.Parallel()
 	withCluster(t, threeMonitors(), func(t *testing.T, c *cluster) {
@@ -286,7 +285,7 @@ func TestRebuild_AfterAllMonitorsLoseDisks(t *testing.T) {
 		leader := c.leader()
 		c.crashMonitorOf(leader)
 		c.crash(primary)
-		c.eventually("a successor", func() bool { g := c.mapStatus(); return g.Serving && g.Primary != primary })
+		c.eventually("a new primary", func() bool { g := c.mapStatus(); return g.Serving && g.Primary != primary })
 		c.startMonitorOf(leader)
 		c.start(primary)
 		c.waitInSync(c.names()...)
@@ -295,8 +294,8 @@ func TestRebuild_AfterAllMonitorsLoseDisks(t *testing.T) {
 	})
 }
 
-// A node came with an empty disk when the registry was lost: no empty map is born
-// beside the old one. It is of the new cluster by then, and comes along.
+// A node starts with an empty disk while the registry is lost. The monitor must not bootstrap an empty map alongside
+// the existing one. The node has joined the new cluster by then, and moves to the rebuilt one.
 func TestLostRegistry_DefersBootstrap(t *testing.T) {
 	t.Parallel()
 	withCluster(t, threeNodes(), func(t *testing.T, c *cluster) {
@@ -305,7 +304,7 @@ func TestLostRegistry_DefersBootstrap(t *testing.T) {
 		primary, _ := c.roles()
 		empty := "app3"
 		require.NotEqual(t, primary, empty)
-		for _, other := range []string{"app1", "app2"} { // who would tell it where it belongs
+		for _, other := range []string{"app1", "app2"} { // they would tell it which cluster it belongs to
 			c.net.Cut(empty, other)
 			c.net.Cut(other, empty)
 		}
@@ -326,7 +325,7 @@ func TestLostRegistry_DefersBootstrap(t *testing.T) {
 	})
 }
 
-// A node that was away while the registry was rebuilt finds its way back by itself.
+// A node that was down during the rebuild rejoins automatically.
 func TestRebuild_AbsentNodeRejoins(t *testing.T) {
 	t.Parallel()
 	withCluster(t, threeNodes(), func(t *testing.T, c *cluster) {
@@ -342,7 +341,7 @@ func TestRebuild_AbsentNodeRejoins(t *testing.T) {
 		c.mustPut("kept", "2")
 		c.start("app3")
 		c.waitInSync(c.names()...)
-		require.Zero(t, c.logs.count("a forced failover discarded this replica's history"), "it had nothing but what counts")
+		require.Zero(t, c.logs.count("a forced failover discarded this replica's history"), "the node had no divergent records")
 		c.verify()
 	})
 }

@@ -24,10 +24,11 @@ import (
 	"understudy.example/pkg/understudy"
 )
 
-// auditLine is the filter in docs/access.md.
+// auditLine is the filter documented in docs/access.md.
 var auditLine = regexp.MustCompile(`^\S+ WRN [a-z ]+ audit=`)
 
-// auditTrail returns a function that requires exactly one new audit line since its last call, which matches pattern.
+// auditTrail returns a function that asserts that exactly one audit line was logged since its previous call, and that
+// the line matches pattern.
 func auditTrail(c *cluster, log *logBuffer) func(pattern string) {
 	seen := len(log.matching(auditLine))
 	return func(pattern string) {
@@ -112,7 +113,7 @@ func TestAudit_LogsEachEventOnceInEveryProtocol(t *testing.T) {
 	})
 }
 
-// Without encryption, a forwarding process has no certificate that tells it from a client.
+// Without TLS, a forwarding process has no certificate to distinguish it from a client.
 func TestAudit_LogsDeletionOnceWithoutEncryption(t *testing.T) {
 	t.Parallel()
 	withLogs(t, clusterOptions{nodes: 2}, func(c *cluster, log *logBuffer) {

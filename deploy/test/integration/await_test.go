@@ -15,7 +15,7 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// pollInterval is how often a condition is looked at, patience how long, in fake time.
+// Polling interval and timeout for conditions, in virtual time.
 const (
 	pollInterval = 5 * time.Millisecond
 	waitTimeout  = 90 * time.Second
@@ -25,13 +25,13 @@ func (c *cluster) eventually(what string, ok func() bool) {
 	c.t.Helper()
 	for began := time.Now(); !ok(); c.awaitNextPoll() {
 		if time.Since(began) > waitTimeout {
-			require.FailNow(c.t, "waited in vain", "%s; the cluster: %+v", what, c.http.cluster())
+			require.FailNow(c.t, "timed out waiting for condition", "%s; cluster status: %+v", what, c.http.cluster())
 		}
 	}
 }
 
-// awaitNextPoll waits for one poll interval, or for up to ten while no daemon logs anything. A request
-// for the status costs as much as a write, and little changes without a line in the log.
+// awaitNextPoll sleeps for one poll interval, or for up to ten while the daemons log nothing. A status request costs as
+// much as a write, and the state rarely changes without a log line.
 func (c *cluster) awaitNextPoll() {
 	for range 10 {
 		time.Sleep(pollInterval)
@@ -41,28 +41,28 @@ func (c *cluster) awaitNextPoll() {
 	}
 }
 
-// waitSettled waits for a condition of the monitor's view. The monitor knows of a change before the nodes,
-// so it then lets happen all that takes no time.
+// waitSettled waits for a condition on the monitor's status. The monitor learns of a change before the nodes do, so it
+// then waits for all goroutines to block.
 func (c *cluster) waitSettled(what string, ok func() bool) {
 	c.t.Helper()
 	c.eventually(what, ok)
 	synctest.Wait()
 }
 
-// mapStatus returns the default map as the monitor sees it.
+// mapStatus returns the monitor's status of the default map.
 func (c *cluster) mapStatus() wire.MapStatus {
 	g := c.allMaps()[protocol.DefaultMapName]
-	// These change with every write, and with the heartbeats that tell of it.
+	// Clear the fields that change with every write and the heartbeats that report it.
 	g.Size, g.Failover.Candidate, g.Failover.Loss = wire.MapSize{}, "", ""
 	return g
 }
 
-// waitInSync waits until exactly these nodes are in sync and the primary serves.
+// waitInSync waits until the in-sync set equals names and the primary is serving.
 func (c *cluster) waitInSync(names ...string) wire.MapStatus {
 	c.t.Helper()
 	slices.Sort(names)
 	var g wire.MapStatus
-	c.waitSettled("in sync and served: "+strings.Join(names, ", "), func() bool {
+	c.waitSettled("serving with in-sync set: "+strings.Join(names, ", "), func() bool {
 		g = c.mapStatus()
 		return g.Serving && slices.Equal(g.InSync, names)
 	})
@@ -80,20 +80,19 @@ func (c *cluster) roles() (primary, standby string) {
 	return g.Primary, standby
 }
 
-// waitReplicas waits until the primary serves, as many copies as are wanted are in
-// sync, and there are no other members.
+// waitReplicas waits until the primary is serving, the replication factor is met and every member is in sync.
 func (c *cluster) waitReplicas() wire.MapStatus {
 	c.t.Helper()
 	var g wire.MapStatus
 	n := c.replicationFactor()
-	c.waitSettled(fmt.Sprintf("%d copies", n), func() bool {
+	c.waitSettled(fmt.Sprintf("%d replicas", n), func() bool {
 		g = c.mapStatus()
 		return g.Serving && len(g.InSync) == n && len(g.Members) == n
 	})
 	return g
 }
 
-// checkServed holds the ledger against the state that clients get now.
+// checkServed checks the state currently served to clients against the ledger.
 func (c *cluster) checkServed() {
 	c.t.Helper()
 	var values map[string]string
@@ -104,14 +103,14 @@ func (c *cluster) checkServed() {
 	c.ledger.check(values)
 }
 
-// verify checks the state that is served. Then it waits for the wanted copies, and
-// checks them: they are equal, and the ledger holds against each.
+// verify checks the served state, waits for full replication, and then checks that all replicas are identical and
+// consistent with the ledger.
 func (c *cluster) verify() {
 	c.t.Helper()
 	c.checkServed()
 	holders := c.waitReplicas().InSync
 	var states []state
-	c.eventually("copies that are equal", func() bool {
+	c.eventually("replicas converge", func() bool {
 		states = nil
 		for _, name := range holders {
 			s, err := c.http.replica(name)

@@ -19,7 +19,7 @@ import (
 	"understudy.example/pkg/understudy"
 )
 
-// saveAt makes and reports a backup as a client that knows only one node. It returns what a check finds in the file.
+// saveAt takes and records a backup through a client that knows only node. It returns the result of checking the file.
 func (a *backupClient) saveAt(node string) (backup.Contents, error) {
 	t, c := a.c.t, a.c
 	t.Helper()
@@ -62,7 +62,7 @@ func TestBackup_ThroughNode(t *testing.T) {
 		}
 		has(far, backup.Gaps{})
 		require.NotZero(t, c.http.cluster().LastBackup)
-		a.do("default", kv.Op{Kind: kv.OpPut, Key: "k"}) // Its record tells the follower's disk what is committed.
+		a.do("default", kv.Op{Kind: kv.OpPut, Key: "k"}) // Persists the commit position on the async standby.
 		a.do("orders", kv.Op{Kind: kv.OpPut, Key: "k\xff0"})
 		c.waitFollowing(far)
 
@@ -110,7 +110,7 @@ func TestBackup_UsesLatestReplicaWithoutPrimary(t *testing.T) {
 		time.Sleep(time.Second)
 		saved, err := a.Save(t.Context(), new(bytes.Buffer), "")
 		require.ErrorIs(t, err, backup.ErrIncomplete)
-		require.Len(t, saved.Missing, 1, "an empty copy is not saved")
+		require.Len(t, saved.Missing, 1, "an empty replica must not be saved")
 		require.Zero(t, c.http.cluster().LastBackup)
 	})
 }

@@ -17,7 +17,7 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// firstPageOnly is a primary that fails after the first page of a map.
+// firstPageOnly simulates a primary that fails after the first page of a map.
 type firstPageOnly struct{ kv.Service }
 
 func (f firstPageOnly) Range(ctx context.Context, r *kv.RangeRequest) (*kv.RangeResult, error) {

@@ -17,7 +17,7 @@ func (c *cluster) monitorMetrics() string {
 	return string(c.http.send(http.MethodGet, monitorAddress+"/metrics", "").body)
 }
 
-// saveAndRecord makes a backup, and reports it as the command line does.
+// saveAndRecord takes a backup and reports it to the cluster, as the CLI does.
 func (a *backupClient) saveAndRecord(name string) {
 	a.c.t.Helper()
 	_, saved := a.save(name)
@@ -40,7 +40,7 @@ func TestBackup_RecordsLastBackupTime(t *testing.T) {
 		require.Contains(t, c.monitorMetrics(), backupMetric+"9.")
 		c.crashMonitor()
 		c.startMonitor()
-		c.eventually("the monitor has the record", func() bool { return c.http.cluster().LastBackup.Equal(made) })
+		c.eventually("the monitor reports the last backup", func() bool { return c.http.cluster().LastBackup.Equal(made) })
 	})
 }
 

@@ -28,7 +28,7 @@ import (
 	"understudy.example/pkg/understudy"
 )
 
-// backupClient makes and restores backups, as the command line does.
+// backupClient takes and restores backups as the CLI does.
 type backupClient struct {
 	backup.Cluster
 	c   *cluster
@@ -53,7 +53,7 @@ func (c *cluster) backupClient() *backupClient {
 	return a
 }
 
-// halfway calls fn once, in the middle of the work on a map.
+// halfway arranges for fn to be called once, halfway through the given phase for the named map.
 func (a *backupClient) halfway(doing, name string, fn func()) {
 	called := false
 	a.c.t.Cleanup(func() { require.True(a.c.t, called) })
@@ -79,7 +79,7 @@ func (a *backupClient) do(name string, ops ...kv.Op) *kv.TxnResult {
 	return res
 }
 
-// fill writes keys for several pages and steps, and returns the whole map.
+// fill writes enough data to span several pages and restore steps, and returns the map's contents.
 func (a *backupClient) fill(name, letter string) map[string]string {
 	for i := range 20 {
 		a.do(name, kv.Op{Kind: kv.OpPut, Key: fmt.Sprint("k\xff", i), Value: strings.Repeat(letter, 30_000)})
@@ -96,7 +96,7 @@ func (a *backupClient) state(name string) map[string]string {
 
 func (a *backupClient) requireState(name string, want map[string]string) {
 	a.c.t.Helper()
-	require.True(a.c.t, maps.Equal(want, a.state(name)), "the keys of map %s", name)
+	require.True(a.c.t, maps.Equal(want, a.state(name)), "contents of map %s", name)
 }
 
 func (a *backupClient) save(name string) ([]byte, backup.Result) {
@@ -135,7 +135,7 @@ func TestRestore_IntoNewCluster(t *testing.T) {
 		a := c.backupClient()
 		c.createMap("gone")
 		c.addUser(wire.UserRequest{Name: "bob", Can: "write", Map: "gone"})
-		c.dropMap("gone") // so the next maps have high revisions
+		c.dropMap("gone") // gives later maps high revisions
 		c.createMap("locks")
 		c.createMap("orders")
 		ann = c.addUser(wire.UserRequest{Name: "ann", Can: "write", Map: "orders"})
@@ -152,7 +152,7 @@ func TestRestore_IntoNewCluster(t *testing.T) {
 		c.lanLinks()
 		a := c.backupClient()
 		a.halfway("restoring", "orders", func() {
-			time.Sleep(8 * time.Second) // longer than the lease
+			time.Sleep(8 * time.Second) // longer than the lease TTL
 			require.Empty(t, a.state("default"))
 			_, err := a.lib.Map(t.Context(), "locks")
 			require.ErrorIs(t, err, understudy.ErrNoSuchMap)
@@ -175,7 +175,7 @@ func TestRestore_IntoNewCluster(t *testing.T) {
 
 		c.loseRegistry()
 		c.mustRebuild("", false)
-		c.waitMaps("all copies", fullyReplicated)
+		c.waitMaps("all replicas", fullyReplicated)
 		for name, keys := range want {
 			a.requireState(name, keys)
 		}
@@ -208,7 +208,7 @@ func TestBackup_IsConsistentAtOneRevision(t *testing.T) {
 		"both": func(a *backupClient, _, standby string) {
 			a.c.crash(standby)
 			compact(a)
-			time.Sleep(16 * time.Second) // the primary keeps the state that fill has read
+			time.Sleep(16 * time.Second) // the primary retains the state that fill read
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -231,13 +231,13 @@ func TestBackup_IsConsistentAtOneRevision(t *testing.T) {
 	}
 }
 
-// No request fails, and each acknowledged write is in the former keys or in the restored map.
+// No request may fail, and every acknowledged write must end up in either the previous contents or the restored map.
 func TestRestore_ReplacesMapInUse(t *testing.T) {
 	t.Parallel()
 	for name, fault := range map[string]func(c *cluster, primary, standby string){
 		"calm":         func(*cluster, string, string) {},
 		"primary dies": func(c *cluster, primary, _ string) { c.powerOff(primary) },
-		"a new disk takes over": func(c *cluster, primary, standby string) {
+		"replacement node is promoted": func(c *cluster, primary, standby string) {
 			c.crash(standby)
 			c.waitInSync(primary)
 			c.wipe(standby)
@@ -315,7 +315,7 @@ func TestForcedFailover_ExceedsMissedRestoreRevision(t *testing.T) {
 	})
 }
 
-// withRevision returns a backup of the map default that has no keys and a made-up revision.
+// withRevision returns a backup of an empty default map at the given revision.
 func withRevision(revision kv.Revision) []byte {
 	var file []byte
 	for _, line := range []string{
@@ -342,14 +342,14 @@ func TestBackup_WorksAfterRestoreAtRevisionLimit(t *testing.T) {
 		c.createMap("orders")
 		a.do("orders", kv.Op{Kind: kv.OpPut, Key: "k", Value: "v"})
 		_, saved := a.save("orders")
-		require.Less(t, saved.Maps[0].Revision, kv.RevisionBump, "a refused file raises no revision")
+		require.Less(t, saved.Maps[0].Revision, kv.RevisionBump, "a rejected file must not raise the revision")
 
 		a.restore(withRevision(highest), replaceDefault)
 		file, _ := a.save("")
 		a.restore(file, backup.Target{Map: "default", From: "orders", Replace: true})
 		a.requireState("default", map[string]string{"k": "v"})
 
-		// Older clients, and orders by hand, can raise a map as far as the monitors allow.
+		// Older clients and manual admin requests can raise a map's revision up to the monitors' limit.
 		order := fmt.Sprintf(`{"name":"high","epoch":%d,"create":true}`, kv.EpochAbove(kv.MaxRestored))
 		c.mustAdmin(http.MethodPost, wire.PathRestore, order)
 		c.dropMap("high")
@@ -381,8 +381,8 @@ func TestRestore_FailureChangesNothing(t *testing.T) {
 			a.halfway("restoring", to.Map, c.fillDisks)
 			a.rejects(file, to, "full")
 			c.emptyDisks()
-			c.waitMaps("all copies", fullyReplicated)
-			time.Sleep(3 * time.Second) // the nodes find the room
+			c.waitMaps("all replicas", fullyReplicated)
+			time.Sleep(3 * time.Second) // let the nodes detect the free space
 		}
 		a.requireState("default", want)
 		require.Equal(t, revision, a.lib.Revision())
@@ -412,7 +412,7 @@ func TestRestore_SurvivesLostMonitorResponse(t *testing.T) {
 	})
 }
 
-// killedService is a client that is killed after some orders and writes.
+// killedService simulates a client that is killed after a number of admin requests and writes.
 type killedService struct {
 	kv.Service
 	left *int

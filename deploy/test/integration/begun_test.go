@@ -17,11 +17,11 @@ import (
 
 const (
 	bigKeys  = 12
-	bigValue = 900 << 10 // bytes: what is under way is more than what waits on the way
+	bigValue = 900 << 10 // bytes; the response must exceed the network buffers
 )
 
-// Who reads the state slowly gets it to its end, as it was when it was asked for,
-// although the node that sends it is not the primary any more, or not in sync.
+// A slow reader receives the complete state as of its request, even if the sending node stops being the primary or
+// leaves the in-sync set.
 func TestResponse_CompletesAcrossRoleChange(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
@@ -29,13 +29,13 @@ func TestResponse_CompletesAcrossRoleChange(t *testing.T) {
 		options clusterOptions
 		hit     func(c *cluster, primary, standby string)
 	}{
-		"switchover":     {twoNodes(), func(c *cluster, _, _ string) { c.switchover() }},
-		"there and back": {twoNodes(), func(c *cluster, _, _ string) { c.switchover(); c.switchover() }},
-		"failover of a living node": {twoNodes(), func(c *cluster, p, _ string) {
+		"switchover":                {twoNodes(), func(c *cluster, _, _ string) { c.switchover() }},
+		"switchover and switchback": {twoNodes(), func(c *cluster, _, _ string) { c.switchover(); c.switchover() }},
+		"failover of a running primary": {twoNodes(), func(c *cluster, p, _ string) {
 			c.mustAdmin(http.MethodPost, "/v1/failover", "")
-			c.eventually("another primary", func() bool { g := c.mapStatus(); return g.Primary != p && g.Serving })
+			c.eventually("a new primary", func() bool { g := c.mapStatus(); return g.Primary != p && g.Serving })
 		}},
-		"standbys leave the set": {spread(threeNodes()), func(c *cluster, _, s string) {
+		"standby leaves the in-sync set": {spread(threeNodes()), func(c *cluster, _, s string) {
 			c.maintain(s, true)
 			c.eventually("out", func() bool { return len(c.mapStatus().InSync) == 2 })
 		}},
@@ -49,7 +49,7 @@ func TestResponse_CompletesAcrossRoleChange(t *testing.T) {
 				}
 				primary, standby := c.roles()
 				responses := map[string]*http.Response{}
-				spread := test.options.settings != nil // each answer then comes from any of them
+				spread := test.options.settings != nil // any replica may then serve the response
 				for len(responses) == 0 || (spread && responses[standby] == nil) {
 					res, err := c.http.http.Get("http://" + monitorAddress + "/v1/state")
 					require.NoError(t, err)
@@ -65,7 +65,7 @@ func TestResponse_CompletesAcrossRoleChange(t *testing.T) {
 					var state map[string]string
 					require.NoError(t, json.Unmarshal(text, &state))
 					require.Len(t, state, bigKeys)
-					require.Len(t, state["0"], bigValue, "a snapshot")
+					require.Len(t, state["0"], bigValue, "the response must be a point-in-time snapshot")
 				}
 				c.heal()
 				c.verify()

@@ -35,23 +35,23 @@ const (
 	bucketName = "vote"
 	bucketHost = "store"
 	bucketURL  = "https://" + bucketHost + "/" + fakebucket.Bucket + "/prefix"
-	// bucketDelay is the time of each request to the bucket, unless a test sets other faults.
+	// bucketDelay is the default latency of a request to the bucket.
 	bucketDelay = 100 * time.Millisecond
 )
 
-// twoMachines is a cluster on [bothMachines], whose monitors have a bucket in -peers. withCluster starts the scenario
-// after [cluster.waitWitnessHealthy].
+// twoMachines returns options for a cluster on [bothMachines] whose monitors list a bucket in -peers. withCluster calls
+// [cluster.waitWitnessHealthy] before it starts the scenario.
 func twoMachines() clusterOptions { return clusterOptions{nodes: 2, monitors: 2, bucket: true} }
 
-// sharedMachine has a node and a monitor. Both advertise its name as their host. On the network each is still a host
-// of its own, so that the faults for one process work as in any cluster.
+// sharedMachine hosts a node and a monitor, which both advertise the machine's name. Each remains a separate host on
+// the simulated network, so that per-process faults work as in any other cluster.
 type sharedMachine struct{ name, node, monitor string }
 
 func bothMachines() []sharedMachine {
 	return []sharedMachine{{"one", "app1", "m1"}, {"two", "app2", "m2"}}
 }
 
-// machineOf returns the machine of a node or a monitor.
+// machineOf returns the machine that hosts a node or monitor.
 func machineOf(process string) sharedMachine {
 	all := bothMachines()
 	return all[slices.IndexFunc(all, func(m sharedMachine) bool { return slices.Contains(m.processes(), process) })]
@@ -59,18 +59,19 @@ func machineOf(process string) sharedMachine {
 
 func (s sharedMachine) processes() []string { return []string{s.node, s.monitor} }
 
-// other returns the other machine.
 func (s sharedMachine) other() sharedMachine {
 	return slices.DeleteFunc(bothMachines(), func(m sharedMachine) bool { return m == s })[0]
 }
 
-// bucketStore is the store at bucketHost. SetFaults replaces all faults, so it must repeat bucketDelay to keep it.
+// bucketStore is the object store at bucketHost. SetFaults replaces all faults, so callers must pass bucketDelay again
+// to preserve it.
 type bucketStore struct {
 	*fakebucket.Store
-	roots *x509.CertPool // has its certificate
+	roots *x509.CertPool // contains the store's certificate
 }
 
-// addBucketStore starts the store, and puts the processes on their machines. None of them may run yet.
+// addBucketStore starts the object store and assigns the processes to their machines. It must be called before any of
+// them starts.
 func (c *cluster) addBucketStore() {
 	c.http.aliases = map[string]string{}
 	for _, m := range bothMachines() {
@@ -93,15 +94,16 @@ func (c *cluster) addBucketStore() {
 	serving := startProcess(func(context.Context) error { return server.Serve(tls.NewListener(listener, config)) })
 	c.t.Cleanup(func() {
 		c.bucket.Close()
-		_ = server.Close() // The network is closed already.
+		_ = server.Close() // The network is already closed.
 		_ = serving.stop()
 	})
 }
 
-// withoutClosingAlerts returns a dial whose connections to a store send no closing alert of TLS.
+// withoutClosingAlerts wraps dial so that connections to the object store send no TLS close_notify alert.
 //
-// net/http holds a mutex while it writes that alert, and a write of a frozen host waits. Virtual time stands still while
-// another goroutine waits for the mutex, so the host would never be unfrozen. A real process is frozen as a whole.
+// net/http holds a mutex while it writes the alert, and writes on a frozen host block. Virtual time does not advance
+// while another goroutine waits for that mutex, so the host would never be unfrozen. A real process does not have this
+// problem because it is frozen as a whole.
 func withoutClosingAlerts(dial secure.Dial) secure.Dial {
 	return func(ctx context.Context, network, address string) (net.Conn, error) {
 		conn, err := dial(ctx, network, address)
@@ -114,7 +116,7 @@ func withoutClosingAlerts(dial secure.Dial) secure.Dial {
 
 type alertlessConn struct{ net.Conn }
 
-// SetWriteDeadline makes all later writes fail. Only package tls calls it, just before the closing alert.
+// SetWriteDeadline makes all subsequent writes fail. Its only caller is package tls, just before close_notify.
 func (a alertlessConn) SetWriteDeadline(time.Time) error { return a.Conn.SetWriteDeadline(time.Now()) }
 
 func (c *cluster) newBucketCertificate() tls.Certificate {
@@ -136,20 +138,20 @@ func (c *cluster) setBucketKey(monitor, key string) {
 	require.NoError(c.t, os.WriteFile(c.bucketKeyFile(monitor), []byte(key), 0o600))
 }
 
-// powerOffMachine cuts the power of a machine. The node's disk loses a random part of what was not synced. Processes
-// that do not run are no obstacle.
+// powerOffMachine simulates a power loss on m. The node's disk loses a random part of its unsynced data. The processes
+// need not be running.
 func (c *cluster) powerOffMachine(m sharedMachine) {
-	c.logs.note("machine " + m.name + " loses its power")
+	c.logs.note("machine " + m.name + " loses power")
 	for _, name := range m.processes() {
-		c.net.Host(name) // Only a host with a process can lose its power.
+		c.net.Host(name) // PowerOff requires a host with a process.
 		c.net.PowerOff(name)
 	}
 	c.monitors[m.monitor].cancel()
 	c.powerCut(m.node, rand.New(rand.NewPCG(c.seed, uint64(time.Now().UnixNano()))))
-	_ = c.monitors[m.monitor].stop() // How a crash ends does not matter.
+	_ = c.monitors[m.monitor].stop() // The exit error of a crash is irrelevant.
 }
 
-// startMachine starts those processes of a machine that do not run.
+// startMachine starts any of m's processes that are not running.
 func (c *cluster) startMachine(m sharedMachine) {
 	c.logs.note("machine " + m.name + " starts")
 	if !c.monitors[m.monitor].running() {
@@ -158,33 +160,34 @@ func (c *cluster) startMachine(m sharedMachine) {
 	if !c.nodes[m.node].running() {
 		c.start(m.node)
 	}
-	synctest.Wait() // A process that is stopped before it listens returns an error.
+	synctest.Wait() // Run returns an error if it is stopped before it listens.
 }
 
-// shutDownMachine stops the node and then the monitor, as systemd does. Then the machine is silent.
+// shutDownMachine stops the node and then the monitor, as systemd does, and powers m off.
 func (c *cluster) shutDownMachine(m sharedMachine) {
 	c.terminate(m.node)
-	c.logs.note(m.monitor + " is told to stop")
+	c.logs.note(m.monitor + " is shutting down")
 	c.stopMonitorOf(m.monitor)
-	time.Sleep(10 * time.Millisecond) // The ends of the connections arrive.
+	time.Sleep(10 * time.Millisecond) // Let peers see the connections close.
 	c.powerOffMachine(m)
 }
 
-// rebootMachine shuts a machine down, and starts it after a while. It does not wait until the processes are ready.
+// rebootMachine shuts m down and starts it again after down. It does not wait for readiness.
 func (c *cluster) rebootMachine(m sharedMachine, down time.Duration) {
 	c.shutDownMachine(m)
 	time.Sleep(down)
 	c.startMachine(m)
 }
 
-// cutMachines cuts the link between the machines. Both still reach the bucket, and the tests' client reaches both.
+// cutMachines partitions the machines from each other. Both can still reach the bucket, and the test client can reach
+// both.
 func (c *cluster) cutMachines() {
-	c.logs.note("the link between the machines is cut")
+	c.logs.note("the machines are partitioned")
 	betweenMachines(c.net.CutBoth)
 }
 
 func (c *cluster) healMachines() {
-	c.logs.note("the link between the machines is back")
+	c.logs.note("the partition between the machines is healed")
 	betweenMachines(c.net.HealBoth)
 }
 
@@ -197,7 +200,7 @@ func betweenMachines(do func(a, b string)) {
 	}
 }
 
-// cutBucket makes the bucket unreachable for these machines. What they send meanwhile arrives after healBucket.
+// cutBucket partitions machines from the bucket. Data sent during the partition is delivered after healBucket.
 func (c *cluster) cutBucket(machines ...sharedMachine) {
 	for _, m := range machines {
 		c.logs.note("machine " + m.name + " cannot reach the bucket")
@@ -205,7 +208,7 @@ func (c *cluster) cutBucket(machines ...sharedMachine) {
 	}
 }
 
-// healBucket makes the bucket reachable for both machines.
+// healBucket reconnects both machines to the bucket.
 func (c *cluster) healBucket() {
 	c.logs.note("both machines reach the bucket")
 	for _, m := range bothMachines() {
@@ -213,8 +216,8 @@ func (c *cluster) healBucket() {
 	}
 }
 
-// namesInObject returns the sorted names of the monitors in the store's object, or nil if there is none. It must not
-// be used after a second bucket was added, which has an object of its own.
+// namesInObject returns the sorted monitor names in the witness object, or nil if it does not exist. It must not be
+// called once a second bucket has been added, because that has its own object.
 func (c *cluster) namesInObject() (names []string) {
 	for name, data := range c.bucket.Objects() {
 		if !strings.HasPrefix(path.Base(name), bucketName+"-") {
@@ -231,8 +234,8 @@ func (c *cluster) namesInObject() (names []string) {
 	return names
 }
 
-// waitWitnessHealthy waits until either machine could be lost: both nodes are in sync, the object names two monitors, and
-// each monitor says that both could go on alone.
+// waitWitnessHealthy waits until the cluster can tolerate the loss of either machine: both nodes are in sync, the
+// witness object lists two monitors, and each monitor reports that either could continue alone.
 func (c *cluster) waitWitnessHealthy() {
 	c.t.Helper()
 	hasFault := func(m wire.MonitorStatus) bool { return !m.Reachable || m.WitnessFault != "" }
@@ -240,13 +243,14 @@ func (c *cluster) waitWitnessHealthy() {
 		all := c.http.clusterAt(at).Monitors
 		return len(all) != 3 || len(all[2].InSync) != 2 || slices.ContainsFunc(all, hasFault)
 	}
-	c.waitSettled("both monitors could go on with the bucket", func() bool {
+	c.waitSettled("the witness is healthy", func() bool {
 		return len(c.namesInObject()) >= 2 && !slices.ContainsFunc(c.http.monitors, isUnwellAt)
 	})
 	c.waitReplicas()
 }
 
-// placePrimary puts the primary on the machine of the leading monitor, or on the other. It returns the primary's machine.
+// placePrimary moves the primary to the leader's machine if withLeader is set, and to the other machine otherwise. It
+// returns the primary's machine.
 func (c *cluster) placePrimary(withLeader bool) sharedMachine {
 	c.t.Helper()
 	m := machineOf(c.leader())
@@ -260,23 +264,23 @@ func (c *cluster) placePrimary(withLeader bool) sharedMachine {
 	return m
 }
 
-// machineLoad is the clients of one machine: one calls its node, and one its monitor. The ledger gets their writes and
-// their history, so [cluster.finish] checks them.
+// machineLoad runs two clients against a machine, one for its node and one for its monitor. Their writes and history
+// are recorded in the ledger, which [cluster.verify] checks.
 type machineLoad struct {
 	load
 
-	mu       sync.Mutex    // guards the fields below; after stop they can be read without it
-	failures []string      // the requests that have failed
-	pause    time.Duration // the longest time from a request to the next success of its client
-	served   time.Time     // of the last success
+	mu       sync.Mutex    // guards the fields below; not needed after stop
+	failures []string      // failed requests
+	pause    time.Duration // longest time from a request to that client's next success
+	served   time.Time     // time of the last success
 }
 
-// startLoadAt starts the clients of a machine. They go on while it is off, and then their requests fail.
+// startLoadAt starts the clients for m. They keep running while m is off, so their requests then fail.
 func (c *cluster) startLoadAt(m sharedMachine) *machineLoad {
 	return c.startLoadThrough(address(m.node), monitorAt(m.monitor))
 }
 
-// startLoadThrough starts one client for each address.
+// startLoadThrough starts one client per address.
 func (c *cluster) startLoadThrough(addresses ...string) *machineLoad {
 	ctx, cancel := context.WithCancel(context.Background())
 	l := &machineLoad{load: load{cancel: cancel}}
@@ -301,7 +305,8 @@ func (c *cluster) startLoadThrough(addresses ...string) *machineLoad {
 	return l
 }
 
-// sendLoadRequest makes one request. In turn it writes a new key, writes a shared key, and reads one. name must be new.
+// sendLoadRequest sends one request. Depending on turn, it writes a new key, writes a shared key or reads a shared key.
+// name must be unique.
 func (c *cluster) sendLoadRequest(at, name string, turn int) error {
 	var a response
 	if turn%3 == 0 {
@@ -327,14 +332,14 @@ func (l *machineLoad) note(waited time.Duration, err error) {
 	}
 }
 
-// servedSince reports whether a request has succeeded after a moment.
+// servedSince reports whether a request succeeded after moment.
 func (l *machineLoad) servedSince(moment time.Time) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.served.After(moment)
 }
 
-// requireNoFailure stops the load, requires that none of its requests has failed, and returns its longest pause.
+// requireNoFailure stops the load, asserts that no request failed, and returns the longest pause.
 func (l *machineLoad) requireNoFailure(t *testing.T) time.Duration {
 	t.Helper()
 	l.stop()

@@ -22,10 +22,10 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// awaitBucketFault waits until a monitor says of itself that it could not go on alone, for a reason with this text.
+// awaitBucketFault waits until the named monitor reports a witness fault of its own that contains text.
 func (c *cluster) awaitBucketFault(name, text string) {
 	c.t.Helper()
-	c.eventually(name+" says: "+text, func() bool {
+	c.eventually(name+" reports: "+text, func() bool {
 		time.Sleep(200 * time.Millisecond)
 		return slices.ContainsFunc(c.http.clusterAt(monitorAt(name)).Monitors, func(m wire.MonitorStatus) bool {
 			return m.Name == name && strings.Contains(m.WitnessFault, text)
@@ -37,21 +37,21 @@ func (c *cluster) addBucket() response {
 	return c.adminAtLeader(http.MethodPost, wire.PathMonitors, fmt.Sprintf(`{"name":%q,"address":%q}`, bucketName, bucketURL))
 }
 
-// addVoter starts a monitor with an empty directory, and adds it.
+// addVoter starts a monitor with an empty data directory and adds it to the cluster.
 func (c *cluster) addVoter(name string) {
 	c.t.Helper()
 	c.wipeMonitor(name)
 	c.startMonitorOf(name)
-	c.eventually(name+" answers", func() bool { return len(c.http.clusterAt(monitorAt(name)).Monitors) > 0 })
+	c.eventually(name+" responds", func() bool { return len(c.http.clusterAt(monitorAt(name)).Monitors) > 0 })
 	a := c.adminAtLeader(http.MethodPost, wire.PathMonitors, c.addMonitorBody(name))
 	require.Empty(c.t, a.code(), "%s", a.body)
 	c.waitReady(name)
 }
 
-// removeVoter removes a monitor or the bucket.
+// removeVoter removes a monitor or the witness from the cluster.
 func (c *cluster) removeVoter(name string) {
 	c.t.Helper()
-	c.eventually("a monitor leads", func() bool { return c.leader() != "" })
+	c.eventually("a leader is elected", func() bool { return c.leader() != "" })
 	a := c.adminAtLeader(http.MethodDelete, wire.PathMonitors+"/"+name, "")
 	require.Empty(c.t, a.code(), "%s", a.body)
 }
@@ -62,7 +62,7 @@ func TestWitness_IdleClusterSendsFewRequests(t *testing.T) {
 	withLogs(t, twoMachines(), func(c *cluster, logs *logBuffer) {
 		c.startAll()
 		c.waitWitnessHealthy()
-		time.Sleep(90 * time.Second) // The next minute contains one stamp and one probe.
+		time.Sleep(90 * time.Second) // The next minute contains one generation increment and one probe.
 		reads, writes := c.bucket.Requests()
 		lines, steps := logs.count(""), c.nodes["app1"].mem.Steps()
 		for _, d := range c.logDisks {
@@ -70,15 +70,15 @@ func TestWitness_IdleClusterSendsFewRequests(t *testing.T) {
 		}
 		time.Sleep(time.Minute)
 		readsNow, writesNow := c.bucket.Requests()
-		// The read of a share replaces a periodic one, unless it comes just after that. The follower's probe adds a
-		// read and a write.
+		// The read for a release replaces a periodic read unless it immediately follows one. The follower's probe adds
+		// one read and one write.
 		require.Contains(c.t, []int{13, 14}, readsNow-reads, "reads")
 		require.Equal(c.t, 2, writesNow-writes, "writes")
 		require.Equal(c.t, 2, c.nodes["app1"].mem.Steps()-steps, "writes and syncs of a node")
 		for name, d := range c.logDisks {
-			require.EqualValues(c.t, 2, d.writes.Load(), "writes to the log of %s, as with three monitors", name)
+			require.EqualValues(c.t, 2, d.writes.Load(), "Raft log writes of %s, as with three monitors", name)
 		}
-		require.Equal(c.t, lines, logs.count(""), "lines in the logs")
+		require.Equal(c.t, lines, logs.count(""), "log lines")
 
 		for _, m := range bothMachines() {
 			c.rebootMachine(m, time.Second)
@@ -90,7 +90,7 @@ func TestWitness_IdleClusterSendsFewRequests(t *testing.T) {
 	})
 }
 
-// Each reboot begins as soon as both processes of the other machine are ready.
+// Each reboot starts as soon as both processes on the other machine are ready.
 func TestWitness_RollingReboot(t *testing.T) {
 	t.Parallel()
 	for name, unreachable := range map[string][]sharedMachine{"with the bucket": nil, "without it": bothMachines()} {
@@ -126,7 +126,7 @@ func TestWitness_VIPFollowsPrimary(t *testing.T) {
 			require.Equal(t, lost.node, v.holder())
 			began := time.Now()
 			v.requireSurvives(lost)
-			v.timeUntil("the address moves", func() bool { return slices.Contains(v.lan.holders(), lost.other().node) })
+			v.timeUntil("the VIP moves", func() bool { return slices.Contains(v.lan.holders(), lost.other().node) })
 			require.Less(t, time.Since(began), bucketPause+500*time.Millisecond)
 			require.Empty(t, v.client("").put(virtualAt, sharedPrefix+"virtual", "v").code())
 			v.startAllAndVerify()
@@ -136,14 +136,15 @@ func TestWitness_VIPFollowsPrimary(t *testing.T) {
 		require.Equal(t, first.other().node, v.holder())
 		v.cutBucket(first.other())
 		v.cutMachines()
-		v.timeUntil("only the machine that goes on has the address", func() bool {
+		v.timeUntil("only the surviving machine holds the VIP", func() bool {
 			return slices.Equal(v.lan.holders(), []string{first.node})
 		})
 		v.requireHolder(first.node, time.Second)
 	})
 }
 
-// With runsVariable set there are 1,000 maps. Computing takes no time in a bubble: see TestManyMaps_FailOverTogether.
+// The test uses 1,000 maps if runsVariable is set. Computation takes no virtual time; see
+// TestManyMaps_FailOverTogether.
 func TestWitness_ManyMapsSurvivePowerLoss(t *testing.T) {
 	t.Parallel()
 	count := 40
@@ -175,7 +176,7 @@ func TestWitness_ManyMapsSurvivePowerLoss(t *testing.T) {
 	})
 }
 
-// The bucket is in -peers, so no order could refuse it.
+// The bucket is configured with -peers, so there is no admin request that could reject it.
 func TestWitness_UnusableIfBucketTestFails(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
@@ -197,13 +198,14 @@ func TestWitness_UnusableIfBucketTestFails(t *testing.T) {
 			c.bucket.SetFaults(fakebucket.Faults{Delay: bucketDelay})
 			c.waitWitnessHealthy()
 
-			// The store turns bad, and the test at the next start finds that. The object still names both.
+			// The object store becomes faulty, which the self-test detects on the next start. The object still lists
+			// both monitors.
 			c.bucket.SetFaults(faults)
 			m := machineOf(c.followers()[0])
 			c.crashMonitorOf(m.monitor)
 			c.startMonitorOf(m.monitor)
 			c.awaitBucketFault(m.monitor, flaw)
-			c.timeUntil("the object names both", func() bool { return len(c.namesInObject()) == 2 })
+			c.timeUntil("the witness object lists both monitors", func() bool { return len(c.namesInObject()) == 2 })
 			l := c.startLoadAt(m)
 			c.powerOffMachine(m.other())
 			c.requireWaits(l, acquireTimeout)
@@ -216,7 +218,7 @@ func TestWitness_UnusableIfBucketTestFails(t *testing.T) {
 	}
 }
 
-// The nodes keep the monitors of their start in their flags.
+// The nodes' flags list the original monitors throughout.
 func TestWitness_MigratesFromThirdMonitorAndBack(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
@@ -245,7 +247,7 @@ func TestWitness_MigratesFromThirdMonitorAndBack(t *testing.T) {
 				c.removeVoter(third)
 				c.stopMonitorOf(third)
 				c.http.monitors = c.http.monitors[:2]
-				c.eventually("a monitor leads", func() bool { return c.leader() != "" })
+				c.eventually("a leader is elected", func() bool { return c.leader() != "" })
 				c.bucket.SetFaults(fakebucket.Faults{Delay: bucketDelay, ChecksBeforeBody: true})
 				require.ErrorContains(t, c.addBucket().failure(), "two writes")
 				require.Len(t, c.http.cluster().Monitors, 2)
@@ -275,7 +277,7 @@ func TestWitness_MigratesFromThirdMonitorAndBack(t *testing.T) {
 				c.waitInSync(standby)
 				c.checkServed()
 				readsNow, writesNow := c.bucket.Requests()
-				require.Equal(t, reads+writes, readsNow+writesNow, "requests to a bucket that was removed")
+				require.Equal(t, reads+writes, readsNow+writesNow, "requests to the removed bucket")
 			})
 		})
 	}
@@ -301,7 +303,8 @@ func TestWitness_ReplacesDeadMonitor(t *testing.T) {
 	})
 }
 
-// The store accepts only one key. So the monitors first get one that it has revoked, and then the right one.
+// The fake object store accepts only one access key, so the test rotates to a revoked key and then back to the valid
+// one.
 func TestWitness_RotatesAccessKeyWithoutRestart(t *testing.T) {
 	t.Parallel()
 	onTwoMachines(t, twoMachines(), func(t *testing.T, c *cluster) {

@@ -19,17 +19,17 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// This file has what happens to two machines and a bucket after each kind of fault. bucket_operation_test.go has what
-// operators do.
+// This file tests how two machines and a witness bucket respond to each kind of fault. Operator procedures are in
+// bucket_operation_test.go.
 
 const (
-	// bucketPause is the promised limit of a pause after a power cut, if each request to the bucket takes bucketDelay.
+	// bucketPause is the guaranteed maximum pause after a power loss, given a bucket latency of bucketDelay.
 	bucketPause = 2 * time.Second
-	// acquireTimeout is the time after which a monitor that could take has done so.
+	// acquireTimeout is long enough for any eligible monitor to acquire the witness.
 	acquireTimeout = 3 * witness.Timeout
 )
 
-// onTwoMachines runs a scenario of the full size on a local network, with loads that cost little.
+// onTwoMachines runs a full-size scenario with LAN latencies and a light load.
 func onTwoMachines(t *testing.T, o clusterOptions, scenario func(t *testing.T, c *cluster)) {
 	t.Helper()
 	testsize.FullOnly(t)
@@ -40,7 +40,7 @@ func onTwoMachines(t *testing.T, o clusterOptions, scenario func(t *testing.T, c
 	})
 }
 
-// victim says which roles the machine has that a fault hits.
+// victim describes the roles of the machine that a fault targets.
 type victim struct{ isPrimary, isLeader bool }
 
 func allVictims() []victim {
@@ -49,7 +49,7 @@ func allVictims() []victim {
 
 func (v victim) String() string { return fmt.Sprintf("primary=%t,leader=%t", v.isPrimary, v.isLeader) }
 
-// placeVictim returns a machine that has these roles.
+// placeVictim assigns the roles in v to a machine and returns it.
 func (c *cluster) placeVictim(v victim) sharedMachine {
 	m := c.placePrimary(v.isPrimary == v.isLeader)
 	if !v.isPrimary {
@@ -58,7 +58,7 @@ func (c *cluster) placeVictim(v victim) sharedMachine {
 	return m
 }
 
-// timeUntil returns how long a condition takes to hold. It looks often, so the condition must make no request.
+// timeUntil returns how long it takes for ok to become true. It polls frequently, so ok must not send requests.
 func (c *cluster) timeUntil(what string, ok func() bool) time.Duration {
 	c.t.Helper()
 	began := time.Now()
@@ -68,19 +68,19 @@ func (c *cluster) timeUntil(what string, ok func() bool) time.Duration {
 	return time.Since(began)
 }
 
-// timeUntilServed returns how long it takes until a request of a load succeeds.
+// timeUntilServed returns how long it takes for a request of l to succeed.
 func (c *cluster) timeUntilServed(l *machineLoad) time.Duration {
 	c.t.Helper()
 	began := time.Now()
 	return c.timeUntil("a request succeeds", func() bool { return l.servedSince(began) })
 }
 
-// requireWaits requires that no request of a load succeeds for a while, besides those whose answers are under way.
+// requireWaits asserts that no request of l succeeds for d, except those whose responses are already in flight.
 func (c *cluster) requireWaits(l *machineLoad, d time.Duration) {
 	c.t.Helper()
 	since := time.Now().Add(pollInterval)
 	time.Sleep(d)
-	require.False(c.t, l.servedSince(since), "a request has succeeded")
+	require.False(c.t, l.servedSince(since), "unexpected successful request")
 }
 
 func (c *cluster) bucketReads() int {
@@ -93,8 +93,8 @@ func (c *cluster) awaitIncrease(count func() int) {
 	c.timeUntil("a count increases", func() bool { return count() > before })
 }
 
-// awaitMoment waits for one of four kinds of moments: any, a read of the object, a stamp, or the write of a share. It
-// returns a time after which what has begun is still under way, or has just ended.
+// awaitMoment waits for the event selected by kind: none, a read of the witness object, a generation increment, or a
+// release write. It returns the window during which that operation is in flight or has just completed.
 func (c *cluster) awaitMoment(kind int) time.Duration {
 	writes := func() int { _, n := c.bucket.Requests(); return n }
 	leader := c.logDisks[c.leader()]
@@ -103,14 +103,15 @@ func (c *cluster) awaitMoment(kind int) time.Duration {
 	if count == nil {
 		return time.Second
 	}
-	time.Sleep(lastWriteDelay) // The tests of the store and the writes of the start are over.
+	time.Sleep(lastWriteDelay) // Let the object store self-tests and startup writes finish.
 	c.awaitIncrease(count)
 	return []time.Duration{0, 120, 500, 120}[kind%4] * time.Millisecond
 }
 
-// measurePauses runs trials for each victim, at different moments and with or without encryption. fault hits a machine
-// while both have clients, and returns the pause at the other. runsVariable sets the number of trials for each victim,
-// and -v prints the results. Without it, only the promise of bucketPause is tried with all victims.
+// measurePauses runs trials for each victim, varying the timing and the use of TLS. fault injects a fault into one
+// machine while both are under load, and returns the pause observed on the other. runsVariable sets the number of
+// trials per victim, and -v prints the results. If runsVariable is unset, only the bucketPause guarantee is tested with
+// every victim.
 func measurePauses(
 	t *testing.T, delay, limit time.Duration, fault func(c *cluster, hit sharedMachine, other *machineLoad) time.Duration,
 ) {
@@ -137,11 +138,11 @@ func measurePauses(
 					c.via, c.pace = monitorAt(hit.other().monitor), 20*time.Millisecond
 					own, other := c.startLoadAt(hit), c.startLoadAt(hit.other())
 					time.Sleep(time.Duration(rand.New(rand.NewPCG(c.seed, 0)).Int64N(int64(within))))
-					own.cancel() // Its last requests may be under way.
+					own.cancel() // Its last requests may still be in flight.
 					pause := fault(c, hit, other)
 					pauses = append(pauses, pause)
 					require.Less(t, pause, limit)
-					c.startMachine(hit) // That ends the requests which still wait for it. The ledger needs their results.
+					c.startMachine(hit) // Completes the pending requests, whose results the ledger needs.
 					own.stop()
 					c.checkServed()
 				})
@@ -154,7 +155,8 @@ func measurePauses(
 	}
 }
 
-// loseMachine cuts the power of a machine, and returns the pause of the other's clients, none of whose requests may fail.
+// loseMachine powers off lost and returns the pause observed by the other machine's clients. None of their requests may
+// fail.
 func (c *cluster) loseMachine(lost sharedMachine, other *machineLoad) time.Duration {
 	c.t.Helper()
 	c.powerOffMachine(lost)
@@ -164,14 +166,14 @@ func (c *cluster) loseMachine(lost sharedMachine, other *machineLoad) time.Durat
 	return other.requireNoFailure(c.t)
 }
 
-// requireSurvives requires that the promise holds for a power cut of a machine, which stays off.
+// requireSurvives powers off lost and asserts that the pause stays below bucketPause. The machine is left off.
 func (c *cluster) requireSurvives(lost sharedMachine) {
 	c.t.Helper()
 	c.via = monitorAt(lost.other().monitor)
 	require.Less(c.t, c.loseMachine(lost, c.startLoadAt(lost.other())), bucketPause)
 }
 
-// startAllAndVerify starts all that does not run, waits until all is well, and checks the copies.
+// startAllAndVerify starts all stopped processes, waits for the cluster to become healthy and verifies the replicas.
 func (c *cluster) startAllAndVerify() {
 	c.t.Helper()
 	for _, m := range bothMachines() {
@@ -181,7 +183,7 @@ func (c *cluster) startAllAndVerify() {
 	c.verify()
 }
 
-// changeRegistryAt has a monitor create a map, and returns the code of its answer.
+// changeRegistryAt creates a map through m's monitor and returns the response code.
 func (c *cluster) changeRegistryAt(m sharedMachine) problem.Code {
 	order := fmt.Sprintf(`{"name":"at-%d"}`, time.Now().UnixMilli())
 	return c.http.send(http.MethodPost, monitorAt(m.monitor)+wire.PathMaps, order).code()
@@ -211,13 +213,13 @@ func TestWitness_ExcludesMachineWithHungDisk(t *testing.T) {
 	})
 }
 
-// The pause is measured from the bucket's return. That comes at the worst moment: the store has just dropped a read.
-// That read must time out, and then a read and a take follow.
+// The pause is measured from the bucket's recovery, which happens at the worst moment: just after the object store has
+// dropped a read. That read must time out before the monitor can read again and acquire the witness.
 func TestWitness_MachineLossDuringBucketOutage(t *testing.T) {
 	t.Parallel()
 	measurePauses(t, bucketDelay, 4*time.Second, func(c *cluster, hit sharedMachine, other *machineLoad) time.Duration {
 		c.bucket.SetFaults(fakebucket.Faults{Away: true})
-		time.Sleep(bucketDelay) // What the store had accepted is done.
+		time.Sleep(bucketDelay) // Let accepted requests complete.
 		c.powerOffMachine(hit)
 		c.requireWaits(other, time.Second+time.Duration(rand.New(rand.NewPCG(c.seed, 1)).Int64N(int64(8*time.Second))))
 		c.awaitIncrease(c.bucketReads)
@@ -236,7 +238,7 @@ func TestWitness_OneMachineServesAfterPartition(t *testing.T) {
 			loads := map[sharedMachine]*machineLoad{m: c.startLoadAt(m), m.other(): c.startLoadAt(m.other())}
 			time.Sleep(300 * time.Millisecond)
 			c.cutMachines()
-			c.timeUntil("a monitor takes", func() bool { return len(c.namesInObject()) == 1 })
+			c.timeUntil("a monitor acquires the witness", func() bool { return len(c.namesInObject()) == 1 })
 			first := machineOf(c.namesInObject()[0])
 			c.requireWaits(loads[first.other()], acquireTimeout)
 			require.Equal(t, []string{first.monitor}, c.namesInObject())
@@ -300,7 +302,7 @@ func TestWitness_HolderNeedsNoBucketUntilRestart(t *testing.T) {
 	})
 }
 
-// requireWaitsAlone cuts the power of the machine that runs, and starts the outdated one. That must not serve.
+// requireWaitsAlone powers off the running machine, starts the outdated one, and asserts that it does not serve.
 func (c *cluster) requireWaitsAlone(outdated sharedMachine) {
 	c.t.Helper()
 	c.mustPut("newer", "v")
@@ -327,7 +329,7 @@ func TestWitness_StaleMachineWaitsForPeer(t *testing.T) {
 
 func TestWitness_MachineWithEmptyDiskRejoins(t *testing.T) {
 	t.Parallel()
-	for _, down := range []time.Duration{0, 2 * time.Second} { // The other monitor has taken, or not yet.
+	for _, down := range []time.Duration{0, 2 * time.Second} { // Before and after the peer acquires the witness.
 		o := twoMachines()
 		o.monitor = shortNameDelay
 		onTwoMachines(t, o, func(t *testing.T, c *cluster) {
@@ -364,31 +366,31 @@ func TestWitness_DeletedObjectBlocksAcquisition(t *testing.T) {
 		c.requireSurvives(lost)
 		c.bucket.SetObjects(nil)
 		time.Sleep(witness.ReadInterval + time.Second)
-		require.Empty(t, c.changeRegistryAt(lost.other()), "a monitor that holds goes on")
+		require.Empty(t, c.changeRegistryAt(lost.other()), "the witness holder should keep serving")
 		c.startAllAndVerify()
 
 		c.bucket.SetObjects(nil)
-		took := c.timeUntil("the object is back", func() bool { return len(c.namesInObject()) == 2 })
+		took := c.timeUntil("the witness object is recreated", func() bool { return len(c.namesInObject()) == 2 })
 		require.Less(t, took, witness.ReadInterval+time.Second)
 	})
 }
 
-// This is the limit of the design: the store must keep each write that it has confirmed.
+// This test documents a design limitation: the object store must never lose an acknowledged write.
 func TestWitness_RolledBackObjectCausesSplitBrain(t *testing.T) {
 	t.Parallel()
 	onTwoMachines(t, twoMachines(), func(t *testing.T, c *cluster) {
 		older := c.bucket.Objects()
 		c.cutMachines()
-		c.timeUntil("a monitor takes", func() bool { return len(c.namesInObject()) == 1 })
+		c.timeUntil("a monitor acquires the witness", func() bool { return len(c.namesInObject()) == 1 })
 		first := machineOf(c.namesInObject()[0])
 		second := first.other()
 		require.Empty(t, c.http.put(address(first.node), "first", "v").code())
-		c.cutBucket(first) // Otherwise it may repair the object in time.
+		c.cutBucket(first) // Otherwise it might repair the object in time.
 		c.bucket.SetObjects(older)
 		require.Empty(t, c.http.put(address(second.node), "second", "v").code())
 		require.Equal(t, http.StatusNotFound, c.http.get(address(second.node), "first").status)
 		require.Equal(t, http.StatusNotFound, c.http.get(address(first.node), "second").status)
-		c.powerOffMachine(first) // Raft is not made for two leaders that have committed different entries.
+		c.powerOffMachine(first) // Raft cannot reconcile two leaders that committed different entries.
 	})
 }
 
@@ -398,16 +400,16 @@ func TestWitness_HolderRepairsRolledBackObject(t *testing.T) {
 		older, off := c.bucket.Objects(), c.placePrimary(true)
 		c.requireSurvives(off)
 		c.awaitMoment(1)
-		time.Sleep(bucketDelay) // The next read is as far away as it can be.
+		time.Sleep(bucketDelay) // Maximize the time until the next read.
 		c.bucket.SetObjects(older)
 		took := c.timeUntil("the object is repaired", func() bool { return len(c.namesInObject()) == 1 })
-		require.Less(t, took, witness.ReadInterval+3*bucketDelay, "the next read, and a take")
+		require.Less(t, took, witness.ReadInterval+3*bucketDelay, "one read interval plus an acquire")
 		c.requireWaitsAlone(off)
 		c.startAllAndVerify()
 	})
 }
 
-// Only a write shows that the disk is full. The monitor must find that out before it takes.
+// Only a write reveals that the disk is full. The monitor must detect this before it acquires the witness.
 func TestWitness_FullDiskDoesNotLockOutPeer(t *testing.T) {
 	t.Parallel()
 	for _, v := range allVictims() {

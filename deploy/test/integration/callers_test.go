@@ -26,17 +26,17 @@ import (
 )
 
 const (
-	// These are the memory and the open files of each process. They are small, so that an attack soon reaches the limits.
+	// Memory and file descriptor limits per process. They are small so that an attack reaches them quickly.
 	attackedMemory, attackedFiles = 128 << 20, 384
-	// The heap of this process also has the attacker, the network and the disks. These are their bytes.
+	// Allowances in bytes for the attacker, the network and the disks, which share the test process's heap.
 	attackerMemory, attackerConnectionMemory = 8 << 20, 48 << 10
 )
 
-// TestLimits_ContainOneCaller runs each cell of the table in package attack against a primary. The cells of
-// one way and caller share a cluster, whose start costs more than most of them. Work takes no time here, so
-// TestSmallMachines_StayWithinMemoryLimit in package e2e tests that it causes no failover.
+// TestLimits_ContainOneCaller runs each cell of package attack's table against a primary. Cells with the same protocol
+// and caller share a cluster, because starting it costs more than most cells. Computation takes no virtual time, so
+// TestSmallMachines in package e2e checks that the CPU load causes no failover.
 //
-// The test measures the heap of the whole process and lowers its limit of open files, so it must not run in parallel.
+// The test measures the whole process's heap and lowers its file descriptor limit, so it must not run in parallel.
 func TestLimits_ContainOneCaller(t *testing.T) {
 	groups := slices.Chunk(attack.Table(), len(attack.Resources()))
 	if !testsize.Full() {
@@ -63,7 +63,7 @@ func TestLimits_ContainOneCaller(t *testing.T) {
 	}
 }
 
-// limitOpenFiles lowers the limit of this process until the test ends. The daemons derive their connections from it.
+// limitOpenFiles lowers RLIMIT_NOFILE for the duration of the test. The daemons derive their connection limits from it.
 func limitOpenFiles(t *testing.T) {
 	var before syscall.Rlimit
 	require.NoError(t, syscall.Getrlimit(syscall.RLIMIT_NOFILE, &before))
@@ -71,7 +71,7 @@ func limitOpenFiles(t *testing.T) {
 	t.Cleanup(func() { require.NoError(t, syscall.Setrlimit(syscall.RLIMIT_NOFILE, &before)) })
 }
 
-// attackSetup adds the users for attacks on the primary.
+// attackSetup creates the users needed to attack the primary.
 func (c *cluster) attackSetup() attack.Setup {
 	primary, _ := c.roles()
 	password := func(name string, right protocol.Permission) string {
@@ -81,9 +81,9 @@ func (c *cluster) attackSetup() attack.Setup {
 		Target: address(primary), Other: monitorAddress, Keys: 1000, VirtualTime: true,
 		Reader: password("reader", protocol.MayRead), Writer: password("writer", protocol.MayWrite),
 		Neighbour: password("neighbour", protocol.MayWrite), Limits: quota.LimitsFor(attackedMemory, attackedFiles),
-		Timeout: 100 * time.Millisecond, // far below the timeouts that end a slow attacker's calls
+		Timeout: 100 * time.Millisecond, // far below the timeouts that abort a slow attacker's calls
 		From: func(host int) attack.Dial {
-			// Small buffers leave the bytes with the process, where they are to be measured.
+			// Small buffers keep the data in the process, where it is measured.
 			name := fmt.Sprint("caller", host)
 			c.net.SetLink(name, primary, memnet.Link{Buffer: 16 << 10})
 			c.net.SetLink(primary, name, memnet.Link{Buffer: 4 << 10})
@@ -92,7 +92,7 @@ func (c *cluster) attackSetup() attack.Setup {
 	}
 }
 
-// runAttack runs one attack, and checks the memory and the roles.
+// runAttack runs one attack and checks memory usage and that no role changed.
 func (c *cluster) runAttack(cell attack.Cell, s attack.Setup, heap *heapWatch) error {
 	s.Begin = heap.reset
 	var bound, atPeak int64
@@ -105,33 +105,33 @@ func (c *cluster) runAttack(cell attack.Cell, s attack.Setup, heap *heapWatch) e
 		}
 		return heap.check(bound)
 	}
-	// The writes also fill the history and the disks. So the measure is what becomes free when the attacker leaves.
+	// The writes also grow the history and the disks, so measure the memory released when the attacker disconnects.
 	s.AfterOverwrites = func() error {
 		time.Sleep(100 * time.Millisecond)
 		held := atPeak - memoryInUse()
-		c.t.Logf("the attacker has held %d MiB", held>>20)
+		c.t.Logf("attacker held %d MiB", held>>20)
 		if held > bound {
-			return fmt.Errorf("the attacker has held %d MiB, and the bound is %d MiB", held>>20, bound>>20)
+			return fmt.Errorf("attacker held %d MiB, limit %d MiB", held>>20, bound>>20)
 		}
 		return nil
 	}
 	before := c.mapStatus()
 	err := cell.Run(c.t.Context(), s)
-	synctest.Wait() // The processes notice that the attacker has left.
-	require.Equal(c.t, before.Epoch, c.mapStatus().Epoch, "a needless failover: %s", cell)
+	synctest.Wait() // Let the processes notice the disconnect.
+	require.Equal(c.t, before.Epoch, c.mapStatus().Epoch, "unnecessary failover: %s", cell)
 	require.Zero(c.t, c.logs.count("standby removed from the in-sync set"), "%s", cell)
 	return err
 }
 
-// heapWatch measures how much the memory in use grows. Garbage does not count.
+// heapWatch measures the growth of live memory, excluding garbage.
 type heapWatch struct {
 	mu   sync.Mutex // guards the fields below
-	base int64      // the heap and the stacks at the last reset
-	peak int64      // the largest heap that a collection has found in use since then
+	base int64      // heap plus stacks at the last reset
+	peak int64      // largest live heap found by a GC since the last reset
 }
 
-// watchHeap must be called outside of a bubble. It samples in real time, because memory that a call takes only while it
-// is decoded is free again before any virtual time has passed.
+// watchHeap must be called outside a synctest bubble. It samples in real time because memory allocated only to decode a
+// call is freed before any virtual time passes.
 func watchHeap(t *testing.T) *heapWatch {
 	percent := debug.SetGCPercent(100)
 	h := new(heapWatch)
@@ -151,10 +151,10 @@ func watchHeap(t *testing.T) *heapWatch {
 	return h
 }
 
-// memoryInUse returns the bytes of the heap and the stacks, without garbage.
+// memoryInUse returns the size of the live heap and the stacks, in bytes.
 func memoryInUse() int64 {
 	runtime.GC()
-	runtime.GC() // Only the second collection empties a sync.Pool.
+	runtime.GC() // It takes two collections to empty a sync.Pool.
 	return readBytes(liveHeap) + readBytes(stacks)
 }
 
@@ -165,28 +165,29 @@ func (h *heapWatch) reset() {
 	h.base, h.peak = base, 0
 }
 
-// check returns an error if the memory in use has grown by more than bound. The peak may be twice the whole heap: a
-// collection that runs beside the daemons counts all that they allocate meanwhile, and that follows the heap's size.
+// check returns an error if live memory has grown by more than bound. The peak may reach twice the total heap, because
+// a concurrent GC counts everything allocated during its cycle as live, and that amount is proportional to the heap
+// size.
 func (h *heapWatch) check(bound int64) error {
 	h.mu.Lock()
 	base, peak := h.base, h.peak
 	h.mu.Unlock()
 	if peak > 2*(base+bound) {
-		return fmt.Errorf("the memory had grown by %d MiB for a moment, and the bound is %d MiB", (peak-base)>>20, bound>>20)
+		return fmt.Errorf("peak memory grew by %d MiB, limit %d MiB", (peak-base)>>20, bound>>20)
 	}
-	// A collection costs time, so it runs only if the bound is exceeded with the garbage.
+	// A GC is expensive, so force one only if the bound is exceeded including garbage.
 	grown := readBytes(allObjects) + readBytes(stacks) - base
 	for i := 0; i < 2 && grown > bound; i++ {
 		runtime.GC()
 		grown = readBytes(liveHeap) + readBytes(stacks) - base
 	}
 	if grown > bound {
-		return fmt.Errorf("the memory has grown by %d MiB, and the bound is %d MiB", grown>>20, bound>>20)
+		return fmt.Errorf("memory grew by %d MiB, limit %d MiB", grown>>20, bound>>20)
 	}
 	return nil
 }
 
-// Names of package metrics.
+// Metric names in runtime/metrics.
 const (
 	liveHeap   = "/gc/heap/live:bytes"
 	allObjects = "/memory/classes/heap/objects:bytes"

@@ -18,22 +18,22 @@ import (
 )
 
 const (
-	// recoveryTimeout bounds the time from the end of all harm until the primary serves.
+	// recoveryTimeout bounds the time from the end of all faults until the primary serves.
 	recoveryTimeout = 6 * time.Second
-	// drainTimeout bounds what is left of any request when the primary serves again and
-	// nothing is out of order, and quick what a new one takes after that.
+	// drainTimeout bounds how long pending requests may take once the primary is serving and all faults are healed.
+	// fastRequestLimit bounds the latency of new requests after that.
 	drainTimeout     = time.Second
 	fastRequestLimit = 500 * time.Millisecond
 )
 
-// pollers ask every monitor and every node, each one question after the other, and
-// wait for as long as it takes: whoever loses a question is found out.
+// pollers send sequential requests to every monitor and node and wait for each response, which exposes any process that
+// drops a request.
 type pollers struct {
 	cancel context.CancelFunc
 	work   sync.WaitGroup
 
 	mu      sync.Mutex
-	serving map[protocol.Epoch]string // who said that it is the primary of an epoch
+	serving map[protocol.Epoch]string // the node that claimed to be primary in each epoch
 }
 
 func (c *chaos) startPollers() *pollers {
@@ -51,13 +51,13 @@ func (c *chaos) startPollers() *pollers {
 		repeat(func() { c.http.get(address(name), sharedPrefix+"0") })
 		repeat(func() { c.noteServing(name) })
 	}
-	monitors, copies := c.monitorNames(), c.replicationFactor() // the askers must not read what the faults change
+	monitors, copies := c.monitorNames(), c.replicationFactor() // the pollers must not read state that faults modify
 	for _, name := range monitors {
 		repeat(func() { c.http.get(monitorAt(name), sharedPrefix+"0") })
 		repeat(func() { c.checkWebUI(name, copies) })
 	}
 	bulk, n := strings.Repeat("x", segmentBytes/8), 0
-	repeat(func() { // journals are trimmed and disks fill up
+	repeat(func() { // forces journal trimming and fills the disks
 		n++
 		c.put(monitorAt(monitors[n%len(monitors)]), fmt.Sprint("bulk-", n), bulk)
 	})
@@ -70,7 +70,7 @@ func (a *pollers) stop() {
 	a.work.Wait()
 }
 
-// noteServing notes whose epoch it is. An epoch has one primary.
+// noteServing records the epoch in which the node is serving, and checks that the epoch has only one primary.
 func (c *chaos) noteServing(name string) {
 	hb, err := c.http.heartbeat(name)
 	if err != nil || len(hb.Maps) == 0 || !hb.Maps[0].Serving {
@@ -82,20 +82,19 @@ func (c *chaos) noteServing(name string) {
 	c.pollers.serving[epoch] = name
 	c.pollers.mu.Unlock()
 	if known && other != name {
-		c.fail("%s serves in epoch %d, and so did %s", name, epoch, other)
+		c.fail("%s serves in epoch %d, already served by %s", name, epoch, other)
 	}
 }
 
-// fail notes what must not be.
+// fail reports an invariant violation.
 func (c *chaos) fail(format string, args ...any) {
 	text := fmt.Sprintf(format, args...)
-	c.logs.note("finding: " + text)
+	c.logs.note("violation: " + text)
 	c.t.Error(text)
 }
 
-// checkRecovery checks what must hold when there is no harm any more, though not everybody may
-// be in sync yet: the primary serves before long, what was asked before is answered,
-// and what is asked now is answered at once.
+// checkRecovery checks the invariants that hold once all faults are healed, even if some nodes are not yet in sync: the
+// primary soon serves, pending requests complete, and new requests are served promptly.
 func (c *chaos) checkRecovery() {
 	c.t.Helper()
 	began := time.Now()
@@ -107,7 +106,7 @@ func (c *chaos) checkRecovery() {
 	})
 	settled := time.Now()
 	if took := settled.Sub(began); took > recoveryTimeout {
-		c.fail("the primary serves %s after the last harm", took)
+		c.fail("primary took %s to serve after the last fault", took)
 	}
 	time.Sleep(drainTimeout)
 	late := c.http.pendingBefore(settled)
@@ -116,13 +115,13 @@ func (c *chaos) checkRecovery() {
 	for _, p := range late {
 		host, _, _ := strings.Cut(p.url, ":")
 		if slices.Contains(in, host) || slices.Contains(c.monitorNames(), host) {
-			c.fail("%s %s waits for %s, %s of it since all is well", p.method, p.url, time.Since(p.began), time.Since(settled))
+			c.fail("%s %s pending for %s, including %s after recovery", p.method, p.url, time.Since(p.began), time.Since(settled))
 		}
 	}
 	c.checkAllRespond(in)
 }
 
-// checkAllRespond has every monitor and all who are in sync answer at once.
+// checkAllRespond checks that every monitor and every in-sync node responds promptly.
 func (c *chaos) checkAllRespond(inSync []string) {
 	c.t.Helper()
 	c.recoveries++
@@ -130,7 +129,7 @@ func (c *chaos) checkAllRespond(inSync []string) {
 	for _, name := range c.monitorNames() {
 		began := time.Now()
 		if code := c.put(monitorAt(name), key+name, "v"); code != "" || time.Since(began) > fastRequestLimit {
-			c.fail("a write through %s is answered %q after %s", name, code, time.Since(began))
+			c.fail("write through %s returned %q after %s", name, code, time.Since(began))
 		}
 		c.checkRead(monitorAt(name), key+name, inSync)
 	}
@@ -140,14 +139,13 @@ func (c *chaos) checkAllRespond(inSync []string) {
 	time.Sleep(fastRequestLimit)
 	for _, w := range c.observers {
 		if !w.saw(key+c.monitorNames()[0]) && w.stays {
-			c.fail("a watch at %s has not shown %s", w.position(), key+c.monitorNames()[0])
+			c.fail("watch at %s did not deliver %s", w.position(), key+c.monitorNames()[0])
 		}
 	}
 }
 
-// checkRead reads a key where it must be read at once. A standby whose stream moves at this
-// moment names the primary instead, and who has left the in-sync set since need not
-// answer.
+// checkRead checks that key can be read promptly. It tolerates a standby that redirects to the primary while switching
+// upstreams, and a node that has since left the in-sync set.
 func (c *chaos) checkRead(at, key string, inSync []string) {
 	began := time.Now()
 	a := c.http.get(at, key)
@@ -160,12 +158,11 @@ func (c *chaos) checkRead(at, key string, inSync []string) {
 		return
 	}
 	if a.code() != "" || string(a.body) != "v" || took > fastRequestLimit {
-		c.fail("a read at %s is answered %q after %s", at, a.code(), took)
+		c.fail("read at %s returned %q after %s", at, a.code(), took)
 	}
 }
 
-// checkStatuses requires that every monitor shows the same, and that the nodes say it of
-// themselves.
+// checkStatuses checks that all monitors report the same status and that the nodes agree with it.
 func (c *chaos) checkStatuses() {
 	c.t.Helper()
 	differs := ""
@@ -175,10 +172,10 @@ func (c *chaos) checkStatuses() {
 			return
 		}
 	}
-	c.fail("all is well, and %s", differs)
+	c.fail("statuses differ after recovery: %s", differs)
 }
 
-// difference says who shows another state of the map than the leading monitor.
+// difference describes the first process whose map state differs from the leader's, or returns "".
 func (c *chaos) difference(led wire.Cluster) string {
 	if len(led.Maps) != 1 {
 		return "there is no leader"
@@ -187,7 +184,7 @@ func (c *chaos) difference(led wire.Cluster) string {
 	for _, name := range c.monitorNames() {
 		view := c.http.clusterAt(monitorAt(name))
 		if view.Leader != led.Leader || view.Cluster != led.Cluster || !reflect.DeepEqual(view.Settings, led.Settings) || !reflect.DeepEqual(view.Maps, led.Maps) {
-			return fmt.Sprintf("%s shows %+v of %s, where the leader shows %+v of %s", name, view.Maps, view.Leader, led.Maps, led.Leader)
+			return fmt.Sprintf("%s reports %+v with leader %s, but the leader reports %+v with leader %s", name, view.Maps, view.Leader, led.Maps, led.Leader)
 		}
 	}
 	for _, name := range c.names() {
@@ -196,11 +193,11 @@ func (c *chaos) difference(led wire.Cluster) string {
 			continue
 		}
 		if err != nil || len(hb.Maps) != 1 {
-			return fmt.Sprintf("%s says %+v (%v)", name, hb, err)
+			return fmt.Sprintf("%s reports %+v (%v)", name, hb, err)
 		}
 		g := hb.Maps[0]
 		if g.Version != want.Version || g.Epoch != want.Epoch || g.Serving != (name == want.Primary) {
-			return fmt.Sprintf("%s says %+v, where the leader shows %+v", name, g, want)
+			return fmt.Sprintf("%s reports %+v, but the leader reports %+v", name, g, want)
 		}
 	}
 	return ""
@@ -224,12 +221,12 @@ func (c *chaos) checkHistory() {
 func (c *chaos) checkChange(e registry.HistoryEvent, again bool) {
 	c.t.Helper()
 	if again {
-		c.fail("the change to epoch %d is told twice: %s", e.Epoch, e.Detail)
+		c.fail("duplicate history event for epoch %d: %s", e.Epoch, e.Detail)
 	}
 	if who, known := c.pollers.serving[e.Epoch]; known && who != e.Node {
-		c.fail("%s served in epoch %d, and the history says: %s", who, e.Epoch, e.Detail)
+		c.fail("%s served in epoch %d, but the history reports: %s", who, e.Epoch, e.Detail)
 	}
 	if who, known := c.pollers.serving[e.Epoch-1]; known && !strings.Contains(e.Detail, " from "+who+" ") {
-		c.fail("%s served in epoch %d, and the history of the next says: %s", who, e.Epoch-1, e.Detail)
+		c.fail("%s served in epoch %d, but the next epoch's event reports: %s", who, e.Epoch-1, e.Detail)
 	}
 }

@@ -7,7 +7,7 @@ import (
 	"understudy.example/pkg/testkit/testsize"
 )
 
-// chained has the standbys take their streams from one another.
+// chained returns o with the chain topology, in which standbys replicate from one another.
 func chained(o clusterOptions) clusterOptions {
 	with := o.settings
 	o.settings = func(s *protocol.Settings) {
@@ -19,11 +19,10 @@ func chained(o clusterOptions) clusterOptions {
 	return o
 }
 
-// waitChained waits until all standbys in sync but the first take their streams
-// from another one.
+// waitChained waits until every in-sync standby except the first replicates from another standby.
 func (c *cluster) waitChained() {
 	c.t.Helper()
-	c.eventually("a chain", func() bool {
+	c.eventually("the chain forms", func() bool {
 		view, relayed := c.http.cluster(), 0
 		if len(view.Maps) != 1 {
 			return false
@@ -39,8 +38,7 @@ func (c *cluster) waitChained() {
 	})
 }
 
-// TestChaos_ChainTopology does the harm of TestChaos to a chain, whose links are cut,
-// frozen and killed as well.
+// TestChaos_ChainTopology injects the faults of TestChaos into a chain, including its intermediate standbys.
 func TestChaos_ChainTopology(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()

@@ -13,21 +13,21 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// addBucketBody is the body of the order that adds the bucket.
+// addBucketBody is the body of the admin request that adds the witness.
 const addBucketBody = `{"name":"` + bucketName + `","address":"` + bucketURL + `"}`
 
-// machineFault begins a fault, mostly of one machine, and returns what ends it. Faults overlap, so each must be
-// possible in any state, and the end of one may end others early.
+// machineFault injects a fault, usually into one machine, and returns a function that heals it. Faults overlap, so each
+// must be valid in any state, and healing one may heal others early.
 type machineFault func(b *bucketChaos, m sharedMachine) (end func())
 
-// repair is the end of a fault, and when it is due.
+// repair is the scheduled end of a fault.
 type repair struct {
 	at  time.Time
 	end func()
 }
 
-// suddenFaults take no time to begin, so they can hit the middle of a take or share. Some are listed twice, to be
-// drawn more often.
+// suddenFaults returns the faults that take effect instantly and can therefore interrupt an acquire or release.
+// Duplicates increase a fault's probability.
 func suddenFaults() []machineFault {
 	return []machineFault{
 		(*bucketChaos).cutPower, (*bucketChaos).cutPower, (*bucketChaos).killMonitor, (*bucketChaos).killNode,
@@ -37,7 +37,7 @@ func suddenFaults() []machineFault {
 	}
 }
 
-// causeFaults causes faults for one stretch, and ends all of them.
+// causeFaults injects faults for one round and then heals them all.
 func (b *bucketChaos) causeFaults() {
 	b.keepsObject = b.rng.IntN(6) == 0
 	if b.keepsObject {
@@ -73,16 +73,17 @@ func (b *bucketChaos) upTo(d time.Duration) time.Duration {
 	return time.Duration(b.rng.Int64N(int64(d)))
 }
 
-// begin causes a fault, which ends after a random time. Half of them are about as short as the monitors' timeouts.
+// begin injects a fault and schedules its end after a random delay. Half of the delays are comparable to the monitors'
+// timeouts.
 func (b *bucketChaos) begin(fault machineFault, m sharedMachine) {
 	b.endLater(b.cause(fault, m))
 }
 
-// cause causes a fault, and leaves its end to the caller.
+// cause injects a fault, which the caller must heal.
 func (b *bucketChaos) cause(fault machineFault, m sharedMachine) (end func()) {
 	for _, name := range b.monitorNames() {
 		if p := b.monitors[name]; !p.running() && !b.isDown[name] {
-			require.FailNow(b.t, "a monitor has ended by itself", "%s: %v", name, p.err)
+			require.FailNow(b.t, "monitor exited unexpectedly", "%s: %v", name, p.err)
 		}
 	}
 	b.faults++
@@ -94,7 +95,7 @@ func (b *bucketChaos) endLater(end func()) {
 	slices.SortStableFunc(b.repairs, func(x, y repair) int { return x.at.Compare(y.at) })
 }
 
-// advance lets time pass, and ends the faults that are due.
+// advance sleeps for d, healing faults as they become due.
 func (b *bucketChaos) advance(d time.Duration) {
 	until := time.Now().Add(d)
 	for len(b.repairs) > 0 && b.repairs[0].at.Before(until) {
@@ -105,7 +106,7 @@ func (b *bucketChaos) advance(d time.Duration) {
 	time.Sleep(time.Until(until))
 }
 
-// rollingReboot reboots both machines. The operator waits a few seconds for the first, or not at all.
+// rollingReboot reboots both machines, waiting at most a few seconds for the first to become ready.
 func (b *bucketChaos) rollingReboot(first sharedMachine) {
 	for _, m := range []sharedMachine{first, first.other()} {
 		start := b.cause((*bucketChaos).shutDown, m)
@@ -117,7 +118,7 @@ func (b *bucketChaos) rollingReboot(first sharedMachine) {
 	}
 }
 
-// swapMachines lets one machine go on alone, and then only the other runs, which may lack changes.
+// swapMachines lets one machine continue alone and then runs only the other, which may be missing changes.
 func (b *bucketChaos) swapMachines(m sharedMachine) {
 	start := b.cause((*bucketChaos).cutPower, m)
 	b.advance(b.upTo(4 * time.Second))
@@ -125,7 +126,8 @@ func (b *bucketChaos) swapMachines(m sharedMachine) {
 	start()
 }
 
-// interruptAcquire separates the monitors, and disturbs the take that follows. They may meet again in its middle.
+// interruptAcquire separates the monitors and disrupts the resulting acquire. They may reconnect while it is in
+// progress.
 func (b *bucketChaos) interruptAcquire(m sharedMachine) {
 	end := b.cause(b.anySeparation(), m)
 	b.interrupt(pick(b, objectRead, acquireWrite, acquireWrite))
@@ -136,7 +138,7 @@ func (b *bucketChaos) interruptAcquire(m sharedMachine) {
 	}
 }
 
-// interruptRelease separates the monitors for long enough for a take, and disturbs the share after they have met again.
+// interruptRelease separates the monitors long enough for an acquire, and disrupts the release after they reconnect.
 func (b *bucketChaos) interruptRelease(m sharedMachine) {
 	end := b.cause(b.anySeparation(), m)
 	b.advance(time.Second + b.upTo(2*time.Second))
@@ -148,8 +150,8 @@ func (b *bucketChaos) anySeparation() machineFault {
 	return pick(b, (*bucketChaos).cutPower, (*bucketChaos).killMonitor, (*bucketChaos).cutLink, (*bucketChaos).cutMonitors)
 }
 
-// interrupt waits a few seconds for a request of one kind. The store may then carry it out late, or lose its answer.
-// Another fault begins while it is under way, or just after it.
+// interrupt waits a few seconds for a request of the given kind. The object store may apply it late or lose the
+// response, and another fault is injected while it is in flight or just afterwards.
 func (b *bucketChaos) interrupt(kind requestKind) {
 	for timeout := time.After(3 * time.Second); ; {
 		select {
@@ -159,12 +161,12 @@ func (b *bucketChaos) interrupt(kind requestKind) {
 			if r.kind != kind {
 				continue
 			}
-			b.logs.note(fmt.Sprintf("%s sends a %s", r.from.monitor, kind))
+			b.logs.note(fmt.Sprintf("%s sends a request: %s", r.from.monitor, kind))
 			if f := pick(b, b.lateWrites(), b.lateWrites(), fakebucket.Faults{LosesResponses: true}, b.store); f != b.store {
 				before := b.store
 				b.faults++
 				b.setStore(f)
-				time.Sleep(time.Millisecond) // The request arrives.
+				time.Sleep(time.Millisecond) // Let the request arrive.
 				b.setStore(before)
 			}
 			time.Sleep(b.upTo(b.delay * 3 / 2))
@@ -174,7 +176,7 @@ func (b *bucketChaos) interrupt(kind requestKind) {
 	}
 }
 
-// starter notes that a machine's monitor is down on purpose, and returns what starts the machine's processes again.
+// starter marks m's monitor as deliberately down and returns a function that restarts m's processes.
 func (b *bucketChaos) starter(m sharedMachine) func() {
 	b.isDown[m.monitor] = true
 	return func() {
@@ -201,7 +203,7 @@ func (b *bucketChaos) killMonitor(m sharedMachine) func() {
 }
 
 func (b *bucketChaos) stopMonitor(m sharedMachine) func() {
-	b.logs.note(m.monitor + " is told to stop")
+	b.logs.note(m.monitor + " is shutting down")
 	b.stopMonitorOf(m.monitor)
 	return b.starter(m)
 }
@@ -213,8 +215,9 @@ func (b *bucketChaos) killNode(m sharedMachine) func() {
 	return func() { b.revive(m.node) }
 }
 
-// wipeLog gives a monitor an empty disk. From then on the other must stay in the object, or no monitor could ever
-// lead again. So it must be in it now, no late write may be under way, and the object must not be deleted.
+// wipeLog wipes a monitor's disk. From then on its peer must remain in the witness object, or no monitor could ever be
+// elected again. The peer must therefore be listed now, no delayed write may be in flight, and the object must not be
+// deleted.
 func (b *bucketChaos) wipeLog(m sharedMachine) func() {
 	time.Sleep(longestFault)
 	b.awaitHealthy()
@@ -236,7 +239,7 @@ func (b *bucketChaos) freezeSome(m sharedMachine) func() {
 	}
 }
 
-// injectLogFault makes a monitor's disk hang, be slow, or refuse writes.
+// injectLogFault makes a monitor's disk hang, slow down or reject writes.
 func (b *bucketChaos) injectLogFault(m sharedMachine) func() {
 	disk := b.logDisks[m.monitor]
 	if b.rng.IntN(3) == 0 {
@@ -267,9 +270,9 @@ func (b *bucketChaos) cutOneWay(m sharedMachine) func() {
 	return b.healMachines
 }
 
-// cutMonitors separates only the monitors. Each still reaches both nodes.
+// cutMonitors partitions only the monitors from each other. Each can still reach both nodes.
 func (b *bucketChaos) cutMonitors(m sharedMachine) func() {
-	b.logs.note("the link between the monitors is cut")
+	b.logs.note("the monitors are partitioned")
 	b.net.CutBoth(m.monitor, m.other().monitor)
 	return b.healMachines
 }
@@ -280,17 +283,17 @@ func (b *bucketChaos) loseSegments(sharedMachine) func() {
 		b.link(x, y, memnet.Link{Delay: time.Millisecond, Jitter: 50 * time.Millisecond, Loss: 0.3})
 	})
 	return func() {
-		b.logs.note("the link between the machines loses nothing")
+		b.logs.note("the link between the machines is no longer lossy")
 		b.lanLinks()
 	}
 }
 
-// cutFromStore cuts one machine off from the store, or only from its answers.
+// cutFromStore partitions m from the object store, or drops only the responses.
 func (b *bucketChaos) cutFromStore(m sharedMachine) func() {
 	if b.rng.IntN(2) == 0 {
 		b.cutBucket(m)
 	} else {
-		b.logs.note("no answer of the store arrives at machine " + m.name)
+		b.logs.note("object store responses are dropped for machine " + m.name)
 		b.net.Cut(bucketHost, m.monitor)
 	}
 	return b.healBucket
@@ -306,11 +309,11 @@ func (b *bucketChaos) lateWrites() fakebucket.Faults {
 	return fakebucket.Faults{WritesAfter: b.upTo(longestFault - time.Second)}
 }
 
-// setStore sets the faults of the store. Each request takes at least the delay of the run.
+// setStore sets the object store's faults, with a latency of at least b.delay.
 func (b *bucketChaos) setStore(f fakebucket.Faults) {
 	b.store = f
 	f.Delay = max(f.Delay, b.delay)
-	b.logs.note(fmt.Sprintf("the store has %+v", f))
+	b.logs.note(fmt.Sprintf("object store faults: %+v", f))
 	b.bucket.SetFaults(f)
 }
 
@@ -322,7 +325,8 @@ func (b *bucketChaos) deleteObject(sharedMachine) func() {
 	return func() {}
 }
 
-// removeAndAddBucket orders the removal of the bucket, and later its addition. Either may be refused, or be interrupted.
+// removeAndAddBucket requests the removal of the witness and later adds it back. Either request may be rejected or
+// interrupted.
 func (b *bucketChaos) removeAndAddBucket(m sharedMachine) func() {
 	b.adminAt(m.monitor, http.MethodDelete, wire.PathMonitors+"/"+bucketName, "")
 	return func() { b.adminAt(m.monitor, http.MethodPost, wire.PathMonitors, addBucketBody) }

@@ -27,19 +27,20 @@ import (
 )
 
 const (
-	// A run has bucketRounds times of faults. After each, the cluster must become well.
+	// A run consists of bucketRounds rounds of faults. The cluster must recover after each.
 	bucketRounds        = 2
 	bucketRoundDuration = 30 * time.Second
-	// longestFault bounds a fault, and the time by which a write to the bucket is late.
+	// longestFault bounds the duration of a fault and the delay of a late bucket write.
 	longestFault = 8 * time.Second
-	// bucketRecoveryTimeout bounds the time from the end of all faults until either machine could be lost again.
+	// bucketRecoveryTimeout bounds the time from the end of all faults until the cluster can again tolerate the loss of
+	// either machine.
 	bucketRecoveryTimeout = 30 * time.Second
 )
 
-// TestChaos_Witness causes random faults on two machines and their bucket, several at a time. Meanwhile clients use
-// both machines, and operators change the registry at both. The clients' history must be linearizable, an epoch must
-// have one primary, and no monitor may lose or contradict an event that one of them has shown. After the faults the
-// cluster must become well by itself. A run takes over a minute of virtual time.
+// TestChaos_Witness injects overlapping random faults into two machines and their bucket while clients and admin
+// requests use both machines. The client history must be linearizable, each epoch must have one primary, and no monitor
+// may lose or contradict an event that either has reported. The cluster must recover automatically. A run takes over a
+// minute of virtual time.
 func TestChaos_Witness(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
@@ -56,34 +57,35 @@ func TestChaos_Witness(t *testing.T) {
 		o.monitor = func(o *monitor.Options) { o.Bucket.Proxy = x.observer(machineOf(o.Name)) }
 		withCluster(t, o, func(_ *testing.T, c *cluster) {
 			x.cluster = c
-			// With rare changes, a monitor that was away often lacks nothing, and only heartbeats cause a take.
+			// When changes are rare, a returning monitor is often up to date, and only heartbeats trigger an acquire.
 			x.run([]time.Duration{700 * time.Millisecond, 7 * time.Second}[seed%4/3])
 		})
 	})
 }
 
-// bucketChaos is one run of such faults. The test's goroutine causes and ends all of them: see chaos_bucket_faults_test.go.
+// bucketChaos is one run of TestChaos_Witness. The test goroutine injects and heals all faults; see
+// chaos_bucket_faults_test.go.
 type bucketChaos struct {
 	*chaos
-	delay       time.Duration     // of a request to the store, while it has no fault
-	repairs     []repair          // of the present faults, the earliest first
-	keepsObject bool              // the object must not be deleted in this stretch
-	store       fakebucket.Faults // the last argument of setStore
-	isDown      map[string]bool   // the monitors that a fault has ended
+	delay       time.Duration     // object store latency in the absence of faults
+	repairs     []repair          // for the active faults, earliest first
+	keepsObject bool              // the object must not be deleted in this round
+	store       fakebucket.Faults // last argument to setStore
+	isDown      map[string]bool   // monitors stopped by a fault
 	faults      int
-	slowest     time.Duration // of the times until the cluster was well
+	slowest     time.Duration // longest recovery time
 
 	mu        sync.Mutex                       // guards the fields below
-	requests  chan bucketRequest               // gets a request while interrupt waits; set once
-	sent      map[requestKind]int              // counts the requests for the object
-	object    string                           // the path of the last of them
-	applied   map[string]requestKind           // the writes that the store has carried out, by nonce
-	events    map[uint64]registry.HistoryEvent // all that a monitor has shown, by id
-	ordered   int                              // counts the changes of the settings
-	confirmed []string                         // how the history describes those that were confirmed since the last check
+	requests  chan bucketRequest               // delivers requests to a waiting interrupt; set once
+	sent      map[requestKind]int              // number of requests for the witness object
+	object    string                           // path of the most recent request
+	applied   map[string]requestKind           // writes applied by the object store, by nonce
+	events    map[uint64]registry.HistoryEvent // every event reported by a monitor, by ID
+	ordered   int                              // number of settings changes requested
+	confirmed []string                         // history text of changes acknowledged since the last check
 }
 
-// requestKind says why a monitor sends a request for the object.
+// requestKind is the purpose of a request for the witness object.
 type requestKind string
 
 const (
@@ -92,17 +94,18 @@ const (
 	releaseWrite requestKind = "share"
 )
 
-// bucketRequest is a request for the object that is about to be sent.
+// bucketRequest is a request for the witness object that is about to be sent.
 type bucketRequest struct {
 	kind requestKind
 	from sharedMachine
 }
 
-// observer returns a function that sees each request of a machine to the store before it is sent. It names no proxy.
+// observer returns a proxy function that observes each of m's object store requests before it is sent. It never selects
+// a proxy.
 func (b *bucketChaos) observer(m sharedMachine) func(*http.Request) (*url.URL, error) {
 	return func(r *http.Request) (none *url.URL, err error) {
 		if !strings.HasPrefix(path.Base(r.URL.Path), bucketName+"-") {
-			return none, nil // It belongs to a test of the store.
+			return none, nil // Part of the object store self-test.
 		}
 		kind, err := kindOf(r)
 		b.mu.Lock()
@@ -113,7 +116,7 @@ func (b *bucketChaos) observer(m sharedMachine) func(*http.Request) (*url.URL, e
 		b.mu.Unlock()
 		select {
 		case requests <- bucketRequest{kind, m}:
-			time.Sleep(time.Microsecond) // A fault of the store is set before the request arrives.
+			time.Sleep(time.Microsecond) // Let interrupt set a fault before the request arrives.
 		default:
 		}
 		return none, err
@@ -140,19 +143,19 @@ func writeOf(o witness.Object) requestKind {
 	return releaseWrite
 }
 
-// noteObject returns the object in the store, and notes the write that has made it. The caller holds b.mu.
+// noteObject returns the stored witness object and records the write that produced it. The caller must hold b.mu.
 func (b *bucketChaos) noteObject() (o witness.Object) {
-	if b.requests != nil && json.Unmarshal(b.bucket.Objects()[b.object], &o) == nil { // Before that, b.cluster is not set.
+	if b.requests != nil && json.Unmarshal(b.bucket.Objects()[b.object], &o) == nil { // b.cluster is set before b.requests.
 		b.applied[o.Nonce] = writeOf(o)
 	}
 	return o
 }
 
-// run causes the faults and checks the results. changeInterval is the time between two orders at one monitor.
+// run injects the faults and checks the results. changeInterval is the interval between admin requests to each monitor.
 func (b *bucketChaos) run(changeInterval time.Duration) {
 	began := time.Now()
 	b.mu.Lock()
-	b.requests = make(chan bucketRequest) // A wait on a channel from outside the bubble would stop its clock.
+	b.requests = make(chan bucketRequest) // Blocking on a channel made outside the bubble would stop its clock.
 	b.mu.Unlock()
 	b.lanLinks()
 	b.setStore(fakebucket.Faults{})
@@ -180,11 +183,11 @@ func (b *bucketChaos) run(changeInterval time.Duration) {
 	b.checkStatuses()
 	b.checkHistory()
 	b.verify()
-	require.Zero(b.t, b.logs.count("quarantining the Raft log"), "no monitor has returned with an older log")
+	require.Zero(b.t, b.logs.count("quarantining the Raft log"), "no monitor restarted with a stale log")
 	b.report(time.Since(began))
 }
 
-// changeRegistry gives a setting a value that it never had, and notes whether the monitor has confirmed that.
+// changeRegistry changes a setting to a unique value and records whether the monitor acknowledged it.
 func (b *bucketChaos) changeRegistry(name string) {
 	b.mu.Lock()
 	b.ordered++
@@ -198,8 +201,8 @@ func (b *bucketChaos) changeRegistry(name string) {
 	}
 }
 
-// compareHistory returns a monitor's history, and compares it with all that were shown before. A monitor shows only
-// committed events, so an id must always stand for the same one.
+// compareHistory returns a monitor's history after checking it against all events seen so far. Monitors report only
+// committed events, so an ID must always identify the same event.
 func (b *bucketChaos) compareHistory(name string) []registry.HistoryEvent {
 	var h registry.History
 	a := b.http.sendWithin(time.Second, http.MethodGet, monitorAt(name)+"/v1/history", "")
@@ -210,14 +213,14 @@ func (b *bucketChaos) compareHistory(name string) []registry.HistoryEvent {
 	defer b.mu.Unlock()
 	for _, e := range h.Events {
 		if before, known := b.events[e.ID]; known && !reflect.DeepEqual(before, e) && !b.t.Failed() {
-			b.fail("the histories diverge: %s shows %+v, and before it was %+v", name, e, before)
+			b.fail("histories diverge: %s reports %+v, previously %+v", name, e, before)
 		}
 		b.events[e.ID] = e
 	}
 	return h.Events
 }
 
-// checkRegistry requires that both monitors have each event that was shown, and each change that was confirmed.
+// checkRegistry asserts that both monitors have every reported event and every acknowledged change.
 func (b *bucketChaos) checkRegistry() {
 	b.mu.Lock()
 	confirmed, latest := b.confirmed, uint64(0)
@@ -226,19 +229,20 @@ func (b *bucketChaos) checkRegistry() {
 		latest = max(latest, id)
 	}
 	b.mu.Unlock()
-	time.Sleep(time.Second) // The follower learns of the last commit.
+	time.Sleep(time.Second) // Let the follower learn of the last commit.
 	for _, name := range b.monitorNames() {
 		events := b.compareHistory(name)
 		require.NotEmpty(b.t, events, name)
 		require.GreaterOrEqual(b.t, events[len(events)-1].ID, latest, "%s has lost events", name)
 		for _, change := range confirmed {
 			isChange := func(e registry.HistoryEvent) bool { return strings.Contains(e.Detail, change) }
-			require.True(b.t, slices.ContainsFunc(events, isChange), "%s has lost a confirmed change: %s", name, change)
+			require.True(b.t, slices.ContainsFunc(events, isChange), "%s lost an acknowledged change: %s", name, change)
 		}
 	}
 }
 
-// awaitHealthy requires that the cluster becomes well in time. Its only help is to add a bucket that an order has removed.
+// awaitHealthy asserts that the cluster recovers in time. It intervenes only to add back a witness that an admin
+// request removed.
 func (b *bucketChaos) awaitHealthy() {
 	b.logs.note("all faults are over")
 	began := time.Now()
@@ -251,10 +255,10 @@ func (b *bucketChaos) awaitHealthy() {
 		time.Sleep(250 * time.Millisecond)
 	}
 	b.slowest = max(b.slowest, time.Since(began))
-	b.logs.note("the cluster is well")
+	b.logs.note("the cluster is healthy")
 }
 
-// unhealthyReason returns why the loss of a machine might stop the cluster now, or "".
+// unhealthyReason explains why the cluster might not survive the loss of a machine, or returns "".
 func (b *bucketChaos) unhealthyReason() string {
 	b.mu.Lock()
 	o := b.noteObject()
@@ -266,7 +270,7 @@ func (b *bucketChaos) unhealthyReason() string {
 	for _, name := range b.monitorNames() {
 		all := b.http.clusterAt(monitorAt(name)).Monitors
 		if len(all) != 3 || len(all[2].InSync) != 2 || slices.ContainsFunc(all, hasFault) || !b.ready(name) {
-			return fmt.Sprintf("%s is not ready, or shows trouble: %+v", name, all)
+			return fmt.Sprintf("%s is not ready or reports a fault: %+v", name, all)
 		}
 	}
 	if m := b.mapStatus(); !m.Serving || len(m.InSync) != 2 || !m.Failover.Possible {
@@ -275,7 +279,7 @@ func (b *bucketChaos) unhealthyReason() string {
 	return strings.Join(b.problems(), "\n")
 }
 
-// report logs what has happened in a run.
+// report logs the run's statistics.
 func (b *bucketChaos) report(took time.Duration) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -288,8 +292,8 @@ func (b *bucketChaos) report(took time.Duration) {
 		applied[kind]++
 	}
 	require.NotZero(b.t, kinds["config"], "the registry has never changed")
-	b.t.Logf("%.0f s, %d faults, %d takes (%d sent), %d shares (%d sent), %d failovers, %d switchovers, %d events, "+
-		"%d operations, %d new keys acknowledged, well after at most %.1f s",
+	b.t.Logf("%.0f s, %d faults, %d acquires (%d sent), %d releases (%d sent), %d failovers, %d switchovers, %d events, "+
+		"%d operations, %d new keys acknowledged, slowest recovery %.1f s",
 		took.Seconds(), b.faults, applied[acquireWrite], b.sent[acquireWrite], applied[releaseWrite], b.sent[releaseWrite],
 		kinds[registry.KindFailover], kinds[registry.KindSwitchover], len(b.events),
 		b.ledger.total()+b.ledger.shared.Len(), b.ledger.acknowledged(), b.slowest.Seconds())

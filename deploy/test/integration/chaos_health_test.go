@@ -16,9 +16,9 @@ import (
 	"understudy.example/pkg/testkit/testsize"
 )
 
-// TestChaos_GrayFailures causes faults with which every process goes on running, one after the other,
-// under load. The primary may change only if it could not serve its clients and another node
-// could, and then only once. Every second run has a virtual address.
+// TestChaos_GrayFailures injects a sequence of faults that leave every process running, under load. The primary may
+// change at most once per fault, and only if it could not serve its clients and another node could. Every second run
+// uses a VIP.
 func TestChaos_GrayFailures(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
@@ -43,15 +43,15 @@ func TestChaos_GrayFailures(t *testing.T) {
 	})
 }
 
-// healthChaos is one run of such faults.
+// healthChaos is one run of TestChaos_GrayFailures.
 type healthChaos struct {
 	*cluster
 	rng   *rand.Rand
-	syncs map[string]*atomic.Int64 // how long a sync takes at each node
+	syncs map[string]*atomic.Int64 // fsync latency per node
 }
 
-// impairment is a fault of some nodes for a time. It returns true if a primary among them may
-// not have served its clients.
+// impairment injects a temporary fault into nodes. It reports whether a primary among them may have been unable to
+// serve.
 type impairment func(x *healthChaos, nodes []string, lasts time.Duration) (severe bool)
 
 var impairments = []impairment{
@@ -72,15 +72,15 @@ func (h *healthChaos) impair() {
 	nodes := [][]string{{primary}, {primary}, {standby}, h.names()}[h.rng.IntN(4)]
 	severe := impairments[h.rng.IntN(len(impairments))](h, nodes, h.upTo(8*time.Second))
 	h.logs.note("the fault is over")
-	time.Sleep(3 * time.Second) // reports of it are still under way
+	time.Sleep(3 * time.Second) // reports of the fault are still in flight
 	h.waitHealthy()
 	if severe && len(nodes) == 1 && nodes[0] == primary {
 		epoch++
 	}
-	require.LessOrEqual(h.t, h.mapStatus().Epoch, epoch, "a needless change of the primary")
+	require.LessOrEqual(h.t, h.mapStatus().Epoch, epoch, "unnecessary primary change")
 }
 
-// during switches a fault on at each node, and off after a time.
+// during enables a fault on each node and disables it after lasts.
 func (h *healthChaos) during(what string, nodes []string, lasts time.Duration, turn func(name string, on bool)) {
 	h.logs.note(fmt.Sprintf("%v: %s, for %s", nodes, what, lasts))
 	for _, name := range nodes {
@@ -92,7 +92,7 @@ func (h *healthChaos) during(what string, nodes []string, lasts time.Duration, t
 	}
 }
 
-// stallMonitors throttles all monitors, as an overcommitted host does. That is no reason for a failover.
+// stallMonitors throttles all monitors, like an overcommitted host. This must not cause a failover.
 func (h *healthChaos) stallMonitors(_ []string, lasts time.Duration) bool {
 	stop := h.throttle(h.monitorNames(), 210*time.Millisecond+h.upTo(2*time.Second), 100*time.Millisecond+h.upTo(time.Second))
 	time.Sleep(lasts)
@@ -102,7 +102,7 @@ func (h *healthChaos) stallMonitors(_ []string, lasts time.Duration) bool {
 
 func (h *healthChaos) filter(nodes []string, lasts time.Duration) bool {
 	h.during("no new connections", nodes, lasts, h.net.Filter)
-	return lasts >= 3*time.Second // three questions
+	return lasts >= 3*time.Second // three probes
 }
 
 func (h *healthChaos) fill(nodes []string, lasts time.Duration) bool {
@@ -124,7 +124,7 @@ func (h *healthChaos) slowDown(nodes []string, lasts time.Duration) bool {
 			h.syncs[name].Store(int64(each))
 		}
 	})
-	return each >= time.Second // a batch that begins a segment takes two
+	return each >= time.Second // the first batch of a segment needs two fsyncs
 }
 
 func (h *healthChaos) forget(nodes []string, _ time.Duration) bool {
@@ -168,7 +168,7 @@ func (h *healthChaos) dropAtPort(nodes []string, lasts time.Duration) bool {
 			h.net.OpenPorts(name)
 		}
 	})
-	return lasts >= 2*time.Second // from the first to the last of three questions
+	return lasts >= 2*time.Second // from the first to the last of three probes
 }
 
 func (h *healthChaos) hangMonitorDisk(_ []string, lasts time.Duration) bool {
@@ -186,7 +186,7 @@ func (h *healthChaos) failMonitorDisk(_ []string, lasts time.Duration) bool {
 	return false
 }
 
-// pullCable takes the carrier from the interface of the virtual address, if there is one.
+// pullCable drops the carrier on the VIP's interface, if the cluster has a VIP.
 func (h *healthChaos) pullCable(nodes []string, lasts time.Duration) bool {
 	if h.lan == nil {
 		return false
@@ -194,5 +194,5 @@ func (h *healthChaos) pullCable(nodes []string, lasts time.Duration) bool {
 	h.during("no carrier", nodes, lasts, func(name string, on bool) {
 		vipCluster{h.cluster, h.lan}.setFault(name, map[bool]addressFault{true: noCarrier}[on])
 	})
-	return lasts >= 2750*time.Millisecond // three seconds, less the time until the repair is reported
+	return lasts >= 2750*time.Millisecond // three seconds, minus the delay in reporting the recovery
 }

@@ -10,23 +10,23 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// allocateOperation is what a disk without room cannot do.
+// allocateOperation is the disk operation that fails when the disk is full.
 const allocateOperation = "journal prepare"
 
-// sendRandomAdminRequest gives an order, or asks, whatever becomes of it.
+// sendRandomAdminRequest sends a random admin request or query and ignores the result.
 func (c *chaos) sendRandomAdminRequest() {
 	method, path, body := c.anyAdminRequest()
 	c.adminAt(c.anyMonitor(), method, path, body)
 }
 
-// adminAt gives an order in the background.
+// adminAt sends an admin request in the background.
 func (c *chaos) adminAt(name, method, path, body string) {
-	c.logs.note("an operator orders " + path + " " + body)
+	c.logs.note("admin request: " + path + " " + body)
 	c.background.Go(func() { c.http.send(method, monitorAt(name)+path, body) })
 }
 
 func (c *chaos) anyAdminRequest() (method, path, body string) {
-	on := c.rng.IntN(3) == 0 // more often off: what is out does not matter any more
+	on := c.rng.IntN(3) == 0 // biased toward off, since an excluded node exercises nothing
 	switch c.rng.IntN(9) {
 	case 0:
 		return http.MethodPatch, "/v1/config", fmt.Sprintf(`{"paused":%t}`, on)
@@ -50,11 +50,11 @@ func (c *chaos) anyAdminRequest() (method, path, body string) {
 
 func (c *chaos) oneOf(of ...string) string { return of[c.rng.IntN(len(of))] }
 
-// injectDiskFault leaves a disk no room, or has it not answer for a while.
+// injectDiskFault fills a node's disk or stalls it temporarily.
 func (c *chaos) injectDiskFault(name string) {
 	d := c.nodes[name].disk
 	if c.rng.IntN(2) == 0 {
-		c.logs.note(name + " has no room")
+		c.logs.note(name + " has a full disk")
 		d.FailAlways(allocateOperation, syscall.ENOSPC)
 		return
 	}
@@ -67,12 +67,12 @@ func (c *chaos) injectDiskFault(name string) {
 	})
 }
 
-// restart starts a node anew, quicker than it is missed or not, with another
-// priority. It may be told to stop first.
+// restart restarts a node with a new priority, possibly before it is detected as dead. It may begin a graceful shutdown
+// first.
 func (c *chaos) restart(name string) {
 	if c.nodes[name].running() {
 		if c.rng.IntN(2) == 0 {
-			c.logs.note(name + " is told to stop")
+			c.logs.note(name + " is shutting down")
 			c.nodes[name].cancel()
 			time.Sleep(time.Duration(c.rng.Int64N(int64(400 * time.Millisecond))))
 		}
@@ -82,8 +82,7 @@ func (c *chaos) restart(name string) {
 	c.revive(name)
 }
 
-// changeMonitors removes a monitor and adds it again, or has one lose its disk while
-// all others are voters.
+// changeMonitors removes or re-adds a monitor, or wipes a monitor's disk while all others are voters.
 func (c *chaos) changeMonitors() {
 	name := c.anyMonitor()
 	switch {
@@ -104,8 +103,8 @@ func (c *chaos) addMonitor(name string) {
 	c.adminAt(c.anyMonitor(), http.MethodPost, wire.PathMonitors, c.addMonitorBody(name))
 }
 
-// readdMonitors waits until all monitors are voters, those again that were removed.
-// One of these may say for a moment that it is ready.
+// readdMonitors re-adds any removed monitors and waits until all are voters. A removed monitor may briefly still report
+// that it is ready.
 func (c *chaos) readdMonitors() {
 	c.t.Helper()
 	for _, name := range c.monitorNames() {
@@ -127,8 +126,8 @@ func (c *cluster) addMonitorBody(name string) string {
 	return fmt.Sprintf(`{"name":%q,"address":%q}`, name, c.http.advertised(monitorAt(name)))
 }
 
-// changeUnderReads changes the primary while every node is read from all the time:
-// some questions reach the new one before it serves.
+// changeUnderReads changes the primary while reading continuously from every node, so that some reads reach the new
+// primary before it serves.
 func (c *chaos) changeUnderReads() {
 	for _, name := range c.names() {
 		c.background.Go(func() {
@@ -141,8 +140,8 @@ func (c *chaos) changeUnderReads() {
 	c.http.send(http.MethodPost, monitorAt(c.anyMonitor())+c.oneOf("/v1/switchover", "/v1/failover"), "{}")
 }
 
-// waitReplacementsKnown waits until no node knows another by a data directory that was wiped. An adoption would miss
-// that directory, and need force.
+// waitReplacementsKnown waits until no node identifies a peer by a wiped data directory. Otherwise a rebuild would find
+// that directory missing and require force.
 func (c *chaos) waitReplacementsKnown() {
 	c.t.Helper()
 	c.eventually("the nodes know each other's data directories", func() bool {
@@ -161,8 +160,7 @@ func (c *chaos) waitReplacementsKnown() {
 	})
 }
 
-// rebuildFromPrimary rebuilds a lost registry from the nodes. All are there, so that
-// nothing has to be forced.
+// rebuildFromPrimary rebuilds a lost registry from the nodes. All of them are running, so force is not needed.
 func (c *chaos) rebuildFromPrimary() {
 	c.t.Helper()
 	c.eventually("the registry is rebuilt", func() bool {
@@ -175,10 +173,10 @@ func (c *chaos) rebuildFromPrimary() {
 	})
 }
 
-// resetAdminState ends whatever operators have begun.
+// resetAdminState reverts the effects of the random admin requests.
 func (c *chaos) resetAdminState() {
 	c.t.Helper()
-	c.eventually("orders are taken", func() bool {
+	c.eventually("admin requests are accepted", func() bool {
 		ok := c.admin(http.MethodPatch, "/v1/config", fmt.Sprintf(`{"paused":false,"min_copies":1,"topology":%q}`, c.topology)).code() == ""
 		for _, n := range c.http.cluster().Nodes {
 			if n.Maintenance && !n.Removed {
@@ -189,7 +187,7 @@ func (c *chaos) resetAdminState() {
 	})
 }
 
-// rejoin has who was removed for good join anew, with an empty disk.
+// rejoin restarts each permanently removed node with an empty disk so that it joins again.
 func (c *chaos) rejoin() {
 	c.t.Helper()
 	for _, name := range c.names() {
@@ -198,25 +196,24 @@ func (c *chaos) rejoin() {
 			continue
 		}
 		if known {
-			c.eventually(name+" is out", func() bool {
+			c.eventually(name+" has left the map", func() bool {
 				g := c.mapStatus()
 				return g.Version > 0 && !slices.Contains(slices.Concat(g.Members, g.InSync, []string{g.Primary}), name)
 			})
 		}
 		c.crash(name)
-		for host, s := range c.extraNodes { // the cluster may know the node by its copy
+		for host, s := range c.extraNodes { // the node may be registered through its clone
 			if s.of == name && s.running() {
 				c.crashExtraNode(host)
 			}
 		}
-		c.eventually(name+" is forgotten, or has joined anew", func() bool { entry, known := c.entry(name); return !known || !entry.Removed })
+		c.eventually(name+" is unregistered or has rejoined", func() bool { entry, known := c.entry(name); return !known || !entry.Removed })
 		c.wipe(name)
 		c.start(name)
 	}
 }
 
-// entry returns a node as the leading monitor shows it. A cluster that is not shown
-// has to be asked for again.
+// entry returns a node's status according to the leader, retrying until there is a leader.
 func (c *chaos) entry(name string) (n wire.NodeStatus, known bool) {
 	c.t.Helper()
 	var view wire.Cluster

@@ -22,19 +22,17 @@ import (
 )
 
 const (
-	// runsVariable is the number of seeds that each random test tries; the default is two at the full
-	// size. It selects the full size, runs each fault case in every topology, and each prediction in
-	// every variant.
+	// runsVariable sets the number of seeds per randomized test; the default is two at full size. Setting it also
+	// selects the full size, runs each fault case in every topology, and runs each prediction in every variant.
 	runsVariable = "UNDERSTUDY_CHAOS_RUNS"
-	// fromVariable, set to a number, is the first of them.
+	// fromVariable sets the first seed.
 	fromVariable = "UNDERSTUDY_CHAOS_FROM"
 )
 
-// TestChaos does all kinds of harm at random moments, under load, and checks
-// what is left when it is over: nothing that was acknowledged is lost, nothing
-// that was refused is there, and the cluster is whole again. Now and then the harm
-// is undone, and then nothing may be slow any more, whatever came before. Every third
-// run has a follower, which is harmed like any node.
+// TestChaos injects all kinds of faults at random under load, and then checks that no acknowledged write was lost, no
+// rejected write was applied, and the cluster has fully recovered. The faults are healed periodically, after which all
+// requests must be fast again. Every third run has an asynchronous standby, which is subject to the same faults as
+// other nodes.
 func TestChaos(t *testing.T) {
 	t.Parallel()
 	forSeeds(t, 4, func(t *testing.T, seed uint64, o clusterOptions) {
@@ -49,8 +47,8 @@ func TestChaos(t *testing.T) {
 	})
 }
 
-// shapes are the clusters that the seeds take in turn: 2, 3, 5 and 9 nodes, with and
-// without spares, one monitor or three.
+// shapes returns the cluster layouts that the seeds cycle through: 2, 3, 5 and 9 nodes, with and without spares, and
+// one or three monitors.
 func shapes() []clusterOptions {
 	return []clusterOptions{
 		twoNodes(),
@@ -64,8 +62,8 @@ func shapes() []clusterOptions {
 	}
 }
 
-// forSeeds tries seeds beside each other. By default it begins with the seed first, so
-// that the tests take different shapes.
+// forSeeds runs try for several seeds in parallel. By default it starts at seed first, so that different tests cover
+// different layouts.
 func forSeeds(t *testing.T, first int, try func(t *testing.T, seed uint64, o clusterOptions)) {
 	all := shapes()
 	from, runs := first, testsize.Choose(1, 2)
@@ -87,36 +85,35 @@ func forSeeds(t *testing.T, first int, try func(t *testing.T, seed uint64, o clu
 	}
 }
 
-// chaosReplaceAfter is so short that spares step in all the time.
+// chaosReplaceAfter is short enough that spares replace members frequently.
 const chaosReplaceAfter = protocol.Duration(1500 * time.Millisecond)
 
-// A run does harm for a while, undoes it, and begins again.
+// Each round injects faults for chaosRoundDuration and then heals them.
 const (
 	chaosRounds        = 2
 	chaosRoundDuration = 4 * time.Second
 )
 
-// chaos is one run of random harm.
+// chaos is one run of random fault injection.
 type chaos struct {
 	*cluster
 	rng *rand.Rand
-	// victim is the one node whose disk may be lost, once: two lost disks may
-	// hold the only copies.
+	// victim is the only node that may lose its disk, and only once, because two disks could hold the only replicas.
 	victim string
-	// monitorsLeave tells that monitors are removed in this run. Else they lose their
-	// disks: both together may leave no majority.
+	// monitorsLeave selects whether this run removes monitors or wipes their disks. Doing both could destroy the
+	// quorum.
 	monitorsLeave     bool
-	topology          string         // that the run began with
-	priorities        map[string]int // of nodes that were given one
-	background        sync.WaitGroup // orders, and what ends by itself
-	late              [][2]string    // links whose last bytes may be under way for seconds
+	topology          string         // initial topology
+	priorities        map[string]int // overrides, by node
+	background        sync.WaitGroup // admin requests and self-healing faults
+	late              [][2]string    // links whose data may stay in flight for seconds
 	pollers           *pollers
 	observers         []*clusterObserver
 	recoveries        int
-	fresh             int                 // hosts that were taken beside the first
-	full              bool                // all disks
-	backup            *memdisk.Disk       // of the victim's disk
-	abandonedTimeouts []protocol.Duration // holds that were ordered too late
+	fresh             int                 // number of additional hosts allocated
+	full              bool                // all disks are full
+	backup            *memdisk.Disk       // copy of the victim's disk
+	abandonedTimeouts []protocol.Duration // request timeouts set by abandoned admin requests
 }
 
 func newChaos(c *cluster, seed uint64) *chaos {
@@ -164,10 +161,10 @@ func (c *chaos) run() {
 		l.stop()
 	}
 	c.pollers.stop()
-	c.background.Wait() // reads at a follower take long
+	c.background.Wait() // reads on an asynchronous standby are slow
 	c.waitHealthy()
 	if c.nodes[far] != nil {
-		c.waitFollowing(far) // The page names a follower that is far behind.
+		c.waitFollowing(far) // The web UI reports an asynchronous standby that lags far behind.
 	}
 	c.checkWebUIsHealthy()
 	c.checkObservers()
@@ -179,10 +176,10 @@ func (c *chaos) run() {
 	}
 }
 
-// checkAsyncStandby requires that the follower gets all that the primary has, and was never in sync.
+// checkAsyncStandby asserts that the asynchronous standby catches up with the primary and was never in sync.
 func (c *chaos) checkAsyncStandby() {
-	c.links(memnet.Link{}) // Over the follower's link, the read of a large map would time out.
-	c.eventually("the follower's copy is the primary's", func() bool {
+	c.links(memnet.Link{}) // Reading a large map over the slow link would time out.
+	c.eventually("the asynchronous standby matches the primary", func() bool {
 		want, err := c.http.replica(c.mapStatus().Primary)
 		have, errFar := c.http.replica(far)
 		return err == nil && errFar == nil && reflect.DeepEqual(want, have)
@@ -215,7 +212,7 @@ func (c *chaos) injectFault() {
 	case 6, 7:
 		c.injectLinkFault()
 	case 8:
-		c.logs.note("all links are mended")
+		c.logs.note("all links are healed")
 		c.net.HealAll()
 		c.lanLinks()
 	case 9:
@@ -223,7 +220,7 @@ func (c *chaos) injectFault() {
 	case 10:
 		c.loseDisk()
 	case 11:
-		c.logs.note("everybody is revived")
+		c.logs.note("all nodes are revived")
 		for _, name := range c.names() {
 			c.revive(name)
 		}
@@ -237,24 +234,24 @@ func (c *chaos) injectFault() {
 		c.changeMonitors()
 	case 18, 19, 20:
 		c.injectEnvironmentFault()
-	case 21, 22: // let it be
+	case 21, 22: // no fault
 	}
 }
 
-// powerCut is powerOff with a disk that has lost what was not synced.
+// powerCut is like powerOff, but the disk also loses unsynced data.
 func (c *cluster) powerCut(name string, rng *rand.Rand) {
-	c.logs.note(name + " and its disk lose their power")
+	c.logs.note(name + " loses power and unsynced data")
 	c.net.PowerOff(c.http.host(name))
 	n := c.nodes[name]
 	n.mem = n.mem.PowerLoss(rng)
-	_ = n.stop() // how a crash ends does not matter
+	_ = n.stop() // the exit error of a crash is irrelevant
 	n.disk = memdisk.NewFaulty(n.mem)
 }
 
 func (c *chaos) powerCut(name string) { c.cluster.powerCut(name, c.rng) }
 
 func (c *chaos) injectLinkFault() {
-	hosts := c.hosts()[:len(c.hosts())-1] // not the clients'
+	hosts := c.hosts()[:len(c.hosts())-1] // exclude the client host
 	a, b := hosts[c.rng.IntN(len(hosts))], hosts[c.rng.IntN(len(hosts))]
 	switch c.rng.IntN(5) {
 	case 0:
@@ -299,7 +296,7 @@ func (c *chaos) injectMonitorFault() {
 	}
 }
 
-// loseDisk gives the victim an empty disk.
+// loseDisk wipes the victim's disk.
 func (c *chaos) loseDisk() {
 	if name := c.crashVictim(); name != "" {
 		c.logs.note(name + " loses its disk")
@@ -308,9 +305,8 @@ func (c *chaos) loseDisk() {
 	}
 }
 
-// crashVictim ends the victim's process and returns its name, if another replica is in
-// sync while it is dead: then nobody can have acknowledged anything that is only there.
-// Else it returns "".
+// crashVictim crashes the victim and returns its name if another replica is in sync while it is down, which guarantees
+// that no acknowledged write exists only on the victim. Otherwise it returns "".
 func (c *chaos) crashVictim() string {
 	name := c.victim
 	if name == "" || c.leader() == "" {
@@ -319,16 +315,16 @@ func (c *chaos) crashVictim() string {
 	if c.nodes[name].running() {
 		c.crash(name)
 	}
-	time.Sleep(time.Second) // a wish of its own may be under way, for a set of itself alone
+	time.Sleep(time.Second) // its request to shrink the in-sync set to itself may be in flight
 	if g := c.mapStatus(); slices.ContainsFunc(g.InSync, func(other string) bool { return other != name }) {
 		return name
 	}
 	return ""
 }
 
-// repair undoes all harm.
+// repair heals all faults.
 func (c *chaos) repair() {
-	c.logs.note("the harm is over")
+	c.logs.note("all faults are healed")
 	c.net.HealAll()
 	c.lanLinks()
 	for _, pair := range c.late {
@@ -348,7 +344,7 @@ func (c *chaos) repair() {
 	}
 	for _, name := range c.names() {
 		for _, operation := range append(diskOperations, allocateOperation) {
-			c.nodes[name].disk.Heal(operation) // what has not failed yet does not
+			c.nodes[name].disk.Heal(operation) // cancel faults that have not fired yet
 		}
 		c.revive(name)
 	}

@@ -18,11 +18,10 @@ import (
 	"understudy.example/pkg/testkit/memnet"
 )
 
-// faultsVariable, set to names of worlds separated by commas, has the random harm draw
-// these alone.
+// faultsVariable restricts the environment faults to a comma-separated list of names.
 const faultsVariable = "UNDERSTUDY_CHAOS_WORLDS"
 
-// environmentFault is a fault of real machines that is more than a crash or a cut.
+// environmentFault is a real-world fault that goes beyond a crash or a partition.
 type environmentFault struct {
 	name string
 	hit  func(*chaos)
@@ -57,14 +56,14 @@ func (c *chaos) injectEnvironmentFault() {
 	drawn[c.rng.IntN(len(drawn))].hit(c)
 }
 
-// freshHost returns a host that was never used.
+// freshHost returns an unused host name.
 func (c *chaos) freshHost() string {
 	c.fresh++
 	return fmt.Sprint("host", c.fresh)
 }
 
-// cloneDirectory starts a second process on a copy of a node's directory, and maybe ends
-// the primary a little later. If there is a copy, its process ends or starts anew.
+// cloneDirectory starts a second process on a clone of a node's data directory, and sometimes crashes the primary
+// shortly afterwards. If a clone already exists, it crashes or restarts that process instead.
 func (c *chaos) cloneDirectory() {
 	for host, s := range c.extraNodes {
 		if s.running() {
@@ -84,8 +83,7 @@ func (c *chaos) cloneDirectory() {
 	}
 }
 
-// moveNode has a node return on another host. Its old directory stays where it was, and
-// the old host may boot again.
+// moveNode restarts a node on another host. The old host keeps its data directory and may boot again.
 func (c *chaos) moveNode() {
 	if len(c.extraNodes) > 0 {
 		c.cloneDirectory()
@@ -99,13 +97,13 @@ func (c *chaos) moveNode() {
 	c.start(name)
 }
 
-// alterVictimDirectory changes the victim's directory while the victim is down, alone or with all other
-// nodes. The monitors have heard that more was committed than what is left holds.
+// alterVictimDirectory modifies the victim's data directory while the victim, and possibly every other node, is down.
+// The change is applied only if the monitors have seen a commit position beyond the end of the remaining journal.
 func (c *chaos) alterVictimDirectory(what string, change func(mem *memdisk.Disk) *memdisk.Disk) {
 	c.net.HealAll()
 	c.lanLinks()
 	heard := c.committed()
-	time.Sleep(200 * time.Millisecond) // it is in a heartbeat
+	time.Sleep(200 * time.Millisecond) // wait for a heartbeat to report it
 	if c.victim != "" && c.leader() != "" && c.rng.IntN(2) == 0 {
 		for _, name := range c.names() {
 			if c.nodes[name].running() {
@@ -128,8 +126,7 @@ func (c *chaos) alterVictimDirectory(what string, change func(mem *memdisk.Disk)
 	time.Sleep(2 * time.Second)
 }
 
-// committed returns the highest committed position that a node names which the leading
-// monitor hears.
+// committed returns the highest commit position among the nodes that are sending heartbeats to the leader.
 func (c *chaos) committed() (highest protocol.Position) {
 	for _, n := range c.http.cluster().Nodes {
 		hb, err := c.http.heartbeat(n.Name)
@@ -140,8 +137,8 @@ func (c *chaos) committed() (highest protocol.Position) {
 	return highest
 }
 
-// journalEnd returns where the journal in a directory ends, as a process on a copy of it says
-// that reaches no other; zero if none starts on it.
+// journalEnd returns the end position of the journal on mem, as reported by an isolated process started on a clone. It
+// returns zero if the process fails to start.
 func (c *chaos) journalEnd(mem *memdisk.Disk) (end protocol.Position) {
 	host := c.freshHost()
 	for _, other := range c.hosts() {
@@ -159,8 +156,7 @@ func (c *chaos) journalEnd(mem *memdisk.Disk) (end protocol.Position) {
 	return end
 }
 
-// restoreBackup has the victim return from a backup, in the place of its directory or on
-// another host.
+// restoreBackup restarts the victim from a disk backup, either in place or on another host.
 func (c *chaos) restoreBackup() {
 	name := c.victim
 	if name == "" || c.rng.IntN(2) == 0 {
@@ -208,7 +204,7 @@ func (c *chaos) corruptRunning() {
 	if name == "" {
 		return
 	}
-	c.restart(name) // It may still run with the default scrub interval.
+	c.restart(name) // It may still be using the default scrub interval.
 	c.repair()
 	c.waitHealthy()
 	c.logs.note(name + " has a corrupt disk")
@@ -217,7 +213,7 @@ func (c *chaos) corruptRunning() {
 	c.eventually("the repair is complete", func() bool { return len(c.repairsAndFailures()) == 0 })
 }
 
-// corruptStopped has the victim return with a corrupt file, alone or with all other nodes.
+// corruptStopped restarts the victim, and possibly every other node, after corrupting one of the victim's files.
 func (c *chaos) corruptStopped() {
 	c.alterVictimDirectory("returns with a corrupt file", func(mem *memdisk.Disk) *memdisk.Disk {
 		c.corruptFile(mem)
@@ -225,11 +221,11 @@ func (c *chaos) corruptStopped() {
 	})
 }
 
-// diskOperations are those of a node's disk that may fail once.
+// diskOperations lists the node disk operations that failOnce can fail.
 var diskOperations = []string{"datadir", "journal sync", "journal segment write", "journal prepare", "journal trim", "journal snapshot", "journal install", "journal open", "disk probe"}
 
-// failOnce has an operation of the victim's disk fail, at its next start or soon after. It does
-// not fail once the victim has the only copy.
+// failOnce makes one disk operation fail on the victim, during or soon after its next start. The fault is canceled if
+// the victim becomes the only replica.
 func (c *chaos) failOnce() {
 	name := c.crashVictim()
 	if name == "" {
@@ -241,7 +237,7 @@ func (c *chaos) failOnce() {
 	disk.Fail(operation, 1+c.rng.IntN(5), syscall.EIO)
 	c.start(name)
 	c.background.Go(func() {
-		for began := time.Now(); time.Since(began) < chaosRoundDuration; { // it is healed after all harm
+		for began := time.Now(); time.Since(began) < chaosRoundDuration; { // repair heals it at the end of the round
 			if hb, err := c.http.heartbeat(name); err == nil && len(hb.Maps) > 0 && hb.Maps[0].State == protocol.StatePrimaryAlone {
 				disk.Heal(operation)
 				return
@@ -251,7 +247,7 @@ func (c *chaos) failOnce() {
 	})
 }
 
-// fillOrEmptyDisks leaves all disks without room, or gives them room again.
+// fillOrEmptyDisks toggles all disks between full and not full.
 func (c *chaos) fillOrEmptyDisks() {
 	c.full = !c.full
 	if c.full {
@@ -261,24 +257,24 @@ func (c *chaos) fillOrEmptyDisks() {
 	}
 }
 
-// turnReadOnly has the disk of a node refuse all writes, until the harm is over.
+// turnReadOnly makes a node's disk read-only until the end of the round.
 func (c *chaos) turnReadOnly() { c.makeReadOnly(c.anyNode()) }
 
-// failMonitorLog has a monitor's log refuse all writes, until the monitor restarts or the harm is over.
+// failMonitorLog makes a monitor's Raft log read-only until the monitor restarts or the round ends.
 func (c *chaos) failMonitorLog() {
 	name := c.anyMonitor()
 	c.logs.note("the log of " + name + " turns read-only")
 	c.logDisks[name].readOnly.Store(true)
 }
 
-// forgetRegistry has a monitor return with its identity, and without its log or with an
-// older one. All others are voters meanwhile.
+// forgetRegistry restarts a monitor with its identity intact but its Raft log missing or outdated. It requires all
+// other monitors to be voters.
 func (c *chaos) forgetRegistry() {
 	name := c.anyMonitor()
 	if len(c.monitors) == 1 || c.monitorsLeave || slices.ContainsFunc(c.monitorNames(), func(n string) bool { return !c.ready(n) }) {
 		return
 	}
-	time.Sleep(3 * time.Second) // they tell each other what they hold
+	time.Sleep(3 * time.Second) // let the monitors exchange their log positions
 	c.crashMonitorOf(name)
 	_, err := os.Stat(c.monitorDir(name) + ".copy")
 	switch {
@@ -292,7 +288,7 @@ func (c *chaos) forgetRegistry() {
 	c.startMonitorOf(name)
 }
 
-// moveMonitor has one of several monitors return at another address.
+// moveMonitor restarts one of several monitors at a new address.
 func (c *chaos) moveMonitor() {
 	if name := c.anyMonitor(); len(c.monitors) > 1 && c.ready(name) {
 		c.crashMonitorOf(name)
@@ -301,8 +297,7 @@ func (c *chaos) moveMonitor() {
 	}
 }
 
-// moveMonitors has all monitors return at other addresses, and restarts the nodes with
-// these, one after the other.
+// moveMonitors restarts all monitors at new addresses, and then restarts the nodes one by one with those addresses.
 func (c *chaos) moveMonitors() {
 	for _, name := range c.monitorNames() {
 		c.crashMonitorOf(name)
@@ -321,41 +316,40 @@ func (c *chaos) injectDNSFault() {
 	c.net.SetResolver([]memnet.Resolver{memnet.ResolverResponds, memnet.ResolverFails, memnet.ResolverSilent}[c.rng.IntN(3)])
 }
 
-// sendLateAdminRequest has a monitor hang when an operator gives it an order, until the operator has
-// given up.
+// sendLateAdminRequest freezes a monitor as an admin request is sent to it, until the sender has timed out.
 func (c *chaos) sendLateAdminRequest() {
 	name := c.anyMonitor()
 	if !c.monitors[name].running() {
 		return
 	}
-	hold := time.Minute + time.Duration(len(c.abandonedTimeouts))*time.Second // which no other order sets
+	hold := time.Minute + time.Duration(len(c.abandonedTimeouts))*time.Second // unique to this request
 	c.abandonedTimeouts = append(c.abandonedTimeouts, protocol.Duration(hold))
 	a := c.http.adminWithHang(func() { c.freeze(name) }, http.MethodPatch, monitorAt(name)+"/v1/config", fmt.Sprintf(`{"hold":%q}`, hold))
 	require.Equal(c.t, noResponse, a.code())
 	c.unfreeze(name)
 }
 
-// checkNoLateAdminRequest requires that no order is in force whose sender gave up first.
+// checkNoLateAdminRequest asserts that no admin request took effect after its sender timed out.
 func (c *chaos) checkNoLateAdminRequest() {
 	c.t.Helper()
 	if hold := c.http.cluster().Settings.Hold; slices.Contains(c.abandonedTimeouts, hold) {
-		c.fail("an order is in force that its sender gave up: a hold of %s", time.Duration(hold))
+		c.fail("abandoned admin request took effect: request timeout %s", time.Duration(hold))
 	}
 }
 
-// removeClones leaves each node one directory. A copy may be the one that counts by now: so
-// the map has to do without either before both are ended.
+// removeClones leaves each node with one data directory. The clone may have become the authoritative one, so the map
+// must stop depending on both directories before they are removed.
 func (c *chaos) removeClones() {
 	c.t.Helper()
 	c.resetAdminState()
 	for host, s := range c.extraNodes {
 		for try := 0; !c.mapStatus().Serving; try++ {
-			require.Less(c.t, try, 9, "no directory of %s ends this: %+v", s.of, c.http.cluster())
+			require.Less(c.t, try, 9, "no data directory of %s restores service: %+v", s.of, c.http.cluster())
 			c.runOneOf(s, host, try%3)
 			time.Sleep(3 * time.Second)
 		}
-		c.rejoin() // others may be needed
-		c.eventually("the map does without both directories of "+s.of, func() bool {
+		c.rejoin() // the map may need the other nodes
+		c.eventually("the map no longer needs either data directory of "+s.of, func() bool {
 			c.admin(http.MethodPut, "/v1/nodes/"+s.of+"/maintenance", `{"on":true}`)
 			if c.isNode(s) {
 				c.admin(http.MethodDelete, "/v1/nodes/"+s.name+"?force=true", "")
@@ -365,11 +359,11 @@ func (c *chaos) removeClones() {
 			return g.Serving && !slices.Contains(g.InSync, s.of) && !slices.Contains(g.InSync, s.name)
 		})
 		c.removeExtraNode(host)
-		c.eventually(s.name+" is forgotten", func() bool {
+		c.eventually(s.name+" is unregistered", func() bool {
 			if !c.isNode(s) {
 				return true
 			}
-			c.admin(http.MethodDelete, "/v1/nodes/"+s.name+"?force=true", "") // it may have joined a moment ago
+			c.admin(http.MethodDelete, "/v1/nodes/"+s.name+"?force=true", "") // it may have just joined
 			return false
 		})
 		c.crash(s.of)
@@ -379,15 +373,15 @@ func (c *chaos) removeClones() {
 	c.resetAdminState()
 }
 
-// isNode tells whether a copy is registered as a node of its own: where the original has
-// another directory by now, and the copy another name.
+// isNode reports whether a clone is registered as a separate node. That happens if the clone has a different name and
+// the original has since changed its data directory.
 func (c *chaos) isNode(s *extraNode) bool {
 	_, known := c.entry(s.name)
 	return known && s.name != s.of
 }
 
-// runOneOf has a node run on both of its directories, or on one of them alone: while
-// both run, the one that is registered may keep the one that counts out.
+// runOneOf runs a node on both of its data directories or on just one. While both run, the registered one may lock out
+// the one that has the authoritative data.
 func (c *chaos) runOneOf(s *extraNode, host string, which int) {
 	const original, copied = 1, 2
 	switch {

@@ -18,19 +18,19 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// client sends the tests' own requests from a host of its own.
+// client sends the test's requests from a dedicated host.
 type client struct {
 	http     *http.Client
 	monitors []string // addresses
-	// aliases has the addresses that processes advertise, by those at which they listen. It is set before they start.
+	// aliases maps listen addresses to advertised addresses. It is set before the processes start.
 	aliases map[string]string
 
 	mu      sync.Mutex
-	hosts   map[string]string // where a name runs, if not on the host of that name
-	pending map[*pending]bool // the requests that are not answered yet
+	hosts   map[string]string // host of each process, if it differs from the process name
+	pending map[*pending]bool // requests awaiting a response
 }
 
-// pending is a request that is under way.
+// pending is an in-flight request.
 type pending struct {
 	method, url string
 	began       time.Time
@@ -45,15 +45,14 @@ func newClient(dial secure.Dial) *client {
 
 func (c *client) close() { c.http.CloseIdleConnections() }
 
-// host returns the host that a node or a monitor runs on.
+// host returns the host on which a node or monitor runs.
 func (c *client) host(name string) string {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return cmp.Or(c.hosts[name], name)
 }
 
-// move notes where a name runs from now on. The machine that it ran on may be off: what was
-// sent there need not be answered.
+// move records that name now runs on host. It forgets requests pending at the previous host, which may be powered off.
 func (c *client) move(name, host string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -61,26 +60,26 @@ func (c *client) move(name, host string) {
 	maps.DeleteFunc(c.pending, func(p *pending, _ bool) bool { return strings.HasPrefix(p.url, name+":") })
 }
 
-// hasMoved reports whether move was ever called for a name.
+// hasMoved reports whether move was ever called for name.
 func (c *client) hasMoved(name string) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.hosts[name] != ""
 }
 
-// at returns a URL or an address with the host that its name runs on. Tests name
-// processes; only this client knows where they are.
+// at replaces the process name in a URL or address with its current host. Tests refer to processes by name, and only
+// the client tracks their location.
 func (c *client) at(url string) string {
 	name, rest, _ := strings.Cut(url, ":")
 	return c.host(name) + ":" + rest
 }
 
-// advertised returns the address at which other processes know the one at an address.
+// advertised returns the advertised address of the process that listens at address.
 func (c *client) advertised(address string) string {
 	return cmp.Or(c.aliases[c.at(address)], c.at(address))
 }
 
-// response is what came back, or the error that stands for no answer.
+// response is an HTTP response, or the error if none was received.
 type response struct {
 	status int
 	header http.Header
@@ -88,10 +87,10 @@ type response struct {
 	err    error
 }
 
-// noResponse stands for the code of an answer that did not come.
+// noResponse is the pseudo error code for a request that received no response.
 const noResponse problem.Code = "none"
 
-// code returns the problem's code, "" for a success.
+// code returns the error code, or "" on success.
 func (a response) code() problem.Code {
 	switch {
 	case a.err != nil:
@@ -102,7 +101,7 @@ func (a response) code() problem.Code {
 	return web.ParseError(a.status, a.header, a.body).Code
 }
 
-// requestTimeout is longer than the hold: every request is answered.
+// requestTimeout exceeds the cluster's request timeout, so that every request receives a response.
 const requestTimeout = 15 * time.Second
 
 func (c *client) send(method, url, body string, header ...string) response {
@@ -129,9 +128,8 @@ func (c *client) sendWithin(limit time.Duration, method, url, body string, heade
 	return response{status: res.StatusCode, header: res.Header, body: text, err: err}
 }
 
-// adminWithHang gives a monitor an order as package client does, with a deadline. Between
-// the monitor's clock and the order itself, hang is called. The sender gives up after a
-// second.
+// adminWithHang sends an admin request with a deadline, as package client does. It calls hang between reading the
+// monitor's clock and sending the request, and times out after one second.
 func (c *client) adminWithHang(hang func(), method, url, body string) response {
 	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
 	defer cancel()
@@ -150,7 +148,7 @@ func (c *client) adminWithHang(hang func(), method, url, body string) response {
 	return response{status: res.StatusCode, header: res.Header, err: res.Body.Close()}
 }
 
-// trackRequest notes that a request is under way, until the returned function is called.
+// trackRequest marks a request as pending until the returned function is called.
 func (c *client) trackRequest(method, url string) (responded func()) {
 	p := &pending{method: method, url: url, began: time.Now()}
 	c.mu.Lock()
@@ -163,7 +161,7 @@ func (c *client) trackRequest(method, url string) (responded func()) {
 	}
 }
 
-// pendingBefore returns the requests that were sent before a moment and are not answered.
+// pendingBefore returns the pending requests that were sent before the given time.
 func (c *client) pendingBefore(before time.Time) (all []pending) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -175,7 +173,7 @@ func (c *client) pendingBefore(before time.Time) (all []pending) {
 	return all
 }
 
-// put writes a key through an address, the monitor's or a node's.
+// put writes a key through the monitor or node at the given address.
 func (c *client) put(at, key, value string) response {
 	return c.send(http.MethodPut, at+"/v1/kv/"+key, value)
 }
@@ -184,13 +182,13 @@ func (c *client) get(at, key string) response {
 	return c.send(http.MethodGet, at+"/v1/kv/"+key, "")
 }
 
-// state is a whole map and its revision.
+// state is a map's contents and revision.
 type state struct {
 	values   map[string]string
 	revision string
 }
 
-// replica reads a node's own copy, as it is.
+// replica reads a node's local replica with stale consistency.
 func (c *client) replica(name string) (state, error) {
 	a := c.send(http.MethodGet, address(name)+"/v1/state", "", wire.HeaderConsistency, wire.Stale)
 	if a.err != nil || a.code() != "" {
@@ -207,8 +205,7 @@ func (a response) failure() error {
 	return web.ParseError(a.status, a.header, a.body)
 }
 
-// cluster asks the monitors for the cluster, until one names itself the leader; the
-// zero value if none does.
+// cluster returns the cluster status from the first monitor that claims leadership, or the zero value if none does.
 func (c *client) cluster() wire.Cluster {
 	var out wire.Cluster
 	for _, at := range c.monitors {
@@ -220,16 +217,16 @@ func (c *client) cluster() wire.Cluster {
 	return wire.Cluster{}
 }
 
-// clusterAt asks one monitor for the cluster; the zero value if it does not answer.
+// clusterAt returns the cluster status from one monitor, or the zero value if it does not respond.
 func (c *client) clusterAt(at string) wire.Cluster {
 	var out wire.Cluster
 	if a := c.sendWithin(100*time.Millisecond, http.MethodGet, at+"/v1/cluster", ""); a.code() == "" {
-		_ = json.Unmarshal(a.body, &out) // the zero value is an answer as well
+		_ = json.Unmarshal(a.body, &out) // on error, return the zero value
 	}
 	return out
 }
 
-// heartbeat asks a node what it is.
+// heartbeat probes a node for its current state.
 func (c *client) heartbeat(name string) (wire.Heartbeat, error) {
 	var hb wire.Heartbeat
 	a := c.sendWithin(time.Second, http.MethodGet, address(name)+wire.PathProbe, "")

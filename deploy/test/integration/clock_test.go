@@ -11,7 +11,7 @@ import (
 
 var sentField = regexp.MustCompile(`"sent":"([^"]*)Z"`)
 
-// skewWallClock makes what a node says of its wall clock wrong by so much.
+// skewWallClock offsets the wall clock time that a node reports in its heartbeats.
 func skewWallClock(who string, by time.Duration) func(string, daemon.Network) daemon.Network {
 	return func(name string, n daemon.Network) daemon.Network {
 		if name != who {
@@ -34,8 +34,7 @@ type shiftedConn struct {
 	by time.Duration
 }
 
-// Write implements net.Conn. A heartbeat is written whole, and stays as long as
-// it was.
+// Write implements net.Conn. It relies on each heartbeat being a single write, and preserves its length.
 func (c *shiftedConn) Write(b []byte) (int, error) {
 	return c.Conn.Write(sentField.ReplaceAllFunc(b, func(field []byte) []byte {
 		text := string(sentField.FindSubmatch(field)[1])

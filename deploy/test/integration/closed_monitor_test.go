@@ -9,7 +9,7 @@ import (
 	"understudy.example/pkg/testkit/testsize"
 )
 
-// A page or Prometheus asks on a connection that is open. The status must be true there, too.
+// The web UI and Prometheus reuse existing connections, so the status must be accurate on those too.
 func TestMonitor_FailsOverWithoutAcceptingConnections(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
@@ -17,7 +17,7 @@ func TestMonitor_FailsOverWithoutAcceptingConnections(t *testing.T) {
 		primary, standby := c.roles()
 		time.Sleep(time.Second)
 		c.net.Filter(monitorName, true)
-		for range 7 { // An idle connection is closed after a minute.
+		for range 7 { // Idle connections are closed after a minute.
 			time.Sleep(10 * time.Second)
 			require.True(t, c.mapStatus().Failover.Possible)
 		}
@@ -27,8 +27,8 @@ func TestMonitor_FailsOverWithoutAcceptingConnections(t *testing.T) {
 	})
 }
 
-// A leader behind a closed port keeps its own connections to the other monitors, and its probes are answered. But it
-// gets no heartbeat and no proposal, so another monitor must lead.
+// A leader whose port is blocked keeps its outbound connections to the other monitors, and its probes succeed. It
+// receives no heartbeats or proposals, however, so another monitor must take over.
 func TestLeader_StepsDownIfPortIsBlocked(t *testing.T) {
 	t.Parallel()
 	withCluster(t, clusterOptions{nodes: 2, monitors: 3}, func(t *testing.T, c *cluster) {
@@ -38,6 +38,6 @@ func TestLeader_StepsDownIfPortIsBlocked(t *testing.T) {
 		time.Sleep(3 * time.Second)
 		status := c.http.clusterAt(other)
 		require.NotContains(t, []string{"", leader}, status.Leader)
-		require.EqualValues(t, 1, status.Maps[0].Epoch, "nothing failed over")
+		require.EqualValues(t, 1, status.Maps[0].Epoch, "unexpected failover")
 	})
 }

@@ -11,7 +11,7 @@ import (
 	"understudy.example/pkg/testkit/testsize"
 )
 
-// closePort has a firewall drop everything to a node's port, also on the connections that exist.
+// closePort simulates a firewall that drops all traffic to a node's port, including on established connections.
 func (c *cluster) closePort(name string) (open func()) {
 	c.logs.note("the port of " + name + " is closed")
 	host := c.http.host(name)
@@ -22,20 +22,21 @@ func (c *cluster) closePort(name string) (open func()) {
 	}
 }
 
-// closePrimaryPort closes the primary's port for a while: too short for a failover, or longer than a hold.
+// closePrimaryPort blocks the primary's port for a random duration, ranging from too short for a failover to longer
+// than the request timeout.
 func (c *chaos) closePrimaryPort() {
 	if primary := c.mapStatus().Primary; slices.Contains(c.names(), primary) {
 		open, lasts := c.closePort(primary), time.Duration(c.rng.Int64N(int64(7*time.Second)))
 		c.background.Go(func() {
 			time.Sleep(lasts)
 			open()
-			time.Sleep(2 * failover.ReachInterval) // The next reach check ends the problem in the status.
+			time.Sleep(2 * failover.ReachInterval) // The next reachability check clears the problem from the status.
 		})
 	}
 }
 
-// The primary of a closed port loses its standby before the monitor finds it closed. The standby must stay in sync,
-// whenever between two reach checks the firewall is loaded.
+// A primary whose port is blocked loses its standby before the monitor finds it unreachable. The standby must remain in
+// sync regardless of when, between two reachability checks, the firewall rule takes effect.
 func TestBlockedPort_PrimaryIsReplaced(t *testing.T) {
 	t.Parallel()
 	try := variants(t)
@@ -58,7 +59,7 @@ func TestBlockedPort_PrimaryIsReplaced(t *testing.T) {
 	}
 }
 
-// The next leader holds the removal anew, for as long as its own reach checks take.
+// The new leader defers the removal again until its own reachability checks complete.
 func TestBlockedPort_FailoverSurvivesLeaderChange(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
@@ -76,8 +77,9 @@ func TestBlockedPort_FailoverSurvivesLeaderChange(t *testing.T) {
 	})
 }
 
-// The primary loses a standby that the monitor hears. If it answers the monitor, the removal does not wait for a
-// repeated request. If the monitor alone cannot connect, the removal waits for five seconds.
+// The primary loses a standby that is still sending heartbeats. If the primary responds to the monitor, the removal
+// proceeds without waiting for a retry. If only the monitor cannot connect to it, the removal is deferred for five
+// seconds.
 func TestBlockedPort_DefersStandbyRemoval(t *testing.T) {
 	t.Parallel()
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
@@ -93,7 +95,7 @@ func TestBlockedPort_DefersStandbyRemoval(t *testing.T) {
 		require.Less(t, removal(), 550*time.Millisecond)
 		c.net.HealAll()
 		c.waitInSync(c.names()...)
-		for _, name := range c.names() { // No node does better, so there is no failover.
+		for _, name := range c.names() { // All nodes are equally unreachable, so there is no failover.
 			c.net.Filter(name, true)
 		}
 		require.InDelta(t, 5.5, removal().Seconds(), 0.2)

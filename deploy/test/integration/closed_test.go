@@ -15,7 +15,7 @@ import (
 	"understudy.example/pkg/sys/disk"
 )
 
-// gate is a listener that can stop taking new connections. Those that it has stay.
+// gate is a listener that can reject new connections while leaving established ones open.
 type gate struct {
 	net.Listener
 	closed *atomic.Bool
@@ -31,7 +31,7 @@ func (g gate) Accept() (net.Conn, error) {
 	}
 }
 
-// gated returns a cluster of two nodes, and for each what closes it.
+// gated returns options for two nodes, and a flag per node that closes its gate.
 func gated() (clusterOptions, map[string]*atomic.Bool) {
 	closed, o := map[string]*atomic.Bool{"app1": {}, "app2": {}}, twoNodes()
 	o.network = func(name string, n daemon.Network) daemon.Network {
@@ -46,8 +46,8 @@ func gated() (clusterOptions, map[string]*atomic.Bool) {
 	return o, closed
 }
 
-// A primary that keeps its connections and takes no new ones sends heartbeats, but clients
-// cannot reach it.
+// A primary that keeps its established connections but accepts no new ones still sends heartbeats, yet is unreachable
+// for clients.
 func TestUnreachablePrimary_IsReplaced(t *testing.T) {
 	t.Parallel()
 	o, closed := gated()
@@ -59,18 +59,18 @@ func TestUnreachablePrimary_IsReplaced(t *testing.T) {
 		c.mustPut("after", "v")
 		require.Contains(t, c.mapStatus().Failover.Reason, "does not respond on new connections at "+address(primary))
 		closed[primary].Store(false)
-		c.eventually("it is reached again", func() bool { return c.mapStatus().Failover.Possible })
+		c.eventually("the node is reachable again", func() bool { return c.mapStatus().Failover.Possible })
 		closed[standby].Store(true)
 		time.Sleep(time.Minute)
-		require.EqualValues(t, 2, c.mapStatus().Epoch, "the load may move along, and must not drive the map back")
+		require.EqualValues(t, 2, c.mapStatus().Epoch, "the primary must not flap if the overload follows it")
 		require.False(t, c.mapStatus().Serving)
 		closed[standby].Store(false)
-		c.eventually("it serves", func() bool { return c.mapStatus().Serving })
+		c.eventually("the primary serves", func() bool { return c.mapStatus().Serving })
 		c.verify()
 	})
 }
 
-// An address that no process reaches is named, and the nodes do not take turns.
+// If no node is reachable, the status reports their addresses and the primary role does not flap.
 func TestUnreachableNodes_DoNotFlap(t *testing.T) {
 	t.Parallel()
 	o, closed := gated()
@@ -87,12 +87,12 @@ func TestUnreachableNodes_DoNotFlap(t *testing.T) {
 		for _, node := range closed {
 			node.Store(false)
 		}
-		c.eventually("it serves", func() bool { return c.mapStatus().Serving })
+		c.eventually("the primary serves", func() bool { return c.mapStatus().Serving })
 		c.verify()
 	})
 }
 
-// slowFS is a disk on which each sync takes a time.
+// slowFS adds latency to every fsync.
 type slowFS struct {
 	disk.FS
 	wait *atomic.Int64
@@ -113,7 +113,7 @@ func (f slowFile) Datasync(op string) error {
 	return f.File.Datasync(op)
 }
 
-// With all disks slow, a change of the primary would only add a pause.
+// If all disks are slow, changing the primary would only add a pause.
 func TestSlowDisks_DoNotFlap(t *testing.T) {
 	t.Parallel()
 	wait, o := new(atomic.Int64), twoNodes()

@@ -24,64 +24,64 @@ import (
 const (
 	monitorName    = "m1"
 	monitorAddress = "m1:8080"
-	clientHost     = "client" // where the tests' own requests come from
-	// segmentBytes is small, so that journals are trimmed within a test.
+	clientHost     = "client" // source of the test's requests
+	// segmentBytes is small so that journals are trimmed during a test.
 	segmentBytes = 256 << 10
 )
 
-// cluster is a monitor and its nodes in a bubble.
+// cluster is a set of monitors and nodes running in a synctest bubble.
 type cluster struct {
 	t      *testing.T
 	net    *memnet.Net
 	seed   uint64
 	logs   *logBuffer
-	dir    string // of the monitor
-	secret string // a line of the secret file, if the cluster has one
+	dir    string // parent of the monitors' data directories
+	secret string // line of the secret file, if the cluster uses one
 	opts   clusterOptions
 
 	monitors map[string]*process
-	via      string        // the address of the monitor that loads go through
-	pace     time.Duration // between two requests of a writer of a load
+	via      string        // address through which loads send requests
+	pace     time.Duration // interval between a load writer's requests
 	nodes    map[string]*node
-	// extraNodes are processes on copies of nodes' directories, by their hosts.
+	// extraNodes holds the processes running on cloned data directories, by host.
 	extraNodes map[string]*extraNode
 	http       *client
 	ledger     *ledger
 
-	logDisks map[string]*logDisk // of the monitors' present processes
+	logDisks map[string]*logDisk // for each monitor's current process
 	stalls   monitorStalls
-	lan      *lan         // nil without a virtual address
+	lan      *lan         // nil without a VIP
 	bucket   *bucketStore // nil without a bucket
 }
 
 type clusterOptions struct {
 	nodes       int
-	replicas    int  // wanted; 0: one on every node
-	monitors    int  // 0: one
-	copyOnWrite bool // disks copy on write, as btrfs does
+	replicas    int  // replication factor; 0 means all nodes
+	monitors    int  // 0 means 1
+	copyOnWrite bool // simulate a copy-on-write file system such as btrfs
 	settings    func(*protocol.Settings)
 	monitor     func(o *monitor.Options)
 	node        func(name string, o *appnode.Options)
 	network     func(name string, n daemon.Network) daemon.Network
-	secret      bool // connections are encrypted
+	secret      bool // enable TLS
 	bucket      bool // see twoMachines
 }
 
-// process is one life of a daemon.
+// process is one incarnation of a daemon.
 type process struct {
 	cancel context.CancelFunc
 	ended  chan struct{}
 	err    error // set before ended is closed
 }
 
-// node is a machine with a disk, and the process on it, if one runs.
+// node is a machine's disk and its current process, if any.
 type node struct {
 	*process
 	mem  *memdisk.Disk
 	disk *memdisk.Faulty
 }
 
-// withCluster runs a scenario on a cluster that was started and is in sync.
+// withCluster starts a cluster, waits until it is in sync, and runs scenario.
 func withCluster(t *testing.T, o clusterOptions, scenario func(t *testing.T, c *cluster)) {
 	t.Helper()
 	dir := t.TempDir()
@@ -94,7 +94,7 @@ func withCluster(t *testing.T, o clusterOptions, scenario func(t *testing.T, c *
 			c.start(name)
 		}
 		c.waitReplicas()
-		c.eventually("all nodes are known", func() bool { return len(c.mapStatus().Spares) == o.nodes-c.replicationFactor() })
+		c.eventually("all nodes are registered", func() bool { return len(c.mapStatus().Spares) == o.nodes-c.replicationFactor() })
 		if o.bucket {
 			c.waitWitnessHealthy()
 		}
@@ -119,7 +119,7 @@ func newCluster(t *testing.T, dir string, o clusterOptions) *cluster {
 	for i := range o.nodes {
 		c.nodes[fmt.Sprintf("app%d", i+1)] = newNode(c.newDisk())
 	}
-	// Last in, first out: the logs are printed after a failure, however it ended.
+	// Cleanups run in reverse order, so the logs are printed after any failure, including one during shutdown.
 	t.Cleanup(func() { c.logs.printIfFailed(t) })
 	if o.bucket {
 		c.addBucketStore()
@@ -128,7 +128,7 @@ func newCluster(t *testing.T, dir string, o clusterOptions) *cluster {
 	return c
 }
 
-// stop ends everything, as a person would: the monitor first.
+// stop shuts the cluster down as an operator would, monitors first.
 func (c *cluster) stop() {
 	c.net.HealAll()
 	for _, host := range c.hosts() {
@@ -156,7 +156,7 @@ func (c *cluster) names() []string {
 	return names
 }
 
-// replicationFactor returns how many copies are wanted.
+// replicationFactor returns the configured number of replicas.
 func (c *cluster) replicationFactor() int { return cmp.Or(c.opts.replicas, len(c.nodes)) }
 
 func (c *cluster) network(name, host string) daemon.Network {
@@ -191,7 +191,7 @@ func (p *process) running() bool {
 	}
 }
 
-// stop asks the process to end, and waits for it.
+// stop cancels the process and waits for it to exit.
 func (p *process) stop() error {
 	p.cancel()
 	<-p.ended
@@ -200,14 +200,14 @@ func (p *process) stop() error {
 
 func (c *cluster) startMonitor() { c.startMonitorOf(monitorName) }
 
-// crashMonitor ends the monitor without a word.
+// crashMonitor kills the monitor without a graceful shutdown.
 func (c *cluster) crashMonitor() { c.crashMonitorOf(monitorName) }
 
 func address(name string) string { return name + ":8081" }
 
 func (c *cluster) start(name string) { c.startOn(c.nodes[name], name, c.http.host(name)) }
 
-// startOn starts a process of that name on a machine of its own.
+// startOn starts a node process with the given name on host.
 func (c *cluster) startOn(n *node, name, host string) {
 	o := appnode.DefaultOptions()
 	o.Name, o.Listen, o.Encryption = name, address(host), c.encryption(name)
@@ -223,7 +223,7 @@ func (c *cluster) startOn(n *node, name, host string) {
 	n.process = startProcess(func(ctx context.Context) error { return appnode.Run(ctx, o) })
 }
 
-// stopNode has a node end by itself, as SIGTERM does.
+// stopNode shuts a node down gracefully, like SIGTERM.
 func (c *cluster) stopNode(name string) {
 	if n := c.nodes[name]; n.running() {
 		require.NoError(c.t, n.stop(), name)
@@ -231,29 +231,28 @@ func (c *cluster) stopNode(name string) {
 	c.net.Crash(c.http.host(name))
 }
 
-// crash ends a node's process as kill -9 does: from this moment on it reaches
-// neither the network nor its disk.
+// crash kills a node like SIGKILL: it immediately loses access to the network and its disk.
 func (c *cluster) crash(name string) {
 	c.logs.note(name + " crashes")
 	c.net.Crash(c.http.host(name))
 	c.nodes[name].kill()
 }
 
-// powerOff ends a node without a word on the network: its peers hear silence.
+// powerOff kills a node without closing its connections, so its peers can only time out.
 func (c *cluster) powerOff(name string) {
-	c.logs.note(name + " loses its power")
+	c.logs.note(name + " loses power")
 	c.net.PowerOff(c.http.host(name))
 	c.nodes[name].kill()
 }
 
-// kill ends the process. Its disk keeps what was written.
+// kill terminates the process. Its disk retains everything written.
 func (n *node) kill() {
 	n.mem = n.mem.Kill()
 	_ = n.stop() // how a crash ends does not matter
 	n.disk = memdisk.NewFaulty(n.mem)
 }
 
-// wipe gives a node an empty disk. The node must not run.
+// wipe gives a stopped node an empty disk.
 func (c *cluster) wipe(name string) {
 	c.nodes[name] = newNode(c.newDisk())
 }
@@ -266,18 +265,18 @@ func (c *cluster) newDisk() *memdisk.Disk {
 	return m
 }
 
-// freeze stops a node's sockets, as SIGSTOP would.
+// freeze suspends a process's sockets, like SIGSTOP.
 func (c *cluster) freeze(name string) {
 	c.logs.note(name + " freezes")
 	c.net.Freeze(c.http.host(name))
 }
 
 func (c *cluster) unfreeze(name string) {
-	c.logs.note(name + " goes on")
+	c.logs.note(name + " resumes")
 	c.net.Unfreeze(c.http.host(name))
 }
 
-// link sets both directions between two hosts.
+// link configures both directions between two hosts.
 func (c *cluster) link(a, b string, l memnet.Link) {
 	c.net.SetLink(a, b, l)
 	c.net.SetLink(b, a, l)

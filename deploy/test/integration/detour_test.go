@@ -9,8 +9,8 @@ import (
 	"understudy.example/pkg/testkit/testsize"
 )
 
-// A monitor that does not reach the nodes answers its clients through another process, and
-// directly again once it can.
+// A monitor that cannot reach the nodes forwards requests through another process, and returns to the direct route once
+// it can.
 func TestForwarding_MonitorPartitionedFromNodes(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
@@ -30,14 +30,14 @@ func TestForwarding_MonitorPartitionedFromNodes(t *testing.T) {
 		time.Sleep(5 * time.Second)
 		l.stop()
 		require.Positive(t, c.logs.count("direct route to primary restored"))
-		require.Equal(t, c.ledger.total(), c.ledger.acknowledged(), "no request failed")
+		require.Equal(t, c.ledger.total(), c.ledger.acknowledged(), "all requests should succeed")
 		c.waitHealthy()
 		c.verify()
-		require.EqualValues(t, 1, c.mapStatus().Epoch, "nothing failed over")
+		require.EqualValues(t, 1, c.mapStatus().Epoch, "unexpected failover")
 	})
 }
 
-// A standby that reaches the monitor and not the primary answers its clients through the monitor.
+// A standby that can reach the monitor but not the primary forwards requests through the monitor.
 func TestForwarding_StandbyPartitionedFromPrimary(t *testing.T) {
 	t.Parallel()
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
@@ -50,7 +50,7 @@ func TestForwarding_StandbyPartitionedFromPrimary(t *testing.T) {
 			time.Sleep(6 * time.Second)
 		})
 		require.Less(t, pause, 5*time.Second)
-		require.Equal(t, c.ledger.total(), c.ledger.acknowledged(), "no request failed")
+		require.Equal(t, c.ledger.total(), c.ledger.acknowledged(), "all requests should succeed")
 		c.net.HealAll()
 		c.verify()
 	})

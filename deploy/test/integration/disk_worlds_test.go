@@ -8,8 +8,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// All disks are full. Then the primary is killed, or all nodes are started again: reads
-// go on, and with room writes do.
+// All disks fill up, and then the primary is killed or all nodes restart. Reads must continue, and writes must resume
+// once space is freed.
 func TestFullDisk_AllNodesKeepServingReads(t *testing.T) {
 	t.Parallel()
 	try := variants(t)
@@ -17,7 +17,7 @@ func TestFullDisk_AllNodesKeepServingReads(t *testing.T) {
 		"the primary is killed": func(c *cluster) {
 			primary, _ := c.roles()
 			c.crash(primary)
-			c.eventually("another serves", func() bool { g := c.mapStatus(); return g.Serving && g.Primary != primary })
+			c.eventually("a new primary serves", func() bool { g := c.mapStatus(); return g.Serving && g.Primary != primary })
 			c.start(primary)
 		},
 		"all are killed": func(c *cluster) {
@@ -44,7 +44,7 @@ func TestFullDisk_AllNodesKeepServingReads(t *testing.T) {
 				c.put(c.via, fmt.Sprint("big-", i), halfSegmentValue())
 			}
 			hit(c)
-			c.eventually("reads go on", func() bool { return string(c.http.get(c.via, "before").body) == "v" })
+			c.eventually("reads are still served", func() bool { return string(c.http.get(c.via, "before").body) == "v" })
 			for _, name := range c.names() {
 				require.True(t, c.nodes[name].running(), "%s: %v", name, c.nodes[name].err)
 			}
@@ -53,7 +53,7 @@ func TestFullDisk_AllNodesKeepServingReads(t *testing.T) {
 			c.mustPut("after", "v")
 		}
 		try(name, func(t *testing.T) { withCluster(t, twoNodes(), scenario) })
-		try(name+", and disks copy on write", func(t *testing.T) {
+		try(name+", copy-on-write disks", func(t *testing.T) {
 			withCluster(t, clusterOptions{nodes: 2, copyOnWrite: true}, scenario)
 		})
 	}

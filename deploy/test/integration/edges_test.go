@@ -14,7 +14,7 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// A spare has no copy, and the copy of a removed node is old. Neither answers from it.
+// A spare has no replica and a removed node's replica is outdated, so neither may serve reads locally.
 func TestStaleRead_OnlyMembersServeLocally(t *testing.T) {
 	t.Parallel()
 	withSpares(t, 3, 2, func(t *testing.T, c *cluster) {
@@ -22,7 +22,7 @@ func TestStaleRead_OnlyMembersServeLocally(t *testing.T) {
 			t.Helper()
 			s, err := c.http.replica(name)
 			require.NoError(t, err)
-			require.Contains(t, s.values, key, "%s has the primary answer", name)
+			require.Contains(t, s.values, key, "%s should forward to the primary", name)
 		}
 		spare, leaver := c.mapStatus().Spares[0], c.standbys()[0]
 		shows(spare, "first")
@@ -31,7 +31,7 @@ func TestStaleRead_OnlyMembersServeLocally(t *testing.T) {
 		require.ErrorContains(t, a.failure(), spare+" has no replica of map default")
 
 		require.Equal(t, http.StatusOK, c.remove(leaver).status)
-		c.eventually("the spare is in its place", func() bool {
+		c.eventually("the spare replaces the removed node", func() bool {
 			g := c.mapStatus()
 			return len(g.InSync) == 2 && slices.Contains(g.InSync, spare) && !slices.Contains(g.Members, leaver)
 		})
@@ -45,8 +45,7 @@ func TestStaleRead_OnlyMembersServeLocally(t *testing.T) {
 	})
 }
 
-// Without the node fewer copies than min_copies would be in sync, and every write would be
-// refused.
+// Without the node, fewer than min_copies replicas would be in sync and every write would be rejected.
 func TestMaintenance_RejectedIfWritesWouldStop(t *testing.T) {
 	t.Parallel()
 	o := twoNodes()
@@ -69,7 +68,7 @@ func TestMaintenance_RejectedIfWritesWouldStop(t *testing.T) {
 	})
 }
 
-// Every monitor gives the explanation of the leader.
+// Every monitor returns the leader's explanation.
 func TestExplain_FollowerReturnsLeaderResult(t *testing.T) {
 	t.Parallel()
 	withCluster(t, threeMonitors(), func(t *testing.T, c *cluster) {
@@ -84,7 +83,7 @@ func TestExplain_FollowerReturnsLeaderResult(t *testing.T) {
 	})
 }
 
-// A node that the monitors refuse is not ready, and says why.
+// A node that the monitors reject is not ready and reports the reason.
 func TestReadiness_ReportsRejectionReason(t *testing.T) {
 	t.Parallel()
 	withSpares(t, 3, 2, func(t *testing.T, c *cluster) {
@@ -93,7 +92,7 @@ func TestReadiness_ReportsRejectionReason(t *testing.T) {
 		require.Equal(t, http.StatusOK, ready().status)
 		require.Equal(t, http.StatusOK, c.remove(spare).status)
 		c.crash(spare)
-		c.eventually("it is forgotten", func() bool { return len(c.http.cluster().Nodes) == 2 })
+		c.eventually("the node is unregistered", func() bool { return len(c.http.cluster().Nodes) == 2 })
 		c.start(spare)
 		time.Sleep(time.Second)
 		a := ready()
@@ -102,7 +101,7 @@ func TestReadiness_ReportsRejectionReason(t *testing.T) {
 	})
 }
 
-// More copies are wanted than there are nodes: that is possible, and said.
+// A replication factor above the node count is accepted with a warning.
 func TestConfig_WarnsIfTooFewNodes(t *testing.T) {
 	t.Parallel()
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {

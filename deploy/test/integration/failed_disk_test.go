@@ -12,8 +12,8 @@ import (
 	"understudy.example/pkg/testkit/testsize"
 )
 
-// makeReadOnly has the disk of a node refuse all writes. A monitor's disk is a real one, so there the probe fails, and
-// the writes of the present process to its log.
+// makeReadOnly makes a node's disk reject all writes. Monitors use a real disk, so for a monitor it instead fails the
+// disk probe and the current process's Raft log writes.
 func (c *cluster) makeReadOnly(name string) {
 	c.logs.note("the disk of " + name + " turns read-only")
 	if n := c.nodes[name]; n != nil {
@@ -24,7 +24,7 @@ func (c *cluster) makeReadOnly(name string) {
 	c.logDisks[name].checkFails.Store(true)
 }
 
-// repairDisks undoes makeReadOnly everywhere.
+// repairDisks reverts makeReadOnly on all disks.
 func (c *cluster) repairDisks() {
 	for _, n := range c.nodes {
 		n.mem.SetReadOnly(false)
@@ -38,23 +38,23 @@ func (c *cluster) repairDisks() {
 	}
 }
 
-// awaitProblem waits until the status lists a problem with this text.
+// awaitProblem waits until the status lists a problem that contains text.
 func (c *cluster) awaitProblem(text string) {
 	c.t.Helper()
-	c.eventually("the status says: "+text, func() bool {
+	c.eventually("the status reports: "+text, func() bool {
 		time.Sleep(200 * time.Millisecond)
 		return strings.Contains(strings.Join(c.problems(), "\n"), text)
 	})
 }
 
-// awaitNoProblem waits until the cluster is well, and the status lists no problem.
+// awaitNoProblem waits until the cluster is healthy and the status lists no problems.
 func (c *cluster) awaitNoProblem() {
 	c.t.Helper()
 	c.waitHealthy()
 	c.eventually("the status lists no problem", func() bool { return len(c.problems()) == 0 })
 }
 
-// No client writes, so only the probe can find the fault.
+// There are no client writes, so only the disk probe can detect the fault.
 func TestReadOnlyDisk_StandbyIsNotCandidate(t *testing.T) {
 	t.Parallel()
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
@@ -77,7 +77,7 @@ func TestReadOnlyDisk_PrimaryIsReplaced(t *testing.T) {
 		c.makeReadOnly(primary)
 		c.waitInSync(standby)
 		c.mustPut("after", "v")
-		c.awaitProblem(primary + " is down") // It cannot store the new epoch.
+		c.awaitProblem(primary + " is down") // It cannot persist the new epoch.
 		c.awaitProblem(primary + " has a failed disk")
 		c.repairDisks()
 		c.restartExited()
@@ -93,7 +93,7 @@ func TestReadOnlyDisk_StatusListsMonitors(t *testing.T) {
 		c.waitReady(c.monitorNames()...)
 		first := c.leader()
 		c.makeReadOnly(first)
-		c.eventually("another monitor leads", func() bool { return c.leader() != first && c.leader() != "" })
+		c.eventually("a new leader is elected", func() bool { return c.leader() != first && c.leader() != "" })
 		require.False(t, c.ready(first))
 		c.crashMonitorOf(first)
 		c.awaitProblem(first + " is down")
@@ -114,8 +114,8 @@ func TestReadOnlyDisk_StatusListsMonitors(t *testing.T) {
 	})
 }
 
-// The leader's disk turns read-only just before the primary dies, so the other monitors elect a leader in a term that
-// the first cannot store. It goes on, and takes part again after a repair, with or without a restart.
+// The leader's disk becomes read-only just before the primary dies, so the other monitors elect a leader in a term that
+// the old leader cannot persist. It keeps running and rejoins after the disk is repaired, with or without a restart.
 func TestReadOnlyDisk_MonitorRunsWithoutVoting(t *testing.T) {
 	t.Parallel()
 	try := variants(t)
@@ -129,12 +129,12 @@ func TestReadOnlyDisk_MonitorRunsWithoutVoting(t *testing.T) {
 				c.crash(primary)
 				c.waitInSync(standby)
 				require.Empty(t, c.put(monitorAt(first), "through-the-first", "v"))
-				require.Empty(t, c.http.clusterAt(monitorAt(first)).Leader, "its status is old")
-				time.Sleep(3 * time.Second) // The others have stored how far its log is.
+				require.Empty(t, c.http.clusterAt(monitorAt(first)).Leader, "its status should be stale")
+				time.Sleep(3 * time.Second) // Let the others persist its log position.
 
 				c.crashMonitorOf(c.leader())
 				time.Sleep(2 * time.Second)
-				require.Empty(t, c.leader(), "it has no vote")
+				require.Empty(t, c.leader(), "a monitor with a read-only disk must not vote")
 				if restarts {
 					c.crashMonitorOf(first)
 					c.startMonitorOf(first)

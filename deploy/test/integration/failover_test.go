@@ -30,23 +30,23 @@ func TestFailover_PromotesStandbyAfterCrash(t *testing.T) {
 	})
 }
 
-// A primary that is frozen past its leadership wakes up among clients that are still
-// connected to it: it acknowledges nothing itself, and answers nothing that is old.
+// A frozen primary is replaced and then resumes with clients still connected. It must not acknowledge writes itself or
+// serve stale reads.
 func TestFailover_FencesFrozenPrimary(t *testing.T) {
 	t.Parallel()
 	for _, nodes := range []int{2, 3} {
 		withCluster(t, clusterOptions{nodes: nodes}, func(t *testing.T, c *cluster) {
 			c.lanLinks()
 			primary, _ := c.roles()
-			l := c.startLoad("load", 4) // it reads at the frozen one, too
+			l := c.startLoad("load", 4) // also reads from the frozen node
 			time.Sleep(500 * time.Millisecond)
 			waiting := make(chan problem.Code, 1)
 			c.freeze(primary)
 			go func() { waiting <- c.put(address(primary), "sent-while-frozen", "v") }()
-			c.eventually("another primary", func() bool { g := c.mapStatus(); return g.Serving && g.Primary != primary })
+			c.eventually("a new primary", func() bool { g := c.mapStatus(); return g.Serving && g.Primary != primary })
 			time.Sleep(time.Second)
 			c.unfreeze(primary)
-			require.Empty(t, <-waiting, "the next primary has applied it")
+			require.Empty(t, <-waiting, "the new primary should apply the write")
 			c.waitInSync(c.names()...)
 			l.stop()
 			c.verify()
@@ -55,7 +55,7 @@ func TestFailover_FencesFrozenPrimary(t *testing.T) {
 	}
 }
 
-// The promises about time, at default settings, on a network of 0.2 ms.
+// Checks the guaranteed write pauses with default settings and 0.2 ms network latency.
 func TestFailover_BoundsWritePause(t *testing.T) {
 	t.Parallel()
 	for _, test := range []struct {
@@ -64,10 +64,10 @@ func TestFailover_BoundsWritePause(t *testing.T) {
 		failoverClaim time.Duration
 	}{
 		{"crashed primary", func(c *cluster, primary, _ string) { c.crash(primary) }, 250 * time.Millisecond},
-		{"silent primary", func(c *cluster, primary, _ string) { c.powerOff(primary) }, time.Second},
+		{"powered-off primary", func(c *cluster, primary, _ string) { c.powerOff(primary) }, time.Second},
 		{"frozen primary", func(c *cluster, primary, _ string) { c.freeze(primary) }, time.Second},
 		{"crashed standby", func(c *cluster, _, standby string) { c.crash(standby) }, 150 * time.Millisecond},
-		{"silent standby", func(c *cluster, _, standby string) { c.powerOff(standby) }, 700 * time.Millisecond},
+		{"powered-off standby", func(c *cluster, _, standby string) { c.powerOff(standby) }, 700 * time.Millisecond},
 		{"frozen standby", func(c *cluster, _, standby string) { c.freeze(standby) }, 700 * time.Millisecond},
 	} {
 		t.Run(test.name, func(t *testing.T) {

@@ -13,10 +13,10 @@ import (
 	"understudy.example/pkg/protocol"
 )
 
-// fiveNodes is the cluster of most fault cases: three copies and two spares.
+// fiveNodes returns the layout used by most fault cases: three replicas and two spares.
 func fiveNodes() clusterOptions { return clusterOptions{nodes: 5, replicas: 3} }
 
-// topologies are the ways in which the standbys may get their records.
+// topologies lists the replication topologies.
 var topologies = []struct {
 	name string
 	set  func(*protocol.Settings)
@@ -25,26 +25,26 @@ var topologies = []struct {
 	{protocol.Chain, func(s *protocol.Settings) { s.Topology = protocol.Chain }},
 }
 
-// faultCase is a fault that is injected into a larger cluster under load, and the limits of what it may cost.
+// faultCase is a fault injected into a larger cluster under load, with bounds on its impact.
 type faultCase struct {
 	name   string
 	inject func(f *faultCluster)
-	pause  time.Duration  // bounds the time in which no write is acknowledged
-	epoch  protocol.Epoch // at the end; 0: it does not matter
-	// rejects is true if inject expects requests to be refused. In all other cases no request may fail.
+	pause  time.Duration  // maximum time without an acknowledged write
+	epoch  protocol.Epoch // expected final epoch; 0 means any
+	// rejects is set if inject expects rejected requests. Otherwise no request may fail.
 	rejects bool
 }
 
-// faultCluster is the cluster of a fault case, with the roles that its nodes had at the beginning.
+// faultCluster is a fault case's cluster and the initial roles of its nodes.
 type faultCluster struct {
 	*cluster
 	primary          string
 	standbys, spares []string
 }
 
-// runFaultCases runs each case on a new cluster. After the fault is undone, the cluster must recover by itself, and
-// the ledger must hold. The cases alternate between the topologies. With runsVariable set, each case runs in all of
-// them.
+// runFaultCases runs each case on a new cluster. Once the fault is healed, the cluster must recover automatically and
+// match the ledger. Cases alternate between the topologies, unless runsVariable is set, in which case each runs in all
+// of them.
 func runFaultCases(t *testing.T, o clusterOptions, cases ...faultCase) {
 	try := variants(t)
 	for n, topology := range topologies {
@@ -83,7 +83,7 @@ func (fc faultCase) run(t *testing.T, c *cluster) {
 	t.Logf("pause %s", pause)
 	require.Less(t, pause, fc.pause)
 	if !fc.rejects {
-		require.Equal(t, c.ledger.total(), c.ledger.acknowledged(), "no request failed")
+		require.Equal(t, c.ledger.total(), c.ledger.acknowledged(), "all requests should succeed")
 	}
 	if fc.epoch > 0 {
 		require.Equal(t, fc.epoch, c.mapStatus().Epoch)
@@ -91,42 +91,42 @@ func (fc faultCase) run(t *testing.T, c *cluster) {
 	c.verify()
 }
 
-// waitHealthy waits until the status shows nothing that is not as it should be.
+// waitHealthy waits until the status shows a fully healthy cluster.
 func (c *cluster) waitHealthy() {
 	c.t.Helper()
 	diagnosis := ""
 	for began := time.Now(); ; c.awaitNextPoll() {
 		diagnosis = health.Diagnose(c.http.cluster(), c.replicationFactor())
 		if diagnosis == "" {
-			synctest.Wait() // as in settled
+			synctest.Wait() // see waitSettled
 			return
 		}
 		require.Less(c.t, time.Since(began), waitTimeout, diagnosis)
 	}
 }
 
-// waitInSyncCount waits until exactly so many copies are in sync, with the members as they are.
+// waitInSyncCount waits until exactly n replicas are in sync, regardless of membership.
 func (f *faultCluster) waitInSyncCount(n int) {
 	f.t.Helper()
-	f.eventually("a change of the in-sync set", func() bool { g := f.mapStatus(); return g.Serving && len(g.InSync) == n })
+	f.eventually("the in-sync set changes", func() bool { g := f.mapStatus(); return g.Serving && len(g.InSync) == n })
 }
 
-// waitMembers waits until all these are members in the place of others.
+// waitMembers waits until all named nodes have become members.
 func (f *faultCluster) waitMembers(names ...string) {
 	f.t.Helper()
-	f.eventually("spares step in", func() bool {
+	f.eventually("spares become members", func() bool {
 		members := f.mapStatus().Members
 		return !slices.ContainsFunc(names, func(name string) bool { return !slices.Contains(members, name) })
 	})
 }
 
-// waitNewPrimary waits until another primary than that of the beginning serves.
+// waitNewPrimary waits until a node other than the initial primary is serving.
 func (f *faultCluster) waitNewPrimary() {
 	f.t.Helper()
-	f.eventually("another primary", func() bool { g := f.mapStatus(); return g.Serving && g.Primary != f.primary })
+	f.eventually("a new primary", func() bool { g := f.mapStatus(); return g.Serving && g.Primary != f.primary })
 }
 
-// requireNoFailover requires that nobody serves, and that who is waited for is named.
+// requireNoFailover asserts that the map has no serving primary, and that the status names the nodes it is waiting for.
 func (f *faultCluster) requireNoFailover(names ...string) {
 	f.t.Helper()
 	g := f.mapStatus()
@@ -137,7 +137,7 @@ func (f *faultCluster) requireNoFailover(names ...string) {
 	}
 }
 
-// cutFromMonitors cuts a node from all monitors.
+// cutFromMonitors partitions a node from all monitors.
 func (f *faultCluster) cutFromMonitors(name string) {
 	for _, m := range f.monitorNames() {
 		f.net.CutBoth(name, m)

@@ -12,12 +12,12 @@ import (
 	"understudy.example/pkg/problem"
 )
 
-// failAllocation leaves a node no room for another segment of its journal.
+// failAllocation makes a node fail to allocate journal segments with ENOSPC.
 func (f *faultCluster) failAllocation(name string) {
 	f.nodes[name].disk.FailAlways("journal prepare", syscall.ENOSPC)
 }
 
-// writeBig writes more than the segments that a node has left.
+// writeBig writes more data than fits in a node's allocated segments.
 func (f *faultCluster) writeBig(prefix string) (code problem.Code) {
 	for i := 0; i < 10 && code == ""; i++ {
 		code = f.put(f.via, fmt.Sprint(prefix, i), halfSegmentValue())
@@ -25,7 +25,7 @@ func (f *faultCluster) writeBig(prefix string) (code problem.Code) {
 	return code
 }
 
-// Disks are full, one after the other (case 21).
+// The disks fill up one after another.
 func TestFiveNodes_FullDisks(t *testing.T) {
 	t.Parallel()
 	runFaultCases(t, fiveNodes(), faultCase{
@@ -35,9 +35,9 @@ func TestFiveNodes_FullDisks(t *testing.T) {
 			require.Empty(f.t, f.writeBig("big-"))
 			f.waitInSyncCount(2)
 			g := f.mapStatus()
-			require.NotContains(f.t, g.InSync, f.standbys[0], "it is not promotable")
+			require.NotContains(f.t, g.InSync, f.standbys[0], "a standby with a full disk must not be promotable")
 			require.Equal(f.t, f.standbys[1], f.allMaps()[g.Name].Failover.Candidate)
-			require.Empty(f.t, f.writeBig("more-"), "writes go on")
+			require.Empty(f.t, f.writeBig("more-"), "writes are still accepted")
 		},
 	}, faultCase{
 		name: "primary", pause: requestTimeout, rejects: true,
@@ -47,25 +47,25 @@ func TestFiveNodes_FullDisks(t *testing.T) {
 			f.waitInSyncCount(2)
 			f.failAllocation(f.primary)
 			require.Equal(f.t, problem.DiskFull, f.writeBig("more-"))
-			require.Equal(f.t, http.StatusOK, f.http.get(f.via, "load-0-0").status, "reads go on")
-			f.eventually("the one with room takes over", func() bool { return f.mapStatus().Primary == f.standbys[1] })
+			require.Equal(f.t, http.StatusOK, f.http.get(f.via, "load-0-0").status, "reads are still served")
+			f.eventually("the standby with free space is promoted", func() bool { return f.mapStatus().Primary == f.standbys[1] })
 			require.Empty(f.t, f.writeBig("room-"))
 		},
 	}, faultCase{
-		name: "everybody", pause: requestTimeout, epoch: 2, rejects: true,
+		name: "all nodes", pause: requestTimeout, epoch: 2, rejects: true,
 		inject: func(f *faultCluster) {
 			for _, name := range f.names() {
 				f.failAllocation(name)
 			}
 			require.NotEmpty(f.t, f.writeBig("big-"))
 			time.Sleep(5 * time.Second)
-			require.EqualValues(f.t, 2, f.mapStatus().Epoch, "a standby learns that its disk is full when it needs room, but they do not take turns")
-			require.Equal(f.t, http.StatusOK, f.http.get(f.via, "load-0-0").status, "reads go on")
+			require.EqualValues(f.t, 2, f.mapStatus().Epoch, "a standby detects a full disk only on allocation, but the primary must not flap")
+			require.Equal(f.t, http.StatusOK, f.http.get(f.via, "load-0-0").status, "reads are still served")
 		},
 	})
 }
 
-// Disks do not answer (case 23).
+// Disks stall on fsync.
 func TestFiveNodes_StalledDisks(t *testing.T) {
 	t.Parallel()
 	stall := func(names func(*faultCluster) []string, then func(*faultCluster)) func(*faultCluster) {
@@ -87,10 +87,10 @@ func TestFiveNodes_StalledDisks(t *testing.T) {
 		name: "primary and a standby", pause: 3 * time.Second, epoch: 2,
 		inject: stall(func(f *faultCluster) []string { return []string{f.primary, f.standbys[0]} }, func(f *faultCluster) {
 			f.waitNewPrimary()
-			require.Equal(f.t, f.standbys[1], f.mapStatus().Primary, "the one whose disk answers")
+			require.Equal(f.t, f.standbys[1], f.mapStatus().Primary, "the standby with a healthy disk should be promoted")
 		}),
 	}, faultCase{
-		name: "all copies", pause: 8 * time.Second, epoch: 1,
+		name: "all replicas", pause: 8 * time.Second, epoch: 1,
 		inject: stall(func(f *faultCluster) []string { return append(f.standbys, f.primary) }, func(f *faultCluster) { time.Sleep(5 * time.Second) }),
 	})
 }

@@ -14,7 +14,7 @@ import (
 	"understudy.example/pkg/testkit/testsize"
 )
 
-// Nodes are in maintenance, or are removed, while the primary dies (case 33).
+// The primary dies while nodes are in maintenance or being removed.
 func TestFiveNodes_MaintenanceAndRemoval(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
@@ -28,7 +28,7 @@ func TestFiveNodes_MaintenanceAndRemoval(t *testing.T) {
 			require.Equal(f.t, f.standbys[1], f.mapStatus().Primary)
 			f.waitMembers(f.spares[0])
 			f.waitInSyncCount(2)
-			require.Contains(f.t, f.mapStatus().Members, f.standbys[0], "it is expected back")
+			require.Contains(f.t, f.mapStatus().Members, f.standbys[0], "a node in maintenance remains a member")
 		},
 	}, faultCase{
 		name: "all standbys in maintenance", pause: 5 * time.Second, epoch: 2,
@@ -57,7 +57,7 @@ func TestFiveNodes_MaintenanceAndRemoval(t *testing.T) {
 	for _, leaver := range []string{"standby", "another", "spare", "primary"} {
 		for _, after := range []time.Duration{0, 61 * time.Millisecond} {
 			removals = append(removals, faultCase{
-				name: fmt.Sprintf("%s is removed %s after the death", leaver, after), pause: crashedPrimary, epoch: 2,
+				name: fmt.Sprintf("%s is removed %s after the crash", leaver, after), pause: crashedPrimary, epoch: 2,
 				inject: func(f *faultCluster) { f.removeAfterDeath(f.hostOf(leaver), after) },
 			})
 		}
@@ -65,8 +65,8 @@ func TestFiveNodes_MaintenanceAndRemoval(t *testing.T) {
 	runFaultCases(t, fiveNodes(), removals...)
 }
 
-// removeAfterDeath has the primary die and an operator remove a node for good, which
-// may be refused. One that was removed joins anew, with an empty disk.
+// removeAfterDeath crashes the primary and then requests the permanent removal of leaver, which may be rejected. If it
+// is removed, its disk is wiped so that it can join again.
 func (f *faultCluster) removeAfterDeath(leaver string, after time.Duration) {
 	f.t.Helper()
 	f.crash(f.primary)
@@ -75,16 +75,16 @@ func (f *faultCluster) removeAfterDeath(leaver string, after time.Duration) {
 	f.waitNewPrimary()
 	f.waitInSyncCount(3)
 	if removed {
-		f.eventually("it is out", func() bool { return !slices.Contains(f.mapStatus().Members, leaver) })
+		f.eventually("the node has left the map", func() bool { return !slices.Contains(f.mapStatus().Members, leaver) })
 		if f.nodes[leaver].running() {
 			f.crash(leaver)
 		}
-		f.eventually("it is forgotten", func() bool { return f.uuid(leaver) == "" })
+		f.eventually("the node is unregistered", func() bool { return f.uuid(leaver) == "" })
 		f.wipe(leaver)
 	}
 }
 
-// Standbys are slow, starved, or come and go (case 34).
+// Standbys have high latency or low bandwidth, or are flapping.
 func TestFiveNodes_SlowStandbys(t *testing.T) {
 	t.Parallel()
 	runFaultCases(t, fiveNodes(), faultCase{
@@ -133,7 +133,7 @@ func TestFiveNodes_SlowStandbys(t *testing.T) {
 	})
 }
 
-// setLinksFrom makes everything that a node says to the others take its time.
+// setLinksFrom applies l to the links from a node to all other nodes.
 func (f *faultCluster) setLinksFrom(name string, l memnet.Link) {
 	for _, other := range f.names() {
 		if other != name {
@@ -142,7 +142,7 @@ func (f *faultCluster) setLinksFrom(name string, l memnet.Link) {
 	}
 }
 
-// stateOf returns what a node says of itself.
+// stateOf returns a node's self-reported state.
 func (f *faultCluster) stateOf(name string) protocol.State {
 	f.t.Helper()
 	hb, err := f.http.heartbeat(name)

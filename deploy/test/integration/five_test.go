@@ -15,7 +15,7 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// What the promises allow for each kind of death, see [TestFailover_BoundsWritePause].
+// Guaranteed maximum write pause for each kind of failure; see [TestFailover_BoundsWritePause].
 const (
 	crashedPrimary = 250 * time.Millisecond
 	silentPrimary  = time.Second
@@ -23,14 +23,14 @@ const (
 	silentStandby  = 700 * time.Millisecond
 )
 
-// fillers is how many big values make a copy that takes seconds over a link of
-// fillRate; the journal no longer reaches back to the first.
+// fillers is the number of large values needed for a snapshot transfer to take seconds at fillRate, and for the first
+// value to be trimmed from the journal.
 const (
 	fillers  = 32
 	fillRate = 256 << 10
 )
 
-// throttleSpares has the spares filled with more than a link to them carries at once.
+// throttleSpares writes the fillers and limits the bandwidth to the spares, so that their snapshot transfers are slow.
 func (f *faultCluster) throttleSpares() {
 	for i := range fillers {
 		f.mustPut(fmt.Sprintf("filler-%d", i), halfSegmentValue())
@@ -42,9 +42,9 @@ func (f *faultCluster) throttleSpares() {
 	}
 }
 
-// requireNoPartialSnapshot requires that what a spare shows is what there was at some moment: of
-// the fillers, which were written one after the other, the first ones. A part of a
-// snapshot would have them by name.
+// requireNoPartialSnapshot asserts that each spare exposes a consistent point-in-time state. The fillers were written
+// sequentially, so such a state contains a prefix of them in write order, whereas a partial snapshot would contain a
+// prefix in key order.
 func (f *faultCluster) requireNoPartialSnapshot() {
 	f.t.Helper()
 	for _, name := range f.spares {
@@ -57,12 +57,12 @@ func (f *faultCluster) requireNoPartialSnapshot() {
 			delete(copied.values, fmt.Sprintf("filler-%d", n))
 		}
 		for key := range copied.values {
-			require.False(f.t, strings.HasPrefix(key, "filler-"), "%s shows %s, and not filler-%d", name, key, n)
+			require.False(f.t, strings.HasPrefix(key, "filler-"), "%s has %s but not filler-%d", name, key, n)
 		}
 	}
 }
 
-// watchSpares waits, and looks all the time at what the spares show.
+// watchSpares calls requireNoPartialSnapshot repeatedly for d.
 func (f *faultCluster) watchSpares(d time.Duration) {
 	f.t.Helper()
 	for end := time.Now().Add(d); time.Now().Before(end); time.Sleep(50 * time.Millisecond) {
@@ -70,7 +70,7 @@ func (f *faultCluster) watchSpares(d time.Duration) {
 	}
 }
 
-// The primary dies while spares are filled (case 11).
+// The primary dies while spares are receiving a snapshot.
 func TestFiveNodes_PrimaryDiesDuringSnapshotTransfer(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
@@ -86,10 +86,10 @@ func TestFiveNodes_PrimaryDiesDuringSnapshotTransfer(t *testing.T) {
 			f.waitNewPrimary()
 			require.Equal(f.t, f.standbys[1], f.mapStatus().Primary)
 			f.watchSpares(time.Second)
-			f.eventually("it is filled", func() bool { return slices.Contains(f.mapStatus().InSync, f.spares[0]) })
+			f.eventually("the spare is in sync", func() bool { return slices.Contains(f.mapStatus().InSync, f.spares[0]) })
 		},
 	}, faultCase{
-		name: "nobody is left", pause: 8 * time.Second, epoch: 2,
+		name: "no standby is left", pause: 8 * time.Second, epoch: 2,
 		inject: func(f *faultCluster) {
 			f.throttleSpares()
 			for _, name := range f.standbys {
@@ -108,8 +108,7 @@ func TestFiveNodes_PrimaryDiesDuringSnapshotTransfer(t *testing.T) {
 	})
 }
 
-// Standbys cannot be heard by the monitor, and follow the primary all the same
-// (case 16).
+// Standbys are partitioned from the monitor but keep replicating from the primary.
 func TestFiveNodes_StandbysPartitionedFromMonitor(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
@@ -120,22 +119,21 @@ func TestFiveNodes_StandbysPartitionedFromMonitor(t *testing.T) {
 				f.cutFromMonitors(name)
 				time.Sleep(2 * time.Second)
 				g := f.mapStatus()
-				require.Len(f.t, g.InSync, 3, "copies stay three")
+				require.Len(f.t, g.InSync, 3, "three replicas should remain in sync")
 				require.Equal(f.t, i == 0, g.Failover.Possible)
 			}
 			require.Contains(f.t, f.mapStatus().Failover.Reason, f.standbys[0])
 			require.Contains(f.t, f.mapStatus().Failover.Reason, f.standbys[1])
-			f.eventually("spares are in their place", func() bool {
+			f.eventually("spares replace the standbys", func() bool {
 				g := f.mapStatus()
-				require.GreaterOrEqual(f.t, len(g.InSync), 3, "there are three copies all the time")
+				require.GreaterOrEqual(f.t, len(g.InSync), 3, "at least three replicas must stay in sync")
 				return g.Failover.Possible && slices.Equal(g.Members, slices.Sorted(slices.Values(append(f.spares, f.primary))))
 			})
 		},
 	})
 }
 
-// Every direction between two kinds of nodes is cut alone, or a node's links are
-// bad (case 18).
+// Each direction between two roles is partitioned on its own, or one node's links are slow or lossy.
 func TestFiveNodes_BadLinks(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
@@ -168,14 +166,14 @@ func TestFiveNodes_BadLinks(t *testing.T) {
 					}
 				}
 				time.Sleep(3 * time.Second)
-				require.EqualValues(f.t, 1, f.mapStatus().Epoch, "no needless failover")
+				require.EqualValues(f.t, 1, f.mapStatus().Epoch, "unnecessary failover")
 			}})
 		}
 	}
 	runFaultCases(t, fiveNodes(), cases...)
 }
 
-// hostOf names who had a role in the beginning, or is that host.
+// hostOf returns the node that initially had role. Any other argument is returned as a host name.
 func (f *faultCluster) hostOf(role string) string {
 	switch role {
 	case "primary":
@@ -190,8 +188,8 @@ func (f *faultCluster) hostOf(role string) string {
 	return role
 }
 
-// A machine goes without a word and for good: its connections stay open at the
-// others, and are noticed by deadlines (case 20).
+// A machine disappears permanently without closing its connections. Its peers must detect the half-open connections by
+// timeout.
 func TestFiveNodes_HalfOpenConnections(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
@@ -207,7 +205,7 @@ func TestFiveNodes_HalfOpenConnections(t *testing.T) {
 			for _, p := range hb.Maps[0].Peers {
 				require.Equal(f.t, p.UUID != f.uuid(victim), p.Connected, p.UUID)
 			}
-			f.eventually("nobody reaches it", func() bool {
+			f.eventually("all peers see the node as down", func() bool {
 				return !slices.ContainsFunc(f.names(), func(name string) bool {
 					return slices.ContainsFunc(f.http.peers(name), func(p wire.Peer) bool { return p.Name == victim && p.Sees == wire.SeesUp })
 				})
@@ -221,12 +219,12 @@ func TestFiveNodes_HalfOpenConnections(t *testing.T) {
 		time.Sleep(time.Second)
 		f.powerOff(f.primary)
 		f.waitNewPrimary()
-		f.eventually("it is filled from another", func() bool { return slices.Contains(f.mapStatus().InSync, f.spares[0]) })
+		f.eventually("the spare syncs from the new primary", func() bool { return slices.Contains(f.mapStatus().InSync, f.spares[0]) })
 	}})
 	runFaultCases(t, fiveNodes(), cases...)
 }
 
-// uuid returns whom the monitor knows under a name.
+// uuid returns the UUID registered for a node name, or "".
 func (f *faultCluster) uuid(name string) protocol.UUID {
 	for _, n := range f.http.cluster().Nodes {
 		if n.Name == name {

@@ -14,9 +14,8 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// gigabytesPerMonth lets time pass, and returns the rate of a host's traffic meanwhile. It adds the headers of Ethernet,
-// IP and TCP, an acknowledgement for each segment, and the packets that open and close a connection. The network in
-// memory has no TCP keepalives.
+// gigabytesPerMonth measures a host's traffic for d and extrapolates it to a month. It adds Ethernet, IP and TCP
+// headers, one ACK per segment, and connection setup and teardown. The simulated network has no TCP keepalives.
 func (c *cluster) gigabytesPerMonth(host string, d time.Duration) float64 {
 	const header, month = 66, 30 * 24 * time.Hour
 	before := c.net.Traffic(host)
@@ -26,14 +25,14 @@ func (c *cluster) gigabytesPerMonth(host string, d time.Duration) float64 {
 	return float64(after.Bytes-before.Bytes+packets*header) * float64(month/d) / 1e9
 }
 
-// heartbeatsIn lets time pass, and returns how many heartbeats of a node the monitor has counted meanwhile.
+// heartbeatsIn returns the number of heartbeats that the monitor receives from a node during d.
 func (c *cluster) heartbeatsIn(name string, d time.Duration) int {
 	before := c.nodeStatus(name).Heartbeats
 	time.Sleep(d)
 	return int(c.nodeStatus(name).Heartbeats - before)
 }
 
-// afterHeartbeat returns just after a heartbeat of a node has arrived, when the next regular one is furthest away.
+// afterHeartbeat returns just after a node's heartbeat arrives, which maximizes the time until the next periodic one.
 func (c *cluster) afterHeartbeat(name string) {
 	c.eventually("a heartbeat", func() bool { return c.heartbeatsIn(name, 20*time.Millisecond) > 0 })
 }
@@ -48,12 +47,12 @@ func TestAsyncStandby_IdleTrafficIsLow(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
 	o := withAsyncStandbys(true)
-	o.nodes = 4 // The cost must not grow with the nodes.
+	o.nodes = 4 // Traffic must not grow with the node count.
 	follow := o.node
 	o.node = func(name string, o *appnode.Options) {
 		follow(name, o)
 		if o.Async {
-			o.Monitors = append(o.Monitors, address("app1")) // An address that the registry does not list stays unused.
+			o.Monitors = append(o.Monitors, address("app1")) // Unregistered addresses must not be used.
 		}
 	}
 	withCluster(t, o, func(t *testing.T, c *cluster) {
@@ -62,7 +61,7 @@ func TestAsyncStandby_IdleTrafficIsLow(t *testing.T) {
 		c.waitFollowing(far)
 		time.Sleep(5 * time.Second)
 		opened := c.net.Traffic(far).Connections
-		cost := c.gigabytesPerMonth(far, time.Minute) // It has one stamp of the registry.
+		cost := c.gigabytesPerMonth(far, time.Minute) // Includes one registry generation increment.
 		t.Logf("%.2f GB a month", cost)
 		require.Less(t, cost, 2.5)
 		require.Equal(t, opened, c.net.Traffic(far).Connections)
@@ -112,14 +111,14 @@ func TestAsyncStandby_IdleReportsChangesImmediately(t *testing.T) {
 		time.Sleep(2 * farLink.Delay)
 		require.Equal(t, "1", string(c.staleAt(far, "/v1/kv/k").body))
 		time.Sleep(soon)
-		require.Equal(t, before.Seq+1, c.nodeStatus(far).Maps[0].Position.Seq, "an override must know of this write")
+		require.Equal(t, before.Seq+1, c.nodeStatus(far).Maps[0].Position.Seq, "a forced failover must account for this write")
 
 		c.afterHeartbeat(far)
 		c.crashMonitor()
-		c.net.Filter(far, true) // So no push or probe arrives.
+		c.net.Filter(far, true) // Block pushes and probes.
 		c.startMonitor()
 		time.Sleep(time.Second)
-		require.Equal(t, protocol.StateAsync, c.nodeStatus(far).State, "a restarted monitor hears it")
+		require.Equal(t, protocol.StateAsync, c.nodeStatus(far).State, "a restarted monitor should receive its heartbeats")
 		c.net.Filter(far, false)
 	})
 }

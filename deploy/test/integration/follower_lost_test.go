@@ -14,14 +14,14 @@ import (
 	"understudy.example/pkg/testkit/testsize"
 )
 
-// forceFailover makes a node the primary of the default map. The old one is off.
+// forceFailover forces a failover of the default map. The old primary must be stopped.
 func (c *cluster) forceFailover(to string) {
 	c.t.Helper()
 	time.Sleep(2 * time.Second)
 	c.mustAdmin(http.MethodPost, "/v1/failover", fmt.Sprintf(`{"to":%q,"force":true,"primary_is_stopped":true,"reason":"fire"}`, to))
 }
 
-// An encrypted connection takes more than a second here, and an acknowledgement 300 ms.
+// On this link, establishing a TLS connection takes over a second and an acknowledgement takes 300 ms.
 func TestAsyncStandby_FailsBackUnderLoadWithHighLatency(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
@@ -44,11 +44,11 @@ func TestAsyncStandby_FailsBackUnderLoadWithHighLatency(t *testing.T) {
 	})
 }
 
-// The link is the slowest that docs/follower.md allows.
+// The link has the minimum bandwidth specified in docs/follower.md.
 func TestAsyncStandby_FailsBackOverSlowLink(t *testing.T) {
 	t.Parallel()
 	withCluster(t, withAsyncStandbys(false), func(t *testing.T, c *cluster) {
-		large := strings.Repeat("x", 600_000) // more than a connection holds
+		large := strings.Repeat("x", 600_000) // larger than the connection's buffer
 		c.addAsyncStandby(far, memnet.Link{Delay: farLink.Delay, Rate: 300_000 / 8})
 		c.waitFollowing(far)
 		c.powerOff("app1")

@@ -43,7 +43,7 @@ func TestAsyncStandby_BacksOffFromDeadPrimary(t *testing.T) {
 		c.start("app1")
 		c.start("app2")
 		c.mustPut("k", "v")
-		time.Sleep(protocol.AsyncHeartbeatInterval / 4) // A new epoch ends the pause.
+		time.Sleep(protocol.AsyncHeartbeatInterval / 4) // A new epoch resets the backoff.
 		require.Equal(t, "v", string(c.staleAt(far, "/v1/kv/k").body))
 	})
 }

@@ -22,19 +22,20 @@ import (
 
 const far = "far"
 
-// farLink has a round trip of 80 ms, and 20 Mbit/s.
+// farLink has an 80 ms round trip and 20 Mbit/s of bandwidth.
 var farLink = memnet.Link{Delay: 40 * time.Millisecond, Rate: 2_500_000}
 
-// withAsyncStandbys is two nodes. Nodes whose names begin with "far" are followers, once they are added.
+// withAsyncStandbys returns options for two nodes. Any node added later whose name starts with "far" is an asynchronous
+// standby.
 func withAsyncStandbys(secret bool) clusterOptions {
 	return clusterOptions{nodes: 2, replicas: 2, secret: secret, node: func(name string, o *appnode.Options) {
 		o.Async = strings.HasPrefix(name, far)
 	}}
 }
 
-// addAsyncStandby starts a follower behind a link.
+// addAsyncStandby starts an asynchronous standby connected through l.
 func (c *cluster) addAsyncStandby(name string, l memnet.Link) {
-	c.opts.replicas = c.replicationFactor() // it is none of them
+	c.opts.replicas = c.replicationFactor() // exclude it from the replication factor
 	for _, host := range append(c.names(), c.monitorNames()...) {
 		c.link(name, host, l)
 	}
@@ -50,10 +51,10 @@ func (c *cluster) nodeStatus(name string) wire.NodeStatus {
 	return wire.NodeStatus{}
 }
 
-// waitFollowing waits until a follower has all records of all maps.
+// waitFollowing waits until an asynchronous standby has caught up on all maps.
 func (c *cluster) waitFollowing(name string) {
 	c.t.Helper()
-	c.eventually(name+" has everything", func() bool {
+	c.eventually(name+" has caught up", func() bool {
 		time.Sleep(200 * time.Millisecond)
 		n := c.nodeStatus(name)
 		return n.State == protocol.StateAsync && len(n.Maps) == len(c.allMaps()) &&
@@ -105,9 +106,9 @@ func TestAsyncStandby_ReplicatesWithoutDelayingWrites(t *testing.T) {
 		c.waitFollowing(far)
 		require.Empty(t, c.problems())
 		require.Equal(t, http.StatusOK, c.http.send(http.MethodGet, address(far)+"/readyz", "").status)
-		require.Equal(t, paths[0], string(c.http.get(address(far), "k").body), "other reads ask the primary")
+		require.Equal(t, paths[0], string(c.http.get(address(far), "k").body), "other reads should be forwarded to the primary")
 
-		c.crash(far) // a restart needs a probe that crosses the link
+		c.crash(far) // a restart requires a probe across the link
 		c.start(far)
 		c.crash("app1")
 		time.Sleep(time.Minute) // longer than -replace-after
@@ -121,13 +122,13 @@ func TestAsyncStandby_ReplicatesWithoutDelayingWrites(t *testing.T) {
 
 		c.crash("app2")
 		time.Sleep(time.Minute)
-		require.False(t, c.mapStatus().Serving, "it is not promoted")
+		require.False(t, c.mapStatus().Serving, "an asynchronous standby must not be promoted automatically")
 		c.cutFromCluster(far)
 		c.crash(far)
 		c.start(far)
 		time.Sleep(time.Second)
 		for _, path := range paths {
-			require.Equal(t, path, string(c.staleAt(far, path).body), "it answers without any other process")
+			require.Equal(t, path, string(c.staleAt(far, path).body), "stale reads must not need another process")
 		}
 	})
 }
@@ -224,13 +225,13 @@ func TestAsyncStandby_ResumesSnapshotTransfer(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
 	withCluster(t, withAsyncStandbys(false), func(t *testing.T, c *cluster) {
-		for i := range 24 { // the journal is trimmed
+		for i := range 24 { // forces journal trimming
 			c.timedPut(fmt.Sprintf("/v1/kv/k%d", i%6), strings.Repeat("x", 512<<10))
 			time.Sleep(time.Second)
 		}
 		c.addAsyncStandby(far, memnet.Link{Delay: farLink.Delay, Rate: 250_000})
-		c.eventually("it loads", func() bool { return c.logs.count("fetching snapshot") > 0 })
-		require.Len(t, c.staleAt(far, "/v1/kv/k0").body, 512<<10, "an empty copy answers nothing")
+		c.eventually("the snapshot transfer starts", func() bool { return c.logs.count("fetching snapshot") > 0 })
+		require.Len(t, c.staleAt(far, "/v1/kv/k0").body, 512<<10, "an empty replica must not serve reads")
 		for breaks := 0; c.logs.count("snapshot installed") == 0; breaks++ {
 			require.Less(t, breaks, 20)
 			c.cutFromCluster(far)
@@ -262,7 +263,7 @@ func TestAsyncStandby_ConvertsFromAndToRegularNode(t *testing.T) {
 		asyncStandby = ""
 		c.stopNode(was)
 		c.start(was)
-		c.eventually("it is a spare", func() bool { return slices.Equal(c.mapStatus().Spares, []string{was}) })
+		c.eventually("the node is a spare", func() bool { return slices.Equal(c.mapStatus().Spares, []string{was}) })
 		require.Equal(t, "1", string(c.http.get(monitorAddress, "k").body))
 	})
 }
@@ -282,9 +283,9 @@ func TestAsyncStandby_CountIsLimited(t *testing.T) {
 		c.mustAdmin(http.MethodDelete, "/v1/nodes/far0", "")
 		c.waitFollowing(far)
 		c.timedPut("/v1/kv/k", "1")
-		require.Equal(t, "1", string(c.staleAt("far0", "/v1/kv/k").body), "the old copy answers nothing")
+		require.Equal(t, "1", string(c.staleAt("far0", "/v1/kv/k").body), "an outdated replica must not serve reads")
 		c.stopNode("far0")
-		c.eventually("it is forgotten", func() bool { return c.nodeStatus("far0").Name == "" })
+		c.eventually("the node is unregistered", func() bool { return c.nodeStatus("far0").Name == "" })
 	})
 }
 
@@ -305,7 +306,7 @@ func TestAsyncStandby_WaitsForFeatureLevel(t *testing.T) {
 	})
 }
 
-// findings returns the current findings with one of codes.
+// findings returns the current findings that match any of codes.
 func (c *cluster) findings(codes ...diagnose.Code) diagnose.Findings {
 	return diagnose.Check(c.http.cluster(), time.Now()).With(codes...)
 }

@@ -12,23 +12,24 @@ import (
 	"understudy.example/pkg/testkit/testsize"
 )
 
-// renameDataDir renames the data directory of a running node, which deletes it for the node.
+// renameDataDir renames a running node's data directory, which the node sees as a deletion.
 func (c *cluster) renameDataDir(name string) {
 	c.logs.note("the directory of " + name + " is renamed")
 	require.NoError(c.t, c.nodes[name].mem.Rename("", "/data", fmt.Sprint("/elsewhere-", time.Now().UnixNano())))
 }
 
-// awaitExitAndRestart waits until a node has ended because its data is gone, and starts it again.
+// awaitExitAndRestart waits for a node to exit because its data directory is missing, and restarts it.
 func (c *cluster) awaitExitAndRestart(name string) {
 	c.t.Helper()
 	n := c.nodes[name]
-	c.eventually(name+" ends", func() bool { return !n.running() })
+	c.eventually(name+" exits", func() bool { return !n.running() })
 	require.ErrorIs(c.t, n.err, disk.ErrGone)
 	c.crash(name)
 	c.start(name)
 }
 
-// A node whose directory is gone hands over, and its next start copies everything. No request fails.
+// A node whose data directory disappears hands over its role and resynchronizes fully on its next start. No request
+// fails.
 func TestRenamedDirectory_NodeHandsOver(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
@@ -50,8 +51,8 @@ func TestRenamedDirectory_NodeHandsOver(t *testing.T) {
 	}
 }
 
-// All directories are gone. One node ends, and may have handed over before. What the other one has in
-// memory can still be read, and copied by the first one once that is started again.
+// All data directories disappear. One node exits, possibly after handing over. The other's in-memory state remains
+// readable, and is replicated to the first node once that restarts.
 func TestRenamedDirectory_AllNodesKeepData(t *testing.T) {
 	t.Parallel()
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
@@ -59,7 +60,7 @@ func TestRenamedDirectory_AllNodesKeepData(t *testing.T) {
 		first, last := c.roles()
 		c.renameDataDir(first)
 		c.renameDataDir(last)
-		c.eventually("one ends", func() bool { return !c.nodes[first].running() || !c.nodes[last].running() })
+		c.eventually("one node exits", func() bool { return !c.nodes[first].running() || !c.nodes[last].running() })
 		if c.nodes[first].running() {
 			first, last = last, first
 		}

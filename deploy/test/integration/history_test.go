@@ -12,21 +12,20 @@ import (
 	"understudy.example/pkg/testkit/history"
 )
 
-// Keys that every writer of a load writes and reads, each time another value.
+// Shared keys are read and written by all load writers, with a unique value for each write.
 const (
 	sharedPrefix = "shared-"
 	sharedKeys   = 3
-	// sharedWait is how long a caller of a shared key waits for an answer. It then
-	// does not know the outcome.
+	// sharedWait is the timeout for an operation on a shared key, after which its outcome is unknown.
 	sharedWait = 2 * time.Second
 )
 
-// accessSharedKey writes a shared key through a monitor, or reads one from whomever.
+// accessSharedKey writes a shared key through via or reads one from at, depending on turn.
 func (c *cluster) accessSharedKey(via, at, value string, turn int) {
 	c.accessSharedKeyWithin(sharedWait, via, at, value, turn)
 }
 
-// accessSharedKeyWithin is share with another limit. It returns the answer.
+// accessSharedKeyWithin is like accessSharedKey, but takes a timeout and returns the response.
 func (c *cluster) accessSharedKeyWithin(limit time.Duration, via, at, value string, turn int) response {
 	key := fmt.Sprint(sharedPrefix, turn%sharedKeys)
 	if turn%2 == 0 {
@@ -51,7 +50,7 @@ func (c *cluster) accessSharedKeyWithin(limit time.Duration, via, at, value stri
 	return a
 }
 
-// checkShared checks the history of the shared keys, which ends with a state.
+// checkShared checks that the history of the shared keys, followed by a read of state, is linearizable.
 func (l *ledger) checkShared(state map[string]string) {
 	l.t.Helper()
 	for _, key := range l.shared.Keys() {
@@ -60,8 +59,7 @@ func (l *ledger) checkShared(state map[string]string) {
 	require.Empty(l.t, l.shared.Check(0).Broken)
 }
 
-// The history that a load records shows a stale read, and a state that lacks a
-// write.
+// The history recorded by a load must expose both a stale read and a lost write.
 func TestHistory_DetectsStaleReadAndLostWrite(t *testing.T) {
 	t.Parallel()
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {

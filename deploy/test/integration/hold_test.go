@@ -10,8 +10,7 @@ import (
 	"understudy.example/pkg/problem"
 )
 
-// The registry's settings hold, whatever the command line said at birth, also for
-// a monitor that starts again.
+// The settings in the registry override the flags given at bootstrap, even after a monitor restarts.
 func TestRequestTimeout_FollowsClusterSetting(t *testing.T) {
 	t.Parallel()
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
@@ -23,8 +22,8 @@ func TestRequestTimeout_FollowsClusterSetting(t *testing.T) {
 		c.mustAdmin(http.MethodPatch, "/v1/config", `{"paused":true}`)
 		c.powerOff("app1")
 		began := time.Now()
-		late := []problem.Code{problem.NoPrimary, problem.Overloaded} // the second before the silence is noticed
-		require.Contains(t, late, c.http.put(address("app2"), "k", "v").code(), "a node holds as long as a monitor")
+		late := []problem.Code{problem.NoPrimary, problem.Overloaded} // Overloaded until the failure is detected
+		require.Contains(t, late, c.http.put(address("app2"), "k", "v").code(), "nodes and monitors should use the same timeout")
 		require.Less(t, time.Since(began), 2500*time.Millisecond)
 
 		c.powerOff("app2")

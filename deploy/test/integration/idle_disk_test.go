@@ -16,10 +16,10 @@ import (
 	"understudy.example/pkg/testkit/testsize"
 )
 
-// lastWriteDelay is the time after the last change of a cluster in which its processes still write.
+// lastWriteDelay is how long processes may keep writing to disk after the last cluster change.
 const lastWriteDelay = 2500 * time.Millisecond
 
-// A node overwrites one file and syncs it. A monitor stores the stamp, and one of several also how far the others are.
+// A node overwrites and fsyncs one file. A monitor persists the generation and, if it has peers, their log positions.
 func TestIdleCluster_WritesOnlyGenerations(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
@@ -41,15 +41,15 @@ func TestIdleCluster_WritesOnlyGenerations(t *testing.T) {
 					require.Equal(t, 2, n.mem.Steps()-steps[name], "writes and syncs of %s", name)
 				}
 				for name, d := range c.logDisks {
-					require.Equal(t, logWrites, d.writes.Load(), "writes to the log of %s", name)
+					require.Equal(t, logWrites, d.writes.Load(), "Raft log writes of %s", name)
 				}
-				require.Equal(t, lines, c.logs.count(""), "lines in the logs")
+				require.Equal(t, lines, c.logs.count(""), "log lines")
 			})
 		})
 	}
 }
 
-// The disk of the next primary has failed since its last write, and only a write can show that.
+// The failover candidate's disk has failed since its last write, which only another write can reveal.
 func TestDiskProbe_RunsBeforeFailover(t *testing.T) {
 	t.Parallel()
 	withCluster(t, threeNodes(), func(t *testing.T, c *cluster) {
@@ -83,13 +83,13 @@ func TestSwitchover_RejectsStandbyWithBadDisk(t *testing.T) {
 	}
 }
 
-// The disk begins to hang after the test, so the promoted node cannot store its epoch.
+// The disk hangs only after the probe, so the promoted node cannot persist its epoch.
 func TestFailover_ReplacesNewPrimaryWithHungDisk(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
 	withCluster(t, threeNodes(), func(t *testing.T, c *cluster) {
 		time.Sleep(lastWriteDelay)
-		time.Sleep(wake.Until(disk.CheckInterval) + disk.CheckInterval/2) // The next round comes after the promotion.
+		time.Sleep(wake.Until(disk.CheckInterval) + disk.CheckInterval/2) // The next probe follows the promotion.
 		before := c.allMaps()[protocol.DefaultMapName]
 		next := c.nodes[before.Failover.Candidate].disk
 		t.Cleanup(next.Stall("datadir"))
@@ -103,7 +103,7 @@ func TestFailover_ReplacesNewPrimaryWithHungDisk(t *testing.T) {
 	})
 }
 
-// An operator's failover makes no test, so the node with the bad disk is promoted. Clients only wait.
+// A manual failover skips the disk probe, so the node with the bad disk is promoted. Clients see only a delay.
 func TestManualFailover_ToBadDiskFailsNoRequest(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
@@ -121,7 +121,7 @@ func TestManualFailover_ToBadDiskFailsNoRequest(t *testing.T) {
 	})
 }
 
-// The leader's disk has failed since its last write. The failover shows that, and another monitor carries it out.
+// The leader's disk has failed since its last write. The failover exposes this, and another monitor completes it.
 func TestLeader_ReplacedImmediatelyIfDiskFailed(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()

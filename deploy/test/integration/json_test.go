@@ -24,17 +24,17 @@ var (
 	jsonWhole  = regexp.MustCompile(`[^.\d]\d{16,}`)
 )
 
-// requireExact requires that a reader with floating point numbers gets all whole numbers of a text right.
+// requireExact asserts that every integer in text is exactly representable as a float64.
 func requireExact(t *testing.T, what string, text []byte) {
 	t.Helper()
 	require.Contains(t, string(text), "{", what)
 	for _, found := range jsonWhole.FindAll(jsonString.ReplaceAll(text, nil), -1) {
 		n, err := strconv.ParseUint(string(found[1:]), 10, 64)
-		require.True(t, err == nil && n <= protocol.MaxExact, "%s has the number %s", what, found[1:])
+		require.True(t, err == nil && n <= protocol.MaxExact, "%s contains the inexact number %s", what, found[1:])
 	}
 }
 
-// stream returns what a path sends within some time.
+// stream returns the data received from url within the given duration.
 func (c *cluster) stream(url string, within time.Duration) []byte {
 	req, err := http.NewRequestWithContext(c.t.Context(), http.MethodGet, "http://"+url, http.NoBody)
 	require.NoError(c.t, err)
@@ -43,7 +43,7 @@ func (c *cluster) stream(url string, within time.Duration) []byte {
 	defer res.Body.Close()
 	require.Equal(c.t, http.StatusOK, res.StatusCode, url)
 	defer time.AfterFunc(within, func() { res.Body.Close() }).Stop()
-	text, _ := io.ReadAll(res.Body) // a stream ends with an error
+	text, _ := io.ReadAll(res.Body) // closing the stream causes an error
 	return text
 }
 
@@ -63,9 +63,9 @@ func TestJSON_NumbersAreExactAsFloats(t *testing.T) {
 		defer hook.Close()
 
 		requireExact(t, "a new map", c.admin(http.MethodPost, wire.PathMaps, `{"name":"gone"}`).body)
-		requireExact(t, "a dropped map", c.admin(http.MethodDelete, wire.PathMaps+"/gone?yes=gone", "").body)
+		requireExact(t, "a deleted map", c.admin(http.MethodDelete, wire.PathMaps+"/gone?yes=gone", "").body)
 		c.createMap("orders")
-		c.waitMaps("all copies", fullyReplicated)
+		c.waitMaps("all replicas", fullyReplicated)
 		a := c.backupClient()
 		a.do("orders", kv.Op{Kind: kv.OpGrant, Lease: kv.MaxLeaseID, TTL: time.Hour})
 		a.do("orders", kv.Op{Kind: kv.OpPut, Key: "k", Lease: kv.MaxLeaseID})
@@ -95,8 +95,8 @@ func TestMaps_AreListedInConsistentOrder(t *testing.T) {
 		for _, name := range []string{"users", "carts", "orders", "a", "mail"} {
 			c.createMap(name)
 		}
-		c.waitMaps("all copies", fullyReplicated)
-		time.Sleep(time.Second) // until the heartbeats of all nodes have the last map
+		c.waitMaps("all replicas", fullyReplicated)
+		time.Sleep(time.Second) // until every node's heartbeat includes the last map
 		want := []string{"default", "a", "carts", "mail", "orders", "users"}
 		type listing struct{ Maps []struct{ Name string } }
 		inOrder := func(what string, l listing) {
@@ -136,7 +136,7 @@ func TestMaps_AreListedInConsistentOrder(t *testing.T) {
 		lists(address("app1") + "/status")
 		events(monitorAddress)
 		c.crashMonitor()
-		time.Sleep(5 * time.Second) // until the node answers from what it knows itself
+		time.Sleep(5 * time.Second) // until the node falls back to its local state
 		lists(address("app1") + webui.PathView)
 		events(address("app1"))
 	})

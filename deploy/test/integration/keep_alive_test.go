@@ -14,7 +14,7 @@ import (
 	"understudy.example/pkg/testkit/testsize"
 )
 
-// The first renewal of a lease waits for the disks. Those of one stream must not wait one after the other.
+// The first renewal of a lease waits for an fsync. Renewals on the same stream must wait concurrently.
 func TestKeepAlive_PipelinesFirstRenewals(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()

@@ -15,27 +15,27 @@ import (
 	"understudy.example/pkg/testkit/memnet"
 )
 
-// filesIn counts the entries of a directory of a node; 0 if there is none.
+// filesIn returns the number of entries in a node's directory, or 0 if it does not exist.
 func (c *cluster) filesIn(name, dir string) int {
 	entries, _ := c.nodes[name].mem.ReadDir("look", dir)
 	return len(entries)
 }
 
-// asyncStandbyWithOrders adds a follower that has a key in the map orders.
+// asyncStandbyWithOrders adds an asynchronous standby that has replicated one key of the map "orders".
 func (c *cluster) asyncStandbyWithOrders(l memnet.Link) {
 	c.createMap("orders")
-	c.waitMaps("all copies", fullyReplicated)
+	c.waitMaps("all replicas", fullyReplicated)
 	c.addAsyncStandby(far, l)
 	c.timedPut("/v1/maps/orders/kv/order", "paid")
 	c.waitFollowing(far)
 }
 
-// restartAsSpare restarts the follower as an ordinary node, and gives it time to delete its copies.
+// restartAsSpare restarts the asynchronous standby as a regular node and gives it time to delete its replicas.
 func (c *cluster) restartAsSpare() {
 	c.crash(far)
 	c.opts.node = nil
 	c.start(far)
-	c.eventually("it is a spare", func() bool { return c.nodeStatus(far).State == protocol.StateSpare })
+	c.eventually("the node is a spare", func() bool { return c.nodeStatus(far).State == protocol.StateSpare })
 	time.Sleep(3 * time.Second)
 }
 
@@ -43,7 +43,7 @@ func strayReplicaProblem(maps string) string {
 	return far + " is a spare, but keeps its replica of " + maps + ": it is deleted once the primary confirms an in-sync set of 2"
 }
 
-// The registry still has both lost nodes in sync.
+// The registry still lists both lost nodes as in sync.
 func TestStrayReplica_KeptIfLastCopy(t *testing.T) {
 	t.Parallel()
 	withCluster(t, withAsyncStandbys(false), func(t *testing.T, c *cluster) {
@@ -58,11 +58,11 @@ func TestStrayReplica_KeptIfLastCopy(t *testing.T) {
 		c.mustAdmin(http.MethodPost, "/v1/failover",
 			fmt.Sprintf(`{"map":"orders","to":%q,"force":true,"primary_is_stopped":true,"reason":"fire"}`, far))
 		require.Equal(t, "paid", c.read("orders", "order"))
-		c.eventually("only the other copy is named", func() bool { return slices.Contains(c.problems(), strayReplicaProblem("map default")) })
+		c.eventually("only the other stray replica is reported", func() bool { return slices.Contains(c.problems(), strayReplicaProblem("map default")) })
 	})
 }
 
-// An operator looks at a kept copy before forcing a failover to it. Other reads never get so old data.
+// An operator can inspect a stray replica before forcing a failover to it. No other read may return such stale data.
 func TestStrayReplica_ReadableOnlyByNodeName(t *testing.T) {
 	t.Parallel()
 	withCluster(t, withAsyncStandbys(false), func(t *testing.T, c *cluster) {
@@ -83,57 +83,57 @@ func TestStrayReplica_ReadableOnlyByNodeName(t *testing.T) {
 		require.Len(t, state["second"], len(page))
 
 		_, err := c.http.replica(far)
-		require.Error(t, err, "a stale read that names no node")
+		require.Error(t, err, "a stale read must name the node")
 	})
 }
 
-// The primary answers, and reports that it serves. But its standby is dead, and it reaches no monitor to
-// have it removed.
+// The primary responds and reports that it is serving, but its standby is dead and it cannot reach a monitor to remove
+// it.
 func TestStrayReplica_KeptUntilPrimaryConfirms(t *testing.T) {
 	t.Parallel()
 	withCluster(t, withAsyncStandbys(false), func(t *testing.T, c *cluster) {
 		c.addAsyncStandby(far, memnet.Link{})
 		c.waitFollowing(far)
 		primary, standby := c.roles()
-		c.net.CutBoth(far, primary) // until the primary has the configuration in which far is a spare
+		c.net.CutBoth(far, primary) // until the primary's configuration lists far as a spare
 		c.restartAsSpare()
 		c.net.CutBoth(primary, monitorName)
 		c.powerOff(standby)
 		c.net.HealBoth(far, primary)
-		time.Sleep(15 * time.Second) // longer than a read waits
+		time.Sleep(15 * time.Second) // longer than the read timeout
 		require.Equal(t, 1, c.filesIn(far, "/data/maps"))
 		require.Contains(t, c.problems(), strayReplicaProblem("map default"))
 	})
 }
 
-// The confirmation crosses an encrypted, long link. A drop needs none, and the new map of the same name
-// has nothing to do with the copy that was kept.
+// The confirmation crosses a high-latency TLS link. Deleting a map requires no confirmation, and a new map with the
+// same name is unrelated to the stray replica.
 func TestStrayReplica_DeletedAfterConfirmation(t *testing.T) {
 	t.Parallel()
 	withCluster(t, withAsyncStandbys(true), func(t *testing.T, c *cluster) {
 		c.asyncStandbyWithOrders(memnet.Link{Delay: 150 * time.Millisecond})
-		c.link(far, monitorName, memnet.Link{}) // an ordinary node needs a monitor near it
+		c.link(far, monitorName, memnet.Link{}) // a regular node needs a nearby monitor
 		c.net.CutBoth(far, "app1")
 		c.net.CutBoth(far, "app2")
 		c.restartAsSpare()
 		require.Contains(t, c.problems(), strayReplicaProblem("maps default, orders"))
 
 		c.dropMap("orders")
-		c.eventually("the dropped map is deleted", func() bool { return slices.Contains(c.problems(), strayReplicaProblem("map default")) })
+		c.eventually("the deleted map's replica is removed", func() bool { return slices.Contains(c.problems(), strayReplicaProblem("map default")) })
 		require.Equal(t, 1, c.filesIn(far, "/data/maps"))
 		c.createMap("orders")
 		c.reconnect(far)
 		c.eventually("default is deleted", func() bool { return c.logs.count("deleting stray replica") > 0 })
-		c.link(far, "app1", memnet.Link{}) // it may be a member of the new map
+		c.link(far, "app1", memnet.Link{}) // it may become a member of the new map
 		c.link(far, "app2", memnet.Link{})
-		c.waitMaps("all copies", fullyReplicated)
-		c.eventually("all is well", func() bool { return len(c.problems()) == 0 })
+		c.waitMaps("all replicas", fullyReplicated)
+		c.eventually("the cluster is healthy", func() bool { return len(c.problems()) == 0 })
 		require.Equal(t, "not_found", c.read("orders", "order"))
 		require.Zero(t, c.filesIn(far, "/data/aside"))
 	})
 }
 
-// A forced failover has given the map to an empty node. Its confirmation says nothing of the old writes.
+// A forced failover promoted an empty node, whose confirmation does not cover the earlier writes.
 func TestStrayReplica_QuarantinedIfPrimaryIsEmpty(t *testing.T) {
 	t.Parallel()
 	withCluster(t, clusterOptions{nodes: 2, replicas: 1}, func(t *testing.T, c *cluster) {
@@ -141,9 +141,9 @@ func TestStrayReplica_QuarantinedIfPrimaryIsEmpty(t *testing.T) {
 		old, empty := c.roles()
 		c.powerOff(old)
 		c.forceFailover(empty)
-		c.eventually("it is no member", func() bool { return slices.Equal(c.mapStatus().Members, []string{empty}) })
+		c.eventually("the old primary is no longer a member", func() bool { return slices.Equal(c.mapStatus().Members, []string{empty}) })
 		c.start(old)
-		c.eventually("its copy is not in use", func() bool { return c.filesIn(old, "/data/maps") == 0 })
+		c.eventually("its replica is no longer in use", func() bool { return c.filesIn(old, "/data/maps") == 0 })
 		time.Sleep(time.Second)
 		require.Equal(t, 1, c.filesIn(old, "/data/aside"))
 	})

@@ -99,5 +99,5 @@ func (c *cluster) createMaps(count int) {
 		})
 	}
 	creating.Wait()
-	c.waitMaps("all copies", fullyReplicated)
+	c.waitMaps("all replicas", fullyReplicated)
 }

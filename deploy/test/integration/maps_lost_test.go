@@ -32,7 +32,7 @@ func TestMaps_RecoverFromCorruptJournalsOnBothNodes(t *testing.T) {
 	t.Parallel()
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 		c.createMap("orders")
-		c.waitMaps("all copies", fullyReplicated)
+		c.waitMaps("all replicas", fullyReplicated)
 		all, stop := c.writers("default", "orders")
 		time.Sleep(time.Second)
 		stop()
@@ -43,7 +43,7 @@ func TestMaps_RecoverFromCorruptJournalsOnBothNodes(t *testing.T) {
 		c.markJournalCorrupt("app2", id)
 		c.start("app1")
 		c.start("app2")
-		c.waitMaps("all copies", fullyReplicated)
+		c.waitMaps("all replicas", fullyReplicated)
 		c.checkWriters(all)
 	})
 }
@@ -60,7 +60,7 @@ func TestMaps_NodeDeletesStrayReplicas(t *testing.T) {
 			names = append(names, fmt.Sprint("m", i))
 			c.createMap(names[i+1])
 		}
-		c.waitMaps("all copies", fullyReplicated)
+		c.waitMaps("all replicas", fullyReplicated)
 		all, stop := c.writers(names...)
 		time.Sleep(time.Second)
 		stop()
@@ -70,7 +70,7 @@ func TestMaps_NodeDeletesStrayReplicas(t *testing.T) {
 			c.start(name)
 			time.Sleep(15 * time.Second) // the balance begins
 		}
-		c.waitMaps("all copies", fullyReplicated)
+		c.waitMaps("all replicas", fullyReplicated)
 		time.Sleep(time.Second)
 		held := 0
 		for _, name := range c.names() {
@@ -92,14 +92,14 @@ func TestDeleteMap_SurvivesStaleRegistry(t *testing.T) {
 	t.Parallel()
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 		c.createMap("orders")
-		c.waitMaps("all copies", fullyReplicated)
+		c.waitMaps("all replicas", fullyReplicated)
 		c.crashMonitor()
 		c.copyMonitor(monitorName)
 		c.startMonitor()
-		c.waitMaps("all copies", fullyReplicated)
+		c.waitMaps("all replicas", fullyReplicated)
 		c.dropMap("orders")
 		c.createMap("users")
-		c.waitMaps("all copies", fullyReplicated)
+		c.waitMaps("all replicas", fullyReplicated)
 		all, stop := c.writers("users")
 		time.Sleep(time.Second)
 		stop()
@@ -111,7 +111,7 @@ func TestDeleteMap_SurvivesStaleRegistry(t *testing.T) {
 		require.Contains(t, string(a.body), "which the registry does not know")
 		a = c.admin(http.MethodPost, "/v1/adopt", `{"reason":"old disk"}`)
 		require.Empty(t, a.code(), "%s", a.body)
-		c.waitMaps("all copies", fullyReplicated)
+		c.waitMaps("all replicas", fullyReplicated)
 		c.checkWriters(all)
 	})
 }
@@ -122,7 +122,7 @@ func TestDeleteMap_WaitsForPartitionedPrimary(t *testing.T) {
 	t.Parallel()
 	withCluster(t, twoCopiesOnThree(), func(t *testing.T, c *cluster) {
 		c.createMap("orders")
-		c.waitMaps("all copies", fullyReplicated)
+		c.waitMaps("all replicas", fullyReplicated)
 		g := c.allMaps()["orders"]
 		other := g.InSync[0]
 		if other == g.Primary {
@@ -146,7 +146,7 @@ func TestDeleteMap_StopsAcknowledgingWrites(t *testing.T) {
 	t.Parallel()
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 		c.createMap("orders")
-		c.waitMaps("all copies", fullyReplicated)
+		c.waitMaps("all replicas", fullyReplicated)
 		time.Sleep(130 * time.Millisecond)
 		c.dropMap("orders")
 		for _, name := range c.names() {

@@ -17,7 +17,7 @@ func TestMaps_InvalidAdminRequestsChangeNothing(t *testing.T) {
 	t.Parallel()
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 		c.createMap("orders")
-		c.waitMaps("all copies", fullyReplicated)
+		c.waitMaps("all replicas", fullyReplicated)
 		require.Empty(t, c.http.send(http.MethodPut, c.via+"/v1/maps/orders/kv/k", "v").code())
 		before := c.allMaps()
 		for _, o := range []struct {
@@ -62,7 +62,7 @@ func TestMaps_FullMapDoesNotAffectOthers(t *testing.T) {
 	o.node = func(_ string, n *server.Options) { n.MaxBytes = 100_000 }
 	withCluster(t, o, func(t *testing.T, c *cluster) {
 		c.createMap("orders")
-		c.waitMaps("all copies", fullyReplicated)
+		c.waitMaps("all replicas", fullyReplicated)
 		put := func(name, key string) response {
 			return c.http.send(http.MethodPut, c.via+"/v1/maps/"+name+"/kv/"+key, strings.Repeat("x", 10_000))
 		}

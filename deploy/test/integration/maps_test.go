@@ -123,7 +123,7 @@ func TestMaps_AreRebalancedAcrossNodes(t *testing.T) {
 		for _, name := range []string{"orders", "users"} {
 			c.createMap(name)
 		}
-		c.waitMaps("all copies", fullyReplicated)
+		c.waitMaps("all replicas", fullyReplicated)
 		primaries := map[string]string{}
 		for name, g := range c.allMaps() {
 			primaries[g.Primary] = name
@@ -146,7 +146,7 @@ func TestMaps_AreRebalancedAcrossNodes(t *testing.T) {
 		require.Less(t, time.Duration(all[apart].longest.Load()), 20*time.Millisecond)
 		c.waitMaps("all serve", func(g wire.MapStatus) bool { return g.Serving && g.Primary != dead })
 		c.start(dead)
-		c.waitMaps("all copies", fullyReplicated)
+		c.waitMaps("all replicas", fullyReplicated)
 		time.Sleep(time.Minute)
 		stop()
 		primaries = map[string]string{}
@@ -164,7 +164,7 @@ func TestDeleteMap_OldDataNeverReappears(t *testing.T) {
 	t.Parallel()
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 		c.createMap("orders")
-		c.waitMaps("all copies", fullyReplicated)
+		c.waitMaps("all replicas", fullyReplicated)
 		old := c.http.send(http.MethodPut, c.via+"/v1/maps/orders/kv/secret", "old")
 		require.Empty(t, old.code())
 		c.crash("app2")
@@ -172,7 +172,7 @@ func TestDeleteMap_OldDataNeverReappears(t *testing.T) {
 		require.Equal(t, problem.NoSuchMap, c.http.send(http.MethodGet, c.via+"/v1/maps/orders/kv/secret", "").code())
 		c.createMap("orders")
 		c.start("app2")
-		c.waitMaps("all copies", fullyReplicated)
+		c.waitMaps("all replicas", fullyReplicated)
 		for _, via := range []string{c.via, address("app1"), address("app2")} {
 			a := c.http.send(http.MethodGet, via+"/v1/maps/orders/state", "")
 			require.Equal(t, "{}", strings.TrimSpace(string(a.body)), via)
@@ -194,7 +194,7 @@ func TestRollingRestart_FollowsReadiness(t *testing.T) {
 	t.Parallel()
 	withCluster(t, clusterOptions{nodes: 5, replicas: 2}, func(t *testing.T, c *cluster) {
 		c.createMap("orders")
-		c.waitMaps("all copies", fullyReplicated)
+		c.waitMaps("all replicas", fullyReplicated)
 		all, stop := c.writers("default", "orders")
 		defer stop()
 		for _, node := range c.names() {
@@ -220,7 +220,7 @@ func TestRemoveNode_ReportsReplacementPerMap(t *testing.T) {
 	t.Parallel()
 	withCluster(t, twoCopiesOnThree(), func(t *testing.T, c *cluster) {
 		c.createMap("orders")
-		c.waitMaps("all copies", fullyReplicated)
+		c.waitMaps("all replicas", fullyReplicated)
 		for _, why := range []string{"a spare replaces it in each of its maps", "no spare can replace it in map default, map orders;"} {
 			stays := c.allMaps()["default"].Primary
 			if c.allMaps()["orders"].Primary != stays {
@@ -240,7 +240,7 @@ func TestMapLookup_NewNodeDoesNotDenyMap(t *testing.T) {
 	t.Parallel()
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 		c.createMap("orders")
-		c.waitMaps("all copies", fullyReplicated)
+		c.waitMaps("all replicas", fullyReplicated)
 		require.Empty(t, c.http.send(http.MethodPut, c.via+"/v1/maps/orders/kv/k", "v").code())
 		c.crash("app2")
 		c.net.CutBoth("app2", monitorName)
@@ -264,7 +264,7 @@ func TestRebuild_ChoosesBestNodePerMap(t *testing.T) {
 	t.Parallel()
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 		c.createMap("orders")
-		c.waitMaps("all copies", fullyReplicated)
+		c.waitMaps("all replicas", fullyReplicated)
 		all, stop := c.writers("default", "orders")
 		time.Sleep(time.Second)
 		stop()
@@ -275,7 +275,7 @@ func TestRebuild_ChoosesBestNodePerMap(t *testing.T) {
 		require.NoError(t, json.Unmarshal(a.body, &rebuilt))
 		require.Len(t, rebuilt.Maps, 2)
 		require.Empty(t, rebuilt.Loss)
-		c.waitMaps("all copies", fullyReplicated)
+		c.waitMaps("all replicas", fullyReplicated)
 		c.checkWriters(all)
 		require.NotEqual(t, c.allMaps()["default"].Primary, c.allMaps()["orders"].Primary, "both went on where they were")
 	})
@@ -297,7 +297,7 @@ func faultyMaps(t *testing.T, c *cluster, seed uint64) {
 	for _, name := range names[1:] {
 		c.createMap(name)
 	}
-	c.waitMaps("all copies", fullyReplicated)
+	c.waitMaps("all replicas", fullyReplicated)
 	all, stop := c.writers(names...)
 	defer stop()
 	for round := range 12 {
@@ -338,7 +338,7 @@ func faultyMaps(t *testing.T, c *cluster, seed uint64) {
 			}
 		}
 		c.dropMap(temporary)
-		c.waitMaps("all copies", fullyReplicated)
+		c.waitMaps("all replicas", fullyReplicated)
 	}
 	stop()
 	c.checkWriters(all)
@@ -369,7 +369,7 @@ func TestMaps_FailoverSpreadsPrimaries(t *testing.T) {
 		for i := range 11 {
 			c.createMap(fmt.Sprint("m", i))
 		}
-		c.waitMaps("all copies", func(g wire.MapStatus) bool { return g.Serving && len(g.InSync) == 3 })
+		c.waitMaps("all replicas", func(g wire.MapStatus) bool { return g.Serving && len(g.InSync) == 3 })
 		time.Sleep(15*time.Second + 37*time.Millisecond)
 		dead := c.allMaps()["default"].Primary
 		c.crash(dead)

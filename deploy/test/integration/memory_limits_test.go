@@ -37,7 +37,7 @@ func TestMemoryLimit_FollowsSmallestMember(t *testing.T) {
 	}
 	withCluster(t, o, func(t *testing.T, c *cluster) {
 		c.createMap("orders")
-		c.waitMaps("all copies", fullyReplicated)
+		c.waitMaps("all replicas", fullyReplicated)
 		require.NotEqual(t, c.allMaps()["default"].Primary, c.allMaps()["orders"].Primary)
 		require.Empty(t, c.putBytes(c.via, "default", "a", 45_000).code())
 		require.Empty(t, c.putBytes(c.via, "orders", "a", 45_000).code())
@@ -55,7 +55,7 @@ func TestMemoryLimit_FollowsSmallestMember(t *testing.T) {
 		c.crashMonitor()
 		isFull(address("app1"))
 		c.startMonitor()
-		c.waitMaps("all copies", fullyReplicated)
+		c.waitMaps("all replicas", fullyReplicated)
 
 		c.crash("app2")
 		isFull(c.via)
@@ -78,7 +78,7 @@ func TestMemoryLimit_CountsMapsOfOtherPrimaries(t *testing.T) {
 	withCluster(t, o, func(t *testing.T, c *cluster) {
 		c.createMap("second")
 		c.createMap("third")
-		c.waitMaps("all copies", fullyReplicated)
+		c.waitMaps("all replicas", fullyReplicated)
 		require.Empty(t, c.putBytes(c.via, "default", "a", 60_000).code())
 		time.Sleep(5 * time.Second)
 		for _, name := range []string{"second", "third"} {

@@ -221,7 +221,7 @@ func (s *scraper) remove(name string) {
 	c.crash(name)
 	a := c.http.send(http.MethodDelete, monitorAddress+"/v1/nodes/"+name+"?force=true", "")
 	require.Empty(c.t, a.code(), "%s", a.body)
-	c.eventually(name+" is forgotten", func() bool {
+	c.eventually(name+" is unregistered", func() bool {
 		return !slices.ContainsFunc(c.http.cluster().Nodes, func(n wire.NodeStatus) bool { return n.Name == name })
 	})
 	s.watch(alertDelay)

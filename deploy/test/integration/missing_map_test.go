@@ -27,12 +27,12 @@ func TestMapLookup_ThroughStaleNode(t *testing.T) {
 		c.lanLinks()
 		ctx := t.Context()
 		c.createMap("orders")
-		c.waitMaps("all copies", fullyReplicated)
+		c.waitMaps("all replicas", fullyReplicated)
 		ahead := c.allMaps()["default"].Primary
 		behind := c.standbys()[0]
 		if c.allMaps()["orders"].Primary != ahead {
 			c.mustAdmin(http.MethodPost, "/v1/switchover", `{"map":"orders","to":"`+ahead+`"}`)
-			c.waitMaps("all copies", fullyReplicated)
+			c.waitMaps("all replicas", fullyReplicated)
 		}
 		requireCode := func(want problem.Code, node string) {
 			t.Helper()
@@ -86,7 +86,7 @@ func TestMapLookup_AfterRegistryLoss(t *testing.T) {
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 		c.lanLinks()
 		c.createMap("orders")
-		c.waitMaps("all copies", fullyReplicated)
+		c.waitMaps("all replicas", fullyReplicated)
 		primary := c.allMaps()["orders"].Primary
 		c.loseRegistry()
 		require.Equal(t, problem.NoLeader, c.http.send(http.MethodGet, monitorAddress+"/v1/maps/orders/kv/k", "").code())

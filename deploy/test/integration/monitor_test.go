@@ -57,7 +57,7 @@ func TestMonitor_CrashBetweenFailoverSteps(t *testing.T) {
 				c.crashMonitor()
 				time.Sleep(50 * time.Millisecond)
 				c.startMonitor()
-				c.eventually("another primary", func() bool { g := c.mapStatus(); return g.Serving && g.Primary != primary })
+				c.eventually("a new primary", func() bool { g := c.mapStatus(); return g.Serving && g.Primary != primary })
 				c.mustPut("after", "v")
 				require.EqualValues(t, 2, c.mapStatus().Epoch)
 				c.start(primary)

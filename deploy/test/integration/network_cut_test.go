@@ -76,7 +76,7 @@ func TestPartition_IsolatedPrimary(t *testing.T) {
 			}
 			code := c.put(address(primary), "into-the-void", "v")
 			require.Equal(t, problem.OutcomeUnknown, code, "nobody else can hold it")
-			c.eventually("another primary", func() bool { g := c.mapStatus(); return g.Serving && g.Primary != primary })
+			c.eventually("a new primary", func() bool { g := c.mapStatus(); return g.Serving && g.Primary != primary })
 			c.mustPut("after", "v")
 			require.Equal(t, problem.NoPrimary, c.http.get(address(primary), "after").code(), "it would be a stale read")
 			stale := c.http.send(http.MethodGet, address(primary)+"/v1/kv/before", "", wire.HeaderConsistency, wire.Stale)
@@ -210,7 +210,7 @@ func TestNetwork_DelayAndLoss(t *testing.T) {
 				c.verify()
 				require.Greater(t, c.ledger.acknowledged(), 5)
 				if !test.failovers {
-					require.EqualValues(t, 1, c.mapStatus().Epoch, "no needless failover")
+					require.EqualValues(t, 1, c.mapStatus().Epoch, "unnecessary failover")
 					require.Equal(t, c.ledger.acknowledged(), c.ledger.total(), "slow, and no worse")
 				}
 			})

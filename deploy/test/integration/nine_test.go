@@ -16,7 +16,7 @@ func TestNineNodes_TolerateUnhealthyStandbys(t *testing.T) {
 	ill := func(f *faultCluster) {
 		f.freeze(f.standbys[0])
 		f.failAllocation(f.standbys[1])
-		require.Empty(f.t, f.writeBig("big-"), "writes go on")
+		require.Empty(f.t, f.writeBig("big-"), "writes are still accepted")
 		f.waitInSyncCount(7)
 		for _, name := range f.standbys[:2] {
 			require.NotContains(f.t, f.mapStatus().InSync, name)

@@ -37,7 +37,7 @@ func TestGeneratedClient_SurvivesFailover(t *testing.T) {
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 		c.lanLinks()
 		c.createMap("orders")
-		c.waitMaps("all copies", fullyReplicated)
+		c.waitMaps("all replicas", fullyReplicated)
 		primary, standby := c.allMaps()["orders"].Primary, "app1"
 		if primary == standby {
 			standby = "app2"

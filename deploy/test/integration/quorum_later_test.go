@@ -248,7 +248,7 @@ func TestLeader_ResumesAsFollowerAfterFreeze(t *testing.T) {
 			c.unfreeze(leader)
 			time.Sleep(3 * time.Second)
 			l.stop()
-			require.Equal(t, c.ledger.total(), c.ledger.acknowledged(), "no request failed")
+			require.Equal(t, c.ledger.total(), c.ledger.acknowledged(), "all requests should succeed")
 			c.waitReady(c.monitorNames()...)
 			c.verify()
 			require.EqualValues(t, 1, c.mapStatus().Epoch)
@@ -313,7 +313,7 @@ func TestRollingRestart_FailsNoRequest(t *testing.T) {
 			c.waitInSync(c.names()...)
 		}
 		l.stop()
-		require.Equal(t, c.ledger.total(), c.ledger.acknowledged(), "no request failed")
+		require.Equal(t, c.ledger.total(), c.ledger.acknowledged(), "all requests should succeed")
 		c.verify()
 	})
 }

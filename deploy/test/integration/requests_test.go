@@ -160,7 +160,7 @@ func TestRequestStats_ExcludeClientErrors(t *testing.T) {
 		c.dropMap("orders")
 		time.Sleep(time.Second)
 		_, err = orders.Get(ctx, "k")
-		rejected("a dropped map", err)
+		rejected("a deleted map", err)
 	})
 }
 

@@ -79,7 +79,7 @@ func TestForcedRestore_AfterLosingBothNodes(t *testing.T) {
 		require.Equal(t, "saved", a.state("default")["k"])
 
 		c.mustAdmin(http.MethodDelete, wire.PathMaps+"/later?yes=later&primary_is_stopped=true", "")
-		c.waitMaps("all copies", fullyReplicated)
+		c.waitMaps("all replicas", fullyReplicated)
 		require.EqualValues(t, 7*time.Second, c.http.cluster().Settings.Hold)
 		_, saved := a.save("")
 		require.Equal(t, 1, saved.Users)
@@ -97,7 +97,7 @@ func TestForcedRestore_LostNodesReturnAtLevel0(t *testing.T) {
 		c.mustAdmin(http.MethodPatch, wire.PathConfig, `{"min_copies":2}`)
 		c.replaceMachines("app3", "app4")
 		a.restore(file, forcedTarget())
-		c.waitMaps("all copies", fullyReplicated)
+		c.waitMaps("all replicas", fullyReplicated)
 		require.Zero(t, c.http.cluster().FeatureLevel)
 
 		c.start("app1")

@@ -100,7 +100,7 @@ func (c *cluster) replaceMonitorAndRebuild() {
 	c.startMonitor()
 	time.Sleep(3 * time.Second)
 	c.mustRebuild("", false)
-	c.waitMaps("all copies", fullyReplicated)
+	c.waitMaps("all replicas", fullyReplicated)
 }
 
 func TestClusterRestore_StaysUnfinishedAfterRebuild(t *testing.T) {

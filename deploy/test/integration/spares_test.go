@@ -76,7 +76,7 @@ func TestSpare_ReplacesDeadStandbys(t *testing.T) {
 			victim := c.standbys()[0]
 			c.crash(victim)
 			began := time.Now()
-			c.eventually("it is out", func() bool { return len(c.mapStatus().InSync) == 2 })
+			c.eventually("the node has left the map", func() bool { return len(c.mapStatus().InSync) == 2 })
 			g := c.waitReplicas()
 			require.NotContains(t, g.Members, victim)
 			took := time.Since(began)
@@ -124,7 +124,7 @@ func TestSpare_ReplacesDeadPrimary(t *testing.T) {
 		c.waitReplicas()
 		stop()
 		c.revive(old)
-		c.eventually("it is a spare", func() bool { return slices.Contains(c.mapStatus().Spares, old) })
+		c.eventually("the node is a spare", func() bool { return slices.Contains(c.mapStatus().Spares, old) })
 		c.verify()
 		require.EqualValues(t, 2, c.mapStatus().Epoch)
 	})
@@ -140,7 +140,7 @@ func TestSpare_ReplacesStandbyPartitionedFromMonitor(t *testing.T) {
 		c.net.CutBoth(standby, monitorName)
 		stop := c.trickle()
 		fewest := 2
-		c.eventually("the spare is in its place", func() bool {
+		c.eventually("the spare replaces the removed node", func() bool {
 			g := c.mapStatus()
 			fewest = min(fewest, len(g.InSync))
 			return len(g.Members) == 2 && len(g.InSync) == 2 && !slices.Contains(g.Members, standby)
@@ -150,7 +150,7 @@ func TestSpare_ReplacesStandbyPartitionedFromMonitor(t *testing.T) {
 		stop()
 		c.net.HealAll()
 		c.lanLinks()
-		c.eventually("it is a spare", func() bool { return slices.Contains(c.mapStatus().Spares, standby) })
+		c.eventually("the node is a spare", func() bool { return slices.Contains(c.mapStatus().Spares, standby) })
 		c.verify()
 		require.EqualValues(t, 1, c.mapStatus().Epoch)
 	})
@@ -169,14 +169,14 @@ func TestRemoveNode_SpareReplacesIt(t *testing.T) {
 		stop := c.trickle()
 		responded := c.remove(leaver)
 		require.Equal(t, http.StatusOK, responded.status, "%s", responded.body)
-		c.eventually("the spare is in its place", func() bool {
+		c.eventually("the spare replaces the removed node", func() bool {
 			g := c.mapStatus()
 			require.GreaterOrEqual(t, len(g.InSync), 2)
 			return len(g.Members) == 2 && len(g.InSync) == 2 && !slices.Contains(g.Members, leaver)
 		})
 		stop()
 		c.stopNode(leaver)
-		c.eventually("it is forgotten", func() bool { return len(c.http.cluster().Nodes) == 2 })
+		c.eventually("the node is unregistered", func() bool { return len(c.http.cluster().Nodes) == 2 })
 		c.start(leaver) // with its old disk
 		time.Sleep(3 * time.Second)
 		require.Len(t, c.http.cluster().Nodes, 2)
@@ -202,7 +202,7 @@ func TestRemoveNode_DuringFailover(t *testing.T) {
 		c.eventually("it took over", func() bool { g := c.mapStatus(); return g.Serving && g.Primary == standby })
 		require.Equal(t, http.StatusOK, c.remove(old).status)
 		c.waitReplicas()
-		c.eventually("it is forgotten", func() bool { return len(c.http.cluster().Nodes) == 2 })
+		c.eventually("the node is unregistered", func() bool { return len(c.http.cluster().Nodes) == 2 })
 		c.verify()
 	})
 }

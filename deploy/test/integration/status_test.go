@@ -30,7 +30,7 @@ func TestStatus_ServedByNodeWithAndWithoutMonitors(t *testing.T) {
 		for i := range 9 { // From ten maps on, the nodes' polls have only the default map.
 			c.createMap(fmt.Sprint("map", i))
 		}
-		c.waitMaps("all copies", fullyReplicated)
+		c.waitMaps("all replicas", fullyReplicated)
 		primary, standby := c.roles()
 		summary := func() string {
 			return uiserver.NewStatus(primary, c.statusAt(primary), uiserver.AllPermissions()).Summary

@@ -94,7 +94,7 @@ func (l *strictLoad) call(method, key, body string, fits int, header ...string) 
 // fail notes what must not be. The caller holds mu.
 func (l *strictLoad) fail(format string, args ...any) {
 	text := fmt.Sprintf(format, args...)
-	l.c.logs.note("finding: " + text)
+	l.c.logs.note("violation: " + text)
 	l.findings = append(l.findings, text)
 }
 
@@ -208,7 +208,7 @@ func (l *strictLoad) stopAndVerify() time.Duration {
 
 // admin gives the monitor an operator's order.
 func (c *cluster) admin(method, path, body string) response {
-	c.logs.note(strings.TrimSpace("an operator orders " + path + " " + body))
+	c.logs.note(strings.TrimSpace("admin request: " + path + " " + body))
 	return c.http.send(method, monitorAddress+path, body)
 }
 
@@ -237,6 +237,6 @@ func (c *cluster) pauseFailover(on bool) {
 // terminate ends a node as SIGTERM does: it hands over first.
 func (c *cluster) terminate(name string) {
 	c.t.Helper()
-	c.logs.note(name + " is told to stop")
+	c.logs.note(name + " is shutting down")
 	c.stopNode(name)
 }

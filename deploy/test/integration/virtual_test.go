@@ -161,12 +161,12 @@ func plannedMoves(t *testing.T, v vipCluster) {
 		func(primary string) { v.terminate(primary); v.start(primary) },
 		func(primary string) {
 			v.maintain(primary, true)
-			v.eventually("another primary", func() bool { return v.mapStatus().Primary != primary })
+			v.eventually("a new primary", func() bool { return v.mapStatus().Primary != primary })
 			v.maintain(primary, false)
 		},
 	} {
 		move(v.holder())
-		v.waitMaps("all copies", func(m wire.MapStatus) bool { return m.Serving && len(m.InSync) == len(m.Members) })
+		v.waitMaps("all replicas", func(m wire.MapStatus) bool { return m.Serving && len(m.InSync) == len(m.Members) })
 		v.holder()
 		time.Sleep(2 * time.Second)
 	}

@@ -42,7 +42,7 @@ func TestSingleFault_FailsNoRequest(t *testing.T) {
 		{"connections are reset", 2, func(c *cluster, p, _ string) { c.net.Reset(p, monitorName) }, 250 * time.Millisecond},
 		{"a switchover", 2, func(c *cluster, _, _ string) { c.switchover() }, 50 * time.Millisecond},
 		{"a switchover, of three", 3, func(c *cluster, _, _ string) { c.switchover() }, 50 * time.Millisecond},
-		{"there and back", 2, func(c *cluster, _, _ string) { c.switchover(); c.switchover() }, 50 * time.Millisecond},
+		{"switchover and switchback", 2, func(c *cluster, _, _ string) { c.switchover(); c.switchover() }, 50 * time.Millisecond},
 		{"primary is told to stop", 2, func(c *cluster, p, _ string) { c.terminate(p) }, 50 * time.Millisecond},
 		{"standby is told to stop", 2, func(c *cluster, _, s string) { c.terminate(s) }, 50 * time.Millisecond},
 		{"a rolling restart", 2, rollingRestart, 50 * time.Millisecond},
