@@ -5,47 +5,47 @@ import (
 	"slices"
 )
 
-// maxListed bounds the list of a [Mirror]. A node may hold more than MaxMaps replicas, because it also has those of
-// maps that were dropped, or that the registry has lost.
+// maxListed limits the length of a [Mirror]'s list. A node may hold more than MaxMaps replicas, because it can still
+// have replicas of maps that were deleted or that the registry has lost.
 const maxListed = 4 * MaxMaps
 
-// Listed is a pointer to an element of a [Mirror]'s list. Such a list has at most one element for each map, and is
-// ordered by the ids of the maps.
+// Listed constrains a pointer to an element of a [Mirror]'s list. The list is sorted by map ID and contains at most one
+// element per map.
 type Listed[T any] interface {
 	*T
 	id() MapID
 	equal(*T) bool
 }
 
-// Changes is the difference between one list of a [Mirror] and the next. Set and Gone are ordered by id.
+// Changes is the delta between two consecutive lists of a [Mirror]. Set and Gone are sorted by map ID.
 type Changes[T any] struct {
-	After uint64  `json:"after"`          // the number of earlier Changes on the connection
-	Set   []T     `json:"set,omitempty"`  // the elements that are new or different
-	Gone  []MapID `json:"gone,omitempty"` // the maps that the list no longer has
+	After uint64  `json:"after"`          // number of Changes previously sent on the connection
+	Set   []T     `json:"set,omitempty"`  // added or modified elements
+	Gone  []MapID `json:"gone,omitempty"` // IDs of removed elements
 }
 
-// Mirror lets a connection carry only the changes of a list. With many maps, whole lists would make each heartbeat
-// and each answer large, although few elements change.
+// Mirror delta-encodes a list over a connection. With many maps, sending the full list would inflate every heartbeat
+// and response even though few elements change.
 //
-// Each end has a Mirror for each direction, which holds the list that was carried last. The sender calls Diff, and
-// the receiver calls Merge. The zero value has an empty list, so the first Changes of a connection have all
-// elements. A Mirror is not safe for concurrent use.
+// Each endpoint keeps one Mirror per direction, holding the list last transmitted. The sender calls Diff and the
+// receiver calls Merge. The zero value holds an empty list, so the first Changes on a connection contains every
+// element. A Mirror is not safe for concurrent use.
 //
-// A Mirror ends with its connection. So no process relies on what another one knew before a restart or a lost
-// message. Elements are compared by content and not by version, because a rebuilt or restored registry can give the
-// same version to another configuration. See DESIGN.md, section 12.
+// A Mirror is scoped to its connection, so no process depends on state its peer held before a restart or a lost
+// message. Elements are compared by content rather than by version, because a rebuilt or restored registry can reuse a
+// version for a different configuration. See DESIGN.md, section 12.
 type Mirror[T any, P Listed[T]] struct {
 	list  []T
-	count uint64 // the number of Changes so far
+	count uint64 // number of Changes so far
 }
 
-// ReportMirror mirrors a node's reports of its maps.
+// ReportMirror mirrors a node's map reports.
 type ReportMirror = Mirror[MapReport, *MapReport]
 
-// ConfigMirror mirrors the registry's configurations of the maps.
+// ConfigMirror mirrors the registry's map configurations.
 type ConfigMirror = Mirror[MapConfig, *MapConfig]
 
-// Diff returns the changes from the last list to next. It keeps next, which must not be modified afterwards.
+// Diff returns the delta from the previous list to next. It retains next, so the caller must not modify it afterwards.
 func (m *Mirror[T, P]) Diff(next []T) Changes[T] {
 	c, before := Changes[T]{After: m.count}, m.list
 	for i := range next {
@@ -70,8 +70,9 @@ func (m *Mirror[T, P]) Diff(next []T) Changes[T] {
 	return c
 }
 
-// Merge applies c, and returns the sender's whole list, which must not be modified. Earlier lists stay as they are.
-// It returns false if c was not made from the last list, or is malformed. The caller must then close the connection.
+// Merge applies c and returns the sender's full list, which the caller must not modify. Previously returned lists are
+// unaffected. It returns false if c is malformed or not based on the previous list, in which case the caller must close
+// the connection.
 func (m *Mirror[T, P]) Merge(c Changes[T]) ([]T, bool) {
 	if c.After != m.count {
 		return nil, false
@@ -111,7 +112,7 @@ func isInOrder[T any, P Listed[T]](list []T) bool {
 	return true
 }
 
-// HasSameMaps reports whether two reports have the same State, Maps and Dropped.
+// HasSameMaps reports whether n and o have equal State, Maps and Dropped fields.
 func (n *NodeReport) HasSameMaps(o *NodeReport) bool {
 	return n.State == o.State && slices.Equal(n.Dropped, o.Dropped) &&
 		slices.EqualFunc(n.Maps, o.Maps, func(a, b MapReport) bool { return a.equal(&b) })
@@ -119,7 +120,7 @@ func (n *NodeReport) HasSameMaps(o *NodeReport) bool {
 
 func (r *MapReport) id() MapID { return r.Map }
 
-// equal compares every field. A change of a field that is missing here would never be sent, so a test checks that.
+// equal must compare every field, because changes to an omitted field would never be sent. A test enforces this.
 func (r *MapReport) equal(o *MapReport) bool {
 	return r.Map == o.Map && r.Name == o.Name && r.Role == o.Role && r.State == o.State &&
 		r.Epoch == o.Epoch && r.Version == o.Version && r.Serving == o.Serving && r.Unverified == o.Unverified &&
@@ -130,7 +131,7 @@ func (r *MapReport) equal(o *MapReport) bool {
 
 func (c *MapConfig) id() MapID { return c.Map }
 
-// equal compares every field, like [MapReport.equal].
+// equal must compare every field. See [MapReport.equal].
 func (c *MapConfig) equal(o *MapConfig) bool {
 	return c.Map == o.Map && c.Name == o.Name && c.Version == o.Version && c.Epoch == o.Epoch &&
 		c.Primary == o.Primary && slices.Equal(c.InSync, o.InSync) && maps.Equal(c.Addresses, o.Addresses) &&

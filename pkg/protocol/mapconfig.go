@@ -9,40 +9,41 @@ import (
 	"understudy.example/pkg/problem"
 )
 
-// MapConfig is the configuration of a map, as the registry stores it. It is immutable: each change makes a new one
-// with a higher version, from a [MapConfig.Clone]. See DESIGN.md, section 3.
+// MapConfig is a map's configuration as stored in the registry. It is immutable: every change is made to a
+// [MapConfig.Clone] and receives a higher version. See DESIGN.md, section 3.
 type MapConfig struct {
 	Map     MapID              `json:"map"`
 	Name    string             `json:"name"`
 	Version Version            `json:"version"`
 	Epoch   Epoch              `json:"epoch"`
 	Primary ReplicaIncarnation `json:"primary"`
-	// InSync is the in-sync set, which includes the primary. A write is acknowledged only when all these replicas
-	// have it on disk, and only they can be promoted.
+	// InSync is the in-sync set, including the primary. A write is acknowledged only once it is durable on all of these
+	// replicas, and only they are eligible for promotion.
 	InSync []UUID `json:"in_sync"`
-	// Addresses has the address at which each replica of InSync was added. A data directory with the same uuid at
-	// another address is a copy, and may lack records.
+	// Addresses holds the address at which each replica was added to InSync. A data directory with the same UUID at a
+	// different address is a clone and may be missing records.
 	Addresses map[UUID]string `json:"addresses"`
 	// Leaving lists the replicas that the primary must remove from InSync.
 	Leaving []UUID `json:"leaving,omitempty"`
-	// Down lists the replicas that were down at the last promotion. The new primary requests their removal at
-	// once, instead of waiting for a timeout.
+	// Down lists the replicas that were down at the last promotion. The new primary requests their removal immediately
+	// instead of waiting for a timeout.
 	Down []UUID `json:"down,omitempty"`
-	// InMaintenance lists the replicas of nodes in maintenance. They may follow, but are not added to InSync.
+	// InMaintenance lists the replicas on nodes in maintenance. They may replicate but are not added to InSync.
 	InMaintenance []UUID `json:"held_out,omitempty"`
-	// ForcedEpoch is the newest epoch that began with an override, 0 for none. A journal that ends in an earlier
-	// epoch may have committed records that the override gave up.
+	// ForcedEpoch is the latest epoch started by a forced failover, or 0 if none. A journal that ends in an earlier
+	// epoch may contain committed records that the forced failover discarded.
 	ForcedEpoch Epoch `json:"override_epoch,omitempty"`
-	// Members lists the replicas that should have a copy, in sync or not.
+	// Members lists the replicas assigned to the map, whether or not they are in sync.
 	Members []UUID `json:"members"`
-	// AsyncStandbys lists the replicas of the cluster's followers. They have a copy, and are not members.
+	// AsyncStandbys lists the cluster's asynchronous standbys, which replicate the map without being members.
 	AsyncStandbys []UUID `json:"followers,omitempty"`
-	// Hidden means that a restore has created the map and has not ended. Clients do not find the map by its name.
+	// Hidden is set while the restore that created the map is unfinished. Clients cannot look up a hidden map by name.
 	Hidden bool `json:"hidden,omitempty"`
-	// Placed means that an operator has chosen the primary. The balance does not move such a primary.
+	// Placed is set if an operator chose the primary, which exempts it from rebalancing.
 	Placed bool `json:"placed,omitempty"`
-	// Relieved is when a running primary was last replaced because it answered no new connections, had a full or failed
-	// disk, or could not use the virtual address. The time is from the clock of the monitor that decided it.
+	// Relieved is when a degraded primary was last replaced: one that was running but did not respond on new
+	// connections, had a full or failed disk, or could not use the virtual IP. It is taken from the deciding monitor's
+	// clock.
 	Relieved time.Time `json:"relieved,omitzero"`
 }
 
@@ -58,16 +59,17 @@ func (c MapConfig) IsLeaving(u UUID) bool { return slices.Contains(c.Leaving, u)
 // IsDown reports whether u was down at the last promotion.
 func (c MapConfig) IsDown(u UUID) bool { return slices.Contains(c.Down, u) }
 
-// IsInMaintenance reports whether u is kept out of the in-sync set for maintenance.
+// IsInMaintenance reports whether u is excluded from the in-sync set for maintenance.
 func (c MapConfig) IsInMaintenance(u UUID) bool { return slices.Contains(c.InMaintenance, u) }
 
-// IsAsync reports whether u is the replica of a follower.
+// IsAsync reports whether u is an asynchronous standby.
 func (c MapConfig) IsAsync(u UUID) bool { return slices.Contains(c.AsyncStandbys, u) }
 
-// IsPassive reports whether u is a follower, and neither in sync nor a member. No write or read waits for it then.
+// IsPassive reports whether u is an asynchronous standby that is neither in sync nor a member. Reads and writes never
+// wait for a passive replica.
 func (c MapConfig) IsPassive(u UUID) bool { return c.IsAsync(u) && !c.IsInSync(u) && !c.IsMember(u) }
 
-// WantsReplica reports whether u should have a copy of the map.
+// WantsReplica reports whether u should hold a replica of the map.
 func (c MapConfig) WantsReplica(u UUID) bool { return c.IsMember(u) || c.IsInSync(u) || c.IsAsync(u) }
 
 // MayAdd reports whether u may be added to the in-sync set.
@@ -75,10 +77,9 @@ func (c MapConfig) MayAdd(u UUID) bool {
 	return c.IsMember(u) && !c.IsLeaving(u) && !c.IsInMaintenance(u)
 }
 
-// Upstream returns the replica from which a standby receives records with the topology [Chain]. The standbys that
-// are in sync and not leaving form the chain, in the order of their uuids. The first of them, and all other
-// standbys, receive from the primary. A chain only saves the primary bandwidth: acknowledgements and promotions
-// work as with [Star].
+// Upstream returns the replica that standby replicates from under the [Chain] topology. The chain consists of the
+// in-sync standbys that are not leaving, in UUID order. Its head, and every standby outside it, replicates from the
+// primary. Chaining only saves bandwidth on the primary: acknowledgements and promotions work as they do under [Star].
 func (c MapConfig) Upstream(standby UUID) UUID {
 	inChain := func(u UUID) bool {
 		return u != c.Primary.UUID && c.IsInSync(u) && !c.IsLeaving(u)
@@ -95,7 +96,7 @@ func (c MapConfig) Upstream(standby UUID) UUID {
 	return cmp.Or(predecessor, c.Primary.UUID)
 }
 
-// CheckVisible returns the error for a client that asks for a hidden map, or nil if the map is not hidden.
+// CheckVisible returns the client-facing error if the map is hidden, and nil otherwise.
 func (c MapConfig) CheckVisible() error {
 	if c.Hidden {
 		return problem.Errorf(problem.NoSuchMap,
@@ -104,7 +105,7 @@ func (c MapConfig) CheckVisible() error {
 	return nil
 }
 
-// CheckPossible refuses a configuration whose epoch or version cannot be valid. See [IsPossible].
+// CheckPossible returns an error if the epoch or version is out of range. See [IsPossible].
 func (c MapConfig) CheckPossible(now time.Time) error {
 	if IsPossible(c.Epoch, now) && IsPossible(c.Version, now) {
 		return nil
@@ -113,7 +114,7 @@ func (c MapConfig) CheckPossible(now time.Time) error {
 		"invalid configuration of map %d: epoch %d or version %d is out of range", c.Map, c.Epoch, c.Version)
 }
 
-// Clone returns a copy that shares no slice or map with c, and so may be modified.
+// Clone returns a deep copy of c, which the caller may modify.
 func (c MapConfig) Clone() MapConfig {
 	c.InSync = slices.Clone(c.InSync)
 	c.Addresses = maps.Clone(c.Addresses)
@@ -125,50 +126,53 @@ func (c MapConfig) Clone() MapConfig {
 	return c
 }
 
-// A follower is a node that copies every map, and is never added to an in-sync set. So no write waits for it, and
-// it can be far away. Only an operator can make it a primary. See DESIGN.md, section 13.
+// An asynchronous standby is a node that replicates every map but never joins an in-sync set. Writes do not wait for
+// it, so it can be at a remote site. It can be promoted only by an operator. See DESIGN.md, section 13.
 const (
-	// AsyncStandbyLevel is the feature level that followers need.
+	// AsyncStandbyLevel is the feature level required for asynchronous standbys.
 	AsyncStandbyLevel FeatureLevel = 1
-	// MaxAsyncStandbys bounds the followers of a cluster. Each primary sends all records to each of them.
+	// MaxAsyncStandbys limits the number of asynchronous standbys per cluster, because every primary streams all
+	// records to each of them.
 	MaxAsyncStandbys = 4
-	// AsyncStandbyTimeout is how long a connection to a follower may be silent. Its link may be slow or
-	// lose packets, and no client waits for it.
+	// AsyncStandbyTimeout is the idle timeout for connections to an asynchronous standby. It is generous because the
+	// link may be slow or lossy and no client is waiting on it.
 	AsyncStandbyTimeout = 10 * time.Second
-	// AsyncHeartbeatInterval is the time between two heartbeats of a passive follower that has no news, and between two
-	// confirms on its streams. Its link may be paid by the byte. Several of them fit into AsyncStandbyTimeout.
+	// AsyncHeartbeatInterval is the interval between heartbeats from a passive standby with nothing new to report, and
+	// between read-index messages on its streams. It is long because the link may be metered, but AsyncStandbyTimeout
+	// still spans several intervals.
 	AsyncHeartbeatInterval = 2 * time.Second
 )
 
-// ChangeInSync is a primary's request to replace the in-sync set of its map. The registry accepts it only if
-// Version, Epoch and Primary are those of its configuration.
+// ChangeInSync is a primary's request to replace its map's in-sync set. The registry accepts it only if Version, Epoch
+// and Primary match the current configuration.
 type ChangeInSync struct {
 	Map     MapID              `json:"map"`
 	Version Version            `json:"version"`
 	Epoch   Epoch              `json:"epoch"`
 	Primary ReplicaIncarnation `json:"primary"`
 	InSync  []UUID             `json:"in_sync"` // the new set, which must include the primary
-	// Added has the boot of each replica that is new in the set. That boot must be the registered one.
+	// Added holds the incarnation of each replica being added, which must match the registered incarnation.
 	Added  []ReplicaIncarnation `json:"added,omitempty"`
-	Reason string               `json:"reason"` // for the cluster's history
-	// Generation is the newest stamp that the primary's node has stored. A registry that does not know it is an old
-	// copy, and refuses the request.
+	Reason string               `json:"reason"` // recorded in the cluster history
+	// Generation is the latest registry generation persisted by the primary's node. A registry that does not recognize
+	// it is stale and rejects the request.
 	Generation Generation `json:"stamp"`
 }
 
-// Generation marks a moment in the history of a registry. Nodes store the newest one, so that a registry that was restored
-// from an old copy can be detected. registry.Stamps explains how.
+// Generation identifies a point in a registry's history. Nodes persist the latest generation so that a registry
+// restored from an old backup can be detected. See registry.Generations.
 type Generation struct {
-	ID    string `json:"id"`    // random; each start of a monitor has its own
-	Count uint64 `json:"count"` // rises with every stamp, whatever its id
+	ID    string `json:"id"`    // random, unique to each monitor process
+	Count uint64 `json:"count"` // incremented with every generation, regardless of ID
 }
 
-// Generations is the history of a registry's stamps, as it is stored and sent to nodes. registry.Stamps interprets it.
+// Generations is a registry's generation history in the form that is stored and sent to nodes. registry.Generations
+// interprets it.
 type Generations struct {
-	// AcceptedUpTo is a count up to which all stamps are accepted. They were dropped from the list, or predate a
-	// registry rebuild. Otherwise a node that was unavailable for long would stop all failovers.
+	// AcceptedUpTo is the count up to which every generation is accepted, because those generations were evicted from
+	// List or predate a registry rebuild. Without it, a node returning from a long outage would block all failovers.
 	AcceptedUpTo uint64 `json:"before,omitempty"`
-	// List contains the last stamp of each run of stamps with the same id, latest last, at most registry.MaxGenerations. An
-	// element stands for all counts above that of the element before it.
+	// List holds the last generation of each run with the same ID, oldest first, up to registry.MaxGenerations
+	// elements. Each element covers all counts above its predecessor's.
 	List []Generation `json:"list,omitempty"`
 }

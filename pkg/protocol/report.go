@@ -9,60 +9,61 @@ import (
 	"understudy.example/pkg/problem"
 )
 
-// DefaultPriority is the priority of a node for promotions if its flags do not set one.
+// DefaultPriority is a node's promotion priority unless set by a flag.
 const DefaultPriority = 50
 
-// UnreachableAfter is how many probes on new connections a node must leave unanswered in a row. Then the monitor or
-// node that sent them counts it as closed. See "A primary that is up, and of no use" in DESIGN.md.
+// UnreachableAfter is the number of consecutive probes on new connections that a node must fail to respond to before
+// the probing monitor or node considers it unreachable. See "A primary that is up, and of no use" in DESIGN.md.
 const UnreachableAfter = 3
 
-// MaxFaultLength bounds [MapReport.Fault] and similar texts in a heartbeat, in bytes.
+// MaxFaultLength is the maximum length of [MapReport.Fault] and similar heartbeat strings, in bytes.
 const MaxFaultLength = 200
 
-// NodeReport is a node's report about itself, in a heartbeat or in the answer to a probe. It is sent as JSON, with
-// all durations in whole milliseconds.
+// NodeReport is a node's self-reported state, sent in heartbeats and probe responses. It is encoded as JSON, with all
+// durations in whole milliseconds.
 type NodeReport struct {
-	Cluster     string      `json:"cluster"` // the cluster's id; empty before the node has joined one
+	Cluster     string      `json:"cluster"` // cluster ID; empty until the node has joined
 	Name        string      `json:"name"`
 	UUID        UUID        `json:"uuid"`
 	Incarnation Incarnation `json:"boot"`
 	Address     string      `json:"address"`
-	Priority    int         `json:"priority"` // a failover prefers higher ones, and never chooses 0
+	Priority    int         `json:"priority"` // failover prefers higher values and never selects 0
 	State       State       `json:"state"`
-	Stopping    bool        `json:"stopping,omitempty"` // the node hands over its roles, and then exits
-	Async       bool        `json:"follower,omitempty"` // the node was started as a follower; its priority is then 0
+	Stopping    bool        `json:"stopping,omitempty"` // the node is handing over its roles before exiting
+	Async       bool        `json:"follower,omitempty"` // started as an asynchronous standby; implies priority 0
 	Disk        Disk        `json:"disk"`
-	// Program is what the node runs. It does not change within a boot.
+	// Program identifies the node's binary. It is constant within an incarnation.
 	Program Program `json:"program,omitzero"`
-	// Level is the highest feature level that the node has seen its cluster use. A rebuilt registry gets it again.
+	// Level is the highest cluster feature level that the node has observed. A rebuilt registry recovers its level from
+	// it.
 	Level FeatureLevel `json:"level,omitempty"`
-	// Maps has a report for each replica of the node, ordered by the ids of the maps.
+	// Maps contains a report for each of the node's replicas, sorted by map ID.
 	Maps    []MapReport `json:"maps"`
-	Dropped []MapID     `json:"dropped,omitempty"` // the maps that the node knows to be dropped
-	// Closed names the nodes that have not answered this node's last [UnreachableAfter] probes on new connections.
+	Dropped []MapID     `json:"dropped,omitempty"` // maps that the node knows were deleted
+	// Closed lists the nodes that did not respond to this node's last [UnreachableAfter] probes on new connections.
 	Closed []string `json:"closed,omitempty"`
-	// SeenMS has, for each node that this one has heard, how long ago that was.
+	// SeenMS holds the time since last contact with each node that this node has heard from.
 	SeenMS map[string]int64 `json:"seen_ms,omitempty"`
-	// Knows has the data directories of the other nodes by name, as this node last received them from the
-	// registry. An adoption learns from it which nodes a lost registry had.
+	// Knows maps the other nodes' names to their data directory UUIDs, as last received from the registry. A registry
+	// rebuild uses it to discover which nodes belonged to the lost registry.
 	Knows map[string]UUID `json:"knows,omitempty"`
-	// Monitors is the number of monitors in the node's flag --monitors.
+	// Monitors is the number of monitors listed in the node's --monitors flag.
 	Monitors int `json:"monitors"`
-	// StrayMonitors counts those of them that do not belong to this registry. The monitor that receives the
-	// report sets it, and only before the node has joined a cluster.
+	// StrayMonitors is how many of those monitors do not belong to this registry. It is set by the receiving monitor,
+	// and only if the node has not yet joined a cluster.
 	StrayMonitors int `json:"-"`
-	// UsersVersion is the version of the node's list of users. Users is that list, if it is newer than the
+	// UsersVersion is the version of the node's user list. Users carries the list itself if it is newer than the
 	// registry's.
 	UsersVersion Version `json:"users_version,omitempty"`
 	Users        *Users  `json:"users,omitempty"`
-	// Generation is the newest stamp of the registry that the node has stored.
+	// Generation is the latest registry generation that the node has persisted.
 	Generation Generation `json:"stamp"`
-	// VIP is also read by other nodes, to see whether the address is free before they take it.
+	// VIP is also read by other nodes, to verify that the address is free before acquiring it.
 	VIP VIP `json:"virtual_address,omitzero"`
 }
 
-// Map returns the report about a map. If the node has no replica of the map, only the id is set. It is a binary
-// search, so n.Maps must be in order.
+// Map returns the report for map id. If the node has no such replica, only the Map field is set. It uses binary search,
+// so n.Maps must be sorted.
 func (n *NodeReport) Map(id MapID) MapReport {
 	i := sort.Search(len(n.Maps), func(i int) bool { return n.Maps[i].Map >= id })
 	if i < len(n.Maps) && n.Maps[i].Map == id {
@@ -71,7 +72,7 @@ func (n *NodeReport) Map(id MapID) MapReport {
 	return MapReport{Map: id}
 }
 
-// Holds reports whether the node has a replica of a map.
+// Holds reports whether the node has a replica of map id.
 func (n NodeReport) Holds(id MapID) bool {
 	return slices.ContainsFunc(n.Maps, func(r MapReport) bool { return r.Map == id })
 }
@@ -85,7 +86,7 @@ func (n NodeReport) Epoch() Epoch {
 	return e
 }
 
-// JournalEpoch returns the epoch of the newest record in the node's journals.
+// JournalEpoch returns the highest epoch of any record in the node's journals.
 func (n NodeReport) JournalEpoch() Epoch {
 	var e Epoch
 	for _, replica := range n.Maps {
@@ -94,7 +95,7 @@ func (n NodeReport) JournalEpoch() Epoch {
 	return e
 }
 
-// Version returns the highest version of any configuration that the node has taken in this boot.
+// Version returns the highest configuration version that this incarnation has applied for any map.
 func (n NodeReport) Version() Version {
 	var v Version
 	for _, replica := range n.Maps {
@@ -103,18 +104,18 @@ func (n NodeReport) Version() Version {
 	return v
 }
 
-// IsEmpty reports whether the node's journals have no records. It ignores the accepted epoch, because nodes accept
-// one before they register.
+// IsEmpty reports whether all of the node's journals are empty. It ignores the accepted epoch, because nodes accept an
+// epoch before they register.
 func (n NodeReport) IsEmpty() bool {
 	return !slices.ContainsFunc(n.Maps, func(r MapReport) bool { return r.Position.Seq > 0 })
 }
 
-// IsUnusable reports whether the node has journals, and none of them can be used.
+// IsUnusable reports whether the node has at least one journal and all of its journals are corrupt.
 func (n NodeReport) IsUnusable() bool {
 	return len(n.Maps) > 0 && !slices.ContainsFunc(n.Maps, func(r MapReport) bool { return !r.IsCorrupt() })
 }
 
-// LongestBusy returns how long the node has been busy with one write or batch of any map.
+// LongestBusy returns the age of the node's oldest in-progress write or batch across all maps.
 func (n NodeReport) LongestBusy() time.Duration {
 	d := n.Disk.Unsynced()
 	for _, replica := range n.Maps {
@@ -123,7 +124,7 @@ func (n NodeReport) LongestBusy() time.Duration {
 	return d
 }
 
-// CheckPossible refuses a report whose stamp, epochs or versions cannot be valid. See [IsPossible].
+// CheckPossible returns an error if the report's generation, epochs or versions are out of range. See [IsPossible].
 func (n NodeReport) CheckPossible(now time.Time) error {
 	if !IsPossible(n.Generation.Count, now) {
 		return problem.Errorf(problem.BadRequest,
@@ -141,19 +142,18 @@ func (n NodeReport) CheckPossible(now time.Time) error {
 	return nil
 }
 
-// Disk is the condition of a node's disk.
+// Disk describes the health of a node's disk.
 type Disk struct {
-	// OldestUnsyncedMS is the age of the oldest write or probe that the disk has not completed.
+	// OldestUnsyncedMS is the age of the oldest outstanding write or disk probe.
 	OldestUnsyncedMS int64 `json:"oldest_unsynced_ms"`
 	Full             bool  `json:"full,omitempty"`
-	// Gone means that the data directory was deleted, renamed or replaced while the node runs. Full is then
-	// true as well.
+	// Gone is set if the data directory was deleted, renamed or replaced while the node was running. It implies Full.
 	Gone bool `json:"gone,omitempty"`
-	// Failed is the error of the disk probe, in about [MaxFaultLength] bytes at most. It is empty once a probe succeeds.
-	// A lack of space or of file descriptors is no failure.
+	// Failed is the disk probe's error, truncated to about [MaxFaultLength] bytes, and is cleared when a probe
+	// succeeds. Running out of space or file descriptors does not count as a failure.
 	Failed string `json:"failed,omitempty"`
-	// Repairing describes corruption that the node is repairing from memory, in about [MaxFaultLength] bytes at most.
-	// It is empty once the repair has succeeded. No failover decision depends on it.
+	// Repairing describes corruption that the node is repairing from memory, truncated to about [MaxFaultLength] bytes.
+	// It is cleared when the repair succeeds and does not affect failover decisions.
 	Repairing string `json:"repairing,omitempty"`
 }
 
@@ -166,7 +166,7 @@ func (d Disk) DescribeRepair(name string) string {
 		"and check its disk (" + d.Repairing + ")"
 }
 
-// Check returns an error if the disk of the named node has failed.
+// Check returns an error if the named node's disk has failed.
 func (d Disk) Check(name string) error {
 	if d.Failed == "" {
 		return nil
@@ -177,50 +177,50 @@ func (d Disk) Check(name string) error {
 // Unsynced returns OldestUnsyncedMS as a duration.
 func (d Disk) Unsynced() time.Duration { return time.Duration(d.OldestUnsyncedMS) * time.Millisecond }
 
-// MapReport is a replica's report about itself.
+// MapReport is a replica's self-reported state.
 type MapReport struct {
 	Map      MapID    `json:"map"`
-	Name     string   `json:"name"` // the map's name, as far as the node knows it
+	Name     string   `json:"name"` // map name, if known to the node
 	Role     Role     `json:"role"`
 	State    State    `json:"state"`
-	Epoch    Epoch    `json:"epoch"`    // the accepted epoch
-	Version  Version  `json:"version"`  // the version of the newest configuration taken in this boot
-	Position Position `json:"position"` // the end of the journal
-	Durable  Seq      `json:"durable"`  // the journal is on disk up to here
+	Epoch    Epoch    `json:"epoch"`    // accepted epoch
+	Version  Version  `json:"version"`  // latest configuration applied by this incarnation
+	Position Position `json:"position"` // end of the journal
+	Durable  Seq      `json:"durable"`  // highest fsynced sequence number
 	// Commit is the highest position that the replica knows to be committed.
 	Commit  Position `json:"commit"`
-	Serving bool     `json:"serving"` // true at a primary whose epoch-start is committed
+	Serving bool     `json:"serving"` // primary whose epoch-start record is committed
 	Keys    int      `json:"keys"`
-	Bytes   int64    `json:"bytes"` // the map's memory, as --max-bytes counts it
-	// Unverified is true from the node's start until the replica has been a primary or has caught up with one. Until
-	// then nothing has checked that its disk returned all the records that it had acknowledged. Version 0.2.0 omits it.
+	Bytes   int64    `json:"bytes"` // memory usage, as counted by --max-bytes
+	// Unverified is set from startup until the replica has been primary or has caught up with a primary. Until then,
+	// nothing has verified that its disk still contains every record it acknowledged. Version 0.2.0 omits this field.
 	Unverified bool `json:"unverified,omitempty"`
-	// Written counts the bytes of a primary's journal. Only differences within one boot have a meaning.
+	// Written counts the bytes written to a primary's journal. Only differences within an incarnation are meaningful.
 	Written int64 `json:"written,omitempty"`
-	// BusyMS is how long a primary has been at work on one batch. Waits for other processes do not count.
+	// BusyMS is how long a primary has been processing its current batch, excluding waits for other processes.
 	BusyMS int64 `json:"busy_ms,omitempty"`
-	// Upstream is the replica from which a standby gets its records: the primary, or in a chain another standby.
-	// It is empty while the standby has no stream.
+	// Upstream is the replica that a standby replicates from: the primary or, in a chain, another standby. It is empty
+	// while the standby has no stream.
 	Upstream UUID `json:"upstream,omitempty"`
-	// Fault says why a standby has no stream, in about [MaxFaultLength] bytes at most.
+	// Fault explains why a standby has no stream. It is truncated to about [MaxFaultLength] bytes.
 	Fault string `json:"trouble,omitempty"`
-	// Peers is what a primary knows about its standbys.
+	// Peers holds a primary's status for each of its standbys.
 	Peers []PeerReport `json:"peers,omitempty"`
 }
 
-// IsCorrupt reports whether the journal cannot be used.
+// IsCorrupt reports whether the journal is unusable.
 func (r MapReport) IsCorrupt() bool { return r.State == StateCorrupt }
 
 // Busy returns BusyMS as a duration.
 func (r MapReport) Busy() time.Duration { return time.Duration(r.BusyMS) * time.Millisecond }
 
-// PeerReport is a standby as its primary sees it.
+// PeerReport is a standby's status as observed by its primary.
 type PeerReport struct {
 	UUID         UUID  `json:"uuid"`
 	Connected    bool  `json:"connected"`
 	InMaximalSet bool  `json:"in_view"`
 	Durable      Seq   `json:"durable"`
-	BehindMS     int64 `json:"behind_ms"` // the age of the oldest record that it has not acknowledged
-	// WriteDelayMS is how much it adds to the latency of writes. It is 0 unless the standby is persistently slow.
+	BehindMS     int64 `json:"behind_ms"` // age of the oldest unacknowledged record
+	// WriteDelayMS is the write latency added by the standby. It is 0 unless the standby is persistently slow.
 	WriteDelayMS int64 `json:"write_delay_ms,omitempty"`
 }

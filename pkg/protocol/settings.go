@@ -7,33 +7,34 @@ import (
 	"time"
 )
 
-// MinHeartbeatInterval is the shortest time between two heartbeats of a node.
+// MinHeartbeatInterval is the minimum interval between a node's heartbeats.
 const MinHeartbeatInterval = 10 * time.Millisecond
 
-// These are the upper bounds of two settings. Without them, sums of times could overflow, and a silent node would
-// never be noticed.
+// Upper bounds on settings. Without them, adding durations could overflow and an unresponsive node would never be
+// detected.
 const (
 	maxExpiry       = time.Hour
 	maxReplaceAfter = 365 * 24 * time.Hour
 )
 
-// These values of [Settings.Reads] select the replicas that answer the reads that come through a monitor.
+// Values of [Settings.Reads], which selects the replicas that serve reads routed through a monitor.
 const (
-	ReadsPrimary = "primary" // the primary
-	ReadsSpread  = "spread"  // every replica of the in-sync set, in turn
+	ReadsPrimary = "primary" // primary only
+	ReadsSpread  = "spread"  // round-robin over the in-sync set
 )
 
-// These are the values of [Settings.Topology].
+// Values of [Settings.Topology].
 const (
-	// With Star, the primary sends its records to every standby.
+	// Star streams records from the primary to every standby.
 	Star = "star"
-	// With Chain, the primary sends them only to the first standby in sync, and each of
-	// these forwards them to the next.
+	// Chain streams records from the primary to the first in-sync standby only, and each in-sync standby forwards them
+	// to the next.
 	Chain = "chain"
 )
 
-// Settings are the cluster's settings. The first monitor takes them from its flags. Afterwards the registry's values
-// hold, and the flags are ignored. [Settings.List] explains each one, and [Settings.Validate] has their limits.
+// Settings holds the cluster settings. The first monitor initializes them from its flags; after that the registry is
+// authoritative and the flags are ignored. [Settings.List] describes each setting, and [Settings.Validate] defines its
+// valid range.
 type Settings struct {
 	HeartbeatInterval Duration `json:"heartbeat_interval"`
 	HeartbeatExpiry   Duration `json:"heartbeat_expiry"`
@@ -42,18 +43,18 @@ type Settings struct {
 	ReplicationFactor int      `json:"want_copies"`
 	MinReplicas       int      `json:"min_copies"`
 	Hold              Duration `json:"hold"`
-	// Reads selects the replicas that answer the linearizable reads that come through a monitor: ReadsPrimary or
-	// ReadsSpread. Older registries leave it empty, which means ReadsPrimary.
+	// Reads selects the replicas that serve linearizable reads routed through a monitor: ReadsPrimary or ReadsSpread.
+	// Older registries leave it empty, which means ReadsPrimary.
 	Reads string `json:"reads,omitempty"`
-	// ReplaceAfter is how long a member may be silent before a spare replaces it. Zero means never.
+	// ReplaceAfter is how long a member may be unresponsive before a spare replaces it. Zero disables replacement.
 	ReplaceAfter Duration `json:"replace_after"`
-	Paused       bool     `json:"paused,omitempty"` // no automatic failover
+	Paused       bool     `json:"paused,omitempty"` // disables automatic failover
 	// Topology selects how records reach the standbys: Star or Chain. Older registries leave it empty, which
 	// means Star.
 	Topology string `json:"topology,omitempty"`
 }
 
-// DefaultSettings returns the settings for which the documented failover times hold.
+// DefaultSettings returns the default settings, which the documented failover times assume.
 func DefaultSettings() Settings {
 	return Settings{
 		HeartbeatInterval: Duration(100 * time.Millisecond),
@@ -69,7 +70,7 @@ func DefaultSettings() Settings {
 	}
 }
 
-// Validate checks every setting and the relations between them.
+// Validate checks each setting and the constraints between settings.
 func (s Settings) Validate() error {
 	switch {
 	case s.HeartbeatInterval < Duration(MinHeartbeatInterval):
@@ -103,31 +104,30 @@ func (s Settings) Validate() error {
 	return nil
 }
 
-// maxRequestTimeout bounds the timeouts that are derived from the heartbeat expiry. A TLS handshake is abandoned after
-// the same time.
+// maxRequestTimeout caps the timeouts derived from the heartbeat expiry. It equals the TLS handshake timeout.
 const maxRequestTimeout = 5 * time.Second
 
-// RequestTimeout returns the timeout of a request between a monitor and a node: the heartbeat expiry, up to 5 s, but at
-// least minimum. The expiry is how operators describe a slow network, so one setting covers all such requests. A
-// request on a new encrypted connection takes four round trips.
+// RequestTimeout returns the timeout for requests between a monitor and a node: the heartbeat expiry, capped at 5s but
+// no less than minimum. Operators raise the expiry on slow networks, so deriving the timeout from it lets one setting
+// cover all such requests. A request on a new TLS connection takes four round trips.
 func (s Settings) RequestTimeout(minimum time.Duration) time.Duration {
 	return max(minimum, min(time.Duration(s.HeartbeatExpiry), maxRequestTimeout))
 }
 
-// ProbeTimeout is like [Settings.RequestTimeout], but allows only a third of the expiry. It is for requests whose
-// timeout prolongs a failover.
+// ProbeTimeout is like [Settings.RequestTimeout], but uses a third of the expiry. It applies to requests whose timeout
+// adds to the failover time.
 func (s Settings) ProbeTimeout(minimum time.Duration) time.Duration {
 	return max(minimum, min(time.Duration(s.HeartbeatExpiry)/3, maxRequestTimeout))
 }
 
-// Setting is one of the settings, as text for display.
+// Setting is a single setting formatted for display.
 type Setting struct {
-	Name    string `json:"name"` // the monitor's flag; the JSON of Settings has an underscore for each dash
+	Name    string `json:"name"` // monitor flag name; the JSON key in Settings uses underscores instead of dashes
 	Value   string `json:"value"`
 	Meaning string `json:"meaning"`
 }
 
-// List returns all settings, each with its value and its meaning.
+// List returns every setting with its value and description.
 func (s Settings) List() []Setting {
 	return []Setting{
 		{"want-copies", strconv.Itoa(s.ReplicationFactor), "replication factor: replicas per map"},
@@ -144,8 +144,7 @@ func (s Settings) List() []Setting {
 	}
 }
 
-// Differences lists the settings that differ in other. Each element has the name, the value in s, and the value
-// in other.
+// Differences returns the settings that differ between s and other, as triples of name, value in s and value in other.
 func (s Settings) Differences(other Settings) (out [][3]string) {
 	theirs := other.List()
 	for i, ours := range s.List() {
@@ -156,10 +155,10 @@ func (s Settings) Differences(other Settings) (out [][3]string) {
 	return out
 }
 
-// Duration is a [time.Duration] that is written "300ms" in JSON.
+// Duration is a [time.Duration] that is encoded in JSON as a string such as "300ms".
 type Duration time.Duration
 
-// String returns the duration as "300ms".
+// String formats d like [time.Duration.String].
 func (d Duration) String() string { return time.Duration(d).String() }
 
 // MarshalText implements [encoding.TextMarshaler].

@@ -7,58 +7,57 @@ import (
 	"understudy.example/pkg/problem"
 )
 
-// RootUser is the user name of clients that log in with the cluster's secret. They may do everything. The name is
-// in no list of users, so the secret works without a registry.
+// RootUser is the name of clients that authenticate with the cluster secret, and has all permissions. It never appears
+// in the user list, so the secret works without a registry.
 const RootUser = "root"
 
-// Permission is what a user may do.
+// Permission is a user's access level.
 type Permission string
 
-// The rights. Each includes those before it.
+// Permissions. Each implies the preceding ones.
 const (
 	MayRead  Permission = "read"
 	MayWrite Permission = "write"
-	MayAdmin Permission = "admin" // orders, and everything else
+	MayAdmin Permission = "admin" // admin requests and everything else
 )
 
-// permissions lists the rights from the least to the greatest.
+// permissions is ordered from least to most privileged.
 var permissions = []Permission{MayRead, MayWrite, MayAdmin}
 
-// User is an account with which a program or a person logs in.
+// User is an account for an application or a person.
 type User struct {
 	Name string     `json:"name"`
 	Can  Permission `json:"can"`
-	// Map is the only map that the user may use, or nil for all maps. It is an id and not a name, so that the right
-	// does not pass to a new map with the name of a dropped one. Only a restore passes it on.
+	// Map restricts the user to one map, or is nil for all maps. It is an ID rather than a name so that the permission
+	// does not carry over to a new map that reuses a deleted map's name. Only a restore transfers it.
 	Map *MapID `json:"map,omitempty"`
-	// Passwords has the SHA-256 of each valid password, newest last. Passwords are random, so they cannot be
-	// guessed from a fast hash.
+	// Passwords holds the SHA-256 hash of each valid password, oldest first. A fast hash is sufficient because
+	// passwords are randomly generated.
 	Passwords [][]byte `json:"passwords"`
 }
 
-// May reports whether the user has a right on a map. If on is nil, the user must have it on all maps.
+// May reports whether u has the given permission on a map. If on is nil, the permission must cover all maps.
 func (u User) May(permission Permission, on *MapID) bool {
 	need := slices.Index(permissions, permission)
 	granted := need >= 0 && slices.Index(permissions, u.Can) >= need
 	return granted && (u.Map == nil || (on != nil && *on == *u.Map))
 }
 
-// Users is the list of users, ordered by name. The version rises with each change, so it shows which of two lists is
-// newer. A list is replaced, never modified.
+// Users is the immutable user list, sorted by name. Every change increments Version, which determines the newer of two
+// lists.
 type Users struct {
 	Version Version `json:"version"`
 	List    []User  `json:"list"`
 }
 
-// Find returns the index of a user in the list, or the index at which that user would be inserted.
+// Find returns the index of the named user, or the index at which it would be inserted.
 func (u Users) Find(name string) (index int, found bool) {
 	return slices.BinarySearchFunc(u.List, name, func(user User, name string) int {
 		return strings.Compare(user.Name, name)
 	})
 }
 
-// CheckUser refuses an invalid name of a user, and a right that a user cannot have. The argument oneMap says whether
-// the right is limited to one map.
+// CheckUser validates a user's name and permission. oneMap indicates that the permission is restricted to a single map.
 func CheckUser(name string, can Permission, oneMap bool) error {
 	if err := CheckName("user", name); err != nil {
 		return err
@@ -75,13 +74,13 @@ func CheckUser(name string, can Permission, oneMap bool) error {
 	return nil
 }
 
-// Saved is what a backup holds of a cluster besides its maps.
+// Saved is the cluster state that a backup contains in addition to the maps.
 type Saved struct {
 	Settings Settings    `json:"settings"`
-	Users    []SavedUser `json:"users"` // ordered by name
+	Users    []SavedUser `json:"users"` // sorted by name
 }
 
-// SavedUser is a [User] in a backup. It has the name of its map, because a restored map gets another id.
+// SavedUser is a [User] in a backup. It refers to its map by name, because a restored map is assigned a new ID.
 type SavedUser struct {
 	Name      string     `json:"name"`
 	Can       Permission `json:"can"`

@@ -1,26 +1,26 @@
 package protocol
 
-// VIP is the state of the virtual address at a node that runs with --vip. It is zero at other nodes.
+// VIP is the state of the virtual IP on a node started with --vip. It is the zero value on other nodes.
 type VIP struct {
 	Address string       `json:"address"` // without a port
 	State   AddressState `json:"state,omitempty"`
-	// Usable means that the node could hold the address now: it has the rights, the interface and a carrier. Until the
-	// node's first check has ended, neither Usable nor Trouble is set.
+	// Usable is set if the node could currently acquire the address: it has the required privileges, the interface
+	// exists and the link is up. Neither Usable nor Fault is set until the first check completes.
 	Usable bool `json:"usable,omitempty"`
-	// Fault says why the node cannot use the address. It is cut to about [MaxFaultLength] bytes.
+	// Fault explains why the node cannot use the address. It is truncated to about [MaxFaultLength] bytes.
 	Fault string `json:"trouble,omitempty"`
-	// Unanswered means that this node is a standby, and its last [UnreachableAfter] requests to the address got no answer
-	// although the primary holds it. The fault may be at either node, so no rule uses this.
+	// Unanswered is set on a standby whose last [UnreachableAfter] requests to the address received no response even
+	// though the primary holds it. Either node could be at fault, so no failover rule uses this field.
 	Unanswered bool `json:"unanswered,omitempty"`
 }
 
-// AddressState is what a node does with its virtual address.
+// AddressState is the ownership state of the virtual IP on a node.
 type AddressState string
 
-// The states of a virtual address at a node.
+// Virtual IP states.
 const (
 	AddressAbsent    AddressState = ""
-	AddressAwaited   AddressState = "awaited" // the node is the primary, and waits until no other node has it
+	AddressAwaited   AddressState = "awaited" // the node is primary and waiting for other nodes to release it
 	AddressHeld      AddressState = "held"
-	AddressReleasing AddressState = "releasing" // the node still has it, and drains its connections
+	AddressReleasing AddressState = "releasing" // still held while connections drain
 )
