@@ -8,7 +8,7 @@ import (
 	"understudy.example/pkg/protocol"
 )
 
-// CheckAsyncStandby returns why the named node cannot be registered as a follower now, or nil.
+// CheckAsyncStandby returns an error if the named node cannot currently register as an asynchronous standby.
 func (r Registry) CheckAsyncStandby(name string) error {
 	if err := r.FeatureLevel.Require(protocol.AsyncStandbyLevel, name+" cannot be an asynchronous standby yet: that"); err != nil {
 		return err
@@ -22,7 +22,7 @@ func (r Registry) CheckAsyncStandby(name string) error {
 	return nil
 }
 
-// asyncStandbys returns the sorted data directories of the followers that are not removed.
+// asyncStandbys returns the sorted UUIDs of all asynchronous standbys that have not been removed.
 func (r Registry) asyncStandbys() (all []protocol.UUID) {
 	for _, n := range r.Nodes {
 		if n.Async && !n.Removed {
@@ -33,9 +33,10 @@ func (r Registry) asyncStandbys() (all []protocol.UUID) {
 	return all
 }
 
-// withAsyncStandbys returns config with the given followers, and takes them out of its members. So the rules for members
-// need not know of followers: a primary adds only members to the in-sync set, and a replica in sync that is not a
-// member hands over and leaves. But a map needs a member, so if all members are followers, they stay.
+// withAsyncStandbys returns config with the given asynchronous standbys set and removed from its members. This keeps
+// the membership rules unaware of asynchronous standbys: a primary adds only members to the in-sync set, and an in-sync
+// replica that is not a member hands over and leaves. A map needs at least one member, so the members are left
+// unchanged if all of them are asynchronous.
 func withAsyncStandbys(config protocol.MapConfig, asyncStandbys []protocol.UUID) protocol.MapConfig {
 	config.AsyncStandbys = asyncStandbys
 	if !slices.ContainsFunc(config.Members, config.IsAsync) {
@@ -54,12 +55,12 @@ func withAsyncStandbys(config protocol.MapConfig, asyncStandbys []protocol.UUID)
 	return config
 }
 
-// updateAsyncStandbys gives a new version to each map whose list of followers is out of date.
+// updateAsyncStandbys stores a new version of every map whose AsyncStandbys list is out of date.
 func (r Registry) updateAsyncStandbys() Registry {
 	asyncStandbys := r.asyncStandbys()
 	for _, id := range slices.Sorted(maps.Keys(r.Maps)) {
 		if config := r.Maps[id]; !slices.Equal(config.AsyncStandbys, asyncStandbys) {
-			r = r.withMap(id, config) // withMap sets the followers.
+			r = r.withMap(id, config) // withMap updates AsyncStandbys.
 		}
 	}
 	return r

@@ -9,32 +9,31 @@ import (
 	"understudy.example/pkg/protocol"
 )
 
-// MaxGenerations bounds [Generations.List].
+// MaxGenerations is the maximum length of [Generations.List].
 const MaxGenerations = 64
 
-// Generations is the history of a registry's stamps. It detects a registry that was restored from an old copy of a
-// monitor's disk.
+// Generations is a registry's generation history. It detects a stale registry, that is, one restored from an old image
+// of a monitor's disk.
 //
-// The problem: an old copy looks valid, but its in-sync set may name a standby that was removed since. Promoting that
-// standby would lose writes. Comparing versions is not enough: nodes forget them when they restart, and the old copy
-// gives out the same ones again. Comparing epochs is not enough either, because a removal does not change the epoch.
+// A stale registry looks valid, but its in-sync set may include a standby that has since been removed, and promoting
+// that standby would lose writes. Comparing versions is insufficient because nodes forget them on restart and the stale
+// registry reissues the same ones. Comparing epochs is insufficient because a removal does not change the epoch.
 //
-// So the leading monitor stamps the registry when it begins to lead, and then every minute. A stamp has a random id
-// of the monitor's process, and the next count. Each node stores the newest stamp on its disk, and sends it with its
-// reports and requests. A count alone would not do: the old copy goes on counting, and would catch up. But its
-// monitor has restarted and has a new id, so its stamps differ from those that the nodes have stored.
+// The leader therefore starts a new generation when it is elected and every minute thereafter. A generation consists of
+// the monitor process's random ID and the next count. Each node persists the latest generation and includes it in its
+// reports and requests. A count alone would not work, because a stale registry keeps counting and would catch up. Its
+// monitor has restarted with a new ID, however, so its generations differ from those that the nodes have persisted.
 //
-// The invariant: a registry knows every stamp of its own past. So if a node has a stamp that the registry does not
-// know, the registry is an old copy. Until an adoption, the monitor then promotes nothing, and the registry refuses
-// that node's changes of in-sync sets. The node keeps the unknown stamp, because it may be the only evidence.
+// Invariant: a registry recognizes every generation in its own past. If a node presents an unknown generation, the
+// registry is stale. Until the registry is rebuilt, the monitor performs no promotions and the registry rejects that
+// node's in-sync set changes. The node retains the unknown generation, which may be the only evidence.
 //
-// A copy that was made after the last stamp that the nodes have is not detected. See "An old copy of the registry" in
-// DESIGN.md.
+// An image taken after the nodes' latest generation is not detected. See "An old copy of the registry" in DESIGN.md.
 //
-// A value is replaced, never modified, so it needs no lock.
+// Values are immutable and need no locking.
 type Generations protocol.Generations
 
-// Latest returns the newest stamp.
+// Latest returns the latest generation.
 func (s Generations) Latest() protocol.Generation {
 	if len(s.List) == 0 {
 		return protocol.Generation{Count: s.AcceptedUpTo}
@@ -42,7 +41,7 @@ func (s Generations) Latest() protocol.Generation {
 	return s.List[len(s.List)-1]
 }
 
-// Knows reports whether the stamp is from this registry's past, or is too old to be checked.
+// Knows reports whether generation is in this registry's past or is too old to verify.
 func (s Generations) Knows(generation protocol.Generation) bool {
 	if generation.Count <= s.AcceptedUpTo {
 		return true
@@ -55,8 +54,9 @@ func (s Generations) Knows(generation protocol.Generation) bool {
 	return false
 }
 
-// GenerationToStore returns the stamp that a node must store in place of the one that it has. That is the newest stamp, unless
-// the node's stamp is unknown here. Otherwise an old copy of the registry would delete the only trace of the newer one.
+// GenerationToStore returns the generation that a node should persist in place of stored. This is the latest generation
+// unless stored is unknown to this registry, which prevents a stale registry from erasing the only evidence of a newer
+// one.
 func (s Generations) GenerationToStore(stored protocol.Generation) protocol.Generation {
 	if next := s.Latest(); next.Count > stored.Count && s.Knows(stored) {
 		return next
@@ -64,14 +64,14 @@ func (s Generations) GenerationToStore(stored protocol.Generation) protocol.Gene
 	return stored
 }
 
-// staleFlagPrefix begins the id of a mark. No random id begins with it.
+// staleFlagPrefix is the ID prefix of a stale flag. Random IDs never start with it.
 const staleFlagPrefix = "old:"
 
-// StaleFlag returns the id that marks the registry as an old copy, or "".
+// StaleFlag returns the generation ID that flags the registry as stale, or "" if there is none.
 //
-// The mark is the id of a stamp, so it needs no feature level: an older monitor stores it like any other. Every leader
-// stamps with the mark in place of its own id. So the list no longer grows, and neither the mark nor another stamp is
-// dropped from it. An adoption empties the list.
+// Encoding the flag as a generation ID avoids the need for a feature level, because an older monitor stores it like any
+// other ID. While the flag is set, every leader uses it in place of its own ID, so the list stops growing and neither
+// the flag nor any other generation is evicted. A registry rebuild clears the list.
 func (s Generations) StaleFlag() string {
 	for _, last := range slices.Backward(s.List) {
 		if s.IsStaleFlag(last.ID) {
@@ -81,13 +81,13 @@ func (s Generations) StaleFlag() string {
 	return ""
 }
 
-// NewStaleFlag returns a mark that holds until the registry accepts all stamps up to lead counts after its newest. An
-// adoption must skip more than that. Otherwise a command that is applied late could mark the rebuilt registry.
+// NewStaleFlag returns a stale flag that remains in effect until AcceptedUpTo reaches the latest count plus lead. A
+// registry rebuild must skip more than lead counts, or a delayed command could flag the rebuilt registry.
 func (s Generations) NewStaleFlag(lead uint64) string {
 	return staleFlagPrefix + strconv.FormatUint(s.Latest().Count+lead, 10)
 }
 
-// IsStaleFlag reports whether id is a mark that no adoption has ended.
+// IsStaleFlag reports whether id is a stale flag that has not been cleared by a registry rebuild.
 func (s Generations) IsStaleFlag(id string) bool {
 	count, ok := strings.CutPrefix(id, staleFlagPrefix)
 	if !ok {
@@ -97,7 +97,7 @@ func (s Generations) IsStaleFlag(id string) bool {
 	return err == nil && until > s.AcceptedUpTo
 }
 
-// withGeneration returns the history with one more stamp, which has this id and the next count.
+// withGeneration returns s extended by a generation with the given ID and the next count.
 func (s Generations) withGeneration(id string) Generations {
 	next := protocol.Generation{ID: id, Count: s.Latest().Count + 1}
 	if n := len(s.List); n > 0 && s.List[n-1].ID == id {
@@ -110,11 +110,11 @@ func (s Generations) withGeneration(id string) Generations {
 	return s
 }
 
-// Observe stamps the registry, and stores the highest position of each map that is known to be committed. It does not
-// change the version of any map, so it makes no other command stale.
+// Observe starts a new generation and records each map's highest known commit position. It changes no map version, so
+// it never invalidates another command.
 type Observe struct {
 	Committed  map[protocol.MapID]protocol.Position `json:"committed"`
-	Generation string                               `json:"stamp"` // the id of the proposing monitor's process, or a mark
+	Generation string                               `json:"stamp"` // random ID of the proposing process, or a stale flag
 }
 
 func (o Observe) apply(reg Registry) Registry {
@@ -123,7 +123,7 @@ func (o Observe) apply(reg Registry) Registry {
 	return reg
 }
 
-// MaxPositions returns the higher position of each map in a and b. It modifies neither.
+// MaxPositions returns the per-map maximum of a and b without modifying either.
 func MaxPositions(a, b map[protocol.MapID]protocol.Position) map[protocol.MapID]protocol.Position {
 	out := maps.Clone(a)
 	for id, p := range b {

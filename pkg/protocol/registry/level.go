@@ -8,9 +8,9 @@ import (
 	"understudy.example/pkg/protocol"
 )
 
-// NextLevel returns the feature level that the cluster can have if all monitors know the given one. A node that is
-// down counts with the program that it ran last. An unused registry keeps its level, because it may replace a lost
-// one whose nodes are older than this monitor.
+// NextLevel returns the highest feature level that the cluster can use, given the level supported by all monitors. A
+// node that is down is counted with its last known binary. An unused registry stays at its current level, because it
+// may be replacing a lost registry whose nodes are older than this monitor.
 func (r Registry) NextLevel(monitors protocol.FeatureLevel) protocol.FeatureLevel {
 	if !r.InUse() {
 		return r.FeatureLevel
@@ -18,7 +18,7 @@ func (r Registry) NextLevel(monitors protocol.FeatureLevel) protocol.FeatureLeve
 	return r.CommonLevel(monitors)
 }
 
-// CommonLevel is [Registry.NextLevel], also for a registry that is not in use yet.
+// CommonLevel is like [Registry.NextLevel], but makes no exception for an unused registry.
 func (r Registry) CommonLevel(monitors protocol.FeatureLevel) protocol.FeatureLevel {
 	known := monitors
 	for _, n := range r.Nodes {
@@ -27,8 +27,8 @@ func (r Registry) CommonLevel(monitors protocol.FeatureLevel) protocol.FeatureLe
 	return max(r.FeatureLevel, known)
 }
 
-// raiseLevel applies [Command.RaiseLevel]. It checks the nodes again, because one with an older program may have
-// registered since the leader decided.
+// raiseLevel applies [Command.RaiseLevel]. It rechecks the nodes, because a node with an older binary may have
+// registered since the leader proposed the command.
 func (r Registry) raiseLevel(to protocol.FeatureLevel, at time.Time) (Registry, error) {
 	if to == r.FeatureLevel || r.NextLevel(to) != to {
 		return r, problem.Errorf(problem.StaleVersion,
@@ -39,22 +39,24 @@ func (r Registry) raiseLevel(to protocol.FeatureLevel, at time.Time) (Registry, 
 	return r.withEvent(HistoryEvent{Kind: "level", Detail: detail}, at), nil
 }
 
-// WaitedForLevel returns for how long all monitors and nodes have known a higher level than the cluster's, as of the
-// newest stamp.
+// WaitedForLevel returns how long all monitors and nodes have supported a level above the cluster's, as of the latest
+// generation.
 //
-// The problem: this time must outlast restarts and changes of the leader, so it belongs into the registry. But until
-// the level rises, older monitors must be able to read the registry, and they stop at an unknown field. A note in
-// the history would be dropped by one failover of many maps. The count of stamps rises at each restart.
+// This duration must survive restarts and leader changes, so it belongs in the registry. Until the level is raised,
+// however, the registry must remain readable by older monitors, which halt on an unknown field. A history event could
+// be evicted by a single failover of many maps, and the generation count also increases on every restart.
 //
-// So the time is stored in [Registry.Committed], under an id that no map has. Every version keeps the highest position
-// for each id there, and looks only at those of maps. The position's seq is the time in milliseconds. Its epoch is the
-// count of the stamp that it comes with, so a newer entry replaces an older one, also with a shorter time.
+// The duration is therefore stored in [Registry.Committed] under an ID that no map uses. Every release retains the
+// highest position per ID there and reads only the entries of real maps. The position's Seq is the duration in
+// milliseconds. Its Epoch is the count of the accompanying generation, so a newer entry supersedes an older one even if
+// its duration is shorter.
 //
-// The entry counts only if the monitor that wrote it also made the newest stamp. Each new leader carries it over with
-// its first stamp. A leader of an older version does not, and neither does an adoption, so the time begins anew.
+// The entry is valid only if it was written by the monitor that started the latest generation. Each new leader carries
+// it over in its first generation. A leader running an older release does not, nor does a registry rebuild, so in those
+// cases the duration resets.
 func (r Registry) WaitedForLevel() time.Duration {
 	entry, runs := r.Committed[r.waitedID()], r.Generations.List
-	before := r.Generations.AcceptedUpTo // The newest monitor has made all stamps above this count.
+	before := r.Generations.AcceptedUpTo // All later generations are from the latest monitor.
 	if len(runs) > 1 {
 		before = runs[len(runs)-2].Count
 	}
@@ -64,8 +66,8 @@ func (r Registry) WaitedForLevel() time.Duration {
 	return time.Duration(entry.Seq) * time.Millisecond
 }
 
-// WithWaitedForLevel returns committed with the entry that makes [Registry.WaitedForLevel] return waited. The result
-// is for the next [Observe]. It does not modify committed.
+// WithWaitedForLevel returns committed plus the entry that makes [Registry.WaitedForLevel] return waited, for use in
+// the next [Observe]. It does not modify committed.
 func (r Registry) WithWaitedForLevel(
 	committed map[protocol.MapID]protocol.Position, waited time.Duration,
 ) map[protocol.MapID]protocol.Position {
@@ -76,5 +78,6 @@ func (r Registry) WithWaitedForLevel(
 	return MaxPositions(committed, map[protocol.MapID]protocol.Position{r.waitedID(): entry})
 }
 
-// waitedID returns the id under which the time is stored. Each level has its own, so the next upgrade begins at 0.
+// waitedID returns the ID under which the duration is stored. Each level has its own ID, so the next upgrade starts
+// from zero.
 func (r Registry) waitedID() protocol.MapID { return protocol.NoMapID - protocol.MapID(r.FeatureLevel) }

@@ -11,13 +11,13 @@ import (
 	"understudy.example/pkg/protocol"
 )
 
-// MapName returns the name of a map for display, or its id if the registry does not have the map.
+// MapName returns a map's name for display, or its ID if the map is unknown.
 func (r Registry) MapName(id protocol.MapID) string {
 	return cmp.Or(r.Maps[id].Name, fmt.Sprint(uint64(id)))
 }
 
-// MapNamed returns the configuration of the map with a name, hidden or not. No two maps have the same name. If there
-// is no such map, the error is that of [protocol.NoMap].
+// MapNamed returns the configuration of the named map, even if it is hidden. Map names are unique. If there is no such
+// map, it returns [protocol.NoMap].
 func (r Registry) MapNamed(name string) (protocol.MapConfig, error) {
 	for _, config := range r.Maps {
 		if config.Name == name {
@@ -27,10 +27,10 @@ func (r Registry) MapNamed(name string) (protocol.MapConfig, error) {
 	return protocol.MapConfig{}, protocol.NoMap(name)
 }
 
-// NodeLoad counts the maps of which a node is a member, and those of which it is the primary.
+// NodeLoad counts a node's map memberships and primary roles.
 type NodeLoad struct{ Replicas, Primaries int }
 
-// Load returns the load of each data directory that is a member or the primary of any map.
+// Load returns the load of every data directory that is a member or primary of any map.
 func (r Registry) Load() map[protocol.UUID]NodeLoad {
 	loads := map[protocol.UUID]NodeLoad{}
 	for _, config := range r.Maps {
@@ -48,16 +48,16 @@ func (r Registry) Load() map[protocol.UUID]NodeLoad {
 	return loads
 }
 
-// CreateMap adds a map, with its members and its first primary. The registry chooses them among Nodes: see
-// "Placement" in DESIGN.md. For the default map, which always exists, the command only ends a [Hold].
+// CreateMap creates a map and selects its members and first primary from Nodes. See "Placement" in DESIGN.md. For the
+// default map, which always exists, the command only clears a [Hold].
 type CreateMap struct {
-	Map  protocol.MapID `json:"map"` // random, from the proposer
+	Map  protocol.MapID `json:"map"` // chosen at random by the proposer
 	Name string         `json:"name"`
-	// Nodes lists the nodes that can hold a copy.
+	// Nodes lists the placement candidates.
 	Nodes []protocol.ReplicaIncarnation `json:"nodes"`
-	By    string                        `json:"by,omitempty"` // the operator, for the history
-	// Restore is 0 for an ordinary map. Otherwise the map is created hidden, for a restore, and its first epoch is
-	// at least Restore.
+	By    string                        `json:"by,omitempty"` // operator, recorded in the history
+	// Restore is 0 for an ordinary map. Otherwise the map is created hidden, as the target of a restore, and its first
+	// epoch is at least Restore.
 	Restore protocol.Epoch `json:"restore,omitempty"`
 }
 
@@ -95,8 +95,8 @@ func (c CreateMap) apply(reg Registry, at time.Time) (Registry, error) {
 	config.Name, config.Hidden = c.Name, c.Restore > 0
 	config.Epoch = max(reg.DroppedEpoch+1, c.Restore)
 	if reg.DroppedEpoch > 0 {
-		// A client may know revisions of a dropped map with this name. With an override
-		// epoch, the new map begins above all of them.
+		// Clients may still hold revisions from a deleted map with the same name. Marking the epoch as forced makes the
+		// new map start above all of them.
 		config.ForcedEpoch = config.Epoch
 	}
 	reg = reg.withMap(c.Map, config)
@@ -106,11 +106,11 @@ func (c CreateMap) apply(reg Registry, at time.Time) (Registry, error) {
 	}, at), nil
 }
 
-// placeReplicas returns the configuration of a new map on some of the nodes, which it reorders. The primary is the
-// node that is the primary of the fewest maps. The standbys are the nodes with the fewest copies. Among equals, they
-// share the fewest maps with this primary, so that its maps are spread over several nodes if it fails.
+// placeReplicas returns the configuration for a new map placed on a subset of nodes, which it reorders. The node with
+// the fewest primary roles becomes the primary, and those with the fewest replicas become standbys. Ties go to the
+// standby that shares the fewest maps with the primary, so that the primary's maps fail over to different nodes.
 func (r Registry) placeReplicas(nodes []protocol.ReplicaIncarnation) protocol.MapConfig {
-	// takeBest removes the node with the lowest rank from nodes. The name decides between equal ranks.
+	// takeBest removes and returns the lowest-ranked node, breaking ties by name.
 	takeBest := func(rank func(u protocol.UUID) [3]int) protocol.ReplicaIncarnation {
 		slices.SortFunc(nodes, func(a, b protocol.ReplicaIncarnation) int {
 			x, y := rank(a.UUID), rank(b.UUID)
@@ -148,7 +148,7 @@ func (r Registry) placeReplicas(nodes []protocol.ReplicaIncarnation) protocol.Ma
 	return config
 }
 
-// priorityRank is 1 for a node with priority 0, and 0 for all others. So such a node is chosen last.
+// priorityRank returns 1 for a node with priority 0 and 0 otherwise, so that such nodes are chosen last.
 func (r Registry) priorityRank(u protocol.UUID) int {
 	if n, _ := r.NodeOf(u); n.Priority == 0 {
 		return 1
@@ -156,7 +156,8 @@ func (r Registry) priorityRank(u protocol.UUID) int {
 	return 0
 }
 
-// DropMap deletes the configuration of a map, and lists the map as dropped. The nodes then delete its data.
+// DropMap deletes a map's configuration and adds the map to [Registry.Dropped], which causes the nodes to delete its
+// data.
 type DropMap struct {
 	Map  protocol.MapID `json:"map"`
 	Name string         `json:"name"`

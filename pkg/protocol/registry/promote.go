@@ -10,23 +10,23 @@ import (
 	"understudy.example/pkg/protocol"
 )
 
-// Promote makes a replica the primary of the next epoch. The replica must be in the in-sync set when the command is
-// applied, with its registered boot, and at the address where it was added. The first primary of a map only has to
-// be a member.
+// Promote makes a replica the primary of the next epoch. When the command is applied, the replica must be in the
+// in-sync set, be the registered incarnation, and run at the address where it was added. A map's first primary need
+// only be a member.
 //
-// The set does not change, not even for the replicas in Down. If the new primary fails before it serves, the old
-// one can then still be promoted. See "Failover" in DESIGN.md.
+// The in-sync set is left unchanged, even for the replicas in Down, so the old primary remains eligible if the new one
+// fails before it starts serving. See "Failover" in DESIGN.md.
 type Promote struct {
 	Map     protocol.MapID              `json:"map"`
-	Version protocol.Version            `json:"version"` // the version on which it was decided
+	Version protocol.Version            `json:"version"` // expected configuration version
 	Primary protocol.ReplicaIncarnation `json:"primary"`
-	Down    []protocol.UUID             `json:"down,omitempty"` // the replicas that the monitor has declared down
-	// Unfit lists the replicas that are up but cannot be promoted. A leaving replica is accepted only if all
+	Down    []protocol.UUID             `json:"down,omitempty"` // replicas that the monitor has declared down
+	// Unfit lists the replicas that are up but ineligible for promotion. A leaving replica can be promoted only if all
 	// others are down, leaving or unfit.
 	Unfit  []protocol.UUID `json:"unfit,omitempty"`
-	Placed bool            `json:"placed,omitempty"` // an operator has chosen the new primary
-	// Relieves is true if the old primary is up, but is closed, has a full or failed disk, or cannot use the
-	// virtual address.
+	Placed bool            `json:"placed,omitempty"` // an operator chose the new primary
+	// Relieves is set if the old primary is running but degraded: it is unreachable, its disk is full or failed, or it
+	// cannot use the virtual IP.
 	Relieves bool   `json:"relieves,omitempty"`
 	Reason   string `json:"reason"`
 }
@@ -80,24 +80,24 @@ func (p Promote) apply(reg Registry, at time.Time) (Registry, error) {
 	}, at), nil
 }
 
-// HasOther reports whether another replica in sync could be promoted: one that is not leaving, down or unfit.
+// HasOther reports whether another in-sync replica is eligible for promotion, that is, not leaving, down or unfit.
 func (p Promote) HasOther(config protocol.MapConfig) bool {
 	return slices.ContainsFunc(config.InSync, func(u protocol.UUID) bool {
 		return u != p.Primary.UUID && !config.IsLeaving(u) && !slices.Contains(p.Down, u) && !slices.Contains(p.Unfit, u)
 	})
 }
 
-// ForcedFailover promotes a replica outside the in-sync set. All writes that the replica lacks are lost. It becomes the
-// only one in the set, because the others have another history and must not be promoted later. Only an operator can
-// order an override, and the history keeps the reason. See "Override" in DESIGN.md.
+// ForcedFailover promotes a replica outside the in-sync set, losing every write that the replica is missing. It becomes
+// the only in-sync replica, because the others have a divergent history and must not be promoted later. Only an
+// operator can force a failover, and the reason is recorded in the history. See "Override" in DESIGN.md.
 type ForcedFailover struct {
 	Map     protocol.MapID              `json:"map"`
-	Version protocol.Version            `json:"version"` // the version on which it was decided
+	Version protocol.Version            `json:"version"` // expected configuration version
 	Primary protocol.ReplicaIncarnation `json:"primary"`
 	Reason  string                      `json:"reason"`
-	By      string                      `json:"by"` // the operator, for the history
-	// LossExpected describes what is lost, as far as that is known. LastHeard is when the deciding monitor last
-	// heard the old primary, zero for never. Both are only for the history.
+	By      string                      `json:"by"` // operator, recorded in the history
+	// LossExpected describes the data loss, as far as it is known. LastHeard is the proposing monitor's last contact
+	// with the old primary, or zero if there was none. Both are used only for the history.
 	LossExpected string    `json:"loss_expected"`
 	LastHeard    time.Time `json:"last_heard,omitzero"`
 }
@@ -136,7 +136,7 @@ func (o ForcedFailover) apply(reg Registry, at time.Time) (Registry, error) {
 	}, at), nil
 }
 
-// describe returns the text of an override for the history.
+// describe formats the forced failover for the history.
 func (o ForcedFailover) describe(name string) string {
 	heard := "never heard by the deciding monitor"
 	if !o.LastHeard.IsZero() {

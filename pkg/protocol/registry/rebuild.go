@@ -12,33 +12,33 @@ import (
 	"understudy.example/pkg/protocol"
 )
 
-// Rebuild rebuilds a lost or outdated registry from the reports of its nodes. Package failover chooses the next primary
-// of each map, and finds out whether writes may be lost. That primary is alone in its in-sync set, because no other
-// replica is known to have all its records.
+// Rebuild reconstructs a lost or stale registry from its nodes' reports. Package failover selects each map's next
+// primary and determines whether writes may be lost. That primary starts as the only in-sync replica, because no other
+// replica is known to have all of its records.
 //
-// It is the only command that can change the cluster id, and the only one that skips versions. Epochs and versions
-// do not go back even here, because replicas would ignore such a configuration. See "Adoption" in DESIGN.md.
+// Rebuild is the only command that can change the cluster ID or skip versions. Epochs and versions remain monotonic
+// even here, because replicas would otherwise ignore the configuration. See "Adoption" in DESIGN.md.
 type Rebuild struct {
-	DecidedOn string      `json:"over"`    // the registry's cluster id when this was decided
-	Cluster   string      `json:"cluster"` // the nodes' cluster id, which the registry takes over
-	Nodes     []NodeEntry `json:"nodes"`   // the nodes that were heard
-	// Maps has every map of the cluster, ordered by id. Dropped has the maps that were dropped.
+	DecidedOn string      `json:"over"`    // expected cluster ID of the registry
+	Cluster   string      `json:"cluster"` // the nodes' cluster ID, which the registry assumes
+	Nodes     []NodeEntry `json:"nodes"`   // nodes that reported
+	// Maps lists all of the cluster's maps, sorted by ID. Dropped lists the deleted maps.
 	Maps        []RebuildMap     `json:"maps"`
 	Dropped     []protocol.MapID `json:"dropped,omitempty"`
-	Generations uint64           `json:"stamps"` // afterwards the registry accepts all stamps up to this count
+	Generations uint64           `json:"stamps"` // count up to which generations are accepted afterwards
 	Reason      string           `json:"reason"`
-	By          string           `json:"by,omitempty"` // the operator, for the history
-	Heard       string           `json:"heard"`        // the report of each node, for the history
-	// Loss says why acknowledged writes may be lost, and is empty if none can be. With a loss, the new epoch of
-	// each map counts as an override.
+	By          string           `json:"by,omitempty"` // operator, recorded in the history
+	Heard       string           `json:"heard"`        // node reports, recorded in the history
+	// Loss explains why acknowledged writes may be lost, and is empty if none can be. If it is set, each map's new
+	// epoch is treated as a forced failover.
 	Loss string `json:"loss,omitempty"`
 }
 
-// RebuildMap is the new configuration of a map in an adoption.
+// RebuildMap is a map's new configuration in a registry rebuild.
 type RebuildMap struct {
 	Map       protocol.MapID              `json:"map"`
 	Name      string                      `json:"name"`
-	DecidedOn protocol.Version            `json:"over"` // the version on which the adoption was decided
+	DecidedOn protocol.Version            `json:"over"` // expected configuration version
 	Epoch     protocol.Epoch              `json:"epoch"`
 	Version   protocol.Version            `json:"version"`
 	Primary   protocol.ReplicaIncarnation `json:"primary"`
@@ -50,8 +50,8 @@ func (a Rebuild) apply(reg Registry, at time.Time) (Registry, error) {
 		return reg, err
 	}
 	if a.Cluster != reg.Cluster {
-		// This registry was founded in place of the lost one. The nodes that have joined it register again, and the
-		// list of users comes from the nodes too.
+		// This registry was initialized as a replacement for the lost one. Nodes that joined it will register again,
+		// and the user list is also recovered from the nodes.
 		reg.Former, reg.Cluster = reg.Cluster, a.Cluster
 		reg.Nodes, reg.Maps, reg.Removed, reg.Committed = nil, nil, nil, nil
 		reg.Users = protocol.Users{}
@@ -80,7 +80,7 @@ func (a Rebuild) apply(reg Registry, at time.Time) (Registry, error) {
 	}
 	reg.Maps = configs
 	reg.Held = nil
-	reg.DroppedEpoch = max(reg.DroppedEpoch, reg.Rebuilt) // The lost registry may have known of more drops.
+	reg.DroppedEpoch = max(reg.DroppedEpoch, reg.Rebuilt) // The lost registry may have deleted more maps.
 	reg.Generations = Generations{AcceptedUpTo: max(a.Generations, reg.Generations.Latest().Count)}
 	first := a.Maps[0]
 	node, _ := reg.NodeOf(first.Primary.UUID)
@@ -90,7 +90,7 @@ func (a Rebuild) apply(reg Registry, at time.Time) (Registry, error) {
 	}, at), nil
 }
 
-// check returns why the adoption is refused, or nil.
+// check validates the rebuild against reg.
 func (a Rebuild) check(reg Registry, at time.Time) error {
 	names, ids := map[string]bool{}, map[protocol.MapID]bool{}
 	for _, m := range a.Maps {
@@ -149,13 +149,14 @@ func (a Rebuild) check(reg Registry, at time.Time) error {
 	return nil
 }
 
-// withRebuildNodes registers the nodes that were heard. They replace earlier entries of the same names.
+// withRebuildNodes registers the nodes that reported, replacing existing entries with the same names.
 func (r Registry) withRebuildNodes(nodes []NodeEntry) Registry {
 	entries := make(map[string]NodeEntry, len(nodes)+len(r.Nodes))
 	maps.Copy(entries, r.Nodes)
 	for _, n := range nodes {
 		old, known := entries[n.Name]
-		// An adoption takes a removed node in again. Its maintenance ends, because no order could end it meanwhile.
+		// A rebuild readmits a removed node. Clear its maintenance flag, which no admin request could clear while the
+		// node was removed.
 		n.Maintenance = old.Maintenance && !old.Removed
 		n.Replaced = slices.Clip(old.Replaced)
 		was := protocol.ReplicaIncarnation{UUID: old.UUID, Incarnation: old.Incarnation}
@@ -169,8 +170,8 @@ func (r Registry) withRebuildNodes(nodes []NodeEntry) Registry {
 	return r
 }
 
-// withEventIDsFrom raises the event ids to the time in milliseconds. So after an adoption they are above those of the
-// lost registry, and clients that resume from an old id miss no event.
+// withEventIDsFrom advances the event ID counter to the Unix time in milliseconds. IDs issued after a rebuild then
+// exceed those of the lost registry, so clients resuming from an old ID miss no events.
 func (r Registry) withEventIDsFrom(at time.Time) Registry {
 	if ms := at.UnixMilli(); ms > 0 {
 		r.LastEventID = max(r.LastEventID, uint64(ms))
@@ -178,7 +179,7 @@ func (r Registry) withEventIDsFrom(at time.Time) Registry {
 	return r
 }
 
-// describe returns the text of an adoption for the history.
+// describe formats the rebuild for the history.
 func (a Rebuild) describe(name string) string {
 	text := "the registry was rebuilt from the nodes by " + cmp.Or(a.By, "an operator") +
 		", with " + name + " as primary (" + a.Reason + "); heard: " + a.Heard
@@ -189,9 +190,9 @@ func (a Rebuild) describe(name string) string {
 	return text + "; nothing acknowledged is lost"
 }
 
-// Hold keeps the default map of an unused registry from getting its first primary. It names a refused node that has
-// taken part in an epoch, which suggests that an earlier registry was lost. The registry stores the hold, because
-// otherwise clients could find an empty map as soon as that node is down. [Rebuild] and [CreateMap] end it.
+// Hold defers bootstrapping the default map of an unused registry. It identifies a rejected node that has participated
+// in an epoch, which suggests that an earlier registry was lost. The hold is persisted because clients could otherwise
+// be served an empty map as soon as that node goes down. [Rebuild] and [CreateMap] clear it.
 type Hold struct {
 	Node    string `json:"node"`
 	Cluster string `json:"cluster"`
@@ -205,7 +206,7 @@ func (h Hold) apply(reg Registry, at time.Time) (Registry, error) {
 	return reg.withEvent(HistoryEvent{Kind: "birth-held", Node: h.Node, Detail: h.Detail()}, at), nil
 }
 
-// Detail explains the hold to an operator, with the two ways to end it.
+// Detail returns an operator-facing explanation of the hold and the two ways to clear it.
 func (h Hold) Detail() string {
 	return fmt.Sprintf("%s of cluster %s has data, and this registry may have taken the place of its own: have it rebuilt from the nodes with understudy cluster recover, or begin with an empty map with understudy map create %s",
 		h.Node, h.Cluster, protocol.DefaultMapName)

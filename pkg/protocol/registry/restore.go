@@ -10,9 +10,9 @@ import (
 	"understudy.example/pkg/protocol"
 )
 
-// RaiseEpoch gives the present primary of a map a new epoch, which is at least Epoch. A restore takes its revisions
-// from that epoch. So a later override goes on above them, even on a replica that has missed the restore. See
-// "Restoring" in DESIGN.md.
+// RaiseEpoch moves a map's current primary to a new epoch of at least Epoch. A restore derives its revisions from that
+// epoch, so a later forced failover continues above them even on a replica that missed the restore. See "Restoring" in
+// DESIGN.md.
 type RaiseEpoch struct {
 	Map     protocol.MapID   `json:"map"`
 	Version protocol.Version `json:"version"`
@@ -28,7 +28,7 @@ func (r RaiseEpoch) apply(reg Registry, at time.Time) (Registry, error) {
 	}
 	config = config.Clone()
 	config.Epoch = max(config.Epoch+1, r.Epoch)
-	// The marks are from the last promotion. The primary would remove such a replica before it can connect again.
+	// Down dates from the last promotion, and would make the primary remove those replicas before they can reconnect.
 	config.Down = nil
 	reg = reg.withMap(r.Map, config)
 	return reg.withEvent(HistoryEvent{
@@ -37,12 +37,11 @@ func (r RaiseEpoch) apply(reg Registry, at time.Time) (Registry, error) {
 	}, at), nil
 }
 
-// EndRestore makes the hidden maps of a restore visible, and sets the users and the settings. It does all of that,
-// or nothing.
+// EndRestore atomically makes a restore's hidden maps visible and installs the users and settings.
 type EndRestore struct {
 	Maps  []protocol.MapID `json:"maps"`
-	Saved *protocol.Saved  `json:"saved,omitempty"` // if it is nil, users and settings stay
-	// Abort drops those of the maps that are still hidden, and changes nothing else.
+	Saved *protocol.Saved  `json:"saved,omitempty"` // if nil, users and settings are unchanged
+	// Abort deletes the listed maps that are still hidden, and changes nothing else.
 	Abort bool   `json:"abort,omitempty"`
 	By    string `json:"by,omitempty"`
 }
@@ -52,10 +51,10 @@ func (e EndRestore) apply(before Registry, at time.Time) (Registry, error) {
 	for _, id := range e.Maps {
 		switch config, ok := reg.Maps[id]; {
 		case e.Abort && config.Hidden:
-			// This cannot fail: the map exists, and is not the default map.
+			// This cannot fail, because the map exists and is not the default map.
 			reg, _ = DropMap{Map: id, Name: config.Name, By: e.By}.apply(reg, at)
 		case e.Abort:
-			// The map is gone, or is visible and stays.
+			// The map is either deleted already or visible and must be kept.
 		case !ok:
 			return before, problem.Errorf(problem.StaleVersion,
 				"a map of this restore was deleted by an operator or by another restore")
@@ -82,7 +81,7 @@ func (e EndRestore) apply(before Registry, at time.Time) (Registry, error) {
 			"users were added during the restore: remove them first")
 	}
 	reg.Settings = e.Saved.Settings
-	reg.Settings.Paused = before.Settings.Paused // A backup made during maintenance must not turn failovers off.
+	reg.Settings.Paused = before.Settings.Paused // A backup taken during maintenance must not disable failover.
 	reg.Users = protocol.Users{Version: reg.Users.Version + 1}
 	for _, u := range e.Saved.Users {
 		user := protocol.User{Name: u.Name, Can: u.Can, Map: ids[u.Map], Passwords: u.Passwords}
@@ -94,8 +93,8 @@ func (e EndRestore) apply(before Registry, at time.Time) (Registry, error) {
 	}, at), nil
 }
 
-// SavedOf returns the users and the settings for a backup. It leaves out the users of dropped and hidden maps, because
-// a backup does not have those maps.
+// SavedOf returns the users and settings to include in a backup. It omits users restricted to deleted or hidden maps,
+// which the backup does not contain.
 func SavedOf(reg Registry) protocol.Saved {
 	s := protocol.Saved{Settings: reg.Settings, Users: []protocol.SavedUser{}}
 	for _, u := range reg.Users.List {
@@ -112,8 +111,8 @@ func SavedOf(reg Registry) protocol.Saved {
 	return s
 }
 
-// Orphans returns the users whose right is for a dropped or hidden map, with the name of that map. Only the history has
-// the name of a dropped map. It is empty once the event has left the history.
+// Orphans returns the users restricted to a deleted or hidden map, each with that map's name. A deleted map's name
+// survives only in the history, so it is empty once the event has been evicted.
 func (r Registry) Orphans() map[string]string {
 	names := map[protocol.MapID]string{}
 	for _, event := range r.History {
@@ -134,8 +133,8 @@ func (r Registry) Orphans() map[string]string {
 	return orphans
 }
 
-// CheckSaved refuses users and settings from a backup that no registry can have. The function isMap reports whether a
-// map of that name exists after the restore.
+// CheckSaved validates the users and settings from a backup. isMap reports whether the named map will exist after the
+// restore.
 func CheckSaved(s *protocol.Saved, isMap func(name string) bool) error {
 	if err := s.Settings.Validate(); err != nil {
 		return problem.Errorf(problem.BadRequest, "%v", err)
@@ -143,7 +142,7 @@ func CheckSaved(s *protocol.Saved, isMap func(name string) bool) error {
 	if len(s.Users) > MaxUsers {
 		return problem.Errorf(problem.BadRequest, "too many users: %d, limit %d", len(s.Users), MaxUsers)
 	}
-	// The hash of a public key has one more byte, which marks it.
+	// A public key hash carries an additional marker byte.
 	isNoHash := func(p []byte) bool { return len(p) != sha256.Size && len(p) != sha256.Size+1 }
 	for i, u := range s.Users {
 		switch err := protocol.CheckUser(u.Name, u.Can, u.Map != ""); {

@@ -1,5 +1,5 @@
-// Package registrytest builds registries for tests. A [Cluster] applies commands and checks their outcome, and the
-// functions return the usual commands for the default map.
+// Package registrytest builds registries for tests. [Cluster] applies commands and checks their outcome, and the
+// package-level functions construct common commands for the default map.
 package registrytest
 
 import (
@@ -15,27 +15,27 @@ import (
 	"understudy.example/pkg/protocol/registry"
 )
 
-// commandTime is the time of every command that [Cluster.MustApply] applies.
+// commandTime is the timestamp of every command applied by [Cluster.MustApply].
 var commandTime = time.Date(2026, 3, 14, 15, 9, 26, 0, time.UTC)
 
-// Cluster holds a registry, and applies the commands of a test to it.
+// Cluster wraps a registry to which a test applies commands.
 type Cluster struct {
 	T   *testing.T
 	Reg registry.Registry
 }
 
-// incarnation returns the n-th boot of a test's nodes.
+// incarnation returns the nth incarnation of a test node.
 func incarnation(n uint64) protocol.Incarnation {
 	return protocol.Incarnation{Count: n, Nonce: fmt.Sprintf("n%d", n)}
 }
 
-// replicaIncarnation returns the n-th boot of a replica.
+// replicaIncarnation returns the nth incarnation of replica u.
 func replicaIncarnation(u protocol.UUID, n uint64) protocol.ReplicaIncarnation {
 	return protocol.ReplicaIncarnation{UUID: u, Incarnation: incarnation(n)}
 }
 
-// Founded returns a cluster of the nodes A, B and C, without a primary. Their empty directories have the same names,
-// and are the members of the default map.
+// Founded returns a cluster with nodes A, B and C and no primary. Each node has an empty data directory whose UUID
+// equals its name, and is a member of the default map.
 func Founded(t *testing.T) *Cluster {
 	t.Helper()
 	c := &Cluster{T: t}
@@ -64,7 +64,7 @@ func (c *Cluster) Config() protocol.MapConfig { return c.Reg.Maps[0] }
 // Version returns the version of the default map's configuration.
 func (c *Cluster) Version() protocol.Version { return c.Config().Version }
 
-// MustApply applies a command. It requires that the command is accepted, and that the older registry is not modified.
+// MustApply applies cmd, and fails the test if it is rejected or mutates the previous registry value.
 func (c *Cluster) MustApply(cmd registry.Command) {
 	c.T.Helper()
 	cmd.At = commandTime
@@ -75,7 +75,8 @@ func (c *Cluster) MustApply(cmd registry.Command) {
 	c.Reg = next
 }
 
-// Rejects requires that a command is refused with code, and changes nothing. It returns the text of the error.
+// Rejects fails the test unless cmd is rejected with code and leaves the registry unchanged. It returns the error
+// message.
 func (c *Cluster) Rejects(code problem.Code, cmd registry.Command) string {
 	c.T.Helper()
 	before := toJSON(c.T, c.Reg)
@@ -88,7 +89,7 @@ func (c *Cluster) Rejects(code problem.Code, cmd registry.Command) string {
 	return err.Error()
 }
 
-// LastEvent returns the newest event of the history.
+// LastEvent returns the latest history event.
 func (c *Cluster) LastEvent() registry.HistoryEvent { return c.Reg.History[len(c.Reg.History)-1] }
 
 func toJSON(t *testing.T, v any) string {
@@ -98,24 +99,24 @@ func toJSON(t *testing.T, v any) string {
 	return string(b)
 }
 
-// Register returns the registration of the n-th boot of the empty directory u, by the node of the same name.
+// Register returns a command that registers the nth incarnation of the empty directory u, using u as the node name.
 func Register(u protocol.UUID, n uint64) registry.Command { return RegisterAs(string(u), u, n) }
 
-// RegisterAs is [Register] for a node whose name differs from its directory.
+// RegisterAs is like [Register], but takes a separate node name.
 func RegisterAs(name string, u protocol.UUID, n uint64) registry.Command {
 	return registry.Command{Register: &registry.Register{Empty: true, Node: registry.NodeEntry{
 		Name: name, UUID: u, Incarnation: incarnation(n), Address: name + ":1", Priority: protocol.DefaultPriority,
 	}}}
 }
 
-// Promote returns the promotion of p, decided on version v of the default map.
+// Promote returns a command that promotes p, based on version v of the default map.
 func Promote(v protocol.Version, p protocol.ReplicaIncarnation, down ...protocol.UUID) registry.Command {
 	return registry.Command{Promote: &registry.Promote{Version: v, Primary: p, Down: down, Reason: "test"}}
 }
 
-// Change returns the request of primary p of epoch e for another in-sync set, decided on version v.
+// Change returns an in-sync set change requested by p, the primary of epoch e, based on version v.
 func Change(v protocol.Version, e protocol.Epoch, p protocol.ReplicaIncarnation, set ...protocol.UUID) registry.Command {
-	// The request names the first boots of every replica, so that the registered one is among them.
+	// List the first few incarnations of every replica, so that the registered one is included.
 	var added []protocol.ReplicaIncarnation
 	for _, u := range set {
 		for n := range uint64(8) {
@@ -127,12 +128,12 @@ func Change(v protocol.Version, e protocol.Epoch, p protocol.ReplicaIncarnation,
 	}}
 }
 
-// Members returns the command that gives the default map these members, decided on version v.
+// Members returns a command that sets the default map's members, based on version v.
 func Members(v protocol.Version, set ...protocol.UUID) registry.Command {
 	return registry.Command{SetMembers: &registry.SetMembers{Version: v, Members: set, Reason: "test"}}
 }
 
-// Maintenance returns the command that begins or ends the maintenance of a node.
+// Maintenance returns a command that turns a node's maintenance on or off.
 func Maintenance(node string, on bool) registry.Command {
 	return registry.Command{SetMaintenance: &registry.SetMaintenance{Node: node, On: on}}
 }
