@@ -7,43 +7,45 @@ import (
 	"understudy.example/pkg/protocol"
 )
 
-// This file decides when a standby is in sync, and when it no longer is. The primary only requests a change. The
-// registry checks the request and stores it (registry/insync.go), and the primary learns the outcome from the
-// next configuration.
+// This file decides when a standby joins and leaves the in-sync set. The primary only requests changes. The registry
+// validates and stores them (registry/insync.go), and the primary learns the outcome from the next configuration.
 //
-// The view is the set of replicas that the primary waits for: the in-sync set, and the standbys that it is adding. A
-// new or returning standby gets into the in-sync set in four steps:
-//  1. It follows outside the view. No write waits for it.
-//  2. It is close to the end of the journal, and enters the view (tryEnter). From now on every commit waits for it.
-//  3. It has all that is committed (isCaughtUp), and the primary requests the set with it (requestSet).
-//  4. A newer configuration arrives (reconfigured). Either it has the standby, or the standby leaves the view.
+// The primary waits for the maximal in-sync set, or maximal set: the in-sync set plus any standbys being added. A new
+// or returning standby joins the in-sync set in four steps:
+//  1. It replicates outside the maximal set, so writes do not wait for it.
+//  2. Once it is near the end of the journal, it enters the maximal set (tryEnter), and every subsequent commit waits
+//     for it.
+//  3. Once it has all committed records (isCaughtUp), the primary requests its addition (requestSet).
+//  4. A newer configuration arrives (reconfigured). If it does not include the standby, the standby leaves the maximal
+//     set.
 //
-// Step 2 cannot come later. The registry may accept the request at any moment after step 3, and the standby can be
-// promoted from then on. It would lack the writes that were acknowledged while the request was on its way. For the
-// same reason a standby may simply drop out of the view before step 3, but not after it.
+// Step 2 must precede step 3. The registry may accept the request at any time after step 3, making the standby eligible
+// for promotion, and it would otherwise be missing the writes acknowledged while the request was in flight. For the
+// same reason, the primary may drop a standby from the maximal set unilaterally before step 3, but not after.
 //
-// A removal has two steps. The primary finds a reason (removalReason), and requests the set without the standby.
-// The standby stays in the view until a configuration shows that it is out, because until then it can be promoted.
+// Removal takes two steps: the primary finds a reason (removalReason), then requests a set without the standby. The
+// standby remains eligible for promotion, and therefore stays in the maximal set, until a configuration confirms its
+// removal.
 //
-// A request names the version of the configuration that it was decided on, and the registry accepts at most one
-// request for each version. A request cannot be withdrawn. To give it up, the primary sends another one on the
-// same version, and cannot know which of them wins. So every standby that any of them adds stays in the view.
+// Each request carries the configuration version it was based on, and the registry accepts at most one request per
+// version. Requests cannot be withdrawn. To abandon one, the primary sends a competing request at the same version. It
+// cannot know which will win, so every standby added by any of them stays in the maximal set.
 //
-// The caller serializes all calls, as for every method of [Primary]. See DESIGN.md, section 5.
+// As with all [Primary] methods, the caller must serialize calls. See DESIGN.md, section 5.
 
-// changeRequest sums up the requests for another in-sync set that the primary has sent on one version. Their
-// outcome is known only from a configuration with a higher version.
+// changeRequest summarizes the in-sync set changes that the primary has requested at one version. Their outcome is
+// unknown until a configuration with a higher version arrives.
 type changeRequest struct {
 	version protocol.Version         // 0 if no request is outstanding
-	set     []protocol.UUID          // the set of the last request
-	sentAt  time.Time                // when the last request was sent
-	added   map[protocol.UUID]string // the replicas that any of the requests adds, with their addresses
+	set     []protocol.UUID          // set in the latest request
+	sentAt  time.Time                // when the latest request was sent
+	added   map[protocol.UUID]string // replicas added by any of the requests, and their addresses
 }
 
-// reviewInSync computes the in-sync set that the primary wants now, and requests it if necessary. On the way it
-// moves standbys into the view and out of it. It runs with every tick, and after events that may change the result.
+// reviewInSync computes the desired in-sync set and requests it if necessary, moving standbys into and out of the
+// maximal set as it goes. It runs on every tick and after any event that could change the result.
 func (p *Primary) reviewInSync(now time.Time) {
-	// After a suspension another event may come before the first tick, so the gap is detected here.
+	// Detect a process suspension here, because another event may arrive before the first tick after resuming.
 	if !p.lastTick.IsZero() && now.Sub(p.lastTick) > p.limits.SuspendThreshold {
 		p.resumedAt = now
 	}
@@ -69,40 +71,41 @@ func (p *Primary) reviewInSync(now time.Time) {
 	}
 	for _, u := range p.config.InSync {
 		if p.peers[u] == nil && u != p.me.UUID {
-			p.peer(u).inSyncSince = now // The standby is in the set, and has not connected in this epoch.
+			p.peer(u).inSyncSince = now // In the set, but has not connected in this epoch.
 			want = append(want, u)
 		}
 	}
 	p.requestSet(want, now)
 }
 
-// tryEnter puts a standby into the view if it is well and close to the end of the journal. It reports whether it did.
+// tryEnter adds standby to the maximal set if it is healthy and near the end of the journal, and reports whether it
+// did.
 func (p *Primary) tryEnter(standby *peer, now time.Time) bool {
 	switch {
 	case !p.serving:
-		return false // The commit seq does not cover the writes of earlier epochs yet.
+		return false // The commit index does not yet cover writes from earlier epochs.
 	case p.Quiesced():
-		return false // The new configuration would end the seal.
+		return false // The resulting configuration would cancel the quiesce.
 	case standby.conn == 0 || standby.fault != "" || !p.isRegistered(standby):
 		return false
 	case standby.durable == 0 || standby.behindBytes > p.limits.EnterBytes:
-		return false // Writes would wait too long for it to catch up.
+		return false // Writes would stall too long while it catches up.
 	case !p.config.MayAdd(standby.uuid) || p.isAddRequested(standby.uuid) || now.Before(standby.keepOutUntil):
 		return false
 	case !standby.awaitedSince.IsZero() && now.Sub(later(standby.awaitedSince, p.resumedAt)) >= p.limits.AckTimeout:
-		return false // A frozen process keeps its connection open, and writes would wait for it again.
+		return false // A frozen process keeps its connection open, and would stall writes again.
 	}
 	standby.entering, standby.enteredAt = true, now
 	return true
 }
 
-// isCaughtUp reports whether an entering standby is in sync, so that its addition can be requested. It must have
-// every committed record on disk, and the epoch-start of this epoch.
+// isCaughtUp reports whether the primary can request an entering standby's addition. Every committed record, and this
+// epoch's epoch-start record, must be durable on the standby.
 func (p *Primary) isCaughtUp(standby *peer) bool {
 	return standby.durable >= p.commit && standby.durable >= p.epochStart && p.isRegistered(standby)
 }
 
-// expireEntering takes an entering standby out of the view if it needs too long to catch up, so that writes go on.
+// expireEntering unblocks writes by removing an entering standby from the maximal set if it takes too long to catch up.
 func (p *Primary) expireEntering(standby *peer, now time.Time) {
 	if now.Sub(standby.enteredAt) >= p.limits.AckTimeout {
 		standby.entering = false
@@ -111,14 +114,14 @@ func (p *Primary) expireEntering(standby *peer, now time.Time) {
 	}
 }
 
-// isRegistered reports whether the standby's process is its registered boot, as far as this node knows. The
-// registry refuses to add any other.
+// isRegistered reports whether the standby is the registered incarnation, as far as this node knows. The registry
+// rejects the addition of any other incarnation.
 func (p *Primary) isRegistered(standby *peer) bool {
 	return p.registered[standby.uuid].Incarnation == standby.incarnation
 }
 
-// These are the reasons for a removal from the in-sync set, as the cluster's history shows them. A standby that
-// reports trouble supplies a reason of its own.
+// Reasons for removal from the in-sync set, as recorded in the cluster history. A standby that reports a fault supplies
+// its own reason.
 const (
 	reasonNotMember    = "it is not a member any more"
 	reasonMaintenance  = "it is in maintenance"
@@ -129,8 +132,8 @@ const (
 	reasonAckTimeout   = "its answer is overdue"
 )
 
-// RemovalLabels maps the reason of a removal to a short name for metrics. It lacks the reasons that standbys
-// report themselves. It must not be modified.
+// RemovalLabels maps removal reasons to metric label values. It excludes the reasons reported by standbys, and must not
+// be modified.
 var RemovalLabels = map[string]string{
 	reasonNotMember:    "no-member",
 	reasonMaintenance:  "maintenance",
@@ -141,13 +144,12 @@ var RemovalLabels = map[string]string{
 	reasonAckTimeout:   "overdue",
 }
 
-// IsFault reports whether the reason of a removal is a fault that the primary has found, and not a decision of
-// the monitor.
+// IsFault reports whether a removal reason is a fault detected by the primary rather than a decision by the monitor.
 func IsFault(reason string) bool {
 	return reason != reasonNotMember && reason != reasonMaintenance && reason != reasonLeaving && reason != reasonDeclaredDown
 }
 
-// removalReason returns why a standby must leave the in-sync set, or "" if it may stay.
+// removalReason returns the reason to remove standby from the in-sync set, or "" if it may stay.
 func (p *Primary) removalReason(standby *peer, now time.Time) string {
 	switch {
 	case !p.config.IsMember(standby.uuid):
@@ -171,8 +173,8 @@ func (p *Primary) removalReason(standby *peer, now time.Time) string {
 	return ""
 }
 
-// waitedFor returns how long the primary has waited for the oldest acknowledgement or confirm that a standby has
-// not sent. It is 0 if none is missing.
+// waitedFor returns how long the primary has been waiting for the standby's oldest outstanding record or read-index
+// acknowledgement, or 0 if none is outstanding.
 func (p *Primary) waitedFor(standby *peer, now time.Time) time.Duration {
 	since := now
 	if at, ok := p.appends.oldestAfter(standby.durable); ok {
@@ -184,8 +186,9 @@ func (p *Primary) waitedFor(standby *peer, now time.Time) time.Duration {
 	return now.Sub(later(p.resumedAt, since))
 }
 
-// requestSet requests the wanted in-sync set, unless the registry has it or the same request was just sent. While
-// a request is outstanding, even the unchanged set is requested: that is how the primary gives a request up.
+// requestSet requests want as the in-sync set, unless it is already current or an identical request was sent recently.
+// While a request is outstanding, even the unchanged set is requested, which is how the primary abandons the earlier
+// request.
 func (p *Primary) requestSet(want []protocol.UUID, now time.Time) {
 	outstanding := p.hasRequest()
 	switch {
@@ -201,9 +204,9 @@ func (p *Primary) requestSet(want []protocol.UUID, now time.Time) {
 	for _, u := range want {
 		standby := p.peers[u]
 		if standby == nil {
-			continue // This is the primary itself.
+			continue // the primary itself
 		}
-		standby.entering = false // From now on the request keeps it in the view, without a time limit.
+		standby.entering = false // The request now keeps it in the maximal set, with no timeout.
 		if !p.config.IsInSync(u) {
 			added = append(added, protocol.ReplicaIncarnation{UUID: u, Incarnation: standby.incarnation})
 			p.request.added[u] = standby.address
@@ -221,7 +224,8 @@ func (p *Primary) requestSet(want []protocol.UUID, now time.Time) {
 	}})
 }
 
-// requestReason explains a request for the cluster's history. Of several changes it explains the first removal.
+// requestReason returns the reason to record in the cluster history. If the request makes several changes, it describes
+// the first removal.
 func (p *Primary) requestReason(want []protocol.UUID, now time.Time) string {
 	for _, u := range p.config.InSync {
 		if !slices.Contains(want, u) {
@@ -234,17 +238,18 @@ func (p *Primary) requestReason(want []protocol.UUID, now time.Time) string {
 	return "an earlier request is given up"
 }
 
-// hasRequest reports whether a request was sent on the present version, so that its outcome is unknown.
+// hasRequest reports whether a request is outstanding, that is, was sent at the current version.
 func (p *Primary) hasRequest() bool { return p.request.version == p.config.Version }
 
-// isAddRequested reports whether an outstanding request adds u. The registry may then have u in the set already.
+// isAddRequested reports whether an outstanding request adds u, in which case u may already be in the registry's
+// in-sync set.
 func (p *Primary) isAddRequested(u protocol.UUID) bool {
 	_, added := p.request.added[u]
 	return added && p.hasRequest()
 }
 
-// reconfigured handles a newer configuration with the same primary and epoch. That ends all outstanding requests:
-// the registry has accepted one of them, or will refuse them because of their old version.
+// reconfigured handles a newer configuration with the same primary and epoch. This resolves all outstanding requests,
+// because the registry has either accepted one or will reject them as stale.
 func (p *Primary) reconfigured(before protocol.MapConfig, now time.Time) {
 	if p.request.version < p.config.Version {
 		p.request = changeRequest{}
@@ -256,7 +261,7 @@ func (p *Primary) reconfigured(before protocol.MapConfig, now time.Time) {
 		standby := p.peer(u)
 		standby.entering = false
 		if standby.address != p.config.Addresses[u] && (standby.conn != 0 || standby.durable > 0) {
-			// An operator has confirmed that the directory was moved. Only the process at the new address counts.
+			// An operator confirmed that the directory was moved, so only the process at the new address counts.
 			p.disconnect(standby, now)
 			standby.durable = 0
 		}
@@ -279,7 +284,7 @@ func (p *Primary) reconfigured(before protocol.MapConfig, now time.Time) {
 	p.reviewInSync(now)
 }
 
-// standbyRemoved handles a standby that the newest configuration no longer has in the in-sync set.
+// standbyRemoved handles a standby that the latest configuration has removed from the in-sync set.
 func (p *Primary) standbyRemoved(standby *peer, now time.Time) {
 	if !standby.inSyncSince.IsZero() && now.Sub(standby.inSyncSince) >= p.limits.BackoffResetDelay {
 		standby.backoff = 0
@@ -290,14 +295,14 @@ func (p *Primary) standbyRemoved(standby *peer, now time.Time) {
 	p.log(standby.uuid, "standby is out of the in-sync set")
 }
 
-// backOff keeps a standby out of the view for twice as long as the last time. Otherwise a standby that keeps
-// failing would stall writes again and again.
+// backOff excludes standby from the maximal set with exponential backoff, so that a flapping standby cannot stall
+// writes repeatedly.
 func (p *Primary) backOff(standby *peer, now time.Time) {
 	standby.backoff = min(max(2*standby.backoff, p.limits.MinBackoff), p.limits.MaxBackoff)
 	standby.keepOutUntil = now.Add(standby.backoff)
 }
 
-// sameSet reports whether two lists without duplicates have the same elements, in any order.
+// sameSet reports whether a and b contain the same elements in any order. Neither may contain duplicates.
 func sameSet(a, b []protocol.UUID) bool {
 	if len(a) != len(b) {
 		return false

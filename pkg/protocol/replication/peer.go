@@ -7,48 +7,48 @@ import (
 	"understudy.example/pkg/protocol"
 )
 
-// peer is what a primary knows about a standby. It lasts for one epoch, through all connections of the standby.
+// peer tracks a standby's progress on the primary. It lives for one epoch and survives reconnections.
 type peer struct {
 	uuid protocol.UUID
 
-	conn          ConnID    // the open connection whose handshake was accepted, 0 for none
-	latestConn    ConnID    // the highest conn so far; handshakes of older connections may still arrive
+	conn          ConnID    // open connection with an accepted handshake, or 0
+	latestConn    ConnID    // highest conn seen; handshakes on older connections may still arrive
 	everConnected bool      // a handshake was accepted in this epoch
-	closedAt      time.Time // when conn last became 0
-	// incarnation and address identify the process of the last handshake.
+	closedAt      time.Time // when conn was last reset to 0
+	// incarnation and address identify the process that sent the last handshake.
 	incarnation protocol.Incarnation
 	address     string
 
-	durable     protocol.Seq // the highest seq that it has acknowledged since the last handshake
-	behindBytes int64        // the bytes of journal that it has not acknowledged
-	lostRecords bool         // it returned without committed records, and can still be promoted
-	fault       string       // why it cannot store records, as it has reported; "" if it can
+	durable     protocol.Seq // highest seq acknowledged since the last handshake
+	behindBytes int64        // unacknowledged journal bytes
+	lostRecords bool         // reconnected without committed records but is still promotable
+	fault       string       // reported reason it cannot store records, or ""
 
-	entering  bool // it is in the view, and its addition is not requested yet
+	entering  bool // in the maximal set, but its addition is not yet requested
 	enteredAt time.Time
 
-	ackedRound   uint64    // the newest confirm round that it has answered
-	awaitedRound uint64    // the unanswered round for which the primary measures its wait
-	awaitedSince time.Time // when that wait began; zero if no answer is missing
+	ackedRound   uint64    // latest read-index round acknowledged
+	awaitedRound uint64    // outstanding round whose wait is being timed
+	awaitedSince time.Time // start of that wait; zero if nothing is outstanding
 
 	writeDelay writeDelay
 
-	inSyncSince  time.Time     // zero while it is not in the in-sync set
-	keepOutUntil time.Time     // it may not enter the view before this time
-	backoff      time.Duration // how long it was last kept out
+	inSyncSince  time.Time     // zero while not in the in-sync set
+	keepOutUntil time.Time     // excluded from the maximal set until this time
+	backoff      time.Duration // duration of the last exclusion
 }
 
-// maxAppendTimes bounds the entries of appendTimes. Beyond it, new records are merged into the last entry, so
-// they look older than they are.
+// maxAppendTimes limits the size of appendTimes. Beyond the limit, new records are merged into the last entry, which
+// overestimates their age.
 const maxAppendTimes = 8192
 
-// appendTimes remembers when records were appended, until the whole view has them on disk. The primary computes
-// from it how long it has waited for a standby.
+// appendTimes tracks when records were appended, until they are durable on the entire maximal set. The primary uses it
+// to measure how long it has been waiting for a standby.
 type appendTimes struct {
-	entries []appendTime // ordered by seq
+	entries []appendTime // sorted by seq
 }
 
-// appendTime says that the records after those of the entry before, up to seq, were appended at a time.
+// appendTime is the append time of the records after the previous entry, up to and including seq.
 type appendTime struct {
 	seq protocol.Seq
 	at  time.Time
@@ -62,7 +62,7 @@ func (a *appendTimes) add(seq protocol.Seq, at time.Time) {
 	a.entries = append(a.entries, appendTime{seq, at})
 }
 
-// oldestAfter returns when the first remembered record above seq was appended, or false if there is none.
+// oldestAfter returns the append time of the first tracked record after seq, or false if there is none.
 func (a *appendTimes) oldestAfter(seq protocol.Seq) (time.Time, bool) {
 	i := sort.Search(len(a.entries), func(i int) bool { return a.entries[i].seq > seq })
 	if i == len(a.entries) {
@@ -79,7 +79,7 @@ func (a *appendTimes) forget(upTo protocol.Seq) {
 }
 
 const (
-	// slowWriteDelay is how much a standby must add to writes to be reported as slow.
+	// slowWriteDelay is the added write latency above which a standby is reported as slow.
 	slowWriteDelay = 50 * time.Millisecond
 	// writeDelayInterval is the period over which latencies are averaged.
 	writeDelayInterval = time.Second
@@ -89,35 +89,37 @@ const (
 	writeDelayExpiry = time.Minute
 )
 
-// writeDelay detects an in-sync standby that slows writes down. The result is only reported to operators, because
-// the primary cannot tell a failing disk from distance, and removing the standby would trade a replica for latency.
+// writeDelay detects an in-sync standby that slows down writes. The result is only reported to operators, because the
+// primary cannot distinguish a failing disk from network distance, and removing the standby would trade redundancy for
+// latency.
 //
-// Each interval with writes compares the standby's latency with that of the primary's own disk. The latter counts
-// twice, because on an equally fast standby a record may have to wait for the preceding sync. A slow interval raises
-// a score and a fast one lowers it. The standby is reported from when the score reaches slowIntervals until it is
-// back at zero. In that state the threshold is halved, so neither a single stall nor a latency near the threshold
-// makes the status flap.
+// In each interval with writes, the standby's latency is compared with that of the primary's own disk. The local
+// latency is doubled, because even on an equally fast standby a record may have to wait for the preceding fsync. A slow
+// interval increments a score and a fast one decrements it. The standby is reported from the time the score reaches
+// slowIntervals until it returns to zero, and the threshold is halved during that time. This hysteresis keeps the
+// status from flapping on a single stall or a latency near the threshold.
 type writeDelay struct {
-	start          time.Time // of the current interval
+	start          time.Time // start of the current interval
 	standby, local meanLatency
 	score          int
-	reported       time.Duration // the delay in the latest slow interval, or 0 if the standby is not reported
+	reported       time.Duration // delay in the latest slow interval, or 0 if not reported as slow
 }
 
-// addAck records how long after its append a record was acknowledged.
+// addAck records the latency from appending a record to its acknowledgement.
 func (w *writeDelay) addAck(latency time.Duration, now time.Time) {
 	w.advance(now)
 	w.standby.add(latency)
 }
 
-// addSync records how long after its append a record was on the primary's disk.
+// addSync records the latency from appending a record to its local fsync.
 func (w *writeDelay) addSync(latency time.Duration, now time.Time) {
 	w.advance(now)
 	w.local.add(latency)
 }
 
-// advance scores the current interval and starts the next one, if it is over. A local sync and the corresponding
-// acknowledgement can fall into different intervals, so an interval is extended until it contains both kinds.
+// advance scores the current interval and starts the next one if the interval has elapsed. A local fsync and the
+// corresponding acknowledgement can fall into different intervals, so an interval is extended until it contains samples
+// of both.
 func (w *writeDelay) advance(now time.Time) {
 	age := now.Sub(w.start)
 	if age >= writeDelayExpiry {
@@ -153,8 +155,8 @@ func (w *writeDelay) current(now time.Time) time.Duration {
 	return w.reported
 }
 
-// meanLatency is a mean in which each latency is weighted by its duration. A plain mean would hide stalls, because
-// few writes complete during a stall and many between two stalls.
+// meanLatency is a duration-weighted mean latency. An unweighted mean would hide stalls, because few writes complete
+// during a stall and many complete between stalls.
 type meanLatency struct {
 	count        int
 	sum, squares float64 // of the latencies in nanoseconds

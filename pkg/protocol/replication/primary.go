@@ -9,64 +9,64 @@ import (
 	"understudy.example/pkg/protocol"
 )
 
-// Primary is the role of a primary in one epoch. It decides when a write may be acknowledged, and when a read
-// may be answered. Its other decisions are in insync.go (adding and removing standbys) and seal.go (switchovers).
+// Primary implements the primary role for one epoch. It decides when a write may be acknowledged and when a read may be
+// served. In-sync set changes are in insync.go, and switchover support is in quiesce.go.
 //
-// The problem: the monitors may promote any replica of the registry's in-sync set at any moment, and the primary
-// learns of it late or never. The primary does not even know that set for certain. It may have requested an
-// addition that the registry has accepted, while the answer is lost or still on its way.
+// The monitors may promote any replica in the registry's in-sync set at any time, and the primary finds out late or
+// never. The primary cannot even be sure what that set is, because the registry may have accepted an addition whose
+// response is lost or still in flight.
 //
-// The invariant: as long as the registry has this epoch, the primary's view contains the registry's in-sync set.
-// The view is the set of the newest configuration, and every standby that the primary is adding. A standby enters
-// the view before its addition is requested. After that request it leaves only when a newer configuration shows
-// that it is not in the set. Three rules rest on the invariant:
-//   - A record is committed when the whole view has it on disk. So every possible successor has it. A standby whose
-//     disk has lost it since is detected when it connects.
-//   - Nothing is answered until the epoch-start is committed. Before that, the journal may end in records of
+// Invariant: while the registry is at this epoch, the primary's maximal in-sync set is a superset of the registry's
+// in-sync set. The maximal set consists of the latest configuration's in-sync set plus every standby being added. A
+// standby enters it before its addition is requested and, once requested, leaves only when a newer configuration
+// excludes it. Three rules depend on this invariant:
+//   - A record is committed once it is durable on the entire maximal set, so every possible successor has it. A standby
+//     whose disk later loses the record is detected when it reconnects.
+//   - No request is served until the epoch-start record is committed. Until then the journal may end in records from
 //     earlier epochs, and the primary cannot tell which of them were acknowledged.
-//   - A read waits for a confirm round that began after the read arrived, and that the whole view has answered.
-//     So every possible successor was still in this epoch after the read arrived, and none had acknowledged a write as
-//     primary. A primary that is alone in its view needs no round.
+//   - A read waits until the entire maximal set has acknowledged a read-index round that started after the read
+//     arrived. This proves that every possible successor was still in this epoch after the read arrived, so none had
+//     acknowledged a write as primary. No round is needed if the maximal set contains only the primary.
 //
-// The obvious ways fail. If the primary waited only for the set of its configuration, a standby that was just
-// added could be promoted without an acknowledged write. The same happens if the primary stops waiting for a
-// silent standby after a timeout. So a timeout only makes it request a removal, and writes wait until a
-// configuration confirms that. A read lease in place of the confirm round would return old data on a machine
-// whose clock has stopped. See DESIGN.md, sections 4, 5 and 10.
+// Simpler designs are unsafe. If the primary waited only for the configured in-sync set, a newly added standby could be
+// promoted while missing an acknowledged write. The same could happen if it stopped waiting for an unresponsive standby
+// after a timeout, so a timeout only triggers a removal request, and writes block until a configuration confirms the
+// removal. Replacing read-index rounds with a read lease would allow stale reads on a machine whose clock has stopped.
+// See DESIGN.md, sections 4, 5 and 10.
 //
-// Primary has no lock and no goroutine, and does no I/O. It shares its state with its [Replica], so the caller
-// must serialize all calls of both. In a node, the one mutex of appnode/internal/replica does that. What the
-// caller must do is queued as effects: see [Replica.Effects].
+// Primary has no locks or goroutines and performs no I/O. It shares state with its [Replica], so the caller must
+// serialize all calls to both; in a node, the single mutex in appnode/internal/replica does this. Work for the caller
+// is queued as effects. See [Replica.Effects].
 //
-// [Replica.Primary] is nil in every other role. Messages of standbys can arrive after the role has ended, so a nil
-// Primary ignores or refuses them, and has an empty view. Only [Primary.InMaximalSet], [Primary.JoinRound] and
-// [Primary.BeginRound] must not be called on nil.
+// [Replica.Primary] returns nil in every other role. Because standby messages can arrive after the role has ended, a
+// nil Primary ignores or rejects them and has an empty maximal set. All methods except [Primary.InMaximalSet],
+// [Primary.JoinRound] and [Primary.BeginRound] accept a nil receiver.
 type Primary struct {
 	*state
 
 	epoch      protocol.Epoch
-	epochStart protocol.Seq // the seq of this epoch's first record
-	serving    bool         // the epoch-start is committed
+	epochStart protocol.Seq // seq of this epoch's first record
+	serving    bool         // the epoch-start record is committed
 	peers      map[protocol.UUID]*peer
 	request    changeRequest
 	appends    appendTimes
 	quiesce    quiesce
 
-	// resumedAt is when the role began, or when the process last resumed after a suspension. Answers may
-	// have waited unread until then, so no wait for a standby counts from an earlier time.
+	// resumedAt is when the role started or the process last resumed from a suspension. Responses may have been sitting
+	// unread until then, so standby timeouts are never measured from an earlier time.
 	resumedAt time.Time
 
-	// latestRound is the number of the confirm round that began last, at roundBeganAt.
+	// latestRound is the number of the latest read-index round, which started at roundBeganAt.
 	latestRound  uint64
 	roundBeganAt time.Time
 	rounds       rounds
 
-	// activeAt is when a read or write last began. See idleDelay for both fields.
+	// activeAt is when the latest read or write started. See idleDelay for activeAt and mayIdle.
 	activeAt time.Time
 	mayIdle  bool
 }
 
-// beginPrimary enters the role of the primary, in the epoch of the newest configuration.
+// beginPrimary enters the primary role in the latest configuration's epoch.
 func (r *Replica) beginPrimary(now time.Time) {
 	r.phase = phasePrimary
 	r.deposed, r.verified = false, true
@@ -87,8 +87,8 @@ func (r *Replica) beginPrimary(now time.Time) {
 	r.primary.reviewInSync(now)
 }
 
-// InMaximalSet reports whether a replica is in the view: in the in-sync set of the newest configuration, or being
-// added to it.
+// InMaximalSet reports whether u is in the maximal in-sync set, that is, in the latest configuration's in-sync set or
+// being added to it.
 func (p *Primary) InMaximalSet(u protocol.UUID) bool {
 	if p.config.IsInSync(u) {
 		return true
@@ -99,21 +99,21 @@ func (p *Primary) InMaximalSet(u protocol.UUID) bool {
 	return p.isAddRequested(u)
 }
 
-// MaximalSet returns the replicas that must have a record on disk before it is acknowledged. The primary is one of them.
+// MaximalSet returns the replicas on which a record must be durable before it is acknowledged, including the primary.
 func (p *Primary) MaximalSet() []protocol.UUID {
 	if p == nil {
 		return nil
 	}
-	view := slices.Clone(p.config.InSync)
+	set := slices.Clone(p.config.InSync)
 	for _, u := range p.peerIDs(make([]protocol.UUID, 0, usualPeers)) {
-		if p.InMaximalSet(u) && !slices.Contains(view, u) {
-			view = append(view, u)
+		if p.InMaximalSet(u) && !slices.Contains(set, u) {
+			set = append(set, u)
 		}
 	}
-	return view
+	return set
 }
 
-// Replicas returns the size of the view. Unlike [Primary.MaximalSet], it allocates nothing.
+// Replicas returns the size of the maximal set. Unlike [Primary.MaximalSet], it does not allocate.
 func (p *Primary) Replicas() int {
 	if p == nil {
 		return 0
@@ -127,13 +127,13 @@ func (p *Primary) Replicas() int {
 	return n
 }
 
-// appended notes when the last record was appended, so that the waits for its acknowledgements can be measured.
+// appended records the append time of the last record, for timing its acknowledgements.
 func (p *Primary) appended(now time.Time) {
 	assert(p.last.Epoch == p.epoch, "appended %s as the primary of epoch %d", p.last, p.epoch)
 	p.appends.add(p.last.Seq, now)
 }
 
-// synced records the latency of the primary's own disk. The caller must not have raised the durable seq yet.
+// synced records the local fsync latency. It must be called before p.durable is advanced.
 func (p *Primary) synced(now time.Time) {
 	if at, ok := p.appends.oldestAfter(p.durable); ok {
 		for _, standby := range p.peers {
@@ -144,12 +144,13 @@ func (p *Primary) synced(now time.Time) {
 
 // Ack is a standby's acknowledgement of records.
 type Ack struct {
-	Seq    protocol.Seq // the standby has all records up to this one on disk
-	Behind int64        // the bytes of journal that it has not acknowledged yet
+	Seq    protocol.Seq // all records up to Seq are durable on the standby
+	Behind int64        // journal bytes not yet acknowledged
 }
 
-// Acked handles an acknowledgement, which may raise the commit seq. It counts only on the connection of the
-// standby's last handshake in this epoch. On any other, the seq may name a record of another history.
+// Acked handles an acknowledgement, which may advance the commit index. It is ignored unless it arrives on the
+// connection of the standby's latest handshake in this epoch, because on any other connection the sequence number could
+// refer to a divergent history.
 func (p *Primary) Acked(conn ConnID, epoch protocol.Epoch, ack Ack, now time.Time) {
 	if p == nil || epoch != p.epoch {
 		return
@@ -171,8 +172,8 @@ func (p *Primary) Acked(conn ConnID, epoch protocol.Epoch, ack Ack, now time.Tim
 	}
 }
 
-// advanceCommit raises the commit seq to the highest seq that the whole view has on disk. It must run whenever
-// a replica has stored more, or a standby has left the view.
+// advanceCommit advances the commit index to the highest sequence number that is durable on the entire maximal set. It
+// must be called whenever a replica's durable position advances or a standby leaves the maximal set.
 func (p *Primary) advanceCommit(now time.Time) {
 	lowest := p.durable
 	for u, standby := range p.peers {
@@ -182,7 +183,7 @@ func (p *Primary) advanceCommit(now time.Time) {
 	}
 	for _, u := range p.config.InSync {
 		if u != p.me.UUID && p.peers[u] == nil {
-			return // A standby without an entry has acknowledged nothing in this epoch.
+			return // An untracked standby has acknowledged nothing in this epoch.
 		}
 	}
 	p.commit = max(p.commit, lowest)
@@ -194,8 +195,8 @@ func (p *Primary) advanceCommit(now time.Time) {
 	p.reportQuiesced()
 }
 
-// Hello answers a standby's handshake. If the primary accepts it, the connection replaces any earlier one of that
-// replica, and the standby counts as having no record until it acknowledges on the new connection.
+// Hello responds to a standby's handshake. If the handshake is accepted, conn supersedes the replica's previous
+// connection, and the standby is assumed to have no records until it acknowledges on conn.
 func (p *Primary) Hello(conn ConnID, h Hello, now time.Time) HelloResponse {
 	switch {
 	case p == nil || h.Epoch > p.accepted:
@@ -226,28 +227,28 @@ func (p *Primary) Hello(conn ConnID, h Hello, now time.Time) HelloResponse {
 	standby.everConnected = true
 	standby.fault = ""
 	standby.durable = 0
-	standby.behindBytes = p.limits.EnterBytes + 1 // It cannot enter the view before it has acknowledged.
+	standby.behindBytes = p.limits.EnterBytes + 1 // Keep it out of the maximal set until it acknowledges.
 	standby.lostRecords = promotable && commonEnd < p.commit
 	standby.ackedRound, standby.awaitedRound, standby.awaitedSince = 0, 0, time.Time{}
-	if p.latestRound > 0 { // The caller sends the newest confirm again on this connection.
+	if p.latestRound > 0 { // The caller resends the latest read-index round on this connection.
 		standby.awaitedRound, standby.awaitedSince = p.latestRound, now
 	}
 
-	p.advanceCommit(now) // An entering standby has left the view with its old connection.
+	p.advanceCommit(now) // An entering standby left the maximal set along with its old connection.
 	if standby.lostRecords {
 		p.reviewInSync(now)
 	}
 	return HelloResponse{Epoch: p.epoch, CommonEnd: commonEnd}
 }
 
-// locate returns the address of the process that sent h, or the answer that refuses that process.
+// locate returns the address of the process that sent h, or a response that rejects it.
 //
-// Copies of a data directory have the same uuid, and only the one at the address in the configuration can be
-// promoted. Acknowledgements of another copy say nothing about that one. So if the replica may be in the in-sync
-// set, the process must run at that address. Either the registry names its boot there, or the caller has found
-// the boot there. The second way lets a standby restart while no monitor is up.
+// Clones of a data directory share a UUID, but only the one at the configured address can be promoted, and
+// acknowledgements from another clone prove nothing about it. If the replica may be in the in-sync set, the process
+// must therefore be running at that address: either the registry lists its incarnation there, or the caller has
+// verified that it is there. The latter allows a standby to restart while all monitors are down.
 //
-// Of any other replica, only the registered boot is accepted. See DESIGN.md, section 7.
+// For any other replica, only the registered incarnation is accepted. See DESIGN.md, section 7.
 func (p *Primary) locate(h Hello) (address string, rejection *HelloResponse) {
 	entry := p.registered[h.UUID]
 	isRegistered := entry.Incarnation == h.Incarnation
@@ -270,8 +271,8 @@ func (p *Primary) locate(h Hello) (address string, rejection *HelloResponse) {
 	return "", &HelloResponse{Rejected: problem.DuplicateNode, Why: why}
 }
 
-// inSyncAddress returns the address at which a replica is in the in-sync set, or for which its addition was
-// requested. If neither is so, the monitors cannot promote the replica, and ok is false.
+// inSyncAddress returns the address under which u is in the in-sync set or its addition was requested. If neither
+// applies, the monitors cannot promote u and ok is false.
 func (p *Primary) inSyncAddress(u protocol.UUID) (address string, ok bool) {
 	if p.config.IsInSync(u) {
 		return p.config.Addresses[u], true
@@ -282,7 +283,7 @@ func (p *Primary) inSyncAddress(u protocol.UUID) (address string, ok bool) {
 	return "", false
 }
 
-// Fault handles a standby's report that it cannot store records. The text becomes the reason for its removal.
+// Fault handles a standby's report that it cannot store records. text is used as the removal reason.
 func (p *Primary) Fault(conn ConnID, epoch protocol.Epoch, text string, now time.Time) {
 	if p == nil || epoch != p.epoch {
 		return
@@ -295,7 +296,7 @@ func (p *Primary) Fault(conn ConnID, epoch protocol.Epoch, text string, now time
 	}
 }
 
-// PeerGone handles the end of a standby's connection.
+// PeerGone handles the closing of a standby's connection.
 func (p *Primary) PeerGone(conn ConnID, now time.Time) {
 	if p == nil {
 		return
@@ -307,8 +308,9 @@ func (p *Primary) PeerGone(conn ConnID, now time.Time) {
 	}
 }
 
-// disconnect drops a standby's connection. What it has acknowledged still counts until its next handshake, because
-// the records are on its disk. An entering standby leaves the view, because its addition was not requested yet.
+// disconnect drops a standby's connection. Its acknowledgements remain valid until its next handshake, because the
+// records are durable on its disk. An entering standby leaves the maximal set, which is safe because its addition has
+// not been requested.
 func (p *Primary) disconnect(standby *peer, now time.Time) {
 	p.emit(Effect{Kind: EffectDropPeer, Conn: standby.conn, Peer: standby.uuid})
 	standby.conn, standby.closedAt = 0, now
@@ -323,18 +325,18 @@ func (p *Primary) disconnect(standby *peer, now time.Time) {
 // starts when no round is in flight or at [Limits.NextRound], whichever comes first. On a fast link the former
 // happens first, and rounds do not overlap.
 type rounds struct {
-	latest     uint64 // the latest round that was started for a read
-	inFlight   int    // how many of the rounds started for reads are not confirmed yet
+	latest     uint64 // latest round started for a read
+	inFlight   int    // number of unconfirmed rounds started for reads
 	nextWanted bool   // a read is waiting for a round that has not started
 
 	fastAt time.Time // when such a round last completed within OverlapDelay
 }
 
 // JoinRound returns the number of the round that a read must wait for, and starts that round if it is due. Otherwise
-// the caller must call [Primary.EndRound] at [Primary.NextRoundAt]. The read can be served when
-// [Primary.AckedRound] reaches the number.
+// the caller must call [Primary.EndRound] at [Primary.NextRoundAt]. The read can be served once [Primary.AckedRound]
+// reaches the returned number.
 //
-// A read never joins a round in flight. A standby may have confirmed that round, become the primary and
+// A read never joins a round in flight, because a standby may have confirmed that round, become primary and
 // acknowledged a write before the read arrived.
 func (p *Primary) JoinRound(now time.Time) uint64 {
 	next := p.latestRound + 1
@@ -356,13 +358,13 @@ func (p *Primary) EndRound(now time.Time) uint64 {
 	unconfirmed := p.rounds.latest - min(responded, p.rounds.latest)
 	p.rounds.inFlight = int(min(uint64(p.rounds.inFlight), unconfirmed))
 	if p.startDueRound(now) && p.Replicas() < 2 {
-		return p.EndRound(now) // No standby is left whose response would end the new round.
+		return p.EndRound(now) // No standby remains whose response would complete the new round.
 	}
 	return responded
 }
 
-// NextRoundAt returns when the round that reads are waiting for is due. It returns false if no read is waiting, or
-// if a round in flight must end first.
+// NextRoundAt returns when the round that reads are waiting for is due. It returns false if no read is waiting or an
+// in-flight round must complete first.
 func (p *Primary) NextRoundAt() (time.Time, bool) {
 	if p == nil || !p.rounds.nextWanted {
 		return time.Time{}, false
@@ -380,8 +382,8 @@ func (p *Primary) startDueRound(now time.Time) bool {
 	return true
 }
 
-// BeginRound begins a confirm round and returns its number, which the caller must send to the standbys. The
-// numbers rise during the whole epoch.
+// BeginRound starts a read-index round and returns its number, which the caller must send to the standbys. Round
+// numbers increase monotonically within the epoch.
 func (p *Primary) BeginRound(now time.Time) uint64 {
 	p.latestRound++
 	p.roundBeganAt = now
@@ -393,13 +395,13 @@ func (p *Primary) BeginRound(now time.Time) uint64 {
 	return p.latestRound
 }
 
-// MaySkipRounds reports whether the caller may leave out confirms to the standby u, because no round waits for it. The
-// primary does not count such a standby as late. Otherwise it would be late from its first moment in the view.
+// MaySkipRounds reports whether the caller may omit read-index messages to standby u because no round waits for it. The
+// primary does not time such a standby's responses, or it would already be overdue on entering the maximal set.
 func (p *Primary) MaySkipRounds(u protocol.UUID) bool {
 	return p != nil && p.config.IsPassive(u) && !p.InMaximalSet(u)
 }
 
-// Confirmed handles a standby's answer in a confirm round. It also counts for all earlier rounds.
+// Confirmed handles a standby's acknowledgement of a read-index round, which also covers all earlier rounds.
 func (p *Primary) Confirmed(conn ConnID, epoch protocol.Epoch, number uint64) {
 	if p == nil || epoch != p.epoch {
 		return
@@ -415,9 +417,9 @@ func (p *Primary) Confirmed(conn ConnID, epoch protocol.Epoch, number uint64) {
 	}
 }
 
-// AckedRound returns the newest confirm round that every standby in the view has answered. Without standbys that is
-// the newest round. Reads that arrived before it began can be answered: each replica that could have been
-// promoted still followed this epoch.
+// AckedRound returns the latest read-index round acknowledged by every standby in the maximal set, or the latest round
+// if there are no standbys. Reads that arrived before that round started can be served, because every promotable
+// replica was still in this epoch.
 func (p *Primary) AckedRound() uint64 {
 	if p == nil {
 		return 0
@@ -430,13 +432,13 @@ func (p *Primary) AckedRound() uint64 {
 	}
 	for _, u := range p.config.InSync {
 		if u != p.me.UUID && p.peers[u] == nil {
-			return 0 // A standby without an entry has answered nothing in this epoch.
+			return 0 // An untracked standby has acknowledged nothing in this epoch.
 		}
 	}
 	return lowest
 }
 
-// LatestRound returns the number of the confirm round that began last, or 0 if none has.
+// LatestRound returns the number of the latest read-index round, or 0 if none has started.
 func (p *Primary) LatestRound() uint64 {
 	if p == nil {
 		return 0
@@ -444,12 +446,13 @@ func (p *Primary) LatestRound() uint64 {
 	return p.latestRound
 }
 
-// Alone reports whether the primary serves and has no standby in its view. Then no other replica can be promoted,
-// and reads need no confirm round.
+// Alone reports whether the primary is serving with no standby in its maximal set. In that case no other replica can be
+// promoted, so reads need no read-index round.
 func (p *Primary) Alone() bool { return p != nil && p.serving && p.Replicas() == 1 }
 
-// ConfirmDue reports whether the caller should begin a confirm round although no read needs one. These rounds show
-// the standbys that the primary is up, and show the primary a dead standby before a write has to wait for it.
+// ConfirmDue reports whether the caller should start a read-index round even though no read is waiting. These rounds
+// act as keepalives: they show the standbys that the primary is alive, and detect a dead standby before a write has to
+// wait for it.
 func (p *Primary) ConfirmDue(now time.Time) bool {
 	if p == nil {
 		return false
@@ -462,7 +465,8 @@ func (p *Primary) ConfirmDue(now time.Time) bool {
 	if elapsed < interval {
 		return false
 	}
-	// A missing answer delays the next round, but not forever: the other standbys need the rounds too.
+	// An outstanding response delays the next round, but only for a limited time, because the other standbys need
+	// keepalives too.
 	for u, standby := range p.peers {
 		isAwaited := p.InMaximalSet(u) && standby.conn != 0 && !standby.awaitedSince.IsZero()
 		if isAwaited && elapsed < 5*p.limits.ConfirmInterval {
@@ -472,7 +476,7 @@ func (p *Primary) ConfirmDue(now time.Time) bool {
 	return true
 }
 
-// isRoundAcked reports whether every connected standby has answered the newest confirm round.
+// isRoundAcked reports whether every connected standby has acknowledged the latest read-index round.
 func (p *Primary) isRoundAcked() bool {
 	for _, standby := range p.peers {
 		if !standby.awaitedSince.IsZero() {
@@ -482,25 +486,25 @@ func (p *Primary) isRoundAcked() bool {
 	return true
 }
 
-// A primary begins about ten confirm rounds a second, even without reads. With many maps that would be most of the
-// work of an unused cluster. The rounds of one map are enough to show a standby's node that this node is up. The
-// primaries of the other maps become idle after idleDelay without a read or write, and then begin a round a little
-// more often than once in each idleInterval. A read or write ends that at once, so it waits no longer for a dead
-// standby than otherwise.
+// Even without reads, a primary starts about ten read-index rounds per second, which with many maps would dominate the
+// load on an idle cluster. One map's rounds suffice to show a standby's node that this node is alive. The primaries of
+// the other maps therefore become idle after idleDelay without a read or write, and then start slightly more than one
+// round per idleInterval. A read or write ends the idle state immediately, so it waits no longer than usual for a dead
+// standby.
 const (
 	idleDelay    = 5 * time.Second
 	idleInterval = time.Second
 )
 
-// AllowIdle sets whether the primary may become idle. The caller allows that if the confirms of another map show
-// every standby that this node is up.
+// AllowIdle sets whether the primary may become idle. The caller allows it if another map's read-index rounds already
+// act as keepalives for every standby.
 func (p *Primary) AllowIdle(allowed bool) {
 	if p != nil {
 		p.mayIdle = allowed
 	}
 }
 
-// MarkActive notes that a read or write begins, and reports whether the primary was idle. If so, the result of
+// MarkActive records the start of a read or write and reports whether the primary was idle. If it was, the result of
 // [Replica.NextTick] has changed.
 func (p *Primary) MarkActive(now time.Time) bool {
 	if p == nil {
@@ -515,7 +519,7 @@ func (p *Primary) isIdle(now time.Time) bool {
 	return p.mayIdle && now.Sub(p.activeAt) >= idleDelay
 }
 
-// tick handles the waits that have become too long, and forgets the times of records that the whole view has.
+// tick handles expired timeouts and discards the append times of records that are durable on the entire maximal set.
 func (p *Primary) tick(now time.Time) {
 	lowest := p.durable
 	for u, standby := range p.peers {
@@ -528,7 +532,7 @@ func (p *Primary) tick(now time.Time) {
 	p.reviewInSync(now)
 }
 
-// isWaiting reports whether the primary waits for something that may soon time out, and so needs frequent ticks.
+// isWaiting reports whether a timeout may expire soon, in which case the primary needs frequent ticks.
 func (p *Primary) isWaiting() bool {
 	if !p.serving || p.Quiesced() || p.hasRequest() {
 		return true
@@ -545,39 +549,39 @@ func (p *Primary) isWaiting() bool {
 	return false
 }
 
-// PeerStatus is a standby as the primary sees it, for reports and the APIs.
+// PeerStatus is a standby's status as observed by the primary, for use in reports and the APIs.
 type PeerStatus struct {
 	UUID         protocol.UUID
 	Connected    bool
 	InMaximalSet bool
-	Durable      protocol.Seq  // the highest seq that it has acknowledged
-	Behind       time.Duration // the age of the oldest record that it has not acknowledged
-	// WriteDelay is how much it adds to the latency of writes. It is 0 unless the standby is persistently slow.
+	Durable      protocol.Seq  // highest acknowledged seq
+	Behind       time.Duration // age of the oldest unacknowledged record
+	// WriteDelay is the write latency added by the standby. It is 0 unless the standby is persistently slow.
 	WriteDelay time.Duration
 }
 
-// Peers returns the standbys in the order of their uuids. It leaves out those that the map no longer needs.
+// Peers returns the status of each standby in UUID order, omitting those that the map no longer needs.
 func (p *Primary) Peers(now time.Time) []PeerStatus {
 	if p == nil {
 		return nil
 	}
-	views := make([]PeerStatus, 0, len(p.peers))
+	statuses := make([]PeerStatus, 0, len(p.peers))
 	for _, u := range p.peerIDs(make([]protocol.UUID, 0, usualPeers)) {
 		standby := p.peers[u]
 		if !p.config.WantsReplica(u) && !p.InMaximalSet(u) {
 			continue
 		}
-		view := PeerStatus{UUID: u, Connected: standby.conn != 0, InMaximalSet: p.InMaximalSet(u), Durable: standby.durable}
+		status := PeerStatus{UUID: u, Connected: standby.conn != 0, InMaximalSet: p.InMaximalSet(u), Durable: standby.durable}
 		if at, ok := p.appends.oldestAfter(standby.durable); ok {
-			view.Behind = now.Sub(at)
+			status.Behind = now.Sub(at)
 		}
-		view.WriteDelay = standby.writeDelay.current(now)
-		views = append(views, view)
+		status.WriteDelay = standby.writeDelay.current(now)
+		statuses = append(statuses, status)
 	}
-	return views
+	return statuses
 }
 
-// peer returns the entry of a standby, and creates it if there is none.
+// peer returns the entry for standby u, creating it if necessary.
 func (p *Primary) peer(u protocol.UUID) *peer {
 	standby := p.peers[u]
 	if standby == nil {
@@ -587,7 +591,7 @@ func (p *Primary) peer(u protocol.UUID) *peer {
 	return standby
 }
 
-// peerOnConn returns the standby whose present connection is conn, or nil.
+// peerOnConn returns the standby whose current connection is conn, or nil.
 func (p *Primary) peerOnConn(conn ConnID) *peer {
 	for _, standby := range p.peers {
 		if standby.conn == conn && conn != 0 {
@@ -597,11 +601,11 @@ func (p *Primary) peerOnConn(conn ConnID) *peer {
 	return nil
 }
 
-// usualPeers is a capacity that holds the peers of most maps. A constant capacity keeps a slice on the stack.
+// usualPeers is a slice capacity sufficient for most maps. A constant capacity allows stack allocation.
 const usualPeers = 8
 
-// peerIDs appends the uuids of all peers to an empty slice, and sorts them. Each tick and each report of each map
-// needs them, so it allocates nothing if they fit.
+// peerIDs appends all peer UUIDs to the empty slice ids and sorts them. It runs for every map on every tick and report,
+// so it avoids allocating if ids has enough capacity.
 func (p *Primary) peerIDs(ids []protocol.UUID) []protocol.UUID {
 	for u := range p.peers {
 		ids = append(ids, u)

@@ -7,23 +7,23 @@ import (
 	"understudy.example/pkg/protocol"
 )
 
-// quiesce is a primary's pause for a switchover. The primary takes no new requests, and commits the writes that it has
-// begun. So none has an unknown outcome when the monitor promotes the successor.
+// quiesce is the state of a primary that is paused for a switchover. The primary admits no new requests and commits its
+// in-flight writes, so that none has an unknown outcome when the monitor promotes the successor.
 //
-// Safety does not depend on the seal. The primary may reopen at any time, even if the promotion is under way,
-// because the successor leaves this epoch before it serves. See "Switchover" in DESIGN.md.
+// Safety does not depend on quiescing. The primary may resume at any time, even while the promotion is in progress,
+// because the successor leaves this epoch before it starts serving. See "Switchover" in DESIGN.md.
 type quiesce struct {
-	successor protocol.UUID // empty if the primary is not sealed
+	successor protocol.UUID // empty unless quiesced
 	since     time.Time
-	reported  bool // EffectQuiesced was emitted
+	reported  bool // EffectQuiesced has been emitted
 }
 
-// Quiesce seals the primary of an epoch, so that the standby successor can take over. Writes that were already
-// evaluated go on, and [EffectQuiesced] follows when all of them are committed. The caller must not call Seal while
-// a write is between its evaluation and [Replica.Appended].
+// Quiesce pauses the primary of the given epoch so that successor can take over. Writes that have already been
+// evaluated proceed, and [EffectQuiesced] is emitted once all of them are committed. The caller must not call Quiesce
+// between evaluating a write and calling [Replica.Appended] for it.
 //
-// A repeated call for the same successor emits the effect again, but does not extend the seal. The error is a
-// [problem.Error] if this is not the serving primary of the epoch, or the successor cannot take over.
+// Calling it again for the same successor re-emits the effect but does not extend the timeout. It returns a
+// [problem.Error] if this replica is not the epoch's serving primary or the successor cannot take over.
 func (p *Primary) Quiesce(epoch protocol.Epoch, successor protocol.UUID, now time.Time) error {
 	if err := p.checkQuiesce(epoch, successor); err != nil {
 		return err
@@ -37,7 +37,7 @@ func (p *Primary) Quiesce(epoch protocol.Epoch, successor protocol.UUID, now tim
 	return nil
 }
 
-// checkQuiesce returns why a seal is refused, or nil.
+// checkQuiesce validates a quiesce request.
 func (p *Primary) checkQuiesce(epoch protocol.Epoch, successor protocol.UUID) error {
 	if p == nil || !p.serving || epoch != p.epoch {
 		return problem.Errorf(problem.NotPrimary,
@@ -63,11 +63,11 @@ func (p *Primary) checkQuiesce(epoch protocol.Epoch, successor protocol.UUID) er
 	return nil
 }
 
-// Quiesced reports whether the primary is sealed. New writes and reads must then wait for [EffectReopen], or for the
-// end of the role.
+// Quiesced reports whether the primary is quiesced. If so, new reads and writes must wait for [EffectReopen] or the end
+// of the role.
 func (p *Primary) Quiesced() bool { return p != nil && p.quiesce.successor != "" }
 
-// reportQuiesced emits EffectQuiesced once, as soon as a sealed primary has committed its whole journal.
+// reportQuiesced emits EffectQuiesced once, as soon as a quiesced primary has committed its entire journal.
 func (p *Primary) reportQuiesced() {
 	if p.Quiesced() && !p.quiesce.reported && p.last.Seq == p.commit {
 		p.quiesce.reported = true
@@ -75,14 +75,14 @@ func (p *Primary) reportQuiesced() {
 	}
 }
 
-// expireQuiesce ends a seal if no successor has taken over in time, for example because the monitor has failed.
+// expireQuiesce resumes the primary if no successor has taken over in time, for example because the monitor failed.
 func (p *Primary) expireQuiesce(now time.Time) {
 	if p.Quiesced() && now.Sub(p.quiesce.since) >= p.limits.QuiesceTimeout {
 		p.reopen("no standby took over within " + p.limits.QuiesceTimeout.String())
 	}
 }
 
-// reopen ends the seal, if there is one, and lets the primary go on in its epoch.
+// reopen resumes a quiesced primary in its current epoch. It is a no-op if the primary is not quiesced.
 func (p *Primary) reopen(reason string) {
 	if !p.Quiesced() {
 		return

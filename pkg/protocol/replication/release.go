@@ -6,14 +6,14 @@ import (
 	"understudy.example/pkg/protocol"
 )
 
-// Confirmation is a spare's evidence that the other copies of a map exist. The spare has made a linearizable read
-// at the primary's address, and has fetched that node's report after the answer.
+// Confirmation is a spare's evidence that a map's other replicas exist. The spare obtains it by performing a
+// linearizable read at the primary's address and then fetching that node's report.
 //
-// The read alone is not enough. It is also answered after the primary has removed all its standbys, and by any
-// process that uses the address now. The report alone is not enough either: a primary that was replaced, or whose
-// standbys have just died, still reports that it serves.
+// The read alone is insufficient, because it would also be served by a primary that has removed all its standbys, or by
+// any process that now uses the address. The report alone is also insufficient, because a primary that was deposed, or
+// whose standbys have just died, still reports that it is serving.
 type Confirmation struct {
-	// VersionBeforeRead is the version of the configuration that the spare had before it began the read.
+	// VersionBeforeRead is the spare's configuration version before it issued the read.
 	VersionBeforeRead protocol.Version
 	// By is the process that sent Disk and Report.
 	By     protocol.ReplicaIncarnation
@@ -21,17 +21,17 @@ type Confirmation struct {
 	Report protocol.MapReport
 }
 
-// StrayReplica is a copy of a map that the newest configuration may not need any more.
+// StrayReplica is a replica that the latest configuration may no longer need.
 type StrayReplica struct {
 	UUID              protocol.UUID
-	Report            protocol.MapReport // the report of this copy
-	Config            protocol.MapConfig // the newest configuration from the registry
-	ReplicationFactor int                // the cluster's setting
+	Report            protocol.MapReport // this replica's report
+	Config            protocol.MapConfig // latest configuration from the registry
+	ReplicationFactor int                // cluster setting
 }
 
-// CheckRelease returns why the copy must be kept, or nil if the primary has confirmed that enough other
-// replicas have the map. The configuration cannot show that: its in-sync set still names the replicas of
-// machines that were lost together. See "Deleting a copy" in DESIGN.md.
+// CheckRelease returns nil if the primary has confirmed that enough other replicas exist, and otherwise an error
+// explaining why this replica must be kept. The configuration alone cannot prove this, because its in-sync set still
+// lists replicas on machines that were lost simultaneously. See "Deleting a copy" in DESIGN.md.
 func (s StrayReplica) CheckRelease(c Confirmation) error {
 	switch version := s.Config.Version; {
 	case s.Config.WantsReplica(s.UUID):
@@ -51,9 +51,9 @@ func (s StrayReplica) CheckRelease(c Confirmation) error {
 	return nil
 }
 
-// confirmedReplicas counts the replicas that are in the in-sync set and have taken part in the confirm round.
-// The view alone also has replicas that are being added. The set alone may be that of an old copy of
-// the registry, which gave out the same version again.
+// confirmedReplicas counts the replicas that are in the in-sync set and participated in the read-index round. Both
+// conditions are needed: the maximal set also includes replicas still being added, and the in-sync set may come from a
+// stale registry that reissued the same version.
 func (s StrayReplica) confirmedReplicas(c Confirmation) int {
 	n := 0
 	if !c.Disk.Gone {
@@ -67,13 +67,13 @@ func (s StrayReplica) confirmedReplicas(c Confirmation) int {
 	return n
 }
 
-// Loss returns why the copy may have acknowledged writes that the primary lacks, or "" if it cannot have any. The
-// caller must set such a copy aside instead of deleting it.
+// Loss explains why the replica may hold acknowledged writes that the primary lacks, or returns "" if it cannot. The
+// caller must quarantine such a replica instead of deleting it.
 func (s StrayReplica) Loss(c Confirmation) string {
 	switch {
 	case s.Config.ForcedEpoch > s.Report.Position.Epoch:
 		return "the map continued without this replica after a forced failover"
-	case s.Report.Commit.Seq > c.Report.Commit.Seq: // A rebuilt registry does not know of earlier overrides.
+	case s.Report.Commit.Seq > c.Report.Commit.Seq: // A rebuilt registry is unaware of earlier forced failovers.
 		return "this replica has committed records that the primary lacks"
 	}
 	return ""

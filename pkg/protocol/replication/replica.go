@@ -1,14 +1,14 @@
-// Package replication decides what one replica of a map may do: acknowledge a write, answer a read, follow a
-// primary, or become the primary. It does no I/O and reads no clock. Its caller, appnode/internal/replica, reports
-// events and carries out the resulting effects.
+// Package replication implements the state machine of a single replica, which decides when it may acknowledge a write,
+// serve a read, follow a primary or become the primary. The package performs no I/O and never reads the clock. Its
+// caller, appnode/internal/replica, feeds it events and executes the resulting effects.
 //
-// Read ../DESIGN.md first, and then the files in this order:
-//   - replica.go: [Replica] takes configurations and changes its role.
+// Read ../DESIGN.md first, then the files in this order:
+//   - replica.go: [Replica] applies configurations and changes roles.
 //   - primary.go: [Primary] commits writes and confirms reads.
-//   - insync.go: the primary adds standbys to the in-sync set and removes them. peer.go has what it knows of them.
-//   - standby.go: a standby compares its journal with the primary's, and follows.
-//   - seal.go: the primary pauses for a switchover.
-//   - release.go: a [StrayReplica] finds out whether its copy may be deleted.
+//   - insync.go: the primary adds and removes in-sync standbys. peer.go tracks their progress.
+//   - standby.go: a standby reconciles its journal with the primary's and replicates from it.
+//   - quiesce.go: the primary pauses for a switchover.
+//   - release.go: a [StrayReplica] determines whether it may be deleted.
 package replication
 
 import (
@@ -19,42 +19,41 @@ import (
 	"understudy.example/pkg/protocol"
 )
 
-// ConnID identifies a replication connection of a replica. The caller gives each new connection a higher one,
-// from 1. Zero means none.
+// ConnID identifies one of a replica's replication connections. The caller assigns increasing IDs starting at 1. Zero
+// means no connection.
 type ConnID uint64
 
-// Limits holds the time limits of a replica. They decide when something happens, never whether it is safe. They are
-// constants in production, and only tests change them.
+// Limits holds a replica's timing parameters. They affect only when something happens, never whether it is safe. They
+// are fixed in production and overridden only by tests.
 type Limits struct {
-	// AckTimeout is how long a standby may take to acknowledge a record or to answer a confirm. Then the primary
-	// requests its removal from the in-sync set. A standby that enters the view has the same time to catch up.
+	// AckTimeout is how long a standby may take to acknowledge a record or read-index round before the primary requests
+	// its removal from the in-sync set. It is also how long a standby has to catch up after entering the maximal set.
 	AckTimeout time.Duration
 	// ReconnectTimeout is how long a standby may take to reconnect before its removal is requested.
 	ReconnectTimeout time.Duration
 
-	// EnterBytes is how close to the end of the journal a standby must be to enter the view.
+	// EnterBytes is the maximum replication lag, in bytes, at which a standby may enter the maximal set.
 	EnterBytes int64
 
-	// MinBackoff is how long a removed standby stays out of the view. The time doubles with each removal, up to
-	// MaxBackoff. It begins at MinBackoff again if the standby was in sync for BackoffResetDelay.
+	// MinBackoff is how long a removed standby is initially excluded from the maximal set. The backoff doubles with
+	// each removal, up to MaxBackoff, and resets once the standby has stayed in sync for BackoffResetDelay.
 	MinBackoff, MaxBackoff, BackoffResetDelay time.Duration
 
-	// RequestInterval is the time after which a request for another in-sync set is repeated, unless a newer
-	// configuration has arrived.
+	// RequestInterval is the retry interval for an in-sync set change. Retries stop when a newer configuration arrives.
 	RequestInterval time.Duration
-	// ConfirmInterval is the time between two confirm rounds while no read begins one.
+	// ConfirmInterval is the interval between read-index rounds in the absence of reads.
 	ConfirmInterval time.Duration
 	// OverlapDelay and MaxRounds limit how read-index rounds overlap. See [Limits.NextRound].
 	OverlapDelay time.Duration
 	MaxRounds    int
-	// SuspendThreshold is the gap between two ticks above which the process counts as having been suspended.
-	// Answers may have arrived meanwhile and not been read yet, so that time does not count against a standby.
+	// SuspendThreshold is the gap between ticks above which the process is assumed to have been suspended. Responses
+	// may have arrived unread during the gap, so it does not count toward standby timeouts.
 	SuspendThreshold time.Duration
-	// QuiesceTimeout is how long a sealed primary waits for its successor before it reopens.
+	// QuiesceTimeout is how long a quiesced primary waits for its successor before resuming.
 	QuiesceTimeout time.Duration
 }
 
-// DefaultLimits returns the limits for which the documented failover times hold.
+// DefaultLimits returns the production limits, which the documented failover times assume.
 func DefaultLimits() Limits {
 	return Limits{
 		AckTimeout:        500 * time.Millisecond,
@@ -75,11 +74,11 @@ func DefaultLimits() Limits {
 // fastLinkExpiry is how long a round that took less than OverlapDelay prevents rounds from overlapping.
 const fastLinkExpiry = time.Second
 
-// NextRound returns when the next read-index round may start, while inFlight rounds are unconfirmed. It returns false
-// if one of them must end first. The latest round started at startedAt, and fastAt is when a round last completed
-// within OverlapDelay.
+// NextRound returns when the next read-index round may start, given inFlight unconfirmed rounds. It returns false if
+// one of them must complete first. startedAt is when the latest round started, and fastAt is when a round last
+// completed within OverlapDelay.
 //
-// A recent fast round shows that slow ones are waiting for a CPU and not for the link, and more rounds would only add
+// A recent fast round indicates that slow rounds are CPU-bound rather than network-bound, so more rounds would only add
 // load. The delay grows with inFlight, so that on a slow link the rounds are spread over the whole round trip. With a
 // fixed delay they would reach MaxRounds early, and later reads would wait for the first response.
 func (l Limits) NextRound(inFlight int, startedAt, fastAt time.Time) (time.Time, bool) {
@@ -90,47 +89,48 @@ func (l Limits) NextRound(inFlight int, startedAt, fastAt time.Time) (time.Time,
 	return later(startedAt.Add(delay), fastAt.Add(fastLinkExpiry)), inFlight < l.MaxRounds
 }
 
-// Saved is what a replica finds on its disk when it starts.
+// Saved is the persistent state that a replica recovers at startup.
 type Saved struct {
-	Accepted   protocol.Epoch      // the newest epoch in which it was primary or standby
-	Last       protocol.Position   // the end of the journal, all of it on disk
-	Commit     protocol.Seq        // the highest seq that is known to be committed
-	Boundaries []protocol.Boundary // where each epoch begins in the journal
+	Accepted   protocol.Epoch      // latest epoch in which it was primary or standby
+	Last       protocol.Position   // end of the journal, all of which is durable
+	Commit     protocol.Seq        // highest seq known to be committed
+	Boundaries []protocol.Boundary // start of each epoch in the journal
 }
 
-// EffectKind selects what the caller of the replica must do.
+// EffectKind identifies an action that the replica's caller must perform.
 type EffectKind uint8
 
-// These are the kinds of effects. A change of role emits the first ones in this order.
+// Effect kinds. A role change emits the first few in the order listed.
 const (
-	// EffectEndRole stops the work of the present role, above all the incoming stream. It is done only when the
-	// old role cannot write to the journal any more, and the whole journal is on disk.
+	// EffectEndRole stops the current role's work, in particular the incoming stream. It is complete only when the old
+	// role can no longer write to the journal and the entire journal is durable.
 	EffectEndRole EffectKind = iota + 1
-	// EffectPersistEpoch saves Effect.Epoch on disk as the accepted epoch.
+	// EffectPersistEpoch persists Effect.Epoch as the accepted epoch.
 	EffectPersistEpoch
-	// EffectSettle calls [Replica.Settled] once the effects before it are done.
+	// EffectSettle calls [Replica.Settled] once the preceding effects have completed.
 	EffectSettle
-	// EffectBeginPrimary starts the work of a primary. The first record that it appends must be the epoch-start
-	// of Effect.Epoch.
+	// EffectBeginPrimary starts the primary role. The first record appended must be the epoch-start record for
+	// Effect.Epoch.
 	EffectBeginPrimary
-	// EffectBeginStandby starts the work of a standby. Effect.Peer is its primary.
+	// EffectBeginStandby starts the standby role, with Effect.Peer as the primary.
 	EffectBeginStandby
-	// EffectServe reports that the epoch-start is committed. From now on requests may be answered.
+	// EffectServe signals that the epoch-start record is committed and requests may be served.
 	EffectServe
-	// EffectPropose sends Effect.Change to the monitors. It may be lost: the primary repeats it.
+	// EffectPropose sends Effect.Change to the monitors. Delivery is best effort, because the primary retries.
 	EffectPropose
 	// EffectDropPeer closes the connection Effect.Conn.
 	EffectDropPeer
-	// EffectLog writes Effect.Text about Effect.Peer to the log.
+	// EffectLog logs Effect.Text, which concerns Effect.Peer.
 	EffectLog
-	// EffectQuiesced reports that everything up to Effect.Position is committed, so the successor Effect.Peer has
-	// it on disk. The monitor's request for the seal can be answered.
+	// EffectQuiesced signals that everything up to Effect.Position is committed, and hence durable on the successor,
+	// Effect.Peer. The caller can now respond to the monitor's quiesce request.
 	EffectQuiesced
-	// EffectReopen reports that a seal has ended without a successor. Requests are evaluated and answered again.
+	// EffectReopen signals that the primary has resumed without handing over. Requests are evaluated and served again.
 	EffectReopen
 )
 
-// Effect is one action for the caller. Its kind says which other fields are set. Effects must be carried out in order.
+// Effect is an action for the caller to perform. Kind determines which other fields are set. Effects must be executed
+// in order.
 type Effect struct {
 	Kind     EffectKind
 	Epoch    protocol.Epoch
@@ -141,70 +141,70 @@ type Effect struct {
 	Text     string
 }
 
-// phase is the role of a replica, or the change from one role to the next.
+// phase is a replica's role, or the transition between two roles.
 type phase uint8
 
 const (
-	phaseNoRole   phase = iota // it is not the primary, and has none to follow
-	phaseChanging              // the old role is ending, and Settled will begin the next
+	phaseNoRole   phase = iota // neither primary nor following one
+	phaseChanging              // the old role is stopping; Settled starts the next
 	phaseStandby
 	phasePrimary
 )
 
-// Replica is the state machine of one replica. It decides which role the replica has, and keeps track of the
-// journal: where it ends, how much of it is on disk, and how much is committed.
+// Replica is the state machine of a single replica. It determines the replica's role and tracks the journal's last,
+// durable and committed positions.
 //
-// The problem: configurations arrive from monitors and from other nodes, late, twice or out of order. When one
-// arrives, the caller's goroutines are still busy in the old role: they append records, sync, and acknowledge.
+// Configurations arrive from monitors and other nodes, and may be delayed, duplicated or reordered. When one arrives,
+// the caller's goroutines are still appending, syncing and acknowledging records in the old role.
 //
-// The invariant: a replica acts in one epoch at a time, and never returns to an earlier one, not even after a crash.
-// That is what stops a replaced primary. It needs an answer from its successor for every write and read, and the
-// successor has left its epoch for good. So a role changes in three steps:
-//  1. [Replica.TakeConfig] takes a configuration that assigns another role or epoch. The old role ends at once in this
-//     state machine, which refuses the messages of all connections from now on.
-//  2. The caller stops the old role's goroutines, syncs the journal, and saves the new epoch on disk.
-//  3. The caller calls [Replica.Settled]. Only now the new role begins, by the configuration that is newest then.
+// Invariant: a replica acts in one epoch at a time and never returns to an earlier epoch, even after a crash. This
+// fences a deposed primary, which needs its successor's acknowledgement for every read and write, while the successor
+// has left that epoch permanently. A role change therefore takes three steps:
+//  1. [Replica.TakeConfig] applies a configuration that assigns a different role or epoch. The state machine leaves the
+//     old role immediately and rejects messages from all connections.
+//  2. The caller stops the old role's goroutines, syncs the journal and persists the new epoch.
+//  3. The caller calls [Replica.Settled], which starts the role assigned by the latest configuration at that time.
 //
-// Changing the role in one step would fail. A goroutine of the old role could append a record after the new role
-// has read the end of the journal. A standby could report records in its handshake that a power cut takes away.
-// And after a crash the replica would not know of the new epoch, and could follow the replaced primary again.
-// See DESIGN.md, sections 3 and 6.
+// A single-step change would be unsafe. A goroutine of the old role could append a record after the new role had read
+// the end of the journal. A standby's handshake could advertise records that a power loss then destroys. And after a
+// crash, the replica would have forgotten the new epoch and could follow the deposed primary again. See DESIGN.md,
+// sections 3 and 6.
 //
-// A Replica has no lock and no goroutine. The caller must serialize all calls, including those of its [Primary].
-// Each call handles one event, and queues what the caller must do. The caller fetches that with [Replica.Effects],
-// and can carry out a copy without holding its lock. A call that breaks an invariant panics.
+// Replica has no locks or goroutines. The caller must serialize all calls, including those to its [Primary]. Each call
+// handles one event and queues effects, which the caller retrieves with [Replica.Effects] and may copy and execute
+// without holding its lock. Calls that violate an invariant panic.
 type Replica struct {
 	state
 
 	phase    phase
-	verified bool         // it has been a primary since it started, or has caught up with one
-	deposed  bool         // it was the primary in this boot, and no other primary has accepted it since
+	verified bool         // has been primary, or caught up with a primary, since startup
+	deposed  bool         // was primary in this incarnation, and no other primary has accepted it since
 	primary  *Primary     // nil except in phasePrimary
 	standby  standbyState // zero except in phaseStandby
 }
 
-// state is what a replica keeps from one role to the next. A Replica shares it with its Primary.
+// state is the part of a Replica that survives role changes. It is shared with the Primary.
 type state struct {
 	limits Limits
 	mapID  protocol.MapID
 	me     protocol.ReplicaIncarnation
 
-	accepted protocol.Epoch     // the accepted epoch, as it is saved on disk
-	config   protocol.MapConfig // the newest configuration that was taken
-	// registered has the registered boot of each replica and its address, as far as this node knows. The map is
+	accepted protocol.Epoch     // accepted epoch, as persisted
+	config   protocol.MapConfig // latest applied configuration
+	// registered holds each replica's registered incarnation and address, as last seen by this node. The map is
 	// replaced, never modified.
 	registered map[protocol.UUID]protocol.IncarnationAddress
 
-	last       protocol.Position   // the end of the journal
-	durable    protocol.Seq        // the journal is on disk up to here
-	commit     protocol.Seq        // the journal is known to be committed up to here
-	boundaries []protocol.Boundary // where each epoch begins in the journal
+	last       protocol.Position   // end of the journal
+	durable    protocol.Seq        // highest fsynced seq
+	commit     protocol.Seq        // highest seq known to be committed
+	boundaries []protocol.Boundary // start of each epoch in the journal
 
 	lastTick time.Time
-	effects  []Effect // the effects that the caller has not fetched yet
+	effects  []Effect // effects not yet retrieved by the caller
 }
 
-// New returns the state machine of a replica that has just started. It has no role until it takes a configuration.
+// New returns the state machine for a newly started replica, which has no role until it applies a configuration.
 func New(limits Limits, mapID protocol.MapID, me protocol.ReplicaIncarnation, saved Saved) *Replica {
 	return &Replica{state: state{
 		limits:     limits,
@@ -218,9 +218,9 @@ func New(limits Limits, mapID protocol.MapID, me protocol.ReplicaIncarnation, sa
 	}}
 }
 
-// TakeConfig handles a configuration from a monitor or another node, and reports whether the replica has taken it.
-// The version must be higher than the last one's, and the epoch must not be below the accepted epoch. So a late
-// copy of an older configuration changes nothing. Impossible epochs and versions are refused too.
+// TakeConfig applies a configuration received from a monitor or another node, and reports whether it was accepted. Its
+// version must exceed the current version and its epoch must be at least the accepted epoch, so a delayed older
+// configuration has no effect. Out-of-range epochs and versions are also rejected.
 func (r *Replica) TakeConfig(config protocol.MapConfig, now time.Time) (taken bool) {
 	isOld := config.Version <= r.config.Version || config.Epoch < r.accepted
 	if config.Map != r.mapID || isOld || config.CheckPossible(now) != nil {
@@ -230,22 +230,22 @@ func (r *Replica) TakeConfig(config protocol.MapConfig, now time.Time) (taken bo
 	r.config = config
 	switch {
 	case r.phase == phaseChanging:
-		// Settled will use the newest configuration.
+		// Settled will use the latest configuration.
 	case r.primary != nil && config.Epoch == r.primary.epoch && config.Primary == r.me:
 		r.primary.reconfigured(before, now)
 	case r.phase == phaseStandby && config.Epoch == r.accepted && config.Primary == before.Primary && r.isWanted():
-		// The standby goes on following the same primary.
+		// Keep following the same primary.
 	default:
 		r.beginChange()
 	}
 	return true
 }
 
-// isWanted reports whether the configuration wants this replica to have a copy.
+// isWanted reports whether the configuration needs this replica.
 func (r *Replica) isWanted() bool { return r.config.WantsReplica(r.me.UUID) }
 
-// beginChange leaves the present role. Until Settled, the messages of all connections are refused, so that nothing
-// of the old role has an effect on the new one.
+// beginChange leaves the current role. Messages from all connections are rejected until Settled, so the old role cannot
+// affect the new one.
 func (r *Replica) beginChange() {
 	if r.primary != nil {
 		r.deposed = true
@@ -257,7 +257,7 @@ func (r *Replica) beginChange() {
 	r.requestSettle()
 }
 
-// requestSettle has the caller save the configuration's epoch if that is new, and then call Settled.
+// requestSettle tells the caller to persist the configuration's epoch, if it is new, and then call Settled.
 func (r *Replica) requestSettle() {
 	if r.config.Epoch > r.accepted {
 		r.emit(Effect{Kind: EffectPersistEpoch, Epoch: r.config.Epoch})
@@ -265,8 +265,8 @@ func (r *Replica) requestSettle() {
 	r.emit(Effect{Kind: EffectSettle})
 }
 
-// Settled carries out [EffectSettle]: the old role has ended, and accepted is the epoch on disk. The replica enters
-// the role that the newest configuration assigns.
+// Settled completes [EffectSettle] by entering the role that the latest configuration assigns. The old role must have
+// stopped, and accepted is the persisted epoch.
 func (r *Replica) Settled(accepted protocol.Epoch, now time.Time) {
 	assert(r.phase == phaseChanging, "Settled called outside a role change")
 	assert(accepted >= r.accepted, "the accepted epoch decreased")
@@ -274,11 +274,11 @@ func (r *Replica) Settled(accepted protocol.Epoch, now time.Time) {
 	r.accepted = accepted
 	switch {
 	case accepted < r.config.Epoch:
-		// A newer configuration has arrived meanwhile, or the epoch could not be saved.
+		// A newer configuration arrived in the meantime, or persisting the epoch failed.
 		r.requestSettle()
 	case r.config.Primary == r.me && r.last.Epoch < r.config.Epoch:
-		// Only the boot that was promoted begins the epoch, and only once. After a crash the journal may lack
-		// records that standbys have, and another boot would write different ones at the same positions.
+		// Only the promoted incarnation may start the epoch, and only once. After a crash the journal may lack records
+		// that standbys have, and a later incarnation would write different records at the same positions.
 		r.beginPrimary(now)
 	case r.config.Primary.UUID != r.me.UUID && r.config.Epoch > 0 && r.isWanted():
 		r.phase = phaseStandby
@@ -288,13 +288,13 @@ func (r *Replica) Settled(accepted protocol.Epoch, now time.Time) {
 	}
 }
 
-// SetRegistered sets the boot and the address that the registry has for each replica. A primary checks handshakes
-// against them. The caller must not modify the map afterwards.
+// SetRegistered sets each replica's registered incarnation and address, against which a primary validates handshakes.
+// The caller must not modify the map afterwards.
 func (r *Replica) SetRegistered(incarnations map[protocol.UUID]protocol.IncarnationAddress) {
 	r.registered = incarnations
 }
 
-// Appended reports that the next record was written to the journal, at position p. It need not be on disk yet.
+// Appended records that the next record was written to the journal at p. It need not be durable yet.
 func (r *Replica) Appended(p protocol.Position, now time.Time) {
 	assert(p.Seq == r.last.Seq+1, "appended %s after %s", p, r.last)
 	assert(p.Epoch >= r.last.Epoch, "appended %s after %s", p, r.last)
@@ -307,7 +307,7 @@ func (r *Replica) Appended(p protocol.Position, now time.Time) {
 	}
 }
 
-// AppendedTo is [Replica.Appended] for several records of one epoch, the last one at p.
+// AppendedTo is like [Replica.Appended] for a batch of records from one epoch, ending at p.
 func (r *Replica) AppendedTo(p protocol.Position, now time.Time) {
 	if p.Seq > r.last.Seq+1 {
 		if p.Epoch > r.last.Epoch {
@@ -318,7 +318,7 @@ func (r *Replica) AppendedTo(p protocol.Position, now time.Time) {
 	r.Appended(p, now)
 }
 
-// extendTo moves the end of the journal to p. A standby may append only while its whole journal equals the primary's.
+// extendTo advances the end of the journal to p. A standby may append only if its entire journal matches the primary's.
 func (r *Replica) extendTo(p protocol.Position) {
 	if r.phase == phaseStandby {
 		assert(r.last.Seq == r.standby.matched, "appended %s but the histories diverge after %d", p, r.standby.matched)
@@ -327,7 +327,7 @@ func (r *Replica) extendTo(p protocol.Position) {
 	r.last = p
 }
 
-// Synced reports that the journal is on disk up to seq. That may raise the commit seq.
+// Synced records that the journal is durable up to seq, which may advance the commit index.
 func (r *Replica) Synced(seq protocol.Seq, now time.Time) {
 	assert(seq <= r.last.Seq, "synced %d beyond the end %s", seq, r.last)
 	if r.primary != nil && seq > r.durable {
@@ -341,7 +341,7 @@ func (r *Replica) Synced(seq protocol.Seq, now time.Time) {
 	r.raiseStandbyCommit()
 }
 
-// Tick handles the timeouts that have expired. The caller must call it at [Replica.NextTick].
+// Tick handles expired timeouts. The caller must call it at [Replica.NextTick].
 func (r *Replica) Tick(now time.Time) {
 	if r.primary != nil {
 		r.primary.tick(now)
@@ -349,13 +349,13 @@ func (r *Replica) Tick(now time.Time) {
 	r.lastTick = now
 }
 
-// waitTickInterval is the time between two ticks of a primary that waits for something that may soon time out.
+// waitTickInterval is a primary's tick interval while a timeout may expire soon.
 const waitTickInterval = 10 * time.Millisecond
 
-// NextTick returns when [Replica.Tick] must be called next, if no effect is pending.
+// NextTick returns when [Replica.Tick] must next be called, assuming that no effects are pending.
 //
-// A primary without unusual waits ticks only when the next confirm round is due. A wait that begins between two
-// ticks is therefore noticed within about ConfirmInterval, which is well before AckTimeout.
+// In steady state a primary ticks only when the next read-index round is due. A wait that starts between ticks is
+// therefore noticed within about ConfirmInterval, well before AckTimeout.
 func (r *Replica) NextTick() time.Time {
 	switch p := r.primary; {
 	case p == nil:
@@ -374,7 +374,7 @@ func (r *Replica) NextTick() time.Time {
 	}
 }
 
-// Effects returns the pending effects in order, and clears them. The next event overwrites the slice.
+// Effects drains and returns the pending effects in order. The slice is valid only until the next event.
 func (r *Replica) Effects() []Effect {
 	pending := r.effects
 	r.effects = r.effects[:0]
@@ -390,37 +390,37 @@ func (s *state) log(u protocol.UUID, text string) {
 	s.emit(Effect{Kind: EffectLog, Peer: u, Text: text})
 }
 
-// Primary returns the role of the primary, or nil in another role. The caller must not keep the result, because
-// [Replica.TakeConfig] can end the role.
+// Primary returns the primary role, or nil if the replica is not the primary. The caller must not retain the result,
+// because [Replica.TakeConfig] can end the role.
 func (r *Replica) Primary() *Primary { return r.primary }
 
-// Commit returns the commit seq. It never goes back.
+// Commit returns the commit index, which never decreases.
 func (r *Replica) Commit() protocol.Seq { return r.commit }
 
-// Committed returns the position of the newest record that is known to be committed.
+// Committed returns the position of the latest record known to be committed.
 func (r *Replica) Committed() protocol.Position {
 	return protocol.Position{Epoch: EpochAt(r.boundaries, r.commit), Seq: r.commit}
 }
 
-// Last returns the end of the journal, including records that are not on disk yet.
+// Last returns the end of the journal, including records that are not yet durable.
 func (r *Replica) Last() protocol.Position { return r.last }
 
-// Durable returns the highest seq on this replica's disk.
+// Durable returns the highest sequence number that is durable on this replica.
 func (r *Replica) Durable() protocol.Seq { return r.durable }
 
-// Accepted returns the accepted epoch: the newest one that the replica has saved on disk.
+// Accepted returns the accepted epoch, which is the latest epoch that the replica has persisted.
 func (r *Replica) Accepted() protocol.Epoch { return r.accepted }
 
-// MapConfig returns the newest configuration that the replica has taken.
+// MapConfig returns the latest applied configuration.
 func (r *Replica) MapConfig() protocol.MapConfig { return r.config }
 
-// Serving reports whether this is a primary whose epoch-start is committed.
+// Serving reports whether the replica is a primary whose epoch-start record is committed.
 func (r *Replica) Serving() bool { return r.primary != nil && r.primary.serving }
 
 // Unverified returns the value for [protocol.MapReport.Unverified].
 func (r *Replica) Unverified() bool { return !r.verified }
 
-// Role returns the present role. It is [protocol.RoleNone] during a change.
+// Role returns the current role, or [protocol.RoleNone] during a role change.
 func (r *Replica) Role() protocol.Role {
 	switch r.phase {
 	case phasePrimary:
@@ -432,7 +432,7 @@ func (r *Replica) Role() protocol.Role {
 	return protocol.RoleNone
 }
 
-// State returns the replica's condition, as the APIs show it.
+// State returns the replica's state as shown by the APIs.
 func (r *Replica) State() protocol.State {
 	switch {
 	case r.primary != nil && !r.primary.serving:
@@ -459,13 +459,13 @@ func (r *Replica) State() protocol.State {
 	return protocol.StateSpare
 }
 
-// MayExit reports whether a stopping node has nothing left to hand over in this map. That is so if the replica is
-// not in the in-sync set, or if no other replica is.
+// MayExit reports whether a stopping node has nothing left to hand over for this map, which is the case if the replica
+// is not in sync or is the only in-sync replica.
 func (r *Replica) MayExit() bool {
 	return !r.config.IsInSync(r.me.UUID) || len(r.config.InSync) == 1
 }
 
-// assert panics if an invariant is broken, because going on could lose data.
+// assert panics if an invariant is violated, because continuing could lose data.
 func assert(ok bool, format string, args ...any) {
 	if !ok {
 		panic("protocol invariant broken: " + fmt.Sprintf(format, args...))

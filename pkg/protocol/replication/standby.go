@@ -9,60 +9,61 @@ import (
 	"understudy.example/pkg/protocol"
 )
 
-// ErrOldConnection means that a message came on a connection that a newer connection, epoch or role has replaced.
-// The message has no effect.
+// ErrOldConnection is returned for a message on a connection that has been superseded by a newer connection, epoch or
+// role. The message is ignored.
 var ErrOldConnection = errors.New("the connection has been replaced")
 
-// ErrWouldUndo means that the primary's journal lacks records that this replica knows to be committed. The standby
-// keeps its records and does not follow. An operator must find out why.
+// ErrWouldUndo is returned if the primary's journal lacks records that this replica knows to be committed. The standby
+// keeps its records and does not replicate, and an operator must investigate.
 var ErrWouldUndo = errors.New("the primary's history would undo committed records")
 
-// ErrHistoryLost means that an override has given up records that this replica knows to be committed. The caller
-// must set the replica's data aside unchanged, and start the replica empty.
+// ErrHistoryLost is returned if a forced failover discarded records that this replica knows to be committed. The caller
+// must quarantine the replica's data unmodified and restart the replica empty.
 var ErrHistoryLost = errors.New("the history of this replica was discarded by a forced failover")
 
-// Hello is the first message of a standby on a new connection. It describes the standby's journal.
+// Hello is the handshake that a standby sends on a new connection. It describes the standby's journal.
 type Hello struct {
 	UUID        protocol.UUID
 	Incarnation protocol.Incarnation
-	Epoch       protocol.Epoch      // the accepted epoch
-	Last        protocol.Seq        // the end of the journal, all of it on disk
-	Boundaries  []protocol.Boundary // where each epoch begins in the journal
-	// VerifiedAddress does not come from the standby. The primary's node sets it to the address in
-	// [HelloResponse.AddressToVerify], after it has verified that this boot runs there.
+	Epoch       protocol.Epoch      // accepted epoch
+	Last        protocol.Seq        // end of the journal, all of which is durable
+	Boundaries  []protocol.Boundary // start of each epoch in the journal
+	// VerifiedAddress is not sent by the standby. The primary's node sets it to [HelloResponse.AddressToVerify] after
+	// verifying that this incarnation is running there.
 	VerifiedAddress string
 }
 
-// HelloResponse is the primary's answer to a [Hello].
+// HelloResponse is the primary's response to a [Hello].
 type HelloResponse struct {
-	Rejected problem.Code // empty if the primary accepts the standby
-	Why      string       // explains a refusal, if the code is not enough
-	// AddressToVerify is an address that may come with a refusal. If the standby's boot runs there, the caller can set
-	// [Hello.VerifiedAddress] and call [Primary.Hello] again.
+	Rejected problem.Code // empty if the handshake is accepted
+	Why      string       // optional detail for a rejection
+	// AddressToVerify may accompany a rejection. If the standby's incarnation is running at this address, the caller
+	// can set [Hello.VerifiedAddress] and retry [Primary.Hello].
 	AddressToVerify string
 	Epoch           protocol.Epoch // the primary's epoch
-	// CommonEnd is the last seq up to which the two journals are equal.
+	// CommonEnd is the last sequence number of the two journals' common prefix.
 	CommonEnd protocol.Seq
 }
 
-// standbyState is what a standby knows about its one incoming stream. Each new connection resets it.
+// standbyState is the state of a standby's single incoming stream. It is reset for each new connection.
 //
-// A standby's journal may end in records of an earlier epoch that the primary does not have. They were never
-// committed, but have the same seqs as records that are. So each connection begins with a handshake, which finds
-// the common end of the two journals. The standby cuts off the rest, and only then acknowledges. An answer on an
-// older connection is refused: it could cut off records that were acknowledged since. See "Rejoining" in DESIGN.md.
+// A standby's journal may end in records from an earlier epoch that the primary does not have. These were never
+// committed, but share sequence numbers with records that were. Each connection therefore starts with a handshake that
+// finds the journals' common prefix, and the standby truncates the divergent tail before acknowledging anything. A
+// handshake response on an older connection is rejected, because it could truncate records acknowledged since. See
+// "Rejoining" in DESIGN.md.
 type standbyState struct {
-	conn     ConnID // the newest connection, 0 for none
-	welcomed bool   // the primary has accepted the handshake on conn
-	// matched is the seq up to which the journal is known to equal the primary's. Later records must be cut off,
-	// and never count as committed.
+	conn     ConnID // latest connection, or 0
+	welcomed bool   // the primary accepted the handshake on conn
+	// matched is the sequence number up to which the journal is known to match the primary's. Later records must be
+	// truncated and are never considered committed.
 	matched protocol.Seq
-	// primaryCommit is the highest commit seq that the primary has sent on conn.
+	// primaryCommit is the highest commit index received from the primary on conn.
 	primaryCommit protocol.Seq
 }
 
-// Dialled reports a new connection to the primary, and returns the handshake to send on it. From now on messages of
-// earlier connections have no effect. It returns [ErrOldConnection] if the replica is not a standby any more.
+// Dialled registers a new connection to the primary and returns the handshake to send on it. Messages from earlier
+// connections are ignored from then on. It returns [ErrOldConnection] if the replica is no longer a standby.
 func (r *Replica) Dialled(conn ConnID) (Hello, error) {
 	if r.phase != phaseStandby {
 		return Hello{}, ErrOldConnection
@@ -74,11 +75,11 @@ func (r *Replica) Dialled(conn ConnID) (Hello, error) {
 	}, nil
 }
 
-// Welcomed handles the primary's acceptance of the handshake. The two journals are equal up to commonEnd. If this
-// journal is longer, the caller must save the later records to a file, cut them off, and call [Replica.TruncateTo]. Only
-// then may it acknowledge commonEnd.
+// Welcomed handles an accepted handshake, which established that the journals match up to commonEnd. If the local
+// journal is longer, the caller must save the excess records to a file, truncate them and call [Replica.TruncateTo]
+// before acknowledging commonEnd.
 //
-// After an error the caller must not use the connection. See [ErrOldConnection], [ErrWouldUndo] and [ErrHistoryLost].
+// The caller must not use the connection after an error. See [ErrOldConnection], [ErrWouldUndo] and [ErrHistoryLost].
 func (r *Replica) Welcomed(conn ConnID, epoch protocol.Epoch, commonEnd protocol.Seq) error {
 	if err := r.checkConn(conn, epoch); err != nil {
 		return err
@@ -98,13 +99,13 @@ func (r *Replica) Welcomed(conn ConnID, epoch protocol.Epoch, commonEnd protocol
 	return nil
 }
 
-// predatesForcedFailover reports whether an override may have given up committed records of this journal. That is so if
-// the journal ends before the override, and the replica is not in sync.
+// predatesForcedFailover reports whether a forced failover may have discarded committed records in this journal, which
+// is the case if the journal ends before the forced failover and the replica is not in sync.
 func (r *Replica) predatesForcedFailover() bool {
 	return r.config.ForcedEpoch > r.last.Epoch && !r.config.IsInSync(r.me.UUID)
 }
 
-// TruncateTo reports that the records after seq are cut off, also on disk.
+// TruncateTo records that the journal was durably truncated after seq.
 func (r *Replica) TruncateTo(seq protocol.Seq) {
 	assert(seq >= r.commit, "truncated to %d below the commit seq %d", seq, r.commit)
 	assert(seq <= r.last.Seq, "truncated to %d beyond the end %s", seq, r.last)
@@ -113,8 +114,8 @@ func (r *Replica) TruncateTo(seq protocol.Seq) {
 	r.durable = seq
 }
 
-// Installed reports that a snapshot from the primary has replaced the whole journal. The snapshot ends at p, and
-// holds only committed records.
+// Installed records that a snapshot from the primary has replaced the entire journal. The snapshot ends at p and
+// contains only committed records.
 func (r *Replica) Installed(p protocol.Position, boundaries []protocol.Boundary) {
 	assert(p.Seq >= r.commit, "installed %s below the commit seq %d", p, r.commit)
 	r.boundaries = slices.Clone(boundaries)
@@ -122,9 +123,8 @@ func (r *Replica) Installed(p protocol.Position, boundaries []protocol.Boundary)
 	r.commit = p.Seq
 }
 
-// Accepts returns nil if a message on this connection and of this epoch may have an effect, and otherwise
-// [ErrOldConnection]. The caller must ask before it appends records or answers a confirm. The connection must be the
-// newest one and have completed its handshake, and the epoch must be the accepted one.
+// Accepts returns [ErrOldConnection] unless conn is the latest connection, its handshake is complete and epoch is the
+// accepted epoch. The caller must call it before appending records or acknowledging a read-index round.
 func (r *Replica) Accepts(conn ConnID, epoch protocol.Epoch) error {
 	if err := r.checkConn(conn, epoch); err != nil {
 		return err
@@ -135,7 +135,7 @@ func (r *Replica) Accepts(conn ConnID, epoch protocol.Epoch) error {
 	return nil
 }
 
-// checkConn is Accepts for a connection whose handshake need not be complete.
+// checkConn is like Accepts, but does not require a completed handshake.
 func (r *Replica) checkConn(conn ConnID, epoch protocol.Epoch) error {
 	if r.phase != phaseStandby || conn != r.standby.conn || epoch != r.accepted {
 		return ErrOldConnection
@@ -143,31 +143,34 @@ func (r *Replica) checkConn(conn ConnID, epoch protocol.Epoch) error {
 	return nil
 }
 
-// LearnCommit handles a commit seq that the primary has sent. It returns the errors of [Replica.Accepts].
+// LearnCommit handles a commit index received from the primary. It returns the same errors as [Replica.Accepts].
 func (r *Replica) LearnCommit(conn ConnID, epoch protocol.Epoch, commit protocol.Seq) error {
 	if err := r.Accepts(conn, epoch); err != nil {
 		return err
 	}
 	r.standby.primaryCommit = max(r.standby.primaryCommit, commit)
 	r.raiseStandbyCommit()
-	// A commit of the current epoch covers all earlier epochs. The handshake alone would not do: a standby with a
-	// rolled-back journal is in the in-sync set while it catches up, and the primary can fail in that time.
+	// A commit in the current epoch covers all earlier epochs. The handshake alone is insufficient, because a standby
+	// with a rolled-back journal stays in the in-sync set while it catches up, and the primary can fail during that
+	// time.
 	if !r.verified && r.standby.primaryCommit > 0 && r.commit >= r.standby.primaryCommit && r.Committed().Epoch == r.accepted {
 		r.verified = true
 	}
 	return nil
 }
 
-// raiseStandbyCommit raises a standby's commit seq towards the primary's. It includes only records that are on the
-// standby's disk, and are known to equal the primary's.
+// raiseStandbyCommit advances a standby's commit index toward the primary's, but only over records that are durable
+// locally and known to match the primary's.
 func (r *Replica) raiseStandbyCommit() {
 	r.commit = max(r.commit, min(r.standby.primaryCommit, r.durable, r.standby.matched))
 }
 
-// CommonEnd returns the last seq up to which two journals are equal. Each is given by its boundaries and its last seq.
+// CommonEnd returns the last sequence number of the common prefix of two journals, each described by its boundaries and
+// last sequence number.
 //
-// Only one boot writes the records of an epoch, so journals that have a record at the same position are equal up
-// to it. The result is therefore in the newest epoch that both have: where that epoch ends first.
+// All records of an epoch are written by a single incarnation, so two journals that contain the same position are
+// identical up to it (Raft's log matching property). The result is therefore the earlier of the two ends of the latest
+// epoch that both journals contain.
 func CommonEnd(a []protocol.Boundary, aLast protocol.Seq, b []protocol.Boundary, bLast protocol.Seq) protocol.Seq {
 	epochEnd := func(boundaries []protocol.Boundary, i int, last protocol.Seq) protocol.Seq {
 		if i+1 < len(boundaries) {
@@ -187,7 +190,7 @@ func CommonEnd(a []protocol.Boundary, aLast protocol.Seq, b []protocol.Boundary,
 	return 0
 }
 
-// EpochAt returns the epoch of the record at seq, in a journal with these boundaries. It returns 0 for seq 0.
+// EpochAt returns the epoch of record seq in a journal with the given boundaries, or 0 if seq is 0.
 func EpochAt(boundaries []protocol.Boundary, seq protocol.Seq) protocol.Epoch {
 	var e protocol.Epoch
 	for _, b := range boundaries {
@@ -198,8 +201,8 @@ func EpochAt(boundaries []protocol.Boundary, seq protocol.Seq) protocol.Epoch {
 	return e
 }
 
-// CheckBoundaries validates boundaries that another process has sent, for a journal that ends at last. Their epochs
-// and seqs must rise, and the first one must be at seq 1.
+// CheckBoundaries validates boundaries received from another process for a journal that ends at last. Epochs and
+// sequence numbers must be strictly increasing, and the first boundary must be at sequence number 1.
 func CheckBoundaries(boundaries []protocol.Boundary, last protocol.Seq) error {
 	var before protocol.Boundary
 	for i, b := range boundaries {
