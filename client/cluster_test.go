@@ -76,7 +76,7 @@ func TestEventsOfSeveralMaps(t *testing.T) {
 	require.Equal(t, problem.ExitDone, code)
 	require.Contains(t, lines[0], "  primary is app1 at ")
 	require.Contains(t, lines[1], "  map orders: primary is app2 at ")
-	require.Contains(t, lines[2], "  map orders: it was dropped")
+	require.Contains(t, lines[2], "  map orders: deleted")
 	require.Contains(t, lines[3], "  promoted: app1 is down (map orders, epoch 4)")
 }
 
@@ -171,8 +171,8 @@ func TestOrders(t *testing.T) {
 		sent string
 		out  string
 	}{
-		{[]string{"monitor", "add", "m4", "127.0.0.1:8110"}, `POST /v1/monitors {"name":"m4","address":"127.0.0.1:8110"}`, "the monitors are m1, m4\n"},
-		{[]string{"monitor", "remove", "m2"}, `DELETE /v1/monitors/m2`, "the monitors are m1, m4\n"},
+		{[]string{"monitor", "add", "m4", "127.0.0.1:8110"}, `POST /v1/monitors {"name":"m4","address":"127.0.0.1:8110"}`, "monitors: m1, m4\n"},
+		{[]string{"monitor", "remove", "m2"}, `DELETE /v1/monitors/m2`, "monitors: m1, m4\n"},
 		{[]string{"switchover"}, `POST /v1/switchover {}`, "app2 took over from app1 in epoch 4 (switchover): clients waited at most 14 ms\n"},
 		{[]string{"switchover", "--to", "app2"}, `POST /v1/switchover {"to":"app2"}`, "app2 took over from app1 in epoch 4 (switchover): clients waited at most 14 ms\n"},
 		{[]string{"switchover", "--map", "orders"}, `POST /v1/switchover {"map":"orders"}`, "app2 took over from app1 in epoch 4 (switchover): clients waited at most 14 ms\n"},
@@ -243,7 +243,7 @@ func TestOrdersThatSayTooLittleOrTooMuch(t *testing.T) {
 		{[]string{"switchover", "--reason", "a\nb"}, "not a single line"},
 		{[]string{"failover", "--force", "--reason", "r"}, "--to NAME"},
 		{[]string{"failover", "--confirm-stopped"}, "--force"},
-		{[]string{"failover", "--discard", "far"}, "--discard needs"},
+		{[]string{"failover", "--discard", "far"}, "--discard requires"},
 		{[]string{"failover", "--discard", "far,"}, "not a valid node name"},
 		{[]string{"cluster", "recover", "--to", "app1"}, "--reason TEXT"},
 		{[]string{"cluster", "recover", "--to", "", "--reason", "lost"}, "--to is empty"},
@@ -326,7 +326,7 @@ func TestStatusShowsWhoIsRefused(t *testing.T) {
 	f.on("GET /v1/cluster", wire.Cluster{Cluster: "c-1", Rejected: rejected})
 	r := f.run(t, "status", "-o", "table")
 	require.Contains(t, r.out, "\n- app1 belongs to another cluster [NODE_REJECTED]\n")
-	require.Contains(t, r.out, "app1   primary  default  3      12       3.100     yes      41ms          c-0")
+	require.Contains(t, r.out, "app1  primary  default  3      12       3.100     yes      41ms       c-0")
 }
 
 func TestASwitchoverToThePrimaryIsDone(t *testing.T) {

@@ -105,7 +105,7 @@ func TestHealth(t *testing.T) {
 		"the primary is unheard":   {func(c *wire.Cluster) { c.Maps[0].Serving = false }, nil, 1, "a read succeeded, but"},
 		"one map is not served":    {func(c *wire.Cluster) { c.Maps[1].Serving = false }, nil, 3, "1 of 2 maps has no primary"},
 		"writes are refused":       {func(c *wire.Cluster) { c.Settings.MinReplicas = 3 }, nil, 3, "reject writes"},
-		"reads fail":               {nil, noRead, 3, "has failed: no route"},
+		"reads fail":               {nil, noRead, 3, "failed: no route"},
 
 		"the primary lacks the address": {addresses(unplugged, filtered), nil, 3, "unavailable: app1 cannot use the virtual IP"},
 		"the standby lacks the address": {addresses(held, unplugged), nil, 1, "app2 would take over without the virtual IP"},

@@ -159,7 +159,7 @@ func TestADeletionByPrefixMustBeConfirmed(t *testing.T) {
 		"delete k --yes k":                              "--yes requires --prefix",
 		"delete --prefix":                               "usage:",
 		"get k -prefix a":                               "unknown flag",
-		"list " + strings.Repeat("p", kv.MaxKey+1):      "has 1025 bytes",
+		"list " + strings.Repeat("p", kv.MaxKey+1):      "too long: 1025 bytes",
 	} {
 		_, err := parseLine(line)
 		require.ErrorContains(t, err, want, line)

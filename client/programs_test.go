@@ -49,7 +49,7 @@ func TestTheLimitsOfLockAndOnRole(t *testing.T) {
 		"lock -- true":                         "usage:",
 		"lock '' -- true":                      "must be 1 to 1002",
 		"lock " + name + " -- true":            "",
-		"lock " + name + "n -- true":           "the name has 1003 bytes",
+		"lock " + name + "n -- true":           "lock name is 1003 bytes",
 		"lock x --ttl 0 -- true":               "from 5s to 1h",
 		"lock x --ttl 4s -- true":              "from 5s to 1h",
 		"lock x --ttl 5s -- true":              "",

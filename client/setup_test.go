@@ -38,7 +38,7 @@ func TestSetup_ChecksOptions(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, setup.Options{Name: "n", Replace: true}, args.setup)
 	for line, want := range map[string]string{
-		"join --monitor a:1":         "takes no --monitor",
+		"join --monitor a:1":         "does not accept --monitor",
 		"join --vip 10.0.0.100":      "unknown flag: --vip",
 		"init --token-file f":        "requires --replace",
 		"leave T":                    "usage: client leave",

@@ -63,14 +63,14 @@ func TestUpdateFromJSON(t *testing.T) {
 	require.Equal(t, got, update("{}\n"))
 	for file, want := range map[string]string{
 		`{"a": 1}`:                           `value of key "a" is a number`,
-		`{"a": "1", "base64:YQ": "2"}`:       `key "a" is given twice`,
-		`{"": "1"}`:                          "the key is empty",
+		`{"a": "1", "base64:YQ": "2"}`:       `duplicate key "a"`,
+		`{"": "1"}`:                          "key is empty",
 		`{"a": {"b": "c"}}`:                  `value of key "a" is an object, but not a valid {"base64"`,
 		`{"a": {"base64": "_w"}}`:            "not a valid {",
 		`{"a": {"base64": null}}`:            "not a valid {",
 		`{"a": {"base64": "", "b": "/w=="}}`: "not a valid {",
 		`{"a": "1",` + "\n":                  "found end of input at byte 11",
-		`{"a": "` + strings.Repeat("v", kv.MaxValue+1) + `"}`: "has 1572865 bytes",
+		`{"a": "` + strings.Repeat("v", kv.MaxValue+1) + `"}`: "is 1572865 bytes",
 	} {
 		got := update(file)
 		require.Equal(t, problem.ExitFailed, got.code)

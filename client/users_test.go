@@ -38,7 +38,7 @@ func TestALoginIsWholeOrRefused(t *testing.T) {
 		{"unknown flag", []string{"user", "list", "--can", "read"}},
 		{"--user requires --password-file", []string{"status", "--user", "ann"}},
 		{"require --user", []string{"status", "--password-file", password}},
-		{"use one", []string{"status", "--user", "ann", "--password-file", password, "--secret-file", "secret"}},
+		{"mutually exclusive", []string{"status", "--user", "ann", "--password-file", password, "--secret-file", "secret"}},
 	} {
 		got := run(t, "", c.args...)
 		require.Equal(t, problem.ExitUsage, got.code)

@@ -46,7 +46,7 @@ func TestApplyAssignment_RejectsImplausibleCounters(t *testing.T) {
 		a.V, a.Cluster = wire.Format, "c-1"
 		n := newTestNode(t)
 		err := n.applyAssignment(a, true)
-		require.Regexp(t, "no cluster reaches|implausibl", err, name)
+		require.Regexp(t, "out of range|implausibl", err, name)
 		require.Equal(t, problem.BadRequest, problem.CodeOf(err))
 		require.Nil(t, n.registry.Load())
 	}

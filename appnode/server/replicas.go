@@ -66,11 +66,11 @@ type localReplica struct {
 	loggedKept bool
 }
 
-func (c *localReplica) close() error {
-	if c.journal == nil {
+func (r *localReplica) close() error {
+	if r.journal == nil {
 		return nil
 	}
-	return c.journal.Close()
+	return r.journal.Close()
 }
 
 // replicaManager owns and runs the set of replicas on this node. It is safe for concurrent use unless a method states

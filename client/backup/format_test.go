@@ -106,11 +106,11 @@ func TestADamagedRevisionIsNotUsed(t *testing.T) {
 func TestBadBackupsAreExplained(t *testing.T) {
 	text := string(golden(t))
 	for want, bad := range map[string]string{
-		"not a backup":             "\x1f\x8b\x08",
-		`release "3.0.0" or later`: `{"type":"understudy-backup","format":2,"release":"3.0.0","maps":{}}` + "\n",
-		"line 15: the checksum":    strings.Replace(text, `"value":"1"`, `"value":"2"`, 1),
-		"unexpected data after":    text + text,
-		"line exceeds":             text[:40] + strings.Repeat("x", maxLineBytes),
+		"not a backup":               "\x1f\x8b\x08",
+		`release "3.0.0" or later`:   `{"type":"understudy-backup","format":2,"release":"3.0.0","maps":{}}` + "\n",
+		"line 15: checksum mismatch": strings.Replace(text, `"value":"1"`, `"value":"2"`, 1),
+		"unexpected data after":      text + text,
+		"line exceeds":               text[:40] + strings.Repeat("x", maxLineBytes),
 	} {
 		require.ErrorContains(t, check(strings.NewReader(bad)), want)
 	}

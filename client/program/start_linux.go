@@ -70,7 +70,7 @@ func (c Command) Start(deadline time.Time, env ...string) (Run, error) {
 
 // wait forwards signals until the shim exits, then delivers the exit code. If the shim died prematurely, wait reports
 // the command as killed and, unless Detach is set, first kills the remaining processes.
-func (k *shimRun) wait(shim *exec.Cmd, c Command) {
+func (r *shimRun) wait(shim *exec.Cmd, c Command) {
 	ended := make(chan struct{})
 	go func() {
 		defer close(ended)
@@ -80,12 +80,12 @@ func (k *shimRun) wait(shim *exec.Cmd, c Command) {
 		select {
 		case s := <-c.Signals:
 			if number, ok := s.(syscall.Signal); ok && !fromTerminal(number) {
-				k.send(msgSignal, int64(number))
+				r.send(msgSignal, int64(number))
 			}
 		case <-ended:
 			code := shim.ProcessState.ExitCode()
 			// A shim that finished normally has sent one byte. Its end is now closed, so this read cannot block.
-			n, _ := k.control.Read(make([]byte, 1))
+			n, _ := r.control.Read(make([]byte, 1))
 			if n == 0 || code < 0 {
 				code = exitSignal + int(syscall.SIGKILL)
 				// Not done after a normal exit, because the caller may have inherited other children from a shell, such
@@ -94,8 +94,8 @@ func (k *shimRun) wait(shim *exec.Cmd, c Command) {
 					killDescendants()
 				}
 			}
-			k.control.Close()
-			k.done <- code
+			r.control.Close()
+			r.done <- code
 			return
 		}
 	}
@@ -118,11 +118,11 @@ func fromTerminal(s syscall.Signal) bool {
 
 // send sends a control message. Errors are ignored: a shim that misses one has either exited or still enforces its
 // previous deadline.
-func (k *shimRun) send(word string, number int64) {
-	_ = k.control.SetWriteDeadline(time.Now().Add(sendTimeout))
-	_, _ = fmt.Fprintln(k.control, word, number)
+func (r *shimRun) send(word string, number int64) {
+	_ = r.control.SetWriteDeadline(time.Now().Add(sendTimeout))
+	_, _ = fmt.Fprintln(r.control, word, number)
 }
 
-func (k *shimRun) Terminate()                { k.send(msgTerminate, 0) }
-func (k *shimRun) KillAt(deadline time.Time) { k.send(msgKillAt, uptimeAt(deadline)) }
-func (k *shimRun) Done() <-chan int          { return k.done }
+func (r *shimRun) Terminate()                { r.send(msgTerminate, 0) }
+func (r *shimRun) KillAt(deadline time.Time) { r.send(msgKillAt, uptimeAt(deadline)) }
+func (r *shimRun) Done() <-chan int          { return r.done }

@@ -329,8 +329,8 @@ func TestDecoderRefuses(t *testing.T) {
 		read  func(d *Decoder)
 		why   string
 	}{
-		"long number":      {[]byte("\xff\xff\xff\xff\xff\xff\xff\xff\xff\x02"), func(d *Decoder) { d.Number() }, "too long"},
-		"unknown op":       {[]byte{1, 9, 0}, func(d *Decoder) { d.Ops() }, "operation 9 is not known"},
+		"long number":      {[]byte("\xff\xff\xff\xff\xff\xff\xff\xff\xff\x02"), func(d *Decoder) { d.Number() }, "overlong"},
+		"unknown op":       {[]byte{1, 9, 0}, func(d *Decoder) { d.Ops() }, "unknown operation 9"},
 		"large limit":      {AppendRange(nil, &RangeRequest{Limit: aboveMaxLimit()}), func(d *Decoder) { d.Range() }, fmt.Sprint("limit ", uint64(aboveMaxLimit()))},
 		"unknown id":       {[]byte{3}, func(d *Decoder) { d.ID() }, "unknown request ID kind 3"},
 		"serial 0":         {AppendID(nil, ID{Session: SessionID{1}}), func(d *Decoder) { d.ID() }, "invalid request ID"},

@@ -42,7 +42,7 @@ func TestParseKey(t *testing.T) {
 	const responses = "reserved for unmodified keys"
 	for text, why := range map[string]string{
 		"":                              "length 0: must be 1 to 64",
-		strings.Repeat("k", MaxIDKey+1): "has 65 bytes",
+		strings.Repeat("k", MaxIDKey+1): "length 65",
 		"é":                             `key "é": must be printable ASCII`,
 		"a\tb":                          "printable ASCII",
 		" a":                            "leading or trailing spaces",

@@ -56,8 +56,8 @@ func TestParseObjectErrorsSayWhatWouldBeRight(t *testing.T) {
 		`{true:"b"}`:               "found a boolean at byte 1, expected a key in double quotes",
 		`{"a":"b"} {}`:             "found an object at byte 10 after the top-level object",
 		`{"a":"b"}x`:               "found 'x' at byte 9 after the top-level object",
-		`{"a":"1","a":"2"}`:        `key "a" is given twice`,
-		`{"a":"1","\u0061":null}`:  `key "a" is given twice`,
+		`{"a":"1","a":"2"}`:        `duplicate key "a"`,
+		`{"a":"1","\u0061":null}`:  `duplicate key "a"`,
 		`{"a":"b`:                  "unterminated string at byte 5",
 		`{"a":"b\"`:                "unterminated string at byte 5",
 		`{"a":"b\`:                 "unterminated string at byte 5",
@@ -68,9 +68,9 @@ func TestParseObjectErrorsSayWhatWouldBeRight(t *testing.T) {
 		`{"a":"\ude00\ud83d"}`:     "unpaired surrogate at byte 6",
 		"{\"a\":\"b\nc\"}":         `control character in string at byte 7: escape it as \u000a`,
 		"{\"a\":\"\\n\x1f\"}":      `control character in string at byte 8: escape it as \u001f`,
-		"{\"a\":\"b\xffc\"}":       "byte 7 is not UTF-8",
-		"{\"\xe2\x82\":\"b\xff\"}": "byte 2 is not UTF-8",
-		"{\"a\":\"\ufffd\xff\"}":   "byte 9 is not UTF-8",
+		"{\"a\":\"b\xffc\"}":       "invalid UTF-8 at byte 7",
+		"{\"\xe2\x82\":\"b\xff\"}": "invalid UTF-8 at byte 2",
+		"{\"a\":\"\ufffd\xff\"}":   "invalid UTF-8 at byte 9",
 	} {
 		got, err := ParsePatch([]byte(text))
 		require.ErrorContains(t, err, "invalid JSON: "+sentence, text)

@@ -50,15 +50,15 @@ type BackupEntry struct {
 }
 
 // Check returns a [problem.Error] if the entry is invalid for a map at revision at.
-func (s *BackupEntry) Check(at Revision) error {
-	put := Op{Kind: OpPut, Key: s.Key, Value: s.Value, Lease: s.Lease, TTL: s.TTL}
+func (e *BackupEntry) Check(at Revision) error {
+	put := Op{Kind: OpPut, Key: e.Key, Value: e.Value, Lease: e.Lease, TTL: e.TTL}
 	switch {
-	case s.Version == 0 || s.Create == 0 || s.Create > s.Mod || s.Mod > at:
+	case e.Version == 0 || e.Create == 0 || e.Create > e.Mod || e.Mod > at:
 		return problem.Errorf(problem.BadRequest,
 			"key %s has invalid version %d or revisions %s and %s for a map at revision %s",
-			Quote(s.Key), s.Version, s.Create, s.Mod, at)
-	case (s.Lease == 0) != (s.TTL == 0):
-		return problem.Errorf(problem.BadRequest, "key %s must have both a lease and a TTL, or neither", Quote(s.Key))
+			Quote(e.Key), e.Version, e.Create, e.Mod, at)
+	case (e.Lease == 0) != (e.TTL == 0):
+		return problem.Errorf(problem.BadRequest, "key %s must have both a lease and a TTL, or neither", Quote(e.Key))
 	}
 	return put.check(1)
 }

@@ -84,9 +84,9 @@ func TestCheck(t *testing.T) {
 
 		"value":          {Txn{Then: []Op{put("a", large+"v")}}, `value of key "a" is too large: 1572865 bytes`},
 		"no key":         {Txn{Then: []Op{put("", "")}}, "key is empty"},
-		"long key":       {Txn{Else: []Op{put(long+"k", "")}}, "has 1025 bytes"},
+		"long key":       {Txn{Else: []Op{put(long+"k", "")}}, "too long: 1025 bytes"},
 		"twice":          {Txn{Then: []Op{put("b", ""), put("a", ""), remove("b", "")}}, `key "b" is written twice`},
-		"no operation":   {Txn{Then: []Op{{Key: "a"}}}, "operation 0 is not known"},
+		"no operation":   {Txn{Then: []Op{{Key: "a"}}}, "unknown operation 0"},
 		"no transaction": {Txn{Then: []Op{{Kind: OpTxn}}}, "missing nested transaction"},
 		"within":         {Txn{Then: []Op{{Kind: OpTxn, Txn: &Txn{Then: []Op{put("", "")}}}}}, "key is empty"},
 		"limit":          {Txn{Then: []Op{{Kind: OpRange, Key: "a", Limit: -1}}}, "invalid limit -1"},

@@ -39,21 +39,21 @@ func TestParseTxnRefuses(t *testing.T) {
 	condition := func(text string) string { return `{"if":[` + text + `],` + then + `}` }
 	change := func(text string) string { return `{"then":[` + text + `]}` }
 	for _, c := range [][2]string{
-		{``, "an object is wanted"},
+		{``, "expected an object"},
 		{`{}`, "has no changes"},
 		{change(``), "has no changes"},
-		{`{` + then + `}{}`, "nothing more is wanted"},
+		{`{` + then + `}{}`, "expected end of input"},
 		{`{` + then + `,}`, "a field name"},
 		{`{` + then, "a comma or }"},
 		{`{"then" []}`, "a colon"},
 		{`{"If":[],` + then + `}`, "valid fields are if, then"},
 		{`{"if":[],"if":[],` + then + `}`, "duplicate"},
-		{`{"if":null,` + then + `}`, "an array is wanted"},
+		{`{"if":null,` + then + `}`, "expected an array"},
 		{condition(`{"key":"a"}`), "exactly one of etag"},
 		{condition(`{"key":"a","exists":true,"value":"1"}`), "exactly one of etag"},
 		{condition(`{"exists":true}`), "key is empty"},
-		{condition(`{"key":"a","exists":"true"}`), "true or false is wanted"},
-		{condition(`{"key":"a","etag":7}`), "a string is wanted"},
+		{condition(`{"key":"a","exists":"true"}`), "expected true or false"},
+		{condition(`{"key":"a","etag":7}`), "expected a string"},
 		{condition(`{"key":"a","etag":""}`), "expected a revision"},
 		{condition(`{"key":"a","etag":"0"}`), "expected a revision"},
 		{condition(`{"key":"a","etag":"W/\"7\""}`), "expected a revision"},
@@ -62,7 +62,7 @@ func TestParseTxnRefuses(t *testing.T) {
 		{change(`{"key":"a"}`), "exactly one of value"},
 		{change(`{"key":"a","delete":false}`), "exactly one of value"},
 		{change(`{"key":"a","delete":true,"value":""}`), "exactly one of value"},
-		{change(`{"key":"a","value":null}`), "a string is wanted"},
+		{change(`{"key":"a","value":null}`), "expected a string"},
 		{change(`{"key":"a","value":"\ud800"}`), "surrogate"},
 		{change(`{"key":"a","value":"` + "\xff" + `"}`), "invalid UTF-8"},
 		{change(`{"key":"a","value":"1","ttl":"0s"}`), "whole seconds"},
@@ -70,7 +70,7 @@ func TestParseTxnRefuses(t *testing.T) {
 		{change(`{"key":"a","value":"1","ttl":""}`), "whole seconds"},
 		{change(`{"key":"a","delete":true,"ttl":"1s"}`), "not allowed on a delete"},
 		{change(`{"key":"a","delete":true},{"key":"base64:YQ","value":""}`), "written twice"},
-		{change(`{"key":"a","delete":true},`), "an object is wanted"},
+		{change(`{"key":"a","delete":true},`), "expected an object"},
 	} {
 		_, err := ParseTxn([]byte(c[0]))
 		require.ErrorContains(t, err, c[1], c[0])

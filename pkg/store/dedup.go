@@ -92,55 +92,55 @@ func newDedupCache() dedupCache {
 
 // clone returns a copy that can be changed independently. Both tables get a new owner, so neither changes the
 // existing sessions in place.
-func (t *dedupCache) clone() dedupCache {
-	c := *t
-	t.owner, c.owner = new(owner), new(owner)
-	if t.sessions != nil {
-		c.sessions = t.sessions.Copy()
+func (d *dedupCache) clone() dedupCache {
+	c := *d
+	d.owner, c.owner = new(owner), new(owner)
+	if d.sessions != nil {
+		c.sessions = d.sessions.Copy()
 	}
-	c.keys, c.costs.byClient = t.keys.clone(), t.costs.byClient.Copy()
+	c.keys, c.costs.byClient = d.keys.clone(), d.costs.byClient.Copy()
 	return c
 }
 
 // session returns a session, or nil if it is not known.
-func (t *dedupCache) session(name kv.SessionID) *session {
-	if t.sessions == nil {
+func (d *dedupCache) session(name kv.SessionID) *session {
+	if d.sessions == nil {
 		return nil
 	}
-	s, _ := t.sessions.Get(string(name[:]))
+	s, _ := d.sessions.Get(string(name[:]))
 	return s
 }
 
-func (t *dedupCache) putSession(name kv.SessionID, s *session) {
-	if t.sessions == nil {
-		t.sessions = btree.NewMap[string, *session](degree)
+func (d *dedupCache) putSession(name kv.SessionID, s *session) {
+	if d.sessions == nil {
+		d.sessions = btree.NewMap[string, *session](degree)
 	}
-	t.sessions.Set(string(name[:]), s)
+	d.sessions.Set(string(name[:]), s)
 }
 
-func (t *dedupCache) sessionCount() int {
-	if t.sessions == nil {
+func (d *dedupCache) sessionCount() int {
+	if d.sessions == nil {
 		return 0
 	}
-	return t.sessions.Len()
+	return d.sessions.Len()
 }
 
 // lookup returns the stored answer for an id, if there is one. last is the seq of the
 // newest record. An error means that the answer may have been dropped, so the request
 // must not be executed.
-func (t *dedupCache) lookup(id kv.ID, last protocol.Seq) (a dedupEntry, found bool, err error) {
+func (d *dedupCache) lookup(id kv.ID, last protocol.Seq) (a dedupEntry, found bool, err error) {
 	if !id.OfSession() {
-		if k := t.keys.get(id.Key); k != nil {
+		if k := d.keys.get(id.Key); k != nil {
 			return k.response, true, nil
 		}
 		return dedupEntry{}, false, nil
 	}
-	s := t.session(id.Session)
+	s := d.session(id.Session)
 	switch {
-	case s == nil && (id.StartSeq <= t.horizon || id.StartSeq > last):
+	case s == nil && (id.StartSeq <= d.horizon || id.StartSeq > last):
 		return dedupEntry{}, false, sessionExpired(last,
 			"unknown session started at seq %d: sessions started up to seq %d may have been evicted or expired after %s idle (current seq %d)",
-			id.StartSeq, t.horizon, DedupRetention, last)
+			id.StartSeq, d.horizon, DedupRetention, last)
 	case s == nil:
 		return dedupEntry{}, false, nil
 	case id.Serial < s.lowest:
@@ -165,8 +165,8 @@ func sessionExpired(last protocol.Seq, format string, args ...any) error {
 var errCorruptID = errors.New("corrupt request ID in record")
 
 // checkRecord returns an error if no primary could have created the record at pos with this id.
-func (t *dedupCache) checkRecord(id kv.ID, pos protocol.Position) error {
-	first, found, err := t.lookup(id, pos.Seq-1)
+func (d *dedupCache) checkRecord(id kv.ID, pos protocol.Position) error {
+	first, found, err := d.lookup(id, pos.Seq-1)
 	switch {
 	case err != nil:
 		return fmt.Errorf("%w: %w", errCorruptID, err)
@@ -177,26 +177,26 @@ func (t *dedupCache) checkRecord(id kv.ID, pos protocol.Position) error {
 }
 
 // add stores the answer for a new id, which lookup must have neither found nor refused. now is the map's time.
-func (t *dedupCache) add(id kv.ID, client uint32, a dedupEntry, now int64) {
-	t.bytes += a.size()
-	t.costs.add(client, a.cost())
+func (d *dedupCache) add(id kv.ID, client uint32, a dedupEntry, now int64) {
+	d.bytes += a.size()
+	d.costs.add(client, a.cost())
 	if !id.OfSession() {
-		t.keys.add(&keyEntry{key: strings.Clone(id.Key), client: client, response: a, time: now})
+		d.keys.add(&keyEntry{key: strings.Clone(id.Key), client: client, response: a, time: now})
 		return
 	}
-	old := t.session(id.Session)
+	old := d.session(id.Session)
 	var s *session
 	if old != nil {
-		s = old.mutable(t.owner)
+		s = old.mutable(d.owner)
 	} else {
-		if t.sessionCount() >= t.limits.sessions {
-			t.evictOldest(now)
+		if d.sessionCount() >= d.limits.sessions {
+			d.evictOldest(now)
 		}
-		s = &session{owner: t.owner, startSeq: id.StartSeq, client: client}
-		t.costs.add(client, sessionCost)
+		s = &session{owner: d.owner, startSeq: id.StartSeq, client: client}
+		d.costs.add(client, sessionCost)
 	}
 	if s != old {
-		t.putSession(id.Session, s)
+		d.putSession(id.Session, s)
 	}
 	if id.Lowest > s.lowest {
 		s.lowest = id.Lowest
@@ -204,7 +204,7 @@ func (t *dedupCache) add(id kv.ID, client uint32, a dedupEntry, now int64) {
 			if a.serial >= s.lowest {
 				break
 			}
-			t.subtract(a.client, &a.dedupEntry)
+			d.subtract(a.client, &a.dedupEntry)
 		}
 		s.dropBelow(s.lowest)
 	}
@@ -213,49 +213,49 @@ func (t *dedupCache) add(id kv.ID, client uint32, a dedupEntry, now int64) {
 }
 
 // subtract takes an answer that is dropped out of the sums.
-func (t *dedupCache) subtract(client uint32, a *dedupEntry) {
-	t.bytes -= a.size()
-	t.costs.add(client, -a.cost())
+func (d *dedupCache) subtract(client uint32, a *dedupEntry) {
+	d.bytes -= a.size()
+	d.costs.add(client, -a.cost())
 }
 
 // expire drops expired keys and idle sessions, as part of applying the record with seq. now is that record's map
 // time. It must be called after the record's own answer was added, because that ends the idle time of its session.
-func (t *dedupCache) expire(seq protocol.Seq, now int64) {
+func (d *dedupCache) expire(seq protocol.Seq, now int64) {
 	for range expirationsPerRecord {
-		k := t.keys.expire(now)
+		k := d.keys.expire(now)
 		if k == nil {
 			break
 		}
-		t.subtract(k.client, &k.response)
+		d.subtract(k.client, &k.response)
 	}
-	if seq%sweepRecords == 0 && t.sessionCount() > 0 {
-		t.sweep(now)
+	if seq%sweepRecords == 0 && d.sessionCount() > 0 {
+		d.sweep(now)
 	}
 }
 
 // sweep drops the idle sessions.
-func (t *dedupCache) sweep(now int64) {
+func (d *dedupCache) sweep(now int64) {
 	var idle []string
-	t.sessions.Scan(func(name string, s *session) bool {
+	d.sessions.Scan(func(name string, s *session) bool {
 		if expired(s.lastUsed, now) {
 			idle = append(idle, name)
 		}
 		return true
 	})
 	for _, name := range idle {
-		t.dropSession(name)
+		d.dropSession(name)
 	}
 }
 
 // evictOldest drops the least recently used sessions: all idle ones, and at least one in evictDivisor. The ids decide
 // between equal times, so that all replicas drop the same sessions.
-func (t *dedupCache) evictOldest(now int64) {
+func (d *dedupCache) evictOldest(now int64) {
 	type use struct {
 		time int64
 		name string
 	}
-	uses := make([]use, 0, t.sessionCount())
-	t.sessions.Scan(func(name string, s *session) bool {
+	uses := make([]use, 0, d.sessionCount())
+	d.sessions.Scan(func(name string, s *session) bool {
 		uses = append(uses, use{s.lastUsed, name})
 		return true
 	})
@@ -266,18 +266,18 @@ func (t *dedupCache) evictOldest(now int64) {
 		if i >= max(1, len(uses)/evictDivisor) && !expired(u.time, now) {
 			return
 		}
-		t.dropSession(u.name)
+		d.dropSession(u.name)
 	}
 }
 
 // dropSession drops a session. It raises the horizon, so that later requests of the session are refused.
-func (t *dedupCache) dropSession(name string) {
-	s, _ := t.sessions.Delete(name)
+func (d *dedupCache) dropSession(name string) {
+	s, _ := d.sessions.Delete(name)
 	for a := range s.responses {
-		t.subtract(a.client, &a.dedupEntry)
+		d.subtract(a.client, &a.dedupEntry)
 	}
-	t.costs.add(s.client, -sessionCost)
-	t.horizon = max(t.horizon, s.startSeq)
+	d.costs.add(s.client, -sessionCost)
+	d.horizon = max(d.horizon, s.startSeq)
 }
 
 // dedupEntry is the stored first answer to a transaction.
@@ -319,11 +319,11 @@ func newDedupEntry(record *txnRecord, m *Map, outcome kv.Outcome) dedupEntry {
 }
 
 // size returns the bytes that the answer counts towards [MaxTotalDedupBytes].
-func (a *dedupEntry) size() int64 {
-	if a.outcome == plainSuccess {
+func (e *dedupEntry) size() int64 {
+	if e.outcome == plainSuccess {
 		return 0
 	}
-	return int64(a.outcome.Size())
+	return int64(e.outcome.Size())
 }
 
 // withoutEntries returns a copy of an outcome without any entries. The copy is marked as cut if there were some.

@@ -51,7 +51,7 @@ const (
 )
 
 // cost returns what an answer counts towards the budget.
-func (a *dedupEntry) cost() int64 { return max(MinDedupEntryCost, outcomeFactor*a.size()) }
+func (e *dedupEntry) cost() int64 { return max(MinDedupEntryCost, outcomeFactor*e.size()) }
 
 // dedupCosts adds up what the stored answers count towards the budget.
 type dedupCosts struct {
@@ -152,12 +152,12 @@ func (m *Map) checkCapacity(id kv.ID, client uint32, need int64, meter *Meter) e
 }
 
 // hasExpired reports whether further records at the map time now would drop any answer.
-func (t *dedupCache) hasExpired(now int64, meter *Meter) (found bool) {
-	if k := t.keys.oldest(); k != nil && expired(k.time, now) {
+func (d *dedupCache) hasExpired(now int64, meter *Meter) (found bool) {
+	if k := d.keys.oldest(); k != nil && expired(k.time, now) {
 		return true
 	}
-	if t.sessions != nil {
-		t.sessions.Scan(func(_ string, s *session) bool {
+	if d.sessions != nil {
+		d.sessions.Scan(func(_ string, s *session) bool {
 			found = expired(s.lastUsed, now)
 			return meter.Pace(1) && !found
 		})

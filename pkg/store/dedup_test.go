@@ -44,7 +44,7 @@ func TestEachTransactionIsCarriedOutOnce(t *testing.T) {
 		"delete nothing": {txn: do(del("absent")), out: kv.Outcome{Succeeded: true}},
 		"condition":      {txn: &kv.Txn{If: []kv.Cond{kv.Absent("a")}, Then: []kv.Op{put("a", "2")}}},
 		"profile":        {txn: do(put("id", "2")), code: problem.NotUpdatable, again: "was read-only"},
-		"no room":        {txn: do(put("large", strings.Repeat("v", 4000))), code: problem.OutOfMemory, again: "no room"},
+		"no room":        {txn: do(put("large", strings.Repeat("v", 4000))), code: problem.OutOfMemory, again: "the map was full"},
 	} {
 		for _, id := range []kv.ID{serial(1, 1), {Key: "mine"}} {
 			t.Run(name+"/"+id.Key, func(t *testing.T) {

@@ -535,14 +535,14 @@ type tombstoneSet struct {
 // addCompacted adds the tombstones among the changes discarded by a compaction at revision at. size is their memory
 // usage, and limit is the byte limit for both generations combined. If they do not fit in one generation, the set is
 // reset to empty at that revision.
-func (d *tombstones) addCompacted(dropped [][]change, size int64, at kv.Revision, limit int64) {
+func (t *tombstones) addCompacted(dropped [][]change, size int64, at kv.Revision, limit int64) {
 	if size > limit/2 || limit == 0 {
-		*d = tombstones{completeFrom: at}
+		*t = tombstones{completeFrom: at}
 		return
 	}
-	if d.newer.bytes+size > limit/2 {
-		d.completeFrom = max(d.completeFrom, d.older.last+1)
-		d.older, d.newer = d.newer, tombstoneSet{}
+	if t.newer.bytes+size > limit/2 {
+		t.completeFrom = max(t.completeFrom, t.older.last+1)
+		t.older, t.newer = t.newer, tombstoneSet{}
 	}
 	if size == 0 {
 		return
@@ -550,15 +550,15 @@ func (d *tombstones) addCompacted(dropped [][]change, size int64, at kv.Revision
 	for _, changes := range dropped {
 		for _, c := range changes {
 			if c.after.deleted() {
-				d.newer.add(c.after)
+				t.newer.add(c.after)
 			}
 		}
 	}
 }
 
 // anyAfter reports whether the set contains a key in the range that was deleted after revision after.
-func (d *tombstones) anyAfter(key, end string, after kv.Revision, meter *Meter) (found bool) {
-	for _, s := range []*tombstoneSet{&d.older, &d.newer} {
+func (t *tombstones) anyAfter(key, end string, after kv.Revision, meter *Meter) (found bool) {
+	for _, s := range []*tombstoneSet{&t.older, &t.newer} {
 		if s.keys == nil || s.last <= after || found {
 			continue
 		}
@@ -571,8 +571,8 @@ func (d *tombstones) anyAfter(key, end string, after kv.Revision, meter *Meter) 
 }
 
 // copyWith returns a copy that can be modified independently, using copyTree to copy the trees.
-func (d *tombstones) copyWith(copyTree func(*entries) *entries) tombstones {
-	c := *d
+func (t *tombstones) copyWith(copyTree func(*entries) *entries) tombstones {
+	c := *t
 	for _, s := range []*tombstoneSet{&c.older, &c.newer} {
 		if s.keys != nil {
 			s.keys = copyTree(s.keys)

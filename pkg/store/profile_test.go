@@ -21,14 +21,14 @@ func TestProfileErrorsSayWhatWouldBeRight(t *testing.T) {
 		`{"read_only": "id"}`:                  "read_only contains a JSON string: read_only must be a list of keys",
 		`{"read_only": [1]}`:                   "contains a JSON number: read_only must be a list of keys",
 		`{"read_only": [""]}`:                  "read_only: key is empty",
-		`{"other_keys": "maybe"}`:              `other_keys is "maybe": "allow" or "refuse"`,
+		`{"other_keys": "maybe"}`:              `other_keys is "maybe", expected "allow" or "refuse"`,
 		`{"other_keys": true}`:                 `other_keys contains a JSON bool`,
 		`{"initial": {"age": 41}}`:             `initial: invalid JSON: value of key "age" is a number`,
 		`{"initial": {"age": null}}`:           `initial: key "age" is null: initial values must be strings`,
 		`{"initial": {"": "x"}}`:               "initial: key is empty",
-		`{"initial": {"a": "1", "a": "2"}}`:    `key "a" is given twice`,
+		`{"initial": {"a": "1", "a": "2"}}`:    `duplicate key "a"`,
 		`{"initial": []}`:                      "initial: invalid JSON: found an array",
-		`{"initial": {"a": "` + "\xff" + `"}}`: "byte 19 is not UTF-8",
+		`{"initial": {"a": "` + "\xff" + `"}}`: "invalid UTF-8 at byte 19",
 		`{"initial": {"a": "` + strings.Repeat("v", kv.MaxValue+1) + `"}}`: "1572865 bytes, limit 1572864",
 	} {
 		_, err := ParseProfile([]byte(text))

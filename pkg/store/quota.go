@@ -30,7 +30,7 @@ func (s *state) Footprint() int64 {
 func (c *content) footprint() int64 { return c.bytes + leaseCost*int64(c.leases.len()) }
 
 // fits reports whether the map may grow to a size.
-func (r Quota) fits(size int64) bool { return r.Reject == nil || size <= r.Bytes }
+func (q Quota) fits(size int64) bool { return q.Reject == nil || size <= q.Bytes }
 
 // checkQuota refuses a resolved transaction that enlarges the map beyond its room.
 func (m *Map) checkQuota(t *kv.Txn, meter *Meter) error {

@@ -183,9 +183,9 @@ func (e *encoder) entry(p *packed, kind byte) bool {
 }
 
 // encode writes the blocks of the sessions and of the clients' own keys.
-func (t *dedupCache) encode(e *encoder) {
-	if t.sessions != nil {
-		t.sessions.Scan(func(name string, s *session) bool {
+func (d *dedupCache) encode(e *encoder) {
+	if d.sessions != nil {
+		d.sessions.Scan(func(name string, s *session) bool {
 			begin := func() {
 				e.flush(blockSession)
 				e.buf = appendNumbers(append(e.buf, name...), uint64(s.startSeq), s.lowest, uint64(s.lastUsed))
@@ -203,10 +203,10 @@ func (t *dedupCache) encode(e *encoder) {
 		})
 	}
 	e.flush(blockKeys)
-	if t.keys.bySeq == nil {
+	if d.keys.bySeq == nil {
 		return
 	}
-	t.keys.bySeq.Scan(func(_ uint64, k *keyEntry) bool {
+	d.keys.bySeq.Scan(func(_ uint64, k *keyEntry) bool {
 		e.buf = appendNumbers(kv.AppendText(e.buf, k.key), uint64(k.client), uint64(k.time))
 		e.buf = appendDedupEntry(e.buf, &k.response)
 		if len(e.buf) >= blockSize {

@@ -461,11 +461,11 @@ func TestADroppedMap(t *testing.T) {
 				began := time.Now()
 				_, err = orders.Put(t.Context(), "k", nil)
 				require.ErrorIs(t, err, ErrNoSuchMap)
-				require.ErrorContains(t, err, "nothing was applied: the map orders was dropped")
+				require.ErrorContains(t, err, "nothing was applied: map orders was deleted")
 				_, err = orders.Get(t.Context(), "k")
-				require.ErrorContains(t, err, "the map orders was dropped")
+				require.ErrorContains(t, err, "map orders was deleted")
 				for _, err = range orders.Watch(t.Context(), "") {
-					require.ErrorContains(t, err, "the map orders was dropped")
+					require.ErrorContains(t, err, "map orders was deleted")
 					require.ErrorIs(t, err, ErrNoSuchMap)
 				}
 				require.Zero(t, time.Since(began))

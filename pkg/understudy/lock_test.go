@@ -64,7 +64,7 @@ func TestALockPassesOnWhenItIsUnlocked(t *testing.T) {
 		cancel() // This ends only a wait.
 		_, err = f.c.TryLock(t.Context(), "job")
 		require.ErrorIs(t, err, u.ErrLocked)
-		require.ErrorContains(t, err, `the lock "job" is taken: "ann" is ahead`)
+		require.ErrorContains(t, err, `lock "job" is held: "ann" is ahead`)
 
 		f.Failover()
 		time.AfterFunc(8*time.Second, func() { _ = first.Unlock() })
@@ -112,7 +112,7 @@ func TestDataInTheQueueOfALockIsNoHolder(t *testing.T) {
 		_, err = f.c.Put(t.Context(), "job/waiter", nil, u.TTL(time.Minute))
 		require.NoError(t, err)
 		_, err = f.c.TryLock(t.Context(), "job")
-		require.ErrorContains(t, err, `the key "job/data" has no lease`)
+		require.ErrorContains(t, err, `key "job/data" has no lease`)
 		require.NotErrorIs(t, err, u.ErrLocked)
 	})
 }

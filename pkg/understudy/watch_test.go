@@ -260,9 +260,9 @@ func TestAWatchOutlastsAnOutage(t *testing.T) {
 
 func TestWhatEndsAWatchInAnOutage(t *testing.T) {
 	for says, end := range map[string]func(*fixture, context.CancelFunc){
-		"the request was cancelled":  func(_ *fixture, cancel context.CancelFunc) { cancel() },
-		"the client is closed":       func(f *fixture, _ context.CancelFunc) { f.Close() },
-		"the map orders was dropped": func(f *fixture, _ context.CancelFunc) { f.monitors["m1"].drops() },
+		"the request was cancelled": func(_ *fixture, cancel context.CancelFunc) { cancel() },
+		"the client is closed":      func(f *fixture, _ context.CancelFunc) { f.Close() },
+		"map orders was deleted":    func(f *fixture, _ context.CancelFunc) { f.monitors["m1"].drops() },
 	} {
 		play(t, one(), func(t *testing.T, f *fixture) {
 			f.monitors["m1"].creates(7, "orders")

@@ -24,16 +24,16 @@ type modelState struct {
 	keep protocol.Seq
 }
 
-func (e modelState) at(seq protocol.Seq) protocol.Position {
+func (s modelState) at(seq protocol.Seq) protocol.Position {
 	if seq == 0 {
 		return protocol.Position{}
 	}
-	return protocol.Position{Epoch: e.epochs[seq-1], Seq: seq}
+	return protocol.Position{Epoch: s.epochs[seq-1], Seq: seq}
 }
 
-func (e modelState) boundaries() (list []protocol.Boundary) {
-	for i, epoch := range e.epochs {
-		if i == 0 || e.epochs[i-1] != epoch {
+func (s modelState) boundaries() (list []protocol.Boundary) {
+	for i, epoch := range s.epochs {
+		if i == 0 || s.epochs[i-1] != epoch {
 			list = append(list, protocol.Boundary{Epoch: epoch, First: protocol.Seq(i + 1)})
 		}
 	}

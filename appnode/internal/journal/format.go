@@ -109,11 +109,11 @@ type batchHeader struct {
 
 // encode writes the header to the start of b, for offset at in the segment with the given seed. The layout is magic
 // u32, checksum u32, first u64, length u32, count u32.
-func (m batchHeader) encode(b []byte, seed uint32, at int64) {
+func (h batchHeader) encode(b []byte, seed uint32, at int64) {
 	binary.LittleEndian.PutUint32(b, batchMagic)
-	binary.LittleEndian.PutUint64(b[8:], uint64(m.first))
-	binary.LittleEndian.PutUint32(b[16:], m.length)
-	binary.LittleEndian.PutUint32(b[20:], m.count)
+	binary.LittleEndian.PutUint64(b[8:], uint64(h.first))
+	binary.LittleEndian.PutUint32(b[16:], h.length)
+	binary.LittleEndian.PutUint32(b[20:], h.count)
 	binary.LittleEndian.PutUint32(b[4:], batchHeaderChecksum(b, seed, at))
 }
 

@@ -192,23 +192,23 @@ type truncateIntent struct {
 
 // keepPrefix makes the truncation retain a prefix of the batch at offset at. m describes the retained records and
 // becomes the batch's new header.
-func (c *truncateIntent) keepPrefix(m batchHeader, seed uint32, at int64) {
-	m.encode(c.header[:], seed, at)
-	c.headerAt = at
-	c.offset = at + BatchHeaderSize + int64(m.length)
+func (i *truncateIntent) keepPrefix(m batchHeader, seed uint32, at int64) {
+	m.encode(i.header[:], seed, at)
+	i.headerAt = at
+	i.offset = at + BatchHeaderSize + int64(m.length)
 }
 
 // encode returns the file contents: magic, format u32, checksum u32, generation u64, index u64, offset u64, headerAt
 // u64, header. The checksum is computed with its own field zeroed.
-func (c truncateIntent) encode() []byte {
+func (i truncateIntent) encode() []byte {
 	b := make([]byte, intentSize)
 	copy(b, intentMagic)
 	binary.LittleEndian.PutUint32(b[8:], format)
-	binary.LittleEndian.PutUint64(b[16:], c.generation)
-	binary.LittleEndian.PutUint64(b[24:], c.index)
-	binary.LittleEndian.PutUint64(b[32:], uint64(c.offset))
-	binary.LittleEndian.PutUint64(b[40:], uint64(c.headerAt))
-	copy(b[48:], c.header[:])
+	binary.LittleEndian.PutUint64(b[16:], i.generation)
+	binary.LittleEndian.PutUint64(b[24:], i.index)
+	binary.LittleEndian.PutUint64(b[32:], uint64(i.offset))
+	binary.LittleEndian.PutUint64(b[40:], uint64(i.headerAt))
+	copy(b[48:], i.header[:])
 	binary.LittleEndian.PutUint32(b[12:], crc32.Checksum(b, castagnoli))
 	return b
 }

@@ -286,25 +286,25 @@ type snapshotResponse struct {
 }
 
 // Write implements [io.Writer].
-func (a *snapshotResponse) Write(b []byte) (int, error) {
-	a.started = true
-	a.extendDeadline()
-	return a.w.Write(b)
+func (r *snapshotResponse) Write(b []byte) (int, error) {
+	r.started = true
+	r.extendDeadline()
+	return r.w.Write(b)
 }
 
 // sendProgress sends an interim response unless the final response has started or one was sent recently.
-func (a *snapshotResponse) sendProgress() {
-	if a.started || time.Since(a.lastProgress) < progressInterval {
+func (r *snapshotResponse) sendProgress() {
+	if r.started || time.Since(r.lastProgress) < progressInterval {
 		return
 	}
-	a.lastProgress = time.Now()
-	a.extendDeadline()
-	a.w.WriteHeader(http.StatusProcessing)
+	r.lastProgress = time.Now()
+	r.extendDeadline()
+	r.w.WriteHeader(http.StatusProcessing)
 }
 
-func (a *snapshotResponse) extendDeadline() {
+func (r *snapshotResponse) extendDeadline() {
 	// Ignore the error: a ResponseWriter that does not support deadlines has no connection and cannot block.
-	_ = http.NewResponseController(a.w).SetWriteDeadline(time.Now().Add(snapshotStallTimeout))
+	_ = http.NewResponseController(r.w).SetWriteDeadline(time.Now().Add(snapshotStallTimeout))
 }
 
 // progressWriter receives the encoded state before any prefix is skipped, and sends interim responses as data flows. A

@@ -74,7 +74,7 @@ func TestEnv(t *testing.T) {
 	})
 	const ambiguous = "quote values that contain #"
 	requireRejected(t, "f.env", map[string]string{
-		"A='\n'\n\nB=p#1":    "line 4: write KEY=value",
+		"A='\n'\n\nB=p#1":    "line 4: expected KEY=value",
 		"A=#fff":             ambiguous,
 		`A={"b":1}`:          ambiguous,
 		`A="b"c`:             ambiguous,
@@ -90,8 +90,8 @@ func TestEnv(t *testing.T) {
 		"A-B=c":              "key characters must be",
 		"\u00a0A=b":          "has leading or trailing whitespace",
 		"A=b\rB=c":           "invalid value character",
-		"A=\xf6":             "not UTF-8",
-		"\xff\xfeA\x00\n":    "not UTF-8",
+		"A=\xf6":             "invalid UTF-8",
+		"\xff\xfeA\x00\n":    "invalid UTF-8",
 		"# A=b":              "no key=value lines",
 		"A=" + longest + "v": "smaller than 64 KiB",
 	})
@@ -118,8 +118,8 @@ func TestProperties(t *testing.T) {
 		`A=C:\users`:              "four hex digits",
 		`A=\uD83D`:                "four hex digits",
 		`A=\uDE00\uD83D`:          "four hex digits",
-		"\xff\xfeA\x00=\x00":      "not UTF-8",
-		strings.Repeat("k", 1025): "has 1025 bytes",
+		"\xff\xfeA\x00=\x00":      "invalid UTF-8",
+		strings.Repeat("k", 1025): "too long: 1025 bytes",
 	})
 }
 
@@ -146,20 +146,20 @@ func TestExports(t *testing.T) {
 		header + `,"count":2}`:                        "only 0 of its 2 keys",
 		header + `,"kvs":[{"key":"YQ=="}],"count":1}`: "without --keys-only",
 		header + `}`: "has no keys",
-		header + one: "cut off",
+		header + one: "truncated",
 		header + one + "}\n" + header + one + "}":                         "several exports",
-		header + one + one + "}":                                          "not valid",
+		header + one + one + "}":                                          "invalid JSON",
 		header + `,"prev_kvs":[]}`:                                        other,
 		header + `,"kvs":[{"value":"MQ=="}]}`:                             "key is empty",
 		header + `,"kvs":[{"key":"YQ==","value":"MQ==","lease":"0x10"}]}`: "have a lease",
 		`[]`:                                    "has no keys",
-		`[{"key":"a","flags":0,"value":"MQ==`:   "cut off",
+		`[{"key":"a","flags":0,"value":"MQ==`:   "truncated",
 		`[{"key":"a","value":"test"}]`:          other,
 		`[{"key":"a","flags":0,"value":"a b"}]`: other,
 		`[{"name":"a=b"}]`:                      other,
 		`["a=b"]`:                               other,
 		`"a=b"`:                                 other,
-		`[{"key":"a","flags":0,"value":""},{"key":"a","flags":0,"value":"MQ=="}]`: "twice",
+		`[{"key":"a","flags":0,"value":""},{"key":"a","flags":0,"value":"MQ=="}]`: "duplicate key",
 	})
 }
 
@@ -176,7 +176,7 @@ func TestNotes(t *testing.T) {
 		{"f.env", "A=1\nA=2\nA=3\nB=1\nB=1", `last value of duplicate keys: 1 key, "A"`},
 		{"f.properties", "a\nb\nc\nd\ne\nf\na 1\nb 1\nc 1\nd 1\ne 1\nf 1", `6 keys, "a", "b", "c", "d", "e", …`},
 		{"f.properties", "a=\xf6", "reading it as ISO-8859-1"},
-		{"f", header + `,"kvs":[{"key":"YQ==","value":"MQ=="},{"key":"bA==","lease":10}]}`, `never end: 1 key, "l"`},
+		{"f", header + `,"kvs":[{"key":"YQ==","value":"MQ=="},{"key":"bA==","lease":10}]}`, `never expire: 1 key, "l"`},
 		{"f", `[{"key":"a","flags":0,"value":"","namespace":"n"}]`, "without their Consul namespaces and partitions"},
 	} {
 		u, err := Parse(c.name, []byte(c.file))
@@ -208,7 +208,7 @@ func TestTheLimitOfAnExport(t *testing.T) {
 	_, err = Parse("f", file(v, v, v, v, v, rest+1))
 	require.ErrorIs(t, err, errExportTooLarge)
 	_, err = Parse("f", file(v+1))
-	require.ErrorContains(t, err, "has 1572865 bytes")
+	require.ErrorContains(t, err, "is 1572865 bytes")
 	_, err = Parse("f", append([]byte(header), make([]byte, MaxBytes)...))
 	require.ErrorIs(t, err, errExportTooLarge)
 }

@@ -47,7 +47,7 @@ func TestTheStatusOfABucketInTrouble(t *testing.T) {
 	c.Monitors[2].Reachable = false
 	out.Reset()
 	require.NoError(t, Status(&out, c))
-	require.Regexp(t, `(?m)^m2 +no +yes +not known .*\nvote +- +no `, out.String())
+	require.Regexp(t, `(?m)^m2 +no +yes +unknown .*\nvote +- +no `, out.String())
 }
 
 func TestALimitedTakeoverIsExplained(t *testing.T) {

@@ -210,14 +210,14 @@ func (f *finder) search(ctx context.Context, current *source) response {
 }
 
 // isBetter reports whether a is preferable to other. Ties go to the address first.
-func (a response) isBetter(other response, first string) bool {
+func (r response) isBetter(other response, first string) bool {
 	switch {
-	case a.rank != other.rank:
-		return a.rank > other.rank
-	case a.rank == rankNone:
-		return problem.CodeOf(a.err) != ""
+	case r.rank != other.rank:
+		return r.rank > other.rank
+	case r.rank == rankNone:
+		return problem.CodeOf(r.err) != ""
 	}
-	return a.address == first
+	return r.address == first
 }
 
 var (

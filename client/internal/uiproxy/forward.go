@@ -38,8 +38,8 @@ func keepOnly(h http.Header, names []string) {
 type responseFilter struct{ next http.RoundTripper }
 
 // RoundTrip implements [http.RoundTripper].
-func (a responseFilter) RoundTrip(r *http.Request) (*http.Response, error) {
-	res, err := a.next.RoundTrip(r)
+func (f responseFilter) RoundTrip(r *http.Request) (*http.Response, error) {
+	res, err := f.next.RoundTrip(r)
 	if err == nil {
 		keepOnly(res.Header, responseFields)
 	}

@@ -20,15 +20,15 @@ import (
 )
 
 // saveAt takes and records a backup through a client that knows only node. It returns the result of checking the file.
-func (a *backupClient) saveAt(node string) (backup.Contents, error) {
-	t, c := a.c.t, a.c
+func (b *backupClient) saveAt(node string) (backup.Contents, error) {
+	t, c := b.c.t, b.c
 	t.Helper()
 	lib, err := understudy.Open(understudy.Options{
 		Monitors: []string{address(node)}, Dial: c.net.Host(libraryHost).Dial, SecretFile: c.encryption(libraryHost).SecretFile,
 	})
 	require.NoError(t, err)
 	defer lib.Close()
-	at := a.Cluster
+	at := b.Cluster
 	at.Primary = lib.Service
 	at.Request = func(ctx context.Context, method, path string, message, response any) error {
 		return web.Call(ctx, c.http.http, method, address(node), path, message, response)

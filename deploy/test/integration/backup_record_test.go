@@ -18,10 +18,10 @@ func (c *cluster) monitorMetrics() string {
 }
 
 // saveAndRecord takes a backup and reports it to the cluster, as the CLI does.
-func (a *backupClient) saveAndRecord(name string) {
-	a.c.t.Helper()
-	_, saved := a.save(name)
-	require.NoError(a.c.t, a.Record(a.c.t.Context(), saved))
+func (b *backupClient) saveAndRecord(name string) {
+	b.c.t.Helper()
+	_, saved := b.save(name)
+	require.NoError(b.c.t, b.Record(b.c.t.Context(), saved))
 }
 
 func TestBackup_RecordsLastBackupTime(t *testing.T) {

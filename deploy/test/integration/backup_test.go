@@ -54,10 +54,10 @@ func (c *cluster) backupClient() *backupClient {
 }
 
 // halfway arranges for fn to be called once, halfway through the given phase for the named map.
-func (a *backupClient) halfway(doing, name string, fn func()) {
+func (b *backupClient) halfway(doing, name string, fn func()) {
 	called := false
-	a.c.t.Cleanup(func() { require.True(a.c.t, called) })
-	a.Progress = func(d, n string, done, of int) {
+	b.c.t.Cleanup(func() { require.True(b.c.t, called) })
+	b.Progress = func(d, n string, done, of int) {
 		if !called && d == doing && n == name && done > of/2 {
 			called = true
 			fn()
@@ -65,59 +65,59 @@ func (a *backupClient) halfway(doing, name string, fn func()) {
 	}
 }
 
-func (a *backupClient) mapClient(name string) *understudy.Client {
-	a.c.t.Helper()
-	m, err := a.lib.Map(a.c.t.Context(), name)
-	require.NoError(a.c.t, err)
+func (b *backupClient) mapClient(name string) *understudy.Client {
+	b.c.t.Helper()
+	m, err := b.lib.Map(b.c.t.Context(), name)
+	require.NoError(b.c.t, err)
 	return m
 }
 
-func (a *backupClient) do(name string, ops ...kv.Op) *kv.TxnResult {
-	a.c.t.Helper()
-	res, err := a.mapClient(name).Txn(a.c.t.Context(), kv.Txn{Then: ops})
-	require.NoError(a.c.t, err)
+func (b *backupClient) do(name string, ops ...kv.Op) *kv.TxnResult {
+	b.c.t.Helper()
+	res, err := b.mapClient(name).Txn(b.c.t.Context(), kv.Txn{Then: ops})
+	require.NoError(b.c.t, err)
 	return res
 }
 
 // fill writes enough data to span several pages and restore steps, and returns the map's contents.
-func (a *backupClient) fill(name, letter string) map[string]string {
+func (b *backupClient) fill(name, letter string) map[string]string {
 	for i := range 20 {
-		a.do(name, kv.Op{Kind: kv.OpPut, Key: fmt.Sprint("k\xff", i), Value: strings.Repeat(letter, 30_000)})
+		b.do(name, kv.Op{Kind: kv.OpPut, Key: fmt.Sprint("k\xff", i), Value: strings.Repeat(letter, 30_000)})
 	}
-	return a.state(name)
+	return b.state(name)
 }
 
-func (a *backupClient) state(name string) map[string]string {
-	a.c.t.Helper()
-	state, err := a.mapClient(name).State(a.c.t.Context())
-	require.NoError(a.c.t, err)
+func (b *backupClient) state(name string) map[string]string {
+	b.c.t.Helper()
+	state, err := b.mapClient(name).State(b.c.t.Context())
+	require.NoError(b.c.t, err)
 	return state
 }
 
-func (a *backupClient) requireState(name string, want map[string]string) {
-	a.c.t.Helper()
-	require.True(a.c.t, maps.Equal(want, a.state(name)), "contents of map %s", name)
+func (b *backupClient) requireState(name string, want map[string]string) {
+	b.c.t.Helper()
+	require.True(b.c.t, maps.Equal(want, b.state(name)), "contents of map %s", name)
 }
 
-func (a *backupClient) save(name string) ([]byte, backup.Result) {
-	a.c.t.Helper()
+func (b *backupClient) save(name string) ([]byte, backup.Result) {
+	b.c.t.Helper()
 	var file bytes.Buffer
-	res, err := a.Save(a.c.t.Context(), &file, name)
-	require.NoError(a.c.t, err)
+	res, err := b.Save(b.c.t.Context(), &file, name)
+	require.NoError(b.c.t, err)
 	return file.Bytes(), res
 }
 
-func (a *backupClient) restore(file []byte, to backup.Target) backup.Map {
-	a.c.t.Helper()
-	res, err := a.Restore(a.c.t.Context(), bytes.NewReader(file), to)
-	require.NoError(a.c.t, err)
+func (b *backupClient) restore(file []byte, to backup.Target) backup.Map {
+	b.c.t.Helper()
+	res, err := b.Restore(b.c.t.Context(), bytes.NewReader(file), to)
+	require.NoError(b.c.t, err)
 	return res.Maps[0]
 }
 
-func (a *backupClient) rejects(file []byte, to backup.Target, why string) {
-	a.c.t.Helper()
-	_, err := a.Restore(a.c.t.Context(), bytes.NewReader(file), to)
-	require.ErrorContains(a.c.t, err, why)
+func (b *backupClient) rejects(file []byte, to backup.Target, why string) {
+	b.c.t.Helper()
+	_, err := b.Restore(b.c.t.Context(), bytes.NewReader(file), to)
+	require.ErrorContains(b.c.t, err, why)
 }
 
 var replaceDefault = backup.Target{Map: "default", Replace: true}
@@ -420,18 +420,18 @@ type killedService struct {
 
 var errKilled = errors.New("killed")
 
-func (d killedService) Txn(ctx context.Context, t *kv.Txn) (*kv.TxnResult, error) {
-	*d.left--
-	if *d.left < 0 {
+func (s killedService) Txn(ctx context.Context, t *kv.Txn) (*kv.TxnResult, error) {
+	*s.left--
+	if *s.left < 0 {
 		return nil, errKilled
 	}
-	return d.Service.Txn(ctx, t)
+	return s.Service.Txn(ctx, t)
 }
 
-func (a *backupClient) killedAfter(left int) backup.Cluster {
-	c := a.Cluster
+func (b *backupClient) killedAfter(left int) backup.Cluster {
+	c := b.Cluster
 	c.Primary = func(id protocol.MapID) (kv.Service, func()) {
-		s, end := a.Primary(id)
+		s, end := b.Primary(id)
 		return killedService{s, &left}, end
 	}
 	c.Request = func(ctx context.Context, method, path string, message, response any) error {
@@ -439,7 +439,7 @@ func (a *backupClient) killedAfter(left int) backup.Cluster {
 		if left < 0 {
 			return errKilled
 		}
-		return a.Request(ctx, method, path, message, response)
+		return b.Request(ctx, method, path, message, response)
 	}
 	return c
 }

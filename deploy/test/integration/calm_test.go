@@ -65,9 +65,9 @@ func (c *chaos) startPollers() *pollers {
 	return a
 }
 
-func (a *pollers) stop() {
-	a.cancel()
-	a.work.Wait()
+func (p *pollers) stop() {
+	p.cancel()
+	p.work.Wait()
 }
 
 // noteServing records the epoch in which the node is serving, and checks that the epoch has only one primary.

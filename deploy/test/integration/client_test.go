@@ -91,14 +91,14 @@ type response struct {
 const noResponse problem.Code = "none"
 
 // code returns the error code, or "" on success.
-func (a response) code() problem.Code {
+func (r response) code() problem.Code {
 	switch {
-	case a.err != nil:
+	case r.err != nil:
 		return noResponse
-	case a.status < http.StatusMultipleChoices:
+	case r.status < http.StatusMultipleChoices:
 		return ""
 	}
-	return web.ParseError(a.status, a.header, a.body).Code
+	return web.ParseError(r.status, r.header, r.body).Code
 }
 
 // requestTimeout exceeds the cluster's request timeout, so that every request receives a response.
@@ -198,11 +198,11 @@ func (c *client) replica(name string) (state, error) {
 	return s, json.Unmarshal(a.body, &s.values)
 }
 
-func (a response) failure() error {
-	if a.err != nil {
-		return a.err
+func (r response) failure() error {
+	if r.err != nil {
+		return r.err
 	}
-	return web.ParseError(a.status, a.header, a.body)
+	return web.ParseError(r.status, r.header, r.body)
 }
 
 // cluster returns the cluster status from the first monitor that claims leadership, or the zero value if none does.

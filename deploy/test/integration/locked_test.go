@@ -173,7 +173,7 @@ func TestLockCommand_StopsIfMapIsDeleted(t *testing.T) {
 			c.dropMap("jobs")
 			dropped := time.Now()
 			for _, l := range []*locker{holder, waiter} {
-				require.ErrorContains(t, l.wait(), "dropped")
+				require.ErrorContains(t, l.wait(), "map jobs was deleted")
 				require.Less(t, time.Since(dropped), 1600*time.Millisecond)
 				require.Empty(t, l.notices)
 			}

@@ -38,9 +38,9 @@ func (c *cluster) onRole(p *fakeCommands, o role.Options, user *login) *process 
 }
 
 // roles returns the role of each run.
-func (p *fakeCommands) roles() string {
+func (c *fakeCommands) roles() string {
 	var all []string
-	for _, r := range p.records() {
+	for _, r := range c.records() {
 		all = append(all, r.env["ROLE"])
 	}
 	return strings.Join(all, " ")

@@ -35,33 +35,33 @@ func commandsTaking(d time.Duration, code int) *fakeCommands {
 	return &fakeCommands{behave: func(map[string]string) (time.Duration, int) { return d, code }}
 }
 
-func (p *fakeCommands) start(deadline time.Time, env ...string) (program.Run, error) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	r := &commandRun{runRecord: runRecord{env: map[string]string{}, began: time.Now()}, of: p, done: make(chan int, 1)}
+func (c *fakeCommands) start(deadline time.Time, env ...string) (program.Run, error) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	r := &commandRun{runRecord: runRecord{env: map[string]string{}, began: time.Now()}, of: c, done: make(chan int, 1)}
 	for _, pair := range env {
 		name, value, _ := strings.Cut(pair, "=")
 		r.env[strings.TrimPrefix(name, "UNDERSTUDY_")] = value
 	}
-	takes, code := p.behave(r.env)
+	takes, code := c.behave(r.env)
 	r.finish = time.AfterFunc(takes, func() { r.end(code) })
 	r.kill = time.AfterFunc(time.Until(deadline), func() { r.end(137) })
-	p.runs = append(p.runs, r)
+	c.runs = append(c.runs, r)
 	return r, nil
 }
 
-func (p *fakeCommands) records() (all []runRecord) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	for _, r := range p.runs {
+func (c *fakeCommands) records() (all []runRecord) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for _, r := range c.runs {
 		all = append(all, r.runRecord)
 	}
 	return all
 }
 
 // overlap returns true if a run began before the one before it had ended.
-func (p *fakeCommands) overlap() bool {
-	all := p.records()
+func (c *fakeCommands) overlap() bool {
+	all := c.records()
 	for i := 1; i < len(all); i++ {
 		if before := all[i-1].ended; before.IsZero() || all[i].began.Before(before) {
 			return true

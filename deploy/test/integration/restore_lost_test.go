@@ -23,11 +23,11 @@ func forcedTarget(discard ...string) backup.Target {
 }
 
 // backUpThenOverwrite returns a backup in which k is "saved" in the maps default and orders. Both have a newer value.
-func (a *backupClient) backUpThenOverwrite() []byte {
-	a.c.createMap("orders")
-	a.putAll("saved", "default", "orders")
-	file, _ := a.save("")
-	a.putAll("newer", "default", "orders")
+func (b *backupClient) backUpThenOverwrite() []byte {
+	b.c.createMap("orders")
+	b.putAll("saved", "default", "orders")
+	file, _ := b.save("")
+	b.putAll("newer", "default", "orders")
 	return file
 }
 
@@ -42,10 +42,10 @@ func (c *cluster) replaceMachines(names ...string) {
 	time.Sleep(3 * time.Second)
 }
 
-func (a *backupClient) restoreNotes(file []byte, to backup.Target) string {
-	a.c.t.Helper()
-	res, err := a.Restore(a.c.t.Context(), bytes.NewReader(file), to)
-	require.NoError(a.c.t, err)
+func (b *backupClient) restoreNotes(file []byte, to backup.Target) string {
+	b.c.t.Helper()
+	res, err := b.Restore(b.c.t.Context(), bytes.NewReader(file), to)
+	require.NoError(b.c.t, err)
 	return strings.Join(res.Notes, "\n")
 }
 

@@ -47,9 +47,9 @@ type hookedService struct {
 	before func()
 }
 
-func (i hookedService) Txn(ctx context.Context, t *kv.Txn) (*kv.TxnResult, error) {
-	i.before()
-	return i.Service.Txn(ctx, t)
+func (s hookedService) Txn(ctx context.Context, t *kv.Txn) (*kv.TxnResult, error) {
+	s.before()
+	return s.Service.Txn(ctx, t)
 }
 
 // A second restore runs between any two steps of the first one.

@@ -18,10 +18,10 @@ import (
 )
 
 // requireUnavailable requires that a client which knows the id of a map gets no answer to any kind of request.
-func (a *backupClient) requireUnavailable(name string) {
-	t, id := a.c.t, a.c.allMaps()[name].Map
+func (b *backupClient) requireUnavailable(name string) {
+	t, id := b.c.t, b.c.allMaps()[name].Map
 	t.Helper()
-	s, end := a.Primary(id)
+	s, end := b.Primary(id)
 	defer end()
 	rejects := func(what string, ask func(context.Context) error) {
 		ctx, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond)
@@ -71,18 +71,18 @@ func TestForcedRestore_MapUnavailableUntilRestored(t *testing.T) {
 }
 
 // interruptAt restores until the first keys of a map are sent, and leaves everything as a killed client would.
-func (a *backupClient) interruptAt(mapName string, file []byte, to backup.Target) {
-	a.c.t.Helper()
-	killed, dead := a.Cluster, false
+func (b *backupClient) interruptAt(mapName string, file []byte, to backup.Target) {
+	b.c.t.Helper()
+	killed, dead := b.Cluster, false
 	killed.Request = func(ctx context.Context, method, path string, message, response any) error {
 		if dead {
 			return errKilled
 		}
-		return a.Request(ctx, method, path, message, response)
+		return b.Request(ctx, method, path, message, response)
 	}
 	left := 1000
 	killed.Primary = func(id protocol.MapID) (kv.Service, func()) {
-		s, end := a.Primary(id)
+		s, end := b.Primary(id)
 		return killedService{s, &left}, end
 	}
 	killed.Progress = func(_, name string, _, _ int) {
@@ -90,8 +90,8 @@ func (a *backupClient) interruptAt(mapName string, file []byte, to backup.Target
 			dead, left = true, 0
 		}
 	}
-	_, err := killed.Restore(a.c.t.Context(), bytes.NewReader(file), to)
-	require.ErrorIs(a.c.t, err, errKilled)
+	_, err := killed.Restore(b.c.t.Context(), bytes.NewReader(file), to)
+	require.ErrorIs(b.c.t, err, errKilled)
 }
 
 func (c *cluster) replaceMonitorAndRebuild() {

@@ -17,25 +17,25 @@ import (
 )
 
 // isRestoring reports whether the status says that a restore of the cluster is not finished. Then no backup succeeds.
-func (a *backupClient) isRestoring() bool {
-	a.c.t.Helper()
-	v := uiserver.NewStatus(monitorName, a.c.http.cluster(), uiserver.AllPermissions())
-	if _, ok := a.c.allMaps()[wire.ProgressMap]; !ok {
-		require.NotContains(a.c.t, v.Summary, "restore")
+func (b *backupClient) isRestoring() bool {
+	b.c.t.Helper()
+	v := uiserver.NewStatus(monitorName, b.c.http.cluster(), uiserver.AllPermissions())
+	if _, ok := b.c.allMaps()[wire.ProgressMap]; !ok {
+		require.NotContains(b.c.t, v.Summary, "restore")
 		return false
 	}
-	require.Contains(a.c.t, v.Summary, "The restore of the cluster is not finished")
-	_, err := a.Save(a.c.t.Context(), new(bytes.Buffer), "")
-	require.ErrorContains(a.c.t, err, "the restore of the cluster is not finished")
+	require.Contains(b.c.t, v.Summary, "The restore of the cluster is not finished")
+	_, err := b.Save(b.c.t.Context(), new(bytes.Buffer), "")
+	require.ErrorContains(b.c.t, err, "the restore of the cluster is not finished")
 	return true
 }
 
 func (c *cluster) mapNames() []string { return slices.Sorted(maps.Keys(c.allMaps())) }
 
 // putAll sets the key k in each of the maps.
-func (a *backupClient) putAll(value string, names ...string) {
+func (b *backupClient) putAll(value string, names ...string) {
 	for _, name := range names {
-		a.do(name, kv.Op{Kind: kv.OpPut, Key: "k", Value: value})
+		b.do(name, kv.Op{Kind: kv.OpPut, Key: "k", Value: value})
 	}
 }
 

@@ -58,56 +58,56 @@ func (c *chaos) startObservers() []*clusterObserver {
 	return all
 }
 
-func (w *clusterObserver) stop() {
-	w.end()
-	w.work.Wait()
+func (o *clusterObserver) stop() {
+	o.end()
+	o.work.Wait()
 }
 
-func (w *clusterObserver) position() string {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	return fmt.Sprintf("%s, behind %s", w.where, w.last)
+func (o *clusterObserver) position() string {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	return fmt.Sprintf("%s, behind %s", o.where, o.last)
 }
 
-func (w *clusterObserver) saw(key string) bool {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	return w.seen[key]
+func (o *clusterObserver) saw(key string) bool {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	return o.seen[key]
 }
 
 // follow watches one stream after the other.
-func (w *clusterObserver) follow(ctx context.Context) {
+func (o *clusterObserver) follow(ctx context.Context) {
 	for n := 0; ctx.Err() == nil; n++ {
 		life, cancel := context.WithCancel(ctx)
-		if !w.stays {
+		if !o.stays {
 			life, cancel = context.WithTimeout(ctx, 2*time.Second)
 		}
-		w.stream(life, w.at[n%len(w.at)])
+		o.stream(life, o.at[n%len(o.at)])
 		cancel()
 		time.Sleep(20 * time.Millisecond)
 	}
 }
 
-func (w *clusterObserver) stream(ctx context.Context, at string) {
-	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+w.x.http.at(at)+wire.PathWatch+"?prefix="+observedPrefix, nil)
+func (o *clusterObserver) stream(ctx context.Context, at string) {
+	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+o.x.http.at(at)+wire.PathWatch+"?prefix="+observedPrefix, nil)
 	if err != nil {
-		w.x.fail("no request for a watch: %v", err)
+		o.x.fail("no request for a watch: %v", err)
 		return
 	}
-	w.mu.Lock()
-	w.where = at
-	if w.last != "" {
-		req.Header.Set(web.HeaderLastEventID, w.last)
+	o.mu.Lock()
+	o.where = at
+	if o.last != "" {
+		req.Header.Set(web.HeaderLastEventID, o.last)
 	}
-	w.mu.Unlock()
-	res, err := w.x.http.http.Do(req)
+	o.mu.Unlock()
+	res, err := o.x.http.http.Do(req)
 	if err != nil {
 		return
 	}
 	defer res.Body.Close()
 	if res.StatusCode != http.StatusOK {
 		body, _ := io.ReadAll(res.Body) // no code is one as well
-		w.rejected(at, web.ParseError(res.StatusCode, res.Header, body).Code, string(body))
+		o.rejected(at, web.ParseError(res.StatusCode, res.Header, body).Code, string(body))
 		return
 	}
 	for in := web.NewEventReader(res.Body, 64<<20); ; {
@@ -115,83 +115,83 @@ func (w *clusterObserver) stream(ctx context.Context, at string) {
 		if err != nil {
 			return
 		}
-		w.handleEvent(at, e)
+		o.handleEvent(at, e)
 	}
 }
 
 // rejected notes that a watch does not go on. The revision that it saw last may be compacted,
 // but no replica may lack it: that would be a lost write.
-func (w *clusterObserver) rejected(at string, code problem.Code, body string) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
+func (o *clusterObserver) rejected(at string, code problem.Code, body string) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
 	if code == problem.Compacted {
-		w.x.logs.note("a watch at " + at + " is told that it begins anew")
-		w.last = ""
+		o.x.logs.note("a watch at " + at + " is told that it begins anew")
+		o.last = ""
 	}
 	if code == problem.BadRequest {
-		w.x.fail("a watch at %s behind %q is answered: %s", at, w.last, body)
-		w.last = ""
+		o.x.fail("a watch at %s behind %q is answered: %s", at, o.last, body)
+		o.last = ""
 	}
 }
 
-func (w *clusterObserver) handleEvent(at string, e web.Event) {
+func (o *clusterObserver) handleEvent(at string, e web.Event) {
 	switch e.Name {
 	case wire.EventSnapshot:
-		w.handleSnapshotPage(at, e)
+		o.handleSnapshotPage(at, e)
 	case wire.EventBatch:
-		w.handleBatch(at, e)
+		o.handleBatch(at, e)
 	case wire.EventError:
 		var told struct{ Code problem.Code }
 		_ = json.Unmarshal(e.Data, &told) // no code is one as well
-		w.rejected(at, told.Code, string(e.Data))
+		o.rejected(at, told.Code, string(e.Data))
 		return
 	}
 	if e.HasID {
-		w.mu.Lock()
-		w.last = e.ID
-		w.mu.Unlock()
+		o.mu.Lock()
+		o.last = e.ID
+		o.mu.Unlock()
 	}
 }
 
 // handleSnapshotPage takes a part of the state. What was seen before is in it.
-func (w *clusterObserver) handleSnapshotPage(at string, e web.Event) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
+func (o *clusterObserver) handleSnapshotPage(at string, e web.Event) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
 	var page wire.WatchSnapshot
 	if err := json.Unmarshal(e.Data, &page); err != nil {
-		w.x.fail("a watch at %s: %v", at, err)
+		o.x.fail("a watch at %s: %v", at, err)
 		return
 	}
 	if page.First {
-		w.fresh = map[string]bool{}
+		o.fresh = map[string]bool{}
 	}
 	for _, item := range page.Items {
-		w.fresh[item.Key] = true
+		o.fresh[item.Key] = true
 	}
 	if !page.Last {
 		return
 	}
-	for key := range w.seen {
-		if !w.fresh[key] {
-			w.x.fail("a watch at %s begins anew without %s, which it has shown", at, key)
+	for key := range o.seen {
+		if !o.fresh[key] {
+			o.x.fail("a watch at %s begins anew without %s, which it has shown", at, key)
 		}
 	}
-	w.seen, w.fresh = w.fresh, nil
+	o.seen, o.fresh = o.fresh, nil
 }
 
-func (w *clusterObserver) handleBatch(at string, e web.Event) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
+func (o *clusterObserver) handleBatch(at string, e web.Event) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
 	var batch wire.WatchBatch
 	if err := json.Unmarshal(e.Data, &batch); err != nil {
-		w.x.fail("a watch at %s: %v", at, err)
+		o.x.fail("a watch at %s: %v", at, err)
 		return
 	}
 	for _, change := range batch.Changes {
-		if w.seen[change.Key] {
-			w.x.fail("a watch at %s shows %s twice, the second time at %s", at, change.Key, e.ID)
+		if o.seen[change.Key] {
+			o.x.fail("a watch at %s shows %s twice, the second time at %s", at, change.Key, e.ID)
 		}
-		w.seen[change.Key] = true
+		o.seen[change.Key] = true
 	}
 }
 

@@ -59,11 +59,11 @@ func recordBackup(ctx context.Context, o *request, msg wire.BackupMade) (any, er
 }
 
 // restoreState returns the state that a restore needs in addition to the maps in reg.
-func (o *request) restoreState(reg registry.Registry) (wire.RestoreState, error) {
+func (r *request) restoreState(reg registry.Registry) (wire.RestoreState, error) {
 	state := wire.RestoreState{Orphans: reg.Orphans(), Overridden: map[string]protocol.Epoch{}}
 	var rejection error
-	err := o.Coordinator.RunEvent(func(m *failover.Monitor, now time.Time) {
-		if o.queryFlag("force") {
+	err := r.Coordinator.RunEvent(func(m *failover.Monitor, now time.Time) {
+		if r.queryFlag("force") {
 			rejection = m.CheckLostOrServed(now)
 		}
 		for id, cfg := range reg.Maps {
@@ -116,17 +116,17 @@ const memberAttempts = 3
 
 // replaceLostMembers assigns new members to a map after a forced failover, and waits briefly for them to catch up. It
 // is best effort, because the rules do the same after Settings.ReplaceAfter.
-func (o *request) replaceLostMembers(ctx context.Context, id protocol.MapID) {
+func (r *request) replaceLostMembers(ctx context.Context, id protocol.MapID) {
 	for range memberAttempts {
 		var change *registry.SetMembers
-		_ = o.Coordinator.RunEvent(func(m *failover.Monitor, now time.Time) { change = m.WithoutLostMembers(id, now) })
+		_ = r.Coordinator.RunEvent(func(m *failover.Monitor, now time.Time) { change = m.WithoutLostMembers(id, now) })
 		if change == nil {
 			break
 		}
-		_, _ = o.apply(ctx, registry.Command{SetMembers: change})
+		_, _ = r.apply(ctx, registry.Command{SetMembers: change})
 	}
-	o.await(ctx, func(m *failover.Monitor, now time.Time) bool {
-		reg := o.Store.State()
+	r.await(ctx, func(m *failover.Monitor, now time.Time) bool {
+		reg := r.Store.State()
 		cfg := reg.Maps[id]
 		return len(cfg.InSync) >= min(reg.Settings.ReplicationFactor, len(cfg.Members)+len(m.Spares(id, now)))
 	})
@@ -207,9 +207,9 @@ func endRestore(ctx context.Context, o *request, msg wire.EndRestore) (any, erro
 
 // transferPermissions moves user permissions from deleted maps to their restored counterparts. It skips users that have
 // been removed or assigned to another map since the restore started.
-func (o *request) transferPermissions(ctx context.Context, permissions map[string]protocol.MapID) error {
+func (r *request) transferPermissions(ctx context.Context, permissions map[string]protocol.MapID) error {
 	for _, name := range slices.Sorted(maps.Keys(permissions)) {
-		reg := o.Store.State()
+		reg := r.Store.State()
 		if _, ok := reg.Orphans()[name]; !ok {
 			continue
 		}
@@ -217,10 +217,10 @@ func (o *request) transferPermissions(ctx context.Context, permissions map[strin
 		// An existing user keeps its password. If a concurrent request removes the user, this command recreates it with
 		// an all-zero hash, which no password matches.
 		change := &registry.ChangeUser{
-			Do: registry.UserSet, Name: name, By: o.operator,
+			Do: registry.UserSet, Name: name, By: r.operator,
 			Can: reg.Users.List[i].Can, Map: new(permissions[name]), Password: make([]byte, sha256.Size),
 		}
-		if _, err := o.apply(ctx, registry.Command{ChangeUser: change}); err != nil {
+		if _, err := r.apply(ctx, registry.Command{ChangeUser: change}); err != nil {
 			return err
 		}
 	}

@@ -56,18 +56,18 @@ func failOver(ctx context.Context, o *request, msg wire.PrimaryChangeRequest) (a
 }
 
 // changeOf converts msg to the form used by the rules. It returns an error if the map is unknown.
-func (o *request) changeOf(msg wire.PrimaryChangeRequest) (failover.AdminRequest, error) {
-	cfg, err := o.Store.State().MapNamed(cmp.Or(msg.Map, protocol.DefaultMapName))
-	return failover.AdminRequest{Map: cfg.Map, To: msg.To, Reason: msg.Reason, By: o.operator, Discard: msg.Discard}, err
+func (r *request) changeOf(msg wire.PrimaryChangeRequest) (failover.AdminRequest, error) {
+	cfg, err := r.Store.State().MapNamed(cmp.Or(msg.Map, protocol.DefaultMapName))
+	return failover.AdminRequest{Map: cfg.Map, To: msg.To, Reason: msg.Reason, By: r.operator, Discard: msg.Discard}, err
 }
 
 // changePrimary submits the request to the rules by calling begin, and waits for it to complete.
-func (o *request) changePrimary(
+func (r *request) changePrimary(
 	ctx context.Context, msg wire.PrimaryChangeRequest, begin func(*failover.Monitor, failover.AdminRequest, time.Time) (uint64, error),
 ) (wire.PrimaryChanged, error) {
-	o.params.Map = cmp.Or(msg.Map, protocol.DefaultMapName)
-	f, err := o.Coordinator.ChangePrimary(ctx, func(m *failover.Monitor, now time.Time) (uint64, error) {
-		change, err := o.changeOf(msg)
+	r.params.Map = cmp.Or(msg.Map, protocol.DefaultMapName)
+	f, err := r.Coordinator.ChangePrimary(ctx, func(m *failover.Monitor, now time.Time) (uint64, error) {
+		change, err := r.changeOf(msg)
 		if err != nil {
 			return 0, err
 		}
@@ -77,7 +77,7 @@ func (o *request) changePrimary(
 		return wire.PrimaryChanged{}, err
 	}
 	return wire.PrimaryChanged{
-		Map:        o.Store.State().MapName(f.Map),
+		Map:        r.Store.State().MapName(f.Map),
 		Kind:       f.Kind,
 		From:       f.From,
 		To:         f.To,
@@ -97,10 +97,10 @@ func createMap(ctx context.Context, o *request, msg wire.MapRequest) (any, error
 // createAndAwaitMap creates a map with a random ID on the nodes with the fewest replicas. It waits until the map is
 // serving and all members are in sync, because until then the map could not survive the loss of its primary. restore is
 // 0 for an ordinary map; any other value creates a hidden map for a restore (see [registry.CreateMap]).
-func (o *request) createAndAwaitMap(ctx context.Context, name string, restore protocol.Epoch) (any, error) {
+func (r *request) createAndAwaitMap(ctx context.Context, name string, restore protocol.Epoch) (any, error) {
 	var id protocol.MapID
-	reg, err := o.propose(ctx, func(m *failover.Monitor, now time.Time) (registry.Command, error) {
-		cmd, err := m.CreateMap(name, o.operator, protocol.MapID(1+rand.Uint64N(protocol.MaxExact)), now)
+	reg, err := r.propose(ctx, func(m *failover.Monitor, now time.Time) (registry.Command, error) {
+		cmd, err := m.CreateMap(name, r.operator, protocol.MapID(1+rand.Uint64N(protocol.MaxExact)), now)
 		if err == nil {
 			id, cmd.Restore = cmd.Map, restore
 		}
@@ -114,9 +114,9 @@ func (o *request) createAndAwaitMap(ctx context.Context, name string, restore pr
 	for _, u := range cfg.Members {
 		out.Members = append(out.Members, reg.NameOf(u))
 	}
-	o.await(ctx, func(*failover.Monitor, time.Time) bool {
-		out.Serving = o.serves(id, cfg.Epoch)
-		current := o.Store.State().Maps[id]
+	r.await(ctx, func(*failover.Monitor, time.Time) bool {
+		out.Serving = r.serves(id, cfg.Epoch)
+		current := r.Store.State().Maps[id]
 		return out.Serving && len(current.InSync) >= len(current.Members)
 	})
 	return out, nil

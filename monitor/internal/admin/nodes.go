@@ -103,17 +103,17 @@ func admitReplacement(ctx context.Context, o *request) (any, error) {
 
 // admitReplacements registers the replacements for a map's lost nodes before a forced failover. admit runs as an event,
 // and returns their registrations or the reason the forced failover is rejected.
-func (o *request) admitReplacements(
+func (r *request) admitReplacements(
 	ctx context.Context, admit func(m *failover.Monitor, now time.Time) ([]*registry.Register, error),
 ) error {
 	var commands []*registry.Register
 	var rejection error
-	err := o.Coordinator.RunEvent(func(m *failover.Monitor, now time.Time) { commands, rejection = admit(m, now) })
+	err := r.Coordinator.RunEvent(func(m *failover.Monitor, now time.Time) { commands, rejection = admit(m, now) })
 	if err != nil || rejection != nil {
 		return cmp.Or(err, rejection)
 	}
 	for _, register := range commands {
-		if _, err := o.apply(ctx, registry.Command{Register: register}); err != nil {
+		if _, err := r.apply(ctx, registry.Command{Register: register}); err != nil {
 			return err
 		}
 	}

@@ -48,9 +48,9 @@ type auditParams struct {
 
 // audit logs the request and its outcome. A request that may have taken effect is never sampled. That includes
 // retryable errors, which are also returned when a commit or a subsequent wait is interrupted.
-func (o *request) audit(err error) {
+func (r *request) audit(err error) {
 	kind, result := access.AuditAdmin, "admin request succeeded"
-	switch code, reads := problem.CodeOf(err), o.r.Method == http.MethodGet || o.r.Method == http.MethodHead; {
+	switch code, reads := problem.CodeOf(err), r.r.Method == http.MethodGet || r.r.Method == http.MethodHead; {
 	case code == problem.Forbidden:
 		return // The router logs it as a denial.
 	case err != nil && !reads && (code == "" || code == problem.OutcomeUnknown || code.Meaning().Retryable):
@@ -60,35 +60,35 @@ func (o *request) audit(err error) {
 	case reads:
 		kind = access.AuditBackup
 	}
-	object := cmp.Or(o.name, o.params.Name, o.params.Node, o.params.Map, "cluster")
-	o.Users.Audit(o.r.Context(), kind, o.r.Method+" "+o.r.URL.Path, object).AnErr("reason", err).
-		Interface("params", o.params).Msg(result)
+	object := cmp.Or(r.name, r.params.Name, r.params.Node, r.params.Map, "cluster")
+	r.Users.Audit(r.r.Context(), kind, r.r.Method+" "+r.r.URL.Path, object).AnErr("reason", err).
+		Interface("params", r.params).Msg(result)
 }
 
 // queryFlag reports whether the query contains name=true.
-func (o *request) queryFlag(name string) bool { return o.r.URL.Query().Get(name) == "true" }
+func (r *request) queryFlag(name string) bool { return r.r.URL.Query().Get(name) == "true" }
 
 // propose runs decide as an event, commits the command it returns, and returns the resulting registry. If decide fails,
 // nothing is applied. The commit happens after the event, so other commands may intervene.
-func (o *request) propose(
+func (r *request) propose(
 	ctx context.Context, decide func(m *failover.Monitor, now time.Time) (registry.Command, error),
 ) (registry.Registry, error) {
 	var cmd registry.Command
 	var rejection error
-	err := o.Coordinator.RunEvent(func(m *failover.Monitor, now time.Time) { cmd, rejection = decide(m, now) })
+	err := r.Coordinator.RunEvent(func(m *failover.Monitor, now time.Time) { cmd, rejection = decide(m, now) })
 	if err != nil {
 		return registry.Registry{}, err
 	}
 	if rejection != nil {
 		return registry.Registry{}, rejection
 	}
-	return o.apply(ctx, cmd)
+	return r.apply(ctx, cmd)
 }
 
 // apply commits a command without consulting the rules, and returns the resulting registry. Every error carries a
 // problem code.
-func (o *request) apply(ctx context.Context, cmd registry.Command) (registry.Registry, error) {
-	reg, err := o.Store.Apply(ctx, cmd)
+func (r *request) apply(ctx context.Context, cmd registry.Command) (registry.Registry, error) {
+	reg, err := r.Store.Apply(ctx, cmd)
 	if err == nil || problem.CodeOf(err) != "" {
 		return reg, err
 	}
@@ -101,12 +101,12 @@ func (o *request) apply(ctx context.Context, cmd registry.Command) (registry.Reg
 //
 // done runs as an event and must not block. It is evaluated after every change to a primary or the history, and also
 // every pollInterval, because other changes in the nodes' reports do not wake subscribers.
-func (o *request) await(ctx context.Context, done func(m *failover.Monitor, now time.Time) bool) (ok bool) {
+func (r *request) await(ctx context.Context, done func(m *failover.Monitor, now time.Time) bool) (ok bool) {
 	ctx, cancel := context.WithTimeout(ctx, nodesTimeout)
 	defer cancel()
 	for {
-		_, _, changed := o.Coordinator.Latest()
-		err := o.Coordinator.RunEvent(func(m *failover.Monitor, now time.Time) { ok = done(m, now) })
+		_, _, changed := r.Coordinator.Latest()
+		err := r.Coordinator.RunEvent(func(m *failover.Monitor, now time.Time) { ok = done(m, now) })
 		if ok || err != nil {
 			return ok
 		}
@@ -120,8 +120,8 @@ func (o *request) await(ctx context.Context, done func(m *failover.Monitor, now 
 }
 
 // serves reports whether a map has a serving primary in the given epoch or later.
-func (o *request) serves(id protocol.MapID, epoch protocol.Epoch) bool {
-	primaries, _, _ := o.Coordinator.Latest()
+func (r *request) serves(id protocol.MapID, epoch protocol.Epoch) bool {
+	primaries, _, _ := r.Coordinator.Latest()
 	for _, p := range primaries {
 		if p.Map == id {
 			return p.Serving && p.Epoch >= epoch

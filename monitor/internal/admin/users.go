@@ -46,8 +46,8 @@ func userAction(do registry.UserChange) func(context.Context, *request, wire.Log
 // changeUser applies a user change and waits for it to reach the nodes, which could otherwise reject a new user or
 // serve a removed user. If the change requires a password and includes no certificate key, a password is generated. It
 // appears only in the response; the registry stores its hash.
-func (o *request) changeUser(ctx context.Context, change registry.ChangeUser) (any, error) {
-	change.By = o.operator
+func (r *request) changeUser(ctx context.Context, change registry.ChangeUser) (any, error) {
+	change.By = r.operator
 	var password string
 	if change.Password != nil && !access.IsKey(change.Password) {
 		return nil, problem.Errorf(problem.BadRequest, "invalid certificate key: use understudy user add --cert")
@@ -55,7 +55,7 @@ func (o *request) changeUser(ctx context.Context, change registry.ChangeUser) (a
 	if change.Password == nil && (change.Do == registry.UserSet || change.Do == registry.UserNewPassword) {
 		password, change.Password = access.NewPassword(change.Name)
 	}
-	reg, err := o.apply(ctx, registry.Command{ChangeUser: &change})
+	reg, err := r.apply(ctx, registry.Command{ChangeUser: &change})
 	if err != nil {
 		return nil, err
 	}
@@ -67,7 +67,7 @@ func (o *request) changeUser(ctx context.Context, change registry.ChangeUser) (a
 			out.Password = password
 		}
 	}
-	o.await(ctx, func(m *failover.Monitor, _ time.Time) (known bool) {
+	r.await(ctx, func(m *failover.Monitor, _ time.Time) (known bool) {
 		out.Unconfirmed, known = nodesWithOldUsers(m.Nodes(), reg.Users.Version)
 		return known
 	})

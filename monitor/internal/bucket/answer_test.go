@@ -53,8 +53,8 @@ func TestEachAnswerHasItsAdvice(t *testing.T) {
 			{429, "", "", "", "throttling", ""},
 			{503, "SlowDown", "", "", "throttling", ""},
 			{500, "NoSuchKey", "", "", "server error", ""},
-			{400, "Odd", "<Message>Not so.</Message>", "", `it says "Not so." (400 Odd)`, ""},
-			{403, hostile, "<Message>" + hostile + "</Message>", "", `it says "(key) (key) ää`, ""},
+			{400, "Odd", "<Message>Not so.</Message>", "", `server message: "Not so." (400 Odd)`, ""},
+			{403, hostile, "<Message>" + hostile + "</Message>", "", `server message: "(key) (key) ää`, ""},
 			{301, hostile, "<Region>" + hostile + "</Region>", "", "region (key) (key) ää", ""},
 			{200, "", "", "Long: " + strings.Repeat("a", maxResponse), "headers exceeded", ""},
 		} {

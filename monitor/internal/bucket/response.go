@@ -41,94 +41,94 @@ func newResponse(req *http.Request, k key, res *http.Response, body []byte) resp
 	return a
 }
 
-func (a response) etag() string { return a.header.Get("ETag") }
+func (r response) etag() string { return r.header.Get("ETag") }
 
 // isSuccess reports whether the object was read or written. Any web server can return 200, so an ETag is also required.
 // It must be strong, because a weak ETag never matches a precondition.
-func (a response) isSuccess() bool {
-	return a.status == http.StatusOK && strings.Trim(a.etag(), `"`) != "" && !strings.HasPrefix(a.etag(), "W/")
+func (r response) isSuccess() bool {
+	return r.status == http.StatusOK && strings.Trim(r.etag(), `"`) != "" && !strings.HasPrefix(r.etag(), "W/")
 }
 
 // isMissing reports whether the bucket exists but the object does not.
-func (a response) isMissing() bool {
-	return a.status == http.StatusNotFound && a.fault.Code == "NoSuchKey"
+func (r response) isMissing() bool {
+	return r.status == http.StatusNotFound && r.fault.Code == "NoSuchKey"
 }
 
 // isRejection reports whether a write lost to another modification of the object, and therefore had no effect. Status
 // 409 means that the other modification was concurrent.
-func (a response) isRejection() bool {
-	return a.status == http.StatusPreconditionFailed || a.status == http.StatusConflict || a.isMissing()
+func (r response) isRejection() bool {
+	return r.status == http.StatusPreconditionFailed || r.status == http.StatusConflict || r.isMissing()
 }
 
 // isThrottled reports whether the store is rate limiting requests, in which case nothing is known about the
 // precondition.
-func (a response) isThrottled() bool {
-	return a.status == http.StatusTooManyRequests ||
-		(a.status == http.StatusServiceUnavailable && strings.HasPrefix(a.fault.Code, "SlowDown"))
+func (r response) isThrottled() bool {
+	return r.status == http.StatusTooManyRequests ||
+		(r.status == http.StatusServiceUnavailable && strings.HasPrefix(r.fault.Code, "SlowDown"))
 }
 
 // err returns the error for an unexpected response.
-func (a response) err() error {
-	return fmt.Errorf("%s (%s)", a.explain(), strings.TrimSpace(fmt.Sprint(a.status, " ", a.key.sanitize(a.fault.Code, maxWord))))
+func (r response) err() error {
+	return fmt.Errorf("%s (%s)", r.explain(), strings.TrimSpace(fmt.Sprint(r.status, " ", r.key.sanitize(r.fault.Code, maxWord))))
 }
 
 // explain returns the cause of an unexpected response and its remedy.
-func (a response) explain() string {
+func (r response) explain() string {
 	const urlForm = "write the URL as https://HOST/BUCKET/PREFIX, with the host and port of the S3 API"
-	region := a.key.sanitize(cmp.Or(a.fault.Region, a.header.Get("X-Amz-Bucket-Region")), maxWord)
-	isDenied := a.status == http.StatusUnauthorized || a.status == http.StatusForbidden
-	switch code := a.fault.Code; {
-	case a.status == http.StatusOK && strings.Trim(a.etag(), `"`) == "":
-		return a.host + " responded without an ETag, so it is not an S3 store: " + urlForm
-	case a.status == http.StatusOK:
+	region := r.key.sanitize(cmp.Or(r.fault.Region, r.header.Get("X-Amz-Bucket-Region")), maxWord)
+	isDenied := r.status == http.StatusUnauthorized || r.status == http.StatusForbidden
+	switch code := r.fault.Code; {
+	case r.status == http.StatusOK && strings.Trim(r.etag(), `"`) == "":
+		return r.host + " responded without an ETag, so it is not an S3 store: " + urlForm
+	case r.status == http.StatusOK:
 		return "the store returned a weak ETag, which cannot match a condition: remove any proxy or cache in front of it"
-	case a.status/100 == 3 && region != "":
+	case r.status/100 == 3 && region != "":
 		return fmt.Sprintf("the bucket is in region %s: use that region's host, and put the region on the third line of the key file",
 			region)
-	case a.status/100 == 3:
-		return a.host + " responded with a redirect, which is never followed: " + urlForm
+	case r.status/100 == 3:
+		return r.host + " responded with a redirect, which is never followed: " + urlForm
 	case code == "InvalidAccessKeyId":
 		return "unknown access key ID: check the first line of the key file"
 	case code == "ExpiredToken", code == "InvalidToken", code == "InvalidTokenId":
 		return "the session token is missing, invalid or expired: write current credentials to the key file"
-	case code == "RequestTimeTooSkewed", (isDenied || a.status == http.StatusBadRequest) && a.skew() >= maxSkew:
-		return a.explainClockSkew()
+	case code == "RequestTimeTooSkewed", (isDenied || r.status == http.StatusBadRequest) && r.skew() >= maxSkew:
+		return r.explainClockSkew()
 	case code == "SignatureDoesNotMatch":
 		return "invalid secret access key: check the second line of the key file"
 	case code == "NoSuchBucket":
 		return "bucket not found: create it, or correct BUCKET in https://HOST/BUCKET/PREFIX"
-	case code == "AuthorizationHeaderMalformed" && region != "" && region != a.key.region:
+	case code == "AuthorizationHeaderMalformed" && region != "" && region != r.key.region:
 		return fmt.Sprintf("the bucket is in region %s: put the region on the third line of the key file", region)
 	case code == "AuthorizationHeaderMalformed", code == "InvalidRegion", code == "InvalidRegionName":
-		return "the store rejected the region: put the bucket's region on the third line of the key file" + a.quote()
-	case isDenied && code != "" && a.method == http.MethodGet:
+		return "the store rejected the region: put the bucket's region on the third line of the key file" + r.quote()
+	case isDenied && code != "" && r.method == http.MethodGet:
 		return "the access key is invalid or lacks read permission: grant s3:GetObject, and s3:ListBucket to detect missing objects" +
-			a.quote()
+			r.quote()
 	case isDenied && code != "":
-		return "the access key lacks write permission: grant s3:PutObject" + a.quote()
-	case a.status == http.StatusNotImplemented && a.method == http.MethodPut:
+		return "the access key lacks write permission: grant s3:PutObject" + r.quote()
+	case r.status == http.StatusNotImplemented && r.method == http.MethodPut:
 		return "the store does not support conditional writes: use another store"
-	case a.isThrottled():
+	case r.isThrottled():
 		return "the store is throttling requests: try again later"
-	case a.status/100 == 5:
-		return "the store returned a server error: try again later" + a.quote()
+	case r.status/100 == 5:
+		return "the store returned a server error: try again later" + r.quote()
 	case code == "":
-		return a.host + " does not appear to be an S3 store: " + urlForm + a.quote()
+		return r.host + " does not appear to be an S3 store: " + urlForm + r.quote()
 	}
-	return "the store rejected the request" + a.quote()
+	return "the store rejected the request" + r.quote()
 }
 
 // quote returns the store's error message formatted as a suffix, or "".
-func (a response) quote() string {
-	if a.fault.Message == "" {
+func (r response) quote() string {
+	if r.fault.Message == "" {
 		return ""
 	}
-	return `; server message: "` + a.key.sanitize(a.fault.Message, maxText) + `"`
+	return `; server message: "` + r.key.sanitize(r.fault.Message, maxText) + `"`
 }
 
 // skew returns the clock skew between the store and this machine, or 0 if the response has no Date header.
-func (a response) skew() time.Duration {
-	date, err := http.ParseTime(a.header.Get("Date"))
+func (r response) skew() time.Duration {
+	date, err := http.ParseTime(r.header.Get("Date"))
 	if err != nil {
 		return 0
 	}
@@ -136,9 +136,9 @@ func (a response) skew() time.Duration {
 }
 
 // explainClockSkew explains a signature whose timestamp is out of range.
-func (a response) explainClockSkew() string {
+func (r response) explainClockSkew() string {
 	by := ""
-	if skew := a.skew(); skew > 0 {
+	if skew := r.skew(); skew > 0 {
 		by = " by " + strings.TrimSuffix(skew.String(), "0s")
 	}
 	return "this machine's clock differs from the store's" + by + ": set the clock, for example with NTP"

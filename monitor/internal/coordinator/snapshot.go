@@ -37,8 +37,8 @@ type currentRoute struct {
 	changed chan struct{} // closed when the route is replaced or the map is deleted
 }
 
-func (v *currentRoute) equal(o *currentRoute) bool {
-	return v.Primary == o.Primary && v.Standby == o.Standby && slices.Equal(v.InSync, o.InSync)
+func (r *currentRoute) equal(o *currentRoute) bool {
+	return r.Primary == o.Primary && r.Standby == o.Standby && slices.Equal(r.InSync, o.InSync)
 }
 
 // Route returns the route for a map, and a channel that is closed when the route changes. An unknown map has an empty

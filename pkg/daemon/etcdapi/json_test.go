@@ -96,7 +96,7 @@ func TestGatewayRefuses(t *testing.T) {
 		{"POST", "watch", `{}x`, http.StatusBadRequest, `invalidJSONinrequestbody`},
 		{"POST", "auth/authenticate", `{"name": "ann", "password": "x"}`, http.StatusBadRequest, `authenticationisnotenabled`},
 		{"POST", "kv/none", `{}`, http.StatusNotFound, `unknownmethod/v3/kv/none`},
-		{"GET", "kv/range", ``, http.StatusNotImplemented, `/v3/kv/rangeiscalledwithPOST`},
+		{"GET", "kv/range", ``, http.StatusNotImplemented, `/v3/kv/rangerequiresPOST`},
 		{"POST", "kv/put", strings.Repeat(" ", maxBody+1), http.StatusBadRequest, `requestistoolarge`},
 	} {
 		code, text := fetch(t, c.method, url+"/v3/"+c.call, c.body)

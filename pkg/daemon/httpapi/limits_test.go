@@ -55,7 +55,7 @@ func TestDocumentedLimits(t *testing.T) {
 		"a ttl has whole seconds, one at least": {
 			request{"PUT", "/v1/kv/a?ttl=1s", "1", ""},
 			request{"PUT", "/v1/kv/a?ttl=999ms", "1", ""},
-			problem.BadRequest, "whole seconds, from 1 to 9000000000",
+			problem.BadRequest, "whole seconds from 1 to 9000000000",
 		},
 	} {
 		t.Run(what, func(t *testing.T) {

@@ -34,19 +34,19 @@ const MaxGenerations = 64
 type Generations protocol.Generations
 
 // Latest returns the latest generation.
-func (s Generations) Latest() protocol.Generation {
-	if len(s.List) == 0 {
-		return protocol.Generation{Count: s.AcceptedUpTo}
+func (g Generations) Latest() protocol.Generation {
+	if len(g.List) == 0 {
+		return protocol.Generation{Count: g.AcceptedUpTo}
 	}
-	return s.List[len(s.List)-1]
+	return g.List[len(g.List)-1]
 }
 
 // Knows reports whether generation is in this registry's past or is too old to verify.
-func (s Generations) Knows(generation protocol.Generation) bool {
-	if generation.Count <= s.AcceptedUpTo {
+func (g Generations) Knows(generation protocol.Generation) bool {
+	if generation.Count <= g.AcceptedUpTo {
 		return true
 	}
-	for _, last := range s.List {
+	for _, last := range g.List {
 		if generation.Count <= last.Count {
 			return generation.ID == last.ID
 		}
@@ -57,8 +57,8 @@ func (s Generations) Knows(generation protocol.Generation) bool {
 // GenerationToStore returns the generation that a node should persist in place of stored. This is the latest generation
 // unless stored is unknown to this registry, which prevents a stale registry from erasing the only evidence of a newer
 // one.
-func (s Generations) GenerationToStore(stored protocol.Generation) protocol.Generation {
-	if next := s.Latest(); next.Count > stored.Count && s.Knows(stored) {
+func (g Generations) GenerationToStore(stored protocol.Generation) protocol.Generation {
+	if next := g.Latest(); next.Count > stored.Count && g.Knows(stored) {
 		return next
 	}
 	return stored
@@ -72,9 +72,9 @@ const staleFlagPrefix = "old:"
 // Encoding the flag as a generation ID avoids the need for a feature level, because an older monitor stores it like any
 // other ID. While the flag is set, every leader uses it in place of its own ID, so the list stops growing and neither
 // the flag nor any other generation is evicted. A registry rebuild clears the list.
-func (s Generations) StaleFlag() string {
-	for _, last := range slices.Backward(s.List) {
-		if s.IsStaleFlag(last.ID) {
+func (g Generations) StaleFlag() string {
+	for _, last := range slices.Backward(g.List) {
+		if g.IsStaleFlag(last.ID) {
 			return last.ID
 		}
 	}
@@ -83,31 +83,31 @@ func (s Generations) StaleFlag() string {
 
 // NewStaleFlag returns a stale flag that remains in effect until AcceptedUpTo reaches the latest count plus lead. A
 // registry rebuild must skip more than lead counts, or a delayed command could flag the rebuilt registry.
-func (s Generations) NewStaleFlag(lead uint64) string {
-	return staleFlagPrefix + strconv.FormatUint(s.Latest().Count+lead, 10)
+func (g Generations) NewStaleFlag(lead uint64) string {
+	return staleFlagPrefix + strconv.FormatUint(g.Latest().Count+lead, 10)
 }
 
 // IsStaleFlag reports whether id is a stale flag that has not been cleared by a registry rebuild.
-func (s Generations) IsStaleFlag(id string) bool {
+func (g Generations) IsStaleFlag(id string) bool {
 	count, ok := strings.CutPrefix(id, staleFlagPrefix)
 	if !ok {
 		return false
 	}
 	until, err := strconv.ParseUint(count, 10, 64)
-	return err == nil && until > s.AcceptedUpTo
+	return err == nil && until > g.AcceptedUpTo
 }
 
-// withGeneration returns s extended by a generation with the given ID and the next count.
-func (s Generations) withGeneration(id string) Generations {
-	next := protocol.Generation{ID: id, Count: s.Latest().Count + 1}
-	if n := len(s.List); n > 0 && s.List[n-1].ID == id {
-		s.List = s.List[:n-1]
+// withGeneration returns g extended by a generation with the given ID and the next count.
+func (g Generations) withGeneration(id string) Generations {
+	next := protocol.Generation{ID: id, Count: g.Latest().Count + 1}
+	if n := len(g.List); n > 0 && g.List[n-1].ID == id {
+		g.List = g.List[:n-1]
 	}
-	if len(s.List) >= MaxGenerations {
-		s.AcceptedUpTo, s.List = s.List[0].Count, s.List[1:]
+	if len(g.List) >= MaxGenerations {
+		g.AcceptedUpTo, g.List = g.List[0].Count, g.List[1:]
 	}
-	s.List = append(slices.Clip(s.List), next)
-	return s
+	g.List = append(slices.Clip(g.List), next)
+	return g
 }
 
 // Observe starts a new generation and records each map's highest known commit position. It changes no map version, so

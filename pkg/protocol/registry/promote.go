@@ -102,47 +102,47 @@ type ForcedFailover struct {
 	LastHeard    time.Time `json:"last_heard,omitzero"`
 }
 
-func (o ForcedFailover) apply(reg Registry, at time.Time) (Registry, error) {
-	config, err := reg.checkVersion(o.Map, o.Version)
+func (f ForcedFailover) apply(reg Registry, at time.Time) (Registry, error) {
+	config, err := reg.checkVersion(f.Map, f.Version)
 	if err != nil {
 		return reg, err
 	}
-	u := o.Primary.UUID
+	u := f.Primary.UUID
 	node, ok := reg.NodeOf(u)
 	switch {
 	case config.Epoch == 0:
 		return reg, problem.Errorf(problem.BadRequest, "map %s has no primary yet: a failover cannot be forced",
-			reg.MapName(o.Map))
-	case !ok || node.Incarnation != o.Primary.Incarnation:
+			reg.MapName(f.Map))
+	case !ok || node.Incarnation != f.Primary.Incarnation:
 		return reg, problem.Errorf(problem.DuplicateNode, "incarnation %s of %s is not registered",
-			o.Primary.Incarnation, u)
-	case strings.TrimSpace(o.Reason) == "":
+			f.Primary.Incarnation, u)
+	case strings.TrimSpace(f.Reason) == "":
 		return reg, problem.Errorf(problem.BadRequest, "a forced failover requires a reason")
 	}
 	config = config.Clone()
 	config.Epoch++
 	config.ForcedEpoch, config.Placed = config.Epoch, true
-	config.Primary = o.Primary
+	config.Primary = f.Primary
 	config.InSync = []protocol.UUID{u}
 	config.Leaving, config.Down = nil, nil
 	config.Addresses = map[protocol.UUID]string{u: node.Address}
 	if !config.IsMember(u) {
 		config.Members = append(config.Members, u)
 	}
-	reg = reg.withMap(o.Map, config)
+	reg = reg.withMap(f.Map, config)
 	return reg.withEvent(HistoryEvent{
-		Kind: "override", Map: o.Map, Epoch: config.Epoch, Version: reg.Maps[o.Map].Version, Node: node.Name,
-		Detail: o.describe(node.Name),
+		Kind: "override", Map: f.Map, Epoch: config.Epoch, Version: reg.Maps[f.Map].Version, Node: node.Name,
+		Detail: f.describe(node.Name),
 	}, at), nil
 }
 
 // describe formats the forced failover for the history.
-func (o ForcedFailover) describe(name string) string {
+func (f ForcedFailover) describe(name string) string {
 	heard := "never heard by the deciding monitor"
-	if !o.LastHeard.IsZero() {
-		heard = "last heard at " + o.LastHeard.UTC().Format(time.RFC3339)
+	if !f.LastHeard.IsZero() {
+		heard = "last heard at " + f.LastHeard.UTC().Format(time.RFC3339)
 	}
-	by := cmp.Or(o.By, "an operator")
-	return name + " made primary by " + by + " though it is not in sync (" + o.Reason +
-		"); the old primary was " + heard + "; " + o.LossExpected
+	by := cmp.Or(f.By, "an operator")
+	return name + " made primary by " + by + " though it is not in sync (" + f.Reason +
+		"); the old primary was " + heard + "; " + f.LossExpected
 }

@@ -45,21 +45,21 @@ type RebuildMap struct {
 	Members   []protocol.UUID             `json:"members"`
 }
 
-func (a Rebuild) apply(reg Registry, at time.Time) (Registry, error) {
-	if err := a.check(reg, at); err != nil {
+func (r Rebuild) apply(reg Registry, at time.Time) (Registry, error) {
+	if err := r.check(reg, at); err != nil {
 		return reg, err
 	}
-	if a.Cluster != reg.Cluster {
+	if r.Cluster != reg.Cluster {
 		// This registry was initialized as a replacement for the lost one. Nodes that joined it will register again,
 		// and the user list is also recovered from the nodes.
-		reg.Former, reg.Cluster = reg.Cluster, a.Cluster
+		reg.Former, reg.Cluster = reg.Cluster, r.Cluster
 		reg.Nodes, reg.Maps, reg.Removed, reg.Committed = nil, nil, nil, nil
 		reg.Users = protocol.Users{}
 	}
-	reg = reg.withRebuildNodes(a.Nodes)
-	reg.Dropped = a.Dropped[max(0, len(a.Dropped)-protocol.MaxDropped):]
+	reg = reg.withRebuildNodes(r.Nodes)
+	reg.Dropped = r.Dropped[max(0, len(r.Dropped)-protocol.MaxDropped):]
 	configs := map[protocol.MapID]protocol.MapConfig{}
-	for _, m := range a.Maps {
+	for _, m := range r.Maps {
 		node, _ := reg.NodeOf(m.Primary.UUID)
 		config := protocol.MapConfig{
 			Map:         m.Map,
@@ -72,7 +72,7 @@ func (a Rebuild) apply(reg Registry, at time.Time) (Registry, error) {
 			Members:     slices.Clone(m.Members),
 			ForcedEpoch: reg.Maps[m.Map].ForcedEpoch,
 		}
-		if a.Loss != "" {
+		if r.Loss != "" {
 			config.ForcedEpoch = config.Epoch
 		}
 		configs[m.Map] = reg.withMaintenance(withAsyncStandbys(config, reg.asyncStandbys()))
@@ -81,19 +81,19 @@ func (a Rebuild) apply(reg Registry, at time.Time) (Registry, error) {
 	reg.Maps = configs
 	reg.Held = nil
 	reg.DroppedEpoch = max(reg.DroppedEpoch, reg.Rebuilt) // The lost registry may have deleted more maps.
-	reg.Generations = Generations{AcceptedUpTo: max(a.Generations, reg.Generations.Latest().Count)}
-	first := a.Maps[0]
+	reg.Generations = Generations{AcceptedUpTo: max(r.Generations, reg.Generations.Latest().Count)}
+	first := r.Maps[0]
 	node, _ := reg.NodeOf(first.Primary.UUID)
 	return reg.withEventIDsFrom(at).withEvent(HistoryEvent{
 		Kind: KindRebuilt, Map: first.Map, Epoch: first.Epoch, Version: first.Version,
-		Node: node.Name, Detail: a.describe(node.Name),
+		Node: node.Name, Detail: r.describe(node.Name),
 	}, at), nil
 }
 
 // check validates the rebuild against reg.
-func (a Rebuild) check(reg Registry, at time.Time) error {
+func (r Rebuild) check(reg Registry, at time.Time) error {
 	names, ids := map[string]bool{}, map[protocol.MapID]bool{}
-	for _, m := range a.Maps {
+	for _, m := range r.Maps {
 		config := reg.Maps[m.Map]
 		nameTaken := names[m.Name]
 		names[m.Name], ids[m.Map] = true, true
@@ -110,7 +110,7 @@ func (a Rebuild) check(reg Registry, at time.Time) error {
 			return problem.Errorf(problem.StaleVersion,
 				"map %s is at version %d, but the rebuild was based on version %d",
 				reg.MapName(m.Map), config.Version, m.DecidedOn)
-		case a.Cluster != reg.Cluster && config.Epoch > 0:
+		case r.Cluster != reg.Cluster && config.Epoch > 0:
 			return problem.Errorf(problem.WouldLoseData,
 				"map %s of this registry has a primary: the registry can no longer be rebuilt for another cluster",
 				reg.MapName(m.Map))
@@ -121,29 +121,29 @@ func (a Rebuild) check(reg Registry, at time.Time) error {
 			return problem.Errorf(problem.BadRequest,
 				"the rebuild would use epoch %d and version %d of map %s, which is currently out of range: retry in two seconds",
 				m.Epoch, m.Version, reg.MapName(m.Map))
-		case !slices.Contains(m.Members, m.Primary.UUID) || !slices.ContainsFunc(a.Nodes, isPrimary):
+		case !slices.Contains(m.Members, m.Primary.UUID) || !slices.ContainsFunc(r.Nodes, isPrimary):
 			return problem.Errorf(problem.BadRequest,
 				"the next primary of map %s must be a member of it, and among the nodes", reg.MapName(m.Map))
 		}
 	}
-	for _, n := range a.Nodes {
+	for _, n := range r.Nodes {
 		if err := n.Program.CheckLevel(n.Name, reg.FeatureLevel); err != nil {
 			return err
 		}
 	}
 	for id := range reg.Maps {
-		if a.Cluster == reg.Cluster && !ids[id] && !slices.Contains(a.Dropped, id) {
+		if r.Cluster == reg.Cluster && !ids[id] && !slices.Contains(r.Dropped, id) {
 			return problem.Errorf(problem.StaleVersion, "map %s was created after the rebuild was planned: retry",
 				reg.MapName(id))
 		}
 	}
 	switch {
-	case a.DecidedOn != reg.Cluster:
+	case r.DecidedOn != reg.Cluster:
 		return problem.Errorf(problem.StaleVersion,
-			"the registry belongs to cluster %s, but the rebuild was based on cluster %q", reg.Cluster, a.DecidedOn)
-	case a.Cluster == "" || len(a.Maps) == 0:
+			"the registry belongs to cluster %s, but the rebuild was based on cluster %q", reg.Cluster, r.DecidedOn)
+	case r.Cluster == "" || len(r.Maps) == 0:
 		return problem.Errorf(problem.BadRequest, "a registry rebuild requires a cluster ID and at least one map")
-	case strings.TrimSpace(a.Reason) == "":
+	case strings.TrimSpace(r.Reason) == "":
 		return problem.Errorf(problem.BadRequest, "a registry rebuild requires a reason")
 	}
 	return nil
@@ -180,11 +180,11 @@ func (r Registry) withEventIDsFrom(at time.Time) Registry {
 }
 
 // describe formats the rebuild for the history.
-func (a Rebuild) describe(name string) string {
-	text := "the registry was rebuilt from the nodes by " + cmp.Or(a.By, "an operator") +
-		", with " + name + " as primary (" + a.Reason + "); heard: " + a.Heard
-	if a.Loss != "" {
-		return text + "; what may be lost: " + a.Loss
+func (r Rebuild) describe(name string) string {
+	text := "the registry was rebuilt from the nodes by " + cmp.Or(r.By, "an operator") +
+		", with " + name + " as primary (" + r.Reason + "); heard: " + r.Heard
+	if r.Loss != "" {
+		return text + "; what may be lost: " + r.Loss
 	}
 	// Stored format: package eventlog decodes this suffix. Do not reword it.
 	return text + "; nothing acknowledged is lost"

@@ -50,13 +50,13 @@ type CPUSlot struct {
 
 // Acquire blocks until it gets a slot, which the caller must release. If ctx is done or timeout expires first, it
 // returns a [problem.Error] with code Overloaded.
-func (t *CPUSlots) Acquire(ctx context.Context, caller Caller, timeout time.Duration) (*CPUSlot, error) {
-	slot, granted := &CPUSlot{slots: t, caller: caller}, make(chan struct{})
-	t.mu.Lock()
-	l := t.queueOf(caller)
+func (s *CPUSlots) Acquire(ctx context.Context, caller Caller, timeout time.Duration) (*CPUSlot, error) {
+	slot, granted := &CPUSlot{slots: s, caller: caller}, make(chan struct{})
+	s.mu.Lock()
+	l := s.queueOf(caller)
 	l.waiting = append(l.waiting, granted)
-	t.grant()
-	t.mu.Unlock()
+	s.grant()
+	s.mu.Unlock()
 	if err := slot.await(ctx, granted, timeout); err != nil {
 		return nil, err
 	}
@@ -65,50 +65,50 @@ func (t *CPUSlots) Acquire(ctx context.Context, caller Caller, timeout time.Dura
 
 // Yield lets other callers run if the time slice has expired, and then reacquires the slot. It returns the same errors
 // as [CPUSlots.Acquire], after which the request must stop.
-func (t *CPUSlot) Yield(ctx context.Context, timeout time.Duration) error {
+func (s *CPUSlot) Yield(ctx context.Context, timeout time.Duration) error {
 	if ctx.Err() != nil {
 		return canceledError()
 	}
-	if time.Since(t.since) < timeSlice {
+	if time.Since(s.since) < timeSlice {
 		return nil
 	}
 	granted := make(chan struct{})
-	t.slots.mu.Lock()
-	l := t.slots.queueOf(t.caller)
+	s.slots.mu.Lock()
+	l := s.slots.queueOf(s.caller)
 	l.waiting = slices.Insert(l.waiting, 0, granted)
-	t.releaseLocked()
-	t.slots.mu.Unlock()
-	return t.await(ctx, granted, timeout)
+	s.releaseLocked()
+	s.slots.mu.Unlock()
+	return s.await(ctx, granted, timeout)
 }
 
-// Release frees the slot. It is a no-op if t is nil or the slot was already released or lost.
-func (t *CPUSlot) Release() {
-	if t == nil || t.since.IsZero() {
+// Release frees the slot. It is a no-op if s is nil or the slot was already released or lost.
+func (s *CPUSlot) Release() {
+	if s == nil || s.since.IsZero() {
 		return
 	}
-	t.slots.mu.Lock()
-	defer t.slots.mu.Unlock()
-	t.releaseLocked()
+	s.slots.mu.Lock()
+	defer s.slots.mu.Unlock()
+	s.releaseLocked()
 }
 
 // releaseLocked charges the slot time to the caller and hands the slot to the next request. mu must be held.
-func (t *CPUSlot) releaseLocked() {
-	all := t.slots
-	if l := all.queues[t.caller]; l != nil {
-		l.used += time.Since(t.since)
+func (s *CPUSlot) releaseLocked() {
+	all := s.slots
+	if l := all.queues[s.caller]; l != nil {
+		l.used += time.Since(s.since)
 		if l.used >= timeSlice {
 			all.leaveRing(l)
 			all.ring = append(all.ring, l)
 			l.used = 0
 		}
 	}
-	t.since = time.Time{}
+	s.since = time.Time{}
 	all.free++
 	all.grant()
 }
 
 // await blocks until granted is closed. On error, the request holds no slot and is no longer queued.
-func (t *CPUSlot) await(ctx context.Context, granted chan struct{}, timeout time.Duration) error {
+func (s *CPUSlot) await(ctx context.Context, granted chan struct{}, timeout time.Duration) error {
 	select {
 	case <-granted: // Fast path: avoid the timer.
 	default:
@@ -118,17 +118,17 @@ func (t *CPUSlot) await(ctx context.Context, granted chan struct{}, timeout time
 		case <-granted:
 		case <-ctx.Done():
 		case <-timer.C:
-			t.slots.withdraw(t.caller, granted)
+			s.slots.withdraw(s.caller, granted)
 			return problem.RetryLater(problem.Overloaded,
 				"expensive request timed out after waiting %s for a CPU slot: reduce concurrency",
 				timeout.Round(time.Millisecond))
 		}
 	}
 	if ctx.Err() != nil {
-		t.slots.withdraw(t.caller, granted)
+		s.slots.withdraw(s.caller, granted)
 		return canceledError()
 	}
-	t.since = time.Now()
+	s.since = time.Now()
 	return nil
 }
 
@@ -137,50 +137,50 @@ func canceledError() error {
 }
 
 // withdraw dequeues a request. If it was granted a slot concurrently, the slot is handed on.
-func (t *CPUSlots) withdraw(caller Caller, granted chan struct{}) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
+func (s *CPUSlots) withdraw(caller Caller, granted chan struct{}) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
 	select {
 	case <-granted:
-		t.free++
-		t.grant()
+		s.free++
+		s.grant()
 	default:
-		l := t.queues[caller]
-		t.remove(l, slices.Index(l.waiting, granted))
+		l := s.queues[caller]
+		s.remove(l, slices.Index(l.waiting, granted))
 	}
 }
 
 // queueOf returns caller's queue, creating it at the back of the ring if needed. mu must be held, and a request must be
 // enqueued immediately.
-func (t *CPUSlots) queueOf(caller Caller) *slotQueue {
-	l := t.queues[caller]
+func (s *CPUSlots) queueOf(caller Caller) *slotQueue {
+	l := s.queues[caller]
 	if l == nil {
 		l = &slotQueue{caller: caller}
-		t.queues[caller] = l
-		t.ring = append(t.ring, l)
+		s.queues[caller] = l
+		s.ring = append(s.ring, l)
 	}
 	return l
 }
 
 // grant assigns free slots to waiting requests. mu must be held.
-func (t *CPUSlots) grant() {
-	for t.free > 0 && len(t.ring) > 0 {
-		t.free--
-		close(t.ring[0].waiting[0])
-		t.remove(t.ring[0], 0)
+func (s *CPUSlots) grant() {
+	for s.free > 0 && len(s.ring) > 0 {
+		s.free--
+		close(s.ring[0].waiting[0])
+		s.remove(s.ring[0], 0)
 	}
 }
 
 // remove deletes request i from l, and drops l if it becomes empty. mu must be held.
-func (t *CPUSlots) remove(l *slotQueue, i int) {
+func (s *CPUSlots) remove(l *slotQueue, i int) {
 	l.waiting = slices.Delete(l.waiting, i, i+1)
 	if len(l.waiting) == 0 {
-		delete(t.queues, l.caller)
-		t.leaveRing(l)
+		delete(s.queues, l.caller)
+		s.leaveRing(l)
 	}
 }
 
-func (t *CPUSlots) leaveRing(l *slotQueue) {
-	i := slices.Index(t.ring, l)
-	t.ring = slices.Delete(t.ring, i, i+1)
+func (s *CPUSlots) leaveRing(l *slotQueue) {
+	i := slices.Index(s.ring, l)
+	s.ring = slices.Delete(s.ring, i, i+1)
 }

@@ -111,7 +111,7 @@ func TestASessionReadSaysWhichRevisionTheStandbyLacks(t *testing.T) {
 		require.NoError(t, err)
 		f.does("b", hangs)
 		_, err = f.asks("standby", &kv.RangeRequest{Key: "k", Consistency: kv.Session, MinRevision: 2})
-		requireProblem(t, err, problem.NoPrimary, "the standby b has not reached revision 2")
+		requireProblem(t, err, problem.NoPrimary, "standby b has not reached revision 2")
 	})
 }
 

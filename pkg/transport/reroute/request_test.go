@@ -188,7 +188,7 @@ func TestTheEndOfTheHold(t *testing.T) {
 		"a read that is lost":               {read, drops, problem.NoPrimary, "waited for 10s: a did not respond: connection reset"},
 		"a read of an unknown outcome":      {read, says(problem.OutcomeUnknown), problem.NoPrimary, "so it is"},
 		"a write without a primary":         {write, nil, problem.NoPrimary, "nothing was applied: waited for 10s"},
-		"a write that was never sent":       {write, refuses, problem.NoPrimary, "nothing was applied: waited for 10s: a did not answer"},
+		"a write that was never sent":       {write, refuses, problem.NoPrimary, "nothing was applied: waited for 10s: a did not respond"},
 		"a write that no replica takes":     {write, says(problem.NotPrimary), problem.NoPrimary, "nothing was applied"},
 		"a write that is lost":              {write, drops, problem.OutcomeUnknown, "the idempotency key us1."},
 		"a write that hangs":                {write, hangs, problem.OutcomeUnknown, "the idempotency key us1."},
@@ -426,7 +426,7 @@ func TestACallersOwnKeyStays(t *testing.T) {
 		requireProblem(t, err, problem.NoPrimary, "nothing was applied by this request")
 
 		_, err = f.Txn(t.Context(), &kv.Txn{Then: []kv.Op{{Kind: kv.OpRange, Key: "k"}}})
-		requireProblem(t, err, problem.NoPrimary, "waited for 10s: a did not answer")
+		requireProblem(t, err, problem.NoPrimary, "waited for 10s: a did not respond")
 		asked := f.asked("a")
 		require.Empty(t, asked[len(asked)-1], "a transaction that only reads has no id")
 	})
@@ -459,7 +459,7 @@ func TestWhatIsNotValidIsNotSent(t *testing.T) {
 		_, err = f.Range(t.Context(), &kv.RangeRequest{Key: "k", Limit: -1})
 		requireProblem(t, err, problem.BadRequest, "limit")
 		_, err = f.Watch(t.Context(), &kv.WatchRequest{Key: "b", End: "a"})
-		requireProblem(t, err, problem.BadRequest, "ends at")
+		requireProblem(t, err, problem.BadRequest, "is before start")
 	})
 }
 

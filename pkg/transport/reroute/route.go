@@ -55,33 +55,33 @@ func RouteOf(cluster string, config protocol.MapConfig, nodes []wire.NodeInfo, m
 }
 
 // rejection returns the error for a request that must not wait because Refused is set.
-func (v *Route) rejection() error {
-	if v.Primary.Dropped {
-		return problem.Errorf(problem.NoSuchMap, "%s", v.Refused)
+func (r *Route) rejection() error {
+	if r.Primary.Dropped {
+		return problem.Errorf(problem.NoSuchMap, "%s", r.Refused)
 	}
-	return errors.New(v.Refused)
+	return errors.New(r.Refused)
 }
 
 // target returns the primary.
-func (v *Route) target() Target {
-	return Target{Name: v.Primary.Name, Address: v.Primary.Address, Epoch: v.Primary.Epoch}
+func (r *Route) target() Target {
+	return Target{Name: r.Primary.Name, Address: r.Primary.Address, Epoch: r.Primary.Epoch}
 }
 
 // Address returns the address of the named node, and whether the node exists.
-func (v *Route) Address(node string) (address string, ok bool) {
-	i := slices.IndexFunc(v.Nodes, func(n wire.NodeInfo) bool { return n.Name == node })
+func (r *Route) Address(node string) (address string, ok bool) {
+	i := slices.IndexFunc(r.Nodes, func(n wire.NodeInfo) bool { return n.Name == node })
 	if i < 0 {
 		return "", false
 	}
-	return v.Nodes[i].Address, true
+	return r.Nodes[i].Address, true
 }
 
 // Processes returns the addresses of the processes that can forward requests to the primary, monitors first. It omits
 // asynchronous standbys other than the primary, because requests would cross their link twice.
-func (v *Route) Processes() []string {
-	all := slices.Clone(v.Monitors)
-	for _, n := range v.Nodes {
-		if n.Name == v.Primary.Name || !slices.Contains(v.AsyncStandbys, n.UUID) {
+func (r *Route) Processes() []string {
+	all := slices.Clone(r.Monitors)
+	for _, n := range r.Nodes {
+		if n.Name == r.Primary.Name || !slices.Contains(r.AsyncStandbys, n.UUID) {
 			all = append(all, n.Address)
 		}
 	}

@@ -68,7 +68,7 @@ func TestOneUserLeavesRoomOnASharedConnection(t *testing.T) {
 				err := f.put(as("ann"), "k", pattern(tc.size))
 				require.ErrorIs(t, err, ErrNotSent)
 				require.ErrorIs(t, err, ErrNoMemory)
-				require.ErrorContains(t, err, "user ann has")
+				require.ErrorContains(t, err, "quota exceeded for user ann")
 				require.NoError(t, f.put(as("ben"), "k", pattern(tc.size)))
 				require.NoError(t, f.put(as(protocol.RootUser), "k", pattern(tc.size)))
 				require.NoError(t, f.Serves(t.Context()))

@@ -41,43 +41,43 @@ func newResponse(ctx context.Context, ledger *quota.Ledger, spec *callSpec) *res
 }
 
 // admitShort charges the text of a short response.
-func (a *response) admitShort(size int) error { return a.add(int64(size), a.assured) }
+func (r *response) admitShort(size int) error { return r.add(int64(size), r.assured) }
 
 // admitLong charges the text of a long response, waiting for quota if necessary.
-func (a *response) admitLong(ctx context.Context, size int) error {
-	if int64(size) <= a.assured {
-		return a.admitShort(size)
+func (r *response) admitLong(ctx context.Context, size int) error {
+	if int64(size) <= r.assured {
+		return r.admitShort(size)
 	}
-	a.used = int64(size)
-	return a.charge.Add(ctx, quota.Bytes, int64(size))
+	r.used = int64(size)
+	return r.charge.Add(ctx, quota.Bytes, int64(size))
 }
 
 // Allocate implements [kv.Meter]. It does not block, because responses whose text is already charged could deadlock
 // waiting for each other.
-func (a *response) Allocate(bytes int64) error {
-	return a.add(bytes, resultFactor*a.assured)
+func (r *response) Allocate(bytes int64) error {
+	return r.add(bytes, resultFactor*r.assured)
 }
 
 // add charges additional bytes. As long as the response totals at most assured bytes, it overdraws the account and
 // cannot fail.
-func (a *response) add(bytes, assured int64) error {
-	switch lack := a.used + bytes - a.charge.Held(quota.Bytes); {
+func (r *response) add(bytes, assured int64) error {
+	switch lack := r.used + bytes - r.charge.Held(quota.Bytes); {
 	case lack <= 0:
-	case a.used+bytes <= assured:
-		a.charge.Overdraw(quota.Bytes, lack+chargeAhead)
+	case r.used+bytes <= assured:
+		r.charge.Overdraw(quota.Bytes, lack+chargeAhead)
 	default:
-		if err := a.charge.TryAdd(quota.Bytes, lack+chargeAhead); err != nil {
+		if err := r.charge.TryAdd(quota.Bytes, lack+chargeAhead); err != nil {
 			return err
 		}
 	}
-	a.used += bytes
+	r.used += bytes
 	return nil
 }
 
 // release releases the charge. It is idempotent and may be called on a nil response.
-func (a *response) release() {
-	if a != nil {
-		a.charge.Release()
-		a.text = ""
+func (r *response) release() {
+	if r != nil {
+		r.charge.Release()
+		r.text = ""
 	}
 }

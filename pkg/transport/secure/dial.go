@@ -204,32 +204,32 @@ type idlePool struct {
 }
 
 // run enables the pool until ctx ends, and then closes all its connections.
-func (s *idlePool) run(ctx context.Context) {
-	s.mu.Lock()
-	s.ctx, s.conns, s.refilling = ctx, map[string][]*Conn{}, map[string]bool{}
-	s.mu.Unlock()
+func (p *idlePool) run(ctx context.Context) {
+	p.mu.Lock()
+	p.ctx, p.conns, p.refilling = ctx, map[string][]*Conn{}, map[string]bool{}
+	p.mu.Unlock()
 	<-ctx.Done()
-	s.mu.Lock()
-	s.ctx = nil // No further refill starts, so the wait below is safe.
-	s.mu.Unlock()
-	s.wg.Wait()
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	for _, all := range s.conns {
+	p.mu.Lock()
+	p.ctx = nil // No further refill starts, so the wait below is safe.
+	p.mu.Unlock()
+	p.wg.Wait()
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	for _, all := range p.conns {
 		for _, c := range all {
 			_ = c.Close()
 		}
 	}
-	s.conns = nil
+	p.conns = nil
 }
 
 // get returns an activated connection to address, or nil if no spare one works.
-func (s *idlePool) get(ctx context.Context, address string) *Conn {
+func (p *idlePool) get(ctx context.Context, address string) *Conn {
 	ctx, cancel := context.WithTimeout(ctx, activationTimeout)
 	defer cancel()
-	for c := s.pop(address); c != nil; c = s.pop(address) {
+	for c := p.pop(address); c != nil; c = p.pop(address) {
 		if !c.ending.Load() && c.activate(ctx) == nil {
-			s.refill(address)
+			p.refill(address)
 			return c
 		}
 		_ = c.Close()
@@ -238,17 +238,17 @@ func (s *idlePool) get(ctx context.Context, address string) *Conn {
 }
 
 // pop removes the oldest connection to address from the pool, and returns it. It returns nil if there is none.
-func (s *idlePool) pop(address string) *Conn {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	all := s.conns[address]
+func (p *idlePool) pop(address string) *Conn {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	all := p.conns[address]
 	switch len(all) {
 	case 0:
 		return nil
 	case 1:
-		delete(s.conns, address)
+		delete(p.conns, address)
 	default:
-		s.conns[address] = all[1:]
+		p.conns[address] = all[1:]
 	}
 	return all[0]
 }
@@ -258,38 +258,38 @@ func (s *idlePool) pop(address string) *Conn {
 //
 // All connections of a deleted line end together. If the spare ones were among them, probes and standbys would need
 // new handshakes at the same moment. They could be too late, and a healthy primary would be replaced.
-func (s *idlePool) migrate(line string) {
+func (p *idlePool) migrate(line string) {
 	var old []string
-	s.mu.Lock()
-	for address, all := range s.conns {
+	p.mu.Lock()
+	for address, all := range p.conns {
 		if all[0].line != line {
 			old = append(old, address)
 		}
 	}
-	s.mu.Unlock()
+	p.mu.Unlock()
 	for _, address := range old {
-		s.refill(address)
+		p.refill(address)
 	}
 }
 
 // refill starts a goroutine that fills the pool for address after refillDelay, unless there is one already.
-func (s *idlePool) refill(address string) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if s.ctx == nil || s.refilling[address] {
+func (p *idlePool) refill(address string) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.ctx == nil || p.refilling[address] {
 		return
 	}
-	if s.conns[address] == nil && len(s.conns) >= maxIdleAddresses {
+	if p.conns[address] == nil && len(p.conns) >= maxIdleAddresses {
 		return
 	}
-	s.refilling[address] = true
-	ctx := s.ctx
-	s.wg.Go(func() {
+	p.refilling[address] = true
+	ctx := p.ctx
+	p.wg.Go(func() {
 		select {
 		case <-ctx.Done():
 		case <-time.After(refillDelay):
 		}
-		for s.add(ctx, address) {
+		for p.add(ctx, address) {
 		}
 	})
 }
@@ -297,21 +297,21 @@ func (s *idlePool) refill(address string) {
 // add opens a connection to address, which replaces the oldest one if the pool is full. It returns true if another one
 // is needed: the pool is not full, or its oldest connection uses another line than the new one. An error ends the
 // refill, and the next Dial starts another.
-func (s *idlePool) add(ctx context.Context, address string) bool {
-	c, err := s.connect(ctx, "tcp", address)
-	s.mu.Lock()
-	defer s.mu.Unlock()
+func (p *idlePool) add(ctx context.Context, address string) bool {
+	c, err := p.connect(ctx, "tcp", address)
+	p.mu.Lock()
+	defer p.mu.Unlock()
 	if err == nil {
-		all := append(s.conns[address], c)
+		all := append(p.conns[address], c)
 		if len(all) > idleConnsPerAddress {
 			_ = all[0].Close()
 			all = all[1:]
 		}
-		s.conns[address] = all
+		p.conns[address] = all
 		if len(all) < idleConnsPerAddress || all[0].line != c.line {
 			return true
 		}
 	}
-	delete(s.refilling, address)
+	delete(p.refilling, address)
 	return false
 }

@@ -180,10 +180,10 @@ type chunkWriter struct {
 }
 
 // Write implements [io.Writer].
-func (p chunkWriter) Write(b []byte) (int, error) { return writeChunks(p, b) }
+func (w chunkWriter) Write(b []byte) (int, error) { return writeChunks(w, b) }
 
 // WriteString implements [io.StringWriter].
-func (p chunkWriter) WriteString(s string) (int, error) { return writeChunks(p, s) }
+func (w chunkWriter) WriteString(s string) (int, error) { return writeChunks(w, s) }
 
 func writeChunks[T string | []byte](p chunkWriter, data T) (sent int, err error) {
 	for sent < len(data) && err == nil {

@@ -17,21 +17,21 @@ type fakeTUN struct {
 	got  chan []byte // by the host
 }
 
-func (c *fakeTUN) Read(b []byte) (int, error) {
-	data, open := <-c.sent
+func (n *fakeTUN) Read(b []byte) (int, error) {
+	data, open := <-n.sent
 	if !open {
 		return 0, io.EOF
 	}
 	return copy(b, data), nil
 }
 
-func (c *fakeTUN) Write(b []byte) (int, error) {
-	c.got <- append([]byte(nil), b...)
+func (n *fakeTUN) Write(b []byte) (int, error) {
+	n.got <- append([]byte(nil), b...)
 	return len(b), nil
 }
 
-func (c *fakeTUN) Close() error {
-	close(c.sent)
+func (n *fakeTUN) Close() error {
+	close(n.sent)
 	return nil
 }
 

@@ -43,6 +43,6 @@ type Caller interface {
 }
 
 // Success reports whether the attempt succeeded.
-func (a Response) Success() bool {
-	return a.Status >= http.StatusOK && a.Status < http.StatusMultipleChoices
+func (r Response) Success() bool {
+	return r.Status >= http.StatusOK && r.Status < http.StatusMultipleChoices
 }

@@ -148,12 +148,12 @@ func TestNothingSucceeds(t *testing.T) {
 		}
 	})
 	err := Run(t.Context(), options(target), func(Cell) {})
-	require.ErrorContains(t, err, "write direct with 1 clients: no request succeeded: the server answered 503: no primary")
+	require.ErrorContains(t, err, "write direct with 1 clients: no request succeeded: server returned status 503: no primary")
 }
 
 func TestThePreparationFails(t *testing.T) {
 	err := Run(t.Context(), options(serve(t, http.NotFound)), func(Cell) {})
-	require.ErrorContains(t, err, "prepare key 0: the server answered 404")
+	require.ErrorContains(t, err, "prepare key 0: server returned status 404")
 }
 
 func TestAnInterruption(t *testing.T) {
