@@ -17,68 +17,70 @@ import (
 	"understudy.example/pkg/protocol"
 )
 
-// Limits of the stored answers; dedup_budget.go has the one for their memory. No answer is dropped while its sender may still
-// ask for it, except with its whole session. Otherwise a repeated write could be applied twice.
+// Limits on the deduplication cache; see dedup_budget.go for its memory budget. A response is never evicted while its
+// sender may still retry, except together with its entire session. Otherwise a retried write could be applied twice.
 const (
-	// DedupRetention is how long answers are kept, in the map's time. For a client's key it counts from the key's
-	// record, and for a session from the session's newest record.
+	// DedupRetention is how long responses are cached, in map time. It is measured from an idempotency key's record, or
+	// from a session's latest record.
 	DedupRetention = 10 * time.Minute
-	// MaxSessions bounds the number of sessions. At the limit, a new session evicts the least recently used ones.
-	// Refusing it instead would let one client with many sessions keep all others from writing.
+	// MaxSessions is the maximum number of sessions. At the limit, a new session evicts the least recently used ones.
+	// Rejecting it instead would let a client with many sessions block all other writers.
 	MaxSessions = 10_000
-	// MaxSessionDedupEntries bounds the stored answers of one session.
+	// MaxSessionDedupEntries is the maximum number of cached responses per session.
 	MaxSessionDedupEntries = 20_000
 )
 
-// sweepRecords is the number of records between two searches for idle sessions.
+// sweepRecords is the number of records between sweeps for idle sessions.
 const sweepRecords = 1024
 
-// evictDivisor sets how many sessions are evicted together: one in so many. Finding the oldest ones means sorting all
-// sessions, so it must not happen for each new session.
+// evictDivisor sets the eviction batch size to 1/evictDivisor of all sessions. Finding the oldest sessions requires a
+// full sort, so the cost must be amortized over many new sessions.
 const evictDivisor = 16
 
-// dedupLimits has the limits above, and the budget. Tests use lower ones.
+// dedupLimits holds the limits above and the memory budget, so that tests can lower them.
 type dedupLimits struct {
 	sessions, responses int
 	bytes               int64
 }
 
-// expired reports whether an answer or a session is past its retention. Both times are map times.
+// expired reports whether a response or session has outlived its retention. Both arguments are in map time.
 func expired(lastUsed, now int64) bool { return now-lastUsed > int64(DedupRetention) }
 
-// dedupCache is the table of request ids. It stores the first answer to each transaction that has an id.
+// dedupCache is the deduplication cache. It stores the original response to every transaction that has a request ID.
 //
-// A sender that gets no answer cannot know whether its write was applied, so it sends the write again, perhaps to a
-// new primary. The table makes that safe. The invariant is that no id is executed twice: a repeated id gets its first
-// answer, or it is refused. A large answer is stored without its entries. A transaction that the map's contents made
-// fail has its answer stored too, or a late duplicate could succeed after the client saw a failure. The one exception
-// is a client's own key, which counts as new once its answer has been dropped, after [DedupRetention].
+// A sender that receives no response cannot tell whether its write was applied, so it retries, possibly on a new
+// primary. The cache makes this safe by ensuring that no ID is executed twice: a duplicate either receives the original
+// response or is rejected. Large responses are cached without their entries. Failures caused by the map's contents are
+// cached too, because a delayed duplicate could otherwise succeed after the client has seen the failure. The only
+// exception is an idempotency key, which is treated as new once its response expires after [DedupRetention].
 //
-// The obvious way is a cache at the primary, but a failover would lose it just when it is needed. So the table is
-// part of the replicated state. One record carries both the id and the changes, and snapshots include the table. Only
-// records change it, and it uses their times and never a clock. So it is the same at every replica at the same
-// position. The primary looks ids up in its newest state, which includes uncommitted records.
+// A cache local to the primary would be lost in a failover, exactly when it is needed, so the cache is part of the
+// replicated state. A single record carries both the ID and the changes, and snapshots include the cache. Only records
+// modify it, using their timestamps rather than a clock, so it is identical on all replicas at the same position. The
+// primary looks up IDs in its latest state, which includes uncommitted records.
 //
-// The table must be bounded, but simply dropping old answers would make a late duplicate look new. For the two kinds
-// of [kv.ID] it does this:
-//   - Each request of a session names the lowest serial that its sender still waits for. Lower answers are dropped,
-//     and lower serials are refused from then on.
-//   - A session is dropped when it is idle or evicted. Its id includes its birth, a seq from before it began. The
-//     table keeps the highest birth of all dropped sessions as its horizon, and refuses an unknown session that was
-//     not born after it. So one number stands for all dropped sessions. The horizon may also refuse a new session. Its
-//     sender then begins another, born at the seq in the error.
-//   - A client's own key has no birth, so it is never dropped early. While the budget is used up, new ids are refused.
+// The cache must be bounded, but simply evicting old responses would make a delayed duplicate look new. The two kinds
+// of [kv.ID] are handled as follows:
+//   - Each request in a session carries the lowest serial that its sender is still waiting for. Responses below that
+//     serial are discarded, and requests below it are rejected from then on.
+//   - A session is dropped when it is idle or evicted. Its ID includes a start seq, which precedes the session's
+//     creation. The cache tracks the highest start seq of any dropped session as its horizon, and rejects unknown
+//     sessions that did not start after it, so a single number stands in for all dropped sessions. If the horizon
+//     rejects a session that is in fact new, the sender starts another at the seq given in the error.
+//   - An idempotency key has no start seq, so it is never evicted early. Instead, new IDs are rejected while the budget
+//     is exhausted.
 //
-// The table has no lock. Only the goroutine that owns the [Map] changes it. Each [ReadView] has a copy, made by
-// [dedupCache.clone], from which another goroutine may write a snapshot. The trees are copy-on-write, and [owner]
-// extends that to the sessions in them. See section 8 of pkg/protocol/DESIGN.md and section 3 of pkg/kv/DESIGN.md.
+// The cache is not locked, because only the goroutine that owns the [Map] modifies it. Each [ReadView] has its own
+// copy, made by [dedupCache.clone], from which another goroutine may write a snapshot. The trees are copy-on-write, and
+// [owner] extends this to the sessions they contain. See section 8 of pkg/protocol/DESIGN.md and section 3 of
+// pkg/kv/DESIGN.md.
 type dedupCache struct {
 	limits   dedupLimits
-	owner    *owner                       // marks the sessions that this table may change in place
-	horizon  protocol.Seq                 // the highest birth of any dropped session
-	sessions *btree.Map[string, *session] // by [kv.SessionID]; nil until there is one
+	owner    *owner                       // identifies the sessions that this cache may modify in place
+	horizon  protocol.Seq                 // highest start seq of any dropped session
+	sessions *btree.Map[string, *session] // keyed by [kv.SessionID]; allocated lazily
 	keys     keyTable
-	bytes    int64 // the size of all answers, at most about MaxTotalDedupBytes
+	bytes    int64 // total size of all responses, at most about MaxTotalDedupBytes
 	costs    dedupCosts
 }
 
@@ -90,7 +92,7 @@ func newDedupCache() dedupCache {
 	}
 }
 
-// clone returns a copy that can be changed independently. Both tables get a new owner, so neither changes the
+// clone returns a copy that can be modified independently. Both caches receive a new owner, so neither modifies
 // existing sessions in place.
 func (d *dedupCache) clone() dedupCache {
 	c := *d
@@ -102,7 +104,7 @@ func (d *dedupCache) clone() dedupCache {
 	return c
 }
 
-// session returns a session, or nil if it is not known.
+// session returns the named session, or nil if it is unknown.
 func (d *dedupCache) session(name kv.SessionID) *session {
 	if d.sessions == nil {
 		return nil
@@ -125,9 +127,8 @@ func (d *dedupCache) sessionCount() int {
 	return d.sessions.Len()
 }
 
-// lookup returns the stored answer for an id, if there is one. last is the seq of the
-// newest record. An error means that the answer may have been dropped, so the request
-// must not be executed.
+// lookup returns the cached response for id, if any. last is the seq of the latest record. An error means that the
+// response may have been evicted, so the request must not be executed.
 func (d *dedupCache) lookup(id kv.ID, last protocol.Seq) (a dedupEntry, found bool, err error) {
 	if !id.OfSession() {
 		if k := d.keys.get(id.Key); k != nil {
@@ -154,17 +155,17 @@ func (d *dedupCache) lookup(id kv.ID, last protocol.Seq) (a dedupEntry, found bo
 	return dedupEntry{}, false, nil
 }
 
-// sessionExpired returns an error that names last as the birth for the sender's next session.
+// sessionExpired returns an error that tells the sender to start its next session at seq last.
 func sessionExpired(last protocol.Seq, format string, args ...any) error {
 	err := problem.Errorf(problem.SessionExpired, format, args...)
 	err.Seq = uint64(last)
 	return err
 }
 
-// errCorruptID means that a record has an id that no primary could have accepted.
+// errCorruptID indicates that a record contains an ID that no primary could have accepted.
 var errCorruptID = errors.New("corrupt request ID in record")
 
-// checkRecord returns an error if no primary could have created the record at pos with this id.
+// checkRecord returns an error if no primary could have created the record at pos with this ID.
 func (d *dedupCache) checkRecord(id kv.ID, pos protocol.Position) error {
 	first, found, err := d.lookup(id, pos.Seq-1)
 	switch {
@@ -176,7 +177,7 @@ func (d *dedupCache) checkRecord(id kv.ID, pos protocol.Position) error {
 	return nil
 }
 
-// add stores the answer for a new id, which lookup must have neither found nor refused. now is the map's time.
+// add caches the response for a new ID, which lookup must have neither found nor rejected. now is the map time.
 func (d *dedupCache) add(id kv.ID, client uint32, a dedupEntry, now int64) {
 	d.bytes += a.size()
 	d.costs.add(client, a.cost())
@@ -212,14 +213,14 @@ func (d *dedupCache) add(id kv.ID, client uint32, a dedupEntry, now int64) {
 	s.add(sessionEntry{id.Serial, client, a})
 }
 
-// subtract takes an answer that is dropped out of the sums.
+// subtract removes a discarded response from the size and cost totals.
 func (d *dedupCache) subtract(client uint32, a *dedupEntry) {
 	d.bytes -= a.size()
 	d.costs.add(client, -a.cost())
 }
 
-// expire drops expired keys and idle sessions, as part of applying the record with seq. now is that record's map
-// time. It must be called after the record's own answer was added, because that ends the idle time of its session.
+// expire evicts expired keys and idle sessions while applying the record at seq, whose map time is now. It must be
+// called after adding the record's own response, which resets its session's idle time.
 func (d *dedupCache) expire(seq protocol.Seq, now int64) {
 	for range expirationsPerRecord {
 		k := d.keys.expire(now)
@@ -233,7 +234,7 @@ func (d *dedupCache) expire(seq protocol.Seq, now int64) {
 	}
 }
 
-// sweep drops the idle sessions.
+// sweep evicts idle sessions.
 func (d *dedupCache) sweep(now int64) {
 	var idle []string
 	d.sessions.Scan(func(name string, s *session) bool {
@@ -247,8 +248,8 @@ func (d *dedupCache) sweep(now int64) {
 	}
 }
 
-// evictOldest drops the least recently used sessions: all idle ones, and at least one in evictDivisor. The ids decide
-// between equal times, so that all replicas drop the same sessions.
+// evictOldest evicts the least recently used sessions: all idle sessions, and at least 1/evictDivisor of the total.
+// Ties are broken by ID so that all replicas evict the same sessions.
 func (d *dedupCache) evictOldest(now int64) {
 	type use struct {
 		time int64
@@ -270,7 +271,7 @@ func (d *dedupCache) evictOldest(now int64) {
 	}
 }
 
-// dropSession drops a session. It raises the horizon, so that later requests of the session are refused.
+// dropSession removes a session and advances the horizon so that its later requests are rejected.
 func (d *dedupCache) dropSession(name string) {
 	s, _ := d.sessions.Delete(name)
 	for a := range s.responses {
@@ -280,34 +281,34 @@ func (d *dedupCache) dropSession(name string) {
 	d.horizon = max(d.horizon, s.startSeq)
 }
 
-// dedupEntry is the stored first answer to a transaction.
+// dedupEntry is the cached original response to a transaction.
 type dedupEntry struct {
-	hash     uint64       // of the transaction, to detect another one with the same id
-	seq      protocol.Seq // of the transaction's record
-	revision kv.Revision  // of the map after the transaction
+	hash     uint64       // transaction hash, used to detect ID reuse
+	seq      protocol.Seq // seq of the transaction's record
+	revision kv.Revision  // map revision after the transaction
 	rejected rejection
 	outcome  *kv.Outcome // shared and immutable
 }
 
-// Bounds of the stored answers, in bytes as [kv.Outcome.Size] counts them. An answer that does not fit, and every
-// answer for a client's own key, is stored without its entries. If it is still too large, it only says whether the
-// conditions held.
+// Size limits for cached responses, in bytes as computed by [kv.Outcome.Size]. Entries are stripped from responses that
+// exceed a limit, and from all responses for idempotency keys. A response that is still too large is reduced to whether
+// the conditions were met.
 const (
-	maxResponseBytes   = 1 << 20  // of one answer
-	MaxTotalDedupBytes = 64 << 20 // of all answers of a map
+	maxResponseBytes   = 1 << 20  // per response
+	MaxTotalDedupBytes = 64 << 20 // per map
 )
 
-// plainSuccess is the outcome of nearly all writes. Their answers share it to save memory.
+// plainSuccess is the outcome of nearly all writes. Cached responses share it to save memory.
 var plainSuccess = &kv.Outcome{Succeeded: true}
 
-// newDedupEntry returns the answer to store for the record that m has applied last.
+// newDedupEntry returns the response to cache for the record that m has just applied.
 func newDedupEntry(record *txnRecord, m *Map, outcome kv.Outcome) dedupEntry {
 	a := dedupEntry{hash: record.hash, seq: m.position.Seq, revision: m.revision, rejected: record.rejected, outcome: plainSuccess}
 	if outcome.Succeeded && outcome.Ops == nil {
 		return a
 	}
 	capacity := min(maxResponseBytes, MaxTotalDedupBytes-m.dedup.bytes)
-	out := outcome // a copy, so that the common case above allocates nothing
+	out := outcome // copy here so that the common case above does not allocate
 	if !record.id.OfSession() || int64(out.Size()) > capacity {
 		out = withoutEntries(out)
 	}
@@ -318,7 +319,7 @@ func newDedupEntry(record *txnRecord, m *Map, outcome kv.Outcome) dedupEntry {
 	return a
 }
 
-// size returns the bytes that the answer counts towards [MaxTotalDedupBytes].
+// size returns the number of bytes charged against [MaxTotalDedupBytes].
 func (e *dedupEntry) size() int64 {
 	if e.outcome == plainSuccess {
 		return 0
@@ -326,7 +327,7 @@ func (e *dedupEntry) size() int64 {
 	return int64(e.outcome.Size())
 }
 
-// withoutEntries returns a copy of an outcome without any entries. The copy is marked as cut if there were some.
+// withoutEntries returns a copy of o with all entries removed, marked as truncated if there were any.
 func withoutEntries(o kv.Outcome) kv.Outcome {
 	o.Ops = slices.Clone(o.Ops)
 	for i := range o.Ops {
@@ -341,39 +342,40 @@ func withoutEntries(o kv.Outcome) kv.Outcome {
 	return o
 }
 
-// owner is a token for copy-on-write. A table may change a session or a chunk in place only if that carries the
-// table's present token. [dedupCache.clone] replaces the token, so the first change after a view was taken makes a copy,
-// and further changes in the same batch do not. The struct has a byte because pointers to empty structs may be equal.
+// owner is a copy-on-write token. A cache may modify a session or chunk in place only if it carries the cache's current
+// token. [dedupCache.clone] replaces the token, so the first modification after a view is taken makes a copy, and later
+// ones in the same batch do not. The struct is non-empty because pointers to zero-size values may compare equal.
 type owner struct{ _ byte }
 
-// session stores the answers to the writes of one process, from the lowest serial that the process still waits for.
+// session caches the responses to one process's writes, starting at the lowest serial that the process is still waiting
+// for.
 type session struct {
 	owner    *owner
-	startSeq protocol.Seq // a seq that was committed before the session began
-	client   uint32       // that has begun the session, or 0; it is not replicated
-	lowest   uint64       // lower serials are refused, and their answers are dropped
-	lastUsed int64        // the map's time of the session's newest record
-	count    int          // the number of answers in all chunks
-	chunks   []*chunk     // in the order of their serials; none is empty
+	startSeq protocol.Seq // a seq committed before the session started
+	client   uint32       // client that started the session, or 0; not replicated
+	lowest   uint64       // lower serials are rejected and their responses discarded
+	lastUsed int64        // map time of the session's latest record
+	count    int          // total responses across all chunks
+	chunks   []*chunk     // ordered by serial; each is non-empty
 }
 
-// chunk holds some answers of a session, sorted by serial. A session can have thousands of answers. With chunks,
-// adding one to a shared session copies only one chunk and the list of pointers.
+// chunk holds a subset of a session's responses, sorted by serial. A session can have thousands of responses, and
+// chunking means that adding one to a shared session copies only a single chunk and the pointer slice.
 type chunk struct {
 	owner     *owner
 	responses []sessionEntry
 }
 
-// chunkLen is the most answers in a chunk.
+// chunkLen is the maximum number of responses per chunk.
 const chunkLen = 16
 
 type sessionEntry struct {
 	serial uint64
-	client uint32 // whose write it answers, or 0; it is not replicated
+	client uint32 // client that sent the write, or 0; not replicated
 	dedupEntry
 }
 
-// mutable returns the session if it belongs to o, and otherwise a copy that does.
+// mutable returns s if it is owned by o, or otherwise a copy owned by o.
 func (s *session) mutable(o *owner) *session {
 	if s.owner == o {
 		return s
@@ -384,8 +386,8 @@ func (s *session) mutable(o *owner) *session {
 	return &c
 }
 
-// mutableChunk makes chunk i changeable and returns it. Its answers may still share memory with views. They then have
-// no spare capacity, so an insertion copies them. s must come from [session.mutable].
+// mutableChunk returns a modifiable chunk i. Its responses may still share memory with views, in which case the slice
+// is clipped so that an insertion copies it. s must have been returned by [session.mutable].
 func (s *session) mutableChunk(i int) *chunk {
 	c := s.chunks[i]
 	if c.owner != s.owner {
@@ -395,7 +397,7 @@ func (s *session) mutableChunk(i int) *chunk {
 	return c
 }
 
-// get returns the answer for serial, or nil.
+// get returns the response for serial, or nil.
 func (s *session) get(serial uint64) *sessionEntry {
 	if len(s.chunks) == 0 {
 		return nil
@@ -407,7 +409,7 @@ func (s *session) get(serial uint64) *sessionEntry {
 	return nil
 }
 
-// chunkOf returns the index of the chunk that serial belongs to. The session must have a chunk.
+// chunkOf returns the index of the chunk that covers serial. The session must have at least one chunk.
 func (s *session) chunkOf(serial uint64) int {
 	if last := len(s.chunks) - 1; s.chunks[last].responses[0].serial <= serial {
 		return last
@@ -416,14 +418,15 @@ func (s *session) chunkOf(serial uint64) int {
 	return max(i-1, 0)
 }
 
-// find returns the index at which serial is or would be inserted, and whether it is there.
+// find returns the index of serial, or its insertion point, and reports whether it was found.
 func (c *chunk) find(serial uint64) (int, bool) {
 	return slices.BinarySearchFunc(c.responses, serial, func(a sessionEntry, serial uint64) int {
 		return cmp.Compare(a.serial, serial)
 	})
 }
 
-// add stores the answer for a new serial. Serials can arrive out of order. s must come from [session.mutable].
+// add caches the response for a new serial. Serials may arrive out of order. s must have been returned by
+// [session.mutable].
 func (s *session) add(a sessionEntry) {
 	s.count++
 	if len(s.chunks) == 0 {
@@ -441,7 +444,7 @@ func (s *session) add(a sessionEntry) {
 		s.chunks = slices.Insert(s.chunks, i+1, newChunk(s.owner, a))
 		return
 	}
-	// Split the full chunk. With a new one for this answer, descending serials would each get their own.
+	// Split the full chunk. Starting a new chunk instead would give each serial in a descending sequence its own chunk.
 	half := newChunk(s.owner, c.responses[chunkLen/2:]...)
 	c.responses = slices.Clip(c.responses[:chunkLen/2])
 	s.chunks = slices.Insert(s.chunks, i+1, half)
@@ -455,7 +458,7 @@ func newChunk(o *owner, responses ...sessionEntry) *chunk {
 	return &chunk{o, append(make([]sessionEntry, 0, chunkLen), responses...)}
 }
 
-// dropBelow removes the answers below serial lowest. s must come from [session.mutable].
+// dropBelow removes the responses with serials below lowest. s must have been returned by [session.mutable].
 func (s *session) dropBelow(lowest uint64) {
 	for len(s.chunks) > 0 {
 		c := s.chunks[0]
@@ -478,7 +481,7 @@ func (s *session) dropBelow(lowest uint64) {
 	}
 }
 
-// responses iterates over the answers in the order of their serials. They must not be changed.
+// responses iterates over the responses in serial order. The caller must not modify them.
 func (s *session) responses(yield func(*sessionEntry) bool) {
 	for _, c := range s.chunks {
 		for i := range c.responses {
@@ -489,7 +492,7 @@ func (s *session) responses(yield func(*sessionEntry) bool) {
 	}
 }
 
-// countFrom returns how many answers remain if those below lowest are dropped.
+// countFrom returns the number of responses with serials at or above lowest.
 func (s *session) countFrom(lowest uint64) int {
 	n := s.count
 	for _, c := range s.chunks {
@@ -502,32 +505,31 @@ func (s *session) countFrom(lowest uint64) int {
 	return n
 }
 
-// latest returns the highest answered serial.
+// latest returns the highest serial with a cached response.
 func (s *session) latest() uint64 {
 	responses := s.chunks[len(s.chunks)-1].responses
 	return responses[len(responses)-1].serial
 }
 
-// keyEntry is the stored answer for a client's own key, its Idempotency-Key. It is immutable.
+// keyEntry is the cached response for a client-supplied Idempotency-Key. It is immutable.
 type keyEntry struct {
 	key      string
-	client   uint32 // the client that chose the key, as in [kv.ID]
+	client   uint32 // client that supplied the key, as in [kv.ID]
 	response dedupEntry
-	time     int64     // the map's time of the record
-	next     *keyEntry // another key with the same hash
+	time     int64     // map time of the record
+	next     *keyEntry // next entry in the hash collision chain
 }
 
-// keyTable stores the answers for clients' own keys. The zero value is empty.
+// keyTable caches the responses for idempotency keys. The zero value is an empty table.
 type keyTable struct {
-	// byHash finds keys by their hash. A tree of the keys themselves is several times
-	// slower, because each comparison loads the text of another key.
+	// byHash indexes entries by key hash. A tree keyed by the strings is several times slower, because each comparison
+	// has to load another key from memory.
 	byHash *btree.Map[uint32, *keyEntry]
-	// bySeq has the answers by the seq of their records, which is also the order of
-	// their age.
+	// bySeq indexes entries by record seq, which also orders them by age.
 	bySeq *btree.Map[uint64, *keyEntry]
 }
 
-// clone returns a copy that can be changed independently.
+// clone returns a copy that can be modified independently.
 func (t *keyTable) clone() keyTable {
 	if t.byHash == nil {
 		return keyTable{}
@@ -555,7 +557,7 @@ func (t *keyTable) len() int {
 	return t.bySeq.Len()
 }
 
-// add stores an answer. Its key must be new.
+// add inserts an entry. Its key must not already be present.
 func (t *keyTable) add(k *keyEntry) {
 	if t.byHash == nil {
 		t.byHash = btree.NewMap[uint32, *keyEntry](degree)
@@ -570,7 +572,7 @@ func (t *keyTable) add(k *keyEntry) {
 	t.bySeq.Set(uint64(k.response.seq), k)
 }
 
-// oldest returns the oldest answer, or nil.
+// oldest returns the oldest entry, or nil.
 func (t *keyTable) oldest() *keyEntry {
 	if t.bySeq == nil {
 		return nil
@@ -579,7 +581,7 @@ func (t *keyTable) oldest() *keyEntry {
 	return k
 }
 
-// latest returns the newest answer, or nil.
+// latest returns the most recent entry, or nil.
 func (t *keyTable) latest() *keyEntry {
 	if t.bySeq == nil {
 		return nil
@@ -588,11 +590,11 @@ func (t *keyTable) latest() *keyEntry {
 	return k
 }
 
-// expirationsPerRecord bounds how many keys one record can drop. Otherwise the first write
-// after a long pause could have to drop a million of them.
+// expirationsPerRecord limits how many keys a single record evicts. Without it, the first write after a long idle
+// period might have to evict a million keys.
 const expirationsPerRecord = 16
 
-// expire drops the oldest key if it has expired, and returns it. Otherwise it returns nil.
+// expire removes and returns the oldest entry if it has expired, and returns nil otherwise.
 func (t *keyTable) expire(now int64) *keyEntry {
 	k := t.oldest()
 	if k == nil || !expired(k.time, now) {
@@ -603,8 +605,7 @@ func (t *keyTable) expire(now int64) *keyEntry {
 	return k
 }
 
-// drop removes a key from the list of its hash. It copies the list, which other tables
-// may share.
+// drop removes key from its collision chain. It copies the chain, which other tables may share.
 func (t *keyTable) drop(key string) {
 	hash := hashOf(key)
 	first, _ := t.byHash.Get(hash)
@@ -615,7 +616,7 @@ func (t *keyTable) drop(key string) {
 	}
 }
 
-// without returns the list that begins at k, without a key. It copies the elements before that key.
+// without returns the chain starting at k with key removed. It copies the elements that precede key.
 func (k *keyEntry) without(key string) *keyEntry {
 	switch {
 	case k == nil:

@@ -9,54 +9,58 @@ import (
 	"understudy.example/pkg/problem"
 )
 
-// This file bounds the memory of the stored answers in an [dedupCache]. There is one budget, in bytes, for the answers of
-// sessions and for those of clients' own idempotency keys.
+// This file bounds the memory used by a [dedupCache]. A single budget, in bytes, covers the responses for both sessions
+// and idempotency keys.
 //
-// An answer must not be dropped early, so the only way to stay within the budget is to refuse new ids. Only the primary
-// does that, before it evaluates a transaction. Other replicas store every answer that a record has, and a repeated id
-// always gets its answer. So the budget may differ between nodes, and has no effect on the replicated state.
+// Responses must not be evicted early, so the only way to stay within the budget is to reject new IDs. Only the primary
+// does so, before it evaluates a transaction. Other replicas cache the response of every record, and a duplicate ID
+// always receives its response. The budget may therefore differ between nodes without affecting the replicated state.
 //
-// A client may hold three fifths of what the others leave. So there is room for another one. Two more rules keep
-// ordinary writes going, whose ids are of sessions and confirm earlier answers:
-//   - They have a reserve beyond the budget. It is needed because many clients with keys can use up nearly all of the
-//     budget, and because the budget falls when a node with less memory joins. Only users and root have such a reserve,
-//     and not addresses, so their number is bounded.
-//   - Large answers of sessions have a share of their own. The last answers of a session are never confirmed, and a
-//     few large ones would otherwise have all writes of their client refused for ten minutes.
+// A client may use three fifths of the budget left by other clients, which leaves capacity for another client. Two
+// further rules protect ordinary writes, which use session IDs and acknowledge earlier responses:
+//   - They have a reserve on top of the budget, because many clients with idempotency keys can nearly exhaust the
+//     budget, and because the budget shrinks when a node with less memory joins. Only users and root get a reserve, not
+//     clients identified by address, so the number of reserves is bounded.
+//   - Large session responses have a separate share. A session's final responses are never acknowledged, so a few large
+//     ones would otherwise cause all of that client's writes to be rejected for ten minutes.
 //
-// The record of a key names its client. That of a session does not, because older nodes could not read a record that
-// did. So only the primary that has evaluated such a write knows its client. At any later primary, the answer counts
-// for the unknown client 0. The clients then have new shares, but only of what is left.
+// A record with an idempotency key identifies its client. A session record does not, because older nodes could not
+// decode it, so only the primary that evaluated the write knows the client. Later primaries charge the response to the
+// unknown client 0. Clients then receive fresh shares, but only of the remaining budget.
 
 const (
-	// DefaultDedupBytes is the budget for the stored answers of a map, unless [Map.LimitDedupCache] sets another.
+	// DefaultDedupBytes is a map's deduplication cache budget unless overridden by [Map.LimitDedupCache].
 	DefaultDedupBytes = 256 << 20
-	// MinDedupBytes is the least budget that suits all transactions. The largest answer counts a quarter of it.
+	// MinDedupBytes is the smallest budget that accommodates every transaction. The largest response costs a quarter of
+	// it.
 	MinDedupBytes = 4 * outcomeFactor * maxResponseBytes
-	// reserveDivisor sets the reserve: a session may count on one part in so many of the budget, whatever others hold.
+	// reserveDivisor sets the reserve: a session can rely on 1/reserveDivisor of the budget regardless of other
+	// clients' usage.
 	reserveDivisor = 16
-	// largeResponseBytes is the size of the entries from which an answer is large.
+	// largeResponseBytes is the size of returned entries at which a response counts as large.
 	largeResponseBytes = 4 << 10
 )
 
-// What the stored answers count towards the budget, in bytes.
+// Costs charged against the budget, in bytes.
 const (
-	// MinDedupEntryCost is about the memory of an answer without results, with its key and its place in the table.
+	// MinDedupEntryCost approximates the memory used by a response without results, including its key and index
+	// overhead.
 	MinDedupEntryCost = 256
-	// outcomeFactor is how many times its encoded size a larger answer counts. In memory it takes up to 2.4 times as
-	// much. With the default budget, one client then cannot fill [MaxTotalDedupBytes], and have others' answers cut.
+	// outcomeFactor converts the encoded size of a larger response to its cost. In memory, a response takes up to 2.4
+	// times its encoded size. With the default budget, this factor prevents one client from filling
+	// [MaxTotalDedupBytes] and causing other clients' responses to be truncated.
 	outcomeFactor = DefaultDedupBytes / MaxTotalDedupBytes
-	// sessionCost is the memory of a session without answers.
+	// sessionCost is the memory used by an empty session.
 	sessionCost = 1024
 )
 
-// cost returns what an answer counts towards the budget.
+// cost returns the number of bytes charged against the budget.
 func (e *dedupEntry) cost() int64 { return max(MinDedupEntryCost, outcomeFactor*e.size()) }
 
-// dedupCosts adds up what the stored answers count towards the budget.
+// dedupCosts tracks the budget charged for cached responses.
 type dedupCosts struct {
 	total    int64
-	byClient *btree.Map[uint32, int64] // by [kv.ID.Client]; has no entry for a client without answers
+	byClient *btree.Map[uint32, int64] // keyed by [kv.ID.Client]; omits clients with no responses
 }
 
 func (c *dedupCosts) of(client uint32) int64 {
@@ -64,7 +68,7 @@ func (c *dedupCosts) of(client uint32) int64 {
 	return n
 }
 
-// add counts n more bytes for a client, or fewer if n is negative.
+// add charges n bytes to client. A negative n is a refund.
 func (c *dedupCosts) add(client uint32, n int64) {
 	c.total += n
 	if own := c.of(client) + n; own != 0 {
@@ -74,36 +78,36 @@ func (c *dedupCosts) add(client uint32, n int64) {
 	}
 }
 
-// DedupBudget is the budget for stored answers, in bytes. Several maps may share it.
+// DedupBudget is a deduplication cache budget in bytes. It may be shared by several maps.
 type DedupBudget struct {
 	Bytes     int64
-	OtherMaps int64 // what the answers of the other maps count
-	// OtherMapsOf returns the part of that which is one client's. It may be nil if Elsewhere is 0.
+	OtherMaps int64 // bytes charged by other maps
+	// OtherMapsOf returns one client's portion of OtherMaps. It may be nil if OtherMaps is 0.
 	OtherMapsOf func(client uint32) int64
 }
 
-// Remaining returns what the other maps leave of the budget. It may be negative.
+// Remaining returns the budget not used by other maps. The result may be negative.
 func (b DedupBudget) Remaining() int64 { return b.Bytes - b.OtherMaps }
 
-// LimitDedupCache sets the budget for the stored answers. b.Bytes should be at least [MinDedupBytes]. If it is 0,
-// [DefaultDedupBytes] applies.
+// LimitDedupCache sets the deduplication cache budget. b.Bytes should be at least [MinDedupBytes], or 0 to use
+// [DefaultDedupBytes].
 func (m *Map) LimitDedupCache(b DedupBudget) { m.dedupBudget = b }
 
-// DedupBytes returns what the stored answers count towards their budget.
+// DedupBytes returns the number of bytes charged against the deduplication cache budget.
 func (s *state) DedupBytes() int64 { return s.dedup.costs.total }
 
-// DedupBytesOf returns the part of [state.DedupBytes] that is one client's.
+// DedupBytesOf returns one client's portion of [state.DedupBytes].
 func (s *state) DedupBytesOf(client uint32) int64 { return s.dedup.costs.of(client) }
 
-// checkCapacity refuses a new id of a client if there is no room for its answer. need is what the answer will count, or
-// 0 if that is little or not known. Only the primary calls it.
+// checkCapacity rejects a new ID if the client lacks the capacity to cache its response. need is the expected cost of
+// the response, or 0 if it is small or unknown. Only the primary calls it.
 //
-// The client's room is the budget without the answers of all other clients, in this map and in others. The id is
-// accepted if the client's own answers and need stay below three fifths of that room. There are three exceptions for
-// the id of a session:
-//   - If it confirms earlier answers, the room is at least the reserve.
-//   - The answers that it confirms do not count, because its record will drop them.
-//   - If it is the oldest open write of its session, and later ones are answered, the client may have seven eighths.
+// A client's available capacity is the budget minus the usage of all other clients, across all maps. The ID is accepted
+// if the client's own usage plus need stays below three fifths of that capacity. There are three exceptions for a
+// session ID:
+//   - If it acknowledges earlier responses, the available capacity is at least the reserve.
+//   - The responses it acknowledges are not counted, because its record will discard them.
+//   - If it is the session's oldest outstanding write and later writes have completed, the limit is seven eighths.
 func (m *Map) checkCapacity(id kv.ID, client uint32, need int64, meter *Meter) error {
 	t := &m.dedup
 	s := t.session(id.Session)
@@ -114,7 +118,7 @@ func (m *Map) checkCapacity(id kv.ID, client uint32, need int64, meter *Meter) e
 	}
 	budget, all := cmp.Or(m.dedupBudget.Bytes, t.limits.bytes), t.costs.total+m.dedupBudget.OtherMaps
 	if all+need < budget*3/5 {
-		return nil // There is room even if all answers are this client's.
+		return nil // It fits even if all usage is this client's.
 	}
 	own := t.costs.of(client)
 	if m.dedupBudget.OtherMaps > 0 {
@@ -125,7 +129,8 @@ func (m *Map) checkCapacity(id kv.ID, client uint32, need int64, meter *Meter) e
 		available = max(available, budget/reserveDivisor)
 	}
 	if own+need >= available*3/5 && s != nil {
-		// Only a record can drop the answers that this id confirms, so they must not keep it from getting one.
+		// Only a record can discard the responses that this ID acknowledges, so they must not prevent that record from
+		// being written.
 		for a := range s.responses {
 			if a.serial >= id.Lowest {
 				break
@@ -137,7 +142,7 @@ func (m *Map) checkCapacity(id kv.ID, client uint32, need int64, meter *Meter) e
 				available += a.cost()
 			}
 		}
-		// The sender can confirm no later answer before it has this one, so it gets some more room.
+		// The sender cannot acknowledge later responses until it receives this one, so allow extra headroom.
 		if id.Serial == id.Lowest && s.count > 0 && id.Serial < s.latest() && own+need < available*7/8 {
 			return nil
 		}
@@ -151,7 +156,7 @@ func (m *Map) checkCapacity(id kv.ID, client uint32, need int64, meter *Meter) e
 		DedupRetention, own+need, max(0, available*3/5))
 }
 
-// hasExpired reports whether further records at the map time now would drop any answer.
+// hasExpired reports whether further records at map time now would evict any response.
 func (d *dedupCache) hasExpired(now int64, meter *Meter) (found bool) {
 	if k := d.keys.oldest(); k != nil && expired(k.time, now) {
 		return true
@@ -165,11 +170,11 @@ func (d *dedupCache) hasExpired(now int64, meter *Meter) (found bool) {
 	return found
 }
 
-// ExpireDedupEntries applies an empty record if any answer has expired, and then sets [Evaluation.Retry]. The results are as
-// for [Map.ExecuteMetered], which calls it before it refuses an id.
+// ExpireDedupEntries applies an empty record and sets [Evaluation.Retry] if any cached response has expired. Its
+// results match those of [Map.ExecuteMetered], which calls it before rejecting an ID.
 //
-// Answers expire only when a record is applied. If all writes were refused, none ever would. Accepting the id instead
-// would let its client take all the room that the expired answers free.
+// Responses expire only when a record is applied, so they would never expire if all writes were rejected. Accepting the
+// ID instead would let its client claim all the capacity freed by the expired responses.
 func (m *Map) ExpireDedupEntries(meter *Meter, next NextRecord, buf []byte) (Evaluation, []byte, error) {
 	meter.commit()
 	v := Evaluation{Revision: m.revision}

@@ -11,12 +11,12 @@ import (
 	"understudy.example/pkg/protocol"
 )
 
-// MaxLeases bounds the leases of a map.
+// MaxLeases is the maximum number of leases per map.
 const MaxLeases = 200_000
 
-// LeaseLifetime returns how long a lease really lasts without a renewal. If one of its keys may be a lock, that is longer
-// than the ttl that the holder knows. The holder's clock may be slower, and the holder counts from the answer, which
-// may have taken a second. Also, etcd's Go client checks only once a second whether the time is over.
+// LeaseLifetime returns how long a lease actually lasts without renewal. If one of its keys may be a lock, this exceeds
+// the TTL known to the holder by a safety margin. The holder's clock may run slow, the holder measures from a response
+// that may have taken a second to arrive, and etcd's Go client checks for expiry only once a second.
 func LeaseLifetime(ttl time.Duration, lock bool) time.Duration {
 	if !lock {
 		return ttl
@@ -26,23 +26,24 @@ func LeaseLifetime(ttl time.Duration, lock bool) time.Duration {
 
 type lease struct {
 	ttl    time.Duration
-	perKey bool // the lease was granted for one key, and ends when no key has it any more
-	final  bool // the lease cannot be renewed any more
-	// grantSeq is the record that granted an unrenewed lease. It is 0 for a lease that starts anew in each epoch.
+	perKey bool // granted for a single key; revoked when no key is attached
+	final  bool // can no longer be renewed
+	// grantSeq is the seq of the record that granted an unrenewed lease. It is 0 for a lease whose TTL restarts in each
+	// epoch.
 	grantSeq protocol.Seq
 }
 
 func (l lease) isUnrenewed() bool { return l.grantSeq != 0 }
 
-// leases has the leases of a map, and the keys that are attached to each. The zero value is empty. The primary keeps
-// the time that a lease has left, and ends the lease with a record. leaseclock.go has what the other replicas know.
+// leases holds a map's leases and their attached keys. The zero value is empty. The primary tracks each lease's
+// remaining TTL and expires it by writing a record. See leaseclock.go for the timing state that is replicated.
 type leases struct {
-	byID      *btree.Map[kv.LeaseID, lease] // nil until there is a lease
+	byID      *btree.Map[kv.LeaseID, lease] // allocated lazily
 	keys      *btree.Map[string, struct{}]  // a set of [indexKey]
-	unrenewed int                           // counts the unrenewed leases
+	unrenewed int                           // number of unrenewed leases
 }
 
-// clone returns a copy that can be changed independently.
+// clone returns a copy that can be modified independently.
 func (l *leases) clone() leases {
 	if l.byID == nil {
 		return leases{}
@@ -75,21 +76,21 @@ func (l *leases) set(id kv.LeaseID, to lease) {
 	}
 }
 
-// remove deletes a lease if it exists. The trees must exist.
+// remove deletes a lease if it exists. The trees must be allocated.
 func (l *leases) remove(id kv.LeaseID) {
 	if old, _ := l.byID.Delete(id); old.isUnrenewed() {
 		l.unrenewed--
 	}
 }
 
-// scan calls fn with each lease in the order of the ids, until it returns false.
+// scan calls fn for each lease in ID order, until fn returns false.
 func (l *leases) scan(fn func(kv.LeaseID, lease) bool) {
 	if l.byID != nil {
 		l.byID.Scan(fn)
 	}
 }
 
-// changeAll calls change for each lease, and stores the result.
+// changeAll applies change to every lease.
 func (l *leases) changeAll(change func(*lease)) {
 	if l.byID == nil {
 		return
@@ -101,24 +102,24 @@ func (l *leases) changeAll(change func(*lease)) {
 	}
 }
 
-// allocate creates the trees if they do not exist yet.
+// allocate creates the trees if necessary.
 func (l *leases) allocate() {
 	if l.byID == nil {
 		l.byID, l.keys = btree.NewMap[kv.LeaseID, lease](degree), btree.NewMap[string, struct{}](degree)
 	}
 }
 
-// indexKey returns the lease's id in 8 bytes, followed by the key. So the keys of a lease are adjacent and sorted.
+// indexKey returns the 8-byte lease ID followed by key, so that a lease's keys are contiguous and sorted.
 func indexKey(id kv.LeaseID, key string) string {
 	return string(append(binary.BigEndian.AppendUint64(make([]byte, 0, 8+len(key)), uint64(id)), key...))
 }
 
-// move detaches a key from one lease and attaches it to another. 0 stands for no lease.
+// move detaches key from one lease and attaches it to another. An ID of 0 means no lease.
 func (l *leases) move(key string, from, to kv.LeaseID) {
 	if from == to {
 		return
 	}
-	l.allocate() // the history in a snapshot may name leases although none exists any more
+	l.allocate() // a snapshot's history may refer to leases even if none remain
 	if from != 0 {
 		l.keys.Delete(indexKey(from, key))
 	}
@@ -127,7 +128,7 @@ func (l *leases) move(key string, from, to kv.LeaseID) {
 	}
 }
 
-// revokeIfUnused ends a per-key lease if no key is attached to it, and reports whether it did.
+// revokeIfUnused revokes a per-key lease that has no attached keys, and reports whether it did so.
 func (l *leases) revokeIfUnused(id kv.LeaseID) (ended bool) {
 	if found, ok := l.get(id); !ok || !found.perKey {
 		return false
@@ -144,7 +145,7 @@ func (l *leases) revokeIfUnused(id kv.LeaseID) (ended bool) {
 	return true
 }
 
-// ascendKeys calls fn with the keys of a lease in order, until it returns false.
+// ascendKeys calls fn for each key attached to a lease in key order, until fn returns false.
 func (l *leases) ascendKeys(id kv.LeaseID, fn func(key string) bool) {
 	if l.keys == nil {
 		return
@@ -155,17 +156,18 @@ func (l *leases) ascendKeys(id kv.LeaseID, fn func(key string) bool) {
 	})
 }
 
-// disableRenewals makes all leases final. After acknowledged writes may have been lost, a lock may have another holder
-// than the map shows. The failed renewal makes each holder give up before another client can get the lock.
+// disableRenewals makes all leases non-renewable. If acknowledged writes may have been lost, a lock's actual holder may
+// differ from the one in the map. Failing renewals forces every holder to give up before another client can acquire the
+// lock.
 func (l *leases) disableRenewals() { l.changeAll(func(found *lease) { found.final = true }) }
 
-// ttl returns the full time of a lease, or 0 if it does not exist.
+// ttl returns a lease's granted TTL, or 0 if it does not exist.
 func (l *leases) ttl(id kv.LeaseID) time.Duration {
 	found, _ := l.get(id)
 	return found.ttl
 }
 
-// ttlOf returns the full time of the lease of an entry. It returns 0 if p is nil or has no lease.
+// ttlOf returns the granted TTL of p's lease, or 0 if p is nil or has no lease.
 func (l *leases) ttlOf(p *packed) time.Duration {
 	if p == nil || l.len() == 0 {
 		return 0
@@ -173,7 +175,7 @@ func (l *leases) ttlOf(p *packed) time.Duration {
 	return l.ttl(p.unpack().Lease)
 }
 
-// ttls returns the full time of the lease of each entry, or 0 for an entry without one.
+// ttls returns the granted TTL of each entry's lease, or 0 for entries without a lease.
 func (l *leases) ttls(entries []*kv.Entry) []time.Duration {
 	all := make([]time.Duration, len(entries))
 	for i, e := range entries {
@@ -182,8 +184,8 @@ func (l *leases) ttls(entries []*kv.Entry) []time.Duration {
 	return all
 }
 
-// Lease describes a lease, and reports whether it exists. It lists the lease's keys if keys is true. It does not set
-// Left, which only the primary knows.
+// Lease returns a lease and reports whether it exists. If keys is true, the result includes the attached keys. Left is
+// not set, because only the primary tracks it.
 func (s *state) Lease(id kv.LeaseID, keys bool) (l kv.Lease, ok bool) {
 	found, ok := s.leases.get(id)
 	l.ID, l.TTL = id, found.ttl
@@ -196,10 +198,10 @@ func (s *state) Lease(id kv.LeaseID, keys bool) (l kv.Lease, ok bool) {
 	return l, ok
 }
 
-// leaseKeyCost estimates the bytes that a key of a lease takes in an answer, besides its own.
+// leaseKeyCost is the estimated per-key overhead in a lease response, in bytes.
 const leaseKeyCost = 16
 
-// LeaseKeys returns the keys of a lease. The error has the code too_large if they take more than [MaxRead] bytes.
+// LeaseKeys returns the keys attached to a lease. It fails with code too_large if they exceed [MaxRead] bytes.
 func (v MeteredReadView) LeaseKeys(id kv.LeaseID) (keys []string, err error) {
 	size := 0
 	v.leases.ascendKeys(id, func(key string) bool {
@@ -217,15 +219,15 @@ func (v MeteredReadView) LeaseKeys(id kv.LeaseID) (keys []string, err error) {
 // LeaseCount returns the number of leases.
 func (s *state) LeaseCount() int { return s.leases.len() }
 
-// LeaseTime is what a map knows of the time of a lease.
+// LeaseTime is the replicated timing state of a lease.
 type LeaseTime struct {
-	TTL   time.Duration // the full time
-	Final bool          // the lease cannot be renewed any more
-	// Unrenewed means that the lease was granted after the first clock record, and has no renewal record. A primary must
-	// commit that record before it answers a renewal.
+	TTL   time.Duration // granted TTL
+	Final bool          // can no longer be renewed
+	// Unrenewed is set if the lease was granted after the first lease checkpoint and has no renewal record. The primary
+	// must commit a renewal record before it responds to a renewal.
 	Unrenewed bool
-	// Started means that the lease is unrenewed, and that a clock record has followed its grant. The next epoch then
-	// counts its time from Start on the lease clock. It starts any other lease with its full time.
+	// Started is set if the lease is unrenewed and a checkpoint has followed its grant. The next epoch measures such a
+	// lease from Start on the lease clock, and restarts all other leases with their full TTL.
 	Started bool
 	Start   time.Duration
 }
@@ -236,13 +238,13 @@ func (s *state) timeOf(l lease) LeaseTime {
 	return t
 }
 
-// LeaseTime returns the time of a lease, or the zero value if it does not exist.
+// LeaseTime returns a lease's timing state, or the zero value if the lease does not exist.
 func (s *state) LeaseTime(id kv.LeaseID) LeaseTime {
 	l, _ := s.leases.get(id)
 	return s.timeOf(l)
 }
 
-// Leases calls fn with each lease in the order of the ids, until fn returns false.
+// Leases calls fn for each lease in ID order, until fn returns false.
 func (s *state) Leases(fn func(kv.LeaseID, LeaseTime) bool) {
 	s.leases.scan(func(id kv.LeaseID, l lease) bool { return fn(id, s.timeOf(l)) })
 }

@@ -12,55 +12,58 @@ import (
 	"understudy.example/pkg/protocol"
 )
 
-// This file has what all replicas know of the time of leases, so that the next primary can go on with it.
+// This file implements the replicated timing state of leases, which lets a new primary resume their countdown.
 //
-// The primary keeps the lease clock in memory. If each epoch started all leases anew, a key of 30 days would never end
-// in a cluster that is restarted every week. A record for each renewal would mend that, but each renewal would wait
-// for the disks. So only *unrenewed* leases go on in the next epoch, and there are two kinds of records:
-//   - A clock record has a [LeaseCheckpoint]. An unrenewed lease counts from the first reading after its grant was
-//     answered.
-//   - A renewal record marks one lease as renewed, for good. The primary answers no renewal of an unrenewed lease.
+// The primary keeps the lease clock in memory. If every epoch restarted all leases, a key with a 30-day TTL would never
+// expire in a cluster that is restarted weekly. Logging every renewal would fix this, but each renewal would then wait
+// for disk writes. Instead, only unrenewed leases carry their elapsed time into the next epoch, using two kinds of
+// record:
+//   - A checkpoint record contains a [LeaseCheckpoint]. An unrenewed lease is measured from the first checkpoint taken
+//     after the response to its grant.
+//   - A renewal record permanently marks a lease as renewed. The primary never responds to a renewal while the lease is
+//     still unrenewed.
 //
-// The invariant is that the holder of an unrenewed lease counts from a moment before the start that the map has for
-// it. Leases from before the first clock record are not unrenewed, because their renewals left no records. Only that
-// first record needs the cluster's level. Afterwards the state decides: a primary that has not learned of the level yet
-// must mark renewals, too.
+// The invariant is that the holder of an unrenewed lease starts measuring before the start time recorded in the map.
+// Leases that predate the first checkpoint are not considered unrenewed, because their renewals were not logged. Only
+// the first checkpoint depends on the cluster's feature level. After that the replicated state decides, so a primary
+// that has not yet learned the feature level must also log renewals.
 //
-// A reading could be copied into each lease that it starts. But that can be all leases, and the record is written while
-// a switchover waits. So a lease has the seq of its grant, and the map has a list of starts, ordered by seq. See
-// section 4 of pkg/kv/DESIGN.md.
+// A checkpoint could be copied into every lease that it starts, but that may be all leases, and the record is written
+// while a switchover is waiting. Each lease therefore stores the seq of its grant, and the map stores a list of start
+// times ordered by seq. See section 4 of pkg/kv/DESIGN.md.
 
-// LeaseCheckpointInterval is the time between two clock records, while a map has an unrenewed lease.
+// LeaseCheckpointInterval is the interval between lease checkpoints while a map has an unrenewed lease.
 const LeaseCheckpointInterval = time.Minute
 
-// maxClock bounds the values of the lease clock that are read, so that no sum overflows. It is 146 years.
+// maxClock, about 146 years, caps decoded lease clock values so that sums cannot overflow.
 const maxClock = math.MaxInt64 / 2
 
-// LeaseCheckpoint is the content of a clock record.
+// LeaseCheckpoint is the payload of a lease checkpoint record.
 type LeaseCheckpoint struct {
-	// Elapsed is the time that has counted on the lease clock, in all epochs together. The next primary begins there.
+	// Elapsed is the total time counted by the lease clock across all epochs. The next primary resumes from it.
 	Elapsed time.Duration
-	// Start is where the clock puts the start of a lease now. It is above Elapsed by the time that has passed and may
-	// still count.
+	// Start is the lease clock value assigned to a lease that starts now. It exceeds Elapsed by the time that has
+	// passed but may still be counted.
 	Start time.Duration
-	// Responded is the seq up to which all grants were answered before the reading.
+	// Responded is the seq up to which all grants had been responded to before the checkpoint was taken.
 	Responded protocol.Seq
 }
 
-// recordedClock is what a map keeps of its clock records.
+// recordedClock is the state that a map derives from its lease checkpoints.
 type recordedClock struct {
-	running bool // the map has had a clock record
+	running bool // set by the first checkpoint
 	elapsed time.Duration
-	starts  []leaseStart // ordered by seq; views share the array, so it only grows or is replaced
+	starts  []leaseStart // ordered by seq; shared with views, so only appended to or replaced
 }
 
-// leaseStart is the start of the unrenewed leases that were granted up to seq, and after the previous leaseStart.
+// leaseStart is the start time of the unrenewed leases granted after the previous leaseStart and up to seq.
 type leaseStart struct {
 	seq protocol.Seq
 	at  time.Duration
 }
 
-// startOf returns from where an unrenewed lease counts. ok is false if it does not count yet, or is not unrenewed.
+// startOf returns the start time of an unrenewed lease. ok is false if the lease has not started yet or is not
+// unrenewed.
 func (c *recordedClock) startOf(l lease) (at time.Duration, ok bool) {
 	if !l.isUnrenewed() {
 		return 0, false
@@ -74,18 +77,18 @@ func (c *recordedClock) startOf(l lease) (at time.Duration, ok bool) {
 	return c.starts[i].at, true
 }
 
-// sortStarts orders the starts, and keeps one for each seq.
+// sortStarts sorts the start times and deduplicates them by seq.
 func (c *recordedClock) sortStarts() {
 	slices.SortFunc(c.starts, func(a, b leaseStart) int { return cmp.Or(cmp.Compare(a.seq, b.seq), cmp.Compare(b.at, a.at)) })
 	c.starts = slices.CompactFunc(c.starts, func(a, b leaseStart) bool { return a.seq == b.seq })
 }
 
-// AppendLeaseClock appends the payload of a clock record.
+// AppendLeaseClock appends the payload of a lease checkpoint record.
 func AppendLeaseClock(b []byte, r LeaseCheckpoint) []byte {
 	return appendNumbers(b, uint64(r.Elapsed), uint64(r.Start), uint64(r.Responded))
 }
 
-// readClock reads a value of the lease clock from a record or a snapshot.
+// readClock decodes a lease clock value from a record or snapshot.
 func readClock(d *kv.Decoder) time.Duration {
 	n := d.Number()
 	if n > maxClock {
@@ -94,7 +97,7 @@ func readClock(d *kv.Decoder) time.Duration {
 	return time.Duration(n)
 }
 
-// ApplyLeaseClock applies a clock record. It changes no key and no revision. If it returns an error, the map is
+// ApplyLeaseClock applies a lease checkpoint record, which changes neither keys nor the revision. On error, the map is
 // unchanged.
 func (m *Map) ApplyLeaseClock(pos protocol.Position, payload []byte) error {
 	if err := m.checkNext(pos); err != nil {
@@ -110,7 +113,7 @@ func (m *Map) ApplyLeaseClock(pos protocol.Position, payload []byte) error {
 	}
 	c := &m.clock
 	m.position, c.running, c.elapsed = pos, true, r.Elapsed
-	if len(c.starts) > 2*m.leases.len() { // So a scan of n leases happens about once in n clock records.
+	if len(c.starts) > 2*m.leases.len() { // amortizes a scan of n leases over about n checkpoints
 		m.dropUnusedStarts()
 	}
 	if n := len(c.starts); n == 0 || c.starts[n-1].seq < r.Responded {
@@ -119,7 +122,7 @@ func (m *Map) ApplyLeaseClock(pos protocol.Position, payload []byte) error {
 	return nil
 }
 
-// dropUnusedStarts reduces the starts to one for each grant that still has an unrenewed lease.
+// dropUnusedStarts retains one start time for each grant that still has an unrenewed lease.
 func (m *Map) dropUnusedStarts() {
 	var used []leaseStart
 	m.leases.scan(func(_ kv.LeaseID, l lease) bool {
@@ -135,8 +138,7 @@ func (m *Map) dropUnusedStarts() {
 // AppendRenewal appends the payload of a renewal record.
 func AppendRenewal(b []byte, id kv.LeaseID) []byte { return binary.AppendUvarint(b, uint64(id)) }
 
-// ApplyRenewal applies a renewal record. It changes no key and no revision. If it returns an error, the map is
-// unchanged.
+// ApplyRenewal applies a renewal record, which changes neither keys nor the revision. On error, the map is unchanged.
 func (m *Map) ApplyRenewal(pos protocol.Position, payload []byte) error {
 	if err := m.checkNext(pos); err != nil {
 		return err
@@ -154,8 +156,8 @@ func (m *Map) ApplyRenewal(pos protocol.Position, payload []byte) error {
 	return nil
 }
 
-// grantSeq returns [lease.grantSeq] for the leases that the present record grants: its seq, or 0 before the first clock
-// record.
+// grantSeq returns the [lease.grantSeq] for leases granted by the current record: the record's seq, or 0 before the
+// first checkpoint.
 func (e *executor) grantSeq() protocol.Seq {
 	if !e.clock.running {
 		return 0
@@ -163,19 +165,20 @@ func (e *executor) grantSeq() protocol.Seq {
 	return e.position.Seq + 1
 }
 
-// LeaseClock returns the value of the lease clock in the last clock record, or 0.
+// LeaseClock returns the lease clock value at the last checkpoint, or 0 if there is none.
 func (s *state) LeaseClock() time.Duration { return s.clock.elapsed }
 
-// HasUnrenewedLease reports whether any lease would go on in the next epoch, so that clock records are of use.
+// HasUnrenewedLease reports whether any lease would carry its elapsed time into the next epoch. Checkpoints are useful
+// only in that case.
 func (s *state) HasUnrenewedLease() bool { return s.leases.unrenewed > 0 }
 
-// IsCheckpointDue reports whether a lease clock that is at elapsed must be recorded.
+// IsCheckpointDue reports whether a checkpoint is required now that the lease clock has reached elapsed.
 func (s *state) IsCheckpointDue(elapsed time.Duration) bool {
 	return s.HasUnrenewedLease() && elapsed-s.clock.elapsed >= LeaseCheckpointInterval
 }
 
-// NeedsFirstCheckpoint reports whether t may give leases to a map that has had no clock record. Unless one comes
-// before t, these leases start anew in each epoch.
+// NeedsFirstCheckpoint reports whether t may add leases to a map that has never been checkpointed. Unless a checkpoint
+// precedes t, those leases restart in every epoch.
 func (s *state) NeedsFirstCheckpoint(t *kv.Txn) bool {
 	if s.clock.running {
 		return false
@@ -183,7 +186,7 @@ func (s *state) NeedsFirstCheckpoint(t *kv.Txn) bool {
 	return mayGrant(t) || (s.stage != nil && s.stage.leases.len() > 0 && t.Restores())
 }
 
-// mayGrant reports whether any branch of a transaction grants a lease.
+// mayGrant reports whether any branch of t grants a lease.
 func mayGrant(t *kv.Txn) bool {
 	grants := func(op kv.Op) bool { return op.TTL != 0 || (op.Kind == kv.OpTxn && mayGrant(op.Txn)) }
 	return slices.ContainsFunc(t.Then, grants) || slices.ContainsFunc(t.Else, grants)

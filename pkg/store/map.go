@@ -1,24 +1,25 @@
-// Package store holds one map in memory. It evaluates transactions, applies records, and provides immutable views for
-// reads and watches. It uses no disk and no network. pkg/kv/DESIGN.md describes the data model.
+// Package store implements the in-memory state machine of a map. It evaluates transactions, applies records, and
+// provides immutable read views for reads and watches. It performs no disk or network I/O. See pkg/kv/DESIGN.md for the
+// data model.
 //
-// A [Map] is the state machine that is replicated, and belongs to one goroutine. The primary calls [Map.Execute],
-// which evaluates a transaction, applies it, and returns the payload of its record. A standby, or a node that replays
-// its journal, passes that payload to [Map.ApplyTxn] and reaches the same state. After each batch the owner takes a
-// [ReadView], which any number of goroutines can read.
+// A [Map] is the replicated state machine, and is owned by a single goroutine. The primary calls [Map.Execute], which
+// evaluates and applies a transaction and returns the record payload. A standby, or a node replaying its journal,
+// passes that payload to [Map.ApplyTxn] and arrives at the same state. After each batch, the owner takes a [ReadView],
+// which is safe for concurrent use.
 //
-// Read map.go and view.go first. The other files have one subject each:
-//   - evaluate.go: how the primary turns a transaction into a record
-//   - apply.go: how every replica applies a record
-//   - meter.go: the cost of a request, and its bound
-//   - dedup.go: the stored answers, which make a repeated transaction apply only once
-//   - dedup_budget.go: the bound on their memory, and the share of each client
-//   - history.go and watch.go: earlier revisions, compactions and watches
-//   - fork.go: the jump of the revision after a forced takeover
+// Start with map.go and view.go. Each of the other files covers one topic:
+//   - evaluate.go: turning a transaction into a record on the primary
+//   - apply.go: applying a record on every replica
+//   - meter.go: request cost accounting and limits
+//   - dedup.go: the deduplication cache, which makes retried transactions idempotent
+//   - dedup_budget.go: the cache's memory budget and per-client shares
+//   - history.go and watch.go: historical reads, compaction and watches
+//   - fork.go: the revision bump after a forced failover
 //   - lease.go, profile.go and stage.go: leases, read-only keys and restores
-//   - leaseclock.go: the records by which the time of a lease goes on in the next epoch
-//   - room.go: the limit that all maps of a node share
-//   - snapshot.go: the whole state as a stream of bytes
-//   - entries.go: the layout of entries in memory
+//   - leaseclock.go: lease checkpoints, which carry remaining TTLs across epochs
+//   - quota.go: the memory quota shared by a node's maps
+//   - snapshot.go: snapshot encoding and decoding
+//   - entries.go: the in-memory layout of entries
 package store
 
 import (
@@ -28,24 +29,24 @@ import (
 	"understudy.example/pkg/protocol"
 )
 
-// Map is the changeable state of one map. It is not safe for concurrent use. A change of the Map does not affect the
-// views that were taken from it.
+// Map is the mutable state of a map. It is not safe for concurrent use. Modifying a Map does not affect existing read
+// views.
 type Map struct {
 	state
-	// The limits are settings of the node, and not replicated. Only [Map.Execute] uses them.
+	// The limits are local node settings and are not replicated. Only [Map.Execute] enforces them.
 	maxBytes          int64       // see [Map.LimitBytes]
 	maxTombstoneBytes int         // see [Map.LimitTombstoneBytes]
 	quota             Quota       // see [Map.SetQuota]
 	dedupBudget       DedupBudget // see [Map.LimitDedupCache]
 }
 
-// state is what a [Map] and a [ReadView] have in common. Its exported methods are methods of both.
+// state is embedded in both [Map] and [ReadView], so its exported methods are available on both.
 type state struct {
 	content
-	stage    *stage // nil unless a restore is under way
+	stage    *stage // nil unless a restore is in progress
 	revision kv.Revision
-	restored kv.Revision // the revision at which the map continued after the last restore
-	forks    []fork      // the newest forced takeovers, the oldest first
+	restored kv.Revision // revision immediately after the last restore
+	forks    []fork      // recent forced failovers, oldest first
 	position protocol.Position
 	time     int64 // see [state.MapTime]
 	profile  *Profile
@@ -53,15 +54,15 @@ type state struct {
 	history  history
 	clock    recordedClock
 
-	// The fields below serve reads in pages. They are local to this process, and in no snapshot.
+	// The fields below support paginated reads. They are process-local and excluded from snapshots.
 
-	// replacedBytes adds up the entries that were replaced or deleted, and the tree nodes that changes may have copied.
-	// Its difference between two states estimates the memory that only the older state keeps alive.
+	// replacedBytes is the cumulative size of replaced or deleted entries, and of tree nodes that writes may have
+	// copied. The difference between two states estimates the memory retained only by the older state.
 	replacedBytes int64
-	sources       *pageSources // one for the map and all its views
+	sources       *pageSources // shared by the map and all its views
 }
 
-// content has the keys and leases of a map: the part of the state that a restore exchanges.
+// content holds a map's keys and leases, which is the part of the state that a restore swaps.
 type content struct {
 	tree   *entries
 	bytes  int64 // see [state.Bytes]
@@ -79,42 +80,40 @@ func NewMap() *Map {
 	}}
 }
 
-// LimitBytes makes the map refuse transactions that would raise Bytes above n. 0 means
-// no limit. A map that is already above the limit accepts transactions that do not
-// enlarge it.
+// LimitBytes makes the map reject transactions that would grow Bytes beyond n. Zero means no limit. A map already over
+// the limit still accepts transactions that do not grow it.
 func (m *Map) LimitBytes(n int64) { m.maxBytes = n }
 
-// LimitTombstoneBytes sets how many bytes later compactions may use to remember which keys were deleted. n is at most
-// [MaxTombstoneBytes]. [Map.Execute] writes n into the record of a compaction, so all replicas keep the same deletions.
+// LimitTombstoneBytes sets how many bytes of tombstones future compactions may retain. n must not exceed
+// [MaxTombstoneBytes]. [Map.Execute] includes n in each compaction record, so all replicas retain the same tombstones.
 func (m *Map) LimitTombstoneBytes(n int) { m.maxTombstoneBytes = n }
 
 // Len returns the number of keys.
 func (s *state) Len() int { return s.tree.Len() }
 
-// Bytes returns the memory of the present entries: keys, values, and a fixed overhead for each. It excludes the
+// Bytes returns the memory used by current entries: keys, values and a fixed per-entry overhead. It excludes the
 // history.
 func (s *state) Bytes() int64 { return s.bytes }
 
-// Revision returns the revision of the map.
+// Revision returns the map's current revision.
 func (s *state) Revision() kv.Revision { return s.revision }
 
-// Position returns the position of the last applied record, zero if there is none.
+// Position returns the position of the last applied record, or the zero position if there is none.
 func (s *state) Position() protocol.Position { return s.position }
 
-// MapTime returns the map's time at the last transaction, in Unix nanoseconds, or 0 if there was none. The primary
-// writes this time into each record, so it is the same at all replicas. It never goes back.
+// MapTime returns the map time of the last transaction in Unix nanoseconds, or 0 if there has been none. Map time is
+// monotonic, and is identical on all replicas because the primary includes it in each record.
 func (s *state) MapTime() int64 { return s.time }
 
-// Profile returns the profile of the map, or nil.
+// Profile returns the map's profile, or nil if it has none.
 func (s *state) Profile() *Profile { return s.profile }
 
-// RequestIDCounts returns the number of sessions and of clients' keys for which answers are
-// stored.
+// RequestIDCounts returns the number of sessions and idempotency keys in the deduplication cache.
 func (s *state) RequestIDCounts() (sessions, keys int) {
 	return s.dedup.sessionCount(), s.dedup.keys.len()
 }
 
-// put sets a key at revision at. It changes only the tree: the caller must pass the result to [Map.track].
+// put sets a key at revision at. It updates only the tree, so the caller must pass the result to [Map.track].
 func (s *state) put(op *kv.Op, at kv.Revision) change {
 	e := kv.Entry{Key: op.Key, Value: op.Value, Create: at, Mod: at, Version: 1, Lease: op.Lease}
 	var hint btree.PathHint // lets SetHint reuse the path that GetHint found
@@ -132,7 +131,7 @@ func (s *state) put(op *kv.Op, at kv.Revision) change {
 	return change{after, before, s.leases.ttlOf(before)}
 }
 
-// remove deletes an existing entry from the tree. Passing the same hint for neighbouring keys saves searches.
+// remove deletes an existing entry from the tree. Reusing hint for adjacent keys speeds up the searches.
 func (s *state) remove(p *packed, hint *btree.PathHint) {
 	s.tree.DeleteHint(p, hint)
 	e := p.unpack()
@@ -140,8 +139,8 @@ func (s *state) remove(p *packed, hint *btree.PathHint) {
 	s.replacedBytes += sizeOf(&e) + nodeSize
 }
 
-// get returns the entry of a key.
+// get looks up the entry for key.
 func (s *state) get(key string) (*packed, bool) { return s.tree.Get(packedKey(key)) }
 
-// ascend calls fn with the entries from key up to end in order, until fn returns false.
+// ascend calls fn for each entry in [key, end) in key order, until fn returns false.
 func (s *state) ascend(key, end string, fn func(*packed) bool) { ascend(s.tree, key, end, fn) }

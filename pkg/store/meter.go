@@ -7,62 +7,64 @@ import (
 	"understudy.example/pkg/problem"
 )
 
-// The costs of work, in steps. A step is the look at one key of a range, and takes about 25 ns.
+// Costs of work, in steps. One step is a visit to a single key in a range, and takes about 25 ns.
 const (
-	bytesPerStep    = 256 // of keys and values that are compared, copied or hashed
-	numbersPerStep  = 32  // of the list of a condition
-	itemSteps       = 4   // to unpack an entry or a change for an answer, or to handle an operation
-	changeSteps     = 32  // to write or delete an entry, and to add that to the history
-	searchesToCount = 6   // counting the keys of a range costs as much as so many searches
+	bytesPerStep    = 256 // key and value bytes compared, copied or hashed
+	numbersPerStep  = 32  // numbers in a condition's list
+	itemSteps       = 4   // unpacking an entry or change for a response, or handling an operation
+	changeSteps     = 32  // writing or deleting an entry, including its history
+	searchesToCount = 6   // counting a range costs this many searches
 )
 
-// maxSteps bounds the work of a transaction, beyond one look at each entry of the map.
+// maxSteps limits a transaction's work, in addition to one visit to each entry in the map.
 const maxSteps = 4_000_000
 
-// paceSteps is the work between two calls of a [Pacer].
+// paceSteps is the number of steps between calls to a [Pacer].
 const paceSteps = 16_000
 
-// Pacer decides when the work of a request may go on.
+// Pacer throttles the work of a request.
 type Pacer interface {
-	// Pace may wait. If it returns an error, the request ends with it, and has changed nothing. A write cannot be
-	// ended once it has begun to change the map: errors are ignored from then on. No lock of this package is held.
+	// Pace may block. If it returns an error, the request fails with that error and has no effect. A write cannot be
+	// aborted once it has started modifying the map, so errors are ignored from that point on. Pace is called without
+	// holding any of this package's locks.
 	Pace() error
 }
 
-// Meter counts the work of one request. It is not safe for concurrent use. The zero value has no [Pacer].
+// Meter measures the work of one request. It is not safe for concurrent use. The zero value has no [Pacer].
 //
-// The size of a request says little about its cost: one condition may compare every key with a list of numbers. So each
-// loop over keys, changes or operations adds its steps to the meter, and stops if the meter says so. There are two
-// kinds of steps:
-//   - A request can repeat some work as often as it likes: conditions, reads, and the search for keys to delete. These
-//     steps are *spent*. Above [maxSteps] and one look at each entry, the request is refused.
-//   - Other work is bounded by the size of the request, the map or its history: a key is deleted only once, and a read
-//     of an earlier revision undoes each change. To refuse it would keep a large map from being emptied or saved.
+// A request's size is a poor predictor of its cost, since a single condition may compare every key against a list of
+// numbers. Every loop over keys, changes or operations therefore charges its steps to the meter, and stops when the
+// meter tells it to. There are two kinds of work:
+//   - Work that a request can repeat arbitrarily often: conditions, reads, and searches for keys to delete. These steps
+//     are spent from a budget of [maxSteps] plus one visit per entry, and the request is rejected if it exceeds the
+//     budget.
+//   - Work bounded by the size of the request, map or history. For example, a key is deleted only once, and a
+//     historical read undoes each change. Rejecting this work would make it impossible to empty or back up a large map.
 //
-// Both kinds are *paced*: the meter calls its pacer, which lets other requests run, and ends abandoned work.
+// Both kinds are paced: the meter calls its pacer, which yields to other requests and cancels abandoned work.
 //
-// Only the node that serves a request has a meter. A replica must apply every record that any primary has accepted, so
-// it uses a nil Meter, which counts nothing and never stops. See section 7 of pkg/kv/DESIGN.md.
+// Only the node serving a request meters it. A replica must apply every record that any primary has accepted, so it
+// uses a nil Meter, which counts nothing and never stops. See section 7 of pkg/kv/DESIGN.md.
 type Meter struct {
 	pacer    Pacer
-	steps    int64 // all work so far
-	nextPace int64 // the value of steps at which the pacer is called
+	steps    int64 // total work so far
+	nextPace int64 // value of steps at which to call the pacer next
 	spent    int64
 	maxSpent int64
-	returned int // the size of the entries that the transaction returns, as far as it has run
+	returned int // size of the entries returned by the transaction so far
 
-	err         error // why the work must stop
-	interrupted bool  // err is from the pacer, and says nothing about the request
-	committed   bool  // the request changes the map, and cannot be stopped any more
+	err         error // reason the work must stop
+	interrupted bool  // err came from the pacer, so the request is not at fault
+	committed   bool  // the request is modifying the map and can no longer be aborted
 }
 
-// NewMeter returns a meter that first calls its pacer after freeSteps. A request with less work never does.
+// NewMeter returns a meter that first calls pacer after freeSteps, so cheaper requests are never paced.
 func NewMeter(freeSteps int64, pacer Pacer) Meter { return Meter{pacer: pacer, nextPace: freeSteps} }
 
-// Steps returns the work so far.
+// Steps returns the number of steps counted so far.
 func (m *Meter) Steps() int64 { return m.steps }
 
-// Err returns why the work must stop, or nil.
+// Err returns the reason the work must stop, or nil.
 func (m *Meter) Err() error {
 	if m == nil {
 		return nil
@@ -70,7 +72,7 @@ func (m *Meter) Err() error {
 	return m.err
 }
 
-// Pace counts n steps that are never refused, and reports whether the work may go on.
+// Pace counts n steps that are exempt from the work limit, and reports whether the work may continue.
 func (m *Meter) Pace(n int64) bool {
 	if m == nil {
 		return true
@@ -79,7 +81,7 @@ func (m *Meter) Pace(n int64) bool {
 	return m.expect(0)
 }
 
-// expect calls the pacer now if n more steps would. It reports whether the work may go on.
+// expect calls the pacer now if n more steps would trigger it, and reports whether the work may continue.
 func (m *Meter) expect(n int64) bool {
 	if m.steps+n > m.nextPace && m.pacer != nil {
 		m.callPacer()
@@ -97,10 +99,10 @@ func (m *Meter) callPacer() {
 	}
 }
 
-// bound sets how many steps a transaction on a state may spend.
+// bound sets the work limit for a transaction on s.
 func (m *Meter) bound(s *state) { m.maxSpent = maxSteps + int64(s.Len()) + s.bytes/bytesPerStep }
 
-// spend counts n steps towards the bound, and reports whether the work may go on.
+// spend charges n steps against the work limit and reports whether the work may continue.
 func (m *Meter) spend(n int64) bool {
 	if m == nil {
 		return true
@@ -114,14 +116,15 @@ func (m *Meter) spend(n int64) bool {
 	return m.Pace(n)
 }
 
-// reject stops the work with err, unless it has stopped already or cannot be stopped.
+// reject aborts the work with err, unless it has already stopped or can no longer be aborted.
 func (m *Meter) reject(err error) {
 	if m != nil && m.err == nil && !m.committed {
 		m.err = err
 	}
 }
 
-// commit lets all further work go on. A record that is applied in part would differ from that of other replicas.
+// commit makes the remaining work uninterruptible, because a partially applied record would diverge from other
+// replicas.
 func (m *Meter) commit() { m.err, m.committed = nil, true }
 
 // sizeSteps returns the cost of comparing, copying or hashing n bytes.
@@ -132,7 +135,7 @@ func (s *state) searchSteps(key string) int64 {
 	return int64(itemSteps+bits.Len(uint(s.Len()))) * (1 + sizeSteps(len(key)))
 }
 
-// countSteps returns the cost of finding a range and counting its keys.
+// countSteps returns the cost of seeking to a range and counting its keys.
 func (s *state) countSteps(key, end string) int64 {
 	if end == "" {
 		return s.searchSteps(key)
@@ -145,8 +148,9 @@ func (s *state) putSteps(op *kv.Op) int64 {
 	return s.searchSteps(op.Key) + changeSteps + sizeSteps(len(op.Value))
 }
 
-// forecast returns about how many steps the changes of a resolved transaction will take. They cannot be stopped, so the
-// pacer must agree before they begin. It also spends the searches of deletions, which every replica repeats.
+// forecast estimates the steps needed to apply a resolved transaction's changes. They cannot be aborted, so the pacer
+// must admit them in advance. It also charges the searches for deletions, which every replica repeats, against the work
+// limit.
 func (s *state) forecast(t *kv.Txn, meter *Meter) (steps int64) {
 	ops, _ := takenBranch(t)
 	for i := 0; i < len(ops) && meter.Err() == nil; i++ {
@@ -169,14 +173,14 @@ func (s *state) forecast(t *kv.Txn, meter *Meter) (steps int64) {
 		case kv.OpCompact:
 			steps += s.history.compactionSteps(op.At)
 		case kv.OpRestore:
-			steps += int64(len(op.Value) / itemSteps) // The entries are not parsed yet, and may be small.
-		case kv.OpRange, kv.OpGrant: // [Map.check] tries the reads, and counts them.
+			steps += int64(len(op.Value) / itemSteps) // The entries are not parsed yet and may be small.
+		case kv.OpRange, kv.OpGrant: // [Map.check] meters reads in its trial run.
 		}
 	}
 	return steps
 }
 
-// compactionSteps returns the cost of dropping the changes before a revision.
+// compactionSteps returns the cost of compacting the changes before revision at.
 func (h *history) compactionSteps(at kv.Revision) (steps int64) {
 	h.scanRuns(func(r *Run) bool {
 		steps += itemSteps * int64(len(r.changes))
@@ -185,13 +189,14 @@ func (h *history) compactionSteps(at kv.Revision) (steps int64) {
 	return steps + itemSteps*int64(len(h.tail))
 }
 
-// MeteredReadView is a view as one request reads it. Its methods count their work, and also return the meter's errors.
+// MeteredReadView is a read view bound to one request's meter. Its methods charge their work to the meter and propagate
+// its errors.
 type MeteredReadView struct {
 	*ReadView
 	meter *Meter
 }
 
-// Metered returns the view for the request that meter belongs to.
+// Metered returns v bound to meter.
 func (v *ReadView) Metered(meter *Meter) MeteredReadView { return MeteredReadView{v, meter} }
 
 // Read is [MeteredReadView.Read] without a pacer.

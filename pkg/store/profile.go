@@ -15,22 +15,22 @@ import (
 	"understudy.example/pkg/problem"
 )
 
-// MaxProfile bounds the bytes of a profile's JSON.
+// MaxProfile is the maximum size of a profile's JSON, in bytes.
 const MaxProfile = 8 << 20
 
-// Profile says which keys of a map can be updated. It is part of the replicated state
-// and immutable. Records and snapshots store its original text, because a newly encoded
-// one could exceed the size limit.
+// Profile specifies which keys in a map can be updated. It is immutable and part of the replicated state. Records and
+// snapshots store its original text, because re-encoding it could exceed the size limit.
 //
-// Its JSON is {"initial": {KEY: VALUE…}, "read_only": [KEY…], "other_keys": "allow" or
-// "refuse"}. All parts are optional. Keys in read_only can be neither set nor deleted.
-// With "refuse", keys outside initial cannot be updated either; "allow" is the default.
+// The JSON format is {"initial": {KEY: VALUE…}, "read_only": [KEY…], "other_keys": "allow" or "refuse"}, and all
+// fields are optional. Keys in read_only cannot be set or deleted. If other_keys is "refuse", keys not listed in
+// initial cannot be updated either. The default is "allow".
 type Profile struct {
 	text        []byte
 	initial     map[string]string
 	readOnly    map[string]bool
 	onlyInitial bool // other_keys is "refuse"
-	// updatable is the result of describeUpdatable. That sorts all keys, which is too much work for each refusal.
+	// updatable caches the result of describeUpdatable, which sorts all keys and is too expensive to call for every
+	// rejection.
 	updatable string
 }
 
@@ -47,8 +47,8 @@ const (
 	rejectOthers = "refuse"
 )
 
-// ParseProfile parses the JSON of a profile, at most MaxProfile bytes. It refuses
-// unknown fields, values that are not strings, and invalid keys.
+// ParseProfile parses a JSON profile of at most MaxProfile bytes. It rejects unknown fields, non-string values and
+// invalid keys.
 func ParseProfile(text []byte) (*Profile, error) {
 	if len(text) > MaxProfile {
 		return nil, fmt.Errorf("profile too large: %d bytes, limit %d", len(text), MaxProfile)
@@ -99,7 +99,7 @@ func parseDocument(text []byte) (profileDocument, error) {
 	return doc, nil
 }
 
-// explainJSON translates an error of encoding/json into the terms of a profile.
+// explainJSON rewrites an encoding/json error in terms of the profile format.
 func explainJSON(err error) error {
 	if e, ok := errors.AsType[*json.UnmarshalTypeError](err); ok {
 		if e.Field == "" {
@@ -139,7 +139,7 @@ func (p *Profile) setInitial(text json.RawMessage) error {
 	return nil
 }
 
-// isInitial reports whether the profile, which may be nil, gives a new map this entry.
+// isInitial reports whether key and value form one of the profile's initial entries. p may be nil.
 func (p *Profile) isInitial(key, value string) bool {
 	if p == nil {
 		return false
@@ -174,8 +174,8 @@ func (p *Profile) Updatable(key string) bool {
 	return ok
 }
 
-// check refuses a resolved transaction that writes a key which cannot be updated. The error lists such keys, and says
-// which ones can be updated. A nil profile refuses nothing.
+// check rejects a resolved transaction that writes a non-updatable key. The error lists the offending keys and
+// describes the updatable ones. A nil profile accepts everything.
 func (p *Profile) check(s *state, t *kv.Txn, meter *Meter) error {
 	if p == nil {
 		return nil
@@ -210,7 +210,7 @@ func (p *Profile) check(s *state, t *kv.Txn, meter *Meter) error {
 		"%s%s cannot be updated, so nothing was changed: %s", noun, quoteAll(rejected), p.updatable)
 }
 
-// describeUpdatable says for an error message which keys can be updated.
+// describeUpdatable describes the updatable keys for use in an error message.
 func (p *Profile) describeUpdatable() string {
 	var keys []string
 	for key := range p.initial {
@@ -232,11 +232,10 @@ func (p *Profile) describeUpdatable() string {
 	return "the updatable keys are " + quoteAll(keys)
 }
 
-// maxListed bounds the keys that an error message names.
+// maxListed is the maximum number of keys listed in an error message.
 const maxListed = 20
 
-// quoteAll lists the first maxListed keys for an error message, and the number of the
-// others.
+// quoteAll formats the first maxListed keys for an error message, followed by a count of the rest.
 func quoteAll(keys []string) string {
 	var b strings.Builder
 	for i, k := range keys {

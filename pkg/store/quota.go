@@ -2,24 +2,26 @@ package store
 
 import "understudy.example/pkg/kv"
 
-// leaseCost is about the memory of one lease, in bytes: its place in two trees, and its timer at the primary.
+// leaseCost approximates the memory used by a lease, in bytes: its entries in two trees, and its timer on the primary.
 const leaseCost = 256
 
-// Quota is the memory that is left for a map by the other maps on the same nodes. The zero value has no limit.
+// Quota is the memory available to a map after accounting for the other maps on the same nodes. The zero value is
+// unlimited.
 type Quota struct {
-	// Bytes bounds the map's [state.Footprint]. It may be negative.
+	// Bytes is the limit on the map's [state.Footprint]. It may be negative.
 	Bytes int64
-	// Reject returns the error for a transaction that would raise the footprint from before to after. If it is nil, there
-	// is no limit.
+	// Reject returns the error for a transaction that would grow the footprint from before to after. If nil, there is
+	// no limit.
 	Reject func(before, after int64) error
 }
 
-// SetQuota makes [Map.Execute] refuse transactions that would enlarge the map beyond r. Records are never refused.
+// SetQuota makes [Map.Execute] reject transactions that would grow the map beyond r. The quota does not apply to
+// existing records.
 func (m *Map) SetQuota(r Quota) { m.quota = r }
 
-// Footprint returns the bytes that count towards the limit for all maps: those of the entries and the leases. During a
-// restore it is the larger of the present size and the size after the swap. So several maps that are restored together
-// cannot each be promised the same room.
+// Footprint returns the bytes of entries and leases charged against the quota shared by all maps. During a restore, it
+// is the larger of the current size and the size after the swap, so that concurrent restores cannot overcommit the
+// quota.
 func (s *state) Footprint() int64 {
 	if s.stage != nil && !s.stage.Swapped {
 		return max(s.footprint(), s.stage.footprint())
@@ -29,16 +31,16 @@ func (s *state) Footprint() int64 {
 
 func (c *content) footprint() int64 { return c.bytes + leaseCost*int64(c.leases.len()) }
 
-// fits reports whether the map may grow to a size.
+// fits reports whether size is within the quota.
 func (q Quota) fits(size int64) bool { return q.Reject == nil || size <= q.Bytes }
 
-// checkQuota refuses a resolved transaction that enlarges the map beyond its room.
+// checkQuota rejects a resolved transaction that would grow the map beyond its quota.
 func (m *Map) checkQuota(t *kv.Txn, meter *Meter) error {
 	before, most := m.footprint(), maxAddedBytes(t)+leaseCost*int64(maxAddedLeases(t))
 	if most == 0 || m.quota.fits(before+most) {
 		return nil
 	}
-	// The transaction may also replace or delete keys, and end their leases.
+	// The transaction may also free space by replacing or deleting keys and revoking their leases.
 	trial, err := m.try(t, meter)
 	if err != nil {
 		return err
@@ -50,8 +52,8 @@ func (m *Map) checkQuota(t *kv.Txn, meter *Meter) error {
 	return m.quota.Reject(before, after)
 }
 
-// checkRestoreQuota refuses a step of a restore after which the keys would not fit. The former keys go into another map
-// after the swap. If that could fail for lack of room, the restore could be neither finished nor taken back.
+// checkRestoreQuota rejects a restore step that would exceed the quota. The previous keys are saved to another map
+// after the swap, and if that could run out of quota, the restore could be neither completed nor rolled back.
 func (m *Map) checkRestoreQuota(r *kv.Restore) error {
 	var after int64
 	switch {

@@ -16,65 +16,66 @@ import (
 	"understudy.example/pkg/protocol"
 )
 
-// A snapshot is the whole replicated state of a map. It lets a node shorten its journal, and lets a new standby start
-// without the old records. The invariant is that a decoded map behaves like the original: it gives the same answers,
-// and later records have the same effect on it. Keys and values alone would not do. Without the table of request ids,
-// a repeated write would be applied again. Without the history, watches would end after a failover.
+// A snapshot contains a map's entire replicated state. It lets a node truncate its journal, and lets a new standby
+// start without the old records. The invariant is that a decoded map is indistinguishable from the original: it returns
+// the same responses, and later records have the same effect on it. Keys and values alone are not enough. Without the
+// deduplication cache, a retried write would be applied twice, and without the history, watches would not survive a
+// failover.
 //
-// The encoder reads an immutable [ReadView], so it takes no lock, and writes continue meanwhile. The decoder builds a new
-// [Map] that no other goroutine sees until it is complete.
+// The encoder reads an immutable [ReadView], so it needs no lock and does not block writes. The decoder builds a new
+// [Map] that is not visible to other goroutines until it is complete.
 //
-// A change in the history points to two entries, which the tree or other changes share. Writing the present tree and
-// both entries of each change would store most entries twice, and the decoder would lose the sharing. So a snapshot
-// has the entries as they were before the history, and then only the new entry of each change. The decoder replays
-// the changes, which rebuilds both the present tree and the history.
+// Each change in the history points to two entries, which are shared with the tree or with other changes. Encoding the
+// current tree plus both entries of every change would store most entries twice and lose the sharing on decode.
+// Instead, a snapshot contains the entries as of the start of the history, followed by only the new entry of each
+// change. The decoder replays the changes to rebuild both the current tree and the history.
 //
-// The format is a sequence of blocks, each preceded by its length as a uvarint. So neither side holds more than one
-// encoded block in memory. The first byte of a block is its kind. The kinds occur in the order below, and most can
-// repeat or be missing. The bytes may come from a damaged disk or from another process, so the decoder checks sizes,
-// order and revisions. The format is stable: see "Formats are stable" in CONTRIBUTING.md.
+// The format is a sequence of blocks, each prefixed with its uvarint length, so neither side buffers more than one
+// encoded block. A block's first byte is its kind. The kinds appear in the order below, and most may be repeated or
+// omitted. The input may come from a corrupt disk or another process, so the decoder validates sizes, ordering and
+// revisions. The format is stable; see "Formats are stable" in CONTRIBUTING.md.
 const (
-	blockState   = 1  // the format, the numbers of the state, its forks and its profile; exactly once
-	blockLeases  = 2  // leases with their full times and their flags
-	blockOlder   = 3  // deletions from before the history, in the order of their keys: the older half
-	blockNewer   = 4  // the newer half of those deletions
-	blockEntries = 5  // entries before the history, in the order of their keys
-	blockChanges = 6  // entries after each change of the history
-	blockSession = 7  // a session with answers; a long one has several blocks
-	blockKeys    = 8  // answers for clients' own keys, the oldest first
-	blockStage   = 9  // the description of the stage, if there is one
-	blockStaged  = 10 // the entries of the stage, in the order of their keys
+	blockState   = 1  // format version, scalar state, forks and profile; exactly once
+	blockLeases  = 2  // leases with their granted TTLs and flags
+	blockOlder   = 3  // older half of the tombstones that predate the history, in key order
+	blockNewer   = 4  // newer half of those tombstones
+	blockEntries = 5  // entries as of the start of the history, in key order
+	blockChanges = 6  // new entry of each change in the history
+	blockSession = 7  // a session and its responses; large sessions span several blocks
+	blockKeys    = 8  // responses for idempotency keys, oldest first
+	blockStage   = 9  // stage metadata, if there is a stage
+	blockStaged  = 10 // staged entries, in key order
 	blockEnd     = 11
 )
 
-// The flags of a lease.
+// Lease flags.
 const (
 	leasePerKey    = 1
 	leaseFinal     = 2
-	leaseUnrenewed = 4 // the seq of its grant follows
-	leaseStarted   = 8 // its start follows
+	leaseUnrenewed = 4 // followed by the grant seq
+	leaseStarted   = 8 // followed by the start time
 )
 
-// The versions of this format.
+// Snapshot format versions.
 const (
 	stateFormat = 9
-	// clockFormat adds the lease clock and unrenewed leases. Only a map that has had a clock record uses it, so
-	// programs of level 0 can read all others.
+	// clockFormat adds the lease clock and unrenewed leases. It is used only for maps that have a lease checkpoint, so
+	// binaries at feature level 0 can read all other snapshots.
 	clockFormat = 10
 )
 
 const (
-	// blockSize is the size at which a block is ended. Its last item may exceed it.
+	// blockSize is the target block size. A block's last item may overshoot it.
 	blockSize = 64 << 10
-	// maxBlock is the largest block that the decoder accepts. It allows for the largest profile, entry or answer.
+	// maxBlock is the largest block the decoder accepts. It accommodates the largest profile, entry or response.
 	maxBlock = MaxProfile + 2*blockSize + maxResponseBytes*2
 )
 
-// EncodeTo writes the state in the format that [DecodeMap] reads. The same view always gives the same bytes. The
-// format has no checksum: the snapshot file around it has one.
+// EncodeTo writes the state to w in the format read by [DecodeMap]. The encoding is deterministic. It includes no
+// checksum, because the enclosing snapshot file provides one.
 func (v *ReadView) EncodeTo(w io.Writer) error {
-	// Collecting the changes takes seconds if the history is long. It must happen before the first write, because the
-	// receiver of a snapshot tolerates such a pause only before the first byte.
+	// Collecting the changes takes seconds for a long history. Do it before the first write, because a snapshot
+	// receiver tolerates such a stall only before the first byte.
 	base, _ := v.Metered(nil).readAt(v.history.beforeFirstChange(v.revision), "", kv.NoEnd, 0)
 	e := &encoder{out: bufio.NewWriterSize(w, blockSize)}
 	e.state(&v.state)
@@ -99,14 +100,14 @@ func (v *ReadView) EncodeTo(w io.Writer) error {
 	return nil
 }
 
-// encoder writes blocks. After the first error it writes nothing more.
+// encoder writes snapshot blocks. After the first error, further writes are no-ops.
 type encoder struct {
 	out *bufio.Writer
-	buf []byte // the present block, beginning with its kind
+	buf []byte // current block, starting with its kind
 	err error
 }
 
-// flush writes the present block unless it is empty, and begins a block of the kind next.
+// flush writes the current block if it is non-empty, and starts a block of kind next.
 func (e *encoder) flush(next byte) {
 	if e.err == nil && len(e.buf) > 1 {
 		_, e.err = e.out.Write(binary.AppendUvarint(nil, uint64(len(e.buf))))
@@ -126,7 +127,7 @@ func (e *encoder) state(s *state) {
 	}
 	e.buf = appendNumbers(e.buf, uint64(s.position.Epoch), uint64(s.position.Seq))
 	e.buf = appendNumbers(e.buf, uint64(s.revision), uint64(s.time), uint64(s.dedup.horizon))
-	for _, f := range append(slices.Clip(s.forks), fork{}) { // an empty fork ends the list
+	for _, f := range append(slices.Clip(s.forks), fork{}) { // a zero fork terminates the list
 		e.buf = appendNumbers(e.buf, uint64(f.known), uint64(f.resume))
 	}
 	h := &s.history
@@ -136,8 +137,8 @@ func (e *encoder) state(s *state) {
 	}
 }
 
-// leases writes each lease with its own start. The list of starts would not do: replicas drop unused ones at
-// different times.
+// leases encodes each lease together with its start time. Encoding the list of start times would not be deterministic,
+// because replicas prune it at different times.
 func (e *encoder) leases(s *state) {
 	e.flush(blockLeases)
 	s.leases.scan(func(id kv.LeaseID, l lease) bool {
@@ -172,7 +173,8 @@ func (e *encoder) tombstones(s *tombstoneSet, kind byte) {
 	}
 }
 
-// entry adds an entry to the present block, which is of the given kind. It reports whether encoding can continue.
+// entry appends an entry to the current block, which must be of the given kind. It reports whether encoding can
+// continue.
 func (e *encoder) entry(p *packed, kind byte) bool {
 	entry := p.unpack()
 	e.buf = kv.AppendEntry(e.buf, &entry)
@@ -182,7 +184,7 @@ func (e *encoder) entry(p *packed, kind byte) bool {
 	return e.err == nil
 }
 
-// encode writes the blocks of the sessions and of the clients' own keys.
+// encode writes the session and idempotency key blocks.
 func (d *dedupCache) encode(e *encoder) {
 	if d.sessions != nil {
 		d.sessions.Scan(func(name string, s *session) bool {
@@ -222,7 +224,7 @@ func appendDedupEntry(b []byte, a *dedupEntry) []byte {
 	return kv.AppendOutcome(b, a.outcome)
 }
 
-// encode writes the blocks of a stage, which may be nil.
+// encode writes the stage blocks. s may be nil.
 func (s *stage) encode(e *encoder) {
 	if s == nil {
 		return
@@ -248,8 +250,8 @@ func appendNumbers(b []byte, numbers ...uint64) []byte {
 	return b
 }
 
-// DecodeMap reads a state that EncodeTo wrote, up to the end of r. Even for invalid
-// input it allocates only a few MiB, plus a small multiple of what it has read.
+// DecodeMap decodes a state written by EncodeTo, reading r until EOF. Even on invalid input, it allocates at most a few
+// MiB plus a small multiple of the bytes read.
 func DecodeMap(r io.Reader) (*Map, error) {
 	d := decoder{in: bufio.NewReaderSize(r, blockSize), m: NewMap()}
 	err := d.readBlocks()
@@ -263,16 +265,16 @@ func DecodeMap(r io.Reader) (*Map, error) {
 	return d.m, nil
 }
 
-// decoder reads the blocks of a snapshot into a new map.
+// decoder decodes snapshot blocks into a new map.
 type decoder struct {
 	in *bufio.Reader
 	m  *Map
 
-	// The fields below serve to check the order of what is read.
+	// The fields below are used to validate ordering.
 
-	prevKind   byte        // the kind of the newest block
-	prevKey    string      // the previous key or session in blocks of that kind
-	prevChange kv.Revision // the revision of the previous change of the history
+	prevKind   byte        // kind of the latest block
+	prevKey    string      // previous key or session ID in blocks of that kind
+	prevChange kv.Revision // revision of the previous change in the history
 }
 
 var errCorrupt = errors.New("corrupt state")
@@ -310,7 +312,7 @@ func (d *decoder) readBlocks() error {
 	return nil
 }
 
-// readText reads n bytes. It allocates memory only as they arrive.
+// readText reads n bytes, growing its buffer only as data arrives.
 func readText(in io.Reader, n int) (string, error) {
 	buf := make([]byte, 0, min(n, 1<<20))
 	for len(buf) < n {
@@ -366,7 +368,7 @@ func (d *decoder) state(text string) error {
 	m.revision, m.time, m.dedup.horizon = kv.Revision(in.Number()), int64(in.Number()), protocol.Seq(in.Number())
 	for {
 		f := fork{known: kv.Revision(in.Number()), resume: kv.Revision(in.Number())}
-		if f == (fork{}) { // the end of the list, or an error
+		if f == (fork{}) { // end of the list, or a decoding error
 			break
 		}
 		m.forks = append(m.forks, f)
@@ -401,7 +403,8 @@ func (d *decoder) leases(text string) error {
 	return in.End()
 }
 
-// unrenewed reads the rest of an unrenewed lease, notes its start if it counts, and returns the seq of its grant.
+// unrenewed decodes the remaining fields of an unrenewed lease, records its start time if it has started, and returns
+// its grant seq.
 func (d *decoder) unrenewed(in *kv.Decoder, started bool) protocol.Seq {
 	c, seq := &d.m.clock, protocol.Seq(in.Number())
 	if !c.running || seq == 0 || seq > d.m.position.Seq {
@@ -452,14 +455,14 @@ func (d *decoder) entries(text string) error {
 	return in.End()
 }
 
-// load adds an entry with a key above all others.
+// load appends an entry whose key must be greater than all existing keys.
 func (m *Map) load(e *kv.Entry) {
 	m.tree.Load(pack(e))
 	m.leases.move(e.Key, 0, e.Lease)
 	m.bytes += sizeOf(e)
 }
 
-// changes replays changes of the history, and checks that each can follow the entry that it replaces.
+// changes replays a block of history, verifying that each change is a valid successor to the entry it replaces.
 func (d *decoder) changes(text string) error {
 	in := kv.NewDecoder(text)
 	for in.More() {
@@ -471,7 +474,7 @@ func (d *decoder) changes(text string) error {
 			return fmt.Errorf("%w: invalid change: key size %d, value size %d",
 				errCorrupt, len(e.Key), len(e.Value))
 		}
-		c := d.m.redo(e) // changing the map before the check is safe: an error discards it
+		c := d.m.redo(e) // safe before validation, because an error discards the map
 		var before kv.Entry
 		exists := c.before != nil
 		if exists {
@@ -494,8 +497,8 @@ func (d *decoder) changes(text string) error {
 	return in.End()
 }
 
-// redo applies a change to the tree, given the entry after it. It searches the tree only once, because these searches
-// take most of the time of a restart.
+// redo applies a change to the tree, given its resulting entry. It searches the tree only once, because these searches
+// dominate restart time.
 func (m *Map) redo(e *kv.Entry) change {
 	c := change{after: pack(e)}
 	if e.Deleted() {
@@ -511,7 +514,7 @@ func (m *Map) redo(e *kv.Entry) change {
 	return c
 }
 
-// session reads a session, or more answers of the previous one.
+// session decodes a session block, which may continue the previous session.
 func (d *decoder) session(text string) error {
 	in := kv.NewDecoder(text)
 	name := in.Bytes(len(kv.SessionID{}))
@@ -527,7 +530,7 @@ func (d *decoder) session(text string) error {
 		if d.m.dedup.sessions == nil {
 			d.m.dedup.sessions = btree.NewMap[string, *session](degree)
 		}
-		name = strings.Clone(name) // it shares the memory of the block
+		name = strings.Clone(name) // avoid retaining the whole block
 		d.prevKey = name
 		d.m.dedup.sessions.Load(name, s)
 		d.m.dedup.costs.add(0, sessionCost)

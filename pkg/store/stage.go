@@ -7,22 +7,22 @@ import (
 	"understudy.example/pkg/problem"
 )
 
-// restoreSpan is how many revisions the keys of a restore can have. In epoch e they begin above e × Leap and take
-// half a leap, so a forced takeover in any later epoch continues above them.
+// restoreSpan is the size of the revision range available to restored keys. In epoch e, the range starts above e ×
+// RevisionBump and spans half a bump, so a forced failover in any later epoch resumes above it.
 const restoreSpan = RevisionBump / 2
 
-// stage collects the keys of a restore, hidden from clients, until one record swaps them with the keys of the map.
-// After the swap it may hold the former keys, until the client has saved them. A stage is immutable, so views can
-// share it: each step makes a new one. See section 6 of pkg/kv/DESIGN.md.
+// stage accumulates the keys of a restore, invisibly to clients, until a single record swaps them with the map's keys.
+// After the swap it may hold the previous keys until the client has saved them. Each step creates a new stage, so
+// stages are immutable and can be shared by views. See section 6 of pkg/kv/DESIGN.md.
 type stage struct {
 	kv.Stage
 	content
 	backupRevision kv.Revision
-	lastStepTime   int64 // in the map's time; the primary discards a stage that is idle for long
+	lastStepTime   int64 // in map time; the primary discards a stage that stays idle too long
 }
 
-// Stage describes the stage, and returns its memory in bytes and the map's time at its last step. All results are
-// zero if there is no stage.
+// Stage returns the stage's metadata, its size in bytes and the map time of its last step. All results are zero if
+// there is no stage.
 func (s *state) Stage() (_ kv.Stage, bytes, lastStepTime int64) {
 	if s.stage == nil {
 		return kv.Stage{}, 0, 0
@@ -30,8 +30,8 @@ func (s *state) Stage() (_ kv.Stage, bytes, lastStepTime int64) {
 	return s.stage.Stage, s.stage.bytes, s.stage.lastStepTime
 }
 
-// parseStep returns the step of a restore that is the only operation of a resolved transaction. It returns an error
-// if the step is not possible in state s. limit bounds the bytes of the stage, unless it is 0.
+// parseStep parses the restore step that is the sole operation of the resolved transaction t. It returns an error if
+// the step is invalid in state s. limit is the maximum stage size in bytes, or 0 for no limit.
 func parseStep(s *state, t *kv.Txn, limit int64) (*kv.Restore, error) {
 	ops, _ := takenBranch(t)
 	r, err := kv.ParseRestore(ops[0].Value)
@@ -62,8 +62,8 @@ func checkRestore(s *state, r *kv.Restore, limit int64) error {
 	return nil
 }
 
-// checkSwap returns an error unless the keys of the map may be replaced by keys with revisions above floor. Revisions
-// must not go back, and keys that clients have written are replaced only if the step asks for it.
+// checkSwap returns an error unless the map's keys may be replaced by keys with revisions above floor. Revisions must
+// never decrease, and client-written keys are replaced only if the step explicitly requests it.
 func checkSwap(s *state, r *kv.Restore, floor kv.Revision) error {
 	if latest := max(s.revision, r.Revision); latest > floor {
 		return problem.Errorf(problem.StaleVersion,
@@ -76,7 +76,7 @@ func checkSwap(s *state, r *kv.Restore, floor kv.Revision) error {
 	return nil
 }
 
-// hasWrittenKeys reports whether the map has other keys or values than the initial ones of its profile.
+// hasWrittenKeys reports whether the map contains any entry other than its profile's initial entries.
 func (s *state) hasWrittenKeys() (written bool) {
 	s.tree.Scan(func(p *packed) bool {
 		e := p.unpack()
@@ -86,13 +86,13 @@ func (s *state) hasWrittenKeys() (written bool) {
 	return written
 }
 
-// IsBlank reports whether the map has begun without keys after an override, and was neither written nor restored
-// since. The profile may have taken one revision.
+// IsBlank reports whether the map started empty after a forced failover and has not been written to or restored since.
+// Applying the profile may have consumed one revision.
 func (s *state) IsBlank() bool {
 	return len(s.forks) > 0 && s.revision <= s.forks[len(s.forks)-1].resume+1 && !s.hasWrittenKeys()
 }
 
-// checkAdd returns an error unless the entries are valid, follow those of the stage in order, and fit the limits.
+// checkAdd verifies that the entries are valid, sorted after the staged entries, and within the limits.
 func (s *stage) checkAdd(all []kv.BackupEntry, limit int64) error {
 	last, bytes, granted := s.lastKey(), s.bytes, map[kv.LeaseID]bool{}
 	for i := range all {
@@ -100,7 +100,7 @@ func (s *stage) checkAdd(all []kv.BackupEntry, limit int64) error {
 		if err := e.Check(s.backupRevision); err != nil {
 			return err
 		}
-		if e.Version > math.MaxInt64 { // further writes must not overflow it to 0, which marks a deletion
+		if e.Version > math.MaxInt64 { // later writes must not wrap it to 0, which marks a deletion
 			return problem.Errorf(problem.BadRequest,
 				"key %s has out-of-range version %d", kv.Quote(e.Key), e.Version)
 		}
@@ -124,7 +124,7 @@ func (s *stage) checkAdd(all []kv.BackupEntry, limit int64) error {
 	return nil
 }
 
-// lastKey returns the highest key, or "".
+// lastKey returns the greatest staged key, or "" if there is none.
 func (s *stage) lastKey() string {
 	if p, ok := s.tree.Max(); ok {
 		return p.key()
@@ -132,7 +132,7 @@ func (s *stage) lastKey() string {
 	return ""
 }
 
-// add appends an entry with a key above all others. The stage must not be shared yet.
+// add appends an entry whose key must be greater than all staged keys. The stage must not be shared yet.
 func (s *stage) add(entry *kv.BackupEntry) {
 	s.tree.Load(pack(&entry.Entry))
 	s.bytes += sizeOf(&entry.Entry)
@@ -142,7 +142,7 @@ func (s *stage) add(entry *kv.BackupEntry) {
 	s.leases.move(entry.Key, 0, entry.Lease)
 }
 
-// restore executes a step that checkRestore has accepted.
+// restore executes a step that has passed checkRestore.
 func (e *executor) restore(step *kv.Restore) {
 	switch step.Step {
 	case kv.StepBegin:
@@ -160,8 +160,8 @@ func (e *executor) restore(step *kv.Restore) {
 			lastStepTime:   e.now,
 		}
 		for _, entry := range step.Entries {
-			// A key keeps its distance from the map's revision, plus one. No key may have the revision of the swap,
-			// because a watch can begin with that revision, and the history has no event for it.
+			// Preserve each key's distance from the map's revision, plus one. No key may have the swap's revision,
+			// because a watch can start at that revision and the history has no event for it.
 			entry.Mod = next.Revision - 1 - min(next.backupRevision-entry.Mod, restoreSpan-2)
 			next.add(&entry)
 			e.meter.Pace(changeSteps + sizeSteps(entry.Size()))
@@ -174,7 +174,7 @@ func (e *executor) restore(step *kv.Restore) {
 			lastStepTime: e.now,
 		}
 		e.content, e.revision = e.stage.copy(), e.stage.Revision
-		if seq := e.grantSeq(); seq != 0 { // The swap is the grant of the restored leases.
+		if seq := e.grantSeq(); seq != 0 { // The swap counts as the grant of the restored leases.
 			e.meter.Pace(changeSteps * int64(e.leases.len()))
 			e.leases.changeAll(func(l *lease) { l.grantSeq = seq })
 		}
@@ -190,7 +190,7 @@ func (e *executor) restore(step *kv.Restore) {
 	}
 }
 
-// page fills out with a page of the stage. A nil stage has no entries.
+// page fills out with a page of staged entries. A nil stage is empty.
 func (s *stage) page(r *kv.RangeRequest, out *kv.RangeResult, meter *Meter) {
 	out.Details = new(kv.Details)
 	if s != nil {

@@ -14,34 +14,33 @@ import (
 	"understudy.example/pkg/problem"
 )
 
-// ReadView is the state of a map after one record. It is immutable, so any number of goroutines can read it without a
-// lock.
+// ReadView is an immutable view of a map's state as of one record. It is safe for concurrent use without locking.
 //
-// Readers must see only committed writes, while the primary already evaluates later ones. A lock around a single
-// state could not offer that, and a slow reader would stop all writes. A full copy for each batch would take too
-// long. So a view shares its memory with the [Map], and taking one costs the same for a map of any size. The
-// invariant is that the Map never writes to memory that a view can read. Each part of the state ensures this in one
-// of four ways:
-//   - B-trees (entries, leases, sessions, runs of the history, deletions) are copy-on-write. After Copy, both trees
-//     copy a node before they first change it.
-//   - The answers within a session are copied on write in the same way. See [owner].
-//   - The tail of the history, the list of forks and the starts of leases are slices that only grow. A view has its
-//     own length, and does not see what is appended later.
-//   - Entries, answers, runs, the profile and the stage never change. The Map replaces them.
+// Readers must observe only committed writes while the primary is already evaluating later ones. A single state guarded
+// by a lock cannot provide this, and would let a slow reader block all writes. Copying the full state for every batch
+// would be too slow. A view therefore shares memory with the [Map], and is created in constant time. The invariant is
+// that the Map never writes to memory reachable from a view. Each part of the state upholds it in one of four ways:
+//   - B-trees (entries, leases, sessions, history runs and tombstones) are copy-on-write. After Copy, each tree copies
+//     a node before first modifying it.
+//   - The responses within a session are also copy-on-write. See [owner].
+//   - The history tail, the fork list and the lease start times are append-only slices. A view has its own length and
+//     does not see later appends.
+//   - Entries, responses, runs, the profile and the stage are immutable. The Map replaces them instead of modifying
+//     them.
 //
-// Three caches are shared and do change. Each has its own mutex, which only readers take: [pageSources],
-// [baseEntries], and the unpacked parts of a [Run].
+// Three caches are both shared and mutable: [pageSources], [baseEntries] and the unpacked parts of a [Run]. Each has
+// its own mutex, which only readers acquire.
 //
-// A B-tree's Copy also writes to the original, to mark its nodes as shared. That is fine in [Map.ReadView], which the
-// owner of the Map calls. In [ReadView.Map] it would be a data race, so that method uses [copyOf].
+// A B-tree's Copy method also writes to the original to mark its nodes as shared. This is safe in [Map.ReadView], which
+// is called by the Map's owner, but would be a data race in [ReadView.Map], which uses [copyOf] instead.
 //
-// A view keeps alive all entries that were replaced since it was taken. Do not hold one for longer than needed.
+// A view retains every entry replaced since it was created, so do not hold it longer than necessary.
 type ReadView struct {
 	state
-	tail Run // history.tail as a run, so that watchers can treat all changes alike
+	tail Run // history.tail wrapped as a run, so that watchers need no special case
 }
 
-// ReadView returns an immutable view of the present state.
+// ReadView returns an immutable view of the current state.
 func (m *Map) ReadView() *ReadView {
 	return viewOf(m.clone())
 }
@@ -52,16 +51,16 @@ func viewOf(s state) *ReadView {
 	return v
 }
 
-// clone returns a copy of the state that can be changed independently, also by another goroutine. It writes to s, so
-// only the owner of s may call it.
+// clone returns a copy that can be modified independently, even by another goroutine. It writes to s, so only s's owner
+// may call it.
 func (s *state) clone() state {
 	c := *s
 	c.tree, c.dedup, c.leases, c.history = s.tree.Copy(), s.dedup.clone(), s.leases.clone(), s.history.clone()
 	return c
 }
 
-// Map returns a map that continues from this state. limit is as for [Map.LimitBytes]. Several goroutines may call Map
-// at the same time.
+// Map returns a mutable map initialized from this view. See [Map.LimitBytes] for limit. It is safe to call
+// concurrently.
 func (v *ReadView) Map(limit int64) *Map {
 	s := v.state
 	s.content = s.copy()
@@ -77,19 +76,19 @@ func (v *ReadView) Map(limit int64) *Map {
 	return &Map{state: s, maxBytes: limit}
 }
 
-// copy returns a changeable copy of c. The original must never change again.
+// copy returns a mutable copy of c. The original must never be modified again.
 func (c content) copy() content {
 	return content{copyOfEntries(c.tree), c.bytes, leases{copyOf(c.leases.byID), copyOf(c.leases.keys), c.leases.unrenewed}}
 }
 
-// copyOfEntries is [copyOf] for a tree of entries, which must not be nil.
+// copyOfEntries is like [copyOf], for a non-nil tree of entries.
 func copyOfEntries(tree *entries) *entries {
 	shared := *tree
 	return shared.Copy()
 }
 
-// copyOf returns a changeable copy of a tree that never changes again, or nil for nil. Unlike the tree's method Copy,
-// it does not write to the original, which other goroutines may be reading.
+// copyOf returns a mutable copy of an immutable tree, or nil if tree is nil. Unlike the tree's Copy method, it does not
+// write to the original, which other goroutines may be reading.
 func copyOf[K cmp.Ordered, V any](tree *btree.Map[K, V]) *btree.Map[K, V] {
 	if tree == nil {
 		return nil
@@ -98,16 +97,17 @@ func copyOf[K cmp.Ordered, V any](tree *btree.Map[K, V]) *btree.Map[K, V] {
 	return shared.Copy()
 }
 
-// Header returns the header for answers from this state, without the node's name.
+// Header returns the response header for this view, without the node name.
 func (v *ReadView) Header() kv.Header { return kv.Header{Revision: v.revision, Seq: v.position.Seq} }
 
-// Get returns the entry of a key, and whether the key exists.
+// Get returns the entry for key and reports whether it exists.
 func (v *ReadView) Get(key string) (*kv.Entry, bool) {
 	p, ok := v.get(key)
 	return p.entry(), ok
 }
 
-// Read executes a transaction that cannot write. It refuses one that can, and one that returns more than [MaxRead].
+// Read executes a read-only transaction. It rejects transactions that could write or that return more than [MaxRead]
+// bytes.
 func (v MeteredReadView) Read(t *kv.Txn) (kv.Outcome, error) {
 	if t.Writes() {
 		return kv.Outcome{}, problem.Errorf(problem.BadRequest, "write transaction was sent as a read")
@@ -127,11 +127,11 @@ func (v MeteredReadView) Read(t *kv.Txn) (kv.Outcome, error) {
 	return out, nil
 }
 
-// maxPageEntries is the most entries that fit into a page.
+// maxPageEntries is the maximum number of entries in a page.
 const maxPageEntries = kv.PageBytes / kv.EntryCost
 
-// Range returns one page of a range, at the view's revision or at the earlier one in r.At. The caller must have
-// checked r, and must have chosen a view that satisfies its level.
+// Range returns one page of a range, at the view's revision or at the earlier revision r.At. The caller must have
+// validated r and chosen a view that satisfies its consistency level.
 func (v MeteredReadView) Range(r *kv.RangeRequest) (*kv.RangeResult, error) {
 	out := &kv.RangeResult{Header: v.Header()}
 	if r.Source == kv.FromStage {
@@ -178,13 +178,13 @@ func (v MeteredReadView) Range(r *kv.RangeRequest) (*kv.RangeResult, error) {
 	if full {
 		v.sources.keep(source, kv.After(out.Entries[len(out.Entries)-1].Key), r.End)
 	}
-	view := v.ReadView // The meter belongs to this page alone.
+	view := v.ReadView // The meter applies only to this page.
 	out.SetPageReader(r, func(_ context.Context, next *kv.RangeRequest) (*kv.RangeResult, error) { return view.Range(next) })
 	return out, nil
 }
 
-// fillPage sets out.Entries and out.More. It reports whether the size of the page ended it, so that the client will
-// ask for another page.
+// fillPage sets out.Entries and out.More. It reports whether the page size limit was reached, in which case the client
+// will request another page.
 func fillPage(out *kv.RangeResult, r *kv.RangeRequest, from ascender, meter *Meter) (full bool) {
 	size := 0
 	from.ascend(r.Key, r.End, func(p *packed) bool {
@@ -201,44 +201,44 @@ func fillPage(out *kv.RangeResult, r *kv.RangeRequest, from ascender, meter *Met
 	return full
 }
 
-// ascender is an ordered set of entries. Its method behaves like the function [ascend].
+// ascender is an ordered set of entries. Its method behaves like the [ascend] function.
 type ascender interface {
 	ascend(key, end string, fn func(*packed) bool)
 }
 
-// treeReader is the [ascender] for the present entries of a view.
+// treeReader is an [ascender] over a view's current entries.
 type treeReader struct{ tree *entries }
 
 func (t treeReader) ascend(key, end string, fn func(*packed) bool) { ascend(t.tree, key, end, fn) }
 
 const (
-	// minSourceBytes is how much memory the sources may keep alive, however small the map is.
+	// minSourceBytes is the memory that page sources may retain regardless of how small the map is.
 	minSourceBytes = 16 << 20
-	// sourceIdleTimeout is how long a source is kept after the last page was read from it.
+	// sourceIdleTimeout is how long a page source is cached after its last use.
 	sourceIdleTimeout = 10 * time.Second
-	// maxSources bounds the sources of a map.
+	// maxSources is the maximum number of page sources per map.
 	maxSources = 1000
 )
 
-// pageSource is the state at one revision, from which the pages of a long answer are read.
+// pageSource is the state at one revision, from which the pages of a paginated response are read.
 type pageSource struct {
 	revision kv.Revision
 	entries  ascender
-	leases   leases // empty in an exclusive source, whose reader has the leases
+	leases   leases // empty in an exclusive source, whose reader tracks the leases
 
-	// An exclusive source reads from the history with an [undoReader], which has a position. So it serves only the
-	// request for the range from next up to end. Any number of readers can use other sources at the same time.
+	// An exclusive source reads from the history through a stateful [undoReader], so it can serve only the request for
+	// the range [next, end). Other sources support any number of concurrent readers.
 	exclusive bool
 	next, end string
 
-	bytes         int64 // the memory of the state
-	undoBytes     int64 // the memory of the undoReader, which no other source shares
-	replacedBytes int64 // state.replacedBytes of the view from which the source was made
+	bytes         int64 // memory used by the state
+	undoBytes     int64 // memory used by the undoReader; not shared with other sources
+	replacedBytes int64 // state.replacedBytes of the originating view
 	lastUsed      time.Time
 }
 
-// read fills out with a page and its details, and reports what [fillPage] does. After an error, an exclusive source
-// must not be used again.
+// read fills out with a page and its details. full is as for [fillPage]. An exclusive source must not be reused after
+// an error.
 func (p *pageSource) read(out *kv.RangeResult, r *kv.RangeRequest, meter *Meter) (full bool, err error) {
 	if u, ok := p.entries.(*undoReader); ok {
 		u.meter = meter
@@ -252,8 +252,8 @@ func (p *pageSource) read(out *kv.RangeResult, r *kv.RangeRequest, meter *Meter)
 	return full, cmp.Or(meter.Err(), err)
 }
 
-// ttls returns the full time of the lease of each entry, or 0 for an entry without one. It fails if a time is not
-// known: with a guessed one, the key would end too early or too late after a restore.
+// ttls returns the granted TTL of each entry's lease, or 0 for entries without a lease. It fails if a TTL is unknown,
+// because a guess would make the key expire too early or too late after a restore.
 func (p *pageSource) ttls(entries []*kv.Entry) ([]time.Duration, error) {
 	ttl := p.leases.ttl
 	if u, ok := p.entries.(*undoReader); ok {
@@ -274,29 +274,29 @@ func (p *pageSource) ttls(entries []*kv.Entry) ([]time.Duration, error) {
 	return all, nil
 }
 
-// pageSources keeps the states from which long answers are being read.
+// pageSources caches the states that paginated reads are in progress on.
 //
-// All pages of an answer show the revision of the first one, but each page is a request of its own and meets a newer
-// view. Without this cache, each page would have to undo all changes since that revision, and a compaction would end
-// the answer. The sources together may keep about twice the size of the map alive. Beyond that the oldest are
-// dropped, and their further pages are read from the history. See section 5 of pkg/kv/DESIGN.md.
+// Every page of a response must reflect the first page's revision, but each page is a separate request served by a
+// newer view. Without this cache, each page would have to undo all changes since that revision, and a compaction would
+// abort the read. Together, the sources may retain about twice the map's size. Beyond that, the oldest are evicted and
+// their remaining pages are read from the history. See section 5 of pkg/kv/DESIGN.md.
 type pageSources struct {
-	mu    sync.Mutex    // guards list and timer, and next, end, undoBytes and lastUsed of each listed source
-	list  []*pageSource // the oldest state first
+	mu    sync.Mutex    // guards list, timer, and each listed source's next, end, undoBytes and lastUsed
+	list  []*pageSource // oldest state first
 	timer *time.Timer   // runs dropIdle; nil while list is empty
-	// reduction is how much less than minSourceBytes the sources of a small map may keep alive.
+	// reduction is subtracted from minSourceBytes to limit what a small map's sources retain.
 	reduction atomic.Int64
 }
 
-// LimitSourceBytes lowers what long reads may keep alive of a small map, if n is below the usual 16 MiB. It applies to
-// all views of the map.
+// LimitSourceBytes lowers the memory that paginated reads of a small map may retain, if n is below the default of 16
+// MiB. It applies to all of the map's views.
 func (v *ReadView) LimitSourceBytes(n int64) { v.sources.reduction.Store(max(0, minSourceBytes-n)) }
 
-// take returns the source for a further page of an answer, or nil. It removes an exclusive source from the list, so
-// that no other goroutine can use it.
+// take returns the cached source for a continuation page, or nil. An exclusive source is removed from the list so that
+// no other goroutine can use it.
 func (p *pageSources) take(r *kv.RangeRequest) *pageSource {
 	if r.Node == "" {
-		return nil // a first page must fail if its revision is compacted, even if a source still has it
+		return nil // a first page must fail on a compacted revision, even if it is still cached
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -313,7 +313,7 @@ func (p *pageSources) take(r *kv.RangeRequest) *pageSource {
 	return source
 }
 
-// keep stores a source from which a page was just read. The next page will ask for the range from next up to end.
+// keep caches a source that has just served a page. The next page will request the range [next, end).
 func (p *pageSources) keep(source *pageSource, next, end string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -335,13 +335,13 @@ func (p *pageSources) keep(source *pageSource, next, end string) {
 	}
 }
 
-// trim drops the oldest sources until the rest are within the bounds for memory and number. The caller holds mu.
+// trim evicts the oldest sources until the rest fit within the memory and count limits. The caller must hold mu.
 func (p *pageSources) trim() {
 	latest := p.list[len(p.list)-1]
 	kept, newer := latest.bytes+latest.undoBytes, latest.replacedBytes
 	for i := len(p.list) - 2; i >= 0; i-- {
 		old := p.list[i]
-		// An older state shares with the next newer one all entries but those that were replaced between the two.
+		// Adjacent states share all entries except those replaced between them.
 		kept += min(old.bytes, newer-old.replacedBytes) + old.undoBytes
 		newer = old.replacedBytes
 		if kept > max(minSourceBytes-p.reduction.Load(), 2*latest.bytes) || len(p.list)-i > maxSources {
@@ -351,7 +351,7 @@ func (p *pageSources) trim() {
 	}
 }
 
-// dropIdle drops the sources that were not used for sourceIdleTimeout. It runs on the timer's goroutine.
+// dropIdle evicts sources that have been idle for sourceIdleTimeout. It runs on the timer's goroutine.
 func (p *pageSources) dropIdle() {
 	p.mu.Lock()
 	defer p.mu.Unlock()

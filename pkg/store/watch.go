@@ -14,19 +14,19 @@ import (
 type Events struct {
 	Found  []kv.Event
 	Seen   kv.Revision // the watch has no further events up to this revision
-	Pinned *Changes    // hold it while Found is in use, so that other watchers share the unpacked entries
+	Pinned *Changes    // retain while using Found, so that other watchers share the unpacked entries
 }
 
-// Watch returns the next events of a watch, or none if the runs that it searched have none. It searches at most limit
-// runs, and uses buf as scratch space for them. The errors are those of [ReadView.Resume].
+// Watch returns a watch's next events, or none if the searched runs contain none. It searches at most limit runs, using
+// buf as scratch space. See [ReadView.Resume] for the errors.
 //
-// Thousands of watchers may want the same changes, and one revision can have a million. If each watcher unpacked all
-// changes for itself, the memory would grow with both numbers. So changes are unpacked in parts of bounded size, and
-// Watch returns the events of only one part. A part refers to its unpacked form by a weak pointer: watchers share it
-// while any of them holds it, and then it is collected.
+// Thousands of watchers may need the same changes, and a single revision can contain a million changes. If every
+// watcher unpacked them separately, memory would grow with the product of the two. Changes are therefore unpacked in
+// bounded parts, and Watch returns the events of one part at a time. Each part holds a weak pointer to its unpacked
+// form, which watchers share until the last one releases it to the garbage collector.
 //
-// The pacer is called before the work that it is for, and never under the mutex of a cache. Otherwise a watcher that
-// the pacer has paused could hold a mutex for which all others wait.
+// The pacer is called before the work that it admits, and never while holding a cache mutex. Otherwise a throttled
+// watcher could block all others.
 func (v MeteredReadView) Watch(w *kv.WatchRequest, limit int, buf *[]*Run) (out Events, err error) {
 	at, err := v.Resume(w, w.After)
 	if err != nil {
@@ -36,7 +36,7 @@ func (v MeteredReadView) Watch(w *kv.WatchRequest, limit int, buf *[]*Run) (out 
 	defer clear(*buf)
 	for i, r := range *buf {
 		parts := r.split()
-		offset := 0 // how many changes in the watched range the earlier pieces of a large revision have
+		offset := 0 // matching changes in the earlier pieces of a large revision
 		for k, p := range parts {
 			isLast := i == len(*buf)-1 && k == len(parts)-1
 			if p.last() <= at {
@@ -45,7 +45,7 @@ func (v MeteredReadView) Watch(w *kv.WatchRequest, limit int, buf *[]*Run) (out 
 			if p.isPiece {
 				n := p.countIn(w.Key, w.End, v.meter)
 				if n == 0 || (p.last() == w.After+1 && offset+n <= w.Delivered) {
-					offset += n // the piece has nothing that the watcher still needs
+					offset += n // the watcher needs nothing from this piece
 					continue
 				}
 			}
@@ -76,13 +76,13 @@ func (v MeteredReadView) Watch(w *kv.WatchRequest, limit int, buf *[]*Run) (out 
 	return out, cmp.Or(err, v.meter.Err())
 }
 
-// Changes returns the runs with changes after revision at: at most limit, in the memory of buf. They have all changes
-// up to revision seen. The first run may also have earlier ones. The error is that of [Compacted].
+// Changes returns up to limit runs containing changes after revision at, reusing buf's storage. The runs include every
+// change up to revision seen, and the first may also include earlier changes. The only possible error is [Compacted].
 func (v *ReadView) Changes(at kv.Revision, limit int, buf []*Run) (runs []*Run, seen kv.Revision, err error) {
 	if at >= v.revision {
-		return buf[:0], at, nil // the watcher may come from a replica that was ahead of this one
+		return buf[:0], at, nil // the watcher may have come from a replica that is ahead of this one
 	}
-	if at+1 < v.history.from { // [ReadView.Resume] may still know a later revision to begin with
+	if at+1 < v.history.from { // [ReadView.Resume] may still find a later starting revision
 		return nil, at, Compacted(v.history.from)
 	}
 	runs, tail := v.history.runsAfter(at, limit, buf)
@@ -95,19 +95,19 @@ func (v *ReadView) Changes(at kv.Revision, limit int, buf []*Run) (runs []*Run, 
 	return runs, v.revision, nil
 }
 
-// Resume returns the revision after which a watch must read the history, if it has seen everything up to at. Usually
-// that is at itself. If at is before the history and nothing in the watched range has changed in between, it is the
-// revision just before the history. Otherwise the error is that of [Compacted]. A new watch also gets that error if
-// it begins before a compaction that a client asked for.
+// Resume returns the revision after which a watch must read the history, given that it has seen everything up to at.
+// This is usually at itself. If at precedes the history, Resume returns the revision just before the history, provided
+// that nothing in the watched range changed in between, and a [Compacted] error otherwise. A new watch also fails with
+// that error if it starts before a client-requested compaction.
 func (v MeteredReadView) Resume(w *kv.WatchRequest, at kv.Revision) (kv.Revision, error) {
 	from := v.history.from
 	if at+1 >= from {
 		return at, nil
 	}
 	switch {
-	case w.Delivered > 0, // the rest of a revision is missing
+	case w.Delivered > 0, // the remainder of a revision is gone
 		!w.Resumed && at+1 < v.history.clientFrom,
-		at+1 < v.history.tombstones.completeFrom, // a deletion may have been dropped
+		at+1 < v.history.tombstones.completeFrom, // a tombstone may have been discarded
 		v.history.tombstones.anyAfter(w.Key, w.End, at, v.meter),
 		v.changedBefore(from, w.Key, w.End, at):
 		return at, Compacted(from)
@@ -115,8 +115,8 @@ func (v MeteredReadView) Resume(w *kv.WatchRequest, at kv.Revision) (kv.Revision
 	return from - 1, v.meter.Err()
 }
 
-// changedBefore reports whether a key of the range was written after revision at, but before the history begins at
-// from. Such an entry is still in the tree, or else a change in the history has replaced it.
+// changedBefore reports whether a key in the range was written after revision at but before from, the start of the
+// history. Such an entry is either still in the tree or has been replaced by a change in the history.
 func (v MeteredReadView) changedBefore(from kv.Revision, key, end string, at kv.Revision) (found bool) {
 	missed := func(p *packed) bool {
 		found = p.mod() > at && p.mod() < from
@@ -134,17 +134,18 @@ func (v MeteredReadView) changedBefore(from kv.Revision, key, end string, at kv.
 	return found
 }
 
-// baseEntries caches the entries from before the history that a change in the history has replaced or deleted. All
-// views with the same beginning of the history share it. The first watch that needs it builds it, and later ones
-// extend it. Searching the whole history for each of thousands of watches would take minutes.
+// baseEntries caches the entries that predate the history and have since been replaced or deleted. It is shared by all
+// views whose history starts at the same revision. The first watch that needs it builds it, and later watches extend
+// it. Scanning the entire history for each of thousands of watches would take minutes.
 type baseEntries struct {
 	mu   sync.Mutex  // guards the fields below
-	tree *entries    // nil until it is needed; readers get a copy, so they need no lock
+	tree *entries    // built lazily; readers receive a copy and need no lock
 	upTo kv.Revision // tree covers the changes up to this revision
 }
 
-// extend returns a tree that covers at least the changes of v. If some are missing, it adds the next run instead, and
-// returns nil and the number of its changes. So a watch can pause or end in between, and the next one goes on from there.
+// extend returns a tree that covers at least v's changes. If the cache is not that far along, it adds the next run
+// instead and returns nil and the number of changes in the run. A watch can thus pause or abort between calls, and the
+// next watch continues where it left off.
 func (b *baseEntries) extend(v *ReadView) (tree *entries, added int) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -167,21 +168,22 @@ func (b *baseEntries) extend(v *ReadView) (tree *entries, added int) {
 	return nil, len(changes)
 }
 
-// partChanges is how many changes of a large revision are unpacked together.
+// partChanges is the number of changes unpacked at a time from a large revision.
 const partChanges = 1024
 
-// part is the unit in which the changes of a run are unpacked: whole revisions, or a piece of one large revision.
+// part is the unit in which a run's changes are unpacked. It contains either whole revisions or one piece of a large
+// revision.
 type part struct {
 	run            *Run
 	changes        []change
 	isPiece        bool
-	minKey, maxKey string // the bounds of a piece's keys, by which most watchers can skip it
+	minKey, maxKey string // key bounds of a piece, which let most watchers skip it
 
 	mu       sync.Mutex // guards unpacked
 	unpacked weak.Pointer[Changes]
 }
 
-// split returns the parts of a run. Only the last revision of a run can be large, because a long tail becomes a run
+// split returns the run's parts. Only a run's last revision can be large, because a long tail is sealed into a run
 // before the next revision is added.
 func (r *Run) split() []*part {
 	r.once.Do(func() {
@@ -205,8 +207,8 @@ func (r *Run) split() []*part {
 	return r.parts
 }
 
-// ChangedKeys yields inclusive ranges that cover all keys that the run changed after revision at. Each range is a
-// single key, except for a large revision, which is summarized by the bounds of its pieces.
+// ChangedKeys yields inclusive ranges covering every key that the run changed after revision at. Each range is a single
+// key, except that a large revision is summarized by the bounds of its pieces.
 func (r *Run) ChangedKeys(at kv.Revision) iter.Seq2[string, string] {
 	return func(yield func(first, last string) bool) {
 		for _, p := range r.split() {
@@ -225,7 +227,7 @@ func (r *Run) ChangedKeys(at kv.Revision) iter.Seq2[string, string] {
 	}
 }
 
-// priorEntries returns the run's cache of that name, and builds it if no watcher holds it.
+// priorEntries returns the run's priorEntries cache, rebuilding it if no watcher has retained it.
 func (r *Run) priorEntries() *priorEntries {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -243,8 +245,8 @@ func (r *Run) priorEntries() *priorEntries {
 	return &all
 }
 
-// priorEntries has, for each revision and key of a run, the entry before that revision. One transaction can change a
-// key several times, and watchers want the entry from before the whole transaction.
+// priorEntries maps each revision and key in a run to the entry that preceded that revision. A transaction can modify a
+// key several times, and watchers need the entry from before the entire transaction.
 type priorEntries map[changeKey]*packed
 
 type changeKey struct {
@@ -254,8 +256,8 @@ type changeKey struct {
 
 func (p *part) last() kv.Revision { return p.changes[len(p.changes)-1].revision() }
 
-// countIn returns how many changes of a piece are in a range, without unpacking them. The result is meaningless
-// once the meter has stopped.
+// countIn returns the number of a piece's changes that fall within a range, without unpacking them. The result is
+// undefined if the meter has stopped.
 func (p *part) countIn(key, end string, meter *Meter) (n int) {
 	switch {
 	case !meter.Pace(1):
@@ -274,7 +276,7 @@ func (p *part) countIn(key, end string, meter *Meter) (n int) {
 	return n
 }
 
-// unpack returns the changes as events. It reuses an earlier result as long as any watcher holds that.
+// unpack returns the part's changes as events. It reuses an earlier result while any watcher retains it.
 func (p *part) unpack() *Changes {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -293,7 +295,7 @@ func (p *part) unpack() *Changes {
 			unpacked.events = append(unpacked.events, eventOf(after[begin:i:i], before[begin:i:i]))
 			begin = i
 		}
-		if before[i] != nil && before[i].Mod == after[i].Mod { // the transaction has changed this key before
+		if before[i] != nil && before[i].Mod == after[i].Mod { // already modified by this transaction
 			if unpacked.prior == nil {
 				unpacked.prior = p.run.priorEntries()
 			}
@@ -309,15 +311,15 @@ func eventOf(after, before []*kv.Entry) kv.Event {
 	return kv.Event{Revision: after[0].Mod, Entries: after, Before: before}
 }
 
-// Changes is the unpacked form of a part of the history. It is immutable. Watchers share it for as long as one of
-// them holds a pointer to it.
+// Changes is the immutable, unpacked form of a part of the history. Watchers share it for as long as any of them holds
+// a reference.
 type Changes struct {
-	keys   []string // the changed keys, sorted; they show most watchers of a busy map that no event concerns them
+	keys   []string // sorted changed keys; lets most watchers of a busy map skip the events
 	events []kv.Event
-	prior  *priorEntries // held only to keep the run's cache alive for the next part
+	prior  *priorEntries // retained only to keep the run's cache alive for the next part
 }
 
-// eventsFor returns the events after revision at, reduced to what the watch asks for.
+// eventsFor returns the events after revision at, filtered for w.
 func (c *Changes) eventsFor(w *kv.WatchRequest, at kv.Revision) (events []kv.Event) {
 	if !touches(c.keys, w.Key, w.End) {
 		return nil
@@ -337,11 +339,11 @@ func (c *Changes) eventsFor(w *kv.WatchRequest, at kv.Revision) (events []kv.Eve
 	return events
 }
 
-// filterEvent returns an event with only the changes of a range.
+// filterEvent returns e restricted to the changes within a range.
 func filterEvent(e kv.Event, key, end string) kv.Event {
 	outside := func(e *kv.Entry) bool { return !kv.Covers(key, end, e.Key) }
 	if !slices.ContainsFunc(e.Entries, outside) {
-		return e // no copy is needed, because events are immutable
+		return e // events are immutable, so no copy is needed
 	}
 	filtered := kv.Event{Revision: e.Revision}
 	for i, entry := range e.Entries {
@@ -356,7 +358,7 @@ func filterEvent(e kv.Event, key, end string) kv.Event {
 	return filtered
 }
 
-// touches reports whether one of the sorted keys is in the range from key up to end.
+// touches reports whether any of the sorted keys is in the range [key, end).
 func touches(keys []string, key, end string) bool {
 	i, _ := slices.BinarySearch(keys, key)
 	return i < len(keys) && kv.Covers(key, end, keys[i])
