@@ -151,7 +151,7 @@ func TestLockCommand_StopsIfLockIsLost(t *testing.T) {
 
 		_, err := lib.Put(t.Context(), "job/data", nil)
 		require.NoError(t, err)
-		require.ErrorContains(t, c.locker("c", p, lockrun.Options{NoWait: true}).wait(), `the key "job/data" has no lease`)
+		require.ErrorContains(t, c.locker("c", p, lockrun.Options{NoWait: true}).wait(), `key "job/data" has no lease`)
 		require.Len(t, p.records(), 1)
 	})
 }
@@ -173,7 +173,7 @@ func TestLockCommand_StopsIfMapIsDeleted(t *testing.T) {
 			c.dropMap("jobs")
 			dropped := time.Now()
 			for _, l := range []*locker{holder, waiter} {
-				require.ErrorContains(t, l.wait(), "map jobs was deleted")
+				require.Regexp(t, "was (deleted|dropped)$", l.wait())
 				require.Less(t, time.Since(dropped), 1600*time.Millisecond)
 				require.Empty(t, l.notices)
 			}

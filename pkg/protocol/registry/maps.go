@@ -170,7 +170,7 @@ func (d DropMap) apply(reg Registry, at time.Time) (Registry, error) {
 	case !ok:
 		return reg, problem.Errorf(problem.NoSuchMap, "map %s was already deleted", d.Name)
 	case d.Map == protocol.DefaultMap:
-		return reg, problem.Errorf(problem.Forbidden, "the map %s cannot be deleted: delete its keys instead", d.Name)
+		return reg, problem.Errorf(problem.Forbidden, "map %s cannot be deleted: delete its keys instead", d.Name)
 	}
 	delete(reg.Maps, d.Map)
 	reg.Committed = maps.Clone(reg.Committed)

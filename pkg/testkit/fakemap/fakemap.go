@@ -306,7 +306,7 @@ func (m *Map) Watch(_ context.Context, w *kv.WatchRequest) (kv.Watcher, error) {
 	}
 	view, _ := m.State()
 	if now := view.Revision(); w.After > now {
-		return nil, problem.Errorf(problem.FutureRevision, "revision %s is still to come: the map is at %s", w.After, now)
+		return nil, problem.Errorf(problem.FutureRevision, "revision %s is in the future: the map is at %s", w.After, now)
 	}
 	seen, err := view.Metered(nil).Resume(w, max(w.After, kv.Empty))
 	if err != nil {
