@@ -152,7 +152,7 @@ func TestRebuild_ForcedFromLaggingNode(t *testing.T) {
 				require.Equal(t, problem.NotFound, c.http.get(monitorAddress, "lost").code())
 				put("after", "1")
 				a := c.http.send(http.MethodGet, address(second)+"/v1/kv/kept", "", wire.HeaderConsistency, wire.Session, wire.HeaderRevision, lost)
-				require.Equal(t, "1", string(a.body), "later revisions are above those that were lost")
+				require.Equal(t, "1", string(a.body), "new revisions must exceed the lost ones")
 				if !test.there {
 					c.start(first)
 				}

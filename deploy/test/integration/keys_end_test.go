@@ -12,13 +12,13 @@ import (
 	"understudy.example/pkg/understudy"
 )
 
-// waitForLeaseClock waits until the nodes have the level at which they record their lease clock.
+// waitForLeaseClock waits until the nodes reach the feature level that enables lease checkpoints.
 func (c *cluster) waitForLeaseClock() {
 	c.eventually("level 1", func() bool { return c.http.cluster().FeatureLevel > 0 })
-	time.Sleep(time.Second) // The nodes learn of it with their next heartbeat.
+	time.Sleep(time.Second) // The nodes learn the level on their next heartbeat.
 }
 
-// The primary changes more often than the time of a key, and the key ends nevertheless.
+// A key expires even if the primary changes more often than its TTL.
 func TestTTL_ExpiresDespiteSwitchovers(t *testing.T) {
 	t.Parallel()
 	withCluster(t, clusterOptions{nodes: 2}, func(t *testing.T, c *cluster) {
@@ -27,7 +27,7 @@ func TestTTL_ExpiresDespiteSwitchovers(t *testing.T) {
 		defer lib.Close()
 		_, err := lib.Put(t.Context(), "login", nil, understudy.TTL(4*time.Second))
 		require.NoError(t, err)
-		// It counts from the first switchover, and has the margin of 2 s.
+		// The TTL counts from the first switchover, plus the 2 s margin.
 		for _, want := range []error{nil, nil, nil, understudy.ErrNotFound} {
 			c.switchover()
 			c.waitReplicas()
@@ -38,7 +38,7 @@ func TestTTL_ExpiresDespiteSwitchovers(t *testing.T) {
 	})
 }
 
-// The answer to a write is late, because the write has waited for a failover. Its key goes on like any other.
+// The write's response is delayed by a failover. The key's TTL must still run like any other.
 func TestTTL_ExpiresIfWrittenDuringFailover(t *testing.T) {
 	t.Parallel()
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
@@ -69,7 +69,7 @@ func TestTTL_ExpiresIfWrittenDuringFailover(t *testing.T) {
 	})
 }
 
-// A follower has the records of the lease clock, but has missed a renewal. The lease runs its full time there.
+// An asynchronous standby has the lease checkpoints but missed a renewal, so the lease must get its full TTL there.
 func TestLease_GetsFullTTLAfterForcedFailover(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()

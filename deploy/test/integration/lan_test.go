@@ -15,33 +15,33 @@ import (
 const (
 	virtualIP = "10.0.0.100"
 	virtualAt = virtualIP + ":8081"
-	// virtualPort stands for the virtual address at each host, since the network has only names.
+	// virtualPort represents the VIP on each host, because the simulated network has only host names.
 	virtualPort = ":9081"
 )
 
-// lan is what the kernels of all machines know of the virtual address.
+// lan simulates the VIP state in the kernels of all machines.
 type lan struct {
 	net *memnet.Net
 
-	mu         sync.Mutex // guards the fields below, and those of each kernel
+	mu         sync.Mutex // guards the fields below and those of each kernel
 	kernels    map[string]*kernel
-	cache      string // the host that the client's kernel sends to
-	latest     string // the host that took the address last
+	cache      string // the client's ARP cache entry
+	latest     string // host that most recently acquired the VIP
 	taken      time.Time
-	overlap    time.Duration // the longest time for which two hosts were to have it
+	overlap    time.Duration // longest scheduled overlap between two holders
 	probes     int
-	conflict   bool     // another machine has the address
-	violations []string // what must never happen
+	conflict   bool     // an unrelated machine uses the address
+	violations []string // invariant violations
 }
 
-// kernel is the virtual address at one host. It outlives the processes there.
+// kernel is one host's VIP state, which outlives its processes.
 type kernel struct {
 	expires time.Time
 	admits  bool
 	fault   addressFault
 }
 
-// addressFault is what keeps a host from using the virtual address, or from reaching it.
+// addressFault is a fault that prevents a host from using or reaching the VIP.
 type addressFault string
 
 const (
@@ -51,13 +51,13 @@ const (
 	filtered     addressFault = "a firewall drops all packets to the address"
 )
 
-// isCut reports whether a host exchanges no packets that have the address. The caller holds l.mu.
+// isCut reports whether host can neither send nor receive VIP traffic. The caller must hold l.mu.
 func (l *lan) isCut(host string) bool {
 	k := l.kernels[host]
 	return k != nil && (k.fault == noCarrier || k.fault == filtered)
 }
 
-// holders returns the hosts that have the address.
+// holders returns the hosts that hold the VIP.
 func (l *lan) holders() (hosts []string) {
 	l.with(func() {
 		for host := range l.kernels {
@@ -73,7 +73,7 @@ func (l *lan) has(host string) bool {
 	return l.kernels[host] != nil && time.Now().Before(l.kernels[host].expires)
 }
 
-// isReplaced returns true if another host has taken the address, and a message of it could be here.
+// isReplaced reports whether another host acquired the VIP long enough ago for host to have been notified.
 func (l *lan) isReplaced(host string) (is bool) {
 	l.with(func() { is = l.latest != host && time.Since(l.taken) > 10*time.Millisecond })
 	return is
@@ -85,8 +85,8 @@ func (l *lan) with(fn func()) {
 	fn()
 }
 
-// dial connects to the virtual address as a kernel does: it tries again each second. at is the host
-// that it believes to have the address; "": the one that has announced it last.
+// dial connects to the VIP, retrying every second like a kernel. at is the host that the client believes holds the VIP;
+// if it is empty, the most recent announcer is used.
 func (l *lan) dial(ctx context.Context, at string) (net.Conn, error) {
 	return l.dialFrom(ctx, clientHost, at)
 }
@@ -115,7 +115,7 @@ func (l *lan) dialFrom(ctx context.Context, from, at string) (net.Conn, error) {
 	}
 }
 
-// virtualConn is either end of a connection to the virtual address at a host.
+// virtualConn is either end of a connection to the VIP on a host.
 type virtualConn struct {
 	net.Conn
 	lan  *lan
@@ -124,7 +124,7 @@ type virtualConn struct {
 
 func (virtualConn) LocalAddr() net.Addr { return memnet.Addr(virtualAt) }
 
-// Write fails if the address is gone. A real connection would hang, or be reset by the next holder.
+// Write fails if the host no longer holds the VIP. A real connection would hang or be reset by the next holder.
 func (c virtualConn) Write(b []byte) (int, error) {
 	has := false
 	c.lan.with(func() { has = c.lan.has(c.host) })
@@ -134,14 +134,14 @@ func (c virtualConn) Write(b []byte) (int, error) {
 	return c.Conn.Write(b)
 }
 
-// machine is the kernel of a host for one process. It implements [appnode.Machine].
+// machine implements [appnode.Machine] for one process on top of its host's kernel.
 type machine struct {
 	net.Listener
 	lan  *lan
 	host *memnet.Host
 }
 
-// do changes the kernel, unless the process was killed.
+// do applies fn to the kernel, unless the process has been killed.
 func (m *machine) do(fn func(k *kernel, name string)) error {
 	alive, err := m.host.Listen(context.Background(), m.host.Name()+":0")
 	if err != nil {
@@ -166,7 +166,7 @@ func (m *machine) Accept() (net.Conn, error) {
 	return virtualConn{conn, m.lan, m.host.Name()}, err
 }
 
-// failsWith returns an error if the host has this fault.
+// failsWith returns an error if the host has the given fault.
 func (m *machine) failsWith(fault addressFault) (err error) {
 	m.lan.with(func() {
 		if k := m.lan.kernels[m.host.Name()]; k != nil && k.fault == fault {
@@ -222,7 +222,7 @@ func (m *machine) Announce() error {
 	return m.do(func(_ *kernel, name string) {
 		m.lan.cache = name
 		if name != m.lan.latest {
-			m.lan.violations = append(m.lan.violations, fmt.Sprintf("%s: %s announced the address after %s took it", time.Now(), name, m.lan.latest))
+			m.lan.violations = append(m.lan.violations, fmt.Sprintf("%s: %s announced the VIP after %s acquired it", time.Now(), name, m.lan.latest))
 		}
 	})
 }

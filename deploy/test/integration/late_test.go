@@ -8,8 +8,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// A monitor hangs when it gets orders. Their senders give up, and it wakes: none of the
-// orders is carried out.
+// A monitor freezes as admin requests arrive, and resumes after their senders have timed out. None of them may be
+// applied.
 func TestAdminRequest_DroppedAfterDeadline(t *testing.T) {
 	t.Parallel()
 	withCluster(t, clusterOptions{nodes: 2, monitors: 3}, func(t *testing.T, c *cluster) {

@@ -16,17 +16,16 @@ import (
 	"understudy.example/pkg/testkit/history"
 )
 
-// ledger remembers what became of every write of a test. Each write is of a key
-// of its own, so that the final state tells of each whether it was applied.
+// ledger records the outcome of every write in a test. Each write uses a unique key, so the final state shows whether
+// it was applied.
 type ledger struct {
 	t        *testing.T
 	mu       sync.Mutex
 	done     map[string]string       // acknowledged
-	rejected map[string]problem.Code // told that it was certainly not applied
+	rejected map[string]problem.Code // reported as definitely not applied
 	unknown  map[string]string
 	tried    int
-	// shared is the history of keys that many write and read; their values tell
-	// nothing of a single write.
+	// shared is the history of the keys with multiple writers, whose final values say nothing about individual writes.
 	shared *history.History
 }
 
@@ -34,7 +33,7 @@ func newLedger(t *testing.T) *ledger {
 	return &ledger{t: t, done: map[string]string{}, rejected: map[string]problem.Code{}, unknown: map[string]string{}, shared: history.New(nil)}
 }
 
-// note enters what became of a write.
+// note records the outcome of a write.
 func (l *ledger) note(key, value string, a response) problem.Code {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -50,14 +49,14 @@ func (l *ledger) note(key, value string, a response) problem.Code {
 	return code
 }
 
-// forgetRejection takes back that a key was refused: it was written later.
+// forgetRejection clears the rejection of a key that was later written successfully.
 func (l *ledger) forgetRejection(key string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	delete(l.rejected, key)
 }
 
-// check holds the ledger against a final state.
+// check verifies a final state against the ledger.
 func (l *ledger) check(state map[string]string) {
 	l.t.Helper()
 	l.mu.Lock()
@@ -71,56 +70,55 @@ func (l *ledger) check(state map[string]string) {
 	slices.Sort(lost)
 	require.Empty(l.t, lost, "%d of %d acknowledged writes are lost", len(lost), len(l.done))
 	for key, code := range l.rejected {
-		require.NotContains(l.t, state, key, "a write that was answered %s was applied", code)
+		require.NotContains(l.t, state, key, "a write rejected with %s was applied", code)
 	}
 	for key, value := range state {
 		if isUntracked(key) || l.done[key] == value || l.unknown[key] == value {
 			continue
 		}
-		require.Fail(l.t, "the state holds what nobody wrote", "%s=%s", key, value)
+		require.Fail(l.t, "the state contains a value that was never written", "%s=%s", key, value)
 	}
 	l.checkShared(state)
 }
 
-// isUntracked tells whether a key belongs to others than the ledger.
+// isUntracked reports whether key is checked by something other than the ledger.
 func isUntracked(key string) bool {
 	return slices.ContainsFunc([]string{sharedPrefix, strictPrefix, counterPrefix}, func(prefix string) bool { return strings.HasPrefix(key, prefix) })
 }
 
-// acknowledged returns how many writes have been so far.
+// acknowledged returns the number of acknowledged writes.
 func (l *ledger) acknowledged() int {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return len(l.done)
 }
 
-// total returns how many writes were tried.
+// total returns the number of attempted writes.
 func (l *ledger) total() int {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.tried
 }
 
-// put writes a key through an address and notes what became of it.
+// put writes a key through at and records the outcome.
 func (c *cluster) put(at, key, value string) problem.Code {
 	return c.ledger.note(key, value, c.http.put(at, key, value))
 }
 
-// mustPut writes a key through the monitor, and must succeed.
+// mustPut writes a key through c.via and asserts success.
 func (c *cluster) mustPut(key, value string) {
 	c.t.Helper()
 	require.Empty(c.t, c.put(c.via, key, value), key)
 }
 
-// load writes through the monitor, and reads back everywhere, until it is
-// stopped.
+// load writes through a monitor and reads back from every process until it is stopped.
 type load struct {
 	cancel context.CancelFunc
 	wait   sync.WaitGroup
 }
 
-// startLoad starts writers. Whatever is acknowledged to one, it then reads, at
-// the monitor and at each node in turn: whoever answers must know of it.
+// startLoad starts the writers. Each reads back its acknowledged writes from the monitor and the nodes in turn, and
+// every successful read must reflect the write.
 func (c *cluster) startLoad(name string, writers int) *load {
 	ctx, cancel := context.WithCancel(context.Background())
 	l := &load{cancel: cancel}
@@ -141,15 +139,15 @@ func (c *cluster) startLoad(name string, writers int) *load {
 			}
 		})
 	}
-	c.t.Cleanup(l.stop) // a test that has failed leaves nothing behind
+	c.t.Cleanup(l.stop) // avoid leaking goroutines if the test fails
 	return l
 }
 
-// readBack reads a key whose write was acknowledged. No answer is no harm.
+// readBack checks that a read reflects an acknowledged write. A failed read is not an error.
 func (c *cluster) readBack(at, key string) {
 	a := c.http.sendWithin(2*time.Second, http.MethodGet, at+"/v1/kv/"+key, "")
 	if a.err == nil && (a.status == http.StatusNotFound || (a.status == http.StatusOK && string(a.body) != "v")) {
-		c.logs.note(at + " answers an old state: " + key)
+		c.logs.note(at + " served a stale read: " + key)
 		c.t.Errorf("a stale read at %s: %s is %d", at, key, a.status)
 	}
 }
@@ -159,13 +157,14 @@ func (l *load) stop() {
 	l.wait.Wait()
 }
 
-// measurePause returns the longest time from the beginning of fn to its end in which no
-// write was acknowledged, with one tried each 5 ms, whatever becomes of those before it.
+// measurePause returns the longest interval without an acknowledged write while fn runs. It starts a write every 5 ms,
+// without waiting for earlier ones.
 func (c *cluster) measurePause(name string, fn func()) time.Duration {
 	return c.measurePauseWithInterval(5*time.Millisecond, name, fn)
 }
 
-// measurePauseWithInterval is pause with another time between two writes. A longer one can only add to the result.
+// measurePauseWithInterval is like measurePause with a custom write interval. A longer interval can only increase the
+// result.
 func (c *cluster) measurePauseWithInterval(interval time.Duration, name string, fn func()) time.Duration {
 	var mu sync.Mutex
 	last, longest := time.Now(), time.Duration(0)

@@ -19,8 +19,8 @@ import (
 	"understudy.example/pkg/webui"
 )
 
-// levels has the feature level that each process claims at its next start. No supported version knows only level 0, so
-// such a process reports no program. That keeps the cluster at level 0.
+// levels holds the feature level that each process reports on its next start. No supported version is limited to level
+// 0, so level 0 is simulated by reporting no version, which keeps the cluster at that level.
 type levels map[string]protocol.FeatureLevel
 
 func (l levels) program(name string) protocol.Program {
@@ -38,10 +38,10 @@ func (l levels) options() clusterOptions {
 	}
 }
 
-// levelTime is enough for an election, and for several rounds among the monitors.
+// levelTime is long enough for an election and several polling rounds among the monitors.
 const levelTime = 7 * time.Second
 
-// install ends a process, if it runs, and starts it with another level.
+// install stops a process if it is running and starts it at the given feature level.
 func (l levels) install(c *cluster, name string, level protocol.FeatureLevel) {
 	l[name] = level
 	c.stopProcess(name)
@@ -61,7 +61,7 @@ func (c *cluster) stopProcess(name string) {
 	}
 }
 
-// finishUpgrade gives the order to the leader, because the first monitor may be down.
+// finishUpgrade sends the request to the leader, because the first monitor may be down.
 func (c *cluster) finishUpgrade() response {
 	return c.http.send(http.MethodPost, monitorAt(c.leader())+wire.PathFinishUpgrade, "")
 }
@@ -85,8 +85,8 @@ func TestFeatureLevel_WaitsForAllProcesses(t *testing.T) {
 				for name, p := range c.http.cluster().Programs {
 					require.Equal(t, l.program(name), p)
 				}
-				l.install(c, "m2", 1) // going back is still possible
-				c.stopProcess(last)   // a process that is down counts, too
+				l.install(c, "m2", 1) // a downgrade is still possible
+				c.stopProcess(last)   // stopped processes also count
 				time.Sleep(levelTime)
 				require.Zero(t, c.http.cluster().FeatureLevel)
 				const older = "feature level 1 is inactive until all monitors and nodes support it: run the newer version on "
@@ -178,7 +178,7 @@ func TestFeatureLevel_RisesAcrossLeaderChanges(t *testing.T) {
 	withCluster(t, o, func(t *testing.T, c *cluster) {
 		began := time.Now()
 		l.install(c, "app2", 1)
-		for c.http.cluster().FeatureLevel == 0 { // No leader stays for as long as the delay.
+		for c.http.cluster().FeatureLevel == 0 { // Replace each leader before the delay elapses.
 			require.Less(t, time.Since(began), 3*delay)
 			l.install(c, c.leader(), 1)
 		}
@@ -186,7 +186,7 @@ func TestFeatureLevel_RisesAcrossLeaderChanges(t *testing.T) {
 	})
 }
 
-// The nodes restart while the registry is lost, so only their disks have the level.
+// The nodes restart while the registry is lost, so the level survives only on their disks.
 func TestFeatureLevel_SurvivesRebuild(t *testing.T) {
 	t.Parallel()
 	try := variants(t)
@@ -196,7 +196,7 @@ func TestFeatureLevel_SurvivesRebuild(t *testing.T) {
 			o := l.options()
 			o.monitors = 1
 			withCluster(t, o, func(t *testing.T, c *cluster) {
-				require.Equal(t, level, c.http.cluster().FeatureLevel, "a new cluster does not wait")
+				require.Equal(t, level, c.http.cluster().FeatureLevel, "a new cluster should activate its level immediately")
 				l.install(c, "app2", 1)
 				c.crashMonitor()
 				for _, name := range c.names() {

@@ -14,13 +14,13 @@ import (
 	"understudy.example/pkg/understudy"
 )
 
-// libraryHost is where the application runs that uses the client library.
+// libraryHost is the host of the application that uses the client library.
 const libraryHost = "application"
 
-// counterPrefix begins the keys that are counted up with the library.
+// counterPrefix is the prefix of the keys incremented through the library.
 const counterPrefix = "counter/"
 
-// library opens a client of the cluster.
+// library opens a library client for the cluster.
 func (c *cluster) library() *understudy.Client {
 	lib, err := understudy.Open(understudy.Options{
 		Monitors: []string{monitorAddress}, Dial: c.net.Host(libraryHost).Dial, SecretFile: c.encryption(libraryHost).SecretFile,
@@ -30,8 +30,7 @@ func (c *cluster) library() *understudy.Client {
 	return lib
 }
 
-// counters are keys, of which each is counted up by one goroutine, and what a
-// watch has seen of them.
+// counters increments keys, one goroutine per key, and tracks the values seen by a watch.
 type counters struct {
 	c      *cluster
 	lib    *understudy.Client
@@ -43,10 +42,10 @@ type counters struct {
 	last    map[string]int
 	seen    map[string]int
 	errs    []error
-	longest time.Duration // the longest that one call took
+	longest time.Duration // slowest call
 }
 
-// startCounters starts n counters and a watch of them.
+// startCounters starts n counters and a watch on them.
 func (c *cluster) startCounters(lib *understudy.Client, n int) *counters {
 	k := &counters{c: c, lib: lib, last: map[string]int{}, seen: map[string]int{}}
 	k.ctx, k.cancel = context.WithCancel(context.Background())
@@ -57,8 +56,7 @@ func (c *cluster) startCounters(lib *understudy.Client, n int) *counters {
 	return k
 }
 
-// increment counts by compare and set: a write that was applied twice, or not at all,
-// breaks the chain of revisions.
+// increment counts using compare-and-swap, so a duplicated or lost write breaks the chain of revisions.
 func (c *counters) increment(key string) {
 	at := understudy.Revision(0)
 	for n := 1; c.ctx.Err() == nil; n++ {
@@ -81,7 +79,7 @@ func (c *counters) increment(key string) {
 	}
 }
 
-// watch checks that each counter goes up by one.
+// watch checks that each counter increases in steps of one.
 func (c *counters) watch() {
 	for event, err := range c.lib.Watch(c.ctx, counterPrefix) {
 		if err != nil {
@@ -115,10 +113,10 @@ func (c *counters) fail(err error) {
 	c.errs = append(c.errs, err)
 }
 
-// stop ends the counting, and checks it against the map.
+// stop stops the counters and checks them against the map.
 func (c *counters) stop() {
 	c.c.t.Helper()
-	time.Sleep(time.Second) // the watch sees the last ones
+	time.Sleep(time.Second) // let the watch catch up
 	c.cancel()
 	c.work.Wait()
 	c.c.t.Logf("the longest call took %s", c.longest)
@@ -127,13 +125,13 @@ func (c *counters) stop() {
 	require.NoError(c.c.t, err)
 	for key, n := range c.last {
 		require.Equal(c.c.t, strconv.Itoa(n), state[key])
-		require.GreaterOrEqual(c.c.t, c.seen[key], n-1, "the newest may have come when the watch was over")
+		require.GreaterOrEqual(c.c.t, c.seen[key], n-1, "only the last write may be missing from the watch")
 		require.Greater(c.c.t, n, 100)
 	}
 }
 
-// An application that uses the library sees no error of any failover, has every
-// write applied once, and its watch misses and repeats nothing.
+// A library client sees no errors during failovers, each write is applied exactly once, and its watch neither misses
+// nor repeats events.
 func TestLibrary_SurvivesFailovers(t *testing.T) {
 	t.Parallel()
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
@@ -156,8 +154,7 @@ func TestLibrary_SurvivesFailovers(t *testing.T) {
 	})
 }
 
-// The monitor's absence alone stops nothing for an application that reaches the
-// nodes.
+// A monitor outage alone does not affect an application that can reach the nodes.
 func TestLibrary_WorksWithoutMonitor(t *testing.T) {
 	t.Parallel()
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
@@ -177,8 +174,7 @@ func TestLibrary_WorksWithoutMonitor(t *testing.T) {
 	})
 }
 
-// An application whose machine does not reach the nodes gets through by the
-// monitor, and directly again once it can.
+// An application that cannot reach the nodes falls back to the monitor, and returns to the direct route once it can.
 func TestLibrary_FallsBackToMonitor(t *testing.T) {
 	t.Parallel()
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
@@ -203,7 +199,7 @@ func TestLibrary_FallsBackToMonitor(t *testing.T) {
 	})
 }
 
-// Without a monitor, a client that starts now finds the primary through any node.
+// A new client can discover the primary through any node, even with no monitor running.
 func TestLibrary_DiscoversPrimaryThroughNode(t *testing.T) {
 	t.Parallel()
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
@@ -224,7 +220,7 @@ func TestLibrary_DiscoversPrimaryThroughNode(t *testing.T) {
 				require.Equal(t, "1", string(e.Value))
 				_, err = lib.Map(t.Context(), "nope")
 				require.Error(t, err)
-				require.Equal(t, !without, errors.Is(err, understudy.ErrNoSuchMap), "only a monitor can tell: %v", err)
+				require.Equal(t, !without, errors.Is(err, understudy.ErrNoSuchMap), "only a monitor may deny that a map exists: %v", err)
 				lib.Close()
 			}
 		}

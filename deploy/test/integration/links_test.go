@@ -8,7 +8,7 @@ import (
 	"understudy.example/pkg/testkit/memnet"
 )
 
-// hosts returns all hosts of the network, where the processes are now.
+// hosts returns the current hosts of all processes, followed by the client host.
 func (c *cluster) hosts() []string {
 	all := slices.Collect(maps.Keys(c.extraNodes))
 	for _, name := range slices.Concat(c.names(), c.monitorNames()) {
@@ -18,7 +18,7 @@ func (c *cluster) hosts() []string {
 	return append(all, clientHost)
 }
 
-// links makes every link between two hosts like l.
+// links applies l to every pair of hosts.
 func (c *cluster) links(l memnet.Link) {
 	for _, a := range c.hosts() {
 		for _, b := range c.hosts() {
@@ -29,7 +29,7 @@ func (c *cluster) links(l memnet.Link) {
 	}
 }
 
-// lanLinks makes the network as quick as a local one, except for a follower.
+// lanLinks gives all links LAN latency, except those of the asynchronous standby.
 func (c *cluster) lanLinks() {
 	c.links(memnet.Link{Delay: 150 * time.Microsecond, Jitter: 100 * time.Microsecond})
 	if c.nodes[far] != nil {
@@ -39,7 +39,7 @@ func (c *cluster) lanLinks() {
 	}
 }
 
-// revive makes sure that a node runs and is on the network.
+// revive unfreezes a node and starts it if it is not running.
 func (c *cluster) revive(name string) {
 	c.unfreeze(name)
 	if !c.nodes[name].running() {
@@ -47,7 +47,7 @@ func (c *cluster) revive(name string) {
 	}
 }
 
-// slowLinks makes every link so slow that the steps of a failover are apart.
+// slowLinks adds enough latency to separate the steps of a failover in time.
 func (c *cluster) slowLinks() {
 	c.links(memnet.Link{Delay: 8 * time.Millisecond, Jitter: 4 * time.Millisecond})
 }

@@ -12,7 +12,7 @@ import (
 	"understudy.example/pkg/understudy"
 )
 
-// lockAt waits for the lock "job" with a client on a host of its own. The caller closes the client.
+// lockAt acquires the lock "job" with a new client on host. The caller must close the client.
 func (c *cluster) lockAt(host string) (*understudy.Client, *understudy.Lock) {
 	lib, err := understudy.Open(understudy.Options{
 		Monitors: c.monitorAddresses(), Dial: c.net.Host(host).Dial, SecretFile: c.encryption(host).SecretFile,
@@ -26,7 +26,7 @@ func (c *cluster) lockAt(host string) (*understudy.Client, *understudy.Lock) {
 	return lib, lock
 }
 
-// The holder on host "a" renews every 0.5 s. Each fault begins 0.25 s after a renewal.
+// The holder on host "a" renews every 0.5 s. Each fault starts 0.25 s after a renewal.
 func TestLockContext_DoneBeforeNextHolderStarts(t *testing.T) {
 	t.Parallel()
 	const ms = time.Millisecond
@@ -37,32 +37,32 @@ func TestLockContext_DoneBeforeNextHolderStarts(t *testing.T) {
 	}
 	for name, tc := range map[string]struct {
 		fault    func(c *cluster, primary, standby string)
-		lastSent time.Duration // of the last renewal that succeeds, since the one before the fault
-		short    bool          // it belongs to the short size too
+		lastSent time.Duration // send time of the last successful renewal, relative to the one before the fault
+		short    bool          // also run at the short size
 	}{
-		"a late answer, then a cut": {func(c *cluster, _, _ string) {
+		"late response, then partition": {func(c *cluster, _, _ string) {
 			responses(c, memnet.Link{Delay: 400 * ms})
 			time.Sleep(700 * ms)
 			c.cutFromCluster("a")
 		}, 500 * ms, true},
-		"cut off with the old primary": {func(c *cluster, primary, standby string) {
+		"partitioned with the old primary": {func(c *cluster, primary, standby string) {
 			for _, other := range []string{standby, monitorName} {
 				c.net.CutBoth("a", other)
 				c.net.CutBoth(primary, other)
 			}
 			c.net.CutBoth(primary, "b")
 		}, 0, false},
-		"all answers are late": {fault: func(c *cluster, _, _ string) { responses(c, memnet.Link{Delay: 20 * time.Second}) }},
-		"frozen":               {fault: func(c *cluster, _, _ string) { c.net.Freeze("a") }},
-		"cut, and the primary loses power": {fault: func(c *cluster, primary, _ string) {
+		"all responses are late": {fault: func(c *cluster, _, _ string) { responses(c, memnet.Link{Delay: 20 * time.Second}) }},
+		"frozen":                 {fault: func(c *cluster, _, _ string) { c.net.Freeze("a") }},
+		"partition and primary power loss": {fault: func(c *cluster, primary, _ string) {
 			c.cutFromCluster("a")
 			c.powerOff(primary)
 		}},
-		"cut, and a switchover": {fault: func(c *cluster, _, _ string) {
+		"partition and switchover": {fault: func(c *cluster, _, _ string) {
 			c.cutFromCluster("a")
 			c.switchover()
 		}},
-		"cut from the standby, and the primary freezes": {fault: func(c *cluster, primary, standby string) {
+		"partition from standby and frozen primary": {fault: func(c *cluster, primary, standby string) {
 			c.net.CutBoth("a", standby)
 			c.net.CutBoth("a", monitorName)
 			c.freeze(primary)
@@ -103,7 +103,7 @@ func TestLockContext_DoneBeforeNextHolderStarts(t *testing.T) {
 	}
 }
 
-// The backup has the holder's key, so the restored map has it too. It must not count as that holder's lock.
+// The backup contains the holder's key, so the restored map does too. The holder must still lose the lock.
 func TestLock_LostAfterRestore(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()

@@ -20,10 +20,10 @@ import (
 	"understudy.example/pkg/understudy"
 )
 
-// locker is understudy lock on a host of its own.
+// locker runs "understudy lock" on a dedicated host.
 type locker struct {
 	*process
-	code    int // set before the process has ended
+	code    int // set before the process exits
 	notices chan string
 }
 
@@ -62,11 +62,11 @@ func (l *locker) wait() error {
 }
 
 func (c *cluster) waitRuns(p *fakeCommands, n int) []runRecord {
-	c.eventually(fmt.Sprint("run ", n, " begins"), func() bool { return len(p.records()) >= n })
+	c.eventually(fmt.Sprint("run ", n, " starts"), func() bool { return len(p.records()) >= n })
 	return p.records()
 }
 
-// The users have a right for one map only. A failover disturbs neither the holder nor the queue.
+// The users have permissions on only one map. A failover affects neither the holder nor the queue.
 func TestLockCommand_RunsInQueueOrder(t *testing.T) {
 	t.Parallel()
 	withCluster(t, clusterOptions{nodes: 2, secret: true}, func(t *testing.T, c *cluster) {
@@ -87,8 +87,8 @@ func TestLockCommand_RunsInQueueOrder(t *testing.T) {
 		third := c.lockerAs(ann, "jobs", "d", p, o)
 		require.Contains(t, <-third.notices, `"c" is ahead`)
 		require.ErrorContains(t, leaving.stop(), "interrupted")
-		require.NoError(t, c.locker("e", commandsTaking(0, 0), lockrun.Options{NoWait: true}).wait(), "another map has other locks")
-		first.cancel() // its program goes on
+		require.NoError(t, c.locker("e", commandsTaking(0, 0), lockrun.Options{NoWait: true}).wait(), "locks are scoped to a map")
+		first.cancel() // its command keeps running
 		c.powerOff(jobs.Primary)
 		for i, l := range []*locker{first, second, third} {
 			require.NoError(t, l.wait())
@@ -107,8 +107,9 @@ func TestLockCommand_PartitionedHolderExitsFirst(t *testing.T) {
 	t.Parallel()
 	for name, fault := range map[string]func(*cluster){
 		"cut": func(c *cluster) { c.cutFromCluster("a") },
-		// Renewals arrive and are answered, but so late that counting from the answers would keep the program.
-		"late answers": func(c *cluster) {
+		// Renewals succeed, but the responses are so late that measuring the TTL from their arrival would keep the
+		// command running.
+		"late responses": func(c *cluster) {
 			for _, from := range c.hosts() {
 				c.net.SetLink(from, "a", memnet.Link{Delay: 4 * time.Second})
 			}
@@ -156,11 +157,11 @@ func TestLockCommand_StopsIfLockIsLost(t *testing.T) {
 	})
 }
 
-// A new map of that name has new locks at once.
+// The locks of a recreated map are available immediately, so the holder must stop.
 func TestLockCommand_StopsIfMapIsDeleted(t *testing.T) {
 	t.Parallel()
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
-		for _, informed := range []bool{true, false} { // by a monitor, or else by a node
+		for _, informed := range []bool{true, false} { // notified by a monitor or by a node
 			c.createMap("jobs")
 			o, p := lockrun.Options{}, commandsTaking(time.Hour, 0)
 			holder := c.lockerIn("jobs", "a", p, o)
@@ -181,7 +182,7 @@ func TestLockCommand_StopsIfMapIsDeleted(t *testing.T) {
 	})
 }
 
-// Its renewals succeed, so its lease would keep it at the head of the queue for ever.
+// The slow contender's renewals succeed, so its lease would keep it at the head of the queue forever.
 func TestLockCommand_SlowContenderLeavesQueue(t *testing.T) {
 	t.Parallel()
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
@@ -203,7 +204,7 @@ func TestLockCommand_SlowContenderLeavesQueue(t *testing.T) {
 	})
 }
 
-// Two machines start the same job, the second one later.
+// Two machines start the same job at slightly different times.
 func TestLockCommand_HoldOutlastsCommandAndMachine(t *testing.T) {
 	t.Parallel()
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
@@ -217,7 +218,7 @@ func TestLockCommand_HoldOutlastsCommandAndMachine(t *testing.T) {
 				c.cutFromCluster("a")
 			}
 			require.NoError(t, first.wait())
-			require.Less(t, time.Since(began), 4*time.Second, "it does not wait for the end of the hold")
+			require.Less(t, time.Since(began), 4*time.Second, "the command should return before --hold elapses")
 			time.Sleep(time.Until(began.Add(cron.Hold - 200*time.Millisecond)))
 			require.ErrorContains(t, c.locker("b", p, cron).wait(), `"a, with --hold 12s" is ahead`)
 			require.NoError(t, c.locker("b", p, lockrun.Options{}).wait())
@@ -226,7 +227,7 @@ func TestLockCommand_HoldOutlastsCommandAndMachine(t *testing.T) {
 	})
 }
 
-// Only a lock that another contender has is a reason to skip the command.
+// The command is skipped only if another contender holds the lock.
 func TestLockCommand_SkipAndWait(t *testing.T) {
 	t.Parallel()
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
@@ -257,7 +258,7 @@ func TestLockCommand_SkipAndWait(t *testing.T) {
 	})
 }
 
-// Contenders come and go while nodes fail, and while they are cut off themselves.
+// Contenders come and go while nodes fail and the contenders themselves are partitioned.
 func TestLockCommand_RunsNeverOverlap(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()

@@ -16,7 +16,7 @@ import (
 	"understudy.example/pkg/understudy"
 )
 
-// lock is a key that several clients want, and who has it, as they know it.
+// lock tracks which of several competing clients believes that it holds a key.
 type lock struct {
 	lib *understudy.Client
 
@@ -27,14 +27,14 @@ type lock struct {
 	errs   []error
 }
 
-// hold notes that a client has the lock for a time from now on.
+// hold records that client holds the lock for the next ttl.
 func (l *lock) hold(client int, ttl time.Duration) { l.holdUntil(client, time.Now().Add(ttl)) }
 
 func (l *lock) holdUntil(client int, until time.Time) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if now := time.Now(); l.holder != client && now.Before(l.until) {
-		l.errs = append(l.errs, fmt.Errorf("client %d has the lock, and client %d has it for another %s", client, l.holder, l.until.Sub(now)))
+		l.errs = append(l.errs, fmt.Errorf("client %d acquired the lock while client %d holds it for another %s", client, l.holder, l.until.Sub(now)))
 	}
 	if l.holder != client {
 		l.taken++
@@ -42,8 +42,8 @@ func (l *lock) holdUntil(client int, until time.Time) {
 	l.holder, l.until = client, until
 }
 
-// contendWithLease takes the lock with a lease, sometimes shortly before its end, and lets it end, again and
-// again. As etcd's Go client, it notices up to a second late that the time is over.
+// contendWithLease repeatedly acquires the lock with a lease, sometimes just before the lease expires, and lets it
+// expire. Like etcd's Go client, it detects expiry up to a second late.
 func (l *lock) contendWithLease(ctx context.Context, client int, rng *rand.Rand) {
 	for ctx.Err() == nil {
 		ttl := time.Duration(1+rng.IntN(4)) * time.Second
@@ -69,7 +69,7 @@ func (l *lock) contendWithLease(ctx context.Context, client int, rng *rand.Rand)
 	}
 }
 
-// contend takes the lock, renews it, and gives it back or lets it end, again and again.
+// contend repeatedly acquires the lock, renews it, and then releases it or lets it expire.
 func (l *lock) contend(ctx context.Context, client int, rng *rand.Rand) {
 	value := fmt.Appendf(nil, "client %d", client)
 	for ctx.Err() == nil {
@@ -89,15 +89,15 @@ func (l *lock) contend(ctx context.Context, client int, rng *rand.Rand) {
 		}
 		if err == nil && rng.IntN(2) == 0 {
 			l.mu.Lock()
-			l.until = time.Time{} // before the others learn of it
+			l.until = time.Time{} // before others can observe the release
 			l.mu.Unlock()
-			_ = l.lib.Delete(ctx, "lock", understudy.IfRevision(at)) // it may have ended
+			_ = l.lib.Delete(ctx, "lock", understudy.IfRevision(at)) // it may have expired
 		}
 	}
 }
 
-// Several clients take a lock in turn, while nodes fail. It never has two holders, and it does not
-// stay with one that has gone.
+// Several clients compete for a lock while nodes fail. The lock must never have two holders or remain with a departed
+// one.
 func TestLock_MutualExclusionUnderFaults(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
@@ -120,7 +120,7 @@ func TestLock_MutualExclusionUnderFaults(t *testing.T) {
 				time.Sleep(time.Duration(rng.Int64N(int64(5 * time.Second))))
 				c.heal()
 				c.waitReplicas()
-				time.Sleep(10 * time.Second) // a lock whose holder has gone ends
+				time.Sleep(10 * time.Second) // let an abandoned lock expire
 			}
 			cancel()
 			clients.Wait()

@@ -21,12 +21,12 @@ import (
 
 var (
 	warning = regexp.MustCompile(`Z (WRN|ERR) `)
-	// secretPattern matches long ids and fingerprints, and a field that is called so.
+	// secretPattern matches long IDs, fingerprints and fields with sensitive names.
 	secretPattern    = regexp.MustCompile(`\b[0-9a-f]{16,}\b|(secret|password|token|key)=`)
 	timestampPattern = regexp.MustCompile(`^\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d\.\d{3}Z [A-Z]{3} `)
 )
 
-// withLogs runs a scenario on a cluster that is not started yet. Its processes log to logs as real ones do.
+// withLogs runs scenario on a cluster that has not been started. Its processes write to logs in the production format.
 func withLogs(t *testing.T, o clusterOptions, scenario func(c *cluster, logs *logBuffer)) {
 	dir := t.TempDir()
 	synctest.Test(t, func(t *testing.T) {
@@ -42,7 +42,7 @@ func withLogs(t *testing.T, o clusterOptions, scenario func(c *cluster, logs *lo
 	})
 }
 
-// staggered starts or stops processes, one each second.
+// staggered starts or stops processes one second apart.
 func (c *cluster) staggered(names []string, ofMonitor, ofNode func(name string)) {
 	for _, name := range names {
 		if c.nodes[name] != nil {
@@ -71,7 +71,7 @@ func TestLog_NoWarningOnCleanStartAndStop(t *testing.T) {
 					if first == "nodes" {
 						slices.Reverse(order)
 					}
-					for _, runs := range []time.Duration{2 * daemon.FaultWarnDelay, time.Second} { // with empty disks, and with data
+					for _, runs := range []time.Duration{2 * daemon.FaultWarnDelay, time.Second} { // first with empty disks, then with data
 						c.staggered(order, c.startMonitorOf, c.start)
 						c.waitReplicas()
 						time.Sleep(runs)
@@ -110,11 +110,11 @@ func TestLog_WarnsIfProcessStaysDown(t *testing.T) {
 		warnings := strings.Join(logs.matching(warning), "")
 		require.Regexp(c.t, `WRN cluster is unhealthy summary=.*no failover is possible.*`+primary+` is down.*`+gone, warnings)
 		require.Regexp(c.t, `WRN heartbeat failed .*monitor=`+gone, warnings)
-		require.Len(c.t, logs.matching(warning), 2, "each once")
+		require.Len(c.t, logs.matching(warning), 2, "each warning should be logged once")
 
 		well := logs.count("cluster is healthy")
 		c.staggered([]string{primary, gone}, c.startMonitorOf, c.start)
-		c.eventually("the log has the end", func() bool { return logs.count("cluster is healthy") > well })
+		c.eventually("the recovery is logged", func() bool { return logs.count("cluster is healthy") > well })
 	})
 }
 
@@ -125,7 +125,7 @@ func TestLog_SummarizesFailoverInOneLine(t *testing.T) {
 		primary, standby := c.roles()
 		c.powerOff(primary)
 		var took int64
-		c.eventually("the history has the failover", func() bool {
+		c.eventually("the history records the failover", func() bool {
 			for _, e := range c.history() {
 				took = max(took, registry.DurationMS(e.TimelineMS))
 			}
@@ -138,11 +138,11 @@ func TestLog_SummarizesFailoverInOneLine(t *testing.T) {
 		require.Equal(c.t, 1, logs.count("WRN primary down, failing over"))
 
 		c.crash(standby)
-		c.eventually("an outage is an error at once", func() bool { return logs.count("ERR failover blocked") == 1 })
+		c.eventually("the outage is immediately logged as an error", func() bool { return logs.count("ERR failover blocked") == 1 })
 	})
 }
 
-// The monitor hears both nodes, and the cluster is well again before 10 s are over.
+// Both nodes keep sending heartbeats, and the cluster recovers within 10 s.
 func TestLog_WarnsOnBriefStandbyLoss(t *testing.T) {
 	t.Parallel()
 	withLogs(t, twoNodes(), func(c *cluster, logs *logBuffer) {
@@ -156,7 +156,7 @@ func TestLog_WarnsOnBriefStandbyLoss(t *testing.T) {
 	})
 }
 
-// A monitor that has never heard the primary takes its absence for a part of the cluster's start.
+// A monitor that has never heard from the primary initially assumes that the cluster is still starting.
 func TestLog_ReportsLastingOutageAsError(t *testing.T) {
 	t.Parallel()
 	withLogs(t, clusterOptions{nodes: 1}, func(c *cluster, logs *logBuffer) {

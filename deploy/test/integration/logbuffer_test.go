@@ -13,11 +13,11 @@ import (
 	"github.com/rs/zerolog"
 )
 
-// logBuffer collects what the daemons log, to be shown if the test fails.
+// logBuffer collects the daemons' logs so that they can be printed if the test fails.
 type logBuffer struct {
 	mu   sync.Mutex
 	text bytes.Buffer
-	last time.Time // of the newest line
+	last time.Time // time of the latest line
 }
 
 // Write implements io.Writer.
@@ -28,7 +28,7 @@ func (l *logBuffer) Write(b []byte) (int, error) {
 	return l.text.Write(b)
 }
 
-// idleTime returns how old the newest line is.
+// idleTime returns the age of the latest line.
 func (l *logBuffer) idleTime() time.Duration {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -38,16 +38,16 @@ func (l *logBuffer) idleTime() time.Duration {
 func (l *logBuffer) logger() zerolog.Logger {
 	out := zerolog.ConsoleWriter{Out: l, NoColor: true, TimeFormat: "04:05.000"}
 	return zerolog.New(out).Level(zerolog.InfoLevel).Hook(zerolog.HookFunc(func(e *zerolog.Event, _ zerolog.Level, _ string) {
-		e.Str(zerolog.TimestampFieldName, time.Now().Format(time.RFC3339Nano)) // finer than the logger's own
+		e.Str(zerolog.TimestampFieldName, time.Now().Format(time.RFC3339Nano)) // more precise than the default timestamp
 	}))
 }
 
-// note writes what the test does between what the daemons say.
+// note logs a test action among the daemons' lines.
 func (l *logBuffer) note(text string) {
-	_, _ = fmt.Fprintf(l, "%s ---- %s\n", time.Now().Format("04:05.000"), text) // it cannot fail
+	_, _ = fmt.Fprintf(l, "%s ---- %s\n", time.Now().Format("04:05.000"), text) // cannot fail
 }
 
-// count counts the lines that hold a text.
+// count returns the number of lines that contain text.
 func (l *logBuffer) count(text string) int {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -60,7 +60,7 @@ func (l *logBuffer) count(text string) int {
 	return n
 }
 
-// matching returns the lines that match.
+// matching returns the lines that match pattern.
 func (l *logBuffer) matching(pattern *regexp.Regexp) (lines []string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -76,6 +76,6 @@ func (l *logBuffer) printIfFailed(t *testing.T) {
 	if t.Failed() {
 		l.mu.Lock()
 		defer l.mu.Unlock()
-		_, _ = io.WriteString(t.Output(), l.text.String()) // it cannot fail
+		_, _ = io.WriteString(t.Output(), l.text.String()) // cannot fail
 	}
 }

@@ -20,8 +20,8 @@ import (
 	"understudy.example/pkg/understudy"
 )
 
-// A user's program counts and watches while its password and the cluster's secret are replaced. So does a
-// program with the secret. The failover at the end makes both connect anew, without their files.
+// Two clients, one with a password and one with the cluster secret, keep writing and watching while both credentials
+// are rotated. The final failovers force them to reconnect after their credential files have become unusable.
 func TestLibrary_ReloadsCredentialFiles(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
@@ -72,7 +72,7 @@ func TestLibrary_ReloadsCredentialFiles(t *testing.T) {
 			c.crash(primary)
 			time.Sleep(500 * time.Millisecond)
 			c.start(primary)
-			c.waitMaps("both copies are in sync", fullyReplicated)
+			c.waitMaps("both replicas are in sync", fullyReplicated)
 		}
 		for _, k := range counting {
 			k.stop()
@@ -80,7 +80,7 @@ func TestLibrary_ReloadsCredentialFiles(t *testing.T) {
 	})
 }
 
-// A watch outlasts outages, so it must not take the loss of its right for one.
+// A watch retries through outages, so it must not mistake a revoked permission for one.
 func TestLibrary_WatchFailsAfterRevocation(t *testing.T) {
 	t.Parallel()
 	withCluster(t, clusterOptions{nodes: 2, secret: true}, func(t *testing.T, c *cluster) {
@@ -91,7 +91,7 @@ func TestLibrary_WatchFailsAfterRevocation(t *testing.T) {
 			cause func(path string)
 			codes []problem.Code
 		}{
-			// A request that has logged in just before the removal is forbidden.
+			// A request authenticated just before the removal fails with Forbidden.
 			"removed": {func(path string) { c.admin(http.MethodDelete, path, "") }, []problem.Code{problem.Unauthenticated, problem.Forbidden}},
 			"old": {func(path string) {
 				c.admin(http.MethodPost, path+wire.PathPassword, "")

@@ -16,8 +16,8 @@ import (
 	"understudy.example/pkg/understudy"
 )
 
-// A program has only its login file. It starts at the moment at which a machine fails, and again when the cluster has
-// noticed that.
+// An application configured with only a login file starts just as a machine fails, and again after the cluster has
+// detected the failure.
 func TestLoginFile_ToleratesAnyMachineFailure(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
@@ -38,7 +38,7 @@ func TestLoginFile_ToleratesAnyMachineFailure(t *testing.T) {
 						c.crashMonitor()
 					case role == "monitor":
 						c.net.PowerOff(host)
-						_ = c.monitors[host].stop() // how a crash ends does not matter
+						_ = c.monitors[host].stop() // the exit error of a crash is irrelevant
 					case fault == "crashes":
 						c.crash(host)
 					default:
@@ -56,7 +56,7 @@ func TestLoginFile_ToleratesAnyMachineFailure(t *testing.T) {
 	}
 }
 
-// loginFile adds a user who may write, and returns the path of its login file.
+// loginFile adds a user with write permission and returns the path of its login file.
 func (c *cluster) loginFile(user string) string {
 	f := secure.LoginFile{
 		User: user, Password: c.addUser(wire.UserRequest{Name: user, Can: protocol.MayWrite}).password,
@@ -73,7 +73,7 @@ func (c *cluster) loginFile(user string) string {
 	return name
 }
 
-// startProgram opens the library with a login file, and writes to the maps default and orders.
+// startProgram opens the library with a login file and writes to the maps "default" and "orders".
 func (c *cluster) startProgram(ctx context.Context, loginFile string) {
 	began := time.Now()
 	lib, err := understudy.Open(understudy.Options{LoginFile: loginFile, Dial: c.net.Host(libraryHost).Dial})
@@ -85,5 +85,5 @@ func (c *cluster) startProgram(ctx context.Context, loginFile string) {
 		_, err = m.Put(ctx, "started", nil)
 		require.NoError(c.t, err)
 	}
-	c.t.Logf("the program has started after %s", time.Since(began))
+	c.t.Logf("application started after %s", time.Since(began))
 }

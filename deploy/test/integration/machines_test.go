@@ -9,18 +9,18 @@ import (
 	"understudy.example/pkg/testkit/memdisk"
 )
 
-// extraNode is a machine with a copy of a node's directory.
+// extraNode is a machine with a clone of a node's data directory.
 type extraNode struct {
 	*node
-	of   string // the node
-	name string // of the process on the copy
+	of   string // name of the original node
+	name string // name of the process on the clone
 }
 
-// newNode returns a machine with a file system and no process.
+// newNode returns a node with the given disk and no process.
 func newNode(mem *memdisk.Disk) *node { return &node{mem: mem, disk: memdisk.NewFaulty(mem)} }
 
-// startClone copies a node's directory as it is at this moment, and starts a second
-// process on the copy, on a host of its own and maybe under another name.
+// startClone clones the current data directory of the node of, and starts a second process on the clone with the given
+// name and host.
 func (c *cluster) startClone(of, name, host string) {
 	c.logs.note("the directory of " + of + " is copied to " + host)
 	c.extraNodes[host] = &extraNode{newNode(c.nodes[of].mem.Copy()), of, name}
@@ -38,7 +38,7 @@ func (c *cluster) crashExtraNode(host string) {
 	c.extraNodes[host].kill()
 }
 
-// removeExtraNode ends a process on a copied directory, and forgets the copy.
+// removeExtraNode kills the process on a cloned directory and discards the clone.
 func (c *cluster) removeExtraNode(host string) {
 	if c.extraNodes[host].running() {
 		c.crashExtraNode(host)
@@ -46,29 +46,27 @@ func (c *cluster) removeExtraNode(host string) {
 	delete(c.extraNodes, host)
 }
 
-// moveAway has a node run on another host from its next start on, with a copy of its
-// directory. The old one stays where it is. The node must not run.
+// moveAway moves a stopped node to host with a copy of its data directory, leaving the original on the old host.
 func (c *cluster) moveAway(name, host string) {
 	c.extraNodes[c.http.host(name)] = &extraNode{c.nodes[name], name, name}
 	c.nodes[name] = newNode(c.nodes[name].mem.Copy())
 	c.moveTo(name, host)
 }
 
-// moveTo has a node or a monitor run on another host from its next start on. It must not
-// run.
+// moveTo makes a stopped node or monitor start on host from now on.
 func (c *cluster) moveTo(name, host string) {
 	c.logs.note(name + " moves to " + host)
 	c.http.move(name, host)
 }
 
-// restore gives a node an earlier copy of its directory. It must not run.
+// restore replaces a stopped node's disk with an earlier copy.
 func (c *cluster) restore(name string, copied *memdisk.Disk) {
 	c.logs.note(name + " gets an older copy of its directory")
 	c.nodes[name] = newNode(copied.Copy())
 }
 
-// restartExited starts nodes again that have ended by themselves, on empty directories
-// where their errors say so. Other nodes must hold everything.
+// restartExited restarts nodes that have exited, wiping their disks if the error asks for an empty directory. The other
+// nodes must have all the data.
 func (c *cluster) restartExited() {
 	for _, name := range c.names() {
 		n := c.nodes[name]
@@ -84,7 +82,7 @@ func (c *cluster) restartExited() {
 	}
 }
 
-// listFiles returns the files below a directory, in order.
+// listFiles recursively lists the files under dir, in sorted order.
 func listFiles(t *testing.T, m *memdisk.Disk, dir string) (all []string) {
 	entries, err := m.ReadDir("list", dir)
 	require.NoError(t, err)
@@ -99,7 +97,7 @@ func listFiles(t *testing.T, m *memdisk.Disk, dir string) (all []string) {
 	return all
 }
 
-// fillDisks leaves no node any room, as other people's files do.
+// fillDisks fills every node's disk, as unrelated files might.
 func (c *cluster) fillDisks() {
 	c.logs.note("all disks are full")
 	for _, n := range c.nodes {
@@ -108,7 +106,7 @@ func (c *cluster) fillDisks() {
 }
 
 func (c *cluster) emptyDisks() {
-	c.logs.note("all disks have room")
+	c.logs.note("all disks have free space")
 	for _, n := range c.nodes {
 		n.mem.SetCapacity(0)
 	}

@@ -9,9 +9,9 @@ import (
 )
 
 func TestMain(m *testing.M) {
-	debug.SetGCPercent(400) // the daemons make much garbage and keep little: this saves a sixth of the time
+	debug.SetGCPercent(400) // the daemons allocate heavily but retain little; saves a sixth of the run time
 	if os.Getenv(runsVariable) != "" || os.Getenv(fromVariable) != "" {
-		_ = os.Setenv(testsize.Variable, "1") // only an invalid name fails
+		_ = os.Setenv(testsize.Variable, "1") // fails only for an invalid name
 	}
 	m.Run()
 }

@@ -19,11 +19,10 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// A node dies that is the primary of many maps. All of them are taken over as fast as one.
+// The primary of many maps dies. All of them must fail over as fast as a single map.
 //
-// UNDERSTUDY_MAPS=1000 makes it a measurement: with -v it prints the CPU time that the takeover of each map
-// took in all processes together. That time decides how long the takeover of 1,000 maps takes in fact,
-// because computing takes no time in a bubble.
+// Set UNDERSTUDY_MAPS=1000 and use -v to measure the CPU time per map, summed over all processes. Computation takes no
+// virtual time, so this figure is what determines the real duration of a 1,000-map failover.
 func TestManyMaps_FailOverTogether(t *testing.T) {
 	t.Parallel()
 	count, err := strconv.Atoi(os.Getenv("UNDERSTUDY_MAPS"))
@@ -42,20 +41,20 @@ func TestManyMaps_FailOverTogether(t *testing.T) {
 		require.GreaterOrEqual(t, lost, count/4)
 		began, used := time.Now(), cpuTime()
 		c.crash("app1")
-		c.waitMaps("all serve", func(g wire.MapStatus) bool { return g.Serving && g.Primary != "app1" })
+		c.waitMaps("all maps are serving", func(g wire.MapStatus) bool { return g.Serving && g.Primary != "app1" })
 		require.Less(t, time.Since(began), 250*time.Millisecond)
-		t.Logf("%d maps were taken over; each took %s of CPU time", lost, (cpuTime()-used)/time.Duration(lost))
+		t.Logf("%d maps failed over, using %s of CPU time each", lost, (cpuTime()-used)/time.Duration(lost))
 	})
 }
 
-// cpuTime returns the CPU time of this process since its start.
+// cpuTime returns the total CPU time used by this process.
 func cpuTime() time.Duration {
 	var u syscall.Rusage
 	_ = syscall.Getrusage(syscall.RUSAGE_SELF, &u)
 	return time.Duration(u.Utime.Nano() + u.Stime.Nano())
 }
 
-// The standbys of many maps do not each dial a dead primary twenty times a second.
+// With many maps, the standbys must not each redial a dead primary twenty times per second.
 func TestManyMaps_StandbysBackOffFromDeadPrimary(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
@@ -88,7 +87,7 @@ func TestManyMaps_StandbysBackOffFromDeadPrimary(t *testing.T) {
 	})
 }
 
-// createMaps creates maps until there are so many, and waits for their copies.
+// createMaps creates maps until there are count in total, and waits for full replication.
 func (c *cluster) createMaps(count int) {
 	var creating sync.WaitGroup
 	for i := range 16 {

@@ -15,7 +15,7 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// markJournalCorrupt marks a map's journal on the disk of a stopped node as damaged.
+// markJournalCorrupt marks a map's journal as corrupt on a stopped node.
 func (c *cluster) markJournalCorrupt(name string, id protocol.MapID) {
 	c.t.Helper()
 	disk := c.nodes[name].mem
@@ -26,8 +26,7 @@ func (c *cluster) markJournalCorrupt(name string, id protocol.MapID) {
 	require.NoError(c.t, disk.SyncDir("damage", "/data/maps"))
 }
 
-// Both machines restart, and each has a damaged journal of another map. Each map goes on from
-// its healthy copy.
+// Both nodes restart, each with a corrupt journal for a different map. Each map recovers from its healthy replica.
 func TestMaps_RecoverFromCorruptJournalsOnBothNodes(t *testing.T) {
 	t.Parallel()
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
@@ -48,7 +47,7 @@ func TestMaps_RecoverFromCorruptJournalsOnBothNodes(t *testing.T) {
 	})
 }
 
-// Copies that others have taken over are deleted.
+// A node deletes the replicas that other nodes have taken over.
 func TestMaps_NodeDeletesStrayReplicas(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
@@ -68,7 +67,7 @@ func TestMaps_NodeDeletesStrayReplicas(t *testing.T) {
 			c.crash(name)
 			c.waitMaps("spares have taken over", func(g wire.MapStatus) bool { return fullyReplicated(g) && !slices.Contains(g.InSync, name) })
 			c.start(name)
-			time.Sleep(15 * time.Second) // the balance begins
+			time.Sleep(15 * time.Second) // let rebalancing start
 		}
 		c.waitMaps("all replicas", fullyReplicated)
 		time.Sleep(time.Second)
@@ -81,13 +80,13 @@ func TestMaps_NodeDeletesStrayReplicas(t *testing.T) {
 			require.NoError(t, err)
 			require.Len(t, kept, len(hb.Maps), name)
 		}
-		require.Equal(t, 12, held, "six maps with two copies")
+		require.Equal(t, 12, held, "six maps with two replicas each")
 		c.checkWriters(all)
 	})
 }
 
-// The monitor's disk is restored from before a map was dropped. It is dropped again, and what
-// was created since is missing until an adoption.
+// The monitor's disk is restored to before a map was deleted. The map is deleted again, and maps created since then are
+// missing until the registry is rebuilt.
 func TestDeleteMap_SurvivesStaleRegistry(t *testing.T) {
 	t.Parallel()
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
@@ -106,7 +105,7 @@ func TestDeleteMap_SurvivesStaleRegistry(t *testing.T) {
 		c.crashMonitor()
 		c.restoreMonitor(monitorName)
 		c.startMonitor()
-		c.eventually("it is dropped again", func() bool { _, there := c.allMaps()["orders"]; return len(c.allMaps()) > 0 && !there })
+		c.eventually("the map is deleted again", func() bool { _, there := c.allMaps()["orders"]; return len(c.allMaps()) > 0 && !there })
 		a := c.admin(http.MethodPost, "/v1/maps", `{"name":"users"}`)
 		require.Contains(t, string(a.body), "which the registry does not know")
 		a = c.admin(http.MethodPost, "/v1/adopt", `{"reason":"old disk"}`)
@@ -116,8 +115,8 @@ func TestDeleteMap_SurvivesStaleRegistry(t *testing.T) {
 	})
 }
 
-// A map's primary is alone in sync and cut off. Dropping the map waits until it is stopped, as
-// it would go on acknowledging writes.
+// A map's primary is its only in-sync replica and is partitioned. It would keep acknowledging writes, so the map cannot
+// be deleted until the primary is confirmed stopped.
 func TestDeleteMap_WaitsForPartitionedPrimary(t *testing.T) {
 	t.Parallel()
 	withCluster(t, twoCopiesOnThree(), func(t *testing.T, c *cluster) {
@@ -129,7 +128,7 @@ func TestDeleteMap_WaitsForPartitionedPrimary(t *testing.T) {
 			other = g.InSync[1]
 		}
 		c.crash(other)
-		c.eventually("it is alone", func() bool { return len(c.allMaps()["orders"].InSync) == 1 })
+		c.eventually("only the primary is in sync", func() bool { return len(c.allMaps()["orders"].InSync) == 1 })
 		c.isolate(g.Primary)
 		time.Sleep(time.Second)
 		a := c.admin(http.MethodDelete, "/v1/maps/orders?yes=orders", "")
@@ -141,7 +140,7 @@ func TestDeleteMap_WaitsForPartitionedPrimary(t *testing.T) {
 	})
 }
 
-// Once a drop is confirmed, no write is acknowledged any more.
+// No write is acknowledged once the deletion has been confirmed.
 func TestDeleteMap_StopsAcknowledgingWrites(t *testing.T) {
 	t.Parallel()
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {

@@ -48,14 +48,14 @@ func TestMaps_InvalidAdminRequestsChangeNothing(t *testing.T) {
 		require.Len(t, after, len(before))
 		require.Equal(t, "v", c.read("orders", "k"))
 		c.crash("app2")
-		c.waitMaps("app1 holds the only copies", func(g wire.MapStatus) bool { return g.Serving && len(g.InSync) == 1 })
+		c.waitMaps("app1 has the only replicas", func(g wire.MapStatus) bool { return g.Serving && len(g.InSync) == 1 })
 		a := c.admin(http.MethodDelete, "/v1/nodes/app1", "")
 		require.Equal(t, problem.WouldLoseData, a.code())
 		require.Contains(t, string(a.body), "app1 is the only healthy in-sync replica of map default: start another node first")
 	})
 }
 
-// The limit is for each map. A full one refuses writes, and the others do not notice.
+// The size limit applies per map. A full map rejects writes without affecting the others.
 func TestMaps_FullMapDoesNotAffectOthers(t *testing.T) {
 	t.Parallel()
 	o := twoNodes()
@@ -74,7 +74,7 @@ func TestMaps_FullMapDoesNotAffectOthers(t *testing.T) {
 		for i := range 5 {
 			require.Empty(t, put("default", fmt.Sprint(i)).code())
 		}
-		require.Empty(t, c.http.send(http.MethodDelete, c.via+"/v1/maps/orders/kv/0", "").code(), "deletes go on")
+		require.Empty(t, c.http.send(http.MethodDelete, c.via+"/v1/maps/orders/kv/0", "").code(), "deletes should still be accepted")
 		require.Empty(t, put("orders", "more").code())
 		for name, g := range c.allMaps() {
 			require.True(t, fullyReplicated(g), name)

@@ -34,7 +34,7 @@ func (c *cluster) dropMap(name string) {
 	c.mustAdmin(http.MethodDelete, wire.PathMaps+"/"+name+"?yes="+name, "")
 }
 
-// allMaps returns the maps by name, as the monitors see them.
+// allMaps returns the monitors' status of each map, by name.
 func (c *cluster) allMaps() map[string]wire.MapStatus {
 	out := map[string]wire.MapStatus{}
 	for _, g := range c.http.cluster().Maps {
@@ -56,20 +56,20 @@ func (c *cluster) waitMaps(what string, ok func(wire.MapStatus) bool) {
 	})
 }
 
-// fullyReplicated reports whether a map has a primary that serves, and all copies.
+// fullyReplicated reports whether a map is serving with both of its replicas in sync.
 func fullyReplicated(g wire.MapStatus) bool {
 	return g.Serving && len(g.InSync) == 2 && len(g.Members) == 2
 }
 
-// writer writes the numbers from 1 on to one key of a map, each once it may.
+// writer sequentially writes 1, 2, 3, ... to one key of a map.
 type writer struct {
 	name    string
 	acked   int
-	longest atomic.Int64 // that one write took, in nanoseconds
+	longest atomic.Int64 // slowest write, in nanoseconds
 	failed  []string
 }
 
-// writers write to each map until stop is called.
+// writers starts a writer for each map. They run until stop is called.
 func (c *cluster) writers(names ...string) (all map[string]*writer, stop func()) {
 	all, ended := map[string]*writer{}, make(chan struct{})
 	var running sync.WaitGroup
@@ -109,13 +109,13 @@ func (c *cluster) checkWriters(all map[string]*writer) {
 	c.t.Helper()
 	for name, w := range all {
 		require.Empty(c.t, w.failed, name)
-		require.Equal(c.t, fmt.Sprint(w.acked), c.read(name, "n"), "what was acknowledged last")
+		require.Equal(c.t, fmt.Sprint(w.acked), c.read(name, "n"), "last acknowledged value")
 		require.Greater(c.t, w.acked, 10, name)
 	}
 }
 
-// Three maps on three nodes have three primaries. One node dies: its maps go to the others,
-// and the other maps do not notice. It returns, and so does the balance. No request fails.
+// Three maps on three nodes have distinct primaries. When a node dies, its maps fail over and the others are
+// unaffected. When it returns, the maps are rebalanced. No request fails.
 func TestMaps_AreRebalancedAcrossNodes(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
@@ -138,13 +138,13 @@ func TestMaps_AreRebalancedAcrossNodes(t *testing.T) {
 				apart = name
 			}
 		}
-		require.NotEmpty(t, apart, "one map has no copy on the dead node")
-		synctest.Wait() // no writer is between its Load and its Store
+		require.NotEmpty(t, apart, "one map should have no replica on the dead node")
+		synctest.Wait() // no writer is between its Load and Store
 		all[apart].longest.Store(0)
 		c.crash(dead)
 		time.Sleep(2 * time.Second)
 		require.Less(t, time.Duration(all[apart].longest.Load()), 20*time.Millisecond)
-		c.waitMaps("all serve", func(g wire.MapStatus) bool { return g.Serving && g.Primary != dead })
+		c.waitMaps("all maps are serving", func(g wire.MapStatus) bool { return g.Serving && g.Primary != dead })
 		c.start(dead)
 		c.waitMaps("all replicas", fullyReplicated)
 		time.Sleep(time.Minute)
@@ -153,13 +153,13 @@ func TestMaps_AreRebalancedAcrossNodes(t *testing.T) {
 		for name, g := range c.allMaps() {
 			primaries[g.Primary] = name
 		}
-		require.Len(t, primaries, 3, "the balance is back")
+		require.Len(t, primaries, 3, "the maps should be rebalanced")
 		c.checkWriters(all)
 	})
 }
 
-// A map is dropped, and created again under its name, while a node that holds a copy is away.
-// Nothing of the old one is ever seen again.
+// A map is deleted and recreated under the same name while a node with a replica is down. The old data must never
+// reappear.
 func TestDeleteMap_OldDataNeverReappears(t *testing.T) {
 	t.Parallel()
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
@@ -176,20 +176,19 @@ func TestDeleteMap_OldDataNeverReappears(t *testing.T) {
 		for _, via := range []string{c.via, address("app1"), address("app2")} {
 			a := c.http.send(http.MethodGet, via+"/v1/maps/orders/state", "")
 			require.Equal(t, "{}", strings.TrimSpace(string(a.body)), via)
-			require.Greater(t, len(a.header.Get(wire.HeaderRevision)), len(old.header.Get(wire.HeaderRevision)), "no revision names two things")
+			require.Greater(t, len(a.header.Get(wire.HeaderRevision)), len(old.header.Get(wire.HeaderRevision)), "revisions must not be reused")
 		}
 		for _, name := range c.names() {
 			hb, err := c.http.heartbeat(name)
 			require.NoError(t, err)
-			require.Len(t, hb.Maps, 2, "%s has deleted the old one", name)
+			require.Len(t, hb.Maps, 2, "%s should have deleted the old map", name)
 			require.Len(t, hb.Dropped, 1)
 		}
 	})
 }
 
-// The nodes are restarted one after the other, as Kubernetes does: the next as soon as the last
-// one is ready. One has no copy at all. No request fails, and no map is without a primary for
-// long.
+// The nodes are restarted one at a time, each as soon as the previous one is ready, as Kubernetes does. One node has no
+// replicas. No request fails, and no map lacks a primary for long.
 func TestRollingRestart_FollowsReadiness(t *testing.T) {
 	t.Parallel()
 	withCluster(t, clusterOptions{nodes: 5, replicas: 2}, func(t *testing.T, c *cluster) {
@@ -215,7 +214,7 @@ func TestRollingRestart_FollowsReadiness(t *testing.T) {
 	})
 }
 
-// The answer to a removal says whether each map of the node keeps its copies.
+// The response to a node removal reports whether each of its maps will keep its replication factor.
 func TestRemoveNode_ReportsReplacementPerMap(t *testing.T) {
 	t.Parallel()
 	withCluster(t, twoCopiesOnThree(), func(t *testing.T, c *cluster) {
@@ -229,13 +228,13 @@ func TestRemoveNode_ReportsReplacementPerMap(t *testing.T) {
 			leaver := c.standbys()[0]
 			a := c.remove(leaver + "?force=true")
 			require.Contains(t, string(a.body), why)
-			c.waitMaps("it holds no copy", func(g wire.MapStatus) bool { return !slices.Contains(g.Members, leaver) })
+			c.waitMaps("the removed node has no replicas", func(g wire.MapStatus) bool { return !slices.Contains(g.Members, leaver) })
 		}
 	})
 }
 
-// A node has just started, and reaches no monitor. Until another node tells it of the maps, it
-// does not say that there are none.
+// A node has just started and cannot reach a monitor. It must not deny that a map exists before it has learned the maps
+// from a peer.
 func TestMapLookup_NewNodeDoesNotDenyMap(t *testing.T) {
 	t.Parallel()
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
@@ -245,10 +244,10 @@ func TestMapLookup_NewNodeDoesNotDenyMap(t *testing.T) {
 		c.crash("app2")
 		c.net.CutBoth("app2", monitorName)
 		time.Sleep(time.Second)
-		c.net.SetLink("app1", "app2", memnet.Link{Delay: 5 * time.Millisecond}) // the first request comes earlier
+		c.net.SetLink("app1", "app2", memnet.Link{Delay: 5 * time.Millisecond}) // let the first request arrive earlier
 		c.start("app2")
 		said := map[problem.Code]bool{}
-		c.eventually("it knows the map", func() bool {
+		c.eventually("the node knows the map", func() bool {
 			a := c.http.send(http.MethodGet, address("app2")+"/v1/maps/orders/kv/k", "")
 			said[a.code()] = true
 			return string(a.body) == "v"
@@ -258,8 +257,8 @@ func TestMapLookup_NewNodeDoesNotDenyMap(t *testing.T) {
 	})
 }
 
-// The monitors lose their registry. No node has the newest of every map, and the adoption
-// takes each from the one that has.
+// The registry is lost and no node has the latest state of every map. The rebuild must choose the best node for each
+// map.
 func TestRebuild_ChoosesBestNodePerMap(t *testing.T) {
 	t.Parallel()
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
@@ -277,12 +276,11 @@ func TestRebuild_ChoosesBestNodePerMap(t *testing.T) {
 		require.Empty(t, rebuilt.Loss)
 		c.waitMaps("all replicas", fullyReplicated)
 		c.checkWriters(all)
-		require.NotEqual(t, c.allMaps()["default"].Primary, c.allMaps()["orders"].Primary, "both went on where they were")
+		require.NotEqual(t, c.allMaps()["default"].Primary, c.allMaps()["orders"].Primary, "both maps should keep their primaries")
 	})
 }
 
-// Maps are created, dropped and created again, while nodes die, freeze and are switched over.
-// No write is lost, and none fails.
+// Maps are created, deleted and recreated during crashes, freezes and switchovers. No write fails or is lost.
 func TestMaps_SurviveRandomFaults(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
@@ -318,7 +316,7 @@ func faultyMaps(t *testing.T, c *cluster, seed uint64) {
 			c.unfreeze(node)
 		case 2:
 			name := names[rng.IntN(len(names))]
-			c.admin(http.MethodPost, "/v1/switchover", fmt.Sprintf(`{"map":%q}`, name)) // it may be refused
+			c.admin(http.MethodPost, "/v1/switchover", fmt.Sprintf(`{"map":%q}`, name)) // may be rejected
 		case 3:
 			c.stopNode(node)
 			c.start(node)
@@ -347,7 +345,7 @@ func faultyMaps(t *testing.T, c *cluster, seed uint64) {
 	}
 }
 
-// primariesPerMap returns how many nodes say that they serve each map.
+// primariesPerMap returns the number of nodes that claim to serve each map.
 func (c *cluster) primariesPerMap() map[protocol.MapID]int {
 	out := map[protocol.MapID]int{}
 	for _, name := range c.names() {
@@ -362,7 +360,7 @@ func (c *cluster) primariesPerMap() map[protocol.MapID]int {
 	return out
 }
 
-// All nodes hold all maps. One dies, and the others share its primaries.
+// Every node replicates every map. When one dies, its primary roles are spread evenly over the others.
 func TestMaps_FailoverSpreadsPrimaries(t *testing.T) {
 	t.Parallel()
 	withCluster(t, threeNodes(), func(t *testing.T, c *cluster) {
@@ -373,7 +371,7 @@ func TestMaps_FailoverSpreadsPrimaries(t *testing.T) {
 		time.Sleep(15*time.Second + 37*time.Millisecond)
 		dead := c.allMaps()["default"].Primary
 		c.crash(dead)
-		c.waitMaps("all have another primary", func(g wire.MapStatus) bool { return g.Serving && g.Primary != dead })
+		c.waitMaps("all maps have failed over", func(g wire.MapStatus) bool { return g.Serving && g.Primary != dead })
 		of := map[string]int{}
 		for _, g := range c.allMaps() {
 			of[g.Primary]++

@@ -15,7 +15,7 @@ import (
 	"understudy.example/pkg/testkit/testsize"
 )
 
-// putBytes writes a value of n bytes to a map, through the process at an address.
+// putBytes writes an n-byte value to the named map through at.
 func (c *cluster) putBytes(at, name, key string, n int) response {
 	return c.http.send(http.MethodPut, at+"/v1/maps/"+name+"/kv/"+key, strings.Repeat("x", n))
 }
@@ -46,7 +46,7 @@ func TestMemoryLimit_FollowsSmallestMember(t *testing.T) {
 			t.Helper()
 			for _, name := range []string{"default", "orders"} {
 				c.requireOutOfMemory(c.putBytes(at, name, "b", 20_000), "app2")
-				require.Empty(t, c.putBytes(at, name, "a", 45_000).code(), "it does not grow")
+				require.Empty(t, c.putBytes(at, name, "a", 45_000).code(), "a write that does not grow the map should succeed")
 			}
 		}
 		isFull(c.via)
@@ -64,13 +64,13 @@ func TestMemoryLimit_FollowsSmallestMember(t *testing.T) {
 		isFull(c.via)
 
 		require.Empty(t, c.http.send(http.MethodDelete, c.via+"/v1/maps/orders/kv/a", "").code())
-		require.Empty(t, c.putBytes(c.via, "default", "b", 45_000).code(), "another map gets the room at once")
+		require.Empty(t, c.putBytes(c.via, "default", "b", 45_000).code(), "freed memory should be available to other maps immediately")
 		c.mustAdmin(http.MethodDelete, "/v1/nodes/app2", "")
-		c.eventually("app2 does not count", func() bool { return c.putBytes(c.via, "orders", "a", 45_000).code() == "" })
+		c.eventually("app2's limit no longer applies", func() bool { return c.putBytes(c.via, "orders", "a", 45_000).code() == "" })
 	})
 }
 
-// With three nodes and two copies, a primary does not have all the maps of its standby.
+// With three nodes and a replication factor of two, a primary does not replicate all of its standby's maps.
 func TestMemoryLimit_CountsMapsOfOtherPrimaries(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
@@ -139,7 +139,7 @@ func TestHistoryLimit_FollowsSmallAsyncStandby(t *testing.T) {
 		c.addAsyncStandby(far, memnet.Link{})
 		c.waitFollowing(far)
 		require.Equal(t, problem.Compacted, early())
-		require.Empty(t, c.putBytes(c.via, "default", "more", 1000).code(), "a follower stops no write")
+		require.Empty(t, c.putBytes(c.via, "default", "more", 1000).code(), "an asynchronous standby must not block writes")
 		c.awaitProblem("the maps of " + far + " take")
 	})
 }

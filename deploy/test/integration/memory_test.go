@@ -21,7 +21,7 @@ import (
 	"understudy.example/pkg/understudy/understudytest"
 )
 
-// TestFakeCluster_MatchesRealCluster runs one script against whole daemons and against package understudytest.
+// TestFakeCluster_MatchesRealCluster runs the same script against real daemons and package understudytest.
 func TestFakeCluster_MatchesRealCluster(t *testing.T) {
 	t.Parallel()
 	var daemons, memory []string
@@ -41,7 +41,7 @@ func TestFakeCluster_MatchesRealCluster(t *testing.T) {
 	require.Equal(t, strings.Join(daemons, "\n"), strings.Join(memory, "\n"))
 }
 
-// scriptFaults are those of [understudytest.Cluster].
+// scriptFaults is the fault injection API of [understudytest.Cluster].
 type scriptFaults interface {
 	Failover()
 	Hang()
@@ -50,7 +50,7 @@ type scriptFaults interface {
 	Resume()
 }
 
-// realFaults does to daemons what the faults in memory stand for.
+// realFaults implements scriptFaults with real daemons.
 type realFaults struct{ *cluster }
 
 func (r realFaults) Failover() {
@@ -63,7 +63,7 @@ func (r realFaults) Hang() {
 	for _, name := range r.names() {
 		r.crash(name)
 	}
-	time.Sleep(10 * time.Millisecond) // the connections end
+	time.Sleep(10 * time.Millisecond) // let the connections close
 }
 
 func (r realFaults) LoseResponse() {
@@ -91,7 +91,7 @@ func (r realFaults) Resume() {
 	r.waitInSync(r.names()...)
 }
 
-// script notes all answers.
+// script runs a fixed sequence of requests and records every response.
 type script struct {
 	t       *testing.T
 	faults  scriptFaults
@@ -111,7 +111,7 @@ func (s *script) run() []string {
 				watched = append(watched, fmt.Sprintf("watched at %s: %.20s=%.20q %t", event.Revision, c.Key, c.Value, c.Deleted))
 			}
 			if err != nil {
-				watched = append(watched, fmt.Sprint("the watch was ended by the script: ", ctx.Err() != nil))
+				watched = append(watched, fmt.Sprint("the watch was canceled by the script: ", ctx.Err() != nil))
 			}
 		}
 	})
@@ -128,7 +128,7 @@ func (s *script) run() []string {
 	return append(s.noted, watched...)
 }
 
-// note notes a result, or the error.
+// note records a result or an error.
 func (s *script) note(result any, err error) {
 	if err != nil {
 		result = fmt.Sprintf("%s: %v", problem.CodeOf(err), err)
@@ -136,7 +136,7 @@ func (s *script) note(result any, err error) {
 	s.noted = append(s.noted, fmt.Sprintf("%+v", result))
 }
 
-// noteCode is for errors whose text has names, times or ids.
+// noteCode records only the error code, for errors whose text contains names, times or IDs.
 func (s *script) noteCode(_ any, err error) { s.note("code "+problem.CodeOf(err), nil) }
 
 func (s *script) put(key string, options ...understudy.PutOption) {
@@ -151,7 +151,7 @@ func (s *script) txn(t kv.Txn) {
 	}
 }
 
-// first notes the first event of a watch.
+// first records the first event of a watch.
 func (s *script) first(lib *understudy.Client, options ...understudy.WatchOption) {
 	for event, err := range lib.Watch(s.t.Context(), "a", options...) {
 		s.note(event, err)
@@ -192,13 +192,13 @@ func (s *script) limits() {
 		s.put(strings.Repeat("k", kv.MaxKey+above))
 		s.note(s.lib.Put(s.t.Context(), "large", make([]byte, kv.MaxValue+above)))
 	}
-	state, err := s.lib.State(s.t.Context()) // in several pages
+	state, err := s.lib.State(s.t.Context()) // spans several pages
 	s.note([]int{len(state), len(state["large"])}, err)
 	s.put("short", understudy.TTL(time.Millisecond))
 	s.txn(kv.Txn{Then: []kv.Op{{Kind: kv.OpDelete, Key: "k", End: "m"}}})
 }
 
-// clusterSpecificFields matches what differs between any two clusters.
+// clusterSpecificFields matches the fields that differ between clusters.
 var clusterSpecificFields = regexp.MustCompile(`"(cluster_id|member_id|raft_term)":"\d+"`)
 
 func (s *script) send(method, path, body string, header ...string) {
@@ -244,7 +244,7 @@ func (s *script) otherMaps() {
 	s.send(http.MethodGet, "/v1/maps/orders/state", "")
 }
 
-// awaitExpiry notes how many whole seconds a key stays from now on.
+// awaitExpiry records the time until key expires, rounded to seconds.
 func (s *script) awaitExpiry(key string) {
 	began := time.Now()
 	s.note(s.lib.Get(s.t.Context(), key))

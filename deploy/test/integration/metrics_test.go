@@ -18,34 +18,33 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// These are as in the example configuration.
+// These values match the example Prometheus configuration.
 const (
 	scrapeEvery = 15 * time.Second
 	monitorsJob = "understudy-monitors"
 	nodesJob    = "understudy-nodes"
 )
 
-// alertDelay is long enough for a trouble to show in several scrapes.
+// alertDelay is long enough for a fault to appear in several scrapes.
 const alertDelay = 2 * scrapeEvery
 
-// scraper records what the processes of a bubble export, as Prometheus would with
-// the example configuration.
+// scraper records the metrics of all processes, as Prometheus would with the example configuration.
 type scraper struct {
 	c      *cluster
 	count  int                 // scrapes so far
-	series map[string][]string // the values of each series, one per scrape
-	texts  map[string][]byte   // the newest answer of each process
+	series map[string][]string // values of each series, one per scrape
+	texts  map[string][]byte   // latest response from each process
 	checks []ruleCheck
 }
 
-// staleSample is the value of a series that a scrape did not return.
+// staleSample marks a series that is absent from a scrape.
 const staleSample = "stale"
 
 func newScraper(c *cluster) *scraper {
 	return &scraper{c: c, series: map[string][]string{}, texts: map[string][]byte{}}
 }
 
-// scrape records what every process exports now.
+// scrape records the current metrics of every process.
 func (s *scraper) scrape() {
 	s.count++
 	for _, name := range s.c.monitorNames() {
@@ -86,7 +85,7 @@ func (s *scraper) scrapeTarget(job, instance, at string) {
 	}
 }
 
-// watch scrapes for a while.
+// watch scrapes periodically for d.
 func (s *scraper) watch(d time.Duration) {
 	for range d / scrapeEvery {
 		time.Sleep(scrapeEvery)
@@ -94,22 +93,21 @@ func (s *scraper) watch(d time.Duration) {
 	}
 }
 
-// expect checks that these alerts are pending or firing now. Others may be, too.
+// expect checks that at least the given alerts are currently pending or firing.
 func (s *scraper) expect(alerts ...string) {
 	for _, alert := range alerts {
 		s.check(`absent(ALERTS{alertname="` + alert + `"})`)
 	}
 }
 
-// expectFindings checks that an alert is pending or firing for each of the codes.
+// expectFindings checks that alert is pending or firing for each code.
 func (s *scraper) expectFindings(alert string, codes ...diagnose.Code) {
 	for _, code := range codes {
 		s.check(fmt.Sprintf(`absent(ALERTS{alertname=%q,code=%q})`, alert, code))
 	}
 }
 
-// startWorkload writes and reads through every monitor in turn until the func that it
-// returns is called.
+// startWorkload writes and reads through every monitor until end is called.
 func (c *cluster) startWorkload() (end func()) {
 	stop, done := make(chan struct{}), sync.WaitGroup{}
 	for i, name := range c.monitorNames() {
@@ -128,13 +126,13 @@ func (c *cluster) startWorkload() (end func()) {
 	return func() { close(stop); done.Wait() }
 }
 
-// recordCluster runs a cluster, first without faults and then with one after the other.
-// It returns what Prometheus would have recorded.
+// recordCluster runs a cluster, first without faults and then with a sequence of them, and returns what Prometheus
+// would have recorded.
 func recordCluster(t *testing.T) (p *scraper) {
 	o := clusterOptions{
 		nodes: 3, monitors: 3,
 		settings: func(s *protocol.Settings) { s.Hold = protocol.Duration(time.Second); s.ReplaceAfter = 0 },
-		monitor:  func(o *monitor.Options) { o.Hook.URL = "http://hook:80/" }, // where nobody listens
+		monitor:  func(o *monitor.Options) { o.Hook.URL = "http://hook:80/" }, // nothing listens there
 		node:     func(_ string, o *appnode.Options) { o.MaxBytes = 64 << 20 },
 	}
 	withCluster(t, o, func(t *testing.T, c *cluster) {
@@ -144,13 +142,13 @@ func recordCluster(t *testing.T) (p *scraper) {
 		p.watch(time.Minute)
 		p.watchAndRetry()
 		p.watch(time.Minute)
-		p.check("count_over_time(ALERTS[1h])") // without faults no alert is even pending
+		p.check("count_over_time(ALERTS[1h])") // without faults, no alert may even be pending
 		p.injectFaults()
 	})
 	return p
 }
 
-// watchAndRetry is what callers do that work does not: a watch, and a write that comes again.
+// watchAndRetry exercises what startWorkload does not: a watch and a retried write.
 func (s *scraper) watchAndRetry() {
 	c := s.c
 	var watching sync.WaitGroup
@@ -163,7 +161,7 @@ func (s *scraper) watchAndRetry() {
 	watching.Wait()
 }
 
-// injectFaults causes one fault after the other, each with the alerts that it must raise.
+// injectFaults injects a sequence of faults and records the alerts that each must raise.
 func (s *scraper) injectFaults() {
 	c := s.c
 	primary, standby := c.roles()
@@ -209,13 +207,12 @@ func (s *scraper) injectFaults() {
 		s.watch(scrapeEvery)
 	}
 	s.expect("UnderstudyFailoverChurn", "UnderstudyHookFailing")
-	c.dropMap("orders") // its primary could not be removed
+	c.dropMap("orders") // otherwise its primary could not be removed
 	_, standby = c.roles()
 	s.remove(standby)
 }
 
-// remove takes a node out of the cluster for good. Afterwards no process exports
-// a series about it.
+// remove permanently removes a node and checks that no process still exports a series about it.
 func (s *scraper) remove(name string) {
 	c := s.c
 	c.crash(name)

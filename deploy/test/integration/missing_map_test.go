@@ -11,7 +11,7 @@ import (
 	"understudy.example/pkg/understudy"
 )
 
-// libraryAt opens a client that has these addresses.
+// libraryAt opens a library client configured with the given addresses.
 func (c *cluster) libraryAt(addresses ...string) *understudy.Client {
 	lib, err := understudy.Open(understudy.Options{
 		Monitors: addresses, RequestTimeout: 3 * time.Second, Dial: c.net.Host(libraryHost).Dial, SecretFile: c.encryption(libraryHost).SecretFile,
@@ -20,7 +20,7 @@ func (c *cluster) libraryAt(addresses ...string) *understudy.Client {
 	return lib
 }
 
-// A node is cut off while one map is replaced and another is created. Later the monitor is lost.
+// A node is partitioned while one map is recreated and another is created. The monitor is lost later.
 func TestMapLookup_ThroughStaleNode(t *testing.T) {
 	t.Parallel()
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
@@ -54,7 +54,7 @@ func TestMapLookup_ThroughStaleNode(t *testing.T) {
 		c.createMap("orders")
 		c.createMap("users")
 		requireCode(problem.NoLeader, behind)
-		// The node finds the dropped map under this name. It must not say that there is none.
+		// The node resolves the name to the deleted map, but must not report that no such map exists.
 		c.net.HealBoth(behind, ahead)
 		require.Equal(t, problem.NoLeader, c.http.send(http.MethodGet, address(behind)+"/v1/maps/orders/kv/k", "").code())
 		c.net.CutBoth(behind, ahead)
@@ -80,7 +80,7 @@ func TestMapLookup_ThroughStaleNode(t *testing.T) {
 	})
 }
 
-// The nodes still serve all maps, so the empty monitor must not say that one does not exist.
+// The nodes still serve all maps, so a monitor with an empty registry must not deny that they exist.
 func TestMapLookup_AfterRegistryLoss(t *testing.T) {
 	t.Parallel()
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {

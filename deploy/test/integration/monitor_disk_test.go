@@ -21,29 +21,30 @@ import (
 )
 
 const (
-	// hung is the time of a write that does not end within a test.
+	// hung is a write latency longer than any test.
 	hung = 24 * time.Hour
-	// stallNoticed bounds the time until every monitor of an idle cluster knows of a disk that hangs, with frequentGenerations.
+	// stallNoticed bounds the time until every monitor of an idle cluster knows about a hung disk, given
+	// frequentGenerations.
 	stallNoticed = 13*time.Second + 500*time.Millisecond
 )
 
-// frequentGenerations makes an idle monitor write every 10 s, which saves a test most of a minute.
+// frequentGenerations makes an idle monitor write every 10 s, which saves most of a minute per test.
 func frequentGenerations(o *monitor.Options) { o.Protocol.GenerationInterval = 10 * time.Second }
 
-// logDisk slows down the writes of one monitor's process to its log, or refuses them.
+// logDisk delays or fails the Raft log writes of one monitor process.
 type logDisk struct {
 	latency       atomic.Int64
 	readOnly      atomic.Bool
-	ignoresCancel atomic.Bool // a write goes on when the process is asked to stop, as on a real disk
+	ignoresCancel atomic.Bool // writes continue during shutdown, as on a real disk
 
-	broken     atomic.Bool // writes fail, and checks without a write do not
-	checkFails atomic.Bool // the probe's check fails, also in the next process
+	broken     atomic.Bool // writes fail, but read-only checks succeed
+	checkFails atomic.Bool // the disk probe's check fails; persists across restarts
 	writes     atomic.Int64
 
-	full atomic.Bool // writes fail as on a full disk whose reserve is used up
+	full atomic.Bool // writes fail with ENOSPC, as if the reserve were exhausted
 }
 
-// checkedFiles is the real file system, as the probe of a monitor sees it.
+// checkedFiles wraps the real file system for a monitor's disk probe.
 type checkedFiles struct {
 	disk.FS
 	log *logDisk
@@ -58,7 +59,7 @@ func (f checkedFiles) OpenFile(op, name string, flag int, perm fs.FileMode) (dis
 	return f.FS.OpenFile(op, name, flag, perm)
 }
 
-// write waits as long as a write takes now, or until the process ends.
+// write blocks for the current write latency or until ctx is done, and returns the injected error.
 func (d *logDisk) write(ctx context.Context) error {
 	d.writes.Add(1)
 	if d.ignoresCancel.Load() {
@@ -81,7 +82,7 @@ func (d *logDisk) write(ctx context.Context) error {
 	return nil
 }
 
-// slowLogs sets how long each write to the logs of these monitors takes, also for those that are under way.
+// slowLogs sets the Raft log write latency of the named monitors, including for writes in progress.
 func (c *cluster) slowLogs(each time.Duration, names ...string) {
 	c.logs.note(fmt.Sprintf("a write to the logs of %v takes %s", names, each))
 	for _, name := range names {
@@ -89,8 +90,7 @@ func (c *cluster) slowLogs(each time.Duration, names ...string) {
 	}
 }
 
-// hangLeaderDisk makes the leading monitor's disk hang for a while, and sometimes another monitor's. The primary may
-// end meanwhile.
+// hangLeaderDisk temporarily hangs the leader's disk, and sometimes another monitor's. It may also crash the primary.
 func (c *chaos) hangLeaderDisk() {
 	names := []string{c.anyMonitor()}
 	if leader := c.leader(); leader != "" {
@@ -111,14 +111,14 @@ func (c *chaos) hangLeaderDisk() {
 	}
 }
 
-// problemsAt returns the problems on a monitor's page, as one text.
+// problemsAt returns the problems shown in a monitor's web UI, one per line.
 func (c *cluster) problemsAt(name string) string {
 	view, ok := c.http.webView(monitorAt(name))
 	require.True(c.t, ok)
 	return strings.Join(view.Problems, "\n")
 }
 
-// The primary dies just after the leader's disk has begun to hang. No request fails, also not at that monitor.
+// The primary dies just after the leader's disk hangs. No request may fail, even through that monitor.
 func TestMonitorDisk_HungLeaderIsReplaced(t *testing.T) {
 	t.Parallel()
 	try := variants(t)
@@ -150,35 +150,36 @@ func TestMonitorDisk_HungLeaderIsReplaced(t *testing.T) {
 
 				c.slowLogs(0, c.monitorNames()...)
 				c.waitReady(c.monitorNames()...)
-				c.eventually("no problem is left", func() bool { return c.problemsAt(next.Leader) == "" })
-				require.Equal(t, next.Term, c.http.cluster().Term, "the disk's return causes no election")
+				c.eventually("all problems are cleared", func() bool { return c.problemsAt(next.Leader) == "" })
+				require.Equal(t, next.Term, c.http.cluster().Term, "disk recovery must not cause an election")
 				c.verify()
 			})
 		})
 	}
 }
 
-// If no election can help, the leader stays, and no monitor predicts a failover. That happens when the disks are back.
+// If an election cannot help, the leader stays and no monitor predicts a failover. The failover happens once the disks
+// recover.
 func TestMonitorDisk_StatusReportsBlockedFailover(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
 	const leads, noMajority = "is the leader, and its disk has not completed a write", "only 1 of 3 monitors can persist changes"
-	// The lists have positions: the leader is 0, and the other monitors follow.
+	// The lists contain monitor indexes; the leader is 0.
 	for name, tc := range map[string]struct {
 		monitors   int
 		hang, down []int
 		fail       []int
-		cut        bool // between the monitors 1 and 2
+		cut        bool // partition monitors 1 and 2
 		want       string
 	}{
-		"the only monitor":            {monitors: 1, hang: []int{0}, want: leads},
-		"two of three run":            {monitors: 3, hang: []int{0}, down: []int{2}, want: leads},
-		"three of five run":           {monitors: 5, hang: []int{0}, down: []int{3, 4}, want: leads},
-		"the others are cut apart":    {monitors: 3, hang: []int{0}, cut: true, want: leads},
-		"all disks hang":              {monitors: 3, hang: []int{0, 1, 2}, want: "has not completed a write"},
-		"the only other disk hangs":   {monitors: 3, hang: []int{1}, down: []int{2}, want: noMajority},
-		"one hangs, one has failed":   {monitors: 3, hang: []int{1}, fail: []int{2}, want: noMajority},
-		"all disks but the first one": {monitors: 3, hang: []int{1, 2}, want: noMajority},
+		"the only monitor":          {monitors: 1, hang: []int{0}, want: leads},
+		"two of three run":          {monitors: 3, hang: []int{0}, down: []int{2}, want: leads},
+		"three of five run":         {monitors: 5, hang: []int{0}, down: []int{3, 4}, want: leads},
+		"followers are partitioned": {monitors: 3, hang: []int{0}, cut: true, want: leads},
+		"all disks hang":            {monitors: 3, hang: []int{0, 1, 2}, want: "has not completed a write"},
+		"the only other disk hangs": {monitors: 3, hang: []int{1}, down: []int{2}, want: noMajority},
+		"one hangs, one has failed": {monitors: 3, hang: []int{1}, fail: []int{2}, want: noMajority},
+		"all followers' disks hang": {monitors: 3, hang: []int{1, 2}, want: noMajority},
 	} {
 		t.Run(name, func(t *testing.T) {
 			withCluster(t, clusterOptions{nodes: 2, monitors: tc.monitors, monitor: frequentGenerations}, func(t *testing.T, c *cluster) {
@@ -190,7 +191,7 @@ func TestMonitorDisk_StatusReportsBlockedFailover(t *testing.T) {
 				}
 				if tc.cut {
 					c.net.CutBoth(all[1], all[2])
-					time.Sleep(3 * time.Second) // for a round
+					time.Sleep(3 * time.Second) // one polling round
 				}
 				for _, i := range tc.fail {
 					c.makeReadOnly(all[i])
@@ -204,7 +205,7 @@ func TestMonitorDisk_StatusReportsBlockedFailover(t *testing.T) {
 				}
 				if tc.fail != nil {
 					c.slowLogs(0, all...)
-					return // Only the probe fails here, and the log would take the change.
+					return // Only the probe fails here, so the log would accept the change.
 				}
 				c.crash(primary)
 				time.Sleep(3 * time.Second)
@@ -217,7 +218,7 @@ func TestMonitorDisk_StatusReportsBlockedFailover(t *testing.T) {
 	}
 }
 
-// The leader must stay at first. It is replaced as soon as the third monitor is back.
+// The leader must stay until the third monitor returns, and is then replaced.
 func TestMonitorDisk_StalledLeaderReplacedOnceQuorumReturns(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
@@ -234,7 +235,7 @@ func TestMonitorDisk_StalledLeaderReplacedOnceQuorumReturns(t *testing.T) {
 	})
 }
 
-// Monitors on slow disks could elect no leader. The one that they have stays, and fails over.
+// Monitors with slow disks could not elect a leader, so the current one stays and performs the failover.
 func TestMonitorDisk_AllSlowCausesNoElection(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
@@ -253,7 +254,7 @@ func TestMonitorDisk_AllSlowCausesNoElection(t *testing.T) {
 	}
 }
 
-// Each write ends just after the leader has fallen silent. It is replaced all the same, once.
+// Each write completes just after the leader suspends Raft traffic. It must still be replaced, exactly once.
 func TestMonitorDisk_SlowLeaderIsReplacedOnce(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
@@ -269,7 +270,7 @@ func TestMonitorDisk_SlowLeaderIsReplacedOnce(t *testing.T) {
 	})
 }
 
-// The process cannot end before its write does. Meanwhile its heartbeats must not prevent an election.
+// The process cannot exit until its write completes. Its heartbeats must not prevent an election in the meantime.
 func TestMonitorDisk_StoppingHungLeaderIsReplaced(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
@@ -282,7 +283,7 @@ func TestMonitorDisk_StoppingHungLeaderIsReplaced(t *testing.T) {
 		c.crash(primary)
 		time.Sleep(500 * time.Millisecond)
 		stopping := c.monitors[leader]
-		go func() { _ = stopping.stop() }() // The test is about the other monitors.
+		go func() { _ = stopping.stop() }() // Only the other monitors matter here.
 		time.Sleep(5 * time.Second)
 		require.Equal(t, standby, c.http.clusterAt(monitorAt(other)).Maps[0].Primary)
 	})

@@ -15,7 +15,7 @@ import (
 	"understudy.example/pkg/testkit/testsize"
 )
 
-// monitorStalls records until when each monitor handles no events. It is safe for concurrent use.
+// monitorStalls records the time until which each monitor's event handling is stalled. It is safe for concurrent use.
 type monitorStalls struct{ until sync.Map }
 
 func (m *monitorStalls) wait(name string) {
@@ -56,7 +56,7 @@ func withExpiry(expiry time.Duration) clusterOptions {
 	return clusterOptions{nodes: 2, settings: func(s *protocol.Settings) { s.HeartbeatExpiry = protocol.Duration(expiry) }}
 }
 
-// With an expiry of 5 s, a probe's timeout is longer than the time between two stalls.
+// With an expiry of 5 s, the probe timeout exceeds the interval between stalls.
 func TestStallingMonitor_ReplacesOnlyFailedPrimary(t *testing.T) {
 	t.Parallel()
 	for _, expiry := range testsize.Choose([]time.Duration{5 * time.Second}, []time.Duration{300 * time.Millisecond, 5 * time.Second}) {
@@ -81,7 +81,7 @@ func TestStallingMonitor_ReplacesOnlyFailedPrimary(t *testing.T) {
 	}
 }
 
-// Every request between the monitor and a node may need a new encrypted connection, which takes four round trips.
+// Any request between the monitor and a node may need a new TLS connection, which takes four round trips.
 func TestDistantMonitor_TimeoutsFollowExpiry(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
@@ -109,7 +109,7 @@ func TestDistantMonitor_TimeoutsFollowExpiry(t *testing.T) {
 				before := c.mapStatus()
 				c.net.Reset(monitorName, before.Primary)
 				time.Sleep(10 * time.Second)
-				require.Equal(t, before.Epoch, c.mapStatus().Epoch, "a reset connection is no failure")
+				require.Equal(t, before.Epoch, c.mapStatus().Epoch, "a connection reset must not cause a failover")
 				require.Empty(t, c.http.cluster().Unanswered)
 				require.Empty(t, c.http.send(http.MethodPost, address(before.Primary)+"/v1/switchover", "{}").code())
 				awaitHealthy()

@@ -12,10 +12,9 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// monitorDir returns the data directory of a monitor.
 func (c *cluster) monitorDir(name string) string { return filepath.Join(c.dir, name) }
 
-// removeMonitorFiles removes a part of a monitor's data directory. The monitor must not run.
+// removeMonitorFiles removes files from a stopped monitor's data directory.
 func (c *cluster) removeMonitorFiles(name string, files ...string) {
 	c.logs.note(name + " loses a part of its disk")
 	for _, file := range files {
@@ -23,7 +22,7 @@ func (c *cluster) removeMonitorFiles(name string, files ...string) {
 	}
 }
 
-// copyMonitor copies the disk of a monitor. restoreMonitor puts the copy back.
+// copyMonitor saves a copy of a monitor's data directory for restoreMonitor.
 func (c *cluster) copyMonitor(name string) {
 	require.NoError(c.t, os.CopyFS(c.monitorDir(name)+".copy", os.DirFS(c.monitorDir(name))))
 }
@@ -34,25 +33,25 @@ func (c *cluster) restoreMonitor(name string) {
 	require.NoError(c.t, os.Rename(c.monitorDir(name)+".copy", c.monitorDir(name)))
 }
 
-// leaveStandbyBehind has the primary go on alone, which only m1 and m2 know, and ends all three. Then
-// the standby lacks a write that was acknowledged.
+// leaveStandbyBehind lets the primary continue alone, which only m1 and m2 record, and then crashes all three. The
+// standby is left without an acknowledged write.
 func (c *cluster) leaveStandbyBehind() (primary, standby string) {
 	primary, standby = c.roles()
 	c.mustPut("key", "before")
 	c.crashMonitorOf("m3")
-	c.eventually("a leader of the two", func() bool { return c.leader() != "" })
+	c.eventually("the remaining two elect a leader", func() bool { return c.leader() != "" })
 	c.crash(standby)
 	c.waitInSync(primary)
 	c.mustPut("key", "acknowledged")
-	time.Sleep(3 * time.Second) // m1 and m2 have asked each other meanwhile
+	time.Sleep(3 * time.Second) // let m1 and m2 poll each other
 	c.crashMonitorOf("m1")
 	c.crashMonitorOf("m2")
 	c.crash(primary)
 	return primary, standby
 }
 
-// A monitor that lost a part of its disk does not vote for one that never knew what they
-// had decided: a standby that lacks a write is not promoted.
+// A monitor that lost part of its disk must not vote for a peer that missed committed entries, so a standby that lacks
+// a write is never promoted.
 func TestRaftLog_LossPreventsVoting(t *testing.T) {
 	t.Parallel()
 	try := variants(t)
@@ -69,7 +68,7 @@ func TestRaftLog_LossPreventsVoting(t *testing.T) {
 				c.startMonitorOf("m3")
 				c.start(standby)
 				time.Sleep(10 * time.Second)
-				if name != "everything else" { // the log is enough
+				if name != "everything else" { // the log alone is sufficient
 					require.Empty(t, c.http.clusterAt(monitorAt("m3")).Leader)
 				}
 				require.NotEqual(t, "before", string(c.http.get(monitorAt("m3"), "key").body))
@@ -85,8 +84,8 @@ func TestRaftLog_LossPreventsVoting(t *testing.T) {
 	}
 }
 
-// A monitor gets an older copy of its disk. As soon as it meets one that has known it to
-// hold more, whichever of the two starts first, it becomes a new monitor.
+// A monitor is restored from an older copy of its disk. It restarts as a new monitor as soon as it contacts a peer that
+// saw it with a longer log, regardless of which starts first.
 func TestRaftLog_RollbackPreventsVoting(t *testing.T) {
 	t.Parallel()
 	try := variants(t)
@@ -118,7 +117,7 @@ func TestRaftLog_RollbackPreventsVoting(t *testing.T) {
 	}
 }
 
-// A monitor that was removed and returns with an empty disk stays out until it is added.
+// A removed monitor that returns with an empty disk stays out of the cluster until it is added.
 func TestMembership_RemovedMonitorStaysOut(t *testing.T) {
 	t.Parallel()
 	withCluster(t, clusterOptions{nodes: 2, monitors: 3}, func(t *testing.T, c *cluster) {
@@ -138,7 +137,7 @@ func TestMembership_RemovedMonitorStaysOut(t *testing.T) {
 	})
 }
 
-// All monitors lose their logs, or all but one: the registry is rebuilt from the nodes.
+// If all monitors, or all but one, lose their logs, the registry must be rebuilt from the nodes.
 func TestRaftLog_QuorumLossRequiresRebuild(t *testing.T) {
 	t.Parallel()
 	withCluster(t, clusterOptions{nodes: 2, monitors: 3}, func(t *testing.T, c *cluster) {

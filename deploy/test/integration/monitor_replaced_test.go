@@ -11,10 +11,10 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// newMonitor is the name of a monitor beside the three of a cluster.
+// newMonitor is the name of a monitor in addition to the initial three.
 const newMonitor = "m4"
 
-// addWhileOneIsDown tries to add a monitor with a new name while a voter is down. That must never succeed.
+// addWhileOneIsDown tries to add a new monitor while a voter is down, which must always fail.
 func (c *chaos) addWhileOneIsDown() {
 	if len(c.monitors) == 1 || c.monitorsLeave {
 		return
@@ -32,8 +32,8 @@ func (c *chaos) addWhileOneIsDown() {
 	delete(c.monitors, newMonitor)
 }
 
-// One monitor is down, and an operator wants to replace another. Later the leader fails, and the first returns. If it
-// had missed the replacement, it would not vote for the new monitor, and the two would elect no leader.
+// An operator tries to replace one monitor while another is down. Later the leader fails and the down monitor returns.
+// Had it missed the membership change, it would not vote for the new monitor, and the two could not elect a leader.
 func TestMembership_ReplacementWaitsForDownMonitor(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
@@ -46,7 +46,7 @@ func TestMembership_ReplacementWaitsForDownMonitor(t *testing.T) {
 		c.stopMonitorOf(down)
 		c.startMonitorOf(newMonitor)
 		defer c.stopMonitorOf(newMonitor)
-		c.eventually("the new monitor answers", func() bool { return len(c.http.clusterAt(monitorAt(newMonitor)).Monitors) > 0 })
+		c.eventually("the new monitor responds", func() bool { return len(c.http.clusterAt(monitorAt(newMonitor)).Monitors) > 0 })
 		a := add()
 		require.Equal(t, problem.StaleVersion, a.code())
 		require.Contains(t, string(a.body), "remove a dead monitor first with understudy monitor remove "+down)
@@ -56,7 +56,7 @@ func TestMembership_ReplacementWaitsForDownMonitor(t *testing.T) {
 		c.startMonitorOf(down)
 		c.waitReady(down)
 		require.Empty(t, add().code())
-		c.waitSettled("all have the addition", func() bool { return len(c.http.clusterAt(monitorAt(down)).Monitors) == 4 })
+		c.waitSettled("all monitors list the new monitor", func() bool { return len(c.http.clusterAt(monitorAt(down)).Monitors) == 4 })
 		c.stopMonitorOf(down)
 		require.Empty(t, remove(replaced).code())
 		c.stopMonitorOf(replaced)

@@ -12,8 +12,8 @@ import (
 	"understudy.example/pkg/protocol"
 )
 
-// The monitor dies at every moment of a failover, and another starts on its
-// data: it finishes what was begun, and there is one primary.
+// The monitor crashes at various points during a failover and restarts. It must complete the failover with exactly one
+// primary.
 func TestMonitor_CrashDuringFailover(t *testing.T) {
 	t.Parallel()
 	try := variants(t)
@@ -40,8 +40,8 @@ func TestMonitor_CrashDuringFailover(t *testing.T) {
 	}
 }
 
-// The steps of a failover follow each other within a millisecond on a quick
-// network. On a slow one the monitor dies between any two of them.
+// On a fast network, the steps of a failover are less than a millisecond apart. Slow links let the monitor crash
+// between any two of them.
 func TestMonitor_CrashBetweenFailoverSteps(t *testing.T) {
 	t.Parallel()
 	try := variants(t)
@@ -67,7 +67,7 @@ func TestMonitor_CrashBetweenFailoverSteps(t *testing.T) {
 	}
 }
 
-// A monitor that starts has heard nobody, which is not a reason to fail over.
+// A restarted monitor has not yet received any heartbeats, which must not trigger a failover.
 func TestMonitor_RestartCausesNoFailover(t *testing.T) {
 	t.Parallel()
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
@@ -85,7 +85,7 @@ func TestMonitor_RestartCausesNoFailover(t *testing.T) {
 	})
 }
 
-// A monitor whose sockets stood still hears everybody at once when it goes on.
+// A frozen monitor receives all pending heartbeats at once when it resumes.
 func TestMonitor_FreezeCausesNoFailover(t *testing.T) {
 	t.Parallel()
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
@@ -102,8 +102,7 @@ func TestMonitor_FreezeCausesNoFailover(t *testing.T) {
 	})
 }
 
-// A standby is lost while there is no monitor: reads and writes wait, and go on
-// when either returns.
+// If a standby is lost while no monitor is running, reads and writes block until either returns.
 func TestStandbyLoss_BlocksWritesWithoutMonitor(t *testing.T) {
 	t.Parallel()
 	for _, back := range []string{"standby", "monitor"} {
@@ -115,11 +114,11 @@ func TestStandbyLoss_BlocksWritesWithoutMonitor(t *testing.T) {
 				written := make(chan problem.Code, 1)
 				go func() { written <- c.put(address(primary), "waits", "v") }()
 				time.Sleep(2 * time.Second)
-				require.Empty(t, written, "nobody may say that it can do without the standby")
+				require.Empty(t, written, "only a monitor may remove the standby from the in-sync set")
 				if back == "monitor" {
 					c.startMonitor()
 				} else {
-					c.start(standby) // the primary tells it where to go
+					c.start(standby) // it learns its upstream from the primary
 				}
 				require.Empty(t, <-written)
 				if back == "standby" {
@@ -133,12 +132,11 @@ func TestStandbyLoss_BlocksWritesWithoutMonitor(t *testing.T) {
 	}
 }
 
-// The clocks of the nodes are shown and trusted in nothing: one that is an hour
-// off changes nothing.
+// Node clocks are reported but never trusted, so a skew of one hour has no effect.
 func TestClockSkew_IsReportedAndHarmless(t *testing.T) {
 	t.Parallel()
 	if os.Getenv(secretVariable) != "" {
-		t.Skip("it changes what is sent")
+		t.Skip("the test rewrites heartbeats, which TLS prevents")
 	}
 	for _, hours := range []int{-1, 1} {
 		t.Run(fmt.Sprintf("%+dh", hours), func(t *testing.T) {
@@ -151,7 +149,7 @@ func TestClockSkew_IsReportedAndHarmless(t *testing.T) {
 					if n.Name == "app2" {
 						want = time.Duration(hours * int(time.Hour)).Milliseconds()
 					}
-					require.InDelta(t, want, n.ClockSkewMS, 200, "the skew of %s is shown", n.Name)
+					require.InDelta(t, want, n.ClockSkewMS, 200, "reported clock skew of %s", n.Name)
 				}
 				time.Sleep(5 * time.Second)
 				require.EqualValues(t, 1, c.mapStatus().Epoch)
@@ -166,8 +164,8 @@ func TestClockSkew_IsReportedAndHarmless(t *testing.T) {
 	}
 }
 
-// A node with an empty disk returns while the monitor is starting, and is told
-// the records before it can be registered.
+// A node returns with an empty disk while the monitor is starting, and receives the map configurations before it can be
+// registered.
 func TestMonitor_AdmitsEmptyNodeDuringStartup(t *testing.T) {
 	t.Parallel()
 	withCluster(t, clusterOptions{nodes: 2, monitor: shortNameDelay}, func(t *testing.T, c *cluster) {

@@ -25,10 +25,10 @@ func (c *cluster) monitorNames() []string {
 	return names
 }
 
-// monitorAt names the API of a monitor. Only the tests' client knows where that is.
+// monitorAt returns a monitor's logical API address, which only the test client can resolve.
 func monitorAt(name string) string { return name + ":8080" }
 
-// monitorAddresses returns where the monitors are now.
+// monitorAddresses returns the monitors' current advertised addresses.
 func (c *cluster) monitorAddresses() []string {
 	var all []string
 	for _, name := range c.monitorNames() {
@@ -49,13 +49,13 @@ func (c *cluster) startMonitorOf(name string) {
 		for _, peer := range c.monitorNames() {
 			o.Peers = append(o.Peers, monitor.Peer{Name: peer, Address: c.http.advertised(monitorAt(peer))})
 		}
-		if !slices.Contains(c.monitorNames(), name) { // one that is to be added
+		if !slices.Contains(c.monitorNames(), name) { // a monitor that is about to be added
 			o.Peers = append(o.Peers, monitor.Peer{Name: name, Address: c.http.advertised(monitorAt(name))})
 		}
 	}
 	o.Network, o.Log = c.network(name, c.http.host(name)), c.logs.logger()
 	o.Advertise = c.http.aliases[o.Listen]
-	if c.bucket != nil && name != "m3" { // A third machine has no key.
+	if c.bucket != nil && name != "m3" { // A third machine has no access key.
 		o.Bucket = monitor.Bucket{KeyFile: c.bucketKeyFile(name), RootCAs: c.bucket.roots}
 	}
 	if c.opts.bucket {
@@ -74,34 +74,34 @@ func (c *cluster) startMonitorOf(name string) {
 		o.BeforeLogWrite = func() error { return disk.write(ctx) }
 		err := monitor.Run(ctx, o)
 		if moved, ok := errors.AsType[monitor.MovedError](err); ok && c.http.hasMoved(name) {
-			o.MovedFrom = moved.Recorded // As an operator would. After several moves, any earlier address may be recorded.
+			o.MovedFrom = moved.Recorded // Act as the operator. After several moves, any earlier address may be recorded.
 			return monitor.Run(ctx, o)
 		}
 		return err
 	})
 }
 
-// stopMonitorOf has a monitor end by itself, as SIGTERM does.
+// stopMonitorOf shuts a monitor down gracefully, like SIGTERM.
 func (c *cluster) stopMonitorOf(name string) {
 	if c.monitors[name].running() {
 		require.NoError(c.t, c.monitors[name].stop(), name)
 	}
-	c.net.Crash(c.http.host(name)) // the name is free for the next process
+	c.net.Crash(c.http.host(name)) // frees the address for the next process
 }
 
-// crashMonitorOf ends a monitor without a word.
+// crashMonitorOf kills a monitor without a graceful shutdown.
 func (c *cluster) crashMonitorOf(name string) {
 	c.logs.note(name + " crashes")
 	c.net.Crash(c.http.host(name))
-	_ = c.monitors[name].stop() // how a crash ends does not matter
+	_ = c.monitors[name].stop() // the exit error of a crash is irrelevant
 }
 
-// wipeMonitor gives a monitor an empty disk. It must not run.
+// wipeMonitor gives a stopped monitor an empty disk.
 func (c *cluster) wipeMonitor(name string) {
 	require.NoError(c.t, os.RemoveAll(filepath.Join(c.dir, name)))
 }
 
-// ready tells whether a monitor says that it can do its work.
+// ready reports whether a monitor passes its readiness check.
 func (c *cluster) ready(name string) bool {
 	a := c.http.sendWithin(100*time.Millisecond, http.MethodGet, monitorAt(name)+"/readyz", "")
 	return a.err == nil && a.status == http.StatusOK
@@ -114,16 +114,16 @@ func (c *cluster) waitReady(names ...string) {
 	}
 }
 
-// leader returns the monitor that names itself the leader, or "".
+// leader returns the name of the monitor that claims leadership, or "".
 func (c *cluster) leader() string { return c.http.cluster().Leader }
 
-// followers returns the monitors beside the leader.
+// followers returns all monitors except the leader.
 func (c *cluster) followers() []string {
 	leader := c.leader()
 	return slices.DeleteFunc(c.monitorNames(), func(n string) bool { return n == leader })
 }
 
-// history returns the cluster's history, as the leader tells it.
+// history returns the cluster's event history from the leader.
 func (c *cluster) history() []registry.HistoryEvent {
 	var h registry.History
 	a := c.http.send(http.MethodGet, monitorAt(c.leader())+"/v1/history", "")

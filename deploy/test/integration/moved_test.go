@@ -16,8 +16,7 @@ import (
 	"understudy.example/pkg/testkit/testsize"
 )
 
-// requireFailover kills the primary, and requires that the standby takes over within the
-// promise.
+// requireFailover crashes the primary and asserts that the standby takes over within the guaranteed time.
 func (c *cluster) requireFailover() {
 	c.t.Helper()
 	primary, standby := c.roles()
@@ -32,8 +31,8 @@ func (c *cluster) requireFailover() {
 	c.verify()
 }
 
-// All machines get new addresses at once, and the processes on them the new lists. The
-// monitors find each other, and fail over as before. What was m1's address is m3's now.
+// All monitors move at the same time, and all processes restart with the new addresses. The monitors must find each
+// other and fail over as before. m3 takes over m1's old address.
 func TestMonitorMove_AllMonitors(t *testing.T) {
 	t.Parallel()
 	withCluster(t, clusterOptions{nodes: 2, monitors: 3}, func(t *testing.T, c *cluster) {
@@ -62,7 +61,7 @@ func TestMonitorMove_AllMonitors(t *testing.T) {
 		require.Equal(t, cluster, c.http.cluster().Cluster)
 		c.requireFailover()
 
-		// The new addresses are recorded: the next leader uses them as well.
+		// The new addresses are persisted, so the next leader uses them too.
 		for _, m := range c.http.cluster().Monitors {
 			require.Equal(t, c.http.at(monitorAt(m.Name)), m.Address)
 			require.True(t, m.Reachable)
@@ -72,8 +71,8 @@ func TestMonitorMove_AllMonitors(t *testing.T) {
 	})
 }
 
-// The only monitor moves while the nodes run. They were told of the old address alone, and
-// one of them is down meanwhile.
+// The only monitor moves while the nodes are running. They are configured with only the old address, and one is down
+// during the move.
 func TestMonitorMove_OnlyMonitor(t *testing.T) {
 	t.Parallel()
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
@@ -84,7 +83,7 @@ func TestMonitorMove_OnlyMonitor(t *testing.T) {
 		c.stopMonitorOf(monitorName)
 		c.moveTo(monitorName, "x1")
 		c.startMonitorOf(monitorName)
-		c.eventually("the primary is heard", func() bool { return c.ready(monitorName) })
+		c.eventually("the monitor receives the primary's heartbeats", func() bool { return c.ready(monitorName) })
 		c.opts.node = func(_ string, o *appnode.Options) { o.Monitors = []string{monitorAddress} }
 		c.start(standby)
 		c.waitInSync(c.names()...)
@@ -92,8 +91,8 @@ func TestMonitorMove_OnlyMonitor(t *testing.T) {
 	})
 }
 
-// The nodes are told of one monitor of three. They learn of the others from it, and know
-// them after a restart without it.
+// The nodes are configured with one of three monitors. They discover the others through it, and remember them across a
+// restart while it is down.
 func TestNodes_DiscoverAllMonitors(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
@@ -116,8 +115,7 @@ func TestNodes_DiscoverAllMonitors(t *testing.T) {
 	})
 }
 
-// The nodes cannot connect to the leading monitor any more, which reaches them: another one
-// leads.
+// The leader can reach the nodes but they cannot connect to it, so another monitor must take over.
 func TestLeader_StepsDownIfNodesCannotConnect(t *testing.T) {
 	t.Parallel()
 	var unreachable atomic.Value
@@ -138,14 +136,14 @@ func TestLeader_StepsDownIfNodesCannotConnect(t *testing.T) {
 		for _, name := range c.names() {
 			c.net.Reset(leader, name)
 		}
-		c.eventually("another one leads", func() bool { next := c.leader(); return next != "" && next != leader })
+		c.eventually("a new leader is elected", func() bool { next := c.leader(); return next != "" && next != leader })
 		require.EqualValues(t, 1, c.mapStatus().Epoch)
 		c.requireFailover()
 		require.NotEqual(t, leader, c.leader())
 	})
 }
 
-// One of three monitors moves while all others run. Then it leads, and the primary dies.
+// One of three monitors moves while everything else is running. It then becomes the leader, and the primary dies.
 func TestMonitorMove_OneOfThree(t *testing.T) {
 	t.Parallel()
 	withCluster(t, clusterOptions{nodes: 2, monitors: 3}, func(t *testing.T, c *cluster) {
@@ -157,7 +155,7 @@ func TestMonitorMove_OneOfThree(t *testing.T) {
 		c.startMonitorOf(moved)
 		c.waitReady(moved)
 		c.via = monitorAt(moved)
-		c.eventually("it leads", func() bool {
+		c.eventually("the moved monitor is the leader", func() bool {
 			if leader := c.leader(); leader != "" && leader != moved {
 				c.stopMonitorOf(leader)
 				c.startMonitorOf(leader)

@@ -9,17 +9,16 @@ import (
 	"understudy.example/pkg/testkit/memnet"
 )
 
-// Names stop resolving, and then the primary dies: the takeover is as fast as ever, and
-// the old primary comes back.
+// DNS fails and then the primary dies. The failover must be as fast as usual, and the old primary must rejoin.
 func TestFailover_NeedsNoDNS(t *testing.T) {
 	t.Parallel()
 	try := variants(t)
-	for name, resolver := range map[string]memnet.Resolver{"it fails": memnet.ResolverFails, "it is silent": memnet.ResolverSilent} {
+	for name, resolver := range map[string]memnet.Resolver{"resolver fails": memnet.ResolverFails, "resolver times out": memnet.ResolverSilent} {
 		try(name, func(t *testing.T) {
 			withCluster(t, clusterOptions{nodes: 2, monitors: 3}, func(t *testing.T, c *cluster) {
 				c.lanLinks()
 				primary, standby := c.roles()
-				c.via = monitorAt(c.followers()[0]) // which has had no reason to reach the standby
+				c.via = monitorAt(c.followers()[0]) // it has never connected to the standby
 				time.Sleep(3 * time.Second)
 				c.net.SetResolver(resolver)
 				time.Sleep(10 * time.Second)

@@ -15,8 +15,8 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// The primary cannot be reached by the monitor, but by its standby: the standby
-// takes over, and the old primary is fenced.
+// The primary is reachable from its standby but not from the monitor. The standby is promoted and the old primary is
+// fenced.
 func TestPartition_PrimaryFromMonitor(t *testing.T) {
 	t.Parallel()
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
@@ -25,17 +25,17 @@ func TestPartition_PrimaryFromMonitor(t *testing.T) {
 		time.Sleep(time.Second)
 		c.net.CutBoth(primary, monitorName)
 		c.eventually("the standby takes over", func() bool { g := c.mapStatus(); return g.Serving && g.Primary == standby })
-		c.waitInSync(c.names()...) // the old primary follows the new one, although the monitor is out of its reach
-		require.Empty(t, c.put(address(primary), "by-the-old-primary", "v"), "it passes requests on")
+		c.waitInSync(c.names()...) // the old primary rejoins as a standby without reaching the monitor
+		require.Empty(t, c.put(address(primary), "by-the-old-primary", "v"), "the old primary should forward requests")
 		l.stop()
 		c.net.HealAll()
 		c.verify()
-		require.EqualValues(t, 2, c.mapStatus().Epoch, "healing changes nothing")
+		require.EqualValues(t, 2, c.mapStatus().Epoch, "healing must not cause another failover")
 	})
 }
 
-// Primary and standby cannot reach each other, and the monitor sees both: the
-// standby leaves the set, and cannot be promoted.
+// The primary and standby are partitioned from each other, but both reach the monitor. The standby leaves the in-sync
+// set and cannot be promoted.
 func TestPartition_PrimaryFromStandby(t *testing.T) {
 	t.Parallel()
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
@@ -43,7 +43,7 @@ func TestPartition_PrimaryFromStandby(t *testing.T) {
 		pause := c.measurePause("p", func() {
 			c.net.CutBoth(primary, standby)
 			c.waitInSync(primary)
-			time.Sleep(5 * time.Second) // longer than either side's deadlines
+			time.Sleep(5 * time.Second) // longer than either side's timeouts
 		})
 		require.Less(t, pause, 700*time.Millisecond)
 		g := c.mapStatus()
@@ -54,14 +54,14 @@ func TestPartition_PrimaryFromStandby(t *testing.T) {
 		require.Equal(t, protocol.StateCatchingUp, hb.State)
 		hb, err = c.http.heartbeat(primary)
 		require.NoError(t, err)
-		require.False(t, hb.Maps[0].Peers[0].Connected, "a connection that is open and dead is noticed by a deadline")
+		require.False(t, hb.Maps[0].Peers[0].Connected, "a half-open connection should time out")
 		c.net.HealAll()
 		c.verify()
 		require.EqualValues(t, 1, c.mapStatus().Epoch)
 	})
 }
 
-// The primary is alone on one side: it acknowledges nothing.
+// An isolated primary must not acknowledge any write.
 func TestPartition_IsolatedPrimary(t *testing.T) {
 	t.Parallel()
 	for _, nodes := range []int{2, 3} {
@@ -75,10 +75,10 @@ func TestPartition_IsolatedPrimary(t *testing.T) {
 				}
 			}
 			code := c.put(address(primary), "into-the-void", "v")
-			require.Equal(t, problem.OutcomeUnknown, code, "nobody else can hold it")
+			require.Equal(t, problem.OutcomeUnknown, code, "an isolated primary cannot replicate the write")
 			c.eventually("a new primary", func() bool { g := c.mapStatus(); return g.Serving && g.Primary != primary })
 			c.mustPut("after", "v")
-			require.Equal(t, problem.NoPrimary, c.http.get(address(primary), "after").code(), "it would be a stale read")
+			require.Equal(t, problem.NoPrimary, c.http.get(address(primary), "after").code(), "an isolated primary must not serve a stale read")
 			stale := c.http.send(http.MethodGet, address(primary)+"/v1/kv/before", "", wire.HeaderConsistency, wire.Stale)
 			require.Equal(t, "v", string(stale.body))
 			c.net.HealAll()
@@ -88,8 +88,8 @@ func TestPartition_IsolatedPrimary(t *testing.T) {
 	}
 }
 
-// With three nodes, {A, S | C, monitor}: the side without the monitor acknowledges
-// nothing, however long it lasts.
+// In the partition {app1, app2 | app3, monitor}, the side without the monitor never acknowledges a write, however long
+// the partition lasts.
 func TestPartition_SideWithoutMonitor(t *testing.T) {
 	t.Parallel()
 	withCluster(t, threeNodes(), func(t *testing.T, c *cluster) {
@@ -98,7 +98,7 @@ func TestPartition_SideWithoutMonitor(t *testing.T) {
 			c.net.CutBoth(a, "app3")
 			c.net.CutBoth(a, monitorName)
 		}
-		c.eventually("the third takes over", func() bool { g := c.mapStatus(); return g.Serving && g.Primary == "app3" })
+		c.eventually("app3 takes over", func() bool { g := c.mapStatus(); return g.Serving && g.Primary == "app3" })
 		c.mustPut("majority", "v")
 		require.Equal(t, problem.OutcomeUnknown, c.put(address("app1"), "minority", "v"))
 		time.Sleep(testsize.Choose(time.Minute, 10*time.Minute))
@@ -110,14 +110,13 @@ func TestPartition_SideWithoutMonitor(t *testing.T) {
 	})
 }
 
-// The standby cannot be reached by the monitor: there are two copies, and no
-// failover; the cluster says so.
+// The standby is partitioned from the monitor. It stays in sync, but the status reports that failover is not possible.
 func TestPartition_StandbyFromMonitor(t *testing.T) {
 	t.Parallel()
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 		primary, standby := c.roles()
 		c.net.CutBoth(standby, monitorName)
-		c.eventually("it is said that nobody can take over", func() bool { return !c.mapStatus().Failover.Possible })
+		c.eventually("the status reports that failover is not possible", func() bool { return !c.mapStatus().Failover.Possible })
 		g := c.mapStatus()
 		require.Contains(t, g.Failover.Reason, standby)
 		require.Len(t, g.InSync, 2)
@@ -129,8 +128,8 @@ func TestPartition_StandbyFromMonitor(t *testing.T) {
 	})
 }
 
-// The monitor is cut from both: clients that reach the primary are served, and
-// when it is healed nothing changes.
+// The monitor is partitioned from both nodes. Clients that can reach the primary are served, and healing the partition
+// changes nothing.
 func TestPartition_MonitorFromAllNodes(t *testing.T) {
 	t.Parallel()
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
@@ -142,7 +141,7 @@ func TestPartition_MonitorFromAllNodes(t *testing.T) {
 			require.Empty(t, c.put(address(before.Primary), fmt.Sprintf("direct-%d", i), "v"))
 			time.Sleep(100 * time.Millisecond)
 		}
-		for _, name := range []string{"app2", "app1"} { // the standby is heard first
+		for _, name := range []string{"app2", "app1"} { // the standby's heartbeat arrives first
 			c.net.HealBoth(name, monitorName)
 			time.Sleep(60 * time.Millisecond)
 		}
@@ -152,7 +151,7 @@ func TestPartition_MonitorFromAllNodes(t *testing.T) {
 	})
 }
 
-// Every direction of every link, cut alone.
+// Each direction of each link is partitioned on its own.
 func TestPartition_OneWay(t *testing.T) {
 	t.Parallel()
 	try := variants(t)
@@ -179,7 +178,7 @@ func TestPartition_OneWay(t *testing.T) {
 	}
 }
 
-// Links that delay and lose: slow at worst.
+// Latency and packet loss may slow requests down, but nothing worse.
 func TestNetwork_DelayAndLoss(t *testing.T) {
 	t.Parallel()
 	try := variants(t)
@@ -189,7 +188,7 @@ func TestNetwork_DelayAndLoss(t *testing.T) {
 		name      string
 		a, b      string
 		link      memnet.Link
-		failovers bool // may happen: the monitor's own link is bad
+		failovers bool // allowed, because the link to the monitor is bad
 	}{
 		{"200 ms to the client", clientHost, monitorName, delayed, false},
 		{"200 ms between the nodes", "app1", "app2", delayed, false},
@@ -211,7 +210,7 @@ func TestNetwork_DelayAndLoss(t *testing.T) {
 				require.Greater(t, c.ledger.acknowledged(), 5)
 				if !test.failovers {
 					require.EqualValues(t, 1, c.mapStatus().Epoch, "unnecessary failover")
-					require.Equal(t, c.ledger.acknowledged(), c.ledger.total(), "slow, and no worse")
+					require.Equal(t, c.ledger.acknowledged(), c.ledger.total(), "all requests should succeed")
 				}
 			})
 		})

@@ -12,10 +12,10 @@ import (
 	"understudy.example/pkg/testkit/testsize"
 )
 
-// shortNameDelay spares a test the minute for which a silent node keeps its name.
+// shortNameDelay shortens the minute for which an unresponsive node's name stays reserved.
 func shortNameDelay(o *monitor.Options) { o.Protocol.ForcedFailoverDelay = 2 * time.Second }
 
-// startReplacement starts an empty node under a name that is in use, on a host of its own.
+// startReplacement starts an empty node on a separate host, under a name that is already in use.
 func (c *cluster) startReplacement(name string) {
 	c.extraNodes[elsewhere] = &extraNode{newNode(c.newDisk()), name, name}
 	c.startExtraNode(elsewhere)
@@ -28,7 +28,8 @@ func (c *cluster) takeNameDuringFreeze(name string) {
 	c.unfreeze(name)
 }
 
-// requireReplacementWaits requires that the newcomer and the status give the same reason.
+// requireReplacementWaits asserts that the replacement node and the status both report why as the reason for the
+// rejection.
 func (c *cluster) requireReplacementWaits(why string) {
 	c.t.Helper()
 	ready := c.http.send(http.MethodGet, address(elsewhere)+"/readyz", "")

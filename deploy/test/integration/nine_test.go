@@ -8,8 +8,8 @@ import (
 	"understudy.example/pkg/testkit/testsize"
 )
 
-// Nine copies, all in sync: one standby stands still and another has no room. Writes
-// go on within the promise, and so they do when a third dies.
+// Of nine in-sync replicas, one standby freezes and another runs out of disk space. Writes must resume within the
+// guaranteed time, even if a third node dies.
 func TestNineNodes_TolerateUnhealthyStandbys(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
@@ -35,7 +35,7 @@ func TestNineNodes_TolerateUnhealthyStandbys(t *testing.T) {
 			}
 			f.waitInSyncCount(5)
 		}},
-		faultCase{name: "the primary dies beside two ill ones", pause: silentStandby, epoch: 2, inject: func(f *faultCluster) {
+		faultCase{name: "the primary dies with two unhealthy standbys", pause: silentStandby, epoch: 2, inject: func(f *faultCluster) {
 			ill(f)
 			f.crash(f.primary)
 			f.waitNewPrimary()

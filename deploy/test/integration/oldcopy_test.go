@@ -13,7 +13,7 @@ import (
 	"understudy.example/pkg/testkit/testsize"
 )
 
-// restartMonitors ends all monitors, calls meanwhile for each unless it is nil, and starts them again.
+// restartMonitors crashes all monitors and restarts them, first calling meanwhile for each if it is not nil.
 func (c *cluster) restartMonitors(meanwhile func(name string)) {
 	for _, name := range c.monitorNames() {
 		c.crashMonitorOf(name)
@@ -27,7 +27,7 @@ func (c *cluster) restartMonitors(meanwhile func(name string)) {
 	c.eventually("a leader", func() bool { return c.leader() != "" })
 }
 
-// copyRegistry copies the disks of all monitors. Afterwards the nodes get a stamp that the copies lack.
+// copyRegistry copies every monitor's disk, and then lets the nodes see a newer registry generation.
 func (c *cluster) copyRegistry() {
 	c.restartMonitors(func(name string) {
 		require.NoError(c.t, os.RemoveAll(c.monitorDir(name)+".copy"))
@@ -36,15 +36,15 @@ func (c *cluster) copyRegistry() {
 	time.Sleep(2 * time.Second)
 }
 
-// awaitStaleRegistry waits until the status says that the registry must be rebuilt.
+// awaitStaleRegistry waits until the status reports that the registry must be rebuilt.
 func (c *cluster) awaitStaleRegistry() {
 	c.t.Helper()
-	c.eventually("the status names the adoption", func() bool {
+	c.eventually("the status recommends a rebuild", func() bool {
 		return strings.Contains(c.mapStatus().Failover.Reason, "understudy cluster recover")
 	})
 }
 
-// returnToOldRegistry has all monitors return with older copies of their disks, and restart once more.
+// returnToOldRegistry restores all monitors from older copies of their disks, and then restarts them again.
 func (c *chaos) returnToOldRegistry() {
 	c.copyRegistry()
 	c.restartMonitors(c.restoreMonitor)
@@ -53,8 +53,8 @@ func (c *chaos) returnToOldRegistry() {
 	c.awaitStaleRegistry()
 }
 
-// The registry is an old copy, in which a standby that lacks a write is in sync. Its monitors then start more often
-// than it remembers stamps, while no node runs.
+// A stale registry lists a standby as in sync although it lacks a write. With no node running, the monitors then
+// restart more times than the registry retains generations.
 func TestStaleRegistry_StaysFlaggedAcrossRestarts(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()

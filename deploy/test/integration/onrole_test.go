@@ -17,7 +17,8 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// onRole starts understudy node on-role on the machine "beside-NODE". Without a user it has the secret, if there is one.
+// onRole starts "understudy node on-role" on the host "beside-NODE". If user is nil, it authenticates with the cluster
+// secret, if any.
 func (c *cluster) onRole(p *fakeCommands, o role.Options, user *login) *process {
 	host := "beside-" + o.Node
 	as := secure.Credentials{SecretFile: c.encryption("beside").SecretFile}
@@ -33,11 +34,11 @@ func (c *cluster) onRole(p *fakeCommands, o role.Options, user *login) *process 
 		defer o.HTTP.CloseIdleConnections()
 		return role.Run(ctx, o)
 	})
-	c.t.Cleanup(func() { _ = watching.stop() }) // tests look at the errors that they expect
+	c.t.Cleanup(func() { _ = watching.stop() }) // tests check the errors they expect
 	return watching
 }
 
-// roles returns the role of each run.
+// roles returns the role of each run, separated by spaces.
 func (c *fakeCommands) roles() string {
 	var all []string
 	for _, r := range c.records() {
@@ -88,7 +89,7 @@ func TestOnRole_FollowsRoleChanges(t *testing.T) {
 		after(5*time.Second, "", "")
 		require.Equal(t, "none primary", late.roles())
 
-		c.cutFromCluster(first) // it still answers the client beside it
+		c.cutFromCluster(first) // still reachable from its local client
 		after(2500*time.Millisecond, "none", "primary")
 		c.net.HealAll()
 		c.waitReplicas()
@@ -112,7 +113,7 @@ func TestOnRole_HonorsMapAndPermissions(t *testing.T) {
 	t.Parallel()
 	withCluster(t, clusterOptions{nodes: 2, secret: true}, func(t *testing.T, c *cluster) {
 		c.createMap("orders")
-		c.waitMaps("all are whole", fullyReplicated)
+		c.waitMaps("all maps are fully replicated", fullyReplicated)
 		node, p := c.allMaps()["orders"].Primary, commandsTaking(0, 0)
 		ann := c.addUser(wire.UserRequest{Name: "ann", Can: "read", Map: "orders"})
 		bob := c.addUser(wire.UserRequest{Name: "bob", Can: "read"})
@@ -136,7 +137,7 @@ func TestOnRole_HonorsMapAndPermissions(t *testing.T) {
 		time.Sleep(3 * time.Second)
 		require.Equal(t, []string{"primary none", "standby", "none"}, []string{p.roles(), inDefault.roles(), mistaken.roles()})
 		require.Contains(t, mistaken.records()[0].env["DETAIL"], "expected node app3")
-		require.NotEqual(t, "0", p.records()[0].env["EPOCH"], "a user of one map gets the epoch too")
+		require.NotEqual(t, "0", p.records()[0].env["EPOCH"], "a single-map user should also get the epoch")
 		require.Equal(t, "0", p.records()[1].env["EPOCH"], "the role none has no epoch")
 	})
 }
@@ -145,7 +146,7 @@ func TestOnRole_RetriesFailedAndHungCommands(t *testing.T) {
 	t.Parallel()
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 		primary, _ := c.roles()
-		c.stopMonitorOf(monitorName) // time passes faster
+		c.stopMonitorOf(monitorName) // speeds up the simulation
 		failing, hanging := commandsTaking(0, 1), commandsTaking(time.Hour, 0)
 		o := role.Options{Node: primary, Address: address(primary), Timeout: 10 * time.Second}
 		stops := []*process{c.onRole(failing, o, nil), c.onRole(hanging, o, nil)}
@@ -180,7 +181,7 @@ func TestOnRole_LatestRoleWins(t *testing.T) {
 		c.switchover()
 		changed := time.Now()
 		time.Sleep(600 * time.Millisecond)
-		require.Equal(t, "primary primary standby", failing.roles(), "a new role does not wait for the pause")
+		require.Equal(t, "primary primary standby", failing.roles(), "a role change should skip the backoff")
 		c.crash(primary)
 		time.Sleep(10 * time.Second)
 		require.Equal(t, []string{"primary none", "primary none"}, []string{slow.roles(), hanging.roles()})
@@ -190,8 +191,8 @@ func TestOnRole_LatestRoleWins(t *testing.T) {
 	})
 }
 
-// The primary moves away and back during one run. The other machine has run its command for the role primary
-// meanwhile, and may have taken an address.
+// The primary role moves away and back during one run. The command must run again, because the other machine has run
+// its own as primary and may have claimed an address.
 func TestOnRole_RerunsInNewEpoch(t *testing.T) {
 	t.Parallel()
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {

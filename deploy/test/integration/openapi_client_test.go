@@ -31,7 +31,7 @@ func TestGeneratedClient_MatchesOpenAPIFile(t *testing.T) {
 		"the file has changed, so run: go generate ./deploy/test/internal/apiclient")
 }
 
-// One client uses the monitor, and one the standby. They repeat nothing.
+// One client uses the monitor and the other uses the standby. Neither retries.
 func TestGeneratedClient_SurvivesFailover(t *testing.T) {
 	t.Parallel()
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
@@ -61,9 +61,9 @@ func TestGeneratedClient_SurvivesFailover(t *testing.T) {
 		select {
 		case <-halfway:
 		case err := <-ended:
-			require.Fail(t, "a client has ended early", "%v", err)
+			require.Fail(t, "a client exited early", "%v", err)
 		}
-		time.Sleep(500 * time.Microsecond) // The next request is under way.
+		time.Sleep(500 * time.Microsecond) // Let the next request start.
 		c.crash(primary)
 		require.Empty(t, ended)
 		require.NoError(t, <-ended)
@@ -72,8 +72,8 @@ func TestGeneratedClient_SurvivesFailover(t *testing.T) {
 	})
 }
 
-// useGeneratedClient writes a key, moves it with a transaction, and deletes it by its prefix. A write that is lost or
-// applied twice makes a later step fail.
+// useGeneratedClient writes a key, moves it in a transaction and deletes it by prefix. A lost or duplicated write makes
+// a later step fail.
 func useGeneratedClient(ctx context.Context, api *apiclient.ClientWithResponses, prefix string, round int) error {
 	key, value := prefix+"a//../b ?#%+é"+strconv.Itoa(round), []byte{0, 0xff, byte(round)}
 	put, err := api.PutKeyWithBodyWithResponse(ctx, "orders", key, &apiclient.PutKeyParams{IfNoneMatch: new("*")},
@@ -107,5 +107,5 @@ func unexpectedResponse(step string, response interface{ GetBody() []byte }, err
 	if err != nil {
 		return fmt.Errorf("%s: %w", step, err)
 	}
-	return fmt.Errorf("%s: the answer is %q", step, response.GetBody())
+	return fmt.Errorf("%s: unexpected response %q", step, response.GetBody())
 }

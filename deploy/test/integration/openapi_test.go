@@ -1,4 +1,4 @@
-// The library that reads the OpenAPI file takes long to compile, and these tests look for no race.
+// The OpenAPI library is slow to compile, and these tests do not target data races.
 
 //go:build !race
 
@@ -57,13 +57,14 @@ func TestOpenAPI_ListsAllErrorCodes(t *testing.T) {
 	require.ElementsMatch(t, append(want, "405 bad_request"), table)
 }
 
-// The test provokes each answer that the file lists for each operation. The library checks the requests and the answers.
+// The test triggers every response that the specification lists for each operation, and validates both requests and
+// responses against it.
 func TestOpenAPI_MatchesRealResponses(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
 	doc := loadOpenAPI(t)
 	for _, schema := range doc.Components.Schemas {
-		if len(schema.Value.Properties) > 0 { // Clients must accept new fields, but the file must have all of today.
+		if len(schema.Value.Properties) > 0 { // Clients must accept new fields, but the spec must list all current ones.
 			schema.Value.AdditionalProperties.Has = new(false)
 		}
 	}
@@ -93,24 +94,24 @@ func TestOpenAPI_MatchesRealResponses(t *testing.T) {
 				}
 			}
 		}
-		require.Equal(t, []string{"checkLive 503"}, missing, "only a deadlock in a replica gives that one")
+		require.Equal(t, []string{"checkLive 503"}, missing, "only a deadlocked replica produces this response")
 	})
 }
 
-// defaultMapURLs are the two forms of the paths of the default map.
+// defaultMapURLs are the two base URLs of the default map.
 var defaultMapURLs = []string{monitorAddress + "/v1", monitorAddress + "/v1/maps/default"}
 
 var roleChecks = []string{"/primary", "/replica", "/standby", "/read-only"}
 
-// openAPIFixture sends requests, and compares them and their answers with the OpenAPI file.
+// openAPIFixture sends requests and validates them and their responses against the OpenAPI specification.
 type openAPIFixture struct {
 	*cluster
 	doc    *openapi3.T
 	router routers.Router
-	seen   map[string]bool // "OPERATION STATUS" of each answer
+	seen   map[string]bool // "OPERATION STATUS" for each response
 }
 
-// expect sends a request as the user root.
+// expect sends a request as root and checks the response.
 func (f *openAPIFixture) expect(status int, method, url, body string, header ...string) response {
 	f.t.Helper()
 	return f.expectFor(f.http, status, method, url, body, header...)
@@ -123,7 +124,8 @@ func (f *openAPIFixture) expectFor(c *client, status int, method, url, body stri
 	return a
 }
 
-// check requires that an answer has the status, and is as the file says. So must be a request that was not refused as bad.
+// check asserts that a response has the given status and conforms to the specification. The request must conform too,
+// unless the status is 400.
 func (f *openAPIFixture) check(a response, status int, method, url, body string, header ...string) {
 	f.t.Helper()
 	what := fmt.Sprintf("%s %.80s: %.300s", method, url, a.body)
@@ -165,7 +167,7 @@ func (f *openAPIFixture) check(a response, status int, method, url, body string,
 	require.Subset(f.t, known, slices.Collect(maps.Keys(a.header)), what)
 }
 
-// requireKnownParameters fails for a parameter that the file lacks. The library ignores those.
+// requireKnownParameters fails on any parameter that the specification omits, which the validator would ignore.
 func (f *openAPIFixture) requireKnownParameters(r *http.Request, route *routers.Route) {
 	f.t.Helper()
 	known := []string{"Content-Type", "Authorization"}
@@ -175,7 +177,7 @@ func (f *openAPIFixture) requireKnownParameters(r *http.Request, route *routers.
 	require.Subset(f.t, known, slices.AppendSeq(slices.Collect(maps.Keys(r.Header)), maps.Keys(r.URL.Query())), r.URL)
 }
 
-// comparePaths compares the paths of the file with the monitor's index, and its methods with those that are allowed.
+// comparePaths compares the specification's paths with the monitor's index, and its methods with the Allow headers.
 func (f *openAPIFixture) comparePaths() {
 	forOperators := regexp.MustCompile(`^/(internal|page|metrics|v1/(cluster|history|events|explain|adopt|freeze|users|clock|waited))\b`)
 	index, _, _ := strings.Cut(string(f.http.send("GET", monitorAddress+"/", "").body), "\nOrders\n")
@@ -199,7 +201,7 @@ func (f *openAPIFixture) comparePaths() {
 	}
 }
 
-// openAPIWrites has a method, a path and a body for each operation that writes.
+// openAPIWrites lists the method, path and body of each write operation.
 var openAPIWrites = [][3]string{
 	{"PUT", "/kv/w", "1"},
 	{"DELETE", "/kv/w"},
@@ -208,7 +210,7 @@ var openAPIWrites = [][3]string{
 	{"POST", "/txn", `{"then": [{"key": "w", "base64": "/w==", "ttl": "1h"}, {"key": "x", "delete": true}]}`},
 }
 
-// openAPIWriteStatuses are their statuses if they are sent in this order.
+// openAPIWriteStatuses lists the expected statuses when openAPIWrites are sent in order.
 var openAPIWriteStatuses = []int{204, 204, 200, 200, 204}
 
 func (f *openAPIFixture) useKeys(base string) {
@@ -242,7 +244,7 @@ func (f *openAPIFixture) useKeys(base string) {
 	f.expect(200, "DELETE", base+"/kv?prefix=&yes=default", "")
 }
 
-// useWatch checks the data of a snapshot and of a batch.
+// useWatch validates the payloads of a snapshot event and a batch event.
 func (f *openAPIFixture) useWatch(base string) {
 	const change = `{"then": [{"key": "a", "value": "1"}, {"key": "b", "base64": "/w=="}, {"key": "c", "delete": true}]}`
 	f.expect(204, "POST", base+"/txn", strings.Replace(change, `"delete": true`, `"value": ""`, 1))
@@ -316,7 +318,7 @@ func (f *openAPIFixture) useChecks() {
 	}
 }
 
-// loseNodes freezes both nodes under writes. Then it starts one again while no monitor runs.
+// loseNodes freezes both nodes during writes, and then restarts one while no monitor is running.
 func (f *openAPIFixture) loseNodes() {
 	for _, name := range f.names() {
 		f.freeze(name)

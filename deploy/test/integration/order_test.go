@@ -12,7 +12,7 @@ import (
 	"understudy.example/pkg/testkit/testsize"
 )
 
-// Moments all over a switchover on slow links.
+// switchoverDelays returns offsets that span a switchover on slow links.
 func switchoverDelays() (moments []time.Duration) {
 	for ms := time.Duration(2); ms < 80; ms += 13 {
 		moments = append(moments, ms*time.Millisecond)
@@ -20,7 +20,7 @@ func switchoverDelays() (moments []time.Duration) {
 	return moments
 }
 
-// A node dies in the middle of a switchover: one primary, and no request fails.
+// A node crashes during a switchover. There must be exactly one primary, and no request may fail.
 func TestSwitchover_SurvivesNodeCrash(t *testing.T) {
 	t.Parallel()
 	try := variants(t)
@@ -34,27 +34,27 @@ func TestSwitchover_SurvivesNodeCrash(t *testing.T) {
 					done := c.adminAsync("/v1/switchover", "")
 					time.Sleep(after)
 					c.crash(victim)
-					c.eventually("somebody serves", func() bool { g := c.mapStatus(); return g.Serving && g.Primary != victim })
-					require.Contains(t, []int{http.StatusOK, http.StatusConflict}, (<-done).status, "the operator is told")
+					c.eventually("a primary serves", func() bool { g := c.mapStatus(); return g.Serving && g.Primary != victim })
+					require.Contains(t, []int{http.StatusOK, http.StatusConflict}, (<-done).status, "the admin request should get a response")
 					time.Sleep(300 * time.Millisecond)
 					c.start(victim)
 					c.waitInSync(c.names()...)
-					require.Less(t, l.stopAndVerify(), 3*time.Second, "a sealed primary opens again after 2 s")
+					require.Less(t, l.stopAndVerify(), 3*time.Second, "a quiesced primary should resume after 2 s")
 				})
 			})
 		}
 	}
 }
 
-// adminAsync gives an order, whose end is not waited for.
+// adminAsync sends an admin request in the background and returns a channel for its response.
 func (c *cluster) adminAsync(path, body string) <-chan response {
 	done := make(chan response, 1)
 	go func() { done <- c.admin(http.MethodPost, path, body) }()
 	return done
 }
 
-// The monitor dies in the middle of a switchover: applications that reach the
-// nodes notice nothing, and there is one primary when it is back.
+// The monitor crashes during a switchover. Clients that can reach the nodes see no errors, and there is exactly one
+// primary when the monitor returns.
 func TestSwitchover_SurvivesMonitorCrash(t *testing.T) {
 	t.Parallel()
 	try := variants(t)
@@ -74,10 +74,10 @@ func TestSwitchover_SurvivesMonitorCrash(t *testing.T) {
 				time.Sleep(3 * time.Second)
 				c.startMonitor()
 				c.waitInSync(c.names()...)
-				time.Sleep(4 * time.Second) // A seal may take 2 s from the counters, which must pass 100.
+				time.Sleep(4 * time.Second) // Quiescing may stall the counters for 2 s, and they must exceed 100.
 				l.stop()
 				k.stop()
-				require.Less(t, k.longest, 3*time.Second, "a sealed primary opens again after 2 s")
+				require.Less(t, k.longest, 3*time.Second, "a quiesced primary should resume after 2 s")
 				c.verify()
 				require.LessOrEqual(t, int(c.mapStatus().Epoch), 2)
 			})
@@ -85,12 +85,11 @@ func TestSwitchover_SurvivesMonitorCrash(t *testing.T) {
 	}
 }
 
-// Two operators give orders that do not go together: one wins, and the other is
-// told what is the case.
+// Of two conflicting admin requests, one succeeds and the other's error describes the conflict.
 func TestAdminRequest_ConflictHasOneWinner(t *testing.T) {
 	t.Parallel()
 	for _, test := range []struct{ name, path, one, other string }{
-		{"two successors", "/v1/switchover", `{"to":"app2"}`, `{"to":"app3"}`},
+		{"two switchovers", "/v1/switchover", `{"to":"app2"}`, `{"to":"app3"}`},
 		{"two failovers", "/v1/failover", `{"to":"app2"}`, `{"to":"app3"}`},
 	} {
 		t.Run(test.name, func(t *testing.T) {
@@ -110,7 +109,7 @@ func TestAdminRequest_ConflictHasOneWinner(t *testing.T) {
 				require.Empty(t, winner.code(), "%s", winner.body)
 				require.Equal(t, problem.StaleVersion, loser.code())
 				require.Equal(t, http.StatusConflict, loser.status)
-				require.ErrorContains(t, loser.failure(), "another change", "it says which")
+				require.ErrorContains(t, loser.failure(), "another change", "the error should name the conflict")
 				c.waitInSync(c.names()...)
 				require.LessOrEqual(t, int(c.mapStatus().Epoch), 2, "one change at most")
 				require.Less(t, l.stopAndVerify(), 250*time.Millisecond)
@@ -119,9 +118,8 @@ func TestAdminRequest_ConflictHasOneWinner(t *testing.T) {
 	}
 }
 
-// A standby is taken out for maintenance while the primary dies. Whichever comes
-// first, there is a way on: the standby, if it still counts, or the primary, when
-// it returns.
+// A standby enters maintenance as the primary dies. In either order the map must recover: through the standby if it is
+// still in sync, or else through the primary when it returns.
 func TestMaintenance_RacesWithPrimaryCrash(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
@@ -145,11 +143,11 @@ func TestMaintenance_RacesWithPrimaryCrash(t *testing.T) {
 					}
 					time.Sleep(2 * time.Second)
 					c.start(primary)
-					c.eventually("somebody serves", func() bool { return c.mapStatus().Serving })
+					c.eventually("a primary serves", func() bool { return c.mapStatus().Serving })
 					time.Sleep(time.Second)
 					c.maintain(standby, false)
 					c.waitInSync(c.names()...)
-					require.Less(t, l.stopAndVerify(), 4*time.Second, "as long as the primary was away, at most")
+					require.Less(t, l.stopAndVerify(), 4*time.Second, "the pause must not exceed the primary's downtime")
 				})
 			})
 		}

@@ -11,8 +11,8 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// Who alone holds what was acknowledged is lost for good, and an operator decides
-// to go on without: what that means is said, kept, and true of whoever returns.
+// The only node with all acknowledged writes is lost, and an operator forces a failover. The data loss must be reported
+// and recorded, and must also apply to that node when it returns.
 func TestForcedFailover_LosesOnlyReportedWrites(t *testing.T) {
 	t.Parallel()
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
@@ -27,22 +27,22 @@ func TestForcedFailover_LosesOnlyReportedWrites(t *testing.T) {
 		c.crash(second)
 		c.waitInSync(first)
 		lost := put("lost", "1")
-		put("lost", "2") // whose record says that the first was committed
+		put("lost", "2") // this record marks the first write as committed
 		c.powerOff(first)
 		c.start(second)
 		time.Sleep(2 * time.Second)
-		require.False(t, c.mapStatus().Serving, "it is not guessed")
+		require.False(t, c.mapStatus().Serving, "a stale standby must not be promoted automatically")
 		require.Contains(t, c.mapStatus().Failover.Reason, first)
 
 		const body = `{"to":"app2","force":true,"reason":"app1 burnt"}`
-		require.Equal(t, problem.WouldLoseData, c.admin(http.MethodPost, "/v1/failover", `{}`).code(), "nobody holds everything")
-		require.Equal(t, problem.WouldLoseData, c.admin(http.MethodPost, "/v1/failover", body).code(), "it was heard a moment ago")
+		require.Equal(t, problem.WouldLoseData, c.admin(http.MethodPost, "/v1/failover", `{}`).code(), "no reachable node has all writes")
+		require.Equal(t, problem.WouldLoseData, c.admin(http.MethodPost, "/v1/failover", body).code(), "the primary sent a heartbeat recently")
 		c.mustAdmin(http.MethodPost, "/v1/failover", `{"to":"app2","force":true,"reason":"app1 burnt","primary_is_stopped":true}`)
 		require.Equal(t, "1", string(c.http.get(monitorAddress, "kept").body))
 		require.Equal(t, problem.NotFound, c.http.get(monitorAddress, "lost").code())
 		now := put("after", "1")
 		a := c.http.send(http.MethodGet, address(second)+"/v1/kv/kept", "", wire.HeaderConsistency, wire.Session, wire.HeaderRevision, lost)
-		require.Equal(t, "1", string(a.body), "later revisions are above those that were lost")
+		require.Equal(t, "1", string(a.body), "new revisions must exceed the lost ones")
 		a = c.http.send(http.MethodGet, address(second)+"/v1/kv/kept", "", wire.HeaderConsistency, wire.Session, wire.HeaderRevision, now)
 		require.Equal(t, "1", string(a.body))
 		require.Equal(t, problem.PreconditionFailed, c.http.send(http.MethodPut, monitorAddress+"/v1/kv/kept", "2", "If-Match", `"`+lost+`"`).code())

@@ -19,13 +19,13 @@ import (
 	"understudy.example/pkg/webui"
 )
 
-// webView asks a process for what its page shows.
+// webView fetches the data that a process's web UI displays.
 func (c *client) webView(at string) (v webui.View, ok bool) {
 	a := c.sendWithin(time.Second, http.MethodGet, at+webui.PathView, "")
 	return v, a.err == nil && a.code() == "" && json.Unmarshal(a.body, &v) == nil
 }
 
-// This is the cluster's part of the second in which the page shows the next primary.
+// The web UI must show a new primary within a second. This tests the server's share of that time.
 func TestWebUI_ShowsNewPrimaryImmediately(t *testing.T) {
 	t.Parallel()
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
@@ -41,7 +41,7 @@ func TestWebUI_ShowsNewPrimaryImmediately(t *testing.T) {
 	})
 }
 
-// A monitor that does not lead asks the leader in the name of the user.
+// A follower queries the leader on behalf of the user.
 func TestWebUI_FollowerEnforcesPermissions(t *testing.T) {
 	t.Parallel()
 	withCluster(t, clusterOptions{nodes: 2, monitors: 3, secret: true}, func(t *testing.T, c *cluster) {
@@ -60,8 +60,8 @@ func TestWebUI_FollowerEnforcesPermissions(t *testing.T) {
 	})
 }
 
-// checkWebUI compares what the page of a leading monitor says with its status, whatever has happened. A
-// status may change and change back while the page is asked, so an error must last.
+// checkWebUI checks that the leader's web UI is consistent with its status under any fault. The status may change and
+// change back between the requests, so only a persistent mismatch is an error.
 func (c *chaos) checkWebUI(name string, copies int) {
 	for tries := 1; ; tries++ {
 		before := c.http.clusterAt(monitorAt(name))
@@ -75,17 +75,17 @@ func (c *chaos) checkWebUI(name string, copies int) {
 		case untrue == "":
 			return
 		case tries == 3:
-			c.fail("the page of %s says %q and %q, but %s: %+v", name, view.Summary, view.Problems, untrue, before)
+			c.fail("web UI of %s shows %q and %q, but %s: %+v", name, view.Summary, view.Problems, untrue, before)
 			return
 		}
 	}
 }
 
-// withoutVolatileFields returns a status without what changes all the time.
+// withoutVolatileFields returns c with its constantly changing fields cleared.
 func withoutVolatileFields(c wire.Cluster) wire.Cluster {
 	c.Maps, c.Nodes = slices.Clone(c.Maps), slices.Clone(c.Nodes)
 	for i := range c.Maps {
-		c.Maps[i].Size, c.Maps[i].Failover.Candidate = wire.MapSize{}, "" // the best one changes with the positions
+		c.Maps[i].Size, c.Maps[i].Failover.Candidate = wire.MapSize{}, "" // depends on the journal positions
 	}
 	for i, n := range c.Nodes {
 		c.Nodes[i] = wire.NodeStatus{Name: n.Name, State: n.State, Maintenance: n.Maintenance, Removed: n.Removed, Disk: protocol.Disk{Full: n.Disk.Full}, Sees: n.Sees, Closed: n.Closed}
@@ -96,7 +96,7 @@ func withoutVolatileFields(c wire.Cluster) wire.Cluster {
 	return c
 }
 
-// contradiction returns what of the status a page contradicts, or "".
+// contradiction describes how the status c contradicts the view v, or returns "".
 func contradiction(v webui.View, c wire.Cluster, copies int) string {
 	m := c.Maps[0]
 	unreached := func(name string) bool {
@@ -119,19 +119,20 @@ func contradiction(v webui.View, c wire.Cluster, copies int) string {
 	case strings.Contains(v.Summary, " would take over") && !slices.ContainsFunc(m.InSync, func(name string) bool {
 		return name != m.Primary && strings.Contains(v.Summary, "If it failed now, "+name+" ")
 	}):
-		return "in sync are " + strings.Join(m.InSync, ", ")
+		return "the in-sync set is " + strings.Join(m.InSync, ", ")
 	case v.Health == webui.Failure && m.Serving && len(m.InSync) >= c.Settings.MinReplicas &&
 		!diagnose.Check(c, time.Now()).Has(diagnose.PrimaryDiskUnwritable):
 		return "requests are served"
 	case v.Health != webui.Healthy && health.Diagnose(c, copies) == "" && !needsOperator(c):
-		return "nothing ails the cluster"
+		return "the cluster is healthy"
 	case v.Health == webui.Healthy && (!m.Serving || len(m.InSync) < copies || (copies > 1 && !m.Failover.Possible)):
-		return "not all is well"
+		return "the cluster is unhealthy"
 	}
 	return ""
 }
 
-// needsOperator returns true for what only an operator can end, although the cluster is well.
+// needsOperator reports whether c has a problem that only an operator can resolve, even if the cluster is otherwise
+// healthy.
 func needsOperator(c wire.Cluster) bool {
 	if slices.ContainsFunc(c.Monitors, func(m wire.MonitorStatus) bool { return m.StalledMS > 0 || m.DiskFault != "" }) {
 		return true
@@ -139,12 +140,12 @@ func needsOperator(c wire.Cluster) bool {
 	return c.Settings.ReplicationFactor == 1 || diagnose.Check(c, time.Now()).Has(diagnose.FailoverPaused, diagnose.MonitorListMismatch, diagnose.DiskSlow, diagnose.ClockSkew) || len(c.Rejected) > 0 || slices.ContainsFunc(c.Nodes, func(n wire.NodeStatus) bool { return n.Disk.Full || n.Closed != "" || isFarBehind(n) })
 }
 
-// isFarBehind reports whether a node is a follower whose lag the page counts as a problem.
+// isFarBehind reports whether n is an asynchronous standby whose lag the web UI reports as a problem.
 func isFarBehind(n wire.NodeStatus) bool {
 	return n.Async && slices.ContainsFunc(n.Maps, func(m wire.NodeMapStatus) bool { return m.ReplicaLagMS >= 30_000 })
 }
 
-// checkWebUIsHealthy requires that every process shows that all is well.
+// checkWebUIsHealthy asserts that the web UI of every process shows a healthy cluster.
 func (c *chaos) checkWebUIsHealthy() {
 	c.t.Helper()
 	var endpoints []string
@@ -157,7 +158,7 @@ func (c *chaos) checkWebUIsHealthy() {
 	for _, at := range endpoints {
 		view, ok := c.http.webView(at)
 		if !ok || (c.http.cluster().Settings.ReplicationFactor > 1 && (view.Health != webui.Healthy || len(view.Problems) > 0)) {
-			c.fail("all is well, and the page at %s says %q and %q", at, view.Summary, view.Problems)
+			c.fail("cluster is healthy, but web UI at %s shows %q and %q", at, view.Summary, view.Problems)
 		}
 	}
 }

@@ -21,10 +21,10 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// bucketNoticed is the time in which both monitors learn that one of them does not reach the bucket.
+// bucketNoticed bounds the time until both monitors know that one of them cannot reach the bucket.
 const bucketNoticed = witness.ReadInterval + witness.Timeout + 500*time.Millisecond
 
-// nextLoss is what fails after the status was taken.
+// nextLoss identifies what fails after the status has been captured.
 type nextLoss string
 
 const (
@@ -33,7 +33,7 @@ const (
 	primaryProcess nextLoss = "the primary's process"
 )
 
-// failoverClaim is the most that any status says about a failover.
+// failoverClaim is the strongest claim that any status makes about failover.
 type failoverClaim string
 
 const (
@@ -42,7 +42,7 @@ const (
 	fullFailover    failoverClaim = "possible"
 )
 
-// bucketSubject is the process that a headline is about, by its role before the fault.
+// bucketSubject identifies the subject of a headline by its role before the fault.
 type bucketSubject int
 
 const (
@@ -51,26 +51,27 @@ const (
 	standbyMonitor
 )
 
-// bucketFault is a row of [TestPredictions_Witness].
+// bucketFault is a test case of [TestPredictions_Witness].
 type bucketFault struct {
 	name        string
 	inject      func(c *cluster, primary, standby sharedMachine)
-	settle      time.Duration // 0: quickSettleDelay
+	settle      time.Duration // 0 means quickSettleDelay
 	promise     failoverClaim
-	code        diagnose.Code // of the headline; "": no problem
-	subject     bucketSubject // of the headline; 0: the fault affects both machines
-	named       string        // a text that the problems of a status must have; "": all is well everywhere
-	alerts      bool          // the leader exports that the bucket is in trouble
-	also        []nextLoss    // what the full size tries besides the loss of the primary's machine
-	generations bool          // only a write shows the fault, so stamps come more often
-	slower      time.Duration // is added to takeoverTimeout
+	code        diagnose.Code // headline code; empty if there is no problem
+	subject     bucketSubject // headline subject; 0 if the fault affects both machines
+	named       string        // text that some status must list as a problem; empty if all are healthy
+	alerts      bool          // the leader's metrics report a witness fault
+	also        []nextLoss    // losses tested at full size in addition to the primary's machine
+	generations bool          // only a write reveals the fault, so use frequentGenerations
+	slower      time.Duration // added to takeoverTimeout
 }
 
-// TestPredictions_Witness is [TestPredictions] for two machines and a bucket. After the status was taken, it cuts the
-// power of the primary's whole machine. It compares in both directions: what a status has promised happens, and what it
-// has warned of happens too. Some rows also lose the standby's machine, or only the primary's process.
+// TestPredictions_Witness is [TestPredictions] for two machines and a bucket. After capturing the status, it powers off
+// the primary's entire machine. The check goes both ways: a predicted failover must happen, and so must a predicted
+// outage. Some cases also lose the standby's machine, or only the primary's process.
 //
-// The leading monitor is at the primary's machine and at the other in turn. With runsVariable set, it tries all variants.
+// Cases alternate between placing the leader on the primary's machine and on the other. If runsVariable is set, all
+// variants run.
 func TestPredictions_Witness(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
@@ -84,7 +85,7 @@ func TestPredictions_Witness(t *testing.T) {
 			o.monitor = frequentGenerations
 		}
 		for column, loss := range append([]nextLoss{primaryMachine}, fault.also...) {
-			for variant, leader := range []string{"beside the leader", "beside the other monitor"} {
+			for variant, leader := range []string{"primary on leader's machine", "primary on follower's machine"} {
 				if variant != (row+column)%2 && !tryAll {
 					continue
 				}
@@ -97,7 +98,7 @@ func TestPredictions_Witness(t *testing.T) {
 	}
 }
 
-// bucketFaults returns the table of [TestPredictions_Witness]. Each new kind of fault gets a row.
+// bucketFaults returns the cases of [TestPredictions_Witness]. Add one for each new kind of fault.
 func bucketFaults() []bucketFault {
 	type machine = sharedMachine
 	const (
@@ -114,7 +115,7 @@ func bucketFaults() []bucketFault {
 
 		// Machines.
 		{
-			name: "without power", promise: noFailover, named: down,
+			name: "power loss", promise: noFailover, named: down,
 			code: diagnose.NodeDown, subject: primaryNode,
 			inject: func(c *cluster, p, _ machine) { c.loseMachineOf(p) },
 		},
@@ -142,7 +143,7 @@ func bucketFaults() []bucketFault {
 			},
 		},
 		{name: "empty disk", promise: fullFailover, inject: func(c *cluster, p, s machine) {
-			c.crash(p.node) // After a power cut, the empty node would wait half a minute for its name.
+			c.crash(p.node) // After a power loss, the empty node would wait half a minute for its name.
 			c.loseMonitor(p)
 			c.waitInSync(s.node)
 			c.wipe(p.node)
@@ -151,7 +152,7 @@ func bucketFaults() []bucketFault {
 			c.waitWitnessHealthy()
 		}},
 
-		// The monitor beside the standby.
+		// The monitor on the standby's machine.
 		{
 			name: "monitor crashed", promise: limitedFailover, named: down,
 			code: diagnose.MonitorDown, subject: standbyMonitor,
@@ -220,7 +221,7 @@ func bucketFaults() []bucketFault {
 			c.bucket.SetObjects(nil)
 		}},
 		{
-			name: "object deleted while one holds", promise: noFailover, named: missing, alerts: true, settle: bucketNoticed,
+			name: "object deleted while acquired", promise: noFailover, named: missing, alerts: true, settle: bucketNoticed,
 			code: diagnose.NodeDown, subject: primaryNode,
 			inject: func(c *cluster, p, _ machine) {
 				c.loseMachineOf(p)
@@ -233,14 +234,14 @@ func bucketFaults() []bucketFault {
 			inject: func(c *cluster, _, _ machine) {
 				older := c.bucket.Objects()
 				c.cutMachines()
-				c.eventually("a monitor has the bucket's vote", func() bool { return len(c.namesInObject()) == 1 })
+				c.eventually("a monitor acquires the witness", func() bool { return len(c.namesInObject()) == 1 })
 				c.bucket.SetObjects(older)
 			},
 		},
 		{
-			name: "writes get no answer", promise: limitedFailover, named: untested, alerts: true, generations: true,
+			name: "write responses lost", promise: limitedFailover, named: untested, alerts: true, generations: true,
 			code:   diagnose.WitnessUnusable,
-			settle: 40 * time.Second, // It has room for a stamp, a share, and the test of one monitor after the other.
+			settle: 40 * time.Second, // Allows for a generation increment, a release and both monitors' self-tests in turn.
 			inject: func(c *cluster, _, _ machine) {
 				c.bucket.SetFaults(fakebucket.Faults{Delay: bucketDelay, LosesResponses: true})
 			},
@@ -249,7 +250,7 @@ func bucketFaults() []bucketFault {
 			name: "unquoted ETags", promise: fullFailover, settle: settleDelay,
 			inject: func(c *cluster, p, s machine) {
 				c.bucket.SetFaults(fakebucket.Faults{Delay: bucketDelay, UnquotedETags: true})
-				for _, m := range []machine{s, p} { // Each monitor tests the store at its start.
+				for _, m := range []machine{s, p} { // Each monitor tests the object store on startup.
 					c.crashMonitorOf(m.monitor)
 					c.startMachine(m)
 				}
@@ -261,26 +262,26 @@ func bucketFaults() []bucketFault {
 			code: diagnose.WitnessUnusable,
 			inject: func(c *cluster, _, s machine) {
 				c.bucket.SetFaults(fakebucket.Faults{Delay: bucketDelay, IgnoresConditions: true})
-				c.crashMonitorOf(s.monitor) // It tests the store at its start.
+				c.crashMonitorOf(s.monitor) // It tests the object store on startup.
 				c.startMachine(s)
 			},
 		},
 	}
 }
 
-// loseMachineOf cuts the power of a machine, and waits until the other goes on alone.
+// loseMachineOf powers off m and waits until the other machine is serving alone.
 func (c *cluster) loseMachineOf(m sharedMachine) {
 	c.powerOffMachine(m)
 	c.waitInSync(m.other().node)
 }
 
-// loseMonitor crashes the monitor of a machine, and waits until the other leads with the bucket's vote.
+// loseMonitor crashes m's monitor and waits until its peer has acquired the witness and is the leader.
 func (c *cluster) loseMonitor(m sharedMachine) {
 	c.crashMonitorOf(m.monitor)
-	c.eventually("the other monitor has the bucket's vote", func() bool {
+	c.eventually("the other monitor acquires the witness", func() bool {
 		return slices.Equal(c.namesInObject(), []string{m.other().monitor})
 	})
-	time.Sleep(bucketDelay) // The answer arrives.
+	time.Sleep(bucketDelay) // Let the response arrive.
 	c.waitReady(m.other().monitor)
 }
 
@@ -299,7 +300,7 @@ func (c *cluster) tryBucketPrediction(fault bucketFault, withLeader bool, loss n
 	}[fault.subject]
 	c.checkHeadline(all, headline{code: fault.code, anySubject: subject == ""}, subject)
 	says := func(p prediction) bool { return strings.Contains(strings.Join(p.health.Problems, "\n"), fault.named) }
-	require.True(c.t, slices.ContainsFunc(all, says), "no status says %q: %v", fault.named, all)
+	require.True(c.t, slices.ContainsFunc(all, says), "no status reports %q: %v", fault.named, all)
 	for _, p := range all {
 		require.Equal(c.t, fault.named == "", p.health.Code == health.Healthy, "%v", p)
 		require.Equal(c.t, fault.named == "", p.noProblems, "%v", p)
@@ -318,7 +319,7 @@ func (c *cluster) tryBucketPrediction(fault bucketFault, withLeader bool, loss n
 	}
 }
 
-// checkBucketMetrics checks the series of the alerts at the leading monitor, if there is one.
+// checkBucketMetrics checks the witness alert metrics on the leader, if there is one.
 func (c *cluster) checkBucketMetrics(inFault bool) {
 	var text string
 	for _, name := range c.monitorNames() {
@@ -327,11 +328,11 @@ func (c *cluster) checkBucketMetrics(inFault bool) {
 			text = string(a.body)
 		}
 	}
-	require.Equal(c.t, inFault, strings.Contains(text, "\nunderstudy_bucket_trouble 1\n"), "the alert for the bucket")
+	require.Equal(c.t, inFault, strings.Contains(text, "\nunderstudy_bucket_trouble 1\n"), "witness fault metric")
 	require.NotContains(c.t, text, `monitor="`+bucketName+`"`)
 }
 
-// checkSameFailover requires that the explanation and the status of the map alone agree with the cluster's status.
+// checkSameFailover asserts that the explain and map status endpoints agree with the cluster status.
 func (c *cluster) checkSameFailover(p prediction) {
 	var explained wire.Explain
 	var alone wire.MapStatus
@@ -341,7 +342,7 @@ func (c *cluster) checkSameFailover(p prediction) {
 	require.Equal(c.t, alone.Failover.Reason, explained.Maps[0].IfPrimaryDied.Reason)
 }
 
-// checkLoss causes a loss, and compares with predictions that all name a candidate.
+// checkLoss injects a loss and compares the outcome with the predictions, which must all name a candidate.
 func (c *cluster) checkLoss(all []prediction, loss nextLoss, timeout time.Duration) {
 	if loss == primaryProcess {
 		c.checkTakeover(all, false)

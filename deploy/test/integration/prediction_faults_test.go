@@ -23,33 +23,33 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// predictedFault is a row of [TestPredictions].
+// predictedFault is a test case of [TestPredictions].
 type predictedFault struct {
 	name   string
 	at     processKinds
-	inject func(c *cluster, name string) // gets the name of the process; the fault is never undone
-	settle time.Duration                 // 0: settleDelay
-	named  string                        // a text that the problems of a status must have; "": none
-	// unhealthy is true if the health check must not end with 0 at any process.
+	inject func(c *cluster, name string) // receives the process name; the fault is never healed
+	settle time.Duration                 // 0 means settleDelay
+	named  string                        // if set, text that some status must list as a problem
+	// unhealthy is set if the health check must exit nonzero for every process.
 	unhealthy bool
-	// secret gives the cluster a secret, and virtual a virtual address.
+	// secret enables the cluster secret, and virtual enables a VIP.
 	secret, virtual bool
-	// lateHeartbeats is true if the process is heard so late that the monitor prefers another standby, if there is one.
+	// lateHeartbeats is set if the process's heartbeats are so delayed that the monitor prefers any other standby.
 	lateHeartbeats bool
 	headlines      []headline // see [predictedFault.shows]
 }
 
-// monitorProbeDelay is the time in which a monitor checks its disk without a write, and the others learn the result.
+// monitorProbeDelay is long enough for a monitor to run a read-only disk check and for its peers to learn the result.
 const monitorProbeDelay = 4 * time.Second
 
-// quietDiskDelay is the time in which an idle cluster notices a fault of a disk that only a write shows: the
-// minute until the next stamp, and the time for the consequences.
+// quietDiskDelay is long enough for an idle cluster to detect a disk fault that only a write reveals: one minute until
+// the next generation increment, plus time to react.
 const quietDiskDelay = time.Minute + quickSettleDelay
 
-// addressDelay is the time in which the nodes find that they get no answer at the virtual address.
+// addressDelay is long enough for the nodes to detect that the VIP is unreachable.
 const addressDelay = 8 * time.Second
 
-// predictedFaults returns the table of [TestPredictions]. Each new kind of fault gets a row.
+// predictedFaults returns the cases of [TestPredictions]. Add one for each new kind of fault.
 func predictedFaults() []predictedFault {
 	type inject = func(c *cluster, name string)
 	row := func(name string, at processKinds, do inject) predictedFault {
@@ -77,14 +77,14 @@ func predictedFaults() []predictedFault {
 		row("frozen", atAll, (*cluster).freeze).
 			shows(atPrimary|atStandby, diagnose.NodeDown).
 			shows(atOnlyMonitor, diagnose.MonitorsUnreachable).shows(atThree, diagnose.MonitorDown),
-		quick("without power", atNodes, (*cluster).powerOff).shows(atPrimary|atStandby, diagnose.NodeDown),
+		quick("power loss", atNodes, (*cluster).powerOff).shows(atPrimary|atStandby, diagnose.NodeDown),
 		quick("restarted", atAll, whileDown(func(*cluster, string) {})),
 		quick("moved", atAll, whileDown(func(c *cluster, name string) { c.moveTo(name, elsewhere) })),
 		quick("moved from a dead machine", atNodes, (*cluster).moveFromDeadMachine).
 			shows(atPrimary|atStandby, diagnose.NodeDown),
 		quick("moved, and the old host returns", atNodes, (*cluster).moveAndStartBoth),
 		quick("copied", atNodes, func(c *cluster, name string) { c.startClone(name, name, elsewhere) }),
-		quick("copied under another name", atNodes, func(c *cluster, n string) { c.startClone(n, "other", elsewhere) }),
+		quick("cloned under another name", atNodes, func(c *cluster, n string) { c.startClone(n, "other", elsewhere) }),
 		quick("all monitors down", atLeader, everyMonitor((*cluster).crashMonitorOf)).
 			shows(atLeader, diagnose.MonitorsUnreachable),
 		quick("all monitors moved", atLeader, (*cluster).moveAllMonitors),
@@ -93,7 +93,7 @@ func predictedFaults() []predictedFault {
 		quick("empty disk", atNodes, whileDown((*cluster).wipe)),
 		quick("old copy", atNodes, (*cluster).returnFromBackup),
 		quick("file lost", atNodes, whileDown((*cluster).loseLastFile)),
-		quick("journal damaged", atNodes, whileDown(func(c *cluster, n string) { c.markJournalCorrupt(n, protocol.DefaultMap) })),
+		quick("journal corrupt", atNodes, whileDown(func(c *cluster, n string) { c.markJournalCorrupt(n, protocol.DefaultMap) })),
 		quick("last record corrupt", atNodes, whileDown((*cluster).corruptLastRecord)),
 		named("repair fails", atStandby, (*cluster).corruptAndBlockRepair, time.Minute+settleDelay, "is repairing").
 			shows(atStandby, diagnose.JournalRepairing),
@@ -107,12 +107,12 @@ func predictedFaults() []predictedFault {
 			shows(atLeader, diagnose.RegistryLost),
 		named("directory renamed", atMonitors, (*cluster).renameMonitorDataDir, monitorProbeDelay, "was deleted").
 			shows(atMonitors, diagnose.DiskFailed),
-		quick("registry is an old copy", once, oldRegistry(0)).shows(once, diagnose.FailoverUnavailable),
-		quick("registry is an old copy, after many starts", atOnlyMonitor, oldRegistry(registry.MaxGenerations+2)).
+		quick("stale registry", once, oldRegistry(0)).shows(once, diagnose.FailoverUnavailable),
+		quick("stale registry after many restarts", atOnlyMonitor, oldRegistry(registry.MaxGenerations+2)).
 			shows(once, diagnose.FailoverUnavailable),
-		quick("beside an empty standby", atAsyncStandby, emptied((*cluster).standbys)),
-		quick("beside an empty primary", atAsyncStandby, emptied((*cluster).primaryAsList)),
-		quick("beside empty nodes only", atAsyncStandby, emptied(func(c *cluster) []string { return c.mapStatus().InSync })).
+		quick("with an empty standby", atAsyncStandby, emptied((*cluster).standbys)),
+		quick("with an empty primary", atAsyncStandby, emptied((*cluster).primaryAsList)),
+		quick("with only empty nodes", atAsyncStandby, emptied(func(c *cluster) []string { return c.mapStatus().InSync })).
 			showsAny(atAsyncStandby, diagnose.NodeDataMissing),
 
 		// Disks.
@@ -128,10 +128,10 @@ func predictedFaults() []predictedFault {
 			shows(atAll, diagnose.DiskFailed),
 		quick("probe lacks descriptors", atNodes, (*cluster).denyProbeDescriptors),
 		quick("one sync fails", atNodes, (*cluster).failOneSync).shows(atNodes, diagnose.NodeDown),
-		quick("no room for a segment", atNodes, failingOperation(allocateOperation, syscall.ENOSPC)).
+		quick("segment allocation fails", atNodes, failingOperation(allocateOperation, syscall.ENOSPC)).
 			mayShow(atNodes, diagnose.DiskFull),
 		quick("full", atNodes, (*cluster).fillDisk).mayShow(atNodes, diagnose.DiskFull),
-		named("full, and copies on write", atNodes, (*cluster).fillCopyingDisk, quietDiskDelay, "").
+		named("full copy-on-write disk", atNodes, (*cluster).fillCopyingDisk, quietDiskDelay, "").
 			shows(atNodes, diagnose.DiskFull),
 		quick("all disks full", once, everyNode((*cluster).fillDisk)).mayShow(once, diagnose.DiskFull),
 		quick("all disks and journals full", once, (*cluster).fillJournals).showsAny(once, diagnose.DiskFull),
@@ -142,16 +142,16 @@ func predictedFaults() []predictedFault {
 		quick("disk slow", atNodes, (*cluster).slowDownDisk),
 
 		// The network.
-		row("cut off", atAll|atSpare, networkFault((*cluster).processes, (*memnet.Net).CutBoth)).
+		row("isolated", atAll|atSpare, networkFault((*cluster).processes, (*memnet.Net).CutBoth)).
 			shows(atPrimary|atStandby|atSpare, diagnose.NodeDown).
 			showsAny(atOnlyMonitor, diagnose.NodeDown).shows(atThree, diagnose.MonitorDown),
-		row("cut from the nodes", atAll, networkFault((*cluster).names, (*memnet.Net).CutBoth)).
+		row("partitioned from the nodes", atAll, networkFault((*cluster).names, (*memnet.Net).CutBoth)).
 			showsAny(atOnlyMonitor, diagnose.NodeDown).showsAny(atPrimary|atStandby, diagnose.ReplicationFailing),
-		row("cut from the monitors", atAll&^atOnlyMonitor, networkFault((*cluster).monitorNames, (*memnet.Net).CutBoth)).
+		row("partitioned from the monitors", atAll&^atOnlyMonitor, networkFault((*cluster).monitorNames, (*memnet.Net).CutBoth)).
 			shows(atPrimary|atStandby, diagnose.NodeDown).shows(atThree, diagnose.MonitorDown),
-		row("cut from the primary", atAll&^atPrimary, networkFault((*cluster).primaryAsList, (*memnet.Net).CutBoth)).
+		row("partitioned from the primary", atAll&^atPrimary, networkFault((*cluster).primaryAsList, (*memnet.Net).CutBoth)).
 			showsAny(atOnlyMonitor, diagnose.NodeDown).shows(atStandby, diagnose.ReplicationFailing),
-		row("cut from the standby", atMonitors, networkFault((*cluster).standbys, (*memnet.Net).CutBoth)).
+		row("partitioned from the standby", atMonitors, networkFault((*cluster).standbys, (*memnet.Net).CutBoth)).
 			showsAny(once, diagnose.NodeDown),
 		row("sends nothing to nodes", atAll, networkFault((*cluster).names, (*memnet.Net).Cut)).
 			showsAny(atOnlyMonitor, diagnose.NodeDown).showsAny(atPrimary|atStandby, diagnose.ReplicationFailing),
@@ -167,25 +167,25 @@ func predictedFaults() []predictedFault {
 		predictedFault{name: "slow link", at: atAll, inject: behindLink(memnet.Link{Delay: 100 * time.Millisecond}), lateHeartbeats: true}.
 			shows(atOnlyMonitor, diagnose.FailoverUnavailable),
 		row("large packets lost", atAll, behindLink(memnet.Link{MTU: 1300})).mayShow(atNodes, diagnose.NodeNotReady),
-		predictedFault{ // Connections that exist go on, but a handshake does not fit.
+		predictedFault{ // Established connections keep working, but a TLS handshake exceeds the MTU.
 			name: "large packets lost, with encryption", at: atMonitors, inject: behindLink(memnet.Link{MTU: 1300}),
 			named: "new connections time out", secret: true,
 		}.shows(once, diagnose.PartialPartition),
 		row("resolver fails", once, func(c *cluster, _ string) { c.net.SetResolver(memnet.ResolverFails) }).
 			showsAny(once, diagnose.PartialPartition),
-		row("resolver silent", once, func(c *cluster, _ string) { c.net.SetResolver(memnet.ResolverSilent) }).
+		row("resolver times out", once, func(c *cluster, _ string) { c.net.SetResolver(memnet.ResolverSilent) }).
 			showsAny(once, diagnose.PartialPartition),
 		predictedFault{
 			name: "certificate expired", at: atAll, inject: whileDown((*cluster).giveShortCertificate),
 			named: "expired on", unhealthy: true, secret: true,
 		}.shows(atAll, diagnose.CertExpired),
 
-		// The virtual address. A process gets its rights when it starts.
-		virtual("address without carrier", addressFaultOf(noCarrier)).
+		// The VIP. A process acquires its capabilities at startup.
+		virtual("VIP without carrier", addressFaultOf(noCarrier)).
 			shows(atPrimary|atStandby|atSpare, diagnose.VIPUnusable),
-		virtual("address without rights", whileDown(addressFaultOf(noPermission))).
+		virtual("VIP without permission", whileDown(addressFaultOf(noPermission))).
 			shows(atPrimary|atStandby|atSpare, diagnose.VIPUnusable),
-		virtual("address filtered", addressFaultOf(filtered)).showsAny(atPrimary|atStandby, diagnose.VIPUnusable),
+		virtual("VIP filtered", addressFaultOf(filtered)).showsAny(atPrimary|atStandby, diagnose.VIPUnusable),
 
 		// Operators.
 		row("down while another is replaced", atThree, (*cluster).missReplacement).
@@ -200,13 +200,13 @@ func predictedFaults() []predictedFault {
 			mayShow(atPrimary|atStandby, diagnose.FailoverUnavailable),
 		quick("failover paused", once, func(c *cluster, _ string) { c.pauseFailover(true) }).
 			shows(once, diagnose.FailoverPaused),
-		quick("order too late", once, (*cluster).pauseTooLate),
+		quick("late admin request", once, (*cluster).pauseTooLate),
 		named("name taken during a freeze", atNodes|atSpare, (*cluster).takeNameDuringFreeze, quickSettleDelay, "another name").
 			shows(atNodes|atSpare, diagnose.NodeRejected),
 	}
 }
 
-// whileDown returns a fault that crashes a process, makes a change, and starts the process again.
+// whileDown returns a fault that crashes a process, applies change and restarts the process.
 func whileDown(change func(c *cluster, name string)) func(*cluster, string) {
 	return func(c *cluster, name string) {
 		c.crashProcess(name)
@@ -219,7 +219,7 @@ func whileDown(change func(c *cluster, name string)) func(*cluster, string) {
 	}
 }
 
-// networkFault returns a fault of the network between a process and each of some others.
+// networkFault returns a fault that affects the links between a process and each of others.
 func networkFault(others func(*cluster) []string, harm func(n *memnet.Net, from, to string)) func(*cluster, string) {
 	return func(c *cluster, name string) {
 		for _, other := range others(c) {
@@ -230,7 +230,7 @@ func networkFault(others func(*cluster) []string, harm func(n *memnet.Net, from,
 	}
 }
 
-// behindLink returns a fault that puts a link between a process and all others.
+// behindLink returns a fault that applies l between a process and all others.
 func behindLink(l memnet.Link) func(*cluster, string) {
 	return networkFault((*cluster).processes, func(n *memnet.Net, a, b string) {
 		n.SetLink(a, b, l)
@@ -238,12 +238,12 @@ func behindLink(l memnet.Link) func(*cluster, string) {
 	})
 }
 
-// failingOperation returns a fault with which an operation of a node's disk always fails.
+// failingOperation returns a fault that makes a node's disk operation always fail with err.
 func failingOperation(operation string, err error) func(*cluster, string) {
 	return func(c *cluster, name string) { c.nodes[name].disk.FailAlways(operation, err) }
 }
 
-// everyNode returns a fault that hits all nodes, and everyMonitor one that hits all monitors.
+// everyNode applies fault to all nodes. everyMonitor does the same for monitors.
 func everyNode(fault func(*cluster, string)) func(*cluster, string) {
 	return everyOf((*cluster).names, fault)
 }
@@ -283,7 +283,7 @@ func (c *cluster) moveAndStartBoth(name string) {
 	c.startExtraNode(name)
 }
 
-// moveAllMonitors gives all monitors new addresses, which the nodes do not know.
+// moveAllMonitors moves all monitors to addresses that the nodes do not know.
 func (c *cluster) moveAllMonitors(string) {
 	for _, name := range c.monitorNames() {
 		c.crashMonitorOf(name)
@@ -297,17 +297,17 @@ func (c *cluster) moveAllMonitors(string) {
 func (c *cluster) returnFromBackup(name string) {
 	backup := c.nodes[name].mem.Copy()
 	c.mustPut("newer", "v")
-	time.Sleep(200 * time.Millisecond) // The commit is in a heartbeat.
+	time.Sleep(200 * time.Millisecond) // Wait for a heartbeat to report the commit.
 	whileDown(func(c *cluster, name string) { c.restore(name, backup) })(c, name)
 }
 
 func (c *cluster) returnMonitorFromBackup(name string) {
 	whileDown((*cluster).copyMonitor)(c, name)
-	time.Sleep(3 * time.Second) // The others have learned of a newer log, and the nodes of a newer stamp.
+	time.Sleep(3 * time.Second) // Let the peers see a newer log, and the nodes a newer generation.
 	whileDown((*cluster).restoreMonitor)(c, name)
 }
 
-// loseLastFile removes the last file of a node's directory that is part of a journal, if there is one.
+// loseLastFile removes a node's last journal file, if it has any.
 func (c *cluster) loseLastFile(name string) {
 	mem := c.nodes[name].mem
 	if all := listFiles(c.t, mem, "/data/maps"); len(all) > 0 {
@@ -319,13 +319,14 @@ func (c *cluster) renameMonitorDataDir(name string) {
 	require.NoError(c.t, os.Rename(c.monitorDir(name), c.monitorDir(name)+".gone"))
 }
 
-// makeReadOnlyAndProbe waits for a probe. A write before it would end the node, and only its log would have the cause.
+// makeReadOnlyAndProbe makes a disk read-only and waits for a disk probe. An earlier write would make the node exit,
+// leaving the cause only in its log.
 func (c *cluster) makeReadOnlyAndProbe(name string) {
 	c.makeReadOnly(name)
 	time.Sleep(1200 * time.Millisecond)
 }
 
-// breakDisk makes the writes of a node's probe fail, or all those of a monitor. Checks without a write still succeed.
+// breakDisk fails a node's probe writes, or all of a monitor's writes. Read-only checks still succeed.
 func (c *cluster) breakDisk(name string) {
 	if n := c.nodes[name]; n != nil {
 		n.disk.FailAlways("disk probe", syscall.EIO)
@@ -339,21 +340,21 @@ func (c *cluster) denyProbeDescriptors(name string) {
 	c.nodes[name].disk.FailAlways("disk probe", syscall.EMFILE)
 }
 
-// failOneSync also writes, because no status can know of an error that is still to come.
+// failOneSync fails the next fsync and triggers it with a write, because no status can predict a future error.
 func (c *cluster) failOneSync(name string) {
 	c.nodes[name].disk.Fail("journal sync", 1, syscall.EIO)
 	c.put(c.via, "sync", "v")
 }
 
-// fillDisk waits for the first round of the probe, which creates the files of the stamp.
+// fillDisk fills a node's disk after the first disk probe, which creates the generation files.
 func (c *cluster) fillDisk(name string) {
 	time.Sleep(time.Second)
 	mem := c.nodes[name].mem
 	mem.SetCapacity(mem.Used())
 }
 
-// fillJournals fills all disks, and then the room that the journals have prepared. A node knows that its disk is full
-// only once a write has found no room. So the standby takes over first, and its journal is filled too.
+// fillJournals fills all disks and then the journals' preallocated space. A node detects a full disk only when a write
+// fails, so the standby is promoted after the first pass, and the second pass fills its journal too.
 func (c *cluster) fillJournals(string) {
 	c.fillDisks()
 	for pass := range 2 {
@@ -379,19 +380,20 @@ func (c *cluster) slowDownDisk(name string) {
 	}
 }
 
-// neverPromote gives a node priority 0 from its next start on.
+// neverPromote sets priority 0 for nodes started from now on.
 func (c *cluster) neverPromote(string) {
 	c.opts.node = func(_ string, o *appnode.Options) { o.Priority = 0 }
 }
 
-// pauseTooLate orders a pause of failover from a monitor that hangs until the operator has given up.
+// pauseTooLate sends a request to pause failover to a monitor that is frozen until the request has timed out.
 func (c *cluster) pauseTooLate(name string) {
 	url := monitorAt(name) + "/v1/config"
 	c.http.adminWithHang(func() { c.freeze(name) }, http.MethodPatch, url, `{"paused":true}`)
 	c.unfreeze(name)
 }
 
-// oldRegistry returns a fault with which all monitors get older copies of their disks, and then restart so often.
+// oldRegistry returns a fault that restores all monitors from older copies of their disks and then restarts them the
+// given number of times.
 func oldRegistry(restarts int) func(*cluster, string) {
 	return func(c *cluster, _ string) {
 		c.copyRegistry()
@@ -403,7 +405,7 @@ func oldRegistry(restarts int) func(*cluster, string) {
 	}
 }
 
-// emptied returns a fault with which some nodes end together, and return with empty disks.
+// emptied returns a fault that crashes the selected nodes together and restarts them with empty disks.
 func emptied(which func(*cluster) []string) func(*cluster, string) {
 	return func(c *cluster, _ string) {
 		names := which(c)
@@ -417,7 +419,7 @@ func emptied(which func(*cluster) []string) func(*cluster, string) {
 	}
 }
 
-// fillCopyingDisk leaves no room for any write: on such a disk, even the room that a journal has prepared is of no use.
+// fillCopyingDisk fills a copy-on-write disk, on which even writes to the journal's preallocated space fail.
 func (c *cluster) fillCopyingDisk(name string) {
 	c.nodes[name].mem.CopyOnWrite()
 	c.fillDisk(name)
@@ -429,7 +431,7 @@ func addressFaultOf(fault addressFault) func(*cluster, string) {
 	return func(c *cluster, name string) { vipCluster{c, c.lan}.setFault(name, fault) }
 }
 
-// giveShortCertificate gives a process a -tls-cert from its next start on, which expires in a second.
+// giveShortCertificate makes a process's next start use a -tls-cert that expires in one second.
 func (c *cluster) giveShortCertificate(name string) {
 	public, private, err := ed25519.GenerateKey(rand.Reader)
 	require.NoError(c.t, err)
@@ -443,24 +445,24 @@ func (c *cluster) giveShortCertificate(name string) {
 	require.NoError(c.t, os.WriteFile(c.certificateFile(name), both, 0o600))
 }
 
-// startNewMonitor starts a monitor that is to be added, and ends it with the test.
+// startNewMonitor starts a monitor that is about to be added, and kills it when the test ends.
 func (c *cluster) startNewMonitor() {
 	c.startMonitorOf(newMonitor)
 	c.t.Cleanup(func() { c.crashMonitorOf(newMonitor) })
-	time.Sleep(2 * time.Second) // The others have a leader, and the new one has met them.
+	time.Sleep(2 * time.Second) // Let the others elect a leader and the new monitor contact them.
 }
 
 func (c *cluster) adminAtLeader(method, path, body string) response {
 	return c.http.send(method, monitorAt(c.leader())+path, body)
 }
 
-// otherFollower returns a monitor that does not lead, and is not the named one.
+// otherFollower returns a follower other than name.
 func (c *cluster) otherFollower(name string) string {
 	return slices.DeleteFunc(c.followers(), func(n string) bool { return n == name })[0]
 }
 
-// missReplacement stops a monitor while an operator tries to replace another, whatever the answers are. Then the
-// leader fails, and the first returns.
+// missReplacement stops a monitor while an operator tries to replace another, ignoring the responses. The leader then
+// crashes and the stopped monitor returns.
 func (c *cluster) missReplacement(name string) {
 	c.stopMonitorOf(name)
 	c.startNewMonitor()
@@ -470,7 +472,8 @@ func (c *cluster) missReplacement(name string) {
 	c.startMonitorOf(name)
 }
 
-// replaceAndLoseAnother replaces a dead monitor in the right order. Then the majority needs the new one.
+// replaceAndLoseAnother replaces a dead monitor in the correct order, and then crashes another so that the quorum
+// depends on the new one.
 func (c *cluster) replaceAndLoseAnother(name string) {
 	c.crashMonitorOf(name)
 	c.startNewMonitor()

@@ -19,7 +19,7 @@ import (
 	"understudy.example/pkg/webui"
 )
 
-// The status of a cluster with a single fault must fit this many lines and columns.
+// With a single fault, the status output must fit in this many lines and columns.
 const (
 	statusLines   = 15
 	statusColumns = 100
@@ -31,8 +31,8 @@ var (
 	riskyAdvice   = regexp.MustCompile(`--(force|discard|confirm-stopped|replace)(\s|[.,;]|$)|node admit|backup restore|map drop`)
 )
 
-// checkFindings requires that status, health and the web UI agree at every process, and that the leader's metric
-// agrees with its status.
+// checkFindings asserts that status, health and the web UI agree on every process, and that the leader's metric agrees
+// with its status.
 func (c *cluster) checkFindings(all []prediction) {
 	for _, p := range all {
 		c.checkPrintedStatus(p)
@@ -64,8 +64,8 @@ func (c *cluster) checkPrintedStatus(p prediction) {
 	require.False(c.t, tooWide || len(lines) > statusLines, "the status of %s is too large:\n%s", p.address, p.printed)
 }
 
-// checkVerdicts compares health and the web UI with the findings. Only the requests of health itself may change its
-// exit code: a successful read can lower it, and a failed read or a process that is not ready can raise it.
+// checkVerdicts compares health and the web UI with the findings. Only the health check's own requests may change its
+// exit code: a successful read can lower it, and a failed read or readiness check can raise it.
 func (c *cluster) checkVerdicts(p prediction) {
 	worst := p.findings.Worst()
 	color := map[diagnose.Severity]webui.Health{
@@ -87,8 +87,8 @@ func (c *cluster) checkVerdicts(p prediction) {
 	require.Contains(c.t, p.health.Summary, p.findings.Verdict(p.status.Maps))
 }
 
-// checkFindingMetric requires that a monitor exports the findings of its status if it leads, and none otherwise. It
-// retries, because the status may change between the two requests.
+// checkFindingMetric asserts that a monitor exports the findings of its status if it is the leader, and none otherwise.
+// It retries because the status may change between the two requests.
 func (c *cluster) checkFindingMetric(monitor string) {
 	var want, got map[diagnose.Code]int
 	for range 3 {
@@ -115,13 +115,13 @@ func (c *cluster) checkFindingMetric(monitor string) {
 	require.Equal(c.t, want, got, "the metric of %s", monitor)
 }
 
-// headline is the finding that the status must list first after a fault at some kinds of processes.
+// headline is the finding that the status must list first after a fault in the given kinds of processes.
 type headline struct {
 	at   processKinds
 	code diagnose.Code
-	// anySubject is true if the finding need not be about the process at which the fault was injected.
+	// anySubject is set if the finding need not be about the process into which the fault was injected.
 	anySubject bool
-	// optional is true if the fault stays unnoticed in some variants, for example until a write reveals it.
+	// optional is set if the fault goes undetected in some variants, for example until a write reveals it.
 	optional bool
 }
 

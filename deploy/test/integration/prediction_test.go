@@ -25,33 +25,33 @@ import (
 )
 
 const (
-	// settleDelay is how long a fault lasts before the status is taken, unless its row gives another time. A closed
-	// port takes three reach checks to notice.
+	// settleDelay is the default time between injecting a fault and capturing the status. Detecting a blocked port
+	// takes three reachability checks.
 	settleDelay = 5 * time.Second
-	// quickSettleDelay is enough for a fault that only heartbeats and the rounds of the monitors have to show.
+	// quickSettleDelay is sufficient for faults detected by heartbeats and the monitors' polling alone.
 	quickSettleDelay = 2500 * time.Millisecond
-	// takeoverTimeout bounds a predicted takeover. It has room for an election.
+	// takeoverTimeout bounds a predicted failover, including an election.
 	takeoverTimeout = 3 * time.Second
-	// servedTimeout bounds a request that counts as served.
+	// servedTimeout is the maximum latency of a request that counts as served.
 	servedTimeout = 3 * time.Second
-	// predictionSample is the number of cases of which the short size runs one.
+	// At the short size, one in predictionSample cases runs.
 	predictionSample = 31
 )
 
-// TestPredictions treats the status as a prediction. Each case injects one fault of [predictedFaults] at one kind of
-// process, and lets it settle. Then it takes the status and the result of understudy health at every process, kills the
-// primary, and compares:
-//   - If a status said that a node would take over, that node does.
-//   - If a status listed no problem, clients of that process were served.
-//   - The exit code of the health check was right about both.
-//   - Status, health, the web UI and the metric agreed, and the headline named the fault.
+// TestPredictions treats the status as a prediction. Each case injects one of [predictedFaults] into one kind of
+// process and lets it settle. It then captures the status and the result of "understudy health" from every process,
+// kills the primary, and checks that:
+//   - any node that a status named as the failover candidate takes over;
+//   - any process whose status listed no problems served its clients;
+//   - the health check's exit code was correct about both;
+//   - status, health, the web UI and the metric agreed, and the headline identified the fault.
 //
-// A write can reveal a fault, and so make the status true. So a cluster is either quiet, and no client writes until the
-// takeover, or it is busy. The full size tries each fault once at each kind of process, and takes the variants of that
-// kind in turn: quiet or busy, one monitor or three. With runsVariable set, it tries all variants.
+// A write can reveal a fault and thereby correct the status, so a cluster is either quiet, with no writes until the
+// failover, or busy. The full size runs each fault once per kind of process, rotating through the variants: quiet or
+// busy, and one or three monitors. If runsVariable is set, all variants run.
 //
-// Some faults of a disk show only at the next stamp. A whole minute costs a CPU second, so these cases wait for it only
-// with runsVariable set. Otherwise their stamps come more often.
+// Some disk faults surface only at the next generation increment. A virtual minute costs one CPU second, so these cases
+// use a shorter interval unless runsVariable is set.
 func TestPredictions(t *testing.T) {
 	t.Parallel()
 	count := 0
@@ -83,7 +83,7 @@ func TestPredictions(t *testing.T) {
 	}
 }
 
-// processKinds is a set of kinds of processes.
+// processKinds is a bit set of process roles.
 type processKinds int
 
 const (
@@ -95,23 +95,23 @@ const (
 	atLeader // of three monitors
 	atOtherMonitor
 
-	atNodes    = atPrimary | atStandby | atAsyncStandby // those with a copy
+	atNodes    = atPrimary | atStandby | atAsyncStandby // nodes with a replica
 	atThree    = atLeader | atOtherMonitor
 	atMonitors = atOnlyMonitor | atThree
 	atAll      = atNodes | atMonitors
-	// once is for a fault of the whole cluster. It is tried with one monitor and with three.
+	// once selects a cluster-wide fault, which is tested with one monitor and with three.
 	once = atOnlyMonitor | atLeader
 )
 
-// faultTarget is a process in a cluster, at which a fault is injected.
+// faultTarget identifies a cluster layout and the process into which a fault is injected.
 type faultTarget struct {
 	name    string
 	kind    processKinds
 	cluster clusterOptions
-	find    func(c *cluster) string // returns the name of the process, and starts it if it is a follower
+	find    func(c *cluster) string // returns the process name, first starting it if it is an async standby
 }
 
-// targetsByKind returns the places for each kind of process.
+// targetsByKind returns the fault targets, grouped by kind of process.
 func targetsByKind() [][]faultTarget {
 	primary := func(c *cluster) string { return c.mapStatus().Primary }
 	standby := func(c *cluster) string { return c.allMaps()[protocol.DefaultMapName].Failover.Candidate }
@@ -138,8 +138,8 @@ func targetsByKind() [][]faultTarget {
 		},
 		{{"spare", atSpare, shape(3, 2, 1), spare}},
 		{
-			{"follower", atAsyncStandby, shape(2, 2, 1), asyncStandby},
-			{"follower with three monitors", atAsyncStandby, shape(2, 2, 3), asyncStandby},
+			{"async standby", atAsyncStandby, shape(2, 2, 1), asyncStandby},
+			{"async standby with three monitors", atAsyncStandby, shape(2, 2, 3), asyncStandby},
 		},
 		{{"only monitor", atOnlyMonitor, shape(2, 2, 1), (*cluster).leader}},
 		{{"leading monitor", atLeader, shape(2, 2, 3), (*cluster).leader}},
@@ -158,7 +158,7 @@ func (c *cluster) tryPrediction(fault predictedFault, p faultTarget, busy bool) 
 	c.waitHealthy()
 	target := p.find(c)
 	c.mustPut("before", "v")
-	time.Sleep(200 * time.Millisecond) // A follower has the write, too.
+	time.Sleep(200 * time.Millisecond) // Let the write reach an asynchronous standby.
 	settle := cmp.Or(fault.settle, settleDelay)
 	if settle == quietDiskDelay {
 		time.Sleep(lastWriteDelay)
@@ -168,7 +168,7 @@ func (c *cluster) tryPrediction(fault predictedFault, p faultTarget, busy bool) 
 	}
 	fault.inject(c, target)
 	if busy {
-		for i := range 3 { // They need a new segment.
+		for i := range 3 { // Forces a new segment.
 			c.http.sendWithin(time.Second, http.MethodPut, c.anyAddress()+fmt.Sprint("/v1/kv/big-", i), halfSegmentValue())
 		}
 	}
@@ -179,7 +179,7 @@ func (c *cluster) tryPrediction(fault predictedFault, p faultTarget, busy bool) 
 	c.checkHeadline(all, fault.headlineAt(p.kind), target)
 	if fault.named != "" {
 		names := func(p prediction) bool { return strings.Contains(strings.Join(p.health.Problems, "\n"), fault.named) }
-		require.True(c.t, slices.ContainsFunc(all, names), "no status says %q: %v", fault.named, all)
+		require.True(c.t, slices.ContainsFunc(all, names), "no status reports %q: %v", fault.named, all)
 	}
 	for _, p := range all {
 		require.False(c.t, fault.unhealthy && p.health.Code == health.Healthy, "%v", p)
@@ -189,7 +189,7 @@ func (c *cluster) tryPrediction(fault predictedFault, p faultTarget, busy bool) 
 	if busy {
 		time.Sleep(time.Second) // These writes may change the in-sync set.
 	}
-	// The checks above took time, so the first predictions may be about the past.
+	// The checks above took time, so the earlier predictions may be outdated.
 	c.checkTakeover(c.predictions(), fault.lateHeartbeats)
 }
 
@@ -197,22 +197,22 @@ func (c *cluster) tryPrediction(fault predictedFault, p faultTarget, busy bool) 
 type prediction struct {
 	address    string
 	primary    string
-	candidate  string   // the node that would take over, or ""
-	standbys   []string // those in sync
+	candidate  string   // failover candidate, or ""
+	standbys   []string // in-sync standbys
 	status     wire.Cluster
 	findings   diagnose.Findings
-	printed    string // the output of understudy status
+	printed    string // output of "understudy status"
 	view       webui.View
 	health     health.Report
-	noProblems bool // the status lists no problem
-	readable   bool // the read of the health check has succeeded
+	noProblems bool // the status lists no problems
+	readable   bool // the health check's read succeeded
 }
 
 func (p prediction) String() string {
-	return fmt.Sprintf("%s says: %s %q", p.address, p.health.Summary, p.health.Problems)
+	return fmt.Sprintf("%s reports: %s %q", p.address, p.health.Summary, p.health.Problems)
 }
 
-// addresses returns the address of each monitor and node.
+// addresses returns the addresses of all monitors and nodes.
 func (c *cluster) addresses() (all []string) {
 	for _, name := range c.monitorNames() {
 		all = append(all, monitorAt(name))
@@ -223,7 +223,7 @@ func (c *cluster) addresses() (all []string) {
 	return all
 }
 
-// anyAddress returns the first address through which a read succeeds, or else that of the first monitor.
+// anyAddress returns the first address through which a read succeeds, falling back to the first monitor.
 func (c *cluster) anyAddress() string {
 	for _, at := range c.addresses() {
 		if c.http.sendWithin(300*time.Millisecond, http.MethodGet, at+"/v1/kv/before", "").code() == "" {
@@ -233,8 +233,8 @@ func (c *cluster) anyAddress() string {
 	return monitorAddress
 }
 
-// predictions returns the predictions of all processes that answer. Some answer late, and the in-sync set may change
-// meanwhile, as it does for a standby behind a slow link. The first answers are then about the past, so it asks again.
+// predictions returns the predictions of all responding processes. Some respond late, and the in-sync set may change in
+// the meantime, for example with a standby on a slow link. It then retries, because the earlier responses are outdated.
 func (c *cluster) predictions() []prediction {
 	for range 3 {
 		before := c.latestVersion()
@@ -246,7 +246,8 @@ func (c *cluster) predictions() []prediction {
 	return c.askForPredictions()
 }
 
-// latestVersion returns the highest version of the default map's record among the processes that answer at once.
+// latestVersion returns the highest configuration version of the default map among the processes that respond
+// immediately.
 func (c *cluster) latestVersion() (latest protocol.Version) {
 	for _, at := range c.addresses() {
 		var status wire.Cluster
@@ -258,9 +259,9 @@ func (c *cluster) latestVersion() (latest protocol.Version) {
 	return latest
 }
 
-// askForPredictions asks all processes at the same time.
+// askForPredictions queries all processes concurrently.
 func (c *cluster) askForPredictions() []prediction {
-	c.http.close() // Each run of the client makes new connections.
+	c.http.close() // Each CLI invocation opens new connections.
 	addresses := c.addresses()
 	all := make([]prediction, len(addresses))
 	var asking sync.WaitGroup
@@ -271,7 +272,8 @@ func (c *cluster) askForPredictions() []prediction {
 	return slices.DeleteFunc(all, func(p prediction) bool { return p.address == "" })
 }
 
-// predictionAt sends the requests of understudy health to one process. It returns the zero value if there is no answer.
+// predictionAt sends the requests of "understudy health" to one process. It returns the zero value if the process does
+// not respond.
 func (c *cluster) predictionAt(at string) prediction {
 	get := func(path string) response { return c.http.sendWithin(5*time.Second, http.MethodGet, at+path, "") }
 	var read, ready response
@@ -285,7 +287,7 @@ func (c *cluster) predictionAt(at string) prediction {
 		return prediction{}
 	}
 	var self health.Process
-	if json.Unmarshal(ready.body, &self) != nil { // A monitor answers with plain text.
+	if json.Unmarshal(ready.body, &self) != nil { // Monitors respond with plain text.
 		_, self.Reason, _ = strings.Cut(string(ready.body), "not ready: ")
 	}
 	var readErr error
@@ -294,7 +296,7 @@ func (c *cluster) predictionAt(at string) prediction {
 	}
 	view := uiserver.NewStatus(at, status, uiserver.AllPermissions())
 	var printed strings.Builder
-	_ = health.WriteStatus(&printed, status) // A write to memory does not fail.
+	_ = health.WriteStatus(&printed, status) // Writes to a strings.Builder cannot fail.
 	p := prediction{
 		address: at, health: health.Assess(status, self, readErr), readable: readErr == nil,
 		noProblems: view.Health == webui.Healthy, status: status,
@@ -307,7 +309,8 @@ func (c *cluster) predictionAt(at string) prediction {
 	return p
 }
 
-// checkServedAsPredicted compares a prediction with what a client of the same process gets. It writes only if mayWrite.
+// checkServedAsPredicted compares a prediction with what a client of the same process observes. It writes only if
+// mayWrite is set.
 func (c *cluster) checkServedAsPredicted(p prediction, mayWrite bool) {
 	if p.health.Code == health.Healthy {
 		require.NotEmpty(c.t, p.candidate, "%v", p)

@@ -39,7 +39,7 @@ func TestMembership_WipedMonitorRejoins(t *testing.T) {
 				require.Len(t, after.Monitors, 3)
 				// Once it is ready, it counts: the registry goes on with it and without another.
 				c.crashMonitorOf(others[0])
-				c.eventually("a leader of the two", func() bool { return c.leader() != "" })
+				c.eventually("the remaining two elect a leader", func() bool { return c.leader() != "" })
 				primary, _ := c.roles()
 				c.crash(primary)
 				c.via = monitorAt(name)
@@ -191,7 +191,7 @@ func TestQuorumLoss_KeepsServingWithoutFailover(t *testing.T) {
 				c.startMonitorOf(name)
 			}
 		}
-		c.eventually("the third takes over", func() bool { return c.mapStatus().Serving })
+		c.eventually("app3 takes over", func() bool { return c.mapStatus().Serving })
 		c.start(primary)
 		c.start(standby)
 		c.verify()

@@ -53,7 +53,7 @@ func TestVIP_PrimaryHandsOverIfUnusable(t *testing.T) {
 			}
 
 			v.setFault(primary, "")
-			v.eventually("no problem is left", func() bool { return len(v.problems()) == 0 })
+			v.eventually("all problems are cleared", func() bool { return len(v.problems()) == 0 })
 			v.crashMonitor()
 			v.startMonitor()
 			v.setFault(standby, noCarrier)
@@ -102,7 +102,7 @@ func TestVIP_StatusReportsStandbyFault(t *testing.T) {
 			require.Equal(t, v.problems(), diagnose.Check(v.statusAt(standby), time.Now()).Problems())
 			v.requireMetric(monitorAddress, "understudy_virtual_address_at_risk 1")
 			v.setFault(test.host, "")
-			v.eventually("no problem is left", func() bool { return len(v.problems()) == 0 })
+			v.eventually("all problems are cleared", func() bool { return len(v.problems()) == 0 })
 			v.requireMetric(monitorAddress, "understudy_virtual_address_at_risk 0")
 		}
 	})

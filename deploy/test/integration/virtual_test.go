@@ -330,7 +330,7 @@ func TestVIP_DetectsAddressConflict(t *testing.T) {
 		c.mustPut("k", "v")
 		v.lan.with(func() { v.lan.conflict = false })
 		v.holder()
-		c.eventually("no problem is left", func() bool { return len(c.findings(diagnose.VIPUnusable).Problems()) == 0 })
+		c.eventually("all problems are cleared", func() bool { return len(c.findings(diagnose.VIPUnusable).Problems()) == 0 })
 	})
 }
 
