@@ -200,7 +200,7 @@ func TestWatchesThatAreRefused(t *testing.T) {
 	} {
 		rejected(t, s.do("GET", "/v1/watch"+target, ""), http.StatusBadRequest, problem.BadRequest, words)
 	}
-	rejected(t, s.do("GET", "/v1/watch?since=9", ""), http.StatusBadRequest, problem.FutureRevision, "revision 9 is still to come: the map is at 1")
+	rejected(t, s.do("GET", "/v1/watch?since=9", ""), http.StatusBadRequest, problem.FutureRevision, "revision 9 is in the future: the map is at 1")
 	rejected(t, s.do("GET", "/v1/watch", "", "Last-Event-ID: x"), http.StatusBadRequest, problem.BadRequest, `Last-Event-ID: invalid revision "x"`)
 	require.Zero(t, s.api.Watches())
 }
