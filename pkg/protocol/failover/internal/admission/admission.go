@@ -24,7 +24,7 @@ type Cluster struct {
 	Registry     *registry.Registry
 	FeatureLevel protocol.FeatureLevel // the highest feature level that the cluster has used
 	Liveness     func(name string) detector.Status
-	// ReplaceDelay is how long an incumbent must be unresponsive before it loses its name without an operator.
+	// ReplaceDelay is how long an incumbent must be unresponsive before it can be displaced automatically.
 	ReplaceDelay time.Duration
 }
 
@@ -50,12 +50,12 @@ type Controller struct {
 	rejected    []Process // sorted by Location
 }
 
-// New returns a controller that takes the IDs of its probes from nextProbeID.
+// New returns a controller that obtains probe IDs from nextProbeID.
 func New(nextProbeID func() uint64) *Controller {
 	return &Controller{nextProbeID: nextProbeID, claims: map[string]*claim{}}
 }
 
-// Defer keeps the report of a node until the monitor has a registry.
+// Defer stores a node's report until the monitor has a registry.
 func (c *Controller) Defer(report protocol.NodeReport, now time.Time) {
 	c.claims[report.Name] = &claim{Process: Process{Report: report, HeardAt: now}}
 }
@@ -66,7 +66,7 @@ func (c *Controller) CheckCluster(reg *registry.Registry, report protocol.NodeRe
 	case isForeign(reg, report):
 		return c.reject(report, ForeignNodeError(reg, report), now)
 	case report.Cluster == "" && report.StrayMonitors > 0 && !reg.InUse():
-		// Several new registries could each form a cluster of the same nodes.
+		// Several new registries could each bootstrap a cluster from the same nodes.
 		return c.reject(report, problem.Errorf(problem.WrongCluster,
 			"%s was given more monitors than belong to this cluster: start all monitors with the same --peers "+
 				"and empty data directories, or give the nodes only those that belong together", report.Name), now)
@@ -89,14 +89,14 @@ func (c *Controller) Claim(name string) (Process, bool) {
 	return Process{}, false
 }
 
-// TakeClaim removes and returns the pending claim to a name. The caller calls it when the name's incumbent changes.
+// TakeClaim removes and returns the pending claim to a name. It must be called when the name's incumbent changes.
 func (c *Controller) TakeClaim(name string) (Process, bool) {
 	defer delete(c.claims, name)
 	return c.Claim(name)
 }
 
-// MayHaveMoved returns the claim of the incumbent's own data directory, or of a clone, if the registered address is
-// unresponsive. Only an operator can tell which of the two it is.
+// MayHaveMoved returns the pending claim if it has the incumbent's UUID and the registered address is unresponsive.
+// Only an operator can tell whether the data directory was moved or cloned.
 func (c *Controller) MayHaveMoved(incumbent registry.NodeEntry) (Process, bool) {
 	if claim := c.claims[incumbent.Name]; claim != nil && claim.oldUnresponsive && claim.Report.UUID == incumbent.UUID {
 		return claim.Process, true
@@ -104,7 +104,7 @@ func (c *Controller) MayHaveMoved(incumbent registry.NodeEntry) (Process, bool) 
 	return Process{}, false
 }
 
-// slot is one node name for the duration of one call.
+// slot bundles the state of one node name for the duration of a call.
 type slot struct {
 	*Controller
 	Cluster

@@ -8,23 +8,23 @@ import (
 	"understudy.example/pkg/protocol/registry"
 )
 
-// claimTimeout is the minimum time between two unfinished probes of a claim. It is also how long a claim is rejected
-// after the incumbent was found running.
+// claimTimeout is the minimum time before a claim's outstanding probe is retried. It is also how long a claim is
+// rejected after the incumbent was found running.
 const claimTimeout = time.Second
 
-// claim is a process that reports under a node's name and is not the incumbent, usually a new or restarted node. A free
-// name is registered immediately.
+// claim is a process other than the incumbent that reports under a node's name, usually a new or restarted node. An
+// unused name is registered immediately.
 //
-// For a name in use, the report alone is not enough. It may be a delayed heartbeat of a dead process, or come from a
-// clone of the data directory, which reports the address of the original. Either would displace the running node, so
-// probes must first establish two things:
-//  1. The incumbent is gone: connections to its address are refused, or the claim responds there.
+// For a name in use, the report alone is insufficient. It may be a delayed heartbeat from a dead process, or come from
+// a clone of the data directory that reports the original's address. Either would displace the running node, so probes
+// must first establish two things:
+//  1. The incumbent is gone: connections to its address are refused, or the claimant responds there.
 //  2. The new process responds at the address that it reports.
 //
-// If the incumbent's address is unresponsive, it may be running behind a partition. A claim with the same data
-// directory then needs an operator while that is in an in-sync set, and otherwise waits for ReplaceDelay: see
-// [Controller.MayHaveMoved], mayMoveUnconfirmed, and pkg/protocol/DESIGN.md, section 7. A process with another data
-// directory becomes a claim only after the wait that replacement.go describes.
+// If the incumbent's address is unresponsive, the incumbent may still be running behind a partition. A claim with the
+// same data directory then requires operator confirmation if that directory is in an in-sync set, and otherwise waits
+// for ReplaceDelay. See [Controller.MayHaveMoved], mayMoveUnconfirmed and pkg/protocol/DESIGN.md, section 7. A process
+// with a different data directory becomes a claim only after the wait described in replacement.go.
 type claim struct {
 	Process
 
@@ -43,8 +43,8 @@ func (c *claim) matches(report protocol.NodeReport) bool {
 	return c.Report.UUID == report.UUID && c.Report.Incarnation == report.Incarnation
 }
 
-// Admit handles a report that is not from the incumbent. It returns an error if the process is rejected, and may return
-// a step in either case. A probe that has not finished after overdue is repeated.
+// Admit handles a report from a process other than the incumbent. It returns an error if the process is rejected, and
+// may return a step in either case. A probe still outstanding after overdue is retried.
 func (c *Controller) Admit(
 	cluster Cluster, report protocol.NodeReport, overdue time.Duration, now time.Time,
 ) (Step, error) {
@@ -74,7 +74,7 @@ func (c *Controller) Admit(
 	return step, err
 }
 
-// advance takes a claim's next step: it rejects it, sends a probe, or registers it.
+// advance rejects, probes or registers a claim, depending on its state.
 func (s *slot) advance(c *claim, overdue time.Duration, now time.Time) (step Step, err error) {
 	if err := s.checkUsable(c.Report); err != nil {
 		return Step{}, err
@@ -89,7 +89,7 @@ func (s *slot) advance(c *claim, overdue time.Duration, now time.Time) (step Ste
 	case !s.isRegistered() || c.confirmed:
 		step.Register = new(c.Report)
 	case c.oldGone || (s.isDead() && c.Report.UUID != s.entry.UUID) || s.mayMoveUnconfirmed(now):
-		// With another directory the claim cannot pass for an in-sync replica, so the wait in Admit is enough.
+		// A different directory cannot be mistaken for an in-sync replica, so the wait in Admit is sufficient.
 		if mayProbe {
 			step = s.probe(c, true, now)
 		}
@@ -114,13 +114,14 @@ func (s *slot) advance(c *claim, overdue time.Duration, now time.Time) (step Ste
 	return step, nil
 }
 
-// mayMoveUnconfirmed reports whether the node's data directory may register at another address although the old one is
-// unresponsive. Outside all in-sync sets even a clone can only catch up from a primary, like an empty directory.
+// mayMoveUnconfirmed reports whether the node's data directory may register at a new address while the old one is
+// unresponsive. This is safe outside all in-sync sets, where even a clone must catch up from a primary just as an empty
+// directory would.
 func (s *slot) mayMoveUnconfirmed(now time.Time) bool {
 	return s.isDead() && s.checkNotInSync() == nil && now.Sub(s.live.SilentSince) >= s.ReplaceDelay
 }
 
-// probe starts a probe of the claim's own address, or else of the incumbent's.
+// probe starts a probe of the claimant's address if own is true, and of the incumbent's otherwise.
 func (s *slot) probe(c *claim, own bool, now time.Time) Step {
 	c.probe, c.probedAt, c.probedNew = s.nextProbeID(), now, own
 	if own {
@@ -172,7 +173,7 @@ func (s *slot) acceptsJournals(report protocol.NodeReport) bool {
 	})
 }
 
-// runningError returns the rejection of a second process under the name of a running one.
+// runningError returns the error for a second process that uses a running node's name.
 func (s *slot) runningError() error {
 	return problem.Errorf(problem.DuplicateNode,
 		"another process named %s is running at %s: stop it, or give this one another name", s.name, s.entry.Address)

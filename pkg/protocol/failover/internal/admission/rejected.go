@@ -12,12 +12,12 @@ import (
 )
 
 const (
-	// MaxRejected bounds the rejected processes that are remembered. The least recently seen is evicted first.
+	// MaxRejected is the maximum number of rejected processes tracked. The least recently seen is evicted first.
 	MaxRejected = 64
-	// retention is how long a rejected process is remembered after its last report, unless it is evicted. A registry
-	// rebuild must know of the nodes that have stopped, too.
+	// retention is how long a rejected process is tracked after its last report, unless it is evicted first. A registry
+	// rebuild must also account for nodes that have stopped.
 	retention = 10 * time.Minute
-	// runningTimeout is the maximum age of the last report of a process that counts as running.
+	// runningTimeout is how long after its last report a process is considered running.
 	runningTimeout = time.Second
 )
 
@@ -32,7 +32,8 @@ func RunningTimeout(report protocol.NodeReport) time.Duration {
 
 func (p Process) isRunning(now time.Time) bool { return now.Sub(p.HeardAt) <= RunningTimeout(p.Report) }
 
-// Location identifies a data directory together with its address, so that clones at other addresses stay apart.
+// Location returns a key made of the data directory's UUID and address, which distinguishes clones at different
+// addresses.
 func Location(report protocol.NodeReport) string { return string(report.UUID) + "@" + report.Address }
 
 func (c *Controller) find(report protocol.NodeReport) (int, bool) {
@@ -41,8 +42,8 @@ func (c *Controller) find(report protocol.NodeReport) (int, bool) {
 	})
 }
 
-// reject remembers a rejected process and returns err, with a warning the first time. A new registry rejects all nodes
-// of a lost one, so a rebuild works from these reports.
+// reject records a rejected process and returns err, along with a warning the first time. A new registry rejects all
+// nodes of a lost one, so these reports are the input to a rebuild.
 func (c *Controller) reject(report protocol.NodeReport, err error, now time.Time) (Step, error) {
 	p := Process{report, now, err.Error()}
 	if i, known := c.find(report); known {
@@ -64,7 +65,7 @@ func (c *Controller) reject(report protocol.NodeReport, err error, now time.Time
 // Rejected yields the rejected processes in the order of their [Location].
 func (c *Controller) Rejected() iter.Seq[Process] { return slices.Values(c.rejected) }
 
-// IsRejected reports whether a process at the report's [Location] is remembered as rejected.
+// IsRejected reports whether a rejection is recorded for the report's [Location].
 func (c *Controller) IsRejected(report protocol.NodeReport) bool {
 	_, ok := c.find(report)
 	return ok
@@ -80,8 +81,8 @@ func (c *Controller) TakeRejected(uuid protocol.UUID, address string) (p Process
 	return p, ok
 }
 
-// RejectedWithData returns a running rejected node that has taken part in an epoch. Its cluster may have lost its
-// registry. Its own journal may be empty, but other nodes then have records.
+// RejectedWithData returns a running rejected node that has participated in an epoch, which suggests that its cluster
+// lost its registry. Even if its own journal is empty, other nodes then have records.
 func (c *Controller) RejectedWithData(now time.Time) (protocol.NodeReport, bool) {
 	for _, p := range c.rejected {
 		if (!p.Report.IsEmpty() || p.Report.Epoch() > 0) && p.isRunning(now) {
@@ -91,8 +92,8 @@ func (c *Controller) RejectedWithData(now time.Time) (protocol.NodeReport, bool)
 	return protocol.NodeReport{}, false
 }
 
-// ForeignNodeError returns the rejection of a node of another cluster. If reg is unused, it explains how to rebuild a
-// lost registry.
+// ForeignNodeError returns the error for a node from another cluster. If reg is unused, the message explains how to
+// rebuild a lost registry.
 func ForeignNodeError(reg *registry.Registry, report protocol.NodeReport) error {
 	advice := "point it at its own monitors, or give it an empty data directory"
 	if !reg.InUse() {
@@ -103,7 +104,7 @@ func ForeignNodeError(reg *registry.Registry, report protocol.NodeReport) error 
 		"%s belongs to cluster %s and this monitor to %s: %s", report.Name, report.Cluster, reg.Cluster, advice)
 }
 
-// UnknownJournalError returns the rejection of a node whose journal was written under another state of the registry.
+// UnknownJournalError returns the error for a node whose journal was written under a different registry state.
 func UnknownJournalError(name string) error {
 	return problem.Errorf(problem.RegistryBehind,
 		"%s has a journal that this registry does not know: if the registry is stale, "+

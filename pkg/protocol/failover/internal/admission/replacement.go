@@ -11,22 +11,23 @@ import (
 	"understudy.example/pkg/protocol/failover/internal/detector"
 )
 
-// A replacement node is a process under a registered name with another data directory, usually an empty one. It may
-// replace a lost node, or be a second machine that was given the same name while the first is frozen or restarting.
+// A replacement node is a process that uses a registered name with a different data directory, usually an empty one. It
+// may be replacing a lost node, or it may be a second machine given the same name while the first is frozen or
+// restarting.
 //
-// Its registration displaces the old directory, whose process is then rejected. If that was the only in-sync replica,
-// it would continue to acknowledge writes while the monitors serve nothing. So it is not enough that the incumbent is
-// declared dead, which takes half a second. The old directory keeps the name:
+// Registering it displaces the old directory, whose process is then rejected. If that was the only in-sync replica, it
+// would keep acknowledging writes while the monitors serve nothing. Declaring the incumbent dead, which takes only half
+// a second, is therefore insufficient. The old directory keeps the name:
 //  1. While it is sending heartbeats, in any incarnation.
-//  2. While it is in an in-sync set. A serving primary removes a dead replica within a second. One that stays in the
-//     set may be the last replica, so only an operator's confirmation that it is stopped ends this wait.
+//  2. While it is in an in-sync set. A serving primary removes a dead replica within a second, so a replica that stays
+//     in the set may be the last one, and an operator must confirm that it is stopped.
 //  3. Until it has been unresponsive for ReplaceDelay. See maySkipDelay for the exceptions.
 //
-// A waiting replacement node is kept among the rejected processes, because each name has only one claim, which the old
-// directory needs when it restarts. See "A new directory under a known name" in pkg/protocol/DESIGN.md.
+// A waiting replacement node is tracked as a rejected process, because each name has only one claim, which the old
+// directory needs if it restarts. See "A new directory under a known name" in pkg/protocol/DESIGN.md.
 
-// checkNameFree returns an error while the process of a report must not displace the registered data directory. The
-// message does not change with time, so that the rejected node logs it once.
+// checkNameFree returns an error if the reporting process may not displace the registered data directory yet. The
+// message is independent of time, so that the rejected node logs it only once.
 func (s *slot) checkNameFree(report protocol.NodeReport, now time.Time) error {
 	if !s.isRegistered() || report.UUID == s.entry.UUID {
 		return nil
@@ -47,8 +48,8 @@ func (s *slot) checkNameFree(report protocol.NodeReport, now time.Time) error {
 			"If both are to run, give the new one another name", conflict, s.ReplaceDelay.Seconds())
 }
 
-// checkNotInSync returns an error while the registered directory is in an in-sync set. Its message continues that of
-// checkNameFree.
+// checkNotInSync returns an error if the registered directory is in an in-sync set. The message is a suffix for
+// checkNameFree's.
 func (s *slot) checkNotInSync() (err error) {
 	isOtherUp := func(u protocol.UUID) bool {
 		other, ok := s.Registry.NodeOf(u)
@@ -77,13 +78,13 @@ func (s *slot) maySkipDelay(report protocol.NodeReport) bool {
 			return true // A directory that was displaced has returned, and a map waits for it.
 		}
 	}
-	// The address alone proves nothing, because two machines can have the same. But a process that is frozen or
-	// partitioned leaves its connection open. The replacement node must still respond at the address: see [claim].
+	// The address alone proves nothing, because two machines can share an address. A frozen or partitioned process,
+	// however, leaves its connection open. The replacement node must still respond at the address; see [claim].
 	isWiped := s.live.Exited && report.Address == s.entry.Address
 	return isWiped || s.entry.Removed
 }
 
-// isDirectoryRunning reports whether a process with the registered data directory is known to run.
+// isDirectoryRunning reports whether a process is known to be running on the registered data directory.
 func (s *slot) isDirectoryRunning(now time.Time) bool {
 	if c := s.claims[s.name]; c != nil && c.Report.UUID == s.entry.UUID && now.Sub(c.HeardAt) <= RunningTimeout(c.Report) {
 		return true
@@ -91,7 +92,8 @@ func (s *slot) isDirectoryRunning(now time.Time) bool {
 	return !s.live.HeardAt.IsZero() && s.live.State == detector.Alive
 }
 
-// directorySilentSince returns since when this monitor has had no report from the registered data directory.
+// directorySilentSince returns the start of the period in which this monitor has received no report from the registered
+// data directory.
 func (s *slot) directorySilentSince() time.Time {
 	since := s.live.SilentSince
 	if c := s.claims[s.name]; c != nil && c.Report.UUID == s.entry.UUID {
@@ -111,8 +113,8 @@ func (c *Controller) IsReplacement(cluster Cluster, name string, report protocol
 	return c.slot(cluster, name).isReplacement(report)
 }
 
-// Replacements returns the running processes that wait for a name, and whether the incumbent's data directory is known
-// to be running.
+// Replacements returns the running processes waiting for name, and reports whether the incumbent's data directory is
+// known to be in use.
 func (c *Controller) Replacements(cluster Cluster, name string, now time.Time) (waiting []Process, incumbentRuns bool) {
 	s := c.slot(cluster, name)
 	for _, p := range c.rejected {

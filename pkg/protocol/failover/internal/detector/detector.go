@@ -61,20 +61,20 @@ type Config struct {
 // State is the detector's verdict on a node.
 type State uint8
 
-// The states of a node.
+// Node states.
 const (
 	Alive State = iota
 	Suspect
 	Dead
 )
 
-// Status is what the detector knows about a node. All times are by the monitor's clock.
+// Status is a node's liveness state. All times are taken from the monitor's clock.
 type Status struct {
 	State        State
 	HeardAt      time.Time // last heartbeat or probe response; zero if there was none
 	HeartbeatAt  time.Time // last heartbeat
 	FirstHeardAt time.Time // first HeardAt, advanced by each pause of the monitor
-	SilentSince  time.Time // HeardAt, advanced by the time during which the monitor could not listen
+	SilentSince  time.Time // HeardAt, advanced by time when the monitor could not receive
 	SuspectedAt  time.Time // start of the current or most recent suspicion
 	DeadAt       time.Time // when the node was last declared dead
 
@@ -95,7 +95,7 @@ type Detector struct {
 	cfg            Config
 	nodes          map[string]*node
 	startedAt      time.Time
-	listeningSince time.Time // startedAt or the end of the last total silence, advanced by each pause
+	listeningSince time.Time // startedAt or the end of the last total heartbeat outage, advanced by each pause
 	graceStart     time.Time
 	awakeAt        time.Time
 	lastProbe      uint64
@@ -109,7 +109,7 @@ type node struct {
 	staleUpTo uint64 // responses to probes up to this ID predate the closing of the connection
 }
 
-// retry is the probing of one suspect.
+// retry tracks the probes sent to a suspect.
 type retry struct {
 	interval     time.Duration
 	next         time.Time
@@ -152,8 +152,8 @@ func (d *Detector) Status(name string) Status {
 	return Status{}
 }
 
-// Check advances the state of a watched node. The caller calls it at [Detector.NextCheck], and after ConnClosed or
-// ProbeFailed has reported true. timeout is how long the caller waits for the response to a suspect's probe.
+// Check advances the state of a watched node. It must be called at [Detector.NextCheck], and whenever ConnClosed or
+// ProbeFailed returns true. timeout is the caller's timeout for probes of a suspect.
 func (d *Detector) Check(name string, timeout time.Duration, now time.Time) (a Action) {
 	n := d.nodes[name]
 	if n.State == Alive && now.Sub(d.silenceStart(n)) > d.Expiry(n.remote) {
@@ -185,7 +185,7 @@ func (d *Detector) Heartbeat(name string, now time.Time) (wasDeaf bool) {
 	return d.Responded(name, now)
 }
 
-// Responded is like [Detector.Heartbeat] for a probe response. The caller first checks [Detector.IsStale].
+// Responded is like [Detector.Heartbeat], but for a probe response. The caller must check [Detector.IsStale] first.
 func (d *Detector) Responded(name string, now time.Time) (wasDeaf bool) {
 	n := d.nodes[name]
 	if silence := d.totalSilence(now); silence > 0 && !n.remote {
@@ -200,7 +200,7 @@ func (d *Detector) Responded(name string, now time.Time) (wasDeaf bool) {
 	return wasDeaf
 }
 
-// ConnClosed records the end of a watched node's heartbeat connection, and reports whether the node is now suspect.
+// ConnClosed records that a watched node's heartbeat connection closed, and reports whether the node is now suspect.
 func (d *Detector) ConnClosed(name string, now time.Time) bool {
 	n := d.nodes[name]
 	n.staleUpTo, n.Disconnected = d.lastProbe, true
@@ -215,7 +215,7 @@ func (d *Detector) ConnClosed(name string, now time.Time) bool {
 	return true
 }
 
-// NextProbeID returns a new probe ID. Requests that the caller sends on its own need one for [Detector.IsStale].
+// NextProbeID returns a new probe ID. Requests that the caller initiates also need an ID, for [Detector.IsStale].
 func (d *Detector) NextProbeID() uint64 {
 	d.lastProbe++
 	return d.lastProbe
@@ -228,14 +228,14 @@ func (d *Detector) IsStale(name string, probe uint64) bool {
 	return n != nil && probe <= n.staleUpTo
 }
 
-// Failure is the way in which a probe failed.
+// Failure classifies a failed probe.
 type Failure uint8
 
-// The failures of a probe.
+// Probe failures.
 const (
 	NoResponse Failure = iota // it timed out, or another process responded
 	Refused                   // nothing listens at the address
-	Stale                     // see [Detector.IsStale]; the probe is repeated and does not count
+	Stale                     // see [Detector.IsStale]; the probe is retried and does not count
 )
 
 // ProbeFailed records a failed probe, and reports whether it belongs to a current suspicion.
@@ -280,9 +280,9 @@ func (d *Detector) NextCheck(last time.Time) (next time.Time) {
 	return next
 }
 
-// Awake records that this process is running, and returns the time since the previous call. The caller calls it before
-// every event. A gap above PauseThreshold is a pause: it does not count as silence, and the caller must call
-// [Detector.Resend] for each node.
+// Awake records that this process is running and returns the time since the previous call. It must be called before
+// every event. A gap above PauseThreshold is a pause, which does not count toward node expiry; the caller must then
+// call [Detector.Resend] for each node.
 func (d *Detector) Awake(now time.Time) (gap time.Duration, paused bool) {
 	gap, d.awakeAt = now.Sub(d.awakeAt), now
 	if gap <= d.cfg.PauseThreshold {
@@ -298,8 +298,9 @@ func (d *Detector) Awake(now time.Time) (gap time.Duration, paused bool) {
 	return gap, true
 }
 
-// Resend replaces the probes in flight to a suspect, which may have timed out because of a pause, by calling send. They
-// get only their remaining time: with a whole timeout, none would ever fail at a monitor that stalls more often.
+// Resend calls send to replace each in-flight probe of a suspect, since a pause may have caused it to time out. The new
+// probes inherit only the remaining timeout. With a full timeout, they would never fail on a monitor that stalls more
+// often than that.
 func (d *Detector) Resend(name string, pause time.Duration, now time.Time, send func(id uint64, timeout time.Duration)) {
 	n := d.nodes[name]
 	if n == nil || n.State != Suspect {
@@ -315,13 +316,13 @@ func (d *Detector) Resend(name string, pause time.Duration, now time.Time, send 
 // NextAwake returns when an idle caller must call [Detector.Awake] so that it does not appear paused.
 func (d *Detector) NextAwake() time.Time { return d.awakeAt.Add(d.cfg.PauseThreshold * 3 / 5) }
 
-// HasListened reports whether the monitor has been running and able to receive heartbeats for a whole Expiry.
+// HasListened reports whether the monitor has been running and able to receive heartbeats for a full Expiry.
 func (d *Detector) HasListened(now time.Time) bool { return now.Sub(d.listeningSince) >= d.cfg.Expiry }
 
 // InGrace reports whether the grace period is running, during which a healthy node may appear unresponsive.
 func (d *Detector) InGrace(now time.Time) bool { return now.Sub(d.graceStart) < d.cfg.Expiry }
 
-// ListeningSince returns the earliest time from which silence is counted.
+// ListeningSince returns the earliest time from which expiry timers are measured.
 func (d *Detector) ListeningSince() time.Time { return d.listeningSince }
 
 // GraceStart returns the start of the most recent grace period.
@@ -331,7 +332,7 @@ func (d *Detector) startGrace(deafFor time.Duration, now time.Time) {
 	d.graceStart = now
 	for _, n := range d.nodes {
 		n.SilentSince = n.SilentSince.Add(deafFor)
-		if n.SilentSince.After(now) { // A remote node can send heartbeats during a total silence.
+		if n.SilentSince.After(now) { // A remote node can send heartbeats while all local nodes are unresponsive.
 			n.SilentSince = now
 		}
 	}
@@ -361,11 +362,13 @@ func (d *Detector) Expiry(remote bool) time.Duration {
 	return d.cfg.Expiry
 }
 
-// silenceStart returns when the node's silence began, excluding the time in which the monitor could not listen.
+// silenceStart returns the start of the node's expiry timer, which excludes time when the monitor could not receive
+// heartbeats.
 func (d *Detector) silenceStart(n *node) time.Time { return later(n.SilentSince, d.listeningSince) }
 
-// nextPoll returns when to probe a node that is not suspect and sends no heartbeats. It may not know this monitor's
-// address yet. A live one is polled at the heartbeat rate, so that its failure is detected just as quickly.
+// nextPoll returns when to probe a node that is not suspect but is sending no heartbeats, perhaps because it does not
+// know this monitor's address yet. A live node is polled at the heartbeat rate, so that its failure is detected just as
+// quickly.
 func (d *Detector) nextPoll(n *node) time.Time {
 	if n.State == Dead {
 		return later(n.polledAt, n.DeadAt).Add(deadPollInterval)

@@ -1,10 +1,10 @@
-// Package placement decides which nodes hold a replica of a map. It is a pure function from a snapshot to the next
+// Package placement decides which nodes hold a map's replicas. It is a pure function from a snapshot to the next
 // membership change.
 //
-// The goal is as many members as the replication factor, Settings.ReplicationFactor, on nodes that are there to stay. Swapping
-// a member for a spare in one step is safe only if that costs no needed replica, because the spare starts empty. A
-// needed member is therefore replaced in two steps: the spare becomes an additional member, and the old member leaves
-// once the spare is in sync. Each step follows from the configuration alone, so another leader can continue.
+// The goal is Settings.ReplicationFactor members, all on nodes that are expected to stay. Because a spare starts empty,
+// swapping it for a member in one step is safe only if the member's replica is not needed. A needed member is instead
+// replaced in two steps: the spare joins as an additional member, and the old member leaves once the spare is in sync.
+// Each step is derived from the configuration alone, so a new leader can resume the replacement.
 //
 // Members leave one at a time, and only while the primary is serving, because otherwise no new replica could catch up.
 package placement
@@ -20,10 +20,10 @@ import (
 	"understudy.example/pkg/protocol/registry"
 )
 
-// Node is a registered node as it concerns one map.
+// Node is a registered node's state with respect to one map.
 type Node struct {
 	Entry      registry.NodeEntry
-	Replicas   int  // how many maps it holds
+	Replicas   int  // number of maps it holds
 	Available  bool // it is up and is meant to hold replicas
 	Healthy    bool // it can store the map's records
 	Missing    bool // it has been dead for longer than Settings.ReplaceAfter
@@ -36,8 +36,8 @@ type Plan struct {
 	config       protocol.MapConfig
 	want         int
 	replaceAfter time.Duration
-	members      []*Node // in the order in which they leave
-	spares       []*Node // the best first
+	members      []*Node // in removal order
+	spares       []*Node // best candidate first
 }
 
 // New returns the plan for a map. nodes must be sorted by name, and must not be modified afterwards.
@@ -62,7 +62,7 @@ func New(config protocol.MapConfig, settings protocol.Settings, nodes []Node) *P
 	return p
 }
 
-// Spares returns the names of the nodes that could become members, the best first.
+// Spares returns the names of the nodes that could become members, best candidate first.
 func (p *Plan) Spares() (names []string) {
 	for _, n := range p.spares {
 		names = append(names, n.Entry.Name)
@@ -73,7 +73,7 @@ func (p *Plan) Spares() (names []string) {
 // Kind classifies a membership change.
 type Kind uint8
 
-// The kinds of changes.
+// Membership change kinds.
 const (
 	None   Kind = iota
 	Grow        // the map has too few members
@@ -132,7 +132,7 @@ func (p *Plan) change(kind, reason string, add, remove *Node) *registry.SetMembe
 	return &registry.SetMembers{Map: p.config.Map, Version: p.config.Version, Members: members, Reason: reason, Kind: kind}
 }
 
-// departure is the decision that a member leaves.
+// departure is a decision to remove a member.
 type departure struct {
 	node     *Node
 	reason   string // for the history
@@ -167,18 +167,18 @@ func (p *Plan) ifRemoved(n *Node) *departure {
 	return &departure{n, n.Entry.Name + " is removed from the cluster", mustWait}
 }
 
-// ifMissing returns the departure of a member whose node is missing, or nil. It stays while no other node can take its
-// place, since it may still return.
+// ifMissing returns the departure of a member whose node is missing, or nil. The member is kept while no other node can
+// replace it, since it may still return.
 func (p *Plan) ifMissing(n *Node) *departure {
 	if p.isPrimary(n) || !n.Missing || (p.replacement() == nil && !p.hasSurplus()) {
 		return nil
 	}
-	// Its replica can still be needed: if it is in sync, the primary reaches it, and only this monitor does not.
+	// Its replica may still be needed: if it is in sync, the primary can reach it even though this monitor cannot.
 	return &departure{n, fmt.Sprintf("%s has not been heard for %s", n.Entry.Name, p.replaceAfter), p.isNeeded(n)}
 }
 
-// ifSurplus returns the departure of a member beyond the replication factor, or nil. That is one that cannot catch up,
-// or the standby whose node has the most replicas.
+// ifSurplus returns the departure of a member in excess of the replication factor, or nil. It selects a member that
+// cannot catch up, or the standby whose node has the most replicas.
 func (p *Plan) ifSurplus(n *Node) *departure {
 	cannotCatchUp := !p.isInSync(n) && !n.Healthy
 	if !p.hasSurplus() || !p.hasEnoughWithout(n) || (n != p.mostLoadedStandby() && !cannotCatchUp) {
@@ -187,8 +187,8 @@ func (p *Plan) ifSurplus(n *Node) *departure {
 	return &departure{node: n, reason: fmt.Sprintf("%d copies are wanted", p.want)}
 }
 
-// replacement returns the spare that takes the place of a leaving member. It returns nil if there is no spare, or if
-// the map has a member too many already.
+// replacement returns the spare that would replace a leaving member, or nil if there is no spare or the map already has
+// a surplus member.
 func (p *Plan) replacement() *Node {
 	if len(p.spares) > 0 && !p.hasSurplus() {
 		return p.spares[0]
@@ -196,8 +196,9 @@ func (p *Plan) replacement() *Node {
 	return nil
 }
 
-// rebalanceTarget returns the spare that takes over the replica of the most loaded standby, or nil. It must hold at
-// least two replicas fewer, because a difference of one would only be reversed. See pkg/protocol/DESIGN.md, section 12.
+// rebalanceTarget returns the spare that should take over the most loaded standby's replica, or nil. The spare must
+// hold at least two fewer replicas, because moving a replica across a difference of one would merely invert the
+// imbalance. See pkg/protocol/DESIGN.md, section 12.
 func (p *Plan) rebalanceTarget() *Node {
 	from, to := p.mostLoadedStandby(), p.replacement()
 	if len(p.config.Members) != p.want || len(p.config.InSync) < p.want || from == nil || to == nil {
@@ -226,12 +227,13 @@ func (p *Plan) hasSurplus() bool { return len(p.config.Members) > p.want }
 
 func (p *Plan) isInSync(n *Node) bool { return p.config.IsInSync(n.Entry.UUID) }
 
-// isMissingOutOfSync reports whether a member is missing and not in sync, so that its removal costs no replica.
+// isMissingOutOfSync reports whether a member is missing and out of sync, so that removing it does not reduce
+// redundancy.
 func (p *Plan) isMissingOutOfSync(n *Node) bool {
 	return n.Missing && !p.isInSync(n)
 }
 
-// isNeeded reports whether a member is in sync, and too few replicas would be without it.
+// isNeeded reports whether a member is in sync and the map would be under-replicated without it.
 func (p *Plan) isNeeded(n *Node) bool { return p.isInSync(n) && !p.hasEnoughWithout(n) }
 
 // hasEnoughWithout reports whether the replication factor is met without this member.

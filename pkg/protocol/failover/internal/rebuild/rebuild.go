@@ -1,23 +1,24 @@
-// Package rebuild reconstructs the registry from the nodes' reports, after the monitors have lost it or are left with
-// a stale one. [Plan] is a pure function.
+// Package rebuild reconstructs a lost or stale registry from the nodes' reports. [Plan] is a pure function.
 //
-// The in-sync sets are lost with the registry, so nothing records which replicas have every acknowledged write. Taking
-// the longest reported journal is not enough: a node that is down may have been the primary, and may have acknowledged
-// writes alone. An operator must therefore request the rebuild, and without --force it is accepted only if the next
-// primary of each map certainly has every acknowledged write. The argument, for one map:
-//  1. Each replica of the lost registry's last in-sync set has every acknowledged write.
-//  2. Only an in-sync replica can begin an epoch. So if any replica of that set is running, the longest journal (by
-//     epoch, then by seq) has every acknowledged write, too.
-//  3. Such a replica is certainly running if every node that any running node knows is running. Only a primary adds
-//     replicas to the set, and it knows them.
-//  4. Nodes are known by name. A data directory that reported earlier and is gone counts as missing, even if another
-//     directory now uses its name.
-//  5. A node that has restarted does not know the others, so step 3 fails. That does not matter if its journal is
-//     empty, because then it was not in sync. But the next primary must know the others in any case.
-//  6. No other node may continue to acknowledge writes. So if a primary is serving, it must be the next one as well.
+// The in-sync sets are lost with the registry, so nothing records which replicas have every acknowledged write.
+// Choosing the longest reported journal is insufficient, because a node that is down may have been the primary and
+// acknowledged writes on its own. A rebuild must therefore be requested by an operator, and without --force it is
+// accepted only if each map's next primary provably has every acknowledged write. The argument for a single map is as
+// follows:
+//  1. Every replica in the lost registry's last in-sync set has every acknowledged write.
+//  2. Only an in-sync replica can start an epoch. Hence, if any replica in that set is running, the longest journal (by
+//     epoch, then sequence number) also has every acknowledged write.
+//  3. Such a replica is guaranteed to be running if every node known to any running node is running, because only a
+//     primary adds replicas to the set, and it knows them.
+//  4. Nodes are known by name. A data directory that reported earlier and has disappeared counts as missing, even if
+//     another directory now uses its name.
+//  5. A restarted node does not know the other nodes, which breaks step 3. This is harmless if its journal is empty,
+//     because then it was not in sync. The next primary, however, must always know the other nodes.
+//  6. No other node may keep acknowledging writes, so a primary that is still serving must also be the next primary.
 //
-// findRisks lists where this argument fails. With --force the rebuild is accepted anyway: the history then contains the
-// list, and the new epochs count as forced failovers. See pkg/protocol/DESIGN.md, sections 6 and 12.
+// findRisks lists the points at which this argument fails. With --force the rebuild is accepted anyway; the list is
+// recorded in the history, and the new epochs are treated as forced failovers. See pkg/protocol/DESIGN.md, sections 6
+// and 12.
 package rebuild
 
 import (
@@ -42,7 +43,7 @@ const (
 	// GenerationLeap is how many registry generations a rebuild skips: one per minute for 31 years. Every generation of
 	// the lost registry is therefore accepted, even if no running node has the latest one.
 	GenerationLeap = 1 << 24
-	// maxDescribedMaps bounds the maps that describeEvidence lists for each node.
+	// maxDescribedMaps is the maximum number of maps that describeEvidence lists per node.
 	maxDescribedMaps = 10
 )
 
@@ -131,8 +132,8 @@ type planner struct {
 	risks     []string                        // the reasons why acknowledged writes may be lost
 }
 
-// findCluster selects the cluster to rebuild, which is that of the named node, and its evidence. Without a name, all
-// running nodes that have joined a cluster must agree on it.
+// findCluster selects the named node's cluster as the one to rebuild, and collects its evidence. If name is empty, all
+// running nodes that have joined a cluster must belong to the same one.
 func (p *planner) findCluster(name string, all []NodeEvidence) error {
 	var running, joined []NodeEvidence
 	for _, n := range all {
@@ -324,7 +325,7 @@ func (p *planner) findRisks() {
 	}
 }
 
-// missingNodes describes, by name, each node that is known to exist and is not running.
+// missingNodes returns a description of each known node that is not running, keyed by name.
 func (p *planner) missingNodes() map[string]string {
 	// present contains the names that are accounted for, and runningDirs the data directories.
 	present, runningDirs := map[string]bool{}, map[protocol.UUID]bool{}
@@ -375,7 +376,7 @@ func (p *planner) checkNotAhead(n NodeEvidence) error {
 		case replica.Position.Epoch <= chosen.Position.Epoch && replica.Epoch > chosen.Epoch:
 			return fmt.Errorf("%s knows epoch %d, and %s epoch %d", n.Name, replica.Epoch, next.Name, chosen.Epoch)
 		case chosen.Serving && replica.Position.Epoch == chosen.Position.Epoch:
-			// A serving primary has all records of its epoch. The standby's report is only newer.
+			// A serving primary has all records of its epoch, so the standby's report is merely more recent.
 		case replica.Position.Compare(chosen.Position) > 0:
 			return fmt.Errorf("%s ends at %s, and %s at %s", n.Name, replica.Position, next.Name, chosen.Position)
 		}
@@ -504,8 +505,8 @@ func (p *planner) rebuildMap(id protocol.MapID) registry.RebuildMap {
 	return rebuilt
 }
 
-// makeNamesUnique renames maps so that no two have the same name. A name may have been used again while the registry
-// did not know the first map. The map with the higher epoch keeps the name, and the other gets its ID appended.
+// makeNamesUnique resolves duplicate map names, which arise if a name was reused while the registry was unaware of the
+// first map. The map with the higher epoch keeps the name, and the other has its ID appended.
 func makeNamesUnique(rebuilt []registry.RebuildMap) {
 	owners := map[string]int{} // For each name, the index of the map that keeps it.
 	for i, next := range rebuilt {
