@@ -1,5 +1,5 @@
-// Package fakebucket is a store with the part of S3's API that the monitors use. It keeps its objects in memory, and
-// can be slow, away, or wrong. It checks the id of a key, and not the signature.
+// Package fakebucket is an in-memory object store that implements the subset of the S3 API used by the monitors. It can
+// inject latency, outages and incorrect behavior. It checks the access key ID but not the signature.
 package fakebucket
 
 import (
@@ -16,69 +16,70 @@ import (
 const (
 	// Bucket is the name of the only bucket.
 	Bucket = "votes"
-	// Key is the content of a key file that the store accepts.
+	// Key is the contents of an access key file that the store accepts.
 	Key = keyID + "\nfakesecret\n"
 
 	keyID = "FAKEKEY"
-	// maxObject bounds an object, in bytes.
+	// maxObject is the maximum object size, in bytes.
 	maxObject = 1 << 20
 )
 
-// Faults says how the store behaves. The zero value is a good store.
+// Faults configures fault injection. The zero value injects no faults.
 type Faults struct {
-	Delay time.Duration // of each request: half before it takes effect, and half after
-	// Away drops each request. Its sender gets no answer, and waits until it gives up.
+	Delay time.Duration // per request: half before it takes effect, half after
+	// Away drops every request without responding, so the client blocks until it times out.
 	Away bool
-	// LosesResponses carries out each write, and never answers it.
+	// LosesResponses applies every write but never responds to it.
 	LosesResponses bool
-	// WritesAfter, if not 0, carries out each write after this time, also if its sender has given up.
+	// WritesAfter, if nonzero, applies every write after this delay, even if the client has timed out.
 	WritesAfter time.Duration
 
-	IgnoresConditions bool // each write succeeds
-	ChecksBeforeBody  bool // the condition of a write is checked before its body is read, and not again
+	IgnoresConditions bool // every write succeeds
+	ChecksBeforeBody  bool // a write's precondition is checked only before its body is read
 
-	IgnoresIfNoneMatch bool // a write that may only create an object also replaces one
+	IgnoresIfNoneMatch bool // a create-if-absent write also overwrites an existing object
 	UnquotedETags      bool // If-Match matches only an ETag without its quotes, as in some versions of Ceph
-	// WriteInterval is the least time between two writes to an object. An earlier one gets 429, whatever its condition.
+	// WriteInterval is the minimum interval between writes to an object. A write that arrives sooner fails with status
+	// 429, regardless of its precondition.
 	WriteInterval time.Duration
 }
 
-// Store is an [http.Handler]. Its methods may be called concurrently.
+// Store is the fake object store's [http.Handler]. It is safe for concurrent use.
 type Store struct {
 	closed    chan struct{}
 	closeOnce sync.Once
 
 	mu            sync.Mutex // guards the fields below
 	faults        Faults
-	objects       map[string][]byte // by path, such as /votes/prefix/name
+	objects       map[string][]byte // keyed by path, such as /votes/prefix/name
 	reads, writes int
 
-	writtenAt map[string]time.Time // by path; only with WriteInterval
+	writtenAt map[string]time.Time // keyed by path; used only with WriteInterval
 }
 
-// New returns a good store with an empty bucket.
+// New returns a store with an empty bucket and no faults.
 func New() *Store {
 	return &Store{closed: make(chan struct{}), objects: map[string][]byte{}, writtenAt: map[string]time.Time{}}
 }
 
-// Close ends all requests that wait.
+// Close aborts all blocked requests.
 func (s *Store) Close() { s.closeOnce.Do(func() { close(s.closed) }) }
 
-// SetFaults sets the behaviour for the requests that arrive from now on.
+// SetFaults sets the faults injected into subsequent requests.
 func (s *Store) SetFaults(f Faults) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.faults = f
 }
 
-// Objects returns the content of all objects, by path.
+// Objects returns the contents of all objects, keyed by path.
 func (s *Store) Objects() map[string][]byte {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return maps.Clone(s.objects)
 }
 
-// SetObjects replaces all objects. It deletes them, or puts back an earlier result of Objects.
+// SetObjects replaces all objects. Tests use it to empty the bucket or roll it back to an earlier result of Objects.
 func (s *Store) SetObjects(objects map[string][]byte) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -86,7 +87,7 @@ func (s *Store) SetObjects(objects map[string][]byte) {
 	maps.Copy(s.objects, objects)
 }
 
-// Requests returns the numbers of reads and of writes that have arrived.
+// Requests returns the number of read and write requests received.
 func (s *Store) Requests() (reads, writes int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -120,7 +121,7 @@ func (s *Store) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	_, _ = w.Write(a.body)
 }
 
-// arrive counts a request. It returns the faults, and whether the request's condition holds now.
+// arrive counts a request. It returns the current faults and whether the request's precondition currently holds.
 func (s *Store) arrive(r *http.Request) (f Faults, isAllowed bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -132,7 +133,7 @@ func (s *Store) arrive(r *http.Request) (f Faults, isAllowed bool) {
 	return s.faults, s.holdsCondition(r)
 }
 
-// holdsCondition reports whether the condition of a write holds. The caller holds s.mu.
+// holdsCondition reports whether a write's precondition holds. The caller must hold s.mu.
 func (s *Store) holdsCondition(r *http.Request) bool {
 	data, exists := s.objects[r.URL.Path]
 	if etag := r.Header.Get("If-Match"); etag != "" {
@@ -144,7 +145,7 @@ func (s *Store) holdsCondition(r *http.Request) bool {
 	return !exists || r.Header.Get("If-None-Match") == "" || s.faults.IgnoresIfNoneMatch
 }
 
-// admitsWrite reports whether WriteInterval allows a write now, and counts it if so. The caller holds s.mu.
+// admitsWrite reports whether WriteInterval permits a write now, and records it if so. The caller must hold s.mu.
 func (s *Store) admitsWrite(path string) bool {
 	if s.faults.WriteInterval == 0 {
 		return true
@@ -156,7 +157,6 @@ func (s *Store) admitsWrite(path string) bool {
 	return true
 }
 
-// response is the result of a request.
 type response struct {
 	status int
 	etag   string
@@ -167,7 +167,7 @@ func rejection(status int, code string) response {
 	return response{status: status, body: fmt.Appendf(nil, "<Error><Code>%s</Code></Error>", code)}
 }
 
-// apply carries out a request. With skipsCondition, a write succeeds whatever its condition.
+// apply executes a request. If skipsCondition is true, a write's precondition is ignored.
 func (s *Store) apply(r *http.Request, body []byte, skipsCondition bool) response {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -196,7 +196,7 @@ func (s *Store) apply(r *http.Request, body []byte, skipsCondition bool) respons
 // etagOf depends only on the content, as in S3.
 func etagOf(data []byte) string { return fmt.Sprintf(`"%.16x"`, sha256.Sum256(data)) }
 
-// sleep waits for d. If the store is closed first, it ends the request without an answer.
+// sleep waits for d, or aborts the request without a response if the store is closed first.
 func (s *Store) sleep(d time.Duration) {
 	if d == 0 {
 		return
@@ -208,7 +208,7 @@ func (s *Store) sleep(d time.Duration) {
 	}
 }
 
-// neverRespond waits until the sender has given up, and ends the request without an answer.
+// neverRespond blocks until the client disconnects, then aborts the request without a response.
 func (s *Store) neverRespond(r *http.Request) {
 	select {
 	case <-r.Context().Done():

@@ -1,6 +1,5 @@
-// Package fakemap provides a map in memory for tests. [Map] is a [kv.Service] on package store, which is the
-// real data model of a node, but without replication and journal. Package understudytest builds a cluster from
-// such maps.
+// Package fakemap provides an in-memory map for tests. [Map] implements [kv.Service] on top of package store, a node's
+// real data model, but has no replication or journal. Package understudytest builds a cluster from these maps.
 package fakemap
 
 import (
@@ -18,56 +17,55 @@ import (
 	"understudy.example/pkg/sys/wake"
 )
 
-// copies is the number of copies that the answer to a write reports: a primary and its standby.
+// copies is the replica count reported in write responses: a primary and one standby.
 const copies = 2
 
-// MaxStep is the largest step for callers that drive [Map.Pass] from a real clock. A lease starts this much
-// late, because the next step also covers time from before the lease was granted. So no lease expires early.
+// MaxStep is the maximum step for callers that drive [Map.Pass] from a real clock. Leases start MaxStep late so that
+// they never expire early, because the next step also covers time from before the lease was granted.
 const MaxStep = 200 * time.Millisecond
 
 const (
 	markInterval    = 30 * time.Second // how often Pass records a mark
-	maxHistoryBytes = 256 << 20        // a larger history is compacted, whatever its age
+	maxHistoryBytes = 256 << 20        // a larger history is compacted regardless of age
 )
 
-// runsPerFetch is how many runs of changes a watcher takes from the history at a time.
+// runsPerFetch is the number of runs of changes that a watcher fetches from the history at a time.
 const runsPerFetch = 256
 
-// Map is a [kv.Service]. It is safe for concurrent use. It has a clock of its own, which only [Map.Pass]
-// advances: otherwise no lease expires, and no revision is forgotten.
+// Map implements [kv.Service] and is safe for concurrent use. It has its own clock, which only [Map.Pass] advances;
+// leases expire and revisions are compacted only when it does.
 type Map struct {
-	// Fail, if set, is called before each transaction, with the map's mutex held. If it returns an error, the
-	// transaction fails with that.
+	// Fail, if set, is called with the map's mutex held before each transaction. A non-nil error fails the transaction.
 	Fail func(*kv.Txn) error
 
 	created time.Time
-	changed wake.Signal // sent after a write, and when watchErr changes
+	changed wake.Signal // signaled after a write and when watchErr changes
 
 	mu       sync.Mutex // guards the fields below
-	primary  string     // the name of the node in answers
+	primary  string     // node name reported in responses
 	data     *store.Map
-	view     *store.ReadView // the present state of data
-	watchErr error           // if not nil, all watches fail with it
-	now      time.Duration   // the map's clock: the sum of all steps of Pass
-	// unrecorded is the part of now that failovers have lost. The lease clock in records is without it.
+	view     *store.ReadView // current state of data
+	watchErr error           // if non-nil, all watches fail with it
+	now      time.Duration   // the map's clock: the sum of all Pass steps
+	// unrecorded is the portion of now that was lost in failovers. Lease checkpoints exclude it.
 	unrecorded time.Duration
 	leases     map[kv.LeaseID]lease
 	marks      []mark // oldest first
 }
 
-// lease has the times of a lease, on the map's clock.
+// lease holds a lease's timing, measured on the map's clock.
 type lease struct {
 	ttl, began time.Duration
-	lock       bool // it may guard a lock, and so lasts longer: see store.LeaseLifetime
+	lock       bool // may guard a lock, which extends its lifetime; see store.LeaseLifetime
 }
 
-// mark records the revision of the map at a time. Marks show which revisions are old enough to be compacted.
+// mark samples the map's revision at a point in time, to determine which revisions are old enough to compact.
 type mark struct {
 	at       time.Duration
 	revision kv.Revision
 }
 
-// New returns an empty map, whose primary is the node with this name.
+// New returns an empty map whose primary is the named node.
 func New(name string) *Map {
 	m := &Map{created: time.Now(), data: store.NewMap(), leases: map[kv.LeaseID]lease{}}
 	m.data.LimitTombstoneBytes(store.MaxTombstoneBytes)
@@ -75,21 +73,21 @@ func New(name string) *Map {
 	return m
 }
 
-// TakeOver begins the next epoch, with the named node as the primary. As after a crash, leases that were never
-// renewed go on from the last record of the clock, and the time of all others restarts.
+// TakeOver starts the next epoch with the named node as primary. As after a crash, leases that were never renewed
+// resume from the last lease checkpoint, and all others restart their TTL.
 func (m *Map) TakeOver(name string) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	at := m.data.Position()
 	if err := m.data.ApplyEpochStart(protocol.Position{Epoch: at.Epoch + 1, Seq: at.Seq + 1}, nil); err != nil {
-		panic(fmt.Sprintf("begin the epoch after %s: %v", at, err)) // only a wrong position is refused
+		panic(fmt.Sprintf("begin the epoch after %s: %v", at, err)) // fails only for an invalid position
 	}
 	m.primary, m.view = name, m.data.ReadView()
 	m.unrecorded = m.now - m.data.LeaseClock()
 	m.restartLeases()
 }
 
-// End makes all watches fail with err. After End(nil) they work again.
+// End makes all watches fail with err. End(nil) clears the error.
 func (m *Map) End(err error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -97,14 +95,14 @@ func (m *Map) End(err error) {
 	m.changed.Send()
 }
 
-// State returns the present state, and the name of the primary.
+// State returns the current read view and the primary's name.
 func (m *Map) State() (_ *store.ReadView, primary string) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return m.view, m.primary
 }
 
-// header returns the header of an answer. The caller holds mu.
+// header returns a response header. The caller must hold mu.
 func (m *Map) header() kv.Header {
 	h := m.view.Header()
 	h.Node = m.primary
@@ -133,7 +131,8 @@ func (m *Map) Txn(_ context.Context, t *kv.Txn) (*kv.TxnResult, error) {
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	// A new client first sends its write without a birth, only to learn one from the refusal. Fail must not see that.
+	// A new client sends its first write without a StartSeq, only to learn one from the rejection. Hide that attempt
+	// from Fail.
 	withoutBirth := t.ID.OfSession() && t.ID.StartSeq == 0
 	if m.Fail != nil && !withoutBirth {
 		if err := m.Fail(t); err != nil {
@@ -150,7 +149,7 @@ func (m *Map) Txn(_ context.Context, t *kv.Txn) (*kv.TxnResult, error) {
 	return &kv.TxnResult{Header: m.header(), Outcome: out}, nil
 }
 
-// write executes a transaction that can change the map. The caller holds mu.
+// write executes a transaction that may modify the map. The caller must hold mu.
 func (m *Map) write(t *kv.Txn) (*kv.TxnResult, error) {
 	if m.data.NeedsFirstCheckpoint(t) {
 		m.recordClock()
@@ -170,30 +169,30 @@ func (m *Map) write(t *kv.Txn) (*kv.TxnResult, error) {
 	return res, nil
 }
 
-// next returns the position of the next record. The caller holds mu.
+// next returns the position of the next record. The caller must hold mu.
 func (m *Map) next() protocol.Position {
 	at := m.data.Position()
 	return protocol.Position{Epoch: at.Epoch, Seq: at.Seq + 1}
 }
 
-// recordClock applies a record of the lease clock. The caller holds mu.
+// recordClock applies a lease checkpoint. The caller must hold mu.
 func (m *Map) recordClock() {
 	elapsed := m.now - m.unrecorded
 	reading := store.LeaseCheckpoint{Elapsed: elapsed, Start: elapsed + MaxStep, Responded: m.data.Position().Seq}
-	_ = m.data.ApplyLeaseClock(m.next(), store.AppendLeaseClock(nil, reading)) // It fails only after 146 years.
+	_ = m.data.ApplyLeaseClock(m.next(), store.AppendLeaseClock(nil, reading)) // Fails only after 146 years.
 	m.view = m.data.ReadView()
 }
 
-// renew restarts a lease, and marks it as renewed. The caller holds mu.
+// renew restarts a lease's TTL and marks it as renewed. The caller must hold mu.
 func (m *Map) renew(l kv.Lease) {
 	m.startLease(l.ID, l.TTL, true)
 	if m.data.LeaseTime(l.ID).Unrenewed {
-		_ = m.data.ApplyRenewal(m.next(), store.AppendRenewal(nil, l.ID)) // Only a wrong position is refused.
+		_ = m.data.ApplyRenewal(m.next(), store.AppendRenewal(nil, l.ID)) // Fails only for an invalid position.
 		m.view = m.data.ReadView()
 	}
 }
 
-// Pass advances the map's clock by d. It revokes the leases that have expired, and compacts the history.
+// Pass advances the map's clock by d, revokes expired leases and compacts the history.
 func (m *Map) Pass(d time.Duration) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -213,7 +212,7 @@ func (m *Map) Pass(d time.Duration) {
 	m.compact()
 }
 
-// compact forgets the revisions that are too old or take too much memory. The caller holds mu.
+// compact discards revisions that exceed the retention period or the memory limit. The caller must hold mu.
 func (m *Map) compact() {
 	if n := len(m.marks); n == 0 || m.now-m.marks[n-1].at >= markInterval {
 		m.marks = append(m.marks, mark{m.now, m.data.Revision()})
@@ -231,18 +230,18 @@ func (m *Map) compact() {
 	}
 }
 
-// writeInternal executes an operation that no client has requested. The caller holds mu.
+// writeInternal executes an operation on the map's own behalf. The caller must hold mu.
 func (m *Map) writeInternal(op kv.Op) {
-	_, _ = m.write(&kv.Txn{Then: []kv.Op{op}}) // The lease to revoke may be gone already.
+	_, _ = m.write(&kv.Txn{Then: []kv.Op{op}}) // The lease may already have been revoked.
 }
 
-// startLease starts the full time of a lease. The caller holds mu.
+// startLease starts a lease with its full TTL. The caller must hold mu.
 func (m *Map) startLease(id kv.LeaseID, ttl time.Duration, lock bool) {
 	m.leases[id] = lease{ttl: ttl, began: m.now + MaxStep, lock: lock}
 }
 
-// restartLeases starts the full time of all leases, except those that count from a record. It treats each as a lock,
-// because a new primary does not know which are. The caller holds mu.
+// restartLeases resets every lease to its full TTL, except those timed from a checkpoint. It treats every lease as a
+// lock, because a new primary cannot tell which ones are. The caller must hold mu.
 func (m *Map) restartLeases() {
 	clear(m.leases)
 	m.data.Leases(func(id kv.LeaseID, l store.LeaseTime) bool {
@@ -254,7 +253,7 @@ func (m *Map) restartLeases() {
 	})
 }
 
-// updateLeases updates the times of the leases after a transaction. The caller holds mu.
+// updateLeases updates lease timing after a transaction. The caller must hold mu.
 func (m *Map) updateLeases(a *store.Applied) {
 	if a.Swapped {
 		m.restartLeases()
@@ -321,9 +320,9 @@ func (m *Map) Watch(_ context.Context, w *kv.WatchRequest) (kv.Watcher, error) {
 type watcher struct {
 	m        *Map
 	request  kv.WatchRequest
-	pending  []kv.Event  // fetched, but not returned yet
-	seen     kv.Revision // the history was fetched up to here
-	reported kv.Revision // of the last event that was returned
+	pending  []kv.Event  // fetched but not yet returned
+	seen     kv.Revision // last revision fetched from the history
+	reported kv.Revision // revision of the last event returned
 	runs     []*store.Run
 }
 

@@ -13,15 +13,14 @@ import (
 // Verdict is the result of [History.Check].
 type Verdict struct {
 	Keys, Operations int
-	// Broken describes each key whose answers no order of its operations can explain.
+	// Broken describes each key whose history is not linearizable.
 	Broken []string
-	// Undecided lists the keys whose check exceeded the time limit. That proves
-	// nothing.
+	// Undecided lists the keys whose check timed out and is therefore inconclusive.
 	Undecided []string
 }
 
-// Check checks whether the operations on each key are linearizable. limit bounds the time for one key; 0 means
-// no limit. An operation without an answer has an unknown outcome.
+// Check verifies that the operations on each key are linearizable. limit is the timeout per key, or 0 for none.
+// Operations without a response are treated as having an unknown outcome.
 func (h *History) Check(limit time.Duration) Verdict {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -29,7 +28,7 @@ func (h *History) Check(limit time.Duration) Verdict {
 	var keys []string
 	for _, c := range h.calls {
 		if c.outcome == withdrawn || (c.op.Kind == Read && c.outcome == unknown) {
-			continue // It cannot affect any answer.
+			continue // It cannot affect any response.
 		}
 		if byKey[c.op.Key] == nil {
 			keys = append(keys, c.op.Key)
@@ -54,20 +53,20 @@ func (h *History) Check(limit time.Duration) Verdict {
 	return v
 }
 
-// operations converts the calls on one key for porcupine.
+// operations converts the calls on one key to porcupine operations.
 //
-// A write of unknown outcome may take effect at any time after it began, so it gets no end. Each such write
-// doubles the number of orders to try, and a test with many failovers would never finish. Two cases can be
-// simplified without changing the verdict:
+// A write with an unknown outcome may take effect at any time after its invocation, so it has no return time. Each such
+// write doubles the search space, and a test with many failovers would never finish. Two cases can be simplified
+// without changing the verdict:
 //
-//   - No answer showed its value, and no swap was refused after it began. Then the write fits at the end of any
-//     order, and is left out.
-//   - An answer showed its value, and no other operation writes that value. Then the write had taken effect
-//     when the first such answer arrived, and ends there.
+//   - No response observed its value, and no swap failed after its invocation. The write can then be linearized last in
+//     any order, so it is omitted.
+//   - A response observed its value, and no other operation writes that value. The write must then have taken effect by
+//     the first such response, which becomes its return time.
 func operations(calls []*Call) []porcupine.Operation {
 	writers := map[string]int{}     // number of writers of each value
-	firstSeen := map[string]int64{} // when an answer first showed the value
-	lastRejection := int64(0)       // when a swap was last refused
+	firstSeen := map[string]int64{} // when each value was first observed
+	lastRejection := int64(0)       // when a swap last failed
 	for _, c := range calls {
 		if c.outcome == failed {
 			lastRejection = max(lastRejection, c.ended)
@@ -99,8 +98,7 @@ func operations(calls []*Call) []porcupine.Operation {
 	return ops
 }
 
-// observed returns the value that the key must have had for this call's answer. ok is false if the answer shows
-// no value.
+// observed returns the key's value as implied by this call's response. ok is false if the response implies no value.
 func (c *Call) observed() (value string, ok bool) {
 	switch {
 	case c.outcome != done || c.op.Kind == Write:
@@ -132,10 +130,10 @@ func model(initial string) porcupine.Model {
 	}
 }
 
-// maxListed is how many operations an explanation lists before the one that does not fit.
+// maxListed is the number of operations that an explanation lists before the offending one.
 const maxListed = 4
 
-// explain describes why ops are not linearizable. It names the end of the longest order that is possible, and
+// explain describes why ops are not linearizable, by listing the tail of the longest valid partial linearization and
 // the operation that cannot follow it.
 func explain(m porcupine.Model, ops []porcupine.Operation, limit time.Duration) string {
 	_, info := porcupine.CheckOperationsVerbose(m, ops, limit)

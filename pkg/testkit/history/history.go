@@ -1,13 +1,12 @@
-// Package history records the requests and answers of concurrent clients, and checks them for linearizability
-// with porcupine. It finds stale reads, lost writes, and writes that were applied twice or out of order: no
-// order of the operations explains such answers.
+// Package history records the requests and responses of concurrent clients and checks them for linearizability with
+// porcupine. This detects stale reads, lost writes, and writes applied twice or out of order.
 //
-// A client calls [History.Begin] before it sends a request, and reports the answer to the [Call] that it gets.
-// At the end the test calls [History.Check], which is in check.go.
+// A client calls [History.Begin] before sending a request and records the response on the returned [Call]. The test
+// finishes by calling [History.Check].
 //
-// Each operation concerns one key, so keys are checked separately. Calls and returns are ordered by a counter
-// and not by a clock. So an operation that began after another one returned never counts as concurrent with it.
-// The algorithm is from Lowe, "Testing for linearizability" (2017).
+// Every operation involves a single key, so keys are checked independently. Invocations and returns are ordered by a
+// logical clock rather than by wall time, so an operation invoked after another has returned is never considered
+// concurrent with it. The algorithm is from Lowe, "Testing for linearizability" (2017).
 package history
 
 import (
@@ -20,19 +19,18 @@ import (
 // Kind is the kind of an operation.
 type Kind uint8
 
-// The kinds of operations.
+// Operation kinds.
 const (
 	Read  Kind = iota // returns the value
 	Write             // sets the value unconditionally
-	Swap              // sets the value if it was Old
+	Swap              // sets the value if it equals Old
 )
 
-// Operation is a request. The value "" stands for a missing key.
+// Operation is a request. The value "" represents a missing key.
 type Operation struct {
 	Kind Kind
 	Key  string
-	// Value is the value to write. If only one operation writes each value, the check
-	// is fast, even with many unknown outcomes.
+	// Value is the value to write. Unique values keep the check fast even with many unknown outcomes.
 	Value string
 	Old   string // the value that a Swap expects
 }
@@ -40,22 +38,22 @@ type Operation struct {
 // History collects the operations of all clients. It is safe for concurrent use.
 type History struct {
 	mu      sync.Mutex        // guards the fields below, and the outcomes of the calls
-	clock   int64             // counts the beginnings and ends of calls
+	clock   int64             // logical clock; ticks on every invocation and return
 	initial map[string]string // the values before the first operation
 	calls   []*Call
 }
 
-// New returns an empty history. initial has the values of the map before the first operation.
+// New returns an empty history. initial holds the map's contents before the first operation.
 func New(initial map[string]string) *History { return &History{initial: initial} }
 
-// Call is an operation that has begun. Until one of its methods records the answer, its outcome is unknown: it
-// may have been applied, may still be, or may never be.
+// Call is an invoked operation. Until one of its methods records the response, its outcome is unknown: it may have been
+// applied already, may be applied later, or may never be applied.
 type Call struct {
 	history      *History
 	op           Operation
 	outcome      outcome
 	valueRead    string // the value that a read returned
-	began, ended int64  // on the history's clock; ended is 0 while the outcome is unknown
+	began, ended int64  // logical times; ended is 0 while the outcome is unknown
 }
 
 type outcome uint8
@@ -64,7 +62,7 @@ const (
 	unknown outcome = iota
 	done
 	failed    // a swap did not find the expected value
-	withdrawn // certainly never applied
+	withdrawn // definitely not applied
 )
 
 // Begin records that an operation is about to be sent.
@@ -86,7 +84,7 @@ func (c *Call) Done() { c.end(done, "") }
 // Failed records that a swap did not find the expected value.
 func (c *Call) Failed() { c.end(failed, "") }
 
-// Withdrawn records that the operation certainly was not applied and never will be.
+// Withdrawn records that the operation was definitely not applied and never will be.
 func (c *Call) Withdrawn() { c.end(withdrawn, "") }
 
 func (c *Call) end(result outcome, valueRead string) {
@@ -97,7 +95,7 @@ func (c *Call) end(result outcome, valueRead string) {
 	c.outcome, c.valueRead, c.ended = result, valueRead, h.clock
 }
 
-// Len returns how many operations have begun.
+// Len returns the number of operations invoked.
 func (h *History) Len() int {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -115,7 +113,7 @@ func (h *History) Keys() []string {
 	return slices.Collect(maps.Keys(keys))
 }
 
-// String describes an operation and its outcome, with its place in the history.
+// String formats the operation, its outcome and its logical time span.
 func (c *Call) String() string {
 	what := "read"
 	switch c.op.Kind {

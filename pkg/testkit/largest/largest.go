@@ -1,6 +1,6 @@
-// Package largest builds the largest cluster that the limits of package protocol allow. It has the most nodes,
-// maps, users and events, each with the longest names, addresses and texts. Tests use [Registry] and
-// [Heartbeat] to prove that the size limit of every message and file is high enough.
+// Package largest builds the largest cluster permitted by the limits in package protocol: the maximum number of nodes,
+// maps, users and events, with names, addresses and strings of maximum length. Tests use [Registry] and [Heartbeat] to
+// verify that every message and file size limit is sufficient.
 package largest
 
 import (
@@ -19,18 +19,18 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// copies is how many copies a map can have.
+// copies is the maximum replication factor.
 const copies = 9
 
-// Name returns a name of the greatest length. Different numbers give different names.
+// Name returns a maximum-length name that is unique to i.
 func Name(i int) string { return fmt.Sprintf("n%062d", i) }
 
-// Address returns an address of the greatest length. Different numbers give different addresses.
+// Address returns a maximum-length address that is unique to i.
 func Address(i int) string {
 	return fmt.Sprintf("%s%05d:65535", strings.Repeat("host.", 50)[:protocol.MaxAddress-11], i)
 }
 
-// replicaIncarnation returns the identity of node i, with the largest boot count.
+// replicaIncarnation returns the identity of node i, with the maximum incarnation count.
 func replicaIncarnation(i int) protocol.ReplicaIncarnation {
 	return protocol.ReplicaIncarnation{
 		UUID:        protocol.UUID(fmt.Sprintf("%032x", i+1)),
@@ -38,10 +38,10 @@ func replicaIncarnation(i int) protocol.ReplicaIncarnation {
 	}
 }
 
-// mapID returns the id of map i, with the most digits.
+// mapID returns the ID of map i, with the maximum number of digits.
 func mapID(i int) protocol.MapID { return protocol.MapID(math.MaxUint64 - 1 - uint64(i)) }
 
-// Text returns a text of n bytes that is as long as possible in JSON.
+// Text returns an n-byte string with the longest possible JSON encoding.
 func Text(n int) string { return strings.Repeat("<", n) }
 
 func program() protocol.Program {
@@ -59,13 +59,13 @@ func (b *builder) apply(cmd registry.Command) {
 	cmd.At = time.Date(2026, 12, 22, 13, 14, 15, 123456789, time.UTC)
 	next, rejection := b.reg.Apply(cmd)
 	require.NoError(b.t, rejection)
-	// Keep only the last event: each command copies the history, which would take most of the time.
+	// Keep only the last event, because every command copies the history, which would dominate the run time.
 	next.History = next.History[max(0, len(next.History)-1):]
 	b.reg = next
 }
 
-// Registry returns the registry of the largest cluster. Every map has all of its copies in sync, and
-// each copy is also leaving, down and held out.
+// Registry returns the largest cluster's registry. In every map, all replicas are in sync and are also marked as
+// leaving, down and in maintenance.
 func Registry(t testing.TB) registry.Registry {
 	t.Helper()
 	settings := protocol.DefaultSettings()
@@ -88,7 +88,7 @@ func Registry(t testing.TB) registry.Registry {
 	}
 	full, committed := b.reg.Maps[mapID(0)], map[protocol.MapID]protocol.Position{}
 	for i := range protocol.MaxMaps {
-		if i > 0 { // Copy the first map, because commands for each would take too long.
+		if i > 0 { // Copy the first map, because creating each with commands would be too slow.
 			full.Map, full.Name, full.Hidden = mapID(i), Name(i), true
 			b.reg.Maps[mapID(i)] = full
 		}
@@ -120,7 +120,7 @@ func Registry(t testing.TB) registry.Registry {
 	return b.reg
 }
 
-// fillMap creates a map whose copies are on the first nodes.
+// fillMap creates a map with replicas on the first nodes.
 func (b *builder) fillMap() {
 	var nodes []protocol.ReplicaIncarnation
 	var all []protocol.UUID
@@ -141,10 +141,10 @@ func (b *builder) fillMap() {
 	}
 }
 
-// generationID returns the id of a stamp. It is at least as long as those that monitors create.
+// generationID returns a generation ID at least as long as those that monitors create.
 func generationID(i int) string { return fmt.Sprintf("%026d", i) }
 
-// Heartbeat returns the largest heartbeat: that of a node which is the primary of all maps of reg.
+// Heartbeat returns the largest possible heartbeat, from a node that is the primary of every map in reg.
 func Heartbeat(reg registry.Registry) *wire.Heartbeat {
 	r, at := replicaIncarnation(0), protocol.Position{Epoch: math.MaxUint64, Seq: math.MaxUint64}
 	hb := &wire.Heartbeat{

@@ -1,8 +1,8 @@
-// Package memdisk provides a disk in memory for tests. It loses what was not synced, fills up, and fails on
-// request.
+// Package memdisk provides an in-memory file system for tests that can lose unsynced data, run out of space and inject
+// errors.
 //
-// [Disk] is the file system, and [Disk.PowerLoss] shows what a power failure may leave of it. [Faulty] wraps any
-// file system, and makes chosen operations fail or wait. Read disk.go first.
+// [Disk] is the file system, and [Disk.PowerLoss] returns a state that it could be in after a power loss. [Faulty]
+// wraps any file system and makes selected operations fail or block. Start with disk.go.
 package memdisk
 
 import (
@@ -20,41 +20,41 @@ import (
 	"understudy.example/pkg/sys/disk"
 )
 
-// ErrPowerOff is the error of calls on a Disk after a power cut or after Kill.
+// ErrPowerOff is returned by calls on a Disk after a power loss or Kill.
 var ErrPowerOff = errors.New("the power is off")
 
-// Disk is a [disk.FS] in memory. It is safe for concurrent use.
+// Disk is an in-memory [disk.FS]. It is safe for concurrent use.
 //
-// It keeps two states: the one that processes see, and the durable one. [Disk.PowerLoss] returns what the next
-// process may find after a power failure. [Disk.Kill] returns what it finds if only the process died.
+// It tracks visible state and durable state separately. [Disk.PowerLoss] returns what the next process may find after a
+// power loss, and [Disk.Kill] returns what it finds after a process crash.
 //
-// The durability is the weakest that POSIX allows. A real file system usually keeps more, and so hides a
-// missing sync.
+// Disk provides the weakest durability that POSIX allows. Real file systems usually preserve more, which hides missing
+// fsyncs.
 //
-//   - A written sector becomes durable with Sync or Datasync of its file. Without that it survives at random.
-//   - A name becomes durable with SyncDir of its directory. Without that, a random prefix of the directory's
+//   - A written sector becomes durable on Sync or Datasync of its file. Until then, it survives at random.
+//   - A directory entry becomes durable on SyncDir of its directory. Until then, a random prefix of the directory's
 //     changes survives.
 //
-// Each write, truncation, sync, creation, rename and removal is one step. With [Disk.StopAfter] and
-// [Disk.FillAfter] a test can try a fault after every step.
+// Each write, truncation, sync, creation, rename and removal counts as one step. [Disk.StopAfter] and [Disk.FillAfter]
+// let a test inject a fault after any step.
 type Disk struct {
 	mu sync.Mutex // guards everything below, the nodes, and the open files
 	*state
-	off bool // the power was cut, or the process was killed
+	off bool // power was lost or the process was killed
 }
 
 // state is the part of a Disk that outlives a process.
 type state struct {
 	root    *node
-	pending []change        // changes of names that are not durable yet, oldest first
-	locks   map[string]bool // the paths that are locked
+	pending []change        // directory changes that are not yet durable, oldest first
+	locks   map[string]bool // locked paths
 
-	steps        int // taken so far
-	powerCutStep int // the step after which the power fails; 0: never
-	fullStep     int // the step at which the disk becomes full; 0: never
+	steps        int // steps executed so far
+	powerCutStep int // step after which power is lost; 0 means never
+	fullStep     int // step at which the disk becomes full; 0 means never
 
-	used        int64 // bytes that all files take
-	capacity    int64 // the limit of used; 0: no limit
+	used        int64 // total size of all files
+	capacity    int64 // maximum for used; 0 means unlimited
 	copyOnWrite bool  // see Disk.CopyOnWrite
 	readOnly    bool  // see Disk.SetReadOnly
 }
@@ -64,33 +64,33 @@ func New() *Disk { return &Disk{state: newState(newDir())} }
 
 func newState(root *node) *state { return &state{root: root, locks: map[string]bool{}} }
 
-// SetCapacity limits the bytes of all files together; 0 means no limit. At the limit, growing or creating a file
-// fails with ENOSPC.
+// SetCapacity limits the total size of all files; 0 means unlimited. At the limit, growing or creating a file fails
+// with ENOSPC.
 func (d *Disk) SetCapacity(bytes int64) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.capacity = bytes
 }
 
-// SetReadOnly makes every step fail with EROFS, or ends that. A file system does so after an error of its device.
-// The state outlasts a power cut.
+// SetReadOnly sets whether every step fails with EROFS, as on a file system that was remounted read-only after a device
+// error. The setting survives a power loss.
 func (d *Disk) SetReadOnly(on bool) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.readOnly = on
 }
 
-// FillAfter makes the disk full after n more steps, as if other files took the remaining space.
+// FillAfter makes the disk full after n more steps, as if other files had consumed the remaining space.
 func (d *Disk) FillAfter(n int) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.fullStep = d.steps + n
 }
 
-// CopyOnWrite makes the disk behave like btrfs and ZFS. It must be called before any file exists.
+// CopyOnWrite makes the disk behave like btrfs and ZFS. It must be called before any file is created.
 //
-// Overwriting then needs new space before the old space is free. So it fails on a full disk, possibly after
-// some of the bytes. Truncate extends a file by a hole, which takes no space.
+// An overwrite then allocates new space before freeing the old, so it fails on a full disk, possibly after a partial
+// write. Truncate extends a file with a hole, which consumes no space.
 func (d *Disk) CopyOnWrite() {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -98,7 +98,7 @@ func (d *Disk) CopyOnWrite() {
 }
 
 // Corrupt replaces the contents of an existing file with the result of change, which may modify its argument. It
-// models a fault of the device: open files see the change, it is durable, and it takes no step.
+// simulates a device fault: the change is durable, is visible to open files, and does not count as a step.
 func (d *Disk) Corrupt(name string, change func([]byte) []byte) error {
 	return d.changeFile(name, func(n *node) {
 		before := n.usage()
@@ -111,8 +111,8 @@ func (d *Disk) Corrupt(name string, change func([]byte) []byte) error {
 	})
 }
 
-// BreakSector makes reads of the sector at an offset of an existing file fail with EIO, until the whole sector is
-// overwritten. The fault outlasts a power loss.
+// BreakSector makes reads of the sector at offset in an existing file fail with EIO until the entire sector is
+// overwritten. The fault survives a power loss.
 func (d *Disk) BreakSector(name string, offset int64) error {
 	return d.changeFile(name, func(n *node) {
 		if n.bad == nil {
@@ -136,21 +136,21 @@ func (d *Disk) changeFile(name string, change func(*node)) error {
 	return nil
 }
 
-// Used returns the bytes of all files together.
+// Used returns the total size of all files.
 func (d *Disk) Used() int64 {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	return d.used
 }
 
-// Steps returns how many steps were taken so far.
+// Steps returns the number of steps executed so far.
 func (d *Disk) Steps() int {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	return d.steps
 }
 
-// StopAfter cuts the power after n more steps. From then on, calls on the disk and its files fail.
+// StopAfter simulates a power loss after n more steps. All subsequent calls on the disk and its files fail.
 func (d *Disk) StopAfter(n int) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -165,8 +165,8 @@ func (d *Disk) Off() bool {
 	return d.off
 }
 
-// Kill models the death of the process that uses d. It returns the file system for the next process, which has
-// everything that was written and no locks. Later calls on d and its files fail.
+// Kill simulates a crash of the process using d. It returns the file system for the next process, with all writes
+// intact and all locks released. Subsequent calls on d and its files fail.
 func (d *Disk) Kill() *Disk {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -176,8 +176,8 @@ func (d *Disk) Kill() *Disk {
 	return &Disk{state: &s}
 }
 
-// Copy returns a durable copy of all files as processes see them now, without locks. It models an operator who
-// copies a data directory.
+// Copy returns a durable clone of the currently visible files, without locks. It simulates an operator copying a data
+// directory.
 func (d *Disk) Copy() *Disk {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -284,8 +284,8 @@ func (d *Disk) Mkdir(_, name string, _ fs.FileMode) error {
 	return nil
 }
 
-// SyncDir implements [disk.FS]. A rename can connect two directories. Then the earlier changes of the other
-// directory become durable too, but no others.
+// SyncDir implements [disk.FS]. If a pending rename spans two directories, the other directory's earlier changes become
+// durable too, but no others do.
 func (d *Disk) SyncDir(_, name string) error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -299,7 +299,7 @@ func (d *Disk) SyncDir(_, name string) error {
 	if err := d.step(); err != nil {
 		return err
 	}
-	// Go backwards, so that a change that is chosen also chooses the earlier ones in its directories.
+	// Iterate in reverse, so that selecting a change also selects the earlier changes in its directories.
 	dirs := map[*node]bool{n: true}
 	chosen := make([]bool, len(d.pending))
 	for i := len(d.pending) - 1; i >= 0; i-- {
@@ -375,7 +375,7 @@ func (d *Disk) Lock(_, name string) (io.Closer, error) {
 	return fileLock{d, name}, nil
 }
 
-// fileLock is the result of [Disk.Lock]. Close releases the lock.
+// fileLock is the lock returned by [Disk.Lock]. Close releases it.
 type fileLock struct {
 	disk *Disk
 	name string
@@ -388,8 +388,8 @@ func (l fileLock) Close() error {
 	return nil
 }
 
-// find resolves a path. It returns the parent directory, the last element of the path, and the node there,
-// which is nil if there is none. The caller holds mu.
+// find resolves a path to its parent directory, its last element and its node, which is nil if it does not exist. The
+// caller must hold mu.
 func (d *Disk) find(op, name string) (dir *node, base string, n *node, err error) {
 	if d.off {
 		return nil, "", nil, ErrPowerOff
@@ -408,8 +408,8 @@ func (d *Disk) find(op, name string) (dir *node, base string, n *node, err error
 	return dir, base, n, nil
 }
 
-// step counts one step, and triggers the faults that are set for it. It returns an error if the power is off, or
-// the disk is read-only. The caller holds mu.
+// step counts a step and triggers any faults scheduled for it. It returns an error if the power is off or the disk is
+// read-only. The caller must hold mu.
 func (d *Disk) step() error {
 	if d.off {
 		return ErrPowerOff
@@ -428,7 +428,7 @@ func (d *Disk) step() error {
 	return nil
 }
 
-// stepCreate is step for the creation of a name, which also fails on a full disk. The caller holds mu.
+// stepCreate is like step for creating a directory entry, which also fails on a full disk. The caller must hold mu.
 func (d *Disk) stepCreate(op, name string) error {
 	if err := d.step(); err != nil {
 		return err
@@ -439,7 +439,7 @@ func (d *Disk) stepCreate(op, name string) error {
 	return nil
 }
 
-// fit returns how many of n bytes the disk has space for. The caller holds mu.
+// fit returns how many of n bytes fit in the free space. The caller must hold mu.
 func (d *Disk) fit(n int) int {
 	if d.capacity == 0 {
 		return n
@@ -447,14 +447,13 @@ func (d *Disk) fit(n int) int {
 	return int(max(0, min(int64(n), d.capacity-d.used)))
 }
 
-// applyEdits makes one atomic change of names. Processes see it at once, but it is not durable yet. The caller
-// holds mu.
+// applyEdits applies edits atomically. They are visible immediately but not yet durable. The caller must hold mu.
 func (d *Disk) applyEdits(edits ...edit) {
 	change(edits).apply(func(dir *node) map[string]*node { return dir.entries })
 	d.pending = append(d.pending, edits)
 }
 
-// edit sets a name in a directory, or removes it if to is nil.
+// edit sets a directory entry, or removes it if to is nil.
 type edit struct {
 	dir  *node
 	name string
@@ -465,7 +464,7 @@ type edit struct {
 // rename.
 type change []edit
 
-// apply makes the edits in the tables that names returns: the visible names, or the durable ones.
+// apply applies the edits to the entries returned by names, which are either the visible or the durable ones.
 func (c change) apply(names func(dir *node) map[string]*node) {
 	for _, e := range c {
 		if e.to == nil {

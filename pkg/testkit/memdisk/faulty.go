@@ -10,29 +10,29 @@ import (
 	"understudy.example/pkg/sys/disk"
 )
 
-// Faulty wraps a file system, and makes chosen operations fail or wait. It is safe for concurrent use.
+// Faulty wraps a file system and makes selected operations fail or block. It is safe for concurrent use.
 //
-// An operation is the name that the code under test passes as op. Reads, writes and truncations have no such
-// argument. Their name is that of the file's OpenFile, followed by " read", " write" or " truncate".
+// Operations are identified by the op argument that the code under test passes. Reads, writes and truncations have no
+// such argument, so they use the op passed to OpenFile followed by " read", " write" or " truncate".
 type Faulty struct {
 	disk.FS
 
-	mu       sync.Mutex // guards the maps below, whose keys are operations
+	mu       sync.Mutex // guards the maps below, which are keyed by operation
 	failures map[string]*failure
 	stalls   map[string]chan struct{}
 	delays   map[string]time.Duration
 	calls    map[string]int
 }
 
-// failure is a fault that is set for an operation.
+// failure is an error injected into an operation.
 type failure struct {
-	countdown int // calls that succeed before the one that fails
+	countdown int // successful calls remaining before the failure
 	err       error
 	forever   bool // every call fails
-	late      bool // the call is carried out before it fails
+	late      bool // the call takes effect before failing
 }
 
-// NewFaulty returns a wrapped file system without faults.
+// NewFaulty wraps under, initially with no faults.
 func NewFaulty(under disk.FS) *Faulty {
 	return &Faulty{
 		FS:       under,
@@ -43,29 +43,28 @@ func NewFaulty(under disk.FS) *Faulty {
 	}
 }
 
-// Fail makes the nth call of an operation from now on fail once with err; 1 is the next
-// call.
+// Fail makes the nth subsequent call of op fail once with err. The next call is number 1.
 func (f *Faulty) Fail(op string, nth int, err error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.failures[op] = &failure{countdown: nth - 1, err: err}
 }
 
-// FailLate is Fail, but the call is carried out and only its result is replaced by err.
+// FailLate is like Fail, but the call takes effect and only its result is replaced by err.
 func (f *Faulty) FailLate(op string, nth int, err error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.failures[op] = &failure{countdown: nth - 1, err: err, late: true}
 }
 
-// FailAlways makes every call of an operation fail with err, until Heal.
+// FailAlways makes every call of op fail with err until Heal is called.
 func (f *Faulty) FailAlways(op string, err error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.failures[op] = &failure{err: err, forever: true}
 }
 
-// Heal removes the failure that is set for an operation. It does not end a Stall or a Slow.
+// Heal clears the failure injected into op. It does not undo Stall or Slow.
 func (f *Faulty) Heal(op string) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -94,14 +93,14 @@ func (f *Faulty) Slow(op string, delay time.Duration) {
 	f.delays[op] = delay
 }
 
-// Calls returns how often an operation was called.
+// Calls returns the number of times op was called.
 func (f *Faulty) Calls(op string) int {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	return f.calls[op]
 }
 
-// call carries out an operation, unless there is a fault for it.
+// call runs do, subject to any fault injected into op.
 func (f *Faulty) call(op string, do func() error) error {
 	fault := f.begin(op)
 	if fault == nil {
@@ -113,8 +112,7 @@ func (f *Faulty) call(op string, do func() error) error {
 	return fault.err
 }
 
-// begin counts a call and waits for its delay and its stall, without holding mu. It returns the failure of the
-// call, or nil.
+// begin counts a call and waits out any delay or stall without holding mu. It returns the failure to inject, or nil.
 func (f *Faulty) begin(op string) *failure {
 	f.mu.Lock()
 	f.calls[op]++
@@ -147,7 +145,7 @@ func (f *Faulty) OpenFile(op, name string, flag int, perm fs.FileMode) (disk.Fil
 	})
 	if err != nil {
 		if file != nil {
-			_ = file.Close() // the caller gets an error and no file
+			_ = file.Close() // do not leak the file when returning an error
 		}
 		return nil, asPathError("open", name, err)
 	}
@@ -174,7 +172,7 @@ func (f *Faulty) SyncDir(op, name string) error {
 	return asPathError("sync", name, f.call(op, func() error { return f.FS.SyncDir(op, name) }))
 }
 
-// asPathError wraps err like package os.
+// asPathError wraps err as package os would.
 func asPathError(op, name string, err error) error {
 	if _, ok := errors.AsType[*fs.PathError](err); err == nil || ok {
 		return err
@@ -189,8 +187,7 @@ type faultyFile struct {
 	op, name string
 }
 
-// transfer carries out a read or write. With FailLate the bytes are transferred,
-// although the call returns an error.
+// transfer performs a read or write. With FailLate, the bytes are transferred even though the call returns an error.
 func (f *faultyFile) transfer(what string, do func() (int, error)) (n int, err error) {
 	err = f.fs.call(f.op+" "+what, func() error {
 		n, err = do()

@@ -9,8 +9,8 @@ import (
 	"syscall"
 )
 
-// file is an open file of a Disk. It implements disk.File. Its exported methods take the disk's mutex, and the
-// others expect it to be held.
+// file is an open file on a Disk and implements disk.File. Exported methods acquire the disk's mutex; unexported
+// methods require it to be held.
 type file struct {
 	disk     *Disk
 	node     *node
@@ -80,12 +80,12 @@ func (f *file) writeAt(p []byte, at int64) (int, error) {
 		return 0, err
 	}
 	if len(p) == 0 && !f.disk.readOnly {
-		return 0, nil // As on Linux, this changes nothing, and fails only if the file system is read-only.
+		return 0, nil // As on Linux, this is a no-op that fails only on a read-only file system.
 	}
 	if err := f.disk.step(); err != nil {
 		return 0, err
 	}
-	var noSpace error // set if only a part of p is written
+	var noSpace error // set on a partial write
 	if f.disk.copyOnWrite {
 		if fit := f.disk.fit(len(p)); fit < len(p) {
 			p, noSpace = p[:fit], pathError("write", f.name, syscall.ENOSPC)
@@ -122,7 +122,7 @@ func (f *file) checkWritable() error {
 	return nil
 }
 
-// grow extends the file with zeros to at least size bytes, or fails if the disk has no space for that.
+// grow extends the file with zeros to at least size bytes, or fails if there is not enough free space.
 func (f *file) grow(size int64) error {
 	more := size - int64(len(f.node.data))
 	if more <= 0 {
@@ -167,7 +167,7 @@ func (f *file) resize(size int64) error {
 // Datasync makes the contents durable.
 func (f *file) Datasync(op string) error { return f.Sync(op) }
 
-// Sync makes the contents durable, but not the file's name.
+// Sync makes the contents durable, but not the directory entry.
 func (f *file) Sync(string) error {
 	f.disk.mu.Lock()
 	defer f.disk.mu.Unlock()
@@ -198,7 +198,7 @@ func (f *file) Stat() (fs.FileInfo, error) {
 	return f.node.info(filepath.Base(f.name)), nil
 }
 
-// Close closes the file. It makes nothing durable.
+// Close closes the file without syncing it.
 func (f *file) Close() error {
 	f.disk.mu.Lock()
 	defer f.disk.mu.Unlock()

@@ -8,33 +8,33 @@ import (
 	"time"
 )
 
-// sectorSize is the unit in bytes that a disk writes completely or not at all.
+// sectorSize is the size of an atomic disk write, in bytes.
 const sectorSize = 512
 
-// node is a file or a directory without its name, like an inode. The mutex of its Disk guards it.
+// node is the inode of a file or directory. It is guarded by its Disk's mutex.
 type node struct {
 	dir     bool
-	entries map[string]*node // a directory's names, as processes see them
-	durable map[string]*node // the names that survive a power cut
+	entries map[string]*node // visible directory entries
+	durable map[string]*node // directory entries that survive a power loss
 
-	data   []byte        // a file's contents, as processes see them
-	synced []byte        // the contents that survive a power cut
-	dirty  []sectorRange // the sectors of data that may differ from synced, in any order
-	bad    map[int]bool  // the sectors that cannot be read; see Disk.BreakSector
+	data   []byte        // visible file contents
+	synced []byte        // file contents that survive a power loss
+	dirty  []sectorRange // sectors of data that may differ from synced, unordered
+	bad    map[int]bool  // unreadable sectors; see Disk.BreakSector
 
-	// These two are used only with CopyOnWrite.
-	allocated    []bool // for each sector, whether it takes space or is a hole
+	// Used only with CopyOnWrite.
+	allocated    []bool // per sector; false for a hole
 	numAllocated int64
 }
 
-// sectorRange is a range of sectors, from first up to but not including end.
+// sectorRange is the half-open range of sectors [first, end).
 type sectorRange struct{ first, end int }
 
 func newDir() *node {
 	return &node{dir: true, entries: map[string]*node{}, durable: map[string]*node{}}
 }
 
-// copy returns a durable copy of the node and everything below it, as processes see it.
+// copy returns a durable deep copy of the node's visible state.
 func (n *node) copy() *node {
 	if !n.dir {
 		return &node{
@@ -53,14 +53,14 @@ func (n *node) copy() *node {
 	return c
 }
 
-// markDirty marks the bytes between the two offsets as not durable.
+// markDirty marks the byte range [from, to) as not durable.
 func (n *node) markDirty(from, to int64) {
 	if from >= to {
 		return
 	}
 	r := sectorRange{int(from / sectorSize), int((to + sectorSize - 1) / sectorSize)}
 	if k := len(n.dirty); k > 0 && n.dirty[k-1].first <= r.first && r.first <= n.dirty[k-1].end {
-		n.dirty[k-1].end = max(n.dirty[k-1].end, r.end) // most writes continue the last one
+		n.dirty[k-1].end = max(n.dirty[k-1].end, r.end) // most writes are sequential
 		return
 	}
 	n.dirty = append(n.dirty, r)
@@ -77,7 +77,7 @@ func (n *node) sync() {
 	n.dirty = n.dirty[:0]
 }
 
-// usage returns the bytes that a file takes on the disk.
+// usage returns the disk space that a file occupies, in bytes.
 func (n *node) usage() int64 {
 	if n.allocated == nil {
 		return int64(len(n.data))
@@ -85,8 +85,8 @@ func (n *node) usage() int64 {
 	return n.numAllocated * sectorSize
 }
 
-// allocate prepares a write of size bytes at offset at, with CopyOnWrite. It returns by how many bytes the
-// file's usage grows. Sectors that are only overwritten add nothing.
+// allocate prepares a copy-on-write file for a write of size bytes at offset at, and returns the increase in its usage.
+// Overwritten sectors add nothing.
 func (n *node) allocate(at, size int64) int64 {
 	if size == 0 {
 		return 0
@@ -103,8 +103,7 @@ func (n *node) allocate(at, size int64) int64 {
 	return (n.numAllocated - before) * sectorSize
 }
 
-// truncate sets the size of a file, with CopyOnWrite. It returns by how many bytes the file's usage shrinks. If
-// the file grows, the new part is a hole.
+// truncate resizes a copy-on-write file and returns the decrease in its usage. Growing the file creates a hole.
 func (n *node) truncate(size int64) int64 {
 	before := n.numAllocated
 	n.data = resized(slices.Clip(n.data), int(size))
@@ -118,10 +117,10 @@ func (n *node) truncate(size int64) int64 {
 	return (before - n.numAllocated) * sectorSize
 }
 
-// sectors returns how many sectors hold so many bytes.
+// sectors returns the number of sectors needed to hold the given number of bytes.
 func sectors(bytes int) int { return (bytes + sectorSize - 1) / sectorSize }
 
-// resized returns b with the given size, cut off or extended with zeros.
+// resized returns b truncated or zero-extended to size.
 func resized(b []byte, size int) []byte {
 	if size <= len(b) {
 		return b[:size:size]
@@ -149,7 +148,7 @@ func (i fileInfo) ModTime() time.Time { return time.Time{} }
 
 func (i fileInfo) IsDir() bool { return i.dir }
 
-func (i fileInfo) Sys() any { return i.node } // the identity of the file
+func (i fileInfo) Sys() any { return i.node } // identifies the file
 
 func (i fileInfo) Mode() fs.FileMode {
 	if i.dir {

@@ -7,8 +7,8 @@ import (
 	"slices"
 )
 
-// PowerLoss turns the power off, and returns a file system as the next process may find it. That has all durable
-// data, and a random part of the rest. Further calls return other possible outcomes of the same power cut.
+// PowerLoss turns the power off and returns a file system that the next process might find, containing all durable data
+// and a random subset of the rest. Repeated calls return other possible outcomes of the same power loss.
 func (d *Disk) PowerLoss(rng *rand.Rand) *Disk {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -19,8 +19,8 @@ func (d *Disk) PowerLoss(rng *rand.Rand) *Disk {
 	return after
 }
 
-// survivingNames returns a function that gives the names in each directory after the
-// power cut. A random prefix of each directory's changes survives.
+// survivingNames returns a function that yields each directory's entries after the power loss. A random prefix of each
+// directory's changes survives.
 func (d *Disk) survivingNames(rng *rand.Rand) func(*node) map[string]*node {
 	changed := map[*node]map[string]*node{}
 	names := func(dir *node) map[string]*node {
@@ -29,7 +29,7 @@ func (d *Disk) survivingNames(rng *rand.Rand) func(*node) map[string]*node {
 		}
 		return changed[dir]
 	}
-	lost := map[*node]bool{} // directories that have lost a change, and so lose all later ones
+	lost := map[*node]bool{} // directories that lost a change and therefore lose all later ones
 	for _, c := range d.pending {
 		if c.touches(lost) || rng.IntN(2) == 0 {
 			c.mark(lost)
@@ -40,7 +40,7 @@ func (d *Disk) survivingNames(rng *rand.Rand) func(*node) map[string]*node {
 	return names
 }
 
-// survivor returns a durable copy of what the power cut leaves of n. d is the new disk, whose usage it counts.
+// survivor returns a durable copy of what remains of n after the power loss, and charges its usage to d, the new disk.
 func (d *Disk) survivor(n *node, names func(*node) map[string]*node, rng *rand.Rand) *node {
 	if !n.dir {
 		c := &node{data: n.survivingData(rng), bad: maps.Clone(n.bad)}
@@ -54,15 +54,15 @@ func (d *Disk) survivor(n *node, names func(*node) map[string]*node, rng *rand.R
 	}
 	c := newDir()
 	left := names(n)
-	for _, name := range slices.Sorted(maps.Keys(left)) { // sorted, so that each seed has one outcome
+	for _, name := range slices.Sorted(maps.Keys(left)) { // sorted, so that the outcome is deterministic
 		c.entries[name] = d.survivor(left[name], names, rng)
 	}
 	c.durable = maps.Clone(c.entries)
 	return c
 }
 
-// survivingData returns a file's contents after the power cut. The size is the old or the
-// new one, and so is each sector that was not synced.
+// survivingData returns a file's contents after the power loss. The size and each unsynced sector independently take
+// either their old or their new value.
 func (n *node) survivingData(rng *rand.Rand) []byte {
 	size := len(n.synced)
 	if rng.IntN(2) == 0 {

@@ -10,25 +10,24 @@ import (
 	"time"
 )
 
-// backlog bounds the connections that wait for Accept. Further dials wait.
+// backlog is the maximum number of connections awaiting Accept. Further dials block.
 const backlog = 128
 
-// Host is one process on the network. After [Net.Crash] all its calls fail with
-// [net.ErrClosed].
+// Host is a process on the network. After [Net.Crash], all of its calls fail with [net.ErrClosed].
 type Host struct {
 	net       *Net
 	name      string
-	listeners map[string]*listener // by port
+	listeners map[string]*listener // keyed by port
 	dead      bool
 	frozen    bool
-	changed   signal // wakes its dials
+	changed   signal // wakes blocked dials
 }
 
 // Name returns the host's name.
 func (h *Host) Name() string { return h.name }
 
-// Listen opens a listener on "name:port" with this host's name. Port 0 selects a free
-// port. If the port is in use, the error is EADDRINUSE.
+// Listen listens on "name:port", where name must be the host's own. Port 0 selects a free port. It returns EADDRINUSE
+// if the port is in use.
 func (h *Host) Listen(ctx context.Context, address string) (net.Listener, error) {
 	fail := func(err error) (net.Listener, error) {
 		return nil, &net.OpError{Op: "listen", Net: "tcp", Addr: Addr(address), Err: err}
@@ -58,9 +57,8 @@ func (h *Host) Listen(ctx context.Context, address string) (net.Listener, error)
 	return l, nil
 }
 
-// Dial connects to "name:port". It waits until ctx ends while a direction is cut, this
-// host is frozen, or the other side has no power or a full backlog. If no process
-// listens on the port, the error is ECONNREFUSED.
+// Dial connects to "name:port". It blocks, until ctx is done, while either direction is cut, this host is frozen, or
+// the target is powered off or has a full backlog. It returns ECONNREFUSED if nothing is listening on the port.
 func (h *Host) Dial(ctx context.Context, network, address string) (net.Conn, error) {
 	c, err := h.dial(ctx, network, address)
 	if err != nil {
@@ -88,8 +86,8 @@ func (h *Host) dial(ctx context.Context, network, address string) (*conn, error)
 	return h.enqueue(ctx, name, port)
 }
 
-// awaitHandshake waits until one segment of the handshake with target has crossed the path. That takes the
-// link's delay, and as long as the path is cut, this host is frozen, or the target has no power.
+// awaitHandshake waits for one segment of the handshake with target to traverse way. This takes the link's delay, and
+// blocks while the path is cut, this host is frozen or the target is powered off.
 func (h *Host) awaitHandshake(ctx context.Context, way path, target string) error {
 	l := h.net.link(way.from, way.to)
 	arrival := time.Now().Add(l.transitTime(h.net.rng))
@@ -109,8 +107,8 @@ func (h *Host) awaitHandshake(ctx context.Context, way path, target string) erro
 	}
 }
 
-// enqueue creates a connection, adds it to the backlog of the target's listener, and returns this host's end.
-// The target's kernel would do that, so it also works while the target is frozen.
+// enqueue creates a connection, adds it to the target listener's backlog and returns the local endpoint. It simulates
+// the target's kernel, so it succeeds even while the target is frozen.
 func (h *Host) enqueue(ctx context.Context, name, port string) (*conn, error) {
 	for {
 		target := h.net.hosts[name]
@@ -139,11 +137,11 @@ func (h *Host) enqueue(ctx context.Context, name, port string) (*conn, error) {
 	}
 }
 
-// listener is an open port.
+// listener implements [net.Listener].
 type listener struct {
 	host    *Host
 	port    string
-	queue   []*conn // the backlog: connections that were not accepted yet
+	queue   []*conn // backlog of connections not yet accepted
 	closed  bool
 	changed signal
 }
@@ -171,7 +169,7 @@ func (l *listener) Accept() (net.Conn, error) {
 	}
 }
 
-// Close implements [net.Listener]. Connections that were not accepted are reset.
+// Close implements [net.Listener]. Connections still in the backlog are reset.
 func (l *listener) Close() error {
 	l.host.net.mu.Lock()
 	defer l.host.net.mu.Unlock()

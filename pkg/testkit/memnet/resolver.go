@@ -6,17 +6,17 @@ import (
 	"time"
 )
 
-// Resolver is the behaviour of the name resolver for all hosts.
+// Resolver selects how name resolution behaves for all hosts.
 type Resolver uint8
 
-// The behaviours of a resolver.
+// Resolver behaviors.
 const (
-	ResolverResponds Resolver = iota // a host's name is its address
-	ResolverFails                    // it answers every question with an error, at once
-	ResolverSilent                   // it answers no question
+	ResolverResponds Resolver = iota // each name resolves to itself
+	ResolverFails                    // every lookup fails immediately
+	ResolverSilent                   // every lookup hangs
 )
 
-// SetResolver sets how names are resolved from now on.
+// SetResolver sets the resolver's behavior.
 func (n *Net) SetResolver(r Resolver) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -24,8 +24,8 @@ func (n *Net) SetResolver(r Resolver) {
 	n.resolverChanged.broadcast()
 }
 
-// Lookup resolves a host's name. Only code that needs a resolver calls it: [Host.Dial]
-// takes names.
+// Lookup resolves a host name. It is needed only by code that uses a resolver explicitly, because [Host.Dial] accepts
+// names.
 func (h *Host) Lookup(ctx context.Context, host string) ([]string, error) {
 	n := h.net
 	n.mu.Lock()

@@ -5,32 +5,32 @@ import (
 	"time"
 )
 
-// bufferSize bounds the unread bytes of one direction. Beyond it, writers wait.
+// bufferSize is the default limit on unread bytes per direction, beyond which writes block.
 const bufferSize = 256 << 10
 
-// ending is the state of a direction that is being closed.
+// ending is the shutdown state of one direction.
 type ending int
 
 const (
 	endNone   ending = iota
-	endWrites        // no more bytes will come (FIN)
-	endClosed        // and the sender accepts no bytes either (FIN, and RST for later data)
+	endWrites        // no more data will be sent (FIN)
+	endClosed        // the sender has also stopped reading (FIN, then RST on further data)
 	endReset         // aborted (RST)
 )
 
-// stream is one direction of a connection: the bytes that were sent and not read yet.
-// The network's mutex guards it.
+// stream is one direction of a connection, holding data that was sent but not yet read. It is guarded by the network's
+// mutex.
 type stream struct {
 	net      *Net
 	link     *link
-	queue    []segment // in the order sent
-	arrived  int       // number of segments of queue that have arrived
-	bytes    int       // in the queue
-	ended    ending    // as the receiver knows it
-	lineFree time.Time // when a link of limited rate can send the next segment
+	queue    []segment // in send order
+	arrived  int       // number of queued segments that have arrived
+	bytes    int       // bytes in the queue
+	ended    ending    // as seen by the receiver
+	lineFree time.Time // when a rate-limited link can send the next segment
 }
 
-// segment is a part of the stream: bytes or the end.
+// segment carries either data or an end-of-stream marker.
 type segment struct {
 	data    []byte
 	end     ending
@@ -49,7 +49,7 @@ func (s *stream) send(data []byte, end ending, now time.Time) {
 	s.lineFree = start.Add(s.link.sendTime(len(data)))
 	arrival := s.lineFree.Add(s.link.transitTime(s.net.rng))
 	if k := len(s.queue); k > 0 && s.queue[k-1].arrival.After(arrival) {
-		arrival = s.queue[k-1].arrival // segments do not overtake each other
+		arrival = s.queue[k-1].arrival // segments are never reordered
 	}
 	s.queue = append(s.queue, segment{data, end, arrival})
 	s.bytes += len(data)
@@ -57,7 +57,7 @@ func (s *stream) send(data []byte, end ending, now time.Time) {
 	s.link.sent.Segments++
 }
 
-// deliver marks the segments as arrived whose time has come, unless the link is cut.
+// deliver marks all due segments as arrived, unless the link is cut.
 func (s *stream) deliver(now time.Time) {
 	for s.arrived < len(s.queue) && !s.link.cut && !s.queue[s.arrived].arrival.After(now) {
 		s.ended = max(s.ended, s.queue[s.arrived].end)
@@ -65,7 +65,7 @@ func (s *stream) deliver(now time.Time) {
 	}
 }
 
-// postpone makes the segments under way arrive no earlier than at.
+// postpone delays in-flight segments until at least at.
 func (s *stream) postpone(at time.Time) {
 	for i := s.arrived; i < len(s.queue); i++ {
 		if s.queue[i].arrival.Before(at) {
@@ -109,7 +109,7 @@ func (s *stream) read(b []byte) int {
 	return total
 }
 
-// hasUnread reports whether bytes have arrived that were not read.
+// hasUnread reports whether any data has arrived but not been read.
 func (s *stream) hasUnread() bool {
 	for _, seg := range s.queue[:s.arrived] {
 		if len(seg.data) > 0 {
@@ -119,13 +119,13 @@ func (s *stream) hasUnread() bool {
 	return false
 }
 
-// space returns how many bytes a writer can send without waiting.
+// space returns the number of bytes that can be written without blocking.
 func (s *stream) space() int { return max(0, cmp.Or(s.link.Buffer, bufferSize)-s.bytes) }
 
 // dropAll discards all segments, including those that have arrived.
 func (s *stream) dropAll() { s.queue, s.arrived, s.bytes = nil, 0, 0 }
 
-// block cuts this stream forever, without affecting other connections between the same hosts.
+// block permanently blackholes this stream without affecting other connections between the same hosts.
 func (s *stream) block(now time.Time) {
 	s.deliver(now)
 	s.link = &link{cut: true}

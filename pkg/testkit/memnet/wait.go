@@ -5,7 +5,7 @@ import (
 	"time"
 )
 
-// signal wakes all waiting goroutines. The network's mutex guards it.
+// signal is a channel-based condition variable. It is guarded by the network's mutex.
 type signal struct{ ch chan struct{} }
 
 func (s *signal) wait() <-chan struct{} {
@@ -22,20 +22,19 @@ func (s *signal) broadcast() {
 	}
 }
 
-// alarm wakes the one goroutine that waits in a Read, and only when it may have something to read. The
-// network's mutex guards it.
+// alarm wakes the single goroutine blocked in Read, and only when data may be available. It is guarded by the network's
+// mutex.
 //
-// A signal for both ends of a connection would be simpler. But each message would then wake the sender's own
-// reader too, and each wait would create a timer. That took a seventh of the CPU time of tests with whole
-// daemons.
+// One signal for both endpoints would be simpler, but every message would then also wake the sender's reader, and every
+// wait would allocate a timer. That accounted for a seventh of the CPU time in tests that run entire daemons.
 type alarm struct {
 	waiting  bool
-	at       time.Time // when the timer fires; zero: never
+	at       time.Time // when the timer fires; zero means never
 	timer    *time.Timer
 	notifier chan struct{}
 }
 
-// await waits for ring, or for the time at (zero means never). It releases mu meanwhile.
+// await blocks until notify is called or time at is reached (zero means never). It releases mu while blocked.
 func (a *alarm) await(mu *sync.Mutex, at, now time.Time) {
 	if a.timer == nil {
 		a.notifier = make(chan struct{}, 1)
@@ -54,7 +53,7 @@ func (a *alarm) await(mu *sync.Mutex, at, now time.Time) {
 	a.timer.Stop()
 }
 
-// ring ends the wait now.
+// ring wakes the waiter immediately.
 func (a *alarm) ring() {
 	if a.waiting {
 		select {
@@ -64,7 +63,7 @@ func (a *alarm) ring() {
 	}
 }
 
-// ringBy ends the wait at a time (zero means never), unless it ends earlier.
+// ringBy wakes the waiter no later than at. A zero time has no effect.
 func (a *alarm) ringBy(at, now time.Time) {
 	switch {
 	case !a.waiting || at.IsZero():

@@ -1,8 +1,8 @@
-// Package mutant removes single rules from the program's source, and runs its tests against the result. A test
-// that never fails proves nothing: each rule must make some test fail when it is missing.
+// Package mutant implements mutation testing: it removes one rule at a time from the source and runs the tests against
+// the result. Removing any rule must make at least one test fail.
 //
 // A [Mutant] describes the edits, and [Mutant.Try] runs a [Trial] against it. Tests use both through package
-// mutanttest. A mutant is built with the go command's flag -overlay, so no source file is changed.
+// mutanttest. Mutants are built with the go command's -overlay flag, so no source file is modified.
 package mutant
 
 import (
@@ -21,19 +21,17 @@ import (
 	"understudy.example/pkg/testkit/testsize"
 )
 
-// Env is the environment variable that enables the runs against mutants. They take too
-// long for ordinary test runs.
+// Env is the environment variable that enables mutation testing, which is too slow for ordinary test runs.
 const Env = "UNDERSTUDY_MUTANTS"
 
-// Mutant is the source without one rule.
+// Mutant is a variant of the source with one rule removed.
 type Mutant struct {
 	Rule  string // the rule that the edits remove
 	Edits []Edit
 }
 
-// Edit replaces one place in a source file. File is relative to the directory of the
-// test. Old must occur exactly once. Otherwise a mutant could become outdated without
-// notice.
+// Edit replaces Old with New in File, which is relative to the test's directory. Old must occur exactly once, so that a
+// mutant cannot silently go out of date.
 type Edit struct{ File, Old, New string }
 
 // One returns a mutant with a single edit.
@@ -41,13 +39,13 @@ func One(rule, file, old, replacement string) Mutant {
 	return Mutant{rule, []Edit{{file, old, replacement}}}
 }
 
-// Check returns an error unless the source still has every place that the mutant edits.
+// Check returns an error unless all of the mutant's edits still apply to the source.
 func (m Mutant) Check() error {
 	_, err := m.editedFiles()
 	return err
 }
 
-// editedFiles applies the edits in memory. It returns the new text of each changed file, by absolute path.
+// editedFiles applies the edits in memory and returns the contents of each modified file, keyed by absolute path.
 func (m Mutant) editedFiles() (map[string]string, error) {
 	texts := map[string]string{}
 	for _, e := range m.Edits {
@@ -71,24 +69,24 @@ func (m Mutant) editedFiles() (map[string]string, error) {
 	return texts, nil
 }
 
-// Trial selects the tests that must find a mutant.
+// Trial selects the tests that must catch a mutant.
 type Trial struct {
-	Package string        // an import path, or "." for the directory of the test
-	Tests   string        // a pattern as of go test -run; "" for all
-	Env     []string      // additional environment variables, as NAME=value; they may select the short size
-	Limit   time.Duration // time limit for the tests; 0 means 5 minutes
+	Package string        // import path, or "." for the test's directory
+	Tests   string        // pattern for go test -run; "" runs all tests
+	Env     []string      // extra environment variables as NAME=value; may select the short suite
+	Limit   time.Duration // test timeout; 0 means 5 minutes
 }
 
-// Result is the result of a trial.
+// Result is the outcome of a trial.
 type Result struct {
-	// Caught lists the tests that failed, or has the panic that ended them. No test begins after the first failure.
-	// If it is empty, the tests did not find the mutant.
+	// Caught lists the failed tests, or the panic that aborted them. No new test starts after the first failure. It is
+	// empty if the mutant survived.
 	Caught []string
 	Output string
 	Took   time.Duration // including the build
 }
 
-// errInconclusive means that a trial proves nothing: the mutant did not compile, or its tests did not finish.
+// errInconclusive indicates that the mutant did not compile or its tests did not finish.
 var errInconclusive = errors.New("the trial shows nothing")
 
 var (
@@ -96,9 +94,9 @@ var (
 	panicked   = regexp.MustCompile(`(?m)^(panic|fatal error): .{1,100}`)
 )
 
-// Try builds the mutant and runs the trial's tests against it, at the full size. dir is for temporary files.
-// Failing tests are the result, not an error. It is an error if the mutant does not compile, or its tests do
-// not finish.
+// Try builds the mutant and runs the trial's tests against it at full size, using dir for temporary files. Test
+// failures are reported in the Result. It returns an error only if the trial could not be completed, such as when the
+// mutant does not compile or its tests do not finish.
 func (m Mutant) Try(ctx context.Context, dir string, t Trial) (Result, error) {
 	overlay, err := m.writeOverlay(dir)
 	if err != nil {
@@ -114,7 +112,7 @@ func (m Mutant) Try(ctx context.Context, dir string, t Trial) (Result, error) {
 	}
 	began := time.Now()
 	cmd := exec.CommandContext(ctx, "go", append(args, t.Package)...)
-	// Env is cleared, or the tests would try their own mutants in turn.
+	// Clear Env so that the tests do not recursively run their own mutants.
 	cmd.Env = slices.Concat(os.Environ(), []string{testsize.Variable + "=1"}, t.Env, []string{Env + "="})
 	out, err := cmd.CombinedOutput()
 	r := Result{Output: string(out), Took: time.Since(began)}
@@ -137,8 +135,8 @@ func (m Mutant) Try(ctx context.Context, dir string, t Trial) (Result, error) {
 	return r, nil
 }
 
-// writeOverlay writes the changed files to dir, and a file for the go command's flag -overlay that lists them.
-// It returns the path of that file.
+// writeOverlay writes the modified files to dir, along with a file for the go command's -overlay flag, and returns that
+// file's path.
 func (m Mutant) writeOverlay(dir string) (string, error) {
 	texts, err := m.editedFiles()
 	if err != nil {
@@ -159,5 +157,5 @@ func (m Mutant) writeOverlay(dir string) (string, error) {
 	return file, os.WriteFile(file, b, 0o600)
 }
 
-// Tail returns the end of the output, for a message.
+// Tail returns the end of the output, for use in failure messages.
 func (r Result) Tail() string { return r.Output[max(0, len(r.Output)-4000):] }

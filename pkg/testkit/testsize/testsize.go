@@ -1,7 +1,7 @@
-// Package testsize selects one of the two sizes of the test suite.
+// Package testsize selects between the short and the full test suite.
 //
-// The short size is the default, and takes two minutes. The full size has all cases under the full load, and is
-// what .ci/run tests.
+// The short suite is the default and takes two minutes. The full suite, which .ci/run uses, runs every case at full
+// load.
 package testsize
 
 import (
@@ -9,14 +9,14 @@ import (
 	"testing"
 )
 
-// Variable is the environment variable that selects the full size, if it is not empty.
+// Variable is the environment variable that selects the full suite when nonempty.
 const Variable = "UNDERSTUDY_ALL"
 
-// Full reports whether the full size is selected. Call it from a test, and not from TestMain. Otherwise go test
-// does not notice that the result depends on the variable, and may reuse a cached result of the other size.
+// Full reports whether the full suite is selected. Call it from a test rather than TestMain, or go test will not record
+// the dependency on the variable and may reuse a cached result from the other suite.
 func Full() bool { return os.Getenv(Variable) != "" }
 
-// Choose returns the value for the selected size.
+// Choose returns the value for the selected suite.
 func Choose[T any](short, full T) T {
 	if Full() {
 		return full
@@ -24,7 +24,7 @@ func Choose[T any](short, full T) T {
 	return short
 }
 
-// FullOnly skips the test unless the full size is selected.
+// FullOnly skips the test unless the full suite is selected.
 func FullOnly(t testing.TB) {
 	t.Helper()
 	if !Full() {

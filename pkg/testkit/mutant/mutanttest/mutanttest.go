@@ -11,8 +11,8 @@ import (
 	"understudy.example/pkg/testkit/mutant"
 )
 
-// Run requires that every mutant still fits the source. If the variable [mutant.Env] is set, it also requires
-// that the trial's tests fail for each mutant. If found is not nil, it is called to check how they failed.
+// Run verifies that every mutant still applies to the source. If the [mutant.Env] environment variable is set, it also
+// verifies that the trial's tests fail for each mutant, and calls found, if non-nil, to check how they failed.
 func Run(t *testing.T, mutants []mutant.Mutant, trial mutant.Trial, found func(*testing.T, mutant.Result)) {
 	t.Helper()
 	for _, m := range mutants {

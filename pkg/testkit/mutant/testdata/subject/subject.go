@@ -1,4 +1,4 @@
-// Package subject is what the tests of package mutant make mutants of.
+// Package subject is the code that package mutant's tests mutate.
 package subject
 
 // Larger returns the larger of two numbers.
