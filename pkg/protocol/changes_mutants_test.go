@@ -36,10 +36,10 @@ func batchMutants() []mutant.Mutant {
 
 // TestChangesMutants requires that the tests of changes find every mutant.
 func TestChangesMutants(t *testing.T) {
-	mutanttest.Run(t, changesMutants(), mutant.Trial{Package: ".", Tests: "^TestChanges(Lead|That|Cover)"}, nil)
+	mutanttest.Run(t, changesMutants(), mutant.Trial{Package: ".", Tests: "^TestMirror_"}, nil)
 }
 
 // TestBatchMutants requires that the test of batches finds every mutant.
 func TestBatchMutants(t *testing.T) {
-	mutanttest.Run(t, batchMutants(), mutant.Trial{Package: "./registry", Tests: "^TestABatch"}, nil)
+	mutanttest.Run(t, batchMutants(), mutant.Trial{Package: "./registry", Tests: "^TestApplyAll_"}, nil)
 }

@@ -23,7 +23,7 @@ func listOf(digits int) []protocol.MapConfig {
 	return list
 }
 
-func TestChangesLeadFromEveryListToEveryOther(t *testing.T) {
+func TestMirror_ConvergesBetweenAnyTwoLists(t *testing.T) {
 	for i := range 81 * 81 {
 		before, now := listOf(i/81), listOf(i%81)
 		var sender, receiver protocol.ConfigMirror
@@ -41,7 +41,7 @@ func TestChangesLeadFromEveryListToEveryOther(t *testing.T) {
 	}
 }
 
-func TestChangesThatDoNotFitAreRefused(t *testing.T) {
+func TestMirror_RejectsInconsistentChanges(t *testing.T) {
 	type changes = protocol.Changes[protocol.MapConfig]
 	many := make([]protocol.MapConfig, 4*protocol.MaxMaps+1)
 	for i := range many {
@@ -64,7 +64,7 @@ func TestChangesThatDoNotFitAreRefused(t *testing.T) {
 }
 
 // A new field that the comparison leaves out would never reach the other side.
-func TestChangesCoverEveryField(t *testing.T) {
+func TestMirror_DiffCoversEveryField(t *testing.T) {
 	requireEveryField[protocol.MapConfig](t)
 	requireEveryField[protocol.MapReport](t)
 }
@@ -74,15 +74,15 @@ func requireEveryField[T any, P protocol.Listed[T]](t *testing.T) {
 	for _, field := range reflect.VisibleFields(reflect.TypeFor[T]()) {
 		before := make([]T, 1)
 		now := slices.Clone(before)
-		setOther(t, reflect.ValueOf(&now[0]).Elem().FieldByIndex(field.Index))
+		setNonZero(t, reflect.ValueOf(&now[0]).Elem().FieldByIndex(field.Index))
 		var sender protocol.Mirror[T, P]
 		sender.Diff(before)
 		require.Equal(t, now, sender.Diff(now).Set, field.Name)
 	}
 }
 
-// setOther gives a zero value another one.
-func setOther(t *testing.T, v reflect.Value) {
+// setNonZero gives a zero value another one.
+func setNonZero(t *testing.T, v reflect.Value) {
 	t.Helper()
 	switch {
 	case v.CanInt():
@@ -102,6 +102,6 @@ func setOther(t *testing.T, v reflect.Value) {
 		v.Set(reflect.ValueOf(time.Unix(1, 0)))
 	default:
 		require.Equal(t, reflect.Struct, v.Kind())
-		setOther(t, v.Field(0))
+		setNonZero(t, v.Field(0))
 	}
 }

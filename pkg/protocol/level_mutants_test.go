@@ -18,7 +18,7 @@ func levelMutants() []mutant.Mutant {
 
 // TestLevelMutants requires that the tests of feature levels find every mutant.
 func TestLevelMutants(t *testing.T) {
-	mutanttest.Run(t, levelMutants(), mutant.Trial{Package: "./registry", Tests: "FeatureLevel"}, nil)
+	mutanttest.Run(t, levelMutants(), mutant.Trial{Package: "./registry", Tests: "Level"}, nil)
 }
 
 // levelWaitMutants lists the rules for the time until the level rises by itself.
@@ -41,5 +41,5 @@ func levelWaitMutants() []mutant.Mutant {
 
 // TestLevelWaitMutants requires that the tests of that wait find every mutant.
 func TestLevelWaitMutants(t *testing.T) {
-	mutanttest.Run(t, levelWaitMutants(), mutant.Trial{Package: "./failover", Tests: "FeatureLevel"}, nil)
+	mutanttest.Run(t, levelWaitMutants(), mutant.Trial{Package: "./failover", Tests: "Level"}, nil)
 }

@@ -8,7 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestUpstream(t *testing.T) {
+func TestUpstream_FollowsSortedInSyncSet(t *testing.T) {
 	rec := MapConfig{Primary: ReplicaIncarnation{UUID: "c"}, InSync: []UUID{"e", "c", "a", "d"}, Members: []UUID{"a", "b", "c", "d", "e"}}
 	for me, want := range map[UUID]UUID{"a": "c", "d": "a", "e": "d", "b": "c", "x": "c"} {
 		require.Equal(t, want, rec.Upstream(me), "of %s", me)
@@ -20,7 +20,7 @@ func TestUpstream(t *testing.T) {
 
 // From every standby, the upstreams lead to the primary without a loop, and no two
 // standbys have the same upstream standby.
-func TestUpstreamsMakeARow(t *testing.T) {
+func TestUpstream_FormsChainToPrimary(t *testing.T) {
 	for seed := range uint64(500) {
 		rng := rand.New(rand.NewPCG(seed, 1))
 		rec := MapConfig{Primary: ReplicaIncarnation{UUID: UUID(fmt.Sprint(rng.IntN(9)))}}
@@ -56,7 +56,7 @@ func TestUpstreamsMakeARow(t *testing.T) {
 	}
 }
 
-func TestGroupRecordSets(t *testing.T) {
+func TestMapConfig_SetMembershipAndClone(t *testing.T) {
 	r := MapConfig{InSync: []UUID{"a"}, Members: []UUID{"a", "b"}, Leaving: []UUID{"c"}, Down: []UUID{"d"}}
 	require.True(t, r.IsInSync("a") && r.IsMember("b") && r.IsLeaving("c") && r.IsDown("d"))
 	require.False(t, r.IsInSync("b") || r.IsMember("c") || r.IsLeaving("d") || r.IsDown("a"))

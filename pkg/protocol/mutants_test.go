@@ -21,7 +21,7 @@ const mutantSeeds = "5000"
 func mutants() []mutant.Mutant {
 	const versionOfChange = "func (r Registry) changeInSync(c protocol.ChangeInSync, at time.Time) (Registry, error) {\n\tconfig, err := r.checkVersion(c.Map, c.Version)"
 	const versionOfPromote = "func (p Promote) apply(reg Registry, at time.Time) (Registry, error) {\n\tconfig, err := reg.checkVersion(p.Map, p.Version)"
-	const outside = "case !birth && !config.IsInSync(p.Primary.UUID):"
+	const outside = "case !bootstrap && !config.IsInSync(p.Primary.UUID):"
 	// Only replicas in sync have an address, so the check of the address would refuse the others, too.
 	anyAddress := mutant.Edit{
 		File: "registry/promote.go",
@@ -95,10 +95,10 @@ func mutants() []mutant.Mutant {
 	}
 }
 
-// copyMutants lists the rules that distinguish a data directory, or a registry, from its
+// cloneMutants lists the rules that distinguish a data directory, or a registry, from its
 // copies. The
 // exploration has no copies, so only the simulation runs them.
-func copyMutants() []mutant.Mutant {
+func cloneMutants() []mutant.Mutant {
 	return []mutant.Mutant{
 		mutant.One("a standby in sync is the process at its address", "replication/primary.go", "case isRegistered && (!promotable || entry.Address == required):", "case isRegistered:"),
 		mutant.One("a process that is not registered must answer at the address", "replication/primary.go", "case promotable && h.VerifiedAddress != \"\" && h.VerifiedAddress == required:", "case promotable && !isRegistered:"),
@@ -112,18 +112,18 @@ func copyMutants() []mutant.Mutant {
 }
 
 var (
-	caughtBy   = regexp.MustCompile(`seed (\d+): (.*) \(run it alone`)
-	worldsText = regexp.MustCompile(`caught in world (\d+), after (\d+) steps`)
+	caughtBy    = regexp.MustCompile(`seed (\d+): (.*) \(run it alone`)
+	caughtAfter = regexp.MustCompile(`caught after world (\d+), after (\d+) steps`)
 )
 
 // TestMutants requires that the simulation finds every mutant.
 func TestMutants(t *testing.T) {
 	trial := mutant.Trial{Package: ".", Tests: "^TestSimulation$", Env: []string{envSeeds + "=" + mutantSeeds}}
 	trial.Limit = time.Hour // Some mutants need hundreds of seeds, which take minutes on a busy machine.
-	mutanttest.Run(t, slices.Concat(mutants(), copyMutants(), mirrorMutants()), trial, func(t *testing.T, r mutant.Result) {
+	mutanttest.Run(t, slices.Concat(mutants(), cloneMutants(), mirrorMutants()), trial, func(t *testing.T, r mutant.Result) {
 		found := caughtBy.FindStringSubmatch(r.Output)
 		require.NotNil(t, found, "the mutant ended otherwise than by a finding:\n%s", r.Tail())
-		if steps := worldsText.FindString(r.Output); steps != "" {
+		if steps := caughtAfter.FindString(r.Output); steps != "" {
 			t.Logf("%s: %s", steps, found[2])
 		}
 	})

@@ -10,7 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestPosition(t *testing.T) {
+func TestPosition_RoundTrips(t *testing.T) {
 	p := Position{Epoch: 3, Seq: 1042}
 	require.Equal(t, "3.1042", p.String())
 	b, err := json.Marshal(map[string]Position{"at": p})
@@ -21,14 +21,14 @@ func TestPosition(t *testing.T) {
 	require.Equal(t, p, back["at"])
 }
 
-func TestParsePositionRefuses(t *testing.T) {
+func TestParsePosition_RejectsInvalidInput(t *testing.T) {
 	for _, s := range []string{"", ".", "3", "3.", ".4", "3.4.5", "-1.2", "+1.2", "1. 2", "0x1.2", "18446744073709551616.1", "a.b"} {
 		_, err := ParsePosition(s)
 		require.ErrorContains(t, err, "is not of the form epoch.seq", s)
 	}
 }
 
-func TestPositionsAreOrderedByEpochFirst(t *testing.T) {
+func TestPosition_OrdersByEpochFirst(t *testing.T) {
 	want := []Position{{}, {0, 1}, {1, 0}, {1, 9}, {2, 1}, {2, 3}, {10, 2}}
 	got := slices.Clone(want)
 	slices.Reverse(got)
@@ -53,7 +53,7 @@ func FuzzParsePosition(f *testing.F) {
 	})
 }
 
-func TestBoot(t *testing.T) {
+func TestIncarnation_RoundTrips(t *testing.T) {
 	for text, b := range map[string]Incarnation{"": {}, "4-91c2f07a": {4, "91c2f07a"}, "0-x": {0, "x"}, "1-a-b": {1, "a-b"}} {
 		got, err := b.MarshalText()
 		require.NoError(t, err)
@@ -68,7 +68,7 @@ func TestBoot(t *testing.T) {
 	}
 }
 
-func FuzzBoot(f *testing.F) {
+func FuzzIncarnation(f *testing.F) {
 	for _, s := range []string{"", "4-91c2f07a", "1-a-b", "00-x", "-"} {
 		f.Add(s)
 	}
@@ -84,15 +84,15 @@ func FuzzBoot(f *testing.F) {
 	})
 }
 
-func TestStatesAreListedOnce(t *testing.T) {
+func TestStates_AreUnique(t *testing.T) {
 	states := States()
 	require.Len(t, states, 12)
 	slices.Sort(states)
 	require.Len(t, slices.Compact(states), 12)
 }
 
-func TestWhatIsPossible(t *testing.T) {
-	for _, now := range []time.Time{{}, time.Unix(0, 0), wall, time.Unix(math.MaxInt32, 0)} {
+func TestIsPossible_BoundsNumbersByClock(t *testing.T) {
+	for _, now := range []time.Time{{}, time.Unix(0, 0), testTime, time.Unix(math.MaxInt32, 0)} {
 		require.True(t, IsPossible(Epoch(0), now))
 		require.True(t, IsPossible(Version(unreachableNumber), now), "a clock that is wrong locks out no cluster")
 		require.False(t, IsPossible(Epoch(math.MaxUint64), now))
@@ -103,4 +103,4 @@ func TestWhatIsPossible(t *testing.T) {
 	}
 }
 
-var wall = time.Date(2026, 3, 14, 15, 9, 26, 0, time.UTC)
+var testTime = time.Date(2026, 3, 14, 15, 9, 26, 0, time.UTC)

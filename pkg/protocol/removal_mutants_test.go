@@ -22,5 +22,5 @@ func removalMutants() []mutant.Mutant {
 
 // TestRemovalMutants requires that the tests of holds find every mutant.
 func TestRemovalMutants(t *testing.T) {
-	mutanttest.Run(t, removalMutants(), mutant.Trial{Package: "./failover", Tests: "Hold"}, nil)
+	mutanttest.Run(t, removalMutants(), mutant.Trial{Package: "./failover", Tests: "^TestDeferral_|^TestVIP_Failover"}, nil)
 }

@@ -12,7 +12,7 @@ import (
 )
 
 // DESIGN.md lists the rules. UPDATE_RULES=1 updates the list.
-func TestRulesAreListed(t *testing.T) {
+func TestRules_AreListedInDesignDoc(t *testing.T) {
 	const path = "DESIGN.md"
 	text, err := os.ReadFile(path)
 	require.NoError(t, err)

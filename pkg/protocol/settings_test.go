@@ -10,18 +10,18 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestDefaultSettingsAreValid(t *testing.T) {
+func TestSettings_DefaultsAreValid(t *testing.T) {
 	require.NoError(t, DefaultSettings().Validate())
 }
 
-func TestEverySettingHasAName(t *testing.T) {
+func TestSettings_ListCoversEveryField(t *testing.T) {
 	require.Len(t, DefaultSettings().List(), reflect.TypeFor[Settings]().NumField())
 }
 
-func TestSettingsAreRefused(t *testing.T) {
+func TestSettings_RejectsInvalidValues(t *testing.T) {
 	for name, c := range map[string]struct {
-		change func(*Settings)
-		says   string
+		change  func(*Settings)
+		wantErr string
 	}{
 		"interval too short":    {func(s *Settings) { s.HeartbeatInterval = Duration(9 * time.Millisecond) }, "at least 10ms"},
 		"interval missing":      {func(s *Settings) { s.HeartbeatInterval = 0 }, "at least 10ms"},
@@ -49,14 +49,14 @@ func TestSettingsAreRefused(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			s := DefaultSettings()
 			c.change(&s)
-			require.ErrorContains(t, s.Validate(), c.says)
+			require.ErrorContains(t, s.Validate(), c.wantErr)
 		})
 	}
 }
 
-// TestDocumentedSettings has the table of docs/settings.md: the values at both ends are possible, and those
+// TestSettings_MatchDocumentedRanges has the table of docs/settings.md: the values at both ends are possible, and those
 // beyond are not.
-func TestDocumentedSettings(t *testing.T) {
+func TestSettings_MatchDocumentedRanges(t *testing.T) {
 	const ms = int64(time.Millisecond)
 	const hour = int64(time.Hour)
 	for name, c := range map[string]struct {
@@ -92,7 +92,7 @@ func TestDocumentedSettings(t *testing.T) {
 	}
 }
 
-func TestDuration(t *testing.T) {
+func TestDuration_RoundTripsJSON(t *testing.T) {
 	b, err := json.Marshal(Duration(300 * time.Millisecond))
 	require.NoError(t, err)
 	require.Equal(t, `"300ms"`, string(b))

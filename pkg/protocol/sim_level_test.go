@@ -22,15 +22,15 @@ type upgrade struct {
 	raised  bool      // some registry of this cluster has had level 1
 }
 
-// TestSimulatedUpgrades requires that the level never rises early in clusters with random faults, and that it does
+// TestSimulation_RollingUpgrade requires that the level never rises early in clusters with random faults, and that it does
 // rise once the faults end.
-func TestSimulatedUpgrades(t *testing.T) {
+func TestSimulation_RollingUpgrade(t *testing.T) {
 	for seed := range testsize.Choose[uint64](3, 30) {
-		w := newWorld(seed, false, nil)
+		w := newSimulation(seed, false, nil)
 		w.upgrade = &upgrade{olderAt: w.start}
-		w.play()
-		require.Empty(t, w.check.broken, "seed %d", seed)
-		if w.isLost() || w.unadopted() {
+		w.run()
+		require.Empty(t, w.check.violation, "seed %d", seed)
+		if w.isLost() || w.awaitsRebuild() {
 			continue
 		}
 		for _, m := range w.monitors {
@@ -42,15 +42,15 @@ func TestSimulatedUpgrades(t *testing.T) {
 			}
 		}
 		for end := w.now.Add(simHealing); w.reg.FeatureLevel == 0 && w.now.Before(end); {
-			w.runUntil(w.now.Add(generationEvery))
+			w.runUntil(w.now.Add(generationInterval))
 		}
-		require.Empty(t, w.check.broken, "seed %d", seed)
+		require.Empty(t, w.check.violation, "seed %d", seed)
 		require.EqualValues(t, 1, w.reg.FeatureLevel, "seed %d", seed)
 	}
 }
 
-// installed returns the level of a process that starts now.
-func (w *world) installed() protocol.FeatureLevel {
+// installedLevel returns the level of a process that starts now.
+func (w *simulation) installedLevel() protocol.FeatureLevel {
 	switch {
 	case w.upgrade == nil:
 		return 0
@@ -63,16 +63,16 @@ func (w *world) installed() protocol.FeatureLevel {
 }
 
 // monitorLevel returns the level that the answering monitors know, and whether all answer.
-func (m *monitorProcess) monitorLevel() (level protocol.FeatureLevel, allResponse bool) {
-	level, allResponse = m.level, true
+func (m *monitorProcess) monitorLevel() (level protocol.FeatureLevel, allRespond bool) {
+	level, allRespond = m.level, true
 	for _, other := range m.w.monitors {
-		if other != nil && other.well() {
+		if other != nil && other.isHealthy() {
 			level = min(level, other.level)
 		} else {
-			allResponse = false
+			allRespond = false
 		}
 	}
-	return level, allResponse
+	return level, allRespond
 }
 
 func (m *monitorProcess) noteLevels() {
@@ -93,13 +93,13 @@ func (m *monitorProcess) asItsVersion(c registry.Command) registry.Command {
 }
 
 func (m *monitorProcess) raiseLevel(to protocol.FeatureLevel) {
-	if level, allResponse := m.monitorLevel(); allResponse && level >= to && m == m.w.monitor {
+	if level, allRespond := m.monitorLevel(); allRespond && level >= to && m == m.w.monitor {
 		m.w.apply(registry.Command{RaiseLevel: to})
 	}
 }
 
 // checkLevel follows each command that the registry accepts.
-func (w *world) checkLevel(c registry.Command) {
+func (w *simulation) checkLevel(c registry.Command) {
 	u := w.upgrade
 	if u == nil || u.raised {
 		return

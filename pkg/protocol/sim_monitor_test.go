@@ -15,7 +15,7 @@ import (
 // monitorProcess is one boot of a monitor. The registry is on all monitors' disks and
 // survives them.
 type monitorProcess struct {
-	w      *world
+	w      *simulation
 	number int
 	name   string
 	core   *failover.Monitor
@@ -28,7 +28,7 @@ type monitorProcess struct {
 }
 
 // startMonitors starts one or three monitors. One of them becomes the leader.
-func (w *world) startMonitors() {
+func (w *simulation) startMonitors() {
 	w.monitors = make([]*monitorProcess, 1+2*w.rng.IntN(2))
 	for i := range w.monitors {
 		w.startMonitor(i)
@@ -37,7 +37,7 @@ func (w *world) startMonitors() {
 	w.after(w.upTo(300*time.Millisecond), w.elect)
 	w.every(50*time.Millisecond, func() bool {
 		w.watchLeaderDisk()
-		if !w.monitor.well() {
+		if !w.monitor.isHealthy() {
 			w.after(w.upTo(400*time.Millisecond), w.elect)
 		} else if f := w.monitor.frozen; !w.monitor.led && !f.IsZero() && w.now.Sub(f) > 400*time.Millisecond {
 			w.elect() // it was frozen at each election
@@ -46,19 +46,19 @@ func (w *world) startMonitors() {
 	})
 }
 
-func (w *world) startMonitor(number int) {
+func (w *simulation) startMonitor(number int) {
 	w.starts++
 	cfg := failover.DefaultConfig()
-	cfg.Generation, cfg.GenerationInterval = strconv.Itoa(w.starts), generationEvery
+	cfg.Generation, cfg.GenerationInterval = strconv.Itoa(w.starts), generationInterval
 	cfg.LevelDelay, cfg.ForcedFailoverDelay = simLevelDelay, simNameDelay
 	m := &monitorProcess{
 		w: w, number: number, name: "m" + string(rune('1'+number)), known: w.reg,
 		core:  failover.New(cfg, w.reg, w.now),
-		level: w.installed(),
+		level: w.installedLevel(),
 	}
 	again := w.monitor == w.monitors[number] && w.monitor != nil
 	w.monitors[number] = m
-	w.tell("%s starts", m.name)
+	w.tracef("%s starts", m.name)
 	if again {
 		w.monitor = m // there was no other election meanwhile
 		w.after(w.upTo(300*time.Millisecond), w.elect)
@@ -69,14 +69,14 @@ func (w *world) startMonitor(number int) {
 	})
 }
 
-// well reports whether a monitor takes part in the registry.
-func (m *monitorProcess) well() bool {
-	return !m.dead && !m.w.now.Before(m.frozen) && (!m.disk.silent || !m.hangs())
+// isHealthy reports whether a monitor takes part in the registry.
+func (m *monitorProcess) isHealthy() bool {
+	return !m.dead && !m.w.now.Before(m.frozen) && (!m.disk.isolated || !m.hangs())
 }
 
 // elect makes a healthy monitor the leader: the present one if possible.
-func (w *world) elect() {
-	if w.monitor.well() {
+func (w *simulation) elect() {
+	if w.monitor.isHealthy() {
 		w.lead(w.monitor)
 		return
 	}
@@ -86,9 +86,9 @@ func (w *world) elect() {
 }
 
 // lead makes a monitor the leader. A frozen old leader learns of it late.
-func (w *world) lead(m *monitorProcess) {
+func (w *simulation) lead(m *monitorProcess) {
 	if old := w.monitor; old != m {
-		w.tell("%s leads the registry", m.name)
+		w.tracef("%s leads the registry", m.name)
 		w.monitor = m
 		old.event(func() { old.core.SetLeader(w.monitor == old, w.now) }) // it may lead again by then
 	}
@@ -99,9 +99,9 @@ func (w *world) lead(m *monitorProcess) {
 	})
 }
 
-// yield transfers the leadership at random times.
-func (w *world) yield() {
-	if m := w.monitors[w.rng.IntN(len(w.monitors))]; m.well() {
+// transferLeadership transfers the leadership at random times.
+func (w *simulation) transferLeadership() {
+	if m := w.monitors[w.rng.IntN(len(w.monitors))]; m.isHealthy() {
 		w.lead(m)
 	}
 }
@@ -120,12 +120,12 @@ func (m *monitorProcess) event(do func()) {
 		m.noteLevels()
 		m.core.Awake(m.w.now)
 		do()
-		m.carryOut()
+		m.runEffects()
 		m.w.check.prediction(m.w, m.core.Prediction(0, m.w.now))
 	}
 }
 
-func (m *monitorProcess) carryOut() {
+func (m *monitorProcess) runEffects() {
 	for _, e := range m.core.Effects() {
 		switch e.Kind {
 		case failover.EffectProbe:
@@ -136,23 +136,23 @@ func (m *monitorProcess) carryOut() {
 		case failover.EffectRaiseLevel:
 			m.raiseLevel(e.FeatureLevel)
 		case failover.EffectLog:
-			m.w.tell("%s: %s %s %s", m.name, e.Node, e.Text, e.Detail)
+			m.w.tracef("%s: %s %s %s", m.name, e.Node, e.Text, e.Detail)
 		case failover.EffectFailover:
 			m.w.check.completed(m.w, e.Report)
 		case failover.EffectResponded: // the history has it too
 		case failover.EffectQuiesce:
 			m.quiesce(e)
 		case failover.EffectRequestDone:
-			m.w.tell("%s: order %d ends: %s", m.name, e.Request, e.Text)
+			m.w.tracef("%s: order %d ends: %s", m.name, e.Request, e.Text)
 		case failover.EffectQueryPeers:
-			m.askPeers(e.Node)
+			m.queryPeers(e.Node)
 		case failover.EffectTestDisk: // a simulated node knows of its disk at once
 		case failover.EffectReach:
 			m.reach(e)
 		case failover.EffectTransferLead:
 			m.propose(e.Command)
 			for _, other := range m.w.monitors {
-				if other.name == e.Peer && other.well() && m == m.w.monitor {
+				if other.name == e.Peer && other.isHealthy() && m == m.w.monitor {
 					m.w.lead(other)
 				}
 			}
@@ -170,16 +170,16 @@ func (m *monitorProcess) propose(c registry.Command) {
 		m.w.after(100*time.Millisecond, func() { m.event(func() { m.propose(c) }) })
 		return
 	}
-	registry := m.w.loss.lives
+	registry := m.w.loss.count
 	m.w.after(m.w.delay(), func() {
-		if m.w.loss.lives == registry {
+		if m.w.loss.count == registry {
 			m.w.apply(c)
 		}
 	})
 }
 
-// askPeers asks the other monitors when they heard a node.
-func (m *monitorProcess) askPeers(node string) {
+// queryPeers asks the other monitors when they heard a node.
+func (m *monitorProcess) queryPeers(node string) {
 	for _, other := range m.w.monitors {
 		if other == m {
 			continue
@@ -239,27 +239,27 @@ func (m *monitorProcess) reach(e failover.Effect) {
 }
 
 // apply changes the registry, and sends changed configurations to the nodes.
-func (w *world) apply(c registry.Command) (protocol.MapConfig, bool) {
+func (w *simulation) apply(c registry.Command) (protocol.MapConfig, bool) {
 	c.At = w.now
 	next, err := w.reg.Apply(c)
 	if err != nil {
-		w.tell("registry refuses: %s", err)
+		w.tracef("registry refuses: %s", err)
 		return protocol.MapConfig{}, false
 	}
 	before, rec := w.reg.Maps[0], next.Maps[0]
 	w.check.registry(w, before, rec)
 	if c.Promote != nil && c.Promote.Relieves {
-		w.check.relieves(w, before)
+		w.check.degradedFailover(w, before)
 	}
 	if s := c.SetMembers; s != nil && s.Kind == registry.KindReplaced {
 		w.check.replaced(w, before, rec)
 	}
-	w.check.mark(w, c, next)
+	w.check.staleFlag(w, c, next)
 	w.checkLevel(c)
 	w.reg = next
 	for _, u := range without(rec.InSync, before.InSync) {
 		if p := w.running(u); p != nil {
-			p.dir.older = false
+			p.dir.restored = false
 		}
 	}
 	for _, m := range w.monitors {
@@ -272,7 +272,7 @@ func (w *world) apply(c registry.Command) (protocol.MapConfig, bool) {
 	if rec.Version == before.Version {
 		return rec, true
 	}
-	w.tell("registry v%d: epoch %d of %s, in sync %v, leaving %v, down %v, held out %v, members %v", rec.Version, rec.Epoch, rec.Primary, rec.InSync, rec.Leaving, rec.Down, rec.InMaintenance, rec.Members)
+	w.tracef("registry v%d: epoch %d of %s, in sync %v, leaving %v, down %v, held out %v, members %v", rec.Version, rec.Epoch, rec.Primary, rec.InSync, rec.Leaving, rec.Down, rec.InMaintenance, rec.Members)
 	for _, n := range w.machines() {
 		w.send(w.monitor.name, n.address, func() {
 			if p := n.process; p != nil {
@@ -283,7 +283,7 @@ func (w *world) apply(c registry.Command) (protocol.MapConfig, bool) {
 	return rec, true
 }
 
-func placesOf(reg registry.Registry) map[protocol.UUID]protocol.IncarnationAddress {
+func registeredAddresses(reg registry.Registry) map[protocol.UUID]protocol.IncarnationAddress {
 	places := map[protocol.UUID]protocol.IncarnationAddress{}
 	for _, e := range reg.Nodes {
 		places[e.UUID] = protocol.IncarnationAddress{Incarnation: e.Incarnation, Address: e.Address}
@@ -299,10 +299,10 @@ func (p *process) report() protocol.NodeReport {
 		Maps:  []protocol.MapReport{{Epoch: p.core.Accepted(), Version: p.core.MapConfig().Version, Position: p.core.Last(), Commit: p.core.Committed(), Serving: p.core.Serving(), Unverified: p.core.Unverified()}},
 		Knows: p.knows, Generation: p.dir.generation,
 
-		VIP:     p.w.virtual[p.n.name],
+		VIP:     p.w.vips[p.n.name],
 		Program: protocol.Program{FeatureLevel: p.level}, Level: p.dir.level,
 	}
-	p.addAilments(&r)
+	p.addDegradation(&r)
 	return r
 }
 
@@ -316,16 +316,16 @@ func (p *process) heartbeat() {
 
 func (p *process) heartbeatTo(m *monitorProcess) {
 	w, r, conn := p.w, p.report(), p.connTo(m)
-	reports := conn.reports.carry(w, conn, r.Maps)
+	reports := conn.reports.transmit(w, conn, r.Maps)
 	w.send(p.n.address, m.name, func() {
 		m.event(func() {
 			r.Maps = reports()
 			if err := m.core.Heard(r, w.now); err != nil {
-				w.tell("%s refuses %s %s: %s", m.name, r.Name, r.Incarnation, err)
+				w.tracef("%s refuses %s %s: %s", m.name, r.Name, r.Incarnation, err)
 				return
 			}
 			known := m.known
-			records := conn.records.carry(w, conn, []protocol.MapConfig{known.Maps[0]})
+			records := conn.configs.transmit(w, conn, []protocol.MapConfig{known.Maps[0]})
 			w.send(m.name, p.n.address, func() { p.event(func() { p.learn(known, records()[0]) }) })
 		})
 	})
@@ -348,14 +348,14 @@ func (p *process) learn(reg registry.Registry, rec protocol.MapConfig) {
 			p.knows[name] = e.UUID
 		}
 	}
-	p.core.SetRegistered(placesOf(reg))
-	p.record(rec)
+	p.core.SetRegistered(registeredAddresses(reg))
+	p.takeConfig(rec)
 }
 
 // propose sends a primary's request to the registry, through any monitor.
 func (p *process) propose(c protocol.ChangeInSync) {
 	w := p.w
-	w.tell("%s asks on v%d for %v: %s", p.n.name, c.Version, c.InSync, c.Reason)
+	w.tracef("%s asks on v%d for %v: %s", p.n.name, c.Version, c.InSync, c.Reason)
 	for _, added := range c.Added {
 		w.adding[added.UUID] = c.Version
 	}
@@ -364,36 +364,36 @@ func (p *process) propose(c protocol.ChangeInSync) {
 	w.send(p.n.address, via.name, func() {
 		via.event(func() {
 			if via == w.monitor {
-				p.judged(via, c)
+				p.reviewAt(via, c)
 				return
 			}
 			leader := w.monitor
-			w.send(via.name, leader.name, func() { leader.event(func() { p.judged(leader, c) }) })
+			w.send(via.name, leader.name, func() { leader.event(func() { p.reviewAt(leader, c) }) })
 		})
 	})
 }
 
-// judged applies the request at a monitor, if that one leads.
-func (p *process) judged(m *monitorProcess, c protocol.ChangeInSync) {
+// reviewAt applies the request at a monitor, if that one leads.
+func (p *process) reviewAt(m *monitorProcess, c protocol.ChangeInSync) {
 	w := p.w
 	if m != w.monitor {
 		return
 	}
 	if _, err := m.core.ReviewChange(c, w.now); err != nil {
-		w.tell("%s does not propose it: %s", m.name, err)
+		w.tracef("%s does not propose it: %s", m.name, err)
 		return
 	}
 	if rec, ok := w.apply(registry.Command{ChangeInSync: &c}); ok {
-		w.send(m.name, p.n.address, func() { p.event(func() { p.record(rec) }) })
+		w.send(m.name, p.n.address, func() { p.event(func() { p.takeConfig(rec) }) })
 	}
 }
 
-// beatConn is a node's connection for heartbeats to one monitor. The network loses, repeats and reorders
+// heartbeatConn is a node's connection for heartbeats to one monitor. The network loses, repeats and reorders
 // its messages. So the mirrors get less help than from a real connection, which ends at the first loss.
-type beatConn struct {
+type heartbeatConn struct {
 	monitor *monitorProcess // that has the other end
 	reports direction[protocol.MapReport, *protocol.MapReport]
-	records direction[protocol.MapConfig, *protocol.MapConfig]
+	configs direction[protocol.MapConfig, *protocol.MapConfig]
 	closed  bool
 }
 
@@ -401,19 +401,19 @@ type beatConn struct {
 type direction[T any, P protocol.Listed[T]] struct{ sender, receiver protocol.Mirror[T, P] }
 
 // connTo returns the node's connection to a monitor, and opens one if there is none.
-func (p *process) connTo(m *monitorProcess) *beatConn {
-	c := p.beatConns[m.number]
+func (p *process) connTo(m *monitorProcess) *heartbeatConn {
+	c := p.heartbeatConns[m.number]
 	if c == nil || c.closed || c.monitor != m {
-		c = &beatConn{monitor: m}
-		p.beatConns[m.number] = c
+		c = &heartbeatConn{monitor: m}
+		p.heartbeatConns[m.number] = c
 	}
 	return c
 }
 
-// carry sends the changes of a list. The receiver calls the returned function when they arrive, and gets
+// transmit sends the changes of a list. The receiver calls the returned function when they arrive, and gets
 // the whole list. It must be the sender's: that is invariant 11. If the changes do not fit, the connection
 // ends, and a new one carries the list at once.
-func (d *direction[T, P]) carry(w *world, c *beatConn, list []T) func() []T {
+func (d *direction[T, P]) transmit(w *simulation, c *heartbeatConn, list []T) func() []T {
 	changes := d.sender.Diff(list)
 	return func() []T {
 		got, ok := d.receiver.Merge(changes)
@@ -431,9 +431,9 @@ func (d *direction[T, P]) carry(w *world, c *beatConn, list []T) func() []T {
 
 // quiescing is the state of a seal at the primary's process.
 type quiescing struct {
-	response func(at protocol.Position, err string) // answers the monitor; nil: it does not wait
-	since    time.Time
-	at       protocol.Position // zero until everything is committed
+	respond func(at protocol.Position, err string) // answers the monitor; nil: it does not wait
+	since   time.Time
+	at      protocol.Position // zero until everything is committed
 }
 
 // quiesce sends the monitor's request to the primary. The answer may be lost.
@@ -458,14 +458,14 @@ func (m *monitorProcess) quiesce(e failover.Effect) {
 func (p *process) quiesce(e failover.Effect, response func(protocol.Position, string)) {
 	before := p.core.Primary().Quiesced()
 	if err := p.core.Primary().Quiesce(e.Epoch, e.To, p.w.now); err != nil {
-		p.w.tell("%s does not seal: %s", p.n.name, err)
+		p.w.tracef("%s does not seal: %s", p.n.name, err)
 		response(protocol.Position{}, err.Error())
 		return
 	}
 	if !before { // the end of an earlier seal may not have been carried out yet
 		p.quiescing = quiescing{since: p.w.now}
 	}
-	p.quiescing.response = response
+	p.quiescing.respond = response
 }
 
 // quiesced answers the monitor that the successor has every record.
@@ -475,31 +475,31 @@ func (p *process) quiesced(e replication.Effect) {
 	}
 	p.w.check.quiesced(p.w, p, e)
 	p.quiescing.at = e.Position
-	if p.quiescing.response != nil {
-		p.quiescing.response(e.Position, "")
-		p.quiescing.response = nil
+	if p.quiescing.respond != nil {
+		p.quiescing.respond(e.Position, "")
+		p.quiescing.respond = nil
 	}
 }
 
 func (p *process) reopened(why string) {
-	if p.quiescing.response != nil {
-		p.quiescing.response(protocol.Position{}, why)
+	if p.quiescing.respond != nil {
+		p.quiescing.respond(protocol.Position{}, why)
 	}
 	p.quiescing = quiescing{}
 	p.next()
 }
 
 // quiesced checks that the successor has all records of the primary.
-func (c *checker) quiesced(w *world, p *process, e replication.Effect) {
-	w.tell("%s is sealed at %s for %s", p.n.name, e.Position, e.Peer)
-	if d := w.directory(e.Peer); d != nil && (e.Position != p.dir.last() || !holds(d, e.Position, d.durable)) {
+func (c *checker) quiesced(w *simulation, p *process, e replication.Effect) {
+	w.tracef("%s is sealed at %s for %s", p.n.name, e.Position, e.Peer)
+	if d := w.directory(e.Peer); d != nil && (e.Position != p.dir.last() || !hasPosition(d, e.Position, d.durable)) {
 		c.fail(w, "%s is sealed at %s with %s, and %s has %s (%d durable)", p.n.name, e.Position, p.dir.last(), e.Peer, d.last(), d.durable)
 	}
 }
 
 // quiescedFor checks that a seal ends in time, and that the primary appends nothing
 // meanwhile.
-func (c *checker) quiescedFor(w *world, p *process) {
+func (c *checker) quiescedFor(w *simulation, p *process) {
 	if !p.core.Primary().Quiesced() {
 		return
 	}
@@ -512,84 +512,84 @@ func (c *checker) quiescedFor(w *world, p *process) {
 }
 
 // completed counts the completed changes of the primary.
-func (c *checker) completed(w *world, f failover.Failover) {
+func (c *checker) completed(w *simulation, f failover.Failover) {
 	c.failovers++
 	if f.Kind == registry.KindSwitchover {
 		c.switchovers++
 	}
-	w.tell("monitor: %s complete: %v", f.Kind, f.Timeline())
+	w.tracef("monitor: %s complete: %v", f.Kind, f.Timeline())
 }
 
 // switchOver orders a switchover to a random node.
-func (w *world) switchOver() {
+func (w *simulation) switchOver() {
 	o := failover.AdminRequest{By: "somebody", Reason: "a change"}
 	if w.rng.IntN(2) == 0 {
 		o.To = w.anyNode().name
 	}
-	w.monitor.event(func() { w.ordered(w.monitor.core.Switchover(o, w.now)) })
+	w.monitor.event(func() { w.traceAdminRequest(w.monitor.core.Switchover(o, w.now)) })
 }
 
 // failOver orders a failover, regardless of the primary's state.
-func (w *world) failOver() {
+func (w *simulation) failOver() {
 	o := failover.AdminRequest{By: "somebody", Reason: "a change"}
 	if w.rng.IntN(2) == 0 {
 		o.To = w.anyNode().name
 	}
-	w.monitor.event(func() { w.ordered(w.monitor.core.FailOver(o, w.now)) })
+	w.monitor.event(func() { w.traceAdminRequest(w.monitor.core.FailOver(o, w.now)) })
 }
 
-func (w *world) ordered(order uint64, err error) {
+func (w *simulation) traceAdminRequest(order uint64, err error) {
 	if err != nil {
-		w.tell("monitor refuses an order: %s", err)
+		w.tracef("monitor refuses an order: %s", err)
 		return
 	}
-	w.tell("monitor takes order %d", order)
+	w.tracef("monitor takes order %d", order)
 }
 
 // planRestores raises the epoch now and then, as a restore does, in one of four simulated clusters. It
 // has its own random numbers, so that the other clusters stay the same.
-func (w *world) planRestores() {
+func (w *simulation) planRestores() {
 	rng := rand.New(rand.NewPCG(w.seed, 9))
 	if rng.IntN(4) > 0 {
 		return
 	}
 	w.every(70*time.Millisecond, func() bool {
-		if m := w.monitor; !w.calm && rng.IntN(10) == 0 {
+		if m := w.monitor; !w.faultFree && rng.IntN(10) == 0 {
 			least := w.reg.Maps[0].Epoch + protocol.Epoch(rng.IntN(2)*rng.IntN(300)) // less than an adoption skips
 			m.event(func() {
 				if c, err := m.core.RaiseEpoch(protocol.DefaultMapName, "somebody", least, w.now); err == nil {
-					w.tell("%s raises the epoch for a restore", m.name)
+					w.tracef("%s raises the epoch for a restore", m.name)
 					w.check.restores++
 					m.propose(registry.Command{RaiseEpoch: c})
 				}
 			})
 		}
-		return !w.calm
+		return !w.faultFree
 	})
 }
 
 // pauseAwhile pauses failover for a while.
-func (w *world) pauseAwhile() {
+func (w *simulation) pauseAwhile() {
 	w.pause(true)
-	w.after(w.away(), func() { w.pause(false) })
+	w.after(w.downtime(), func() { w.pause(false) })
 }
 
-func (w *world) pause(on bool) {
+func (w *simulation) pause(on bool) {
 	if s := w.reg.Settings; s.Paused != on {
 		s.Paused = on
-		w.tell("failovers paused: %v", on)
+		w.tracef("failovers paused: %v", on)
 		w.apply(registry.Command{SetSettings: &registry.SetSettings{Settings: s}})
 	}
 }
 
 // handOff asks a node to stop. It exits when it has no role left to hand over, or after
 // 5 s, and is started again.
-func (w *world) handOff() {
+func (w *simulation) handOff() {
 	p := w.anyNode().process
 	if p == nil || p.dead || p.stopping {
 		return
 	}
-	w.tell("%s is asked to stop", p.n.name)
+	w.tracef("%s is asked to stop", p.n.name)
 	p.stopping = true
 	p.event(p.heartbeat)
 	until := w.now.Add(5 * time.Second)
@@ -601,8 +601,8 @@ func (w *world) handOff() {
 			case w.now.Before(until):
 				return
 			}
-			w.tell("%s has stopped, nothing left to hand over: %v", p.n.name, p.core.MayExit())
-			w.stop(p.n, w.away())
+			w.tracef("%s has stopped, nothing left to hand over: %v", p.n.name, p.core.MayExit())
+			w.stop(p.n, w.downtime())
 		})
 		return !p.dead
 	})

@@ -12,7 +12,7 @@ import (
 
 // process is one boot of a node: a simplified version of the code around the core.
 type process struct {
-	w      *world
+	w      *simulation
 	n      *node
 	dir    *directory
 	me     protocol.ReplicaIncarnation
@@ -26,31 +26,31 @@ type process struct {
 	busy    bool // the disk is being written
 	commit  protocol.Seq
 
-	lead   *leading
-	peers  map[replication.ConnID]*stream // of a primary
-	in     *stream                        // of a standby
-	queue  []batch                        // received and not written yet
-	connID replication.ConnID
-	asked  []*pendingRead // reads at a standby
+	lead         *primaryState
+	peers        map[replication.ConnID]*stream // of a primary
+	in           *stream                        // of a standby
+	queue        []batch                        // received and not written yet
+	connID       replication.ConnID
+	standbyReads []*pendingRead // reads at a standby
 
 	knows    map[string]protocol.UUID // the other nodes' directories, from the registry
 	stopping bool                     // it hands over its roles, then exits
-	// unanswered counts its questions on new connections, since the last answer.
-	unanswered map[string]int
-	quiescing  quiescing
-	beatConns  [3]*beatConn // by the monitor's number
-	level      protocol.FeatureLevel
+	// reachFailures counts its questions on new connections, since the last answer.
+	reachFailures  map[string]int
+	quiescing      quiescing
+	heartbeatConns [3]*heartbeatConn // by the monitor's number
+	level          protocol.FeatureLevel
 }
 
-// leading is the state of a primary.
-type leading struct {
+// primaryState is the state of a primary.
+type primaryState struct {
 	epoch protocol.Epoch
 	queue int // writes that wait for the disk
 	wait  []entry
 	reads []*pendingRead
 
-	requests []copied     // requests that wait for the disk
-	judged   []judgedCopy // evaluated requests that wait for the commit
+	requests  []queuedRequest    // requests that wait for the disk
+	evaluated []evaluatedRequest // evaluated requests that wait for the commit
 }
 
 // batch is a number of records that arrived together on a stream.
@@ -59,13 +59,13 @@ type batch struct {
 	records []entry
 }
 
-func (w *world) startProcess(n *node) {
+func (w *simulation) startProcess(n *node) {
 	if n.process != nil && !n.process.dead {
 		return // an operator has started it meanwhile
 	}
 	if n.dir == nil {
-		n.lives++
-		n.dir = &directory{uuid: protocol.UUID(fmt.Sprintf("%s%d", n.name, n.lives))}
+		n.directories++
+		n.dir = &directory{uuid: protocol.UUID(fmt.Sprintf("%s%d", n.name, n.directories))}
 	}
 	n.dir.incarnations++
 	p := &process{
@@ -74,10 +74,10 @@ func (w *world) startProcess(n *node) {
 	}
 	n.dir.durable = len(n.dir.records)
 	p.core = replication.New(simConfig(), 0, p.me, n.dir.saved())
-	p.level = w.installed()
+	p.level = w.installedLevel()
 	p.commit = p.core.Commit()
 	n.process = p
-	w.tell("%s starts as %s with %s, accepted %d, commit %d", n.name, p.me, n.dir.last(), n.dir.accepted, p.commit)
+	w.tracef("%s starts as %s with %s, accepted %d, commit %d", n.name, p.me, n.dir.last(), n.dir.accepted, p.commit)
 	alive := func(do func()) func() bool {
 		return func() bool {
 			p.event(do)
@@ -110,15 +110,15 @@ func (p *process) event(do func()) {
 		p.w.after(p.frozen.Sub(p.w.now), func() { p.event(do) })
 	default:
 		do()
-		p.follow()
+		p.advance()
 	}
 }
 
 // later schedules an event of the process.
 func (p *process) later(d time.Duration, do func()) { p.w.after(d, func() { p.event(do) }) }
 
-// follow carries out what an event has made possible.
-func (p *process) follow() {
+// advance carries out what an event has made possible.
+func (p *process) advance() {
 	if p.dead {
 		return
 	}
@@ -131,12 +131,12 @@ func (p *process) follow() {
 			p.w.check.acknowledged(p.w, p, l.wait[0])
 			l.wait = l.wait[1:]
 		}
-		p.tellJudged()
-		p.land()
+		p.respondCommitted()
+		p.completeReads()
 	}
-	p.answerAsked()
+	p.serveStandbyReads()
 	if p.lead != nil {
-		p.feed()
+		p.replicate()
 	}
 	if p.core.Pending() {
 		p.kick()
@@ -177,23 +177,23 @@ func (p *process) do(e replication.Effect) bool {
 	case replication.EffectSettle:
 		p.core.Settled(p.dir.accepted, p.w.now)
 	case replication.EffectBeginPrimary:
-		p.w.tell("%s begins its leadership of epoch %d after %s", p.n.name, e.Epoch, p.dir.last())
-		p.lead = &leading{epoch: e.Epoch}
+		p.w.tracef("%s begins its leadership of epoch %d after %s", p.n.name, e.Epoch, p.dir.last())
+		p.lead = &primaryState{epoch: e.Epoch}
 		p.append(1, p.me)
 	case replication.EffectBeginStandby:
-		p.w.tell("%s follows %s in epoch %d", p.n.name, e.Peer, p.core.Accepted())
+		p.w.tracef("%s follows %s in epoch %d", p.n.name, e.Peer, p.core.Accepted())
 		p.dial(e.Peer)
 	case replication.EffectServe:
-		p.w.tell("%s serves in epoch %d", p.n.name, e.Epoch)
+		p.w.tracef("%s serves in epoch %d", p.n.name, e.Epoch)
 	case replication.EffectPropose:
 		p.propose(e.Change)
 	case replication.EffectDropPeer:
 		if s := p.peers[e.Conn]; s != nil {
 			delete(p.peers, e.Conn)
-			s.broken()
+			s.disconnect()
 		}
 	case replication.EffectLog:
-		p.w.tell("%s: %s: %s", p.n.name, e.Peer, e.Text)
+		p.w.tracef("%s: %s: %s", p.n.name, e.Peer, e.Text)
 	case replication.EffectQuiesced:
 		p.quiesced(e)
 	case replication.EffectReopen:
@@ -207,11 +207,11 @@ func (p *process) endRole() bool {
 	p.role++
 	p.lead, p.queue, p.quiescing = nil, nil, quiescing{}
 	if p.in != nil {
-		p.in.broken()
+		p.in.disconnect()
 		p.in = nil
 	}
 	for _, s := range p.streams() {
-		s.broken()
+		s.disconnect()
 	}
 	p.peers = map[replication.ConnID]*stream{}
 	return !p.busy
@@ -223,7 +223,7 @@ func (p *process) append(n int, start protocol.ReplicaIncarnation) {
 	for range n {
 		p.appendOne(start, 0, false)
 	}
-	p.judgeRequests()
+	p.evaluateRequests()
 	p.sync(nil)
 }
 
@@ -255,7 +255,7 @@ func (p *process) sync(done func()) {
 	})
 }
 
-func (w *world) diskDelay() time.Duration {
+func (w *simulation) diskDelay() time.Duration {
 	if w.faults.slowDisk && w.chance(60) {
 		return w.upTo(700 * time.Millisecond)
 	}
@@ -277,7 +277,7 @@ func (p *process) next() {
 
 // client sends some writes, if the node serves.
 func (p *process) client() {
-	if p.lead == nil || !p.core.Serving() || p.w.rng.IntN(3) == 0 || p.n.isUnable() {
+	if p.lead == nil || !p.core.Serving() || p.w.rng.IntN(3) == 0 || p.n.rejectsWrites() {
 		return
 	}
 	p.lead.queue += 1 + p.w.rng.IntN(3)
@@ -297,13 +297,13 @@ func (p *process) die() {
 	p.dead = true
 	d := p.dir
 	keep := d.durable + p.w.rng.IntN(len(d.records)-d.durable+1)
-	p.w.tell("%s dies with %s, %d of %d unsynced records survive", p.n.name, d.last(), keep-d.durable, len(d.records)-d.durable)
+	p.w.tracef("%s dies with %s, %d of %d unsynced records survive", p.n.name, d.last(), keep-d.durable, len(d.records)-d.durable)
 	d.records = d.records[:keep:keep]
 	if p.in != nil {
-		p.in.broken()
+		p.in.disconnect()
 	}
 	for _, s := range p.streams() {
-		s.broken()
+		s.disconnect()
 	}
 }
 
@@ -318,17 +318,17 @@ func (p *process) streams() []*stream {
 	return out
 }
 
-// record handles a configuration from a monitor or another node.
-func (p *process) record(rec protocol.MapConfig) {
+// takeConfig handles a configuration from a monitor or another node.
+func (p *process) takeConfig(rec protocol.MapConfig) {
 	if p.core.TakeConfig(rec, p.w.now) {
-		p.w.tell("%s takes v%d: epoch %d of %s, in sync %v", p.n.name, rec.Version, rec.Epoch, rec.Primary, rec.InSync)
+		p.w.tracef("%s takes v%d: epoch %d of %s, in sync %v", p.n.name, rec.Version, rec.Epoch, rec.Primary, rec.InSync)
 	}
 }
 
 // stream is a connection from a standby to its primary. Each direction keeps its order.
 // When it breaks, all messages after some point are lost.
 type stream struct {
-	w          *world
+	w          *simulation
 	standby    *process
 	primary    *process
 	sid, pid   replication.ConnID // its number at each end
@@ -349,16 +349,16 @@ const window = 40
 type pipe struct {
 	waiting []func()
 	last    time.Time // messages do not overtake earlier ones
-	shut    bool
+	closed  bool
 }
 
-// put sends a message in one direction of a stream.
-func (s *stream) put(dir *pipe, from, to *process, arrive func()) {
-	if dir.shut {
+// send sends a message in one direction of a stream.
+func (s *stream) send(dir *pipe, from, to *process, arrive func()) {
+	if dir.closed {
 		return
 	}
-	if s.w.isCut(from.n.address, to.n.address) || s.primary.n.ails.drops {
-		s.broken()
+	if s.w.isCut(from.n.address, to.n.address) || s.primary.n.degradation.drops {
+		s.disconnect()
 		return
 	}
 	at := s.w.now.Add(s.w.delay())
@@ -378,15 +378,15 @@ func (s *stream) put(dir *pipe, from, to *process, arrive func()) {
 	})
 }
 
-// broken breaks a stream. Messages under way may still arrive up to some point, and
+// disconnect breaks a stream. Messages under way may still arrive up to some point, and
 // each end notices the break at another time.
-func (s *stream) broken() {
+func (s *stream) disconnect() {
 	if s.isBroken {
 		return
 	}
 	s.isBroken = true
 	for _, dir := range []*pipe{&s.up, &s.down} {
-		dir.shut = true
+		dir.closed = true
 		if s.w.rng.IntN(3) > 0 {
 			dir.waiting = dir.waiting[:s.w.rng.IntN(len(dir.waiting)+1)]
 		}
@@ -425,10 +425,10 @@ func (p *process) dial(primary protocol.UUID) {
 	}
 	p.in = s
 	rec := p.core.MapConfig()
-	s.put(&s.up, p, to, func() { to.hello(s, hello, rec) })
+	s.send(&s.up, p, to, func() { to.hello(s, hello, rec) })
 	p.later(time.Second, func() {
 		if p.in == s && s.welcomedAt.IsZero() {
-			s.broken()
+			s.disconnect()
 		}
 	})
 }
@@ -449,15 +449,15 @@ func (p *process) lostPrimary(s *stream) {
 // hello delivers a handshake to the primary.
 func (p *process) hello(s *stream, h replication.Hello, rec protocol.MapConfig) {
 	if rec.Version > 0 {
-		p.record(rec)
+		p.takeConfig(rec)
 	}
 	p.connID++
-	p.shakeHands(s, h, p.connID)
+	p.handshake(s, h, p.connID)
 }
 
-// shakeHands passes a handshake to the core. If the core needs to know whether the
+// handshake passes a handshake to the core. If the core needs to know whether the
 // standby answers at an address, that is checked first.
-func (p *process) shakeHands(s *stream, h replication.Hello, id replication.ConnID) {
+func (p *process) handshake(s *stream, h replication.Hello, id replication.ConnID) {
 	response := p.core.Primary().Hello(id, h, p.w.now)
 	if response.AddressToVerify != "" && h.VerifiedAddress == "" {
 		p.w.send(p.n.address, response.AddressToVerify, func() {
@@ -465,25 +465,25 @@ func (p *process) shakeHands(s *stream, h replication.Hello, id replication.Conn
 			if there := p.w.listening(response.AddressToVerify); there != nil && there.me == (protocol.ReplicaIncarnation{UUID: h.UUID, Incarnation: h.Incarnation}) {
 				h.VerifiedAddress = response.AddressToVerify
 			}
-			p.w.send(response.AddressToVerify, p.n.address, func() { p.event(func() { p.shakeHands(s, h, id) }) })
+			p.w.send(response.AddressToVerify, p.n.address, func() { p.event(func() { p.handshake(s, h, id) }) })
 		})
 		return
 	}
 	if response.Rejected != "" {
-		p.w.tell("%s refuses %s: %s %s", p.n.name, h.UUID, response.Rejected, response.Why)
+		p.w.tracef("%s refuses %s: %s %s", p.n.name, h.UUID, response.Rejected, response.Why)
 		rec := p.core.MapConfig()
-		s.put(&s.down, p, s.standby, func() {
+		s.send(&s.down, p, s.standby, func() {
 			if rec.Version > 0 {
-				s.standby.record(rec)
+				s.standby.takeConfig(rec)
 			}
-			s.broken()
+			s.disconnect()
 		})
 		return
 	}
 	s.pid, s.epoch, s.next, s.acked = id, response.Epoch, response.CommonEnd+1, response.CommonEnd
 	p.peers[s.pid] = s
-	p.w.tell("%s welcomes %s at %d in epoch %d (connection %d)", p.n.name, h.UUID, response.CommonEnd, response.Epoch, s.pid)
-	s.put(&s.down, p, s.standby, func() { s.standby.welcomed(s, response) })
+	p.w.tracef("%s welcomes %s at %d in epoch %d (connection %d)", p.n.name, h.UUID, response.CommonEnd, response.Epoch, s.pid)
+	s.send(&s.down, p, s.standby, func() { s.standby.welcomed(s, response) })
 }
 
 // welcomed cuts the journal to where it equals the primary's, and acknowledges that.
@@ -501,7 +501,7 @@ func (p *process) welcomed(s *stream, a replication.HelloResponse) {
 	p.later(p.w.diskDelay(), func() {
 		p.busy = false
 		if int(a.CommonEnd) < len(p.dir.records) {
-			p.w.tell("%s cuts %s to %d", p.n.name, p.dir.last(), a.CommonEnd)
+			p.w.tracef("%s cuts %s to %d", p.n.name, p.dir.last(), a.CommonEnd)
 			p.dir.records = slices.Clone(p.dir.records[:a.CommonEnd])
 			p.dir.durable = len(p.dir.records)
 			p.core.TruncateTo(a.CommonEnd)
@@ -516,7 +516,7 @@ func (p *process) ack(s *stream) {
 		return
 	}
 	seq := p.core.Durable()
-	s.put(&s.up, p, s.primary, func() { s.primary.acked(s, seq) })
+	s.send(&s.up, p, s.primary, func() { s.primary.acked(s, seq) })
 }
 
 func (p *process) acked(s *stream, seq protocol.Seq) {
@@ -528,9 +528,9 @@ func (p *process) acked(s *stream, seq protocol.Seq) {
 	p.core.Primary().Acked(s.pid, s.epoch, replication.Ack{Seq: seq, Behind: int64(p.dir.last().Seq-seq) * entryBytes}, p.w.now)
 }
 
-// feed sends each standby what is new for it: records, the commit seq, the newest
+// replicate sends each standby what is new for it: records, the commit seq, the newest
 // confirm.
-func (p *process) feed() {
+func (p *process) replicate() {
 	for _, s := range p.streams() {
 		if s.epoch != p.lead.epoch {
 			continue
@@ -538,22 +538,22 @@ func (p *process) feed() {
 		if last := min(p.dir.last().Seq, s.next+9, s.acked+window); s.next <= last {
 			records := slices.Clone(p.dir.records[s.next-1 : last])
 			s.next = last + 1
-			s.put(&s.down, p, s.standby, func() { s.standby.received(s, records) })
+			s.send(&s.down, p, s.standby, func() { s.standby.received(s, records) })
 		}
 		if c := p.core.Commit(); c > s.committed {
 			s.committed = c
-			s.put(&s.down, p, s.standby, func() { _ = s.standby.core.LearnCommit(s.sid, s.epoch, c) })
+			s.send(&s.down, p, s.standby, func() { _ = s.standby.core.LearnCommit(s.sid, s.epoch, c) })
 		}
 		if n := p.core.Primary().LatestRound(); n > s.confirm {
 			s.confirm = n
-			s.put(&s.down, p, s.standby, func() { s.standby.confirm(s, n) })
+			s.send(&s.down, p, s.standby, func() { s.standby.confirm(s, n) })
 		}
 	}
 }
 
 func (p *process) confirm(s *stream, n uint64) {
 	if p.core.Accepts(s.sid, s.epoch) == nil {
-		s.put(&s.up, p, s.primary, func() { s.primary.core.Primary().Confirmed(s.pid, s.epoch, n) })
+		s.send(&s.up, p, s.primary, func() { s.primary.core.Primary().Confirmed(s.pid, s.epoch, n) })
 	}
 }
 
@@ -586,9 +586,9 @@ func (p *process) takeBatch() {
 		commit = max(commit, e.commit)
 	}
 	if p.w.faults.fault && p.w.chance(300) {
-		p.w.tell("%s has trouble", p.n.name)
-		b.s.put(&b.s.up, p, b.s.primary, func() { b.s.primary.core.Primary().Fault(b.s.pid, b.s.epoch, "disk_full", p.w.now) })
-		p.later(p.w.upTo(300*time.Millisecond), b.s.broken)
+		p.w.tracef("%s has trouble", p.n.name)
+		b.s.send(&b.s.up, p, b.s.primary, func() { b.s.primary.core.Primary().Fault(b.s.pid, b.s.epoch, "disk_full", p.w.now) })
+		p.later(p.w.upTo(300*time.Millisecond), b.s.disconnect)
 	}
 	p.sync(func() {
 		_ = p.core.LearnCommit(b.s.sid, b.s.epoch, commit) // refused in another epoch
@@ -600,12 +600,12 @@ func (p *process) takeBatch() {
 // to floor: those that were acknowledged or returned by another read before it began.
 type pendingRead struct {
 	clientRead
-	floor protocol.Seq
-	round uint64       // the confirm round that it waits for; at the primary
-	shows protocol.Seq // the state that it returns; at a standby, the primary's answer
-	asker *stream      // the standby that asked; nil for the primary's own reads
-	told  bool         // at a standby: the primary has answered
-	done  func()       // set if something else than a client's read waits for the confirm round
+	floor      protocol.Seq
+	round      uint64       // the confirm round that it waits for; at the primary
+	readSeq    protocol.Seq // the state that it returns; at a standby, the primary's answer
+	origin     *stream      // the standby that asked; nil for the primary's own reads
+	hasReadSeq bool         // at a standby: the primary has answered
+	done       func()       // set if something else than a client's read waits for the confirm round
 }
 
 // read begins a client's read at this node, in any role.
@@ -616,15 +616,15 @@ func (p *process) read() {
 	switch {
 	case p.core.Primary().Quiesced(): // new reads wait for the end of the seal
 	case p.lead != nil && p.core.Serving():
-		p.join(&pendingRead{clientRead: p.w.check.clients.read(), floor: p.w.check.shown(), shows: p.commit})
+		p.join(&pendingRead{clientRead: p.w.check.clients.read(), floor: p.w.check.readFloor(), readSeq: p.commit})
 	case p.lead == nil && p.in != nil && !p.in.welcomedAt.IsZero() && p.core.Accepts(p.in.sid, p.in.epoch) == nil:
-		p.ask()
+		p.requestReadIndex()
 	}
 }
 
 // join makes a read wait for a confirm round that begins from now on.
 func (p *process) join(r *pendingRead) {
-	if p.core.Primary().Alone() || p.w.hasty {
+	if p.core.Primary().Alone() || p.w.skipReadIndex {
 		p.confirmed(r)
 		return
 	}
@@ -632,8 +632,8 @@ func (p *process) join(r *pendingRead) {
 	p.lead.reads = append(p.lead.reads, r)
 }
 
-// land answers the reads whose round the whole view has confirmed.
-func (p *process) land() {
+// completeReads answers the reads whose round the whole view has confirmed.
+func (p *process) completeReads() {
 	done := p.core.Primary().EndRound(p.w.now)
 	if p.lead == nil || !p.core.Serving() {
 		return
@@ -652,59 +652,59 @@ func (p *process) confirmed(r *pendingRead) {
 		r.done()
 		return
 	}
-	if s := r.asker; s != nil {
-		shows := r.shows
-		s.put(&s.down, p, s.standby, func() { s.standby.learnShown(r, shows) })
+	if s := r.origin; s != nil {
+		shows := r.readSeq
+		s.send(&s.down, p, s.standby, func() { s.standby.setReadSeq(r, shows) })
 		return
 	}
-	p.w.check.responded(p.w, p, r, r.shows)
+	p.w.check.responded(p.w, p, r, r.readSeq)
 }
 
-// ask requests the commit seq from the primary.
-func (p *process) ask() {
-	s, r := p.in, &pendingRead{clientRead: p.w.check.clients.read(), floor: p.w.check.shown()}
-	p.asked = append(p.asked, r)
-	s.put(&s.up, p, s.primary, func() {
+// requestReadIndex requests the commit seq from the primary.
+func (p *process) requestReadIndex() {
+	s, r := p.in, &pendingRead{clientRead: p.w.check.clients.read(), floor: p.w.check.readFloor()}
+	p.standbyReads = append(p.standbyReads, r)
+	s.send(&s.up, p, s.primary, func() {
 		q := s.primary
 		if q.lead != nil && q.lead.epoch == s.epoch && q.core.Serving() && !q.core.Primary().Quiesced() {
-			r.asker, r.shows = s, q.commit
+			r.origin, r.readSeq = s, q.commit
 			q.join(r)
 		}
 	})
 }
 
-func (p *process) learnShown(r *pendingRead, shows protocol.Seq) {
-	r.told, r.shows = true, shows
+func (p *process) setReadSeq(r *pendingRead, shows protocol.Seq) {
+	r.hasReadSeq, r.readSeq = true, shows
 }
 
-// answerAsked answers a standby's reads when it has applied what the primary named. Its
+// serveStandbyReads answers a standby's reads when it has applied what the primary named. Its
 // role or epoch may have changed since.
-func (p *process) answerAsked() {
-	p.asked = slices.DeleteFunc(p.asked, func(r *pendingRead) bool {
-		if r.told && p.commit >= r.shows {
+func (p *process) serveStandbyReads() {
+	p.standbyReads = slices.DeleteFunc(p.standbyReads, func(r *pendingRead) bool {
+		if r.hasReadSeq && p.commit >= r.readSeq {
 			p.w.check.responded(p.w, p, r, p.commit)
 			return true
 		}
 		return false
 	})
-	if len(p.asked) > 100 {
-		p.asked = p.asked[len(p.asked)-100:] // old reads are given up
+	if len(p.standbyReads) > 100 {
+		p.standbyReads = p.standbyReads[len(p.standbyReads)-100:] // old reads are given up
 	}
 }
 
-// shown returns the least seq that a read which begins now may return.
-func (c *checker) shown() protocol.Seq { return max(c.top.Seq, c.readTop) }
+// readFloor returns the least seq that a read which begins now may return.
+func (c *checker) readFloor() protocol.Seq { return max(c.maxAcked.Seq, c.maxRead) }
 
 // responded checks a read: it includes everything that was acknowledged or returned
 // before it began, and only committed records.
-func (c *checker) responded(w *world, p *process, r *pendingRead, shows protocol.Seq) {
+func (c *checker) responded(w *simulation, p *process, r *pendingRead, shows protocol.Seq) {
 	c.reads++
 	r.respond(p.dir, shows)
 	if shows < r.floor {
 		c.fail(w, "%s answers a read with %d, and %d had been acknowledged or shown before it began", p.n.name, shows, r.floor)
 	}
-	if int(shows) > len(c.settled) {
-		c.fail(w, "%s answers a read with %d, and %d are committed", p.n.name, shows, len(c.settled))
+	if int(shows) > len(c.history) {
+		c.fail(w, "%s answers a read with %d, and %d are committed", p.n.name, shows, len(c.history))
 	}
-	c.readTop = max(c.readTop, shows)
+	c.maxRead = max(c.maxRead, shows)
 }

@@ -11,22 +11,22 @@ import (
 	"understudy.example/pkg/testkit/testsize"
 )
 
-// newHealthyWorld returns a cluster without random faults, in which all of the named nodes are in sync.
-func newHealthyWorld(t *testing.T, seed uint64, names ...string) *world {
+// newHealthySimulation returns a cluster without random faults, in which all of the named nodes are in sync.
+func newHealthySimulation(t *testing.T, seed uint64, names ...string) *simulation {
 	t.Helper()
-	w := newWorld(seed, false, nil)
+	w := newSimulation(seed, false, nil)
 	settings := protocol.DefaultSettings()
 	settings.ReplicationFactor = len(names)
 	w.reg, _ = w.reg.Apply(registry.Command{Found: &registry.Found{Cluster: "c", Settings: settings}})
-	w.calm = true
+	w.faultFree = true
 	w.startMonitors()
 	for _, name := range names {
 		n := newNode(name)
 		w.nodes = append(w.nodes, n)
 		w.startProcess(n)
 	}
-	w.runUntil(w.now.Add(1500*time.Millisecond + w.upTo(generationEvery)))
-	require.Empty(t, w.whole(), "seed %d", seed)
+	w.runUntil(w.now.Add(1500*time.Millisecond + w.upTo(generationInterval)))
+	require.Empty(t, w.healthProblem(), "seed %d", seed)
 	return w
 }
 
@@ -34,7 +34,7 @@ func newHealthyWorld(t *testing.T, seed uint64, names ...string) *world {
 // of the lost records are acknowledged writes that nobody has reported. The nodes return in random order.
 func TestSimulation_TruncatedJournalAfterPowerLoss(t *testing.T) {
 	for seed := range testsize.Choose[uint64](6, 24) {
-		w := newHealthyWorld(t, seed, []string{"a", "b", "c"}[:2+seed%2]...)
+		w := newHealthySimulation(t, seed, []string{"a", "b", "c"}[:2+seed%2]...)
 		for _, n := range w.nodes {
 			n.process.die()
 			w.after(w.upTo(simNameDelay/2), func() { w.startProcess(n) })
@@ -44,13 +44,13 @@ func TestSimulation_TruncatedJournalAfterPowerLoss(t *testing.T) {
 			w.startMonitor(i)
 		}
 		d := w.anyNode().dir
-		keep := int(w.check.top.Seq) - 1 - w.rng.IntN(3)
-		d.records, d.durable, d.older = d.records[:keep:keep], keep, true
+		keep := int(w.check.maxAcked.Seq) - 1 - w.rng.IntN(3)
+		d.records, d.durable, d.restored = d.records[:keep:keep], keep, true
 
 		epoch := w.reg.Maps[0].Epoch
 		w.recover()
-		w.judge()
-		require.Empty(t, w.check.broken, "seed %d", seed)
+		w.checkHistory()
+		require.Empty(t, w.check.violation, "seed %d", seed)
 		require.Greater(t, w.reg.Maps[0].Epoch, epoch, "seed %d", seed)
 	}
 }
@@ -58,7 +58,7 @@ func TestSimulation_TruncatedJournalAfterPowerLoss(t *testing.T) {
 // All monitors stall for 250 ms in every 400 ms. They must keep a healthy primary, and replace one that has failed.
 func TestSimulation_StallingMonitors(t *testing.T) {
 	for seed := range testsize.Choose[uint64](2, 8) {
-		w := newHealthyWorld(t, seed, "a", "b")
+		w := newHealthySimulation(t, seed, "a", "b")
 		before := w.reg.Maps[0]
 		w.every(400*time.Millisecond, func() bool {
 			for _, m := range w.monitors {
@@ -76,7 +76,7 @@ func TestSimulation_StallingMonitors(t *testing.T) {
 			primary.frozen = w.now.Add(time.Hour)
 		}
 		w.runUntil(w.now.Add(5 * time.Second))
-		require.Empty(t, w.check.broken, "seed %d", seed)
+		require.Empty(t, w.check.violation, "seed %d", seed)
 		require.NotEqual(t, before.Primary, w.reg.Maps[0].Primary, "seed %d", seed)
 		require.True(t, w.running(w.reg.Maps[0].Primary.UUID).core.Serving(), "seed %d", seed)
 	}
@@ -86,20 +86,20 @@ func TestSimulation_StallingMonitors(t *testing.T) {
 // without an operator, and the original must not rejoin when the partition heals.
 func TestSimulation_StandbyMovesFromUnresponsiveAddress(t *testing.T) {
 	for seed := range testsize.Choose[uint64](1, 4) {
-		w := newHealthyWorld(t, seed, "a", "b")
+		w := newHealthySimulation(t, seed, "a", "b")
 		original := w.nodes[0]
 		if original.is(w.reg.Maps[0].Primary.UUID) {
 			original = w.nodes[1]
 		}
 		original.process.frozen = w.now.Add(simNameDelay + 3*time.Second)
-		clone := &node{name: original.name, address: w.newAddress(original), dir: w.copyOf(original.dir)}
-		w.strays = append(w.strays, clone)
+		clone := &node{name: original.name, address: w.newAddress(original), dir: w.cloneOf(original.dir)}
+		w.clones = append(w.clones, clone)
 		w.startProcess(clone)
 
 		w.runUntil(w.now.Add(simNameDelay - time.Second))
 		require.Equal(t, original.address, w.reg.Nodes[clone.name].Address, "seed %d", seed)
 		w.runUntil(w.now.Add(5 * time.Second))
-		require.Empty(t, w.check.broken, "seed %d", seed)
+		require.Empty(t, w.check.violation, "seed %d", seed)
 		require.Equal(t, clone.address, w.reg.Maps[0].Addresses[clone.dir.uuid], "seed %d", seed)
 	}
 }

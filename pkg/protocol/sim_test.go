@@ -24,11 +24,11 @@ import (
 // The duration of the simulation, and the environment variables that make it longer or
 // repeat one seed.
 const (
-	simSeeds   = 44               // at the full size; they are the same in every run
-	simShort   = 12               // how many of them the short size takes
-	simJudged  = 600              // in fewer clusters, rare events may be missing by chance
-	simFault   = 12 * time.Second // with faults, in virtual time
-	simHealing = 40 * time.Second // until everything must work again
+	simSeeds            = 44               // at the full size; they are the same in every run
+	simShort            = 12               // how many of them the short size takes
+	minSeedsForCoverage = 600              // in fewer clusters, rare events may be missing by chance
+	simFault            = 12 * time.Second // with faults, in virtual time
+	simHealing          = 40 * time.Second // until everything must work again
 
 	envSeeds = "UNDERSTUDY_SIM_SEEDS" // how many more seeds to take from the clock
 	envSeed  = "UNDERSTUDY_SIM_SEED"  // the one seed to run
@@ -62,8 +62,8 @@ func TestSimulation(t *testing.T) {
 	steps := 0
 	for i, seed := range seeds {
 		w := simulate(seed, false, skipped)
-		if w.check.broken != "" {
-			t.Fatal(finding(w, seed, i+1, steps+w.steps))
+		if w.check.violation != "" {
+			t.Fatal(describeViolation(w, seed, i+1, steps+w.steps))
 		}
 		steps += w.steps
 		total.acks += w.check.acks
@@ -71,39 +71,39 @@ func TestSimulation(t *testing.T) {
 		total.switchovers += w.check.switchovers
 		total.handOffs += w.check.handOffs
 		total.replacements += w.check.replacements
-		total.adoptions += w.check.adoptions
-		total.reliefs += w.check.reliefs
+		total.rebuilds += w.check.rebuilds
+		total.degradedFailovers += w.check.degradedFailovers
 		total.restores += w.check.restores
 		total.serves += w.check.serves
 		total.reads += w.check.reads
-		total.requests.repeats += w.check.requests.repeats
+		total.requests.dedupHits += w.check.requests.dedupHits
 		total.clients.undecided += w.check.clients.undecided
 	}
-	t.Logf("%d seeds, %d writes acknowledged, %d reads answered, %d changes of the primary, %d of them switchovers, %d hand-offs, %d replacements, %d adoptions, %d reliefs, %d restores, %d requests answered again, %d steps, %d histories not judged", len(seeds), total.acks, total.reads, total.failovers, total.switchovers, total.handOffs, total.replacements, total.adoptions, total.reliefs, total.restores, total.requests.repeats, steps, total.clients.undecided)
-	if len(seeds) >= simJudged {
+	t.Logf("%d seeds, %d writes acknowledged, %d reads answered, %d changes of the primary, %d of them switchovers, %d hand-offs, %d replacements, %d adoptions, %d reliefs, %d restores, %d requests answered again, %d steps, %d histories not judged", len(seeds), total.acks, total.reads, total.failovers, total.switchovers, total.handOffs, total.replacements, total.rebuilds, total.degradedFailovers, total.restores, total.requests.dedupHits, steps, total.clients.undecided)
+	if len(seeds) >= minSeedsForCoverage {
 		require.Greater(t, total.acks, 20*len(seeds), "the worlds are too broken to show anything")
 		require.Greater(t, total.reads, 20*len(seeds), "the worlds are too broken to show anything")
 		require.Greater(t, total.failovers, len(seeds), "the worlds are too tame to show anything")
 		require.Greater(t, total.switchovers, len(seeds)/5, "the worlds are too tame to show anything")
 		require.Greater(t, total.handOffs, len(seeds)/4, "the worlds are too tame to show anything")
-		require.Greater(t, total.requests.repeats, len(seeds), "the worlds are too tame to show anything")
+		require.Greater(t, total.requests.dedupHits, len(seeds), "the worlds are too tame to show anything")
 		require.Greater(t, total.replacements, len(seeds)/4, "the worlds are too tame to show anything")
-		require.Greater(t, total.adoptions, len(seeds)/20, "the worlds are too tame to show anything")
+		require.Greater(t, total.rebuilds, len(seeds)/20, "the worlds are too tame to show anything")
 		require.Greater(t, total.restores, len(seeds)/4, "the worlds are too tame to show anything")
-		require.Greater(t, total.reliefs, len(seeds)/40, "the worlds are too tame to show anything")
+		require.Greater(t, total.degradedFailovers, len(seeds)/40, "the worlds are too tame to show anything")
 	}
 }
 
 // simulate runs one simulated cluster and returns its final state.
-func simulate(seed uint64, tracing bool, skip []int) *world {
-	w := newWorld(seed, tracing, skip)
-	w.play()
+func simulate(seed uint64, tracing bool, skip []int) *simulation {
+	w := newSimulation(seed, tracing, skip)
+	w.run()
 	return w
 }
 
-// newWorld returns a cluster before its first event.
-func newWorld(seed uint64, tracing bool, skip []int) *world {
-	w := &world{
+// newSimulation returns a cluster before its first event.
+func newSimulation(seed uint64, tracing bool, skip []int) *simulation {
+	w := &simulation{
 		rng: rand.New(rand.NewPCG(seed, 1)), now: time.Unix(1_000_000, 0),
 		cuts: map[[2]string]time.Time{}, adding: map[protocol.UUID]protocol.Version{}, check: newChecker(), seed: seed, tracing: tracing, skip: skip,
 	}
@@ -111,8 +111,8 @@ func newWorld(seed uint64, tracing bool, skip []int) *world {
 	return w
 }
 
-// play starts the cluster, causes faults, and lets it recover.
-func (w *world) play() {
+// run starts the cluster, causes faults, and lets it recover.
+func (w *simulation) run() {
 	size := 2 + w.rng.IntN(3)
 	s := protocol.DefaultSettings()
 	s.ReplicationFactor = 2 + w.rng.IntN(min(2, size-1))
@@ -127,54 +127,54 @@ func (w *world) play() {
 	}
 	w.every(300*time.Millisecond, func() bool {
 		w.confirmMoves()
-		w.startAgain()
+		w.restartSuperseded()
 		w.admitReplacements()
 		return true
 	})
-	w.startHop(w.seed)
+	w.startProxy(w.seed)
 	w.planRegistryLoss()
-	w.planAilments()
+	w.planDegradations()
 	w.planRestores()
-	w.after(time.Second, w.harm)
+	w.after(time.Second, w.injectFaults)
 	w.runUntil(w.start.Add(simFault))
-	if w.check.broken != "" {
+	if w.check.violation != "" {
 		return
 	}
 	w.heal()
 	w.recover()
-	w.ail()
-	w.judge()
+	w.degradePrimary()
+	w.checkHistory()
 }
 
 // recover waits until the cluster is whole again. Without faults, nothing may stay
 // blocked.
-func (w *world) recover() {
+func (w *simulation) recover() {
 	end := w.now.Add(simHealing)
-	for w.now.Before(end) && w.check.broken == "" {
+	for w.now.Before(end) && w.check.violation == "" {
 		w.runUntil(w.now.Add(200 * time.Millisecond))
-		if w.isLost() || w.whole() == "" {
+		if w.isLost() || w.healthProblem() == "" {
 			return
 		}
 	}
-	if w.check.broken == "" && !w.unadopted() { // otherwise an operator must force it
-		w.check.fail(w, "not whole again after %s: %s", simHealing, w.whole())
+	if w.check.violation == "" && !w.awaitsRebuild() { // otherwise an operator must force it
+		w.check.fail(w, "not whole again after %s: %s", simHealing, w.healthProblem())
 	}
 }
 
 // isLost reports whether every directory of the in-sync set is lost. Then no failover
 // may ever happen.
-func (w *world) isLost() bool {
+func (w *simulation) isLost() bool {
 	rec := w.reg.Maps[0]
 	for _, n := range w.machines() {
-		if n.dir != nil && !n.dir.older && rec.IsInSync(n.dir.uuid) {
+		if n.dir != nil && !n.dir.restored && rec.IsInSync(n.dir.uuid) {
 			return false
 		}
 	}
 	return rec.Epoch > 0
 }
 
-// whole describes what is missing until the cluster is whole, or returns "".
-func (w *world) whole() string {
+// healthProblem describes what is missing until the cluster is whole, or returns "".
+func (w *simulation) healthProblem() string {
 	rec := w.reg.Maps[0]
 	primary := w.running(rec.Primary.UUID)
 	switch {
@@ -216,7 +216,7 @@ const (
 	envFor  = "UNDERSTUDY_SIM_FOR"  // how long, such as 10m
 	envFrom = "UNDERSTUDY_SIM_FROM" // the first seed
 
-	tellEvery = 10 * time.Second
+	progressInterval = 10 * time.Second
 )
 
 // TestLongSimulation simulates clusters on all processors until the time is over or a
@@ -226,42 +226,42 @@ func TestLongSimulation(t *testing.T) {
 	if err != nil {
 		t.Skipf("set %s=10m to simulate for ten minutes", envFor)
 	}
-	l := &long{began: time.Now()}
+	l := &longRun{start: time.Now()}
 	l.next, err = strconv.ParseUint(os.Getenv(envFrom), 10, 64)
 	if err != nil {
-		l.next = uint64(l.began.UnixNano())
+		l.next = uint64(l.start.UnixNano())
 	}
 	var workers sync.WaitGroup
 	for range runtime.GOMAXPROCS(0) {
 		workers.Go(func() { l.work(length) })
 	}
 	workers.Wait()
-	l.tell()
-	if l.broken != nil {
+	l.report()
+	if l.failed != nil {
 		fmt.Println("something was found; leaving out every fault that it does without")
-		t.Fatal(finding(l.broken, l.seed, l.worlds, l.steps))
+		t.Fatal(describeViolation(l.failed, l.seed, l.runs, l.steps))
 	}
 }
 
-// long is a long simulation. mu guards all fields except began.
-type long struct {
-	began time.Time
+// longRun is a long simulation. mu guards all fields except began.
+type longRun struct {
+	start time.Time
 
-	mu     sync.Mutex
-	next   uint64 // the next seed
-	told   time.Time
-	broken *world // the first one with a violation
-	seed   uint64 // of broken
+	mu         sync.Mutex
+	next       uint64 // the next seed
+	reportedAt time.Time
+	failed     *simulation // the first one with a violation
+	seed       uint64      // of broken
 
-	worlds, steps, acks, reads, failovers, undecided int
+	runs, steps, acks, reads, failovers, undecided int
 }
 
-func (l *long) work(length time.Duration) {
+func (l *longRun) work(length time.Duration) {
 	for {
 		l.mu.Lock()
 		seed := l.next
 		l.next++
-		over := l.broken != nil || time.Since(l.began) >= length
+		over := l.failed != nil || time.Since(l.start) >= length
 		l.mu.Unlock()
 		if over {
 			return
@@ -270,27 +270,27 @@ func (l *long) work(length time.Duration) {
 	}
 }
 
-func (l *long) add(w *world, seed uint64) {
+func (l *longRun) add(w *simulation, seed uint64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.worlds++
+	l.runs++
 	l.steps += w.steps
 	l.acks += w.check.acks
 	l.reads += w.check.reads
 	l.failovers += w.check.failovers
 	l.undecided += w.check.clients.undecided
-	if w.check.broken != "" && l.broken == nil {
-		l.broken, l.seed = w, seed
+	if w.check.violation != "" && l.failed == nil {
+		l.failed, l.seed = w, seed
 	}
-	if time.Since(l.told) >= tellEvery {
-		l.tell()
+	if time.Since(l.reportedAt) >= progressInterval {
+		l.report()
 	}
 }
 
-func (l *long) tell() {
-	l.told = time.Now()
+func (l *longRun) report() {
+	l.reportedAt = time.Now()
 	fmt.Printf("%8s: %d worlds up to seed %d, %d steps, %d changes of the primary, %d writes acknowledged, %d reads answered, %d histories not judged\n",
-		time.Since(l.began).Round(time.Second), l.worlds, l.next-1, l.steps, l.failovers, l.acks, l.reads, l.undecided)
+		time.Since(l.start).Round(time.Second), l.runs, l.next-1, l.steps, l.failovers, l.acks, l.reads, l.undecided)
 }
 
 // shrinkTries bounds the search for a smaller failure.
@@ -299,38 +299,38 @@ const shrinkTries = 300
 // shrink removes one fault after the other as long as some violation remains. It
 // returns the numbers of the removed faults. A run without a fault continues with other
 // random numbers, so the violation may be another one.
-func shrink(broken *world, seed uint64) []int {
+func shrink(broken *simulation, seed uint64) []int {
 	skip := slices.Clone(broken.skip)
-	for tries, i := 0, broken.harms; i > 0 && tries < shrinkTries; i-- {
+	for tries, i := 0, broken.faultCount; i > 0 && tries < shrinkTries; i-- {
 		if slices.Contains(skip, i) {
 			continue
 		}
 		tries++
 		smaller := append(slices.Clone(skip), i)
-		if w := simulate(seed, false, smaller); w.check.broken != "" {
+		if w := simulate(seed, false, smaller); w.check.violation != "" {
 			skip = smaller
-			i = min(i, w.harms+1) // the run may have ended earlier
+			i = min(i, w.faultCount+1) // the run may have ended earlier
 		}
 	}
 	slices.Sort(skip)
 	return skip
 }
 
-// finding describes a violation: the events of the smallest run with one, and how to
+// describeViolation describes a violation: the events of the smallest run with one, and how to
 // repeat it.
-func finding(broken *world, seed uint64, worlds, steps int) string {
+func describeViolation(broken *simulation, seed uint64, runs, steps int) string {
 	const last = 400
 	skip := shrink(broken, seed)
 	w := simulate(seed, true, skip)
 	left := 0
-	for i := range w.harms {
+	for i := range w.faultCount {
 		if !slices.Contains(skip, i+1) {
 			left++
 		}
 	}
-	story := strings.Join(w.trace[max(0, len(w.trace)-last):], "\n")
+	trace := strings.Join(w.trace[max(0, len(w.trace)-last):], "\n")
 	return fmt.Sprintf("%s\nseed %d: %s (run it alone with %s=%d %s=%s; %d faults are left; caught in world %d, after %d steps)",
-		story, seed, w.check.broken, envSeed, seed, envSkip, numbers(skip), left, worlds, steps)
+		trace, seed, w.check.violation, envSeed, seed, envSkip, numbers(skip), left, runs, steps)
 }
 
 func numbers(list []int) string {
@@ -351,10 +351,10 @@ func parseNumbers(text string) []int {
 	return out
 }
 
-// world is a simulated cluster in virtual time: real replicas, one or three real
+// simulation is a simulated cluster in virtual time: real replicas, one or three real
 // monitors, and a real registry, with simulated disks and network. Everything depends
 // only on the random seed, so that a failure can be repeated.
-type world struct {
+type simulation struct {
 	seed   uint64
 	rng    *rand.Rand
 	start  time.Time
@@ -363,9 +363,9 @@ type world struct {
 	serial uint64
 
 	nodes []*node
-	// strays are machines with a copy of a node's directory. A process there reports as
+	// clones are machines with a copy of a node's directory. A process there reports as
 	// that node.
-	strays []*node
+	clones []*node
 	// adding has the replicas whose addition was requested, with the version of the
 	// request. Until there is a newer version, the registry may still accept it.
 	adding map[protocol.UUID]protocol.Version
@@ -377,26 +377,26 @@ type world struct {
 	reg       registry.Registry
 	cuts      map[[2]string]time.Time // directions between two hosts that are cut, and until when
 	faults    faultMix
-	calm      bool // no more faults: every message arrives
+	faultFree bool // no more faults: every message arrives
 	writes    int
 	addresses int // number of addresses used so far
 	steps     int
-	// harms counts the faults so far. skip has the numbers of those to leave out.
-	harms int
-	skip  []int
-	loss  registryLoss
-	ails  *rand.Rand // of the ailments
+	// faultCount counts the faults so far. skip has the numbers of those to leave out.
+	faultCount int
+	skip       []int
+	loss       registryLoss
+	degradeRNG *rand.Rand // of the ailments
 	// upgrade is nil unless the processes change their versions.
 	upgrade *upgrade
-	// virtual has what each node says about the virtual address, by name. It is nil in a cluster without one.
-	virtual map[string]protocol.VIP
+	// vips has what each node says about the virtual address, by name. It is nil in a cluster without one.
+	vips map[string]protocol.VIP
 	// These flags break a rule around the core, to prove that the clients' histories
 	// show it. hasty: reads without a confirm round. forgetful: writes are acknowledged
 	// when only the primary's disk has them.
-	hasty, forgetful bool
-	// The same for repeated requests. shortSighted: ids are looked up only in the
+	skipReadIndex, ackLocally bool
+	// The same for repeated requests. dedupAppliedOnly: ids are looked up only in the
 	// applied state. amnesic: refusals are not stored.
-	shortSighted, amnesic bool
+	dedupAppliedOnly, skipDedupOfRejections bool
 
 	check   checker
 	tracing bool
@@ -433,13 +433,13 @@ func (e *events) Pop() any {
 }
 
 // after schedules an event.
-func (w *world) after(d time.Duration, do func()) {
+func (w *simulation) after(d time.Duration, do func()) {
 	w.serial++
 	heap.Push(&w.queue, event{w.now.Add(d), w.serial, do})
 }
 
 // every schedules a repeated event, with a little jitter.
-func (w *world) every(d time.Duration, do func() (again bool)) {
+func (w *simulation) every(d time.Duration, do func() (again bool)) {
 	w.after(d+w.upTo(d/20), func() {
 		if do() {
 			w.every(d, do)
@@ -448,19 +448,19 @@ func (w *world) every(d time.Duration, do func() (again bool)) {
 }
 
 // runUntil lets time pass until t, or until the checker finds a violation.
-func (w *world) runUntil(t time.Time) {
-	for len(w.queue) > 0 && !w.queue[0].at.After(t) && w.check.broken == "" {
+func (w *simulation) runUntil(t time.Time) {
+	for len(w.queue) > 0 && !w.queue[0].at.After(t) && w.check.violation == "" {
 		e := heap.Pop(&w.queue).(event)
 		w.now = e.at
 		w.steps++
 		w.safely(e.do)
-		w.safely(func() { w.check.always(w) })
+		w.safely(func() { w.check.invariants(w) })
 	}
 	w.now = t
 }
 
 // safely reports a panic, such as a failed assertion, as a violation.
-func (w *world) safely(do func()) {
+func (w *simulation) safely(do func()) {
 	defer func() {
 		if p := recover(); p != nil {
 			w.check.fail(w, "panic: %v", p)
@@ -469,14 +469,14 @@ func (w *world) safely(do func()) {
 	do()
 }
 
-func (w *world) tell(format string, args ...any) {
+func (w *simulation) tracef(format string, args ...any) {
 	if w.tracing {
 		w.trace = append(w.trace, fmt.Sprintf("%9.3f ", w.now.Sub(w.start).Seconds())+fmt.Sprintf(format, args...))
 	}
 }
 
 // upTo returns a random time below d.
-func (w *world) upTo(d time.Duration) time.Duration {
+func (w *simulation) upTo(d time.Duration) time.Duration {
 	if d <= 0 {
 		return 0
 	}
@@ -484,10 +484,10 @@ func (w *world) upTo(d time.Duration) time.Duration {
 }
 
 // chance returns true once in n calls, but never in a calm cluster.
-func (w *world) chance(n int) bool { return !w.calm && w.rng.IntN(n) == 0 }
+func (w *simulation) chance(n int) bool { return !w.faultFree && w.rng.IntN(n) == 0 }
 
 // delay returns the delay of a message: usually short, sometimes very long.
-func (w *world) delay() time.Duration {
+func (w *simulation) delay() time.Duration {
 	d := 100*time.Microsecond + w.upTo(time.Millisecond)
 	if w.faults.slowNet && w.chance(20) {
 		d += w.upTo(200 * time.Millisecond)
@@ -495,11 +495,11 @@ func (w *world) delay() time.Duration {
 	return d
 }
 
-func (w *world) isCut(from, to string) bool { return w.now.Before(w.cuts[[2]string{from, to}]) }
+func (w *simulation) isCut(from, to string) bool { return w.now.Before(w.cuts[[2]string{from, to}]) }
 
 // send transports a message that is not part of a stream. It may be lost, be late, or
 // arrive a second time much later.
-func (w *world) send(from, to string, arrive func()) {
+func (w *simulation) send(from, to string, arrive func()) {
 	if w.isCut(from, to) || (w.faults.lossy && w.chance(15)) {
 		return
 	}
@@ -508,19 +508,19 @@ func (w *world) send(from, to string, arrive func()) {
 			arrive()
 		}
 	})
-	if w.faults.copies && w.chance(10) {
+	if w.faults.duplicates && w.chance(10) {
 		w.after(w.upTo(3*time.Second), arrive)
 	}
 }
 
 // node is a machine with one data directory and, if it runs, one process.
 type node struct {
-	name    string
-	address string // where it listens; each machine has its own
-	dir     *directory
-	process *process
-	lives   int // number of data directories so far
-	ails    ailment
+	name        string
+	address     string // where it listens; each machine has its own
+	dir         *directory
+	process     *process
+	directories int // number of data directories so far
+	degradation degradation
 }
 
 // directory is the data that survives a crash.
@@ -534,7 +534,7 @@ type directory struct {
 	records      []entry
 	durable      int // records[:durable] is synced
 	lost         bool
-	older        bool // restored from a backup, and not added to the in-sync set since
+	restored     bool // restored from a backup, and not added to the in-sync set since
 }
 
 // entry is a record. The id distinguishes records at the same position.
@@ -569,10 +569,10 @@ func (d *directory) saved() replication.Saved {
 }
 
 // machines returns the nodes and the strays.
-func (w *world) machines() []*node { return append(slices.Clip(w.nodes), w.strays...) }
+func (w *simulation) machines() []*node { return append(slices.Clip(w.nodes), w.clones...) }
 
 // listening returns the process at an address, or nil.
-func (w *world) listening(address string) *process {
+func (w *simulation) listening(address string) *process {
 	for _, n := range w.machines() {
 		if n.address == address && n.process != nil && !n.process.dead {
 			return n.process
@@ -582,7 +582,7 @@ func (w *world) listening(address string) *process {
 }
 
 // running returns the process of a replica at its registered address, or nil.
-func (w *world) running(u protocol.UUID) *process {
+func (w *simulation) running(u protocol.UUID) *process {
 	e, _ := w.reg.NodeOf(u)
 	if p := w.listening(e.Address); p != nil && p.me.UUID == u {
 		return p
@@ -592,9 +592,9 @@ func (w *world) running(u protocol.UUID) *process {
 
 // directory returns the directory of a replica in sync: the one at the address where it
 // was added. It returns nil if that is lost.
-func (w *world) directory(u protocol.UUID) *directory {
+func (w *simulation) directory(u protocol.UUID) *directory {
 	for _, n := range w.machines() {
-		if n.dir != nil && n.dir.uuid == u && n.address == w.reg.Maps[0].Addresses[u] && (!n.dir.older || holds(n.dir, w.check.top, n.dir.durable)) {
+		if n.dir != nil && n.dir.uuid == u && n.address == w.reg.Maps[0].Addresses[u] && (!n.dir.restored || hasPosition(n.dir, w.check.maxAcked, n.dir.durable)) {
 			return n.dir
 		}
 	}

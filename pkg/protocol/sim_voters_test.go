@@ -9,15 +9,15 @@ import (
 // monitorDisk is the disk of one boot of a monitor.
 type monitorDisk struct {
 	from, until time.Time // when it hangs
-	silent      bool      // the monitor has fallen silent, until the disk is back
+	isolated    bool      // the monitor has fallen silent, until the disk is back
 }
 
 // hangMonitorDisks makes the leader's disk hang, and sometimes those of other monitors.
-func (w *world) hangMonitorDisks() {
+func (w *simulation) hangMonitorDisks() {
 	for _, m := range w.monitors {
 		if !m.hangs() && (m == w.monitor || w.rng.IntN(4) == 0) {
-			w.tell("the disk of %s hangs", m.name)
-			m.disk = monitorDisk{from: w.now, until: w.now.Add(failover.LogStallTimeout/2 + w.away())}
+			w.tracef("the disk of %s hangs", m.name)
+			m.disk = monitorDisk{from: w.now, until: w.now.Add(failover.LogStallTimeout/2 + w.downtime())}
 		}
 	}
 }
@@ -25,28 +25,28 @@ func (w *world) hangMonitorDisks() {
 func (m *monitorProcess) hangs() bool { return m.w.now.Before(m.disk.until) }
 
 // watchLeaderDisk lets a leader whose disk hangs fall silent. It must do so exactly if an election can replace it.
-func (w *world) watchLeaderDisk() {
+func (w *simulation) watchLeaderDisk() {
 	leader := w.monitor
-	if !leader.hangs() || !leader.well() {
+	if !leader.hangs() || !leader.isHealthy() {
 		return
 	}
 	var voters failover.Voters
 	for _, m := range w.monitors {
-		v := failover.Voter{Name: m.name, Responding: m.well(), Fast: m.well() && !m.hangs()}
-		if m.well() && m.hangs() {
+		v := failover.Voter{Name: m.name, Responding: m.isHealthy(), Fast: m.isHealthy() && !m.hangs()}
+		if m.isHealthy() && m.hangs() {
 			v.Waited = w.now.Sub(m.disk.from)
 		}
 		for _, other := range w.monitors {
-			if other != m && other.well() {
+			if other != m && other.isHealthy() {
 				v.Reaches = append(v.Reaches, other.name)
 			}
 		}
 		voters = append(voters, v)
 	}
-	leader.disk.silent = voters.ShouldIsolate(leader.name)
+	leader.disk.isolated = voters.ShouldIsolate(leader.name)
 	stalled := w.now.Sub(leader.disk.from) >= failover.LogStallTimeout
-	if leader.disk.silent != (stalled && len(w.electable())*2 > len(w.monitors)) {
-		w.check.fail(w, "the leader's disk hangs, and falling silent is %v: %+v", leader.disk.silent, voters)
+	if leader.disk.isolated != (stalled && len(w.electable())*2 > len(w.monitors)) {
+		w.check.fail(w, "the leader's disk hangs, and falling silent is %v: %+v", leader.disk.isolated, voters)
 	}
 	if stalled && voters.CheckCanStore(leader.name) == nil {
 		w.check.fail(w, "the leader's disk hangs, and the status does not say so: %+v", voters)
@@ -54,9 +54,9 @@ func (w *world) watchLeaderDisk() {
 }
 
 // electable returns the monitors that can take part in an election.
-func (w *world) electable() (able []*monitorProcess) {
+func (w *simulation) electable() (able []*monitorProcess) {
 	for _, m := range w.monitors {
-		if m.well() && !m.hangs() {
+		if m.isHealthy() && !m.hangs() {
 			able = append(able, m)
 		}
 	}

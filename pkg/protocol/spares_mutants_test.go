@@ -59,5 +59,5 @@ func spareMutants() []mutant.Mutant {
 
 // TestSpareMutants requires that these tests find every mutant.
 func TestSpareMutants(t *testing.T) {
-	mutanttest.Run(t, spareMutants(), mutant.Trial{Package: "./...", Tests: "SpreadsMaps|StrayReplica|Missing|Surplus|Remove|Member"}, nil)
+	mutanttest.Run(t, spareMutants(), mutant.Trial{Package: "./...", Tests: "SpreadsMaps|Spare|StrayReplica|Remove|Removal|Member"}, nil)
 }

@@ -7,7 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestReasonsAreOneLineOfBoundedLength(t *testing.T) {
+func TestCheckReason_RequiresOneBoundedLine(t *testing.T) {
 	for _, good := range []string{
 		"", "disk lost", strings.Repeat("<", MaxReason-1), strings.Repeat("<", MaxReason), strings.Repeat("ä", MaxReason/2), "a\u00a0b 👩‍🚒",
 	} {
@@ -19,7 +19,7 @@ func TestReasonsAreOneLineOfBoundedLength(t *testing.T) {
 	}
 }
 
-func TestAddressesAreBounded(t *testing.T) {
+func TestCheckAddress_RequiresBoundedHostPort(t *testing.T) {
 	long := strings.Repeat("a", MaxAddress-6)
 	for _, good := range []string{"a:1", "10.0.0.1:8080", "[fe80::1]:8080", "app_1.example:80", long[1:] + ":65535", long + ":65535"} {
 		require.NoError(t, CheckAddress(good), good)
@@ -35,7 +35,7 @@ func TestAddressesAreBounded(t *testing.T) {
 	require.ErrorContains(t, CheckAddress("[fe80::1%eth0]:8080"), "has a zone")
 }
 
-func TestNames(t *testing.T) {
+func TestCheckName_RejectsInvalidNames(t *testing.T) {
 	long := strings.Repeat("n", 63)
 	for _, good := range []string{"a", "_", "7", "App-1.eu_west", long} {
 		require.NoError(t, CheckName("node", good), good)

@@ -23,5 +23,5 @@ func userMutants() []mutant.Mutant {
 
 // TestUserMutants requires that the tests of users find every mutant.
 func TestUserMutants(t *testing.T) {
-	mutanttest.Run(t, userMutants(), mutant.Trial{Package: "./...", Tests: "User|RightsInclude"}, nil)
+	mutanttest.Run(t, userMutants(), mutant.Trial{Package: "./...", Tests: "User"}, nil)
 }

@@ -6,7 +6,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestRightsIncludeLesserOnes(t *testing.T) {
+func TestUser_PermissionsIncludeWeakerOnes(t *testing.T) {
 	one, other := new(MapID(1)), new(MapID(2))
 	for _, test := range []struct {
 		can   Permission

@@ -14,86 +14,86 @@ import (
 // withoutPrimary returns a cluster whose only replica in sync, A, has died. The journals of B and C end as given.
 func withoutPrimary(t *testing.T, b, c protocol.Position) *fixture {
 	t.Helper()
-	f := at(t, registrytest.Bootstrapped(t, "A").Reg)
+	f := newReadyFixture(t, registrytest.Bootstrapped(t, "A").Reg)
 	f.nodes["B"].Maps = []protocol.MapReport{{Epoch: 1, Position: b}}
 	f.nodes["C"].Maps = []protocol.MapReport{{Epoch: 1, Position: c}}
-	f.crashes("A")
-	f.passes(time.Second)
+	f.crash("A")
+	f.advance(time.Second)
 	return f
 }
 
-func (f *fixture) rejectsOverride(o AdminRequest, code problem.Code) string {
+func (f *fixture) requireForceRejected(o AdminRequest, code problem.Code) string {
 	f.t.Helper()
 	n, _, err := f.m.ForcedFailover(o, true, f.now)
-	return f.rejectsOrder(code)(n, err)
+	return f.requireRejected(code)(n, err)
 }
 
 func inEpoch1(seq protocol.Seq) protocol.Position { return protocol.Position{Epoch: 1, Seq: seq} }
 
-func TestOverridePastARunningNodeThatHasMore(t *testing.T) {
+func TestForcedFailover_RequiresDiscardOfLongerJournal(t *testing.T) {
 	toC := AdminRequest{To: "C", Reason: "burnt"}
-	withoutPrimary(t, inEpoch1(6), inEpoch1(7)).overrides(toC, true)
-	withoutPrimary(t, inEpoch1(7), inEpoch1(7)).overrides(toC, true)
+	withoutPrimary(t, inEpoch1(6), inEpoch1(7)).forceFailover(toC, true)
+	withoutPrimary(t, inEpoch1(7), inEpoch1(7)).forceFailover(toC, true)
 
 	f := withoutPrimary(t, inEpoch1(8), inEpoch1(7))
-	require.Contains(t, f.rejectsOverride(toC, problem.WouldLoseData), "B is running and is ahead in map default: "+
+	require.Contains(t, f.requireForceRejected(toC, problem.WouldLoseData), "B is running and is ahead in map default: "+
 		"its journal ends at 1.8, and that of C at 1.7. Use --to B; or, to discard those writes too, add --discard B")
 	toC.Discard = []string{"A"}
-	require.Contains(t, f.rejectsOverride(toC, problem.WouldLoseData), "add --discard A,B")
+	require.Contains(t, f.requireForceRejected(toC, problem.WouldLoseData), "add --discard A,B")
 	toC.Discard = []string{"B", "X"}
-	require.Contains(t, f.rejectsOverride(toC, problem.NotFound), `no node is named "X"`)
+	require.Contains(t, f.requireForceRejected(toC, problem.NotFound), `no node is named "X"`)
 	require.Zero(t, f.reg.Maps[0].ForcedEpoch)
 	toC.Discard = []string{"B"}
-	_, loss := f.overrides(toC, true)
+	_, loss := f.forceFailover(toC, true)
 	require.Contains(t, loss, "B has more, up to 1.8, and will give it up")
 }
 
-func TestOverridePastANodeThatIsDown(t *testing.T) {
+func TestForcedFailover_IgnoresDeadNodeWithLongerJournal(t *testing.T) {
 	f := withoutPrimary(t, inEpoch1(12), protocol.Position{})
-	f.crashes("B")
-	f.passes(time.Second)
-	_, loss := f.overrides(AdminRequest{To: "C", Reason: "burnt"}, true)
+	f.crash("B")
+	f.advance(time.Second)
+	_, loss := f.forceFailover(AdminRequest{To: "C", Reason: "burnt"}, true)
 	require.Contains(t, loss, "at least 12 records are lost")
 }
 
 // A new node has taken the name of the primary. Then the old data directory starts again elsewhere.
-func TestOverridePastAnUnregisteredProcessThatHasMore(t *testing.T) {
+func TestForcedFailover_RejectedByUnregisteredLongerJournal(t *testing.T) {
 	f := withoutPrimary(t, protocol.Position{}, protocol.Position{})
 	old := *f.nodes["A"]
-	f.returnsEmpty("A", of("A2", 1))
-	f.passes(2 * time.Second)
+	f.restartEmpty("A", replicaID("A2", 1))
+	f.advance(2 * time.Second)
 	toC := AdminRequest{To: "C", Reason: "burnt"}
 	_, _, err := f.m.ForcedFailover(toC, false, f.now)
 	require.ErrorContains(t, err, "A (a replaced data directory) may still be running on another machine")
 
 	old.Incarnation, old.Address = incarnation(2), "elsewhere:1"
 	require.Error(t, f.m.Heard(old, f.now))
-	f.carryOut()
-	require.Contains(t, f.rejectsOverride(toC, problem.WouldLoseData), "the unregistered A at elsewhere:1 is running")
-	f.passes(protocol.AsyncStandbyTimeout + 10*ms)
-	f.overrides(toC, true)
+	f.runEffects()
+	require.Contains(t, f.requireForceRejected(toC, problem.WouldLoseData), "the unregistered A at elsewhere:1 is running")
+	f.advance(protocol.AsyncStandbyTimeout + 10*ms)
+	f.forceFailover(toC, true)
 }
 
 // The primary's own data directory starts elsewhere, and is not registered yet.
-func TestOverridePastAClaimThatHasMore(t *testing.T) {
+func TestForcedFailover_RejectedByClaimWithLongerJournal(t *testing.T) {
 	f := withoutPrimary(t, protocol.Position{}, protocol.Position{})
 	moved := *f.nodes["A"]
 	moved.Incarnation, moved.Address = incarnation(2), "elsewhere:1"
 	require.NoError(t, f.m.Heard(moved, f.now))
-	rejection := f.rejectsOverride(AdminRequest{To: "C", Reason: "burnt"}, problem.WouldLoseData)
+	rejection := f.requireForceRejected(AdminRequest{To: "C", Reason: "burnt"}, problem.WouldLoseData)
 	require.Contains(t, rejection, "the unregistered A at elsewhere:1 is running")
 }
 
-func TestOverrideWaitsUntilAFollowerIsHeardOrDown(t *testing.T) {
+func TestForcedFailover_WaitsForAsyncStandby(t *testing.T) {
 	reg := registrytest.Bootstrapped(t, "A").Reg
 	asyncStandby := reg.Nodes["B"]
 	asyncStandby.Async = true
 	reg.Nodes["B"] = asyncStandby
 	f := newFixture(t, reg)
-	f.rejecting["A"], f.silent["B"] = true, true
-	f.passes(2 * time.Second)
+	f.refusing["A"], f.silent["B"] = true, true
+	f.advance(2 * time.Second)
 	toC := AdminRequest{To: "C", Reason: "burnt"}
-	require.Contains(t, f.rejectsOverride(toC, problem.StaleVersion), "B has not sent a heartbeat yet")
-	f.passes(2 * protocol.AsyncStandbyTimeout)
-	f.overrides(toC, true)
+	require.Contains(t, f.requireForceRejected(toC, problem.StaleVersion), "B has not sent a heartbeat yet")
+	f.advance(2 * protocol.AsyncStandbyTimeout)
+	f.forceFailover(toC, true)
 }

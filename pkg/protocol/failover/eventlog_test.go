@@ -32,8 +32,8 @@ func TestEventlog_DecodesFailover(t *testing.T) {
 		", confirmed by B": false,
 		"; B was in contact with it 500ms longer than the monitor": true,
 	} {
-		f := at(t, registrytest.Bootstrapped(t, "A", "B").Reg)
-		f.passes(100 * ms)
+		f := newReadyFixture(t, registrytest.Bootstrapped(t, "A", "B").Reg)
+		f.advance(100 * ms)
 		silentSince := f.now
 		f.silent["A"] = true
 		for range 10 {
@@ -41,10 +41,10 @@ func TestEventlog_DecodesFailover(t *testing.T) {
 			if stillInContact {
 				f.nodes["B"].SeenMS["A"] = 0
 			}
-			f.passes(100 * ms)
+			f.advance(100 * ms)
 		}
-		f.serves("B")
-		f.passes(2 * time.Second)
+		f.reportServing("B")
+		f.advance(2 * time.Second)
 		cause := " (A was down" + remark + ")"
 		require.Equal(t, "B took over from A"+cause, eventlog.Describe(f.firstEvent(eventlog.KindPromoted)).Message)
 		require.Equal(t, "failover from A to B complete"+cause, eventlog.Describe(f.firstEvent(registry.KindFailover)).Message)
@@ -65,20 +65,20 @@ func TestEventlog_DescribesEveryCause(t *testing.T) {
 const misleadingReason = "X took over from Y (z): at least 0 records are lost; nothing acknowledged is lost"
 
 func TestEventlog_DecodesForcedFailover(t *testing.T) {
-	f := at(t, registrytest.Bootstrapped(t, "A", "B").Reg)
+	f := newReadyFixture(t, registrytest.Bootstrapped(t, "A", "B").Reg)
 	f.nodes["C"].Maps[0].Position = protocol.Position{Epoch: 1, Seq: 7}
-	f.passes(100 * ms)
-	f.crashes("A")
-	f.crashes("B")
-	f.passes(time.Second)
-	f.overrides(AdminRequest{To: "C", Reason: misleadingReason}, true)
+	f.advance(100 * ms)
+	f.crash("A")
+	f.crash("B")
+	f.advance(time.Second)
+	f.forceFailover(AdminRequest{To: "C", Reason: misleadingReason}, true)
 	lost, possible := eventlog.Loss(f.firstEvent(registry.KindForcedFailover))
 	require.True(t, possible)
 	require.EqualValues(t, 3, lost)
 }
 
 func TestEventlog_DecodesInitialMembers(t *testing.T) {
-	f := unborn(t, "b", "a")
-	f.passes(110 * ms)
+	f := newEmptyCluster(t, "b", "a")
+	f.advance(110 * ms)
 	require.Equal(t, "initial members: a, b", eventlog.Describe(f.firstEvent(registry.KindMembers)).Message)
 }

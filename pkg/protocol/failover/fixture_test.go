@@ -21,48 +21,48 @@ type fixture struct {
 	now time.Time
 	// nodes has the report of each node. Silent nodes do not respond. Refusing ones
 	// have no process that listens.
-	nodes             map[string]*protocol.NodeReport
-	silent, rejecting map[string]bool
-	mute              map[string]bool      // nodes that answer probes, but send no heartbeats
-	elsewhere         *protocol.NodeReport // another process that reports under a node's name
-	rejectingAt       string               // an address that a node has left
-	keep              bool                 // proposals wait in proposed
-	closed            []string             // nodes that answer no new connections, since closedAt
-	closedAt          time.Time
+	nodes            map[string]*protocol.NodeReport
+	silent, refusing map[string]bool
+	probeOnly        map[string]bool      // nodes that answer probes, but send no heartbeats
+	elsewhere        *protocol.NodeReport // another process that reports under a node's name
+	refusingAt       string               // an address that a node has left
+	holdProposals    bool                 // proposals wait in proposed
+	unreachable      []string             // nodes that answer no new connections, since unreachableSince
+	unreachableSince time.Time
 
-	probed   []probed
-	probes   []Effect    // unanswered ones to silent nodes
-	sent     []time.Time // when each was sent
-	proposed []registry.Command
-	logs     []Effect
-	finished []Failover
-	quiesces []Effect
-	ended    []Effect // finished orders
-	asked    []string // nodes about which the other monitors were asked
-	yields   []Effect
-	rules    map[string]bool
+	probed        []sentProbe
+	probes        []Effect    // unanswered ones to silent nodes
+	sent          []time.Time // when each was sent
+	proposed      []registry.Command
+	logs          []Effect
+	finished      []Failover
+	quiesces      []Effect
+	ended         []Effect // finished orders
+	peerQueries   []string // nodes about which the other monitors were asked
+	leadTransfers []Effect
+	rules         map[string]bool
 
 	reachChecks []string // nodes that were asked because of a hold
 	diskTests   []string // the nodes that were asked to test their disks
 }
 
-type probed struct {
+type sentProbe struct {
 	node string
 	at   time.Time
 }
 
-// at returns a monitor that leads and has finished learning.
-func at(t *testing.T, reg registry.Registry) *fixture {
+// newReadyFixture returns a monitor that leads and has finished learning.
+func newReadyFixture(t *testing.T, reg registry.Registry) *fixture {
 	t.Helper()
 	f := newFixture(t, reg)
-	f.passes(400 * ms)
-	f.forget()
+	f.advance(400 * ms)
+	f.resetEffects()
 	return f
 }
 
 func newFixture(t *testing.T, reg registry.Registry) *fixture {
 	t.Helper()
-	f := &fixture{t: t, reg: reg, now: wall, nodes: map[string]*protocol.NodeReport{}, silent: map[string]bool{}, rejecting: map[string]bool{}, mute: map[string]bool{}, rules: map[string]bool{}}
+	f := &fixture{t: t, reg: reg, now: testTime, nodes: map[string]*protocol.NodeReport{}, silent: map[string]bool{}, refusing: map[string]bool{}, probeOnly: map[string]bool{}, rules: map[string]bool{}}
 	for _, n := range reg.Nodes {
 		r := reg.Maps[0]
 		f.nodes[n.Name] = &protocol.NodeReport{
@@ -70,18 +70,18 @@ func newFixture(t *testing.T, reg registry.Registry) *fixture {
 			Maps: []protocol.MapReport{{Epoch: r.Epoch, Position: protocol.Position{Epoch: r.Epoch, Seq: 10}, Serving: r.Primary.UUID == n.UUID}},
 		}
 	}
-	f.m = New(DefaultConfig(), reg, wall)
-	f.m.SetLeader(true, wall)
-	f.carryOut()
+	f.m = New(DefaultConfig(), reg, testTime)
+	f.m.SetLeader(true, testTime)
+	f.runEffects()
 	return f
 }
 
-func (f *fixture) forget() {
+func (f *fixture) resetEffects() {
 	f.probed, f.proposed, f.logs, f.finished, f.quiesces, f.ended = nil, nil, nil, nil, nil, nil
-	f.asked, f.yields = nil, nil
+	f.peerQueries, f.leadTransfers = nil, nil
 }
 
-func (f *fixture) carryOut() {
+func (f *fixture) runEffects() {
 	f.t.Helper()
 	turns := 0
 	for effects := f.m.Effects(); len(effects) > 0; effects = f.m.Effects() {
@@ -90,12 +90,12 @@ func (f *fixture) carryOut() {
 		for _, e := range effects {
 			switch e.Kind {
 			case EffectProbe:
-				f.probed = append(f.probed, probed{e.Node, f.now})
+				f.probed = append(f.probed, sentProbe{e.Node, f.now})
 				f.respond(e)
 			case EffectPropose:
 				f.proposed = append(f.proposed, e.Command)
-				if !f.keep {
-					_ = f.applies(e.Command) // a refusal shows in later effects
+				if !f.holdProposals {
+					_ = f.apply(e.Command) // a refusal shows in later effects
 				}
 			case EffectLog:
 				f.logs = append(f.logs, e)
@@ -107,15 +107,15 @@ func (f *fixture) carryOut() {
 			case EffectRequestDone:
 				f.ended = append(f.ended, e)
 			case EffectQueryPeers:
-				f.asked = append(f.asked, e.Node)
+				f.peerQueries = append(f.peerQueries, e.Node)
 			case EffectTransferLead:
-				f.yields = append(f.yields, e)
+				f.leadTransfers = append(f.leadTransfers, e)
 			case EffectTestDisk:
 				f.diskTests = append(f.diskTests, e.Node)
 			case EffectReach:
 				f.reachChecks = append(f.reachChecks, e.Node)
 			case EffectRaiseLevel:
-				_ = f.applies(registry.Command{RaiseLevel: e.FeatureLevel})
+				_ = f.apply(registry.Command{RaiseLevel: e.FeatureLevel})
 			}
 		}
 	}
@@ -124,8 +124,8 @@ func (f *fixture) carryOut() {
 	f.rules[p.Rule] = true
 }
 
-// applies applies a command to the registry, and gives the monitor the new state.
-func (f *fixture) applies(c registry.Command) error {
+// apply applies a command to the registry, and gives the monitor the new state.
+func (f *fixture) apply(c registry.Command) error {
 	c.At = f.now
 	next, err := f.reg.Apply(c)
 	if err == nil {
@@ -139,7 +139,7 @@ func (f *fixture) respond(e Effect) {
 	switch {
 	case f.elsewhere != nil && e.Address == f.elsewhere.Address:
 		f.m.ProbeDone(e.Node, e.Probe, ProbeResponded, *f.elsewhere, f.now)
-	case f.rejecting[e.Node] || e.Address == f.rejectingAt:
+	case f.refusing[e.Node] || e.Address == f.refusingAt:
 		f.m.ProbeDone(e.Node, e.Probe, ProbeRefused, protocol.NodeReport{}, f.now)
 	case f.silent[e.Node] || f.nodes[e.Node] == nil:
 		f.probes, f.sent = append(f.probes, e), append(f.sent, f.now)
@@ -148,8 +148,8 @@ func (f *fixture) respond(e Effect) {
 	}
 }
 
-// passes lets time pass, with heartbeats every 100 ms and a tick when one is due.
-func (f *fixture) passes(t time.Duration) {
+// advance lets time pass, with heartbeats every 100 ms and a tick when one is due.
+func (f *fixture) advance(t time.Duration) {
 	f.t.Helper()
 	for range t / (10 * ms) {
 		f.now = f.now.Add(10 * ms)
@@ -160,37 +160,37 @@ func (f *fixture) passes(t time.Duration) {
 				f.m.ProbeDone(e.Node, e.Probe, ProbeSilent, protocol.NodeReport{}, f.now)
 			}
 		}
-		if f.now.Sub(wall)%(100*ms) == 0 {
+		if f.now.Sub(testTime)%(100*ms) == 0 {
 			for _, name := range sortedKeys(f.nodes) {
-				f.beats(name)
+				f.heartbeat(name)
 			}
 		}
 		if !f.now.Before(f.m.NextTick()) {
 			f.m.Tick(f.now)
-			f.carryOut()
+			f.runEffects()
 		}
 	}
 }
 
-// beats sends a node's heartbeat, unless the node is silent.
-func (f *fixture) beats(name string) {
+// heartbeat sends a node's heartbeat, unless the node is silent.
+func (f *fixture) heartbeat(name string) {
 	f.t.Helper()
-	if !f.silent[name] && !f.rejecting[name] && !f.mute[name] {
+	if !f.silent[name] && !f.refusing[name] && !f.probeOnly[name] {
 		_ = f.m.Heard(*f.nodes[name], f.now) // a refusal shows in later effects
-		f.carryOut()
+		f.runEffects()
 	}
 }
 
-// crashes closes a node's connection. From then on its address refuses connections.
-func (f *fixture) crashes(name string) {
+// crash closes a node's connection. From then on its address refuses connections.
+func (f *fixture) crash(name string) {
 	f.t.Helper()
-	f.rejecting[name] = true
+	f.refusing[name] = true
 	f.m.ConnClosed(name, f.nodes[name].Incarnation, f.now)
-	f.carryOut()
+	f.runEffects()
 }
 
-// returns starts a node again with another boot or directory.
-func (f *fixture) returns(name string, as protocol.ReplicaIncarnation) {
+// restartAs starts a node again with another boot or directory.
+func (f *fixture) restartAs(name string, as protocol.ReplicaIncarnation) {
 	n := f.nodes[name]
 	if n.UUID != as.UUID {
 		n.Maps = nil
@@ -200,16 +200,16 @@ func (f *fixture) returns(name string, as protocol.ReplicaIncarnation) {
 		n.Maps[i].Serving = false
 	}
 	delete(f.silent, name)
-	delete(f.rejecting, name)
+	delete(f.refusing, name)
 }
 
-func (f *fixture) down(name string) bool {
+func (f *fixture) isDown(name string) bool {
 	i := slices.IndexFunc(f.m.Nodes(), func(n NodeState) bool { return n.Entry.Name == name })
 	require.GreaterOrEqual(f.t, i, 0)
 	return f.m.Nodes()[i].Down
 }
 
-func (f *fixture) suspects(name string) bool {
+func (f *fixture) isSuspect(name string) bool {
 	return slices.ContainsFunc(f.m.Nodes(), func(n NodeState) bool { return n.Entry.Name == name && n.Suspected })
 }
 
@@ -231,8 +231,8 @@ func (f *fixture) promotions() []registry.Promote {
 	return out
 }
 
-// serves makes the primary report that it serves.
-func (f *fixture) serves(name string) {
+// reportServing makes the primary report that it serves.
+func (f *fixture) reportServing(name string) {
 	f.nodes[name].Maps = []protocol.MapReport{{Epoch: f.reg.Maps[0].Epoch, Position: protocol.Position{Epoch: f.reg.Maps[0].Epoch, Seq: 11}, Serving: true}}
 }
 
@@ -245,8 +245,8 @@ func (f *fixture) logged(text string) (out []Effect) {
 	return out
 }
 
-// damages makes all journals of a node unusable.
-func (f *fixture) damages(name string) {
+// corrupt makes all journals of a node unusable.
+func (f *fixture) corrupt(name string) {
 	n := f.nodes[name]
 	n.Maps = slices.Clone(n.Maps)
 	if len(n.Maps) == 0 { // the monitor has the old list
@@ -259,14 +259,14 @@ func (f *fixture) damages(name string) {
 
 const ms = time.Millisecond
 
-var wall = time.Date(2026, 3, 14, 15, 9, 26, 0, time.UTC)
+var testTime = time.Date(2026, 3, 14, 15, 9, 26, 0, time.UTC)
 
 // incarnation returns the n-th boot of a test's nodes.
 func incarnation(n uint64) protocol.Incarnation {
 	return protocol.Incarnation{Count: n, Nonce: fmt.Sprintf("n%d", n)}
 }
 
-// of returns the n-th boot of a replica.
-func of(u protocol.UUID, n uint64) protocol.ReplicaIncarnation {
+// replicaID returns the n-th boot of a replica.
+func replicaID(u protocol.UUID, n uint64) protocol.ReplicaIncarnation {
 	return protocol.ReplicaIncarnation{UUID: u, Incarnation: incarnation(n)}
 }

@@ -17,47 +17,47 @@ import (
 // testLevelDelay stands for the seven days. The monitors of these tests stamp once a second.
 const testLevelDelay = 10 * time.Second
 
-// upgraded returns a cluster at level 0, whose processes have just begun to know level 1.
-func upgraded(t *testing.T, reg registry.Registry) *fixture {
+// newUpgradedFixture returns a cluster at level 0, whose processes have just begun to know level 1.
+func newUpgradedFixture(t *testing.T, reg registry.Registry) *fixture {
 	t.Helper()
 	f := newFixture(t, reg)
 	f.reg = reg
 	for name := range f.nodes {
-		f.installs(name, 1)
+		f.install(name, 1)
 	}
-	f.leadsAnew(1)
+	f.startNewLeader(1)
 	return f
 }
 
-// installs registers a node with a program of the given level.
-func (f *fixture) installs(name string, level protocol.FeatureLevel) {
+// install registers a node with a program of the given level.
+func (f *fixture) install(name string, level protocol.FeatureLevel) {
 	entry := f.reg.Nodes[name]
 	entry.Program.FeatureLevel, f.nodes[name].Program.FeatureLevel = level, level
-	require.NoError(f.t, f.applies(registry.Command{Register: &registry.Register{Node: entry, Empty: true}}))
+	require.NoError(f.t, f.apply(registry.Command{Register: &registry.Register{Node: entry, Empty: true}}))
 }
 
-// leadsAnew starts another monitor, which leads at once.
-func (f *fixture) leadsAnew(level protocol.FeatureLevel) {
+// startNewLeader starts another monitor, which leads at once.
+func (f *fixture) startNewLeader(level protocol.FeatureLevel) {
 	cfg := DefaultConfig()
 	cfg.Generation = "m" + strconv.FormatUint(f.reg.Generations.Latest().Count, 10)
 	cfg.GenerationInterval, cfg.LevelDelay = time.Second, testLevelDelay
 	f.m = New(cfg, f.reg, f.now)
 	f.m.SetMonitorLevel(level, true)
 	f.m.SetLeader(true, f.now)
-	f.carryOut()
+	f.runEffects()
 }
 
-// risesAfter requires that the level rises after d, within two stamps.
-func (f *fixture) risesAfter(d time.Duration) {
+// requireLevelRisesAfter requires that the level rises after d, within two stamps.
+func (f *fixture) requireLevelRisesAfter(d time.Duration) {
 	f.t.Helper()
 	before := f.reg.FeatureLevel
-	f.passes(d - 10*ms)
+	f.advance(d - 10*ms)
 	require.Equal(f.t, before, f.reg.FeatureLevel, "it rises early")
-	f.passes(2 * time.Second)
+	f.advance(2 * time.Second)
 	require.Equal(f.t, before+1, f.reg.FeatureLevel, "it does not rise")
 }
 
-func TestTheLevelWaits(t *testing.T) {
+func TestFeatureLevel_RisesAfterDelay(t *testing.T) {
 	const half = testLevelDelay / 2
 	for name, c := range map[string]struct {
 		halfway func(f *fixture)
@@ -66,95 +66,95 @@ func TestTheLevelWaits(t *testing.T) {
 		"undisturbed": {func(f *fixture) { require.InDelta(f.t, half, f.m.LevelDelay(), float64(time.Second)) }, half},
 		"many restarts": {func(f *fixture) {
 			for range 3 * registry.MaxGenerations {
-				f.leadsAnew(1)
+				f.startNewLeader(1)
 			}
 		}, half},
 		"the history is replaced": {func(f *fixture) {
 			f.reg.History = nil
-			f.leadsAnew(1)
+			f.startNewLeader(1)
 		}, half},
 		"the clock jumps": {func(f *fixture) { f.now = f.now.Add(1000 * time.Hour) }, half - 200*ms},
 		"the next leader's clock is ahead": {func(f *fixture) {
 			f.now = f.now.Add(1000 * time.Hour)
-			f.leadsAnew(1)
+			f.startNewLeader(1)
 		}, half},
 		"a monitor does not answer": {func(f *fixture) {
 			f.m.SetMonitorLevel(1, false)
-			f.passes(testLevelDelay)
+			f.advance(testLevelDelay)
 			f.m.SetMonitorLevel(1, true)
 		}, half - 200*ms},
 		"a monitor goes back": {func(f *fixture) {
 			f.m.SetMonitorLevel(0, true)
-			f.passes(10 * ms)
+			f.advance(10 * ms)
 			f.m.SetMonitorLevel(1, true)
 		}, testLevelDelay - 10*ms},
 		"a node goes back, and the leader changes": {func(f *fixture) {
-			f.passes(600 * ms)
-			f.installs("C", 0)
-			f.carryOut()
-			f.installs("C", 1)
-			f.leadsAnew(1)
+			f.advance(600 * ms)
+			f.install("C", 0)
+			f.runEffects()
+			f.install("C", 1)
+			f.startNewLeader(1)
 		}, testLevelDelay},
 		"a monitor of 0.1.0 has led": {func(f *fixture) {
 			generation := &registry.Observe{Committed: f.reg.Committed, Generation: "old"}
-			require.NoError(f.t, f.applies(registry.Command{Observe: generation}))
-			f.leadsAnew(1)
+			require.NoError(f.t, f.apply(registry.Command{Observe: generation}))
+			f.startNewLeader(1)
 		}, testLevelDelay},
 		"the next upgrade follows": {func(f *fixture) {
 			for name := range f.nodes {
-				f.installs(name, 2)
+				f.install(name, 2)
 			}
 			f.m.SetMonitorLevel(2, true)
-			require.NoError(f.t, f.applies(registry.Command{RaiseLevel: 1}))
+			require.NoError(f.t, f.apply(registry.Command{RaiseLevel: 1}))
 		}, testLevelDelay},
 	} {
 		t.Run(name, func(t *testing.T) {
-			f := upgraded(t, registrytest.Bootstrapped(t, "A", "B").Reg)
-			f.passes(half)
+			f := newUpgradedFixture(t, registrytest.Bootstrapped(t, "A", "B").Reg)
+			f.advance(half)
 			c.halfway(f)
-			f.risesAfter(c.left)
+			f.requireLevelRisesAfter(c.left)
 			require.Zero(t, f.m.LevelDelay())
 		})
 	}
 }
 
-func TestANewClusterGetsTheLevelWithItsFirstPrimary(t *testing.T) {
+func TestFeatureLevel_RisesWithFirstPrimaryOfNewCluster(t *testing.T) {
 	for _, monitors := range []protocol.FeatureLevel{0, 1} {
-		f := upgraded(t, registrytest.Founded(t).Reg)
+		f := newUpgradedFixture(t, registrytest.Founded(t).Reg)
 		f.m.SetMonitorLevel(monitors, true)
 		for i := 0; !f.reg.InUse(); i++ {
 			require.Less(t, i, 500)
 			require.Zero(t, f.reg.FeatureLevel)
-			f.passes(10 * ms)
+			f.advance(10 * ms)
 		}
 		require.Equal(t, monitors, f.reg.FeatureLevel)
 		if monitors == 0 {
 			f.m.SetMonitorLevel(1, true)
-			f.risesAfter(testLevelDelay)
+			f.requireLevelRisesAfter(testLevelDelay)
 		}
 	}
 }
 
 // The monitor may see an adoption only together with a stamp that it had proposed before.
-func TestTheLevelOfARebuiltClusterWaits(t *testing.T) {
-	f := upgraded(t, registry.Registry{Cluster: "new", Settings: protocol.DefaultSettings()})
+func TestFeatureLevel_WaitsAfterRebuild(t *testing.T) {
+	f := newUpgradedFixture(t, registry.Registry{Cluster: "new", Settings: protocol.DefaultSettings()})
 	require.Equal(t, testLevelDelay, f.reg.WaitedForLevel())
-	rebuilt := upgraded(t, registrytest.Bootstrapped(t, "A", "B").Reg)
+	rebuilt := newUpgradedFixture(t, registrytest.Bootstrapped(t, "A", "B").Reg)
 	rebuilt.reg.Rebuilt, rebuilt.reg.Generations = 1, registry.Generations{AcceptedUpTo: rebuild.GenerationLeap}
 	late := &registry.Observe{Committed: f.reg.Committed, Generation: f.m.cfg.Generation}
 	f.reg, f.nodes = rebuilt.reg, rebuilt.nodes
-	require.NoError(t, f.applies(registry.Command{Observe: late}))
-	f.risesAfter(testLevelDelay)
+	require.NoError(t, f.apply(registry.Command{Observe: late}))
+	f.requireLevelRisesAfter(testLevelDelay)
 }
 
-func TestTheLevelThatANodeHasUsedReturns(t *testing.T) {
-	f := upgraded(t, registrytest.Bootstrapped(t, "A", "B").Reg)
+func TestFeatureLevel_RestoresLevelUsedByNode(t *testing.T) {
+	f := newUpgradedFixture(t, registrytest.Bootstrapped(t, "A", "B").Reg)
 	for name := range f.nodes {
-		f.installs(name, 2)
+		f.install(name, 2)
 	}
 	f.m.SetMonitorLevel(2, true)
 	f.nodes["B"].Level = 1
-	f.passes(200 * ms)
+	f.advance(200 * ms)
 	require.EqualValues(t, 1, f.reg.FeatureLevel, "and no higher one")
 }
 
@@ -165,33 +165,33 @@ func lostAtLevel1(t *testing.T) *fixture {
 	for _, n := range f.nodes {
 		n.Program.FeatureLevel, n.Level = 1, 1
 	}
-	f.passes(200 * ms)
+	f.advance(200 * ms)
 	return f
 }
 
-func TestAnAdoptionRefusesANodeBelowTheUsedLevel(t *testing.T) {
+func TestFeatureLevel_RebuildRejectsOlderNode(t *testing.T) {
 	f := lostAtLevel1(t)
 	f.nodes["B"].Program.FeatureLevel, f.nodes["B"].Level = 0, 0
-	f.passes(200 * ms)
-	order := rebuildA()
-	order.Force = true
-	f.rejectsRebuild(order, problem.UnsupportedVersion, "the cluster uses feature level 1, and B runs")
+	f.advance(200 * ms)
+	request := rebuildA()
+	request.Force = true
+	f.requireRebuildRejected(request, problem.UnsupportedVersion, "the cluster uses feature level 1, and B runs")
 
-	f.crashes("B")
-	f.passes(2 * time.Second)
+	f.crash("B")
+	f.advance(2 * time.Second)
 	f.m.SetMonitorLevel(1, true)
-	f.rebuilds(order)
+	f.mustRebuild(request)
 	require.EqualValues(t, 1, f.reg.FeatureLevel)
 }
 
 // A silent monitor keeps the rebuilt registry at level 0.
-func TestAnOlderNodeIsRefusedUntilTheUsedLevelReturns(t *testing.T) {
+func TestFeatureLevel_RejectsOlderNodeUntilRestored(t *testing.T) {
 	f := lostAtLevel1(t)
 	f.m.SetMonitorLevel(1, false)
-	f.rebuilds(rebuildA())
+	f.mustRebuild(rebuildA())
 	older := protocol.NodeReport{Name: "C", UUID: "C", Incarnation: incarnation(1), Address: "C:1"}
 	require.ErrorContains(t, f.m.Heard(older, f.now), "the cluster uses feature level 1, and C runs")
-	f.carryOut()
+	f.runEffects()
 
 	older = *f.nodes["B"]
 	older.Incarnation, older.Program.FeatureLevel, older.Level = incarnation(5), 0, 0
@@ -200,6 +200,6 @@ func TestAnOlderNodeIsRefusedUntilTheUsedLevelReturns(t *testing.T) {
 
 	require.Zero(t, f.reg.FeatureLevel)
 	f.m.SetMonitorLevel(1, true)
-	f.passes(200 * ms)
+	f.advance(200 * ms)
 	require.EqualValues(t, 1, f.reg.FeatureLevel)
 }

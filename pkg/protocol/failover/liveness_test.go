@@ -10,8 +10,8 @@ import (
 	"understudy.example/pkg/protocol/registry/registrytest"
 )
 
-// gaps returns the times between a node's probes.
-func (f *fixture) gaps(name string) (out []time.Duration) {
+// probeIntervals returns the times between a node's probes.
+func (f *fixture) probeIntervals(name string) (out []time.Duration) {
 	var last time.Time
 	for _, p := range f.probed {
 		if p.node != name {
@@ -25,22 +25,22 @@ func (f *fixture) gaps(name string) (out []time.Duration) {
 	return out
 }
 
-func TestSilentNodeIsExpiredRetriedThenDown(t *testing.T) {
-	f := at(t, registrytest.Bootstrapped(t, "A", "B").Reg)
+func TestLiveness_DeclaresNodeDeadAfterExpiryAndRetries(t *testing.T) {
+	f := newReadyFixture(t, registrytest.Bootstrapped(t, "A", "B").Reg)
 	last := f.now
 	f.silent["A"] = true
-	f.passes(300 * ms)
-	require.False(t, f.suspects("A"), "300 ms are not more than 300 ms")
-	f.passes(10 * ms)
-	require.True(t, f.suspects("A"))
-	f.passes(100 * ms)
-	require.Equal(t, []time.Duration{50 * ms, 50 * ms}, f.gaps("A"))
-	require.False(t, f.down("A"), "the last probe has time until its deadline")
-	f.keep = true
-	f.passes(90 * ms)
-	require.False(t, f.down("A"))
-	f.passes(10 * ms)
-	require.True(t, f.down("A"))
+	f.advance(300 * ms)
+	require.False(t, f.isSuspect("A"), "300 ms are not more than 300 ms")
+	f.advance(10 * ms)
+	require.True(t, f.isSuspect("A"))
+	f.advance(100 * ms)
+	require.Equal(t, []time.Duration{50 * ms, 50 * ms}, f.probeIntervals("A"))
+	require.False(t, f.isDown("A"), "the last probe has time until its deadline")
+	f.holdProposals = true
+	f.advance(90 * ms)
+	require.False(t, f.isDown("A"))
+	f.advance(10 * ms)
+	require.True(t, f.isDown("A"))
 	require.Equal(t, 510*ms, f.now.Sub(last))
 	retries := f.logged("heartbeat expired, retrying")
 	require.Len(t, retries, 3)
@@ -54,9 +54,9 @@ func TestSilentNodeIsExpiredRetriedThenDown(t *testing.T) {
 	require.Equal(t, []protocol.UUID{"A"}, f.promotion().Down)
 }
 
-func TestAnySignOfLifeClearsASuspicion(t *testing.T) {
+func TestLiveness_AnyContactClearsSuspicion(t *testing.T) {
 	for name, sign := range map[string]func(f *fixture){
-		"a heartbeat": func(f *fixture) { delete(f.silent, "A"); f.beats("A"); f.silent["A"] = true },
+		"a heartbeat": func(f *fixture) { delete(f.silent, "A"); f.heartbeat("A"); f.silent["A"] = true },
 		"the answer to the first probe, late": func(f *fixture) {
 			e := f.probes[0]
 			f.probes, f.sent = f.probes[1:], f.sent[1:]
@@ -64,194 +64,194 @@ func TestAnySignOfLifeClearsASuspicion(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			f := at(t, registrytest.Bootstrapped(t, "A", "B").Reg)
+			f := newReadyFixture(t, registrytest.Bootstrapped(t, "A", "B").Reg)
 			f.silent["A"] = true
-			f.passes(420 * ms) // two probes have failed, and the last one is under way
+			f.advance(420 * ms) // two probes have failed, and the last one is under way
 			sign(f)
-			require.False(t, f.suspects("A"))
-			f.passes(300 * ms)
-			require.False(t, f.suspects("A"), "the suspicion begins again")
+			require.False(t, f.isSuspect("A"))
+			f.advance(300 * ms)
+			require.False(t, f.isSuspect("A"), "the suspicion begins again")
 			require.Empty(t, f.promotions())
 			require.Len(t, f.logged("node responded, suspicion cleared"), 1)
 		})
 	}
 }
 
-func TestRefusedOrClosedHurriesAndCondemnsNobody(t *testing.T) {
-	f := at(t, registrytest.Bootstrapped(t, "A", "B").Reg)
-	f.crashes("A")
-	require.Empty(t, f.gaps("A"))
-	require.True(t, f.suspects("A"), "at once")
+func TestLiveness_RefusedOrClosedConnectionSpeedsUpProbes(t *testing.T) {
+	f := newReadyFixture(t, registrytest.Bootstrapped(t, "A", "B").Reg)
+	f.crash("A")
+	require.Empty(t, f.probeIntervals("A"))
+	require.True(t, f.isSuspect("A"), "at once")
 	require.Len(t, f.logged("heartbeat connection lost, retrying"), 1)
-	f.passes(10 * ms)
-	require.False(t, f.down("A"))
-	f.passes(10 * ms)
-	require.True(t, f.down("A"))
-	require.Equal(t, []time.Duration{10 * ms, 10 * ms}, f.gaps("A"), "at every tick of this test")
+	f.advance(10 * ms)
+	require.False(t, f.isDown("A"))
+	f.advance(10 * ms)
+	require.True(t, f.isDown("A"))
+	require.Equal(t, []time.Duration{10 * ms, 10 * ms}, f.probeIntervals("A"), "at every tick of this test")
 
 	// The connection closed, but the node answers: it only reconnected.
-	f = at(t, registrytest.Bootstrapped(t, "A", "B").Reg)
+	f = newReadyFixture(t, registrytest.Bootstrapped(t, "A", "B").Reg)
 	f.m.ConnClosed("A", incarnation(1), f.now)
-	f.carryOut()
-	require.False(t, f.suspects("A"))
-	f.passes(time.Second)
+	f.runEffects()
+	require.False(t, f.isSuspect("A"))
+	f.advance(time.Second)
 	require.Empty(t, f.promotions())
 
 	// Silent at first, then refused: the pauses become short.
-	f = at(t, registrytest.Bootstrapped(t, "A", "B").Reg)
+	f = newReadyFixture(t, registrytest.Bootstrapped(t, "A", "B").Reg)
 	f.silent["A"] = true
-	f.passes(320 * ms)
-	f.rejecting["A"] = true
-	f.passes(60 * ms)
-	require.Equal(t, []time.Duration{50 * ms, 10 * ms}, f.gaps("A"))
+	f.advance(320 * ms)
+	f.refusing["A"] = true
+	f.advance(60 * ms)
+	require.Equal(t, []time.Duration{50 * ms, 10 * ms}, f.probeIntervals("A"))
 }
 
 // A process may answer a probe, close its heartbeat connection and die. The answer
 // comes on another connection, and may arrive last.
-func TestAnAnswerFromBeforeTheCloseIsNoSignOfLife(t *testing.T) {
-	f := at(t, registrytest.Bootstrapped(t, "A", "B").Reg)
+func TestLiveness_IgnoresResponseFromBeforeConnClosed(t *testing.T) {
+	f := newReadyFixture(t, registrytest.Bootstrapped(t, "A", "B").Reg)
 	pushed := f.m.NextProbeNumber()
-	f.crashes("A")
+	f.crash("A")
 	require.NoError(t, f.m.HeardResponse(*f.nodes["A"], pushed, f.now))
-	require.True(t, f.suspects("A"))
-	f.passes(40 * ms)
-	require.True(t, f.down("A"), "as if it had not come")
+	require.True(t, f.isSuspect("A"))
+	f.advance(40 * ms)
+	require.True(t, f.isDown("A"), "as if it had not come")
 	require.NoError(t, f.m.HeardResponse(*f.nodes["A"], pushed, f.now))
-	require.True(t, f.down("A"))
+	require.True(t, f.isDown("A"))
 
 	// The process is running, and answers the next probe.
-	f = at(t, registrytest.Bootstrapped(t, "A", "B").Reg)
+	f = newReadyFixture(t, registrytest.Bootstrapped(t, "A", "B").Reg)
 	f.silent["A"] = true
 	f.m.ConnClosed("A", incarnation(1), f.now)
-	f.carryOut()
+	f.runEffects()
 	require.NoError(t, f.m.HeardResponse(*f.nodes["A"], f.m.NextProbeNumber(), f.now))
-	require.False(t, f.suspects("A"))
+	require.False(t, f.isSuspect("A"))
 	require.NoError(t, f.m.HeardResponse(*f.nodes["A"], pushed, f.now), "it is heard, and whatever it says counts again")
 }
 
-func TestAnOvertakenAnswerDoesNotEndAFailureOfTheDisk(t *testing.T) {
-	f := at(t, registrytest.Bootstrapped(t, "A", "B").Reg)
-	well, failed := *f.nodes["B"], *f.nodes["B"]
+func TestLiveness_StaleResponseDoesNotClearDiskFailure(t *testing.T) {
+	f := newReadyFixture(t, registrytest.Bootstrapped(t, "A", "B").Reg)
+	healthy, failed := *f.nodes["B"], *f.nodes["B"]
 	failed.Disk.Failed = "input/output error"
 	probe := f.m.NextProbeNumber()
 	require.NoError(t, f.m.Heard(failed, f.now))
-	require.NoError(t, f.m.HeardResponse(well, probe, f.now))
+	require.NoError(t, f.m.HeardResponse(healthy, probe, f.now))
 	require.Contains(t, f.m.Prediction(0, f.now).Reason, "has a failed disk")
-	require.NoError(t, f.m.Heard(well, f.now))
+	require.NoError(t, f.m.Heard(healthy, f.now))
 	require.Equal(t, "B", f.m.Prediction(0, f.now).Candidate)
 
 	require.NoError(t, f.m.Heard(failed, f.now))
 	later := f.now.Add(time.Second)
-	require.NoError(t, f.m.HeardResponse(well, f.m.NextProbeNumber(), later))
+	require.NoError(t, f.m.HeardResponse(healthy, f.m.NextProbeNumber(), later))
 	require.Empty(t, f.m.nodes["B"].report.Disk.Failed, "no heartbeats arrive, so the answer counts")
 }
 
 // The answer to a probe from before the close proves nothing, so another probe is sent.
-func TestAProbeFromBeforeTheCloseIsSentAgain(t *testing.T) {
+func TestLiveness_ResendsProbeFromBeforeConnClosed(t *testing.T) {
 	for name, alive := range map[string]bool{"it is dead": false, "it is alive": true} {
 		t.Run(name, func(t *testing.T) {
 			reg := registrytest.Bootstrapped(t, "A", "B").Reg
 			reg.Settings.Retries = 1
-			f := at(t, reg)
+			f := newReadyFixture(t, reg)
 			f.silent["A"] = true
-			f.passes(310 * ms)
-			require.True(t, f.suspects("A"))
+			f.advance(310 * ms)
+			require.True(t, f.isSuspect("A"))
 			e := f.probes[0]
 			f.probes, f.sent = nil, nil
 			f.silent["A"] = false
-			f.crashes("A")
-			f.rejecting["A"] = !alive
+			f.crash("A")
+			f.refusing["A"] = !alive
 			f.m.ProbeDone(e.Node, e.Probe, ProbeResponded, *f.nodes["A"], f.now)
-			f.carryOut()
-			f.passes(20 * ms)
-			require.Equal(t, !alive, f.down("A"))
-			require.False(t, f.suspects("A"))
+			f.runEffects()
+			f.advance(20 * ms)
+			require.Equal(t, !alive, f.isDown("A"))
+			require.False(t, f.isSuspect("A"))
 		})
 	}
 }
 
-func TestConnClosedThatSaysNothing(t *testing.T) {
-	f := at(t, registrytest.Bootstrapped(t, "A", "B").Reg)
+func TestLiveness_IgnoresIrrelevantConnClosed(t *testing.T) {
+	f := newReadyFixture(t, registrytest.Bootstrapped(t, "A", "B").Reg)
 	f.m.ConnClosed("nobody", incarnation(1), f.now)
 	f.m.ConnClosed("A", incarnation(0), f.now) // of an earlier boot
-	require.False(t, f.suspects("A"))
+	require.False(t, f.isSuspect("A"))
 	require.Empty(t, f.m.Effects())
-	f.crashes("A")
-	f.passes(time.Second)
-	f.forget()
+	f.crash("A")
+	f.advance(time.Second)
+	f.resetEffects()
 	f.m.ConnClosed("A", incarnation(1), f.now)
-	f.carryOut()
+	f.runEffects()
 	require.Empty(t, f.probed, "it is down already")
 
 	f = newFixture(t, registrytest.Bootstrapped(t, "A", "B").Reg)
 	f.m.ConnClosed("A", incarnation(1), f.now)
-	require.False(t, f.suspects("A"), "not heard yet")
+	require.False(t, f.isSuspect("A"), "not heard yet")
 }
 
 // A node that cannot connect again needs the push. With many maps it would otherwise learn of its promotion late.
-func TestAnAnswerToAProbeIsNoHeartbeat(t *testing.T) {
-	f := at(t, registrytest.Bootstrapped(t, "A", "B").Reg)
+func TestPolling_ResponseIsNotHeartbeat(t *testing.T) {
+	f := newReadyFixture(t, registrytest.Bootstrapped(t, "A", "B").Reg)
 	require.True(t, f.m.GetsHeartbeats("B", f.now))
 	f.m.ConnClosed("B", incarnation(1), f.now)
-	f.carryOut()
-	require.False(t, f.suspects("B"), "it has answered the probe")
+	f.runEffects()
+	require.False(t, f.isSuspect("B"), "it has answered the probe")
 	require.False(t, f.m.GetsHeartbeats("B", f.now))
 	require.NoError(t, f.m.Heard(*f.nodes["B"], f.now))
 	require.True(t, f.m.GetsHeartbeats("B", f.now))
 }
 
-func TestNotHeardYetIsNotDown(t *testing.T) {
+func TestLiveness_WaitsForGracePeriod(t *testing.T) {
 	f := newFixture(t, registrytest.Bootstrapped(t, "A", "B").Reg)
 	f.silent["A"] = true
-	f.passes(300 * ms)
-	require.True(t, f.m.inGracePeriod(wall.Add(299*ms)))
-	require.False(t, f.m.inGracePeriod(wall.Add(300*ms)))
+	f.advance(300 * ms)
+	require.True(t, f.m.inGracePeriod(testTime.Add(299*ms)))
+	require.False(t, f.m.inGracePeriod(testTime.Add(300*ms)))
 	require.Empty(t, f.probed)
 	require.Empty(t, f.promotions())
-	f.passes(200 * ms)
+	f.advance(200 * ms)
 	require.Empty(t, f.promotions())
-	f.passes(10 * ms) // down after the expiry and the retries
+	f.advance(10 * ms) // down after the expiry and the retries
 	require.Equal(t, protocol.UUID("B"), f.promotion().Primary.UUID)
 	require.Equal(t, "no heartbeat since this monitor started", f.logged("heartbeat expired, retrying")[0].Detail)
 }
 
-func TestMonitorThatSleptLearnsAnew(t *testing.T) {
-	f := at(t, registrytest.Bootstrapped(t, "A", "B").Reg)
+func TestLiveness_SuspensionStartsGracePeriod(t *testing.T) {
+	f := newReadyFixture(t, registrytest.Bootstrapped(t, "A", "B").Reg)
 	f.silent["A"], f.silent["B"] = true, true
-	f.passes(320 * ms)
-	require.True(t, f.suspects("A"))
+	f.advance(320 * ms)
+	require.True(t, f.isSuspect("A"))
 	f.probes, f.sent = nil, nil
 	f.now = f.now.Add(10 * time.Second)
 	f.m.Tick(f.now)
-	f.carryOut()
-	require.True(t, f.suspects("A"), "the silence before the suspension still counts")
+	f.runEffects()
+	require.True(t, f.isSuspect("A"), "the silence before the suspension still counts")
 	require.True(t, f.m.inGracePeriod(f.now))
 	require.Len(t, f.logged("monitor was suspended, starting grace period"), 1)
-	f.passes(100 * ms)
-	require.False(t, f.down("A"), "the probes in flight are resent")
+	f.advance(100 * ms)
+	require.False(t, f.isDown("A"), "the probes in flight are resent")
 	f.silent["A"], f.silent["B"] = false, false
-	f.passes(2 * time.Second)
+	f.advance(2 * time.Second)
 	require.Empty(t, f.promotions())
-	require.False(t, f.down("A"))
+	require.False(t, f.isDown("A"))
 }
 
-func TestNodeThatReturnsIsUp(t *testing.T) {
-	f := at(t, registrytest.Bootstrapped(t, "A", "B").Reg)
-	f.crashes("B")
-	f.passes(100 * ms)
-	require.True(t, f.down("B"))
+func TestLiveness_MarksReturningNodeUp(t *testing.T) {
+	f := newReadyFixture(t, registrytest.Bootstrapped(t, "A", "B").Reg)
+	f.crash("B")
+	f.advance(100 * ms)
+	require.True(t, f.isDown("B"))
 	require.Len(t, f.logged("node down"), 1)
 	require.Empty(t, f.promotions(), "a standby's end is the primary's business")
-	f.rejecting["B"] = false
-	f.passes(100 * ms)
-	require.False(t, f.down("B"))
+	f.refusing["B"] = false
+	f.advance(100 * ms)
+	require.False(t, f.isDown("B"))
 	require.Len(t, f.logged("node is back"), 1)
 }
 
-func TestAddressAndPriorityFollowTheNode(t *testing.T) {
-	f := at(t, registrytest.Bootstrapped(t, "A", "B").Reg)
+func TestHeartbeat_UpdatesAddressAndPriority(t *testing.T) {
+	f := newReadyFixture(t, registrytest.Bootstrapped(t, "A", "B").Reg)
 	f.nodes["B"].Address, f.nodes["B"].Priority = "B:2", 7
-	f.passes(100 * ms)
+	f.advance(100 * ms)
 	require.Equal(t, "B:2", f.reg.Nodes["B"].Address)
 	require.Equal(t, 7, f.reg.Nodes["B"].Priority)
 	require.Len(t, f.proposed, 1)
@@ -259,108 +259,108 @@ func TestAddressAndPriorityFollowTheNode(t *testing.T) {
 
 // No node sends heartbeats to this monitor, but all answer its probes. It must still
 // detect failures.
-func TestNodesThatOnlyAnswerAreJudged(t *testing.T) {
+func TestPolling_DetectsFailureWithoutHeartbeats(t *testing.T) {
 	f := newFixture(t, registrytest.Bootstrapped(t, "A", "B").Reg)
-	f.mute["A"], f.mute["B"] = true, true
-	f.passes(1500 * ms)
+	f.probeOnly["A"], f.probeOnly["B"] = true, true
+	f.advance(1500 * ms)
 	require.False(t, f.m.inGracePeriod(f.now))
-	require.False(t, f.suspects("A"))
+	require.False(t, f.isSuspect("A"))
 	require.Equal(t, "steady", f.m.Prediction(0, f.now).Rule)
 
-	f.forget()
-	f.passes(time.Second)
+	f.resetEffects()
+	f.advance(time.Second)
 	require.Len(t, f.probed, 20, "each is asked as often as it would send")
 	f.silent["A"] = true
-	f.passes(700 * ms)
-	f.promotes("B", "primary-down")
+	f.advance(700 * ms)
+	f.requirePromoted("B", "primary-down")
 }
 
 // A node that is down may be started again without this monitor's address.
-func TestANodeThatIsDownIsAsked(t *testing.T) {
-	f := at(t, registrytest.Bootstrapped(t, "A", "B").Reg)
-	f.rejecting["B"] = true
-	f.passes(time.Second)
-	require.True(t, f.down("B"))
-	f.forget()
-	f.passes(3 * time.Second)
+func TestPolling_ProbesDeadNode(t *testing.T) {
+	f := newReadyFixture(t, registrytest.Bootstrapped(t, "A", "B").Reg)
+	f.refusing["B"] = true
+	f.advance(time.Second)
+	require.True(t, f.isDown("B"))
+	f.resetEffects()
+	f.advance(3 * time.Second)
 	require.Len(t, f.probed, 3)
-	delete(f.rejecting, "B")
-	f.mute["B"] = true
-	f.passes(time.Second)
-	require.False(t, f.down("B"))
+	delete(f.refusing, "B")
+	f.probeOnly["B"] = true
+	f.advance(time.Second)
+	require.False(t, f.isDown("B"))
 }
 
-func TestWhoSendsHeartbeatsIsNotAsked(t *testing.T) {
-	f := at(t, registrytest.Bootstrapped(t, "A", "B").Reg)
-	f.passes(10 * time.Second)
-	f.mute["A"] = true // one heartbeat is late
-	f.passes(150 * ms)
-	delete(f.mute, "A")
-	f.passes(time.Second)
+func TestPolling_SkipsNodesThatSendHeartbeats(t *testing.T) {
+	f := newReadyFixture(t, registrytest.Bootstrapped(t, "A", "B").Reg)
+	f.advance(10 * time.Second)
+	f.probeOnly["A"] = true // one heartbeat is late
+	f.advance(150 * ms)
+	delete(f.probeOnly, "A")
+	f.advance(time.Second)
 	require.Empty(t, f.probed)
 }
 
 // The primary answers this monitor's probes, but can send heartbeats only to another
 // monitor. That one must lead.
-func TestAMonitorOutOfReachYields(t *testing.T) {
-	f := at(t, registrytest.Bootstrapped(t, "A", "B").Reg)
-	f.mute["A"] = true
-	f.passes(time.Second)
-	f.forget()
-	f.passes(200 * ms)
-	require.Contains(t, f.asked, "A", "the other monitors are asked as well")
+func TestPolling_UnreachableMonitorTransfersLeadership(t *testing.T) {
+	f := newReadyFixture(t, registrytest.Bootstrapped(t, "A", "B").Reg)
+	f.probeOnly["A"] = true
+	f.advance(time.Second)
+	f.resetEffects()
+	f.advance(200 * ms)
+	require.Contains(t, f.peerQueries, "A", "the other monitors are asked as well")
 	f.m.PeerContact("m2", "A", 20*ms, f.now)
-	f.passes(500 * ms)
-	require.Empty(t, f.yields, "it may just have learnt where this monitor is")
-	f.passes(time.Second)
+	f.advance(500 * ms)
+	require.Empty(t, f.leadTransfers, "it may just have learnt where this monitor is")
+	f.advance(time.Second)
 	f.m.PeerContact("m2", "A", 20*ms, f.now)
-	f.passes(10 * ms)
-	require.Len(t, f.yields, 1)
-	require.Equal(t, "m2", f.yields[0].Peer)
+	f.advance(10 * ms)
+	require.Len(t, f.leadTransfers, 1)
+	require.Equal(t, "m2", f.leadTransfers[0].Peer)
 	require.Empty(t, f.promotions())
 
-	f = at(t, registrytest.Bootstrapped(t, "A", "B").Reg)
-	f.mute["A"] = true
-	f.passes(5 * time.Second)
-	require.Empty(t, f.yields, "no other monitor hears it either")
+	f = newReadyFixture(t, registrytest.Bootstrapped(t, "A", "B").Reg)
+	f.probeOnly["A"] = true
+	f.advance(5 * time.Second)
+	require.Empty(t, f.leadTransfers, "no other monitor hears it either")
 }
 
 // The leader does not hear the primary, but another monitor does. That one must lead,
 // and there must be no failover.
-func TestDeafLeaderYields(t *testing.T) {
-	f := at(t, registrytest.Bootstrapped(t, "A", "B").Reg)
+func TestLeadTransfer_ReplacesFailoverIfPeerSeesPrimary(t *testing.T) {
+	f := newReadyFixture(t, registrytest.Bootstrapped(t, "A", "B").Reg)
 	f.silent["A"] = true
-	f.passes(320 * ms)
-	require.Equal(t, "A", f.asked[0], "the others are asked during the retries")
+	f.advance(320 * ms)
+	require.Equal(t, "A", f.peerQueries[0], "the others are asked during the retries")
 	f.m.PeerContact("m2", "A", 20*ms, f.now)
-	f.passes(300 * ms)
-	require.Len(t, f.yields, 1)
-	require.Equal(t, "m2", f.yields[0].Peer)
-	require.Equal(t, "leader-deaf", f.yields[0].Command.Note.Kind)
-	require.Contains(t, f.yields[0].Command.Note.Detail, "monitor m2 does: that monitor leads")
+	f.advance(300 * ms)
+	require.Len(t, f.leadTransfers, 1)
+	require.Equal(t, "m2", f.leadTransfers[0].Peer)
+	require.Equal(t, "leader-deaf", f.leadTransfers[0].Command.Note.Kind)
+	require.Contains(t, f.leadTransfers[0].Command.Note.Detail, "monitor m2 does: that monitor leads")
 	require.Empty(t, f.promotions())
 	f.m.SetLeader(false, f.now)
-	f.passes(10 * time.Second)
+	f.advance(10 * time.Second)
 	require.Empty(t, f.promotions())
 }
 
 // If the leadership transfer fails, the failover follows soon, and the transfer is not
 // tried again soon.
-func TestHandOverThatFailsIsNotWaitedFor(t *testing.T) {
-	f := at(t, registrytest.Bootstrapped(t, "A", "B").Reg)
+func TestLeadTransfer_TimesOutIntoFailover(t *testing.T) {
+	f := newReadyFixture(t, registrytest.Bootstrapped(t, "A", "B").Reg)
 	f.silent["A"] = true
-	f.passes(320 * ms)
+	f.advance(320 * ms)
 	f.m.PeerContact("m2", "A", 20*ms, f.now)
-	f.passes(200 * ms)
-	require.Len(t, f.yields, 1)
-	f.passes(leadTransferTimeout)
-	f.promotes("B", "primary-down")
-	require.Len(t, f.yields, 1)
+	f.advance(200 * ms)
+	require.Len(t, f.leadTransfers, 1)
+	f.advance(leadTransferTimeout)
+	f.requirePromoted("B", "primary-down")
+	require.Len(t, f.leadTransfers, 1)
 }
 
 // If another monitor lost the primary at about the same time, the primary is down.
 // Answers about other nodes and late answers do not change that.
-func TestOneThatIsReallyDownIsFailedOver(t *testing.T) {
+func TestLeadTransfer_SkippedIfPrimaryIsDead(t *testing.T) {
 	for name, tell := range map[string]func(f *fixture){
 		"no answer":                func(*fixture) {},
 		"heard a little later":     func(f *fixture) { f.m.PeerContact("m2", "A", 320*ms-150*ms, f.now) },
@@ -368,32 +368,32 @@ func TestOneThatIsReallyDownIsFailedOver(t *testing.T) {
 		"an unknown node is heard": func(f *fixture) { f.m.PeerContact("m2", "X", 0, f.now) },
 	} {
 		t.Run(name, func(t *testing.T) {
-			f := at(t, registrytest.Bootstrapped(t, "A", "B").Reg)
+			f := newReadyFixture(t, registrytest.Bootstrapped(t, "A", "B").Reg)
 			f.silent["A"] = true
-			f.passes(320 * ms)
+			f.advance(320 * ms)
 			tell(f)
-			f.passes(400 * ms)
-			f.promotes("B", "primary-down")
-			require.Empty(t, f.yields)
+			f.advance(400 * ms)
+			f.requirePromoted("B", "primary-down")
+			require.Empty(t, f.leadTransfers)
 		})
 	}
 }
 
-func TestOnlyTheLeaderAsksForThePrimary(t *testing.T) {
-	f := at(t, registrytest.Bootstrapped(t, "A", "B").Reg)
+func TestQueryPeers_OnlyByLeaderForPrimary(t *testing.T) {
+	f := newReadyFixture(t, registrytest.Bootstrapped(t, "A", "B").Reg)
 	f.silent["B"] = true
-	f.passes(time.Second)
-	require.Empty(t, f.asked, "B is no primary")
+	f.advance(time.Second)
+	require.Empty(t, f.peerQueries, "B is no primary")
 	f.m.SetLeader(false, f.now)
 	f.silent["A"] = true
-	f.passes(time.Second)
-	require.Empty(t, f.asked)
+	f.advance(time.Second)
+	require.Empty(t, f.peerQueries)
 }
 
-func TestSightOfTheOldPrimary(t *testing.T) {
+func TestPromotion_ReportsStandbyContactWithOldPrimary(t *testing.T) {
 	for name, c := range map[string]struct {
 		seen func(silence time.Duration) map[string]int64
-		says string
+		want string
 	}{
 		"nothing is known":  {func(time.Duration) map[string]int64 { return nil }, "(primary-down)"},
 		"another was heard": {func(time.Duration) map[string]int64 { return map[string]int64{"C": 0} }, "(primary-down)"},
@@ -402,15 +402,15 @@ func TestSightOfTheOldPrimary(t *testing.T) {
 		"still heard":       {func(time.Duration) map[string]int64 { return map[string]int64{"A": 0} }, "; B still heard A 500ms after this monitor did)"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			f := at(t, registrytest.Bootstrapped(t, "A", "B").Reg)
-			f.passes(100 * ms)
+			f := newReadyFixture(t, registrytest.Bootstrapped(t, "A", "B").Reg)
+			f.advance(100 * ms)
 			silent := f.now
 			f.silent["A"] = true
 			for range 10 {
 				f.nodes["B"].SeenMS = c.seen(f.now.Add(100 * ms).Sub(silent))
-				f.passes(100 * ms)
+				f.advance(100 * ms)
 			}
-			require.Contains(t, f.promotion().Reason, c.says)
+			require.Contains(t, f.promotion().Reason, c.want)
 		})
 	}
 }

@@ -14,48 +14,48 @@ import (
 	"understudy.example/pkg/protocol/registry/registrytest"
 )
 
-// mapsOf returns a monitor with nodes that carry out what the registry says, and with so
+// newMultiMapFixture returns a monitor with nodes that carry out what the registry says, and with so
 // many maps beside the default one.
-func mapsOf(t *testing.T, maps int, nodes ...string) *fixture {
+func newMultiMapFixture(t *testing.T, maps int, nodes ...string) *fixture {
 	t.Helper()
-	f := unborn(t, nodes...)
-	f.live(2 * time.Second)
+	f := newEmptyCluster(t, nodes...)
+	f.runCluster(2 * time.Second)
 	for i := range maps {
-		f.creates(fmt.Sprintf("m%02d", i))
+		f.createMap(fmt.Sprintf("m%02d", i))
 	}
-	f.live(time.Second)
+	f.runCluster(time.Second)
 	return f
 }
 
-func (f *fixture) creates(name string) protocol.MapID {
+func (f *fixture) createMap(name string) protocol.MapID {
 	f.t.Helper()
 	c, err := f.m.CreateMap(name, "ann", protocol.MapID(len(f.reg.History)+1_000_000), f.now)
 	require.NoError(f.t, err)
-	require.NoError(f.t, f.applies(registry.Command{CreateMap: c}))
+	require.NoError(f.t, f.apply(registry.Command{CreateMap: c}))
 	return c.Map
 }
 
-// live lets time pass, in which nodes follow the registry, and primaries add and remove
+// runCluster lets time pass, in which nodes follow the registry, and primaries add and remove
 // standbys.
-func (f *fixture) live(t time.Duration) {
+func (f *fixture) runCluster(t time.Duration) {
 	f.t.Helper()
 	for range t / (100 * ms) {
 		for _, name := range sortedKeys(f.nodes) {
-			f.obeys(f.nodes[name])
+			f.applyConfigs(f.nodes[name])
 		}
 		for _, id := range sortedKeys(f.reg.Maps) {
-			f.leads(f.reg.Maps[id])
+			f.reconcileInSync(f.reg.Maps[id])
 		}
 		for _, e := range f.quiesces {
 			f.m.QuiesceResponded(QuiesceResponse{Map: e.Map, Request: e.Request, Position: protocol.Position{Epoch: e.Epoch, Seq: 10}}, f.now)
 		}
 		f.quiesces = nil
-		f.carryOut()
-		f.passes(100 * ms)
+		f.runEffects()
+		f.advance(100 * ms)
 	}
 }
 
-func (f *fixture) obeys(n *protocol.NodeReport) {
+func (f *fixture) applyConfigs(n *protocol.NodeReport) {
 	n.Cluster, n.Maps = f.reg.Cluster, nil
 	for _, id := range sortedKeys(f.reg.Maps) {
 		if r := f.reg.Maps[id]; r.Epoch > 0 && (r.IsMember(n.UUID) || r.IsInSync(n.UUID)) {
@@ -67,28 +67,28 @@ func (f *fixture) obeys(n *protocol.NodeReport) {
 	}
 }
 
-func (f *fixture) leads(r protocol.MapConfig) {
-	if r.Epoch == 0 || f.rejecting[f.reg.NameOf(r.Primary.UUID)] {
+func (f *fixture) reconcileInSync(r protocol.MapConfig) {
+	if r.Epoch == 0 || f.refusing[f.reg.NameOf(r.Primary.UUID)] {
 		return
 	}
 	var set []protocol.UUID
 	var added []protocol.ReplicaIncarnation
 	for _, u := range r.Members {
 		n, _ := f.reg.NodeOf(u)
-		if !f.rejecting[n.Name] && (r.IsInSync(u) || r.MayAdd(u)) {
+		if !f.refusing[n.Name] && (r.IsInSync(u) || r.MayAdd(u)) {
 			set, added = append(set, u), append(added, protocol.ReplicaIncarnation{UUID: u, Incarnation: n.Incarnation})
 		}
 	}
 	if slices.Contains(set, r.Primary.UUID) && !slices.Equal(sorted(set), sorted(r.InSync)) {
-		require.NoError(f.t, f.applies(registry.Command{ChangeInSync: &protocol.ChangeInSync{Map: r.Map, Version: r.Version, Epoch: r.Epoch, Primary: r.Primary, InSync: set, Added: added}}))
-		f.carryOut()
+		require.NoError(f.t, f.apply(registry.Command{ChangeInSync: &protocol.ChangeInSync{Map: r.Map, Version: r.Version, Epoch: r.Epoch, Primary: r.Primary, InSync: set, Added: added}}))
+		f.runEffects()
 	}
 }
 
 func sorted(us []protocol.UUID) []protocol.UUID { return slices.Sorted(slices.Values(us)) }
 
-// spread returns how many copies and primaries each node has, by name.
-func (f *fixture) spread() map[string]registry.NodeLoad {
+// load returns how many copies and primaries each node has, by name.
+func (f *fixture) load() map[string]registry.NodeLoad {
 	out := map[string]registry.NodeLoad{}
 	for u, l := range f.reg.Load() {
 		out[f.reg.NameOf(u)] = l
@@ -96,9 +96,9 @@ func (f *fixture) spread() map[string]registry.NodeLoad {
 	return out
 }
 
-func TestNewMapsAreSpread(t *testing.T) {
-	f := mapsOf(t, 5, "a", "b", "c")
-	require.Equal(t, map[string]registry.NodeLoad{"a": {Replicas: 4, Primaries: 2}, "b": {Replicas: 4, Primaries: 2}, "c": {Replicas: 4, Primaries: 2}}, f.spread())
+func TestCreateMap_SpreadsLoad(t *testing.T) {
+	f := newMultiMapFixture(t, 5, "a", "b", "c")
+	require.Equal(t, map[string]registry.NodeLoad{"a": {Replicas: 4, Primaries: 2}, "b": {Replicas: 4, Primaries: 2}, "c": {Replicas: 4, Primaries: 2}}, f.load())
 	for _, r := range f.reg.Maps {
 		require.Len(t, r.InSync, 2, r.Name)
 	}
@@ -106,54 +106,54 @@ func TestNewMapsAreSpread(t *testing.T) {
 
 // The maps of a dead node are spread over the others. When it returns, so does the
 // balance, one map at a time. What an operator has chosen stays.
-func TestMapsOfADeadNodeAreSpread(t *testing.T) {
-	f := mapsOf(t, 11, "a", "b", "c")
-	require.Equal(t, map[string]registry.NodeLoad{"a": {Replicas: 8, Primaries: 4}, "b": {Replicas: 8, Primaries: 4}, "c": {Replicas: 8, Primaries: 4}}, f.spread())
-	f.crashes("a")
-	f.live(time.Second)
-	require.Equal(t, 6, f.spread()["b"].Primaries)
-	require.Equal(t, 6, f.spread()["c"].Primaries)
-	f.live(time.Minute)
-	require.Equal(t, map[string]registry.NodeLoad{"b": {Replicas: 12, Primaries: 6}, "c": {Replicas: 12, Primaries: 6}}, f.spread(), "spares have taken the place of its copies")
+func TestRebalance_RedistributesMapsOfDeadNode(t *testing.T) {
+	f := newMultiMapFixture(t, 11, "a", "b", "c")
+	require.Equal(t, map[string]registry.NodeLoad{"a": {Replicas: 8, Primaries: 4}, "b": {Replicas: 8, Primaries: 4}, "c": {Replicas: 8, Primaries: 4}}, f.load())
+	f.crash("a")
+	f.runCluster(time.Second)
+	require.Equal(t, 6, f.load()["b"].Primaries)
+	require.Equal(t, 6, f.load()["c"].Primaries)
+	f.runCluster(time.Minute)
+	require.Equal(t, map[string]registry.NodeLoad{"b": {Replicas: 12, Primaries: 6}, "c": {Replicas: 12, Primaries: 6}}, f.load(), "spares have taken the place of its copies")
 
-	f.returns("a", of("ua", 2))
+	f.restartAs("a", replicaID("ua", 2))
 	before := f.reg.LastEventID
-	f.live(5 * time.Second)
-	require.Equal(t, registry.NodeLoad{}, f.spread()["a"], "nothing moves at once")
-	f.live(10 * time.Minute)
-	require.Equal(t, map[string]registry.NodeLoad{"a": {Replicas: 8, Primaries: 4}, "b": {Replicas: 8, Primaries: 4}, "c": {Replicas: 8, Primaries: 4}}, f.spread())
+	f.runCluster(5 * time.Second)
+	require.Equal(t, registry.NodeLoad{}, f.load()["a"], "nothing moves at once")
+	f.runCluster(10 * time.Minute)
+	require.Equal(t, map[string]registry.NodeLoad{"a": {Replicas: 8, Primaries: 4}, "b": {Replicas: 8, Primaries: 4}, "c": {Replicas: 8, Primaries: 4}}, f.load())
 	for _, r := range f.reg.Maps {
 		require.Len(t, r.InSync, 2, r.Name)
 	}
 	require.Less(t, f.reg.LastEventID-before, uint64(100), "no map moves back and forth")
 
 	quiet := f.reg.LastEventID
-	f.live(time.Minute)
+	f.runCluster(time.Minute)
 	require.Equal(t, quiet, f.reg.LastEventID, "a balance is the end of it")
 }
 
-func TestAnOperatorsChoiceStays(t *testing.T) {
-	f := mapsOf(t, 3, "a", "b")
-	require.Equal(t, map[string]registry.NodeLoad{"a": {Replicas: 4, Primaries: 2}, "b": {Replicas: 4, Primaries: 2}}, f.spread())
+func TestRebalance_KeepsManualPlacement(t *testing.T) {
+	f := newMultiMapFixture(t, 3, "a", "b")
+	require.Equal(t, map[string]registry.NodeLoad{"a": {Replicas: 4, Primaries: 2}, "b": {Replicas: 4, Primaries: 2}}, f.load())
 	var placed []protocol.MapID
 	for _, id := range sortedKeys(f.reg.Maps) {
 		if f.reg.NameOf(f.reg.Maps[id].Primary.UUID) == "a" {
 			placed = append(placed, id)
 			_, err := f.m.Switchover(AdminRequest{Map: id, To: "b", By: "ann"}, f.now)
 			require.NoError(t, err)
-			f.live(time.Second)
+			f.runCluster(time.Second)
 		}
 	}
-	require.Equal(t, 4, f.spread()["b"].Primaries)
-	f.live(5 * time.Minute)
-	require.Equal(t, map[string]registry.NodeLoad{"a": {Replicas: 4, Primaries: 2}, "b": {Replicas: 4, Primaries: 2}}, f.spread(), "the others have moved")
+	require.Equal(t, 4, f.load()["b"].Primaries)
+	f.runCluster(5 * time.Minute)
+	require.Equal(t, map[string]registry.NodeLoad{"a": {Replicas: 4, Primaries: 2}, "b": {Replicas: 4, Primaries: 2}}, f.load(), "the others have moved")
 	for _, id := range placed {
 		require.Equal(t, protocol.UUID("ub"), f.reg.Maps[id].Primary.UUID)
 	}
 }
 
-func TestMapsAreCreatedAndDropped(t *testing.T) {
-	f := mapsOf(t, 1, "a", "b")
+func TestMaps_CreateAndDrop(t *testing.T) {
+	f := newMultiMapFixture(t, 1, "a", "b")
 	_, err := f.m.CreateMap("m00", "", 7, f.now)
 	require.ErrorContains(t, err, "map m00 already exists")
 	for _, name := range []string{"", "a b", "-x", "/", string(make([]byte, 65))} {
@@ -162,28 +162,28 @@ func TestMapsAreCreatedAndDropped(t *testing.T) {
 	}
 	first, _ := f.reg.MapNamed("m00")
 	drop := func(id protocol.MapID, name string) error {
-		return f.applies(registry.Command{DropMap: &registry.DropMap{Map: id, Name: name}})
+		return f.apply(registry.Command{DropMap: &registry.DropMap{Map: id, Name: name}})
 	}
 	require.Equal(t, problem.Forbidden, problem.CodeOf(drop(protocol.DefaultMap, protocol.DefaultMapName)))
 	require.Equal(t, problem.NoSuchMap, problem.CodeOf(drop(7, "m01")))
 	require.NoError(t, drop(first.Map, "m00"))
-	f.live(time.Second)
+	f.runCluster(time.Second)
 	require.Len(t, f.reg.Maps, 1)
 	require.Equal(t, []protocol.MapID{first.Map}, f.reg.Dropped)
 
-	again := f.creates("m00")
+	again := f.createMap("m00")
 	require.NotEqual(t, first.Map, again)
 	r := f.reg.Maps[again]
 	require.Greater(t, r.Epoch, first.Epoch, "above what clients of the dropped one know")
 	require.Equal(t, r.Epoch, r.ForcedEpoch, "so its revisions are new, too")
 	require.Equal(t, problem.NoSuchMap, problem.CodeOf(drop(first.Map, "m00")), "decided before it was created again")
-	require.Equal(t, problem.StaleVersion, problem.CodeOf(f.applies(registry.Command{CreateMap: &registry.CreateMap{Map: first.Map, Name: "x", Nodes: []protocol.ReplicaIncarnation{r.Primary}}})), "an id is never used again")
+	require.Equal(t, problem.StaleVersion, problem.CodeOf(f.apply(registry.Command{CreateMap: &registry.CreateMap{Map: first.Map, Name: "x", Nodes: []protocol.ReplicaIncarnation{r.Primary}}})), "an id is never used again")
 }
 
 // Each node holds the newest of another map. An adoption without a name takes each map from
 // the node that has everything, and no dropped map comes back.
-func TestAnAdoptionJudgesEachMap(t *testing.T) {
-	f := unborn(t)
+func TestRebuild_ChoosesPrimaryPerMap(t *testing.T) {
+	f := newEmptyCluster(t)
 	report := func(a, b protocol.Seq) []protocol.MapReport {
 		return []protocol.MapReport{
 			{Epoch: 3, Version: 12, Position: protocol.Position{Epoch: 3, Seq: 5}},
@@ -193,12 +193,12 @@ func TestAnAdoptionJudgesEachMap(t *testing.T) {
 		}
 	}
 	for _, n := range []string{"A", "B"} {
-		f.nodes[n] = &protocol.NodeReport{Cluster: "c-0", Name: n, UUID: protocol.UUID(n), Incarnation: incarnation(4), Address: n + ":1", Priority: 50, Knows: knowing(n, "A", "B")}
+		f.nodes[n] = &protocol.NodeReport{Cluster: "c-0", Name: n, UUID: protocol.UUID(n), Incarnation: incarnation(4), Address: n + ":1", Priority: 50, Knows: peersOf(n, "A", "B")}
 	}
 	f.nodes["A"].Maps, f.nodes["B"].Maps, f.nodes["B"].Dropped = report(100, 70), report(90, 80), []protocol.MapID{7}
-	f.passes(time.Second)
-	f.rejectsRebuild(rebuildA(), problem.WouldLoseData, "B ends at 3.80, and A at 3.70")
-	c := f.rebuilds(RebuildRequest{Reason: "disk lost"})
+	f.advance(time.Second)
+	f.requireRebuildRejected(rebuildA(), problem.WouldLoseData, "B ends at 3.80, and A at 3.70")
+	c := f.mustRebuild(RebuildRequest{Reason: "disk lost"})
 	require.Empty(t, c.Loss)
 	require.Len(t, f.reg.Maps, 3)
 	for id, primary := range map[protocol.MapID]protocol.UUID{0: "A", 8: "A", 9: "B"} {
@@ -209,8 +209,8 @@ func TestAnAdoptionJudgesEachMap(t *testing.T) {
 }
 
 // Each of two nodes has a damaged journal of one map, and a healthy one of the other.
-func TestADamagedJournalConcernsItsMapAlone(t *testing.T) {
-	f := mapsOf(t, 1, "a", "b")
+func TestFailover_CorruptJournalAffectsOnlyItsMap(t *testing.T) {
+	f := newMultiMapFixture(t, 1, "a", "b")
 	other, _ := f.reg.MapNamed("m00")
 	a, b := f.reg.NameOf(f.reg.Maps[0].Primary.UUID), f.reg.NameOf(other.Primary.UUID)
 	require.NotEqual(t, a, b)
@@ -223,29 +223,29 @@ func TestADamagedJournalConcernsItsMapAlone(t *testing.T) {
 			}
 		}
 	}
-	f.passes(time.Second)
+	f.advance(time.Second)
 	require.Equal(t, f.nodes[b].UUID, f.reg.Maps[0].Primary.UUID)
 	require.Equal(t, f.nodes[a].UUID, f.reg.Maps[other.Map].Primary.UUID)
 }
 
-// restored returns a cluster whose registry was restored from an old copy: the nodes do not
+// newRestoredFixture returns a cluster whose registry was restored from an old copy: the nodes do not
 // carry out what it says, and their reports are changed.
-func restored(t *testing.T, maps int, change func(n *protocol.NodeReport)) *fixture {
+func newRestoredFixture(t *testing.T, maps int, change func(n *protocol.NodeReport)) *fixture {
 	t.Helper()
-	f := mapsOf(t, maps, "a", "b")
+	f := newMultiMapFixture(t, maps, "a", "b")
 	for _, n := range f.nodes {
-		n.Knows, n.Maps = knowing(n.Name, "a", "b"), slices.Clone(n.Maps)
+		n.Knows, n.Maps = peersOf(n.Name, "a", "b"), slices.Clone(n.Maps)
 		for other := range n.Knows {
 			n.Knows[other] = f.nodes[other].UUID
 		}
 		change(n)
 	}
-	f.passes(time.Second)
+	f.advance(time.Second)
 	return f
 }
 
-func TestAMapThatWasDroppedIsDroppedAgain(t *testing.T) {
-	f := restored(t, 2, func(n *protocol.NodeReport) {
+func TestDropMap_RepeatedAfterRegistryRestore(t *testing.T) {
+	f := newRestoredFixture(t, 2, func(n *protocol.NodeReport) {
 		n.Maps = slices.DeleteFunc(n.Maps, func(g protocol.MapReport) bool { return g.Name == "m00" })
 		if n.Name == "b" {
 			n.Dropped = append(n.Dropped, 1, 2) // not in this registry
@@ -254,7 +254,7 @@ func TestAMapThatWasDroppedIsDroppedAgain(t *testing.T) {
 	old, err := f.reg.MapNamed("m00")
 	require.NoError(t, err)
 	f.nodes["b"].Dropped = append(f.nodes["b"].Dropped, old.Map)
-	f.passes(time.Second)
+	f.advance(time.Second)
 	_, err = f.reg.MapNamed("m00")
 	require.Error(t, err)
 	_, err = f.reg.MapNamed("m01")
@@ -263,44 +263,44 @@ func TestAMapThatWasDroppedIsDroppedAgain(t *testing.T) {
 
 // The registry is from before a map was created. It must not be created anew, and an adoption
 // brings it back. Where it was created anew all the same, both are kept.
-func TestAMapThatTheRegistryHasLost(t *testing.T) {
+func TestRebuild_RecoversMapUnknownToRegistry(t *testing.T) {
 	lost := func(n *protocol.NodeReport) {
 		n.Maps = append(n.Maps, protocol.MapReport{Map: 77, Name: "orders", Epoch: 5, Version: 9, Position: protocol.Position{Epoch: 5, Seq: 100}, Serving: n.Name == "b"})
 	}
-	f := restored(t, 0, lost)
+	f := newRestoredFixture(t, 0, lost)
 	require.Equal(t, "registry-behind", f.reg.History[len(f.reg.History)-1].Kind)
 	_, err := f.m.CreateMap("orders", "", 78, f.now)
 	require.Equal(t, problem.RegistryBehind, problem.CodeOf(err))
 	require.ErrorContains(t, err, "holds a map orders (77), which the registry does not know")
-	f.creates("other")
-	c := f.rebuilds(RebuildRequest{Reason: "old copy"})
+	f.createMap("other")
+	c := f.mustRebuild(RebuildRequest{Reason: "old copy"})
 	require.Empty(t, c.Loss)
 	require.Equal(t, "orders", f.reg.Maps[77].Name)
 
-	f = restored(t, 0, func(*protocol.NodeReport) {})
-	again := f.creates("orders")
-	f.live(time.Second)
+	f = newRestoredFixture(t, 0, func(*protocol.NodeReport) {})
+	again := f.createMap("orders")
+	f.runCluster(time.Second)
 	for _, n := range f.nodes {
 		n.Maps = slices.Clone(n.Maps)
 		lost(n)
 	}
-	f.passes(time.Second)
-	f.rebuilds(RebuildRequest{Reason: "old copy"})
+	f.advance(time.Second)
+	f.mustRebuild(RebuildRequest{Reason: "old copy"})
 	require.Equal(t, "orders", f.reg.Maps[77].Name, "the one with the higher epoch")
 	require.Equal(t, fmt.Sprint("orders-", again), f.reg.Maps[again].Name)
 }
 
-func TestDroppingAMapWaitsForItsOldPrimary(t *testing.T) {
-	f := mapsOf(t, 1, "a", "b")
+func TestDropMap_WaitsForUnresponsivePrimary(t *testing.T) {
+	f := newMultiMapFixture(t, 1, "a", "b")
 	r, _ := f.reg.MapNamed("m00")
 	primary, standby := f.reg.NameOf(r.Primary.UUID), "a"
 	if primary == "a" {
 		standby = "b"
 	}
-	f.crashes(standby)
-	f.live(time.Second)
+	f.crash(standby)
+	f.runCluster(time.Second)
 	f.silent[primary] = true
-	f.passes(2 * time.Second)
+	f.advance(2 * time.Second)
 	_, err := f.m.DropMap("m00", "ann", false, f.now)
 	require.Equal(t, problem.WouldLoseData, problem.CodeOf(err))
 	require.ErrorContains(t, err, primary+" was last seen")
@@ -308,98 +308,98 @@ func TestDroppingAMapWaitsForItsOldPrimary(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, r.Map, c.Map)
 	f.silent[primary] = false
-	f.live(time.Second)
+	f.runCluster(time.Second)
 	_, err = f.m.DropMap("m00", "ann", false, f.now)
 	require.NoError(t, err)
 }
 
-func TestTheBalanceNeverMovesThePrimaryOfTheDefaultMap(t *testing.T) {
-	f := mapsOf(t, 1, "a", "b")
-	f.crashes("a")
-	f.live(time.Second)
+func TestRebalance_KeepsPrimaryOfDefaultMap(t *testing.T) {
+	f := newMultiMapFixture(t, 1, "a", "b")
+	f.crash("a")
+	f.runCluster(time.Second)
 	before := f.reg.Maps[protocol.DefaultMap]
-	f.returns("a", of("ua", 2))
-	f.live(time.Minute)
+	f.restartAs("a", replicaID("ua", 2))
+	f.runCluster(time.Minute)
 	require.Equal(t, before.Epoch, f.reg.Maps[protocol.DefaultMap].Epoch)
-	require.Equal(t, 1, f.spread()["a"].Primaries, "the other map has moved")
+	require.Equal(t, 1, f.load()["a"].Primaries, "the other map has moved")
 }
 
-func TestAFailedMoveForTheBalanceWaitsLongerEachTime(t *testing.T) {
-	f := mapsOf(t, 3, "a", "b")
-	f.crashes("a")
-	f.live(time.Second)
-	f.returns("a", of("ua", 2))
-	f.live(5 * time.Second)
+func TestRebalance_BacksOffAfterFailure(t *testing.T) {
+	f := newMultiMapFixture(t, 3, "a", "b")
+	f.crash("a")
+	f.runCluster(time.Second)
+	f.restartAs("a", replicaID("ua", 2))
+	f.runCluster(5 * time.Second)
 	quiesces := 0
 	for range 5 * 600 {
 		for _, name := range sortedKeys(f.nodes) {
-			f.obeys(f.nodes[name])
+			f.applyConfigs(f.nodes[name])
 		}
 		for _, id := range sortedKeys(f.reg.Maps) {
-			f.leads(f.reg.Maps[id])
+			f.reconcileInSync(f.reg.Maps[id])
 		}
 		for _, e := range f.quiesces {
 			quiesces++
 			f.m.QuiesceResponded(QuiesceResponse{Map: e.Map, Request: e.Request, Err: "not everything was committed in time"}, f.now)
 		}
 		f.quiesces = nil
-		f.carryOut()
-		f.passes(100 * ms)
+		f.runEffects()
+		f.advance(100 * ms)
 	}
 	require.NotZero(t, quiesces)
 	require.Less(t, quiesces, 30)
 }
 
-func TestTheBalanceLeavesAnOverrideAlone(t *testing.T) {
-	f := mapsOf(t, 3, "a", "b")
+func TestRebalance_KeepsForcedPrimary(t *testing.T) {
+	f := newMultiMapFixture(t, 3, "a", "b")
 	var placed []protocol.MapID
 	for _, id := range sortedKeys(f.reg.Maps) {
 		r := f.reg.Maps[id]
 		if f.reg.NameOf(r.Primary.UUID) == "a" {
 			placed = append(placed, id)
-			require.NoError(t, f.applies(registry.Command{ForcedFailover: &registry.ForcedFailover{Map: id, Version: r.Version, Primary: of("ub", 1), Reason: "x", By: "ann"}}))
-			f.live(time.Second)
+			require.NoError(t, f.apply(registry.Command{ForcedFailover: &registry.ForcedFailover{Map: id, Version: r.Version, Primary: replicaID("ub", 1), Reason: "x", By: "ann"}}))
+			f.runCluster(time.Second)
 		}
 	}
-	f.live(2 * time.Minute)
+	f.runCluster(2 * time.Minute)
 	for _, id := range placed {
 		require.Equal(t, protocol.UUID("ub"), f.reg.Maps[id].Primary.UUID)
 	}
 }
 
-func TestNothingMovesWhilePaused(t *testing.T) {
-	f := mapsOf(t, 3, "a", "b")
-	f.crashes("a")
-	f.live(time.Second)
+func TestRebalance_StopsWhilePaused(t *testing.T) {
+	f := newMultiMapFixture(t, 3, "a", "b")
+	f.crash("a")
+	f.runCluster(time.Second)
 	settings := f.reg.Settings
 	settings.Paused = true
-	require.NoError(t, f.applies(registry.Command{SetSettings: &registry.SetSettings{Settings: settings}}))
-	f.returns("a", of("ua", 2))
-	f.live(time.Minute)
-	require.Zero(t, f.spread()["a"].Primaries)
+	require.NoError(t, f.apply(registry.Command{SetSettings: &registry.SetSettings{Settings: settings}}))
+	f.restartAs("a", replicaID("ua", 2))
+	f.runCluster(time.Minute)
+	require.Zero(t, f.load()["a"].Primaries)
 }
 
 // A surplus member that cannot get in sync leaves before the others.
-func TestASurplusMemberWithAFullDiskLeaves(t *testing.T) {
-	f := mapsOf(t, 3, "a", "b")
+func TestMembers_SurplusWithFullDiskLeavesFirst(t *testing.T) {
+	f := newMultiMapFixture(t, 3, "a", "b")
 	n := *f.nodes["a"]
 	n.Name, n.UUID, n.Incarnation, n.Address, n.Maps, n.Disk.Full = "c", "uc", incarnation(1), "c:1", nil, true
 	f.nodes["c"] = &n
-	f.passes(time.Second)
+	f.advance(time.Second)
 	r := f.reg.Maps[0]
-	require.NoError(t, f.applies(registry.Command{SetMembers: &registry.SetMembers{Map: 0, Version: r.Version, Members: append(slices.Clone(r.Members), "uc")}}))
+	require.NoError(t, f.apply(registry.Command{SetMembers: &registry.SetMembers{Map: 0, Version: r.Version, Members: append(slices.Clone(r.Members), "uc")}}))
 	for range 600 { // the primary does not take it in
 		for _, name := range sortedKeys(f.nodes) {
-			f.obeys(f.nodes[name])
+			f.applyConfigs(f.nodes[name])
 		}
-		f.passes(100 * ms)
+		f.advance(100 * ms)
 	}
 	require.ElementsMatch(t, r.Members, f.reg.Maps[0].Members)
 }
 
-// crowded returns a registry with so many maps on three nodes, and the nodes' reports. Each node
+// registryWithMaps returns a registry with so many maps on three nodes, and the nodes' reports. Each node
 // is the primary of every third map, and the next one its standby.
-func crowded(count int) (registry.Registry, []protocol.NodeReport) {
+func registryWithMaps(count int) (registry.Registry, []protocol.NodeReport) {
 	names := []string{"a", "b", "c"}
 	reg := registry.Registry{Cluster: "c-1", Settings: protocol.DefaultSettings(), Nodes: map[string]registry.NodeEntry{}, Maps: map[protocol.MapID]protocol.MapConfig{}}
 	var nodes []protocol.NodeReport
@@ -422,9 +422,9 @@ func crowded(count int) (registry.Registry, []protocol.NodeReport) {
 	return reg, nodes
 }
 
-// watching returns a monitor that leads and has heard all nodes.
-func watching(reg registry.Registry, nodes []protocol.NodeReport) (*Monitor, time.Time) {
-	m, now := New(DefaultConfig(), reg, wall), wall
+// newLeader returns a monitor that leads and has heard all nodes.
+func newLeader(reg registry.Registry, nodes []protocol.NodeReport) (*Monitor, time.Time) {
+	m, now := New(DefaultConfig(), reg, testTime), testTime
 	m.SetLeader(true, now)
 	for range 5 {
 		now = now.Add(100 * ms)
@@ -441,11 +441,11 @@ func watching(reg registry.Registry, nodes []protocol.NodeReport) (*Monitor, tim
 // Each promotion counts toward its node's load before the registry has applied it. Otherwise all maps would choose the
 // same standby.
 func TestFailover_SpreadsMapsOverStandbys(t *testing.T) {
-	reg, nodes := crowded(0)
+	reg, nodes := registryWithMaps(0)
 	all := []protocol.UUID{"a", "b", "c"}
 	for id := range protocol.MapID(30) {
 		reg.Maps[id] = protocol.MapConfig{
-			Map: id, Version: 3, Epoch: 1, Primary: of("a", 1), Members: all, InSync: all,
+			Map: id, Version: 3, Epoch: 1, Primary: replicaID("a", 1), Members: all, InSync: all,
 			Addresses: map[protocol.UUID]string{"a": "a:1", "b": "b:1", "c": "c:1"},
 		}
 		for i := range nodes {
@@ -454,13 +454,13 @@ func TestFailover_SpreadsMapsOverStandbys(t *testing.T) {
 	}
 	reg.Settings.ReplicationFactor = 3
 	f := newFixture(t, reg)
-	f.keep = true
+	f.holdProposals = true
 	for i := range nodes {
 		f.nodes[nodes[i].Name] = &nodes[i]
 	}
-	f.passes(400 * ms)
-	f.crashes("a")
-	f.passes(50 * ms)
+	f.advance(400 * ms)
+	f.crash("a")
+	f.advance(50 * ms)
 	promoted := map[protocol.UUID]int{}
 	for _, p := range f.promotions() {
 		promoted[p.Primary.UUID]++
@@ -469,8 +469,8 @@ func TestFailover_SpreadsMapsOverStandbys(t *testing.T) {
 }
 
 // One probe shows whether a node is up, for all of its maps.
-func TestEachCandidateIsProbedOnceForAllMaps(t *testing.T) {
-	m, now := watching(crowded(protocol.MaxMaps))
+func TestFailover_ProbesCandidateOnceForAllMaps(t *testing.T) {
+	m, now := newLeader(registryWithMaps(protocol.MaxMaps))
 	m.ConnClosed("a", incarnation(1), now)
 	probes := map[string]int{}
 	for _, e := range m.Effects() {
@@ -482,12 +482,12 @@ func TestEachCandidateIsProbedOnceForAllMaps(t *testing.T) {
 }
 
 // A node may list its maps in any order.
-func TestAMapIsFoundInAnyReport(t *testing.T) {
-	reg, nodes := crowded(10)
+func TestHeartbeat_AcceptsUnsortedMaps(t *testing.T) {
+	reg, nodes := registryWithMaps(10)
 	for i := range nodes {
 		slices.Reverse(nodes[i].Maps)
 	}
-	m, now := watching(reg, nodes)
+	m, now := newLeader(reg, nodes)
 	for id, config := range reg.Maps {
 		require.NotEmpty(t, m.Prediction(id, now).Candidate, config.Name)
 		require.True(t, m.nodes[string(config.Primary.UUID)].report.Map(id).Serving, config.Name)
@@ -496,12 +496,12 @@ func TestAMapIsFoundInAnyReport(t *testing.T) {
 }
 
 // After a suspension, the monitor waits with all maps. A line for each of them would be thousands.
-func TestASuspensionIsLoggedOnceForAllMaps(t *testing.T) {
-	reg, nodes := crowded(100)
-	m, now := watching(reg, nodes)
+func TestSuspension_IsLoggedOnceForAllMaps(t *testing.T) {
+	reg, nodes := registryWithMaps(100)
+	m, now := newLeader(reg, nodes)
 	for range 10 {
 		now = now.Add(100 * ms)
-		if now.Equal(wall.Add(600 * ms)) {
+		if now.Equal(testTime.Add(600 * ms)) {
 			now = now.Add(time.Second)
 		}
 		m.Awake(now)
@@ -519,10 +519,10 @@ func TestASuspensionIsLoggedOnceForAllMaps(t *testing.T) {
 	require.Equal(t, map[protocol.MapID][]string{protocol.DefaultMap: {"monitor was suspended, starting grace period", "rule applies", "rule applies"}}, lines)
 }
 
-func BenchmarkJudge(b *testing.B) {
+func BenchmarkTick(b *testing.B) {
 	for _, count := range []int{250, protocol.MaxMaps} {
 		b.Run(fmt.Sprint(count), func(b *testing.B) {
-			m, now := watching(crowded(count))
+			m, now := newLeader(registryWithMaps(count))
 			for b.Loop() {
 				m.Tick(now)
 			}
@@ -531,12 +531,12 @@ func BenchmarkJudge(b *testing.B) {
 }
 
 func BenchmarkPromote(b *testing.B) {
-	reg, _ := crowded(protocol.MaxMaps)
+	reg, _ := registryWithMaps(protocol.MaxMaps)
 	for range registry.MaxHistory {
-		reg, _ = reg.Apply(registry.Command{At: wall, Note: &registry.HistoryEvent{Kind: "test", Detail: "a full history"}})
+		reg, _ = reg.Apply(registry.Command{At: testTime, Note: &registry.HistoryEvent{Kind: "test", Detail: "a full history"}})
 	}
 	for b.Loop() {
-		_, err := reg.Apply(registry.Command{At: wall, Promote: &registry.Promote{Map: 0, Version: 3, Primary: protocol.ReplicaIncarnation{UUID: "b", Incarnation: incarnation(1)}, Down: []protocol.UUID{"a"}}})
+		_, err := reg.Apply(registry.Command{At: testTime, Promote: &registry.Promote{Map: 0, Version: 3, Primary: protocol.ReplicaIncarnation{UUID: "b", Incarnation: incarnation(1)}, Down: []protocol.UUID{"a"}}})
 		require.NoError(b, err)
 	}
 }
@@ -546,10 +546,10 @@ func BenchmarkPromote(b *testing.B) {
 func BenchmarkTakeover(b *testing.B) {
 	for _, count := range []int{250, protocol.MaxMaps} {
 		b.Run(fmt.Sprint(count), func(b *testing.B) {
-			start, nodes := crowded(count)
+			start, nodes := registryWithMaps(count)
 			for b.Loop() {
 				reg := start
-				m, now := watching(reg, nodes)
+				m, now := newLeader(reg, nodes)
 				m.ConnClosed("a", incarnation(1), now)
 				applied := 0
 				for again := true; again; {
@@ -582,12 +582,12 @@ func BenchmarkTakeover(b *testing.B) {
 
 // A monitor that is short of CPU takes itself for suspended again and again. A dead node must be
 // declared down all the same.
-func TestASuspensionKeepsTheSuspicionOfAClosedPort(t *testing.T) {
-	f := at(t, registrytest.Bootstrapped(t, "A", "B").Reg)
-	f.crashes("A")
+func TestSuspension_KeepsSuspicionOfClosedPort(t *testing.T) {
+	f := newReadyFixture(t, registrytest.Bootstrapped(t, "A", "B").Reg)
+	f.crash("A")
 	f.now = f.now.Add(time.Second)
-	f.passes(100 * ms)
+	f.advance(100 * ms)
 	require.True(t, f.m.Nodes()[0].Down)
-	f.passes(300 * ms)
-	f.promotes("B", "primary-down")
+	f.advance(300 * ms)
+	f.requirePromoted("B", "primary-down")
 }

@@ -15,35 +15,35 @@ import (
 	"understudy.example/pkg/testkit/testsize"
 )
 
-// pair is one cluster with two monitors. One ticks each millisecond, the other only at
+// monitorPair is one cluster with two monitors. One ticks each millisecond, the other only at
 // NextTick. Both must do the same.
-type pair struct {
-	t             *testing.T
-	rng           *rand.Rand
-	often, seldom *Monitor
-	reg           registry.Registry
-	now           time.Time
-	nodes         map[string]*protocol.NodeReport
-	away, rejects map[string]bool
-	mute          map[string]bool // nodes that answer probes, but send no heartbeats
-	later         []happening
-	ticks         int // of the monitor that uses NextTick
-	effects       int
-	promoted      int
+type monitorPair struct {
+	t                      *testing.T
+	rng                    *rand.Rand
+	eager, lazy            *Monitor
+	reg                    registry.Registry
+	now                    time.Time
+	nodes                  map[string]*protocol.NodeReport
+	unresponsive, refusing map[string]bool
+	mute                   map[string]bool // nodes that answer probes, but send no heartbeats
+	queue                  []scheduledEvent
+	ticks                  int // of the monitor that uses NextTick
+	effects                int
+	promoted               int
 }
 
-// happening is an event for both monitors.
-type happening struct {
+// scheduledEvent is an event for both monitors.
+type scheduledEvent struct {
 	at time.Time
 	do func()
 }
 
-func pairOf(t *testing.T, seed uint64) *pair {
+func newMonitorPair(t *testing.T, seed uint64) *monitorPair {
 	t.Helper()
 	reg := registrytest.Bootstrapped(t, "A", "B").Reg
-	p := &pair{
-		t: t, rng: rand.New(rand.NewPCG(seed, 0)), now: wall, nodes: map[string]*protocol.NodeReport{},
-		away: map[string]bool{}, rejects: map[string]bool{}, mute: map[string]bool{},
+	p := &monitorPair{
+		t: t, rng: rand.New(rand.NewPCG(seed, 0)), now: testTime, nodes: map[string]*protocol.NodeReport{},
+		unresponsive: map[string]bool{}, refusing: map[string]bool{}, mute: map[string]bool{},
 	}
 	reg.Settings.ReplicationFactor = 1 + p.rng.IntN(3)
 	reg.Settings.ReplaceAfter = []protocol.Duration{0, protocol.Duration(700 * ms), protocol.Duration(2 * time.Second)}[p.rng.IntN(3)]
@@ -51,38 +51,40 @@ func pairOf(t *testing.T, seed uint64) *pair {
 	for _, name := range sortedKeys(reg.Nodes) {
 		n := reg.Nodes[name]
 		p.nodes[name] = &protocol.NodeReport{Cluster: reg.Cluster, Name: name, UUID: n.UUID, Incarnation: n.Incarnation, Address: n.Address, Priority: n.Priority, Maps: []protocol.MapReport{{Epoch: 1}}}
-		p.beats(name)
+		p.startHeartbeats(name)
 	}
 	cfg := DefaultConfig()
-	p.often, p.seldom = New(cfg, reg, wall), New(cfg, reg, wall)
-	p.tell(func(m *Monitor) { m.SetLeader(true, p.now) })
-	p.in(p.upTo(400), p.mishap)
+	p.eager, p.lazy = New(cfg, reg, testTime), New(cfg, reg, testTime)
+	p.deliver(func(m *Monitor) { m.SetLeader(true, p.now) })
+	p.after(p.upTo(400), p.injectFault)
 	return p
 }
 
-func (p *pair) upTo(millis int) time.Duration { return ms/2 + ms*time.Duration(p.rng.IntN(millis)) }
-
-func (p *pair) in(d time.Duration, do func()) {
-	p.later = append(p.later, happening{p.now.Add(d), do})
-	slices.SortStableFunc(p.later, func(a, b happening) int { return a.at.Compare(b.at) })
+func (p *monitorPair) upTo(millis int) time.Duration {
+	return ms/2 + ms*time.Duration(p.rng.IntN(millis))
 }
 
-// tell passes an event to both monitors.
-func (p *pair) tell(event func(m *Monitor)) {
-	for _, m := range []*Monitor{p.often, p.seldom} {
+func (p *monitorPair) after(d time.Duration, do func()) {
+	p.queue = append(p.queue, scheduledEvent{p.now.Add(d), do})
+	slices.SortStableFunc(p.queue, func(a, b scheduledEvent) int { return a.at.Compare(b.at) })
+}
+
+// deliver passes an event to both monitors.
+func (p *monitorPair) deliver(event func(m *Monitor)) {
+	for _, m := range []*Monitor{p.eager, p.lazy} {
 		m.Awake(p.now)
 		event(m)
 	}
-	p.carryOut()
+	p.runEffects()
 }
 
-// runs lets time pass.
-func (p *pair) runs(long time.Duration) {
+// advance lets time pass.
+func (p *monitorPair) advance(long time.Duration) {
 	for end := p.now.Add(long); p.now.Before(end); {
 		tick := p.now.Truncate(ms).Add(ms)
-		for len(p.later) > 0 && p.later[0].at.Before(tick) {
-			h := p.later[0]
-			p.later = p.later[1:]
+		for len(p.queue) > 0 && p.queue[0].at.Before(tick) {
+			h := p.queue[0]
+			p.queue = p.queue[1:]
 			if h.at.After(p.now) { // a suspended process must not go back in time
 				p.now = h.at
 			}
@@ -90,44 +92,44 @@ func (p *pair) runs(long time.Duration) {
 			tick = p.now.Truncate(ms).Add(ms)
 		}
 		p.now = tick
-		p.often.Tick(p.now)
-		if !p.seldom.NextTick().After(p.now) {
-			p.seldom.Tick(p.now)
+		p.eager.Tick(p.now)
+		if !p.lazy.NextTick().After(p.now) {
+			p.lazy.Tick(p.now)
 			p.ticks++
 		}
-		p.carryOut()
+		p.runEffects()
 	}
 }
 
-// carryOut requires that both have the same effects, and carries them out.
-func (p *pair) carryOut() {
-	often, seldom := p.often.Effects(), p.seldom.Effects()
-	require.Equal(p.t, brief(often), brief(seldom), "at %s", p.now.Sub(wall))
-	require.Equal(p.t, often, seldom, "at %s", p.now.Sub(wall))
+// runEffects requires that both have the same effects, and carries them out.
+func (p *monitorPair) runEffects() {
+	often, seldom := p.eager.Effects(), p.lazy.Effects()
+	require.Equal(p.t, summarize(often), summarize(seldom), "at %s", p.now.Sub(testTime))
+	require.Equal(p.t, often, seldom, "at %s", p.now.Sub(testTime))
 	p.effects += len(often)
 	for _, e := range often {
 		switch e.Kind {
 		case EffectProbe:
-			p.in(p.upTo(100), func() { p.responds(e) })
+			p.after(p.upTo(100), func() { p.respond(e) })
 		case EffectPropose:
 			if p.rng.IntN(20) > 0 {
-				p.in(p.upTo(30), func() { p.applies(e.Command) })
+				p.after(p.upTo(30), func() { p.apply(e.Command) })
 			}
 		case EffectQuiesce:
 			a := QuiesceResponse{Map: e.Map, Request: e.Request}
 			if p.rng.IntN(3) == 0 {
 				a.Err = "it does not want to"
 			}
-			p.in(p.upTo(200), func() { p.tell(func(m *Monitor) { m.QuiesceResponded(a, p.now) }) })
+			p.after(p.upTo(200), func() { p.deliver(func(m *Monitor) { m.QuiesceResponded(a, p.now) }) })
 		case EffectQueryPeers:
 			if p.rng.IntN(3) == 0 {
-				p.in(p.upTo(50), func() { p.tell(func(m *Monitor) { m.PeerContact("m2", e.Node, 10*ms, p.now) }) })
+				p.after(p.upTo(50), func() { p.deliver(func(m *Monitor) { m.PeerContact("m2", e.Node, 10*ms, p.now) }) })
 			}
 		case EffectFailover:
 			p.promoted++
 			if p.rng.IntN(2) == 0 {
-				p.in(p.upTo(100), func() {
-					p.tell(func(m *Monitor) { m.Responded(0, e.Report.Epoch, p.now, 1, p.now) })
+				p.after(p.upTo(100), func() {
+					p.deliver(func(m *Monitor) { m.Responded(0, e.Report.Epoch, p.now, 1, p.now) })
 				})
 			}
 		case EffectTestDisk: // the reports of the nodes change at random
@@ -136,43 +138,43 @@ func (p *pair) carryOut() {
 	}
 }
 
-// brief describes effects in words, so that the first difference is easy to see.
-func brief(effects []Effect) (out []string) {
+// summarize describes effects in words, so that the first difference is easy to see.
+func summarize(effects []Effect) (out []string) {
 	for _, e := range effects {
 		out = append(out, fmt.Sprint(e.Kind, " ", e.Node, " ", e.Text, " ", e.Detail))
 	}
 	return out
 }
 
-func (p *pair) responds(e Effect) {
+func (p *monitorPair) respond(e Effect) {
 	outcome, report := ProbeSilent, protocol.NodeReport{}
 	switch {
-	case p.rejects[e.Node] || p.nodes[e.Node] == nil:
+	case p.refusing[e.Node] || p.nodes[e.Node] == nil:
 		outcome = ProbeRefused
-	case !p.away[e.Node]:
-		outcome, report = ProbeResponded, p.says(e.Node)
+	case !p.unresponsive[e.Node]:
+		outcome, report = ProbeResponded, p.report(e.Node)
 	}
-	p.tell(func(m *Monitor) { m.ProbeDone(e.Node, e.Probe, outcome, report, p.now) })
+	p.deliver(func(m *Monitor) { m.ProbeDone(e.Node, e.Probe, outcome, report, p.now) })
 }
 
-func (p *pair) applies(c registry.Command) {
+func (p *monitorPair) apply(c registry.Command) {
 	c.At = p.now
 	if next, err := p.reg.Apply(c); err == nil {
 		p.reg = next
-		p.tell(func(m *Monitor) { m.SetRegistry(p.reg, p.now) })
+		p.deliver(func(m *Monitor) { m.SetRegistry(p.reg, p.now) })
 	}
 }
 
-// says returns a node's report. A new primary begins to serve after a while, and its
+// report returns a node's report. A new primary begins to serve after a while, and its
 // standbys then return to the in-sync set.
-func (p *pair) says(name string) protocol.NodeReport {
+func (p *monitorPair) report(name string) protocol.NodeReport {
 	n := p.nodes[name]
 	config := p.reg.Maps[0]
 	g := &n.Maps[0]
 	g.Position.Seq += protocol.Seq(p.rng.IntN(3))
 	g.Serving = config.Primary == (protocol.ReplicaIncarnation{UUID: n.UUID, Incarnation: n.Incarnation}) && g.Epoch == config.Epoch && p.rng.IntN(10) > 0
 	if g.Serving && p.rng.IntN(5) == 0 {
-		p.in(p.upTo(20), func() { p.regroups(n) })
+		p.after(p.upTo(20), func() { p.reconcileInSync(n) })
 	}
 	g.Epoch, g.Version = config.Epoch, config.Version
 	out := *n
@@ -180,12 +182,12 @@ func (p *pair) says(name string) protocol.NodeReport {
 	return out
 }
 
-// regroups makes a primary request all running members as the in-sync set.
-func (p *pair) regroups(n *protocol.NodeReport) {
+// reconcileInSync makes a primary request all running members as the in-sync set.
+func (p *monitorPair) reconcileInSync(n *protocol.NodeReport) {
 	config := p.reg.Maps[0]
 	set := []protocol.UUID{n.UUID}
 	for _, name := range sortedKeys(p.nodes) {
-		if o := p.nodes[name]; o != n && config.IsMember(o.UUID) && !p.away[name] && !p.rejects[name] {
+		if o := p.nodes[name]; o != n && config.IsMember(o.UUID) && !p.unresponsive[name] && !p.refusing[name] {
 			set = append(set, o.UUID)
 		}
 	}
@@ -193,46 +195,46 @@ func (p *pair) regroups(n *protocol.NodeReport) {
 	slices.Sort(set)
 	slices.Sort(inSync)
 	if !slices.Equal(set, inSync) {
-		p.applies(registry.Command{ChangeInSync: &protocol.ChangeInSync{Version: config.Version, Epoch: config.Epoch, Primary: protocol.ReplicaIncarnation{UUID: n.UUID, Incarnation: n.Incarnation}, InSync: set}})
+		p.apply(registry.Command{ChangeInSync: &protocol.ChangeInSync{Version: config.Version, Epoch: config.Epoch, Primary: protocol.ReplicaIncarnation{UUID: n.UUID, Incarnation: n.Incarnation}, InSync: set}})
 	}
 }
 
-func (p *pair) beats(name string) {
-	p.in(99*ms+p.upTo(2), func() {
-		if !p.away[name] && !p.rejects[name] && !p.mute[name] {
-			report := p.says(name)
-			p.tell(func(m *Monitor) { _ = m.Heard(report, p.now) })
+func (p *monitorPair) startHeartbeats(name string) {
+	p.after(99*ms+p.upTo(2), func() {
+		if !p.unresponsive[name] && !p.refusing[name] && !p.mute[name] {
+			report := p.report(name)
+			p.deliver(func(m *Monitor) { _ = m.Heard(report, p.now) })
 		}
-		p.beats(name)
+		p.startHeartbeats(name)
 	})
 }
 
-// heals ends the faults of a node.
-func (p *pair) heals(name string) {
+// heal ends the faults of a node.
+func (p *monitorPair) heal(name string) {
 	n := p.nodes[name]
-	if p.rejects[name] && p.rng.IntN(2) > 0 {
+	if p.refusing[name] && p.rng.IntN(2) > 0 {
 		n.Incarnation.Count++
 	}
-	p.away[name], p.rejects[name], p.mute[name] = false, false, false
+	p.unresponsive[name], p.refusing[name], p.mute[name] = false, false, false
 	n.Disk.OldestUnsyncedMS, n.Disk.Full, n.Stopping, n.State = 0, false, false, protocol.StateStandby
-	p.applies(registry.Command{SetMaintenance: &registry.SetMaintenance{Node: name}})
-	p.tell(func(m *Monitor) { m.SetLeader(true, p.now) })
+	p.apply(registry.Command{SetMaintenance: &registry.SetMaintenance{Node: name}})
+	p.deliver(func(m *Monitor) { m.SetLeader(true, p.now) })
 }
 
-// mishap causes a fault, or gives an operator's order.
-func (p *pair) mishap() {
-	p.in(p.upTo(900), p.mishap)
+// injectFault causes a fault, or gives an operator's order.
+func (p *monitorPair) injectFault() {
+	p.after(p.upTo(900), p.injectFault)
 	names := sortedKeys(p.nodes)
 	name := names[p.rng.IntN(len(names))]
 	n := p.nodes[name]
-	p.in(p.upTo(1500), func() { p.heals(name) })
+	p.after(p.upTo(1500), func() { p.heal(name) })
 	switch p.rng.IntN(16) {
 	case 0, 1:
-		p.away[name] = !p.away[name]
+		p.unresponsive[name] = !p.unresponsive[name]
 	case 2, 3:
-		p.rejects[name] = !p.rejects[name]
-		if p.rejects[name] {
-			p.tell(func(m *Monitor) { m.ConnClosed(name, n.Incarnation, p.now) })
+		p.refusing[name] = !p.refusing[name]
+		if p.refusing[name] {
+			p.deliver(func(m *Monitor) { m.ConnClosed(name, n.Incarnation, p.now) })
 		}
 	case 4:
 		n.Disk.OldestUnsyncedMS = []int64{0, 30, 3000}[p.rng.IntN(3)]
@@ -241,25 +243,25 @@ func (p *pair) mishap() {
 	case 6:
 		n.Stopping = !n.Stopping
 	case 7:
-		p.applies(registry.Command{SetMaintenance: &registry.SetMaintenance{Node: name, On: p.rng.IntN(2) == 0}})
+		p.apply(registry.Command{SetMaintenance: &registry.SetMaintenance{Node: name, On: p.rng.IntN(2) == 0}})
 	case 8:
 		s := p.reg.Settings
 		s.Paused = !s.Paused
-		p.applies(registry.Command{SetSettings: &registry.SetSettings{Settings: s, DecidedOn: &p.reg.Settings}})
+		p.apply(registry.Command{SetSettings: &registry.SetSettings{Settings: s, DecidedOn: &p.reg.Settings}})
 	case 9:
-		p.tell(func(m *Monitor) { _, _ = m.Switchover(AdminRequest{To: name}, p.now) })
+		p.deliver(func(m *Monitor) { _, _ = m.Switchover(AdminRequest{To: name}, p.now) })
 	case 10:
-		p.tell(func(m *Monitor) { _, _ = m.FailOver(AdminRequest{}, p.now) })
+		p.deliver(func(m *Monitor) { _, _ = m.FailOver(AdminRequest{}, p.now) })
 	case 11:
 		leads := p.rng.IntN(3) > 0
-		p.tell(func(m *Monitor) { m.SetLeader(leads, p.now) })
+		p.deliver(func(m *Monitor) { m.SetLeader(leads, p.now) })
 	case 12:
 		// A pause is measured from the last event, so both monitors need the same one.
-		p.tell(func(*Monitor) {})
+		p.deliver(func(*Monitor) {})
 		p.now = p.now.Add(210*ms + p.upTo(400)) // the process is suspended
 	case 13:
 		if p.rng.IntN(5) == 0 {
-			p.applies(registry.Command{Remove: &registry.Remove{Node: name}})
+			p.apply(registry.Command{Remove: &registry.Remove{Node: name}})
 		}
 	case 14:
 		state := protocol.StateStandby
@@ -277,33 +279,33 @@ func (p *pair) mishap() {
 	}
 }
 
-func TestTickingAtTheDeadlinesDecidesTheSame(t *testing.T) {
+func TestNextTick_MatchesContinuousTicking(t *testing.T) {
 	testsize.FullOnly(t)
 	ticks, effects, promoted := 0, 0, 0
-	const worlds, each = 24, 10 * time.Second
-	for seed := range uint64(worlds) {
+	const seeds, each = 24, 10 * time.Second
+	for seed := range uint64(seeds) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
-			p := pairOf(t, seed)
-			p.runs(each)
+			p := newMonitorPair(t, seed)
+			p.advance(each)
 			ticks, effects, promoted = ticks+p.ticks, effects+p.effects, promoted+p.promoted
 		})
 	}
-	require.Greater(t, promoted, worlds, "the worlds are too quiet to tell anything")
-	require.Less(t, ticks, worlds*int(each/ms)/10, "it ticks about as often as without deadlines")
-	t.Logf("%d effects, %d promotions, %d of %d ticks", effects, promoted, ticks, worlds*int(each/ms))
+	require.Greater(t, promoted, seeds, "the worlds are too quiet to tell anything")
+	require.Less(t, ticks, seeds*int(each/ms)/10, "it ticks about as often as without deadlines")
+	t.Logf("%d effects, %d promotions, %d of %d ticks", effects, promoted, ticks, seeds*int(each/ms))
 }
 
-func TestAMonitorAtRestSeldomTicks(t *testing.T) {
-	p := pairOf(t, 1)
-	p.later = slices.DeleteFunc(p.later, func(h happening) bool { return h.at.Sub(wall) > 110*ms || h.at.Sub(wall) < 90*ms })
-	p.runs(2 * time.Second)
-	require.False(t, p.seldom.TickDue())
+func TestNextTick_IsRareWhenIdle(t *testing.T) {
+	p := newMonitorPair(t, 1)
+	p.queue = slices.DeleteFunc(p.queue, func(h scheduledEvent) bool { return h.at.Sub(testTime) > 110*ms || h.at.Sub(testTime) < 90*ms })
+	p.advance(2 * time.Second)
+	require.False(t, p.lazy.TickDue())
 	p.ticks = 0
-	p.runs(10 * time.Second)
+	p.advance(10 * time.Second)
 	require.LessOrEqual(t, p.ticks, 10*15, "at most as often as the bound of sleep asks for")
 }
 
-func TestSettingsAtTheirBoundsAreTaken(t *testing.T) {
+func TestMonitor_AcceptsBoundarySettings(t *testing.T) {
 	for name, change := range map[string]func(*protocol.Settings){
 		"interval": func(s *protocol.Settings) { s.HeartbeatInterval = s.HeartbeatExpiry / 2 },
 		"retry":    func(s *protocol.Settings) { s.RetryInterval = 10 * s.HeartbeatExpiry },
@@ -322,7 +324,7 @@ func TestSettingsAtTheirBoundsAreTaken(t *testing.T) {
 			s := protocol.DefaultSettings()
 			change(&s)
 			require.NoError(t, s.Validate())
-			silent := New(DefaultConfig(), registry.Registry{Settings: s}, wall).Prediction(0, wall).Silent
+			silent := New(DefaultConfig(), registry.Registry{Settings: s}, testTime).Prediction(0, testTime).Silent
 			require.Greater(t, silent, time.Duration(s.HeartbeatExpiry), "the sum of the times is one")
 		})
 	}

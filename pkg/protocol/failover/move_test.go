@@ -16,15 +16,15 @@ func TestMove_FromUnresponsiveAddress(t *testing.T) {
 			if inSync {
 				reg = registrytest.Bootstrapped(t, "A", "B").Reg
 			}
-			f := at(t, reg)
+			f := newReadyFixture(t, reg)
 			moved := *f.nodes["B"]
 			moved.Incarnation, moved.Address = incarnation(2), "elsewhere:1"
 			f.silent["B"], f.elsewhere = true, &moved
 			isRegisteredAfter := func(d time.Duration) bool {
 				for range d / (100 * ms) {
 					_ = f.m.Heard(moved, f.now)
-					f.carryOut()
-					f.passes(100 * ms)
+					f.runEffects()
+					f.advance(100 * ms)
 				}
 				return f.reg.Nodes["B"].Address == moved.Address
 			}

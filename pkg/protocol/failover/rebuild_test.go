@@ -19,20 +19,20 @@ import (
 // other.
 func lostRegistry(t *testing.T, names ...string) *fixture {
 	t.Helper()
-	f := unborn(t)
+	f := newEmptyCluster(t)
 	for i, n := range names {
 		f.nodes[n] = &protocol.NodeReport{
 			Cluster: "c-0", Name: n, UUID: protocol.UUID(n), Incarnation: incarnation(4), Address: n + ":1", Priority: 50,
 			Maps:  []protocol.MapReport{{Epoch: 3, Version: 12, Position: protocol.Position{Epoch: 3, Seq: 100}, Serving: i == 0}},
-			Knows: knowing(n, names...),
+			Knows: peersOf(n, names...),
 		}
 	}
-	f.passes(time.Second)
+	f.advance(time.Second)
 	return f
 }
 
-// knowing returns what a node knows about the other nodes with these names.
-func knowing(me string, names ...string) map[string]protocol.UUID {
+// peersOf returns what a node knows about the other nodes with these names.
+func peersOf(me string, names ...string) map[string]protocol.UUID {
 	out := map[string]protocol.UUID{}
 	for _, n := range names {
 		if n != me {
@@ -44,17 +44,17 @@ func knowing(me string, names ...string) map[string]protocol.UUID {
 
 func rebuildA() RebuildRequest { return RebuildRequest{Node: "A", Reason: "disk lost", By: "ann"} }
 
-// rebuilds requires that an order is accepted, carries it out, and returns its command.
-func (f *fixture) rebuilds(o RebuildRequest) registry.Rebuild {
+// mustRebuild requires that an order is accepted, carries it out, and returns its command.
+func (f *fixture) mustRebuild(o RebuildRequest) registry.Rebuild {
 	f.t.Helper()
 	c, err := f.m.Rebuild(o, f.now)
 	require.NoError(f.t, err, "refused")
-	require.NoError(f.t, f.applies(registry.Command{Rebuild: c}))
-	f.carryOut()
+	require.NoError(f.t, f.apply(registry.Command{Rebuild: c}))
+	f.runEffects()
 	return *c
 }
 
-func (f *fixture) rejectsRebuild(o RebuildRequest, code problem.Code, why string) string {
+func (f *fixture) requireRebuildRejected(o RebuildRequest, code problem.Code, why string) string {
 	f.t.Helper()
 	c, err := f.m.Rebuild(o, f.now)
 	require.Error(f.t, err, "not refused")
@@ -64,9 +64,9 @@ func (f *fixture) rejectsRebuild(o RebuildRequest, code problem.Code, why string
 	return err.Error()
 }
 
-// follow gives the registry's configuration to every node. Like a replica, a node
+// pushConfig gives the registry's configuration to every node. Like a replica, a node
 // ignores an older one.
-func (f *fixture) follow() {
+func (f *fixture) pushConfig() {
 	r := f.reg.Maps[0]
 	for _, n := range f.nodes {
 		g := &n.Maps[0]
@@ -80,7 +80,7 @@ func (f *fixture) follow() {
 	}
 }
 
-func TestALostRegistryIsRebuilt(t *testing.T) {
+func TestRebuild_RecoversLostRegistry(t *testing.T) {
 	f := lostRegistry(t, "A", "B", "C")
 	for _, n := range []string{"A", "B", "C"} {
 		err := f.m.Heard(*f.nodes[n], f.now)
@@ -88,11 +88,11 @@ func TestALostRegistryIsRebuilt(t *testing.T) {
 		require.ErrorContains(t, err, "understudy cluster recover")
 	}
 	require.Empty(t, f.reg.Nodes)
-	c := f.rebuilds(rebuildA())
+	c := f.mustRebuild(rebuildA())
 	require.Empty(t, c.Loss)
 	require.Equal(t, "c-0", f.reg.Cluster, "the registry is the nodes', and not the nodes the registry's")
 	require.Equal(t, protocol.MapConfig{
-		Name: protocol.DefaultMapName, Version: 13 + rebuild.Leap, Epoch: 4 + rebuild.Leap, Primary: of("A", 4), InSync: []protocol.UUID{"A"},
+		Name: protocol.DefaultMapName, Version: 13 + rebuild.Leap, Epoch: 4 + rebuild.Leap, Primary: replicaID("A", 4), InSync: []protocol.UUID{"A"},
 		Addresses: map[protocol.UUID]string{"A": "A:1"}, Members: []protocol.UUID{"A", "B"},
 	}, f.reg.Maps[0])
 	require.Len(t, f.reg.Nodes, 3)
@@ -104,60 +104,60 @@ func TestALostRegistryIsRebuilt(t *testing.T) {
 	for _, n := range f.m.Nodes() {
 		require.False(t, n.Heard.IsZero(), "the report from before the adoption counts")
 	}
-	f.follow()
-	f.forget()
-	f.passes(2 * time.Second)
+	f.pushConfig()
+	f.resetEffects()
+	f.advance(2 * time.Second)
 	require.Empty(t, f.proposed, "no node counts as down or as new")
 	require.True(t, f.rules["steady"])
 	require.Empty(t, slices.Collect(f.m.admission.Rejected()))
-	f.rejectsRebuild(rebuildA(), problem.StaleVersion, "the registry is up to date")
+	f.requireRebuildRejected(rebuildA(), problem.StaleVersion, "the registry is up to date")
 }
 
 // Under load a standby's last report may be newer than its primary's, and so show a
 // higher position.
-func TestAPrimaryThatServesIsAdoptedUnderLoad(t *testing.T) {
+func TestRebuild_AcceptsServingPrimaryUnderLoad(t *testing.T) {
 	f := lostRegistry(t, "A", "B")
 	f.nodes["B"].Maps[0].Position.Seq++
-	f.passes(100 * ms)
-	require.Empty(t, f.rebuilds(rebuildA()).Loss)
+	f.advance(100 * ms)
+	require.Empty(t, f.mustRebuild(rebuildA()).Loss)
 }
 
 // An empty node that has restarted knows no other nodes. But others may exist and have
 // data.
-func TestAnEmptyNodeIsNotAdoptedUnforced(t *testing.T) {
+func TestRebuild_RequiresForceForRestartedEmptyNode(t *testing.T) {
 	f := lostRegistry(t, "A")
 	f.nodes["A"].Maps, f.nodes["A"].Knows = []protocol.MapReport{{Epoch: 3}}, nil
-	f.passes(100 * ms)
-	f.rejectsRebuild(rebuildA(), problem.WouldLoseData, "A has restarted and does not know")
+	f.advance(100 * ms)
+	f.requireRebuildRejected(rebuildA(), problem.WouldLoseData, "A has restarted and does not know")
 }
 
 // A node that never had a record has no acknowledged write. If such a node is missing,
 // starting it is enough.
-func TestANodeThatNeverHeldARecordDelaysNoAdoption(t *testing.T) {
+func TestRebuild_AcceptsRestartedEmptyPeer(t *testing.T) {
 	f := lostRegistry(t, "A", "B", "C")
 	f.silent["C"] = true
-	f.passes(2 * time.Second)
-	f.rejectsRebuild(rebuildA(), problem.WouldLoseData, "C was last heard 2s ago")
+	f.advance(2 * time.Second)
+	f.requireRebuildRejected(rebuildA(), problem.WouldLoseData, "C was last heard 2s ago")
 	delete(f.silent, "C")
 	f.nodes["C"] = &protocol.NodeReport{Cluster: "c-0", Name: "C", UUID: "C", Incarnation: incarnation(5), Address: "C:1", Maps: []protocol.MapReport{{}}}
-	f.passes(100 * ms)
-	require.Empty(t, f.rebuilds(rebuildA()).Loss)
+	f.advance(100 * ms)
+	require.Empty(t, f.mustRebuild(rebuildA()).Loss)
 }
 
 // A node has received the configuration of its next epoch, but not saved the epoch yet.
 // The adoption must not use that epoch again.
-func TestAnAdoptionGivesNoEpochTwice(t *testing.T) {
+func TestRebuild_NeverReusesEpoch(t *testing.T) {
 	f := lostRegistry(t, "A", "B")
 	f.nodes["B"].Maps[0].Version = 13
-	f.passes(100 * ms)
-	c := f.rebuilds(rebuildA())
+	f.advance(100 * ms)
+	c := f.mustRebuild(rebuildA())
 	require.Empty(t, c.Loss)
 	require.Greater(t, c.Maps[0].Epoch, protocol.Epoch(4))
 }
 
 // What is refused without force is accepted with force, and then reported as a possible
 // loss.
-func TestAnAdoptionThatMayLoseIsRefused(t *testing.T) {
+func TestRebuild_RequiresForceOnPossibleLoss(t *testing.T) {
 	for _, c := range []struct {
 		name    string
 		arrange func(f *fixture)
@@ -174,10 +174,10 @@ func TestAnAdoptionThatMayLoseIsRefused(t *testing.T) {
 		{"another serves", func(f *fixture) {
 			f.nodes["A"].Maps[0].Serving, f.nodes["B"].Maps[0].Serving = false, true
 		}, "B is the primary and serves"},
-		{"another is not heard", func(f *fixture) { f.silent["B"] = true; f.passes(5 * time.Second) }, "B was last heard 5s ago"},
-		{"another was never heard", func(f *fixture) { f.nodes["A"].Knows = knowing("A", "B", "C", "D") }, "D, which A knows, has not been heard"},
+		{"another is not heard", func(f *fixture) { f.silent["B"] = true; f.advance(5 * time.Second) }, "B was last heard 5s ago"},
+		{"another was never heard", func(f *fixture) { f.nodes["A"].Knows = peersOf("A", "B", "C", "D") }, "D, which A knows, has not been heard"},
 		{"another directory has its name", func(f *fixture) { f.nodes["A"].Knows["B"] = "B-before" }, "B, which A knows, has not been heard"},
-		{"only another knows it", func(f *fixture) { f.nodes["B"].Knows = knowing("B", "A", "D") }, "D, which B knows, has not been heard"},
+		{"only another knows it", func(f *fixture) { f.nodes["B"].Knows = peersOf("B", "A", "D") }, "D, which B knows, has not been heard"},
 		{"it has restarted", func(f *fixture) { f.nodes["A"].Maps[0].Version = 0 }, "A has restarted and does not know"},
 		{"another has restarted", func(f *fixture) { f.nodes["B"].Maps[0].Version = 0 }, "B has restarted and does not know"},
 		{"another is corrupt", func(f *fixture) {
@@ -185,33 +185,33 @@ func TestAnAdoptionThatMayLoseIsRefused(t *testing.T) {
 		}, "B has a damaged journal"},
 		{"another came with an empty directory", func(f *fixture) {
 			f.nodes["B"] = &protocol.NodeReport{Name: "B", UUID: "B2", Incarnation: incarnation(1), Address: "B:1"}
-			f.passes(2 * time.Second)
+			f.advance(2 * time.Second)
 		}, "B was last heard 2s ago"},
 		{"another directory came in its place", func(f *fixture) {
 			f.nodes["B"] = &protocol.NodeReport{Cluster: "c-0", Name: "B", UUID: "B2", Incarnation: incarnation(1), Address: "B:1", Maps: []protocol.MapReport{{Version: 12}}}
-			f.passes(2 * time.Second)
+			f.advance(2 * time.Second)
 		}, "B was last heard 2s ago"},
 		{"and no node knew the one before", func(f *fixture) {
 			f.nodes["B"] = &protocol.NodeReport{Cluster: "c-0", Name: "B", UUID: "B2", Incarnation: incarnation(1), Address: "B:1", Maps: []protocol.MapReport{{Version: 12}}}
 			delete(f.nodes["A"].Knows, "B")
 			delete(f.nodes["C"].Knows, "B")
-			f.passes(2 * time.Second)
+			f.advance(2 * time.Second)
 		}, "B was last heard 2s ago"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			f := lostRegistry(t, "A", "B", "C")
 			c.arrange(f)
-			f.passes(100 * ms)
-			why := f.rejectsRebuild(rebuildA(), problem.WouldLoseData, c.why)
+			f.advance(100 * ms)
+			why := f.requireRebuildRejected(rebuildA(), problem.WouldLoseData, c.why)
 			require.Contains(t, why, "A at 3.100 of epoch 3", "all positions are listed")
 			require.Contains(t, why, "-force")
 			o := rebuildA()
 			o.Force = true
-			got := f.rebuilds(o)
+			got := f.mustRebuild(o)
 			require.Contains(t, got.Loss, c.why)
 			r := f.reg.Maps[0]
 			require.Equal(t, r.Epoch, r.ForcedEpoch, "the history of others may be given up")
-			require.Equal(t, of("A", 4), r.Primary)
+			require.Equal(t, replicaID("A", 4), r.Primary)
 			require.Equal(t, []protocol.UUID{"A"}, r.InSync)
 			require.Greater(t, r.Epoch, protocol.Epoch(rebuild.Leap), "no epoch is used twice")
 			require.Greater(t, r.Version, protocol.Version(rebuild.Leap), "who was not heard takes the record")
@@ -226,20 +226,20 @@ func TestAnAdoptionThatMayLoseIsRefused(t *testing.T) {
 	}
 }
 
-func TestAnAdoptionIsRefusedEvenByForce(t *testing.T) {
+func TestRebuild_RejectsInvalidRequestsDespiteForce(t *testing.T) {
 	for _, c := range []struct {
 		name    string
 		arrange func(f *fixture)
-		order   RebuildRequest
+		request RebuildRequest
 		code    problem.Code
 		why     string
 	}{
 		{"no such node", func(*fixture) {}, RebuildRequest{Node: "X", Reason: "r"}, problem.NotFound, "nodes seen: A, B"},
-		{"gone again", func(f *fixture) { f.silent["A"] = true; f.passes(2 * time.Second) }, rebuildA(), problem.NotFound, `no node named "A" is sending heartbeats`},
+		{"gone again", func(f *fixture) { f.silent["A"] = true; f.advance(2 * time.Second) }, rebuildA(), problem.NotFound, `no node named "A" is sending heartbeats`},
 		{"no reason", func(*fixture) {}, RebuildRequest{Node: "A", Reason: " "}, problem.BadRequest, "requires a reason"},
 		{"a follower", func(f *fixture) { f.m.SetLeader(false, f.now) }, rebuildA(), problem.NoLeader, "not the leader"},
 		{"learning", func(f *fixture) { f.now = f.now.Add(time.Second); f.m.Tick(f.now) }, rebuildA(), problem.NoLeader, "retry shortly"},
-		{"damaged", func(f *fixture) { f.damages("A") }, rebuildA(), problem.StaleVersion, "A has a corrupt journal"},
+		{"damaged", func(f *fixture) { f.corrupt("A") }, rebuildA(), problem.StaleVersion, "A has a corrupt journal"},
 		{"stopping", func(f *fixture) { f.nodes["A"].Stopping = true }, rebuildA(), problem.StaleVersion, "A is stopping"},
 		{"two of one name", func(f *fixture) {
 			other := *f.nodes["A"]
@@ -255,55 +255,55 @@ func TestAnAdoptionIsRefusedEvenByForce(t *testing.T) {
 			f.nodes["A"].Cluster, f.nodes["A"].Maps = "", nil
 			f.nodes["A"].UUID = "A3"
 			f.nodes["B"].Cluster, f.nodes["B"].Maps = "", nil
-			f.passes(1500 * ms)
+			f.advance(1500 * ms)
 		}, rebuildA(), problem.BadRequest, "belongs to no cluster yet"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			f := lostRegistry(t, "A", "B")
 			c.arrange(f)
 			if c.code != problem.NoLeader {
-				f.passes(100 * ms)
+				f.advance(100 * ms)
 			}
-			c.order.Force = true
-			f.rejectsRebuild(c.order, c.code, c.why)
+			c.request.Force = true
+			f.requireRebuildRejected(c.request, c.code, c.why)
 		})
 	}
 }
 
 // A registry in use cannot be adopted by nodes of another cluster. It cannot be adopted
 // by its own nodes either, unless they know a newer state.
-func TestARegistryInUseIsNotAdopted(t *testing.T) {
-	f := at(t, registrytest.Bootstrapped(t, "A", "B").Reg)
-	f.rejectsRebuild(RebuildRequest{Node: "B", Reason: "r", Force: true}, problem.StaleVersion, "the registry is up to date")
+func TestRebuild_RejectsRegistryInUse(t *testing.T) {
+	f := newReadyFixture(t, registrytest.Bootstrapped(t, "A", "B").Reg)
+	f.requireRebuildRejected(RebuildRequest{Node: "B", Reason: "r", Force: true}, problem.StaleVersion, "the registry is up to date")
 	f.nodes["S"] = &protocol.NodeReport{Cluster: "c-0", Name: "S", UUID: "S", Incarnation: incarnation(1), Address: "S:1", Maps: []protocol.MapReport{{Epoch: 9, Version: 99, Position: protocol.Position{Epoch: 9, Seq: 900}}}}
-	f.passes(200 * ms)
+	f.advance(200 * ms)
 	err := f.m.Heard(*f.nodes["S"], f.now)
 	require.Equal(t, problem.WrongCluster, problem.CodeOf(err))
 	require.NotContains(t, err.Error(), "cluster recover", "it is a node of another cluster")
-	f.rejectsRebuild(RebuildRequest{Node: "S", Reason: "r", Force: true}, problem.StaleVersion, "this registry is in use, with A as the primary")
+	f.requireRebuildRejected(RebuildRequest{Node: "S", Reason: "r", Force: true}, problem.StaleVersion, "this registry is in use, with A as the primary")
 	require.NotContains(t, f.rules, "birth-held")
 }
 
-// oldCopy returns a monitor whose registry was restored from a backup. The nodes are at
+// staleByEpoch returns a monitor whose registry was restored from a backup. The nodes are at
 // epoch 5.
-func oldCopy(t *testing.T) *fixture {
+func staleByEpoch(t *testing.T) *fixture {
 	t.Helper()
-	f := at(t, registrytest.Bootstrapped(t, "A", "B").Reg)
+	f := newReadyFixture(t, registrytest.Bootstrapped(t, "A", "B").Reg)
 	for name, n := range f.nodes {
 		n.Maps = []protocol.MapReport{{Epoch: 5, Version: 40, Position: protocol.Position{Epoch: 5, Seq: 70}, Serving: name == "B"}}
-		n.Knows = knowing(name, "A", "B", "C")
+		n.Knows = peersOf(name, "A", "B", "C")
 	}
-	f.passes(time.Second)
+	f.advance(time.Second)
 	require.True(t, f.rules["registry-behind"])
-	f.rejectsBecause("understudy cluster recover")
+	f.requireBlocked("understudy cluster recover")
 	return f
 }
 
-func TestAnOldCopyOfTheRegistryIsRebuilt(t *testing.T) {
-	f := oldCopy(t)
-	f.rejectsRebuild(rebuildA(), problem.WouldLoseData, "B is the primary and serves")
-	require.NoError(t, f.applies(registrytest.Maintenance("C", true)))
-	c := f.rebuilds(RebuildRequest{Node: "B", Reason: "restored from a backup"})
+func TestRebuild_RecoversStaleRegistry(t *testing.T) {
+	f := staleByEpoch(t)
+	f.requireRebuildRejected(rebuildA(), problem.WouldLoseData, "B is the primary and serves")
+	require.NoError(t, f.apply(registrytest.Maintenance("C", true)))
+	c := f.mustRebuild(RebuildRequest{Node: "B", Reason: "restored from a backup"})
 	require.Empty(t, c.Loss)
 	r := f.reg.Maps[0]
 	require.Equal(t, protocol.Epoch(6+rebuild.Leap), r.Epoch)
@@ -312,58 +312,58 @@ func TestAnOldCopyOfTheRegistryIsRebuilt(t *testing.T) {
 	require.Equal(t, []protocol.UUID{"B", "A"}, r.Members, "who is in maintenance is not asked to hold a copy")
 	require.Equal(t, "c-1", f.reg.Cluster)
 	require.Zero(t, r.ForcedEpoch)
-	f.follow()
-	f.forget()
-	f.passes(time.Second)
+	f.pushConfig()
+	f.resetEffects()
+	f.advance(time.Second)
 	require.True(t, f.rules["steady"] || f.rules["members-wanted"])
 	require.Empty(t, f.promotions())
 }
 
 // A node that joined after the backup is refused until the adoption registers it.
-func TestAnOldCopyLearnsOfWhoJoinedSince(t *testing.T) {
-	f := oldCopy(t)
+func TestRebuild_AddsNodesUnknownToStaleRegistry(t *testing.T) {
+	f := staleByEpoch(t)
 	f.nodes["D"] = &protocol.NodeReport{
-		Cluster: "c-1", Name: "D", UUID: "D", Incarnation: incarnation(1), Address: "D:1", Priority: 50, Knows: knowing("D", "A", "B", "C"),
+		Cluster: "c-1", Name: "D", UUID: "D", Incarnation: incarnation(1), Address: "D:1", Priority: 50, Knows: peersOf("D", "A", "B", "C"),
 		Maps: []protocol.MapReport{{Epoch: 5, Version: 40, Position: protocol.Position{Epoch: 5, Seq: 70}}},
 	}
-	f.passes(200 * ms)
+	f.advance(200 * ms)
 	require.Equal(t, problem.RegistryBehind, problem.CodeOf(f.m.Heard(*f.nodes["D"], f.now)))
 	require.NotContains(t, f.reg.Nodes, "D")
-	f.rebuilds(RebuildRequest{Node: "B", Reason: "restored"})
+	f.mustRebuild(RebuildRequest{Node: "B", Reason: "restored"})
 	require.Contains(t, f.reg.Nodes, "D")
 	require.NotContains(t, f.reg.Maps[0].Members, protocol.UUID("D"))
 }
 
 // A registered node that is silent may have more records.
-func TestAnOldCopyWaitsForWhomItKnows(t *testing.T) {
+func TestRebuild_WaitsForNodesOfStaleRegistry(t *testing.T) {
 	f := newFixture(t, registrytest.Bootstrapped(t, "A", "B").Reg)
 	f.silent["C"] = true // since before the monitor started
 	for _, n := range []string{"A", "B"} {
 		f.nodes[n].Maps = []protocol.MapReport{{Epoch: 5, Version: 40, Position: protocol.Position{Epoch: 5, Seq: 70}}}
 	}
-	f.passes(2 * time.Second)
-	f.rejectsRebuild(RebuildRequest{Node: "B", Reason: "r"}, problem.WouldLoseData, "C, which is registered, has not been heard")
+	f.advance(2 * time.Second)
+	f.requireRebuildRejected(RebuildRequest{Node: "B", Reason: "r"}, problem.WouldLoseData, "C, which is registered, has not been heard")
 }
 
 // A node that was off during the adoption can join later with its journal, because that
 // ends before the adoption. An empty registry accepts only empty journals.
-func TestWhoWasMissedByAnAdoptionJoinsLater(t *testing.T) {
+func TestRebuild_AdmitsMissedNodeLater(t *testing.T) {
 	late := protocol.NodeReport{
 		Cluster: "c-0", Name: "C", UUID: "C", Incarnation: incarnation(9), Address: "C:1", Priority: 50,
 		Maps: []protocol.MapReport{{Epoch: 3, Position: protocol.Position{Epoch: 3, Seq: 80}}},
 	}
-	f := unborn(t)
+	f := newEmptyCluster(t)
 	stray := late
 	stray.Cluster = "c-1"
 	require.Equal(t, problem.RegistryBehind, problem.CodeOf(f.m.Heard(stray, f.now)), "the birth rule")
-	f.carryOut()
+	f.runEffects()
 	require.Empty(t, f.proposed)
 
 	f = lostRegistry(t, "A", "B")
-	f.rebuilds(rebuildA())
-	f.follow()
+	f.mustRebuild(rebuildA())
+	f.pushConfig()
 	f.nodes["C"] = &late
-	f.passes(300 * ms)
+	f.advance(300 * ms)
 	require.Contains(t, f.reg.Nodes, "C")
 	alien := late
 	alien.Name, alien.UUID, alien.Cluster = "X", "X", "c-7"
@@ -376,101 +376,101 @@ func TestWhoWasMissedByAnAdoptionJoinsLater(t *testing.T) {
 // The map of a new, empty cluster gets no primary while a node with a journal of
 // another cluster is running. After the adoption, nodes that had joined the new cluster
 // do not belong to the adopted one.
-func TestABirthWaitsForALostRegistry(t *testing.T) {
+func TestBootstrap_DeferredForLostRegistry(t *testing.T) {
 	f := lostRegistry(t, "A", "B")
-	f.joins("e")
-	f.joins("f")
-	f.passes(3 * time.Second)
+	f.addNode("e")
+	f.addNode("f")
+	f.advance(3 * time.Second)
 	require.Zero(t, f.reg.Maps[0].Version, "clients must not find an empty map")
 	require.True(t, f.rules["birth-held"])
-	f.rejectsBecause("understudy cluster recover")
-	f.rebuilds(rebuildA())
+	f.requireBlocked("understudy cluster recover")
+	f.mustRebuild(rebuildA())
 	require.NotContains(t, f.reg.Nodes, "e")
 	for _, n := range []string{"e", "f"} {
 		f.nodes[n].Cluster = "c-1" // as the monitor told it
 	}
-	f.passes(time.Second)
+	f.advance(time.Second)
 	require.Contains(t, f.reg.Nodes, "e")
 
 	f = lostRegistry(t, "A")
-	f.joins("e")
-	f.joins("f")
-	f.passes(time.Second)
+	f.addNode("e")
+	f.addNode("f")
+	f.advance(time.Second)
 	_, err := f.m.CreateMap(protocol.DefaultMapName, "ann", 1, f.now)
 	require.Equal(t, problem.StaleVersion, problem.CodeOf(err), "its data may be needed")
 	f.silent["A"] = true
-	f.passes(time.Hour)
+	f.advance(time.Hour)
 	require.Zero(t, f.reg.Maps[0].Version, "it may return")
-	f.rejectsBecause("A of cluster c-0 has data")
+	f.requireBlocked("A of cluster c-0 has data")
 	c, err := f.m.CreateMap(protocol.DefaultMapName, "ann", 1, f.now)
 	require.NoError(t, err)
-	require.NoError(t, f.applies(registry.Command{CreateMap: c}))
-	f.passes(time.Second)
+	require.NoError(t, f.apply(registry.Command{CreateMap: c}))
+	f.advance(time.Second)
 	require.Equal(t, protocol.Epoch(1), f.reg.Maps[0].Epoch, "an operator wants an empty map")
 }
 
 // The registry was restored from a backup of before the map's first primary. So the
 // refused nodes belong to the same cluster.
-func TestABirthWaitsForNodesOfItsOwnCluster(t *testing.T) {
-	f := unborn(t)
+func TestBootstrap_DeferredForNodesOfSameCluster(t *testing.T) {
+	f := newEmptyCluster(t)
 	f.nodes["A"] = &protocol.NodeReport{
 		Cluster: "c-1", Name: "A", UUID: "A", Incarnation: incarnation(4), Address: "A:1",
 		Maps: []protocol.MapReport{{Epoch: 3, Version: 12, Position: protocol.Position{Epoch: 3, Seq: 100}, Serving: true}},
 	}
-	f.passes(200 * ms)
-	f.joins("e")
-	f.joins("f")
-	f.passes(3 * time.Second)
+	f.advance(200 * ms)
+	f.addNode("e")
+	f.addNode("f")
+	f.advance(3 * time.Second)
 	require.Zero(t, f.reg.Maps[0].Version, "clients must not find an empty map")
 	require.True(t, f.rules["birth-held"])
-	f.rejectsBecause("A has a journal that this registry does not know")
+	f.requireBlocked("A has a journal that this registry does not know")
 }
 
 // Only an empty member of the old map is running. The members that have its data may
 // come later.
-func TestABirthWaitsForAnEmptyMemberToo(t *testing.T) {
-	f := unborn(t)
+func TestBootstrap_DeferredForEmptyMember(t *testing.T) {
+	f := newEmptyCluster(t)
 	f.nodes["A"] = &protocol.NodeReport{
 		Cluster: "c-0", Name: "A", UUID: "A", Incarnation: incarnation(4), Address: "A:1", Maps: []protocol.MapReport{{Epoch: 3, Version: 12}},
 	}
-	f.passes(200 * ms)
-	f.joins("e")
-	f.joins("f")
-	f.passes(3 * time.Second)
+	f.advance(200 * ms)
+	f.addNode("e")
+	f.addNode("f")
+	f.advance(3 * time.Second)
 	require.Zero(t, f.reg.Maps[0].Version)
 	require.True(t, f.rules["birth-held"])
 }
 
 // The old nodes return when the new map has members, but no primary yet.
-func TestABirthThatHasBegunWaitsForALostRegistry(t *testing.T) {
-	f := unborn(t)
+func TestBootstrap_DeferredAfterMembersAreChosen(t *testing.T) {
+	f := newEmptyCluster(t)
 	for _, n := range []string{"e", "f"} {
-		require.NoError(t, f.applies(registry.Command{Register: &registry.Register{
+		require.NoError(t, f.apply(registry.Command{Register: &registry.Register{
 			Node: registry.NodeEntry{Name: n, UUID: protocol.UUID("u" + n), Incarnation: incarnation(1), Address: n + ":1"}, Empty: true,
 		}}))
 	}
-	require.NoError(t, f.applies(registry.Command{SetMembers: &registry.SetMembers{Members: []protocol.UUID{"ue", "uf"}}}))
+	require.NoError(t, f.apply(registry.Command{SetMembers: &registry.SetMembers{Members: []protocol.UUID{"ue", "uf"}}}))
 	f.nodes["A"] = &protocol.NodeReport{Cluster: "c-0", Name: "A", UUID: "A", Incarnation: incarnation(4), Address: "A:1", Maps: []protocol.MapReport{{Epoch: 3, Version: 12, Position: protocol.Position{Epoch: 3, Seq: 100}}}}
-	f.passes(200 * ms)
-	f.joins("e")
-	f.joins("f")
-	f.passes(2 * time.Second)
+	f.advance(200 * ms)
+	f.addNode("e")
+	f.addNode("f")
+	f.advance(2 * time.Second)
 	require.Zero(t, f.reg.Maps[0].Epoch)
 	require.True(t, f.rules["birth-held"])
 }
 
 // An empty node joined the registry that took the place of the lost one. It may stay after
 // the adoption. One with data may not.
-func TestANodeThatJoinedTheNewRegistryStays(t *testing.T) {
-	f := unborn(t)
-	f.nodes["A"] = &protocol.NodeReport{Cluster: "c-0", Name: "A", UUID: "A", Incarnation: incarnation(4), Address: "A:1", Knows: knowing("A"), Maps: []protocol.MapReport{{Epoch: 3, Version: 12, Position: protocol.Position{Epoch: 3, Seq: 100}}}}
+func TestRebuild_KeepsEmptyNodeOfInterimRegistry(t *testing.T) {
+	f := newEmptyCluster(t)
+	f.nodes["A"] = &protocol.NodeReport{Cluster: "c-0", Name: "A", UUID: "A", Incarnation: incarnation(4), Address: "A:1", Knows: peersOf("A"), Maps: []protocol.MapReport{{Epoch: 3, Version: 12, Position: protocol.Position{Epoch: 3, Seq: 100}}}}
 	f.nodes["B"] = &protocol.NodeReport{Cluster: f.reg.Cluster, Name: "B", UUID: "B", Incarnation: incarnation(1), Address: "B:1"}
-	f.passes(2 * time.Second)
+	f.advance(2 * time.Second)
 	former := f.reg.Cluster
-	f.rebuilds(rebuildA())
+	f.mustRebuild(rebuildA())
 	require.Equal(t, "c-0", f.reg.Cluster)
 	require.Equal(t, former, f.reg.Former)
-	f.passes(2 * time.Second)
+	f.advance(2 * time.Second)
 	require.Contains(t, f.reg.Nodes, "B")
 	f.nodes["C"] = &protocol.NodeReport{Cluster: former, Name: "C", UUID: "C", Incarnation: incarnation(1), Address: "C:1", Maps: []protocol.MapReport{{Position: protocol.Position{Epoch: 1, Seq: 1}}}}
 	require.Equal(t, problem.WrongCluster, problem.CodeOf(f.m.Heard(*f.nodes["C"], f.now)))

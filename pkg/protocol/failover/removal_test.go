@@ -11,109 +11,109 @@ import (
 	"understudy.example/pkg/protocol/registry/registrytest"
 )
 
-// holds has A request a set of itself alone, and reports whether the monitor holds that.
-func (f *fixture) holds() bool {
+// removalDeferred has A request a set of itself alone, and reports whether the monitor holds that.
+func (f *fixture) removalDeferred() bool {
 	config := f.reg.Maps[0]
-	_, err := f.m.ReviewChange(*registrytest.Change(config.Version, config.Epoch, of("A", 1), "A").ChangeInSync, f.now)
-	f.carryOut()
+	_, err := f.m.ReviewChange(*registrytest.Change(config.Version, config.Epoch, replicaID("A", 1), "A").ChangeInSync, f.now)
+	f.runEffects()
 	return err != nil
 }
 
-// holdsFor repeats the request as a primary does, and requires that it is held all the time.
-func (f *fixture) holdsFor(t time.Duration) {
+// requireDeferredFor repeats the request as a primary does, and requires that it is held all the time.
+func (f *fixture) requireDeferredFor(t time.Duration) {
 	f.t.Helper()
 	for range t / (100 * ms) {
-		require.True(f.t, f.holds())
-		f.passes(100 * ms)
+		require.True(f.t, f.removalDeferred())
+		f.advance(100 * ms)
 	}
 }
 
-func TestAHoldEndsWithAnAnswerAfterTheRequest(t *testing.T) {
-	f := at(t, registrytest.Bootstrapped(t, "A", "B").Reg)
+func TestDeferral_EndsOnLaterResponse(t *testing.T) {
+	f := newReadyFixture(t, registrytest.Bootstrapped(t, "A", "B").Reg)
 	f.m.Reached("A", true, f.now)
-	require.True(t, f.holds(), "an earlier answer proves nothing")
+	require.True(t, f.removalDeferred(), "an earlier answer proves nothing")
 	require.Equal(t, []string{"A"}, f.reachChecks)
 	f.m.Reached("B", true, f.now)
 	f.m.Reached("A", false, f.now)
-	require.True(t, f.holds())
+	require.True(t, f.removalDeferred())
 	f.m.Reached("A", true, f.now)
-	require.False(t, f.holds())
+	require.False(t, f.removalDeferred())
 
-	require.NoError(t, f.applies(registrytest.Change(f.reg.Maps[0].Version, 1, of("A", 1), "A", "B")))
-	f.passes(deferralGap)
-	require.True(t, f.holds(), "the primary gave that request up, and this is a new one")
+	require.NoError(t, f.apply(registrytest.Change(f.reg.Maps[0].Version, 1, replicaID("A", 1), "A", "B")))
+	f.advance(deferralGap)
+	require.True(t, f.removalDeferred(), "the primary gave that request up, and this is a new one")
 	require.Len(t, f.reachChecks, 2)
 }
 
-func TestAHoldIsBounded(t *testing.T) {
+func TestDeferral_TimesOut(t *testing.T) {
 	for name, meanwhile := range map[string]func(*fixture){
-		"repeated requests": func(f *fixture) { f.holdsFor(2 * time.Second) },
-		"lost requests":     func(f *fixture) { f.passes(2 * time.Second) },
+		"repeated requests": func(f *fixture) { f.requireDeferredFor(2 * time.Second) },
+		"lost requests":     func(f *fixture) { f.advance(2 * time.Second) },
 		"another version": func(f *fixture) {
 			config := f.reg.Maps[0]
 			members := &registry.SetMembers{Version: config.Version, Members: config.Members}
-			require.NoError(f.t, f.applies(registry.Command{SetMembers: members}))
-			f.holdsFor(2 * time.Second)
+			require.NoError(f.t, f.apply(registry.Command{SetMembers: members}))
+			f.requireDeferredFor(2 * time.Second)
 		},
 		"another leader": func(f *fixture) {
 			f.m.SetLeader(false, f.now)
-			f.passes(2 * time.Second)
+			f.advance(2 * time.Second)
 			f.m.SetLeader(true, f.now)
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			f := at(t, registrytest.Bootstrapped(t, "A", "B").Reg)
-			f.holdsFor(time.Second)
+			f := newReadyFixture(t, registrytest.Bootstrapped(t, "A", "B").Reg)
+			f.requireDeferredFor(time.Second)
 			meanwhile(f)
-			f.holdsFor(1900 * ms)
-			f.passes(90 * ms)
-			require.True(t, f.holds())
+			f.requireDeferredFor(1900 * ms)
+			f.advance(90 * ms)
+			require.True(t, f.removalDeferred())
 			for range 2 { // At the limit, and after it.
-				f.passes(10 * ms)
-				require.False(t, f.holds())
+				f.advance(10 * ms)
+				require.False(t, f.removalDeferred())
 			}
 			require.LessOrEqual(t, len(f.reachChecks), 5, "one check a second")
 		})
 	}
 }
 
-func TestAHoldLeavesAClosedPrimaryItsSuccessor(t *testing.T) {
-	f := at(t, registrytest.Bootstrapped(t, "A", "B").Reg)
-	f.closes("A")
+func TestDeferral_KeepsSuccessorOfUnreachablePrimary(t *testing.T) {
+	f := newReadyFixture(t, registrytest.Bootstrapped(t, "A", "B").Reg)
+	f.setUnreachable("A")
 	for range 4 {
-		require.True(t, f.holds())
-		f.asks(time.Second)
+		require.True(t, f.removalDeferred())
+		f.runReachChecks(time.Second)
 	}
-	f.promotes("B", "primary-closed")
+	f.requirePromoted("B", "primary-closed")
 }
 
-func TestNoHoldWithoutAStandbyThatIsHeard(t *testing.T) {
+func TestDeferral_RequiresLiveStandby(t *testing.T) {
 	for name, fault := range map[string]func(*fixture){
-		"it has just crashed": func(f *fixture) { f.crashes("B") },
-		"it is down":          func(f *fixture) { f.crashes("B"); f.passes(time.Second) },
-		"it is silent":        func(f *fixture) { f.silent["B"] = true; f.passes(400 * ms) },
-		"it is stopping":      func(f *fixture) { f.nodes["B"].Stopping = true; f.passes(200 * ms) },
+		"it has just crashed": func(f *fixture) { f.crash("B") },
+		"it is down":          func(f *fixture) { f.crash("B"); f.advance(time.Second) },
+		"it is silent":        func(f *fixture) { f.silent["B"] = true; f.advance(400 * ms) },
+		"it is stopping":      func(f *fixture) { f.nodes["B"].Stopping = true; f.advance(200 * ms) },
 	} {
 		t.Run(name, func(t *testing.T) {
-			f := at(t, registrytest.Bootstrapped(t, "A", "B").Reg)
+			f := newReadyFixture(t, registrytest.Bootstrapped(t, "A", "B").Reg)
 			fault(f)
-			require.False(t, f.holds())
+			require.False(t, f.removalDeferred())
 			require.Empty(t, f.reachChecks)
 		})
 	}
 }
 
-func TestAHoldOutlastsASuspicion(t *testing.T) {
+func TestDeferral_OutlastsSuspicion(t *testing.T) {
 	f := newFixture(t, registrytest.Bootstrapped(t, "A", "B").Reg)
-	f.holdsFor(time.Second) // A monitor that has just started takes the standby for up.
-	f.crashes("B")
-	require.True(t, f.holds())
-	f.passes(100 * ms)
-	require.False(t, f.holds(), "it is down")
+	f.requireDeferredFor(time.Second) // A monitor that has just started takes the standby for up.
+	f.crash("B")
+	require.True(t, f.removalDeferred())
+	f.advance(100 * ms)
+	require.False(t, f.removalDeferred(), "it is down")
 }
 
-func TestTheHoldsOfManyMapsShareOneCheck(t *testing.T) {
-	f := mapsOf(t, 9, "a", "b")
+func TestDeferral_SharesReachCheckAcrossMaps(t *testing.T) {
+	f := newMultiMapFixture(t, 9, "a", "b")
 	removeAll := func() (held int) {
 		for id, config := range f.reg.Maps {
 			change := protocol.ChangeInSync{
@@ -123,7 +123,7 @@ func TestTheHoldsOfManyMapsShareOneCheck(t *testing.T) {
 			_, err := f.m.ReviewChange(change, f.now)
 			held += oneIf(err != nil)
 		}
-		f.carryOut()
+		f.runEffects()
 		return held
 	}
 	require.Equal(t, len(f.reg.Maps), removeAll())

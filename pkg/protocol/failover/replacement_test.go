@@ -17,87 +17,87 @@ const nameDelay = 5 * time.Second
 // withNameDelay returns a monitor with the nodes A, B and C, of which the given ones are in sync.
 func withNameDelay(t *testing.T, inSync ...protocol.UUID) *fixture {
 	t.Helper()
-	f := at(t, registrytest.Bootstrapped(t, inSync...).Reg)
+	f := newReadyFixture(t, registrytest.Bootstrapped(t, inSync...).Reg)
 	f.m.cfg.ForcedFailoverDelay = nameDelay
 	return f
 }
 
-// replacementRuns lets time pass while an empty directory reports under a node's name, and answers at its address. It
+// runReplacement lets time pass while an empty directory reports under a node's name, and answers at its address. It
 // returns the last refusal.
-func (f *fixture) replacementRuns(name, address string, d time.Duration) (err error) {
+func (f *fixture) runReplacement(name, address string, d time.Duration) (err error) {
 	f.t.Helper()
 	f.elsewhere = &protocol.NodeReport{Name: name, UUID: protocol.UUID(name + "2"), Incarnation: incarnation(1), Address: address, Priority: 50}
 	for range d / (100 * ms) {
-		f.passes(100 * ms)
+		f.advance(100 * ms)
 		err = f.m.Heard(*f.elsewhere, f.now)
-		f.carryOut()
+		f.runEffects()
 	}
 	return err
 }
 
-// admits gives the operator's statement that the old process of a node is stopped.
-func (f *fixture) admits(name string) {
+// admit gives the operator's statement that the old process of a node is stopped.
+func (f *fixture) admit(name string) {
 	f.t.Helper()
 	c, err := f.m.AdmitReplacement(name, f.now)
 	require.NoError(f.t, err)
-	require.NoError(f.t, f.applies(registry.Command{Register: c}))
-	f.carryOut()
+	require.NoError(f.t, f.apply(registry.Command{Register: c}))
+	f.runEffects()
 }
 
-// returnsEmpty crashes a node, starts it with another directory, and has an operator admit that.
-func (f *fixture) returnsEmpty(name string, as protocol.ReplicaIncarnation) {
+// restartEmpty crashes a node, starts it with another directory, and has an operator admit that.
+func (f *fixture) restartEmpty(name string, as protocol.ReplicaIncarnation) {
 	f.t.Helper()
-	f.crashes(name)
-	f.passes(100 * ms)
-	f.returns(name, as)
-	f.beats(name)
-	f.admits(name)
+	f.crash(name)
+	f.advance(100 * ms)
+	f.restartAs(name, as)
+	f.heartbeat(name)
+	f.admit(name)
 }
 
-// isReplaced registers another directory for a node before a failover, as a leader of 0.1.0 does.
-func (f *fixture) isReplaced(name string, as protocol.ReplicaIncarnation) {
+// replaceDirectory registers another directory for a node before a failover, as a leader of 0.1.0 does.
+func (f *fixture) replaceDirectory(name string, as protocol.ReplicaIncarnation) {
 	f.t.Helper()
-	f.returns(name, as)
-	require.NoError(f.t, f.applies(registry.Command{Register: f.m.nodes[name].registration(*f.nodes[name])}))
-	f.carryOut()
+	f.restartAs(name, as)
+	require.NoError(f.t, f.apply(registry.Command{Register: f.m.nodes[name].registration(*f.nodes[name])}))
+	f.runEffects()
 }
 
-func (f *fixture) hasDirectory(name string, u protocol.UUID) {
+func (f *fixture) requireDirectory(name string, u protocol.UUID) {
 	f.t.Helper()
 	require.Equal(f.t, u, f.reg.Nodes[name].UUID)
 }
 
-func TestANewcomerNeverDisplacesTheLastCopyByItself(t *testing.T) {
+func TestReplacement_NeverDisplacesLastReplicaAutomatically(t *testing.T) {
 	for _, address := range []string{"A:1", "elsewhere:1"} {
 		f := withNameDelay(t, "A")
-		f.crashes("A")
-		require.ErrorContains(t, f.replacementRuns("A", address, 2*nameDelay), "understudy node admit A --confirm-stopped")
-		f.hasDirectory("A", "A")
+		f.crash("A")
+		require.ErrorContains(t, f.runReplacement("A", address, 2*nameDelay), "understudy node admit A --confirm-stopped")
+		f.requireDirectory("A", "A")
 		require.Len(t, f.logged("node rejected"), 1)
 		require.Empty(t, f.logged("probe answered by another process"))
-		f.admits("A")
-		f.hasDirectory("A", "A2")
+		f.admit("A")
+		f.requireDirectory("A", "A2")
 		require.Equal(t, []protocol.UUID{"A"}, f.reg.Maps[0].InSync)
 	}
 }
 
 // Both report in turn, and each probe takes longer than that.
-func TestANewcomerDoesNotKeepTheOldDirectoryFromRestarting(t *testing.T) {
+func TestReplacement_DoesNotBlockIncumbentRestart(t *testing.T) {
 	f := withNameDelay(t, "A")
-	f.crashes("A")
-	require.Error(t, f.replacementRuns("A", "elsewhere:1", time.Second))
-	f.returns("A", of("A", 2))
+	f.crash("A")
+	require.Error(t, f.runReplacement("A", "elsewhere:1", time.Second))
+	f.restartAs("A", replicaID("A", 2))
 	require.NoError(t, f.m.Heard(*f.nodes["A"], f.now))
 	require.ErrorContains(t, f.m.Heard(*f.elsewhere, f.now), "another process named A is running")
 	_, err := f.m.AdmitReplacement("A", f.now)
 	require.ErrorContains(t, err, "is not down")
-	f.carryOut()
-	require.Equal(t, of("A", 2), f.reg.Maps[0].Primary)
+	f.runEffects()
+	require.Equal(t, replicaID("A", 2), f.reg.Maps[0].Primary)
 }
 
-func TestHowLongANewcomerWaits(t *testing.T) {
+func TestReplacement_WaitDependsOnFault(t *testing.T) {
 	freeze := func(f *fixture) { f.silent["B"] = true }
-	crash := func(f *fixture) { f.crashes("B") }
+	crash := func(f *fixture) { f.crash("B") }
 	for name, c := range map[string]struct {
 		fault   func(f *fixture)
 		address string
@@ -109,36 +109,36 @@ func TestHowLongANewcomerWaits(t *testing.T) {
 		"frozen, with one address": {freeze, "B:1", true},
 		"frozen after a reconnection": {func(f *fixture) {
 			f.m.ConnClosed("B", incarnation(1), f.now)
-			f.beats("B")
+			f.heartbeat("B")
 			freeze(f)
 		}, "B:1", true},
 		"frozen after a firewall has closed its connection": {func(f *fixture) {
-			f.mute["B"] = true
+			f.probeOnly["B"] = true
 			f.m.ConnClosed("B", incarnation(1), f.now)
-			f.passes(time.Second)
+			f.advance(time.Second)
 			require.NoError(f.t, f.m.HeardResponse(*f.nodes["B"], f.m.NextProbeNumber(), f.now))
 			freeze(f)
 		}, "B:1", true},
 		"frozen, and the connection times out": {func(f *fixture) {
 			freeze(f)
-			f.passes(time.Second)
+			f.advance(time.Second)
 			f.m.ConnClosed("B", incarnation(1), f.now)
 		}, "B:1", true},
 		"the monitor restarts": {func(f *fixture) {
 			crash(f)
-			f.passes(nameDelay)
+			f.advance(nameDelay)
 			f.m = New(f.m.cfg, f.reg, f.now)
 			f.m.SetLeader(true, f.now)
 		}, "B:1", true},
 		"the old directory is heard in another boot": {func(f *fixture) {
 			freeze(f)
-			f.passes(nameDelay)
+			f.advance(nameDelay)
 			restarted := *f.nodes["B"]
 			restarted.Incarnation = incarnation(2)
 			require.NoError(f.t, f.m.Heard(restarted, f.now))
 		}, "elsewhere:1", true},
 		"removed": {func(f *fixture) {
-			require.NoError(f.t, f.applies(registry.Command{Remove: &registry.Remove{Node: "B"}}))
+			require.NoError(f.t, f.apply(registry.Command{Remove: &registry.Remove{Node: "B"}}))
 			freeze(f)
 		}, "elsewhere:1", false},
 	} {
@@ -150,71 +150,71 @@ func TestHowLongANewcomerWaits(t *testing.T) {
 				if name == "frozen, and the connection times out" {
 					wait -= time.Second // The fault has already taken that long.
 				}
-				require.ErrorContains(t, f.replacementRuns("B", c.address, wait), "has been unresponsive for 5 s")
-				f.hasDirectory("B", "B")
-				require.NoError(t, f.replacementRuns("B", c.address, 100*ms))
+				require.ErrorContains(t, f.runReplacement("B", c.address, wait), "has been unresponsive for 5 s")
+				f.requireDirectory("B", "B")
+				require.NoError(t, f.runReplacement("B", c.address, 100*ms))
 			} else {
-				require.NoError(t, f.replacementRuns("B", c.address, time.Second))
+				require.NoError(t, f.runReplacement("B", c.address, time.Second))
 			}
-			f.hasDirectory("B", "B2")
+			f.requireDirectory("B", "B2")
 		})
 	}
 }
 
-func TestANewcomerWaitsWhileTheOldProcessIsSuspected(t *testing.T) {
+func TestReplacement_WaitsWhileIncumbentIsSuspect(t *testing.T) {
 	f := withNameDelay(t, "A")
 	f.m.ConnClosed("B", incarnation(1), f.now)
 	require.Error(t, f.m.Heard(protocol.NodeReport{Name: "B", UUID: "B2", Incarnation: incarnation(1), Address: "B:1"}, f.now))
 }
 
-func TestTheTimeOfASuspendedMonitorDoesNotCountForANewcomer(t *testing.T) {
+func TestReplacement_WaitExcludesMonitorSuspension(t *testing.T) {
 	f := withNameDelay(t, "A")
 	f.silent["B"] = true
-	require.Error(t, f.replacementRuns("B", "elsewhere:1", time.Second))
+	require.Error(t, f.runReplacement("B", "elsewhere:1", time.Second))
 	f.now = f.now.Add(time.Hour)
 	f.m.Awake(f.now)
-	require.Error(t, f.replacementRuns("B", "elsewhere:1", time.Second))
+	require.Error(t, f.runReplacement("B", "elsewhere:1", time.Second))
 }
 
-func TestTheOldNodeReturnsWhileANewcomerIsProbed(t *testing.T) {
+func TestReplacement_AbortsIfIncumbentReturnsDuringProbe(t *testing.T) {
 	f := withNameDelay(t, "A")
 	f.silent["B"] = true
-	require.Error(t, f.replacementRuns("B", "elsewhere:1", nameDelay-100*ms))
-	f.passes(100 * ms)
+	require.Error(t, f.runReplacement("B", "elsewhere:1", nameDelay-100*ms))
+	f.advance(100 * ms)
 	require.NoError(t, f.m.Heard(*f.elsewhere, f.now))
 	require.NoError(t, f.m.Heard(*f.nodes["B"], f.now))
-	f.carryOut()
-	f.hasDirectory("B", "B")
+	f.runEffects()
+	f.requireDirectory("B", "B")
 }
 
-func TestANewcomerThatIsInSyncReturnsAtOnce(t *testing.T) {
+func TestReplacement_InSyncDirectoryReturnsImmediately(t *testing.T) {
 	f := withNameDelay(t, "A")
 	old := *f.nodes["A"]
 	old.Incarnation, old.Maps[0].Serving = incarnation(2), false
-	f.crashes("A")
-	require.Error(t, f.replacementRuns("A", "elsewhere:1", time.Second))
-	f.admits("A")
+	f.crash("A")
+	require.Error(t, f.runReplacement("A", "elsewhere:1", time.Second))
+	f.admit("A")
 	f.nodes["A"] = f.elsewhere
-	delete(f.rejecting, "A")
+	delete(f.refusing, "A")
 	require.ErrorContains(t, f.m.Heard(old, f.now), "another process named A is running")
 	_, _, err := f.m.ForcedFailover(AdminRequest{To: "A", Reason: "lost"}, true, f.now)
 	require.ErrorContains(t, err, "the unregistered A at A:1 is running")
 
 	f.elsewhere = &old
-	f.crashes("A")
-	f.passes(100 * ms)
+	f.crash("A")
+	f.advance(100 * ms)
 	require.NoError(t, f.m.Heard(old, f.now))
-	f.carryOut()
-	require.Equal(t, of("A", 2), f.reg.Maps[0].Primary)
+	f.runEffects()
+	require.Equal(t, replicaID("A", 2), f.reg.Maps[0].Primary)
 }
 
-func TestOrdersThatAdmitANewcomer(t *testing.T) {
+func TestReplacement_IsAdmittedByAdminRequests(t *testing.T) {
 	f := withNameDelay(t, "A")
 	f.nodes["B"].Maps, f.nodes["C"].Maps = nil, nil
-	f.crashes("A")
+	f.crash("A")
 	_, err := f.m.AdmitReplacement("A", f.now)
 	require.ErrorContains(t, err, "start the new node first")
-	require.Error(t, f.replacementRuns("A", "elsewhere:1", nameDelay+time.Second))
+	require.Error(t, f.runReplacement("A", "elsewhere:1", nameDelay+time.Second))
 	admitted := func(commands []*registry.Register, err error) int {
 		require.NoError(t, err)
 		return len(commands)
@@ -235,12 +235,12 @@ func TestOrdersThatAdmitANewcomer(t *testing.T) {
 }
 
 // The operator speaks of one map. B is only frozen, and the empty B is a second machine with that name.
-func TestAnOverrideAdmitsNoNewcomerForANodeThatItDoesNotGiveUp(t *testing.T) {
+func TestReplacement_ForcedFailoverAdmitsOnlyDiscardedNodes(t *testing.T) {
 	t.Run("it is not in sync", func(t *testing.T) {
 		f := withNameDelay(t, "A")
-		f.crashes("A")
+		f.crash("A")
 		f.silent["B"] = true
-		require.Error(t, f.replacementRuns("B", "elsewhere:1", time.Second))
+		require.Error(t, f.runReplacement("B", "elsewhere:1", time.Second))
 		for _, to := range []string{"B", "C"} {
 			commands, _ := f.m.AdmitForForcedFailover(AdminRequest{To: to, Reason: "lost"}, true, f.now)
 			require.Empty(t, commands)
@@ -248,14 +248,14 @@ func TestAnOverrideAdmitsNoNewcomerForANodeThatItDoesNotGiveUp(t *testing.T) {
 	})
 	t.Run("it is the primary of another map", func(t *testing.T) {
 		f := withNameDelay(t, "A", "B")
-		require.NoError(t, f.applies(registry.Command{CreateMap: &registry.CreateMap{
-			Map: 7, Name: "orders", Nodes: []protocol.ReplicaIncarnation{of("B", 1)},
+		require.NoError(t, f.apply(registry.Command{CreateMap: &registry.CreateMap{
+			Map: 7, Name: "orders", Nodes: []protocol.ReplicaIncarnation{replicaID("B", 1)},
 		}}))
 		f.nodes["C"].Maps = nil
 		f.silent["B"] = true
-		f.passes(time.Second)
-		f.crashes("A")
-		require.Error(t, f.replacementRuns("B", "elsewhere:1", time.Second))
+		f.advance(time.Second)
+		f.crash("A")
+		require.Error(t, f.runReplacement("B", "elsewhere:1", time.Second))
 		requireAdmitted := func(want int) func([]*registry.Register, error) {
 			return func(commands []*registry.Register, err error) {
 				t.Helper()
@@ -268,26 +268,26 @@ func TestAnOverrideAdmitsNoNewcomerForANodeThatItDoesNotGiveUp(t *testing.T) {
 		requireAdmitted(1)(f.m.AdmitForForcedFailover(AdminRequest{To: "B", Reason: "lost"}, true, f.now))
 		requireAdmitted(1)(f.m.AdmitForRestore([]protocol.MapID{0, 7}, AdminRequest{Reason: "lost"}, true, f.now))
 
-		require.NoError(t, f.applies(registry.Command{CreateMap: &registry.CreateMap{
-			Map: 8, Name: "users", Nodes: []protocol.ReplicaIncarnation{of("B", 1)},
+		require.NoError(t, f.apply(registry.Command{CreateMap: &registry.CreateMap{
+			Map: 8, Name: "users", Nodes: []protocol.ReplicaIncarnation{replicaID("B", 1)},
 		}}))
 		requireAdmitted(1)(f.m.AdmitForForcedFailover(AdminRequest{Map: 7, To: "C", Reason: "lost"}, true, f.now))
 	})
 }
 
 // While failover is paused, a lost primary stays in sync beside its standby.
-func TestANewcomerWaitsForAFailover(t *testing.T) {
+func TestReplacement_WaitsForFailover(t *testing.T) {
 	f := withNameDelay(t, "A", "B")
 	f.reg.Settings.Paused = true
 	f.m.SetRegistry(f.reg, f.now)
-	f.crashes("A")
-	err := f.replacementRuns("A", "A:1", time.Second)
+	f.crash("A")
+	err := f.runReplacement("A", "A:1", time.Second)
 	require.ErrorContains(t, err, "understudy failover --map default")
 	require.NotContains(t, err.Error(), "last in-sync replica")
 	_, err = f.m.FailOver(AdminRequest{}, f.now)
 	require.NoError(t, err)
-	f.carryOut()
-	f.leads(f.reg.Maps[0])
-	require.NoError(t, f.replacementRuns("A", "A:1", time.Second))
-	f.hasDirectory("A", "A2")
+	f.runEffects()
+	f.reconcileInSync(f.reg.Maps[0])
+	require.NoError(t, f.runReplacement("A", "A:1", time.Second))
+	f.requireDirectory("A", "A2")
 }

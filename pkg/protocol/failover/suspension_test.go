@@ -10,38 +10,38 @@ import (
 	"understudy.example/pkg/protocol/registry/registrytest"
 )
 
-// stalls suspends the monitor. Probes in flight time out in the meantime.
-func (f *fixture) stalls(d time.Duration) {
+// suspend suspends the monitor. Probes in flight time out in the meantime.
+func (f *fixture) suspend(d time.Duration) {
 	f.now = f.now.Add(d)
 	f.m.Awake(f.now)
-	f.carryOut()
+	f.runEffects()
 }
 
 func TestSuspension_StopsSilenceClock(t *testing.T) {
-	cluster := func(t *testing.T) *fixture { return at(t, registrytest.Bootstrapped(t, "A", "B").Reg) }
+	cluster := func(t *testing.T) *fixture { return newReadyFixture(t, registrytest.Bootstrapped(t, "A", "B").Reg) }
 	throttle := func(f *fixture) {
 		for range 50 {
-			f.stalls(250 * ms)
-			f.passes(150 * ms)
+			f.suspend(250 * ms)
+			f.advance(150 * ms)
 		}
 	}
 	t.Run("a crashed primary is replaced", func(t *testing.T) {
 		f := cluster(t)
-		f.crashes("A")
+		f.crash("A")
 		throttle(f)
-		f.promotes("B", "primary-down")
+		f.requirePromoted("B", "primary-down")
 	})
 	t.Run("pauses longer than the expiry are no total silence", func(t *testing.T) {
 		f := cluster(t)
-		f.stalls(time.Second)
-		f.beats("B")
-		f.crashes("A")
-		f.passes(50 * ms)
-		f.promotes("B", "primary-down")
+		f.suspend(time.Second)
+		f.heartbeat("B")
+		f.crash("A")
+		f.advance(50 * ms)
+		f.requirePromoted("B", "primary-down")
 	})
 	t.Run("the status explains why a failed primary is not replaced", func(t *testing.T) {
-		f := at(t, registrytest.Bootstrapped(t, "A").Reg)
-		f.crashes("A")
+		f := newReadyFixture(t, registrytest.Bootstrapped(t, "A").Reg)
+		f.crash("A")
 		throttle(f)
 		require.Contains(t, f.m.Prediction(0, f.now).Reason, "A is down")
 	})
@@ -49,21 +49,21 @@ func TestSuspension_StopsSilenceClock(t *testing.T) {
 		f := cluster(t)
 		f.silent["A"] = true
 		throttle(f)
-		f.promotes("B", "primary-down")
+		f.requirePromoted("B", "primary-down")
 	})
 	t.Run("probes that time out during a pause do not count", func(t *testing.T) {
 		f := cluster(t)
 		f.silent["A"] = true
-		for len(f.probes) < 3 && !f.down("A") {
+		for len(f.probes) < 3 && !f.isDown("A") {
 			f.m.ConnClosed("A", f.nodes["A"].Incarnation, f.now)
-			f.carryOut()
-			f.passes(10 * ms)
+			f.runEffects()
+			f.advance(10 * ms)
 		}
-		f.stalls(time.Second)
-		f.passes(10 * ms)
-		require.False(t, f.down("A"))
-		f.passes(100 * ms)
-		require.True(t, f.down("A"))
+		f.suspend(time.Second)
+		f.advance(10 * ms)
+		require.False(t, f.isDown("A"))
+		f.advance(100 * ms)
+		require.True(t, f.isDown("A"))
 	})
 	t.Run("a healthy primary stays", func(t *testing.T) {
 		f := cluster(t)
@@ -73,34 +73,34 @@ func TestSuspension_StopsSilenceClock(t *testing.T) {
 	t.Run("all machines pause, and the primary resumes 300 ms late", func(t *testing.T) {
 		for phase := range time.Duration(10) {
 			f := cluster(t)
-			f.passes(phase * 10 * ms)
+			f.advance(phase * 10 * ms)
 			f.silent["A"] = true
-			f.stalls(time.Hour)
-			f.passes(300 * ms)
+			f.suspend(time.Hour)
+			f.advance(300 * ms)
 			f.silent["A"] = false
-			f.beats("A")
-			f.passes(time.Second)
+			f.heartbeat("A")
+			f.advance(time.Second)
 			require.Empty(t, f.promotions())
 		}
 	})
 	t.Run("all machines pause during a write of the primary", func(t *testing.T) {
 		f := cluster(t)
-		f.stalls(time.Hour)
+		f.suspend(time.Hour)
 		f.nodes["A"].Disk.OldestUnsyncedMS = time.Hour.Milliseconds()
-		f.beats("B")
-		f.beats("A")
+		f.heartbeat("B")
+		f.heartbeat("A")
 		f.nodes["A"].Disk.OldestUnsyncedMS = 0
-		f.passes(time.Second)
+		f.advance(time.Second)
 		require.Empty(t, f.promotions())
 	})
 	t.Run("a throttled monitor loses its network, and hears the standby first", func(t *testing.T) {
 		f := cluster(t)
-		f.rejecting["A"], f.rejecting["B"], f.rejecting["C"] = true, true, true
+		f.refusing["A"], f.refusing["B"], f.refusing["C"] = true, true, true
 		throttle(f)
-		f.rejecting["B"] = false
-		f.beats("B")
-		f.passes(100 * ms)
-		f.rejecting["A"] = false
+		f.refusing["B"] = false
+		f.heartbeat("B")
+		f.advance(100 * ms)
+		f.refusing["A"] = false
 		throttle(f)
 		require.Empty(t, f.promotions())
 	})
@@ -110,14 +110,14 @@ func TestSuspension_StopsSilenceClock(t *testing.T) {
 func TestSuspension_ProbesKeepRemainingTime(t *testing.T) {
 	reg := registrytest.Bootstrapped(t, "A", "B").Reg
 	reg.Settings.HeartbeatExpiry = protocol.Duration(3 * time.Second)
-	f := at(t, reg)
-	f.passes(3 * time.Second)
+	f := newReadyFixture(t, reg)
+	f.advance(3 * time.Second)
 	f.silent["A"] = true
 	var longest time.Duration
 	for range 25 {
-		f.stalls(300 * ms)
-		f.passes(300 * ms)
-		if f.down("A") {
+		f.suspend(300 * ms)
+		f.advance(300 * ms)
+		if f.isDown("A") {
 			break
 		}
 		for _, probe := range f.probes {
@@ -125,5 +125,5 @@ func TestSuspension_ProbesKeepRemainingTime(t *testing.T) {
 		}
 	}
 	require.Equal(t, time.Second, longest, "a third of the expiry")
-	f.promotes("B", "primary-down")
+	f.requirePromoted("B", "primary-down")
 }

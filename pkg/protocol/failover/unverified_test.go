@@ -10,9 +10,9 @@ import (
 	"understudy.example/pkg/protocol/registry/registrytest"
 )
 
-// restartsWith restarts a node whose journal ends at the given position.
-func (f *fixture) restartsWith(name string, end protocol.Position) {
-	f.returns(name, of(f.nodes[name].UUID, 99))
+// restartWithJournal restarts a node whose journal ends at the given position.
+func (f *fixture) restartWithJournal(name string, end protocol.Position) {
+	f.restartAs(name, replicaID(f.nodes[name].UUID, 99))
 	f.nodes[name].Maps = []protocol.MapReport{{Epoch: f.reg.Maps[0].Epoch, Position: end, Unverified: true}}
 }
 
@@ -21,127 +21,127 @@ func TestUnverified_IsComparedBeforePromotion(t *testing.T) {
 		return protocol.Position{Epoch: f.reg.Maps[0].Epoch, Seq: n}
 	}
 	allDown := func(t *testing.T) *fixture {
-		f := at(t, registrytest.Bootstrapped(t, "A", "B").Reg)
+		f := newReadyFixture(t, registrytest.Bootstrapped(t, "A", "B").Reg)
 		for name := range f.nodes {
-			f.rejecting[name] = true
+			f.refusing[name] = true
 		}
-		f.passes(2 * time.Minute)
-		f.forget()
+		f.advance(2 * time.Minute)
+		f.resetEffects()
 		return f
 	}
 	t.Run("the longer journal returns later", func(t *testing.T) {
 		f := allDown(t)
-		f.restartsWith("B", seq(f, 9))
-		f.passes(50 * time.Second)
+		f.restartWithJournal("B", seq(f, 9))
+		f.advance(50 * time.Second)
 		require.Empty(t, f.promotions())
 		prediction := f.m.Prediction(0, f.now)
 		require.Equal(t, "comparison-awaited", prediction.Rule)
 		require.Contains(t, prediction.Reason, "waits up to 11s more for A")
 		require.Contains(t, prediction.Loss, "understudy failover --map default: that loses acknowledged writes if the disk of B")
 		require.Len(t, f.logged("failover blocked"), 1)
-		f.restartsWith("A", seq(f, 10))
-		f.passes(time.Second)
+		f.restartWithJournal("A", seq(f, 10))
+		f.advance(time.Second)
 		require.Equal(t, f.nodes["A"].UUID, f.promotion().Primary.UUID)
 	})
 	t.Run("a disk from before the map's creation is compared too", func(t *testing.T) {
 		f := allDown(t)
-		f.restartsWith("B", protocol.Position{})
+		f.restartWithJournal("B", protocol.Position{})
 		f.nodes["B"].Maps = nil
-		f.passes(time.Second)
+		f.advance(time.Second)
 		require.Empty(t, f.promotions())
-		f.restartsWith("A", seq(f, 10))
-		f.passes(time.Second)
+		f.restartWithJournal("A", seq(f, 10))
+		f.advance(time.Second)
 		require.Equal(t, f.nodes["A"].UUID, f.promotion().Primary.UUID)
 	})
 	t.Run("a report from before the monitor's pause is no comparison", func(t *testing.T) {
-		f := at(t, registrytest.Bootstrapped(t, "A", "B").Reg)
+		f := newReadyFixture(t, registrytest.Bootstrapped(t, "A", "B").Reg)
 		f.silent["B"] = true
-		f.stalls(time.Minute)
-		f.restartsWith("A", seq(f, 15))
-		f.passes(time.Second)
+		f.suspend(time.Minute)
+		f.restartWithJournal("A", seq(f, 15))
+		f.advance(time.Second)
 		require.Empty(t, f.promotions())
-		f.restartsWith("B", seq(f, 20))
-		f.passes(time.Second)
+		f.restartWithJournal("B", seq(f, 20))
+		f.advance(time.Second)
 		require.Equal(t, f.nodes["B"].UUID, f.promotion().Primary.UUID)
 	})
 	t.Run("a pause of the monitor does not use up the wait", func(t *testing.T) {
 		f := allDown(t)
-		f.restartsWith("B", seq(f, 9))
-		f.passes(time.Second)
-		f.stalls(time.Minute)
-		f.passes(time.Second)
+		f.restartWithJournal("B", seq(f, 9))
+		f.advance(time.Second)
+		f.suspend(time.Minute)
+		f.advance(time.Second)
 		require.Empty(t, f.promotions())
-		f.passes(time.Minute)
+		f.advance(time.Minute)
 		require.Equal(t, f.nodes["B"].UUID, f.promotion().Primary.UUID)
 	})
 	t.Run("the other never returns", func(t *testing.T) {
 		f := allDown(t)
-		f.restartsWith("B", seq(f, 9))
-		f.passes(61 * time.Second)
+		f.restartWithJournal("B", seq(f, 9))
+		f.advance(61 * time.Second)
 		require.Equal(t, f.nodes["B"].UUID, f.promotion().Primary.UUID)
 	})
 	t.Run("the only in-sync replica does not wait", func(t *testing.T) {
-		f := at(t, registrytest.Bootstrapped(t, "A").Reg)
-		f.restartsWith("A", seq(f, 10))
-		f.passes(200 * ms)
+		f := newReadyFixture(t, registrytest.Bootstrapped(t, "A").Reg)
+		f.restartWithJournal("A", seq(f, 10))
+		f.advance(200 * ms)
 		require.Equal(t, f.nodes["A"].UUID, f.promotion().Primary.UUID)
 	})
 	t.Run("the other journal is reported as corrupt", func(t *testing.T) {
 		f := allDown(t)
-		f.restartsWith("B", seq(f, 10))
-		f.restartsWith("A", protocol.Position{})
-		f.damages("A")
-		f.passes(time.Second)
+		f.restartWithJournal("B", seq(f, 10))
+		f.restartWithJournal("A", protocol.Position{})
+		f.corrupt("A")
+		f.advance(time.Second)
 		require.Equal(t, f.nodes["B"].UUID, f.promotion().Primary.UUID)
 	})
 	t.Run("the status predicts the wait", func(t *testing.T) {
-		f := at(t, registrytest.Bootstrapped(t, "A", "B").Reg)
-		f.restartsWith("B", seq(f, 10))
-		f.passes(time.Second)
+		f := newReadyFixture(t, registrytest.Bootstrapped(t, "A", "B").Reg)
+		f.restartWithJournal("B", seq(f, 10))
+		f.advance(time.Second)
 		require.Contains(t, f.m.Prediction(0, f.now).Reason, "more for A")
 		f.nodes["B"].Maps = []protocol.MapReport{{Epoch: f.reg.Maps[0].Epoch, Position: seq(f, 10)}}
-		f.passes(100 * ms)
+		f.advance(100 * ms)
 		require.Equal(t, "B", f.m.Prediction(0, f.now).Candidate)
 	})
 	t.Run("a running standby ranks above a restarted one", func(t *testing.T) {
-		f := at(t, registrytest.Bootstrapped(t, "A", "B", "C").Reg)
-		f.restartsWith("B", seq(f, 12))
-		f.passes(time.Second)
-		f.crashes("A")
-		f.passes(100 * ms)
+		f := newReadyFixture(t, registrytest.Bootstrapped(t, "A", "B", "C").Reg)
+		f.restartWithJournal("B", seq(f, 12))
+		f.advance(time.Second)
+		f.crash("A")
+		f.advance(100 * ms)
 		require.Equal(t, f.nodes["C"].UUID, f.promotion().Primary.UUID)
 	})
 	t.Run("an operator ends the wait", func(t *testing.T) {
 		f := allDown(t)
-		f.restartsWith("B", seq(f, 9))
-		f.passes(time.Second)
-		f.orders(f.m.FailOver(AdminRequest{}, f.now))
+		f.restartWithJournal("B", seq(f, 9))
+		f.advance(time.Second)
+		f.requireAccepted(f.m.FailOver(AdminRequest{}, f.now))
 		require.Equal(t, f.nodes["B"].UUID, f.promotion().Primary.UUID)
 	})
 	t.Run("a longer journal with priority 0 does not block forever", func(t *testing.T) {
 		f := allDown(t)
 		f.nodes["B"].Priority = 0
-		f.restartsWith("A", seq(f, 10))
-		f.restartsWith("B", seq(f, 11))
-		f.passes(50 * time.Second)
+		f.restartWithJournal("A", seq(f, 10))
+		f.restartWithJournal("B", seq(f, 11))
+		f.advance(50 * time.Second)
 		require.Empty(t, f.promotions())
-		f.passes(11 * time.Second)
+		f.advance(11 * time.Second)
 		require.Equal(t, f.nodes["A"].UUID, f.promotion().Primary.UUID)
 	})
 	t.Run("a known commit blocks without a time limit", func(t *testing.T) {
 		f := allDown(t)
 		f.nodes["B"].Priority = 0
-		f.restartsWith("A", seq(f, 10))
-		f.passes(time.Second)
-		f.restartsWith("B", seq(f, 11))
+		f.restartWithJournal("A", seq(f, 10))
+		f.advance(time.Second)
+		f.restartWithJournal("B", seq(f, 11))
 		f.nodes["B"].Maps[0].Commit = seq(f, 11)
-		f.passes(2 * time.Minute)
+		f.advance(2 * time.Minute)
 		require.Empty(t, f.promotions())
 	})
 	t.Run("an uncommitted tail does not beat a running standby", func(t *testing.T) {
-		f := at(t, registrytest.Bootstrapped(t, "A", "B").Reg)
-		f.restartsWith("A", seq(f, 12))
-		f.passes(200 * ms)
+		f := newReadyFixture(t, registrytest.Bootstrapped(t, "A", "B").Reg)
+		f.restartWithJournal("A", seq(f, 12))
+		f.advance(200 * ms)
 		require.NotEqual(t, f.nodes["A"].UUID, f.promotion().Primary.UUID)
 	})
 }

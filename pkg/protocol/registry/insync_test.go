@@ -15,11 +15,11 @@ func leave(node string, n uint64) registry.Command {
 	return registry.Command{Leave: &registry.Leave{Node: node, UUID: protocol.UUID(node), Incarnation: incarnation(n)}}
 }
 
-func override(v protocol.Version, p protocol.ReplicaIncarnation) registry.Command {
-	return registry.Command{ForcedFailover: &registry.ForcedFailover{Version: v, Primary: p, Reason: "the room burnt", By: "ann", LossExpected: "5 records", LastHeard: wall}}
+func forcedFailover(v protocol.Version, p protocol.ReplicaIncarnation) registry.Command {
+	return registry.Command{ForcedFailover: &registry.ForcedFailover{Version: v, Primary: p, Reason: "the room burnt", By: "ann", LossExpected: "5 records", LastHeard: testTime}}
 }
 
-func TestMaintenanceHoldsOut(t *testing.T) {
+func TestMaintenance_KeepsReplicaOutOfSync(t *testing.T) {
 	c := registrytest.Bootstrapped(t, "A", "B")
 	c.Rejects(problem.NotFound, registrytest.Maintenance("nobody", true))
 	v := c.Version()
@@ -35,17 +35,17 @@ func TestMaintenanceHoldsOut(t *testing.T) {
 	require.Equal(t, []protocol.UUID{"B"}, c.Config().Leaving, "a change of the members keeps the mark")
 	c.MustApply(registrytest.Register("B", 2))
 	require.Equal(t, []protocol.UUID{"B"}, c.Config().Leaving, "a restart does not end it")
-	c.MustApply(registrytest.Change(c.Version(), 1, of("A", 1), "A"))
+	c.MustApply(registrytest.Change(c.Version(), 1, replicaID("A", 1), "A"))
 	require.Equal(t, []protocol.UUID{"B"}, c.Config().InMaintenance)
-	c.Rejects(problem.BadRequest, registrytest.Change(c.Version(), 1, of("A", 1), "A", "B"))
-	c.MustApply(registrytest.Change(c.Version(), 1, of("A", 1), "A"))
+	c.Rejects(problem.BadRequest, registrytest.Change(c.Version(), 1, replicaID("A", 1), "A", "B"))
+	c.MustApply(registrytest.Change(c.Version(), 1, replicaID("A", 1), "A"))
 	c.MustApply(registrytest.Maintenance("B", false))
 	require.Empty(t, c.Config().InMaintenance)
 	require.Empty(t, c.Config().Leaving)
-	c.MustApply(registrytest.Change(c.Version(), 1, of("A", 1), "A", "B"))
+	c.MustApply(registrytest.Change(c.Version(), 1, replicaID("A", 1), "A", "B"))
 }
 
-func TestMaintenanceEndedBeforeTheRemoval(t *testing.T) {
+func TestMaintenance_CanEndBeforeRemoval(t *testing.T) {
 	c := registrytest.Bootstrapped(t, "A", "B")
 	c.MustApply(registrytest.Maintenance("B", true))
 	c.MustApply(registrytest.Maintenance("B", false))
@@ -53,7 +53,7 @@ func TestMaintenanceEndedBeforeTheRemoval(t *testing.T) {
 	require.Equal(t, []protocol.UUID{"A", "B"}, c.Config().InSync)
 }
 
-func TestARemovedNodeHasNoMaintenance(t *testing.T) {
+func TestMaintenance_RejectsRemovedNode(t *testing.T) {
 	c := registrytest.Bootstrapped(t, "A", "B")
 	c.MustApply(registry.Command{Remove: &registry.Remove{Node: "C"}})
 	for _, on := range []bool{true, false} {
@@ -61,7 +61,7 @@ func TestARemovedNodeHasNoMaintenance(t *testing.T) {
 	}
 }
 
-func TestMaintenanceEndsWithTheRemoval(t *testing.T) {
+func TestMaintenance_EndsWithRemoval(t *testing.T) {
 	c := registrytest.Bootstrapped(t, "A", "B")
 	c.MustApply(registrytest.Maintenance("C", true))
 	c.MustApply(registry.Command{Remove: &registry.Remove{Node: "C"}})
@@ -72,18 +72,18 @@ func TestMaintenanceEndsWithTheRemoval(t *testing.T) {
 
 // A node returns with an empty directory while it is in maintenance. The new directory
 // is held out. The old one is still in the set, but belongs to no node any more.
-func TestMaintenanceFollowsANewDirectory(t *testing.T) {
+func TestMaintenance_FollowsNewDirectory(t *testing.T) {
 	c := registrytest.Bootstrapped(t, "A", "B")
 	c.MustApply(registrytest.Maintenance("B", true))
 	c.MustApply(registrytest.RegisterAs("B", "B2", 1))
 	require.Equal(t, []protocol.UUID{"B2"}, c.Config().InMaintenance)
 	require.Equal(t, []protocol.UUID{"A", "B2", "C"}, c.Config().Members)
 	require.Equal(t, []protocol.UUID{"B"}, c.Config().Leaving)
-	c.MustApply(registrytest.Change(c.Version(), 1, of("A", 1), "A"))
-	c.Rejects(problem.BadRequest, registrytest.Change(c.Version(), 1, of("A", 1), "A", "B2"))
+	c.MustApply(registrytest.Change(c.Version(), 1, replicaID("A", 1), "A"))
+	c.Rejects(problem.BadRequest, registrytest.Change(c.Version(), 1, replicaID("A", 1), "A", "B2"))
 }
 
-func TestMembersAndMaintenance(t *testing.T) {
+func TestMaintenance_TracksMemberChanges(t *testing.T) {
 	c := registrytest.Bootstrapped(t, "A", "B")
 	c.MustApply(registrytest.Members(c.Version(), "A", "B"))
 	v := c.Version()
@@ -97,11 +97,11 @@ func TestMembersAndMaintenance(t *testing.T) {
 	c.MustApply(registrytest.Maintenance("B", false))
 	require.Equal(t, []protocol.UUID{"B"}, c.Config().Leaving, "it goes on leaving")
 	c.MustApply(registrytest.Maintenance("B", true))
-	c.MustApply(registrytest.Change(c.Version(), 1, of("A", 1), "A"))
+	c.MustApply(registrytest.Change(c.Version(), 1, replicaID("A", 1), "A"))
 	require.Equal(t, []protocol.UUID{"C"}, c.Config().InMaintenance, "it is gone")
 }
 
-func TestLeave(t *testing.T) {
+func TestLeave_MarksOnlyInSyncStandby(t *testing.T) {
 	c := registrytest.Bootstrapped(t, "A", "B")
 	c.Rejects(problem.StaleVersion, leave("nobody", 1))
 	c.Rejects(problem.StaleVersion, leave("B", 2))
@@ -120,7 +120,7 @@ func TestLeave(t *testing.T) {
 	c.Rejects(problem.StaleVersion, leave("B", 1))
 }
 
-func TestSetMembers(t *testing.T) {
+func TestSetMembers_MarksFormerMemberLeaving(t *testing.T) {
 	c := registrytest.Bootstrapped(t, "A", "B")
 	c.Rejects(problem.BadRequest, registrytest.Members(c.Version()))
 	c.Rejects(problem.BadRequest, registrytest.Members(c.Version(), "A", "nobody"))
@@ -133,11 +133,11 @@ func TestSetMembers(t *testing.T) {
 	require.Empty(t, c.Config().Leaving, "back before it left")
 }
 
-func TestLeavingMarkGoesWithTheRemovalOrANewBoot(t *testing.T) {
+func TestLeave_ClearedByRemovalOrRestart(t *testing.T) {
 	c := registrytest.Bootstrapped(t, "A", "B", "C")
 	c.MustApply(leave("B", 1))
 	c.MustApply(leave("C", 1))
-	c.MustApply(registrytest.Change(c.Version(), 1, of("A", 1), "A", "C"))
+	c.MustApply(registrytest.Change(c.Version(), 1, replicaID("A", 1), "A", "C"))
 	require.Equal(t, []protocol.UUID{"C"}, c.Config().Leaving)
 	v := c.Version()
 	c.MustApply(registrytest.Register("C", 2))
@@ -145,39 +145,39 @@ func TestLeavingMarkGoesWithTheRemovalOrANewBoot(t *testing.T) {
 	require.Greater(t, c.Version(), v)
 }
 
-func TestNewBootOfAFormerMemberStaysLeaving(t *testing.T) {
+func TestLeave_FormerMemberStaysLeavingAfterRestart(t *testing.T) {
 	c := registrytest.Bootstrapped(t, "A", "B")
 	c.MustApply(registrytest.Members(c.Version(), "A", "C"))
 	c.MustApply(registrytest.Register("B", 2))
 	require.Equal(t, []protocol.UUID{"B"}, c.Config().Leaving)
 }
 
-func TestDownGoesWithTheRemoval(t *testing.T) {
+func TestChangeInSync_ClearsDownMark(t *testing.T) {
 	c := registrytest.Bootstrapped(t, "A", "B", "C")
-	c.MustApply(registrytest.Promote(c.Version(), of("B", 1), "A", "C"))
+	c.MustApply(registrytest.Promote(c.Version(), replicaID("B", 1), "A", "C"))
 	require.Equal(t, []protocol.UUID{"A", "C"}, c.Config().Down)
-	c.MustApply(registrytest.Change(c.Version(), 2, of("B", 1), "B", "C"))
+	c.MustApply(registrytest.Change(c.Version(), 2, replicaID("B", 1), "B", "C"))
 	require.Equal(t, []protocol.UUID{"C"}, c.Config().Down)
-	c.MustApply(registrytest.Promote(c.Version(), of("B", 1)))
+	c.MustApply(registrytest.Promote(c.Version(), replicaID("B", 1)))
 	require.Empty(t, c.Config().Down, "each promotion replaces the marks")
 }
 
-func TestOnlyTheRegisteredBootIsAddedToTheSet(t *testing.T) {
+func TestChangeInSync_AddsOnlyRegisteredIncarnation(t *testing.T) {
 	c := registrytest.Bootstrapped(t, "A")
 	c.MustApply(registerAt("B", 2, "elsewhere:1"))
-	add := registrytest.Change(c.Version(), 1, of("A", 1), "A", "B")
-	add.ChangeInSync.Added = []protocol.ReplicaIncarnation{of("B", 1)}
+	add := registrytest.Change(c.Version(), 1, replicaID("A", 1), "A", "B")
+	add.ChangeInSync.Added = []protocol.ReplicaIncarnation{replicaID("B", 1)}
 	c.Rejects(problem.StaleVersion, add)
-	add.ChangeInSync.Added = []protocol.ReplicaIncarnation{of("B", 2)}
+	add.ChangeInSync.Added = []protocol.ReplicaIncarnation{replicaID("B", 2)}
 	c.MustApply(add)
 	require.Equal(t, map[protocol.UUID]string{"A": "A:1", "B": "elsewhere:1"}, c.Config().Addresses)
-	c.MustApply(registrytest.Change(c.Version(), 1, of("A", 1), "A"))
+	c.MustApply(registrytest.Change(c.Version(), 1, replicaID("A", 1), "A"))
 	require.Equal(t, map[protocol.UUID]string{"A": "A:1"}, c.Config().Addresses)
 }
 
 func TestApply_RejectsChangeOfDroppedMap(t *testing.T) {
 	c := registrytest.Bootstrapped(t, "A", "B")
-	change := registrytest.Change(c.Version(), 1, of("A", 1), "A")
+	change := registrytest.Change(c.Version(), 1, replicaID("A", 1), "A")
 	change.ChangeInSync.Map = 7
 	c.Rejects(problem.NoSuchMap, change)
 }

@@ -17,7 +17,7 @@ func withLevel(u protocol.UUID, incarnation uint64, level protocol.FeatureLevel)
 	return c
 }
 
-func TestTheLevelRisesToWhatAllNodesKnow(t *testing.T) {
+func TestFeatureLevel_RisesToCommonLevel(t *testing.T) {
 	c := registrytest.Bootstrapped(t, "A")
 	var last protocol.UUID
 	for _, n := range c.Reg.Nodes {
@@ -38,6 +38,6 @@ func TestTheLevelRisesToWhatAllNodesKnow(t *testing.T) {
 	c.MustApply(withLevel(last, 4, 3))
 }
 
-func TestAnUnusedRegistryKeepsItsLevel(t *testing.T) {
+func TestFeatureLevel_StaysInUnusedRegistry(t *testing.T) {
 	require.Zero(t, registry.Registry{Cluster: "c"}.NextLevel(1))
 }

@@ -28,7 +28,7 @@ func (g *generator) next(reg registry.Registry) registry.Command {
 		return g.past[g.rng.IntN(len(g.past))] // a late copy
 	}
 	c := g.fresh(reg)
-	c.At = wall
+	c.At = testTime
 	g.past = append(g.past, c)
 	return c
 }
@@ -53,7 +53,7 @@ func (g *generator) fresh(reg registry.Registry) registry.Command {
 	case 14, 15, 16:
 		u := g.pick(r.Members)
 		n, _ := reg.NodeOf(u)
-		return override(v, protocol.ReplicaIncarnation{UUID: u, Incarnation: n.Incarnation})
+		return forcedFailover(v, protocol.ReplicaIncarnation{UUID: u, Incarnation: n.Incarnation})
 	case 0, 1, 2:
 		return g.register(reg)
 	case 3, 4:
@@ -130,15 +130,15 @@ func sortedNames(reg registry.Registry) []string {
 	return out
 }
 
-func TestRandomCommands(t *testing.T) {
+func TestApply_RandomCommandsKeepInvariants(t *testing.T) {
 	accepted, rejected := map[string]int{}, map[problem.Code]int{}
 	for seed := range uint64(15) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			g := &generator{rng: rand.New(rand.NewPCG(seed, 0))}
 			var reg, twin registry.Registry // the twin gets everything as JSON, like another monitor
-			reg, _ = reg.Apply(registry.Command{At: wall, Found: &registry.Found{Cluster: "c-1", Settings: protocol.DefaultSettings()}})
+			reg, _ = reg.Apply(registry.Command{At: testTime, Found: &registry.Found{Cluster: "c-1", Settings: protocol.DefaultSettings()}})
 			twin = throughJSON(t, reg)
-			var kept []registry.Registry
+			var snapshots []registry.Registry
 			var texts []string
 			for i := range 200 {
 				c := g.next(reg)
@@ -156,13 +156,13 @@ func TestRandomCommands(t *testing.T) {
 				reg, twin = next, twinNext
 				require.Equal(t, toJSON(t, reg.Maps), toJSON(t, twin.Maps), "two monitors differ")
 				if i%20 == 0 {
-					kept, texts = append(kept, reg), append(texts, toJSON(t, reg))
+					snapshots, texts = append(snapshots, reg), append(texts, toJSON(t, reg))
 					require.Equal(t, texts[len(texts)-1], toJSON(t, twin), "two monitors differ")
 					twin = throughJSON(t, twin) // restored from a snapshot
 				}
 			}
 			require.Equal(t, toJSON(t, reg), toJSON(t, twin), "two monitors differ")
-			for i, old := range kept {
+			for i, old := range snapshots {
 				require.Equal(t, texts[i], toJSON(t, old), "a registry changed after it was published")
 			}
 		})
@@ -240,7 +240,7 @@ func requireStep(t *testing.T, old, now registry.Registry, c registry.Command) {
 	if kind != "change" && kind != "override" && a.Epoch > 0 {
 		require.Equal(t, a.InSync, b.InSync, "only the primary changes the in-sync set")
 	}
-	requireRecord(t, b)
+	requireValidConfig(t, b)
 	for _, u := range slices.Concat(b.Members, b.InSync) {
 		n, ok := now.NodeOf(u)
 		require.Equal(t, ok && n.Maintenance, b.IsInMaintenance(u), "exactly the nodes in maintenance are held out")
@@ -263,8 +263,8 @@ func requireStep(t *testing.T, old, now registry.Registry, c registry.Command) {
 	}
 }
 
-// requireRecord checks the invariants of a configuration.
-func requireRecord(t *testing.T, r protocol.MapConfig) {
+// requireValidConfig checks the invariants of a configuration.
+func requireValidConfig(t *testing.T, r protocol.MapConfig) {
 	t.Helper()
 	require.Equal(t, r.Epoch > 0, r.IsInSync(r.Primary.UUID), "the set holds the primary from birth on")
 	for _, set := range [][]protocol.UUID{r.InSync, r.Members, r.Leaving, r.InMaintenance} {
@@ -288,9 +288,9 @@ func requireRecord(t *testing.T, r protocol.MapConfig) {
 // or refused, and the configuration must stay valid.
 func FuzzApply(f *testing.F) {
 	for _, c := range []registry.Command{
-		registrytest.Promote(5, of("B", 1), "A"), registrytest.Change(5, 1, of("A", 1), "A", "C"), registrytest.Members(5, "A", "B"),
+		registrytest.Promote(5, replicaID("B", 1), "A"), registrytest.Change(5, 1, replicaID("A", 1), "A", "C"), registrytest.Members(5, "A", "B"),
 		registrytest.RegisterAs("A", "A2", 1), registrytest.Maintenance("B", true),
-		leave("B", 1), override(5, of("C", 1)),
+		leave("B", 1), forcedFailover(5, replicaID("C", 1)),
 		{},
 		{Note: &registry.HistoryEvent{Kind: "note"}},
 	} {
@@ -312,7 +312,7 @@ func FuzzApply(f *testing.F) {
 		}
 		for id := range next.Maps {
 			require.GreaterOrEqual(t, next.Maps[id].Version, reg.Maps[id].Version)
-			requireRecord(t, next.Maps[id])
+			requireValidConfig(t, next.Maps[id])
 		}
 	})
 }

@@ -18,19 +18,19 @@ import (
 	"understudy.example/pkg/protocol/registry/registrytest"
 )
 
-var wall = time.Date(2026, 3, 14, 15, 9, 26, 0, time.UTC)
+var testTime = time.Date(2026, 3, 14, 15, 9, 26, 0, time.UTC)
 
 // incarnation returns the n-th boot of a test's nodes.
 func incarnation(n uint64) protocol.Incarnation {
 	return protocol.Incarnation{Count: n, Nonce: fmt.Sprintf("n%d", n)}
 }
 
-// of returns the n-th boot of a replica.
-func of(u protocol.UUID, n uint64) protocol.ReplicaIncarnation {
+// replicaID returns the n-th boot of a replica.
+func replicaID(u protocol.UUID, n uint64) protocol.ReplicaIncarnation {
 	return protocol.ReplicaIncarnation{UUID: u, Incarnation: incarnation(n)}
 }
 
-func TestFound(t *testing.T) {
+func TestFound_ValidatesCommand(t *testing.T) {
 	c := &registrytest.Cluster{T: t}
 	bad := protocol.DefaultSettings()
 	bad.Retries = 0
@@ -44,7 +44,7 @@ func TestFound(t *testing.T) {
 	c.Rejects(problem.BadRequest, registry.Command{})
 }
 
-func TestSetConfig(t *testing.T) {
+func TestSetSettings_ValidatesSettings(t *testing.T) {
 	c := registrytest.Founded(t)
 	s := protocol.DefaultSettings()
 	s.Paused = true
@@ -56,7 +56,7 @@ func TestSetConfig(t *testing.T) {
 }
 
 // A min_copies above the number of replicas in sync would stop all writes.
-func TestMinCopiesThatCannotBeMet(t *testing.T) {
+func TestSetSettings_RejectsUnsatisfiableMinReplicas(t *testing.T) {
 	c := registrytest.Bootstrapped(t, "A", "B")
 	s := c.Reg.Settings
 	s.ReplicationFactor = 9
@@ -74,19 +74,19 @@ func TestMinCopiesThatCannotBeMet(t *testing.T) {
 	c.MustApply(registry.Command{SetSettings: &registry.SetSettings{Settings: s}})
 }
 
-func TestHistory(t *testing.T) {
+func TestHistory_IsOrderedAndBounded(t *testing.T) {
 	c := registrytest.Bootstrapped(t, "A", "B")
-	c.MustApply(registrytest.Change(c.Version(), 1, of("A", 1), "A", "C"))
+	c.MustApply(registrytest.Change(c.Version(), 1, replicaID("A", 1), "A", "C"))
 	e := c.LastEvent()
 	require.Equal(t, "added C; removed B; test", e.Detail)
 	require.Equal(t, c.Reg.LastEventID, e.ID)
 	require.Equal(t, c.Version(), e.Version)
-	require.Equal(t, wall, e.At)
-	c.MustApply(registrytest.Change(c.Version(), 1, of("A", 1), "A", "C"))
+	require.Equal(t, testTime, e.At)
+	c.MustApply(registrytest.Change(c.Version(), 1, replicaID("A", 1), "A", "C"))
 	require.Equal(t, "unchanged; test", c.LastEvent().Detail)
 
 	for i := range registry.MaxHistory + 5 {
-		c.Reg, _ = c.Reg.Apply(registry.Command{At: wall, Note: &registry.HistoryEvent{Kind: "note", Detail: fmt.Sprint(i)}})
+		c.Reg, _ = c.Reg.Apply(registry.Command{At: testTime, Note: &registry.HistoryEvent{Kind: "note", Detail: fmt.Sprint(i)}})
 	}
 	require.Len(t, c.Reg.History, registry.MaxHistory)
 	require.Equal(t, fmt.Sprint(registry.MaxHistory+4), c.LastEvent().Detail)
@@ -96,7 +96,7 @@ func TestHistory(t *testing.T) {
 
 // Two registries that were derived from the same one must not overwrite each other's
 // history.
-func TestHistoryIsNotShared(t *testing.T) {
+func TestHistory_IsNotShared(t *testing.T) {
 	c := registrytest.Founded(t)
 	for range 5 { // the history's array now has spare capacity
 		one, _ := c.Reg.Apply(registry.Command{Note: &registry.HistoryEvent{Detail: "one"}})
@@ -108,11 +108,11 @@ func TestHistoryIsNotShared(t *testing.T) {
 }
 
 // Each monitor cuts the log into batches of its own. All must get the same registry.
-func TestABatchEqualsItsCommandsOneByOne(t *testing.T) {
+func TestApplyAll_EqualsSequentialApply(t *testing.T) {
 	for seed := range uint64(6) {
 		g := &generator{rng: rand.New(rand.NewPCG(seed, 1))}
 		found := &registry.Found{Cluster: "c-1", Settings: protocol.DefaultSettings()}
-		reg, _ := registry.Registry{}.Apply(registry.Command{At: wall, Found: found})
+		reg, _ := registry.Registry{}.Apply(registry.Command{At: testTime, Found: found})
 		for range 20 {
 			reg.History = slices.Grow(reg.History, 100) // an append without a copy would use this room
 			room := reg.History[len(reg.History):cap(reg.History)]
@@ -141,13 +141,13 @@ func TestABatchEqualsItsCommandsOneByOne(t *testing.T) {
 }
 
 // Primaries repeat their proposals while the monitor is busy. A copy of all maps for each kept it busy.
-func TestRefusedCommandsShareOneCopyOfTheMaps(t *testing.T) {
+func TestApplyAll_RejectionsShareOneCopy(t *testing.T) {
 	const count = 100
 	reg := registry.Registry{Cluster: "c-1", Maps: map[protocol.MapID]protocol.MapConfig{}}
 	for id := range protocol.MapID(count) {
 		reg.Maps[id] = protocol.MapConfig{Map: id, Version: 2}
 	}
-	stale := slices.Repeat([]registry.Command{{At: wall, ChangeInSync: &protocol.ChangeInSync{Version: 1}}}, count)
+	stale := slices.Repeat([]registry.Command{{At: testTime, ChangeInSync: &protocol.ChangeInSync{Version: 1}}}, count)
 	allocations := testing.AllocsPerRun(1, func() {
 		_, rejections := reg.ApplyAll(stale...)
 		require.Error(t, rejections[count-1])
@@ -155,7 +155,7 @@ func TestRefusedCommandsShareOneCopyOfTheMaps(t *testing.T) {
 	require.Less(t, allocations, float64(count*count/2))
 }
 
-func TestHistoryTellsWhichSettingsChanged(t *testing.T) {
+func TestHistory_ListsChangedSettings(t *testing.T) {
 	before, now := protocol.DefaultSettings(), protocol.DefaultSettings()
 	before.Reads, before.Topology = "", "" // as in older registries
 	reg := registry.Registry{Settings: before}
@@ -171,7 +171,7 @@ func TestHistoryTellsWhichSettingsChanged(t *testing.T) {
 }
 
 // Whatever a history event is made of, its text is one line that every reader takes.
-func TestTextsOfTheHistoryAreBounded(t *testing.T) {
+func TestHistory_SanitizesDetail(t *testing.T) {
 	for text, want := range map[string]string{
 		"": "",
 		strings.Repeat("a", protocol.MaxDetail-1):      strings.Repeat("a", protocol.MaxDetail-1),
@@ -191,7 +191,7 @@ func TestTextsOfTheHistoryAreBounded(t *testing.T) {
 	}
 }
 
-func TestMapsAreBoundedInNumber(t *testing.T) {
+func TestCreateMap_LimitsMapCount(t *testing.T) {
 	c := registrytest.Founded(t)
 	create := func(i int) registry.Command {
 		return registry.Command{CreateMap: &registry.CreateMap{Map: protocol.MapID(i), Name: "m" + strconv.Itoa(i), Nodes: []protocol.ReplicaIncarnation{{UUID: "A", Incarnation: c.Reg.Nodes["A"].Incarnation}}}}

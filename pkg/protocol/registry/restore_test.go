@@ -11,7 +11,7 @@ import (
 	"understudy.example/pkg/protocol/registry/registrytest"
 )
 
-func TestOnlyTheRunningPrimaryGetsAHigherEpoch(t *testing.T) {
+func TestRaiseEpoch_RequiresRunningPrimary(t *testing.T) {
 	c := registrytest.Bootstrapped(t, "A", "B")
 	raise := func() registry.Command {
 		return registry.Command{RaiseEpoch: &registry.RaiseEpoch{Version: c.Version(), Epoch: 40}}
@@ -26,7 +26,7 @@ func TestOnlyTheRunningPrimaryGetsAHigherEpoch(t *testing.T) {
 	c.Rejects(problem.NoPrimary, raise())
 }
 
-func TestARestoreEndsWhollyOrNotAtAll(t *testing.T) {
+func TestEndRestore_IsAtomic(t *testing.T) {
 	c := registrytest.Bootstrapped(t, "A", "B")
 	for id, name := range map[protocol.MapID]string{7: "orders", 8: "left"} {
 		c.MustApply(registry.Command{CreateMap: &registry.CreateMap{Map: id, Name: name, Nodes: []protocol.ReplicaIncarnation{c.Config().Primary}, Restore: 30}})
@@ -53,14 +53,14 @@ func TestARestoreEndsWhollyOrNotAtAll(t *testing.T) {
 }
 
 // A replica that came back in time has stayed in sync. With its mark, the next epoch would remove it at once.
-func TestAHigherEpochForgetsWhichReplicasWereDown(t *testing.T) {
+func TestRaiseEpoch_ClearsDownMarks(t *testing.T) {
 	c := registrytest.Bootstrapped(t, "A", "B")
-	c.MustApply(registrytest.Promote(c.Version(), of("B", 1), "A"))
+	c.MustApply(registrytest.Promote(c.Version(), replicaID("B", 1), "A"))
 	c.MustApply(registry.Command{RaiseEpoch: &registry.RaiseEpoch{Version: c.Version()}})
 	require.False(t, c.Config().IsDown("A"))
 }
 
-func TestARestoreNeitherPausesNorResumesFailovers(t *testing.T) {
+func TestEndRestore_KeepsPausedSetting(t *testing.T) {
 	for _, paused := range []bool{false, true} {
 		c := registrytest.Bootstrapped(t, "A", "B")
 		saved := registry.SavedOf(c.Reg)
@@ -70,7 +70,7 @@ func TestARestoreNeitherPausesNorResumesFailovers(t *testing.T) {
 	}
 }
 
-func TestUsersOfDroppedMapsAreKnownWithItsName(t *testing.T) {
+func TestOrphans_ListUsersOfDroppedMaps(t *testing.T) {
 	c := registrytest.Bootstrapped(t, "A", "B")
 	for id, name := range map[protocol.MapID]string{7: "dropped", 8: "hidden", 9: "visible"} {
 		create := &registry.CreateMap{Map: id, Name: name, Nodes: []protocol.ReplicaIncarnation{c.Config().Primary}}

@@ -25,10 +25,10 @@ type bounds struct {
 	// late is how many old versions may still be on their way, as a configuration or as
 	// the basis of a request.
 	late int
-	// wires is how many connections of one standby may still deliver messages.
-	wires int
-	// cuts separates the cutting of a journal from the handshake that requires it.
-	cuts bool
+	// conns is how many connections of one standby may still deliver messages.
+	conns int
+	// slowTruncation separates the cutting of a journal from the handshake that requires it.
+	slowTruncation bool
 	// overlaps is how many read-index rounds may start while an earlier one is in flight.
 	overlaps int
 }
@@ -44,12 +44,12 @@ const (
 type clusterState struct {
 	b        *bounds // limits, counted from the root
 	reg      registry.Registry
-	records  []protocol.MapConfig    // the newest configurations, oldest first: each may arrive at any time
-	bag      []protocol.ChangeInSync // all requests of primaries: each may be applied at any time
+	configs  []protocol.MapConfig    // the newest configurations, oldest first: each may arrive at any time
+	requests []protocol.ChangeInSync // all requests of primaries: each may be applied at any time
 	machines [maxNodes]*machine
-	wires    []*wire
+	conns    []*connection
 	own      [maxNodes]bool // machines that were copied for the present step
-	ledger   ledger
+	checker  checker
 
 	writes, reads, crashes, losses, breaks int // events so far
 	last                                   protocol.Version
@@ -58,11 +58,11 @@ type clusterState struct {
 // machine is a node: its directory and its process. A process that dies restarts at
 // once, but does nothing before it receives a configuration.
 type machine struct {
-	lives    int // directories so far
-	accepted protocol.Epoch
-	journal  []written
-	durable  int           // journal[:durable] is synced
-	cut      *protocol.Seq // the journal is being cut after this seq
+	directories int // directories so far
+	accepted    protocol.Epoch
+	journal     []journalEntry
+	durable     int           // journal[:durable] is synced
+	truncateTo  *protocol.Seq // the journal is being cut after this seq
 
 	me    protocol.ReplicaIncarnation
 	core  *Replica
@@ -70,31 +70,31 @@ type machine struct {
 	conns ConnID
 	seen  protocol.Seq // the commit seq at the last check
 
-	lead    protocol.Epoch // the epoch that this process leads; 0: none
-	told    protocol.Seq   // acknowledged up to here in its leadership
-	reading []reading
+	lead  protocol.Epoch // the epoch that this process leads; 0: none
+	acked protocol.Seq   // acknowledged up to here in its leadership
+	reads []pendingRead
 }
 
-type written struct {
+type journalEntry struct {
 	at     protocol.Position
 	commit protocol.Seq // the commit seq when it was appended
 }
 
-// reading is a linearizable read that waits at a primary. Its answer must include all
+// pendingRead is a linearizable read that waits at a primary. Its answer must include all
 // records up to floor.
-type reading struct {
-	floor, shows protocol.Seq
-	round        uint64
+type pendingRead struct {
+	floor, readSeq protocol.Seq
+	round          uint64
 }
 
-// wire is a connection between a standby and a primary: one queue in each direction.
+// connection is a connection between a standby and a primary: one queue in each direction.
 // After it breaks, nothing more is sent, messages under way may still arrive, and each
 // end notices the break at any later time.
-type wire struct {
-	from, to int    // the standby and the primary
-	sid, pid ConnID // its number at each end
-	broken   bool
-	deaf     bool // the primary's end is closed
+type connection struct {
+	from, to      int    // the standby and the primary
+	sid, pid      ConnID // its number at each end
+	broken        bool
+	primaryClosed bool // the primary's end is closed
 
 	epoch     protocol.Epoch // of the accepted handshake
 	next      protocol.Seq   // the next record to send
@@ -106,12 +106,12 @@ type wire struct {
 
 // message is a message. The fields that are set determine its kind.
 type message struct {
-	hello   *Hello
-	welcome bool
-	part    protocol.Seq
+	hello     *Hello
+	welcome   bool
+	commonEnd protocol.Seq
 
 	epoch   protocol.Epoch
-	records []written
+	records []journalEntry
 	commit  protocol.Seq
 	confirm uint64
 	ack     bool
@@ -153,39 +153,39 @@ func addressOf(i int) string { return nameOf(i) + ":1" }
 // until machine or wire copies them.
 func (s *clusterState) copy() *clusterState {
 	c := *s
-	c.records = slices.Clip(s.records)
-	c.bag = slices.Clip(s.bag)
-	c.wires = slices.Clone(s.wires)
-	c.ledger.settled = slices.Clip(s.ledger.settled)
+	c.configs = slices.Clip(s.configs)
+	c.requests = slices.Clip(s.requests)
+	c.conns = slices.Clone(s.conns)
+	c.checker.history = slices.Clip(s.checker.history)
 	c.own = [maxNodes]bool{}
 	return &c
 }
 
-// machine returns a node that may be changed.
-func (s *clusterState) machine(i int) *machine {
+// mutableMachine returns a node that may be changed.
+func (s *clusterState) mutableMachine(i int) *machine {
 	if !s.own[i] {
 		m := *s.machines[i]
 		m.journal = slices.Clip(m.journal)
 		m.work = slices.Clone(m.work)
-		m.reading = slices.Clone(m.reading)
-		m.core = m.core.copyForExploring()
+		m.reads = slices.Clone(m.reads)
+		m.core = m.core.clone()
 		s.machines[i], s.own[i] = &m, true
 	}
 	return s.machines[i]
 }
 
-// wire returns a connection that may be changed.
-func (s *clusterState) wire(i int) *wire {
-	w := *s.wires[i]
+// mutableConn returns a connection that may be changed.
+func (s *clusterState) mutableConn(i int) *connection {
+	w := *s.conns[i]
 	w.up, w.down = slices.Clip(w.up), slices.Clip(w.down)
-	s.wires[i] = &w
+	s.conns[i] = &w
 	return &w
 }
 
 // directory returns the node whose present directory is u, or nil.
 func (s *clusterState) directory(u protocol.UUID) *machine {
 	i, life := nodeOf(u)
-	if m := s.machines[i]; m.lives == life {
+	if m := s.machines[i]; m.directories == life {
 		return m
 	}
 	return nil
@@ -193,50 +193,50 @@ func (s *clusterState) directory(u protocol.UUID) *machine {
 
 // current returns the newest connection of node i, unless it is broken.
 func (s *clusterState) current(i int) int {
-	return slices.IndexFunc(s.wires, func(w *wire) bool {
+	return slices.IndexFunc(s.conns, func(w *connection) bool {
 		return w.from == i && !w.broken && w.sid == s.machines[i].core.standby.conn
 	})
 }
 
-func (s *clusterState) record() protocol.MapConfig { return s.reg.Maps[0] }
+func (s *clusterState) config() protocol.MapConfig { return s.reg.Maps[0] }
 
-// applies applies a command to the registry. A refused one changes nothing.
-func (s *clusterState) applies(c registry.Command) bool {
-	before := s.record()
+// apply applies a command to the registry. A refused one changes nothing.
+func (s *clusterState) apply(c registry.Command) bool {
+	before := s.config()
 	reg, err := s.reg.Apply(c)
 	if err != nil {
 		return false
 	}
 	s.reg = reg
 	s.reg.History, s.reg.LastEventID = nil, 0
-	now := s.record()
-	s.ledger.registry(before, now)
+	now := s.config()
+	s.checker.registry(before, now)
 	if c.Register == nil || now.Version != before.Version {
-		s.records = append(s.records, now)
-		s.forget(s.b.late)
+		s.configs = append(s.configs, now)
+		s.prune(s.b.late)
 	}
 	return true
 }
 
-// forget drops configurations and requests that are more than late versions old.
-func (s *clusterState) forget(late int) {
-	if n := len(s.records); n > late {
-		s.records = s.records[n-late:]
+// prune drops configurations and requests that are more than late versions old.
+func (s *clusterState) prune(late int) {
+	if n := len(s.configs); n > late {
+		s.configs = s.configs[n-late:]
 	}
-	oldest := s.records[0].Version
-	if slices.ContainsFunc(s.bag, func(c protocol.ChangeInSync) bool { return c.Version < oldest }) {
-		s.bag = slices.DeleteFunc(slices.Clone(s.bag), func(c protocol.ChangeInSync) bool { return c.Version < oldest })
+	oldest := s.configs[0].Version
+	if slices.ContainsFunc(s.requests, func(c protocol.ChangeInSync) bool { return c.Version < oldest }) {
+		s.requests = slices.DeleteFunc(slices.Clone(s.requests), func(c protocol.ChangeInSync) bool { return c.Version < oldest })
 	}
 }
 
-// asks stores a primary's request.
-func (s *clusterState) asks(c protocol.ChangeInSync) {
+// addRequest stores a primary's request.
+func (s *clusterState) addRequest(c protocol.ChangeInSync) {
 	c.Reason = ""
 	c.InSync = slices.Sorted(slices.Values(c.InSync))
-	if !slices.ContainsFunc(s.bag, func(o protocol.ChangeInSync) bool {
+	if !slices.ContainsFunc(s.requests, func(o protocol.ChangeInSync) bool {
 		return o.Version == c.Version && o.Epoch == c.Epoch && o.Primary == c.Primary && slices.Equal(o.InSync, c.InSync) && slices.Equal(o.Added, c.Added)
 	}) {
-		s.bag = append(s.bag, c)
+		s.requests = append(s.requests, c)
 	}
 }
 
@@ -244,28 +244,28 @@ func (s *clusterState) asks(c protocol.ChangeInSync) {
 type move struct{ kind, a, b, c uint8 }
 
 const (
-	moveDown    uint8 = iota // the standby receives a message of a connection
-	moveUp                   // the primary receives one
-	moveDial                 // a standby connects
-	moveRecord               // a node receives a configuration
-	moveApply                // the registry receives a primary's request
-	movePromote              // the registry receives a promotion
-	moveWrite                // a client writes
-	moveRead                 // a client reads
-	moveSync                 // a sync completes
-	moveWork                 // the next effect of a role change is carried out
-	moveTick                 // a primary checks its standbys
-	moveEnter                // a node registers
-	moveBreak                // a connection breaks
-	moveGone                 // the primary notices that it is broken
-	moveFault                // a standby reports that it cannot store records
-	moveCrash                // a node crashes and restarts
-	moveLose                 // a node loses its disk
+	moveDown     uint8 = iota // the standby receives a message of a connection
+	moveUp                    // the primary receives one
+	moveDial                  // a standby connects
+	moveConfig                // a node receives a configuration
+	moveApply                 // the registry receives a primary's request
+	movePromote               // the registry receives a promotion
+	moveWrite                 // a client writes
+	moveRead                  // a client reads
+	moveSync                  // a sync completes
+	moveWork                  // the next effect of a role change is carried out
+	moveTick                  // a primary checks its standbys
+	moveRegister              // a node registers
+	moveBreak                 // a connection breaks
+	moveGone                  // the primary notices that it is broken
+	moveFault                 // a standby reports that it cannot store records
+	moveCrash                 // a node crashes and restarts
+	moveLose                  // a node loses its disk
 )
 
 // Which replicas a promotion marks as down.
 const (
-	downNobody uint8 = iota
+	downNone   uint8 = iota
 	downOld          // the old primary
 	downOthers       // all others
 	downChoices
@@ -283,37 +283,37 @@ func (s *clusterState) moves(out []move) []move {
 			out = append(out, m)
 		}
 	}
-	for k, w := range s.wires {
+	for k, w := range s.conns {
 		add(len(w.down) > 0, moveDown, k)
-		add(len(w.up) > 0 && !w.deaf, moveUp, k)
+		add(len(w.up) > 0 && !w.primaryClosed, moveUp, k)
 		add(!w.broken && s.breaks < b.breaks, moveBreak, k)
-		add(w.broken && !w.deaf && w.pid != 0, moveGone, k)
-		add(b.fine && !w.broken && !w.deaf && w.pid != 0 && s.breaks < b.breaks, moveFault, k)
+		add(w.broken && !w.primaryClosed && w.pid != 0, moveGone, k)
+		add(b.fine && !w.broken && !w.primaryClosed && w.pid != 0 && s.breaks < b.breaks, moveFault, k)
 	}
-	rec := s.record()
+	rec := s.config()
 	for i, m := range s.machines[:b.nodes] {
-		add(m.core.phase == phaseStandby && len(m.work) == 0 && m.durable == len(m.journal) && m.cut == nil && s.current(i) < 0 &&
+		add(m.core.phase == phaseStandby && len(m.work) == 0 && m.durable == len(m.journal) && m.truncateTo == nil && s.current(i) < 0 &&
 			s.directory(m.core.config.Primary.UUID) != nil, moveDial, i)
-		for k, r := range s.records {
-			add(r.Version != m.core.config.Version, moveRecord, i, k)
+		for k, r := range s.configs {
+			add(r.Version != m.core.config.Version, moveConfig, i, k)
 		}
 		leads := m.lead != 0 && m.core.primary != nil && len(m.work) == 0
 		add(leads && m.core.Serving() && s.writes < b.writes, moveWrite, i)
 		add(leads && m.core.Serving() && s.reads < b.reads, moveRead, i)
-		add((b.fine && m.durable < len(m.journal)) || m.cut != nil, moveSync, i)
+		add((b.fine && m.durable < len(m.journal)) || m.truncateTo != nil, moveSync, i)
 		add(len(m.work) > 0, moveWork, i)
 		add(b.fine && m.core.primary != nil, moveTick, i)
-		add(b.fine, moveEnter, i)
+		add(b.fine, moveRegister, i)
 		add(s.crashes < b.crashes, moveCrash, i, 1)
 		add(s.crashes < b.crashes && m.durable < len(m.journal), moveCrash, i, 0)
-		add(s.losses < b.losses && m.lives == 1 && len(m.journal) > 0 && s.survives(i), moveLose, i)
-		for k := range s.records {
+		add(s.losses < b.losses && m.directories == 1 && len(m.journal) > 0 && s.survives(i), moveLose, i)
+		for k := range s.configs {
 			for down := range int(downChoices) {
 				add(rec.Epoch < b.epochs && rec.Version < s.last, movePromote, i, k, down)
 			}
 		}
 	}
-	for k := range s.bag {
+	for k := range s.requests {
 		add(rec.Version < s.last, moveApply, k)
 	}
 	return out
@@ -322,7 +322,7 @@ func (s *clusterState) moves(out []move) []move {
 // survives reports whether an in-sync replica has its data if node i loses its disk.
 // Without one, losses are expected.
 func (s *clusterState) survives(i int) bool {
-	return slices.ContainsFunc(s.record().InSync, func(u protocol.UUID) bool {
+	return slices.ContainsFunc(s.config().InSync, func(u protocol.UUID) bool {
 		n, _ := nodeOf(u)
 		return n != i && s.directory(u) != nil
 	})
@@ -334,84 +334,84 @@ func (s *clusterState) step(mv move) (next *clusterState) {
 	n := s.copy()
 	defer func() {
 		if p := recover(); p != nil {
-			n.ledger.fail("panic: %v", p)
+			n.checker.fail("panic: %v", p)
 			next = n
 		}
 	}()
-	if !n.does(mv) {
+	if !n.applyMove(mv) {
 		return nil
 	}
-	n.sweeps()
-	n.always()
+	n.dropDeadConns()
+	n.checkInvariants()
 	return n
 }
 
-func (s *clusterState) does(mv move) bool {
+func (s *clusterState) applyMove(mv move) bool {
 	a := int(mv.a)
 	switch mv.kind {
 	case moveDown, moveUp:
-		s.delivers(a, mv.kind == moveDown)
+		s.deliver(a, mv.kind == moveDown)
 	case moveDial:
-		s.dials(a)
-		s.then(a)
-	case moveRecord:
-		if !s.machine(a).core.TakeConfig(s.records[mv.b], wall) {
+		s.dial(a)
+		s.advance(a)
+	case moveConfig:
+		if !s.mutableMachine(a).core.TakeConfig(s.configs[mv.b], testTime) {
 			return false
 		}
-		s.then(a)
+		s.advance(a)
 	case moveApply:
-		c := s.bag[a]
-		return s.applies(registry.Command{ChangeInSync: &c})
+		c := s.requests[a]
+		return s.apply(registry.Command{ChangeInSync: &c})
 	case movePromote:
-		return s.promotes(a, s.records[mv.b], mv.c)
+		return s.promote(a, s.configs[mv.b], mv.c)
 	case moveWrite:
 		s.writes++
-		s.appends(a)
-		s.then(a)
+		s.appendRecord(a)
+		s.advance(a)
 	case moveRead:
 		s.reads++
-		s.reads1(a)
-		s.then(a)
+		s.startRead(a)
+		s.advance(a)
 	case moveSync:
-		s.syncs(a)
-		s.then(a)
+		s.sync(a)
+		s.advance(a)
 	case moveWork:
-		s.works(a)
-		s.then(a)
+		s.runRoleEffect(a)
+		s.advance(a)
 	case moveTick:
-		s.machine(a).core.Tick(wall)
-		s.then(a)
-	case moveEnter:
-		return s.registers(a)
+		s.mutableMachine(a).core.Tick(testTime)
+		s.advance(a)
+	case moveRegister:
+		return s.register(a)
 	case moveBreak:
 		s.breaks++
-		s.wire(a).broken = true
+		s.mutableConn(a).broken = true
 	case moveGone:
-		w := s.wire(a)
-		w.deaf, w.up = true, nil
-		s.machine(w.to).core.Primary().PeerGone(w.pid, wall)
-		s.then(w.to)
+		w := s.mutableConn(a)
+		w.primaryClosed, w.up = true, nil
+		s.mutableMachine(w.to).core.Primary().PeerGone(w.pid, testTime)
+		s.advance(w.to)
 	case moveFault:
-		w := s.wires[a]
+		w := s.conns[a]
 		s.breaks++
-		s.machine(w.to).core.Primary().Fault(w.pid, w.epoch, "disk_full", wall)
-		s.then(w.to)
+		s.mutableMachine(w.to).core.Primary().Fault(w.pid, w.epoch, "disk_full", testTime)
+		s.advance(w.to)
 	case moveCrash, moveLose:
 		s.crashes++
-		s.dies(a, mv.b == 1)
-		if m := s.machine(a); mv.kind == moveLose {
+		s.kill(a, mv.b == 1)
+		if m := s.mutableMachine(a); mv.kind == moveLose {
 			s.crashes--
 			s.losses++
-			m.lives, m.accepted, m.journal, m.durable = m.lives+1, 0, nil, 0
+			m.directories, m.accepted, m.journal, m.durable = m.directories+1, 0, nil, 0
 		}
-		s.starts(a)
+		s.start(a)
 	}
 	return true
 }
 
-// promotes proposes a promotion that was decided on a given configuration, with the
+// promote proposes a promotion that was decided on a given configuration, with the
 // registered boot. The registry may refuse it.
-func (s *clusterState) promotes(i int, on protocol.MapConfig, down uint8) bool {
+func (s *clusterState) promote(i int, on protocol.MapConfig, down uint8) bool {
 	e := s.reg.Nodes[nameOf(i)]
 	p := registry.Promote{Version: on.Version, Primary: protocol.ReplicaIncarnation{UUID: e.UUID, Incarnation: e.Incarnation}}
 	for _, u := range on.InSync {
@@ -419,34 +419,34 @@ func (s *clusterState) promotes(i int, on protocol.MapConfig, down uint8) bool {
 			p.Down = append(p.Down, u)
 		}
 	}
-	if (down != downNobody && len(p.Down) == 0) || (down == downOld && len(p.Down) == len(on.InSync)-1) {
+	if (down != downNone && len(p.Down) == 0) || (down == downOld && len(p.Down) == len(on.InSync)-1) {
 		return false // the same as another choice
 	}
-	return s.applies(registry.Command{Promote: &p})
+	return s.apply(registry.Command{Promote: &p})
 }
 
-// reads1 begins a read at a primary.
-func (s *clusterState) reads1(i int) {
-	m := s.machine(i)
-	r := reading{floor: s.ledger.shown(), shows: m.core.Commit()}
+// startRead begins a read at a primary.
+func (s *clusterState) startRead(i int) {
+	m := s.mutableMachine(i)
+	r := pendingRead{floor: s.checker.readFloor(), readSeq: m.core.Commit()}
 	if m.core.Primary().Alone() {
-		s.ledger.responded(m, r)
+		s.checker.responded(m, r)
 		return
 	}
-	r.round = m.core.Primary().JoinRound(wall)
-	m.reading = append(m.reading, r)
+	r.round = m.core.Primary().JoinRound(testTime)
+	m.reads = append(m.reads, r)
 }
 
 // describe returns the text of a move for a trace.
 func (s *clusterState) describe(mv move) string {
 	who := func() string { return nameOf(int(mv.a)) }
 	wire := func() string {
-		w := s.wires[mv.a]
+		w := s.conns[mv.a]
 		return fmt.Sprintf("%s-%s", nameOf(w.from), nameOf(w.to))
 	}
 	switch mv.kind {
 	case moveDown, moveUp:
-		w := s.wires[mv.a]
+		w := s.conns[mv.a]
 		to, queue := nameOf(w.to), w.up
 		if mv.kind == moveDown {
 			to, queue = nameOf(w.from), w.down
@@ -454,16 +454,16 @@ func (s *clusterState) describe(mv move) string {
 		if s.b.fine {
 			queue = queue[:1]
 		}
-		return fmt.Sprintf("%s gets, on its connection with %s: %s", to, strings.Trim(strings.Replace(wire(), to, "", 1), "-"), tellParcels(queue))
+		return fmt.Sprintf("%s gets, on its connection with %s: %s", to, strings.Trim(strings.Replace(wire(), to, "", 1), "-"), formatMessages(queue))
 	case moveDial:
 		return who() + " dials " + string(s.machines[mv.a].core.config.Primary.UUID)
-	case moveRecord:
-		return who() + " gets " + tellRecord(s.records[mv.b])
+	case moveConfig:
+		return who() + " gets " + formatConfig(s.configs[mv.b])
 	case moveApply:
-		c := s.bag[mv.a]
+		c := s.requests[mv.a]
 		return fmt.Sprintf("the registry gets, of %s on v%d: in sync %v", c.Primary, c.Version, c.InSync)
 	case movePromote:
-		return fmt.Sprintf("the monitor promotes %s on v%d, down: %s", who(), s.records[mv.b].Version, [...]string{"none", "the old primary", "all others"}[mv.c])
+		return fmt.Sprintf("the monitor promotes %s on v%d, down: %s", who(), s.configs[mv.b].Version, [...]string{"none", "the old primary", "all others"}[mv.c])
 	case moveCrash:
 		return fmt.Sprintf("%s crashes and starts again, the unsynced tail is %s", who(), [...]string{"lost", "kept"}[mv.b])
 	case moveBreak:
@@ -475,22 +475,22 @@ func (s *clusterState) describe(mv move) string {
 	}
 	return who() + map[uint8]string{
 		moveWrite: " writes", moveRead: " gets a read", moveSync: " has its disk's answer", moveWork: " goes on changing its role",
-		moveTick: " looks at its standbys", moveEnter: " registers", moveLose: " loses its disk and starts empty",
+		moveTick: " looks at its standbys", moveRegister: " registers", moveLose: " loses its disk and starts empty",
 	}[mv.kind]
 }
 
-func tellRecord(r protocol.MapConfig) string {
+func formatConfig(r protocol.MapConfig) string {
 	return fmt.Sprintf("v%d: epoch %d of %s, in sync %v, down %v", r.Version, r.Epoch, r.Primary, r.InSync, r.Down)
 }
 
-func tellParcels(ps []message) string {
+func formatMessages(ps []message) string {
 	var out []string
 	for _, p := range ps {
 		switch {
 		case p.hello != nil:
 			out = append(out, fmt.Sprintf("hello, epoch %d, %d records", p.hello.Epoch, p.hello.Last))
 		case p.welcome:
-			out = append(out, fmt.Sprintf("welcome to epoch %d after %d", p.epoch, p.part))
+			out = append(out, fmt.Sprintf("welcome to epoch %d after %d", p.epoch, p.commonEnd))
 		}
 		for _, r := range p.records {
 			out = append(out, "record "+r.at.String())
@@ -510,7 +510,7 @@ func tellParcels(ps []message) string {
 
 // summary describes a state in one line.
 func (s *clusterState) summary() string {
-	out := fmt.Sprintf("registry %s", tellRecord(s.record()))
+	out := fmt.Sprintf("registry %s", formatConfig(s.config()))
 	for i, m := range s.machines[:s.b.nodes] {
 		out += fmt.Sprintf("; %s %s", nameOf(i), m.core.Role())
 		if m.core.Role() == protocol.RolePrimary {
@@ -521,9 +521,9 @@ func (s *clusterState) summary() string {
 	return out
 }
 
-// stillConfig has time limits that never expire, and no pauses. The exploration has no
+// timelessLimits has time limits that never expire, and no pauses. The exploration has no
 // clock. Instead, broken connections and reported trouble are possible at any time.
-func stillConfig(b *bounds) Limits {
+func timelessLimits(b *bounds) Limits {
 	const never = 10000 * time.Hour
 	c := DefaultLimits()
 	c.AckTimeout, c.BackoffResetDelay = never, never
@@ -534,172 +534,172 @@ func stillConfig(b *bounds) Limits {
 	return c
 }
 
-// starts starts a process with the data of its directory.
-func (s *clusterState) starts(i int) {
-	m := s.machine(i)
+// start starts a process with the data of its directory.
+func (s *clusterState) start(i int) {
+	m := s.mutableMachine(i)
 	count := m.me.Incarnation.Count + 1
-	if m.me.UUID != uuidOf(i, m.lives) {
+	if m.me.UUID != uuidOf(i, m.directories) {
 		count = 1
 	}
-	m.me = protocol.ReplicaIncarnation{UUID: uuidOf(i, m.lives), Incarnation: protocol.Incarnation{Count: count, Nonce: "n"}}
+	m.me = protocol.ReplicaIncarnation{UUID: uuidOf(i, m.directories), Incarnation: protocol.Incarnation{Count: count, Nonce: "n"}}
 	m.durable = len(m.journal)
-	m.core = New(stillConfig(s.b), 0, m.me, m.saved())
-	m.work, m.lead, m.told, m.reading, m.conns, m.cut = nil, 0, 0, nil, 0, nil
+	m.core = New(timelessLimits(s.b), 0, m.me, m.saved())
+	m.work, m.lead, m.acked, m.reads, m.conns, m.truncateTo = nil, 0, 0, nil, 0, nil
 	m.seen = m.core.Commit()
 	if !s.b.fine {
-		s.registers(i)
+		s.register(i)
 	}
 }
 
-// registers registers the present boot of a node.
-func (s *clusterState) registers(i int) bool {
+// register registers the present boot of a node.
+func (s *clusterState) register(i int) bool {
 	m := s.machines[i]
 	if e, ok := s.reg.Nodes[nameOf(i)]; ok && e.UUID == m.me.UUID && e.Incarnation == m.me.Incarnation {
 		return false
 	}
-	return s.applies(registry.Command{Register: &registry.Register{
+	return s.apply(registry.Command{Register: &registry.Register{
 		Node:  registry.NodeEntry{Name: nameOf(i), UUID: m.me.UUID, Incarnation: m.me.Incarnation, Address: addressOf(i), Priority: protocol.DefaultPriority},
 		Epoch: m.accepted, Empty: len(m.journal) == 0,
 	}})
 }
 
-// dies ends a process. Records that were not synced are kept if keep is true, otherwise
+// kill ends a process. Records that were not synced are kept if keep is true, otherwise
 // lost.
-func (s *clusterState) dies(i int, keep bool) {
-	m := s.machine(i)
+func (s *clusterState) kill(i int, keep bool) {
+	m := s.mutableMachine(i)
 	if !keep {
 		m.journal = slices.Clip(m.journal[:m.durable])
 	}
-	for k, w := range s.wires {
+	for k, w := range s.conns {
 		if w.from == i {
-			w = s.wire(k)
+			w = s.mutableConn(k)
 			w.broken, w.down, w.sid = true, nil, 0
 		}
 		if w.to == i {
-			w = s.wire(k)
-			w.broken, w.deaf, w.up = true, true, nil
+			w = s.mutableConn(k)
+			w.broken, w.primaryClosed, w.up = true, true, nil
 		}
 	}
 }
 
-// then carries out what an event at node i has made possible.
-func (s *clusterState) then(i int) {
-	m := s.machine(i)
+// advance carries out what an event at node i has made possible.
+func (s *clusterState) advance(i int) {
+	m := s.mutableMachine(i)
 	if !s.b.fine && m.core.primary != nil {
-		m.core.Tick(wall)
+		m.core.Tick(testTime)
 	}
 	for again := true; again; {
-		s.look(i)
+		s.checkProgress(i)
 		again = m.core.Pending()
 		for _, e := range slices.Clone(m.core.Effects()) {
-			s.notes(i, e)
+			s.handleEffect(i, e)
 		}
 		for !s.b.fine && len(m.work) > 0 {
-			s.works(i)
+			s.runRoleEffect(i)
 			again = true
 		}
 	}
-	s.feeds(i)
+	s.replicate(i)
 }
 
-// look checks what the replica has newly committed or confirmed.
-func (s *clusterState) look(i int) {
-	m := s.machine(i)
+// checkProgress checks what the replica has newly committed or confirmed.
+func (s *clusterState) checkProgress(i int) {
+	m := s.mutableMachine(i)
 	if c := m.core.Commit(); c != m.seen {
-		s.ledger.committed(m, m.seen, c)
+		s.checker.committed(m, m.seen, c)
 		m.seen = c
 	}
 	if m.lead == 0 || m.core.primary == nil {
 		return
 	}
-	if done := min(m.seen, m.last().Seq); done > m.told && s.ledger.broken == "" {
-		m.told = done
-		s.ledger.acknowledged(m.journal[done-1].at)
+	if done := min(m.seen, m.last().Seq); done > m.acked && s.checker.violation == "" {
+		m.acked = done
+		s.checker.acknowledged(m.journal[done-1].at)
 	}
-	done := m.core.Primary().EndRound(wall)
-	m.reading = slices.DeleteFunc(m.reading, func(r reading) bool {
+	done := m.core.Primary().EndRound(testTime)
+	m.reads = slices.DeleteFunc(m.reads, func(r pendingRead) bool {
 		if !m.core.Serving() || r.round > done {
 			return false
 		}
-		s.ledger.responded(m, r)
+		s.checker.responded(m, r)
 		return true
 	})
 }
 
-// notes postpones the effects of a role change, and carries out all others at once.
-func (s *clusterState) notes(i int, e Effect) {
+// handleEffect postpones the effects of a role change, and carries out all others at once.
+func (s *clusterState) handleEffect(i int, e Effect) {
 	switch e.Kind {
 	case EffectPropose:
-		s.asks(e.Change)
+		s.addRequest(e.Change)
 	case EffectDropPeer:
-		for k, w := range s.wires {
-			if w.to == i && w.pid == e.Conn && !w.deaf {
-				w = s.wire(k)
-				w.broken, w.deaf, w.up = true, true, nil
+		for k, w := range s.conns {
+			if w.to == i && w.pid == e.Conn && !w.primaryClosed {
+				w = s.mutableConn(k)
+				w.broken, w.primaryClosed, w.up = true, true, nil
 			}
 		}
 	case EffectLog, EffectServe, EffectQuiesced, EffectReopen:
 	case EffectEndRole, EffectPersistEpoch, EffectSettle, EffectBeginPrimary, EffectBeginStandby:
-		s.machine(i).work = append(s.machine(i).work, e)
+		s.mutableMachine(i).work = append(s.mutableMachine(i).work, e)
 	}
 }
 
-// works carries out one effect of a role change.
-func (s *clusterState) works(i int) {
-	m := s.machine(i)
+// runRoleEffect carries out one effect of a role change.
+func (s *clusterState) runRoleEffect(i int) {
+	m := s.mutableMachine(i)
 	e := m.work[0]
 	m.work = m.work[1:]
 	switch e.Kind {
 	case EffectEndRole:
-		s.ends(i)
+		s.endRole(i)
 	case EffectPersistEpoch:
 		if e.Epoch < m.accepted {
-			s.ledger.fail("%s accepts epoch %d after %d", m.me, e.Epoch, m.accepted)
+			s.checker.fail("%s accepts epoch %d after %d", m.me, e.Epoch, m.accepted)
 		}
 		m.accepted = e.Epoch
 	case EffectSettle:
-		m.core.Settled(m.accepted, wall)
+		m.core.Settled(m.accepted, testTime)
 	case EffectBeginPrimary:
-		m.lead, m.told = e.Epoch, m.last().Seq
-		s.ledger.begins(m)
-		s.appends(i)
+		m.lead, m.acked = e.Epoch, m.last().Seq
+		s.checker.epochStarted(m)
+		s.appendRecord(i)
 	case EffectBeginStandby, EffectServe, EffectPropose, EffectDropPeer, EffectLog, EffectQuiesced, EffectReopen:
 	}
 }
 
-// ends ends a role: it closes the connections and waits for the disk.
-func (s *clusterState) ends(i int) {
-	m := s.machine(i)
-	m.lead, m.told, m.reading = 0, 0, nil
-	for k, w := range s.wires {
+// endRole ends a role: it closes the connections and waits for the disk.
+func (s *clusterState) endRole(i int) {
+	m := s.mutableMachine(i)
+	m.lead, m.acked, m.reads = 0, 0, nil
+	for k, w := range s.conns {
 		switch {
-		case w.to == i && !w.deaf:
-			w = s.wire(k)
-			w.broken, w.deaf, w.up = true, true, nil
+		case w.to == i && !w.primaryClosed:
+			w = s.mutableConn(k)
+			w.broken, w.primaryClosed, w.up = true, true, nil
 		case w.from == i && !w.broken:
-			s.wire(k).broken = true
+			s.mutableConn(k).broken = true
 		}
 	}
-	s.syncs(i)
+	s.sync(i)
 }
 
-// appends appends a record at a primary.
-func (s *clusterState) appends(i int) {
-	m := s.machine(i)
+// appendRecord appends a record at a primary.
+func (s *clusterState) appendRecord(i int) {
+	m := s.mutableMachine(i)
 	at := protocol.Position{Epoch: m.lead, Seq: m.last().Seq + 1}
-	s.ledger.makes(m, at)
-	m.journal = append(m.journal, written{at, m.core.Commit()})
-	m.core.Appended(at, wall)
+	s.checker.appended(m, at)
+	m.journal = append(m.journal, journalEntry{at, m.core.Commit()})
+	m.core.Appended(at, testTime)
 	if !s.b.fine {
-		s.syncs(i)
+		s.sync(i)
 	}
 }
 
-// syncs syncs a journal, and acknowledges that if there is a stream.
-func (s *clusterState) syncs(i int) {
-	m := s.machine(i)
-	if m.cut != nil {
-		s.cuts(i)
+// sync syncs a journal, and acknowledges that if there is a stream.
+func (s *clusterState) sync(i int) {
+	m := s.mutableMachine(i)
+	if m.truncateTo != nil {
+		s.truncate(i)
 		return
 	}
 	if m.durable == len(m.journal) {
@@ -707,7 +707,7 @@ func (s *clusterState) syncs(i int) {
 	}
 	before := m.durable
 	m.durable = len(m.journal)
-	m.core.Synced(protocol.Seq(m.durable), wall)
+	m.core.Synced(protocol.Seq(m.durable), testTime)
 	k := s.current(i)
 	if k < 0 || m.core.Role() != protocol.RoleStandby {
 		return
@@ -716,15 +716,15 @@ func (s *clusterState) syncs(i int) {
 	for _, r := range m.journal[before:] {
 		commit = max(commit, r.commit)
 	}
-	w := s.wires[k]
+	w := s.conns[k]
 	_ = m.core.LearnCommit(w.sid, w.epoch, commit) // refused in another epoch
-	s.acks(k)
+	s.ack(k)
 }
 
-// dials opens a connection to the primary. If there are too many, the oldest is
+// dial opens a connection to the primary. If there are too many, the oldest is
 // dropped.
-func (s *clusterState) dials(i int) {
-	m := s.machine(i)
+func (s *clusterState) dial(i int) {
+	m := s.mutableMachine(i)
 	to, _ := nodeOf(m.core.config.Primary.UUID)
 	m.conns++
 	h, err := m.core.Dialled(m.conns)
@@ -733,25 +733,25 @@ func (s *clusterState) dials(i int) {
 		return
 	}
 	mine := 0
-	for k, v := range slices.Backward(s.wires) {
+	for k, v := range slices.Backward(s.conns) {
 		if v.from != i {
 			continue
 		}
 		mine++
-		if mine >= s.b.wires {
-			w := s.wire(k)
+		if mine >= s.b.conns {
+			w := s.mutableConn(k)
 			w.broken, w.up, w.down = true, nil, nil
 		}
 	}
-	s.wires = append(s.wires, &wire{from: i, to: to, sid: m.conns, up: []message{{hello: &h}}})
+	s.conns = append(s.conns, &connection{from: i, to: to, sid: m.conns, up: []message{{hello: &h}}})
 	if !s.b.fine {
-		s.delivers(len(s.wires)-1, false)
+		s.deliver(len(s.conns)-1, false)
 	}
 }
 
-// puts sends a message. In scopes with combined steps it is merged with messages that
+// enqueue sends a message. In scopes with combined steps it is merged with messages that
 // already wait.
-func (s *clusterState) puts(queue []message, p message) []message {
+func (s *clusterState) enqueue(queue []message, p message) []message {
 	n := len(queue)
 	if s.b.fine || n == 0 || queue[n-1].hello != nil || queue[n-1].welcome || queue[n-1].epoch != p.epoch || p.welcome {
 		return append(queue, p)
@@ -763,66 +763,66 @@ func (s *clusterState) puts(queue []message, p message) []message {
 	return append(slices.Clone(queue[:n-1]), q)
 }
 
-// feeds sends each standby of a primary what is new for it.
-func (s *clusterState) feeds(i int) {
+// replicate sends each standby of a primary what is new for it.
+func (s *clusterState) replicate(i int) {
 	m := s.machines[i]
 	if m.lead == 0 || m.core.primary == nil {
 		return
 	}
-	for k, w := range s.wires {
-		if w.to != i || w.broken || w.deaf || w.pid == 0 || w.epoch != m.lead {
+	for k, w := range s.conns {
+		if w.to != i || w.broken || w.primaryClosed || w.pid == 0 || w.epoch != m.lead {
 			continue
 		}
 		for w.next <= m.last().Seq {
-			w = s.wire(k)
-			w.down = s.puts(w.down, message{epoch: w.epoch, records: []written{m.journal[w.next-1]}})
+			w = s.mutableConn(k)
+			w.down = s.enqueue(w.down, message{epoch: w.epoch, records: []journalEntry{m.journal[w.next-1]}})
 			w.next++
 		}
 		if c := m.core.Commit(); c > w.committed {
-			w = s.wire(k)
+			w = s.mutableConn(k)
 			w.committed = c
-			w.down = s.puts(w.down, message{epoch: w.epoch, commit: c})
+			w.down = s.enqueue(w.down, message{epoch: w.epoch, commit: c})
 		}
 		if n := m.core.Primary().LatestRound(); n > w.confirm {
-			w = s.wire(k)
+			w = s.mutableConn(k)
 			w.confirm = n
-			w.down = s.puts(w.down, message{epoch: w.epoch, confirm: n})
+			w.down = s.enqueue(w.down, message{epoch: w.epoch, confirm: n})
 		}
 	}
 }
 
-// delivers delivers the next message of one direction, or all of them in scopes with
+// deliver delivers the next message of one direction, or all of them in scopes with
 // combined steps. The answer to a handshake is always delivered separately, because its
 // acknowledgement may be the last message that arrives.
-func (s *clusterState) delivers(k int, down bool) {
+func (s *clusterState) deliver(k int, down bool) {
 	for {
-		w := s.wire(k)
+		w := s.mutableConn(k)
 		queue := &w.up
 		if down {
 			queue = &w.down
 		}
-		if len(*queue) == 0 || s.ledger.broken != "" {
+		if len(*queue) == 0 || s.checker.violation != "" {
 			return
 		}
 		p := (*queue)[0]
-		if down && s.machines[w.from].cut != nil && p.commit+protocol.Seq(p.confirm) == 0 && !p.welcome {
+		if down && s.machines[w.from].truncateTo != nil && p.commit+protocol.Seq(p.confirm) == 0 && !p.welcome {
 			return // the disk is busy
 		}
 		*queue = (*queue)[1:]
 		switch {
 		case p.hello != nil:
-			s.handshakes(k, p)
+			s.handshake(k, p)
 		case p.welcome:
 			s.welcomed(k, p)
 		case down:
-			s.receives(k, p)
+			s.handleAtStandby(k, p)
 		default:
-			s.hears(k, p)
+			s.handleAtPrimary(k, p)
 		}
 		if down {
-			s.then(w.from)
+			s.advance(w.from)
 		} else {
-			s.then(w.to)
+			s.advance(w.to)
 		}
 		if s.b.fine || p.welcome {
 			return
@@ -830,10 +830,10 @@ func (s *clusterState) delivers(k int, down bool) {
 	}
 }
 
-// handshakes delivers a standby's handshake to the primary.
-func (s *clusterState) handshakes(k int, p message) {
-	w := s.wire(k)
-	m := s.machine(w.to)
+// handshake delivers a standby's handshake to the primary.
+func (s *clusterState) handshake(k int, p message) {
+	w := s.mutableConn(k)
+	m := s.mutableMachine(w.to)
 	m.conns++
 	// Every process runs at its node's address: there are no copies of directories
 	// here.
@@ -843,112 +843,112 @@ func (s *clusterState) handshakes(k int, p message) {
 	}
 	places[p.hello.UUID] = protocol.IncarnationAddress{Incarnation: p.hello.Incarnation, Address: addressOf(w.from)}
 	m.core.registered = places
-	a := m.core.Primary().Hello(m.conns, *p.hello, wall)
+	a := m.core.Primary().Hello(m.conns, *p.hello, testTime)
 	if a.Rejected != "" {
-		w.broken, w.deaf = true, true
+		w.broken, w.primaryClosed = true, true
 		return
 	}
 	w.pid, w.epoch, w.next = m.conns, a.Epoch, a.CommonEnd+1
 	if !w.broken {
-		w.down = s.puts(w.down, message{welcome: true, epoch: a.Epoch, part: a.CommonEnd})
+		w.down = s.enqueue(w.down, message{welcome: true, epoch: a.Epoch, commonEnd: a.CommonEnd})
 	}
 }
 
 // welcomed cuts the journal to where it equals the primary's, and acknowledges that.
 func (s *clusterState) welcomed(k int, p message) {
-	w := s.wires[k]
-	m := s.machine(w.from)
-	err := m.core.Welcomed(w.sid, p.epoch, p.part)
+	w := s.conns[k]
+	m := s.mutableMachine(w.from)
+	err := m.core.Welcomed(w.sid, p.epoch, p.commonEnd)
 	switch {
 	case errors.Is(err, ErrWouldUndo):
-		s.ledger.fail("%s: %v", m.me, err)
+		s.checker.fail("%s: %v", m.me, err)
 		return
 	case err != nil:
 		return
 	}
-	if int(p.part) == len(m.journal) {
-		s.acks(k)
+	if int(p.commonEnd) == len(m.journal) {
+		s.ack(k)
 		return
 	}
-	m.cut = &p.part
-	if !s.b.cuts {
-		s.cuts(w.from)
+	m.truncateTo = &p.commonEnd
+	if !s.b.slowTruncation {
+		s.truncate(w.from)
 	}
 }
 
-// cuts removes the records that the primary does not have, and acknowledges the rest.
-func (s *clusterState) cuts(i int) {
-	m := s.machine(i)
-	m.journal = slices.Clip(m.journal[:*m.cut])
+// truncate removes the records that the primary does not have, and acknowledges the rest.
+func (s *clusterState) truncate(i int) {
+	m := s.mutableMachine(i)
+	m.journal = slices.Clip(m.journal[:*m.truncateTo])
 	m.durable = len(m.journal)
-	m.core.TruncateTo(*m.cut)
-	m.cut = nil
+	m.core.TruncateTo(*m.truncateTo)
+	m.truncateTo = nil
 	if k := s.current(i); k >= 0 {
-		s.acks(k)
+		s.ack(k)
 	}
 }
 
-func (s *clusterState) acks(k int) {
-	w := s.wire(k)
+func (s *clusterState) ack(k int) {
+	w := s.mutableConn(k)
 	m := s.machines[w.from]
-	if m.core.Accepts(w.sid, w.epoch) == nil && !w.broken && !w.deaf {
-		w.up = s.puts(w.up, message{epoch: w.epoch, ack: true, durable: m.core.Durable()})
+	if m.core.Accepts(w.sid, w.epoch) == nil && !w.broken && !w.primaryClosed {
+		w.up = s.enqueue(w.up, message{epoch: w.epoch, ack: true, durable: m.core.Durable()})
 	}
 }
 
-// receives handles a message of the primary after the handshake.
-func (s *clusterState) receives(k int, p message) {
-	w := s.wire(k)
-	m := s.machine(w.from)
+// handleAtStandby handles a message of the primary after the handshake.
+func (s *clusterState) handleAtStandby(k int, p message) {
+	w := s.mutableConn(k)
+	m := s.mutableMachine(w.from)
 	if m.core.Accepts(w.sid, p.epoch) != nil {
 		return
 	}
-	if m.cut != nil { // only records wait for the disk
+	if m.truncateTo != nil { // only records wait for the disk
 		w.down = append([]message{{epoch: p.epoch, records: p.records}}, w.down...)
 		p.records = nil
 	}
 	for _, r := range p.records {
 		if r.at.Seq != m.last().Seq+1 || r.at.Epoch < m.last().Epoch {
-			s.ledger.fail("%s: record %s comes after %s", m.me, r.at, m.last())
+			s.checker.fail("%s: record %s comes after %s", m.me, r.at, m.last())
 			return
 		}
-		s.ledger.copies(m, r.at)
+		s.checker.replicated(m, r.at)
 		m.journal = append(m.journal, r)
-		m.core.AppendedTo(r.at, wall)
+		m.core.AppendedTo(r.at, testTime)
 	}
 	if p.commit > 0 {
 		_ = m.core.LearnCommit(w.sid, p.epoch, p.commit)
 	}
-	if p.confirm > 0 && !w.broken && !w.deaf && m.core.Accepts(w.sid, p.epoch) == nil {
-		w.up = s.puts(w.up, message{epoch: p.epoch, confirm: p.confirm})
+	if p.confirm > 0 && !w.broken && !w.primaryClosed && m.core.Accepts(w.sid, p.epoch) == nil {
+		w.up = s.enqueue(w.up, message{epoch: p.epoch, confirm: p.confirm})
 	}
 	if !s.b.fine {
-		s.syncs(w.from)
+		s.sync(w.from)
 	}
 }
 
-// hears handles a message of a standby.
-func (s *clusterState) hears(k int, p message) {
-	w := s.wires[k]
-	m := s.machine(w.to)
-	if w.deaf {
+// handleAtPrimary handles a message of a standby.
+func (s *clusterState) handleAtPrimary(k int, p message) {
+	w := s.conns[k]
+	m := s.mutableMachine(w.to)
+	if w.primaryClosed {
 		return
 	}
 	if p.ack {
 		if p.durable >= w.next {
-			s.ledger.fail("%s acknowledges %d before it was sent", nameOf(w.from), p.durable)
+			s.checker.fail("%s acknowledges %d before it was sent", nameOf(w.from), p.durable)
 			return
 		}
-		m.core.Primary().Acked(w.pid, p.epoch, Ack{Seq: p.durable, Behind: int64(m.last().Seq - p.durable)}, wall)
+		m.core.Primary().Acked(w.pid, p.epoch, Ack{Seq: p.durable, Behind: int64(m.last().Seq - p.durable)}, testTime)
 	}
 	if p.confirm > 0 {
 		m.core.Primary().Confirmed(w.pid, p.epoch, p.confirm)
 	}
 }
 
-// sweeps drops the connections that can deliver nothing more.
-func (s *clusterState) sweeps() {
-	s.wires = slices.DeleteFunc(s.wires, func(w *wire) bool {
-		return w.broken && len(w.up)+len(w.down) == 0 && (w.deaf || w.pid == 0)
+// dropDeadConns drops the connections that can deliver nothing more.
+func (s *clusterState) dropDeadConns() {
+	s.conns = slices.DeleteFunc(s.conns, func(w *connection) bool {
+		return w.broken && len(w.up)+len(w.down) == 0 && (w.primaryClosed || w.pid == 0)
 	})
 }

@@ -29,20 +29,20 @@ const (
 // exploration is a breadth-first search. So the first trace that it finds is a shortest
 // one.
 type exploration struct {
-	print   fingerprinter
-	seen    map[uint64]struct{}
-	trail   []trailed
-	roots   []*clusterState
-	limit   int
-	depth   int
-	whole   bool // all states within the bounds were reached
-	finding string
-	steps   int // length of the trace
+	print      fingerprinter
+	seen       map[uint64]struct{}
+	trail      []edge
+	roots      []*clusterState
+	limit      int
+	depth      int
+	exhaustive bool // all states within the bounds were reached
+	finding    string
+	steps      int // length of the trace
 }
 
-// trailed says how a state was reached: by a move from an earlier state. A root has a
+// edge says how a state was reached: by a move from an earlier state. A root has a
 // name instead.
-type trailed struct {
+type edge struct {
 	from uint32
 	by   move
 }
@@ -60,10 +60,10 @@ func explore(limit int, roots ...*clusterState) *exploration {
 	var layer []reached
 	for i, s := range roots {
 		x.seen[x.print.fingerprint(s)] = struct{}{}
-		x.trail = append(x.trail, trailed{from: uint32(i)})
+		x.trail = append(x.trail, edge{from: uint32(i)})
 		layer = append(layer, reached{s, uint32(i)})
-		if s.ledger.broken != "" {
-			x.finding = s.ledger.broken + " (in the root)"
+		if s.checker.violation != "" {
+			x.finding = s.checker.violation + " (in the root)"
 			return x
 		}
 	}
@@ -73,7 +73,7 @@ func explore(limit int, roots ...*clusterState) *exploration {
 			x.depth++
 		}
 	}
-	x.whole = x.finding == "" && len(x.trail) < x.limit
+	x.exhaustive = x.finding == "" && len(x.trail) < x.limit
 	return x
 }
 
@@ -88,7 +88,7 @@ func (e *exploration) next(layer []reached) (out []reached) {
 			if n == nil {
 				continue
 			}
-			if n.ledger.broken != "" {
+			if n.checker.violation != "" {
 				e.found(at, mv, n)
 				return nil
 			}
@@ -101,7 +101,7 @@ func (e *exploration) next(layer []reached) (out []reached) {
 				return nil
 			}
 			out = append(out, reached{n, uint32(len(e.trail))})
-			e.trail = append(e.trail, trailed{at.id, mv})
+			e.trail = append(e.trail, edge{at.id, mv})
 		}
 	}
 	return out
@@ -120,12 +120,12 @@ func (e *exploration) found(at reached, mv move, end *clusterState) {
 	for i, move := range slices.Backward(moves) {
 		lines = append(lines, fmt.Sprintf("%3d  %s", len(moves)-i, s.describe(move)))
 		s = s.step(move)
-		if s.ledger.broken == "" {
+		if s.checker.violation == "" {
 			lines = append(lines, "     "+s.summary())
 		}
 	}
 	e.steps = len(moves)
-	e.finding = fmt.Sprintf("%s\n%s", end.ledger.broken, strings.Join(lines, "\n"))
+	e.finding = fmt.Sprintf("%s\n%s", end.checker.violation, strings.Join(lines, "\n"))
 }
 
 // TestExploration reaches every state of a small cluster within bounds, or the nearest
@@ -173,81 +173,81 @@ func (s scope) explore(t *testing.T) {
 				limit = n
 			}
 			defer debug.SetGCPercent(debug.SetGCPercent(400)) // there is hardly any garbage to collect
-			begun := time.Now()
-			x := explore(limit, root.of(&s.bounds))
-			took := time.Since(begun)
-			t.Logf("%d states, depth %d, all: %v, %.0f states/s", len(x.trail), x.depth, x.whole, float64(len(x.trail))/took.Seconds())
+			start := time.Now()
+			x := explore(limit, root.build(&s.bounds))
+			took := time.Since(start)
+			t.Logf("%d states, depth %d, all: %v, %.0f states/s", len(x.trail), x.depth, x.exhaustive, float64(len(x.trail))/took.Seconds())
 			require.Empty(t, x.finding, "%s, %s: found in %d steps: %s", s.name, root.name, x.steps, x.finding)
 		})
 	}
 }
 
-func TestRootsAreQuiet(t *testing.T) {
-	behind := behindAt(&bounds{nodes: 3, late: 1, wires: 1})
-	require.Empty(t, behind.ledger.broken)
-	require.Equal(t, protocol.Position{Epoch: 1, Seq: 2}, behind.ledger.top, behind.summary())
-	require.Len(t, behind.record().InSync, 2, behind.summary())
+func TestExploration_RootsAreQuiescent(t *testing.T) {
+	behind := behindState(&bounds{nodes: 3, late: 1, conns: 1})
+	require.Empty(t, behind.checker.violation)
+	require.Equal(t, protocol.Position{Epoch: 1, Seq: 2}, behind.checker.maxAcked, behind.summary())
+	require.Len(t, behind.config().InSync, 2, behind.summary())
 	require.Equal(t, protocol.Position{Epoch: 1, Seq: 1}, behind.machines[2].last(), behind.summary())
 	for _, c := range scopes() {
-		born, joined := bornAt(&c.bounds), joinedAt(&c.bounds)
-		require.Empty(t, born.ledger.broken+joined.ledger.broken)
-		require.True(t, born.machines[0].core.Primary().Alone())
-		require.Len(t, joined.record().InSync, c.bounds.nodes, joined.summary())
+		bootstrapped, joined := bootstrappedState(&c.bounds), joinedState(&c.bounds)
+		require.Empty(t, bootstrapped.checker.violation+joined.checker.violation)
+		require.True(t, bootstrapped.machines[0].core.Primary().Alone())
+		require.Len(t, joined.config().InSync, c.bounds.nodes, joined.summary())
 		require.Equal(t, c.bounds.nodes, joined.machines[0].core.Primary().Replicas())
-		require.Equal(t, joined.record().Version, joined.machines[0].core.config.Version, joined.summary())
-		for _, w := range joined.wires {
+		require.Equal(t, joined.config().Version, joined.machines[0].core.config.Version, joined.summary())
+		for _, w := range joined.conns {
 			require.Empty(t, append(w.up, w.down...))
 		}
 	}
 }
 
-// bornAt returns this state: A is the primary of epoch 1, alone and serving. The others
+// bootstrappedState returns this state: A is the primary of epoch 1, alone and serving. The others
 // have just started.
-func bornAt(b *bounds) *clusterState {
+func bootstrappedState(b *bounds) *clusterState {
 	s := &clusterState{b: b, last: ^protocol.Version(0)}
 	coarse := *b
 	coarse.fine = false
 	s.b = &coarse
-	s.applies(registry.Command{Found: &registry.Found{Cluster: "c", Settings: protocol.DefaultSettings()}})
+	s.apply(registry.Command{Found: &registry.Found{Cluster: "c", Settings: protocol.DefaultSettings()}})
 	var all []protocol.UUID
 	for i := range maxNodes {
-		s.machines[i], s.own[i] = &machine{lives: 1}, true
+		s.machines[i], s.own[i] = &machine{directories: 1}, true
 		if i < b.nodes {
-			s.starts(i)
+			s.start(i)
 			all = append(all, uuidOf(i, 1))
 		}
 	}
-	s.applies(registry.Command{SetMembers: &registry.SetMembers{Members: all}})
-	s.applies(registry.Command{Promote: &registry.Promote{Version: s.record().Version, Primary: s.machines[0].me}})
-	s.does(move{kind: moveRecord, a: 0, b: uint8(len(s.records) - 1)})
+	s.apply(registry.Command{SetMembers: &registry.SetMembers{Members: all}})
+	s.apply(registry.Command{Promote: &registry.Promote{Version: s.config().Version, Primary: s.machines[0].me}})
+	s.applyMove(move{kind: moveConfig, a: 0, b: uint8(len(s.configs) - 1)})
 	return s.asRoot(b)
 }
 
-// joinedAt returns a state in which all nodes are in sync and nothing is pending.
-func joinedAt(b *bounds) *clusterState {
-	s := bornAt(b)
-	return s.inCoarseSteps(b, func() { s.joins(b.nodes) })
+// joinedState returns a state in which all nodes are in sync and nothing is pending.
+func joinedState(b *bounds) *clusterState {
+	s := bootstrappedState(b)
+	return s.inCoarseSteps(b, func() { s.join(b.nodes) })
 }
 
-// behindAt returns a state of three nodes. A and B are in sync, and C has only the
+// behindState returns a state of three nodes. A and B are in sync, and C has only the
 // first record. A has acknowledged a second record, and B does not know yet that it is
 // committed.
-func behindAt(b *bounds) *clusterState {
-	s := bornAt(b)
+func behindState(b *bounds) *clusterState {
+	s := bootstrappedState(b)
 	return s.inCoarseSteps(b, func() {
-		s.does(move{kind: moveRecord, a: 2, b: uint8(len(s.records) - 1)})
-		s.does(move{kind: moveDial, a: 2})
-		s.delivers(s.current(2), true)
-		s.does(move{kind: moveBreak, a: uint8(s.current(2))})
-		s.does(move{kind: moveGone})
-		s.sweeps()
-		s.joins(2)
-		s.does(move{kind: moveWrite})
-		s.delivers(s.current(1), true)
-		s.delivers(s.current(1), false)
-		w := s.wire(s.current(1))
-		w.down, w.broken, w.deaf = nil, true, true
-		s.sweeps()
+		s.applyMove(move{kind: moveConfig, a: 2, b: uint8(len(s.configs) - 1)})
+		s.applyMove(move{kind: moveDial, a: 2})
+		s.deliver(s.current(2), true)
+		s.applyMove(move{kind: moveBreak, a: uint8(s.current(2))})
+		s.applyMove(move{kind: moveGone})
+		s.dropDeadConns()
+		s.join(2)
+		s.applyMove(move{kind: moveWrite})
+		s.deliver(s.current(1), true)
+		s.deliver(s.current(1), false)
+		w := s.mutableConn(s.current(1))
+		w.down, w.broken, w.primaryClosed = nil, true, true
+		s.dropDeadConns()
 	})
 }
 
@@ -259,21 +259,21 @@ func (s *clusterState) inCoarseSteps(b *bounds, do func()) *clusterState {
 	return s.asRoot(b)
 }
 
-// joins adds the first n nodes to the in-sync set.
-func (s *clusterState) joins(n int) {
+// join adds the first n nodes to the in-sync set.
+func (s *clusterState) join(n int) {
 	for range 40 {
 		for i := range n {
-			s.does(move{kind: moveRecord, a: uint8(i), b: uint8(len(s.records) - 1)})
+			s.applyMove(move{kind: moveConfig, a: uint8(i), b: uint8(len(s.configs) - 1)})
 			if i > 0 && s.current(i) < 0 {
-				s.does(move{kind: moveDial, a: uint8(i)})
+				s.applyMove(move{kind: moveDial, a: uint8(i)})
 			}
 		}
-		for k := range s.wires {
-			s.delivers(k, true)
-			s.delivers(k, false)
+		for k := range s.conns {
+			s.deliver(k, true)
+			s.deliver(k, false)
 		}
-		for _, c := range s.bag {
-			if s.applies(registry.Command{ChangeInSync: &c}) {
+		for _, c := range s.requests {
+			if s.apply(registry.Command{ChangeInSync: &c}) {
 				break
 			}
 		}
@@ -283,11 +283,11 @@ func (s *clusterState) joins(n int) {
 // asRoot removes the history of the state, so that an exploration can begin there.
 func (s *clusterState) asRoot(b *bounds) *clusterState {
 	s.b = b
-	s.forget(1)
-	s.bag = nil
+	s.prune(1)
+	s.requests = nil
 	s.own = [maxNodes]bool{}
-	s.last = s.record().Version + b.versions
-	s.always()
+	s.last = s.config().Version + b.versions
+	s.checkInvariants()
 	return s
 }
 
@@ -299,22 +299,22 @@ type scope struct {
 
 // root is where an exploration begins.
 type root struct {
-	name string
-	of   func(*bounds) *clusterState
+	name  string
+	build func(*bounds) *clusterState
 }
 
 func scopes() []scope {
-	both := []root{{"born", bornAt}, {"joined", joinedAt}}
+	both := []root{{"born", bootstrappedState}, {"joined", joinedState}}
 	return []scope{
-		{"two nodes, every step", bounds{nodes: 2, fine: true, epochs: 2, writes: 1, crashes: 1, versions: 3, late: 2, wires: 1}, both},
-		{"two nodes", bounds{nodes: 2, epochs: 3, writes: 1, crashes: 1, breaks: 1, versions: 4, late: 2, wires: 1}, both},
-		{"two nodes, late", bounds{nodes: 2, epochs: 2, writes: 1, breaks: 2, versions: 4, late: 3, wires: 2}, both},
-		{"two nodes, reads", bounds{nodes: 2, epochs: 2, writes: 1, reads: 2, breaks: 1, versions: 4, late: 2, wires: 1}, both},
-		{"two nodes, overlapping reads", bounds{nodes: 2, epochs: 2, writes: 1, reads: 3, overlaps: 1, versions: 2, late: 2, wires: 1}, both[1:]},
-		{"two nodes, lost disk", bounds{nodes: 2, epochs: 2, writes: 1, losses: 1, versions: 5, late: 2, wires: 1}, both},
-		{"two nodes, slow cuts", bounds{nodes: 2, epochs: 2, writes: 1, versions: 2, late: 2, wires: 1, cuts: true}, both[1:]},
-		{"three nodes, one behind", bounds{nodes: 3, epochs: 3, versions: 3, late: 1, wires: 1}, []root{{"behind", behindAt}}},
-		{"three nodes", bounds{nodes: 3, epochs: 2, writes: 1, breaks: 1, versions: 4, late: 2, wires: 1}, both},
+		{"two nodes, every step", bounds{nodes: 2, fine: true, epochs: 2, writes: 1, crashes: 1, versions: 3, late: 2, conns: 1}, both},
+		{"two nodes", bounds{nodes: 2, epochs: 3, writes: 1, crashes: 1, breaks: 1, versions: 4, late: 2, conns: 1}, both},
+		{"two nodes, late", bounds{nodes: 2, epochs: 2, writes: 1, breaks: 2, versions: 4, late: 3, conns: 2}, both},
+		{"two nodes, reads", bounds{nodes: 2, epochs: 2, writes: 1, reads: 2, breaks: 1, versions: 4, late: 2, conns: 1}, both},
+		{"two nodes, overlapping reads", bounds{nodes: 2, epochs: 2, writes: 1, reads: 3, overlaps: 1, versions: 2, late: 2, conns: 1}, both[1:]},
+		{"two nodes, lost disk", bounds{nodes: 2, epochs: 2, writes: 1, losses: 1, versions: 5, late: 2, conns: 1}, both},
+		{"two nodes, slow cuts", bounds{nodes: 2, epochs: 2, writes: 1, versions: 2, late: 2, conns: 1, slowTruncation: true}, both[1:]},
+		{"three nodes, one behind", bounds{nodes: 3, epochs: 3, versions: 3, late: 1, conns: 1}, []root{{"behind", behindState}}},
+		{"three nodes", bounds{nodes: 3, epochs: 2, writes: 1, breaks: 1, versions: 4, late: 2, conns: 1}, both},
 	}
 }
 
@@ -345,12 +345,12 @@ func (f *fingerprinter) sum(s *clusterState) uint64 {
 		n := s.reg.Nodes[nameOf(i)]
 		f.incarnation(protocol.ReplicaIncarnation{UUID: n.UUID, Incarnation: n.Incarnation})
 	}
-	for _, r := range s.records {
+	for _, r := range s.configs {
 		f.put(int(r.Version), int(r.Epoch), f.set(r.InSync), f.set(r.Members), f.set(r.Down))
 		f.incarnation(r.Primary)
 	}
-	f.list(len(s.bag), func(i int) {
-		c := s.bag[i]
+	f.list(len(s.requests), func(i int) {
+		c := s.requests[i]
 		f.put(int(c.Version), int(c.Epoch), f.set(c.InSync))
 		f.incarnation(c.Primary)
 		for life := 1; life <= 2; life++ {
@@ -366,8 +366,8 @@ func (f *fingerprinter) sum(s *clusterState) uint64 {
 	for i := range s.b.nodes {
 		f.machine(s.machines[f.index(i)])
 	}
-	f.list(len(s.wires), func(i int) { f.wire(s, s.wires[i]) })
-	f.ledger(&s.ledger)
+	f.list(len(s.conns), func(i int) { f.conn(s, s.conns[i]) })
+	f.checker(&s.checker)
 	return maphash.Bytes(f.seed, f.buf)
 }
 
@@ -443,7 +443,7 @@ func (f *fingerprinter) list(n int, put func(i int)) {
 	}
 }
 
-func (f *fingerprinter) written(rs []written) {
+func (f *fingerprinter) entries(rs []journalEntry) {
 	f.put(len(rs))
 	for _, r := range rs {
 		f.at(r.at)
@@ -453,17 +453,17 @@ func (f *fingerprinter) written(rs []written) {
 
 func (f *fingerprinter) machine(m *machine) {
 	f.incarnation(m.me)
-	f.put(int(m.accepted), m.durable, int(m.lead), int(m.told), int(m.seen), len(m.work), len(m.reading))
-	f.written(m.journal)
-	f.flag(m.cut != nil)
-	if m.cut != nil {
-		f.put(int(*m.cut))
+	f.put(int(m.accepted), m.durable, int(m.lead), int(m.acked), int(m.seen), len(m.work), len(m.reads))
+	f.entries(m.journal)
+	f.flag(m.truncateTo != nil)
+	if m.truncateTo != nil {
+		f.put(int(*m.truncateTo))
 	}
 	for _, e := range m.work {
 		f.put(int(e.Kind), int(e.Epoch))
 	}
-	for _, r := range m.reading {
-		f.put(int(r.floor), int(r.shows), int(r.round))
+	for _, r := range m.reads {
+		f.put(int(r.floor), int(r.readSeq), int(r.round))
 	}
 	r := m.core
 	f.put(int(r.accepted), int(r.config.Version), int(r.config.Epoch), int(r.phase), int(r.last.Epoch), int(r.last.Seq), int(r.durable), int(r.commit))
@@ -487,22 +487,22 @@ func (f *fingerprinter) machine(m *machine) {
 	}
 }
 
-// wire writes which ends of a connection are still open.
-func (f *fingerprinter) wire(s *clusterState, w *wire) {
+// conn writes which ends of a connection are still open.
+func (f *fingerprinter) conn(s *clusterState, w *connection) {
 	from, to := s.machines[w.from], s.machines[w.to]
 	known := false
-	if prim := to.core.primary; prim != nil && w.pid != 0 && !w.deaf {
+	if prim := to.core.primary; prim != nil && w.pid != 0 && !w.primaryClosed {
 		known = prim.peerOnConn(w.pid) != nil
 	}
 	f.put(f.index(w.from), f.index(w.to))
-	f.flag(w.broken, w.deaf, w.sid != 0 && w.sid == from.core.standby.conn, w.pid != 0, known)
+	f.flag(w.broken, w.primaryClosed, w.sid != 0 && w.sid == from.core.standby.conn, w.pid != 0, known)
 	f.put(int(w.epoch), int(w.next), int(w.committed), int(w.confirm), len(w.up))
 	for _, q := range [2][]message{w.up, w.down} {
 		f.put(len(q))
 		for _, c := range q {
 			f.flag(c.hello != nil, c.welcome, c.ack)
-			f.put(int(c.part), int(c.epoch), int(c.commit), int(c.confirm), int(c.durable))
-			f.written(c.records)
+			f.put(int(c.commonEnd), int(c.epoch), int(c.commit), int(c.confirm), int(c.durable))
+			f.entries(c.records)
 			if c.hello != nil {
 				f.incarnation(protocol.ReplicaIncarnation{UUID: c.hello.UUID, Incarnation: c.hello.Incarnation})
 				f.put(int(c.hello.Epoch), int(c.hello.Last), len(c.hello.Boundaries))
@@ -514,21 +514,21 @@ func (f *fingerprinter) wire(s *clusterState, w *wire) {
 	}
 }
 
-func (f *fingerprinter) ledger(l *ledger) {
-	for _, prim := range l.leads {
+func (f *fingerprinter) checker(l *checker) {
+	for _, prim := range l.epochs {
 		f.incarnation(prim.by)
 		f.at(prim.before)
-		f.put(int(prim.first), int(prim.last), int(prim.told))
+		f.put(int(prim.first), int(prim.last), int(prim.acked))
 	}
-	f.put(len(l.settled), int(l.led), int(l.readTop))
-	for _, at := range l.settled {
+	f.put(len(l.history), int(l.maxCommit), int(l.maxRead))
+	for _, at := range l.history {
 		f.at(at)
 	}
-	f.at(l.top)
+	f.at(l.maxAcked)
 }
 
-// copyForExploring returns a copy of r that can be changed independently.
-func (r *Replica) copyForExploring() *Replica {
+// clone returns a copy of r that can be changed independently.
+func (r *Replica) clone() *Replica {
 	c := *r
 	c.boundaries = slices.Clone(r.boundaries)
 	c.effects = slices.Clone(r.effects)
@@ -549,12 +549,12 @@ func (r *Replica) copyForExploring() *Replica {
 }
 
 // This test fails when one of these types gets a new field. Then check that
-// copyForExploring copies it if it is shared, and that the fingerprint includes it if
+// clone copies it if it is shared, and that the fingerprint includes it if
 // it changes the behaviour.
-func TestExplorationKnowsEveryField(t *testing.T) {
+func TestExploration_CoversEveryField(t *testing.T) {
 	for _, c := range []struct {
-		of     any
-		fields int
+		replicaID any
+		fields    int
 	}{
 		{Replica{}, 6}, // verified is only reported
 		{state{}, 12},
@@ -568,6 +568,6 @@ func TestExplorationKnowsEveryField(t *testing.T) {
 		{registry.NodeEntry{}, 11}, // Program and Follower stay empty here
 		{registry.Registry{}, 17},  // those from Adopted on stay empty here
 	} {
-		require.Equal(t, c.fields, reflect.TypeOf(c.of).NumField(), "%T has other fields than the exploration knows", c.of)
+		require.Equal(t, c.fields, reflect.TypeOf(c.replicaID).NumField(), "%T has other fields than the exploration knows", c.replicaID)
 	}
 }

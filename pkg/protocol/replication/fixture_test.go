@@ -15,26 +15,26 @@ import (
 // fixture is a replica with a simulated caller, which carries out effects at once and
 // records them.
 type fixture struct {
-	t        *testing.T
-	r        *Replica
-	now      time.Time
-	accepted protocol.Epoch // on disk
-	done     []Effect
-	held     bool // effects wait for carryOut
+	t           *testing.T
+	r           *Replica
+	now         time.Time
+	accepted    protocol.Epoch // on disk
+	done        []Effect
+	holdEffects bool // effects wait for runEffects
 }
 
-// replicaOf starts a replica with the state on its disk.
-func replicaOf(t *testing.T, me protocol.ReplicaIncarnation, s Saved) *fixture {
-	return &fixture{t: t, r: New(DefaultLimits(), 0, me, s), now: wall, accepted: s.Accepted}
+// newFixture starts a replica with the state on its disk.
+func newFixture(t *testing.T, me protocol.ReplicaIncarnation, s Saved) *fixture {
+	return &fixture{t: t, r: New(DefaultLimits(), 0, me, s), now: testTime, accepted: s.Accepted}
 }
 
 // configOf returns a configuration of map 0 with the members A, B and C.
 func configOf(v protocol.Version, e protocol.Epoch, primary protocol.ReplicaIncarnation, inSync ...protocol.UUID) protocol.MapConfig {
-	return protocol.MapConfig{Version: v, Epoch: e, Primary: primary, InSync: inSync, Addresses: homes(inSync), Members: []protocol.UUID{"A", "B", "C"}}
+	return protocol.MapConfig{Version: v, Epoch: e, Primary: primary, InSync: inSync, Addresses: addressesOf(inSync), Members: []protocol.UUID{"A", "B", "C"}}
 }
 
-// homes returns the address of each replica, as register sets it.
-func homes(us []protocol.UUID) map[protocol.UUID]string {
+// addressesOf returns the address of each replica, as register sets it.
+func addressesOf(us []protocol.UUID) map[protocol.UUID]string {
 	out := map[protocol.UUID]string{}
 	for _, u := range us {
 		out[u] = string(u) + ":1"
@@ -42,16 +42,16 @@ func homes(us []protocol.UUID) map[protocol.UUID]string {
 	return out
 }
 
-// primary returns A as the primary of epoch 1 on v1. Its epoch-start at 1.1 is
+// servingPrimary returns A as the primary of epoch 1 on v1. Its epoch-start at 1.1 is
 // committed. The other replicas in sync are connected: B on connection 1, C on 2.
-func primary(t *testing.T, inSync ...protocol.UUID) *fixture {
+func servingPrimary(t *testing.T, inSync ...protocol.UUID) *fixture {
 	t.Helper()
-	s := replicaOf(t, of("A", 1), Saved{})
-	s.takes(configOf(1, 1, of("A", 1), inSync...))
-	s.writes(1)
+	s := newFixture(t, replicaID("A", 1), Saved{})
+	s.takeConfig(configOf(1, 1, replicaID("A", 1), inSync...))
+	s.write(1)
 	for _, u := range inSync[1:] {
-		s.connects(connOf(u), u)
-		s.acks(connOf(u), 1)
+		s.connect(connOf(u), u)
+		s.ack(connOf(u), 1)
 	}
 	require.True(t, s.r.Serving())
 	s.done = nil
@@ -60,8 +60,8 @@ func primary(t *testing.T, inSync ...protocol.UUID) *fixture {
 
 func connOf(u protocol.UUID) ConnID { return ConnID(u[0] - 'A') }
 
-// carryOut carries out effects until none is left.
-func (f *fixture) carryOut() {
+// runEffects carries out effects until none is left.
+func (f *fixture) runEffects() {
 	f.t.Helper()
 	for f.r.Pending() {
 		for _, e := range slices.Clone(f.r.Effects()) {
@@ -77,20 +77,20 @@ func (f *fixture) carryOut() {
 	}
 }
 
-func (f *fixture) then() {
+func (f *fixture) maybeRunEffects() {
 	f.t.Helper()
-	if !f.held {
-		f.carryOut()
+	if !f.holdEffects {
+		f.runEffects()
 	}
 }
 
-func (f *fixture) takes(rec protocol.MapConfig) {
+func (f *fixture) takeConfig(rec protocol.MapConfig) {
 	f.t.Helper()
 	require.True(f.t, f.r.TakeConfig(rec, f.now), "v%d of epoch %d is not taken", rec.Version, rec.Epoch)
-	f.then()
+	f.maybeRunEffects()
 }
 
-func (f *fixture) ignores(rec protocol.MapConfig) {
+func (f *fixture) requireIgnored(rec protocol.MapConfig) {
 	f.t.Helper()
 	before := f.r.MapConfig()
 	require.False(f.t, f.r.TakeConfig(rec, f.now), "v%d of epoch %d is taken", rec.Version, rec.Epoch)
@@ -98,40 +98,40 @@ func (f *fixture) ignores(rec protocol.MapConfig) {
 	require.False(f.t, f.r.Pending())
 }
 
-// appends appends n records of the accepted epoch, without a sync.
-func (f *fixture) appends(n int) {
+// appendRecords appends n records of the accepted epoch, without a sync.
+func (f *fixture) appendRecords(n int) {
 	f.t.Helper()
 	for range n {
 		f.r.Appended(protocol.Position{Epoch: f.r.Accepted(), Seq: f.r.Last().Seq + 1}, f.now)
 	}
-	f.then()
+	f.maybeRunEffects()
 }
 
-func (f *fixture) syncs() {
+func (f *fixture) sync() {
 	f.t.Helper()
 	f.r.Synced(f.r.Last().Seq, f.now)
-	f.then()
+	f.maybeRunEffects()
 }
 
-func (f *fixture) writes(n int) {
+func (f *fixture) write(n int) {
 	f.t.Helper()
-	f.appends(n)
-	f.syncs()
+	f.appendRecords(n)
+	f.sync()
 }
 
-// connects completes a standby's handshake. A standby in sync has all committed
+// connect completes a standby's handshake. A standby in sync has all committed
 // records, others have none.
-func (f *fixture) connects(c ConnID, u protocol.UUID) {
+func (f *fixture) connect(c ConnID, u protocol.UUID) {
 	f.t.Helper()
 	h := Hello{UUID: u, Incarnation: incarnation(1), Epoch: f.r.Accepted()}
 	if f.r.MapConfig().IsInSync(u) {
 		h.Last = f.r.Commit()
 		h.Boundaries = slices.DeleteFunc(f.r.Boundaries(), func(b protocol.Boundary) bool { return b.First > h.Last })
 	}
-	require.Empty(f.t, f.says(c, h).Rejected)
+	require.Empty(f.t, f.hello(c, h).Rejected)
 }
 
-func (f *fixture) says(c ConnID, h Hello) HelloResponse {
+func (f *fixture) hello(c ConnID, h Hello) HelloResponse {
 	f.t.Helper()
 	places := maps.Clone(f.r.registered)
 	if places == nil {
@@ -140,42 +140,42 @@ func (f *fixture) says(c ConnID, h Hello) HelloResponse {
 	places[h.UUID] = protocol.IncarnationAddress{Incarnation: h.Incarnation, Address: string(h.UUID) + ":1"}
 	f.r.SetRegistered(places)
 	a := f.r.Primary().Hello(c, h, f.now)
-	f.then()
+	f.maybeRunEffects()
 	return a
 }
 
-func (f *fixture) acks(c ConnID, seq protocol.Seq) {
+func (f *fixture) ack(c ConnID, seq protocol.Seq) {
 	f.t.Helper()
 	f.r.Primary().Acked(c, f.r.Accepted(), Ack{Seq: seq}, f.now)
-	f.then()
+	f.maybeRunEffects()
 }
 
-func (f *fixture) breaks(c ConnID) {
+func (f *fixture) disconnect(c ConnID) {
 	f.t.Helper()
 	f.r.Primary().PeerGone(c, f.now)
-	f.then()
+	f.maybeRunEffects()
 }
 
-// passes lets time pass in ticks.
-func (f *fixture) passes(d time.Duration) {
+// advance lets time pass in ticks.
+func (f *fixture) advance(d time.Duration) {
 	f.t.Helper()
 	for range d / (10 * time.Millisecond) {
 		f.now = f.now.Add(10 * time.Millisecond)
 		f.r.Tick(f.now)
-		f.then()
+		f.maybeRunEffects()
 	}
 }
 
-// jumps lets time pass without ticks, as if the process was suspended.
-func (f *fixture) jumps(d time.Duration) {
+// suspend lets time pass without ticks, as if the process was suspended.
+func (f *fixture) suspend(d time.Duration) {
 	f.t.Helper()
 	f.now = f.now.Add(d)
 	f.r.Tick(f.now)
-	f.then()
+	f.maybeRunEffects()
 }
 
-// asked returns the new requests for another in-sync set.
-func (f *fixture) asked() []protocol.ChangeInSync {
+// proposals returns the new requests for another in-sync set.
+func (f *fixture) proposals() []protocol.ChangeInSync {
 	var out []protocol.ChangeInSync
 	for _, e := range f.done {
 		if e.Kind == EffectPropose {
@@ -186,10 +186,10 @@ func (f *fixture) asked() []protocol.ChangeInSync {
 	return out
 }
 
-// asksFor requires that all new requests are for this set, and returns the last.
-func (f *fixture) asksFor(set ...protocol.UUID) protocol.ChangeInSync {
+// requireProposed requires that all new requests are for this set, and returns the last.
+func (f *fixture) requireProposed(set ...protocol.UUID) protocol.ChangeInSync {
 	f.t.Helper()
-	asked := f.asked()
+	asked := f.proposals()
 	require.NotEmpty(f.t, asked, "nothing is asked for")
 	for _, c := range asked {
 		require.ElementsMatch(f.t, set, c.InSync)
@@ -197,19 +197,19 @@ func (f *fixture) asksFor(set ...protocol.UUID) protocol.ChangeInSync {
 	return asked[len(asked)-1]
 }
 
-func (f *fixture) asksNothing() {
+func (f *fixture) requireNoProposal() {
 	f.t.Helper()
-	require.Empty(f.t, f.asked())
+	require.Empty(f.t, f.proposals())
 }
 
-// removedAfter requires that the set without u is requested exactly when wait has
+// requireRemovedAfter requires that the set without u is requested exactly when wait has
 // passed, and for this reason.
-func (f *fixture) removedAfter(wait time.Duration, why string, left ...protocol.UUID) {
+func (f *fixture) requireRemovedAfter(wait time.Duration, why string, left ...protocol.UUID) {
 	f.t.Helper()
-	f.passes(wait - 10*time.Millisecond)
-	f.asksNothing()
-	f.passes(20 * time.Millisecond)
-	require.Equal(f.t, why, f.asksFor(left...).Reason)
+	f.advance(wait - 10*time.Millisecond)
+	f.requireNoProposal()
+	f.advance(20 * time.Millisecond)
+	require.Equal(f.t, why, f.requireProposed(left...).Reason)
 }
 
 // kinds returns the kinds of the new effects, without the log.
@@ -224,26 +224,26 @@ func (f *fixture) kinds() []EffectKind {
 	return out
 }
 
-// joins connects a standby outside the set, lets it catch up, and returns the request
+// catchUp connects a standby outside the set, lets it catch up, and returns the request
 // for its addition.
-func (f *fixture) joins(u protocol.UUID) protocol.ChangeInSync {
+func (f *fixture) catchUp(u protocol.UUID) protocol.ChangeInSync {
 	f.t.Helper()
-	f.connects(connOf(u), u)
-	f.acks(connOf(u), f.r.Last().Seq)
-	return f.asksFor(append(slices.Clone(f.r.MapConfig().InSync), u)...)
+	f.connect(connOf(u), u)
+	f.ack(connOf(u), f.r.Last().Seq)
+	return f.requireProposed(append(slices.Clone(f.r.MapConfig().InSync), u)...)
 }
 
 const ms = time.Millisecond
 
-var wall = time.Date(2026, 3, 14, 15, 9, 26, 0, time.UTC)
+var testTime = time.Date(2026, 3, 14, 15, 9, 26, 0, time.UTC)
 
 // incarnation returns the n-th boot of a test's nodes.
 func incarnation(n uint64) protocol.Incarnation {
 	return protocol.Incarnation{Count: n, Nonce: fmt.Sprintf("n%d", n)}
 }
 
-// of returns the n-th boot of a replica.
-func of(u protocol.UUID, n uint64) protocol.ReplicaIncarnation {
+// replicaID returns the n-th boot of a replica.
+func replicaID(u protocol.UUID, n uint64) protocol.ReplicaIncarnation {
 	return protocol.ReplicaIncarnation{UUID: u, Incarnation: incarnation(n)}
 }
 

@@ -12,62 +12,62 @@ import (
 	"understudy.example/pkg/protocol/registry/registrytest"
 )
 
-// answersFor makes a standby answer all confirms for d.
-func (f *fixture) answersFor(c ConnID, d time.Duration) {
+// respondFor makes a standby answer all confirms for d.
+func (f *fixture) respondFor(c ConnID, d time.Duration) {
 	f.t.Helper()
 	for range d / (10 * ms) {
-		f.passes(10 * ms)
-		f.acks(c, f.r.Last().Seq)
+		f.advance(10 * ms)
+		f.ack(c, f.r.Last().Seq)
 		f.r.Primary().Confirmed(c, f.r.Accepted(), f.r.Primary().LatestRound())
 	}
 }
 
-func TestStandbyThatHasCaughtUpIsAdded(t *testing.T) {
-	s := primary(t, "A")
-	s.writes(3)
-	s.connects(1, "B")
-	s.asksNothing()
+func TestAddition_RequestedOnceCaughtUp(t *testing.T) {
+	s := servingPrimary(t, "A")
+	s.write(3)
+	s.connect(1, "B")
+	s.requireNoProposal()
 	require.Equal(t, []protocol.UUID{"A"}, s.r.Primary().MaximalSet(), "it has said nothing of its disk")
 	s.r.Primary().Acked(1, 1, Ack{Seq: 2, Behind: 1<<20 + 1}, s.now)
-	s.then()
+	s.maybeRunEffects()
 	require.Equal(t, []protocol.UUID{"A"}, s.r.Primary().MaximalSet(), "it is far from the tail")
-	s.acks(1, 3)
+	s.ack(1, 3)
 	require.Equal(t, []protocol.UUID{"A", "B"}, s.r.Primary().MaximalSet(), "it is near the tail: it enters the view")
-	s.asksNothing()
-	s.writes(1)
+	s.requireNoProposal()
+	s.write(1)
 	require.Equal(t, protocol.Seq(4), s.r.Commit(), "the commit seq holds still")
-	s.acks(1, 4)
-	c := s.asksFor("A", "B")
-	require.Equal(t, protocol.ChangeInSync{Version: 1, Epoch: 1, Primary: of("A", 1), InSync: []protocol.UUID{"A", "B"}, Added: []protocol.ReplicaIncarnation{of("B", 1)}, Reason: "it has caught up"}, c)
+	s.ack(1, 4)
+	c := s.requireProposed("A", "B")
+	require.Equal(t, protocol.ChangeInSync{Version: 1, Epoch: 1, Primary: replicaID("A", 1), InSync: []protocol.UUID{"A", "B"}, Added: []protocol.ReplicaIncarnation{replicaID("B", 1)}, Reason: "it has caught up"}, c)
 	require.Equal(t, protocol.Seq(4), s.r.Commit())
-	s.takes(configOf(2, 1, of("A", 1), "A", "B"))
-	s.acks(1, 5)
+	s.takeConfig(configOf(2, 1, replicaID("A", 1), "A", "B"))
+	s.ack(1, 5)
 	require.Equal(t, protocol.Seq(5), s.r.Commit())
-	s.asksNothing()
+	s.requireNoProposal()
 }
 
-func TestWhoIsNotAdded(t *testing.T) {
-	for name, spoil := range map[string]func(s *fixture){
+func TestAddition_SkipsIneligibleStandbys(t *testing.T) {
+	for name, disqualify := range map[string]func(s *fixture){
 		"a replica that is leaving": func(s *fixture) {
-			r := configOf(2, 1, of("A", 1), "A")
+			r := configOf(2, 1, replicaID("A", 1), "A")
 			r.Leaving = []protocol.UUID{"B"}
-			s.takes(r)
+			s.takeConfig(r)
 		},
 		"a former member": func(s *fixture) {
-			r := configOf(2, 1, of("A", 1), "A")
+			r := configOf(2, 1, replicaID("A", 1), "A")
 			r.Members = []protocol.UUID{"A", "C"}
-			s.takes(r)
+			s.takeConfig(r)
 		},
 		"a standby in trouble":     func(s *fixture) { s.r.Primary().Fault(1, 1, "disk_full", s.now) },
-		"a standby that went away": func(s *fixture) { s.breaks(1) },
+		"a standby that went away": func(s *fixture) { s.disconnect(1) },
 	} {
 		t.Run(name, func(t *testing.T) {
-			s := primary(t, "A")
-			s.connects(1, "B")
-			spoil(s)
-			s.acks(1, 1)
-			s.passes(time.Second)
-			s.asksNothing()
+			s := servingPrimary(t, "A")
+			s.connect(1, "B")
+			disqualify(s)
+			s.ack(1, 1)
+			s.advance(time.Second)
+			s.requireNoProposal()
 			require.Equal(t, []protocol.UUID{"A"}, s.r.Primary().MaximalSet())
 		})
 	}
@@ -75,282 +75,282 @@ func TestWhoIsNotAdded(t *testing.T) {
 
 // A frozen standby keeps its connection open for a while after its removal. It must not
 // enter the view again before it answers, or writes would wait for it again.
-func TestOneThatStandsStillStaysOut(t *testing.T) {
-	s := primary(t, "A")
-	s.joins("B")
-	s.takes(configOf(2, 1, of("A", 1), "A", "B"))
+func TestAddition_SkipsFrozenStandby(t *testing.T) {
+	s := servingPrimary(t, "A")
+	s.catchUp("B")
+	s.takeConfig(configOf(2, 1, replicaID("A", 1), "A", "B"))
 	s.r.Primary().BeginRound(s.now)
-	s.passes(500 * ms)
-	require.Equal(t, "its answer is overdue", s.asksFor("A").Reason)
-	s.takes(configOf(3, 1, of("A", 1), "A"))
-	s.passes(2 * time.Second)
-	s.asksNothing()
+	s.advance(500 * ms)
+	require.Equal(t, "its answer is overdue", s.requireProposed("A").Reason)
+	s.takeConfig(configOf(3, 1, replicaID("A", 1), "A"))
+	s.advance(2 * time.Second)
+	s.requireNoProposal()
 	require.Equal(t, []protocol.UUID{"A"}, s.r.Primary().MaximalSet())
 	s.r.Primary().Confirmed(1, 1, s.r.Primary().LatestRound())
-	s.passes(10 * ms)
-	s.asksFor("A", "B")
+	s.advance(10 * ms)
+	s.requireProposed("A", "B")
 }
 
-func TestNobodyIsAddedBeforeThePrimaryServes(t *testing.T) {
-	s := replicaOf(t, of("A", 2), Saved{Accepted: 1, Last: protocol.Position{Epoch: 1, Seq: 5}, Boundaries: []protocol.Boundary{{Epoch: 1, First: 1}}})
-	s.takes(configOf(4, 2, of("A", 2), "A", "B"))
-	s.writes(1)
-	s.connects(2, "C")
-	s.acks(2, 6)
-	s.passes(100 * ms)
-	s.asksNothing()
+func TestAddition_WaitsUntilPrimaryServes(t *testing.T) {
+	s := newFixture(t, replicaID("A", 2), Saved{Accepted: 1, Last: protocol.Position{Epoch: 1, Seq: 5}, Boundaries: []protocol.Boundary{{Epoch: 1, First: 1}}})
+	s.takeConfig(configOf(4, 2, replicaID("A", 2), "A", "B"))
+	s.write(1)
+	s.connect(2, "C")
+	s.ack(2, 6)
+	s.advance(100 * ms)
+	s.requireNoProposal()
 	require.ElementsMatch(t, []protocol.UUID{"A", "B"}, s.r.Primary().MaximalSet())
-	s.connects(1, "B")
-	s.acks(1, 6)
-	s.asksFor("A", "B", "C")
+	s.connect(1, "B")
+	s.ack(1, 6)
+	s.requireProposed("A", "B", "C")
 }
 
-func TestOneRequestIsOutstanding(t *testing.T) {
-	s := primary(t, "A")
-	s.joins("B")
-	s.answersFor(1, 90*ms)
-	s.asksNothing()
-	s.answersFor(1, 20*ms)
-	s.asksFor("A", "B") // repeated after 100 ms
+func TestAddition_KeepsOneRequestOutstanding(t *testing.T) {
+	s := servingPrimary(t, "A")
+	s.catchUp("B")
+	s.respondFor(1, 90*ms)
+	s.requireNoProposal()
+	s.respondFor(1, 20*ms)
+	s.requireProposed("A", "B") // repeated after 100 ms
 	// C connects too: one request must add both, on the same version.
-	s.connects(2, "C")
-	s.acks(2, 1)
-	c := s.asksFor("A", "B", "C")
+	s.connect(2, "C")
+	s.ack(2, 1)
+	c := s.requireProposed("A", "B", "C")
 	require.Equal(t, protocol.Version(1), c.Version)
-	s.takes(configOf(2, 1, of("A", 1), "A", "B"))
-	require.Equal(t, protocol.Version(2), s.asksFor("A", "B", "C").Version)
-	s.takes(configOf(3, 1, of("A", 1), "A", "B", "C"))
-	s.asksNothing()
+	s.takeConfig(configOf(2, 1, replicaID("A", 1), "A", "B"))
+	require.Equal(t, protocol.Version(2), s.requireProposed("A", "B", "C").Version)
+	s.takeConfig(configOf(3, 1, replicaID("A", 1), "A", "B", "C"))
+	s.requireNoProposal()
 }
 
 // An entering standby may hold the commit seq back only for a limited time, until its
 // addition is requested.
 func TestEntering_EndsAfterAckTimeout(t *testing.T) {
-	s := primary(t, "A")
-	s.writes(3)
-	s.connects(1, "B")
-	s.acks(1, 2) // near the end, but below the commit seq
-	s.writes(1)
-	s.passes(490 * ms)
+	s := servingPrimary(t, "A")
+	s.write(3)
+	s.connect(1, "B")
+	s.ack(1, 2) // near the end, but below the commit seq
+	s.write(1)
+	s.advance(490 * ms)
 	require.Equal(t, []protocol.UUID{"A", "B"}, s.r.Primary().MaximalSet())
 	require.Equal(t, protocol.Seq(4), s.r.Commit())
-	s.passes(10 * ms)
+	s.advance(10 * ms)
 	require.Equal(t, []protocol.UUID{"A"}, s.r.Primary().MaximalSet())
 	require.Equal(t, protocol.Seq(5), s.r.Commit(), "the commit seq moves on")
-	s.asksNothing()
-	s.acks(1, 5)
-	s.asksNothing()
-	s.passes(980 * ms)
-	s.acks(1, 5)
-	s.asksNothing()
-	s.passes(20 * ms)
-	s.asksFor("A", "B") // and nothing else all that time
+	s.requireNoProposal()
+	s.ack(1, 5)
+	s.requireNoProposal()
+	s.advance(980 * ms)
+	s.ack(1, 5)
+	s.requireNoProposal()
+	s.advance(20 * ms)
+	s.requireProposed("A", "B") // and nothing else all that time
 }
 
-func TestEnteringTimeDoesNotRunOnAfterTheAsking(t *testing.T) {
-	s := primary(t, "A")
-	s.joins("B")
-	s.answersFor(1, time.Minute)
+func TestEntering_TimeoutStopsAfterRequest(t *testing.T) {
+	s := servingPrimary(t, "A")
+	s.catchUp("B")
+	s.respondFor(1, time.Minute)
 	require.Equal(t, []protocol.UUID{"A", "B"}, s.r.Primary().MaximalSet())
-	s.appends(1)
-	s.syncs()
+	s.appendRecords(1)
+	s.sync()
 	require.Equal(t, protocol.Seq(1), s.r.Commit())
-	s.asksFor("A", "B") // and nothing else all that time
+	s.requireProposed("A", "B") // and nothing else all that time
 }
 
-func TestBreakBeforeTheAskingLeavesTheView(t *testing.T) {
+func TestMaximalSet_DropsStandbyDisconnectedBeforeRequest(t *testing.T) {
 	for name, cut := range map[string]func(s *fixture){
-		"the connection closes":   func(s *fixture) { s.breaks(1) },
-		"another one takes over":  func(s *fixture) { s.connects(7, "B") },
-		"it says it has trouble ": func(s *fixture) { s.r.Primary().Fault(1, 1, "disk_full", s.now); s.then() },
+		"the connection closes":   func(s *fixture) { s.disconnect(1) },
+		"another one takes over":  func(s *fixture) { s.connect(7, "B") },
+		"it says it has trouble ": func(s *fixture) { s.r.Primary().Fault(1, 1, "disk_full", s.now); s.maybeRunEffects() },
 	} {
 		t.Run(name, func(t *testing.T) {
-			s := primary(t, "A")
-			s.writes(3)
-			s.connects(1, "B")
-			s.acks(1, 2)
-			s.writes(1)
+			s := servingPrimary(t, "A")
+			s.write(3)
+			s.connect(1, "B")
+			s.ack(1, 2)
+			s.write(1)
 			require.Equal(t, []protocol.UUID{"A", "B"}, s.r.Primary().MaximalSet())
 			require.Equal(t, protocol.Seq(4), s.r.Commit())
 			cut(s)
 			require.Equal(t, []protocol.UUID{"A"}, s.r.Primary().MaximalSet())
 			require.Equal(t, protocol.Seq(5), s.r.Commit(), "the commit seq waits for no standby any more")
-			s.asksNothing()
+			s.requireNoProposal()
 		})
 	}
 }
 
 // After the request, only a configuration removes the standby from the view: the
 // request may still be accepted.
-func TestBreakAfterTheAskingDoesNotLeaveTheView(t *testing.T) {
-	s := primary(t, "A")
-	s.joins("B")
-	s.breaks(1)
-	require.Equal(t, "an earlier request is given up", s.asksFor("A").Reason)
-	s.writes(1)
-	s.passes(time.Minute)
+func TestMaximalSet_KeepsStandbyDisconnectedAfterRequest(t *testing.T) {
+	s := servingPrimary(t, "A")
+	s.catchUp("B")
+	s.disconnect(1)
+	require.Equal(t, "an earlier request is given up", s.requireProposed("A").Reason)
+	s.write(1)
+	s.advance(time.Minute)
 	require.Equal(t, []protocol.UUID{"A", "B"}, s.r.Primary().MaximalSet())
 	require.Equal(t, protocol.Seq(1), s.r.Commit())
-	require.Equal(t, protocol.Version(1), s.asksFor("A").Version, "given up only on the same version")
-	s.takes(configOf(2, 1, of("A", 1), "A"))
+	require.Equal(t, protocol.Version(1), s.requireProposed("A").Version, "given up only on the same version")
+	s.takeConfig(configOf(2, 1, replicaID("A", 1), "A"))
 	require.Equal(t, []protocol.UUID{"A"}, s.r.Primary().MaximalSet())
 	require.Equal(t, protocol.Seq(2), s.r.Commit())
-	s.asksNothing()
+	s.requireNoProposal()
 }
 
-func TestAdditionThatWasGivenUpCommitsAfterAll(t *testing.T) {
-	s := primary(t, "A")
-	s.joins("B")
-	s.breaks(1)
-	s.writes(1)
-	s.asksFor("A")
-	s.takes(configOf(2, 1, of("A", 1), "A", "B"))
+func TestAddition_CommitsAfterBeingAbandoned(t *testing.T) {
+	s := servingPrimary(t, "A")
+	s.catchUp("B")
+	s.disconnect(1)
+	s.write(1)
+	s.requireProposed("A")
+	s.takeConfig(configOf(2, 1, replicaID("A", 1), "A", "B"))
 	require.Equal(t, protocol.Seq(1), s.r.Commit())
-	s.passes(60 * ms)
-	require.Equal(t, protocol.Version(2), s.asksFor("A").Version)
-	s.takes(configOf(3, 1, of("A", 1), "A"))
+	s.advance(60 * ms)
+	require.Equal(t, protocol.Version(2), s.requireProposed("A").Version)
+	s.takeConfig(configOf(3, 1, replicaID("A", 1), "A"))
 	require.Equal(t, protocol.Seq(2), s.r.Commit())
 }
 
-func TestRemoval(t *testing.T) {
+func TestRemoval_Triggers(t *testing.T) {
 	t.Run("an acknowledgement is awaited for 500 ms", func(t *testing.T) {
-		s := primary(t, "A", "B")
-		s.passes(10 * time.Second) // idle: nothing is awaited
-		s.asksNothing()
-		s.writes(1)
-		s.removedAfter(500*ms, "its answer is overdue", "A")
+		s := servingPrimary(t, "A", "B")
+		s.advance(10 * time.Second) // idle: nothing is awaited
+		s.requireNoProposal()
+		s.write(1)
+		s.requireRemovedAfter(500*ms, "its answer is overdue", "A")
 		require.Equal(t, protocol.Seq(1), s.r.Commit(), "it goes on alone only when the record says so")
-		s.takes(configOf(2, 1, of("A", 1), "A"))
+		s.takeConfig(configOf(2, 1, replicaID("A", 1), "A"))
 		require.Equal(t, protocol.Seq(2), s.r.Commit())
 	})
 	t.Run("a later acknowledgement is awaited from its own append on", func(t *testing.T) {
-		s := primary(t, "A", "B")
+		s := servingPrimary(t, "A", "B")
 		for range 40 {
-			s.writes(1)
-			s.passes(20 * ms)
-			s.acks(1, s.r.Last().Seq)
+			s.write(1)
+			s.advance(20 * ms)
+			s.ack(1, s.r.Last().Seq)
 		}
-		s.asksNothing()
+		s.requireNoProposal()
 	})
 	t.Run("a confirm is awaited for 500 ms", func(t *testing.T) {
-		s := primary(t, "A", "B")
+		s := servingPrimary(t, "A", "B")
 		s.r.Primary().BeginRound(s.now)
-		s.removedAfter(500*ms, "its answer is overdue", "A")
+		s.requireRemovedAfter(500*ms, "its answer is overdue", "A")
 	})
 	t.Run("a confirm that was answered is not awaited", func(t *testing.T) {
-		s := primary(t, "A", "B")
+		s := servingPrimary(t, "A", "B")
 		s.r.Primary().BeginRound(s.now)
 		s.r.Primary().Confirmed(1, 1, 1)
-		s.passes(2 * time.Second)
-		s.asksNothing()
+		s.advance(2 * time.Second)
+		s.requireNoProposal()
 	})
 	t.Run("acknowledgements do not answer for confirms", func(t *testing.T) {
-		s := primary(t, "A", "B")
+		s := servingPrimary(t, "A", "B")
 		s.r.Primary().BeginRound(s.now)
-		s.writes(1)
-		s.acks(1, 2)
-		s.removedAfter(500*ms, "its answer is overdue", "A")
+		s.write(1)
+		s.ack(1, 2)
+		s.requireRemovedAfter(500*ms, "its answer is overdue", "A")
 	})
 	t.Run("confirms do not answer for acknowledgements", func(t *testing.T) {
-		s := primary(t, "A", "B")
-		s.writes(1)
+		s := servingPrimary(t, "A", "B")
+		s.write(1)
 		s.r.Primary().BeginRound(s.now)
 		s.r.Primary().Confirmed(1, 1, 1)
-		s.removedAfter(500*ms, "its answer is overdue", "A")
+		s.requireRemovedAfter(500*ms, "its answer is overdue", "A")
 	})
 	t.Run("closed for 50 ms", func(t *testing.T) {
-		s := primary(t, "A", "B")
-		s.passes(time.Second)
-		s.breaks(1)
-		s.removedAfter(50*ms, "its connection closed and did not return", "A")
+		s := servingPrimary(t, "A", "B")
+		s.advance(time.Second)
+		s.disconnect(1)
+		s.requireRemovedAfter(50*ms, "its connection closed and did not return", "A")
 	})
 	t.Run("closed, and back within 50 ms", func(t *testing.T) {
-		s := primary(t, "A", "B")
-		s.breaks(1)
-		s.passes(40 * ms)
-		s.connects(7, "B")
-		s.passes(time.Second)
-		s.asksNothing()
+		s := servingPrimary(t, "A", "B")
+		s.disconnect(1)
+		s.advance(40 * ms)
+		s.connect(7, "B")
+		s.advance(time.Second)
+		s.requireNoProposal()
 	})
 	t.Run("steadily slow, but within the timeout", func(t *testing.T) {
-		s := primary(t, "A", "B")
+		s := servingPrimary(t, "A", "B")
 		for range 20 {
-			s.writes(1)
-			s.passes(450 * ms)
-			s.acks(1, s.r.Last().Seq)
+			s.write(1)
+			s.advance(450 * ms)
+			s.ack(1, s.r.Last().Seq)
 		}
-		s.asksNothing()
+		s.requireNoProposal()
 	})
 	t.Run("trouble", func(t *testing.T) {
-		s := primary(t, "A", "B")
+		s := servingPrimary(t, "A", "B")
 		s.r.Primary().Fault(1, 0, "disk_full", s.now)
 		s.r.Primary().Fault(9, 1, "disk_full", s.now)
 		require.False(t, s.r.Pending())
 		s.r.Primary().Fault(1, 1, "disk_full", s.now)
-		s.then()
-		require.Equal(t, "disk_full", s.asksFor("A").Reason)
+		s.maybeRunEffects()
+		require.Equal(t, "disk_full", s.requireProposed("A").Reason)
 	})
 	t.Run("leaving", func(t *testing.T) {
-		s := primary(t, "A", "B")
-		r := configOf(2, 1, of("A", 1), "A", "B")
+		s := servingPrimary(t, "A", "B")
+		r := configOf(2, 1, replicaID("A", 1), "A", "B")
 		r.Leaving = []protocol.UUID{"B"}
-		s.takes(r)
-		require.Equal(t, "it is leaving", s.asksFor("A").Reason)
+		s.takeConfig(r)
+		require.Equal(t, "it is leaving", s.requireProposed("A").Reason)
 	})
 	t.Run("no member", func(t *testing.T) {
-		s := primary(t, "A", "B")
-		r := configOf(2, 1, of("A", 1), "A", "B")
+		s := servingPrimary(t, "A", "B")
+		r := configOf(2, 1, replicaID("A", 1), "A", "B")
 		r.Members = []protocol.UUID{"A", "C"}
-		s.takes(r)
-		require.Equal(t, "it is not a member any more", s.asksFor("A").Reason)
+		s.takeConfig(r)
+		require.Equal(t, "it is not a member any more", s.requireProposed("A").Reason)
 	})
 	t.Run("a down mark says nothing of who has been here since", func(t *testing.T) {
-		s := primary(t, "A", "B")
-		r := configOf(2, 1, of("A", 1), "A", "B")
+		s := servingPrimary(t, "A", "B")
+		r := configOf(2, 1, replicaID("A", 1), "A", "B")
 		r.Down = []protocol.UUID{"B"}
-		s.takes(r)
-		s.asksNothing()
+		s.takeConfig(r)
+		s.requireNoProposal()
 	})
 }
 
 // A normal promotion: the new primary removes replicas that are marked as down at once,
 // and silent ones after 500 ms. Then it serves.
-func TestNewPrimaryRemovesWhoDoesNotCome(t *testing.T) {
-	r := configOf(4, 2, of("B", 1), "A", "B", "C")
+func TestNewPrimary_RemovesAbsentStandbys(t *testing.T) {
+	r := configOf(4, 2, replicaID("B", 1), "A", "B", "C")
 	r.Down = []protocol.UUID{"A"}
-	s := replicaOf(t, of("B", 1), Saved{Accepted: 1, Last: protocol.Position{Epoch: 1, Seq: 5}, Boundaries: []protocol.Boundary{{Epoch: 1, First: 1}}})
-	s.takes(r)
-	require.Equal(t, "the monitor has declared it down", s.asksFor("B", "C").Reason)
-	s.takes(configOf(5, 2, of("B", 1), "B", "C"))
-	s.writes(1)
-	s.removedAfter(500*ms, "its answer is overdue", "B")
+	s := newFixture(t, replicaID("B", 1), Saved{Accepted: 1, Last: protocol.Position{Epoch: 1, Seq: 5}, Boundaries: []protocol.Boundary{{Epoch: 1, First: 1}}})
+	s.takeConfig(r)
+	require.Equal(t, "the monitor has declared it down", s.requireProposed("B", "C").Reason)
+	s.takeConfig(configOf(5, 2, replicaID("B", 1), "B", "C"))
+	s.write(1)
+	s.requireRemovedAfter(500*ms, "its answer is overdue", "B")
 	require.False(t, s.r.Serving())
-	s.takes(configOf(6, 2, of("B", 1), "B"))
+	s.takeConfig(configOf(6, 2, replicaID("B", 1), "B"))
 	require.True(t, s.r.Serving())
 }
 
-func TestBackOff(t *testing.T) {
-	s := primary(t, "A", "B")
+func TestAddition_BacksOffExponentially(t *testing.T) {
+	s := servingPrimary(t, "A", "B")
 	v := protocol.Version(1)
 	record := func(set ...protocol.UUID) {
 		v++
-		s.takes(configOf(v, 1, of("A", 1), set...))
+		s.takeConfig(configOf(v, 1, replicaID("A", 1), set...))
 	}
 	c := ConnID(1)
 	remove := func() {
-		s.breaks(c)
-		s.passes(50 * ms)
-		s.asksFor("A")
+		s.disconnect(c)
+		s.advance(50 * ms)
+		s.requireProposed("A")
 		record("A")
 	}
 	returnsAfter := func(want time.Duration) {
 		t.Helper()
 		c++
-		s.connects(c, "B")
-		s.answersFor(c, want-60*ms)
-		s.asksNothing()
-		s.answersFor(c, 100*ms)
-		s.asksFor("A", "B")
+		s.connect(c, "B")
+		s.respondFor(c, want-60*ms)
+		s.requireNoProposal()
+		s.respondFor(c, 100*ms)
+		s.requireProposed("A", "B")
 		record("A", "B")
 		s.done = nil
 	}
@@ -358,127 +358,127 @@ func TestBackOff(t *testing.T) {
 		remove()
 		returnsAfter(want * time.Second)
 	}
-	s.answersFor(c, 5*time.Minute-time.Second)
+	s.respondFor(c, 5*time.Minute-time.Second)
 	remove()
 	returnsAfter(time.Minute)
-	s.answersFor(c, 5*time.Minute)
+	s.respondFor(c, 5*time.Minute)
 	remove()
 	returnsAfter(time.Second)
 }
 
 // After a suspension every answer seems overdue. But answers may have arrived and not
 // been read yet, so all waits begin again.
-func TestSleptProcessCondemnsNobody(t *testing.T) {
-	s := primary(t, "A", "B", "C")
-	s.passes(100 * ms)
-	s.writes(1)
+func TestSuspension_RestartsTimeouts(t *testing.T) {
+	s := servingPrimary(t, "A", "B", "C")
+	s.advance(100 * ms)
+	s.write(1)
 	s.r.Primary().BeginRound(s.now)
-	s.breaks(2)
-	s.jumps(time.Minute)
-	s.asksNothing()
-	s.passes(40 * ms)
-	s.asksNothing()
-	s.passes(20 * ms)
-	s.asksFor("A", "B") // C had 50 ms to return
-	s.takes(configOf(2, 1, of("A", 1), "A", "B"))
-	s.passes(420 * ms)
-	s.asksNothing()
-	s.passes(30 * ms)
-	s.asksFor("A")
+	s.disconnect(2)
+	s.suspend(time.Minute)
+	s.requireNoProposal()
+	s.advance(40 * ms)
+	s.requireNoProposal()
+	s.advance(20 * ms)
+	s.requireProposed("A", "B") // C had 50 ms to return
+	s.takeConfig(configOf(2, 1, replicaID("A", 1), "A", "B"))
+	s.advance(420 * ms)
+	s.requireNoProposal()
+	s.advance(30 * ms)
+	s.requireProposed("A")
 }
 
 // The first event after a suspension may come before the first tick.
-func TestSleptProcessCondemnsNobodyBeforeItsFirstTick(t *testing.T) {
+func TestSuspension_RestartsTimeoutsBeforeFirstTick(t *testing.T) {
 	for name, first := range map[string]func(s *fixture){
-		"a connection closes":   func(s *fixture) { s.breaks(2) },
-		"a standby has trouble": func(s *fixture) { s.r.Primary().Fault(2, 1, "disk_full", s.now); s.then() },
-		"a record comes":        func(s *fixture) { s.takes(configOf(2, 1, of("A", 1), "A", "B", "C")) },
-		"a spare's word comes":  func(s *fixture) { s.acks(3, 1) },
+		"a connection closes":   func(s *fixture) { s.disconnect(2) },
+		"a standby has trouble": func(s *fixture) { s.r.Primary().Fault(2, 1, "disk_full", s.now); s.maybeRunEffects() },
+		"a record comes":        func(s *fixture) { s.takeConfig(configOf(2, 1, replicaID("A", 1), "A", "B", "C")) },
+		"a spare's word comes":  func(s *fixture) { s.ack(3, 1) },
 	} {
 		t.Run(name, func(t *testing.T) {
-			s := primary(t, "A", "B", "C")
+			s := servingPrimary(t, "A", "B", "C")
 			s.r.config.Members = []protocol.UUID{"A", "B", "C", "D"}
-			s.connects(3, "D")
-			s.passes(100 * ms)
-			s.writes(1)
+			s.connect(3, "D")
+			s.advance(100 * ms)
+			s.write(1)
 			s.r.Primary().BeginRound(s.now)
 			s.done = nil
 			s.now = s.now.Add(time.Minute)
 			first(s)
-			for _, c := range s.asked() {
+			for _, c := range s.proposals() {
 				require.Contains(t, c.InSync, protocol.UUID("B"), c.Reason)
 			}
-			s.passes(430 * ms)
-			for _, c := range s.asked() {
+			s.advance(430 * ms)
+			for _, c := range s.proposals() {
 				require.Contains(t, c.InSync, protocol.UUID("B"), c.Reason)
 			}
-			s.passes(100 * ms)
-			last := s.asked()
+			s.advance(100 * ms)
+			last := s.proposals()
 			require.NotEmpty(t, last)
 			require.NotContains(t, last[len(last)-1].InSync, protocol.UUID("B"), "it is awaited from the waking on")
 		})
 	}
 }
 
-func TestAppendTimesAreBounded(t *testing.T) {
+func TestAppendTimes_AreBounded(t *testing.T) {
 	var a appendTimes
 	for seq := protocol.Seq(1); seq <= 3*maxAppendTimes; seq++ {
-		a.add(seq, wall.Add(time.Duration(seq)))
+		a.add(seq, testTime.Add(time.Duration(seq)))
 	}
 	require.Len(t, a.entries, maxAppendTimes)
 	at, ok := a.oldestAfter(3*maxAppendTimes - 1)
 	require.True(t, ok)
-	require.False(t, at.After(wall.Add(time.Duration(3*maxAppendTimes))), "a record may look older, never younger")
+	require.False(t, at.After(testTime.Add(time.Duration(3*maxAppendTimes))), "a record may look older, never younger")
 	a.forget(3 * maxAppendTimes)
 	require.Empty(t, a.entries)
 	_, ok = a.oldestAfter(0)
 	require.False(t, ok)
 }
 
-// heldOut returns a configuration of A in epoch 1 in which C is held out.
-func heldOut(v protocol.Version, inSync ...protocol.UUID) protocol.MapConfig {
-	r := configOf(v, 1, of("A", 1), inSync...)
+// maintenanceConfig returns a configuration of A in epoch 1 in which C is held out.
+func maintenanceConfig(v protocol.Version, inSync ...protocol.UUID) protocol.MapConfig {
+	r := configOf(v, 1, replicaID("A", 1), inSync...)
 	r.InMaintenance = []protocol.UUID{"C"}
 	return r
 }
 
-func TestHeldOutStandbyIsRemovedAndNotAdded(t *testing.T) {
-	s := primary(t, "A", "C")
-	s.takes(heldOut(2, "A", "C"))
-	require.Equal(t, "it is in maintenance", s.asksFor("A").Reason)
-	s.takes(heldOut(3, "A"))
-	s.answersFor(2, 5*time.Second)
-	s.asksNothing()
+func TestMaintenance_RemovesStandbyAndBlocksAddition(t *testing.T) {
+	s := servingPrimary(t, "A", "C")
+	s.takeConfig(maintenanceConfig(2, "A", "C"))
+	require.Equal(t, "it is in maintenance", s.requireProposed("A").Reason)
+	s.takeConfig(maintenanceConfig(3, "A"))
+	s.respondFor(2, 5*time.Second)
+	s.requireNoProposal()
 	require.Equal(t, []protocol.UUID{"A"}, s.r.Primary().MaximalSet(), "it follows, and does not count")
-	s.takes(configOf(4, 1, of("A", 1), "A"))
-	s.answersFor(2, 100*ms)
-	s.asksFor("A", "C")
+	s.takeConfig(configOf(4, 1, replicaID("A", 1), "A"))
+	s.respondFor(2, 100*ms)
+	s.requireProposed("A", "C")
 }
 
 // A standby is held out while it enters the view. It must leave the view at once.
 // Otherwise the primary would request its addition and wait for it forever.
-func TestHeldOutWhileEnteringLeavesTheView(t *testing.T) {
+func TestMaintenance_DropsEnteringStandby(t *testing.T) {
 	for name, without := range map[string]func(v protocol.Version) protocol.MapConfig{
-		"held out": func(v protocol.Version) protocol.MapConfig { return heldOut(v, "A") },
+		"held out": func(v protocol.Version) protocol.MapConfig { return maintenanceConfig(v, "A") },
 		"no member any more": func(v protocol.Version) protocol.MapConfig {
-			r := configOf(v, 1, of("A", 1), "A")
+			r := configOf(v, 1, replicaID("A", 1), "A")
 			r.Members = []protocol.UUID{"A", "B"}
 			return r
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			s := primary(t, "A")
-			s.appends(3)
-			s.syncs()
-			s.connects(2, "C")
-			s.acks(2, 1)
+			s := servingPrimary(t, "A")
+			s.appendRecords(3)
+			s.sync()
+			s.connect(2, "C")
+			s.ack(2, 1)
 			require.Equal(t, []protocol.UUID{"A", "C"}, s.r.Primary().MaximalSet(), "it is behind, and entering")
-			s.takes(without(2))
+			s.takeConfig(without(2))
 			require.Equal(t, []protocol.UUID{"A"}, s.r.Primary().MaximalSet())
-			s.acks(2, 4)
-			s.passes(time.Second)
-			s.asksNothing()
-			s.writes(1)
+			s.ack(2, 4)
+			s.advance(time.Second)
+			s.requireNoProposal()
+			s.write(1)
 			require.Equal(t, protocol.Seq(5), s.r.Commit())
 		})
 	}
@@ -486,36 +486,36 @@ func TestHeldOutWhileEnteringLeavesTheView(t *testing.T) {
 
 // A standby is held out while its addition is requested. The registry refuses the
 // addition, and the primary must give it up.
-func TestAdditionSettlesWhenItIsHeldOut(t *testing.T) {
+func TestMaintenance_AbandonsPendingAddition(t *testing.T) {
 	c := registrytest.Bootstrapped(t, "A")
-	a := leads(c, 1)
-	add := a.joins("C")
+	a := primaryOf(c, 1)
+	add := a.catchUp("C")
 	c.MustApply(registrytest.Maintenance("C", true))
 	c.Rejects(problem.StaleVersion, registry.Command{ChangeInSync: &add})
-	a.takes(c.Config())
-	a.answersFor(2, 5*time.Second)
-	a.asksNothing()
-	a.writes(1)
+	a.takeConfig(c.Config())
+	a.respondFor(2, 5*time.Second)
+	a.requireNoProposal()
+	a.write(1)
 	require.Equal(t, a.r.Last().Seq, a.r.Commit())
 	c.MustApply(registrytest.Maintenance("C", false))
-	a.takes(c.Config())
-	a.acks(2, a.r.Last().Seq)
-	a.answersFor(2, 100*ms)
-	commits(c, a, a.asksFor("A", "C"))
+	a.takeConfig(c.Config())
+	a.ack(2, a.r.Last().Seq)
+	a.respondFor(2, 100*ms)
+	commitChange(c, a, a.requireProposed("A", "C"))
 }
 
-func TestStateOfAHeldOutReplica(t *testing.T) {
-	s := replicaOf(t, of("C", 1), Saved{})
-	s.takes(heldOut(2, "A", "C"))
+func TestMaintenance_IsReportedInState(t *testing.T) {
+	s := newFixture(t, replicaID("C", 1), Saved{})
+	s.takeConfig(maintenanceConfig(2, "A", "C"))
 	require.Equal(t, protocol.StateMaintenance, s.r.State())
 	require.Equal(t, protocol.RoleStandby, s.r.Role(), "it follows")
-	s.takes(heldOut(3, "A"))
+	s.takeConfig(maintenanceConfig(3, "A"))
 	require.Equal(t, protocol.StateMaintenance, s.r.State())
-	s.takes(configOf(4, 1, of("A", 1), "A"))
+	s.takeConfig(configOf(4, 1, replicaID("A", 1), "A"))
 	require.Equal(t, protocol.StateCatchingUp, s.r.State())
-	p := primary(t, "A", "B")
-	r := configOf(2, 1, of("A", 1), "A", "B")
+	p := servingPrimary(t, "A", "B")
+	r := configOf(2, 1, replicaID("A", 1), "A", "B")
 	r.InMaintenance = []protocol.UUID{"A"}
-	p.takes(r)
+	p.takeConfig(r)
 	require.Equal(t, protocol.StatePrimary, p.r.State(), "a primary serves until another does")
 }

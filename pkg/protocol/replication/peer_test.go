@@ -10,15 +10,15 @@ import (
 // timedWrite appends a record that the primary syncs after local, and that B acknowledges after standby.
 func (f *fixture) timedWrite(local, standby time.Duration) {
 	start := f.now
-	f.appends(1)
+	f.appendRecords(1)
 	f.now = start.Add(min(local, standby))
 	if local <= standby {
-		f.syncs()
+		f.sync()
 	}
 	f.now = start.Add(standby)
-	f.acks(1, f.r.Last().Seq)
+	f.ack(1, f.r.Last().Seq)
 	f.now = start.Add(max(local, standby))
-	f.syncs()
+	f.sync()
 }
 
 // writeDelays repeats write for d, and returns the successive values of the delay that is reported for B.
@@ -35,29 +35,29 @@ func (f *fixture) writeDelays(d time.Duration, write func()) []time.Duration {
 
 func TestWriteDelay_ReportsOnlyPersistentlySlowStandby(t *testing.T) {
 	for name, test := range map[string]struct {
-		local, standby, pause time.Duration
-		stallEvery            int // every nth acknowledgement takes 400 ms
-		want                  time.Duration
+		local, laggingStandby, pause time.Duration
+		stallEvery                   int // every nth acknowledgement takes 400 ms
+		want                         time.Duration
 	}{
-		"healthy":                      {local: 5 * ms, standby: 45 * ms},
-		"distant":                      {local: ms, standby: 61 * ms, want: 60 * ms},
-		"distant, few writes":          {local: ms, standby: 301 * ms, pause: 5 * time.Second, want: 300 * ms},
-		"distant, nearly idle":         {local: ms, standby: 301 * ms, pause: time.Minute},
-		"equally slow disks":           {local: 200 * ms, standby: 400 * ms},
-		"equally slow, few writes":     {local: 400 * ms, standby: 410 * ms, pause: 700 * ms},
-		"slow primary":                 {local: 400 * ms, standby: 5 * ms},
-		"occasional stall":             {local: 5 * ms, standby: 10 * ms, stallEvery: 400},
-		"occasional stall, few writes": {local: 5 * ms, standby: 10 * ms, pause: 2 * time.Second, stallEvery: 3},
-		"stall every second":           {local: ms, standby: 10 * ms, stallEvery: 61, want: 170 * ms},
+		"healthy":                      {local: 5 * ms, laggingStandby: 45 * ms},
+		"distant":                      {local: ms, laggingStandby: 61 * ms, want: 60 * ms},
+		"distant, few writes":          {local: ms, laggingStandby: 301 * ms, pause: 5 * time.Second, want: 300 * ms},
+		"distant, nearly idle":         {local: ms, laggingStandby: 301 * ms, pause: time.Minute},
+		"equally slow disks":           {local: 200 * ms, laggingStandby: 400 * ms},
+		"equally slow, few writes":     {local: 400 * ms, laggingStandby: 410 * ms, pause: 700 * ms},
+		"slow primary":                 {local: 400 * ms, laggingStandby: 5 * ms},
+		"occasional stall":             {local: 5 * ms, laggingStandby: 10 * ms, stallEvery: 400},
+		"occasional stall, few writes": {local: 5 * ms, laggingStandby: 10 * ms, pause: 2 * time.Second, stallEvery: 3},
+		"stall every second":           {local: ms, laggingStandby: 10 * ms, stallEvery: 61, want: 170 * ms},
 	} {
 		t.Run(name, func(t *testing.T) {
-			s, n := primary(t, "A", "B"), 0
+			s, n := servingPrimary(t, "A", "B"), 0
 			delays := s.writeDelays(30*time.Second+10*test.pause, func() {
 				n++
 				if test.stallEvery > 0 && n%test.stallEvery == 0 {
 					s.timedWrite(test.local, 400*ms)
 				} else {
-					s.timedWrite(test.local, test.standby)
+					s.timedWrite(test.local, test.laggingStandby)
 				}
 				s.now = s.now.Add(test.pause)
 			})
@@ -72,7 +72,7 @@ func TestWriteDelay_ReportsOnlyPersistentlySlowStandby(t *testing.T) {
 
 func TestWriteDelay_ClearsWithHysteresis(t *testing.T) {
 	slow := func() *fixture {
-		s := primary(t, "A", "B")
+		s := servingPrimary(t, "A", "B")
 		require.Equal(t, []time.Duration{0, 60 * ms}, s.writeDelays(7*time.Second, func() { s.timedWrite(0, 60*ms) }))
 		return s
 	}
@@ -92,9 +92,9 @@ func TestWriteDelay_ClearsWithHysteresis(t *testing.T) {
 	})
 	t.Run("outside the in-sync set", func(t *testing.T) {
 		s := slow()
-		config := configOf(2, 1, of("A", 1), "A")
+		config := configOf(2, 1, replicaID("A", 1), "A")
 		config.InMaintenance = append(config.InMaintenance, "B")
-		s.takes(config)
+		s.takeConfig(config)
 		require.Equal(t, []time.Duration{0}, s.writeDelays(10*time.Second, func() { s.timedWrite(0, 60*ms) }))
 	})
 }

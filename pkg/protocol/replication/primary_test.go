@@ -14,117 +14,117 @@ import (
 	"understudy.example/pkg/protocol"
 )
 
-func TestCommitIsTheLowestOverTheView(t *testing.T) {
-	s := primary(t, "A", "B", "C")
-	s.writes(4) // 1.2 to 1.5
+func TestCommit_IsMinimumOfMaximalSet(t *testing.T) {
+	s := servingPrimary(t, "A", "B", "C")
+	s.write(4) // 1.2 to 1.5
 	require.Equal(t, protocol.Seq(1), s.r.Commit())
-	s.acks(1, 5)
+	s.ack(1, 5)
 	require.Equal(t, protocol.Seq(1), s.r.Commit(), "C has not acknowledged")
-	s.acks(2, 3)
+	s.ack(2, 3)
 	require.Equal(t, protocol.Seq(3), s.r.Commit())
-	s.acks(2, 2) // an acknowledgement does not go back
+	s.ack(2, 2) // an acknowledgement does not go back
 	require.Equal(t, protocol.Seq(3), s.r.Commit())
-	s.appends(1)
-	s.acks(1, 6)
-	s.acks(2, 6)
+	s.appendRecords(1)
+	s.ack(1, 6)
+	s.ack(2, 6)
 	require.Equal(t, protocol.Seq(5), s.r.Commit(), "the primary's own disk has not answered")
-	s.syncs()
+	s.sync()
 	require.Equal(t, protocol.Seq(6), s.r.Commit())
 	require.Equal(t, 3, s.r.Primary().Replicas())
 }
 
-func TestCommitDoesNotGoBack(t *testing.T) {
-	s := primary(t, "A", "B")
-	s.writes(4)
-	s.acks(1, 5)
-	s.connects(7, "B") // a new connection: nothing is acknowledged on it yet
+func TestCommit_IsMonotonic(t *testing.T) {
+	s := servingPrimary(t, "A", "B")
+	s.write(4)
+	s.ack(1, 5)
+	s.connect(7, "B") // a new connection: nothing is acknowledged on it yet
 	require.Equal(t, protocol.Seq(5), s.r.Commit())
-	s.writes(1)
-	s.acks(7, 3)
+	s.write(1)
+	s.ack(7, 3)
 	require.Equal(t, protocol.Seq(5), s.r.Commit())
-	s.joins("C")
-	s.takes(configOf(2, 1, of("A", 1), "A", "B", "C")) // in the configuration, but never connected
+	s.catchUp("C")
+	s.takeConfig(configOf(2, 1, replicaID("A", 1), "A", "B", "C")) // in the configuration, but never connected
 	require.Equal(t, protocol.Seq(5), s.r.Commit())
-	s.acks(7, 6)
+	s.ack(7, 6)
 	require.Equal(t, protocol.Seq(6), s.r.Commit())
 }
 
-func TestNothingIsServedBeforeTheEpochStartIsCommitted(t *testing.T) {
-	s := replicaOf(t, of("A", 2), Saved{Accepted: 1, Last: protocol.Position{Epoch: 1, Seq: 5}, Commit: 3, Boundaries: []protocol.Boundary{{Epoch: 1, First: 1}}})
-	s.takes(configOf(4, 2, of("A", 2), "A", "B"))
-	s.appends(1) // the epoch-start, 2.6
-	s.connects(1, "B")
-	s.acks(1, 5)
+func TestPrimary_ServesOnlyAfterEpochStartCommits(t *testing.T) {
+	s := newFixture(t, replicaID("A", 2), Saved{Accepted: 1, Last: protocol.Position{Epoch: 1, Seq: 5}, Commit: 3, Boundaries: []protocol.Boundary{{Epoch: 1, First: 1}}})
+	s.takeConfig(configOf(4, 2, replicaID("A", 2), "A", "B"))
+	s.appendRecords(1) // the epoch-start, 2.6
+	s.connect(1, "B")
+	s.ack(1, 5)
 	require.False(t, s.r.Serving())
-	s.acks(1, 6)
+	s.ack(1, 6)
 	require.Equal(t, protocol.Seq(5), s.r.Commit(), "its own disk has not answered")
 	require.False(t, s.r.Serving())
 	s.kinds()
-	s.syncs()
+	s.sync()
 	require.Equal(t, protocol.Seq(6), s.r.Commit())
 	require.True(t, s.r.Serving())
 	require.Equal(t, []EffectKind{EffectServe}, s.kinds())
-	s.writes(1)
+	s.write(1)
 	require.Empty(t, s.kinds(), "it is reported once")
 }
 
-func TestViewHoldsTheRecordsSetBeforeAnyoneIsHeard(t *testing.T) {
-	s := replicaOf(t, of("A", 1), Saved{})
-	s.takes(configOf(1, 1, of("A", 1), "A", "B"))
-	s.writes(1)
+func TestMaximalSet_IncludesUnconnectedInSyncReplicas(t *testing.T) {
+	s := newFixture(t, replicaID("A", 1), Saved{})
+	s.takeConfig(configOf(1, 1, replicaID("A", 1), "A", "B"))
+	s.write(1)
 	require.ElementsMatch(t, []protocol.UUID{"A", "B"}, s.r.Primary().MaximalSet())
 	require.Zero(t, s.r.Commit())
-	s.takes(configOf(2, 1, of("A", 1), "A", "B", "C")) // named by a record, never heard of
+	s.takeConfig(configOf(2, 1, replicaID("A", 1), "A", "B", "C")) // named by a record, never heard of
 	require.ElementsMatch(t, []protocol.UUID{"A", "B", "C"}, s.r.Primary().MaximalSet())
-	s.connects(1, "B")
-	s.acks(1, 1)
+	s.connect(1, "B")
+	s.ack(1, 1)
 	require.Zero(t, s.r.Commit())
 }
 
-func TestAcknowledgementsThatDoNotCount(t *testing.T) {
+func TestAcked_IgnoresStaleAcks(t *testing.T) {
 	for name, ack := range map[string]func(s *fixture){
-		"on a connection that was replaced":      func(s *fixture) { s.connects(7, "B"); s.acks(1, 2) },
-		"on a connection that has closed":        func(s *fixture) { s.breaks(1); s.acks(1, 2) },
-		"on a connection that never shook hands": func(s *fixture) { s.acks(9, 2) },
-		"on no connection":                       func(s *fixture) { s.breaks(1); s.acks(0, 2) },
+		"on a connection that was replaced":      func(s *fixture) { s.connect(7, "B"); s.ack(1, 2) },
+		"on a connection that has closed":        func(s *fixture) { s.disconnect(1); s.ack(1, 2) },
+		"on a connection that never shook hands": func(s *fixture) { s.ack(9, 2) },
+		"on no connection":                       func(s *fixture) { s.disconnect(1); s.ack(0, 2) },
 		"of an earlier epoch":                    func(s *fixture) { s.r.Primary().Acked(1, 0, Ack{Seq: 2}, s.now) },
 		"of a later epoch":                       func(s *fixture) { s.r.Primary().Acked(1, 2, Ack{Seq: 2}, s.now) },
 		"what the standby says it has, in a hello": func(s *fixture) {
-			s.says(7, Hello{UUID: "B", Epoch: 1, Last: 2, Boundaries: []protocol.Boundary{{Epoch: 1, First: 1}}})
+			s.hello(7, Hello{UUID: "B", Epoch: 1, Last: 2, Boundaries: []protocol.Boundary{{Epoch: 1, First: 1}}})
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			s := primary(t, "A", "B")
-			s.writes(1)
+			s := servingPrimary(t, "A", "B")
+			s.write(1)
 			ack(s)
 			require.Equal(t, protocol.Seq(1), s.r.Commit())
 		})
 	}
-	s := primary(t, "A", "B")
-	require.Panics(t, func() { s.acks(1, 2) }, "acknowledged what was not written")
+	s := servingPrimary(t, "A", "B")
+	require.Panics(t, func() { s.ack(1, 2) }, "acknowledged what was not written")
 }
 
 // What was acknowledged before a connection broke still counts, because the records are
 // on that disk.
-func TestAcknowledgedBeforeABreakStillCounts(t *testing.T) {
-	s := primary(t, "A", "B")
-	s.appends(1)
-	s.acks(1, 2)
-	s.breaks(1) // the old connection's end is reported late
-	s.syncs()
+func TestAcked_SurvivesDisconnect(t *testing.T) {
+	s := servingPrimary(t, "A", "B")
+	s.appendRecords(1)
+	s.ack(1, 2)
+	s.disconnect(1) // the old connection's end is reported late
+	s.sync()
 	require.Equal(t, protocol.Seq(2), s.r.Commit())
 }
 
-func TestHelloIsRefused(t *testing.T) {
+func TestHello_RejectsInvalidPeers(t *testing.T) {
 	leading := func() *fixture {
-		s := primary(t, "A", "B")
-		out := configOf(2, 1, of("A", 1), "A", "B")
+		s := servingPrimary(t, "A", "B")
+		out := configOf(2, 1, replicaID("A", 1), "A", "B")
 		out.Members = []protocol.UUID{"A", "B"}
-		s.takes(out)
+		s.takeConfig(out)
 		return s
 	}
-	following := replicaOf(t, of("A", 1), Saved{})
-	following.takes(configOf(1, 1, of("B", 1), "A", "B"))
+	following := newFixture(t, replicaID("A", 1), Saved{})
+	following.takeConfig(configOf(1, 1, replicaID("B", 1), "A", "B"))
 	for _, c := range []struct {
 		name string
 		s    *fixture
@@ -137,37 +137,37 @@ func TestHelloIsRefused(t *testing.T) {
 		{"of the primary itself", leading(), Hello{UUID: "A", Epoch: 1}, problem.DuplicateNode},
 		{"of no member", leading(), Hello{UUID: "C", Epoch: 1}, problem.NotPrimary},
 	} {
-		t.Run(c.name, func(t *testing.T) { require.Equal(t, c.code, c.s.says(5, c.h).Rejected) })
+		t.Run(c.name, func(t *testing.T) { require.Equal(t, c.code, c.s.hello(5, c.h).Rejected) })
 	}
 	s := leading()
-	require.Equal(t, HelloResponse{Epoch: 1, CommonEnd: 1}, s.says(5, Hello{UUID: "B", Epoch: 1, Last: 1, Boundaries: []protocol.Boundary{{Epoch: 1, First: 1}}}))
+	require.Equal(t, HelloResponse{Epoch: 1, CommonEnd: 1}, s.hello(5, Hello{UUID: "B", Epoch: 1, Last: 1, Boundaries: []protocol.Boundary{{Epoch: 1, First: 1}}}))
 }
 
-func TestNewConnectionReplacesTheOld(t *testing.T) {
-	s := primary(t, "A", "B")
-	s.connects(7, "B")
+func TestHello_ReplacesOldConnection(t *testing.T) {
+	s := servingPrimary(t, "A", "B")
+	s.connect(7, "B")
 	require.Equal(t, []Effect{{Kind: EffectDropPeer, Conn: 1, Peer: "B"}}, s.done)
 	s.done = nil
-	s.breaks(1) // the old connection's end comes late
+	s.disconnect(1) // the old connection's end comes late
 	require.Empty(t, s.done)
-	s.writes(1)
-	s.acks(7, 2)
+	s.write(1)
+	s.ack(7, 2)
 	require.Equal(t, protocol.Seq(2), s.r.Commit())
 }
 
-func TestPeersForPeople(t *testing.T) {
-	s := primary(t, "A", "B")
-	s.writes(1)
+func TestPeers_ReportsStatus(t *testing.T) {
+	s := servingPrimary(t, "A", "B")
+	s.write(1)
 	s.now = s.now.Add(30 * time.Millisecond)
-	s.connects(2, "C")
+	s.connect(2, "C")
 	require.Equal(t, []PeerStatus{
 		{UUID: "B", Connected: true, InMaximalSet: true, Durable: 1, Behind: 30 * time.Millisecond},
 		{UUID: "C", Connected: true, Behind: 30 * time.Millisecond},
 	}, s.r.Primary().Peers(s.now))
 }
 
-func TestConfirmRounds(t *testing.T) {
-	s := primary(t, "A", "B")
+func TestReadRounds_AreScheduledPeriodically(t *testing.T) {
+	s := servingPrimary(t, "A", "B")
 	require.True(t, s.r.Primary().ConfirmDue(s.now))
 	require.Equal(t, uint64(1), s.r.Primary().BeginRound(s.now))
 	require.False(t, s.r.Primary().ConfirmDue(s.now.Add(449*time.Millisecond)), "the round is not answered")
@@ -181,13 +181,13 @@ func TestConfirmRounds(t *testing.T) {
 	require.Equal(t, uint64(2), s.r.Primary().BeginRound(s.now))
 	require.Equal(t, uint64(2), s.r.Primary().LatestRound())
 
-	s.takes(configOf(2, 2, of("B", 1), "A", "B"))
+	s.takeConfig(configOf(2, 2, replicaID("B", 1), "A", "B"))
 	require.Zero(t, s.r.Primary().LatestRound())
 	require.False(t, s.r.Primary().ConfirmDue(s.now.Add(time.Hour)))
 }
 
 func TestReadRounds_OverlapAfterDelay(t *testing.T) {
-	s := primary(t, "A", "B")
+	s := servingPrimary(t, "A", "B")
 	p := s.r.Primary()
 	require.EqualValues(t, 1, p.JoinRound(s.now))
 	_, ok := p.NextRoundAt()
@@ -221,7 +221,7 @@ func TestReadRounds_OverlapAfterDelay(t *testing.T) {
 }
 
 func TestReadRounds_AreBounded(t *testing.T) {
-	s := primary(t, "A", "B")
+	s := servingPrimary(t, "A", "B")
 	p, limit := s.r.Primary(), uint64(DefaultLimits().MaxRounds)
 	for range 2 * limit {
 		s.now = s.now.Add(20 * ms)
@@ -236,37 +236,37 @@ func TestReadRounds_AreBounded(t *testing.T) {
 	require.Equal(t, limit+1, p.LatestRound())
 
 	last := p.JoinRound(s.now)
-	s.takes(configOf(2, 1, of("A", 1), "A"))
+	s.takeConfig(configOf(2, 1, replicaID("A", 1), "A"))
 	require.Equal(t, last, p.EndRound(s.now), "the removal of the standby releases all reads")
 }
 
 // A read arrives every 10 ms, so some round is always unconfirmed.
 func TestReadRounds_TimeOutWhileOverlapping(t *testing.T) {
-	s := primary(t, "A", "B")
+	s := servingPrimary(t, "A", "B")
 	p := s.r.Primary()
 	sent := make([]uint64, 44) // The standby responds after 450 ms.
 	for i := range 200 {
 		p.JoinRound(s.now)
 		sent = append(sent, p.LatestRound())
-		s.passes(10 * ms)
+		s.advance(10 * ms)
 		p.Confirmed(1, 1, sent[i])
 		p.EndRound(s.now)
 	}
-	s.asksNothing()
+	s.requireNoProposal()
 	for range 50 {
 		p.JoinRound(s.now)
-		s.passes(10 * ms)
+		s.advance(10 * ms)
 	}
-	require.Equal(t, reasonAckTimeout, s.asksFor("A").Reason)
+	require.Equal(t, reasonAckTimeout, s.requireProposed("A").Reason)
 }
 
 // A leadership ends with the first configuration of a higher epoch. After it, messages
 // of its standbys have no effect.
-func TestNothingOfALeadershipCountsAfterIt(t *testing.T) {
-	s := primary(t, "A", "B")
-	s.writes(1)
-	s.held = true
-	s.takes(configOf(2, 2, of("B", 1), "A", "B"))
+func TestPrimary_IgnoresMessagesAfterDeposal(t *testing.T) {
+	s := servingPrimary(t, "A", "B")
+	s.write(1)
+	s.holdEffects = true
+	s.takeConfig(configOf(2, 2, replicaID("B", 1), "A", "B"))
 	for range 2 {
 		s.r.Primary().Acked(1, 1, Ack{Seq: 2}, s.now)
 		s.r.Primary().Confirmed(1, 1, 1)
@@ -276,39 +276,39 @@ func TestNothingOfALeadershipCountsAfterIt(t *testing.T) {
 		s.r.Tick(s.now.Add(time.Minute))
 		require.Equal(t, protocol.Seq(1), s.r.Commit())
 		require.False(t, s.r.Serving())
-		s.carryOut()
+		s.runEffects()
 	}
 	require.Equal(t, []EffectKind{EffectEndRole, EffectPersistEpoch, EffectSettle, EffectBeginStandby}, s.kinds())
 }
 
-// places returns the registered address of each replica, with the given exceptions.
-func places(others map[protocol.UUID]protocol.IncarnationAddress) map[protocol.UUID]protocol.IncarnationAddress {
+// registeredAddresses returns the registered address of each replica, with the given exceptions.
+func registeredAddresses(others map[protocol.UUID]protocol.IncarnationAddress) map[protocol.UUID]protocol.IncarnationAddress {
 	out := map[protocol.UUID]protocol.IncarnationAddress{}
-	for u, at := range homes([]protocol.UUID{"A", "B", "C"}) {
+	for u, at := range addressesOf([]protocol.UUID{"A", "B", "C"}) {
 		out[u] = protocol.IncarnationAddress{Incarnation: incarnation(1), Address: at}
 	}
 	maps.Copy(out, others)
 	return out
 }
 
-func TestOnlyTheProcessAtItsAddressIsAStandbyInSync(t *testing.T) {
-	s := primary(t, "A", "B")
-	s.writes(1)
-	s.acks(1, 2)
+func TestHello_RequiresInSyncAddress(t *testing.T) {
+	s := servingPrimary(t, "A", "B")
+	s.write(1)
+	s.ack(1, 2)
 	whole := Hello{UUID: "B", Incarnation: incarnation(2), Epoch: 1, Last: 2, Boundaries: s.r.Boundaries()}
 
-	s.r.SetRegistered(places(map[protocol.UUID]protocol.IncarnationAddress{"B": {Incarnation: incarnation(2), Address: "elsewhere:1"}}))
+	s.r.SetRegistered(registeredAddresses(map[protocol.UUID]protocol.IncarnationAddress{"B": {Incarnation: incarnation(2), Address: "elsewhere:1"}}))
 	a := s.r.Primary().Hello(7, whole, s.now)
 	require.Equal(t, problem.DuplicateNode, a.Rejected)
 	require.Empty(t, a.AddressToVerify, "the registry knows where it runs")
 	require.Contains(t, a.Why, "elsewhere:1")
 
-	s.r.SetRegistered(places(nil))
+	s.r.SetRegistered(registeredAddresses(nil))
 	a = s.r.Primary().Hello(8, whole, s.now)
 	require.Equal(t, problem.DuplicateNode, a.Rejected)
 	require.Equal(t, "B:1", a.AddressToVerify, "it may have restarted there, and the registry not know it yet")
-	s.writes(1)
-	s.acks(1, 3)
+	s.write(1)
+	s.ack(1, 3)
 	require.Equal(t, protocol.Seq(3), s.r.Commit(), "the standby that counts is still connected")
 
 	whole.VerifiedAddress = "elsewhere:1"
@@ -316,97 +316,97 @@ func TestOnlyTheProcessAtItsAddressIsAStandbyInSync(t *testing.T) {
 	whole.VerifiedAddress = "B:1"
 	whole.Last = 3
 	require.Empty(t, s.r.Primary().Hello(8, whole, s.now).Rejected)
-	s.writes(1)
+	s.write(1)
 	require.Equal(t, protocol.Seq(3), s.r.Commit())
-	s.acks(8, 4)
+	s.ack(8, 4)
 	require.Equal(t, protocol.Seq(4), s.r.Commit())
 }
 
-func TestOnlyTheRegisteredProcessIsAdded(t *testing.T) {
-	s := primary(t, "A")
+func TestAddition_RequiresRegisteredProcess(t *testing.T) {
+	s := servingPrimary(t, "A")
 	hello := Hello{UUID: "B", Incarnation: incarnation(2), Epoch: 1}
-	s.r.SetRegistered(places(nil))
+	s.r.SetRegistered(registeredAddresses(nil))
 	a := s.r.Primary().Hello(1, hello, s.now)
 	require.Equal(t, problem.DuplicateNode, a.Rejected)
 	require.Empty(t, a.AddressToVerify, "its address says nothing")
 
-	s.r.SetRegistered(places(map[protocol.UUID]protocol.IncarnationAddress{"B": {Incarnation: incarnation(2), Address: "elsewhere:1"}}))
+	s.r.SetRegistered(registeredAddresses(map[protocol.UUID]protocol.IncarnationAddress{"B": {Incarnation: incarnation(2), Address: "elsewhere:1"}}))
 	require.Empty(t, s.r.Primary().Hello(2, hello, s.now).Rejected)
-	s.acks(2, 1)
-	require.Equal(t, []protocol.ReplicaIncarnation{of("B", 2)}, s.asksFor("A", "B").Added)
+	s.ack(2, 1)
+	require.Equal(t, []protocol.ReplicaIncarnation{replicaID("B", 2)}, s.requireProposed("A", "B").Added)
 
 	// Another process of B registers before the request is answered. The primary must
 	// replace the request by one without B, and B counts until a configuration settles
 	// it.
-	s.r.SetRegistered(places(map[protocol.UUID]protocol.IncarnationAddress{"B": {Incarnation: incarnation(3), Address: "third:1"}}))
-	s.passes(100 * ms)
-	s.asksFor("A")
+	s.r.SetRegistered(registeredAddresses(map[protocol.UUID]protocol.IncarnationAddress{"B": {Incarnation: incarnation(3), Address: "third:1"}}))
+	s.advance(100 * ms)
+	s.requireProposed("A")
 	require.Equal(t, []protocol.UUID{"A", "B"}, s.r.Primary().MaximalSet())
 	require.Equal(t, problem.DuplicateNode, s.r.Primary().Hello(3, Hello{UUID: "B", Incarnation: incarnation(3), Epoch: 1}, s.now).Rejected)
-	s.takes(configOf(2, 1, of("A", 1), "A"))
+	s.takeConfig(configOf(2, 1, replicaID("A", 1), "A"))
 	require.Equal(t, []protocol.UUID{"A"}, s.r.Primary().MaximalSet())
 	require.Empty(t, s.r.Primary().Hello(4, Hello{UUID: "B", Incarnation: incarnation(3), Epoch: 1}, s.now).Rejected)
 }
 
 // An older copy replaces the directory that is in sync.
-func TestAReplicaThatReturnsWithLessLeavesTheSet(t *testing.T) {
-	s := primary(t, "A", "B")
-	s.writes(2)
-	s.acks(1, 3)
-	s.breaks(1)
-	s.r.SetRegistered(places(map[protocol.UUID]protocol.IncarnationAddress{"B": {Incarnation: incarnation(2), Address: "B:1"}}))
-	require.Empty(t, s.says(2, Hello{UUID: "B", Incarnation: incarnation(2), Epoch: 1, Last: 2, Boundaries: s.r.Boundaries()}).Rejected)
-	require.Equal(t, "it came back with an older copy of its data directory", s.asksFor("A").Reason)
-	s.takes(configOf(2, 1, of("A", 1), "A"))
-	s.acks(2, 3)
-	s.passes(DefaultLimits().MinBackoff)
-	require.Equal(t, "it has caught up", s.asksFor("A", "B").Reason)
+func TestOutdatedReplica_LeavesInSyncSet(t *testing.T) {
+	s := servingPrimary(t, "A", "B")
+	s.write(2)
+	s.ack(1, 3)
+	s.disconnect(1)
+	s.r.SetRegistered(registeredAddresses(map[protocol.UUID]protocol.IncarnationAddress{"B": {Incarnation: incarnation(2), Address: "B:1"}}))
+	require.Empty(t, s.hello(2, Hello{UUID: "B", Incarnation: incarnation(2), Epoch: 1, Last: 2, Boundaries: s.r.Boundaries()}).Rejected)
+	require.Equal(t, "it came back with an older copy of its data directory", s.requireProposed("A").Reason)
+	s.takeConfig(configOf(2, 1, replicaID("A", 1), "A"))
+	s.ack(2, 3)
+	s.advance(DefaultLimits().MinBackoff)
+	require.Equal(t, "it has caught up", s.requireProposed("A", "B").Reason)
 }
 
 // The same while the addition is requested: the primary must replace the request by one
 // without the replica.
-func TestAReplicaThatReturnsWithLessIsNotAdded(t *testing.T) {
-	s := primary(t, "A", "C")
-	s.writes(2)
-	s.acks(2, 3)
-	s.joins("B")
-	s.breaks(1)
-	require.Empty(t, s.says(3, Hello{UUID: "B", Incarnation: incarnation(2), Epoch: 1}).Rejected)
-	s.asksFor("A", "C")
-	s.takes(configOf(2, 1, of("A", 1), "A", "C"))
-	s.acks(3, 3)
-	s.passes(20 * ms)
-	require.Equal(t, "it has caught up", s.asksFor("A", "B", "C").Reason)
+func TestOutdatedReplica_IsNotAdded(t *testing.T) {
+	s := servingPrimary(t, "A", "C")
+	s.write(2)
+	s.ack(2, 3)
+	s.catchUp("B")
+	s.disconnect(1)
+	require.Empty(t, s.hello(3, Hello{UUID: "B", Incarnation: incarnation(2), Epoch: 1}).Rejected)
+	s.requireProposed("A", "C")
+	s.takeConfig(configOf(2, 1, replicaID("A", 1), "A", "C"))
+	s.ack(3, 3)
+	s.advance(20 * ms)
+	require.Equal(t, "it has caught up", s.requireProposed("A", "B", "C").Reason)
 }
 
-func TestWhatAMovedCopyAcknowledgedDoesNotCount(t *testing.T) {
-	s := primary(t, "A", "B")
-	s.writes(1)
-	s.acks(1, 2)
-	moved := configOf(2, 1, of("A", 1), "A", "B")
+func TestAcked_IgnoresOldAddressAfterMove(t *testing.T) {
+	s := servingPrimary(t, "A", "B")
+	s.write(1)
+	s.ack(1, 2)
+	moved := configOf(2, 1, replicaID("A", 1), "A", "B")
 	moved.Addresses["B"] = "elsewhere:1"
-	s.takes(moved)
+	s.takeConfig(moved)
 	require.Contains(t, s.kinds(), EffectDropPeer)
-	s.writes(1)
-	s.acks(1, 3)
+	s.write(1)
+	s.ack(1, 3)
 	require.Equal(t, protocol.Seq(2), s.r.Commit())
 }
 
-func TestAHandshakeThatWaitedIsOvertaken(t *testing.T) {
-	s := primary(t, "A", "B")
-	s.connects(5, "B")
-	require.Equal(t, problem.StaleVersion, s.says(4, Hello{UUID: "B", Incarnation: incarnation(1), Epoch: 1}).Rejected)
+func TestHello_RejectsOvertakenHandshake(t *testing.T) {
+	s := servingPrimary(t, "A", "B")
+	s.connect(5, "B")
+	require.Equal(t, problem.StaleVersion, s.hello(4, Hello{UUID: "B", Incarnation: incarnation(1), Epoch: 1}).Rejected)
 }
 
-func TestNoWriteWaitsForAFollower(t *testing.T) {
-	s := primary(t, "A")
-	r := configOf(2, 1, of("A", 1), "A")
+func TestAsyncStandby_DoesNotDelayWrites(t *testing.T) {
+	s := servingPrimary(t, "A")
+	r := configOf(2, 1, replicaID("A", 1), "A")
 	r.AsyncStandbys = []protocol.UUID{"F"}
-	s.takes(r)
-	s.connects(connOf("F"), "F")
-	s.answersFor(connOf("F"), time.Second)
-	s.asksNothing()
-	s.writes(1)
+	s.takeConfig(r)
+	s.connect(connOf("F"), "F")
+	s.respondFor(connOf("F"), time.Second)
+	s.requireNoProposal()
+	s.write(1)
 	require.Equal(t, s.r.Last().Seq, s.r.Commit())
 }
 
@@ -419,15 +419,15 @@ const tickSlack = 130 * ms
 type scriptedPrimary struct {
 	*fixture
 	rng   *rand.Rand // for the script only
-	often bool
+	eager bool
 	peers map[protocol.UUID]*scriptedStandby
 	conns ConnID
-	later []scheduled
+	queue []scheduled
 	ticks int
 	armed time.Time // when the next tick is due
 	// The process is suspended until asleep, and no client writes until sealed.
-	asleep, quiesced time.Time
-	actions          []action
+	suspendedUntil, quiescedUntil time.Time
+	actions                       []action
 }
 
 // scriptedStandby is a standby.
@@ -443,63 +443,63 @@ type action struct {
 	what string
 }
 
-func leadingAs(t *testing.T, seed uint64, often bool) *scriptedPrimary {
+func newScriptedPrimary(t *testing.T, seed uint64, eager bool) *scriptedPrimary {
 	t.Helper()
-	p := &scriptedPrimary{fixture: replicaOf(t, of("A", 1), Saved{}), rng: rand.New(rand.NewPCG(seed, 1)), often: often, peers: map[protocol.UUID]*scriptedStandby{"B": {}, "C": {}}}
-	p.held = true
-	p.r.TakeConfig(configOf(1, 1, of("A", 1), "A"), p.now)
-	p.carriesOut()
-	p.writes(1)
-	p.carriesOut()
+	p := &scriptedPrimary{fixture: newFixture(t, replicaID("A", 1), Saved{}), rng: rand.New(rand.NewPCG(seed, 1)), eager: eager, peers: map[protocol.UUID]*scriptedStandby{"B": {}, "C": {}}}
+	p.holdEffects = true
+	p.r.TakeConfig(configOf(1, 1, replicaID("A", 1), "A"), p.now)
+	p.recordEffects()
+	p.write(1)
+	p.recordEffects()
 	for _, u := range []protocol.UUID{"B", "C"} {
-		p.dials(u)
+		p.dial(u)
 	}
 	every := []time.Duration{7 * ms, 40 * ms, 333 * ms, time.Hour}[p.rng.IntN(4)]
-	p.in(every, func() { p.appendsEvery(every) })
+	p.after(every, func() { p.appendEvery(every) })
 	return p
 }
 
-func (p *scriptedPrimary) in(d time.Duration, do func()) {
-	p.later = append(p.later, scheduled{p.now.Add(d), do})
-	slices.SortStableFunc(p.later, func(a, b scheduled) int { return a.at.Compare(b.at) })
+func (p *scriptedPrimary) after(d time.Duration, do func()) {
+	p.queue = append(p.queue, scheduled{p.now.Add(d), do})
+	slices.SortStableFunc(p.queue, func(a, b scheduled) int { return a.at.Compare(b.at) })
 }
 
-// runs lets time pass.
-func (p *scriptedPrimary) runs(long time.Duration) {
+// run lets time pass.
+func (p *scriptedPrimary) run(long time.Duration) {
 	for end := p.now.Add(long); p.now.Before(end); {
 		tick := p.now.Truncate(ms).Add(ms)
-		for len(p.later) > 0 && p.later[0].at.Before(tick) {
-			h := p.later[0]
-			p.later = p.later[1:]
+		for len(p.queue) > 0 && p.queue[0].at.Before(tick) {
+			h := p.queue[0]
+			p.queue = p.queue[1:]
 			if h.at.After(p.now) {
 				p.now = h.at
 			}
-			if p.now.Before(p.asleep) {
-				p.in(p.asleep.Sub(p.now)+ms/2, h.do)
+			if p.now.Before(p.suspendedUntil) {
+				p.after(p.suspendedUntil.Sub(p.now)+ms/2, h.do)
 				continue
 			}
 			h.do()
 			if p.r.Pending() { // as in production, effects are the only other reason to wake up
-				p.carriesOut()
+				p.recordEffects()
 				p.armed = p.r.NextTick()
 			}
 		}
 		p.now = tick
-		if p.now.Before(p.asleep) || (!p.often && p.armed.After(p.now)) {
+		if p.now.Before(p.suspendedUntil) || (!p.eager && p.armed.After(p.now)) {
 			continue
 		}
 		p.ticks++
 		p.r.Tick(p.now)
 		if p.r.Primary().ConfirmDue(p.now) {
-			p.confirms(p.r.Primary().BeginRound(p.now))
+			p.confirmAll(p.r.Primary().BeginRound(p.now))
 		}
-		p.carriesOut()
+		p.recordEffects()
 		p.armed = p.r.NextTick()
 	}
 }
 
-// carriesOut carries out the effects, and records them.
-func (p *scriptedPrimary) carriesOut() {
+// recordEffects carries out the effects, and records them.
+func (p *scriptedPrimary) recordEffects() {
 	for p.r.Pending() {
 		for _, e := range slices.Clone(p.r.Effects()) {
 			switch e.Kind {
@@ -508,84 +508,84 @@ func (p *scriptedPrimary) carriesOut() {
 			case EffectSettle:
 				p.r.Settled(p.accepted, p.now)
 			case EffectPropose:
-				p.tells(fmt.Sprint("asks for ", e.Change.InSync, ": ", e.Change.Reason))
-				p.in(3*ms, func() { p.applies(e.Change) })
+				p.recordAction(fmt.Sprint("asks for ", e.Change.InSync, ": ", e.Change.Reason))
+				p.after(3*ms, func() { p.apply(e.Change) })
 			case EffectLog:
-				p.tells(fmt.Sprint(e.Peer, ": ", e.Text))
+				p.recordAction(fmt.Sprint(e.Peer, ": ", e.Text))
 			case EffectServe, EffectQuiesced, EffectReopen:
-				p.tells(fmt.Sprint("effect ", e.Kind))
+				p.recordAction(fmt.Sprint("effect ", e.Kind))
 			case EffectEndRole, EffectBeginPrimary, EffectBeginStandby, EffectDropPeer:
 			}
 		}
 	}
 }
 
-// tells records an action, except a repeated request.
-func (p *scriptedPrimary) tells(what string) {
+// recordAction records an action, except a repeated request.
+func (p *scriptedPrimary) recordAction(what string) {
 	if n := len(p.actions); n == 0 || p.actions[n-1].what != what {
 		p.actions = append(p.actions, action{p.now, what})
 	}
 }
 
-func (p *scriptedPrimary) applies(c protocol.ChangeInSync) {
+func (p *scriptedPrimary) apply(c protocol.ChangeInSync) {
 	if r := p.r.MapConfig(); c.Version == r.Version {
 		r.Version++
-		r.InSync, r.Addresses = c.InSync, homes(c.InSync)
+		r.InSync, r.Addresses = c.InSync, addressesOf(c.InSync)
 		p.r.TakeConfig(r, p.now)
 	}
 }
 
-// responds makes a standby send a message on its connection when its time comes.
-func (p *scriptedPrimary) responds(u protocol.UUID, do func(c ConnID)) {
+// respond makes a standby send a message on its connection when its time comes.
+func (p *scriptedPrimary) respond(u protocol.UUID, do func(c ConnID)) {
 	b := p.peers[u]
 	c := b.conn
 	at := later(p.now.Add(b.lag), b.silent)
-	p.in(at.Sub(p.now), func() {
+	p.after(at.Sub(p.now), func() {
 		if c != 0 && b.conn == c {
 			do(c)
 		}
 	})
 }
 
-func (p *scriptedPrimary) dials(u protocol.UUID) {
+func (p *scriptedPrimary) dial(u protocol.UUID) {
 	b := p.peers[u]
 	p.conns++
 	b.conn = p.conns
 	p.r.SetRegistered(map[protocol.UUID]protocol.IncarnationAddress{"B": {Incarnation: incarnation(1), Address: "B:1"}, "C": {Incarnation: incarnation(1), Address: "C:1"}, "D": {Incarnation: incarnation(1), Address: "D:1"}})
 	last := p.r.Commit()
 	require.Empty(p.t, p.r.Primary().Hello(b.conn, Hello{UUID: u, Incarnation: incarnation(1), Epoch: 1, Last: last, Boundaries: p.r.Boundaries()}, p.now).Rejected)
-	p.acknowledges(u)
+	p.acknowledge(u)
 	p.confirm(u, p.r.Primary().LatestRound())
 }
 
-func (p *scriptedPrimary) acknowledges(u protocol.UUID) {
+func (p *scriptedPrimary) acknowledge(u protocol.UUID) {
 	seq := p.r.Last().Seq
-	p.responds(u, func(c ConnID) { p.r.Primary().Acked(c, 1, Ack{Seq: seq}, p.now) })
+	p.respond(u, func(c ConnID) { p.r.Primary().Acked(c, 1, Ack{Seq: seq}, p.now) })
 }
 
 func (p *scriptedPrimary) confirm(u protocol.UUID, n uint64) {
-	p.responds(u, func(c ConnID) { p.r.Primary().Confirmed(c, 1, n) })
+	p.respond(u, func(c ConnID) { p.r.Primary().Confirmed(c, 1, n) })
 }
 
-func (p *scriptedPrimary) confirms(n uint64) {
+func (p *scriptedPrimary) confirmAll(n uint64) {
 	p.confirm("B", n)
 	p.confirm("C", n)
 }
 
-func (p *scriptedPrimary) appendsEvery(every time.Duration) {
-	p.in(every, func() { p.appendsEvery(every) })
-	if p.now.Before(p.quiesced) {
+func (p *scriptedPrimary) appendEvery(every time.Duration) {
+	p.after(every, func() { p.appendEvery(every) })
+	if p.now.Before(p.quiescedUntil) {
 		return
 	}
 	p.r.Appended(protocol.Position{Epoch: 1, Seq: p.r.Last().Seq + 1}, p.now)
 	p.r.Synced(p.r.Last().Seq, p.now)
-	p.acknowledges("B")
-	p.acknowledges("C")
+	p.acknowledge("B")
+	p.acknowledge("C")
 }
 
-// mishap chooses a fault. The durations keep a distance from the limits at which they
+// drawFault chooses a fault. The durations keep a distance from the limits at which they
 // begin to matter, so that a small delay does not change the result.
-func (p *scriptedPrimary) mishap() func() {
+func (p *scriptedPrimary) drawFault() func() {
 	b := p.peers["B"]
 	some := func(of ...time.Duration) time.Duration { return of[p.rng.IntN(len(of))] }
 	switch p.rng.IntN(5) {
@@ -597,55 +597,55 @@ func (p *scriptedPrimary) mishap() func() {
 		return func() {
 			p.r.Primary().PeerGone(b.conn, p.now)
 			b.conn = 0
-			p.in(away, func() { p.dials("B") })
+			p.after(away, func() { p.dial("B") })
 		}
 	case 3:
 		return func() {
-			p.quiesced = p.now.Add(DefaultLimits().QuiesceTimeout + tickSlack)
+			p.quiescedUntil = p.now.Add(DefaultLimits().QuiesceTimeout + tickSlack)
 			_ = p.r.Primary().Quiesce(1, "C", p.now) // a refusal shows in the recorded actions
 		}
 	default:
 		long := some(50*ms, 400*ms, 1300*ms)
-		return func() { p.asleep = p.now.Add(long) }
+		return func() { p.suspendedUntil = p.now.Add(long) }
 	}
 }
 
-// alike plays a script with both primaries, and requires the same actions within slack.
+// requireSameActions plays a script with both primaries, and requires the same actions within slack.
 // It returns the actions, and the number of ticks of the one that ticks at its
 // deadlines.
-func alike(t *testing.T, seed uint64, long, slack time.Duration, script func(p *scriptedPrimary)) (story []action, ticks int) {
+func requireSameActions(t *testing.T, seed uint64, long, slack time.Duration, script func(p *scriptedPrimary)) (actions []action, ticks int) {
 	t.Helper()
-	often, seldom := leadingAs(t, seed, true), leadingAs(t, seed, false)
+	eager, lazy := newScriptedPrimary(t, seed, true), newScriptedPrimary(t, seed, false)
 	whats := [2][]string{}
-	for i, p := range []*scriptedPrimary{often, seldom} {
+	for i, p := range []*scriptedPrimary{eager, lazy} {
 		script(p)
-		p.runs(long)
+		p.run(long)
 		for _, a := range p.actions {
 			whats[i] = append(whats[i], a.what)
 		}
 	}
 	require.Equal(t, whats[0], whats[1], "world %d", seed)
-	for i, a := range often.actions {
-		late := seldom.actions[i].at.Sub(a.at)
+	for i, a := range eager.actions {
+		late := lazy.actions[i].at.Sub(a.at)
 		require.LessOrEqual(t, late.Abs(), slack, "world %d: %s", seed, a.what)
 	}
-	return seldom.actions, seldom.ticks
+	return lazy.actions, lazy.ticks
 }
 
-func TestAPrimaryThatTicksAtItsDeadlinesDoesTheSame(t *testing.T) {
+func TestNextTick_MatchesContinuousTicking(t *testing.T) {
 	ticks, acts := 0, 0
-	const worlds, each = 30, 13 * time.Second
-	for seed := range uint64(worlds) {
-		story, n := alike(t, seed, each, tickSlack, func(p *scriptedPrimary) {
+	const seeds, each = 30, 13 * time.Second
+	for seed := range uint64(seeds) {
+		actions, n := requireSameActions(t, seed, each, tickSlack, func(p *scriptedPrimary) {
 			for at := time.Second; at < 9*time.Second; at += 2500 * ms {
-				p.in(at+time.Duration(p.rng.IntN(1000))*ms+ms/2, p.mishap())
+				p.after(at+time.Duration(p.rng.IntN(1000))*ms+ms/2, p.drawFault())
 			}
 		})
-		ticks, acts = ticks+n, acts+len(story)
+		ticks, acts = ticks+n, acts+len(actions)
 	}
-	require.Greater(t, acts, 12*worlds, "the worlds are too quiet to tell anything")
-	require.Less(t, ticks, worlds*int(each/ms)/15, "it ticks about as often as without deadlines")
-	t.Logf("%d acts, %d of %d ticks", acts, ticks, worlds*int(each/ms))
+	require.Greater(t, acts, 12*seeds, "the worlds are too quiet to tell anything")
+	require.Less(t, ticks, seeds*int(each/ms)/15, "it ticks about as often as without deadlines")
+	t.Logf("%d acts, %d of %d ticks", acts, ticks, seeds*int(each/ms))
 }
 
 // scheduled is an event for both monitors.

@@ -21,7 +21,7 @@ func confirmedSpare() (StrayReplica, Confirmation) {
 	}}
 }
 
-func TestASpareKeepsItsCopyUntilThePrimaryConfirmsTheOthers(t *testing.T) {
+func TestStrayReplica_KeptUntilPrimaryConfirms(t *testing.T) {
 	t.Parallel()
 	s, c := confirmedSpare()
 	require.NoError(t, s.CheckRelease(c))
@@ -46,7 +46,7 @@ func TestASpareKeepsItsCopyUntilThePrimaryConfirmsTheOthers(t *testing.T) {
 	}
 }
 
-func TestASpareWithWritesThatThePrimaryMayLackIsSetAside(t *testing.T) {
+func TestStrayReplica_QuarantinedIfPrimaryMayLackWrites(t *testing.T) {
 	t.Parallel()
 	s, c := confirmedSpare()
 	s.Config.ForcedEpoch = s.Report.Position.Epoch

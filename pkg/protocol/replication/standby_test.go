@@ -8,17 +8,17 @@ import (
 	"understudy.example/pkg/protocol"
 )
 
-// standby returns B, a standby of A in epoch 2, with records up to 1.5, of which 3 are
+// laggingStandby returns B, a standby of A in epoch 2, with records up to 1.5, of which 3 are
 // known to be committed.
-func standby(t *testing.T) *fixture {
+func laggingStandby(t *testing.T) *fixture {
 	t.Helper()
-	s := replicaOf(t, of("B", 1), Saved{Accepted: 1, Last: protocol.Position{Epoch: 1, Seq: 5}, Commit: 3, Boundaries: []protocol.Boundary{{Epoch: 1, First: 1}}})
-	s.takes(configOf(2, 2, of("A", 1), "A", "B"))
+	s := newFixture(t, replicaID("B", 1), Saved{Accepted: 1, Last: protocol.Position{Epoch: 1, Seq: 5}, Commit: 3, Boundaries: []protocol.Boundary{{Epoch: 1, First: 1}}})
+	s.takeConfig(configOf(2, 2, replicaID("A", 1), "A", "B"))
 	return s
 }
 
-func TestHandshake(t *testing.T) {
-	s := standby(t)
+func TestStandby_HandshakeTruncatesDivergentTail(t *testing.T) {
+	s := laggingStandby(t)
 	h, err := s.r.Dialled(1)
 	require.NoError(t, err)
 	require.Equal(t, Hello{UUID: "B", Incarnation: incarnation(1), Epoch: 2, Last: 5, Boundaries: []protocol.Boundary{{Epoch: 1, First: 1}}}, h)
@@ -32,38 +32,38 @@ func TestHandshake(t *testing.T) {
 	require.Equal(t, protocol.Seq(4), s.r.Durable())
 	s.r.Appended(protocol.Position{Epoch: 2, Seq: 5}, s.now)
 	require.Equal(t, protocol.Seq(4), s.r.Commit(), "not on the disk")
-	s.syncs()
+	s.sync()
 	require.Equal(t, protocol.Seq(5), s.r.Commit())
 	require.Equal(t, []protocol.Boundary{{Epoch: 1, First: 1}, {Epoch: 2, First: 5}}, s.r.Boundaries())
 }
 
-func TestOnlyAStandbyDials(t *testing.T) {
+func TestDialled_RequiresStandbyRole(t *testing.T) {
 	for name, s := range map[string]*fixture{
-		"before a record": replicaOf(t, of("A", 1), Saved{}),
-		"a primary":       primary(t, "A"),
+		"before a record": newFixture(t, replicaID("A", 1), Saved{}),
+		"a primary":       servingPrimary(t, "A"),
 	} {
 		_, err := s.r.Dialled(1)
 		require.ErrorIs(t, err, ErrOldConnection, name)
 	}
-	s := standby(t)
-	s.held = true
-	s.takes(configOf(3, 3, of("A", 2), "A", "B"))
+	s := laggingStandby(t)
+	s.holdEffects = true
+	s.takeConfig(configOf(3, 3, replicaID("A", 2), "A", "B"))
 	_, err := s.r.Dialled(1)
 	require.ErrorIs(t, err, ErrOldConnection, "while the role changes")
 }
 
-func TestNothingOfAnOldConnectionCounts(t *testing.T) {
+func TestStandby_IgnoresOldConnection(t *testing.T) {
 	for name, replace := range map[string]func(s *fixture){
 		"a newer connection": func(s *fixture) { _, _ = s.r.Dialled(2) },
-		"a newer epoch":      func(s *fixture) { s.takes(configOf(3, 3, of("C", 1), "A", "B")) },
+		"a newer epoch":      func(s *fixture) { s.takeConfig(configOf(3, 3, replicaID("C", 1), "A", "B")) },
 		"a newer epoch that is being persisted": func(s *fixture) {
-			s.held = true
-			s.takes(configOf(3, 3, of("C", 1), "A", "B"))
+			s.holdEffects = true
+			s.takeConfig(configOf(3, 3, replicaID("C", 1), "A", "B"))
 		},
-		"another role": func(s *fixture) { s.takes(configOf(3, 3, of("B", 1), "A", "B")) },
+		"another role": func(s *fixture) { s.takeConfig(configOf(3, 3, replicaID("B", 1), "A", "B")) },
 	} {
 		t.Run(name, func(t *testing.T) {
-			s := standby(t)
+			s := laggingStandby(t)
 			_, err := s.r.Dialled(1)
 			require.NoError(t, err)
 			require.NoError(t, s.r.Welcomed(1, 2, 5))
@@ -75,7 +75,7 @@ func TestNothingOfAnOldConnectionCounts(t *testing.T) {
 			require.Equal(t, protocol.Seq(3), s.r.Commit())
 		})
 	}
-	s := standby(t)
+	s := laggingStandby(t)
 	_, err := s.r.Dialled(1)
 	require.NoError(t, err)
 	for _, e := range []protocol.Epoch{1, 3} {
@@ -83,8 +83,8 @@ func TestNothingOfAnOldConnectionCounts(t *testing.T) {
 	}
 }
 
-func TestCutBelowTheCommitSeqIsRefused(t *testing.T) {
-	s := standby(t)
+func TestStandby_RejectsTruncationBelowCommit(t *testing.T) {
+	s := laggingStandby(t)
 	_, err := s.r.Dialled(1)
 	require.NoError(t, err)
 	require.ErrorIs(t, s.r.Welcomed(1, 2, 2), ErrWouldUndo)
@@ -96,8 +96,8 @@ func TestCutBelowTheCommitSeqIsRefused(t *testing.T) {
 	require.Panics(t, func() { s.r.Appended(protocol.Position{Epoch: 2, Seq: 6}, s.now) }, "appended before the cut")
 }
 
-func TestCommitSeqOfAStandbyDoesNotGoBack(t *testing.T) {
-	s := standby(t)
+func TestStandby_CommitIsMonotonic(t *testing.T) {
+	s := laggingStandby(t)
 	_, err := s.r.Dialled(1)
 	require.NoError(t, err)
 	require.NoError(t, s.r.Welcomed(1, 2, 5))
@@ -106,15 +106,15 @@ func TestCommitSeqOfAStandbyDoesNotGoBack(t *testing.T) {
 		require.Equal(t, c.have, s.r.Commit())
 	}
 	s.r.Appended(protocol.Position{Epoch: 2, Seq: 6}, s.now)
-	s.syncs()
+	s.sync()
 	require.Equal(t, protocol.Seq(6), s.r.Commit(), "what was learnt before the record came")
 	_, err = s.r.Dialled(2)
 	require.NoError(t, err)
 	require.Equal(t, protocol.Seq(6), s.r.Commit())
 }
 
-func TestInstalledReplacesTheHistory(t *testing.T) {
-	s := standby(t)
+func TestInstalled_ReplacesHistory(t *testing.T) {
+	s := laggingStandby(t)
 	_, err := s.r.Dialled(1)
 	require.NoError(t, err)
 	require.NoError(t, s.r.Welcomed(1, 2, 3))
@@ -129,7 +129,7 @@ func TestInstalledReplacesTheHistory(t *testing.T) {
 	require.Equal(t, []protocol.Boundary{{Epoch: 1, First: 1}, {Epoch: 2, First: 30}}, h.Boundaries)
 }
 
-func TestCheckBoundaries(t *testing.T) {
+func TestCheckBoundaries_RejectsInvalidLists(t *testing.T) {
 	require.NoError(t, CheckBoundaries(nil, 0))
 	require.NoError(t, CheckBoundaries([]protocol.Boundary{{Epoch: 1, First: 1}, {Epoch: 3, First: 5}}, 5))
 	for _, bad := range [][]protocol.Boundary{
@@ -139,7 +139,7 @@ func TestCheckBoundaries(t *testing.T) {
 	}
 }
 
-func TestPart(t *testing.T) {
+func TestCommonEnd_FindsDivergence(t *testing.T) {
 	type history []protocol.Boundary
 	for _, c := range []struct {
 		name  string
@@ -147,7 +147,7 @@ func TestPart(t *testing.T) {
 		aLast protocol.Seq
 		b     history
 		bLast protocol.Seq
-		part  protocol.Seq
+		want  protocol.Seq
 	}{
 		{"both empty", nil, 0, nil, 0, 0},
 		{"one empty", history{{Epoch: 1, First: 1}}, 9, nil, 0, 0},
@@ -162,20 +162,20 @@ func TestPart(t *testing.T) {
 		{"a boundary beyond the end", history{{Epoch: 1, First: 1}, {Epoch: 2, First: 5}}, 9, history{{Epoch: 1, First: 1}, {Epoch: 2, First: 5}}, 4, 4},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			require.Equal(t, c.part, CommonEnd(c.a, c.aLast, c.b, c.bLast))
-			require.Equal(t, c.part, CommonEnd(c.b, c.bLast, c.a, c.aLast))
+			require.Equal(t, c.want, CommonEnd(c.a, c.aLast, c.b, c.bLast))
+			require.Equal(t, c.want, CommonEnd(c.b, c.bLast, c.a, c.aLast))
 		})
 	}
 }
 
 // An override promoted B, which lacks records that A had committed.
-func TestHistoryLostByAnOverride(t *testing.T) {
+func TestForcedFailover_ReportsLostHistory(t *testing.T) {
 	returns := func(change func(r *protocol.MapConfig)) error {
-		s := replicaOf(t, of("A", 2), Saved{Accepted: 1, Last: protocol.Position{Epoch: 1, Seq: 5}, Commit: 4, Boundaries: []protocol.Boundary{{Epoch: 1, First: 1}}})
-		r := configOf(7, 3, of("B", 1), "B")
+		s := newFixture(t, replicaID("A", 2), Saved{Accepted: 1, Last: protocol.Position{Epoch: 1, Seq: 5}, Commit: 4, Boundaries: []protocol.Boundary{{Epoch: 1, First: 1}}})
+		r := configOf(7, 3, replicaID("B", 1), "B")
 		r.ForcedEpoch = 2
 		change(&r)
-		s.takes(r)
+		s.takeConfig(r)
 		_, err := s.r.Dialled(1)
 		require.NoError(t, err)
 		err = s.r.Welcomed(1, 3, 3)
@@ -198,18 +198,18 @@ func TestHistoryLostByAnOverride(t *testing.T) {
 
 // After the override, A has only records that it does not know to be committed. They
 // are cut off as usual, after a copy was saved.
-func TestOverrideThatUndoesNothingKnown(t *testing.T) {
-	s := replicaOf(t, of("A", 2), Saved{Accepted: 1, Last: protocol.Position{Epoch: 1, Seq: 5}, Commit: 3, Boundaries: []protocol.Boundary{{Epoch: 1, First: 1}}})
-	r := configOf(7, 2, of("B", 1), "B")
+func TestForcedFailover_TruncatesUncommittedTail(t *testing.T) {
+	s := newFixture(t, replicaID("A", 2), Saved{Accepted: 1, Last: protocol.Position{Epoch: 1, Seq: 5}, Commit: 3, Boundaries: []protocol.Boundary{{Epoch: 1, First: 1}}})
+	r := configOf(7, 2, replicaID("B", 1), "B")
 	r.ForcedEpoch = 2
-	s.takes(r)
+	s.takeConfig(r)
 	_, err := s.r.Dialled(1)
 	require.NoError(t, err)
 	require.NoError(t, s.r.Welcomed(1, 2, 3))
 }
 
 func TestUnverified_UntilCaughtUpInCurrentEpoch(t *testing.T) {
-	s := standby(t)
+	s := laggingStandby(t)
 	_, err := s.r.Dialled(1)
 	require.NoError(t, err)
 	require.NoError(t, s.r.Welcomed(1, 2, 5))
@@ -217,13 +217,13 @@ func TestUnverified_UntilCaughtUpInCurrentEpoch(t *testing.T) {
 	require.True(t, s.r.Unverified(), "a new primary's commit seq can be too low until its epoch-start is committed")
 
 	s.r.Appended(protocol.Position{Epoch: 2, Seq: 6}, s.now)
-	s.syncs()
+	s.sync()
 	require.NoError(t, s.r.LearnCommit(1, 2, 7))
 	require.True(t, s.r.Unverified(), "a committed record is missing")
 
 	s.r.Appended(protocol.Position{Epoch: 2, Seq: 7}, s.now)
-	s.syncs()
+	s.sync()
 	require.NoError(t, s.r.LearnCommit(1, 2, 0))
 	require.False(t, s.r.Unverified())
-	require.False(t, primary(t, "A").r.Unverified())
+	require.False(t, servingPrimary(t, "A").r.Unverified())
 }

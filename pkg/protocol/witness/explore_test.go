@@ -69,7 +69,7 @@ type modelMonitor struct {
 	write       modelWrite
 }
 
-type world struct {
+type modelState struct {
 	monitors  [2]modelMonitor
 	object    version
 	late      [maxLate]modelWrite // writes whose senders have given up; the zero value is a free place
@@ -80,8 +80,8 @@ type world struct {
 
 var ids = []string{"a", "b"}
 
-// firstWorld has a leader, and an object that names both monitors.
-func firstWorld() (w world) {
+// initialState has a leader, and an object that names both monitors.
+func initialState() (w modelState) {
 	for i := range w.monitors {
 		w.monitors[i] = modelMonitor{term: 1, commit: 1, log: modelLog{1}, rules: NewRules(ids[i])}
 	}
@@ -124,7 +124,7 @@ func (m *modelMonitor) begin(step Step) bool {
 }
 
 // giveUp ends the procedure of a monitor. Its write may still take effect.
-func (w *world) giveUp(m *modelMonitor, b bounds) bool {
+func (w *modelState) giveUp(m *modelMonitor, b bounds) bool {
 	if m.action == Write && !m.hasResponse && !m.write.condition.isGone && !slices.Contains(w.late[:], m.write) {
 		free := slices.Index(w.late[:b.late], modelWrite{})
 		if free < 0 {
@@ -136,7 +136,7 @@ func (w *world) giveUp(m *modelMonitor, b bounds) bool {
 }
 
 // replace changes the object.
-func (w *world) replace(next version) {
+func (w *modelState) replace(next version) {
 	if w.object.entry == originalEntry {
 		w.violation = "the original's object is overwritten"
 	}
@@ -158,7 +158,7 @@ func (w *world) replace(next version) {
 }
 
 // commit commits a leader's log up to an entry.
-func (w *world) commit(m *modelMonitor, entry uint8) bool {
+func (w *modelState) commit(m *modelMonitor, entry uint8) bool {
 	m.commit = max(m.commit, entry)
 	switch prefix := m.log.upTo(entry); {
 	case prefix.has(w.committed):
@@ -170,13 +170,13 @@ func (w *world) commit(m *modelMonitor, entry uint8) bool {
 }
 
 // acknowledge sends a leader's entries up to one to the bucket.
-func (w *world) acknowledge(m *modelMonitor, entry uint8) bool {
+func (w *modelState) acknowledge(m *modelMonitor, entry uint8) bool {
 	return m.role == Leader && entry > 0 && m.log[entry-1] == m.term &&
 		m.rules.Acknowledge(uint64(m.term), uint64(entry), uint64(m.commit)) && w.commit(m, entry)
 }
 
 // proceed takes the procedure of a monitor a step further.
-func (w *world) proceed(m, other *modelMonitor) bool {
+func (w *modelState) proceed(m, other *modelMonitor) bool {
 	switch {
 	case m.action == Read:
 		o, etag := Object{Entry: uint64(w.object.entry)}, map[bool]string{true: "etag"}[w.object.exists]
@@ -206,70 +206,70 @@ func (w *world) proceed(m, other *modelMonitor) bool {
 // event changes a world at the monitor m, and reports whether it can happen.
 type event struct {
 	name  string
-	apply func(w *world, m, other *modelMonitor) bool
+	apply func(w *modelState, m, other *modelMonitor) bool
 }
 
 func raftEvents(b bounds) []event {
 	return []event{
-		{"stands", func(_ *world, m, _ *modelMonitor) bool {
+		{"stands", func(_ *modelState, m, _ *modelMonitor) bool {
 			m.term, m.role = m.term+1, Candidate
 			return m.term <= b.terms
 		}},
-		{"gets the other's vote", func(_ *world, m, other *modelMonitor) bool {
+		{"gets the other's vote", func(_ *modelState, m, other *modelMonitor) bool {
 			own, its := m.log.lastTerm(), other.log.lastTerm()
 			isGranted := other.term < m.term && (own > its || (own == its && m.log.length() >= other.log.length()))
 			other.follow(m.term)
 			return m.role == Candidate && isGranted && m.lead(b)
 		}},
-		{"gets the bucket's vote", func(_ *world, m, _ *modelMonitor) bool {
+		{"gets the bucket's vote", func(_ *modelState, m, _ *modelMonitor) bool {
 			return m.role == Candidate && m.rules.Holds(uint64(m.term)) && m.lead(b)
 		}},
-		{"learns of a higher term", func(_ *world, m, other *modelMonitor) bool {
+		{"learns of a higher term", func(_ *modelState, m, other *modelMonitor) bool {
 			isHigher := other.term > m.term
 			m.follow(other.term)
 			return isHigher
 		}},
-		{"appends", func(_ *world, m, _ *modelMonitor) bool { return m.role == Leader && m.lead(b) }},
-		{"replicates", func(_ *world, m, other *modelMonitor) bool {
+		{"appends", func(_ *modelState, m, _ *modelMonitor) bool { return m.role == Leader && m.lead(b) }},
+		{"replicates", func(_ *modelState, m, other *modelMonitor) bool {
 			isAccepted := m.role == Leader && other.term <= m.term
 			other.follow(m.term)
 			other.log, other.commit = m.log, max(other.commit, m.commit)
 			return isAccepted
 		}},
-		{"commits with the other", func(w *world, m, other *modelMonitor) bool {
+		{"commits with the other", func(w *modelState, m, other *modelMonitor) bool {
 			return m.role == Leader && other.log.lastTerm() == m.term && w.commit(m, other.log.length())
 		}},
-		{"sends its log to the bucket", func(w *world, m, _ *modelMonitor) bool { return w.acknowledge(m, m.log.length()) }},
-		{"sends what is committed to the bucket", func(w *world, m, _ *modelMonitor) bool { return w.acknowledge(m, m.commit) }},
+		{"sends its log to the bucket", func(w *modelState, m, _ *modelMonitor) bool { return w.acknowledge(m, m.log.length()) }},
+		{"sends what is committed to the bucket", func(w *modelState, m, _ *modelMonitor) bool { return w.acknowledge(m, m.commit) }},
 	}
 }
 
-func bucketEvents(b bounds) []event {
+func witnessEvents(b bounds) []event {
 	all := []event{
-		{"begins a take", func(_ *world, m, _ *modelMonitor) bool {
+		{"begins a take", func(_ *modelState, m, _ *modelMonitor) bool {
 			if m.action != Done || m.role == Follower || m.rules.Holds(uint64(m.term)) {
 				return false
 			}
 			m.rules.Acquire(uint64(m.term), "nonce")
 			return m.begin(m.rules.LogWritten())
 		}},
-		{"begins a share", func(_ *world, m, _ *modelMonitor) bool {
+		{"begins a share", func(_ *modelState, m, _ *modelMonitor) bool {
 			return m.action == Done && m.role == Leader && m.begin(m.rules.Release("nonce"))
 		}},
-		{"proceeds", (*world).proceed},
-		{"gives up", func(w *world, m, _ *modelMonitor) bool { return w.giveUp(m, b) }},
-		{"restarts", func(w *world, m, _ *modelMonitor) bool {
+		{"proceeds", (*modelState).proceed},
+		{"gives up", func(w *modelState, m, _ *modelMonitor) bool { return w.giveUp(m, b) }},
+		{"restarts", func(w *modelState, m, _ *modelMonitor) bool {
 			m.role, m.commit, m.rules = Follower, 0, NewRules(m.rules.self)
 			return w.giveUp(m, b)
 		}},
-		{"sees the object deleted", func(w *world, _, _ *modelMonitor) bool {
+		{"sees the object deleted", func(w *modelState, _, _ *modelMonitor) bool {
 			w.replace(version{})
 			w.deletions++
 			return w.deletions <= b.deletions
 		}},
 	}
 	for i := range b.late {
-		all = append(all, event{"sees a late write arrive", func(w *world, _, _ *modelMonitor) bool {
+		all = append(all, event{"sees a late write arrive", func(w *modelState, _, _ *modelMonitor) bool {
 			write := w.late[i]
 			w.late[i] = modelWrite{}
 			if write.content.exists && write.condition == w.object {
@@ -282,7 +282,7 @@ func bucketEvents(b bounds) []event {
 }
 
 // check returns the invariant that a world breaks, or "".
-func (w *world) check() string {
+func (w *modelState) check() string {
 	for i, m := range w.monitors {
 		if w.object.inSync[i] && w.object.entry != originalEntry && !m.log.has(w.committed) {
 			return "the object names " + ids[i] + ", which lacks a committed entry"
@@ -296,16 +296,16 @@ func (w *world) check() string {
 
 // explore visits every world within the bounds, breadth first, and returns their number. It fails with the shortest way
 // to a world that breaks an invariant.
-func explore(t *testing.T, b bounds, visit func(*world), extra ...event) int {
+func explore(t *testing.T, b bounds, visit func(*modelState), extra ...event) int {
 	type origin struct {
 		parent    int32
 		who, what uint8
 	}
-	events, seed := slices.Concat(raftEvents(b), bucketEvents(b), extra), maphash.MakeSeed()
+	events, seed := slices.Concat(raftEvents(b), witnessEvents(b), extra), maphash.MakeSeed()
 	seen, origins := map[uint64]struct{}{}, []origin{{}}
-	next := new(world)
-	for level, parent := []world{firstWorld()}, int32(0); len(level) > 0; {
-		var deeper []world
+	next := new(modelState)
+	for level, parent := []modelState{initialState()}, int32(0); len(level) > 0; {
+		var deeper []modelState
 		for i := range level {
 			visit(&level[i])
 			for n := range 2 * len(events) {
@@ -321,11 +321,11 @@ func explore(t *testing.T, b bounds, visit func(*world), extra ...event) int {
 				seen[hash], deeper = struct{}{}, append(deeper, *next)
 				origins = append(origins, origin{parent, uint8(who), uint8(what)})
 				if why := next.check(); why != "" {
-					var way []string
+					var trace []string
 					for at := int32(len(origins) - 1); at != 0; at = origins[at].parent {
-						way = slices.Insert(way, 0, ids[origins[at].who]+" "+events[origins[at].what].name)
+						trace = slices.Insert(trace, 0, ids[origins[at].who]+" "+events[origins[at].what].name)
 					}
-					require.FailNow(t, why, strings.Join(way, "\n"))
+					require.FailNow(t, why, strings.Join(trace, "\n"))
 				}
 			}
 			parent++
@@ -335,25 +335,25 @@ func explore(t *testing.T, b bounds, visit func(*world), extra ...event) int {
 	return len(origins)
 }
 
-func TestEveryOrderOfEvents(t *testing.T) {
+func TestExploration_NeverLosesCommittedEntry(t *testing.T) {
 	b := testsize.Choose(bounds{2, 2, 1, 0}, bounds{2, 3, 1, 1})
 	if text := os.Getenv(envBounds); text != "" {
 		_, err := fmt.Sscan(text, &b.terms, &b.entries, &b.late, &b.deletions)
 		require.NoError(t, err)
 		require.True(t, b.entries <= maxEntries && b.late <= maxLate, "the model has no room for these bounds")
 	}
-	var wentOnAlone, wasSharedAgain bool
-	n := explore(t, b, func(w *world) {
-		wentOnAlone = wentOnAlone || !w.monitors[0].log.has(w.committed)
-		wasSharedAgain = wasSharedAgain || (w.object.entry > 1 && w.object.inSync == [2]bool{true, true})
+	var committedAlone, wasReleased bool
+	n := explore(t, b, func(w *modelState) {
+		committedAlone = committedAlone || !w.monitors[0].log.has(w.committed)
+		wasReleased = wasReleased || (w.object.entry > 1 && w.object.inSync == [2]bool{true, true})
 	})
-	require.True(t, wentOnAlone && wasSharedAgain, "rules that allow nothing are safe, too")
+	require.True(t, committedAlone && wasReleased, "rules that allow nothing are safe, too")
 	t.Logf("%+v: %d states", b, n)
 }
 
 // The monitors are copies, and the original cluster, whose log is longer, writes the object at any moment.
-func TestCopy_NeverOverwritesOriginal(t *testing.T) {
-	originalTakes := event{"sees its original take", func(w *world, m, _ *modelMonitor) bool {
+func TestClone_NeverOverwritesOriginal(t *testing.T) {
+	originalAcquires := event{"sees its original take", func(w *modelState, m, _ *modelMonitor) bool {
 		if w.object.entry == originalEntry {
 			return false
 		}
@@ -361,9 +361,9 @@ func TestCopy_NeverOverwritesOriginal(t *testing.T) {
 		w.replace(version{exists: true, hasNonce: true, inSync: inSync, entry: originalEntry})
 		return true
 	}}
-	var wasTaken bool
+	var wasAcquired bool
 	b := testsize.Choose(bounds{1, 2, 1, 0}, bounds{2, 2, 1, 0})
-	n := explore(t, b, func(w *world) { wasTaken = wasTaken || w.object.entry == originalEntry }, originalTakes)
-	require.True(t, wasTaken)
+	n := explore(t, b, func(w *modelState) { wasAcquired = wasAcquired || w.object.entry == originalEntry }, originalAcquires)
+	require.True(t, wasAcquired)
 	t.Logf("%+v: %d states", b, n)
 }

@@ -46,7 +46,7 @@ func (f *fixture) run() string {
 	var all []string
 	for step := f.Next(f.now, f.raft, f.nonce); step.Action != Done && len(all) < 10; step = f.Next(f.now, f.raft, f.nonce) {
 		var steps []string
-		for ; step.Action != Done; step = f.carryOut(step) {
+		for ; step.Action != Done; step = f.execute(step) {
 			steps = append(steps, names[step.Action])
 		}
 		all = append(all, strings.Join(steps, " "))
@@ -54,8 +54,8 @@ func (f *fixture) run() string {
 	return strings.Join(all, ", ")
 }
 
-// carryOut carries out a step. An object's nonce is its ETag.
-func (f *fixture) carryOut(step Step) Step {
+// execute carries out a step. An object's nonce is its ETag.
+func (f *fixture) execute(step Step) Step {
 	if f.before != nil && step.Action != Reject {
 		if err := f.before(step.Action); err != nil {
 			return f.Failed(f.now, err)
@@ -85,8 +85,8 @@ func (f *fixture) after(d time.Duration) string {
 	return f.run()
 }
 
-// at calls fn before each step with this action.
-func (f *fixture) at(action Action, fn func() error) {
+// beforeAction calls fn before each step with this action.
+func (f *fixture) beforeAction(action Action, fn func() error) {
 	f.before = func(a Action) error {
 		if a != action {
 			return nil
@@ -99,8 +99,8 @@ func fail() error { return errors.New("no answer") }
 
 func (f *fixture) checkAlone() error { return f.Status(f.raft).CheckAlone("a", "a") }
 
-// stand makes the monitor a candidate that asks for the bucket's vote.
-func (f *fixture) stand() {
+// campaign makes the monitor a candidate that asks for the bucket's vote.
+func (f *fixture) campaign() {
 	f.raft.Term, f.raft.Role = f.raft.Term+1, Candidate
 	f.RequestVote(f.now, f.raft.Term)
 }
@@ -117,7 +117,7 @@ func (f *fixture) preVote() [2]bool {
 
 var yes, no, undecided = [2]bool{true, true}, [2]bool{false, true}, [2]bool{}
 
-func TestALeaderTakesWhenTheOtherIsSilent(t *testing.T) {
+func TestAcquire_StartsWhenPeerIsUnresponsive(t *testing.T) {
 	f := newFixture(t)
 	f.raft.SinceContact = PeerTimeout - 1
 	require.Empty(t, f.run())
@@ -127,13 +127,13 @@ func TestALeaderTakesWhenTheOtherIsSilent(t *testing.T) {
 	require.True(t, f.Acknowledge(f.now, 2, 6, f.raft))
 	require.False(t, f.Acknowledge(f.now, 3, 6, f.raft), "the hold is for one term")
 
-	f.at(Read, fail)
+	f.beforeAction(Read, fail)
 	require.Equal(t, "read", f.after(time.Hour))
 	require.True(t, f.Heartbeat(f.now, f.raft), "a monitor that holds needs no bucket")
 	require.NoError(t, f.checkAlone())
 }
 
-func TestALeaderTakesForAnEntryThatWaits(t *testing.T) {
+func TestAcquire_StartsForPendingEntry(t *testing.T) {
 	f := newFixture(t)
 	require.False(t, f.Acknowledge(f.now, 2, 6, f.raft))
 	require.Empty(t, f.after(PeerTimeout-1))
@@ -148,7 +148,7 @@ func TestALeaderTakesForAnEntryThatWaits(t *testing.T) {
 	require.Empty(t, f.after(PeerTimeout), "the other monitor has stored it")
 }
 
-func TestATakeIsRefused(t *testing.T) {
+func TestAcquire_IsRejected(t *testing.T) {
 	for name, change := range map[string]func(*fixture){
 		"the object lacks this monitor": func(f *fixture) { f.object.InSync = []string{"b"} },
 		"there is no object":            func(f *fixture) { f.object = Object{} },
@@ -157,17 +157,17 @@ func TestATakeIsRefused(t *testing.T) {
 		"another monitor has won":       func(f *fixture) { f.raft.Role = Follower },
 	} {
 		f := newFixture(t)
-		f.stand()
-		f.at(Read, func() error { change(f); return nil })
+		f.campaign()
+		f.beforeAction(Read, func() error { change(f); return nil })
 		require.Equal(t, "log read refuse", f.run(), name)
 		require.Equal(t, no, f.vote(), name)
 	}
 }
 
-func TestAMonitorThatCannotWriteItsLogDoesNotTake(t *testing.T) {
+func TestAcquire_RequiresLogWrite(t *testing.T) {
 	f := newFixture(t)
-	f.stand()
-	f.at(WriteLog, fail)
+	f.campaign()
+	f.beforeAction(WriteLog, fail)
 	require.Equal(t, "log", f.run())
 	require.Empty(t, f.after(retryDelay-1))
 	require.Equal(t, "log", f.after(1))
@@ -176,13 +176,13 @@ func TestAMonitorThatCannotWriteItsLogDoesNotTake(t *testing.T) {
 	require.Equal(t, no, f.vote())
 }
 
-func TestATakeHoldsOnlyAfterItsAnswer(t *testing.T) {
+func TestAcquire_HoldsOnlyAfterResponse(t *testing.T) {
 	f := newFixture(t)
-	f.stand()
-	f.at(Write, func() error { f.object.Nonce += "x"; return nil })
+	f.campaign()
+	f.beforeAction(Write, func() error { f.object.Nonce += "x"; return nil })
 	require.Equal(t, "log read write", f.run())
 	require.Equal(t, undecided, f.vote())
-	f.at(Write, func() error { f.object = Object{InSync: []string{"a"}, Nonce: "lost"}; return fail() })
+	f.beforeAction(Write, func() error { f.object = Object{InSync: []string{"a"}, Nonce: "lost"}; return fail() })
 	require.Equal(t, "log read write", f.after(retryDelay))
 	require.Equal(t, undecided, f.vote())
 	f.before = nil
@@ -190,19 +190,19 @@ func TestATakeHoldsOnlyAfterItsAnswer(t *testing.T) {
 	require.Equal(t, yes, f.vote())
 }
 
-func TestATakeEndsIfTheOtherVotesMeanwhile(t *testing.T) {
+func TestAcquire_AbortsIfPeerVotes(t *testing.T) {
 	f := newFixture(t)
-	f.stand()
-	f.at(Read, func() error { f.raft.Role = Leader; return nil })
+	f.campaign()
+	f.beforeAction(Read, func() error { f.raft.Role = Leader; return nil })
 	require.Equal(t, "log read", f.run())
 	require.Equal(t, ids, f.object.InSync)
 }
 
-func TestAPreVoteOnlyReads(t *testing.T) {
+func TestPreVote_OnlyReads(t *testing.T) {
 	f := newFixture(t)
 	f.raft.Role = Candidate
 	f.RequestPreVote(f.now)
-	f.at(Read, fail)
+	f.beforeAction(Read, fail)
 	require.Equal(t, "read", f.after(retryDelay))
 	require.Equal(t, undecided, f.preVote())
 	f.before = nil
@@ -220,7 +220,7 @@ func TestAPreVoteOnlyReads(t *testing.T) {
 	require.Equal(t, no, f.preVote())
 }
 
-func TestALeaderStepsDownWithoutAVote(t *testing.T) {
+func TestLeader_StepsDownWithoutVote(t *testing.T) {
 	f := newFixture(t)
 	f.raft.SinceContact = PeerTimeout
 	require.True(t, f.Heartbeat(f.now.Add(acquireGracePeriod-1), f.raft))
@@ -231,7 +231,7 @@ func TestALeaderStepsDownWithoutAVote(t *testing.T) {
 	require.Empty(t, f.after(rejectionDelay-1))
 }
 
-func TestAShareWaitsUntilTheOtherHasEverything(t *testing.T) {
+func TestRelease_WaitsForPeerToCatchUp(t *testing.T) {
 	f := newFixture(t)
 	f.raft.SinceContact = PeerTimeout
 	f.run()
@@ -242,7 +242,7 @@ func TestAShareWaitsUntilTheOtherHasEverything(t *testing.T) {
 		require.Equal(t, "meet refuse", f.after(retryDelay))
 	}
 	f.other = Progress{2, 7}
-	f.at(Read, func() error {
+	f.beforeAction(Read, func() error {
 		require.False(t, f.Acknowledge(f.now, 2, 8, f.raft), "a new entry waits for a monitor that is near")
 		require.True(t, f.Acknowledge(f.now.Add(PeerTimeout), 2, 8, f.raft))
 		return nil
@@ -252,7 +252,7 @@ func TestAShareWaitsUntilTheOtherHasEverything(t *testing.T) {
 	f.raft.Committed = 8
 
 	f.other = Progress{2, 8}
-	f.at(Write, fail)
+	f.beforeAction(Write, fail)
 	require.Equal(t, "meet read meet write", f.after(retryDelay))
 	require.False(t, f.Acknowledge(f.now, 2, 9, f.raft), "the write may still arrive")
 	f.before, f.raft.Committed = nil, 9
@@ -260,16 +260,16 @@ func TestAShareWaitsUntilTheOtherHasEverything(t *testing.T) {
 	require.Equal(t, Object{InSync: ids, Entry: 8, Nonce: "6"}, f.object)
 }
 
-func TestAWriteThatMayStillArriveIsMadeVoid(t *testing.T) {
+func TestRelease_FencesInFlightWrite(t *testing.T) {
 	f := newFixture(t)
 	f.raft.SinceContact = PeerTimeout
-	f.at(Write, fail)
+	f.beforeAction(Write, fail)
 	require.Equal(t, "log read write", f.run())
 	f.before, f.raft.SinceContact = nil, 0
 	require.Equal(t, "meet read meet write", f.run())
 }
 
-func TestAQuietLeaderReadsAndRaisesTheEntry(t *testing.T) {
+func TestIdleLeader_ReadsAndRaisesEntry(t *testing.T) {
 	f := newFixture(t)
 	f.raft.Committed, f.other.Entry = 6, 6
 	require.True(t, f.Acknowledge(f.now, 2, 6, f.raft))
@@ -286,7 +286,7 @@ func TestAQuietLeaderReadsAndRaisesTheEntry(t *testing.T) {
 	require.Equal(t, "read", f.run())
 }
 
-func TestAHolderRepairsAnOlderObject(t *testing.T) {
+func TestHolder_RepairsStaleObject(t *testing.T) {
 	f := newFixture(t)
 	older := f.object
 	f.raft.SinceContact = PeerTimeout
@@ -296,34 +296,34 @@ func TestAHolderRepairsAnOlderObject(t *testing.T) {
 	require.Equal(t, []string{"a"}, f.object.InSync)
 }
 
-func TestAStoreThatBreaksConditionsGivesNoVote(t *testing.T) {
+func TestVoter_DeniesVoteOnNonconformingStore(t *testing.T) {
 	f := newFixture(t)
 	f.Tested("", fail())
 	require.EqualError(t, f.checkAlone(), "bucket test did not pass on monitor a (no answer)")
 	f.Tested("it lies", nil)
 	f.Tested("", fail())
 	require.EqualError(t, f.checkAlone(), "bucket test did not pass on monitor a (it lies)")
-	f.stand()
+	f.campaign()
 	require.Equal(t, "refuse", f.run())
 	require.Equal(t, no, f.preVote())
 
 	f.Voter = NewVoter("a")
-	f.stand()
+	f.campaign()
 	require.Equal(t, "log read write", f.run(), "a take does not wait for the first test")
 }
 
-func TestWhyAMonitorCannotGoOnAlone(t *testing.T) {
+func TestCheckAlone_ReportsReason(t *testing.T) {
 	require.EqualError(t, Status{}.CheckAlone("a", "a"), "monitor a has not read the bucket yet")
 	f := newFixture(t)
 	require.NoError(t, f.checkAlone())
 	f.raft.Role = Follower
-	f.at(Read, fail)
+	f.beforeAction(Read, fail)
 	f.after(ReadInterval)
 	require.EqualError(t, f.checkAlone(), "monitor a cannot reach the bucket (no answer)")
-	f.at(Read, func() error { f.now = f.now.Add(Timeout / 2); return nil })
+	f.beforeAction(Read, func() error { f.now = f.now.Add(Timeout / 2); return nil })
 	f.after(recoveryDelay)
 	require.NoError(t, f.checkAlone())
-	f.at(Read, func() error { f.now = f.now.Add(Timeout/2 + 1); return nil })
+	f.beforeAction(Read, func() error { f.now = f.now.Add(Timeout/2 + 1); return nil })
 	f.after(ReadInterval)
 	require.ErrorContains(t, f.checkAlone(), "a read took 1s, but two requests must complete within 2s")
 	f.before, f.object.InSync = nil, []string{"b"}
@@ -331,7 +331,7 @@ func TestWhyAMonitorCannotGoOnAlone(t *testing.T) {
 	require.EqualError(t, f.checkAlone(), "the witness does not list monitor a as in sync, so it may be missing changes")
 }
 
-func TestTheOnlyMonitorSharesOnlyWhileItHolds(t *testing.T) {
+func TestRelease_SoleMonitorRequiresHold(t *testing.T) {
 	f := newFixture(t)
 	f.raft.Monitors, f.object.InSync = []string{"a"}, []string{"b"}
 	require.Equal(t, "read, meet refuse", f.after(ReadInterval), "its removal of b may be uncommitted")
@@ -340,12 +340,12 @@ func TestTheOnlyMonitorSharesOnlyWhileItHolds(t *testing.T) {
 	f.raft.Monitors, f.raft.SinceContact = []string{"a"}, PeerTimeout
 	require.Equal(t, "log read write", f.run())
 	f.object = Object{Nonce: "empty"}
-	f.at(Write, fail)
+	f.beforeAction(Write, fail)
 	require.Equal(t, "read, meet read meet write", f.after(ReadInterval))
 	require.True(t, f.Status(f.raft).Holds, "it could never take again")
 }
 
-func TestShare_NeverLowersEntry(t *testing.T) {
+func TestRelease_NeverLowersEntry(t *testing.T) {
 	original := Object{InSync: []string{"b"}, Entry: 10, Nonce: "original"}
 	for _, monitors := range [][]string{ids, {"a"}} {
 		f := newFixture(t)
@@ -358,7 +358,7 @@ func TestShare_NeverLowersEntry(t *testing.T) {
 	f := newFixture(t)
 	f.raft.Committed, f.other.Entry = 6, 6
 	require.True(t, f.Acknowledge(f.now, 2, 6, f.raft))
-	f.at(Read, func() error { f.object.Entry = 10; return nil })
+	f.beforeAction(Read, func() error { f.object.Entry = 10; return nil })
 	require.Equal(t, "meet read refuse", f.after(ReadInterval))
 	require.Regexp(t, "a clone of this cluster.*restored.*understudy monitor remove.*understudy monitor add", f.checkAlone().Error())
 

@@ -11,8 +11,8 @@ const ms = time.Millisecond
 
 var start = time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC)
 
-// watching returns a detector that heard node a at start.
-func watching() *Detector {
+// newDetector returns a detector that heard node a at start.
+func newDetector() *Detector {
 	d := New(Config{
 		HeartbeatInterval: 100 * ms, Expiry: 300 * ms, RemoteExpiry: 10 * time.Second, Retries: 3,
 		RetryInterval: 50 * ms, FastRetryInterval: 5 * ms, PauseThreshold: 200 * ms,
@@ -35,37 +35,37 @@ func failProbes(d *Detector, failure Failure, now time.Time) time.Duration {
 }
 
 func TestDetector_SilentNodeDiesAfterExpiryAndRetries(t *testing.T) {
-	require.Equal(t, 400*ms+1, failProbes(watching(), NoResponse, start))
+	require.Equal(t, 400*ms+1, failProbes(newDetector(), NoResponse, start))
 }
 
 func TestDetector_ClosedConnectionSkipsExpiry(t *testing.T) {
-	d := watching()
+	d := newDetector()
 	require.True(t, d.ConnClosed("a", start))
 	require.Equal(t, 10*ms, failProbes(d, Refused, start))
 }
 
 func TestDetector_ResponseClearsSuspicion(t *testing.T) {
-	d, now := watching(), start.Add(301*ms)
+	d, now := newDetector(), start.Add(301*ms)
 	require.Equal(t, 1, d.Check("a", 100*ms, now).Attempt)
 	d.Responded("a", now)
 	require.Equal(t, Alive, d.Status("a").State)
 }
 
 func TestDetector_OwnPauseIsNotSilence(t *testing.T) {
-	d, now := watching(), start.Add(time.Hour)
+	d, now := newDetector(), start.Add(time.Hour)
 	_, paused := d.Awake(now)
 	require.True(t, paused)
 	require.Equal(t, time.Hour+400*ms+1, failProbes(d, NoResponse, now))
 }
 
 func TestDetector_RemoteNodeExpiresLater(t *testing.T) {
-	d := watching()
+	d := newDetector()
 	d.SetRemote("a", true)
 	require.Equal(t, 10*time.Second+100*ms+1, failProbes(d, NoResponse, start))
 }
 
 func TestDetector_StaleResponseRepeatsProbe(t *testing.T) {
-	d, now := watching(), start.Add(301*ms)
+	d, now := newDetector(), start.Add(301*ms)
 	probe := d.Check("a", 100*ms, now).Probe
 	require.False(t, d.IsStale("a", probe))
 	d.ConnClosed("a", now)
@@ -75,7 +75,7 @@ func TestDetector_StaleResponseRepeatsProbe(t *testing.T) {
 }
 
 func TestDetector_PauseResendsProbeWithRemainingTime(t *testing.T) {
-	d, now := watching(), start.Add(30*ms)
+	d, now := newDetector(), start.Add(30*ms)
 	d.ConnClosed("a", start)
 	first := d.Check("a", 100*ms, start).Probe
 	d.Awake(now)
@@ -89,7 +89,7 @@ func TestDetector_PauseResendsProbeWithRemainingTime(t *testing.T) {
 
 // If both nodes were unresponsive and one returns, the fault was probably in the monitor's network.
 func TestDetector_TotalSilenceRestartsExpiry(t *testing.T) {
-	d, now := watching(), start.Add(time.Second)
+	d, now := newDetector(), start.Add(time.Second)
 	d.Watch("b", start)
 	require.True(t, d.Heartbeat("b", now))
 	require.Equal(t, time.Second+400*ms+1, failProbes(d, NoResponse, now))

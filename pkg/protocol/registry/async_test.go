@@ -29,7 +29,7 @@ func readyForAsyncStandbys(t *testing.T) *registrytest.Cluster {
 	return c
 }
 
-func TestAFollowerNeverGetsInSync(t *testing.T) {
+func TestAsyncStandby_NeverJoinsInSyncSet(t *testing.T) {
 	c := readyForAsyncStandbys(t)
 	c.MustApply(asAsyncStandby("F", 1))
 	require.True(t, c.Config().IsAsync("F"))
@@ -43,14 +43,14 @@ func TestAFollowerNeverGetsInSync(t *testing.T) {
 	require.Equal(t, r.Version, c.Version(), "its restart ends no request")
 }
 
-func TestNoMapIsBornAtAFollower(t *testing.T) {
+func TestAsyncStandby_CannotHostNewMap(t *testing.T) {
 	c := readyForAsyncStandbys(t)
 	c.MustApply(asAsyncStandby("F", 1))
 	f := protocol.ReplicaIncarnation{UUID: "F", Incarnation: c.Reg.Nodes["F"].Incarnation}
 	c.Rejects(problem.TooFewReplicas, registry.Command{CreateMap: &registry.CreateMap{Map: 7, Name: "orders", Nodes: []protocol.ReplicaIncarnation{f}}})
 }
 
-func TestAMemberThatBecomesAFollowerLeaves(t *testing.T) {
+func TestAsyncStandby_LeavesMembers(t *testing.T) {
 	c := readyForAsyncStandbys(t)
 	c.MustApply(registrytest.Members(c.Version(), "A", "B"))
 	c.MustApply(asAsyncStandby("B", 2))
@@ -60,7 +60,7 @@ func TestAMemberThatBecomesAFollowerLeaves(t *testing.T) {
 	require.Equal(t, []protocol.UUID{"A"}, c.Config().Members, "a map keeps its last member")
 }
 
-func TestFollowersAreLimited(t *testing.T) {
+func TestAsyncStandby_CountIsLimited(t *testing.T) {
 	c := readyForAsyncStandbys(t)
 	for i := range protocol.MaxAsyncStandbys {
 		c.MustApply(asAsyncStandby(protocol.UUID(fmt.Sprint("F", i)), 1))

@@ -32,7 +32,7 @@ func replacementMutants() []mutant.Mutant {
 	}
 }
 
-// TestNewcomerMutants requires that the tests of newcomers find every mutant.
-func TestNewcomerMutants(t *testing.T) {
-	mutanttest.Run(t, replacementMutants(), mutant.Trial{Package: "./failover/...", Tests: "^TestAdmit_|Newcomer|^TestMove_"}, nil)
+// TestReplacementMutants requires that the tests of newcomers find every mutant.
+func TestReplacementMutants(t *testing.T) {
+	mutanttest.Run(t, replacementMutants(), mutant.Trial{Package: "./failover/...", Tests: "^Test(Admit|Replacement|Claim|Move)_"}, nil)
 }

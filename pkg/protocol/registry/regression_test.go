@@ -16,29 +16,29 @@ import (
 
 // A requests the addition of B, then its removal. Both are accepted, and A acknowledges
 // a write alone. A late copy of the addition must not bring B back without the write.
-func TestLateAdditionIsRefused(t *testing.T) {
+func TestChangeInSync_RejectsDelayedAddition(t *testing.T) {
 	c := registrytest.Bootstrapped(t, "A")
-	add := registrytest.Change(c.Version(), 1, of("A", 1), "A", "B")
+	add := registrytest.Change(c.Version(), 1, replicaID("A", 1), "A", "B")
 	c.MustApply(add)
-	c.MustApply(registrytest.Change(c.Version(), 1, of("A", 1), "A"))
+	c.MustApply(registrytest.Change(c.Version(), 1, replicaID("A", 1), "A"))
 	c.Rejects(problem.StaleVersion, add)
 	require.Equal(t, []protocol.UUID{"A"}, c.Config().InSync)
 }
 
 // The monitor decides to promote B. Meanwhile A removes B and goes on alone.
-func TestPromotionDecidedOnAnOlderRecordIsRefused(t *testing.T) {
+func TestPromote_RejectsStaleVersion(t *testing.T) {
 	c := registrytest.Bootstrapped(t, "A", "B")
-	order := registrytest.Promote(c.Version(), of("B", 1))
-	c.MustApply(registrytest.Change(c.Version(), 1, of("A", 1), "A"))
-	c.Rejects(problem.StaleVersion, order)
+	promotion := registrytest.Promote(c.Version(), replicaID("B", 1))
+	c.MustApply(registrytest.Change(c.Version(), 1, replicaID("A", 1), "A"))
+	c.Rejects(problem.StaleVersion, promotion)
 	require.Equal(t, protocol.Epoch(1), c.Config().Epoch)
 }
 
-func TestEveryGroupCommandNamesItsVersion(t *testing.T) {
+func TestApply_RequiresCurrentVersion(t *testing.T) {
 	c := registrytest.Bootstrapped(t, "A", "B")
 	for name, cmd := range map[string]func(protocol.Version) registry.Command{
-		"promote": func(v protocol.Version) registry.Command { return registrytest.Promote(v, of("B", 1)) },
-		"change":  func(v protocol.Version) registry.Command { return registrytest.Change(v, 1, of("A", 1), "A") },
+		"promote": func(v protocol.Version) registry.Command { return registrytest.Promote(v, replicaID("B", 1)) },
+		"change":  func(v protocol.Version) registry.Command { return registrytest.Change(v, 1, replicaID("A", 1), "A") },
 		"members": func(v protocol.Version) registry.Command { return registrytest.Members(v, "A", "B") },
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -55,27 +55,27 @@ func TestEveryGroupCommandNamesItsVersion(t *testing.T) {
 
 // To give up an unanswered addition, the primary must get another request on the same
 // version accepted. The unchanged set is enough, because it raises the version too.
-func TestUnchangedSetOutdatesWhatIsUnderWay(t *testing.T) {
+func TestChangeInSync_UnchangedSetFencesPendingRequests(t *testing.T) {
 	c := registrytest.Bootstrapped(t, "A")
-	add := registrytest.Change(c.Version(), 1, of("A", 1), "A", "B")
-	c.MustApply(registrytest.Change(c.Version(), 1, of("A", 1), "A"))
+	add := registrytest.Change(c.Version(), 1, replicaID("A", 1), "A", "B")
+	c.MustApply(registrytest.Change(c.Version(), 1, replicaID("A", 1), "A"))
 	c.Rejects(problem.StaleVersion, add)
 	c.MustApply(registrytest.Members(c.Version(), c.Config().Members...))
-	c.MustApply(registrytest.Promote(c.Version(), of("A", 1)))
-	c.Rejects(problem.StaleVersion, registrytest.Change(c.Version()-1, 2, of("A", 1), "A", "B"))
+	c.MustApply(registrytest.Promote(c.Version(), replicaID("A", 1)))
+	c.Rejects(problem.StaleVersion, registrytest.Change(c.Version()-1, 2, replicaID("A", 1), "A", "B"))
 }
 
 // Two additions are requested on one version. Only one may be accepted.
-func TestOnlyOneOfTwoAdditionsOnAVersionCommits(t *testing.T) {
+func TestChangeInSync_CommitsOneAdditionPerVersion(t *testing.T) {
 	c := registrytest.Bootstrapped(t, "A")
 	v := c.Version()
-	c.MustApply(registrytest.Change(v, 1, of("A", 1), "A", "B"))
-	c.Rejects(problem.StaleVersion, registrytest.Change(v, 1, of("A", 1), "A", "C"))
+	c.MustApply(registrytest.Change(v, 1, replicaID("A", 1), "A", "B"))
+	c.Rejects(problem.StaleVersion, registrytest.Change(v, 1, replicaID("A", 1), "A", "C"))
 	require.Equal(t, []protocol.UUID{"A", "B"}, c.Config().InSync)
 }
 
 // B is in sync, loses its disk and returns empty under its name.
-func TestEmptyDirectoryDoesNotInheritTheSet(t *testing.T) {
+func TestRegister_EmptyDirectoryIsNotInSync(t *testing.T) {
 	c := registrytest.Bootstrapped(t, "A", "B")
 	v := c.Version()
 	c.MustApply(registrytest.RegisterAs("B", "B2", 1))
@@ -83,33 +83,33 @@ func TestEmptyDirectoryDoesNotInheritTheSet(t *testing.T) {
 	require.Equal(t, []protocol.UUID{"A", "B2", "C"}, c.Config().Members, "the new one takes its place as a member")
 	require.Equal(t, v+1, c.Version())
 	require.Equal(t, "replaced", c.LastEvent().Kind)
-	c.Rejects(problem.WouldLoseData, registrytest.Promote(c.Version(), of("B2", 1)))
-	c.Rejects(problem.DuplicateNode, registrytest.Promote(c.Version(), of("B", 1)))
+	c.Rejects(problem.WouldLoseData, registrytest.Promote(c.Version(), replicaID("B2", 1)))
+	c.Rejects(problem.DuplicateNode, registrytest.Promote(c.Version(), replicaID("B", 1)))
 
-	c.MustApply(registrytest.Change(c.Version(), 1, of("A", 1), "A", "B2"))
-	c.MustApply(registrytest.Promote(c.Version(), of("B2", 1)))
+	c.MustApply(registrytest.Change(c.Version(), 1, replicaID("A", 1), "A", "B2"))
+	c.MustApply(registrytest.Promote(c.Version(), replicaID("B2", 1)))
 }
 
 // A primary that has restarted is not the primary of its epoch any more.
-func TestEpochBelongsToOneBoot(t *testing.T) {
+func TestEpoch_BelongsToOneIncarnation(t *testing.T) {
 	c := registrytest.Bootstrapped(t, "A", "B")
 	c.MustApply(registrytest.Register("A", 2))
-	require.Equal(t, of("A", 1), c.Config().Primary)
-	c.Rejects(problem.NotPrimary, registrytest.Change(c.Version(), 1, of("A", 2), "A"))
-	c.Rejects(problem.DuplicateNode, registrytest.Promote(c.Version(), of("A", 1)))
-	c.MustApply(registrytest.Promote(c.Version(), of("A", 2)))
+	require.Equal(t, replicaID("A", 1), c.Config().Primary)
+	c.Rejects(problem.NotPrimary, registrytest.Change(c.Version(), 1, replicaID("A", 2), "A"))
+	c.Rejects(problem.DuplicateNode, registrytest.Promote(c.Version(), replicaID("A", 1)))
+	c.MustApply(registrytest.Promote(c.Version(), replicaID("A", 2)))
 	require.Equal(t, protocol.Epoch(2), c.Config().Epoch)
-	require.Equal(t, of("A", 2), c.Config().Primary)
-	c.Rejects(problem.NotPrimary, registrytest.Change(c.Version(), 2, of("A", 1), "A"))
+	require.Equal(t, replicaID("A", 2), c.Config().Primary)
+	c.Rejects(problem.NotPrimary, registrytest.Change(c.Version(), 2, replicaID("A", 1), "A"))
 }
 
-func TestOnlyThePrimaryOfTheRecordChangesTheSet(t *testing.T) {
+func TestChangeInSync_RequiresCurrentPrimary(t *testing.T) {
 	c := registrytest.Bootstrapped(t, "A", "B")
 	for name, cmd := range map[string]registry.Command{
-		"a standby":     registrytest.Change(c.Version(), 1, of("B", 1), "A", "B"),
-		"an epoch ago":  registrytest.Change(c.Version(), 0, of("A", 1), "A"),
-		"an epoch more": registrytest.Change(c.Version(), 2, of("A", 1), "A"),
-		"another boot":  registrytest.Change(c.Version(), 1, of("A", 2), "A"),
+		"a standby":     registrytest.Change(c.Version(), 1, replicaID("B", 1), "A", "B"),
+		"an epoch ago":  registrytest.Change(c.Version(), 0, replicaID("A", 1), "A"),
+		"an epoch more": registrytest.Change(c.Version(), 2, replicaID("A", 1), "A"),
+		"another boot":  registrytest.Change(c.Version(), 1, replicaID("A", 2), "A"),
 		"no replica":    registrytest.Change(c.Version(), 1, protocol.ReplicaIncarnation{}, "A"),
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -117,10 +117,10 @@ func TestOnlyThePrimaryOfTheRecordChangesTheSet(t *testing.T) {
 		})
 	}
 	for name, cmd := range map[string]registry.Command{
-		"without itself":          registrytest.Change(c.Version(), 1, of("A", 1), "B"),
-		"with no replica":         registrytest.Change(c.Version(), 1, of("A", 1)),
-		"with an unknown replica": registrytest.Change(c.Version(), 1, of("A", 1), "A", "X"),
-		"with a replica doubly":   registrytest.Change(c.Version(), 1, of("A", 1), "A", "B", "B"),
+		"without itself":          registrytest.Change(c.Version(), 1, replicaID("A", 1), "B"),
+		"with no replica":         registrytest.Change(c.Version(), 1, replicaID("A", 1)),
+		"with an unknown replica": registrytest.Change(c.Version(), 1, replicaID("A", 1), "A", "X"),
+		"with a replica doubly":   registrytest.Change(c.Version(), 1, replicaID("A", 1), "A", "B", "B"),
 	} {
 		t.Run(name, func(t *testing.T) {
 			(&registrytest.Cluster{T: t, Reg: c.Reg}).Rejects(problem.BadRequest, cmd)
@@ -128,67 +128,67 @@ func TestOnlyThePrimaryOfTheRecordChangesTheSet(t *testing.T) {
 	}
 }
 
-func TestNobodyChangesTheSetBeforeBirth(t *testing.T) {
+func TestChangeInSync_RejectedBeforeBootstrap(t *testing.T) {
 	c := registrytest.Founded(t)
 	c.Rejects(problem.BadRequest, registrytest.Change(c.Version(), 0, protocol.ReplicaIncarnation{}))
 	c.Rejects(problem.BadRequest, registrytest.Change(c.Version(), 0, protocol.ReplicaIncarnation{}, ""))
-	c.Rejects(problem.NotPrimary, registrytest.Change(c.Version(), 0, of("A", 1), "A"))
+	c.Rejects(problem.NotPrimary, registrytest.Change(c.Version(), 0, replicaID("A", 1), "A"))
 }
 
-func TestFormerMemberIsNotAddedAgain(t *testing.T) {
+func TestChangeInSync_RejectsFormerMember(t *testing.T) {
 	c := registrytest.Bootstrapped(t, "A", "B")
 	c.MustApply(registrytest.Members(c.Version(), "A", "C"))
-	c.MustApply(registrytest.Change(c.Version(), 1, of("A", 1), "A", "B", "C")) // still leaving; it may stay for now
-	c.MustApply(registrytest.Change(c.Version(), 1, of("A", 1), "A", "C"))
-	c.Rejects(problem.BadRequest, registrytest.Change(c.Version(), 1, of("A", 1), "A", "C", "B"))
+	c.MustApply(registrytest.Change(c.Version(), 1, replicaID("A", 1), "A", "B", "C")) // still leaving; it may stay for now
+	c.MustApply(registrytest.Change(c.Version(), 1, replicaID("A", 1), "A", "C"))
+	c.Rejects(problem.BadRequest, registrytest.Change(c.Version(), 1, replicaID("A", 1), "A", "C", "B"))
 }
 
 // If the new primary fails before it serves, the old one must still be a candidate. So
 // it stays in the set until the new primary removes it.
-func TestPromotionLeavesTheSetAsItIs(t *testing.T) {
+func TestPromote_KeepsInSyncSet(t *testing.T) {
 	c := registrytest.Bootstrapped(t, "A", "B", "C")
-	c.MustApply(registrytest.Promote(c.Version(), of("B", 1), "A"))
+	c.MustApply(registrytest.Promote(c.Version(), replicaID("B", 1), "A"))
 	require.Equal(t, []protocol.UUID{"A", "B", "C"}, c.Config().InSync)
 	require.Equal(t, []protocol.UUID{"A"}, c.Config().Down)
-	require.Equal(t, of("B", 1), c.Config().Primary)
+	require.Equal(t, replicaID("B", 1), c.Config().Primary)
 	require.Equal(t, "promoted", c.LastEvent().Kind)
-	c.MustApply(registrytest.Promote(c.Version(), of("A", 1), "B"))
+	c.MustApply(registrytest.Promote(c.Version(), replicaID("A", 1), "B"))
 	require.Equal(t, protocol.Epoch(3), c.Config().Epoch)
 }
 
 // The new primary waits for the acknowledgements of the whole set before it serves. So
 // it must be able to remove a dead standby before that.
-func TestNewPrimaryRemovesBeforeItServes(t *testing.T) {
+func TestChangeInSync_AllowsRemovalBeforeServing(t *testing.T) {
 	c := registrytest.Bootstrapped(t, "A", "B", "C")
-	c.MustApply(registrytest.Promote(c.Version(), of("B", 1), "A"))
-	c.MustApply(registrytest.Change(c.Version(), 2, of("B", 1), "B", "C"))
+	c.MustApply(registrytest.Promote(c.Version(), replicaID("B", 1), "A"))
+	c.MustApply(registrytest.Change(c.Version(), 2, replicaID("B", 1), "B", "C"))
 	require.Equal(t, []protocol.UUID{"B", "C"}, c.Config().InSync)
 	require.Empty(t, c.Config().Down)
-	c.Rejects(problem.WouldLoseData, registrytest.Promote(c.Version(), of("A", 1)))
+	c.Rejects(problem.WouldLoseData, registrytest.Promote(c.Version(), replicaID("A", 1)))
 }
 
-func TestPromotionOutsideTheSetIsRefused(t *testing.T) {
+func TestPromote_RejectsOutOfSyncReplica(t *testing.T) {
 	c := registrytest.Bootstrapped(t, "A", "B")
-	c.Rejects(problem.WouldLoseData, registrytest.Promote(c.Version(), of("C", 1)))
-	c.Rejects(problem.DuplicateNode, registrytest.Promote(c.Version(), of("X", 1)))
-	c.Rejects(problem.DuplicateNode, registrytest.Promote(c.Version(), of("B", 2)))
-	c.Rejects(problem.BadRequest, registrytest.Promote(c.Version(), of("B", 1), "A", "B"))
+	c.Rejects(problem.WouldLoseData, registrytest.Promote(c.Version(), replicaID("C", 1)))
+	c.Rejects(problem.DuplicateNode, registrytest.Promote(c.Version(), replicaID("X", 1)))
+	c.Rejects(problem.DuplicateNode, registrytest.Promote(c.Version(), replicaID("B", 2)))
+	c.Rejects(problem.BadRequest, registrytest.Promote(c.Version(), replicaID("B", 1), "A", "B"))
 }
 
-func TestLeavingReplicaIsPromotedOnlyWithoutAnother(t *testing.T) {
+func TestPromote_ReplicaInMaintenanceIsLastResort(t *testing.T) {
 	c := registrytest.Bootstrapped(t, "A", "B", "C")
 	c.MustApply(registrytest.Maintenance("B", true))
-	c.Rejects(problem.StaleVersion, registrytest.Promote(c.Version(), of("B", 1), "A"))
-	c.MustApply(registrytest.Promote(c.Version(), of("B", 1), "A", "C")) // the others are down
+	c.Rejects(problem.StaleVersion, registrytest.Promote(c.Version(), replicaID("B", 1), "A"))
+	c.MustApply(registrytest.Promote(c.Version(), replicaID("B", 1), "A", "C")) // the others are down
 	c = registrytest.Bootstrapped(t, "A", "B")
 	c.MustApply(registrytest.Maintenance("A", true))
 	c.MustApply(registrytest.Maintenance("B", true))
-	c.MustApply(registrytest.Promote(c.Version(), of("B", 1)))
+	c.MustApply(registrytest.Promote(c.Version(), replicaID("B", 1)))
 }
 
 // A delayed registration of an earlier boot or of a replaced directory must have no
 // effect. Otherwise it would cause an unnecessary failover.
-func TestLateWordOfAReplacedBootChangesNothing(t *testing.T) {
+func TestRegister_RejectsReplacedIncarnation(t *testing.T) {
 	c := registrytest.Bootstrapped(t, "A", "B")
 	c.MustApply(registrytest.Register("A", 3))
 	c.Rejects(problem.DuplicateNode, registrytest.Register("A", 1))
@@ -200,7 +200,7 @@ func TestLateWordOfAReplacedBootChangesNothing(t *testing.T) {
 
 // A registry that was lost, or restored from an old copy, must refuse nodes with a
 // journal.
-func TestUnknownJournalIsRefused(t *testing.T) {
+func TestRegister_RejectsUnknownJournal(t *testing.T) {
 	c := &registrytest.Cluster{T: t}
 	c.MustApply(registry.Command{Found: &registry.Found{Cluster: "c-1", Settings: protocol.DefaultSettings()}})
 	lagging := registrytest.Register("C", 9)
@@ -216,30 +216,30 @@ func TestUnknownJournalIsRefused(t *testing.T) {
 
 // After a power cut all nodes return with new directories. The old directories stay the
 // only candidates. When one is put back, it is promoted with all data.
-func TestOldDirectoryPutBackIsACandidate(t *testing.T) {
+func TestPromote_AcceptsRestoredDirectory(t *testing.T) {
 	c := registrytest.Bootstrapped(t, "A", "B")
 	c.MustApply(registrytest.RegisterAs("A", "A2", 1))
 	c.MustApply(registrytest.RegisterAs("B", "B2", 1))
 	require.Equal(t, []protocol.UUID{"A", "B"}, c.Config().InSync)
-	c.Rejects(problem.WouldLoseData, registrytest.Promote(c.Version(), of("A2", 1)))
+	c.Rejects(problem.WouldLoseData, registrytest.Promote(c.Version(), replicaID("A2", 1)))
 	back := registrytest.Register("B", 2)
 	back.Register.Empty = false
 	c.MustApply(back)
-	c.MustApply(registrytest.Promote(c.Version(), of("B", 2)))
+	c.MustApply(registrytest.Promote(c.Version(), replicaID("B", 2)))
 }
 
-func TestBirth(t *testing.T) {
+func TestPromote_BootstrapsAnyMember(t *testing.T) {
 	c := registrytest.Founded(t)
 	c.MustApply(registrytest.RegisterAs("D", "D", 1))
-	c.Rejects(problem.WouldLoseData, registrytest.Promote(c.Version(), of("D", 1))) // no member
-	c.Rejects(problem.DuplicateNode, registrytest.Promote(c.Version(), of("X", 1))) // not registered
-	c.MustApply(registrytest.Promote(c.Version(), of("B", 1)))
+	c.Rejects(problem.WouldLoseData, registrytest.Promote(c.Version(), replicaID("D", 1))) // no member
+	c.Rejects(problem.DuplicateNode, registrytest.Promote(c.Version(), replicaID("X", 1))) // not registered
+	c.MustApply(registrytest.Promote(c.Version(), replicaID("B", 1)))
 	require.Equal(t, protocol.MapConfig{
-		Name: protocol.DefaultMapName, Version: 2, Epoch: 1, Primary: of("B", 1), InSync: []protocol.UUID{"B"},
+		Name: protocol.DefaultMapName, Version: 2, Epoch: 1, Primary: replicaID("B", 1), InSync: []protocol.UUID{"B"},
 		Addresses: map[protocol.UUID]string{"B": "B:1"}, Members: []protocol.UUID{"A", "B", "C"},
 	}, c.Config())
 	require.Equal(t, "born", c.LastEvent().Kind)
 	// Only the first promotion may choose any member. From now on the in-sync set
 	// decides.
-	c.Rejects(problem.WouldLoseData, registrytest.Promote(c.Version(), of("A", 1)))
+	c.Rejects(problem.WouldLoseData, registrytest.Promote(c.Version(), replicaID("A", 1)))
 }

@@ -10,11 +10,11 @@ import (
 	"understudy.example/pkg/protocol"
 )
 
-// quiesces requires that a seal is accepted.
-func (f *fixture) quiesces(to protocol.UUID) {
+// mustQuiesce requires that a seal is accepted.
+func (f *fixture) mustQuiesce(to protocol.UUID) {
 	f.t.Helper()
 	require.NoError(f.t, f.r.Primary().Quiesce(f.r.Accepted(), to, f.now))
-	f.then()
+	f.maybeRunEffects()
 }
 
 // effects returns the new effects of one kind.
@@ -29,34 +29,34 @@ func (f *fixture) effects(kind EffectKind) []Effect {
 	return out
 }
 
-func TestSealTellsOnceThatEverythingIsCommitted(t *testing.T) {
-	s := primary(t, "A", "B", "C")
-	s.appends(2)
-	s.quiesces("B")
+func TestQuiesce_ReportsOnceAllIsCommitted(t *testing.T) {
+	s := servingPrimary(t, "A", "B", "C")
+	s.appendRecords(2)
+	s.mustQuiesce("B")
 	require.True(t, s.r.Primary().Quiesced())
 	require.Equal(t, protocol.StateDraining, s.r.State())
 	require.True(t, s.r.Serving(), "what was judged before goes on")
-	s.syncs()
-	s.acks(1, 3)
+	s.sync()
+	s.ack(1, 3)
 	require.Empty(t, s.effects(EffectQuiesced), "C has not acknowledged")
-	s.acks(2, 3)
+	s.ack(2, 3)
 	require.Equal(t, []Effect{{Kind: EffectQuiesced, Epoch: 1, Peer: "B", Position: protocol.Position{Epoch: 1, Seq: 3}}}, s.effects(EffectQuiesced))
-	s.passes(time.Second)
+	s.advance(time.Second)
 	require.Empty(t, s.effects(EffectQuiesced))
 }
 
-func TestSealOfAnIdlePrimaryIsToldAtOnce(t *testing.T) {
-	s := primary(t, "A", "B")
-	s.quiesces("B")
+func TestQuiesce_ReportsImmediatelyWhenIdle(t *testing.T) {
+	s := servingPrimary(t, "A", "B")
+	s.mustQuiesce("B")
 	require.Equal(t, protocol.Position{Epoch: 1, Seq: 1}, s.effects(EffectQuiesced)[0].Position)
-	s.passes(1500 * ms)
-	s.quiesces("B")
+	s.advance(1500 * ms)
+	s.mustQuiesce("B")
 	require.Len(t, s.effects(EffectQuiesced), 1, "a repeated request is answered again")
-	s.passes(500 * ms)
+	s.advance(500 * ms)
 	require.False(t, s.r.Primary().Quiesced(), "and it is not longer for that")
 }
 
-func TestSealRefuses(t *testing.T) {
+func TestQuiesce_RejectsInvalidRequests(t *testing.T) {
 	for _, c := range []struct {
 		name  string
 		code  problem.Code
@@ -64,48 +64,48 @@ func TestSealRefuses(t *testing.T) {
 		epoch protocol.Epoch
 		at    func(t *testing.T) *fixture
 	}{
-		{"a standby", problem.NotPrimary, "A", 2, standby},
+		{"a standby", problem.NotPrimary, "A", 2, laggingStandby},
 		{"one that does not serve yet", problem.NotPrimary, "B", 1, func(t *testing.T) *fixture {
 			t.Helper()
-			s := replicaOf(t, of("A", 1), Saved{})
-			s.takes(configOf(1, 1, of("A", 1), "A", "B"))
+			s := newFixture(t, replicaID("A", 1), Saved{})
+			s.takeConfig(configOf(1, 1, replicaID("A", 1), "A", "B"))
 			return s
 		}},
-		{"for another epoch", problem.NotPrimary, "B", 2, func(t *testing.T) *fixture { t.Helper(); return primary(t, "A", "B") }},
-		{"to itself", problem.BadRequest, "A", 1, func(t *testing.T) *fixture { t.Helper(); return primary(t, "A", "B") }},
-		{"to who is not in sync", problem.WouldLoseData, "C", 1, func(t *testing.T) *fixture { t.Helper(); return primary(t, "A", "B") }},
+		{"for another epoch", problem.NotPrimary, "B", 2, func(t *testing.T) *fixture { t.Helper(); return servingPrimary(t, "A", "B") }},
+		{"to itself", problem.BadRequest, "A", 1, func(t *testing.T) *fixture { t.Helper(); return servingPrimary(t, "A", "B") }},
+		{"to who is not in sync", problem.WouldLoseData, "C", 1, func(t *testing.T) *fixture { t.Helper(); return servingPrimary(t, "A", "B") }},
 		{"to who is not connected", problem.StaleVersion, "B", 1, func(t *testing.T) *fixture {
 			t.Helper()
-			s := primary(t, "A", "B")
-			s.breaks(1)
+			s := servingPrimary(t, "A", "B")
+			s.disconnect(1)
 			return s
 		}},
 		{"to who has trouble", problem.StaleVersion, "B", 1, func(t *testing.T) *fixture {
 			t.Helper()
-			s := primary(t, "A", "B")
+			s := servingPrimary(t, "A", "B")
 			s.r.Primary().Fault(1, 1, "disk_full", s.now)
 			return s
 		}},
 		{"to who is leaving", problem.StaleVersion, "B", 1, func(t *testing.T) *fixture {
 			t.Helper()
-			s := primary(t, "A", "B")
-			r := configOf(2, 1, of("A", 1), "A", "B")
+			s := servingPrimary(t, "A", "B")
+			r := configOf(2, 1, replicaID("A", 1), "A", "B")
 			r.Leaving = []protocol.UUID{"B"}
-			s.takes(r)
+			s.takeConfig(r)
 			return s
 		}},
 		{"to who is held out", problem.StaleVersion, "B", 1, func(t *testing.T) *fixture {
 			t.Helper()
-			s := primary(t, "A", "B")
-			r := configOf(2, 1, of("A", 1), "A", "B")
+			s := servingPrimary(t, "A", "B")
+			r := configOf(2, 1, replicaID("A", 1), "A", "B")
 			r.InMaintenance = []protocol.UUID{"B"}
-			s.takes(r)
+			s.takeConfig(r)
 			return s
 		}},
 		{"while sealed for another", problem.StaleVersion, "C", 1, func(t *testing.T) *fixture {
 			t.Helper()
-			s := primary(t, "A", "B", "C")
-			s.quiesces("B")
+			s := servingPrimary(t, "A", "B", "C")
+			s.mustQuiesce("B")
 			return s
 		}},
 	} {
@@ -121,37 +121,37 @@ func TestSealRefuses(t *testing.T) {
 	}
 }
 
-func TestSealReopens(t *testing.T) {
+func TestQuiesce_Reopens(t *testing.T) {
 	t.Run("after two seconds", func(t *testing.T) {
-		s := primary(t, "A", "B")
-		s.quiesces("B")
-		s.passes(1990 * ms)
+		s := servingPrimary(t, "A", "B")
+		s.mustQuiesce("B")
+		s.advance(1990 * ms)
 		require.True(t, s.r.Primary().Quiesced())
 		s.done = nil
-		s.passes(10 * ms)
+		s.advance(10 * ms)
 		require.False(t, s.r.Primary().Quiesced())
 		require.Equal(t, []EffectKind{EffectReopen}, s.kinds())
 		require.Equal(t, protocol.StatePrimary, s.r.State())
 	})
 	t.Run("after a long sleep", func(t *testing.T) {
-		s := primary(t, "A", "B")
-		s.quiesces("B")
-		s.jumps(time.Minute)
+		s := servingPrimary(t, "A", "B")
+		s.mustQuiesce("B")
+		s.suspend(time.Minute)
 		require.Len(t, s.effects(EffectReopen), 1)
 	})
 	t.Run("on a later record of its epoch", func(t *testing.T) {
-		s := primary(t, "A", "B")
-		s.quiesces("B")
-		s.takes(configOf(2, 1, of("A", 1), "A", "B"))
+		s := servingPrimary(t, "A", "B")
+		s.mustQuiesce("B")
+		s.takeConfig(configOf(2, 1, replicaID("A", 1), "A", "B"))
 		require.False(t, s.r.Primary().Quiesced())
 		require.Len(t, s.effects(EffectReopen), 1)
-		s.passes(3 * time.Second)
+		s.advance(3 * time.Second)
 		require.Empty(t, s.effects(EffectReopen), "once")
 	})
 	t.Run("and says so in the log", func(t *testing.T) {
-		s := primary(t, "A", "B")
-		s.quiesces("B")
-		s.passes(2 * time.Second)
+		s := servingPrimary(t, "A", "B")
+		s.mustQuiesce("B")
+		s.advance(2 * time.Second)
 		var told []string
 		for _, e := range s.effects(EffectLog) {
 			told = append(told, e.Text)
@@ -159,37 +159,37 @@ func TestSealReopens(t *testing.T) {
 		require.Equal(t, []string{"quiesced for switchover", "reopened: no standby took over within 2s"}, told)
 	})
 	t.Run("not when it is deposed", func(t *testing.T) {
-		s := primary(t, "A", "B")
-		s.quiesces("B")
+		s := servingPrimary(t, "A", "B")
+		s.mustQuiesce("B")
 		s.done = nil
-		s.takes(configOf(2, 2, of("B", 1), "A", "B"))
+		s.takeConfig(configOf(2, 2, replicaID("B", 1), "A", "B"))
 		require.False(t, s.r.Primary().Quiesced())
 		require.NotContains(t, s.kinds(), EffectReopen)
-		s.passes(3 * time.Second)
+		s.advance(3 * time.Second)
 		require.NotContains(t, s.kinds(), EffectReopen)
 	})
 }
 
 // An addition would change the configuration, which ends the seal.
-func TestNobodyEntersASealedPrimary(t *testing.T) {
-	s := primary(t, "A", "B")
-	s.quiesces("B")
-	s.connects(2, "C")
-	s.acks(2, 1)
-	s.answersFor(1, time.Second)
-	s.asksNothing()
-	s.passes(time.Second)
-	s.acks(2, 1)
-	s.asksFor("A", "B", "C")
+func TestQuiesce_BlocksAdditions(t *testing.T) {
+	s := servingPrimary(t, "A", "B")
+	s.mustQuiesce("B")
+	s.connect(2, "C")
+	s.ack(2, 1)
+	s.respondFor(1, time.Second)
+	s.requireNoProposal()
+	s.advance(time.Second)
+	s.ack(2, 1)
+	s.requireProposed("A", "B", "C")
 }
 
-func TestSealedPrimaryRemovesWhoDoesNotAnswer(t *testing.T) {
-	s := primary(t, "A", "B", "C")
-	s.appends(1)
-	s.quiesces("B")
-	s.syncs()
-	s.acks(1, 2)
-	s.breaks(2)
-	s.passes(60 * ms)
-	s.asksFor("A", "B")
+func TestQuiesce_AllowsRemovals(t *testing.T) {
+	s := servingPrimary(t, "A", "B", "C")
+	s.appendRecords(1)
+	s.mustQuiesce("B")
+	s.sync()
+	s.ack(1, 2)
+	s.disconnect(2)
+	s.advance(60 * ms)
+	s.requireProposed("A", "B")
 }

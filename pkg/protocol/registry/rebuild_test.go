@@ -18,11 +18,11 @@ func rebuildCommand() registry.Rebuild {
 	return registry.Rebuild{
 		DecidedOn: "c-1", Cluster: "c-0", Reason: "r", Heard: "A",
 		Nodes: []registry.NodeEntry{{Name: "A", UUID: "A", Incarnation: incarnation(1), Address: "A:1"}},
-		Maps:  []registry.RebuildMap{{Name: protocol.DefaultMapName, Epoch: 4, Version: 13, Primary: of("A", 1), Members: []protocol.UUID{"A"}}},
+		Maps:  []registry.RebuildMap{{Name: protocol.DefaultMapName, Epoch: 4, Version: 13, Primary: replicaID("A", 1), Members: []protocol.UUID{"A"}}},
 	}
 }
 
-func TestTheRegistryChecksAnAdoption(t *testing.T) {
+func TestRebuild_ValidatesCommand(t *testing.T) {
 	c := &registrytest.Cluster{T: t}
 	c.MustApply(registry.Command{Found: &registry.Found{Cluster: "c-1", Settings: protocol.DefaultSettings()}})
 	for name, test := range map[string]struct {
@@ -33,7 +33,7 @@ func TestTheRegistryChecksAnAdoption(t *testing.T) {
 		"decided on another version":  {func(a *registry.Rebuild) { a.Maps[0].DecidedOn = 1 }, problem.StaleVersion},
 		"of no cluster":               {func(a *registry.Rebuild) { a.Cluster = "" }, problem.BadRequest},
 		"of no map":                   {func(a *registry.Rebuild) { a.Maps = nil }, problem.BadRequest},
-		"primary not among the nodes": {func(a *registry.Rebuild) { a.Maps[0].Primary = of("A", 2) }, problem.BadRequest},
+		"primary not among the nodes": {func(a *registry.Rebuild) { a.Maps[0].Primary = replicaID("A", 2) }, problem.BadRequest},
 		"primary no member":           {func(a *registry.Rebuild) { a.Maps[0].Members = nil }, problem.BadRequest},
 		"no name":                     {func(a *registry.Rebuild) { a.Maps[0].Name = "" }, problem.BadRequest},
 		"a name that is used twice":   {func(a *registry.Rebuild) { b := a.Maps[0]; b.Map = 3; a.Maps = append(a.Maps, b) }, problem.BadRequest},
@@ -48,7 +48,7 @@ func TestTheRegistryChecksAnAdoption(t *testing.T) {
 		})
 	}
 	a := rebuildCommand()
-	seen := wall.Add(time.Hour)
+	seen := testTime.Add(time.Hour)
 	reg, err := c.Reg.Apply(registry.Command{At: seen, Rebuild: &a})
 	require.NoError(t, err)
 	c.Reg = reg
@@ -71,15 +71,15 @@ func TestTheRegistryChecksAnAdoption(t *testing.T) {
 	a.Cluster, a.Maps[0].Epoch = "c-1", 1
 	used.Rejects(problem.BadRequest, registry.Command{Rebuild: &a})
 	a.Maps[0].Epoch = 2
-	a.Nodes[0].Incarnation, a.Maps[0].Primary = incarnation(2), of("A", 2)
+	a.Nodes[0].Incarnation, a.Maps[0].Primary = incarnation(2), replicaID("A", 2)
 	used.MustApply(registry.Command{Rebuild: &a})
-	require.Equal(t, []protocol.ReplicaIncarnation{of("A", 1)}, used.Reg.Nodes["A"].Replaced)
+	require.Equal(t, []protocol.ReplicaIncarnation{replicaID("A", 1)}, used.Reg.Nodes["A"].Replaced)
 	require.Contains(t, used.Reg.Nodes, "C", "who is known stays")
 }
 
 // A removed node may have been in maintenance. An adoption that takes it in again does not bring that back: it would
 // never get a copy.
-func TestAnAdoptionEndsTheMaintenanceOfARemovedNode(t *testing.T) {
+func TestRebuild_ClearsMaintenanceOfRemovedNode(t *testing.T) {
 	g := registry.Registry{Cluster: "c-1", Nodes: map[string]registry.NodeEntry{
 		"b": {Name: "b", Removed: true, Maintenance: true}, "c": {Name: "c", Maintenance: true},
 	}}
@@ -93,7 +93,7 @@ func TestAnAdoptionEndsTheMaintenanceOfARemovedNode(t *testing.T) {
 }
 
 // The detail is a stored format, so if this test fails after a rewording, restore the wording.
-func TestAdopt_EventlogDecodesLoss(t *testing.T) {
+func TestRebuild_EventlogDecodesLoss(t *testing.T) {
 	for _, loss := range []string{"", "B is unreachable"} {
 		c := &registrytest.Cluster{T: t}
 		c.MustApply(registry.Command{Found: &registry.Found{Cluster: "c-1", Settings: protocol.DefaultSettings()}})

@@ -62,7 +62,7 @@ func rebuildMutants() []mutant.Mutant {
 	}
 }
 
-// TestAdoptMutants requires that the tests of adoptions find every mutant.
-func TestAdoptMutants(t *testing.T) {
-	mutanttest.Run(t, rebuildMutants(), mutant.Trial{Package: "./...", Tests: "^TestRebuild_|^TestRejected_|TestAn?[^M]*Rebuild|Lost|Anonymous|OldCopy|Missed|RegistryChecks|ABirth|Generation"}, nil)
+// TestRebuildMutants requires that the tests of adoptions find every mutant.
+func TestRebuildMutants(t *testing.T) {
+	mutanttest.Run(t, rebuildMutants(), mutant.Trial{Package: "./...", Tests: "^TestRebuild_|^TestRejected_|^TestBootstrap_Deferred|StaleRegistry|Generation|Lost|Foreign|RebuiltMembers|RebuildRejects"}, nil)
 }

@@ -16,7 +16,7 @@ import (
 const simNameDelay = 4 * time.Second
 
 // admitReplacements makes an operator state that a node is stopped, if its directory is in sync and no machine has it.
-func (w *world) admitReplacements() {
+func (w *simulation) admitReplacements() {
 	for _, n := range w.nodes {
 		old := w.reg.Nodes[n.name].UUID
 		if !w.reg.Maps[0].IsInSync(old) || slices.ContainsFunc(w.machines(), func(m *node) bool { return m.is(old) }) {
@@ -25,7 +25,7 @@ func (w *world) admitReplacements() {
 		m := w.monitor
 		m.event(func() {
 			if c, err := m.core.AdmitReplacement(n.name, w.now); err == nil && c.DecidedOn.UUID == old {
-				w.tell("an operator admits %s", c.Node.UUID)
+				w.tracef("an operator admits %s", c.Node.UUID)
 				m.propose(registry.Command{Register: c})
 			}
 		})
@@ -43,14 +43,14 @@ func (m *monitorProcess) checkDisplaced(c *registry.Register) {
 	}
 }
 
-// TestSimulatedNewcomers starts an empty node under the name of the only node in sync, while that is away. The old node
+// TestSimulation_ReplacementNodeCannotDisplaceLastReplica starts an empty node under the name of the only node in sync, while that is away. The old node
 // must keep its name, and serve again beside the new one.
-func TestSimulatedNewcomers(t *testing.T) {
+func TestSimulation_ReplacementNodeCannotDisplaceLastReplica(t *testing.T) {
 	const away = simNameDelay + time.Second
-	faults := []func(w *world, n *node){
-		func(w *world, n *node) { n.process.frozen = w.now.Add(away) },
-		func(w *world, n *node) { w.stop(n, away) },
-		func(w *world, n *node) {
+	faults := []func(w *simulation, n *node){
+		func(w *simulation, n *node) { n.process.frozen = w.now.Add(away) },
+		func(w *simulation, n *node) { w.stop(n, away) },
+		func(w *simulation, n *node) {
 			for i, m := range w.monitors {
 				w.cut(n.address, m.name, away)
 				m.dead = true
@@ -59,22 +59,22 @@ func TestSimulatedNewcomers(t *testing.T) {
 		},
 	}
 	for seed := range testsize.Choose(3, 12) {
-		w := newWorld(uint64(seed), false, nil)
+		w := newSimulation(uint64(seed), false, nil)
 		w.reg, _ = w.reg.Apply(registry.Command{Found: &registry.Found{Cluster: "c", Settings: protocol.DefaultSettings()}})
-		w.calm, w.nodes = true, []*node{newNode("a")}
+		w.faultFree, w.nodes = true, []*node{newNode("a")}
 		w.startMonitors()
 		old := w.nodes[0]
 		w.startProcess(old)
-		w.startHop(w.seed)
+		w.startProxy(w.seed)
 		w.runUntil(w.now.Add(2 * time.Second))
 		require.Equal(t, []protocol.UUID{old.dir.uuid}, w.reg.Maps[0].InSync, "seed %d", seed)
 
 		faults[seed%len(faults)](w, old)
 		twin := &node{name: old.name, address: w.newAddress(old), dir: &directory{uuid: "twin"}}
-		w.strays = append(w.strays, twin)
+		w.clones = append(w.clones, twin)
 		w.after(w.upTo(time.Second), func() { w.startProcess(twin) })
 		w.runUntil(w.now.Add(away + time.Second))
-		require.Empty(t, w.check.broken, "seed %d", seed)
+		require.Empty(t, w.check.violation, "seed %d", seed)
 		require.Equal(t, old.process.me, w.reg.Maps[0].Primary, "seed %d", seed)
 		require.Equal(t, old.dir.uuid, w.reg.Nodes[old.name].UUID, "seed %d", seed)
 		require.True(t, old.process.core.Serving(), "seed %d", seed)

@@ -7,8 +7,8 @@ import (
 	"understudy.example/pkg/testkit/mutant/mutanttest"
 )
 
-// addressMutants lists the rules about the virtual address.
-func addressMutants() []mutant.Mutant {
+// vipMutants lists the rules about the virtual address.
+func vipMutants() []mutant.Mutant {
 	const file = "failover/vip.go"
 	return []mutant.Mutant{
 		mutant.One("a short loss of the address moves nothing", file, " && f.now.Sub(f.noVIPSince) >= vipDelay", ""),
@@ -24,7 +24,7 @@ func addressMutants() []mutant.Mutant {
 	}
 }
 
-// TestAddressMutants requires that these tests find every mutant.
-func TestAddressMutants(t *testing.T) {
-	mutanttest.Run(t, addressMutants(), mutant.Trial{Package: "./failover", Tests: "Address"}, nil)
+// TestVIPMutants requires that these tests find every mutant.
+func TestVIPMutants(t *testing.T) {
+	mutanttest.Run(t, vipMutants(), mutant.Trial{Package: "./failover", Tests: "^TestVIP_|Address"}, nil)
 }

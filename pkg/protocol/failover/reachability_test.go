@@ -10,16 +10,16 @@ import (
 	"understudy.example/pkg/protocol/registry/registrytest"
 )
 
-func TestAMonitorPredictsNoTakeoverOfANodeThatTheLeaderDoesNotReach(t *testing.T) {
-	leader := at(t, registrytest.Bootstrapped(t, "A", "B").Reg)
+func TestPrediction_ExcludesNodeUnreachedByLeader(t *testing.T) {
+	leader := newReadyFixture(t, registrytest.Bootstrapped(t, "A", "B").Reg)
 	require.Empty(t, leader.m.Unreached())
-	leader.closes("B")
+	leader.setUnreachable("B")
 	leader.silent["C"] = true
-	leader.asks(5 * time.Second)
+	leader.runReachChecks(5 * time.Second)
 	unreached := leader.m.Unreached()
 	require.Equal(t, []string{"B", "C"}, sortedKeys(unreached))
 
-	f := at(t, registrytest.Bootstrapped(t, "A", "B").Reg)
+	f := newReadyFixture(t, registrytest.Bootstrapped(t, "A", "B").Reg)
 	f.m.SetUnreachedByLeader(unreached)
 	require.Equal(t, "B", f.m.Prediction(0, f.now).Candidate, "it leads now, so its own view counts")
 	f.m.leader = false
@@ -28,9 +28,9 @@ func TestAMonitorPredictsNoTakeoverOfANodeThatTheLeaderDoesNotReach(t *testing.T
 	require.Equal(t, "B", f.m.Prediction(0, f.now).Candidate, "that was another boot")
 }
 
-func TestAMonitorSaysWhichNodeLeavesItUnanswered(t *testing.T) {
+func TestNodes_ReportFailedReachChecks(t *testing.T) {
 	for _, leads := range []bool{true, false} {
-		f := at(t, registrytest.Bootstrapped(t, "A", "B").Reg)
+		f := newReadyFixture(t, registrytest.Bootstrapped(t, "A", "B").Reg)
 		f.m.SetLeader(leads, f.now)
 		for range protocol.UnreachableAfter {
 			require.False(t, f.m.Nodes()[0].Unanswered)

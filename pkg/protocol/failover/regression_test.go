@@ -12,28 +12,28 @@ import (
 )
 
 // The same, as the monitor sees it.
-func TestHoleMonitorSetByName(t *testing.T) {
+func TestRegression_ReplacedDirectoryIsNotPromoted(t *testing.T) {
 	c := registrytest.Bootstrapped(t, "A", "B")
 	c.MustApply(registrytest.RegisterAs("B", "B2", 1))
-	f := at(t, c.Reg)
-	f.crashes("A")
-	f.passes(time.Second)
+	f := newReadyFixture(t, c.Reg)
+	f.crash("A")
+	f.advance(time.Second)
 	require.Empty(t, f.promotions())
 	require.Contains(t, f.m.Prediction(0, f.now).Reason, "B (a replaced data directory)")
 }
 
 // The same, as the monitor sees it.
-func TestHoleMonitorEpochWithoutBoot(t *testing.T) {
-	f := at(t, registrytest.Bootstrapped(t, "A", "B").Reg)
-	f.returns("A", of("A", 2))
-	f.passes(200 * ms)
+func TestRegression_RestartedPrimaryGetsNewEpoch(t *testing.T) {
+	f := newReadyFixture(t, registrytest.Bootstrapped(t, "A", "B").Reg)
+	f.restartAs("A", replicaID("A", 2))
+	f.advance(200 * ms)
 	require.Equal(t, protocol.Epoch(2), f.reg.Maps[0].Epoch, "another epoch is the way on")
 }
 
 // The only monitor loses its disk. Without a check, the first node that it hears would
 // become the primary of epoch 1, even if it lacks writes. Or every command would have a
 // lower epoch than the nodes have accepted.
-func TestHoleLostRegistry(t *testing.T) {
+func TestRegression_LostRegistryPromotesNothing(t *testing.T) {
 	c := &registrytest.Cluster{T: t}
 	c.MustApply(registry.Command{Found: &registry.Found{Cluster: "c-2", Settings: protocol.DefaultSettings()}})
 	f := newFixture(t, c.Reg)
@@ -44,28 +44,28 @@ func TestHoleLostRegistry(t *testing.T) {
 		}, f.now)
 		require.Error(t, err)
 	}
-	f.passes(3 * time.Second)
+	f.advance(3 * time.Second)
 	for _, c := range f.proposed {
 		require.NotNil(t, c.Hold, "nothing but a note that there is data")
 	}
 
 	// Restored from an old copy: the registry knows the nodes, but has a lower epoch.
-	f = at(t, registrytest.Bootstrapped(t, "A", "B").Reg)
+	f = newReadyFixture(t, registrytest.Bootstrapped(t, "A", "B").Reg)
 	f.nodes["B"].Maps[0].Epoch = 3
-	f.crashes("A")
-	f.passes(time.Second)
+	f.crash("A")
+	f.advance(time.Second)
 	require.Empty(t, f.promotions())
 	require.Contains(t, f.m.Prediction(0, f.now).Reason, "B reports epoch 3")
 }
 
 // The monitor hears B, and not A. It decides on the configuration that it knows.
-func TestHoleMonitorDecidesOnAVersion(t *testing.T) {
+func TestRegression_PromotionCarriesVersion(t *testing.T) {
 	c := registrytest.Bootstrapped(t, "A", "B")
-	f := at(t, c.Reg)
-	f.keep = true
+	f := newReadyFixture(t, c.Reg)
+	f.holdProposals = true
 	f.silent["A"] = true // only the monitor does not hear it
-	f.passes(600 * ms)
-	order := f.promotion()
-	require.Equal(t, protocol.UUID("B"), order.Primary.UUID)
-	require.Equal(t, c.Version(), order.Version)
+	f.advance(600 * ms)
+	promotion := f.promotion()
+	require.Equal(t, protocol.UUID("B"), promotion.Primary.UUID)
+	require.Equal(t, c.Version(), promotion.Version)
 }

@@ -7,8 +7,8 @@ import (
 	"understudy.example/pkg/testkit/mutant/mutanttest"
 )
 
-// askMutants lists the rules about nodes that send a monitor no heartbeats.
-func askMutants() []mutant.Mutant {
+// pollingMutants lists the rules about nodes that send a monitor no heartbeats.
+func pollingMutants() []mutant.Mutant {
 	return []mutant.Mutant{
 		mutant.One("a node that sends no heartbeats is probed repeatedly", "failover/liveness.go", "\t\tw.probe(action.Probe, w.entry.Address)\n", ""),
 		mutant.One("a node that sends heartbeats is not probed", "failover/internal/detector/detector.go", "return later(since.Add(", "return later(since.Add(-time.Hour).Add("),
@@ -19,7 +19,7 @@ func askMutants() []mutant.Mutant {
 	}
 }
 
-// TestAskMutants expects the tests about such nodes to fail with every mutant.
-func TestAskMutants(t *testing.T) {
-	mutanttest.Run(t, askMutants(), mutant.Trial{Package: "./...", Tests: "ThatOnlyAnswer|ThatIsDownIsAsked|IsNotAsked|OutOfReach"}, nil)
+// TestPollingMutants expects the tests about such nodes to fail with every mutant.
+func TestPollingMutants(t *testing.T) {
+	mutanttest.Run(t, pollingMutants(), mutant.Trial{Package: "./...", Tests: "^TestPolling_"}, nil)
 }

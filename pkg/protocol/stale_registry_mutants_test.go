@@ -7,8 +7,8 @@ import (
 	"understudy.example/pkg/testkit/mutant/mutanttest"
 )
 
-// oldCopyMutants lists the rules about the mark of an old copy of the registry.
-func oldCopyMutants() []mutant.Mutant {
+// staleRegistryMutants lists the rules about the mark of an old copy of the registry.
+func staleRegistryMutants() []mutant.Mutant {
 	return []mutant.Mutant{
 		mutant.One("a marked registry promotes nothing", "failover/facts.go", "return errStaleRegistry", "return nil"),
 		mutant.One("a marked registry changes no in-sync set", "failover/removal.go", `if m.staleFlag != "" {`, "if false {"),
@@ -21,7 +21,7 @@ func oldCopyMutants() []mutant.Mutant {
 	}
 }
 
-// TestOldCopyMutants requires that the tests of old copies find every mutant.
-func TestOldCopyMutants(t *testing.T) {
-	mutanttest.Run(t, oldCopyMutants(), mutant.Trial{Package: "./failover", Tests: "OldCopy"}, nil)
+// TestStaleRegistryMutants requires that the tests of old copies find every mutant.
+func TestStaleRegistryMutants(t *testing.T) {
+	mutanttest.Run(t, staleRegistryMutants(), mutant.Trial{Package: "./failover", Tests: "StaleRegistry"}, nil)
 }

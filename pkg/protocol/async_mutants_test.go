@@ -30,7 +30,7 @@ func asyncStandbyMutants() []mutant.Mutant {
 	}
 }
 
-// TestFollowerMutants requires that the tests of followers find every mutant.
-func TestFollowerMutants(t *testing.T) {
-	mutanttest.Run(t, asyncStandbyMutants(), mutant.Trial{Package: "./...", Tests: "Async"}, nil)
+// TestAsyncStandbyMutants requires that the tests of followers find every mutant.
+func TestAsyncStandbyMutants(t *testing.T) {
+	mutanttest.Run(t, asyncStandbyMutants(), mutant.Trial{Package: "./...", Tests: "Async|Follower"}, nil)
 }

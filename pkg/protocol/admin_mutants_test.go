@@ -8,9 +8,9 @@ import (
 	"understudy.example/pkg/testkit/testsize"
 )
 
-// orderMutants lists the rules for switchovers, maintenance, overrides and stopping
+// adminRequestMutants lists the rules for switchovers, maintenance, overrides and stopping
 // nodes. The ordinary tests of this package must find each of them when it is removed.
-func orderMutants() []mutant.Mutant {
+func adminRequestMutants() []mutant.Mutant {
 	return []mutant.Mutant{
 		// The plan of the monitor.
 		mutant.One("only a sealed primary is replaced by a switchover", "failover/rules.go", "planQuiesced, planPromoting)", "planQuiescing, planPromoting)"),
@@ -58,9 +58,9 @@ func orderMutants() []mutant.Mutant {
 	}
 }
 
-// TestOrderMutants requires that the ordinary tests of this package find every mutant.
-func TestOrderMutants(t *testing.T) {
+// TestAdminRequestMutants requires that the ordinary tests of this package find every mutant.
+func TestAdminRequestMutants(t *testing.T) {
 	// The searches of the full size would go on for a minute after another package has found the mutant.
 	trial := mutant.Trial{Package: "./...", Env: []string{testsize.Variable + "="}}
-	mutanttest.Run(t, orderMutants(), trial, nil)
+	mutanttest.Run(t, adminRequestMutants(), trial, nil)
 }

@@ -12,55 +12,55 @@ import (
 	"understudy.example/pkg/testkit/testsize"
 )
 
-// TestSimulationWithAnAddress adds a virtual address to the simulation. Its cables are pulled among all other faults.
+// TestSimulation_VIPHandover adds a virtual address to the simulation. Its cables are pulled among all other faults.
 // The checker fails at a second handover, because no run lasts ten minutes.
-func TestSimulationWithAnAddress(t *testing.T) {
+func TestSimulation_VIPHandover(t *testing.T) {
 	testsize.FullOnly(t)
 	handovers := 0
 	for seed := range uint64(8) {
-		w := newWorld(seed, false, nil)
+		w := newSimulation(seed, false, nil)
 		rng := rand.New(rand.NewPCG(seed, 40))
 		w.planCables(rng)
-		w.play()
+		w.run()
 		handovers += w.unplugPrimary(rng)
-		require.Empty(t, w.check.broken, "seed %d", seed)
+		require.Empty(t, w.check.violation, "seed %d", seed)
 	}
 	require.Positive(t, handovers, "the worlds are too tame to show anything")
 }
 
-func (w *world) plug(n *node, in bool) {
+func (w *simulation) plug(n *node, in bool) {
 	v := protocol.VIP{Address: "10.0.0.100", Usable: in}
 	if !in {
 		v.Fault = "no carrier"
 	}
-	w.virtual[n.name] = v
+	w.vips[n.name] = v
 }
 
 // planCables pulls and plugs cables at random, until the faults end.
-func (w *world) planCables(rng *rand.Rand) {
-	w.virtual = map[string]protocol.VIP{}
+func (w *simulation) planCables(rng *rand.Rand) {
+	w.vips = map[string]protocol.VIP{}
 	w.every(time.Second, func() bool {
 		for _, n := range w.nodes {
-			if _, known := w.virtual[n.name]; w.calm || !known || rng.IntN(4) == 0 {
-				w.plug(n, w.calm || rng.IntN(2) == 0)
+			if _, known := w.vips[n.name]; w.faultFree || !known || rng.IntN(4) == 0 {
+				w.plug(n, w.faultFree || rng.IntN(2) == 0)
 			}
 		}
-		return !w.calm
+		return !w.faultFree
 	})
 }
 
 // unplugPrimary pulls the cables of the primary and of some other nodes, in a cluster that is well. A standby with a
 // cable must take over, once. It returns the number of handovers.
-func (w *world) unplugPrimary(rng *rand.Rand) int {
+func (w *simulation) unplugPrimary(rng *rand.Rand) int {
 	w.runUntil(w.now.Add(time.Second))
-	if w.check.broken != "" || w.whole() != "" {
+	if w.check.violation != "" || w.healthProblem() != "" {
 		return 0
 	}
 	before := w.reg.Maps[0]
 	for _, n := range w.nodes {
 		w.plug(n, !n.is(before.Primary.UUID) && rng.IntN(4) > 0)
 	}
-	canHold := func(u protocol.UUID) bool { return w.virtual[w.reg.NameOf(u)].Usable }
+	canHold := func(u protocol.UUID) bool { return w.vips[w.reg.NameOf(u)].Usable }
 	better := before.Relieved.IsZero() && slices.ContainsFunc(before.InSync, canHold)
 	w.runUntil(w.now.Add(7 * time.Second)) // A late restore raises the epoch, and then the 3 s begin anew.
 	after := w.reg.Maps[0]

@@ -8,7 +8,7 @@ import (
 	"understudy.example/pkg/protocol"
 )
 
-func TestAFollowerInSyncIsNotPassive(t *testing.T) {
+func TestMapConfig_InSyncAsyncStandbyIsNotPassive(t *testing.T) {
 	f := []protocol.UUID{"F"}
 	require.True(t, protocol.MapConfig{AsyncStandbys: f}.IsPassive("F"))
 	require.False(t, protocol.MapConfig{AsyncStandbys: f, InSync: f}.IsPassive("F"))

@@ -7,8 +7,8 @@ import (
 	"understudy.example/pkg/testkit/mutant/mutanttest"
 )
 
-// reliefMutants lists the rules about a primary that is up and of no use to others.
-func reliefMutants() []mutant.Mutant {
+// degradedPrimaryMutants lists the rules about a primary that is up and of no use to others.
+func degradedPrimaryMutants() []mutant.Mutant {
 	return []mutant.Mutant{
 		mutant.One("one unanswered question proves nothing", "failover/facts.go", "if w.reach.failures < protocol.UnreachableAfter {", "if w.reach.failures < 1 {"),
 		mutant.One("another node must get no answer either", "failover/facts.go", " && slices.Contains(other.report.Closed, w.name) {", " {"),
@@ -20,8 +20,8 @@ func reliefMutants() []mutant.Mutant {
 		mutant.One("no answer yet is not an answer", "failover/facts.go", "return w.reach.responded && ", "return "),
 		mutant.One("others must reach the standby", "failover/facts.go", " && f.isReachedByMore(w)", ""),
 		mutant.One("what a closed primary says does not count", "failover/facts.go", "return name == f.primary.name", "return false"),
-		mutant.One("closed: once in ten minutes", "failover/facts.go", "&& !f.inDegradedCooldown() && f.isR", "&& f.isR"),
-		mutant.One("full: once in ten minutes", "failover/facts.go", "(recovered && !f.inDegradedCooldown())", "recovered"),
+		mutant.One("unreachable: once after ten minutes", "failover/facts.go", "&& !f.inDegradedCooldown() && f.isR", "&& f.isR"),
+		mutant.One("full: once after ten minutes", "failover/facts.go", "(recovered && !f.inDegradedCooldown())", "recovered"),
 		mutant.One("a full primary that cannot begin is replaced at once", "failover/facts.go", "(cannotBegin ||", "(cannotBegin && false ||"),
 		mutant.One("two nodes may open at the same time", "failover/facts.go", "responded && recovered", "responded"),
 		mutant.One("two disks may get room at the same time", "failover/facts.go", "|| (recovered && ", "|| ("),
@@ -30,7 +30,7 @@ func reliefMutants() []mutant.Mutant {
 		mutant.One("two disks may fill up at the same time", "failover/facts.go", " && now.Sub(w.fullSince) >= w.fullDiskDelay():", ":"),
 		mutant.One("a failed disk is not promoted", "failover/node.go", `case w.report.Disk.Failed != "":`, "case false:"),
 		mutant.One("failed: two disks may be repaired at the same time", "failover/facts.go", "return recovered && !f", "return !f"),
-		mutant.One("failed: once in ten minutes", "failover/facts.go", "return recovered && !f.inDegradedCooldown()", "return recovered"),
+		mutant.One("failed: once after ten minutes", "failover/facts.go", "return recovered && !f.inDegradedCooldown()", "return recovered"),
 		mutant.One("failed: two disks may fail at the same time", "failover/facts.go", " && now.Sub(w.failedSince) >= w.fullDiskDelay():", ":"),
 		mutant.One("with both disks slow, nothing changes", "failover/facts.go", "longest() < stall/minSpeedup", "longest() < stall*minSpeedup"),
 		mutant.One("a slow write counts for a while", "failover/facts.go", "return max(b.current, b.previous)", "return 0 * b.previous"),
@@ -39,7 +39,7 @@ func reliefMutants() []mutant.Mutant {
 	}
 }
 
-// TestReliefMutants requires that these tests find every mutant.
-func TestReliefMutants(t *testing.T) {
-	mutanttest.Run(t, reliefMutants(), mutant.Trial{Package: "./...", Tests: "Closed|Full|Reliev|Busy|Disk"}, nil)
+// TestDegradedPrimaryMutants requires that these tests find every mutant.
+func TestDegradedPrimaryMutants(t *testing.T) {
+	mutanttest.Run(t, degradedPrimaryMutants(), mutant.Trial{Package: "./...", Tests: "Unreachable|Degraded|Closed|Disk"}, nil)
 }

@@ -9,12 +9,12 @@ import (
 	"understudy.example/pkg/protocol"
 )
 
-func TestNoConfirmRoundWaitsForAPassiveFollower(t *testing.T) {
-	f := primary(t, "A")
-	config := configOf(2, 1, of("A", 1), "A")
+func TestAsyncStandby_DoesNotDelayReadRounds(t *testing.T) {
+	f := servingPrimary(t, "A")
+	config := configOf(2, 1, replicaID("A", 1), "A")
 	config.AsyncStandbys = []protocol.UUID{"F"}
-	f.takes(config)
-	f.connects(connOf("F"), "F")
+	f.takeConfig(config)
+	f.connect(connOf("F"), "F")
 	p := f.r.Primary()
 	require.True(t, p.MaySkipRounds("F"))
 	require.False(t, p.MaySkipRounds("B"))

@@ -13,8 +13,8 @@ import (
 	"understudy.example/pkg/protocol/registry/registrytest"
 )
 
-// generation returns the history with one more stamp for each id.
-func generation(l registry.Generations, ids ...string) registry.Generations {
+// withGenerations returns the history with one more stamp for each id.
+func withGenerations(l registry.Generations, ids ...string) registry.Generations {
 	g := registry.Registry{Generations: l}
 	for _, id := range ids {
 		g, _ = g.Apply(registry.Command{Observe: &registry.Observe{Generation: id}})
@@ -22,8 +22,8 @@ func generation(l registry.Generations, ids ...string) registry.Generations {
 	return g.Generations
 }
 
-func TestARegistryKnowsItsOwnStamps(t *testing.T) {
-	old := generation(registry.Generations{}, "a", "a", "b", "a", "a")
+func TestGenerations_KnowOwnHistory(t *testing.T) {
+	old := withGenerations(registry.Generations{}, "a", "a", "b", "a", "a")
 	require.Equal(t, []protocol.Generation{{ID: "a", Count: 2}, {ID: "b", Count: 3}, {ID: "a", Count: 5}}, old.List)
 	for _, s := range []protocol.Generation{{}, {ID: "a", Count: 1}, {ID: "a", Count: 2}, {ID: "b", Count: 3}, {ID: "a", Count: 4}, {ID: "a", Count: 5}} {
 		require.True(t, old.Knows(s), s)
@@ -33,7 +33,7 @@ func TestARegistryKnowsItsOwnStamps(t *testing.T) {
 	}
 	// The registry went on after the copy was made. The copy gets a new id, and as many
 	// counts as the lost one had.
-	lost, restored := generation(old, "a"), generation(old, "c", "c", "c")
+	lost, restored := withGenerations(old, "a"), withGenerations(old, "c", "c", "c")
 	require.False(t, restored.Knows(lost.Latest()))
 	require.Equal(t, lost.Latest(), restored.GenerationToStore(lost.Latest()), "a node keeps the trace")
 	require.Equal(t, restored.Latest(), restored.GenerationToStore(old.Latest()))
@@ -42,16 +42,16 @@ func TestARegistryKnowsItsOwnStamps(t *testing.T) {
 
 // With one start more than fit, the oldest is dropped. A node that has only stamps of
 // that one may return.
-func TestTheNumberOfStampsIsBounded(t *testing.T) {
+func TestGenerations_AreBounded(t *testing.T) {
 	var l registry.Generations
 	for i := range registry.MaxGenerations {
-		l = generation(l, fmt.Sprint(i))
+		l = withGenerations(l, fmt.Sprint(i))
 	}
 	require.Len(t, l.List, registry.MaxGenerations)
 	require.Zero(t, l.AcceptedUpTo)
 	require.False(t, l.Knows(protocol.Generation{ID: "x", Count: 1}))
 	before := l
-	l = generation(l, "next")
+	l = withGenerations(l, "next")
 	require.Len(t, l.List, registry.MaxGenerations)
 	require.True(t, l.Knows(protocol.Generation{ID: "0", Count: 1}))
 	require.True(t, l.Knows(protocol.Generation{ID: "1", Count: 2}))
@@ -62,10 +62,10 @@ func TestTheNumberOfStampsIsBounded(t *testing.T) {
 
 // A primary that was cut off does not know that it was replaced. The old copy of the
 // registry must not let it go on alone.
-func TestAnOldCopyOfTheRegistryChangesNoInSyncSet(t *testing.T) {
+func TestStaleRegistry_RejectsInSyncChange(t *testing.T) {
 	c := registrytest.Bootstrapped(t, "A", "B")
 	c.MustApply(registry.Command{Observe: &registry.Observe{Generation: "m1"}})
-	alone := registrytest.Change(c.Version(), 1, of("A", 1), "A")
+	alone := registrytest.Change(c.Version(), 1, replicaID("A", 1), "A")
 	alone.ChangeInSync.Generation = protocol.Generation{ID: "m1", Count: 2}
 	c.Rejects(problem.RegistryBehind, alone)
 	alone.ChangeInSync.Generation.Count = 1
@@ -74,7 +74,7 @@ func TestAnOldCopyOfTheRegistryChangesNoInSyncSet(t *testing.T) {
 
 // A node gets the registry's states late, out of order, from any monitor, and may miss most of
 // them. That never looks like an old copy of the registry.
-func TestLateStatesAreNoOldCopy(t *testing.T) {
+func TestGenerations_TolerateDelayedStates(t *testing.T) {
 	for seed := range uint64(50) {
 		draw := rand.New(rand.NewPCG(seed, 0))
 		states, nodes := []registry.Generations{{}}, make([]protocol.Generation, 5)
@@ -83,7 +83,7 @@ func TestLateStatesAreNoOldCopy(t *testing.T) {
 			if draw.IntN(100) == 0 {
 				now = registry.Generations{AcceptedUpTo: now.Latest().Count + 1<<24} // an adoption
 			} else {
-				now = generation(now, fmt.Sprint(draw.IntN(1+3*int(seed)))) // up to 150 starts
+				now = withGenerations(now, fmt.Sprint(draw.IntN(1+3*int(seed)))) // up to 150 starts
 			}
 			states = append(states, now)
 			i := draw.IntN(len(nodes))

@@ -1,0 +1,169 @@
+package replication
+
+import (
+	"fmt"
+	"slices"
+
+	"understudy.example/pkg/protocol"
+)
+
+// checker checks the invariants after every step. It keeps the past that this requires,
+// which no process of the cluster knows.
+type checker struct {
+	violation string // the first violation
+
+	epochs [maxEpochs + 1]epochRecords
+	// history is the committed history: all records that any replica has applied.
+	history   []protocol.Position
+	maxCommit protocol.Seq      // the highest commit seq of any primary
+	maxAcked  protocol.Position // the highest acknowledged position
+	maxRead   protocol.Seq      // the highest seq that a read returned
+}
+
+// epochRecords describes the records of one epoch. Each position is used only once, so the
+// positions identify the records.
+type epochRecords struct {
+	by          protocol.ReplicaIncarnation
+	before      protocol.Position // the last record of earlier epochs
+	first, last protocol.Seq
+	acked       protocol.Seq // acknowledged up to here; 0: none
+}
+
+func (l *checker) fail(format string, args ...any) {
+	if l.violation == "" {
+		l.violation = fmt.Sprintf(format, args...)
+	}
+}
+
+// epochStarted checks a new leadership: an epoch has only one boot, and its primary has every
+// record that was acknowledged.
+func (l *checker) epochStarted(m *machine) {
+	prim := &l.epochs[m.lead]
+	if prim.first != 0 {
+		l.fail("%s and %s begin epoch %d", prim.by, m.me, m.lead)
+	}
+	*prim = epochRecords{by: m.me, before: m.last(), first: m.last().Seq + 1, last: m.last().Seq}
+	// A delayed configuration may still start the primary of an epoch that the others
+	// have left. It may lack later records, but cannot commit anything.
+	for e := m.lead - 1; e > 0; e-- {
+		if told := (protocol.Position{Epoch: e, Seq: l.epochs[e].acked}); told.Seq > 0 {
+			if !hasPosition(m, told, len(m.journal)) {
+				l.fail("%s becomes primary of epoch %d with %s, and %s was acknowledged", m.me, m.lead, m.last(), told)
+			}
+			return
+		}
+	}
+}
+
+// appended checks that a primary appends at a position that was never used.
+func (l *checker) appended(m *machine, at protocol.Position) {
+	prim := &l.epochs[at.Epoch]
+	if prim.by != m.me || at.Seq != prim.last+1 {
+		l.fail("%s appends %s, and %s appended up to %d", m.me, at, prim.by, prim.last)
+	}
+	prim.last = at.Seq
+}
+
+// replicated checks Raft's log matching property, before the record is added to the
+// journal.
+func (l *checker) replicated(m *machine, at protocol.Position) {
+	prim := &l.epochs[at.Epoch]
+	before := protocol.Position{Epoch: at.Epoch, Seq: at.Seq - 1}
+	if at.Seq == prim.first {
+		before = prim.before
+	}
+	if m.last() != before {
+		l.fail("%s appends %s after %s, and it was made after %s", m.me, at, m.last(), before)
+	}
+}
+
+// hasPosition reports whether the first n records of a journal include the position.
+func hasPosition(m *machine, at protocol.Position, n int) bool {
+	return at.Seq == 0 || (int(at.Seq) <= n && m.journal[at.Seq-1].at == at)
+}
+
+// committed: what one replica takes for committed, every other does.
+func (l *checker) committed(m *machine, from, to protocol.Seq) {
+	switch {
+	case to < from:
+		l.fail("%s: the commit seq goes from %d back to %d", m.me, from, to)
+		return
+	case int(to) > m.durable:
+		l.fail("%s takes %d for committed, and its disk has %d", m.me, to, m.durable)
+		return
+	}
+	if m.core.Role() == protocol.RolePrimary {
+		l.maxCommit = max(l.maxCommit, to)
+	}
+	if to > l.maxCommit {
+		l.fail("%s takes %d for committed, and no primary more than %d", m.me, to, l.maxCommit)
+	}
+	for seq := from + 1; seq <= to; seq++ {
+		at := m.journal[seq-1].at
+		if int(seq) > len(l.history) {
+			l.history = append(l.history, at)
+		} else if l.history[seq-1] != at {
+			l.fail("%s applies %s, and %s was applied elsewhere", m.me, at, l.history[seq-1])
+		}
+	}
+}
+
+func (l *checker) acknowledged(at protocol.Position) {
+	l.epochs[at.Epoch].acked = at.Seq
+	if at.Compare(l.maxAcked) > 0 {
+		l.maxAcked = at
+	}
+}
+
+func (l *checker) registry(before, now protocol.MapConfig) {
+	if (now.Version <= before.Version && (now.Epoch != before.Epoch || !slices.Equal(now.InSync, before.InSync))) || now.Version < before.Version || now.Epoch < before.Epoch {
+		l.fail("the record goes from v%d epoch %d to v%d epoch %d", before.Version, before.Epoch, now.Version, now.Epoch)
+	}
+	if now.Epoch > before.Epoch && before.Epoch > 0 && !slices.Equal(now.InSync, before.InSync) {
+		l.fail("the promotion to epoch %d changes the in-sync set from %v to %v", now.Epoch, before.InSync, now.InSync)
+	}
+	if now.Epoch == before.Epoch && before.Epoch > 0 && now.Primary != before.Primary {
+		l.fail("epoch %d goes from %s to %s", now.Epoch, before.Primary, now.Primary)
+	}
+}
+
+// readFloor is the least seq that a read that begins now may show.
+func (l *checker) readFloor() protocol.Seq { return max(l.maxAcked.Seq, l.maxRead) }
+
+func (l *checker) responded(m *machine, r pendingRead) {
+	if r.readSeq < r.floor {
+		l.fail("%s answers a read with %d, and %d had been acknowledged or shown before it began", m.me, r.readSeq, r.floor)
+	}
+	if int(r.readSeq) > len(l.history) {
+		l.fail("%s answers a read with %d, and %d are committed", m.me, r.readSeq, len(l.history))
+	}
+	l.maxRead = max(l.maxRead, r.readSeq)
+}
+
+// checkInvariants holds after every step.
+func (s *clusterState) checkInvariants() {
+	l, rec := &s.checker, s.config()
+	for _, u := range rec.InSync {
+		if m := s.directory(u); m != nil && !hasPosition(m, l.maxAcked, m.durable) {
+			l.fail("%s was acknowledged, and %s of the in-sync set %v has %s (%d durable)", l.maxAcked, u, rec.InSync, m.last(), m.durable)
+		}
+	}
+	for _, m := range s.machines[:s.b.nodes] {
+		if m.core.Serving() {
+			if by := l.epochs[m.core.Accepted()].by; by != m.me {
+				l.fail("%s serves epoch %d of %s", m.me, m.core.Accepted(), by)
+			}
+			if c := m.core.Commit(); c == 0 || m.journal[c-1].at.Epoch != m.core.Accepted() {
+				l.fail("%s serves epoch %d before its start is committed: %d is", m.me, m.core.Accepted(), c)
+			}
+		}
+		if m.core.primary == nil || rec.Primary != m.me || rec.Epoch != m.core.Accepted() {
+			continue
+		}
+		for _, u := range rec.InSync {
+			if u != m.me.UUID && !m.core.Primary().InMaximalSet(u) {
+				l.fail("the view of %s %v lacks %s of the in-sync set %v", m.me, m.core.Primary().MaximalSet(), u, rec.InSync)
+			}
+		}
+	}
+}

@@ -1,0 +1,69 @@
+package protocol_test
+
+import (
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"understudy.example/pkg/testkit/mutant"
+	"understudy.example/pkg/testkit/mutant/mutanttest"
+)
+
+const witnessRules, witnessVoter = "witness/rules.go", "witness/voter.go"
+
+// TestWitnessRulesMutants requires that the exploration loses a committed entry without any one of these rules.
+func TestWitnessRulesMutants(t *testing.T) {
+	mutanttest.Run(t, []mutant.Mutant{
+		mutant.One("each write has a nonce", witnessRules, "o.Nonce = r.current.nonce", ""),
+		mutant.One("a take needs this monitor in the object", witnessRules, "slices.Contains(o.InSync, r.self) && ", ""),
+		mutant.One("a take removes the other monitor", witnessRules, "InSync: []string{r.self}, Entry", "InSync: o.InSync, Entry"),
+		mutant.One("a take always writes", witnessRules, "\tcase raft.Term != r.current.acquireTerm",
+			"\tcase len(o.InSync) == 1:\n r.Written()\n return Step{}\n\tcase raft.Term != r.current.acquireTerm"),
+		mutant.One("a take holds only after the answer", witnessRules, "	return r.write(Object{InSync: []string{r.self}",
+			"	r.Written()\n	return r.write(Object{InSync: []string{r.self}"),
+		mutant.One("a hold is for one term", witnessRules, " && r.held == term", ""),
+		mutant.One("an open entry needs the hold", witnessRules, "!r.Holds(term) && entry > committed", "false"),
+		mutant.One("a new object names no monitor", witnessRules, "InSync: []string{}}", "InSync: raft.Monitors}"),
+		mutant.One("a share asks after its read", witnessRules, "return Step{Action: QueryPeer}",
+			"r.held = 0\n return r.write(Object{InSync: raft.Monitors, Entry: r.acknowledged.Entry})"),
+		mutant.One("a share needs an entry of this term", witnessRules, "r.acknowledged.Term != raft.Term", "false"),
+		mutant.One("a share needs the other in this term", witnessRules, "a.Term != raft.Term || ", ""),
+		mutant.One("a share needs the other at the newest entry", witnessRules, " || a.Entry < r.acknowledged.Entry", ""),
+		mutant.One("a share stops holding before it writes", witnessRules, "if len(raft.Monitors) > 1 {", "if false {"),
+	}, mutant.Trial{Package: "./witness", Tests: "^TestExploration_", Env: []string{"UNDERSTUDY_VOTE_BOUNDS=3 3 1 1"}, Limit: time.Hour},
+		func(t *testing.T, r mutant.Result) {
+			require.Regexp(t, "a committed entry|two leaders", r.Output)
+		})
+}
+
+// TestWitnessCloneMutants requires that a copy of the cluster overwrites the original's object without this rule.
+func TestWitnessCloneMutants(t *testing.T) {
+	mutanttest.Run(t, []mutant.Mutant{
+		mutant.One("a share never lowers the entry", witnessRules, "raft.LastEntry < o.Entry", "false"),
+	}, mutant.Trial{Package: "./witness", Tests: "^TestClone_"}, func(t *testing.T, r mutant.Result) {
+		require.Contains(t, r.Output, "the original's object is overwritten")
+	})
+}
+
+// TestWitnessVoterMutants does the same for the rules that the exploration cannot show, because they concern disks, time
+// or a change of the voters.
+func TestWitnessVoterMutants(t *testing.T) {
+	mutanttest.Run(t, []mutant.Mutant{
+		mutant.One("a take writes to the log first", witnessRules, "return Step{Action: WriteLog}", "return Step{Action: Read}"),
+		mutant.One("a take needs a log that reaches the entry", witnessRules, " && raft.LastEntry >= o.Entry", ""),
+		mutant.One("a take ends with its term", witnessRules, "raft.Term != r.current.acquireTerm || ", ""),
+		mutant.One("a follower does not take", witnessRules, " || raft.Role == Follower", ""),
+		mutant.One("a take keeps the entry", witnessRules, ", Entry: o.Entry}", "}"),
+		mutant.One("an earlier term lowers nothing", witnessRules, "term > a.Term || ", "term != a.Term || "),
+		mutant.One("the only monitor shares only while it holds", witnessRules, "return r.Holds(raft.Term)", "return true"),
+		mutant.One("the only monitor goes on holding", witnessRules, "if len(raft.Monitors) > 1 {", "if true {"),
+		mutant.One("a shorter log begins no share", witnessVoter, "case raft.LastEntry < v.object.Entry:", "case false:"),
+		mutant.One("an older object ends the hold", witnessVoter, "v.rules.Observe(o)", ""),
+		mutant.One("a refused write gives no hold", witnessVoter, "if !isWritten {", "if false {"),
+		mutant.One("a share needs a store that has passed", witnessVoter, "v.verdict != passed || ", ""),
+		mutant.One("a store that has failed gives no vote", witnessVoter, "		if v.verdict == failed {", "		if false {"),
+		mutant.One("a take that is not needed any more ends", witnessVoter, " && !v.needsAcquire(now, raft) {", " && false {"),
+		mutant.One("a leader without a vote steps down", witnessVoter, "return now.Before(v.supportedAt.Add(acquireGracePeriod))", "return true"),
+	}, mutant.Trial{Package: "./witness", Env: []string{"UNDERSTUDY_ALL="}}, nil)
+}
