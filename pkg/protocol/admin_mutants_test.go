@@ -8,11 +8,10 @@ import (
 	"understudy.example/pkg/testkit/testsize"
 )
 
-// adminRequestMutants lists the rules for switchovers, maintenance, overrides and stopping
-// nodes. The ordinary tests of this package must find each of them when it is removed.
+// adminRequestMutants returns the mutants for switchovers, maintenance, forced failovers and node shutdown.
 func adminRequestMutants() []mutant.Mutant {
 	return []mutant.Mutant{
-		// The plan of the monitor.
+		// Switchover planning.
 		mutant.One("only a sealed primary is replaced by a switchover", "failover/rules.go", "planQuiesced, planPromoting)", "planQuiescing, planPromoting)"),
 		mutant.One("the primary's death ends a switchover", "failover/switchover.go", "case p.kind == registry.KindSwitchover && f.cause != \"\":", "case false:"),
 		mutant.One("a plan is bounded in time", "failover/switchover.go", "!f.now.Before(p.deadline)", "false"),
@@ -22,18 +21,18 @@ func adminRequestMutants() []mutant.Mutant {
 		mutant.One("a node with a full disk comes last", "failover/promote.go", "oneIf(w.report.Disk.Full),", "0,"),
 		mutant.One("no planned change to a full disk", "failover/node.go", "\treturn w.checkFreeSpace()\n}", "\treturn nil\n}"),
 		mutant.One("a primary that is well keeps its place before a full disk", "failover/admin.go", `err != nil && f.cause == ""`, "err != nil && false"),
-		// The seal.
+		// Quiescing.
 		mutant.One("a seal ends in time", "replication/quiesce.go", "now.Sub(p.quiesce.since) >= p.limits.QuiesceTimeout", "false"),
 		mutant.One("a newer record ends a seal", "replication/insync.go", "\tp.reopen(\"the map configuration has changed\")\n", ""),
 		mutant.One("a primary is sealed only when everything is committed", "replication/quiesce.go", "!p.quiesce.reported && p.last.Seq == p.commit", "!p.quiesce.reported"),
 		mutant.One("no standby is added during a seal", "replication/insync.go", "case p.Quiesced():", "case false:"),
-		// Copies of a directory.
+		// Cloned data directories.
 		mutant.One("what is committed is stored when a node goes", "failover/housekeeping.go", "(!needsGeneration && !m.housekeeping.storeWanted) ||", "!needsGeneration ||"),
 		{Rule: "only the registered process is added", Edits: []mutant.Edit{
 			{File: "registry/insync.go", Old: "if !ok || !slices.Contains(c.Added, protocol.ReplicaIncarnation{UUID: u, Incarnation: node.Incarnation}) {", New: "if !ok {"},
 			{File: "replication/insync.go", Old: "return p.registered[standby.uuid].Incarnation == standby.incarnation", New: "return true"},
 		}},
-		// Leaving.
+		// Leaving the in-sync set.
 		mutant.One("a held-out replica is not added", "mapconfig.go", "!c.IsLeaving(u) && !c.IsInMaintenance(u)", "!c.IsLeaving(u)"),
 		mutant.One("a held-out replica leaves the set", "registry/insync.go", "if config.IsInSync(u) && !slices.Contains(leaving, u) {", "if false {"),
 		mutant.One("a held-out replica leaves the view", "replication/insync.go", "standby.entering = standby.entering && p.config.MayAdd(u)", "_, _ = u, standby"),
@@ -42,7 +41,7 @@ func adminRequestMutants() []mutant.Mutant {
 		mutant.One("a node exits when another copy counts", "replication/replica.go", "|| len(r.config.InSync) == 1", "|| len(r.config.InSync) >= 1"),
 		mutant.One("a leave request applies to one boot", "registry/insync.go", "n.UUID != l.UUID || n.Incarnation != l.Incarnation", "n.UUID != l.UUID"),
 		mutant.One("a primary hands over before it leaves", "registry/insync.go", "config.IsInSync(l.UUID) && config.Primary.UUID != l.UUID &&", "config.IsInSync(l.UUID) &&"),
-		// Overrides.
+		// Forced failovers.
 		mutant.One("an override leaves one copy that counts", "registry/promote.go", "config.InSync = []protocol.UUID{u}", "config.InSync = append(config.InSync, u)"),
 		mutant.One("an override waits until the old primary is silent", "failover/admin.go", "(known && ago >= f.m.cfg.ForcedFailoverDelay)", "true"),
 		mutant.One("an override requires that no replica in sync can take over", "failover/admin.go", "case f.candidate != nil:", "case false:"),
@@ -58,9 +57,8 @@ func adminRequestMutants() []mutant.Mutant {
 	}
 }
 
-// TestAdminRequestMutants requires that the ordinary tests of this package find every mutant.
 func TestAdminRequestMutants(t *testing.T) {
-	// The searches of the full size would go on for a minute after another package has found the mutant.
+	// Use the short size: full-size searches would run on for a minute after another package has killed the mutant.
 	trial := mutant.Trial{Package: "./...", Env: []string{testsize.Variable + "="}}
 	mutanttest.Run(t, adminRequestMutants(), trial, nil)
 }

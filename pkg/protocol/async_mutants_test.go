@@ -7,7 +7,7 @@ import (
 	"understudy.example/pkg/testkit/mutant/mutanttest"
 )
 
-// asyncStandbyMutants lists the rules for followers.
+// asyncStandbyMutants returns the mutants for asynchronous standbys.
 func asyncStandbyMutants() []mutant.Mutant {
 	return []mutant.Mutant{
 		mutant.One("followers need their level", "registry/async.go", "Require(protocol.AsyncStandbyLevel,", "Require(0,"),
@@ -30,7 +30,6 @@ func asyncStandbyMutants() []mutant.Mutant {
 	}
 }
 
-// TestAsyncStandbyMutants requires that the tests of followers find every mutant.
 func TestAsyncStandbyMutants(t *testing.T) {
 	mutanttest.Run(t, asyncStandbyMutants(), mutant.Trial{Package: "./...", Tests: "Async|Follower"}, nil)
 }

@@ -7,7 +7,7 @@ import (
 	"understudy.example/pkg/testkit/mutant/mutanttest"
 )
 
-// backupMutants lists the rules for the record of backups.
+// backupMutants returns the mutants for recording backups in the registry.
 func backupMutants() []mutant.Mutant {
 	return []mutant.Mutant{
 		mutant.One("the record needs its level", "registry/backup.go", "Require(protocol.BackupLevel,", "Require(protocol.FeatureLevel(0),"),
@@ -15,7 +15,6 @@ func backupMutants() []mutant.Mutant {
 	}
 }
 
-// TestBackupMutants requires that the tests of the record find every mutant.
 func TestBackupMutants(t *testing.T) {
 	mutanttest.Run(t, backupMutants(), mutant.Trial{Package: "./registry", Tests: "Backup"}, nil)
 }

@@ -7,7 +7,7 @@ import (
 	"understudy.example/pkg/testkit/mutant/mutanttest"
 )
 
-// mirrorMutants lists the rules for changes that the simulation must find.
+// mirrorMutants returns the delta encoding mutants that the simulation must kill.
 func mirrorMutants() []mutant.Mutant {
 	return []mutant.Mutant{
 		mutant.One("changes apply only to the list that they were made from", "changes.go", "c.After != m.count", "false"),
@@ -15,7 +15,8 @@ func mirrorMutants() []mutant.Mutant {
 	}
 }
 
-// changesMutants lists the rules for changes that need several maps, or an element that changes back.
+// changesMutants returns the delta encoding mutants that surface only with several maps, or with an element that
+// reverts to an earlier value.
 func changesMutants() []mutant.Mutant {
 	return []mutant.Mutant{
 		mutant.One("changes are made from the last list", "changes.go", "\tm.list = next\n", "\tif m.count == 0 {\n\t\tm.list = next\n\t}\n"),
@@ -25,7 +26,7 @@ func changesMutants() []mutant.Mutant {
 	}
 }
 
-// batchMutants lists the rules for batches of the registry's commands.
+// batchMutants returns the mutants for batched registry commands.
 func batchMutants() []mutant.Mutant {
 	return []mutant.Mutant{
 		mutant.One("a refused command leaves nothing in a batch", "registry/registry.go", "!copied || !c.rejectsBeforeWriting()", "!copied"),
@@ -34,12 +35,10 @@ func batchMutants() []mutant.Mutant {
 	}
 }
 
-// TestChangesMutants requires that the tests of changes find every mutant.
 func TestChangesMutants(t *testing.T) {
 	mutanttest.Run(t, changesMutants(), mutant.Trial{Package: ".", Tests: "^TestMirror_"}, nil)
 }
 
-// TestBatchMutants requires that the test of batches finds every mutant.
 func TestBatchMutants(t *testing.T) {
 	mutanttest.Run(t, batchMutants(), mutant.Trial{Package: "./registry", Tests: "^TestApplyAll_"}, nil)
 }

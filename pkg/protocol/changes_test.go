@@ -11,7 +11,7 @@ import (
 	"understudy.example/pkg/protocol"
 )
 
-// listOf returns the list whose digits in base 3 are the versions of four maps. 0 leaves a map out.
+// listOf decodes digits as four base-3 map versions. Version 0 omits the map.
 func listOf(digits int) []protocol.MapConfig {
 	list := []protocol.MapConfig{}
 	for id := range protocol.MapID(4) {
@@ -63,7 +63,7 @@ func TestMirror_RejectsInconsistentChanges(t *testing.T) {
 	}
 }
 
-// A new field that the comparison leaves out would never reach the other side.
+// A field that the comparison omits would never be sent to the receiver.
 func TestMirror_DiffCoversEveryField(t *testing.T) {
 	requireEveryField[protocol.MapConfig](t)
 	requireEveryField[protocol.MapReport](t)
@@ -81,7 +81,7 @@ func requireEveryField[T any, P protocol.Listed[T]](t *testing.T) {
 	}
 }
 
-// setNonZero gives a zero value another one.
+// setNonZero sets v to an arbitrary non-zero value.
 func setNonZero(t *testing.T, v reflect.Value) {
 	t.Helper()
 	switch {

@@ -7,7 +7,7 @@ import (
 	"understudy.example/pkg/testkit/mutant/mutanttest"
 )
 
-// degradedPrimaryMutants lists the rules about a primary that is up and of no use to others.
+// degradedPrimaryMutants returns the mutants for replacing a primary that is alive but cannot serve.
 func degradedPrimaryMutants() []mutant.Mutant {
 	return []mutant.Mutant{
 		mutant.One("one unanswered question proves nothing", "failover/facts.go", "if w.reach.failures < protocol.UnreachableAfter {", "if w.reach.failures < 1 {"),
@@ -39,7 +39,6 @@ func degradedPrimaryMutants() []mutant.Mutant {
 	}
 }
 
-// TestDegradedPrimaryMutants requires that these tests find every mutant.
 func TestDegradedPrimaryMutants(t *testing.T) {
 	mutanttest.Run(t, degradedPrimaryMutants(), mutant.Trial{Package: "./...", Tests: "Unreachable|Degraded|Closed|Disk"}, nil)
 }

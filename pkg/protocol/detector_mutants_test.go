@@ -7,7 +7,7 @@ import (
 	"understudy.example/pkg/testkit/mutant/mutanttest"
 )
 
-// detectorMutants lists the rules by which failure detection copes with pauses of the monitor.
+// detectorMutants returns the mutants for failure detection across monitor pauses.
 func detectorMutants() []mutant.Mutant {
 	const monitor, detector = "failover/monitor.go", "failover/internal/detector/detector.go"
 	return []mutant.Mutant{

@@ -11,13 +11,12 @@ import (
 	"understudy.example/pkg/testkit/mutant/mutanttest"
 )
 
-// mutantStates bounds how many states of each scope a mutant may survive.
+// mutantStates is the number of states per scope within which a mutant must be killed.
 const mutantStates = "100000"
 
 var foundIn = regexp.MustCompile(`Messages: +\t(.*): found in (\d+) steps: (.*)`)
 
-// TestMutantsAreExplored requires that the exploration finds every mutant, and logs the
-// shortest trace.
+// TestMutantsAreExplored checks that the exploration kills every mutant, and logs the shortest counterexample.
 func TestMutantsAreExplored(t *testing.T) {
 	trial := mutant.Trial{Package: "./replication", Tests: "^TestExploration$", Env: []string{"UNDERSTUDY_EXPLORE=" + mutantStates}}
 	mutanttest.Run(t, mutants(), trial, func(t *testing.T, r mutant.Result) {

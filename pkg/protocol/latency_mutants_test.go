@@ -7,7 +7,7 @@ import (
 	"understudy.example/pkg/testkit/mutant/mutanttest"
 )
 
-// latencyMutants lists the rules for standbys that are distant or slow.
+// latencyMutants returns the mutants for distant or slow standbys.
 func latencyMutants() []mutant.Mutant {
 	const insync, peer = "replication/insync.go", "replication/peer.go"
 	return []mutant.Mutant{
@@ -21,7 +21,6 @@ func latencyMutants() []mutant.Mutant {
 	}
 }
 
-// TestLatencyMutants expects the unit tests of replication to fail with every mutant.
 func TestLatencyMutants(t *testing.T) {
 	mutanttest.Run(t, latencyMutants(), mutant.Trial{Package: "./replication", Tests: "^Test(Removal|Entering_|WriteDelay_|ReadRounds_)"}, nil)
 }

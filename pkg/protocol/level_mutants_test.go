@@ -7,7 +7,7 @@ import (
 	"understudy.example/pkg/testkit/mutant/mutanttest"
 )
 
-// levelMutants lists the rules for feature levels.
+// levelMutants returns the mutants for feature levels.
 func levelMutants() []mutant.Mutant {
 	return []mutant.Mutant{
 		mutant.One("all nodes know the level", "registry/level.go", "known = min(known, n.Program.FeatureLevel)", "_ = n"),
@@ -16,12 +16,11 @@ func levelMutants() []mutant.Mutant {
 	}
 }
 
-// TestLevelMutants requires that the tests of feature levels find every mutant.
 func TestLevelMutants(t *testing.T) {
 	mutanttest.Run(t, levelMutants(), mutant.Trial{Package: "./registry", Tests: "Level"}, nil)
 }
 
-// levelWaitMutants lists the rules for the time until the level rises by itself.
+// levelWaitMutants returns the mutants for the delay before the feature level is raised automatically.
 func levelWaitMutants() []mutant.Mutant {
 	const wait, stored = "failover/level.go", "registry/level.go"
 	return []mutant.Mutant{
@@ -39,7 +38,6 @@ func levelWaitMutants() []mutant.Mutant {
 	}
 }
 
-// TestLevelWaitMutants requires that the tests of that wait find every mutant.
 func TestLevelWaitMutants(t *testing.T) {
 	mutanttest.Run(t, levelWaitMutants(), mutant.Trial{Package: "./failover", Tests: "Level"}, nil)
 }

@@ -18,8 +18,8 @@ func TestUpstream_FollowsSortedInSyncSet(t *testing.T) {
 	require.Equal(t, UUID("a"), rec.Upstream("e"), "and no standby receives from it")
 }
 
-// From every standby, the upstreams lead to the primary without a loop, and no two
-// standbys have the same upstream standby.
+// Following upstreams from any standby must reach the primary without a cycle, and a standby may feed at most one other
+// standby.
 func TestUpstream_FormsChainToPrimary(t *testing.T) {
 	for seed := range uint64(500) {
 		rng := rand.New(rand.NewPCG(seed, 1))

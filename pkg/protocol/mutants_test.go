@@ -13,16 +13,15 @@ import (
 	"understudy.example/pkg/testkit/mutant/mutanttest"
 )
 
-// mutantSeeds bounds the simulated clusters for each mutant.
+// mutantSeeds is the maximum number of random seeds to simulate per mutant.
 const mutantSeeds = "5000"
 
-// mutants lists the safety rules of the core. The simulation and the exploration must
-// find each of them when it is removed.
+// mutants returns one mutant per core safety rule. Both the simulation and the exploration must kill each of them.
 func mutants() []mutant.Mutant {
 	const versionOfChange = "func (r Registry) changeInSync(c protocol.ChangeInSync, at time.Time) (Registry, error) {\n\tconfig, err := r.checkVersion(c.Map, c.Version)"
 	const versionOfPromote = "func (p Promote) apply(reg Registry, at time.Time) (Registry, error) {\n\tconfig, err := reg.checkVersion(p.Map, p.Version)"
 	const outside = "case !bootstrap && !config.IsInSync(p.Primary.UUID):"
-	// Only replicas in sync have an address, so the check of the address would refuse the others, too.
+	// Only in-sync replicas have a recorded address, so the address check would mask these mutants.
 	anyAddress := mutant.Edit{
 		File: "registry/promote.go",
 		Old:  "case !bootstrap && config.Addresses[",
@@ -95,9 +94,8 @@ func mutants() []mutant.Mutant {
 	}
 }
 
-// cloneMutants lists the rules that distinguish a data directory, or a registry, from its
-// copies. The
-// exploration has no copies, so only the simulation runs them.
+// cloneMutants returns the mutants for telling a data directory or a registry apart from its clones. Only the
+// simulation runs them, because the exploration does not model clones.
 func cloneMutants() []mutant.Mutant {
 	return []mutant.Mutant{
 		mutant.One("a standby in sync is the process at its address", "replication/primary.go", "case isRegistered && (!promotable || entry.Address == required):", "case isRegistered:"),
@@ -116,10 +114,10 @@ var (
 	caughtAfter = regexp.MustCompile(`caught after world (\d+), after (\d+) steps`)
 )
 
-// TestMutants requires that the simulation finds every mutant.
+// TestMutants checks that the simulation kills every mutant.
 func TestMutants(t *testing.T) {
 	trial := mutant.Trial{Package: ".", Tests: "^TestSimulation$", Env: []string{envSeeds + "=" + mutantSeeds}}
-	trial.Limit = time.Hour // Some mutants need hundreds of seeds, which take minutes on a busy machine.
+	trial.Limit = time.Hour // Some mutants need hundreds of seeds, which can take minutes.
 	mutanttest.Run(t, slices.Concat(mutants(), cloneMutants(), mirrorMutants()), trial, func(t *testing.T, r mutant.Result) {
 		found := caughtBy.FindStringSubmatch(r.Output)
 		require.NotNil(t, found, "the mutant ended otherwise than by a finding:\n%s", r.Tail())

@@ -7,7 +7,7 @@ import (
 	"understudy.example/pkg/testkit/mutant/mutanttest"
 )
 
-// pollingMutants lists the rules about nodes that send a monitor no heartbeats.
+// pollingMutants returns the mutants for polling nodes whose heartbeats do not reach a monitor.
 func pollingMutants() []mutant.Mutant {
 	return []mutant.Mutant{
 		mutant.One("a node that sends no heartbeats is probed repeatedly", "failover/liveness.go", "\t\tw.probe(action.Probe, w.entry.Address)\n", ""),
@@ -19,7 +19,6 @@ func pollingMutants() []mutant.Mutant {
 	}
 }
 
-// TestPollingMutants expects the tests about such nodes to fail with every mutant.
 func TestPollingMutants(t *testing.T) {
 	mutanttest.Run(t, pollingMutants(), mutant.Trial{Package: "./...", Tests: "^TestPolling_"}, nil)
 }

@@ -7,7 +7,7 @@ import (
 	"understudy.example/pkg/testkit/mutant/mutanttest"
 )
 
-// rebuildMutants lists the rules for adoptions.
+// rebuildMutants returns the mutants for registry rebuilds.
 func rebuildMutants() []mutant.Mutant {
 	return []mutant.Mutant{
 		mutant.One("an adoption that may lose writes needs --force", "failover/internal/rebuild/rebuild.go", "if len(p.risks) > 0 && !req.Force {", "if false {"),
@@ -62,7 +62,6 @@ func rebuildMutants() []mutant.Mutant {
 	}
 }
 
-// TestRebuildMutants requires that the tests of adoptions find every mutant.
 func TestRebuildMutants(t *testing.T) {
 	mutanttest.Run(t, rebuildMutants(), mutant.Trial{Package: "./...", Tests: "^TestRebuild_|^TestRejected_|^TestBootstrap_Deferred|StaleRegistry|Generation|Lost|Foreign|RebuiltMembers|RebuildRejects"}, nil)
 }

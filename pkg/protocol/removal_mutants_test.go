@@ -7,7 +7,7 @@ import (
 	"understudy.example/pkg/testkit/mutant/mutanttest"
 )
 
-// removalMutants lists the rules about holding the removal of a standby.
+// removalMutants returns the mutants for deferring the removal of a standby.
 func removalMutants() []mutant.Mutant {
 	const file = "failover/removal.go"
 	return []mutant.Mutant{
@@ -20,7 +20,6 @@ func removalMutants() []mutant.Mutant {
 	}
 }
 
-// TestRemovalMutants requires that the tests of holds find every mutant.
 func TestRemovalMutants(t *testing.T) {
 	mutanttest.Run(t, removalMutants(), mutant.Trial{Package: "./failover", Tests: "^TestDeferral_|^TestVIP_Failover"}, nil)
 }

@@ -7,7 +7,7 @@ import (
 	"understudy.example/pkg/testkit/mutant/mutanttest"
 )
 
-// replacementMutants lists the rules about another data directory under a known name.
+// replacementMutants returns the mutants for admitting a new data directory under a registered node name.
 func replacementMutants() []mutant.Mutant {
 	const file = "failover/replacement.go"
 	return []mutant.Mutant{
@@ -32,7 +32,6 @@ func replacementMutants() []mutant.Mutant {
 	}
 }
 
-// TestReplacementMutants requires that the tests of newcomers find every mutant.
 func TestReplacementMutants(t *testing.T) {
 	mutanttest.Run(t, replacementMutants(), mutant.Trial{Package: "./failover/...", Tests: "^Test(Admit|Replacement|Claim|Move)_"}, nil)
 }

@@ -11,12 +11,12 @@ import (
 	"understudy.example/pkg/protocol/failover"
 )
 
-// DESIGN.md lists the rules. UPDATE_RULES=1 updates the list.
+// The rule table in DESIGN.md is generated. Set UPDATE_RULES=1 to regenerate it.
 func TestRules_AreListedInDesignDoc(t *testing.T) {
 	const path = "DESIGN.md"
 	text, err := os.ReadFile(path)
 	require.NoError(t, err)
-	// There are other tables before.
+	// Match the full header, because other tables precede this one.
 	const begin = "| rule | when | then |\n|---|---|---|\n"
 	head, rest, ok := strings.Cut(string(text), begin)
 	require.True(t, ok)

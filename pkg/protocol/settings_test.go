@@ -54,8 +54,7 @@ func TestSettings_RejectsInvalidValues(t *testing.T) {
 	}
 }
 
-// TestSettings_MatchDocumentedRanges has the table of docs/settings.md: the values at both ends are possible, and those
-// beyond are not.
+// The cases mirror the documented range of each setting: both bounds are valid, and values beyond them are rejected.
 func TestSettings_MatchDocumentedRanges(t *testing.T) {
 	const ms = int64(time.Millisecond)
 	const hour = int64(time.Hour)
@@ -63,7 +62,7 @@ func TestSettings_MatchDocumentedRanges(t *testing.T) {
 		set         func(s *Settings, v int64)
 		least, most int64
 		step        int64
-		low, high   string // the refusals
+		low, high   string // expected errors
 	}{
 		"want-copies":        {func(s *Settings, v int64) { s.ReplicationFactor = int(v) }, 1, 9, 1, "1 to 9", "1 to 9"},
 		"min-copies":         {func(s *Settings, v int64) { s.MinReplicas = int(v) }, 1, 2, 1, "1 to want-copies (2)", "1 to want-copies (2)"},

@@ -16,30 +16,29 @@ import (
 	"understudy.example/pkg/testkit/testsize"
 )
 
-// checker checks the invariants after every step. It knows more than any process of the
-// cluster.
+// checker verifies the invariants after every step, using global knowledge that no simulated process has.
 type checker struct {
 	violation string // the first violation
 
-	// byPosition has every record that was ever in a journal, with the position before
-	// it. So two journals that agree on a position are known to agree up to it.
+	// byPosition holds every record ever appended, along with its predecessor's position. By induction, two journals
+	// that agree on a position agree on the prefix up to it (log matching).
 	byPosition map[protocol.Position]seenRecord
 	starts     map[protocol.Epoch]protocol.ReplicaIncarnation
-	// history is the committed history: all records that any replica has applied.
+	// history is the committed history: every record that any replica has applied.
 	history []protocol.Position
 	// maxCommit is the highest commit seq of any primary.
 	maxCommit protocol.Seq
-	// maxAcked is the highest acknowledged position, and tops the one of each epoch.
+	// maxAcked is the highest acknowledged position; maxAckedByEpoch tracks it per epoch.
 	maxAcked        protocol.Position
 	maxAckedByEpoch map[protocol.Epoch]protocol.Position
 
-	// maxRead is the highest seq that a read returned.
+	// maxRead is the highest seq returned by a read.
 	maxRead protocol.Seq
 
-	// clients has the requests and answers of clients, which are checked at the end.
-	// With blind, only they are checked.
+	// clients holds the client history, which is checked at the end of the run. clientsOnly disables the checks of
+	// internal state.
 	clients clients
-	// requests has what is known about requests with ids.
+	// requests tracks writes that carry a request ID.
 	requests    requestCheck
 	clientsOnly bool
 
@@ -66,8 +65,8 @@ func (c *checker) fail(w *simulation, format string, args ...any) {
 	}
 }
 
-// appended checks log matching, and that an epoch has only one boot, before the record
-// is added to the directory.
+// appended checks log matching, and that each epoch belongs to one incarnation. It must be called before e is added to
+// the directory.
 func (c *checker) appended(w *simulation, p *process, e entry) {
 	k := seenRecord{e.id, p.dir.last()}
 	if have, ok := c.byPosition[e.at]; ok && have != k {
@@ -89,8 +88,8 @@ func (c *checker) appended(w *simulation, p *process, e entry) {
 	}
 }
 
-// maxAckedBefore returns the highest position that was acknowledged before an epoch. Later
-// epochs may already exist: then a primary of this one can acknowledge nothing.
+// maxAckedBefore returns the highest position acknowledged in an epoch before e. Later epochs are ignored: if one
+// exists, the primary of e cannot acknowledge anything.
 func (c *checker) maxAckedBefore(e protocol.Epoch) (top protocol.Position) {
 	for epoch, at := range c.maxAckedByEpoch {
 		if epoch < e && at.Compare(top) > 0 {
@@ -100,7 +99,7 @@ func (c *checker) maxAckedBefore(e protocol.Epoch) (top protocol.Position) {
 	return top
 }
 
-// hasPosition reports whether the first n records of a journal include the position.
+// hasPosition reports whether the first n records of d include at.
 func hasPosition(d *directory, at protocol.Position, n int) bool {
 	return at.Seq == 0 || (int(at.Seq) <= n && d.records[at.Seq-1].at == at)
 }
@@ -134,7 +133,7 @@ func (c *checker) committed(w *simulation, p *process, from, to protocol.Seq) {
 	}
 }
 
-// acknowledged checks a write that is reported to a client.
+// acknowledged checks a write that is being acknowledged to a client.
 func (c *checker) acknowledged(w *simulation, p *process, e entry) {
 	c.acks++
 	c.clients.acknowledge(e)
@@ -173,7 +172,7 @@ func (c *checker) prediction(w *simulation, p failover.Prediction) {
 	}
 }
 
-// invariants checks what must hold after every event.
+// invariants checks the conditions that must hold after every event.
 func (c *checker) invariants(w *simulation) {
 	rec := w.reg.Maps[0]
 	for _, u := range rec.InSync {
@@ -206,20 +205,20 @@ func (c *checker) invariants(w *simulation) {
 }
 
 const (
-	// simKeys is the number of keys that clients use. With few keys, a slow disk leaves
-	// many concurrent writes of one key, and the linearizability check takes too long.
+	// simKeys is the size of the key space. With too few keys, a slow disk causes many concurrent writes per key, which
+	// makes the linearizability check too slow.
 	simKeys = 64
-	// checkTimeout bounds the check of one key.
+	// checkTimeout limits the linearizability check of one key.
 	checkTimeout = time.Second
 )
 
-// clients records the requests and answers of clients. They are checked for
-// linearizability, without any knowledge of positions, epochs or journals.
+// clients records client requests and responses for a black-box linearizability check that ignores positions, epochs
+// and journals.
 type clients struct {
 	history   *history.History
-	writes    map[int]*history.Call // by the record's id
+	writes    map[int]*history.Call // by record ID
 	reads     int                   // number of reads
-	undecided int                   // keys whose check took too long
+	undecided int                   // keys whose check timed out
 }
 
 func newClients() clients {
@@ -228,22 +227,22 @@ func newClients() clients {
 
 func keyOf(n int) string { return "k" + strconv.Itoa(n%simKeys) }
 
-// write records that a client's write has become a record.
+// write records the invocation of the write that produced e.
 func (c *clients) write(e entry) {
 	if e.request != 0 {
-		return // requests with ids are checked by their answers
+		return // requestCheck covers writes with a request ID
 	}
 	c.writes[e.id] = c.history.Begin(history.Operation{Kind: history.Write, Key: keyOf(e.id), Value: strconv.Itoa(e.id)})
 }
 
-// acknowledge records that the client got the answer.
+// acknowledge records the completion of the write that produced e.
 func (c *clients) acknowledge(e entry) {
 	if w := c.writes[e.id]; w != nil { // an epoch-start has no client
 		w.Done()
 	}
 }
 
-// clientRead is a read as its client sees it.
+// clientRead is a read from the client's perspective.
 type clientRead struct {
 	key  string
 	call *history.Call
@@ -256,8 +255,7 @@ func (c *clients) read() clientRead {
 	return r
 }
 
-// respond returns to the client the value of its key, according to the journal up to a
-// record.
+// respond completes the read with the key's value as of record upTo.
 func (r *clientRead) respond(d *directory, upTo protocol.Seq) {
 	value := ""
 	for _, e := range slices.Backward(d.records[:min(int(upTo), len(d.records))]) {
@@ -269,7 +267,7 @@ func (r *clientRead) respond(d *directory, upTo protocol.Seq) {
 	r.call.Shown(value)
 }
 
-// acknowledgeable returns the seq up to which clients get answers.
+// acknowledgeable returns the highest seq that may be acknowledged to clients.
 func (p *process) acknowledgeable() protocol.Seq {
 	if p.w.ackLocally {
 		return protocol.Seq(p.dir.durable)
@@ -277,7 +275,7 @@ func (p *process) acknowledgeable() protocol.Seq {
 	return p.commit
 }
 
-// checkHistory checks the recorded history of all clients.
+// checkHistory checks the client history for linearizability.
 func (w *simulation) checkHistory() {
 	if w.check.violation != "" {
 		return
@@ -290,7 +288,7 @@ func (w *simulation) checkHistory() {
 	}
 }
 
-// The histories of clients alone must show a stale read and a lost write.
+// The client history alone must reveal a stale read and a lost write.
 func TestSimulation_HistoryCheckDetectsInjectedBugs(t *testing.T) {
 	testsize.FullOnly(t)
 	for name, breakRule := range map[string]func(*simulation){
@@ -301,8 +299,8 @@ func TestSimulation_HistoryCheckDetectsInjectedBugs(t *testing.T) {
 	}
 }
 
-// requireDetected requires that the clients' histories show a broken rule, with these
-// words, within 200 simulated clusters and with all other checks off.
+// requireDetected injects a bug with breakRule and disables the checks of internal state. Within 200 seeds, the client
+// checks must report a violation that contains words.
 func requireDetected(t *testing.T, breakRule func(*simulation), words string) {
 	t.Helper()
 	for seed := range uint64(200) {
@@ -320,44 +318,42 @@ func requireDetected(t *testing.T, breakRule func(*simulation), words string) {
 }
 
 const (
-	// requestInterval is the time between two new requests, and requestTimeout how long each
-	// is retried.
+	// requestInterval is the time between new requests, and requestTimeout is how long each is retried.
 	requestInterval = 80 * time.Millisecond
 	requestTimeout  = 4 * time.Second
 )
 
-// request is a write with an id. Its sender repeats it until it is answered.
+// request is a write with a request ID. Its sender retries it until it gets a response.
 type request struct {
 	id        int
 	until     time.Time
 	attempt   int
-	uncertain bool // an attempt had no answer: its copy may arrive at any time
+	uncertain bool // an attempt timed out and may still arrive at any time
 	done      bool
 }
 
-// outcome is the content of an answer: the record, and whether the request was refused
-// because of the state.
+// outcome is a response: the record's position, and whether the state machine rejected the request.
 type outcome struct {
 	at       protocol.Position
 	rejected bool
 }
 
-// requestCheck has what is known about requests, by their ids.
+// requestCheck tracks requests by ID.
 type requestCheck struct {
-	committed  map[int]outcome // in the committed history
-	responses  map[int]outcome // the answers so far
-	notApplied map[int]bool    // the client was told that the write is not and will not be applied
-	dedupHits  int             // number of stored answers that were returned
+	committed  map[int]outcome // outcomes in the committed history
+	responses  map[int]outcome // outcomes returned to clients
+	notApplied map[int]bool    // the client was told that the write will never be applied
+	dedupHits  int             // responses served from the deduplication cache
 }
 
 func newRequestCheck() requestCheck {
 	return requestCheck{committed: map[int]outcome{}, responses: map[int]outcome{}, notApplied: map[int]bool{}}
 }
 
-// proxy is the process that a client reached: a monitor's proxy or a client library.
+// proxy retries requests on behalf of a client, like a monitor's proxy or the client library.
 type proxy struct {
 	w   *simulation
-	rng *rand.Rand // its own, so that all other events of a seed stay the same
+	rng *rand.Rand // separate, so that it does not perturb a seed's other events
 	ids int
 }
 
@@ -370,7 +366,7 @@ func (w *simulation) startProxy(seed uint64) {
 	})
 }
 
-// send sends one copy. It may be lost, or arrive after later copies.
+// send makes one attempt, which may be lost or overtaken by later attempts.
 func (h *proxy) send(r *request) {
 	if r.done {
 		return
@@ -391,7 +387,7 @@ func (h *proxy) send(r *request) {
 	})
 }
 
-// target returns the serving node, or sometimes any other.
+// target returns the serving node, or occasionally a random one.
 func (h *proxy) target() *node {
 	for _, n := range h.w.nodes {
 		if p := n.process; p != nil && !p.dead && p.core.Serving() && h.rng.IntN(8) > 0 {
@@ -401,7 +397,7 @@ func (h *proxy) target() *node {
 	return h.w.nodes[h.rng.IntN(len(h.w.nodes))]
 }
 
-// transmit transports a copy or an answer.
+// transmit delivers a request or a response, with random loss and delay.
 func (h *proxy) transmit(arrive func()) {
 	late := time.Duration(0)
 	switch h.rng.IntN(24) {
@@ -413,7 +409,7 @@ func (h *proxy) transmit(arrive func()) {
 	h.w.after(200*time.Microsecond+late, arrive)
 }
 
-// giveUp returns the correct error to the client after requestTimeout.
+// giveUp fails r after requestTimeout. Unless an attempt is unaccounted for, it reports r as not applied.
 func (h *proxy) giveUp(r *request) {
 	r.done = true
 	if !r.uncertain {
@@ -421,8 +417,7 @@ func (h *proxy) giveUp(r *request) {
 	}
 }
 
-// rejectedBy handles the answer of a node that is not the primary: this copy is not
-// applied.
+// rejectedBy retries after a node that is not the primary has rejected an attempt without applying it.
 func (h *proxy) rejectedBy(r *request, attempt int) {
 	if !r.done && r.attempt == attempt {
 		h.w.after(10*time.Millisecond, func() {
@@ -433,7 +428,7 @@ func (h *proxy) rejectedBy(r *request, attempt int) {
 	}
 }
 
-// handleRequest handles a copy that arrives at a node.
+// handleRequest handles the arrival of an attempt at n.
 func (n *node) handleRequest(h *proxy, r *request, attempt int) {
 	p := n.process
 	if p == nil || p.dead {
@@ -452,13 +447,13 @@ func (n *node) handleRequest(h *proxy, r *request, attempt int) {
 	})
 }
 
-// queuedRequest is a copy of a request that waits for its evaluation, and its sender.
+// queuedRequest is an attempt that awaits evaluation, with a callback for the response.
 type queuedRequest struct {
 	id      int
 	respond func(outcome)
 }
 
-// evaluateRequests evaluates the requests that have arrived, on the newest state.
+// evaluateRequests evaluates the queued requests against the latest state, including uncommitted records.
 func (p *process) evaluateRequests() {
 	for _, c := range p.lead.requests {
 		if e, found := p.dedupLookup(c.id); found {
@@ -477,7 +472,7 @@ func (p *process) evaluateRequests() {
 	p.lead.requests = nil
 }
 
-// dedupLookup returns the stored answer for an id, according to the journal.
+// dedupLookup models the deduplication cache by searching the journal for a request ID.
 func (p *process) dedupLookup(id int) (entry, bool) {
 	state := p.dir.records
 	if p.w.dedupAppliedOnly {
@@ -491,22 +486,22 @@ func (p *process) dedupLookup(id int) (entry, bool) {
 	return entry{}, false
 }
 
-// respondAfterCommit answers when the state on which a request was evaluated is committed and
-// confirmed.
+// respondAfterCommit responds once the state that the request was evaluated against is committed and confirmed by a
+// read-index round.
 func (p *process) respondAfterCommit(c queuedRequest, o outcome) {
 	p.lead.evaluated = append(p.lead.evaluated, evaluatedRequest{p.dir.last().Seq, func() {
 		p.join(&pendingRead{done: func() { c.respond(o) }})
 	}})
 }
 
-// evaluatedRequest is an evaluated request that waits for the commit.
+// evaluatedRequest is a request whose response awaits a commit.
 type evaluatedRequest struct {
 	on      protocol.Seq
 	respond func()
 }
 
-// respondCommitted answers the requests whose state is committed now. A replaced primary
-// cannot confirm anything, so their senders must repeat them.
+// respondCommitted releases the responses whose state is now committed. A deposed primary cannot complete a read-index
+// round, so its clients must retry.
 func (p *process) respondCommitted() {
 	l := p.lead
 	for p.core.Serving() && len(l.evaluated) > 0 && l.evaluated[0].on <= p.commit {
@@ -516,7 +511,7 @@ func (p *process) respondCommitted() {
 	}
 }
 
-// failRequest reports a violation by requests, even if other checks are off.
+// failRequest reports a deduplication violation, even if clientsOnly is set.
 func (c *checker) failRequest(w *simulation, format string, args ...any) {
 	blind := c.clientsOnly
 	c.clientsOnly = false
@@ -524,7 +519,7 @@ func (c *checker) failRequest(w *simulation, format string, args ...any) {
 	c.clientsOnly = blind
 }
 
-// commitRequest checks that an id is applied at most once, and as it was answered.
+// commitRequest checks that a request is applied at most once, and consistently with its responses.
 func (c *checker) commitRequest(w *simulation, e entry) {
 	if e.request == 0 {
 		return
@@ -542,7 +537,7 @@ func (c *checker) commitRequest(w *simulation, e entry) {
 	}
 }
 
-// respondedRequest checks that all answers for an id are the same.
+// respondedRequest checks that all responses to a request are identical.
 func (c *checker) respondedRequest(w *simulation, id int, o outcome) {
 	if before, again := c.requests.responses[id]; again && before != o {
 		c.failRequest(w, "%d was answered %+v, and then %+v", id, before, o)
@@ -553,7 +548,7 @@ func (c *checker) respondedRequest(w *simulation, id int, o outcome) {
 	}
 }
 
-// reportedNotApplied checks that a write which was reported as not applied never is.
+// reportedNotApplied checks that a write reported as not applied is never applied.
 func (c *checker) reportedNotApplied(w *simulation, id int) {
 	c.requests.notApplied[id] = true
 	if o, there := c.requests.committed[id]; there && !o.rejected {
@@ -561,8 +556,7 @@ func (c *checker) reportedNotApplied(w *simulation, id int) {
 	}
 }
 
-// The answers to requests alone must show two mistakes: looking ids up only in the
-// applied state, and not storing refusals.
+// The request checks alone must reveal two bugs: deduplicating against applied state only, and not caching rejections.
 func TestSimulation_RequestCheckDetectsInjectedBugs(t *testing.T) {
 	for name, breakRule := range map[string]func(*simulation){
 		"ids in the applied state only": func(w *simulation) { w.dedupAppliedOnly = true },

@@ -12,8 +12,8 @@ import (
 	"understudy.example/pkg/protocol/replication"
 )
 
-// faultMix says how often each kind of fault occurs. Each seed has its own mix: some
-// violations need a long time without the other kinds.
+// faultMix selects the kinds and the frequency of faults. Each seed enables a different subset (swarm testing), because
+// some violations need a long run without the other kinds.
 type faultMix struct {
 	slowNet, lossy, duplicates, slowDisk, fault bool
 
@@ -40,14 +40,14 @@ func (w *simulation) drawFaults() faultMix {
 	return f
 }
 
-// injectFaults causes a random fault now and then.
+// injectFaults injects faults at random intervals until the cluster is healed.
 func (w *simulation) injectFaults() {
 	w.after(w.upTo(2*w.faults.every), func() {
 		if w.faultFree || len(w.faults.kinds) == 0 {
 			return
 		}
 		if w.awaitsRebuild() && w.loss.rng.IntN(4) > 0 {
-			w.injectFaults() // the nodes must first learn about each other
+			w.injectFaults() // let the nodes learn about each other first
 			return
 		}
 		kind := w.faults.kinds[w.rng.IntN(len(w.faults.kinds))]
@@ -61,7 +61,7 @@ func (w *simulation) injectFaults() {
 
 func (w *simulation) anyNode() *node { return w.nodes[w.rng.IntN(len(w.nodes))] }
 
-// stop ends a node's process if it runs, and starts it again after a while.
+// stop kills n's process, if it is running, and restarts it after away.
 func (w *simulation) stop(n *node, away time.Duration) {
 	if w.endProcess(n) {
 		w.after(away, func() { w.startProcess(n) })
@@ -99,7 +99,7 @@ func (w *simulation) powerLoss() {
 	}
 }
 
-// loseDisk deletes a node's directory, unless it is the last one of the in-sync set.
+// loseDisk deletes a random node's directory, unless no other in-sync replica would remain.
 func (w *simulation) loseDisk() {
 	n := w.anyNode()
 	if n.dir == nil || n.process == nil || n.process.dead {
@@ -180,7 +180,7 @@ func (w *simulation) freezeMonitor() {
 	m.frozen = w.now.Add(w.downtime())
 }
 
-// operate gives random orders of an operator: maintenance, and changes of the members.
+// operate applies a random operator command: a maintenance toggle or a membership change.
 func (w *simulation) operate() {
 	if w.rng.IntN(2) == 0 {
 		w.apply(registry.Command{SetMaintenance: &registry.SetMaintenance{Node: w.anyNode().name, On: w.rng.IntN(2) == 0}})
@@ -198,7 +198,7 @@ func (w *simulation) operate() {
 	}
 }
 
-// heal ends every fault.
+// heal clears all faults and stops injecting new ones.
 func (w *simulation) heal() {
 	w.tracef("everything is healed")
 	w.faultFree = true
@@ -226,12 +226,11 @@ func (w *simulation) heal() {
 	}
 }
 
-// The following faults copy, move and restore data directories, as operators and
-// machines do.
+// The faults below clone, move and restore data directories, as operators and infrastructure do.
 
 func newNode(name string) *node { return &node{name: name, address: name + ":1"} }
 
-// cloneOf returns a copy of a directory, with a random part of what was not synced.
+// cloneOf returns a clone of d that includes a random prefix of the unsynced records.
 func (w *simulation) cloneOf(d *directory) *directory {
 	c := *d
 	c.records = slices.Clone(d.records[:d.durable+w.rng.IntN(len(d.records)-d.durable+1)])
@@ -245,15 +244,14 @@ func (w *simulation) newAddress(n *node) string {
 	return fmt.Sprintf("%s:%d", n.name, 1+w.addresses)
 }
 
-// cloneDirectory starts a second process on a copy of a node's directory.
+// cloneDirectory starts a second process on a clone of a random node's directory.
 func (w *simulation) cloneDirectory() {
 	if n := w.anyNode(); n.dir != nil && !w.awaitsRebuild() {
 		w.startClone(&node{name: n.name, address: w.newAddress(n), dir: w.cloneOf(n.dir)})
 	}
 }
 
-// startClone starts a machine with a copy after a while. Later an operator stops one of the
-// two machines.
+// startClone starts s after a random delay. An operator later retires either s or the original.
 func (w *simulation) startClone(s *node) {
 	w.tracef("%s is copied to %s", s.dir.uuid, s.address)
 	w.clones = append(w.clones, s)
@@ -265,8 +263,7 @@ func (w *simulation) startClone(s *node) {
 	w.after(2*time.Second+w.upTo(4*time.Second), func() { w.retire(s) })
 }
 
-// retire stops the one of two machines with the same directory that the cluster does
-// not need, and deletes its data.
+// retire stops and wipes whichever of s and its original the cluster does not need.
 func (w *simulation) retire(s *node) {
 	i := slices.Index(w.clones, s)
 	if i < 0 {
@@ -293,9 +290,8 @@ func (w *simulation) retire(s *node) {
 	w.startProcess(n)
 }
 
-// prefers reports whether the cluster needs the directory of s and not that of n: the
-// one that is in sync, or else the registered one. If n has lost that directory, s is
-// needed only if it has the last copy that counts.
+// prefers reports whether the cluster needs s rather than n. The in-sync directory wins, or else the registered one. If
+// n has lost the directory, s is needed only as the last in-sync replica.
 func (w *simulation) prefers(s, n *node) bool {
 	home, inSync := w.reg.Maps[0].Addresses[s.dir.uuid]
 	switch {
@@ -307,8 +303,8 @@ func (w *simulation) prefers(s, n *node) bool {
 	return w.reg.Nodes[n.name].Address == s.address
 }
 
-// moveNode restarts a node at another address. In half of the cases its old machine,
-// which still has the directory, starts again later.
+// moveNode restarts a node at a new address. Half of the time, the old machine later restarts with its clone of the
+// directory.
 func (w *simulation) moveNode() {
 	n := w.anyNode()
 	if n.dir == nil || n.process == nil || n.process.dead {
@@ -323,7 +319,7 @@ func (w *simulation) moveNode() {
 	}
 }
 
-// restoreBackup restarts a node with an older state of its directory.
+// restoreBackup restarts a node from an earlier backup of its directory.
 func (w *simulation) restoreBackup() {
 	n := w.anyNode()
 	if n.dir == nil {
@@ -337,14 +333,13 @@ func (w *simulation) restoreBackup() {
 	})
 }
 
-// stopUntil stops a node's process. It starts it again when ready returns true, or after
-// 3 s.
+// stopUntil kills n's process and restarts it once ready returns true, or after 3s.
 func (w *simulation) stopUntil(n *node, ready func() bool) {
 	w.endProcess(n)
 	until := w.now.Add(3 * time.Second)
 	w.every(50*time.Millisecond, func() bool {
 		if !n.process.dead {
-			return false // an operator has started it meanwhile
+			return false // already restarted by an operator
 		}
 		if !ready() && w.now.Before(until) {
 			return true
@@ -354,33 +349,33 @@ func (w *simulation) stopUntil(n *node, ready func() bool) {
 	})
 }
 
-// hasOther reports whether another replica in sync still has its directory.
+// hasOther reports whether an in-sync replica other than u still has its directory.
 func (w *simulation) hasOther(u protocol.UUID) bool {
 	return slices.ContainsFunc(w.reg.Maps[0].InSync, func(other protocol.UUID) bool {
 		return other != u && w.directory(other) != nil
 	})
 }
 
-// tryRestore replaces a node's directory by the backup, unless that may lose writes by
-// design (DESIGN.md, section 7). It is allowed if the replica is not in sync. Otherwise
-// the monitors must know everything that was acknowledged, another copy must exist, and
-// no old primary that is cut off or still counts the ended process may accept the node.
+// tryRestore replaces n's directory with backup, unless that could lose writes by design (DESIGN.md, section 7). A
+// replica outside the in-sync set can always be restored. Otherwise the monitors must know of every acknowledged write,
+// another replica must exist, and no old primary that is partitioned or still counts the dead process may accept the
+// node.
 func (w *simulation) tryRestore(n *node, backup *directory) bool {
 	rec := w.reg.Maps[0]
 	if n.dir == nil || n.dir.uuid != backup.uuid {
-		return true // it has an empty directory meanwhile
+		return true // the directory was replaced in the meantime
 	}
 	if w.awaitsRebuild() {
-		return false // the record of what is committed is lost with the registry
+		return false // the commit positions were lost with the registry
 	}
 	counts := rec.IsInSync(backup.uuid) || w.adding[backup.uuid] == rec.Version
 	for _, m := range w.machines() {
 		if p := m.process; p != nil && !p.dead && p.lead != nil {
-			// One that was frozen until now has not read yet what the ended process sent it.
+			// A primary that has just resumed has not yet read the dead process's messages.
 			if frozen := w.now.Before(p.frozen.Add(5 * time.Millisecond)); frozen || p.me != rec.Primary || w.acknowledgesFor(p, backup.uuid) {
 				return false
 			}
-			counts = counts || slices.Contains(p.core.Primary().MaximalSet(), backup.uuid) // or is about to count
+			counts = counts || slices.Contains(p.core.Primary().MaximalSet(), backup.uuid) // or is being added
 		}
 	}
 	if counts && (w.reg.Committed[0].Compare(w.check.maxAcked) < 0 || !w.hasOther(backup.uuid)) {
@@ -392,17 +387,16 @@ func (w *simulation) tryRestore(n *node, backup *directory) bool {
 	return true
 }
 
-// acknowledgesFor reports whether a primary would acknowledge writes because of what the
-// ended process of a standby had on disk: it has not noticed the end, or it waits only for
-// another replica.
+// acknowledgesFor reports whether primary could acknowledge writes based on what u's dead process had synced, because
+// it has not noticed the disconnect or is waiting only for another replica.
 func (w *simulation) acknowledgesFor(primary *process, u protocol.UUID) bool {
 	return slices.ContainsFunc(primary.core.Primary().Peers(w.now), func(p replication.PeerStatus) bool {
 		return p.UUID == u && (p.Connected || (p.InMaximalSet && p.Durable > w.check.maxAcked.Seq))
 	})
 }
 
-// restartSuperseded restarts a node whose boot was replaced by a process on a copy that is
-// stopped now. The node's refusal asks the operator for that.
+// restartSuperseded restarts nodes whose incarnation was superseded by a clone that has since stopped, as the rejection
+// message instructs operators to.
 func (w *simulation) restartSuperseded() {
 	for _, n := range w.nodes {
 		stray := slices.ContainsFunc(w.clones, func(s *node) bool { return s.name == n.name })
@@ -412,8 +406,7 @@ func (w *simulation) restartSuperseded() {
 	}
 }
 
-// confirmMoves makes an operator confirm the move of a replica in sync, if no other
-// machine has its directory.
+// confirmMoves has an operator confirm the move of each in-sync replica that has no clone.
 func (w *simulation) confirmMoves() {
 	rec := w.reg.Maps[0]
 	for _, n := range w.nodes {
@@ -432,22 +425,22 @@ func (w *simulation) confirmMoves() {
 	}
 }
 
-// degradation is what keeps a node from serving others while it runs and sends heartbeats.
+// degradation describes faults that keep a node from serving although it sends heartbeats.
 type degradation struct {
-	unreachable bool      // it answers no new connections, and keeps those that it has
-	drops       bool      // it is closed, and loses the connections to its port as well
-	full        bool      // its disk has no room
-	failed      bool      // the probe of its disk fails
-	slow        time.Time // since when its disk has not completed a write; zero: it does
+	unreachable bool      // ignores new connections but keeps existing ones
+	drops       bool      // unreachable, and also drops inbound connections
+	full        bool      // disk is full
+	failed      bool      // disk probe fails
+	slow        time.Time // when the disk stalled, or zero
 }
 
-// drawDegradation returns one of the kinds. Disks fill up with even seeds, and fail with odd ones.
+// drawDegradation returns a random degradation. Disks fill up for even seeds and fail for odd ones.
 func (w *simulation) drawDegradation(rng *rand.Rand) degradation {
 	return []degradation{{unreachable: true}, {full: w.seed%2 == 0, failed: w.seed%2 == 1}, {slow: w.now}, {unreachable: true, drops: true}}[rng.IntN(4)]
 }
 
-// planDegradations has nodes ail now and then, in one of three simulated clusters. It has its
-// own random numbers, so that all other events of a seed stay the same.
+// planDegradations degrades random nodes in one of three runs. It uses a separate RNG so as not to perturb a seed's
+// other events.
 func (w *simulation) planDegradations() {
 	w.degradeRNG = rand.New(rand.NewPCG(w.seed, 3))
 	w.runReachChecks()
@@ -472,7 +465,7 @@ func (w *simulation) planDegradations() {
 	w.after(2*time.Second, again)
 }
 
-// runReachChecks has the leading monitor and every node ask others on new connections, each second.
+// runReachChecks has the leader and every node check each node's reachability once per second.
 func (w *simulation) runReachChecks() {
 	for _, n := range w.nodes {
 		if m := w.monitor; m != nil && m.isHealthy() {
@@ -493,13 +486,13 @@ func (w *simulation) runReachChecks() {
 	w.after(failover.ReachInterval, w.runReachChecks)
 }
 
-// responds reports whether a node answers on a new connection.
+// responds reports whether n responds on a new connection from the given address.
 func (w *simulation) responds(from string, n *node) bool {
 	p := n.process
 	return p != nil && !p.dead && !w.now.Before(p.frozen) && !n.degradation.unreachable && !w.isCut(from, n.address) && !w.isCut(n.address, from)
 }
 
-// addDegradation adds to a report what ails the node, and which others it does not reach.
+// addDegradation adds the node's disk faults and its unreachable peers to r.
 func (p *process) addDegradation(r *protocol.NodeReport) {
 	r.Disk.Full = p.n.degradation.full
 	if p.n.degradation.failed {
@@ -515,7 +508,7 @@ func (p *process) addDegradation(r *protocol.NodeReport) {
 	}
 }
 
-// degradedFailover checks that a map does not change its primary again and again.
+// degradedFailover checks that replacing degraded primaries does not cause flapping.
 func (c *checker) degradedFailover(w *simulation, before protocol.MapConfig) {
 	p := w.running(before.Primary.UUID)
 	if !before.Relieved.IsZero() && p != nil && p.core.Serving() {
@@ -524,8 +517,8 @@ func (c *checker) degradedFailover(w *simulation, before protocol.MapConfig) {
 	c.degradedFailovers++
 }
 
-// degradePrimary has the primary of a cluster that is well ail, or all nodes, in one of three worlds. A standby takes over if it
-// does better, once, and does not hand the map back.
+// degradePrimary degrades the primary of a healthy cluster, or all of its nodes, in one of three runs. A healthier
+// standby must take over exactly once.
 func (w *simulation) degradePrimary() {
 	if w.degradeRNG.IntN(3) > 0 {
 		return
@@ -544,7 +537,7 @@ func (w *simulation) degradePrimary() {
 	better := !all && w.monitor.core.Prediction(0, w.now).Candidate != "" && (before.Relieved.IsZero() || !kind.slow.IsZero())
 	end := w.now.Add(10 * time.Second)
 	if better {
-		end = w.now.Add(time.Minute) // an earlier ailment may count against the standby's disk
+		end = w.now.Add(time.Minute) // an earlier fault may still count against the standby's disk
 	}
 	for w.now.Before(end) && w.check.violation == "" && (!better || w.reg.Maps[0].Epoch == before.Epoch) {
 		w.runUntil(w.now.Add(200 * time.Millisecond))
@@ -562,7 +555,7 @@ func (w *simulation) degradePrimary() {
 	w.recover()
 }
 
-// checkNoFlapping has the ailment move along with the map. It must not drive the map back.
+// checkNoFlapping moves the fault to the new primary, and checks that the map does not fail back.
 func (w *simulation) checkNoFlapping(kind degradation, moved bool) {
 	if !moved || !kind.slow.IsZero() {
 		return
@@ -581,18 +574,17 @@ func (w *simulation) checkNoFlapping(kind degradation, moved bool) {
 	}
 }
 
-// rejectsWrites reports whether a primary takes no writes.
+// rejectsWrites reports whether n's disk keeps it from accepting writes.
 func (n *node) rejectsWrites() bool {
 	return n.degradation.full || n.degradation.failed || !n.degradation.slow.IsZero()
 }
 
-// reaches reports whether a new stream to a node is possible.
+// reaches reports whether from can open a new stream to to.
 func (w *simulation) reaches(from, to *node) bool {
 	return !to.degradation.unreachable && !w.isCut(from.address, to.address) && !w.isCut(to.address, from.address)
 }
 
-// open returns the process at an address that answers new connections, or nil. silent means
-// that there is one, and it does not answer.
+// open returns the process listening at address, or nil. silent reports that the node there ignores new connections.
 func (w *simulation) open(address string) (p *process, silent bool) {
 	silent = slices.ContainsFunc(w.nodes, func(n *node) bool { return n.address == address && n.degradation.unreachable })
 	return w.listening(address), silent
@@ -600,8 +592,7 @@ func (w *simulation) open(address string) (p *process, silent bool) {
 
 func (n *node) is(u protocol.UUID) bool { return n.dir != nil && n.dir.uuid == u }
 
-// removeNode removes a node. When its data is no longer needed, its machine gets an
-// empty directory and joins again.
+// removeNode removes a random node. Once its data is no longer needed, it rejoins with an empty directory.
 func (w *simulation) removeNode() {
 	n := w.anyNode()
 	w.monitor.event(func() {
@@ -617,7 +608,7 @@ func (w *simulation) removeNode() {
 				if !w.reprovision(n, old) {
 					return true
 				}
-				e := w.reg.Nodes[n.name] // a copy of the directory may have taken its place
+				e := w.reg.Nodes[n.name] // a clone may have taken its place
 				old = e.UUID
 				return e.Removed
 			})
@@ -625,8 +616,7 @@ func (w *simulation) removeNode() {
 	})
 }
 
-// reprovision gives a removed node an empty directory, once the old one is no longer
-// needed. It returns true when it has finished.
+// reprovision wipes a removed node's directory once it is no longer needed, and reports whether it is done.
 func (w *simulation) reprovision(n *node, old protocol.UUID) bool {
 	rec := w.reg.Maps[0]
 	switch {
@@ -634,7 +624,7 @@ func (w *simulation) reprovision(n *node, old protocol.UUID) bool {
 		return true
 	case slices.Contains(w.reg.Removed, n.dir.uuid):
 	case n.dir.uuid != old:
-		return w.reg.Nodes[n.name].UUID == n.dir.uuid // or it may be an earlier directory that was put back
+		return w.reg.Nodes[n.name].UUID == n.dir.uuid // otherwise an earlier directory may have been restored
 	case rec.IsMember(old) || rec.IsInSync(old) || rec.Primary.UUID == old:
 		return false
 	}
@@ -644,8 +634,7 @@ func (w *simulation) reprovision(n *node, old protocol.UUID) bool {
 	return true
 }
 
-// replaced checks that spares replace one member at a time, and never the last copy
-// that counts.
+// replaced checks that spares replace one member at a time, and never the last in-sync replica.
 func (c *checker) replaced(w *simulation, before, now protocol.MapConfig) {
 	c.replacements++
 	gone, come := without(before.Members, now.Members), without(now.Members, before.Members)
@@ -662,15 +651,14 @@ func without(us, others []protocol.UUID) []protocol.UUID {
 	return slices.DeleteFunc(slices.Clone(us), func(u protocol.UUID) bool { return slices.Contains(others, u) })
 }
 
-// registryLoss plans the loss of all monitors' disks, in one of four simulated
-// clusters. It has its own random numbers, so that all other events of a seed stay the
-// same.
+// registryLoss is the state of a fault that wipes all monitors' disks in one of four runs. It uses a separate RNG so as
+// not to perturb a seed's other events.
 type registryLoss struct {
 	rng     *rand.Rand
-	count   int    // registries that were lost so far
-	cluster string // the nodes' cluster until the adoption; empty: no loss
+	count   int    // registries lost so far
+	cluster string // the nodes' cluster ID; empty if nothing was lost
 	rebuilt bool
-	stale   bool // the monitors had an old copy, not an empty disk
+	stale   bool // the disks were restored from a backup, not wiped
 }
 
 // planRegistryLoss decides whether and when the registry is lost.
@@ -683,12 +671,11 @@ func (w *simulation) planRegistryLoss() {
 	w.planStaleRegistry()
 }
 
-// awaitsRebuild reports whether the registry is new and the nodes still belong to the lost
-// one.
+// awaitsRebuild reports whether the registry was lost and has not been rebuilt yet.
 func (w *simulation) awaitsRebuild() bool { return w.loss.cluster != "" && !w.loss.rebuilt }
 
-// loseRegistry restarts all monitors with empty disks. It waits until every node is
-// registered, because an empty node could join the new cluster.
+// loseRegistry restarts all monitors with empty disks. It first waits for every node to register, because an empty node
+// could join the new cluster.
 func (w *simulation) loseRegistry() {
 	if w.faultFree {
 		return
@@ -706,8 +693,7 @@ func (w *simulation) loseRegistry() {
 	w.restartMonitors(empty)
 }
 
-// restartMonitors restarts all monitors with another registry, and orders an adoption until
-// one is accepted.
+// restartMonitors restarts all monitors with reg, and requests a rebuild until one is accepted.
 func (w *simulation) restartMonitors(reg registry.Registry) {
 	w.loss.count++
 	w.reg = reg
@@ -725,7 +711,7 @@ func (w *simulation) restartMonitors(reg registry.Registry) {
 func (w *simulation) canLoseRegistry() bool {
 	for _, e := range w.reg.Nodes {
 		if e.Removed {
-			return false // its machine may get an empty directory, and only the registry distinguishes that from a needed copy
+			return false // it may be wiped, which only the registry can tell from data loss
 		}
 	}
 	if w.reg.Maps[0].Epoch == 0 {
@@ -733,10 +719,10 @@ func (w *simulation) canLoseRegistry() bool {
 	}
 	for _, s := range w.clones {
 		if s.dir.cluster != w.reg.Cluster {
-			return false // a copy from before the node joined a cluster would join the new one
+			return false // a clone that predates the node's join would join the new cluster
 		}
 		if w.reg.Maps[0].IsInSync(s.dir.uuid) {
-			return false // only the registry knows which of two copies counts
+			return false // only the registry knows which clone is in sync
 		}
 	}
 	for _, n := range w.nodes {
@@ -744,14 +730,13 @@ func (w *simulation) canLoseRegistry() bool {
 			return false
 		}
 		if n.dir.restored && w.reg.Maps[0].IsInSync(n.dir.uuid) {
-			return false // only the registry knows that it had more records
+			return false // only the registry knows that it has lost records
 		}
 	}
 	return true
 }
 
-// rebuild orders an adoption of a random node, without force. It is refused as long as
-// writes may be lost.
+// rebuild requests an unforced rebuild from a random node. The monitor rejects it while writes could be lost.
 func (w *simulation) rebuild() {
 	name := w.nodes[w.loss.rng.IntN(len(w.nodes))].name
 	w.monitor.event(func() {
@@ -771,11 +756,10 @@ func (w *simulation) rebuild() {
 	})
 }
 
-// generationInterval is how often the monitors of the simulation stamp the registry.
+// generationInterval is how often simulated monitors advance the registry generation.
 const generationInterval = 250 * time.Millisecond
 
-// planStaleRegistry decides whether the disks of all monitors are restored from an old copy,
-// in one of four clusters whose registry is not lost.
+// planStaleRegistry restores all monitors from a stale backup in one of four runs that do not lose the registry.
 func (w *simulation) planStaleRegistry() {
 	if w.loss.rng.IntN(4) > 0 {
 		return
@@ -786,8 +770,7 @@ func (w *simulation) planStaleRegistry() {
 	})
 }
 
-// restoreRegistry restarts all monitors with an old copy of the registry, as soon as that
-// can be recognized.
+// restoreRegistry restarts all monitors with copied, as soon as its staleness is detectable.
 func (w *simulation) restoreRegistry(copied registry.Registry) {
 	if w.faultFree {
 		return
@@ -801,9 +784,8 @@ func (w *simulation) restoreRegistry(copied registry.Registry) {
 	w.restartMonitors(copied)
 }
 
-// isDetectablyStale reports whether every replica that the copy counts as in sync has received
-// a newer stamp. Otherwise it may look like a power cut of all machines (DESIGN.md,
-// section 6).
+// isDetectablyStale reports whether every replica that copied lists as in sync has stored a newer generation. Otherwise
+// the restore may be indistinguishable from a cluster-wide power loss (DESIGN.md, section 6).
 func (w *simulation) isDetectablyStale(copied registry.Registry) bool {
 	for _, n := range w.machines() {
 		if d := n.dir; d != nil && copied.Maps[0].IsInSync(d.uuid) && copied.Generations.Knows(d.generation) {
@@ -813,11 +795,10 @@ func (w *simulation) isDetectablyStale(copied registry.Registry) bool {
 	return copied.Maps[0].Epoch > 0
 }
 
-// isRegistryStale reports whether the registry is an old copy, so that it does not say which
-// replicas are in sync.
+// isRegistryStale reports whether the registry is a stale backup, whose in-sync set cannot be trusted.
 func (w *simulation) isRegistryStale() bool { return w.loss.stale && w.awaitsRebuild() }
 
-// staleFlag checks that only an old copy of the registry is marked as one, and that only an adoption ends that.
+// staleFlag checks that only a stale registry is flagged, and that only a rebuild clears the flag.
 func (c *checker) staleFlag(w *simulation, command registry.Command, next registry.Registry) {
 	was, is := w.reg.Generations.StaleFlag() != "", next.Generations.StaleFlag() != ""
 	if is && !w.isRegistryStale() {

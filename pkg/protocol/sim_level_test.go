@@ -12,18 +12,17 @@ import (
 	"understudy.example/pkg/testkit/testsize"
 )
 
-// simLevelDelay stands for the seven days.
+// simLevelDelay replaces the default of seven days.
 const simLevelDelay = 2 * time.Second
 
-// upgrade is the state of a simulated cluster that begins at level 0. Its processes get the new version when they
-// restart, and some get the old one again.
+// upgrade is the state of a rolling upgrade from feature level 0. Processes are upgraded when they restart, and some
+// are rolled back.
 type upgrade struct {
-	olderAt time.Time // when the registry was last stamped while an older program ran
-	raised  bool      // some registry of this cluster has had level 1
+	olderAt time.Time // the last generation change while an old binary was running
+	raised  bool      // some registry of this cluster has reached level 1
 }
 
-// TestSimulation_RollingUpgrade requires that the level never rises early in clusters with random faults, and that it does
-// rise once the faults end.
+// The feature level must never rise early under random faults, and must rise once the faults stop.
 func TestSimulation_RollingUpgrade(t *testing.T) {
 	for seed := range testsize.Choose[uint64](3, 30) {
 		w := newSimulation(seed, false, nil)
@@ -49,7 +48,7 @@ func TestSimulation_RollingUpgrade(t *testing.T) {
 	}
 }
 
-// installedLevel returns the level of a process that starts now.
+// installedLevel returns the feature level supported by a process that starts now.
 func (w *simulation) installedLevel() protocol.FeatureLevel {
 	switch {
 	case w.upgrade == nil:
@@ -62,7 +61,7 @@ func (w *simulation) installedLevel() protocol.FeatureLevel {
 	return 1
 }
 
-// monitorLevel returns the level that the answering monitors know, and whether all answer.
+// monitorLevel returns the lowest level supported by the responsive monitors, and whether all of them respond.
 func (m *monitorProcess) monitorLevel() (level protocol.FeatureLevel, allRespond bool) {
 	level, allRespond = m.level, true
 	for _, other := range m.w.monitors {
@@ -81,7 +80,7 @@ func (m *monitorProcess) noteLevels() {
 	}
 }
 
-// asItsVersion returns a command as the monitor's version proposes it. The old version knows nothing of the wait.
+// asItsVersion returns c as the monitor's binary would propose it. The old binary does not track the level delay.
 func (m *monitorProcess) asItsVersion(c registry.Command) registry.Command {
 	if m.w.upgrade == nil || c.Observe == nil || m.level > 0 {
 		return c
@@ -98,7 +97,7 @@ func (m *monitorProcess) raiseLevel(to protocol.FeatureLevel) {
 	}
 }
 
-// checkLevel follows each command that the registry accepts.
+// checkLevel checks the level delay. It is called for every command that the registry accepts.
 func (w *simulation) checkLevel(c registry.Command) {
 	u := w.upgrade
 	if u == nil || u.raised {

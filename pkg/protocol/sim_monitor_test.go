@@ -12,22 +12,22 @@ import (
 	"understudy.example/pkg/protocol/replication"
 )
 
-// monitorProcess is one boot of a monitor. The registry is on all monitors' disks and
-// survives them.
+// monitorProcess is one incarnation of a monitor. The registry is replicated on all monitors' disks and survives
+// restarts.
 type monitorProcess struct {
 	w      *simulation
 	number int
 	name   string
 	core   *failover.Monitor
-	known  registry.Registry // what it has applied; a follower may be behind
+	known  registry.Registry // applied state, which may lag on a follower
 	dead   bool
 	frozen time.Time
 	disk   monitorDisk
-	led    bool // since it started
+	led    bool // has been the leader since it started
 	level  protocol.FeatureLevel
 }
 
-// startMonitors starts one or three monitors. One of them becomes the leader.
+// startMonitors starts one or three monitors and elects a leader.
 func (w *simulation) startMonitors() {
 	w.monitors = make([]*monitorProcess, 1+2*w.rng.IntN(2))
 	for i := range w.monitors {
@@ -40,7 +40,7 @@ func (w *simulation) startMonitors() {
 		if !w.monitor.isHealthy() {
 			w.after(w.upTo(400*time.Millisecond), w.elect)
 		} else if f := w.monitor.frozen; !w.monitor.led && !f.IsZero() && w.now.Sub(f) > 400*time.Millisecond {
-			w.elect() // it was frozen at each election
+			w.elect() // it was frozen during every election
 		}
 		return true
 	})
@@ -60,7 +60,7 @@ func (w *simulation) startMonitor(number int) {
 	w.monitors[number] = m
 	w.tracef("%s starts", m.name)
 	if again {
-		w.monitor = m // there was no other election meanwhile
+		w.monitor = m // no other election took place
 		w.after(w.upTo(300*time.Millisecond), w.elect)
 	}
 	w.every(10*time.Millisecond, func() bool {
@@ -69,12 +69,12 @@ func (w *simulation) startMonitor(number int) {
 	})
 }
 
-// isHealthy reports whether a monitor takes part in the registry.
+// isHealthy reports whether m participates in Raft.
 func (m *monitorProcess) isHealthy() bool {
 	return !m.dead && !m.w.now.Before(m.frozen) && (!m.disk.isolated || !m.hangs())
 }
 
-// elect makes a healthy monitor the leader: the present one if possible.
+// elect elects a healthy monitor, preferring the current leader.
 func (w *simulation) elect() {
 	if w.monitor.isHealthy() {
 		w.lead(w.monitor)
@@ -85,12 +85,12 @@ func (w *simulation) elect() {
 	}
 }
 
-// lead makes a monitor the leader. A frozen old leader learns of it late.
+// lead makes m the leader. A frozen former leader finds out only when it resumes.
 func (w *simulation) lead(m *monitorProcess) {
 	if old := w.monitor; old != m {
 		w.tracef("%s leads the registry", m.name)
 		w.monitor = m
-		old.event(func() { old.core.SetLeader(w.monitor == old, w.now) }) // it may lead again by then
+		old.event(func() { old.core.SetLeader(w.monitor == old, w.now) }) // it may have been re-elected
 	}
 	m.led = true
 	m.event(func() {
@@ -99,7 +99,7 @@ func (w *simulation) lead(m *monitorProcess) {
 	})
 }
 
-// transferLeadership transfers the leadership at random times.
+// transferLeadership transfers leadership to a random monitor, if it is healthy.
 func (w *simulation) transferLeadership() {
 	if m := w.monitors[w.rng.IntN(len(w.monitors))]; m.isHealthy() {
 		w.lead(m)
@@ -139,14 +139,14 @@ func (m *monitorProcess) runEffects() {
 			m.w.tracef("%s: %s %s %s", m.name, e.Node, e.Text, e.Detail)
 		case failover.EffectFailover:
 			m.w.check.completed(m.w, e.Report)
-		case failover.EffectResponded: // the history has it too
+		case failover.EffectResponded: // also recorded in the history
 		case failover.EffectQuiesce:
 			m.quiesce(e)
 		case failover.EffectRequestDone:
 			m.w.tracef("%s: order %d ends: %s", m.name, e.Request, e.Text)
 		case failover.EffectQueryPeers:
 			m.queryPeers(e.Node)
-		case failover.EffectTestDisk: // a simulated node knows of its disk at once
+		case failover.EffectTestDisk: // simulated nodes detect disk faults immediately
 		case failover.EffectReach:
 			m.reach(e)
 		case failover.EffectTransferLead:
@@ -160,8 +160,7 @@ func (m *monitorProcess) runEffects() {
 	}
 }
 
-// propose sends a command to the registry, which accepts it only from the leader. It
-// may be applied late, when another monitor leads.
+// propose submits c to the registry if m is the leader. The command may be applied after leadership has changed.
 func (m *monitorProcess) propose(c registry.Command) {
 	if m != m.w.monitor || (m.w.faults.lossy && m.w.chance(20)) {
 		return
@@ -178,7 +177,7 @@ func (m *monitorProcess) propose(c registry.Command) {
 	})
 }
 
-// queryPeers asks the other monitors when they heard a node.
+// queryPeers queries the other monitors for their last contact with node.
 func (m *monitorProcess) queryPeers(node string) {
 	for _, other := range m.w.monitors {
 		if other == m {
@@ -199,7 +198,7 @@ func (m *monitorProcess) queryPeers(node string) {
 	}
 }
 
-// probe requests a node's report, and waits for it until the probe's timeout.
+// probe requests a node's report, subject to the probe's timeout.
 func (m *monitorProcess) probe(e failover.Effect) {
 	open := true
 	done := func(outcome failover.ProbeOutcome, r protocol.NodeReport) {
@@ -227,7 +226,7 @@ func (m *monitorProcess) probe(e failover.Effect) {
 	})
 }
 
-// reach makes a reach check. Only an answer is reported.
+// reach runs a reachability check and reports only success.
 func (m *monitorProcess) reach(e failover.Effect) {
 	m.w.send(m.name, e.Address, func() {
 		if p, silent := m.w.open(e.Address); p != nil && !silent {
@@ -238,7 +237,7 @@ func (m *monitorProcess) reach(e failover.Effect) {
 	})
 }
 
-// apply changes the registry, and sends changed configurations to the nodes.
+// apply applies c to the registry and pushes configuration changes to the nodes.
 func (w *simulation) apply(c registry.Command) (protocol.MapConfig, bool) {
 	c.At = w.now
 	next, err := w.reg.Apply(c)
@@ -291,7 +290,6 @@ func registeredAddresses(reg registry.Registry) map[protocol.UUID]protocol.Incar
 	return places
 }
 
-// report returns the node's report.
 func (p *process) report() protocol.NodeReport {
 	r := protocol.NodeReport{
 		Cluster: p.dir.cluster, Name: p.n.name, UUID: p.me.UUID, Incarnation: p.me.Incarnation, Address: p.n.address,
@@ -306,8 +304,7 @@ func (p *process) report() protocol.NodeReport {
 	return r
 }
 
-// heartbeat sends the node's report to every monitor, and takes configurations from the
-// answers.
+// heartbeat sends the node's report to every monitor and applies the configurations in the responses.
 func (p *process) heartbeat() {
 	for _, m := range p.w.monitors {
 		p.heartbeatTo(m)
@@ -331,8 +328,7 @@ func (p *process) heartbeatTo(m *monitorProcess) {
 	})
 }
 
-// learn handles the registry's state from a monitor. A node ignores that of another
-// cluster.
+// learn applies registry state received from a monitor, unless it belongs to another cluster.
 func (p *process) learn(reg registry.Registry, rec protocol.MapConfig) {
 	if p.dir.cluster != "" && p.dir.cluster != reg.Cluster && (p.dir.cluster != reg.Former || p.core.Last().Seq > 0) {
 		return
@@ -352,7 +348,7 @@ func (p *process) learn(reg registry.Registry, rec protocol.MapConfig) {
 	p.takeConfig(rec)
 }
 
-// propose sends a primary's request to the registry, through any monitor.
+// propose submits a primary's in-sync change through a random monitor.
 func (p *process) propose(c protocol.ChangeInSync) {
 	w := p.w
 	w.tracef("%s asks on v%d for %v: %s", p.n.name, c.Version, c.InSync, c.Reason)
@@ -373,7 +369,7 @@ func (p *process) propose(c protocol.ChangeInSync) {
 	})
 }
 
-// reviewAt applies the request at a monitor, if that one leads.
+// reviewAt reviews and applies c at m, if m is the leader.
 func (p *process) reviewAt(m *monitorProcess, c protocol.ChangeInSync) {
 	w := p.w
 	if m != w.monitor {
@@ -388,19 +384,19 @@ func (p *process) reviewAt(m *monitorProcess, c protocol.ChangeInSync) {
 	}
 }
 
-// heartbeatConn is a node's connection for heartbeats to one monitor. The network loses, repeats and reorders
-// its messages. So the mirrors get less help than from a real connection, which ends at the first loss.
+// heartbeatConn is a node's heartbeat connection to one monitor. Its messages are lost, duplicated and reordered, which
+// is harsher on the mirrors than a real connection that closes on the first loss.
 type heartbeatConn struct {
-	monitor *monitorProcess // that has the other end
+	monitor *monitorProcess // the remote end
 	reports direction[protocol.MapReport, *protocol.MapReport]
 	configs direction[protocol.MapConfig, *protocol.MapConfig]
 	closed  bool
 }
 
-// direction has the two ends of one direction of a connection.
+// direction holds the sending and the receiving mirror for one direction of a connection.
 type direction[T any, P protocol.Listed[T]] struct{ sender, receiver protocol.Mirror[T, P] }
 
-// connTo returns the node's connection to a monitor, and opens one if there is none.
+// connTo returns the node's connection to m, opening one if necessary.
 func (p *process) connTo(m *monitorProcess) *heartbeatConn {
 	c := p.heartbeatConns[m.number]
 	if c == nil || c.closed || c.monitor != m {
@@ -410,9 +406,9 @@ func (p *process) connTo(m *monitorProcess) *heartbeatConn {
 	return c
 }
 
-// transmit sends the changes of a list. The receiver calls the returned function when they arrive, and gets
-// the whole list. It must be the sender's: that is invariant 11. If the changes do not fit, the connection
-// ends, and a new one carries the list at once.
+// transmit sends list as a delta. On arrival, the receiver calls the returned function to obtain the full list, which
+// must equal the sender's (invariant 11). If the delta does not apply, the connection closes and a new one immediately
+// delivers the full list.
 func (d *direction[T, P]) transmit(w *simulation, c *heartbeatConn, list []T) func() []T {
 	changes := d.sender.Diff(list)
 	return func() []T {
@@ -429,14 +425,14 @@ func (d *direction[T, P]) transmit(w *simulation, c *heartbeatConn, list []T) fu
 	}
 }
 
-// quiescing is the state of a seal at the primary's process.
+// quiescing is the state of a quiesce request at the primary's process.
 type quiescing struct {
-	respond func(at protocol.Position, err string) // answers the monitor; nil: it does not wait
+	respond func(at protocol.Position, err string) // responds to the monitor; nil if none is waiting
 	since   time.Time
 	at      protocol.Position // zero until everything is committed
 }
 
-// quiesce sends the monitor's request to the primary. The answer may be lost.
+// quiesce sends a quiesce request to the primary. The response may be lost.
 func (m *monitorProcess) quiesce(e failover.Effect) {
 	m.w.send(m.name, e.Address, func() {
 		p, silent := m.w.open(e.Address)
@@ -462,16 +458,16 @@ func (p *process) quiesce(e failover.Effect, response func(protocol.Position, st
 		response(protocol.Position{}, err.Error())
 		return
 	}
-	if !before { // the end of an earlier seal may not have been carried out yet
+	if !before { // an earlier EffectReopen may still be pending
 		p.quiescing = quiescing{since: p.w.now}
 	}
 	p.quiescing.respond = response
 }
 
-// quiesced answers the monitor that the successor has every record.
+// quiesced tells the monitor that the successor has every record.
 func (p *process) quiesced(e replication.Effect) {
 	if !p.core.Primary().Quiesced() {
-		return // the seal has ended since
+		return // reopened in the meantime
 	}
 	p.w.check.quiesced(p.w, p, e)
 	p.quiescing.at = e.Position
@@ -489,7 +485,7 @@ func (p *process) reopened(why string) {
 	p.next()
 }
 
-// quiesced checks that the successor has all records of the primary.
+// quiesced checks that the successor has all of the primary's records.
 func (c *checker) quiesced(w *simulation, p *process, e replication.Effect) {
 	w.tracef("%s is sealed at %s for %s", p.n.name, e.Position, e.Peer)
 	if d := w.directory(e.Peer); d != nil && (e.Position != p.dir.last() || !hasPosition(d, e.Position, d.durable)) {
@@ -497,8 +493,7 @@ func (c *checker) quiesced(w *simulation, p *process, e replication.Effect) {
 	}
 }
 
-// quiescedFor checks that a seal ends in time, and that the primary appends nothing
-// meanwhile.
+// quiescedFor checks that a quiesced primary appends nothing and reopens on time.
 func (c *checker) quiescedFor(w *simulation, p *process) {
 	if !p.core.Primary().Quiesced() {
 		return
@@ -511,7 +506,7 @@ func (c *checker) quiescedFor(w *simulation, p *process) {
 	}
 }
 
-// completed counts the completed changes of the primary.
+// completed counts a completed failover or switchover.
 func (c *checker) completed(w *simulation, f failover.Failover) {
 	c.failovers++
 	if f.Kind == registry.KindSwitchover {
@@ -520,7 +515,7 @@ func (c *checker) completed(w *simulation, f failover.Failover) {
 	w.tracef("monitor: %s complete: %v", f.Kind, f.Timeline())
 }
 
-// switchOver orders a switchover to a random node.
+// switchOver requests a switchover to a random node.
 func (w *simulation) switchOver() {
 	o := failover.AdminRequest{By: "somebody", Reason: "a change"}
 	if w.rng.IntN(2) == 0 {
@@ -529,7 +524,7 @@ func (w *simulation) switchOver() {
 	w.monitor.event(func() { w.traceAdminRequest(w.monitor.core.Switchover(o, w.now)) })
 }
 
-// failOver orders a failover, regardless of the primary's state.
+// failOver requests a manual failover, regardless of the primary's state.
 func (w *simulation) failOver() {
 	o := failover.AdminRequest{By: "somebody", Reason: "a change"}
 	if w.rng.IntN(2) == 0 {
@@ -546,8 +541,8 @@ func (w *simulation) traceAdminRequest(order uint64, err error) {
 	w.tracef("monitor takes order %d", order)
 }
 
-// planRestores raises the epoch now and then, as a restore does, in one of four simulated clusters. It
-// has its own random numbers, so that the other clusters stay the same.
+// planRestores occasionally raises the epoch, as a restore does, in one of four runs. It uses a separate RNG so as not
+// to perturb the other runs.
 func (w *simulation) planRestores() {
 	rng := rand.New(rand.NewPCG(w.seed, 9))
 	if rng.IntN(4) > 0 {
@@ -555,7 +550,7 @@ func (w *simulation) planRestores() {
 	}
 	w.every(70*time.Millisecond, func() bool {
 		if m := w.monitor; !w.faultFree && rng.IntN(10) == 0 {
-			least := w.reg.Maps[0].Epoch + protocol.Epoch(rng.IntN(2)*rng.IntN(300)) // less than an adoption skips
+			least := w.reg.Maps[0].Epoch + protocol.Epoch(rng.IntN(2)*rng.IntN(300)) // less than a rebuild skips
 			m.event(func() {
 				if c, err := m.core.RaiseEpoch(protocol.DefaultMapName, "somebody", least, w.now); err == nil {
 					w.tracef("%s raises the epoch for a restore", m.name)
@@ -568,7 +563,7 @@ func (w *simulation) planRestores() {
 	})
 }
 
-// pauseAwhile pauses failover for a while.
+// pauseAwhile pauses automatic failover for a random duration.
 func (w *simulation) pauseAwhile() {
 	w.pause(true)
 	w.after(w.downtime(), func() { w.pause(false) })
@@ -582,8 +577,7 @@ func (w *simulation) pause(on bool) {
 	}
 }
 
-// handOff asks a node to stop. It exits when it has no role left to hand over, or after
-// 5 s, and is started again.
+// handOff gracefully restarts a random node. The node exits once it has handed over its role, or after 5s.
 func (w *simulation) handOff() {
 	p := w.anyNode().process
 	if p == nil || p.dead || p.stopping {

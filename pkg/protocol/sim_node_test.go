@@ -10,7 +10,7 @@ import (
 	"understudy.example/pkg/protocol/replication"
 )
 
-// process is one boot of a node: a simplified version of the code around the core.
+// process is one incarnation of a node. It is a simplified model of the code that drives the replication core.
 type process struct {
 	w      *simulation
 	n      *node
@@ -18,42 +18,42 @@ type process struct {
 	me     protocol.ReplicaIncarnation
 	core   *replication.Replica
 	dead   bool
-	frozen time.Time // it does nothing until then
+	frozen time.Time // paused until this time
 
 	effects []replication.Effect
 	working bool
-	role    int  // rises when a role ends
-	busy    bool // the disk is being written
+	role    int  // incremented when a role ends
+	busy    bool // a disk write is in flight
 	commit  protocol.Seq
 
 	lead         *primaryState
-	peers        map[replication.ConnID]*stream // of a primary
-	in           *stream                        // of a standby
-	queue        []batch                        // received and not written yet
+	peers        map[replication.ConnID]*stream // a primary's streams
+	in           *stream                        // a standby's stream
+	queue        []batch                        // received but not yet written
 	connID       replication.ConnID
-	standbyReads []*pendingRead // reads at a standby
+	standbyReads []*pendingRead // reads pending at a standby
 
 	knows    map[string]protocol.UUID // the other nodes' directories, from the registry
-	stopping bool                     // it hands over its roles, then exits
-	// reachFailures counts its questions on new connections, since the last answer.
+	stopping bool                     // shutting down gracefully
+	// reachFailures counts consecutive failed reachability checks per node.
 	reachFailures  map[string]int
 	quiescing      quiescing
-	heartbeatConns [3]*heartbeatConn // by the monitor's number
+	heartbeatConns [3]*heartbeatConn // indexed by monitor number
 	level          protocol.FeatureLevel
 }
 
-// primaryState is the state of a primary.
+// primaryState is the state that a process has only while it is the primary.
 type primaryState struct {
 	epoch protocol.Epoch
-	queue int // writes that wait for the disk
+	queue int // writes waiting for the disk
 	wait  []entry
 	reads []*pendingRead
 
-	requests  []queuedRequest    // requests that wait for the disk
-	evaluated []evaluatedRequest // evaluated requests that wait for the commit
+	requests  []queuedRequest    // requests waiting for the disk
+	evaluated []evaluatedRequest // evaluated requests waiting for their commit
 }
 
-// batch is a number of records that arrived together on a stream.
+// batch is a group of records that arrived together on a stream.
 type batch struct {
 	s       *stream
 	records []entry
@@ -61,7 +61,7 @@ type batch struct {
 
 func (w *simulation) startProcess(n *node) {
 	if n.process != nil && !n.process.dead {
-		return // an operator has started it meanwhile
+		return // already restarted by an operator
 	}
 	if n.dir == nil {
 		n.directories++
@@ -93,16 +93,15 @@ func (w *simulation) startProcess(n *node) {
 
 func simConfig() replication.Limits {
 	c := replication.DefaultLimits()
-	c.MaxBackoff = 4 * time.Second // so that standbys can return before the end of the run
+	c.MaxBackoff = 4 * time.Second // lets standbys rejoin before the run ends
 	c.EnterBytes = 8 * entryBytes
-	c.OverlapDelay, c.MaxRounds = 0, 2 // so that reads both overlap and queue
+	c.OverlapDelay, c.MaxRounds = 0, 2 // makes reads both overlap and queue
 	return c
 }
 
 const entryBytes = 100
 
-// event runs do when the process is not frozen, and then everything that do has made
-// possible.
+// event runs do and then advances the process. If the process is frozen, the event is postponed.
 func (p *process) event(do func()) {
 	switch {
 	case p.dead:
@@ -114,10 +113,10 @@ func (p *process) event(do func()) {
 	}
 }
 
-// later schedules an event of the process.
+// later schedules do as an event of the process.
 func (p *process) later(d time.Duration, do func()) { p.w.after(d, func() { p.event(do) }) }
 
-// advance carries out what an event has made possible.
+// advance performs the work that the last event has unblocked.
 func (p *process) advance() {
 	if p.dead {
 		return
@@ -150,8 +149,7 @@ func (p *process) kick() {
 	}
 }
 
-// work carries out the core's effects in order. The process may die between any two of
-// them.
+// work executes the core's effects in order. The process may crash between any two of them.
 func (p *process) work() {
 	if len(p.effects) == 0 {
 		p.effects = slices.Clone(p.core.Effects())
@@ -166,7 +164,7 @@ func (p *process) work() {
 	p.later(p.w.upTo(time.Millisecond), p.work)
 }
 
-// do carries out one effect. It returns false if it must be tried again.
+// do executes e, and returns false if it must be retried.
 func (p *process) do(e replication.Effect) bool {
 	switch e.Kind {
 	case replication.EffectEndRole:
@@ -202,7 +200,7 @@ func (p *process) do(e replication.Effect) bool {
 	return true
 }
 
-// endRole ends the work of a role, when none of its writes is under way.
+// endRole tears down the current role, and returns false while a disk write is still in flight.
 func (p *process) endRole() bool {
 	p.role++
 	p.lead, p.queue, p.quiescing = nil, nil, quiescing{}
@@ -217,8 +215,7 @@ func (p *process) endRole() bool {
 	return !p.busy
 }
 
-// append appends records at a primary. They are sent to the standbys before the sync
-// completes.
+// append appends n records at the primary. They are replicated in parallel with the local sync.
 func (p *process) append(n int, start protocol.ReplicaIncarnation) {
 	for range n {
 		p.appendOne(start, 0, false)
@@ -227,7 +224,7 @@ func (p *process) append(n int, start protocol.ReplicaIncarnation) {
 	p.sync(nil)
 }
 
-// appendOne appends a record that answers a request; 0 means one without an id.
+// appendOne appends one record. request is its request ID, or 0 for none.
 func (p *process) appendOne(start protocol.ReplicaIncarnation, request int, rejected bool) entry {
 	p.w.writes++
 	e := entry{
@@ -241,7 +238,7 @@ func (p *process) appendOne(start protocol.ReplicaIncarnation, request int, reje
 	return e
 }
 
-// sync syncs the journal. Records that are written meanwhile wait for the next sync.
+// sync syncs the journal. Writes that arrive in the meantime wait for the next sync.
 func (p *process) sync(done func()) {
 	p.busy = true
 	p.later(p.w.diskDelay(), func() {
@@ -262,7 +259,7 @@ func (w *simulation) diskDelay() time.Duration {
 	return 50*time.Microsecond + w.upTo(2*time.Millisecond)
 }
 
-// next handles what has waited for the disk.
+// next starts the work that is waiting for the disk.
 func (p *process) next() {
 	switch {
 	case p.busy:
@@ -275,7 +272,7 @@ func (p *process) next() {
 	}
 }
 
-// client sends some writes, if the node serves.
+// client submits a few writes if the node is serving.
 func (p *process) client() {
 	if p.lead == nil || !p.core.Serving() || p.w.rng.IntN(3) == 0 || p.n.rejectsWrites() {
 		return
@@ -292,7 +289,7 @@ func (p *process) tick() {
 	}
 }
 
-// die ends the process. What was not synced may be lost.
+// die crashes the process, losing a random suffix of the unsynced records.
 func (p *process) die() {
 	p.dead = true
 	d := p.dir
@@ -307,7 +304,7 @@ func (p *process) die() {
 	}
 }
 
-// streams returns a primary's streams in a fixed order.
+// streams returns a primary's streams in deterministic order.
 func (p *process) streams() []*stream {
 	var out []*stream
 	for id := replication.ConnID(1); id <= p.connID; id++ {
@@ -318,20 +315,20 @@ func (p *process) streams() []*stream {
 	return out
 }
 
-// takeConfig handles a configuration from a monitor or another node.
+// takeConfig applies a configuration received from a monitor or another node.
 func (p *process) takeConfig(rec protocol.MapConfig) {
 	if p.core.TakeConfig(rec, p.w.now) {
 		p.w.tracef("%s takes v%d: epoch %d of %s, in sync %v", p.n.name, rec.Version, rec.Epoch, rec.Primary, rec.InSync)
 	}
 }
 
-// stream is a connection from a standby to its primary. Each direction keeps its order.
-// When it breaks, all messages after some point are lost.
+// stream is a connection from a standby to its primary. Each direction is FIFO. On disconnect, an arbitrary suffix of
+// the messages is lost.
 type stream struct {
 	w          *simulation
 	standby    *process
 	primary    *process
-	sid, pid   replication.ConnID // its number at each end
+	sid, pid   replication.ConnID // connection ID at the standby and at the primary
 	up, down   pipe
 	isBroken   bool
 	welcomedAt time.Time
@@ -343,16 +340,16 @@ type stream struct {
 	confirm   uint64
 }
 
-// window is how many unacknowledged records a standby may have.
+// window is the maximum number of unacknowledged records per standby.
 const window = 40
 
 type pipe struct {
 	waiting []func()
-	last    time.Time // messages do not overtake earlier ones
+	last    time.Time // latest delivery time, which enforces FIFO order
 	closed  bool
 }
 
-// send sends a message in one direction of a stream.
+// send sends a message in direction dir.
 func (s *stream) send(dir *pipe, from, to *process, arrive func()) {
 	if dir.closed {
 		return
@@ -378,8 +375,8 @@ func (s *stream) send(dir *pipe, from, to *process, arrive func()) {
 	})
 }
 
-// disconnect breaks a stream. Messages under way may still arrive up to some point, and
-// each end notices the break at another time.
+// disconnect breaks the stream. A prefix of the in-flight messages may still arrive, and the two ends notice
+// independently.
 func (s *stream) disconnect() {
 	if s.isBroken {
 		return
@@ -393,7 +390,7 @@ func (s *stream) disconnect() {
 	}
 	late := 30 * time.Millisecond
 	if s.w.chance(4) {
-		late = time.Second // half open
+		late = time.Second // half-open connection
 	}
 	s.standby.later(s.w.upTo(late), func() { s.standby.lostPrimary(s) })
 	s.primary.later(s.w.upTo(late), func() {
@@ -404,8 +401,8 @@ func (s *stream) disconnect() {
 	})
 }
 
-// dial opens a stream to the primary, if a process listens there. Messages of an
-// earlier stream may still arrive; they must have no effect.
+// dial opens a stream to the primary, retrying until it is reachable. Messages from an earlier stream may still arrive,
+// and must be ignored.
 func (p *process) dial(primary protocol.UUID) {
 	role := p.role
 	to := p.w.running(primary)
@@ -455,8 +452,7 @@ func (p *process) hello(s *stream, h replication.Hello, rec protocol.MapConfig) 
 	p.handshake(s, h, p.connID)
 }
 
-// handshake passes a handshake to the core. If the core needs to know whether the
-// standby answers at an address, that is checked first.
+// handshake passes h to the core, first verifying the standby's address if the core requires it.
 func (p *process) handshake(s *stream, h replication.Hello, id replication.ConnID) {
 	response := p.core.Primary().Hello(id, h, p.w.now)
 	if response.AddressToVerify != "" && h.VerifiedAddress == "" {
@@ -486,7 +482,7 @@ func (p *process) handshake(s *stream, h replication.Hello, id replication.ConnI
 	s.send(&s.down, p, s.standby, func() { s.standby.welcomed(s, response) })
 }
 
-// welcomed cuts the journal to where it equals the primary's, and acknowledges that.
+// welcomed truncates the journal to the prefix shared with the primary, and acknowledges that prefix.
 func (p *process) welcomed(s *stream, a replication.HelloResponse) {
 	err := p.core.Welcomed(s.sid, a.Epoch, a.CommonEnd)
 	switch {
@@ -528,8 +524,7 @@ func (p *process) acked(s *stream, seq protocol.Seq) {
 	p.core.Primary().Acked(s.pid, s.epoch, replication.Ack{Seq: seq, Behind: int64(p.dir.last().Seq-seq) * entryBytes}, p.w.now)
 }
 
-// replicate sends each standby what is new for it: records, the commit seq, the newest
-// confirm.
+// replicate sends each standby any new records, commit seq and read-index round.
 func (p *process) replicate() {
 	for _, s := range p.streams() {
 		if s.epoch != p.lead.epoch {
@@ -569,7 +564,7 @@ func (p *process) received(s *stream, records []entry) {
 func (p *process) takeBatch() {
 	b := p.queue[0]
 	p.queue = p.queue[1:]
-	// The epoch may have changed while the records waited.
+	// The epoch may have changed while the batch was queued.
 	if p.core.Accepts(b.s.sid, b.s.epoch) != nil {
 		p.next()
 		return
@@ -591,30 +586,30 @@ func (p *process) takeBatch() {
 		p.later(p.w.upTo(300*time.Millisecond), b.s.disconnect)
 	}
 	p.sync(func() {
-		_ = p.core.LearnCommit(b.s.sid, b.s.epoch, commit) // refused in another epoch
+		_ = p.core.LearnCommit(b.s.sid, b.s.epoch, commit) // fails if the epoch has changed
 		p.ack(b.s)
 	})
 }
 
-// pendingRead is a linearizable read under way. Its answer must include all records up
-// to floor: those that were acknowledged or returned by another read before it began.
+// pendingRead is a linearizable read in progress. It must observe all records up to floor, which covers everything
+// acknowledged or read before it started.
 type pendingRead struct {
 	clientRead
 	floor      protocol.Seq
-	round      uint64       // the confirm round that it waits for; at the primary
-	readSeq    protocol.Seq // the state that it returns; at a standby, the primary's answer
-	origin     *stream      // the standby that asked; nil for the primary's own reads
-	hasReadSeq bool         // at a standby: the primary has answered
-	done       func()       // set if something else than a client's read waits for the confirm round
+	round      uint64       // at the primary: the read-index round it awaits
+	readSeq    protocol.Seq // the seq it reads at; a standby gets it from the primary
+	origin     *stream      // the requesting standby; nil for the primary's own reads
+	hasReadSeq bool         // at a standby: the primary has responded
+	done       func()       // if set, called instead of serving a client read
 }
 
-// read begins a client's read at this node, in any role.
+// read starts a client read at this node, whatever its role.
 func (p *process) read() {
 	if p.w.rng.IntN(2) == 0 {
 		return
 	}
 	switch {
-	case p.core.Primary().Quiesced(): // new reads wait for the end of the seal
+	case p.core.Primary().Quiesced(): // new reads wait until the primary reopens
 	case p.lead != nil && p.core.Serving():
 		p.join(&pendingRead{clientRead: p.w.check.clients.read(), floor: p.w.check.readFloor(), readSeq: p.commit})
 	case p.lead == nil && p.in != nil && !p.in.welcomedAt.IsZero() && p.core.Accepts(p.in.sid, p.in.epoch) == nil:
@@ -622,7 +617,7 @@ func (p *process) read() {
 	}
 }
 
-// join makes a read wait for a confirm round that begins from now on.
+// join makes r wait for a read-index round that has not started yet.
 func (p *process) join(r *pendingRead) {
 	if p.core.Primary().Alone() || p.w.skipReadIndex {
 		p.confirmed(r)
@@ -632,7 +627,7 @@ func (p *process) join(r *pendingRead) {
 	p.lead.reads = append(p.lead.reads, r)
 }
 
-// completeReads answers the reads whose round the whole view has confirmed.
+// completeReads serves the reads whose round the entire maximal in-sync set has confirmed.
 func (p *process) completeReads() {
 	done := p.core.Primary().EndRound(p.w.now)
 	if p.lead == nil || !p.core.Serving() {
@@ -660,7 +655,7 @@ func (p *process) confirmed(r *pendingRead) {
 	p.w.check.responded(p.w, p, r, r.readSeq)
 }
 
-// requestReadIndex requests the commit seq from the primary.
+// requestReadIndex starts a standby read by requesting the primary's commit seq.
 func (p *process) requestReadIndex() {
 	s, r := p.in, &pendingRead{clientRead: p.w.check.clients.read(), floor: p.w.check.readFloor()}
 	p.standbyReads = append(p.standbyReads, r)
@@ -677,8 +672,8 @@ func (p *process) setReadSeq(r *pendingRead, shows protocol.Seq) {
 	r.hasReadSeq, r.readSeq = true, shows
 }
 
-// serveStandbyReads answers a standby's reads when it has applied what the primary named. Its
-// role or epoch may have changed since.
+// serveStandbyReads serves the reads whose read index the standby has applied, even if its role or epoch has changed
+// since.
 func (p *process) serveStandbyReads() {
 	p.standbyReads = slices.DeleteFunc(p.standbyReads, func(r *pendingRead) bool {
 		if r.hasReadSeq && p.commit >= r.readSeq {
@@ -688,15 +683,15 @@ func (p *process) serveStandbyReads() {
 		return false
 	})
 	if len(p.standbyReads) > 100 {
-		p.standbyReads = p.standbyReads[len(p.standbyReads)-100:] // old reads are given up
+		p.standbyReads = p.standbyReads[len(p.standbyReads)-100:] // abandon the oldest reads
 	}
 }
 
-// readFloor returns the least seq that a read which begins now may return.
+// readFloor returns the lowest seq that a read starting now may observe.
 func (c *checker) readFloor() protocol.Seq { return max(c.maxAcked.Seq, c.maxRead) }
 
-// responded checks a read: it includes everything that was acknowledged or returned
-// before it began, and only committed records.
+// responded checks that a read observes only committed records, including everything acknowledged or read before it
+// started.
 func (c *checker) responded(w *simulation, p *process, r *pendingRead, shows protocol.Seq) {
 	c.reads++
 	r.respond(p.dir, shows)

@@ -12,10 +12,10 @@ import (
 	"understudy.example/pkg/testkit/testsize"
 )
 
-// simNameDelay is how long a simulated node must be silent before another directory takes its name.
+// simNameDelay is how long a simulated node must be unresponsive before a replacement can take its name.
 const simNameDelay = 4 * time.Second
 
-// admitReplacements makes an operator state that a node is stopped, if its directory is in sync and no machine has it.
+// admitReplacements has an operator admit the replacement of each node whose in-sync directory no longer exists.
 func (w *simulation) admitReplacements() {
 	for _, n := range w.nodes {
 		old := w.reg.Nodes[n.name].UUID
@@ -32,7 +32,7 @@ func (w *simulation) admitReplacements() {
 	}
 }
 
-// checkDisplaced checks that the leader never gives the name of the primary to another directory by itself.
+// checkDisplaced checks that the leader never automatically reassigns the primary's name to another directory.
 func (m *monitorProcess) checkDisplaced(c *registry.Register) {
 	if c == nil || m != m.w.monitor {
 		return
@@ -43,8 +43,8 @@ func (m *monitorProcess) checkDisplaced(c *registry.Register) {
 	}
 }
 
-// TestSimulation_ReplacementNodeCannotDisplaceLastReplica starts an empty node under the name of the only node in sync, while that is away. The old node
-// must keep its name, and serve again beside the new one.
+// An empty node starts under the name of the only in-sync node while that node is unavailable. The original must keep
+// its name and resume serving while the other one is still running.
 func TestSimulation_ReplacementNodeCannotDisplaceLastReplica(t *testing.T) {
 	const away = simNameDelay + time.Second
 	faults := []func(w *simulation, n *node){

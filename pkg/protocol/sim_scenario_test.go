@@ -11,7 +11,7 @@ import (
 	"understudy.example/pkg/testkit/testsize"
 )
 
-// newHealthySimulation returns a cluster without random faults, in which all of the named nodes are in sync.
+// newHealthySimulation returns a fault-free cluster in which all of the named nodes are in sync.
 func newHealthySimulation(t *testing.T, seed uint64, names ...string) *simulation {
 	t.Helper()
 	w := newSimulation(seed, false, nil)

@@ -21,22 +21,21 @@ import (
 	"understudy.example/pkg/testkit/testsize"
 )
 
-// The duration of the simulation, and the environment variables that make it longer or
-// repeat one seed.
+// Simulation sizes, and the environment variables that extend a run or replay one seed.
 const (
-	simSeeds            = 44               // at the full size; they are the same in every run
-	simShort            = 12               // how many of them the short size takes
-	minSeedsForCoverage = 600              // in fewer clusters, rare events may be missing by chance
-	simFault            = 12 * time.Second // with faults, in virtual time
-	simHealing          = 40 * time.Second // until everything must work again
+	simSeeds            = 44               // fixed seeds at the full size
+	simShort            = 12               // fixed seeds at the short size
+	minSeedsForCoverage = 600              // with fewer seeds, rare events may not occur
+	simFault            = 12 * time.Second // virtual time during which faults are injected
+	simHealing          = 40 * time.Second // deadline for recovery
 
-	envSeeds = "UNDERSTUDY_SIM_SEEDS" // how many more seeds to take from the clock
-	envSeed  = "UNDERSTUDY_SIM_SEED"  // the one seed to run
-	envSkip  = "UNDERSTUDY_SIM_SKIP"  // numbers of faults to leave out of it
+	envSeeds = "UNDERSTUDY_SIM_SEEDS" // number of additional, time-based seeds
+	envSeed  = "UNDERSTUDY_SIM_SEED"  // a single seed to run
+	envSkip  = "UNDERSTUDY_SIM_SKIP"  // numbers of the faults to omit from that seed
 )
 
-// TestSimulation simulates whole clusters with random faults, and checks the invariants
-// of DESIGN.md after every step. For a violation it prints the seed and the last steps.
+// TestSimulation runs deterministic cluster simulations with random faults, and checks the invariants in DESIGN.md
+// after every step. On a violation it prints the seed and the end of the trace.
 func TestSimulation(t *testing.T) {
 	seeds := make([]uint64, 0, simSeeds+1)
 	fresh := 0
@@ -94,14 +93,14 @@ func TestSimulation(t *testing.T) {
 	}
 }
 
-// simulate runs one simulated cluster and returns its final state.
+// simulate runs one seed and returns the final state.
 func simulate(seed uint64, tracing bool, skip []int) *simulation {
 	w := newSimulation(seed, tracing, skip)
 	w.run()
 	return w
 }
 
-// newSimulation returns a cluster before its first event.
+// newSimulation returns a simulation in which no event has run yet.
 func newSimulation(seed uint64, tracing bool, skip []int) *simulation {
 	w := &simulation{
 		rng: rand.New(rand.NewPCG(seed, 1)), now: time.Unix(1_000_000, 0),
@@ -111,7 +110,7 @@ func newSimulation(seed uint64, tracing bool, skip []int) *simulation {
 	return w
 }
 
-// run starts the cluster, causes faults, and lets it recover.
+// run starts the cluster, injects faults, and waits for recovery.
 func (w *simulation) run() {
 	size := 2 + w.rng.IntN(3)
 	s := protocol.DefaultSettings()
@@ -146,8 +145,7 @@ func (w *simulation) run() {
 	w.checkHistory()
 }
 
-// recover waits until the cluster is whole again. Without faults, nothing may stay
-// blocked.
+// recover checks liveness: without faults, the cluster must become healthy within simHealing.
 func (w *simulation) recover() {
 	end := w.now.Add(simHealing)
 	for w.now.Before(end) && w.check.violation == "" {
@@ -156,13 +154,12 @@ func (w *simulation) recover() {
 			return
 		}
 	}
-	if w.check.violation == "" && !w.awaitsRebuild() { // otherwise an operator must force it
+	if w.check.violation == "" && !w.awaitsRebuild() { // the rebuild may require force
 		w.check.fail(w, "not whole again after %s: %s", simHealing, w.healthProblem())
 	}
 }
 
-// isLost reports whether every directory of the in-sync set is lost. Then no failover
-// may ever happen.
+// isLost reports whether every in-sync directory is lost, in which case no failover may ever happen.
 func (w *simulation) isLost() bool {
 	rec := w.reg.Maps[0]
 	for _, n := range w.machines() {
@@ -173,7 +170,7 @@ func (w *simulation) isLost() bool {
 	return rec.Epoch > 0
 }
 
-// healthProblem describes what is missing until the cluster is whole, or returns "".
+// healthProblem returns the reason why the cluster is not fully healthy, or "" if it is.
 func (w *simulation) healthProblem() string {
 	rec := w.reg.Maps[0]
 	primary := w.running(rec.Primary.UUID)
@@ -211,16 +208,15 @@ func (w *simulation) healthProblem() string {
 	return ""
 }
 
-// Environment variables for the long simulation. CONTRIBUTING.md has the command.
+// Environment variables for TestLongSimulation. See CONTRIBUTING.md for usage.
 const (
-	envFor  = "UNDERSTUDY_SIM_FOR"  // how long, such as 10m
+	envFor  = "UNDERSTUDY_SIM_FOR"  // duration, such as 10m
 	envFrom = "UNDERSTUDY_SIM_FROM" // the first seed
 
 	progressInterval = 10 * time.Second
 )
 
-// TestLongSimulation simulates clusters on all processors until the time is over or a
-// violation is found. It logs its progress.
+// TestLongSimulation runs seeds on all CPUs until the time limit or the first violation, and logs its progress.
 func TestLongSimulation(t *testing.T) {
 	length, err := time.ParseDuration(os.Getenv(envFor))
 	if err != nil {
@@ -243,15 +239,15 @@ func TestLongSimulation(t *testing.T) {
 	}
 }
 
-// longRun is a long simulation. mu guards all fields except began.
+// longRun is the state of TestLongSimulation. mu guards all fields except start.
 type longRun struct {
 	start time.Time
 
 	mu         sync.Mutex
 	next       uint64 // the next seed
 	reportedAt time.Time
-	failed     *simulation // the first one with a violation
-	seed       uint64      // of broken
+	failed     *simulation // the first simulation with a violation
+	seed       uint64      // seed of failed
 
 	runs, steps, acks, reads, failovers, undecided int
 }
@@ -293,12 +289,12 @@ func (l *longRun) report() {
 		time.Since(l.start).Round(time.Second), l.runs, l.next-1, l.steps, l.failovers, l.acks, l.reads, l.undecided)
 }
 
-// shrinkTries bounds the search for a smaller failure.
+// shrinkTries limits the number of simulations that shrink runs.
 const shrinkTries = 300
 
-// shrink removes one fault after the other as long as some violation remains. It
-// returns the numbers of the removed faults. A run without a fault continues with other
-// random numbers, so the violation may be another one.
+// shrink minimizes a failure by omitting faults one at a time as long as a violation remains, and returns the numbers
+// of the omitted faults. Omitting a fault shifts the random sequence, so the remaining violation may be a different
+// one.
 func shrink(broken *simulation, seed uint64) []int {
 	skip := slices.Clone(broken.skip)
 	for tries, i := 0, broken.faultCount; i > 0 && tries < shrinkTries; i-- {
@@ -316,8 +312,7 @@ func shrink(broken *simulation, seed uint64) []int {
 	return skip
 }
 
-// describeViolation describes a violation: the events of the smallest run with one, and how to
-// repeat it.
+// describeViolation returns the trace of the minimized failure, and instructions for reproducing it.
 func describeViolation(broken *simulation, seed uint64, runs, steps int) string {
 	const last = 400
 	skip := shrink(broken, seed)
@@ -351,9 +346,8 @@ func parseNumbers(text string) []int {
 	return out
 }
 
-// simulation is a simulated cluster in virtual time: real replicas, one or three real
-// monitors, and a real registry, with simulated disks and network. Everything depends
-// only on the random seed, so that a failure can be repeated.
+// simulation is a cluster running in virtual time. The replicas, the one or three monitors and the registry are real;
+// the disks and the network are simulated. The seed determines every event, so failures are reproducible.
 type simulation struct {
 	seed   uint64
 	rng    *rand.Rand
@@ -363,39 +357,37 @@ type simulation struct {
 	serial uint64
 
 	nodes []*node
-	// clones are machines with a copy of a node's directory. A process there reports as
-	// that node.
+	// clones are machines with a clone of a node's directory. Their processes report as that node.
 	clones []*node
-	// adding has the replicas whose addition was requested, with the version of the
-	// request. Until there is a newer version, the registry may still accept it.
+	// adding maps each replica whose addition was requested to the request's version. The registry may accept the
+	// request until that version is superseded.
 	adding map[protocol.UUID]protocol.Version
-	// monitors has the newest boot of each monitor. monitor is the leader; the registry
-	// accepts commands only from it.
+	// monitors holds each monitor's latest incarnation. monitor is the leader, the only one whose commands the registry
+	// accepts.
 	monitors  []*monitorProcess
-	starts    int // of monitors so far
+	starts    int // monitor starts so far
 	monitor   *monitorProcess
 	reg       registry.Registry
-	cuts      map[[2]string]time.Time // directions between two hosts that are cut, and until when
+	cuts      map[[2]string]time.Time // one-way partitions and when they heal
 	faults    faultMix
-	faultFree bool // no more faults: every message arrives
+	faultFree bool // no faults are injected and no messages are lost
 	writes    int
 	addresses int // number of addresses used so far
 	steps     int
-	// faultCount counts the faults so far. skip has the numbers of those to leave out.
+	// faultCount is the number of faults so far. skip lists the numbers of the faults to omit.
 	faultCount int
 	skip       []int
 	loss       registryLoss
-	degradeRNG *rand.Rand // of the ailments
-	// upgrade is nil unless the processes change their versions.
+	degradeRNG *rand.Rand // drives degradations
+	// upgrade is nil unless the run models a rolling upgrade.
 	upgrade *upgrade
-	// vips has what each node says about the virtual address, by name. It is nil in a cluster without one.
+	// vips holds the virtual IP status that each node reports, by name. It is nil if the cluster has no virtual IP.
 	vips map[string]protocol.VIP
-	// These flags break a rule around the core, to prove that the clients' histories
-	// show it. hasty: reads without a confirm round. forgetful: writes are acknowledged
-	// when only the primary's disk has them.
+	// These flags inject bugs outside the core, to prove that the client history reveals them. skipReadIndex serves
+	// reads without a read-index round. ackLocally acknowledges writes once the primary alone has synced them.
 	skipReadIndex, ackLocally bool
-	// The same for repeated requests. dedupAppliedOnly: ids are looked up only in the
-	// applied state. amnesic: refusals are not stored.
+	// These flags inject deduplication bugs. dedupAppliedOnly looks up request IDs in the applied state only.
+	// skipDedupOfRejections does not cache rejections.
 	dedupAppliedOnly, skipDedupOfRejections bool
 
 	check   checker
@@ -432,13 +424,13 @@ func (e *events) Pop() any {
 	return last
 }
 
-// after schedules an event.
+// after schedules do to run after d.
 func (w *simulation) after(d time.Duration, do func()) {
 	w.serial++
 	heap.Push(&w.queue, event{w.now.Add(d), w.serial, do})
 }
 
-// every schedules a repeated event, with a little jitter.
+// every runs do periodically, with jitter, until it returns false.
 func (w *simulation) every(d time.Duration, do func() (again bool)) {
 	w.after(d+w.upTo(d/20), func() {
 		if do() {
@@ -447,7 +439,7 @@ func (w *simulation) every(d time.Duration, do func() (again bool)) {
 	})
 }
 
-// runUntil lets time pass until t, or until the checker finds a violation.
+// runUntil processes events until t or the first violation.
 func (w *simulation) runUntil(t time.Time) {
 	for len(w.queue) > 0 && !w.queue[0].at.After(t) && w.check.violation == "" {
 		e := heap.Pop(&w.queue).(event)
@@ -475,7 +467,7 @@ func (w *simulation) tracef(format string, args ...any) {
 	}
 }
 
-// upTo returns a random time below d.
+// upTo returns a random duration in [0, d).
 func (w *simulation) upTo(d time.Duration) time.Duration {
 	if d <= 0 {
 		return 0
@@ -483,10 +475,10 @@ func (w *simulation) upTo(d time.Duration) time.Duration {
 	return time.Duration(w.rng.Int64N(int64(d)))
 }
 
-// chance returns true once in n calls, but never in a calm cluster.
+// chance returns true with probability 1/n, and always false once faults are disabled.
 func (w *simulation) chance(n int) bool { return !w.faultFree && w.rng.IntN(n) == 0 }
 
-// delay returns the delay of a message: usually short, sometimes very long.
+// delay returns a random network latency with a long tail.
 func (w *simulation) delay() time.Duration {
 	d := 100*time.Microsecond + w.upTo(time.Millisecond)
 	if w.faults.slowNet && w.chance(20) {
@@ -497,8 +489,7 @@ func (w *simulation) delay() time.Duration {
 
 func (w *simulation) isCut(from, to string) bool { return w.now.Before(w.cuts[[2]string{from, to}]) }
 
-// send transports a message that is not part of a stream. It may be lost, be late, or
-// arrive a second time much later.
+// send delivers a message outside any stream. It may be lost, delayed, or duplicated much later.
 func (w *simulation) send(from, to string, arrive func()) {
 	if w.isCut(from, to) || (w.faults.lossy && w.chance(15)) {
 		return
@@ -513,38 +504,37 @@ func (w *simulation) send(from, to string, arrive func()) {
 	}
 }
 
-// node is a machine with one data directory and, if it runs, one process.
+// node is a machine with one data directory and at most one process.
 type node struct {
 	name        string
-	address     string // where it listens; each machine has its own
+	address     string // listen address, unique per machine
 	dir         *directory
 	process     *process
 	directories int // number of data directories so far
 	degradation degradation
 }
 
-// directory is the data that survives a crash.
+// directory is a node's persistent state.
 type directory struct {
 	uuid         protocol.UUID
 	incarnations uint64
 	cluster      string
 	accepted     protocol.Epoch
-	generation   protocol.Generation // the newest one of the registry
+	generation   protocol.Generation // the latest registry generation seen
 	level        protocol.FeatureLevel
 	records      []entry
 	durable      int // records[:durable] is synced
 	lost         bool
-	restored     bool // restored from a backup, and not added to the in-sync set since
+	restored     bool // restored from a backup and not yet re-added to the in-sync set
 }
 
-// entry is a record. The id distinguishes records at the same position.
+// entry is a journal record. id distinguishes different records at the same position.
 type entry struct {
 	at     protocol.Position
 	id     int
 	commit protocol.Seq
-	by     protocol.ReplicaIncarnation // of an epoch-start
-	// request is the id of the request that the record answers, 0 for none. refused
-	// means that the answer is a refusal.
+	by     protocol.ReplicaIncarnation // set only for an epoch-start
+	// request is the request ID, or 0 for none. rejected reports whether the request was rejected.
 	request  int
 	rejected bool
 }
@@ -556,7 +546,7 @@ func (d *directory) last() protocol.Position {
 	return d.records[len(d.records)-1].at
 }
 
-// saved returns the state that a process finds in its directory when it starts.
+// saved returns the state that a starting process recovers from d.
 func (d *directory) saved() replication.Saved {
 	s := replication.Saved{Accepted: d.accepted, Last: d.last()}
 	for _, r := range d.records {
@@ -568,7 +558,7 @@ func (d *directory) saved() replication.Saved {
 	return s
 }
 
-// machines returns the nodes and the strays.
+// machines returns the nodes and their clones.
 func (w *simulation) machines() []*node { return append(slices.Clip(w.nodes), w.clones...) }
 
 // listening returns the process at an address, or nil.
@@ -581,7 +571,7 @@ func (w *simulation) listening(address string) *process {
 	return nil
 }
 
-// running returns the process of a replica at its registered address, or nil.
+// running returns the process of replica u at its registered address, or nil.
 func (w *simulation) running(u protocol.UUID) *process {
 	e, _ := w.reg.NodeOf(u)
 	if p := w.listening(e.Address); p != nil && p.me.UUID == u {
@@ -590,8 +580,7 @@ func (w *simulation) running(u protocol.UUID) *process {
 	return nil
 }
 
-// directory returns the directory of a replica in sync: the one at the address where it
-// was added. It returns nil if that is lost.
+// directory returns the directory of in-sync replica u at the address where it was added, or nil if it is lost.
 func (w *simulation) directory(u protocol.UUID) *directory {
 	for _, n := range w.machines() {
 		if n.dir != nil && n.dir.uuid == u && n.address == w.reg.Maps[0].Addresses[u] && (!n.dir.restored || hasPosition(n.dir, w.check.maxAcked, n.dir.durable)) {

@@ -12,8 +12,8 @@ import (
 	"understudy.example/pkg/testkit/testsize"
 )
 
-// TestSimulation_VIPHandover adds a virtual address to the simulation. Its cables are pulled among all other faults.
-// The checker fails at a second handover, because no run lasts ten minutes.
+// TestSimulation_VIPHandover adds link failures of a virtual IP to the other faults. No run outlasts the ten-minute
+// cooldown, so the checker treats a second handover as a violation.
 func TestSimulation_VIPHandover(t *testing.T) {
 	testsize.FullOnly(t)
 	handovers := 0
@@ -36,7 +36,7 @@ func (w *simulation) plug(n *node, in bool) {
 	w.vips[n.name] = v
 }
 
-// planCables pulls and plugs cables at random, until the faults end.
+// planCables takes links down and up at random until faults are disabled.
 func (w *simulation) planCables(rng *rand.Rand) {
 	w.vips = map[string]protocol.VIP{}
 	w.every(time.Second, func() bool {
@@ -49,8 +49,8 @@ func (w *simulation) planCables(rng *rand.Rand) {
 	})
 }
 
-// unplugPrimary pulls the cables of the primary and of some other nodes, in a cluster that is well. A standby with a
-// cable must take over, once. It returns the number of handovers.
+// unplugPrimary takes down the links of the primary and some other nodes in a healthy cluster. A standby whose link is
+// up must take over exactly once. It returns the number of handovers.
 func (w *simulation) unplugPrimary(rng *rand.Rand) int {
 	w.runUntil(w.now.Add(time.Second))
 	if w.check.violation != "" || w.healthProblem() != "" {
@@ -62,7 +62,7 @@ func (w *simulation) unplugPrimary(rng *rand.Rand) int {
 	}
 	canHold := func(u protocol.UUID) bool { return w.vips[w.reg.NameOf(u)].Usable }
 	better := before.Relieved.IsZero() && slices.ContainsFunc(before.InSync, canHold)
-	w.runUntil(w.now.Add(7 * time.Second)) // A late restore raises the epoch, and then the 3 s begin anew.
+	w.runUntil(w.now.Add(7 * time.Second)) // A late restore raises the epoch, which restarts the 3s delay.
 	after := w.reg.Maps[0]
 	if canHold(after.Primary.UUID) != better || (!better && after.Primary != before.Primary) {
 		w.check.fail(w, "a standby could take the address: %v, but: %+v", better, w.monitor.core.Prediction(0, w.now))

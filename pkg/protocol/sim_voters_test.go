@@ -6,13 +6,13 @@ import (
 	"understudy.example/pkg/protocol/failover"
 )
 
-// monitorDisk is the disk of one boot of a monitor.
+// monitorDisk is the disk state of one monitor incarnation.
 type monitorDisk struct {
-	from, until time.Time // when it hangs
-	isolated    bool      // the monitor has fallen silent, until the disk is back
+	from, until time.Time // duration of the stall
+	isolated    bool      // the monitor has isolated itself until the disk recovers
 }
 
-// hangMonitorDisks makes the leader's disk hang, and sometimes those of other monitors.
+// hangMonitorDisks stalls the leader's disk, and sometimes those of other monitors.
 func (w *simulation) hangMonitorDisks() {
 	for _, m := range w.monitors {
 		if !m.hangs() && (m == w.monitor || w.rng.IntN(4) == 0) {
@@ -24,7 +24,8 @@ func (w *simulation) hangMonitorDisks() {
 
 func (m *monitorProcess) hangs() bool { return m.w.now.Before(m.disk.until) }
 
-// watchLeaderDisk lets a leader whose disk hangs fall silent. It must do so exactly if an election can replace it.
+// watchLeaderDisk lets a leader with a stalled disk isolate itself, which it must do if and only if the others can
+// elect a successor.
 func (w *simulation) watchLeaderDisk() {
 	leader := w.monitor
 	if !leader.hangs() || !leader.isHealthy() {

@@ -7,8 +7,7 @@ import (
 	"understudy.example/pkg/testkit/mutant/mutanttest"
 )
 
-// spareMutants lists the rules for changes of the members while the cluster runs. The
-// tests about members must find each of them when it is removed.
+// spareMutants returns the mutants for online membership changes.
 func spareMutants() []mutant.Mutant {
 	return []mutant.Mutant{
 		mutant.One("a proposed promotion counts as load", "failover/promote.go", "load.Primaries++", ""),
@@ -57,7 +56,6 @@ func spareMutants() []mutant.Mutant {
 	}
 }
 
-// TestSpareMutants requires that these tests find every mutant.
 func TestSpareMutants(t *testing.T) {
 	mutanttest.Run(t, spareMutants(), mutant.Trial{Package: "./...", Tests: "SpreadsMaps|Spare|StrayReplica|Remove|Removal|Member"}, nil)
 }

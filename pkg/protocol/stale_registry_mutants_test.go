@@ -7,7 +7,7 @@ import (
 	"understudy.example/pkg/testkit/mutant/mutanttest"
 )
 
-// staleRegistryMutants lists the rules about the mark of an old copy of the registry.
+// staleRegistryMutants returns the mutants for the registry's stale flag.
 func staleRegistryMutants() []mutant.Mutant {
 	return []mutant.Mutant{
 		mutant.One("a marked registry promotes nothing", "failover/facts.go", "return errStaleRegistry", "return nil"),
@@ -21,7 +21,6 @@ func staleRegistryMutants() []mutant.Mutant {
 	}
 }
 
-// TestStaleRegistryMutants requires that the tests of old copies find every mutant.
 func TestStaleRegistryMutants(t *testing.T) {
 	mutanttest.Run(t, staleRegistryMutants(), mutant.Trial{Package: "./failover", Tests: "StaleRegistry"}, nil)
 }

@@ -7,7 +7,7 @@ import (
 	"understudy.example/pkg/testkit/mutant/mutanttest"
 )
 
-// unverifiedMutants lists the rules for the promotion of a restarted replica.
+// unverifiedMutants returns the mutants for promoting a restarted replica.
 func unverifiedMutants() []mutant.Mutant {
 	const file = "failover/unverified.go"
 	return []mutant.Mutant{

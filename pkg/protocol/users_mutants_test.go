@@ -7,7 +7,7 @@ import (
 	"understudy.example/pkg/testkit/mutant/mutanttest"
 )
 
-// userMutants lists the rules for users.
+// userMutants returns the mutants for users and permissions.
 func userMutants() []mutant.Mutant {
 	return []mutant.Mutant{
 		mutant.One("a right does not include greater ones", "users.go", "slices.Index(permissions, u.Can) >= need", "true"),
@@ -21,7 +21,6 @@ func userMutants() []mutant.Mutant {
 	}
 }
 
-// TestUserMutants requires that the tests of users find every mutant.
 func TestUserMutants(t *testing.T) {
 	mutanttest.Run(t, userMutants(), mutant.Trial{Package: "./...", Tests: "User"}, nil)
 }

@@ -7,7 +7,7 @@ import (
 	"understudy.example/pkg/testkit/mutant/mutanttest"
 )
 
-// vipMutants lists the rules about the virtual address.
+// vipMutants returns the mutants for the virtual IP.
 func vipMutants() []mutant.Mutant {
 	const file = "failover/vip.go"
 	return []mutant.Mutant{
@@ -24,7 +24,6 @@ func vipMutants() []mutant.Mutant {
 	}
 }
 
-// TestVIPMutants requires that these tests find every mutant.
 func TestVIPMutants(t *testing.T) {
 	mutanttest.Run(t, vipMutants(), mutant.Trial{Package: "./failover", Tests: "^TestVIP_|Address"}, nil)
 }

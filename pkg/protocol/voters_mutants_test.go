@@ -7,7 +7,7 @@ import (
 	"understudy.example/pkg/testkit/mutant/mutanttest"
 )
 
-// votersMutants lists the rules about monitors whose disks hang, and about adding a monitor.
+// votersMutants returns the mutants for monitors with stalled disks, and for adding a monitor.
 func votersMutants() []mutant.Mutant {
 	const file = "failover/voters.go"
 	return []mutant.Mutant{
@@ -25,7 +25,6 @@ func votersMutants() []mutant.Mutant {
 	}
 }
 
-// TestVotersMutants requires that the tests of the voters find every mutant.
 func TestVotersMutants(t *testing.T) {
 	mutanttest.Run(t, votersMutants(), mutant.Trial{Package: "./failover", Tests: "Voters"}, nil)
 }

@@ -12,7 +12,7 @@ import (
 
 const witnessRules, witnessVoter = "witness/rules.go", "witness/voter.go"
 
-// TestWitnessRulesMutants requires that the exploration loses a committed entry without any one of these rules.
+// TestWitnessRulesMutants checks that the exploration finds a safety violation when any one of these rules is removed.
 func TestWitnessRulesMutants(t *testing.T) {
 	mutanttest.Run(t, []mutant.Mutant{
 		mutant.One("each write has a nonce", witnessRules, "o.Nonce = r.current.nonce", ""),
@@ -37,7 +37,7 @@ func TestWitnessRulesMutants(t *testing.T) {
 		})
 }
 
-// TestWitnessCloneMutants requires that a copy of the cluster overwrites the original's object without this rule.
+// TestWitnessCloneMutants checks that, without this rule, a cloned cluster overwrites the original's witness object.
 func TestWitnessCloneMutants(t *testing.T) {
 	mutanttest.Run(t, []mutant.Mutant{
 		mutant.One("a share never lowers the entry", witnessRules, "raft.LastEntry < o.Entry", "false"),
@@ -46,8 +46,8 @@ func TestWitnessCloneMutants(t *testing.T) {
 	})
 }
 
-// TestWitnessVoterMutants does the same for the rules that the exploration cannot show, because they concern disks, time
-// or a change of the voters.
+// TestWitnessVoterMutants covers the rules that the exploration does not model: those about disks, time and voter
+// changes.
 func TestWitnessVoterMutants(t *testing.T) {
 	mutanttest.Run(t, []mutant.Mutant{
 		mutant.One("a take writes to the log first", witnessRules, "return Step{Action: WriteLog}", "return Step{Action: Read}"),
