@@ -235,7 +235,7 @@ func TestBackup_IsConsistentAtOneRevision(t *testing.T) {
 func TestRestore_ReplacesMapInUse(t *testing.T) {
 	t.Parallel()
 	for name, fault := range map[string]func(c *cluster, primary, standby string){
-		"calm":         func(*cluster, string, string) {},
+		"no fault":     func(*cluster, string, string) {},
 		"primary dies": func(c *cluster, primary, _ string) { c.powerOff(primary) },
 		"replacement node is promoted": func(c *cluster, primary, standby string) {
 			c.crash(standby)

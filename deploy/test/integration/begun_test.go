@@ -37,7 +37,7 @@ func TestResponse_CompletesAcrossRoleChange(t *testing.T) {
 		}},
 		"standby leaves the in-sync set": {spread(threeNodes()), func(c *cluster, _, s string) {
 			c.maintain(s, true)
-			c.eventually("out", func() bool { return len(c.mapStatus().InSync) == 2 })
+			c.eventually("the standby leaves the in-sync set", func() bool { return len(c.mapStatus().InSync) == 2 })
 		}},
 	} {
 		t.Run(name, func(t *testing.T) {

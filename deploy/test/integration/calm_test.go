@@ -100,9 +100,9 @@ func (c *chaos) checkRecovery() {
 	began := time.Now()
 	var g []string
 	c.eventually("the primary serves", func() bool {
-		mapID := c.mapStatus()
-		g = mapID.InSync
-		return mapID.Serving
+		m := c.mapStatus()
+		g = m.InSync
+		return m.Serving
 	})
 	settled := time.Now()
 	if took := settled.Sub(began); took > recoveryTimeout {

@@ -59,9 +59,9 @@ func TestFailover_FencesFrozenPrimary(t *testing.T) {
 func TestFailover_BoundsWritePause(t *testing.T) {
 	t.Parallel()
 	for _, test := range []struct {
-		name          string
-		hit           func(c *cluster, primary, standby string)
-		failoverClaim time.Duration
+		name     string
+		hit      func(c *cluster, primary, standby string)
+		maxPause time.Duration
 	}{
 		{"crashed primary", func(c *cluster, primary, _ string) { c.crash(primary) }, 250 * time.Millisecond},
 		{"powered-off primary", func(c *cluster, primary, _ string) { c.powerOff(primary) }, time.Second},
@@ -80,7 +80,7 @@ func TestFailover_BoundsWritePause(t *testing.T) {
 					time.Sleep(1500 * time.Millisecond)
 				})
 				t.Logf("pause %s", pause)
-				require.Less(t, pause, test.failoverClaim)
+				require.Less(t, pause, test.maxPause)
 				c.revive(primary)
 				c.revive(standby)
 				c.verify()

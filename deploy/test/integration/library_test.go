@@ -119,7 +119,7 @@ func (c *counters) stop() {
 	time.Sleep(time.Second) // let the watch catch up
 	c.cancel()
 	c.work.Wait()
-	c.c.t.Logf("the longest call took %s", c.longest)
+	c.c.t.Logf("slowest call took %s", c.longest)
 	require.Empty(c.c.t, c.errs)
 	state, err := c.lib.State(context.Background())
 	require.NoError(c.c.t, err)

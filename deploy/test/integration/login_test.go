@@ -48,7 +48,7 @@ func TestLibrary_ReloadsCredentialFiles(t *testing.T) {
 			var changed wire.UserChanged
 			require.NoError(t, json.Unmarshal(c.admin(http.MethodPost, path, "").body, &changed))
 			write(password, changed.Password+"\n")
-			require.Empty(t, c.admin(http.MethodDelete, path, "").code(), "at once")
+			require.Empty(t, c.admin(http.MethodDelete, path, "").code(), "revoke the old password immediately")
 		}
 
 		next := secure.NewLine()

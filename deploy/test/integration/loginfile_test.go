@@ -21,7 +21,7 @@ import (
 func TestLoginFile_ToleratesAnyMachineFailure(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
-	for _, fault := range []string{"crashes", "loses its power", "hangs"} {
+	for _, fault := range []string{"crashes", "loses power", "hangs"} {
 		for _, role := range []string{"monitor", "primary", "standby"} {
 			t.Run("the "+role+" "+fault, func(t *testing.T) {
 				t.Parallel()

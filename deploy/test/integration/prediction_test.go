@@ -328,19 +328,19 @@ func (c *cluster) checkServedAsPredicted(p prediction, mayWrite bool) {
 		a = c.http.sendWithin(servedTimeout, http.MethodPut, p.address+"/v1/kv/served", strings.Repeat("v", 100))
 	}
 	if p.noProblems || p.health.Code != health.NotServed {
-		require.Empty(c.t, a.code(), "a request fails (%s), and %v", a.body, p)
+		require.Empty(c.t, a.code(), "request failed (%s), but %v", a.body, p)
 	}
 }
 
-// checkTakeover kills the primary if a status says that a node would take over, and requires that this node does.
-// With lateHeartbeats, another standby that the status has named as in sync may take its place.
+// checkTakeover kills the primary if any status names a failover candidate, and asserts that the candidate takes over.
+// If heardLate is set, any standby that the status listed as in sync is acceptable.
 func (c *cluster) checkTakeover(all []prediction, heardLate bool) {
 	all = slices.DeleteFunc(all, func(p prediction) bool { return p.candidate == "" })
 	if len(all) == 0 {
 		return
 	}
 	for _, p := range all {
-		// The process reaches no other any more. It ends later, because it may be waiting for its disk.
+		// Only disconnect the process. It may be blocked on its disk, so it is stopped later.
 		c.logs.note(p.primary + " is killed")
 		c.net.Crash(c.http.host(p.primary))
 	}
@@ -356,23 +356,23 @@ func (c *cluster) checkTakeover(all []prediction, heardLate bool) {
 				at = address(allowed[i])
 				break
 			}
-			require.True(c.t, time.Now().Before(deadline), "%s does not take over, and %v", p.candidate, p)
+			require.True(c.t, time.Now().Before(deadline), "%s did not take over, but %v", p.candidate, p)
 			time.Sleep(100 * time.Millisecond)
 		}
 	}
 	require.Equal(c.t, "v", string(c.http.get(at, "before").body), "%v", all)
 	if slices.ContainsFunc(all, func(p prediction) bool { return p.noProblems }) {
-		require.Empty(c.t, c.http.put(at, "after", "v").code(), "the new primary takes no write, and %v", all)
+		require.Empty(c.t, c.http.put(at, "after", "v").code(), "the new primary rejected a write, but %v", all)
 	}
 	c.checkAddress(all)
 }
 
-// checkAddress requires that a new client is served at the virtual address, if there is one, and a process has said
-// that all is well.
+// checkAddress asserts that a new client is served at the VIP, provided that there is one and some process reported a
+// healthy cluster.
 func (c *cluster) checkAddress(all []prediction) {
 	if c.lan != nil && slices.ContainsFunc(all, func(p prediction) bool { return p.noProblems || p.health.Code == health.Healthy }) {
 		a := vipCluster{c, c.lan}.client("").sendWithin(servedTimeout, http.MethodGet, virtualAt+"/v1/kv/before", "")
-		require.Empty(c.t, a.code(), "the virtual address is not served, and %v", all)
+		require.Empty(c.t, a.code(), "the VIP is not served, but %v", all)
 	}
 }
 
@@ -380,7 +380,7 @@ func (c *cluster) isServingPrimary(name string) bool {
 	return c.http.sendWithin(time.Second, http.MethodGet, address(name)+"/primary", "").code() == ""
 }
 
-// crashAll ends all processes at once. One with a failed disk could not stop without an error.
+// crashAll kills all processes, because one with a failed disk cannot shut down cleanly.
 func (c *cluster) crashAll() {
 	for _, host := range c.hosts() {
 		c.net.Crash(host)

@@ -8,16 +8,16 @@ import (
 	"understudy.example/client/program"
 )
 
-// fakeCommands stands for the commands of understudy lock and node on-role, and records their runs.
+// fakeCommands simulates the commands run by "understudy lock" and "understudy node on-role", and records their runs.
 type fakeCommands struct {
-	// behave returns how long a run takes, and its exit code. Runs ignore SIGTERM.
+	// behave returns a run's duration and exit code. Runs ignore SIGTERM.
 	behave func(env map[string]string) (time.Duration, int)
 
 	mu   sync.Mutex // guards runs and their records
 	runs []*commandRun
 }
 
-// runRecord is what happened to a run. Times are zero until it has happened.
+// runRecord describes one run. Each time is zero until its event occurs.
 type runRecord struct {
 	env                      map[string]string
 	began, terminated, ended time.Time
@@ -30,7 +30,7 @@ type commandRun struct {
 	done         chan int
 }
 
-// commandsTaking returns programs that all take the same time, and have the same exit code.
+// commandsTaking returns commands that always run for d and exit with code.
 func commandsTaking(d time.Duration, code int) *fakeCommands {
 	return &fakeCommands{behave: func(map[string]string) (time.Duration, int) { return d, code }}
 }
@@ -59,7 +59,7 @@ func (c *fakeCommands) records() (all []runRecord) {
 	return all
 }
 
-// overlap returns true if a run began before the one before it had ended.
+// overlap reports whether any run started before the previous one exited.
 func (c *fakeCommands) overlap() bool {
 	all := c.records()
 	for i := 1; i < len(all); i++ {

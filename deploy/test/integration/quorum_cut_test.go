@@ -10,13 +10,13 @@ import (
 	"understudy.example/pkg/testkit/testsize"
 )
 
-// All monitors are cut off from the nodes: clients that reach the primary are served,
-// and healing changes nothing, whoever is heard first.
+// All monitors are partitioned from the nodes. Clients that can reach the primary are served, and healing the partition
+// changes nothing, whichever node's heartbeat arrives first.
 func TestPartition_AllMonitorsFromAllNodes(t *testing.T) {
 	t.Parallel()
 	try := variants(t)
 	for _, first := range []string{"app1", "app2", "app3"} {
-		try(first+" is heard first", func(t *testing.T) {
+		try(first+" reconnects first", func(t *testing.T) {
 			withCluster(t, threeMonitors(), func(t *testing.T, c *cluster) {
 				before := c.mapStatus()
 				c.cutFromNodes(c.monitorNames()...)
@@ -37,7 +37,7 @@ func TestPartition_AllMonitorsFromAllNodes(t *testing.T) {
 	}
 }
 
-// cutFromNodes cuts monitors off from every node.
+// cutFromNodes partitions the given monitors from every node.
 func (c *cluster) cutFromNodes(monitors ...string) {
 	for _, m := range monitors {
 		for _, n := range c.names() {
@@ -46,8 +46,7 @@ func (c *cluster) cutFromNodes(monitors ...string) {
 	}
 }
 
-// The leader alone is cut off from every node, while the others hear them all: one of
-// these leads instead, and the primary stays.
+// Only the leader is partitioned from the nodes. Another monitor becomes the leader, and the primary is unchanged.
 func TestPartition_LeaderFromAllNodes(t *testing.T) {
 	t.Parallel()
 	withCluster(t, threeMonitors(), func(t *testing.T, c *cluster) {
@@ -57,7 +56,7 @@ func TestPartition_LeaderFromAllNodes(t *testing.T) {
 		l := c.startLoad("load", 2)
 		time.Sleep(500 * time.Millisecond)
 		c.cutFromNodes(leader)
-		c.eventually("another leads", func() bool { next := c.leader(); return next != "" && next != leader })
+		c.eventually("a new leader is elected", func() bool { next := c.leader(); return next != "" && next != leader })
 		time.Sleep(3 * time.Second)
 		l.stop()
 		require.Equal(t, c.ledger.total(), c.ledger.acknowledged(), "all requests should succeed")
@@ -69,8 +68,8 @@ func TestPartition_LeaderFromAllNodes(t *testing.T) {
 	})
 }
 
-// Monitors that start again on a running cluster, or wake up, all at once or one by
-// one, declare no node down before they have heard.
+// Monitors that restart or resume, together or separately, must not declare a node dead before they have had time to
+// receive its heartbeats.
 func TestMonitors_RestartOrResumeCausesNoFailover(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
@@ -93,7 +92,7 @@ func TestMonitors_RestartOrResumeCausesNoFailover(t *testing.T) {
 	}
 }
 
-// interruptMonitors has monitors crash and start again, or freeze, for a while.
+// interruptMonitors crashes or freezes the named monitors for d.
 func (c *cluster) interruptMonitors(how string, d time.Duration, names ...string) {
 	for _, name := range names {
 		if how == "crash" {
@@ -110,5 +109,5 @@ func (c *cluster) interruptMonitors(how string, d time.Duration, names ...string
 			c.unfreeze(name)
 		}
 	}
-	time.Sleep(2 * time.Second) // longer than a monitor takes to decide
+	time.Sleep(2 * time.Second) // longer than a failover decision takes
 }

@@ -10,8 +10,7 @@ import (
 	"understudy.example/pkg/protocol/registry"
 )
 
-// The leader alone cannot hear the primary: another monitor leads instead, and
-// nothing fails over.
+// Only the leader misses the primary's heartbeats. Another monitor becomes the leader, and there is no failover.
 func TestLeader_StepsDownIfOnlyItMissesPrimary(t *testing.T) {
 	t.Parallel()
 	withCluster(t, threeMonitors(), func(t *testing.T, c *cluster) {
@@ -33,7 +32,7 @@ func TestLeader_StepsDownIfOnlyItMissesPrimary(t *testing.T) {
 	})
 }
 
-// A primary that no monitor hears is failed over, however the others are asked.
+// If no monitor receives the primary's heartbeats, consulting the other monitors must not prevent the failover.
 func TestLeader_FailsOverIfAllMonitorsMissPrimary(t *testing.T) {
 	t.Parallel()
 	withCluster(t, threeMonitors(), func(t *testing.T, c *cluster) {

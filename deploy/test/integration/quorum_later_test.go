@@ -16,8 +16,8 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// A monitor that lost its disk is taken in as a new voter, the lowest name and the
-// leader too: the registry is never begun a second time.
+// A monitor that lost its disk rejoins as a new voter, even if it was the leader or has the lowest name. The registry
+// is never bootstrapped twice.
 func TestMembership_WipedMonitorRejoins(t *testing.T) {
 	t.Parallel()
 	try := variants(t)
@@ -26,7 +26,7 @@ func TestMembership_WipedMonitorRejoins(t *testing.T) {
 			withCluster(t, threeMonitors(), func(t *testing.T, c *cluster) {
 				before := c.http.cluster()
 				others := slices.DeleteFunc(c.monitorNames(), func(m string) bool { return m == name })
-				slow := memnet.Link{Delay: 25 * time.Millisecond} // so that each step of taking it in lasts
+				slow := memnet.Link{Delay: 25 * time.Millisecond} // slows down each step of the membership change
 				c.net.SetLink(others[0], others[1], slow)
 				c.net.SetLink(others[1], others[0], slow)
 				c.crashMonitorOf(name)
@@ -37,7 +37,7 @@ func TestMembership_WipedMonitorRejoins(t *testing.T) {
 				after := c.http.clusterAt(monitorAt(name))
 				require.Equal(t, before.Cluster, after.Cluster)
 				require.Len(t, after.Monitors, 3)
-				// Once it is ready, it counts: the registry goes on with it and without another.
+				// Once ready, it counts toward the quorum, so another monitor may fail.
 				c.crashMonitorOf(others[0])
 				c.eventually("the remaining two elect a leader", func() bool { return c.leader() != "" })
 				primary, _ := c.roles()
@@ -51,7 +51,7 @@ func TestMembership_WipedMonitorRejoins(t *testing.T) {
 	}
 }
 
-// A monitor has a vote at the address that the others have for it, even if they refuse its own.
+// A monitor votes under the address that its peers have for it, even if they reject the one it reports.
 func TestMembership_VoterWithDifferentAddressIsReady(t *testing.T) {
 	t.Parallel()
 	o := threeMonitors()
@@ -69,8 +69,8 @@ func TestMembership_VoterWithDifferentAddressIsReady(t *testing.T) {
 	})
 }
 
-// While others keep a registry, a lowest name with an empty disk that reaches only
-// some of them, or none, begins nothing.
+// The monitor with the lowest name has an empty disk and can reach only some or none of its peers. It must not
+// bootstrap a new registry while they still have one.
 func TestMembership_NoSecondBootstrap(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
@@ -102,8 +102,8 @@ func TestMembership_NoSecondBootstrap(t *testing.T) {
 	}
 }
 
-// Monitors join and leave while requests are under way. With encryption, the messages that this
-// takes must be those of the monitors, and not of the user who gave the order.
+// Monitors join and leave under load. With TLS, the resulting messages must be authenticated as the monitors, not as
+// the user who sent the admin request.
 func TestMembership_AddAndRemoveUnderLoad(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
@@ -113,21 +113,21 @@ func TestMembership_AddAndRemoveUnderLoad(t *testing.T) {
 		order := func(method, at, path, body string) response {
 			return c.http.send(method, monitorAt(at)+path, body)
 		}
-		asyncStandby := c.followers()[0]
-		a := order(http.MethodPost, asyncStandby, wire.PathMonitors, `{"name":"m4","address":"m4:8080"}`)
-		require.Equal(t, problem.BadRequest, a.code(), "it does not run yet")
+		follower := c.followers()[0]
+		a := order(http.MethodPost, follower, wire.PathMonitors, `{"name":"m4","address":"m4:8080"}`)
+		require.Equal(t, problem.BadRequest, a.code(), "m4 is not running yet")
 		c.startMonitorOf("m4")
 		defer c.stopMonitorOf("m4")
 		time.Sleep(2 * time.Second)
-		require.False(t, c.ready("m4"), "nobody has asked for it")
+		require.False(t, c.ready("m4"), "m4 has not been added yet")
 		l := c.startLoad("load", 2)
-		a = order(http.MethodPost, asyncStandby, wire.PathMonitors, `{"name":"m4","address":"m4:8080"}`)
+		a = order(http.MethodPost, follower, wire.PathMonitors, `{"name":"m4","address":"m4:8080"}`)
 		require.Empty(t, a.code(), string(a.body))
 		c.waitReady("m4")
 		require.Len(t, c.http.clusterAt(monitorAt("m4")).Monitors, 4)
 
 		leader := c.leader()
-		a = order(http.MethodDelete, asyncStandby, wire.PathMonitors+"/"+leader, "")
+		a = order(http.MethodDelete, follower, wire.PathMonitors+"/"+leader, "")
 		require.Empty(t, a.code(), string(a.body))
 		time.Sleep(5 * time.Second)
 		require.False(t, c.ready(leader))
@@ -138,28 +138,27 @@ func TestMembership_AddAndRemoveUnderLoad(t *testing.T) {
 				require.NotEqual(t, leader, view.Leader)
 			}
 		}
-		require.Equal(t, problem.NotFound, order(http.MethodDelete, asyncStandby, wire.PathMonitors+"/m9", "").code())
+		require.Equal(t, problem.NotFound, order(http.MethodDelete, follower, wire.PathMonitors+"/m9", "").code())
 		l.stop()
 	})
 }
 
-// A removal that would leave no majority is refused.
+// A removal that would destroy the quorum is rejected.
 func TestMembership_RemovalMustPreserveQuorum(t *testing.T) {
 	t.Parallel()
 	withCluster(t, threeMonitors(), func(t *testing.T, c *cluster) {
-		asyncStandbys := c.followers()
-		c.crashMonitorOf(asyncStandbys[0])
-		a := c.http.send(http.MethodDelete, monitorAt(c.leader())+wire.PathMonitors+"/"+asyncStandbys[1], "")
+		followers := c.followers()
+		c.crashMonitorOf(followers[0])
+		a := c.http.send(http.MethodDelete, monitorAt(c.leader())+wire.PathMonitors+"/"+followers[1], "")
 		require.Equal(t, problem.WouldLoseData, a.code())
-		a = c.http.send(http.MethodDelete, monitorAt(c.leader())+wire.PathMonitors+"/"+asyncStandbys[0], "")
+		a = c.http.send(http.MethodDelete, monitorAt(c.leader())+wire.PathMonitors+"/"+followers[0], "")
 		require.Empty(t, a.code(), string(a.body))
-		c.startMonitorOf(asyncStandbys[0])
+		c.startMonitorOf(followers[0])
 		c.verify()
 	})
 }
 
-// Without a majority of the monitors nothing is decided, and everything else goes
-// on: also through the one that is left.
+// Without a quorum, no failover is decided, but requests are still served, including through the remaining monitor.
 func TestQuorumLoss_KeepsServingWithoutFailover(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
@@ -185,7 +184,7 @@ func TestQuorumLoss_KeepsServingWithoutFailover(t *testing.T) {
 		c.crash(standby)
 		c.crash(primary)
 		time.Sleep(5 * time.Second)
-		require.EqualValues(t, 1, c.http.clusterAt(monitorAt(left)).Maps[0].Epoch, "it may not decide")
+		require.EqualValues(t, 1, c.http.clusterAt(monitorAt(left)).Maps[0].Epoch, "a minority must not fail over")
 		for _, name := range c.monitorNames() {
 			if name != left {
 				c.startMonitorOf(name)
@@ -198,8 +197,8 @@ func TestQuorumLoss_KeepsServingWithoutFailover(t *testing.T) {
 	})
 }
 
-// A leader alone with the primary changes nothing; the others, with the standbys,
-// go on within the promise.
+// A leader isolated together with the primary changes nothing. The other monitors fail over to a standby within the
+// guaranteed time.
 func TestPartition_LeaderIsolatedWithPrimary(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
@@ -233,7 +232,7 @@ func TestPartition_LeaderIsolatedWithPrimary(t *testing.T) {
 	})
 }
 
-// A leader that is frozen past its term wakes up as a follower.
+// A leader that is frozen beyond its term resumes as a follower.
 func TestLeader_ResumesAsFollowerAfterFreeze(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
@@ -256,7 +255,7 @@ func TestLeader_ResumesAsFollowerAfterFreeze(t *testing.T) {
 	}
 }
 
-// The leader dies between any two steps of a failover, and the next one finishes it.
+// The leader crashes between any two steps of a failover, and its successor completes it.
 func TestLeader_CrashDuringFailover(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
@@ -274,7 +273,7 @@ func TestLeader_CrashDuringFailover(t *testing.T) {
 				time.Sleep(after)
 				c.crashMonitorOf(leader)
 				c.mustPut("after", "v")
-				c.eventually("it is known who leads", func() bool { return c.leader() != "" })
+				c.eventually("a leader is elected", func() bool { return c.leader() != "" })
 				require.EqualValues(t, 2, c.mapStatus().Epoch)
 				c.startMonitorOf(leader)
 				c.start(primary)
@@ -284,8 +283,7 @@ func TestLeader_CrashDuringFailover(t *testing.T) {
 	}
 }
 
-// All monitors and then all nodes are started again, one after the other, under
-// load: no request fails.
+// All monitors and then all nodes are restarted one at a time under load. No request fails.
 func TestRollingRestart_FailsNoRequest(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
@@ -318,8 +316,7 @@ func TestRollingRestart_FailsNoRequest(t *testing.T) {
 	})
 }
 
-// Two operators order different things at the same moment, through two monitors:
-// one wins, and the other is told.
+// Conflicting admin requests are sent concurrently through two monitors. One succeeds and the other is rejected.
 func TestAdminRequest_ConflictAcrossMonitorsHasOneWinner(t *testing.T) {
 	t.Parallel()
 	withCluster(t, threeMonitors(), func(t *testing.T, c *cluster) {
@@ -331,7 +328,7 @@ func TestAdminRequest_ConflictAcrossMonitorsHasOneWinner(t *testing.T) {
 				c.net.SetLink(primary, name, memnet.Link{Delay: 5 * time.Millisecond})
 			}
 		}
-		responses := make(chan response, 2) // with these links, no switchover is over before the other order arrives
+		responses := make(chan response, 2) // these links make the two switchovers overlap
 		for i, via := range c.followers() {
 			go func() {
 				responses <- c.http.send(http.MethodPost, monitorAt(via)+"/v1/switchover", fmt.Sprintf(`{"to":%q}`, others[i]))

@@ -14,9 +14,8 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// checkMonotonicEpochs looks at every node again and again: within a boot neither its epoch nor
-// the version of its record goes back, nor its epoch over a restart. The returned
-// function ends it, and tells how often it looked.
+// checkMonotonicEpochs polls every node and checks that its epoch never decreases, and that its configuration version
+// never decreases within an incarnation. The returned function stops polling and returns the number of samples.
 func (c *cluster) checkMonotonicEpochs() (end func() int) {
 	var work sync.WaitGroup
 	var stop atomic.Bool
@@ -33,7 +32,7 @@ func (c *cluster) checkMonotonicEpochs() (end func() int) {
 				if hb.UUID == last.UUID {
 					was, now := last.Maps[0], hb.Maps[0]
 					if now.Epoch < was.Epoch || (hb.Incarnation == last.Incarnation && now.Version < was.Version) {
-						c.t.Errorf("%s went back from epoch %d, version %d to epoch %d, version %d", name, was.Epoch, was.Version, now.Epoch, now.Version)
+						c.t.Errorf("%s regressed from epoch %d, version %d to epoch %d, version %d", name, was.Epoch, was.Version, now.Epoch, now.Version)
 						return
 					}
 				}
@@ -48,8 +47,8 @@ func (c *cluster) checkMonotonicEpochs() (end func() int) {
 	}
 }
 
-// Answers to heartbeats of a monitor that leads come late, with the record of then,
-// when others have taken the leadership and changed the primary: nobody goes back.
+// A former leader's heartbeat responses, which carry an outdated map configuration, arrive after a new leader has
+// changed the primary. No node may roll back.
 func TestLeader_DelayedResponsesCauseNoRollback(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
@@ -73,12 +72,12 @@ func TestLeader_DelayedResponsesCauseNoRollback(t *testing.T) {
 					}
 				}
 				c.crash(primary)
-				c.eventually("another leader, another primary", func() bool {
+				c.eventually("a new leader promotes a new primary", func() bool {
 					g := c.http.clusterAt(c.via).Maps
 					return len(g) == 1 && g[0].Epoch == 2 && g[0].Serving
 				})
 				time.Sleep(2 * time.Second)
-				require.Equal(t, protocol.Epoch(1), c.http.clusterAt(monitorAt(former)).Maps[0].Epoch, "it knows nothing of it")
+				require.Equal(t, protocol.Epoch(1), c.http.clusterAt(monitorAt(former)).Maps[0].Epoch, "the former leader should be unaware of the failover")
 				c.start(primary)
 				time.Sleep(2 * time.Second)
 				c.net.HealAll()

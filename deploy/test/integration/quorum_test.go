@@ -12,8 +12,8 @@ import (
 
 func threeMonitors() clusterOptions { return clusterOptions{nodes: 3, monitors: 3} }
 
-// Three equal monitors that start at the same moment have a leader within a second,
-// whatever the elections' dice say.
+// Three identical monitors that start simultaneously elect a leader within a second, regardless of the randomized
+// election timeouts.
 func TestElection_CompletesWithinSecondOfStart(t *testing.T) {
 	t.Parallel()
 	for range testsize.Choose(1, 10) {
@@ -30,7 +30,7 @@ func TestElection_CompletesWithinSecondOfStart(t *testing.T) {
 	}
 }
 
-// The leader dies under load through another monitor: nobody notices.
+// The leader crashes while clients use another monitor. No request fails.
 func TestLeader_CrashFailsNoRequest(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
@@ -53,8 +53,7 @@ func TestLeader_CrashFailsNoRequest(t *testing.T) {
 	})
 }
 
-// The leader and the primary die at the same instant: another monitor takes over
-// and fails over.
+// The leader and the primary crash simultaneously. A new leader is elected and performs the failover.
 func TestLeader_CrashTogetherWithPrimary(t *testing.T) {
 	t.Parallel()
 	for range testsize.Choose(1, 10) {

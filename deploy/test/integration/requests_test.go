@@ -16,7 +16,7 @@ import (
 	"understudy.example/pkg/webui"
 )
 
-// requestStats returns the requests on the page of a process, once all reports have arrived.
+// requestStats waits for all reports to arrive and returns the request statistics from a process's web UI.
 func (c *cluster) requestStats(at string) tally.Count {
 	c.t.Helper()
 	time.Sleep(4 * time.Second)
@@ -26,7 +26,7 @@ func (c *cluster) requestStats(at string) tally.Count {
 	return v.Hour.Count
 }
 
-// The page has the figures that a client has measured, whichever way it took. They outlast the primary.
+// The web UI's statistics match what the client measured, whichever route it used, and survive the loss of the primary.
 func TestRequestStats_MatchClientMeasurements(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
@@ -57,7 +57,7 @@ func TestRequestStats_MatchClientMeasurements(t *testing.T) {
 					shown := c.requestStats(monitorAddress)
 					require.EqualValues(t, failed, seen.Failed)
 					require.Equal(t, [2]uint64{seen.Requests, seen.Failed}, [2]uint64{shown.Requests, shown.Failed})
-					require.InDelta(t, seen.LongestUS, shown.LongestUS, 10e3, "but for the way to the process")
+					require.InDelta(t, seen.LongestUS, shown.LongestUS, 10e3, "latencies should differ only by the network delay")
 				}
 				for range 20 {
 					put()
@@ -77,16 +77,17 @@ func TestRequestStats_MatchClientMeasurements(t *testing.T) {
 				put()
 				same(1)
 
-				if way != "library" { // which knows only one monitor
+				if way != "library" { // the library client knows only one monitor
 					c.crashMonitorOf(c.leader())
-					require.Equal(t, seen.Requests, c.requestStats(address(standby)).Requests, "the next leader has counted too")
+					require.Equal(t, seen.Requests, c.requestStats(address(standby)).Requests, "the new leader should have the same count")
 				}
 			})
 		})
 	}
 }
 
-// A cluster that is only watched has no requests. A long list is one, also at a standby, which asks the primary.
+// Health checks and the web UI do not count as requests. A paginated read counts once, even at a standby that queries
+// the primary.
 func TestRequestStats_CountOnlyClientRequests(t *testing.T) {
 	t.Parallel()
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
@@ -106,7 +107,7 @@ func TestRequestStats_CountOnlyClientRequests(t *testing.T) {
 	})
 }
 
-// The library keeps its figures while no monitor answers.
+// The library retains its statistics while no monitor responds.
 func TestRequestStats_ReportedAfterMonitorReturns(t *testing.T) {
 	t.Parallel()
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
@@ -126,7 +127,7 @@ func TestRequestStats_ReportedAfterMonitorReturns(t *testing.T) {
 	})
 }
 
-// A request that could not succeed in any cluster says nothing of this one.
+// A request that would fail in any cluster says nothing about this cluster's health.
 func TestRequestStats_ExcludeClientErrors(t *testing.T) {
 	t.Parallel()
 	withCluster(t, clusterOptions{nodes: 2, monitors: 1, secret: true}, func(t *testing.T, c *cluster) {
@@ -150,9 +151,9 @@ func TestRequestStats_ExcludeClientErrors(t *testing.T) {
 			}
 		}
 		_, err = lib.Get(ctx, "k")
-		rejected("no right for the map", err)
+		rejected("permission denied", err)
 		_, err = orders.Put(ctx, "k", nil, understudy.IfPresent())
-		rejected("a condition", err)
+		rejected("failed precondition", err)
 		over, cancel := context.WithTimeout(ctx, -time.Second)
 		defer cancel()
 		_, err = orders.Put(over, "k", nil)
@@ -164,7 +165,7 @@ func TestRequestStats_ExcludeClientErrors(t *testing.T) {
 	})
 }
 
-// A program often ends because its request has failed. So does the command-line client.
+// Applications, including the CLI, often exit right after a failed request.
 func TestRequestStats_FlushedOnClose(t *testing.T) {
 	t.Parallel()
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {

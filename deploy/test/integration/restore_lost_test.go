@@ -17,12 +17,13 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// forcedTarget returns the target of understudy backup restore --force --confirm-stopped.
+// forcedTarget returns the target for "understudy backup restore --force --confirm-stopped".
 func forcedTarget(discard ...string) backup.Target {
 	return backup.Target{Force: &backup.Force{Reason: "fire", PrimaryIsStopped: true, Discard: discard}}
 }
 
-// backUpThenOverwrite returns a backup in which k is "saved" in the maps default and orders. Both have a newer value.
+// backUpThenOverwrite returns a backup in which k is "saved" in the maps "default" and "orders", and then overwrites
+// both values.
 func (b *backupClient) backUpThenOverwrite() []byte {
 	b.c.createMap("orders")
 	b.putAll("saved", "default", "orders")
@@ -31,7 +32,7 @@ func (b *backupClient) backUpThenOverwrite() []byte {
 	return file
 }
 
-// replaceMachines switches app1 and app2 off, and starts empty nodes with the given names.
+// replaceMachines powers off app1 and app2, and starts empty nodes with the given names.
 func (c *cluster) replaceMachines(names ...string) {
 	c.powerOff("app1")
 	c.powerOff("app2")
@@ -103,7 +104,7 @@ func TestForcedRestore_LostNodesReturnAtLevel0(t *testing.T) {
 		c.start("app1")
 		c.start("app2")
 		for _, name := range []string{"app1", "app2"} {
-			c.eventually(name+" has set its copies aside", func() bool { return c.filesIn(name, "/data/aside") == 2 })
+			c.eventually(name+" has quarantined its replicas", func() bool { return c.filesIn(name, "/data/aside") == 2 })
 		}
 		require.Equal(t, "saved", c.read("default", "k"))
 		require.Equal(t, "saved", c.read("orders", "k"))
@@ -128,7 +129,8 @@ func TestForcedRestore_RequiresDiscardingAsyncStandby(t *testing.T) {
 	})
 }
 
-// After the kill, either the old nodes stay lost, or they return. A map that was not overridden yet then survives.
+// After the kill, the old nodes either stay lost or return. If they return, any map that has not been forcibly replaced
+// yet survives.
 func TestForcedRestore_CanBeRetriedAfterKill(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
@@ -170,7 +172,7 @@ func TestForcedRestore_CanBeRetriedAfterKill(t *testing.T) {
 	}
 }
 
-// truncateOrdersMap returns a backup whose map orders breaks off after its first line.
+// truncateOrdersMap returns a copy of the backup in which the map "orders" is truncated after its first line.
 func truncateOrdersMap(file []byte) []byte {
 	lines := bytes.SplitAfter(file, []byte("\n"))
 	at := slices.IndexFunc(lines, func(l []byte) bool { return bytes.HasPrefix(l, []byte(`{"type":"map","map":"orders"`)) })

@@ -42,11 +42,11 @@ func TestRestore_ReattachesPermissionsByMapName(t *testing.T) {
 
 		c.dropMap("orders")
 		c.createMap("orders")
-		require.Equal(t, problem.Forbidden, get(shop).code(), "only a restore passes a right on")
+		require.Equal(t, problem.Forbidden, get(shop).code(), "only a restore may reattach a permission")
 		restore(one, true)
 		require.Equal(t, "saved", string(get(shop).body))
 
-		// The drop has left the history.
+		// Simulate the deletion having aged out of the history.
 		order := a.Request
 		a.Request = func(ctx context.Context, method, path string, message, response any) error {
 			err := order(ctx, method, path, message, response)

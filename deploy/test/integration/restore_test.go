@@ -41,7 +41,7 @@ func TestClusterRestore_CanBeRetriedAfterReplacingKeys(t *testing.T) {
 	})
 }
 
-// hookedService is a client that calls before ahead of each write.
+// hookedService calls before prior to each write.
 type hookedService struct {
 	kv.Service
 	before func()
@@ -52,7 +52,7 @@ func (s hookedService) Txn(ctx context.Context, t *kv.Txn) (*kv.TxnResult, error
 	return s.Service.Txn(ctx, t)
 }
 
-// A second restore runs between any two steps of the first one.
+// A second restore runs between each pair of steps of the first.
 func TestRestore_ConcurrentRestoresLoseNoKeys(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
@@ -101,7 +101,8 @@ func TestRestore_ConcurrentRestoresLoseNoKeys(t *testing.T) {
 	})
 }
 
-// The watched key is in neither state, so only the swap can end the watch. The lease would end during the test.
+// The watched key exists in neither state, so only the swap can terminate the watch. The lease would expire during the
+// test.
 func TestRestore_InvalidatesWatchesAndLeases(t *testing.T) {
 	t.Parallel()
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {

@@ -17,7 +17,7 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// requireUnavailable requires that a client which knows the id of a map gets no answer to any kind of request.
+// requireUnavailable asserts that every kind of request to a map fails, even from a client that knows its ID.
 func (b *backupClient) requireUnavailable(name string) {
 	t, id := b.c.t, b.c.allMaps()[name].Map
 	t.Helper()
@@ -70,7 +70,8 @@ func TestForcedRestore_MapUnavailableUntilRestored(t *testing.T) {
 	}
 }
 
-// interruptAt restores until the first keys of a map are sent, and leaves everything as a killed client would.
+// interruptAt runs a restore until it starts sending the keys of mapName, and then aborts without cleanup, as if the
+// client had been killed.
 func (b *backupClient) interruptAt(mapName string, file []byte, to backup.Target) {
 	b.c.t.Helper()
 	killed, dead := b.Cluster, false

@@ -16,7 +16,7 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// isRestoring reports whether the status says that a restore of the cluster is not finished. Then no backup succeeds.
+// isRestoring reports whether the status shows an unfinished cluster restore. If so, it also asserts that backups fail.
 func (b *backupClient) isRestoring() bool {
 	b.c.t.Helper()
 	v := uiserver.NewStatus(monitorName, b.c.http.cluster(), uiserver.AllPermissions())
@@ -32,7 +32,7 @@ func (b *backupClient) isRestoring() bool {
 
 func (c *cluster) mapNames() []string { return slices.Sorted(maps.Keys(c.allMaps())) }
 
-// putAll sets the key k in each of the maps.
+// putAll sets the key k to value in each named map.
 func (b *backupClient) putAll(value string, names ...string) {
 	for _, name := range names {
 		b.do(name, kv.Op{Kind: kv.OpPut, Key: "k", Value: value})
@@ -79,8 +79,8 @@ func TestClusterRestore_CompletesOrIsReported(t *testing.T) {
 	}
 }
 
-// Only the order that ends the restore fails, so the client could still clean up. The backup has no other map that
-// could show what is missing.
+// Only the final admin request fails, so the client could still clean up. The backup contains no other map whose
+// absence would reveal the incomplete restore.
 func TestClusterRestore_FailedCommitStaysInStatus(t *testing.T) {
 	t.Parallel()
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {

@@ -27,8 +27,8 @@ import (
 	"understudy.example/pkg/understudy"
 )
 
-// A user connects in every protocol, to a monitor and to both nodes, once with each of its two passwords. Dropping the
-// old password closes exactly the connections that used it, and removing the user closes the rest.
+// A user connects to a monitor and both nodes in every protocol, once with each of two passwords. Revoking the old
+// password closes exactly the connections that used it, and removing the user closes the rest.
 func TestRevocation_ClosesConnections(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
@@ -83,7 +83,7 @@ func TestRevocation_ClosesConnections(t *testing.T) {
 	})
 }
 
-// revocationProtocols returns a function for each protocol that logs in and stays connected.
+// revocationProtocols returns, for each protocol, a function that authenticates and stays connected.
 func revocationProtocols() map[string]func(*revocableSession) {
 	key := &pb.RangeRequest{Key: []byte("k")}
 	return map[string]func(*revocableSession){
@@ -132,7 +132,7 @@ type revocableSession struct {
 	conns []*trackedConn
 }
 
-// trackedConn records its Close, which every client here calls as soon as the server has closed the connection.
+// trackedConn records calls to Close, which every client here makes as soon as the server closes the connection.
 type trackedConn struct {
 	net.Conn
 	closed atomic.Bool

@@ -20,18 +20,18 @@ import (
 	"understudy.example/pkg/testkit/testsize"
 )
 
-// observability is the directory of the rules, their unit tests, the
-// dashboard and the example configuration.
+// observability is the directory containing the alert rules, their unit tests, the dashboard and the example
+// configuration.
 const observability = "../../observability"
 
-// TestObservability_MatchesRunningCluster checks the metrics of a running cluster, and the rules and the
+// TestObservability_MatchesRunningCluster checks a running cluster's metrics, and validates the alert rules and the
 // dashboard against them.
 func TestObservability_MatchesRunningCluster(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
 	p := recordCluster(t)
-	t.Run("metrics are named and explained", func(t *testing.T) { lintMetrics(t, p.texts) })
-	t.Run("metrics move", func(t *testing.T) { checkMetricsChange(t, p.series) })
+	t.Run("metric names and help texts", func(t *testing.T) { lintMetrics(t, p.texts) })
+	t.Run("metrics change", func(t *testing.T) { checkMetricsChange(t, p.series) })
 	t.Run("unit tests use real series", func(t *testing.T) { checkRuleTestSeries(t, p.series) })
 	t.Run("rules and dashboard", func(t *testing.T) {
 		p.checkDashboard(t)
@@ -39,7 +39,7 @@ func TestObservability_MatchesRunningCluster(t *testing.T) {
 	})
 }
 
-// TestAlertRules_PassUnitTests runs the unit tests of the rules, and checks that each alert has one.
+// TestAlertRules_PassUnitTests runs the rules' unit tests and checks that they cover every alert.
 func TestAlertRules_PassUnitTests(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
@@ -97,7 +97,7 @@ func readObservabilityFile(t *testing.T, name string) string {
 	return string(text)
 }
 
-// promtool runs Prometheus' own checker. Without it the test is skipped, but not in CI.
+// promtool runs Prometheus's promtool. If it is not installed, the test is skipped, or fails in CI.
 func promtool(t *testing.T, args ...string) {
 	t.Helper()
 	path, err := exec.LookPath("promtool")
@@ -112,18 +112,18 @@ func promtool(t *testing.T, args ...string) {
 	require.NoError(t, err, "promtool %s:\n%s", strings.Join(args, " "), out)
 }
 
-// ruleCheck is an expression that must return nothing, as in a unit test of promtool.
+// ruleCheck is a promtool unit test expression that must return no samples.
 type ruleCheck struct {
 	Expr string `json:"expr"`
 	At   string `json:"eval_time"`
 }
 
-// check adds a check at the newest scrape. promtool runs it later.
+// check queues expr for promtool to evaluate at the time of the latest scrape.
 func (s *scraper) check(expr string) {
 	s.checks = append(s.checks, ruleCheck{expr, fmt.Sprint(scrapeEvery * time.Duration(s.count-1))})
 }
 
-// unitTest writes what was recorded, and the checks, as a file for promtool.
+// unitTest writes the recorded series and the checks to a promtool test file, and returns its path.
 func (s *scraper) unitTest(t *testing.T) string {
 	type input struct {
 		Series string `json:"series"`
@@ -135,7 +135,7 @@ func (s *scraper) unitTest(t *testing.T) string {
 	}
 	rules, err := filepath.Abs(filepath.Join(observability, "rules.yml"))
 	require.NoError(t, err)
-	text, err := json.Marshal(map[string]any{ // which is YAML, too
+	text, err := json.Marshal(map[string]any{ // JSON is valid YAML
 		"rule_files":          []string{rules},
 		"evaluation_interval": scrapeEvery.String(),
 		"tests":               []any{map[string]any{"interval": scrapeEvery.String(), "input_series": inputs, "promql_expr_test": s.checks}},
@@ -146,8 +146,8 @@ func (s *scraper) unitTest(t *testing.T) string {
 	return file
 }
 
-// checkDashboard adds a check for each query of the dashboard: at some time it has
-// returned a series with all labels that its legend names.
+// checkDashboard queues a check that each dashboard query, at some point, returns a series with all the labels used in
+// its legend.
 func (s *scraper) checkDashboard(t *testing.T) {
 	type query struct {
 		Expr   string `json:"expr"`
@@ -162,7 +162,7 @@ func (s *scraper) checkDashboard(t *testing.T) {
 		} `json:"panels"`
 	}
 	require.NoError(t, json.Unmarshal([]byte(readObservabilityFile(t, "dashboard.json")), &dashboard))
-	queries := dashboard.Annotations.List[1:] // the first is Grafana's own
+	queries := dashboard.Annotations.List[1:] // skip Grafana's built-in annotation
 	for _, panel := range dashboard.Panels {
 		queries = append(queries, panel.Targets...)
 	}
@@ -176,8 +176,8 @@ func (s *scraper) checkDashboard(t *testing.T) {
 	}
 }
 
-// checkRuleTestSeries checks that the processes export the series of the rules' unit tests. So a
-// metric or a label that is renamed in the code is noticed in the rules.
+// checkRuleTestSeries checks that the processes export every series used in the rules' unit tests, which catches
+// renamed metrics and labels.
 func checkRuleTestSeries(t *testing.T, recorded map[string][]string) {
 	split := func(series string) (name string, labels []string) {
 		name, rest, _ := strings.Cut(strings.TrimSuffix(series, "}"), "{")
@@ -188,16 +188,16 @@ func checkRuleTestSeries(t *testing.T, recorded map[string][]string) {
 		found := false
 		for series := range recorded {
 			n, all := split(series)
-			if n == "understudy_finding" { // Only the leader exports it, and any monitor may have led.
+			if n == "understudy_finding" { // Only the leader exports it, and any monitor may have been the leader.
 				all = append(all, `instance="m1"`, `instance="m2"`)
 			}
 			found = found || (n == name && !slices.ContainsFunc(labels, func(l string) bool { return !slices.Contains(all, l) }))
 		}
-		require.True(t, found, "rules_test.yml uses %s, and no process exports it", m[1])
+		require.True(t, found, "rules_test.yml uses %s, but no process exports it", m[1])
 	}
 }
 
-// lintMetrics checks names and help texts of what each process exports.
+// lintMetrics checks the names and help texts of each process's metrics.
 func lintMetrics(t *testing.T, texts map[string][]byte) {
 	require.Len(t, texts, 6)
 	for instance, text := range texts {
@@ -213,16 +213,16 @@ func lintMetrics(t *testing.T, texts map[string][]byte) {
 				continue
 			}
 			own++
-			require.Regexp(t, `^[A-Z1].*\.$`, m[2], "the help of %s is a sentence", m[1])
+			require.Regexp(t, `^[A-Z1].*\.$`, m[2], "the help text of %s should be a sentence", m[1])
 			require.LessOrEqual(t, strings.Count(string(text), "\n"+m[1]+"{"), 200, "%s has too many series for so small a cluster", m[1])
 		}
 		require.Greater(t, own, 15, instance)
 	}
 }
 
-// constantMetrics are the metrics whose values need not change in the recorded cluster: they
-// describe the build or the configuration, or disks in memory take no time, or the
-// state is over between two scrapes, or the cluster has no such fault.
+// constantMetrics lists the metrics that may stay constant in the recorded cluster. They describe the build or
+// configuration, measure in-memory disks that take no time, reflect states too brief to be scraped, or track faults
+// that are not injected.
 var constantMetrics = []string{
 	"understudy_build_info", "understudy_state_limit_bytes", "understudy_wanted_copies", "understudy_min_copies", "understudy_monitors",
 	"understudy_remembered_requests_limit", "understudy_certificate_expiry_timestamp_seconds", "understudy_all_maps_limit_bytes",
@@ -241,7 +241,7 @@ var constantMetrics = []string{
 	"understudy_corruptions_total", "understudy_disk_repairing", "understudy_scrub_completed_timestamp_seconds",
 }
 
-// checkMetricsChange checks that every other metric has had more than one value.
+// checkMetricsChange checks that every metric outside constantMetrics had more than one value.
 func checkMetricsChange(t *testing.T, recorded map[string][]string) {
 	values := map[string]map[string]bool{} // by metric
 	for series, all := range recorded {
@@ -255,6 +255,6 @@ func checkMetricsChange(t *testing.T, recorded map[string][]string) {
 	}
 	for name, seen := range values {
 		delete(seen, staleSample)
-		require.True(t, len(seen) > 1 || slices.Contains(constantMetrics, name), "%s has always been the same", name)
+		require.True(t, len(seen) > 1 || slices.Contains(constantMetrics, name), "%s never changed", name)
 	}
 }

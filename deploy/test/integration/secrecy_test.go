@@ -15,7 +15,7 @@ import (
 	"understudy.example/pkg/webui"
 )
 
-// A map that exists and one that does not must look the same to all who have no right for it.
+// A client without permission on a map must not be able to tell whether it exists.
 func TestAuthorization_HidesOtherMaps(t *testing.T) {
 	t.Parallel()
 	withCluster(t, clusterOptions{nodes: 2, monitors: 1, secret: true}, func(t *testing.T, c *cluster) {
@@ -45,7 +45,7 @@ func TestAuthorization_HidesOtherMaps(t *testing.T) {
 		}
 		node := address("app1")
 		require.Equal(t, "2001", seen(guest, node, "/read-only?map=NAME", "orders"), "the status and the epoch")
-		require.Equal(t, "200", seen(guest, node, "/read-only?map=NAME", "default"), "no epoch without the right")
+		require.Equal(t, "200", seen(guest, node, "/read-only?map=NAME", "default"), "the epoch requires permission")
 		require.Equal(t, "200", seen(anonymous, node, "/read-only?map=NAME", "default"))
 		require.Equal(t, "401", seen(anonymous, node, "/read-only?map=NAME", "orders"))
 	})

@@ -19,13 +19,13 @@ import (
 	"understudy.example/pkg/transport/secure"
 )
 
-// secretVariable, set to anything, has every test of this package use encryption.
+// secretVariable, if set, enables TLS for every test in this package.
 const secretVariable = "UNDERSTUDY_SECRET"
 
-// secretFile returns the secret file of a process or a client.
+// secretFile returns the path of a process's or client's secret file.
 func (c *cluster) secretFile(name string) string { return filepath.Join(c.dir, "secret-"+name) }
 
-// encryption returns the flags of a process.
+// encryption returns a process's TLS options.
 func (c *cluster) encryption(name string) daemon.Encryption {
 	if !c.opts.secret && os.Getenv(secretVariable) == "" {
 		return daemon.Encryption{Insecure: true}
@@ -40,7 +40,8 @@ func (c *cluster) encryption(name string) daemon.Encryption {
 	return e
 }
 
-// certificateFile returns the file with the -tls-cert and -tls-key of a process. Most processes have none.
+// certificateFile returns the path of a process's combined -tls-cert and -tls-key file. For most processes it does not
+// exist.
 func (c *cluster) certificateFile(name string) string {
 	return filepath.Join(c.dir, "certificate-"+name)
 }
@@ -49,14 +50,14 @@ func (c *cluster) setSecret(name string, lines ...string) {
 	require.NoError(c.t, os.WriteFile(c.secretFile(name), []byte(strings.Join(lines, "\n")), 0o600))
 }
 
-// clientDial returns how a client on a host connects.
+// clientDial returns the dial function for a client on host.
 func (c *cluster) clientDial(host string) secure.Dial {
 	dial, file := c.net.Host(host).Dial, c.encryption(host).SecretFile
 	if file == "" {
 		return dial
 	}
 	return func(ctx context.Context, network, address string) (net.Conn, error) {
-		keys, err := secure.Open(secure.Options{ // each time: the file may have changed
+		keys, err := secure.Open(secure.Options{ // reopened on every dial, as the file may change
 			SecretFile: file, Self: access.Peer{Role: access.RoleClient, Name: "root"}, Dial: dial, Log: zerolog.Nop(),
 		})
 		if err != nil {
@@ -66,7 +67,7 @@ func (c *cluster) clientDial(host string) secure.Dial {
 	}
 }
 
-// A secret is replaced one process at a time, while all are used.
+// The secret is rotated one process at a time, under load.
 func TestSecret_RotationFailsNoRequest(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
@@ -83,8 +84,8 @@ func TestSecret_RotationFailsNoRequest(t *testing.T) {
 	})
 }
 
-// All connections end at once with the old line. Where a handshake takes longer than a probe may, that
-// must not look like the failure of a node.
+// Removing the old secret closes all connections at once. This must not be mistaken for a node failure, even if a TLS
+// handshake takes longer than the probe timeout.
 func TestSecret_RemovingOldCausesNoFailover(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
@@ -107,7 +108,7 @@ func TestSecret_RemovingOldCausesNoFailover(t *testing.T) {
 	})
 }
 
-// TestChaos_Encrypted is a little of TestChaos with encryption.
+// TestChaos_Encrypted runs a small sample of TestChaos with TLS.
 func TestChaos_Encrypted(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()

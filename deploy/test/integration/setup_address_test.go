@@ -13,7 +13,7 @@ import (
 	"understudy.example/pkg/testkit/testsize"
 )
 
-// withDiskAt returns a machine at ip that has a copy of this machine's files, and runs nothing yet.
+// withDiskAt returns a new machine at ip with a copy of s's files and no running processes.
 func (s *setupMachine) withDiskAt(ip string) *setupMachine {
 	next := s.env.add(s.name, ip)
 	require.NoError(s.env.t, os.RemoveAll(next.root))
@@ -36,7 +36,7 @@ func TestJoin_MovesStandby(t *testing.T) {
 		out := two.mustJoin(setup.Options{}, two.token())
 		require.Contains(t, out, "warning: 10.0.0.52 was assigned dynamically")
 		require.Contains(t, out, "waiting: the monitor admits two at 10.0.0.52:8080")
-		require.GreaterOrEqual(t, time.Since(lost), time.Minute, "join has not confirmed the move")
+		require.GreaterOrEqual(t, time.Since(lost), time.Minute, "join must not confirm the move itself")
 		small.requireHealthy()
 
 		two.powerOff()
@@ -47,7 +47,7 @@ func TestJoin_MovesStandby(t *testing.T) {
 	})
 }
 
-// The old addresses are unresponsive, or belong to other machines, which refuse connections.
+// The old addresses are either unresponsive or reused by machines that refuse connections.
 func TestJoin_RenumbersOnlyWithConfirmation(t *testing.T) {
 	testsize.FullOnly(t)
 	for name, isReused := range map[string]bool{"unresponsive": false, "reused": true} {
@@ -66,7 +66,7 @@ func TestJoin_RenumbersOnlyWithConfirmation(t *testing.T) {
 				require.ErrorContains(t, err, "run understudy join --confirm-stopped")
 				require.Contains(t, small.status().Maps[0].Failover.Reason, "understudy join --confirm-stopped")
 				out, err := two.join(setup.Options{}, token)
-				require.Contains(t, fmt.Sprint(out, err), "understudy join --confirm-stopped", "repeating is no confirmation")
+				require.Contains(t, fmt.Sprint(out, err), "understudy join --confirm-stopped", "a retry must not count as confirmation")
 
 				confirmed := setup.Options{PrimaryIsStopped: true}
 				require.Contains(t, two.mustJoin(confirmed, token), "If other nodes have moved too")
@@ -99,7 +99,7 @@ func TestJoin_FailsImmediatelyIfRemoved(t *testing.T) {
 		spare := s.add("spare", "10.0.0.4")
 		spare.mustJoin(setup.Options{}, token)
 		require.NoError(t, small.callMonitor(http.MethodDelete, "/v1/nodes/spare", nil))
-		for range 2 { // The second time, the monitor has forgotten the node.
+		for range 2 { // By the second attempt, the node is unregistered.
 			began := time.Now()
 			_, err := spare.join(setup.Options{}, token)
 			require.ErrorContains(t, err, "run understudy leave")

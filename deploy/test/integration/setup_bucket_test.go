@@ -23,23 +23,23 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// These tests set up two machines and a bucket with init and join.
+// These tests use init and join to set up two machines and a witness bucket.
 
 const (
-	setupStoreHost       = "example.com" // The certificate of httptest has this name.
+	setupStoreHost       = "example.com" // Matches httptest's certificate.
 	setupBucketURL       = "https://" + setupStoreHost + "/" + fakebucket.Bucket + "/shop"
 	setupKeyFile         = "etc/understudy/bucket-key"
 	monitorUnit          = "understudy-monitor.service"
 	witnessActiveMessage = "the witness is active and lists m1 and m2: the cluster tolerates the loss of either machine\n"
 )
 
-// setupStore is the store at setupBucketURL.
+// setupStore is the object store at setupBucketURL.
 type setupStore struct {
 	*fakebucket.Store
 	roots *x509.CertPool
 }
 
-// withBucketSetupEnv runs a scenario on a site with a store and two empty machines. o has the options for init.
+// withBucketSetupEnv runs scenario with an object store and two empty machines. o holds the options for init.
 func withBucketSetupEnv(t *testing.T, scenario func(t *testing.T, s *setupEnv, one, two *setupMachine, o setup.Options)) {
 	t.Helper()
 	testsize.FullOnly(t)
@@ -55,7 +55,7 @@ func withBucketSetupEnv(t *testing.T, scenario func(t *testing.T, s *setupEnv, o
 		s.store.roots.AddCert(server.Certificate())
 		t.Cleanup(func() {
 			s.store.Close()
-			_ = server.Config.Close() // The errors of its connections do not matter.
+			_ = server.Config.Close() // Errors from its connections are irrelevant.
 		})
 		one, two := s.add("one", "10.0.0.1"), s.add("two", "10.0.0.2")
 		one.write("key", fakebucket.Key)
@@ -63,7 +63,7 @@ func withBucketSetupEnv(t *testing.T, scenario func(t *testing.T, s *setupEnv, o
 	})
 }
 
-// testBucket is understudy-monitor -test-bucket.
+// testBucket simulates "understudy-monitor -test-bucket".
 func (s *setupMachine) testBucket(ctx context.Context, url, keyFile string) (string, error) {
 	o := monitor.DefaultOptions()
 	o.Log, o.Network.Dial = s.env.logs.logger(), s.Dial
@@ -74,7 +74,7 @@ func (s *setupMachine) testBucket(ctx context.Context, url, keyFile string) (str
 	return "", nil
 }
 
-// pairWith makes a working cluster with one key of two machines, and returns the token that init has printed.
+// pairWith sets up a cluster on s and two, writes one key, and returns the token printed by init.
 func (s *setupMachine) pairWith(two *setupMachine, o setup.Options) setup.Token {
 	token := s.env.tokenIn(s.mustInit(o, setup.Token{}))
 	require.Contains(s.env.t, two.mustJoin(setup.Options{}, token), witnessActiveMessage)
@@ -82,7 +82,7 @@ func (s *setupMachine) pairWith(two *setupMachine, o setup.Options) setup.Token 
 	return token
 }
 
-// requireServesAlone cuts the power of the other machine at once, and requires that this one goes on.
+// requireServesAlone immediately powers off other and asserts that s keeps serving.
 func (s *setupMachine) requireServesAlone(other *setupMachine) {
 	s.env.t.Helper()
 	other.powerOff()
@@ -122,8 +122,8 @@ func TestSetupWitness_IsIdempotent(t *testing.T) {
 		two.write(setupKeyFile, changed)
 		starts := two.starts
 		require.Contains(t, two.mustJoin(none, token), witnessActiveMessage)
-		require.Equal(t, starts, two.starts, "nothing is restarted")
-		require.Equal(t, changed, two.read(setupKeyFile), "an old token brings no old key back")
+		require.Equal(t, starts, two.starts, "no unit should be restarted")
+		require.Equal(t, changed, two.read(setupKeyFile), "an old token must not restore an old access key")
 		require.Contains(t, one.mustInit(o, setup.Token{}), witnessActiveMessage)
 		require.Contains(t, one.read("etc/understudy/monitor.env"), "PEERS=m2=10.0.0.2:8081,m1=10.0.0.1:8081\n")
 		o.BucketURL += "2"
@@ -135,7 +135,7 @@ func TestSetupWitness_IsIdempotent(t *testing.T) {
 
 		third := s.add("third", "10.0.0.3")
 		third.rejects(third.init, none, token, "understudy join replaces a lost machine")
-		// A machine that returns within a minute keeps its monitor.
+		// A machine that returns within a minute keeps its monitor's membership.
 		s.net.Freeze(two.ip)
 		time.Sleep(4 * time.Second)
 		time.AfterFunc(10*time.Second, func() { s.net.Unfreeze(two.ip) })
@@ -171,13 +171,13 @@ func TestSetupWitness_RollsBackOnFailure(t *testing.T) {
 		two.fails = failOnce("start " + monitorUnit)
 		two.rejects(two.join, none, token, monitorUnit+" failed to start")
 
-		// This shows only after the second monitor has become a voter.
+		// This failure surfaces only after the second monitor has become a voter.
 		one.write(setupKeyFile, bad.Bucket.Key)
 		two.rejects(two.join, none, token, "add the witness: monitor m1 cannot use the bucket")
 		require.Len(t, one.status().Monitors, 1)
 		require.NoError(t, one.callMonitor(http.MethodPatch, wire.PathConfig, map[string]int{"retries": 4}))
 
-		// The removal fails too. Then the monitor stays, and the next run goes on.
+		// If the removal fails too, the monitor remains and the next run resumes the setup.
 		two.fails = func(command string) error {
 			if command == "enable understudy-backup.timer" {
 				time.AfterFunc(3*time.Second, func() { s.net.CutBoth(one.ip, two.ip) })
@@ -195,7 +195,7 @@ func TestSetupWitness_RollsBackOnFailure(t *testing.T) {
 	})
 }
 
-// An order that the command has not seen adds the monitor just before it is stopped.
+// A concurrent admin request adds the monitor just before join stops it.
 func TestSetupWitness_KeepsMonitorAddedConcurrently(t *testing.T) {
 	withBucketSetupEnv(t, func(t *testing.T, s *setupEnv, one, two *setupMachine, o setup.Options) {
 		token := s.tokenIn(one.mustInit(o, setup.Token{}))
@@ -257,7 +257,8 @@ func TestSetupWitness_ReplacesEitherMachine(t *testing.T) {
 	}
 }
 
-// init has set the first machine up before the address of the second was known. Its settings stay, and its data is lost.
+// init configured the first machine before the second's address was known. The machine keeps its configuration but
+// loses its data.
 func TestSetupWitness_FirstMachineReturnsEmpty(t *testing.T) {
 	withBucketSetupEnv(t, func(t *testing.T, s *setupEnv, one, two *setupMachine, o setup.Options) {
 		one.pairWith(two, o)
@@ -271,7 +272,7 @@ func TestSetupWitness_FirstMachineReturnsEmpty(t *testing.T) {
 		_, err := again.Run(t.Context(), "systemctl", "start", "understudy-node.service")
 		require.NoError(t, err)
 		time.Sleep(5 * time.Second)
-		require.Error(t, again.call(http.MethodPut, "/v1/kv/k", []byte("2"), nil), "a second primary has taken a write")
+		require.Error(t, again.call(http.MethodPut, "/v1/kv/k", []byte("2"), nil), "a second primary accepted a write")
 
 		s.net.HealAll()
 		require.Eventually(t, func() bool {

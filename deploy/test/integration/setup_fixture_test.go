@@ -28,7 +28,7 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// setupEnv is a network of empty machines that have the package, for init and join.
+// setupEnv is a network of empty machines with the package installed, for testing init and join.
 type setupEnv struct {
 	t       *testing.T
 	dir     string
@@ -46,7 +46,7 @@ func withSetupEnv(t *testing.T, scenario func(t *testing.T, s *setupEnv)) {
 		s := &setupEnv{t: t, dir: dir, net: memnet.New(1), logs: &logBuffer{}}
 		s.lan = &lan{net: s.net, kernels: map[string]*kernel{}}
 		s.net.Host(virtualIP)
-		s.net.PowerOff(virtualIP) // Otherwise it would refuse connections, like a machine that has the address.
+		s.net.PowerOff(virtualIP) // Otherwise it would refuse connections, as if the address were in use.
 		t.Cleanup(func() { s.logs.printIfFailed(t) })
 		t.Cleanup(func() {
 			for _, m := range s.servers {
@@ -58,8 +58,8 @@ func withSetupEnv(t *testing.T, scenario func(t *testing.T, s *setupEnv)) {
 	})
 }
 
-// setupMachine is a machine whose systemd runs real daemons from the files in its root directory. It implements
-// [setup.Machine].
+// setupMachine implements [setup.Machine]. Its fake systemd runs real daemons configured from the files under its root
+// directory.
 type setupMachine struct {
 	env            *setupEnv
 	name, ip, root string
@@ -67,8 +67,8 @@ type setupMachine struct {
 	running        map[string]*process // by unit
 	enabled        map[string]bool
 	starts         int
-	lifetime       setup.Lifetime // of ip
-	// fails is called before each systemctl, and may make it fail.
+	lifetime       setup.Lifetime // lifetime of ip
+	// fails, if set, is called before each command and can make it fail.
 	fails func(command string) error
 }
 
@@ -89,7 +89,8 @@ func (s *setupEnv) add(name, ip string) *setupMachine {
 	return m
 }
 
-// threeMachines returns the machines of a working cluster with one key, and the token that init has printed.
+// threeMachines sets up a three-machine cluster and writes one key. It returns the machines and the token printed by
+// init.
 func (s *setupEnv) threeMachines(o setup.Options) (small, one, two *setupMachine, token setup.Token) {
 	small, one, two = s.add("small", "10.0.0.3"), s.add("one", "10.0.0.1"), s.add("two", "10.0.0.2")
 	token = s.tokenIn(small.mustInit(o, setup.Token{}))
@@ -99,7 +100,7 @@ func (s *setupEnv) threeMachines(o setup.Options) (small, one, two *setupMachine
 	return small, one, two, token
 }
 
-// tokenIn returns the token in the last line of an output.
+// tokenIn parses the token on the last line of out.
 func (s *setupEnv) tokenIn(out string) setup.Token {
 	s.t.Helper()
 	token, err := setup.ParseToken(out[strings.LastIndex(strings.TrimSpace(out), "\n"):])
@@ -151,7 +152,7 @@ func (s *setupMachine) Run(ctx context.Context, program string, args ...string) 
 		s.enabled[unit] = verb == "enable"
 	}
 	if (verb == "stop" || verb == "restart") && s.running[unit].running() {
-		_ = s.running[unit].stop() // A daemon that is stopped while it starts returns an error.
+		_ = s.running[unit].stop() // A daemon stopped during startup returns an error.
 	}
 	if (verb == "start" || verb == "restart") && !s.running[unit].running() {
 		s.starts++
@@ -160,7 +161,7 @@ func (s *setupMachine) Run(ctx context.Context, program string, args ...string) 
 	return "", nil
 }
 
-// daemon returns the program of a unit, with the present settings.
+// daemon returns a function that runs unit with its current configuration.
 func (s *setupMachine) daemon(unit string) func(context.Context) error {
 	kind := strings.TrimSuffix(strings.TrimPrefix(unit, "understudy-"), ".service")
 	env := map[string]string{}
@@ -206,7 +207,7 @@ func (s *setupMachine) powerOff() {
 		s.env.net.PowerOff(s.ip)
 	}
 	for _, p := range s.running {
-		_ = p.stop() // How a crash ends does not matter.
+		_ = p.stop() // The exit error of a crash is irrelevant.
 	}
 	s.running = nil
 }
@@ -222,7 +223,7 @@ func (s *setupMachine) read(name string) string {
 	return string(text)
 }
 
-// snapshot returns the files in etc and var, and the units that run or are enabled.
+// snapshot returns the files under etc and var, and the units that are running or enabled.
 func (s *setupMachine) snapshot() map[string]string {
 	all := map[string]string{}
 	for _, dir := range []string{"etc", "var"} {
@@ -273,7 +274,7 @@ func (s *setupMachine) mustJoin(o setup.Options, token setup.Token) string {
 	return out
 }
 
-// rejects requires that a command fails with a sentence, and leaves the machine as it was.
+// rejects asserts that command fails with an error containing sentence, and leaves the machine unchanged.
 func (s *setupMachine) rejects(command func(setup.Options, setup.Token) (string, error), o setup.Options, token setup.Token, sentence string) {
 	s.env.t.Helper()
 	before := s.snapshot()
@@ -288,14 +289,14 @@ func (s *setupMachine) token() setup.Token {
 	return token
 }
 
-// call sends a request to the machine's own monitor, or else to its node, with what its settings say.
+// call sends a request to the machine's own monitor, or else to its node, using the machine's configuration.
 func (s *setupMachine) call(method, path string, message, out any) error {
 	found, err := setup.Find(s.root)
 	require.NoError(s.env.t, err)
 	return s.callWith(found, method, path, message, out)
 }
 
-// callMonitor sends an order to the first monitor of the machine's settings.
+// callMonitor sends an admin request to the first monitor in the machine's configuration.
 func (s *setupMachine) callMonitor(method, path string, message any) error {
 	found, err := setup.Find(s.root)
 	require.NoError(s.env.t, err)
@@ -315,7 +316,7 @@ func (s *setupMachine) status() (status wire.Cluster) {
 	return status
 }
 
-// requireHealthy requires that both nodes are in sync, and that the key of [site.three] is there.
+// requireHealthy asserts that both nodes are in sync and that the key written by [setupEnv.threeMachines] exists.
 func (s *setupMachine) requireHealthy() {
 	s.env.t.Helper()
 	require.Equal(s.env.t, []string{"one", "two"}, s.status().Maps[0].InSync)

@@ -20,7 +20,7 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// leave has the signature of init and join, for [setupMachine.rejects].
+// leave has the same signature as init and join, so that it can be passed to [setupMachine.rejects].
 func (s *setupMachine) leave(o setup.Options, _ setup.Token) (string, error) {
 	ctx, cancel := context.WithTimeout(s.env.t.Context(), setup.DefaultTimeout)
 	defer cancel()
@@ -30,7 +30,7 @@ func (s *setupMachine) leave(o setup.Options, _ setup.Token) (string, error) {
 	return out.String(), err
 }
 
-// mustLeave requires that the machine leaves, that no unit remains, and that its secret is where the output says.
+// mustLeave asserts that leave succeeds, leaves no unit behind, and archives the secret at the path it prints.
 func (s *setupMachine) mustLeave(o setup.Options) string {
 	t := s.env.t
 	t.Helper()
@@ -63,7 +63,7 @@ func TestLeave_PrimaryLeavesAndRejoins(t *testing.T) {
 		one.mustJoin(none, token)
 		one.requireHealthy()
 
-		// A node that was removed from elsewhere needs no --force.
+		// A node that was already removed remotely does not need --force.
 		require.NoError(t, small.callMonitor(http.MethodDelete, "/v1/nodes/one?force=true", nil))
 		one.mustLeave(none)
 		out, err := one.leave(none, token)
@@ -105,7 +105,7 @@ func TestLeave_CloneKeepsOriginal(t *testing.T) {
 		small.withDiskAt("10.0.0.63").mustLeave(force)
 		small.requireHealthy()
 
-		// While the original is down, a clone looks like a machine that has moved.
+		// While the original is down, a clone is indistinguishable from a moved machine.
 		two.powerOff()
 		time.Sleep(5 * time.Second)
 		moved := two.withDiskAt("10.0.0.64")
@@ -147,7 +147,7 @@ func TestLeave_ResumesAfterInterruption(t *testing.T) {
 	testsize.FullOnly(t)
 	withSetupEnv(t, func(t *testing.T, s *setupEnv) {
 		small, _, two, token := s.threeMachines(setup.Options{})
-		// The directory makes the renaming of node.env fail, after the data and the secret have moved.
+		// A directory at the destination makes renaming node.env fail, after the data and the secret have been moved.
 		var obstacle string
 		two.fails = func(string) error {
 			if name := two.read("etc/understudy/leaving"); name != "" {
@@ -193,7 +193,7 @@ func TestLeave_RemovesLeadingMonitor(t *testing.T) {
 		time.Sleep(time.Second)
 		one.requireHealthy()
 
-		// This monitor was removed from elsewhere, and its settings list only m1.
+		// This monitor was removed remotely, and its configuration lists only m1.
 		require.NoError(t, added[0].callMonitor(http.MethodDelete, wire.PathMonitors+"/m5", nil))
 		time.Sleep(3 * time.Second)
 		added[1].mustLeave(setup.Options{})
@@ -241,7 +241,7 @@ func TestRemoveNode_ConcurrentRemovalsKeepOneStandby(t *testing.T) {
 	})
 }
 
-// A systemd drop-in can give the node a data directory that leave does not know.
+// A systemd drop-in can give the node a data directory that leave does not know about.
 func TestLeave_RejectsUnknownDataDirectory(t *testing.T) {
 	testsize.FullOnly(t)
 	withSetupEnv(t, func(t *testing.T, s *setupEnv) {

@@ -13,14 +13,14 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// These tests change the cluster while init or join runs.
+// These tests change the cluster while init or join is running.
 
 func (s *setupMachine) controlNode(verb string) {
 	_, err := s.Run(s.env.t.Context(), "systemctl", verb, "understudy-node.service")
 	require.NoError(s.env.t, err)
 }
 
-// onEnable calls do when a command has passed its checks, and is about to start a unit.
+// onEnable arranges for do to be called when a command has passed its checks and is about to start unit.
 func (s *setupMachine) onEnable(unit string, do func()) {
 	s.fails = func(command string) error {
 		if command == "enable "+unit {
@@ -30,7 +30,8 @@ func (s *setupMachine) onEnable(unit string, do func()) {
 	}
 }
 
-// The adoption is refused for nodes that have restarted. The old monitor ends that reason when it answers them.
+// The rebuild is rejected because the nodes have restarted. That objection disappears once the old monitor responds to
+// them.
 func TestInit_AbortsRebuildIfMonitorReturns(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
@@ -101,7 +102,7 @@ func TestInit_MovesMonitorOnlyIfOriginalIsOff(t *testing.T) {
 	})
 }
 
-// init fails after the monitor has recorded its new address. The monitor must still start at the old one.
+// init fails after the monitor has persisted its new address. The monitor must still start at the old one.
 func TestInit_UndoesRecordedMove(t *testing.T) {
 	t.Parallel()
 	withSetupEnv(t, func(t *testing.T, s *setupEnv) {
@@ -114,7 +115,7 @@ func TestInit_UndoesRecordedMove(t *testing.T) {
 			return fail(command)
 		}
 		_, err := m.init(setup.Options{Listen: ":9000"}, setup.Token{})
-		require.ErrorContains(t, err, "it has failed")
+		require.ErrorContains(t, err, "injected failure")
 		time.Sleep(2 * time.Second)
 		require.Equal(t, "10.0.0.3:8080", m.status().Monitors[0].Address)
 	})

@@ -36,7 +36,7 @@ func TestSetup_IsIdempotent(t *testing.T) {
 		token.Nodes = []string{"10.0.0.1:8080", "10.0.0.2:8080"}
 		require.Equal(t, token, s.tokenIn(small.mustInit(setup.Options{}, setup.Token{})))
 		require.Equal(t, "one is in sync with map default\n", one.mustJoin(setup.Options{}, token))
-		require.Equal(t, []int{2, 1}, []int{small.starts, one.starts}, "nothing is restarted")
+		require.Equal(t, []int{2, 1}, []int{small.starts, one.starts}, "no unit should be restarted")
 		require.Equal(t, token, small.token())
 		small.powerOff()
 		require.Equal(t, token, two.token())
@@ -84,7 +84,7 @@ func TestSetup_RollsBackOnFailure(t *testing.T) {
 		twin.rejects(twin.join, none, token, "cannot reach the node one at 10.0.0.1:8080")
 		s.net.Filter(m.ip, false)
 
-		// Only the other node does not reach the new one. That shows after the registration, which is taken back.
+		// Only the other node cannot reach the new one. This surfaces after registration, which must be rolled back.
 		twin.fails = func(command string) error {
 			if command == "enable understudy-node.service" {
 				s.net.Filter(twin.ip, true)
@@ -99,19 +99,19 @@ func TestSetup_RollsBackOnFailure(t *testing.T) {
 	})
 }
 
-// failOnce makes one systemctl fail.
+// failOnce returns a hook that fails the given systemctl command once.
 func failOnce(command string) func(string) error {
 	return func(given string) error {
 		if given != command {
 			return nil
 		}
 		command = ""
-		return errors.New("it has failed")
+		return errors.New("injected failure")
 	}
 }
 
-// retryWithKills kills a command before each program that it runs, until it has come to its end. A command that is killed
-// undoes nothing. A panic stands for that.
+// retryWithKills runs command repeatedly, killing it before each successive subprocess, until it completes. A panic
+// simulates the kill, so nothing is rolled back.
 func (s *setupMachine) retryWithKills(command func() string) string {
 	for steps, out := 0, ""; ; steps++ {
 		left := steps
@@ -148,7 +148,7 @@ func TestJoin_ReplacesNode(t *testing.T) {
 	t.Parallel()
 	withSetupEnv(t, func(t *testing.T, s *setupEnv) {
 		small, one, two, token := s.threeMachines(setup.Options{VIP: virtualIP})
-		token.VIP = "" // The cluster has it.
+		token.VIP = "" // join learns it from the cluster.
 		one.powerOff()
 		lost := time.Now()
 		time.Sleep(2 * time.Second)
@@ -169,7 +169,7 @@ func TestJoin_ReplacesNode(t *testing.T) {
 		out := last.mustJoin(setup.Options{Replace: true, PrimaryIsStopped: true}, token)
 		require.Contains(t, out, "two is registered, but cannot sync")
 		require.Contains(t, out, "understudy backup restore BACKUP --force")
-		require.False(t, small.status().Maps[0].Serving, "join has given no order that loses writes")
+		require.False(t, small.status().Maps[0].Serving, "join must not force a lossy failover")
 	})
 }
 
@@ -178,8 +178,8 @@ func TestInit_ReplacesMonitor(t *testing.T) {
 	t.Parallel()
 	for name, tt := range map[string]struct {
 		ip       string
-		ofANode  bool // the token is not that of init
-		rebuilds bool // init does, and not the first join
+		ofANode  bool // use a node's token instead of init's
+		rebuilds bool // init rebuilds the registry, rather than the first join
 	}{
 		"old address, old token": {"10.0.0.3", false, true},
 		"new address, new token": {"10.0.0.4", true, true},

@@ -7,19 +7,18 @@ import (
 	"understudy.example/pkg/testkit/testsize"
 )
 
-// shortSizeFactor is the factor by which the short size reduces the requests of a load, and the cases of a
-// large table. A test costs about what its requests cost: an idle cluster is cheap.
+// shortSizeFactor is the factor by which the short size reduces request rates and the cases of large tables. Idle
+// clusters are cheap, so requests dominate a test's cost.
 const shortSizeFactor = 4
 
-// paced returns the time between two requests of a load, given that time at the full size.
+// paced returns the interval between a load's requests, given the interval at full size.
 func paced(full time.Duration) time.Duration { return testsize.Choose(shortSizeFactor*full, full) }
 
-// scaledCount returns the number of requests that a paced load makes, given that number at the full size.
+// scaledCount returns the number of requests of a paced load, given the number at full size.
 func scaledCount(full int) int { return testsize.Choose(full/shortSizeFactor, full) }
 
-// variants returns a replacement of t.Run for the cases of a large table. The short size runs one
-// of every four cases. Its position among the four rotates, so that a table made by nested loops
-// does not always get the same inner value.
+// variants returns a substitute for t.Run that samples large tables. The short size runs one case in each group of
+// four, rotating its position so that tables built from nested loops do not always select the same inner value.
 func variants(t *testing.T) func(name string, test func(*testing.T)) {
 	count := 0
 	return func(name string, test func(*testing.T)) {

@@ -20,25 +20,24 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// replaceAfter is how long a member is waited for, and catchUp how long a spare may
-// take to be in sync.
+// replaceAfter is the delay before a dead member is replaced. catchUp bounds the time for a spare to get in sync.
 const (
 	replaceAfter = 30 * time.Second
 	catchUp      = 5 * time.Second
 )
 
-// withSpares runs a scenario on more nodes than there are copies.
+// withSpares runs scenario on a cluster with more nodes than replicas.
 func withSpares(t *testing.T, nodes, copies int, scenario func(t *testing.T, c *cluster)) {
 	t.Helper()
 	withCluster(t, clusterOptions{nodes: nodes, replicas: copies}, func(t *testing.T, c *cluster) {
 		c.lanLinks()
-		c.mustPut("first", "v") // the proxy knows where its requests begin
+		c.mustPut("first", "v") // initializes the proxy's starting revision
 		scenario(t, c)
 	})
 }
 
-// trickle writes ten times a second, for as long as a scenario with spares takes. No
-// write may fail. It returns what ends it.
+// trickle writes ten times per second until stop is called, a rate suited to the long scenarios with spares. No write
+// may fail.
 func (c *cluster) trickle() (stop func()) {
 	ctx, cancel := context.WithCancel(context.Background())
 	var wait sync.WaitGroup
@@ -47,7 +46,7 @@ func (c *cluster) trickle() (stop func()) {
 			key := fmt.Sprintf("trickle-%d", i)
 			a := c.http.put(c.via, key, "v")
 			if code := c.ledger.note(key, "v", a); code != "" {
-				c.t.Errorf("write %d is answered %s: %s", i, code, a.body)
+				c.t.Errorf("write %d failed with %s: %s", i, code, a.body)
 			}
 			time.Sleep(100 * time.Millisecond)
 		}
@@ -56,7 +55,7 @@ func (c *cluster) trickle() (stop func()) {
 		cancel()
 		wait.Wait()
 	}
-	c.t.Cleanup(stop) // a test that has failed leaves nothing behind
+	c.t.Cleanup(stop) // avoid leaking goroutines if the test fails
 	return stop
 }
 
@@ -65,8 +64,7 @@ func (c *cluster) standbys() []string {
 	return slices.DeleteFunc(slices.Clone(g.InSync), func(name string) bool { return name == g.Primary })
 }
 
-// Every standby but one dies, one after the other, and there are two spares: nobody
-// has to do anything.
+// Two standbys die in turn, and two spares replace them automatically.
 func TestSpare_ReplacesDeadStandbys(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
@@ -80,7 +78,7 @@ func TestSpare_ReplacesDeadStandbys(t *testing.T) {
 			g := c.waitReplicas()
 			require.NotContains(t, g.Members, victim)
 			took := time.Since(began)
-			require.GreaterOrEqual(t, took, replaceAfter-time.Second, "it is waited for")
+			require.GreaterOrEqual(t, took, replaceAfter-time.Second, "replacement should wait for replaceAfter")
 			require.Less(t, took, replaceAfter+catchUp)
 		}
 		require.Empty(t, c.mapStatus().Spares)
@@ -90,7 +88,7 @@ func TestSpare_ReplacesDeadStandbys(t *testing.T) {
 		for _, name := range c.names() {
 			c.revive(name)
 		}
-		c.eventually("the dead are spares", func() bool { return len(c.mapStatus().Spares) == 2 })
+		c.eventually("the revived nodes are spares", func() bool { return len(c.mapStatus().Spares) == 2 })
 		for _, name := range c.mapStatus().Spares {
 			hb, err := c.http.heartbeat(name)
 			require.NoError(t, err)
@@ -101,7 +99,7 @@ func TestSpare_ReplacesDeadStandbys(t *testing.T) {
 	})
 }
 
-// countEvents counts the lines of the history that are of a kind.
+// countEvents returns the number of history events of the given kind.
 func (c *cluster) countEvents(kind string) int {
 	n := 0
 	for _, e := range c.http.history() {
@@ -112,7 +110,7 @@ func (c *cluster) countEvents(kind string) int {
 	return n
 }
 
-// The primary dies for good: a standby takes over, and a spare makes up for it.
+// The primary dies permanently. A standby is promoted and a spare restores the replication factor.
 func TestSpare_ReplacesDeadPrimary(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
@@ -120,7 +118,7 @@ func TestSpare_ReplacesDeadPrimary(t *testing.T) {
 		stop := c.trickle()
 		old := c.mapStatus().Primary
 		c.powerOff(old)
-		c.eventually("somebody took over", func() bool { g := c.mapStatus(); return g.Serving && g.Primary != old })
+		c.eventually("a standby is promoted", func() bool { g := c.mapStatus(); return g.Serving && g.Primary != old })
 		c.waitReplicas()
 		stop()
 		c.revive(old)
@@ -130,8 +128,8 @@ func TestSpare_ReplacesDeadPrimary(t *testing.T) {
 	})
 }
 
-// The monitor does not hear a standby that the primary has in sync: the spare is in
-// sync before that one leaves, and no write waits.
+// An in-sync standby is partitioned from the monitor. The spare must be in sync before that standby is removed, and no
+// write may block.
 func TestSpare_ReplacesStandbyPartitionedFromMonitor(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
@@ -145,7 +143,7 @@ func TestSpare_ReplacesStandbyPartitionedFromMonitor(t *testing.T) {
 			fewest = min(fewest, len(g.InSync))
 			return len(g.Members) == 2 && len(g.InSync) == 2 && !slices.Contains(g.Members, standby)
 		})
-		require.Equal(t, 2, fewest, "there were two copies all the time")
+		require.Equal(t, 2, fewest, "two replicas must stay in sync throughout")
 		require.True(t, c.mapStatus().Failover.Possible)
 		stop()
 		c.net.HealAll()
@@ -184,13 +182,13 @@ func TestRemoveNode_SpareReplacesIt(t *testing.T) {
 		c.stopNode(leaver)
 		c.wipe(leaver)
 		c.start(leaver)
-		c.eventually("it has joined anew", func() bool { return slices.Equal(c.mapStatus().Spares, []string{leaver}) })
+		c.eventually("the node has rejoined", func() bool { return slices.Equal(c.mapStatus().Spares, []string{leaver}) })
 		c.verify()
 	})
 }
 
-// The only other copy cannot be removed while the primary is dead, and a removal in
-// the middle of a failover ends in no state without an exit.
+// The only other replica cannot be removed while the primary is dead, and a removal during a failover must not leave
+// the map stuck.
 func TestRemoveNode_DuringFailover(t *testing.T) {
 	t.Parallel()
 	withSpares(t, 3, 2, func(t *testing.T, c *cluster) {
@@ -198,8 +196,8 @@ func TestRemoveNode_DuringFailover(t *testing.T) {
 		old, standby := c.mapStatus().Primary, c.standbys()[0]
 		c.crash(old)
 		time.Sleep(30 * time.Millisecond)
-		require.NotEqual(t, http.StatusOK, c.remove(standby).status, "it holds what nobody else does")
-		c.eventually("it took over", func() bool { g := c.mapStatus(); return g.Serving && g.Primary == standby })
+		require.NotEqual(t, http.StatusOK, c.remove(standby).status, "the last replica must not be removable")
+		c.eventually("the standby is promoted", func() bool { g := c.mapStatus(); return g.Serving && g.Primary == standby })
 		require.Equal(t, http.StatusOK, c.remove(old).status)
 		c.waitReplicas()
 		c.eventually("the node is unregistered", func() bool { return len(c.http.cluster().Nodes) == 2 })
@@ -207,12 +205,12 @@ func TestRemoveNode_DuringFailover(t *testing.T) {
 	})
 }
 
-// Each node sees every other one, and tells it; where views differ, it shows.
+// Each node reports which peers it can reach, and the status shows any disagreement.
 func TestNodes_ReportPeerReachability(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
 	withSpares(t, 5, 3, func(t *testing.T, c *cluster) {
-		c.eventually("all see all", func() bool {
+		c.eventually("all nodes reach each other", func() bool {
 			for _, n := range c.http.cluster().Nodes {
 				if len(n.Sees) != 4 {
 					return false
@@ -222,7 +220,7 @@ func TestNodes_ReportPeerReachability(t *testing.T) {
 		})
 		primary := c.mapStatus().Primary
 		c.net.CutBoth(primary, "app5")
-		c.eventually("they do not see each other", func() bool { return len(c.http.cluster().Differences()) == 2 })
+		c.eventually("the partition is reported", func() bool { return len(c.http.cluster().Differences()) == 2 })
 		peers := c.http.peers("app5")
 		require.Len(t, peers, 4)
 		for _, p := range peers {
@@ -231,39 +229,39 @@ func TestNodes_ReportPeerReachability(t *testing.T) {
 		}
 		c.net.HealAll()
 		c.lanLinks()
-		c.eventually("all see all again", func() bool { return len(c.http.cluster().Differences()) == 0 })
+		c.eventually("all nodes reach each other again", func() bool { return len(c.http.cluster().Differences()) == 0 })
 
-		// The history says what the next primary saw of the old one.
+		// The history records whether the new primary could still reach the old one.
 		c.net.CutBoth(primary, monitorName)
-		c.eventually("somebody took over", func() bool { g := c.mapStatus(); return g.Serving && g.Primary != primary })
+		c.eventually("a standby is promoted", func() bool { g := c.mapStatus(); return g.Serving && g.Primary != primary })
 		next := c.mapStatus().Primary
-		c.eventually("it is told", func() bool { return c.hasFailoverEvent(next + " still heard " + primary) })
+		c.eventually("the history records the failover", func() bool { return c.hasFailoverEvent(next + " still heard " + primary) })
 		c.net.HealAll()
 		c.lanLinks()
 		c.waitReplicas()
 		c.powerOff(next)
-		c.eventually("another took over", func() bool { g := c.mapStatus(); return g.Serving && g.Primary != next })
-		c.eventually("it is told", func() bool { return c.hasFailoverEvent("did not hear " + next + " any more either") })
+		c.eventually("another standby is promoted", func() bool { g := c.mapStatus(); return g.Serving && g.Primary != next })
+		c.eventually("the history records the failover", func() bool { return c.hasFailoverEvent("did not hear " + next + " any more either") })
 	})
 }
 
-// history reads the cluster's history.
+// history returns the cluster's event history.
 func (c *client) history() []registry.HistoryEvent {
 	var h registry.History
-	_ = json.Unmarshal(c.send(http.MethodGet, monitorAddress+"/v1/history", "").body, &h) // no answer: no events
+	_ = json.Unmarshal(c.send(http.MethodGet, monitorAddress+"/v1/history", "").body, &h) // no events on error
 	return h.Events
 }
 
-// peers reads what a node sees of the others.
+// peers returns a node's view of its peers.
 func (c *client) peers(name string) []wire.Peer {
 	var self struct {
 		Peers []wire.Peer `json:"peers"`
 	}
-	_ = json.Unmarshal(c.send(http.MethodGet, address(name)+"/status", "").body, &self) // no answer: no peers
+	_ = json.Unmarshal(c.send(http.MethodGet, address(name)+"/status", "").body, &self) // no peers on error
 	return self.Peers
 }
 
-// hasFailoverEvent looks for a text in the history.
+// hasFailoverEvent reports whether any failover event contains text.
 func (c *cluster) hasFailoverEvent(text string) bool {
 	return slices.ContainsFunc(c.http.history(), func(e registry.HistoryEvent) bool {
 		return e.Kind == registry.KindFailover && strings.Contains(e.Detail, text)

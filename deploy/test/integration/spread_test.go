@@ -13,7 +13,7 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// spread has reads answered by every replica.
+// spread returns o with reads spread over all replicas.
 func spread(o clusterOptions) clusterOptions {
 	before := o.settings
 	o.settings = func(s *protocol.Settings) {
@@ -25,7 +25,7 @@ func spread(o clusterOptions) clusterOptions {
 	return o
 }
 
-// countReadsByNode reads a key n times through the monitor, and counts who answers.
+// countReadsByNode reads a key n times through the monitor and counts the responses per node.
 func (c *cluster) countReadsByNode(n int) map[string]int {
 	c.t.Helper()
 	counts := map[string]int{}
@@ -38,7 +38,7 @@ func (c *cluster) countReadsByNode(n int) map[string]int {
 	return counts
 }
 
-// requireEvenReads checks that the named nodes answer about the same number of reads, and others none.
+// requireEvenReads asserts that reads are spread about evenly over exactly the named nodes.
 func (c *cluster) requireEvenReads(names ...string) {
 	c.t.Helper()
 	const each = 100
@@ -49,8 +49,7 @@ func (c *cluster) requireEvenReads(names ...string) {
 	}
 }
 
-// Reads are spread evenly, from the setting on, until it is taken back, and never
-// to who is not in sync.
+// While the setting is enabled, reads are spread evenly over the in-sync set and never go to other nodes.
 func TestSpreadReads_BalanceAcrossInSyncSet(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
@@ -62,7 +61,7 @@ func TestSpreadReads_BalanceAcrossInSyncSet(t *testing.T) {
 		c.mustAdmin(http.MethodPatch, "/v1/config", `{"reads":"spread"}`)
 		c.requireEvenReads(c.names()...)
 		c.maintain(standby, true)
-		c.eventually("out", func() bool { return len(c.mapStatus().InSync) == 2 })
+		c.eventually("the standby leaves the in-sync set", func() bool { return len(c.mapStatus().InSync) == 2 })
 		require.NotContains(t, c.countReadsByNode(30), standby)
 		c.maintain(standby, false)
 		c.waitInSync(c.names()...)
@@ -74,49 +73,48 @@ func TestSpreadReads_BalanceAcrossInSyncSet(t *testing.T) {
 	})
 }
 
-// Also where reads are spread no request fails, whatever befalls one node or one
-// link, and none is stale.
+// With spread reads, no single node or link fault causes a failed request or a stale read.
 func TestSpreadReads_SingleFaultFailsNoRequest(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
 	try := variants(t)
 	for _, test := range []struct {
-		name          string
-		hit           func(c *cluster, primary, standby string)
-		failoverClaim time.Duration // of the longest request
+		name     string
+		hit      func(c *cluster, primary, standby string)
+		maxPause time.Duration // maximum request latency
 	}{
-		{"nothing", func(*cluster, string, string) {}, 10 * time.Millisecond},
+		{"no fault", func(*cluster, string, string) {}, 10 * time.Millisecond},
 		{"primary crashes", func(c *cluster, p, _ string) { c.crash(p) }, 250 * time.Millisecond},
 		{"primary freezes", func(c *cluster, p, _ string) { c.freeze(p) }, time.Second},
-		{"primary freezes and wakes", func(c *cluster, p, _ string) { c.freezeFor(p, 900*time.Millisecond) }, time.Second},
-		{"primary and monitor are cut", func(c *cluster, p, _ string) { c.net.CutBoth(p, monitorName) }, time.Second},
-		{"primary and a standby are alone", func(c *cluster, p, s string) {
+		{"primary freezes and resumes", func(c *cluster, p, _ string) { c.freezeFor(p, 900*time.Millisecond) }, time.Second},
+		{"primary partitioned from monitor", func(c *cluster, p, _ string) { c.net.CutBoth(p, monitorName) }, time.Second},
+		{"primary and a standby are isolated", func(c *cluster, p, s string) {
 			c.isolate(p)
 			c.isolate(s)
 			c.net.HealBoth(p, s)
 		}, 2 * time.Second},
 		{"standby crashes", func(c *cluster, _, s string) { c.crash(s) }, 150 * time.Millisecond},
 		{"standby restarts empty", func(c *cluster, _, s string) { c.crash(s); c.wipe(s); c.start(s) }, 150 * time.Millisecond},
-		{"standby loses its power", func(c *cluster, _, s string) { c.powerOff(s) }, 700 * time.Millisecond},
+		{"standby loses power", func(c *cluster, _, s string) { c.powerOff(s) }, 700 * time.Millisecond},
 		{"standby freezes", func(c *cluster, _, s string) { c.freeze(s) }, 700 * time.Millisecond},
-		{"standby freezes for a moment", func(c *cluster, _, s string) { c.freezeFor(s, 200*time.Millisecond) }, 300 * time.Millisecond},
-		{"primary and standby are cut", func(c *cluster, p, s string) { c.net.CutBoth(p, s) }, 700 * time.Millisecond},
-		{"standby and monitor are cut", func(c *cluster, _, s string) { c.net.CutBoth(s, monitorName) }, 75 * time.Millisecond},
-		{"standby does not hear the monitor", func(c *cluster, _, s string) { c.net.Cut(monitorName, s) }, 75 * time.Millisecond},
-		{"the monitor does not hear the standby", func(c *cluster, _, s string) { c.net.Cut(s, monitorName) }, 75 * time.Millisecond},
+		{"standby freezes briefly", func(c *cluster, _, s string) { c.freezeFor(s, 200*time.Millisecond) }, 300 * time.Millisecond},
+		{"primary partitioned from standby", func(c *cluster, p, s string) { c.net.CutBoth(p, s) }, 700 * time.Millisecond},
+		{"standby partitioned from monitor", func(c *cluster, _, s string) { c.net.CutBoth(s, monitorName) }, 75 * time.Millisecond},
+		{"monitor to standby is dropped", func(c *cluster, _, s string) { c.net.Cut(monitorName, s) }, 75 * time.Millisecond},
+		{"standby to monitor is dropped", func(c *cluster, _, s string) { c.net.Cut(s, monitorName) }, 75 * time.Millisecond},
 		{"connections are reset", func(c *cluster, _, s string) { c.net.Reset(s, monitorName) }, 50 * time.Millisecond},
 		{"a switchover", func(c *cluster, _, _ string) { c.switchover() }, 50 * time.Millisecond},
-		{"standby is told to stop", func(c *cluster, _, s string) { c.terminate(s) }, 50 * time.Millisecond},
+		{"standby shuts down", func(c *cluster, _, s string) { c.terminate(s) }, 50 * time.Millisecond},
 		{"a rolling restart", rollingRestart, 50 * time.Millisecond},
 	} {
 		try(test.name, func(t *testing.T) {
 			t.Parallel()
-			withCluster(t, spread(threeNodes()), func(_ *testing.T, c *cluster) { c.requireNoFailedRequest(test.hit, test.failoverClaim) })
+			withCluster(t, spread(threeNodes()), func(_ *testing.T, c *cluster) { c.requireNoFailedRequest(test.hit, test.maxPause) })
 		})
 	}
 }
 
-// Trouble and harm at random moments, as without spread reads.
+// Runs the random faults of TestRandomFaults_FailNoRequest with spread reads.
 func TestSpreadReads_RandomFaultsFailNoRequest(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()

@@ -17,7 +17,8 @@ import (
 	"understudy.example/pkg/testkit/testsize"
 )
 
-// A standby within the acknowledgement timeout stays in sync, and rejoins under load. The status names it.
+// A standby that responds within the acknowledgement timeout stays in sync and can rejoin under load. The status
+// reports it as slow.
 func TestDistantStandby_StaysInSyncAndIsReported(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
@@ -76,7 +77,7 @@ func TestSlowStandby_LeavesInSyncSet(t *testing.T) {
 	})
 }
 
-// A standby on a link of 1 KiB/s is moved out as well.
+// A standby on a 1 KiB/s link is removed from the in-sync set.
 func TestThrottledStandby_LeavesInSyncSet(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
@@ -90,7 +91,7 @@ func TestThrottledStandby_LeavesInSyncSet(t *testing.T) {
 	})
 }
 
-// A standby that comes and goes is kept out for longer each time.
+// A flapping standby rejoins with exponential backoff.
 func TestFlappingStandby_RejoinsWithBackoff(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
@@ -107,23 +108,23 @@ func TestFlappingStandby_RejoinsWithBackoff(t *testing.T) {
 			outs = append(outs, time.Since(out))
 		}
 		for i, want := range []time.Duration{1, 2, 4, 8, 16} {
-			require.InDelta(t, (want * time.Second).Seconds(), outs[i].Seconds(), 0.7, "time %d it was out for %s", i+1, outs[i])
+			require.InDelta(t, (want * time.Second).Seconds(), outs[i].Seconds(), 0.7, "rejoin %d took %s", i+1, outs[i])
 		}
 		require.EqualValues(t, 1, c.mapStatus().Epoch)
 		c.verify()
 	})
 }
 
-// halfSegmentValue is a value that fills half a segment.
+// halfSegmentValue returns a value that fills half a journal segment.
 func halfSegmentValue() string { return strings.Repeat("x", segmentBytes/2) }
 
-// A standby without room says so and is removed at once; writes go on.
+// A standby reports its full disk and is removed from the in-sync set immediately, so writes continue.
 func TestFullDisk_StandbyLeavesInSyncSet(t *testing.T) {
 	t.Parallel()
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 		primary, standby := c.roles()
 		c.nodes[standby].disk.FailAlways("journal prepare", syscall.ENOSPC)
-		for i := range 10 { // more than the segments that it has
+		for i := range 10 { // more than its allocated segments hold
 			c.mustPut(fmt.Sprintf("big-%d", i), halfSegmentValue())
 		}
 		c.waitInSync(primary)
@@ -134,7 +135,7 @@ func TestFullDisk_StandbyLeavesInSyncSet(t *testing.T) {
 	})
 }
 
-// A primary without room refuses writes and serves reads, until a standby with room takes over.
+// A primary with a full disk rejects writes and serves reads until a standby with free space takes over.
 func TestFullDisk_PrimaryIsReplaced(t *testing.T) {
 	t.Parallel()
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
@@ -147,8 +148,8 @@ func TestFullDisk_PrimaryIsReplaced(t *testing.T) {
 		}
 		require.Equal(t, problem.DiskFull, code)
 		require.Equal(t, "v", string(c.http.get(monitorAddress, "before").body))
-		c.eventually("the standby with room takes over", func() bool { return c.mapStatus().Primary == standby })
-		c.eventually("it takes writes", func() bool { return c.put(monitorAddress, "room", "v") == "" })
+		c.eventually("the standby with free space is promoted", func() bool { return c.mapStatus().Primary == standby })
+		c.eventually("the new primary accepts writes", func() bool { return c.put(monitorAddress, "room", "v") == "" })
 		c.ledger.forgetRejection("room")
 		c.nodes[primary].disk.Heal("journal prepare")
 		c.verify()
@@ -156,7 +157,7 @@ func TestFullDisk_PrimaryIsReplaced(t *testing.T) {
 	})
 }
 
-// A replica with a full disk takes over where there is no other: reads go on.
+// A replica with a full disk is promoted if there is no alternative, so that reads continue.
 func TestFullDisk_LastReplicaIsPromoted(t *testing.T) {
 	t.Parallel()
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
@@ -179,8 +180,8 @@ func TestFullDisk_LastReplicaIsPromoted(t *testing.T) {
 	})
 }
 
-// A failed sync ends the primary: it acknowledges nothing more, and its journal
-// counts for nothing until it has been copied anew.
+// A failed fsync stops the primary. It acknowledges no further writes, and its journal is not trusted until it has been
+// resynchronized.
 func TestFsyncError_StopsPrimary(t *testing.T) {
 	t.Parallel()
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
@@ -217,7 +218,7 @@ func TestFsyncError_StopsStandby(t *testing.T) {
 	})
 }
 
-// A disk that does not answer for 2 s is as good as dead, if there is another.
+// A primary whose disk stalls for 2 s is treated as dead if another node can take over.
 func TestStalledDisk_PrimaryIsReplaced(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
@@ -252,8 +253,7 @@ func TestStalledDisk_StandbyLeavesInSyncSet(t *testing.T) {
 	})
 }
 
-// A restart that is quicker than the expiry: the new boot does not go on in the
-// old epoch.
+// A node restarts before its heartbeat expires. The new incarnation must not continue in the old epoch.
 func TestRestart_FasterThanHeartbeatExpiry(t *testing.T) {
 	t.Parallel()
 	try := variants(t)
@@ -289,7 +289,7 @@ func TestRestart_FasterThanHeartbeatExpiry(t *testing.T) {
 	}
 }
 
-// Both are lost and return in either order, with or without the monitor.
+// Both nodes crash and return in either order, with or without a monitor restart.
 func TestRestart_BothNodesInEitherOrder(t *testing.T) {
 	t.Parallel()
 	for _, first := range []int{0, 1} {
@@ -307,7 +307,7 @@ func TestRestart_BothNodesInEitherOrder(t *testing.T) {
 				}
 				time.Sleep(time.Second)
 				c.start(names[first])
-				c.eventually("the one that is back serves: it holds everything", func() bool { return c.mapStatus().Serving })
+				c.eventually("the returning node serves, since it has all writes", func() bool { return c.mapStatus().Serving })
 				l.stop()
 				c.start(names[1-first])
 				c.verify()
@@ -316,7 +316,7 @@ func TestRestart_BothNodesInEitherOrder(t *testing.T) {
 	}
 }
 
-// The last one in sync is lost: its standby returns first, and is refused.
+// The last in-sync replica is lost. Its stale standby returns first and must not be promoted.
 func TestFailover_RejectsStaleStandby(t *testing.T) {
 	t.Parallel()
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
@@ -337,8 +337,7 @@ func TestFailover_RejectsStaleStandby(t *testing.T) {
 	})
 }
 
-// The standby takes over, serves alone and dies; the old primary returns alone,
-// and is refused.
+// The standby is promoted, serves alone and dies. The former primary returns alone and must not be promoted.
 func TestFailover_RejectsFormerPrimary(t *testing.T) {
 	t.Parallel()
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
@@ -357,7 +356,7 @@ func TestFailover_RejectsFormerPrimary(t *testing.T) {
 	})
 }
 
-// A tail that the standby never had is set aside when the old primary returns.
+// Records that never reached the standby are quarantined when the former primary returns.
 func TestFormerPrimary_QuarantinesDivergentRecords(t *testing.T) {
 	t.Parallel()
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {

@@ -14,7 +14,7 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// statusAt asks a node for the cluster's status. It waits less long than the client does by default.
+// statusAt fetches the cluster status from a node, with a timeout below the client's default.
 func (c *cluster) statusAt(node string) (status wire.Cluster) {
 	c.t.Helper()
 	a := c.http.sendWithin(3*time.Second, http.MethodGet, address(node)+wire.PathCluster, "")
@@ -27,7 +27,7 @@ func TestStatus_ServedByNodeWithAndWithoutMonitors(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
 	withCluster(t, clusterOptions{nodes: 2, monitors: 3, secret: true}, func(t *testing.T, c *cluster) {
-		for i := range 9 { // From ten maps on, the nodes' polls have only the default map.
+		for i := range 9 { // With ten or more maps, the nodes' polls include only the default map.
 			c.createMap(fmt.Sprint("map", i))
 		}
 		c.waitMaps("all replicas", fullyReplicated)
@@ -40,12 +40,12 @@ func TestStatus_ServedByNodeWithAndWithoutMonitors(t *testing.T) {
 
 		for _, name := range c.monitorNames() {
 			c.crashMonitorOf(name)
-			c.net.CutBoth(name, primary) // The monitor is silent, and refuses no connection.
+			c.net.CutBoth(name, primary) // Connections time out instead of being refused.
 		}
 		require.Contains(t, summary(), "it is unknown whether a failover is possible")
 		began := time.Now()
 		c.statusAt(primary)
-		require.Less(t, time.Since(began), time.Second, "a client with several addresses waits no longer")
+		require.Less(t, time.Since(began), time.Second, "must respond before a client tries its next address")
 		require.Len(t, c.statusAt(standby).Nodes[0].Maps, 10)
 
 		c.crash(standby)
@@ -53,7 +53,7 @@ func TestStatus_ServedByNodeWithAndWithoutMonitors(t *testing.T) {
 
 		c.crash(primary)
 		c.start(standby)
-		c.eventually("the node answers", func() bool { _, err := c.http.heartbeat(standby); return err == nil })
+		c.eventually("the node responds", func() bool { _, err := c.http.heartbeat(standby); return err == nil })
 		require.Contains(t, c.statusAt(standby).Unknown, "since it started")
 	})
 }

@@ -37,7 +37,7 @@ func TestStandbyLoss_CausesNoFailover(t *testing.T) {
 	}
 }
 
-// A request is held only while waiting can help.
+// A request is buffered only if waiting can help.
 func TestRequests_RejectedWithoutBuffering(t *testing.T) {
 	t.Parallel()
 	o := twoNodes()
@@ -64,14 +64,14 @@ func TestRequests_RejectedWithoutBuffering(t *testing.T) {
 	})
 }
 
-// The monitor cannot connect to the standby, so only the answer to a heartbeat can promote it.
+// The monitor cannot connect to the standby, so only a heartbeat response can promote it.
 func TestAssignment_LostPushCausesNoSecondFailover(t *testing.T) {
 	t.Parallel()
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 		primary, standby := c.roles()
 		c.net.Filter(standby, true)
 		c.net.Reset(monitorName, standby)
-		time.Sleep(200 * time.Millisecond) // the standby opens its heartbeat connection again
+		time.Sleep(200 * time.Millisecond) // let the standby reconnect its heartbeats
 		c.crash(primary)
 		c.waitInSync(standby)
 		c.net.Filter(standby, false)
@@ -81,7 +81,7 @@ func TestAssignment_LostPushCausesNoSecondFailover(t *testing.T) {
 	})
 }
 
-// assignment returns what the monitor answers to a heartbeat of the node now.
+// assignment returns the monitor's current response to a heartbeat from node.
 func (c *cluster) assignment(node string) string {
 	c.t.Helper()
 	hb, err := c.http.heartbeat(node)
@@ -99,7 +99,7 @@ func (c *cluster) assignment(node string) string {
 	return string(text)
 }
 
-// dialAs returns how the tests' host connects in the name of a member.
+// dialAs returns a dial function that connects from the test client's host with the identity self.
 func (c *cluster) dialAs(self access.Peer) secure.Dial {
 	dial, file := c.net.Host(clientHost).Dial, c.encryption(clientHost).SecretFile
 	if file == "" {
@@ -122,7 +122,7 @@ func TestAssignment_DuplicatesAndStaleAreIgnored(t *testing.T) {
 		c.waitInSync(c.names()...)
 		assignments = append(assignments, c.assignment(next))
 		l := c.startLoad("load", 1)
-		time.Sleep(200 * time.Millisecond) // the nodes have the newest configuration
+		time.Sleep(200 * time.Millisecond) // let the nodes receive the latest configuration
 		before := c.mapStatus()
 
 		monitor := newClient(c.dialAs(access.Peer{Role: access.RoleMonitor, Name: monitorName}))

@@ -58,7 +58,7 @@ var (
 	storageFaults = []storageFault{flippedBit, zeroedBlock, truncation, readError, olderCopy}
 )
 
-// These kinds of files have no fixed name.
+// Kinds of files that have no fixed name.
 const (
 	sealedSegment   = "sealed segment"
 	activeSegment   = "active segment"
@@ -76,7 +76,7 @@ type storageCase struct {
 	backup         *memdisk.Disk       // an older copy of the victim's disk
 }
 
-// TestStorageFaults_LoseNoWrite injects each fault into each kind of file of one node, at each moment and in each role.
+// TestStorageFaults_LoseNoWrite injects each fault into each kind of file on one node, for each timing and role.
 func TestStorageFaults_LoseNoWrite(t *testing.T) {
 	t.Parallel()
 	kinds := []string{
@@ -84,8 +84,8 @@ func TestStorageFaults_LoseNoWrite(t *testing.T) {
 		"identity.json", "accepted.json", "monitors.json", "level.json", "stamp.json", "stamp-2.json",
 	}
 	moments := []struct {
-		name         string
-		startProcess func(*storageCase)
+		name string
+		run  func(*storageCase)
 	}{
 		{"running", (*storageCase).whileRunning},
 		{"stopped", (*storageCase).whileStopped},
@@ -113,7 +113,7 @@ func TestStorageFaults_LoseNoWrite(t *testing.T) {
 						withCluster(t, withScrubInterval(scrubInterval), func(_ *testing.T, c *cluster) {
 							s := &storageCase{cluster: c, kind: kind, fault: fault}
 							s.prepare(role)
-							moment.startProcess(s)
+							moment.run(s)
 							c.verify()
 						})
 					})
@@ -123,14 +123,14 @@ func TestStorageFaults_LoseNoWrite(t *testing.T) {
 	}
 }
 
-// withScrubInterval returns a cluster of two nodes with small journal files.
+// withScrubInterval returns options for two nodes with small journal files and the given scrub interval.
 func withScrubInterval(interval time.Duration) clusterOptions {
 	return clusterOptions{nodes: 2, node: func(_ string, o *appnode.Options) {
 		o.ScrubInterval, o.SegmentBytes, o.SnapshotBytes = interval, 16<<10, 64<<10
 	}}
 }
 
-// prepare gives the victim its role, and files of every kind. Most of them have an older version.
+// prepare assigns the victim its role and creates files of every kind, most of them with an older version.
 func (s *storageCase) prepare(role string) {
 	primary, standby := s.roles()
 	s.victim, s.intact = standby, primary // They swap roles below.
@@ -147,7 +147,7 @@ func (s *storageCase) prepare(role string) {
 		}
 	}
 	write(1, 70<<10)
-	time.Sleep(1100 * time.Millisecond) // A snapshot is written.
+	time.Sleep(1100 * time.Millisecond) // Let a snapshot be written.
 	s.backup = s.nodes[s.victim].mem.Copy()
 	s.recordVersions()
 	for _, name := range []string{standby, primary} {
@@ -213,12 +213,13 @@ func (c *cluster) fileOf(name, kind string) string {
 	return segments[len(segments)-1-fromEnd]
 }
 
-// whileRunning requires a repair without any change of roles, after which the victim's disk alone has every write.
+// whileRunning injects the fault into a running node. It asserts that the repair changes no roles, and that the
+// victim's disk alone has every write afterwards.
 func (s *storageCase) whileRunning() {
 	before := s.mapStatus()
 	s.inject()
 	time.Sleep(2 * scrubInterval)
-	if !strings.HasPrefix(s.kind, "stamp") { // The next stamp replaces these files.
+	if !strings.HasPrefix(s.kind, "stamp") { // The next generation overwrites these files.
 		require.NotZero(s.t, s.logs.count("is corrupt, re"))
 	}
 	require.Empty(s.t, s.repairsAndFailures())
@@ -247,7 +248,8 @@ func (s *storageCase) whileStopped() {
 	s.startOrReplace(s.victim)
 }
 
-// whileAllRestart leaves the first node enough time to be promoted before the second one starts.
+// whileAllRestart injects the fault while all processes are down. The first node has enough time to be promoted before
+// the second starts.
 func (s *storageCase) whileAllRestart(first, second string) {
 	s.crashMonitor()
 	s.crash(first)
@@ -267,7 +269,8 @@ func (s *storageCase) injectWhileStopped() {
 	}
 }
 
-// startOrReplace starts a node. Only a corrupt identity may stop it, and the error must name the remedy.
+// startOrReplace starts a node, wiping it if it fails to start. Only a corrupt identity may cause that, and the error
+// must name the remedy.
 func (s *storageCase) startOrReplace(name string) {
 	s.start(name)
 	time.Sleep(200 * time.Millisecond)
@@ -288,7 +291,7 @@ func (c *cluster) corruptLastRecord(name string) {
 	}))
 }
 
-// corruptAndBlockRepair corrupts a node's journal, and makes its snapshots fail.
+// corruptAndBlockRepair corrupts a node's journal and makes its snapshots fail.
 func (c *cluster) corruptAndBlockRepair(name string) {
 	c.nodes[name].disk.FailAlways("journal snapshot", syscall.ENOSPC)
 	c.corruptLastRecord(name)
@@ -327,14 +330,14 @@ func TestRepair_IsReportedUntilItSucceeds(t *testing.T) {
 	})
 }
 
-// Scrubbing is disabled, so only the read for the standby can find the corruption.
+// Scrubbing is disabled, so only the standby's catch-up read can detect the corruption.
 func TestRepair_StartsWhenCatchUpReadFails(t *testing.T) {
 	t.Parallel()
 	withCluster(t, withScrubInterval(0), func(t *testing.T, c *cluster) {
 		primary, standby := c.roles()
 		c.crash(standby)
 		c.mustPut("missed", "v")
-		whileDown(func(*cluster, string) {})(c, primary) // The record is no longer in the primary's send buffer.
+		whileDown(func(*cluster, string) {})(c, primary) // Evicts the record from the primary's send buffer.
 		c.checkServed()
 		require.NoError(t, c.nodes[primary].mem.BreakSector(c.fileOf(primary, activeSegment), 0))
 		c.start(standby)
@@ -344,13 +347,13 @@ func TestRepair_StartsWhenCatchUpReadFails(t *testing.T) {
 	})
 }
 
-// A deposed primary must truncate a record that was never committed, and cannot read it.
+// A deposed primary must truncate an uncommitted record that it cannot read.
 func TestRepair_ReplacesRecordsThatCannotBeTruncated(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
 	withCluster(t, withScrubInterval(0), func(t *testing.T, c *cluster) {
 		primary, standby := c.roles()
-		require.Empty(t, c.put(address(primary), "before", "v")) // The first request at a process needs a round trip.
+		require.Empty(t, c.put(address(primary), "before", "v")) // The first request to a process needs a round trip.
 		c.net.CutBoth(primary, standby)
 		c.net.CutBoth(primary, monitorName)
 		c.http.sendWithin(100*time.Millisecond, http.MethodPut, address(primary)+"/v1/kv/uncommitted", "v")

@@ -16,20 +16,17 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// The keys of a strict load, and how many callers of each kind it has.
+// The keys of a strict load, and the number of callers of each kind.
 const (
 	strictPrefix  = "strict-"
 	sharedCounter = strictPrefix + "count-all"
 	callersOfKind = 3
-	// strictPause is between two requests of a caller: over all callers there is
-	// one each 1.5 ms or so.
+	// strictPause is the interval between one caller's requests. Together, the callers send one about every 1.5 ms.
 	strictPause = 20 * time.Millisecond
 )
 
-// strictLoad calls through the monitor as an application does that never expects
-// an error: whatever is not a success is a finding. Nothing is repeated because of
-// an answer; what is repeated is repeated at random, to be applied once all the
-// same.
+// strictLoad sends requests through the monitor like an application that never expects an error, so any failure is a
+// violation. It never retries on error, but resends requests at random to check that they are applied only once.
 type strictLoad struct {
 	c      *cluster
 	ctx    context.Context
@@ -37,19 +34,19 @@ type strictLoad struct {
 	work   sync.WaitGroup
 
 	mu       sync.Mutex        // guards the fields below
-	want     map[string]string // what was acknowledged last, by key
-	adds     int               // acknowledged to the shared counter
+	want     map[string]string // last acknowledged value, by key
+	adds     int               // acknowledged increments of the shared counter
 	calls    int
 	findings []string
-	longest  time.Duration // that a call took
+	longest  time.Duration // slowest call
 }
 
-// startStrict starts writers of plain keys, counters by compare-and-set, each
-// alone and all together, writers with keys of their own, and readers.
+// startStrict starts plain writers, private and shared compare-and-swap counters, writers that use idempotency keys,
+// and readers.
 func (c *cluster) startStrict() *strictLoad {
 	l := &strictLoad{c: c, want: map[string]string{}}
 	l.ctx, l.cancel = context.WithCancel(context.Background())
-	c.t.Cleanup(l.end) // a test that has failed leaves nothing behind
+	c.t.Cleanup(l.end) // avoid leaking goroutines if the test fails
 	for i := range callersOfKind {
 		rng := rand.New(rand.NewPCG(c.seed, uint64(i)))
 		l.repeat(func(n int) { l.plain(fmt.Sprint(strictPrefix, "plain-", i), n) })
@@ -75,8 +72,7 @@ func (l *strictLoad) end() {
 	l.work.Wait()
 }
 
-// call sends one request, and finds fault with every answer that is neither a
-// success nor one of the statuses that fit.
+// call sends one request and records a violation unless it succeeds or returns the status fits.
 func (l *strictLoad) call(method, key, body string, fits int, header ...string) response {
 	began := time.Now()
 	a := l.c.http.send(method, monitorAddress+"/v1/kv/"+key, body, header...)
@@ -91,14 +87,14 @@ func (l *strictLoad) call(method, key, body string, fits int, header ...string) 
 	return a
 }
 
-// fail notes what must not be. The caller holds mu.
+// fail records a violation. The caller must hold l.mu.
 func (l *strictLoad) fail(format string, args ...any) {
 	text := fmt.Sprintf(format, args...)
 	l.c.logs.note("violation: " + text)
 	l.findings = append(l.findings, text)
 }
 
-// acknowledged notes what a key holds from now on.
+// acknowledged records the latest acknowledged value of key.
 func (l *strictLoad) acknowledged(key, value string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -111,9 +107,8 @@ func (l *strictLoad) plain(key string, n int) {
 	}
 }
 
-// counter counts a key up, each time on the condition that it was left where it
-// was: an answer that came too often, or a write that was applied twice, breaks
-// the chain.
+// counter increments key using compare-and-swap on the previous ETag, so a spurious acknowledgement or a duplicated
+// write breaks the chain.
 func (l *strictLoad) counter(key string) func(int) {
 	condition := []string{"If-None-Match", "*"}
 	return func(n int) {
@@ -125,14 +120,13 @@ func (l *strictLoad) counter(key string) func(int) {
 	}
 }
 
-// addOne adds one to the counter that all share: the sum at the end is the number
-// of successes.
+// addOne increments the shared counter, whose final value must equal the number of successes.
 func (l *strictLoad) addOne() {
 	a := l.call(http.MethodGet, sharedCounter, "", http.StatusNotFound)
 	condition, n := []string{"If-None-Match", "*"}, 0
 	if a.status == http.StatusOK {
 		condition = []string{"If-Match", a.header.Get("ETag")}
-		n, _ = strconv.Atoi(string(a.body)) // what is no number gives a sum that is wrong
+		n, _ = strconv.Atoi(string(a.body)) // an invalid number shows up in the final sum
 	}
 	a = l.call(http.MethodPut, sharedCounter, strconv.Itoa(n+1), http.StatusPreconditionFailed, condition...)
 	if a.code() == "" {
@@ -142,9 +136,8 @@ func (l *strictLoad) addOne() {
 	}
 }
 
-// keyed writes under keys of its own and repeats some requests, the newest or one
-// that has been overwritten since: the answer is that of the first time, and the
-// value does not come back.
+// keyed writes with idempotency keys and resends some requests, including ones that have since been overwritten. A
+// resent request must return the original response and must not restore the old value.
 func (l *strictLoad) keyed(key string, rng *rand.Rand) func(int) {
 	etags := map[int]string{}
 	write := func(n int) {
@@ -153,7 +146,7 @@ func (l *strictLoad) keyed(key string, rng *rand.Rand) func(int) {
 		etag := a.header.Get("ETag")
 		if before, repeated := etags[n]; repeated && etag != before && a.code() == "" {
 			l.mu.Lock()
-			l.fail("%s was answered %s, and %s when it was repeated", id, before, etag)
+			l.fail("%s returned %s, but %s when resent", id, before, etag)
 			l.mu.Unlock()
 		}
 		etags[n] = etag
@@ -167,12 +160,12 @@ func (l *strictLoad) keyed(key string, rng *rand.Rand) func(int) {
 	}
 }
 
-// reader reads a key of another caller: its values never go back.
+// reader reads another caller's key and checks that its value never decreases.
 func (l *strictLoad) reader(key string) func(int) {
 	latest := 0
 	return func(int) {
 		l.mu.Lock()
-		least, _ := strconv.Atoi(l.want[key]) // nothing is 0
+		least, _ := strconv.Atoi(l.want[key]) // 0 if unset
 		l.mu.Unlock()
 		a := l.call(http.MethodGet, key, "", http.StatusNotFound)
 		n, _ := strconv.Atoi(string(a.body))
@@ -181,16 +174,15 @@ func (l *strictLoad) reader(key string) func(int) {
 		}
 		if a.err == nil && n < max(least, latest) {
 			l.mu.Lock()
-			l.fail("%s reads %d, and %d was known before", key, n, max(least, latest))
+			l.fail("%s read %d after %d was observed", key, n, max(least, latest))
 			l.mu.Unlock()
 		}
 		latest = max(latest, n)
 	}
 }
 
-// stopAndVerify ends the load and requires: no request failed, nothing that was
-// acknowledged is lost, nothing is applied twice. It returns how long the longest
-// request took.
+// stopAndVerify stops the load and asserts that no request failed, no acknowledged write was lost and no write was
+// applied twice. It returns the longest request latency.
 func (l *strictLoad) stopAndVerify() time.Duration {
 	l.c.t.Helper()
 	l.end()
@@ -202,17 +194,17 @@ func (l *strictLoad) stopAndVerify() time.Duration {
 	for key, value := range l.want {
 		require.Equal(l.c.t, value, s.values[key], key)
 	}
-	require.Equal(l.c.t, strconv.Itoa(l.adds), s.values[sharedCounter], "each success of the shared counter counts once")
+	require.Equal(l.c.t, strconv.Itoa(l.adds), s.values[sharedCounter], "each successful increment must be applied exactly once")
 	return l.longest
 }
 
-// admin gives the monitor an operator's order.
+// admin sends an admin request to the first monitor.
 func (c *cluster) admin(method, path, body string) response {
 	c.logs.note(strings.TrimSpace("admin request: " + path + " " + body))
 	return c.http.send(method, monitorAddress+path, body)
 }
 
-// mustAdmin gives an order that must be carried out.
+// mustAdmin sends an admin request and asserts success.
 func (c *cluster) mustAdmin(method, path, body string) {
 	c.t.Helper()
 	a := c.admin(method, path, body)
@@ -234,7 +226,7 @@ func (c *cluster) pauseFailover(on bool) {
 	c.mustAdmin(http.MethodPatch, "/v1/config", fmt.Sprintf(`{"paused":%t}`, on))
 }
 
-// terminate ends a node as SIGTERM does: it hands over first.
+// terminate shuts a node down like SIGTERM, which lets it hand over first.
 func (c *cluster) terminate(name string) {
 	c.t.Helper()
 	c.logs.note(name + " is shutting down")

@@ -8,9 +8,8 @@ import (
 	"understudy.example/pkg/testkit/testsize"
 )
 
-// TestRandomFaults_FailNoRequest does harm at random moments under load, one after the
-// other, with a whole cluster before each: nobody who asks the monitor notices
-// more than a pause.
+// TestRandomFaults_FailNoRequest injects random faults under load, one at a time, letting the cluster recover in
+// between. Clients of the monitor must see nothing worse than a pause.
 func TestRandomFaults_FailNoRequest(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
@@ -21,7 +20,7 @@ func TestRandomFaults_FailNoRequest(t *testing.T) {
 	})
 }
 
-// runRandomFaults does harm eight times, and checks what clients saw.
+// runRandomFaults injects eight faults and checks what the clients observed.
 func (c *cluster) runRandomFaults(rng *rand.Rand) {
 	c.lanLinks()
 	l := c.startStrict()
@@ -32,10 +31,10 @@ func (c *cluster) runRandomFaults(rng *rand.Rand) {
 		c.heal()
 		c.waitReplicas()
 	}
-	c.t.Logf("the longest of the requests took %s", l.stopAndVerify())
+	c.t.Logf("slowest request took %s", l.stopAndVerify())
 }
 
-// injectRandomFault is one fault, or one order, from which a whole cluster recovers by itself.
+// injectRandomFault injects one fault, or sends one admin request, from which a healthy cluster recovers automatically.
 func (c *cluster) injectRandomFault(rng *rand.Rand) {
 	names := c.names()
 	i := rng.IntN(len(names))

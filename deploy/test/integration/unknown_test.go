@@ -14,12 +14,12 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// putUntilResponse sends one write under a key of the caller's again and again, each time
-// waiting for so long, until it is answered.
+// putUntilResponse retries a write with the idempotency key id until it receives a response. Each attempt times out
+// after wait.
 func (c *cluster) putUntilResponse(key, value, id string, wait time.Duration, condition ...string) response {
 	c.t.Helper()
 	var a response
-	c.eventually("an answer about "+id, func() bool {
+	c.eventually("a response for "+id, func() bool {
 		header := append([]string{wire.HeaderKey, id}, condition...)
 		a = c.http.sendWithin(wait, http.MethodPut, monitorAddress+"/v1/kv/"+key, value, header...)
 		return a.err == nil
@@ -27,8 +27,8 @@ func (c *cluster) putUntilResponse(key, value, id string, wait time.Duration, co
 	return a
 }
 
-// A caller that does not wait for the answer asks again through a failover, and is
-// told the answer of the one time that the write was applied.
+// A caller times out and retries across a failover. The write is applied once, and every retry returns the original
+// response.
 func TestIdempotencyKey_AppliesOnceAcrossFailover(t *testing.T) {
 	t.Parallel()
 	try := variants(t)
@@ -37,7 +37,7 @@ func TestIdempotencyKey_AppliesOnceAcrossFailover(t *testing.T) {
 		hit  func(c *cluster, primary string)
 	}{
 		{"crash", func(c *cluster, p string) { c.crash(p) }},
-		{"power cut", func(c *cluster, p string) { c.powerOff(p) }},
+		{"power loss", func(c *cluster, p string) { c.powerOff(p) }},
 		{"freeze", func(c *cluster, p string) { c.freeze(p) }},
 		{"switchover", func(c *cluster, _ string) { c.switchover() }},
 	} {
@@ -45,7 +45,7 @@ func TestIdempotencyKey_AppliesOnceAcrossFailover(t *testing.T) {
 			withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 				c.slowLinks()
 				primary, _ := c.roles()
-				for i := range 40 { // one a millisecond, around the moment of the hit
+				for i := range 40 { // one per millisecond, around the time of the fault
 					key := "strict-once-" + strconv.Itoa(i)
 					go c.http.sendWithin(30*time.Millisecond, http.MethodPut, monitorAddress+"/v1/kv/"+key, "v", wire.HeaderKey, key, "If-None-Match", "*")
 					time.Sleep(time.Millisecond)
@@ -54,11 +54,11 @@ func TestIdempotencyKey_AppliesOnceAcrossFailover(t *testing.T) {
 				for i := range 40 {
 					key := "strict-once-" + strconv.Itoa(i)
 					a := c.putUntilResponse(key, "v", key, 100*time.Millisecond, "If-None-Match", "*")
-					require.Equal(t, http.StatusNoContent, a.status, "applied twice, the condition would not hold: %s", a.body)
+					require.Equal(t, http.StatusNoContent, a.status, "a duplicate write would fail the precondition: %s", a.body)
 					again := c.putUntilResponse(key, "v", key, time.Second, "If-None-Match", "*")
 					require.Equal(t, a.header.Get("ETag"), again.header.Get("ETag"))
 					other := c.putUntilResponse(key, "other", key, time.Second)
-					require.Equal(t, problem.IDReused, other.code(), "the same id for another request")
+					require.Equal(t, problem.IDReused, other.code(), "idempotency key reused for a different request")
 				}
 				c.revive(primary)
 				c.verify()
@@ -67,9 +67,9 @@ func TestIdempotencyKey_AppliesOnceAcrossFailover(t *testing.T) {
 	}
 }
 
-// With nobody to serve for longer than the hold, every request is told the truth:
-// what was not sent was not applied, and of what was sent the caller gets a key
-// that tells later.
+// If there is no primary for longer than the request timeout, each error must be accurate. A write that was never
+// forwarded is reported as not applied. One that was forwarded returns an idempotency key with which the caller can
+// resolve its outcome.
 func TestRequestTimeout_ReportsOutcomeAccurately(t *testing.T) {
 	t.Parallel()
 	o := twoNodes()
@@ -78,7 +78,7 @@ func TestRequestTimeout_ReportsOutcomeAccurately(t *testing.T) {
 		c.lanLinks()
 		primary, standby := c.roles()
 		c.mustPut("before", "v")
-		c.net.Cut(standby, primary) // what is written now is on both disks, and nobody says so
+		c.net.Cut(standby, primary) // the next write reaches both disks but is never acknowledged
 		sent := make(chan response, 1)
 		go func() { sent <- c.http.put(monitorAddress, "strict-sent", "v") }()
 		time.Sleep(50 * time.Millisecond)
@@ -106,12 +106,12 @@ func TestRequestTimeout_ReportsOutcomeAccurately(t *testing.T) {
 		c.start(primary)
 		c.start(standby)
 		c.waitInSync(c.names()...)
-		require.Equal(t, http.StatusNotFound, c.http.get(monitorAddress, "strict-not-sent").status, "as it was told")
+		require.Equal(t, http.StatusNotFound, c.http.get(monitorAddress, "strict-not-sent").status, "a rejected write must not be applied")
 		told := c.putUntilResponse("strict-sent", "v", id, time.Second)
 		require.Equal(t, http.StatusNoContent, told.status)
 		for _, at := range []string{monitorAddress, address(c.mapStatus().Primary)} {
 			again := c.http.send(http.MethodPut, at+"/v1/kv/strict-sent", "v", wire.HeaderKey, id)
-			require.Equal(t, told.header.Get("ETag"), again.header.Get("ETag"), "%s tells the same", at)
+			require.Equal(t, told.header.Get("ETag"), again.header.Get("ETag"), "%s should return the same ETag", at)
 		}
 		require.Equal(t, told.header.Get("ETag"), c.http.get(monitorAddress, "strict-sent").header.Get("ETag"), "applied once")
 		c.verify()

@@ -10,8 +10,8 @@ import (
 	"understudy.example/pkg/testkit/testsize"
 )
 
-// Both machines are upgraded at the same moment. One node stays until the other is back in sync, so
-// no write waits for longer than at a switchover.
+// Both machines are upgraded simultaneously. One node delays its shutdown until the other is back in sync, so no write
+// waits longer than for a switchover.
 func TestShutdown_SimultaneousRestartsAreSerialized(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
@@ -22,7 +22,7 @@ func TestShutdown_SimultaneousRestartsAreSerialized(t *testing.T) {
 			for _, name := range c.names() {
 				restarts.Go(func() {
 					c.terminate(name)
-					time.Sleep(2 * time.Second) // until the new process has read its journals
+					time.Sleep(2 * time.Second) // time for the new process to read its journals
 					c.start(name)
 				})
 			}
@@ -34,7 +34,8 @@ func TestShutdown_SimultaneousRestartsAreSerialized(t *testing.T) {
 	})
 }
 
-// Nothing waits for a node that has been gone for longer, nor for one that does not return.
+// Shutdown does not wait for a node that has been down for a while, and waits only a bounded time for one that does not
+// return.
 func TestShutdown_LastNodeWaitIsBounded(t *testing.T) {
 	t.Parallel()
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {

@@ -21,7 +21,7 @@ import (
 	"understudy.example/pkg/understudy"
 )
 
-// login is a client without the secret that sends a password.
+// login is a client that authenticates with a password instead of the cluster secret.
 type login struct {
 	*client
 	name, password string
@@ -31,7 +31,7 @@ func (l login) ask(method, url, body string) response {
 	return l.send(method, url, body, "Authorization", access.Authorization(l.name, l.password))
 }
 
-// caFile returns the file with what understudy cluster ca prints.
+// caFile returns the path of a file containing the output of "understudy cluster ca".
 func (c *cluster) caFile() string {
 	c.setSecret("ca", c.secret)
 	authorities, err := secure.ReadFile(c.secretFile("ca"))
@@ -41,7 +41,7 @@ func (c *cluster) caFile() string {
 	return file
 }
 
-// addUser adds a user, who uses the host of the same name.
+// addUser adds a user and returns a client for it on a host of the same name.
 func (c *cluster) addUser(o wire.UserRequest) login {
 	c.t.Helper()
 	order, err := json.Marshal(o)
@@ -58,12 +58,11 @@ func (c *cluster) addUser(o wire.UserRequest) login {
 	return l
 }
 
-// userPropagationDelay is how long a change of the users may take to have an effect.
+// userPropagationDelay bounds the time for a user change to take effect.
 const userPropagationDelay = time.Second
 
-// A user with rights for one map uses it through every process, and during a failover. It sees
-// nothing else, and nothing any more soon after it was removed. Neither does a new registry that is
-// rebuilt from the nodes bring it back.
+// A user with permissions on one map can use it through every process and during a failover, but can see nothing else.
+// It loses access soon after it is removed, and a registry rebuild does not bring it back.
 func TestAuthorization_LimitsUserToOneMap(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
@@ -73,9 +72,9 @@ func TestAuthorization_LimitsUserToOneMap(t *testing.T) {
 		ann := c.addUser(wire.UserRequest{Name: "ann", Can: "write", Map: "orders"})
 		bob := c.addUser(wire.UserRequest{Name: "bob", Can: "read"})
 		boss := c.addUser(wire.UserRequest{Name: "boss", Can: "admin"})
-		asyncStandby := monitorAt(c.followers()[0])
-		c.eventually("the followers know the users", func() bool { return boss.ask("GET", asyncStandby+"/v1/cluster", "").code() == "" })
-		endpoints := []string{monitorAt(c.leader()), asyncStandby, address("app1"), address("app2")}
+		follower := monitorAt(c.followers()[0])
+		c.eventually("the followers know the users", func() bool { return boss.ask("GET", follower+"/v1/cluster", "").code() == "" })
+		endpoints := []string{monitorAt(c.leader()), follower, address("app1"), address("app2")}
 		for i, at := range endpoints {
 			value := strconv.Itoa(i)
 			require.Empty(t, ann.ask("PUT", at+"/v1/maps/orders/kv/name", value).code(), at)
@@ -93,11 +92,11 @@ func TestAuthorization_LimitsUserToOneMap(t *testing.T) {
 			require.Equal(t, problem.Unauthenticated, ann.send("GET", at+"/v1/maps/orders/kv/name", "").code())
 			require.Equal(t, problem.Unauthenticated, login{ann.client, "bob", ann.password}.ask("GET", at+"/v1/state", "").code())
 		}
-		require.Regexp(t, `^\[\{"map":\d+,"name":"orders",[^{]*\{[^{]*\{[^{]*\}\}\]\s*$`, string(ann.ask("GET", asyncStandby+wire.PathMaps, "").body), "one map is shown")
-		require.Empty(t, boss.ask("POST", asyncStandby+"/v1/switchover", `{"map":"orders"}`).code())
+		require.Regexp(t, `^\[\{"map":\d+,"name":"orders",[^{]*\{[^{]*\{[^{]*\}\}\]\s*$`, string(ann.ask("GET", follower+wire.PathMaps, "").body), "one map is shown")
+		require.Empty(t, boss.ask("POST", follower+"/v1/switchover", `{"map":"orders"}`).code())
 		require.Contains(t, fmt.Sprint(c.history()), ", by boss")
 
-		// The library, during a failover.
+		// Use the library during a failover.
 		lib, err := understudy.Open(understudy.Options{
 			Monitors: c.monitorAddresses(), User: "ann", Password: ann.password, CAFile: c.caFile(),
 			Dial: c.net.Host("ann").Dial, Log: c.logs.logger().With().Str("host", "ann").Logger(),
@@ -123,7 +122,7 @@ func TestAuthorization_LimitsUserToOneMap(t *testing.T) {
 		_, err = lib.Get(t.Context(), "name")
 		require.Equal(t, problem.Forbidden, problem.CodeOf(err), "%v", err)
 
-		// Removed under way.
+		// Remove the user while its watches are open.
 		ended := make(chan time.Time, len(endpoints))
 		for _, at := range endpoints {
 			go func() {
@@ -145,7 +144,7 @@ func TestAuthorization_LimitsUserToOneMap(t *testing.T) {
 			require.Equal(t, problem.Unauthenticated, ann.ask("GET", at+"/v1/maps/orders/kv/name", "").code(), at)
 		}
 
-		// The registry is lost. The nodes know the users, and give them back.
+		// Lose the registry. The rebuild recovers the users from the nodes.
 		c.loseRegistry()
 		require.Empty(t, bob.ask("GET", address("app1")+"/v1/maps/orders/kv/name", "").code())
 		c.mustRebuild("", false)

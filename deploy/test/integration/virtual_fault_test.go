@@ -15,12 +15,12 @@ import (
 	"understudy.example/pkg/testkit/testsize"
 )
 
-// setFault gives a host a fault. "" repairs it.
+// setFault sets a host's VIP fault, or clears it if fault is empty.
 func (v vipCluster) setFault(host string, fault addressFault) {
 	v.lan.with(func() { v.lan.kernels[host].fault = fault })
 }
 
-// responds reports whether a new client is served at the address.
+// responds reports whether a new client is served at the VIP.
 func (v vipCluster) responds() bool {
 	return v.client("").sendWithin(500*time.Millisecond, http.MethodPut, virtualAt+"/v1/kv/k", "v").code() == ""
 }
@@ -36,11 +36,11 @@ func TestVIP_PrimaryHandsOverIfUnusable(t *testing.T) {
 	for _, fault := range testsize.Choose([]addressFault{noCarrier}, []addressFault{noCarrier, noPermission, noAnnounce}) {
 		withVIP(t, twoNodes(), func(t *testing.T, v vipCluster) {
 			if fault == noAnnounce {
-				time.Sleep(6 * time.Second) // From here on, only few renewals are announced.
+				time.Sleep(6 * time.Second) // After this, only a few renewals are announced.
 			}
 			primary, standby := v.roles()
 			v.setFault(primary, fault)
-			v.eventually("the status says so", func() bool { return len(v.problems()) > 0 })
+			v.eventually("the status reports the fault", func() bool { return len(v.problems()) > 0 })
 			time.Sleep(2500 * time.Millisecond)
 			require.Contains(t, v.statusText(), "but clients cannot reach the virtual IP 10.0.0.100.\n"+primary+" cannot use")
 			require.Contains(t, v.statusText(), string(fault))
@@ -48,7 +48,7 @@ func TestVIP_PrimaryHandsOverIfUnusable(t *testing.T) {
 			require.True(t, v.responds())
 			require.Equal(t, standby, v.holder())
 			v.requireMetric(monitorAddress, `understudy_failovers_total{reason="primary-address",result="complete"} 1`)
-			if fault != noAnnounce { // That one shows only at a holder.
+			if fault != noAnnounce { // That fault is detectable only on the holder.
 				require.Contains(t, v.statusText(), primary+" would take over without the virtual IP")
 			}
 
@@ -58,7 +58,7 @@ func TestVIP_PrimaryHandsOverIfUnusable(t *testing.T) {
 			v.startMonitor()
 			v.setFault(standby, noCarrier)
 			time.Sleep(6 * time.Second)
-			require.Equal(t, standby, v.mapStatus().Primary, "a new monitor knows of the last handover")
+			require.Equal(t, standby, v.mapStatus().Primary, "a restarted monitor should remember the last switchover")
 			require.Contains(t, v.statusText(), "unless a fault caused a switchover in the last ten minutes")
 			v.switchover()
 			require.Equal(t, primary, v.holder())
@@ -108,7 +108,8 @@ func TestVIP_StatusReportsStandbyFault(t *testing.T) {
 	})
 }
 
-// The hosts get random faults. Then the status must be true: about the address now, and after a crash of the primary.
+// After random VIP faults, the status must correctly predict whether the VIP is reachable, both now and after the
+// primary crashes.
 func TestVIP_StatusPredictsReachability(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
@@ -124,7 +125,7 @@ func TestVIP_StatusPredictsReachability(t *testing.T) {
 				time.Sleep(10 * time.Second)
 				now := v.allMaps()[protocol.DefaultMapName]
 				if faults[before.Primary] != noCarrier {
-					require.Equal(t, before.Epoch, now.Epoch, "a needless change: %v", faults)
+					require.Equal(t, before.Epoch, now.Epoch, "unnecessary primary change: %v", faults)
 				}
 				require.LessOrEqual(t, now.Epoch, before.Epoch+1, "%v", faults)
 				risk := strings.Join(v.findings(diagnose.VIPDown, diagnose.VIPAtRisk).Problems(), "")
@@ -135,7 +136,7 @@ func TestVIP_StatusPredictsReachability(t *testing.T) {
 				v.crash(now.Primary)
 				time.Sleep(2 * time.Second)
 				require.Equal(t, now.Failover.Candidate, v.mapStatus().Primary, "%v", faults)
-				require.True(t, v.responds() || risk != "", "the failover has lost the address: %v", faults)
+				require.True(t, v.responds() || risk != "", "the VIP is unreachable after the failover: %v", faults)
 				v.heal()
 				v.waitReplicas()
 			}

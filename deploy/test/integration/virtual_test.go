@@ -33,17 +33,17 @@ import (
 	"understudy.example/pkg/webui"
 )
 
-// vipCluster is a cluster whose nodes have a virtual address.
+// vipCluster is a cluster whose nodes share a VIP.
 type vipCluster struct {
 	*cluster
 	lan *lan
 }
 
-// conflictProbeDelay bounds a node's search for a stranger. If it finds the holder before it has heard of that
-// node's address, it probes once more a second later.
+// conflictProbeDelay bounds a node's address conflict detection. If the node finds the legitimate holder before it has
+// learned that node's address, it probes again one second later.
 const conflictProbeDelay = 2500 * time.Millisecond
 
-// withVIP runs a scenario once the primary has the address, and all nodes could take it.
+// withVIP runs scenario once the primary holds the VIP and every node is able to acquire it.
 func withVIP(t *testing.T, o clusterOptions, scenario func(t *testing.T, v vipCluster)) {
 	t.Helper()
 	withCluster(t, o, func(t *testing.T, c *cluster) {
@@ -55,7 +55,7 @@ func withVIP(t *testing.T, o clusterOptions, scenario func(t *testing.T, v vipCl
 	})
 }
 
-// addVIP restarts all nodes with a virtual address.
+// addVIP restarts all nodes with a VIP configured.
 func addVIP(c *cluster, l *lan) vipCluster {
 	c.lan, l.net, l.kernels = l, c.net, map[string]*kernel{}
 	configure := c.opts.node
@@ -81,17 +81,17 @@ func addVIP(c *cluster, l *lan) vipCluster {
 	return vipCluster{c, l}
 }
 
-// holder waits until the primary alone has the address, and the status says so.
+// holder waits until only the primary holds the VIP and the status agrees, and returns its name.
 func (v vipCluster) holder() (name string) {
 	v.t.Helper()
-	v.eventually("the primary alone has the address", func() bool {
+	v.eventually("only the primary holds the VIP", func() bool {
 		name = v.mapStatus().Primary
 		return slices.Equal(v.lan.holders(), []string{name}) && v.http.cluster().AddressHolders() == name+" holds the virtual IP "+virtualIP
 	})
 	return name
 }
 
-// requireHolder requires that only this node has the address, all the time.
+// requireHolder asserts that name is the only VIP holder throughout d.
 func (v vipCluster) requireHolder(name string, d time.Duration) {
 	v.t.Helper()
 	for end := time.Now().Add(d); time.Now().Before(end); time.Sleep(pollInterval) {
@@ -99,7 +99,7 @@ func (v vipCluster) requireHolder(name string, d time.Duration) {
 	}
 }
 
-// client returns a client of the virtual address. at is that of [lan.dial].
+// client returns a client that connects to the VIP. See [lan.dial] for the meaning of at.
 func (v vipCluster) client(at string) *client {
 	c := newClient(v.dial(at))
 	v.t.Cleanup(c.close)
@@ -116,7 +116,7 @@ func (v vipCluster) dial(at string) secure.Dial {
 	return dial
 }
 
-// repeat runs fn over and over, until the returned function is called.
+// repeat calls fn in a loop, sleeping for pause in between, until stop is called.
 func repeat(pause time.Duration, fn func()) (stop func()) {
 	ctx, cancel := context.WithCancel(context.Background())
 	var work sync.WaitGroup
@@ -147,7 +147,7 @@ func plannedMoves(t *testing.T, v vipCluster) {
 	v.createMap("users")
 	for i, pause := range []time.Duration{73 * time.Millisecond, 310 * time.Millisecond, 1700 * time.Millisecond} {
 		c, path := v.client(""), []string{"/v1/kv/k", "/v1/maps/orders/kv/k"}[i%2]
-		for _, connection := range []string{"keep-alive", "close"}[:min(i+1, 2)] { // handshakes are costly
+		for _, connection := range []string{"keep-alive", "close"}[:min(i+1, 2)] { // handshakes are expensive
 			defer repeat(pause, func() {
 				if a := c.send(http.MethodPut, virtualAt+path, "v", "Connection", connection); a.code() != "" {
 					v.note("a request failed: %v", a.failure())
@@ -157,7 +157,7 @@ func plannedMoves(t *testing.T, v vipCluster) {
 	}
 	for _, move := range []func(primary string){
 		func(string) { v.switchover() },
-		func(string) { v.switchover(); v.switchover(); v.switchover() }, // while the first holder still releases
+		func(string) { v.switchover(); v.switchover(); v.switchover() }, // while the first holder is still releasing
 		func(primary string) { v.terminate(primary); v.start(primary) },
 		func(primary string) {
 			v.maintain(primary, true)
@@ -170,17 +170,17 @@ func plannedMoves(t *testing.T, v vipCluster) {
 		v.holder()
 		time.Sleep(2 * time.Second)
 	}
-	v.lan.with(func() { require.Zero(t, v.lan.overlap, "two machines had the address") })
+	v.lan.with(func() { require.Zero(t, v.lan.overlap, "two machines held the VIP") })
 }
 
-// timeMove returns how long the address takes to follow a switchover.
+// timeMove performs a switchover and returns how long the VIP takes to follow.
 func (v vipCluster) timeMove() time.Duration {
 	v.t.Helper()
 	v.waitReplicas()
 	v.holder()
 	began := time.Now()
 	v.switchover()
-	require.Less(v.t, time.Since(began), 50*time.Millisecond, "other clients do not wait for the address")
+	require.Less(v.t, time.Since(began), 50*time.Millisecond, "other clients must not wait for the VIP")
 	require.Empty(v.t, v.put(monitorAddress, "k", "v"))
 	v.holder()
 	return time.Since(began)
@@ -190,7 +190,7 @@ func TestVIP_MoveDrainsConnections(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
 	withVIP(t, twoNodes(), func(t *testing.T, v vipCluster) {
-		const late = 250 * time.Millisecond // the status follows the heartbeats
+		const late = 250 * time.Millisecond // the status lags by a heartbeat
 		require.Less(t, v.timeMove(), late, "no connection")
 
 		c := v.client("")
@@ -204,7 +204,7 @@ func TestVIP_MoveDrainsConnections(t *testing.T) {
 		defer watch.Body.Close()
 		require.Less(t, v.timeMove(), late, "a watch")
 		_, err = io.ReadAll(watch.Body)
-		require.NoError(t, err, "it ends in order")
+		require.NoError(t, err, "the watch should close cleanly")
 
 		for wait, finishes := range map[time.Duration]bool{1900 * time.Millisecond: true, 2100 * time.Millisecond: false} {
 			body, rest := io.Pipe()
@@ -214,18 +214,18 @@ func TestVIP_MoveDrainsConnections(t *testing.T) {
 				req, _ := http.NewRequestWithContext(t.Context(), http.MethodPut, "http://"+virtualAt+"/v1/kv/slow", io.MultiReader(strings.NewReader("v"), body))
 				res, err := c.http.Do(req)
 				if (err == nil && res.StatusCode == http.StatusNoContent && res.Body.Close() == nil) != finishes {
-					v.note("a request of %s: %v", wait, err)
+					v.note("request lasting %s: %v", wait, err)
 				}
 			})
 			time.Sleep(10 * time.Millisecond)
 			require.InDelta(t, 2*time.Second, v.timeMove(), float64(late))
 			slow.Wait()
 		}
-		v.lan.with(func() { require.Zero(t, v.lan.overlap, "two machines had the address") })
+		v.lan.with(func() { require.Zero(t, v.lan.overlap, "two machines held the VIP") })
 	})
 }
 
-// Streams do not keep the address from moving.
+// Open streams must not prevent the VIP from moving.
 func TestVIP_ClientLibrariesFollowMoves(t *testing.T) {
 	t.Parallel()
 	withVIP(t, twoNodes(), func(t *testing.T, v vipCluster) {
@@ -255,12 +255,12 @@ func TestVIP_ClientLibrariesFollowMoves(t *testing.T) {
 		_, err = etcd.KeepAlive(ctx, lease.ID)
 		require.NoError(t, err)
 		for range 3 {
-			// The client's own watches wait on a global channel, which stops the bubble's clock.
+			// The etcd client's watches block on a global channel, which would stop the bubble's clock.
 			watch, err := pb.NewWatchClient(etcd.ActiveConnection()).Watch(ctx)
 			require.NoError(t, err)
 			require.Less(t, v.timeMove(), 700*time.Millisecond)
 			_, err = watch.Recv()
-			require.Equal(t, codes.Unavailable, status.Code(err), "clients then watch again")
+			require.Equal(t, codes.Unavailable, status.Code(err), "Unavailable makes clients reopen the watch")
 			time.Sleep(2 * time.Second)
 		}
 		_, err = etcd.KeepAliveOnce(ctx, lease.ID)
@@ -289,10 +289,10 @@ func TestVIP_LeavesFailedPrimary(t *testing.T) {
 		v.crash(old)
 		v.start(old)
 		time.Sleep(pollInterval)
-		require.NotContains(t, v.lan.holders(), old, "a restart removes what was left")
+		require.NotContains(t, v.lan.holders(), old, "a restart should remove the leftover VIP")
 		v.waitReplicas()
 		v.timeMove()
-		v.lan.with(func() { require.Zero(t, v.lan.probes, "only the first start looks for a stranger") })
+		v.lan.with(func() { require.Zero(t, v.lan.probes, "only the first start should probe for conflicts") })
 	})
 }
 
@@ -300,7 +300,7 @@ func TestVIP_StaysWhilePrimaryServes(t *testing.T) {
 	t.Parallel()
 	withVIP(t, twoNodes(), func(t *testing.T, v vipCluster) {
 		primary, standby := v.roles()
-		v.requireHolder(primary, 7*time.Second) // it is idle
+		v.requireHolder(primary, 7*time.Second) // while idle
 		v.crashMonitor()
 		v.requireHolder(primary, 5*time.Second)
 
@@ -310,7 +310,7 @@ func TestVIP_StaysWhilePrimaryServes(t *testing.T) {
 		v.startMonitor()
 		require.Equal(t, primary, v.holder())
 
-		v.isolate(primary) // it is alone in its view: no other can take over
+		v.isolate(primary) // it is the only in-sync replica, so no other node can take over
 		v.requireHolder(primary, 5*time.Second)
 		require.Empty(t, v.client("").put(virtualAt, "k", "v").code())
 		v.heal()
@@ -324,7 +324,7 @@ func TestVIP_DetectsAddressConflict(t *testing.T) {
 	t.Parallel()
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 		v := addVIP(c, &lan{conflict: true})
-		c.eventually("both nodes say so", func() bool { return len(c.findings(diagnose.VIPUnusable).Problems()) == 2 })
+		c.eventually("both nodes report the conflict", func() bool { return len(c.findings(diagnose.VIPUnusable).Problems()) == 2 })
 		require.Contains(t, c.findings(diagnose.VIPUnusable).Problems()[0], "app1 cannot use the virtual IP 10.0.0.100: address is in use by a machine outside this cluster (MAC address 02:00:00:00:00:09)")
 		require.Empty(t, v.lan.holders())
 		c.mustPut("k", "v")
@@ -334,8 +334,9 @@ func TestVIP_DetectsAddressConflict(t *testing.T) {
 	})
 }
 
-// Some clients always reach an old holder, as if they had missed all announcements. It may only finish
-// what it has accepted when it learns of its successor: just after the takeover, or when a cut ends.
+// Some clients keep connecting to a former holder, as if they had missed every announcement. Once that node learns of
+// its successor, just after the failover or when a partition heals, it may only complete requests that it has already
+// accepted.
 func TestVIP_FormerHolderStopsResponding(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
@@ -349,7 +350,7 @@ func TestVIP_FormerHolderStopsResponding(t *testing.T) {
 					replaced, before := v.lan.isReplaced(name), healed.Load()
 					a := c.sendWithin(300*time.Millisecond, http.MethodGet, virtualAt+"/v1/kv/k", "", "Connection", "close")
 					if replaced && a.code() == "" && v.lan.isReplaced(name) && before%2 == 0 && healed.Load() == before {
-						v.note("%s answered after another node took the address", name)
+						v.note("%s responded after another node acquired the VIP", name)
 					}
 				})()
 			}
@@ -357,7 +358,7 @@ func TestVIP_FormerHolderStopsResponding(t *testing.T) {
 			for range 10 {
 				v.injectRandomFault(rng)
 				time.Sleep(time.Duration(rng.IntN(2500)) * time.Millisecond)
-				healed.Add(1) // odd while the links come back
+				healed.Add(1) // odd while the links are healing
 				v.heal()
 				time.Sleep(time.Second)
 				healed.Add(1)

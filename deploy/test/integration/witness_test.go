@@ -16,27 +16,26 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// observedPrefix begins the keys that witnesses watch. Each is written once.
+// observedPrefix is the prefix of the keys that observers watch. Each key is written once.
 const observedPrefix = "load-"
 
-// clusterObserver watches, through everything: it misses nothing, sees nothing twice, and is
-// never told that history is another.
+// clusterObserver maintains a watch through all faults, and checks that it never misses an event, repeats one or sees a
+// divergent history.
 type clusterObserver struct {
 	x     *chaos
-	at    []string // where it watches, in turn
-	stays bool     // for as long as the stream lasts
+	at    []string // addresses to watch, in rotation
+	stays bool     // keep each stream open until it fails
 	end   context.CancelFunc
 	work  sync.WaitGroup
 
 	mu    sync.Mutex
 	where string
-	last  string          // id to go on behind
+	last  string          // event ID to resume after
 	seen  map[string]bool // keys
-	fresh map[string]bool // of a state that is not complete
+	fresh map[string]bool // keys of an incomplete snapshot
 }
 
-// startObservers starts one at every monitor, which stays, and one that goes from
-// node to node.
+// startObservers starts a stationary observer on every monitor, and one that rotates among the nodes.
 func (c *chaos) startObservers() []*clusterObserver {
 	var all []*clusterObserver
 	begin := func(stays bool, at ...string) {
@@ -66,7 +65,7 @@ func (o *clusterObserver) stop() {
 func (o *clusterObserver) position() string {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	return fmt.Sprintf("%s, behind %s", o.where, o.last)
+	return fmt.Sprintf("%s, after %s", o.where, o.last)
 }
 
 func (o *clusterObserver) saw(key string) bool {
@@ -75,7 +74,7 @@ func (o *clusterObserver) saw(key string) bool {
 	return o.seen[key]
 }
 
-// follow watches one stream after the other.
+// follow opens successive watch streams until ctx is done.
 func (o *clusterObserver) follow(ctx context.Context) {
 	for n := 0; ctx.Err() == nil; n++ {
 		life, cancel := context.WithCancel(ctx)
@@ -91,7 +90,7 @@ func (o *clusterObserver) follow(ctx context.Context) {
 func (o *clusterObserver) stream(ctx context.Context, at string) {
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+o.x.http.at(at)+wire.PathWatch+"?prefix="+observedPrefix, nil)
 	if err != nil {
-		o.x.fail("no request for a watch: %v", err)
+		o.x.fail("create watch request: %v", err)
 		return
 	}
 	o.mu.Lock()
@@ -106,7 +105,7 @@ func (o *clusterObserver) stream(ctx context.Context, at string) {
 	}
 	defer res.Body.Close()
 	if res.StatusCode != http.StatusOK {
-		body, _ := io.ReadAll(res.Body) // no code is one as well
+		body, _ := io.ReadAll(res.Body) // an unreadable body yields no code
 		o.rejected(at, web.ParseError(res.StatusCode, res.Header, body).Code, string(body))
 		return
 	}
@@ -119,17 +118,17 @@ func (o *clusterObserver) stream(ctx context.Context, at string) {
 	}
 }
 
-// rejected notes that a watch does not go on. The revision that it saw last may be compacted,
-// but no replica may lack it: that would be a lost write.
+// rejected handles a terminated watch. Its last revision may have been compacted, but must not be unknown to the
+// replica, which would indicate a lost write.
 func (o *clusterObserver) rejected(at string, code problem.Code, body string) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	if code == problem.Compacted {
-		o.x.logs.note("a watch at " + at + " is told that it begins anew")
+		o.x.logs.note("a watch at " + at + " was compacted and restarts")
 		o.last = ""
 	}
 	if code == problem.BadRequest {
-		o.x.fail("a watch at %s behind %q is answered: %s", at, o.last, body)
+		o.x.fail("watch at %s after %q was rejected: %s", at, o.last, body)
 		o.last = ""
 	}
 }
@@ -142,7 +141,7 @@ func (o *clusterObserver) handleEvent(at string, e web.Event) {
 		o.handleBatch(at, e)
 	case wire.EventError:
 		var told struct{ Code problem.Code }
-		_ = json.Unmarshal(e.Data, &told) // no code is one as well
+		_ = json.Unmarshal(e.Data, &told) // invalid JSON yields no code
 		o.rejected(at, told.Code, string(e.Data))
 		return
 	}
@@ -153,7 +152,7 @@ func (o *clusterObserver) handleEvent(at string, e web.Event) {
 	}
 }
 
-// handleSnapshotPage takes a part of the state. What was seen before is in it.
+// handleSnapshotPage accumulates a snapshot and checks that it contains every key seen before.
 func (o *clusterObserver) handleSnapshotPage(at string, e web.Event) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -173,7 +172,7 @@ func (o *clusterObserver) handleSnapshotPage(at string, e web.Event) {
 	}
 	for key := range o.seen {
 		if !o.fresh[key] {
-			o.x.fail("a watch at %s begins anew without %s, which it has shown", at, key)
+			o.x.fail("watch at %s restarted without previously seen key %s", at, key)
 		}
 	}
 	o.seen, o.fresh = o.fresh, nil
@@ -189,14 +188,14 @@ func (o *clusterObserver) handleBatch(at string, e web.Event) {
 	}
 	for _, change := range batch.Changes {
 		if o.seen[change.Key] {
-			o.x.fail("a watch at %s shows %s twice, the second time at %s", at, change.Key, e.ID)
+			o.x.fail("watch at %s delivered %s twice, again at %s", at, change.Key, e.ID)
 		}
 		o.seen[change.Key] = true
 	}
 }
 
-// checkObservers requires that each has seen all that was acknowledged, once the one
-// that goes about has been where all is known.
+// checkObservers asserts that every observer sees all acknowledged writes, allowing time for the rotating observer to
+// reach an up-to-date node.
 func (c *chaos) checkObservers() {
 	c.t.Helper()
 	for _, w := range c.observers {
@@ -209,12 +208,12 @@ func (c *chaos) checkObservers() {
 		}
 		w.stop()
 		if len(missed) > 0 {
-			c.fail("a watch at %s has not seen %d keys: %s", w.position(), len(missed), strings.Join(missed[:min(len(missed), 5)], ", "))
+			c.fail("watch at %s missed %d keys: %s", w.position(), len(missed), strings.Join(missed[:min(len(missed), 5)], ", "))
 		}
 	}
 }
 
-// missed returns the keys of acknowledged writes that a witness has not seen.
+// missed returns the acknowledged keys that an observer has not seen.
 func (l *ledger) missed(saw func(key string) bool) (keys []string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -13,11 +13,10 @@ import (
 	"understudy.example/pkg/testkit/testsize"
 )
 
-// elsewhere is the host that directories and monitors get to in these tests.
+// elsewhere is the host to which tests move data directories and monitors.
 const elsewhere = "elsewhere"
 
-// A second process runs on a copy of the standby's directory, on another host, while
-// the first lives on. Then the primary dies.
+// A second process runs on another host, on a clone of the running standby's data directory. Then the primary dies.
 func TestClone_DoesNotDisturbCluster(t *testing.T) {
 	t.Parallel()
 	try := variants(t)
@@ -35,7 +34,7 @@ func TestClone_DoesNotDisturbCluster(t *testing.T) {
 				before := c.mapStatus()
 				c.startClone(standby, name, elsewhere)
 				time.Sleep(2 * time.Second)
-				require.Equal(t, before, c.mapStatus(), "the copy disturbs nothing")
+				require.Equal(t, before, c.mapStatus(), "the clone must not affect the map")
 				c.crash(primary)
 				time.Sleep(2 * time.Second)
 				l.stop()
@@ -47,8 +46,8 @@ func TestClone_DoesNotDisturbCluster(t *testing.T) {
 	}
 }
 
-// The standby is moved to another host with its directory. Later the old host boots
-// again, and its service manager starts the old process. Then the primary dies.
+// The standby moves to another host with its data directory. The old host later boots and its service manager starts
+// the old process. Then the primary dies.
 func TestNodeMove_OldHostReturns(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
@@ -65,7 +64,7 @@ func TestNodeMove_OldHostReturns(t *testing.T) {
 		before := c.mapStatus()
 		c.startExtraNode(standby)
 		time.Sleep(2 * time.Second)
-		require.Equal(t, before, c.mapStatus(), "the old directory disturbs nothing")
+		require.Equal(t, before, c.mapStatus(), "the old directory must not affect the map")
 		c.crash(primary)
 		time.Sleep(2 * time.Second)
 		l.stop()
@@ -75,7 +74,7 @@ func TestNodeMove_OldHostReturns(t *testing.T) {
 	})
 }
 
-// A firewall drops everything to the primary's port, under load. Then the primary dies.
+// A firewall drops all traffic to the primary's port under load. Then the primary dies.
 func TestBlockedPort_FailoverUnderLoad(t *testing.T) {
 	t.Parallel()
 	withCluster(t, threeNodes(), func(t *testing.T, c *cluster) {
@@ -94,18 +93,18 @@ func TestBlockedPort_FailoverUnderLoad(t *testing.T) {
 	})
 }
 
-// The last copy is moved to another host. Only an operator knows whether the old host has
-// it, too: the takeover waits for an order, or for the old host.
+// The last replica moves to another host. Only an operator knows whether the old host still has it too, so promotion
+// waits for an admin request or for the old host to return.
 func TestNodeMove_LastReplicaRequiresAdmission(t *testing.T) {
 	t.Parallel()
 	for _, test := range []struct {
 		name string
 		end  func(c *cluster, last string)
 	}{
-		{"an operator says so", func(c *cluster, last string) {
+		{"operator admits the node", func(c *cluster, last string) {
 			c.mustAdmin(http.MethodPost, "/v1/nodes/"+last+"/moved", "")
 		}},
-		{"it returns", func(c *cluster, last string) {
+		{"old host returns", func(c *cluster, last string) {
 			c.crash(last)
 			c.moveTo(last, last)
 			c.start(last)
@@ -132,8 +131,7 @@ func TestNodeMove_LastReplicaRequiresAdmission(t *testing.T) {
 	}
 }
 
-// The machine with the last copy is dead, so that its address neither accepts nor refuses
-// connections. Its disk goes into another machine.
+// The machine with the last replica is dead, so connections to it time out. Its disk is moved to another machine.
 func TestNodeMove_LastReplicaFromDeadMachine(t *testing.T) {
 	t.Parallel()
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
@@ -145,7 +143,7 @@ func TestNodeMove_LastReplicaFromDeadMachine(t *testing.T) {
 		c.moveTo(last, elsewhere)
 		c.start(last)
 		c.start(other)
-		c.eventually("the way out is named", func() bool { return strings.Contains(c.mapStatus().Failover.Reason, "understudy node admit "+last) })
+		c.eventually("the status names the remedy", func() bool { return strings.Contains(c.mapStatus().Failover.Reason, "understudy node admit "+last) })
 		time.Sleep(3 * time.Second)
 		require.False(t, c.mapStatus().Serving)
 		c.mustAdmin(http.MethodPost, "/v1/nodes/"+last+"/moved", "")
@@ -153,8 +151,8 @@ func TestNodeMove_LastReplicaFromDeadMachine(t *testing.T) {
 	})
 }
 
-// Both nodes stop, and the standby returns from a backup, at the same address or at
-// another one. The primary returns later.
+// Both nodes stop, and the standby is restored from a disk backup, at the same or a different address. The primary
+// returns later.
 func TestStandby_ReturnsWithOldDirectory(t *testing.T) {
 	t.Parallel()
 	for _, host := range []string{"app2", elsewhere} {
@@ -167,7 +165,7 @@ func TestStandby_ReturnsWithOldDirectory(t *testing.T) {
 				backup := c.nodes[standby].mem.Copy()
 				time.Sleep(time.Second)
 				l.stop()
-				time.Sleep(200 * time.Millisecond) // the newest commit is in a heartbeat
+				time.Sleep(200 * time.Millisecond) // let a heartbeat report the latest commit
 				c.crash(primary)
 				c.crash(standby)
 				time.Sleep(time.Second)
@@ -184,8 +182,7 @@ func TestStandby_ReturnsWithOldDirectory(t *testing.T) {
 	}
 }
 
-// Both nodes stop, and the standby returns without one of its files. The primary
-// returns later.
+// Both nodes stop, and the standby returns with one file missing. The primary returns later.
 func TestStandby_ReturnsWithMissingFile(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
@@ -195,12 +192,12 @@ func TestStandby_ReturnsWithMissingFile(t *testing.T) {
 		return func(t *testing.T, c *cluster) {
 			c.lanLinks()
 			primary, standby := c.roles()
-			for range 20 { // journals are trimmed
+			for range 20 { // forces journal trimming
 				c.mustPut("big", halfSegmentValue())
 				time.Sleep(50 * time.Millisecond)
 			}
 			c.mustPut("last", "v")
-			time.Sleep(200 * time.Millisecond) // the newest commit is in a heartbeat
+			time.Sleep(200 * time.Millisecond) // let a heartbeat report the latest commit
 			c.crash(primary)
 			c.crash(standby)
 			mem := c.nodes[standby].mem
@@ -229,7 +226,7 @@ func TestStandby_ReturnsWithMissingFile(t *testing.T) {
 	}
 	for i, name := range slices.Clone(names) {
 		if n := len(segments); slices.Contains(segments[1:n-3], i) {
-			continue // like the first
+			continue // equivalent to the first segment
 		}
 		kind := regexp.MustCompile("data-[0-9a-f]{32}").ReplaceAllString(name, "data-UUID")
 		try(kind, func(t *testing.T) { withCluster(t, twoNodes(), scenario(i)) })

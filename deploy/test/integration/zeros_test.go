@@ -7,44 +7,44 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// Whatever befalls one node or one link, no request through the monitor fails:
-// some take as long as the promise says.
+// No single node or link fault may fail a request through the monitor. Requests may be delayed up to the guaranteed
+// pause.
 func TestSingleFault_FailsNoRequest(t *testing.T) {
 	t.Parallel()
 	try := variants(t)
 	for _, test := range []struct {
-		name          string
-		nodes         int
-		hit           func(c *cluster, primary, standby string)
-		failoverClaim time.Duration // of the longest request
+		name     string
+		nodes    int
+		hit      func(c *cluster, primary, standby string)
+		maxPause time.Duration // maximum request latency
 	}{
-		{"nothing", 2, func(*cluster, string, string) {}, 10 * time.Millisecond},
+		{"no fault", 2, func(*cluster, string, string) {}, 10 * time.Millisecond},
 		{"primary crashes", 2, func(c *cluster, p, _ string) { c.crash(p) }, 250 * time.Millisecond},
-		{"primary crashes, of three", 3, func(c *cluster, p, _ string) { c.crash(p) }, 250 * time.Millisecond},
-		{"primary loses its power", 2, func(c *cluster, p, _ string) { c.powerOff(p) }, time.Second},
+		{"primary crashes with three nodes", 3, func(c *cluster, p, _ string) { c.crash(p) }, 250 * time.Millisecond},
+		{"primary loses power", 2, func(c *cluster, p, _ string) { c.powerOff(p) }, time.Second},
 		{"primary freezes", 2, func(c *cluster, p, _ string) { c.freeze(p) }, time.Second},
-		{"primary freezes for a moment", 2, func(c *cluster, p, _ string) { c.freezeFor(p, 200*time.Millisecond) }, 300 * time.Millisecond},
-		{"primary freezes and wakes", 2, func(c *cluster, p, _ string) { c.freezeFor(p, 900*time.Millisecond) }, time.Second},
-		{"primary restarts at once", 2, func(c *cluster, p, _ string) { c.crash(p); c.start(p) }, 250 * time.Millisecond},
+		{"primary freezes briefly", 2, func(c *cluster, p, _ string) { c.freezeFor(p, 200*time.Millisecond) }, 300 * time.Millisecond},
+		{"primary freezes and resumes", 2, func(c *cluster, p, _ string) { c.freezeFor(p, 900*time.Millisecond) }, time.Second},
+		{"primary restarts immediately", 2, func(c *cluster, p, _ string) { c.crash(p); c.start(p) }, 250 * time.Millisecond},
 		{"primary restarts empty", 2, func(c *cluster, p, _ string) { c.crash(p); c.wipe(p); c.start(p) }, 250 * time.Millisecond},
 		{"standby crashes", 2, func(c *cluster, _, s string) { c.crash(s) }, 150 * time.Millisecond},
-		{"standby loses its power", 2, func(c *cluster, _, s string) { c.powerOff(s) }, 700 * time.Millisecond},
+		{"standby loses power", 2, func(c *cluster, _, s string) { c.powerOff(s) }, 700 * time.Millisecond},
 		{"standby freezes", 2, func(c *cluster, _, s string) { c.freeze(s) }, 700 * time.Millisecond},
-		{"primary and monitor are cut", 2, func(c *cluster, p, _ string) { c.net.CutBoth(p, monitorName) }, time.Second},
-		{"primary and standby are cut", 2, func(c *cluster, p, s string) { c.net.CutBoth(p, s) }, 700 * time.Millisecond},
-		{"primary is alone", 2, func(c *cluster, p, s string) { c.net.CutBoth(p, s); c.net.CutBoth(p, monitorName) }, 1500 * time.Millisecond},
-		{"primary and a standby are alone", 3, func(c *cluster, p, s string) {
+		{"primary partitioned from monitor", 2, func(c *cluster, p, _ string) { c.net.CutBoth(p, monitorName) }, time.Second},
+		{"primary partitioned from standby", 2, func(c *cluster, p, s string) { c.net.CutBoth(p, s) }, 700 * time.Millisecond},
+		{"primary is isolated", 2, func(c *cluster, p, s string) { c.net.CutBoth(p, s); c.net.CutBoth(p, monitorName) }, 1500 * time.Millisecond},
+		{"primary and a standby are isolated", 3, func(c *cluster, p, s string) {
 			c.isolate(p)
 			c.isolate(s)
 			c.net.HealBoth(p, s)
 		}, 2 * time.Second},
-		{"standby and monitor are cut", 2, func(c *cluster, _, s string) { c.net.CutBoth(s, monitorName) }, 50 * time.Millisecond},
+		{"standby partitioned from monitor", 2, func(c *cluster, _, s string) { c.net.CutBoth(s, monitorName) }, 50 * time.Millisecond},
 		{"connections are reset", 2, func(c *cluster, p, _ string) { c.net.Reset(p, monitorName) }, 250 * time.Millisecond},
 		{"a switchover", 2, func(c *cluster, _, _ string) { c.switchover() }, 50 * time.Millisecond},
-		{"a switchover, of three", 3, func(c *cluster, _, _ string) { c.switchover() }, 50 * time.Millisecond},
+		{"switchover with three nodes", 3, func(c *cluster, _, _ string) { c.switchover() }, 50 * time.Millisecond},
 		{"switchover and switchback", 2, func(c *cluster, _, _ string) { c.switchover(); c.switchover() }, 50 * time.Millisecond},
-		{"primary is told to stop", 2, func(c *cluster, p, _ string) { c.terminate(p) }, 50 * time.Millisecond},
-		{"standby is told to stop", 2, func(c *cluster, _, s string) { c.terminate(s) }, 50 * time.Millisecond},
+		{"primary shuts down", 2, func(c *cluster, p, _ string) { c.terminate(p) }, 50 * time.Millisecond},
+		{"standby shuts down", 2, func(c *cluster, _, s string) { c.terminate(s) }, 50 * time.Millisecond},
 		{"a rolling restart", 2, rollingRestart, 50 * time.Millisecond},
 		{"primary goes into maintenance", 2, func(c *cluster, p, _ string) { c.maintain(p, true) }, 50 * time.Millisecond},
 		{"standby goes into maintenance", 2, func(c *cluster, _, s string) { c.maintain(s, true) }, 50 * time.Millisecond},
@@ -54,17 +54,17 @@ func TestSingleFault_FailsNoRequest(t *testing.T) {
 			time.Sleep(3 * time.Second)
 			c.pauseFailover(false)
 		}, 3200 * time.Millisecond},
-		{"an operator's failover", 2, func(c *cluster, _, _ string) { c.mustAdmin("POST", "/v1/failover", "") }, 250 * time.Millisecond},
+		{"manual failover", 2, func(c *cluster, _, _ string) { c.mustAdmin("POST", "/v1/failover", "") }, 250 * time.Millisecond},
 	} {
 		try(test.name, func(t *testing.T) {
 			t.Parallel()
-			withCluster(t, clusterOptions{nodes: test.nodes}, func(_ *testing.T, c *cluster) { c.requireNoFailedRequest(test.hit, test.failoverClaim) })
+			withCluster(t, clusterOptions{nodes: test.nodes}, func(_ *testing.T, c *cluster) { c.requireNoFailedRequest(test.hit, test.maxPause) })
 		})
 	}
 }
 
-// requireNoFailedRequest does harm under strict load and undoes it: no request fails, and none
-// takes as long as is promised.
+// requireNoFailedRequest injects and heals a fault under a strict load. It asserts that no request fails and that every
+// latency is below promise.
 func (c *cluster) requireNoFailedRequest(hit func(c *cluster, primary, standby string), promise time.Duration) {
 	c.t.Helper()
 	c.lanLinks()
@@ -77,11 +77,11 @@ func (c *cluster) requireNoFailedRequest(hit func(c *cluster, primary, standby s
 	c.waitInSync(c.names()...)
 	time.Sleep(100 * time.Millisecond)
 	longest := l.stopAndVerify()
-	c.t.Logf("the longest of %d requests took %s", l.calls, longest)
+	c.t.Logf("slowest of %d requests took %s", l.calls, longest)
 	require.Less(c.t, longest, promise)
 }
 
-// heal undoes whatever was done to a cluster.
+// heal heals the network, ends maintenance and revives all nodes.
 func (c *cluster) heal() {
 	c.net.HealAll()
 	c.lanLinks()
@@ -95,14 +95,14 @@ func (c *cluster) heal() {
 	}
 }
 
-// freezeFor freezes a node for a while.
+// freezeFor freezes a node for d.
 func (c *cluster) freezeFor(name string, d time.Duration) {
 	c.freeze(name)
 	time.Sleep(d)
 	c.unfreeze(name)
 }
 
-// isolate cuts a node off from all others.
+// isolate partitions a node from the other nodes and the first monitor.
 func (c *cluster) isolate(name string) {
 	for _, other := range append(c.names(), monitorName) {
 		if other != name {
@@ -111,7 +111,7 @@ func (c *cluster) isolate(name string) {
 	}
 }
 
-// rollingRestart restarts every node as an operator does for an upgrade.
+// rollingRestart restarts the nodes one at a time, as for an upgrade.
 func rollingRestart(c *cluster, primary, standby string) {
 	for _, name := range []string{standby, primary} {
 		c.terminate(name)
