@@ -63,5 +63,5 @@ func rebuildMutants() []mutant.Mutant {
 }
 
 func TestRebuildMutants(t *testing.T) {
-	mutanttest.Run(t, rebuildMutants(), mutant.Trial{Package: "./...", Tests: "^TestRebuild_|^TestRejected_|^TestBootstrap_Deferred|StaleRegistry|Generation|Lost|Foreign|RebuiltMembers|RebuildRejects"}, nil)
+	mutanttest.Run(t, rebuildMutants(), mutant.Trial{Package: "./...", Tests: "Rebuil[dt]|^TestRejected_|^TestBootstrap_Deferred|StaleRegistry|Generation|Lost|Foreign"}, nil)
 }

@@ -45,7 +45,7 @@ func TestManualFailover_RejectsInvalidTarget(t *testing.T) {
 	f.requirePromoted("B", "primary-down")
 }
 
-// Every monitor, client and hook reads the reason again.
+// The reason is validated because every monitor, client and hook later reads it.
 func TestAdminRequest_RejectsInvalidReason(t *testing.T) {
 	f := newReadyFixture(t, registrytest.Bootstrapped(t, "A", "B").Reg)
 	for _, bad := range []string{strings.Repeat("<", protocol.MaxReason+1), "zero\x00"} {
@@ -61,8 +61,7 @@ func TestAdminRequest_RejectsInvalidReason(t *testing.T) {
 	f.requirePromoted("B", "operator: "+reason)
 }
 
-// A replica with a full disk can answer reads. So it may replace a failed primary, but
-// not a healthy one.
+// A replica with a full disk can still serve reads, so it may replace a failed primary but not a healthy one.
 func TestManualFailover_AcceptsFullDiskOnlyIfPrimaryFailed(t *testing.T) {
 	c := registrytest.Bootstrapped(t, "A", "B")
 	s := protocol.DefaultSettings()
@@ -79,8 +78,7 @@ func TestManualFailover_AcceptsFullDiskOnlyIfPrimaryFailed(t *testing.T) {
 	require.Equal(t, replicaID("B", 1), f.reg.Maps[0].Primary)
 }
 
-// The primary fails and is heard again while an ordered failover waits for the
-// registry. The order must go on.
+// The primary fails and recovers while a manual failover is waiting for the registry. The failover must still complete.
 func TestManualFailover_SurvivesPrimaryFlap(t *testing.T) {
 	f := newReadyFixture(t, registrytest.Bootstrapped(t, "A", "B").Reg)
 	f.holdProposals = true
@@ -145,7 +143,7 @@ func TestForcedFailover_RejectsInvalidRequests(t *testing.T) {
 		f.advance(time.Second)
 		return f
 	}
-	paused := func() *fixture { // A has crashed, and B is in sync
+	paused := func() *fixture { // A has crashed and B is in sync
 		c := registrytest.Bootstrapped(t, "A", "B")
 		s := protocol.DefaultSettings()
 		s.Paused = true
@@ -185,7 +183,7 @@ func TestForcedFailover_RejectsInvalidRequests(t *testing.T) {
 	}
 }
 
-// This monitor started after the failure and has heard only C.
+// The monitor started after the failure and has received heartbeats only from C.
 func TestForcedFailover_RequiresConfirmationAfterMonitorRestart(t *testing.T) {
 	f := newFixture(t, registrytest.Bootstrapped(t, "A", "B").Reg)
 	f.refusing["A"], f.refusing["B"] = true, true
@@ -198,8 +196,7 @@ func TestForcedFailover_RequiresConfirmationAfterMonitorRestart(t *testing.T) {
 	require.Contains(t, f.reg.History[len(f.reg.History)-1].Detail, "never heard by the deciding monitor")
 }
 
-// An operator may delete the data of a node in maintenance. So CheckCanStop must say whether
-// its copy is still needed.
+// An operator may wipe a node that is in maintenance, so CheckCanStop must report whether its replica is still needed.
 func TestCheckCanStop_ReportsWhetherReplicaIsNeeded(t *testing.T) {
 	for _, c := range []struct {
 		name    string

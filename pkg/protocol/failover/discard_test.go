@@ -11,7 +11,7 @@ import (
 	"understudy.example/pkg/protocol/registry/registrytest"
 )
 
-// withoutPrimary returns a cluster whose only replica in sync, A, has died. The journals of B and C end as given.
+// withoutPrimary returns a cluster whose only in-sync replica, A, has crashed. The journals of B and C end at b and c.
 func withoutPrimary(t *testing.T, b, c protocol.Position) *fixture {
 	t.Helper()
 	f := newReadyFixture(t, registrytest.Bootstrapped(t, "A").Reg)
@@ -56,7 +56,7 @@ func TestForcedFailover_IgnoresDeadNodeWithLongerJournal(t *testing.T) {
 	require.Contains(t, loss, "at least 12 records are lost")
 }
 
-// A new node has taken the name of the primary. Then the old data directory starts again elsewhere.
+// A replacement has taken the primary's name, and then the old data directory starts elsewhere.
 func TestForcedFailover_RejectedByUnregisteredLongerJournal(t *testing.T) {
 	f := withoutPrimary(t, protocol.Position{}, protocol.Position{})
 	old := *f.nodes["A"]
@@ -74,7 +74,7 @@ func TestForcedFailover_RejectedByUnregisteredLongerJournal(t *testing.T) {
 	f.forceFailover(toC, true)
 }
 
-// The primary's own data directory starts elsewhere, and is not registered yet.
+// The primary's own data directory starts elsewhere and is not registered yet.
 func TestForcedFailover_RejectedByClaimWithLongerJournal(t *testing.T) {
 	f := withoutPrimary(t, protocol.Position{}, protocol.Position{})
 	moved := *f.nodes["A"]

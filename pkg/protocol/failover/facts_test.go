@@ -12,11 +12,11 @@ import (
 	"understudy.example/pkg/protocol/registry/registrytest"
 )
 
-// setUnreachable makes a node answer no new connections from now on. The others ask each second,
-// and report that after UnreachableAfter questions.
+// setUnreachable makes the named nodes ignore new connections. Their peers check once per second, and report them after
+// UnreachableAfter failures.
 func (f *fixture) setUnreachable(names ...string) { f.unreachable, f.unreachableSince = names, f.now }
 
-// runReachChecks has the monitor and all nodes ask all nodes on new connections, for a time.
+// runReachChecks advances time by t while the monitor and all nodes check every node's reachability.
 func (f *fixture) runReachChecks(t time.Duration) {
 	f.t.Helper()
 	for range t / time.Second {
@@ -55,7 +55,7 @@ func TestUnreachablePrimary_IsReplacedOncePerCooldown(t *testing.T) {
 
 func TestUnreachablePrimary_RequiresTwoObservers(t *testing.T) {
 	f := newReadyFixture(t, registrytest.Bootstrapped(t, "A", "B").Reg)
-	for range 10 { // only this monitor does not reach it
+	for range 10 { // only this monitor cannot reach it
 		f.m.Reached("A", false, f.now)
 		f.m.Reached("B", true, f.now)
 		f.advance(time.Second)
@@ -83,7 +83,7 @@ func (f *fixture) passReachChecks(n int) {
 	}
 }
 
-// What a dead node last reported may be about an earlier fault.
+// A dead node's last report may describe an earlier fault.
 func TestUnreachablePrimary_IgnoresStaleReports(t *testing.T) {
 	f := newReadyFixture(t, registrytest.Bootstrapped(t, "A", "B", "C").Reg)
 	f.nodes["C"].Closed = []string{"A"}
@@ -125,7 +125,8 @@ func TestUnreachablePrimary_StaysIfStandbyIsUnreachable(t *testing.T) {
 	f.requirePromoted("B", "primary-closed")
 }
 
-// A silent node is down, not closed: when it is back, its earlier silence does not count.
+// An unresponsive node is down rather than unreachable, so checks that failed during its downtime do not count once it
+// returns.
 func TestUnreachablePrimary_IgnoresEarlierDowntime(t *testing.T) {
 	f := newReadyFixture(t, registrytest.Bootstrapped(t, "A").Reg)
 	f.silent["A"] = true
@@ -157,7 +158,7 @@ func TestFullDisk_ReplacesPrimaryOncePerCooldown(t *testing.T) {
 	f.requirePromoted("A", "primary-full")
 }
 
-// With a full disk, a new primary cannot even begin to answer reads.
+// A new primary with a full disk cannot even start serving reads.
 func TestFullDisk_ReplacesNonServingPrimaryImmediately(t *testing.T) {
 	f := newReadyFixture(t, registrytest.Bootstrapped(t, "A", "B").Reg)
 	f.nodes["A"].Disk.Full = true
@@ -171,7 +172,7 @@ func TestFullDisk_ReplacesNonServingPrimaryImmediately(t *testing.T) {
 	f.requirePromoted("A", "primary-full")
 }
 
-// The standby could not begin either, so the two would take turns without end.
+// The standby could not start serving either, so the two would flap forever.
 func TestFullDisk_KeepsNonServingPrimaryIfStandbyIsFull(t *testing.T) {
 	f := newReadyFixture(t, registrytest.Bootstrapped(t, "A", "B").Reg)
 	f.nodes["A"].Disk.Full = true
@@ -228,7 +229,7 @@ func TestDegradedPrimary_YieldsToFasterStandby(t *testing.T) {
 	}
 }
 
-// A map that was moved away from a closed node does not go back for the balance.
+// Rebalancing must not move a map back to the unreachable node that it just left.
 func TestDegradedPrimary_CooldownBlocksRebalance(t *testing.T) {
 	f := newMultiMapFixture(t, 2, "a", "b")
 	f.runCluster(time.Minute)
@@ -243,8 +244,8 @@ func TestDegradedPrimary_CooldownBlocksRebalance(t *testing.T) {
 	require.NotEmpty(t, f.logged("switchover started"))
 }
 
-// B and the monitor are behind the same broken switch. The other nodes and their clients do not
-// reach B, so it would be the worse primary.
+// B and the monitor are behind the same faulty switch. The other nodes and their clients cannot reach B, so it would be
+// a worse primary.
 func TestUnreachablePrimary_StaysIfPeersCannotReachStandby(t *testing.T) {
 	f := newReadyFixture(t, registrytest.Bootstrapped(t, "A", "B", "C").Reg)
 	f.nodes["A"].Closed, f.nodes["B"].Closed, f.nodes["C"].Closed = []string{"B"}, []string{"A", "C"}, []string{"B"}
@@ -258,13 +259,13 @@ func TestUnreachablePrimary_StaysIfPeersCannotReachStandby(t *testing.T) {
 	}
 	checkReach(10)
 	require.Empty(t, f.promotions())
-	f.nodes["C"].Closed = []string{"A", "B"} // it reaches no node, so it proves nothing about B
+	f.nodes["C"].Closed = []string{"A", "B"} // C reaches nobody, so this says nothing about B
 	checkReach(2)
 	f.requirePromoted("B", "primary-closed")
 }
 
-// A standby counts as reached only after an answer. While it was suspected, or before it was
-// first asked, there was none.
+// A standby counts as reachable only after a successful check. None succeeds while it is suspected or before it is
+// first checked.
 func TestUnreachablePrimary_StaysUntilStandbyResponds(t *testing.T) {
 	f := newReadyFixture(t, registrytest.Bootstrapped(t, "A", "B").Reg)
 	f.setUnreachable("A", "B")
@@ -280,7 +281,7 @@ func TestUnreachablePrimary_StaysUntilStandbyResponds(t *testing.T) {
 	f.requirePromoted("B", "primary-closed")
 }
 
-// With rare heartbeats, the newest report of a node is older than the monitor's questions.
+// With a long heartbeat interval, a node's latest report predates the monitor's checks.
 func TestUnreachablePrimary_HandlesLongHeartbeatInterval(t *testing.T) {
 	reg := registrytest.Bootstrapped(t, "A", "B", "C").Reg
 	reg.Settings.HeartbeatInterval, reg.Settings.HeartbeatExpiry = protocol.Duration(10*time.Second), protocol.Duration(20*time.Second)
@@ -302,7 +303,7 @@ func TestUnreachablePrimary_HandlesLongHeartbeatInterval(t *testing.T) {
 			f.advance(time.Second)
 		}
 	}
-	for range 3 { // the monitor has learned who is there
+	for range 3 { // outlast the grace period
 		beat("A")
 		beat("B", "A")
 		beat("C", "B")
@@ -319,7 +320,7 @@ func TestUnreachablePrimary_HandlesLongHeartbeatInterval(t *testing.T) {
 	f.requirePromoted("B", "primary-closed")
 }
 
-// A node that is about to end would soon hand the map back.
+// A node that is shutting down would soon hand the map back.
 func TestDegradedPrimary_IsNotReplacedByStoppingNode(t *testing.T) {
 	for name, degrade := range map[string]func(f *fixture){
 		"closed": func(f *fixture) { f.setUnreachable("A") },
@@ -337,7 +338,7 @@ func TestDegradedPrimary_IsNotReplacedByStoppingNode(t *testing.T) {
 	}
 }
 
-// The balance would give a slow disk its maps back, until its next slow write.
+// Otherwise rebalancing would return maps to a slow disk until its next stall.
 func TestRebalance_AvoidsSlowDisk(t *testing.T) {
 	f := newMultiMapFixture(t, 3, "a", "b")
 	f.runCluster(time.Minute)

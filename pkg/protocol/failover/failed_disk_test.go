@@ -72,7 +72,7 @@ func TestDiskProbe_RunsOnStandbysWhenPrimaryIsFaulty(t *testing.T) {
 		f.nodes["A"].Disk.OldestUnsyncedMS, f.nodes["C"].Disk.Full = 999, true
 		f.advance(time.Second)
 		require.Empty(t, f.diskTests, name)
-		f.holdProposals = true // A stays the primary.
+		f.holdProposals = true // keep A as the primary
 		fault(f)
 		f.advance(time.Second)
 		require.Equal(t, []string{"B", "C"}, f.diskTests, name)

@@ -12,38 +12,38 @@ import (
 	"understudy.example/pkg/protocol/registry"
 )
 
-// fixture is a monitor with simulated nodes and a registry. The nodes send heartbeats and
-// answer probes, and the registry applies what the monitor proposes.
+// fixture is a monitor with simulated nodes and a registry. The nodes send heartbeats and respond to probes, and the
+// registry applies the monitor's proposals.
 type fixture struct {
 	t   *testing.T
 	m   *Monitor
 	reg registry.Registry
 	now time.Time
-	// nodes has the report of each node. Silent nodes do not respond. Refusing ones
-	// have no process that listens.
+	// nodes holds each node's report. Probes of silent nodes time out, and probes of refusing nodes fail with
+	// connection refused.
 	nodes            map[string]*protocol.NodeReport
 	silent, refusing map[string]bool
-	probeOnly        map[string]bool      // nodes that answer probes, but send no heartbeats
-	elsewhere        *protocol.NodeReport // another process that reports under a node's name
-	refusingAt       string               // an address that a node has left
-	holdProposals    bool                 // proposals wait in proposed
-	unreachable      []string             // nodes that answer no new connections, since unreachableSince
+	probeOnly        map[string]bool      // nodes that respond to probes but send no heartbeats
+	elsewhere        *protocol.NodeReport // a second process that reports under a node's name
+	refusingAt       string               // an address that a node has moved away from
+	holdProposals    bool                 // record proposals without applying them
+	unreachable      []string             // nodes that ignore new connections
 	unreachableSince time.Time
 
 	probed        []sentProbe
-	probes        []Effect    // unanswered ones to silent nodes
-	sent          []time.Time // when each was sent
+	probes        []Effect    // outstanding probes of silent nodes
+	sent          []time.Time // send time of each outstanding probe
 	proposed      []registry.Command
 	logs          []Effect
 	finished      []Failover
 	quiesces      []Effect
-	ended         []Effect // finished orders
-	peerQueries   []string // nodes about which the other monitors were asked
+	ended         []Effect // completed admin requests
+	peerQueries   []string // nodes that the other monitors were queried about
 	leadTransfers []Effect
 	rules         map[string]bool
 
-	reachChecks []string // nodes that were asked because of a hold
-	diskTests   []string // the nodes that were asked to test their disks
+	reachChecks []string // nodes checked because of a deferred removal
+	diskTests   []string // nodes told to probe their disks
 }
 
 type sentProbe struct {
@@ -51,7 +51,7 @@ type sentProbe struct {
 	at   time.Time
 }
 
-// newReadyFixture returns a monitor that leads and has finished learning.
+// newReadyFixture returns a fixture whose monitor is the leader and past its grace period.
 func newReadyFixture(t *testing.T, reg registry.Registry) *fixture {
 	t.Helper()
 	f := newFixture(t, reg)
@@ -95,11 +95,11 @@ func (f *fixture) runEffects() {
 			case EffectPropose:
 				f.proposed = append(f.proposed, e.Command)
 				if !f.holdProposals {
-					_ = f.apply(e.Command) // a refusal shows in later effects
+					_ = f.apply(e.Command) // a rejection surfaces in later effects
 				}
 			case EffectLog:
 				f.logs = append(f.logs, e)
-			case EffectResponded: // the history has it too
+			case EffectResponded: // also recorded in the history
 			case EffectFailover:
 				f.finished = append(f.finished, e.Report)
 			case EffectQuiesce:
@@ -124,7 +124,7 @@ func (f *fixture) runEffects() {
 	f.rules[p.Rule] = true
 }
 
-// apply applies a command to the registry, and gives the monitor the new state.
+// apply applies c to the registry and passes the new state to the monitor.
 func (f *fixture) apply(c registry.Command) error {
 	c.At = f.now
 	next, err := f.reg.Apply(c)
@@ -148,7 +148,7 @@ func (f *fixture) respond(e Effect) {
 	}
 }
 
-// advance lets time pass, with heartbeats every 100 ms and a tick when one is due.
+// advance advances the clock by t, sending heartbeats every 100ms and ticking whenever a tick is due.
 func (f *fixture) advance(t time.Duration) {
 	f.t.Helper()
 	for range t / (10 * ms) {
@@ -172,16 +172,16 @@ func (f *fixture) advance(t time.Duration) {
 	}
 }
 
-// heartbeat sends a node's heartbeat, unless the node is silent.
+// heartbeat sends a node's heartbeat, unless a fault prevents it.
 func (f *fixture) heartbeat(name string) {
 	f.t.Helper()
 	if !f.silent[name] && !f.refusing[name] && !f.probeOnly[name] {
-		_ = f.m.Heard(*f.nodes[name], f.now) // a refusal shows in later effects
+		_ = f.m.Heard(*f.nodes[name], f.now) // a rejection surfaces in later effects
 		f.runEffects()
 	}
 }
 
-// crash closes a node's connection. From then on its address refuses connections.
+// crash closes a node's connection and makes its address refuse new connections.
 func (f *fixture) crash(name string) {
 	f.t.Helper()
 	f.refusing[name] = true
@@ -189,7 +189,7 @@ func (f *fixture) crash(name string) {
 	f.runEffects()
 }
 
-// restartAs starts a node again with another boot or directory.
+// restartAs restarts a node with a new incarnation or directory.
 func (f *fixture) restartAs(name string, as protocol.ReplicaIncarnation) {
 	n := f.nodes[name]
 	if n.UUID != as.UUID {
@@ -213,7 +213,7 @@ func (f *fixture) isSuspect(name string) bool {
 	return slices.ContainsFunc(f.m.Nodes(), func(n NodeState) bool { return n.Entry.Name == name && n.Suspected })
 }
 
-// promotion requires exactly one new promotion, and returns it.
+// promotion checks that exactly one promotion was proposed, and returns it.
 func (f *fixture) promotion() registry.Promote {
 	f.t.Helper()
 	ps := f.promotions()
@@ -231,7 +231,7 @@ func (f *fixture) promotions() []registry.Promote {
 	return out
 }
 
-// reportServing makes the primary report that it serves.
+// reportServing makes a node report that it is serving as the primary.
 func (f *fixture) reportServing(name string) {
 	f.nodes[name].Maps = []protocol.MapReport{{Epoch: f.reg.Maps[0].Epoch, Position: protocol.Position{Epoch: f.reg.Maps[0].Epoch, Seq: 11}, Serving: true}}
 }
@@ -245,11 +245,11 @@ func (f *fixture) logged(text string) (out []Effect) {
 	return out
 }
 
-// corrupt makes all journals of a node unusable.
+// corrupt marks all of a node's journals as corrupt.
 func (f *fixture) corrupt(name string) {
 	n := f.nodes[name]
 	n.Maps = slices.Clone(n.Maps)
-	if len(n.Maps) == 0 { // the monitor has the old list
+	if len(n.Maps) == 0 { // the monitor aliases the old slice
 		n.Maps = []protocol.MapReport{{}}
 	}
 	for i := range n.Maps {
@@ -261,12 +261,12 @@ const ms = time.Millisecond
 
 var testTime = time.Date(2026, 3, 14, 15, 9, 26, 0, time.UTC)
 
-// incarnation returns the n-th boot of a test's nodes.
+// incarnation returns the nth incarnation of a test node.
 func incarnation(n uint64) protocol.Incarnation {
 	return protocol.Incarnation{Count: n, Nonce: fmt.Sprintf("n%d", n)}
 }
 
-// replicaID returns the n-th boot of a replica.
+// replicaID returns the nth incarnation of replica u.
 func replicaID(u protocol.UUID, n uint64) protocol.ReplicaIncarnation {
 	return protocol.ReplicaIncarnation{UUID: u, Incarnation: incarnation(n)}
 }

@@ -12,7 +12,7 @@ import (
 	"understudy.example/pkg/protocol/registry/registrytest"
 )
 
-// withGeneration returns a monitor with a random id. Its nodes store what the registry has.
+// withGeneration returns a fixture whose monitor uses id as its generation ID.
 func withGeneration(t *testing.T, reg registry.Registry, id string) *fixture {
 	t.Helper()
 	f := newFixture(t, reg)
@@ -20,7 +20,7 @@ func withGeneration(t *testing.T, reg registry.Registry, id string) *fixture {
 	return f
 }
 
-// restartMonitor starts the monitor again, with the present registry.
+// restartMonitor restarts the monitor with the current registry and the given generation ID.
 func (f *fixture) restartMonitor(id string) {
 	cfg := DefaultConfig()
 	cfg.Generation = id
@@ -29,7 +29,7 @@ func (f *fixture) restartMonitor(id string) {
 	f.runEffects()
 }
 
-// storeGeneration makes a node take the registry's state, as the answer to a heartbeat does.
+// storeGeneration makes nodes store the registry's generation, as they do on a heartbeat response.
 func (f *fixture) storeGeneration(names ...string) {
 	for _, name := range names {
 		f.nodes[name].Generation = f.reg.Generations.GenerationToStore(f.nodes[name].Generation)
@@ -58,8 +58,8 @@ func TestGeneration_IsAdvancedByLeader(t *testing.T) {
 	}
 }
 
-// The only monitor is restored from an old copy. Since then, B was lost and A went on
-// alone. A is down, and B returns.
+// staleByGeneration returns a cluster whose only monitor was restored from a stale backup. After the backup, B failed
+// and A continued alone. Now A is down and B has returned.
 func staleByGeneration(t *testing.T) *fixture {
 	t.Helper()
 	f := withGeneration(t, registrytest.Bootstrapped(t, "A", "B").Reg, "m1")
@@ -77,7 +77,7 @@ func staleByGeneration(t *testing.T) *fixture {
 
 func TestStaleRegistry_PromotesNothing(t *testing.T) {
 	f := staleByGeneration(t)
-	for range 5 { // its own count exceeds that of the lost registry
+	for range 5 { // its count overtakes the lost registry's
 		f.advance(time.Minute)
 		f.storeGeneration("B")
 	}
@@ -91,7 +91,7 @@ func TestStaleRegistry_PromotesNothing(t *testing.T) {
 	require.Equal(t, problem.RegistryBehind, problem.CodeOf(err))
 }
 
-// The same without the minute: to the monitor, this is a power cut of all machines.
+// If the generation has not advanced since the backup, a restore looks like a cluster-wide power loss.
 func TestGeneration_FreshBackupIsUsable(t *testing.T) {
 	f := withGeneration(t, registrytest.Bootstrapped(t, "A", "B").Reg, "m1")
 	f.advance(time.Second)
@@ -103,8 +103,8 @@ func TestGeneration_FreshBackupIsUsable(t *testing.T) {
 	require.Equal(t, replicaID("B", 2), f.reg.Maps[0].Primary)
 }
 
-// An adoption without force needs all nodes. They know the others only from the old copy
-// if they have restarted. Afterwards the old stamps do not count.
+// An unforced rebuild needs all nodes, but restarted nodes know their peers only from the stale registry. After the
+// rebuild, earlier generations no longer signal staleness.
 func TestStaleRegistry_IsRebuiltOnUnknownGeneration(t *testing.T) {
 	f := staleByGeneration(t)
 	for name, n := range f.nodes {
@@ -132,7 +132,7 @@ func TestStaleRegistry_IsRebuiltOnUnknownGeneration(t *testing.T) {
 	f.requireRebuildRejected(RebuildRequest{Reason: "r", Force: true}, problem.StaleVersion, "the registry is up to date")
 }
 
-// A primary that serves has not restarted, so it knows all others.
+// A serving primary has not restarted, so it still knows all of its peers.
 func TestStaleRegistry_RebuildAcceptsServingPrimary(t *testing.T) {
 	f := staleByGeneration(t)
 	delete(f.refusing, "A")
@@ -145,7 +145,7 @@ func TestStaleRegistry_RebuildAcceptsServingPrimary(t *testing.T) {
 	require.Empty(t, f.mustRebuild(RebuildRequest{Reason: "restored"}).Loss)
 }
 
-// A node that joined after the copy was made is refused. Its stamp counts all the same.
+// A node that joined after the backup is rejected, but its generation still counts.
 func TestStaleRegistry_IsDetectedByRejectedNode(t *testing.T) {
 	f := withGeneration(t, registrytest.Bootstrapped(t, "A", "B").Reg, "m1")
 	f.advance(time.Second)
@@ -168,8 +168,7 @@ func TestGeneration_RejectsOutOfRangeCount(t *testing.T) {
 	require.Equal(t, problem.BadRequest, problem.CodeOf(f.m.Heard(n, f.now)))
 }
 
-// The newest list counts, wherever it is: a removed user must not come back with an old copy of
-// the registry.
+// The latest user list wins wherever it is stored, so that a stale registry cannot resurrect a removed user.
 func TestUsers_LatestListWins(t *testing.T) {
 	f := newMultiMapFixture(t, 0, "a", "b")
 	require.NoError(t, f.apply(registry.Command{ChangeUser: &registry.ChangeUser{Do: registry.UserSet, Name: "ann", Can: protocol.MayRead, Password: []byte("p")}}))
@@ -184,7 +183,7 @@ func TestUsers_LatestListWins(t *testing.T) {
 	require.Equal(t, protocol.Users{Version: 8}, f.reg.Users)
 	require.Equal(t, before+1, f.reg.LastEventID, "it is taken once")
 
-	for _, version := range []protocol.Version{3, 8, 1 << 63} { // after the last one, no list could be newer
+	for _, version := range []protocol.Version{3, 8, 1 << 63} { // the last would block all later updates
 		next, err := f.reg.Apply(registry.Command{TakeUsers: &protocol.Users{Version: version, List: []protocol.User{{Name: "ann"}}}})
 		require.NoError(t, err)
 		require.Equal(t, protocol.Users{Version: 8}, next.Users)

@@ -14,10 +14,10 @@ import (
 	"understudy.example/pkg/protocol/registry/registrytest"
 )
 
-// testLevelDelay stands for the seven days. The monitors of these tests stamp once a second.
+// testLevelDelay replaces the default of seven days. These tests advance the generation once per second.
 const testLevelDelay = 10 * time.Second
 
-// newUpgradedFixture returns a cluster at level 0, whose processes have just begun to know level 1.
+// newUpgradedFixture returns a cluster at feature level 0 whose processes were just upgraded to support level 1.
 func newUpgradedFixture(t *testing.T, reg registry.Registry) *fixture {
 	t.Helper()
 	f := newFixture(t, reg)
@@ -29,14 +29,14 @@ func newUpgradedFixture(t *testing.T, reg registry.Registry) *fixture {
 	return f
 }
 
-// install registers a node with a program of the given level.
+// install re-registers a node with a binary that supports level.
 func (f *fixture) install(name string, level protocol.FeatureLevel) {
 	entry := f.reg.Nodes[name]
 	entry.Program.FeatureLevel, f.nodes[name].Program.FeatureLevel = level, level
 	require.NoError(f.t, f.apply(registry.Command{Register: &registry.Register{Node: entry, Empty: true}}))
 }
 
-// startNewLeader starts another monitor, which leads at once.
+// startNewLeader replaces the monitor with a new one that is immediately the leader.
 func (f *fixture) startNewLeader(level protocol.FeatureLevel) {
 	cfg := DefaultConfig()
 	cfg.Generation = "m" + strconv.FormatUint(f.reg.Generations.Latest().Count, 10)
@@ -47,7 +47,7 @@ func (f *fixture) startNewLeader(level protocol.FeatureLevel) {
 	f.runEffects()
 }
 
-// requireLevelRisesAfter requires that the level rises after d, within two stamps.
+// requireLevelRisesAfter checks that the level rises no earlier than d, and at most two generations later.
 func (f *fixture) requireLevelRisesAfter(d time.Duration) {
 	f.t.Helper()
 	before := f.reg.FeatureLevel
@@ -135,7 +135,7 @@ func TestFeatureLevel_RisesWithFirstPrimaryOfNewCluster(t *testing.T) {
 	}
 }
 
-// The monitor may see an adoption only together with a stamp that it had proposed before.
+// The monitor may observe a rebuild together with a generation that it proposed before the rebuild.
 func TestFeatureLevel_WaitsAfterRebuild(t *testing.T) {
 	f := newUpgradedFixture(t, registry.Registry{Cluster: "new", Settings: protocol.DefaultSettings()})
 	require.Equal(t, testLevelDelay, f.reg.WaitedForLevel())
@@ -158,7 +158,7 @@ func TestFeatureLevel_RestoresLevelUsedByNode(t *testing.T) {
 	require.EqualValues(t, 1, f.reg.FeatureLevel, "and no higher one")
 }
 
-// lostAtLevel1 returns a new registry of level 0, and the nodes A and B of a cluster that had level 1.
+// lostAtLevel1 returns a new registry at level 0, and the nodes A and B of a cluster that was at level 1.
 func lostAtLevel1(t *testing.T) *fixture {
 	t.Helper()
 	f := lostRegistry(t, "A", "B")
@@ -184,7 +184,7 @@ func TestFeatureLevel_RebuildRejectsOlderNode(t *testing.T) {
 	require.EqualValues(t, 1, f.reg.FeatureLevel)
 }
 
-// A silent monitor keeps the rebuilt registry at level 0.
+// An unresponsive monitor keeps the rebuilt registry at level 0.
 func TestFeatureLevel_RejectsOlderNodeUntilRestored(t *testing.T) {
 	f := lostAtLevel1(t)
 	f.m.SetMonitorLevel(1, false)

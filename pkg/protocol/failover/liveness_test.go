@@ -10,7 +10,7 @@ import (
 	"understudy.example/pkg/protocol/registry/registrytest"
 )
 
-// probeIntervals returns the times between a node's probes.
+// probeIntervals returns the intervals between the probes sent to a node.
 func (f *fixture) probeIntervals(name string) (out []time.Duration) {
 	var last time.Time
 	for _, p := range f.probed {
@@ -66,7 +66,7 @@ func TestLiveness_AnyContactClearsSuspicion(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			f := newReadyFixture(t, registrytest.Bootstrapped(t, "A", "B").Reg)
 			f.silent["A"] = true
-			f.advance(420 * ms) // two probes have failed, and the last one is under way
+			f.advance(420 * ms) // two probes have failed and the last is in flight
 			sign(f)
 			require.False(t, f.isSuspect("A"))
 			f.advance(300 * ms)
@@ -89,7 +89,7 @@ func TestLiveness_RefusedOrClosedConnectionSpeedsUpProbes(t *testing.T) {
 	require.True(t, f.isDown("A"))
 	require.Equal(t, []time.Duration{10 * ms, 10 * ms}, f.probeIntervals("A"), "at every tick of this test")
 
-	// The connection closed, but the node answers: it only reconnected.
+	// The connection closed, but the node responds, so it merely reconnected.
 	f = newReadyFixture(t, registrytest.Bootstrapped(t, "A", "B").Reg)
 	f.m.ConnClosed("A", incarnation(1), f.now)
 	f.runEffects()
@@ -97,7 +97,7 @@ func TestLiveness_RefusedOrClosedConnectionSpeedsUpProbes(t *testing.T) {
 	f.advance(time.Second)
 	require.Empty(t, f.promotions())
 
-	// Silent at first, then refused: the pauses become short.
+	// Probes time out at first and are then refused, which shortens the retry interval.
 	f = newReadyFixture(t, registrytest.Bootstrapped(t, "A", "B").Reg)
 	f.silent["A"] = true
 	f.advance(320 * ms)
@@ -106,8 +106,8 @@ func TestLiveness_RefusedOrClosedConnectionSpeedsUpProbes(t *testing.T) {
 	require.Equal(t, []time.Duration{50 * ms, 10 * ms}, f.probeIntervals("A"))
 }
 
-// A process may answer a probe, close its heartbeat connection and die. The answer
-// comes on another connection, and may arrive last.
+// A process may respond to a probe, close its heartbeat connection and exit. The response uses another connection, so
+// it can arrive after the close.
 func TestLiveness_IgnoresResponseFromBeforeConnClosed(t *testing.T) {
 	f := newReadyFixture(t, registrytest.Bootstrapped(t, "A", "B").Reg)
 	pushed := f.m.NextProbeNumber()
@@ -119,7 +119,7 @@ func TestLiveness_IgnoresResponseFromBeforeConnClosed(t *testing.T) {
 	require.NoError(t, f.m.HeardResponse(*f.nodes["A"], pushed, f.now))
 	require.True(t, f.isDown("A"))
 
-	// The process is running, and answers the next probe.
+	// The process is still running and responds to the next probe.
 	f = newReadyFixture(t, registrytest.Bootstrapped(t, "A", "B").Reg)
 	f.silent["A"] = true
 	f.m.ConnClosed("A", incarnation(1), f.now)
@@ -146,7 +146,7 @@ func TestLiveness_StaleResponseDoesNotClearDiskFailure(t *testing.T) {
 	require.Empty(t, f.m.nodes["B"].report.Disk.Failed, "no heartbeats arrive, so the answer counts")
 }
 
-// The answer to a probe from before the close proves nothing, so another probe is sent.
+// A response to a probe sent before the connection closed is inconclusive, so the probe is resent.
 func TestLiveness_ResendsProbeFromBeforeConnClosed(t *testing.T) {
 	for name, alive := range map[string]bool{"it is dead": false, "it is alive": true} {
 		t.Run(name, func(t *testing.T) {
@@ -173,7 +173,7 @@ func TestLiveness_ResendsProbeFromBeforeConnClosed(t *testing.T) {
 func TestLiveness_IgnoresIrrelevantConnClosed(t *testing.T) {
 	f := newReadyFixture(t, registrytest.Bootstrapped(t, "A", "B").Reg)
 	f.m.ConnClosed("nobody", incarnation(1), f.now)
-	f.m.ConnClosed("A", incarnation(0), f.now) // of an earlier boot
+	f.m.ConnClosed("A", incarnation(0), f.now) // an earlier incarnation
 	require.False(t, f.isSuspect("A"))
 	require.Empty(t, f.m.Effects())
 	f.crash("A")
@@ -188,7 +188,8 @@ func TestLiveness_IgnoresIrrelevantConnClosed(t *testing.T) {
 	require.False(t, f.isSuspect("A"), "not heard yet")
 }
 
-// A node that cannot connect again needs the push. With many maps it would otherwise learn of its promotion late.
+// A node that cannot reconnect depends on configuration pushes. With many maps, it would otherwise be slow to learn of
+// its promotion.
 func TestPolling_ResponseIsNotHeartbeat(t *testing.T) {
 	f := newReadyFixture(t, registrytest.Bootstrapped(t, "A", "B").Reg)
 	require.True(t, f.m.GetsHeartbeats("B", f.now))
@@ -210,7 +211,7 @@ func TestLiveness_WaitsForGracePeriod(t *testing.T) {
 	require.Empty(t, f.promotions())
 	f.advance(200 * ms)
 	require.Empty(t, f.promotions())
-	f.advance(10 * ms) // down after the expiry and the retries
+	f.advance(10 * ms) // dead after the expiry and the retries
 	require.Equal(t, protocol.UUID("B"), f.promotion().Primary.UUID)
 	require.Equal(t, "no heartbeat since this monitor started", f.logged("heartbeat expired, retrying")[0].Detail)
 }
@@ -257,8 +258,7 @@ func TestHeartbeat_UpdatesAddressAndPriority(t *testing.T) {
 	require.Len(t, f.proposed, 1)
 }
 
-// No node sends heartbeats to this monitor, but all answer its probes. It must still
-// detect failures.
+// The monitor receives no heartbeats, but all nodes respond to its probes. It must still detect failures.
 func TestPolling_DetectsFailureWithoutHeartbeats(t *testing.T) {
 	f := newFixture(t, registrytest.Bootstrapped(t, "A", "B").Reg)
 	f.probeOnly["A"], f.probeOnly["B"] = true, true
@@ -275,7 +275,7 @@ func TestPolling_DetectsFailureWithoutHeartbeats(t *testing.T) {
 	f.requirePromoted("B", "primary-down")
 }
 
-// A node that is down may be started again without this monitor's address.
+// A dead node may be restarted without this monitor's address.
 func TestPolling_ProbesDeadNode(t *testing.T) {
 	f := newReadyFixture(t, registrytest.Bootstrapped(t, "A", "B").Reg)
 	f.refusing["B"] = true
@@ -300,8 +300,8 @@ func TestPolling_SkipsNodesThatSendHeartbeats(t *testing.T) {
 	require.Empty(t, f.probed)
 }
 
-// The primary answers this monitor's probes, but can send heartbeats only to another
-// monitor. That one must lead.
+// The primary responds to this monitor's probes, but its heartbeats reach only another monitor, which must become the
+// leader.
 func TestPolling_UnreachableMonitorTransfersLeadership(t *testing.T) {
 	f := newReadyFixture(t, registrytest.Bootstrapped(t, "A", "B").Reg)
 	f.probeOnly["A"] = true
@@ -325,8 +325,8 @@ func TestPolling_UnreachableMonitorTransfersLeadership(t *testing.T) {
 	require.Empty(t, f.leadTransfers, "no other monitor hears it either")
 }
 
-// The leader does not hear the primary, but another monitor does. That one must lead,
-// and there must be no failover.
+// The leader has lost contact with the primary, but another monitor has not. The leader must transfer leadership
+// instead of failing over.
 func TestLeadTransfer_ReplacesFailoverIfPeerSeesPrimary(t *testing.T) {
 	f := newReadyFixture(t, registrytest.Bootstrapped(t, "A", "B").Reg)
 	f.silent["A"] = true
@@ -344,8 +344,7 @@ func TestLeadTransfer_ReplacesFailoverIfPeerSeesPrimary(t *testing.T) {
 	require.Empty(t, f.promotions())
 }
 
-// If the leadership transfer fails, the failover follows soon, and the transfer is not
-// tried again soon.
+// If the leadership transfer fails, the failover must follow promptly, without another transfer attempt.
 func TestLeadTransfer_TimesOutIntoFailover(t *testing.T) {
 	f := newReadyFixture(t, registrytest.Bootstrapped(t, "A", "B").Reg)
 	f.silent["A"] = true
@@ -358,8 +357,8 @@ func TestLeadTransfer_TimesOutIntoFailover(t *testing.T) {
 	require.Len(t, f.leadTransfers, 1)
 }
 
-// If another monitor lost the primary at about the same time, the primary is down.
-// Answers about other nodes and late answers do not change that.
+// If another monitor lost contact at about the same time, the primary is dead. Late responses and responses about other
+// nodes must not change that.
 func TestLeadTransfer_SkippedIfPrimaryIsDead(t *testing.T) {
 	for name, tell := range map[string]func(f *fixture){
 		"no answer":                func(*fixture) {},

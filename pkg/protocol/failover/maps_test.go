@@ -14,8 +14,8 @@ import (
 	"understudy.example/pkg/protocol/registry/registrytest"
 )
 
-// newMultiMapFixture returns a monitor with nodes that carry out what the registry says, and with so
-// many maps beside the default one.
+// newMultiMapFixture returns a cluster with the given number of maps in addition to the default map. Its nodes have
+// applied their configurations.
 func newMultiMapFixture(t *testing.T, maps int, nodes ...string) *fixture {
 	t.Helper()
 	f := newEmptyCluster(t, nodes...)
@@ -35,8 +35,7 @@ func (f *fixture) createMap(name string) protocol.MapID {
 	return c.Map
 }
 
-// runCluster lets time pass, in which nodes follow the registry, and primaries add and remove
-// standbys.
+// runCluster advances time while nodes apply their configurations and primaries add and remove standbys.
 func (f *fixture) runCluster(t time.Duration) {
 	f.t.Helper()
 	for range t / (100 * ms) {
@@ -87,7 +86,7 @@ func (f *fixture) reconcileInSync(r protocol.MapConfig) {
 
 func sorted(us []protocol.UUID) []protocol.UUID { return slices.Sorted(slices.Values(us)) }
 
-// load returns how many copies and primaries each node has, by name.
+// load returns the number of replicas and primaries per node name.
 func (f *fixture) load() map[string]registry.NodeLoad {
 	out := map[string]registry.NodeLoad{}
 	for u, l := range f.reg.Load() {
@@ -104,8 +103,7 @@ func TestCreateMap_SpreadsLoad(t *testing.T) {
 	}
 }
 
-// The maps of a dead node are spread over the others. When it returns, so does the
-// balance, one map at a time. What an operator has chosen stays.
+// A dead node's maps are spread over the other nodes. When it returns, they are rebalanced one at a time.
 func TestRebalance_RedistributesMapsOfDeadNode(t *testing.T) {
 	f := newMultiMapFixture(t, 11, "a", "b", "c")
 	require.Equal(t, map[string]registry.NodeLoad{"a": {Replicas: 8, Primaries: 4}, "b": {Replicas: 8, Primaries: 4}, "c": {Replicas: 8, Primaries: 4}}, f.load())
@@ -180,8 +178,8 @@ func TestMaps_CreateAndDrop(t *testing.T) {
 	require.Equal(t, problem.StaleVersion, problem.CodeOf(f.apply(registry.Command{CreateMap: &registry.CreateMap{Map: first.Map, Name: "x", Nodes: []protocol.ReplicaIncarnation{r.Primary}}})), "an id is never used again")
 }
 
-// Each node holds the newest of another map. An adoption without a name takes each map from
-// the node that has everything, and no dropped map comes back.
+// Each node has the longest journal of a different map. A rebuild without a target node must choose the most complete
+// replica per map, and must not resurrect dropped maps.
 func TestRebuild_ChoosesPrimaryPerMap(t *testing.T) {
 	f := newEmptyCluster(t)
 	report := func(a, b protocol.Seq) []protocol.MapReport {
@@ -208,7 +206,7 @@ func TestRebuild_ChoosesPrimaryPerMap(t *testing.T) {
 	require.Equal(t, []protocol.MapID{7}, f.reg.Dropped)
 }
 
-// Each of two nodes has a damaged journal of one map, and a healthy one of the other.
+// Each of two nodes has a corrupt journal for one map and a healthy journal for the other.
 func TestFailover_CorruptJournalAffectsOnlyItsMap(t *testing.T) {
 	f := newMultiMapFixture(t, 1, "a", "b")
 	other, _ := f.reg.MapNamed("m00")
@@ -228,8 +226,8 @@ func TestFailover_CorruptJournalAffectsOnlyItsMap(t *testing.T) {
 	require.Equal(t, f.nodes[a].UUID, f.reg.Maps[other.Map].Primary.UUID)
 }
 
-// newRestoredFixture returns a cluster whose registry was restored from an old copy: the nodes do not
-// carry out what it says, and their reports are changed.
+// newRestoredFixture returns a cluster whose registry was restored from a stale backup. The nodes ignore the registry,
+// and change edits their reports.
 func newRestoredFixture(t *testing.T, maps int, change func(n *protocol.NodeReport)) *fixture {
 	t.Helper()
 	f := newMultiMapFixture(t, maps, "a", "b")
@@ -248,7 +246,7 @@ func TestDropMap_RepeatedAfterRegistryRestore(t *testing.T) {
 	f := newRestoredFixture(t, 2, func(n *protocol.NodeReport) {
 		n.Maps = slices.DeleteFunc(n.Maps, func(g protocol.MapReport) bool { return g.Name == "m00" })
 		if n.Name == "b" {
-			n.Dropped = append(n.Dropped, 1, 2) // not in this registry
+			n.Dropped = append(n.Dropped, 1, 2) // unknown to this registry
 		}
 	})
 	old, err := f.reg.MapNamed("m00")
@@ -261,8 +259,8 @@ func TestDropMap_RepeatedAfterRegistryRestore(t *testing.T) {
 	require.NoError(t, err)
 }
 
-// The registry is from before a map was created. It must not be created anew, and an adoption
-// brings it back. Where it was created anew all the same, both are kept.
+// The registry predates a map. Creating a map with that name must fail, and a rebuild must recover it. If the name was
+// reused anyway, the rebuild keeps both maps.
 func TestRebuild_RecoversMapUnknownToRegistry(t *testing.T) {
 	lost := func(n *protocol.NodeReport) {
 		n.Maps = append(n.Maps, protocol.MapReport{Map: 77, Name: "orders", Epoch: 5, Version: 9, Position: protocol.Position{Epoch: 5, Seq: 100}, Serving: n.Name == "b"})
@@ -379,7 +377,7 @@ func TestRebalance_StopsWhilePaused(t *testing.T) {
 	require.Zero(t, f.load()["a"].Primaries)
 }
 
-// A surplus member that cannot get in sync leaves before the others.
+// A surplus member that cannot catch up leaves first.
 func TestMembers_SurplusWithFullDiskLeavesFirst(t *testing.T) {
 	f := newMultiMapFixture(t, 3, "a", "b")
 	n := *f.nodes["a"]
@@ -388,7 +386,7 @@ func TestMembers_SurplusWithFullDiskLeavesFirst(t *testing.T) {
 	f.advance(time.Second)
 	r := f.reg.Maps[0]
 	require.NoError(t, f.apply(registry.Command{SetMembers: &registry.SetMembers{Map: 0, Version: r.Version, Members: append(slices.Clone(r.Members), "uc")}}))
-	for range 600 { // the primary does not take it in
+	for range 600 { // the primary never adds it
 		for _, name := range sortedKeys(f.nodes) {
 			f.applyConfigs(f.nodes[name])
 		}
@@ -397,8 +395,8 @@ func TestMembers_SurplusWithFullDiskLeavesFirst(t *testing.T) {
 	require.ElementsMatch(t, r.Members, f.reg.Maps[0].Members)
 }
 
-// registryWithMaps returns a registry with so many maps on three nodes, and the nodes' reports. Each node
-// is the primary of every third map, and the next one its standby.
+// registryWithMaps returns a registry with count maps on three nodes, and the nodes' reports. Primaries are assigned
+// round-robin, with the next node as the standby.
 func registryWithMaps(count int) (registry.Registry, []protocol.NodeReport) {
 	names := []string{"a", "b", "c"}
 	reg := registry.Registry{Cluster: "c-1", Settings: protocol.DefaultSettings(), Nodes: map[string]registry.NodeEntry{}, Maps: map[protocol.MapID]protocol.MapConfig{}}
@@ -422,7 +420,7 @@ func registryWithMaps(count int) (registry.Registry, []protocol.NodeReport) {
 	return reg, nodes
 }
 
-// newLeader returns a monitor that leads and has heard all nodes.
+// newLeader returns a leading monitor that has received heartbeats from all nodes.
 func newLeader(reg registry.Registry, nodes []protocol.NodeReport) (*Monitor, time.Time) {
 	m, now := New(DefaultConfig(), reg, testTime), testTime
 	m.SetLeader(true, now)
@@ -468,7 +466,7 @@ func TestFailover_SpreadsMapsOverStandbys(t *testing.T) {
 	require.Equal(t, map[protocol.UUID]int{"b": 15, "c": 15}, promoted)
 }
 
-// One probe shows whether a node is up, for all of its maps.
+// A single probe establishes a node's liveness for all of its maps.
 func TestFailover_ProbesCandidateOnceForAllMaps(t *testing.T) {
 	m, now := newLeader(registryWithMaps(protocol.MaxMaps))
 	m.ConnClosed("a", incarnation(1), now)
@@ -495,7 +493,7 @@ func TestHeartbeat_AcceptsUnsortedMaps(t *testing.T) {
 	require.Greater(t, nodes[0].Maps[0].Map, nodes[0].Maps[1].Map, "the caller's list stays as it was")
 }
 
-// After a suspension, the monitor waits with all maps. A line for each of them would be thousands.
+// A suspension affects every map. Logging it per map would produce thousands of lines.
 func TestSuspension_IsLoggedOnceForAllMaps(t *testing.T) {
 	reg, nodes := registryWithMaps(100)
 	m, now := newLeader(reg, nodes)
@@ -541,8 +539,8 @@ func BenchmarkPromote(b *testing.B) {
 	}
 }
 
-// BenchmarkTakeover is the monitor's own work from the loss of a node until the registry has a new
-// primary for each of its maps. The monitor reads the registry after every tenth change.
+// BenchmarkTakeover measures the monitor's work from a node failure until each of the node's maps has a new primary.
+// The monitor reloads the registry after every tenth change.
 func BenchmarkTakeover(b *testing.B) {
 	for _, count := range []int{250, protocol.MaxMaps} {
 		b.Run(fmt.Sprint(count), func(b *testing.B) {
@@ -580,8 +578,7 @@ func BenchmarkTakeover(b *testing.B) {
 	}
 }
 
-// A monitor that is short of CPU takes itself for suspended again and again. A dead node must be
-// declared down all the same.
+// A CPU-starved monitor repeatedly detects a suspension. It must still declare a crashed node dead.
 func TestSuspension_KeepsSuspicionOfClosedPort(t *testing.T) {
 	f := newReadyFixture(t, registrytest.Bootstrapped(t, "A", "B").Reg)
 	f.crash("A")

@@ -12,7 +12,7 @@ import (
 	"understudy.example/pkg/protocol/registry/registrytest"
 )
 
-// replicationFactorCommand returns the command that sets the number of wanted copies.
+// replicationFactorCommand returns a command that sets the replication factor to n.
 func replicationFactorCommand(reg registry.Registry, n int) registry.Command {
 	s := reg.Settings
 	s.ReplicationFactor = n
@@ -25,8 +25,7 @@ func (f *fixture) setReplicationFactor(n int) {
 	f.runEffects()
 }
 
-// threeAndSpares returns a monitor with the members A, B and C, of which inSync are in
-// sync, and the spares D and E.
+// threeAndSpares returns a cluster with the members A, B and C, the given in-sync set, and the spares D and E.
 func threeAndSpares(t *testing.T, inSync ...protocol.UUID) *fixture {
 	t.Helper()
 	f := newReadyFixture(t, registrytest.Bootstrapped(t, inSync...).Reg)
@@ -41,7 +40,7 @@ func threeAndSpares(t *testing.T, inSync ...protocol.UUID) *fixture {
 
 func (f *fixture) members() []protocol.UUID { return f.reg.Maps[0].Members }
 
-// setInSync makes the primary set the in-sync set.
+// setInSync changes the in-sync set on behalf of the primary.
 func (f *fixture) setInSync(inSync ...protocol.UUID) {
 	f.t.Helper()
 	r := f.reg.Maps[0]
@@ -108,7 +107,7 @@ func TestMembers_SpareWithPriorityZeroComesLast(t *testing.T) {
 	require.Contains(t, f.members(), protocol.UUID("uD"), "it holds a copy if there is no other spare")
 }
 
-// If the primary is missing, the failover comes first.
+// A missing primary is replaced as a member only after the failover.
 func TestMembers_ReplaceMissingPrimaryAfterFailover(t *testing.T) {
 	f := threeAndSpares(t, "A", "B", "C")
 	f.crash("A")
@@ -125,8 +124,8 @@ func TestMembers_ReplaceMissingPrimaryAfterFailover(t *testing.T) {
 	require.Equal(t, []protocol.UUID{"A", "B", "C"}, f.members(), "no replica can take over: the member stays")
 }
 
-// This monitor does not hear the member, but the primary still has it in sync. It must
-// stay until the spare is in sync.
+// The monitor has lost contact with a member that the primary still keeps in sync. The member must stay until the spare
+// is in sync.
 func TestMembers_KeepMissingInSyncNodeUntilSpareSyncs(t *testing.T) {
 	f := threeAndSpares(t, "A", "B", "C")
 	f.silent["B"] = true
@@ -140,7 +139,7 @@ func TestMembers_KeepMissingInSyncNodeUntilSpareSyncs(t *testing.T) {
 	require.Equal(t, []protocol.UUID{"B"}, f.reg.Maps[0].Leaving)
 }
 
-// If the member returns before the spare is in sync, the spare must leave again.
+// If the member returns before the spare is in sync, the spare is dropped.
 func TestMembers_KeepReturningNode(t *testing.T) {
 	f := threeAndSpares(t, "A", "B", "C")
 	f.silent["B"] = true
@@ -193,7 +192,7 @@ func TestRemove_ReplacesStandbyFirst(t *testing.T) {
 	}
 }
 
-// A missing member must not take the place that the spare for a removed node needs.
+// A missing member must not occupy the slot needed by a removed node's spare.
 func TestRemove_ProceedsAlongsideMissingMember(t *testing.T) {
 	f := threeAndSpares(t, "A", "B")
 	f.crash("C")
@@ -218,8 +217,7 @@ func TestRemove_IsImmediateWithoutSpares(t *testing.T) {
 	require.Equal(t, []protocol.UUID{"A", "C"}, f.members(), "it does not come back")
 }
 
-// A node became primary while it was being removed. It must hand over as soon as
-// another replica can take over.
+// A node that was promoted during its removal must hand over as soon as another replica can take over.
 func TestRemove_PromotedNodeHandsOver(t *testing.T) {
 	f := newReadyFixture(t, registrytest.Bootstrapped(t, "A", "B").Reg)
 	f.holdProposals = true
@@ -227,7 +225,7 @@ func TestRemove_PromotedNodeHandsOver(t *testing.T) {
 	f.crash("A")
 	f.holdProposals = false
 	f.advance(100 * ms)
-	f.advance(600 * ms) // the first proposal had no outcome
+	f.advance(600 * ms) // the first proposal was lost
 	require.Equal(t, replicaID("B", 1), f.reg.Maps[0].Primary)
 	f.reportServing("B")
 	f.advance(100 * ms)
@@ -237,8 +235,7 @@ func TestRemove_PromotedNodeHandsOver(t *testing.T) {
 	require.Equal(t, protocol.UUID("C"), f.quiesces[0].To)
 }
 
-// A removed node is refused if it returns with its old directory. With a new one it
-// joins like any other node.
+// A removed node is rejected if it returns with its old directory. With a new directory it joins like any other node.
 func TestRemove_NodeRejoinsOnlyWithNewDirectory(t *testing.T) {
 	f := newReadyFixture(t, registrytest.Bootstrapped(t, "A", "B", "C").Reg)
 	require.NoError(t, f.apply(registry.Command{Remove: &registry.Remove{Node: "B"}}))
@@ -332,8 +329,7 @@ func TestMembers_RequestSpareOnce(t *testing.T) {
 	require.Empty(t, asked(), "one steps in")
 }
 
-// A monitor that is suspended now and then must still count how long a node is missing,
-// without the time in which it could hear no node.
+// A monitor that is suspended repeatedly must keep accumulating a member's downtime, excluding the suspensions.
 func TestMembers_ReplaceTimerSurvivesSuspensions(t *testing.T) {
 	f := threeAndSpares(t, "A", "C")
 	f.crash("B")
@@ -385,8 +381,8 @@ func TestBootstrap_ProceedsAloneAfterOneSecond(t *testing.T) {
 	require.Equal(t, replicaID("ub", 1), f.reg.Maps[0].Primary)
 }
 
-// The monitor restarts after the first node was registered, before the map has members.
-// The wait for more nodes then begins again.
+// The monitor restarts after the first node has registered but before the map has members, which restarts the wait for
+// more nodes.
 func TestBootstrap_WaitRestartsWithMonitor(t *testing.T) {
 	c := &registrytest.Cluster{T: t}
 	c.MustApply(registry.Command{Found: &registry.Found{Cluster: "c-1", Settings: protocol.DefaultSettings()}})
@@ -406,8 +402,8 @@ func TestBootstrap_SkipsCorruptNode(t *testing.T) {
 	require.Equal(t, replicaID("ub", 1), f.reg.Maps[0].Primary)
 }
 
-// Three monitors that were started without -peers have three registries. Each would
-// form a cluster of the same nodes.
+// Three monitors started without --peers have three separate registries, each of which would bootstrap a cluster from
+// the same nodes.
 func TestBootstrap_RejectsNodeWithStrayMonitors(t *testing.T) {
 	c := &registrytest.Cluster{T: t}
 	c.MustApply(registry.Command{Found: &registry.Found{Cluster: "c-1", Settings: protocol.DefaultSettings()}})
@@ -425,7 +421,7 @@ func TestBootstrap_RejectsNodeWithStrayMonitors(t *testing.T) {
 	require.Equal(t, protocol.UUID("A"), f.reg.Maps[0].Primary.UUID)
 	require.Empty(t, f.m.Evidence(f.now)[0].Rejection)
 
-	// A registry in use accepts such a node: it cannot form a second cluster.
+	// A registry in use accepts such a node, because it cannot bootstrap a second cluster.
 	f.nodes["B"] = &protocol.NodeReport{Name: "B", UUID: "B", Incarnation: incarnation(1), Address: "B:1", StrayMonitors: 1}
 	f.advance(time.Second)
 	require.Contains(t, f.reg.Nodes, "B")

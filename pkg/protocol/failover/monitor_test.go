@@ -15,8 +15,8 @@ import (
 	"understudy.example/pkg/testkit/testsize"
 )
 
-// monitorPair is one cluster with two monitors. One ticks each millisecond, the other only at
-// NextTick. Both must do the same.
+// monitorPair feeds the same events to two monitors, which must produce identical effects. eager ticks every
+// millisecond, and lazy only at NextTick.
 type monitorPair struct {
 	t                      *testing.T
 	rng                    *rand.Rand
@@ -25,14 +25,14 @@ type monitorPair struct {
 	now                    time.Time
 	nodes                  map[string]*protocol.NodeReport
 	unresponsive, refusing map[string]bool
-	mute                   map[string]bool // nodes that answer probes, but send no heartbeats
+	mute                   map[string]bool // nodes that respond to probes but send no heartbeats
 	queue                  []scheduledEvent
-	ticks                  int // of the monitor that uses NextTick
+	ticks                  int // ticks of the lazy monitor
 	effects                int
 	promoted               int
 }
 
-// scheduledEvent is an event for both monitors.
+// scheduledEvent is a future event for both monitors.
 type scheduledEvent struct {
 	at time.Time
 	do func()
@@ -78,14 +78,14 @@ func (p *monitorPair) deliver(event func(m *Monitor)) {
 	p.runEffects()
 }
 
-// advance lets time pass.
+// advance advances the clock, running the events and ticks that become due.
 func (p *monitorPair) advance(long time.Duration) {
 	for end := p.now.Add(long); p.now.Before(end); {
 		tick := p.now.Truncate(ms).Add(ms)
 		for len(p.queue) > 0 && p.queue[0].at.Before(tick) {
 			h := p.queue[0]
 			p.queue = p.queue[1:]
-			if h.at.After(p.now) { // a suspended process must not go back in time
+			if h.at.After(p.now) { // keep the clock monotonic after a suspension
 				p.now = h.at
 			}
 			h.do()
@@ -101,7 +101,7 @@ func (p *monitorPair) advance(long time.Duration) {
 	}
 }
 
-// runEffects requires that both have the same effects, and carries them out.
+// runEffects checks that both monitors produced the same effects, and executes them.
 func (p *monitorPair) runEffects() {
 	often, seldom := p.eager.Effects(), p.lazy.Effects()
 	require.Equal(p.t, summarize(often), summarize(seldom), "at %s", p.now.Sub(testTime))
@@ -132,13 +132,13 @@ func (p *monitorPair) runEffects() {
 					p.deliver(func(m *Monitor) { m.Responded(0, e.Report.Epoch, p.now, 1, p.now) })
 				})
 			}
-		case EffectTestDisk: // the reports of the nodes change at random
+		case EffectTestDisk: // node reports change at random anyway
 		case EffectLog, EffectResponded, EffectRequestDone, EffectTransferLead, EffectRaiseLevel, EffectReach:
 		}
 	}
 }
 
-// summarize describes effects in words, so that the first difference is easy to see.
+// summarize formats effects so that a diff is easy to read.
 func summarize(effects []Effect) (out []string) {
 	for _, e := range effects {
 		out = append(out, fmt.Sprint(e.Kind, " ", e.Node, " ", e.Text, " ", e.Detail))
@@ -165,8 +165,8 @@ func (p *monitorPair) apply(c registry.Command) {
 	}
 }
 
-// report returns a node's report. A new primary begins to serve after a while, and its
-// standbys then return to the in-sync set.
+// report returns a node's next report. A new primary starts serving after a while, and then re-adds its standbys to the
+// in-sync set.
 func (p *monitorPair) report(name string) protocol.NodeReport {
 	n := p.nodes[name]
 	config := p.reg.Maps[0]
@@ -182,7 +182,7 @@ func (p *monitorPair) report(name string) protocol.NodeReport {
 	return out
 }
 
-// reconcileInSync makes a primary request all running members as the in-sync set.
+// reconcileInSync has primary n propose all running members as the in-sync set.
 func (p *monitorPair) reconcileInSync(n *protocol.NodeReport) {
 	config := p.reg.Maps[0]
 	set := []protocol.UUID{n.UUID}
@@ -209,7 +209,7 @@ func (p *monitorPair) startHeartbeats(name string) {
 	})
 }
 
-// heal ends the faults of a node.
+// heal clears a node's faults.
 func (p *monitorPair) heal(name string) {
 	n := p.nodes[name]
 	if p.refusing[name] && p.rng.IntN(2) > 0 {
@@ -221,7 +221,7 @@ func (p *monitorPair) heal(name string) {
 	p.deliver(func(m *Monitor) { m.SetLeader(true, p.now) })
 }
 
-// injectFault causes a fault, or gives an operator's order.
+// injectFault injects a random fault or admin request, and schedules the next one.
 func (p *monitorPair) injectFault() {
 	p.after(p.upTo(900), p.injectFault)
 	names := sortedKeys(p.nodes)
@@ -256,9 +256,9 @@ func (p *monitorPair) injectFault() {
 		leads := p.rng.IntN(3) > 0
 		p.deliver(func(m *Monitor) { m.SetLeader(leads, p.now) })
 	case 12:
-		// A pause is measured from the last event, so both monitors need the same one.
+		// A pause is measured from the last event, so give both monitors the same one.
 		p.deliver(func(*Monitor) {})
-		p.now = p.now.Add(210*ms + p.upTo(400)) // the process is suspended
+		p.now = p.now.Add(210*ms + p.upTo(400)) // suspend the process
 	case 13:
 		if p.rng.IntN(5) == 0 {
 			p.apply(registry.Command{Remove: &registry.Remove{Node: name}})
@@ -315,7 +315,7 @@ func TestMonitor_AcceptsBoundarySettings(t *testing.T) {
 			s.HeartbeatExpiry, s.ReplaceAfter = protocol.Duration(time.Hour), protocol.Duration(365*24*time.Hour)
 		},
 		"spread": func(s *protocol.Settings) { s.Reads = protocol.ReadsSpread },
-		"reads":  func(s *protocol.Settings) { s.Reads = "" }, // of an older registry
+		"reads":  func(s *protocol.Settings) { s.Reads = "" }, // as in an older registry
 		"replace": func(s *protocol.Settings) {
 			s.HeartbeatExpiry, s.ReplaceAfter = protocol.Duration(time.Second), protocol.Duration(2*time.Second)
 		},

@@ -14,9 +14,8 @@ import (
 	"understudy.example/pkg/protocol/registry/registrytest"
 )
 
-// lostRegistry returns a monitor with a new, empty registry, while the nodes belong to
-// an earlier cluster. The first is the primary of epoch 3 and serves, and all know each
-// other.
+// lostRegistry returns a monitor with a new, empty registry and nodes that belong to an earlier cluster. The first node
+// is the serving primary of epoch 3, and all nodes know each other.
 func lostRegistry(t *testing.T, names ...string) *fixture {
 	t.Helper()
 	f := newEmptyCluster(t)
@@ -31,7 +30,7 @@ func lostRegistry(t *testing.T, names ...string) *fixture {
 	return f
 }
 
-// peersOf returns what a node knows about the other nodes with these names.
+// peersOf returns the Knows field for node me in a cluster of the named nodes.
 func peersOf(me string, names ...string) map[string]protocol.UUID {
 	out := map[string]protocol.UUID{}
 	for _, n := range names {
@@ -44,7 +43,7 @@ func peersOf(me string, names ...string) map[string]protocol.UUID {
 
 func rebuildA() RebuildRequest { return RebuildRequest{Node: "A", Reason: "disk lost", By: "ann"} }
 
-// mustRebuild requires that an order is accepted, carries it out, and returns its command.
+// mustRebuild requests a rebuild, applies the resulting command and returns it.
 func (f *fixture) mustRebuild(o RebuildRequest) registry.Rebuild {
 	f.t.Helper()
 	c, err := f.m.Rebuild(o, f.now)
@@ -64,8 +63,8 @@ func (f *fixture) requireRebuildRejected(o RebuildRequest, code problem.Code, wh
 	return err.Error()
 }
 
-// pushConfig gives the registry's configuration to every node. Like a replica, a node
-// ignores an older one.
+// pushConfig delivers the registry's configuration to every node. Like a real replica, a node ignores an older
+// configuration.
 func (f *fixture) pushConfig() {
 	r := f.reg.Maps[0]
 	for _, n := range f.nodes {
@@ -113,8 +112,7 @@ func TestRebuild_RecoversLostRegistry(t *testing.T) {
 	f.requireRebuildRejected(rebuildA(), problem.StaleVersion, "the registry is up to date")
 }
 
-// Under load a standby's last report may be newer than its primary's, and so show a
-// higher position.
+// Under load, a standby's report may be more recent than the primary's and therefore show a higher position.
 func TestRebuild_AcceptsServingPrimaryUnderLoad(t *testing.T) {
 	f := lostRegistry(t, "A", "B")
 	f.nodes["B"].Maps[0].Position.Seq++
@@ -122,8 +120,7 @@ func TestRebuild_AcceptsServingPrimaryUnderLoad(t *testing.T) {
 	require.Empty(t, f.mustRebuild(rebuildA()).Loss)
 }
 
-// An empty node that has restarted knows no other nodes. But others may exist and have
-// data.
+// A restarted empty node knows no peers, but peers with data may exist.
 func TestRebuild_RequiresForceForRestartedEmptyNode(t *testing.T) {
 	f := lostRegistry(t, "A")
 	f.nodes["A"].Maps, f.nodes["A"].Knows = []protocol.MapReport{{Epoch: 3}}, nil
@@ -131,8 +128,7 @@ func TestRebuild_RequiresForceForRestartedEmptyNode(t *testing.T) {
 	f.requireRebuildRejected(rebuildA(), problem.WouldLoseData, "A has restarted and does not know")
 }
 
-// A node that never had a record has no acknowledged write. If such a node is missing,
-// starting it is enough.
+// A node that never stored a record holds no acknowledged writes. If it is missing, starting it unblocks the rebuild.
 func TestRebuild_AcceptsRestartedEmptyPeer(t *testing.T) {
 	f := lostRegistry(t, "A", "B", "C")
 	f.silent["C"] = true
@@ -144,8 +140,8 @@ func TestRebuild_AcceptsRestartedEmptyPeer(t *testing.T) {
 	require.Empty(t, f.mustRebuild(rebuildA()).Loss)
 }
 
-// A node has received the configuration of its next epoch, but not saved the epoch yet.
-// The adoption must not use that epoch again.
+// A node has received the configuration for its next epoch but has not persisted the epoch yet. The rebuild must not
+// reuse that epoch.
 func TestRebuild_NeverReusesEpoch(t *testing.T) {
 	f := lostRegistry(t, "A", "B")
 	f.nodes["B"].Maps[0].Version = 13
@@ -155,8 +151,7 @@ func TestRebuild_NeverReusesEpoch(t *testing.T) {
 	require.Greater(t, c.Maps[0].Epoch, protocol.Epoch(4))
 }
 
-// What is refused without force is accepted with force, and then reported as a possible
-// loss.
+// Each case is rejected without force. With force it is accepted and reported as possible data loss.
 func TestRebuild_RequiresForceOnPossibleLoss(t *testing.T) {
 	for _, c := range []struct {
 		name    string
@@ -270,8 +265,7 @@ func TestRebuild_RejectsInvalidRequestsDespiteForce(t *testing.T) {
 	}
 }
 
-// A registry in use cannot be adopted by nodes of another cluster. It cannot be adopted
-// by its own nodes either, unless they know a newer state.
+// A registry in use cannot be rebuilt from another cluster's nodes, nor from its own unless they report newer state.
 func TestRebuild_RejectsRegistryInUse(t *testing.T) {
 	f := newReadyFixture(t, registrytest.Bootstrapped(t, "A", "B").Reg)
 	f.requireRebuildRejected(RebuildRequest{Node: "B", Reason: "r", Force: true}, problem.StaleVersion, "the registry is up to date")
@@ -284,8 +278,7 @@ func TestRebuild_RejectsRegistryInUse(t *testing.T) {
 	require.NotContains(t, f.rules, "birth-held")
 }
 
-// staleByEpoch returns a monitor whose registry was restored from a backup. The nodes are at
-// epoch 5.
+// staleByEpoch returns a monitor whose registry was restored from a backup, while the nodes are at epoch 5.
 func staleByEpoch(t *testing.T) *fixture {
 	t.Helper()
 	f := newReadyFixture(t, registrytest.Bootstrapped(t, "A", "B").Reg)
@@ -319,7 +312,7 @@ func TestRebuild_RecoversStaleRegistry(t *testing.T) {
 	require.Empty(t, f.promotions())
 }
 
-// A node that joined after the backup is refused until the adoption registers it.
+// A node that joined after the backup is rejected until the rebuild registers it.
 func TestRebuild_AddsNodesUnknownToStaleRegistry(t *testing.T) {
 	f := staleByEpoch(t)
 	f.nodes["D"] = &protocol.NodeReport{
@@ -334,7 +327,7 @@ func TestRebuild_AddsNodesUnknownToStaleRegistry(t *testing.T) {
 	require.NotContains(t, f.reg.Maps[0].Members, protocol.UUID("D"))
 }
 
-// A registered node that is silent may have more records.
+// An unresponsive registered node may have a longer journal.
 func TestRebuild_WaitsForNodesOfStaleRegistry(t *testing.T) {
 	f := newFixture(t, registrytest.Bootstrapped(t, "A", "B").Reg)
 	f.silent["C"] = true // since before the monitor started
@@ -345,8 +338,8 @@ func TestRebuild_WaitsForNodesOfStaleRegistry(t *testing.T) {
 	f.requireRebuildRejected(RebuildRequest{Node: "B", Reason: "r"}, problem.WouldLoseData, "C, which is registered, has not been heard")
 }
 
-// A node that was off during the adoption can join later with its journal, because that
-// ends before the adoption. An empty registry accepts only empty journals.
+// A node that was offline during the rebuild can join later, because its journal ends before the rebuild's epoch. An
+// empty registry accepts only empty journals.
 func TestRebuild_AdmitsMissedNodeLater(t *testing.T) {
 	late := protocol.NodeReport{
 		Cluster: "c-0", Name: "C", UUID: "C", Incarnation: incarnation(9), Address: "C:1", Priority: 50,
@@ -373,9 +366,8 @@ func TestRebuild_AdmitsMissedNodeLater(t *testing.T) {
 	require.Equal(t, problem.RegistryBehind, problem.CodeOf(f.m.Heard(newer, f.now)), "the old registry does not know this node")
 }
 
-// The map of a new, empty cluster gets no primary while a node with a journal of
-// another cluster is running. After the adoption, nodes that had joined the new cluster
-// do not belong to the adopted one.
+// A new, empty cluster must not bootstrap its map while a node with another cluster's journal is running. The rebuild
+// drops the nodes that had joined the new cluster.
 func TestBootstrap_DeferredForLostRegistry(t *testing.T) {
 	f := lostRegistry(t, "A", "B")
 	f.addNode("e")
@@ -387,7 +379,7 @@ func TestBootstrap_DeferredForLostRegistry(t *testing.T) {
 	f.mustRebuild(rebuildA())
 	require.NotContains(t, f.reg.Nodes, "e")
 	for _, n := range []string{"e", "f"} {
-		f.nodes[n].Cluster = "c-1" // as the monitor told it
+		f.nodes[n].Cluster = "c-1" // as assigned by the monitor
 	}
 	f.advance(time.Second)
 	require.Contains(t, f.reg.Nodes, "e")
@@ -409,8 +401,8 @@ func TestBootstrap_DeferredForLostRegistry(t *testing.T) {
 	require.Equal(t, protocol.Epoch(1), f.reg.Maps[0].Epoch, "an operator wants an empty map")
 }
 
-// The registry was restored from a backup of before the map's first primary. So the
-// refused nodes belong to the same cluster.
+// The registry was restored from a backup that predates the map's first primary, so the rejected nodes belong to the
+// same cluster.
 func TestBootstrap_DeferredForNodesOfSameCluster(t *testing.T) {
 	f := newEmptyCluster(t)
 	f.nodes["A"] = &protocol.NodeReport{
@@ -426,8 +418,7 @@ func TestBootstrap_DeferredForNodesOfSameCluster(t *testing.T) {
 	f.requireBlocked("A has a journal that this registry does not know")
 }
 
-// Only an empty member of the old map is running. The members that have its data may
-// come later.
+// Only an empty member of the old map is running. The members with data may start later.
 func TestBootstrap_DeferredForEmptyMember(t *testing.T) {
 	f := newEmptyCluster(t)
 	f.nodes["A"] = &protocol.NodeReport{
@@ -441,7 +432,7 @@ func TestBootstrap_DeferredForEmptyMember(t *testing.T) {
 	require.True(t, f.rules["birth-held"])
 }
 
-// The old nodes return when the new map has members, but no primary yet.
+// The old nodes return after the new map has members but before it has a primary.
 func TestBootstrap_DeferredAfterMembersAreChosen(t *testing.T) {
 	f := newEmptyCluster(t)
 	for _, n := range []string{"e", "f"} {
@@ -459,8 +450,7 @@ func TestBootstrap_DeferredAfterMembersAreChosen(t *testing.T) {
 	require.True(t, f.rules["birth-held"])
 }
 
-// An empty node joined the registry that took the place of the lost one. It may stay after
-// the adoption. One with data may not.
+// A node that joined the interim registry may stay after the rebuild if it is empty, but not if it has data.
 func TestRebuild_KeepsEmptyNodeOfInterimRegistry(t *testing.T) {
 	f := newEmptyCluster(t)
 	f.nodes["A"] = &protocol.NodeReport{Cluster: "c-0", Name: "A", UUID: "A", Incarnation: incarnation(4), Address: "A:1", Knows: peersOf("A"), Maps: []protocol.MapReport{{Epoch: 3, Version: 12, Position: protocol.Position{Epoch: 3, Seq: 100}}}}

@@ -11,7 +11,7 @@ import (
 	"understudy.example/pkg/protocol/registry/registrytest"
 )
 
-// The same, as the monitor sees it.
+// An in-sync standby is replaced by an empty directory under the same name. The monitor must not promote it.
 func TestRegression_ReplacedDirectoryIsNotPromoted(t *testing.T) {
 	c := registrytest.Bootstrapped(t, "A", "B")
 	c.MustApply(registrytest.RegisterAs("B", "B2", 1))
@@ -22,7 +22,7 @@ func TestRegression_ReplacedDirectoryIsNotPromoted(t *testing.T) {
 	require.Contains(t, f.m.Prediction(0, f.now).Reason, "B (a replaced data directory)")
 }
 
-// The same, as the monitor sees it.
+// A restarted primary must get a new epoch instead of resuming its old one.
 func TestRegression_RestartedPrimaryGetsNewEpoch(t *testing.T) {
 	f := newReadyFixture(t, registrytest.Bootstrapped(t, "A", "B").Reg)
 	f.restartAs("A", replicaID("A", 2))
@@ -30,9 +30,8 @@ func TestRegression_RestartedPrimaryGetsNewEpoch(t *testing.T) {
 	require.Equal(t, protocol.Epoch(2), f.reg.Maps[0].Epoch, "another epoch is the way on")
 }
 
-// The only monitor loses its disk. Without a check, the first node that it hears would
-// become the primary of epoch 1, even if it lacks writes. Or every command would have a
-// lower epoch than the nodes have accepted.
+// The only monitor loses its disk. Without a check, the first node to report would become the primary of epoch 1 even
+// if it lacks writes, or every command would carry a lower epoch than the nodes have accepted.
 func TestRegression_LostRegistryPromotesNothing(t *testing.T) {
 	c := &registrytest.Cluster{T: t}
 	c.MustApply(registry.Command{Found: &registry.Found{Cluster: "c-2", Settings: protocol.DefaultSettings()}})
@@ -49,7 +48,7 @@ func TestRegression_LostRegistryPromotesNothing(t *testing.T) {
 		require.NotNil(t, c.Hold, "nothing but a note that there is data")
 	}
 
-	// Restored from an old copy: the registry knows the nodes, but has a lower epoch.
+	// A registry restored from a stale backup knows the nodes but has a lower epoch.
 	f = newReadyFixture(t, registrytest.Bootstrapped(t, "A", "B").Reg)
 	f.nodes["B"].Maps[0].Epoch = 3
 	f.crash("A")
@@ -58,12 +57,12 @@ func TestRegression_LostRegistryPromotesNothing(t *testing.T) {
 	require.Contains(t, f.m.Prediction(0, f.now).Reason, "B reports epoch 3")
 }
 
-// The monitor hears B, and not A. It decides on the configuration that it knows.
+// The monitor can reach B but not A. Its promotion must carry the version that it was based on.
 func TestRegression_PromotionCarriesVersion(t *testing.T) {
 	c := registrytest.Bootstrapped(t, "A", "B")
 	f := newReadyFixture(t, c.Reg)
 	f.holdProposals = true
-	f.silent["A"] = true // only the monitor does not hear it
+	f.silent["A"] = true // only from the monitor's perspective
 	f.advance(600 * ms)
 	promotion := f.promotion()
 	require.Equal(t, protocol.UUID("B"), promotion.Primary.UUID)

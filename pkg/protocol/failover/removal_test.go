@@ -11,7 +11,7 @@ import (
 	"understudy.example/pkg/protocol/registry/registrytest"
 )
 
-// removalDeferred has A request a set of itself alone, and reports whether the monitor holds that.
+// removalDeferred has A propose an in-sync set of only itself, and reports whether the monitor defers the change.
 func (f *fixture) removalDeferred() bool {
 	config := f.reg.Maps[0]
 	_, err := f.m.ReviewChange(*registrytest.Change(config.Version, config.Epoch, replicaID("A", 1), "A").ChangeInSync, f.now)
@@ -19,7 +19,7 @@ func (f *fixture) removalDeferred() bool {
 	return err != nil
 }
 
-// requireDeferredFor repeats the request as a primary does, and requires that it is held all the time.
+// requireDeferredFor retries the proposal for t, as a primary would, and checks that every attempt is deferred.
 func (f *fixture) requireDeferredFor(t time.Duration) {
 	f.t.Helper()
 	for range t / (100 * ms) {
@@ -68,7 +68,7 @@ func TestDeferral_TimesOut(t *testing.T) {
 			f.requireDeferredFor(1900 * ms)
 			f.advance(90 * ms)
 			require.True(t, f.removalDeferred())
-			for range 2 { // At the limit, and after it.
+			for range 2 { // at the timeout and after it
 				f.advance(10 * ms)
 				require.False(t, f.removalDeferred())
 			}
@@ -105,7 +105,7 @@ func TestDeferral_RequiresLiveStandby(t *testing.T) {
 
 func TestDeferral_OutlastsSuspicion(t *testing.T) {
 	f := newFixture(t, registrytest.Bootstrapped(t, "A", "B").Reg)
-	f.requireDeferredFor(time.Second) // A monitor that has just started takes the standby for up.
+	f.requireDeferredFor(time.Second) // A newly started monitor assumes that the standby is up.
 	f.crash("B")
 	require.True(t, f.removalDeferred())
 	f.advance(100 * ms)

@@ -11,10 +11,10 @@ import (
 	"understudy.example/pkg/protocol/registry/registrytest"
 )
 
-// nameDelay replaces the minute of ForcedFailoverDelay.
+// nameDelay shortens the one-minute ForcedFailoverDelay.
 const nameDelay = 5 * time.Second
 
-// withNameDelay returns a monitor with the nodes A, B and C, of which the given ones are in sync.
+// withNameDelay returns a cluster of A, B and C with the given in-sync set, using nameDelay.
 func withNameDelay(t *testing.T, inSync ...protocol.UUID) *fixture {
 	t.Helper()
 	f := newReadyFixture(t, registrytest.Bootstrapped(t, inSync...).Reg)
@@ -22,8 +22,8 @@ func withNameDelay(t *testing.T, inSync ...protocol.UUID) *fixture {
 	return f
 }
 
-// runReplacement lets time pass while an empty directory reports under a node's name, and answers at its address. It
-// returns the last refusal.
+// runReplacement advances time by d while an empty directory sends heartbeats under name and responds at address. It
+// returns the last heartbeat's error.
 func (f *fixture) runReplacement(name, address string, d time.Duration) (err error) {
 	f.t.Helper()
 	f.elsewhere = &protocol.NodeReport{Name: name, UUID: protocol.UUID(name + "2"), Incarnation: incarnation(1), Address: address, Priority: 50}
@@ -35,7 +35,7 @@ func (f *fixture) runReplacement(name, address string, d time.Duration) (err err
 	return err
 }
 
-// admit gives the operator's statement that the old process of a node is stopped.
+// admit admits a node's replacement, as an operator does after confirming that the old process is stopped.
 func (f *fixture) admit(name string) {
 	f.t.Helper()
 	c, err := f.m.AdmitReplacement(name, f.now)
@@ -44,7 +44,7 @@ func (f *fixture) admit(name string) {
 	f.runEffects()
 }
 
-// restartEmpty crashes a node, starts it with another directory, and has an operator admit that.
+// restartEmpty crashes a node, restarts it with a new directory, and admits it.
 func (f *fixture) restartEmpty(name string, as protocol.ReplicaIncarnation) {
 	f.t.Helper()
 	f.crash(name)
@@ -54,7 +54,7 @@ func (f *fixture) restartEmpty(name string, as protocol.ReplicaIncarnation) {
 	f.admit(name)
 }
 
-// replaceDirectory registers another directory for a node before a failover, as a leader of 0.1.0 does.
+// replaceDirectory registers a new directory for a node without waiting for a failover, as a 0.1.0 leader does.
 func (f *fixture) replaceDirectory(name string, as protocol.ReplicaIncarnation) {
 	f.t.Helper()
 	f.restartAs(name, as)
@@ -81,7 +81,7 @@ func TestReplacement_NeverDisplacesLastReplicaAutomatically(t *testing.T) {
 	}
 }
 
-// Both report in turn, and each probe takes longer than that.
+// The two processes send heartbeats alternately, faster than a probe completes.
 func TestReplacement_DoesNotBlockIncumbentRestart(t *testing.T) {
 	f := withNameDelay(t, "A")
 	f.crash("A")
@@ -148,7 +148,7 @@ func TestReplacement_WaitDependsOnFault(t *testing.T) {
 			if c.waits {
 				wait := nameDelay - 100*ms
 				if name == "frozen, and the connection times out" {
-					wait -= time.Second // The fault has already taken that long.
+					wait -= time.Second // already elapsed during the fault
 				}
 				require.ErrorContains(t, f.runReplacement("B", c.address, wait), "has been unresponsive for 5 s")
 				f.requireDirectory("B", "B")
@@ -234,7 +234,8 @@ func TestReplacement_IsAdmittedByAdminRequests(t *testing.T) {
 	require.ErrorContains(t, err, "two processes named A")
 }
 
-// The operator speaks of one map. B is only frozen, and the empty B is a second machine with that name.
+// The operator's confirmation covers one map. B is merely frozen, and the empty B is a second machine with the same
+// name.
 func TestReplacement_ForcedFailoverAdmitsOnlyDiscardedNodes(t *testing.T) {
 	t.Run("it is not in sync", func(t *testing.T) {
 		f := withNameDelay(t, "A")
@@ -275,7 +276,7 @@ func TestReplacement_ForcedFailoverAdmitsOnlyDiscardedNodes(t *testing.T) {
 	})
 }
 
-// While failover is paused, a lost primary stays in sync beside its standby.
+// While failover is paused, a lost primary stays in the in-sync set along with its standby.
 func TestReplacement_WaitsForFailover(t *testing.T) {
 	f := withNameDelay(t, "A", "B")
 	f.reg.Settings.Paused = true

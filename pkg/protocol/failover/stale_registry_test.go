@@ -18,7 +18,7 @@ func TestStaleRegistry_FlagSurvivesRestarts(t *testing.T) {
 	f.advance(2 * time.Second)
 	before := f.reg.Generations.Latest().Count
 	for i := range 2 * registry.MaxGenerations {
-		f.refusing["B"] = i < registry.MaxGenerations+1 // At first no node shows it.
+		f.refusing["B"] = i < registry.MaxGenerations+1 // At first no node reveals the staleness.
 		f.restartMonitor(fmt.Sprint("start", i))
 		f.advance(time.Second)
 		f.storeGeneration("B")
@@ -30,8 +30,8 @@ func TestStaleRegistry_FlagSurvivesRestarts(t *testing.T) {
 	require.Equal(t, before+3, f.reg.Generations.Latest().Count, "the minutes are still counted")
 }
 
-// staleByVersion returns an old copy that only A's version has shown. Since then A is lost, and the monitor has
-// restarted.
+// staleByVersion returns a cluster with a stale registry that only A's version revealed. A has since been lost, and the
+// monitor has restarted.
 func staleByVersion(t *testing.T) *fixture {
 	t.Helper()
 	f := withGeneration(t, registrytest.Bootstrapped(t, "A", "B").Reg, "m1")
@@ -81,7 +81,7 @@ func TestStaleRegistry_RebuildPrecedesStoredFlag(t *testing.T) {
 	require.NoError(t, err)
 }
 
-// The leader applies its log late, and a node has the newer state from another monitor.
+// The leader lags in applying its log, and a node has received newer state from another monitor.
 func TestStaleRegistry_NotFlaggedByLaggingLeader(t *testing.T) {
 	f := withGeneration(t, registrytest.Bootstrapped(t, "A", "B").Reg, "m1")
 	f.advance(time.Second)
@@ -100,7 +100,8 @@ func TestStaleRegistry_NotFlaggedByLaggingLeader(t *testing.T) {
 	require.Equal(t, "B", f.m.Prediction(0, f.now).Candidate)
 }
 
-// A data directory was emptied, except for its stamp. The node drops that stamp when it joins, but it ends before.
+// A data directory was wiped except for its generation. The node would discard the generation on joining, but crashes
+// first.
 func TestStaleRegistry_NotFlaggedByForeignGeneration(t *testing.T) {
 	f := withGeneration(t, registrytest.Bootstrapped(t, "A", "B").Reg, "m1")
 	f.addNode("c")
@@ -113,7 +114,7 @@ func TestStaleRegistry_NotFlaggedByForeignGeneration(t *testing.T) {
 	require.Equal(t, "B", f.m.Prediction(0, f.now).Candidate)
 }
 
-// It learns of a stamp up to half a second after the nodes.
+// A follower learns of a new generation up to 500ms after the nodes do.
 func TestGeneration_FollowerToleratesLongerLag(t *testing.T) {
 	f := withGeneration(t, registrytest.Bootstrapped(t, "A", "B").Reg, "m1")
 	f.m.SetLeader(false, f.now)

@@ -10,7 +10,7 @@ import (
 	"understudy.example/pkg/protocol/registry/registrytest"
 )
 
-// suspend suspends the monitor. Probes in flight time out in the meantime.
+// suspend suspends the monitor for d. Probes in flight time out in the meantime.
 func (f *fixture) suspend(d time.Duration) {
 	f.now = f.now.Add(d)
 	f.m.Awake(f.now)
@@ -106,7 +106,7 @@ func TestSuspension_StopsSilenceClock(t *testing.T) {
 	})
 }
 
-// Each probe's timeout is longer than the time for which the monitor runs between two pauses.
+// The probe timeout is longer than the monitor runs between two pauses.
 func TestSuspension_ProbesKeepRemainingTime(t *testing.T) {
 	reg := registrytest.Bootstrapped(t, "A", "B").Reg
 	reg.Settings.HeartbeatExpiry = protocol.Duration(3 * time.Second)

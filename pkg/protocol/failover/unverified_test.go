@@ -10,7 +10,7 @@ import (
 	"understudy.example/pkg/protocol/registry/registrytest"
 )
 
-// restartWithJournal restarts a node whose journal ends at the given position.
+// restartWithJournal restarts a node with an unverified journal that ends at end.
 func (f *fixture) restartWithJournal(name string, end protocol.Position) {
 	f.restartAs(name, replicaID(f.nodes[name].UUID, 99))
 	f.nodes[name].Maps = []protocol.MapReport{{Epoch: f.reg.Maps[0].Epoch, Position: end, Unverified: true}}

@@ -11,21 +11,21 @@ import (
 	"understudy.example/pkg/protocol/registry/registrytest"
 )
 
-// plug makes nodes report that they could hold the virtual address.
+// plug makes nodes report that they can hold the virtual IP.
 func (f *fixture) plug(names ...string) {
 	for _, name := range names {
 		f.nodes[name].VIP = protocol.VIP{Address: "10.0.0.100", Usable: true}
 	}
 }
 
-// unplug makes nodes report that they cannot.
+// unplug makes nodes report that they cannot hold the virtual IP.
 func (f *fixture) unplug(names ...string) {
 	for _, name := range names {
 		f.nodes[name].VIP = protocol.VIP{Address: "10.0.0.100", Fault: "eth1 has no carrier"}
 	}
 }
 
-// withVIP returns a monitor whose nodes A, B and C are in sync, and could all hold the virtual address.
+// withVIP returns a cluster in which A, B and C are in sync and can all hold the virtual IP.
 func withVIP(t *testing.T) *fixture {
 	t.Helper()
 	f := newReadyFixture(t, registrytest.Bootstrapped(t, "A", "B", "C").Reg)
@@ -34,7 +34,7 @@ func withVIP(t *testing.T) *fixture {
 	return f
 }
 
-// requireVIPHandover requires that a switchover for the virtual address has begun, and completes it.
+// requireVIPHandover checks that a switchover for the virtual IP has started, and completes it.
 func (f *fixture) requireVIPHandover(from, to string) {
 	f.t.Helper()
 	require.Len(f.t, f.quiesces, 1)
@@ -66,7 +66,7 @@ func TestVIP_MovesOncePerCooldown(t *testing.T) {
 	require.NotZero(t, f.reg.Maps[0].Relieved)
 	next := f.reg.Maps[0].Relieved.Add(10 * time.Minute)
 
-	f.m = New(DefaultConfig(), f.reg, f.now) // Another monitor leads.
+	f.m = New(DefaultConfig(), f.reg, f.now) // a new leader
 	f.m.SetLeader(true, f.now)
 	f.plug("A")
 	f.unplug("B")
@@ -111,7 +111,7 @@ func TestVIP_StaysWithoutBetterStandby(t *testing.T) {
 	}
 }
 
-// A switch restarts, and the standby is the first to have a carrier again.
+// A network switch restarts, and the standby's link comes up first.
 func TestVIP_WaitsForRecentlyRecoveredStandby(t *testing.T) {
 	f := withVIP(t)
 	f.unplug("A", "B", "C")

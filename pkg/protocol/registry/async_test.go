@@ -18,7 +18,7 @@ func asAsyncStandby(u protocol.UUID, incarnation uint64) registry.Command {
 	return c
 }
 
-// readyForAsyncStandbys returns a cluster with A and B in sync, whose nodes keep their boots.
+// readyForAsyncStandbys returns a cluster at AsyncStandbyLevel with A and B in sync. The nodes keep their incarnations.
 func readyForAsyncStandbys(t *testing.T) *registrytest.Cluster {
 	c := registrytest.Bootstrapped(t, "A", "B")
 	c.Rejects(problem.UnsupportedVersion, asAsyncStandby("F", 1))
@@ -33,7 +33,7 @@ func TestAsyncStandby_NeverJoinsInSyncSet(t *testing.T) {
 	c := readyForAsyncStandbys(t)
 	c.MustApply(asAsyncStandby("F", 1))
 	require.True(t, c.Config().IsAsync("F"))
-	c.MustApply(registrytest.Members(c.Version(), "A", "B", "F")) // decided before it was known as a follower
+	c.MustApply(registrytest.Members(c.Version(), "A", "B", "F")) // decided before F was known to be async
 	r := c.Config()
 	require.False(t, r.IsMember("F"))
 	c.Rejects(problem.BadRequest, registrytest.Change(r.Version, r.Epoch, r.Primary, "A", "B", "F"))

@@ -13,7 +13,7 @@ import (
 	"understudy.example/pkg/protocol/registry/registrytest"
 )
 
-// withGenerations returns the history with one more stamp for each id.
+// withGenerations returns l advanced by one generation per ID.
 func withGenerations(l registry.Generations, ids ...string) registry.Generations {
 	g := registry.Registry{Generations: l}
 	for _, id := range ids {
@@ -31,8 +31,8 @@ func TestGenerations_KnowOwnHistory(t *testing.T) {
 	for _, s := range []protocol.Generation{{ID: "b", Count: 1}, {ID: "b", Count: 2}, {ID: "a", Count: 3}, {ID: "b", Count: 4}, {ID: "a", Count: 6}, {ID: "c", Count: 6}, {ID: "c", Count: 5}} {
 		require.False(t, old.Knows(s), s)
 	}
-	// The registry went on after the copy was made. The copy gets a new id, and as many
-	// counts as the lost one had.
+	// The registry advanced after the backup was taken. The restored registry has a new ID, and its count overtakes the
+	// lost one's.
 	lost, restored := withGenerations(old, "a"), withGenerations(old, "c", "c", "c")
 	require.False(t, restored.Knows(lost.Latest()))
 	require.Equal(t, lost.Latest(), restored.GenerationToStore(lost.Latest()), "a node keeps the trace")
@@ -40,8 +40,8 @@ func TestGenerations_KnowOwnHistory(t *testing.T) {
 	require.Equal(t, restored.Latest(), old.GenerationToStore(restored.Latest()), "a monitor that is behind does not count")
 }
 
-// With one start more than fit, the oldest is dropped. A node that has only stamps of
-// that one may return.
+// When the list overflows, the oldest entry is dropped. A node that stored a generation from that entry is still
+// accepted.
 func TestGenerations_AreBounded(t *testing.T) {
 	var l registry.Generations
 	for i := range registry.MaxGenerations {
@@ -60,8 +60,7 @@ func TestGenerations_AreBounded(t *testing.T) {
 	require.Equal(t, before.Latest().Count, uint64(registry.MaxGenerations))
 }
 
-// A primary that was cut off does not know that it was replaced. The old copy of the
-// registry must not let it go on alone.
+// A partitioned primary does not know that it was deposed. A stale registry must not let it continue alone.
 func TestStaleRegistry_RejectsInSyncChange(t *testing.T) {
 	c := registrytest.Bootstrapped(t, "A", "B")
 	c.MustApply(registry.Command{Observe: &registry.Observe{Generation: "m1"}})
@@ -72,8 +71,8 @@ func TestStaleRegistry_RejectsInSyncChange(t *testing.T) {
 	c.MustApply(alone)
 }
 
-// A node gets the registry's states late, out of order, from any monitor, and may miss most of
-// them. That never looks like an old copy of the registry.
+// A node receives registry states late, out of order and from any monitor, and may miss most of them. That must never
+// make the registry look stale.
 func TestGenerations_TolerateDelayedStates(t *testing.T) {
 	for seed := range uint64(50) {
 		draw := rand.New(rand.NewPCG(seed, 0))
@@ -81,9 +80,9 @@ func TestGenerations_TolerateDelayedStates(t *testing.T) {
 		for range 500 {
 			now := states[len(states)-1]
 			if draw.IntN(100) == 0 {
-				now = registry.Generations{AcceptedUpTo: now.Latest().Count + 1<<24} // an adoption
+				now = registry.Generations{AcceptedUpTo: now.Latest().Count + 1<<24} // a rebuild
 			} else {
-				now = withGenerations(now, fmt.Sprint(draw.IntN(1+3*int(seed)))) // up to 150 starts
+				now = withGenerations(now, fmt.Sprint(draw.IntN(1+3*int(seed)))) // up to 150 monitor starts
 			}
 			states = append(states, now)
 			i := draw.IntN(len(nodes))

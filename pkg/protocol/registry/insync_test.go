@@ -70,8 +70,8 @@ func TestMaintenance_EndsWithRemoval(t *testing.T) {
 	require.Empty(t, c.Config().InMaintenance)
 }
 
-// A node returns with an empty directory while it is in maintenance. The new directory
-// is held out. The old one is still in the set, but belongs to no node any more.
+// A node returns with an empty directory during maintenance, which then applies to the new directory. The old one is
+// still in the in-sync set but no longer belongs to a node.
 func TestMaintenance_FollowsNewDirectory(t *testing.T) {
 	c := registrytest.Bootstrapped(t, "A", "B")
 	c.MustApply(registrytest.Maintenance("B", true))

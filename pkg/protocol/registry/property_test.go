@@ -16,8 +16,7 @@ import (
 	"understudy.example/pkg/protocol/registry/registrytest"
 )
 
-// generator creates random commands: mostly valid ones, some outdated ones, and some
-// nonsense.
+// generator produces random commands. Most are valid, and the rest are stale or malformed.
 type generator struct {
 	rng  *rand.Rand
 	past []registry.Command
@@ -25,7 +24,7 @@ type generator struct {
 
 func (g *generator) next(reg registry.Registry) registry.Command {
 	if len(g.past) > 0 && g.rng.IntN(8) == 0 {
-		return g.past[g.rng.IntN(len(g.past))] // a late copy
+		return g.past[g.rng.IntN(len(g.past))] // a delayed duplicate
 	}
 	c := g.fresh(reg)
 	c.At = testTime
@@ -135,7 +134,7 @@ func TestApply_RandomCommandsKeepInvariants(t *testing.T) {
 	for seed := range uint64(15) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			g := &generator{rng: rand.New(rand.NewPCG(seed, 0))}
-			var reg, twin registry.Registry // the twin gets everything as JSON, like another monitor
+			var reg, twin registry.Registry // twin receives everything as JSON, like another monitor
 			reg, _ = reg.Apply(registry.Command{At: testTime, Found: &registry.Found{Cluster: "c-1", Settings: protocol.DefaultSettings()}})
 			twin = throughJSON(t, reg)
 			var snapshots []registry.Registry
@@ -208,7 +207,7 @@ func kindOf(c registry.Command) string {
 	return "other"
 }
 
-// requireStep checks the invariants between a registry and the next one.
+// requireStep checks the invariants of the transition from old to now.
 func requireStep(t *testing.T, old, now registry.Registry, c registry.Command) {
 	t.Helper()
 	a, b := old.Maps[0], now.Maps[0]
@@ -263,7 +262,7 @@ func requireStep(t *testing.T, old, now registry.Registry, c registry.Command) {
 	}
 }
 
-// requireValidConfig checks the invariants of a configuration.
+// requireValidConfig checks the invariants of a map configuration.
 func requireValidConfig(t *testing.T, r protocol.MapConfig) {
 	t.Helper()
 	require.Equal(t, r.Epoch > 0, r.IsInSync(r.Primary.UUID), "the set holds the primary from birth on")
@@ -284,8 +283,8 @@ func requireValidConfig(t *testing.T, r protocol.MapConfig) {
 	}
 }
 
-// Commands are read from the monitors' log. Whatever they contain, they must be applied
-// or refused, and the configuration must stay valid.
+// Commands are decoded from the Raft log. Any input must be either applied or rejected, and must leave the
+// configurations valid.
 func FuzzApply(f *testing.F) {
 	for _, c := range []registry.Command{
 		registrytest.Promote(5, replicaID("B", 1), "A"), registrytest.Change(5, 1, replicaID("A", 1), "A", "C"), registrytest.Members(5, "A", "B"),

@@ -13,7 +13,7 @@ import (
 	"understudy.example/pkg/protocol/registry/registrytest"
 )
 
-// rebuildCommand returns a valid command on a new registry.
+// rebuildCommand returns a rebuild command that is valid for a new registry.
 func rebuildCommand() registry.Rebuild {
 	return registry.Rebuild{
 		DecidedOn: "c-1", Cluster: "c-0", Reason: "r", Heard: "A",
@@ -54,7 +54,7 @@ func TestRebuild_ValidatesCommand(t *testing.T) {
 	c.Reg = reg
 	require.Equal(t, protocol.Epoch(4), c.Reg.Rebuilt)
 	require.Greater(t, c.LastEvent().ID, uint64(seen.UnixMilli()), "above every id of the registry that was lost")
-	c.Rejects(problem.StaleVersion, registry.Command{Rebuild: &a}) // a late copy
+	c.Rejects(problem.StaleVersion, registry.Command{Rebuild: &a}) // a delayed duplicate
 
 	former := registry.Register{Node: registry.NodeEntry{Name: "B", UUID: "B", Incarnation: incarnation(1), Address: "B:1"}, Cluster: "c-0", Journal: 3}
 	for _, wrong := range []registry.Register{
@@ -77,8 +77,8 @@ func TestRebuild_ValidatesCommand(t *testing.T) {
 	require.Contains(t, used.Reg.Nodes, "C", "who is known stays")
 }
 
-// A removed node may have been in maintenance. An adoption that takes it in again does not bring that back: it would
-// never get a copy.
+// A rebuild that readmits a removed node must clear its maintenance flag, or the node would never be assigned a
+// replica.
 func TestRebuild_ClearsMaintenanceOfRemovedNode(t *testing.T) {
 	g := registry.Registry{Cluster: "c-1", Nodes: map[string]registry.NodeEntry{
 		"b": {Name: "b", Removed: true, Maintenance: true}, "c": {Name: "c", Maintenance: true},

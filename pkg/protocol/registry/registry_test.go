@@ -20,12 +20,12 @@ import (
 
 var testTime = time.Date(2026, 3, 14, 15, 9, 26, 0, time.UTC)
 
-// incarnation returns the n-th boot of a test's nodes.
+// incarnation returns the nth incarnation of a test node.
 func incarnation(n uint64) protocol.Incarnation {
 	return protocol.Incarnation{Count: n, Nonce: fmt.Sprintf("n%d", n)}
 }
 
-// replicaID returns the n-th boot of a replica.
+// replicaID returns the nth incarnation of replica u.
 func replicaID(u protocol.UUID, n uint64) protocol.ReplicaIncarnation {
 	return protocol.ReplicaIncarnation{UUID: u, Incarnation: incarnation(n)}
 }
@@ -55,7 +55,7 @@ func TestSetSettings_ValidatesSettings(t *testing.T) {
 	require.Contains(t, why, "min-copies")
 }
 
-// A min_copies above the number of replicas in sync would stop all writes.
+// A min_copies above the number of in-sync replicas would block all writes.
 func TestSetSettings_RejectsUnsatisfiableMinReplicas(t *testing.T) {
 	c := registrytest.Bootstrapped(t, "A", "B")
 	s := c.Reg.Settings
@@ -69,7 +69,7 @@ func TestSetSettings_RejectsUnsatisfiableMinReplicas(t *testing.T) {
 	s.MinReplicas = 3
 	c.MustApply(registry.Command{SetSettings: &registry.SetSettings{Settings: s, Force: true}})
 	s.Paused, s.MinReplicas = true, 3
-	c.MustApply(registry.Command{SetSettings: &registry.SetSettings{Settings: s}}) // it is not about the copies
+	c.MustApply(registry.Command{SetSettings: &registry.SetSettings{Settings: s}}) // min_copies is unchanged
 	s.MinReplicas = 1
 	c.MustApply(registry.Command{SetSettings: &registry.SetSettings{Settings: s}})
 }
@@ -94,8 +94,7 @@ func TestHistory_IsOrderedAndBounded(t *testing.T) {
 	require.True(t, ids)
 }
 
-// Two registries that were derived from the same one must not overwrite each other's
-// history.
+// Two registries derived from the same parent must not overwrite each other's history.
 func TestHistory_IsNotShared(t *testing.T) {
 	c := registrytest.Founded(t)
 	for range 5 { // the history's array now has spare capacity
@@ -107,14 +106,14 @@ func TestHistory_IsNotShared(t *testing.T) {
 	}
 }
 
-// Each monitor cuts the log into batches of its own. All must get the same registry.
+// Each monitor batches the log differently, but all must arrive at the same registry.
 func TestApplyAll_EqualsSequentialApply(t *testing.T) {
 	for seed := range uint64(6) {
 		g := &generator{rng: rand.New(rand.NewPCG(seed, 1))}
 		found := &registry.Found{Cluster: "c-1", Settings: protocol.DefaultSettings()}
 		reg, _ := registry.Registry{}.Apply(registry.Command{At: testTime, Found: found})
 		for range 20 {
-			reg.History = slices.Grow(reg.History, 100) // an append without a copy would use this room
+			reg.History = slices.Grow(reg.History, 100) // an append that fails to copy would write here
 			room := reg.History[len(reg.History):cap(reg.History)]
 			before, single := toJSON(t, reg), reg
 			var commands []registry.Command
@@ -122,7 +121,7 @@ func TestApplyAll_EqualsSequentialApply(t *testing.T) {
 			for range 1 + g.rng.IntN(20) {
 				c := g.next(single)
 				if g.rng.IntN(8) == 0 {
-					// It changes the default map, and is then refused.
+					// This command modifies the default map before it is rejected.
 					c = registry.Command{EndRestore: &registry.EndRestore{Maps: []protocol.MapID{protocol.DefaultMap, 7}}}
 				}
 				next, err := single.Apply(c)
@@ -140,7 +139,8 @@ func TestApplyAll_EqualsSequentialApply(t *testing.T) {
 	}
 }
 
-// Primaries repeat their proposals while the monitor is busy. A copy of all maps for each kept it busy.
+// Primaries retry their proposals while the monitor is busy. Copying all maps for each rejected retry would keep it
+// busy.
 func TestApplyAll_RejectionsShareOneCopy(t *testing.T) {
 	const count = 100
 	reg := registry.Registry{Cluster: "c-1", Maps: map[protocol.MapID]protocol.MapConfig{}}
@@ -170,7 +170,7 @@ func TestHistory_ListsChangedSettings(t *testing.T) {
 	require.Equal(t, "settings changed: replace-after is 0s (was 30s), paused is true (was false)", reg.History[0].Detail)
 }
 
-// Whatever a history event is made of, its text is one line that every reader takes.
+// An event's detail must be a single line of bounded, valid UTF-8, whatever the input.
 func TestHistory_SanitizesDetail(t *testing.T) {
 	for text, want := range map[string]string{
 		"": "",
@@ -200,7 +200,7 @@ func TestCreateMap_LimitsMapCount(t *testing.T) {
 		return registry.Command{DropMap: &registry.DropMap{Map: protocol.MapID(i), Name: "m" + strconv.Itoa(i)}}
 	}
 	c.MustApply(create(1))
-	for i := 2; i < protocol.MaxMaps-1; i++ { // a command for each would take long
+	for i := 2; i < protocol.MaxMaps-1; i++ { // faster than one command per map
 		r := c.Reg.Maps[1]
 		r.Map, r.Name = protocol.MapID(i), "m"+strconv.Itoa(i)
 		c.Reg.Maps[r.Map] = r
@@ -211,7 +211,7 @@ func TestCreateMap_LimitsMapCount(t *testing.T) {
 	c.MustApply(drop(7))
 	c.MustApply(create(protocol.MaxMaps))
 
-	// The newest dropped maps are remembered.
+	// Only the most recently dropped maps are remembered.
 	for i := 1; i < protocol.MaxDropped-1; i++ {
 		c.Reg.Dropped = append(c.Reg.Dropped, protocol.MapID(protocol.MaxMaps+i))
 	}

@@ -11,11 +11,10 @@ import (
 	"understudy.example/pkg/protocol/registry/registrytest"
 )
 
-// Each test in this file is a mistake that lost a write, had two histories, or blocked
-// a cluster. It fails if the mistake returns.
+// Each test in this file guards against a bug that lost a write, forked the history, or blocked the cluster.
 
-// A requests the addition of B, then its removal. Both are accepted, and A acknowledges
-// a write alone. A late copy of the addition must not bring B back without the write.
+// A adds B, removes it again, and acknowledges a write alone. A delayed duplicate of the addition must not bring B back
+// without that write.
 func TestChangeInSync_RejectsDelayedAddition(t *testing.T) {
 	c := registrytest.Bootstrapped(t, "A")
 	add := registrytest.Change(c.Version(), 1, replicaID("A", 1), "A", "B")
@@ -25,7 +24,7 @@ func TestChangeInSync_RejectsDelayedAddition(t *testing.T) {
 	require.Equal(t, []protocol.UUID{"A"}, c.Config().InSync)
 }
 
-// The monitor decides to promote B. Meanwhile A removes B and goes on alone.
+// The monitor decides to promote B while A removes B and continues alone.
 func TestPromote_RejectsStaleVersion(t *testing.T) {
 	c := registrytest.Bootstrapped(t, "A", "B")
 	promotion := registrytest.Promote(c.Version(), replicaID("B", 1))
@@ -53,8 +52,8 @@ func TestApply_RequiresCurrentVersion(t *testing.T) {
 	}
 }
 
-// To give up an unanswered addition, the primary must get another request on the same
-// version accepted. The unchanged set is enough, because it raises the version too.
+// To abandon a pending addition, the primary must get another request on the same version accepted. An unchanged set
+// suffices, because it also bumps the version.
 func TestChangeInSync_UnchangedSetFencesPendingRequests(t *testing.T) {
 	c := registrytest.Bootstrapped(t, "A")
 	add := registrytest.Change(c.Version(), 1, replicaID("A", 1), "A", "B")
@@ -65,7 +64,7 @@ func TestChangeInSync_UnchangedSetFencesPendingRequests(t *testing.T) {
 	c.Rejects(problem.StaleVersion, registrytest.Change(c.Version()-1, 2, replicaID("A", 1), "A", "B"))
 }
 
-// Two additions are requested on one version. Only one may be accepted.
+// Of two additions requested on the same version, only one may be accepted.
 func TestChangeInSync_CommitsOneAdditionPerVersion(t *testing.T) {
 	c := registrytest.Bootstrapped(t, "A")
 	v := c.Version()
@@ -90,7 +89,7 @@ func TestRegister_EmptyDirectoryIsNotInSync(t *testing.T) {
 	c.MustApply(registrytest.Promote(c.Version(), replicaID("B2", 1)))
 }
 
-// A primary that has restarted is not the primary of its epoch any more.
+// A restarted primary is no longer the primary of its epoch.
 func TestEpoch_BelongsToOneIncarnation(t *testing.T) {
 	c := registrytest.Bootstrapped(t, "A", "B")
 	c.MustApply(registrytest.Register("A", 2))
@@ -143,8 +142,8 @@ func TestChangeInSync_RejectsFormerMember(t *testing.T) {
 	c.Rejects(problem.BadRequest, registrytest.Change(c.Version(), 1, replicaID("A", 1), "A", "C", "B"))
 }
 
-// If the new primary fails before it serves, the old one must still be a candidate. So
-// it stays in the set until the new primary removes it.
+// If the new primary fails before serving, the old one must still be a candidate, so it stays in the set until the new
+// primary removes it.
 func TestPromote_KeepsInSyncSet(t *testing.T) {
 	c := registrytest.Bootstrapped(t, "A", "B", "C")
 	c.MustApply(registrytest.Promote(c.Version(), replicaID("B", 1), "A"))
@@ -156,8 +155,8 @@ func TestPromote_KeepsInSyncSet(t *testing.T) {
 	require.Equal(t, protocol.Epoch(3), c.Config().Epoch)
 }
 
-// The new primary waits for the acknowledgements of the whole set before it serves. So
-// it must be able to remove a dead standby before that.
+// A new primary needs acknowledgements from the entire set before it serves, so it must be able to remove a dead
+// standby first.
 func TestChangeInSync_AllowsRemovalBeforeServing(t *testing.T) {
 	c := registrytest.Bootstrapped(t, "A", "B", "C")
 	c.MustApply(registrytest.Promote(c.Version(), replicaID("B", 1), "A"))
@@ -186,8 +185,8 @@ func TestPromote_ReplicaInMaintenanceIsLastResort(t *testing.T) {
 	c.MustApply(registrytest.Promote(c.Version(), replicaID("B", 1)))
 }
 
-// A delayed registration of an earlier boot or of a replaced directory must have no
-// effect. Otherwise it would cause an unnecessary failover.
+// A delayed registration from an earlier incarnation or a replaced directory must be rejected, or it would cause a
+// needless failover.
 func TestRegister_RejectsReplacedIncarnation(t *testing.T) {
 	c := registrytest.Bootstrapped(t, "A", "B")
 	c.MustApply(registrytest.Register("A", 3))
@@ -198,8 +197,7 @@ func TestRegister_RejectsReplacedIncarnation(t *testing.T) {
 	require.Equal(t, protocol.UUID("A2"), c.Reg.Nodes["A"].UUID)
 }
 
-// A registry that was lost, or restored from an old copy, must refuse nodes with a
-// journal.
+// A registry that was lost or restored from a stale backup must reject unknown nodes that have a journal.
 func TestRegister_RejectsUnknownJournal(t *testing.T) {
 	c := &registrytest.Cluster{T: t}
 	c.MustApply(registry.Command{Found: &registry.Found{Cluster: "c-1", Settings: protocol.DefaultSettings()}})
@@ -214,8 +212,8 @@ func TestRegister_RejectsUnknownJournal(t *testing.T) {
 	c.MustApply(back)
 }
 
-// After a power cut all nodes return with new directories. The old directories stay the
-// only candidates. When one is put back, it is promoted with all data.
+// After a power loss, all nodes return with new directories. The old directories remain the only candidates, and one
+// that is put back is promoted with all of its data.
 func TestPromote_AcceptsRestoredDirectory(t *testing.T) {
 	c := registrytest.Bootstrapped(t, "A", "B")
 	c.MustApply(registrytest.RegisterAs("A", "A2", 1))
@@ -231,7 +229,7 @@ func TestPromote_AcceptsRestoredDirectory(t *testing.T) {
 func TestPromote_BootstrapsAnyMember(t *testing.T) {
 	c := registrytest.Founded(t)
 	c.MustApply(registrytest.RegisterAs("D", "D", 1))
-	c.Rejects(problem.WouldLoseData, registrytest.Promote(c.Version(), replicaID("D", 1))) // no member
+	c.Rejects(problem.WouldLoseData, registrytest.Promote(c.Version(), replicaID("D", 1))) // not a member
 	c.Rejects(problem.DuplicateNode, registrytest.Promote(c.Version(), replicaID("X", 1))) // not registered
 	c.MustApply(registrytest.Promote(c.Version(), replicaID("B", 1)))
 	require.Equal(t, protocol.MapConfig{
@@ -239,7 +237,6 @@ func TestPromote_BootstrapsAnyMember(t *testing.T) {
 		Addresses: map[protocol.UUID]string{"B": "B:1"}, Members: []protocol.UUID{"A", "B", "C"},
 	}, c.Config())
 	require.Equal(t, "born", c.LastEvent().Kind)
-	// Only the first promotion may choose any member. From now on the in-sync set
-	// decides.
+	// Only the first promotion may choose any member. Later ones are restricted to the in-sync set.
 	c.Rejects(problem.WouldLoseData, registrytest.Promote(c.Version(), replicaID("A", 1)))
 }

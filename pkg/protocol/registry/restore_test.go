@@ -52,7 +52,8 @@ func TestEndRestore_IsAtomic(t *testing.T) {
 	require.Equal(t, []protocol.MapID{8}, c.Reg.Dropped)
 }
 
-// A replica that came back in time has stayed in sync. With its mark, the next epoch would remove it at once.
+// A replica that returned in time is still in sync. If its down mark survived, the next epoch would remove it
+// immediately.
 func TestRaiseEpoch_ClearsDownMarks(t *testing.T) {
 	c := registrytest.Bootstrapped(t, "A", "B")
 	c.MustApply(registrytest.Promote(c.Version(), replicaID("B", 1), "A"))

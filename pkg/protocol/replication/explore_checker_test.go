@@ -7,26 +7,25 @@ import (
 	"understudy.example/pkg/protocol"
 )
 
-// checker checks the invariants after every step. It keeps the past that this requires,
-// which no process of the cluster knows.
+// checker verifies the invariants after every step. It retains the global history that they require, which no process
+// in the cluster has.
 type checker struct {
 	violation string // the first violation
 
 	epochs [maxEpochs + 1]epochRecords
-	// history is the committed history: all records that any replica has applied.
+	// history is the committed history: every record that any replica has applied.
 	history   []protocol.Position
 	maxCommit protocol.Seq      // the highest commit seq of any primary
 	maxAcked  protocol.Position // the highest acknowledged position
-	maxRead   protocol.Seq      // the highest seq that a read returned
+	maxRead   protocol.Seq      // the highest seq returned by a read
 }
 
-// epochRecords describes the records of one epoch. Each position is used only once, so the
-// positions identify the records.
+// epochRecords describes the records of one epoch. Positions are never reused, so they identify records.
 type epochRecords struct {
 	by          protocol.ReplicaIncarnation
 	before      protocol.Position // the last record of earlier epochs
 	first, last protocol.Seq
-	acked       protocol.Seq // acknowledged up to here; 0: none
+	acked       protocol.Seq // highest acknowledged seq, or 0
 }
 
 func (l *checker) fail(format string, args ...any) {
@@ -35,16 +34,16 @@ func (l *checker) fail(format string, args ...any) {
 	}
 }
 
-// epochStarted checks a new leadership: an epoch has only one boot, and its primary has every
-// record that was acknowledged.
+// epochStarted checks that an epoch belongs to one incarnation, and that its primary has every acknowledged record
+// (leader completeness).
 func (l *checker) epochStarted(m *machine) {
 	prim := &l.epochs[m.lead]
 	if prim.first != 0 {
 		l.fail("%s and %s begin epoch %d", prim.by, m.me, m.lead)
 	}
 	*prim = epochRecords{by: m.me, before: m.last(), first: m.last().Seq + 1, last: m.last().Seq}
-	// A delayed configuration may still start the primary of an epoch that the others
-	// have left. It may lack later records, but cannot commit anything.
+	// A delayed configuration can still start the primary of a superseded epoch. That primary may lack later records,
+	// but cannot commit anything.
 	for e := m.lead - 1; e > 0; e-- {
 		if told := (protocol.Position{Epoch: e, Seq: l.epochs[e].acked}); told.Seq > 0 {
 			if !hasPosition(m, told, len(m.journal)) {
@@ -55,7 +54,7 @@ func (l *checker) epochStarted(m *machine) {
 	}
 }
 
-// appended checks that a primary appends at a position that was never used.
+// appended checks that a primary appends at an unused position.
 func (l *checker) appended(m *machine, at protocol.Position) {
 	prim := &l.epochs[at.Epoch]
 	if prim.by != m.me || at.Seq != prim.last+1 {
@@ -64,8 +63,7 @@ func (l *checker) appended(m *machine, at protocol.Position) {
 	prim.last = at.Seq
 }
 
-// replicated checks Raft's log matching property, before the record is added to the
-// journal.
+// replicated checks Raft's log matching property. It must be called before the record is added to the journal.
 func (l *checker) replicated(m *machine, at protocol.Position) {
 	prim := &l.epochs[at.Epoch]
 	before := protocol.Position{Epoch: at.Epoch, Seq: at.Seq - 1}
@@ -77,12 +75,12 @@ func (l *checker) replicated(m *machine, at protocol.Position) {
 	}
 }
 
-// hasPosition reports whether the first n records of a journal include the position.
+// hasPosition reports whether the first n records of m's journal include at.
 func hasPosition(m *machine, at protocol.Position, n int) bool {
 	return at.Seq == 0 || (int(at.Seq) <= n && m.journal[at.Seq-1].at == at)
 }
 
-// committed: what one replica takes for committed, every other does.
+// committed checks that all replicas commit the same records.
 func (l *checker) committed(m *machine, from, to protocol.Seq) {
 	switch {
 	case to < from:
@@ -127,7 +125,7 @@ func (l *checker) registry(before, now protocol.MapConfig) {
 	}
 }
 
-// readFloor is the least seq that a read that begins now may show.
+// readFloor returns the lowest seq that a read starting now may observe.
 func (l *checker) readFloor() protocol.Seq { return max(l.maxAcked.Seq, l.maxRead) }
 
 func (l *checker) responded(m *machine, r pendingRead) {
@@ -140,7 +138,7 @@ func (l *checker) responded(m *machine, r pendingRead) {
 	l.maxRead = max(l.maxRead, r.readSeq)
 }
 
-// checkInvariants holds after every step.
+// checkInvariants checks the conditions that must hold after every step.
 func (s *clusterState) checkInvariants() {
 	l, rec := &s.checker, s.config()
 	for _, u := range rec.InSync {

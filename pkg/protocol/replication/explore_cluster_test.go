@@ -12,22 +12,22 @@ import (
 	"understudy.example/pkg/protocol/registry"
 )
 
-// bounds limits an exploration. Within them, every order of events is tried.
+// bounds limits an exploration, which tries every interleaving of events within them.
 type bounds struct {
 	nodes int
-	// fine separates all steps. Without it, steps whose order cannot matter are
-	// combined: see TestExploration.
+	// fine makes every step a separate event. Otherwise steps whose order cannot matter are merged; see
+	// TestExploration.
 	fine bool
 
 	epochs                                 protocol.Epoch
 	writes, reads, crashes, losses, breaks int
-	versions                               protocol.Version // new versions of the configuration
-	// late is how many old versions may still be on their way, as a configuration or as
-	// the basis of a request.
+	versions                               protocol.Version // number of new configuration versions
+	// late is the number of recent versions that may still be in flight, as a configuration or as the basis of a
+	// request.
 	late int
-	// conns is how many connections of one standby may still deliver messages.
+	// conns is the number of connections per standby that may still deliver messages.
 	conns int
-	// slowTruncation separates the cutting of a journal from the handshake that requires it.
+	// slowTruncation makes journal truncation a separate step from the handshake that requires it.
 	slowTruncation bool
 	// overlaps is how many read-index rounds may start while an earlier one is in flight.
 	overlaps int
@@ -38,40 +38,39 @@ const (
 	maxNodes  = 3
 )
 
-// clusterState is one state of a whole cluster: real replicas and a real registry, with
-// simulated disks and network, and without time. A state that was reached is immutable:
-// a step copies what it changes.
+// clusterState is one state of the model: real replicas and a real registry, with simulated disks and network, and no
+// clock. Reached states are immutable, so a step copies whatever it modifies.
 type clusterState struct {
-	b        *bounds // limits, counted from the root
+	b        *bounds // relative to the root
 	reg      registry.Registry
-	configs  []protocol.MapConfig    // the newest configurations, oldest first: each may arrive at any time
-	requests []protocol.ChangeInSync // all requests of primaries: each may be applied at any time
+	configs  []protocol.MapConfig    // recent configurations, oldest first; each may arrive at any time
+	requests []protocol.ChangeInSync // primaries' requests; each may be applied at any time
 	machines [maxNodes]*machine
 	conns    []*connection
-	own      [maxNodes]bool // machines that were copied for the present step
+	own      [maxNodes]bool // machines already copied in this step
 	checker  checker
 
 	writes, reads, crashes, losses, breaks int // events so far
 	last                                   protocol.Version
 }
 
-// machine is a node: its directory and its process. A process that dies restarts at
-// once, but does nothing before it receives a configuration.
+// machine is a node's directory and process. A crashed process restarts immediately, but is idle until it receives a
+// configuration.
 type machine struct {
 	directories int // directories so far
 	accepted    protocol.Epoch
 	journal     []journalEntry
 	durable     int           // journal[:durable] is synced
-	truncateTo  *protocol.Seq // the journal is being cut after this seq
+	truncateTo  *protocol.Seq // pending truncation after this seq
 
 	me    protocol.ReplicaIncarnation
 	core  *Replica
-	work  []Effect // effects of a role change that are not carried out yet
+	work  []Effect // pending effects of a role change
 	conns ConnID
 	seen  protocol.Seq // the commit seq at the last check
 
-	lead  protocol.Epoch // the epoch that this process leads; 0: none
-	acked protocol.Seq   // acknowledged up to here in its leadership
+	lead  protocol.Epoch // the epoch that this process leads, or 0
+	acked protocol.Seq   // highest seq acknowledged in that epoch
 	reads []pendingRead
 }
 
@@ -80,23 +79,21 @@ type journalEntry struct {
 	commit protocol.Seq // the commit seq when it was appended
 }
 
-// pendingRead is a linearizable read that waits at a primary. Its answer must include all
-// records up to floor.
+// pendingRead is a linearizable read waiting at a primary. It must observe all records up to floor.
 type pendingRead struct {
 	floor, readSeq protocol.Seq
 	round          uint64
 }
 
-// connection is a connection between a standby and a primary: one queue in each direction.
-// After it breaks, nothing more is sent, messages under way may still arrive, and each
-// end notices the break at any later time.
+// connection links a standby to a primary, with one queue per direction. Once it breaks, nothing more is sent,
+// in-flight messages may still arrive, and each end notices at an arbitrary later time.
 type connection struct {
 	from, to      int    // the standby and the primary
-	sid, pid      ConnID // its number at each end
+	sid, pid      ConnID // connection ID at the standby and at the primary
 	broken        bool
 	primaryClosed bool // the primary's end is closed
 
-	epoch     protocol.Epoch // of the accepted handshake
+	epoch     protocol.Epoch // set by a successful handshake
 	next      protocol.Seq   // the next record to send
 	committed protocol.Seq
 	confirm   uint64
@@ -104,7 +101,7 @@ type connection struct {
 	up, down []message
 }
 
-// message is a message. The fields that are set determine its kind.
+// message is a union of all message kinds, distinguished by which fields are set.
 type message struct {
 	hello     *Hello
 	welcome   bool
@@ -136,7 +133,7 @@ func (m *machine) saved() Saved {
 	return s
 }
 
-// uuidOf names the directories of a node: A1, A2.
+// uuidOf returns the UUID of a node's first or second directory, such as A1 or A2.
 func uuidOf(i, life int) protocol.UUID {
 	const all = "A1A2B1B2C1C2"
 	return protocol.UUID(all[4*i+2*life-2:][:2])
@@ -149,8 +146,8 @@ func nameOf(i int) string { return "ABC"[i:][:1] }
 
 func addressOf(i int) string { return nameOf(i) + ":1" }
 
-// copy returns a state that may be changed. Machines and connections are still shared
-// until machine or wire copies them.
+// copy returns a mutable copy of s. Machines and connections stay shared until mutableMachine or mutableConn copies
+// them.
 func (s *clusterState) copy() *clusterState {
 	c := *s
 	c.configs = slices.Clip(s.configs)
@@ -161,7 +158,7 @@ func (s *clusterState) copy() *clusterState {
 	return &c
 }
 
-// mutableMachine returns a node that may be changed.
+// mutableMachine returns node i, copying it on first use.
 func (s *clusterState) mutableMachine(i int) *machine {
 	if !s.own[i] {
 		m := *s.machines[i]
@@ -174,7 +171,7 @@ func (s *clusterState) mutableMachine(i int) *machine {
 	return s.machines[i]
 }
 
-// mutableConn returns a connection that may be changed.
+// mutableConn replaces connection i with a copy and returns the copy.
 func (s *clusterState) mutableConn(i int) *connection {
 	w := *s.conns[i]
 	w.up, w.down = slices.Clip(w.up), slices.Clip(w.down)
@@ -182,7 +179,7 @@ func (s *clusterState) mutableConn(i int) *connection {
 	return &w
 }
 
-// directory returns the node whose present directory is u, or nil.
+// directory returns the node whose current directory is u, or nil.
 func (s *clusterState) directory(u protocol.UUID) *machine {
 	i, life := nodeOf(u)
 	if m := s.machines[i]; m.directories == life {
@@ -191,7 +188,7 @@ func (s *clusterState) directory(u protocol.UUID) *machine {
 	return nil
 }
 
-// current returns the newest connection of node i, unless it is broken.
+// current returns the index of node i's latest connection, or -1 if it is broken or missing.
 func (s *clusterState) current(i int) int {
 	return slices.IndexFunc(s.conns, func(w *connection) bool {
 		return w.from == i && !w.broken && w.sid == s.machines[i].core.standby.conn
@@ -200,7 +197,7 @@ func (s *clusterState) current(i int) int {
 
 func (s *clusterState) config() protocol.MapConfig { return s.reg.Maps[0] }
 
-// apply applies a command to the registry. A refused one changes nothing.
+// apply applies c to the registry and reports whether it was accepted.
 func (s *clusterState) apply(c registry.Command) bool {
 	before := s.config()
 	reg, err := s.reg.Apply(c)
@@ -229,7 +226,7 @@ func (s *clusterState) prune(late int) {
 	}
 }
 
-// addRequest stores a primary's request.
+// addRequest records a primary's request, unless it is a duplicate.
 func (s *clusterState) addRequest(c protocol.ChangeInSync) {
 	c.Reason = ""
 	c.InSync = slices.Sorted(slices.Values(c.InSync))
@@ -240,12 +237,12 @@ func (s *clusterState) addRequest(c protocol.ChangeInSync) {
 	}
 }
 
-// move is one possible event: its kind, and up to three numbers.
+// move is a possible event: a kind and up to three arguments.
 type move struct{ kind, a, b, c uint8 }
 
 const (
-	moveDown     uint8 = iota // the standby receives a message of a connection
-	moveUp                    // the primary receives one
+	moveDown     uint8 = iota // the standby receives a message
+	moveUp                    // the primary receives a message
 	moveDial                  // a standby connects
 	moveConfig                // a node receives a configuration
 	moveApply                 // the registry receives a primary's request
@@ -253,17 +250,17 @@ const (
 	moveWrite                 // a client writes
 	moveRead                  // a client reads
 	moveSync                  // a sync completes
-	moveWork                  // the next effect of a role change is carried out
+	moveWork                  // the next effect of a role change runs
 	moveTick                  // a primary checks its standbys
 	moveRegister              // a node registers
 	moveBreak                 // a connection breaks
-	moveGone                  // the primary notices that it is broken
+	moveGone                  // the primary notices a broken connection
 	moveFault                 // a standby reports that it cannot store records
 	moveCrash                 // a node crashes and restarts
 	moveLose                  // a node loses its disk
 )
 
-// Which replicas a promotion marks as down.
+// The choices for which replicas a promotion marks as down.
 const (
 	downNone   uint8 = iota
 	downOld          // the old primary
@@ -271,7 +268,7 @@ const (
 	downChoices
 )
 
-// moves lists the possible next events. Some of them change nothing.
+// moves appends the possible next events to out. Some of them may be no-ops.
 func (s *clusterState) moves(out []move) []move {
 	b := s.b
 	add := func(can bool, kind uint8, abc ...int) {
@@ -319,8 +316,7 @@ func (s *clusterState) moves(out []move) []move {
 	return out
 }
 
-// survives reports whether an in-sync replica has its data if node i loses its disk.
-// Without one, losses are expected.
+// survives reports whether an in-sync replica would remain if node i lost its disk. Otherwise data loss is expected.
 func (s *clusterState) survives(i int) bool {
 	return slices.ContainsFunc(s.config().InSync, func(u protocol.UUID) bool {
 		n, _ := nodeOf(u)
@@ -328,8 +324,7 @@ func (s *clusterState) survives(i int) bool {
 	})
 }
 
-// step returns the state after a move, or nil if the move changes nothing. A panic,
-// such as a failed assertion, is a finding.
+// step returns the state after mv, or nil if mv is a no-op. A panic, such as a failed assertion, counts as a violation.
 func (s *clusterState) step(mv move) (next *clusterState) {
 	n := s.copy()
 	defer func() {
@@ -409,8 +404,8 @@ func (s *clusterState) applyMove(mv move) bool {
 	return true
 }
 
-// promote proposes a promotion that was decided on a given configuration, with the
-// registered boot. The registry may refuse it.
+// promote proposes node i's registered incarnation as the primary, based on the configuration on. The registry may
+// reject it.
 func (s *clusterState) promote(i int, on protocol.MapConfig, down uint8) bool {
 	e := s.reg.Nodes[nameOf(i)]
 	p := registry.Promote{Version: on.Version, Primary: protocol.ReplicaIncarnation{UUID: e.UUID, Incarnation: e.Incarnation}}
@@ -420,12 +415,12 @@ func (s *clusterState) promote(i int, on protocol.MapConfig, down uint8) bool {
 		}
 	}
 	if (down != downNone && len(p.Down) == 0) || (down == downOld && len(p.Down) == len(on.InSync)-1) {
-		return false // the same as another choice
+		return false // equivalent to another choice
 	}
 	return s.apply(registry.Command{Promote: &p})
 }
 
-// startRead begins a read at a primary.
+// startRead starts a read at a primary.
 func (s *clusterState) startRead(i int) {
 	m := s.mutableMachine(i)
 	r := pendingRead{floor: s.checker.readFloor(), readSeq: m.core.Commit()}
@@ -437,7 +432,7 @@ func (s *clusterState) startRead(i int) {
 	m.reads = append(m.reads, r)
 }
 
-// describe returns the text of a move for a trace.
+// describe formats mv for a trace.
 func (s *clusterState) describe(mv move) string {
 	who := func() string { return nameOf(int(mv.a)) }
 	wire := func() string {
@@ -521,8 +516,8 @@ func (s *clusterState) summary() string {
 	return out
 }
 
-// timelessLimits has time limits that never expire, and no pauses. The exploration has no
-// clock. Instead, broken connections and reported trouble are possible at any time.
+// timelessLimits returns limits with no timeouts and no backoff. The model has no clock; instead, disconnects and fault
+// reports can occur at any time.
 func timelessLimits(b *bounds) Limits {
 	const never = 10000 * time.Hour
 	c := DefaultLimits()
@@ -534,7 +529,7 @@ func timelessLimits(b *bounds) Limits {
 	return c
 }
 
-// start starts a process with the data of its directory.
+// start starts node i's process from the data in its directory.
 func (s *clusterState) start(i int) {
 	m := s.mutableMachine(i)
 	count := m.me.Incarnation.Count + 1
@@ -551,7 +546,7 @@ func (s *clusterState) start(i int) {
 	}
 }
 
-// register registers the present boot of a node.
+// register registers node i's current incarnation.
 func (s *clusterState) register(i int) bool {
 	m := s.machines[i]
 	if e, ok := s.reg.Nodes[nameOf(i)]; ok && e.UUID == m.me.UUID && e.Incarnation == m.me.Incarnation {
@@ -563,8 +558,7 @@ func (s *clusterState) register(i int) bool {
 	}})
 }
 
-// kill ends a process. Records that were not synced are kept if keep is true, otherwise
-// lost.
+// kill crashes node i's process. Unsynced records survive only if keep is true.
 func (s *clusterState) kill(i int, keep bool) {
 	m := s.mutableMachine(i)
 	if !keep {
@@ -582,7 +576,7 @@ func (s *clusterState) kill(i int, keep bool) {
 	}
 }
 
-// advance carries out what an event at node i has made possible.
+// advance performs the work that the last event at node i has unblocked.
 func (s *clusterState) advance(i int) {
 	m := s.mutableMachine(i)
 	if !s.b.fine && m.core.primary != nil {
@@ -602,7 +596,7 @@ func (s *clusterState) advance(i int) {
 	s.replicate(i)
 }
 
-// checkProgress checks what the replica has newly committed or confirmed.
+// checkProgress checks the replica's newly committed records and confirmed reads.
 func (s *clusterState) checkProgress(i int) {
 	m := s.mutableMachine(i)
 	if c := m.core.Commit(); c != m.seen {
@@ -626,7 +620,7 @@ func (s *clusterState) checkProgress(i int) {
 	})
 }
 
-// handleEffect postpones the effects of a role change, and carries out all others at once.
+// handleEffect queues the effects of a role change and executes all others immediately.
 func (s *clusterState) handleEffect(i int, e Effect) {
 	switch e.Kind {
 	case EffectPropose:
@@ -644,7 +638,7 @@ func (s *clusterState) handleEffect(i int, e Effect) {
 	}
 }
 
-// runRoleEffect carries out one effect of a role change.
+// runRoleEffect executes the next effect of a role change.
 func (s *clusterState) runRoleEffect(i int) {
 	m := s.mutableMachine(i)
 	e := m.work[0]
@@ -667,7 +661,7 @@ func (s *clusterState) runRoleEffect(i int) {
 	}
 }
 
-// endRole ends a role: it closes the connections and waits for the disk.
+// endRole closes node i's connections and waits for its disk.
 func (s *clusterState) endRole(i int) {
 	m := s.mutableMachine(i)
 	m.lead, m.acked, m.reads = 0, 0, nil
@@ -695,7 +689,7 @@ func (s *clusterState) appendRecord(i int) {
 	}
 }
 
-// sync syncs a journal, and acknowledges that if there is a stream.
+// sync syncs node i's journal, and sends an acknowledgement if it is a connected standby.
 func (s *clusterState) sync(i int) {
 	m := s.mutableMachine(i)
 	if m.truncateTo != nil {
@@ -717,12 +711,11 @@ func (s *clusterState) sync(i int) {
 		commit = max(commit, r.commit)
 	}
 	w := s.conns[k]
-	_ = m.core.LearnCommit(w.sid, w.epoch, commit) // refused in another epoch
+	_ = m.core.LearnCommit(w.sid, w.epoch, commit) // fails if the epoch has changed
 	s.ack(k)
 }
 
-// dial opens a connection to the primary. If there are too many, the oldest is
-// dropped.
+// dial opens a connection to the primary, dropping the oldest one if the bound is exceeded.
 func (s *clusterState) dial(i int) {
 	m := s.mutableMachine(i)
 	to, _ := nodeOf(m.core.config.Primary.UUID)
@@ -749,8 +742,7 @@ func (s *clusterState) dial(i int) {
 	}
 }
 
-// enqueue sends a message. In scopes with combined steps it is merged with messages that
-// already wait.
+// enqueue appends p to queue. In coarse scopes it merges p into the last queued message.
 func (s *clusterState) enqueue(queue []message, p message) []message {
 	n := len(queue)
 	if s.b.fine || n == 0 || queue[n-1].hello != nil || queue[n-1].welcome || queue[n-1].epoch != p.epoch || p.welcome {
@@ -763,7 +755,7 @@ func (s *clusterState) enqueue(queue []message, p message) []message {
 	return append(slices.Clone(queue[:n-1]), q)
 }
 
-// replicate sends each standby of a primary what is new for it.
+// replicate sends each of a primary's standbys any new records, commit seq and read-index round.
 func (s *clusterState) replicate(i int) {
 	m := s.machines[i]
 	if m.lead == 0 || m.core.primary == nil {
@@ -791,9 +783,8 @@ func (s *clusterState) replicate(i int) {
 	}
 }
 
-// deliver delivers the next message of one direction, or all of them in scopes with
-// combined steps. The answer to a handshake is always delivered separately, because its
-// acknowledgement may be the last message that arrives.
+// deliver delivers the next message in one direction, or all of them in coarse scopes. A handshake response is always a
+// separate step, because its acknowledgement may be the last message to arrive.
 func (s *clusterState) deliver(k int, down bool) {
 	for {
 		w := s.mutableConn(k)
@@ -835,8 +826,7 @@ func (s *clusterState) handshake(k int, p message) {
 	w := s.mutableConn(k)
 	m := s.mutableMachine(w.to)
 	m.conns++
-	// Every process runs at its node's address: there are no copies of directories
-	// here.
+	// Clones are not modeled, so every process runs at its node's address.
 	places := maps.Clone(m.core.registered)
 	if places == nil {
 		places = map[protocol.UUID]protocol.IncarnationAddress{}
@@ -854,7 +844,7 @@ func (s *clusterState) handshake(k int, p message) {
 	}
 }
 
-// welcomed cuts the journal to where it equals the primary's, and acknowledges that.
+// welcomed truncates the journal to the prefix shared with the primary, and acknowledges that prefix.
 func (s *clusterState) welcomed(k int, p message) {
 	w := s.conns[k]
 	m := s.mutableMachine(w.from)
@@ -876,7 +866,7 @@ func (s *clusterState) welcomed(k int, p message) {
 	}
 }
 
-// truncate removes the records that the primary does not have, and acknowledges the rest.
+// truncate removes the records that the primary lacks, and acknowledges the rest.
 func (s *clusterState) truncate(i int) {
 	m := s.mutableMachine(i)
 	m.journal = slices.Clip(m.journal[:*m.truncateTo])
@@ -896,7 +886,7 @@ func (s *clusterState) ack(k int) {
 	}
 }
 
-// handleAtStandby handles a message of the primary after the handshake.
+// handleAtStandby handles a message from the primary after the handshake.
 func (s *clusterState) handleAtStandby(k int, p message) {
 	w := s.mutableConn(k)
 	m := s.mutableMachine(w.from)
@@ -927,7 +917,7 @@ func (s *clusterState) handleAtStandby(k int, p message) {
 	}
 }
 
-// handleAtPrimary handles a message of a standby.
+// handleAtPrimary handles a message from a standby.
 func (s *clusterState) handleAtPrimary(k int, p message) {
 	w := s.conns[k]
 	m := s.mutableMachine(w.to)
@@ -946,7 +936,7 @@ func (s *clusterState) handleAtPrimary(k int, p message) {
 	}
 }
 
-// dropDeadConns drops the connections that can deliver nothing more.
+// dropDeadConns drops the connections that have nothing left to deliver.
 func (s *clusterState) dropDeadConns() {
 	s.conns = slices.DeleteFunc(s.conns, func(w *connection) bool {
 		return w.broken && len(w.up)+len(w.down) == 0 && (w.primaryClosed || w.pid == 0)

@@ -21,13 +21,12 @@ import (
 )
 
 const (
-	// exploreStates is the maximum number of states of each exploration at the full size.
+	// exploreStates is the maximum number of states per exploration at the full size.
 	exploreStates = 10_000
-	envExplore    = "UNDERSTUDY_EXPLORE" // another maximum
+	envExplore    = "UNDERSTUDY_EXPLORE" // overrides exploreStates
 )
 
-// exploration is a breadth-first search. So the first trace that it finds is a shortest
-// one.
+// exploration is a breadth-first search, so the first counterexample it finds is a shortest one.
 type exploration struct {
 	print      fingerprinter
 	seen       map[uint64]struct{}
@@ -37,11 +36,10 @@ type exploration struct {
 	depth      int
 	exhaustive bool // all states within the bounds were reached
 	finding    string
-	steps      int // length of the trace
+	steps      int // length of the counterexample
 }
 
-// edge says how a state was reached: by a move from an earlier state. A root has a
-// name instead.
+// edge records how a state was first reached: by a move from an earlier state. A root points to itself.
 type edge struct {
 	from uint32
 	by   move
@@ -77,11 +75,11 @@ func explore(limit int, roots ...*clusterState) *exploration {
 	return x
 }
 
-// next returns the states that are one step further.
+// next returns the unseen successors of layer.
 func (e *exploration) next(layer []reached) (out []reached) {
 	var moves []move
 	for i, at := range layer {
-		layer[i].s = nil // frees memory
+		layer[i].s = nil // allow garbage collection
 		moves = at.s.moves(moves[:0])
 		for _, mv := range moves {
 			n := at.s.step(mv)
@@ -107,7 +105,7 @@ func (e *exploration) next(layer []reached) (out []reached) {
 	return out
 }
 
-// found replays the trace to a violation from its root, and describes it.
+// found replays the path from the root to a violation, and formats it as a trace.
 func (e *exploration) found(at reached, mv move, end *clusterState) {
 	moves := []move{mv}
 	id := at.id
@@ -128,37 +126,32 @@ func (e *exploration) found(at reached, mv move, end *clusterState) {
 	e.finding = fmt.Sprintf("%s\n%s", end.checker.violation, strings.Join(lines, "\n"))
 }
 
-// TestExploration reaches every state of a small cluster within bounds, or the nearest
-// ones up to a number, and checks the invariants in each. It uses real replicas and a
-// real registry, and tries every order of events. It begins with A alone (born), with
-// all nodes in sync (joined), or with a third node that is behind (behind).
+// TestExploration is a bounded model check of real replicas and a real registry. It tries every interleaving of events
+// in a small cluster, breadth first up to a state limit, and checks the invariants in each state. It starts with A
+// alone (bootstrapped), with all nodes in sync (joined), or with a lagging third node (behind).
 //
-// There is no clock. What a timeout would cause is caused by other events: a primary
-// notices a broken connection, a standby reports trouble, or a promotion marks replicas
-// as down. The monitor's decisions are free: it may promote any registered boot, based
-// on any recent version, and the registry accepts or refuses that. Configurations and
-// requests may arrive at any time and repeatedly, until the bounds make them too old.
-// Loss is covered by messages that never arrive.
+// There is no clock. Other events stand in for timeouts: a primary notices a broken connection, a standby reports a
+// fault, or a promotion marks replicas as down. The monitor is nondeterministic: it may promote any registered
+// incarnation based on any recent version, and the registry accepts or rejects the command. Configurations and requests
+// may arrive at any time and repeatedly, until they fall outside the bounds. Message loss is modeled by never
+// delivering a message.
 //
-// A process that dies restarts at once, but does nothing before a message reaches it. A
-// crash keeps all unsynced records or none.
+// A crashed process restarts immediately but is idle until a message arrives. A crash keeps either all unsynced records
+// or none.
 //
-// Not explored are reads at standbys, changes of members, maintenance and leaving
-// nodes; the simulation covers them. Seals are not explored because they only make a
-// primary wait, and promotions are possible at any moment here. Overrides are not,
+// Standby reads, membership changes, maintenance and leaving nodes are left to the simulation. Quiescing is omitted
+// because it only makes a primary wait, and the model allows a promotion at any moment. Forced failovers are omitted
 // because they may lose writes.
 //
-// The scope "every step" separates all steps between which a crash or a late message
-// can matter. The other scopes combine steps whose order does not matter for the rest
-// of the cluster:
+// The "every step" scope separates all steps between which a crash or a delayed message can matter. The other scopes
+// merge steps whose order is invisible to the rest of the cluster:
 //   - a role change, from the configuration to the epoch-start
 //   - a write and its sync (so only "every step" loses unsynced records)
-//   - a handshake, from the connection to the primary's answer
-//   - all messages that wait in one direction of a connection, except the handshake's
-//     answer
-//   - a start and the registration
+//   - a handshake, from the connection to the primary's response
+//   - all messages queued in one direction of a connection, except the handshake response
+//   - a process start and its registration
 //
-// A primary checks its standbys after each event.
+// In those scopes, a primary checks its standbys after each event.
 func TestExploration(t *testing.T) {
 	for _, c := range scopes() {
 		t.Run(c.name, func(t *testing.T) { c.explore(t) })
@@ -172,7 +165,7 @@ func (s scope) explore(t *testing.T) {
 			if n, err := strconv.Atoi(os.Getenv(envExplore)); err == nil {
 				limit = n
 			}
-			defer debug.SetGCPercent(debug.SetGCPercent(400)) // there is hardly any garbage to collect
+			defer debug.SetGCPercent(debug.SetGCPercent(400)) // the search produces little garbage
 			start := time.Now()
 			x := explore(limit, root.build(&s.bounds))
 			took := time.Since(start)
@@ -201,8 +194,8 @@ func TestExploration_RootsAreQuiescent(t *testing.T) {
 	}
 }
 
-// bootstrappedState returns this state: A is the primary of epoch 1, alone and serving. The others
-// have just started.
+// bootstrappedState returns a state in which A is serving alone as the primary of epoch 1, and the other nodes have
+// just started.
 func bootstrappedState(b *bounds) *clusterState {
 	s := &clusterState{b: b, last: ^protocol.Version(0)}
 	coarse := *b
@@ -229,9 +222,8 @@ func joinedState(b *bounds) *clusterState {
 	return s.inCoarseSteps(b, func() { s.join(b.nodes) })
 }
 
-// behindState returns a state of three nodes. A and B are in sync, and C has only the
-// first record. A has acknowledged a second record, and B does not know yet that it is
-// committed.
+// behindState returns a state in which A and B are in sync and C has only the first record. A has acknowledged a second
+// record, which B does not yet know to be committed.
 func behindState(b *bounds) *clusterState {
 	s := bootstrappedState(b)
 	return s.inCoarseSteps(b, func() {
@@ -259,7 +251,7 @@ func (s *clusterState) inCoarseSteps(b *bounds, do func()) *clusterState {
 	return s.asRoot(b)
 }
 
-// join adds the first n nodes to the in-sync set.
+// join brings the first n nodes into the in-sync set.
 func (s *clusterState) join(n int) {
 	for range 40 {
 		for i := range n {
@@ -280,7 +272,7 @@ func (s *clusterState) join(n int) {
 	}
 }
 
-// asRoot removes the history of the state, so that an exploration can begin there.
+// asRoot discards the state's history so that an exploration can start from it.
 func (s *clusterState) asRoot(b *bounds) *clusterState {
 	s.b = b
 	s.prune(1)
@@ -297,7 +289,7 @@ type scope struct {
 	roots  []root
 }
 
-// root is where an exploration begins.
+// root is an initial state of an exploration.
 type root struct {
 	name  string
 	build func(*bounds) *clusterState
@@ -318,13 +310,12 @@ func scopes() []scope {
 	}
 }
 
-// fingerprinter computes fingerprints of states. Equal fingerprints mean that two states
-// differ in nothing that matters later. So times, connection numbers, the order of
-// sets, and texts are left out. With three nodes, B and C are interchangeable.
+// fingerprinter hashes states so that states with the same future behavior are equal. It omits times, connection IDs,
+// set order and texts. With three nodes, it treats B and C as symmetric.
 type fingerprinter struct {
 	seed maphash.Seed
 	buf  []byte
-	swap bool // exchange B and C
+	swap bool // swap B and C
 }
 
 func (f *fingerprinter) fingerprint(s *clusterState) uint64 {
@@ -371,7 +362,7 @@ func (f *fingerprinter) sum(s *clusterState) uint64 {
 	return maphash.Bytes(f.seed, f.buf)
 }
 
-// index returns the number of a node after the exchange.
+// index returns the index of node i after the swap.
 func (f *fingerprinter) index(i int) int {
 	if f.swap && i > 0 {
 		return 3 - i
@@ -395,7 +386,7 @@ func (f *fingerprinter) flag(flags ...bool) {
 	}
 }
 
-// uuid is 0 for none.
+// uuid encodes u, with 0 for none.
 func (f *fingerprinter) uuid(u protocol.UUID) int {
 	if u == "" {
 		return 0
@@ -418,8 +409,7 @@ func (f *fingerprinter) incarnation(b protocol.ReplicaIncarnation) {
 
 func (f *fingerprinter) at(at protocol.Position) { f.put(int(at.Epoch), int(at.Seq)) }
 
-// list writes the elements of a set in an order that does not depend on the set's own
-// order.
+// list encodes the n elements of a set in canonical order.
 func (f *fingerprinter) list(n int, put func(i int)) {
 	f.put(n)
 	if n < 2 {
@@ -487,7 +477,7 @@ func (f *fingerprinter) machine(m *machine) {
 	}
 }
 
-// conn writes which ends of a connection are still open.
+// conn encodes a connection, including which of its ends are still open.
 func (f *fingerprinter) conn(s *clusterState, w *connection) {
 	from, to := s.machines[w.from], s.machines[w.to]
 	known := false
@@ -527,7 +517,7 @@ func (f *fingerprinter) checker(l *checker) {
 	f.at(l.maxAcked)
 }
 
-// clone returns a copy of r that can be changed independently.
+// clone returns a deep copy of r.
 func (r *Replica) clone() *Replica {
 	c := *r
 	c.boundaries = slices.Clone(r.boundaries)
@@ -564,9 +554,9 @@ func TestExploration_CoversEveryField(t *testing.T) {
 		{standbyState{}, 4},
 		{rounds{}, 4}, // fastAt stays zero here
 		{appendTimes{}, 1},
-		{protocol.MapConfig{}, 16}, // replicas do not read Hidden; Followers stays empty here
-		{registry.NodeEntry{}, 11}, // Program and Follower stay empty here
-		{registry.Registry{}, 17},  // those from Adopted on stay empty here
+		{protocol.MapConfig{}, 16}, // replicas ignore Hidden; AsyncStandbys stays empty here
+		{registry.NodeEntry{}, 11}, // Program and Async stay empty here
+		{registry.Registry{}, 17},  // fields from Rebuilt onward stay empty here
 	} {
 		require.Equal(t, c.fields, reflect.TypeOf(c.replicaID).NumField(), "%T has other fields than the exploration knows", c.replicaID)
 	}

@@ -12,18 +12,17 @@ import (
 	"understudy.example/pkg/protocol"
 )
 
-// fixture is a replica with a simulated caller, which carries out effects at once and
-// records them.
+// fixture drives a replica, executing its effects immediately and recording them.
 type fixture struct {
 	t           *testing.T
 	r           *Replica
 	now         time.Time
 	accepted    protocol.Epoch // on disk
 	done        []Effect
-	holdEffects bool // effects wait for runEffects
+	holdEffects bool // leave effects pending until runEffects
 }
 
-// newFixture starts a replica with the state on its disk.
+// newFixture starts a replica from the persistent state s.
 func newFixture(t *testing.T, me protocol.ReplicaIncarnation, s Saved) *fixture {
 	return &fixture{t: t, r: New(DefaultLimits(), 0, me, s), now: testTime, accepted: s.Accepted}
 }
@@ -33,7 +32,7 @@ func configOf(v protocol.Version, e protocol.Epoch, primary protocol.ReplicaInca
 	return protocol.MapConfig{Version: v, Epoch: e, Primary: primary, InSync: inSync, Addresses: addressesOf(inSync), Members: []protocol.UUID{"A", "B", "C"}}
 }
 
-// addressesOf returns the address of each replica, as register sets it.
+// addressesOf returns the test address of each replica.
 func addressesOf(us []protocol.UUID) map[protocol.UUID]string {
 	out := map[protocol.UUID]string{}
 	for _, u := range us {
@@ -42,8 +41,8 @@ func addressesOf(us []protocol.UUID) map[protocol.UUID]string {
 	return out
 }
 
-// servingPrimary returns A as the primary of epoch 1 on v1. Its epoch-start at 1.1 is
-// committed. The other replicas in sync are connected: B on connection 1, C on 2.
+// servingPrimary returns A as the primary of epoch 1 at v1, with its epoch-start at 1.1 committed. The other in-sync
+// replicas are connected: B on connection 1, and C on connection 2.
 func servingPrimary(t *testing.T, inSync ...protocol.UUID) *fixture {
 	t.Helper()
 	s := newFixture(t, replicaID("A", 1), Saved{})
@@ -60,7 +59,7 @@ func servingPrimary(t *testing.T, inSync ...protocol.UUID) *fixture {
 
 func connOf(u protocol.UUID) ConnID { return ConnID(u[0] - 'A') }
 
-// runEffects carries out effects until none is left.
+// runEffects executes effects until none are pending.
 func (f *fixture) runEffects() {
 	f.t.Helper()
 	for f.r.Pending() {
@@ -98,7 +97,7 @@ func (f *fixture) requireIgnored(rec protocol.MapConfig) {
 	require.False(f.t, f.r.Pending())
 }
 
-// appendRecords appends n records of the accepted epoch, without a sync.
+// appendRecords appends n records in the accepted epoch, without syncing.
 func (f *fixture) appendRecords(n int) {
 	f.t.Helper()
 	for range n {
@@ -119,8 +118,7 @@ func (f *fixture) write(n int) {
 	f.sync()
 }
 
-// connect completes a standby's handshake. A standby in sync has all committed
-// records, others have none.
+// connect completes a standby's handshake. An in-sync standby has all committed records, and any other has none.
 func (f *fixture) connect(c ConnID, u protocol.UUID) {
 	f.t.Helper()
 	h := Hello{UUID: u, Incarnation: incarnation(1), Epoch: f.r.Accepted()}
@@ -156,7 +154,7 @@ func (f *fixture) disconnect(c ConnID) {
 	f.maybeRunEffects()
 }
 
-// advance lets time pass in ticks.
+// advance advances the clock by d, ticking every 10ms.
 func (f *fixture) advance(d time.Duration) {
 	f.t.Helper()
 	for range d / (10 * time.Millisecond) {
@@ -166,7 +164,7 @@ func (f *fixture) advance(d time.Duration) {
 	}
 }
 
-// suspend lets time pass without ticks, as if the process was suspended.
+// suspend advances the clock by d without intermediate ticks, as if the process had been suspended.
 func (f *fixture) suspend(d time.Duration) {
 	f.t.Helper()
 	f.now = f.now.Add(d)
@@ -174,7 +172,7 @@ func (f *fixture) suspend(d time.Duration) {
 	f.maybeRunEffects()
 }
 
-// proposals returns the new requests for another in-sync set.
+// proposals returns the proposed in-sync changes, and clears the recorded effects.
 func (f *fixture) proposals() []protocol.ChangeInSync {
 	var out []protocol.ChangeInSync
 	for _, e := range f.done {
@@ -186,7 +184,7 @@ func (f *fixture) proposals() []protocol.ChangeInSync {
 	return out
 }
 
-// requireProposed requires that all new requests are for this set, and returns the last.
+// requireProposed checks that all new proposals are for set, and returns the last one.
 func (f *fixture) requireProposed(set ...protocol.UUID) protocol.ChangeInSync {
 	f.t.Helper()
 	asked := f.proposals()
@@ -202,8 +200,7 @@ func (f *fixture) requireNoProposal() {
 	require.Empty(f.t, f.proposals())
 }
 
-// requireRemovedAfter requires that the set without u is requested exactly when wait has
-// passed, and for this reason.
+// requireRemovedAfter checks that the set left is proposed after exactly wait, with the reason why.
 func (f *fixture) requireRemovedAfter(wait time.Duration, why string, left ...protocol.UUID) {
 	f.t.Helper()
 	f.advance(wait - 10*time.Millisecond)
@@ -212,7 +209,7 @@ func (f *fixture) requireRemovedAfter(wait time.Duration, why string, left ...pr
 	require.Equal(f.t, why, f.requireProposed(left...).Reason)
 }
 
-// kinds returns the kinds of the new effects, without the log.
+// kinds returns the kinds of the recorded effects other than EffectLog, and clears them.
 func (f *fixture) kinds() []EffectKind {
 	var out []EffectKind
 	for _, e := range f.done {
@@ -224,8 +221,7 @@ func (f *fixture) kinds() []EffectKind {
 	return out
 }
 
-// catchUp connects a standby outside the set, lets it catch up, and returns the request
-// for its addition.
+// catchUp connects an out-of-sync standby, lets it catch up, and returns the proposal to add it.
 func (f *fixture) catchUp(u protocol.UUID) protocol.ChangeInSync {
 	f.t.Helper()
 	f.connect(connOf(u), u)
@@ -237,15 +233,15 @@ const ms = time.Millisecond
 
 var testTime = time.Date(2026, 3, 14, 15, 9, 26, 0, time.UTC)
 
-// incarnation returns the n-th boot of a test's nodes.
+// incarnation returns the nth incarnation of a test node.
 func incarnation(n uint64) protocol.Incarnation {
 	return protocol.Incarnation{Count: n, Nonce: fmt.Sprintf("n%d", n)}
 }
 
-// replicaID returns the n-th boot of a replica.
+// replicaID returns the nth incarnation of replica u.
 func replicaID(u protocol.UUID, n uint64) protocol.ReplicaIncarnation {
 	return protocol.ReplicaIncarnation{UUID: u, Incarnation: incarnation(n)}
 }
 
-// Boundaries returns where each epoch begins in the journal.
+// Boundaries returns the start of each epoch in the journal.
 func (r *Replica) Boundaries() []protocol.Boundary { return slices.Clone(r.boundaries) }

@@ -12,7 +12,7 @@ import (
 	"understudy.example/pkg/protocol/registry/registrytest"
 )
 
-// respondFor makes a standby answer all confirms for d.
+// respondFor advances time by d while a standby acknowledges all records and read-index rounds.
 func (f *fixture) respondFor(c ConnID, d time.Duration) {
 	f.t.Helper()
 	for range d / (10 * ms) {
@@ -73,8 +73,8 @@ func TestAddition_SkipsIneligibleStandbys(t *testing.T) {
 	}
 }
 
-// A frozen standby keeps its connection open for a while after its removal. It must not
-// enter the view again before it answers, or writes would wait for it again.
+// A frozen standby's connection stays open for a while after its removal. It must not re-enter the maximal in-sync set
+// until it responds, or writes would block on it again.
 func TestAddition_SkipsFrozenStandby(t *testing.T) {
 	s := servingPrimary(t, "A")
 	s.catchUp("B")
@@ -111,8 +111,8 @@ func TestAddition_KeepsOneRequestOutstanding(t *testing.T) {
 	s.respondFor(1, 90*ms)
 	s.requireNoProposal()
 	s.respondFor(1, 20*ms)
-	s.requireProposed("A", "B") // repeated after 100 ms
-	// C connects too: one request must add both, on the same version.
+	s.requireProposed("A", "B") // retried after 100ms
+	// When C connects too, a single request must add both on the same version.
 	s.connect(2, "C")
 	s.ack(2, 1)
 	c := s.requireProposed("A", "B", "C")
@@ -123,13 +123,12 @@ func TestAddition_KeepsOneRequestOutstanding(t *testing.T) {
 	s.requireNoProposal()
 }
 
-// An entering standby may hold the commit seq back only for a limited time, until its
-// addition is requested.
+// Until its addition is proposed, an entering standby may hold back the commit seq only for a limited time.
 func TestEntering_EndsAfterAckTimeout(t *testing.T) {
 	s := servingPrimary(t, "A")
 	s.write(3)
 	s.connect(1, "B")
-	s.ack(1, 2) // near the end, but below the commit seq
+	s.ack(1, 2) // near the tail but below the commit seq
 	s.write(1)
 	s.advance(490 * ms)
 	require.Equal(t, []protocol.UUID{"A", "B"}, s.r.Primary().MaximalSet())
@@ -144,7 +143,7 @@ func TestEntering_EndsAfterAckTimeout(t *testing.T) {
 	s.ack(1, 5)
 	s.requireNoProposal()
 	s.advance(20 * ms)
-	s.requireProposed("A", "B") // and nothing else all that time
+	s.requireProposed("A", "B") // the only proposal throughout
 }
 
 func TestEntering_TimeoutStopsAfterRequest(t *testing.T) {
@@ -155,7 +154,7 @@ func TestEntering_TimeoutStopsAfterRequest(t *testing.T) {
 	s.appendRecords(1)
 	s.sync()
 	require.Equal(t, protocol.Seq(1), s.r.Commit())
-	s.requireProposed("A", "B") // and nothing else all that time
+	s.requireProposed("A", "B") // the only proposal throughout
 }
 
 func TestMaximalSet_DropsStandbyDisconnectedBeforeRequest(t *testing.T) {
@@ -180,8 +179,8 @@ func TestMaximalSet_DropsStandbyDisconnectedBeforeRequest(t *testing.T) {
 	}
 }
 
-// After the request, only a configuration removes the standby from the view: the
-// request may still be accepted.
+// A proposed addition may still be accepted, so only a new configuration can drop the standby from the maximal in-sync
+// set.
 func TestMaximalSet_KeepsStandbyDisconnectedAfterRequest(t *testing.T) {
 	s := servingPrimary(t, "A")
 	s.catchUp("B")
@@ -215,7 +214,7 @@ func TestAddition_CommitsAfterBeingAbandoned(t *testing.T) {
 func TestRemoval_Triggers(t *testing.T) {
 	t.Run("an acknowledgement is awaited for 500 ms", func(t *testing.T) {
 		s := servingPrimary(t, "A", "B")
-		s.advance(10 * time.Second) // idle: nothing is awaited
+		s.advance(10 * time.Second) // idle, so nothing is outstanding
 		s.requireNoProposal()
 		s.write(1)
 		s.requireRemovedAfter(500*ms, "its answer is overdue", "A")
@@ -313,8 +312,8 @@ func TestRemoval_Triggers(t *testing.T) {
 	})
 }
 
-// A normal promotion: the new primary removes replicas that are marked as down at once,
-// and silent ones after 500 ms. Then it serves.
+// After a promotion, the new primary removes replicas marked as down immediately and unresponsive ones after 500ms, and
+// then serves.
 func TestNewPrimary_RemovesAbsentStandbys(t *testing.T) {
 	r := configOf(4, 2, replicaID("B", 1), "A", "B", "C")
 	r.Down = []protocol.UUID{"A"}
@@ -366,8 +365,7 @@ func TestAddition_BacksOffExponentially(t *testing.T) {
 	returnsAfter(time.Second)
 }
 
-// After a suspension every answer seems overdue. But answers may have arrived and not
-// been read yet, so all waits begin again.
+// After a suspension every response looks overdue, but may merely be unread, so all timeouts restart.
 func TestSuspension_RestartsTimeouts(t *testing.T) {
 	s := servingPrimary(t, "A", "B", "C")
 	s.advance(100 * ms)
@@ -379,7 +377,7 @@ func TestSuspension_RestartsTimeouts(t *testing.T) {
 	s.advance(40 * ms)
 	s.requireNoProposal()
 	s.advance(20 * ms)
-	s.requireProposed("A", "B") // C had 50 ms to return
+	s.requireProposed("A", "B") // C had 50ms to reconnect
 	s.takeConfig(configOf(2, 1, replicaID("A", 1), "A", "B"))
 	s.advance(420 * ms)
 	s.requireNoProposal()
@@ -435,7 +433,7 @@ func TestAppendTimes_AreBounded(t *testing.T) {
 	require.False(t, ok)
 }
 
-// maintenanceConfig returns a configuration of A in epoch 1 in which C is held out.
+// maintenanceConfig returns a configuration with A as the primary of epoch 1 and C in maintenance.
 func maintenanceConfig(v protocol.Version, inSync ...protocol.UUID) protocol.MapConfig {
 	r := configOf(v, 1, replicaID("A", 1), inSync...)
 	r.InMaintenance = []protocol.UUID{"C"}
@@ -455,8 +453,8 @@ func TestMaintenance_RemovesStandbyAndBlocksAddition(t *testing.T) {
 	s.requireProposed("A", "C")
 }
 
-// A standby is held out while it enters the view. It must leave the view at once.
-// Otherwise the primary would request its addition and wait for it forever.
+// A standby that is put into maintenance while entering the maximal in-sync set must leave it immediately. Otherwise
+// the primary would propose its addition and wait for it forever.
 func TestMaintenance_DropsEnteringStandby(t *testing.T) {
 	for name, without := range map[string]func(v protocol.Version) protocol.MapConfig{
 		"held out": func(v protocol.Version) protocol.MapConfig { return maintenanceConfig(v, "A") },
@@ -484,8 +482,8 @@ func TestMaintenance_DropsEnteringStandby(t *testing.T) {
 	}
 }
 
-// A standby is held out while its addition is requested. The registry refuses the
-// addition, and the primary must give it up.
+// A standby is put into maintenance while its addition is pending. The registry rejects the addition, and the primary
+// must abandon it.
 func TestMaintenance_AbandonsPendingAddition(t *testing.T) {
 	c := registrytest.Bootstrapped(t, "A")
 	a := primaryOf(c, 1)

@@ -22,7 +22,7 @@ func TestCommit_IsMinimumOfMaximalSet(t *testing.T) {
 	require.Equal(t, protocol.Seq(1), s.r.Commit(), "C has not acknowledged")
 	s.ack(2, 3)
 	require.Equal(t, protocol.Seq(3), s.r.Commit())
-	s.ack(2, 2) // an acknowledgement does not go back
+	s.ack(2, 2) // a lower ack is ignored
 	require.Equal(t, protocol.Seq(3), s.r.Commit())
 	s.appendRecords(1)
 	s.ack(1, 6)
@@ -37,7 +37,7 @@ func TestCommit_IsMonotonic(t *testing.T) {
 	s := servingPrimary(t, "A", "B")
 	s.write(4)
 	s.ack(1, 5)
-	s.connect(7, "B") // a new connection: nothing is acknowledged on it yet
+	s.connect(7, "B") // nothing is acknowledged on a new connection
 	require.Equal(t, protocol.Seq(5), s.r.Commit())
 	s.write(1)
 	s.ack(7, 3)
@@ -74,7 +74,7 @@ func TestMaximalSet_IncludesUnconnectedInSyncReplicas(t *testing.T) {
 	s.write(1)
 	require.ElementsMatch(t, []protocol.UUID{"A", "B"}, s.r.Primary().MaximalSet())
 	require.Zero(t, s.r.Commit())
-	s.takeConfig(configOf(2, 1, replicaID("A", 1), "A", "B", "C")) // named by a record, never heard of
+	s.takeConfig(configOf(2, 1, replicaID("A", 1), "A", "B", "C")) // in the configuration, never seen
 	require.ElementsMatch(t, []protocol.UUID{"A", "B", "C"}, s.r.Primary().MaximalSet())
 	s.connect(1, "B")
 	s.ack(1, 1)
@@ -104,13 +104,12 @@ func TestAcked_IgnoresStaleAcks(t *testing.T) {
 	require.Panics(t, func() { s.ack(1, 2) }, "acknowledged what was not written")
 }
 
-// What was acknowledged before a connection broke still counts, because the records are
-// on that disk.
+// Acknowledgements received before a disconnect still count, because the records are on the standby's disk.
 func TestAcked_SurvivesDisconnect(t *testing.T) {
 	s := servingPrimary(t, "A", "B")
 	s.appendRecords(1)
 	s.ack(1, 2)
-	s.disconnect(1) // the old connection's end is reported late
+	s.disconnect(1)
 	s.sync()
 	require.Equal(t, protocol.Seq(2), s.r.Commit())
 }
@@ -148,7 +147,7 @@ func TestHello_ReplacesOldConnection(t *testing.T) {
 	s.connect(7, "B")
 	require.Equal(t, []Effect{{Kind: EffectDropPeer, Conn: 1, Peer: "B"}}, s.done)
 	s.done = nil
-	s.disconnect(1) // the old connection's end comes late
+	s.disconnect(1) // the old connection's close is reported late
 	require.Empty(t, s.done)
 	s.write(1)
 	s.ack(7, 2)
@@ -171,8 +170,8 @@ func TestReadRounds_AreScheduledPeriodically(t *testing.T) {
 	require.True(t, s.r.Primary().ConfirmDue(s.now))
 	require.Equal(t, uint64(1), s.r.Primary().BeginRound(s.now))
 	require.False(t, s.r.Primary().ConfirmDue(s.now.Add(449*time.Millisecond)), "the round is not answered")
-	s.r.Primary().Confirmed(1, 2, 1) // of another epoch
-	s.r.Primary().Confirmed(9, 1, 1) // of another connection
+	s.r.Primary().Confirmed(1, 2, 1) // wrong epoch
+	s.r.Primary().Confirmed(9, 1, 1) // wrong connection
 	require.False(t, s.r.Primary().ConfirmDue(s.now.Add(449*time.Millisecond)))
 	require.True(t, s.r.Primary().ConfirmDue(s.now.Add(450*time.Millisecond)), "others want to be heard")
 	s.r.Primary().Confirmed(1, 1, 1)
@@ -260,8 +259,8 @@ func TestReadRounds_TimeOutWhileOverlapping(t *testing.T) {
 	require.Equal(t, reasonAckTimeout, s.requireProposed("A").Reason)
 }
 
-// A leadership ends with the first configuration of a higher epoch. After it, messages
-// of its standbys have no effect.
+// The first configuration with a higher epoch deposes the primary. Later messages from its standbys must have no
+// effect.
 func TestPrimary_IgnoresMessagesAfterDeposal(t *testing.T) {
 	s := servingPrimary(t, "A", "B")
 	s.write(1)
@@ -281,7 +280,7 @@ func TestPrimary_IgnoresMessagesAfterDeposal(t *testing.T) {
 	require.Equal(t, []EffectKind{EffectEndRole, EffectPersistEpoch, EffectSettle, EffectBeginStandby}, s.kinds())
 }
 
-// registeredAddresses returns the registered address of each replica, with the given exceptions.
+// registeredAddresses returns the registered address of each replica, overridden by others.
 func registeredAddresses(others map[protocol.UUID]protocol.IncarnationAddress) map[protocol.UUID]protocol.IncarnationAddress {
 	out := map[protocol.UUID]protocol.IncarnationAddress{}
 	for u, at := range addressesOf([]protocol.UUID{"A", "B", "C"}) {
@@ -335,9 +334,8 @@ func TestAddition_RequiresRegisteredProcess(t *testing.T) {
 	s.ack(2, 1)
 	require.Equal(t, []protocol.ReplicaIncarnation{replicaID("B", 2)}, s.requireProposed("A", "B").Added)
 
-	// Another process of B registers before the request is answered. The primary must
-	// replace the request by one without B, and B counts until a configuration settles
-	// it.
+	// Another process of B registers while the proposal is pending. The primary must replace it with a proposal without
+	// B, and keep waiting for B until a new configuration arrives.
 	s.r.SetRegistered(registeredAddresses(map[protocol.UUID]protocol.IncarnationAddress{"B": {Incarnation: incarnation(3), Address: "third:1"}}))
 	s.advance(100 * ms)
 	s.requireProposed("A")
@@ -348,7 +346,7 @@ func TestAddition_RequiresRegisteredProcess(t *testing.T) {
 	require.Empty(t, s.r.Primary().Hello(4, Hello{UUID: "B", Incarnation: incarnation(3), Epoch: 1}, s.now).Rejected)
 }
 
-// An older copy replaces the directory that is in sync.
+// An in-sync directory is replaced by an older backup.
 func TestOutdatedReplica_LeavesInSyncSet(t *testing.T) {
 	s := servingPrimary(t, "A", "B")
 	s.write(2)
@@ -363,8 +361,8 @@ func TestOutdatedReplica_LeavesInSyncSet(t *testing.T) {
 	require.Equal(t, "it has caught up", s.requireProposed("A", "B").Reason)
 }
 
-// The same while the addition is requested: the primary must replace the request by one
-// without the replica.
+// A replica returns with fewer records while its addition is pending. The primary must replace the proposal with one
+// that omits the replica.
 func TestOutdatedReplica_IsNotAdded(t *testing.T) {
 	s := servingPrimary(t, "A", "C")
 	s.write(2)
@@ -410,34 +408,34 @@ func TestAsyncStandby_DoesNotDelayWrites(t *testing.T) {
 	require.Equal(t, s.r.Last().Seq, s.r.Commit())
 }
 
-// tickSlack is how much later a primary that ticks only at its deadlines may react,
-// compared with one that ticks each millisecond.
+// tickSlack is how much later a primary that ticks only at its deadlines may react than one that ticks every
+// millisecond.
 const tickSlack = 130 * ms
 
-// scriptedPrimary is a primary whose standbys answer according to a script. Two of them play
-// the same script, and differ only in how often they tick.
+// scriptedPrimary is a primary whose standbys follow a script. Tests run the same script against two of them, which
+// differ only in how often they tick.
 type scriptedPrimary struct {
 	*fixture
-	rng   *rand.Rand // for the script only
+	rng   *rand.Rand // used only by the script
 	eager bool
 	peers map[protocol.UUID]*scriptedStandby
 	conns ConnID
 	queue []scheduled
 	ticks int
 	armed time.Time // when the next tick is due
-	// The process is suspended until asleep, and no client writes until sealed.
+	// The process is suspended until suspendedUntil, and clients do not write until quiescedUntil.
 	suspendedUntil, quiescedUntil time.Time
 	actions                       []action
 }
 
-// scriptedStandby is a standby.
+// scriptedStandby is a standby of a scriptedPrimary.
 type scriptedStandby struct {
-	conn   ConnID // 0: not connected
+	conn   ConnID // 0 if disconnected
 	lag    time.Duration
-	silent time.Time // it sends nothing until then, and afterwards everything at once
+	silent time.Time // messages are held until this time
 }
 
-// action is an action of a primary.
+// action is an observable action of a primary.
 type action struct {
 	at   time.Time
 	what string
@@ -464,7 +462,7 @@ func (p *scriptedPrimary) after(d time.Duration, do func()) {
 	slices.SortStableFunc(p.queue, func(a, b scheduled) int { return a.at.Compare(b.at) })
 }
 
-// run lets time pass.
+// run advances the clock, running the events and ticks that become due.
 func (p *scriptedPrimary) run(long time.Duration) {
 	for end := p.now.Add(long); p.now.Before(end); {
 		tick := p.now.Truncate(ms).Add(ms)
@@ -479,7 +477,7 @@ func (p *scriptedPrimary) run(long time.Duration) {
 				continue
 			}
 			h.do()
-			if p.r.Pending() { // as in production, effects are the only other reason to wake up
+			if p.r.Pending() { // as in production, only effects cause an extra wakeup
 				p.recordEffects()
 				p.armed = p.r.NextTick()
 			}
@@ -498,7 +496,7 @@ func (p *scriptedPrimary) run(long time.Duration) {
 	}
 }
 
-// recordEffects carries out the effects, and records them.
+// recordEffects executes the pending effects and records them as actions.
 func (p *scriptedPrimary) recordEffects() {
 	for p.r.Pending() {
 		for _, e := range slices.Clone(p.r.Effects()) {
@@ -520,7 +518,7 @@ func (p *scriptedPrimary) recordEffects() {
 	}
 }
 
-// recordAction records an action, except a repeated request.
+// recordAction records an action, unless it repeats the previous one.
 func (p *scriptedPrimary) recordAction(what string) {
 	if n := len(p.actions); n == 0 || p.actions[n-1].what != what {
 		p.actions = append(p.actions, action{p.now, what})
@@ -535,7 +533,7 @@ func (p *scriptedPrimary) apply(c protocol.ChangeInSync) {
 	}
 }
 
-// respond makes a standby send a message on its connection when its time comes.
+// respond delivers a standby's message after its lag, unless its connection has changed by then.
 func (p *scriptedPrimary) respond(u protocol.UUID, do func(c ConnID)) {
 	b := p.peers[u]
 	c := b.conn
@@ -583,8 +581,8 @@ func (p *scriptedPrimary) appendEvery(every time.Duration) {
 	p.acknowledge("C")
 }
 
-// drawFault chooses a fault. The durations keep a distance from the limits at which they
-// begin to matter, so that a small delay does not change the result.
+// drawFault returns a random fault. Durations stay clear of the timeouts, so that a small delay cannot change the
+// outcome.
 func (p *scriptedPrimary) drawFault() func() {
 	b := p.peers["B"]
 	some := func(of ...time.Duration) time.Duration { return of[p.rng.IntN(len(of))] }
@@ -602,7 +600,7 @@ func (p *scriptedPrimary) drawFault() func() {
 	case 3:
 		return func() {
 			p.quiescedUntil = p.now.Add(DefaultLimits().QuiesceTimeout + tickSlack)
-			_ = p.r.Primary().Quiesce(1, "C", p.now) // a refusal shows in the recorded actions
+			_ = p.r.Primary().Quiesce(1, "C", p.now) // a rejection surfaces in the recorded actions
 		}
 	default:
 		long := some(50*ms, 400*ms, 1300*ms)
@@ -610,9 +608,8 @@ func (p *scriptedPrimary) drawFault() func() {
 	}
 }
 
-// requireSameActions plays a script with both primaries, and requires the same actions within slack.
-// It returns the actions, and the number of ticks of the one that ticks at its
-// deadlines.
+// requireSameActions runs script against an eager and a lazy primary, and checks that they take the same actions within
+// slack. It returns the lazy primary's actions and tick count.
 func requireSameActions(t *testing.T, seed uint64, long, slack time.Duration, script func(p *scriptedPrimary)) (actions []action, ticks int) {
 	t.Helper()
 	eager, lazy := newScriptedPrimary(t, seed, true), newScriptedPrimary(t, seed, false)
@@ -648,7 +645,7 @@ func TestNextTick_MatchesContinuousTicking(t *testing.T) {
 	t.Logf("%d acts, %d of %d ticks", acts, ticks, seeds*int(each/ms))
 }
 
-// scheduled is an event for both monitors.
+// scheduled is a future event of a script.
 type scheduled struct {
 	at time.Time
 	do func()

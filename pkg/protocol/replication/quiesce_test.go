@@ -10,14 +10,14 @@ import (
 	"understudy.example/pkg/protocol"
 )
 
-// mustQuiesce requires that a seal is accepted.
+// mustQuiesce quiesces the primary for a switchover to the given standby.
 func (f *fixture) mustQuiesce(to protocol.UUID) {
 	f.t.Helper()
 	require.NoError(f.t, f.r.Primary().Quiesce(f.r.Accepted(), to, f.now))
 	f.maybeRunEffects()
 }
 
-// effects returns the new effects of one kind.
+// effects returns the recorded effects of one kind, and clears all recorded effects.
 func (f *fixture) effects(kind EffectKind) []Effect {
 	var out []Effect
 	for _, e := range f.done {
@@ -170,7 +170,7 @@ func TestQuiesce_Reopens(t *testing.T) {
 	})
 }
 
-// An addition would change the configuration, which ends the seal.
+// An addition would change the configuration, which reopens the primary.
 func TestQuiesce_BlocksAdditions(t *testing.T) {
 	s := servingPrimary(t, "A", "B")
 	s.mustQuiesce("B")

@@ -12,12 +12,10 @@ import (
 	"understudy.example/pkg/protocol/registry/registrytest"
 )
 
-// Each test in this file is a sequence of events in which a draft of the protocol lost
-// an acknowledged write, had two histories, or blocked forever. It runs with real
-// replicas and a real registry, and fails if the mistake returns.
+// Each test in this file replays a sequence of events in which a draft of the protocol lost an acknowledged write,
+// forked the history, or blocked forever. The tests use real replicas and a real registry.
 
-// primaryOf returns the replica of the present primary as its leader, with records up to
-// seq, and without connections.
+// primaryOf returns the replica of c's current primary, with records up to seq and no connections.
 func primaryOf(c *registrytest.Cluster, seq protocol.Seq) *fixture {
 	c.T.Helper()
 	rec := c.Config()
@@ -28,17 +26,15 @@ func primaryOf(c *registrytest.Cluster, seq protocol.Seq) *fixture {
 	return s
 }
 
-// commitChange applies a request to the registry, and gives the new configuration to the
-// primary.
+// commitChange applies ch to the registry and passes the new configuration to the primary.
 func commitChange(c *registrytest.Cluster, s *fixture, ch protocol.ChangeInSync) {
 	c.T.Helper()
 	c.MustApply(registry.Command{ChangeInSync: &ch})
 	s.takeConfig(c.Config())
 }
 
-// A requests the addition of B, then its removal. Both are accepted, and A acknowledges
-// a write alone. If a late copy of the addition is accepted, B can be promoted without
-// the write.
+// A adds B, removes it again, and acknowledges a write alone. If a delayed duplicate of the addition were accepted, B
+// could be promoted without the write.
 func TestRegression_DelayedAddition(t *testing.T) {
 	c := registrytest.Bootstrapped(t, "A")
 	a := primaryOf(c, 1)
@@ -53,8 +49,7 @@ func TestRegression_DelayedAddition(t *testing.T) {
 	c.Rejects(problem.WouldLoseData, registrytest.Promote(c.Version(), replicaID("B", 1)))
 }
 
-// The monitor decides to promote B. A's removal of B is accepted, A acknowledges a
-// write alone, and then the promotion arrives.
+// The monitor decides to promote B. Before the promotion arrives, A removes B and acknowledges a write alone.
 func TestRegression_StalePromotion(t *testing.T) {
 	c := registrytest.Bootstrapped(t, "A", "B")
 	promotion := registrytest.Promote(c.Version(), replicaID("B", 1), "A")
@@ -69,9 +64,8 @@ func TestRegression_StalePromotion(t *testing.T) {
 	c.Rejects(problem.StaleVersion, promotion)
 }
 
-// A requests the addition of B, gets no answer, and drops B from its view. The registry
-// does not have B in the set, so there seems to be nothing to remove. A acknowledges a
-// write, and the addition is accepted.
+// A proposes adding B, gets no response, and drops B from its maximal in-sync set. The registry's set lacks B, so there
+// appears to be nothing to remove. A acknowledges a write, and then the addition is accepted.
 func TestRegression_ForgottenPendingAddition(t *testing.T) {
 	c := registrytest.Bootstrapped(t, "A")
 	a := primaryOf(c, 1)
@@ -98,9 +92,8 @@ func TestRegression_AdditionBelowCommitSeq(t *testing.T) {
 	a.requireProposed("A", "B")
 }
 
-// A restarts and is promoted to epoch 2. It does not know what was committed. It adds
-// C, which is behind, before its epoch-start is committed. C is promoted without what A
-// had acknowledged in epoch 1.
+// A restarts and is promoted to epoch 2 without knowing what was committed. It adds the lagging C before its
+// epoch-start commits. C is then promoted without writes that A acknowledged in epoch 1.
 func TestRegression_AdditionBeforeEpochStartCommits(t *testing.T) {
 	c := registrytest.Bootstrapped(t, "A", "B")
 	c.MustApply(registrytest.Register("A", 2))
@@ -123,8 +116,8 @@ func TestRegression_AdditionBeforeEpochStartCommits(t *testing.T) {
 	a.requireProposed("A", "B", "C")
 }
 
-// B is in sync, loses its disk, and returns empty under its name. If it takes B's place
-// in the set, it can be promoted.
+// B is in sync, loses its disk, and returns empty under the same name. If it inherited B's place in the set, it could
+// be promoted.
 func TestRegression_InSyncSetKeyedByName(t *testing.T) {
 	c := registrytest.Bootstrapped(t, "A", "B")
 	c.MustApply(registrytest.RegisterAs("B", "B2", 1))
@@ -138,8 +131,8 @@ func TestRegression_InSyncSetKeyedByName(t *testing.T) {
 	c.Rejects(problem.WouldLoseData, registrytest.Promote(c.Version(), replicaID("B2", 1)))
 }
 
-// A sends w1 at 1.2 to B, and crashes before its own disk has it. It restarts, sees
-// that it is the primary of epoch 1, and writes w2 at 1.2.
+// A sends w1 at 1.2 to B and crashes before syncing it. After the restart, A sees that it is the primary of epoch 1 and
+// writes w2 at 1.2.
 func TestRegression_EpochReusedAfterRestart(t *testing.T) {
 	c := registrytest.Bootstrapped(t, "A", "B")
 	for name, saved := range map[string]Saved{
@@ -156,8 +149,8 @@ func TestRegression_EpochReusedAfterRestart(t *testing.T) {
 	}
 }
 
-// The addition of B was accepted. A delayed configuration without B makes A drop B. A
-// acknowledges a write alone, and B is promoted.
+// B has been added, but a delayed configuration without B makes A drop it. A acknowledges a write alone, and B is
+// promoted.
 func TestRegression_DelayedOlderConfig(t *testing.T) {
 	c := registrytest.Bootstrapped(t, "A")
 	a := primaryOf(c, 1)
@@ -171,8 +164,8 @@ func TestRegression_DelayedOlderConfig(t *testing.T) {
 	require.Equal(t, protocol.Seq(2), a.r.Commit())
 }
 
-// A reports a position in its old journal. The new primary B takes it for an
-// acknowledgement of its own records, and commits its epoch-start.
+// A reports a position in its old journal. The new primary B mistakes it for an acknowledgement of its own records and
+// commits its epoch-start.
 func TestRegression_AckFromDivergentHistory(t *testing.T) {
 	c := registrytest.Bootstrapped(t, "A", "B")
 	c.MustApply(registrytest.Promote(c.Version(), replicaID("B", 1)))
@@ -181,7 +174,7 @@ func TestRegression_AckFromDivergentHistory(t *testing.T) {
 	b.write(1) // 2.2; A has 1.2
 	response := b.hello(1, Hello{UUID: "A", Incarnation: incarnation(1), Epoch: 2, Last: 2, Boundaries: []protocol.Boundary{{Epoch: 1, First: 1}}})
 	require.Equal(t, HelloResponse{Epoch: 2, CommonEnd: 1}, response)
-	b.r.Primary().Acked(1, 1, Ack{Seq: 2}, b.now) // a delayed acknowledgement of epoch 1
+	b.r.Primary().Acked(1, 1, Ack{Seq: 2}, b.now) // a delayed acknowledgement from epoch 1
 	require.Zero(t, b.r.Commit())
 	b.ack(1, 1)
 	require.False(t, b.r.Serving())
@@ -189,8 +182,8 @@ func TestRegression_AckFromDivergentHistory(t *testing.T) {
 	require.True(t, b.r.Serving())
 }
 
-// A has a record that is not on its disk yet. It joins B as a standby and reports the
-// record, so B commits it. A crashes, and is promoted without the record.
+// A becomes B's standby and reports a record that it has not synced, so B commits it. A then crashes and is promoted
+// without the record.
 func TestRegression_HandshakeBeforeSync(t *testing.T) {
 	c := registrytest.Bootstrapped(t, "A", "B")
 	a := primaryOf(c, 1)
@@ -213,15 +206,14 @@ func TestRegression_HandshakeBeforeSync(t *testing.T) {
 	require.Equal(t, protocol.Seq(2), hello.Last)
 }
 
-// The same, as a replica sees it.
+// A replica must ignore configurations with a lower epoch, such as those from a registry that replaced a lost one.
 func TestRegression_ConfigFromLostRegistry(t *testing.T) {
 	n := newFixture(t, replicaID("B", 1), Saved{Accepted: 3})
 	n.requireIgnored(configOf(99, 1, replicaID("A", 1), "A"))
 }
 
-// A requests the addition of B on v1, gets no answer, and requests the addition of C on
-// v1. If only C is in the view now, A acknowledges w when C has it. Then the first
-// request is accepted.
+// A proposes adding B at v1, gets no response, and proposes adding C at v1. If the maximal in-sync set then contained
+// only C, A would acknowledge a write that B lacks, and the first proposal could still be accepted.
 func TestRegression_TwoAdditionsOnOneVersion(t *testing.T) {
 	c := registrytest.Bootstrapped(t, "A")
 	a := primaryOf(c, 1)
@@ -242,8 +234,8 @@ func TestRegression_TwoAdditionsOnOneVersion(t *testing.T) {
 	require.Equal(t, protocol.Seq(1), a.r.Commit())
 }
 
-// The answer to a standby's handshake, "cut to 3", is delayed. On a newer connection
-// the standby has acknowledged 4 and 5 meanwhile, and they are committed.
+// A handshake response, "truncate to 3", is delayed. In the meantime the standby has acknowledged 4 and 5 on a newer
+// connection, and they are committed.
 func TestRegression_DelayedHandshakeResponse(t *testing.T) {
 	s := newFixture(t, replicaID("A", 1), Saved{Accepted: 1, Last: protocol.Position{Epoch: 1, Seq: 5}, Boundaries: []protocol.Boundary{{Epoch: 1, First: 1}}})
 	s.takeConfig(configOf(5, 2, replicaID("B", 1), "A", "B"))
@@ -261,8 +253,8 @@ func TestRegression_DelayedHandshakeResponse(t *testing.T) {
 	require.NoError(t, s.r.Accepts(2, 2))
 }
 
-// A client waits for w at 1.2 of A. B is promoted without w, and its epoch-start is
-// 2.2. A follows, learns that seq 2 is committed, and reports success for w.
+// A client waits for write w at 1.2 on A. B is promoted without w, and its epoch-start is 2.2. As a standby, A learns
+// that seq 2 is committed and reports success for w.
 func TestRegression_WriterOutlivesLeadership(t *testing.T) {
 	a := servingPrimary(t, "A", "B")
 	a.write(1)
@@ -285,8 +277,8 @@ func TestRegression_WriterOutlivesLeadership(t *testing.T) {
 	require.Equal(t, protocol.Position{Epoch: 2, Seq: 2}, a.r.Last())
 }
 
-// A connection breaks with an unanswered confirm, and returns at once. If the round is
-// not sent again, reads wait until the healthy standby is removed.
+// A connection breaks during a read-index round and is immediately re-established. Unless the round is resent, reads
+// block until the healthy standby is removed.
 func TestRegression_RoundLostWithConnection(t *testing.T) {
 	s := servingPrimary(t, "A", "B")
 	n := s.r.Primary().BeginRound(s.now)
@@ -319,7 +311,7 @@ func TestRegression_MarksNeverCleared(t *testing.T) {
 	a.respondFor(1, 1100*ms)
 	commitChange(c, a, a.requireProposed("A", "B"))
 
-	// A was down at a promotion, and returns.
+	// A was marked down by a promotion, and returns.
 	c.MustApply(registrytest.Register("A", 2))
 	c.MustApply(registrytest.Promote(c.Version(), replicaID("A", 2), "B"))
 	a = newFixture(t, replicaID("A", 2), Saved{Accepted: 1, Last: protocol.Position{Epoch: 1, Seq: 1}, Boundaries: []protocol.Boundary{{Epoch: 1, First: 1}}})
@@ -334,8 +326,8 @@ func TestRegression_MarksNeverCleared(t *testing.T) {
 	a.requireNoProposal()
 }
 
-// The time limit for entering the view must end when the addition is requested.
-// Otherwise B leaves the view, A acknowledges a write, and the addition is accepted.
+// The timeout for entering the maximal in-sync set must stop once the addition is proposed. Otherwise B drops out, A
+// acknowledges a write alone, and the addition is accepted.
 func TestRegression_EnteringTimeoutAfterRequest(t *testing.T) {
 	c := registrytest.Bootstrapped(t, "A")
 	a := primaryOf(c, 1)

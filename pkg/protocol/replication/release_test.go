@@ -8,7 +8,7 @@ import (
 	"understudy.example/pkg/protocol"
 )
 
-// confirmedSpare returns the spare C, and a confirmation of the primary A that A and B are in sync.
+// confirmedSpare returns a stray replica on C, and primary A's confirmation that A and B are in sync.
 func confirmedSpare() (StrayReplica, Confirmation) {
 	a := protocol.ReplicaIncarnation{UUID: "A", Incarnation: protocol.Incarnation{Count: 1, Nonce: "a"}}
 	both, at := []protocol.UUID{"A", "B"}, protocol.Position{Epoch: 3, Seq: 9}

@@ -59,7 +59,7 @@ func TestRoleChange_PersistsEpochBetweenRoles(t *testing.T) {
 	s.takeConfig(configOf(2, 2, replicaID("B", 1), "A", "B"))
 	require.Equal(t, []EffectKind{EffectEndRole, EffectPersistEpoch, EffectSettle, EffectBeginPrimary}, s.kinds())
 	s.write(1)
-	s.takeConfig(configOf(3, 2, replicaID("B", 1), "B")) // the same leadership goes on
+	s.takeConfig(configOf(3, 2, replicaID("B", 1), "B")) // same primary, same epoch
 	require.Equal(t, []EffectKind{EffectServe}, s.kinds())
 	s.takeConfig(configOf(4, 3, replicaID("A", 1), "B"))
 	require.Equal(t, []EffectKind{EffectEndRole, EffectPersistEpoch, EffectSettle, EffectBeginStandby}, s.kinds())
@@ -78,8 +78,7 @@ func TestTakeConfig_KeepsStreamToSamePrimary(t *testing.T) {
 	require.Equal(t, protocol.StateSpare, s.r.State())
 }
 
-// While a new epoch is being saved, a newer configuration arrives. The older one must
-// not be carried out any more.
+// A newer configuration arrives while an epoch is being persisted. The older configuration's role must never start.
 func TestRoleChange_IsSupersededByNewerConfig(t *testing.T) {
 	s := newFixture(t, replicaID("B", 1), Saved{})
 	s.holdEffects = true
@@ -109,7 +108,7 @@ func TestSettled_PanicsOnInvalidState(t *testing.T) {
 	}, "an unsynced tail")
 }
 
-// If the journal has the epoch-start, the epoch already had its leadership.
+// If the journal already contains the epoch-start, the epoch has already had its primary.
 func TestReplica_NeverLeadsEpochTwice(t *testing.T) {
 	s := newFixture(t, replicaID("A", 1), Saved{Accepted: 1, Last: protocol.Position{Epoch: 1, Seq: 4}, Boundaries: []protocol.Boundary{{Epoch: 1, First: 1}}})
 	s.takeConfig(configOf(3, 1, replicaID("A", 1), "A"))
@@ -204,12 +203,12 @@ func TestState_FormerPrimaryOutsideMembersIsSpare(t *testing.T) {
 	require.Equal(t, protocol.StateSpare, s.r.State(), "it follows no primary, so it is not fenced")
 }
 
-// A replica must reach every role that the monitor can assign, from every other role,
-// also when the configuration arrives during another change.
+// A replica must be able to reach every assignable role from every other role, even if the configuration arrives during
+// another role change.
 func TestRoleChange_ReachesEveryRoleFromEveryOther(t *testing.T) {
 	type place struct {
 		name string
-		at   func(t *testing.T) *fixture // replica A on version 10, epoch 3
+		at   func(t *testing.T) *fixture // replica A at version 10, epoch 3
 	}
 	settled := func(primary protocol.ReplicaIncarnation, inSync ...protocol.UUID) func(*testing.T) *fixture {
 		return func(t *testing.T) *fixture {
@@ -300,8 +299,7 @@ func TestRoleChange_ReachesEveryRoleFromEveryOther(t *testing.T) {
 				require.Equal(t, protocol.Epoch(4), s.r.Accepted(), "the epoch was persisted")
 				require.Equal(t, protocol.Epoch(4), s.accepted)
 				if s.r.State() == protocol.StateFenced {
-					// A former primary shows the state fenced until its new primary has
-					// accepted it.
+					// A former primary reports itself as fenced until the new primary accepts its handshake.
 					require.NotEqual(t, protocol.RolePrimary, to.role)
 					return
 				}

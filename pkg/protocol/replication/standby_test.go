@@ -8,8 +8,8 @@ import (
 	"understudy.example/pkg/protocol"
 )
 
-// laggingStandby returns B, a standby of A in epoch 2, with records up to 1.5, of which 3 are
-// known to be committed.
+// laggingStandby returns B as A's standby in epoch 2. It has records up to 1.5, and knows that the first 3 are
+// committed.
 func laggingStandby(t *testing.T) *fixture {
 	t.Helper()
 	s := newFixture(t, replicaID("B", 1), Saved{Accepted: 1, Last: protocol.Position{Epoch: 1, Seq: 5}, Commit: 3, Boundaries: []protocol.Boundary{{Epoch: 1, First: 1}}})
@@ -168,7 +168,7 @@ func TestCommonEnd_FindsDivergence(t *testing.T) {
 	}
 }
 
-// An override promoted B, which lacks records that A had committed.
+// A forced failover promoted B, which lacks records that A had committed.
 func TestForcedFailover_ReportsLostHistory(t *testing.T) {
 	returns := func(change func(r *protocol.MapConfig)) error {
 		s := newFixture(t, replicaID("A", 2), Saved{Accepted: 1, Last: protocol.Position{Epoch: 1, Seq: 5}, Commit: 4, Boundaries: []protocol.Boundary{{Epoch: 1, First: 1}}})
@@ -196,8 +196,8 @@ func TestForcedFailover_ReportsLostHistory(t *testing.T) {
 	}
 }
 
-// After the override, A has only records that it does not know to be committed. They
-// are cut off as usual, after a copy was saved.
+// After the forced failover, A's divergent records are all beyond its commit seq. They are quarantined and truncated as
+// usual.
 func TestForcedFailover_TruncatesUncommittedTail(t *testing.T) {
 	s := newFixture(t, replicaID("A", 2), Saved{Accepted: 1, Last: protocol.Position{Epoch: 1, Seq: 5}, Commit: 3, Boundaries: []protocol.Boundary{{Epoch: 1, First: 1}}})
 	r := configOf(7, 2, replicaID("B", 1), "B")

@@ -13,26 +13,26 @@ import (
 	"understudy.example/pkg/testkit/testsize"
 )
 
-// This file explores [Rules] in every order of events, with a model of Raft and of the store.
+// This file model-checks [Rules] against a model of Raft and of the object store.
 //
-// The model has two monitors that may restart at any time, or give up on any step. A write that was sent may take
-// effect at any later time, and its answer may be lost. The object may be deleted. Raft is reduced to elections and to
-// the copying of whole logs. A nonce has no value in the model: once an object with a nonce is replaced, no ETag of it
-// matches again. Without a nonce, an ETag matches whenever the content is the same.
+// The model has two monitors, which may restart at any time or abandon any step. A write in flight may take effect at
+// any later time, and its response may be lost. The object may be deleted. Raft is reduced to elections and whole-log
+// replication. Nonces have no value in the model: once an object with a nonce is replaced, its ETag never matches
+// again. Without a nonce, an ETag matches whenever the content is equal.
 
-// envBounds sets the bounds of a longer search, such as "3 3 1 1".
+// envBounds overrides the bounds for a longer search, for example "3 3 1 1".
 const envBounds = "UNDERSTUDY_VOTE_BOUNDS"
 
-// bounds limit the terms, the entries of a log, the writes whose senders have given up, and the deletions.
+// bounds limits the number of terms, log entries, abandoned writes and deletions.
 type bounds struct{ terms, entries, late, deletions uint8 }
 
 const maxEntries, maxLate = 6, 3
 
-// originalEntry is beyond every log of the model. It marks an object that was written by the cluster from which the
-// two monitors were copied.
+// originalEntry is beyond every log in the model. It marks an object written by the original cluster that the two
+// monitors were cloned from.
 const originalEntry = maxEntries + 1
 
-// modelLog has the term of each entry, and 0 after the last.
+// modelLog holds the term of each entry, padded with zeros.
 type modelLog [maxEntries]uint8
 
 func (l modelLog) length() uint8 { return uint8(slices.Index(append(l[:], 0), 0)) }
@@ -46,14 +46,15 @@ func (l modelLog) upTo(n uint8) (prefix modelLog) {
 
 func (l modelLog) has(prefix modelLog) bool { return l.upTo(prefix.length()) == prefix }
 
-// version is an object in the store, and also stands for its ETag. The zero value means that there is no object.
+// version is the content of the witness object, and doubles as its ETag. The zero value means that the object does not
+// exist.
 type version struct {
 	exists, hasNonce, isGone bool
 	inSync                   [2]bool
 	entry                    uint8
 }
 
-// modelWrite is a write on its way to the store.
+// modelWrite is a conditional write in flight.
 type modelWrite struct{ content, condition version }
 
 type modelMonitor struct {
@@ -62,9 +63,9 @@ type modelMonitor struct {
 	log          modelLog
 	rules        Rules
 
-	action      Action  // the step that runs
-	read        version // what its procedure has read
-	hasResponse bool    // the other monitor has answered Meet, or the store has carried out Write
+	action      Action  // the current step
+	read        version // the object as read by the current operation
+	hasResponse bool    // the peer has responded to QueryPeer, or the store has executed Write
 	response    Progress
 	write       modelWrite
 }
@@ -72,7 +73,7 @@ type modelMonitor struct {
 type modelState struct {
 	monitors  [2]modelMonitor
 	object    version
-	late      [maxLate]modelWrite // writes whose senders have given up; the zero value is a free place
+	late      [maxLate]modelWrite // abandoned writes still in flight; zero values are free slots
 	deletions uint8
 	committed modelLog
 	violation string
@@ -80,7 +81,7 @@ type modelState struct {
 
 var ids = []string{"a", "b"}
 
-// initialState has a leader, and an object that names both monitors.
+// initialState returns a state with a leader, and an object that lists both monitors.
 func initialState() (w modelState) {
 	for i := range w.monitors {
 		w.monitors[i] = modelMonitor{term: 1, commit: 1, log: modelLog{1}, rules: NewRules(ids[i])}
@@ -96,7 +97,7 @@ func (m *modelMonitor) raft() Raft {
 
 func (m *modelMonitor) follow(term uint8) { m.term, m.role = term, Follower }
 
-// lead makes a monitor the leader, or keeps it that, and appends an entry.
+// lead makes m the leader, if it is not already, and appends an entry.
 func (m *modelMonitor) lead(b bounds) bool {
 	if m.log.length() == b.entries {
 		return false
@@ -105,7 +106,7 @@ func (m *modelMonitor) lead(b bounds) bool {
 	return true
 }
 
-// begin makes a step the one that runs.
+// begin makes step the current step.
 func (m *modelMonitor) begin(step Step) bool {
 	m.action, m.hasResponse, m.response, m.write = step.Action, false, Progress{}, modelWrite{}
 	if step.Action == Write {
@@ -123,7 +124,7 @@ func (m *modelMonitor) begin(step Step) bool {
 	return true
 }
 
-// giveUp ends the procedure of a monitor. Its write may still take effect.
+// giveUp abandons m's operation. Its write may still take effect.
 func (w *modelState) giveUp(m *modelMonitor, b bounds) bool {
 	if m.action == Write && !m.hasResponse && !m.write.condition.isGone && !slices.Contains(w.late[:], m.write) {
 		free := slices.Index(w.late[:b.late], modelWrite{})
@@ -135,7 +136,7 @@ func (w *modelState) giveUp(m *modelMonitor, b bounds) bool {
 	return m.begin(Step{})
 }
 
-// replace changes the object.
+// replace replaces the object with next.
 func (w *modelState) replace(next version) {
 	if w.object.entry == originalEntry {
 		w.violation = "the original's object is overwritten"
@@ -157,7 +158,7 @@ func (w *modelState) replace(next version) {
 	w.object = next
 }
 
-// commit commits a leader's log up to an entry.
+// commit commits a leader's log up to entry.
 func (w *modelState) commit(m *modelMonitor, entry uint8) bool {
 	m.commit = max(m.commit, entry)
 	switch prefix := m.log.upTo(entry); {
@@ -169,13 +170,13 @@ func (w *modelState) commit(m *modelMonitor, entry uint8) bool {
 	return true
 }
 
-// acknowledge sends a leader's entries up to one to the bucket.
+// acknowledge requests the witness's acknowledgement of a leader's log up to entry.
 func (w *modelState) acknowledge(m *modelMonitor, entry uint8) bool {
 	return m.role == Leader && entry > 0 && m.log[entry-1] == m.term &&
 		m.rules.Acknowledge(uint64(m.term), uint64(entry), uint64(m.commit)) && w.commit(m, entry)
 }
 
-// proceed takes the procedure of a monitor a step further.
+// proceed advances m's operation by one step.
 func (w *modelState) proceed(m, other *modelMonitor) bool {
 	switch {
 	case m.action == Read:
@@ -203,7 +204,7 @@ func (w *modelState) proceed(m, other *modelMonitor) bool {
 	return false
 }
 
-// event changes a world at the monitor m, and reports whether it can happen.
+// event is a state transition at monitor m. apply reports whether it is enabled.
 type event struct {
 	name  string
 	apply func(w *modelState, m, other *modelMonitor) bool
@@ -281,7 +282,7 @@ func witnessEvents(b bounds) []event {
 	return all
 }
 
-// check returns the invariant that a world breaks, or "".
+// check returns the violated invariant, or "".
 func (w *modelState) check() string {
 	for i, m := range w.monitors {
 		if w.object.inSync[i] && w.object.entry != originalEntry && !m.log.has(w.committed) {
@@ -294,8 +295,8 @@ func (w *modelState) check() string {
 	return w.violation
 }
 
-// explore visits every world within the bounds, breadth first, and returns their number. It fails with the shortest way
-// to a world that breaks an invariant.
+// explore visits every state within the bounds, breadth first, and returns the number of states. On a violation it
+// fails with the shortest trace.
 func explore(t *testing.T, b bounds, visit func(*modelState), extra ...event) int {
 	type origin struct {
 		parent    int32
@@ -351,7 +352,7 @@ func TestExploration_NeverLosesCommittedEntry(t *testing.T) {
 	t.Logf("%+v: %d states", b, n)
 }
 
-// The monitors are copies, and the original cluster, whose log is longer, writes the object at any moment.
+// The monitors are clones. The original cluster, whose log is longer, may write the object at any time.
 func TestClone_NeverOverwritesOriginal(t *testing.T) {
 	originalAcquires := event{"sees its original take", func(w *modelState, m, _ *modelMonitor) bool {
 		if w.object.entry == originalEntry {

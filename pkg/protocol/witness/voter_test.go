@@ -10,19 +10,19 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// fixture is the voter of monitor a, with a store and a monitor b that answer at once.
+// fixture is monitor a's voter, with an object store and a peer b that respond immediately.
 type fixture struct {
 	*Voter
 	now    time.Time
 	raft   Raft
 	object Object
-	other  Progress // what b answers
+	other  Progress // b's response
 	nonces int
-	// before, if set, is called before each step. An error fails the step.
+	// before, if set, is called before each step. Returning an error fails the step.
 	before func(Action) error
 }
 
-// newFixture returns a leader whose store has passed the test, and whose object names both monitors.
+// newFixture returns a leader whose store has passed the conformance test, and whose object lists both monitors.
 func newFixture(t *testing.T) *fixture {
 	f := &fixture{Voter: NewVoter("a"), now: time.Unix(1000, 0), other: Progress{2, 5}}
 	f.raft = Raft{Term: 2, Role: Leader, LastEntry: 9, Committed: 5, Monitors: ids}
@@ -40,7 +40,7 @@ func (f *fixture) nonce() string {
 	return fmt.Sprint(f.nonces)
 }
 
-// run carries out all that is due, and returns the steps.
+// run executes all operations that are due, and returns their steps.
 func (f *fixture) run() string {
 	names := map[Action]string{Reject: "refuse", WriteLog: "log", Read: "read", QueryPeer: "meet", Write: "write"}
 	var all []string
@@ -54,7 +54,7 @@ func (f *fixture) run() string {
 	return strings.Join(all, ", ")
 }
 
-// execute carries out a step. An object's nonce is its ETag.
+// execute executes step and returns the next one. An object's nonce serves as its ETag.
 func (f *fixture) execute(step Step) Step {
 	if f.before != nil && step.Action != Reject {
 		if err := f.before(step.Action); err != nil {
@@ -79,13 +79,13 @@ func (f *fixture) execute(step Step) Step {
 	return Step{}
 }
 
-// after lets time pass, and returns the result of run.
+// after advances the clock by d and calls run.
 func (f *fixture) after(d time.Duration) string {
 	f.now = f.now.Add(d)
 	return f.run()
 }
 
-// beforeAction calls fn before each step with this action.
+// beforeAction arranges for fn to be called before each step with the given action.
 func (f *fixture) beforeAction(action Action, fn func() error) {
 	f.before = func(a Action) error {
 		if a != action {
@@ -99,7 +99,7 @@ func fail() error { return errors.New("no answer") }
 
 func (f *fixture) checkAlone() error { return f.Status(f.raft).CheckAlone("a", "a") }
 
-// campaign makes the monitor a candidate that asks for the bucket's vote.
+// campaign makes the monitor a candidate that requests the witness's vote.
 func (f *fixture) campaign() {
 	f.raft.Term, f.raft.Role = f.raft.Term+1, Candidate
 	f.RequestVote(f.now, f.raft.Term)
@@ -354,7 +354,7 @@ func TestRelease_NeverLowersEntry(t *testing.T) {
 		require.Empty(t, f.after(retryDelay))
 	}
 
-	// The object changes after the share has begun.
+	// The object changes after the release has started.
 	f := newFixture(t)
 	f.raft.Committed, f.other.Entry = 6, 6
 	require.True(t, f.Acknowledge(f.now, 2, 6, f.raft))

@@ -11,7 +11,7 @@ const ms = time.Millisecond
 
 var start = time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC)
 
-// newDetector returns a detector that heard node a at start.
+// newDetector returns a detector that last saw node a at start.
 func newDetector() *Detector {
 	d := New(Config{
 		HeartbeatInterval: 100 * ms, Expiry: 300 * ms, RemoteExpiry: 10 * time.Second, Retries: 3,

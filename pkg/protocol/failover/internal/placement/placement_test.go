@@ -9,8 +9,8 @@ import (
 	"understudy.example/pkg/protocol/registry"
 )
 
-// plan returns the plan of a map with a replication factor of 2, whose primary is a. members and inSync have one letter
-// per node. edit changes the healthy nodes a to d.
+// plan returns the plan for a map with replication factor 2 and primary a. members and inSync contain one letter per
+// node. edit modifies the initially healthy nodes a to d.
 func plan(members, inSync string, edit func(n []Node)) *Plan {
 	var nodes []Node
 	for _, u := range uuids("abcd") {
