@@ -20,7 +20,7 @@ import (
 )
 
 // This file tests how two machines and a witness bucket respond to each kind of fault. Operator procedures are in
-// bucket_operation_test.go.
+// witness_operations_test.go.
 
 const (
 	// bucketPause is the guaranteed maximum pause after a power loss, given a bucket latency of bucketDelay.

@@ -248,7 +248,7 @@ func (c *cluster) powerOff(name string) {
 // kill terminates the process. Its disk retains everything written.
 func (n *node) kill() {
 	n.mem = n.mem.Kill()
-	_ = n.stop() // how a crash ends does not matter
+	_ = n.stop() // the exit error of a crash is irrelevant
 	n.disk = memdisk.NewFaulty(n.mem)
 }
 

@@ -64,7 +64,7 @@ func TestChaos_Witness(t *testing.T) {
 }
 
 // bucketChaos is one run of TestChaos_Witness. The test goroutine injects and heals all faults; see
-// chaos_bucket_faults_test.go.
+// chaos_witness_faults_test.go.
 type bucketChaos struct {
 	*chaos
 	delay       time.Duration     // object store latency in the absence of faults
