@@ -10,8 +10,8 @@ import (
 // backupMutants returns the mutants for recording backups in the registry.
 func backupMutants() []mutant.Mutant {
 	return []mutant.Mutant{
-		mutant.One("the record needs its level", "registry/backup.go", "Require(protocol.BackupLevel,", "Require(protocol.FeatureLevel(0),"),
-		mutant.One("the backup is of this cluster", "registry/backup.go", "r.Cluster != reg.Cluster", "false"),
+		mutant.One("recording a backup requires its feature level", "registry/backup.go", "Require(protocol.BackupLevel,", "Require(protocol.FeatureLevel(0),"),
+		mutant.One("the backup must belong to this cluster", "registry/backup.go", "r.Cluster != reg.Cluster", "false"),
 	}
 }
 

@@ -32,12 +32,12 @@ func TestMirror_ConvergesBetweenAnyTwoLists(t *testing.T) {
 		second, ok := receiver.Merge(changes)
 		require.True(t, ok)
 		require.Equal(t, now, second)
-		require.Equal(t, before, first, "an earlier list has changed")
+		require.Equal(t, before, first, "Merge modified an earlier result")
 		for _, r := range changes.Set {
 			require.NotContains(t, before, r)
 		}
 		third, _ := receiver.Merge(sender.Diff(before))
-		require.Equal(t, before, third, "the list has changed back")
+		require.Equal(t, before, third, "reverting the list")
 	}
 }
 
@@ -48,12 +48,12 @@ func TestMirror_RejectsInconsistentChanges(t *testing.T) {
 		many[i].Map = protocol.MapID(i)
 	}
 	for name, c := range map[string]changes{
-		"repeated":       {After: 0},
-		"after a loss":   {After: 2},
-		"an unknown map": {After: 1, Gone: []protocol.MapID{9}},
-		"out of order":   {After: 1, Set: []protocol.MapConfig{{Map: 9}, {Map: 8}}},
-		"a map twice":    {After: 1, Set: []protocol.MapConfig{{Map: 0}, {Map: 0}}},
-		"too many":       {After: 1, Set: many},
+		"repeated":           {After: 0},
+		"after a lost delta": {After: 2},
+		"an unknown map":     {After: 1, Gone: []protocol.MapID{9}},
+		"out of order":       {After: 1, Set: []protocol.MapConfig{{Map: 9}, {Map: 8}}},
+		"a map twice":        {After: 1, Set: []protocol.MapConfig{{Map: 0}, {Map: 0}}},
+		"too many":           {After: 1, Set: many},
 	} {
 		var receiver protocol.ConfigMirror
 		_, ok := receiver.Merge(changes{Set: listOf(1)})

@@ -26,7 +26,7 @@ func TestMutantsAreExplored(t *testing.T) {
 				shortest, scope, finding = n, f[1], f[3]
 			}
 		}
-		require.NotEmpty(t, finding, "the mutant ended otherwise than by a finding:\n%s", r.Tail())
+		require.NotEmpty(t, finding, "the mutant failed without a violation:\n%s", r.Tail())
 		t.Logf("%d steps, %s: %s", shortest, scope, finding)
 	})
 }

@@ -28,68 +28,68 @@ func mutants() []mutant.Mutant {
 		New:  "case config.IsInSync(p.Primary.UUID) && config.Addresses[",
 	}
 	return []mutant.Mutant{
-		mutant.One("a removed standby counts until a configuration removes it", "replication/primary.go",
+		mutant.One("a standby counts until its removal is committed", "replication/primary.go",
 			"if p.config.IsInSync(u) {\n\t\treturn true\n\t}",
 			"if p.config.IsInSync(u) && (p.request.version != p.config.Version || slices.Contains(p.request.set, u)) {\n\t\treturn true\n\t}"),
-		mutant.One("the view counts a standby before the registry is asked to add it", "replication/insync.go",
+		mutant.One("a standby counts before its addition is proposed", "replication/insync.go",
 			"p.request.added[u] = standby.address", "_ = u"),
-		mutant.One("a pending addition stays in the view", "replication/primary.go",
+		mutant.One("a pending addition stays in the maximal set", "replication/primary.go",
 			"return p.isAddRequested(u)", "return false"),
-		mutant.One("an addition that was given up stays in the view until a newer record", "replication/insync.go",
+		mutant.One("an abandoned addition stays in the maximal set until a newer version", "replication/insync.go",
 			"\tif !outstanding {\n\t\tp.request = changeRequest{version: p.config.Version, added: map[protocol.UUID]string{}}\n\t}", "\tp.request = changeRequest{version: p.config.Version, added: map[protocol.UUID]string{}}"),
-		mutant.One("ChangeInSync names the version it was decided on", "registry/insync.go", versionOfChange,
+		mutant.One("ChangeInSync is conditional on the version", "registry/insync.go", versionOfChange,
 			strings.Replace(versionOfChange, "r.checkVersion(c.Map, c.Version)", "r.checkVersion(c.Map, r.Maps[c.Map].Version)", 1)),
-		{Rule: "Promote takes only a replica of the in-sync set", Edits: []mutant.Edit{
+		{Rule: "Promote accepts only an in-sync replica", Edits: []mutant.Edit{
 			{File: "registry/promote.go", Old: outside, New: "case !bootstrap && !config.IsMember(p.Primary.UUID):"},
 			anyAddress,
 			{File: "failover/promote.go", Old: "for _, u := range f.config.InSync {\n\t\tw := f.m.byUUID[u]\n\t\tisExcluded", New: "for _, u := range f.config.Members {\n\t\tw := f.m.byUUID[u]\n\t\tisExcluded"},
 		}},
-		{Rule: "Promote is judged on the set that it is applied to", Edits: []mutant.Edit{
+		{Rule: "Promote is validated against the current set", Edits: []mutant.Edit{
 			{File: "registry/promote.go", Old: versionOfPromote, New: strings.Replace(versionOfPromote, "reg.checkVersion(p.Map, p.Version)", "reg.checkVersion(p.Map, reg.Maps[p.Map].Version)", 1)},
 			{File: "registry/promote.go", Old: outside, New: "case false:"},
 			anyAddress,
 		}},
-		mutant.One("Promote leaves the in-sync set as it is", "registry/promote.go",
+		mutant.One("Promote preserves the in-sync set", "registry/promote.go",
 			"\tconfig.Primary = p.Primary\n\tconfig.Down", "\tconfig.InSync = slices.DeleteFunc(config.InSync, func(u protocol.UUID) bool { return u == config.Primary.UUID && u != p.Primary.UUID })\n\tconfig.Primary = p.Primary\n\tconfig.Down"),
-		mutant.One("nothing is answered before the epoch-start is committed", "replication/primary.go",
+		mutant.One("nothing is served before the epoch-start commits", "replication/primary.go",
 			"if !p.serving && p.commit >= p.epochStart {", "if !p.serving {"),
-		mutant.One("only what is acknowledged after the handshake of this epoch counts", "replication/primary.go",
+		mutant.One("only acks after this epoch's handshake count", "replication/primary.go",
 			"standby.durable = 0", "standby.durable = min(h.Last, p.last.Seq)"),
-		mutant.One("an older record is not taken", "replication/replica.go", "config.Version <= r.config.Version || config.Epoch < r.accepted", "config.Version == r.config.Version"),
-		mutant.One("an epoch belongs to one boot", "replication/replica.go",
+		mutant.One("an older configuration is ignored", "replication/replica.go", "config.Version <= r.config.Version || config.Epoch < r.accepted", "config.Version == r.config.Version"),
+		mutant.One("an epoch belongs to one incarnation", "replication/replica.go",
 			"case r.config.Primary == r.me && r.last.Epoch < r.config.Epoch:", "case r.config.Primary.UUID == r.me.UUID:"),
 		mutant.One("a replica is a data directory, not a name", "registry/node.go",
 			"\t\t\tconfig.Members[i] = replacement\n\t\t}\n", "\t\t\tconfig.Members[i] = replacement\n\t\t}\n\t\tif j := slices.Index(config.InSync, old); i >= 0 && j >= 0 {\n\t\t\tconfig.InSync[j] = replacement\n\t\t}\n"),
-		mutant.One("the answer to a handshake belongs to its connection", "replication/standby.go",
+		mutant.One("a handshake response belongs to its connection", "replication/standby.go",
 			"func (r *Replica) Welcomed(conn ConnID, epoch protocol.Epoch, commonEnd protocol.Seq) error {\n\tif err := r.checkConn(conn, epoch); err != nil {",
 			"func (r *Replica) Welcomed(conn ConnID, epoch protocol.Epoch, commonEnd protocol.Seq) error {\n\tif err := r.checkConn(conn, epoch); err != nil && r.phase != phaseStandby {"),
 		mutant.One("journals are compared by epochs", "replication/standby.go",
 			"func CommonEnd(a []protocol.Boundary, aLast protocol.Seq, b []protocol.Boundary, bLast protocol.Seq) protocol.Seq {", "func CommonEnd(a []protocol.Boundary, aLast protocol.Seq, b []protocol.Boundary, bLast protocol.Seq) protocol.Seq {\n\tif len(a) > 0 {\n\t\treturn min(aLast, bLast)\n\t}"),
-		mutant.One("a standby holds everything committed before it is added", "replication/insync.go",
+		mutant.One("a standby has all committed records before it is added", "replication/insync.go",
 			"return standby.durable >= p.commit && standby.durable >= p.epochStart && ", "return standby.durable >= p.epochStart && "),
-		{Rule: "a standby is added only once it holds the epoch-start", Edits: []mutant.Edit{
+		{Rule: "a standby has the epoch-start before it is added", Edits: []mutant.Edit{
 			{File: "replication/insync.go", Old: "return standby.durable >= p.commit && standby.durable >= p.epochStart && ", New: "return standby.durable >= p.commit && "},
 			{File: "replication/insync.go", Old: "case !p.serving:", New: "case false:"},
 		}},
-		mutant.One("the commit seq is the lowest of the whole view", "replication/primary.go", "\t\t\tlowest = min(lowest, standby.durable)\n\t\t}\n\t}\n\tfor _, u", "\t\t\tlowest = max(lowest, standby.durable)\n\t\t}\n\t}\n\tfor _, u"),
-		mutant.One("a standby commits only what equals the primary's history", "replication/standby.go",
+		mutant.One("the commit seq is the minimum over the maximal set", "replication/primary.go", "\t\t\tlowest = min(lowest, standby.durable)\n\t\t}\n\t}\n\tfor _, u", "\t\t\tlowest = max(lowest, standby.durable)\n\t\t}\n\t}\n\tfor _, u"),
+		mutant.One("a standby commits only records that match the primary's", "replication/standby.go",
 			"min(r.standby.primaryCommit, r.durable, r.standby.matched)", "min(r.standby.primaryCommit, r.durable)"),
-		mutant.One("a standby commits only what its disk holds", "replication/standby.go",
+		mutant.One("a standby commits only synced records", "replication/standby.go",
 			"min(r.standby.primaryCommit, r.durable, r.standby.matched)", "min(r.standby.primaryCommit, r.last.Seq)"),
-		mutant.One("a read waits for a confirm that is sent after it arrived", "replication/primary.go",
+		mutant.One("a read waits for a round that starts after it", "replication/primary.go",
 			"p.startDueRound(now)\n\treturn next", "p.startDueRound(now)\n\treturn min(next, p.latestRound)"),
-		mutant.One("a read does not share an overlapping round that is in flight", "replication/primary.go",
+		mutant.One("a read does not join an overlapping round in flight", "replication/primary.go",
 			"next := p.latestRound + 1", "if p.rounds.inFlight > 1 {\n\t\treturn p.latestRound\n\t}\n\tnext := p.latestRound + 1"),
 		mutant.One("a confirmation does not count for later rounds in flight", "replication/primary.go",
 			"standby.ackedRound = max(standby.ackedRound, number)", "standby.ackedRound = max(standby.ackedRound, number)\n\t\tif p.rounds.inFlight > 1 {\n\t\t\tstandby.ackedRound = p.latestRound\n\t\t}"),
-		mutant.One("a read at a primary with standbys waits for a confirm", "replication/primary.go",
+		mutant.One("a read at a primary with standbys waits for a round", "replication/primary.go",
 			"next := p.latestRound + 1", "if p.rounds.inFlight == 0 {\n\t\treturn 0\n\t}\n\tnext := p.latestRound + 1"),
 		mutant.One("a standby that is being added must confirm", "replication/primary.go", "if p.InMaximalSet(u) {\n\t\t\tlowest = min(lowest, standby.ackedRound)", "if p.config.IsInSync(u) {\n\t\t\tlowest = min(lowest, standby.ackedRound)"),
 		mutant.One("a primary is alone only if no standby is being added", "replication/primary.go", "p.Replicas() == 1", "len(p.config.InSync) == 1"),
-		mutant.One("a confirm is answered by the epoch that the node accepts", "replication/standby.go",
+		mutant.One("a round is confirmed only in the accepted epoch", "replication/standby.go",
 			"func (r *Replica) Accepts(conn ConnID, epoch protocol.Epoch) error {\n\tif err := r.checkConn(conn, epoch); err != nil {",
 			"func (r *Replica) Accepts(conn ConnID, epoch protocol.Epoch) error {\n\tif r.phase == phasePrimary {\n\t\treturn nil\n\t}\n\tif err := r.checkConn(conn, epoch); err != nil {"),
-		mutant.One("every change of a record raises its version", "registry/registry.go",
+		mutant.One("every configuration change bumps the version", "registry/registry.go",
 			"config.Version = r.Maps[id].Version + 1", "config.Version = max(1, r.Maps[id].Version)"),
 	}
 }
@@ -98,19 +98,19 @@ func mutants() []mutant.Mutant {
 // simulation runs them, because the exploration does not model clones.
 func cloneMutants() []mutant.Mutant {
 	return []mutant.Mutant{
-		mutant.One("a standby in sync is the process at its address", "replication/primary.go", "case isRegistered && (!promotable || entry.Address == required):", "case isRegistered:"),
-		mutant.One("a process that is not registered must answer at the address", "replication/primary.go", "case promotable && h.VerifiedAddress != \"\" && h.VerifiedAddress == required:", "case promotable && !isRegistered:"),
-		{Rule: "a replica is promoted only at its address", Edits: []mutant.Edit{
+		mutant.One("an in-sync standby must run at its recorded address", "replication/primary.go", "case isRegistered && (!promotable || entry.Address == required):", "case isRegistered:"),
+		mutant.One("an unregistered process must respond at the address", "replication/primary.go", "case promotable && h.VerifiedAddress != \"\" && h.VerifiedAddress == required:", "case promotable && !isRegistered:"),
+		{Rule: "a replica is promoted only at its recorded address", Edits: []mutant.Edit{
 			{File: "registry/promote.go", Old: "case !bootstrap && config.Addresses[p.Primary.UUID] != node.Address:", New: "case false:"},
 			{File: "failover/node.go", Old: "if config.Addresses[w.entry.UUID] != w.entry.Address {", New: "if false {"},
 		}},
-		mutant.One("an old copy of the registry promotes nothing", "failover/facts.go", " || f.hasUnknownGeneration(w.report)", ""),
-		mutant.One("a replica that returned with less than was committed is not promoted", "failover/node.go", "end.Compare(committed) < 0 &&", "false &&"),
+		mutant.One("a stale registry promotes nothing", "failover/facts.go", " || f.hasUnknownGeneration(w.report)", ""),
+		mutant.One("a replica that lacks committed records is not promoted", "failover/node.go", "end.Compare(committed) < 0 &&", "false &&"),
 	}
 }
 
 var (
-	caughtBy    = regexp.MustCompile(`seed (\d+): (.*) \(run it alone`)
+	caughtBy    = regexp.MustCompile(`seed (\d+): (.*) \(reproduce with`)
 	caughtAfter = regexp.MustCompile(`caught after world (\d+), after (\d+) steps`)
 )
 
@@ -120,7 +120,7 @@ func TestMutants(t *testing.T) {
 	trial.Limit = time.Hour // Some mutants need hundreds of seeds, which can take minutes.
 	mutanttest.Run(t, slices.Concat(mutants(), cloneMutants(), mirrorMutants()), trial, func(t *testing.T, r mutant.Result) {
 		found := caughtBy.FindStringSubmatch(r.Output)
-		require.NotNil(t, found, "the mutant ended otherwise than by a finding:\n%s", r.Tail())
+		require.NotNil(t, found, "the mutant failed without a violation:\n%s", r.Tail())
 		if steps := caughtAfter.FindString(r.Output); steps != "" {
 			t.Logf("%s: %s", steps, found[2])
 		}

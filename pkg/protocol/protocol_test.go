@@ -94,7 +94,7 @@ func TestStates_AreUnique(t *testing.T) {
 func TestIsPossible_BoundsNumbersByClock(t *testing.T) {
 	for _, now := range []time.Time{{}, time.Unix(0, 0), testTime, time.Unix(math.MaxInt32, 0)} {
 		require.True(t, IsPossible(Epoch(0), now))
-		require.True(t, IsPossible(Version(unreachableNumber), now), "a clock that is wrong locks out no cluster")
+		require.True(t, IsPossible(Version(unreachableNumber), now), "a bad clock must not lock out a cluster")
 		require.False(t, IsPossible(Epoch(math.MaxUint64), now))
 		require.False(t, IsPossible(Epoch(1<<43), now))
 		top := Epoch(highestPossible(now))

@@ -11,12 +11,12 @@ import (
 func removalMutants() []mutant.Mutant {
 	const file = "failover/removal.go"
 	return []mutant.Mutant{
-		mutant.One("only an answer after the request ends a hold", file, "responses > deferral.responses", "responses > 0"),
-		mutant.One("a hold is bounded", file, " || now.Sub(deferral.since) >= timeout", ""),
-		mutant.One("a hold outlasts lost requests", file, "r.version == change.Version || ", ""),
-		mutant.One("a hold outlasts a version", file, " || now.Sub(r.requestedAt) < deferralGap", ""),
-		mutant.One("a hold outlasts a suspicion", file, "(!w.isSuspect() || isRepeat)", "!w.isSuspect()"),
-		mutant.One("no hold follows a crash", file, " && (!w.isSuspect() || isRepeat)", ""),
+		mutant.One("only a later response ends a deferral", file, "responses > deferral.responses", "responses > 0"),
+		mutant.One("a deferral times out", file, " || now.Sub(deferral.since) >= timeout", ""),
+		mutant.One("a deferral outlasts lost requests", file, "r.version == change.Version || ", ""),
+		mutant.One("a deferral outlasts a version", file, " || now.Sub(r.requestedAt) < deferralGap", ""),
+		mutant.One("a deferral outlasts a suspicion", file, "(!w.isSuspect() || isRepeat)", "!w.isSuspect()"),
+		mutant.One("a crashed standby's removal is not deferred", file, " && (!w.isSuspect() || isRepeat)", ""),
 	}
 }
 

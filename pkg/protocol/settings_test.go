@@ -23,28 +23,28 @@ func TestSettings_RejectsInvalidValues(t *testing.T) {
 		change  func(*Settings)
 		wantErr string
 	}{
-		"interval too short":    {func(s *Settings) { s.HeartbeatInterval = Duration(9 * time.Millisecond) }, "at least 10ms"},
-		"interval missing":      {func(s *Settings) { s.HeartbeatInterval = 0 }, "at least 10ms"},
-		"interval near expiry":  {func(s *Settings) { s.HeartbeatInterval = s.HeartbeatExpiry/2 + 1 }, "at least twice"},
-		"interval beyond bound": {func(s *Settings) { s.HeartbeatInterval = math.MaxInt64 }, "at least twice"},
-		"expiry beyond bound":   {func(s *Settings) { s.HeartbeatExpiry = Duration(time.Hour + 1) }, "at most 1h"},
-		"replaced in a century": {func(s *Settings) { s.ReplaceAfter = Duration(365*24*time.Hour + 1) }, "at most 8760h"},
-		"no retry":              {func(s *Settings) { s.Retries = 0 }, "1 to 100"},
-		"too many retries":      {func(s *Settings) { s.Retries = 101 }, "1 to 100"},
-		"retries too close":     {func(s *Settings) { s.RetryInterval = Duration(4 * time.Millisecond) }, "5ms"},
-		"retries too far apart": {func(s *Settings) { s.RetryInterval = 11 * s.HeartbeatExpiry }, "ten times"},
-		"no copy":               {func(s *Settings) { s.ReplicationFactor = 0 }, "1 to 9"},
-		"too many copies":       {func(s *Settings) { s.ReplicationFactor = 10 }, "1 to 9"},
-		"no least copy":         {func(s *Settings) { s.MinReplicas = 0 }, "1 to want-copies"},
-		"more than wanted":      {func(s *Settings) { s.MinReplicas = s.ReplicationFactor + 1 }, "1 to want-copies (2)"},
-		"replaced too soon":     {func(s *Settings) { s.ReplaceAfter = Duration(time.Second - 1) }, "0s for never"},
-		"replaced by mistake": {func(s *Settings) {
+		"interval too short":           {func(s *Settings) { s.HeartbeatInterval = Duration(9 * time.Millisecond) }, "at least 10ms"},
+		"interval missing":             {func(s *Settings) { s.HeartbeatInterval = 0 }, "at least 10ms"},
+		"interval near expiry":         {func(s *Settings) { s.HeartbeatInterval = s.HeartbeatExpiry/2 + 1 }, "at least twice"},
+		"interval overflows":           {func(s *Settings) { s.HeartbeatInterval = math.MaxInt64 }, "at least twice"},
+		"expiry too long":              {func(s *Settings) { s.HeartbeatExpiry = Duration(time.Hour + 1) }, "at most 1h"},
+		"replace-after too long":       {func(s *Settings) { s.ReplaceAfter = Duration(365*24*time.Hour + 1) }, "at most 8760h"},
+		"no retry":                     {func(s *Settings) { s.Retries = 0 }, "1 to 100"},
+		"too many retries":             {func(s *Settings) { s.Retries = 101 }, "1 to 100"},
+		"retries too close":            {func(s *Settings) { s.RetryInterval = Duration(4 * time.Millisecond) }, "5ms"},
+		"retries too far apart":        {func(s *Settings) { s.RetryInterval = 11 * s.HeartbeatExpiry }, "ten times"},
+		"zero replication factor":      {func(s *Settings) { s.ReplicationFactor = 0 }, "1 to 9"},
+		"replication factor too high":  {func(s *Settings) { s.ReplicationFactor = 10 }, "1 to 9"},
+		"zero min replicas":            {func(s *Settings) { s.MinReplicas = 0 }, "1 to want-copies"},
+		"min above replication factor": {func(s *Settings) { s.MinReplicas = s.ReplicationFactor + 1 }, "1 to want-copies (2)"},
+		"replace-after too short":      {func(s *Settings) { s.ReplaceAfter = Duration(time.Second - 1) }, "0s for never"},
+		"replace-after near expiry": {func(s *Settings) {
 			s.HeartbeatExpiry, s.ReplaceAfter = Duration(time.Second), Duration(2*time.Second-2)
 		}, "twice the heartbeat-expiry"},
-		"reads nowhere":  {func(s *Settings) { s.Reads = "standby" }, "primary or spread"},
-		"never before":   {func(s *Settings) { s.ReplaceAfter = -1 }, "0s for never"},
-		"hold too short": {func(s *Settings) { s.Hold = Duration(99 * time.Millisecond) }, "100ms to 5m"},
-		"hold too long":  {func(s *Settings) { s.Hold = Duration(5*time.Minute + 1) }, "100ms to 5m"},
+		"invalid read routing":   {func(s *Settings) { s.Reads = "standby" }, "primary or spread"},
+		"negative replace-after": {func(s *Settings) { s.ReplaceAfter = -1 }, "0s for never"},
+		"hold too short":         {func(s *Settings) { s.Hold = Duration(99 * time.Millisecond) }, "100ms to 5m"},
+		"hold too long":          {func(s *Settings) { s.Hold = Duration(5*time.Minute + 1) }, "100ms to 5m"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := DefaultSettings()

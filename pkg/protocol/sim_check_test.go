@@ -61,7 +61,7 @@ func newChecker() checker {
 func (c *checker) fail(w *simulation, format string, args ...any) {
 	if c.violation == "" && !c.clientsOnly {
 		c.violation = fmt.Sprintf(format, args...)
-		w.tracef("BROKEN: %s", c.violation)
+		w.tracef("VIOLATION: %s", c.violation)
 	}
 }
 
@@ -70,7 +70,7 @@ func (c *checker) fail(w *simulation, format string, args ...any) {
 func (c *checker) appended(w *simulation, p *process, e entry) {
 	k := seenRecord{e.id, p.dir.last()}
 	if have, ok := c.byPosition[e.at]; ok && have != k {
-		c.fail(w, "%s appends record %d at %s after %s, and record %d after %s was there", p.n.name, e.id, e.at, k.before, have.id, have.before)
+		c.fail(w, "%s appends record %d at %s after %s, but record %d was appended there after %s", p.n.name, e.id, e.at, k.before, have.id, have.before)
 	}
 	c.byPosition[e.at] = k
 	if p.lead != nil && e.by != p.me {
@@ -80,11 +80,11 @@ func (c *checker) appended(w *simulation, p *process, e entry) {
 		return
 	}
 	if by, ok := c.starts[e.at.Epoch]; ok {
-		c.fail(w, "%s and %s begin epoch %d", by, p.me, e.at.Epoch)
+		c.fail(w, "both %s and %s start epoch %d", by, p.me, e.at.Epoch)
 	}
 	c.starts[e.at.Epoch] = p.me
 	if top := c.maxAckedBefore(e.at.Epoch); !hasPosition(p.dir, top, len(p.dir.records)) {
-		c.fail(w, "%s becomes primary of epoch %d with %s, and %s was acknowledged", p.n.name, e.at.Epoch, p.dir.last(), top)
+		c.fail(w, "%s becomes primary of epoch %d with %s, but %s was acknowledged", p.n.name, e.at.Epoch, p.dir.last(), top)
 	}
 }
 
@@ -107,24 +107,24 @@ func hasPosition(d *directory, at protocol.Position, n int) bool {
 // committed checks that all replicas commit the same records.
 func (c *checker) committed(w *simulation, p *process, from, to protocol.Seq) {
 	if to < from {
-		c.fail(w, "%s: the commit seq goes from %d back to %d", p.n.name, from, to)
+		c.fail(w, "%s: commit seq regresses from %d to %d", p.n.name, from, to)
 		return
 	}
 	if int(to) > p.dir.durable {
-		c.fail(w, "%s takes %d for committed, and its disk has %d", p.n.name, to, p.dir.durable)
+		c.fail(w, "%s commits %d but has synced only %d", p.n.name, to, p.dir.durable)
 		return
 	}
 	if p.core.Role() == protocol.RolePrimary {
 		c.maxCommit = max(c.maxCommit, to)
 	}
 	if to > c.maxCommit {
-		c.fail(w, "%s takes %d for committed, and no primary more than %d", p.n.name, to, c.maxCommit)
+		c.fail(w, "%s commits %d, but no primary committed past %d", p.n.name, to, c.maxCommit)
 	}
 	for seq := from + 1; seq <= to; seq++ {
 		at := p.dir.records[seq-1].at
 		if int(seq) <= len(c.history) {
 			if c.history[seq-1] != at {
-				c.fail(w, "%s applies %s, and %s was applied elsewhere", p.n.name, at, c.history[seq-1])
+				c.fail(w, "%s applies %s, but %s was applied elsewhere", p.n.name, at, c.history[seq-1])
 			}
 			continue
 		}
@@ -139,7 +139,7 @@ func (c *checker) acknowledged(w *simulation, p *process, e entry) {
 	c.clients.acknowledge(e)
 	for _, u := range w.reg.Maps[0].InSync {
 		if d := w.directory(u); d != nil && !w.isRegistryStale() && !hasPosition(d, e.at, d.durable) {
-			c.fail(w, "%s acknowledges %s, and %s of the in-sync set has %s (%d durable)", p.n.name, e.at, u, d.last(), d.durable)
+			c.fail(w, "%s acknowledges %s, but in-sync replica %s has %s (%d durable)", p.n.name, e.at, u, d.last(), d.durable)
 		}
 	}
 	if e.at.Compare(c.maxAcked) > 0 {
@@ -156,7 +156,7 @@ func (c *checker) accepts(w *simulation, d *directory, e protocol.Epoch) {
 
 func (c *checker) registry(w *simulation, before, now protocol.MapConfig) {
 	if now.Version < before.Version || now.Epoch < before.Epoch {
-		c.fail(w, "the record goes from v%d epoch %d back to v%d epoch %d", before.Version, before.Epoch, now.Version, now.Epoch)
+		c.fail(w, "configuration regresses from v%d epoch %d to v%d epoch %d", before.Version, before.Epoch, now.Version, now.Epoch)
 	}
 	if now.Epoch > before.Epoch && before.Epoch > 0 && !slices.Equal(now.InSync, before.InSync) && !w.isRegistryStale() {
 		c.fail(w, "a promotion changes the in-sync set from %v to %v", before.InSync, now.InSync)
@@ -168,7 +168,7 @@ func (c *checker) registry(w *simulation, before, now protocol.MapConfig) {
 
 func (c *checker) prediction(w *simulation, p failover.Prediction) {
 	if (p.Candidate == "") == (p.Reason == "") {
-		c.fail(w, "a prospect with candidate %q and reason %q", p.Candidate, p.Reason)
+		c.fail(w, "prediction has candidate %q and reason %q", p.Candidate, p.Reason)
 	}
 }
 
@@ -177,7 +177,7 @@ func (c *checker) invariants(w *simulation) {
 	rec := w.reg.Maps[0]
 	for _, u := range rec.InSync {
 		if d := w.directory(u); d != nil && !w.isRegistryStale() && !hasPosition(d, c.maxAcked, d.durable) {
-			c.fail(w, "%s was acknowledged, and %s of the in-sync set %v has %s (%d durable)", c.maxAcked, u, rec.InSync, d.last(), d.durable)
+			c.fail(w, "%s was acknowledged, but %s of in-sync set %v has %s (%d durable)", c.maxAcked, u, rec.InSync, d.last(), d.durable)
 		}
 	}
 	for _, n := range w.nodes {
@@ -197,7 +197,7 @@ func (c *checker) invariants(w *simulation) {
 		if view := p.core.Primary().MaximalSet(); view != nil && rec.Primary == p.me && rec.Epoch == p.core.Accepted() && !w.isRegistryStale() {
 			for _, u := range rec.InSync {
 				if !slices.Contains(view, u) {
-					c.fail(w, "the view of %s %v lacks %s of the in-sync set %v", p.n.name, view, u, rec.InSync)
+					c.fail(w, "maximal set of %s %v lacks %s of the in-sync set %v", p.n.name, view, u, rec.InSync)
 				}
 			}
 		}
@@ -284,7 +284,7 @@ func (w *simulation) checkHistory() {
 	w.check.clients.undecided = len(v.Undecided)
 	if len(v.Broken) > 0 {
 		w.check.violation = v.Broken[0]
-		w.tracef("BROKEN: %s", w.check.violation)
+		w.tracef("VIOLATION: %s", w.check.violation)
 	}
 }
 
@@ -292,7 +292,7 @@ func (w *simulation) checkHistory() {
 func TestSimulation_HistoryCheckDetectsInjectedBugs(t *testing.T) {
 	testsize.FullOnly(t)
 	for name, breakRule := range map[string]func(*simulation){
-		"reads without a confirm":          func(w *simulation) { w.skipReadIndex = true },
+		"reads without a read-index round": func(w *simulation) { w.skipReadIndex = true },
 		"acknowledged by the primary only": func(w *simulation) { w.ackLocally = true },
 	} {
 		t.Run(name, func(t *testing.T) { requireDetected(t, breakRule, "no order explains its") })
@@ -310,11 +310,11 @@ func requireDetected(t *testing.T, breakRule func(*simulation), words string) {
 		w.run()
 		if w.check.violation != "" {
 			require.Contains(t, w.check.violation, words)
-			t.Logf("world %d: %s", seed+1, w.check.violation)
+			t.Logf("run %d: %s", seed+1, w.check.violation)
 			return
 		}
 	}
-	require.Fail(t, "nothing told")
+	require.Fail(t, "the injected bug was not detected")
 }
 
 const (
@@ -530,21 +530,21 @@ func (c *checker) commitRequest(w *simulation, e entry) {
 	}
 	c.requests.committed[e.request] = now
 	if told, responded := c.requests.responses[e.request]; responded && told != now {
-		c.failRequest(w, "%d was answered %+v, and is in the history as %+v", e.request, told, now)
+		c.failRequest(w, "%d returned %+v, but is in the history as %+v", e.request, told, now)
 	}
 	if c.requests.notApplied[e.request] && !e.rejected {
-		c.failRequest(w, "%d was reported as not applied, and is at %s", e.request, e.at)
+		c.failRequest(w, "%d was reported as not applied, but is at %s", e.request, e.at)
 	}
 }
 
 // respondedRequest checks that all responses to a request are identical.
 func (c *checker) respondedRequest(w *simulation, id int, o outcome) {
 	if before, again := c.requests.responses[id]; again && before != o {
-		c.failRequest(w, "%d was answered %+v, and then %+v", id, before, o)
+		c.failRequest(w, "%d returned %+v, and then %+v", id, before, o)
 	}
 	c.requests.responses[id] = o
 	if at, there := c.requests.committed[id]; o.at.Seq > 0 && (!there || at != o) {
-		c.failRequest(w, "%d is answered %+v, and the history has %+v", id, o, at)
+		c.failRequest(w, "%d returns %+v, but the history has %+v", id, o, at)
 	}
 }
 
@@ -552,15 +552,15 @@ func (c *checker) respondedRequest(w *simulation, id int, o outcome) {
 func (c *checker) reportedNotApplied(w *simulation, id int) {
 	c.requests.notApplied[id] = true
 	if o, there := c.requests.committed[id]; there && !o.rejected {
-		c.failRequest(w, "%d was reported as not applied, and is at %s", id, o.at)
+		c.failRequest(w, "%d was reported as not applied, but is at %s", id, o.at)
 	}
 }
 
 // The request checks alone must reveal two bugs: deduplicating against applied state only, and not caching rejections.
 func TestSimulation_RequestCheckDetectsInjectedBugs(t *testing.T) {
 	for name, breakRule := range map[string]func(*simulation){
-		"ids in the applied state only": func(w *simulation) { w.dedupAppliedOnly = true },
-		"refusals forgotten":            func(w *simulation) { w.skipDedupOfRejections = true },
+		"dedup against applied state only": func(w *simulation) { w.dedupAppliedOnly = true },
+		"rejections not cached":            func(w *simulation) { w.skipDedupOfRejections = true },
 	} {
 		t.Run(name, func(t *testing.T) { requireDetected(t, breakRule, "request ") })
 	}

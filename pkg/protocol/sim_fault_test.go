@@ -121,7 +121,7 @@ func (w *simulation) freeze() {
 }
 
 func (w *simulation) cut(a, b string, d time.Duration) {
-	w.tracef("%s to %s is cut for %s", a, b, d)
+	w.tracef("%s to %s is partitioned for %s", a, b, d)
 	w.cuts[[2]string{a, b}] = w.now.Add(d)
 }
 
@@ -200,7 +200,7 @@ func (w *simulation) operate() {
 
 // heal clears all faults and stops injecting new ones.
 func (w *simulation) heal() {
-	w.tracef("everything is healed")
+	w.tracef("all faults healed")
 	w.faultFree = true
 	w.cuts = map[[2]string]time.Time{}
 	for i, m := range w.monitors {
@@ -253,7 +253,7 @@ func (w *simulation) cloneDirectory() {
 
 // startClone starts s after a random delay. An operator later retires either s or the original.
 func (w *simulation) startClone(s *node) {
-	w.tracef("%s is copied to %s", s.dir.uuid, s.address)
+	w.tracef("%s is cloned to %s", s.dir.uuid, s.address)
 	w.clones = append(w.clones, s)
 	w.after(w.downtime(), func() {
 		if slices.Contains(w.clones, s) {
@@ -280,7 +280,7 @@ func (w *simulation) retire(s *node) {
 			}
 		}
 	}
-	w.tracef("%s at %s is stopped for good", s.name, s.address)
+	w.tracef("%s at %s is retired", s.name, s.address)
 	if s.process != nil && !s.process.dead {
 		s.process.die()
 	}
@@ -417,7 +417,7 @@ func (w *simulation) confirmMoves() {
 		w.monitor.event(func() {
 			c, err := w.monitor.core.ConfirmMove(n.name, "somebody", w.now)
 			if err != nil {
-				w.tracef("%s is not taken for moved: %s", n.name, err)
+				w.tracef("move of %s rejected: %s", n.name, err)
 				return
 			}
 			w.apply(registry.Command{Move: c})
@@ -454,7 +454,7 @@ func (w *simulation) planDegradations() {
 		}
 		n := w.nodes[w.degradeRNG.IntN(len(w.nodes))]
 		n.degradation = w.drawDegradation(w.degradeRNG)
-		w.tracef("%s ails: %+v", n.name, n.degradation)
+		w.tracef("%s is degraded: %+v", n.name, n.degradation)
 		w.after(time.Duration(w.degradeRNG.Int64N(int64(8*time.Second))), func() {
 			if !w.faultFree {
 				n.degradation = degradation{}
@@ -512,7 +512,7 @@ func (p *process) addDegradation(r *protocol.NodeReport) {
 func (c *checker) degradedFailover(w *simulation, before protocol.MapConfig) {
 	p := w.running(before.Primary.UUID)
 	if !before.Relieved.IsZero() && p != nil && p.core.Serving() {
-		c.fail(w, "%s is relieved, and the primary was relieved %s ago", p.n.name, w.now.Sub(before.Relieved))
+		c.fail(w, "degraded primary %s is replaced only %s after the previous one", p.n.name, w.now.Sub(before.Relieved))
 	}
 	c.degradedFailovers++
 }
@@ -533,7 +533,7 @@ func (w *simulation) degradePrimary() {
 			n.degradation = kind
 		}
 	}
-	w.tracef("the primary ails: %+v, all nodes: %v", kind, all)
+	w.tracef("primary is degraded: %+v, all nodes: %v", kind, all)
 	better := !all && w.monitor.core.Prediction(0, w.now).Candidate != "" && (before.Relieved.IsZero() || !kind.slow.IsZero())
 	end := w.now.Add(10 * time.Second)
 	if better {
@@ -543,10 +543,10 @@ func (w *simulation) degradePrimary() {
 		w.runUntil(w.now.Add(200 * time.Millisecond))
 	}
 	if changed := w.reg.Maps[0].Epoch != before.Epoch; changed != better {
-		w.check.fail(w, "the primary ails (%+v, all nodes: %v), and a change of the primary is %v: %+v", kind, all, changed, w.monitor.core.Prediction(0, w.now))
+		w.check.fail(w, "primary is degraded (%+v, all nodes: %v), unexpected failover=%v: %+v", kind, all, changed, w.monitor.core.Prediction(0, w.now))
 	}
 	if inSync := w.reg.Maps[0].InSync; kind.drops && !better && len(inSync) > 1 {
-		w.check.fail(w, "no standby takes over, and the primary still waits for those of %v", inSync)
+		w.check.fail(w, "no standby takes over, and the primary still waits for %v", inSync)
 	}
 	w.checkNoFlapping(kind, better)
 	for _, n := range w.nodes {
@@ -570,7 +570,7 @@ func (w *simulation) checkNoFlapping(kind degradation, moved bool) {
 	}
 	w.runUntil(w.now.Add(10 * time.Second))
 	if w.check.violation == "" && w.reg.Maps[0].Epoch != epoch {
-		w.check.fail(w, "the ailment moved along, and drives the map back")
+		w.check.fail(w, "the map failed back after the fault moved")
 	}
 }
 
@@ -639,7 +639,7 @@ func (c *checker) replaced(w *simulation, before, now protocol.MapConfig) {
 	c.replacements++
 	gone, come := without(before.Members, now.Members), without(now.Members, before.Members)
 	if len(gone) > 1 || len(come) > 1 || len(now.Members) > w.reg.Settings.ReplicationFactor+1 {
-		c.fail(w, "the members go from %v to %v, and %d copies are wanted", before.Members, now.Members, w.reg.Settings.ReplicationFactor)
+		c.fail(w, "the members go from %v to %v, with replication factor %d", before.Members, now.Members, w.reg.Settings.ReplicationFactor)
 	}
 	staying := slices.DeleteFunc(slices.Clone(before.InSync), func(u protocol.UUID) bool { return slices.Contains(gone, u) })
 	if len(staying) == 0 && (!slices.Contains(gone, before.Primary.UUID) || len(now.Members) == 0) {
@@ -745,13 +745,13 @@ func (w *simulation) rebuild() {
 		}
 		c, err := w.monitor.core.Rebuild(failover.RebuildRequest{Node: name, Reason: "disks lost", By: "somebody"}, w.now)
 		if err != nil {
-			w.tracef("%s is not adopted: %s", name, err)
+			w.tracef("rebuild from %s rejected: %s", name, err)
 			return
 		}
 		if _, ok := w.apply(registry.Command{Rebuild: c}); ok {
 			w.loss.rebuilt = true
 			w.check.rebuilds++
-			w.tracef("%s is adopted", name)
+			w.tracef("registry rebuilt from %s", name)
 		}
 	})
 }
@@ -779,7 +779,7 @@ func (w *simulation) restoreRegistry(copied registry.Registry) {
 		w.after(100*time.Millisecond, func() { w.restoreRegistry(copied) })
 		return
 	}
-	w.tracef("the monitors return with the registry of v%d, stamp %v", copied.Maps[0].Version, copied.Generations.Latest())
+	w.tracef("the monitors return with the registry of v%d, generation %v", copied.Maps[0].Version, copied.Generations.Latest())
 	w.loss.cluster, w.loss.stale = w.reg.Cluster, true
 	w.restartMonitors(copied)
 }
@@ -802,9 +802,9 @@ func (w *simulation) isRegistryStale() bool { return w.loss.stale && w.awaitsReb
 func (c *checker) staleFlag(w *simulation, command registry.Command, next registry.Registry) {
 	was, is := w.reg.Generations.StaleFlag() != "", next.Generations.StaleFlag() != ""
 	if is && !w.isRegistryStale() {
-		c.fail(w, "the registry is marked as an old copy, and is none")
+		c.fail(w, "a current registry is flagged as stale")
 	}
 	if was && is == (command.Rebuild != nil) {
-		c.fail(w, "the registry was marked as an old copy, and after %+v that is %v", command, is)
+		c.fail(w, "the registry was flagged as stale, and after %+v the flag is %v", command, is)
 	}
 }

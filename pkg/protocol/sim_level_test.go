@@ -111,6 +111,6 @@ func (w *simulation) checkLevel(c registry.Command) {
 	}
 	u.raised = true
 	if waited := w.now.Sub(u.olderAt); waited < simLevelDelay {
-		w.check.fail(w, "the level rises %s after an older program was seen", waited)
+		w.check.fail(w, "the level rises %s after an older binary was seen", waited)
 	}
 }

@@ -143,7 +143,7 @@ func (m *monitorProcess) runEffects() {
 		case failover.EffectQuiesce:
 			m.quiesce(e)
 		case failover.EffectRequestDone:
-			m.w.tracef("%s: order %d ends: %s", m.name, e.Request, e.Text)
+			m.w.tracef("%s: admin request %d done: %s", m.name, e.Request, e.Text)
 		case failover.EffectQueryPeers:
 			m.queryPeers(e.Node)
 		case failover.EffectTestDisk: // simulated nodes detect disk faults immediately
@@ -242,7 +242,7 @@ func (w *simulation) apply(c registry.Command) (protocol.MapConfig, bool) {
 	c.At = w.now
 	next, err := w.reg.Apply(c)
 	if err != nil {
-		w.tracef("registry refuses: %s", err)
+		w.tracef("registry rejects: %s", err)
 		return protocol.MapConfig{}, false
 	}
 	before, rec := w.reg.Maps[0], next.Maps[0]
@@ -271,7 +271,7 @@ func (w *simulation) apply(c registry.Command) (protocol.MapConfig, bool) {
 	if rec.Version == before.Version {
 		return rec, true
 	}
-	w.tracef("registry v%d: epoch %d of %s, in sync %v, leaving %v, down %v, held out %v, members %v", rec.Version, rec.Epoch, rec.Primary, rec.InSync, rec.Leaving, rec.Down, rec.InMaintenance, rec.Members)
+	w.tracef("registry v%d: epoch %d of %s, in sync %v, leaving %v, down %v, in maintenance %v, members %v", rec.Version, rec.Epoch, rec.Primary, rec.InSync, rec.Leaving, rec.Down, rec.InMaintenance, rec.Members)
 	for _, n := range w.machines() {
 		w.send(w.monitor.name, n.address, func() {
 			if p := n.process; p != nil {
@@ -318,7 +318,7 @@ func (p *process) heartbeatTo(m *monitorProcess) {
 		m.event(func() {
 			r.Maps = reports()
 			if err := m.core.Heard(r, w.now); err != nil {
-				w.tracef("%s refuses %s %s: %s", m.name, r.Name, r.Incarnation, err)
+				w.tracef("%s rejects %s %s: %s", m.name, r.Name, r.Incarnation, err)
 				return
 			}
 			known := m.known
@@ -351,7 +351,7 @@ func (p *process) learn(reg registry.Registry, rec protocol.MapConfig) {
 // propose submits a primary's in-sync change through a random monitor.
 func (p *process) propose(c protocol.ChangeInSync) {
 	w := p.w
-	w.tracef("%s asks on v%d for %v: %s", p.n.name, c.Version, c.InSync, c.Reason)
+	w.tracef("%s proposes on v%d: %v: %s", p.n.name, c.Version, c.InSync, c.Reason)
 	for _, added := range c.Added {
 		w.adding[added.UUID] = c.Version
 	}
@@ -419,7 +419,7 @@ func (d *direction[T, P]) transmit(w *simulation, c *heartbeatConn, list []T) fu
 			got, _ = fresh.receiver.Merge(fresh.sender.Diff(list))
 		}
 		if !reflect.DeepEqual(got, list) {
-			w.check.fail(w, "a connection for heartbeats has left an old picture: %+v in place of %+v", got, list)
+			w.check.fail(w, "heartbeat mirror diverged: got %+v, want %+v", got, list)
 		}
 		return got
 	}
@@ -454,7 +454,7 @@ func (m *monitorProcess) quiesce(e failover.Effect) {
 func (p *process) quiesce(e failover.Effect, response func(protocol.Position, string)) {
 	before := p.core.Primary().Quiesced()
 	if err := p.core.Primary().Quiesce(e.Epoch, e.To, p.w.now); err != nil {
-		p.w.tracef("%s does not seal: %s", p.n.name, err)
+		p.w.tracef("%s fails to quiesce: %s", p.n.name, err)
 		response(protocol.Position{}, err.Error())
 		return
 	}
@@ -487,9 +487,9 @@ func (p *process) reopened(why string) {
 
 // quiesced checks that the successor has all of the primary's records.
 func (c *checker) quiesced(w *simulation, p *process, e replication.Effect) {
-	w.tracef("%s is sealed at %s for %s", p.n.name, e.Position, e.Peer)
+	w.tracef("%s is quiesced at %s for %s", p.n.name, e.Position, e.Peer)
 	if d := w.directory(e.Peer); d != nil && (e.Position != p.dir.last() || !hasPosition(d, e.Position, d.durable)) {
-		c.fail(w, "%s is sealed at %s with %s, and %s has %s (%d durable)", p.n.name, e.Position, p.dir.last(), e.Peer, d.last(), d.durable)
+		c.fail(w, "%s is quiesced at %s with %s, but %s has %s (%d durable)", p.n.name, e.Position, p.dir.last(), e.Peer, d.last(), d.durable)
 	}
 }
 
@@ -499,10 +499,10 @@ func (c *checker) quiescedFor(w *simulation, p *process) {
 		return
 	}
 	if s := p.quiescing; !s.since.IsZero() && w.now.Sub(s.since) > simConfig().QuiesceTimeout {
-		c.fail(w, "%s has been sealed since %s", p.n.name, s.since.Sub(w.start))
+		c.fail(w, "%s has been quiesced since %s", p.n.name, s.since.Sub(w.start))
 	}
 	if at := p.quiescing.at; at.Seq > 0 && at != p.dir.last() {
-		c.fail(w, "%s was sealed at %s and goes on to %s", p.n.name, at, p.dir.last())
+		c.fail(w, "%s was quiesced at %s but appended up to %s", p.n.name, at, p.dir.last())
 	}
 }
 
@@ -535,10 +535,10 @@ func (w *simulation) failOver() {
 
 func (w *simulation) traceAdminRequest(order uint64, err error) {
 	if err != nil {
-		w.tracef("monitor refuses an order: %s", err)
+		w.tracef("monitor rejects an admin request: %s", err)
 		return
 	}
-	w.tracef("monitor takes order %d", order)
+	w.tracef("monitor accepts admin request %d", order)
 }
 
 // planRestores occasionally raises the epoch, as a restore does, in one of four runs. It uses a separate RNG so as not
@@ -583,7 +583,7 @@ func (w *simulation) handOff() {
 	if p == nil || p.dead || p.stopping {
 		return
 	}
-	w.tracef("%s is asked to stop", p.n.name)
+	w.tracef("%s starts shutting down", p.n.name)
 	p.stopping = true
 	p.event(p.heartbeat)
 	until := w.now.Add(5 * time.Second)
@@ -595,7 +595,7 @@ func (w *simulation) handOff() {
 			case w.now.Before(until):
 				return
 			}
-			w.tracef("%s has stopped, nothing left to hand over: %v", p.n.name, p.core.MayExit())
+			w.tracef("%s has stopped, handover complete: %v", p.n.name, p.core.MayExit())
 			w.stop(p.n, w.downtime())
 		})
 		return !p.dead

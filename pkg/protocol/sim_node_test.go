@@ -175,7 +175,7 @@ func (p *process) do(e replication.Effect) bool {
 	case replication.EffectSettle:
 		p.core.Settled(p.dir.accepted, p.w.now)
 	case replication.EffectBeginPrimary:
-		p.w.tracef("%s begins its leadership of epoch %d after %s", p.n.name, e.Epoch, p.dir.last())
+		p.w.tracef("%s becomes primary of epoch %d after %s", p.n.name, e.Epoch, p.dir.last())
 		p.lead = &primaryState{epoch: e.Epoch}
 		p.append(1, p.me)
 	case replication.EffectBeginStandby:
@@ -318,7 +318,7 @@ func (p *process) streams() []*stream {
 // takeConfig applies a configuration received from a monitor or another node.
 func (p *process) takeConfig(rec protocol.MapConfig) {
 	if p.core.TakeConfig(rec, p.w.now) {
-		p.w.tracef("%s takes v%d: epoch %d of %s, in sync %v", p.n.name, rec.Version, rec.Epoch, rec.Primary, rec.InSync)
+		p.w.tracef("%s applies v%d: epoch %d of %s, in sync %v", p.n.name, rec.Version, rec.Epoch, rec.Primary, rec.InSync)
 	}
 }
 
@@ -466,7 +466,7 @@ func (p *process) handshake(s *stream, h replication.Hello, id replication.ConnI
 		return
 	}
 	if response.Rejected != "" {
-		p.w.tracef("%s refuses %s: %s %s", p.n.name, h.UUID, response.Rejected, response.Why)
+		p.w.tracef("%s rejects %s: %s %s", p.n.name, h.UUID, response.Rejected, response.Why)
 		rec := p.core.MapConfig()
 		s.send(&s.down, p, s.standby, func() {
 			if rec.Version > 0 {
@@ -497,7 +497,7 @@ func (p *process) welcomed(s *stream, a replication.HelloResponse) {
 	p.later(p.w.diskDelay(), func() {
 		p.busy = false
 		if int(a.CommonEnd) < len(p.dir.records) {
-			p.w.tracef("%s cuts %s to %d", p.n.name, p.dir.last(), a.CommonEnd)
+			p.w.tracef("%s truncates %s to %d", p.n.name, p.dir.last(), a.CommonEnd)
 			p.dir.records = slices.Clone(p.dir.records[:a.CommonEnd])
 			p.dir.durable = len(p.dir.records)
 			p.core.TruncateTo(a.CommonEnd)
@@ -581,7 +581,7 @@ func (p *process) takeBatch() {
 		commit = max(commit, e.commit)
 	}
 	if p.w.faults.fault && p.w.chance(300) {
-		p.w.tracef("%s has trouble", p.n.name)
+		p.w.tracef("%s reports a fault", p.n.name)
 		b.s.send(&b.s.up, p, b.s.primary, func() { b.s.primary.core.Primary().Fault(b.s.pid, b.s.epoch, "disk_full", p.w.now) })
 		p.later(p.w.upTo(300*time.Millisecond), b.s.disconnect)
 	}
@@ -696,10 +696,10 @@ func (c *checker) responded(w *simulation, p *process, r *pendingRead, shows pro
 	c.reads++
 	r.respond(p.dir, shows)
 	if shows < r.floor {
-		c.fail(w, "%s answers a read with %d, and %d had been acknowledged or shown before it began", p.n.name, shows, r.floor)
+		c.fail(w, "%s serves a read at %d, but %d was acknowledged or read before it started", p.n.name, shows, r.floor)
 	}
 	if int(shows) > len(c.history) {
-		c.fail(w, "%s answers a read with %d, and %d are committed", p.n.name, shows, len(c.history))
+		c.fail(w, "%s serves a read at %d, but only %d are committed", p.n.name, shows, len(c.history))
 	}
 	c.maxRead = max(c.maxRead, shows)
 }

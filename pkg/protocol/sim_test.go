@@ -78,18 +78,18 @@ func TestSimulation(t *testing.T) {
 		total.requests.dedupHits += w.check.requests.dedupHits
 		total.clients.undecided += w.check.clients.undecided
 	}
-	t.Logf("%d seeds, %d writes acknowledged, %d reads answered, %d changes of the primary, %d of them switchovers, %d hand-offs, %d replacements, %d adoptions, %d reliefs, %d restores, %d requests answered again, %d steps, %d histories not judged", len(seeds), total.acks, total.reads, total.failovers, total.switchovers, total.handOffs, total.replacements, total.rebuilds, total.degradedFailovers, total.restores, total.requests.dedupHits, steps, total.clients.undecided)
+	t.Logf("%d seeds, %d writes acknowledged, %d reads served, %d primary changes, %d of them switchovers, %d hand-offs, %d replacements, %d rebuilds, %d degraded failovers, %d restores, %d deduplicated requests, %d steps, %d history checks timed out", len(seeds), total.acks, total.reads, total.failovers, total.switchovers, total.handOffs, total.replacements, total.rebuilds, total.degradedFailovers, total.restores, total.requests.dedupHits, steps, total.clients.undecided)
 	if len(seeds) >= minSeedsForCoverage {
-		require.Greater(t, total.acks, 20*len(seeds), "the worlds are too broken to show anything")
-		require.Greater(t, total.reads, 20*len(seeds), "the worlds are too broken to show anything")
-		require.Greater(t, total.failovers, len(seeds), "the worlds are too tame to show anything")
-		require.Greater(t, total.switchovers, len(seeds)/5, "the worlds are too tame to show anything")
-		require.Greater(t, total.handOffs, len(seeds)/4, "the worlds are too tame to show anything")
-		require.Greater(t, total.requests.dedupHits, len(seeds), "the worlds are too tame to show anything")
-		require.Greater(t, total.replacements, len(seeds)/4, "the worlds are too tame to show anything")
-		require.Greater(t, total.rebuilds, len(seeds)/20, "the worlds are too tame to show anything")
-		require.Greater(t, total.restores, len(seeds)/4, "the worlds are too tame to show anything")
-		require.Greater(t, total.degradedFailovers, len(seeds)/40, "the worlds are too tame to show anything")
+		require.Greater(t, total.acks, 20*len(seeds), "too little progress for a meaningful test")
+		require.Greater(t, total.reads, 20*len(seeds), "too little progress for a meaningful test")
+		require.Greater(t, total.failovers, len(seeds), "insufficient coverage")
+		require.Greater(t, total.switchovers, len(seeds)/5, "insufficient coverage")
+		require.Greater(t, total.handOffs, len(seeds)/4, "insufficient coverage")
+		require.Greater(t, total.requests.dedupHits, len(seeds), "insufficient coverage")
+		require.Greater(t, total.replacements, len(seeds)/4, "insufficient coverage")
+		require.Greater(t, total.rebuilds, len(seeds)/20, "insufficient coverage")
+		require.Greater(t, total.restores, len(seeds)/4, "insufficient coverage")
+		require.Greater(t, total.degradedFailovers, len(seeds)/40, "insufficient coverage")
 	}
 }
 
@@ -155,7 +155,7 @@ func (w *simulation) recover() {
 		}
 	}
 	if w.check.violation == "" && !w.awaitsRebuild() { // the rebuild may require force
-		w.check.fail(w, "not whole again after %s: %s", simHealing, w.healthProblem())
+		w.check.fail(w, "not healthy after %s: %s", simHealing, w.healthProblem())
 	}
 }
 
@@ -178,7 +178,7 @@ func (w *simulation) healthProblem() string {
 	case rec.Epoch == 0:
 		return "there is no primary"
 	case primary == nil || primary.me != rec.Primary:
-		return "the primary of the record is gone"
+		return "the configured primary is not running"
 	case !primary.core.Serving():
 		return "the primary does not serve"
 	case len(rec.Members) < w.reg.Settings.ReplicationFactor:
@@ -186,15 +186,15 @@ func (w *simulation) healthProblem() string {
 	case len(rec.Members) > w.reg.Settings.ReplicationFactor:
 		return "there are too many members"
 	case w.monitor.core.Prediction(0, w.now).Planned != "":
-		return "a planned change is left: " + w.monitor.core.Prediction(0, w.now).Planned
+		return "a planned change is pending: " + w.monitor.core.Prediction(0, w.now).Planned
 	case primary.core.Primary().Quiesced():
-		return "the primary is sealed"
+		return "the primary is quiesced"
 	}
 	for _, u := range rec.Members {
 		p := w.running(u)
 		switch {
 		case p == nil:
-			return string(u) + " does not run"
+			return string(u) + " is not running"
 		case p.stopping:
 			return string(u) + " is stopping"
 		case !rec.IsInSync(u):
@@ -202,7 +202,7 @@ func (w *simulation) healthProblem() string {
 		case p != primary && p.core.State() != protocol.StateStandby:
 			return string(u) + " is " + string(p.core.State())
 		case p.core.Commit()+100 < primary.core.Commit():
-			return string(u) + " does not follow"
+			return string(u) + " is lagging"
 		}
 	}
 	return ""
@@ -234,7 +234,7 @@ func TestLongSimulation(t *testing.T) {
 	workers.Wait()
 	l.report()
 	if l.failed != nil {
-		fmt.Println("something was found; leaving out every fault that it does without")
+		fmt.Println("found a violation; minimizing the faults")
 		t.Fatal(describeViolation(l.failed, l.seed, l.runs, l.steps))
 	}
 }
@@ -285,7 +285,7 @@ func (l *longRun) add(w *simulation, seed uint64) {
 
 func (l *longRun) report() {
 	l.reportedAt = time.Now()
-	fmt.Printf("%8s: %d worlds up to seed %d, %d steps, %d changes of the primary, %d writes acknowledged, %d reads answered, %d histories not judged\n",
+	fmt.Printf("%8s: %d runs up to seed %d, %d steps, %d primary changes, %d writes acknowledged, %d reads served, %d history checks timed out\n",
 		time.Since(l.start).Round(time.Second), l.runs, l.next-1, l.steps, l.failovers, l.acks, l.reads, l.undecided)
 }
 
@@ -324,7 +324,7 @@ func describeViolation(broken *simulation, seed uint64, runs, steps int) string 
 		}
 	}
 	trace := strings.Join(w.trace[max(0, len(w.trace)-last):], "\n")
-	return fmt.Sprintf("%s\nseed %d: %s (run it alone with %s=%d %s=%s; %d faults are left; caught in world %d, after %d steps)",
+	return fmt.Sprintf("%s\nseed %d: %s (reproduce with %s=%d %s=%s; %d faults remain; caught in run %d, after %d steps)",
 		trace, seed, w.check.violation, envSeed, seed, envSkip, numbers(skip), left, runs, steps)
 }
 

@@ -25,7 +25,7 @@ func TestSimulation_VIPHandover(t *testing.T) {
 		handovers += w.unplugPrimary(rng)
 		require.Empty(t, w.check.violation, "seed %d", seed)
 	}
-	require.Positive(t, handovers, "the worlds are too tame to show anything")
+	require.Positive(t, handovers, "insufficient coverage")
 }
 
 func (w *simulation) plug(n *node, in bool) {
@@ -65,7 +65,7 @@ func (w *simulation) unplugPrimary(rng *rand.Rand) int {
 	w.runUntil(w.now.Add(7 * time.Second)) // A late restore raises the epoch, which restarts the 3s delay.
 	after := w.reg.Maps[0]
 	if canHold(after.Primary.UUID) != better || (!better && after.Primary != before.Primary) {
-		w.check.fail(w, "a standby could take the address: %v, but: %+v", better, w.monitor.core.Prediction(0, w.now))
+		w.check.fail(w, "a standby can hold the VIP: %v, but: %+v", better, w.monitor.core.Prediction(0, w.now))
 	}
 	if !better {
 		return 0
@@ -75,7 +75,7 @@ func (w *simulation) unplugPrimary(rng *rand.Rand) int {
 	}
 	w.runUntil(w.now.Add(4 * time.Second))
 	if w.reg.Maps[0].Primary != after.Primary {
-		w.check.fail(w, "the fault moved along with the address, and drives the map back")
+		w.check.fail(w, "the map failed back after the link fault moved")
 	}
 	return 1
 }

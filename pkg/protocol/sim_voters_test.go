@@ -47,10 +47,10 @@ func (w *simulation) watchLeaderDisk() {
 	leader.disk.isolated = voters.ShouldIsolate(leader.name)
 	stalled := w.now.Sub(leader.disk.from) >= failover.LogStallTimeout
 	if leader.disk.isolated != (stalled && len(w.electable())*2 > len(w.monitors)) {
-		w.check.fail(w, "the leader's disk hangs, and falling silent is %v: %+v", leader.disk.isolated, voters)
+		w.check.fail(w, "the leader's disk is stalled, unexpected isolated=%v: %+v", leader.disk.isolated, voters)
 	}
 	if stalled && voters.CheckCanStore(leader.name) == nil {
-		w.check.fail(w, "the leader's disk hangs, and the status does not say so: %+v", voters)
+		w.check.fail(w, "the status does not report the leader's stalled disk: %+v", voters)
 	}
 }
 

@@ -10,14 +10,14 @@ import (
 // staleRegistryMutants returns the mutants for the registry's stale flag.
 func staleRegistryMutants() []mutant.Mutant {
 	return []mutant.Mutant{
-		mutant.One("a marked registry promotes nothing", "failover/facts.go", "return errStaleRegistry", "return nil"),
-		mutant.One("a marked registry changes no in-sync set", "failover/removal.go", `if m.staleFlag != "" {`, "if false {"),
-		mutant.One("each leader stamps with the mark", "failover/stale_registry.go", "return m.staleFlag", `return m.cfg.Generation + "x"`),
-		mutant.One("a late leader sets no mark", "failover/stale_registry.go", "return e.Map == f.id && e.Detail == detail", "return true"),
-		mutant.One("a foreign stamp sets no mark", "failover/facts.go", "report.Cluster == f.m.reg.Cluster && !", "!"),
-		mutant.One("an adoption ends the mark", "registry/generation.go", "until > s.AcceptedUpTo", "until > 0"),
-		mutant.One("the mark allows an adoption", "failover/internal/rebuild/rebuild.go", `if p.reg.Generations.StaleFlag() != "" {`, "if false {"),
-		mutant.One("the mark counts against a node's knowledge", "failover/internal/rebuild/rebuild.go", ` && p.reg.Generations.StaleFlag() == ""`, ""),
+		mutant.One("a flagged registry promotes nothing", "failover/facts.go", "return errStaleRegistry", "return nil"),
+		mutant.One("a flagged registry rejects in-sync changes", "failover/removal.go", `if m.staleFlag != "" {`, "if false {"),
+		mutant.One("every leader preserves the stale flag", "failover/stale_registry.go", "return m.staleFlag", `return m.cfg.Generation + "x"`),
+		mutant.One("a lagging leader does not set the flag", "failover/stale_registry.go", "return e.Map == f.id && e.Detail == detail", "return true"),
+		mutant.One("a foreign generation does not set the flag", "failover/facts.go", "report.Cluster == f.m.reg.Cluster && !", "!"),
+		mutant.One("a rebuild clears the flag", "registry/generation.go", "until > s.AcceptedUpTo", "until > 0"),
+		mutant.One("the flag permits a rebuild", "failover/internal/rebuild/rebuild.go", `if p.reg.Generations.StaleFlag() != "" {`, "if false {"),
+		mutant.One("the flag invalidates a node's peer list", "failover/internal/rebuild/rebuild.go", ` && p.reg.Generations.StaleFlag() == ""`, ""),
 	}
 }
 

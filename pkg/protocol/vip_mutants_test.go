@@ -11,16 +11,16 @@ import (
 func vipMutants() []mutant.Mutant {
 	const file = "failover/vip.go"
 	return []mutant.Mutant{
-		mutant.One("a short loss of the address moves nothing", file, " && f.now.Sub(f.noVIPSince) >= vipDelay", ""),
-		mutant.One("the address moves once in ten minutes", file, "case f.inDegradedCooldown():", "case false:"),
-		mutant.One("the registry has the time of that move", "failover/promote.go", ", causeVIP}", "}"),
-		mutant.One("a pause keeps the address in place", file, "case f.m.reg.Settings.Paused:", "case false:"),
-		mutant.One("the standby must say that it can", file, "f.canHoldVIP(w) && recovered", "recovered"),
-		mutant.One("two carriers may return at the same time", file, "&& recovered &&", "&& (recovered || true) &&"),
-		mutant.One("a full standby does not get the address", file, " && w.checkPreferred(f.config) == nil", ""),
-		mutant.One("another address does not count", file, "return f.primary == nil ||", "return true ||"),
-		mutant.One("a failover prefers a node that can", "failover/promote.go", "oneIf(!f.canHoldVIP(w)),", "0,"),
-		mutant.One("the balance keeps the address", "failover/internal/placement/placement.go", "if to.LacksVIP {", "if false {"),
+		mutant.One("a brief VIP fault causes no switchover", file, " && f.now.Sub(f.noVIPSince) >= vipDelay", ""),
+		mutant.One("the VIP moves at most once per cooldown", file, "case f.inDegradedCooldown():", "case false:"),
+		mutant.One("the registry records the time of the move", "failover/promote.go", ", causeVIP}", "}"),
+		mutant.One("pausing failover keeps the VIP in place", file, "case f.m.reg.Settings.Paused:", "case false:"),
+		mutant.One("the standby must be able to hold the VIP", file, "f.canHoldVIP(w) && recovered", "recovered"),
+		mutant.One("two links may recover together", file, "&& recovered &&", "&& (recovered || true) &&"),
+		mutant.One("a full standby does not get the VIP", file, " && w.checkPreferred(f.config) == nil", ""),
+		mutant.One("a different VIP does not count", file, "return f.primary == nil ||", "return true ||"),
+		mutant.One("a failover prefers a node that can hold the VIP", "failover/promote.go", "oneIf(!f.canHoldVIP(w)),", "0,"),
+		mutant.One("rebalancing preserves the VIP", "failover/internal/placement/placement.go", "if to.LacksVIP {", "if false {"),
 	}
 }
 

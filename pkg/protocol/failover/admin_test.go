@@ -17,7 +17,7 @@ func TestManualFailover_PromotesTarget(t *testing.T) {
 	f := newReadyFixture(t, registrytest.Bootstrapped(t, "A", "B", "C").Reg)
 	n := f.requireAccepted(f.m.FailOver(AdminRequest{To: "C", Reason: "A is slow", By: "ann"}, f.now))
 	p := f.requirePromoted("C", "operator: A is slow, by ann")
-	require.Empty(t, p.Down, "the old primary lives")
+	require.Empty(t, p.Down, "the old primary is alive")
 	require.Empty(t, f.quiesces)
 	f.swapRoles("A", "C")
 	require.Equal(t, registry.KindFailover, f.requireDone(n).Report.Kind)
@@ -39,7 +39,7 @@ func TestManualFailover_RejectsInvalidTarget(t *testing.T) {
 
 	f = newReadyFixture(t, registrytest.Bootstrapped(t, "A", "B").Reg)
 	require.NoError(t, f.apply(registrytest.Maintenance("B", true)))
-	require.Contains(t, f.requireRejected(problem.StaleVersion)(f.m.FailOver(AdminRequest{}, f.now)), "understudy node maintenance B off", "A itself is there to stay")
+	require.Contains(t, f.requireRejected(problem.StaleVersion)(f.m.FailOver(AdminRequest{}, f.now)), "understudy node maintenance B off", "A is healthy and stays")
 	f.silent["A"] = true
 	f.advance(time.Second)
 	f.requirePromoted("B", "primary-down")
@@ -166,10 +166,10 @@ func TestForcedFailover_RejectsInvalidRequests(t *testing.T) {
 		{"to a replica in sync", paused, AdminRequest{To: "B", Reason: "burnt"}, problem.StaleVersion, "a failover to it loses nothing"},
 		{"to a replica in sync that is down", dead, AdminRequest{To: "A", Reason: "burnt"}, problem.StaleVersion, "A is down: start it again"},
 		{"with every node down", func() *fixture { f := paused(); f.crash("B"); f.crash("C"); f.advance(time.Second); return f }, AdminRequest{To: "B", Reason: "burnt"}, problem.StaleVersion, "B is down: start it again"},
-		{"to who is down", func() *fixture { f := dead(); f.crash("C"); f.advance(time.Second); return f }, AdminRequest{To: "C", Reason: "burnt"}, problem.StaleVersion, "C is down"},
-		{"to who is stopping", func() *fixture { f := dead(); f.nodes["C"].Stopping = true; f.heartbeat("C"); return f }, AdminRequest{To: "C", Reason: "burnt"}, problem.StaleVersion, "C is stopping"},
-		{"while the primary is heard", func() *fixture { return newReadyFixture(t, registrytest.Bootstrapped(t, "A").Reg) }, AdminRequest{To: "C", Reason: "burnt"}, problem.WouldLoseData, "a switchover loses nothing"},
-		{"while another holds everything", paused, AdminRequest{To: "C", Reason: "burnt"}, problem.WouldLoseData, "B holds every acknowledged write"},
+		{"to a dead node", func() *fixture { f := dead(); f.crash("C"); f.advance(time.Second); return f }, AdminRequest{To: "C", Reason: "burnt"}, problem.StaleVersion, "C is down"},
+		{"to a stopping node", func() *fixture { f := dead(); f.nodes["C"].Stopping = true; f.heartbeat("C"); return f }, AdminRequest{To: "C", Reason: "burnt"}, problem.StaleVersion, "C is stopping"},
+		{"while the primary is alive", func() *fixture { return newReadyFixture(t, registrytest.Bootstrapped(t, "A").Reg) }, AdminRequest{To: "C", Reason: "burnt"}, problem.WouldLoseData, "a switchover loses nothing"},
+		{"while an in-sync replica is available", paused, AdminRequest{To: "C", Reason: "burnt"}, problem.WouldLoseData, "B holds every acknowledged write"},
 		{"by a follower", func() *fixture { f := dead(); f.m.SetLeader(false, f.now); return f }, AdminRequest{To: "C", Reason: "burnt"}, problem.NoLeader, "not the leader"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
@@ -206,7 +206,7 @@ func TestCheckCanStop_ReportsWhetherReplicaIsNeeded(t *testing.T) {
 		why     string
 		passing bool
 	}{
-		{"the only copy", []protocol.UUID{"A"}, func(*fixture) {}, "A", "A is the only replica with every acknowledged write", false},
+		{"the only replica", []protocol.UUID{"A"}, func(*fixture) {}, "A", "A is the only replica with every acknowledged write", false},
 		{"the primary, before the switchover", []protocol.UUID{"A", "B"}, func(*fixture) {}, "A", "A is still in sync", true},
 		{"the primary, whose standby is down", []protocol.UUID{"A", "B"}, func(f *fixture) { f.crash("B"); f.advance(time.Second) }, "A", "no other node can take over: no replica that holds every acknowledged write can take over now: B is down", false},
 		{"a standby, before it has left", []protocol.UUID{"A", "B"}, func(*fixture) {}, "B", "B is still in sync", true},
@@ -218,7 +218,7 @@ func TestCheckCanStop_ReportsWhetherReplicaIsNeeded(t *testing.T) {
 		{"a standby that has left", []protocol.UUID{"A", "B"}, func(f *fixture) {
 			require.NoError(f.t, f.apply(registrytest.Change(f.reg.Maps[0].Version, 1, replicaID("A", 1), "A")))
 		}, "B", "", false},
-		{"a standby without which no write is taken", []protocol.UUID{"A", "B"}, func(f *fixture) {
+		{"a standby required by min_copies", []protocol.UUID{"A", "B"}, func(f *fixture) {
 			s := f.reg.Settings
 			s.MinReplicas = 2
 			require.NoError(f.t, f.apply(registry.Command{SetSettings: &registry.SetSettings{Settings: s}}))

@@ -39,16 +39,16 @@ func TestUnreachablePrimary_IsReplacedOncePerCooldown(t *testing.T) {
 	f := newReadyFixture(t, registrytest.Bootstrapped(t, "A", "B").Reg)
 	f.setUnreachable("A")
 	f.runReachChecks(2 * time.Second)
-	require.Empty(t, f.promotions(), "two questions prove nothing")
+	require.Empty(t, f.promotions(), "two failed checks are insufficient")
 	f.runReachChecks(3 * time.Second)
 	p := f.requirePromoted("B", "primary-closed")
-	require.Empty(t, p.Down, "it is up, and will follow")
-	require.Empty(t, f.quiesces, "a seal needs a new connection")
+	require.Empty(t, p.Down, "A is alive and becomes a standby")
+	require.Empty(t, f.quiesces, "quiescing needs a new connection")
 	f.resetEffects()
 
 	f.setUnreachable("B")
 	f.runReachChecks(9 * time.Minute)
-	require.Empty(t, f.promotions(), "a load that moves along must not drive it back")
+	require.Empty(t, f.promotions(), "overload that follows the primary must not cause flapping")
 	f.runReachChecks(time.Minute)
 	f.requirePromoted("A", "primary-closed")
 }
@@ -71,7 +71,7 @@ func TestUnreachablePrimary_RequiresTwoObservers(t *testing.T) {
 			f.advance(time.Second)
 		}
 	}
-	require.Empty(t, f.promotions(), "this monitor reaches it now and then")
+	require.Empty(t, f.promotions(), "this monitor reaches it intermittently")
 }
 
 func (f *fixture) passReachChecks(n int) {
@@ -120,7 +120,7 @@ func TestUnreachablePrimary_StaysIfStandbyIsUnreachable(t *testing.T) {
 	require.Contains(t, f.m.Nodes()[0].Closed, "neither the monitor nor B or C can reach it")
 	f.unreachable = []string{"A"}
 	f.runReachChecks(time.Second)
-	require.Empty(t, f.promotions(), "the same repair may have opened A")
+	require.Empty(t, f.promotions(), "the same repair may make A reachable")
 	f.runReachChecks(time.Second)
 	f.requirePromoted("B", "primary-closed")
 }
@@ -147,7 +147,7 @@ func TestFullDisk_ReplacesPrimaryOncePerCooldown(t *testing.T) {
 	require.Empty(t, f.promotions(), "no other disk is better")
 	f.nodes["B"].Disk.Full = false
 	f.runReachChecks(2 * time.Second)
-	require.Empty(t, f.promotions(), "the same repair may have made room for A")
+	require.Empty(t, f.promotions(), "the same repair may have freed space on A")
 	f.runReachChecks(time.Second)
 	f.requirePromoted("B", "primary-full")
 	f.resetEffects()
@@ -224,7 +224,7 @@ func TestDegradedPrimary_YieldsToFasterStandby(t *testing.T) {
 			f.advance(10 * time.Second)
 			require.Equal(t, c.moves, len(f.promotions()) > 0)
 			f.advance(40 * time.Second)
-			require.Equal(t, c.busy >= 2*time.Second, len(f.promotions()) > 0, "a slow write counts for a while")
+			require.Equal(t, c.busy >= 2*time.Second, len(f.promotions()) > 0, "a slow write is eventually forgotten")
 		})
 	}
 }
@@ -323,9 +323,9 @@ func TestUnreachablePrimary_HandlesLongHeartbeatInterval(t *testing.T) {
 // A node that is shutting down would soon hand the map back.
 func TestDegradedPrimary_IsNotReplacedByStoppingNode(t *testing.T) {
 	for name, degrade := range map[string]func(f *fixture){
-		"closed": func(f *fixture) { f.setUnreachable("A") },
-		"full":   func(f *fixture) { f.nodes["A"].Disk.Full = true },
-		"slow":   func(f *fixture) { f.nodes["A"].Disk.OldestUnsyncedMS = 3000 },
+		"unreachable": func(f *fixture) { f.setUnreachable("A") },
+		"full":        func(f *fixture) { f.nodes["A"].Disk.Full = true },
+		"slow":        func(f *fixture) { f.nodes["A"].Disk.OldestUnsyncedMS = 3000 },
 	} {
 		t.Run(name, func(t *testing.T) {
 			f := newReadyFixture(t, registrytest.Bootstrapped(t, "A", "B").Reg)
@@ -349,10 +349,10 @@ func TestRebalance_AvoidsSlowDisk(t *testing.T) {
 		f.nodes["a"].Disk.OldestUnsyncedMS = 0
 		f.runCluster(29 * time.Second)
 	}
-	require.LessOrEqual(t, len(f.promotions()), 2, "the maps of a move once")
+	require.LessOrEqual(t, len(f.promotions()), 2, "a's maps move only once")
 	f.runCluster(9 * time.Minute)
 	require.LessOrEqual(t, len(f.promotions()), 2)
 	f.resetEffects()
 	f.runCluster(2 * time.Minute)
-	require.Len(t, f.promotions(), 2, "its disk has been well for long")
+	require.Len(t, f.promotions(), 2, "the disk has been healthy for the whole cooldown")
 }

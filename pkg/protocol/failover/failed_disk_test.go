@@ -39,7 +39,7 @@ func TestFailedDisk_ReplacesPrimaryOncePerCooldown(t *testing.T) {
 	f.heartbeat("A")
 	f.nodes["B"].Disk.Failed = readOnly
 	f.runReachChecks(5 * time.Second)
-	require.Empty(t, f.promotions(), "both have failed, and A has only reported it first")
+	require.Empty(t, f.promotions(), "both disks failed; A merely reported first")
 	f.nodes["B"].Disk.Failed = ""
 	f.runReachChecks(2 * time.Second)
 	require.Empty(t, f.promotions(), "the same repair may have reached A")
@@ -48,7 +48,7 @@ func TestFailedDisk_ReplacesPrimaryOncePerCooldown(t *testing.T) {
 	f.resetEffects()
 	f.nodes["A"].Disk.Failed, f.nodes["B"].Disk.Failed = "", readOnly
 	f.runReachChecks(9 * time.Minute)
-	require.Empty(t, f.promotions(), "disks that fail now and then must not take turns")
+	require.Empty(t, f.promotions(), "intermittent disk failures must not cause flapping")
 	f.runReachChecks(time.Minute)
 	f.requirePromoted("A", "primary-disk-failed")
 }
@@ -62,11 +62,11 @@ func TestFailedDisk_IsNotReplacedByFullDisk(t *testing.T) {
 
 func TestDiskProbe_RunsOnStandbysWhenPrimaryIsFaulty(t *testing.T) {
 	for name, fault := range map[string]func(f *fixture){
-		"crashed": func(f *fixture) { f.crash("A") },
-		"failed":  func(f *fixture) { f.nodes["A"].Disk.Failed = readOnly },
-		"full":    func(f *fixture) { f.nodes["A"].Disk.Full = true },
-		"slow":    func(f *fixture) { f.nodes["A"].Disk.OldestUnsyncedMS = 1000 },
-		"closed":  func(f *fixture) { f.m.Reached("A", false, f.now) },
+		"crashed":     func(f *fixture) { f.crash("A") },
+		"failed":      func(f *fixture) { f.nodes["A"].Disk.Failed = readOnly },
+		"full":        func(f *fixture) { f.nodes["A"].Disk.Full = true },
+		"slow":        func(f *fixture) { f.nodes["A"].Disk.OldestUnsyncedMS = 1000 },
+		"unreachable": func(f *fixture) { f.m.Reached("A", false, f.now) },
 	} {
 		f := newReadyFixture(t, registrytest.Bootstrapped(t, "A", "B", "C").Reg)
 		f.nodes["A"].Disk.OldestUnsyncedMS, f.nodes["C"].Disk.Full = 999, true

@@ -86,7 +86,7 @@ func (f *fixture) runEffects() {
 	turns := 0
 	for effects := f.m.Effects(); len(effects) > 0; effects = f.m.Effects() {
 		turns++
-		require.Less(f.t, turns, 100, "one decision leads to another without end")
+		require.Less(f.t, turns, 100, "effects do not terminate")
 		for _, e := range effects {
 			switch e.Kind {
 			case EffectProbe:
@@ -120,7 +120,7 @@ func (f *fixture) runEffects() {
 		}
 	}
 	p := f.m.Prediction(0, f.now)
-	require.NotEqual(f.t, p.Candidate == "", p.Reason == "", "a prospect is a candidate or a reason: %+v", p)
+	require.NotEqual(f.t, p.Candidate == "", p.Reason == "", "a prediction has either a candidate or a reason: %+v", p)
 	f.rules[p.Rule] = true
 }
 

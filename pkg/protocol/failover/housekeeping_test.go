@@ -38,11 +38,11 @@ func (f *fixture) storeGeneration(names ...string) {
 
 func TestGeneration_IsAdvancedByLeader(t *testing.T) {
 	f := withGeneration(t, registrytest.Bootstrapped(t, "A", "B").Reg, "m1")
-	require.Equal(t, protocol.Generation{ID: "m1", Count: 1}, f.reg.Generations.Latest(), "at once")
+	require.Equal(t, protocol.Generation{ID: "m1", Count: 1}, f.reg.Generations.Latest(), "immediately")
 	f.advance(time.Minute - 10*ms)
 	require.Equal(t, protocol.Generation{ID: "m1", Count: 1}, f.reg.Generations.Latest())
 	f.advance(20 * ms)
-	require.Equal(t, protocol.Generation{ID: "m1", Count: 2}, f.reg.Generations.Latest(), "also if nothing else has happened")
+	require.Equal(t, protocol.Generation{ID: "m1", Count: 2}, f.reg.Generations.Latest(), "even without other changes")
 	f.holdProposals = true // the command is lost
 	f.advance(time.Minute)
 	f.holdProposals = false
@@ -124,7 +124,7 @@ func TestStaleRegistry_IsRebuiltOnUnknownGeneration(t *testing.T) {
 	require.NoError(t, f.apply(registry.Command{Rebuild: c}))
 	require.Equal(t, protocol.UUID("A"), f.reg.Maps[0].Primary.UUID)
 	require.True(t, f.reg.Generations.Knows(f.nodes["A"].Generation))
-	require.True(t, f.reg.Generations.Knows(protocol.Generation{ID: "m1", Count: 1_000_000}), "of a node that was not heard")
+	require.True(t, f.reg.Generations.Knows(protocol.Generation{ID: "m1", Count: 1_000_000}), "the generation of an offline node")
 	f.pushConfig()
 	f.advance(time.Second)
 	f.storeGeneration("A", "B")
@@ -181,7 +181,7 @@ func TestUsers_LatestListWins(t *testing.T) {
 	before := f.reg.LastEventID
 	f.runCluster(3 * time.Second)
 	require.Equal(t, protocol.Users{Version: 8}, f.reg.Users)
-	require.Equal(t, before+1, f.reg.LastEventID, "it is taken once")
+	require.Equal(t, before+1, f.reg.LastEventID, "the list is applied once")
 
 	for _, version := range []protocol.Version{3, 8, 1 << 63} { // the last would block all later updates
 		next, err := f.reg.Apply(registry.Command{TakeUsers: &protocol.Users{Version: version, List: []protocol.User{{Name: "ann"}}}})

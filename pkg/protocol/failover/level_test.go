@@ -52,9 +52,9 @@ func (f *fixture) requireLevelRisesAfter(d time.Duration) {
 	f.t.Helper()
 	before := f.reg.FeatureLevel
 	f.advance(d - 10*ms)
-	require.Equal(f.t, before, f.reg.FeatureLevel, "it rises early")
+	require.Equal(f.t, before, f.reg.FeatureLevel, "the level rose early")
 	f.advance(2 * time.Second)
-	require.Equal(f.t, before+1, f.reg.FeatureLevel, "it does not rise")
+	require.Equal(f.t, before+1, f.reg.FeatureLevel, "the level did not rise")
 }
 
 func TestFeatureLevel_RisesAfterDelay(t *testing.T) {
@@ -78,24 +78,24 @@ func TestFeatureLevel_RisesAfterDelay(t *testing.T) {
 			f.now = f.now.Add(1000 * time.Hour)
 			f.startNewLeader(1)
 		}, half},
-		"a monitor does not answer": {func(f *fixture) {
+		"a monitor is unresponsive": {func(f *fixture) {
 			f.m.SetMonitorLevel(1, false)
 			f.advance(testLevelDelay)
 			f.m.SetMonitorLevel(1, true)
 		}, half - 200*ms},
-		"a monitor goes back": {func(f *fixture) {
+		"a monitor is rolled back": {func(f *fixture) {
 			f.m.SetMonitorLevel(0, true)
 			f.advance(10 * ms)
 			f.m.SetMonitorLevel(1, true)
 		}, testLevelDelay - 10*ms},
-		"a node goes back, and the leader changes": {func(f *fixture) {
+		"a node is rolled back and the leader changes": {func(f *fixture) {
 			f.advance(600 * ms)
 			f.install("C", 0)
 			f.runEffects()
 			f.install("C", 1)
 			f.startNewLeader(1)
 		}, testLevelDelay},
-		"a monitor of 0.1.0 has led": {func(f *fixture) {
+		"a 0.1.0 monitor was the leader": {func(f *fixture) {
 			generation := &registry.Observe{Committed: f.reg.Committed, Generation: "old"}
 			require.NoError(f.t, f.apply(registry.Command{Observe: generation}))
 			f.startNewLeader(1)
@@ -155,7 +155,7 @@ func TestFeatureLevel_RestoresLevelUsedByNode(t *testing.T) {
 	f.m.SetMonitorLevel(2, true)
 	f.nodes["B"].Level = 1
 	f.advance(200 * ms)
-	require.EqualValues(t, 1, f.reg.FeatureLevel, "and no higher one")
+	require.EqualValues(t, 1, f.reg.FeatureLevel, "only the used level is restored")
 }
 
 // lostAtLevel1 returns a new registry at level 0, and the nodes A and B of a cluster that was at level 1.
@@ -196,7 +196,7 @@ func TestFeatureLevel_RejectsOlderNodeUntilRestored(t *testing.T) {
 	older = *f.nodes["B"]
 	older.Incarnation, older.Program.FeatureLevel, older.Level = incarnation(5), 0, 0
 	require.ErrorContains(t, f.m.Heard(older, f.now), "the cluster uses feature level 1, and B runs")
-	require.Len(t, f.m.Evidence(f.now), 4, "the status names both")
+	require.Len(t, f.m.Evidence(f.now), 4, "the status lists both")
 
 	require.Zero(t, f.reg.FeatureLevel)
 	f.m.SetMonitorLevel(1, true)

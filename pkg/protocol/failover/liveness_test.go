@@ -30,12 +30,12 @@ func TestLiveness_DeclaresNodeDeadAfterExpiryAndRetries(t *testing.T) {
 	last := f.now
 	f.silent["A"] = true
 	f.advance(300 * ms)
-	require.False(t, f.isSuspect("A"), "300 ms are not more than 300 ms")
+	require.False(t, f.isSuspect("A"), "the expiry is exclusive")
 	f.advance(10 * ms)
 	require.True(t, f.isSuspect("A"))
 	f.advance(100 * ms)
 	require.Equal(t, []time.Duration{50 * ms, 50 * ms}, f.probeIntervals("A"))
-	require.False(t, f.isDown("A"), "the last probe has time until its deadline")
+	require.False(t, f.isDown("A"), "the last probe has not timed out yet")
 	f.holdProposals = true
 	f.advance(90 * ms)
 	require.False(t, f.isDown("A"))
@@ -57,7 +57,7 @@ func TestLiveness_DeclaresNodeDeadAfterExpiryAndRetries(t *testing.T) {
 func TestLiveness_AnyContactClearsSuspicion(t *testing.T) {
 	for name, sign := range map[string]func(f *fixture){
 		"a heartbeat": func(f *fixture) { delete(f.silent, "A"); f.heartbeat("A"); f.silent["A"] = true },
-		"the answer to the first probe, late": func(f *fixture) {
+		"a late response to the first probe": func(f *fixture) {
 			e := f.probes[0]
 			f.probes, f.sent = f.probes[1:], f.sent[1:]
 			f.m.ProbeDone(e.Node, e.Probe, ProbeResponded, *f.nodes["A"], f.now)
@@ -70,7 +70,7 @@ func TestLiveness_AnyContactClearsSuspicion(t *testing.T) {
 			sign(f)
 			require.False(t, f.isSuspect("A"))
 			f.advance(300 * ms)
-			require.False(t, f.isSuspect("A"), "the suspicion begins again")
+			require.False(t, f.isSuspect("A"), "the expiry restarts")
 			require.Empty(t, f.promotions())
 			require.Len(t, f.logged("node responded, suspicion cleared"), 1)
 		})
@@ -81,13 +81,13 @@ func TestLiveness_RefusedOrClosedConnectionSpeedsUpProbes(t *testing.T) {
 	f := newReadyFixture(t, registrytest.Bootstrapped(t, "A", "B").Reg)
 	f.crash("A")
 	require.Empty(t, f.probeIntervals("A"))
-	require.True(t, f.isSuspect("A"), "at once")
+	require.True(t, f.isSuspect("A"), "immediately")
 	require.Len(t, f.logged("heartbeat connection lost, retrying"), 1)
 	f.advance(10 * ms)
 	require.False(t, f.isDown("A"))
 	f.advance(10 * ms)
 	require.True(t, f.isDown("A"))
-	require.Equal(t, []time.Duration{10 * ms, 10 * ms}, f.probeIntervals("A"), "at every tick of this test")
+	require.Equal(t, []time.Duration{10 * ms, 10 * ms}, f.probeIntervals("A"), "one probe per tick")
 
 	// The connection closed, but the node responds, so it merely reconnected.
 	f = newReadyFixture(t, registrytest.Bootstrapped(t, "A", "B").Reg)
@@ -115,7 +115,7 @@ func TestLiveness_IgnoresResponseFromBeforeConnClosed(t *testing.T) {
 	require.NoError(t, f.m.HeardResponse(*f.nodes["A"], pushed, f.now))
 	require.True(t, f.isSuspect("A"))
 	f.advance(40 * ms)
-	require.True(t, f.isDown("A"), "as if it had not come")
+	require.True(t, f.isDown("A"), "the stale response is ignored")
 	require.NoError(t, f.m.HeardResponse(*f.nodes["A"], pushed, f.now))
 	require.True(t, f.isDown("A"))
 
@@ -126,7 +126,7 @@ func TestLiveness_IgnoresResponseFromBeforeConnClosed(t *testing.T) {
 	f.runEffects()
 	require.NoError(t, f.m.HeardResponse(*f.nodes["A"], f.m.NextProbeNumber(), f.now))
 	require.False(t, f.isSuspect("A"))
-	require.NoError(t, f.m.HeardResponse(*f.nodes["A"], pushed, f.now), "it is heard, and whatever it says counts again")
+	require.NoError(t, f.m.HeardResponse(*f.nodes["A"], pushed, f.now), "responses count again once the node is alive")
 }
 
 func TestLiveness_StaleResponseDoesNotClearDiskFailure(t *testing.T) {
@@ -143,7 +143,7 @@ func TestLiveness_StaleResponseDoesNotClearDiskFailure(t *testing.T) {
 	require.NoError(t, f.m.Heard(failed, f.now))
 	later := f.now.Add(time.Second)
 	require.NoError(t, f.m.HeardResponse(healthy, f.m.NextProbeNumber(), later))
-	require.Empty(t, f.m.nodes["B"].report.Disk.Failed, "no heartbeats arrive, so the answer counts")
+	require.Empty(t, f.m.nodes["B"].report.Disk.Failed, "no heartbeats arrive, so the response counts")
 }
 
 // A response to a probe sent before the connection closed is inconclusive, so the probe is resent.
@@ -181,11 +181,11 @@ func TestLiveness_IgnoresIrrelevantConnClosed(t *testing.T) {
 	f.resetEffects()
 	f.m.ConnClosed("A", incarnation(1), f.now)
 	f.runEffects()
-	require.Empty(t, f.probed, "it is down already")
+	require.Empty(t, f.probed, "already down")
 
 	f = newFixture(t, registrytest.Bootstrapped(t, "A", "B").Reg)
 	f.m.ConnClosed("A", incarnation(1), f.now)
-	require.False(t, f.isSuspect("A"), "not heard yet")
+	require.False(t, f.isSuspect("A"), "no heartbeat yet")
 }
 
 // A node that cannot reconnect depends on configuration pushes. With many maps, it would otherwise be slow to learn of
@@ -195,7 +195,7 @@ func TestPolling_ResponseIsNotHeartbeat(t *testing.T) {
 	require.True(t, f.m.GetsHeartbeats("B", f.now))
 	f.m.ConnClosed("B", incarnation(1), f.now)
 	f.runEffects()
-	require.False(t, f.isSuspect("B"), "it has answered the probe")
+	require.False(t, f.isSuspect("B"), "B responded to the probe")
 	require.False(t, f.m.GetsHeartbeats("B", f.now))
 	require.NoError(t, f.m.Heard(*f.nodes["B"], f.now))
 	require.True(t, f.m.GetsHeartbeats("B", f.now))
@@ -225,7 +225,7 @@ func TestLiveness_SuspensionStartsGracePeriod(t *testing.T) {
 	f.now = f.now.Add(10 * time.Second)
 	f.m.Tick(f.now)
 	f.runEffects()
-	require.True(t, f.isSuspect("A"), "the silence before the suspension still counts")
+	require.True(t, f.isSuspect("A"), "time before the suspension still counts")
 	require.True(t, f.m.inGracePeriod(f.now))
 	require.Len(t, f.logged("monitor was suspended, starting grace period"), 1)
 	f.advance(100 * ms)
@@ -242,7 +242,7 @@ func TestLiveness_MarksReturningNodeUp(t *testing.T) {
 	f.advance(100 * ms)
 	require.True(t, f.isDown("B"))
 	require.Len(t, f.logged("node down"), 1)
-	require.Empty(t, f.promotions(), "a standby's end is the primary's business")
+	require.Empty(t, f.promotions(), "the primary handles a standby failure")
 	f.refusing["B"] = false
 	f.advance(100 * ms)
 	require.False(t, f.isDown("B"))
@@ -269,7 +269,7 @@ func TestPolling_DetectsFailureWithoutHeartbeats(t *testing.T) {
 
 	f.resetEffects()
 	f.advance(time.Second)
-	require.Len(t, f.probed, 20, "each is asked as often as it would send")
+	require.Len(t, f.probed, 20, "nodes are polled at the heartbeat interval")
 	f.silent["A"] = true
 	f.advance(700 * ms)
 	f.requirePromoted("B", "primary-down")
@@ -308,10 +308,10 @@ func TestPolling_UnreachableMonitorTransfersLeadership(t *testing.T) {
 	f.advance(time.Second)
 	f.resetEffects()
 	f.advance(200 * ms)
-	require.Contains(t, f.peerQueries, "A", "the other monitors are asked as well")
+	require.Contains(t, f.peerQueries, "A", "peers are queried too")
 	f.m.PeerContact("m2", "A", 20*ms, f.now)
 	f.advance(500 * ms)
-	require.Empty(t, f.leadTransfers, "it may just have learnt where this monitor is")
+	require.Empty(t, f.leadTransfers, "A may only just have learned this monitor's address")
 	f.advance(time.Second)
 	f.m.PeerContact("m2", "A", 20*ms, f.now)
 	f.advance(10 * ms)
@@ -322,7 +322,7 @@ func TestPolling_UnreachableMonitorTransfersLeadership(t *testing.T) {
 	f = newReadyFixture(t, registrytest.Bootstrapped(t, "A", "B").Reg)
 	f.probeOnly["A"] = true
 	f.advance(5 * time.Second)
-	require.Empty(t, f.leadTransfers, "no other monitor hears it either")
+	require.Empty(t, f.leadTransfers, "no peer receives its heartbeats either")
 }
 
 // The leader has lost contact with the primary, but another monitor has not. The leader must transfer leadership
@@ -331,7 +331,7 @@ func TestLeadTransfer_ReplacesFailoverIfPeerSeesPrimary(t *testing.T) {
 	f := newReadyFixture(t, registrytest.Bootstrapped(t, "A", "B").Reg)
 	f.silent["A"] = true
 	f.advance(320 * ms)
-	require.Equal(t, "A", f.peerQueries[0], "the others are asked during the retries")
+	require.Equal(t, "A", f.peerQueries[0], "peers are queried during the retries")
 	f.m.PeerContact("m2", "A", 20*ms, f.now)
 	f.advance(300 * ms)
 	require.Len(t, f.leadTransfers, 1)
@@ -361,10 +361,10 @@ func TestLeadTransfer_TimesOutIntoFailover(t *testing.T) {
 // nodes must not change that.
 func TestLeadTransfer_SkippedIfPrimaryIsDead(t *testing.T) {
 	for name, tell := range map[string]func(f *fixture){
-		"no answer":                func(*fixture) {},
-		"heard a little later":     func(f *fixture) { f.m.PeerContact("m2", "A", 320*ms-150*ms, f.now) },
-		"another node is heard":    func(f *fixture) { f.m.PeerContact("m2", "B", 0, f.now) },
-		"an unknown node is heard": func(f *fixture) { f.m.PeerContact("m2", "X", 0, f.now) },
+		"no response":              func(*fixture) {},
+		"seen slightly later":      func(f *fixture) { f.m.PeerContact("m2", "A", 320*ms-150*ms, f.now) },
+		"another node was seen":    func(f *fixture) { f.m.PeerContact("m2", "B", 0, f.now) },
+		"an unknown node was seen": func(f *fixture) { f.m.PeerContact("m2", "X", 0, f.now) },
 	} {
 		t.Run(name, func(t *testing.T) {
 			f := newReadyFixture(t, registrytest.Bootstrapped(t, "A", "B").Reg)
@@ -382,7 +382,7 @@ func TestQueryPeers_OnlyByLeaderForPrimary(t *testing.T) {
 	f := newReadyFixture(t, registrytest.Bootstrapped(t, "A", "B").Reg)
 	f.silent["B"] = true
 	f.advance(time.Second)
-	require.Empty(t, f.peerQueries, "B is no primary")
+	require.Empty(t, f.peerQueries, "B is not a primary")
 	f.m.SetLeader(false, f.now)
 	f.silent["A"] = true
 	f.advance(time.Second)
@@ -394,11 +394,11 @@ func TestPromotion_ReportsStandbyContactWithOldPrimary(t *testing.T) {
 		seen func(silence time.Duration) map[string]int64
 		want string
 	}{
-		"nothing is known":  {func(time.Duration) map[string]int64 { return nil }, "(primary-down)"},
-		"another was heard": {func(time.Duration) map[string]int64 { return map[string]int64{"C": 0} }, "(primary-down)"},
-		"heard no longer":   {func(s time.Duration) map[string]int64 { return map[string]int64{"A": s.Milliseconds()} }, "; B did not hear A any more either)"},
-		"a little later":    {func(s time.Duration) map[string]int64 { return map[string]int64{"A": max(0, s.Milliseconds()-200)} }, "; B did not hear A any more either)"},
-		"still heard":       {func(time.Duration) map[string]int64 { return map[string]int64{"A": 0} }, "; B still heard A 500ms after this monitor did)"},
+		"nothing is known":      {func(time.Duration) map[string]int64 { return nil }, "(primary-down)"},
+		"another node seen":     {func(time.Duration) map[string]int64 { return map[string]int64{"C": 0} }, "(primary-down)"},
+		"lost at the same time": {func(s time.Duration) map[string]int64 { return map[string]int64{"A": s.Milliseconds()} }, "; B did not hear A any more either)"},
+		"a little later":        {func(s time.Duration) map[string]int64 { return map[string]int64{"A": max(0, s.Milliseconds()-200)} }, "; B did not hear A any more either)"},
+		"still in contact":      {func(time.Duration) map[string]int64 { return map[string]int64{"A": 0} }, "; B still heard A 500ms after this monitor did)"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			f := newReadyFixture(t, registrytest.Bootstrapped(t, "A", "B").Reg)

@@ -112,12 +112,12 @@ func TestRebalance_RedistributesMapsOfDeadNode(t *testing.T) {
 	require.Equal(t, 6, f.load()["b"].Primaries)
 	require.Equal(t, 6, f.load()["c"].Primaries)
 	f.runCluster(time.Minute)
-	require.Equal(t, map[string]registry.NodeLoad{"b": {Replicas: 12, Primaries: 6}, "c": {Replicas: 12, Primaries: 6}}, f.load(), "spares have taken the place of its copies")
+	require.Equal(t, map[string]registry.NodeLoad{"b": {Replicas: 12, Primaries: 6}, "c": {Replicas: 12, Primaries: 6}}, f.load(), "spares have replaced its replicas")
 
 	f.restartAs("a", replicaID("ua", 2))
 	before := f.reg.LastEventID
 	f.runCluster(5 * time.Second)
-	require.Equal(t, registry.NodeLoad{}, f.load()["a"], "nothing moves at once")
+	require.Equal(t, registry.NodeLoad{}, f.load()["a"], "nothing moves immediately")
 	f.runCluster(10 * time.Minute)
 	require.Equal(t, map[string]registry.NodeLoad{"a": {Replicas: 8, Primaries: 4}, "b": {Replicas: 8, Primaries: 4}, "c": {Replicas: 8, Primaries: 4}}, f.load())
 	for _, r := range f.reg.Maps {
@@ -127,7 +127,7 @@ func TestRebalance_RedistributesMapsOfDeadNode(t *testing.T) {
 
 	quiet := f.reg.LastEventID
 	f.runCluster(time.Minute)
-	require.Equal(t, quiet, f.reg.LastEventID, "a balance is the end of it")
+	require.Equal(t, quiet, f.reg.LastEventID, "rebalancing converges")
 }
 
 func TestRebalance_KeepsManualPlacement(t *testing.T) {
@@ -172,10 +172,10 @@ func TestMaps_CreateAndDrop(t *testing.T) {
 	again := f.createMap("m00")
 	require.NotEqual(t, first.Map, again)
 	r := f.reg.Maps[again]
-	require.Greater(t, r.Epoch, first.Epoch, "above what clients of the dropped one know")
-	require.Equal(t, r.Epoch, r.ForcedEpoch, "so its revisions are new, too")
+	require.Greater(t, r.Epoch, first.Epoch, "the epoch must exceed the dropped map's")
+	require.Equal(t, r.Epoch, r.ForcedEpoch, "revisions must not be reused either")
 	require.Equal(t, problem.NoSuchMap, problem.CodeOf(drop(first.Map, "m00")), "decided before it was created again")
-	require.Equal(t, problem.StaleVersion, problem.CodeOf(f.apply(registry.Command{CreateMap: &registry.CreateMap{Map: first.Map, Name: "x", Nodes: []protocol.ReplicaIncarnation{r.Primary}}})), "an id is never used again")
+	require.Equal(t, problem.StaleVersion, problem.CodeOf(f.apply(registry.Command{CreateMap: &registry.CreateMap{Map: first.Map, Name: "x", Nodes: []protocol.ReplicaIncarnation{r.Primary}}})), "a map ID is never reused")
 }
 
 // Each node has the longest journal of a different map. A rebuild without a target node must choose the most complete
@@ -490,7 +490,7 @@ func TestHeartbeat_AcceptsUnsortedMaps(t *testing.T) {
 		require.NotEmpty(t, m.Prediction(id, now).Candidate, config.Name)
 		require.True(t, m.nodes[string(config.Primary.UUID)].report.Map(id).Serving, config.Name)
 	}
-	require.Greater(t, nodes[0].Maps[0].Map, nodes[0].Maps[1].Map, "the caller's list stays as it was")
+	require.Greater(t, nodes[0].Maps[0].Map, nodes[0].Maps[1].Map, "the caller's slice must not be modified")
 }
 
 // A suspension affects every map. Logging it per map would produce thousands of lines.

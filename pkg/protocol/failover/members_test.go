@@ -56,7 +56,7 @@ func TestMembers_SpareReplacesMissingNode(t *testing.T) {
 	f.advance(100 * ms)
 	f.setInSync("A", "C")
 	f.advance(replaceAfter - 300*ms)
-	require.Equal(t, []protocol.UUID{"A", "B", "C"}, f.members(), "its place is kept for a while")
+	require.Equal(t, []protocol.UUID{"A", "B", "C"}, f.members(), "B stays until replace-after")
 	f.advance(400 * ms)
 	require.Equal(t, []protocol.UUID{"A", "C", "uD"}, f.members())
 	last := f.reg.History[len(f.reg.History)-1]
@@ -74,11 +74,11 @@ func TestMembers_KeepMissingNode(t *testing.T) {
 	for name, arrange := range map[string]func(f *fixture){
 		"it returns in time":         func(f *fixture) { f.advance(replaceAfter - time.Second); delete(f.refusing, "B") },
 		"there is no spare":          func(f *fixture) { f.crash("D"); f.crash("E") },
-		"no spare is well":           func(f *fixture) { f.nodes["D"].Disk.Full = true; f.corrupt("E") },
+		"no spare is healthy":        func(f *fixture) { f.nodes["D"].Disk.Full = true; f.corrupt("E") },
 		"every spare is stopping":    func(f *fixture) { f.nodes["D"].Stopping, f.nodes["E"].Stopping = true, true },
 		"it is in maintenance":       func(f *fixture) { require.NoError(f.t, f.apply(registrytest.Maintenance("B", true))) },
 		"the primary does not serve": func(f *fixture) { f.nodes["A"].Maps[0].Serving = false },
-		"no member must be replaced": func(f *fixture) {
+		"replacement is disabled": func(f *fixture) {
 			s := f.reg.Settings
 			s.ReplaceAfter = 0
 			require.NoError(f.t, f.apply(registry.Command{SetSettings: &registry.SetSettings{Settings: s}}))
@@ -104,7 +104,7 @@ func TestMembers_SpareWithPriorityZeroComesLast(t *testing.T) {
 	require.Equal(t, []protocol.UUID{"A", "C", "uE"}, f.members())
 	f.crash("C")
 	f.advance(replaceAfter + 200*ms)
-	require.Contains(t, f.members(), protocol.UUID("uD"), "it holds a copy if there is no other spare")
+	require.Contains(t, f.members(), protocol.UUID("uD"), "D is used if there is no other spare")
 }
 
 // A missing primary is replaced as a member only after the failover.
@@ -133,7 +133,7 @@ func TestMembers_KeepMissingInSyncNodeUntilSpareSyncs(t *testing.T) {
 	require.Equal(t, []protocol.UUID{"A", "B", "C", "uD"}, f.members())
 	require.Empty(t, f.reg.Maps[0].Leaving)
 	f.advance(3 * replaceAfter)
-	require.Equal(t, []protocol.UUID{"A", "B", "C", "uD"}, f.members(), "one spare for one")
+	require.Equal(t, []protocol.UUID{"A", "B", "C", "uD"}, f.members(), "one spare per missing member")
 	f.setInSync("A", "B", "C", "uD")
 	require.Equal(t, []protocol.UUID{"A", "C", "uD"}, f.members())
 	require.Equal(t, []protocol.UUID{"B"}, f.reg.Maps[0].Leaving)
@@ -167,7 +167,7 @@ func TestMembers_SurplusLeaves(t *testing.T) {
 	f = threeAndSpares(t, "A")
 	f.setReplicationFactor(2)
 	f.advance(time.Second)
-	require.Equal(t, []protocol.UUID{"A", "B", "C"}, f.members(), "which of the two gets there first is not known yet")
+	require.Equal(t, []protocol.UUID{"A", "B", "C"}, f.members(), "either may still catch up first")
 	f.setInSync("A", "C")
 	require.Equal(t, []protocol.UUID{"A", "C"}, f.members())
 }
@@ -177,13 +177,13 @@ func TestRemove_ReplacesStandbyFirst(t *testing.T) {
 	require.NoError(t, f.m.CheckRemove("B", f.now))
 	require.NoError(t, f.apply(registry.Command{Remove: &registry.Remove{Node: "B"}}))
 	f.runEffects()
-	require.Equal(t, []protocol.UUID{"A", "B", "C", "uD"}, f.members(), "its copy counts until the spare's does")
+	require.Equal(t, []protocol.UUID{"A", "B", "C", "uD"}, f.members(), "B stays until the spare is in sync")
 	f.setInSync("A", "B", "C", "uD")
 	require.Equal(t, []protocol.UUID{"A", "C", "uD"}, f.members())
 	f.setInSync("A", "C", "uD")
 	f.advance(time.Second)
 	require.Contains(t, f.reg.Nodes, "B", "it is still there")
-	require.Equal(t, []string{"E"}, f.m.Spares(0, f.now), "and no spare")
+	require.Equal(t, []string{"E"}, f.m.Spares(0, f.now), "B is not a spare")
 	f.crash("B")
 	f.advance(100 * ms)
 	require.NotContains(t, f.reg.Nodes, "B")
@@ -201,7 +201,7 @@ func TestRemove_ProceedsAlongsideMissingMember(t *testing.T) {
 	require.Equal(t, []protocol.UUID{"A", "B", "C", "uD"}, f.members())
 	f.setInSync("A", "B", "uD")
 	f.advance(replaceAfter + 200*ms)
-	require.Equal(t, []protocol.UUID{"A", "B", "uD", "uE"}, f.members(), "it makes room for the second")
+	require.Equal(t, []protocol.UUID{"A", "B", "uD", "uE"}, f.members(), "C frees its slot for the second spare")
 	f.setInSync("A", "B", "uD", "uE")
 	f.advance(200 * ms)
 	require.Equal(t, []protocol.UUID{"A", "uD", "uE"}, f.members())
@@ -260,7 +260,7 @@ func TestRemove_KeepsLastHealthyReplica(t *testing.T) {
 	f := newReadyFixture(t, registrytest.Bootstrapped(t, "A", "B").Reg)
 	require.NoError(t, f.m.CheckRemove("B", f.now))
 	require.NoError(t, f.m.CheckRemove("C", f.now), "it is not in sync")
-	require.NoError(t, f.m.CheckRemove("X", f.now), "the registry refuses it")
+	require.NoError(t, f.m.CheckRemove("X", f.now), "the registry rejects it")
 	f.crash("A")
 	f.advance(30 * ms)
 	err := f.m.CheckRemove("B", f.now)
@@ -321,12 +321,12 @@ func TestMembers_RequestSpareOnce(t *testing.T) {
 	f.advance(time.Second)
 	f.crash("B")
 	f.advance(replaceAfter + time.Second)
-	require.Equal(t, []string{"B", "B"}, asked(), "it was back meanwhile")
+	require.Equal(t, []string{"B", "B"}, asked(), "B recovered in between")
 
 	f = threeAndSpares(t, "A", "B", "C")
 	f.crash("B")
 	f.advance(2 * replaceAfter)
-	require.Empty(t, asked(), "one steps in")
+	require.Empty(t, asked(), "a spare is available")
 }
 
 // A monitor that is suspended repeatedly must keep accumulating a member's downtime, excluding the suspensions.

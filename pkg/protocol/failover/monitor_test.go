@@ -118,7 +118,7 @@ func (p *monitorPair) runEffects() {
 		case EffectQuiesce:
 			a := QuiesceResponse{Map: e.Map, Request: e.Request}
 			if p.rng.IntN(3) == 0 {
-				a.Err = "it does not want to"
+				a.Err = "rejected"
 			}
 			p.after(p.upTo(200), func() { p.deliver(func(m *Monitor) { m.QuiesceResponded(a, p.now) }) })
 		case EffectQueryPeers:
@@ -290,8 +290,8 @@ func TestNextTick_MatchesContinuousTicking(t *testing.T) {
 			ticks, effects, promoted = ticks+p.ticks, effects+p.effects, promoted+p.promoted
 		})
 	}
-	require.Greater(t, promoted, seeds, "the worlds are too quiet to tell anything")
-	require.Less(t, ticks, seeds*int(each/ms)/10, "it ticks about as often as without deadlines")
+	require.Greater(t, promoted, seeds, "insufficient coverage")
+	require.Less(t, ticks, seeds*int(each/ms)/10, "deadlines save too few ticks")
 	t.Logf("%d effects, %d promotions, %d of %d ticks", effects, promoted, ticks, seeds*int(each/ms))
 }
 
@@ -302,7 +302,7 @@ func TestNextTick_IsRareWhenIdle(t *testing.T) {
 	require.False(t, p.lazy.TickDue())
 	p.ticks = 0
 	p.advance(10 * time.Second)
-	require.LessOrEqual(t, p.ticks, 10*15, "at most as often as the bound of sleep asks for")
+	require.LessOrEqual(t, p.ticks, 10*15, "only as often as suspension detection requires")
 }
 
 func TestMonitor_AcceptsBoundarySettings(t *testing.T) {
@@ -325,7 +325,7 @@ func TestMonitor_AcceptsBoundarySettings(t *testing.T) {
 			change(&s)
 			require.NoError(t, s.Validate())
 			silent := New(DefaultConfig(), registry.Registry{Settings: s}, testTime).Prediction(0, testTime).Silent
-			require.Greater(t, silent, time.Duration(s.HeartbeatExpiry), "the sum of the times is one")
+			require.Greater(t, silent, time.Duration(s.HeartbeatExpiry), "the sum of the timeouts must not overflow")
 		})
 	}
 }

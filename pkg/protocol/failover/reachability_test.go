@@ -21,11 +21,11 @@ func TestPrediction_ExcludesNodeUnreachedByLeader(t *testing.T) {
 
 	f := newReadyFixture(t, registrytest.Bootstrapped(t, "A", "B").Reg)
 	f.m.SetUnreachedByLeader(unreached)
-	require.Equal(t, "B", f.m.Prediction(0, f.now).Candidate, "it leads now, so its own view counts")
+	require.Equal(t, "B", f.m.Prediction(0, f.now).Candidate, "the leader relies on its own checks")
 	f.m.leader = false
 	require.Contains(t, f.m.Prediction(0, f.now).Reason, "the leading monitor cannot reach B")
 	f.m.SetUnreachedByLeader(map[string]protocol.Incarnation{"B": incarnation(7)})
-	require.Equal(t, "B", f.m.Prediction(0, f.now).Candidate, "that was another boot")
+	require.Equal(t, "B", f.m.Prediction(0, f.now).Candidate, "that was another incarnation")
 }
 
 func TestNodes_ReportFailedReachChecks(t *testing.T) {
@@ -36,7 +36,7 @@ func TestNodes_ReportFailedReachChecks(t *testing.T) {
 			require.False(t, f.m.Nodes()[0].Unanswered)
 			f.m.Reached("A", false, f.now)
 		}
-		require.False(t, f.m.Nodes()[0].Unanswered, "it may be dead: it has not been heard since")
+		require.False(t, f.m.Nodes()[0].Unanswered, "it may be dead: no heartbeat since")
 		require.NoError(t, f.m.Heard(*f.nodes["A"], f.now.Add(ms)))
 		nodes := f.m.Nodes()
 		require.True(t, nodes[0].Unanswered)

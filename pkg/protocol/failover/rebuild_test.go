@@ -47,7 +47,7 @@ func rebuildA() RebuildRequest { return RebuildRequest{Node: "A", Reason: "disk 
 func (f *fixture) mustRebuild(o RebuildRequest) registry.Rebuild {
 	f.t.Helper()
 	c, err := f.m.Rebuild(o, f.now)
-	require.NoError(f.t, err, "refused")
+	require.NoError(f.t, err, "unexpectedly rejected")
 	require.NoError(f.t, f.apply(registry.Command{Rebuild: c}))
 	f.runEffects()
 	return *c
@@ -56,7 +56,7 @@ func (f *fixture) mustRebuild(o RebuildRequest) registry.Rebuild {
 func (f *fixture) requireRebuildRejected(o RebuildRequest, code problem.Code, why string) string {
 	f.t.Helper()
 	c, err := f.m.Rebuild(o, f.now)
-	require.Error(f.t, err, "not refused")
+	require.Error(f.t, err, "unexpectedly accepted")
 	require.Nil(f.t, c)
 	require.Equal(f.t, code, problem.CodeOf(err), err.Error())
 	require.ErrorContains(f.t, err, why)
@@ -89,7 +89,7 @@ func TestRebuild_RecoversLostRegistry(t *testing.T) {
 	require.Empty(t, f.reg.Nodes)
 	c := f.mustRebuild(rebuildA())
 	require.Empty(t, c.Loss)
-	require.Equal(t, "c-0", f.reg.Cluster, "the registry is the nodes', and not the nodes the registry's")
+	require.Equal(t, "c-0", f.reg.Cluster, "the registry assumes the nodes' cluster ID")
 	require.Equal(t, protocol.MapConfig{
 		Name: protocol.DefaultMapName, Version: 13 + rebuild.Leap, Epoch: 4 + rebuild.Leap, Primary: replicaID("A", 4), InSync: []protocol.UUID{"A"},
 		Addresses: map[protocol.UUID]string{"A": "A:1"}, Members: []protocol.UUID{"A", "B"},
@@ -101,7 +101,7 @@ func TestRebuild_RecoversLostRegistry(t *testing.T) {
 	require.Equal(t, "the registry was rebuilt from the nodes by ann, with A as primary (disk lost); heard: A at 3.100 of epoch 3, version 12, "+
 		"B at 3.100 of epoch 3, version 12, C at 3.100 of epoch 3, version 12; nothing acknowledged is lost", note.Detail)
 	for _, n := range f.m.Nodes() {
-		require.False(t, n.Heard.IsZero(), "the report from before the adoption counts")
+		require.False(t, n.Heard.IsZero(), "the report from before the rebuild counts")
 	}
 	f.pushConfig()
 	f.resetEffects()
@@ -169,8 +169,8 @@ func TestRebuild_RequiresForceOnPossibleLoss(t *testing.T) {
 		{"another serves", func(f *fixture) {
 			f.nodes["A"].Maps[0].Serving, f.nodes["B"].Maps[0].Serving = false, true
 		}, "B is the primary and serves"},
-		{"another is not heard", func(f *fixture) { f.silent["B"] = true; f.advance(5 * time.Second) }, "B was last heard 5s ago"},
-		{"another was never heard", func(f *fixture) { f.nodes["A"].Knows = peersOf("A", "B", "C", "D") }, "D, which A knows, has not been heard"},
+		{"another is unresponsive", func(f *fixture) { f.silent["B"] = true; f.advance(5 * time.Second) }, "B was last heard 5s ago"},
+		{"another was never seen", func(f *fixture) { f.nodes["A"].Knows = peersOf("A", "B", "C", "D") }, "D, which A knows, has not been heard"},
 		{"another directory has its name", func(f *fixture) { f.nodes["A"].Knows["B"] = "B-before" }, "B, which A knows, has not been heard"},
 		{"only another knows it", func(f *fixture) { f.nodes["B"].Knows = peersOf("B", "A", "D") }, "D, which B knows, has not been heard"},
 		{"it has restarted", func(f *fixture) { f.nodes["A"].Maps[0].Version = 0 }, "A has restarted and does not know"},
@@ -182,11 +182,11 @@ func TestRebuild_RequiresForceOnPossibleLoss(t *testing.T) {
 			f.nodes["B"] = &protocol.NodeReport{Name: "B", UUID: "B2", Incarnation: incarnation(1), Address: "B:1"}
 			f.advance(2 * time.Second)
 		}, "B was last heard 2s ago"},
-		{"another directory came in its place", func(f *fixture) {
+		{"another was replaced", func(f *fixture) {
 			f.nodes["B"] = &protocol.NodeReport{Cluster: "c-0", Name: "B", UUID: "B2", Incarnation: incarnation(1), Address: "B:1", Maps: []protocol.MapReport{{Version: 12}}}
 			f.advance(2 * time.Second)
 		}, "B was last heard 2s ago"},
-		{"and no node knew the one before", func(f *fixture) {
+		{"another was replaced and is unknown to its peers", func(f *fixture) {
 			f.nodes["B"] = &protocol.NodeReport{Cluster: "c-0", Name: "B", UUID: "B2", Incarnation: incarnation(1), Address: "B:1", Maps: []protocol.MapReport{{Version: 12}}}
 			delete(f.nodes["A"].Knows, "B")
 			delete(f.nodes["C"].Knows, "B")
@@ -205,11 +205,11 @@ func TestRebuild_RequiresForceOnPossibleLoss(t *testing.T) {
 			got := f.mustRebuild(o)
 			require.Contains(t, got.Loss, c.why)
 			r := f.reg.Maps[0]
-			require.Equal(t, r.Epoch, r.ForcedEpoch, "the history of others may be given up")
+			require.Equal(t, r.Epoch, r.ForcedEpoch, "other replicas' history may be discarded")
 			require.Equal(t, replicaID("A", 4), r.Primary)
 			require.Equal(t, []protocol.UUID{"A"}, r.InSync)
 			require.Greater(t, r.Epoch, protocol.Epoch(rebuild.Leap), "no epoch is used twice")
-			require.Greater(t, r.Version, protocol.Version(rebuild.Leap), "who was not heard takes the record")
+			require.Greater(t, r.Version, protocol.Version(rebuild.Leap), "offline nodes must accept the configuration")
 			for _, n := range f.nodes {
 				for _, g := range n.Maps {
 					require.Greater(t, r.Epoch, g.Epoch)
@@ -230,23 +230,23 @@ func TestRebuild_RejectsInvalidRequestsDespiteForce(t *testing.T) {
 		why     string
 	}{
 		{"no such node", func(*fixture) {}, RebuildRequest{Node: "X", Reason: "r"}, problem.NotFound, "nodes seen: A, B"},
-		{"gone again", func(f *fixture) { f.silent["A"] = true; f.advance(2 * time.Second) }, rebuildA(), problem.NotFound, `no node named "A" is sending heartbeats`},
+		{"unresponsive node", func(f *fixture) { f.silent["A"] = true; f.advance(2 * time.Second) }, rebuildA(), problem.NotFound, `no node named "A" is sending heartbeats`},
 		{"no reason", func(*fixture) {}, RebuildRequest{Node: "A", Reason: " "}, problem.BadRequest, "requires a reason"},
 		{"a follower", func(f *fixture) { f.m.SetLeader(false, f.now) }, rebuildA(), problem.NoLeader, "not the leader"},
-		{"learning", func(f *fixture) { f.now = f.now.Add(time.Second); f.m.Tick(f.now) }, rebuildA(), problem.NoLeader, "retry shortly"},
-		{"damaged", func(f *fixture) { f.corrupt("A") }, rebuildA(), problem.StaleVersion, "A has a corrupt journal"},
+		{"grace period", func(f *fixture) { f.now = f.now.Add(time.Second); f.m.Tick(f.now) }, rebuildA(), problem.NoLeader, "retry shortly"},
+		{"corrupt", func(f *fixture) { f.corrupt("A") }, rebuildA(), problem.StaleVersion, "A has a corrupt journal"},
 		{"stopping", func(f *fixture) { f.nodes["A"].Stopping = true }, rebuildA(), problem.StaleVersion, "A is stopping"},
-		{"two of one name", func(f *fixture) {
+		{"duplicate target name", func(f *fixture) {
 			other := *f.nodes["A"]
 			other.UUID, other.Address = "A2", "elsewhere:1"
 			f.nodes["another"] = &other
 		}, rebuildA(), problem.DuplicateNode, "elsewhere:1"},
-		{"two of another name", func(f *fixture) {
+		{"duplicate peer name", func(f *fixture) {
 			other := *f.nodes["B"]
 			other.UUID, other.Address = "B2", "elsewhere:1"
 			f.nodes["another"] = &other
 		}, rebuildA(), problem.DuplicateNode, "two processes named B are running"},
-		{"of no cluster", func(f *fixture) {
+		{"no cluster", func(f *fixture) {
 			f.nodes["A"].Cluster, f.nodes["A"].Maps = "", nil
 			f.nodes["A"].UUID = "A3"
 			f.nodes["B"].Cluster, f.nodes["B"].Maps = "", nil
@@ -302,7 +302,7 @@ func TestRebuild_RecoversStaleRegistry(t *testing.T) {
 	require.Equal(t, protocol.Epoch(6+rebuild.Leap), r.Epoch)
 	require.Equal(t, protocol.Version(41+rebuild.Leap), r.Version)
 	require.Equal(t, []protocol.UUID{"B"}, r.InSync)
-	require.Equal(t, []protocol.UUID{"B", "A"}, r.Members, "who is in maintenance is not asked to hold a copy")
+	require.Equal(t, []protocol.UUID{"B", "A"}, r.Members, "a node in maintenance is not assigned a replica")
 	require.Equal(t, "c-1", f.reg.Cluster)
 	require.Zero(t, r.ForcedEpoch)
 	f.pushConfig()
@@ -348,7 +348,7 @@ func TestRebuild_AdmitsMissedNodeLater(t *testing.T) {
 	f := newEmptyCluster(t)
 	stray := late
 	stray.Cluster = "c-1"
-	require.Equal(t, problem.RegistryBehind, problem.CodeOf(f.m.Heard(stray, f.now)), "the birth rule")
+	require.Equal(t, problem.RegistryBehind, problem.CodeOf(f.m.Heard(stray, f.now)), "an empty registry accepts only empty journals")
 	f.runEffects()
 	require.Empty(t, f.proposed)
 

@@ -27,7 +27,7 @@ func TestRegression_RestartedPrimaryGetsNewEpoch(t *testing.T) {
 	f := newReadyFixture(t, registrytest.Bootstrapped(t, "A", "B").Reg)
 	f.restartAs("A", replicaID("A", 2))
 	f.advance(200 * ms)
-	require.Equal(t, protocol.Epoch(2), f.reg.Maps[0].Epoch, "another epoch is the way on")
+	require.Equal(t, protocol.Epoch(2), f.reg.Maps[0].Epoch, "a restart requires a new epoch")
 }
 
 // The only monitor loses its disk. Without a check, the first node to report would become the primary of epoch 1 even
@@ -45,7 +45,7 @@ func TestRegression_LostRegistryPromotesNothing(t *testing.T) {
 	}
 	f.advance(3 * time.Second)
 	for _, c := range f.proposed {
-		require.NotNil(t, c.Hold, "nothing but a note that there is data")
+		require.NotNil(t, c.Hold, "only the existence of data may be recorded")
 	}
 
 	// A registry restored from a stale backup knows the nodes but has a lower epoch.

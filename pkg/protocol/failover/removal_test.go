@@ -31,7 +31,7 @@ func (f *fixture) requireDeferredFor(t time.Duration) {
 func TestDeferral_EndsOnLaterResponse(t *testing.T) {
 	f := newReadyFixture(t, registrytest.Bootstrapped(t, "A", "B").Reg)
 	f.m.Reached("A", true, f.now)
-	require.True(t, f.removalDeferred(), "an earlier answer proves nothing")
+	require.True(t, f.removalDeferred(), "an earlier response does not count")
 	require.Equal(t, []string{"A"}, f.reachChecks)
 	f.m.Reached("B", true, f.now)
 	f.m.Reached("A", false, f.now)
@@ -41,7 +41,7 @@ func TestDeferral_EndsOnLaterResponse(t *testing.T) {
 
 	require.NoError(t, f.apply(registrytest.Change(f.reg.Maps[0].Version, 1, replicaID("A", 1), "A", "B")))
 	f.advance(deferralGap)
-	require.True(t, f.removalDeferred(), "the primary gave that request up, and this is a new one")
+	require.True(t, f.removalDeferred(), "a new request starts a new deferral")
 	require.Len(t, f.reachChecks, 2)
 }
 
@@ -91,7 +91,7 @@ func TestDeferral_RequiresLiveStandby(t *testing.T) {
 	for name, fault := range map[string]func(*fixture){
 		"it has just crashed": func(f *fixture) { f.crash("B") },
 		"it is down":          func(f *fixture) { f.crash("B"); f.advance(time.Second) },
-		"it is silent":        func(f *fixture) { f.silent["B"] = true; f.advance(400 * ms) },
+		"it is unresponsive":  func(f *fixture) { f.silent["B"] = true; f.advance(400 * ms) },
 		"it is stopping":      func(f *fixture) { f.nodes["B"].Stopping = true; f.advance(200 * ms) },
 	} {
 		t.Run(name, func(t *testing.T) {

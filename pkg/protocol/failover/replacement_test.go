@@ -130,7 +130,7 @@ func TestReplacement_WaitDependsOnFault(t *testing.T) {
 			f.m = New(f.m.cfg, f.reg, f.now)
 			f.m.SetLeader(true, f.now)
 		}, "B:1", true},
-		"the old directory is heard in another boot": {func(f *fixture) {
+		"the old directory reports a new incarnation": {func(f *fixture) {
 			freeze(f)
 			f.advance(nameDelay)
 			restarted := *f.nodes["B"]

@@ -27,7 +27,7 @@ func TestStaleRegistry_FlagSurvivesRestarts(t *testing.T) {
 	require.Empty(t, f.promotions())
 	require.False(t, f.reg.Generations.Knows(f.nodes["B"].Generation))
 	f.advance(3 * time.Minute)
-	require.Equal(t, before+3, f.reg.Generations.Latest().Count, "the minutes are still counted")
+	require.Equal(t, before+3, f.reg.Generations.Latest().Count, "the generation still advances every minute")
 }
 
 // staleByVersion returns a cluster with a stale registry that only A's version revealed. A has since been lost, and the

@@ -31,7 +31,7 @@ func TestSuspension_StopsSilenceClock(t *testing.T) {
 		throttle(f)
 		f.requirePromoted("B", "primary-down")
 	})
-	t.Run("pauses longer than the expiry are no total silence", func(t *testing.T) {
+	t.Run("pauses longer than the expiry are not a total loss of contact", func(t *testing.T) {
 		f := cluster(t)
 		f.suspend(time.Second)
 		f.heartbeat("B")
@@ -45,7 +45,7 @@ func TestSuspension_StopsSilenceClock(t *testing.T) {
 		throttle(f)
 		require.Contains(t, f.m.Prediction(0, f.now).Reason, "A is down")
 	})
-	t.Run("a silent primary is replaced", func(t *testing.T) {
+	t.Run("an unresponsive primary is replaced", func(t *testing.T) {
 		f := cluster(t)
 		f.silent["A"] = true
 		throttle(f)
@@ -93,7 +93,7 @@ func TestSuspension_StopsSilenceClock(t *testing.T) {
 		f.advance(time.Second)
 		require.Empty(t, f.promotions())
 	})
-	t.Run("a throttled monitor loses its network, and hears the standby first", func(t *testing.T) {
+	t.Run("a throttled monitor loses its network, and regains the standby first", func(t *testing.T) {
 		f := cluster(t)
 		f.refusing["A"], f.refusing["B"], f.refusing["C"] = true, true, true
 		throttle(f)

@@ -53,7 +53,7 @@ func TestVIP_PrimaryHandsOverAfterDelay(t *testing.T) {
 	f.unplug("A", "B")
 	f.heartbeat("A")
 	f.advance(2990 * ms)
-	require.Empty(t, f.quiesces, "the time begins anew")
+	require.Empty(t, f.quiesces, "the delay restarts")
 	f.advance(10 * ms)
 	f.requireVIPHandover("A", "C")
 }
@@ -79,16 +79,16 @@ func TestVIP_MovesOncePerCooldown(t *testing.T) {
 
 func TestVIP_StaysWithoutBetterStandby(t *testing.T) {
 	for name, change := range map[string]func(f *fixture, standby *protocol.NodeReport){
-		"the standby cannot":       func(f *fixture, _ *protocol.NodeReport) { f.unplug("B") },
-		"the standby does not say": func(_ *fixture, b *protocol.NodeReport) { b.VIP = protocol.VIP{} },
-		"it has not checked yet":   func(_ *fixture, b *protocol.NodeReport) { b.VIP.Usable = false },
-		"it has another address":   func(_ *fixture, b *protocol.NodeReport) { b.VIP.Address = "10.0.0.101" },
-		"its disk is full":         func(_ *fixture, b *protocol.NodeReport) { b.Disk.Full = true },
-		"it has priority 0":        func(_ *fixture, b *protocol.NodeReport) { b.Priority = 0 },
-		"the primary does not say": func(f *fixture, _ *protocol.NodeReport) {
+		"the standby's link is down": func(f *fixture, _ *protocol.NodeReport) { f.unplug("B") },
+		"the standby reports no VIP": func(_ *fixture, b *protocol.NodeReport) { b.VIP = protocol.VIP{} },
+		"it has not checked yet":     func(_ *fixture, b *protocol.NodeReport) { b.VIP.Usable = false },
+		"it has another address":     func(_ *fixture, b *protocol.NodeReport) { b.VIP.Address = "10.0.0.101" },
+		"its disk is full":           func(_ *fixture, b *protocol.NodeReport) { b.Disk.Full = true },
+		"it has priority 0":          func(_ *fixture, b *protocol.NodeReport) { b.Priority = 0 },
+		"the primary reports no VIP": func(f *fixture, _ *protocol.NodeReport) {
 			f.nodes["A"].VIP = protocol.VIP{}
 		},
-		"only a filter is in the way": func(f *fixture, b *protocol.NodeReport) {
+		"the VIP is merely filtered": func(f *fixture, b *protocol.NodeReport) {
 			f.plug("A")
 			b.VIP.Unanswered = true
 		},
@@ -106,7 +106,7 @@ func TestVIP_StaysWithoutBetterStandby(t *testing.T) {
 			f.advance(5 * time.Second)
 			require.Empty(t, f.quiesces)
 			require.Empty(t, f.promotions())
-			require.Empty(t, f.ended, "no switchover is begun and given up")
+			require.Empty(t, f.ended, "no switchover is started and aborted")
 		})
 	}
 }
@@ -166,11 +166,11 @@ func TestVIP_PlacementPrefersCapableNodes(t *testing.T) {
 		report func(f *fixture, names ...string)
 		want   protocol.UUID
 	}{
-		"can":          {(*fixture).plug, "uc"},
-		"cannot":       {(*fixture).unplug, "ub"},
-		"does not say": {func(*fixture, ...string) {}, "ub"},
+		"can":            {(*fixture).plug, "uc"},
+		"cannot":         {(*fixture).unplug, "ub"},
+		"reports no VIP": {func(*fixture, ...string) {}, "ub"},
 	} {
-		t.Run("the balance, and a spare that "+name, func(t *testing.T) {
+		t.Run("rebalancing to a spare that "+name, func(t *testing.T) {
 			f := newMultiMapFixture(t, 2, "a", "b")
 			f.plug("a", "b")
 			f.addNode("c")

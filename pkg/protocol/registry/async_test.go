@@ -40,7 +40,7 @@ func TestAsyncStandby_NeverJoinsInSyncSet(t *testing.T) {
 	c.Rejects(problem.WouldLoseData, registrytest.Promote(r.Version, protocol.ReplicaIncarnation{UUID: "F", Incarnation: c.Reg.Nodes["F"].Incarnation}))
 
 	c.MustApply(asAsyncStandby("F", 2))
-	require.Equal(t, r.Version, c.Version(), "its restart ends no request")
+	require.Equal(t, r.Version, c.Version(), "its restart must not invalidate pending requests")
 }
 
 func TestAsyncStandby_CannotHostNewMap(t *testing.T) {

@@ -35,9 +35,9 @@ func TestGenerations_KnowOwnHistory(t *testing.T) {
 	// lost one's.
 	lost, restored := withGenerations(old, "a"), withGenerations(old, "c", "c", "c")
 	require.False(t, restored.Knows(lost.Latest()))
-	require.Equal(t, lost.Latest(), restored.GenerationToStore(lost.Latest()), "a node keeps the trace")
+	require.Equal(t, lost.Latest(), restored.GenerationToStore(lost.Latest()), "a node retains an unknown generation")
 	require.Equal(t, restored.Latest(), restored.GenerationToStore(old.Latest()))
-	require.Equal(t, restored.Latest(), old.GenerationToStore(restored.Latest()), "a monitor that is behind does not count")
+	require.Equal(t, restored.Latest(), old.GenerationToStore(restored.Latest()), "a lagging monitor is ignored")
 }
 
 // When the list overflows, the oldest entry is dropped. A node that stored a generation from that entry is still
@@ -56,7 +56,7 @@ func TestGenerations_AreBounded(t *testing.T) {
 	require.True(t, l.Knows(protocol.Generation{ID: "0", Count: 1}))
 	require.True(t, l.Knows(protocol.Generation{ID: "1", Count: 2}))
 	require.False(t, l.Knows(protocol.Generation{ID: "x", Count: 2}))
-	require.Equal(t, protocol.Generation{ID: "0", Count: 1}, before.List[0], "readers have the old value")
+	require.Equal(t, protocol.Generation{ID: "0", Count: 1}, before.List[0], "the earlier value must not be modified")
 	require.Equal(t, before.Latest().Count, uint64(registry.MaxGenerations))
 }
 

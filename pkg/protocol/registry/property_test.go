@@ -147,7 +147,7 @@ func TestApply_RandomCommandsKeepInvariants(t *testing.T) {
 				if err != nil {
 					rejected[problem.CodeOf(err)]++
 					require.Contains(t, problem.Codes(), problem.CodeOf(err))
-					require.True(t, reflect.DeepEqual(reg, next), "a refused command changed the registry")
+					require.True(t, reflect.DeepEqual(reg, next), "a rejected command changed the registry")
 					continue
 				}
 				accepted[kindOf(c)]++
@@ -167,10 +167,10 @@ func TestApply_RandomCommandsKeepInvariants(t *testing.T) {
 		})
 	}
 	for _, kind := range []string{"register", "promote", "change", "members", "maintenance", "config", "leave", "override"} {
-		require.Greater(t, accepted[kind], 30, "the commands are too tame to show anything: %v", accepted)
+		require.Greater(t, accepted[kind], 30, "insufficient coverage: %v", accepted)
 	}
 	for _, code := range []problem.Code{problem.StaleVersion, problem.DuplicateNode, problem.RegistryBehind, problem.WouldLoseData, problem.NotPrimary, problem.BadRequest, problem.Forbidden} {
-		require.Positive(t, rejected[code], "never refused with %s: %v", code, rejected)
+		require.Positive(t, rejected[code], "never rejected with %s: %v", code, rejected)
 	}
 }
 
@@ -218,7 +218,7 @@ func requireStep(t *testing.T, old, now registry.Registry, c registry.Command) {
 	if kind == "promote" || kind == "change" || kind == "members" || kind == "override" {
 		require.Equal(t, a.Version+1, b.Version)
 	} else if !reflect.DeepEqual(a, b) {
-		require.Greater(t, b.Version, a.Version, "a changed record has a higher version")
+		require.Greater(t, b.Version, a.Version, "a changed configuration has a higher version")
 	}
 	switch kind {
 	case "override":
@@ -231,7 +231,7 @@ func requireStep(t *testing.T, old, now registry.Registry, c registry.Command) {
 		require.False(t, b.IsDown(b.Primary.UUID))
 	default:
 		require.Equal(t, a.Epoch, b.Epoch)
-		require.Equal(t, a.Primary, b.Primary, "an epoch belongs to one boot")
+		require.Equal(t, a.Primary, b.Primary, "an epoch belongs to one incarnation")
 	}
 	if kind != "override" {
 		require.Equal(t, a.ForcedEpoch, b.ForcedEpoch)
@@ -242,22 +242,22 @@ func requireStep(t *testing.T, old, now registry.Registry, c registry.Command) {
 	requireValidConfig(t, b)
 	for _, u := range slices.Concat(b.Members, b.InSync) {
 		n, ok := now.NodeOf(u)
-		require.Equal(t, ok && n.Maintenance, b.IsInMaintenance(u), "exactly the nodes in maintenance are held out")
+		require.Equal(t, ok && n.Maintenance, b.IsInMaintenance(u), "InMaintenance must match the nodes' flags")
 	}
 	for _, n := range now.Nodes {
 		require.Equal(t, n.Async && !n.Removed, b.IsAsync(n.UUID))
 	}
 	for _, u := range b.AsyncStandbys {
-		require.False(t, kind == "change" && b.IsInSync(u) && !a.IsInSync(u), "a follower was added to the in-sync set")
+		require.False(t, kind == "change" && b.IsInSync(u) && !a.IsInSync(u), "an async standby was added to the in-sync set")
 		if b.IsMember(u) {
-			require.Subset(t, b.AsyncStandbys, b.Members, "a follower is a member only if there is no other")
+			require.Subset(t, b.AsyncStandbys, b.Members, "an async standby is a member only if there is no other")
 		} else {
-			require.Equal(t, b.IsInSync(u), b.IsLeaving(u), "a follower leaves the set")
+			require.Equal(t, b.IsInSync(u), b.IsLeaving(u), "an async standby leaves the set")
 		}
 	}
 	for name, n := range old.Nodes {
 		m := now.Nodes[name]
-		require.NotContains(t, n.Replaced, protocol.ReplicaIncarnation{UUID: m.UUID, Incarnation: m.Incarnation}, "a replaced boot came back")
+		require.NotContains(t, n.Replaced, protocol.ReplicaIncarnation{UUID: m.UUID, Incarnation: m.Incarnation}, "a replaced incarnation returned")
 		require.LessOrEqual(t, len(m.Replaced), registry.MaxReplaced)
 	}
 }
@@ -265,7 +265,7 @@ func requireStep(t *testing.T, old, now registry.Registry, c registry.Command) {
 // requireValidConfig checks the invariants of a map configuration.
 func requireValidConfig(t *testing.T, r protocol.MapConfig) {
 	t.Helper()
-	require.Equal(t, r.Epoch > 0, r.IsInSync(r.Primary.UUID), "the set holds the primary from birth on")
+	require.Equal(t, r.Epoch > 0, r.IsInSync(r.Primary.UUID), "the primary is in sync from bootstrap onward")
 	for _, set := range [][]protocol.UUID{r.InSync, r.Members, r.Leaving, r.InMaintenance} {
 		require.Len(t, slices.Compact(slices.Sorted(slices.Values(set))), len(set), "a replica is listed twice")
 	}
@@ -276,10 +276,10 @@ func requireValidConfig(t *testing.T, r protocol.MapConfig) {
 	}
 	for _, u := range r.InMaintenance {
 		require.True(t, r.IsMember(u) || r.IsInSync(u))
-		require.Equal(t, r.IsInSync(u), r.IsLeaving(u), "who is held out leaves the set")
+		require.Equal(t, r.IsInSync(u), r.IsLeaving(u), "a replica in maintenance leaves the set")
 	}
 	for _, u := range r.Leaving {
-		require.True(t, r.IsInSync(u), "who is leaving is in the set until it has left")
+		require.True(t, r.IsInSync(u), "a leaving replica is still in sync")
 	}
 }
 

@@ -31,15 +31,15 @@ func TestRebuild_ValidatesCommand(t *testing.T) {
 	}{
 		"decided on another registry": {func(a *registry.Rebuild) { a.DecidedOn = "c-9" }, problem.StaleVersion},
 		"decided on another version":  {func(a *registry.Rebuild) { a.Maps[0].DecidedOn = 1 }, problem.StaleVersion},
-		"of no cluster":               {func(a *registry.Rebuild) { a.Cluster = "" }, problem.BadRequest},
-		"of no map":                   {func(a *registry.Rebuild) { a.Maps = nil }, problem.BadRequest},
+		"no cluster":                  {func(a *registry.Rebuild) { a.Cluster = "" }, problem.BadRequest},
+		"no maps":                     {func(a *registry.Rebuild) { a.Maps = nil }, problem.BadRequest},
 		"primary not among the nodes": {func(a *registry.Rebuild) { a.Maps[0].Primary = replicaID("A", 2) }, problem.BadRequest},
-		"primary no member":           {func(a *registry.Rebuild) { a.Maps[0].Members = nil }, problem.BadRequest},
+		"primary not a member":        {func(a *registry.Rebuild) { a.Maps[0].Members = nil }, problem.BadRequest},
 		"no name":                     {func(a *registry.Rebuild) { a.Maps[0].Name = "" }, problem.BadRequest},
-		"a name that is used twice":   {func(a *registry.Rebuild) { b := a.Maps[0]; b.Map = 3; a.Maps = append(a.Maps, b) }, problem.BadRequest},
+		"duplicate name":              {func(a *registry.Rebuild) { b := a.Maps[0]; b.Map = 3; a.Maps = append(a.Maps, b) }, problem.BadRequest},
 		"no reason":                   {func(a *registry.Rebuild) { a.Reason = " " }, problem.BadRequest},
-		"epoch that goes back":        {func(a *registry.Rebuild) { a.Maps[0].Epoch = 0 }, problem.BadRequest},
-		"version that goes back":      {func(a *registry.Rebuild) { a.Maps[0].Version = 0 }, problem.BadRequest},
+		"epoch regresses":             {func(a *registry.Rebuild) { a.Maps[0].Epoch = 0 }, problem.BadRequest},
+		"version regresses":           {func(a *registry.Rebuild) { a.Maps[0].Version = 0 }, problem.BadRequest},
 	} {
 		t.Run(name, func(t *testing.T) {
 			a := rebuildCommand()
@@ -53,7 +53,7 @@ func TestRebuild_ValidatesCommand(t *testing.T) {
 	require.NoError(t, err)
 	c.Reg = reg
 	require.Equal(t, protocol.Epoch(4), c.Reg.Rebuilt)
-	require.Greater(t, c.LastEvent().ID, uint64(seen.UnixMilli()), "above every id of the registry that was lost")
+	require.Greater(t, c.LastEvent().ID, uint64(seen.UnixMilli()), "event IDs must exceed those of the lost registry")
 	c.Rejects(problem.StaleVersion, registry.Command{Rebuild: &a}) // a delayed duplicate
 
 	former := registry.Register{Node: registry.NodeEntry{Name: "B", UUID: "B", Incarnation: incarnation(1), Address: "B:1"}, Cluster: "c-0", Journal: 3}
@@ -74,7 +74,7 @@ func TestRebuild_ValidatesCommand(t *testing.T) {
 	a.Nodes[0].Incarnation, a.Maps[0].Primary = incarnation(2), replicaID("A", 2)
 	used.MustApply(registry.Command{Rebuild: &a})
 	require.Equal(t, []protocol.ReplicaIncarnation{replicaID("A", 1)}, used.Reg.Nodes["A"].Replaced)
-	require.Contains(t, used.Reg.Nodes, "C", "who is known stays")
+	require.Contains(t, used.Reg.Nodes, "C", "registered nodes are retained")
 }
 
 // A rebuild that readmits a removed node must clear its maintenance flag, or the node would never be assigned a

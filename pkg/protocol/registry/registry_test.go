@@ -161,7 +161,7 @@ func TestHistory_ListsChangedSettings(t *testing.T) {
 	reg := registry.Registry{Settings: before}
 	same, err := reg.Apply(registry.Command{SetSettings: &registry.SetSettings{Settings: now}})
 	require.NoError(t, err)
-	require.Empty(t, same.History, "nothing is other than before")
+	require.Empty(t, same.History, "no setting changed")
 	now.Paused, now.ReplaceAfter = true, 0
 	reg, err = reg.Apply(registry.Command{SetSettings: &registry.SetSettings{Settings: now}})
 	require.NoError(t, err)
@@ -206,7 +206,7 @@ func TestCreateMap_LimitsMapCount(t *testing.T) {
 		c.Reg.Maps[r.Map] = r
 	}
 	c.MustApply(create(protocol.MaxMaps - 1))
-	require.Len(t, c.Reg.Maps, 1000, "with the map default")
+	require.Len(t, c.Reg.Maps, 1000, "including the default map")
 	require.Contains(t, c.Rejects(problem.StaleVersion, create(protocol.MaxMaps)), "the limit of 1000 maps is reached: delete one first")
 	c.MustApply(drop(7))
 	c.MustApply(create(protocol.MaxMaps))

@@ -105,21 +105,21 @@ func TestEpoch_BelongsToOneIncarnation(t *testing.T) {
 func TestChangeInSync_RequiresCurrentPrimary(t *testing.T) {
 	c := registrytest.Bootstrapped(t, "A", "B")
 	for name, cmd := range map[string]registry.Command{
-		"a standby":     registrytest.Change(c.Version(), 1, replicaID("B", 1), "A", "B"),
-		"an epoch ago":  registrytest.Change(c.Version(), 0, replicaID("A", 1), "A"),
-		"an epoch more": registrytest.Change(c.Version(), 2, replicaID("A", 1), "A"),
-		"another boot":  registrytest.Change(c.Version(), 1, replicaID("A", 2), "A"),
-		"no replica":    registrytest.Change(c.Version(), 1, protocol.ReplicaIncarnation{}, "A"),
+		"a standby":           registrytest.Change(c.Version(), 1, replicaID("B", 1), "A", "B"),
+		"earlier epoch":       registrytest.Change(c.Version(), 0, replicaID("A", 1), "A"),
+		"later epoch":         registrytest.Change(c.Version(), 2, replicaID("A", 1), "A"),
+		"another incarnation": registrytest.Change(c.Version(), 1, replicaID("A", 2), "A"),
+		"no replica":          registrytest.Change(c.Version(), 1, protocol.ReplicaIncarnation{}, "A"),
 	} {
 		t.Run(name, func(t *testing.T) {
 			(&registrytest.Cluster{T: t, Reg: c.Reg}).Rejects(problem.NotPrimary, cmd)
 		})
 	}
 	for name, cmd := range map[string]registry.Command{
-		"without itself":          registrytest.Change(c.Version(), 1, replicaID("A", 1), "B"),
-		"with no replica":         registrytest.Change(c.Version(), 1, replicaID("A", 1)),
-		"with an unknown replica": registrytest.Change(c.Version(), 1, replicaID("A", 1), "A", "X"),
-		"with a replica doubly":   registrytest.Change(c.Version(), 1, replicaID("A", 1), "A", "B", "B"),
+		"without itself":           registrytest.Change(c.Version(), 1, replicaID("A", 1), "B"),
+		"with no replica":          registrytest.Change(c.Version(), 1, replicaID("A", 1)),
+		"with an unknown replica":  registrytest.Change(c.Version(), 1, replicaID("A", 1), "A", "X"),
+		"with a duplicate replica": registrytest.Change(c.Version(), 1, replicaID("A", 1), "A", "B", "B"),
 	} {
 		t.Run(name, func(t *testing.T) {
 			(&registrytest.Cluster{T: t, Reg: c.Reg}).Rejects(problem.BadRequest, cmd)

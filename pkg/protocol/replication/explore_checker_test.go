@@ -39,7 +39,7 @@ func (l *checker) fail(format string, args ...any) {
 func (l *checker) epochStarted(m *machine) {
 	prim := &l.epochs[m.lead]
 	if prim.first != 0 {
-		l.fail("%s and %s begin epoch %d", prim.by, m.me, m.lead)
+		l.fail("both %s and %s start epoch %d", prim.by, m.me, m.lead)
 	}
 	*prim = epochRecords{by: m.me, before: m.last(), first: m.last().Seq + 1, last: m.last().Seq}
 	// A delayed configuration can still start the primary of a superseded epoch. That primary may lack later records,
@@ -47,7 +47,7 @@ func (l *checker) epochStarted(m *machine) {
 	for e := m.lead - 1; e > 0; e-- {
 		if told := (protocol.Position{Epoch: e, Seq: l.epochs[e].acked}); told.Seq > 0 {
 			if !hasPosition(m, told, len(m.journal)) {
-				l.fail("%s becomes primary of epoch %d with %s, and %s was acknowledged", m.me, m.lead, m.last(), told)
+				l.fail("%s becomes primary of epoch %d with %s, but %s was acknowledged", m.me, m.lead, m.last(), told)
 			}
 			return
 		}
@@ -58,7 +58,7 @@ func (l *checker) epochStarted(m *machine) {
 func (l *checker) appended(m *machine, at protocol.Position) {
 	prim := &l.epochs[at.Epoch]
 	if prim.by != m.me || at.Seq != prim.last+1 {
-		l.fail("%s appends %s, and %s appended up to %d", m.me, at, prim.by, prim.last)
+		l.fail("%s appends %s, but %s appended up to %d", m.me, at, prim.by, prim.last)
 	}
 	prim.last = at.Seq
 }
@@ -71,7 +71,7 @@ func (l *checker) replicated(m *machine, at protocol.Position) {
 		before = prim.before
 	}
 	if m.last() != before {
-		l.fail("%s appends %s after %s, and it was made after %s", m.me, at, m.last(), before)
+		l.fail("%s appends %s after %s, but it was created after %s", m.me, at, m.last(), before)
 	}
 }
 
@@ -84,24 +84,24 @@ func hasPosition(m *machine, at protocol.Position, n int) bool {
 func (l *checker) committed(m *machine, from, to protocol.Seq) {
 	switch {
 	case to < from:
-		l.fail("%s: the commit seq goes from %d back to %d", m.me, from, to)
+		l.fail("%s: commit seq regresses from %d to %d", m.me, from, to)
 		return
 	case int(to) > m.durable:
-		l.fail("%s takes %d for committed, and its disk has %d", m.me, to, m.durable)
+		l.fail("%s commits %d but has synced only %d", m.me, to, m.durable)
 		return
 	}
 	if m.core.Role() == protocol.RolePrimary {
 		l.maxCommit = max(l.maxCommit, to)
 	}
 	if to > l.maxCommit {
-		l.fail("%s takes %d for committed, and no primary more than %d", m.me, to, l.maxCommit)
+		l.fail("%s commits %d, but no primary committed past %d", m.me, to, l.maxCommit)
 	}
 	for seq := from + 1; seq <= to; seq++ {
 		at := m.journal[seq-1].at
 		if int(seq) > len(l.history) {
 			l.history = append(l.history, at)
 		} else if l.history[seq-1] != at {
-			l.fail("%s applies %s, and %s was applied elsewhere", m.me, at, l.history[seq-1])
+			l.fail("%s applies %s, but %s was applied elsewhere", m.me, at, l.history[seq-1])
 		}
 	}
 }
@@ -115,7 +115,7 @@ func (l *checker) acknowledged(at protocol.Position) {
 
 func (l *checker) registry(before, now protocol.MapConfig) {
 	if (now.Version <= before.Version && (now.Epoch != before.Epoch || !slices.Equal(now.InSync, before.InSync))) || now.Version < before.Version || now.Epoch < before.Epoch {
-		l.fail("the record goes from v%d epoch %d to v%d epoch %d", before.Version, before.Epoch, now.Version, now.Epoch)
+		l.fail("configuration changes from v%d epoch %d to v%d epoch %d", before.Version, before.Epoch, now.Version, now.Epoch)
 	}
 	if now.Epoch > before.Epoch && before.Epoch > 0 && !slices.Equal(now.InSync, before.InSync) {
 		l.fail("the promotion to epoch %d changes the in-sync set from %v to %v", now.Epoch, before.InSync, now.InSync)
@@ -130,10 +130,10 @@ func (l *checker) readFloor() protocol.Seq { return max(l.maxAcked.Seq, l.maxRea
 
 func (l *checker) responded(m *machine, r pendingRead) {
 	if r.readSeq < r.floor {
-		l.fail("%s answers a read with %d, and %d had been acknowledged or shown before it began", m.me, r.readSeq, r.floor)
+		l.fail("%s serves a read at %d, but %d was acknowledged or read before it started", m.me, r.readSeq, r.floor)
 	}
 	if int(r.readSeq) > len(l.history) {
-		l.fail("%s answers a read with %d, and %d are committed", m.me, r.readSeq, len(l.history))
+		l.fail("%s serves a read at %d, but only %d are committed", m.me, r.readSeq, len(l.history))
 	}
 	l.maxRead = max(l.maxRead, r.readSeq)
 }
@@ -143,7 +143,7 @@ func (s *clusterState) checkInvariants() {
 	l, rec := &s.checker, s.config()
 	for _, u := range rec.InSync {
 		if m := s.directory(u); m != nil && !hasPosition(m, l.maxAcked, m.durable) {
-			l.fail("%s was acknowledged, and %s of the in-sync set %v has %s (%d durable)", l.maxAcked, u, rec.InSync, m.last(), m.durable)
+			l.fail("%s was acknowledged, but %s of in-sync set %v has %s (%d durable)", l.maxAcked, u, rec.InSync, m.last(), m.durable)
 		}
 	}
 	for _, m := range s.machines[:s.b.nodes] {
@@ -160,7 +160,7 @@ func (s *clusterState) checkInvariants() {
 		}
 		for _, u := range rec.InSync {
 			if u != m.me.UUID && !m.core.Primary().InMaximalSet(u) {
-				l.fail("the view of %s %v lacks %s of the in-sync set %v", m.me, m.core.Primary().MaximalSet(), u, rec.InSync)
+				l.fail("maximal set of %s %v lacks %s of the in-sync set %v", m.me, m.core.Primary().MaximalSet(), u, rec.InSync)
 			}
 		}
 	}

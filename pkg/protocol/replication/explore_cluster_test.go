@@ -449,28 +449,28 @@ func (s *clusterState) describe(mv move) string {
 		if s.b.fine {
 			queue = queue[:1]
 		}
-		return fmt.Sprintf("%s gets, on its connection with %s: %s", to, strings.Trim(strings.Replace(wire(), to, "", 1), "-"), formatMessages(queue))
+		return fmt.Sprintf("%s getsfrom %s: %s", to, strings.Trim(strings.Replace(wire(), to, "", 1), "-"), formatMessages(queue))
 	case moveDial:
 		return who() + " dials " + string(s.machines[mv.a].core.config.Primary.UUID)
 	case moveConfig:
 		return who() + " gets " + formatConfig(s.configs[mv.b])
 	case moveApply:
 		c := s.requests[mv.a]
-		return fmt.Sprintf("the registry gets, of %s on v%d: in sync %v", c.Primary, c.Version, c.InSync)
+		return fmt.Sprintf("the registry receives from %s on v%d: in sync %v", c.Primary, c.Version, c.InSync)
 	case movePromote:
 		return fmt.Sprintf("the monitor promotes %s on v%d, down: %s", who(), s.configs[mv.b].Version, [...]string{"none", "the old primary", "all others"}[mv.c])
 	case moveCrash:
-		return fmt.Sprintf("%s crashes and starts again, the unsynced tail is %s", who(), [...]string{"lost", "kept"}[mv.b])
+		return fmt.Sprintf("%s crashes and restarts, unsynced tail %s", who(), [...]string{"lost", "kept"}[mv.b])
 	case moveBreak:
 		return "the connection " + wire() + " breaks"
 	case moveGone:
 		return "the primary learns that " + wire() + " is broken"
 	case moveFault:
-		return "the standby of " + wire() + " says that its disk is full"
+		return "the standby of " + wire() + " reports a full disk"
 	}
 	return who() + map[uint8]string{
-		moveWrite: " writes", moveRead: " gets a read", moveSync: " has its disk's answer", moveWork: " goes on changing its role",
-		moveTick: " looks at its standbys", moveRegister: " registers", moveLose: " loses its disk and starts empty",
+		moveWrite: " writes", moveRead: " starts a read", moveSync: " completes a sync", moveWork: " continues its role change",
+		moveTick: " checks its standbys", moveRegister: " registers", moveLose: " loses its disk and starts empty",
 	}[mv.kind]
 }
 
@@ -509,7 +509,7 @@ func (s *clusterState) summary() string {
 	for i, m := range s.machines[:s.b.nodes] {
 		out += fmt.Sprintf("; %s %s", nameOf(i), m.core.Role())
 		if m.core.Role() == protocol.RolePrimary {
-			out += fmt.Sprintf(" of %d view %v", m.core.Accepted(), m.core.Primary().MaximalSet())
+			out += fmt.Sprintf(" of %d maximal set %v", m.core.Accepted(), m.core.Primary().MaximalSet())
 		}
 		out += fmt.Sprintf(" v%d %s durable %d commit %d", m.core.config.Version, m.last(), m.durable, m.core.Commit())
 	}

@@ -296,7 +296,7 @@ type root struct {
 }
 
 func scopes() []scope {
-	both := []root{{"born", bootstrappedState}, {"joined", joinedState}}
+	both := []root{{"bootstrapped", bootstrappedState}, {"joined", joinedState}}
 	return []scope{
 		{"two nodes, every step", bounds{nodes: 2, fine: true, epochs: 2, writes: 1, crashes: 1, versions: 3, late: 2, conns: 1}, both},
 		{"two nodes", bounds{nodes: 2, epochs: 3, writes: 1, crashes: 1, breaks: 1, versions: 4, late: 2, conns: 1}, both},
@@ -304,7 +304,7 @@ func scopes() []scope {
 		{"two nodes, reads", bounds{nodes: 2, epochs: 2, writes: 1, reads: 2, breaks: 1, versions: 4, late: 2, conns: 1}, both},
 		{"two nodes, overlapping reads", bounds{nodes: 2, epochs: 2, writes: 1, reads: 3, overlaps: 1, versions: 2, late: 2, conns: 1}, both[1:]},
 		{"two nodes, lost disk", bounds{nodes: 2, epochs: 2, writes: 1, losses: 1, versions: 5, late: 2, conns: 1}, both},
-		{"two nodes, slow cuts", bounds{nodes: 2, epochs: 2, writes: 1, versions: 2, late: 2, conns: 1, slowTruncation: true}, both[1:]},
+		{"two nodes, slow truncation", bounds{nodes: 2, epochs: 2, writes: 1, versions: 2, late: 2, conns: 1, slowTruncation: true}, both[1:]},
 		{"three nodes, one behind", bounds{nodes: 3, epochs: 3, versions: 3, late: 1, conns: 1}, []root{{"behind", behindState}}},
 		{"three nodes", bounds{nodes: 3, epochs: 2, writes: 1, breaks: 1, versions: 4, late: 2, conns: 1}, both},
 	}
@@ -558,6 +558,6 @@ func TestExploration_CoversEveryField(t *testing.T) {
 		{registry.NodeEntry{}, 11}, // Program and Async stay empty here
 		{registry.Registry{}, 17},  // fields from Rebuilt onward stay empty here
 	} {
-		require.Equal(t, c.fields, reflect.TypeOf(c.replicaID).NumField(), "%T has other fields than the exploration knows", c.replicaID)
+		require.Equal(t, c.fields, reflect.TypeOf(c.replicaID).NumField(), "%T has fields that the exploration does not cover", c.replicaID)
 	}
 }

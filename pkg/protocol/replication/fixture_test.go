@@ -85,14 +85,14 @@ func (f *fixture) maybeRunEffects() {
 
 func (f *fixture) takeConfig(rec protocol.MapConfig) {
 	f.t.Helper()
-	require.True(f.t, f.r.TakeConfig(rec, f.now), "v%d of epoch %d is not taken", rec.Version, rec.Epoch)
+	require.True(f.t, f.r.TakeConfig(rec, f.now), "v%d of epoch %d was ignored", rec.Version, rec.Epoch)
 	f.maybeRunEffects()
 }
 
 func (f *fixture) requireIgnored(rec protocol.MapConfig) {
 	f.t.Helper()
 	before := f.r.MapConfig()
-	require.False(f.t, f.r.TakeConfig(rec, f.now), "v%d of epoch %d is taken", rec.Version, rec.Epoch)
+	require.False(f.t, f.r.TakeConfig(rec, f.now), "v%d of epoch %d was not ignored", rec.Version, rec.Epoch)
 	require.Equal(f.t, before, f.r.MapConfig())
 	require.False(f.t, f.r.Pending())
 }
@@ -188,7 +188,7 @@ func (f *fixture) proposals() []protocol.ChangeInSync {
 func (f *fixture) requireProposed(set ...protocol.UUID) protocol.ChangeInSync {
 	f.t.Helper()
 	asked := f.proposals()
-	require.NotEmpty(f.t, asked, "nothing is asked for")
+	require.NotEmpty(f.t, asked, "no change was proposed")
 	for _, c := range asked {
 		require.ElementsMatch(f.t, set, c.InSync)
 	}

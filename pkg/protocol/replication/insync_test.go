@@ -27,15 +27,15 @@ func TestAddition_RequestedOnceCaughtUp(t *testing.T) {
 	s.write(3)
 	s.connect(1, "B")
 	s.requireNoProposal()
-	require.Equal(t, []protocol.UUID{"A"}, s.r.Primary().MaximalSet(), "it has said nothing of its disk")
+	require.Equal(t, []protocol.UUID{"A"}, s.r.Primary().MaximalSet(), "B has not acknowledged anything")
 	s.r.Primary().Acked(1, 1, Ack{Seq: 2, Behind: 1<<20 + 1}, s.now)
 	s.maybeRunEffects()
-	require.Equal(t, []protocol.UUID{"A"}, s.r.Primary().MaximalSet(), "it is far from the tail")
+	require.Equal(t, []protocol.UUID{"A"}, s.r.Primary().MaximalSet(), "B is far behind")
 	s.ack(1, 3)
-	require.Equal(t, []protocol.UUID{"A", "B"}, s.r.Primary().MaximalSet(), "it is near the tail: it enters the view")
+	require.Equal(t, []protocol.UUID{"A", "B"}, s.r.Primary().MaximalSet(), "B is near the tail, so it enters the maximal set")
 	s.requireNoProposal()
 	s.write(1)
-	require.Equal(t, protocol.Seq(4), s.r.Commit(), "the commit seq holds still")
+	require.Equal(t, protocol.Seq(4), s.r.Commit(), "the commit seq waits for B")
 	s.ack(1, 4)
 	c := s.requireProposed("A", "B")
 	require.Equal(t, protocol.ChangeInSync{Version: 1, Epoch: 1, Primary: replicaID("A", 1), InSync: []protocol.UUID{"A", "B"}, Added: []protocol.ReplicaIncarnation{replicaID("B", 1)}, Reason: "it has caught up"}, c)
@@ -58,8 +58,8 @@ func TestAddition_SkipsIneligibleStandbys(t *testing.T) {
 			r.Members = []protocol.UUID{"A", "C"}
 			s.takeConfig(r)
 		},
-		"a standby in trouble":     func(s *fixture) { s.r.Primary().Fault(1, 1, "disk_full", s.now) },
-		"a standby that went away": func(s *fixture) { s.disconnect(1) },
+		"a faulty standby":       func(s *fixture) { s.r.Primary().Fault(1, 1, "disk_full", s.now) },
+		"a disconnected standby": func(s *fixture) { s.disconnect(1) },
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := servingPrimary(t, "A")
@@ -135,7 +135,7 @@ func TestEntering_EndsAfterAckTimeout(t *testing.T) {
 	require.Equal(t, protocol.Seq(4), s.r.Commit())
 	s.advance(10 * ms)
 	require.Equal(t, []protocol.UUID{"A"}, s.r.Primary().MaximalSet())
-	require.Equal(t, protocol.Seq(5), s.r.Commit(), "the commit seq moves on")
+	require.Equal(t, protocol.Seq(5), s.r.Commit(), "the commit seq advances")
 	s.requireNoProposal()
 	s.ack(1, 5)
 	s.requireNoProposal()
@@ -159,9 +159,9 @@ func TestEntering_TimeoutStopsAfterRequest(t *testing.T) {
 
 func TestMaximalSet_DropsStandbyDisconnectedBeforeRequest(t *testing.T) {
 	for name, cut := range map[string]func(s *fixture){
-		"the connection closes":   func(s *fixture) { s.disconnect(1) },
-		"another one takes over":  func(s *fixture) { s.connect(7, "B") },
-		"it says it has trouble ": func(s *fixture) { s.r.Primary().Fault(1, 1, "disk_full", s.now); s.maybeRunEffects() },
+		"the connection closes":       func(s *fixture) { s.disconnect(1) },
+		"the connection is replaced":  func(s *fixture) { s.connect(7, "B") },
+		"the standby reports a fault": func(s *fixture) { s.r.Primary().Fault(1, 1, "disk_full", s.now); s.maybeRunEffects() },
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := servingPrimary(t, "A")
@@ -173,7 +173,7 @@ func TestMaximalSet_DropsStandbyDisconnectedBeforeRequest(t *testing.T) {
 			require.Equal(t, protocol.Seq(4), s.r.Commit())
 			cut(s)
 			require.Equal(t, []protocol.UUID{"A"}, s.r.Primary().MaximalSet())
-			require.Equal(t, protocol.Seq(5), s.r.Commit(), "the commit seq waits for no standby any more")
+			require.Equal(t, protocol.Seq(5), s.r.Commit(), "the commit seq no longer waits for B")
 			s.requireNoProposal()
 		})
 	}
@@ -190,7 +190,7 @@ func TestMaximalSet_KeepsStandbyDisconnectedAfterRequest(t *testing.T) {
 	s.advance(time.Minute)
 	require.Equal(t, []protocol.UUID{"A", "B"}, s.r.Primary().MaximalSet())
 	require.Equal(t, protocol.Seq(1), s.r.Commit())
-	require.Equal(t, protocol.Version(1), s.requireProposed("A").Version, "given up only on the same version")
+	require.Equal(t, protocol.Version(1), s.requireProposed("A").Version, "abandoning must use the same version")
 	s.takeConfig(configOf(2, 1, replicaID("A", 1), "A"))
 	require.Equal(t, []protocol.UUID{"A"}, s.r.Primary().MaximalSet())
 	require.Equal(t, protocol.Seq(2), s.r.Commit())
@@ -212,17 +212,17 @@ func TestAddition_CommitsAfterBeingAbandoned(t *testing.T) {
 }
 
 func TestRemoval_Triggers(t *testing.T) {
-	t.Run("an acknowledgement is awaited for 500 ms", func(t *testing.T) {
+	t.Run("an ack times out after 500ms", func(t *testing.T) {
 		s := servingPrimary(t, "A", "B")
 		s.advance(10 * time.Second) // idle, so nothing is outstanding
 		s.requireNoProposal()
 		s.write(1)
 		s.requireRemovedAfter(500*ms, "its answer is overdue", "A")
-		require.Equal(t, protocol.Seq(1), s.r.Commit(), "it goes on alone only when the record says so")
+		require.Equal(t, protocol.Seq(1), s.r.Commit(), "commits wait until the removal is committed")
 		s.takeConfig(configOf(2, 1, replicaID("A", 1), "A"))
 		require.Equal(t, protocol.Seq(2), s.r.Commit())
 	})
-	t.Run("a later acknowledgement is awaited from its own append on", func(t *testing.T) {
+	t.Run("each ack timeout starts at its append", func(t *testing.T) {
 		s := servingPrimary(t, "A", "B")
 		for range 40 {
 			s.write(1)
@@ -231,39 +231,39 @@ func TestRemoval_Triggers(t *testing.T) {
 		}
 		s.requireNoProposal()
 	})
-	t.Run("a confirm is awaited for 500 ms", func(t *testing.T) {
+	t.Run("a round times out after 500ms", func(t *testing.T) {
 		s := servingPrimary(t, "A", "B")
 		s.r.Primary().BeginRound(s.now)
 		s.requireRemovedAfter(500*ms, "its answer is overdue", "A")
 	})
-	t.Run("a confirm that was answered is not awaited", func(t *testing.T) {
+	t.Run("a confirmed round does not time out", func(t *testing.T) {
 		s := servingPrimary(t, "A", "B")
 		s.r.Primary().BeginRound(s.now)
 		s.r.Primary().Confirmed(1, 1, 1)
 		s.advance(2 * time.Second)
 		s.requireNoProposal()
 	})
-	t.Run("acknowledgements do not answer for confirms", func(t *testing.T) {
+	t.Run("an ack does not confirm a round", func(t *testing.T) {
 		s := servingPrimary(t, "A", "B")
 		s.r.Primary().BeginRound(s.now)
 		s.write(1)
 		s.ack(1, 2)
 		s.requireRemovedAfter(500*ms, "its answer is overdue", "A")
 	})
-	t.Run("confirms do not answer for acknowledgements", func(t *testing.T) {
+	t.Run("a confirmed round is not an ack", func(t *testing.T) {
 		s := servingPrimary(t, "A", "B")
 		s.write(1)
 		s.r.Primary().BeginRound(s.now)
 		s.r.Primary().Confirmed(1, 1, 1)
 		s.requireRemovedAfter(500*ms, "its answer is overdue", "A")
 	})
-	t.Run("closed for 50 ms", func(t *testing.T) {
+	t.Run("disconnected for 50ms", func(t *testing.T) {
 		s := servingPrimary(t, "A", "B")
 		s.advance(time.Second)
 		s.disconnect(1)
 		s.requireRemovedAfter(50*ms, "its connection closed and did not return", "A")
 	})
-	t.Run("closed, and back within 50 ms", func(t *testing.T) {
+	t.Run("reconnected within 50ms", func(t *testing.T) {
 		s := servingPrimary(t, "A", "B")
 		s.disconnect(1)
 		s.advance(40 * ms)
@@ -280,7 +280,7 @@ func TestRemoval_Triggers(t *testing.T) {
 		}
 		s.requireNoProposal()
 	})
-	t.Run("trouble", func(t *testing.T) {
+	t.Run("fault", func(t *testing.T) {
 		s := servingPrimary(t, "A", "B")
 		s.r.Primary().Fault(1, 0, "disk_full", s.now)
 		s.r.Primary().Fault(9, 1, "disk_full", s.now)
@@ -296,14 +296,14 @@ func TestRemoval_Triggers(t *testing.T) {
 		s.takeConfig(r)
 		require.Equal(t, "it is leaving", s.requireProposed("A").Reason)
 	})
-	t.Run("no member", func(t *testing.T) {
+	t.Run("not a member", func(t *testing.T) {
 		s := servingPrimary(t, "A", "B")
 		r := configOf(2, 1, replicaID("A", 1), "A", "B")
 		r.Members = []protocol.UUID{"A", "C"}
 		s.takeConfig(r)
 		require.Equal(t, "it is not a member any more", s.requireProposed("A").Reason)
 	})
-	t.Run("a down mark says nothing of who has been here since", func(t *testing.T) {
+	t.Run("a down mark is ignored for a connected standby", func(t *testing.T) {
 		s := servingPrimary(t, "A", "B")
 		r := configOf(2, 1, replicaID("A", 1), "A", "B")
 		r.Down = []protocol.UUID{"B"}
@@ -388,10 +388,10 @@ func TestSuspension_RestartsTimeouts(t *testing.T) {
 // The first event after a suspension may come before the first tick.
 func TestSuspension_RestartsTimeoutsBeforeFirstTick(t *testing.T) {
 	for name, first := range map[string]func(s *fixture){
-		"a connection closes":   func(s *fixture) { s.disconnect(2) },
-		"a standby has trouble": func(s *fixture) { s.r.Primary().Fault(2, 1, "disk_full", s.now); s.maybeRunEffects() },
-		"a record comes":        func(s *fixture) { s.takeConfig(configOf(2, 1, replicaID("A", 1), "A", "B", "C")) },
-		"a spare's word comes":  func(s *fixture) { s.ack(3, 1) },
+		"a connection closes":         func(s *fixture) { s.disconnect(2) },
+		"a standby reports a fault":   func(s *fixture) { s.r.Primary().Fault(2, 1, "disk_full", s.now); s.maybeRunEffects() },
+		"a configuration arrives":     func(s *fixture) { s.takeConfig(configOf(2, 1, replicaID("A", 1), "A", "B", "C")) },
+		"an out-of-sync standby acks": func(s *fixture) { s.ack(3, 1) },
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := servingPrimary(t, "A", "B", "C")
@@ -413,7 +413,7 @@ func TestSuspension_RestartsTimeoutsBeforeFirstTick(t *testing.T) {
 			s.advance(100 * ms)
 			last := s.proposals()
 			require.NotEmpty(t, last)
-			require.NotContains(t, last[len(last)-1].InSync, protocol.UUID("B"), "it is awaited from the waking on")
+			require.NotContains(t, last[len(last)-1].InSync, protocol.UUID("B"), "the timeout restarts on resume")
 		})
 	}
 }
@@ -447,7 +447,7 @@ func TestMaintenance_RemovesStandbyAndBlocksAddition(t *testing.T) {
 	s.takeConfig(maintenanceConfig(3, "A"))
 	s.respondFor(2, 5*time.Second)
 	s.requireNoProposal()
-	require.Equal(t, []protocol.UUID{"A"}, s.r.Primary().MaximalSet(), "it follows, and does not count")
+	require.Equal(t, []protocol.UUID{"A"}, s.r.Primary().MaximalSet(), "C replicates but does not count")
 	s.takeConfig(configOf(4, 1, replicaID("A", 1), "A"))
 	s.respondFor(2, 100*ms)
 	s.requireProposed("A", "C")
@@ -457,8 +457,8 @@ func TestMaintenance_RemovesStandbyAndBlocksAddition(t *testing.T) {
 // the primary would propose its addition and wait for it forever.
 func TestMaintenance_DropsEnteringStandby(t *testing.T) {
 	for name, without := range map[string]func(v protocol.Version) protocol.MapConfig{
-		"held out": func(v protocol.Version) protocol.MapConfig { return maintenanceConfig(v, "A") },
-		"no member any more": func(v protocol.Version) protocol.MapConfig {
+		"in maintenance": func(v protocol.Version) protocol.MapConfig { return maintenanceConfig(v, "A") },
+		"no longer a member": func(v protocol.Version) protocol.MapConfig {
 			r := configOf(v, 1, replicaID("A", 1), "A")
 			r.Members = []protocol.UUID{"A", "B"}
 			return r
@@ -470,7 +470,7 @@ func TestMaintenance_DropsEnteringStandby(t *testing.T) {
 			s.sync()
 			s.connect(2, "C")
 			s.ack(2, 1)
-			require.Equal(t, []protocol.UUID{"A", "C"}, s.r.Primary().MaximalSet(), "it is behind, and entering")
+			require.Equal(t, []protocol.UUID{"A", "C"}, s.r.Primary().MaximalSet(), "C is behind and entering")
 			s.takeConfig(without(2))
 			require.Equal(t, []protocol.UUID{"A"}, s.r.Primary().MaximalSet())
 			s.ack(2, 4)
@@ -506,7 +506,7 @@ func TestMaintenance_IsReportedInState(t *testing.T) {
 	s := newFixture(t, replicaID("C", 1), Saved{})
 	s.takeConfig(maintenanceConfig(2, "A", "C"))
 	require.Equal(t, protocol.StateMaintenance, s.r.State())
-	require.Equal(t, protocol.RoleStandby, s.r.Role(), "it follows")
+	require.Equal(t, protocol.RoleStandby, s.r.Role(), "it keeps replicating")
 	s.takeConfig(maintenanceConfig(3, "A"))
 	require.Equal(t, protocol.StateMaintenance, s.r.State())
 	s.takeConfig(configOf(4, 1, replicaID("A", 1), "A"))
@@ -515,5 +515,5 @@ func TestMaintenance_IsReportedInState(t *testing.T) {
 	r := configOf(2, 1, replicaID("A", 1), "A", "B")
 	r.InMaintenance = []protocol.UUID{"A"}
 	p.takeConfig(r)
-	require.Equal(t, protocol.StatePrimary, p.r.State(), "a primary serves until another does")
+	require.Equal(t, protocol.StatePrimary, p.r.State(), "a primary serves until it is replaced")
 }

@@ -27,7 +27,7 @@ func TestCommit_IsMinimumOfMaximalSet(t *testing.T) {
 	s.appendRecords(1)
 	s.ack(1, 6)
 	s.ack(2, 6)
-	require.Equal(t, protocol.Seq(5), s.r.Commit(), "the primary's own disk has not answered")
+	require.Equal(t, protocol.Seq(5), s.r.Commit(), "the primary has not synced")
 	s.sync()
 	require.Equal(t, protocol.Seq(6), s.r.Commit())
 	require.Equal(t, 3, s.r.Primary().Replicas())
@@ -57,7 +57,7 @@ func TestPrimary_ServesOnlyAfterEpochStartCommits(t *testing.T) {
 	s.ack(1, 5)
 	require.False(t, s.r.Serving())
 	s.ack(1, 6)
-	require.Equal(t, protocol.Seq(5), s.r.Commit(), "its own disk has not answered")
+	require.Equal(t, protocol.Seq(5), s.r.Commit(), "the primary has not synced")
 	require.False(t, s.r.Serving())
 	s.kinds()
 	s.sync()
@@ -83,13 +83,13 @@ func TestMaximalSet_IncludesUnconnectedInSyncReplicas(t *testing.T) {
 
 func TestAcked_IgnoresStaleAcks(t *testing.T) {
 	for name, ack := range map[string]func(s *fixture){
-		"on a connection that was replaced":      func(s *fixture) { s.connect(7, "B"); s.ack(1, 2) },
-		"on a connection that has closed":        func(s *fixture) { s.disconnect(1); s.ack(1, 2) },
-		"on a connection that never shook hands": func(s *fixture) { s.ack(9, 2) },
-		"on no connection":                       func(s *fixture) { s.disconnect(1); s.ack(0, 2) },
-		"of an earlier epoch":                    func(s *fixture) { s.r.Primary().Acked(1, 0, Ack{Seq: 2}, s.now) },
-		"of a later epoch":                       func(s *fixture) { s.r.Primary().Acked(1, 2, Ack{Seq: 2}, s.now) },
-		"what the standby says it has, in a hello": func(s *fixture) {
+		"on a connection that was replaced":   func(s *fixture) { s.connect(7, "B"); s.ack(1, 2) },
+		"on a connection that has closed":     func(s *fixture) { s.disconnect(1); s.ack(1, 2) },
+		"on a connection without a handshake": func(s *fixture) { s.ack(9, 2) },
+		"on no connection":                    func(s *fixture) { s.disconnect(1); s.ack(0, 2) },
+		"of an earlier epoch":                 func(s *fixture) { s.r.Primary().Acked(1, 0, Ack{Seq: 2}, s.now) },
+		"of a later epoch":                    func(s *fixture) { s.r.Primary().Acked(1, 2, Ack{Seq: 2}, s.now) },
+		"position claimed in a handshake": func(s *fixture) {
 			s.hello(7, Hello{UUID: "B", Epoch: 1, Last: 2, Boundaries: []protocol.Boundary{{Epoch: 1, First: 1}}})
 		},
 	} {
@@ -101,7 +101,7 @@ func TestAcked_IgnoresStaleAcks(t *testing.T) {
 		})
 	}
 	s := servingPrimary(t, "A", "B")
-	require.Panics(t, func() { s.ack(1, 2) }, "acknowledged what was not written")
+	require.Panics(t, func() { s.ack(1, 2) }, "ack beyond the journal's end")
 }
 
 // Acknowledgements received before a disconnect still count, because the records are on the standby's disk.
@@ -133,8 +133,8 @@ func TestHello_RejectsInvalidPeers(t *testing.T) {
 		{"by a standby", following, Hello{UUID: "C", Epoch: 1}, problem.NotPrimary},
 		{"of a later epoch", leading(), Hello{UUID: "B", Epoch: 2}, problem.NotPrimary},
 		{"of an earlier epoch", leading(), Hello{UUID: "B", Epoch: 0}, problem.StaleVersion},
-		{"of the primary itself", leading(), Hello{UUID: "A", Epoch: 1}, problem.DuplicateNode},
-		{"of no member", leading(), Hello{UUID: "C", Epoch: 1}, problem.NotPrimary},
+		{"from the primary itself", leading(), Hello{UUID: "A", Epoch: 1}, problem.DuplicateNode},
+		{"from a non-member", leading(), Hello{UUID: "C", Epoch: 1}, problem.NotPrimary},
 	} {
 		t.Run(c.name, func(t *testing.T) { require.Equal(t, c.code, c.s.hello(5, c.h).Rejected) })
 	}
@@ -169,11 +169,11 @@ func TestReadRounds_AreScheduledPeriodically(t *testing.T) {
 	s := servingPrimary(t, "A", "B")
 	require.True(t, s.r.Primary().ConfirmDue(s.now))
 	require.Equal(t, uint64(1), s.r.Primary().BeginRound(s.now))
-	require.False(t, s.r.Primary().ConfirmDue(s.now.Add(449*time.Millisecond)), "the round is not answered")
+	require.False(t, s.r.Primary().ConfirmDue(s.now.Add(449*time.Millisecond)), "the round is still unconfirmed")
 	s.r.Primary().Confirmed(1, 2, 1) // wrong epoch
 	s.r.Primary().Confirmed(9, 1, 1) // wrong connection
 	require.False(t, s.r.Primary().ConfirmDue(s.now.Add(449*time.Millisecond)))
-	require.True(t, s.r.Primary().ConfirmDue(s.now.Add(450*time.Millisecond)), "others want to be heard")
+	require.True(t, s.r.Primary().ConfirmDue(s.now.Add(450*time.Millisecond)), "the other standbys need a new round")
 	s.r.Primary().Confirmed(1, 1, 1)
 	require.False(t, s.r.Primary().ConfirmDue(s.now.Add(89*time.Millisecond)))
 	require.True(t, s.r.Primary().ConfirmDue(s.now.Add(90*time.Millisecond)))
@@ -299,16 +299,16 @@ func TestHello_RequiresInSyncAddress(t *testing.T) {
 	s.r.SetRegistered(registeredAddresses(map[protocol.UUID]protocol.IncarnationAddress{"B": {Incarnation: incarnation(2), Address: "elsewhere:1"}}))
 	a := s.r.Primary().Hello(7, whole, s.now)
 	require.Equal(t, problem.DuplicateNode, a.Rejected)
-	require.Empty(t, a.AddressToVerify, "the registry knows where it runs")
+	require.Empty(t, a.AddressToVerify, "the registry has its address")
 	require.Contains(t, a.Why, "elsewhere:1")
 
 	s.r.SetRegistered(registeredAddresses(nil))
 	a = s.r.Primary().Hello(8, whole, s.now)
 	require.Equal(t, problem.DuplicateNode, a.Rejected)
-	require.Equal(t, "B:1", a.AddressToVerify, "it may have restarted there, and the registry not know it yet")
+	require.Equal(t, "B:1", a.AddressToVerify, "it may have restarted there without registering yet")
 	s.write(1)
 	s.ack(1, 3)
-	require.Equal(t, protocol.Seq(3), s.r.Commit(), "the standby that counts is still connected")
+	require.Equal(t, protocol.Seq(3), s.r.Commit(), "the in-sync process is still connected")
 
 	whole.VerifiedAddress = "elsewhere:1"
 	require.Equal(t, problem.DuplicateNode, s.r.Primary().Hello(8, whole, s.now).Rejected)
@@ -327,7 +327,7 @@ func TestAddition_RequiresRegisteredProcess(t *testing.T) {
 	s.r.SetRegistered(registeredAddresses(nil))
 	a := s.r.Primary().Hello(1, hello, s.now)
 	require.Equal(t, problem.DuplicateNode, a.Rejected)
-	require.Empty(t, a.AddressToVerify, "its address says nothing")
+	require.Empty(t, a.AddressToVerify, "verifying the address would prove nothing")
 
 	s.r.SetRegistered(registeredAddresses(map[protocol.UUID]protocol.IncarnationAddress{"B": {Incarnation: incarnation(2), Address: "elsewhere:1"}}))
 	require.Empty(t, s.r.Primary().Hello(2, hello, s.now).Rejected)
@@ -506,7 +506,7 @@ func (p *scriptedPrimary) recordEffects() {
 			case EffectSettle:
 				p.r.Settled(p.accepted, p.now)
 			case EffectPropose:
-				p.recordAction(fmt.Sprint("asks for ", e.Change.InSync, ": ", e.Change.Reason))
+				p.recordAction(fmt.Sprint("proposes ", e.Change.InSync, ": ", e.Change.Reason))
 				p.after(3*ms, func() { p.apply(e.Change) })
 			case EffectLog:
 				p.recordAction(fmt.Sprint(e.Peer, ": ", e.Text))
@@ -621,10 +621,10 @@ func requireSameActions(t *testing.T, seed uint64, long, slack time.Duration, sc
 			whats[i] = append(whats[i], a.what)
 		}
 	}
-	require.Equal(t, whats[0], whats[1], "world %d", seed)
+	require.Equal(t, whats[0], whats[1], "seed %d", seed)
 	for i, a := range eager.actions {
 		late := lazy.actions[i].at.Sub(a.at)
-		require.LessOrEqual(t, late.Abs(), slack, "world %d: %s", seed, a.what)
+		require.LessOrEqual(t, late.Abs(), slack, "seed %d: %s", seed, a.what)
 	}
 	return lazy.actions, lazy.ticks
 }
@@ -640,8 +640,8 @@ func TestNextTick_MatchesContinuousTicking(t *testing.T) {
 		})
 		ticks, acts = ticks+n, acts+len(actions)
 	}
-	require.Greater(t, acts, 12*seeds, "the worlds are too quiet to tell anything")
-	require.Less(t, ticks, seeds*int(each/ms)/15, "it ticks about as often as without deadlines")
+	require.Greater(t, acts, 12*seeds, "insufficient coverage")
+	require.Less(t, ticks, seeds*int(each/ms)/15, "deadlines save too few ticks")
 	t.Logf("%d acts, %d of %d ticks", acts, ticks, seeds*int(each/ms))
 }
 

@@ -35,7 +35,7 @@ func TestQuiesce_ReportsOnceAllIsCommitted(t *testing.T) {
 	s.mustQuiesce("B")
 	require.True(t, s.r.Primary().Quiesced())
 	require.Equal(t, protocol.StateDraining, s.r.State())
-	require.True(t, s.r.Serving(), "what was judged before goes on")
+	require.True(t, s.r.Serving(), "requests in flight continue")
 	s.sync()
 	s.ack(1, 3)
 	require.Empty(t, s.effects(EffectQuiesced), "C has not acknowledged")
@@ -51,9 +51,9 @@ func TestQuiesce_ReportsImmediatelyWhenIdle(t *testing.T) {
 	require.Equal(t, protocol.Position{Epoch: 1, Seq: 1}, s.effects(EffectQuiesced)[0].Position)
 	s.advance(1500 * ms)
 	s.mustQuiesce("B")
-	require.Len(t, s.effects(EffectQuiesced), 1, "a repeated request is answered again")
+	require.Len(t, s.effects(EffectQuiesced), 1, "a retry gets another response")
 	s.advance(500 * ms)
-	require.False(t, s.r.Primary().Quiesced(), "and it is not longer for that")
+	require.False(t, s.r.Primary().Quiesced(), "a retry does not extend the timeout")
 }
 
 func TestQuiesce_RejectsInvalidRequests(t *testing.T) {
@@ -65,7 +65,7 @@ func TestQuiesce_RejectsInvalidRequests(t *testing.T) {
 		at    func(t *testing.T) *fixture
 	}{
 		{"a standby", problem.NotPrimary, "A", 2, laggingStandby},
-		{"one that does not serve yet", problem.NotPrimary, "B", 1, func(t *testing.T) *fixture {
+		{"a primary that is not serving yet", problem.NotPrimary, "B", 1, func(t *testing.T) *fixture {
 			t.Helper()
 			s := newFixture(t, replicaID("A", 1), Saved{})
 			s.takeConfig(configOf(1, 1, replicaID("A", 1), "A", "B"))
@@ -73,20 +73,20 @@ func TestQuiesce_RejectsInvalidRequests(t *testing.T) {
 		}},
 		{"for another epoch", problem.NotPrimary, "B", 2, func(t *testing.T) *fixture { t.Helper(); return servingPrimary(t, "A", "B") }},
 		{"to itself", problem.BadRequest, "A", 1, func(t *testing.T) *fixture { t.Helper(); return servingPrimary(t, "A", "B") }},
-		{"to who is not in sync", problem.WouldLoseData, "C", 1, func(t *testing.T) *fixture { t.Helper(); return servingPrimary(t, "A", "B") }},
-		{"to who is not connected", problem.StaleVersion, "B", 1, func(t *testing.T) *fixture {
+		{"to an out-of-sync standby", problem.WouldLoseData, "C", 1, func(t *testing.T) *fixture { t.Helper(); return servingPrimary(t, "A", "B") }},
+		{"to a disconnected standby", problem.StaleVersion, "B", 1, func(t *testing.T) *fixture {
 			t.Helper()
 			s := servingPrimary(t, "A", "B")
 			s.disconnect(1)
 			return s
 		}},
-		{"to who has trouble", problem.StaleVersion, "B", 1, func(t *testing.T) *fixture {
+		{"to a faulty standby", problem.StaleVersion, "B", 1, func(t *testing.T) *fixture {
 			t.Helper()
 			s := servingPrimary(t, "A", "B")
 			s.r.Primary().Fault(1, 1, "disk_full", s.now)
 			return s
 		}},
-		{"to who is leaving", problem.StaleVersion, "B", 1, func(t *testing.T) *fixture {
+		{"to a leaving standby", problem.StaleVersion, "B", 1, func(t *testing.T) *fixture {
 			t.Helper()
 			s := servingPrimary(t, "A", "B")
 			r := configOf(2, 1, replicaID("A", 1), "A", "B")
@@ -94,7 +94,7 @@ func TestQuiesce_RejectsInvalidRequests(t *testing.T) {
 			s.takeConfig(r)
 			return s
 		}},
-		{"to who is held out", problem.StaleVersion, "B", 1, func(t *testing.T) *fixture {
+		{"to a standby in maintenance", problem.StaleVersion, "B", 1, func(t *testing.T) *fixture {
 			t.Helper()
 			s := servingPrimary(t, "A", "B")
 			r := configOf(2, 1, replicaID("A", 1), "A", "B")
@@ -102,7 +102,7 @@ func TestQuiesce_RejectsInvalidRequests(t *testing.T) {
 			s.takeConfig(r)
 			return s
 		}},
-		{"while sealed for another", problem.StaleVersion, "C", 1, func(t *testing.T) *fixture {
+		{"while quiesced for another standby", problem.StaleVersion, "C", 1, func(t *testing.T) *fixture {
 			t.Helper()
 			s := servingPrimary(t, "A", "B", "C")
 			s.mustQuiesce("B")
@@ -133,13 +133,13 @@ func TestQuiesce_Reopens(t *testing.T) {
 		require.Equal(t, []EffectKind{EffectReopen}, s.kinds())
 		require.Equal(t, protocol.StatePrimary, s.r.State())
 	})
-	t.Run("after a long sleep", func(t *testing.T) {
+	t.Run("after a suspension", func(t *testing.T) {
 		s := servingPrimary(t, "A", "B")
 		s.mustQuiesce("B")
 		s.suspend(time.Minute)
 		require.Len(t, s.effects(EffectReopen), 1)
 	})
-	t.Run("on a later record of its epoch", func(t *testing.T) {
+	t.Run("on a newer configuration of its epoch", func(t *testing.T) {
 		s := servingPrimary(t, "A", "B")
 		s.mustQuiesce("B")
 		s.takeConfig(configOf(2, 1, replicaID("A", 1), "A", "B"))
@@ -148,7 +148,7 @@ func TestQuiesce_Reopens(t *testing.T) {
 		s.advance(3 * time.Second)
 		require.Empty(t, s.effects(EffectReopen), "once")
 	})
-	t.Run("and says so in the log", func(t *testing.T) {
+	t.Run("with a log message", func(t *testing.T) {
 		s := servingPrimary(t, "A", "B")
 		s.mustQuiesce("B")
 		s.advance(2 * time.Second)

@@ -27,18 +27,18 @@ func TestStrayReplica_KeptUntilPrimaryConfirms(t *testing.T) {
 	require.NoError(t, s.CheckRelease(c))
 	for name, change := range map[string]func(*StrayReplica, *Confirmation){
 		"it is a member":                      func(s *StrayReplica, _ *Confirmation) { s.Config.Members = []protocol.UUID{"A", "C"} },
-		"the copy has a newer configuration":  func(s *StrayReplica, _ *Confirmation) { s.Report.Version++ },
-		"the copy has refused the older one":  func(s *StrayReplica, _ *Confirmation) { s.Report.Version = 0 },
-		"the read began before it was spare":  func(_ *StrayReplica, c *Confirmation) { c.VersionBeforeRead-- },
+		"the replica has a newer version":     func(s *StrayReplica, _ *Confirmation) { s.Report.Version++ },
+		"the replica rejected the version":    func(s *StrayReplica, _ *Confirmation) { s.Report.Version = 0 },
+		"the read predates the version":       func(_ *StrayReplica, c *Confirmation) { c.VersionBeforeRead-- },
 		"the primary has restarted":           func(_ *StrayReplica, c *Confirmation) { c.By.Incarnation.Count++ },
 		"another directory has the address":   func(_ *StrayReplica, c *Confirmation) { c.By.UUID = "D" },
 		"the primary does not serve":          func(_ *StrayReplica, c *Confirmation) { c.Report.Serving = false },
-		"the primary has another set by now":  func(_ *StrayReplica, c *Confirmation) { c.Report.Version++ },
+		"the primary has a newer set":         func(_ *StrayReplica, c *Confirmation) { c.Report.Version++ },
 		"the primary has an older set":        func(_ *StrayReplica, c *Confirmation) { c.Report.Version-- },
 		"the primary's directory is gone":     func(_ *StrayReplica, c *Confirmation) { c.Disk.Gone = true },
-		"only an old registry has B in sync":  func(_ *StrayReplica, c *Confirmation) { c.Report.Peers[0].InMaximalSet = false },
+		"only a stale registry has B in sync": func(_ *StrayReplica, c *Confirmation) { c.Report.Peers[0].InMaximalSet = false },
 		"the standby is only being added":     func(_ *StrayReplica, c *Confirmation) { c.Report.Peers[0].UUID = "D" },
-		"more copies are wanted by this time": func(s *StrayReplica, _ *Confirmation) { s.ReplicationFactor++ },
+		"the replication factor has risen":    func(s *StrayReplica, _ *Confirmation) { s.ReplicationFactor++ },
 	} {
 		s, c := confirmedSpare()
 		change(&s, &c)
@@ -50,7 +50,7 @@ func TestStrayReplica_QuarantinedIfPrimaryMayLackWrites(t *testing.T) {
 	t.Parallel()
 	s, c := confirmedSpare()
 	s.Config.ForcedEpoch = s.Report.Position.Epoch
-	require.Empty(t, s.Loss(c), "it has followed since the override")
+	require.Empty(t, s.Loss(c), "it has replicated since the forced failover")
 	s.Config.ForcedEpoch++
 	require.Contains(t, s.Loss(c), "after a forced failover")
 

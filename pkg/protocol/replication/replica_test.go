@@ -15,12 +15,12 @@ func TestTakeConfig_IgnoresOlderConfigs(t *testing.T) {
 	s.requireIgnored(configOf(9, 2, replicaID("A", 1), "A", "B")) // below the accepted epoch
 	s.takeConfig(configOf(5, 3, replicaID("A", 1), "A", "B"))
 	for name, r := range map[string]protocol.MapConfig{
-		"the same again":                    configOf(5, 3, replicaID("A", 1), "A", "B"),
-		"an older version":                  configOf(4, 3, replicaID("A", 1), "A"),
-		"an older version, a higher epoch":  configOf(4, 4, replicaID("B", 1), "A", "B"),
-		"a higher version, an older epoch":  configOf(6, 2, replicaID("B", 1), "A", "B"),
-		"another map":                       {Map: 1, Version: 9, Epoch: 9, Primary: replicaID("B", 1)},
-		"nothing, from an unborn registry ": {},
+		"the same again":                   configOf(5, 3, replicaID("A", 1), "A", "B"),
+		"an older version":                 configOf(4, 3, replicaID("A", 1), "A"),
+		"an older version, a higher epoch": configOf(4, 4, replicaID("B", 1), "A", "B"),
+		"a higher version, an older epoch": configOf(6, 2, replicaID("B", 1), "A", "B"),
+		"another map":                      {Map: 1, Version: 9, Epoch: 9, Primary: replicaID("B", 1)},
+		"empty, before bootstrap":          {},
 	} {
 		t.Run(name, func(t *testing.T) { s.requireIgnored(r) })
 	}
@@ -34,13 +34,13 @@ func TestTakeConfig_AssignsRole(t *testing.T) {
 		rec  protocol.MapConfig
 		role protocol.Role
 	}{
-		{"primary of this boot", configOf(1, 1, replicaID("B", 2), "B"), protocol.RolePrimary},
-		{"primary of an earlier boot", configOf(1, 1, replicaID("B", 1), "B"), protocol.RoleNone},
+		{"primary of this incarnation", configOf(1, 1, replicaID("B", 2), "B"), protocol.RolePrimary},
+		{"primary of an earlier incarnation", configOf(1, 1, replicaID("B", 1), "B"), protocol.RoleNone},
 		{"standby in sync", configOf(1, 1, replicaID("A", 1), "A", "B"), protocol.RoleStandby},
 		{"member", configOf(1, 1, replicaID("A", 1), "A"), protocol.RoleStandby},
-		{"in sync, no member any more", protocol.MapConfig{Version: 1, Epoch: 1, Primary: replicaID("A", 1), InSync: []protocol.UUID{"A", "B"}, Members: []protocol.UUID{"A"}}, protocol.RoleStandby},
-		{"no member", protocol.MapConfig{Version: 1, Epoch: 1, Primary: replicaID("A", 1), InSync: []protocol.UUID{"A"}, Members: []protocol.UUID{"A"}}, protocol.RoleNone},
-		{"unborn map", configOf(1, 0, protocol.ReplicaIncarnation{}), protocol.RoleNone},
+		{"in sync, no longer a member", protocol.MapConfig{Version: 1, Epoch: 1, Primary: replicaID("A", 1), InSync: []protocol.UUID{"A", "B"}, Members: []protocol.UUID{"A"}}, protocol.RoleStandby},
+		{"not a member", protocol.MapConfig{Version: 1, Epoch: 1, Primary: replicaID("A", 1), InSync: []protocol.UUID{"A"}, Members: []protocol.UUID{"A"}}, protocol.RoleNone},
+		{"before bootstrap", configOf(1, 0, protocol.ReplicaIncarnation{}), protocol.RoleNone},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			s := newFixture(t, replicaID("B", 2), Saved{})
@@ -100,7 +100,7 @@ func TestSettled_PanicsOnInvalidState(t *testing.T) {
 		return s
 	}
 	require.Panics(t, func() { newFixture(t, replicaID("B", 1), Saved{}).r.Settled(1, testTime) }, "outside of a change")
-	require.Panics(t, func() { changing().r.Settled(0, testTime) }, "the epoch goes back")
+	require.Panics(t, func() { changing().r.Settled(0, testTime) }, "the epoch regresses")
 	require.Panics(t, func() {
 		s := changing()
 		s.r.Appended(protocol.Position{Epoch: 1, Seq: 1}, testTime)
@@ -129,7 +129,7 @@ func TestState_FollowsConfig(t *testing.T) {
 	s.takeConfig(configOf(3, 1, replicaID("B", 1), "A", "B"))
 	require.Equal(t, protocol.StateStandby, s.r.State())
 	s.takeConfig(configOf(4, 2, replicaID("A", 1), "A", "B"))
-	require.Equal(t, protocol.StateStarting, s.r.State(), "no start committed")
+	require.Equal(t, protocol.StateStarting, s.r.State(), "the epoch-start is not committed")
 	s.write(1)
 	s.connect(1, "B")
 	s.ack(1, 1)
@@ -137,23 +137,23 @@ func TestState_FollowsConfig(t *testing.T) {
 	s.takeConfig(configOf(5, 2, replicaID("A", 1), "A"))
 	require.Equal(t, protocol.StatePrimaryAlone, s.r.State())
 	s.takeConfig(configOf(6, 3, replicaID("B", 1), "A", "B"))
-	require.Equal(t, protocol.StateFenced, s.r.State(), "replaced, and follows no primary yet")
+	require.Equal(t, protocol.StateFenced, s.r.State(), "deposed and not yet connected to the new primary")
 	_, err := s.r.Dialled(7)
 	require.NoError(t, err)
 	require.NoError(t, s.r.Welcomed(7, 3, 1))
-	require.Equal(t, protocol.StateStandby, s.r.State(), "it follows the new primary")
+	require.Equal(t, protocol.StateStandby, s.r.State(), "connected to the new primary")
 
 	s = newFixture(t, replicaID("A", 2), Saved{Accepted: 1})
 	s.takeConfig(configOf(2, 1, replicaID("A", 1), "A"))
-	require.Equal(t, protocol.StateStarting, s.r.State(), "the record names an earlier boot of it")
+	require.Equal(t, protocol.StateStarting, s.r.State(), "the configuration lists an earlier incarnation")
 }
 
 func TestAppended_PanicsOnInvalidPosition(t *testing.T) {
 	saved := Saved{Accepted: 2, Last: protocol.Position{Epoch: 2, Seq: 5}, Boundaries: []protocol.Boundary{{Epoch: 1, First: 1}, {Epoch: 2, First: 4}}}
-	for name, p := range map[string]protocol.Position{"a gap": {Epoch: 2, Seq: 7}, "a repetition": {Epoch: 2, Seq: 5}, "an epoch back": {Epoch: 1, Seq: 6}} {
+	for name, p := range map[string]protocol.Position{"a gap": {Epoch: 2, Seq: 7}, "a repetition": {Epoch: 2, Seq: 5}, "an earlier epoch": {Epoch: 1, Seq: 6}} {
 		require.Panics(t, func() { newFixture(t, replicaID("A", 1), saved).r.Appended(p, testTime) }, name)
 	}
-	require.Panics(t, func() { newFixture(t, replicaID("A", 1), saved).r.Synced(6, testTime) }, "synced what was not appended")
+	require.Panics(t, func() { newFixture(t, replicaID("A", 1), saved).r.Synced(6, testTime) }, "sync beyond the journal's end")
 }
 
 func TestAppendedTo_EqualsRepeatedAppended(t *testing.T) {
@@ -200,7 +200,7 @@ func TestState_FormerPrimaryOutsideMembersIsSpare(t *testing.T) {
 	s = servingPrimary(t, "A", "B")
 	r.Members = []protocol.UUID{"B", "C"}
 	s.takeConfig(r)
-	require.Equal(t, protocol.StateSpare, s.r.State(), "it follows no primary, so it is not fenced")
+	require.Equal(t, protocol.StateSpare, s.r.State(), "a spare has no primary, so it is not fenced")
 }
 
 // A replica must be able to reach every assignable role from every other role, even if the configuration arrives during
@@ -230,7 +230,7 @@ func TestRoleChange_ReachesEveryRoleFromEveryOther(t *testing.T) {
 			require.True(t, s.r.Serving())
 			return s
 		}},
-		{"sealed primary", func(t *testing.T) *fixture {
+		{"quiesced primary", func(t *testing.T) *fixture {
 			t.Helper()
 			s := settled(replicaID("A", 1), "A", "B")(t)
 			s.write(1)
@@ -288,7 +288,7 @@ func TestRoleChange_ReachesEveryRoleFromEveryOther(t *testing.T) {
 			r.InMaintenance = []protocol.UUID{"A"}
 			return r
 		}, protocol.RoleStandby, protocol.StateMaintenance},
-		{"its own older boot", func() protocol.MapConfig { return configOf(20, 4, replicaID("A", 0), "A") }, protocol.RoleNone, protocol.StateStarting},
+		{"its own earlier incarnation", func() protocol.MapConfig { return configOf(20, 4, replicaID("A", 0), "A") }, protocol.RoleNone, protocol.StateStarting},
 	}
 	for _, from := range places {
 		for _, to := range assigned {

@@ -26,12 +26,12 @@ func TestStandby_HandshakeTruncatesDivergentTail(t *testing.T) {
 	require.ErrorIs(t, s.r.LearnCommit(1, 2, 5), ErrOldConnection)
 	require.NoError(t, s.r.Welcomed(1, 2, 4))
 	require.NoError(t, s.r.LearnCommit(1, 2, 5))
-	require.Equal(t, protocol.Seq(4), s.r.Commit(), "what waits to be cut is not committed")
+	require.Equal(t, protocol.Seq(4), s.r.Commit(), "records pending truncation are not committed")
 	s.r.TruncateTo(4)
 	require.Equal(t, protocol.Position{Epoch: 1, Seq: 4}, s.r.Last())
 	require.Equal(t, protocol.Seq(4), s.r.Durable())
 	s.r.Appended(protocol.Position{Epoch: 2, Seq: 5}, s.now)
-	require.Equal(t, protocol.Seq(4), s.r.Commit(), "not on the disk")
+	require.Equal(t, protocol.Seq(4), s.r.Commit(), "not synced")
 	s.sync()
 	require.Equal(t, protocol.Seq(5), s.r.Commit())
 	require.Equal(t, []protocol.Boundary{{Epoch: 1, First: 1}, {Epoch: 2, First: 5}}, s.r.Boundaries())
@@ -39,8 +39,8 @@ func TestStandby_HandshakeTruncatesDivergentTail(t *testing.T) {
 
 func TestDialled_RequiresStandbyRole(t *testing.T) {
 	for name, s := range map[string]*fixture{
-		"before a record": newFixture(t, replicaID("A", 1), Saved{}),
-		"a primary":       servingPrimary(t, "A"),
+		"before any configuration": newFixture(t, replicaID("A", 1), Saved{}),
+		"a primary":                servingPrimary(t, "A"),
 	} {
 		_, err := s.r.Dialled(1)
 		require.ErrorIs(t, err, ErrOldConnection, name)
@@ -93,7 +93,7 @@ func TestStandby_RejectsTruncationBelowCommit(t *testing.T) {
 	require.Panics(t, func() { s.r.TruncateTo(6) })
 	require.ErrorContains(t, s.r.Welcomed(1, 2, 6), "the journal ends at", "welcomed beyond its end")
 	require.NoError(t, s.r.Welcomed(1, 2, 3))
-	require.Panics(t, func() { s.r.Appended(protocol.Position{Epoch: 2, Seq: 6}, s.now) }, "appended before the cut")
+	require.Panics(t, func() { s.r.Appended(protocol.Position{Epoch: 2, Seq: 6}, s.now) }, "append before truncation")
 }
 
 func TestStandby_CommitIsMonotonic(t *testing.T) {
@@ -107,7 +107,7 @@ func TestStandby_CommitIsMonotonic(t *testing.T) {
 	}
 	s.r.Appended(protocol.Position{Epoch: 2, Seq: 6}, s.now)
 	s.sync()
-	require.Equal(t, protocol.Seq(6), s.r.Commit(), "what was learnt before the record came")
+	require.Equal(t, protocol.Seq(6), s.r.Commit(), "the commit seq arrived before the record")
 	_, err = s.r.Dialled(2)
 	require.NoError(t, err)
 	require.Equal(t, protocol.Seq(6), s.r.Commit())
@@ -153,11 +153,11 @@ func TestCommonEnd_FindsDivergence(t *testing.T) {
 		{"one empty", history{{Epoch: 1, First: 1}}, 9, nil, 0, 0},
 		{"equal", history{{Epoch: 1, First: 1}}, 9, history{{Epoch: 1, First: 1}}, 9, 9},
 		{"one is shorter", history{{Epoch: 1, First: 1}}, 9, history{{Epoch: 1, First: 1}}, 4, 4},
-		{"one went on in another epoch", history{{Epoch: 1, First: 1}, {Epoch: 2, First: 5}}, 9, history{{Epoch: 1, First: 1}}, 4, 4},
-		{"both went on from 4", history{{Epoch: 1, First: 1}, {Epoch: 3, First: 5}}, 9, history{{Epoch: 1, First: 1}, {Epoch: 2, First: 5}}, 7, 4},
+		{"one continued in a later epoch", history{{Epoch: 1, First: 1}, {Epoch: 2, First: 5}}, 9, history{{Epoch: 1, First: 1}}, 4, 4},
+		{"both diverge after 4", history{{Epoch: 1, First: 1}, {Epoch: 3, First: 5}}, 9, history{{Epoch: 1, First: 1}, {Epoch: 2, First: 5}}, 7, 4},
 		{"one kept more of epoch 1", history{{Epoch: 1, First: 1}, {Epoch: 2, First: 5}}, 9, history{{Epoch: 1, First: 1}}, 8, 4},
 		{"the same epochs", history{{Epoch: 1, First: 1}, {Epoch: 2, First: 5}, {Epoch: 3, First: 7}}, 9, history{{Epoch: 1, First: 1}, {Epoch: 2, First: 5}, {Epoch: 3, First: 7}}, 8, 8},
-		{"an epoch that one has not", history{{Epoch: 1, First: 1}, {Epoch: 2, First: 5}, {Epoch: 4, First: 9}}, 12, history{{Epoch: 1, First: 1}, {Epoch: 2, First: 5}, {Epoch: 3, First: 8}}, 20, 7},
+		{"different later epochs", history{{Epoch: 1, First: 1}, {Epoch: 2, First: 5}, {Epoch: 4, First: 9}}, 12, history{{Epoch: 1, First: 1}, {Epoch: 2, First: 5}, {Epoch: 3, First: 8}}, 20, 7},
 		{"nothing in common", history{{Epoch: 2, First: 1}}, 5, history{{Epoch: 1, First: 1}}, 5, 0},
 		{"a boundary beyond the end", history{{Epoch: 1, First: 1}, {Epoch: 2, First: 5}}, 9, history{{Epoch: 1, First: 1}, {Epoch: 2, First: 5}}, 4, 4},
 	} {
@@ -179,15 +179,15 @@ func TestForcedFailover_ReportsLostHistory(t *testing.T) {
 		_, err := s.r.Dialled(1)
 		require.NoError(t, err)
 		err = s.r.Welcomed(1, 3, 3)
-		require.Equal(t, protocol.Seq(4), s.r.Commit(), "nothing is cut")
+		require.Equal(t, protocol.Seq(4), s.r.Commit(), "nothing is truncated")
 		require.Equal(t, protocol.Position{Epoch: 1, Seq: 5}, s.r.Last())
 		require.ErrorIs(t, s.r.Accepts(1, 3), ErrOldConnection)
 		return err
 	}
 	require.ErrorIs(t, returns(func(*protocol.MapConfig) {}), ErrHistoryLost)
 	for name, change := range map[string]func(r *protocol.MapConfig){
-		"without an override":          func(r *protocol.MapConfig) { r.ForcedEpoch = 0 },
-		"an override of its own past":  func(r *protocol.MapConfig) { r.ForcedEpoch = 1 },
+		"without a forced failover":    func(r *protocol.MapConfig) { r.ForcedEpoch = 0 },
+		"an earlier forced failover":   func(r *protocol.MapConfig) { r.ForcedEpoch = 1 },
 		"a replica of the in-sync set": func(r *protocol.MapConfig) { r.InSync = []protocol.UUID{"A", "B"} },
 	} {
 		err := returns(change)

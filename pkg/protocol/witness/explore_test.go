@@ -212,7 +212,7 @@ type event struct {
 
 func raftEvents(b bounds) []event {
 	return []event{
-		{"stands", func(_ *modelState, m, _ *modelMonitor) bool {
+		{"campaigns", func(_ *modelState, m, _ *modelMonitor) bool {
 			m.term, m.role = m.term+1, Candidate
 			return m.term <= b.terms
 		}},
@@ -222,7 +222,7 @@ func raftEvents(b bounds) []event {
 			other.follow(m.term)
 			return m.role == Candidate && isGranted && m.lead(b)
 		}},
-		{"gets the bucket's vote", func(_ *modelState, m, _ *modelMonitor) bool {
+		{"gets the witness's vote", func(_ *modelState, m, _ *modelMonitor) bool {
 			return m.role == Candidate && m.rules.Holds(uint64(m.term)) && m.lead(b)
 		}},
 		{"learns of a higher term", func(_ *modelState, m, other *modelMonitor) bool {
@@ -240,21 +240,21 @@ func raftEvents(b bounds) []event {
 		{"commits with the other", func(w *modelState, m, other *modelMonitor) bool {
 			return m.role == Leader && other.log.lastTerm() == m.term && w.commit(m, other.log.length())
 		}},
-		{"sends its log to the bucket", func(w *modelState, m, _ *modelMonitor) bool { return w.acknowledge(m, m.log.length()) }},
-		{"sends what is committed to the bucket", func(w *modelState, m, _ *modelMonitor) bool { return w.acknowledge(m, m.commit) }},
+		{"sends its log to the witness", func(w *modelState, m, _ *modelMonitor) bool { return w.acknowledge(m, m.log.length()) }},
+		{"sends what is committed to the witness", func(w *modelState, m, _ *modelMonitor) bool { return w.acknowledge(m, m.commit) }},
 	}
 }
 
 func witnessEvents(b bounds) []event {
 	all := []event{
-		{"begins a take", func(_ *modelState, m, _ *modelMonitor) bool {
+		{"starts an acquire", func(_ *modelState, m, _ *modelMonitor) bool {
 			if m.action != Done || m.role == Follower || m.rules.Holds(uint64(m.term)) {
 				return false
 			}
 			m.rules.Acquire(uint64(m.term), "nonce")
 			return m.begin(m.rules.LogWritten())
 		}},
-		{"begins a share", func(_ *modelState, m, _ *modelMonitor) bool {
+		{"starts a release", func(_ *modelState, m, _ *modelMonitor) bool {
 			return m.action == Done && m.role == Leader && m.begin(m.rules.Release("nonce"))
 		}},
 		{"proceeds", (*modelState).proceed},
@@ -286,7 +286,7 @@ func witnessEvents(b bounds) []event {
 func (w *modelState) check() string {
 	for i, m := range w.monitors {
 		if w.object.inSync[i] && w.object.entry != originalEntry && !m.log.has(w.committed) {
-			return "the object names " + ids[i] + ", which lacks a committed entry"
+			return "the object lists " + ids[i] + ", which lacks a committed entry"
 		}
 	}
 	if a, b := w.monitors[0], w.monitors[1]; a.role == Leader && b.role == Leader && a.term == b.term {
@@ -341,20 +341,20 @@ func TestExploration_NeverLosesCommittedEntry(t *testing.T) {
 	if text := os.Getenv(envBounds); text != "" {
 		_, err := fmt.Sscan(text, &b.terms, &b.entries, &b.late, &b.deletions)
 		require.NoError(t, err)
-		require.True(t, b.entries <= maxEntries && b.late <= maxLate, "the model has no room for these bounds")
+		require.True(t, b.entries <= maxEntries && b.late <= maxLate, "these bounds exceed the model's capacity")
 	}
 	var committedAlone, wasReleased bool
 	n := explore(t, b, func(w *modelState) {
 		committedAlone = committedAlone || !w.monitors[0].log.has(w.committed)
 		wasReleased = wasReleased || (w.object.entry > 1 && w.object.inSync == [2]bool{true, true})
 	})
-	require.True(t, committedAlone && wasReleased, "rules that allow nothing are safe, too")
+	require.True(t, committedAlone && wasReleased, "the rules must allow progress")
 	t.Logf("%+v: %d states", b, n)
 }
 
 // The monitors are clones. The original cluster, whose log is longer, may write the object at any time.
 func TestClone_NeverOverwritesOriginal(t *testing.T) {
-	originalAcquires := event{"sees its original take", func(w *modelState, m, _ *modelMonitor) bool {
+	originalAcquires := event{"sees the original acquire", func(w *modelState, m, _ *modelMonitor) bool {
 		if w.object.entry == originalEntry {
 			return false
 		}

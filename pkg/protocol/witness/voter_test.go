@@ -27,9 +27,9 @@ func newFixture(t *testing.T) *fixture {
 	f := &fixture{Voter: NewVoter("a"), now: time.Unix(1000, 0), other: Progress{2, 5}}
 	f.raft = Raft{Term: 2, Role: Leader, LastEntry: 9, Committed: 5, Monitors: ids}
 	require.True(t, f.Acknowledge(f.now, 2, 5, f.raft))
-	require.Equal(t, "read", f.run(), "no share begins before the test has passed")
+	require.Equal(t, "read", f.run(), "no release starts before the store passes the test")
 	f.Tested("", nil)
-	require.Equal(t, "meet read write, meet read meet write", f.run(), "the first write creates an empty object")
+	require.Equal(t, "query read write, query read query write", f.run(), "the first write creates an empty object")
 	require.Equal(t, Object{InSync: ids, Entry: 5, Nonce: "2"}, f.object)
 	require.True(t, f.Heartbeat(f.now, f.raft))
 	return f
@@ -42,7 +42,7 @@ func (f *fixture) nonce() string {
 
 // run executes all operations that are due, and returns their steps.
 func (f *fixture) run() string {
-	names := map[Action]string{Reject: "refuse", WriteLog: "log", Read: "read", QueryPeer: "meet", Write: "write"}
+	names := map[Action]string{Reject: "reject", WriteLog: "log", Read: "read", QueryPeer: "query", Write: "write"}
 	var all []string
 	for step := f.Next(f.now, f.raft, f.nonce); step.Action != Done && len(all) < 10; step = f.Next(f.now, f.raft, f.nonce) {
 		var steps []string
@@ -125,11 +125,11 @@ func TestAcquire_StartsWhenPeerIsUnresponsive(t *testing.T) {
 	require.Equal(t, "log read write", f.run())
 	require.Equal(t, Object{InSync: []string{"a"}, Entry: 5, Nonce: "3"}, f.object)
 	require.True(t, f.Acknowledge(f.now, 2, 6, f.raft))
-	require.False(t, f.Acknowledge(f.now, 3, 6, f.raft), "the hold is for one term")
+	require.False(t, f.Acknowledge(f.now, 3, 6, f.raft), "a hold lasts one term")
 
 	f.beforeAction(Read, fail)
 	require.Equal(t, "read", f.after(time.Hour))
-	require.True(t, f.Heartbeat(f.now, f.raft), "a monitor that holds needs no bucket")
+	require.True(t, f.Heartbeat(f.now, f.raft), "the holder does not need the object store")
 	require.NoError(t, f.checkAlone())
 }
 
@@ -139,7 +139,7 @@ func TestAcquire_StartsForPendingEntry(t *testing.T) {
 	require.Empty(t, f.after(PeerTimeout-1))
 	require.False(t, f.Acknowledge(f.now, 2, 6, f.raft))
 	f.other = Progress{}
-	require.Equal(t, "log read write, meet refuse", f.after(1))
+	require.Equal(t, "log read write, query reject", f.after(1))
 	require.True(t, f.Acknowledge(f.now, 2, 6, f.raft))
 
 	f = newFixture(t)
@@ -152,14 +152,14 @@ func TestAcquire_IsRejected(t *testing.T) {
 	for name, change := range map[string]func(*fixture){
 		"the object lacks this monitor": func(f *fixture) { f.object.InSync = []string{"b"} },
 		"there is no object":            func(f *fixture) { f.object = Object{} },
-		"the log is an older copy":      func(f *fixture) { f.raft.LastEntry = 4 },
+		"the log is stale":              func(f *fixture) { f.raft.LastEntry = 4 },
 		"the term is over":              func(f *fixture) { f.raft.Term++ },
 		"another monitor has won":       func(f *fixture) { f.raft.Role = Follower },
 	} {
 		f := newFixture(t)
 		f.campaign()
 		f.beforeAction(Read, func() error { change(f); return nil })
-		require.Equal(t, "log read refuse", f.run(), name)
+		require.Equal(t, "log read reject", f.run(), name)
 		require.Equal(t, no, f.vote(), name)
 	}
 }
@@ -186,7 +186,7 @@ func TestAcquire_HoldsOnlyAfterResponse(t *testing.T) {
 	require.Equal(t, "log read write", f.after(retryDelay))
 	require.Equal(t, undecided, f.vote())
 	f.before = nil
-	require.Equal(t, "log read write", f.after(retryDelay), "it writes, although the object says that already")
+	require.Equal(t, "log read write", f.after(retryDelay), "it writes even though the object already matches")
 	require.Equal(t, yes, f.vote())
 }
 
@@ -209,7 +209,7 @@ func TestPreVote_OnlyReads(t *testing.T) {
 	require.Equal(t, "read", f.after(retryDelay))
 	require.Equal(t, yes, f.preVote())
 	f.raft.Role = Follower
-	require.Equal(t, no, f.preVote(), "a leader has been heard meanwhile")
+	require.Equal(t, no, f.preVote(), "a leader has made contact in the meantime")
 
 	f.raft.Role, f.object.InSync = Candidate, []string{"b"}
 	f.RequestPreVote(f.now)
@@ -226,7 +226,7 @@ func TestLeader_StepsDownWithoutVote(t *testing.T) {
 	require.True(t, f.Heartbeat(f.now.Add(acquireGracePeriod-1), f.raft))
 	require.False(t, f.Heartbeat(f.now.Add(acquireGracePeriod), f.raft))
 	f.object.InSync = []string{"b"}
-	require.Equal(t, "log read refuse", f.run())
+	require.Equal(t, "log read reject", f.run())
 	require.False(t, f.Heartbeat(f.now, f.raft))
 	require.Empty(t, f.after(rejectionDelay-1))
 }
@@ -239,24 +239,24 @@ func TestRelease_WaitsForPeerToCatchUp(t *testing.T) {
 	require.True(t, f.Acknowledge(f.now, 1, 5, f.raft), "a message of an earlier term changes nothing")
 	f.raft.SinceContact = 0
 	for _, f.other = range []Progress{{}, {2, 6}, {1, 7}, {3, 7}} {
-		require.Equal(t, "meet refuse", f.after(retryDelay))
+		require.Equal(t, "query reject", f.after(retryDelay))
 	}
 	f.other = Progress{2, 7}
 	f.beforeAction(Read, func() error {
-		require.False(t, f.Acknowledge(f.now, 2, 8, f.raft), "a new entry waits for a monitor that is near")
+		require.False(t, f.Acknowledge(f.now, 2, 8, f.raft), "a new entry waits for a nearly caught-up peer")
 		require.True(t, f.Acknowledge(f.now.Add(PeerTimeout), 2, 8, f.raft))
 		return nil
 	})
-	require.Equal(t, "meet read meet refuse", f.after(retryDelay))
+	require.Equal(t, "query read query reject", f.after(retryDelay))
 	require.True(t, f.Status(f.raft).Holds)
 	f.raft.Committed = 8
 
 	f.other = Progress{2, 8}
 	f.beforeAction(Write, fail)
-	require.Equal(t, "meet read meet write", f.after(retryDelay))
+	require.Equal(t, "query read query write", f.after(retryDelay))
 	require.False(t, f.Acknowledge(f.now, 2, 9, f.raft), "the write may still arrive")
 	f.before, f.raft.Committed = nil, 9
-	require.Equal(t, "meet read meet write", f.after(recoveryDelay))
+	require.Equal(t, "query read query write", f.after(recoveryDelay))
 	require.Equal(t, Object{InSync: ids, Entry: 8, Nonce: "6"}, f.object)
 }
 
@@ -266,7 +266,7 @@ func TestRelease_FencesInFlightWrite(t *testing.T) {
 	f.beforeAction(Write, fail)
 	require.Equal(t, "log read write", f.run())
 	f.before, f.raft.SinceContact = nil, 0
-	require.Equal(t, "meet read meet write", f.run())
+	require.Equal(t, "query read query write", f.run())
 }
 
 func TestIdleLeader_ReadsAndRaisesEntry(t *testing.T) {
@@ -274,7 +274,7 @@ func TestIdleLeader_ReadsAndRaisesEntry(t *testing.T) {
 	f.raft.Committed, f.other.Entry = 6, 6
 	require.True(t, f.Acknowledge(f.now, 2, 6, f.raft))
 	require.Empty(t, f.after(ReadInterval-1))
-	require.Equal(t, "meet read meet write", f.after(1))
+	require.Equal(t, "query read query write", f.after(1))
 	require.EqualValues(t, 6, f.object.Entry)
 	require.Equal(t, f.now.Add(ReadInterval), f.NextRead())
 	require.Equal(t, "read", f.after(ReadInterval))
@@ -304,12 +304,12 @@ func TestVoter_DeniesVoteOnNonconformingStore(t *testing.T) {
 	f.Tested("", fail())
 	require.EqualError(t, f.checkAlone(), "bucket test did not pass on monitor a (it lies)")
 	f.campaign()
-	require.Equal(t, "refuse", f.run())
+	require.Equal(t, "reject", f.run())
 	require.Equal(t, no, f.preVote())
 
 	f.Voter = NewVoter("a")
 	f.campaign()
-	require.Equal(t, "log read write", f.run(), "a take does not wait for the first test")
+	require.Equal(t, "log read write", f.run(), "an acquire does not wait for the first test")
 }
 
 func TestCheckAlone_ReportsReason(t *testing.T) {
@@ -334,15 +334,15 @@ func TestCheckAlone_ReportsReason(t *testing.T) {
 func TestRelease_SoleMonitorRequiresHold(t *testing.T) {
 	f := newFixture(t)
 	f.raft.Monitors, f.object.InSync = []string{"a"}, []string{"b"}
-	require.Equal(t, "read, meet refuse", f.after(ReadInterval), "its removal of b may be uncommitted")
+	require.Equal(t, "read, query reject", f.after(ReadInterval), "its removal of b may be uncommitted")
 
 	f = newFixture(t)
 	f.raft.Monitors, f.raft.SinceContact = []string{"a"}, PeerTimeout
 	require.Equal(t, "log read write", f.run())
 	f.object = Object{Nonce: "empty"}
 	f.beforeAction(Write, fail)
-	require.Equal(t, "read, meet read meet write", f.after(ReadInterval))
-	require.True(t, f.Status(f.raft).Holds, "it could never take again")
+	require.Equal(t, "read, query read query write", f.after(ReadInterval))
+	require.True(t, f.Status(f.raft).Holds, "it could never reacquire")
 }
 
 func TestRelease_NeverLowersEntry(t *testing.T) {
@@ -359,11 +359,11 @@ func TestRelease_NeverLowersEntry(t *testing.T) {
 	f.raft.Committed, f.other.Entry = 6, 6
 	require.True(t, f.Acknowledge(f.now, 2, 6, f.raft))
 	f.beforeAction(Read, func() error { f.object.Entry = 10; return nil })
-	require.Equal(t, "meet read refuse", f.after(ReadInterval))
+	require.Equal(t, "query read reject", f.after(ReadInterval))
 	require.Regexp(t, "a clone of this cluster.*restored.*understudy monitor remove.*understudy monitor add", f.checkAlone().Error())
 
 	f.raft.LastEntry, f.raft.Committed, f.other.Entry = 11, 11, 11
 	require.True(t, f.Acknowledge(f.now, 2, 11, f.raft))
-	require.Equal(t, "meet read meet write", f.after(retryDelay), "the log has passed the entry")
+	require.Equal(t, "query read query write", f.after(retryDelay), "the log has passed the entry")
 	require.NoError(t, f.checkAlone())
 }
