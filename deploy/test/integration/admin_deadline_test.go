@@ -17,14 +17,14 @@ func TestAdminRequest_DroppedAfterDeadline(t *testing.T) {
 		_, standby := c.roles()
 		before := c.http.cluster()
 		for _, name := range c.monitorNames() {
-			for _, order := range [][3]string{
+			for _, request := range [][3]string{
 				{http.MethodPatch, "/v1/config", `{"paused":true}`},
 				{http.MethodPut, "/v1/nodes/" + standby + "/maintenance", `{"on":true}`},
 				{http.MethodPost, "/v1/switchover", `{}`},
 				{http.MethodDelete, "/v1/nodes/" + standby + "?force=true", ""},
 			} {
-				a := c.http.adminWithHang(func() { c.freeze(name) }, order[0], monitorAt(name)+order[1], order[2])
-				require.Equal(t, noResponse, a.code(), order[1])
+				a := c.http.adminWithHang(func() { c.freeze(name) }, request[0], monitorAt(name)+request[1], request[2])
+				require.Equal(t, noResponse, a.code(), request[1])
 				c.unfreeze(name)
 			}
 		}

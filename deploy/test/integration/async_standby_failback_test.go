@@ -90,9 +90,9 @@ func TestAsyncStandby_DiscardsWritesLostByForcedFailover(t *testing.T) {
 		c.powerOff(primary)
 		c.start(standby)
 		time.Sleep(2 * time.Second)
-		order := `{"to":"` + standby + `","force":true,"primary_is_stopped":true,"reason":"fire"`
-		require.Contains(t, string(c.admin(http.MethodPost, "/v1/failover", order+"}").body), "the follower far is running and is ahead")
-		c.mustAdmin(http.MethodPost, "/v1/failover", order+`,"discard":["far"]}`)
+		request := `{"to":"` + standby + `","force":true,"primary_is_stopped":true,"reason":"fire"`
+		require.Contains(t, string(c.admin(http.MethodPost, "/v1/failover", request+"}").body), "the follower far is running and is ahead")
+		c.mustAdmin(http.MethodPost, "/v1/failover", request+`,"discard":["far"]}`)
 		require.Contains(t, string(c.http.send(http.MethodGet, monitorAddress+"/v1/history", "").body), "the follower far has more")
 		c.timedPut("/v1/kv/after", "1")
 		c.waitFollowing(far)

@@ -48,8 +48,8 @@ func TestBackup_SucceedsBelowRecordingFeatureLevel(t *testing.T) {
 	t.Parallel()
 	withCluster(t, levels{"m1": 1, "m2": 1, "m3": 1, "app1": 1}.options(), func(t *testing.T, c *cluster) {
 		c.backupClient().saveAndRecord("")
-		order := `{"cluster":"` + c.http.cluster().Cluster + `"}`
-		require.Equal(t, problem.UnsupportedVersion, c.admin(http.MethodPut, wire.PathBackup, order).code())
+		request := `{"cluster":"` + c.http.cluster().Cluster + `"}`
+		require.Equal(t, problem.UnsupportedVersion, c.admin(http.MethodPut, wire.PathBackup, request).code())
 		require.Zero(t, c.http.cluster().LastBackup)
 		require.NotContains(t, c.monitorMetrics(), backupMetric)
 	})

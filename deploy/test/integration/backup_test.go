@@ -350,8 +350,8 @@ func TestBackup_WorksAfterRestoreAtRevisionLimit(t *testing.T) {
 		a.requireState("default", map[string]string{"k": "v"})
 
 		// Older clients and manual admin requests can raise a map's revision up to the monitors' limit.
-		order := fmt.Sprintf(`{"name":"high","epoch":%d,"create":true}`, kv.EpochAbove(kv.MaxRestored))
-		c.mustAdmin(http.MethodPost, wire.PathRestore, order)
+		request := fmt.Sprintf(`{"name":"high","epoch":%d,"create":true}`, kv.EpochAbove(kv.MaxRestored))
+		c.mustAdmin(http.MethodPost, wire.PathRestore, request)
 		c.dropMap("high")
 		c.createMap("high")
 		_, saved = a.save("high")
@@ -396,9 +396,9 @@ func TestRestore_SurvivesLostMonitorResponse(t *testing.T) {
 		a := c.backupClient()
 		want := a.fill("default", "a")
 		file, _ := a.save("")
-		order, begun := a.Request, 0
+		request, begun := a.Request, 0
 		a.Request = func(ctx context.Context, method, path string, message, response any) error {
-			err := order(ctx, method, path, message, response)
+			err := request(ctx, method, path, message, response)
 			if method == http.MethodPost {
 				begun++
 				if begun%2 == 1 {

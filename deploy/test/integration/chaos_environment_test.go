@@ -23,8 +23,8 @@ const faultsVariable = "UNDERSTUDY_CHAOS_WORLDS"
 
 // environmentFault is a real-world fault that goes beyond a crash or a partition.
 type environmentFault struct {
-	name string
-	hit  func(*chaos)
+	name   string
+	inject func(*chaos)
 }
 
 var environmentFaults = []environmentFault{
@@ -53,7 +53,7 @@ func (c *chaos) injectEnvironmentFault() {
 	if named := os.Getenv(faultsVariable); named != "" {
 		drawn = slices.DeleteFunc(slices.Clone(environmentFaults), func(w environmentFault) bool { return !slices.Contains(strings.Split(named, ","), w.name) })
 	}
-	drawn[c.rng.IntN(len(drawn))].hit(c)
+	drawn[c.rng.IntN(len(drawn))].inject(c)
 }
 
 // freshHost returns an unused host name.

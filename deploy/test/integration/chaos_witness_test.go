@@ -81,7 +81,7 @@ type bucketChaos struct {
 	object    string                           // path of the most recent request
 	applied   map[string]requestKind           // writes applied by the object store, by nonce
 	events    map[uint64]registry.HistoryEvent // every event reported by a monitor, by ID
-	ordered   int                              // number of settings changes requested
+	requested int                              // number of settings changes requested
 	confirmed []string                         // history text of changes acknowledged since the last check
 }
 
@@ -190,8 +190,8 @@ func (b *bucketChaos) run(changeInterval time.Duration) {
 // changeRegistry changes a setting to a unique value and records whether the monitor acknowledged it.
 func (b *bucketChaos) changeRegistry(name string) {
 	b.mu.Lock()
-	b.ordered++
-	value := time.Hour + time.Duration(b.ordered)*time.Second
+	b.requested++
+	value := time.Hour + time.Duration(b.requested)*time.Second
 	b.mu.Unlock()
 	a := b.http.sendWithin(3*time.Second, http.MethodPatch, monitorAt(name)+"/v1/config", fmt.Sprintf(`{"replace_after":%q}`, value))
 	if a.code() == "" {

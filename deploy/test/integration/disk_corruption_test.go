@@ -83,7 +83,7 @@ func TestStorageFaults_LoseNoWrite(t *testing.T) {
 		activeSegment, sealedSegment, preparedSegment, "maps/0/snapshot", wholeDirectory,
 		"identity.json", "accepted.json", "monitors.json", "level.json", "stamp.json", "stamp-2.json",
 	}
-	moments := []struct {
+	timings := []struct {
 		name string
 		run  func(*storageCase)
 	}{
@@ -99,7 +99,7 @@ func TestStorageFaults_LoseNoWrite(t *testing.T) {
 	}
 	for _, kind := range kinds {
 		for _, fault := range storageFaults {
-			for _, moment := range moments {
+			for _, moment := range timings {
 				for _, role := range []string{"primary", "standby"} {
 					if kind == wholeDirectory && fault.name != olderCopy.name {
 						continue

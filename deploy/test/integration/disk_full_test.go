@@ -13,7 +13,7 @@ import (
 func TestFullDisk_AllNodesKeepServingReads(t *testing.T) {
 	t.Parallel()
 	try := variants(t)
-	for name, hit := range map[string]func(c *cluster){
+	for name, inject := range map[string]func(c *cluster){
 		"the primary is killed": func(c *cluster) {
 			primary, _ := c.roles()
 			c.crash(primary)
@@ -43,7 +43,7 @@ func TestFullDisk_AllNodesKeepServingReads(t *testing.T) {
 			for i := range 10 {
 				c.put(c.via, fmt.Sprint("big-", i), halfSegmentValue())
 			}
-			hit(c)
+			inject(c)
 			c.eventually("reads are still served", func() bool { return string(c.http.get(c.via, "before").body) == "v" })
 			for _, name := range c.names() {
 				require.True(t, c.nodes[name].running(), "%s: %v", name, c.nodes[name].err)

@@ -21,12 +21,12 @@ import (
 
 func TestStandbyLoss_CausesNoFailover(t *testing.T) {
 	t.Parallel()
-	for name, hit := range map[string]func(*cluster, string){"crash": (*cluster).crash, "freeze": (*cluster).freeze} {
+	for name, inject := range map[string]func(*cluster, string){"crash": (*cluster).crash, "freeze": (*cluster).freeze} {
 		t.Run(name, func(t *testing.T) {
 			withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
 				primary, standby := c.roles()
 				l := c.startLoad("load", 1)
-				hit(c, standby)
+				inject(c, standby)
 				c.waitInSync(primary)
 				c.revive(standby)
 				l.stop()

@@ -13,7 +13,7 @@ import (
 func TestNineNodes_TolerateUnhealthyStandbys(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
-	ill := func(f *faultCluster) {
+	degrade := func(f *faultCluster) {
 		f.freeze(f.standbys[0])
 		f.failAllocation(f.standbys[1])
 		require.Empty(f.t, f.writeBig("big-"), "writes are still accepted")
@@ -23,7 +23,7 @@ func TestNineNodes_TolerateUnhealthyStandbys(t *testing.T) {
 		}
 	}
 	runFaultCases(t, clusterOptions{nodes: 9},
-		faultCase{name: "one frozen, one full", pause: silentStandby, epoch: 1, inject: ill},
+		faultCase{name: "one frozen, one full", pause: silentStandby, epoch: 1, inject: degrade},
 		faultCase{name: "one full", pause: crashedStandby, epoch: 1, inject: func(f *faultCluster) {
 			f.failAllocation(f.standbys[0])
 			require.Empty(f.t, f.writeBig("big-"))
@@ -36,7 +36,7 @@ func TestNineNodes_TolerateUnhealthyStandbys(t *testing.T) {
 			f.waitInSyncCount(5)
 		}},
 		faultCase{name: "the primary dies with two unhealthy standbys", pause: silentStandby, epoch: 2, inject: func(f *faultCluster) {
-			ill(f)
+			degrade(f)
 			f.crash(f.primary)
 			f.waitNewPrimary()
 		}},

@@ -15,7 +15,7 @@ func TestSingleFault_FailsNoRequest(t *testing.T) {
 	for _, test := range []struct {
 		name     string
 		nodes    int
-		hit      func(c *cluster, primary, standby string)
+		inject   func(c *cluster, primary, standby string)
 		maxPause time.Duration // maximum request latency
 	}{
 		{"no fault", 2, func(*cluster, string, string) {}, 10 * time.Millisecond},
@@ -58,27 +58,27 @@ func TestSingleFault_FailsNoRequest(t *testing.T) {
 	} {
 		try(test.name, func(t *testing.T) {
 			t.Parallel()
-			withCluster(t, clusterOptions{nodes: test.nodes}, func(_ *testing.T, c *cluster) { c.requireNoFailedRequest(test.hit, test.maxPause) })
+			withCluster(t, clusterOptions{nodes: test.nodes}, func(_ *testing.T, c *cluster) { c.requireNoFailedRequest(test.inject, test.maxPause) })
 		})
 	}
 }
 
 // requireNoFailedRequest injects and heals a fault under a strict load. It asserts that no request fails and that every
-// latency is below promise.
-func (c *cluster) requireNoFailedRequest(hit func(c *cluster, primary, standby string), promise time.Duration) {
+// latency is below maxPause.
+func (c *cluster) requireNoFailedRequest(inject func(c *cluster, primary, standby string), maxPause time.Duration) {
 	c.t.Helper()
 	c.lanLinks()
 	primary, standby := c.roles()
 	l := c.startStrict()
 	time.Sleep(300 * time.Millisecond)
-	hit(c, primary, standby)
+	inject(c, primary, standby)
 	time.Sleep(1500 * time.Millisecond)
 	c.heal()
 	c.waitInSync(c.names()...)
 	time.Sleep(100 * time.Millisecond)
 	longest := l.stopAndVerify()
 	c.t.Logf("slowest of %d requests took %s", l.calls, longest)
-	require.Less(c.t, longest, promise)
+	require.Less(c.t, longest, maxPause)
 }
 
 // heal heals the network, ends maintenance and revives all nodes.

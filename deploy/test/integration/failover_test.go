@@ -60,7 +60,7 @@ func TestFailover_BoundsWritePause(t *testing.T) {
 	t.Parallel()
 	for _, test := range []struct {
 		name     string
-		hit      func(c *cluster, primary, standby string)
+		inject   func(c *cluster, primary, standby string)
 		maxPause time.Duration
 	}{
 		{"crashed primary", func(c *cluster, primary, _ string) { c.crash(primary) }, 250 * time.Millisecond},
@@ -76,7 +76,7 @@ func TestFailover_BoundsWritePause(t *testing.T) {
 				primary, standby := c.roles()
 				pause := c.measurePause("p", func() {
 					time.Sleep(300 * time.Millisecond)
-					test.hit(c, primary, standby)
+					test.inject(c, primary, standby)
 					time.Sleep(1500 * time.Millisecond)
 				})
 				t.Logf("pause %s", pause)

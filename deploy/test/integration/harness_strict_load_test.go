@@ -72,8 +72,8 @@ func (l *strictLoad) end() {
 	l.work.Wait()
 }
 
-// call sends one request and records a violation unless it succeeds or returns the status fits.
-func (l *strictLoad) call(method, key, body string, fits int, header ...string) response {
+// call sends one request and records a violation unless it succeeds or returns allowedStatus.
+func (l *strictLoad) call(method, key, body string, allowedStatus int, header ...string) response {
 	began := time.Now()
 	a := l.c.http.send(method, monitorAddress+"/v1/kv/"+key, body, header...)
 	took := time.Since(began)
@@ -81,7 +81,7 @@ func (l *strictLoad) call(method, key, body string, fits int, header ...string) 
 	defer l.mu.Unlock()
 	l.calls++
 	l.longest = max(l.longest, took)
-	if a.err != nil || (a.code() != "" && a.status != fits) {
+	if a.err != nil || (a.code() != "" && a.status != allowedStatus) {
 		l.fail("%s %s %s %q after %s: %v", method, key, body, header, took, a.failure())
 	}
 	return a

@@ -139,10 +139,10 @@ func TestLibrary_SurvivesFailovers(t *testing.T) {
 		lib := c.library()
 		defer lib.Close()
 		k := c.startCounters(lib, 8)
-		for _, hit := range []func(name string){c.crash, c.powerOff, c.crash} {
+		for _, inject := range []func(name string){c.crash, c.powerOff, c.crash} {
 			time.Sleep(time.Second)
 			primary, standby := c.roles()
-			hit(primary)
+			inject(primary)
 			c.waitInSync(standby)
 			time.Sleep(500 * time.Millisecond)
 			c.start(primary)

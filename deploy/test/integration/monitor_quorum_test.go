@@ -110,24 +110,24 @@ func TestMembership_AddAndRemoveUnderLoad(t *testing.T) {
 	o := threeMonitors()
 	o.secret = true
 	withCluster(t, o, func(t *testing.T, c *cluster) {
-		order := func(method, at, path, body string) response {
+		request := func(method, at, path, body string) response {
 			return c.http.send(method, monitorAt(at)+path, body)
 		}
 		follower := c.followers()[0]
-		a := order(http.MethodPost, follower, wire.PathMonitors, `{"name":"m4","address":"m4:8080"}`)
+		a := request(http.MethodPost, follower, wire.PathMonitors, `{"name":"m4","address":"m4:8080"}`)
 		require.Equal(t, problem.BadRequest, a.code(), "m4 is not running yet")
 		c.startMonitorOf("m4")
 		defer c.stopMonitorOf("m4")
 		time.Sleep(2 * time.Second)
 		require.False(t, c.ready("m4"), "m4 has not been added yet")
 		l := c.startLoad("load", 2)
-		a = order(http.MethodPost, follower, wire.PathMonitors, `{"name":"m4","address":"m4:8080"}`)
+		a = request(http.MethodPost, follower, wire.PathMonitors, `{"name":"m4","address":"m4:8080"}`)
 		require.Empty(t, a.code(), string(a.body))
 		c.waitReady("m4")
 		require.Len(t, c.http.clusterAt(monitorAt("m4")).Monitors, 4)
 
 		leader := c.leader()
-		a = order(http.MethodDelete, follower, wire.PathMonitors+"/"+leader, "")
+		a = request(http.MethodDelete, follower, wire.PathMonitors+"/"+leader, "")
 		require.Empty(t, a.code(), string(a.body))
 		time.Sleep(5 * time.Second)
 		require.False(t, c.ready(leader))
@@ -138,7 +138,7 @@ func TestMembership_AddAndRemoveUnderLoad(t *testing.T) {
 				require.NotEqual(t, leader, view.Leader)
 			}
 		}
-		require.Equal(t, problem.NotFound, order(http.MethodDelete, follower, wire.PathMonitors+"/m9", "").code())
+		require.Equal(t, problem.NotFound, request(http.MethodDelete, follower, wire.PathMonitors+"/m9", "").code())
 		l.stop()
 	})
 }

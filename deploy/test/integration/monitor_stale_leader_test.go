@@ -19,7 +19,7 @@ import (
 func (c *cluster) checkMonotonicEpochs() (end func() int) {
 	var work sync.WaitGroup
 	var stop atomic.Bool
-	var looks atomic.Int64
+	var samples atomic.Int64
 	for _, name := range c.names() {
 		work.Go(func() {
 			var last wire.Heartbeat
@@ -28,7 +28,7 @@ func (c *cluster) checkMonotonicEpochs() (end func() int) {
 				if err != nil || len(hb.Maps) == 0 {
 					continue
 				}
-				looks.Add(1)
+				samples.Add(1)
 				if hb.UUID == last.UUID {
 					was, now := last.Maps[0], hb.Maps[0]
 					if now.Epoch < was.Epoch || (hb.Incarnation == last.Incarnation && now.Version < was.Version) {
@@ -43,7 +43,7 @@ func (c *cluster) checkMonotonicEpochs() (end func() int) {
 	return func() int {
 		stop.Store(true)
 		work.Wait()
-		return int(looks.Load())
+		return int(samples.Load())
 	}
 }
 
@@ -61,7 +61,7 @@ func TestLeader_DelayedResponsesCauseNoRollback(t *testing.T) {
 				c.via = monitorAt(c.followers()[0])
 				primary, _ := c.roles()
 				l := c.startLoad("load", 2)
-				looked := c.checkMonotonicEpochs()
+				stopChecking := c.checkMonotonicEpochs()
 				for _, name := range c.names() {
 					c.net.SetLink(former, name, memnet.Link{Delay: late * time.Millisecond})
 				}
@@ -84,7 +84,7 @@ func TestLeader_DelayedResponsesCauseNoRollback(t *testing.T) {
 				c.lanLinks()
 				c.waitInSync(c.names()...)
 				l.stop()
-				require.Greater(t, looked(), 100)
+				require.Greater(t, stopChecking(), 100)
 				c.verify()
 				require.EqualValues(t, 2, c.mapStatus().Epoch)
 			})

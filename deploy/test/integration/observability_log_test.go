@@ -112,9 +112,9 @@ func TestLog_WarnsIfProcessStaysDown(t *testing.T) {
 		require.Regexp(c.t, `WRN heartbeat failed .*monitor=`+gone, warnings)
 		require.Len(c.t, logs.matching(warning), 2, "each warning should be logged once")
 
-		well := logs.count("cluster is healthy")
+		healthyLines := logs.count("cluster is healthy")
 		c.staggered([]string{primary, gone}, c.startMonitorOf, c.start)
-		c.eventually("the recovery is logged", func() bool { return logs.count("cluster is healthy") > well })
+		c.eventually("the recovery is logged", func() bool { return logs.count("cluster is healthy") > healthyLines })
 	})
 }
 

@@ -220,11 +220,11 @@ func whileDown(change func(c *cluster, name string)) func(*cluster, string) {
 }
 
 // networkFault returns a fault that affects the links between a process and each of others.
-func networkFault(others func(*cluster) []string, harm func(n *memnet.Net, from, to string)) func(*cluster, string) {
+func networkFault(others func(*cluster) []string, inject func(n *memnet.Net, from, to string)) func(*cluster, string) {
 	return func(c *cluster, name string) {
 		for _, other := range others(c) {
 			if other != name {
-				harm(c.net, name, other)
+				inject(c.net, name, other)
 			}
 		}
 	}

@@ -333,8 +333,8 @@ func (c *cluster) checkServedAsPredicted(p prediction, mayWrite bool) {
 }
 
 // checkTakeover kills the primary if any status names a failover candidate, and asserts that the candidate takes over.
-// If heardLate is set, any standby that the status listed as in sync is acceptable.
-func (c *cluster) checkTakeover(all []prediction, heardLate bool) {
+// If lateHeartbeats is set, any standby that the status listed as in sync is acceptable.
+func (c *cluster) checkTakeover(all []prediction, lateHeartbeats bool) {
 	all = slices.DeleteFunc(all, func(p prediction) bool { return p.candidate == "" })
 	if len(all) == 0 {
 		return
@@ -348,7 +348,7 @@ func (c *cluster) checkTakeover(all []prediction, heardLate bool) {
 	var at string
 	for _, p := range all {
 		allowed := []string{p.candidate}
-		if heardLate {
+		if lateHeartbeats {
 			allowed = p.standbys
 		}
 		for {

@@ -34,9 +34,9 @@ func (c *cluster) loseRegistry() {
 
 // rebuild requests a registry rebuild with node as the primary.
 func (c *cluster) rebuild(node string, force bool) response {
-	order, err := json.Marshal(wire.RebuildRequest{Node: node, Reason: "the disk is lost", Force: force})
+	request, err := json.Marshal(wire.RebuildRequest{Node: node, Reason: "the disk is lost", Force: force})
 	require.NoError(c.t, err)
-	return c.admin(http.MethodPost, wire.PathRebuild, string(order))
+	return c.admin(http.MethodPost, wire.PathRebuild, string(request))
 }
 
 func (c *cluster) mustRebuild(node string, force bool) wire.Rebuilt {

@@ -13,14 +13,14 @@ import (
 	"understudy.example/pkg/testkit/testsize"
 )
 
-// restartMonitors crashes all monitors and restarts them, first calling meanwhile for each if it is not nil.
-func (c *cluster) restartMonitors(meanwhile func(name string)) {
+// restartMonitors crashes all monitors and restarts them, first calling whileStopped for each if it is not nil.
+func (c *cluster) restartMonitors(whileStopped func(name string)) {
 	for _, name := range c.monitorNames() {
 		c.crashMonitorOf(name)
 	}
 	for _, name := range c.monitorNames() {
-		if meanwhile != nil {
-			meanwhile(name)
+		if whileStopped != nil {
+			whileStopped(name)
 		}
 		c.startMonitorOf(name)
 	}

@@ -33,8 +33,8 @@ func TestIdempotencyKey_AppliesOnceAcrossFailover(t *testing.T) {
 	t.Parallel()
 	try := variants(t)
 	for _, test := range []struct {
-		name string
-		hit  func(c *cluster, primary string)
+		name   string
+		inject func(c *cluster, primary string)
 	}{
 		{"crash", func(c *cluster, p string) { c.crash(p) }},
 		{"power loss", func(c *cluster, p string) { c.powerOff(p) }},
@@ -50,7 +50,7 @@ func TestIdempotencyKey_AppliesOnceAcrossFailover(t *testing.T) {
 					go c.http.sendWithin(30*time.Millisecond, http.MethodPut, monitorAddress+"/v1/kv/"+key, "v", wire.HeaderKey, key, "If-None-Match", "*")
 					time.Sleep(time.Millisecond)
 				}
-				test.hit(c, primary)
+				test.inject(c, primary)
 				for i := range 40 {
 					key := "strict-once-" + strconv.Itoa(i)
 					a := c.putUntilResponse(key, "v", key, 100*time.Millisecond, "If-None-Match", "*")

@@ -27,7 +27,7 @@ func TestResponse_CompletesAcrossRoleChange(t *testing.T) {
 	t.Parallel()
 	for name, test := range map[string]struct {
 		options clusterOptions
-		hit     func(c *cluster, primary, standby string)
+		inject  func(c *cluster, primary, standby string)
 	}{
 		"switchover":                {twoNodes(), func(c *cluster, _, _ string) { c.switchover() }},
 		"switchover and switchback": {twoNodes(), func(c *cluster, _, _ string) { c.switchover(); c.switchover() }},
@@ -56,7 +56,7 @@ func TestResponse_CompletesAcrossRoleChange(t *testing.T) {
 					defer res.Body.Close()
 					responses[res.Header.Get(wire.HeaderNode)] = res
 				}
-				test.hit(c, primary, standby)
+				test.inject(c, primary, standby)
 				c.mustPut("0", "later")
 				time.Sleep(5 * time.Second)
 				for _, res := range responses {

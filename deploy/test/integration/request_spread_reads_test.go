@@ -80,7 +80,7 @@ func TestSpreadReads_SingleFaultFailsNoRequest(t *testing.T) {
 	try := variants(t)
 	for _, test := range []struct {
 		name     string
-		hit      func(c *cluster, primary, standby string)
+		inject   func(c *cluster, primary, standby string)
 		maxPause time.Duration // maximum request latency
 	}{
 		{"no fault", func(*cluster, string, string) {}, 10 * time.Millisecond},
@@ -109,7 +109,7 @@ func TestSpreadReads_SingleFaultFailsNoRequest(t *testing.T) {
 	} {
 		try(test.name, func(t *testing.T) {
 			t.Parallel()
-			withCluster(t, spread(threeNodes()), func(_ *testing.T, c *cluster) { c.requireNoFailedRequest(test.hit, test.maxPause) })
+			withCluster(t, spread(threeNodes()), func(_ *testing.T, c *cluster) { c.requireNoFailedRequest(test.inject, test.maxPause) })
 		})
 	}
 }

@@ -47,9 +47,9 @@ func TestRestore_ReattachesPermissionsByMapName(t *testing.T) {
 		require.Equal(t, "saved", string(get(shop).body))
 
 		// Simulate the deletion having aged out of the history.
-		order := a.Request
+		request := a.Request
 		a.Request = func(ctx context.Context, method, path string, message, response any) error {
-			err := order(ctx, method, path, message, response)
+			err := request(ctx, method, path, message, response)
 			if inventory, ok := response.(*wire.Inventory); ok && err == nil {
 				inventory.Restore.Orphans["shop"] = ""
 			}

@@ -44,9 +44,9 @@ func (c *cluster) caFile() string {
 // addUser adds a user and returns a client for it on a host of the same name.
 func (c *cluster) addUser(o wire.UserRequest) login {
 	c.t.Helper()
-	order, err := json.Marshal(o)
+	request, err := json.Marshal(o)
 	require.NoError(c.t, err)
-	a := c.admin(http.MethodPost, wire.PathUsers, string(order))
+	a := c.admin(http.MethodPost, wire.PathUsers, string(request))
 	require.Empty(c.t, a.code(), "%s", a.body)
 	var added wire.UserChanged
 	require.NoError(c.t, json.Unmarshal(a.body, &added))

@@ -274,12 +274,12 @@ func (s *setupMachine) mustJoin(o setup.Options, token setup.Token) string {
 	return out
 }
 
-// rejects asserts that command fails with an error containing sentence, and leaves the machine unchanged.
-func (s *setupMachine) rejects(command func(setup.Options, setup.Token) (string, error), o setup.Options, token setup.Token, sentence string) {
+// rejects asserts that command fails with an error containing wantErr, and leaves the machine unchanged.
+func (s *setupMachine) rejects(command func(setup.Options, setup.Token) (string, error), o setup.Options, token setup.Token, wantErr string) {
 	s.env.t.Helper()
 	before := s.snapshot()
 	_, err := command(o, token)
-	require.ErrorContains(s.env.t, err, sentence)
+	require.ErrorContains(s.env.t, err, wantErr)
 	require.Equal(s.env.t, before, s.snapshot())
 }
 

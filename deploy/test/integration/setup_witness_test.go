@@ -202,8 +202,8 @@ func TestSetupWitness_KeepsMonitorAddedConcurrently(t *testing.T) {
 		one.write(setupKeyFile, "WRONG\nkey\n")
 		two.fails = func(command string) error {
 			if command == "stop "+monitorUnit {
-				order := wire.MonitorRequest{Name: "m2", Address: "10.0.0.2:8081"}
-				require.NoError(t, one.callMonitor(http.MethodPost, wire.PathMonitors, order))
+				request := wire.MonitorRequest{Name: "m2", Address: "10.0.0.2:8081"}
+				require.NoError(t, one.callMonitor(http.MethodPost, wire.PathMonitors, request))
 			}
 			return nil
 		}

@@ -185,8 +185,8 @@ func (c *cluster) startAllAndVerify() {
 
 // changeRegistryAt creates a map through m's monitor and returns the response code.
 func (c *cluster) changeRegistryAt(m sharedMachine) problem.Code {
-	order := fmt.Sprintf(`{"name":"at-%d"}`, time.Now().UnixMilli())
-	return c.http.send(http.MethodPost, monitorAt(m.monitor)+wire.PathMaps, order).code()
+	request := fmt.Sprintf(`{"name":"at-%d"}`, time.Now().UnixMilli())
+	return c.http.send(http.MethodPost, monitorAt(m.monitor)+wire.PathMaps, request).code()
 }
 
 func TestWitness_PowerLossPausesUnderTwoSeconds(t *testing.T) {

@@ -239,12 +239,12 @@ func (c *cluster) namesInObject() (names []string) {
 func (c *cluster) waitWitnessHealthy() {
 	c.t.Helper()
 	hasFault := func(m wire.MonitorStatus) bool { return !m.Reachable || m.WitnessFault != "" }
-	isUnwellAt := func(at string) bool {
+	isUnhealthyAt := func(at string) bool {
 		all := c.http.clusterAt(at).Monitors
 		return len(all) != 3 || len(all[2].InSync) != 2 || slices.ContainsFunc(all, hasFault)
 	}
 	c.waitSettled("the witness is healthy", func() bool {
-		return len(c.namesInObject()) >= 2 && !slices.ContainsFunc(c.http.monitors, isUnwellAt)
+		return len(c.namesInObject()) >= 2 && !slices.ContainsFunc(c.http.monitors, isUnhealthyAt)
 	})
 	c.waitReplicas()
 }
