@@ -46,7 +46,7 @@ func TestDeferral_EndsOnLaterResponse(t *testing.T) {
 }
 
 func TestDeferral_TimesOut(t *testing.T) {
-	for name, meanwhile := range map[string]func(*fixture){
+	for name, interim := range map[string]func(*fixture){
 		"repeated requests": func(f *fixture) { f.requireDeferredFor(2 * time.Second) },
 		"lost requests":     func(f *fixture) { f.advance(2 * time.Second) },
 		"another version": func(f *fixture) {
@@ -64,7 +64,7 @@ func TestDeferral_TimesOut(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			f := newReadyFixture(t, registrytest.Bootstrapped(t, "A", "B").Reg)
 			f.requireDeferredFor(time.Second)
-			meanwhile(f)
+			interim(f)
 			f.requireDeferredFor(1900 * ms)
 			f.advance(90 * ms)
 			require.True(t, f.removalDeferred())

@@ -449,11 +449,11 @@ func (s *clusterState) describe(mv move) string {
 		if s.b.fine {
 			queue = queue[:1]
 		}
-		return fmt.Sprintf("%s getsfrom %s: %s", to, strings.Trim(strings.Replace(wire(), to, "", 1), "-"), formatMessages(queue))
+		return fmt.Sprintf("%s receives from %s: %s", to, strings.Trim(strings.Replace(wire(), to, "", 1), "-"), formatMessages(queue))
 	case moveDial:
 		return who() + " dials " + string(s.machines[mv.a].core.config.Primary.UUID)
 	case moveConfig:
-		return who() + " gets " + formatConfig(s.configs[mv.b])
+		return who() + " receives " + formatConfig(s.configs[mv.b])
 	case moveApply:
 		c := s.requests[mv.a]
 		return fmt.Sprintf("the registry receives from %s on v%d: in sync %v", c.Primary, c.Version, c.InSync)

@@ -538,9 +538,8 @@ func (r *Replica) clone() *Replica {
 	return &c
 }
 
-// This test fails when one of these types gets a new field. Then check that
-// clone copies it if it is shared, and that the fingerprint includes it if
-// it changes the behaviour.
+// This test fails when one of these types gains a field. Make sure that clone copies the field
+// if it is shared, and that the fingerprint includes it if it affects behavior.
 func TestExploration_CoversEveryField(t *testing.T) {
 	for _, c := range []struct {
 		replicaID any

@@ -95,7 +95,7 @@ func (f *fixture) beforeAction(action Action, fn func() error) {
 	}
 }
 
-func fail() error { return errors.New("no answer") }
+func fail() error { return errors.New("no response") }
 
 func (f *fixture) checkAlone() error { return f.Status(f.raft).CheckAlone("a", "a") }
 
@@ -280,7 +280,7 @@ func TestIdleLeader_ReadsAndRaisesEntry(t *testing.T) {
 	require.Equal(t, "read", f.after(ReadInterval))
 
 	f.Compare(Status{Read: true, InSync: ids})
-	f.Compare(Status{Read: true, Failure: "no answer"})
+	f.Compare(Status{Read: true, Failure: "no response"})
 	require.Empty(t, f.after(retryDelay))
 	f.Compare(Status{Read: true, InSync: []string{"b"}})
 	require.Equal(t, "read", f.run())
@@ -299,7 +299,7 @@ func TestHolder_RepairsStaleObject(t *testing.T) {
 func TestVoter_DeniesVoteOnNonconformingStore(t *testing.T) {
 	f := newFixture(t)
 	f.Tested("", fail())
-	require.EqualError(t, f.checkAlone(), "bucket test did not pass on monitor a (no answer)")
+	require.EqualError(t, f.checkAlone(), "bucket test did not pass on monitor a (no response)")
 	f.Tested("it lies", nil)
 	f.Tested("", fail())
 	require.EqualError(t, f.checkAlone(), "bucket test did not pass on monitor a (it lies)")
@@ -319,7 +319,7 @@ func TestCheckAlone_ReportsReason(t *testing.T) {
 	f.raft.Role = Follower
 	f.beforeAction(Read, fail)
 	f.after(ReadInterval)
-	require.EqualError(t, f.checkAlone(), "monitor a cannot reach the bucket (no answer)")
+	require.EqualError(t, f.checkAlone(), "monitor a cannot reach the bucket (no response)")
 	f.beforeAction(Read, func() error { f.now = f.now.Add(Timeout / 2); return nil })
 	f.after(recoveryDelay)
 	require.NoError(t, f.checkAlone())

@@ -37,14 +37,14 @@ func TestPlan_NextMemberChange(t *testing.T) {
 		kind            Kind
 		want            string
 	}{
-		"least loaded spare joins":   {"a", "a", func(n []Node) { n[1].Replicas = 1 }, Grow, "ac"},
-		"priority 0 joins last":      {"a", "a", func(n []Node) { n[1].Entry.Priority = 0 }, Grow, "ac"},
-		"unhealthy node is no spare": {"a", "a", func(n []Node) { n[1].Healthy = false }, Grow, "ac"},
-		"missing member is swapped":  {"ab", "a", func(n []Node) { n[1].Missing = true }, Leave, "ac"},
-		"needed member stays":        {"ab", "ab", removeB, StepIn, "abc"},
-		"spare is still catching up": {"abc", "ab", removeB, None, ""},
-		"spare has caught up":        {"abc", "abc", removeB, Leave, "ac"},
-		"most loaded surplus leaves": {"abc", "abc", func(n []Node) { n[0].Replicas, n[1].Replicas = 9, 5 }, Leave, "ac"},
+		"least loaded spare joins":      {"a", "a", func(n []Node) { n[1].Replicas = 1 }, Grow, "ac"},
+		"priority 0 joins last":         {"a", "a", func(n []Node) { n[1].Entry.Priority = 0 }, Grow, "ac"},
+		"unhealthy node is not a spare": {"a", "a", func(n []Node) { n[1].Healthy = false }, Grow, "ac"},
+		"missing member is swapped":     {"ab", "a", func(n []Node) { n[1].Missing = true }, Leave, "ac"},
+		"needed member stays":           {"ab", "ab", removeB, StepIn, "abc"},
+		"spare is still catching up":    {"abc", "ab", removeB, None, ""},
+		"spare has caught up":           {"abc", "abc", removeB, Leave, "ac"},
+		"most loaded surplus leaves":    {"abc", "abc", func(n []Node) { n[0].Replicas, n[1].Replicas = 9, 5 }, Leave, "ac"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			p := plan(test.members, test.inSync, test.edit)
