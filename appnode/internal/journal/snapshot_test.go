@@ -338,7 +338,7 @@ func (f *slowFile) Datasync(string) error {
 }
 
 // writeZeros returns a function that writes an n-byte state without holding it in memory.
-func pour(n int) func(io.Writer) error {
+func zeroStateWriter(n int) func(io.Writer) error {
 	return func(w io.Writer) error {
 		b := make([]byte, 64<<10)
 		for ; n > 0; n -= len(b) {
@@ -362,12 +362,12 @@ func TestSnapshot_BoundsUnsyncedBytesAndMemory(t *testing.T) {
 	p := j.Last()
 	install := func() error {
 		in, out := io.Pipe()
-		go func() { out.CloseWithError(j.StreamSnapshot(out, 0, meta(p), pour(largeStateBytes))) }()
+		go func() { out.CloseWithError(j.StreamSnapshot(out, 0, meta(p), zeroStateWriter(largeStateBytes))) }()
 		_, err := j.InstallSnapshot(in, acceptSnapshot)
 		return err
 	}
 	for name, run := range map[string]func() error{
-		"written":   func() error { return j.WriteSnapshot(meta(p), pour(8<<20)) },
+		"written":   func() error { return j.WriteSnapshot(meta(p), zeroStateWriter(8<<20)) },
 		"installed": install,
 	} {
 		d.unsynced, d.maxUnsynced, d.syncs = 0, 0, 0
@@ -389,12 +389,12 @@ func TestWriteSnapshot_ThrottlesToHalfDiskTime(t *testing.T) {
 		write(t, j, 1, 5)
 		p := j.Last()
 		start := time.Now()
-		require.NoError(t, j.WriteSnapshot(meta(p), pour(pieces<<20)))
+		require.NoError(t, j.WriteSnapshot(meta(p), zeroStateWriter(pieces<<20)))
 		require.GreaterOrEqual(t, time.Since(start), 2*pieces*syncTime)
 
 		d.syncTime = 10 * time.Second
 		start = time.Now()
-		require.NoError(t, j.WriteSnapshot(meta(p), pour(pieces<<20)))
+		require.NoError(t, j.WriteSnapshot(meta(p), zeroStateWriter(pieces<<20)))
 		require.LessOrEqual(t, time.Since(start), pieces*(d.syncTime+maxSyncPause), "pauses must be bounded")
 	})
 }
@@ -416,7 +416,7 @@ func TestWriteSnapshot_StopsThrottlingWhenAwaited(t *testing.T) {
 				write(t, j, 1, 5)
 				p := j.Last()
 				written := make(chan error, 1)
-				go func() { written <- j.WriteSnapshot(meta(p), pour(pieces<<20)) }()
+				go func() { written <- j.WriteSnapshot(meta(p), zeroStateWriter(pieces<<20)) }()
 				time.Sleep(pieces / 4 * minSyncPause)
 				start := time.Now()
 				require.NoError(t, wait(j))
@@ -434,7 +434,7 @@ func TestWriteSnapshot_SyncErrorDoesNotFailJournal(t *testing.T) {
 	p := j.Last()
 	errInjected := errors.New("oops")
 	fs.Fail("journal snapshot", 3, errInjected) // The calls are open, write and sync.
-	require.ErrorIs(t, j.WriteSnapshot(meta(p), pour(3<<20)), errInjected)
+	require.ErrorIs(t, j.WriteSnapshot(meta(p), zeroStateWriter(3<<20)), errInjected)
 	require.Equal(t, protocol.Position{}, snapshotOf(t, j))
 	require.NoError(t, j.Err(), "the journal must stay usable")
 	write(t, j, 1, 5)

@@ -15,11 +15,11 @@ import (
 	"understudy.example/pkg/transport/access"
 )
 
-// takeAll takes all turns, and returns the function that releases them.
-func takeAll(t *testing.T, turns *quota.CPUSlots) (release func()) {
+// acquireAll acquires every CPU slot and returns a function that releases them.
+func acquireAll(t *testing.T, slots *quota.CPUSlots) (release func()) {
 	var held []*quota.CPUSlot
 	for {
-		slot, err := turns.Acquire(t.Context(), quota.Caller{}, 0)
+		slot, err := slots.Acquire(t.Context(), quota.Caller{}, 0)
 		if err != nil {
 			break
 		}
@@ -32,8 +32,8 @@ func takeAll(t *testing.T, turns *quota.CPUSlots) (release func()) {
 	}
 }
 
-// beginAs is [member.begin] for the client at an address.
-func (m *member) beginAs(ctx context.Context, address string, t *kv.Txn) <-chan outcome {
+// sendAsyncAs is [member.sendAsync] for the client at address.
+func (m *member) sendAsyncAs(ctx context.Context, address string, t *kv.Txn) <-chan outcome {
 	done := make(chan outcome, 1)
 	ctx = access.WithAddress(access.WithPeer(ctx, access.Peer{}), address)
 	go func() { done <- m.send(ctx, t) }()
@@ -41,27 +41,27 @@ func (m *member) beginAs(ctx context.Context, address string, t *kv.Txn) <-chan 
 	return done
 }
 
-// withKeys writes 500 keys, each with a lease.
-func (m *member) withKeys() {
+// seedKeys writes 500 keys, each with a lease.
+func (m *member) seedKeys() {
 	fill := new(kv.Txn)
 	for i := range 500 {
 		fill.Then = append(fill.Then, kv.Op{Kind: kv.OpPut, Key: fmt.Sprint("k", i), TTL: time.Hour})
 	}
-	require.NoError(m.fixture.t, (<-m.begin(fill)).err)
+	require.NoError(m.fixture.t, (<-m.sendAsync(fill)).err)
 }
 
-// costing returns t with a condition that holds, and takes about so many steps after [member.withKeys].
-func costing(steps int, t *kv.Txn) *kv.Txn {
+// withCost adds a condition to t that holds and, after [member.seedKeys], costs roughly the given number of steps.
+func withCost(steps int, t *kv.Txn) *kv.Txn {
 	t.If = []kv.Cond{{Key: "k", End: "l", Target: kv.TargetVersion, Is: kv.NotEqual, Numbers: make([]uint64, steps/500*32)}}
 	return t
 }
 
-func TestCostlyReadsWaitForATurnAndEndWithTheirCaller(t *testing.T) {
-	inPair(t, func(t *testing.T, _ *fixture, a, _ *member) {
-		a.withKeys()
+func TestAdmission_ExpensiveReadsWaitForCPUSlot(t *testing.T) {
+	withPair(t, func(t *testing.T, _ *fixture, a, _ *member) {
+		a.seedKeys()
 		r := a.replica
 		for name, read := range map[string]func(context.Context) error{
-			"transaction": func(ctx context.Context) error { return a.send(ctx, costing(1000, new(kv.Txn))).err },
+			"transaction": func(ctx context.Context) error { return a.send(ctx, withCost(1000, new(kv.Txn))).err },
 			"page": func(ctx context.Context) error {
 				_, err := r.Range(ctx, &kv.RangeRequest{End: kv.NoEnd})
 				return err
@@ -77,79 +77,79 @@ func TestCostlyReadsWaitForATurnAndEndWithTheirCaller(t *testing.T) {
 				return err
 			},
 		} {
-			release := takeAll(t, r.opts.Siblings.readSlots)
+			release := acquireAll(t, r.opts.Siblings.readSlots)
 			ctx, cancel := context.WithCancel(t.Context())
-			gone, stays := make(chan error, 1), make(chan error, 1)
-			go func() { gone <- read(ctx) }()
-			go func() { stays <- read(t.Context()) }()
+			canceled, waiting := make(chan error, 1), make(chan error, 1)
+			go func() { canceled <- read(ctx) }()
+			go func() { waiting <- read(t.Context()) }()
 			synctest.Wait()
-			require.Empty(t, gone, name)
+			require.Empty(t, canceled, name)
 			a.write("small", name)
 			got, err := a.read("small")
 			require.NoError(t, err)
 			require.Equal(t, name, got)
 			cancel()
-			require.Error(t, <-gone, name)
-			require.Empty(t, stays, name)
+			require.Error(t, <-canceled, name)
+			require.Empty(t, waiting, name)
 			release()
-			require.NoError(t, <-stays, name)
+			require.NoError(t, <-waiting, name)
 		}
 	})
 }
 
-func TestACostlyWriteWaitsOutsideTheWriter(t *testing.T) {
-	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
-		a.withKeys()
-		costly := func(key string) *kv.Txn { return as(kv.ID{Key: key}, costing(2*freeWriteSteps, put(key, "v"))) }
-		release := takeAll(t, a.replica.opts.Siblings.writeSlot)
-		late := <-a.begin(costly("late"))
+func TestAdmission_ExpensiveWriteWaitsOutsideWriter(t *testing.T) {
+	withPair(t, func(t *testing.T, f *fixture, a, b *member) {
+		a.seedKeys()
+		costly := func(key string) *kv.Txn { return withID(kv.ID{Key: key}, withCost(2*freeWriteSteps, put(key, "v"))) }
+		release := acquireAll(t, a.replica.opts.Siblings.writeSlot)
+		late := <-a.sendAsync(costly("late"))
 		require.Equal(t, problem.Overloaded, late.code())
 		require.Equal(t, 10*time.Second, late.took)
 
 		ctx, cancel := context.WithCancel(t.Context())
-		gone, stays := a.beginAs(ctx, "ann", costly("gone")), a.begin(costly("stays"))
+		canceled, waiting := a.sendAsyncAs(ctx, "ann", costly("gone")), a.sendAsync(costly("stays"))
 		a.write("small", "v")
-		require.Empty(t, stays)
+		require.Empty(t, waiting)
 		cancel()
-		require.Equal(t, problem.Overloaded, (<-gone).code())
+		require.Equal(t, problem.Overloaded, (<-canceled).code())
 		release()
-		require.NoError(t, (<-stays).err)
-		require.Empty(t, a.has("gone")+a.has("late"))
+		require.NoError(t, (<-waiting).err)
+		require.Empty(t, a.appliedValue("gone")+a.appliedValue("late"))
 
-		again := <-a.begin(costly("gone"))
-		require.NoError(t, again.err, "the turn is free again")
+		again := <-a.sendAsync(costly("gone"))
+		require.NoError(t, again.err, "the slot must have been released")
 		require.False(t, again.Duplicate)
-		f.sameState(a, b)
+		f.requireSameState(a, b)
 	})
 }
 
-func TestAWriteWhoseCallerHasGoneIsDropped(t *testing.T) {
-	inPair(t, func(t *testing.T, _ *fixture, a, _ *member) {
+func TestAdmission_DropsCanceledWrite(t *testing.T) {
+	withPair(t, func(t *testing.T, _ *fixture, a, _ *member) {
 		release := a.disk.Stall("journal sync")
 		ctx, cancel := context.WithCancel(t.Context())
-		evaluated, queued := a.beginAs(ctx, "ann", put("evaluated", "v")), a.beginAs(ctx, "ann", put("queued", "v"))
+		evaluated, queued := a.sendAsyncAs(ctx, "ann", put("evaluated", "v")), a.sendAsyncAs(ctx, "ann", put("queued", "v"))
 		cancel()
 		release()
 		require.NoError(t, (<-evaluated).err)
 		require.Equal(t, problem.Overloaded, (<-queued).code())
-		require.Empty(t, a.has("queued"))
+		require.Empty(t, a.appliedValue("queued"))
 	})
 }
 
-// Each of these writes is too cheap to need the turn.
-func TestAWriteOvertakesTheManyWritesOfAnotherCaller(t *testing.T) {
-	inPair(t, func(t *testing.T, _ *fixture, a, _ *member) {
-		a.withKeys()
+// Each of these writes is too cheap to need a CPU slot.
+func TestWriteQueue_IsFairAcrossCallers(t *testing.T) {
+	withPair(t, func(t *testing.T, _ *fixture, a, _ *member) {
+		a.seedKeys()
 		release := a.disk.Stall("journal sync")
-		first := a.begin(put("first", "v"))
+		first := a.sendAsync(put("first", "v"))
 		var many []<-chan outcome
 		for range 30 {
-			many = append(many, a.beginAs(t.Context(), "ann", costing(batchSteps/8, put("ann", "v"))))
+			many = append(many, a.sendAsyncAs(t.Context(), "ann", withCost(batchSteps/8, put("ann", "v"))))
 		}
-		small := a.beginAs(t.Context(), "ben", put("ben", "v"))
+		small := a.sendAsyncAs(t.Context(), "ben", put("ben", "v"))
 		release()
 		last := (<-first).Revision
-		require.LessOrEqual(t, (<-small).Revision, last+8+1, "it waits for one batch")
+		require.LessOrEqual(t, (<-small).Revision, last+8+1, "the write must wait for at most one batch")
 		for _, done := range many {
 			out := <-done
 			require.NoError(t, out.err)
@@ -159,7 +159,7 @@ func TestAWriteOvertakesTheManyWritesOfAnotherCaller(t *testing.T) {
 	})
 }
 
-func TestOneCallerLeavesRoomInTheQueue(t *testing.T) {
+func TestWriteQueue_LimitsEachCaller(t *testing.T) {
 	ann, ben := quota.Caller{Name: "ann"}, quota.Caller{Name: "ben"}
 	for _, size := range []int{1, maxQueuedBytes / 8} {
 		var q writeQueue
@@ -174,7 +174,7 @@ func TestOneCallerLeavesRoomInTheQueue(t *testing.T) {
 	}
 }
 
-func TestTheWorkOfRecordsAddsUpToALargeOne(t *testing.T) {
+func TestIsLarge_AccumulatesWorkAcrossRecords(t *testing.T) {
 	var e primaryEpoch
 	require.False(t, e.isLarge(batchSteps-2))
 	require.False(t, e.isLarge(1))

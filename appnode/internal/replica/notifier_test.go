@@ -20,7 +20,7 @@ import (
 	"understudy.example/pkg/store"
 )
 
-// notifierFixture is a map whose newest state a notifier sees.
+// notifierFixture is a map and a notifier that observes its latest state.
 type notifierFixture struct {
 	*notifier
 	m     *store.Map
@@ -44,8 +44,8 @@ func (f *notifierFixture) execute(t *testing.T, txn *kv.Txn) {
 	f.notify()
 }
 
-// However much is written, the watchers take only a part of the CPU.
-func TestPumpRests(t *testing.T) {
+// Watchers use only a fraction of the CPU, whatever the write rate.
+func TestNotifier_ThrottlesWakeups(t *testing.T) {
 	for watchers, most := range map[int]int{1: 996, 1000: 167, 10_000: 20} {
 		synctest.Test(t, func(t *testing.T) {
 			n := newNotifierFixture()
@@ -85,42 +85,42 @@ func TestPumpRests(t *testing.T) {
 	}
 }
 
-// A watcher is woken for its own keys alone, and knows how far it has come without being woken.
-func TestWatchersRestUntilTheirKeysChange(t *testing.T) {
+// A watcher is woken only for its own keys, but its progress advances without a wakeup.
+func TestNotifier_WakesOnlyAffectedWatchers(t *testing.T) {
 	n := newNotifierFixture()
 	a, err := n.join("a", "", kv.Empty)
 	require.NoError(t, err)
 	all, err := n.join("", kv.NoEnd, kv.Empty)
 	require.NoError(t, err)
-	rests := func(w *waiter, want bool, at kv.Revision) {
+	idle := func(w *waiter, want bool, at kv.Revision) {
 		t.Helper()
-		seen, rests, err := n.progress(w)
+		seen, idle, err := n.progress(w)
 		require.NoError(t, err)
-		require.Equal(t, want, rests)
+		require.Equal(t, want, idle)
 		require.Equal(t, at, seen)
 	}
-	rests(a, false, 1)
+	idle(a, false, 1)
 	n.setProgress(a, 1, true)
 	n.setProgress(all, 1, true)
 	n.write(t, "b")
-	rests(a, true, 1)
+	idle(a, true, 1)
 	found := n.findAffected()
 	require.Equal(t, []*waiter{all}, found)
-	rests(a, true, 2)
-	rests(all, false, 1)
+	idle(a, true, 2)
+	idle(all, false, 1)
 
 	n.write(t, "a")
 	found = n.findAffected()
-	require.Equal(t, []*waiter{a}, found, "the other one is looking")
-	rests(a, false, 2)
+	require.Equal(t, []*waiter{a}, found, "the other watcher is already awake")
+	idle(a, false, 2)
 	n.setProgress(a, 2, true)
-	rests(a, false, 2) // there is more already
+	idle(a, false, 2) // A newer revision already exists.
 	n.setProgress(a, 3, true)
-	rests(a, true, 3)
+	idle(a, true, 3)
 }
 
-// The changes from the time before the first watcher are not looked at.
-func TestWatchersComeLate(t *testing.T) {
+// Changes made before the first watcher joined are not scanned.
+func TestNotifier_SkipsChangesBeforeFirstWatcher(t *testing.T) {
 	n := newNotifierFixture()
 	for range 1000 {
 		n.write(t, "a")
@@ -136,7 +136,7 @@ func TestWatchersComeLate(t *testing.T) {
 	require.Equal(t, 1, index.lookups)
 }
 
-func TestTheNotifierRingsOnlyForWatchers(t *testing.T) {
+func TestNotifier_SignalsOnlyWithWatchers(t *testing.T) {
 	n := newNotifierFixture()
 	n.notify()
 	require.Empty(t, n.dirty, "there are no watchers to wake")
@@ -160,7 +160,7 @@ func (f *notifierFixture) idle(t *testing.T, key, end string) *waiter {
 	return w
 }
 
-// countingIndex counts the lookups in an index, and the entries that they find.
+// countingIndex counts index lookups and the entries they match.
 type countingIndex struct {
 	adt.IntervalTree
 	lookups, matches int

@@ -17,7 +17,7 @@ import (
 	"understudy.example/pkg/testkit/testsize"
 )
 
-// switchOver seals the primary, and promotes another member.
+// switchOver quiesces the primary and promotes another member.
 func (f *fixture) switchOver(from, to *member) {
 	f.t.Helper()
 	inSync := f.registry.inSync()
@@ -27,8 +27,8 @@ func (f *fixture) switchOver(from, to *member) {
 	f.registry.waitInSync(inSync...)
 }
 
-// left returns the time that a lease has left, and checks that the list of all leases agrees.
-func (m *member) left(id kv.LeaseID) time.Duration {
+// remaining returns a lease's remaining TTL and checks it against the list of all leases.
+func (m *member) remaining(id kv.LeaseID) time.Duration {
 	t := m.fixture.t
 	t.Helper()
 	one, err := m.replica.Lease(t.Context(), &kv.LeaseRequest{ID: id})
@@ -41,11 +41,11 @@ func (m *member) left(id kv.LeaseID) time.Duration {
 
 func requireAbout(t *testing.T, want, got time.Duration) {
 	t.Helper()
-	require.InDelta(t, want.Seconds(), got.Seconds(), late.Seconds())
+	require.InDelta(t, want.Seconds(), got.Seconds(), expiryTolerance.Seconds())
 }
 
-// countingLock returns a lock that has counted on record for 4 s, at the primary a.
-func (f *fixture) countingLock(a, b *member) kv.LeaseID {
+// checkpointedLock returns a lock on primary a with 4 s of its TTL checkpointed as elapsed.
+func (f *fixture) checkpointedLock(a, b *member) kv.LeaseID {
 	id := a.lock("k")
 	f.switchOver(a, b)
 	time.Sleep(4 * time.Second)
@@ -53,11 +53,11 @@ func (f *fixture) countingLock(a, b *member) kv.LeaseID {
 	return id
 }
 
-// fillDisk makes the primary's disk refuse even the smallest record.
+// fillDisk makes the primary's disk reject even the smallest record.
 func (m *member) fillDisk() {
 	m.disk.FailAlways("journal prepare", syscall.ENOSPC)
 	for size := testSegment / 2; size > 0; size /= 2 {
-		for i := 0; (<-m.begin(put("fill", strings.Repeat("x", size)))).err == nil; i++ {
+		for i := 0; (<-m.sendAsync(put("fill", strings.Repeat("x", size)))).err == nil; i++ {
 			require.Less(m.fixture.t, i, 1000, "the disk is never full")
 		}
 	}
@@ -70,27 +70,27 @@ func (m *member) fillDisk() {
 	}
 }
 
-func TestAnUnrenewedLeaseGoesOnAfterASwitchover(t *testing.T) {
-	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
-		id := f.countingLock(a, b)
-		requireAbout(t, ttl-4*time.Second, a.left(id))
-		require.Equal(t, []string{"2 k="}, a.history(), "watchers see no record about leases")
+func TestLeaseCheckpoint_SurvivesSwitchover(t *testing.T) {
+	withPair(t, func(t *testing.T, f *fixture, a, b *member) {
+		id := f.checkpointedLock(a, b)
+		requireAbout(t, ttl-4*time.Second, a.remaining(id))
+		require.Equal(t, []string{"2 k="}, a.history(), "lease records must be invisible to watchers")
 		require.EqualValues(t, 2, a.state().Revision())
-		f.sameState(a, b)
-		took := 4*time.Second + a.holds("k")
+		f.requireSameState(a, b)
+		took := 4*time.Second + a.waitExpired("k")
 		require.Greater(t, took, store.LeaseLifetime(ttl, true))
-		require.Less(t, took, latest+late)
+		require.Less(t, took, maxLockLifetime+expiryTolerance)
 	})
 }
 
-// The records come once a minute, only while a lease is unrenewed, and a restart reads them.
-func TestAnUnrenewedLeaseGoesOnAfterACrash(t *testing.T) {
+// Checkpoints are written once a minute, only while an unrenewed lease exists, and are recovered on restart.
+func TestLeaseCheckpoint_SurvivesCrash(t *testing.T) {
 	testsize.FullOnly(t)
 	withFixture(t, []string{"a"}, func(t *testing.T, f *fixture) {
 		a := f.member("a")
 		f.registry.promote("a")
 		f.registry.waitInSync("a")
-		id := a.keep("k", time.Hour)
+		id := a.putWithTTL("k", time.Hour)
 		before := a.seq()
 		time.Sleep(3*time.Minute + 30*time.Second)
 		require.Equal(t, before+3, a.seq())
@@ -98,7 +98,7 @@ func TestAnUnrenewedLeaseGoesOnAfterACrash(t *testing.T) {
 		a.start()
 		f.registry.promote("a")
 		f.registry.waitInSync("a")
-		requireAbout(t, 58*time.Minute, a.left(id))
+		requireAbout(t, 58*time.Minute, a.remaining(id))
 
 		before = a.seq()
 		for range 2 {
@@ -110,100 +110,101 @@ func TestAnUnrenewedLeaseGoesOnAfterACrash(t *testing.T) {
 	})
 }
 
-func TestARenewedLeaseStartsAnew(t *testing.T) {
-	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
-		id := f.countingLock(a, b)
+func TestLeaseCheckpoint_RenewalRestartsLease(t *testing.T) {
+	withPair(t, func(t *testing.T, f *fixture, a, b *member) {
+		id := f.checkpointedLock(a, b)
 		b.disk.Slow("journal sync", 100*time.Millisecond)
 		before, start := a.seq(), time.Now()
 		var renewals sync.WaitGroup
 		for range 3 {
 			renewals.Go(func() {
 				require.NoError(t, a.renew(id))
-				require.GreaterOrEqual(t, time.Since(start), 100*time.Millisecond, "each waits for the commit")
+				require.GreaterOrEqual(t, time.Since(start), 100*time.Millisecond, "each renewal must wait for the commit")
 			})
 		}
 		renewals.Wait()
 		time.Sleep(time.Second)
 		f.switchOver(a, b)
-		require.Equal(t, before+2, b.seq(), "one renewal record, no clock record, and the epoch-start")
-		requireAbout(t, ttl, b.left(id))
+		require.Equal(t, before+2, b.seq(), "expected one renewal record, no checkpoint and the epoch-start")
+		requireAbout(t, ttl, b.remaining(id))
 	})
 }
 
-// A grant that waits for its commit does not count from a record that is written meanwhile.
-func TestALeaseCountsOnlyAfterItsAnswer(t *testing.T) {
-	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
+// A checkpoint written while a grant awaits its commit does not start that lease's time.
+func TestLeaseCheckpoint_IgnoresUnacknowledgedGrant(t *testing.T) {
+	withPair(t, func(t *testing.T, f *fixture, a, b *member) {
 		b.disk.Slow("journal sync", 100*time.Millisecond)
-		granted := a.begin(&kv.Txn{Then: []kv.Op{{Kind: kv.OpGrant, Lease: 7, TTL: ttl}}})
+		granted := a.sendAsync(&kv.Txn{Then: []kv.Op{{Kind: kv.OpGrant, Lease: 7, TTL: ttl}}})
 		f.switchOver(a, b)
 		require.NoError(t, (<-granted).err)
 		require.Equal(t, store.LeaseTime{TTL: ttl, Unrenewed: true}, b.state().LeaseTime(7))
 	})
 }
 
-// The override may have lost a renewal record. The lease runs its full time, also over the next epochs, and then ends.
-func TestALeaseRunsItsFullTimeAfterAnOverride(t *testing.T) {
-	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
-		id := f.countingLock(a, b)
+// A forced failover may lose a renewal record, so the lease runs for its full TTL, even across later epochs, before it
+// expires.
+func TestLeaseCheckpoint_ForcedFailoverRestartsLease(t *testing.T) {
+	withPair(t, func(t *testing.T, f *fixture, a, b *member) {
+		id := f.checkpointedLock(a, b)
 		b.crash()
 		f.registry.waitInSync("a")
 		require.NoError(t, a.renew(id))
 		a.crash()
 		b.start()
-		f.registry.override("b")
+		f.registry.forceFailover("b")
 		a.start()
 		f.registry.waitInSync("a", "b")
-		requireAbout(t, ttl, b.left(id))
+		requireAbout(t, ttl, b.remaining(id))
 		f.switchOver(b, a)
-		requireAbout(t, ttl, a.left(id))
+		requireAbout(t, ttl, a.remaining(id))
 		time.Sleep(4 * time.Second)
 		f.switchOver(a, b)
-		requireAbout(t, ttl-4*time.Second, b.left(id))
+		requireAbout(t, ttl-4*time.Second, b.remaining(id))
 	})
 }
 
-// With too few copies, a lock can be renewed for the first time, and a seal records the clock. A lease whose end was
-// refused meanwhile ends in the next epoch.
-func TestRecordsAboutLeasesNeedNoCopies(t *testing.T) {
-	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
-		held := f.countingLock(a, b)
-		a.keep("short", time.Second)
+// With too few replicas, a lock's first renewal still succeeds, and quiescing still writes a checkpoint. A lease whose
+// expiry was rejected in the meantime expires in the next epoch.
+func TestLeaseRecords_IgnoreMinReplicas(t *testing.T) {
+	withPair(t, func(t *testing.T, f *fixture, a, b *member) {
+		held := f.checkpointedLock(a, b)
+		a.putWithTTL("short", time.Second)
 		f.switchOver(a, b)
 		strict := protocol.DefaultSettings()
 		strict.MinReplicas = 3
 		b.replica.SetSettings(strict)
-		require.Equal(t, problem.TooFewReplicas, (<-b.begin(put("l", "v"))).code())
+		require.Equal(t, problem.TooFewReplicas, (<-b.sendAsync(put("l", "v"))).code())
 		require.NoError(t, b.renew(held))
 		time.Sleep(4 * time.Second)
 		require.Equal(t, 2, b.state().LeaseCount())
 		f.switchOver(b, a)
-		require.Less(t, a.holds("short"), late)
-		requireAbout(t, ttl, a.left(held))
+		require.Less(t, a.waitExpired("short"), expiryTolerance)
+		requireAbout(t, ttl, a.remaining(held))
 	})
 }
 
-func TestRecordsAboutLeasesInAFullMap(t *testing.T) {
-	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
+func TestLeaseRecords_IgnoreMemoryLimit(t *testing.T) {
+	withPair(t, func(t *testing.T, f *fixture, a, b *member) {
 		id := a.lock("k")
 		synctest.Wait()
 		a.replica.primary.current.latest.LimitBytes(1)
-		require.Equal(t, problem.OutOfMemory, (<-a.begin(put("l", "v"))).code())
+		require.Equal(t, problem.OutOfMemory, (<-a.sendAsync(put("l", "v"))).code())
 		require.NoError(t, a.renew(id))
 	})
 }
 
-// A full disk refuses only the first renewal of a lease, and delays no seal. The time that is reported meanwhile holds
-// in the next epoch.
-func TestRecordsAboutLeasesOnAFullDisk(t *testing.T) {
-	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
-		id, renewed := f.countingLock(a, b), a.lock("renewed")
+// A full disk rejects only a lease's first renewal and does not delay quiescing. The remaining TTL reported in the
+// meantime is honored in the next epoch.
+func TestLeaseRecords_OnFullDisk(t *testing.T) {
+	withPair(t, func(t *testing.T, f *fixture, a, b *member) {
+		id, renewed := f.checkpointedLock(a, b), a.lock("renewed")
 		require.NoError(t, a.renew(renewed))
 		a.fillDisk()
 		require.NoError(t, a.renew(renewed))
 		require.Equal(t, problem.DiskFull, problem.CodeOf(a.renew(id)))
-		requireAbout(t, ttl-4*time.Second, a.left(id))
+		requireAbout(t, ttl-4*time.Second, a.remaining(id))
 
-		a.replica.space.full.Store(false) // so that the seal's own record finds the disk full
+		a.replica.space.full.Store(false) // Let the checkpoint itself hit the full disk.
 		start := time.Now()
 		at, err := a.replica.Quiesce(t.Context(), f.registry.config().Epoch, b.dir.UUID())
 		require.NoError(t, err)
@@ -213,12 +214,12 @@ func TestRecordsAboutLeasesOnAFullDisk(t *testing.T) {
 	})
 }
 
-// A standby that has no room for the seal's record leaves the in-sync set at once. That ends the seal, as with any
-// other write, and the next one succeeds.
-func TestASealDoesNotWaitForAFullStandby(t *testing.T) {
-	inTrio(t, func(t *testing.T, f *fixture, a, b, c *member) {
+// A standby without space for the checkpoint leaves the in-sync set immediately. As with any other write, that aborts
+// the quiesce, and the next attempt succeeds.
+func TestQuiesce_DoesNotWaitForFullStandby(t *testing.T) {
+	withTrio(t, func(t *testing.T, f *fixture, a, b, c *member) {
 		a.lock("k")
-		f.sameState(a, b, c)
+		f.requireSameState(a, b, c)
 		c.replica.MarkGone()
 		start := time.Now()
 		_, err := a.replica.Quiesce(t.Context(), 1, b.dir.UUID())

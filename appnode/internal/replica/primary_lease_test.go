@@ -22,7 +22,7 @@ import (
 	"understudy.example/pkg/testkit/testsize"
 )
 
-// leaseClockFixture is a lease clock with one round every so often, in a time of its own.
+// leaseClockFixture drives a lease clock with periodic rounds in simulated time.
 type leaseClockFixture struct {
 	leaseClock
 	at    time.Time
@@ -37,7 +37,7 @@ func newLeaseClockFixture() *leaseClockFixture {
 
 func (f *leaseClockFixture) start(id kv.LeaseID, t leaseTimer) { f.leaseClock.start(id, t, f.at) }
 
-// pass lets time pass, and begins a round. What was written is committed after wait.
+// pass advances time by step and starts a round. Writes commit after a delay of wait.
 func (f *leaseClockFixture) pass(step, wait time.Duration) {
 	f.at = f.at.Add(step)
 	f.round++
@@ -46,30 +46,30 @@ func (f *leaseClockFixture) pass(step, wait time.Duration) {
 	f.advance(f.round, protocol.Seq(max(behind, f.round)-behind), f.at)
 }
 
-// until passes the time until a lease has run out, and returns how long that took.
-func (f *leaseClockFixture) until(t *testing.T, step, wait time.Duration) time.Duration {
+// untilExpired advances time until a lease expires and returns the elapsed time.
+func (f *leaseClockFixture) untilExpired(t *testing.T, step, wait time.Duration) time.Duration {
 	t.Helper()
 	start := f.at
 	for len(f.expired()) == 0 {
-		require.Less(t, f.at.Sub(start), time.Hour, "it does not end")
+		require.Less(t, f.at.Sub(start), time.Hour, "the lease never expires")
 		f.pass(step, wait)
 	}
 	return f.at.Sub(start)
 }
 
-// No lease ends early, and without a lock hardly late, however long writes take to be committed.
-func TestLeasesEndOnTime(t *testing.T) {
+// No lease expires early, and one without a lock expires only slightly late, whatever the commit latency.
+func TestLeaseClock_ExpiresOnTime(t *testing.T) {
 	for _, step := range []time.Duration{time.Millisecond, 30 * time.Millisecond, leaseTickInterval, 130 * time.Millisecond, maxLeaseStep} {
 		for _, wait := range []time.Duration{0, 50 * time.Millisecond, 200 * time.Millisecond, 700 * time.Millisecond} {
 			for _, ttl := range []time.Duration{time.Second, 5 * time.Second, time.Minute} {
 				d := newLeaseClockFixture()
-				d.start(1, leaseTimer{ttl: time.Hour}) // keeps the clock going
+				d.start(1, leaseTimer{ttl: time.Hour}) // keeps the clock running
 				for range 20 {
 					d.pass(step, wait)
 				}
 				d.at = d.at.Add(step / 2) // between two rounds
 				d.start(2, leaseTimer{ttl: ttl})
-				took := d.until(t, step, wait)
+				took := d.untilExpired(t, step, wait)
 				require.GreaterOrEqual(t, took, ttl)
 				require.LessOrEqual(t, took, ttl+wait+2*step)
 			}
@@ -77,33 +77,33 @@ func TestLeasesEndOnTime(t *testing.T) {
 	}
 }
 
-// A round that waits for a commit for more than a second does not count.
-func TestRoundsThatTakeTooLongDoNotCount(t *testing.T) {
+// A round that waits more than a second for a commit does not count.
+func TestLeaseClock_IgnoresSlowRounds(t *testing.T) {
 	d := newLeaseClockFixture()
 	d.start(1, leaseTimer{ttl: 10 * time.Second})
 	for range 1000 {
 		d.pass(leaseTickInterval, leaseRoundTimeout+2*leaseTickInterval)
 	}
 	require.Zero(t, d.elapsed)
-	require.LessOrEqual(t, len(d.rounds), int(leaseRoundTimeout/leaseTickInterval)+1, "the others are forgotten")
-	require.Greater(t, d.until(t, leaseTickInterval, 0), 10*time.Second-leaseRoundTimeout-maxLeaseStep)
+	require.LessOrEqual(t, len(d.rounds), int(leaseRoundTimeout/leaseTickInterval)+1, "older rounds must be discarded")
+	require.Greater(t, d.untilExpired(t, leaseTickInterval, 0), 10*time.Second-leaseRoundTimeout-maxLeaseStep)
 }
 
-// After a pause of the machine, the clock goes on by one step.
-func TestAPauseIsOneStep(t *testing.T) {
+// A machine pause advances the clock by only one step.
+func TestLeaseClock_CountsPauseAsOneStep(t *testing.T) {
 	d := newLeaseClockFixture()
 	d.start(1, leaseTimer{ttl: 10 * time.Second})
 	d.pass(time.Minute, 0)
 	require.Equal(t, maxLeaseStep, d.elapsed)
 	d.at = d.at.Add(time.Minute)
 	d.start(2, leaseTimer{ttl: time.Second})
-	took := d.until(t, leaseTickInterval, 0)
+	took := d.untilExpired(t, leaseTickInterval, 0)
 	require.GreaterOrEqual(t, took, time.Second)
 	require.LessOrEqual(t, took, time.Second+2*leaseTickInterval)
 }
 
-// The times of the longest leases are right, also after years.
-func TestTheLongestLeases(t *testing.T) {
+// The longest TTLs are computed correctly, even after the clock has run for years.
+func TestLeaseClock_HandlesMaxTTL(t *testing.T) {
 	for _, age := range []time.Duration{0, 100 * 365 * 24 * time.Hour} {
 		for _, ttl := range []time.Duration{kv.MinTTL, kv.MaxTTL - time.Second, kv.MaxTTL} {
 			for _, lock := range []bool{false, true} {
@@ -124,14 +124,14 @@ func TestTheLongestLeases(t *testing.T) {
 
 const ttl = 10 * time.Second
 
-// lock writes a key with a new lease, and returns the lease.
+// lock creates key with a new lease and returns the lease.
 func (m *member) lock(key string) kv.LeaseID {
 	m.fixture.t.Helper()
-	out := <-m.begin(&kv.Txn{If: []kv.Cond{kv.Absent(key)}, Then: []kv.Op{
+	out := <-m.sendAsync(&kv.Txn{If: []kv.Cond{kv.Absent(key)}, Then: []kv.Op{
 		{Kind: kv.OpPut, Key: key, TTL: ttl},
 	}})
 	require.NoError(m.fixture.t, out.err)
-	require.True(m.fixture.t, out.Succeeded, "the key is free")
+	require.True(m.fixture.t, out.Succeeded, "the key must be free")
 	return out.Op(0).Lease.ID
 }
 
@@ -143,32 +143,32 @@ func (m *member) renew(id kv.LeaseID) error {
 	return err
 }
 
-// holds waits until a key is gone, and returns how long that took.
-func (m *member) holds(key string) time.Duration {
+// waitExpired waits until key no longer exists and returns the elapsed time.
+func (m *member) waitExpired(key string) time.Duration {
 	start := time.Now()
 	m.fixture.eventually(key+" is gone", func() bool {
-		_, there := m.state().Get(key)
-		return !there
+		_, exists := m.state().Get(key)
+		return !exists
 	})
 	return time.Since(start)
 }
 
-// keep writes a key that ends after the time, without a condition.
-func (m *member) keep(key string, ttl time.Duration) kv.LeaseID {
+// putWithTTL unconditionally writes a key that expires after ttl.
+func (m *member) putWithTTL(key string, ttl time.Duration) kv.LeaseID {
 	m.fixture.t.Helper()
-	out := <-m.begin(&kv.Txn{Then: []kv.Op{{Kind: kv.OpPut, Key: key, TTL: ttl}}})
+	out := <-m.sendAsync(&kv.Txn{Then: []kv.Op{{Kind: kv.OpPut, Key: key, TTL: ttl}}})
 	require.NoError(m.fixture.t, out.err)
 	return out.Op(0).Lease.ID
 }
 
-// late is by how much a lease without a lock may end late.
-const late = 500 * time.Millisecond
+// expiryTolerance is how late a lease without a lock may expire.
+const expiryTolerance = 500 * time.Millisecond
 
-// Keys without a lock end on time, also while others write all the time.
-func TestKeysEndOnTime(t *testing.T) {
+// Keys without a lock expire on time, even under constant write load.
+func TestLease_KeysExpireOnTimeUnderLoad(t *testing.T) {
 	testsize.FullOnly(t)
 	for _, delay := range []time.Duration{0, 5 * time.Millisecond, 20 * time.Millisecond} {
-		inPair(t, func(t *testing.T, f *fixture, a, b *member) {
+		withPair(t, func(t *testing.T, f *fixture, a, b *member) {
 			link := memnet.Link{Delay: delay, Jitter: delay / 5}
 			f.net.SetLink("a", "b", link)
 			f.net.SetLink("b", "a", link)
@@ -185,10 +185,10 @@ func TestKeysEndOnTime(t *testing.T) {
 				})
 			}
 			for _, ttl := range []time.Duration{time.Second, 5 * time.Second, 20 * time.Second} {
-				a.keep("k", ttl)
-				took := a.holds("k")
+				a.putWithTTL("k", ttl)
+				took := a.waitExpired("k")
 				require.GreaterOrEqual(t, took, ttl)
-				require.LessOrEqual(t, took, ttl+late, delay)
+				require.LessOrEqual(t, took, ttl+expiryTolerance, delay)
 			}
 			require.Len(t, f.registry.inSync(), 2)
 		})
@@ -197,8 +197,8 @@ func TestKeysEndOnTime(t *testing.T) {
 
 // Overlapping rounds keep the clock at full speed with a distant standby, but a stall still counts as one step.
 func TestLeaseClock_WithOverlappingRounds(t *testing.T) {
-	inPair(t, func(t *testing.T, f *fixture, a, _ *member) {
-		a.keep("k", time.Hour)
+	withPair(t, func(t *testing.T, f *fixture, a, _ *member) {
+		a.putWithTTL("k", time.Hour)
 		counted := func(d time.Duration) time.Duration {
 			elapsed := func() time.Duration {
 				core := a.replica.core.lock()
@@ -226,8 +226,8 @@ func TestLeaseClock_WithOverlappingRounds(t *testing.T) {
 	})
 }
 
-// A lease has its margin as soon as a lock can hang on it.
-func TestLocksOutliveTheirTime(t *testing.T) {
+// A lease gets the safety margin as soon as a lock may depend on it.
+func TestLease_LocksGetSafetyMargin(t *testing.T) {
 	held := func(op kv.Op) *kv.Txn { return &kv.Txn{If: []kv.Cond{kv.Absent("lock")}, Then: []kv.Op{op}} }
 	nested := func(op kv.Op) *kv.Txn { return &kv.Txn{Then: []kv.Op{{Kind: kv.OpTxn, Txn: held(op)}}} }
 	failed := func(op kv.Op) *kv.Txn { return &kv.Txn{If: []kv.Cond{kv.Exists("lock")}, Else: []kv.Op{op}} }
@@ -247,81 +247,81 @@ func TestLocksOutliveTheirTime(t *testing.T) {
 		}},
 	} {
 		t.Run(name, func(t *testing.T) {
-			inPair(t, func(t *testing.T, f *fixture, a, b *member) {
-				out := <-a.begin(&kv.Txn{Then: []kv.Op{{Kind: kv.OpGrant, TTL: ttl}}})
+			withPair(t, func(t *testing.T, f *fixture, a, b *member) {
+				out := <-a.sendAsync(&kv.Txn{Then: []kv.Op{{Kind: kv.OpGrant, TTL: ttl}}})
 				require.NoError(t, out.err)
 				id := out.Op(0).Lease.ID
-				require.NoError(t, (<-a.begin(&kv.Txn{Then: []kv.Op{{Kind: kv.OpPut, Key: "k", Lease: id}}})).err)
+				require.NoError(t, (<-a.sendAsync(&kv.Txn{Then: []kv.Op{{Kind: kv.OpPut, Key: "k", Lease: id}}})).err)
 				time.Sleep(ttl - 50*time.Millisecond)
-				require.NoError(t, (<-a.begin(tc.txn(id))).err)
-				took := ttl - 50*time.Millisecond + a.holds("k")
+				require.NoError(t, (<-a.sendAsync(tc.txn(id))).err)
+				took := ttl - 50*time.Millisecond + a.waitExpired("k")
 				if tc.lock {
 					require.GreaterOrEqual(t, took, ttl+2*time.Second)
-					require.Less(t, took, latest)
+					require.Less(t, took, maxLockLifetime)
 				} else {
 					require.GreaterOrEqual(t, took, ttl)
-					require.LessOrEqual(t, took, ttl+late)
+					require.LessOrEqual(t, took, ttl+expiryTolerance)
 				}
 			})
 		})
 	}
 }
 
-// A new primary does not know which leases are locks, so all have the margin.
-func TestLeasesOfAnEarlierEpochHaveTheMargin(t *testing.T) {
-	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
-		a.keep("k", ttl)
+// A new primary does not know which leases are locks, so it gives all of them the safety margin.
+func TestLease_InheritedLeasesGetSafetyMargin(t *testing.T) {
+	withPair(t, func(t *testing.T, f *fixture, a, b *member) {
+		a.putWithTTL("k", ttl)
 		f.registry.promote("b")
 		f.registry.waitInSync("a", "b")
-		b.keep("new", ttl)
-		took := b.holds("new")
+		b.putWithTTL("new", ttl)
+		took := b.waitExpired("new")
 		require.GreaterOrEqual(t, took, ttl)
-		require.LessOrEqual(t, took, ttl+late)
-		require.Greater(t, took+b.holds("k"), ttl+2*time.Second)
+		require.LessOrEqual(t, took, ttl+expiryTolerance)
+		require.Greater(t, took+b.waitExpired("k"), ttl+2*time.Second)
 	})
 }
 
-// latest is the longest time that a lease lasts after its last renewal, if the primary works: its
-// time, the reserve for its holder, and some ticks.
-const latest = ttl + ttl/100 + 2*time.Second + 4*leaseTickInterval
+// maxLockLifetime is the longest that a lease outlives its last renewal on a healthy primary: its TTL, the holder's
+// safety margin and a few ticks.
+const maxLockLifetime = ttl + ttl/100 + 2*time.Second + 4*leaseTickInterval
 
-func TestALeaseEndsUnlessItIsRenewed(t *testing.T) {
-	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
+func TestLease_ExpiresUnlessRenewed(t *testing.T) {
+	withPair(t, func(t *testing.T, f *fixture, a, b *member) {
 		id := a.lock("k")
 		for range 20 {
 			time.Sleep(ttl - time.Second)
 			require.NoError(t, a.renew(id))
 		}
-		took := a.holds("k")
+		took := a.waitExpired("k")
 		require.Greater(t, took, ttl+time.Second)
-		require.Less(t, took, latest)
+		require.Less(t, took, maxLockLifetime)
 		require.Equal(t, problem.LeaseNotFound, problem.CodeOf(a.renew(id)))
-		f.sameState(a, b)
+		f.requireSameState(a, b)
 		require.Equal(t, problem.NotPrimary, problem.CodeOf(b.renew(id)), "standbys have no clock")
 
 		id = a.lock("k")
-		require.NoError(t, (<-a.begin(&kv.Txn{Then: []kv.Op{{Kind: kv.OpRevoke, Lease: id}}})).err)
+		require.NoError(t, (<-a.sendAsync(&kv.Txn{Then: []kv.Op{{Kind: kv.OpRevoke, Lease: id}}})).err)
 		require.Equal(t, problem.LeaseNotFound, problem.CodeOf(a.renew(id)))
 		a.lock("k")
 	})
 }
 
-func TestALeaseEndsAtASinglePrimary(t *testing.T) {
+func TestLease_ExpiresWithoutStandbys(t *testing.T) {
 	withFixture(t, []string{"a"}, func(t *testing.T, f *fixture) {
 		a := f.member("a")
 		f.registry.promote("a")
 		f.registry.waitInSync("a")
-		time.Sleep(time.Minute) // it rests
+		time.Sleep(time.Minute) // Let the primary go idle.
 		a.lock("k")
-		took := a.holds("k")
+		took := a.waitExpired("k")
 		require.Greater(t, took, ttl+time.Second)
-		require.Less(t, took, latest)
+		require.Less(t, took, maxLockLifetime)
 	})
 }
 
-// A new primary does not know when leases were renewed. Without a record of the clock, all have their full time again.
-func TestLeasesBeginAnewWithAnEpoch(t *testing.T) {
-	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
+// A new primary does not know when leases were renewed. Without a checkpoint, each restarts with its full TTL.
+func TestLease_RestartsWithoutCheckpoint(t *testing.T) {
+	withPair(t, func(t *testing.T, f *fixture, a, b *member) {
 		id := a.lock("k")
 		for range 5 {
 			time.Sleep(ttl - time.Second)
@@ -332,46 +332,45 @@ func TestLeasesBeginAnewWithAnEpoch(t *testing.T) {
 			f.registry.waitInSync("a", "b")
 		}
 		require.NoError(t, a.renew(id))
-		require.Greater(t, a.holds("k"), ttl+time.Second)
+		require.Greater(t, a.waitExpired("k"), ttl+time.Second)
 	})
 }
 
-// While the primary cannot confirm that it is the primary, a holder cannot renew its lease, and
-// the lease does not end.
-func TestTheClockOfLeasesStandsStill(t *testing.T) {
-	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
+// While the primary cannot confirm its role, leases can neither be renewed nor expire.
+func TestLeaseClock_StopsWhilePartitioned(t *testing.T) {
+	withPair(t, func(t *testing.T, f *fixture, a, b *member) {
 		id := a.lock("k")
-		f.registry.mute("a", true) // b stays in the set
+		f.registry.mute("a", true) // b stays in the in-sync set.
 		f.net.CutBoth("a", "b")
 		time.Sleep(10 * ttl)
 		require.Error(t, a.renew(id))
-		_, there := a.state().Get("k")
-		require.True(t, there)
+		_, exists := a.state().Get("k")
+		require.True(t, exists)
 		f.net.HealAll()
 		f.registry.mute("a", false)
 		f.registry.waitInSync("a", "b")
 		require.NoError(t, a.renew(id))
-		require.Greater(t, a.holds("k"), ttl+time.Second)
+		require.Greater(t, a.waitExpired("k"), ttl+time.Second)
 	})
 }
 
-// Where the disk has no room for the end of a lease, the lease goes on.
-func TestALeaseOutlivesAFullDisk(t *testing.T) {
-	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
+// A lease stays alive if the disk has no space for its expiry record.
+func TestLease_SurvivesFullDisk(t *testing.T) {
+	withPair(t, func(t *testing.T, f *fixture, a, b *member) {
 		id := a.lock("k")
 		a.mem.SetCapacity(a.mem.Used())
 		time.Sleep(2 * ttl)
 		a.mem.SetCapacity(0)
-		_, there := a.state().Get("k")
-		if !there {
+		_, exists := a.state().Get("k")
+		if !exists {
 			return
 		}
 		require.NoError(t, a.renew(id))
 	})
 }
 
-func TestWhatIsKnownOfLeases(t *testing.T) {
-	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
+func TestLease_ReportsKeysAndRemainingTTL(t *testing.T) {
+	withPair(t, func(t *testing.T, f *fixture, a, b *member) {
 		first, second := a.lock("a"), a.lock("b")
 		time.Sleep(4 * time.Second)
 		require.NoError(t, a.renew(second))
@@ -385,7 +384,7 @@ func TestWhatIsKnownOfLeases(t *testing.T) {
 		for _, l := range res.Leases {
 			require.Equal(t, l.ID == second, l.Remaining > ttl-time.Second)
 		}
-		out := <-a.begin(&kv.Txn{
+		out := <-a.sendAsync(&kv.Txn{
 			If:   []kv.Cond{{Key: "b", Target: kv.TargetLease, Numbers: []uint64{uint64(second)}}},
 			Then: []kv.Op{{Kind: kv.OpPut, Key: "b"}},
 			Else: []kv.Op{{Kind: kv.OpDelete, Key: "b"}},
@@ -395,23 +394,23 @@ func TestWhatIsKnownOfLeases(t *testing.T) {
 	})
 }
 
-// The history of the map is bounded by memory and time.
-func TestTheHistoryIsBounded(t *testing.T) {
-	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
+// A map's history is bounded by both size and age.
+func TestHistory_IsBounded(t *testing.T) {
+	withPair(t, func(t *testing.T, f *fixture, a, b *member) {
 		a.write("k", "first")
 		for range 15 {
 			time.Sleep(time.Minute)
 			a.write("k", "v")
 		}
 		from, _ := a.state().History()
-		require.Greater(t, from, kv.Revision(2), "ten minutes are over")
+		require.Greater(t, from, kv.Revision(2), "revisions older than ten minutes must be compacted")
 		a.fixture.limitHistory(1 << 20)
 		a.fill("many", 4<<20)
 		a.fill("many", 4<<20)
 		a.write("k", "last")
 		_, bytes := a.state().History()
 		require.Less(t, bytes, int64(3<<20))
-		f.sameState(a, b)
+		f.requireSameState(a, b)
 		_, err := a.replica.Range(t.Context(), &kv.RangeRequest{Key: "k", At: 2})
 		require.Equal(t, problem.Compacted, problem.CodeOf(err))
 		res, err := b.replica.Range(t.Context(), &kv.RangeRequest{Key: "k", At: a.state().Revision() - 1})
@@ -421,36 +420,36 @@ func TestTheHistoryIsBounded(t *testing.T) {
 	})
 }
 
-// After acknowledged writes may have been lost, the map may show a holder that has given its lock
-// back. Leases from before cannot be renewed, and each ends after its full time.
-func TestNoLeaseIsRenewedAfterAnOverride(t *testing.T) {
-	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
+// After a possible loss of acknowledged writes, the map may show a holder that has released its lock. Earlier leases
+// therefore cannot be renewed, and each expires after its full TTL.
+func TestLease_NotRenewableAfterForcedFailover(t *testing.T) {
+	withPair(t, func(t *testing.T, f *fixture, a, b *member) {
 		id := a.lock("k")
-		f.sameState(a, b)
+		f.requireSameState(a, b)
 		b.crash()
 		f.registry.waitInSync("a")
 		a.write("k", "lost")
 		a.crash()
 		b.start()
-		f.registry.override("b")
+		f.registry.forceFailover("b")
 		f.registry.waitInSync("b")
 		require.Equal(t, problem.LeaseNotFound, problem.CodeOf(b.renew(id)))
-		require.Greater(t, b.holds("k"), ttl)
+		require.Greater(t, b.waitExpired("k"), ttl)
 		next := b.lock("k")
 		require.NoError(t, b.renew(next))
 	})
 }
 
-// A grant, an end or a compaction that may yet be committed has an unknown outcome, as any write.
-func TestTheOutcomeOfAGrantCanBeUnknown(t *testing.T) {
-	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
-		id := a.keep("k", ttl)
+// Like any write, a grant, revocation or compaction that may still commit has an unknown outcome.
+func TestLease_OutcomeCanBeUnknown(t *testing.T) {
+	withPair(t, func(t *testing.T, f *fixture, a, b *member) {
+		id := a.putWithTTL("k", ttl)
 		a.write("l", "v")
 		f.registry.mute("a", true)
 		f.net.CutBoth("a", "b")
 		var pending []<-chan outcome
 		for _, op := range []kv.Op{{Kind: kv.OpGrant, TTL: ttl}, {Kind: kv.OpRevoke, Lease: id}, {Kind: kv.OpCompact, At: 2}} {
-			pending = append(pending, a.begin(&kv.Txn{Then: []kv.Op{op}}))
+			pending = append(pending, a.sendAsync(&kv.Txn{Then: []kv.Op{op}}))
 		}
 		for i, done := range pending {
 			require.Equal(t, problem.OutcomeUnknown, (<-done).code(), i)
@@ -458,28 +457,28 @@ func TestTheOutcomeOfAGrantCanBeUnknown(t *testing.T) {
 	})
 }
 
-// Under a seal no lease can be renewed, and the time stands still.
-func TestTheClockOfLeasesStandsStillUnderASeal(t *testing.T) {
-	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
-		a.keep("k", ttl)
+// While the primary is quiesced, leases cannot be renewed, so the clock stops.
+func TestLeaseClock_StopsWhileQuiesced(t *testing.T) {
+	withPair(t, func(t *testing.T, f *fixture, a, b *member) {
+		a.putWithTTL("k", ttl)
 		start, quiesced := time.Now(), time.Duration(0)
 		for range 5 {
 			_, err := a.replica.Quiesce(t.Context(), 1, b.dir.UUID())
 			require.NoError(t, err)
-			quiesced += a.write("l", "v").took // it waits until the seal ends by itself
+			quiesced += a.write("l", "v").took // blocks until the quiesce times out
 			time.Sleep(30 * time.Millisecond)
 		}
 		require.Greater(t, quiesced, time.Second)
-		a.holds("k")
+		a.waitExpired("k")
 		require.GreaterOrEqual(t, time.Since(start), ttl+quiesced)
 	})
 }
 
-// Each of these writes fills a batch alone. What the primary writes by itself has its turn nevertheless: leases
-// end, and the history does not grow without bound.
-func TestHousekeepingBesideLargeWrites(t *testing.T) {
+// Each of these writes fills a whole batch. The primary's own writes must still be scheduled, so that leases expire and
+// the history stays bounded.
+func TestHousekeeping_NotStarvedByLargeWrites(t *testing.T) {
 	withFixture(t, nil, func(t *testing.T, f *fixture) {
-		f.grow = 10
+		f.sizeShift = 10
 		f.addMember("a")
 		a := f.member("a")
 		f.registry.promote("a")
@@ -496,21 +495,21 @@ func TestHousekeepingBesideLargeWrites(t *testing.T) {
 				}
 			})
 		}
-		a.keep("k", time.Second)
-		time.Sleep(time.Second + late)
+		a.putWithTTL("k", time.Second)
+		time.Sleep(time.Second + expiryTolerance)
 		require.Empty(t, a.state().LeaseCount())
 		_, bytes := a.state().History()
 		require.Less(t, bytes, int64(16<<20), "the node may keep %d", a.replica.opts.Siblings.Memory().History)
 	})
 }
 
-// Where the disk has no room for the end of a lease, the writer waits for room. Its CPU is for others.
-func TestALeaseThatEndsOnAFullDisk(t *testing.T) {
-	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
-		a.keep("k", ttl)
+// If the disk has no space for an expiry record, the writer waits for space instead of spinning.
+func TestLease_ExpiryWaitsForDiskSpace(t *testing.T) {
+	withPair(t, func(t *testing.T, f *fixture, a, b *member) {
+		a.putWithTTL("k", ttl)
 		a.disk.FailAlways("journal prepare", syscall.ENOSPC)
 		for size := testSegment / 2; size > 0; size /= 2 {
-			for i := 0; (<-a.begin(put("fill", strings.Repeat("x", size)))).err == nil; i++ {
+			for i := 0; (<-a.sendAsync(put("fill", strings.Repeat("x", size)))).err == nil; i++ {
 				require.Less(t, i, 1000, "the disk is never full")
 			}
 		}
@@ -521,13 +520,13 @@ func TestALeaseThatEndsOnAFullDisk(t *testing.T) {
 		a.replica.CheckDiskSpace()
 		time.Sleep(time.Second)
 		require.Zero(t, a.state().LeaseCount())
-		f.sameState(a, b)
+		f.requireSameState(a, b)
 	})
 }
 
-// A map that nobody writes to gives the memory of its history back, and then writes nothing more.
-func TestAnIdleMapForgetsItsHistory(t *testing.T) {
-	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
+// An idle map releases the memory of its history and then stops writing.
+func TestHistory_IsCompactedWhenIdle(t *testing.T) {
+	withPair(t, func(t *testing.T, f *fixture, a, b *member) {
 		a.fill("k", 30<<10)
 		a.fill("k", 30<<10)
 		time.Sleep(store.HistoryRetention + 3*revisionSampleInterval)
@@ -541,8 +540,8 @@ func TestAnIdleMapForgetsItsHistory(t *testing.T) {
 	})
 }
 
-// Requests that left the queue take no memory in it, however long others follow.
-func TestTheQueueKeepsNoRequests(t *testing.T) {
+// The queue does not retain dequeued requests, even if it never becomes empty.
+func TestWriteQueue_ReleasesDequeuedRequests(t *testing.T) {
 	g := &primaryEpoch{primary: &primary{core: newCore(nil), records: &records{}}}
 	g.current = g
 	var gone []weak.Pointer[kv.Txn]
@@ -555,7 +554,7 @@ func TestTheQueueKeepsNoRequests(t *testing.T) {
 	taken, _ := g.dequeue(journal.BatchHeaderSize + 5*journal.RecordHeader)
 	require.Len(t, taken, 5)
 	core := g.core.lock()
-	g.expireWrites(core, time.Now(), time.Minute) // four have waited for longer
+	g.expireWrites(core, time.Now(), time.Minute) // The remaining four have timed out.
 	core.unlock()
 	require.Len(t, g.queue.writes, 1)
 	runtime.GC()
@@ -565,10 +564,10 @@ func TestTheQueueKeepsNoRequests(t *testing.T) {
 	runtime.KeepAlive(g)
 }
 
-// The keys of an abandoned restore are discarded. The former keys of a map never are.
-func TestAnAbandonedRestoreEnds(t *testing.T) {
+// The keys of an abandoned restore are discarded, but a map's previous keys never are.
+func TestRestore_ExpiresWhenAbandoned(t *testing.T) {
 	for last, ends := range map[kv.Step]bool{kv.StepAdd: true, kv.StepSwap: false} {
-		inPair(t, func(t *testing.T, _ *fixture, a, _ *member) {
+		withPair(t, func(t *testing.T, _ *fixture, a, _ *member) {
 			for _, step := range []kv.Step{kv.StepBegin, last} {
 				_, err := a.replica.Txn(t.Context(), &kv.Txn{Then: []kv.Op{(&kv.Restore{Step: step, ID: 1, Replace: true}).Op()}})
 				require.NoError(t, err)

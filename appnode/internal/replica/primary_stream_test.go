@@ -23,15 +23,15 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// fakePeer is a peer in the hands of the test, at one end of a stream.
+// fakePeer is a test-controlled end of a replication stream.
 type fakePeer struct {
 	t    *testing.T
 	conn net.Conn
 	in   *bufio.Reader
 }
 
-// callOn opens a stream to a member.
-func callOn(t *testing.T, f *fixture, m *member) *fakePeer {
+// openStream opens a replication stream to m.
+func openStream(t *testing.T, f *fixture, m *member) *fakePeer {
 	conn := f.dialStream(m)
 	t.Cleanup(func() { _ = conn.Close() })
 	in := bufio.NewReader(conn)
@@ -53,23 +53,23 @@ func (p *fakePeer) next() (frame.Header, []byte) {
 	return h, payload
 }
 
-// rejected expects a last word of that code, and then the end.
-func (p *fakePeer) rejected(code problem.Code) rejectMessage {
+// requireRejected expects a reject frame with code, after which the peer closes the connection.
+func (p *fakePeer) requireRejected(code problem.Code) rejectMessage {
 	h, payload := p.next()
 	require.Equal(p.t, frameReject, h.Type)
 	var m rejectMessage
 	require.NoError(p.t, json.Unmarshal(payload, &m))
 	require.Equal(p.t, code, m.Code, m.Detail)
-	p.ended()
+	p.requireClosed()
 	return m
 }
 
-func (p *fakePeer) ended() {
+func (p *fakePeer) requireClosed() {
 	require.NoError(p.t, p.conn.SetReadDeadline(time.Now().Add(5*time.Second)))
 	for {
 		if _, _, err := frame.Read(p.in, nil); err != nil {
 			var late net.Error
-			require.NotErrorAs(p.t, err, &late, "the connection is closed by the other side")
+			require.NotErrorAs(p.t, err, &late, "the peer must close the connection")
 			return
 		}
 	}
@@ -79,7 +79,7 @@ func helloOf(m *member) helloMessage {
 	return helloMessage{V: wire.Format, Cluster: testCluster, UUID: m.dir.UUID(), Incarnation: m.dir.Incarnation(), Name: m.name}
 }
 
-func TestHellosThatAreRefused(t *testing.T) {
+func TestHandshake_RejectsInvalidHello(t *testing.T) {
 	for _, test := range []struct {
 		name   string
 		epoch  protocol.Epoch
@@ -89,43 +89,43 @@ func TestHellosThatAreRefused(t *testing.T) {
 		{"of another cluster", 1, func(h *helloMessage) { h.Cluster = "other" }, problem.WrongCluster},
 		{"of another map", 1, func(h *helloMessage) { h.Map = 7 }, problem.WrongCluster},
 		{"of another release", 1, func(h *helloMessage) { h.V = 99 }, problem.UnsupportedVersion},
-		{"of nobody", 1, func(h *helloMessage) { h.UUID = "somebody" }, problem.NotPrimary},
+		{"of an unknown node", 1, func(h *helloMessage) { h.UUID = "somebody" }, problem.NotPrimary},
 		{"of an earlier epoch", 0, func(*helloMessage) {}, problem.StaleVersion},
 		{"of a later epoch", 9, func(*helloMessage) {}, problem.NotPrimary},
 	} {
 		t.Run(test.name, func(t *testing.T) {
-			inPair(t, func(t *testing.T, f *fixture, a, b *member) {
+			withPair(t, func(t *testing.T, f *fixture, a, b *member) {
 				b.crash()
-				s := callOn(t, f, a)
+				s := openStream(t, f, a)
 				h := helloOf(b)
 				test.change(&h)
 				s.send(encodeJSON(frameHello, test.epoch, h))
-				s.rejected(test.code)
+				s.requireRejected(test.code)
 				require.True(t, a.replica.Status().Serving)
 			})
 		})
 	}
 }
 
-// A primary of an earlier epoch learns of its fate from a standby's hello.
-func TestHelloBringsANewerRecord(t *testing.T) {
-	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
+// A primary of an earlier epoch learns from a standby's hello that it has been deposed.
+func TestHandshake_NewerConfigDeposesPrimary(t *testing.T) {
+	withPair(t, func(t *testing.T, f *fixture, a, b *member) {
 		b.crash()
 		f.registry.mute("a", true)
 		rec := a.replica.MapConfig()
 		rec.Version, rec.Epoch, rec.Primary = rec.Version+1, rec.Epoch+1, b.incarnation()
 		h := helloOf(b)
 		h.Config = &rec
-		s := callOn(t, f, a)
+		s := openStream(t, f, a)
 		s.send(encodeJSON(frameHello, rec.Epoch, h))
-		s.ended()
+		s.requireClosed()
 		f.eventually("it is deposed", func() bool { return a.replica.Status().Role == protocol.RoleStandby })
 		require.Equal(t, rec.Epoch, a.replica.Status().Epoch)
 	})
 }
 
-// Whatever a peer sends, the worst is the end of its connection.
-func TestFramesThatBreakTheRules(t *testing.T) {
+// The worst that a peer's input can cause is the closing of its connection.
+func TestStream_ClosesOnProtocolViolation(t *testing.T) {
 	number := func(t frame.Type, n uint64) []byte { return frame.AppendNumber(nil, t, 1, n) }
 	for _, test := range []struct {
 		name  string
@@ -139,53 +139,53 @@ func TestFramesThatBreakTheRules(t *testing.T) {
 		{"records for the primary", frame.Append(nil, frameRecords, 1, []byte("records"))},
 	} {
 		t.Run(test.name, func(t *testing.T) {
-			inPair(t, func(t *testing.T, f *fixture, a, b *member) {
+			withPair(t, func(t *testing.T, f *fixture, a, b *member) {
 				b.crash()
 				f.registry.waitInSync("a")
-				s := callOn(t, f, a)
+				s := openStream(t, f, a)
 				s.send(encodeJSON(frameHello, 1, helloOf(b)))
 				h, _ := s.next()
 				require.Equal(t, frameWelcome, h.Type)
 				s.send(test.frame)
-				s.ended()
+				s.requireClosed()
 				a.write("k", "v")
 			})
 		})
 	}
 }
 
-// Boundaries that no journal can have are refused before anything is cut by them.
-func TestHelloWithImpossibleBoundaries(t *testing.T) {
+// Impossible epoch boundaries are rejected before they can cause a truncation.
+func TestHandshake_RejectsInvalidBoundaries(t *testing.T) {
 	for _, bounds := range [][]protocol.Boundary{
 		{{Epoch: 1, First: 1 << 62}},
 		{{Epoch: 1, First: 0}},
 		{{Epoch: 5, First: 9}, {Epoch: 1, First: 30}, {Epoch: 1, First: 40}},
 	} {
-		inPair(t, func(t *testing.T, f *fixture, a, b *member) {
+		withPair(t, func(t *testing.T, f *fixture, a, b *member) {
 			b.crash()
 			f.registry.waitInSync("a")
-			s := callOn(t, f, a)
+			s := openStream(t, f, a)
 			h := helloOf(b)
 			h.Last, h.Boundaries = 1<<60, bounds
 			s.send(encodeJSON(frameHello, 1, h))
-			s.rejected(problem.BadRequest)
+			s.requireRejected(problem.BadRequest)
 			a.write("k", "v")
 		})
 	}
 }
 
-// A connection that says nothing is given up.
-func TestSilentStranger(t *testing.T) {
-	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
-		s := callOn(t, f, a)
+// A connection that sends nothing is closed.
+func TestHandshake_TimesOutWithoutHello(t *testing.T) {
+	withPair(t, func(t *testing.T, f *fixture, a, b *member) {
+		s := openStream(t, f, a)
 		start := time.Now()
-		s.ended()
+		s.requireClosed()
 		require.Equal(t, helloTimeout, time.Since(start))
 	})
 }
 
-// impostor answers a standby in the place of its primary.
-func impostor(t *testing.T, response func(s *fakePeer)) func(f *fixture, b *member) {
+// fakePrimary returns a function that serves a standby in place of its primary.
+func fakePrimary(t *testing.T, response func(s *fakePeer)) func(f *fixture, b *member) {
 	return func(f *fixture, b *member) {
 		host := f.net.Host("a")
 		ln, err := host.Listen(t.Context(), "a:1")
@@ -202,7 +202,7 @@ func impostor(t *testing.T, response func(s *fakePeer)) func(f *fixture, b *memb
 				if _, err := http.ReadRequest(in); err == nil {
 					s := &fakePeer{t, conn, in}
 					_, _ = conn.Write([]byte("HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: " + StreamProtocol + "\r\n\r\n"))
-					if _, _, err := frame.Read(in, nil); err == nil { // its hello
+					if _, _, err := frame.Read(in, nil); err == nil { // the standby's hello
 						response(s)
 					}
 				}
@@ -213,9 +213,8 @@ func impostor(t *testing.T, response func(s *fakePeer)) func(f *fixture, b *memb
 	}
 }
 
-// Whatever claims to be the primary, the worst is that the standby does not
-// follow it.
-func TestPrimaryThatBreaksTheRules(t *testing.T) {
+// The worst that a misbehaving primary can cause is that the standby does not follow it.
+func TestStandby_RejectsMisbehavingPrimary(t *testing.T) {
 	welcome := func(part protocol.Seq) []byte {
 		return encodeJSON(frameWelcome, 1, welcomeMessage{V: wire.Format, CommonEnd: part})
 	}
@@ -228,8 +227,8 @@ func TestPrimaryThatBreaksTheRules(t *testing.T) {
 		{"a welcome of another epoch", func(last protocol.Seq) [][]byte {
 			return [][]byte{encodeJSON(frameWelcome, 9, welcomeMessage{V: wire.Format, CommonEnd: last})}
 		}},
-		{"a welcome that is no JSON", func(protocol.Seq) [][]byte { return [][]byte{frame.Append(nil, frameWelcome, 1, []byte("{"))} }},
-		{"records that are none", func(last protocol.Seq) [][]byte {
+		{"a welcome with invalid JSON", func(protocol.Seq) [][]byte { return [][]byte{frame.Append(nil, frameWelcome, 1, []byte("{"))} }},
+		{"malformed records", func(last protocol.Seq) [][]byte {
 			return [][]byte{welcome(last), frame.Append(nil, frameRecords, 1, []byte("not a record"))}
 		}},
 		{"no records at all", func(last protocol.Seq) [][]byte {
@@ -247,16 +246,16 @@ func TestPrimaryThatBreaksTheRules(t *testing.T) {
 		{"a commit seq of the wrong size", func(last protocol.Seq) [][]byte {
 			return [][]byte{welcome(last), frame.Append(nil, frameCommit, 1, []byte{1})}
 		}},
-		{"a refusal that is no JSON", func(protocol.Seq) [][]byte { return [][]byte{frame.Append(nil, frameReject, 1, []byte("{"))} }},
+		{"a rejection with invalid JSON", func(protocol.Seq) [][]byte { return [][]byte{frame.Append(nil, frameReject, 1, []byte("{"))} }},
 	} {
 		t.Run(test.name, func(t *testing.T) {
-			inPair(t, func(t *testing.T, f *fixture, a, b *member) {
+			withPair(t, func(t *testing.T, f *fixture, a, b *member) {
 				a.write("k", "v")
-				f.sameState(a, b)
+				f.requireSameState(a, b)
 				before := b.replica.Status()
 				a.crash()
 				calls := 0
-				impostor(t, func(s *fakePeer) {
+				fakePrimary(t, func(s *fakePeer) {
 					calls++
 					for _, data := range test.frames(before.Position.Seq) {
 						_, _ = s.conn.Write(data)
@@ -264,7 +263,7 @@ func TestPrimaryThatBreaksTheRules(t *testing.T) {
 					for {
 						h, _, err := frame.Read(s.in, nil)
 						if err != nil {
-							return // the standby has hung up
+							return // The standby closed the connection.
 						}
 						if h.Type == frameConfirmed {
 							calls = -1 << 20
@@ -273,7 +272,7 @@ func TestPrimaryThatBreaksTheRules(t *testing.T) {
 				})(f, b)
 				time.Sleep(time.Second)
 				synctest.Wait()
-				require.Positive(t, calls, "it was called, and never got a confirm")
+				require.Positive(t, calls, "the standby must connect but never confirm")
 				after := b.replica.Status()
 				require.Equal(t, before.Position, after.Position)
 				require.Equal(t, before.Commit, after.Commit)
@@ -288,13 +287,13 @@ func epochStartAt(p protocol.Position) []byte {
 	return journal.AppendRecord(nil, &journal.Record{Epoch: p.Epoch, Seq: p.Seq, Kind: journal.EpochStart})
 }
 
-// A link may need several seconds for the largest record. The standby gets it nevertheless.
-func TestTheLargestRecordOnASlowLink(t *testing.T) {
+// The standby receives the largest record even if the transfer takes several seconds.
+func TestStream_SendsLargestRecordOverSlowLink(t *testing.T) {
 	testsize.FullOnly(t)
 	for _, rate := range []int{20 << 20, 2 << 20, 512 << 10} {
 		t.Run(fmt.Sprint(rate), func(t *testing.T) {
 			withFixture(t, nil, func(t *testing.T, f *fixture) {
-				f.grow = 12
+				f.sizeShift = 12
 				f.addMember("a")
 				f.addMember("b")
 				a, b := f.member("a"), f.member("b")
@@ -306,9 +305,9 @@ func TestTheLargestRecordOnASlowLink(t *testing.T) {
 				for i := range 5 {
 					txn.Then = append(txn.Then, kv.Op{Kind: kv.OpPut, Key: fmt.Sprint(i), Value: strings.Repeat("x", kv.MaxValue)})
 				}
-				require.NoError(t, (<-a.begin(txn)).err)
+				require.NoError(t, (<-a.sendAsync(txn)).err)
 				f.registry.waitInSync("a", "b")
-				f.sameState(a, b)
+				f.requireSameState(a, b)
 			})
 		})
 	}

@@ -20,42 +20,42 @@ import (
 	"understudy.example/pkg/testkit/testsize"
 )
 
-// A deposed primary says of what it appended that the outcome is unknown, and of
-// what it had not begun that it was not done; at once, although its disk hangs.
-func TestDeposedPrimaryTellsItsWriters(t *testing.T) {
-	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
+// A deposed primary fails appended writes with an unknown outcome and unstarted ones as not applied. It does so
+// immediately, even if its disk is stalled.
+func TestDeposedPrimary_FailsPendingWrites(t *testing.T) {
+	withPair(t, func(t *testing.T, f *fixture, a, b *member) {
 		release := a.disk.Stall("journal sync")
-		appended := a.begin(put("appended", "v"))
-		queued := a.begin(put("queued", "v"))
-		rejected := a.begin(create("appended", "other"))
+		appended := a.sendAsync(put("appended", "v"))
+		queued := a.sendAsync(put("queued", "v"))
+		rejected := a.sendAsync(create("appended", "other"))
 		f.registry.promote("b", "a")
 		require.Equal(t, problem.OutcomeUnknown, (<-appended).code())
 		require.Equal(t, problem.NotPrimary, (<-queued).code())
-		require.Equal(t, problem.NotPrimary, (<-rejected).code(), "it was judged on what may be lost")
+		require.Equal(t, problem.NotPrimary, (<-rejected).code(), "it was evaluated against state that may be lost")
 		_, err := a.read("appended")
 		require.Error(t, err)
 		release()
 		f.registry.waitInSync("a", "b")
-		f.sameState(a, b)
-		require.Empty(t, a.has("queued"))
+		f.requireSameState(a, b)
+		require.Empty(t, a.appliedValue("queued"))
 	})
 }
 
-// A refusal waits for the commit of what it was judged on: else a caller could
-// be refused because of a write that never was.
-func TestRefusalWaitsForWhatItWasJudgedOn(t *testing.T) {
+// A failed condition is reported only once the state it was evaluated against has committed. Otherwise a write that
+// never took effect could fail a caller's condition.
+func TestFailedCondition_WaitsForCommitOfItsInput(t *testing.T) {
 	for _, deposed := range []bool{false, true} {
 		name := "committed"
 		if deposed {
 			name = "deposed"
 		}
 		t.Run(name, func(t *testing.T) {
-			inPair(t, func(t *testing.T, f *fixture, a, b *member) {
+			withPair(t, func(t *testing.T, f *fixture, a, b *member) {
 				f.registry.mute("a", true)
-				f.net.Cut("b", "a") // b has it, and a does not learn so
-				write := a.begin(put("k", "v"))
-				rejection := a.begin(create("k", "other"))
-				nothing := a.begin(deletion("not there"))
+				f.net.Cut("b", "a") // b receives the record, but its acknowledgement is lost.
+				write := a.sendAsync(put("k", "v"))
+				rejection := a.sendAsync(create("k", "other"))
+				nothing := a.sendAsync(deletion("not there"))
 				time.Sleep(300 * time.Millisecond)
 				require.Empty(t, write)
 				require.Empty(t, rejection)
@@ -80,7 +80,7 @@ func TestRefusalWaitsForWhatItWasJudgedOn(t *testing.T) {
 // failed is the summary of a transaction whose conditions did not hold.
 const failed = "failed"
 
-// summary tells what became of a transaction: the code of its error, or its branch.
+// summary returns a transaction's error code, or the branch it took.
 func summary(o outcome) string {
 	switch {
 	case o.err != nil:
@@ -91,21 +91,21 @@ func summary(o outcome) string {
 	return failed
 }
 
-// A write that waits for longer than the hold is answered with an unknown outcome.
-func TestHoldExpires(t *testing.T) {
-	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
+// A write that exceeds the request timeout fails with an unknown outcome.
+func TestWrite_TimesOutWithUnknownOutcome(t *testing.T) {
+	withPair(t, func(t *testing.T, f *fixture, a, b *member) {
 		f.registry.settings.Hold = protocol.Duration(300 * time.Millisecond)
 		f.registry.mute("a", true)
-		f.registry.mute("a", false) // the settings arrive
+		f.registry.mute("a", false) // Deliver the settings.
 		f.registry.mute("a", true)
 		f.net.CutBoth("a", "b")
-		out := <-a.begin(put("late", "v"))
+		out := <-a.sendAsync(put("late", "v"))
 		require.Equal(t, problem.OutcomeUnknown, out.code())
 		require.InDelta(t, 0.3, out.took.Seconds(), 0.02)
 
 		release := a.disk.Stall("journal sync")
-		started := a.begin(put("begun", "v"))
-		queued := <-a.begin(put("queued", "v"))
+		started := a.sendAsync(put("begun", "v"))
+		queued := <-a.sendAsync(put("queued", "v"))
 		require.Equal(t, problem.Overloaded, queued.code())
 		require.InDelta(t, 0.3, queued.took.Seconds(), 0.02)
 		require.Equal(t, problem.OutcomeUnknown, (<-started).code())
@@ -114,19 +114,19 @@ func TestHoldExpires(t *testing.T) {
 		f.registry.mute("a", false)
 		f.net.HealAll()
 		f.registry.waitInSync("a", "b")
-		f.eventually("what was late is committed", func() bool { return b.has("late") == "v" && b.has("begun") == "v" })
-		f.sameState(a, b)
-		require.Empty(t, b.has("queued"))
+		f.eventually("the timed-out writes are committed", func() bool { return b.appliedValue("late") == "v" && b.appliedValue("begun") == "v" })
+		f.requireSameState(a, b)
+		require.Empty(t, b.appliedValue("queued"))
 	})
 }
 
-// A write that was evaluated waits for its commit also if its caller has gone, but not longer than the hold.
-func TestCallerGoesAway(t *testing.T) {
-	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
+// An evaluated write waits for its commit even if the caller cancels, but no longer than the request timeout.
+func TestWrite_OutlivesCallerUntilTimeout(t *testing.T) {
+	withPair(t, func(t *testing.T, f *fixture, a, b *member) {
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
 		f.registry.settings.Hold = protocol.Duration(300 * time.Millisecond)
-		f.registry.tellAll()
+		f.registry.broadcast()
 		synctest.Wait()
 		f.registry.mute("a", true)
 		f.net.CutBoth("a", "b")
@@ -140,15 +140,15 @@ func TestCallerGoesAway(t *testing.T) {
 	})
 }
 
-func TestMinCopies(t *testing.T) {
-	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
+func TestWrite_RequiresMinReplicas(t *testing.T) {
+	withPair(t, func(t *testing.T, f *fixture, a, b *member) {
 		f.registry.settings.MinReplicas = 2
 		a.write("two", "v")
 		b.crash()
 		f.registry.waitInSync("a")
-		out := <-a.begin(put("one", "v"))
+		out := <-a.sendAsync(put("one", "v"))
 		require.Equal(t, problem.TooFewReplicas, out.code())
-		require.Zero(t, out.took, "it is refused at once")
+		require.Zero(t, out.took, "the write must be rejected immediately")
 		got, err := a.read("two")
 		require.NoError(t, err)
 		require.Equal(t, "v", got)
@@ -158,71 +158,70 @@ func TestMinCopies(t *testing.T) {
 	})
 }
 
-// The record still names the primary's earlier start. That is no other node to ask.
-func TestPrimaryThatStartedAgain(t *testing.T) {
-	inPair(t, func(_ *testing.T, f *fixture, a, _ *member) {
+// The map configuration still names the primary's previous incarnation, so there is no other node to redirect to.
+func TestRestartedPrimary_ReportsNoPrimary(t *testing.T) {
+	withPair(t, func(_ *testing.T, f *fixture, a, _ *member) {
 		a.crash()
 		a.start()
-		f.eventually("it says that it has started again", func() bool {
+		f.eventually("a reports its restart", func() bool {
 			_, err := a.read("k")
 			return problem.CodeOf(err) == problem.NoPrimary && strings.Contains(err.Error(), "former primary a has restarted")
 		})
 	})
 }
 
-// Neither acknowledges nor reads: a primary that the others have left.
-func TestPrimaryThatWasLeft(t *testing.T) {
-	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
+// A primary that the other members have replaced neither acknowledges writes nor serves reads.
+func TestStalePrimary_ServesNothing(t *testing.T) {
+	withPair(t, func(t *testing.T, f *fixture, a, b *member) {
 		f.registry.settings.Hold = protocol.Duration(time.Second)
-		f.registry.tellAll()
-		f.net.CutBoth("a", "b") // or the standby would tell it
+		f.registry.broadcast()
+		f.net.CutBoth("a", "b") // Otherwise the standby would inform it.
 		f.registry.mute("a", true)
 		f.registry.promote("b", "a")
 		f.registry.waitInSync("b")
 		b.write("new", "v")
 		_, err := a.read("new")
 		require.Equal(t, problem.NoPrimary, problem.CodeOf(err), "no standby confirms that it is still the primary")
-		rejection := <-a.begin(deletion("not there"))
-		require.Equal(t, problem.NoPrimary, rejection.code(), "an answer without effect is confirmed like a read")
-		require.Equal(t, problem.OutcomeUnknown, (<-a.begin(put("old", "v"))).code())
-		require.Equal(t, problem.Overloaded, (<-a.begin(create("old", "w"))).code(), "it was judged on what may be lost")
+		rejection := <-a.sendAsync(deletion("not there"))
+		require.Equal(t, problem.NoPrimary, rejection.code(), "a response without effect is confirmed like a read")
+		require.Equal(t, problem.OutcomeUnknown, (<-a.sendAsync(put("old", "v"))).code())
+		require.Equal(t, problem.Overloaded, (<-a.sendAsync(create("old", "w"))).code(), "it was evaluated against state that may be lost")
 		f.net.HealBoth("a", "b")
 		f.registry.mute("a", false)
 		f.registry.waitInSync("a", "b")
-		f.sameState(a, b)
-		require.Empty(t, a.has("old"))
+		f.requireSameState(a, b)
+		require.Empty(t, a.appliedValue("old"))
 	})
 }
 
-// A primary that is cut off from the monitors learns from a standby that it is deposed.
-func TestPrimaryLearnsItsFateFromItsStandby(t *testing.T) {
-	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
+// A primary partitioned from the monitors learns from a standby that it has been deposed.
+func TestStalePrimary_IsDeposedByStandby(t *testing.T) {
+	withPair(t, func(t *testing.T, f *fixture, a, b *member) {
 		f.registry.mute("a", true)
 		f.registry.promote("b", "a")
 		f.eventually("the old primary follows the new one", func() bool {
 			return a.replica.Status().Role == protocol.RoleStandby && b.replica.Status().Serving
 		})
 		b.write("new", "v")
-		f.eventually("and has what it writes", func() bool { return a.has("new") == "v" })
+		f.eventually("the old primary has the new write", func() bool { return a.appliedValue("new") == "v" })
 	})
 }
 
-// The end of a replica ends the wait of its writers and readers, whatever it
-// waits for.
-func TestEndWhileWritesWait(t *testing.T) {
-	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
+// Stopping a replica unblocks its writers and readers, whatever they are waiting for.
+func TestStop_FailsPendingWrites(t *testing.T) {
+	withPair(t, func(t *testing.T, f *fixture, a, b *member) {
 		f.registry.mute("a", true)
 		f.net.CutBoth("a", "b")
-		write := a.begin(put("k", "v"))
-		rejection := a.begin(create("k", "w"))
+		write := a.sendAsync(put("k", "v"))
+		rejection := a.sendAsync(create("k", "w"))
 		a.stop()
 		require.Equal(t, problem.OutcomeUnknown, (<-write).code())
 		require.Error(t, (<-rejection).err)
 	})
 }
 
-// The birth of a map brings its profile, and a standby has it from the stream.
-func TestBirthWithAProfile(t *testing.T) {
+// Bootstrapping a map writes its profile, which standbys receive through the stream.
+func TestBootstrap_ReplicatesProfile(t *testing.T) {
 	withFixture(t, nil, func(t *testing.T, f *fixture) {
 		f.profile = []byte(`{"initial":{"name":"x","gender":"y"},"read_only":["gender"],"other_keys":"allow"}`)
 		for _, name := range []string{"a", "b"} {
@@ -231,52 +230,51 @@ func TestBirthWithAProfile(t *testing.T) {
 		a, b := f.member("a"), f.member("b")
 		f.registry.promote("a")
 		f.registry.waitInSync("a", "b")
-		f.sameState(a, b)
-		require.Equal(t, "x", b.has("name"))
-		require.Equal(t, problem.NotUpdatable, (<-a.begin(put("gender", "z"))).code())
+		f.requireSameState(a, b)
+		require.Equal(t, "x", b.appliedValue("name"))
+		require.Equal(t, problem.NotUpdatable, (<-a.sendAsync(put("gender", "z"))).code())
 	})
 }
 
-// The largest profile and the largest transaction there are reach every replica, and are
-// read back.
-func TestTheLargestProfileAndTransactionAreKept(t *testing.T) {
+// The largest profile and transaction reach every replica and can be recovered.
+func TestWrite_ReplicatesLargestProfileAndTxn(t *testing.T) {
 	testsize.FullOnly(t)
 	withFixture(t, nil, func(t *testing.T, f *fixture) {
 		text := `{"initial": {"name": "x"}}`
 		f.profile = []byte(text + strings.Repeat(" ", store.MaxProfile-len(text)))
-		f.grow = 6
+		f.sizeShift = 6
 		f.addMember("a")
 		f.addMember("b")
 		a, b := f.member("a"), f.member("b")
 		f.registry.promote("a")
 		f.registry.waitInSync("a", "b")
 		value := strings.Repeat("v", 1<<20)
-		largest := as(kv.ID{Key: strings.Repeat("k", kv.MaxIDKey)}, put("last", value[:1<<20-400]))
+		largest := withID(kv.ID{Key: strings.Repeat("k", kv.MaxIDKey)}, put("last", value[:1<<20-400]))
 		for key := 'a'; key < 'h'; key++ {
 			largest.Then = append(largest.Then, put(string(key), value).Then...)
 		}
 		require.Greater(t, largest.Size(), kv.MaxTxn-200)
-		require.NoError(t, (<-a.begin(largest)).err)
+		require.NoError(t, (<-a.sendAsync(largest)).err)
 		a.crash()
 		a.start()
 		f.registry.promote("b", "a")
 		f.registry.waitInSync("a", "b")
-		f.sameState(a, b)
-		require.Equal(t, value, a.has("g"))
-		require.Equal(t, "x", a.has("name"))
+		f.requireSameState(a, b)
+		require.Equal(t, value, a.appliedValue("g"))
+		require.Equal(t, "x", a.appliedValue("name"))
 	})
 }
 
-// Under a seal nothing is judged and nothing is read. Requests that arrive meanwhile wait
-// until there is another primary, which their answers name, or until the seal ends.
-func TestNothingIsAnsweredUnderASeal(t *testing.T) {
+// A quiesced primary evaluates no writes and serves no reads. Requests are buffered until the quiesce ends or there is
+// a new primary, to which the responses point.
+func TestQuiesce_BuffersRequests(t *testing.T) {
 	for _, promoted := range []bool{true, false} {
-		inPair(t, func(t *testing.T, f *fixture, a, b *member) {
+		withPair(t, func(t *testing.T, f *fixture, a, b *member) {
 			a.write("before", "v")
 			at, err := a.replica.Quiesce(t.Context(), 1, b.dir.UUID())
 			require.NoError(t, err)
 			require.Equal(t, a.seq(), at.Seq)
-			written := a.begin(put("k", "v"))
+			written := a.sendAsync(put("k", "v"))
 			read := make(chan error, 1)
 			go func() {
 				_, err := a.read("before")
@@ -290,51 +288,51 @@ func TestNothingIsAnsweredUnderASeal(t *testing.T) {
 				f.registry.promote("b")
 				require.Equal(t, problem.NotPrimary, (<-written).code())
 				require.Error(t, <-read)
-				f.eventually("b begins where a ended", func() bool { return b.seq() == at.Seq+1 })
+				f.eventually("b continues a's journal", func() bool { return b.seq() == at.Seq+1 })
 				return
 			}
-			require.NoError(t, (<-written).err, "the seal ends by itself")
+			require.NoError(t, (<-written).err, "the quiesce must time out")
 			require.NoError(t, <-read)
 		})
 	}
 }
 
-// mine is a caller's own id.
-func mine(key string) kv.ID { return kv.ID{Key: key} }
+// keyID returns a caller-chosen request ID.
+func keyID(key string) kv.ID { return kv.ID{Key: key} }
 
-// numbered is the id of the first transaction of a session that was born at seq.
-func numbered(birth protocol.Seq) kv.ID {
-	return kv.ID{Session: kv.SessionID{1}, StartSeq: birth, Serial: 1, Lowest: 1}
+// sessionID returns the ID of the first transaction in a session that started at startSeq.
+func sessionID(startSeq protocol.Seq) kv.ID {
+	return kv.ID{Session: kv.SessionID{1}, StartSeq: startSeq, Serial: 1, Lowest: 1}
 }
 
-// All copies of a write end in one record, whether the first is committed, waits
-// for its standby, or waits in the same queue.
-func TestRetryWhileTheOriginalIsOnItsWay(t *testing.T) {
-	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
+// All attempts of a write produce a single record, whether the first is committed, awaiting its standby or still in the
+// same queue.
+func TestRetry_WhileOriginalIsInFlight(t *testing.T) {
+	withPair(t, func(t *testing.T, f *fixture, a, b *member) {
 		end := a.seq()
 		release := a.disk.Stall("journal sync")
-		busy := a.begin(put("busy", "v")) // the others are one batch after it
-		replicas := []<-chan outcome{a.begin(as(mine("1"), create("k", "v"))), a.begin(as(mine("1"), create("k", "v")))}
+		busy := a.sendAsync(put("busy", "v")) // The following writes form one batch.
+		attempts := []<-chan outcome{a.sendAsync(withID(keyID("1"), create("k", "v"))), a.sendAsync(withID(keyID("1"), create("k", "v")))}
 		release()
 		require.NoError(t, (<-busy).err)
-		first, second := <-replicas[0], <-replicas[1]
+		first, second := <-attempts[0], <-attempts[1]
 		require.Equal(t, "succeeded", summary(first))
-		require.Equal(t, "succeeded", summary(second), "and not refused because of the first")
+		require.Equal(t, "succeeded", summary(second), "the retry must not conflict with the original")
 		require.Equal(t, first.Revision, second.Revision)
 		require.Equal(t, []bool{false, true}, []bool{first.Duplicate, second.Duplicate})
 		require.Equal(t, end+2, a.seq())
 
 		f.registry.mute("a", true)
-		f.net.Cut("b", "a") // b has it, and a does not learn so
-		first0 := a.begin(as(mine("2"), create("l", "v")))
-		again := a.begin(as(mine("2"), create("l", "v")))
-		reused := a.begin(as(mine("2"), create("l", "other")))
+		f.net.Cut("b", "a") // b receives the record, but its acknowledgement is lost.
+		original := a.sendAsync(withID(keyID("2"), create("l", "v")))
+		again := a.sendAsync(withID(keyID("2"), create("l", "v")))
+		reused := a.sendAsync(withID(keyID("2"), create("l", "other")))
 		time.Sleep(300 * time.Millisecond)
-		require.Empty(t, first0)
-		require.Empty(t, again, "nothing is said of what may be lost")
+		require.Empty(t, original)
+		require.Empty(t, again, "no response may depend on uncommitted state")
 		require.Empty(t, reused)
 		f.net.HealAll()
-		first, second = <-first0, <-again
+		first, second = <-original, <-again
 		require.NoError(t, first.err)
 		require.NoError(t, second.err)
 		require.Equal(t, first.Revision, second.Revision)
@@ -345,25 +343,25 @@ func TestRetryWhileTheOriginalIsOnItsWay(t *testing.T) {
 	})
 }
 
-// A repeat is an answer about the state: it is confirmed like a read. One that is
-// not says what it cannot know, and how to ask again.
-func TestRepeatIsConfirmed(t *testing.T) {
-	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
+// A cached response reveals state, so it is confirmed like a read. If confirmation fails, the error reports an unknown
+// outcome and the key to retry with.
+func TestRetry_IsConfirmedLikeRead(t *testing.T) {
+	withPair(t, func(t *testing.T, f *fixture, a, b *member) {
 		f.registry.settings.Hold = protocol.Duration(time.Second)
-		f.registry.tellAll()
-		first := <-a.begin(as(mine("1"), put("k", "v")))
+		f.registry.broadcast()
+		first := <-a.sendAsync(withID(keyID("1"), put("k", "v")))
 		require.NoError(t, first.err)
 		f.registry.mute("a", true)
 		f.net.CutBoth("a", "b")
 		f.registry.promote("b", "a")
 		f.registry.waitInSync("b")
-		again := a.begin(as(mine("1"), put("k", "v")))
-		reused := a.begin(as(mine("1"), put("k", "w")))
+		again := a.sendAsync(withID(keyID("1"), put("k", "v")))
+		reused := a.sendAsync(withID(keyID("1"), put("k", "w")))
 		time.Sleep(300 * time.Millisecond)
 		require.Empty(t, again, "a has been deposed and does not know it")
 		require.Empty(t, reused)
 		out := <-again
-		require.Equal(t, problem.OutcomeUnknown, out.code(), "it may be applied, and this primary cannot say")
+		require.Equal(t, problem.OutcomeUnknown, out.code(), "this primary cannot know whether the write is applied")
 		require.Equal(t, "1", keyOf(t, out.err))
 		require.Equal(t, problem.NoPrimary, (<-reused).code(), "it was certainly not applied")
 	})
@@ -376,162 +374,159 @@ func keyOf(t *testing.T, err error) string {
 	return p.Key
 }
 
-// What became unknown at the deposed primary is asked again at the new one, by
-// the key that the answer named.
-func TestRetryAcrossAFailover(t *testing.T) {
-	for name, kept := range map[string]bool{"the standby has it": true, "the standby never got it": false} {
+// A write with an unknown outcome on the deposed primary is retried on the new one, using the key from the error.
+func TestRetry_AcrossFailover(t *testing.T) {
+	for name, replicated := range map[string]bool{"replicated": true, "not replicated": false} {
 		t.Run(name, func(t *testing.T) {
-			inPair(t, func(t *testing.T, f *fixture, a, b *member) {
+			withPair(t, func(t *testing.T, f *fixture, a, b *member) {
 				a.write("k", "before")
-				id := numbered(a.seq())
+				id := sessionID(a.seq())
 				f.registry.mute("a", true)
-				if kept {
+				if replicated {
 					f.net.Cut("b", "a")
 				} else {
 					f.net.CutBoth("a", "b")
 				}
-				first := a.begin(as(id, put("k", "v")))
-				plain := a.begin(put("other", "v"))
+				first := a.sendAsync(withID(id, put("k", "v")))
+				plain := a.sendAsync(put("other", "v"))
 				f.registry.promote("b", "a")
 				f.registry.mute("a", false)
 				lost := <-first
-				f.registry.waitInSync("b") // what is on its way from a comes too late
+				f.registry.waitInSync("b") // Records still in flight from a arrive too late.
 				f.net.HealAll()
 				require.Equal(t, problem.OutcomeUnknown, lost.code())
 				require.ErrorContains(t, lost.err, id.AsKey())
-				require.Empty(t, keyOf(t, (<-plain).err), "it has no id to ask again with")
+				require.Empty(t, keyOf(t, (<-plain).err), "the request has no ID to retry with")
 				f.registry.waitInSync("a", "b")
 
 				asked, err := kv.ParseKey(keyOf(t, lost.err))
 				require.NoError(t, err)
 				end := b.seq()
-				again := <-b.begin(as(asked, put("k", "v")))
+				again := <-b.sendAsync(withID(asked, put("k", "v")))
 				require.NoError(t, again.err)
-				require.Equal(t, kept, again.Duplicate)
-				if kept {
+				require.Equal(t, replicated, again.Duplicate)
+				if replicated {
 					require.Equal(t, end, b.seq())
 				} else {
-					require.Equal(t, end+1, b.seq(), "it was set aside, so it is judged now")
+					require.Equal(t, end+1, b.seq(), "the original was quarantined, so the retry is evaluated")
 				}
-				third := <-b.begin(as(id, put("k", "v")))
+				third := <-b.sendAsync(withID(id, put("k", "v")))
 				require.True(t, third.Duplicate)
 				require.Equal(t, again.Revision, third.Revision)
-				f.sameState(a, b)
+				f.requireSameState(a, b)
 			})
 		})
 	}
 }
 
-// What did not change anything is remembered as well: a copy that comes late, after a
-// failover, is not judged by the new state.
-func TestLateCopyOfARefusal(t *testing.T) {
-	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
+// Requests without effect are cached too, so that a late duplicate after a failover is not evaluated against the new
+// state.
+func TestRetry_ReplaysNoOpResult(t *testing.T) {
+	withPair(t, func(t *testing.T, f *fixture, a, b *member) {
 		a.write("k", "1")
 		end := a.seq()
-		require.Equal(t, failed, summary(<-a.begin(as(mine("create"), create("k", "2")))))
-		require.NoError(t, (<-a.begin(as(mine("delete"), deletion("absent")))).err)
+		require.Equal(t, failed, summary(<-a.sendAsync(withID(keyID("create"), create("k", "2")))))
+		require.NoError(t, (<-a.sendAsync(withID(keyID("delete"), deletion("absent")))).err)
 		require.Equal(t, end+2, a.seq(), "both are recorded")
-		require.NoError(t, (<-a.begin(deletion("k"))).err)
+		require.NoError(t, (<-a.sendAsync(deletion("k"))).err)
 		a.write("absent", "here now")
 
 		a.crash()
 		f.registry.promote("b", "a")
 		f.registry.waitInSync("b")
-		late := <-b.begin(as(mine("create"), create("k", "2")))
+		late := <-b.sendAsync(withID(keyID("create"), create("k", "2")))
 		require.Equal(t, failed, summary(late))
 		require.True(t, late.Duplicate)
-		require.Empty(t, b.has("k"))
-		late = <-b.begin(as(mine("delete"), deletion("absent")))
+		require.Empty(t, b.appliedValue("k"))
+		late = <-b.sendAsync(withID(keyID("delete"), deletion("absent")))
 		require.NoError(t, late.err)
 		require.True(t, late.Duplicate)
-		require.Equal(t, "here now", b.has("absent"))
-		require.Equal(t, "succeeded", summary(<-b.begin(as(mine("other"), create("k", "2")))), "another request is judged")
+		require.Equal(t, "here now", b.appliedValue("absent"))
+		require.Equal(t, "succeeded", summary(<-b.sendAsync(withID(keyID("other"), create("k", "2")))), "a different request is evaluated")
 	})
 }
 
-// The answers are part of what a snapshot brings.
-func TestSnapshotBringsTheAnswers(t *testing.T) {
-	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
-		first := <-a.begin(as(mine("1"), put("k", "v")))
+// Snapshots include the deduplication cache.
+func TestRetry_UsesCacheFromSnapshot(t *testing.T) {
+	withPair(t, func(t *testing.T, f *fixture, a, b *member) {
+		first := <-a.sendAsync(withID(keyID("1"), put("k", "v")))
 		require.NoError(t, first.err)
 		b.crash()
 		f.registry.waitInSync("a")
-		trimmed(f, a)
+		writeUntilTrimmed(f, a)
 		b.start()
 		f.registry.waitInSync("a", "b")
-		require.Greater(t, b.journal.First(), first.Seq, "it begins with the snapshot")
+		require.Greater(t, b.journal.First(), first.Seq, "the journal must start at the snapshot")
 		a.crash()
 		b.crash()
 		b.start()
 		f.registry.promote("b", "a")
 		f.registry.waitInSync("b")
-		again := <-b.begin(as(mine("1"), put("k", "v")))
+		again := <-b.sendAsync(withID(keyID("1"), put("k", "v")))
 		require.NoError(t, again.err)
 		require.True(t, again.Duplicate)
 		require.Equal(t, first.Revision, again.Revision)
 	})
 }
 
-// A caller's key is remembered for ten minutes of the map's time, through
-// changes of the primary, and a session for as long after its last use.
-func TestWhatIsForgotten(t *testing.T) {
-	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
-		id, mine := numbered(a.seq()), as(mine("1"), put("k", "1"))
-		require.NoError(t, (<-a.begin(as(id, put("s", "1")))).err)
-		require.NoError(t, (<-a.begin(mine)).err)
+// A caller's key is cached for ten minutes of map time, across primary changes. A session is cached for as long after
+// its last use.
+func TestRetry_CacheEntriesExpire(t *testing.T) {
+	withPair(t, func(t *testing.T, f *fixture, a, b *member) {
+		id, mine := sessionID(a.seq()), withID(keyID("1"), put("k", "1"))
+		require.NoError(t, (<-a.sendAsync(withID(id, put("s", "1")))).err)
+		require.NoError(t, (<-a.sendAsync(mine)).err)
 		time.Sleep(5 * time.Minute)
-		a.write("any", "u") // the next primary goes on from the time of the last record
+		a.write("any", "u") // The next primary resumes from the time of the last record.
 		f.registry.promote("b")
 		f.registry.waitInSync("a", "b")
 		time.Sleep(5*time.Minute - time.Second)
 		b.write("any", "v")
-		require.True(t, (<-b.begin(mine)).Duplicate)
+		require.True(t, (<-b.sendAsync(mine)).Duplicate)
 		time.Sleep(2 * time.Second)
-		require.True(t, (<-b.begin(mine)).Duplicate, "time passes with records only")
+		require.True(t, (<-b.sendAsync(mine)).Duplicate, "map time advances only with records")
 		b.write("any", "w")
-		again := <-b.begin(mine)
+		again := <-b.sendAsync(mine)
 		require.NoError(t, again.err)
-		require.False(t, again.Duplicate, "it is another request now")
+		require.False(t, again.Duplicate, "the cache entry has expired")
 
 		for range 1024 {
 			b.write("any", "x")
 		}
-		gone := <-b.begin(as(id, put("s", "1")))
+		gone := <-b.sendAsync(withID(id, put("s", "1")))
 		require.Equal(t, problem.SessionExpired, gone.code())
 		var p *problem.Error
 		require.ErrorAs(t, gone.err, &p)
-		require.NoError(t, (<-b.begin(as(numbered(protocol.Seq(p.Seq)), put("s", "2")))).err, "a new session is born there")
-		require.Equal(t, "2", b.has("s"))
+		require.NoError(t, (<-b.sendAsync(withID(sessionID(protocol.Seq(p.Seq)), put("s", "2")))).err, "a new session can start at that seq")
+		require.Equal(t, "2", b.appliedValue("s"))
 	})
 }
 
-// A write on too few copies is no success, and neither is its repeat until there
-// are enough.
-func TestRepeatOnTooFewCopies(t *testing.T) {
-	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
+// A write on too few replicas does not succeed, and neither does its retry until there are enough.
+func TestRetry_RequiresMinReplicas(t *testing.T) {
+	withPair(t, func(t *testing.T, f *fixture, a, b *member) {
 		f.registry.settings.MinReplicas = 2
-		f.registry.tellAll()
+		f.registry.broadcast()
 		f.registry.mute("a", true)
 		f.net.CutBoth("a", "b")
-		txn := as(mine("1"), put("k", "v"))
-		first := a.begin(txn)
+		txn := withID(keyID("1"), put("k", "v"))
+		first := a.sendAsync(txn)
 		f.registry.mute("a", false)
 		f.registry.waitInSync("a")
 		require.Equal(t, problem.OutcomeUnknown, (<-first).code())
-		require.Equal(t, problem.TooFewReplicas, (<-a.begin(txn)).code())
+		require.Equal(t, problem.TooFewReplicas, (<-a.sendAsync(txn)).code())
 		f.net.HealAll()
 		f.registry.waitInSync("a", "b")
-		again := <-a.begin(txn)
+		again := <-a.sendAsync(txn)
 		require.NoError(t, again.err)
 		require.True(t, again.Duplicate)
 		require.Equal(t, 2, again.Replicas)
 	})
 }
 
-// A batch that is judged and not appended, because the epoch has ended meanwhile:
-// what is new in it is certainly not applied, but the first copy of a repeat may
-// be.
-func TestRepeatInABatchThatIsNotAppended(t *testing.T) {
+// The epoch ends after a batch is evaluated but before it is appended. Its new writes are definitely not applied, but
+// the original of a retry may be.
+func TestRetry_InFailedBatchHasUnknownOutcome(t *testing.T) {
 	fresh, again := &write{txn: &kv.Txn{}, done: make(chan writeResult, 1)}, &write{txn: &kv.Txn{}, done: make(chan writeResult, 1)}
 	b := &batch{writes: []evaluatedWrite{{request: fresh, wrote: true}, {request: again, wrote: true, repeated: true}}}
 	b.fail(problem.Errorf(problem.NotPrimary, "the epoch is over"))
@@ -539,29 +534,28 @@ func TestRepeatInABatchThatIsNotAppended(t *testing.T) {
 	require.Equal(t, problem.OutcomeUnknown, problem.CodeOf((<-again.done).err))
 }
 
-// counter is a client that counts up by compare-and-set, and sends every request
-// at least twice, to members that may be the primary, until one copy is answered.
+// counter is a client that increments keys by compare-and-swap. It sends every request at least twice, to members that
+// may be the primary, until one attempt succeeds.
 type counter struct {
-	r      *fixture
-	rng    *rand.Rand
-	id     kv.ID // of the newest request
-	done   int   // increments that were acknowledged
-	copies sync.WaitGroup
+	fixture  *fixture
+	rng      *rand.Rand
+	id       kv.ID // of the latest request
+	done     int   // acknowledged increments
+	attempts sync.WaitGroup
 }
 
-// TestCountersWithEveryRequestSentTwice moves the primary back and forth under
-// clients that count up by compare-and-set. Requests are lost, late and doubled, and yet each
-// counter equals the number of increments that were acknowledged.
-func TestCountersWithEveryRequestSentTwice(t *testing.T) {
-	inTrio(t, func(t *testing.T, f *fixture, a, b, c *member) {
+// The primary moves back and forth while clients increment counters by compare-and-swap. Although requests are lost,
+// delayed and duplicated, each counter equals the number of acknowledged increments.
+func TestRetry_KeepsCountersExact(t *testing.T) {
+	withTrio(t, func(t *testing.T, f *fixture, a, b, c *member) {
 		f.registry.settings.Hold = protocol.Duration(500 * time.Millisecond)
-		f.registry.tellAll()
+		f.registry.broadcast()
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
 		var counters []*counter
 		var clients sync.WaitGroup
 		for i := range 8 {
-			k := &counter{r: f, rng: rand.New(rand.NewPCG(uint64(i), 3)), id: kv.ID{Session: kv.SessionID{1, byte(i)}, StartSeq: a.seq()}}
+			k := &counter{fixture: f, rng: rand.New(rand.NewPCG(uint64(i), 3)), id: kv.ID{Session: kv.SessionID{1, byte(i)}, StartSeq: a.seq()}}
 			counters = append(counters, k)
 			clients.Go(func() {
 				for ctx.Err() == nil && k.increment(fmt.Sprintf("counter-%d", i%4)) {
@@ -571,7 +565,7 @@ func TestCountersWithEveryRequestSentTwice(t *testing.T) {
 		for _, next := range []string{"b", "c", "a", "b", "a", "c"} {
 			time.Sleep(200 * time.Millisecond)
 			old := f.byUUID(f.registry.config().Primary.UUID)
-			f.net.CutBoth(old.name, next) // what is on its way between them is lost
+			f.net.CutBoth(old.name, next) // Drop the traffic in flight between them.
 			time.Sleep(20 * time.Millisecond)
 			f.registry.promote(next)
 			time.Sleep(20 * time.Millisecond)
@@ -582,13 +576,13 @@ func TestCountersWithEveryRequestSentTwice(t *testing.T) {
 		cancel()
 		clients.Wait()
 		for _, k := range counters {
-			k.copies.Wait()
+			k.attempts.Wait()
 		}
 		require.False(t, t.Failed())
-		f.sameState(a, b, c)
+		f.requireSameState(a, b, c)
 		total, done := 0, 0
 		for i := range 4 {
-			n, err := strconv.Atoi(c.has(fmt.Sprintf("counter-%d", i)))
+			n, err := strconv.Atoi(c.appliedValue(fmt.Sprintf("counter-%d", i)))
 			require.NoError(t, err)
 			total += n
 		}
@@ -600,12 +594,11 @@ func TestCountersWithEveryRequestSentTwice(t *testing.T) {
 	})
 }
 
-// increment counts up by one, or finds that another client was faster. It returns false if
-// there is no answer for too long.
+// increment adds one to key unless another client wins the race. It returns false on timeout.
 func (c *counter) increment(key string) bool {
-	e, ok := c.look(key)
+	e, ok := c.read(key)
 	if !ok {
-		c.r.t.Error("the counter cannot be read")
+		c.fixture.t.Error("the counter cannot be read")
 		return false
 	}
 	txn := create(key, "1")
@@ -616,9 +609,9 @@ func (c *counter) increment(key string) bool {
 	}
 	c.id.Serial++
 	c.id.Lowest = c.id.Serial
-	out, ok := c.send(as(c.id, txn))
+	out, ok := c.send(withID(c.id, txn))
 	if !ok {
-		c.r.t.Error("a write was not answered")
+		c.fixture.t.Error("a write timed out")
 		return false
 	}
 	if out.Succeeded {
@@ -627,10 +620,10 @@ func (c *counter) increment(key string) bool {
 	return true
 }
 
-// look reads the newest value from any member that answers.
-func (c *counter) look(key string) (*kv.Entry, bool) {
+// read performs a linearizable read on any member that responds.
+func (c *counter) read(key string) (*kv.Entry, bool) {
 	for start := time.Now(); time.Since(start) < waitTimeout; time.Sleep(time.Millisecond) {
-		m := c.r.members[c.rng.IntN(3)]
+		m := c.fixture.members[c.rng.IntN(3)]
 		if e, err := m.entry(context.Background(), key, kv.Linearizable, 0); err == nil {
 			return e, true
 		}
@@ -638,29 +631,28 @@ func (c *counter) look(key string) (*kv.Entry, bool) {
 	return nil, false
 }
 
-// send sends two copies at a time, at times to two members, until one of them is
-// answered; the other goes on, and may come late.
+// send issues two attempts at a time, sometimes to different members, until one succeeds. The other attempt continues
+// and may arrive late.
 func (c *counter) send(txn *kv.Txn) (outcome, bool) {
 	responses := make(chan outcome, 1)
 	for start := time.Now(); time.Since(start) < waitTimeout; {
 		for range 2 {
-			m := c.r.byUUID(c.r.registry.config().Primary.UUID)
+			m := c.fixture.byUUID(c.fixture.registry.config().Primary.UUID)
 			if c.rng.IntN(10) == 0 {
-				m = c.r.members[c.rng.IntN(3)]
+				m = c.fixture.members[c.rng.IntN(3)]
 			}
 			late := time.Duration(c.rng.IntN(20)) * time.Millisecond
-			c.copies.Go(func() {
+			c.attempts.Go(func() {
 				time.Sleep(late)
 				out := m.send(context.Background(), txn)
-				// An error says that this copy was not answered: the other was, or is tried
-				// again.
+				// Errors are ignored, because the other attempt succeeds or the loop retries.
 				if out.err == nil {
 					select {
 					case responses <- out:
 					default:
 					}
 				} else if out.code() == problem.IDReused {
-					c.r.t.Error(out.err)
+					c.fixture.t.Error(out.err)
 				}
 			})
 		}

@@ -13,11 +13,11 @@ import (
 	"understudy.example/pkg/testkit/testsize"
 )
 
-// fillDisk writes until there is no room.
+// fillDisk writes to m until its disk is full.
 func fillDisk(f *fixture, m *member) {
 	m.disk.FailAlways("journal prepare", syscall.ENOSPC)
 	for i := range 20 {
-		if out := <-m.begin(put(string(rune('a'+i)), string(make([]byte, testSegment/2)))); out.err != nil {
+		if out := <-m.sendAsync(put(string(rune('a'+i)), string(make([]byte, testSegment/2)))); out.err != nil {
 			require.Equal(f.t, problem.DiskFull, out.code())
 			return
 		}
@@ -25,8 +25,8 @@ func fillDisk(f *fixture, m *member) {
 	require.FailNow(f.t, "the disk was never full")
 }
 
-func TestFullDiskOfAPrimary(t *testing.T) {
-	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
+func TestFullDisk_PrimaryRejectsWrites(t *testing.T) {
+	withPair(t, func(t *testing.T, f *fixture, a, b *member) {
 		a.write("before", "v")
 		fillDisk(f, a)
 		require.True(t, a.replica.Full())
@@ -36,30 +36,30 @@ func TestFullDiskOfAPrimary(t *testing.T) {
 		require.Equal(t, []string{"a", "b"}, f.registry.inSync())
 
 		a.replica.CheckDiskSpace()
-		require.True(t, a.replica.Full(), "there is none yet")
+		require.True(t, a.replica.Full(), "no space was freed yet")
 		a.disk.Heal("journal prepare")
 		time.Sleep(2 * time.Second)
 		a.replica.CheckDiskSpace()
 		require.False(t, a.replica.Full())
 		a.write("after", "v")
-		f.sameState(a, b)
+		f.requireSameState(a, b)
 	})
 }
 
-// With every disk full, each replica can be killed, started again and promoted. Reads go
-// on, and writes do when there is room.
-func TestFullDisksEverywhere(t *testing.T) {
-	for name, copying := range map[string]bool{"in place": false, "copy on write": true} {
+// With every disk full, each replica can still be killed, restarted and promoted. Reads continue, and writes resume
+// once space is freed.
+func TestFullDisk_OnAllMembersAllowsFailover(t *testing.T) {
+	for name, copyOnWrite := range map[string]bool{"in place": false, "copy on write": true} {
 		t.Run(name, func(t *testing.T) {
 			withFixture(t, nil, func(t *testing.T, f *fixture) {
-				f.copying = copying
+				f.copyOnWrite = copyOnWrite
 				f.addMember("a")
 				f.addMember("b")
 				a, b := f.member("a"), f.member("b")
 				f.registry.promote("a")
 				f.registry.waitInSync("a", "b")
 				a.write("before", "v")
-				time.Sleep(time.Second) // the next segments are there
+				time.Sleep(time.Second) // Wait until the next segments are preallocated.
 				a.mem.SetCapacity(a.mem.Used())
 				b.mem.SetCapacity(b.mem.Used())
 				writeUntilFull(f, a)
@@ -77,10 +77,10 @@ func TestFullDisksEverywhere(t *testing.T) {
 					a.crash()
 					f.registry.promote(b.name, a.name)
 					f.registry.waitInSync(b.name)
-					servesWithAFullDisk(f, b)
+					requireServesOnFullDisk(f, b)
 					a.start()
 					f.registry.waitInSync("a", "b")
-					servesWithAFullDisk(f, b)
+					requireServesOnFullDisk(f, b)
 					require.Equal(t, []string{"a", "b"}, f.registry.inSync())
 					a, b = b, a
 				}
@@ -89,28 +89,28 @@ func TestFullDisksEverywhere(t *testing.T) {
 				time.Sleep(5 * time.Second)
 				a.write("after", "v")
 				f.registry.waitInSync("a", "b")
-				f.sameState(a, b)
+				f.requireSameState(a, b)
 			})
 		})
 	}
 }
 
-// Whether there is room for a record shows when it is written where the file system
-// copies what is overwritten. One that is refused then is nowhere.
-func TestARecordThatIsRefusedWhenItIsWritten(t *testing.T) {
+// On a copy-on-write file system, lack of space shows only when a record is written. A record rejected at that point
+// must not appear anywhere.
+func TestFullDisk_RejectedRecordIsNotReplicated(t *testing.T) {
 	withFixture(t, nil, func(t *testing.T, f *fixture) {
-		f.copying = true
+		f.copyOnWrite = true
 		f.addMember("a")
 		f.addMember("b")
 		a, b := f.member("a"), f.member("b")
 		f.registry.promote("a")
 		f.registry.waitInSync("a", "b")
 		a.write("before", "v")
-		f.sameState(a, b)
+		f.requireSameState(a, b)
 		last := b.journal.Last()
 		a.mem.SetCapacity(1)
 		for range 3 {
-			require.Equal(t, problem.DiskFull, (<-a.begin(put("refused", "v"))).code())
+			require.Equal(t, problem.DiskFull, (<-a.sendAsync(put("refused", "v"))).code())
 			time.Sleep(time.Second)
 		}
 		require.Equal(t, last, b.journal.Last())
@@ -119,8 +119,8 @@ func TestARecordThatIsRefusedWhenItIsWritten(t *testing.T) {
 		time.Sleep(2 * time.Second)
 		a.replica.CheckDiskSpace()
 		a.write("after", "v")
-		f.sameState(a, b)
-		require.Empty(t, b.has("refused"))
+		f.requireSameState(a, b)
+		require.Empty(t, b.appliedValue("refused"))
 
 		b.mem.SetCapacity(1)
 		a.write("alone", "v")
@@ -128,25 +128,25 @@ func TestARecordThatIsRefusedWhenItIsWritten(t *testing.T) {
 		require.Contains(t, f.registry.reasons(), string(problem.DiskFull))
 		b.mem.SetCapacity(0)
 		f.registry.waitInSync("a", "b")
-		f.sameState(a, b)
+		f.requireSameState(a, b)
 	})
 }
 
-// writeUntilFull writes until the member refuses it, and sees that it says why.
+// writeUntilFull writes until m rejects a write, and checks that it reports a full disk.
 func writeUntilFull(f *fixture, m *member) {
 	f.t.Helper()
 	for _, size := range []int{2000, 100, 1} {
 		var out outcome
 		for i := 0; out.err == nil; i++ {
 			require.Less(f.t, i, 1000, "the disk is never full")
-			out = <-m.begin(put(fmt.Sprint(i%3), strings.Repeat("v", size)))
+			out = <-m.sendAsync(put(fmt.Sprint(i%3), strings.Repeat("v", size)))
 		}
 		require.Equal(f.t, problem.DiskFull, out.code())
 		require.True(f.t, m.replica.Full())
 	}
 }
 
-func servesWithAFullDisk(f *fixture, m *member) {
+func requireServesOnFullDisk(f *fixture, m *member) {
 	f.t.Helper()
 	got, err := m.read("before")
 	require.NoError(f.t, err)
@@ -157,25 +157,24 @@ func servesWithAFullDisk(f *fixture, m *member) {
 	require.Equal(f.t, "v", got)
 }
 
-// While a disk takes long over the room for the next batch, no request waits beyond the hold,
-// nor beyond the end of the epoch.
-func TestADiskThatMakesNoRoomInTime(t *testing.T) {
-	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
+// While preallocation for the next batch is stalled, no request waits beyond its timeout or the end of the epoch.
+func TestStalledPreallocation_BoundsRequestWait(t *testing.T) {
+	withPair(t, func(t *testing.T, f *fixture, a, b *member) {
 		release := a.disk.Stall("journal prepare")
-		var waits <-chan outcome
-		for i := 0; waits == nil; i++ {
-			require.Less(t, i, 20, "the disk is never asked for room")
-			start := a.begin(put(string(rune('a'+i)), string(make([]byte, testSegment/2))))
+		var blocked <-chan outcome
+		for i := 0; blocked == nil; i++ {
+			require.Less(t, i, 20, "preallocation never blocks a write")
+			start := a.sendAsync(put(string(rune('a'+i)), string(make([]byte, testSegment/2))))
 			select {
 			case out := <-start:
 				require.NoError(t, out.err)
 			case <-time.After(time.Second):
-				waits = start
+				blocked = start
 			}
 		}
 		time.Sleep(time.Second)
-		later := a.begin(put("later", "v"))
-		out := <-waits
+		later := a.sendAsync(put("later", "v"))
+		out := <-blocked
 		require.Equal(t, problem.Overloaded, out.code())
 		require.InDelta(t, (10 * time.Second).Seconds(), out.took.Seconds(), 0.2)
 		f.registry.promote("b", "a")
@@ -184,18 +183,17 @@ func TestADiskThatMakesNoRoomInTime(t *testing.T) {
 		require.Less(t, out.took, 9*time.Second)
 		release()
 		f.registry.waitInSync("a", "b")
-		f.sameState(a, b)
-		require.Empty(t, b.has("later"), "it was never begun")
+		f.requireSameState(a, b)
+		require.Empty(t, b.appliedValue("later"), "the write was never started")
 	})
 }
 
-// A standby without room says so, is removed at once, and does not come back
-// before it has some.
-func TestFullDiskOfAStandby(t *testing.T) {
-	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
+// A standby with a full disk reports it, is removed immediately, and does not rejoin until it has space.
+func TestFullDisk_StandbyLeavesInSyncSet(t *testing.T) {
+	withPair(t, func(t *testing.T, f *fixture, a, b *member) {
 		b.disk.FailAlways("journal prepare", syscall.ENOSPC)
 		for i := range 6 {
-			out := <-a.begin(put(string(rune('a'+i)), string(make([]byte, testSegment/2))))
+			out := <-a.sendAsync(put(string(rune('a'+i)), string(make([]byte, testSegment/2))))
 			require.NoError(t, out.err)
 			require.Less(t, out.took, 50*time.Millisecond)
 		}
@@ -205,76 +203,74 @@ func TestFullDiskOfAStandby(t *testing.T) {
 		require.False(t, a.replica.Status().Peers[0].Connected)
 		b.disk.Heal("journal prepare")
 		f.registry.waitInSync("a", "b")
-		f.sameState(a, b)
+		f.requireSameState(a, b)
 	})
 }
 
-// A standby that has no room for a snapshot does not have it sent without end.
-func TestNoRoomForASnapshot(t *testing.T) {
-	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
+// A standby without space for a snapshot does not refetch it in a tight loop.
+func TestFullDisk_BacksOffSnapshotFetch(t *testing.T) {
+	withPair(t, func(t *testing.T, f *fixture, a, b *member) {
 		b.crash()
 		f.registry.waitInSync("a")
-		trimmed(f, a)
+		writeUntilTrimmed(f, a)
 		b.disk.FailAlways("journal install", syscall.ENOSPC)
 		b.start()
 		time.Sleep(time.Minute)
-		require.Positive(t, holdsOf(a))
-		require.Less(t, holdsOf(a), 12, "snapshots sent within holdFor")
+		require.Positive(t, retentionCount(a))
+		require.Less(t, retentionCount(a), 12, "snapshots sent within installTimeout")
 		require.Contains(t, b.replica.Status().Fault, "no space left on device")
 		b.disk.Heal("journal install")
 		time.Sleep(maxRefetchDelay)
 		f.registry.waitInSync("a", "b")
 		require.Empty(t, b.replica.Status().Fault)
-		f.sameState(a, b)
+		f.requireSameState(a, b)
 	})
 }
 
-// A failed sync is never acknowledged and never tried again; the node resigns,
-// and what is on its disk counts for nothing.
-func TestFailedSyncOfAPrimary(t *testing.T) {
-	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
+// A failed fsync is never acknowledged or retried. The node resigns, and its data is no longer trusted.
+func TestSyncError_StopsPrimary(t *testing.T) {
+	withPair(t, func(t *testing.T, f *fixture, a, b *member) {
 		a.write("before", "v")
 		a.disk.Fail("journal sync", 1, syscall.EIO)
 		calls := a.disk.Calls("journal sync")
-		out := <-a.begin(put("k", "v"))
+		out := <-a.sendAsync(put("k", "v"))
 		require.Equal(t, problem.OutcomeUnknown, out.code())
-		require.ErrorIs(t, <-a.ended, syscall.EIO)
+		require.ErrorIs(t, <-a.exited, syscall.EIO)
 		require.Equal(t, calls+1, a.disk.Calls("journal sync"))
-		a.gone()
+		a.markExited()
 		require.NotEmpty(t, a.open().Corrupt)
 		require.NoError(t, a.dir.Close())
 		f.registry.promote("b", "a")
 		f.registry.waitInSync("b")
-		require.Equal(t, "v", b.has("before"))
+		require.Equal(t, "v", b.appliedValue("before"))
 	})
 }
 
-func TestFailedSyncOfAStandby(t *testing.T) {
-	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
+func TestSyncError_RemovesStandby(t *testing.T) {
+	withPair(t, func(t *testing.T, f *fixture, a, b *member) {
 		b.disk.Fail("journal sync", 1, syscall.EIO)
-		out := <-a.begin(put("k", "v"))
+		out := <-a.sendAsync(put("k", "v"))
 		require.NoError(t, out.err)
-		require.Less(t, out.took, 50*time.Millisecond, "it says so, and is removed at once")
+		require.Less(t, out.took, 50*time.Millisecond, "the standby must be removed immediately")
 		require.Contains(t, f.registry.reasons(), "its disk has failed")
-		require.ErrorIs(t, <-b.ended, syscall.EIO)
-		b.gone()
+		require.ErrorIs(t, <-b.exited, syscall.EIO)
+		b.markExited()
 		require.NotEmpty(t, b.open().Corrupt)
 		require.NoError(t, b.dir.Close())
 	})
 }
 
-// One error at any file operation of a snapshot's installation, whether the operation
-// was carried out or not: the standby gets in sync by itself, or ends and does so when
-// it is started again.
-func TestOneErrorWhileASnapshotIsInstalled(t *testing.T) {
+// After a single error at any file operation of a snapshot installation, whether or not the operation took effect, the
+// standby either gets back in sync automatically, or exits and does so after a restart.
+func TestSnapshotInstall_RecoversFromErrorAtEveryOperation(t *testing.T) {
 	testsize.FullOnly(t)
 	for _, late := range []bool{false, true} {
-		for n, met := 1, true; met; n++ {
+		for n, injected := 1, true; injected; n++ {
 			t.Run(fmt.Sprintf("operation %d, late %v", n, late), func(t *testing.T) {
-				inPair(t, func(t *testing.T, f *fixture, a, b *member) {
+				withPair(t, func(t *testing.T, f *fixture, a, b *member) {
 					b.crash()
 					f.registry.waitInSync("a")
-					trimmed(f, a)
+					writeUntilTrimmed(f, a)
 					faulty := b.disk
 					if late {
 						b.disk.FailLate("journal install", n, syscall.EIO)
@@ -283,9 +279,9 @@ func TestOneErrorWhileASnapshotIsInstalled(t *testing.T) {
 					}
 					b.start()
 					select {
-					case err := <-b.ended:
+					case err := <-b.exited:
 						require.ErrorIs(t, err, syscall.EIO)
-						b.gone()
+						b.markExited()
 						b.start()
 					case <-time.After(time.Minute):
 					}
@@ -294,20 +290,20 @@ func TestOneErrorWhileASnapshotIsInstalled(t *testing.T) {
 					b.crash()
 					b.start()
 					f.registry.waitInSync("a", "b")
-					f.sameState(a, b)
-					met = faulty.Calls("journal install") >= n
+					f.requireSameState(a, b)
+					injected = faulty.Calls("journal install") >= n
 				})
 			})
 		}
 	}
 }
 
-// While a disk hangs, everything that needs none of it goes on.
-func TestStalledDiskOfAPrimary(t *testing.T) {
-	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
+// Operations that do not need the disk continue while it is stalled.
+func TestStalledDisk_PrimaryServesReads(t *testing.T) {
+	withPair(t, func(t *testing.T, f *fixture, a, b *member) {
 		a.write("before", "v")
 		release := a.disk.Stall("journal sync")
-		stuck := a.begin(put("stuck", "v"))
+		stuck := a.sendAsync(put("stuck", "v"))
 		time.Sleep(3 * time.Second)
 		require.Empty(t, stuck)
 		require.GreaterOrEqual(t, a.replica.Unsynced(), 3*time.Second)
@@ -316,20 +312,20 @@ func TestStalledDiskOfAPrimary(t *testing.T) {
 		got, err := a.read("before")
 		require.NoError(t, err)
 		require.Equal(t, "v", got)
-		require.Empty(t, a.has("stuck"))
+		require.Empty(t, a.appliedValue("stuck"))
 		release()
 		require.NoError(t, (<-stuck).err)
 		require.Zero(t, a.replica.Unsynced())
 	})
 }
 
-// The reader of a stream is never behind the disk: confirms are answered while a
-// standby's disk hangs, and reads go on until it is removed.
-func TestStalledDiskOfAStandby(t *testing.T) {
-	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
+// The stream reader never blocks on the disk, so a standby with a stalled disk still confirms rounds, and reads
+// continue until it is removed.
+func TestStalledDisk_StandbyConfirmsReads(t *testing.T) {
+	withPair(t, func(t *testing.T, f *fixture, a, b *member) {
 		a.write("before", "v")
 		release := b.disk.Stall("journal sync")
-		write := a.begin(put("k", "v"))
+		write := a.sendAsync(put("k", "v"))
 		start := time.Now()
 		got, err := a.read("before")
 		require.NoError(t, err)
@@ -343,6 +339,6 @@ func TestStalledDiskOfAStandby(t *testing.T) {
 		require.NoError(t, b.replica.Alive())
 		release()
 		f.registry.waitInSync("a", "b")
-		f.sameState(a, b)
+		f.requireSameState(a, b)
 	})
 }

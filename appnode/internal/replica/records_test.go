@@ -19,7 +19,7 @@ import (
 	"understudy.example/pkg/testkit/testsize"
 )
 
-// chunkOf makes a chunk of records from..last of epoch 1.
+// chunkOf returns a chunk with the records from..last of epoch 1.
 func chunkOf(from, last protocol.Seq) chunk {
 	c := chunk{first: from, last: last}
 	for seq := from; seq <= last; seq++ {
@@ -28,9 +28,8 @@ func chunkOf(from, last protocol.Seq) chunk {
 	return c
 }
 
-// What is set aside of the journal is not applied later, wherever the records were
-// received together.
-func TestPendingRecordsAreCut(t *testing.T) {
+// Truncated records are never applied, regardless of batch boundaries.
+func TestTruncateTail_DropsPendingRecords(t *testing.T) {
 	for after := protocol.Seq(2); after <= 10; after++ {
 		tail, err := truncateTail([]*batch{{chunk: chunkOf(3, 5)}, {chunk: chunkOf(6, 9)}}, after)
 		require.NoError(t, err)
@@ -49,28 +48,29 @@ func TestPendingRecordsAreCut(t *testing.T) {
 	}
 }
 
-// Requests that keep large values make large records. What is sent at once stays within what a standby accepts.
-func TestManyLargeRecordsOfSmallRequests(t *testing.T) {
+// Small requests that keep large values produce large records. Each frame must stay within the size that a standby
+// accepts.
+func TestBatch_StaysWithinStandbyLimit(t *testing.T) {
 	testsize.FullOnly(t)
-	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
+	withPair(t, func(t *testing.T, f *fixture, a, b *member) {
 		var all []<-chan outcome
 		for i := range 30 {
 			a.write(fmt.Sprint(i), strings.Repeat("v", kv.MaxValue))
 		}
 		for i := range 30 {
-			all = append(all, a.begin(&kv.Txn{Then: []kv.Op{{Kind: kv.OpPut, Key: fmt.Sprint(i), KeepValue: true}}}))
+			all = append(all, a.sendAsync(&kv.Txn{Then: []kv.Op{{Kind: kv.OpPut, Key: fmt.Sprint(i), KeepValue: true}}}))
 		}
 		for _, done := range all {
 			require.NoError(t, (<-done).err)
 		}
 		require.Equal(t, []string{"a", "b"}, f.registry.inSync())
-		f.sameState(a, b)
+		f.requireSameState(a, b)
 	})
 }
 
 const manyKeys = 10_000
 
-// fillAll is a transaction that writes many keys.
+// fillAll returns a transaction that writes manyKeys keys.
 func fillAll(value string) *kv.Txn {
 	t := &kv.Txn{Then: make([]kv.Op, manyKeys)}
 	for i := range t.Then {
@@ -81,66 +81,67 @@ func fillAll(value string) *kv.Txn {
 
 var deleteAll = &kv.Txn{Then: []kv.Op{{Kind: kv.OpDelete, Key: "k", End: "l"}}}
 
-// Large transactions between small ones reach a standby, in their order, also while others are under way.
-func TestLargeTransactionsAtAStandby(t *testing.T) {
-	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
+// Large transactions interleaved with small ones reach a standby in order, even with others in flight.
+func TestLargeTxn_AppliesInOrderOnStandby(t *testing.T) {
+	withPair(t, func(t *testing.T, f *fixture, a, b *member) {
 		f.net.SetLink("a", "b", memnet.Link{Delay: time.Millisecond})
-		var under []<-chan outcome
+		var pending []<-chan outcome
 		for i := range 2 {
-			under = append(under, a.begin(put("small", fmt.Sprint(i))), a.begin(fillAll(fmt.Sprint(i))), a.begin(put("k5", fmt.Sprint(i))))
+			pending = append(pending, a.sendAsync(put("small", fmt.Sprint(i))), a.sendAsync(fillAll(fmt.Sprint(i))), a.sendAsync(put("k5", fmt.Sprint(i))))
 			if i%2 == 1 {
-				under = append(under, a.begin(deleteAll))
+				pending = append(pending, a.sendAsync(deleteAll))
 			}
 		}
-		for _, done := range under {
+		for _, done := range pending {
 			require.NoError(t, (<-done).err)
 		}
-		f.sameState(a, b)
-		require.Equal(t, "1", a.has("small"))
+		f.requireSameState(a, b)
+		require.Equal(t, "1", a.appliedValue("small"))
 		require.Equal(t, 1, b.state().Len())
 		require.Len(t, f.registry.inSync(), 2)
 	})
 }
 
 // The roles change while a large transaction is being applied.
-func TestRolesChangeAroundLargeTransactions(t *testing.T) {
+func TestLargeTxn_SurvivesRoleChange(t *testing.T) {
 	for _, after := range []time.Duration{0, 2 * time.Millisecond, 3 * time.Millisecond} {
-		inPair(t, func(t *testing.T, f *fixture, a, b *member) {
+		withPair(t, func(t *testing.T, f *fixture, a, b *member) {
 			f.net.SetLink("a", "b", memnet.Link{Delay: time.Millisecond})
-			done := a.begin(fillAll("v"))
+			done := a.sendAsync(fillAll("v"))
 			time.Sleep(after)
 			f.registry.promote("b")
 			first := <-done
 			f.registry.waitInSync("a", "b")
 			b.write("x", "v")
-			require.NoError(t, (<-b.begin(fillAll("w"))).err)
+			require.NoError(t, (<-b.sendAsync(fillAll("w"))).err)
 			f.registry.promote("a")
 			f.registry.waitInSync("a", "b")
 			a.write("y", "v")
-			f.sameState(a, b)
+			f.requireSameState(a, b)
 			require.Equal(t, manyKeys+2, a.state().Len())
 			if first.err == nil {
-				require.Equal(t, "w", a.has("k00000"))
+				require.Equal(t, "w", a.appliedValue("k00000"))
 			}
 		})
 	}
 }
 
-// A replica that takes over can have large transactions to apply. The monitors get answers meanwhile.
-func TestTakeoverWithALargeTransaction(t *testing.T) {
+// A newly promoted replica may have large transactions to apply. It must keep responding to the monitors in the
+// meantime.
+func TestLargeTxn_DoesNotHoldLockDuringTakeover(t *testing.T) {
 	testsize.FullOnly(t)
-	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(2)) // the test looks while the replica applies
-	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
+	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(2)) // The test polls while the replica applies.
+	withPair(t, func(t *testing.T, f *fixture, a, b *member) {
 		for i := range 20 {
 			fill := fillAll("v")
 			for k := range fill.Then {
 				fill.Then[k].Key += fmt.Sprint("-", i)
 			}
-			require.NoError(t, (<-a.begin(fill)).err)
+			require.NoError(t, (<-a.sendAsync(fill)).err)
 		}
-		f.sameState(a, b)
+		f.requireSameState(a, b)
 		f.net.SetLink("a", "b", memnet.Link{Delay: time.Millisecond})
-		require.NoError(t, (<-a.begin(deleteAll)).err)
+		require.NoError(t, (<-a.sendAsync(deleteAll)).err)
 		require.Equal(t, 20*manyKeys, b.state().Len(), "it does not know yet that the deletion is committed")
 		f.registry.promote("b")
 		responses := 0
@@ -158,14 +159,14 @@ func TestTakeoverWithALargeTransaction(t *testing.T) {
 	})
 }
 
-// A standby that applies large transactions more slowly than its primary must not keep all later records in memory.
-func TestRecordsBehindALargeTransactionTakeBoundedMemory(t *testing.T) {
+// A standby that applies large transactions more slowly than its primary must not buffer all later records.
+func TestLargeTxn_BoundsPendingRecords(t *testing.T) {
 	testsize.FullOnly(t)
-	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
-		f.grow = 12
+	withPair(t, func(t *testing.T, f *fixture, a, b *member) {
+		f.sizeShift = 12
 		records := b.replica.records
 		core := b.replica.core.lock()
-		records.large = new(largeTxn) // it takes for ever
+		records.large = new(largeTxn) // never completes
 		core.unlock()
 		value := strings.Repeat("v", 1<<20)
 		for i := range 2 * maxUncommittedBytes >> 20 {
@@ -182,15 +183,15 @@ func TestRecordsBehindALargeTransactionTakeBoundedMemory(t *testing.T) {
 		require.Less(t, kept, maxUncommittedBytes+2*maxBatchBytes)
 		require.Equal(t, []string{"a"}, f.registry.inSync())
 		f.registry.waitInSync("a", "b")
-		f.sameState(a, b)
+		f.requireSameState(a, b)
 	})
 }
 
-// A batch can be committed in part. A standby that showed that part would let a client read a
-// write that the primary does not show yet.
-func TestAStandbyShowsNoMoreThanThePrimary(t *testing.T) {
+// A batch can be partially committed. A standby that published that part would expose a write that is not yet visible
+// on the primary.
+func TestStandby_NeverPublishesAheadOfPrimary(t *testing.T) {
 	withFixture(t, nil, func(t *testing.T, f *fixture) {
-		f.grow = 9
+		f.sizeShift = 9
 		f.addMember("a")
 		f.addMember("b")
 		a, b := f.member("a"), f.member("b")
@@ -213,7 +214,7 @@ func TestAStandbyShowsNoMoreThanThePrimary(t *testing.T) {
 			release = b.disk.Stall("journal sync")
 			synctest.Wait()
 			core := a.replica.core.lock()
-			a.replica.streams.wakeSenders(core) // the commit seq is sent now, and not after its delay
+			a.replica.streams.wakeSenders(core) // Send the commit seq without the usual delay.
 			core.unlock()
 			synctest.Wait()
 			require.LessOrEqual(t, b.state().Position().Seq, a.state().Position().Seq)
@@ -222,18 +223,18 @@ func TestAStandbyShowsNoMoreThanThePrimary(t *testing.T) {
 	})
 }
 
-// After an override, a revision must not name another state than before, not even until the
-// record that begins the epoch is on the disk.
-func TestAnOverrideNeverReusesARevision(t *testing.T) {
-	for name, again := range map[string]bool{"once": false, "ordered again before the first record": true} {
+// After a forced failover, a revision must never identify a different state than before, even until the epoch-start
+// record is durable.
+func TestForcedFailover_NeverReusesRevision(t *testing.T) {
+	for name, again := range map[string]bool{"once": false, "repeated before the first record": true} {
 		t.Run(name, func(t *testing.T) {
-			inTrio(t, func(t *testing.T, f *fixture, a, b, c *member) {
+			withTrio(t, func(t *testing.T, f *fixture, a, b, c *member) {
 				a.write("k", "1")
-				f.sameState(a, b, c)
+				f.requireSameState(a, b, c)
 				f.registry.mute("a", true)
 				f.net.CutBoth("a", "b")
 				f.net.CutBoth("a", "c")
-				_ = a.begin(put("k", "never acknowledged"))
+				_ = a.sendAsync(put("k", "never acknowledged"))
 				f.registry.promote("b", "a")
 				f.registry.waitInSync("b", "c")
 				seen := b.write("k", "acknowledged")
@@ -242,11 +243,11 @@ func TestAnOverrideNeverReusesARevision(t *testing.T) {
 				f.net.HealAll()
 				release := stall(t, a, "journal sync")
 				f.registry.mute("a", false)
-				f.registry.override("a")
+				f.registry.forceFailover("a")
 				f.addMember("d")
 				time.Sleep(300 * time.Millisecond)
 				if again {
-					f.registry.override("a")
+					f.registry.forceFailover("a")
 					time.Sleep(300 * time.Millisecond)
 				}
 				early, err := a.entry(t.Context(), "k", kv.Stale, 0)
@@ -263,12 +264,11 @@ func TestAnOverrideNeverReusesARevision(t *testing.T) {
 	}
 }
 
-// Nothing new comes to a replica that follows no primary. A watch there must end, so that its
-// client goes on elsewhere.
-func TestAWatchEndsWhereNothingNewComes(t *testing.T) {
-	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
+// A replica that follows no primary receives no changes, so its watches must end to let clients resume elsewhere.
+func TestWatch_EndsOnDetachedStandby(t *testing.T) {
+	withPair(t, func(t *testing.T, f *fixture, a, b *member) {
 		a.write("k", "1")
-		f.sameState(a, b)
+		f.requireSameState(a, b)
 		w := b.watch(2, "k")
 		defer w.Close()
 		f.net.CutBoth("a", "b")

@@ -20,9 +20,9 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// A standby reads what the primary confirms, and nothing without it.
-func TestStandbyReads(t *testing.T) {
-	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
+// A standby serves a linearizable read only after the primary has confirmed it.
+func TestStandbyRead_RequiresPrimaryConfirmation(t *testing.T) {
+	withPair(t, func(t *testing.T, f *fixture, a, b *member) {
 		f.net.SetLink("a", "b", memnet.Link{Delay: 20 * time.Millisecond})
 		a.write("k", "v1")
 		a.write("k", "v2")
@@ -31,13 +31,13 @@ func TestStandbyReads(t *testing.T) {
 		require.Equal(t, "v2", got)
 		e, _ := b.state().Get("k")
 		read := &kv.Txn{If: []kv.Cond{kv.Exists("k")}, Then: []kv.Op{{Kind: kv.OpRange, Key: "k"}}}
-		out := <-b.begin(read)
+		out := <-b.sendAsync(read)
 		require.NoError(t, out.err, "a transaction that cannot write is a read")
 		require.Equal(t, kv.Outcome{Succeeded: true, Ops: []kv.OpResult{{Count: 1, Entries: []*kv.Entry{e}}}}, out.Outcome)
-		require.Equal(t, problem.NotPrimary, (<-b.begin(put("k", "v3"))).code())
+		require.Equal(t, problem.NotPrimary, (<-b.sendAsync(put("k", "v3"))).code())
 
 		f.registry.settings.Hold = protocol.Duration(500 * time.Millisecond)
-		f.registry.tellAll()
+		f.registry.broadcast()
 		synctest.Wait()
 		f.net.CutBoth("a", "b")
 		start := time.Now()
@@ -50,12 +50,12 @@ func TestStandbyReads(t *testing.T) {
 // Concurrent reads take about one round trip at the primary and two at a standby, and still share rounds.
 func TestConcurrentReads_OverlapRounds(t *testing.T) {
 	for _, roundTrip := range []time.Duration{40 * time.Millisecond, 300 * time.Millisecond} {
-		inPair(t, func(t *testing.T, f *fixture, a, b *member) {
+		withPair(t, func(t *testing.T, f *fixture, a, b *member) {
 			a.write("k", "v")
 			f.net.SetLink("a", "b", memnet.Link{Delay: roundTrip / 2})
 			f.net.SetLink("b", "a", memnet.Link{Delay: roundTrip / 2})
-			require.Equal(t, responded{value: "v"}, <-b.reads("k")) // This opens the connection for queries.
-			time.Sleep(time.Second)                                 // The link was fast until now.
+			require.Equal(t, readResult{value: "v"}, <-b.readAsync("k")) // Open the connection for queries.
+			time.Sleep(time.Second)                                      // The link was fast until now.
 			latestRound := func() uint64 {
 				core := a.replica.core.lock()
 				defer core.unlock()
@@ -84,11 +84,11 @@ func TestConcurrentReads_OverlapRounds(t *testing.T) {
 	}
 }
 
-// A session read waits for the revision that it names, and a stale one not for long.
-func TestSessionReads(t *testing.T) {
-	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
+// A session read waits for its minimum revision. A stale read waits only briefly.
+func TestSessionRead_WaitsForRevision(t *testing.T) {
+	withPair(t, func(t *testing.T, f *fixture, a, b *member) {
 		f.registry.settings.Hold = protocol.Duration(500 * time.Millisecond)
-		f.registry.tellAll()
+		f.registry.broadcast()
 		f.net.SetLink("a", "b", memnet.Link{Delay: 30 * time.Millisecond})
 		out := a.write("k", "v")
 		e, err := b.entry(t.Context(), "k", kv.Session, out.Revision)
@@ -117,14 +117,14 @@ func TestSessionReads(t *testing.T) {
 		}()
 		synctest.Wait()
 		b.stop()
-		require.Error(t, <-waits, "the end of the replica ends the wait")
+		require.Error(t, <-waits, "stopping the replica must unblock the read")
 	})
 }
 
-// After a start only the primary knows which of the last records are committed. A stale read waits
-// for that, but not for a primary that cannot be reached.
-func TestStaleReadsAfterAStart(t *testing.T) {
-	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
+// After a restart, only the primary knows which of the last records are committed. A stale read waits to learn that,
+// unless the primary is unreachable.
+func TestStaleRead_WaitsForCommitAfterRestart(t *testing.T) {
+	withPair(t, func(t *testing.T, f *fixture, a, b *member) {
 		a.write("k", "v")
 		stale := func() *kv.Entry {
 			e, err := b.entry(t.Context(), "k", kv.Stale, 0)
@@ -146,9 +146,9 @@ func TestStaleReadsAfterAStart(t *testing.T) {
 	})
 }
 
-// A standby answers recent reads without the primary, as long as it hears it.
-func TestRecentReads(t *testing.T) {
-	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
+// A standby serves recent reads locally as long as it is in contact with the primary.
+func TestRecentRead_RequiresRecentContact(t *testing.T) {
+	withPair(t, func(t *testing.T, f *fixture, a, b *member) {
 		a.write("k", "v")
 		f.eventually("the standby knows it", func() bool { e, _ := b.state().Get("k"); return e != nil })
 		f.net.CutBoth("a", "b")
@@ -168,16 +168,16 @@ func TestRecentReads(t *testing.T) {
 	})
 }
 
-// A standby that hears the primary, but is behind, does not answer recent reads.
-func TestRecentReadsOfAStandbyThatIsBehind(t *testing.T) {
-	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
+// A lagging standby does not serve recent reads, even if it is in contact with the primary.
+func TestRecentRead_FailsOnLaggingStandby(t *testing.T) {
+	withPair(t, func(t *testing.T, f *fixture, a, b *member) {
 		a.write("k", "old")
 		b.crash()
 		f.registry.waitInSync("a")
 		a.write("k", "new")
 		release := stall(t, b, "journal sync")
 		b.start()
-		f.eventually("it hears the primary", func() bool { return !b.replica.standby.lastSeen.load().IsZero() })
+		f.eventually("b is in contact with the primary", func() bool { return !b.replica.standby.lastSeen.load().IsZero() })
 		_, err := b.entry(t.Context(), "k", kv.Recent, 0)
 		require.Equal(t, problem.NotPrimary, problem.CodeOf(err))
 		release()
@@ -189,94 +189,91 @@ func TestRecentReadsOfAStandbyThatIsBehind(t *testing.T) {
 	})
 }
 
-type responded struct {
+type readResult struct {
 	value string
 	err   error
 }
 
-// reads begins a linearizable read and does not wait for it.
-func (m *member) reads(key string) <-chan responded {
-	done := make(chan responded, 1)
+// readAsync starts a linearizable read without waiting for the result.
+func (m *member) readAsync(key string) <-chan readResult {
+	done := make(chan readResult, 1)
 	go func() {
 		value, err := m.read(key)
-		done <- responded{value, err}
+		done <- readResult{value, err}
 	}()
 	return done
 }
 
-// A standby that is behind answers a read when it has caught up.
-func TestAStandbyReadsWhatItHasApplied(t *testing.T) {
-	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
+// A lagging standby serves a read once it has caught up.
+func TestStandbyRead_WaitsUntilCaughtUp(t *testing.T) {
+	withPair(t, func(t *testing.T, f *fixture, a, b *member) {
 		a.write("k", "old")
-		outOfSync(f, b)
+		removeFromInSync(f, b)
 		release := b.disk.Stall("journal sync")
 		a.write("k", "new")
-		read := b.reads("k")
+		read := b.readAsync("k")
 		time.Sleep(time.Second)
-		require.Empty(t, read, "what it has is old")
+		require.Empty(t, read, "the standby's state is stale")
 		release()
-		require.Equal(t, responded{value: "new"}, <-read)
+		require.Equal(t, readResult{value: "new"}, <-read)
 	})
 }
 
-// A read does not share a question that was under way when it arrived.
-func TestAStandbysReadAsksForItself(t *testing.T) {
-	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
+// A read does not share a commit query that was already in flight when it arrived.
+func TestStandbyRead_DoesNotJoinQueryInFlight(t *testing.T) {
+	withPair(t, func(t *testing.T, f *fixture, a, b *member) {
 		a.write("k", "old")
-		outOfSync(f, b)
+		removeFromInSync(f, b)
 		f.net.SetLink("a", "b", memnet.Link{Delay: 100 * time.Millisecond})
-		first := b.reads("k")
+		first := b.readAsync("k")
 		time.Sleep(20 * time.Millisecond)
 		a.write("k", "new")
-		require.Equal(t, responded{value: "new"}, <-b.reads("k"))
+		require.Equal(t, readResult{value: "new"}, <-b.readAsync("k"))
 		require.NoError(t, (<-first).err)
 	})
 }
 
-// A question that comes before the new primary serves is answered as soon as it
-// does.
-func TestAQuestionAtAPrimaryThatDoesNotServeYet(t *testing.T) {
-	inTrio(t, func(t *testing.T, f *fixture, a, b, c *member) {
+// A commit query that arrives before the new primary is serving completes as soon as it is.
+func TestStandbyRead_WaitsForNewPrimary(t *testing.T) {
+	withTrio(t, func(t *testing.T, f *fixture, a, b, c *member) {
 		a.write("k", "v")
 		a.crash()
 		release := stall(t, b, "journal sync")
 		f.registry.promote("b", "a")
 		f.eventually("c follows b", func() bool { return c.replica.Status().Upstream == b.dir.UUID() })
-		read := c.reads("k")
+		read := c.readAsync("k")
 		time.Sleep(50 * time.Millisecond)
 		require.False(t, b.replica.Status().Serving)
 		require.Empty(t, read)
 		release()
 		f.registry.waitInSync("b", "c")
 		start := time.Now()
-		require.Equal(t, responded{value: "v"}, <-read)
+		require.Equal(t, readResult{value: "v"}, <-read)
 		require.Less(t, time.Since(start), 50*time.Millisecond)
 	})
 }
 
-// An answer that comes after its question was given up is not taken for that of
-// the next.
-func TestALateAnswerToAStandby(t *testing.T) {
-	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
+// A response to an abandoned query is not mistaken for the response to the next one.
+func TestStandbyRead_IgnoresLateResponse(t *testing.T) {
+	withPair(t, func(t *testing.T, f *fixture, a, b *member) {
 		a.write("k", "old")
-		outOfSync(f, b)
+		removeFromInSync(f, b)
 		f.registry.settings.Hold = protocol.Duration(500 * time.Millisecond)
-		f.registry.tellAll()
+		f.registry.broadcast()
 		f.net.SetLink("a", "b", memnet.Link{Delay: 800 * time.Millisecond})
-		require.Error(t, (<-b.reads("k")).err)
+		require.Error(t, (<-b.readAsync("k")).err)
 		a.write("k", "new")
-		got := <-b.reads("k")
+		got := <-b.readAsync("k")
 		require.Error(t, got.err, got.value)
 	})
 }
 
-// A primary that has been deposed answers no standby's question, though that
-// standby has not heard of it either.
-func TestAQuestionAtADeposedPrimary(t *testing.T) {
-	inTrio(t, func(t *testing.T, f *fixture, a, b, c *member) {
+// A deposed primary does not serve commit queries, even if neither it nor the standby knows of the failover.
+func TestStandbyRead_FailsOnDeposedPrimary(t *testing.T) {
+	withTrio(t, func(t *testing.T, f *fixture, a, b, c *member) {
 		a.write("k", "old")
 		f.registry.settings.Hold = protocol.Duration(300 * time.Millisecond)
-		f.registry.tellAll()
+		f.registry.broadcast()
 		for _, name := range []string{"a", "b"} {
 			f.registry.mute(name, true)
 			f.net.CutBoth(name, "c")
@@ -284,25 +281,25 @@ func TestAQuestionAtADeposedPrimary(t *testing.T) {
 		f.registry.promote("c", "a", "b")
 		f.registry.waitInSync("c")
 		c.write("k", "new")
-		got := <-b.reads("k")
+		got := <-b.readAsync("k")
 		require.Error(t, got.err, got.value)
 		f.net.HealAll()
 	})
 }
 
-// writes records what a connection is given at once.
-type writes struct {
+// recordingConn records each Write call.
+type recordingConn struct {
 	net.Conn
 	all [][]byte
 }
 
-func (w *writes) Write(b []byte) (int, error) {
+func (w *recordingConn) Write(b []byte) (int, error) {
 	w.all = append(w.all, bytes.Clone(b))
 	return len(b), nil
 }
 
-func TestSmallPiecesAreWrittenTogether(t *testing.T) {
-	s, conn := NewSiblings(wire.MemoryLimits{}), new(writes)
+func TestSiblingsWrite_CoalescesSmallBuffers(t *testing.T) {
+	s, conn := NewSiblings(wire.MemoryLimits{}), new(recordingConn)
 	n, err := s.write(conn, [][]byte{nil, []byte("head"), []byte("records"), []byte("numbers")})
 	require.NoError(t, err)
 	require.EqualValues(t, 18, n)
@@ -312,27 +309,27 @@ func TestSmallPiecesAreWrittenTogether(t *testing.T) {
 	require.Len(t, conn.all, 2, "a large piece is not copied")
 }
 
-// BenchmarkWrite measures the whole way of a write to two replicas, over a network and
-// disks in memory, which cost less than real ones.
+// BenchmarkWrite measures the full write path to two replicas. The in-memory network and disks are cheaper than real
+// ones.
 func BenchmarkWrite(b *testing.B) {
 	for _, writers := range []int{1, 64} {
-		for _, named := range []bool{false, true} {
-			b.Run(fmt.Sprintf("writers=%d/id=%v", writers, named), func(b *testing.B) { benchWrite(b, writers, 0, named) })
+		for _, hasID := range []bool{false, true} {
+			b.Run(fmt.Sprintf("writers=%d/id=%v", writers, hasID), func(b *testing.B) { benchWrite(b, writers, 0, hasID) })
 		}
 	}
 }
 
-// BenchmarkWatched measures what watchers whose keys are quiet cost the writers.
+// BenchmarkWatched measures the overhead that idle watchers add to writes.
 func BenchmarkWatched(b *testing.B) {
 	for _, watchers := range []int{0, 100, 1000} {
 		b.Run(fmt.Sprintf("watchers=%d", watchers), func(b *testing.B) { benchWrite(b, 64, watchers, false) })
 	}
 }
 
-func benchWrite(b *testing.B, writers, watchers int, named bool) {
-	f := &fixture{t: b, net: memnet.New(1), grow: 12}
+func benchWrite(b *testing.B, writers, watchers int, hasID bool) {
+	f := &fixture{t: b, net: memnet.New(1), sizeShift: 12}
 	f.registry = newFakeRegistry(f)
-	defer f.end()
+	defer f.close()
 	f.addMember("a")
 	f.addMember("b")
 	f.registry.promote("a")
@@ -360,7 +357,7 @@ func benchWrite(b *testing.B, writers, watchers int, named bool) {
 		all.Go(func() {
 			for i := w; i < b.N; i += writers {
 				txn := put(fmt.Sprintf("user/%06d/name", i*7919%10_000), "a value of thirty-two bytes, yes")
-				if named {
+				if hasID {
 					txn.ID = kv.ID{Key: "8e03978e-40d5-" + strconv.Itoa(i)}
 				}
 				require.NoError(b, a.send(ctx, txn).err)

@@ -14,8 +14,8 @@ import (
 	"understudy.example/pkg/testkit/memnet"
 )
 
-// The primary skips ten blocks before it reaches the rest of a snapshot, and needs the same time for each.
-func TestAStandbyWaitsWhileThePrimarySkips(t *testing.T) {
+// The primary skips ten blocks, each taking the same time, before it sends the rest of the snapshot.
+func TestDownload_WaitsWhilePrimarySkips(t *testing.T) {
 	for perBlock, want := range map[time.Duration]error{
 		snapshotStallTimeout - time.Second: nil,
 		snapshotStallTimeout + time.Second: os.ErrDeadlineExceeded,

@@ -12,63 +12,61 @@ import (
 	"understudy.example/pkg/testkit/memnet"
 )
 
-// stall has an operation of a member's disk wait until it is released, at the
-// latest when the test has failed.
+// stall blocks op on m's disk until release is called or the test ends.
 func stall(t *testing.T, m *member, op string) (release func()) {
 	release = sync.OnceFunc(m.disk.Stall(op))
 	t.Cleanup(release)
 	return release
 }
 
-// holdsOf returns the snapshots for which a member keeps its journal.
-func holdsOf(m *member) int {
+// retentionCount returns the number of snapshot transfers for which m retains its journal.
+func retentionCount(m *member) int {
 	core := m.replica.core.lock()
 	defer core.unlock()
 	return len(m.replica.streams.retentions)
 }
 
-// grow writes to a member, without pause for long, as much as it takes to write
-// n snapshots and to trim after each. Every write must be answered at once.
-func grow(f *fixture, m *member, n int) {
+// forceSnapshots writes enough to m, with only short pauses, to trigger n snapshots, each followed by a trim. No write
+// may block.
+func forceSnapshots(f *fixture, m *member, n int) {
 	from := m.disk.Calls("journal snapshot")
 	for range n {
 		start := time.Now()
 		m.fill("fill-0", 3*testSnapshot)
-		require.Less(f.t, time.Since(start), time.Second, "a write has waited")
+		require.Less(f.t, time.Since(start), time.Second, "a write was blocked")
 		time.Sleep(2 * snapshotCheckInterval)
 	}
 	require.Greater(f.t, m.disk.Calls("journal snapshot"), from)
 }
 
-// A standby that takes long to install a snapshot finds that the journal still
-// reaches back to it, whatever clients wrote meanwhile: else it would begin anew,
-// for ever.
-func TestTheJournalIsKeptForWhoInstallsASnapshot(t *testing.T) {
-	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
+// However long a standby takes to install a snapshot, and whatever clients write in the meantime, the journal must
+// still reach back to it. Otherwise the standby would start over forever.
+func TestRetention_CoversSnapshotInstall(t *testing.T) {
+	withPair(t, func(t *testing.T, f *fixture, a, b *member) {
 		b.crash()
 		f.registry.waitInSync("a")
-		trimmed(f, a)
+		writeUntilTrimmed(f, a)
 		release := stall(t, b, "journal install")
 		b.start()
-		f.eventually("the snapshot is sent", func() bool { return holdsOf(a) == 1 })
-		needs := a.journal.Last().Seq + 1 // the snapshot is of all there is
-		grow(f, a, 7)
-		require.LessOrEqual(t, a.journal.First(), needs, "nothing that it needs is trimmed")
+		f.eventually("the snapshot is sent", func() bool { return retentionCount(a) == 1 })
+		needs := a.journal.Last().Seq + 1 // The snapshot covers the whole journal.
+		forceSnapshots(f, a, 7)
+		require.LessOrEqual(t, a.journal.First(), needs, "records that the standby needs must be retained")
 		release()
 		f.registry.waitInSync("a", "b")
-		f.sameState(a, b)
-		require.Equal(t, 1, holdsOf(a), "one snapshot did")
-		grow(f, a, 3)
+		f.requireSameState(a, b)
+		require.Equal(t, 1, retentionCount(a), "one snapshot must suffice")
+		forceSnapshots(f, a, 3)
 		time.Sleep(installTimeout)
-		grow(f, a, 3)
-		require.Greater(t, a.journal.First(), needs, "it is kept no longer than that")
-		require.Zero(t, holdsOf(a))
+		forceSnapshots(f, a, 3)
+		require.Greater(t, a.journal.First(), needs, "the retention must expire")
+		require.Zero(t, retentionCount(a))
 	})
 }
 
-// So it does for one that is connected and far behind.
-func TestTheJournalIsKeptForWhoCatchesUp(t *testing.T) {
-	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
+// The journal is also retained for a standby that is connected but far behind.
+func TestRetention_CoversLaggingStandby(t *testing.T) {
+	withPair(t, func(t *testing.T, f *fixture, a, b *member) {
 		b.crash()
 		f.registry.waitInSync("a")
 		a.fill("fill-0", 3*testSnapshot)
@@ -79,62 +77,62 @@ func TestTheJournalIsKeptForWhoCatchesUp(t *testing.T) {
 			defer core.unlock()
 			return len(a.replica.streams.conns) == 1
 		})
-		grow(f, a, 4)
+		forceSnapshots(f, a, 4)
 		require.EqualValues(t, 1, a.journal.First())
 		release()
 		f.registry.waitInSync("a", "b")
-		f.sameState(a, b)
-		require.Zero(t, holdsOf(a), "no snapshot was needed")
+		f.requireSameState(a, b)
+		require.Zero(t, retentionCount(a), "no snapshot was needed")
 	})
 }
 
-// holdJournal begins a transfer to a standby that cannot resume it.
-func holdJournal(m *member, seq protocol.Seq) (sent func()) {
+// retainJournal starts a transfer that the standby cannot resume.
+func retainJournal(m *member, seq protocol.Seq) (sent func()) {
 	h := m.replica.streams.beginTransfer(seq, "", nil)
 	return func() { m.replica.streams.finishSending(h) }
 }
 
-func TestWhatIsKeptForStandbysIsBounded(t *testing.T) {
+func TestRetention_IsBounded(t *testing.T) {
 	withFixture(t, []string{"a"}, func(t *testing.T, f *fixture) {
 		a := f.member("a")
 		f.registry.promote("a")
 		f.registry.waitInSync("a")
 		a.fill("fill-0", 2*testSnapshot)
 		last := a.journal.Last().Seq
-		sent := holdJournal(a, 5)
+		sent := retainJournal(a, 5)
 		require.EqualValues(t, 6, a.replica.snapshots.retainFrom(last))
-		require.EqualValues(t, 3, a.replica.snapshots.retainFrom(3), "a hold lets nothing go")
+		require.EqualValues(t, 3, a.replica.snapshots.retainFrom(3), "a retention must not cause more trimming")
 		a.replica.space.full.Store(true)
-		require.Equal(t, last, a.replica.snapshots.retainFrom(last), "a full disk needs the room")
+		require.Equal(t, last, a.replica.snapshots.retainFrom(last), "a full disk overrides retention")
 		a.replica.space.full.Store(false)
 
 		sent()
 		require.EqualValues(t, 6, a.replica.snapshots.retainFrom(last))
 		time.Sleep(installTimeout)
-		require.Equal(t, last, a.replica.snapshots.retainFrom(last), "the standby has not come")
+		require.Equal(t, last, a.replica.snapshots.retainFrom(last), "the standby never connected")
 
-		defer holdJournal(a, 5)()
+		defer retainJournal(a, 5)()
 		for a.journal.BytesAfter(5) <= retentionFactor*a.replica.snapshots.thresholdBytes() {
 			require.EqualValues(t, 6, a.replica.snapshots.retainFrom(last))
-			time.Sleep(2 * snapshotCheckInterval) // it is kept while snapshots are written
+			time.Sleep(2 * snapshotCheckInterval) // Retention outlasts new snapshots.
 			a.fill("fill-0", testSnapshot)
 		}
-		require.Equal(t, last, a.replica.snapshots.retainFrom(last), "too much would be kept")
+		require.Equal(t, last, a.replica.snapshots.retainFrom(last), "the retention limit is exceeded")
 	})
 }
 
-// Journal that is kept for a standby fills the disk, and nothing that is written
-// then ends in another snapshot: it goes all the same, and writes go on.
-func TestAFullDiskKeepsNothingForStandbys(t *testing.T) {
-	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
+// Journal retained for a standby fills the disk, so no write can trigger another snapshot. The journal is trimmed
+// anyway, and writes resume.
+func TestRetention_YieldsToFullDisk(t *testing.T) {
+	withPair(t, func(t *testing.T, f *fixture, a, b *member) {
 		b.crash()
 		f.registry.waitInSync("a")
-		trimmed(f, a)
+		writeUntilTrimmed(f, a)
 		stall(t, b, "journal install")
 		b.start()
-		f.eventually("the snapshot is sent", func() bool { return holdsOf(a) == 1 })
+		f.eventually("the snapshot is sent", func() bool { return retentionCount(a) == 1 })
 		needs := a.journal.Last().Seq + 1
-		grow(f, a, 7)
+		forceSnapshots(f, a, 7)
 		require.LessOrEqual(t, a.journal.First(), needs)
 		fillDisk(f, a)
 		time.Sleep(2 * snapshotCheckInterval)
@@ -145,47 +143,46 @@ func TestAFullDiskKeepsNothingForStandbys(t *testing.T) {
 	})
 }
 
-// Where nothing is written nothing is trimmed, and yet standbys may come and go.
-func TestWhoDoesNotComeIsForgottenWhereNothingIsWritten(t *testing.T) {
+// An idle map never trims, but the retentions of standbys that come and go must still expire.
+func TestRetention_ExpiresOnIdleMap(t *testing.T) {
 	withFixture(t, []string{"a"}, func(t *testing.T, f *fixture) {
 		a := f.member("a")
 		for range 5 {
-			holdJournal(a, 5)()
-			require.Equal(t, 1, holdsOf(a))
+			retainJournal(a, 5)()
+			require.Equal(t, 1, retentionCount(a))
 			time.Sleep(installTimeout + 2*snapshotCheckInterval)
 		}
-		require.Zero(t, holdsOf(a))
+		require.Zero(t, retentionCount(a))
 	})
 }
 
-// A standby that is frozen in the middle of a snapshot keeps nothing for ever.
-func TestASnapshotToAFrozenStandbyIsGivenUp(t *testing.T) {
-	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
+// A standby that freezes during a snapshot transfer does not retain the journal forever.
+func TestTransfer_AbandonsFrozenStandby(t *testing.T) {
+	withPair(t, func(t *testing.T, f *fixture, a, b *member) {
 		b.crash()
 		f.registry.waitInSync("a")
-		trimmed(f, a)
-		for i := range 8 { // more than the connection holds
+		writeUntilTrimmed(f, a)
+		for i := range 8 { // more than the socket buffers hold
 			a.fill(fmt.Sprintf("more-%d", i), testSnapshot)
 		}
 		f.net.SetLink(a.name, b.name, memnet.Link{Rate: testSnapshot})
 		b.start()
-		f.eventually("the snapshot is on its way", func() bool { return holdsOf(a) == 1 })
+		f.eventually("the transfer is in progress", func() bool { return retentionCount(a) == 1 })
 		f.net.Freeze(b.name)
 		time.Sleep(2*snapshotStallTimeout + resumeTimeout)
 		require.Empty(t, a.replica.streams.neededSeqs(time.Now()))
 		f.net.Unfreeze(b.name)
 		f.net.HealAll()
 		f.registry.waitInSync("a", "b")
-		f.sameState(a, b)
+		f.requireSameState(a, b)
 	})
 }
 
-// Snapshots and what they make needless are on a disk that stands still for them:
-// clients do not notice.
-func TestWritersDoNotWaitForSnapshots(t *testing.T) {
+// Clients are unaffected if the disk stalls while writing a snapshot or trimming.
+func TestSnapshot_DoesNotBlockWrites(t *testing.T) {
 	for _, op := range []string{"journal snapshot", "journal snapshot write", "journal trim"} {
 		t.Run(op, func(t *testing.T) {
-			inPair(t, func(t *testing.T, f *fixture, a, b *member) {
+			withPair(t, func(t *testing.T, f *fixture, a, b *member) {
 				stall(t, a, op)
 				for i := range 6 {
 					start := time.Now()
@@ -193,15 +190,15 @@ func TestWritersDoNotWaitForSnapshots(t *testing.T) {
 					require.Less(t, time.Since(start), 100*time.Millisecond)
 					time.Sleep(2 * snapshotCheckInterval)
 				}
-				require.Positive(t, a.disk.Calls(op), "it has waited since")
-				f.sameState(a, b)
+				require.Positive(t, a.disk.Calls(op), "the operation must have stalled")
+				f.requireSameState(a, b)
 			})
 		})
 	}
 }
 
-// A map that is large is written out as seldom as it is large.
-func TestSnapshotsOfALargeMapAreSeldom(t *testing.T) {
+// The snapshot interval grows in proportion to the map's size.
+func TestSnapshot_IntervalScalesWithMapSize(t *testing.T) {
 	withFixture(t, []string{"a"}, func(t *testing.T, f *fixture) {
 		a := f.member("a")
 		f.registry.promote("a")
@@ -228,8 +225,8 @@ func TestSnapshotsOfALargeMapAreSeldom(t *testing.T) {
 	})
 }
 
-// A process that is ended often writes its snapshots all the same.
-func TestWhatWasWrittenBeforeARestartCounts(t *testing.T) {
+// A frequently restarted process still writes snapshots.
+func TestSnapshot_CountsWritesBeforeRestart(t *testing.T) {
 	withFixture(t, []string{"a"}, func(t *testing.T, f *fixture) {
 		a := f.member("a")
 		f.registry.promote("a")
@@ -248,8 +245,8 @@ func TestWhatWasWrittenBeforeARestartCounts(t *testing.T) {
 	})
 }
 
-// keptStates returns how many states a member keeps for transfers.
-func keptStates(m *member) (n int) {
+// retainedViews returns the number of read views that m retains for transfers.
+func retainedViews(m *member) (n int) {
 	core := m.replica.core.lock()
 	defer core.unlock()
 	for _, h := range m.replica.streams.retentions {
@@ -260,65 +257,65 @@ func keptStates(m *member) (n int) {
 	return n
 }
 
-// loadSlowly has b begin to load a snapshot of a, which takes about twenty seconds.
-func loadSlowly(f *fixture, a, b *member) {
+// startSlowTransfer makes b start fetching a snapshot from a, which takes about twenty seconds.
+func startSlowTransfer(f *fixture, a, b *member) {
 	b.crash()
 	f.registry.waitInSync("a")
-	trimmed(f, a)
+	writeUntilTrimmed(f, a)
 	f.net.SetLink("a", "b", memnet.Link{Rate: int(sizeOfSnapshot(a.replica.published.view.Load()) / 20)})
 	b.start()
-	f.eventually("the snapshot is on its way", func() bool { return keptStates(a) == 1 })
+	f.eventually("the transfer is in progress", func() bool { return retainedViews(a) == 1 })
 }
 
-func TestASnapshotGoesOnAfterEachBreak(t *testing.T) {
-	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
-		loadSlowly(f, a, b)
+func TestTransfer_ResumesAfterDisconnect(t *testing.T) {
+	withPair(t, func(t *testing.T, f *fixture, a, b *member) {
+		startSlowTransfer(f, a, b)
 		for i := 0; b.journal.First() == 1; i++ {
-			require.Less(t, i, 40, "each connection brings a part")
-			require.Equal(t, 1, holdsOf(a), "it is one transfer")
+			require.Less(t, i, 40, "each connection must make progress")
+			require.Equal(t, 1, retentionCount(a), "the transfer must be resumed")
 			time.Sleep(3 * time.Second)
 			a.write(fmt.Sprint("meanwhile", i), "v")
 			f.net.Reset("a", "b")
 		}
 		f.net.HealAll()
 		f.registry.waitInSync("a", "b")
-		f.sameState(a, b)
-		require.Zero(t, keptStates(a))
+		f.requireSameState(a, b)
+		require.Zero(t, retainedViews(a))
 	})
 }
 
-func TestHowLongABreakMayLast(t *testing.T) {
+func TestTransfer_ResumesOnlyWithinTimeout(t *testing.T) {
 	for _, c := range []struct {
 		lasts   time.Duration
 		resumed bool
 	}{{resumeTimeout - 10*time.Second, true}, {resumeTimeout + snapshotStallTimeout + 10*time.Second, false}} {
 		t.Run(c.lasts.String(), func(t *testing.T) {
-			inPair(t, func(t *testing.T, f *fixture, a, b *member) {
-				loadSlowly(f, a, b)
+			withPair(t, func(t *testing.T, f *fixture, a, b *member) {
+				startSlowTransfer(f, a, b)
 				time.Sleep(5 * time.Second)
 				first := a.replica.streams.neededSeqs(time.Now())
 				f.net.CutBoth("a", "b")
 				a.write("meanwhile", "v")
 				time.Sleep(c.lasts)
 				require.NotEmpty(t, b.replica.Status().Fault)
-				require.Equal(t, c.resumed, keptStates(a) == 1)
+				require.Equal(t, c.resumed, retainedViews(a) == 1)
 				f.net.HealAll()
 				f.registry.waitInSync("a", "b")
-				f.sameState(a, b)
-				require.Equal(t, c.resumed, b.journal.First() == first[0], "it has the snapshot that it began with")
+				f.requireSameState(a, b)
+				require.Equal(t, c.resumed, b.journal.First() == first[0], "the standby has the original snapshot")
 			})
 		})
 	}
 }
 
-func TestAStandbyThatBeginsAgainHasOneStateKept(t *testing.T) {
-	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
-		loadSlowly(f, a, b)
+func TestTransfer_RetainsOneViewPerStandby(t *testing.T) {
+	withPair(t, func(t *testing.T, f *fixture, a, b *member) {
+		startSlowTransfer(f, a, b)
 		for range 3 {
 			b.crash()
 			b.start()
 			time.Sleep(2 * time.Second)
-			require.Equal(t, 1, keptStates(a))
+			require.Equal(t, 1, retainedViews(a))
 		}
 	})
 }

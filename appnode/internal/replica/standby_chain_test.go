@@ -23,40 +23,38 @@ import (
 	"understudy.example/pkg/transport/web"
 )
 
-// inChain runs a test with a as the primary and the standbys in a row behind it,
-// the first of which takes its stream from a.
-func inChain(t *testing.T, standbys int, test func(t *testing.T, f *fixture, a *member, row []*member)) {
+// withChain runs test with primary a and a chain of standbys, the first of which streams from a.
+func withChain(t *testing.T, standbys int, test func(t *testing.T, f *fixture, a *member, chain []*member)) {
 	t.Helper()
 	names := []string{"a", "b", "c", "d", "e", "f", "g", "h", "i"}[:standbys+1]
 	withFixture(t, names, func(t *testing.T, f *fixture) {
 		f.registry.settings.Topology = protocol.Chain
 		f.registry.promote("a")
 		f.registry.waitInSync(names...)
-		row := f.row()
-		f.waitChained(row...)
-		test(t, f, f.member("a"), row)
+		chain := f.chainOrder()
+		f.waitChained(chain...)
+		test(t, f, f.member("a"), chain)
 	})
 }
 
-// row returns the standbys that run in the order of a chain.
-func (f *fixture) row() []*member {
-	var row []*member
+// chainOrder returns the running standbys in chain order.
+func (f *fixture) chainOrder() []*member {
+	var chain []*member
 	for _, m := range f.members {
 		if m.replica != nil && f.registry.config().Primary.UUID != m.dir.UUID() {
-			row = append(row, m)
+			chain = append(chain, m)
 		}
 	}
-	slices.SortFunc(row, func(x, y *member) int { return strings.Compare(string(x.dir.UUID()), string(y.dir.UUID())) })
-	return row
+	slices.SortFunc(chain, func(x, y *member) int { return strings.Compare(string(x.dir.UUID()), string(y.dir.UUID())) })
+	return chain
 }
 
-// waitChained waits until each takes its stream from the one before it, and the
-// first from the primary.
-func (f *fixture) waitChained(row ...*member) {
+// waitChained waits until each standby streams from its predecessor, and the first from the primary.
+func (f *fixture) waitChained(chain ...*member) {
 	f.t.Helper()
-	f.eventually("the streams to go along the chain", func() bool {
+	f.eventually("the chain has formed", func() bool {
 		up := f.registry.config().Primary.UUID
-		for _, m := range row {
+		for _, m := range chain {
 			if m.replica.Status().Upstream != up {
 				return false
 			}
@@ -66,175 +64,175 @@ func (f *fixture) waitChained(row ...*member) {
 	})
 }
 
-func TestRecordsPassAlongAChain(t *testing.T) {
+func TestChain_RelaysRecords(t *testing.T) {
 	for _, standbys := range []int{2, 4, 8} {
 		t.Run(fmt.Sprint(standbys), func(t *testing.T) {
-			inChain(t, standbys, func(t *testing.T, f *fixture, a *member, row []*member) {
-				before, asked := testutil.ToFloat64(a.replica.opts.Metrics.streamed), len(f.registry.asked)
+			withChain(t, standbys, func(t *testing.T, f *fixture, a *member, chain []*member) {
+				before, proposed := testutil.ToFloat64(a.replica.opts.Metrics.streamed), len(f.registry.proposals)
 				value := strings.Repeat("v", 10<<10)
 				for i := range 20 {
 					out := a.write(fmt.Sprintf("k-%d", i), value)
-					require.Equal(t, standbys+1, out.Replicas, "every copy is acknowledged by itself")
+					require.Equal(t, standbys+1, out.Replicas, "each replica acknowledges directly")
 				}
 				sent := testutil.ToFloat64(a.replica.opts.Metrics.streamed) - before
 				require.Less(t, sent, 20*1.2*float64(len(value)), "the primary sends each record once")
-				for _, m := range row[:standbys-1] {
+				for _, m := range chain[:standbys-1] {
 					require.Greater(t, testutil.ToFloat64(m.replica.opts.Metrics.relayed), 20.*float64(len(value)), m.name)
 				}
-				f.sameState(append(row, a)...)
-				last := row[standbys-1]
+				f.requireSameState(append(chain, a)...)
+				last := chain[standbys-1]
 				a.write("k", "new")
-				require.Equal(t, responded{value: "new"}, <-last.reads("k"), "the last one reads as well")
-				require.Len(t, f.registry.asked, asked, "no standby was removed as slow")
+				require.Equal(t, readResult{value: "new"}, <-last.readAsync("k"), "the last standby must serve reads")
+				require.Len(t, f.registry.proposals, proposed, "no standby was removed as slow")
 			})
 		})
 	}
 }
 
-// Standbys that move to a chain stay in sync: the primary asks for no change of the in-sync
-// set after the first additions.
-func TestMovingToAChainKeepsAllInSync(t *testing.T) {
+// Standbys stay in sync while switching to a chain: the primary proposes no change after the initial additions.
+func TestChain_TopologyChangeKeepsStandbysInSync(t *testing.T) {
 	withFixture(t, []string{"a", "b", "c", "d"}, func(t *testing.T, f *fixture) {
 		f.registry.promote("a")
 		f.registry.waitInSync("a", "b", "c", "d")
-		a, asked := f.member("a"), len(f.registry.asked)
+		a, proposed := f.member("a"), len(f.registry.proposals)
 		for _, topology := range []string{protocol.Chain, protocol.Star, protocol.Chain} {
 			f.registry.settings.Topology = topology
-			f.registry.tellAll()
+			f.registry.broadcast()
 			for i := range 300 {
 				a.write(fmt.Sprintf("k-%d", i), topology)
 				time.Sleep(10 * time.Millisecond)
 			}
 			if topology == protocol.Chain {
-				f.waitChained(f.row()...)
+				f.waitChained(f.chainOrder()...)
 			} else {
-				for _, m := range f.row() {
+				for _, m := range f.chainOrder() {
 					require.Equal(t, a.dir.UUID(), m.replica.Status().Upstream, m.name)
 				}
 			}
 		}
-		require.Len(t, f.registry.asked, asked)
-		f.sameState(f.members...)
+		require.Len(t, f.registry.proposals, proposed)
+		f.requireSameState(f.members...)
 	})
 }
 
-// The disk of a standby takes longer than a connection may stay closed. Its old connection
-// stays open until the disk answers, so the primary does not remove it.
-func TestMovingWaitsForASlowDisk(t *testing.T) {
+// A standby's disk stalls for longer than the reconnect timeout. Its old connection stays open until the disk responds,
+// so the primary does not remove it.
+func TestChain_SwitchWaitsForSlowDisk(t *testing.T) {
 	withFixture(t, []string{"a", "b", "c"}, func(t *testing.T, f *fixture) {
 		f.registry.promote("a")
 		f.registry.waitInSync("a", "b", "c")
 		f.registry.settings.Topology = protocol.Chain
-		f.registry.tellAll()
-		a, row, asked := f.member("a"), f.row(), len(f.registry.asked)
+		f.registry.broadcast()
+		a, chain, proposed := f.member("a"), f.chainOrder(), len(f.registry.proposals)
 		time.Sleep(minChainDelay - 20*time.Millisecond)
-		release := stall(t, row[1], "journal sync")
-		done := a.begin(put("k", "v"))
+		release := stall(t, chain[1], "journal sync")
+		done := a.sendAsync(put("k", "v"))
 		time.Sleep(20*time.Millisecond + 3*replication.DefaultLimits().ReconnectTimeout)
 		release()
 		require.NoError(t, (<-done).err)
-		f.waitChained(row...)
-		require.Len(t, f.registry.asked, asked, "it stays in sync")
-		f.sameState(f.members...)
+		f.waitChained(chain...)
+		require.Len(t, f.registry.proposals, proposed, "it stays in sync")
+		f.requireSameState(f.members...)
 	})
 }
 
-// So does the connection before: the primary learns of the move from the new one.
-func TestMovingWaitsForAnUpstreamThatIsFarAway(t *testing.T) {
+// The old connection also stays open while the upstream is slow to reach. The primary learns of the switch from the new
+// one.
+func TestChain_SwitchWaitsForDistantUpstream(t *testing.T) {
 	withFixture(t, []string{"a", "b", "c"}, func(t *testing.T, f *fixture) {
 		f.registry.promote("a")
 		f.registry.waitInSync("a", "b", "c")
-		row, asked := f.row(), len(f.registry.asked)
-		f.net.SetLink(row[1].name, row[0].name, memnet.Link{Delay: 2 * replication.DefaultLimits().ReconnectTimeout})
+		chain, proposed := f.chainOrder(), len(f.registry.proposals)
+		f.net.SetLink(chain[1].name, chain[0].name, memnet.Link{Delay: 2 * replication.DefaultLimits().ReconnectTimeout})
 		f.registry.settings.Topology = protocol.Chain
-		f.registry.tellAll()
-		f.waitChained(row...)
+		f.registry.broadcast()
+		f.waitChained(chain...)
 		f.net.HealAll()
 		f.member("a").write("k", "v")
 		time.Sleep(time.Second)
-		require.Len(t, f.registry.asked, asked, "it stays in sync")
+		require.Len(t, f.registry.proposals, proposed, "it stays in sync")
 	})
 }
 
-// A standby that learns of another topology first still passes records on to those behind it.
-func TestStandbysBehindLearnLaterOfTheStar(t *testing.T) {
-	inChain(t, 2, func(t *testing.T, f *fixture, a *member, row []*member) {
+// A standby that learns of a topology change first keeps relaying to its downstream standbys.
+func TestChain_RelaysAfterLocalSwitchToStar(t *testing.T) {
+	withChain(t, 2, func(t *testing.T, f *fixture, a *member, chain []*member) {
 		star := f.registry.settings
 		star.Topology = protocol.Star
-		row[0].replica.SetSettings(star)
+		chain[0].replica.SetSettings(star)
 		for range 3 {
-			out := <-a.begin(put("k", "v"))
+			out := <-a.sendAsync(put("k", "v"))
 			require.NoError(t, out.err)
 			require.Less(t, out.took, 50*time.Millisecond)
 		}
-		require.Equal(t, row[0].dir.UUID(), row[1].replica.Status().Upstream)
+		require.Equal(t, chain[0].dir.UUID(), chain[1].replica.Status().Upstream)
 	})
 }
 
-func TestALinkOfTheChainCrashes(t *testing.T) {
-	inChain(t, 3, func(t *testing.T, f *fixture, a *member, row []*member) {
-		asked := len(f.registry.asked)
-		row[0].crash()
-		out := <-a.begin(put("k", "v"))
+func TestChain_SurvivesRelayCrash(t *testing.T) {
+	withChain(t, 3, func(t *testing.T, f *fixture, a *member, chain []*member) {
+		proposed := len(f.registry.proposals)
+		chain[0].crash()
+		out := <-a.sendAsync(put("k", "v"))
 		require.NoError(t, out.err)
 		require.Less(t, out.took, 150*time.Millisecond)
-		f.registry.waitInSync("a", row[1].name, row[2].name)
-		for _, c := range f.registry.asked[asked:] {
-			require.Contains(t, c.InSync, row[1].dir.UUID(), "the one behind it connected to the primary in time")
+		f.registry.waitInSync("a", chain[1].name, chain[2].name)
+		for _, c := range f.registry.proposals[proposed:] {
+			require.Contains(t, c.InSync, chain[1].dir.UUID(), "the downstream standby must reconnect to the primary in time")
 		}
-		row[0].start()
+		chain[0].start()
 		f.registry.waitInSync("a", "b", "c", "d")
-		f.waitChained(f.row()...)
-		f.sameState(f.members...)
+		f.waitChained(f.chainOrder()...)
+		f.requireSameState(f.members...)
 	})
 }
 
-func TestAFrozenLinkCostsItsOwnCopyAlone(t *testing.T) {
-	inChain(t, 3, func(t *testing.T, f *fixture, a *member, row []*member) {
-		asked := len(f.registry.asked)
-		f.net.Freeze(row[0].name)
-		out := <-a.begin(put("k", "v"))
+func TestChain_RemovesOnlyFrozenRelay(t *testing.T) {
+	withChain(t, 3, func(t *testing.T, f *fixture, a *member, chain []*member) {
+		proposed := len(f.registry.proposals)
+		f.net.Freeze(chain[0].name)
+		out := <-a.sendAsync(put("k", "v"))
 		require.NoError(t, out.err)
 		require.Less(t, out.took, 700*time.Millisecond)
-		f.registry.waitInSync("a", row[1].name, row[2].name)
-		for _, c := range f.registry.asked[asked:] {
-			require.Contains(t, c.InSync, row[1].dir.UUID())
-			require.Contains(t, c.InSync, row[2].dir.UUID())
+		f.registry.waitInSync("a", chain[1].name, chain[2].name)
+		for _, c := range f.registry.proposals[proposed:] {
+			require.Contains(t, c.InSync, chain[1].dir.UUID())
+			require.Contains(t, c.InSync, chain[2].dir.UUID())
 		}
-		f.net.Unfreeze(row[0].name)
+		f.net.Unfreeze(chain[0].name)
 		f.registry.waitInSync("a", "b", "c", "d")
-		f.waitChained(f.row()...)
-		f.sameState(f.members...)
+		f.waitChained(f.chainOrder()...)
+		f.requireSameState(f.members...)
 	})
 }
 
-// So does a standby that receives records slowly, though it is never silent.
-func TestASlowLinkCostsItsOwnCopyAlone(t *testing.T) {
-	inChain(t, 3, func(t *testing.T, f *fixture, a *member, row []*member) {
-		asked := len(f.registry.asked)
-		f.net.SetLink("a", row[0].name, memnet.Link{Rate: 500 << 10})
+// A relay that receives records slowly, without ever becoming unresponsive, is the only standby removed.
+func TestChain_RemovesOnlySlowRelay(t *testing.T) {
+	withChain(t, 3, func(t *testing.T, f *fixture, a *member, chain []*member) {
+		proposed := len(f.registry.proposals)
+		f.net.SetLink("a", chain[0].name, memnet.Link{Rate: 500 << 10})
 		value := strings.Repeat("v", 10<<10)
 		for end := time.Now().Add(5 * time.Second); time.Now().Before(end); time.Sleep(10 * time.Millisecond) {
-			a.begin(put("k", value))
+			a.sendAsync(put("k", value))
 		}
-		for _, c := range f.registry.asked[asked:] {
-			require.Contains(t, c.InSync, row[1].dir.UUID(), c.Reason)
-			require.Contains(t, c.InSync, row[2].dir.UUID(), c.Reason)
+		for _, c := range f.registry.proposals[proposed:] {
+			require.Contains(t, c.InSync, chain[1].dir.UUID(), c.Reason)
+			require.Contains(t, c.InSync, chain[2].dir.UUID(), c.Reason)
 		}
-		require.NotContains(t, f.registry.inSync(), row[0].name, "it was too slow")
+		require.NotContains(t, f.registry.inSync(), chain[0].name, "it was too slow")
 		f.net.HealAll()
 		f.registry.waitInSync("a", "b", "c", "d")
-		f.waitChained(f.row()...)
-		f.sameState(f.members...)
+		f.waitChained(f.chainOrder()...)
+		f.requireSameState(f.members...)
 	})
 }
 
-// Between two standbys, a large record may take long. Nothing else has to wait for it.
-func TestASlowLinkOfTheChainHoldsUpNoReads(t *testing.T) {
-	inChain(t, 2, func(t *testing.T, f *fixture, a *member, row []*member) {
-		asked := len(f.registry.asked)
-		f.net.SetLink(row[0].name, row[1].name, memnet.Link{Rate: 100 << 10})
-		done := a.begin(put("k", strings.Repeat("v", 100<<10)))
+// A large record may take a long time between two standbys. Nothing else waits for it.
+func TestChain_SlowLinkDoesNotDelayReads(t *testing.T) {
+	withChain(t, 2, func(t *testing.T, f *fixture, a *member, chain []*member) {
+		proposed := len(f.registry.proposals)
+		f.net.SetLink(chain[0].name, chain[1].name, memnet.Link{Rate: 100 << 10})
+		done := a.sendAsync(put("k", strings.Repeat("v", 100<<10)))
 		time.Sleep(chainTimeout / 2)
 		start := time.Now()
 		_, err := a.read("other")
@@ -243,34 +241,34 @@ func TestASlowLinkOfTheChainHoldsUpNoReads(t *testing.T) {
 		out := <-done
 		require.NoError(t, out.err)
 		require.Less(t, out.took, chainTimeout+50*time.Millisecond, "then the primary sends it")
-		require.Len(t, f.registry.asked, asked)
+		require.Len(t, f.registry.proposals, proposed)
 	})
 }
 
-// A last node that reaches only the standby before it is out of sync: the primary does not hear it.
-func TestAStandbyNeedsThePrimaryAlsoInAChain(t *testing.T) {
-	inChain(t, 2, func(t *testing.T, f *fixture, a *member, row []*member) {
-		f.net.CutBoth("a", row[1].name)
-		require.NoError(t, (<-a.begin(put("k", "v"))).err)
-		f.registry.waitInSync("a", row[0].name)
-		f.eventually("it to say so", func() bool {
-			status := row[1].replica.Status()
+// A standby that can reach only its upstream is out of sync, because the primary receives nothing from it.
+func TestChain_RequiresDirectPathToPrimary(t *testing.T) {
+	withChain(t, 2, func(t *testing.T, f *fixture, a *member, chain []*member) {
+		f.net.CutBoth("a", chain[1].name)
+		require.NoError(t, (<-a.sendAsync(put("k", "v"))).err)
+		f.registry.waitInSync("a", chain[0].name)
+		f.eventually("the standby reports that it is catching up", func() bool {
+			status := chain[1].replica.Status()
 			return status.State == protocol.StateCatchingUp && status.Upstream == ""
 		})
-		out := <-a.begin(put("k", "more"))
+		out := <-a.sendAsync(put("k", "more"))
 		require.NoError(t, out.err)
 		require.Less(t, out.took, 50*time.Millisecond, "nothing waits for it")
 		f.net.HealAll()
 		f.registry.waitInSync("a", "b", "c")
-		f.waitChained(row...)
-		f.sameState(f.members...)
+		f.waitChained(chain...)
+		f.requireSameState(f.members...)
 	})
 }
 
-// Records are passed on only to those who follow the same primary in the same epoch. Elsewhere there may be
-// other records at their seqs.
-func TestRecordsArePassedOnInOneEpochOnly(t *testing.T) {
-	inChain(t, 2, func(t *testing.T, f *fixture, a *member, row []*member) {
+// Records are relayed only to standbys that follow the same primary in the same epoch. Others may have different
+// records at the same seqs.
+func TestChain_RelaysOnlyWithinEpoch(t *testing.T) {
+	withChain(t, 2, func(t *testing.T, f *fixture, a *member, chain []*member) {
 		request := func(m *member, epoch, from string) *problem.Error {
 			w := httptest.NewRecorder()
 			query := url.Values{"map": {"0"}, paramEpoch: {epoch}, paramFrom: {from}}
@@ -278,121 +276,119 @@ func TestRecordsArePassedOnInOneEpochOnly(t *testing.T) {
 			return web.ParseError(w.Code, w.Header(), w.Body.Bytes())
 		}
 		epoch := epochName(1, a.incarnation())
-		require.NotEqual(t, problem.NotPrimary, request(row[0], epoch, "1").Code, "only the connection is missing")
+		require.NotEqual(t, problem.NotPrimary, request(chain[0], epoch, "1").Code, "only the connection is missing")
 		require.Equal(t, problem.NotPrimary, request(a, epoch, "1").Code, "the primary has no stream")
-		for _, other := range []string{epochName(2, a.incarnation()), epochName(1, row[1].incarnation()), epochName(1, protocol.ReplicaIncarnation{UUID: a.dir.UUID()}), ""} {
-			require.Equal(t, problem.NotPrimary, request(row[0], other, "1").Code, other)
+		for _, other := range []string{epochName(2, a.incarnation()), epochName(1, chain[1].incarnation()), epochName(1, protocol.ReplicaIncarnation{UUID: a.dir.UUID()}), ""} {
+			require.Equal(t, problem.NotPrimary, request(chain[0], other, "1").Code, other)
 		}
 		for _, from := range []string{"", "-1", "x"} {
-			require.Equal(t, problem.BadRequest, request(row[0], epoch, from).Code, from)
+			require.Equal(t, problem.BadRequest, request(chain[0], epoch, from).Code, from)
 		}
 	})
 }
 
-// A link whose disk stalls passes on what it cannot keep itself.
-func TestALinkWithAStalledDiskPassesOn(t *testing.T) {
-	inChain(t, 2, func(t *testing.T, f *fixture, a *member, row []*member) {
-		release := row[0].disk.Stall("journal sync")
+// A relay with a stalled disk forwards records that it cannot yet store.
+func TestChain_RelaysDespiteStalledDisk(t *testing.T) {
+	withChain(t, 2, func(t *testing.T, f *fixture, a *member, chain []*member) {
+		release := chain[0].disk.Stall("journal sync")
 		defer release()
-		out := <-a.begin(put("k", "v"))
+		out := <-a.sendAsync(put("k", "v"))
 		require.NoError(t, out.err)
 		require.Less(t, out.took, 700*time.Millisecond)
-		f.registry.waitInSync("a", row[1].name)
+		f.registry.waitInSync("a", chain[1].name)
 	})
 }
 
-// The new primary's chain is another one; tails that differ are cut before it is
-// there.
-func TestAChainAfterAFailover(t *testing.T) {
-	inChain(t, 3, func(t *testing.T, f *fixture, a *member, row []*member) {
+// The new primary has a different chain. Divergent tails are truncated before it forms.
+func TestChain_ReformsAfterFailover(t *testing.T) {
+	withChain(t, 3, func(t *testing.T, f *fixture, a *member, chain []*member) {
 		for i := range 3 {
 			a.write(fmt.Sprintf("k-%d", i), "v")
 			p := f.byUUID(f.registry.config().Primary.UUID)
-			next := f.row()[0]
-			open := p.begin(put("open", fmt.Sprint(i)))
+			next := f.chainOrder()[0]
+			open := p.sendAsync(put("open", fmt.Sprint(i)))
 			p.crash()
 			<-open
 			f.registry.promote(next.name, p.name)
 			p.start()
 			f.registry.waitInSync("a", "b", "c", "d")
-			f.waitChained(f.row()...)
+			f.waitChained(f.chainOrder()...)
 			next.write("k", fmt.Sprint(i))
-			f.sameState(f.members...)
+			f.requireSameState(f.members...)
 			a = next
 		}
 	})
 }
 
-// A standby that is behind what its upstream keeps is fed by the primary, and
-// goes back to the chain when it is not.
-func TestAChainRefillsFromThePrimary(t *testing.T) {
-	inChain(t, 2, func(t *testing.T, f *fixture, a *member, row []*member) {
-		row[1].crash()
-		f.registry.waitInSync("a", row[0].name)
+// A standby that lags behind its upstream's buffer streams from the primary, and rejoins the chain once it has caught
+// up.
+func TestChain_CatchesUpFromPrimary(t *testing.T) {
+	withChain(t, 2, func(t *testing.T, f *fixture, a *member, chain []*member) {
+		chain[1].crash()
+		f.registry.waitInSync("a", chain[0].name)
 		a.fill("meanwhile", 200<<10)
-		row[1].start()
+		chain[1].start()
 		f.registry.waitInSync("a", "b", "c")
-		f.waitChained(row...)
-		f.sameState(f.members...)
+		f.waitChained(chain...)
+		f.requireSameState(f.members...)
 	})
 }
 
-// An upstream that cannot pass anything on is left alone for longer and longer.
-func TestAnUpstreamThatFailsIsTriedLessAndLess(t *testing.T) {
-	inChain(t, 2, func(t *testing.T, f *fixture, a *member, row []*member) {
-		f.net.CutBoth(row[0].name, row[1].name)
-		out := <-a.begin(put("k", "v"))
+// An upstream that cannot relay is retried with increasing backoff.
+func TestChain_BacksOffFromFailingUpstream(t *testing.T) {
+	withChain(t, 2, func(t *testing.T, f *fixture, a *member, chain []*member) {
+		f.net.CutBoth(chain[0].name, chain[1].name)
+		out := <-a.sendAsync(put("k", "v"))
 		require.NoError(t, out.err)
 		require.Less(t, out.took, chainTimeout+50*time.Millisecond)
-		f.eventually("the way straight to the primary", func() bool {
-			return row[1].replica.Status().Upstream == a.dir.UUID()
+		f.eventually("the standby streams from the primary", func() bool {
+			return chain[1].replica.Status().Upstream == a.dir.UUID()
 		})
-		asked, dialled := len(f.registry.asked), row[1].dialled.Load()
+		proposed, dialled := len(f.registry.proposals), chain[1].dialled.Load()
 		for range 60 {
-			require.NoError(t, (<-a.begin(put("k", "v"))).err)
+			require.NoError(t, (<-a.sendAsync(put("k", "v"))).err)
 			time.Sleep(time.Second)
 		}
-		require.Len(t, f.registry.asked, asked, "it stays in sync")
-		require.LessOrEqual(t, row[1].dialled.Load()-dialled, int64(7))
+		require.Len(t, f.registry.proposals, proposed, "it stays in sync")
+		require.LessOrEqual(t, chain[1].dialled.Load()-dialled, int64(7))
 		f.net.HealAll()
-		f.eventually("the way along the chain", func() bool {
-			return row[1].replica.Status().Upstream == row[0].dir.UUID()
+		f.eventually("the standby streams from its upstream", func() bool {
+			return chain[1].replica.Status().Upstream == chain[0].dir.UUID()
 		})
 	})
 }
 
-// A standby that is to leave passes nothing on: the ones behind it are moved
-// before it goes.
-func TestStandbysBehindALeavingOneGoToThePrimary(t *testing.T) {
-	inChain(t, 2, func(t *testing.T, f *fixture, a *member, row []*member) {
-		asked := len(f.registry.asked)
-		f.registry.apply(registry.Command{SetMaintenance: &registry.SetMaintenance{Node: row[0].name, On: true}})
-		f.registry.waitInSync("a", row[1].name)
-		f.eventually("the way straight to the primary", func() bool {
-			return row[1].replica.Status().Upstream == a.dir.UUID()
+// A leaving standby relays nothing. Its downstream standbys switch before it leaves.
+func TestChain_BypassesLeavingStandby(t *testing.T) {
+	withChain(t, 2, func(t *testing.T, f *fixture, a *member, chain []*member) {
+		proposed := len(f.registry.proposals)
+		f.registry.apply(registry.Command{SetMaintenance: &registry.SetMaintenance{Node: chain[0].name, On: true}})
+		f.registry.waitInSync("a", chain[1].name)
+		f.eventually("the standby streams from the primary", func() bool {
+			return chain[1].replica.Status().Upstream == a.dir.UUID()
 		})
-		for _, c := range f.registry.asked[asked:] {
-			require.Contains(t, c.InSync, row[1].dir.UUID())
+		for _, c := range f.registry.proposals[proposed:] {
+			require.Contains(t, c.InSync, chain[1].dir.UUID())
 		}
-		v, err := row[1].read("k")
+		v, err := chain[1].read("k")
 		require.NoError(t, err)
 		require.Empty(t, v)
 	})
 }
 
-// standIn follows a in the place of b, and says that it has no records.
-func standIn(t *testing.T, f *fixture, a, b *member) *fakePeer {
+// fakeStandby connects to a in place of b, claiming to have no records.
+func fakeStandby(t *testing.T, f *fixture, a, b *member) *fakePeer {
 	b.crash()
 	f.registry.waitInSync("a")
-	s := callOn(t, f, a)
+	s := openStream(t, f, a)
 	s.send(encodeJSON(frameHello, 1, helloOf(b)))
 	h, _ := s.next()
 	require.Equal(t, frameWelcome, h.Type)
 	return s
 }
 
-// until reads until records up to a seq have come, and returns the last one.
-func (p *fakePeer) until(seq protocol.Seq) protocol.Seq {
+// readUntil reads frames until it has received seq, and returns the last seq received.
+func (p *fakePeer) readUntil(seq protocol.Seq) protocol.Seq {
 	for {
 		h, payload := p.next()
 		if h.Type != frameRecords {
@@ -406,36 +402,36 @@ func (p *fakePeer) until(seq protocol.Seq) protocol.Seq {
 	}
 }
 
-// Records may still be on their way from the primary when a standby turns to the one before it, and back.
-func TestAStandbyTurnsBackWhileRecordsAreOnTheirWay(t *testing.T) {
+// Records from the primary may still be in flight when a standby switches to its upstream and back.
+func TestChain_SwitchesBackWithRecordsInFlight(t *testing.T) {
 	for name, late := range map[string]bool{"acknowledged before": false, "acknowledged afterwards": true} {
 		t.Run(name, func(t *testing.T) {
-			inPair(t, func(t *testing.T, f *fixture, a, b *member) {
+			withPair(t, func(t *testing.T, f *fixture, a, b *member) {
 				a.fill("k", 40<<10)
-				s := standIn(t, f, a, b)
-				last := s.until(a.seq())
+				s := fakeStandby(t, f, a, b)
+				last := s.readUntil(a.seq())
 				s.send(frame.AppendNumber(nil, frameFrom, 1, 0))
 				ack, back := frame.AppendNumber(nil, frameAck, 1, uint64(last)), frame.AppendNumber(nil, frameFrom, 1, 2)
 				if late {
 					ack, back = back, ack
 				}
 				s.send(append(ack, back...))
-				a.begin(put("k", "v"))
-				s.until(last + 1)
+				a.sendAsync(put("k", "v"))
+				s.readUntil(last + 1)
 			})
 		})
 	}
 }
 
-// A slow disk of the primary may return records that the standby has had along the chain meanwhile.
-func TestRecordsReadFromTheJournalAfterTheyWereAcknowledged(t *testing.T) {
-	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
+// A slow journal read on the primary may return records that the standby has since received through the chain.
+func TestChain_HandlesAckDuringJournalRead(t *testing.T) {
+	withPair(t, func(t *testing.T, f *fixture, a, b *member) {
 		value := strings.Repeat("v", 900<<10)
 		for i := range 14 {
 			a.write(fmt.Sprint(i%2), value)
 		}
 		release := stall(t, a, "journal segment read")
-		s := standIn(t, f, a, b)
+		s := fakeStandby(t, f, a, b)
 		time.Sleep(10 * time.Millisecond)
 		last := uint64(a.seq())
 		s.send(frame.AppendNumber(nil, frameFrom, 1, 0))
@@ -443,7 +439,7 @@ func TestRecordsReadFromTheJournalAfterTheyWereAcknowledged(t *testing.T) {
 		s.send(frame.AppendNumber(nil, frameFrom, 1, last+1))
 		time.Sleep(10 * time.Millisecond)
 		release()
-		a.begin(put("k", "v"))
-		s.until(protocol.Seq(last + 1))
+		a.sendAsync(put("k", "v"))
+		s.readUntil(protocol.Seq(last + 1))
 	})
 }

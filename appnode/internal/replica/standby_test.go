@@ -17,32 +17,31 @@ import (
 	"understudy.example/pkg/testkit/memnet"
 )
 
-func TestStandbyFollows(t *testing.T) {
-	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
+func TestStandby_ReplicatesWrites(t *testing.T) {
+	withPair(t, func(t *testing.T, f *fixture, a, b *member) {
 		out := a.write("k", "v")
 		require.Equal(t, 2, out.Replicas)
 		require.Equal(t, kv.Revision(2), out.Revision)
-		f.sameState(a, b)
-		require.Equal(t, "v", b.has("k"))
+		f.requireSameState(a, b)
+		require.Equal(t, "v", b.appliedValue("k"))
 		require.Equal(t, protocol.StateStandby, b.replica.Status().State)
 		require.Equal(t, protocol.StatePrimary, a.replica.Status().State)
 	})
 }
 
-func TestStandbyCatchesUpFromMemory(t *testing.T) {
-	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
+func TestStandby_CatchesUpFromMemory(t *testing.T) {
+	withPair(t, func(t *testing.T, f *fixture, a, b *member) {
 		b.crash()
 		f.registry.waitInSync("a")
 		a.fill("meanwhile", 40<<10)
 		b.start()
 		f.registry.waitInSync("a", "b")
-		f.sameState(a, b)
+		f.requireSameState(a, b)
 	})
 }
 
-// A primary that has just taken over holds nothing in memory: all that its
-// standby lacks comes from the journal.
-func TestStandbyCatchesUpFromTheJournal(t *testing.T) {
+// A newly promoted primary has no records in memory, so its standby catches up entirely from the journal.
+func TestStandby_CatchesUpFromJournal(t *testing.T) {
 	withFixture(t, []string{"a", "b"}, func(t *testing.T, f *fixture) {
 		a, b := f.member("a"), f.member("b")
 		b.stop()
@@ -55,14 +54,13 @@ func TestStandbyCatchesUpFromTheJournal(t *testing.T) {
 		f.registry.waitInSync("a")
 		b.start()
 		f.registry.waitInSync("a", "b")
-		f.sameState(a, b)
+		f.requireSameState(a, b)
 		require.EqualValues(t, 1, b.journal.First(), "it has the whole history")
 	})
 }
 
-// What the primary's disk cannot read any more is no way to a second copy: a snapshot
-// is.
-func TestStandbyIsFilledWhereTheJournalCannotBeRead(t *testing.T) {
+// If the primary cannot read its journal, it sends a snapshot instead.
+func TestStandby_FallsBackToSnapshotOnReadError(t *testing.T) {
 	withFixture(t, []string{"a", "b"}, func(t *testing.T, f *fixture) {
 		a, b := f.member("a"), f.member("b")
 		b.stop()
@@ -76,14 +74,14 @@ func TestStandbyIsFilledWhereTheJournalCannotBeRead(t *testing.T) {
 		a.disk.FailAlways("journal segment read", syscall.EIO)
 		b.start()
 		f.registry.waitInSync("a", "b")
-		f.sameState(a, b)
-		require.Greater(t, b.journal.First(), protocol.Seq(1), "it begins with a snapshot")
+		f.requireSameState(a, b)
+		require.Greater(t, b.journal.First(), protocol.Seq(1), "the journal must start at a snapshot")
 	})
 }
 
-// More than the window that memory holds was written while the standby was away.
-func TestStandbyCatchesUpBeyondMemory(t *testing.T) {
-	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
+// More than the in-memory window was written while the standby was down.
+func TestStandby_CatchesUpBeyondMemoryWindow(t *testing.T) {
+	withPair(t, func(t *testing.T, f *fixture, a, b *member) {
 		b.crash()
 		f.registry.waitInSync("a")
 		value := fmt.Sprintf("%0*d", 900<<10, 0)
@@ -92,12 +90,12 @@ func TestStandbyCatchesUpBeyondMemory(t *testing.T) {
 		}
 		b.start()
 		f.registry.waitInSync("a", "b")
-		f.sameState(a, b)
+		f.requireSameState(a, b)
 	})
 }
 
-// trimmed writes until the primary's journal no longer reaches back.
-func trimmed(f *fixture, m *member) {
+// writeUntilTrimmed writes to m until the start of its journal has been trimmed.
+func writeUntilTrimmed(f *fixture, m *member) {
 	for i := 0; m.journal.First() == 1; i++ {
 		m.fill(fmt.Sprintf("fill-%d", i%2), testSnapshot)
 		time.Sleep(2 * snapshotCheckInterval)
@@ -105,12 +103,12 @@ func trimmed(f *fixture, m *member) {
 	}
 }
 
-// Its status has no trouble while it loads a snapshot, also if it did not reach the primary before.
-func TestLoadingASnapshotIsNoTrouble(t *testing.T) {
-	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
+// A standby reports no fault while it fetches a snapshot, even if it failed to reach the primary earlier.
+func TestStandby_ReportsNoFaultDuringSnapshot(t *testing.T) {
+	withPair(t, func(t *testing.T, f *fixture, a, b *member) {
 		b.crash()
 		f.registry.waitInSync("a")
-		trimmed(f, a)
+		writeUntilTrimmed(f, a)
 		f.net.CutBoth("a", "b")
 		b.start()
 		time.Sleep(5 * time.Second)
@@ -131,81 +129,80 @@ func TestLoadingASnapshotIsNoTrouble(t *testing.T) {
 	})
 }
 
-func TestStandbyFetchesASnapshot(t *testing.T) {
-	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
+func TestStandby_FetchesSnapshot(t *testing.T) {
+	withPair(t, func(t *testing.T, f *fixture, a, b *member) {
 		b.crash()
 		f.registry.waitInSync("a")
-		trimmed(f, a)
+		writeUntilTrimmed(f, a)
 		b.start()
 		f.registry.waitInSync("a", "b")
-		f.sameState(a, b)
-		require.Greater(t, b.journal.First(), protocol.Seq(1), "it begins with the snapshot")
+		f.requireSameState(a, b)
+		require.Greater(t, b.journal.First(), protocol.Seq(1), "the journal must start at the snapshot")
 		a.write("after", "v")
 		b.crash()
 		b.start()
 		f.registry.waitInSync("a", "b")
-		f.sameState(a, b)
+		f.requireSameState(a, b)
 	})
 }
 
-// The target dies in the middle of a snapshot: it opens again with what it had,
-// and fetches anew.
-func TestTargetOfASnapshotDies(t *testing.T) {
-	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
+// The receiver crashes during a transfer. It restarts with its previous state and fetches a new snapshot.
+func TestTransfer_SurvivesReceiverCrash(t *testing.T) {
+	withPair(t, func(t *testing.T, f *fixture, a, b *member) {
 		a.write("old", "v")
-		a.write("newer", "v") // its header says that the one before is committed
-		f.sameState(a, b)
+		a.write("newer", "v") // Its header marks the previous record as committed.
+		f.requireSameState(a, b)
 		b.crash()
 		f.registry.waitInSync("a")
-		trimmed(f, a)
+		writeUntilTrimmed(f, a)
 		f.net.SetLink("a", "b", memnet.Link{Rate: 20 << 10})
 		b.start()
 		time.Sleep(2 * time.Second)
-		require.Equal(t, "v", b.has("old"))
-		require.Less(t, b.replica.Status().Position.Seq, a.replica.Status().Position.Seq, "it is in the middle of it")
-		require.Empty(t, b.has("fill-0-0"), "nothing of a snapshot counts before it is whole")
+		require.Equal(t, "v", b.appliedValue("old"))
+		require.Less(t, b.replica.Status().Position.Seq, a.replica.Status().Position.Seq, "the transfer must be in progress")
+		require.Empty(t, b.appliedValue("fill-0-0"), "a partial snapshot must not be visible")
 		b.crash()
 		f.net.HealAll()
 		b.start()
-		require.Equal(t, "v", b.has("old"), "the old copy stays until the new one is verified")
+		require.Equal(t, "v", b.appliedValue("old"), "the old state must remain until the snapshot is verified")
 		f.registry.waitInSync("a", "b")
-		f.sameState(a, b)
+		f.requireSameState(a, b)
 	})
 }
 
-// The source dies in the middle of a snapshot, and goes on in another epoch.
-func TestSourceOfASnapshotDies(t *testing.T) {
-	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
+// The sender crashes during a transfer and resumes in a new epoch.
+func TestTransfer_SurvivesSenderCrash(t *testing.T) {
+	withPair(t, func(t *testing.T, f *fixture, a, b *member) {
 		a.write("old", "v")
-		a.write("newer", "v") // its header says that the one before is committed
-		f.sameState(a, b)
+		a.write("newer", "v") // Its header marks the previous record as committed.
+		f.requireSameState(a, b)
 		b.crash()
 		f.registry.waitInSync("a")
-		trimmed(f, a)
+		writeUntilTrimmed(f, a)
 		f.net.SetLink("a", "b", memnet.Link{Rate: 20 << 10})
 		b.start()
 		time.Sleep(2 * time.Second)
 		a.crash()
 		time.Sleep(time.Second)
-		require.Equal(t, "v", b.has("old"))
+		require.Equal(t, "v", b.appliedValue("old"))
 		f.net.HealAll()
 		a.start()
 		f.registry.promote("a")
 		f.registry.waitInSync("a", "b")
-		f.sameState(a, b)
+		f.requireSameState(a, b)
 	})
 }
 
-// A transfer that stalls on a connection that is open and dead is given up.
-func TestSnapshotOnADeadConnection(t *testing.T) {
-	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
+// A transfer that stalls on a half-open connection times out.
+func TestTransfer_TimesOutOnDeadConnection(t *testing.T) {
+	withPair(t, func(t *testing.T, f *fixture, a, b *member) {
 		b.crash()
 		f.registry.waitInSync("a")
-		trimmed(f, a)
+		writeUntilTrimmed(f, a)
 		f.net.SetLink("a", "b", memnet.Link{Rate: 20 << 10})
 		b.start()
 		time.Sleep(time.Second)
-		f.net.CutBoth("a", "b") // no end of the connection, and no answer
+		f.net.CutBoth("a", "b") // The connection stays open but delivers nothing.
 		dialled := b.dialled.Load()
 		time.Sleep(streamIdleTimeout - 100*time.Millisecond)
 		require.Equal(t, dialled, b.dialled.Load())
@@ -213,13 +210,13 @@ func TestSnapshotOnADeadConnection(t *testing.T) {
 		require.Greater(t, b.dialled.Load(), dialled)
 		f.net.HealAll()
 		f.registry.waitInSync("a", "b")
-		f.sameState(a, b)
+		f.requireSameState(a, b)
 	})
 }
 
-// A primary takes long to begin to send a map with a long history. The standby waits for that, and not for a transfer
-// that stalls.
-func TestASnapshotMayBeginLate(t *testing.T) {
+// A primary may take a long time to start sending a map with a long history. The standby tolerates that, but not a
+// stall during the transfer.
+func TestDeadlineConn_AllowsSlowFirstByte(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		here, there := net.Pipe()
 		defer here.Close()
@@ -240,16 +237,15 @@ func TestASnapshotMayBeginLate(t *testing.T) {
 	})
 }
 
-// A tail that only the old primary has is set aside when it comes back, whether
-// its process lived on or not.
-func TestTailIsSetAside(t *testing.T) {
+// Records that only the old primary has are quarantined when it rejoins, whether or not it restarted.
+func TestStandby_QuarantinesDivergentTail(t *testing.T) {
 	for _, restarted := range []bool{false, true} {
 		t.Run(fmt.Sprintf("restarted %v", restarted), func(t *testing.T) {
-			inPair(t, func(t *testing.T, f *fixture, a, b *member) {
+			withPair(t, func(t *testing.T, f *fixture, a, b *member) {
 				a.write("both", "v")
 				f.registry.mute("a", true)
 				f.net.CutBoth("a", "b")
-				lost := a.begin(put("tail", "v"))
+				lost := a.sendAsync(put("tail", "v"))
 				time.Sleep(100 * time.Millisecond)
 				if restarted {
 					a.crash()
@@ -265,24 +261,24 @@ func TestTailIsSetAside(t *testing.T) {
 				out := <-lost
 				require.Error(t, out.err)
 				f.registry.waitInSync("a", "b")
-				f.sameState(a, b)
-				require.Empty(t, a.has("tail"))
+				f.requireSameState(a, b)
+				require.Empty(t, a.appliedValue("tail"))
 				files, err := a.disk.ReadDir("test", a.dir.MapDir(0)+"/aside")
 				require.NoError(t, err)
-				require.Len(t, files, 1, "the tail is kept for people")
+				require.Len(t, files, 1, "the tail must be quarantined")
 			})
 		})
 	}
 }
 
-// A disk without room to set the tail aside says that it is full, is tried once a second,
-// and does not have the primary dialled without end.
-func TestNoRoomForTheTail(t *testing.T) {
-	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
+// A standby without space to quarantine its tail reports a full disk and retries once a second, without redialing the
+// primary in a tight loop.
+func TestStandby_BacksOffWithoutQuarantineSpace(t *testing.T) {
+	withPair(t, func(t *testing.T, f *fixture, a, b *member) {
 		a.write("both", "v")
 		f.registry.mute("a", true)
 		f.net.CutBoth("a", "b")
-		lost := a.begin(put("tail", "v"))
+		lost := a.sendAsync(put("tail", "v"))
 		f.registry.promote("b", "a")
 		f.registry.waitInSync("b")
 		a.disk.FailAlways("journal aside", syscall.ENOSPC)
@@ -295,42 +291,41 @@ func TestNoRoomForTheTail(t *testing.T) {
 			time.Sleep(spaceCheckInterval + 100*time.Millisecond)
 			require.LessOrEqual(t, a.dialled.Load()-dialled, int64(2))
 			a.replica.CheckDiskSpace()
-			require.True(t, a.replica.Full(), "there is room for records only")
+			require.True(t, a.replica.Full(), "there is space only for records")
 		}
 		a.disk.Heal("journal aside")
 		f.registry.waitInSync("a", "b")
-		f.sameState(a, b)
+		f.requireSameState(a, b)
 		a.replica.CheckDiskSpace()
 		require.False(t, a.replica.Full())
 	})
 }
 
-// What a new primary holds beyond the commit seq that it knows is committed
-// with its epoch, and not seen before.
-func TestUncommittedTailIsPromoted(t *testing.T) {
-	inTrio(t, func(t *testing.T, f *fixture, a, b, c *member) {
+// A new primary's records beyond its known commit seq are committed with its epoch, and are invisible until then.
+func TestPromotion_CommitsUncommittedTail(t *testing.T) {
+	withTrio(t, func(t *testing.T, f *fixture, a, b, c *member) {
 		f.net.CutBoth("a", "c")
-		tail := a.begin(put("tail", "v")) // on a and b, and not acknowledged by c
+		tail := a.sendAsync(put("tail", "v")) // on a and b, but not acknowledged by c
 		require.Equal(t, a.replica.Status().Position.Seq, b.replica.Status().Durable)
-		require.Empty(t, b.has("tail"), "what is not committed is not shown")
+		require.Empty(t, b.appliedValue("tail"), "uncommitted records must not be visible")
 		f.registry.mute("a", true)
 		a.crash()
 		require.Equal(t, "outcome_unknown", string((<-tail).code()))
 		f.registry.promote("b", "a")
 		f.registry.waitInSync("b", "c")
-		require.Equal(t, "v", b.has("tail"))
-		f.sameState(b, c)
+		require.Equal(t, "v", b.appliedValue("tail"))
+		f.requireSameState(b, c)
 	})
 }
 
-// After an override, a standby that has not heard of it has other records with the same seqs. Those of the
-// new history have higher revisions, so it does not answer a linearizable read from the old one.
-func TestAStandbyComparesTheRevisionOfTheCommit(t *testing.T) {
-	inPair(t, func(t *testing.T, _ *fixture, a, b *member) {
+// A standby that is unaware of a forced failover has different records at the same seqs. The new history has higher
+// revisions, which stops the standby from serving a linearizable read from the old one.
+func TestStandbyRead_ChecksRevisionOfCommit(t *testing.T) {
+	withPair(t, func(t *testing.T, _ *fixture, a, b *member) {
 		a.write("k", "v")
-		time.Sleep(time.Second) // until the standby knows that it is committed
+		time.Sleep(time.Second) // Wait until the standby learns of the commit.
 		shown := b.replica.published.view.Load()
-		// read answers a linearizable read at b as if the primary had named this state.
+		// read serves a linearizable read on b as if the primary had responded with commit.
 		read := func(commit kv.Header) error {
 			q := &commitQuery{done: make(chan struct{}), commit: commit}
 			close(q.done)

@@ -18,22 +18,22 @@ import (
 	"understudy.example/pkg/store"
 )
 
-func TestWatchShowsEveryChangeOnce(t *testing.T) {
-	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
+func TestWatch_DeliversEveryChangeOnce(t *testing.T) {
+	withPair(t, func(t *testing.T, f *fixture, a, b *member) {
 		a.write("x/1", "a")
-		f.sameState(a, b)
+		f.requireSameState(a, b)
 		var watches []*watch
 		for _, m := range []*member{a, b} {
 			watches = append(watches, m.watch(2, ""), m.watch(0, ""), m.watch(2, "x/"))
 		}
 		a.write("y", "b")
-		require.NoError(t, (<-a.begin(deletion("x/1"))).err)
-		require.NoError(t, (<-a.begin(deletion("x/1"))).err) // changes nothing
+		require.NoError(t, (<-a.sendAsync(deletion("x/1"))).err)
+		require.NoError(t, (<-a.sendAsync(deletion("x/1"))).err) // changes nothing
 		several := put("x/2", "c")
 		several.Then = append(several.Then, put("x/1", "d").Then[0], deletion("z").Then[0], deletion("y").Then[0])
-		require.NoError(t, (<-a.begin(several)).err)
+		require.NoError(t, (<-a.sendAsync(several)).err)
 		for i, w := range watches {
-			w.reach(5)
+			w.readUntil(5)
 			later := []string{"3 y=b", "4 -x/1", "5 x/2=c", "5 x/1=d", "5 -y"}
 			switch i % 3 {
 			case 0:
@@ -43,21 +43,21 @@ func TestWatchShowsEveryChangeOnce(t *testing.T) {
 			case 2:
 				require.Equal(t, []string{"4 -x/1", "5 x/2=c", "5 x/1=d"}, w.seen)
 			}
-			require.True(t, w.look(time.Second))
+			require.True(t, w.poll(time.Second))
 			require.Equal(t, kv.Revision(5), w.at, "nothing more came")
 			w.Close()
 		}
 	})
 }
 
-// A quiet watch returns after the quiet time, and at once when its caller goes. What is
-// written to other keys tells it how far it has come.
-func TestWatchWaits(t *testing.T) {
-	inPair(t, func(t *testing.T, _ *fixture, a, _ *member) {
+// An idle watch returns after the quiet time, or immediately when its context is done. Writes to other keys advance its
+// progress.
+func TestWatch_WaitsForQuietTime(t *testing.T) {
+	withPair(t, func(t *testing.T, _ *fixture, a, _ *member) {
 		w := a.watch(1, "k")
 		defer w.Close()
 		start := time.Now()
-		require.True(t, w.look(3*time.Second))
+		require.True(t, w.poll(3*time.Second))
 		require.Equal(t, 3*time.Second, time.Since(start))
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
@@ -65,7 +65,7 @@ func TestWatchWaits(t *testing.T) {
 		require.ErrorIs(t, err, context.DeadlineExceeded)
 
 		a.write("other", "v")
-		require.True(t, w.look(time.Second))
+		require.True(t, w.poll(time.Second))
 		require.Equal(t, kv.Revision(2), w.at)
 		require.Empty(t, w.seen)
 		go func() {
@@ -73,24 +73,23 @@ func TestWatchWaits(t *testing.T) {
 			a.write("k", "v")
 		}()
 		start = time.Now()
-		require.True(t, w.look(time.Minute))
+		require.True(t, w.poll(time.Minute))
 		require.Equal(t, []string{"3 k=v"}, w.seen)
 		require.Less(t, time.Since(start), 1100*time.Millisecond)
 	})
 }
 
-// A watch does not show what is durable here and not committed: the next primary may not
-// have it.
-func TestWatchShowsOnlyWhatIsCommitted(t *testing.T) {
-	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
+// A watch does not deliver changes that are locally durable but uncommitted, because the next primary may lack them.
+func TestWatch_DeliversOnlyCommittedChanges(t *testing.T) {
+	withPair(t, func(t *testing.T, f *fixture, a, b *member) {
 		a.write("k", "1")
 		w := a.watch(2, "")
 		defer w.Close()
 		f.registry.mute("a", true)
 		f.net.CutBoth("a", "b")
-		lost := a.begin(put("lost", "v"))
+		lost := a.sendAsync(put("lost", "v"))
 		for range 3 {
-			require.True(t, w.look(100*time.Millisecond))
+			require.True(t, w.poll(100*time.Millisecond))
 		}
 		require.Equal(t, []string{"2 k=1"}, a.history())
 		require.Empty(t, w.seen)
@@ -100,20 +99,19 @@ func TestWatchShowsOnlyWhatIsCommitted(t *testing.T) {
 		f.net.HealAll()
 		f.registry.mute("a", false)
 		require.Equal(t, problem.OutcomeUnknown, (<-lost).code())
-		w.reach(3)
-		require.Equal(t, []string{"3 k=2"}, w.seen, "it goes on through the change of role")
+		w.readUntil(3)
+		require.Equal(t, []string{"3 k=2"}, w.seen, "the watch must survive the role change")
 	})
 }
 
-// A replica that has just started shows the changes that its journal has, as far as they
-// are known to be committed.
-func TestWatchReadsTheJournal(t *testing.T) {
-	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
+// A restarted replica delivers the changes in its journal that are known to be committed.
+func TestWatch_ReplaysJournalAfterRestart(t *testing.T) {
+	withPair(t, func(t *testing.T, f *fixture, a, b *member) {
 		a.fill("k", 40<<10)
 		all := a.history()
 		f.registry.mute("a", true)
 		f.net.CutBoth("a", "b")
-		_ = a.begin(put("uncommitted", "v"))
+		_ = a.sendAsync(put("uncommitted", "v"))
 		a.crash()
 		a.start()
 		require.Less(t, a.state().Position().Seq, a.journal.Last().Seq)
@@ -123,32 +121,31 @@ func TestWatchReadsTheJournal(t *testing.T) {
 	})
 }
 
-// A watch may begin between two writes that were synced together.
-func TestWatchBeginsInsideABatch(t *testing.T) {
-	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
+// A watch may start between two writes of the same batch.
+func TestWatch_StartsWithinBatch(t *testing.T) {
+	withPair(t, func(t *testing.T, f *fixture, a, b *member) {
 		release := a.disk.Stall("journal sync")
 		var writes []<-chan outcome
-		for i := range 5 { // the first alone, the others together
-			writes = append(writes, a.begin(put(fmt.Sprint("k", i), "v")))
+		for i := range 5 { // two batches: the first write, then the rest
+			writes = append(writes, a.sendAsync(put(fmt.Sprint("k", i), "v")))
 		}
 		release()
 		for _, w := range writes {
 			require.NoError(t, (<-w).err)
 		}
-		f.sameState(a, b)
+		f.requireSameState(a, b)
 		for _, m := range []*member{a, b} {
 			w := m.watch(4, "")
-			w.reach(6)
+			w.readUntil(6)
 			w.Close()
 			require.Equal(t, []string{"5 k3=v", "6 k4=v"}, w.seen)
 		}
 	})
 }
 
-// A client that has seen the changes up to a revision at one primary goes on from there at the
-// next. It misses nothing, and sees nothing twice.
-func TestWatchGoesOnAtTheNextPrimary(t *testing.T) {
-	inTrio(t, func(t *testing.T, f *fixture, a, b, c *member) {
+// A client resumes on the next primary from the last revision it saw, without gaps or duplicates.
+func TestWatch_ResumesAfterFailover(t *testing.T) {
+	withTrio(t, func(t *testing.T, f *fixture, a, b, c *member) {
 		var mu sync.Mutex
 		primary := a
 		target := func() *member {
@@ -156,20 +153,20 @@ func TestWatchGoesOnAtTheNextPrimary(t *testing.T) {
 			defer mu.Unlock()
 			return primary
 		}
-		stay := c.watch(1, "") // a standby that stays
+		stay := c.watch(1, "") // remains a standby
 		defer stay.Close()
-		next := b.watch(1, "") // one that is promoted
+		next := b.watch(1, "") // will be promoted
 		defer next.Close()
-		stops := []func() []string{f.writing("p", target), f.writing("q", target), f.writing("p", target)}
+		stops := []func() []string{f.startWriter("p", target), f.startWriter("q", target), f.startWriter("p", target)}
 
 		w := a.watch(1, "p/")
 		for range 50 {
-			require.True(t, w.look(time.Second))
+			require.True(t, w.poll(time.Second))
 		}
 		seen, at := w.seen, w.at
 		w.Close()
 		require.NotEmpty(t, seen)
-		time.Sleep(7 * time.Millisecond) // a goes on without a reader
+		time.Sleep(7 * time.Millisecond) // Writes on a continue without a watcher.
 		a.crash()
 		f.registry.promote("b", "a")
 		mu.Lock()
@@ -184,7 +181,7 @@ func TestWatchGoesOnAtTheNextPrimary(t *testing.T) {
 			acked = append(acked, stop()...)
 		}
 		for _, x := range []*watch{w, next, stay} {
-			x.reach(b.state().Revision())
+			x.readUntil(b.state().Revision())
 		}
 		all := b.history()
 		require.Equal(t, all, next.seen)
@@ -197,29 +194,29 @@ func TestWatchGoesOnAtTheNextPrimary(t *testing.T) {
 		}
 		require.Equal(t, under, append(seen, w.seen...))
 		require.NotEmpty(t, acked)
-		require.Subset(t, all, acked, "what was acknowledged is there")
+		require.Subset(t, all, acked, "acknowledged writes must be present")
 	})
 }
 
-// A primary that hands over goes on showing, now as a standby.
-func TestWatchGoesOnWhereThePrimaryBecomesAStandby(t *testing.T) {
-	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
+// A watch continues when its primary becomes a standby.
+func TestWatch_SurvivesDemotion(t *testing.T) {
+	withPair(t, func(t *testing.T, f *fixture, a, b *member) {
 		a.write("first", "v")
 		w := a.watch(1, "")
 		defer w.Close()
-		require.True(t, w.look(time.Second))
+		require.True(t, w.poll(time.Second))
 		f.registry.promote("b")
 		f.registry.waitInSync("a", "b")
 		b.write("later", "v")
 		f.registry.promote("a")
 		f.registry.waitInSync("a", "b")
 		a.write("last", "v")
-		w.reach(4)
+		w.readUntil(4)
 		require.Equal(t, []string{"2 first=v", "3 later=v", "4 last=v"}, w.seen)
 	})
 }
 
-func TestWatchBeginsWithTheProfile(t *testing.T) {
+func TestWatch_IncludesProfileKeys(t *testing.T) {
 	withFixture(t, nil, func(t *testing.T, f *fixture) {
 		f.profile = []byte(`{"initial":{"name":"x","gender":"y"},"read_only":["gender"]}`)
 		f.addMember("a")
@@ -228,16 +225,16 @@ func TestWatchBeginsWithTheProfile(t *testing.T) {
 		f.registry.waitInSync("a", "b")
 		a, b := f.member("a"), f.member("b")
 		a.write("name", "z")
-		f.sameState(a, b)
+		f.requireSameState(a, b)
 		want := []string{"2 gender=y", "2 name=x", "3 name=z"}
 		require.Equal(t, want, a.history())
 		require.Equal(t, want, b.history())
 	})
 }
 
-// Many watchers, some of them slow, see the same while many write.
-func TestManyWatchers(t *testing.T) {
-	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
+// Many watchers, some of them slow, see the same changes under concurrent writes.
+func TestWatch_ManyWatchersAgree(t *testing.T) {
+	withPair(t, func(t *testing.T, f *fixture, a, b *member) {
 		var wait sync.WaitGroup
 		const watchers, writes = 200, 60
 		var watches []*watch
@@ -247,7 +244,7 @@ func TestManyWatchers(t *testing.T) {
 			watches = append(watches, w)
 			wait.Go(func() {
 				defer w.Close()
-				for w.at < 1+2*writes && w.look(10*time.Second) {
+				for w.at < 1+2*writes && w.poll(10*time.Second) {
 					if i%10 == 0 {
 						time.Sleep(50 * time.Millisecond)
 					}
@@ -278,29 +275,28 @@ func TestManyWatchers(t *testing.T) {
 	})
 }
 
-// A standby that was filled by a snapshot has the changes from before it, too. What the map has
-// compacted is refused everywhere.
-func TestWatchFromBeforeASnapshot(t *testing.T) {
-	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
+// A standby restored from a snapshot also has the earlier changes. Compacted revisions are rejected on every replica.
+func TestWatch_IncludesHistoryFromSnapshot(t *testing.T) {
+	withPair(t, func(t *testing.T, f *fixture, a, b *member) {
 		a.write("k", "1")
-		f.sameState(a, b)
+		f.requireSameState(a, b)
 		b.crash()
 		f.registry.waitInSync("a")
-		trimmed(f, a)
+		writeUntilTrimmed(f, a)
 		b.start()
 		f.registry.waitInSync("a", "b")
 		a.write("after", "v")
-		f.sameState(a, b)
+		f.requireSameState(a, b)
 		for _, m := range []*member{a, b} {
 			w := m.watch(1, "")
-			w.reach(a.state().Revision())
+			w.readUntil(a.state().Revision())
 			require.Equal(t, "2 k=1", w.seen[0])
 			require.Contains(t, w.keys(), "after=v")
 			w.Close()
 		}
 		compact := &kv.Txn{Then: []kv.Op{{Kind: kv.OpCompact, At: a.state().Revision()}}}
-		require.NoError(t, (<-a.begin(compact)).err)
-		f.sameState(a, b)
+		require.NoError(t, (<-a.sendAsync(compact)).err)
+		f.requireSameState(a, b)
 		for _, m := range []*member{a, b} {
 			_, err := m.replica.Watch(t.Context(), &kv.WatchRequest{End: kv.NoEnd, After: 2})
 			require.Equal(t, problem.Compacted, problem.CodeOf(err))
@@ -308,11 +304,10 @@ func TestWatchFromBeforeASnapshot(t *testing.T) {
 	})
 }
 
-// A revision that this standby has not reached yet is waited for; one that the map has not
-// reached is refused.
-func TestWatchOfWhatIsStillToCome(t *testing.T) {
-	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
-		outOfSync(f, b)
+// A watch waits for a revision that the standby has not applied yet, but rejects one that the map has not reached.
+func TestWatch_WaitsForLagButRejectsFutureRevision(t *testing.T) {
+	withPair(t, func(t *testing.T, f *fixture, a, b *member) {
+		removeFromInSync(f, b)
 		release := b.disk.Stall("journal sync")
 		a.write("k", "1")
 		a.write("k", "2")
@@ -322,7 +317,7 @@ func TestWatchOfWhatIsStillToCome(t *testing.T) {
 		}()
 		w := b.watch(2, "")
 		defer w.Close()
-		w.reach(3)
+		w.readUntil(3)
 		require.Equal(t, []string{"3 k=2"}, w.seen)
 		for _, m := range []*member{a, b} {
 			_, err := m.replica.Watch(t.Context(), &kv.WatchRequest{End: kv.NoEnd, After: 4})
@@ -332,14 +327,14 @@ func TestWatchOfWhatIsStillToCome(t *testing.T) {
 	})
 }
 
-func TestWatchEndsWithTheReplica(t *testing.T) {
-	inPair(t, func(t *testing.T, f *fixture, a, _ *member) {
+func TestWatch_EndsWhenReplicaStops(t *testing.T) {
+	withPair(t, func(t *testing.T, f *fixture, a, _ *member) {
 		w := a.watch(1, "")
 		defer w.Close()
 		replica := a.replica
 		ended := make(chan error)
 		go func() {
-			for w.look(time.Hour) {
+			for w.poll(time.Hour) {
 			}
 			ended <- w.err
 		}()
@@ -351,18 +346,18 @@ func TestWatchEndsWithTheReplica(t *testing.T) {
 	})
 }
 
-// After acknowledged writes may have been lost, an earlier revision never names another state,
-// and a watch from it is refused.
-func TestWatchAfterAnOverride(t *testing.T) {
-	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
+// After a possible loss of acknowledged writes, an earlier revision never identifies a different state, and a watch
+// from it is rejected.
+func TestWatch_RejectsRevisionBeforeForcedFailover(t *testing.T) {
+	withPair(t, func(t *testing.T, f *fixture, a, b *member) {
 		a.write("k", "both")
-		f.sameState(a, b)
+		f.requireSameState(a, b)
 		b.crash()
 		f.registry.waitInSync("a")
 		lost := a.write("k", "lost")
 		a.crash()
 		b.start()
-		f.registry.override("b")
+		f.registry.forceFailover("b")
 		f.registry.waitInSync("b")
 		b.write("k", "other")
 		_, err := b.replica.Watch(t.Context(), &kv.WatchRequest{End: kv.NoEnd, After: lost.Revision})
@@ -372,14 +367,14 @@ func TestWatchAfterAnOverride(t *testing.T) {
 		require.Greater(t, e.Mod, lost.Revision)
 		a.start()
 		f.registry.waitInSync("a", "b")
-		f.sameState(a, b)
+		f.requireSameState(a, b)
 		require.Equal(t, protocol.RoleStandby, a.replica.Status().Role)
 	})
 }
 
-// A watch that begins far back, at a replica that had no watcher then, reaches the present without another write.
-func TestWatchFromFarBack(t *testing.T) {
-	inPair(t, func(t *testing.T, _ *fixture, a, _ *member) {
+// A watch that starts far back, when the replica had no watchers, reaches the current revision without a further write.
+func TestWatch_CatchesUpFromOldRevision(t *testing.T) {
+	withPair(t, func(t *testing.T, _ *fixture, a, _ *member) {
 		a.fixture.limitHistory(1 << 30)
 		txn := &kv.Txn{}
 		for i := range 1000 {
@@ -389,21 +384,21 @@ func TestWatchFromFarBack(t *testing.T) {
 		for range 2*changes/len(txn.Then) + 1 {
 			require.NoError(t, a.send(t.Context(), txn).err)
 		}
-		for i := range 600 { // of which each run has few
+		for i := range 600 { // few per run
 			a.write(fmt.Sprint("k", i), "")
 		}
 		now := a.state().Revision()
 		w := a.watch(1, "k")
 		defer w.Close()
 		for w.at < now {
-			require.True(t, w.look(time.Second), "it stops at %s of %s", w.at, now)
+			require.True(t, w.poll(time.Second), "it stops at %s of %s", w.at, now)
 		}
 	})
 }
 
-// What has not changed can be watched from before the history.
-func TestWatchOfAQuietKey(t *testing.T) {
-	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
+// A key that has not changed can be watched from a compacted revision.
+func TestWatch_ResumesUnchangedKeyAfterCompaction(t *testing.T) {
+	withPair(t, func(t *testing.T, f *fixture, a, b *member) {
 		a.write("quiet", "v")
 		first := a.state().Revision()
 		at := first
@@ -413,7 +408,7 @@ func TestWatchOfAQuietKey(t *testing.T) {
 		}
 		time.Sleep(store.HistoryRetention)
 		a.write("busy", "v")
-		f.sameState(a, b)
+		f.requireSameState(a, b)
 		from, _ := b.state().History()
 		require.Greater(t, from, at+1)
 		for _, m := range []*member{a, b} {
@@ -434,12 +429,12 @@ func TestWatchOfAQuietKey(t *testing.T) {
 // Idle watchers with a long quiet time must still learn of a revision from which they can resume at another replica,
 // and must not stay at a replica that has lost its primary.
 func TestIdleWatchers_ReportProgressAfterCompaction(t *testing.T) {
-	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
+	withPair(t, func(t *testing.T, f *fixture, a, b *member) {
 		var watches []*watch
 		for range 3 * progressPerSweep {
 			w := b.watch(kv.Empty, "quiet")
 			defer w.Close()
-			require.True(t, w.look(0))
+			require.True(t, w.poll(0))
 			watches = append(watches, w)
 		}
 		for range 3 {
@@ -447,27 +442,27 @@ func TestIdleWatchers_ReportProgressAfterCompaction(t *testing.T) {
 			time.Sleep(20 * time.Millisecond)
 		}
 		now := a.state().Revision()
-		require.NoError(t, (<-a.begin(&kv.Txn{Then: []kv.Op{{Kind: kv.OpCompact, At: now}}})).err)
-		f.sameState(a, b)
+		require.NoError(t, (<-a.sendAsync(&kv.Txn{Then: []kv.Op{{Kind: kv.OpCompact, At: now}}})).err)
+		f.requireSameState(a, b)
 		start := time.Now()
 		for _, w := range watches {
-			require.True(t, w.look(time.Hour))
+			require.True(t, w.poll(time.Hour))
 			require.Equal(t, now, w.at)
 		}
 		require.LessOrEqual(t, time.Since(start), sweepInterval)
 
 		a.stop()
 		for _, w := range watches {
-			require.False(t, w.look(time.Hour))
+			require.False(t, w.poll(time.Hour))
 			require.Equal(t, problem.NotPrimary, problem.CodeOf(w.err))
 		}
 		require.LessOrEqual(t, time.Since(start), 3*sweepInterval)
 	})
 }
 
-// Much of the history gets too old at the same time. It is forgotten in steps, so that no write waits for it.
-func TestTheHistoryIsForgottenInSteps(t *testing.T) {
-	inPair(t, func(t *testing.T, f *fixture, a, b *member) {
+// A large part of the history expires at the same time. It is compacted in steps so that writes are not blocked.
+func TestHistory_IsCompactedIncrementally(t *testing.T) {
+	withPair(t, func(t *testing.T, f *fixture, a, b *member) {
 		a.fixture.limitHistory(1 << 30)
 		txn := &kv.Txn{}
 		for i := range 2000 {
@@ -486,13 +481,13 @@ func TestTheHistoryIsForgottenInSteps(t *testing.T) {
 			return from >= a.state().Revision()-2
 		})
 		require.Greater(t, a.seq()-before, protocol.Seq(5), "a record for each step")
-		f.sameState(a, b)
+		f.requireSameState(a, b)
 	})
 }
 
-// A slow watcher keeps nothing in memory but the page that it has returned. It reads the rest again, and misses nothing.
-func TestSlowWatchersKeepNoUnreadEvents(t *testing.T) {
-	inPair(t, func(t *testing.T, f *fixture, a, _ *member) {
+// A slow watcher retains only the page it last returned. It rereads the rest and misses nothing.
+func TestWatch_RetainsNoUnreadEvents(t *testing.T) {
+	withPair(t, func(t *testing.T, f *fixture, a, _ *member) {
 		const changes = 10
 		large, value := &kv.Txn{}, string(make([]byte, kv.PageBytes/2))
 		for i := range 3 {
@@ -513,7 +508,7 @@ func TestSlowWatchersKeepNoUnreadEvents(t *testing.T) {
 			runtime.GC()
 			require.Nil(t, w.Watcher.(*watcher).unread.Value())
 		}
-		w.reach(a.state().Revision())
+		w.readUntil(a.state().Revision())
 		require.Len(t, w.seen, changes)
 	})
 }
