@@ -13,7 +13,7 @@ import (
 	"understudy.example/pkg/testkit/memnet"
 )
 
-func TestOnlyTheBucketIsTested(t *testing.T) {
+func TestRun_TestsBucketAndExits(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		network, store := memnet.New(1), fakebucket.New()
 		defer network.Close()
@@ -42,7 +42,7 @@ func TestOnlyTheBucketIsTested(t *testing.T) {
 	})
 }
 
-func TestAMonitorDoesNotStartWithABadKeyFile(t *testing.T) {
+func TestRun_RejectsInvalidKeyFile(t *testing.T) {
 	o := DefaultOptions()
 	o.Data, o.Bucket.KeyFile = filepath.Join(t.TempDir(), "data"), t.TempDir()
 	require.ErrorContains(t, Run(t.Context(), o), "--bucket-key-file: key file")

@@ -16,7 +16,7 @@ import (
 	"understudy.example/pkg/testkit/memdisk"
 )
 
-// probedDisk is a disk with a running probe. It also stands for the log, whose writes are the operation "log".
+// probedDisk is a disk with a running probe. It also fakes the Raft log, whose writes use the operation name "log".
 type probedDisk struct {
 	probe    *diskProbe
 	mem      *memdisk.Disk
@@ -27,7 +27,7 @@ type probedDisk struct {
 func (p *probedDisk) TestWrite() error      { return p.files.SyncDir("log", "/") }
 func (p *probedDisk) Waited() time.Duration { return 0 }
 
-// errAfter lets time pass, and returns the probe's error.
+// errAfter sleeps for d and returns the probe's error.
 func (p *probedDisk) errAfter(d time.Duration) error {
 	time.Sleep(d)
 	synctest.Wait()
@@ -53,7 +53,7 @@ func withProbedDisk(t *testing.T, test func(t *testing.T, p *probedDisk)) {
 	})
 }
 
-func TestADiskThatTakesNoDataIsNoticed(t *testing.T) {
+func TestDiskProbe_DetectsFailedAndStalledWrites(t *testing.T) {
 	withProbedDisk(t, func(t *testing.T, p *probedDisk) {
 		require.NoError(t, p.errAfter(disk.CheckInterval))
 		p.files.FailAlways("log", syscall.EIO)
@@ -69,8 +69,8 @@ func TestADiskThatTakesNoDataIsNoticed(t *testing.T) {
 	})
 }
 
-// A monitor whose directory was deleted would begin anew at its next start.
-func TestARegistryThatIsGoneCountsAsAFailedDisk(t *testing.T) {
+// A monitor whose directory was deleted would lose its state on the next restart.
+func TestDiskProbe_DetectsRemovedDirectory(t *testing.T) {
 	withProbedDisk(t, func(t *testing.T, p *probedDisk) {
 		require.NoError(t, p.errAfter(disk.CheckInterval))
 		require.NoError(t, p.mem.Rename("test", "/data", "/elsewhere"))
@@ -79,8 +79,8 @@ func TestARegistryThatIsGoneCountsAsAFailedDisk(t *testing.T) {
 	})
 }
 
-// The registry's log is open already, so a failover needs no file descriptor.
-func TestALackOfDescriptorsIsNoFailedDisk(t *testing.T) {
+// The Raft log is already open, so a failover needs no new file descriptor.
+func TestDiskProbe_IgnoresDescriptorExhaustion(t *testing.T) {
 	withProbedDisk(t, func(t *testing.T, p *probedDisk) {
 		p.files.FailAlways("disk check", syscall.EMFILE)
 		p.files.FailAlways("disk reserve", syscall.EMFILE)
@@ -89,10 +89,10 @@ func TestALackOfDescriptorsIsNoFailedDisk(t *testing.T) {
 	})
 }
 
-func TestAFullDiskCountsOnceTheReserveIsTooSmall(t *testing.T) {
-	for room, fails := range map[int64]bool{failoverBytes - 1: true, failoverBytes: false, failoverBytes + 1: false} {
+func TestDiskProbe_FailsOnceReserveIsTooSmall(t *testing.T) {
+	for capacity, fails := range map[int64]bool{failoverBytes - 1: true, failoverBytes: false, failoverBytes + 1: false} {
 		withProbedDisk(t, func(t *testing.T, p *probedDisk) {
-			p.mem.SetCapacity(room)
+			p.mem.SetCapacity(capacity)
 			require.Equal(t, fails, disk.IsFull(p.errAfter(disk.CheckInterval)))
 		})
 	}

@@ -25,25 +25,25 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// fakeEvents is what a fake coordinator tells.
+// fakeEvents is the event source of a fakeCoordinator.
 type fakeEvents struct {
 	mu        sync.Mutex // guards the fields below
 	primaries []wire.PrimaryEvent
 	history   []registry.HistoryEvent
 	changed   chan struct{}
-	asked     int
+	calls     int
 }
 
 // Latest implements [apiCoordinator].
 func (f *fakeEvents) Latest() ([]wire.PrimaryEvent, []registry.HistoryEvent, <-chan struct{}) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.asked++
+	f.calls++
 	return f.primaries, f.history, f.changed
 }
 
-// now changes what is told.
-func (f *fakeEvents) now(change func(n *fakeEvents)) {
+// update applies change and notifies subscribers.
+func (f *fakeEvents) update(change func(n *fakeEvents)) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	last := f.changed
@@ -54,7 +54,7 @@ func (f *fakeEvents) now(change func(n *fakeEvents)) {
 	}
 }
 
-func happened(ids ...uint64) func(*fakeEvents) {
+func appendEvents(ids ...uint64) func(*fakeEvents) {
 	return func(n *fakeEvents) {
 		for _, id := range ids {
 			n.history = append(slices.Clip(n.history), registry.HistoryEvent{ID: id, Kind: "note"})
@@ -62,14 +62,13 @@ func happened(ids ...uint64) func(*fakeEvents) {
 	}
 }
 
-func leads(name string, epoch protocol.Epoch) func(*fakeEvents) {
+func setPrimary(name string, epoch protocol.Epoch) func(*fakeEvents) {
 	return func(n *fakeEvents) {
 		n.primaries = []wire.PrimaryEvent{{Cluster: "c1", MapName: "default", Name: name, Address: name + ":8081", Epoch: epoch, Version: 7, Serving: true}}
 	}
 }
 
-// fixture is a server in a bubble whose coordinator knows app1 as the primary,
-// and events 1 to 3.
+// fixture is a server under synctest whose coordinator reports app1 as the primary and has events 1 to 3.
 type fixture struct {
 	t      *testing.T
 	net    *memnet.Net
@@ -81,8 +80,8 @@ type fixture struct {
 func withFixture(t *testing.T, fn func(t *testing.T, n *fixture)) {
 	synctest.Test(t, func(t *testing.T) {
 		n := &fixture{t: t, net: memnet.New(1), fake: new(fakeCoordinator), served: make(chan error, 1)}
-		n.fake.now(leads("app1", 1))
-		n.fake.now(happened(1, 2, 3))
+		n.fake.update(setPrimary("app1", 1))
+		n.fake.update(appendEvents(1, 2, 3))
 		ln, err := n.net.Host("m1").Listen(t.Context(), "m1:8080")
 		require.NoError(t, err)
 		ctx, cancel := context.WithCancel(t.Context())
@@ -91,7 +90,7 @@ func withFixture(t *testing.T, fn func(t *testing.T, n *fixture)) {
 			n.served <- httpd.Serve(ctx, ln, httpd.Options{Handler: newAPI(n.fake), Names: []string{"m1"}, Log: zerolog.Nop(), Grace: time.Second})
 		}()
 		defer func() {
-			n.fake.now(func(n *fakeEvents) { n.changed = nil })
+			n.fake.update(func(n *fakeEvents) { n.changed = nil })
 			cancel()
 			require.NoError(t, <-n.served)
 			n.net.Close()
@@ -100,7 +99,7 @@ func withFixture(t *testing.T, fn func(t *testing.T, n *fixture)) {
 	})
 }
 
-// subscriber reads a stream.
+// subscriber reads an event stream.
 type subscriber struct {
 	t    *testing.T
 	conn net.Conn
@@ -124,7 +123,7 @@ func (f *fixture) subscribe(query string, header ...string) *subscriber {
 	return &subscriber{f.t, conn, web.NewEventReader(res.Body, 1<<20)}
 }
 
-// next returns the next event as "id name data", a comment as "".
+// next returns the next event as "id name data", or "" for a comment.
 func (s *subscriber) next() string {
 	s.t.Helper()
 	e, err := s.body.Next()
@@ -134,15 +133,15 @@ func (s *subscriber) next() string {
 
 const app1 = `{"cluster":"c1","map":0,"map_name":"default","name":"app1","address":"app1:8081","epoch":1,"version":7,"serving":true}`
 
-func TestASubscriberIsToldThePresentAndThenWhatChanges(t *testing.T) {
+func TestEvents_SendCurrentStateThenChanges(t *testing.T) {
 	withFixture(t, func(t *testing.T, n *fixture) {
 		s := n.subscribe("")
-		require.Equal(t, "3 primary "+app1, s.next(), "and no old history")
-		n.fake.now(happened(4))
+		require.Equal(t, "3 primary "+app1, s.next(), "earlier history must not be sent")
+		n.fake.update(appendEvents(4))
 		require.Contains(t, s.next(), "4 history {\"id\":4,")
-		n.fake.now(func(f *fakeEvents) {
-			happened(5, 6)(f)
-			leads("app2", 2)(f)
+		n.fake.update(func(f *fakeEvents) {
+			appendEvents(5, 6)(f)
+			setPrimary("app2", 2)(f)
 		})
 		require.Contains(t, s.next(), "5 history ")
 		require.Contains(t, s.next(), "6 history ")
@@ -151,38 +150,38 @@ func TestASubscriberIsToldThePresentAndThenWhatChanges(t *testing.T) {
 	})
 }
 
-// A subscriber is told the primary of each map, and then only of those that changed.
-func TestASubscriberIsToldOfAllMaps(t *testing.T) {
+// A subscriber first receives every map's primary, and then only those that change.
+func TestEvents_CoverAllMaps(t *testing.T) {
 	withFixture(t, func(t *testing.T, n *fixture) {
-		has := func(others ...wire.PrimaryEvent) func(*fakeEvents) {
+		setOtherMaps := func(others ...wire.PrimaryEvent) func(*fakeEvents) {
 			return func(n *fakeEvents) { n.primaries = append(n.primaries[:1:1], others...) }
 		}
-		adminRoutes, users := wire.PrimaryEvent{Cluster: "c1", Map: 7, MapName: "orders", Name: "app2", Epoch: 1}, wire.PrimaryEvent{Cluster: "c1", Map: 8, MapName: "users", Name: "app1", Epoch: 1}
-		n.fake.now(has(adminRoutes))
+		orders, users := wire.PrimaryEvent{Cluster: "c1", Map: 7, MapName: "orders", Name: "app2", Epoch: 1}, wire.PrimaryEvent{Cluster: "c1", Map: 8, MapName: "users", Name: "app1", Epoch: 1}
+		n.fake.update(setOtherMaps(orders))
 		s := n.subscribe("")
 		require.Equal(t, "3 primary "+app1, s.next())
 		require.Contains(t, s.next(), `"map":7,"map_name":"orders","name":"app2"`)
-		n.fake.now(has(adminRoutes, users))
+		n.fake.update(setOtherMaps(orders, users))
 		require.Contains(t, s.next(), `"map_name":"users"`)
-		adminRoutes.Epoch = 2
-		n.fake.now(has(adminRoutes, users))
+		orders.Epoch = 2
+		n.fake.update(setOtherMaps(orders, users))
 		require.Contains(t, s.next(), `"map_name":"orders","name":"app2","address":"","epoch":2`)
-		n.fake.now(has(adminRoutes)) // the registry was replaced by an older one, and then by a newer one
+		n.fake.update(setOtherMaps(orders)) // The registry is replaced by an older one, then a newer one.
 		synctest.Wait()
-		n.fake.now(has(adminRoutes, users))
-		n.fake.now(func(n *fakeEvents) {
+		n.fake.update(setOtherMaps(orders, users))
+		n.fake.update(func(n *fakeEvents) {
 			n.history = append(slices.Clip(n.history), registry.HistoryEvent{ID: 4, Kind: "map-dropped", Map: 7, MapName: "orders"})
-			has(users)(n)
+			setOtherMaps(users)(n)
 		})
 		require.Contains(t, s.next(), `4 history {"id":4,`)
 		require.Equal(t, `4 primary {"cluster":"c1","map":7,"map_name":"orders","name":"","address":"","epoch":0,"version":0,"serving":false,"dropped":true}`, s.next())
-		n.fake.now(happened(5))
-		require.Contains(t, s.next(), "5 history ", "it is told once")
+		n.fake.update(appendEvents(5))
+		require.Contains(t, s.next(), "5 history ", "the deletion must be sent only once")
 		require.NoError(t, s.conn.Close())
 	})
 }
 
-func TestASubscriberGoesOnWhereItWas(t *testing.T) {
+func TestEvents_ResumeFromID(t *testing.T) {
 	withFixture(t, func(t *testing.T, n *fixture) {
 		for _, s := range []*subscriber{n.subscribe("?since=1"), n.subscribe("?since=3", web.HeaderLastEventID, "1")} {
 			require.Equal(t, "1 primary "+app1, s.next())
@@ -190,72 +189,72 @@ func TestASubscriberGoesOnWhereItWas(t *testing.T) {
 			require.Contains(t, s.next(), "3 history ")
 			require.NoError(t, s.conn.Close())
 		}
-		// This monitor lags behind the one that told of 5.
+		// This monitor lags behind the one that sent event 5.
 		ahead := n.subscribe("?since=5")
 		require.Equal(t, "5 primary "+app1, ahead.next())
-		n.fake.now(happened(4, 5, 6))
+		n.fake.update(appendEvents(4, 5, 6))
 		require.Contains(t, ahead.next(), "6 history ")
 		require.NoError(t, ahead.conn.Close())
 	})
 }
 
-func TestAQuietStreamShowsThatItLives(t *testing.T) {
+func TestEvents_SendKeepalives(t *testing.T) {
 	withFixture(t, func(t *testing.T, n *fixture) {
 		for query, every := range map[string]time.Duration{"": 10 * time.Second, "?keepalive=500ms": 500 * time.Millisecond} {
 			s := n.subscribe(query)
 			s.next()
 			for range 3 {
-				began := time.Now()
+				start := time.Now()
 				require.Empty(t, s.next())
-				require.Equal(t, every, time.Since(began))
+				require.Equal(t, every, time.Since(start))
 			}
 			require.NoError(t, s.conn.Close())
 		}
 	})
 }
 
-func TestSubscribersAreLetGoWhenTheMonitorStops(t *testing.T) {
+func TestEvents_EndOnShutdown(t *testing.T) {
 	withFixture(t, func(t *testing.T, n *fixture) {
 		s := n.subscribe("")
 		s.next()
-		began := time.Now()
-		n.fake.now(func(f *fakeEvents) {
-			happened(4)(f)
+		start := time.Now()
+		n.fake.update(func(f *fakeEvents) {
+			appendEvents(4)(f)
 			f.changed = nil
 		})
 		n.stop()
-		require.Contains(t, s.next(), "4 history ", "what is known is still told")
+		require.Contains(t, s.next(), "4 history ", "pending events must still be sent")
 		_, err := s.body.Next()
 		require.Error(t, err)
-		require.Zero(t, time.Since(began), "nobody waits for the grace")
+		require.Zero(t, time.Since(start), "shutdown must not wait for the grace period")
 	})
 }
 
-func TestASubscriberThatDoesNotReadIsCut(t *testing.T) {
+func TestEvents_DisconnectSlowSubscriber(t *testing.T) {
 	withFixture(t, func(t *testing.T, n *fixture) {
 		s := n.subscribe("")
 		s.next()
-		began := time.Now()
+		start := time.Now()
 		for id := uint64(4); ; id++ {
-			n.fake.now(func(f *fakeEvents) {
+			n.fake.update(func(f *fakeEvents) {
 				f.history = []registry.HistoryEvent{{ID: id, Detail: strings.Repeat("x", 1<<18)}}
 			})
 			synctest.Wait()
 			time.Sleep(100 * time.Millisecond)
-			if time.Since(began) > time.Minute {
+			if time.Since(start) > time.Minute {
 				break
 			}
 			if _, err := s.conn.Write([]byte("x")); err != nil {
-				break // the other end is closed
+				break // The server closed the connection.
 			}
 		}
-		require.GreaterOrEqual(t, time.Since(began), eventTimeout)
-		require.Less(t, time.Since(began), eventTimeout+2*time.Second)
+		require.GreaterOrEqual(t, time.Since(start), eventTimeout)
+		require.Less(t, time.Since(start), eventTimeout+2*time.Second)
 		require.NoError(t, s.conn.Close())
 	})
 }
 
-func TestManySubscribers(t *testing.T) {
+func TestEvents_ServeManySubscribers(t *testing.T) {
 	withFixture(t, func(t *testing.T, n *fixture) {
 		var all []*subscriber
 		for range 300 {
@@ -263,17 +262,17 @@ func TestManySubscribers(t *testing.T) {
 			s.next()
 			all = append(all, s)
 		}
-		n.fake.now(happened(4))
+		n.fake.update(appendEvents(4))
 		for _, s := range all {
 			require.Contains(t, s.next(), "4 history ")
 			require.NoError(t, s.conn.Close())
 		}
-		require.LessOrEqual(t, n.fake.asked, 650, "each asks once, and again after each change")
+		require.LessOrEqual(t, n.fake.calls, 650, "each subscriber calls Latest once, and again after each change")
 	})
 }
 
-func TestBadSubscriptions(t *testing.T) {
-	for _, tt := range []struct{ query, words string }{
+func TestEvents_RejectInvalidParameters(t *testing.T) {
+	for _, tt := range []struct{ query, detail string }{
 		{"?since=x", `invalid since "x": must be a numeric event ID`},
 		{"?since=-1", "must be a numeric event ID"},
 		{"?keepalive=10", "must be a duration from 100ms to 10s"},
@@ -282,18 +281,18 @@ func TestBadSubscriptions(t *testing.T) {
 		{"?prefix=a", `unknown parameter "prefix"`},
 		{"?%", "invalid query"},
 	} {
-		w := ask(t, newAPI(new(fakeCoordinator)), "GET", "/v1/events"+tt.query, "")
-		requireProblem(t, w, 400, problem.BadRequest, tt.words)
+		w := do(t, newAPI(new(fakeCoordinator)), "GET", "/v1/events"+tt.query, "")
+		requireProblem(t, w, 400, problem.BadRequest, tt.detail)
 	}
-	w := ask(t, newAPI(new(fakeCoordinator)), "GET", "/v1/events", "", web.HeaderLastEventID, "3.4")
+	w := do(t, newAPI(new(fakeCoordinator)), "GET", "/v1/events", "", web.HeaderLastEventID, "3.4")
 	requireProblem(t, w, 400, problem.BadRequest, `invalid Last-Event-ID "3.4"`)
 }
 
-func TestTheHeadOfAStream(t *testing.T) {
-	requireProblem(t, ask(t, newAPI(new(fakeCoordinator)), "GET", "/v1/events", ""), 503, problem.NoLeader, "has no cluster state yet")
+func TestEvents_HandleHeadAndMissingState(t *testing.T) {
+	requireProblem(t, do(t, newAPI(new(fakeCoordinator)), "GET", "/v1/events", ""), 503, problem.NoLeader, "has no cluster state yet")
 	c := new(fakeCoordinator)
-	c.now(leads("app1", 1))
-	w := ask(t, newAPI(c), "HEAD", "/v1/events", "")
+	c.update(setPrimary("app1", 1))
+	w := do(t, newAPI(c), "HEAD", "/v1/events", "")
 	require.Equal(t, http.StatusOK, w.Code)
 	require.Equal(t, web.EventsType, w.Header().Get("Content-Type"))
 	require.Empty(t, w.Body.String())

@@ -21,7 +21,7 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// fakeCoordinator is a fake [apiCoordinator] that answers every call with err, or well.
+// fakeCoordinator is a fake [apiCoordinator] whose calls return err, or succeed if it is nil.
 type fakeCoordinator struct {
 	err      error
 	conns    []any
@@ -73,31 +73,31 @@ func (c *fakeCoordinator) MapStatus(name string) (wire.MapStatus, error) {
 
 func (c *fakeCoordinator) Ready() error { return c.err }
 
-// named answers with its own name and the path, like a part behind the interface.
-func named(name string) http.Handler {
+// echoHandler stands in for a subsystem's handler. It responds with name, the method and the request URI.
+func echoHandler(name string) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		_, _ = w.Write([]byte(name + " " + r.Method + " " + r.RequestURI))
 	})
 }
 
 func newAPI(c *fakeCoordinator) *endpoint.Router {
-	return route(daemon.Options{Log: zerolog.Nop()}, apiOptions{Coordinator: c, Membership: new(fakeMembership), Raft: named("raft")})
+	return route(daemon.Options{Log: zerolog.Nop()}, apiOptions{Coordinator: c, Membership: new(fakeMembership), Raft: echoHandler("raft")})
 }
 
 func route(process daemon.Options, o apiOptions) *endpoint.Router {
-	r := endpoint.NewRouter(process, endpoint.Handlers{Clients: named("clients"), Calls: named("calls"), Health: named("health"), Metrics: named("metrics"), Data: named("data")})
+	r := endpoint.NewRouter(process, endpoint.Handlers{Clients: echoHandler("clients"), Calls: echoHandler("calls"), Health: echoHandler("health"), Metrics: echoHandler("metrics"), Data: echoHandler("data")})
 	o.Admin, o.Requests = admin.Index(), newRequestTally(func() []wire.MonitorSelf { return nil })
 	addRoutes(r, o)
-	admin.Route(r, admin.Options{Membership: new(voters)}) // the tests call none
+	admin.Route(r, admin.Options{Membership: new(localLeader)}) // The tests never call these routes.
 	return r
 }
 
-// voters let every order be carried out here.
-type voters struct{ admin.Membership }
+// localLeader handles every admin request locally.
+type localLeader struct{ admin.Membership }
 
-func (voters) AtLeader(next http.Handler) http.Handler { return next }
+func (localLeader) AtLeader(next http.Handler) http.Handler { return next }
 
-func ask(t *testing.T, h http.Handler, method, path, body string, header ...string) *httptest.ResponseRecorder {
+func do(t *testing.T, h http.Handler, method, path, body string, header ...string) *httptest.ResponseRecorder {
 	t.Helper()
 	r := httptest.NewRequestWithContext(t.Context(), method, path, strings.NewReader(body))
 	for i := 0; i < len(header); i += 2 {
@@ -108,7 +108,7 @@ func ask(t *testing.T, h http.Handler, method, path, body string, header ...stri
 	return w
 }
 
-func requireProblem(t *testing.T, w *httptest.ResponseRecorder, status int, code problem.Code, words string) {
+func requireProblem(t *testing.T, w *httptest.ResponseRecorder, status int, code problem.Code, detail string) {
 	t.Helper()
 	require.Equal(t, status, w.Code, w.Body)
 	require.Equal(t, web.ErrorType, w.Header().Get("Content-Type"))
@@ -116,7 +116,7 @@ func requireProblem(t *testing.T, w *httptest.ResponseRecorder, status int, code
 	require.NoError(t, json.Unmarshal(w.Body.Bytes(), &b))
 	require.Equal(t, code, b.Code)
 	require.Equal(t, status, b.Status)
-	require.Contains(t, b.Detail, words)
+	require.Contains(t, b.Detail, detail)
 }
 
 func (*fakeMembership) TestBucket(context.Context, string) error { return nil }

@@ -12,8 +12,8 @@ import (
 	"understudy.example/pkg/protocol"
 )
 
-// Only what was given on the command line is worth a warning, not a default.
-func TestAFlagWithoutEffectIsLogged(t *testing.T) {
+// Only flags given on the command line cause a warning, not defaults.
+func TestLogIgnoredFlags_ReportsOnlyGivenFlags(t *testing.T) {
 	var text strings.Builder
 	o := DefaultOptions()
 	cluster := o.Settings
@@ -25,7 +25,7 @@ func TestAFlagWithoutEffectIsLogged(t *testing.T) {
 	require.Contains(t, text.String(), `"flag":"--hold","value":"10s","cluster":"1s"`)
 }
 
-func TestPeersAreReadAndChecked(t *testing.T) {
+func TestPeers_ParseAndValidate(t *testing.T) {
 	peers, err := ParsePeers("m1=127.0.0.1:8080, m2=127.0.0.1:8090")
 	require.NoError(t, err)
 	require.Equal(t, []Peer{{Name: "m1", Address: "127.0.0.1:8080"}, {Name: "m2", Address: "127.0.0.1:8090"}}, peers)
@@ -45,7 +45,7 @@ func TestPeersAreReadAndChecked(t *testing.T) {
 	require.Equal(t, "h1:8080", o.advertised())
 
 	o.Advertise, o.Listen = "h1:8080", "127.0.0.1:8090"
-	require.NoError(t, o.Validate(), "something between them passes connections on")
+	require.NoError(t, o.Validate(), "a proxy may forward the connections")
 	o.Advertise, o.Listen = "", "127.0.0.1:8080"
 
 	for want, change := range map[string]func(*Options){
@@ -70,8 +70,8 @@ func TestPeersAreReadAndChecked(t *testing.T) {
 	}
 }
 
-// Each option takes its limits, and says what they are above them.
-func TestOptionsAtTheirLimits(t *testing.T) {
+// Each option accepts values at its limits, and the error for other values states the limits.
+func TestValidate_EnforcesLimits(t *testing.T) {
 	name, host := strings.Repeat("m", 63), strings.Repeat("h", 253)
 	peers := func(n int) (out []Peer) {
 		for i := range n {
@@ -80,8 +80,8 @@ func TestOptionsAtTheirLimits(t *testing.T) {
 		return out
 	}
 	for _, c := range []struct {
-		change func(*Options)
-		says   string // "": it is accepted
+		change  func(*Options)
+		wantErr string // empty if the options are valid
 	}{
 		{func(o *Options) { o.Name = name }, ""},
 		{func(o *Options) { o.Name = name + "m" }, "is not a valid monitor name: use 1 to 63 letters"},
@@ -97,15 +97,15 @@ func TestOptionsAtTheirLimits(t *testing.T) {
 		o := DefaultOptions()
 		o.Data, o.Encryption.Insecure = t.TempDir(), true
 		c.change(&o)
-		if c.says == "" {
+		if c.wantErr == "" {
 			require.NoError(t, o.Validate())
 		} else {
-			require.ErrorContains(t, o.Validate(), c.says)
+			require.ErrorContains(t, o.Validate(), c.wantErr)
 		}
 	}
 }
 
-func TestHooksThatCannotBe(t *testing.T) {
+func TestHook_ValidatesURLAndSecret(t *testing.T) {
 	for _, good := range []Hook{
 		{}, {Command: "./start-a-node"}, {URL: "https://example.org/x", Secret: []byte("s")}, {URL: "http://127.0.0.1:9"},
 	} {

@@ -25,69 +25,69 @@ import (
 	"understudy.example/pkg/transport/secure"
 )
 
-// found is closed when a text is written to the log.
-type found struct {
+// logWatcher closes seen when text is first written to the log.
+type logWatcher struct {
 	text string
 	seen chan struct{}
 	once atomic.Bool
 }
 
-func (f *found) Write(line []byte) (int, error) {
+func (f *logWatcher) Write(line []byte) (int, error) {
 	if strings.Contains(string(line), f.text) && !f.once.Swap(true) {
 		close(f.seen)
 	}
 	return len(line), nil
 }
 
-// A monitor whose rules hang still accepts connections. Its watchdog must see it all the same.
-// Bubbles have no such locks, so this is real time.
-func TestTheWatchdogEndsAMonitorWhoseRulesHang(t *testing.T) {
+// A monitor whose rules hang still accepts connections, but its watchdog must detect the hang. The test runs in real
+// time because synctest cannot advance past a blocked mutex.
+func TestWatchdog_DetectsHungCoordinator(t *testing.T) {
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)
 	require.NoError(t, ln.Close())
-	log := &found{text: `"will_be_ended":true`, seen: make(chan struct{})}
-	said := make(chan string, 1000)
+	log := &logWatcher{text: `"will_be_ended":true`, seen: make(chan struct{})}
+	notified := make(chan string, 1000)
 	o := DefaultOptions()
 	o.Listen, o.Data, o.Log = ln.Addr().String(), t.TempDir(), zerolog.New(log)
 	o.SecretFile = filepath.Join(t.TempDir(), "secret")
 	require.NoError(t, os.WriteFile(o.SecretFile, []byte(secure.NewLine()), 0o600))
-	o.Supervisor = daemon.Supervisor{Watchdog: 2 * time.Second, Notify: func(m string) error { said <- m; return nil }}
+	o.Supervisor = daemon.Supervisor{Watchdog: 2 * time.Second, Notify: func(m string) error { notified <- m; return nil }}
 	require.NoError(t, o.Secure(access.Peer{Role: access.RoleMonitor, Name: o.Name}))
 
-	port, err := o.Network.Listen(t.Context(), o.Listen)
+	listener, err := o.Network.Listen(t.Context(), o.Listen)
 	require.NoError(t, err)
 	m, err := open(t.Context(), o, nil)
 	require.NoError(t, err)
 	g := daemon.NewGroup(t.Context(), o.Log)
 	g.Go("coordinator", m.coordinator.Run)
-	m.endpoint.Start(g, port)
+	m.endpoint.Start(g, listener)
 	defer func() {
 		g.Stop()
 		require.NoError(t, g.Wait())
 		require.NoError(t, m.store.Close())
 	}()
-	require.Equal(t, "READY=1", <-said)
+	require.Equal(t, "READY=1", <-notified)
 	for range 3 {
-		require.Equal(t, "WATCHDOG=1", <-said)
+		require.Equal(t, "WATCHDOG=1", <-notified)
 	}
 
-	hangs, goOn := make(chan struct{}), make(chan struct{})
+	blocked, release := make(chan struct{}), make(chan struct{})
 	go func() {
-		_ = m.coordinator.RunEvent(func(*failover.Monitor, time.Time) { close(hangs); <-goOn })
+		_ = m.coordinator.RunEvent(func(*failover.Monitor, time.Time) { close(blocked); <-release })
 	}()
-	<-hangs
-	for len(said) > 0 {
-		<-said
+	<-blocked
+	for len(notified) > 0 {
+		<-notified
 	}
 	<-log.seen
-	require.LessOrEqual(t, len(said), 1, "an answer may have been on its way")
-	close(goOn)
+	require.LessOrEqual(t, len(notified), 1, "one notification may have been in flight")
+	close(release)
 	for range 3 {
-		require.Equal(t, "WATCHDOG=1", <-said)
+		require.Equal(t, "WATCHDOG=1", <-notified)
 	}
 }
 
-// fakeStore is a registry that has only maps.
+// fakeStore is a store whose registry contains only maps.
 type fakeStore map[protocol.MapID]protocol.MapConfig
 
 func (f fakeStore) State() registry.Registry { return registry.Registry{Cluster: "c1", Maps: f} }
@@ -106,8 +106,8 @@ func (f fakeStore) LeaderName() string { return "m1" }
 
 func (f fakeStore) Term() uint64 { return 1 }
 
-// The clients of dropped maps would else look for a primary for as long as the monitor runs.
-func TestNothingIsKeptOfDroppedMaps(t *testing.T) {
+// Otherwise, the clients of deleted maps would keep looking for a primary for as long as the monitor runs.
+func TestApplySettings_ReleasesDeletedMaps(t *testing.T) {
 	known := fakeStore{0: {Name: "default"}, 7: {Map: 7, Name: "orders"}}
 	c := coordinator.New(coordinator.Options{Name: "m1", Store: known, Log: zerolog.Nop()})
 	m := &monitor{coordinator: c, requests: newRequestTally(nil)}
@@ -128,14 +128,14 @@ func TestNothingIsKeptOfDroppedMaps(t *testing.T) {
 	require.Equal(t, problem.NoPrimary, problem.CodeOf(err), "the registry does not list it as dropped")
 }
 
-// A node that was removed would else be shown for as long as the monitor runs.
-func TestNothingIsKeptOfRemovedNodes(t *testing.T) {
+// Otherwise, a removed node's metrics would be exported for as long as the monitor runs.
+func TestClientMetrics_DropRemovedNodes(t *testing.T) {
 	reg, nodes := prometheus.NewRegistry(), []string{"app1", "app2"}
 	m := newClientMetrics(reg, func() []string { return nodes })
 	m.observe("get", 200, "app1", time.Millisecond)
 	m.observe("get", 404, "app2", time.Millisecond)
-	m.observe("put", 204, "app2", time.Millisecond) // no read
-	m.observe("get", 503, "", time.Millisecond)     // nobody answered
+	m.observe("put", 204, "app2", time.Millisecond) // not a read
+	m.observe("get", 503, "", time.Millisecond)     // no node responded
 	m.resent("app2")
 	count := func() int {
 		n, err := testutil.GatherAndCount(reg, "understudy_proxy_reads_total", "understudy_proxy_reads_resent_total")

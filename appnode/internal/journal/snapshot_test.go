@@ -337,7 +337,7 @@ func (f *slowFile) Datasync(string) error {
 	return nil
 }
 
-// writeZeros returns a function that writes an n-byte state without holding it in memory.
+// zeroStateWriter returns a function that writes an n-byte state without holding it in memory.
 func zeroStateWriter(n int) func(io.Writer) error {
 	return func(w io.Writer) error {
 		b := make([]byte, 64<<10)

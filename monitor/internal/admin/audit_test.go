@@ -24,23 +24,23 @@ func TestAudit_DoesNotSamplePossibleChanges(t *testing.T) {
 		Route(f.Router, Options{Store: f, Coordinator: f, Membership: f, Users: &access.Users{Log: zerolog.New(&out)}})
 
 		f.lag = true
-		f.rejects(problem.NoPrimary, "no primary in epoch", "POST", wire.PathRestore, `{"name":"default","epoch":9}`)
+		f.requireRejected(problem.NoPrimary, "no primary in epoch", "POST", wire.PathRestore, `{"name":"default","epoch":9}`)
 		require.EqualValues(t, 9, f.reg.Maps[0].Epoch)
 		require.Regexp(t, `"audit":"admin",.*outcome unknown`, out.String())
 
 		// Raft still commits the command of a client that has disconnected.
 		out.Reset()
 		f.err = errors.New("outcome unknown: context canceled")
-		f.rejects(problem.Overloaded, "canceled", "PATCH", "/v1/config", `{"paused":true}`)
+		f.requireRejected(problem.Overloaded, "canceled", "PATCH", "/v1/config", `{"paused":true}`)
 		require.Regexp(t, `"audit":"admin",.*paused.*outcome unknown`, out.String())
 
 		out.Reset()
-		f.rejects(problem.BadRequest, "invalid", "PATCH", "/v1/config", `{"unknown":true}`)
+		f.requireRejected(problem.BadRequest, "invalid", "PATCH", "/v1/config", `{"unknown":true}`)
 		require.Contains(t, out.String(), `"audit":"admin_failed"`)
 	})
 }
 
-// Any user may request a backup of a map, so its line must be sampled whatever the error is.
+// Any user may request a map backup, so its audit line must be sampled regardless of the error.
 func TestAudit_SamplesFailedBackup(t *testing.T) {
 	for _, method := range []string{"GET", "HEAD"} {
 		var out strings.Builder

@@ -25,35 +25,35 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// fixture has the real rules and the real registry. Its nodes follow each change at once. It
-// implements [Store], [Coordinator] and [Membership].
+// fixture implements [Store], [Coordinator] and [Membership] with the real failover rules and registry. Its simulated
+// nodes follow each change immediately.
 type fixture struct {
 	*endpoint.Router
 	t     *testing.T
 	rules *failover.Monitor
 	reg   registry.Registry
 	now   time.Time
-	lag   bool  // nodes do not follow
-	err   error // of the registry and of calls
+	lag   bool  // if set, nodes do not follow changes
+	err   error // returned by the registry and by calls
 
-	atLeader []string // requests that another monitor would pass on
-	calls    []string // to processes
-	monitors []string // changes
+	atLeader []string // requests that a follower would forward
+	calls    []string // calls to other processes
+	monitors []string // membership changes
 }
 
-// newFixture returns a cluster of the nodes app1 to app3, with app1 as the primary of the default map,
-// app2 as its standby, and app3 as a spare.
+// newFixture returns a three-node cluster in which app1 is the default map's primary, app2 its standby and app3 a
+// spare.
 func newFixture(t *testing.T) *fixture {
 	t.Helper()
 	c := &fixture{t: t, now: time.Now()}
 	settings := protocol.DefaultSettings()
 	settings.ReplicationFactor = 2
-	c.applies(registry.Command{Found: &registry.Found{Cluster: "c1", Settings: settings}})
+	c.mustApply(registry.Command{Found: &registry.Found{Cluster: "c1", Settings: settings}})
 	c.rules = failover.New(failover.DefaultConfig(), c.reg, c.now)
 	c.rules.SetLeader(true, c.now)
 	for _, name := range []string{"app1", "app2", "app3"} {
 		incarnation := protocol.Incarnation{Count: 1, Nonce: name}
-		c.applies(registry.Command{Register: &registry.Register{Node: registry.NodeEntry{Name: name, UUID: protocol.UUID(name), Incarnation: incarnation, Address: name + ":1", Priority: 50}, Empty: true}})
+		c.mustApply(registry.Command{Register: &registry.Register{Node: registry.NodeEntry{Name: name, UUID: protocol.UUID(name), Incarnation: incarnation, Address: name + ":1", Priority: 50}, Empty: true}})
 	}
 	for range 20 { // until the map has its members
 		c.now = c.now.Add(100 * time.Millisecond)
@@ -67,14 +67,14 @@ func newFixture(t *testing.T) *fixture {
 	return c
 }
 
-func (f *fixture) applies(cmd registry.Command) {
+func (f *fixture) mustApply(cmd registry.Command) {
 	f.t.Helper()
 	_, err := f.Apply(f.t.Context(), cmd)
 	require.NoError(f.t, err)
 }
 
-// follow makes the nodes take the newest configuration, and the primaries take all members in sync
-// that may be.
+// follow simulates the nodes adopting the latest configuration, and the primaries adding every eligible member to the
+// in-sync set.
 func (f *fixture) follow() {
 	for _, id := range slices.Sorted(maps.Keys(f.reg.Maps)) {
 		cfg := f.reg.Maps[id]
@@ -88,7 +88,7 @@ func (f *fixture) follow() {
 			}
 		}
 		if !f.lag && cfg.Epoch > 0 && (change.Added != nil || len(change.InSync) != len(cfg.InSync)) {
-			f.applies(registry.Command{ChangeInSync: &change})
+			f.mustApply(registry.Command{ChangeInSync: &change})
 		}
 	}
 	for _, n := range f.reg.Nodes {
@@ -103,21 +103,21 @@ func (f *fixture) follow() {
 	}
 }
 
-// settle carries out the decisions of the rules. It returns the end of a change of the primary.
+// settle executes the rules' effects. It returns the effect that completes a primary change, if any.
 func (f *fixture) settle() (done failover.Effect) {
 	for effects := f.rules.Effects(); len(effects) > 0; effects = f.rules.Effects() {
 		for _, e := range effects {
 			switch e.Kind {
 			case failover.EffectPropose:
-				_, _ = f.Apply(f.t.Context(), e.Command) // a refusal shows in later effects
+				_, _ = f.Apply(f.t.Context(), e.Command) // Later effects reflect a rejection.
 			case failover.EffectQuiesce:
 				f.rules.QuiesceResponded(failover.QuiesceResponse{Map: e.Map, Request: e.Request, Position: protocol.Position{Epoch: f.reg.Maps[e.Map].Epoch, Seq: 10}}, f.now)
 			case failover.EffectRequestDone:
 				done = e
-			case failover.EffectProbe, failover.EffectLog, failover.EffectFailover, failover.EffectResponded, failover.EffectQueryPeers, failover.EffectTransferLead: // no order waits for these
-			case failover.EffectRaiseLevel: // all programs here have level 0
-			case failover.EffectTestDisk: // no disk fails here
-			case failover.EffectReach: // no primary here asks for a removal
+			case failover.EffectProbe, failover.EffectLog, failover.EffectFailover, failover.EffectResponded, failover.EffectQueryPeers, failover.EffectTransferLead: // not awaited
+			case failover.EffectRaiseLevel: // All binaries are at feature level 0.
+			case failover.EffectTestDisk: // No disk fails.
+			case failover.EffectReach: // No primary proposes a removal.
 			}
 		}
 		f.rules.Tick(f.now)
@@ -166,7 +166,7 @@ func (f *fixture) Latest() (out []wire.PrimaryEvent, _ []registry.HistoryEvent, 
 	for id, cfg := range f.reg.Maps {
 		out = append(out, wire.PrimaryEvent{Map: id, Epoch: cfg.Epoch, Serving: !f.lag})
 	}
-	return out, nil, nil // nothing changes while an order waits
+	return out, nil, nil // Nothing changes while a request waits.
 }
 
 func (f *fixture) Cluster() wire.Cluster {
@@ -209,8 +209,8 @@ func (f *fixture) RaiseLevel(context.Context, protocol.FeatureLevel) error { ret
 
 func (f *fixture) AddressOf(name string) (string, bool) { return name + ":1", name == "m2" }
 
-// ask gives an order as the user root.
-func (f *fixture) ask(method, path, body string) *httptest.ResponseRecorder {
+// do sends an admin request as root.
+func (f *fixture) do(method, path, body string) *httptest.ResponseRecorder {
 	f.t.Helper()
 	ctx := access.WithPeer(f.t.Context(), access.Peer{Encrypted: true, Role: access.RoleClient})
 	w := httptest.NewRecorder()
@@ -218,20 +218,20 @@ func (f *fixture) ask(method, path, body string) *httptest.ResponseRecorder {
 	return w
 }
 
-func answerOf[T any](c *fixture, method, path, body string) (v T) {
+func responseOf[T any](c *fixture, method, path, body string) (v T) {
 	c.t.Helper()
-	w := c.ask(method, path, body)
+	w := c.do(method, path, body)
 	require.Equal(c.t, http.StatusOK, w.Code, w.Body)
 	require.NoError(c.t, json.Unmarshal(w.Body.Bytes(), &v))
 	return v
 }
 
-func (f *fixture) rejects(code problem.Code, words, method, path, body string) {
+func (f *fixture) requireRejected(code problem.Code, detail, method, path, body string) {
 	f.t.Helper()
-	w := f.ask(method, path, body)
+	w := f.do(method, path, body)
 	var b web.ErrorBody
 	require.NoError(f.t, json.Unmarshal(w.Body.Bytes(), &b), w.Body)
 	require.Equal(f.t, code, b.Code, b.Detail)
 	require.Equal(f.t, web.Status(code), w.Code)
-	require.Contains(f.t, b.Detail, words)
+	require.Contains(f.t, b.Detail, detail)
 }

@@ -15,8 +15,8 @@ import (
 	"understudy.example/pkg/testkit/fakebucket"
 )
 
-func TestReadsAndWrites(t *testing.T) {
-	run(t, "a write needs the present ETag", func(t *testing.T, f *fixture) {
+func TestClient_ReadsAndWritesConditionally(t *testing.T) {
+	run(t, "a write needs the current ETag", func(t *testing.T, f *fixture) {
 		write := func(etag, data string) bool {
 			isWritten, err := f.client.Write(t.Context(), tlsURL, etag, []byte(data))
 			require.NoError(t, err)
@@ -38,13 +38,13 @@ func TestReadsAndWrites(t *testing.T) {
 		require.NotEqual(t, first, read("d"))
 		require.EqualValues(t, 1, f.dials.Load())
 	})
-	run(t, "409 is a refusal", func(t *testing.T, f *fixture) {
+	run(t, "409 is a failed precondition", func(t *testing.T, f *fixture) {
 		f.handler = func(w http.ResponseWriter, _ *http.Request) { reject(w, 409, "ConditionalRequestConflict", "") }
 		isWritten, err := f.client.Write(t.Context(), plainURL, "", []byte("a"))
 		require.NoError(t, err)
 		require.False(t, isWritten)
 	})
-	run(t, "a large object is cut off", func(t *testing.T, f *fixture) {
+	run(t, "a large object is truncated", func(t *testing.T, f *fixture) {
 		for _, size := range []int{maxResponse - 1, maxResponse, maxResponse + 1} {
 			f.store.SetObjects(map[string][]byte{"/votes/prefix/object": make([]byte, size)})
 			data, _, err := f.client.Read(t.Context(), plainURL)
@@ -58,13 +58,13 @@ func TestReadsAndWrites(t *testing.T) {
 		require.ErrorContains(t, err, "must use https")
 		require.Zero(t, f.dials.Load())
 	})
-	run(t, "a dial ends", func(t *testing.T, f *fixture) {
+	run(t, "a dial times out", func(t *testing.T, f *fixture) {
 		f.net.CutBoth("monitor", "store")
 		_, _, err := f.client.Read(t.Context(), plainURL)
 		require.EqualError(t, err, "request to store timed out")
 	})
 	run(t, "the key file is read for each request", func(t *testing.T, f *fixture) {
-		for n := range len(fakebucket.Key) + 1 { // A request may see any part of a file that is being written.
+		for n := range len(fakebucket.Key) + 1 { // A request may see any prefix of a file being written.
 			require.NoError(t, os.WriteFile(f.opts.KeyFile, []byte(fakebucket.Key[:n]), 0o600))
 			_, _, err := f.client.Read(t.Context(), plainURL)
 			require.Equal(t, len(strings.Fields(fakebucket.Key[:n])) < 2, err != nil, "%d bytes: %v", n, err)
@@ -72,8 +72,8 @@ func TestReadsAndWrites(t *testing.T) {
 	})
 }
 
-// The transport repeats a read whose kept connection breaks before the answer. It must not do that with a write.
-func TestAWriteIsSentOnce(t *testing.T) {
+// The HTTP transport retries a read whose reused connection breaks before the response. It must not retry a write.
+func TestWrite_IsNeverRetried(t *testing.T) {
 	for name, response := range map[string]http.HandlerFunc{
 		"broken connection": func(http.ResponseWriter, *http.Request) { panic(http.ErrAbortHandler) },
 		"redirect": func(w http.ResponseWriter, r *http.Request) {

@@ -27,11 +27,11 @@ import (
 const (
 	plainURL = "http://store/votes/prefix/object"
 	tlsURL   = "https://store/votes/prefix/object"
-	// testTimeout is the time that a monitor gives a test.
+	// testTimeout is the timeout that a monitor applies to a conformance test.
 	testTimeout = 8 * time.Second
 )
 
-// fixture is a client and a store in virtual time. The store has the ports 80 and 443.
+// fixture is a client and a fake object store under synctest. The store listens on ports 80 and 443.
 type fixture struct {
 	t      *testing.T
 	net    *memnet.Net
@@ -39,7 +39,7 @@ type fixture struct {
 	opts   Options
 	client *Client
 
-	handler   http.HandlerFunc // answers in place of the store, unless it is nil
+	handler   http.HandlerFunc // if non-nil, responds instead of the store
 	dialDelay time.Duration
 	dials     atomic.Int32
 }
@@ -69,7 +69,7 @@ func writeKey(t *testing.T, content string) string {
 	return file
 }
 
-// newCertificate returns a certificate for the host store, which is valid for a day.
+// newCertificate returns a certificate for the host "store" that is valid for one day.
 func newCertificate(t *testing.T) tls.Certificate {
 	private := ed25519.NewKeyFromSeed(make([]byte, ed25519.SeedSize))
 	template := &x509.Certificate{DNSNames: []string{"store"}, NotBefore: time.Now(), NotAfter: time.Now().Add(24 * time.Hour)}
@@ -100,13 +100,13 @@ func (f *fixture) listen(host, port string) net.Listener {
 	return ln
 }
 
-// serve serves until the network is closed.
+// serve serves h on ln until the network is closed.
 func (f *fixture) serve(ln net.Listener, h http.Handler) {
 	server := &http.Server{Handler: h, ErrorLog: log.New(io.Discard, "", 0)}
 	go func() { _ = server.Serve(ln) }()
 }
 
-// useProxy makes the client connect through a proxy, and returns the number of its tunnels.
+// useProxy routes the client through a proxy and returns a counter of its tunnels.
 func (f *fixture) useProxy() *atomic.Int32 {
 	var tunnels atomic.Int32
 	f.serve(f.listen("proxy", "80"), http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -127,14 +127,14 @@ func (f *fixture) useProxy() *atomic.Int32 {
 	return &tunnels
 }
 
-// bounded returns a context that ends like that of a monitor's test.
-func (f *fixture) bounded() context.Context {
+// timeoutContext returns a context that expires after testTimeout.
+func (f *fixture) timeoutContext() context.Context {
 	ctx, cancel := context.WithTimeout(f.t.Context(), testTimeout)
 	f.t.Cleanup(cancel)
 	return ctx
 }
 
-// reject answers with an error of S3. more has further elements of it.
+// reject responds with an S3 error. more holds additional XML elements.
 func reject(w http.ResponseWriter, status int, code, more string) {
 	w.WriteHeader(status)
 	_, _ = io.WriteString(w, `<?xml version="1.0" encoding="UTF-8"?><Error><Code>`+code+"</Code>"+more+"</Error>")

@@ -10,7 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestKeyFiles(t *testing.T) {
+func TestReadKey_ParsesAndValidatesFile(t *testing.T) {
 	token := strings.Repeat("t/+=", 1024)
 	padded := func(size int) string { return "ID\nhush" + strings.Repeat("\n", size-7) }
 	for content, want := range map[string]key{

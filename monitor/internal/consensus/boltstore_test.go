@@ -39,8 +39,8 @@ func rawBuckets(t *testing.T, s boltStore) map[string]map[string]string {
 	return buckets
 }
 
-// A monitor of release 0.2.0 wrote the file through raft-boltdb. Decoding and rewriting its contents must reproduce
-// every key and value, so that both an upgrade and a rollback can read the log.
+// A 0.2.0 monitor wrote the file through raft-boltdb. Decoding and rewriting it must reproduce every key and value, so
+// that the log stays readable after both an upgrade and a rollback.
 func TestBoltStore_KeepsRaftBoltDBFormat(t *testing.T) {
 	compressed, err := os.ReadFile("testdata/registry-0.2.0.db.gz")
 	require.NoError(t, err)

@@ -10,9 +10,9 @@ import (
 	"understudy.example/pkg/protocol/witness"
 )
 
-func TestAPreVoteWaitsForTheBucketUntilTheNextOne(t *testing.T) {
+func TestPreVote_BoundsWaitForWitness(t *testing.T) {
 	withFixture(t, func(t *testing.T, f *fixture) {
-		_, m2 := twoAndBucket(f)
+		_, m2 := startPairWithWitness(f)
 		isGranted := func() bool {
 			b, resp := m2.Store.bucket(), new(raft.RequestPreVoteResponse)
 			target := raftAddress(b.ID, b.Address)
@@ -20,10 +20,10 @@ func TestAPreVoteWaitsForTheBucketUntilTheNextOne(t *testing.T) {
 			return resp.Granted
 		}
 		start := time.Now()
-		require.False(t, isGranted(), "a follower could not take")
+		require.False(t, isGranted(), "a follower cannot acquire the witness")
 		require.Less(t, time.Since(start), witness.Timeout/2)
 
-		f.bucket.change(func() { f.bucket.isAway = true })
+		f.bucket.locked(func() { f.bucket.unavailable = true })
 		start = time.Now()
 		require.False(t, isGranted())
 		require.Equal(t, witness.PreVoteTimeout, time.Since(start))

@@ -16,7 +16,7 @@ import (
 	"understudy.example/pkg/protocol/registry"
 )
 
-func TestCommandRoundTrip(t *testing.T) {
+func TestCommand_RoundTripsAndDetectsCorruption(t *testing.T) {
 	c := register("app1")
 	c.At = time.Date(2026, 1, 2, 3, 4, 5, 6, time.UTC)
 	data, err := encodeCommand(c)
@@ -24,7 +24,7 @@ func TestCommandRoundTrip(t *testing.T) {
 	got, err := decodeCommand(data, protocol.Program{})
 	require.NoError(t, err)
 	require.Equal(t, c, got)
-	for i := range data { // any flipped bit is noticed
+	for i := range data { // Corruption of any byte is detected.
 		data[i] ^= 1
 		_, err := decodeCommand(data, protocol.Program{})
 		require.Error(t, err, "byte %d", i)
@@ -32,7 +32,7 @@ func TestCommandRoundTrip(t *testing.T) {
 	}
 }
 
-// Arbitrary bytes are refused or applied, without a panic.
+// Arbitrary input is either rejected or applied, without a panic.
 func FuzzDecodeCommand(f *testing.F) {
 	good, err := encodeCommand(register("app1"))
 	require.NoError(f, err)
@@ -48,7 +48,7 @@ func FuzzDecodeCommand(f *testing.F) {
 				continue
 			}
 			next, err := bootstrapped.Apply(c)
-			require.True(t, err == nil || next.LastEventID == bootstrapped.LastEventID, "a refused command changes nothing")
+			require.True(t, err == nil || next.LastEventID == bootstrapped.LastEventID, "a rejected command must have no effect")
 		}
 	})
 }
@@ -69,10 +69,10 @@ func FuzzDecodeSnapshot(f *testing.F) {
 	})
 }
 
-func TestTranslate(t *testing.T) {
+func TestTranslateError_MapsRaftErrors(t *testing.T) {
 	for _, c := range []struct {
 		raft, want error
-		code       problem.Code // an order that may have been carried out is not said to have been refused
+		code       problem.Code // A command that may have been applied must not be reported as rejected.
 	}{
 		{raft.ErrNotLeader, ErrNotLeader, problem.NoLeader},
 		{raft.ErrLeadershipTransferInProgress, ErrNotLeader, problem.NoLeader},
@@ -86,12 +86,12 @@ func TestTranslate(t *testing.T) {
 	}
 }
 
-func TestMonitorName(t *testing.T) {
+func TestMonitorName_ParsesRaftID(t *testing.T) {
 	require.Equal(t, "m-1", monitorName(identity{Name: "m-1", UUID: "abc"}.raftID()))
 	require.Empty(t, monitorName(""))
 }
 
-func TestRaftLogger(t *testing.T) {
+func TestRaftLogger_MapsFieldsAndLevels(t *testing.T) {
 	var out bytes.Buffer
 	l := raftLogger(zerolog.New(&out)).With("peer", "m2").Named("snap")
 	l.Warn("it broke", "error", errors.New("a reason"), "servers", hclog.Fmt("%d of %d", 1, 3), "n", 4)

@@ -29,15 +29,15 @@ func testOptions(dir string) Options {
 	return Options{Name: "m1", Dir: dir, Settings: protocol.DefaultSettings(), Log: zerolog.Nop()}
 }
 
-// openLeading opens a registry and waits until it leads. The caller must close it.
-func openLeading(tb testing.TB, o Options) *Store {
+// openLeader opens a store and waits until it is the leader. The caller must close it.
+func openLeader(tb testing.TB, o Options) *Store {
 	tb.Helper()
 	leads := make(chan bool, 16)
-	told := o.OnLeader
+	onLeader := o.OnLeader
 	o.OnLeader = func(l bool) {
 		leads <- l
-		if told != nil {
-			told(l)
+		if onLeader != nil {
+			onLeader(l)
 		}
 	}
 	r, err := Open(tb.Context(), o)
@@ -46,7 +46,7 @@ func openLeading(tb testing.TB, o Options) *Store {
 	case l := <-leads:
 		require.True(tb, l)
 	case <-time.After(5 * time.Second):
-		require.Fail(tb, "the registry did not come to lead")
+		require.Fail(tb, "the store did not become the leader")
 	}
 	return r
 }
@@ -79,12 +79,12 @@ func upTo(n int) (out []string) {
 	return out
 }
 
-// fixture is monitors on a network, each with its registry on a disk.
+// fixture runs monitors on an in-memory network, each with its own data directory.
 type fixture struct {
-	t    *testing.T
-	net  *memnet.Net
-	dirs map[string]string // by host
-	on   map[string]*process
+	t       *testing.T
+	net     *memnet.Net
+	dirs    map[string]string // by host
+	running map[string]*process
 
 	bucket *memoryBucket
 
@@ -94,27 +94,27 @@ type fixture struct {
 // process is a running monitor.
 type process struct {
 	*Membership
-	server *http.Server
-	stop   context.CancelFunc // of Run
-	ended  chan error         // what Run returned
-	hangs  *atomic.Bool       // while it is true, writes to the log wait
+	server  *http.Server
+	stop    context.CancelFunc // cancels Run
+	exited  chan error         // receives the result of Run
+	stalled *atomic.Bool       // blocks log writes while true
 }
 
 func withFixture(t *testing.T, fn func(t *testing.T, s *fixture)) {
 	synctest.Test(t, func(t *testing.T) {
-		s := &fixture{t: t, net: memnet.New(1), dirs: map[string]string{}, on: map[string]*process{}}
+		s := &fixture{t: t, net: memnet.New(1), dirs: map[string]string{}, running: map[string]*process{}}
 		s.bucket = &memoryBucket{objects: map[string]string{}}
 		defer s.net.Close()
 		defer func() {
-			for host := range s.on {
-				s.end(host)
+			for host := range s.running {
+				s.stop(host)
 			}
 		}()
 		fn(t, s)
 	})
 }
 
-// start starts a monitor on the host of its name, with the flag -peers.
+// start starts a monitor on the host of the same name, with peers as --peers.
 func (f *fixture) start(name string, peers ...string) *process {
 	f.t.Helper()
 	p := f.open(name, name, peers...)
@@ -122,7 +122,7 @@ func (f *fixture) start(name string, peers ...string) *process {
 	return p
 }
 
-// open is start without [Membership.Run], on any host.
+// open is like start, but on any host and without calling [Membership.Run].
 func (f *fixture) open(host, name string, peers ...string) *process {
 	f.t.Helper()
 	var list []Peer
@@ -151,23 +151,23 @@ func (f *fixture) openWith(host, name string, peers []Peer) *process {
 	}
 	r, err := Open(f.t.Context(), o)
 	require.NoError(f.t, err)
-	p := &process{Membership: NewMembership(r), stop: func() {}, ended: make(chan error, 1), hangs: hangs}
+	p := &process{Membership: NewMembership(r), stop: func() {}, exited: make(chan error, 1), stalled: hangs}
 	ln, err := h.Listen(f.t.Context(), host+":80")
 	require.NoError(f.t, err)
-	p.server = &http.Server{Handler: p.port(host), ReadHeaderTimeout: time.Second}
+	p.server = &http.Server{Handler: p.handler(host), ReadHeaderTimeout: time.Second}
 	go func() { _ = p.server.Serve(ln) }()
-	f.on[host] = p
+	f.running[host] = p
 	return p
 }
 
 func (f *fixture) run(p *process) {
 	var ctx context.Context
 	ctx, p.stop = context.WithCancel(f.t.Context())
-	go func() { p.ended <- p.Run(ctx) }()
+	go func() { p.exited <- p.Run(ctx) }()
 }
 
-// port has the paths that monitors use among themselves. At all others, the leader says who asked.
-func (p *process) port(host string) http.Handler {
+// handler serves the internal monitor endpoints. On any other path, the leader responds with the client's address.
+func (p *process) handler(host string) http.Handler {
 	mux := http.NewServeMux()
 	response := func(w http.ResponseWriter, v any, err error) {
 		if err != nil {
@@ -201,56 +201,55 @@ func (p *process) port(host string) http.Handler {
 	return mux
 }
 
-// end stops the monitor on a host.
-func (f *fixture) end(host string) {
-	p := f.on[host]
-	delete(f.on, host)
+// stop stops the monitor on host.
+func (f *fixture) stop(host string) {
+	p := f.running[host]
+	delete(f.running, host)
 	p.stop()
 	require.NoError(f.t, p.Store.Close())
 	_ = p.server.Close()
 	synctest.Wait()
 }
 
-// hang makes all writes to the log of a host wait, until repair is called.
-func (f *fixture) hang(host string) (repair func()) {
-	hangs := f.on[host].hangs
+// stallLog blocks all log writes on host until repair is called.
+func (f *fixture) stallLog(host string) (repair func()) {
+	hangs := f.running[host].stalled
 	hangs.Store(true)
 	return func() { hangs.Store(false) }
 }
 
-// wipe deletes the disk of a host.
+// wipe discards host's data directory.
 func (f *fixture) wipe(host string) { f.dirs[host] = "" }
 
-// three starts the monitors m1 to m3, which have agreed, with m1 leading. It returns half-way between
-// two rounds: rounds fall on fixed moments of the clock, and what a test does at such a moment would
-// race with them.
-func three(s *fixture) (m1, m2, m3 *process) {
-	return s.several("m1", "m2", "m3")["m1"], s.on["m2"], s.on["m3"]
+// startThree bootstraps m1 to m3 with m1 as the leader. It returns midway between two rounds, because rounds run at
+// fixed clock times and a test acting at such a time would race with them.
+func startThree(s *fixture) (m1, m2, m3 *process) {
+	return s.startCluster("m1", "m2", "m3")["m1"], s.running["m2"], s.running["m3"]
 }
 
-func (f *fixture) several(names ...string) map[string]*process {
+func (f *fixture) startCluster(names ...string) map[string]*process {
 	f.t.Helper()
 	for _, name := range names {
 		f.start(name, names...)
 	}
 	time.Sleep(2*roundInterval + roundInterval/2)
-	require.True(f.t, f.on["m1"].Store.IsLeader())
-	return f.on
+	require.True(f.t, f.running["m1"].Store.IsLeader())
+	return f.running
 }
 
-// silence ends all messages of Raft. So no monitor leads, though all answer.
-func (f *fixture) silence() {
-	for _, p := range f.on {
+// disableRaft stops all Raft traffic, so that every monitor responds but none is the leader.
+func (f *fixture) disableRaft() {
+	for _, p := range f.running {
 		p.stop()
 		p.Store.link.setEnabled(false)
 	}
 	time.Sleep(time.Second)
-	for _, p := range f.on {
+	for _, p := range f.running {
 		require.False(f.t, p.Store.IsLeader())
 	}
 }
 
-// voters returns the members of the registry as a monitor knows them, NAME@ADDRESS.
+// voters returns the voters known to p, as NAME@ADDRESS.
 func (p *process) voters() (out []string) {
 	for _, m := range p.Store.members() {
 		if m.Voter {
@@ -260,7 +259,7 @@ func (p *process) voters() (out []string) {
 	return out
 }
 
-func (f *fixture) ask(at, path string, header ...string) (int, string) {
+func (f *fixture) post(at, path string, header ...string) (int, string) {
 	f.t.Helper()
 	client := &http.Client{Transport: &http.Transport{DialContext: f.net.Host("client").Dial, DisableKeepAlives: true}}
 	req, err := http.NewRequestWithContext(f.t.Context(), http.MethodPost, "http://"+at+":80"+path, strings.NewReader("{}"))
@@ -276,8 +275,8 @@ func (f *fixture) ask(at, path string, header ...string) (int, string) {
 	return res.StatusCode, string(text)
 }
 
-// copyOf copies a data directory that is not in use.
-func copyOf(t *testing.T, dir string) string {
+// cloneDir clones a data directory that is not in use.
+func cloneDir(t *testing.T, dir string) string {
 	t.Helper()
 	to := filepath.Join(t.TempDir(), "copy")
 	require.NoError(t, os.CopyFS(to, os.DirFS(dir)))

@@ -11,7 +11,7 @@ import (
 	"understudy.example/pkg/protocol/registry"
 )
 
-func TestABatchEndsAtACommandThatCannotBeRead(t *testing.T) {
+func TestApplyBatch_StopsAtUnreadableCommand(t *testing.T) {
 	entry := func(index uint64, c registry.Command) *raft.Log {
 		data, err := encodeCommand(c)
 		require.NoError(t, err)
@@ -41,8 +41,9 @@ func TestABatchEndsAtACommandThatCannotBeRead(t *testing.T) {
 	require.ErrorContains(t, got[5].(outcome).err, "log entry 5")
 }
 
-// A restore looks its map up in the state that it gets. Without the map there, it would take the default map.
-func TestAnOutcomeHasNoLaterOrder(t *testing.T) {
+// A restore looks up its map in the returned state. If a later command had deleted the map, it would use the default
+// map.
+func TestApplyBatch_ReturnsStateAfterEachCommand(t *testing.T) {
 	node := registry.NodeEntry{Name: "app1", UUID: "u1", Incarnation: protocol.Incarnation{Count: 1, Nonce: "n"}, Address: "app1:1"}
 	primary := protocol.ReplicaIncarnation{UUID: node.UUID, Incarnation: node.Incarnation}
 	change := protocol.ChangeInSync{Map: 7, Version: 2, Epoch: 2, Primary: primary, InSync: []protocol.UUID{node.UUID}}

@@ -16,7 +16,7 @@ import (
 	"understudy.example/pkg/testkit/memnet"
 )
 
-// host is the HTTP port of a monitor with a link.
+// host is a monitor's HTTP listener and its link.
 type host struct {
 	link      *link
 	transport *pacedTransport
@@ -41,7 +41,7 @@ func (h *host) close() {
 	_ = h.server.Close()
 }
 
-// grant answers every request for a vote with yes, until ctx ends.
+// grant grants every vote request until ctx is done.
 func (h *host) grant(ctx context.Context) {
 	for {
 		select {
@@ -53,14 +53,14 @@ func (h *host) grant(ctx context.Context) {
 	}
 }
 
-// askVote requests a vote at to.
-func askVote(from *host, id raft.ServerID, address raft.ServerAddress, term uint64) (raft.RequestVoteResponse, error) {
+// requestVote sends a vote request to the server id at address.
+func requestVote(from *host, id raft.ServerID, address raft.ServerAddress, term uint64) (raft.RequestVoteResponse, error) {
 	var out raft.RequestVoteResponse
 	err := from.transport.RequestVote(id, address, &raft.RequestVoteRequest{Term: term}, &out)
 	return out, err
 }
 
-func TestMessagesGoToTheVoterThatTheyAreMeantFor(t *testing.T) {
+func TestLink_DeliversOnlyToAddressedVoter(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := memnet.New(1)
 		defer n.Close()
@@ -72,60 +72,58 @@ func TestMessagesGoToTheVoterThatTheyAreMeantFor(t *testing.T) {
 		require.Equal(t, raft.ServerAddress("m1-a@a:80"), a.transport.LocalAddr())
 		require.Equal(t, "a:80", hostPort(a.transport.LocalAddr()))
 
-		answering, stop := context.WithCancel(t.Context())
+		ctx, stop := context.WithCancel(t.Context())
 		defer stop()
-		go b.grant(answering)
+		go b.grant(ctx)
 		for term := range uint64(100) { // the connection is reused
-			out, err := askVote(a, "m2-b", raftAddress("m2-b", "b:80"), term+1)
+			out, err := requestVote(a, "m2-b", raftAddress("m2-b", "b:80"), term+1)
 			require.NoError(t, err)
 			require.Equal(t, term+1, out.Term)
 			require.True(t, out.Granted)
 		}
 
-		_, err := askVote(a, "m2-old", raftAddress("m2-old", "b:80"), 1)
-		require.Equal(t, problem.WrongCluster, problem.CodeOf(err), "its disk was lost: it is another voter")
+		_, err := requestVote(a, "m2-old", raftAddress("m2-old", "b:80"), 1)
+		require.Equal(t, problem.WrongCluster, problem.CodeOf(err), "a monitor that lost its disk is a different voter")
 		require.ErrorContains(t, err, "m2-b")
-		_, err = askVote(a, "m3", raftAddress("m3", "c:80"), 1)
+		_, err = requestVote(a, "m3", raftAddress("m3", "c:80"), 1)
 		require.Equal(t, problem.NoLeader, problem.CodeOf(err), "it has not opened its registry yet")
-		_, err = askVote(a, "m2-b", "b:80", 1)
+		_, err = requestVote(a, "m2-b", "b:80", 1)
 		require.ErrorContains(t, err, "ID@host:port")
 	})
 }
 
-// A disabled voter gets no requests for votes and sends none, not even on an open
-// connection.
-func TestWhoTakesNoPart(t *testing.T) {
+// A disabled voter neither receives nor sends vote requests, even on an open connection.
+func TestLink_BlocksTrafficWhileDisabled(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := memnet.New(1)
 		defer n.Close()
 		a, b := serve(t, n, "a", "m1-a"), serve(t, n, "b", "m2-b")
 		defer a.close()
 		defer b.close()
-		answering, stop := context.WithCancel(t.Context())
+		ctx, stop := context.WithCancel(t.Context())
 		defer stop()
-		go b.grant(answering)
+		go b.grant(ctx)
 		address := raftAddress("m2-b", "b:80")
-		_, err := askVote(a, "m2-b", address, 1)
+		_, err := requestVote(a, "m2-b", address, 1)
 		require.NoError(t, err)
 
 		b.link.setEnabled(false)
-		_, err = askVote(a, "m2-b", address, 1)
+		_, err = requestVote(a, "m2-b", address, 1)
 		require.Error(t, err)
-		_, err = askVote(a, "m2-b", address, 1)
+		_, err = requestVote(a, "m2-b", address, 1)
 		require.Equal(t, problem.NoLeader, problem.CodeOf(err))
 		b.link.setEnabled(true)
 		a.link.setEnabled(false)
-		_, err = askVote(a, "m2-b", address, 1)
+		_, err = requestVote(a, "m2-b", address, 1)
 		require.ErrorIs(t, err, errLinkDisabled)
 		a.link.setEnabled(true)
-		_, err = askVote(a, "m2-b", address, 1)
+		_, err = requestVote(a, "m2-b", address, 1)
 		require.NoError(t, err)
 	})
 }
 
-// A voter has moved. The registry still has its old address, where another one answers
-// now.
-func TestAVoterIsReachedWhereItIs(t *testing.T) {
+// A voter has moved. The registry still lists its old address, which another voter now uses.
+func TestLink_FollowsMovedVoter(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := memnet.New(1)
 		defer n.Close()
@@ -133,19 +131,19 @@ func TestAVoterIsReachedWhereItIs(t *testing.T) {
 		defer a.close()
 		defer b.close()
 		defer c.close()
-		answering, stop := context.WithCancel(t.Context())
+		ctx, stop := context.WithCancel(t.Context())
 		defer stop()
-		go b.grant(answering)
-		_, err := askVote(a, "m2-b", raftAddress("m2-b", "c:80"), 1)
+		go b.grant(ctx)
+		_, err := requestVote(a, "m2-b", raftAddress("m2-b", "c:80"), 1)
 		require.Equal(t, problem.WrongCluster, problem.CodeOf(err))
 		a.link.setMoved(map[raft.ServerID]string{"m2-b": "b:80"})
-		_, err = askVote(a, "m2-b", raftAddress("m2-b", "c:80"), 1)
+		_, err = requestVote(a, "m2-b", raftAddress("m2-b", "c:80"), 1)
 		require.NoError(t, err)
 	})
 }
 
-// A voter was away while many maps changed, and is behind a slow link.
-func TestALongBacklogArrivesInParts(t *testing.T) {
+// A voter on a slow link was down while many maps changed.
+func TestTransport_SplitsLargeBacklog(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := memnet.New(1)
 		defer n.Close()
@@ -153,14 +151,14 @@ func TestALongBacklogArrivesInParts(t *testing.T) {
 		defer a.close()
 		defer b.close()
 		n.SetLink("a", "b", memnet.Link{Rate: 5e6 / 8})
-		answering, stop := context.WithCancel(t.Context())
+		ctx, stop := context.WithCancel(t.Context())
 		defer stop()
 		go func() {
 			for {
 				select {
 				case rpc := <-b.transport.Consumer():
 					rpc.Respond(&raft.AppendEntriesResponse{Success: true}, nil)
-				case <-answering.Done():
+				case <-ctx.Done():
 					return
 				}
 			}
@@ -178,7 +176,7 @@ func TestALongBacklogArrivesInParts(t *testing.T) {
 	})
 }
 
-func TestMessagesAreBounded(t *testing.T) {
+func TestLimitBatch_BoundsBytes(t *testing.T) {
 	of := func(sizes ...int) (out []*raft.Log) {
 		for _, n := range sizes {
 			out = append(out, &raft.Log{Data: make([]byte, n)})
@@ -191,7 +189,7 @@ func TestMessagesAreBounded(t *testing.T) {
 	require.Len(t, limitBatch(of(maxBatchBytes+1, 1)), 1, "an entry cannot be divided")
 }
 
-func TestCloseEndsEveryConnection(t *testing.T) {
+func TestLink_CloseInterruptsConnections(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := memnet.New(1)
 		defer n.Close()
@@ -214,7 +212,7 @@ func TestCloseEndsEveryConnection(t *testing.T) {
 	})
 }
 
-func TestSilentVoterIsGivenUp(t *testing.T) {
+func TestTransport_TimesOutUnresponsiveVoter(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := memnet.New(1)
 		defer n.Close()
@@ -223,22 +221,22 @@ func TestSilentVoterIsGivenUp(t *testing.T) {
 		defer b.close()
 		n.CutBoth("a", "b")
 		start := time.Now()
-		_, err := askVote(a, "m2-b", raftAddress("m2-b", "b:80"), 1)
+		_, err := requestVote(a, "m2-b", raftAddress("m2-b", "b:80"), 1)
 		require.Error(t, err)
 		require.LessOrEqual(t, time.Since(start), rpcTimeout)
 	})
 }
 
-// Raft may write to its log for a heartbeat, and the log is closed after the transport.
-func TestCloseWaitsForAHeartbeat(t *testing.T) {
+// Raft may write to its log while handling a heartbeat, and the log is closed after the transport.
+func TestTransport_CloseWaitsForHeartbeatHandler(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := memnet.New(1)
 		defer n.Close()
 		a, b := serve(t, n, "a", "m1-a"), serve(t, n, "b", "m2-b")
 		defer a.close()
-		begun, handled := make(chan struct{}), make(chan struct{})
+		started, handled := make(chan struct{}), make(chan struct{})
 		b.transport.SetHeartbeatHandler(func(raft.RPC) {
-			close(begun)
+			close(started)
 			time.Sleep(time.Second)
 			close(handled)
 		})
@@ -246,13 +244,13 @@ func TestCloseWaitsForAHeartbeat(t *testing.T) {
 			beat := &raft.AppendEntriesRequest{RPCHeader: raft.RPCHeader{Addr: []byte("a")}, Term: 1}
 			_ = a.transport.AppendEntries("m2-b", b.transport.LocalAddr(), beat, new(raft.AppendEntriesResponse))
 		}()
-		<-begun
+		<-started
 		b.close()
 		select {
 		case <-handled:
 		default:
 			<-handled
-			require.Fail(t, "the transport is closed, and a heartbeat is being handled")
+			require.Fail(t, "Close returned while a heartbeat was being handled")
 		}
 	})
 }

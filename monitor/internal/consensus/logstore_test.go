@@ -20,13 +20,13 @@ import (
 	"understudy.example/pkg/protocol/registry"
 )
 
-func TestWritePause(t *testing.T) {
+func TestWritePause_ScalesWithMaps(t *testing.T) {
 	for maps, want := range map[int]time.Duration{1: 0, 49: 0, 50: time.Millisecond, 1000: 20 * time.Millisecond} {
 		require.Equal(t, want, writePause(maps), "%d maps", maps)
 	}
 }
 
-func TestOnlyAWriteRightAfterAnotherWaits(t *testing.T) {
+func TestLogStore_PacesOnlyConsecutiveWrites(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		store, err := openLog(t.Context(), testOptions(t.TempDir()).withDefaults())
 		require.NoError(t, err)
@@ -45,12 +45,12 @@ func TestOnlyAWriteRightAfterAnotherWaits(t *testing.T) {
 	})
 }
 
-// someRegistry returns a closed directory with n notes.
-func someRegistry(t *testing.T, n int) string {
+// dirWithNotes returns a closed data directory that contains n notes.
+func dirWithNotes(t *testing.T, n int) string {
 	t.Helper()
 	dir := t.TempDir()
 	synctest.Test(t, func(t *testing.T) {
-		r := openLeading(t, testOptions(dir))
+		r := openLeader(t, testOptions(dir))
 		for i := range n {
 			_, err := r.Apply(t.Context(), note(i))
 			require.NoError(t, err)
@@ -60,10 +60,10 @@ func someRegistry(t *testing.T, n int) string {
 	return dir
 }
 
-func TestDamagedIdentity(t *testing.T) {
-	dir := someRegistry(t, 1)
+func TestOpen_RejectsCorruptIdentity(t *testing.T) {
+	dir := dirWithNotes(t, 1)
 	for name, c := range map[string]struct{ text, want string }{
-		"cut off":        {`{"format":1,"na`, "is corrupt"},
+		"truncated":      {`{"format":1,"na`, "is corrupt"},
 		"without uuid":   {`{"format":1,"name":"m1"}`, "missing name or UUID"},
 		"another format": {`{"format":2,"name":"m1","uuid":"u"}`, "format 2"},
 	} {
@@ -79,7 +79,7 @@ func TestDamagedIdentity(t *testing.T) {
 }
 
 // A log without an identity was written by another release.
-func TestALogWithoutAnIdentity(t *testing.T) {
+func TestOpen_RejectsLogWithoutIdentity(t *testing.T) {
 	dir := t.TempDir()
 	store, err := openLog(t.Context(), Options{Dir: dir})
 	require.NoError(t, err)
@@ -89,8 +89,8 @@ func TestALogWithoutAnIdentity(t *testing.T) {
 	require.ErrorContains(t, err, "written by a different release")
 }
 
-func TestCutOffLog(t *testing.T) {
-	dir := someRegistry(t, 3)
+func TestOpenLog_DetectsTruncation(t *testing.T) {
+	dir := dirWithNotes(t, 3)
 	path := filepath.Join(dir, LogFile)
 	whole, err := os.ReadFile(path)
 	require.NoError(t, err)
@@ -100,8 +100,8 @@ func TestCutOffLog(t *testing.T) {
 	}
 }
 
-func TestOverwrittenLog(t *testing.T) {
-	dir := someRegistry(t, 3)
+func TestOpenLog_DetectsOverwrittenBytes(t *testing.T) {
+	dir := dirWithNotes(t, 3)
 	path := filepath.Join(dir, LogFile)
 	whole, err := os.ReadFile(path)
 	require.NoError(t, err)
@@ -122,7 +122,7 @@ func TestOverwrittenLog(t *testing.T) {
 }
 
 func TestOpen_CorruptLogNamesRecoveryCommand(t *testing.T) {
-	whole, err := os.ReadFile(filepath.Join(someRegistry(t, 3), LogFile))
+	whole, err := os.ReadFile(filepath.Join(dirWithNotes(t, 3), LogFile))
 	require.NoError(t, err)
 	pages := whole[2*os.Getpagesize():] // all but the two meta pages
 	for name, content := range map[string][]byte{
@@ -158,35 +158,35 @@ func TestClassifyLoad_KeepsOtherCauses(t *testing.T) {
 	require.ErrorAs(t, classifyLoad(syscall.EIO), new(corruptError))
 }
 
-// openCorrupt opens a damaged directory and reads the log. Either the directory is
-// refused with a reason, or the log has every note.
-func openCorrupt(t *testing.T, dir, what string, want int) (rejected bool) {
+// openCorrupt opens a corrupt directory and asserts that either it is rejected with a reason or its log contains every
+// note.
+func openCorrupt(t *testing.T, dir, desc string, want int) (rejected bool) {
 	t.Helper()
 	store, err := openLog(t.Context(), Options{Dir: dir})
 	if err != nil {
-		require.ErrorContains(t, err, dir, what)
-		require.ErrorContains(t, err, "understudy cluster recover", what)
+		require.ErrorContains(t, err, dir, desc)
+		require.ErrorContains(t, err, "understudy cluster recover", desc)
 		return true
 	}
-	defer func() { _ = store.Close() }() // a part that was not read may be damaged
+	defer func() { _ = store.Close() }() // Unread parts may be corrupt.
 	snapshots := raft.NewInmemSnapshotStore()
 	if err := catchCorruption(func() error { return checkLog(store, snapshots, protocol.Program{}) }); err != nil {
 		return true
 	}
 	m := newFSM(protocol.Program{}, func(registry.Registry) {})
 	first, err := store.FirstIndex()
-	require.NoError(t, err, what)
+	require.NoError(t, err, desc)
 	last, err := store.LastIndex()
-	require.NoError(t, err, what)
+	require.NoError(t, err, desc)
 	for i := first; i <= last; i++ {
 		var l raft.Log
-		require.NoError(t, store.GetLog(i, &l), what)
+		require.NoError(t, store.GetLog(i, &l), desc)
 		if l.Type == raft.LogCommand {
 			m.Apply(&l)
 		}
 	}
-	require.NoError(t, m.err(), what)
-	require.Equal(t, upTo(want), notes(*m.state.Load()), what)
+	require.NoError(t, m.err(), desc)
+	require.Equal(t, upTo(want), notes(*m.state.Load()), desc)
 	return false
 }
 
@@ -196,7 +196,7 @@ func TestOpen_AcceptsGapOnlyBeforeSnapshot(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				o := testOptions(t.TempDir())
-				r := openLeading(t, o)
+				r := openLeader(t, o)
 				var snapshot uint64
 				for i := range 5 {
 					_, err := r.Apply(t.Context(), note(i))
@@ -213,7 +213,7 @@ func TestOpen_AcceptsGapOnlyBeforeSnapshot(t *testing.T) {
 					require.ErrorIs(t, err, raft.ErrLogNotFound)
 					return
 				}
-				r = openLeading(t, o)
+				r = openLeader(t, o)
 				defer func() { require.NoError(t, r.Close()) }()
 				require.Equal(t, upTo(5), notes(r.State()))
 			})
@@ -221,7 +221,7 @@ func TestOpen_AcceptsGapOnlyBeforeSnapshot(t *testing.T) {
 	}
 }
 
-func TestUnreadableEntryIsFatal(t *testing.T) {
+func TestApply_UnreadableEntryIsFatal(t *testing.T) {
 	for name, data := range map[string][]byte{
 		"short":           {format, 0},
 		"another format":  entry(t, 9, `{}`),
@@ -234,7 +234,7 @@ func TestUnreadableEntryIsFatal(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				r := openLeading(t, testOptions(t.TempDir()))
+				r := openLeader(t, testOptions(t.TempDir()))
 				before, err := r.Apply(t.Context(), note(0))
 				require.NoError(t, err)
 				require.NoError(t, r.raft.Apply(data, 0).Error())
@@ -265,8 +265,8 @@ func entry(t *testing.T, version byte, body string) []byte {
 	return append(data[:entryHeader], body...)
 }
 
-// A monitor that lost its log, or a snapshot that the log needs, becomes a new voter.
-func TestWithoutItsLogItIsANewMonitor(t *testing.T) {
+// A monitor that loses its log, or a snapshot that the log depends on, becomes a new voter.
+func TestOpen_CreatesNewIdentityAfterLogLoss(t *testing.T) {
 	for name, c := range map[string]struct {
 		lost  []string
 		isNew bool
@@ -282,13 +282,13 @@ func TestWithoutItsLogItIsANewMonitor(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				dir := t.TempDir()
-				r := openLeading(t, testOptions(dir))
+				r := openLeader(t, testOptions(dir))
 				id, cluster := r.id(), r.State().Cluster
 				_, err := r.Apply(t.Context(), note(1))
 				require.NoError(t, err)
 				if len(c.lost) == 0 || c.lost[0] != "none" {
 					require.NoError(t, r.raft.Snapshot().Error())
-					require.NoError(t, r.logs.DeleteRange(1, 3)) // as after the log was truncated
+					require.NoError(t, r.logs.DeleteRange(1, 3)) // as after log compaction
 				}
 				require.NoError(t, r.Close())
 				for _, file := range c.lost {
@@ -298,7 +298,7 @@ func TestWithoutItsLogItIsANewMonitor(t *testing.T) {
 					}
 					require.NoError(t, os.RemoveAll(filepath.Join(dir, file)))
 				}
-				r = openLeading(t, testOptions(dir))
+				r = openLeader(t, testOptions(dir))
 				defer func() { require.NoError(t, r.Close()) }()
 				require.Equal(t, c.isNew, id != r.id())
 				require.Equal(t, c.isNew, cluster != r.State().Cluster)
@@ -307,12 +307,12 @@ func TestWithoutItsLogItIsANewMonitor(t *testing.T) {
 	}
 }
 
-// Quarantine keeps the old data, also if it is called again.
-func TestSetAside(t *testing.T) {
+// Repeated calls to Quarantine do not overwrite earlier data.
+func TestQuarantine_KeepsEarlierData(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		dir := t.TempDir()
 		for range 2 {
-			r := openLeading(t, testOptions(dir))
+			r := openLeader(t, testOptions(dir))
 			require.NoError(t, r.Close())
 			require.NoError(t, Quarantine(dir))
 			time.Sleep(time.Millisecond)
@@ -326,13 +326,13 @@ func TestSetAside(t *testing.T) {
 	})
 }
 
-func TestANewerSnapshotIsNotPassedOver(t *testing.T) {
-	for newer, says := range map[string]string{
+func TestOpen_RejectsNewerSnapshot(t *testing.T) {
+	for newer, wantErr := range map[string]string{
 		`{"format":2,"registry":[]}`:            "has format 2, but this release reads format 1: install",
 		`{"format":1,"registry":{"shards":[]}}`: `unknown field "shards"): install`,
 		`{"format":1,"registry":{"level":1}}`:   "the cluster uses feature level 1",
 	} {
-		o := testOptions(someRegistry(t, 1))
+		o := testOptions(dirWithNotes(t, 1))
 		snapshots, err := openSnapshots(o)
 		require.NoError(t, err)
 		for i, text := range []string{`{"format":1,"registry":{}}`, newer} {
@@ -343,19 +343,19 @@ func TestANewerSnapshotIsNotPassedOver(t *testing.T) {
 			require.NoError(t, sink.Close())
 		}
 		_, err = Open(t.Context(), o)
-		require.ErrorContains(t, err, says)
+		require.ErrorContains(t, err, wantErr)
 		kept, err := os.ReadDir(filepath.Join(o.Dir, snapshotDir))
 		require.NoError(t, err)
 		require.Len(t, kept, 2)
 	}
 }
 
-func TestANewerLogIsNotSetAside(t *testing.T) {
-	o := testOptions(someRegistry(t, 1))
+func TestOpen_DoesNotQuarantineNewerLog(t *testing.T) {
+	o := testOptions(dirWithNotes(t, 1))
 	store, err := openLog(t.Context(), o)
 	require.NoError(t, err)
 	require.NoError(t, store.Set([]byte(keyIdentity), []byte(`{"format":2,"name":{}}`)))
-	require.NoError(t, store.DeleteRange(1, 2)) // this version finds no snapshot of them
+	require.NoError(t, store.DeleteRange(1, 2)) // This binary finds no snapshot that covers them.
 	require.NoError(t, store.Close())
 	_, err = Open(t.Context(), o)
 	require.ErrorContains(t, err, "install the version that wrote it")

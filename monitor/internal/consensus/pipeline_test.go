@@ -11,8 +11,9 @@ import (
 	"understudy.example/pkg/testkit/memnet"
 )
 
-// The test uses a pipeline as Raft does if the follower has a higher term: it reads one refusal, and then only sends.
-func TestASendEndsIfNoAnswerIsReadAnyMore(t *testing.T) {
+// The test uses the pipeline as Raft does when the follower has a higher term: it reads one rejection and then only
+// sends.
+func TestPipeline_SendTimesOutIfResponsesAreUnread(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := memnet.New(1)
 		defer n.Close()
@@ -38,6 +39,6 @@ func TestASendEndsIfNoAnswerIsReadAnyMore(t *testing.T) {
 		start := time.Now()
 		require.ErrorIs(t, send(), raft.ErrPipelineShutdown)
 		require.Equal(t, pipelineTimeout, time.Since(start))
-		reject() // The last message was written before its send began to wait.
+		reject() // The last message was written before its send blocked.
 	})
 }

@@ -11,14 +11,14 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// stall begins a write to a monitor's log that takes the given time. Raft's own writes go on.
+// stall starts a log write that takes d, without blocking Raft's own writes.
 func (p *process) stall(d time.Duration) {
 	go func() { _ = p.Store.logs.write(func() error { time.Sleep(d); return nil }) }()
 }
 
-func TestALeaderFallsSilentAfterASecond(t *testing.T) {
+func TestStall_LeaderStepsDownAfterTimeout(t *testing.T) {
 	withFixture(t, func(t *testing.T, s *fixture) {
-		m1, m2, _ := three(s)
+		m1, m2, _ := startThree(s)
 		m1.stall(5 * time.Second)
 		time.Sleep(failover.LogStallTimeout - time.Millisecond)
 		require.True(t, m1.Store.IsLeader())
@@ -35,12 +35,12 @@ func TestALeaderFallsSilentAfterASecond(t *testing.T) {
 	})
 }
 
-// A monitor may respond without saying anything about its disk.
-func TestALeaderStaysIfAnotherDiskIsUnknown(t *testing.T) {
+// A monitor may respond without reporting the state of its disk.
+func TestStall_LeaderStaysIfPeerDiskIsUnknown(t *testing.T) {
 	withFixture(t, func(t *testing.T, s *fixture) {
-		m1, _, m3 := three(s)
-		m3.stop() // Without Run it makes no test write.
-		require.NoError(t, <-m3.ended)
+		m1, _, m3 := startThree(s)
+		m3.stop() // Without Run, m3 does not probe its disk.
+		require.NoError(t, <-m3.exited)
 		m1.stall(3 * time.Second)
 		time.Sleep(2500 * time.Millisecond)
 		require.True(t, m1.Store.IsLeader())
@@ -50,9 +50,9 @@ func TestALeaderStaysIfAnotherDiskIsUnknown(t *testing.T) {
 	})
 }
 
-func TestOnlyAStalledLeaderGetsATestWrite(t *testing.T) {
+func TestStall_PeersProbeDiskOnlyForStalledLeader(t *testing.T) {
 	withFixture(t, func(t *testing.T, s *fixture) {
-		_, m2, _ := three(s)
+		_, m2, _ := startThree(s)
 		require.False(t, m2.QueryPeer(wire.MonitorSelf{Name: "m1", Leader: "m1"}).FastDisk)
 		require.False(t, m2.QueryPeer(wire.MonitorSelf{Name: "m3", Leader: "m1", StalledMS: 1000}).FastDisk)
 		self := m2.QueryPeer(wire.MonitorSelf{Name: "m1", Leader: "m1", StalledMS: 1000})
@@ -61,36 +61,36 @@ func TestOnlyAStalledLeaderGetsATestWrite(t *testing.T) {
 	})
 }
 
-// A monitor that cannot store what it hears must still tell a rewound one how far that has been.
-func TestAMonitorWhoseDiskHangsFindsARewoundLog(t *testing.T) {
+// A monitor that cannot persist its peers' progress must still report it to a peer whose log was rewound.
+func TestStall_StillDetectsRewoundPeer(t *testing.T) {
 	withFixture(t, func(t *testing.T, s *fixture) {
 		names := []string{"m1", "m2", "m3"}
-		m1, _, _ := three(s)
-		s.end("m3")
-		old := copyOf(t, s.dirs["m3"])
+		m1, _, _ := startThree(s)
+		s.stop("m3")
+		old := cloneDir(t, s.dirs["m3"])
 		s.start("m3", names...)
 		time.Sleep(2 * roundInterval)
-		defer s.hang("m2")()
+		defer s.stallLog("m2")()
 		require.NoError(t, m1.Store.addHistory(t.Context(), "test", "only m1 and m3 have this"))
 		time.Sleep(2 * roundInterval)
-		s.end("m3")
+		s.stop("m3")
 		s.net.CutBoth("m1", "m3")
 		s.dirs["m3"] = old
 		m3 := s.start("m3", names...)
 		time.Sleep(roundInterval)
-		require.Len(t, m3.ended, 1)
-		require.ErrorIs(t, <-m3.ended, ErrLogRewound)
+		require.Len(t, m3.exited, 1)
+		require.ErrorIs(t, <-m3.exited, ErrLogRewound)
 	})
 }
 
-// Each of the leader's attempts leaves a connection that waits for the disk.
-func TestAMonitorWhoseDiskHangsBoundsItsConnections(t *testing.T) {
+// Each of the leader's attempts leaves a connection blocked on the disk.
+func TestStall_BoundsConnections(t *testing.T) {
 	testsize.FullOnly(t)
 	withFixture(t, func(t *testing.T, s *fixture) {
-		m1, m2, m3 := three(s)
-		repair := s.hang("m3")
+		m1, m2, m3 := startThree(s)
+		repair := s.stallLog("m3")
 		defer repair()
-		require.NoError(t, m1.Store.TransferLeadership(t.Context(), "m2")) // Now each heartbeat waits to store the new term.
+		require.NoError(t, m1.Store.TransferLeadership(t.Context(), "m2")) // Heartbeats now block on persisting the new term.
 		time.Sleep(time.Minute)
 		m3.Store.link.mu.Lock()
 		open := len(m3.Store.link.conns)
@@ -104,18 +104,18 @@ func TestAMonitorWhoseDiskHangsBoundsItsConnections(t *testing.T) {
 	})
 }
 
-func TestAFollowerWhoseDiskHangsHasNotCaughtUp(t *testing.T) {
+func TestStall_FollowerIsNotCaughtUp(t *testing.T) {
 	withFixture(t, func(t *testing.T, s *fixture) {
-		m1, m2, _ := three(s)
-		defer s.hang("m2")()
+		m1, m2, _ := startThree(s)
+		defer s.stallLog("m2")()
 		require.NoError(t, m1.Store.addHistory(t.Context(), "test", "m2 lacks this"))
 		time.Sleep(failover.LogStallTimeout + heartbeatInterval)
 		require.False(t, m2.Store.CaughtUpWithLeader())
 	})
 }
 
-// The second voter is needed for every change, also for its own removal.
-func TestOneMonitorBecomesThreeOnlyWithWorkingDisks(t *testing.T) {
+// Every change needs the second voter, including its own removal.
+func TestAdd_RejectsMonitorWithStalledDisk(t *testing.T) {
 	withFixture(t, func(t *testing.T, s *fixture) {
 		m1 := s.start("m1")
 		time.Sleep(time.Second)
@@ -125,9 +125,9 @@ func TestOneMonitorBecomesThreeOnlyWithWorkingDisks(t *testing.T) {
 		s.start("m2", "m1", "m2", "m3")
 		s.start("m3", "m1", "m2", "m3")
 		time.Sleep(time.Second)
-		repair := s.hang("m2")
+		repair := s.stallLog("m2")
 		defer repair()
-		s.on["m2"].stall(0)
+		s.running["m2"].stall(0)
 		time.Sleep(failover.LogStallTimeout)
 		require.ErrorContains(t, add("m2"), "m2 cannot be added: the disk of monitor m2 has not completed a write for 1s")
 		require.Len(t, m1.Store.members(), 1)
@@ -135,8 +135,8 @@ func TestOneMonitorBecomesThreeOnlyWithWorkingDisks(t *testing.T) {
 		time.Sleep(time.Second)
 		require.NoError(t, add("m2"))
 		require.NoError(t, add("m3"))
-		s.end("m1")
+		s.stop("m1")
 		time.Sleep(3 * time.Second)
-		require.Regexp(t, "m[23]", s.on["m2"].Store.LeaderName())
+		require.Regexp(t, "m[23]", s.running["m2"].Store.LeaderName())
 	})
 }

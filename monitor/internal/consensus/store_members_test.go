@@ -10,8 +10,8 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// several opens a registry that several monitors create together.
-func several(t *testing.T, dir string) *Store {
+// openWithPeers opens a store that is to be bootstrapped together with a peer.
+func openWithPeers(t *testing.T, dir string) *Store {
 	t.Helper()
 	o := testOptions(dir)
 	o.Address, o.Peers = "m1:80", []Peer{{"m1", "m1:80"}, {"m2", "m2:80"}}
@@ -20,12 +20,12 @@ func several(t *testing.T, dir string) *Store {
 	return r
 }
 
-func self(r *Store) Member { return Member{Name: "m1", ID: r.id(), Address: "m1:80"} }
+func selfMember(r *Store) Member { return Member{Name: "m1", ID: r.id(), Address: "m1:80"} }
 
-func TestOneOfSeveralIsNotBornByItself(t *testing.T) {
+func TestOpen_DoesNotBootstrapWithPeers(t *testing.T) {
 	dir := t.TempDir()
 	synctest.Test(t, func(t *testing.T) {
-		r := several(t, dir)
+		r := openWithPeers(t, dir)
 		time.Sleep(time.Minute)
 		require.False(t, r.hasRaftState())
 		require.Empty(t, r.members())
@@ -34,35 +34,35 @@ func TestOneOfSeveralIsNotBornByItself(t *testing.T) {
 		require.Empty(t, r.State().Cluster)
 		require.Empty(t, r.leaderAddress())
 
-		require.NoError(t, r.bootstrap([]Member{self(r)}))
+		require.NoError(t, r.bootstrap([]Member{selfMember(r)}))
 		require.True(t, r.hasRaftState())
-		require.Error(t, r.bootstrap([]Member{self(r)}), "there is one birth")
+		require.Error(t, r.bootstrap([]Member{selfMember(r)}), "a store can be bootstrapped only once")
 		time.Sleep(2 * time.Second)
 		require.True(t, r.IsLeader())
-		require.False(t, r.CaughtUpWithLeader(), "it leads, and follows nobody")
+		require.False(t, r.CaughtUpWithLeader(), "a leader follows no one")
 		require.Equal(t, "m1", r.members()[0].Name)
 		require.NoError(t, r.Close())
-		require.ErrorIs(t, r.bootstrap([]Member{self(r)}), ErrClosed)
+		require.ErrorIs(t, r.bootstrap([]Member{selfMember(r)}), ErrClosed)
 	})
 	synctest.Test(t, func(t *testing.T) {
-		r := several(t, dir)
-		require.True(t, r.hasRaftState(), "it remembers")
+		r := openWithPeers(t, dir)
+		require.True(t, r.hasRaftState(), "the Raft state must survive a restart")
 		require.NoError(t, r.Close())
 	})
 }
 
-// A crash between the two writes of a creation leaves a term without a log, which is
-// removed. Any other term stays, because other monitors may know it.
-func TestHalfABirthIsForgotten(t *testing.T) {
+// A crash between the two bootstrap writes leaves a term without a log, which is discarded. Any other term is kept,
+// because peers may have seen it.
+func TestOpen_DiscardsPartialBootstrap(t *testing.T) {
 	for name, test := range map[string]struct {
 		term, vote uint64
-		born       bool
+		hasState   bool
 	}{
 		"nothing":           {},
-		"half a birth":      {term: 1},
-		"it voted":          {term: 2, vote: 2, born: true},
-		"it heard of terms": {term: 7, born: true},
-		"it voted in one":   {term: 1, vote: 1, born: true},
+		"partial bootstrap": {term: 1},
+		"voted":             {term: 2, vote: 2, hasState: true},
+		"saw later terms":   {term: 7, hasState: true},
+		"voted in term 1":   {term: 1, vote: 1, hasState: true},
 	} {
 		t.Run(name, func(t *testing.T) {
 			dir := t.TempDir()
@@ -76,27 +76,27 @@ func TestHalfABirthIsForgotten(t *testing.T) {
 			}
 			require.NoError(t, store.Close())
 			synctest.Test(t, func(t *testing.T) {
-				r := several(t, dir)
-				require.Equal(t, test.born, r.hasRaftState())
+				r := openWithPeers(t, dir)
+				require.Equal(t, test.hasState, r.hasRaftState())
 				require.NoError(t, r.Close())
 			})
 		})
 	}
 }
 
-func TestNobodyToHandOverTo(t *testing.T) {
+func TestTransferLeadership_FailsWithoutOtherVoter(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r := openLeading(t, testOptions(t.TempDir()))
+		r := openLeader(t, testOptions(t.TempDir()))
 		defer func() { require.NoError(t, r.Close()) }()
 		require.ErrorContains(t, r.TransferLeadership(t.Context(), ""), "no other voter")
 		require.True(t, r.IsLeader())
 	})
 }
 
-func TestWhatAVoterHolds(t *testing.T) {
+func TestProgress_SurvivesRestart(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		dir := t.TempDir()
-		r := openLeading(t, testOptions(dir))
+		r := openLeader(t, testOptions(dir))
 		_, err := r.Apply(t.Context(), note(1))
 		require.NoError(t, err)
 		held := r.progress()
@@ -104,21 +104,20 @@ func TestWhatAVoterHolds(t *testing.T) {
 		require.Positive(t, held.Entry)
 		require.NoError(t, r.Close())
 
-		r = openLeading(t, testOptions(dir))
+		r = openLeader(t, testOptions(dir))
 		defer func() { require.NoError(t, r.Close()) }()
-		require.True(t, r.hasReached(held), "over a restart")
+		require.True(t, r.hasReached(held), "progress must survive a restart")
 		require.False(t, r.hasReached(wire.LogProgress{Term: 1, Entry: 1000}))
 		require.False(t, r.hasReached(wire.LogProgress{Term: 1000, Entry: 1}))
 	})
 }
 
-// What the other monitors had is kept over a restart: the highest values, and only
-// those of members.
-func TestWhatOthersHeld(t *testing.T) {
+// The peers' progress survives a restart. Only the highest values are kept, and only for members.
+func TestSeenProgress_PersistsMaximumOfMembers(t *testing.T) {
 	dir := t.TempDir()
 	synctest.Test(t, func(t *testing.T) {
-		r := several(t, dir)
-		require.NoError(t, r.bootstrap([]Member{self(r), {Name: "m2", ID: "m2-x", Address: "m2:80"}}))
+		r := openWithPeers(t, dir)
+		require.NoError(t, r.bootstrap([]Member{selfMember(r), {Name: "m2", ID: "m2-x", Address: "m2:80"}}))
 		require.Empty(t, r.seenProgress())
 		r.recordProgress(map[string]wire.LogProgress{"m2-x": {Term: 2, Entry: 9}, "m9-x": {Term: 9, Entry: 9}, r.id(): {Term: 9, Entry: 9}})
 		r.recordProgress(map[string]wire.LogProgress{"m2-x": {Term: 3, Entry: 5}})
@@ -128,7 +127,7 @@ func TestWhatOthersHeld(t *testing.T) {
 		require.ErrorIs(t, r.saveProgress(), ErrClosed)
 	})
 	synctest.Test(t, func(t *testing.T) {
-		r := several(t, dir)
+		r := openWithPeers(t, dir)
 		require.Equal(t, map[string]wire.LogProgress{"m2-x": {Term: 3, Entry: 9}}, r.seenProgress())
 		require.NoError(t, r.Close())
 	})
@@ -139,7 +138,7 @@ func TestOpen_RequiresConfirmedMove(t *testing.T) {
 		o := testOptions(t.TempDir())
 		run := func(address, movedFrom string) {
 			o.Address, o.MovedFrom = address, movedFrom
-			require.NoError(t, openLeading(t, o).Close())
+			require.NoError(t, openLeader(t, o).Close())
 		}
 		requireRejected := func(address, movedFrom, recorded string) {
 			o.Address, o.MovedFrom = address, movedFrom
@@ -163,7 +162,7 @@ func TestOpen_RequiresConfirmedMove(t *testing.T) {
 	})
 }
 
-// The others record m3 at a translated address and cannot reach its own, so a restart looks like a move.
+// The peers record m3 at a translated address and cannot reach its own, so a restart looks like a move.
 func TestOpen_RequiresTranslatedAddressToBeAdvertised(t *testing.T) {
 	withFixture(t, func(t *testing.T, f *fixture) {
 		peers := []string{"m1", "m2", "m3"}
@@ -173,7 +172,7 @@ func TestOpen_RequiresTranslatedAddressToBeAdvertised(t *testing.T) {
 		m3.Address = "inside:80"
 		f.run(m3)
 		require.True(t, happensWithin(3*roundInterval, m3.IsVoter))
-		f.end("m3")
+		f.stop("m3")
 
 		_, err := Open(t.Context(), m3.Options)
 		require.ErrorIs(t, err, MovedError{Recorded: "m3:80", Current: "inside:80"})

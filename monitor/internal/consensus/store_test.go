@@ -24,11 +24,11 @@ import (
 	"understudy.example/pkg/testkit/testsize"
 )
 
-func TestLifeInABubble(t *testing.T) {
+func TestStore_Lifecycle(t *testing.T) {
 	dir := t.TempDir()
 	var first registry.Registry
 	synctest.Test(t, func(t *testing.T) {
-		r := openLeading(t, testOptions(dir))
+		r := openLeader(t, testOptions(dir))
 		require.True(t, r.IsLeader())
 		require.Equal(t, "m1", r.LeaderName())
 		require.Positive(t, r.Term())
@@ -46,15 +46,15 @@ func TestLifeInABubble(t *testing.T) {
 		require.NoError(t, r.Close(), "a second Close does nothing")
 	})
 	synctest.Test(t, func(t *testing.T) {
-		r := openLeading(t, testOptions(dir))
+		r := openLeader(t, testOptions(dir))
 		requireSameJSON(t, first, r.State())
 		require.NoError(t, r.Close())
 	})
 }
 
-func TestRefusalIsTold(t *testing.T) {
+func TestApply_ReturnsRejection(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r := openLeading(t, testOptions(t.TempDir()))
+		r := openLeader(t, testOptions(t.TempDir()))
 		defer func() { require.NoError(t, r.Close()) }()
 		before := r.State()
 		after, err := r.Apply(t.Context(), registry.Command{Promote: &registry.Promote{Version: 7}})
@@ -69,7 +69,7 @@ func TestRefusalIsTold(t *testing.T) {
 	})
 }
 
-func TestApplyThatCannotSucceed(t *testing.T) {
+func TestApply_FailsWithoutSending(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		o := testOptions(t.TempDir())
 		r, err := Open(t.Context(), o)
@@ -78,7 +78,7 @@ func TestApplyThatCannotSucceed(t *testing.T) {
 		require.ErrorIs(t, err, ErrNotLeader, "before the first election")
 		require.Empty(t, r.LeaderName())
 
-		time.Sleep(2 * time.Second) // virtual time: the election is over
+		time.Sleep(2 * time.Second) // Wait for the election, in virtual time.
 		require.True(t, r.IsLeader())
 		ctx, cancel := context.WithCancel(t.Context())
 		cancel()
@@ -93,7 +93,7 @@ func TestApplyThatCannotSucceed(t *testing.T) {
 	})
 }
 
-func TestApplyIsBoundedWhenTheStateMachineIsStuck(t *testing.T) {
+func TestApply_TimesOutOnBlockedFSM(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		release := make(chan struct{})
 		o := testOptions(t.TempDir())
@@ -102,7 +102,7 @@ func TestApplyIsBoundedWhenTheStateMachineIsStuck(t *testing.T) {
 				<-release
 			}
 		}
-		r := openLeading(t, o)
+		r := openLeader(t, o)
 		start := time.Now()
 		_, err := r.Apply(context.Background(), note(0))
 		require.ErrorIs(t, err, ErrOutcomeUnknown)
@@ -118,19 +118,19 @@ func TestApplyIsBoundedWhenTheStateMachineIsStuck(t *testing.T) {
 
 		close(release)
 		require.NoError(t, r.Close())
-		require.Equal(t, upTo(2), notes(r.State()), "what was under way is finished before the close")
+		require.Equal(t, upTo(2), notes(r.State()), "commands in flight must complete before Close returns")
 	})
 }
 
-func TestChangesArriveInOrder(t *testing.T) {
+func TestOnChange_IsCalledInOrder(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		dir := t.TempDir()
 		var seen []uint64
 		o := testOptions(dir)
 		o.OnChange = func(s registry.Registry) { seen = append(seen, s.LastEventID) }
-		for _, last := range []int{21, 41} { // the second time, the first 21 are replayed from the log in batches
+		for _, last := range []int{21, 41} { // The second run replays the first 21 from the log in batches.
 			seen = nil
-			r := openLeading(t, o)
+			r := openLeader(t, o)
 			for i := range 20 {
 				_, err := r.Apply(t.Context(), note(i))
 				require.NoError(t, err)
@@ -138,27 +138,27 @@ func TestChangesArriveInOrder(t *testing.T) {
 			require.NoError(t, r.Close())
 			require.IsIncreasing(t, seen)
 			require.GreaterOrEqual(t, len(seen), 21)
-			for i, id := range seen[len(seen)-21:] { // the state at the start, and one after each note
+			for i, id := range seen[len(seen)-21:] { // the initial state, then one per note
 				require.EqualValues(t, last-20+i, id)
 			}
 		}
 	})
 }
 
-func TestLeadershipIsToldOnceEach(t *testing.T) {
+func TestOnLeader_IsCalledOncePerChange(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		var told []bool
+		var calls []bool
 		o := testOptions(t.TempDir())
-		o.OnLeader = func(l bool) { told = append(told, l) }
-		r := openLeading(t, o)
+		o.OnLeader = func(l bool) { calls = append(calls, l) }
+		r := openLeader(t, o)
 		require.NoError(t, r.Close())
-		require.Equal(t, []bool{true, false}, told)
+		require.Equal(t, []bool{true, false}, calls)
 	})
 }
 
-func TestManyAppliersAtOnce(t *testing.T) {
+func TestApply_IsSafeForConcurrentUse(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r := openLeading(t, testOptions(t.TempDir()))
+		r := openLeader(t, testOptions(t.TempDir()))
 		const each = 25
 		errs := make(chan error, 4*each)
 		for w := range 4 {
@@ -180,11 +180,11 @@ func TestManyAppliersAtOnce(t *testing.T) {
 	})
 }
 
-func TestOpenRefuses(t *testing.T) {
+func TestOpen_RejectsInvalidSetup(t *testing.T) {
 	t.Run("a directory in use", func(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			dir := t.TempDir()
-			r := openLeading(t, testOptions(dir))
+			r := openLeader(t, testOptions(dir))
 			defer func() { require.NoError(t, r.Close()) }()
 			ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
 			defer cancel()
@@ -195,17 +195,17 @@ func TestOpenRefuses(t *testing.T) {
 	t.Run("another monitor's directory", func(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			dir := t.TempDir()
-			r := openLeading(t, testOptions(dir))
+			r := openLeader(t, testOptions(dir))
 			require.NoError(t, r.Close())
 			o := testOptions(dir)
 			o.Name = "m2"
 			_, err := Open(t.Context(), o)
 			require.ErrorContains(t, err, `belongs to monitor "m1", not to "m2"`)
-			r = openLeading(t, testOptions(dir)) // the failed attempt has released the directory
+			r = openLeader(t, testOptions(dir)) // The failed attempt released the directory.
 			require.NoError(t, r.Close())
 		})
 	})
-	t.Run("options that make no sense", func(t *testing.T) {
+	t.Run("invalid options", func(t *testing.T) {
 		o := testOptions(t.TempDir())
 		o.Name = ""
 		_, err := Open(t.Context(), o)
@@ -223,8 +223,8 @@ func TestOpenRefuses(t *testing.T) {
 	})
 }
 
-// The data directory may exist already, readable for all, as systemd makes it.
-func TestOthersCannotReadSnapshots(t *testing.T) {
+// The data directory may already exist and be world-readable, as systemd creates it.
+func TestMakePrivate_RestrictsSnapshotDir(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), snapshotDir)
 	require.NoError(t, os.Mkdir(dir, 0o755))
 	for range 2 {
@@ -236,12 +236,12 @@ func TestOthersCannotReadSnapshots(t *testing.T) {
 	}
 }
 
-// A follower is up to date when its state includes the newest committed command.
-// Entries without a command never reach the state.
-func TestTheNewestCommandInTheLog(t *testing.T) {
+// A follower is caught up once its state includes the latest committed command. Entries without a command never reach
+// the state machine.
+func TestLastCommandIndex_SkipsOtherEntries(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		dir := t.TempDir()
-		r := openLeading(t, testOptions(dir))
+		r := openLeader(t, testOptions(dir))
 		_, err := r.Apply(t.Context(), note(1))
 		require.NoError(t, err)
 		latest := r.raft.CommitIndex()
@@ -255,7 +255,7 @@ func TestTheNewestCommandInTheLog(t *testing.T) {
 		require.Zero(t, r.lastCommandIndex(r.raft.CommitIndex()), "the snapshot holds it")
 		require.NoError(t, r.Close())
 
-		r = openLeading(t, testOptions(dir))
+		r = openLeader(t, testOptions(dir))
 		require.Zero(t, r.lastCommandIndex(r.raft.CommitIndex()), "also after a restart")
 		require.False(t, r.CaughtUpWithLeader(), "it leads")
 		require.NoError(t, r.Close())
@@ -278,22 +278,21 @@ func copyDir(t *testing.T, from string) string {
 	return to
 }
 
-// A copy of an idle directory has the same content as the directory of a killed
-// process.
-func TestAcknowledgedIsThereInACopy(t *testing.T) {
+// A clone of an idle directory is equivalent to the directory of a killed process.
+func TestApply_IsDurableInClone(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		dir := t.TempDir()
-		r := openLeading(t, testOptions(dir))
-		var copies []string
+		r := openLeader(t, testOptions(dir))
+		var clones []string
 		for i := range 3 {
 			_, err := r.Apply(t.Context(), note(i))
 			require.NoError(t, err)
-			copies = append(copies, copyDir(t, dir))
+			clones = append(clones, copyDir(t, dir))
 		}
 		cluster := r.State().Cluster
 		require.NoError(t, r.Close())
-		for i, c := range copies {
-			again := openLeading(t, testOptions(c))
+		for i, c := range clones {
+			again := openLeader(t, testOptions(c))
 			require.Equal(t, cluster, again.State().Cluster)
 			require.Equal(t, upTo(i+1), notes(again.State()))
 			require.NoError(t, again.Close())
@@ -301,13 +300,13 @@ func TestAcknowledgedIsThereInACopy(t *testing.T) {
 	})
 }
 
-// childDir is an environment variable for a child process of
-// TestAcknowledgedSurvivesKill: the directory in which it writes until it is killed.
+// childDir is the environment variable that tells a child process of TestApply_SurvivesKill where to write until it is
+// killed.
 const childDir = "UNDERSTUDY_TEST_REGISTRY_DIR"
 
-func TestAcknowledgedSurvivesKill(t *testing.T) {
+func TestApply_SurvivesKill(t *testing.T) {
 	if dir := os.Getenv(childDir); dir != "" {
-		writeForEver(t, dir)
+		writeForever(t, dir)
 	}
 	t.Parallel()
 	dir := t.TempDir()
@@ -315,7 +314,7 @@ func TestAcknowledgedSurvivesKill(t *testing.T) {
 	for round := range 2 {
 		acked = killWhileWriting(t, dir, time.Duration(round*7)*time.Millisecond)
 		synctest.Test(t, func(t *testing.T) {
-			r := openLeading(t, testOptions(dir))
+			r := openLeader(t, testOptions(dir))
 			got := notes(r.State())
 			require.GreaterOrEqual(t, len(got), acked, "an acknowledged command was lost")
 			require.Equal(t, upTo(len(got)), got)
@@ -325,10 +324,9 @@ func TestAcknowledgedSurvivesKill(t *testing.T) {
 	require.Positive(t, acked)
 }
 
-// writeForEver applies numbered notes, from the first missing one on, and prints how
-// many are acknowledged.
-func writeForEver(t *testing.T, dir string) {
-	r := openLeading(t, testOptions(dir))
+// writeForever applies numbered notes, starting at the first missing one, and prints the number acknowledged.
+func writeForever(t *testing.T, dir string) {
+	r := openLeader(t, testOptions(dir))
 	for i := len(notes(r.State())); i < registry.MaxHistory/2; i++ {
 		_, err := r.Apply(t.Context(), note(i))
 		require.NoError(t, err)
@@ -337,11 +335,11 @@ func writeForEver(t *testing.T, dir string) {
 	select {} // until killed
 }
 
-// killWhileWriting kills a writing process some time after its tenth acknowledgement,
-// and returns the number of acknowledged notes.
+// killWhileWriting kills a writing process the given time after its tenth acknowledgement, and returns the number of
+// acknowledged notes.
 func killWhileWriting(t *testing.T, dir string, after time.Duration) (acked int) {
 	t.Helper()
-	cmd := exec.CommandContext(t.Context(), os.Args[0], "-test.run=^TestAcknowledgedSurvivesKill$")
+	cmd := exec.CommandContext(t.Context(), os.Args[0], "-test.run=^TestApply_SurvivesKill$")
 	cmd.Env = append(os.Environ(), childDir+"="+dir)
 	out, err := cmd.StdoutPipe()
 	require.NoError(t, err)
@@ -360,25 +358,25 @@ func killWhileWriting(t *testing.T, dir string, after time.Duration) (acked int)
 	return acked
 }
 
-func TestInterruptedBootstrapIsCompleted(t *testing.T) {
+func TestOpen_CompletesInterruptedBootstrap(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		dir := t.TempDir()
 		store, err := openLog(t.Context(), Options{Dir: dir})
 		require.NoError(t, err)
 		_, err = openIdentity(testOptions(dir).withDefaults(), store)
 		require.NoError(t, err)
-		require.NoError(t, store.SetUint64([]byte("CurrentTerm"), 1)) // what Raft's bootstrap writes first
+		require.NoError(t, store.SetUint64([]byte("CurrentTerm"), 1)) // the first write of Raft's bootstrap
 		require.NoError(t, store.Close())
-		r := openLeading(t, testOptions(dir))
+		r := openLeader(t, testOptions(dir))
 		require.NotEmpty(t, r.State().Cluster)
 		require.NoError(t, r.Close())
 	})
 }
 
-func TestSnapshots(t *testing.T) {
+func TestOpen_FallsBackToOlderSnapshot(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		dir := t.TempDir()
-		r := openLeading(t, testOptions(dir))
+		r := openLeader(t, testOptions(dir))
 		for i := range 2 {
 			_, err := r.Apply(t.Context(), note(i))
 			require.NoError(t, err)
@@ -391,7 +389,7 @@ func TestSnapshots(t *testing.T) {
 		require.NoError(t, err)
 		require.Len(t, files, 2)
 
-		for corrupt := range 3 { // none, the newest, both
+		for corrupt := range 3 { // none, the latest, both
 			if corrupt > 0 {
 				path := files[len(files)-corrupt]
 				require.NoError(t, os.WriteFile(path, []byte(`{"format":1,"registry":{}}`), 0o600))
@@ -401,14 +399,14 @@ func TestSnapshots(t *testing.T) {
 				require.ErrorContains(t, err, "snapshots")
 				break
 			}
-			r = openLeading(t, testOptions(dir))
+			r = openLeader(t, testOptions(dir))
 			requireSameJSON(t, want, r.State())
 			require.NoError(t, r.Close())
 		}
 	})
 }
 
-func TestSnapshotOfAnotherFormat(t *testing.T) {
+func TestRestore_RejectsOtherFormat(t *testing.T) {
 	m := newFSM(protocol.Program{}, func(registry.Registry) {})
 	require.ErrorContains(t, m.Restore(fileOf(t, `{"format":1}`)), "format 1")
 	require.ErrorContains(t, m.Restore(fileOf(t, `{"form`)), "not valid")
@@ -428,8 +426,8 @@ func fileOf(t *testing.T, text string) *os.File {
 	return f
 }
 
-// What a monitor cannot read again ends it at each start.
-func TestTheLargestRegistryIsReadAgain(t *testing.T) {
+// A monitor that cannot read its own data would fail on every start.
+func TestCodec_RoundTripsLargestRegistry(t *testing.T) {
 	testsize.FullOnly(t)
 	reg := largest.Registry(t)
 	rebuild := &registry.Rebuild{Cluster: reg.Cluster, Reason: largest.Text(protocol.MaxReason), Heard: largest.Text(protocol.MaxDetail / 2), Loss: largest.Text(protocol.MaxDetail / 4)}
@@ -461,21 +459,21 @@ func TestTheLargestRegistryIsReadAgain(t *testing.T) {
 	require.Equal(t, reg.Users, got.Users)
 }
 
-func TestCommandsAreBounded(t *testing.T) {
+func TestEncodeCommand_EnforcesSizeLimit(t *testing.T) {
 	empty, err := encodeCommand(registry.Command{Note: &registry.HistoryEvent{}})
 	require.NoError(t, err)
-	room := maxCommandBytes - (len(empty) - entryHeader)
-	for _, n := range []int{room - 1, room} {
+	capacity := maxCommandBytes - (len(empty) - entryHeader)
+	for _, n := range []int{capacity - 1, capacity} {
 		_, err := encodeCommand(registry.Command{Note: &registry.HistoryEvent{Detail: strings.Repeat("a", n)}})
 		require.NoError(t, err)
 	}
-	_, err = encodeCommand(registry.Command{Note: &registry.HistoryEvent{Detail: strings.Repeat("a", room+1)}})
+	_, err = encodeCommand(registry.Command{Note: &registry.HistoryEvent{Detail: strings.Repeat("a", capacity+1)}})
 	require.ErrorContains(t, err, "command too large: 4194305 bytes, limit 4194304")
 }
 
-// Every failover waits for an Apply. The aim is at most 2 ms.
+// Every failover waits for an Apply. The target is at most 2 ms.
 func BenchmarkApply(b *testing.B) {
-	r := openLeading(b, testOptions(b.TempDir()))
+	r := openLeader(b, testOptions(b.TempDir()))
 	for i := 0; b.Loop(); i++ {
 		_, err := r.Apply(b.Context(), note(i))
 		require.NoError(b, err)

@@ -20,15 +20,15 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// A message that its reader refuses would be refused for as long as the cluster has this state.
-func TestTheLargestMessagesAreRead(t *testing.T) {
+// An oversized message would be rejected for as long as the cluster stays in this state.
+func TestMessages_LargestAreAccepted(t *testing.T) {
 	testsize.FullOnly(t)
 	reg := largest.Registry(t)
 	assignment, beat := assignmentOf(reg), largest.Heartbeat(reg)
 	text, err := json.Marshal(beat)
 	require.NoError(t, err)
 
-	t.Run("heartbeat and its answer", func(t *testing.T) {
+	t.Run("heartbeat and response", func(t *testing.T) {
 		receiver := new(heartbeat.Receiver)
 		monitor := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			receiver.Serve(w, r, func([]byte, *protocol.NodeReport) (*wire.Assignment, error) { return assignment, nil })
@@ -51,7 +51,7 @@ func TestTheLargestMessagesAreRead(t *testing.T) {
 		}
 	})
 
-	t.Run("answer to a probe", func(t *testing.T) {
+	t.Run("probe response", func(t *testing.T) {
 		node := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { _, _ = w.Write(text) }))
 		defer node.Close()
 		c := &caller{probeClient: node.Client()}

@@ -22,16 +22,16 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// While a monitor replays its log, it knows a state of the past: it shows nothing of it,
-// and refuses no node because of it.
-func TestAMonitorThatStartedAgainShowsNothingUntilItKnowsAll(t *testing.T) {
-	reg := &fakeStore{state: at(29)}
+// While a monitor replays its log, its state is stale. It must neither expose that state nor reject nodes because of
+// it.
+func TestCoordinator_HidesStateDuringReplay(t *testing.T) {
+	reg := &fakeStore{state: registryAt(29)}
 	reg.state.History = []registry.HistoryEvent{{ID: 3}}
-	measures, err := NewMetrics(prometheus.NewRegistry())
+	metrics, err := NewMetrics(prometheus.NewRegistry())
 	require.NoError(t, err)
 	c := New(Options{
 		Name: "m1", Membership: fakeMembership{}, Store: reg, Config: failover.DefaultConfig(), Dial: new(net.Dialer).DialContext,
-		OnRegistry: func(registry.Registry) {}, DiskErr: func() error { return nil }, Metrics: measures, Log: zerolog.Nop(),
+		OnRegistry: func(registry.Registry) {}, DiskErr: func() error { return nil }, Metrics: metrics, Log: zerolog.Nop(),
 	})
 	ctx, cancel := context.WithCancel(t.Context())
 	var running sync.WaitGroup
@@ -45,19 +45,19 @@ func TestAMonitorThatStartedAgainShowsNothingUntilItKnowsAll(t *testing.T) {
 	require.Empty(t, early.Cluster)
 	require.Empty(t, early.Leader)
 	require.False(t, early.Monitors[0].Leader)
-	reg.ledBy("m2")
-	require.Empty(t, c.Cluster().Leader, "who asks for the cluster goes on to the next monitor")
-	reg.ledBy("")
+	reg.setLeader("m2")
+	require.Empty(t, c.Cluster().Leader, "clients must move on to the next monitor")
+	reg.setLeader("")
 	require.Empty(t, c.History().Events)
 	primary, history, _ := c.Latest()
 	require.Zero(t, primary)
 	require.Empty(t, history)
 	assignment, err := c.Heartbeat(nil, &wire.Heartbeat{V: wire.Format, NodeReport: protocol.NodeReport{Cluster: "c", Name: "app1", UUID: "u1", Maps: []protocol.MapReport{{Position: protocol.Position{Epoch: 32, Seq: 9}}}}})
-	require.NoError(t, err, "it is not refused as a stranger")
+	require.NoError(t, err, "the node must not be rejected as unknown")
 	require.Empty(t, assignment.Cluster)
 
 	_, err = c.MapNamed("orders")
-	require.Equal(t, problem.NoLeader, problem.CodeOf(err), "there may be one")
+	require.Equal(t, problem.NoLeader, problem.CodeOf(err), "the map may exist")
 
 	reg.catchUp(32)
 	c.RegistryChanged()
@@ -69,16 +69,16 @@ func TestAMonitorThatStartedAgainShowsNothingUntilItKnowsAll(t *testing.T) {
 	require.True(t, late.Monitors[0].Leader)
 }
 
-// Run has taken the signal that the registry changed, and a heartbeat comes first. The node
-// may know the new record already.
-func TestAHeartbeatDoesNotOvertakeTheRegistry(t *testing.T) {
+// Run has consumed the registry change signal, but a heartbeat is handled first. The node may already have the new map
+// configuration.
+func TestStep_ReadsRegistryBeforeEvent(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		reg := &fakeStore{state: at(1), leads: true}
-		measures, err := NewMetrics(prometheus.NewRegistry())
+		reg := &fakeStore{state: registryAt(1), leads: true}
+		metrics, err := NewMetrics(prometheus.NewRegistry())
 		require.NoError(t, err)
 		c := New(Options{
 			Name: "m1", Membership: fakeMembership{}, Store: reg, Config: failover.DefaultConfig(), Dial: new(net.Dialer).DialContext,
-			OnRegistry: func(registry.Registry) {}, DiskErr: func() error { return nil }, Metrics: measures, Log: zerolog.Nop(),
+			OnRegistry: func(registry.Registry) {}, DiskErr: func() error { return nil }, Metrics: metrics, Log: zerolog.Nop(),
 		})
 		c.start(t.Context())
 		defer c.timer.Stop()
@@ -89,20 +89,20 @@ func TestAHeartbeatDoesNotOvertakeTheRegistry(t *testing.T) {
 	})
 }
 
-func TestWithManyMapsOnlyOrdersReadTheRegistryAtOnce(t *testing.T) {
+func TestCoordinator_DefersRegistryReadsWithManyMaps(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		reg := &fakeStore{state: at(1), leads: true}
-		measures, err := NewMetrics(prometheus.NewRegistry())
+		reg := &fakeStore{state: registryAt(1), leads: true}
+		metrics, err := NewMetrics(prometheus.NewRegistry())
 		require.NoError(t, err)
 		c := New(Options{
 			Name: "m1", Membership: fakeMembership{}, Store: reg, Config: failover.DefaultConfig(), Dial: new(net.Dialer).DialContext,
-			OnRegistry: func(registry.Registry) {}, DiskErr: func() error { return nil }, Metrics: measures, Log: zerolog.Nop(),
+			OnRegistry: func(registry.Registry) {}, DiskErr: func() error { return nil }, Metrics: metrics, Log: zerolog.Nop(),
 		})
 		go func() { _ = c.Run(t.Context()) }()
 		seen := func() protocol.Epoch { return c.assignment.Load().Maps[0].Epoch }
 		reportAfter := func(epoch protocol.Epoch) {
 			synctest.Wait()
-			next := at(epoch)
+			next := registryAt(epoch)
 			for id := protocol.MapID(1); id < protocol.MaxMaps; id++ {
 				next.Maps[id] = protocol.MapConfig{Map: id}
 			}
@@ -126,13 +126,13 @@ func TestWithManyMapsOnlyOrdersReadTheRegistryAtOnce(t *testing.T) {
 	})
 }
 
-// Each state of the registry costs work for each map. So a monitor with many maps reads fewer of
-// them, and still the last one soon.
-func TestManyChangesOfManyMapsAreReadTogether(t *testing.T) {
+// Each registry state costs work per map, so a monitor with many maps skips states but still reads the latest one
+// promptly.
+func TestCoordinator_CoalescesRegistryChanges(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		reg := &fakeStore{state: at(1), leads: true}
+		reg := &fakeStore{state: registryAt(1), leads: true}
 		changeTo := func(version protocol.Version) {
-			next := at(1)
+			next := registryAt(1)
 			next.Nodes = map[string]registry.NodeEntry{}
 			for i := range 3 {
 				name := fmt.Sprint("app", i)
@@ -146,7 +146,7 @@ func TestManyChangesOfManyMapsAreReadTogether(t *testing.T) {
 			reg.state = next
 		}
 		changeTo(1)
-		measures, err := NewMetrics(prometheus.NewRegistry())
+		metrics, err := NewMetrics(prometheus.NewRegistry())
 		require.NoError(t, err)
 		var reads atomic.Int64
 		var version atomic.Uint64
@@ -157,7 +157,7 @@ func TestManyChangesOfManyMapsAreReadTogether(t *testing.T) {
 				reads.Add(1)
 				version.Store(uint64(r.Maps[0].Version))
 			},
-			DiskErr: func() error { return nil }, Metrics: measures, Log: zerolog.Nop(),
+			DiskErr: func() error { return nil }, Metrics: metrics, Log: zerolog.Nop(),
 		})
 		ctx, cancel := context.WithCancel(t.Context())
 		var running sync.WaitGroup
@@ -176,11 +176,11 @@ func TestManyChangesOfManyMapsAreReadTogether(t *testing.T) {
 	})
 }
 
-// BenchmarkCluster is what the page costs the leading monitor each second, with 100 maps of two
-// copies on nine nodes. Heartbeats wait meanwhile.
+// BenchmarkCluster measures what the web UI costs the leader each second, with 100 maps of two replicas on nine nodes.
+// Heartbeats are blocked for that time.
 func BenchmarkCluster(b *testing.B) {
 	const nodes, maps = 9, 100
-	reg := &fakeStore{state: at(1), leads: true}
+	reg := &fakeStore{state: registryAt(1), leads: true}
 	reg.state.Nodes = map[string]registry.NodeEntry{}
 	beats := make([]wire.Heartbeat, nodes)
 	incarnation := protocol.Incarnation{Count: 1, Nonce: "aa"}
@@ -202,11 +202,11 @@ func BenchmarkCluster(b *testing.B) {
 		status.Serving = true
 		first.Maps = append(first.Maps, status)
 	}
-	measures, err := NewMetrics(prometheus.NewRegistry())
+	metrics, err := NewMetrics(prometheus.NewRegistry())
 	require.NoError(b, err)
 	c := New(Options{
 		Name: "m1", Membership: fakeMembership{}, Store: reg, Config: failover.DefaultConfig(), Dial: new(net.Dialer).DialContext,
-		OnRegistry: func(registry.Registry) {}, DiskErr: func() error { return nil }, Metrics: measures, Log: zerolog.Nop(),
+		OnRegistry: func(registry.Registry) {}, DiskErr: func() error { return nil }, Metrics: metrics, Log: zerolog.Nop(),
 	})
 	c.start(b.Context())
 	defer c.timer.Stop()
@@ -214,7 +214,7 @@ func BenchmarkCluster(b *testing.B) {
 		_, err := c.Heartbeat(nil, &beats[i])
 		require.NoError(b, err)
 	}
-	time.Sleep(2 * time.Duration(reg.state.Settings.HeartbeatExpiry)) // the monitor has learnt
+	time.Sleep(2 * time.Duration(reg.state.Settings.HeartbeatExpiry)) // Wait out the grace period.
 	for i := range beats {
 		_, err := c.Heartbeat(nil, &beats[i])
 		require.NoError(b, err)

@@ -18,20 +18,20 @@ import (
 	"understudy.example/pkg/protocol/registry"
 )
 
-// A large cluster has no more questions a second than a small one, and every node has its turn.
-func TestTheQuestionsToNodesAreBounded(t *testing.T) {
+// The rate of node checks does not grow with the cluster size, and every node is eventually checked.
+func TestCheckNodes_BoundsChecksPerRound(t *testing.T) {
 	for _, nodes := range []int{1, maxChecksPerRound, maxChecksPerRound + 1, registry.MaxNodes} {
 		t.Run(fmt.Sprint(nodes), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				reg := &fakeStore{state: at(1), leads: true}
+				reg := &fakeStore{state: registryAt(1), leads: true}
 				reg.state.Nodes = map[string]registry.NodeEntry{}
 				for i := range nodes {
 					name := fmt.Sprint("app", i)
 					reg.state.Nodes[name] = registry.NodeEntry{Name: name, UUID: protocol.UUID(name), Address: name + ":1"}
 				}
 				var mu sync.Mutex
-				asked := map[string]int{}
-				measures, err := NewMetrics(prometheus.NewRegistry())
+				checks := map[string]int{}
+				metrics, err := NewMetrics(prometheus.NewRegistry())
 				require.NoError(t, err)
 				c := New(Options{
 					Name: "m1", Membership: fakeMembership{}, Store: reg, Config: failover.DefaultConfig(),
@@ -39,10 +39,10 @@ func TestTheQuestionsToNodesAreBounded(t *testing.T) {
 					Reaches: func(_ context.Context, address string, _ protocol.Settings) bool {
 						mu.Lock()
 						defer mu.Unlock()
-						asked[address]++
+						checks[address]++
 						return true
 					},
-					OnRegistry: func(registry.Registry) {}, DiskErr: func() error { return nil }, Metrics: measures, Log: zerolog.Nop(),
+					OnRegistry: func(registry.Registry) {}, DiskErr: func() error { return nil }, Metrics: metrics, Log: zerolog.Nop(),
 				})
 				c.start(t.Context())
 				defer c.timer.Stop()
@@ -54,12 +54,12 @@ func TestTheQuestionsToNodesAreBounded(t *testing.T) {
 					c.mu.Unlock()
 					synctest.Wait()
 					sum := 0
-					for _, n := range asked {
+					for _, n := range checks {
 						sum += n
 					}
 					require.Equal(t, (i+1)*min(nodes, maxChecksPerRound), sum)
 				}
-				require.Len(t, asked, nodes)
+				require.Len(t, checks, nodes)
 			})
 		})
 	}

@@ -20,13 +20,13 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// versionOne is a registry in which each map is at version 1.
-type versionOne struct {
+// versionOneStore is a store in which every map is at version 1.
+type versionOneStore struct {
 	fakeStore
 	applied atomic.Int64
 }
 
-func (v *versionOne) Apply(_ context.Context, c registry.Command) (registry.Registry, error) {
+func (v *versionOneStore) Apply(_ context.Context, c registry.Command) (registry.Registry, error) {
 	change := c.ChangeInSync
 	if change.Version != 1 {
 		return v.State(), problem.Errorf(problem.StaleVersion, "map %d is at version 1", change.Map)
@@ -35,13 +35,13 @@ func (v *versionOne) Apply(_ context.Context, c registry.Command) (registry.Regi
 	return registry.Registry{Maps: map[protocol.MapID]protocol.MapConfig{change.Map: {Map: change.Map, Version: 2}}}, nil
 }
 
-// proposeVersions proposes a change of the maps 0, 1, 2 and so on, each on the given version.
+// proposeVersions proposes one change each for maps 0, 1, 2 and so on, based on the given versions.
 func proposeVersions(t *testing.T, versions []protocol.Version) (wire.ProposalResponse, int, error) {
 	var changes []protocol.ChangeInSync
 	for i, version := range versions {
 		changes = append(changes, protocol.ChangeInSync{Map: protocol.MapID(i), Version: version})
 	}
-	reg := &versionOne{fakeStore: fakeStore{state: at(1)}}
+	reg := &versionOneStore{fakeStore: fakeStore{state: registryAt(1)}}
 	c := New(Options{Store: reg, Membership: fakeMembership{}, Config: failover.DefaultConfig(), Log: zerolog.Nop()})
 	c.start(t.Context())
 	defer c.timer.Stop()
@@ -50,7 +50,7 @@ func proposeVersions(t *testing.T, versions []protocol.Version) (wire.ProposalRe
 	return response, int(reg.applied.Load()), err
 }
 
-func TestEachChangeOfAProposalIsDecidedByItself(t *testing.T) {
+func TestPropose_AppliesChangesIndependently(t *testing.T) {
 	response, _, err := proposeVersions(t, []protocol.Version{0, 1, 0, 1})
 	require.NoError(t, err)
 	require.Equal(t, protocol.MapConfig{Map: 1, Version: 2}, response.Config)
@@ -60,7 +60,7 @@ func TestEachChangeOfAProposalIsDecidedByItself(t *testing.T) {
 	require.Equal(t, problem.StaleVersion, problem.CodeOf(err))
 }
 
-func TestTheChangesOfAProposalAreBounded(t *testing.T) {
+func TestPropose_LimitsChangeCount(t *testing.T) {
 	for _, count := range []int{wire.MaxChanges - 1, wire.MaxChanges, wire.MaxChanges + 1} {
 		versions := make([]protocol.Version, count)
 		for i := range versions {
@@ -78,15 +78,15 @@ func TestTheChangesOfAProposalAreBounded(t *testing.T) {
 	}
 }
 
-// A monitor that stops keeps nobody waiting for the end of a change.
-func TestTheEndOfAChangeIsNotWaitedForByOneThatStops(t *testing.T) {
+// A stopping monitor unblocks callers that are waiting for a primary change.
+func TestChangePrimary_ReturnsWhenStopped(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		measures, err := NewMetrics(prometheus.NewRegistry())
+		metrics, err := NewMetrics(prometheus.NewRegistry())
 		require.NoError(t, err)
 		c := New(Options{
-			Name: "m1", Membership: fakeMembership{}, Store: &fakeStore{state: at(1), leads: true}, Config: failover.DefaultConfig(),
+			Name: "m1", Membership: fakeMembership{}, Store: &fakeStore{state: registryAt(1), leads: true}, Config: failover.DefaultConfig(),
 			Dial:       func(context.Context, string, string) (net.Conn, error) { return nil, errors.New("nobody is there") },
-			OnRegistry: func(registry.Registry) {}, DiskErr: func() error { return nil }, Metrics: measures, Log: zerolog.Nop(),
+			OnRegistry: func(registry.Registry) {}, DiskErr: func() error { return nil }, Metrics: metrics, Log: zerolog.Nop(),
 		})
 		accepted := func(*failover.Monitor, time.Time) (uint64, error) { return 1, nil }
 		ctx, cancel := context.WithCancel(t.Context())
@@ -98,11 +98,11 @@ func TestTheEndOfAChangeIsNotWaitedForByOneThatStops(t *testing.T) {
 			response <- err
 		}()
 		time.Sleep(50 * time.Millisecond)
-		began := time.Now()
+		start := time.Now()
 		cancel()
 		require.NoError(t, <-result)
 		require.Equal(t, problem.OutcomeUnknown, problem.CodeOf(<-response))
-		require.Zero(t, time.Since(began))
+		require.Zero(t, time.Since(start))
 		_, err = c.ChangePrimary(t.Context(), accepted)
 		require.ErrorIs(t, err, ErrStopped)
 	})

@@ -11,13 +11,12 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// fakeStore is a registry that has won an election and has not applied its log
-// yet.
+// fakeStore is a store that has won an election but has not applied its log yet.
 type fakeStore struct {
-	mu    sync.Mutex // guards the fields below
-	other string     // monitor that leads, if it is not this one
-	state registry.Registry
-	leads bool
+	mu          sync.Mutex // guards the fields below
+	otherLeader string     // the leader, if it is another monitor
+	state       registry.Registry
+	leads       bool
 }
 
 func (f *fakeStore) State() registry.Registry {
@@ -35,19 +34,19 @@ func (f *fakeStore) IsLeader() bool {
 func (f *fakeStore) LeaderName() string {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	return cmp.Or(f.other, "m1")
+	return cmp.Or(f.otherLeader, "m1")
 }
 
-func (f *fakeStore) ledBy(other string) {
+func (f *fakeStore) setLeader(other string) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.other = other
+	f.otherLeader = other
 }
 
 func (f *fakeStore) catchUp(epoch protocol.Epoch) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.state, f.leads = at(epoch), true
+	f.state, f.leads = registryAt(epoch), true
 }
 
 func (f *fakeStore) Apply(context.Context, registry.Command) (registry.Registry, error) {
@@ -83,7 +82,7 @@ func (fakeMembership) CheckCanStore(string) error { return nil }
 
 func (fakeMembership) QueryHeartbeatAges(context.Context, func(string, map[string]time.Duration)) {}
 
-func at(epoch protocol.Epoch) registry.Registry {
+func registryAt(epoch protocol.Epoch) registry.Registry {
 	return registry.Registry{
 		Cluster: "c", Settings: protocol.DefaultSettings(),
 		Maps: map[protocol.MapID]protocol.MapConfig{0: {Epoch: epoch, Version: protocol.Version(epoch)}},

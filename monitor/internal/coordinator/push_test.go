@@ -22,9 +22,9 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// A failover of many maps changes the registry many times while a node is still busy with an
-// earlier state. It gets the newest one next, not all of them.
-func TestABusyNodeGetsOnlyTheNewestState(t *testing.T) {
+// A failover of many maps changes the registry repeatedly while a node is still processing an earlier state. The node
+// then receives only the latest state.
+func TestPush_SendsOnlyLatestStateToBusyNode(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		incarnation := protocol.Incarnation{Count: 1, Nonce: "b"}
 		node := registry.NodeEntry{Name: "app1", UUID: "u1", Incarnation: incarnation, Address: "app1:1"}
@@ -47,9 +47,9 @@ func TestABusyNodeGetsOnlyTheNewestState(t *testing.T) {
 				fmt.Fprintf(conn, "HTTP/1.1 200 OK\r\nContent-Length: %d\r\n\r\n%s", len(hb), hb)
 			}
 		}
-		reg := &fakeStore{state: at(1), leads: true}
+		reg := &fakeStore{state: registryAt(1), leads: true}
 		reg.state.Nodes = map[string]registry.NodeEntry{"app1": node}
-		measures, err := NewMetrics(prometheus.NewRegistry())
+		metrics, err := NewMetrics(prometheus.NewRegistry())
 		require.NoError(t, err)
 		c := New(Options{
 			Name: "m1", Membership: fakeMembership{}, Store: reg, Config: failover.DefaultConfig(),
@@ -58,7 +58,7 @@ func TestABusyNodeGetsOnlyTheNewestState(t *testing.T) {
 				go serve(there)
 				return here, nil
 			},
-			OnRegistry: func(registry.Registry) {}, DiskErr: func() error { return nil }, Metrics: measures, Log: zerolog.Nop(),
+			OnRegistry: func(registry.Registry) {}, DiskErr: func() error { return nil }, Metrics: metrics, Log: zerolog.Nop(),
 		})
 		c.start(t.Context())
 		for epoch := protocol.Epoch(2); epoch <= 50; epoch++ {
@@ -85,39 +85,39 @@ func TestABusyNodeGetsOnlyTheNewestState(t *testing.T) {
 	})
 }
 
-// A node that sends heartbeats gets many maps with their answers, as changes. Any other node needs the push.
-func TestManyMapsArePushedOnlyIfNoHeartbeatCanFetchThem(t *testing.T) {
-	const ring, assign = wire.PathNotify, wire.PathAssign
+// With many maps, a node that sends heartbeats receives deltas in their responses. Any other node needs a push.
+func TestPush_PrefersNotifyWithManyMaps(t *testing.T) {
+	const notify, assign = wire.PathNotify, wire.PathAssign
 	for name, tc := range map[string]struct {
 		maps   protocol.MapID
 		beats  bool
-		status int // of the answer to a ring; 0: none
+		status int // of the response to a notification; 0 for none
 		want   []string
 	}{
 		"few maps":      {9, true, http.StatusNoContent, []string{assign}},
-		"heartbeats":    {10, true, http.StatusNoContent, []string{ring}},
-		"no heartbeats": {10, false, http.StatusNoContent, []string{ring, assign}},
-		"refused":       {10, true, http.StatusNotFound, []string{ring, assign}},
-		"dead":          {10, false, 0, []string{ring}},
+		"heartbeats":    {10, true, http.StatusNoContent, []string{notify}},
+		"no heartbeats": {10, false, http.StatusNoContent, []string{notify, assign}},
+		"refused":       {10, true, http.StatusNotFound, []string{notify, assign}},
+		"dead":          {10, false, 0, []string{notify}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				node := registry.NodeEntry{Name: "app1", UUID: "u1", Incarnation: protocol.Incarnation{Count: 1, Nonce: "b"}, Address: "app1:1"}
-				reg := &fakeStore{state: at(1), leads: true}
+				reg := &fakeStore{state: registryAt(1), leads: true}
 				reg.state.Nodes = map[string]registry.NodeEntry{"app1": node}
 				for id := range tc.maps {
 					reg.state.Maps[id] = protocol.MapConfig{Map: id}
 				}
-				measures, err := NewMetrics(prometheus.NewRegistry())
+				metrics, err := NewMetrics(prometheus.NewRegistry())
 				require.NoError(t, err)
 				c := New(Options{
 					Name: "m1", Membership: fakeMembership{}, Store: reg, Config: failover.DefaultConfig(),
-					OnRegistry: func(registry.Registry) {}, DiskErr: func() error { return nil }, Metrics: measures, Log: zerolog.Nop(),
+					OnRegistry: func(registry.Registry) {}, DiskErr: func() error { return nil }, Metrics: metrics, Log: zerolog.Nop(),
 				})
 				var paths []string
 				c.caller.client.Transport = roundTrip(func(r *http.Request) (*http.Response, error) {
 					paths = append(paths, r.URL.Path)
-					if r.URL.Path != ring || tc.status == 0 {
+					if r.URL.Path != notify || tc.status == 0 {
 						return nil, net.ErrClosed
 					}
 					w := httptest.NewRecorder()
@@ -146,17 +146,17 @@ type roundTrip func(*http.Request) (*http.Response, error)
 
 func (r roundTrip) RoundTrip(req *http.Request) (*http.Response, error) { return r(req) }
 
-// A node that does not know this monitor's address must learn it, although a brief probe does not carry it.
-func TestABriefProbeThatIsAnsweredIsFollowedByAPush(t *testing.T) {
+// A brief probe does not carry this monitor's address, so a push must follow in case the node does not know it.
+func TestPush_FollowsSuccessfulBriefProbe(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		node := registry.NodeEntry{Name: "app1", UUID: "u1", Incarnation: protocol.Incarnation{Count: 1, Nonce: "b"}, Address: "app1:1"}
-		reg := &fakeStore{state: at(1), leads: true}
+		reg := &fakeStore{state: registryAt(1), leads: true}
 		reg.state.Nodes = map[string]registry.NodeEntry{"app1": node}
-		measures, err := NewMetrics(prometheus.NewRegistry())
+		metrics, err := NewMetrics(prometheus.NewRegistry())
 		require.NoError(t, err)
 		c := New(Options{
 			Name: "m1", Membership: fakeMembership{}, Store: reg, Config: failover.DefaultConfig(),
-			OnRegistry: func(registry.Registry) {}, DiskErr: func() error { return nil }, Metrics: measures, Log: zerolog.Nop(),
+			OnRegistry: func(registry.Registry) {}, DiskErr: func() error { return nil }, Metrics: metrics, Log: zerolog.Nop(),
 		})
 		var paths []string
 		c.caller.client.Transport = roundTrip(func(r *http.Request) (*http.Response, error) {

@@ -6,12 +6,12 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// Nothing can take over while the registry cannot change.
-func TestWhyTheRegistryIsStuck(t *testing.T) {
+// No failover is possible while the registry cannot commit.
+func TestCheckCanCommit_RequiresLeader(t *testing.T) {
 	c := &Coordinator{opts: Options{Name: "m1", Membership: fakeMembership{}}, leading: true}
 	require.NoError(t, c.checkCanCommit("m1"))
 	require.NoError(t, c.checkCanCommit("m2"))
 	require.ErrorContains(t, c.checkCanCommit(""), "m1 has no leader: check that a quorum of monitors is running")
 	c.leading = false
-	require.ErrorContains(t, c.checkCanCommit("m1"), "m1 has no leader", "it has not applied all that was acknowledged")
+	require.ErrorContains(t, c.checkCanCommit("m1"), "m1 has no leader", "the monitor has not applied all acknowledged entries")
 }

@@ -26,7 +26,7 @@ import (
 	"understudy.example/pkg/protocol/registry"
 )
 
-// fakeHistory is a history that grows.
+// fakeHistory is an append-only event history.
 type fakeHistory struct {
 	mu      sync.Mutex // guards the fields below
 	history []registry.HistoryEvent
@@ -42,10 +42,10 @@ func newFakeHistory(kinds ...string) *fakeHistory {
 	return n
 }
 
-func (f *fakeHistory) happens(kind, node string) { f.happensTo("", kind, node) }
+func (f *fakeHistory) add(kind, node string) { f.addForMap("", kind, node) }
 
-// happensTo has an event of a map. The history does not name the default map.
-func (f *fakeHistory) happensTo(mapName, kind, node string) {
+// addForMap appends an event for a map. The history records the default map's name as empty.
+func (f *fakeHistory) addForMap(mapName, kind, node string) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.history = append(f.history, registry.HistoryEvent{
@@ -55,14 +55,14 @@ func (f *fakeHistory) happensTo(mapName, kind, node string) {
 	f.changed = make(chan struct{})
 }
 
-func (f *fakeHistory) ends() {
+func (f *fakeHistory) close() {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.ended = true
 	close(f.changed)
 }
 
-func (f *fakeHistory) now() (string, []registry.HistoryEvent, <-chan struct{}) {
+func (f *fakeHistory) latest() (string, []registry.HistoryEvent, <-chan struct{}) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if f.ended {
@@ -71,14 +71,14 @@ func (f *fakeHistory) now() (string, []registry.HistoryEvent, <-chan struct{}) {
 	return "c-1", f.history, f.changed
 }
 
-func yes() bool { return true }
+func alwaysLeader() bool { return true }
 
 func options(t *testing.T, n *fakeHistory) Options {
 	t.Helper()
-	return Options{Latest: n.now, IsLeader: yes, Dial: new(net.Dialer).DialContext, Metrics: measures(t), Log: zerolog.Nop()}
+	return Options{Latest: n.latest, IsLeader: alwaysLeader, Dial: new(net.Dialer).DialContext, Metrics: newTestMetrics(t), Log: zerolog.Nop()}
 }
 
-func measures(t *testing.T) *Metrics {
+func newTestMetrics(t *testing.T) *Metrics {
 	t.Helper()
 	m, err := NewMetrics(prometheus.NewRegistry(), true, true)
 	require.NoError(t, err)
@@ -95,7 +95,7 @@ func start(t *testing.T, o Options) {
 	t.Cleanup(cancel)
 }
 
-func TestTheWebhookIsTold(t *testing.T) {
+func TestWebhook_ReceivesEvents(t *testing.T) {
 	got := make(chan Event, 10)
 	srv := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
 		body, err := io.ReadAll(r.Body)
@@ -105,18 +105,18 @@ func TestTheWebhookIsTold(t *testing.T) {
 		}
 	}))
 	defer srv.Close()
-	n := newFakeHistory(registry.KindFailover) // from before this monitor started to lead
+	n := newFakeHistory(registry.KindFailover) // predates this monitor's leadership
 	o := options(t, n)
 	o.URL, o.Secret = srv.URL, []byte("secret")
 	start(t, o)
-	n.happens("joined", "app9")
-	n.happens(registry.KindNoSpare, "app2")
-	n.happensTo("orders", registry.KindFailover, "app3")
+	n.add("joined", "app9")
+	n.add(registry.KindNoSpare, "app2")
+	n.addForMap("orders", registry.KindFailover, "app3")
 	next := func() (e Event) {
 		select {
 		case e = <-got:
 		case <-time.After(10 * time.Second):
-			require.FailNow(t, "nobody was told")
+			require.FailNow(t, "timed out waiting for the webhook")
 		}
 		return e
 	}
@@ -129,8 +129,8 @@ func TestTheWebhookIsTold(t *testing.T) {
 	require.Empty(t, got)
 }
 
-// The log must not show the URL: with many services, its path is the password.
-func TestTheURLIsNotLogged(t *testing.T) {
+// The URL must not be logged, because many services use its path as a credential.
+func TestWebhook_ErrorOmitsURL(t *testing.T) {
 	o := options(t, newFakeHistory())
 	o.URL = "http://127.0.0.1:1/services/token"
 	err := New(o).callWebhook(t.Context(), nil)
@@ -138,29 +138,29 @@ func TestTheURLIsNotLogged(t *testing.T) {
 	require.NotContains(t, err.Error(), "token")
 }
 
-func TestTheWebhookIsCalledThroughAProxy(t *testing.T) {
-	asked := make(chan string, 1)
-	proxy := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) { asked <- r.RequestURI }))
+func TestWebhook_UsesProxy(t *testing.T) {
+	requests := make(chan string, 1)
+	proxy := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) { requests <- r.RequestURI }))
 	defer proxy.Close()
 	o := options(t, newFakeHistory())
 	o.URL = "http://127.0.0.1:1/alerts"
 	o.Proxy = http.ProxyURL(&url.URL{Scheme: "http", Host: proxy.Listener.Addr().String()})
 	require.NoError(t, New(o).callWebhook(t.Context(), nil))
-	require.Equal(t, o.URL, <-asked)
+	require.Equal(t, o.URL, <-requests)
 }
 
-func TestSignature(t *testing.T) {
-	// The example is RFC 4231, case 2.
+func TestSign_MatchesRFC4231(t *testing.T) {
+	// RFC 4231, test case 2.
 	require.Equal(t, "sha256=5bdcc146bf60754e6a042426089575c75a003f089d2739839dec58b964ec3843", Sign([]byte("Jefe"), []byte("what do ya want for nothing?")))
 }
 
-func TestTheCommandIsRun(t *testing.T) {
+func TestCommand_ReceivesEvent(t *testing.T) {
 	dir := t.TempDir()
 	n := newFakeHistory()
 	o := options(t, n)
 	o.Command = `cat > "` + dir + `/new" && echo "$UNDERSTUDY_EVENT of $UNDERSTUDY_MAP at $UNDERSTUDY_NODE" >> "` + dir + `/new" && mv "` + dir + `/new" "` + dir + `/told"`
 	start(t, o)
-	n.happens(registry.KindNoSpare, "app2")
+	n.add(registry.KindNoSpare, "app2")
 	var text []byte
 	require.Eventually(t, func() (there bool) {
 		var err error
@@ -171,8 +171,8 @@ func TestTheCommandIsRun(t *testing.T) {
 	require.Contains(t, string(text), "no-spare of default at app2\n")
 }
 
-// The kernel refuses a command if its environment has a zero byte or a long text.
-func TestACommandGetsEveryTextOfTheHistory(t *testing.T) {
+// The kernel rejects a command whose environment contains a NUL byte or an oversized value.
+func TestCommand_AcceptsAnyDetail(t *testing.T) {
 	for _, text := range []string{strings.Repeat("<", 1<<20), "a\x00b", "a\xffb\nc"} {
 		reg, err := registry.Registry{}.Apply(registry.Command{Note: &registry.HistoryEvent{Kind: registry.KindForcedFailover, Detail: text}})
 		require.NoError(t, err)
@@ -182,7 +182,7 @@ func TestACommandGetsEveryTextOfTheHistory(t *testing.T) {
 	}
 }
 
-func TestACommandThatFailsSaysWhy(t *testing.T) {
+func TestCommand_ReportsFailure(t *testing.T) {
 	h := New(Options{Command: "echo it is broken >&2; exit 3"})
 	err := h.runCommand(t.Context(), Event{}, nil)
 	require.ErrorContains(t, err, "exit status 3: it is broken")
@@ -192,7 +192,7 @@ func TestACommandThatFailsSaysWhy(t *testing.T) {
 	require.ErrorIs(t, h.runCommand(ctx, Event{}, nil), context.DeadlineExceeded)
 }
 
-func TestOutputIsBounded(t *testing.T) {
+func TestOutputHead_IsBounded(t *testing.T) {
 	var out outputHead
 	for range 1000 {
 		n, err := out.Write([]byte("0123456789"))
@@ -202,36 +202,35 @@ func TestOutputIsBounded(t *testing.T) {
 	require.Len(t, out.text, 500)
 }
 
-func TestOnlyTheLeaderTells(t *testing.T) {
-	var asked atomic.Int32
-	srv := httptest.NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) { asked.Add(1) }))
+func TestRun_DeliversOnlyOnLeader(t *testing.T) {
+	var requests atomic.Int32
+	srv := httptest.NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) { requests.Add(1) }))
 	defer srv.Close()
 	n := newFakeHistory()
 	o := options(t, n)
 	o.URL = srv.URL
 	o.IsLeader = func() bool { return false }
-	n.happens(registry.KindFailover, "app2")
-	n.ends()
-	require.NoError(t, New(o).Run(t.Context()), "it ends with the news")
-	require.Zero(t, asked.Load())
+	n.add(registry.KindFailover, "app2")
+	n.close()
+	require.NoError(t, New(o).Run(t.Context()), "Run must return when the history is closed")
+	require.Zero(t, requests.Load())
 	o.URL = ""
-	require.NoError(t, New(o).Run(t.Context()), "nobody is to be told")
+	require.NoError(t, New(o).Run(t.Context()), "no hook is configured")
 }
 
-// There are three more attempts, after 1, 2 and 4 s. Then the event is given up, and
-// the next one is reported.
-func TestTriesAreBounded(t *testing.T) {
+// A delivery is retried three times, after 1, 2 and 4 s. The event is then dropped in favor of the next one.
+func TestRetry_IsBounded(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		h := New(Options{Metrics: measures(t), Log: zerolog.Nop()})
+		h := New(Options{Metrics: newTestMetrics(t), Log: zerolog.Nop()})
 		counted := func(ok, failed, retries float64) {
 			require.InDelta(t, ok, testutil.ToFloat64(h.opts.Metrics.events.WithLabelValues("test", resultOK)), 0)
 			require.InDelta(t, failed, testutil.ToFloat64(h.opts.Metrics.events.WithLabelValues("test", resultFailed)), 0)
 			require.InDelta(t, retries, testutil.ToFloat64(h.opts.Metrics.retries.WithLabelValues("test")), 0)
 		}
 		var at []time.Duration
-		began := time.Now()
+		startedAt := time.Now()
 		h.retry(t.Context(), Event{}, "test", func(ctx context.Context) error {
-			at = append(at, time.Since(began))
+			at = append(at, time.Since(startedAt))
 			<-ctx.Done()
 			return ctx.Err()
 		})
@@ -256,9 +255,8 @@ func TestTriesAreBounded(t *testing.T) {
 	})
 }
 
-// A configured hook has its counters from the start. A hook that is not configured has
-// none.
-func TestOnlyHooksThatThereAreAreCounted(t *testing.T) {
+// A configured hook's counters exist from the start. An unconfigured hook has none.
+func TestMetrics_CoverOnlyConfiguredHooks(t *testing.T) {
 	for hooks, series := range map[[2]bool]int{{}: 0, {true, false}: 3, {false, true}: 3, {true, true}: 6} {
 		reg := prometheus.NewRegistry()
 		_, err := NewMetrics(reg, hooks[0], hooks[1])
@@ -269,7 +267,7 @@ func TestOnlyHooksThatThereAreAreCounted(t *testing.T) {
 	}
 }
 
-func TestAWebhookThatRefuses(t *testing.T) {
+func TestWebhook_ReportsFailure(t *testing.T) {
 	srv := httptest.NewServer(http.NotFoundHandler())
 	defer srv.Close()
 	h := New(Options{URL: srv.URL, Dial: new(net.Dialer).DialContext})
@@ -280,7 +278,7 @@ func TestAWebhookThatRefuses(t *testing.T) {
 	require.Error(t, h.callWebhook(t.Context(), nil))
 }
 
-func TestAnEventHasTheDurationOfTheHistory(t *testing.T) {
+func TestEventOf_TakesDurationFromTimeline(t *testing.T) {
 	e := registry.HistoryEvent{Kind: registry.KindFailover, TimelineMS: map[string]float64{"declared": 80, "serving": 96.5, "first_answer": 700}}
 	require.EqualValues(t, 97, eventOf("c", e).DurationMS)
 }

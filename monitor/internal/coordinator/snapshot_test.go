@@ -18,13 +18,13 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-func TestNewsAreToldOnce(t *testing.T) {
-	reg := &fakeStore{state: at(29), leads: true}
-	measures, err := NewMetrics(prometheus.NewRegistry())
+func TestLatest_SignalsEachChangeOnce(t *testing.T) {
+	reg := &fakeStore{state: registryAt(29), leads: true}
+	metrics, err := NewMetrics(prometheus.NewRegistry())
 	require.NoError(t, err)
 	c := New(Options{
 		Name: "m1", Membership: fakeMembership{}, Store: reg, Config: failover.DefaultConfig(), Dial: new(net.Dialer).DialContext,
-		OnRegistry: func(registry.Registry) {}, DiskErr: func() error { return nil }, Metrics: measures, Log: zerolog.Nop(),
+		OnRegistry: func(registry.Registry) {}, DiskErr: func() error { return nil }, Metrics: metrics, Log: zerolog.Nop(),
 	})
 	_, _, changed := c.Latest()
 	ctx, cancel := context.WithCancel(t.Context())
@@ -43,7 +43,7 @@ func TestNewsAreToldOnce(t *testing.T) {
 	require.NoError(t, c.submitFresh(func(time.Time) {}))
 	select {
 	case <-changed:
-		t.Fatal("there were no other news")
+		t.Fatal("unexpected change signal")
 	default:
 	}
 
@@ -60,7 +60,7 @@ func TestNewsAreToldOnce(t *testing.T) {
 	requireChange(t, changed)
 	primaries, _, changed = c.Latest()
 	require.EqualValues(t, 29, primaries[0].Epoch)
-	require.Nil(t, changed, "there will be no other")
+	require.Nil(t, changed, "no further changes follow")
 }
 
 func requireChange(t *testing.T, changed <-chan struct{}) {
@@ -68,23 +68,23 @@ func requireChange(t *testing.T, changed <-chan struct{}) {
 	select {
 	case <-changed:
 	case <-time.After(5 * time.Second):
-		t.Fatal("nothing has changed")
+		t.Fatal("timed out waiting for a change")
 	}
 }
 
-func TestEachMapHasItsOwnView(t *testing.T) {
+func TestRoute_IsPublishedPerMap(t *testing.T) {
 	incarnation := protocol.Incarnation{Count: 1, Nonce: "b"}
-	reg := at(3)
+	reg := registryAt(3)
 	reg.Nodes = map[string]registry.NodeEntry{}
 	for id, name := range map[protocol.MapID]string{0: "app1", 7: "app2"} {
 		reg.Nodes[name] = registry.NodeEntry{Name: name, UUID: protocol.UUID(name), Incarnation: incarnation, Address: name + ":1"}
 		reg.Maps[id] = protocol.MapConfig{Map: id, Name: "of " + name, Epoch: 3, Version: 3, Primary: protocol.ReplicaIncarnation{UUID: protocol.UUID(name), Incarnation: incarnation}}
 	}
-	measures, err := NewMetrics(prometheus.NewRegistry())
+	metrics, err := NewMetrics(prometheus.NewRegistry())
 	require.NoError(t, err)
 	c := New(Options{
 		Name: "m1", Membership: fakeMembership{}, Store: &fakeStore{state: reg, leads: true}, Config: failover.DefaultConfig(), Dial: new(net.Dialer).DialContext,
-		OnRegistry: func(registry.Registry) {}, DiskErr: func() error { return nil }, Metrics: measures, Log: zerolog.Nop(),
+		OnRegistry: func(registry.Registry) {}, DiskErr: func() error { return nil }, Metrics: metrics, Log: zerolog.Nop(),
 	})
 	c.reg, c.rules = reg, failover.New(c.opts.Config, reg, time.Now())
 	c.publish()
@@ -108,11 +108,10 @@ func TestEachMapHasItsOwnView(t *testing.T) {
 	}
 }
 
-// A standby may be read from while it is in the in-sync set, means to stay there,
-// and is heard.
-func TestWhoMayBeReadFrom(t *testing.T) {
+// A standby may serve reads while it is in the in-sync set, is not leaving it, and is sending heartbeats.
+func TestRoute_ListsReadableStandbys(t *testing.T) {
 	incarnation := protocol.Incarnation{Count: 1, Nonce: "b"}
-	reg := at(3)
+	reg := registryAt(3)
 	reg.Nodes = map[string]registry.NodeEntry{}
 	names := []string{"app1", "app2", "app3", "app4", "app5", "app6"}
 	for _, name := range names {
@@ -125,11 +124,11 @@ func TestWhoMayBeReadFrom(t *testing.T) {
 	cfg.Leaving = []protocol.UUID{"app4"}
 	reg.Maps[0] = cfg
 
-	measures, err := NewMetrics(prometheus.NewRegistry())
+	metrics, err := NewMetrics(prometheus.NewRegistry())
 	require.NoError(t, err)
 	c := New(Options{
 		Name: "m1", Membership: fakeMembership{}, Store: &fakeStore{state: reg}, Config: failover.DefaultConfig(), Dial: new(net.Dialer).DialContext,
-		OnRegistry: func(registry.Registry) {}, DiskErr: func() error { return nil }, Metrics: measures, Log: zerolog.Nop(),
+		OnRegistry: func(registry.Registry) {}, DiskErr: func() error { return nil }, Metrics: metrics, Log: zerolog.Nop(),
 	})
 	now := time.Now()
 	c.reg = reg
@@ -145,7 +144,7 @@ func TestWhoMayBeReadFrom(t *testing.T) {
 	require.Equal(t, []reroute.Target{{Name: "app2", Address: "app2:1", Epoch: 3}}, first.InSync)
 	require.Equal(t, reroute.Target{Name: "app4", Address: "app4:1", Epoch: 3}, first.Standby, "the most advanced of those in sync")
 	require.Equal(t, names, c.Nodes())
-	require.Len(t, first.Processes(), len(names), "any node may know the way to the primary")
+	require.Len(t, first.Processes(), len(names), "any node may be able to forward to the primary")
 
 	cfg.Leaving, cfg.Version = nil, 4
 	reg.Maps[0] = cfg
@@ -159,5 +158,5 @@ func TestWhoMayBeReadFrom(t *testing.T) {
 	reg.Maps[0] = cfg
 	c.publish()
 	third, _ := c.Route(protocol.DefaultMap)
-	require.Zero(t, third.Standby, "app6 is empty, and the others are no members")
+	require.Zero(t, third.Standby, "app6 is empty, and the others are not members")
 }

@@ -20,11 +20,11 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// fakeMembership is a fake [apiMembership] that notes what the leader alone is asked.
+// fakeMembership is a fake [apiMembership] that records the requests routed to the leader.
 type fakeMembership struct {
 	err      error
 	atLeader []string
-	met      []wire.MonitorSelf
+	queried  []wire.MonitorSelf
 	joined   []wire.MonitorSelf
 }
 
@@ -40,7 +40,7 @@ func (f *fakeMembership) RefreshMap(context.Context, string) error { return nil 
 func (f *fakeMembership) Self() wire.MonitorSelf { return wire.MonitorSelf{V: wire.Format, Name: "m1"} }
 
 func (f *fakeMembership) QueryPeer(who wire.MonitorSelf) wire.MonitorSelf {
-	f.met = append(f.met, who)
+	f.queried = append(f.queried, who)
 	return f.Self()
 }
 
@@ -49,16 +49,16 @@ func (f *fakeMembership) Join(_ context.Context, who wire.MonitorSelf) error {
 	return f.err
 }
 
-func TestOnlyWhatTheLeaderDecidesIsPassedOn(t *testing.T) {
+func TestRoutes_ForwardOnlyLeaderRequests(t *testing.T) {
 	p := new(fakeMembership)
-	a := route(daemon.Options{Log: zerolog.Nop()}, apiOptions{Coordinator: new(fakeCoordinator), Membership: p, Raft: named("raft")})
+	a := route(daemon.Options{Log: zerolog.Nop()}, apiOptions{Coordinator: new(fakeCoordinator), Membership: p, Raft: echoHandler("raft")})
 	for _, call := range [][2]string{
 		{"GET", "/v1/explain"},
 		{"POST", wire.PathProposal},
 		{"POST", wire.PathJoin},
 	} {
 		p.atLeader = nil
-		ask(t, a, call[0], call[1], "{}")
+		do(t, a, call[0], call[1], "{}")
 		require.Equal(t, []string{call[0] + " " + call[1]}, p.atLeader)
 	}
 	p.atLeader = nil
@@ -71,29 +71,29 @@ func TestOnlyWhatTheLeaderDecidesIsPassedOn(t *testing.T) {
 		{"PUT", "/v1/kv/k"},
 		{"GET", "/v1/state"},
 	} {
-		ask(t, a, call[0], call[1], "{}")
+		do(t, a, call[0], call[1], "{}")
 	}
-	require.Empty(t, p.atLeader, "every monitor does this itself")
+	require.Empty(t, p.atLeader, "these requests must be handled locally")
 }
 
-func TestMonitorsMeetAndJoin(t *testing.T) {
+func TestRoutes_ServeQueryPeerAndJoin(t *testing.T) {
 	p := new(fakeMembership)
-	a := route(daemon.Options{Log: zerolog.Nop()}, apiOptions{Coordinator: new(fakeCoordinator), Membership: p, Raft: named("raft")})
-	require.Equal(t, http.StatusOK, ask(t, a, "POST", wire.PathJoin, `{"v":1,"name":"m2","id":"m2-x"}`).Code)
+	a := route(daemon.Options{Log: zerolog.Nop()}, apiOptions{Coordinator: new(fakeCoordinator), Membership: p, Raft: echoHandler("raft")})
+	require.Equal(t, http.StatusOK, do(t, a, "POST", wire.PathJoin, `{"v":1,"name":"m2","id":"m2-x"}`).Code)
 	require.Equal(t, "m2-x", p.joined[0].ID)
-	requireProblem(t, ask(t, a, "POST", wire.PathJoin, `{"v":9}`), 400, problem.UnsupportedVersion, "format 9")
+	requireProblem(t, do(t, a, "POST", wire.PathJoin, `{"v":9}`), 400, problem.UnsupportedVersion, "format 9")
 
-	w := ask(t, a, "POST", wire.PathQueryPeer, `{"v":1,"name":"m2","id":"m2-x"}`)
+	w := do(t, a, "POST", wire.PathQueryPeer, `{"v":1,"name":"m2","id":"m2-x"}`)
 	require.Contains(t, w.Body.String(), `"name":"m1"`)
-	require.Equal(t, "m2-x", p.met[0].ID)
-	requireProblem(t, ask(t, a, "POST", wire.PathQueryPeer, `{"v":9}`), 400, problem.UnsupportedVersion, "format 9")
+	require.Equal(t, "m2-x", p.queried[0].ID)
+	requireProblem(t, do(t, a, "POST", wire.PathQueryPeer, `{"v":9}`), 400, problem.UnsupportedVersion, "format 9")
 
 	p.err = problem.Errorf(problem.DuplicateNode, "another monitor named m2")
-	requireProblem(t, ask(t, a, "POST", wire.PathJoin, `{"v":1,"name":"m2","id":"m2-x"}`), 409, problem.DuplicateNode, "m2")
+	requireProblem(t, do(t, a, "POST", wire.PathJoin, `{"v":1,"name":"m2","id":"m2-x"}`), 409, problem.DuplicateNode, "m2")
 }
 
-// BenchmarkHeartbeat is one heartbeat of a registered node and its answer, from
-// socket to core and back, both ends included.
+// BenchmarkHeartbeat measures a registered node's heartbeat round trip from socket to core and back, including both
+// ends.
 func BenchmarkHeartbeat(b *testing.B) {
 	l, err := new(net.ListenConfig).Listen(b.Context(), "tcp", "127.0.0.1:0")
 	require.NoError(b, err)
@@ -109,7 +109,7 @@ func BenchmarkHeartbeat(b *testing.B) {
 	for _, c := range []struct {
 		name    string
 		maps    int
-		changed bool // between two heartbeats
+		changed bool // whether the maps change between heartbeats
 	}{{"1 map", 1, false}, {"1000 maps", protocol.MaxMaps, false}, {"1000 maps, written to", protocol.MaxMaps, true}} {
 		b.Run(c.name, func(b *testing.B) { benchmarkHeartbeat(b, o.Listen, c.maps, c.changed) })
 	}

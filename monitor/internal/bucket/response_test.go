@@ -16,21 +16,21 @@ import (
 	"understudy.example/pkg/protocol/witness"
 )
 
-// requireAdvice checks that an error has some words, fits into the status, and has nothing of the key.
-func requireAdvice(t *testing.T, err error, words string) {
+// requireAdvice asserts that err contains want, fits in a status line and leaks no credentials.
+func requireAdvice(t *testing.T, err error, want string) {
 	t.Helper()
-	require.ErrorContains(t, err, words)
+	require.ErrorContains(t, err, want)
 	require.Equal(t, protocol.Line(err.Error(), witness.MaxFaultLength), err.Error())
 	require.NotRegexp(t, "FAKEKEY|fakesecret", err.Error())
 }
 
-func TestEachAnswerHasItsAdvice(t *testing.T) {
+func TestResponseErrors_IncludeAdvice(t *testing.T) {
 	hostile := "FAKEKEY\nfakesecret\u0085" + strings.Repeat("ä", 1000)
 	run(t, "all", func(t *testing.T, f *fixture) {
 		for _, c := range []struct {
 			status             int
 			code, more, header string
-			read, write        string // write is "" if it is the same
+			read, write        string // write is empty if it equals read
 		}{
 			{403, "InvalidAccessKeyId", "", "", "unknown access key ID", ""},
 			{400, "ExpiredToken", "", "", "session token is missing, invalid or expired", ""},
@@ -75,14 +75,14 @@ func TestEachAnswerHasItsAdvice(t *testing.T) {
 	})
 }
 
-func TestEachFailedConnectionHasItsAdvice(t *testing.T) {
+func TestConnectionErrors_IncludeAdvice(t *testing.T) {
 	run(t, "all", func(t *testing.T, f *fixture) {
-		check := func(o Options, url, words string) {
+		check := func(o Options, url, want string) {
 			t.Helper()
 			c := New(o)
 			defer c.Close()
-			_, _, err := c.Read(f.bounded(), url)
-			requireAdvice(t, err, words)
+			_, _, err := c.Read(f.timeoutContext(), url)
+			requireAdvice(t, err, want)
 		}
 		check(f.opts, "https://store:80/votes/a", "store:80 does not speak TLS")
 		check(f.opts, "https://store:81/votes/a", "connection refused")

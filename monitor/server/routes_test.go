@@ -27,10 +27,10 @@ import (
 
 const beat = `{"v":1,"name":"app1","uuid":"u1","boot":"1-aa","address":"127.0.0.1:8081","state":"standby","later_field":{"x":1}}`
 
-func TestHeartbeat(t *testing.T) {
+func TestHeartbeat_ReachesCoordinator(t *testing.T) {
 	c := new(fakeCoordinator)
 	c.closed = make(chan any, 2)
-	send := sender(t, route(daemon.Options{}, apiOptions{Coordinator: c, Membership: new(fakeMembership), Raft: named("raft")}))
+	send := newSender(t, route(daemon.Options{}, apiOptions{Coordinator: c, Membership: new(fakeMembership), Raft: echoHandler("raft")}))
 	for range 2 {
 		a, err := send.Send(t.Context(), heartbeat.Message{Beat: []byte(beat), Maps: &protocol.NodeReport{State: protocol.StateStandby}})
 		require.NoError(t, err)
@@ -46,8 +46,8 @@ func TestHeartbeat(t *testing.T) {
 	require.Equal(t, protocol.StateStandby, c.beats[0].State)
 }
 
-// sender is a node that sends its heartbeats to a monitor.
-func sender(t *testing.T, monitor http.Handler) *heartbeat.Sender {
+// newSender returns a heartbeat sender for a server that runs monitor.
+func newSender(t *testing.T, monitor http.Handler) *heartbeat.Sender {
 	t.Helper()
 	s := httptest.NewServer(monitor)
 	t.Cleanup(s.Close)
@@ -56,19 +56,19 @@ func sender(t *testing.T, monitor http.Handler) *heartbeat.Sender {
 	return p
 }
 
-func TestBadMessages(t *testing.T) {
+func TestRoutes_RejectInvalidMessages(t *testing.T) {
 	c := new(fakeCoordinator)
 	for _, path := range []string{wire.PathProposal, wire.PathQueryPeer} {
 		for name, m := range map[string]struct {
 			body   string
 			status int
 			code   problem.Code
-			words  string
+			detail string
 		}{
 			"empty":                  {"", 400, problem.BadRequest, "invalid message"},
-			"cut off":                {`{"v":1,"na`, 400, problem.BadRequest, "invalid message"},
+			"truncated":              {`{"v":1,"na`, 400, problem.BadRequest, "invalid message"},
 			"not an object":          {`[]`, 400, problem.BadRequest, "invalid message"},
-			"something after it":     {`{"v":1}{}`, 400, problem.BadRequest, "invalid message"},
+			"trailing data":          {`{"v":1}{}`, 400, problem.BadRequest, "invalid message"},
 			"no version":             {`{}`, 400, problem.UnsupportedVersion, "format 0"},
 			"another version":        {`{"v":2}`, 400, problem.UnsupportedVersion, "format 2"},
 			"another shape, version": {`{"v":2,"name":7,"change":7}`, 400, problem.UnsupportedVersion, "format 2"},
@@ -76,27 +76,27 @@ func TestBadMessages(t *testing.T) {
 			"too large":              {strings.Repeat(" ", wire.MaxAdminRequest+1), 413, problem.TooLarge, "1048576"},
 		} {
 			t.Run(path+" "+name, func(t *testing.T) {
-				requireProblem(t, ask(t, newAPI(c), "POST", path, m.body), m.status, m.code, m.words)
+				requireProblem(t, do(t, newAPI(c), "POST", path, m.body), m.status, m.code, m.detail)
 			})
 		}
 	}
-	for part, words := range map[string]string{
+	for part, detail := range map[string]string{
 		"app1": "is not a valid node name", "u1": "invalid data directory", "1-aa": "invalid data directory", "127.0.0.1:8081": "is not a valid address",
 	} {
 		for _, wrong := range []string{"", strings.Repeat("1-a", 100), `1-\u0000`} {
 			body := strings.Replace(beat, part, wrong, 1)
-			_, err := sender(t, newAPI(c)).Send(t.Context(), heartbeat.Message{Beat: []byte(body)})
+			_, err := newSender(t, newAPI(c)).Send(t.Context(), heartbeat.Message{Beat: []byte(body)})
 			require.Equal(t, problem.BadRequest, problem.CodeOf(err))
-			require.ErrorContains(t, err, words)
+			require.ErrorContains(t, err, detail)
 		}
 	}
 	require.Empty(t, c.beats)
 	require.Empty(t, c.proposed)
 }
 
-func TestProposal(t *testing.T) {
+func TestProposal_ReachesCoordinator(t *testing.T) {
 	c := new(fakeCoordinator)
-	w := ask(t, newAPI(c), "POST", wire.PathProposal, `{"v":1,"cluster":"c1","change":{"version":7,"epoch":2,"in_sync":["u1"]}}`)
+	w := do(t, newAPI(c), "POST", wire.PathProposal, `{"v":1,"cluster":"c1","change":{"version":7,"epoch":2,"in_sync":["u1"]}}`)
 	require.Equal(t, http.StatusOK, w.Code, w.Body)
 	var a wire.ProposalResponse
 	require.NoError(t, json.Unmarshal(w.Body.Bytes(), &a))
@@ -105,52 +105,52 @@ func TestProposal(t *testing.T) {
 	require.Equal(t, []protocol.UUID{"u1"}, c.proposed[0].Change.InSync)
 }
 
-func TestEveryRefusalKeepsItsCode(t *testing.T) {
+func TestRoutes_PreserveErrorCodes(t *testing.T) {
 	for code := range problem.Codes() {
 		c := &fakeCoordinator{err: &problem.Error{Code: code, Detail: "a reason"}}
-		requireProblem(t, ask(t, newAPI(c), "POST", wire.PathProposal, `{"v":1}`), web.Status(code), code, "a reason")
-		_, err := sender(t, newAPI(c)).Send(t.Context(), heartbeat.Message{Beat: []byte(beat)})
+		requireProblem(t, do(t, newAPI(c), "POST", wire.PathProposal, `{"v":1}`), web.Status(code), code, "a reason")
+		_, err := newSender(t, newAPI(c)).Send(t.Context(), heartbeat.Message{Beat: []byte(beat)})
 		require.Equal(t, &problem.Error{Code: code, Detail: "a reason"}, err)
 	}
 }
 
-func TestWhatPeopleAsk(t *testing.T) {
+func TestRoutes_ServeClusterAndHistory(t *testing.T) {
 	a := newAPI(new(fakeCoordinator))
 	var cluster wire.Cluster
-	require.NoError(t, json.Unmarshal(ask(t, a, "GET", "/v1/cluster", "").Body.Bytes(), &cluster))
+	require.NoError(t, json.Unmarshal(do(t, a, "GET", "/v1/cluster", "").Body.Bytes(), &cluster))
 	require.Equal(t, "m1", cluster.Leader)
 	var history registry.History
-	require.NoError(t, json.Unmarshal(ask(t, a, "GET", "/v1/history", "").Body.Bytes(), &history))
+	require.NoError(t, json.Unmarshal(do(t, a, "GET", "/v1/history", "").Body.Bytes(), &history))
 	require.Len(t, history.Events, 1)
-	require.Equal(t, http.StatusOK, ask(t, a, "HEAD", "/v1/cluster", "").Code)
+	require.Equal(t, http.StatusOK, do(t, a, "HEAD", "/v1/cluster", "").Code)
 }
 
-func TestHealth(t *testing.T) {
+func TestHealthChecks_ReflectReadiness(t *testing.T) {
 	c := new(fakeCoordinator)
 	a := newAPI(c)
-	require.Equal(t, "ready\n", ask(t, a, "GET", "/readyz", "").Body.String())
+	require.Equal(t, "ready\n", do(t, a, "GET", "/readyz", "").Body.String())
 	c.err = errors.New("no monitor leads yet")
-	w := ask(t, a, "GET", "/readyz", "")
+	w := do(t, a, "GET", "/readyz", "")
 	require.Equal(t, http.StatusServiceUnavailable, w.Code)
 	require.Equal(t, "not ready: no monitor leads yet\n", w.Body.String())
-	require.Equal(t, http.StatusOK, ask(t, a, "GET", "/livez", "").Code)
+	require.Equal(t, http.StatusOK, do(t, a, "GET", "/livez", "").Code)
 }
 
-func TestLoadBalancersMaySendAnyMethod(t *testing.T) {
+func TestHealthChecks_AcceptLoadBalancerMethods(t *testing.T) {
 	a := newAPI(new(fakeCoordinator))
 	for path, status := range map[string]int{
 		"/": 200, "/livez": 200, "/readyz": 200, "/health": 200, "/primary": 503, "/replica": 503, "/standby": 503, "/read-only": 503,
 	} {
 		for _, method := range []string{"GET", "HEAD", "OPTIONS"} {
-			require.Equal(t, status, ask(t, a, method, path, "").Code, "%s %s", method, path)
+			require.Equal(t, status, do(t, a, method, path, "").Code, "%s %s", method, path)
 		}
 	}
 }
 
-// The index and the router name the same calls.
-func TestIndex(t *testing.T) {
+// The index lists exactly the routes that the router serves.
+func TestIndex_MatchesRouter(t *testing.T) {
 	a := newAPI(new(fakeCoordinator))
-	page := ask(t, a, "GET", "/", "").Body.String()
+	page := do(t, a, "GET", "/", "").Body.String()
 	var routed []string
 	require.NoError(t, chi.Walk(a, func(method, route string, _ http.Handler, _ ...func(http.Handler) http.Handler) error {
 		if route != "/" && !slices.Contains(routed, route) {
@@ -190,8 +190,8 @@ func FuzzDecodeHeartbeat(f *testing.F) {
 	})
 }
 
-// Lists which callers may use each path of a monitor. A new path needs an entry.
-func TestAccess(t *testing.T) {
+// The table lists the audience of each of a monitor's paths. Every new path needs an entry.
+func TestRoutes_EnforceAccess(t *testing.T) {
 	paths := map[accesstest.Audience][]string{
 		accesstest.Open: {"OPTIONS /", "/livez", "/readyz", "/health", "/primary", "/replica", "/standby", "/read-only"},
 		accesstest.Users: {
@@ -224,9 +224,9 @@ func routesOf(t *testing.T, router chi.Routes) (routes []string) {
 	return routes
 }
 
-// A node's certificate names its data directory and its start. Another node's heartbeat or
-// proposal comes by mistake, for example over a connection of an earlier start.
-func TestANodeSpeaksForItselfAlone(t *testing.T) {
+// A node's certificate identifies its data directory and incarnation. A heartbeat or proposal for another identity is
+// sent by mistake, for example over a previous incarnation's connection.
+func TestRoutes_RejectImpersonatedNode(t *testing.T) {
 	app1 := access.Peer{Encrypted: true, Role: access.RoleNode, Name: "app1", UUID: "u1", Incarnation: protocol.Incarnation{Count: 1, Nonce: "aa"}}
 	other, earlier := app1, app1
 	other.Name, other.UUID = "app2", "u2"
@@ -237,7 +237,7 @@ func TestANodeSpeaksForItselfAlone(t *testing.T) {
 		from := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			api.ServeHTTP(w, r.WithContext(access.WithPeer(r.Context(), peer)))
 		})
-		_, err := sender(t, from).Send(t.Context(), heartbeat.Message{Beat: []byte(beat)})
+		_, err := newSender(t, from).Send(t.Context(), heartbeat.Message{Beat: []byte(beat)})
 		w := httptest.NewRecorder()
 		from.ServeHTTP(w, httptest.NewRequestWithContext(t.Context(), http.MethodPost, wire.PathProposal,
 			strings.NewReader(`{"v":1,"cluster":"c1","change":{"primary":{"uuid":"u1","boot":"1-aa"}}}`)))
@@ -254,7 +254,7 @@ func TestANodeSpeaksForItselfAlone(t *testing.T) {
 	}
 }
 
-func TestEveryChangeOfAProposalMustBeItsSenders(t *testing.T) {
+func TestProposal_AuthorizesEveryChange(t *testing.T) {
 	c := new(fakeCoordinator)
 	app1 := access.Peer{Encrypted: true, Role: access.RoleNode, Name: "app1", UUID: "u1", Incarnation: protocol.Incarnation{Count: 1, Nonce: "aa"}}
 	for more, status := range map[string]int{"u1": http.StatusOK, "u2": http.StatusForbidden} {
@@ -267,12 +267,12 @@ func TestEveryChangeOfAProposalMustBeItsSenders(t *testing.T) {
 	require.Len(t, c.proposed, 1)
 }
 
-// A user with rights for one map cannot find out which others there are.
-func TestAUserSeesOneMap(t *testing.T) {
+// A user with permissions for one map cannot discover which other maps exist.
+func TestMapStatus_HidesOtherMapsFromScopedUser(t *testing.T) {
 	users := new(access.Users)
 	users.Set(protocol.Users{Version: 1, List: []protocol.User{{Name: "ann", Can: protocol.MayRead, Map: new(protocol.MapID(7))}, {Name: "bob", Can: protocol.MayRead, Map: new(protocol.MapID(8))}}})
 	c := new(fakeCoordinator)
-	api := route(daemon.Options{}, apiOptions{Coordinator: c, Membership: new(fakeMembership), Raft: named("raft"), Users: users})
+	api := route(daemon.Options{}, apiOptions{Coordinator: c, Membership: new(fakeMembership), Raft: echoHandler("raft"), Users: users})
 	get := func(user string) int {
 		ctx, err := access.WithForwardedUser(access.WithPeer(t.Context(), access.Peer{Encrypted: true, Role: access.RoleMonitor}), user)
 		require.NoError(t, err)
@@ -289,11 +289,11 @@ func TestAUserSeesOneMap(t *testing.T) {
 	require.Equal(t, http.StatusNotFound, get("root"))
 }
 
-func TestWhatOperatorsAsk(t *testing.T) {
+func TestRoutes_ServeAdminReads(t *testing.T) {
 	api := newAPI(new(fakeCoordinator))
-	require.JSONEq(t, `{"users":[{"name":"ann","can":"read","passwords":1}]}`, ask(t, api, "GET", wire.PathUsers, "").Body.String())
-	require.Contains(t, ask(t, api, "GET", wire.PathRebuild, "").Body.String(), `"heard":[{"name":"app1"`)
-	require.Contains(t, ask(t, api, "GET", "/v1/maps/orders", "").Body.String(), `{"map":7,"name":"orders"`)
-	require.Equal(t, "clients GET /v1/maps/orders/kv/k", ask(t, api, "GET", "/v1/maps/orders/kv/k", "").Body.String())
-	requireProblem(t, ask(t, newAPI(&fakeCoordinator{err: protocol.NoMap("users")}), "GET", "/v1/maps/users", ""), 404, problem.NoSuchMap, `there is no map "users": create it with`)
+	require.JSONEq(t, `{"users":[{"name":"ann","can":"read","passwords":1}]}`, do(t, api, "GET", wire.PathUsers, "").Body.String())
+	require.Contains(t, do(t, api, "GET", wire.PathRebuild, "").Body.String(), `"heard":[{"name":"app1"`)
+	require.Contains(t, do(t, api, "GET", "/v1/maps/orders", "").Body.String(), `{"map":7,"name":"orders"`)
+	require.Equal(t, "clients GET /v1/maps/orders/kv/k", do(t, api, "GET", "/v1/maps/orders/kv/k", "").Body.String())
+	requireProblem(t, do(t, newAPI(&fakeCoordinator{err: protocol.NoMap("users")}), "GET", "/v1/maps/users", ""), 404, problem.NoSuchMap, `there is no map "users": create it with`)
 }

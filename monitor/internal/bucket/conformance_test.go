@@ -20,19 +20,19 @@ const bothSucceed = "the store accepted two writes conditional on the same ETag:
 
 func (f *fixture) requireFlaw(url, want string) {
 	f.t.Helper()
-	flaw, err := f.client.Test(f.bounded(), url)
+	flaw, err := f.client.Test(f.timeoutContext(), url)
 	require.NoError(f.t, err)
 	require.Equal(f.t, want, flaw)
 }
 
-func (f *fixture) requireUndecided(words string) {
+func (f *fixture) requireInconclusive(want string) {
 	f.t.Helper()
-	flaw, err := f.client.Test(f.bounded(), plainURL)
+	flaw, err := f.client.Test(f.timeoutContext(), plainURL)
 	require.Empty(f.t, flaw)
-	requireAdvice(f.t, err, words)
+	requireAdvice(f.t, err, want)
 }
 
-// interceptWrite passes the nth PUT to h, from 1, and all other requests to the store.
+// interceptWrite routes the nth PUT, counting from 1, to h and all other requests to the store.
 func (f *fixture) interceptWrite(n int32, h http.HandlerFunc) {
 	var writes atomic.Int32
 	f.handler = func(w http.ResponseWriter, r *http.Request) {
@@ -44,7 +44,7 @@ func (f *fixture) interceptWrite(n int32, h http.HandlerFunc) {
 	}
 }
 
-func TestTheTestTellsGoodStoresFromBad(t *testing.T) {
+func TestConformance_DetectsFlaws(t *testing.T) {
 	for name, speed := range map[string]struct {
 		delay, interval, dial time.Duration
 	}{
@@ -71,7 +71,7 @@ func TestTheTestTellsGoodStoresFromBad(t *testing.T) {
 		f.requireFlaw(plainURL, "the store ignores If-Match: use another store")
 		require.Empty(t, f.store.Objects())
 	})
-	run(t, "TLS and a proxy pass the head on before the body", func(t *testing.T, f *fixture) {
+	run(t, "TLS and proxies send the headers before the body", func(t *testing.T, f *fixture) {
 		f.store.SetFaults(fakebucket.Faults{ChecksBeforeBody: true})
 		f.requireFlaw(tlsURL, bothSucceed)
 		tunnels := f.useProxy()
@@ -80,7 +80,7 @@ func TestTheTestTellsGoodStoresFromBad(t *testing.T) {
 	})
 }
 
-func TestStoresWithOneWriterAtATimePass(t *testing.T) {
+func TestConformance_AcceptsSerializedWriters(t *testing.T) {
 	for _, status := range []int{0, 409, 429} { // With 0, the second writer waits.
 		run(t, fmt.Sprint(status), func(t *testing.T, f *fixture) {
 			f.store.SetFaults(fakebucket.Faults{ChecksBeforeBody: true, Delay: 100 * time.Millisecond})
@@ -99,9 +99,9 @@ func TestStoresWithOneWriterAtATimePass(t *testing.T) {
 	}
 }
 
-func TestAStoreThatClosesAfterARefusalPasses(t *testing.T) {
+func TestConformance_AcceptsCloseAfterRejection(t *testing.T) {
 	run(t, "as MinIO", func(t *testing.T, f *fixture) {
-		var closed sync.Map // by the client's address
+		var closed sync.Map // keyed by client address
 		f.handler = func(w http.ResponseWriter, r *http.Request) {
 			if _, isClosed := closed.Load(r.RemoteAddr); isClosed {
 				panic(http.ErrAbortHandler)
@@ -120,10 +120,11 @@ func TestAStoreThatClosesAfterARefusalPasses(t *testing.T) {
 	})
 }
 
-// A test makes five writes. Whichever is disturbed, a good store has no flaw, and a bad one does not pass.
-func TestADisturbedWriteGivesNoWrongResult(t *testing.T) {
+// The conformance test makes five writes. Whichever is disrupted, a correct store is never reported as flawed, and a
+// flawed one never passes.
+func TestConformance_NeverMisjudgesDisruptedWrite(t *testing.T) {
 	for n := int32(1); n <= 5; n++ {
-		run(t, fmt.Sprint("lost answer ", n), func(t *testing.T, f *fixture) {
+		run(t, fmt.Sprint("lost response ", n), func(t *testing.T, f *fixture) {
 			for _, isBad := range []bool{false, true} {
 				f.store.SetFaults(fakebucket.Faults{ChecksBeforeBody: isBad})
 				f.interceptWrite(n, func(_ http.ResponseWriter, r *http.Request) {
@@ -133,7 +134,7 @@ func TestADisturbedWriteGivesNoWrongResult(t *testing.T) {
 				if isBad && n == 5 {
 					f.requireFlaw(plainURL, bothSucceed)
 				} else {
-					f.requireUndecided("timed out")
+					f.requireInconclusive("timed out")
 				}
 			}
 		})
@@ -149,14 +150,15 @@ func TestADisturbedWriteGivesNoWrongResult(t *testing.T) {
 				f.store.SetObjects(nil)
 				f.store.ServeHTTP(w, r)
 			})
-			flaw, _ := f.client.Test(f.bounded(), plainURL)
+			flaw, _ := f.client.Test(f.timeoutContext(), plainURL)
 			require.Empty(t, flaw)
 		})
 	}
 }
 
-// MinIO accepts If-Match for a missing object. A late DELETE of the test before must not make that a flaw.
-func TestADeletedObjectIsNoFlawOfIfMatch(t *testing.T) {
+// MinIO accepts If-Match for a missing object. A delayed DELETE from the previous test must not make that look like a
+// flaw.
+func TestConformance_ToleratesDeletedObject(t *testing.T) {
 	run(t, "as MinIO", func(t *testing.T, f *fixture) {
 		f.interceptWrite(5, func(w http.ResponseWriter, r *http.Request) {
 			f.store.SetObjects(nil)
@@ -168,13 +170,13 @@ func TestADeletedObjectIsNoFlawOfIfMatch(t *testing.T) {
 	})
 }
 
-func TestTheTestSaysWhyItHasNoResult(t *testing.T) {
-	for words, response := range map[string]func(w http.ResponseWriter){
+func TestConformance_ExplainsInconclusiveResult(t *testing.T) {
+	for want, response := range map[string]func(w http.ResponseWriter){
 		"throttling":                     func(w http.ResponseWriter) { w.WriteHeader(429) },
 		"not support conditional writes": func(w http.ResponseWriter) { reject(w, 501, "NotImplemented", "") },
 		"with a matching ETag":           func(w http.ResponseWriter) { reject(w, 412, "PreconditionFailed", "") },
 	} {
-		run(t, words, func(t *testing.T, f *fixture) {
+		run(t, want, func(t *testing.T, f *fixture) {
 			f.handler = func(w http.ResponseWriter, r *http.Request) {
 				if r.Header.Get("If-Match") == "" {
 					f.store.ServeHTTP(w, r)
@@ -183,7 +185,7 @@ func TestTheTestSaysWhyItHasNoResult(t *testing.T) {
 				_, _ = io.Copy(io.Discard, r.Body)
 				response(w)
 			}
-			f.requireUndecided(words)
+			f.requireInconclusive(want)
 		})
 	}
 	run(t, "a cache", func(t *testing.T, f *fixture) {
@@ -194,12 +196,12 @@ func TestTheTestSaysWhyItHasNoResult(t *testing.T) {
 			}
 			f.store.ServeHTTP(w, r)
 		}
-		f.requireUndecided("returned stale data")
+		f.requireInconclusive("returned stale data")
 	})
 }
 
-func TestTheTestLeavesAllAsItWas(t *testing.T) {
-	run(t, "its object is removed if the key may", func(t *testing.T, f *fixture) {
+func TestConformance_HasNoSideEffects(t *testing.T) {
+	run(t, "the test object is deleted if permitted", func(t *testing.T, f *fixture) {
 		f.handler = func(w http.ResponseWriter, r *http.Request) {
 			if r.Method == http.MethodDelete {
 				reject(w, 403, "AccessDenied", "")
@@ -252,7 +254,7 @@ func (f *fixture) requireCompareAndSwap() {
 	}
 }
 
-func TestStoreTest_SelectsETagQuoting(t *testing.T) {
+func TestConformance_SelectsETagQuoting(t *testing.T) {
 	for name, objects := range map[string]map[string][]byte{"empty": nil, "leftover object": {"/votes/prefix/object": {1}}} {
 		run(t, name, func(t *testing.T, f *fixture) {
 			for _, unquoted := range []bool{true, true, false} {
@@ -269,8 +271,8 @@ func TestStoreTest_SelectsETagQuoting(t *testing.T) {
 	})
 }
 
-// The store ignores an unquoted If-Match, and rejects the first write of the test for no reason.
-func TestStoreTest_KeepsQuotingAfterFailure(t *testing.T) {
+// The store ignores an unquoted If-Match and spuriously rejects the test's first write.
+func TestConformance_KeepsQuotingAfterFailure(t *testing.T) {
 	run(t, "unquoted is ignored", func(t *testing.T, f *fixture) {
 		var writes atomic.Int32
 		f.handler = func(w http.ResponseWriter, r *http.Request) {
