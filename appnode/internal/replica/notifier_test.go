@@ -180,7 +180,7 @@ func (f *notifierFixture) countLookups() *countingIndex {
 	return index
 }
 
-// A write to a watched key must not wake its watchers again at later writes, although it is still in the history's tail.
+// A write to a watched key stays in the history, but must not wake its watchers again on later writes.
 func TestNotifier_WriteCostsOneLookup(t *testing.T) {
 	n := newNotifierFixture()
 	n.write(t, "flag")

@@ -65,7 +65,7 @@ type lockFacts struct {
 	epoch protocol.Epoch
 
 	grantSent, responseLost bool          // Ann has sent her grant; its response was lost
-	grantSeq                protocol.Seq  // of her grant
+	grantSeq                protocol.Seq  // seq of her grant
 	grantPending            bool          // the primary has not responded to it yet
 	renewing                bool          // her renewal is evaluated but not acknowledged
 	renewedAt               time.Duration // when it was evaluated

@@ -241,7 +241,7 @@ func TestConformance_HasNoSideEffects(t *testing.T) {
 	})
 }
 
-// requireCompareAndSwap requires that a write with the current ETag succeeds exactly once.
+// requireCompareAndSwap asserts that a write with the current ETag succeeds exactly once.
 func (f *fixture) requireCompareAndSwap() {
 	f.t.Helper()
 	f.store.SetObjects(map[string][]byte{"/votes/prefix/object": []byte("old")})
