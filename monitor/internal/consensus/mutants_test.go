@@ -7,8 +7,8 @@ import (
 	"understudy.example/pkg/testkit/mutant/mutanttest"
 )
 
-// TestMutants_BucketProbe checks that a test fails if the bucket's write probe is removed or runs only once.
-func TestMutants_BucketProbe(t *testing.T) {
+// TestProbeMutants checks that a test fails if the bucket's write probe is removed or runs only once.
+func TestProbeMutants(t *testing.T) {
 	const file = "membership_bucket.go"
 	mutanttest.Run(t, []mutant.Mutant{
 		mutant.One("a failed probe starts a test", file, "m.probeStore(ctx); err == nil", "m.probeStore(ctx); err == nil || true"),
@@ -16,8 +16,8 @@ func TestMutants_BucketProbe(t *testing.T) {
 	}, mutant.Trial{Package: ".", Tests: "TestProbe_", Env: []string{"UNDERSTUDY_ALL=1"}}, nil)
 }
 
-// TestMutants_MovedAddress checks that a test fails if a clone can start.
-func TestMutants_MovedAddress(t *testing.T) {
+// TestAddressMutants checks that a test fails if a clone can start.
+func TestAddressMutants(t *testing.T) {
 	const file = "store_members.go"
 	mutanttest.Run(t, []mutant.Mutant{
 		mutant.One("a move needs a confirmation", file, "m.Address != s.opts.MovedFrom", "false"),
