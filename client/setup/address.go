@@ -6,18 +6,18 @@ import (
 	"slices"
 )
 
-// Lifetime ranks how long an address of a machine is likely to last. Lower is longer.
+// Lifetime ranks how stable a machine's address is. Lower values are more stable.
 type Lifetime uint8
 
-// These are the lifetimes of addresses.
+// Address lifetimes, from most to least stable.
 const (
 	Static    Lifetime = iota
 	Leased             // assigned by DHCP or IPv6 autoconfiguration
 	Temporary          // an IPv6 privacy address, or a deprecated one
 )
 
-// preferStable returns the longest-lived address in the subnet of ip, other than the virtual IP. Other subnets are not
-// considered, because their static addresses are often those of container bridges.
+// preferStable returns the most stable address in ip's subnet, excluding the virtual IP. Other subnets are ignored,
+// because their static addresses often belong to container bridges.
 func preferStable(ip netip.Addr, networks []netip.Prefix, lifetimes map[netip.Addr]Lifetime, vip string) netip.Addr {
 	best := ip
 	for _, n := range networks {
@@ -28,7 +28,7 @@ func preferStable(ip netip.Addr, networks []netip.Prefix, lifetimes map[netip.Ad
 	return best
 }
 
-// warnIfUnstable prints a warning if the machine may lose the address listen.
+// warnIfUnstable prints a warning if the listen address is dynamically assigned.
 func (s *session) warnIfUnstable(listen string) {
 	if ip, _ := netip.ParseAddr(hostOf(listen)); s.machine.Lifetimes()[ip] != Static {
 		s.printf("warning: %s was assigned dynamically and may not last. Reserve it on the DHCP server, "+
@@ -36,14 +36,14 @@ func (s *session) warnIfUnstable(listen string) {
 	}
 }
 
-// isGone reports whether listen has an IP address that the machine no longer has.
+// isGone reports whether listen's IP address is no longer assigned to the machine.
 func isGone(listen string, networks []netip.Prefix) bool {
 	ip, _ := netip.ParseAddr(hostOf(listen))
 	return ip.IsGlobalUnicast() && !slices.ContainsFunc(networks, func(n netip.Prefix) bool { return n.Addr() == ip })
 }
 
-// chooseAdvertise returns the value of [keyAdvertise] for a daemon that listens on listen. option is HOST or HOST:PORT,
-// or empty to keep the current value. Advertising the listen address clears the setting.
+// chooseAdvertise returns the [keyAdvertise] value for a daemon that listens on listen. option is HOST, HOST:PORT, or
+// empty to keep the current value. Advertising the listen address clears the setting.
 func chooseAdvertise(option string, current settings, listen string) string {
 	if option == "" {
 		return current.get(keyAdvertise)
@@ -54,7 +54,7 @@ func chooseAdvertise(option string, current settings, listen string) string {
 	return ""
 }
 
-// withDefaultPort returns HOST or HOST:PORT as host:port.
+// withDefaultPort appends port to address unless it already has one.
 func withDefaultPort(address, port string) string {
 	if _, _, err := net.SplitHostPort(address); err == nil {
 		return address

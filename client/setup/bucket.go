@@ -14,21 +14,22 @@ import (
 )
 
 const (
-	// bucketName is the name under which join adds the bucket to the monitors.
+	// bucketName is the member name under which join adds the witness.
 	bucketName = "vote"
-	// maxBucketKey bounds a key file, in bytes. The token must have room for it.
+	// maxBucketKey is the maximum size of an access key file, in bytes. The key must fit in a token.
 	maxBucketKey = 8 << 10
-	// monitorProgram is the installed name of the monitor. Only it can sign requests to a store.
+	// monitorProgram is the name of the installed monitor binary, the only one that can sign object store requests.
 	monitorProgram = "understudy-monitor"
 )
 
-// Bucket is the bucket that has the third vote beside two monitors. It is zero for a cluster without one.
+// Bucket describes the bucket that acts as the witness for two monitors. It is zero if the cluster has no witness.
 type Bucket struct {
 	URL string `json:"url"`
-	Key string `json:"key"` // the content of the key file
+	Key string `json:"key"` // contents of the access key file
 }
 
-// check refuses a bucket that no monitor can use. keyName says where the key is from. No error shows the key.
+// check validates the URL and access key. keyName identifies the key's source in errors, which never include the key
+// itself.
 func (b Bucket) check(keyName string) error {
 	if err := checkBucketURL(b.URL); err != nil {
 		return err
@@ -42,10 +43,10 @@ func (b Bucket) check(keyName string) error {
 	return nil
 }
 
-// checkBucketURL refuses a URL that a monitor with a secret does not accept.
+// checkBucketURL rejects a URL that a monitor in an encrypted cluster would not accept.
 func checkBucketURL(url string) error {
 	if err := wire.CheckBucketURL(url); err != nil {
-		return errors.New(err.Error()) // The code of a monitor's refusal would change the exit code.
+		return errors.New(err.Error()) // Strip the problem code, which would change the exit code.
 	}
 	if !strings.HasPrefix(url, "https:") {
 		return errors.New("the bucket URL must use https: over http, an attacker could forge the witness's vote")
@@ -53,7 +54,7 @@ func checkBucketURL(url string) error {
 	return nil
 }
 
-// readBucket returns the bucket of --bucket and --bucket-key-file. The file may be a pipe.
+// readBucket returns the bucket specified by --bucket and --bucket-key-file. The file may be a pipe.
 func readBucket(o Options) (Bucket, error) {
 	f, err := os.Open(o.BucketKeyFile)
 	if err != nil {
@@ -68,8 +69,8 @@ func readBucket(o Options) (Bucket, error) {
 	return b, b.check(o.BucketKeyFile)
 }
 
-// currentBucket returns the machine's bucket, unless a status shows that the cluster has given it up. Until the second
-// machine has joined, only the machine's files know the bucket.
+// currentBucket returns the machine's bucket, unless status shows that the cluster no longer uses it. Until the second
+// machine joins, the bucket is recorded only in this machine's files.
 func (s state) currentBucket(status wire.Cluster) Bucket {
 	row, votes := status.Bucket()
 	monitors := monitorsOf(status)
@@ -81,8 +82,8 @@ func (s state) currentBucket(status wire.Cluster) Bucket {
 	return b
 }
 
-// testBucket has the monitor's program test the store from this machine. The key is in a file of /run meanwhile,
-// because all users can read a command line.
+// testBucket runs the monitor binary to probe the object store from this machine. It passes the access key through a
+// temporary file in /run, because command lines are visible to all users.
 func (s *session) testBucket(ctx context.Context, b Bucket) error {
 	file := s.changes.path(testedKeyFile)
 	defer os.Remove(file)
@@ -100,9 +101,10 @@ func (s *session) testBucket(ctx context.Context, b Bucket) error {
 	return reject("%s", strings.ReplaceAll(strings.TrimPrefix(printed, monitorProgram+": "), file, "the key file"))
 }
 
-// installBucket writes the bucket's key and URL, and names the key in the monitor's settings present. It reports
-// whether the monitor must restart. Another key in an existing file needs no restart: the monitor reads it for each
-// request, and the file keeps its owner. The unit gives a new file to the monitor's user.
+// installBucket writes the bucket's access key and URL, and adds the key file to the monitor's current settings. It
+// reports whether the monitor must be restarted. Replacing the key in an existing file requires no restart, because the
+// monitor rereads the file for each request and its owner is preserved. For a new file, the unit changes the owner to
+// the monitor's user.
 func (c *changes) installBucket(st state, current settings, b Bucket) (after settings, restart bool, err error) {
 	file := cmp.Or(current.get(keyBucketKeyFile), defaultBucketKeyFile)
 	if st.bucket.Key != b.Key {
@@ -111,7 +113,7 @@ func (c *changes) installBucket(st state, current settings, b Bucket) (after set
 		}
 		fmt.Fprintf(c.out, "wrote the bucket's access key to %s\n", file)
 	}
-	// The operator may have put the key in this very place, with the mode that an editor gives.
+	// The operator may have created the key at this path, with an editor's default mode.
 	if st.bucket.Key == "" && file == defaultBucketKeyFile {
 		if err := os.Chmod(c.path(file), 0o600); err != nil {
 			return current, false, err

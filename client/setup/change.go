@@ -17,20 +17,20 @@ import (
 	"understudy.example/pkg/sys/disk"
 )
 
-// undoTimeout bounds the undoing of all changes. It is longer than a unit may take to stop.
+// undoTimeout is the timeout for a full rollback. It exceeds the time a unit may take to stop.
 const undoTimeout = 3 * time.Minute
 
-// changes makes the changes of a machine, and remembers how to undo them. Each leaves the machine in a state from
-// which the command can be repeated.
+// changes modifies a machine and records how to roll each modification back. Every step leaves the machine in a state
+// from which the command can be rerun.
 type changes struct {
 	machine Machine
 	out     io.Writer
-	undone  string         // what undo says, if the machine has other changes too
-	files   []func() error // each undoes the change of one file
+	undone  string         // overrides undo's message when other changes remain on the machine
+	files   []func() error // undo log of file changes
 	units   []unitState
 }
 
-// unitState is a unit as it was before the first change.
+// unitState is a unit's state before it was first modified.
 type unitState struct {
 	name            string
 	enabled, active bool
@@ -39,8 +39,8 @@ type unitState struct {
 
 func (c *changes) path(name string) string { return filepath.Join(c.machine.Root(), name) }
 
-// makeParent creates the directory of a file. The daemons do not run as root, so it must be open to all users,
-// whatever the umask is.
+// makeParent creates file's parent directory. The daemons do not run as root, so the directory is made world-readable
+// regardless of the umask.
 func (c *changes) makeParent(file string) error {
 	dir := filepath.Dir(file)
 	if _, err := os.Stat(dir); err == nil {
@@ -56,7 +56,7 @@ func (c *changes) makeParent(file string) error {
 	return os.Chmod(dir, 0o755)
 }
 
-// writeFile creates a file with the given mode, or replaces the content of an existing one.
+// writeFile creates a file with the given mode, or replaces an existing file's contents.
 func (c *changes) writeFile(name, text string, mode fs.FileMode) error {
 	file := c.path(name)
 	if target, err := filepath.EvalSymlinks(file); err == nil {
@@ -76,7 +76,7 @@ func (c *changes) writeFile(name, text string, mode fs.FileMode) error {
 	return replaceFile(file, []byte(text), mode)
 }
 
-// replaceFile writes a file atomically and durably. An existing one keeps its mode and its owner.
+// replaceFile writes a file atomically and durably, preserving an existing file's mode and owner.
 func replaceFile(file string, text []byte, mode fs.FileMode) error {
 	owner, group := -1, -1
 	if info, err := os.Stat(file); err == nil {
@@ -91,7 +91,7 @@ func replaceFile(file string, text []byte, mode fs.FileMode) error {
 	})
 }
 
-// set gives variables of a daemon's settings these values, and reports whether any had another one.
+// set updates variables in a daemon's settings and reports whether any changed.
 func (c *changes) set(s settings, values ...setting) (changed bool, err error) {
 	var printed []string
 	for _, v := range values {
@@ -103,7 +103,7 @@ func (c *changes) set(s settings, values ...setting) (changed bool, err error) {
 	if len(printed) == 0 {
 		return false, nil
 	}
-	// Other users must not read the settings: the URL of a webhook may be a secret.
+	// The file must not be world-readable, because a webhook URL may be a secret.
 	if err := c.writeFile(settingsFile(s.kind), s.text, 0o640); err != nil {
 		return false, err
 	}
@@ -111,7 +111,7 @@ func (c *changes) set(s settings, values ...setting) (changed bool, err error) {
 	return true, nil
 }
 
-// writeOnUndo makes undo write these settings, after it has reverted all later changes of their file.
+// writeOnUndo makes undo write s after it has reverted all later changes to the same file.
 func (c *changes) writeOnUndo(s settings) {
 	c.files = append(c.files, func() error {
 		file := c.path(settingsFile(s.kind))
@@ -122,7 +122,8 @@ func (c *changes) writeOnUndo(s settings) {
 	})
 }
 
-// grantAddressPermissions lets the node's unit use a virtual address, and reports whether it could not before.
+// grantAddressPermissions grants the node's unit the capabilities to manage a virtual IP, and reports whether it lacked
+// them.
 func (c *changes) grantAddressPermissions(ctx context.Context) (changed bool, err error) {
 	if !exists(c.machine.Root(), permissionsLink) {
 		link := c.path(permissionsLink)
@@ -136,12 +137,12 @@ func (c *changes) grantAddressPermissions(ctx context.Context) (changed bool, er
 		fmt.Fprintf(c.out, "granted the node the capabilities for the virtual IP: %s\n", permissionsLink)
 		changed = true
 	}
-	// An earlier run may have been killed between the link and this.
+	// Always reload, because an earlier run may have been killed right after creating the link.
 	return changed, c.systemctl(ctx, "daemon-reload")
 }
 
-// removeDataOnUndo makes undo empty a daemon's data directory, if that is empty now. The directory itself stays,
-// because a disk may be mounted there.
+// removeDataOnUndo makes undo empty a daemon's data directory, provided it is currently empty. The directory itself is
+// kept, because it may be a mount point.
 func (c *changes) removeDataOnUndo(kind string) {
 	before, err := os.ReadDir(c.path(dataDir(kind)))
 	if (err != nil && !errors.Is(err, fs.ErrNotExist)) || slices.ContainsFunc(before, isData) {
@@ -150,7 +151,7 @@ func (c *changes) removeDataOnUndo(kind string) {
 	c.files = append(c.files, func() error { return c.removeData(kind) })
 }
 
-// discardOnUndo makes undo stop a daemon for good and empty its data directory, whatever they were before.
+// discardOnUndo makes undo stop and disable a daemon and empty its data directory, regardless of their prior state.
 func (c *changes) discardOnUndo(kind string) {
 	c.units = slices.DeleteFunc(c.units, func(u unitState) bool { return u.name == unitOf(kind) })
 	c.units = append(c.units, unitState{name: unitOf(kind)})
@@ -181,14 +182,14 @@ func (c *changes) isActive(ctx context.Context, unit string) bool {
 	return hasSystemd(c.machine) && c.systemctl(ctx, "is-active", unit) == nil
 }
 
-// start makes a unit run, now and after each boot. One that is running is restarted only if restart is set.
+// start enables and starts a unit. A running unit is restarted only if restart is set.
 func (c *changes) start(ctx context.Context, unit string, restart bool) error {
 	enabled, active := c.systemctl(ctx, "is-enabled", unit) == nil, c.isActive(ctx, unit)
 	if enabled && active && !restart {
 		return nil
 	}
 	if err := ctx.Err(); err != nil {
-		return err // The two answers above are wrong then, and undo would stop a unit that was running.
+		return err // enabled and active are unreliable now, so undo could stop a running unit.
 	}
 	c.units = append(c.units, unitState{unit, enabled, active, restart})
 	verb, printed := "start", "started"
@@ -209,7 +210,7 @@ func (c *changes) start(ctx context.Context, unit string, restart bool) error {
 	return nil
 }
 
-// startMonitor is start for the monitor, and for the daily backups, which each monitor's machine makes.
+// startMonitor starts the monitor and the daily backup timer, which runs on every monitor's machine.
 func (c *changes) startMonitor(ctx context.Context, restart bool) error {
 	if err := c.start(ctx, unitOf(kindMonitor), restart); err != nil {
 		return err
@@ -217,8 +218,9 @@ func (c *changes) startMonitor(ctx context.Context, restart bool) error {
 	return c.start(ctx, backupTimer, false)
 }
 
-// undo takes all changes back, also after Ctrl-C. It returns cause, which is the reason, with any error of its own.
-// New units stop before their files go, and the others restart when their old files are back.
+// undo rolls back all changes, even if ctx has been canceled by Ctrl-C. It returns cause, combined with any rollback
+// error. New units are stopped before their files are removed, and existing units are restarted after their files are
+// restored.
 func (c *changes) undo(ctx context.Context, cause error) error {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), undoTimeout)
 	defer cancel()
@@ -231,7 +233,7 @@ func (c *changes) undo(ctx context.Context, cause error) error {
 			err = errors.Join(err, c.systemctl(ctx, "disable", u.name))
 		}
 	}
-	if err != nil { // A daemon may still use the files.
+	if err != nil { // A daemon may still be using the files.
 		return fmt.Errorf("%w\nRollback failed: %w", cause, err)
 	}
 	for _, undo := range slices.Backward(c.files) {

@@ -15,23 +15,26 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// This file is the part of join that puts a monitor beside the node, and gives the bucket the third vote.
+// This file implements the part of join that adds a monitor alongside the node, and then adds the witness.
 //
-// The problem. A bucket can be added only beside two monitors. Between the two orders the registry has two voters, and
-// needs both. If the second monitor were stopped and emptied then, the first could never be elected again.
+// A witness can be added only to a cluster with two monitors. Between the two admin requests, the Raft group has two
+// voters and needs both for a quorum. If the second monitor were stopped and wiped at that point, the first could never
+// be elected again.
 //
-// The invariant. The monitor's data is deleted only after the other monitor has led for a while without listing it.
-// In any doubt the monitor stays, and starts at boot. So a command that is killed leaves two monitors that work, and
-// the next run adds the bucket.
+// The invariant is that the new monitor's data is deleted only after the other monitor has been the leader for some
+// time without listing it as a member. If there is any doubt, the monitor is kept and enabled at boot. An interrupted
+// command therefore leaves two working monitors, and the next run adds the witness.
 //
-// Why one look is not enough. An order whose answer was lost may still be carried out, and a monitor with the name of
-// a lost one asks to join by itself. Both need an answer of the monitor, and end within seconds of the last one. So
-// the monitor stops first, and the watch follows.
+// A single membership check is not enough. An admin request whose response was lost may still be executed, and a
+// monitor that reuses a lost monitor's name asks to join automatically. Both need a response from the new monitor, and
+// time out within seconds of its last one. The monitor is therefore stopped first, and the membership is watched
+// afterwards.
 //
-// A lost monitor is not removed. The new one has its name, and the leader exchanges the two in an order that is safe
-// at each step.
+// A lost monitor is not removed explicitly. The new monitor takes its name, and the leader swaps the two in a sequence
+// that is safe at every step.
 
-// checkMonitor tries the port of the planned monitor, if there is one, and has the store tested. It changes nothing.
+// checkMonitor verifies the planned monitor's port, if a monitor is planned, and probes the object store. It has no
+// side effects.
 func (j *joinSession) checkMonitor(ctx context.Context) error {
 	if j.monitor.name == "" {
 		return nil
@@ -44,10 +47,11 @@ func (j *joinSession) checkMonitor(ctx context.Context) error {
 	return j.testBucket(ctx, j.monitor.bucket)
 }
 
-// awaitLostMonitor waits until the monitor that is replaced has been silent for long enough. If it returns meanwhile,
-// the machine gets only a node. Otherwise a third join would take the monitor of a machine that reboots.
+// awaitLostMonitor waits until the monitor being replaced has been unresponsive for long enough. If it recovers in the
+// meantime, this machine gets only a node. Without the wait, a third join could replace the monitor of a machine that
+// is merely rebooting.
 func (j *joinSession) awaitLostMonitor(ctx context.Context) (err error) {
-	// The node that is replaced has passed this test already.
+	// The node being replaced has already passed this check.
 	if j.plan.replaces && colocatedNode(j.facts.status, j.monitor.lost).Name == j.plan.name {
 		return nil
 	}
@@ -73,7 +77,7 @@ func (j *joinSession) awaitLostMonitor(ctx context.Context) (err error) {
 	return nil
 }
 
-// addMonitor carries the monitor's plan out, and waits until either machine could go on alone.
+// addMonitor executes the monitor plan and waits until the cluster can survive the loss of either machine.
 func (j *joinSession) addMonitor(ctx context.Context) error {
 	if j.monitor.name == "" {
 		if j.monitor.note != "" {
@@ -81,7 +85,8 @@ func (j *joinSession) addMonitor(ctx context.Context) error {
 		}
 		return nil
 	}
-	// These changes are apart from the node's, because the cluster may need the node and not the monitor.
+	// Track these changes separately from the node's, because the cluster may depend on the node but not on the
+	// monitor.
 	c := &changes{machine: j.machine, out: j.out, undone: "rolled back the changes for the monitor"}
 	restart, err := j.writeMonitor(c)
 	if err == nil && restart && !hasSystemd(j.machine) {
@@ -101,20 +106,21 @@ func (j *joinSession) addMonitor(ctx context.Context) error {
 	return j.awaitFailover(ctx)
 }
 
-// writeMonitor writes the monitor's files, and reports whether it must start anew.
+// writeMonitor writes the monitor's files and reports whether it must be started or restarted.
 func (j *joinSession) writeMonitor(c *changes) (restart bool, err error) {
 	p := j.monitor
 	current, restart, err := c.installBucket(j.state, j.state.monitor, p.bucket)
 	if err != nil {
 		return false, err
 	}
-	// A monitor that runs needs no restart for its peers. They keep an empty one from beginning a registry of its own.
+	// Changing the peers does not require restarting a running monitor. They prevent an empty monitor from
+	// bootstrapping its own registry.
 	_, err = c.set(current, setting{keyName, p.name}, setting{keyListen, p.listen}, setting{keyPeers, p.peers()},
 		setting{keyAdvertise, p.advertise}, setting{keySecretFile, j.state.secretFile})
 	return restart || !j.state.hasRegistry || j.facts.running.err != nil, err
 }
 
-// addVoters adds the monitor, and then the bucket. Both orders may be repeated.
+// addVoters adds the monitor and then the witness. Both requests are idempotent.
 func (j *joinSession) addVoters(ctx context.Context) error {
 	p := j.monitor
 	if own := j.awaitResponse(ctx, localAddress(p.listen), startTimeout); own.err != nil {
@@ -133,7 +139,7 @@ func (j *joinSession) addVoters(ctx context.Context) error {
 	return nil
 }
 
-// addVoter orders the addition of a monitor or a bucket. It repeats that while a monitor catches up.
+// addVoter requests the addition of a monitor or witness, retrying while a monitor is catching up.
 func (j *joinSession) addVoter(ctx context.Context, name, address string) error {
 	c := j.client(j.monitor.other.Address)
 	defer c.Close()
@@ -146,8 +152,8 @@ func (j *joinSession) addVoter(ctx context.Context, name, address string) error 
 	}
 }
 
-// awaitFailover waits until both monitors say that either could go on alone. If only an operator can make a failover
-// of the maps possible, it says why, and returns nil.
+// awaitFailover waits until both monitors report that either could continue alone. If the maps cannot fail over without
+// operator action, it prints the reason and returns nil.
 func (j *joinSession) awaitFailover(ctx context.Context) error {
 	var cause error
 	for start := time.Now(); ; {
@@ -176,8 +182,8 @@ func (j *joinSession) keepMonitor(cause error) error {
 		"Keep this machine running, fix the cause, then rerun this command", cause, j.monitor.name)
 }
 
-// rollBackMonitor undoes the changes c after a failure, and then those for the node. It returns the cause. The monitor
-// stays if the cluster may count on it: see the top of this file.
+// rollBackMonitor undoes c and then the node's changes after a failure, and returns cause. The monitor is kept if the
+// cluster may depend on it; see the comment at the top of this file.
 func (j *joinSession) rollBackMonitor(parent context.Context, c *changes, cause error) error {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(parent), undoTimeout)
 	defer cancel()
@@ -200,20 +206,21 @@ func (j *joinSession) rollBackMonitor(parent context.Context, c *changes, cause 
 		if time.Now().After(deadline) {
 			break
 		}
-		_ = wake.Sleep(ctx, pollInterval) // The deadline ends the loop.
+		_ = wake.Sleep(ctx, pollInterval) // The deadline bounds the loop.
 	}
-	// Data of an earlier run goes too. The plan has made sure that it was of no registry.
+	// Also discard data left by an earlier run. Planning verified that it belongs to no registry.
 	c.discardOnUndo(kindMonitor)
 	return j.rollBack(ctx, c.undo(ctx, cause), parent.Err() == nil)
 }
 
-// listsMonitor reports whether the other monitor, which must know a leader, lists that of this machine.
+// listsMonitor reports whether the other monitor, which must have a leader, lists this machine's monitor as a member.
 func (j *joinSession) listsMonitor(ctx context.Context) (bool, error) {
 	status, err := j.status(ctx, []string{j.monitor.other.Address})
 	return slices.Contains(monitorsOf(status), j.monitor.address), err
 }
 
-// removeMonitor removes this machine's monitor from the cluster. The leader refuses that once the bucket votes.
+// removeMonitor removes this machine's monitor from the cluster. The leader rejects the request once the witness is a
+// voter.
 func (j *joinSession) removeMonitor(ctx context.Context) error {
 	c := j.client(j.monitor.other.Address)
 	defer c.Close()

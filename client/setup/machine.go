@@ -12,27 +12,27 @@ import (
 	"strings"
 )
 
-// Machine is the machine that is set up. Tests supply one without systemd and without a real network. Dial may be
-// called concurrently.
+// Machine abstracts the host being set up, so that tests can run without systemd or a real network. Dial must be safe
+// for concurrent use.
 type Machine interface {
-	// Root returns the directory that has etc, run, usr and var.
+	// Root returns the directory that contains etc, run, usr and var.
 	Root() string
 	IsRoot() bool
 	Hostname() (string, error)
-	// Run runs systemctl, journalctl or understudy-monitor, and returns what it has printed.
+	// Run runs systemctl, journalctl or understudy-monitor and returns its output.
 	Run(ctx context.Context, program string, args ...string) (string, error)
 
-	// Networks returns the addresses of the machine that other machines might reach, each with its network.
+	// Networks returns the machine's addresses that other machines may be able to reach, with their prefix lengths.
 	Networks() ([]netip.Prefix, error)
 	// Lifetimes returns the lifetime of each address that is known not to be static.
 	Lifetimes() map[netip.Addr]Lifetime
-	// SourceTo returns the machine's own address on the route to host:port. It sends nothing.
+	// SourceTo returns the source address for the route to host:port. It sends no packets.
 	SourceTo(ctx context.Context, address string) (netip.Addr, error)
 	Listen(ctx context.Context, address string) (net.Listener, error)
 	Dial(ctx context.Context, network, address string) (net.Conn, error)
 }
 
-// Local is the machine on which this process runs.
+// Local is the [Machine] that this process runs on.
 type Local struct{}
 
 // Root implements [Machine].
@@ -97,10 +97,10 @@ func (Local) Dial(ctx context.Context, network, address string) (net.Conn, error
 	return new(net.Dialer).DialContext(ctx, network, address)
 }
 
-// hasSystemd reports whether systemd runs the machine. This is the test that sd_booted(3) makes.
+// hasSystemd reports whether the machine was booted with systemd, using the same check as sd_booted(3).
 func hasSystemd(m Machine) bool { return exists(m.Root(), "/run/systemd/system") }
 
-// hasUnit reports whether a unit is installed: by the package, or by hand from its archive.
+// hasUnit reports whether a unit is installed, either by the package or manually from the release archive.
 func hasUnit(m Machine, unit string) bool {
 	return slices.ContainsFunc([]string{"/usr/lib", "/lib", "/usr/local/lib", "/etc"}, func(dir string) bool {
 		return exists(m.Root(), dir+"/systemd/system/"+unit)

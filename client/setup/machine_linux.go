@@ -5,9 +5,9 @@ import (
 	"syscall"
 )
 
-// Lifetimes implements [Machine]. It reads the flags of the addresses from rtnetlink(7).
+// Lifetimes implements [Machine]. It reads the address flags through rtnetlink(7).
 func (Local) Lifetimes() map[netip.Addr]Lifetime {
-	dump, _ := syscall.NetlinkRIB(syscall.RTM_GETADDR, syscall.AF_UNSPEC) // After an error, all addresses count as static.
+	dump, _ := syscall.NetlinkRIB(syscall.RTM_GETADDR, syscall.AF_UNSPEC) // On error, treat all addresses as static.
 	messages, _ := syscall.ParseNetlinkMessage(dump)
 	lifetimes := map[netip.Addr]Lifetime{}
 	for _, m := range messages {

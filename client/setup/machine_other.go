@@ -4,5 +4,5 @@ package setup
 
 import "net/netip"
 
-// Lifetimes implements [Machine]. All addresses count as static.
+// Lifetimes implements [Machine]. It treats all addresses as static.
 func (Local) Lifetimes() map[netip.Addr]Lifetime { return nil }

@@ -9,7 +9,7 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// These are the variables that the commands read or write.
+// Environment variables that the commands read or write.
 const (
 	keyName         = "UNDERSTUDY_NAME"
 	keyListen       = "UNDERSTUDY_LISTEN"
@@ -24,33 +24,35 @@ const (
 	keyBucketKeyFile = "UNDERSTUDY_BUCKET_KEY_FILE"
 )
 
-// newKeys maps variables to their current names. Both names are read, but only the former ones are written, because
-// 0.2.0 ignores the others: after a downgrade, a node would start without its virtual IP, or as a synchronous standby.
-// Writing both would leave conflicting values as soon as an operator or 0.2.0 changed one.
+// newKeys maps legacy variable names to their current names. Both are read, but only the legacy names are written,
+// because 0.2.0 ignores the current ones: after a downgrade, a node would start without its virtual IP, or as a
+// synchronous standby. Writing both would leave conflicting values as soon as an operator or 0.2.0 changed either.
 var newKeys = map[string]string{keyAsyncStandby: "UNDERSTUDY_ASYNC", keyVIP: "UNDERSTUDY_VIP"}
 
-// These are the defaults of the daemons' flags.
+// Default values of the daemons' flags.
 const (
 	defaultMonitorName   = "m1"
 	defaultMonitorListen = "127.0.0.1:8080"
 	defaultNodeListen    = "127.0.0.1:8081"
 )
 
-// unknownPeer stands in -peers for the second machine of a cluster with a bucket, which init cannot know. It never
-// answers. So a monitor that has lost its directory waits until the other one finds it. Without peers it would found a
-// second registry, and an empty node beside it would become a second primary.
+// unknownPeer is a placeholder in -peers for the second machine of a cluster with a witness, whose address init cannot
+// know. It never responds, so a monitor that has lost its data directory waits for its peer to contact it. Without any
+// peers, the monitor would bootstrap a second registry, and an empty node on the same machine would become a second
+// primary.
 const unknownPeer = "unknown=second-machine.invalid:8081"
 
-// settings is the content of monitor.env or node.env, in the form of systemd's EnvironmentFile.
+// settings holds the contents of monitor.env or node.env, in systemd's EnvironmentFile format.
 type settings struct {
 	kind string // kindMonitor or kindNode
-	text string // empty if there is no file
+	text string // empty if the file does not exist
 }
 
-// setting is one variable. Its value needs no quotes.
+// setting is a variable assignment. The value must not require quoting.
 type setting struct{ key, value string }
 
-// lines returns the lines with their ends. One that ends in a backslash includes the next, unless it is a comment.
+// lines returns the logical lines, including their terminators. A trailing backslash continues a line, except in a
+// comment.
 func (s settings) lines() (all []string) {
 	continued := false
 	for line := range strings.Lines(s.text) {
@@ -65,7 +67,7 @@ func (s settings) lines() (all []string) {
 	return all
 }
 
-// parseAssignment returns the value that a line gives to key, if it sets that key.
+// parseAssignment returns the value that line assigns to key, and reports whether it assigns to key.
 func parseAssignment(line, key string) (value string, ok bool) {
 	name, value, ok := strings.Cut(line, "=")
 	if !ok || strings.TrimSpace(name) != key {
@@ -78,7 +80,7 @@ func parseAssignment(line, key string) (value string, ok bool) {
 	return value, true
 }
 
-// get returns the value of a variable under either of its names, or "".
+// get returns the value of a variable under its current or legacy name, or "" if it is unset.
 func (s settings) get(key string) string {
 	if newKey, ok := newKeys[key]; ok {
 		return cmp.Or(s.last(newKey), s.last(key))
@@ -86,7 +88,7 @@ func (s settings) get(key string) string {
 	return s.last(key)
 }
 
-// last returns the value in the last line that sets key, or "".
+// last returns the value of the last assignment to key, or "" if there is none.
 func (s settings) last(key string) string {
 	for _, line := range slices.Backward(s.lines()) {
 		if value, ok := parseAssignment(line, key); ok {
@@ -96,13 +98,14 @@ func (s settings) last(key string) string {
 	return ""
 }
 
-// list returns the items of a variable that commas separate.
+// list returns the elements of a comma-separated variable.
 func (s settings) list(key string) []string {
 	return strings.Fields(strings.ReplaceAll(s.get(key), ",", " "))
 }
 
-// with returns the settings with one variable set. It replaces the line that counts, or else the package's commented
-// line, which follows its explanation. All other lines stay, except that those with the name in [newKeys] are renamed.
+// with returns a copy of s with v applied. It replaces the effective assignment, or else the package's commented-out
+// line, so that the value stays next to its documentation. Other lines are preserved, except that those using the
+// variable's name from [newKeys] are renamed.
 func (s settings) with(v setting) settings {
 	lines, line := s.lines(), v.key+"="+v.value+"\n"
 	keys := []string{v.key, "#" + v.key}
@@ -128,7 +131,7 @@ func (s settings) with(v setting) settings {
 	return settings{s.kind, s.text + line}
 }
 
-// listen returns the address on which the daemon listens.
+// listen returns the daemon's listen address.
 func (s settings) listen() string {
 	if s.kind == kindMonitor {
 		return cmp.Or(s.get(keyListen), defaultMonitorListen)
@@ -136,13 +139,13 @@ func (s settings) listen() string {
 	return cmp.Or(s.get(keyListen), defaultNodeListen)
 }
 
-// address returns the address at which other machines reach the daemon.
+// address returns the address that other machines use to reach the daemon.
 func (s settings) address() string {
 	own, _ := s.peers()
 	return cmp.Or(s.get(keyAdvertise), own, s.listen())
 }
 
-// peers returns the addresses in a monitor's -peers: its own, and the others without a bucket or [unknownPeer].
+// peers returns the monitor's own address from -peers, and the other addresses excluding the witness and [unknownPeer].
 func (s settings) peers() (own string, others []string) {
 	for _, peer := range s.list(keyPeers) {
 		name, address, _ := strings.Cut(peer, "=")
@@ -157,12 +160,12 @@ func (s settings) peers() (own string, others []string) {
 
 func (s settings) hasUnknownPeer() bool { return slices.Contains(s.list(keyPeers), unknownPeer) }
 
-// withUnknownPeer returns a monitor's settings whose only other peer is [unknownPeer].
+// withUnknownPeer returns a copy of a monitor's settings with [unknownPeer] as its only other peer.
 func (s settings) withUnknownPeer() settings {
 	return s.with(setting{keyPeers, cmp.Or(s.get(keyName), defaultMonitorName) + "=" + s.address() + "," + unknownPeer})
 }
 
-// localAddress returns the address at which programs of this machine reach a daemon that listens on listen.
+// localAddress returns the address that local processes use to reach a daemon that listens on listen.
 func localAddress(listen string) string {
 	if host := hostOf(listen); host == "" || net.ParseIP(host).IsUnspecified() {
 		return net.JoinHostPort("127.0.0.1", portOf(listen))

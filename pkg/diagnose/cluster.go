@@ -40,14 +40,14 @@ func (c *checker) checkCluster() {
 	if c.Settings.Paused {
 		c.suggest(FailoverPaused, cluster, "automatic failover is paused", "resume it with", "understudy config set paused=false")
 	}
-	// A cluster that never had a backup may be new, or only for testing.
+	// A cluster that has never been backed up may be new, or used only for testing.
 	if !c.LastBackup.IsZero() && c.now.Sub(c.LastBackup) > maxBackupAge {
 		c.suggest(BackupOverdue, cluster, "there was no complete backup for more than two days",
 			"check the backup job, or run", "understudy backup save FILE")
 	}
 }
 
-// checkMaps records at most one finding about the availability of each map, because each case implies the later ones.
+// checkMaps records at most one availability finding per map, because each case implies the later ones.
 func (c *checker) checkMaps() {
 	monitorFault := c.monitorFault()
 	for _, m := range c.Maps {
@@ -79,7 +79,7 @@ func (c *checker) checkMaps() {
 			continue
 		}
 		f.Cause = c.mapCause(m, monitorFault)
-		// For these causes, the monitor's reason repeats the cause, or calls a running node down.
+		// For these causes, the monitor's reason either repeats the cause or describes a running node as down.
 		explained := f.Cause != nil && (f.Cause.Code == NodeDataMissing || f.Cause.Code == RegistryLost)
 		if detail != "" && (!explained || detail != m.Failover.Reason) {
 			f.Message = f.Title + ": " + detail
@@ -106,7 +106,7 @@ func (c *checker) mapCause(m wire.MapStatus, monitorFault *Ref) *Ref {
 		cause = monitorFault
 	case c.Leader == "":
 		cause = cmp.Or(cause, monitorFault)
-	case !m.Failover.Possible: // A failover must be stored by the leader.
+	case !m.Failover.Possible: // The leader must persist a failover.
 		cause = cmp.Or(cause, c.cause(KindMonitor, []string{c.Leader}, DiskFailed, DiskSlow))
 	}
 	if len(m.InSync) >= c.Settings.MinReplicas { // Resuming failover would not bring back a replica.
@@ -148,7 +148,7 @@ func (c *checker) checkCertificates() {
 // checkUpgrade reports why the feature level is below the highest one that a process supports.
 func (c *checker) checkUpgrade() {
 	level := c.HighestLevel()
-	if level == c.FeatureLevel || c.ByNode != "" { // A node does not know the versions of the monitors.
+	if level == c.FeatureLevel || c.ByNode != "" { // Nodes do not track monitor versions.
 		return
 	}
 	var unknown []string
@@ -164,7 +164,7 @@ func (c *checker) checkUpgrade() {
 	case len(unknown) > 0:
 		c.report(UpgradePending, cluster, nil, pending,
 			fmt.Sprintf("the features of level %d stay off while the version of %s is not known", level, strings.Join(unknown, ", ")))
-	case c.LevelDelayMS > 0: // Otherwise the cluster is new or rebuilt, or the level is rising now.
+	case c.LevelDelayMS > 0: // Otherwise the cluster is new or rebuilt, or the level is being raised.
 		hours, minutes := c.LevelDelayMS/time.Hour.Milliseconds(), c.LevelDelayMS/time.Minute.Milliseconds()
 		delay := fmt.Sprintf("%dh%dm", hours, minutes%60)
 		if hours >= 24 {
@@ -213,7 +213,7 @@ func (c *checker) checkVIP() {
 	switch {
 	case primary.VIP.Fault != "":
 		f.Code, f.Title = VIPDown, "clients cannot reach the virtual IP "+address
-		// A last choice takes over only from a primary that has failed.
+		// A candidate of last resort takes over only from a failed primary.
 		lastChoice := next.Disk.Full || next.Maintenance || next.Removed
 		if next.VIP.Usable && !lacks(next) && !lastChoice {
 			f.Command = "understudy switchover"
@@ -233,8 +233,8 @@ func (c *checker) checkVIP() {
 	c.add(f)
 }
 
-// defaultRoles returns the default map's primary, its failover candidate and its in-sync set. A node is the zero value
-// if there is none, or if it is unreachable.
+// defaultRoles returns the default map's primary, failover candidate and in-sync set. A missing or unreachable node is
+// returned as the zero value.
 func (c *checker) defaultRoles() (primary, next wire.NodeStatus, inSync []string) {
 	i := slices.IndexFunc(c.Maps, func(m wire.MapStatus) bool { return m.Map == protocol.DefaultMap })
 	if i < 0 {

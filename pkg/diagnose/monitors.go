@@ -16,7 +16,7 @@ func (c *checker) checkMonitors() {
 	for i, m := range processes {
 		s := Subject{KindMonitor, m.Name}
 		var diskFault *Ref
-		if m.StalledMS > 0 { // The probe of a stalled disk fails, too.
+		if m.StalledMS > 0 { // A stalled disk also fails the probe.
 			diskFault = c.report(DiskSlow, s, nil, "the disk of monitor "+m.Name+" hangs, or is very slow",
 				fmt.Sprintf("a write has waited for %d s", m.StalledMS/1000))
 		} else if m.DiskFault != "" {
@@ -64,8 +64,8 @@ func (c *checker) monitorFault() *Ref {
 		c.clusterCause(MonitorsUnreachable, WitnessUnusable, WitnessRedundant, MonitorColocated))
 }
 
-// checkColocation reports the first node whose machine also runs so many monitors that its loss would break the
-// quorum. It ignores loopback addresses, because such a cluster is only for testing.
+// checkColocation reports the first node whose machine also hosts enough monitors that losing it would break the
+// quorum. It ignores loopback addresses, which indicate a test cluster.
 func (c *checker) checkColocation(hasWitness bool) {
 	advice := "Run monitors on machines of their own"
 	if hasWitness {
@@ -82,8 +82,9 @@ func (c *checker) checkColocation(hasWitness bool) {
 	}
 }
 
-// checkMachines reports the machines whose loss would stop a map in a cluster with a witness. A standby's machine
-// counts too: only the monitors can remove it from the in-sync set, and until then the primary serves no request.
+// checkMachines reports the machines whose loss would make a map unavailable in a cluster with a witness. This includes
+// a standby's machine, because only the monitors can remove the standby from the in-sync set, and the primary serves no
+// requests until they do.
 func (c *checker) checkMachines() {
 	var critical, mismatched []string
 	for _, n := range c.Nodes {
@@ -108,8 +109,9 @@ func (c *checker) checkMachines() {
 	}
 }
 
-// CheckMachineLoss returns an error if monitors with a witness would lose their quorum with the machine at address.
-// It returns nil if there is no witness, or if all monitors share a loopback address, where only processes can fail.
+// CheckMachineLoss returns an error if losing the machine at address would break the quorum of a cluster with a
+// witness. It returns nil if there is no witness, or if all monitors share a loopback address, in which case only
+// processes can fail.
 func CheckMachineLoss(monitors []wire.MonitorStatus, address string) error {
 	c := wire.Cluster{Monitors: monitors}
 	lost, left, loopback := splitMonitors(c, address)
@@ -127,8 +129,8 @@ func CheckMachineLoss(monitors []wire.MonitorStatus, address string) error {
 	return nil
 }
 
-// splitMonitors returns the names of the monitors on the machine at address, the other monitors, and whether address
-// is a loopback address. Processes count as being on one machine if their addresses have the same host.
+// splitMonitors returns the names of the monitors on the machine at address, the other monitors, and whether address is
+// a loopback address. Processes are considered colocated if their addresses have the same host.
 func splitMonitors(c wire.Cluster, address string) (there []string, others []wire.MonitorStatus, loopback bool) {
 	host := hostOf(address)
 	for _, m := range c.MonitorProcesses() {

@@ -10,12 +10,12 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// These are the thresholds above which a node has a finding.
+// Thresholds above which a finding is reported for a node.
 const (
 	maxAsyncLag  = 30 * time.Second
 	maxDiskWait  = 2 * time.Second
 	maxClockSkew = 5 * time.Second
-	maxMemoryUse = 0.85 // of the limit for all maps
+	maxMemoryUse = 0.85 // fraction of the limit for all maps
 )
 
 // transitions describes the states in which a running node is not ready.
@@ -113,7 +113,7 @@ func (c *checker) checkDiskFailed(n wire.NodeStatus) *Ref {
 	})
 }
 
-// checkRunning reports the faults of a node that sends heartbeats.
+// checkRunning reports the faults of a node that is sending heartbeats.
 func (c *checker) checkRunning(n wire.NodeStatus) {
 	s := Subject{KindNode, n.Name}
 	diskFault := c.checkDiskFailed(n)
@@ -207,7 +207,7 @@ func (c *checker) checkReplicas(n wire.NodeStatus) {
 	}
 }
 
-// replicationCause returns the fault of a node, or of a primary that it depends on. It returns nil if there is none.
+// replicationCause returns a fault of n or of a primary that it depends on, or nil if there is none.
 func (c *checker) replicationCause(n wire.NodeStatus) *Ref {
 	var primaries []string
 	for _, m := range c.Maps {
@@ -220,7 +220,7 @@ func (c *checker) replicationCause(n wire.NodeStatus) *Ref {
 
 // checkMemory reports the nodes whose maps are near or above their memory limit.
 func (c *checker) checkMemory() {
-	assigned := map[string]int64{} // A node that is down or catching up reports less than it must hold.
+	assigned := map[string]int64{} // A node that is down or catching up reports less than it is assigned.
 	var total int64
 	for _, m := range c.Maps {
 		total += m.Size.Bytes
@@ -233,7 +233,7 @@ func (c *checker) checkMemory() {
 		if n.Async {
 			size = total
 		}
-		if n.State != protocol.StateUnreachable || size > 0 { // The last report of a replaced node does not count.
+		if n.State != protocol.StateUnreachable || size > 0 { // Ignore the last report of a replaced node.
 			size = max(size, n.Memory.Used)
 		}
 		if n.Removed || n.Memory.Maps == 0 || float64(size) <= maxMemoryUse*float64(n.Memory.Maps) {

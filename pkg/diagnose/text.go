@@ -17,7 +17,7 @@ var destructive = regexp.MustCompile(
 // Only "failover --dry-run" and the recovery guide give such advice, because they also explain the risk. Filtering the
 // text, rather than its source, also covers monitors of other versions.
 func Redact(text string) string {
-	// Without the flag, join is safe, and explains what must be confirmed.
+	// Without the flag, join is safe and explains what must be confirmed.
 	text = strings.ReplaceAll(text, "understudy join --confirm-stopped", "understudy join")
 	match := destructive.FindStringIndex(text)
 	if match == nil {
@@ -31,8 +31,8 @@ func Redact(text string) string {
 	return "see understudy failover --dry-run"
 }
 
-// Merged combines the findings of maps that differ only in their subject, and prefixes their texts with the names of
-// the maps. Each keeps the subject of its first map.
+// Merged combines map findings that differ only in their subject, and prefixes their texts with the map names. Each
+// merged finding retains the subject of its first map.
 func (f Findings) Merged() (merged Findings) {
 	type key struct {
 		cause   Ref
@@ -73,7 +73,7 @@ func (f Findings) Problems() []string {
 	return problems
 }
 
-// Headline names the cause of the most severe finding, such as "app1 is down". It returns "" if there is no problem,
+// Headline returns the cause of the most severe finding, such as "app1 is down". It returns "" if there is no problem,
 // or if no process or setting explains it.
 func (f Findings) Headline() string {
 	if f.Worst() <= Info || f[0].Subject.Kind == KindMap {
@@ -124,7 +124,7 @@ func (f Findings) Summary(maps []wire.MapStatus) string {
 	return served + ". If " + successor + " would take over, and no acknowledged write would be lost."
 }
 
-// risk returns a clause with the main risk to maps that are all served, or "".
+// risk returns a clause describing the main risk when all maps are being served, or "" if there is none.
 func (f Findings) risk(maps []wire.MapStatus) string {
 	noCandidate := len(slices.DeleteFunc(slices.Clone(maps), func(m wire.MapStatus) bool { return m.Failover.Candidate != "" }))
 	switch {
@@ -146,8 +146,8 @@ func (f Findings) risk(maps []wire.MapStatus) string {
 	return ""
 }
 
-// Successor names the node that would take over a map. With several standbys that is only the first choice, because
-// the monitor skips a standby that has sent no heartbeat since the primary failed.
+// Successor describes the node that would take over a map. With several standbys, the candidate is only the first
+// choice, because the monitor skips a standby that has sent no heartbeat since the primary failed.
 func Successor(m wire.MapStatus) string {
 	if len(m.InSync) > 2 {
 		return m.Failover.Candidate + " or another standby in sync"
@@ -185,7 +185,7 @@ func Sentence(text string) string {
 	return strings.ToUpper(text[:1]) + text[1:] + "."
 }
 
-// maxNamedMaps is how many maps a message lists. The rest are only counted.
+// maxNamedMaps is the maximum number of maps listed in a message. The rest are only counted.
 const maxNamedMaps = 5
 
 // mapNames lists the names of one or more maps, up to [maxNamedMaps].

@@ -1,9 +1,9 @@
-// Package eventlog presents the events of the cluster's history, for the web UI and the CLI.
+// Package eventlog formats cluster history events for the web UI and the CLI.
 //
-// Events are stored in the registry and passed to hooks, so their kinds and the layout of their details are a stored
-// format. Some facts, such as the former primary and the cause of a failover, exist only inside the detail. This
-// package is the only decoder of that format: the event's kind selects the layout, and a detail that does not match it
-// is shown unchanged.
+// Events are stored in the registry and passed to hooks, so their kinds and the layout of their details are a stable
+// format. Some facts, such as the former primary and the cause of a failover, exist only in the detail text. This
+// package is the only decoder of that format. The event kind selects the layout, and a detail that does not match it is
+// displayed verbatim.
 package eventlog
 
 import (
@@ -16,10 +16,10 @@ import (
 	"understudy.example/pkg/protocol/registry"
 )
 
-// KindPromoted is the kind of the event that commits a new primary. An event with the timeline follows it.
+// KindPromoted is the kind of the event that commits a new primary. It is followed by a timeline event.
 const KindPromoted = "promoted"
 
-// Entry is a stored event with its presentation.
+// Entry is a stored event together with its display text.
 type Entry struct {
 	registry.HistoryEvent
 	// Label is the display name of the event's kind.
@@ -43,7 +43,7 @@ var labels = map[string]string{
 	"registry-behind":           "stale registry",
 }
 
-// causes describes the failover rules that replace a primary. NODE stands for that primary.
+// causes maps the failover rules that replace a primary to descriptions. NODE is a placeholder for that primary.
 var causes = map[string]string{
 	"primary-down":        "NODE was down",
 	"primary-restarted":   "NODE restarted",
@@ -62,7 +62,7 @@ var causes = map[string]string{
 	"operator":            "manual",
 }
 
-// Describe returns the presentation of e. It accepts events of any kind and release.
+// Describe formats e for display. It accepts events of any kind and from any release.
 func Describe(e registry.HistoryEvent) Entry {
 	entry := Entry{HistoryEvent: e, Label: cmp.Or(labels[e.Kind], e.Kind)}
 	if c, ok := decodeChange(e); ok {
@@ -110,7 +110,7 @@ type change struct {
 	remarks string // the reason and the operator, with leading punctuation
 }
 
-// These are the layouts of the details that contain fields.
+// Layouts of the details that contain fields.
 var (
 	promotionLayout = regexp.MustCompile(`^\S+ took over from (\S+) \(([a-z-]+)(.*)\)$`)
 	timelineLayout  = regexp.MustCompile(`^\S+ from (\S+) to \S+ complete \(([a-z-]+)(.*)\)$`)
@@ -135,7 +135,7 @@ func decodeChange(e registry.HistoryEvent) (c change, ok bool) {
 	return change{from: fields[1], cause: fields[2], remarks: fields[3]}, true
 }
 
-// FormerPrimary returns the node that a promotion or its timeline replaced, or "" for any other event.
+// FormerPrimary returns the replaced primary of a promotion or timeline event, or "" for any other event.
 func FormerPrimary(e registry.HistoryEvent) string {
 	c, _ := decodeChange(e)
 	return c.from
