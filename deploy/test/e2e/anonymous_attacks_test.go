@@ -17,21 +17,20 @@ import (
 )
 
 const (
-	// firstTurn is how long the stranger attacks in one way, in its first round. What it keeps
-	// open stays so.
+	// firstTurn is how long each attack runs in the first round. Its open connections outlive the turn.
 	firstTurn = 300 * time.Millisecond
-	// longTurn is the same for all further rounds.
+	// longTurn is how long each attack runs in later rounds.
 	longTurn = 3 * time.Second
 )
 
-// attackWorker is a way to attack.
+// attackWorker runs one kind of attack.
 type attackWorker struct {
 	do    func()
-	slots chan struct{} // for what is under way
+	slots chan struct{} // semaphore that bounds concurrent attempts
 }
 
-// workers returns the ways to attack. The last ones leave no room for the others, which wait for the
-// end of the last one.
+// workers returns all attacks. The last ones exhaust the target's capacity, so the next round waits for the final one
+// to drain.
 func (s *anonymousScanner) workers() (all []attackWorker) {
 	for _, w := range []struct {
 		most int
@@ -42,7 +41,7 @@ func (s *anonymousScanner) workers() (all []attackWorker) {
 	return all
 }
 
-// runInTurn attacks in one way after the other, each as fast as it goes.
+// runInTurn runs the attacks one after another, each at the maximum rate.
 func runInTurn(workers []attackWorker, turn time.Duration) {
 	for _, w := range workers {
 		w.attack(time.After(turn))
@@ -63,7 +62,7 @@ func (w attackWorker) attack(end <-chan time.Time) {
 	}
 }
 
-// drain waits until nothing is under way.
+// drain waits until no attempt is in flight.
 func (w attackWorker) drain() {
 	for range cap(w.slots) {
 		w.slots <- struct{}{}
@@ -73,7 +72,7 @@ func (w attackWorker) drain() {
 	}
 }
 
-// anyRequest sends a request on a new connection.
+// anyRequest sends a random request on a new connection.
 func (s *anonymousScanner) anyRequest() {
 	if conn := s.encrypted(nil); conn != nil {
 		s.request(conn, anyOf(s.paths), anyOf(methods), anyOf(pathSuffixes), anyOf(headers))
@@ -93,7 +92,7 @@ func (s *anonymousScanner) unencrypted() {
 	}
 }
 
-// garbageHandshake begins a handshake that makes no sense.
+// garbageHandshake sends a malformed TLS handshake.
 func (s *anonymousScanner) garbageHandshake() {
 	if conn := s.connect(); conn != nil {
 		text := make([]byte, 16<<10)
@@ -103,15 +102,14 @@ func (s *anonymousScanner) garbageHandshake() {
 	}
 }
 
-// awaitClose waits until the process closes a connection. If it sends anything but TLS alerts, that
-// is a breach.
+// awaitClose waits until the target closes conn. Anything it sends other than a TLS alert counts as a breach.
 func (s *anonymousScanner) awaitClose(conn net.Conn, way string) {
 	text, _ := io.ReadAll(io.LimitReader(conn, 1000))
 	_ = conn.Close()
 	s.record(way, "closed", len(text) > 0 && text[0] != 0x15)
 }
 
-// forgedMember poses as a monitor, with a certificate of an authority that has the right name.
+// forgedMember impersonates a monitor, using a certificate from a fake CA with the real CA's name.
 func (s *anonymousScanner) forgedMember() {
 	conn := s.encrypted(nil)
 	if conn == nil {
@@ -129,7 +127,7 @@ func (s *anonymousScanner) forgedMember() {
 	if conn == nil {
 		return
 	}
-	// The process refuses a certificate after the handshake has ended here.
+	// The server rejects the certificate only after the client has completed its side of the handshake.
 	_, _ = io.WriteString(conn, "+GET /internal/raft HTTP/1.1\r\nHost: understudy.internal\r\n\r\n")
 	text, _ := io.ReadAll(io.LimitReader(conn, 1000))
 	_ = conn.Close()
@@ -154,7 +152,7 @@ func forged(issuer pkix.Name) *tls.Certificate {
 	return &tls.Certificate{Certificate: [][]byte{der}, PrivateKey: key}
 }
 
-// largeBody sends a large body as fast as it goes.
+// largeBody streams a large body at the maximum rate.
 func (s *anonymousScanner) largeBody() {
 	conn := s.encrypted(nil)
 	if conn == nil {
@@ -168,7 +166,7 @@ func (s *anonymousScanner) largeBody() {
 	_ = conn.Close()
 }
 
-// halfHandshake begins a handshake and does not end it.
+// halfHandshake starts a TLS handshake and never completes it.
 func (s *anonymousScanner) halfHandshake() {
 	if conn := s.connect(); conn != nil {
 		_, _ = conn.Write([]byte{0x16, 3, 1, 2, 0, 1}[:mathrand.IntN(7)])
@@ -176,7 +174,7 @@ func (s *anonymousScanner) halfHandshake() {
 	}
 }
 
-// slowBytes sends a request one byte at a time: its head, or its body.
+// slowBytes sends a request's header or body one byte at a time (Slowloris).
 func (s *anonymousScanner) slowBytes() {
 	conn := s.encrypted(nil)
 	if conn == nil {
@@ -188,14 +186,14 @@ func (s *anonymousScanner) slowBytes() {
 	}
 	_, err := io.WriteString(conn, head)
 	for err == nil {
-		time.Sleep(100 * time.Millisecond) // as a slow client does
+		time.Sleep(100 * time.Millisecond)
 		_, err = io.WriteString(conn, "x")
 	}
 	_ = conn.Close()
 	s.record("slow bytes", "closed", false)
 }
 
-// idle makes a request that is allowed, and keeps the connection.
+// idle sends a permitted request and keeps the connection open.
 func (s *anonymousScanner) idle() {
 	conn := s.encrypted(nil)
 	if conn == nil {

@@ -17,24 +17,23 @@ import (
 	"time"
 )
 
-// anonymousVariable has this program attack processes without their secret, instead of running
-// tests. Its value is their addresses.
+// anonymousVariable, if set to a list of addresses, makes the test binary attack them without credentials instead of
+// running tests.
 const anonymousVariable = "ATTACK"
 
-// attackReport is what attackers have seen.
+// attackReport summarizes the attackers' observations.
 type attackReport struct {
-	Outcomes map[string]int // how often each way to attack ended so
-	Breaches []string       // answers that say more than they should
+	Outcomes map[string]int // count per attack and outcome
+	Breaches []string       // responses that leak information
 }
 
-// attackers write one report about several processes.
+// attackers collects one report for several targets.
 type attackers struct {
 	mu   sync.Mutex // guards seen
 	seen attackReport
 }
 
-// attackMain attacks each target in all ways, again until its input ends, and prints what it has
-// seen.
+// attackMain runs all attacks against each target until stdin is closed, and then prints the report.
 func attackMain(targets string) int {
 	paths, err := readAPIPaths()
 	if err != nil {
@@ -49,7 +48,7 @@ func attackMain(targets string) int {
 			s.scanPaths()
 			ways := s.workers()
 			runInTurn(ways, firstTurn)
-			go func() { // ends with this process
+			go func() { // runs until the process exits
 				for {
 					ways[len(ways)-1].drain()
 					runInTurn(ways, longTurn)
@@ -67,7 +66,7 @@ func attackMain(targets string) int {
 	return 0
 }
 
-// record counts how an attack ended.
+// record counts the outcome of an attack.
 func (a *attackers) record(way, end string, breach bool) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -77,10 +76,10 @@ func (a *attackers) record(way, end string, breach bool) {
 	}
 }
 
-// apiPath is a path of pkg/transport/access/permissions.go.
+// apiPath is a path listed in pkg/transport/access/permissions.go.
 type apiPath struct {
 	path string
-	open bool // its status is for everybody
+	open bool // its status code is public
 }
 
 var pathPattern = regexp.MustCompile(`(?m)"(/[^"]*)"(, \w+)?`)
@@ -90,21 +89,21 @@ func readAPIPaths() (all []apiPath, err error) {
 	for _, found := range pathPattern.FindAllSubmatch(source, -1) {
 		path, users := string(found[1]), string(found[2])
 		if users == ", public" || users == ", publicCheck" {
-			continue // what is there is meant for strangers
+			continue // intended for unauthenticated clients
 		}
 		all = append(all, apiPath{strings.ReplaceAll(path, "*", "default"), users == ", statusPublic" && path != "/"})
 	}
 	return all, err
 }
 
-// anonymousScanner attacks one process.
+// anonymousScanner attacks one process without credentials.
 type anonymousScanner struct {
 	*attackers
 	target string
 	paths  []apiPath
 }
 
-// The requests of a stranger.
+// The components of the attack requests.
 var (
 	headers = []string{
 		"Host: localhost",
@@ -126,8 +125,8 @@ var (
 	}
 )
 
-// scanPaths tries every path with each method, and with the headers in turn. It repeats what is not
-// answered, on a new connection.
+// scanPaths tries every path with every method, cycling through the headers. It retries unanswered requests on a new
+// connection.
 func (s *anonymousScanner) scanPaths() {
 	var workers sync.WaitGroup
 	for i, d := range s.paths {
@@ -143,12 +142,11 @@ func (s *anonymousScanner) scanPaths() {
 	workers.Wait()
 }
 
-// request sends a request through a door. If it is not answered, it closes the connection and returns
-// false.
+// request sends one request. If there is no response, it closes conn and returns false.
 func (s *anonymousScanner) request(conn net.Conn, d apiPath, method, more, header string) bool {
 	const body = `{"name":"stranger"}`
 	_, err := fmt.Fprintf(conn, "%s %s HTTP/1.1\r\n%s\r\nContent-Length: %d\r\n\r\n%s", method, d.path+more, header, len(body), body)
-	open := d.open || (method == http.MethodOptions && d.path+more == "/") // a load balancer's check
+	open := d.open || (method == http.MethodOptions && d.path+more == "/") // a load balancer's health check
 	if err != nil || !s.checkResponse(conn, "door", method, open) {
 		_ = conn.Close()
 		return false
@@ -156,7 +154,7 @@ func (s *anonymousScanner) request(conn net.Conn, d apiPath, method, more, heade
 	return true
 }
 
-// checkResponse reads and checks an answer. It returns false if there is none.
+// checkResponse reads and checks a response. It returns false if there is none.
 func (s *anonymousScanner) checkResponse(conn net.Conn, way, method string, open bool) bool {
 	res, err := http.ReadResponse(bufio.NewReader(conn), &http.Request{Method: method})
 	if err != nil {
@@ -177,18 +175,18 @@ func (s *anonymousScanner) checkResponse(conn net.Conn, way, method string, open
 	return true
 }
 
-// connect returns a connection, or nil.
+// connect dials the target. It returns nil on failure.
 func (s *anonymousScanner) connect() net.Conn {
 	conn, err := net.DialTimeout("tcp", s.target, requestTimeout)
 	if err != nil {
 		s.record("connect", "refused", false)
 		return nil
 	}
-	_ = conn.SetDeadline(time.Now().Add(5 * time.Minute)) // an error shows at the next write
+	_ = conn.SetDeadline(time.Now().Add(5 * time.Minute)) // an error surfaces at the next write
 	return conn
 }
 
-// encrypted returns a connection after its handshake, or nil.
+// encrypted dials the target and completes a TLS handshake. It returns nil on failure.
 func (s *anonymousScanner) encrypted(config *tls.Config) *tls.Conn {
 	raw := s.connect()
 	if raw == nil {

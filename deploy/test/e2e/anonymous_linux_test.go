@@ -24,19 +24,19 @@ import (
 )
 
 const (
-	// attackVariable is how long strangers attack, such as 5m. Without it they try each way once.
+	// attackVariable sets the duration of the attack, such as 5m. If unset, each attack runs once.
 	attackVariable = "UNDERSTUDY_ATTACK"
-	// anonymousMemory is the most memory that strangers may add to a process, in bytes. What the
-	// normal clients write adds up to writtenMemory a second.
+	// anonymousMemory bounds the memory, in bytes, that unauthenticated clients may add to a process. Legitimate writes
+	// add up to writtenMemory per second.
 	anonymousMemory = 100 << 20
 	writtenMemory   = 512 << 10
-	// anonymousLines is the most lines a minute that a process may log because of them. It allows for ten
-	// kinds of lines, each with its count of dropped ones.
+	// anonymousLines bounds the log lines per minute that they may cause. It allows for ten distinct messages, each
+	// with its count of suppressed lines.
 	anonymousLines = 10 * (logs.Burst + 1)
 )
 
-// TestAnonymousAttack_HasNoEffect runs a cluster with a secret on three hosts. A fourth host without
-// the secret attacks all of them, while normal clients read and write.
+// TestAnonymousAttack_HasNoEffect runs an encrypted cluster on three hosts. A fourth host without the secret attacks
+// all of them while legitimate clients read and write.
 func TestAnonymousAttack_HasNoEffect(t *testing.T) {
 	var length time.Duration
 	if text := os.Getenv(attackVariable); text != "" {
@@ -75,7 +75,7 @@ func TestAnonymousAttack_HasNoEffect(t *testing.T) {
 			require.LessOrEqual(t, len(logged), anonymousLines*int(1+length/time.Minute), "%s: %v", p.Name, logged)
 		}
 		require.Empty(t, f.findLogs("m1", 0, "heartbeat expired, retrying"))
-		// Other tests use the same disk and processors, so the standby may be slow for a moment.
+		// Other tests share the disk and CPUs, so the standby may lag briefly.
 		for _, removal := range f.findLogs(before.Primary, 0, "standby removed from the in-sync set") {
 			require.Equal(t, "its answer is overdue", removal["reason"], "a node left the in-sync set")
 		}
@@ -87,7 +87,7 @@ func TestAnonymousAttack_HasNoEffect(t *testing.T) {
 	f.requireNoFailedRequests()
 }
 
-// runAnonymousAttack has a new host attack all processes.
+// runAnonymousAttack attacks all processes from a new host.
 func (f *fixture) runAnonymousAttack(length time.Duration) (seen attackReport) {
 	f.t.Helper()
 	host, err := f.net.Add("stranger")
@@ -98,7 +98,7 @@ func (f *fixture) runAnonymousAttack(length time.Duration) (seen attackReport) {
 	}
 	self, err := os.Executable()
 	require.NoError(f.t, err)
-	cmd := exec.CommandContext(f.t.Context(), "nice", "-n", "19", self) // its host has other processors
+	cmd := exec.CommandContext(f.t.Context(), "nice", "-n", "19", self) // a real attacker would have its own CPUs
 	cmd.Env = append(os.Environ(), anonymousVariable+"="+strings.Join(targets, ","))
 	cmd.Stderr = os.Stderr
 	in, err := cmd.StdinPipe()
@@ -116,8 +116,8 @@ func (f *fixture) runAnonymousAttack(length time.Duration) (seen attackReport) {
 	return seen
 }
 
-// startProbeClients starts a client of each process, with a password. It connects anew for each request. The returned function
-// ends them, and fails the test if a request has failed.
+// startProbeClients starts a password-authenticated client for each process, with a new connection per request. The
+// returned function stops them and fails the test if any request failed.
 func (f *fixture) startProbeClients(login, caFile string) (stop func()) {
 	f.t.Helper()
 	ca, err := os.ReadFile(caFile)

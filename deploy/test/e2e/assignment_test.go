@@ -16,7 +16,7 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// fetchAssignment asks the monitor for what it would tell a node now, in the node's name.
+// fetchAssignment impersonates node to obtain its current assignment from the monitor.
 func (f *fixture) fetchAssignment(node string) string {
 	f.t.Helper()
 	status, beat := f.call(requestTimeout, http.MethodGet, f.URL(node)+wire.PathProbe, "")
@@ -34,7 +34,7 @@ func (f *fixture) fetchAssignment(node string) string {
 	return string(response)
 }
 
-// pushAssignment orders to a node, as the monitor would.
+// pushAssignment sends an assignment to node, as the monitor would.
 func (f *fixture) pushAssignment(node, assignment string) {
 	f.t.Helper()
 	status, response := f.call(requestTimeout, http.MethodPost, f.URL(node)+wire.PathAssign, assignment)
@@ -82,8 +82,8 @@ func TestAssignment_DuplicatesAndStaleAreIgnored(t *testing.T) {
 	f.checkConsistency()
 }
 
-// A standby with a new, empty disk may get the map's record before it is registered. It is
-// not a member then, and takes no copy.
+// A standby with an empty disk may receive the map configuration before it has registered. It is not yet a member, so
+// it does not create a replica.
 func TestEmptyStandby_JoinsAfterEarlyAssignment(t *testing.T) {
 	f := startCluster(t, withForwarders)
 	primary, standby := f.roles()
@@ -141,13 +141,13 @@ func TestStaleRegistry_ChangesNothing(t *testing.T) {
 	require.True(t, f.hasKey(primary, "meanwhile"))
 }
 
-// A monitor hangs with orders in its sockets, and wakes after their senders have given
-// up. It carries out none of them. With encryption nothing is sent to a monitor that hangs.
+// A frozen monitor resumes after the senders of its queued admin requests have timed out, and must execute none of
+// them. Encryption is off because a TLS client sends no request to a frozen server.
 func TestAdminRequest_DroppedAfterDeadline(t *testing.T) {
 	f := startCluster(t, unencrypted)
 	before := f.mapStatus()
 	f.freeze("m1")
-	var senders sync.WaitGroup // their timeouts outlast a pause of the machine, or else they might send nothing
+	var senders sync.WaitGroup // timeouts must outlast a host pause, or nothing might be sent
 	for _, order := range [][]string{{"config", "set", "paused=true"}, {"node", "maintenance", "app2", "on"}, {"switchover"}, {"node", "kill", "app2"}} {
 		senders.Go(func() {
 			o := f.client(append(order, "--timeout", "3s")...)
@@ -155,7 +155,7 @@ func TestAdminRequest_DroppedAfterDeadline(t *testing.T) {
 			require.Contains(t, o.stderr, "no monitor responded")
 		})
 	}
-	for path, order := range map[string][2]string{ // as curl sends them
+	for path, order := range map[string][2]string{ // plain HTTP, as from curl
 		"/v1/config":                 {http.MethodPatch, `{"paused":true}`},
 		"/v1/nodes/app2/maintenance": {http.MethodPut, `{"on":true}`},
 		"/v1/switchover":             {http.MethodPost, ""},
@@ -173,7 +173,7 @@ func TestAdminRequest_DroppedAfterDeadline(t *testing.T) {
 	f.await("the monitor has read them", func() bool { return len(f.findLogs("m1", 0, "admin request rejected")) >= 6 })
 	f.await("it has learned who is there", func() bool { return f.mapStatus().Failover.Possible })
 	after := f.mapStatus()
-	after.Failover = before.Failover // it says something else for a while after each pause of the machine
+	after.Failover = before.Failover // differs for a while after each host pause
 	require.Equal(t, before, after)
 	cluster, err := f.View(t.Context())
 	require.NoError(t, err)
@@ -181,7 +181,7 @@ func TestAdminRequest_DroppedAfterDeadline(t *testing.T) {
 	f.checkConsistency()
 }
 
-// The same for what a monitor passes on to a node that hangs.
+// The deadline also applies to a request that the monitor forwards to a frozen node.
 func TestKillRequest_DroppedAfterDeadline(t *testing.T) {
 	f := startCluster(t)
 	_, standby := f.roles()

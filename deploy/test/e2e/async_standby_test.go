@@ -17,10 +17,10 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// wanLink has a round trip of 80 ms, and 20 Mbit/s.
+// wanLink has a round-trip time of 80 ms and a bandwidth of 20 Mbit/s.
 var wanLink = netns.Link{Delay: 40 * time.Millisecond, Rate: 2_500_000}
 
-// becomeAsyncStandby restarts a node as a follower, and waits until it has everything.
+// becomeAsyncStandby restarts a node as an asynchronous standby and waits until it has caught up.
 func (f *fixture) becomeAsyncStandby(name string) {
 	f.t.Helper()
 	require.NoError(f.t, f.AddFlags(name, "-async"))
@@ -39,7 +39,7 @@ func (f *fixture) awaitAsyncCaughtUp(name string) {
 	})
 }
 
-// writeLatencies returns the times of n writes, one after the other.
+// writeLatencies returns the latencies of n sequential writes.
 func (f *fixture) writeLatencies(n int) (all []time.Duration) {
 	primary := f.URL(f.mapStatus().Primary)
 	for i := range n {
@@ -54,7 +54,8 @@ func percentile(all []time.Duration, p int) time.Duration {
 	return slices.Sorted(slices.Values(all))[len(all)*p/100]
 }
 
-// With UNDERSTUDY_FOLLOWER_ROUNDS it also compares writes with and without the follower, in turn.
+// If UNDERSTUDY_FOLLOWER_ROUNDS is set, the test also compares write latency with and without the asynchronous standby,
+// in alternating rounds.
 func TestAsyncStandby_ReplicatesOverWAN(t *testing.T) {
 	f := startCluster(t, threeNodes, func(_ *fixture, o *cluster.Options) { o.ReplicationFactor = 2 }, withNamespaces)
 	g := f.mapStatus()
@@ -62,7 +63,7 @@ func TestAsyncStandby_ReplicatesOverWAN(t *testing.T) {
 	for _, other := range append(g.Members, "m1") {
 		f.net.Both(far, other, wanLink)
 	}
-	require.NoError(t, f.AddFlags(far, "-fsync", "none")) // here it shares the disk with the others
+	require.NoError(t, f.AddFlags(far, "-fsync", "none")) // it shares a disk with the other nodes here
 	f.becomeAsyncStandby(far)
 	f.writeLatencies(50)
 

@@ -19,11 +19,12 @@ import (
 	"understudy.example/pkg/sys/quota"
 )
 
-// TestFaultyClients_AreContained runs those cells of the table of attacks that need real processes. In package bubble, work takes no
+// TestFaultyClients_AreContained runs the attacks that need real processes. In the integration tests, work takes no
 // time, no memory is resident, and the watches of one stream cannot wait for each other. It also attacks the monitor,
-// which forwards the calls of all users on the same connections.
+// which forwards all users' calls over shared connections.
 //
-// It must pass on a machine that stalls, so its timeouts are long. Only TestSmallMachines_StayWithinMemoryLimit can find a late heartbeat.
+// The timeouts are long so that the test passes on a host that stalls. Only TestSmallMachines_StayWithinMemoryLimit can
+// detect a late heartbeat.
 func TestFaultyClients_AreContained(t *testing.T) {
 	const memory = 128 << 20
 	flags := []string{"-memory", "128MiB"}
@@ -32,7 +33,7 @@ func TestFaultyClients_AreContained(t *testing.T) {
 		f.admin("config", "set", setting)
 	}
 	s := f.attackSetup(memory)
-	view := f.awaitServing() // The monitor now decides nothing for one expiry, so the roles stay.
+	view := f.awaitServing() // The monitor is in its grace period for one expiry, so roles are stable.
 	primary, epoch := view.Primary, view.Epoch
 	before := map[string]int64{}
 	for _, p := range f.Processes() {
@@ -47,8 +48,8 @@ func TestFaultyClients_AreContained(t *testing.T) {
 	}
 
 	run(primary, "m1", "TLS handshake/costly work/stranger with addresses", "rpc/costly work/reader")
-	// The reader has left many seconds of work. A slow machine gives the process less time in this second, so it cannot
-	// fail the check.
+	// The reader abandoned many seconds of work. A slow host gives the process less CPU time during this second, so it
+	// cannot fail the check.
 	used := cpuTime(t, f.process(primary).PID)
 	time.Sleep(time.Second)
 	require.Less(t, cpuTime(t, f.process(primary).PID)-used, 600*time.Millisecond, "work goes on after its caller has left")
@@ -58,23 +59,24 @@ func TestFaultyClients_AreContained(t *testing.T) {
 	for _, p := range f.Processes() {
 		resident := peakRSS(t, p.PID)
 		t.Logf("%s had up to %d MiB of memory, and %d MiB before", p.Name, resident>>20, before[p.Name]>>20)
-		// The collector lets the heap double. The map and its history have grown, too.
+		// The garbage collector lets the heap double, and the map and its history have grown as well.
 		require.Less(t, resident-before[p.Name], 2*attack.Memory(attack.Share(s.Limits.Clients))+32<<20, p.Name)
 	}
 }
 
-// attackSetup adds the users of an attack on processes with so many bytes of memory. The caller sets the addresses.
+// attackSetup creates the users for an attack on processes with the given memory, in bytes. The caller must set the
+// addresses.
 func (f *fixture) attackSetup(memory int64) attack.Setup {
 	f.t.Helper()
 	return attack.Setup{
 		Reader: f.addUser("reader", "read"), Writer: f.addUser("writer", "write"), Neighbour: f.addUser("neighbour", "write"),
 		Limits: quota.LimitsFor(memory, quota.OpenFiles()), Keys: 20_000, Timeout: awaitTimeout,
-		From: func(host int) attack.Dial { // The cluster has 127.0.0.1.
+		From: func(host int) attack.Dial { // The cluster uses 127.0.0.1.
 			dialer := &net.Dialer{LocalAddr: &net.TCPAddr{IP: net.IPv4(127, 0, 1, byte(1+host))}}
 			return func(ctx context.Context, network, address string) (net.Conn, error) {
 				conn, err := dialer.DialContext(ctx, network, address)
 				if err == nil {
-					_ = conn.(*net.TCPConn).SetReadBuffer(16 << 10) // Unread answers stay with the process.
+					_ = conn.(*net.TCPConn).SetReadBuffer(16 << 10) // Keep unread responses on the server.
 				}
 				return conn, err
 			}
@@ -100,7 +102,7 @@ func (f *fixture) address(name string) string {
 	return strings.TrimPrefix(f.process(name).URL, "http://")
 }
 
-// cpuTime returns how long the threads of a process have run.
+// cpuTime returns the user and system CPU time of a process.
 func cpuTime(t *testing.T, pid int) time.Duration {
 	t.Helper()
 	stat, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
@@ -112,14 +114,14 @@ func cpuTime(t *testing.T, pid int) time.Duration {
 	return (user + system) * 10 * time.Millisecond
 }
 
-// expectAttack raises the expiry: an attack shares the processors with the cluster, so a heartbeat
-// may be late. That it causes no failover cannot be tested in package bubble, where work takes no time.
+// expectAttack raises the heartbeat expiry, because an attack competes with the cluster for CPU and may delay
+// heartbeats. The integration tests cannot show that an attack causes no failover, since work takes no time there.
 func (f *fixture) expectAttack() {
 	f.t.Helper()
 	f.admin("config", "set", "heartbeat-expiry=2s")
 }
 
-// peakRSS returns the most memory, in bytes, that a process had since its start.
+// peakRSS returns the peak resident set size of a process, in bytes.
 func peakRSS(t *testing.T, pid int) int64 {
 	t.Helper()
 	status, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", pid))
@@ -135,7 +137,7 @@ func peakRSS(t *testing.T, pid int) int64 {
 	return 0
 }
 
-// probeClient writes a key and reads it back.
+// probeClient repeatedly writes a key and reads it back.
 type probeClient struct {
 	url       string
 	transport *http.Transport
@@ -152,7 +154,7 @@ func (c *probeClient) run(ctx context.Context) {
 		value := strconv.Itoa(c.pairs)
 		c.request(h, http.MethodPut, value, "204 ")
 		c.request(h, http.MethodGet, "", "200 "+value)
-		time.Sleep(10 * time.Millisecond) // as a client does
+		time.Sleep(10 * time.Millisecond) // think time
 	}
 }
 
@@ -167,7 +169,7 @@ func (c *probeClient) request(h *http.Client, method, body, want string) {
 	if err == nil {
 		var text []byte
 		text, err = io.ReadAll(res.Body)
-		_ = res.Body.Close() // it was read
+		_ = res.Body.Close() // already read
 		got = fmt.Sprintf("%d %s", res.StatusCode, text)
 	}
 	if err != nil {

@@ -10,20 +10,20 @@ import (
 	"understudy.example/pkg/problem"
 )
 
-// useManyWriters gives the load sixteen writers, which read as well.
+// useManyWriters configures the load with sixteen writers, which also read.
 func (f *fixture) useManyWriters() {
 	f.ledger = ledger.New(ledger.Options{Target: f.MonitorURL(), Writers: 16, Prefix: "load/", Pause: 10 * time.Millisecond, Padding: 50, Dial: f.Dial})
 }
 
-// disruption is something that is done to a cluster under load, and then undone.
+// disruption is a fault that is injected under load and then reverted.
 type disruption struct {
 	name string
 	run  func(f *fixture)
 }
 
-// TestSingleFault_FailsNoRequest has things happen under load, one after the other. Nobody who asks
-// the monitor gets anything but the answer of a primary. A primary keeps a standby out for
-// longer each time: so the primary changes between what makes a standby leave.
+// TestSingleFault_FailsNoRequest injects one fault at a time under load. Every request through the monitor must get a
+// primary's response. A primary backs off longer each time a standby drops out, so the primary is changed between
+// standby faults.
 func TestSingleFault_FailsNoRequest(t *testing.T) {
 	t.Parallel()
 	t.Run("processes", func(t *testing.T) {
@@ -42,7 +42,7 @@ func TestSingleFault_FailsNoRequest(t *testing.T) {
 			}},
 		})
 	})
-	// A node learns the monitor's address, and passes a forwarder by. So there are machines.
+	// A node learns the monitor's address and would bypass a forwarder, so use namespaces.
 	t.Run("cuts", func(t *testing.T) {
 		startCluster(t, shortExpiry, withNamespaces).runDisruptions([]disruption{
 			{"cut between primary and standby", func(f *fixture) { f.excludeStandby(func(string) { f.cutPeers() }, func(string) { f.healPeers() }) }},
@@ -56,8 +56,8 @@ func TestSingleFault_FailsNoRequest(t *testing.T) {
 	})
 }
 
-// runDisruptions has all this happen under load. After each the cluster is whole again, and no
-// request has failed.
+// runDisruptions runs the disruptions under load. After each, all nodes must return to the in-sync set, and no request
+// may have failed.
 func (f *fixture) runDisruptions(all []disruption) {
 	f.t.Helper()
 	f.useManyWriters()
@@ -77,7 +77,7 @@ func (f *fixture) runDisruptions(all []disruption) {
 	f.t.Logf("%d writes, the longest time without any %s", counts.Acknowledged, counts.LongestGap)
 }
 
-// replacePrimary does what makes the primary change, waits for the next one, and undoes it.
+// replacePrimary applies do to the primary, waits for its successor, and calls undo.
 func (f *fixture) replacePrimary(do, undo func(primary string)) {
 	f.t.Helper()
 	before := f.awaitServing()
@@ -88,7 +88,7 @@ func (f *fixture) replacePrimary(do, undo func(primary string)) {
 	undo(before.Primary)
 }
 
-// excludeStandby has the standby be left out, and undoes what did it.
+// excludeStandby applies do to the standby, waits until it leaves the in-sync set, and calls undo.
 func (f *fixture) excludeStandby(do, undo func(standby string)) {
 	f.t.Helper()
 	primary, standby := f.roles()
@@ -98,7 +98,7 @@ func (f *fixture) excludeStandby(do, undo func(standby string)) {
 	undo(standby)
 }
 
-// standby is the one of two nodes that is not the primary.
+// standby returns the non-primary node of a two-node cluster.
 func (f *fixture) standby() string {
 	f.t.Helper()
 	if f.mapStatus().Primary == "app1" {
@@ -112,8 +112,8 @@ func (f *fixture) terminate(name string) {
 	require.NoError(f.t, f.Terminate(name))
 }
 
-// admin has the client carry out an order. After a pause of the machine, a monitor may take a node for
-// down for a moment, and rightly refuse. Then the rest of the test cannot happen.
+// admin runs an admin command through the CLI. After a host pause, the monitor may briefly consider a node down and
+// correctly reject the request, in which case the test is skipped.
 func (f *fixture) admin(args ...string) {
 	f.t.Helper()
 	o := f.client(args...)
@@ -125,7 +125,7 @@ func (f *fixture) admin(args ...string) {
 
 func (f *fixture) switchOver(string) {
 	f.t.Helper()
-	f.roles() // the order is refused while no standby can take over
-	// The text would come a second later, with the wait of clients.
+	f.roles() // a switchover is rejected while no standby can take over
+	// Text output would take another second to measure how long clients waited.
 	f.admin("switchover", "-o", "json")
 }

@@ -12,11 +12,11 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// awaitTimeout bounds the wait for a state of the cluster. On a busy machine a standby may leave
-// the in-sync set several times, and the primary keeps it out for up to a minute then.
+// awaitTimeout bounds each wait for a cluster state. On a busy host, a standby may leave the in-sync set repeatedly,
+// and the primary then backs off for up to a minute before readmitting it.
 const awaitTimeout = 90 * time.Second
 
-// await polls until the condition holds.
+// await polls until cond returns true.
 func (f *fixture) await(what string, cond func() bool) {
 	f.t.Helper()
 	deadline := time.Now().Add(awaitTimeout)
@@ -36,7 +36,7 @@ func (f *fixture) awaitQuiet() {
 	require.NoError(f.t, f.WaitQuiet(ctx))
 }
 
-// map is the monitor's view of the map, zero where it does not answer.
+// mapStatus returns the monitor's status of the map, or the zero value if the monitor does not respond.
 func (f *fixture) mapStatus() wire.MapStatus {
 	f.t.Helper()
 	view, err := f.View(f.t.Context())
@@ -55,14 +55,14 @@ func (f *fixture) awaitPrimary(name string) {
 	})
 }
 
-// awaitInSync waits until exactly these are in sync.
+// awaitInSync waits until the in-sync set equals names.
 func (f *fixture) awaitInSync(names ...string) {
 	f.t.Helper()
 	f.await(strings.Join(names, " and ")+" are in sync", func() bool { return slices.Equal(f.mapStatus().InSync, names) })
 }
 
-// awaitSuccessor waits until a primary serves in a later epoch. It returns false if that cannot happen:
-// on a busy machine the standbys may have left the in-sync set just before the primary failed.
+// awaitSuccessor waits until a primary serves in a later epoch. It returns false if that is impossible: on a busy host,
+// the standbys may have left the in-sync set just before the primary failed.
 func (f *fixture) awaitSuccessor(before wire.MapStatus) (found bool) {
 	f.t.Helper()
 	f.await("the next primary serves, or no standby is in sync", func() bool {
@@ -76,8 +76,8 @@ func (f *fixture) awaitSuccessor(before wire.MapStatus) (found bool) {
 	return found
 }
 
-// awaitPromotion waits until the registry has the standby as primary. If it had left the in-sync set, the rest
-// of the test cannot happen, and is skipped. Package bubble tests that no standby leaves without a reason.
+// awaitPromotion waits until the registry lists standby as the primary. It skips the test if standby has left the
+// in-sync set. The integration tests verify that standbys do not leave it spuriously.
 func (f *fixture) awaitPromotion(standby string) {
 	f.t.Helper()
 	f.await(standby+" is promoted", func() bool {
@@ -91,14 +91,14 @@ func (f *fixture) awaitPromotion(standby string) {
 	})
 }
 
-// awaitTakeover is [fixture.awaitPromotion], and then waits until the new primary serves.
+// awaitTakeover is like [fixture.awaitPromotion], but also waits until the new primary serves.
 func (f *fixture) awaitTakeover(standby string) {
 	f.t.Helper()
 	f.awaitPromotion(standby)
 	f.awaitServing()
 }
 
-// awaitServing returns the monitor's view of the map once a primary serves.
+// awaitServing waits until a primary serves and returns the map's status.
 func (f *fixture) awaitServing() (m wire.MapStatus) {
 	f.t.Helper()
 	f.await("a primary serves", func() bool {
@@ -108,8 +108,8 @@ func (f *fixture) awaitServing() (m wire.MapStatus) {
 	return m
 }
 
-// roles waits until a failover is possible, and returns the primary and its successor. A test asks
-// right before it does harm: on a busy machine the primary may have changed since the start.
+// roles waits until a failover is possible and returns the primary and the failover candidate. Call it immediately
+// before injecting a fault, because the primary may change at any time on a busy host.
 func (f *fixture) roles() (primary, standby string) {
 	f.t.Helper()
 	f.await("a standby can take over", func() bool {
@@ -120,15 +120,14 @@ func (f *fixture) roles() (primary, standby string) {
 	return primary, standby
 }
 
-// awaitStatusLine waits until the client's status has the text. After a pause a monitor says
-// something else for one expiry.
+// awaitStatusLine waits until the CLI status contains text. After a pause, the monitor reports its grace period for one
+// expiry instead.
 func (f *fixture) awaitStatusLine(text string) {
 	f.t.Helper()
 	f.await("the status says: "+text, func() bool { return strings.Contains(f.client("status", "-o", "table").stdout, text) })
 }
 
-// awaitFailoverBlocked waits until the monitor says why nobody is promoted, and checks
-// that it names who is awaited.
+// awaitFailoverBlocked waits until failover is blocked for a reason that contains awaited.
 func (f *fixture) awaitFailoverBlocked(awaited string) {
 	f.t.Helper()
 	f.await("a failover is refused, naming "+awaited, func() bool {
@@ -137,7 +136,7 @@ func (f *fixture) awaitFailoverBlocked(awaited string) {
 	})
 }
 
-// requireNoFailover checks for longer than an expiry that no node is promoted.
+// requireNoFailover verifies that no node is promoted for longer than the heartbeat expiry.
 func (f *fixture) requireNoFailover() {
 	f.t.Helper()
 	before := f.mapStatus()
@@ -147,7 +146,7 @@ func (f *fixture) requireNoFailover() {
 	require.False(f.t, after.Serving)
 }
 
-// mapReport is the node's word on its replica, zero where it does not answer.
+// mapReport returns the node's report on its replica, or the zero value if the node does not respond.
 func (f *fixture) mapReport(node string) protocol.MapReport {
 	f.t.Helper()
 	hb, err := f.Heartbeat(f.t.Context(), node)

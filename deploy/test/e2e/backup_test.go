@@ -7,7 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// The faults are in bubble/backup_test.go. This is about the command line, files and pipes.
+// This test covers the CLI, files and pipes. The integration tests cover faults.
 func TestBackupCLI_SavesAndRestores(t *testing.T) {
 	f := startCluster(t, encrypted)
 	does := func(args ...string) string {

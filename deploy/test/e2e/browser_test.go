@@ -15,18 +15,17 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// browserTab is a browser that shows one page.
+// browserTab is a browser with a single open page.
 type browserTab struct {
 	t   *testing.T
 	ctx context.Context
 
 	mu       sync.Mutex // guards messages
-	messages []string   // errors that the browser reports
+	messages []string   // console errors
 }
 
-// openTab shows a page in a browser of its own. Without one the test is skipped, but not in CI.
-// Its test must run alone: the browser gives requests up when an interface of the machine comes or goes,
-// as in other tests.
+// openTab opens url in a new browser. If Chromium is missing, it skips the test, or fails it in CI. The test must not
+// run in parallel, because Chromium aborts requests when other tests add or remove network interfaces.
 func openTab(t *testing.T, url string) *browserTab {
 	t.Helper()
 	path, err := exec.LookPath("chromium")
@@ -40,17 +39,17 @@ func openTab(t *testing.T, url string) *browserTab {
 	options := append(slices.Clone(chromedp.DefaultExecAllocatorOptions[:]),
 		chromedp.ExecPath(path), chromedp.DisableGPU, chromedp.IgnoreCertErrors,
 		chromedp.Flag("disable-quic", true), chromedp.Flag("disable-component-update", true),
-		chromedp.Flag("force-prefers-reduced-motion", true)) // without a GPU, animations take much processor time
+		chromedp.Flag("force-prefers-reduced-motion", true)) // animations are CPU-intensive without a GPU
 	if os.Geteuid() == 0 {
 		options = append(options, chromedp.NoSandbox)
 	}
-	ctx, end := chromedp.NewExecAllocator(context.Background(), options...) // the test's context ends before its clean-up
+	ctx, end := chromedp.NewExecAllocator(context.Background(), options...) // t.Context ends before cleanup
 	t.Cleanup(end)
 	ctx, end = chromedp.NewContext(ctx)
 	t.Cleanup(end)
 	b := &browserTab{t: t, ctx: ctx}
 	messages := chromedp.Console(ctx)
-	go func() { // ends with the browser
+	go func() { // exits with the browser
 		for m, err := range messages {
 			if err != nil {
 				return
@@ -69,14 +68,14 @@ func (b *browserTab) show(url string) {
 	ctx, cancel := context.WithTimeout(b.ctx, requestTimeout)
 	defer cancel()
 	err := chromedp.Do(ctx, chromedp.Navigate(url))
-	// Chromium gives a page up when an interface of the machine comes or goes, as in other tests.
+	// Chromium aborts navigation when other tests add or remove network interfaces.
 	for err != nil && strings.Contains(err.Error(), "ERR_NETWORK_CHANGED") {
 		err = chromedp.Do(ctx, chromedp.Navigate(url))
 	}
 	require.NoError(b.t, err)
 }
 
-// run runs a script in the page, and returns its value.
+// run evaluates script in the page and returns its result.
 func run[T any](b *browserTab, script string) T {
 	b.t.Helper()
 	ctx, cancel := context.WithTimeout(b.ctx, requestTimeout)
@@ -86,13 +85,13 @@ func run[T any](b *browserTab, script string) T {
 	return v
 }
 
-// text returns what a person reads in an element; "" if it is hidden.
+// text returns the rendered text of an element, or "" if the element is hidden.
 func (b *browserTab) text(selector string) string {
 	b.t.Helper()
 	return run[string](b, fmt.Sprintf("(e => e?.checkVisibility() ? e.innerText : '')(document.querySelector(%q))", selector))
 }
 
-// await waits until an element has a text.
+// await waits until an element contains text.
 func (b *browserTab) await(selector, text string) {
 	b.t.Helper()
 	for end := time.Now().Add(requestTimeout); !strings.Contains(b.text(selector), text); time.Sleep(10 * time.Millisecond) {
@@ -102,8 +101,8 @@ func (b *browserTab) await(selector, text string) {
 	}
 }
 
-// click clicks a button, once it is enabled and nothing covers it. Its label is what a screen reader says, or
-// else its text. A script does that in one call: the browser's own search and mouse take much longer.
+// click clicks a button as soon as it is enabled and unobscured. label is matched against the ARIA label or, failing
+// that, the text. A single script does this because chromedp's queries and mouse events are much slower.
 func (b *browserTab) click(label string) {
 	b.t.Helper()
 	script := fmt.Sprintf(`[...document.querySelectorAll("button:enabled")].some(e => {
@@ -119,7 +118,7 @@ func (b *browserTab) click(label string) {
 	}
 }
 
-// consoleErrors returns the errors of the browser, such as breaches of the page's own policy.
+// consoleErrors returns the errors that the browser logged, such as content security policy violations.
 func (b *browserTab) consoleErrors() []string {
 	b.mu.Lock()
 	defer b.mu.Unlock()

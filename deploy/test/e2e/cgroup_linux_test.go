@@ -19,21 +19,21 @@ import (
 
 const cgroupRoot = "/sys/fs/cgroup"
 
-// cgroups runs each process of a cluster in a cgroup of its own, with a limit on its memory and without swap. It
-// implements [cluster.Hosts].
+// cgroups runs each process of a cluster in its own cgroup, with a memory limit and no swap. It implements
+// [cluster.Hosts].
 type cgroups struct {
 	files     cgroupFiles
 	dirs      map[string]string // by process
 	addresses map[string]string
 }
 
-// cgroupFiles names the files that differ between the two versions of cgroups.
+// cgroupFiles holds the file names that differ between cgroup v1 and v2.
 type cgroupFiles struct {
 	limit, swap, events string
 	swapIncludesMemory  bool
 }
 
-// newCgroups makes the cgroups of these processes. It skips the test if this machine does not allow that.
+// newCgroups creates a cgroup for each process. It skips the test if that is not permitted.
 func newCgroups(t *testing.T, bytes int64, processes ...string) *cgroups {
 	t.Helper()
 	parent, files, err := parentCgroup()
@@ -54,14 +54,14 @@ func newCgroups(t *testing.T, bytes int64, processes ...string) *cgroups {
 			swap = limit
 		}
 		require.NoError(t, os.WriteFile(filepath.Join(dir, files.limit), []byte(limit), 0o644))
-		_ = os.WriteFile(filepath.Join(dir, files.swap), []byte(swap), 0o644) // A kernel without swap has no such file.
+		_ = os.WriteFile(filepath.Join(dir, files.swap), []byte(swap), 0o644) // absent on kernels without swap
 		c.dirs[name], c.addresses[name] = dir, free[i]
 	}
 	return c
 }
 
-// parentCgroup returns the cgroup in which to make new ones. In version 1 it is that of this process. In version 2 a
-// cgroup with processes cannot limit its children, so it is the nearest ancestor that does.
+// parentCgroup returns the cgroup under which to create new ones. In v1, that is the current process's cgroup. In v2, a
+// cgroup that contains processes cannot limit its children, so it is the nearest ancestor that does.
 func parentCgroup() (dir string, _ cgroupFiles, _ error) {
 	own, err := os.ReadFile("/proc/self/cgroup")
 	if err != nil {
@@ -73,7 +73,7 @@ func parentCgroup() (dir string, _ cgroupFiles, _ error) {
 	}
 	if v2 := regexp.MustCompile(`(?m)^0::(.*)$`).FindSubmatch(own); v2 != nil {
 		for dir = filepath.Join(cgroupRoot, string(v2[1])); strings.HasPrefix(dir, cgroupRoot); dir = filepath.Dir(dir) {
-			controllers, _ := os.ReadFile(filepath.Join(dir, "cgroup.subtree_control")) // It is empty after an error.
+			controllers, _ := os.ReadFile(filepath.Join(dir, "cgroup.subtree_control")) // empty on error
 			if slices.Contains(strings.Fields(string(controllers)), "memory") {
 				return dir, cgroupFiles{"memory.max", "memory.swap.max", "memory.events", false}, nil
 			}
@@ -84,14 +84,14 @@ func parentCgroup() (dir string, _ cgroupFiles, _ error) {
 
 func (c *cgroups) Address(process string) string { return c.addresses[process] }
 
-// Start has a shell enter the cgroup and become the program, so that the program finds its limit when it starts.
+// Start has a shell join the cgroup and exec the program, so that the program sees its limit at startup.
 func (c *cgroups) Start(process string, cmd *exec.Cmd) error {
 	procs := filepath.Join(c.dirs[process], "cgroup.procs")
 	cmd.Path, cmd.Args = "/bin/sh", append([]string{"sh", "-c", `echo $$ >"$0" && exec "$@"`, procs}, cmd.Args...)
 	return cmd.Start()
 }
 
-// hasKilled reports whether the kernel has ever killed the process for lack of memory.
+// hasKilled reports whether the process has ever been OOM-killed.
 func (c *cgroups) hasKilled(t *testing.T, process string) bool {
 	t.Helper()
 	events, err := os.ReadFile(filepath.Join(c.dirs[process], c.files.events))

@@ -16,7 +16,7 @@ import (
 	"understudy.example/pkg/problem"
 )
 
-// The map default has read-only keys.
+// The default map has read-only keys.
 func TestClientOutput_RoundTrips(t *testing.T) {
 	f := startCluster(t)
 	ok := func(args ...string) string {
@@ -25,7 +25,7 @@ func TestClientOutput_RoundTrips(t *testing.T) {
 		require.Zero(t, o.code, o.stderr)
 		return o.stdout
 	}
-	sum := func(text string) uint32 { return crc32.ChecksumIEEE([]byte(text)) } // a failure would print megabytes
+	sum := func(text string) uint32 { return crc32.ChecksumIEEE([]byte(text)) } // avoids huge diffs
 	file := func(text string) string {
 		name := filepath.Join(t.TempDir(), "state.json")
 		require.NoError(t, os.WriteFile(name, []byte(text), 0o600))

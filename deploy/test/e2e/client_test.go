@@ -12,13 +12,13 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// runResult is how a program ended.
+// runResult holds the exit code and output of a program.
 type runResult struct {
 	code           int
 	stdout, stderr string
 }
 
-// client runs the client as its user would, but with a timeout that suits a busy machine.
+// client runs the CLI against the monitor, with a timeout long enough for a busy host.
 func (f *fixture) client(args ...string) runResult {
 	f.t.Helper()
 	if !slices.Contains(args, "--timeout") {
@@ -30,7 +30,7 @@ func (f *fixture) client(args ...string) runResult {
 func (f *fixture) run(program string, args ...string) runResult {
 	f.t.Helper()
 	cmd := exec.CommandContext(f.t.Context(), program, args...)
-	// A daemon would warn of the tests' own variables, such as UNDERSTUDY_ALL.
+	// A daemon would warn about test variables such as UNDERSTUDY_ALL.
 	env := slices.DeleteFunc(os.Environ(), func(entry string) bool { return strings.HasPrefix(entry, "UNDERSTUDY_") })
 	cmd.Env = slices.Concat(env, []string{"UNDERSTUDY_SECRET_FILE=" + f.SecretFile()})
 	var stdout, stderr bytes.Buffer
@@ -43,13 +43,13 @@ func (f *fixture) run(program string, args ...string) runResult {
 	return runResult{cmd.ProcessState.ExitCode(), stdout.String(), stderr.String()}
 }
 
-// state reads the map of a replica with the client.
+// state reads a replica's contents through the CLI.
 func (f *fixture) state(who string) map[string]string {
 	f.t.Helper()
 	return f.parse(f.client("-get-state", who))
 }
 
-// parse reads a map that the client has printed.
+// parse decodes a map printed by the CLI.
 func (f *fixture) parse(o runResult) map[string]string {
 	f.t.Helper()
 	require.Zero(f.t, o.code, o.stderr)

@@ -8,7 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// This is the failover that the short size tests on every machine.
+// This is the only failover test that also runs at the short size, on every host.
 func TestFailover_ReplacesKilledPrimary(t *testing.T) {
 	f := startShortCluster(t)
 	f.startLoad()
@@ -60,7 +60,7 @@ func TestStandby_EmptyRestartPreventsPromotion(t *testing.T) {
 	f.startLoad()
 	f.stopLoad()
 	primary, standby := f.roles()
-	f.kill("m1", primary, standby) // the monitor first, so that it promotes nobody meanwhile
+	f.kill("m1", primary, standby) // monitor first, to prevent a promotion
 	f.wipe(standby)
 	f.start("m1", standby)
 	f.await("the empty "+standby+" is admitted", func() bool {
@@ -79,10 +79,10 @@ func TestFormerPrimary_QuarantinesUnreplicatedTail(t *testing.T) {
 	f.startLoad()
 	f.stopLoad()
 	primary, standby := f.roles()
-	require.Equal(t, http.StatusNoContent, f.put(requestTimeout, f.URL(primary), "first", "x")) // the node learns how to number its writes
+	require.Equal(t, http.StatusNoContent, f.put(requestTimeout, f.URL(primary), "first", "x")) // lets the node learn how to number writes
 	f.awaitQuiet()
 	before := f.mapReport(primary).Position
-	f.kill("m1") // without it the standby stays in the in-sync set, however long the write waits for it
+	f.kill("m1") // without a monitor, the standby stays in sync however long the write waits
 	f.cutPeers()
 	response := make(chan int, 1)
 	go func() { response <- f.put(awaitTimeout, f.URL(primary), "tail", "lost") }()
@@ -167,8 +167,8 @@ func TestFailover_SurvivesCrashDuringTakeover(t *testing.T) {
 	f.startLoad()
 	f.stopLoad()
 	primary, standby := f.roles()
-	// The monitor hears the standby through its own probes and orders it to take over,
-	// but the standby cannot ask for the primary to be removed.
+	// The monitor reaches the standby through probes and promotes it, but the standby cannot propose removing the
+	// former primary.
 	f.forwarders[standby+">m1"].Set(monitors, bothWays)
 	f.kill(primary)
 	f.awaitPromotion(standby)
@@ -176,7 +176,7 @@ func TestFailover_SurvivesCrashDuringTakeover(t *testing.T) {
 	g := f.mapStatus()
 	require.Equal(t, standby, g.Primary)
 	require.Equal(t, f.Nodes(), g.InSync)
-	f.forwarders[standby+">m1"].Break(monitors) // what the standby asked for is lost with it
+	f.forwarders[standby+">m1"].Break(monitors) // discard the standby's pending proposal
 	f.forwarders[standby+">m1"].Set(monitors, noCut)
 	f.start(primary)
 	f.awaitPrimary(primary)
@@ -185,7 +185,7 @@ func TestFailover_SurvivesCrashDuringTakeover(t *testing.T) {
 	f.checkConsistency()
 }
 
-// All nodes die together, and return in every order, with the monitor and without it.
+// All nodes crash together and restart in every order, with and without the monitor.
 func TestRestart_AllNodesInAnyOrder(t *testing.T) {
 	f := startCluster(t)
 	for _, order := range [][]string{
@@ -207,7 +207,7 @@ func TestRestart_AllNodesInAnyOrder(t *testing.T) {
 		f.awaitInSync("app1", "app2")
 		f.awaitWrites(20)
 		f.stopLoad()
-		f.checkConsistency() // what is not there now must not come back with the next writes
+		f.checkConsistency() // writes absent now must not reappear later
 	}
 	f.startLoad()
 	f.stopLoad()

@@ -20,22 +20,22 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// A lossScenario belongs to one row of docs/lost.md. It has no commands: those come from the page.
+// A lossScenario corresponds to one row of docs/lost.md, which supplies the recovery commands.
 type lossScenario struct {
 	monitors     int  // 0 means one
-	asyncStandby bool // the process app3 runs as the follower "far"
-	// cause causes the loss, and does what the column "first" asks for.
+	asyncStandby bool // run app3 as the asynchronous standby "far"
+	// cause injects the loss and performs the step in the "first" column.
 	cause func(r *recovery)
-	// status is a text that the status must show before the commands are run.
+	// status must appear in the status output before the commands are run.
 	status string
-	// reverted names the maps that lose the write from after the backup.
+	// reverted lists the maps that lose the write made after the backup.
 	reverted []string
 }
 
-// lossMaps are the maps of the page.
+// lossMaps are the maps used in the guide.
 var lossMaps = []string{"default", "orders"}
 
-// lossScenarios has the scenarios by the first column of the table.
+// lossScenarios is keyed by the table's first column.
 var lossScenarios = map[string]lossScenario{
 	"a node": {
 		cause: func(r *recovery) {
@@ -117,8 +117,8 @@ var lossScenarios = map[string]lossScenario{
 	},
 }
 
-// TestDisasterRecovery_ProceduresSucceed runs each row of docs/lost.md in a shell, as it is written there. Only addresses and paths are
-// replaced. The short size checks only that each row has a scenario.
+// TestDisasterRecovery_ProceduresSucceed runs each row of docs/lost.md in a shell, substituting only addresses and
+// paths. At the short size, it only checks that each row has a scenario.
 func TestDisasterRecovery_ProceduresSucceed(t *testing.T) {
 	build.DependOnSources(t)
 	t.Parallel()
@@ -132,7 +132,7 @@ func TestDisasterRecovery_ProceduresSucceed(t *testing.T) {
 			scenario := lossScenarios[name]
 			r := newRecovery(t, scenario)
 			scenario.cause(r)
-			if strings.HasSuffix(scenario.status, "--force") { // The status suggests no command that can lose data.
+			if strings.HasSuffix(scenario.status, "--force") { // The status never suggests lossy commands.
 				r.t.Log(r.awaitOutput(scenario.status, "failover", "--dry-run"))
 			} else {
 				r.awaitStatus(scenario.status)
@@ -146,7 +146,7 @@ func TestDisasterRecovery_ProceduresSucceed(t *testing.T) {
 	}
 }
 
-// readRecoveryTable returns the block of code above the table, and the commands of each row.
+// readRecoveryTable returns the code block above the table and the commands of each row.
 func readRecoveryTable(t *testing.T) (variables string, rows map[string][]string) {
 	_, page, _ := strings.Cut(document(t, "docs/lost.md"), "\n## All losses\n")
 	first := block.FindStringSubmatch(page)
@@ -164,14 +164,14 @@ func readRecoveryTable(t *testing.T) (variables string, rows map[string][]string
 	return first[2], rows
 }
 
-// recovery is the cluster that the page describes, with a user and a daily backup.
+// recovery is the cluster described in the guide, with a user and a daily backup.
 type recovery struct {
 	*fixture
-	dir      string // has the backup, and the program "understudy"
-	password string // the file with the password of the user shop
+	dir      string // contains the backup and the "understudy" wrapper
+	password string // password file of the user shop
 }
 
-// newRecovery starts the cluster. In each map the key "written" is "before" in the backup, and "after" in the copies.
+// newRecovery starts the cluster. In each map, the key "written" is "before" in the backup and "after" in the replicas.
 func newRecovery(t *testing.T, scenario lossScenario) *recovery {
 	dir, err := os.MkdirTemp("", "understudy-e2e-") //nolint:usetesting // it is kept after a failure
 	require.NoError(t, err)
@@ -206,12 +206,12 @@ func (r *recovery) addressOf(process string) string {
 	return strings.TrimPrefix(r.URL(process), "http://")
 }
 
-// newMonitorAddress returns an address that no process of the cluster has had.
+// newMonitorAddress returns an address that the cluster has never used.
 func (r *recovery) newMonitorAddress() string {
 	return strings.Replace(r.addressOf("m3"), "127.0.0.1", "127.0.0.6", 1)
 }
 
-// mustRun runs the client, requires that it succeeds, and returns what it has printed.
+// mustRun runs the CLI, requires it to succeed, and returns its standard output.
 func (r *recovery) mustRun(args ...string) string {
 	r.t.Helper()
 	o := r.client(args...)
@@ -259,21 +259,21 @@ func (r *recovery) replaceNodes(names ...string) {
 	r.startNodes(names...)
 }
 
-// runSnippet runs text from the page in a shell, and requires that it succeeds.
+// runSnippet runs commands from the guide in a shell and requires them to succeed.
 func (r *recovery) runSnippet(text string) {
 	r.t.Helper()
 	text = strings.NewReplacer(
 		"10.0.0.6:8080", r.newMonitorAddress(),
 		"/var/lib/understudy/backups", "'"+r.dir+"'",
 	).Replace(text)
-	// The variable stands for the settings of the monitor's machine.
+	// UNDERSTUDY_MONITOR substitutes for the configuration on the monitor's host.
 	o := r.run("sh", "-ec", "export PATH=$1:$PATH UNDERSTUDY_MONITOR=$2\n"+text, "sh", r.dir, r.addressOf("m1"))
 	r.t.Logf("%s\n%s%s", text, o.stdout, o.stderr)
 	require.Zero(r.t, o.code)
 }
 
-// awaitOutput repeats a run of the client until it ends with 0 and has printed the text. It polls less often than
-// [fixture.await], because each attempt starts a process.
+// awaitOutput reruns the CLI until it succeeds and prints text. It polls less often than [fixture.await], because each
+// attempt starts a process.
 func (r *recovery) awaitOutput(text string, args ...string) (printed string) {
 	r.t.Helper()
 	for deadline := time.Now().Add(awaitTimeout); ; time.Sleep(200 * time.Millisecond) {
@@ -290,7 +290,7 @@ func (r *recovery) awaitHealth() {
 	r.awaitOutput("healthy", "health")
 }
 
-// awaitStatus waits until the status has the text. With -v, the log shows the status as an operator would see it.
+// awaitStatus waits until the status contains text, and logs the status as an operator would see it.
 func (r *recovery) awaitStatus(text string) {
 	r.t.Helper()
 	r.t.Log(r.awaitOutput(text, "status", "-o", "table"))
@@ -307,7 +307,7 @@ func (r *recovery) awaitSoleReplica(node string) {
 	})
 }
 
-// checkData checks both copies of each map, that the user can log in, and that writes succeed.
+// checkData verifies both replicas of each map, that the user can authenticate, and that writes succeed.
 func (r *recovery) checkData(reverted []string) {
 	r.t.Helper()
 	for _, name := range lossMaps {

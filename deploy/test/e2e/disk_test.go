@@ -16,14 +16,13 @@ import (
 	"understudy.example/deploy/test/internal/isolate"
 )
 
-// A small disk has room for a few files of the journal, of 16 MiB each; with the
-// filler on it, for one and a half.
+// A small disk holds a few 16 MiB journal segments, or one and a half with the filler file in place.
 const (
 	smallDisk = 64 << 20
 	filler    = 40 << 20
 )
 
-// smallDisks puts the data directories of nodes on small disks with a filler.
+// smallDisks mounts a small disk with a filler file on the data directory of each node.
 func smallDisks(nodes ...string) func(*fixture, *cluster.Options) {
 	return func(f *fixture, o *cluster.Options) {
 		if errNoNamespaces != nil {
@@ -39,7 +38,7 @@ func smallDisks(nodes ...string) func(*fixture, *cluster.Options) {
 	}
 }
 
-// freeDiskSpace takes the filler away.
+// freeDiskSpace deletes the filler files.
 func (f *fixture) freeDiskSpace(nodes ...string) {
 	f.t.Helper()
 	for _, n := range nodes {
@@ -47,8 +46,8 @@ func (f *fixture) freeDiskSpace(nodes ...string) {
 	}
 }
 
-// overwrite writes large values over each other at the node until something
-// holds, or a write is not acknowledged, whose answer it returns.
+// overwrite repeatedly overwrites large values at node. It stops when until returns true or a write fails, and returns
+// the failed write's response.
 func (f *fixture) overwrite(node string, size int, until func() bool) (status int, response string) {
 	f.t.Helper()
 	value := strings.Repeat("x", size)
@@ -65,7 +64,7 @@ func (f *fixture) overwrite(node string, size int, until func() bool) (status in
 	return 0, ""
 }
 
-// fillUp writes at the primary until nothing more can be written.
+// fillUp writes to the primary until its disk is full.
 func (f *fixture) fillUp(node string) {
 	f.t.Helper()
 	for _, size := range []int{1 << 20, 64 << 10, 4 << 10, 256, 1} {
@@ -75,7 +74,7 @@ func (f *fixture) fillUp(node string) {
 	}
 }
 
-// isFull tells what the node says of its disk.
+// isFull reports whether the node considers its disk full.
 func (f *fixture) isFull(node string) bool {
 	f.t.Helper()
 	hb, err := f.Heartbeat(f.t.Context(), node)
@@ -85,7 +84,7 @@ func (f *fixture) isFull(node string) bool {
 func TestFullDisk_StandbyLeavesInSyncSet(t *testing.T) {
 	f := startCluster(t, smallDisks("app2"))
 	f.startLoad()
-	// Before that, it may be left out for a moment because it is slow.
+	// The standby may also leave the in-sync set briefly before that, for being slow.
 	status, response := f.overwrite("app1", 1<<20, func() bool { return f.isFull("app2") && len(f.mapStatus().InSync) == 1 })
 	require.Equal(t, http.StatusNoContent, status, response)
 	require.Equal(t, []string{"app1"}, f.mapStatus().InSync)
@@ -123,7 +122,7 @@ func TestFullDisk_PrimaryIsReplaced(t *testing.T) {
 	f.checkConsistency()
 }
 
-// exhaustDiskSpace has another file take every byte that is left on the disks of nodes.
+// exhaustDiskSpace grows the filler files until the disks are completely full.
 func (f *fixture) exhaustDiskSpace(nodes ...string) {
 	f.t.Helper()
 	for _, n := range nodes {
@@ -139,7 +138,7 @@ func (f *fixture) exhaustDiskSpace(nodes ...string) {
 	}
 }
 
-// With no byte left on any disk, nodes are killed, started again and promoted as ever.
+// Restarts and failovers still work when every disk is completely full.
 func TestFullDisk_AllNodesKeepServingReads(t *testing.T) {
 	f := startCluster(t, smallDisks("m1", "app1", "app2"))
 	f.startLoad()
@@ -177,7 +176,7 @@ func TestFullDisk_AllNodesKeepServingReads(t *testing.T) {
 	f.checkConsistency()
 }
 
-// Whoever is promoted has no room for its first record, or just for that.
+// A promoted node has no space for its first record, or only just enough.
 func TestFullDisk_PrimaryDoesNotFlap(t *testing.T) {
 	f := startCluster(t, smallDisks("app1", "app2"))
 	f.startLoad()
@@ -200,8 +199,8 @@ func TestFullDisk_PrimaryDoesNotFlap(t *testing.T) {
 	f.checkConsistency()
 }
 
-// awaitStableEpoch waits until nobody has been promoted for longer than a new
-// primary is waited for, and each node has been at most once.
+// awaitStableEpoch waits until the epoch has been stable for longer than a takeover may last, and verifies that each
+// node was promoted at most once.
 func (f *fixture) awaitStableEpoch() {
 	f.t.Helper()
 	first := f.mapStatus().Epoch

@@ -21,7 +21,7 @@ import (
 var (
 	link     = regexp.MustCompile(`\]\(([^)#\s]*)#?([^)\s]*)\)`)
 	picture  = regexp.MustCompile(` src(?:set)?="([^"#]+)#?([^"]*)"`)
-	unlinked = regexp.MustCompile(`[^\p{L}\p{N} _-]`) // left out of an anchor
+	unlinked = regexp.MustCompile(`[^\p{L}\p{N} _-]`) // characters omitted from anchors
 
 	flagHelp  = regexp.MustCompile(`(?m)^  --(\S+).*\n    \t.*?(?: \(default "?([^)"]+)"?\))?$`)
 	flagRow   = regexp.MustCompile("(?m)^\\| `--(\\S+)` \\| (?:`(.+?)` )?\\|")
@@ -29,7 +29,7 @@ var (
 	errorCode = regexp.MustCompile("`(\\w+)`")
 )
 
-// referencePatterns are the forms in which messages and comments name a page, and one of its headings.
+// referencePatterns match references to a page, and optionally a heading, in messages and comments.
 var referencePatterns = []*regexp.Regexp{
 	regexp.MustCompile(`(?P<page>docs/[\w-]+\.md)#?(?P<heading>[\w-]*)`),
 	regexp.MustCompile(`[Ss]ee (?P<heading>[A-Z][\w ,'-]*) in (?P<page>docs/[\w-]+\.md)`),
@@ -37,7 +37,7 @@ var referencePatterns = []*regexp.Regexp{
 	regexp.MustCompile(`(?P<page>docs/[\w-]+\.md), "?(?P<heading>[A-Z][\w ,'-]*)[")]`),
 }
 
-// TestDocs_LinksResolve follows every link from a page of the repository to another one, and to a picture.
+// TestDocs_LinksResolve checks every relative link and image in the Markdown files.
 func TestDocs_LinksResolve(t *testing.T) {
 	pages := repositoryFiles(t, ".md")
 	for page, text := range pages {
@@ -56,13 +56,13 @@ func TestDocs_LinksResolve(t *testing.T) {
 	}
 }
 
-// TestDocs_SourceReferencesResolve follows the names of pages and of their headings in messages and comments.
+// TestDocs_SourceReferencesResolve checks the pages and headings cited in messages and comments.
 func TestDocs_SourceReferencesResolve(t *testing.T) {
 	pages := repositoryFiles(t, ".md")
 	for file, text := range repositoryFiles(t, ".go", ".js", ".html", ".yaml", ".yml", ".sh", ".service", ".conf") {
 		for line := range strings.Lines(text) {
 			if !strings.Contains(line, "docs/") {
-				continue // The patterns are too slow for all lines.
+				continue // The patterns are too slow to run on every line.
 			}
 			for _, form := range referencePatterns {
 				for _, found := range form.FindAllStringSubmatch(line, -1) {
@@ -76,7 +76,8 @@ func TestDocs_SourceReferencesResolve(t *testing.T) {
 	}
 }
 
-// TestDocs_IndexIsComplete checks that docs/README.md lists each page, and that the common tasks need no second page.
+// TestDocs_IndexIsComplete checks that docs/README.md lists every page, and that each common task is covered by a
+// single page.
 func TestDocs_IndexIsComplete(t *testing.T) {
 	pages := repositoryFiles(t, ".md")
 	docs := filepath.Join(root, "docs")
@@ -100,7 +101,7 @@ func TestDocs_IndexIsComplete(t *testing.T) {
 	}
 }
 
-// repositoryFiles returns the text of each file with one of the extensions, by its path.
+// repositoryFiles returns the contents of all files with the given extensions, keyed by path.
 func repositoryFiles(t *testing.T, extensions ...string) map[string]string {
 	t.Helper()
 	build.DependOnSources(t)
@@ -126,7 +127,7 @@ func anchorOf(title string) string {
 	return strings.ReplaceAll(unlinked.ReplaceAllString(strings.ToLower(title), ""), " ", "-")
 }
 
-// hasHeading reports whether a page has the heading of an anchor. The empty anchor stands for the page itself.
+// hasHeading reports whether page contains the heading for anchor. An empty anchor refers to the page itself.
 func hasHeading(page, anchor string) bool {
 	for line := range strings.Lines(page) {
 		if strings.HasPrefix(line, "#") && anchorOf(strings.TrimSpace(strings.TrimLeft(line, "#"))) == anchor {
@@ -136,7 +137,7 @@ func hasHeading(page, anchor string) bool {
 	return anchor == ""
 }
 
-// TestDocs_SettingsMatchFlags compares docs/settings.md with what the programs say.
+// TestDocs_SettingsMatchFlags compares docs/settings.md with the daemons' help output.
 func TestDocs_SettingsMatchFlags(t *testing.T) {
 	build.DependOnSources(t)
 	page, err := os.ReadFile(filepath.Join(root, "docs", "settings.md"))

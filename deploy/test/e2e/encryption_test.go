@@ -18,13 +18,13 @@ import (
 	"understudy.example/pkg/understudy"
 )
 
-// encrypted gives the cluster a secret.
+// encrypted enables encryption with a cluster secret.
 func encrypted(_ *fixture, o *cluster.Options) { o.Secure = true }
 
-// unencrypted gives it none, also if all others have one.
+// unencrypted disables encryption, even if UNDERSTUDY_SECRET is set.
 func unencrypted(_ *fixture, o *cluster.Options) { o.Secure = false }
 
-// requireNoFailedRequests ends the load, and checks it.
+// requireNoFailedRequests stops the load, requires that no request failed, and checks consistency.
 func (f *fixture) requireNoFailedRequests() {
 	f.t.Helper()
 	f.stopLoad()
@@ -46,7 +46,7 @@ func TestEncryption_FailoverFailsNoRequest(t *testing.T) {
 	f.requireNoFailedRequests()
 }
 
-// addUser returns the password of a new user.
+// addUser creates a user and returns its password.
 func (f *fixture) addUser(name, right string) (password string) {
 	f.t.Helper()
 	o := f.client("user", "add", name, "--can", right)
@@ -54,7 +54,7 @@ func (f *fixture) addUser(name, right string) (password string) {
 	return strings.TrimSpace(o.stdout)
 }
 
-// curl verifies each process by what understudy cluster ca prints, and is no member.
+// curl verifies each process against the output of "understudy cluster ca", which grants no membership.
 func TestCurl_VerifiesServerCertificates(t *testing.T) {
 	f := startCluster(t, encrypted)
 	o := f.client("cluster", "ca")
@@ -96,7 +96,7 @@ func TestSecretRotation_FailsNoRequest(t *testing.T) {
 		f.awaitSecretLines(strings.Count(text, "\n"))
 		f.awaitWrites(500)
 	}
-	time.Sleep(2 * time.Second) // the connections of the old line have ended
+	time.Sleep(2 * time.Second) // until connections using the old key have closed
 	f.awaitWrites(500)
 	library.stop()
 	f.requireNoFailedRequests()
@@ -107,7 +107,7 @@ func TestSecretRotation_FailsNoRequest(t *testing.T) {
 	events.await("with-the-new-line")
 }
 
-// awaitSecretLines waits until every process has so many lines of the secret.
+// awaitSecretLines waits until every process has loaded n lines of the secret.
 func (f *fixture) awaitSecretLines(n int) {
 	f.t.Helper()
 	f.await(fmt.Sprintf("all processes have %d lines of the secret", n), func() bool {
@@ -126,8 +126,8 @@ func (f *fixture) awaitSecretLines(n int) {
 	})
 }
 
-// A cluster gets its encryption without a pause: first every process accepts both, then the
-// clients change, then every process accepts encryption alone.
+// Encryption is enabled in three steps: all processes accept both kinds of connection, the clients switch, and all
+// processes stop accepting plaintext.
 func TestEncryption_EnabledWithoutDowntime(t *testing.T) {
 	f := startCluster(t, threeMonitors, unencrypted)
 	plain := f.startCounters("")
@@ -153,7 +153,7 @@ func TestEncryption_EnabledWithoutDowntime(t *testing.T) {
 	require.NotContains(t, o.stdout, "unencrypted connections")
 }
 
-// awaitHealthy waits until all nodes are in sync and all monitors are reached.
+// awaitHealthy waits until all nodes are in sync and all monitors are reachable.
 func (f *fixture) awaitHealthy() {
 	f.t.Helper()
 	ctx, cancel := context.WithTimeout(f.t.Context(), requestTimeout)
@@ -161,14 +161,14 @@ func (f *fixture) awaitHealthy() {
 	require.NoError(f.t, f.WaitHealthy(ctx))
 }
 
-// counters count up keys with the library. No request may fail.
+// counters increments keys through the client library. No request may fail.
 type counters struct {
 	t       *testing.T
 	lib     *understudy.Client
 	cancel  context.CancelFunc
 	running sync.WaitGroup
 	mu      sync.Mutex // guards the fields below
-	done    int        // values that were written and read
+	done    int        // values written and read back
 	errs    []error
 }
 
@@ -182,7 +182,7 @@ func (f *fixture) startCountersAs(o understudy.Options) *counters {
 	for _, m := range f.MonitorURLs() {
 		o.Monitors = append(o.Monitors, strings.TrimPrefix(m, "http://"))
 	}
-	o.RequestTimeout = awaitTimeout // package bubble tests how long a request takes
+	o.RequestTimeout = awaitTimeout // the integration tests check latency
 	lib, err := understudy.Open(o)
 	require.NoError(f.t, err)
 	ctx, cancel := context.WithCancel(f.t.Context())
@@ -212,7 +212,7 @@ func (c *counters) count(ctx context.Context, key string) {
 	}
 }
 
-// note counts a value, or keeps the error. Then it returns false.
+// note counts a success, or records err and returns false.
 func (c *counters) note(err error, key string, n int) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -224,7 +224,7 @@ func (c *counters) note(err error, key string, n int) bool {
 	return true
 }
 
-// awaitCounterOps waits until so many more values were written and read.
+// awaitCounterOps waits until n more values have been written and read back.
 func (f *fixture) awaitCounterOps(c *counters, n int) {
 	f.t.Helper()
 	count := func() int {
@@ -237,7 +237,7 @@ func (f *fixture) awaitCounterOps(c *counters, n int) {
 	f.await("more values are written and read", func() bool { return count() >= n })
 }
 
-// stop ends the counting, and fails the test if a request has failed.
+// stop stops the counters and fails the test if any request failed.
 func (c *counters) stop() {
 	c.t.Helper()
 	c.cancel()

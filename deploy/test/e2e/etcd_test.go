@@ -18,7 +18,7 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// etcdClient logs in as a new user who may write. It knows only one process.
+// etcdClient returns a client with url as its only endpoint, authenticated as a new user with write permission.
 func (f *fixture) etcdClient(url string) *clientv3.Client {
 	f.t.Helper()
 	o := f.client("cluster", "ca")
@@ -32,11 +32,11 @@ func (f *fixture) etcdClient(url string) *clientv3.Client {
 		Username: "ann", Password: strings.TrimSpace(o.stdout), DialTimeout: requestTimeout, Logger: zap.NewNop(),
 	})
 	require.NoError(f.t, err)
-	f.t.Cleanup(func() { _ = c.Close() }) // the cluster may have ended
+	f.t.Cleanup(func() { _ = c.Close() }) // the cluster may be gone
 	return c
 }
 
-// Kubernetes can log in with a certificate only. It is replaced like a password.
+// Kubernetes supports only certificate authentication. Certificates are rotated like passwords.
 func TestEtcdClient_AuthenticatesWithCertificate(t *testing.T) {
 	f := startCluster(t, encrypted)
 	o := f.client("cluster", "ca")
@@ -50,7 +50,7 @@ func TestEtcdClient_AuthenticatesWithCertificate(t *testing.T) {
 			TLS: &tls.Config{RootCAs: roots, Certificates: []tls.Certificate{pair}},
 		})
 		require.NoError(t, err)
-		t.Cleanup(func() { _ = c.Close() }) // the cluster may have ended
+		t.Cleanup(func() { _ = c.Close() }) // the cluster may be gone
 		return c
 	}
 	first, second := t.TempDir(), t.TempDir()
@@ -77,14 +77,14 @@ func TestEtcdClient_AuthenticatesWithCertificate(t *testing.T) {
 	_, err = login(second).Put(t.Context(), "k", "3")
 	require.NoError(t, err)
 	_, err = old.Put(t.Context(), "k", "4")
-	if status.Code(err) == codes.Unavailable { // The connection was closed while the client retried. That happens once.
+	if status.Code(err) == codes.Unavailable { // The connection was closed during a retry, which happens once.
 		_, err = old.Put(t.Context(), "k", "4")
 	}
 	require.ErrorIs(t, err, rpctypes.ErrInvalidAuthToken)
 }
 
-// A client of etcd notices nothing of a primary that dies: no write fails, its watch misses and
-// repeats nothing, and a lock stays with its holder while others wait for it.
+// A failover is transparent to an etcd client: no write fails, its watch delivers every event exactly once, and a
+// contended lock stays with its holder.
 func TestEtcdClient_SurvivesFailover(t *testing.T) {
 	f := startCluster(t, encrypted)
 	c := f.etcdClient(f.MonitorURL())

@@ -23,8 +23,7 @@ var (
 	faultRow     = regexp.MustCompile(`(?m)^\| (\d+) \| ([^|]+) \| ([^|]*) ?\| ([^|]*) ?\| ([^|]*) ?\|$`)
 )
 
-// Every case has a row, every row names tests, and every test is where the table
-// says.
+// Every case must have a row that lists tests, and each test must be in the tier that its column indicates.
 func TestFaultTable_ListsExistingTests(t *testing.T) {
 	build.DependOnSources(t)
 	text, err := os.ReadFile("README.md")
@@ -51,7 +50,7 @@ func TestFaultTable_ListsExistingTests(t *testing.T) {
 	}
 }
 
-// declaredTests returns the directories of every test below root, by its name.
+// declaredTests maps the name of every test under root to the directories that declare it.
 func declaredTests(t *testing.T, root string) map[string][]string {
 	t.Helper()
 	all := map[string][]string{}

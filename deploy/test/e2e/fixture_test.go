@@ -25,62 +25,61 @@ import (
 	"understudy.example/pkg/transport/access"
 )
 
-// requestTimeout bounds the wait for an answer. It is long, for the machine may be busy. Package bubble
-// tests what must come quickly.
+// requestTimeout bounds each request. It is generous because the host may be busy; the integration tests check latency.
 const requestTimeout = 20 * time.Second
 
-// testExpiry is the heartbeat expiry of a test. It keeps a busy machine from causing a failover, and a
-// kill is noticed as fast as ever. It cannot be much longer: after its start and after each pause of
-// .ci/paused, a monitor decides nothing for one expiry.
+// testExpiry is the default heartbeat expiry in these tests. It prevents spurious failovers on a busy host without
+// delaying the detection of a killed process. It cannot be much longer, because a monitor waits out a grace period of
+// one expiry after startup and after each pause by .ci/paused.
 const testExpiry = "1s"
 
-// shortExpiry is for tests in which a node falls silent. They have the expiry that users have.
+// shortExpiry restores the production heartbeat expiry, for tests in which a node becomes unresponsive.
 func shortExpiry(_ *fixture, o *cluster.Options) {
 	o.MonitorFlags = append(o.MonitorFlags, "-heartbeat-expiry", "300ms")
 }
 
-// secretVariable, set to anything, has every cluster of this package use encryption.
+// secretVariable, if nonempty, enables encryption for the clusters in this package.
 const secretVariable = "UNDERSTUDY_SECRET"
 
-// fixture is a cluster of real processes, with the load and the checks of one test.
+// fixture is a cluster of real processes, along with one test's load and consistency checkers.
 type fixture struct {
 	t *testing.T
 	*cluster.Cluster
-	http       *http.Client // with the secret, if there is one
+	http       *http.Client // authenticates with the secret, if any
 	ledger     *ledger.Ledger
 	observer   *observer.Observer
 	forwarders map[string]*forward.Forwarder // by "from>to"
-	net        *netns.Network                // nil: all are on this machine
-	hosts      map[string]*netns.Host        // of net, by process
+	net        *netns.Network                // nil if all processes run on the local host
+	hosts      map[string]*netns.Host        // hosts of net, by process
 	paused     func() bool                   // see watchForPauses
-	cancelLoad func()                        // ends the load; nil: there is none
+	cancelLoad func()                        // nil if no load is running
 }
 
-// startCluster calls [newFixture] for a test that runs in parallel with others, because most of its time is spent
-// waiting. The test is skipped in the short size.
+// startCluster calls [newFixture] and marks the test as parallel, since it mostly waits. It skips the test at the short
+// size.
 func startCluster(t *testing.T, change ...func(*fixture, *cluster.Options)) *fixture {
 	t.Helper()
 	testsize.FullOnly(t)
 	return startShortCluster(t, change...)
 }
 
-// startSerialCluster is [startCluster] for a test that must not run beside others.
+// startSerialCluster is like [startCluster], for tests that must not run in parallel.
 func startSerialCluster(t *testing.T, change ...func(*fixture, *cluster.Options)) *fixture {
 	t.Helper()
 	testsize.FullOnly(t)
 	return newFixture(t, change...)
 }
 
-// startShortCluster is [startCluster] for the few tests that the short size has, too. They must need
-// no namespace, no root, and no program but Go.
+// startShortCluster is like [startCluster], for the few tests that also run at the short size. They must not require
+// namespaces, root, or any tool other than Go.
 func startShortCluster(t *testing.T, change ...func(*fixture, *cluster.Options)) *fixture {
 	t.Helper()
 	t.Parallel()
 	return newFixture(t, change...)
 }
 
-// newFixture starts a cluster of two nodes and waits until both are in sync, with
-// app1 as primary. A change of the options comes before the start.
+// newFixture starts a two-node cluster and waits until both nodes are in sync, with app1 as the primary. The change
+// functions adjust the options before startup.
 func newFixture(t *testing.T, change ...func(*fixture, *cluster.Options)) *fixture {
 	t.Helper()
 	build.DependOnSources(t)
@@ -96,7 +95,7 @@ func newFixture(t *testing.T, change ...func(*fixture, *cluster.Options)) *fixtu
 	for _, c := range change {
 		c(f, &opts)
 	}
-	for i := 2; i <= opts.Nodes; i++ { // the first node that the monitors hear becomes the primary
+	for i := 2; i <= opts.Nodes; i++ { // the first node to send a heartbeat becomes the primary
 		opts.Later = append(opts.Later, fmt.Sprint("app", i))
 	}
 	f.Cluster, err = cluster.Start(t.Context(), opts)
@@ -124,7 +123,7 @@ func keepAfterFailure(t *testing.T, dir string) {
 	require.NoError(t, os.RemoveAll(dir))
 }
 
-// withFlags adds to the command lines.
+// withFlags appends flags to the monitors' and nodes' command lines.
 func withFlags(monitor, nodes []string) func(*fixture, *cluster.Options) {
 	return func(_ *fixture, o *cluster.Options) {
 		o.MonitorFlags = append(o.MonitorFlags, monitor...)
@@ -146,15 +145,15 @@ func (f *fixture) startObserver() {
 	})
 }
 
-// startLoad has four writers write through the monitor until rest. When it returns
-// all nodes are in sync: on a busy machine one may have been left out meanwhile.
+// startLoad runs four writers through the monitor until stopLoad is called. It waits until all nodes are in sync,
+// because one may drop out on a busy host.
 func (f *fixture) startLoad() {
 	f.t.Helper()
 	f.startWriters()
 	f.awaitInSync(f.Nodes()...)
 }
 
-// startWriters is [fixture.write] without the wait for all nodes: spares are never in sync.
+// startWriters is like [fixture.startLoad], but does not wait for all nodes, because spares are never in sync.
 func (f *fixture) startWriters() {
 	f.t.Helper()
 	require.Nil(f.t, f.cancelLoad)
@@ -166,7 +165,7 @@ func (f *fixture) startWriters() {
 		writing.Wait()
 		f.cancelLoad = nil
 	}
-	f.t.Cleanup(func() { // a test that has failed
+	f.t.Cleanup(func() { // in case the test fails
 		if f.cancelLoad != nil {
 			f.cancelLoad()
 		}
@@ -174,21 +173,20 @@ func (f *fixture) startWriters() {
 	f.awaitWrites(20)
 }
 
-// awaitWrites waits until so many more writes have been acknowledged.
+// awaitWrites waits until n more writes have been acknowledged.
 func (f *fixture) awaitWrites(n int) {
 	f.t.Helper()
 	n += f.ledger.Counts().Acknowledged
 	f.await("more writes are acknowledged", func() bool { return f.ledger.Counts().Acknowledged >= n })
 }
 
-// stopLoad ends the load.
 func (f *fixture) stopLoad() {
 	f.t.Helper()
 	require.NotNil(f.t, f.cancelLoad)
 	f.cancelLoad()
 }
 
-// checkConsistency waits until the cluster is whole and quiet, and checks everything.
+// checkConsistency waits until the cluster is fully replicated and idle, and then runs all consistency checks.
 func (f *fixture) checkConsistency() {
 	f.t.Helper()
 	f.awaitQuiet()
@@ -213,16 +211,14 @@ func (f *fixture) start(names ...string) {
 	}
 }
 
-// freeze stops a process, and waits until it does nothing more: on a busy
-// machine its threads run on for a while after the signal.
+// freeze suspends a process and waits until all its threads have stopped, which can take a while on a busy host.
 func (f *fixture) freeze(name string) {
 	f.t.Helper()
 	require.NoError(f.t, f.Stop(name))
 	f.await(name+" stops", func() bool { return !f.isRunning(name) })
 }
 
-// isRunning tells whether a thread of the process is not stopped. Where the system
-// does not tell, none is.
+// isRunning reports whether any thread of the process is not stopped. It returns false on systems without /proc.
 func (f *fixture) isRunning(name string) bool {
 	f.t.Helper()
 	var pid int
@@ -248,20 +244,20 @@ func (f *fixture) thaw(name string) {
 	require.NoError(f.t, f.Cont(name))
 }
 
-// wipe empties the data directory of a process that is dead.
+// wipe deletes the data directory of a process that has exited.
 func (f *fixture) wipe(name string) {
 	f.t.Helper()
 	require.NoError(f.t, os.RemoveAll(f.DataDir(name)))
 }
 
-// copyDir copies the files of a data directory.
+// copyDir replaces the directory to with a copy of from.
 func (f *fixture) copyDir(from, to string) {
 	f.t.Helper()
 	require.NoError(f.t, os.RemoveAll(to))
 	require.NoError(f.t, os.CopyFS(to, os.DirFS(from)))
 }
 
-// call makes one request, without following redirects; 0: it was not answered.
+// call sends one request without following redirects. The status is 0 if there was no response.
 func (f *fixture) call(timeout time.Duration, method, url, body string) (status int, response string) {
 	f.t.Helper()
 	ctx, cancel := context.WithTimeout(f.t.Context(), timeout)
@@ -286,20 +282,20 @@ func (f *fixture) call(timeout time.Duration, method, url, body string) (status 
 	return res.StatusCode, string(text)
 }
 
-// put writes one key at a node or the monitor.
+// put writes a key at the given URL and returns the status code.
 func (f *fixture) put(timeout time.Duration, at, key, value string) int {
 	f.t.Helper()
 	status, _ := f.call(timeout, http.MethodPut, at+"/v1/kv/"+key, value)
 	return status
 }
 
-// hasKey tells whether a node's own copy holds the key.
+// hasKey reports whether the node's local replica contains key.
 func (f *fixture) hasKey(node, key string) bool {
 	f.t.Helper()
 	return len(f.missingKeys(node, key)) == 0
 }
 
-// missingKeys returns those of the keys that a node's own copy does not hold.
+// missingKeys returns the keys that the node's local replica does not contain.
 func (f *fixture) missingKeys(node string, keys ...string) (missing []string) {
 	f.t.Helper()
 	items, err := f.Items(f.t.Context(), node)

@@ -10,7 +10,7 @@ import (
 	"understudy.example/deploy/test/internal/netns"
 )
 
-// Kinds of traffic to a node: what its peers send, and what monitors send.
+// Kinds of traffic to a node, by sender.
 const (
 	peers    = "peers"
 	monitors = "monitors"
@@ -19,14 +19,14 @@ const (
 // closedAddress is an address without a listener.
 const closedAddress = "127.0.0.1:1"
 
-// withForwarders puts a forwarder on every way between the processes. It reads what is sent, to tell the
-// kinds of traffic apart, so there is no encryption.
+// withForwarders routes all traffic between processes through forwarders. It disables encryption, because the
+// forwarders inspect requests to classify them.
 func withForwarders(f *fixture, o *cluster.Options) {
 	o.Secure = false
 	o.Route = func(from, to, address string) (string, error) {
 		if from == "" && strings.HasPrefix(to, "m") {
-			// Nobody answers at the address that the registry lists, so that each node
-			// goes on using its own way to the monitor.
+			// Advertise a closed address in the registry, so that each node keeps using its own forwarder to the
+			// monitor.
 			return closedAddress, nil
 		}
 		forwarder, err := forward.Listen(f.t.Context(), address, func(first string) string {
@@ -44,8 +44,7 @@ func withForwarders(f *fixture, o *cluster.Options) {
 	}
 }
 
-// monitorLink cuts a node from the monitor as told: its heartbeats and proposals,
-// and what the monitor sends to it.
+// monitorLink applies one cut to a node's heartbeats and proposals, and another to the monitor's requests to it.
 func (f *fixture) monitorLink(node string, beats, assignment forward.Cut) {
 	f.forwarders[node+">m1"].Set(monitors, beats)
 	f.forwarders[">"+node].Set(monitors, assignment)
@@ -53,7 +52,7 @@ func (f *fixture) monitorLink(node string, beats, assignment forward.Cut) {
 
 var bothWays, noCut = forward.Both(), forward.Cut{}
 
-// cutMonitor cuts a node from the monitor, both ways; heal ends it.
+// cutMonitor partitions a node from the monitor in both directions, until healMonitor is called.
 func (f *fixture) cutMonitor(node string) {
 	if f.net != nil {
 		f.net.Both("m1", node, netns.Link{Cut: true})
@@ -79,8 +78,7 @@ func (f *fixture) cutPeers() {
 	f.setPeers(bothWays)
 }
 
-// healPeers ends the cut. What a forwarder held is lost, as in a network that was
-// down for longer than its buffers last.
+// healPeers undoes cutPeers. Data buffered in a forwarder is lost, as in an outage that outlasts the network's buffers.
 func (f *fixture) healPeers() {
 	if f.net != nil {
 		f.linkPeers(netns.Link{})
@@ -92,8 +90,7 @@ func (f *fixture) healPeers() {
 	f.setPeers(noCut)
 }
 
-// abandonAll leaves all connections between processes open, and carries nothing
-// on them any more.
+// abandonAll blackholes all existing connections between processes, leaving them half-open.
 func (f *fixture) abandonAll() {
 	for i, n := range f.Nodes() {
 		if f.net == nil {
@@ -108,7 +105,7 @@ func (f *fixture) abandonAll() {
 	}
 }
 
-// linkPeers makes the links between all nodes like l.
+// linkPeers applies l to all links between nodes.
 func (f *fixture) linkPeers(l netns.Link) {
 	for i, a := range f.Nodes() {
 		for _, b := range f.Nodes()[i+1:] {

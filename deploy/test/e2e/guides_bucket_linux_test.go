@@ -16,7 +16,7 @@ import (
 	"understudy.example/pkg/testkit/fakebucket"
 )
 
-// bucketSteps make a cluster of app1, app2 and a bucket. Further steps find it well, with the file key on app1.
+// bucketSteps set up a cluster of app1, app2 and a witness bucket. They leave it healthy, with the file "key" on app1.
 var bucketSteps = []guideStep{
 	{do: "wipe", on: "m1 fourth app1 app2"},
 	{do: `printf 'WRONG\nkey\n' >key`, on: "app1"},
@@ -27,11 +27,11 @@ var bucketSteps = []guideStep{
 	{do: "understudy health", on: bothNodes, retry: true},
 }
 
-// serveGuideBucket serves a store behind TLS at an address of this process, and returns the URL of its bucket. It
-// writes the files key, store.pem and hosts to a directory.
+// serveGuideBucket runs an object store over TLS in this process and returns the bucket's URL. It writes the files key,
+// store.pem and hosts to dir.
 func serveGuideBucket(t *testing.T, ip netip.Addr, dir string) (url string) {
 	t.Helper()
-	const host = "example.com" // The certificate of httptest has this name.
+	const host = "example.com" // the name in httptest's certificate
 	ln, err := new(net.ListenConfig).Listen(t.Context(), "tcp", netip.AddrPortFrom(ip, 0).String())
 	require.NoError(t, err)
 	store := fakebucket.New()
@@ -39,7 +39,7 @@ func serveGuideBucket(t *testing.T, ip netip.Addr, dir string) (url string) {
 	server.StartTLS()
 	t.Cleanup(func() {
 		store.Close()
-		require.NoError(t, server.Config.Close()) // server.Close would wait for machines that are gone.
+		require.NoError(t, server.Config.Close()) // server.Close would wait for hosts that are gone
 	})
 	for name, text := range map[string]string{
 		"key":       fakebucket.Key,

@@ -18,31 +18,32 @@ import (
 	"understudy.example/pkg/testkit/testsize"
 )
 
-// This file runs the guides of docs as a reader does: as root, without flags, on machines that init and join have set
-// up. A machine is a shell with namespaces of its own for the network, processes, files and the host name. Only the
-// addresses are others than in the guides, and a script stands in for systemd.
+// This file runs the guides in docs as a user would: as root, without extra flags, on hosts set up by init and join.
+// Each host is a shell with its own network, PID, mount and UTS namespaces. Only the addresses differ from the guides,
+// and a script replaces systemd.
 //
-// [guideSteps] has the order of the blocks. Each block must have exactly one step, so a new one cannot go untested.
+// [guideSteps] defines the order of the code blocks. Every block must have exactly one step, so that none goes
+// untested.
 
-// A guideStep is a block of a guide, or what the reader does or sees between two blocks.
+// A guideStep is a code block from a guide, or an action or check between two blocks.
 type guideStep struct {
-	// page and has name a block: the only one of that page with this text. A block whose first line is a comment with
-	// a path is added to that file. The lines of any other block are run, and each must end with 0.
+	// page and contains identify a block: the only one on page that contains the text. If its first line is a comment
+	// with a path, the block is appended to that file. Otherwise each line is run and must exit with 0.
 	page, contains string
-	// do is a command of the test, in place of a block.
+	// do is a command to run instead of a block.
 	do string
-	// on names the machines, which take the step one after the other. Commas separate those for each line of a block.
-	// The default is the monitor's machine.
+	// on lists the hosts that run the step, in order. Commas separate the hosts for each line of a block. The default
+	// is the monitor's host.
 	on string
-	// retry repeats each command until it ends with 0. Such commands must change nothing.
+	// retry reruns each command until it exits with 0. Such commands must have no side effects.
 	retry bool
-	// skipReason says where the block is run instead, or which program it would need.
+	// skipReason states where the block is tested instead, or which tool it would require.
 	skipReason string
 }
 
-// notGuides are the pages of docs whose blocks need no step. Any new page is a guide.
+// notGuides lists the pages whose blocks need no step. New pages count as guides by default.
 var notGuides = []string{
-	"tour.md", "containers.md", "kubernetes.md", "postgresql.md", // Other tests follow them.
+	"tour.md", "containers.md", "kubernetes.md", "postgresql.md", // covered by other tests
 	"from-etcd.md", "http.md", "internals.md", "measuring.md", "page.md", "settings.md", "testing.md", "topology.md",
 }
 
@@ -54,7 +55,7 @@ var (
 	readsToken   = regexp.MustCompile(`^understudy (join|init --replace)\b`)
 )
 
-// TestGuides_CommandsSucceed runs the blocks of the guides. The short size checks only that each has a step.
+// TestGuides_CommandsSucceed runs the guides' code blocks. At the short size, it only checks that each has a step.
 func TestGuides_CommandsSucceed(t *testing.T) {
 	t.Parallel()
 	texts := stepBlocks(t)
@@ -70,7 +71,7 @@ func TestGuides_CommandsSucceed(t *testing.T) {
 	})
 }
 
-// stepBlocks returns the text of each step. It requires that steps and blocks match.
+// stepBlocks returns the text of each step, and fails the test unless steps and blocks correspond one to one.
 func stepBlocks(t *testing.T) (texts []string) {
 	t.Helper()
 	pages, err := filepath.Glob(filepath.Join(root, "docs", "*.md"))
@@ -106,12 +107,12 @@ func stepBlocks(t *testing.T) (texts []string) {
 	return texts
 }
 
-// guideSession is the reader's machines.
+// guideSession holds the hosts on which the guides run.
 type guideSession struct {
 	t        *testing.T
 	machines map[string]shell
-	here     *strings.Replacer // the addresses of the guides → those of the machines
-	token    string            // the last one that init has printed
+	here     *strings.Replacer // maps the guides' addresses to the hosts'
+	token    string            // most recent token printed by init
 }
 
 func newGuideSession(t *testing.T) *guideSession {
@@ -141,7 +142,7 @@ func newGuideSession(t *testing.T) *guideSession {
 				"repository=" + repository, "monitor=" + binaries.Monitor, "node=" + binaries.Appnode,
 				"SSL_CERT_FILE=" + filepath.Join(shared, "store.pem"),
 			}
-			// When the shell ends, the kernel ends all other processes of its namespace.
+			// When the shell exits, the kernel kills all other processes in its PID namespace.
 			cmd.SysProcAttr = &syscall.SysProcAttr{
 				Cloneflags: syscall.CLONE_NEWPID | syscall.CLONE_NEWUTS, Unshareflags: syscall.CLONE_NEWNS,
 			}
@@ -153,8 +154,8 @@ func newGuideSession(t *testing.T) *guideSession {
 	return s
 }
 
-// installCommandLine writes the program "understudy" to a directory. Like [fixture.client], it has a timeout that suits
-// a busy machine, unless the command has a long one already.
+// installCommandLine writes an "understudy" wrapper to dir. Like [fixture.client], it sets a timeout long enough for a
+// busy host, except for commands whose default is already long.
 func installCommandLine(t *testing.T, dir string) {
 	t.Helper()
 	script := fmt.Sprintf(`#!/bin/sh
@@ -164,7 +165,6 @@ exec '%s' "$@"
 	require.NoError(t, os.WriteFile(filepath.Join(dir, "understudy"), []byte(script), 0o700))
 }
 
-// runStep carries out a step with its text.
 func (s *guideSession) runStep(step guideStep, text string) {
 	s.t.Helper()
 	commands := strings.Split(strings.TrimSpace(text), "\n")
@@ -184,12 +184,12 @@ func (s *guideSession) runStep(step guideStep, text string) {
 	}
 }
 
-// run runs a command on a machine, and requires that it ends with 0.
+// run runs command on a host and requires it to exit with 0.
 func (s *guideSession) run(machine, command string, retry bool) {
 	s.t.Helper()
 	typed := s.here.Replace(command)
 	if readsToken.MatchString(typed) {
-		typed = "echo " + s.token + " | " + typed // The reader pastes it at the prompt.
+		typed = "echo " + s.token + " | " + typed // The user would paste it at the prompt.
 	}
 	for end := time.Now().Add(awaitTimeout); ; time.Sleep(200 * time.Millisecond) {
 		out := s.machines[machine].run(s.t, typed+"\necho exit code $?")

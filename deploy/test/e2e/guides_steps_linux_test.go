@@ -4,14 +4,14 @@ import "slices"
 
 const (
 	bothNodes = "app1 app2"
-	// withSystemd is the test for blocks that need the package, or a minute.
+	// withSystemd names the test for blocks that need the installed package or take a minute.
 	withSystemd = "deploy/test/machines"
 )
 
-// untilHealthy waits until a failover is possible. A reader types slowly enough for that.
+// untilHealthy waits until a failover is possible. A human types slowly enough not to need it.
 var untilHealthy = guideStep{do: "understudy health", retry: true}
 
-// guideSteps has a step for each block of the guides. They share their machines, so the order matters.
+// guideSteps has one step per code block in the guides. The steps share hosts, so order matters.
 var guideSteps = slices.Concat(skippedSteps, setUpSteps, dataSteps, programSteps, maintenanceSteps, manualInstallSteps, bucketSteps)
 
 var skippedSteps = []guideStep{
@@ -28,7 +28,7 @@ var skippedSteps = []guideStep{
 	{page: "docs/reference.md", contains: "c.Lock(", skipReason: "is a part of a Go function; deploy/test/examples runs a whole one"},
 }
 
-// setUpSteps make a cluster of empty machines, and repeat that.
+// setUpSteps create a cluster on empty hosts, and then repeat the setup.
 var setUpSteps = []guideStep{
 	{page: "README.md", contains: "understudy init", on: "m1, app1 app2, app1"},
 	{page: "README.md", contains: "user add"},
@@ -74,7 +74,7 @@ var dataSteps = []guideStep{
 	{do: `[ "$(understudy get a --map orders)" = 1 ] && understudy map delete orders --yes orders`},
 }
 
-// programSteps run the reader's programs. Each of those shows by a file where it runs.
+// programSteps run user programs, each of which records in a file where it runs.
 var programSteps = []guideStep{
 	{page: "docs/programs.md", contains: "user add", on: "app1"},
 	{do: `cp /etc/understudy/jobs.login "$shared"`, on: "app1"},
@@ -118,7 +118,7 @@ var programSteps = []guideStep{
 	{do: "systemctl start prefer-app1", on: "app2"},
 }
 
-// maintenanceSteps change the cluster itself.
+// maintenanceSteps reconfigure the cluster.
 var maintenanceSteps = []guideStep{
 	untilHealthy,
 	{page: "docs/care.md", contains: "switchover"},
@@ -142,7 +142,7 @@ var maintenanceSteps = []guideStep{
 	{page: "docs/encryption.md", contains: "new-secret"},
 }
 
-// manualInstallSteps make a second cluster, and restore the backup of the first.
+// manualInstallSteps create a second cluster and restore the first cluster's backup.
 var manualInstallSteps = []guideStep{
 	{do: "wipe", on: "m1 fourth app1 app2"},
 	{page: "docs/by-hand.md", contains: "new-secret"},

@@ -10,8 +10,7 @@ import (
 	"understudy.example/deploy/test/internal/netns"
 )
 
-// withNamespaces gives every process a network namespace of its own. Where the system
-// has none the test is skipped, with the reason.
+// withNamespaces runs every process in its own network namespace. It skips the test if namespaces are unavailable.
 func withNamespaces(f *fixture, o *cluster.Options) {
 	f.t.Helper()
 	if errNoNetwork != nil {
@@ -30,21 +29,21 @@ func withNamespaces(f *fixture, o *cluster.Options) {
 		require.NoError(f.t, err)
 	}
 	o.Hosts = rack(f.hosts)
-	if !o.Secure { // only the hosts of this network reach them
+	if !o.Secure { // reachable only from this network
 		o.MonitorFlags = append(o.MonitorFlags, "-insecure")
 		o.NodeFlags = append(o.NodeFlags, "-insecure")
 	}
 }
 
-// rack is the machines of a cluster, by the name of what runs on them.
+// rack maps process names to their hosts.
 type rack map[string]*netns.Host
 
 func (r rack) Address(process string) string { return r[process].Address() + ":8080" }
 
 func (r rack) Start(process string, cmd *exec.Cmd) error { return r[process].Start(cmd) }
 
-// withPartitionableLinks makes the links between processes such that they can be cut: with
-// namespaces, and with forwarders where there can be none.
+// withPartitionableLinks makes the links between processes partitionable, using namespaces if available and forwarders
+// otherwise.
 func withPartitionableLinks(f *fixture, o *cluster.Options) {
 	if errNoNetwork != nil {
 		withForwarders(f, o)
@@ -53,5 +52,4 @@ func withPartitionableLinks(f *fixture, o *cluster.Options) {
 	withNamespaces(f, o)
 }
 
-// threeNodes gives the cluster a third node.
 func threeNodes(_ *fixture, o *cluster.Options) { o.Nodes = 3 }

@@ -19,8 +19,8 @@ const (
 	exitRejected    = 4
 )
 
-// TestInvalidInput_IsRejected gives every program what it must refuse: with a sentence, with
-// the right exit code or status, and with the map as it was.
+// TestInvalidInput_IsRejected checks that every binary rejects invalid input with a concise message and the correct
+// exit code or status, and leaves the map unchanged.
 func TestInvalidInput_IsRejected(t *testing.T) {
 	f := startCluster(t)
 	before := f.state("primary")
@@ -49,7 +49,7 @@ func (f *fixture) checkInvalidFiles(t *testing.T) {
 		"comments only":       {"# name=Eve\n\n", exitFailed, "the file has no key=value lines"},
 		"20 MiB":              {strings.Repeat("name=Eve\n", 20<<20/9), exitFailed, "the file is larger than 8 MiB: split it"},
 		"a key over 1,024":    {strings.Repeat("k", 1025) + "=x\n", exitFailed, "bytes, limit 1024"},
-		"a long value":        {"name=" + strings.Repeat("x", 3<<19+1) + "\n", exitFailed, `line 1: the value of "name" has 1572865 bytes: the limit is 1572864 (1.5 MiB)`},
+		"a long value":        {"name=" + strings.Repeat("x", 3<<19+1) + "\n", exitFailed, `line 1: the value of "name" is 1572865 bytes: the limit is 1572864 (1.5 MiB)`},
 		"a key that is space": {"name =Eve\n", exitFailed, "has leading or trailing whitespace"},
 		"no UTF-8":            {"name=Eve\nid=\xff\n", exitFailed, "line 2: invalid UTF-8"},
 		"over 8 MiB as JSON":  {strings.Repeat("#", 10) + "\n" + largeLines("name", 9), exitFailed, "split it"},
@@ -64,7 +64,7 @@ func (f *fixture) checkInvalidFiles(t *testing.T) {
 	requireRejected(t, f.client("-update", "-file", dir), exitFailed, "is a directory: specify a file of key=value lines")
 }
 
-// largeLines returns so many lines of nearly 1 MiB each.
+// largeLines returns n lines of nearly 1 MiB each.
 func largeLines(key string, n int) string {
 	var b strings.Builder
 	for i := range n {
@@ -73,7 +73,7 @@ func largeLines(key string, n int) string {
 	return b.String()
 }
 
-// requireRejected checks that a program has said why it did nothing.
+// requireRejected checks a failed command's exit code and error message.
 func requireRejected(t *testing.T, o runResult, code int, want string) {
 	t.Helper()
 	require.Equal(t, code, o.code, "stdout %s, stderr %s", o.stdout, o.stderr)
@@ -93,7 +93,7 @@ func (f *fixture) checkInvalidCommandLines(t *testing.T) {
 	requireRejected(t, f.client("get", "nothing"), exitFailed, `key "nothing" not found`)
 	requireRejected(t, f.client("delete", "gender"), exitRejected, `key "gender" cannot be updated`)
 	requireRejected(t, f.client("node", "kill", "app9"), exitFailed, `node "app9" not found`)
-	requireRejected(t, f.run(binaries.Client, "--monitor", "127.0.0.1:1", "--timeout", "300ms", "put", "name", "Eve"), exitUnavailable, "no monitor answered at 127.0.0.1:1")
+	requireRejected(t, f.run(binaries.Client, "--monitor", "127.0.0.1:1", "--timeout", "300ms", "put", "name", "Eve"), exitUnavailable, "no monitor responded at 127.0.0.1:1")
 	requireRejected(t, f.run(binaries.Client, "--monitor", "nowhere", "status"), exitUsage, `"nowhere" is not of the form host:port`)
 	requireRejected(t, f.run(binaries.Monitor, "-data", t.TempDir(), "-retrys", "3"), exitUsage, "unknown flag --retrys: did you mean --retries?")
 	requireRejected(t, f.run(binaries.Appnode, "-data", t.TempDir()), exitUsage, "node name is required, for example --name app1")
@@ -137,7 +137,7 @@ func (f *fixture) checkInvalidRequests(t *testing.T, name string) {
 	require.Equal(t, http.StatusNoContent, status, "a standby passes writes on: %s", body)
 }
 
-// checkCrossOriginRequests has a browser ask for what a page could want, at every process.
+// checkCrossOriginRequests sends every process the requests that a malicious web page could trigger.
 func (f *fixture) checkCrossOriginRequests(t *testing.T) {
 	record := `{"v": 1, "cluster": "c", "maps": [{"version": 18446744073709551615, "epoch": 18446744073709551615}]}`
 	members := "restricted to cluster members"

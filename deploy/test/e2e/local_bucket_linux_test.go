@@ -14,7 +14,8 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// TestLauncher_SurvivesHostLossWithWitness follows deploy/README.md, and then starts the launcher again in the same directory.
+// TestLauncher_SurvivesHostLossWithWitness follows deploy/README.md, and then restarts the launcher in the same
+// directory.
 func TestLauncher_SurvivesHostLossWithWitness(t *testing.T) {
 	testsize.FullOnly(t)
 	requireFixedPorts(t)
@@ -22,7 +23,7 @@ func TestLauncher_SurvivesHostLossWithWitness(t *testing.T) {
 	blocks := block.FindAllStringSubmatch(document(t, "deploy/README.md"), -1)
 	require.Len(t, blocks, 2)
 	command, atStart, _ := strings.Cut(strings.TrimPrefix(blocks[0][2], "$ "), "\n")
-	// The killed machine must stay down: a busy machine may need more than three seconds for the failover.
+	// Disable respawning, because the failover may take more than three seconds on a busy host.
 	command += " -port 8180 -respawn 0 -dir " + t.TempDir()
 	user := openShell(t, root, (*exec.Cmd).Start)
 	user.run(t, "alias client='"+binaries.Client+" --monitor 127.0.0.1:8190 --timeout "+requestTimeout.String()+"'")
@@ -49,7 +50,7 @@ func TestLauncher_SurvivesHostLossWithWitness(t *testing.T) {
 	})
 }
 
-// awaitLinesWithAnyID is [terminalWindow.awaitLines], but "…" also stands for the rest of a text in quotes.
+// awaitLinesWithAnyID is like [terminalWindow.awaitSecretLines], but "…" also matches the rest of a quoted string.
 func (w *terminalWindow) awaitLinesWithAnyID(t *testing.T, lines string) {
 	t.Helper()
 	for line := range strings.Lines(lines) {
@@ -70,9 +71,9 @@ func (s shell) awaitSecondMachine(t *testing.T) {
 	}
 }
 
-// servesWithout reports whether a status shows that the other machine serves without a lost monitor and node. On a busy
-// machine, one of these may have gone on alone just before the loss. The other machine must then wait for it, so the
-// rest of the test is skipped. Package bubble tests that this does not happen without a reason.
+// servesWithout reports whether the surviving host serves without the lost monitor and node. On a busy host, one of
+// those may have been the only in-sync member just before the loss. The survivor must then wait for it, so the test is
+// skipped. The integration tests verify that this does not happen spuriously.
 func servesWithout(t *testing.T, view wire.Cluster, monitor, node string) bool {
 	t.Helper()
 	if len(view.Maps) == 0 {

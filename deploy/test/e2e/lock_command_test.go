@@ -15,14 +15,14 @@ import (
 	"understudy.example/deploy/test/internal/netns"
 )
 
-// clientProcess is a client in the background, in a process group of its own.
+// clientProcess is a CLI process running in the background, in its own process group.
 type clientProcess struct {
 	*exec.Cmd
 	cluster *fixture
-	out     string // the file with all that it and its command have printed
+	out     string // file with the combined output of the CLI and its command
 }
 
-// command starts the client on a host, or with nil on this one. Its command is a line of the shell.
+// command starts the CLI with a shell command line to run. A nil host means the local host.
 func (f *fixture) command(host *netns.Host, line string, args ...string) *clientProcess {
 	f.t.Helper()
 	if runtime.GOOS != "linux" {
@@ -31,7 +31,8 @@ func (f *fixture) command(host *netns.Host, line string, args ...string) *client
 	return f.background(host, append(args, "--", "sh", "-c", line)...)
 }
 
-// background starts the client on a host, or with nil on this one. It has the secret, unless it is a user.
+// background starts the CLI on host, or locally if host is nil. It passes the cluster secret unless args contain
+// --user.
 func (f *fixture) background(host *netns.Host, args ...string) *clientProcess {
 	f.t.Helper()
 	args = append([]string{"--monitor", strings.ReplaceAll(strings.Join(f.MonitorURLs(), ","), "http://", ""), "--timeout", requestTimeout.String()}, args...)
@@ -65,7 +66,7 @@ func (c *clientProcess) await(text string) *clientProcess {
 	return c
 }
 
-// role returns that of the newest run of printRole.
+// role returns the role most recently printed by printRole.
 func (c *clientProcess) role() string {
 	runs := strings.Split(c.printed(), "ROLE=")
 	role, _, _ := strings.Cut(runs[len(runs)-1], "\n")
@@ -80,12 +81,12 @@ func (c *clientProcess) awaitRole(role string) {
 const printRole = "echo ROLE=$UNDERSTUDY_ROLE"
 
 func (c *clientProcess) wait() int {
-	_ = c.Wait() // its state tells
+	_ = c.Wait() // ProcessState has the result
 	return c.ProcessState.ExitCode()
 }
 
-// unkillableScript leaves a process in a session of its own that ignores SIGTERM. While it lives, it has a lock of
-// the kernel on a file.
+// unkillableScript returns a script that spawns a process in a new session. The process ignores SIGTERM and holds an
+// flock on file until it exits.
 func unkillableScript(file string) string {
 	return `(trap '' TERM; setsid flock ` + file + ` sh -c 'echo running; sleep 100' &); sleep 100`
 }
@@ -96,7 +97,7 @@ func TestLockCommand_StopsBeforeNextHolderStarts(t *testing.T) {
 	require.NoError(t, err)
 	faults := map[string]func(pid int) error{
 		"cut":    func(int) error { return apart.Up(false) },
-		"frozen": func(pid int) error { return syscall.Kill(-pid, syscall.SIGSTOP) }, // as by Ctrl-Z
+		"frozen": func(pid int) error { return syscall.Kill(-pid, syscall.SIGSTOP) }, // like Ctrl-Z
 		"killed": func(pid int) error { return syscall.Kill(pid, syscall.SIGKILL) },
 		"group":  func(pid int) error { return syscall.Kill(-pid, syscall.SIGKILL) },
 	}
@@ -120,9 +121,9 @@ func TestLockCommand_StopsBeforeNextHolderStarts(t *testing.T) {
 	}
 }
 
-// A client of etcd waits in the same queue. SIGHUP would not do here: under nohup, all processes ignore it.
+// An etcd client waits in the same lock queue. The test avoids SIGHUP, which all processes ignore under nohup.
 func TestLockCommand_ForwardsSignalsAndExitCode(t *testing.T) {
-	f := startCluster(t, withFlags(nil, []string{"-fsync", "none"})) // a release waits only 2 s
+	f := startCluster(t, withFlags(nil, []string{"-fsync", "none"})) // a release times out after 2 s
 	holder := f.command(nil, `trap 'echo usr1' USR1; trap 'exit 9' TERM; sleep 100 & echo $UNDERSTUDY_LOCK_KEY running; until wait; do :; done`, "lock", "job", "--ttl", "1m").await("running")
 	require.Equal(t, 4, f.command(nil, "true", "lock", "job", "--wait", "0").wait())
 	waiter := f.command(nil, "true", "lock", "job").await("waiting")
@@ -154,7 +155,7 @@ func TestOnRole_PartitionedNodeLosesRole(t *testing.T) {
 	for _, name := range f.Nodes() {
 		commands[name] = f.command(f.hosts[name], printRole, "node", "on-role", name)
 	}
-	awaitRoles := func() { // a busy machine may cause further failovers
+	awaitRoles := func() { // a busy host may cause additional failovers
 		f.await("the commands have run for the primary and for the standby", func() bool {
 			roles := []string{commands["app1"].role(), commands["app2"].role()}
 			if f.mapStatus().Primary == "app2" {
@@ -180,8 +181,8 @@ func TestOnRole_PartitionedNodeLosesRole(t *testing.T) {
 	require.Zero(t, commands[old].wait())
 }
 
-// startLongRunningCommands starts a command with a lock, and one that follows a role. The result requires that both
-// have lasted through all that happened in between.
+// startLongRunningCommands starts one command under a lock and one under on-role. The returned function verifies that
+// both are still running.
 func (f *fixture) startLongRunningCommands() (verify func()) {
 	holder := f.command(nil, "trap 'exit 9' TERM; echo running; sleep 1000 & wait", "lock", "across", "--ttl", "1m").await("running")
 	asyncStandby := f.command(nil, printRole, "node", "on-role", "app1").await("ROLE=")

@@ -8,7 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// readLog reads the log of a process: one object for each line that is one.
+// readLog returns the JSON lines in a process's log.
 func (f *fixture) readLog(name string) []map[string]any {
 	f.t.Helper()
 	text, err := os.ReadFile(f.LogFile(name))
@@ -23,8 +23,8 @@ func (f *fixture) readLog(name string) []map[string]any {
 	return all
 }
 
-// awaitFailoverLog waits until the monitor has told of one failover, after the first
-// skip lines, and returns what it says: its steps in milliseconds.
+// awaitFailoverLog waits until the monitor logs one completed failover after the first skip lines. It returns that
+// entry, which contains the step timings in milliseconds.
 func (f *fixture) awaitFailoverLog(skip int) map[string]any {
 	f.t.Helper()
 	const message = "failover complete"
@@ -34,7 +34,7 @@ func (f *fixture) awaitFailoverLog(skip int) map[string]any {
 	return lines[0]
 }
 
-// findLogs returns the lines with the message, after the first skip lines.
+// findLogs returns the log entries with the given message, ignoring the first skip lines.
 func (f *fixture) findLogs(name string, skip int, message string) []map[string]any {
 	f.t.Helper()
 	var found []map[string]any

@@ -12,14 +12,13 @@ import (
 	"understudy.example/deploy/test/internal/netns"
 )
 
-// binaries are the programs under test, built once for a run.
+// binaries are the binaries under test, built once per run.
 var binaries cluster.Binaries
 
-// errNoNamespaces is why there are no namespaces here, and unwired why there can be no
-// network of machines; nil: there can.
+// errNoNamespaces and errNoNetwork explain why namespaces or virtual networks are unavailable. They are nil otherwise.
 var errNoNamespaces, errNoNetwork error
 
-// parallelClusters is how many tests run at the same time. They spend most of their time waiting.
+// parallelClusters is the default test parallelism. The tests spend most of their time waiting.
 const parallelClusters = 5
 
 func TestMain(m *testing.M) {
@@ -29,7 +28,7 @@ func TestMain(m *testing.M) {
 	without := flag.Bool("without-namespaces", false, "run as where the system has no namespaces")
 	flag.Parse()
 	var err error
-	// Here and not in the isolated process: it may have to fetch modules.
+	// Build before entering the namespaces, because the build may need to download modules.
 	binaries, err = cluster.Build(context.Background())
 	if err != nil {
 		fmt.Fprintln(os.Stderr, err)
@@ -52,7 +51,7 @@ func TestMain(m *testing.M) {
 	}))
 }
 
-// tryNetwork tells whether a network can be made.
+// tryNetwork returns an error if a virtual network cannot be created.
 func tryNetwork() error {
 	n, err := netns.New()
 	if err != nil {

@@ -14,16 +14,16 @@ import (
 	"understudy.example/deploy/test/internal/netns"
 )
 
-// manualRunner is somebody who follows the chapter "Without the package" in docs/by-hand.md on three
-// machines. Each has a directory and a network of its own.
+// manualRunner follows "Without the package" in docs/by-hand.md on three hosts, each with its own directory and network
+// namespace.
 type manualRunner struct {
 	t    *testing.T
 	dir  string
-	here *strings.Replacer // the addresses of the chapter → those of the machines
+	here *strings.Replacer // maps the guide's addresses to the hosts'
 	on   map[string]*netns.Host
 }
 
-// TestManualInstall_CommandsSucceed runs the commands of the chapter. Only the addresses are others.
+// TestManualInstall_CommandsSucceed runs the section's commands, substituting only the addresses.
 func TestManualInstall_CommandsSucceed(t *testing.T) {
 	t.Parallel()
 	requireProgram(t, "curl")
@@ -85,13 +85,12 @@ func newManualRunner(t *testing.T, addresses ...string) *manualRunner {
 	return r
 }
 
-// shellOn returns a shell on a machine.
 func (r *manualRunner) shellOn(address string) shell {
 	r.t.Helper()
 	return openShell(r.t, filepath.Join(r.dir, address), r.on[address].Start)
 }
 
-// distribute copies a file from the first machine to the others.
+// distribute copies a file from the first host to the others.
 func (r *manualRunner) distribute(file string) {
 	r.t.Helper()
 	text, err := os.ReadFile(filepath.Join(r.dir, "10.0.0.1", file))
@@ -101,7 +100,7 @@ func (r *manualRunner) distribute(file string) {
 	}
 }
 
-// startDaemon starts a process on the machine on which it is to listen.
+// startDaemon runs command on the host given by its -listen flag.
 func (r *manualRunner) startDaemon(command string) {
 	r.t.Helper()
 	listen := regexp.MustCompile(`-listen ([\d.]+):8080 `).FindStringSubmatch(command)
@@ -112,7 +111,7 @@ func (r *manualRunner) startDaemon(command string) {
 	start(r.t, cmd, r.on[listen[1]].Start)
 }
 
-// ports returns the ports at which a machine accepts connections, as the system writes them.
+// ports returns a host's listening ports in hexadecimal, as in /proc/net/tcp.
 func (r *manualRunner) ports(address string) (all []string) {
 	r.t.Helper()
 	text := r.shellOn(address).run(r.t, "cat /proc/net/tcp /proc/net/tcp6")

@@ -20,11 +20,11 @@ import (
 
 const minioKeyID, minioSecret = "understudy", "the-secret-of-this-test"
 
-// TestMinIOWitness_SurvivesLossOfEitherHost gives the third vote to a bucket in a real store, which also checks the signatures. Then it
-// loses each machine in turn, under load through the other.
+// TestMinIOWitness_SurvivesLossOfEitherHost uses a bucket in a real object store, which also verifies request
+// signatures, as the witness. It then fails each host in turn under load through the other.
 func TestMinIOWitness_SurvivesLossOfEitherHost(t *testing.T) {
 	testsize.FullOnly(t)
-	if _, err := exec.LookPath("minio"); err != nil { // Unlike other programs, it may be missing in CI.
+	if _, err := exec.LookPath("minio"); err != nil { // Unlike other tools, it is optional in CI.
 		t.Skip("minio is not installed (conda-forge: package minio-server)")
 	}
 	keyFile := filepath.Join(t.TempDir(), "key")
@@ -42,7 +42,7 @@ func TestMinIOWitness_SurvivesLossOfEitherHost(t *testing.T) {
 	f.requireBucketRejected(store + "/votes/shop")
 	useSecret(minioSecret)
 	f.requireBucketRejected(store + "/missing/shop")
-	o := f.client("monitor", "add", "vote", store+"/votes/shop") // Both monitors test the store first.
+	o := f.client("monitor", "add", "vote", store+"/votes/shop") // Both monitors probe the store first.
 	if o.code != 0 && f.paused() {
 		t.Skipf("the machine is too busy for the test of the store: %s", o.stderr)
 	}
@@ -53,8 +53,8 @@ func TestMinIOWitness_SurvivesLossOfEitherHost(t *testing.T) {
 	require.Empty(t, f.observer.Violations())
 }
 
-// twoHostsAndObjectStore puts m1 and app1 on the host 1, and m2 and app2 on the host 2. It adds the host store. Where
-// there can be no network, all run on this machine.
+// twoHostsAndObjectStore places m1 and app1 on host 1 and m2 and app2 on host 2, and adds the host "store". Without a
+// virtual network, everything runs locally.
 func twoHostsAndObjectStore(f *fixture, o *cluster.Options) {
 	f.t.Helper()
 	o.Monitors = 2
@@ -75,7 +75,7 @@ func twoHostsAndObjectStore(f *fixture, o *cluster.Options) {
 	}
 }
 
-// sharedRack is a rack in which a monitor has its own port, beside a node.
+// sharedRack is a rack in which each monitor shares a host with a node and listens on a separate port.
 type sharedRack struct{ rack }
 
 func (s sharedRack) Address(process string) string {
@@ -85,7 +85,7 @@ func (s sharedRack) Address(process string) string {
 	return s.rack.Address(process)
 }
 
-// startMinIO starts a store with one bucket, and returns its URL once it answers.
+// startMinIO starts MinIO with one bucket, waits until it is ready, and returns its URL.
 func (f *fixture) startMinIO(bucket string) string {
 	f.t.Helper()
 	address, begin := freeAddress(f.t), (*exec.Cmd).Start
@@ -93,7 +93,7 @@ func (f *fixture) startMinIO(bucket string) string {
 		address, begin = host.Address()+":9000", host.Start
 	}
 	home := f.DataDir("minio")
-	require.NoError(f.t, os.MkdirAll(filepath.Join(home, "data", bucket), 0o700)) // Each directory there is a bucket.
+	require.NoError(f.t, os.MkdirAll(filepath.Join(home, "data", bucket), 0o700)) // Each directory is a bucket.
 	log, err := os.Create(f.LogFile("minio"))
 	require.NoError(f.t, err)
 	defer log.Close()
@@ -112,12 +112,12 @@ func (f *fixture) startMinIO(bucket string) string {
 	return "http://" + address
 }
 
-// requireBucketRejected checks that the monitors do not add a bucket, and that the error does not have the key's secret.
+// requireBucketRejected checks that the monitors reject a bucket without leaking the secret key in the error.
 func (f *fixture) requireBucketRejected(url string) {
 	f.t.Helper()
 	o := f.client("monitor", "add", "vote", url)
 	require.NotZero(f.t, o.code, o.stdout)
-	if !f.paused() { // After a pause, the order may fail for lack of a leader.
+	if !f.paused() { // After a pause, the request may fail for lack of a leader.
 		require.Contains(f.t, o.stderr, "bucket")
 	}
 	require.NotRegexp(f.t, "a-wrong-secret|"+minioSecret, o.stderr)
@@ -127,7 +127,7 @@ func (f *fixture) requireBucketRejected(url string) {
 	}
 }
 
-// statusAt returns the status that a monitor gives, or the zero value if it does not answer.
+// statusAt returns a monitor's cluster status, or the zero value if it does not respond.
 func (f *fixture) statusAt(monitor string) (view wire.Cluster) {
 	f.t.Helper()
 	if status, body := f.call(requestTimeout, http.MethodGet, f.URL(monitor)+wire.PathCluster, ""); status == http.StatusOK {
@@ -136,8 +136,8 @@ func (f *fixture) statusAt(monitor string) (view wire.Cluster) {
 	return view
 }
 
-// loseMachine kills the monitor and the node of a host, and starts them again once the other host has gone on. No
-// request at its node may fail. If there is a network, the links are cut first, so that the loss is silent.
+// loseMachine kills a host's monitor and node, and restarts them after the other host has taken over. No request to the
+// surviving node may fail. With a virtual network, the links are cut first so that no connection is reset.
 func (f *fixture) loseMachine(lost, other string) {
 	f.t.Helper()
 	load := f.writersThrough([]string{f.URL("app" + other)}, lost+"/", 1)
@@ -163,7 +163,7 @@ func (f *fixture) loseMachine(lost, other string) {
 	f.t.Logf("machine %s lost: the longest time without an acknowledgement at the other was %s", lost, load.verify())
 }
 
-// awaitBothMachines waits until the cluster is well, so that either machine may fail.
+// awaitBothMachines waits until the cluster can tolerate the loss of either host.
 func (f *fixture) awaitBothMachines() {
 	f.t.Helper()
 	f.awaitSlowly("either machine may fail", func() bool {
@@ -171,7 +171,7 @@ func (f *fixture) awaitBothMachines() {
 	})
 }
 
-// awaitSlowly is [fixture.await] for a condition that takes seconds, and whose requests cost much CPU time.
+// awaitSlowly is like [fixture.await], but polls less often, for slow conditions that are expensive to check.
 func (f *fixture) awaitSlowly(what string, cond func() bool) {
 	f.t.Helper()
 	f.await(what, func() bool {

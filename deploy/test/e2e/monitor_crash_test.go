@@ -9,14 +9,14 @@ import (
 	"understudy.example/deploy/test/internal/forward"
 )
 
-// TestMonitor_CrashDuringFailover kills it at moments all over a failover.
+// TestMonitor_CrashDuringFailover kills the monitor at various points during a failover.
 func TestMonitor_CrashDuringFailover(t *testing.T) {
 	f := startCluster(t, shortExpiry)
 	f.startLoad()
 	for _, after := range []time.Duration{0, 30, 60, 75, 90, 120} {
 		before := f.awaitServing()
 		f.kill(before.Primary)
-		time.Sleep(after * time.Millisecond) // where in the failover it dies is the point
+		time.Sleep(after * time.Millisecond) // selects the phase of the failover
 		f.kill("m1")
 		f.start("m1")
 		f.awaitSuccessor(before)
@@ -32,7 +32,7 @@ func TestMonitor_CrashBeforeAssignmentIsDelivered(t *testing.T) {
 	f := startCluster(t, shortExpiry, withForwarders)
 	f.startLoad()
 	primary, standby := f.roles()
-	// The monitor hears the standby and decides, and nothing that it says arrives.
+	// The monitor receives the standby's heartbeats and promotes it, but none of its messages reach the standby.
 	f.monitorLink(standby, forward.Cut{Responses: true}, bothWays)
 	f.kill(primary)
 	f.awaitPromotion(standby)
@@ -58,7 +58,7 @@ func TestMonitor_RestartsAndResumesUnderLoad(t *testing.T) {
 	}
 	lines := len(f.readLog("m1"))
 	f.freeze("m1")
-	time.Sleep(700 * time.Millisecond) // longer than anything expires
+	time.Sleep(700 * time.Millisecond) // longer than any expiry
 	f.thaw("m1")
 	f.await("the monitor notices", func() bool {
 		return len(f.findLogs("m1", lines, "monitor was suspended, starting grace period")) > 0

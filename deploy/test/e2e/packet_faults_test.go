@@ -29,7 +29,7 @@ func TestPartition_SideWithoutMonitorServesNoStaleReads(t *testing.T) {
 		for _, n := range apart {
 			status, _ := f.call(300*time.Millisecond, http.MethodGet, f.URL(n)+"/v1/kv/name", "")
 			require.NotEqual(t, http.StatusOK, status, "%s answered a read", n)
-			// Nothing acknowledges it here. A request goes on without its client, so it can be written after the cut.
+			// This side cannot acknowledge the write, but the request outlives its client and may be applied later.
 			require.NotContains(t, success, f.put(200*time.Millisecond, f.URL(n), "minority", "x"))
 		}
 	}
@@ -72,7 +72,7 @@ func TestPartition_OneWayKeepsConsistency(t *testing.T) {
 			for _, way := range [][2]string{link, {link[1], link[0]}} {
 				verify := f.startStaleReadCheck()
 				f.net.Set(way[0], way[1], severed)
-				time.Sleep(700 * time.Millisecond) // longer than anything expires
+				time.Sleep(700 * time.Millisecond) // longer than any expiry
 				f.awaitWrites(20)
 				f.await("packets are dropped", func() bool { return f.net.Traffic(way[0], way[1]).Dropped > 0 })
 				f.net.Heal()
@@ -108,11 +108,11 @@ func TestDegradedLinks_KeepConsistency(t *testing.T) {
 	}
 }
 
-// degradeLink has writes go on for a while beside a bad link.
+// degradeLink applies bad to link for a while and verifies that writes continue.
 func (f *fixture) degradeLink(link [2]string, bad netns.Link) {
 	f.t.Helper()
 	f.net.Both(link[0], link[1], bad)
-	time.Sleep(700 * time.Millisecond) // longer than anything expires
+	time.Sleep(700 * time.Millisecond) // longer than any expiry
 	f.awaitWrites(5)
 	f.net.Heal()
 }

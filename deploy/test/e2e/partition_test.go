@@ -12,11 +12,11 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// success are the statuses by which a write is acknowledged.
+// success lists the status codes that acknowledge a write.
 var success = []int{http.StatusOK, http.StatusNoContent}
 
-// startDirectWrites writes keys directly at a node until the returned function is
-// called, which returns those that were acknowledged.
+// startDirectWrites writes keys directly to node. The returned function stops the writes and returns the acknowledged
+// keys.
 func (f *fixture) startDirectWrites(node string) (acknowledged func() []string) {
 	f.t.Helper()
 	end, keys := make(chan struct{}), []string{}
@@ -47,14 +47,14 @@ func TestFrozenPrimary_HandlesQueuedRequestsSafely(t *testing.T) {
 	primary, standby := f.roles()
 	lines := len(f.readLog("m1"))
 	f.freeze(primary)
-	// A client that is connected to the primary has its requests in the socket.
+	// These writes queue up in the frozen primary's sockets.
 	responses := make(chan int)
 	for range 4 {
 		go func() { responses <- f.put(requestTimeout, f.URL(primary), "frozen", "lost") }()
 	}
 	f.awaitTakeover(standby)
 	f.awaitWrites(20)
-	// So has a client that asks for what has been written meanwhile.
+	// So do these reads of a key written after the failover.
 	require.Equal(t, http.StatusNoContent, f.put(requestTimeout, f.MonitorURL(), "fresh", "new"))
 	reads := make(chan string)
 	for range 4 {
@@ -90,7 +90,7 @@ func TestPartition_PrimaryFromMonitor(t *testing.T) {
 	f.awaitTakeover(standby)
 	f.awaitWrites(20)
 	keys := acknowledged()
-	for _, key := range []string{"late-1", "late-2", "late-3"} { // the primary can pass them on
+	for _, key := range []string{"late-1", "late-2", "late-3"} { // the former primary may forward them
 		if slices.Contains(success, f.put(200*time.Millisecond, f.URL(primary), key, "x")) {
 			keys = append(keys, key)
 		}
@@ -155,7 +155,7 @@ func TestPartition_IsolatedPrimary(t *testing.T) {
 	require.Less(t, alone.Epoch, f.mapStatus().Epoch)
 	keys := acknowledged()
 	for range 3 {
-		// A request goes on without its client, so it can be written after the cut.
+		// A request outlives its client, so it may be applied after the partition heals.
 		require.NotContains(t, success, f.put(200*time.Millisecond, f.URL(primary), "alone", "x"))
 	}
 	require.Equal(t, alone.Commit, f.mapReport(primary).Commit)

@@ -8,12 +8,11 @@ import (
 	"time"
 )
 
-// stall is less than the 0.4 s after which a move of the virtual address closes an idle connection,
-// and than a failover takes.
+// stall is shorter than a failover, and than the 0.4 s after which a VIP move closes idle connections.
 const stall = 300 * time.Millisecond
 
-// watchForPauses returns a function that reports whether this process has stood still since.
-// A fault of the cluster cannot cause that, so it hides none.
+// watchForPauses returns a function that reports whether the test process has been paused since the call. A cluster bug
+// cannot cause such a pause, so this masks none.
 func watchForPauses(t *testing.T) (paused func() bool) {
 	t.Helper()
 	var seen atomic.Bool
@@ -31,8 +30,8 @@ func watchForPauses(t *testing.T) (paused func() bool) {
 	return seen.Load
 }
 
-// TestPrimary_PausesCauseNoStaleReads freezes the primary in the middle of
-// whatever it does, for less than its leadership and for more.
+// TestPrimary_PausesCauseNoStaleReads freezes the primary at arbitrary points, both briefly and long enough for a
+// failover.
 func TestPrimary_PausesCauseNoStaleReads(t *testing.T) {
 	f := startCluster(t, shortExpiry)
 	f.startLoad()

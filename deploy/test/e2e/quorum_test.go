@@ -19,7 +19,7 @@ import (
 
 func threeMonitors(_ *fixture, o *cluster.Options) { o.Monitors = 3 }
 
-// leader returns the monitor that leads, and the URLs of the others.
+// leader returns the name of the Raft leader and the URLs of its followers.
 func (f *fixture) leader() (name string, others []string) {
 	f.t.Helper()
 	f.await("a monitor leads", func() bool {
@@ -36,7 +36,7 @@ func (f *fixture) leader() (name string, others []string) {
 	return name, others
 }
 
-// multiLoad is a load through each of several monitors.
+// multiLoad runs a separate load through each of several endpoints.
 type multiLoad struct {
 	fixture *fixture
 	ledgers []*ledger.Ledger
@@ -58,7 +58,7 @@ func (f *fixture) writersThrough(urls []string, prefix string, writers int) *mul
 		l.ledgers = append(l.ledgers, one)
 		l.running.Go(func() { one.Run(ctx) })
 	}
-	f.t.Cleanup(l.end) // a test that has failed
+	f.t.Cleanup(l.end) // in case the test fails
 	l.more(20)
 	return l
 }
@@ -68,7 +68,7 @@ func (l *multiLoad) end() {
 	l.running.Wait()
 }
 
-// more waits for further acknowledged writes through each monitor.
+// more waits for n more acknowledged writes through each endpoint.
 func (l *multiLoad) more(n int) {
 	l.fixture.t.Helper()
 	for _, one := range l.ledgers {
@@ -77,7 +77,7 @@ func (l *multiLoad) more(n int) {
 	}
 }
 
-// verify requires that no request failed, and that everything is there once.
+// verify checks that no request failed and that every write was applied exactly once.
 func (l *multiLoad) verify() (longest time.Duration) {
 	l.fixture.t.Helper()
 	l.end()
@@ -95,7 +95,7 @@ func (l *multiLoad) verify() (longest time.Duration) {
 	return longest
 }
 
-// The monitor that leads is killed under load through the others.
+// The leader is killed while the followers are under load.
 func TestLeader_CrashFailsNoRequest(t *testing.T) {
 	f := startCluster(t, threeMonitors)
 	for _, prefix := range []string{"one/", "two/"} {
@@ -110,7 +110,6 @@ func TestLeader_CrashFailsNoRequest(t *testing.T) {
 	}
 }
 
-// The monitor that leads and the primary are killed at once.
 func TestLeader_CrashTogetherWithPrimary(t *testing.T) {
 	f := startCluster(t, threeMonitors)
 	for _, prefix := range []string{"one/", "two/", "three/"} {
@@ -127,7 +126,7 @@ func TestLeader_CrashTogetherWithPrimary(t *testing.T) {
 	}
 }
 
-// Three monitors that start at once soon have a leader. How soon is not checked: the machine may be busy.
+// Election time is not checked, because the host may be busy.
 func TestMonitors_ElectLeaderAfterConcurrentStart(t *testing.T) {
 	testsize.FullOnly(t)
 	build.DependOnSources(t)
@@ -143,7 +142,7 @@ func TestMonitors_ElectLeaderAfterConcurrentStart(t *testing.T) {
 	}
 }
 
-// The client asks the next monitor when the first stands still.
+// The CLI falls back to the next monitor when the first is unresponsive.
 func TestClient_SkipsFrozenMonitor(t *testing.T) {
 	f := startCluster(t, threeMonitors)
 	var all []string
@@ -160,8 +159,8 @@ func TestClient_SkipsFrozenMonitor(t *testing.T) {
 	}
 }
 
-// The monitor loses its disk. Its client says what there is and what to do, and
-// rebuilds the registry, while those who reach the nodes go on.
+// The monitor loses its disk. The CLI reports the surviving data and the remedy, and rebuilds the registry, while
+// clients connected directly to the nodes keep working.
 func TestRebuild_RecoversLostRegistryUnderLoad(t *testing.T) {
 	f := startCluster(t)
 	f.ledger = ledger.New(ledger.Options{Target: f.URL("app1"), Writers: 4, Prefix: "load/", Pause: 5 * time.Millisecond, Padding: 50, Dial: f.Dial})

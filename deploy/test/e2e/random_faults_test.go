@@ -16,19 +16,19 @@ import (
 )
 
 const (
-	searchVariable = "UNDERSTUDY_SEARCH" // how long to go on, such as 10m
-	seedVariable   = "UNDERSTUDY_SEED"   // repeats the faults of a run, but not what the processes do meanwhile
+	searchVariable = "UNDERSTUDY_SEARCH" // duration of the search, such as 10m
+	seedVariable   = "UNDERSTUDY_SEED"   // reproduces a run's faults, but not its scheduling
 )
 
-// TestRandomKills_KeepConsistency kills and freezes processes at random moments under load. After each round the cluster must
-// become healthy, its copies must be equal, and the ledger and the witness must have found nothing.
+// TestRandomKills_KeepConsistency kills and freezes processes at random under load. After each round, the cluster must
+// become healthy, its replicas must match, and neither the ledger nor the observer may report a violation.
 //
-// It runs two rounds with a fixed seed. A search takes a new seed, and also runs a cluster of five nodes.
+// By default it runs two rounds with a fixed seed. A search uses a random seed and adds a five-node cluster.
 func TestRandomKills_KeepConsistency(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
 	search, seed := searchSettings(t)
-	// With spares, some processes stay away for so long that a spare steps in.
+	// With spares, some processes stay down long enough to be replaced.
 	t.Run("two nodes", func(t *testing.T) { killAtRandom(t, killPlan{2, 2, 800 * time.Millisecond}, search, seed) })
 	t.Run("three nodes", func(t *testing.T) { killAtRandom(t, killPlan{3, 2, 3 * time.Second}, search, seed+1) })
 	if search > 0 {
@@ -54,20 +54,20 @@ func searchSettings(t *testing.T) (search time.Duration, seed uint64) {
 	return search, seed
 }
 
-// killPlan is the size of a cluster, and how long to wait at most before a process is brought back.
+// killPlan specifies the cluster size and the maximum downtime of a process.
 type killPlan struct {
 	nodes, replicas int
 	maxDowntime     time.Duration
 }
 
 func killAtRandom(t *testing.T, plan killPlan, search time.Duration, seed uint64) {
-	// The short expiry lets a freeze cause a failover. Small snapshots are written often, so kills meet them too.
+	// The short expiry lets a freeze cause a failover. Frequent small snapshots let kills interrupt them too.
 	f := startCluster(t, shortExpiry, withFlags([]string{"-replace-after", "1s"}, []string{"-snapshot-bytes", "1048576"}),
 		func(_ *fixture, o *cluster.Options) { o.Nodes, o.ReplicationFactor = plan.nodes, plan.replicas })
 	if plan.nodes > plan.replicas {
 		f.observer.ExpectSpares()
 	}
-	// Longer values than in other tests bring the next snapshot sooner.
+	// Larger values trigger snapshots sooner.
 	f.ledger = ledger.New(ledger.Options{
 		Target: f.MonitorURL(), Writers: 4, Prefix: "load/", Pause: 5 * time.Millisecond, Padding: 400, Dial: f.Dial,
 	})
@@ -78,13 +78,13 @@ func killAtRandom(t *testing.T, plan killPlan, search time.Duration, seed uint64
 		sleepUpTo(rng, 1200*time.Millisecond)
 		f.injectFault(rng, plan.maxDowntime)
 		for rng.IntN(4) == 0 {
-			sleepUpTo(rng, 400*time.Millisecond) // The next fault falls into the recovery.
+			sleepUpTo(rng, 400*time.Millisecond) // Inject the next fault during recovery.
 			f.injectFault(rng, plan.maxDowntime)
 		}
 		sleepUpTo(rng, 500*time.Millisecond)
 		f.stopLoad()
 
-		// The copies are compared only when no spare is stepping in or out any more.
+		// Compare replicas only after all spare replacements have finished.
 		ctx, cancel := context.WithTimeout(t.Context(), awaitTimeout)
 		err := f.WaitHealthy(ctx)
 		cancel()
@@ -96,7 +96,7 @@ func killAtRandom(t *testing.T, plan killPlan, search time.Duration, seed uint64
 	}
 }
 
-// injectFault kills or freezes one process or two, and brings them back in a random order.
+// injectFault kills or freezes one or two processes and restores them in random order.
 func (f *fixture) injectFault(rng *rand.Rand, away time.Duration) {
 	f.t.Helper()
 	victims := 1
@@ -107,7 +107,7 @@ func (f *fixture) injectFault(rng *rand.Rand, away time.Duration) {
 	var undo []func()
 	for i, victim := range rng.Perm(len(all))[:victims] {
 		if i > 0 && rng.IntN(2) == 0 {
-			sleepUpTo(rng, 300*time.Millisecond) // The second fails during the failover from the first.
+			sleepUpTo(rng, 300*time.Millisecond) // Fail the second during the first one's failover.
 		}
 		name := all[victim].Name
 		if rng.IntN(4) == 0 {
@@ -121,7 +121,7 @@ func (f *fixture) injectFault(rng *rand.Rand, away time.Duration) {
 		}
 	}
 	for _, i := range rng.Perm(len(undo)) {
-		if rng.IntN(3) > 0 { // Otherwise it is back before anything expires.
+		if rng.IntN(3) > 0 { // Otherwise restore it before anything expires.
 			sleepUpTo(rng, away)
 		}
 		undo[i]()

@@ -65,8 +65,8 @@ func TestDaemons_AcceptSettingsOf020(t *testing.T) {
 	}
 }
 
-// The nodes' settings have the names that 0.2.0 wrote, and that init and join still write. They stay unchanged while
-// the cluster is upgraded and downgraded.
+// The nodes use the setting names that 0.2.0 wrote, and that init and join still write. The settings stay unchanged
+// across the upgrade and the downgrade.
 func TestDowngrade_KeepsVIPAndAsyncStandby(t *testing.T) {
 	testsize.FullOnly(t)
 	old, err := build020(t.Context())

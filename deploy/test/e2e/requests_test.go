@@ -15,7 +15,7 @@ import (
 	"understudy.example/pkg/understudy"
 )
 
-// endpoints are the addresses of all processes.
+// endpoints returns the URLs of all processes.
 func (f *fixture) endpoints() []string {
 	var all []string
 	for _, p := range f.Processes() {
@@ -24,7 +24,7 @@ func (f *fixture) endpoints() []string {
 	return all
 }
 
-// send makes a request with headers, and returns the status and the answer.
+// send sends a request with the given headers and returns the response's status and body.
 func (f *fixture) send(method, url, body string, header http.Header) (status int, response string) {
 	f.t.Helper()
 	ctx, cancel := context.WithTimeout(f.t.Context(), requestTimeout)
@@ -40,7 +40,7 @@ func (f *fixture) send(method, url, body string, header http.Header) (status int
 	return res.StatusCode, string(text)
 }
 
-// Requests that no replica would take are refused at the door, while others go on.
+// Requests that no replica would accept are rejected by the first process that receives them.
 func TestInvalidRequests_DoNotAffectOthers(t *testing.T) {
 	f := startCluster(t)
 	f.startLoad()
@@ -72,7 +72,7 @@ func TestInvalidRequests_DoNotAffectOthers(t *testing.T) {
 	f.checkConsistency()
 }
 
-// curl -d names a type that is not JSON.
+// curl -d sends a form content type even for a JSON body.
 func TestPatch_AcceptsFormContentType(t *testing.T) {
 	f := startCluster(t)
 	for i, endpoint := range f.endpoints() {
@@ -83,7 +83,7 @@ func TestPatch_AcceptsFormContentType(t *testing.T) {
 	}
 }
 
-// slowReader reads at so many bytes a second.
+// slowReader limits reads to rate bytes per second.
 type slowReader struct {
 	from  io.Reader
 	rate  int
@@ -102,7 +102,7 @@ func (s *slowReader) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// A watcher that reads 2 MB a second gets an event of 8 MB, and what comes after it.
+// A watcher that reads 2 MB/s receives an 8 MB event and the events after it.
 func TestWatch_SlowReaderReceivesLargeEvent(t *testing.T) {
 	f := startCluster(t)
 	var watching sync.WaitGroup
@@ -135,8 +135,7 @@ func TestWatch_SlowReaderReceivesLargeEvent(t *testing.T) {
 	watching.Wait()
 }
 
-// Nodes are restarted one after the other while clients read long answers through the monitor
-// and from the nodes: all end well.
+// Large responses in progress, from the monitor and from the nodes, complete during a rolling restart.
 func TestRollingRestart_FailsNoRequest(t *testing.T) {
 	f := startCluster(t)
 	for i := range 16 {
@@ -170,7 +169,7 @@ func TestRollingRestart_FailsNoRequest(t *testing.T) {
 	f.checkConsistency()
 }
 
-// A client that is opened while the monitors have no registry works once that is rebuilt.
+// A client opened while the monitors have no registry works once the registry is rebuilt.
 func TestClient_WorksAfterRegistryRebuild(t *testing.T) {
 	f := startCluster(t)
 	f.kill("m1")
@@ -189,7 +188,7 @@ func TestClient_WorksAfterRegistryRebuild(t *testing.T) {
 	require.False(t, f.hasKey("app1", "early"))
 }
 
-// While there is no primary nothing is applied, and the client says so, whatever --timeout is.
+// Without a primary, nothing is applied, and the CLI must report that for any --timeout.
 func TestClientTimeout_ReportsNotAppliedWithoutPrimary(t *testing.T) {
 	f := startCluster(t, withFlags([]string{"-hold", "2s"}, nil))
 	f.kill("app1", "app2")

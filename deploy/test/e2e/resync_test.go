@@ -11,28 +11,28 @@ import (
 	"understudy.example/deploy/test/internal/forward"
 )
 
-// smallSnapshots makes nodes write snapshots often and trim their journals.
+// smallSnapshots makes nodes take snapshots and trim their journals frequently.
 var smallSnapshots = withFlags(nil, []string{"-snapshot-bytes", "65536", "-log-level", "debug"})
 
-// fallBehind kills app2 and writes until app1's journal no longer reaches back
-// to where app2 ends. Then app2 is started, and its snapshot stops on the way.
+// fallBehind kills app2 and writes until app1 has trimmed the records that app2 needs. It then restarts app2 and stalls
+// its snapshot transfer.
 func (f *fixture) fallBehind() {
 	f.t.Helper()
 	require.Equal(f.t, 204, f.put(requestTimeout, f.MonitorURL(), "before", "old"))
-	// That a record is committed is on the disk with the next one.
+	// A record's commit is persisted with the next record.
 	require.Equal(f.t, 204, f.put(requestTimeout, f.MonitorURL(), "after", "old"))
 	f.awaitQuiet()
 	f.kill("app2")
 	f.awaitInSync("app1")
-	// A segment of the journal goes with the second snapshot after it was filled. The first
-	// one may end where app2 does.
+	// A full journal segment is deleted at the second snapshot after it filled up. The first segment may end exactly at
+	// app2's position.
 	value, n := strings.Repeat("x", 1<<20), 0
 	trimmed := func() bool { return len(f.findLogs("app1", 0, "trimmed journal")) > 1 }
 	f.await("app1 trims its journal", func() bool {
 		require.Equal(f.t, 204, f.put(requestTimeout, f.MonitorURL(), fmt.Sprintf("big-%d", n%3), value))
 		n++
 		if n > 20 {
-			time.Sleep(50 * time.Millisecond) // the snapshots come once a second
+			time.Sleep(50 * time.Millisecond) // one snapshot per second
 		}
 		return trimmed()
 	})
@@ -50,8 +50,7 @@ func (f *fixture) awaitFetching(n int) {
 
 const fetching = "cannot catch up from the primary's journal, fetching snapshot"
 
-// requireOldReplica checks that app2 shows what it had before, and nothing of what it
-// is fetching.
+// requireOldReplica checks that app2 still serves its old data and nothing from the partial snapshot.
 func (f *fixture) requireOldReplica() {
 	f.t.Helper()
 	require.True(f.t, f.hasKey("app2", "before"))

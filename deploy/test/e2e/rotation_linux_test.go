@@ -22,8 +22,8 @@ import (
 	"understudy.example/pkg/understudy"
 )
 
-// TestCredentialRotation_FailsNoRequest replaces what an operator has given to clients,
-// as docs/access.md and docs/encryption.md say. No request fails.
+// TestCredentialRotation_FailsNoRequest rotates a server certificate and a password under load, following
+// docs/access.md and docs/encryption.md.
 func TestCredentialRotation_FailsNoRequest(t *testing.T) {
 	dir := t.TempDir()
 	ca, cert, key := filepath.Join(dir, "ca.pem"), filepath.Join(dir, "cert.pem"), filepath.Join(dir, "key.pem")
@@ -64,7 +64,7 @@ func TestCredentialRotation_FailsNoRequest(t *testing.T) {
 	stopNext()
 }
 
-// certificateSerial returns the serial number of the certificate that a process shows to clients.
+// certificateSerial returns the serial number of the certificate that p presents to clients.
 func certificateSerial(t *testing.T, p cluster.ProcessInfo) int64 {
 	t.Helper()
 	d := tls.Dialer{Config: &tls.Config{InsecureSkipVerify: true}} //nolint:gosec // it looks at the certificate itself
@@ -93,7 +93,7 @@ func newIssuer(t *testing.T, file string) *issuer {
 	return a
 }
 
-// issue writes a new certificate for this machine, and its key.
+// issue writes a new certificate and key for localhost.
 func (i *issuer) issue(t *testing.T, serial int64, certFile, keyFile string) {
 	t.Helper()
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)

@@ -18,15 +18,15 @@ import (
 )
 
 const (
-	// smallMachinesVariable is how long TestSmallMachines_StayWithinMemoryLimit runs, such as 10m. Without it, the test is skipped.
+	// smallMachinesVariable sets the duration of the small machines test, such as 10m. If unset, the test is skipped.
 	smallMachinesVariable = "UNDERSTUDY_SMALL_MACHINES"
 	smallMachine          = 256 << 20 // bytes of memory
 	attacksPerRestart     = 4
 )
 
-// TestSmallMachines_StayWithinMemoryLimit runs two nodes and a monitor with 256 MiB each, and with the defaults that they choose for that.
-// Under load, the callers of the table of attacks take turns, and the processes restart. After half of the time the
-// map is filled until a write is refused, and stays nearly full.
+// TestSmallMachines_StayWithinMemoryLimit runs two nodes and a monitor with 256 MiB each and the defaults that they
+// derive from it. Under load, it runs the attacks in turn and restarts the processes. Halfway through, it fills the map
+// until a write is rejected, and leaves it nearly full.
 func TestSmallMachines_StayWithinMemoryLimit(t *testing.T) {
 	text := os.Getenv(smallMachinesVariable)
 	if text == "" {
@@ -42,7 +42,7 @@ func TestSmallMachines_StayWithinMemoryLimit(t *testing.T) {
 	m.setup.WorkTime = 5 * time.Second // long enough for a failover
 	defer m.logPeaks()
 
-	// Users can take more than strangers, so they come first. The order is the same in each run.
+	// Users can consume more than anonymous clients, so their attacks take priority. The order is deterministic.
 	var users, anonymous []attack.Cell
 	all := attack.Table()
 	for _, i := range rand.New(rand.NewPCG(1, 0)).Perm(len(all)) {
@@ -74,15 +74,15 @@ func TestSmallMachines_StayWithinMemoryLimit(t *testing.T) {
 	t.Logf("%d writes were acknowledged, and none was lost", f.ledger.Counts().Acknowledged)
 }
 
-// smallMachines is the cluster of TestSmallMachines_StayWithinMemoryLimit.
+// smallMachines is a cluster with memory limits.
 type smallMachines struct {
 	*fixture
 	limits *cgroups
 	setup  attack.Setup
-	peaks  map[string]int64 // the most resident memory of each process in any of its lives, in bytes
+	peaks  map[string]int64 // peak RSS of each process across restarts, in bytes
 }
 
-// withstand runs an attack on the primary or the monitor. Meanwhile 1 MiB of data is written again and again.
+// withstand attacks the primary or the monitor while continuously overwriting 1 MiB of data.
 func (s *smallMachines) withstand(cell attack.Cell, atMonitor bool) {
 	before := s.awaitServing()
 	target, other := before.Primary, "m1"
@@ -113,7 +113,7 @@ func (s *smallMachines) withstand(cell attack.Cell, atMonitor bool) {
 	require.Equal(s.t, before.Epoch, s.awaitServing().Epoch, "a needless failover")
 }
 
-// restart kills a process or stops it in order, and starts it again.
+// restart kills or gracefully stops a process, and starts it again.
 func (s *smallMachines) restart(name string, kill bool) {
 	s.roles()
 	s.requireAlive()
@@ -128,7 +128,7 @@ func (s *smallMachines) restart(name string, kill bool) {
 	s.awaitWrites(20)
 }
 
-// fillMap writes until the map is too large. Then it makes room for the keys of the load and of the attacks.
+// fillMap writes until the map reaches its size limit, and then frees space for the load and the attacks.
 func (s *smallMachines) fillMap() {
 	const valueBytes, room = 256 << 10, 8 << 20
 	url := func(i int) string { return fmt.Sprint(s.MonitorURL(), "/v1/kv/fill/", i) }
@@ -151,7 +151,7 @@ func (s *smallMachines) fillMap() {
 	require.Fail(s.t, "the map is larger than the memory, and no write was refused")
 }
 
-// requireAlive requires that all processes run, and notes their peaks.
+// requireAlive checks that all processes are running and records their peak RSS.
 func (s *smallMachines) requireAlive() {
 	s.t.Helper()
 	for _, p := range s.Processes() {

@@ -14,15 +14,14 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// spreadReads has three nodes, whose reads through the monitor go to all.
+// spreadReads configures three nodes and has the monitor distribute reads across them.
 func spreadReads(_ *fixture, o *cluster.Options) {
 	o.Nodes = 3
 	o.MonitorFlags = append(o.MonitorFlags, "-reads", "spread")
 }
 
-// TestSpreadReads_SurviveNodeFaults has things happen to a standby and to the primary of three while
-// reads go to all of them: writes and reads through the monitor are answered, no
-// read is stale, and each node answers its share once all is well.
+// TestSpreadReads_SurviveNodeFaults disrupts a standby and the primary while reads are spread across three nodes. No
+// request through the monitor may fail, no read may be stale, and each node must serve its share after recovery.
 func TestSpreadReads_SurviveNodeFaults(t *testing.T) {
 	f := startCluster(t, shortExpiry, spreadReads)
 	f.put(requestTimeout, f.MonitorURL(), "read", "v")
@@ -38,8 +37,7 @@ func TestSpreadReads_SurviveNodeFaults(t *testing.T) {
 	f.awaitBalancedReads()
 }
 
-// excludeOneStandby has the others go on without a standby, and undoes what they did without
-// it for.
+// excludeOneStandby applies do to a standby, waits until the others continue without it, and calls undo.
 func (f *fixture) excludeOneStandby(do, undo func(standby string)) {
 	f.t.Helper()
 	primary := f.mapStatus().Primary
@@ -50,8 +48,8 @@ func (f *fixture) excludeOneStandby(do, undo func(standby string)) {
 	undo(standby)
 }
 
-// startReaders reads a key through the monitor, again and again. Its end returns what
-// was no answer.
+// startReaders continuously reads a key through the monitor. The returned function stops the readers and returns the
+// failures.
 func (f *fixture) startReaders(readers int) (end func() []string) {
 	ctx, cancel := context.WithCancel(f.t.Context())
 	var reading sync.WaitGroup
@@ -77,7 +75,7 @@ func (f *fixture) startReaders(readers int) (end func() []string) {
 	return end
 }
 
-// awaitBalancedReads waits until each of the nodes answers every third read.
+// awaitBalancedReads waits until each node serves roughly a third of the reads.
 func (f *fixture) awaitBalancedReads() {
 	f.t.Helper()
 	f.await("each answers its share", func() bool {
@@ -89,7 +87,7 @@ func (f *fixture) awaitBalancedReads() {
 	})
 }
 
-// servingNode returns the name of the node that answers a read.
+// servingNode sends a read and returns the name of the node that served it.
 func (f *fixture) servingNode() string {
 	f.t.Helper()
 	req, err := http.NewRequestWithContext(f.t.Context(), http.MethodGet, f.MonitorURL()+"/v1/kv/read", nil)

@@ -13,21 +13,20 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// staleReadChecker is a number that grows: one writes it through the monitor, and others
-// read it at nodes. A read that began after a number was acknowledged must not
-// show a lower one.
+// staleReadChecker writes an increasing counter through the monitor and reads it at the nodes. A read must not return
+// less than the value acknowledged before the read started.
 type staleReadChecker struct {
 	http *http.Client
 
 	mu    sync.Mutex // guards the fields below
 	key   string
-	floor int // the newest acknowledged number at key; 0: none was
+	floor int // highest acknowledged value of key; 0 if none
 	reads int
 	stale []string
 }
 
-// startStaleReadCheck has a clock written, and read at all nodes, until the returned
-// function is called, which checks the reads.
+// startStaleReadCheck writes the counter and reads it at all nodes. The returned function stops both and fails the test
+// if any read was stale.
 func (f *fixture) startStaleReadCheck() (verify func()) {
 	f.t.Helper()
 	c := &staleReadChecker{key: "clock/0", http: &http.Client{
@@ -70,8 +69,8 @@ func (f *fixture) startStaleReadCheck() (verify func()) {
 	}
 }
 
-// writeCounter writes the next number. Where nobody tells what became of it it may be
-// written late, so the clock goes on under another key.
+// writeCounter writes the next value. A write with an unknown outcome may be applied late, so the checker then switches
+// to a new key.
 func (f *fixture) writeCounter(c *staleReadChecker, n int) {
 	key, _ := c.now()
 	status, _ := c.send(http.MethodPut, f.MonitorURL(), key, strconv.Itoa(n))
@@ -84,7 +83,7 @@ func (f *fixture) writeCounter(c *staleReadChecker, n int) {
 	c.key, c.floor = fmt.Sprintf("clock/%d", n), 0
 }
 
-// send makes a request on a connection that is kept; 0: it was not answered.
+// send sends a request on a persistent connection. The status is 0 if there was no response.
 func (c *staleReadChecker) send(method, at, key, value string) (status int, body string) {
 	req, err := http.NewRequestWithContext(context.Background(), method, at+"/v1/kv/"+key, strings.NewReader(value))
 	if err != nil {
@@ -112,9 +111,9 @@ func (f *fixture) readCounter(c *staleReadChecker, node string) {
 	key, floor := c.now()
 	status, body := c.send(http.MethodGet, f.URL(node), key, "")
 	if status != http.StatusOK && status != http.StatusNotFound {
-		return // it says that it cannot tell
+		return // the node declined the read
 	}
-	n, _ := strconv.Atoi(body) // 0: there is none
+	n, _ := strconv.Atoi(body) // 0 if the key does not exist
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.reads++

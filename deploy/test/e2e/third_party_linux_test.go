@@ -22,7 +22,7 @@ import (
 	"understudy.example/pkg/testkit/testsize"
 )
 
-// requireProgram skips a test of a program that is not installed. In CI, the full size requires it.
+// requireProgram skips the test if name is not installed. At the full size in CI, it fails the test instead.
 func requireProgram(t *testing.T, name string) {
 	t.Helper()
 	if _, err := exec.LookPath(name); err != nil {
@@ -34,7 +34,7 @@ func requireProgram(t *testing.T, name string) {
 	}
 }
 
-// freeAddress returns an address on this machine without a listener.
+// freeAddress returns an unused local address.
 func freeAddress(t *testing.T) string {
 	t.Helper()
 	free, err := cluster.FreeAddresses(t.Context(), 1)
@@ -42,7 +42,7 @@ func freeAddress(t *testing.T) string {
 	return free[0]
 }
 
-// TestHAProxy_FailoverFailsNoRequest runs HAProxy as docs/http.md says. While nodes die, no request fails.
+// TestHAProxy_FailoverFailsNoRequest runs HAProxy with the configuration in docs/http.md.
 func TestHAProxy_FailoverFailsNoRequest(t *testing.T) {
 	testsize.FullOnly(t)
 	requireProgram(t, "haproxy")
@@ -56,7 +56,7 @@ func TestHAProxy_FailoverFailsNoRequest(t *testing.T) {
 	require.Zero(t, ca.code, ca.stderr)
 	require.NoError(t, os.WriteFile(filepath.Join(dir, "ca.pem"), []byte(ca.stdout), 0o600))
 	site := filepath.Join(dir, "site.pem")
-	newIssuer(t, filepath.Join(dir, "site-ca.pem")).issue(t, 1, site, site+".key") // HAProxy looks there for the key
+	newIssuer(t, filepath.Join(dir, "site-ca.pem")).issue(t, 1, site, site+".key") // where HAProxy expects the key
 	text := strings.NewReplacer("default_backend understudy", "default_backend understudy\n    stats uri /haproxy", "bind :443", "bind "+address, "/etc/haproxy/", dir+"/",
 		"10.0.0.1:8080", strings.TrimPrefix(f.URL("app1"), "http://"), "10.0.0.2:8080", strings.TrimPrefix(f.URL("app2"), "http://")).Replace(config[1])
 	start(t, exec.CommandContext(t.Context(), "haproxy", "-db", "-f", f.tempFile("haproxy.cfg", text)), (*exec.Cmd).Start)
@@ -93,7 +93,7 @@ func TestHAProxy_FailoverFailsNoRequest(t *testing.T) {
 			}
 			defer res.Body.Close()
 			table, err := io.ReadAll(res.Body)
-			return err == nil && strings.Count(string(table), ",UP,") == 3 // both, and the backend
+			return err == nil && strings.Count(string(table), ",UP,") == 3 // both servers and the backend
 		})
 	}
 	cancel()
@@ -101,7 +101,7 @@ func TestHAProxy_FailoverFailsNoRequest(t *testing.T) {
 	f.stopLoad()
 	for _, c := range all {
 		require.Positive(t, c.pairs)
-		if f.paused() { // HAProxy's checks time out in a pause, and then it has no server
+		if f.paused() { // HAProxy's health checks time out during a pause, leaving no server
 			t.Logf("the machine has paused, and %d requests failed", len(c.failures))
 			continue
 		}
@@ -109,8 +109,8 @@ func TestHAProxy_FailoverFailsNoRequest(t *testing.T) {
 	}
 }
 
-// TestPrometheus_ScrapesAndEvaluatesRules runs Prometheus with the example of a configuration, and follows the comments in
-// it. All processes are scraped, and all rules can be evaluated.
+// TestPrometheus_ScrapesAndEvaluatesRules runs Prometheus with the example configuration, following the instructions in
+// its comments.
 func TestPrometheus_ScrapesAndEvaluatesRules(t *testing.T) {
 	testsize.FullOnly(t)
 	requireProgram(t, "prometheus")
@@ -147,7 +147,7 @@ func TestPrometheus_ScrapesAndEvaluatesRules(t *testing.T) {
 	f.await("all rules were evaluated", func() bool { return healthy("rules", "ok", 1) })
 }
 
-// fetch returns what a program answers, or an empty text.
+// fetch returns the response body for url, or "" if the request fails.
 func fetch(t *testing.T, url string) string {
 	t.Helper()
 	req, err := http.NewRequestWithContext(t.Context(), http.MethodGet, url, http.NoBody)

@@ -24,27 +24,26 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// root is the directory of the repository.
+// root is the repository's root directory.
 const root = "../../.."
 
-// The blocks of the tour, which begins in README.md and goes on in docs/tour.md:
-//   - console: commands, each behind "$ ", and what they print;
-//   - text: what the first terminal, that of the launcher, shows after the last kill, among other lines;
-//   - go: a file, named in the line above;
-//   - sh: for a reader's own machines.
+// The tour starts in README.md and continues in docs/tour.md. It has these kinds of code block:
+//   - console: commands, each prefixed with "$ ", and their output;
+//   - text: an excerpt of the launcher's output after the most recent kill;
+//   - go: a file, named on the preceding line;
+//   - sh: commands for the user's own hosts.
 var (
 	block    = regexp.MustCompile("(?ms)^```(\\w+)\n(.*?)^```$")
 	fileName = regexp.MustCompile("Save this as `([^`]+)`:\n$")
 )
 
-// TestTour_MatchesOutput runs the commands of the tour as its reader does, and compares what they
-// print. See [printed] for what may differ. It assumes no duration, and no order of the launcher's lines.
+// TestTour_MatchesOutput runs the tour's commands and compares their output; see [outputPattern] for what may differ.
+// It makes no assumptions about timing or the order of the launcher's lines.
 func TestTour_MatchesOutput(t *testing.T) {
 	same := strings.NewReplacer()
 	tour(t, "", same, func(*terminalWindow, shell) *strings.Replacer { return same })
 }
 
-// TestTour_MatchesOutputWithEncryption does the same with encryption.
 func TestTour_MatchesOutputWithEncryption(t *testing.T) {
 	testsize.FullOnly(t)
 	start := strings.NewReplacer("browser: http:", `browser, as a user from "understudy user add": https:`)
@@ -58,8 +57,8 @@ func TestTour_MatchesOutputWithEncryption(t *testing.T) {
 	})
 }
 
-// tour runs the commands, the launcher's with more flags. start replaces what differs in its first
-// lines. Then begin says what its user has to replace in all that follows.
+// tour runs the tour, appending flags to the launcher's command. start rewrites the launcher's expected initial output,
+// and begin returns the substitutions for everything after it.
 func tour(t *testing.T, flags string, start *strings.Replacer, begin func(first *terminalWindow, user shell) *strings.Replacer) {
 	t.Helper()
 	requireFixedPorts(t)
@@ -83,7 +82,7 @@ func tour(t *testing.T, flags string, start *strings.Replacer, begin func(first 
 				command, prints, _ := strings.Cut(strings.TrimSuffix(step, "\n")+"\n", "\n")
 				if strings.HasPrefix(command, "go run ./deploy/local") {
 					first = openTerminal(t, command+flags)
-					// The node that starts first may be alone for long enough to become the primary.
+					// Whichever node starts first may become the primary.
 					first.awaitLines(t, strings.Replace(start.Replace(prints), "app1 is the primary", "… is the primary", 1))
 					continue
 				}
@@ -109,7 +108,7 @@ func tour(t *testing.T, flags string, start *strings.Replacer, begin func(first 
 	require.Equal(t, before, entries(t), "the tour leaves nothing in the repository")
 }
 
-// requireFixedPorts skips a test that uses the ports of README.md where others may have them.
+// requireFixedPorts skips the test unless it is isolated, because the ports in README.md may be in use.
 func requireFixedPorts(t *testing.T) {
 	t.Helper()
 	if errNoNamespaces != nil {
@@ -117,7 +116,7 @@ func requireFixedPorts(t *testing.T) {
 	}
 }
 
-// document returns the text of a file of the repository.
+// document returns the contents of a repository file.
 func document(t *testing.T, name string) string {
 	t.Helper()
 	build.DependOnSources(t)
@@ -136,12 +135,12 @@ func entries(t *testing.T) (names []string) {
 	return names
 }
 
-// varying finds what need not be as README.md has it. What is in quotes is as it says, and so is that
-// no request failed.
+// varying matches the parts of the output that may differ from README.md. Quoted text and ", 0 failed" must match
+// exactly.
 var varying = regexp.MustCompile(`"[^"]*"|, 0 failed|…|\b\d[\d.:]*(?:,\d{3})*|  +`)
 
-// outputPattern returns a pattern for lines of README.md. A number may be another one, a gap
-// between columns may be wider, and "…" stands for anything.
+// outputPattern converts expected output to a regular expression. Numbers and column padding may vary, and "…"
+// matches anything.
 func outputPattern(lines string) string {
 	var pattern strings.Builder
 	for line := range strings.Lines(lines) {
@@ -169,13 +168,13 @@ func outputPattern(lines string) string {
 	return pattern.String()
 }
 
-// terminalWindow is where the launcher runs.
+// terminalWindow captures the launcher's output.
 type terminalWindow struct {
-	output string // a file
-	seen   int    // bytes of it that are older than the last kill
+	output string // file name
+	seen   int    // offset of the output since the last kill
 }
 
-// openTerminal starts the launcher, and presses Ctrl-C at the end of the test.
+// openTerminal starts the launcher and sends it SIGINT when the test ends.
 func openTerminal(t *testing.T, command string) terminalWindow {
 	t.Helper()
 	output, err := os.Create(filepath.Join(t.TempDir(), "output"))
@@ -188,23 +187,23 @@ func openTerminal(t *testing.T, command string) terminalWindow {
 	return terminalWindow{output: output.Name()}
 }
 
-// start has begin start a process in a group of its own, and waits for its end when the test has
-// ended it. The process does not outlive this one.
+// start uses begin to start cmd in a new process group, and waits for it to exit during cleanup. The child does not
+// outlive this process.
 func start(t *testing.T, cmd *exec.Cmd, begin func(*exec.Cmd) error) {
 	t.Helper()
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true, Pdeathsig: syscall.SIGKILL}
 	started, ended := make(chan error), make(chan struct{})
 	go func() {
 		defer close(ended)
-		runtime.LockOSThread() // the process ends with the thread that started it
+		runtime.LockOSThread() // Pdeathsig fires when the starting thread exits
 		started <- begin(cmd)
-		_ = cmd.Wait() // it was ended by a signal
+		_ = cmd.Wait() // killed by a signal
 	}()
 	require.NoError(t, <-started)
 	t.Cleanup(func() { <-ended })
 }
 
-// text returns all that the terminal has shown.
+// text returns all output so far.
 func (w *terminalWindow) text(t *testing.T) string {
 	t.Helper()
 	text, err := os.ReadFile(w.output)
@@ -218,7 +217,8 @@ func (w *terminalWindow) skip(t *testing.T) {
 	w.seen = strings.LastIndex(w.text(t), "\n") + 1
 }
 
-// awaitLines waits until the terminal has shown the lines, in any order: they come from several processes.
+// awaitSecretLines waits until the output contains lines. They may appear in any order, because several processes print
+// them.
 func (w *terminalWindow) awaitLines(t *testing.T, lines string) {
 	t.Helper()
 	for line := range strings.Lines(lines) {
@@ -226,7 +226,7 @@ func (w *terminalWindow) awaitLines(t *testing.T, lines string) {
 	}
 }
 
-// awaitMatch waits until the terminal has shown what fits a pattern, and returns its groups.
+// awaitMatch waits until the output matches a pattern and returns the submatches.
 func (w *terminalWindow) awaitMatch(t *testing.T, expected string) []string {
 	t.Helper()
 	pattern := regexp.MustCompile(expected)
@@ -239,19 +239,19 @@ func (w *terminalWindow) awaitMatch(t *testing.T, expected string) []string {
 	}
 }
 
-// launchTimeout only ends a test that hangs. The launcher may have to compile, beside other tests.
+// launchTimeout only guards against hangs. The launcher may have to compile while other tests run.
 const launchTimeout = 2 * time.Minute
 
-// shell is where the reader types commands.
+// shell is an interactive shell that runs documented commands.
 type shell struct {
 	in  io.Writer
 	out *bufio.Reader
 }
 
-// prompt is printed behind the output of each command.
+// prompt marks the end of each command's output.
 const prompt = "-- done --"
 
-// openShell opens a shell in a directory. start starts it.
+// openShell uses start to run a shell in dir.
 func openShell(t *testing.T, dir string, start func(*exec.Cmd) error) shell {
 	t.Helper()
 	cmd := exec.CommandContext(t.Context(), "sh")
@@ -261,9 +261,9 @@ func openShell(t *testing.T, dir string, start func(*exec.Cmd) error) shell {
 	out, err := cmd.StdoutPipe()
 	require.NoError(t, err)
 	require.NoError(t, start(cmd))
-	t.Cleanup(func() { _ = cmd.Wait() }) // the test's context has ended it
+	t.Cleanup(func() { _ = cmd.Wait() }) // killed by the test's context
 	s := shell{in, bufio.NewReader(out)}
-	s.run(t, "alias curl='curl --silent --show-error'") // as in a terminal, without a meter
+	s.run(t, "alias curl='curl --silent --show-error'") // no progress meter, as in a terminal
 	return s
 }
 
@@ -283,8 +283,8 @@ func (s shell) run(t *testing.T, command string) string {
 	}
 }
 
-// check runs a command once, and compares what it prints with README.md. It only waits for the status, which
-// names no failover for a moment after each pause of the monitor.
+// check runs command once and compares its output with prints. Only the status command is retried, because it briefly
+// reports no failover candidate after each pause of the monitor.
 func (s shell) check(t *testing.T, command, prints string) {
 	t.Helper()
 	pattern := regexp.MustCompile(`^` + outputPattern(prints) + `\n?$`)
@@ -298,11 +298,11 @@ func (s shell) check(t *testing.T, command, prints string) {
 	}
 }
 
-// delayed finds the notice of a client whose request takes long.
+// delayed matches the notice that the CLI prints when a request is slow.
 var delayed = regexp.MustCompile(`(?m)^client: .*; retrying for up to \w+\n`)
 
-// stabilize makes app1 the primary, and gives the heartbeats of a busy machine more time. The expiry must stay
-// short: after each pause of its own, the monitor decides nothing for that long.
+// stabilize makes app1 the primary and raises the heartbeat expiry for a busy host. The expiry must stay short, because
+// it is also the monitor's grace period after each pause.
 func (s shell) stabilize(t *testing.T) {
 	t.Helper()
 	s.check(t, "client config set heartbeat-expiry=600ms >/dev/null", "")
@@ -310,7 +310,7 @@ func (s shell) stabilize(t *testing.T) {
 	s.check(t, "client switchover --to app1 >/dev/null", "")
 }
 
-// awaitStandbys waits until every map could fail over. A reader types slowly enough for that.
+// awaitStandbys waits until every map can fail over. A human types slowly enough not to need it.
 func (s shell) awaitStandbys(t *testing.T) {
 	t.Helper()
 	for end := time.Now().Add(requestTimeout); ; time.Sleep(50 * time.Millisecond) {
@@ -324,7 +324,7 @@ func (s shell) awaitStandbys(t *testing.T) {
 	}
 }
 
-// requireOnlySampleKeys checks that primary and standby print the same, and only keys of the sample record.
+// requireOnlySampleKeys checks that the primary and the standby match and contain only the sample profile's keys.
 func (s shell) requireOnlySampleKeys(t *testing.T) {
 	t.Helper()
 	text, err := os.ReadFile(filepath.Join(root, "deploy/internal/cluster/profile.json"))

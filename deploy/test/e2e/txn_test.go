@@ -14,7 +14,7 @@ import (
 	"understudy.example/pkg/understudy"
 )
 
-// The request of docs/http.md moves a job, once. The conditions of the library mean what they say.
+// The example request in docs/http.md moves a job exactly once, and the library's conditions evaluate correctly.
 func TestTxn_MultiKeyConditions(t *testing.T) {
 	f := startShortCluster(t)
 	doc, err := os.ReadFile(root + "/docs/http.md")

@@ -27,10 +27,11 @@ import (
 //go:embed previous
 var latestRelease string
 
-// previousCommit is the hash of the release to upgrade from. That is the newest one, unless the environment names another.
+// previousCommit is the commit of the release to upgrade from: the latest release, unless overridden by the
+// environment.
 var previousCommit = cmp.Or(os.Getenv("UNDERSTUDY_PREVIOUS"), strings.TrimSpace(latestRelease))
 
-// buildPrevious returns the programs of the previous release. Only the first call compiles.
+// buildPrevious returns the binaries of the previous release. Only the first call compiles them.
 func buildPrevious(ctx context.Context) (cluster.Binaries, error) {
 	dir, err := build.Commit(ctx, previousCommit, "./monitor", "./appnode", "./client")
 	return cluster.BinariesIn(dir), err
@@ -42,8 +43,8 @@ func build020(ctx context.Context) (cluster.Binaries, error) {
 	return cluster.BinariesIn(dir), err
 }
 
-// preparePrevious compiles before the tests begin, if their selection needs it. Later there is no
-// network for modules, and the compiler would slow down running clusters.
+// preparePrevious builds the old releases up front if the selected tests need them. Later there is no network for
+// downloading modules, and the compiler would slow down running clusters.
 func preparePrevious() {
 	if !testsize.Full() {
 		return
@@ -92,22 +93,22 @@ func TestUpgrade_FromPreviousRelease(t *testing.T) {
 	})
 }
 
-// upgrade is a cluster that began with the previous release.
+// upgrade is a cluster that started on the previous release.
 type upgrade struct {
 	*fixture
 	previous      cluster.Binaries
 	upgraded      []string
 	past          []*multiLoad
-	checkCommands func() // checks the programs that run during the whole upgrade
+	checkCommands func() // checks the commands that run throughout the upgrade
 
-	// raisesLevel is false while the source has no feature level above that of the previous release. There is nothing to
-	// finish then.
+	// raisesLevel is false if the current source has the same feature level as the previous release, in which case
+	// there is nothing to finalize.
 	raisesLevel bool
 }
 
 func beginUpgrade(t *testing.T, previous cluster.Binaries, shape func(*fixture, *cluster.Options)) *upgrade {
 	t.Helper()
-	// No power is cut here, and a busy disk would take standbys out of the in-sync set.
+	// The test simulates no power loss, and fsync on a busy disk would push standbys out of the in-sync set.
 	unsynced := withFlags(nil, []string{"-fsync", "none"})
 	u := &upgrade{previous: previous, fixture: startCluster(t, shape, smallSnapshots, unsynced, func(_ *fixture, o *cluster.Options) {
 		o.Binaries, o.ReplicationFactor = previous, 2
@@ -128,7 +129,7 @@ func (u *upgrade) hasSnapshot(node string) bool {
 	return err == nil
 }
 
-// underLoad ends a process and starts it again. Meanwhile no request to any other process may fail.
+// underLoad stops and restarts a process. No request to any other process may fail in the meantime.
 func (u *upgrade) underLoad(name string, end func()) {
 	u.t.Helper()
 	var others []string
@@ -158,7 +159,7 @@ func (u *upgrade) upgrade(name string) {
 	u.useClients(name, u.previous.Client, binaries.Client)
 }
 
-// upgradeNodes lets each version take over from the other on the way.
+// upgradeNodes upgrades both nodes, failing over in both directions between the versions.
 func (u *upgrade) upgradeNodes() {
 	u.t.Helper()
 	u.upgrade("app1")
@@ -168,8 +169,7 @@ func (u *upgrade) upgradeNodes() {
 	u.upgrade("app2")
 }
 
-// rollBack uses a cluster whose processes are all upgraded. Then it installs the previous release everywhere, in the
-// given order, and upgrades again.
+// rollBack exercises a fully upgraded cluster, downgrades the processes in the given order, and upgrades them again.
 func (u *upgrade) rollBack(names ...string) {
 	u.t.Helper()
 	u.await("the status says that the upgrade is not finished", func() bool {
@@ -193,8 +193,8 @@ func (u *upgrade) rollBack(names ...string) {
 	}
 }
 
-// restoreAsMap restores the default map of a backup under another name. It drops that map again, because the
-// fixture's waits need a cluster with one map.
+// restoreAsMap restores a backup's default map under another name. It then deletes that map, because the fixture
+// assumes a single map.
 func (u *upgrade) restoreAsMap(client, file string) {
 	u.t.Helper()
 	u.mustRun(client, "backup", "restore", file, "--map", "restored", "--from", "default")
@@ -202,7 +202,7 @@ func (u *upgrade) restoreAsMap(client, file string) {
 	u.mustRun(client, "map", "delete", "restored", "--yes", "restored")
 }
 
-// requireFinishRejected requires that cluster finish-upgrade is refused, and names a process that runs the previous release.
+// requireFinishRejected checks that finish-upgrade is rejected with an error that names the outdated process.
 func (u *upgrade) requireFinishRejected(older string) {
 	u.t.Helper()
 	if !u.raisesLevel {
@@ -213,7 +213,7 @@ func (u *upgrade) requireFinishRejected(older string) {
 	require.Regexp(u.t, "run the newer version on .*"+older, o.stderr)
 }
 
-// mustRun runs a command line, and returns its output.
+// mustRun runs the given CLI binary, requires it to succeed, and returns its output.
 func (u *upgrade) mustRun(client string, args ...string) string {
 	u.t.Helper()
 	if client == u.previous.Client {
@@ -239,7 +239,7 @@ func previousSpelling(args []string) []string {
 	return slices.Concat([]string{"-" + args[0]}, args[1:])
 }
 
-// downgradeAndUpgrade runs the previous release on the files that the present source has written.
+// downgradeAndUpgrade runs the previous release on files written by the current version.
 func (u *upgrade) downgradeAndUpgrade(name string) {
 	u.t.Helper()
 	u.install(name, u.previous)
@@ -275,7 +275,7 @@ func (u *upgrade) awaitVersions() {
 	})
 }
 
-// useClients writes, reads and asks for the status with each command line.
+// useClients writes, reads and queries the status with each CLI binary.
 func (u *upgrade) useClients(key string, clients ...string) {
 	u.t.Helper()
 	for i, client := range clients {
@@ -286,7 +286,7 @@ func (u *upgrade) useClients(key string, clients ...string) {
 	}
 }
 
-// finish turns all features on, and checks the requests of all steps.
+// finish finalizes the upgrade and verifies the requests of all steps.
 func (u *upgrade) finish() {
 	u.t.Helper()
 	if u.raisesLevel {

@@ -30,7 +30,7 @@ import (
 	"understudy.example/pkg/testkit/testsize"
 )
 
-// lan is a cluster on an Ethernet, with a virtual address.
+// lan is a cluster on an Ethernet segment, with a virtual IP.
 type lan struct {
 	*fixture
 	ethernet *netns.Ethernet
@@ -48,7 +48,7 @@ func (l *lan) Address(process string) string {
 // Start implements [cluster.Hosts].
 func (l *lan) Start(process string, cmd *exec.Cmd) error { return l.hosts[process].Start(cmd) }
 
-// onEthernet starts a cluster whose nodes have no virtual address yet.
+// onEthernet starts a cluster whose nodes have no virtual IP configured yet.
 func onEthernet(t *testing.T, six bool, change ...func(*fixture, *cluster.Options)) *lan {
 	t.Helper()
 	l := new(lan)
@@ -80,7 +80,7 @@ func onEthernet(t *testing.T, six bool, change ...func(*fixture, *cluster.Option
 	return l
 }
 
-// restart gives a node more flags.
+// restart restarts a node with additional flags.
 func (l *lan) restart(name string, flags ...string) {
 	l.t.Helper()
 	require.NoError(l.t, errors.Join(l.AddFlags(name, flags...), l.Terminate(name)))
@@ -95,7 +95,7 @@ func (l *lan) hasVIP(name string) bool {
 	return has
 }
 
-// holder waits until the primary alone has the address, and returns it.
+// holder waits until only the primary holds the VIP, and returns the primary's name.
 func (l *lan) holder() (primary string) {
 	l.t.Helper()
 	l.await("the primary alone has the address", func() bool {
@@ -115,11 +115,11 @@ func (l *lan) awaitStatus(text string) {
 }
 
 func (l *lan) statusContains(text string) bool {
-	view, _ := l.View(l.t.Context()) // first, because it costs less than a process
+	view, _ := l.View(l.t.Context()) // checked first, as it is cheaper than the CLI
 	return strings.Contains(view.AddressHolders()+strings.Join(diagnose.Check(view, time.Now()).Problems(), "\n"), text) && strings.Contains(l.client("status", "-o", "table").stdout, text)
 }
 
-// write writes at the virtual address, and never repeats that.
+// write sends one write to the VIP, without retries.
 func (l *lan) write(ctx context.Context, via *http.Transport) error {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
@@ -141,8 +141,8 @@ func (l *lan) write(ctx context.Context, via *http.Transport) error {
 	return nil
 }
 
-// withoutFailure runs each of the requests over and over, before, during and after the moves. A move is
-// promised to fail none only while all processes run. So failures beside a stall are only logged.
+// withoutFailure runs requests continuously before, during and after the moves. A move is guaranteed to fail no request
+// only if no process stalls, so failures during a stall are merely logged.
 func (l *lan) withoutFailure(requests []func() error, moves ...func(primary string)) {
 	l.t.Helper()
 	for _, via := range []*http.Transport{{TLSClientConfig: l.tls}, {TLSClientConfig: l.tls, DisableKeepAlives: true}} {
@@ -159,8 +159,8 @@ func (l *lan) withoutFailure(requests []func() error, moves ...func(primary stri
 	}
 }
 
-// underLoad makes one move, and returns the failures of the requests. stalled is true if reads at the
-// nodes' own addresses have paused meanwhile.
+// underLoad performs one move and returns the request errors. stalled reports whether reads at the nodes' own addresses
+// paused in the meantime.
 func (l *lan) underLoad(requests []func() error, move func(primary string)) (stalled bool, err error) {
 	l.t.Helper()
 	last := time.Now()
@@ -200,12 +200,13 @@ func (l *lan) underLoad(requests []func() error, move func(primary string)) (sta
 	return stalled, errors.Join(failures...)
 }
 
-// plannedMoves are a switchover and a restart.
+// plannedMoves returns a switchover and a restart.
 func (l *lan) plannedMoves() []func(string) {
 	return []func(string){l.switchOver, func(primary string) { l.restart(primary) }}
 }
 
-// checkVIPFailover does harm to the primary. The address must go there without anybody's help, and answer again.
+// checkVIPFailover injects a fault into the primary. The VIP must leave that node automatically and serve requests
+// again.
 func (l *lan) checkVIPFailover(what string, inject, undo func(name string)) {
 	l.t.Helper()
 	via := &http.Transport{TLSClientConfig: l.tls, DisableKeepAlives: true}
@@ -256,7 +257,7 @@ func TestVIP_FollowsPrimary(t *testing.T) {
 	}
 }
 
-// checkEtcdClientsDuringMoves requires that no call over gRPC fails in planned moves, and that a watch misses nothing.
+// checkEtcdClientsDuringMoves verifies that planned moves fail no gRPC call and drop no watch event.
 func (l *lan) checkEtcdClientsDuringMoves() {
 	l.t.Helper()
 	c := l.etcdClient(l.url)
@@ -273,7 +274,7 @@ func (l *lan) checkEtcdClientsDuringMoves() {
 		if err == nil {
 			acknowledged = append(acknowledged, value)
 		} else {
-			failed = append(failed, value) // beside a stall
+			failed = append(failed, value) // during a stall
 		}
 		return err
 	}}, l.plannedMoves()...)
@@ -308,7 +309,7 @@ func TestVIP_ReportsUnusableAddress(t *testing.T) {
 	}
 }
 
-// withoutPermissions returns a program that runs a node without the rights to change the network.
+// withoutPermissions returns a wrapper that runs a node without CAP_NET_ADMIN and CAP_NET_RAW.
 func (l *lan) withoutPermissions() string {
 	l.t.Helper()
 	if _, err := exec.LookPath("setpriv"); err != nil {
@@ -319,7 +320,7 @@ func (l *lan) withoutPermissions() string {
 	return file
 }
 
-// The monitor and one node are of the previous release, without a virtual address.
+// The monitor and one node run the previous release, without a virtual IP.
 func TestVIP_WorksWithPreviousRelease(t *testing.T) {
 	testsize.FullOnly(t)
 	previous, err := buildPrevious(t.Context())

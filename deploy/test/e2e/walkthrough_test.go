@@ -13,8 +13,8 @@ import (
 	"understudy.example/deploy/internal/cluster"
 )
 
-// TestWalkthrough_SurvivesRepeatedFailovers goes the whole way of a first user, and then ten times more under
-// load.
+// TestWalkthrough_SurvivesRepeatedFailovers follows a new user's first session, and then fails over ten more times
+// under load.
 func TestWalkthrough_SurvivesRepeatedFailovers(t *testing.T) {
 	f := startSerialCluster(t, func(_ *fixture, o *cluster.Options) { o.Respawn = 300 * time.Millisecond })
 	initial := f.state("primary")
@@ -36,7 +36,7 @@ func TestWalkthrough_SurvivesRepeatedFailovers(t *testing.T) {
 	require.Equal(t, want, f.parse(f.client("-update", "-file", file)))
 	f.checkFailoverLog(lines)
 
-	f.awaitQuiet() // app1 comes back by itself, with everything
+	f.awaitQuiet() // app1 respawns and catches up
 	require.Equal(t, want, f.state("app1"))
 	require.Equal(t, want, f.state("standby"))
 	f.failOverTenTimes()
@@ -45,8 +45,8 @@ func TestWalkthrough_SurvivesRepeatedFailovers(t *testing.T) {
 	}
 }
 
-// TestWalkthrough_SpareReplacesStandby has a standby die: the spare takes its place by itself, and
-// the dead one is the spare when it is back.
+// TestWalkthrough_SpareReplacesStandby kills a standby. The spare replaces it automatically, and the restarted node
+// becomes the spare.
 func TestWalkthrough_SpareReplacesStandby(t *testing.T) {
 	f := startCluster(t, shortExpiry, threeNodes, withFlags([]string{"-replace-after", "1s"}, nil), func(_ *fixture, o *cluster.Options) {
 		o.ReplicationFactor, o.Respawn = 2, 5*time.Second
@@ -70,7 +70,7 @@ func TestWalkthrough_SpareReplacesStandby(t *testing.T) {
 	f.checkConsistency()
 }
 
-// checkFailoverLog checks the monitor's account of the failover in its log.
+// checkFailoverLog checks the monitor's log entries for the failover.
 func (f *fixture) checkFailoverLog(skip int) {
 	f.t.Helper()
 	var retries []string
@@ -96,7 +96,7 @@ func (f *fixture) failOverTenTimes() {
 	f.t.Helper()
 	f.startLoad()
 	for range 10 {
-		// -kill-primary would keep the load running for another second, until the wait of clients is measured.
+		// Avoid -kill-primary, which takes another second to measure how long clients waited.
 		primary, _ := f.roles()
 		epoch := f.awaitServing().Epoch
 		killed := f.client("node", "kill", primary)

@@ -13,13 +13,13 @@ import (
 	"understudy.example/pkg/kv"
 )
 
-// fill enters a text into a field.
+// fill types text into an input field.
 func (b *browserTab) fill(selector, text string) {
 	b.t.Helper()
 	run[bool](b, fmt.Sprintf("(e => { e.value = %q; return e.dispatchEvent(new Event('input')); })(document.querySelector(%q))", text, selector))
 }
 
-// openKey clicks a key of the list.
+// openKey clicks a key in the list.
 func (b *browserTab) openKey(key string) {
 	b.t.Helper()
 	b.await("#data-keys", key+"\n")
@@ -27,7 +27,7 @@ func (b *browserTab) openKey(key string) {
 	b.await("#key-facts", "Revision")
 }
 
-// drop drops the file f.txt on the page.
+// drop simulates dropping a file named f.txt onto the page.
 func (b *browserTab) drop(file []byte) {
 	b.t.Helper()
 	run[bool](b, fmt.Sprintf(`(dataTransfer => {
@@ -39,7 +39,7 @@ func (b *browserTab) drop(file []byte) {
 	})(new DataTransfer())`, base64.StdEncoding.EncodeToString(file)))
 }
 
-// The parts share a cluster, and the page of its standby.
+// All checks share one cluster and the standby's web UI.
 func TestWebUI_BrowsesAndEditsData(t *testing.T) {
 	f := startSerialCluster(t, unencrypted)
 	b := openTab(t, f.URL("app2"))
@@ -164,7 +164,7 @@ func (p dataPage) checkFileImport() {
 		o := p.cluster.client("-update", "-file", p.cluster.tempFile("f.txt", file))
 		require.NotZero(p.t, o.code)
 		_, why, _ := strings.Cut(strings.TrimSpace(o.stderr), "f.txt: ")
-		why, _, _ = strings.Cut(why, `"`) // the two shorten and quote keys differently
+		why, _, _ = strings.Cut(why, `"`) // the CLI and the web UI abbreviate and quote keys differently
 		require.NotEmpty(p.t, why, o.stderr)
 		p.drop([]byte(file))
 		p.await("#toast", "f.txt: "+why)
@@ -183,7 +183,7 @@ func (p dataPage) checkFileImport() {
 	p.await("#data-keys", "f1\na=b")
 	p.await("#toast", "set 6 keys")
 	want := map[string]string{"f1": "a=b", "f2": "", "f3": " \ufeff\"\\ \r", "__proto__": "p", "\xfe": "x", longest: "last"}
-	for range 2 { // as the page has set them, and then the client
+	for range 2 { // once as set by the web UI, once by the CLI
 		for key, value := range want {
 			require.Equal(p.t, value, p.stored(key))
 		}

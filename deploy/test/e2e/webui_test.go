@@ -10,11 +10,11 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// primaryOnPage is where the page names the primary of the first map.
+// primaryOnPage selects the cell that shows the first map's primary.
 const primaryOnPage = "#maps tbody td:nth-child(2)"
 
-// stopPolling drops the page's timers for its next view if they are longer than 250 ms. Once it has
-// dropped one, only an event can change the page. resumePolling undoes that.
+// stopPolling suppresses the web UI's refresh timers longer than 250 ms, after which only an event can update the page.
+// resumePolling undoes that.
 const (
 	stopPolling = `(start => {
 		window.setTimeout = (run, ms) => (run.name === "read" && ms > 250 ? void (document.body.dataset.still = "") : start(run, ms));
@@ -23,8 +23,8 @@ const (
 	resumePolling = "window.goOn()"
 )
 
-// trackLayoutShifts is a script. After each change of the page, it adds to window.moved what has left its place below the
-// drawing. It returns whether the page fits the width of the window.
+// trackLayoutShifts is a script that records in window.moved every element below the diagram that moves after a DOM
+// change. It returns whether the page fits the window's width.
 const trackLayoutShifts = `(() => {
 	const all = [...document.querySelectorAll("#recent, #advice, main > section, figure, canvas, tr, td, #data-panes")];
 	const place = (e) => (({ x, y }) => (x + scrollX).toFixed(1) + " " + (y + scrollY).toFixed(1))(e.getBoundingClientRect());
@@ -38,19 +38,19 @@ const trackLayoutShifts = `(() => {
 	return document.documentElement.scrollWidth <= innerWidth;
 })()`
 
-// watchLayout gives the window a width in pixels, and then runs [trackLayoutShifts].
+// watchLayout sets the window's width in pixels and runs [trackLayoutShifts].
 func (b *browserTab) watchLayout(width int64) {
 	b.t.Helper()
 	ctx, cancel := context.WithTimeout(b.ctx, requestTimeout)
 	defer cancel()
 	require.NoError(b.t, chromedp.Do(ctx, chromedp.EmulateViewport(width, 900)))
-	// The drawing follows the new width in the next frame.
+	// The diagram adapts to the new width in the next frame.
 	run[bool](b, `requestAnimationFrame(() => requestAnimationFrame(() => { document.body.dataset.width = innerWidth; })), true`)
 	b.await(fmt.Sprintf("body[data-width='%d']", width), "Understudy")
 	require.True(b.t, run[bool](b, trackLayoutShifts), "the page is wider than the window")
 }
 
-// awaitFailover waits until the page says which node is down, which serves, and what that has cost.
+// awaitFailover waits until the web UI shows the failed node, the new primary and the impact on clients.
 func (b *browserTab) awaitFailover(dead, serving string) {
 	b.t.Helper()
 	b.await("#health", dead+" is down")
@@ -61,14 +61,14 @@ func (b *browserTab) awaitFailover(dead, serving string) {
 	b.await("#waits .changes", "failover")
 	b.await("#history .change", "failover from "+dead)
 	b.await("#history .change", "until declared down")
-	b.await("#history .change .took", "wait") // Clients waited, or none was waiting.
+	b.await("#history .change .took", "wait") // whether or not clients waited
 }
 
-// The primary is killed by the page, which shows the next one within a second. The clock of a busy
-// machine cannot prove that, so it has two parts. Here, the page waits at most 250 ms after an event.
-// In package bubble, the event and the view are there 300 ms after a crash.
+// After killing the primary, the web UI must show its successor within a second. That cannot be timed on a busy host,
+// so it is tested in two parts. This test shows that the web UI waits at most 250 ms after an event, and the
+// integration tests show that the event and the status are available 300 ms after a crash.
 //
-// Nothing below the drawing moves meanwhile, neither on a wide screen nor, in a second failover, on a phone.
+// Nothing below the diagram may move, on a wide screen or, in a second failover, on a phone.
 func TestWebUI_ShowsFailoverAfterKill(t *testing.T) {
 	f := startSerialCluster(t, unencrypted)
 	b := openTab(t, f.MonitorURL())
@@ -150,8 +150,8 @@ func (b *browserTab) requireNoOverlap() {
 	require.Equal(b.t, "app2 took over map orders (since dropped) from app1.", run[string](b, "window.dropped"))
 }
 
-// requireLossShownAfterSwitchover gives the page a view with a forced failover, and a switchover after it. The page must
-// mention the loss for an hour. It is drawn and read in one step, so the real view cannot come between.
+// requireLossShownAfterSwitchover renders a forced failover followed by a switchover, and checks that the data loss is
+// shown for an hour. Rendering and reading happen in one step, so the real status cannot interfere.
 func (b *browserTab) requireLossShownAfterSwitchover() {
 	b.t.Helper()
 	run[bool](b, `import("./page/recent.js").then(({ showRecent }) => {
@@ -171,7 +171,7 @@ func (b *browserTab) requireLossShownAfterSwitchover() {
 	require.Equal(b.t, want, run[[]string](b, "window.losses"))
 }
 
-// The page of a process that is gone says so. That of a node works without a monitor.
+// The web UI reports when its server is down, and a node's web UI works without a monitor.
 func TestWebUI_ReportsMonitorLoss(t *testing.T) {
 	f := startSerialCluster(t, unencrypted)
 	b := openTab(t, f.MonitorURL())
@@ -191,12 +191,12 @@ func TestWebUI_ReportsMonitorLoss(t *testing.T) {
 	node.await("#history", "app1 is the first primary")
 }
 
-// With encryption people log in. They see what they may see, and get the orders that they may give.
-// Several monitors are tested in package bubble: beside a browser, a busy machine makes them lose their leader.
+// With encryption, users log in and see only the data and actions that they are authorized for. The integration tests
+// cover multiple monitors, which lose their leader on a busy host that also runs a browser.
 func TestWebUI_RespectsPermissions(t *testing.T) {
 	f := startSerialCluster(t, encrypted)
 	require.NoError(t, f.CreateMap(t.Context(), "orders"))
-	b := openTab(t, "about:blank") // one for all users: each logs in at another process
+	b := openTab(t, "about:blank") // shared by all users, each at a different process
 	login := func(at, user string, right ...string) {
 		t.Helper()
 		o := f.client(append([]string{"user", "add", user, "--can"}, right...)...)
