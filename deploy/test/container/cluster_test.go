@@ -20,7 +20,7 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// composeCluster is a cluster in containers, seen from their host.
+// composeCluster is a cluster in containers, accessed from their host.
 type composeCluster struct {
 	host
 	published map[string]string // addresses by name
@@ -40,7 +40,7 @@ func connect(h host, m1, app1, app2 string) *composeCluster {
 	return c
 }
 
-// get returns the body of an answer, and true if its status is 200.
+// get returns the response body and reports whether the status was 200.
 func (c *composeCluster) get(name, path string) ([]byte, bool) {
 	request, err := http.NewRequestWithContext(c.t.Context(), http.MethodGet, "http://"+c.published[name]+path, nil)
 	require.NoError(c.t, err)
@@ -61,11 +61,11 @@ func (c *composeCluster) probe(name, path string) bool {
 
 func (c *composeCluster) await(what string, done func() bool) {
 	c.t.Helper()
-	// A node that was cut off keeps its name for a minute.
+	// A partitioned node retains its name for a minute.
 	require.Eventually(c.t, done, 2*time.Minute, 100*time.Millisecond, what)
 }
 
-// primary waits until all three processes work, and returns the name of the primary.
+// primary waits until all three processes are healthy and returns the primary's name.
 func (c *composeCluster) primary() (name string) {
 	c.t.Helper()
 	c.await("a primary, a standby in sync and a monitor", func() bool {
@@ -80,15 +80,15 @@ func (c *composeCluster) primary() (name string) {
 
 func other(node string) string { return map[string]string{"app1": "app2", "app2": "app1"}[node] }
 
-// container returns the name of the container of a service.
+// container returns a service's container name.
 func container(service string) string { return "understudy-" + service }
 
 func (c *composeCluster) ip(service string) string {
 	return c.sh("podman inspect -f '{{range .NetworkSettings.Networks}}{{.IPAddress}}{{end}}' " + container(service))
 }
 
-// underLoad runs a fault while clients read and write through a process that stays. No request may
-// fail. The fault can call served, which waits for more acknowledged writes.
+// underLoad runs fault while clients read and write through a surviving process. No request may fail. fault may call
+// served to wait for more acknowledged writes.
 func (c *composeCluster) underLoad(what, through string, fault func(served func())) {
 	c.t.Helper()
 	l := ledger.New(ledger.Options{
@@ -98,7 +98,7 @@ func (c *composeCluster) underLoad(what, through string, fault func(served func(
 	c.ledgers = append(c.ledgers, l)
 	served := func() {
 		before := l.Counts().Acknowledged
-		c.await(what+": writes go on", func() bool { return l.Counts().Acknowledged > before+30 })
+		c.await(what+": writes continue", func() bool { return l.Counts().Acknowledged > before+30 })
 	}
 	ctx, stop := context.WithCancel(c.t.Context())
 	defer stop()
@@ -116,7 +116,7 @@ func (c *composeCluster) underLoad(what, through string, fault func(served func(
 	c.requireNoLostWrites()
 }
 
-// requireNoLostWrites checks the map against all that clients have seen since the start.
+// requireNoLostWrites checks the map against every response that clients have received.
 func (c *composeCluster) requireNoLostWrites() {
 	c.t.Helper()
 	var items []wire.Item

@@ -25,7 +25,7 @@ func TestContainers_SurviveFaultsAndUpgrade(t *testing.T) {
 		if t.Failed() {
 			t.Log(root.sh(`podman ps -a; for c in $(podman ps -aq); do echo; podman logs --tail 40 $c 2>&1; done`))
 		}
-		root.sh("podman rm -af -t 0") // their cgroups would stay
+		root.sh("podman rm -af -t 0") // avoid leaking cgroups
 	})
 	for tag, version := range map[string]string{":latest": oldVersion, ":next": newVersion} {
 		root.runDocBlock("Build the image", "go run ./deploy/package", "", ":latest", tag, "$version", version)
@@ -38,7 +38,7 @@ func TestContainers_SurviveFaultsAndUpgrade(t *testing.T) {
 	c.checkSecurity()
 	c.recreate(c.primary())
 	c.loseMonitor()
-	c.losePrimary() // the new monitor must find the new node
+	c.losePrimary() // the new monitor must discover the new node
 	c.swapAddresses()
 	c.upgrade()
 
@@ -53,8 +53,8 @@ func TestContainers_SurviveFaultsAndUpgrade(t *testing.T) {
 	})
 }
 
-// use writes with curl, and reads from a container and with the library. The library cannot resolve
-// the name of the primary here.
+// use writes with curl, and reads from a container and through the library, which cannot resolve the primary's host
+// name here.
 func (c *composeCluster) use() {
 	c.runDocBlock("Use it")
 	require.Equal(c.t, "Ada", c.sh("podman exec understudy-app1 understudy --monitor app2:8080 get name"))
@@ -68,7 +68,7 @@ func (c *composeCluster) use() {
 	require.Equal(c.t, "Ada", string(entry.Value))
 }
 
-// awaitHealthy runs the health check of each container until it passes. Without systemd, Podman does not run it.
+// awaitHealthy runs each container's health check until it passes. Podman does not run health checks without systemd.
 func (c *composeCluster) awaitHealthy() {
 	for service := range c.published {
 		c.sh("timeout 60 sh -c 'until podman healthcheck run " + container(service) + "; do sleep 1; done'")
@@ -85,7 +85,7 @@ func (c *composeCluster) checkSecurity() {
 	require.Contains(c.t, rejection, "-secret-file", "the image does not start without a secret")
 }
 
-// survivor returns a process that stays while this one is replaced.
+// survivor returns a service that keeps running while the given one is replaced.
 func survivor(service string) string {
 	if service == "m1" {
 		return "app1"
@@ -110,7 +110,7 @@ func (c *composeCluster) loseMonitor() {
 	require.NotEqual(c.t, before, c.ip("m1"))
 }
 
-// lose cuts the network first, so that no connection is closed.
+// lose disconnects a container before removing it, so that no connection is closed.
 func (c *composeCluster) lose(service string, served func()) {
 	c.sh("podman network disconnect container_default " + container(service))
 	served()
@@ -128,8 +128,8 @@ func (c *composeCluster) losePrimary() {
 	c.requireNoLostWrites()
 }
 
-// swapAddresses kills both nodes, and starts each at the address of the other. The monitor still
-// remembers the old ones.
+// swapAddresses kills both nodes and restarts them with their IP addresses swapped, while the monitor still has the old
+// ones.
 func (c *composeCluster) swapAddresses() {
 	swapped := map[string]string{"app1": c.ip("app2"), "app2": c.ip("app1")}
 	c.sh("podman stop -t 0 " + container("app1") + " " + container("app2"))
@@ -154,6 +154,6 @@ func (c *composeCluster) upgrade() {
 		runs(service, newVersion)
 		c.awaitHealthy()
 	}
-	// Both images know the same feature level.
+	// Both images support the same feature level.
 	require.Contains(c.t, c.sh("podman exec understudy-m1 understudy cluster finish-upgrade"), "no upgrade to finish")
 }

@@ -1,3 +1,3 @@
-// Package container tests the image and the compose file in deploy/container with Podman, by the
-// commands of docs/containers.md.
+// Package container tests the image and compose file in deploy/container with Podman, using the commands in
+// docs/containers.md.
 package container

@@ -13,13 +13,13 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// The upgrade is between two builds of the present source.
+// The upgrade is between two builds of the current source.
 const oldVersion, newVersion = "0.1.0", "0.1.1"
 
-// dirVariable names the test's directory to the process that runs in the namespaces.
+// dirVariable passes the test directory to the process inside the namespaces.
 const dirVariable = "CONTAINER_TEST_DIR"
 
-// Podman's default limits are above what some machines allow.
+// Podman's default ulimits exceed what some hosts allow.
 const containersConf = `[containers]
 default_ulimits = ["nofile=1024:1024", "nproc=4096:4096"]
 log_driver = "k8s-file"
@@ -35,8 +35,8 @@ runroot = "/run/test/state"
 graphroot = "/run/test/storage"
 `
 
-// runIsolated builds the packages, and runs the test again with a network, mounts and processes of
-// its own. Podman then changes neither the firewall nor the images of the machine.
+// runIsolated builds the packages and re-executes the test in new network, mount and PID namespaces, so that Podman
+// cannot modify the host's firewall or images.
 func runIsolated(t *testing.T) {
 	t.Helper()
 	require.Zero(t, os.Geteuid(), "the test needs root")
@@ -54,7 +54,7 @@ func runIsolated(t *testing.T) {
 	require.NoError(t, os.WriteFile(storage, []byte(storageConf), 0o600))
 	require.NoError(t, os.WriteFile(conf, []byte(containersConf), 0o600))
 
-	// The shell stays the first process: it collects the exit status of Podman's daemons.
+	// The shell remains PID 1 to reap Podman's daemons.
 	const script = `for d in /run /dev/shm /var/lib /etc/cni; do mount -t tmpfs none $d; done; ip link set lo up; "$@"; exit`
 	cmd := exec.CommandContext(t.Context(), "unshare", "--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc",
 		"bash", "-ec", script, "bash", os.Args[0], "-test.v", "-test.timeout=15m", "-test.run=^"+t.Name()+"$")
@@ -69,10 +69,10 @@ type host struct {
 	dir string
 }
 
-// sh returns what a script prints. Each of its commands must succeed.
+// sh runs script and returns its output. Every command must succeed.
 func (h host) sh(script string) string {
 	h.t.Helper()
-	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Minute) // also used in clean-ups
+	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Minute) // also used during cleanup
 	defer cancel()
 	var stderr strings.Builder
 	cmd := exec.CommandContext(ctx, "sh", "-ec", script)
@@ -82,7 +82,7 @@ func (h host) sh(script string) string {
 	return strings.TrimSpace(string(text))
 }
 
-// runDocBlock runs the first commands below a heading of the page, with pairs of old and new text replaced.
+// runDocBlock runs the first code block under a heading in docs/containers.md. replace lists old, new string pairs.
 func (h host) runDocBlock(heading string, replace ...string) {
 	h.t.Helper()
 	page, err := os.ReadFile("../../../docs/containers.md")

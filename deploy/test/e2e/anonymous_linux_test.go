@@ -66,9 +66,9 @@ func TestAnonymousAttack_HasNoEffect(t *testing.T) {
 		require.Less(t, added, anonymousMemory+int64(writtenMemory*length.Seconds()), p.Name)
 	}
 	after := f.awaitServing()
-	require.Equal(t, before.Epoch, after.Epoch, "a needless failover")
+	require.Equal(t, before.Epoch, after.Epoch, "spurious failover")
 	if f.paused() {
-		t.Log("the machine has paused, which breaks connections: logs and the in-sync set are not checked")
+		t.Log("the host paused, which breaks connections: logs and the in-sync set are not checked")
 	} else {
 		for _, p := range f.Processes() {
 			logged := f.readLog(p.Name)[lines[p.Name]:]
@@ -111,7 +111,7 @@ func (f *fixture) runAnonymousAttack(length time.Duration) (seen attackReport) {
 	text, err := io.ReadAll(out)
 	require.NoError(f.t, err)
 	require.NoError(f.t, cmd.Wait())
-	f.t.Logf("strangers attacked for %s", time.Since(started).Round(time.Millisecond))
+	f.t.Logf("the attack lasted %s", time.Since(started).Round(time.Millisecond))
 	require.NoError(f.t, json.Unmarshal(text, &seen))
 	return seen
 }

@@ -131,7 +131,7 @@ func TestStaleRegistry_ChangesNothing(t *testing.T) {
 		require.Equal(t, epoch, f.mapReport(n).Epoch)
 		require.Equal(t, version, f.mapReport(n).Version)
 	}
-	require.Equal(t, http.StatusNoContent, f.put(requestTimeout, f.URL(standby), "meanwhile", "x"), "the data path goes on")
+	require.Equal(t, http.StatusNoContent, f.put(requestTimeout, f.URL(standby), "meanwhile", "x"), "the data path stays available")
 
 	f.kill("m1")
 	f.copyDir(f.DataDir("m1")+".new", f.DataDir("m1"))
@@ -171,7 +171,7 @@ func TestAdminRequest_DroppedAfterDeadline(t *testing.T) {
 	senders.Wait()
 	f.thaw("m1")
 	f.await("the monitor has read them", func() bool { return len(f.findLogs("m1", 0, "admin request rejected")) >= 6 })
-	f.await("it has learned who is there", func() bool { return f.mapStatus().Failover.Possible })
+	f.await("the grace period is over", func() bool { return f.mapStatus().Failover.Possible })
 	after := f.mapStatus()
 	after.Failover = before.Failover // differs for a while after each host pause
 	require.Equal(t, before, after)
@@ -188,7 +188,7 @@ func TestKillRequest_DroppedAfterDeadline(t *testing.T) {
 	f.freeze(standby)
 	o := f.client("node", "kill", standby, "--timeout", "1500ms")
 	require.Equal(t, problem.ExitUnavailable, o.code, o.stderr)
-	require.Contains(t, o.stderr, "does not answer")
+	require.Contains(t, o.stderr, "is unreachable")
 	f.thaw(standby)
 	f.checkConsistency()
 	require.Empty(t, f.findLogs(standby, 0, "killed on request"))

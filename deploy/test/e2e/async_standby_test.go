@@ -31,7 +31,7 @@ func (f *fixture) becomeAsyncStandby(name string) {
 
 func (f *fixture) awaitAsyncCaughtUp(name string) {
 	f.t.Helper()
-	f.await(name+" follows and has everything", func() bool {
+	f.await(name+" has caught up asynchronously", func() bool {
 		view, _ := f.View(f.t.Context())
 		return slices.ContainsFunc(view.Nodes, func(n wire.NodeStatus) bool {
 			return n.Name == name && len(n.Maps) > 0 && n.State == protocol.StateAsync && n.Maps[0].Upstream != "" && n.Maps[0].LagRecords == 0
@@ -77,12 +77,12 @@ func TestAsyncStandby_ReplicatesOverWAN(t *testing.T) {
 		f.awaitAsyncCaughtUp(far)
 	}
 	if rounds > 0 {
-		t.Logf("with the follower: median %s, p99 %s; without: median %s, p99 %s",
+		t.Logf("with the asynchronous standby: median %s, p99 %s; without: median %s, p99 %s",
 			percentile(with, 50), percentile(with, 99), percentile(without, 50), percentile(without, 99))
 	}
 
 	require.Equal(t, 204, f.put(requestTimeout, f.MonitorURL(), "last", "1"))
-	f.await("the follower has the last write", func() bool { return f.hasKey(far, "last") })
+	f.await("the asynchronous standby has the last write", func() bool { return f.hasKey(far, "last") })
 	f.kill(g.Members...)
 	f.awaitFailoverBlocked("down")
 	f.admin("failover", "--to", far, "--force", "--confirm-stopped", "--reason", "both are lost")

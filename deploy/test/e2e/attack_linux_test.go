@@ -43,18 +43,18 @@ func TestFaultyClients_AreContained(t *testing.T) {
 		s.Target, s.Other, s.Forward = f.address(target), f.address(other), target != primary
 		for _, cell := range attack.Find(cells...) {
 			require.NoError(t, cell.Run(t.Context(), s), "%s at %s", cell, target)
-			require.Equal(t, epoch, f.mapStatus().Epoch, "a needless failover: %s at %s", cell, target)
+			require.Equal(t, epoch, f.mapStatus().Epoch, "spurious failover: %s at %s", cell, target)
 		}
 	}
 
-	run(primary, "m1", "TLS handshake/costly work/stranger with addresses", "rpc/costly work/reader")
+	run(primary, "m1", "TLS handshake/costly work/multi-host anonymous", "rpc/costly work/reader")
 	// The reader abandoned many seconds of work. A slow host gives the process less CPU time during this second, so it
 	// cannot fail the check.
 	used := cpuTime(t, f.process(primary).PID)
 	time.Sleep(time.Second)
-	require.Less(t, cpuTime(t, f.process(primary).PID)-used, 600*time.Millisecond, "work goes on after its caller has left")
+	require.Less(t, cpuTime(t, f.process(primary).PID)-used, 600*time.Millisecond, "work continues after its caller disconnected")
 
-	run(primary, "m1", "WebSocket/unread answers/reader")
+	run(primary, "m1", "WebSocket/unread responses/reader")
 	run("m1", primary, "rpc/small calls/writer")
 	for _, p := range f.Processes() {
 		resident := peakRSS(t, p.PID)
@@ -133,7 +133,7 @@ func peakRSS(t *testing.T, pid int) int64 {
 			return kib << 10
 		}
 	}
-	require.Fail(t, "the system does not tell the memory of a process")
+	require.Fail(t, "VmHWM not found in /proc")
 	return 0
 }
 

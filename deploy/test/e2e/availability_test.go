@@ -67,14 +67,14 @@ func (f *fixture) runDisruptions(all []disruption) {
 		f.awaitInSync(f.Nodes()...)
 		f.awaitWrites(50)
 		counts := f.ledger.Counts()
-		require.Zero(f.t, counts.Rejected, "%s: requests that were told that nothing was applied", h.name)
-		require.Zero(f.t, counts.Unknown, "%s: requests that were told nothing", h.name)
+		require.Zero(f.t, counts.Rejected, "%s: rejected requests", h.name)
+		require.Zero(f.t, counts.Unknown, "%s: requests with unknown outcome", h.name)
 	}
 	f.stopLoad()
 	f.checkConsistency()
 	counts := f.ledger.Counts()
 	require.Zero(f.t, counts.Rejected+counts.Unknown)
-	f.t.Logf("%d writes, the longest time without any %s", counts.Acknowledged, counts.LongestGap)
+	f.t.Logf("%d writes, longest pause %s", counts.Acknowledged, counts.LongestGap)
 }
 
 // replacePrimary applies do to the primary, waits for its successor, and calls undo.
@@ -118,7 +118,7 @@ func (f *fixture) admin(args ...string) {
 	f.t.Helper()
 	o := f.client(args...)
 	if o.code == problem.ExitRejected && f.paused() {
-		f.t.Skipf("the machine has paused, and %v was refused: %s", args, o.stderr)
+		f.t.Skipf("the host paused, and %v was refused: %s", args, o.stderr)
 	}
 	require.Zero(f.t, o.code, o.stderr)
 }

@@ -23,7 +23,7 @@ func (f *fixture) await(what string, cond func() bool) {
 	for !cond() {
 		if time.Now().After(deadline) {
 			view, err := f.View(f.t.Context())
-			require.FailNow(f.t, "this never came to be: "+what, "the cluster: %+v (%v)", view.Maps, err)
+			require.FailNow(f.t, "timed out waiting until: "+what, "the cluster: %+v (%v)", view.Maps, err)
 		}
 		time.Sleep(5 * time.Millisecond)
 	}
@@ -85,7 +85,7 @@ func (f *fixture) awaitPromotion(standby string) {
 		if len(m.InSync) > 0 && !slices.Contains(m.InSync, standby) {
 			require.Empty(f.t, f.ledger.Violations())
 			require.Empty(f.t, f.observer.Violations())
-			f.t.Skipf("%s left the in-sync set before the failover: the machine is too busy for this test", standby)
+			f.t.Skipf("%s left the in-sync set before the failover: the host is too busy for this test", standby)
 		}
 		return m.Primary == standby
 	})
@@ -124,13 +124,13 @@ func (f *fixture) roles() (primary, standby string) {
 // expiry instead.
 func (f *fixture) awaitStatusLine(text string) {
 	f.t.Helper()
-	f.await("the status says: "+text, func() bool { return strings.Contains(f.client("status", "-o", "table").stdout, text) })
+	f.await("the status contains: "+text, func() bool { return strings.Contains(f.client("status", "-o", "table").stdout, text) })
 }
 
 // awaitFailoverBlocked waits until failover is blocked for a reason that contains awaited.
 func (f *fixture) awaitFailoverBlocked(awaited string) {
 	f.t.Helper()
-	f.await("a failover is refused, naming "+awaited, func() bool {
+	f.await("failover is blocked by: "+awaited, func() bool {
 		g := f.mapStatus()
 		return !g.Serving && !g.Failover.Possible && strings.Contains(g.Failover.Reason, awaited)
 	})

@@ -46,7 +46,7 @@ func newCgroups(t *testing.T, bytes int64, processes ...string) *cgroups {
 	for i, name := range processes {
 		dir := filepath.Join(parent, fmt.Sprintf("understudy-%d-%s", os.Getpid(), name))
 		if err := os.Mkdir(dir, 0o755); err != nil {
-			t.Skipf("this test needs the right to make cgroups, as root has: %v", err)
+			t.Skipf("this test needs permission to create cgroups: %v", err)
 		}
 		t.Cleanup(func() { require.NoError(t, os.Remove(dir)) })
 		limit, swap := strconv.FormatInt(bytes, 10), "0"

@@ -116,7 +116,7 @@ func TestStandby_LeavesAndRejoinsInSyncSet(t *testing.T) {
 			primary, standby := f.roles()
 			fault.hit(f, standby)
 			f.awaitInSync(primary)
-			f.await(primary+" says that it is alone", func() bool { return f.mapReport(primary).State == "primary-alone" })
+			f.await(primary+" reports that it is alone", func() bool { return f.mapReport(primary).State == "primary-alone" })
 			f.awaitWrites(20)
 			fault.restore(f, standby)
 			f.awaitInSync("app1", "app2")

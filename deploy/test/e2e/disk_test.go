@@ -26,7 +26,7 @@ const (
 func smallDisks(nodes ...string) func(*fixture, *cluster.Options) {
 	return func(f *fixture, o *cluster.Options) {
 		if errNoNamespaces != nil {
-			f.t.Skipf("there can be no small disks for this test: %v", errNoNamespaces)
+			f.t.Skipf("small disks unavailable: %v", errNoNamespaces)
 		}
 		for _, n := range nodes {
 			dir := filepath.Join(o.Dir, n)
@@ -114,9 +114,9 @@ func TestFullDisk_PrimaryIsReplaced(t *testing.T) {
 		status, response := f.call(requestTimeout, http.MethodGet, f.MonitorURL()+"/v1/kv/name", "")
 		require.Equal(t, http.StatusOK, status, response)
 	}
-	f.await("the one with room takes over", func() bool { return f.mapStatus().Primary == "app2" && f.mapStatus().Serving })
+	f.await("the node with free space takes over", func() bool { return f.mapStatus().Primary == "app2" && f.mapStatus().Serving })
 	f.freeDiskSpace("app1")
-	f.await("app1 sees the room", func() bool { return !f.isFull("app1") })
+	f.await("app1 detects the free space", func() bool { return !f.isFull("app1") })
 	f.startLoad()
 	f.stopLoad()
 	f.checkConsistency()
@@ -169,7 +169,7 @@ func TestFullDisk_AllNodesKeepServingReads(t *testing.T) {
 	f.fillUp(f.mapStatus().Primary)
 	serves()
 	f.freeDiskSpace("m1", "app1", "app2")
-	f.await("there is room", func() bool { return !f.isFull("app1") && !f.isFull("app2") })
+	f.await("both nodes have free space", func() bool { return !f.isFull("app1") && !f.isFull("app2") })
 	f.awaitInSync("app1", "app2")
 	f.startLoad()
 	f.stopLoad()

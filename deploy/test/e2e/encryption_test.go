@@ -29,10 +29,10 @@ func (f *fixture) requireNoFailedRequests() {
 	f.t.Helper()
 	f.stopLoad()
 	counts := f.ledger.Counts()
-	require.Zero(f.t, counts.Rejected, "requests that were told that nothing was applied")
-	require.Zero(f.t, counts.Unknown, "requests that were told nothing")
+	require.Zero(f.t, counts.Rejected, "rejected requests")
+	require.Zero(f.t, counts.Unknown, "requests with unknown outcome")
 	f.checkConsistency()
-	f.t.Logf("%d writes, the longest time without any %s", counts.Acknowledged, counts.LongestGap)
+	f.t.Logf("%d writes, longest pause %s", counts.Acknowledged, counts.LongestGap)
 }
 
 func TestEncryption_FailoverFailsNoRequest(t *testing.T) {

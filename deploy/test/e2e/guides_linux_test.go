@@ -118,7 +118,7 @@ type guideSession struct {
 func newGuideSession(t *testing.T) *guideSession {
 	t.Helper()
 	if errNoNetwork != nil {
-		t.Skipf("there can be no network for this test: %v", errNoNetwork)
+		t.Skipf("virtual network unavailable: %v", errNoNetwork)
 	}
 	network, err := netns.NewEthernet(false)
 	require.NoError(t, err)

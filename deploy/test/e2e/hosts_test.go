@@ -14,7 +14,7 @@ import (
 func withNamespaces(f *fixture, o *cluster.Options) {
 	f.t.Helper()
 	if errNoNetwork != nil {
-		f.t.Skipf("there can be no network for this test: %v", errNoNetwork)
+		f.t.Skipf("virtual network unavailable: %v", errNoNetwork)
 	}
 	network, err := netns.New()
 	require.NoError(f.t, err)

@@ -27,8 +27,8 @@ func TestInvalidInput_IsRejected(t *testing.T) {
 	t.Run("files", func(t *testing.T) { f.checkInvalidFiles(t) })
 	t.Run("command lines", func(t *testing.T) { f.checkInvalidCommandLines(t) })
 	t.Run("requests", func(t *testing.T) { f.checkInvalidRequests(t, before["name"]) })
-	t.Run("web pages", func(t *testing.T) { f.checkCrossOriginRequests(t) })
-	t.Run("taken ports", func(t *testing.T) { f.checkPortsInUse(t) })
+	t.Run("cross-origin requests", func(t *testing.T) { f.checkCrossOriginRequests(t) })
+	t.Run("ports in use", func(t *testing.T) { f.checkPortsInUse(t) })
 	require.Equal(t, before, f.state("primary"))
 	require.Equal(t, before, f.state("standby"))
 	f.checkConsistency()
@@ -79,7 +79,7 @@ func requireRejected(t *testing.T, o runResult, code int, want string) {
 	require.Equal(t, code, o.code, "stdout %s, stderr %s", o.stdout, o.stderr)
 	require.Contains(t, o.stderr, want)
 	require.Empty(t, o.stdout)
-	require.Less(t, len(o.stderr), 1000, "a sentence, not a dump")
+	require.Less(t, len(o.stderr), 1000, "the error must be concise")
 }
 
 func (f *fixture) checkInvalidCommandLines(t *testing.T) {
@@ -134,7 +134,7 @@ func (f *fixture) checkInvalidRequests(t *testing.T, name string) {
 		})
 	}
 	status, body := f.call(requestTimeout, http.MethodPut, f.URL("app2")+key+"name", name)
-	require.Equal(t, http.StatusNoContent, status, "a standby passes writes on: %s", body)
+	require.Equal(t, http.StatusNoContent, status, "a standby forwards writes: %s", body)
 }
 
 // checkCrossOriginRequests sends every process the requests that a malicious web page could trigger.

@@ -67,7 +67,7 @@ func (s shell) awaitSecondMachine(t *testing.T) {
 		if json.Unmarshal([]byte(out), &view) == nil && servesWithout(t, view, "m1", "app1") {
 			return
 		}
-		require.False(t, time.Now().After(end), "the second machine does not go on: %s", out)
+		require.False(t, time.Now().After(end), "the second host is not serving: %s", out)
 	}
 }
 
@@ -81,7 +81,7 @@ func servesWithout(t *testing.T, view wire.Cluster, monitor, node string) bool {
 	}
 	m, bucket := view.Maps[0], view.Monitors[len(view.Monitors)-1]
 	if slices.Equal(m.InSync, []string{node}) || slices.Equal(bucket.InSync, []string{monitor}) {
-		t.Skipf("%s or %s was alone in sync before its loss: the machine is too busy for this test", monitor, node)
+		t.Skipf("%s or %s was alone in sync before its loss: the host is too busy for this test", monitor, node)
 	}
 	return view.Leader != "" && view.Leader != monitor && m.Serving && !slices.Contains(m.InSync, node)
 }

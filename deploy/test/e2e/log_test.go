@@ -28,7 +28,7 @@ func (f *fixture) readLog(name string) []map[string]any {
 func (f *fixture) awaitFailoverLog(skip int) map[string]any {
 	f.t.Helper()
 	const message = "failover complete"
-	f.await("the monitor tells the failover", func() bool { return len(f.findLogs("m1", skip, message)) > 0 })
+	f.await("the monitor logs the failover", func() bool { return len(f.findLogs("m1", skip, message)) > 0 })
 	lines := f.findLogs("m1", skip, message)
 	require.Len(f.t, lines, 1)
 	return lines[0]

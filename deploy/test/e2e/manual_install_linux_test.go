@@ -65,7 +65,7 @@ func TestManualInstall_CommandsSucceed(t *testing.T) {
 func newManualRunner(t *testing.T, addresses ...string) *manualRunner {
 	t.Helper()
 	if errNoNetwork != nil {
-		t.Skipf("there can be no network for this test: %v", errNoNetwork)
+		t.Skipf("virtual network unavailable: %v", errNoNetwork)
 	}
 	network, err := netns.New()
 	require.NoError(t, err)

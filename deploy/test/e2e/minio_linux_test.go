@@ -44,7 +44,7 @@ func TestMinIOWitness_SurvivesLossOfEitherHost(t *testing.T) {
 	f.requireBucketRejected(store + "/missing/shop")
 	o := f.client("monitor", "add", "vote", store+"/votes/shop") // Both monitors probe the store first.
 	if o.code != 0 && f.paused() {
-		t.Skipf("the machine is too busy for the test of the store: %s", o.stderr)
+		t.Skipf("the host is too busy for the test of the store: %s", o.stderr)
 	}
 	require.Zero(t, o.code, o.stderr)
 
@@ -148,7 +148,7 @@ func (f *fixture) loseMachine(lost, other string) {
 	}
 	f.kill("m"+lost, "app"+lost)
 	var view wire.Cluster
-	f.awaitSlowly("the other machine goes on", func() bool {
+	f.awaitSlowly("the surviving host serves", func() bool {
 		view = f.statusAt("m" + other)
 		return servesWithout(f.t, view, "m"+lost, "app"+lost)
 	})
@@ -160,7 +160,7 @@ func (f *fixture) loseMachine(lost, other string) {
 	f.start("m"+lost, "app"+lost)
 	f.awaitBothMachines()
 	load.more(20)
-	f.t.Logf("machine %s lost: the longest time without an acknowledgement at the other was %s", lost, load.verify())
+	f.t.Logf("machine %s lost: the longest write pause at the other was %s", lost, load.verify())
 }
 
 // awaitBothMachines waits until the cluster can tolerate the loss of either host.

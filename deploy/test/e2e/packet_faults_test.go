@@ -55,7 +55,7 @@ func TestInterfaceDown_PrimaryIsReplaced(t *testing.T) {
 	f.awaitTakeover(standby)
 	f.awaitWrites(20)
 	took := f.awaitFailoverLog(lines)["serving_ms"]
-	t.Logf("served %.0f ms after the last sign of life", took)
+	t.Logf("served %.0f ms after the last heartbeat", took)
 	require.NoError(t, f.hosts[primary].Up(true))
 	f.awaitInSync("app1", "app2")
 	f.awaitWrites(20)
@@ -88,9 +88,9 @@ func TestPartition_OneWayKeepsConsistency(t *testing.T) {
 
 func TestDegradedLinks_KeepConsistency(t *testing.T) {
 	for name, bad := range map[string]netns.Link{
-		"loss":                {Loss: 0.3},
-		"delay":               {Delay: 200 * time.Millisecond},
-		"doubled, disordered": {Delay: 5 * time.Millisecond, Duplicate: 0.3, Reorder: 0.3},
+		"loss":                       {Loss: 0.3},
+		"delay":                      {Delay: 200 * time.Millisecond},
+		"duplication and reordering": {Delay: 5 * time.Millisecond, Duplicate: 0.3, Reorder: 0.3},
 	} {
 		t.Run(name, func(t *testing.T) {
 			f := startCluster(t, shortExpiry, withNamespaces)

@@ -99,7 +99,7 @@ func TestPartition_PrimaryFromMonitor(t *testing.T) {
 	f.awaitInSync("app1", "app2")
 	f.stopLoad()
 	f.checkConsistency()
-	require.Empty(t, f.missingKeys(standby, keys...), "they were acknowledged")
+	require.Empty(t, f.missingKeys(standby, keys...), "acknowledged writes were lost")
 }
 
 func TestPartition_PrimaryFromStandby(t *testing.T) {
@@ -109,7 +109,7 @@ func TestPartition_PrimaryFromStandby(t *testing.T) {
 	f.cutPeers()
 	f.awaitInSync(primary)
 	f.awaitWrites(20)
-	f.await(standby+" knows that it is behind", func() bool { return f.mapReport(standby).State == "catching-up" })
+	f.await(standby+" is catching up", func() bool { return f.mapReport(standby).State == "catching-up" })
 	require.False(t, f.mapStatus().Failover.Possible)
 	f.awaitStatusLine("only " + primary + " holds every acknowledged write")
 	f.kill(primary)
@@ -164,7 +164,7 @@ func TestPartition_IsolatedPrimary(t *testing.T) {
 	f.awaitInSync("app1", "app2")
 	f.stopLoad()
 	f.checkConsistency()
-	require.Empty(t, f.missingKeys(standby, keys...), "they were acknowledged")
+	require.Empty(t, f.missingKeys(standby, keys...), "acknowledged writes were lost")
 }
 
 func TestHalfOpenConnections_AreDetected(t *testing.T) {
@@ -199,12 +199,12 @@ func TestPartition_MonitorFromAllNodes(t *testing.T) {
 	f.cutMonitor(standby)
 	f.await("the primary is declared down", func() bool { return !f.mapStatus().Failover.Possible && !f.mapStatus().Serving })
 	before := f.mapReport(primary).Commit.Seq
-	f.await("the data path goes on", func() bool { return f.mapReport(primary).Commit.Seq > before+20 })
+	f.await("the data path stays available", func() bool { return f.mapReport(primary).Commit.Seq > before+20 })
 	f.healMonitor(standby)
 	f.healMonitor(primary)
 	f.awaitServing()
 	keys := acknowledged()
 	require.NotEmpty(t, keys)
 	f.checkConsistency()
-	require.Empty(t, f.missingKeys(standby, keys...), "they were acknowledged")
+	require.Empty(t, f.missingKeys(standby, keys...), "acknowledged writes were lost")
 }

@@ -88,8 +88,8 @@ func (l *multiLoad) verify() (longest time.Duration) {
 		one.Check(items)
 		require.Empty(l.fixture.t, one.Violations())
 		counts := one.Counts()
-		require.Zero(l.fixture.t, counts.Rejected, "requests that were told that nothing was applied")
-		require.Zero(l.fixture.t, counts.Unknown, "requests that were told nothing")
+		require.Zero(l.fixture.t, counts.Rejected, "rejected requests")
+		require.Zero(l.fixture.t, counts.Unknown, "requests with unknown outcome")
 		longest = max(longest, counts.LongestGap)
 	}
 	return longest
@@ -106,7 +106,7 @@ func TestLeader_CrashFailsNoRequest(t *testing.T) {
 		l.more(100)
 		f.start(leader)
 		l.more(20)
-		t.Logf("%s killed: the longest time without an acknowledgement through another was %s", leader, l.verify())
+		t.Logf("%s killed: the longest write pause through another was %s", leader, l.verify())
 	}
 }
 
@@ -122,7 +122,7 @@ func TestLeader_CrashTogetherWithPrimary(t *testing.T) {
 		}
 		f.start(leader, before.Primary)
 		f.awaitInSync("app1", "app2")
-		t.Logf("%s and %s killed: the longest time without an acknowledgement was %s", leader, before.Primary, l.verify())
+		t.Logf("%s and %s killed: the longest write pause was %s", leader, before.Primary, l.verify())
 	}
 }
 
@@ -192,7 +192,7 @@ func TestRebuild_RecoversLostRegistryUnderLoad(t *testing.T) {
 	f.ledger.Check(items)
 	require.Empty(t, f.ledger.Violations())
 	for _, seen := range f.observer.Violations() {
-		require.Regexp(t, "the registry (was of cluster|went back)", seen, "that is what it is about")
+		require.Regexp(t, "the registry (was of cluster|went back)", seen, "only the rebuild itself may be reported")
 	}
 	require.Greater(t, int(f.mapStatus().Epoch), 1001, "no epoch is used twice")
 

@@ -91,7 +91,7 @@ func killAtRandom(t *testing.T, plan killPlan, search time.Duration, seed uint64
 		require.NoError(t, err)
 		f.checkConsistency()
 		counts := f.ledger.Counts()
-		t.Logf("after round %d: %d writes acknowledged, %d requests checked, %d keys undecided, %d answers witnessed",
+		t.Logf("after round %d: %d writes acknowledged, %d requests checked, %d keys undecided, %d observations",
 			round, counts.Acknowledged, counts.Checked, counts.Undecided, f.observer.Observations())
 	}
 }

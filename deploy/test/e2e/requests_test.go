@@ -55,11 +55,11 @@ func TestInvalidRequests_DoNotAffectOthers(t *testing.T) {
 			status       int
 			want         string
 		}{
-			"a long key":               {"GET", "/v1/kv/" + strings.Repeat("k", 17_000), nil, 413, "17000 bytes"},
-			"a write of a long key":    {"PUT", "/v1/kv/" + strings.Repeat("k", 17_000), nil, 413, "17000 bytes"},
-			"many conditions":          {"GET", "/v1/kv/name", http.Header{"If-None-Match": many}, 400, "more than 100 ETags"},
-			"a write under many":       {"PUT", "/v1/kv/name", http.Header{"If-None-Match": many}, 400, "more than 100 ETags"},
-			"a watch of what may come": {"GET", "/v1/watch?since=1000000", nil, 400, "is in the future"},
+			"a long key":                   {"GET", "/v1/kv/" + strings.Repeat("k", 17_000), nil, 413, "17000 bytes"},
+			"a write of a long key":        {"PUT", "/v1/kv/" + strings.Repeat("k", 17_000), nil, 413, "17000 bytes"},
+			"many conditions":              {"GET", "/v1/kv/name", http.Header{"If-None-Match": many}, 400, "more than 100 ETags"},
+			"write with many conditions":   {"PUT", "/v1/kv/name", http.Header{"If-None-Match": many}, 400, "more than 100 ETags"},
+			"watch from a future revision": {"GET", "/v1/watch?since=1000000", nil, 400, "is in the future"},
 		} {
 			status, response := f.send(c.method, endpoint+c.path, "", c.header)
 			require.Equal(t, c.status, status, "%s: %s", name, response)

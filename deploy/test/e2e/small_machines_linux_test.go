@@ -110,7 +110,7 @@ func (s *smallMachines) withstand(cell attack.Cell, atMonitor bool) {
 	s.requireAlive()
 	require.NoError(s.t, err)
 	require.Empty(s.t, rejections)
-	require.Equal(s.t, before.Epoch, s.awaitServing().Epoch, "a needless failover")
+	require.Equal(s.t, before.Epoch, s.awaitServing().Epoch, "spurious failover")
 }
 
 // restart kills or gracefully stops a process, and starts it again.
@@ -141,7 +141,7 @@ func (s *smallMachines) fillMap() {
 		s.t.Logf("after %d MiB: %d %s", written*valueBytes>>20, status, response)
 		require.Equal(s.t, http.StatusInsufficientStorage, status)
 		require.Contains(s.t, response, `"out_of_memory"`)
-		require.Regexp(s.t, `(?i)delete keys`, response, "the refusal says what helps")
+		require.Regexp(s.t, `(?i)delete keys`, response, "the rejection must state the remedy")
 		for i := range min(written, room/valueBytes) {
 			status, response = s.call(awaitTimeout, http.MethodDelete, url(i), "")
 			require.Equal(s.t, http.StatusNoContent, status, response)

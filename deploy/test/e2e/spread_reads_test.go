@@ -33,7 +33,7 @@ func TestSpreadReads_SurviveNodeFaults(t *testing.T) {
 		{"kill of the primary", func(f *fixture) { f.replacePrimary(func(p string) { f.kill(p) }, func(p string) { f.start(p) }) }},
 		{"kill of a standby", func(f *fixture) { f.excludeOneStandby(func(n string) { f.kill(n) }, func(n string) { f.start(n) }) }},
 	})
-	require.Empty(t, readers(), "reads that were not answered")
+	require.Empty(t, readers(), "failed reads")
 	f.awaitBalancedReads()
 }
 
@@ -78,7 +78,7 @@ func (f *fixture) startReaders(readers int) (end func() []string) {
 // awaitBalancedReads waits until each node serves roughly a third of the reads.
 func (f *fixture) awaitBalancedReads() {
 	f.t.Helper()
-	f.await("each answers its share", func() bool {
+	f.await("reads are balanced", func() bool {
 		counts := map[string]int{}
 		for range 300 {
 			counts[f.servingNode()]++

@@ -59,7 +59,7 @@ func (f *fixture) startStaleReadCheck() (verify func()) {
 	f.t.Cleanup(stop)
 	return func() {
 		f.t.Helper()
-		f.await("the clock was read", func() bool {
+		f.await("the counter has been read", func() bool {
 			c.mu.Lock()
 			defer c.mu.Unlock()
 			return c.reads > 10
@@ -118,6 +118,6 @@ func (f *fixture) readCounter(c *staleReadChecker, node string) {
 	defer c.mu.Unlock()
 	c.reads++
 	if n < floor {
-		c.stale = append(c.stale, fmt.Sprintf("%s shows %d at %s, and %d was acknowledged before it was asked", node, n, key, floor))
+		c.stale = append(c.stale, fmt.Sprintf("stale read: %s returned %d for %s after %d was acknowledged", node, n, key, floor))
 	}
 }

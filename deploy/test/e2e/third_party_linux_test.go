@@ -102,7 +102,7 @@ func TestHAProxy_FailoverFailsNoRequest(t *testing.T) {
 	for _, c := range all {
 		require.Positive(t, c.pairs)
 		if f.paused() { // HAProxy's health checks time out during a pause, leaving no server
-			t.Logf("the machine has paused, and %d requests failed", len(c.failures))
+			t.Logf("the host paused, and %d requests failed", len(c.failures))
 			continue
 		}
 		require.Empty(t, c.failures)

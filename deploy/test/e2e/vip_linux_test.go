@@ -58,7 +58,7 @@ func onEthernet(t *testing.T, six bool, change ...func(*fixture, *cluster.Option
 			l.ethernet, err = netns.NewEthernet(six)
 		}
 		if err != nil {
-			t.Skipf("there can be no Ethernet for this test: %v", err)
+			t.Skipf("virtual Ethernet unavailable: %v", err)
 		}
 		t.Cleanup(func() { require.NoError(t, l.ethernet.Close()) })
 		l.fixture, f.hosts, l.address = f, map[string]*netns.Host{}, l.ethernet.Address(100)
@@ -111,7 +111,7 @@ func (l *lan) holders() []string {
 
 func (l *lan) awaitStatus(text string) {
 	l.t.Helper()
-	l.await("the status says: "+text, func() bool { return l.statusContains(text) })
+	l.await("the status contains: "+text, func() bool { return l.statusContains(text) })
 }
 
 func (l *lan) statusContains(text string) bool {

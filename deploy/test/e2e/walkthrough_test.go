@@ -78,7 +78,7 @@ func (f *fixture) checkFailoverLog(skip int) {
 		require.Equal(f.t, "app1", line["subject"])
 		retries = append(retries, line["retry"].(string))
 	}
-	require.Regexp(f.t, `1/3 2/3 3/3$`, strings.Join(retries, " "), "the probes begin anew after a pause of the monitor")
+	require.Regexp(f.t, `1/3 2/3 3/3$`, strings.Join(retries, " "), "the probes restart after a pause of the monitor")
 	over := f.findLogs("m1", skip, "primary down, failing over")
 	require.Len(f.t, over, 1)
 	require.Contains(f.t, over[0]["detail"], "app2 takes over in epoch ")
@@ -88,7 +88,7 @@ func (f *fixture) checkFailoverLog(skip int) {
 		timeline = append(timeline, complete[step].(float64))
 	}
 	require.True(f.t, slices.IsSorted(timeline), "%v", timeline)
-	f.t.Logf("served %.0f ms after the last sign of life, steps %v", timeline[4], timeline)
+	f.t.Logf("served %.0f ms after the last heartbeat, steps %v", timeline[4], timeline)
 }
 
 // failOverTenTimes kills the primary ten times under load.

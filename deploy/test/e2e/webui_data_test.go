@@ -51,7 +51,7 @@ func TestWebUI_BrowsesAndEditsData(t *testing.T) {
 	p.checkFileImport()
 	p.checkFailover()
 	for _, message := range b.consoleErrors() {
-		require.Contains(t, message, "Failed to load resource", "only refusals are reported")
+		require.Contains(t, message, "Failed to load resource", "only rejected requests may be logged")
 	}
 }
 

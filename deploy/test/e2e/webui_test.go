@@ -235,7 +235,7 @@ func TestWebUI_RespectsPermissions(t *testing.T) {
 	f.await("the page shows an answer", func() bool {
 		response := b.text("#toast")
 		if strings.Contains(response, "Not done: this monitor was suspended") {
-			t.Skipf("the machine has paused, and the page does not repeat an order: %s", response)
+			t.Skipf("the host paused, and the page does not repeat an order: %s", response)
 		}
 		return strings.Contains(response, "app2 took over map default from app1")
 	})

@@ -47,10 +47,10 @@ type fixture struct {
 	store                 *understudy.Client
 }
 
-// An example is started by its function. The result checks it after the failover.
+// An example starts a program and returns a function that checks it after the failover.
 type example func(*testing.T, *fixture) (after func(*testing.T))
 
-// All examples are at work when the primary is killed.
+// All examples are running when the primary is killed.
 func TestExamples_SurviveFailover(t *testing.T) {
 	testsize.FullOnly(t)
 	build.DependOnSources(t)
@@ -71,7 +71,7 @@ func TestExamples_SurviveFailover(t *testing.T) {
 	}
 	f.awaitStandby(t)
 	require.NoError(t, f.Kill(f.primary))
-	_, err = f.store.Put(t.Context(), "failover", nil) // answered by the next primary
+	_, err = f.store.Put(t.Context(), "failover", nil) // served by the new primary
 	require.NoError(t, err)
 	for name, check := range checks {
 		t.Run(name, func(t *testing.T) {
@@ -81,7 +81,7 @@ func TestExamples_SurviveFailover(t *testing.T) {
 	}
 }
 
-// awaitStandby waits until a failover is possible, and notes the primary.
+// awaitStandby waits until a failover is possible and records the primary.
 func (f *fixture) awaitStandby(t *testing.T) {
 	await(t, "a standby is in sync", func() bool {
 		view, err := f.View(t.Context())
@@ -107,8 +107,8 @@ func (f *fixture) list(t *testing.T, prefix string) map[string]string {
 	return values
 }
 
-// repeat calls step in the background until it fails. The result ends that after some more
-// steps, and returns their number.
+// repeat calls step in the background until it fails. The returned function stops the loop after a few more steps and
+// returns the total.
 func repeat(t *testing.T, step func(ctx context.Context, i int) error) (end func(*testing.T) int) {
 	var steps, last atomic.Int64
 	var failure error
@@ -116,7 +116,7 @@ func repeat(t *testing.T, step func(ctx context.Context, i int) error) (end func
 	running.Go(func() {
 		for failure == nil && (last.Load() == 0 || steps.Load() < last.Load()) {
 			failure = step(t.Context(), int(steps.Add(1)))
-			time.Sleep(20 * time.Millisecond) // spares the processor
+			time.Sleep(20 * time.Millisecond) // limits CPU usage
 		}
 	})
 	t.Cleanup(running.Wait)
@@ -128,7 +128,7 @@ func repeat(t *testing.T, step func(ctx context.Context, i int) error) (end func
 	}
 }
 
-// One visitor fills a cart at two servers at once. No request fails, and each counts once.
+// One visitor fills a cart through two servers concurrently. Every request succeeds and is applied exactly once.
 func shop(t *testing.T, f *fixture) func(*testing.T) {
 	jar, err := cookiejar.New(nil)
 	require.NoError(t, err)
@@ -173,13 +173,13 @@ func shop(t *testing.T, f *fixture) func(*testing.T) {
 	}
 }
 
-// Each job gets one result, also the one whose worker is killed.
+// Every job gets exactly one result, including the job whose worker is killed.
 func queue(t *testing.T, f *fixture) func(*testing.T) {
 	add := func(ctx context.Context, id, job string) error {
 		_, err := f.store.Put(ctx, "jobs/"+id, []byte(job))
 		return err
 	}
-	// The command of this worker kills it.
+	// This worker's command kills the worker.
 	require.NoError(t, add(t.Context(), "orphan", "left"))
 	dying := f.start(t, "queue", "-limit", "3s", "sh", "-c", "kill -9 $PPID")
 	require.ErrorContains(t, dying.cmd.Wait(), "killed")
@@ -207,14 +207,14 @@ func queue(t *testing.T, f *fixture) func(*testing.T) {
 	}
 }
 
-// The follower reads from the node that is killed. It prints each state once, in order, and whole.
+// The script reads from the node that is killed. It must print each complete state exactly once, in order.
 func config(t *testing.T, f *fixture) func(*testing.T) {
 	python, err := exec.LookPath("python3")
 	if err != nil {
 		require.NotEqual(t, "true", os.Getenv("CI"), "python3 is not installed")
 		return func(t *testing.T) { t.Skip("python3 is not installed") }
 	}
-	set := func(ctx context.Context, i int) error { // the name of the second key changes, too
+	set := func(ctx context.Context, i int) error { // the second key's name changes too
 		n := strconv.Itoa(i)
 		_, err := f.store.Update(ctx, map[string]*string{"config/n": &n, "config/" + n: new("é"), fmt.Sprint("config/", i-1): nil})
 		return err
@@ -238,7 +238,7 @@ func config(t *testing.T, f *fixture) func(*testing.T) {
 	}
 }
 
-// The checks go on after the failover, and after the end of the leader. Only the leader stores results.
+// The checks continue after the failover and after the leader exits. Only the leader stores results.
 func leader(t *testing.T, f *fixture) func(*testing.T) {
 	site := httptest.NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {}))
 	t.Cleanup(site.Close)
@@ -246,13 +246,13 @@ func leader(t *testing.T, f *fixture) func(*testing.T) {
 	for _, name := range []string{"a", "b", "c"} {
 		all[name] = f.start(t, "leader", "-name", name, "-every", "100ms", site.URL)
 	}
-	leading := func(t *testing.T) (name string) { // one that is left, once it has stored another result
+	leading := func(t *testing.T) (name string) { // waits until a surviving leader stores a result
 		before := map[string]int{}
 		for name, p := range all {
 			before[name] = len(p.lines())
 		}
 		await(t, "a leader checks", func() bool {
-			var first understudy.Entry // of the lock's queue
+			var first understudy.Entry // head of the lock queue
 			for e, err := range f.store.Scan(t.Context(), "leaders/") {
 				require.NoError(t, err)
 				if first.Key == "" || e.Revision < first.Revision {

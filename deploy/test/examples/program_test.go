@@ -11,17 +11,17 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// awaitTimeout bounds each wait. It is long, for the machine may be busy.
+// awaitTimeout bounds each wait. It is generous because the host may be busy.
 const awaitTimeout = 90 * time.Second
 
-// program is an example that runs.
+// program is a running example.
 type program struct {
 	t      *testing.T
 	cmd    *exec.Cmd
-	output string // a file
+	output string // file name
 }
 
-// start starts a program, which ends with the test at the latest.
+// start starts a program, which is killed when the test ends.
 func start(t *testing.T, path string, args ...string) *program {
 	t.Helper()
 	p := &program{t, exec.CommandContext(t.Context(), path, args...), filepath.Join(t.TempDir(), "output")}
@@ -31,11 +31,11 @@ func start(t *testing.T, path string, args ...string) *program {
 	p.cmd.Stdout, p.cmd.Stderr = out, t.Output()
 	p.cmd.WaitDelay = time.Second
 	require.NoError(t, p.cmd.Start())
-	t.Cleanup(func() { _ = p.cmd.Wait() }) // it was killed
+	t.Cleanup(func() { _ = p.cmd.Wait() }) // killed by the context
 	return p
 }
 
-// lines returns the whole lines that the program has printed.
+// lines returns the complete lines printed so far.
 func (p *program) lines() []string {
 	p.t.Helper()
 	text, err := os.ReadFile(p.output)
@@ -52,6 +52,6 @@ func (p *program) signal(s os.Signal) {
 func await(t *testing.T, what string, cond func() bool) {
 	t.Helper()
 	for end := time.Now().Add(awaitTimeout); !cond(); time.Sleep(20 * time.Millisecond) {
-		require.True(t, time.Now().Before(end), "this never came to be: %s", what)
+		require.True(t, time.Now().Before(end), "timed out waiting until: %s", what)
 	}
 }

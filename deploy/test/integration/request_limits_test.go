@@ -40,7 +40,7 @@ const (
 func TestLimits_ContainOneCaller(t *testing.T) {
 	groups := slices.Chunk(attack.Table(), len(attack.Resources()))
 	if !testsize.Full() {
-		groups = slices.Chunk(attack.Find("JSON gateway/small calls/stranger", "rpc/large calls/reader"), 1)
+		groups = slices.Chunk(attack.Find("JSON gateway/small calls/anonymous", "rpc/large calls/reader"), 1)
 	}
 	limitOpenFiles(t)
 	heap := watchHeap(t)

@@ -1,2 +1,2 @@
-// Package style checks those habits of CONTRIBUTING.md for which the linter has no rule.
+// Package style checks the conventions in CONTRIBUTING.md that the linter cannot enforce.
 package style

@@ -98,7 +98,7 @@ func findingAt(node ast.Node) string {
 
 var word = regexp.MustCompile(`^[a-z]+|[A-Z][a-z]+|[A-Z]`)
 
-// checkReceiver accepts the initial of any word of the type's name, or the initials of all.
+// checkReceiver accepts a receiver named after the initial of any word in the type's name, or after all initials.
 func checkReceiver(f *ast.FuncDecl) string {
 	if f.Recv == nil || len(f.Recv.List[0].Names) == 0 {
 		return ""
@@ -120,7 +120,7 @@ func checkReceiver(f *ast.FuncDecl) string {
 	return fmt.Sprintf("receiver %s is not an initial of %s", name, typeName)
 }
 
-// checkInit accepts declarations in the head of an if or a switch, and calls that return err.
+// checkInit accepts an if or switch init statement only if it is a declaration or assigns to err.
 func checkInit(init ast.Stmt) string {
 	if init == nil {
 		return ""

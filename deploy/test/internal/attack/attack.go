@@ -1,13 +1,14 @@
-// Package attack tries to exhaust a process, as an unauthenticated attacker or as a user's faulty client would. It has a
-// table of attacks: each [Protocol] into a process, for each [Resource], by each [Caller]. In each [Cell] another user must
-// still be served. The users' cells do not aim at uncharged memory: SECURITY.md lists that as not defended.
+// Package attack runs resource exhaustion attacks against a process, as an unauthenticated attacker or a user's faulty
+// client would. The attacks form a table with one [Cell] for each combination of [Protocol], [Resource] and [Caller].
+// During each attack, another user must still be served. Authenticated attacks do not target unaccounted memory, which
+// SECURITY.md lists as undefended.
 //
-// The package knows only addresses, passwords and the limits that docs/guarantees.md states. It works on any dial
-// function, so the same attacks run in virtual time and against real processes. Their tests add what they can see from
-// outside: the memory, and that no failover happens.
+// The package relies only on addresses, passwords and the limits in docs/guarantees.md. It accepts any dial function,
+// so the same attacks run in virtual time and against real processes. The calling tests add external checks: memory
+// usage, and the absence of failovers.
 //
-// Read attack.go first. volley.go says how much is sent, and checks that it arrives. neighbour.go has the user who must
-// be served. A new protocol needs a file like rpc.go, and an entry in [Protocols].
+// Start with attack.go. burst.go sizes the attacks and verifies that they take effect, and neighbour.go implements the
+// user who must be served. A new protocol needs a file like rpc.go and an entry in [Protocols].
 package attack
 
 import (
@@ -25,7 +26,7 @@ func Protocols() []Protocol {
 	return []Protocol{httpProtocol(), grpcProtocol(), gatewayProtocol(), socketProtocol(), rpcProtocol(), handshakeProtocol()}
 }
 
-// Resource is what an attack tries to use up.
+// Resource is the resource that an attack tries to exhaust.
 type Resource string
 
 // The resources.
@@ -33,23 +34,23 @@ const (
 	Connections     Resource = "connections"
 	SmallCalls      Resource = "small calls"
 	LargeCalls      Resource = "large calls"
-	UnreadResponses Resource = "unread answers"
+	UnreadResponses Resource = "unread responses"
 	CostlyWork      Resource = "costly work"
 )
 
-// Caller is the attacker.
+// Caller identifies the kind of attacker.
 type Caller string
 
 // The attackers.
 const (
-	Anonymous          Caller = "stranger"                // has no password, and one address
-	MultiHostAnonymous Caller = "stranger with addresses" // has no password, and several addresses
-	Reader             Caller = "reader"                  // a user who may read all maps
-	Writer             Caller = "writer"                  // a user who may write them
+	Anonymous          Caller = "anonymous"            // no password, one address
+	MultiHostAnonymous Caller = "multi-host anonymous" // no password, several addresses
+	Reader             Caller = "reader"               // a user with read access to all maps
+	Writer             Caller = "writer"               // a user with write access to all maps
 )
 
-// anonymousHosts is the number of addresses of [MultiHostAnonymous]. Each may take half of what the others leave, so many more
-// would fill the strangers' pool of calls. SECURITY.md says so.
+// anonymousHosts is the number of addresses used by [MultiHostAnonymous]. Each may take half of the remaining capacity,
+// so many more would exhaust the anonymous call pool, as SECURITY.md documents.
 const anonymousHosts = 4
 
 // Cell is one attack.
@@ -64,7 +65,7 @@ func Resources() []Resource {
 	return []Resource{Connections, SmallCalls, LargeCalls, UnreadResponses, CostlyWork}
 }
 
-// Table returns all cells. Those of one way and caller follow each other.
+// Table returns all cells. Cells with the same protocol and caller are adjacent.
 func Table() []Cell {
 	var all []Cell
 	for _, protocol := range Protocols() {
@@ -96,40 +97,41 @@ func (c Cell) String() string { return fmt.Sprintf("%s/%s/%s", c.Protocol, c.Res
 // Dial connects without encryption, like [net.Dialer.DialContext].
 type Dial func(ctx context.Context, network, address string) (net.Conn, error)
 
-// Setup describes the cluster that is attacked. It must have a secret. The attacks use keys of the default map that
-// begin with "attack/".
+// Setup describes the target cluster, which must have a secret. The attacks use keys with the prefix "attack/" in the
+// default map.
 type Setup struct {
-	Target string // host:port of the process that is attacked
-	Other  string // host:port of a second process at which the neighbour must be served
-	// Forward lets the target pass calls of package rpc on. It must be set unless the target is the primary.
+	Target string // host:port of the attacked process
+	Other  string // host:port of a second process that must serve the neighbour
+	// Forward allows the target to forward rpc calls. It must be set unless the target is the primary.
 	Forward bool
-	// VirtualTime must be set in a bubble of package synctest. Time stands still there while a goroutine waits for a
-	// mutex, as the watches of one unread stream do. So each such stream then gets only one watch.
+	// VirtualTime must be set inside a synctest bubble. Virtual time does not advance while a goroutine waits for a
+	// mutex, as the watches of an unread stream do, so each such stream gets only one watch.
 	VirtualTime bool
-	// From returns how the machine with this number connects. Each must have an address of its own. The neighbour has
-	// number 0, and the attacker the next four.
+	// From returns the dial function for a host. Each host must have its own address. The neighbour is host 0, and the
+	// attacker uses hosts 1 to 4.
 	From func(host int) Dial
-	// These are the passwords of three users. The neighbour must have the right to write.
+	// The passwords of three users. Neighbour must have write permission.
 	Reader, Writer, Neighbour string
 
-	Limits  quota.Limits  // of the target
-	Keys    int           // how many keys a costly call visits; more keys also mean more calls
-	Timeout time.Duration // for the requests of one visit of the neighbour together
-	// WorkTime is how long costly calls go on at least. Their attacker then leaves, and does not wait for the rest.
+	Limits  quota.Limits  // the target's limits
+	Keys    int           // keys scanned by a costly call; also scales the number of calls
+	Timeout time.Duration // for all requests of one neighbour probe
+	// WorkTime is the minimum duration of a burst of costly calls. The attacker then disconnects without waiting for
+	// the rest.
 	WorkTime time.Duration
-	// Begin is called when the keys for an attack are written, before its first volley. It may be nil.
+	// Begin, if not nil, is called after the attack's keys are written and before its first burst.
 	Begin func()
-	// AtPeak is called when a volley has arrived, and before it is withdrawn. An error fails the cell.
+	// AtPeak is called after a burst has taken effect and before it is withdrawn. An error fails the cell.
 	AtPeak func(Report) error
-	// AfterOverwrites lets the value be overwritten between the writer's calls for long answers and events. It is called
-	// when such a volley was withdrawn. An error fails the cell. It may be nil.
+	// AfterOverwrites, if not nil, causes the value to be overwritten between the writer's calls for long responses and
+	// events. It is called after such a burst is withdrawn. An error fails the cell.
 	AfterOverwrites func() error
 }
 
-// Run makes the attack. It returns an error if the neighbour was not served, or if the attack did not arrive.
+// Run runs the attack. It returns an error if the neighbour was not served or the attack had no effect.
 //
-// A cell has several volleys, which run one after the other. If they ran together, the first could fill the account,
-// and the process would refuse a second one that it forgets to charge.
+// A cell's bursts run sequentially. If they ran concurrently, the first could exhaust the quota, and the process would
+// reject a second burst even if it failed to account for it.
 func (c Cell) Run(ctx context.Context, s Setup) error {
 	since, err := prepare(ctx, s, c.Resource)
 	if err != nil {
@@ -143,7 +145,7 @@ func (c Cell) Run(ctx context.Context, s Setup) error {
 		err := f.run(ctx)
 		if err == nil && f.overwrites() {
 			if err = s.AfterOverwrites(); err == nil {
-				since, err = prepare(ctx, s, c.Resource) // The history no longer has the old revision.
+				since, err = prepare(ctx, s, c.Resource) // The old revision has been compacted.
 			}
 		}
 		if err != nil {
@@ -160,12 +162,12 @@ func (c Cell) Run(ctx context.Context, s Setup) error {
 	return nil
 }
 
-// IsAnonymous reports whether the process cannot know the user of the attack.
+// IsAnonymous reports whether the attack is unauthenticated.
 func (c Cell) IsAnonymous() bool {
 	return c.Caller == Anonymous || c.Caller == MultiHostAnonymous || c.Protocol.beforeLogin
 }
 
-// Bound returns how many bytes of memory the attacker can make a process hold.
+// Bound returns the maximum memory, in bytes, that the attacker can make a process retain.
 func (c Cell) Bound(l quota.Limits) int64 {
 	if c.IsAnonymous() {
 		return Memory(l.Anonymous)
@@ -173,7 +175,7 @@ func (c Cell) Bound(l quota.Limits) int64 {
 	return Memory(Share(l.Clients))
 }
 
-// Share returns the most that one caller can have of a pool.
+// Share returns the maximum that a single caller can acquire from pool.
 func Share(pool quota.Amounts) quota.Amounts {
 	for r, n := range pool {
 		pool[r] = n - n/2
@@ -181,14 +183,14 @@ func Share(pool quota.Amounts) quota.Amounts {
 	return pool
 }
 
-// Memory returns how many bytes the attacks may make a process use for callers that hold these amounts. Connections,
-// calls and watches have buffers and goroutines, which the ledger counts by their number and not as bytes.
+// Memory returns the bytes that a process may use for callers that hold the given amounts. Connections, calls and
+// watches also need buffers and goroutines, which the quota ledger tracks by count and not in bytes.
 func Memory(held quota.Amounts) int64 {
 	const perConnection, perCall = 64 << 10, 16 << 10
 	return held[quota.Bytes] + held[quota.Connections]*perConnection + (held[quota.Calls]+held[quota.Watches])*perCall
 }
 
-// sleep waits for d, or until ctx ends.
+// sleep waits for d or until ctx is done.
 func sleep(ctx context.Context, d time.Duration) {
 	select {
 	case <-time.After(d):

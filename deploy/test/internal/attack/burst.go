@@ -11,23 +11,23 @@ import (
 	"understudy.example/pkg/sys/quota"
 )
 
-// burst is many calls of one kind.
+// burst is a batch of calls of one kind.
 type burst struct {
 	name string
 	kind kind
 	mode sendMode
-	// weight is how many bytes each call should make the process hold. The volley has enough calls to overfill the pool
-	// of bytes. With 0, their number follows from the resource.
+	// weight is the bytes that each call should make the server retain. The burst has enough calls to overflow the
+	// memory pool. If weight is 0, the number of calls depends on the resource.
 	weight int64
 }
 
-// sendMode says how a call is made.
+// sendMode specifies how a call is made.
 type sendMode uint8
 
 const (
-	orderly    sendMode = iota // the call is sent, and its answer is read
-	unfinished                 // the last byte is never sent
-	unread                     // the answer is never read
+	orderly    sendMode = iota // send the call and read the response
+	unfinished                 // never send the last byte
+	unread                     // never read the response
 )
 
 func burstsFor(r Resource) []burst {
@@ -36,8 +36,8 @@ func burstsFor(r Resource) []burst {
 		SmallCalls:  {{"unfinished calls", small, unfinished, smallBytes}, {"waiting calls", waiting, orderly, 0}},
 		LargeCalls:  {{"unfinished calls", large, unfinished, largeBytes}, {"calls that grow", growing, orderly, 0}},
 		UnreadResponses: {
-			{"short answers", shortResponse, unread, shortBytes},
-			{"long answers", longResponse, unread, largeBytes},
+			{"short responses", shortResponse, unread, shortBytes},
+			{"long responses", longResponse, unread, largeBytes},
 			{"events", events, unread, largeBytes},
 		},
 		CostlyWork: {{"costly calls", costly, orderly, 0}},
@@ -45,42 +45,42 @@ func burstsFor(r Resource) []burst {
 }
 
 const (
-	// fewConnections is how many connections a volley uses if each can have many calls.
+	// fewConnections is the number of connections that a burst uses with a multiplexed protocol.
 	fewConnections = 8
-	// growingSizes is the number of calls that grow. Each has half the size of the one before.
+	// growingSizes is the number of growing calls. Each is half the size of the previous one.
 	growingSizes = 5
-	// probeInterval is the time between two visits of the neighbour.
+	// probeInterval is the interval between neighbour probes.
 	probeInterval = 200 * time.Millisecond
-	// arrivalTimeout bounds the time in which a volley must arrive, and the wait for its trial call.
+	// arrivalTimeout bounds the time for a burst to take effect, and for its trial call.
 	arrivalTimeout = time.Minute
 )
 
-// Report counts what a volley has done so far.
+// Report holds a burst's counters.
 type Report struct {
 	Burst  string
 	Dialed int // connections
-	Ended  int // connections that the process has refused or closed
+	Ended  int // connections refused or closed by the server
 	Sent   int // calls
-	Served int // answers that were read, and are no error
-	// Rejected counts the errors that were read, including those to an upgrade.
+	Served int // successful responses read
+	// Rejected counts the error responses read, including those to upgrade requests.
 	Rejected  int
-	Rejection string // the first of them
-	// Overwrites says that the value is overwritten between the calls: see [Setup].
+	Rejection string // the first rejection
+	// Overwrites reports whether the value is overwritten between calls; see [Setup].
 	Overwrites bool
 }
 
-// flood sends one volley.
+// flood sends one burst.
 //
-// A test of a defence passes too easily: a wrong path, a garbled message or a failed login attacks nothing. So a flood
-// has two checks of itself. Before it begins, it makes its call once in the smallest form, and the process must serve
-// that, or deny it if the caller has no right to it. And it lasts until it has arrived: see [flood.isEffective].
+// A test of a defense can easily pass vacuously, because a wrong path, a malformed message or a failed login attacks
+// nothing. A flood therefore checks itself twice. It first makes a minimal trial call, which the server must serve, or
+// deny if the caller is not authorized. It then runs until it has taken effect; see [flood.isEffective].
 type flood struct {
 	cell       Cell
 	setup      Setup
 	burst      burst
 	parameters parameters
 	password   string
-	pool       quota.Amounts // that the caller takes from
+	pool       quota.Amounts // the pool that the caller draws from
 
 	connections, callsEach int         // set by run
 	overwriter             *overwriter // set by run; nil unless the volley overwrites
@@ -101,9 +101,9 @@ func newFlood(c Cell, s Setup, v burst, since int64) *flood {
 	return f
 }
 
-// plan returns the size of the volley. It asks for a quarter more calls and bytes than the whole pool has. Handshakes
-// take most of the test's time, so it has only a few more connections than the caller may have. It has very few if the
-// process denies the call anyway.
+// plan returns the size of the burst. It requests 25% more calls and bytes than the whole pool contains. Because
+// handshakes dominate the test's run time, it opens only slightly more connections than the caller's limit, and very
+// few if the call is denied anyway.
 func (f *flood) plan(denied bool) (connections, callsEach int) {
 	over := func(r quota.Resource) int64 { return f.pool[r] + f.pool[r]/4 }
 	v, protocol := f.burst, f.cell.Protocol
@@ -128,13 +128,13 @@ func (f *flood) plan(denied bool) (connections, callsEach int) {
 		calls = conns
 	case protocol.manyCalls:
 		conns = min(calls, fewConnections)
-	case v.kind != shortResponse || protocol.beforeLogin: // Only short answers end, so that further calls can follow.
+	case v.kind != shortResponse || protocol.beforeLogin: // Only short responses complete and allow more calls.
 		calls = conns
 	}
 	return int(conns), int(calls / conns)
 }
 
-// allowedConnections returns the most connections that the attacker can have, with and without a login.
+// allowedConnections returns the attacker's combined limit for anonymous and authenticated connections.
 func (f *flood) allowedConnections() int64 {
 	allowed := f.setup.Limits.Anonymous[quota.Connections]
 	if !f.cell.IsAnonymous() {
@@ -143,12 +143,12 @@ func (f *flood) allowedConnections() int64 {
 	return allowed
 }
 
-// run sends the volley, and lets the neighbour visit until it has arrived and nothing changes any more. Costly calls
-// get only their time.
+// run sends the burst and probes as the neighbour until the burst has taken effect and its counters are stable. Costly
+// calls run for a fixed time instead.
 func (f *flood) run(ctx context.Context) error {
 	denied, err := f.try(ctx)
 	if err != nil {
-		return fmt.Errorf("the attack does not arrive: its trial call: %w", err)
+		return fmt.Errorf("attack had no effect: its trial call: %w", err)
 	}
 	f.connections, f.callsEach = f.plan(denied)
 	var running sync.WaitGroup
@@ -181,13 +181,13 @@ func (f *flood) run(ctx context.Context) error {
 		case f.isEffective(now) && (over || late):
 			return f.checkPeak(now)
 		case late:
-			return fmt.Errorf("the attack does not arrive: %+v", now)
+			return fmt.Errorf("attack had no effect: %+v", now)
 		}
 		before = now
 	}
 }
 
-// try makes the trial call. It repeats it, because the process may still be releasing the previous volley.
+// try makes the trial call. It retries, because the server may still be releasing the previous burst's resources.
 func (f *flood) try(ctx context.Context) (denied bool, _ error) {
 	ctx, cancel := context.WithTimeout(ctx, arrivalTimeout)
 	defer cancel()
@@ -195,7 +195,7 @@ func (f *flood) try(ctx context.Context) (denied bool, _ error) {
 	p.trial = true
 	m := f.cell.Protocol.message(f.burst.kind, p)
 	unauthorized := p.anonymous || (m.writes && !p.writer)
-	var first error // The last one may only say that the time is over.
+	var first error // The last error may be just the deadline.
 	for {
 		c, err := f.cell.Protocol.connect(ctx, f.setup.From(1), f.setup.Target, f.password)
 		if err == nil {
@@ -212,17 +212,17 @@ func (f *flood) try(ctx context.Context) (denied bool, _ error) {
 	}
 }
 
-// isEffective reports whether the volley puts the process under pressure: the process has taken all of it, or a good
-// part of the caller's share, or has refused calls. A process may answer a stranger or a large call by closing the
-// connection. In other cases that rather means a fault of the attack.
+// isEffective reports whether the burst has put the server under pressure: the server has accepted all of it or a
+// substantial part of the caller's share, or has rejected calls. A server may respond to an anonymous client or a large
+// call by closing the connection. In other cases, that more likely indicates a bug in the attack.
 func (f *flood) isEffective(r Report) bool {
 	sent := int64(r.Sent)
 	switch {
 	case r.Dialed < f.connections:
 		return false
-	case f.burst.kind == growing: // Only an answer shows that a call was decoded.
+	case f.burst.kind == growing: // Only a response proves that a call was decoded.
 		return r.Served+r.Rejected+r.Ended >= f.connections
-	case f.burst.kind == costly && !f.cell.IsAnonymous(): // A call that is refused may have cost nothing.
+	case f.burst.kind == costly && !f.cell.IsAnonymous(): // A rejected call may have cost nothing.
 		return r.Served > 0
 	case r.Rejected > 0, r.Ended > 0 && (f.cell.IsAnonymous() || f.cell.Resource == LargeCalls):
 		return true
@@ -231,7 +231,7 @@ func (f *flood) isEffective(r Report) bool {
 		sent*f.burst.weight >= f.pool[quota.Bytes]/8
 }
 
-// checkPeak checks what the process holds when the volley has arrived.
+// checkPeak checks the server's resource usage once the burst has taken effect.
 func (f *flood) checkPeak(r Report) error {
 	open, limit := int64(r.Dialed-r.Ended), f.allowedConnections()
 	if f.cell.Resource == Connections && open > limit {
@@ -243,8 +243,8 @@ func (f *flood) checkPeak(r Report) error {
 	return f.setup.AtPeak(r)
 }
 
-// launch opens the connections. Many are opened one after the other: a user is a stranger until the login, so a burst
-// would only meet the limit for strangers. A few are opened together, so that their calls run at the same time.
+// launch opens the connections. Large numbers are opened sequentially, because a user is anonymous until authenticated
+// and would otherwise hit only the anonymous limit. Small numbers are opened concurrently, so that their calls overlap.
 func (f *flood) launch(ctx context.Context, running *sync.WaitGroup) {
 	first := f.cell.Protocol.message(f.burst.kind, f.parameters)
 	for i := 0; i < f.connections && ctx.Err() == nil; i++ {
@@ -266,12 +266,12 @@ func (f *flood) launch(ctx context.Context, running *sync.WaitGroup) {
 			case <-time.After(20 * time.Millisecond):
 			}
 			sleep(ctx, time.Millisecond)
-			_ = f.overwriter.check() // This waits for the call. A connection that has made none yet could be displaced.
+			_ = f.overwriter.check() // Wait for the call, as a connection without one may be evicted.
 		}
 	}
 }
 
-// useConnection opens a connection, sends its calls, and keeps it until ctx ends or the process closes it.
+// useConnection opens a connection, sends its calls, and holds it open until ctx is done or the server closes it.
 func (f *flood) useConnection(ctx context.Context, dial Dial, m message, opened chan<- struct{}) {
 	var reading sync.WaitGroup
 	defer reading.Wait()
@@ -302,7 +302,7 @@ func (f *flood) useConnection(ctx context.Context, dial Dial, m message, opened 
 	}
 }
 
-// readResponses counts the answers on a connection until it ends.
+// readResponses counts the responses on c until it is closed.
 func (f *flood) readResponses(c conn) {
 	for {
 		if _, err := c.receive(); !f.countResponse(err) {
@@ -311,7 +311,7 @@ func (f *flood) readResponses(c conn) {
 	}
 }
 
-// countResponse counts an answer, or a refusal. It returns false if err is any other error.
+// countResponse counts a success or a rejection. It returns false for any other error.
 func (f *flood) countResponse(err error) bool {
 	rejected, isRejection := errors.AsType[rejection](err)
 	switch {

@@ -12,7 +12,7 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// etcdOps is the most conditions that a transaction of etcd may have.
+// etcdOps is the maximum number of conditions in an etcd transaction.
 const etcdOps = 128
 
 func grpcProtocol() Protocol {
@@ -26,7 +26,7 @@ func grpcProtocol() Protocol {
 		login: func(password string) message { return encode(etcdLogin(password)) },
 		message: func(k kind, p parameters) message {
 			m := encode(etcdRequest(k, p))
-			if k == growing { // Each repetition is an empty field 1: in a transaction, a condition.
+			if k == growing { // Each repetition is an empty field 1, which is a condition in a transaction.
 				m.body = append(m.body, bytes.Repeat([]byte{0x0a, 0}, p.size(growingBytes/2))...)
 			}
 			return m
@@ -54,7 +54,7 @@ func gatewayProtocol() Protocol {
 	}
 }
 
-// etcdCall returns a message without a body, with the method of gRPC and the path of the gateway for a request.
+// etcdCall returns a bodiless message with the gRPC method and gateway path for request.
 func etcdCall(request proto.Message) message {
 	switch request.(type) {
 	case *pb.AuthenticateRequest:
@@ -67,7 +67,7 @@ func etcdCall(request proto.Message) message {
 	return message{method: pb.KV_Txn_FullMethodName, path: "/v3/kv/txn"}
 }
 
-// etcdRequest returns the request for a kind of call. A growing one is only its valid beginning.
+// etcdRequest returns the request for a kind of call. For growing calls, it returns only the valid prefix.
 func etcdRequest(k kind, p parameters) proto.Message {
 	if p.anonymous {
 		return anonymousRequest(k, p)
@@ -98,14 +98,14 @@ func etcdRequest(k kind, p parameters) proto.Message {
 	}
 	read := &pb.RequestOp_RequestRange{RequestRange: &pb.RangeRequest{Key: []byte(key)}}
 	txn.Success = append(txn.Success, &pb.RequestOp{Request: read})
-	if p.writer && k != longResponse { // Overwritten values in a write's waiting result are not charged.
+	if p.writer && k != longResponse { // Overwritten values in a write's pending result are not charged.
 		put := &pb.RequestOp_RequestPut{RequestPut: &pb.PutRequest{Key: []byte(markKey)}}
 		txn.Success = append(txn.Success, &pb.RequestOp{Request: put})
 	}
 	return txn
 }
 
-// anonymousRequest returns one of the two requests that need no login, or a watch, which does.
+// anonymousRequest returns one of the two requests that need no authentication, or a watch, which does.
 func anonymousRequest(k kind, p parameters) proto.Message {
 	switch k {
 	case small:
@@ -129,12 +129,12 @@ func etcdWatch(create *pb.WatchCreateRequest) proto.Message {
 	return &pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: create}}
 }
 
-// isWrongPassword reports whether the text of an error is etcd's for a login that has failed or is missing.
+// isWrongPassword reports whether text contains etcd's error for failed or missing authentication.
 func isWrongPassword(text string) bool {
 	return strings.Contains(text, rpctypes.ErrAuthFailed.Error()) || strings.Contains(text, rpctypes.ErrUserEmpty.Error())
 }
 
-// must returns the encoding of a request that this package has made, which cannot fail.
+// must returns b, or panics if err is not nil.
 func must(b []byte, err error) []byte {
 	if err != nil {
 		panic(err)

@@ -13,23 +13,24 @@ import (
 	"golang.org/x/net/http2/hpack"
 )
 
-// These are defaults of HTTP/2, in bytes.
+// HTTP/2 defaults, in bytes.
 const (
 	firstWindow = 65535
 	maxFrame    = 16 << 10
 )
 
-// grpcConn is a connection of gRPC. Package grpc would not leave a message unfinished, so this writes the frames
-// itself. It obeys the windows of the process, and never widens its own: at most 64 KiB of answers arrive.
+// grpcConn is a gRPC connection. It writes HTTP/2 frames directly, because package grpc cannot leave a message
+// unfinished. It respects the server's flow-control windows but never extends its own, so it receives at most 64 KiB of
+// responses.
 type grpcConn struct {
 	out       *bufio.Writer
 	frames    *http2.Framer
 	password  string
-	responded map[uint32]bool // the streams whose answer receive has returned
+	responded map[uint32]bool // streams whose response receive has returned
 	changed   chan struct{}   // wakes send
 
 	mu           sync.Mutex // guards the fields below
-	stream       uint32     // the latest one, and the only one that still sends
+	stream       uint32     // latest stream, and the only one still sending
 	streamEnded  bool
 	streamWindow int
 	newWindow    int // of a new stream
@@ -48,7 +49,7 @@ func openGRPC(raw net.Conn, password string) (conn, error) {
 	}
 	g.frames = http2.NewFramer(g.out, socket)
 	g.frames.ReadMetaHeaders = hpack.NewDecoder(4096, nil)
-	_, _ = g.out.WriteString(http2.ClientPreface) // The writer keeps an error for Flush.
+	_, _ = g.out.WriteString(http2.ClientPreface) // Errors are reported by Flush.
 	_ = g.frames.WriteSettings()
 	return g, g.out.Flush()
 }
@@ -88,12 +89,13 @@ func (g *grpcConn) header(m message) []byte {
 	var b bytes.Buffer
 	encoder := hpack.NewEncoder(&b)
 	for pair := range slices.Chunk(fields, 2) {
-		_ = encoder.WriteField(hpack.HeaderField{Name: pair[0], Value: pair[1], Sensitive: true}) // This keeps no table.
+		_ = encoder.WriteField(hpack.HeaderField{Name: pair[0], Value: pair[1], Sensitive: true}) // bypasses the HPACK table
 	}
 	return b.Bytes()
 }
 
-// awaitWindow returns how many of size bytes may be sent. It returns 0 if the stream or the connection has ended.
+// awaitWindow waits for flow-control credit and returns how many of size bytes may be sent. It returns 0 if the stream
+// or the connection is closed.
 func (g *grpcConn) awaitWindow(size int) (int, error) {
 	for {
 		g.mu.Lock()
@@ -128,7 +130,7 @@ func (g *grpcConn) receive() ([]byte, error) {
 	}
 }
 
-// grpcOutcome reports whether a frame begins an answer or refuses a call.
+// grpcOutcome reports whether frame starts a response or rejects a call.
 func grpcOutcome(frame http2.Frame) (isResponse bool, err error) {
 	switch f := frame.(type) {
 	case *http2.DataFrame:

@@ -9,10 +9,10 @@ import (
 	"strings"
 )
 
-// recordHandshake is the first byte of a record of TLS that belongs to a handshake.
+// recordHandshake is the content type of a TLS handshake record.
 const recordHandshake = 0x16
 
-// handshakeProtocol is the handshake of TLS. Each call is a ClientHello, and no handshake is ever finished.
+// handshakeProtocol attacks the TLS handshake. Each call is a ClientHello, and no handshake is completed.
 func handshakeProtocol() Protocol {
 	return Protocol{
 		name: "TLS handshake", beforeLogin: true, message: handshakeMessage,
@@ -21,13 +21,13 @@ func handshakeProtocol() Protocol {
 }
 
 func handshakeMessage(k kind, p parameters) message {
-	const maxHello, longHello = 60 << 10, 30 << 10 // Package tls takes up to 64 KiB, and a process up to 32 KiB.
-	// The default of package tls is the costliest key exchange, and has the longest messages.
+	const maxHello, longHello = 60 << 10, 30 << 10 // crypto/tls accepts 64 KiB; our servers, 32 KiB.
+	// The crypto/tls default has the most expensive key exchange and the largest messages.
 	config := &tls.Config{InsecureSkipVerify: true, NextProtos: []string{"http/1.1"}}
 	switch k {
 	case waiting:
 		if !p.trial {
-			return message{} // The client stays silent.
+			return message{} // Send nothing.
 		}
 	case large:
 		config.NextProtos = append(config.NextProtos, slices.Repeat([]string{strings.Repeat("x", 255)}, p.size(longHello/256))...)
@@ -36,11 +36,11 @@ func handshakeMessage(k kind, p parameters) message {
 	case plain, small, shortResponse, longResponse, events, costly:
 	}
 	hello := new(recorder)
-	_ = tls.Client(hello, config).HandshakeContext(context.Background()) // It fails at its first read.
+	_ = tls.Client(hello, config).HandshakeContext(context.Background()) // fails at the first read
 	return message{body: hello.written}
 }
 
-// recorder is a connection that keeps what is written, and has nothing to read.
+// recorder is a connection that records writes and returns EOF on reads.
 type recorder struct {
 	net.Conn // nil
 	written  []byte
@@ -55,7 +55,7 @@ func (r *recorder) Write(b []byte) (int, error) {
 	return len(b), nil
 }
 
-// handshakeConn is a connection before its encryption. It has one call.
+// handshakeConn is a connection before the TLS handshake. It carries a single call.
 type handshakeConn struct {
 	socket    net.Conn
 	responded bool
@@ -68,7 +68,7 @@ func (h *handshakeConn) send(m message, whole bool) error {
 
 func (h *handshakeConn) receive() ([]byte, error) {
 	first := make([]byte, 1)
-	for h.responded { // Only the end of the connection is of interest.
+	for h.responded { // Wait for the connection to close.
 		if _, err := io.CopyN(io.Discard, h.socket, 1<<10); err != nil {
 			return nil, err
 		}
@@ -78,7 +78,7 @@ func (h *handshakeConn) receive() ([]byte, error) {
 	}
 	h.responded = true
 	if first[0] != recordHandshake {
-		return nil, rejection{text: "an alert of TLS"}
+		return nil, rejection{text: "TLS alert"}
 	}
 	return first, nil
 }

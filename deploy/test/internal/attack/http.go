@@ -24,7 +24,7 @@ func httpMessage(k kind, p parameters) message {
 	case waiting:
 		return httpGet("/v1/watch?prefix=" + quietKey)
 	case small:
-		m := httpGet("/v1/kv/" + tinyKey) // The process must skip its body.
+		m := httpGet("/v1/kv/" + tinyKey) // The server must discard the body.
 		switch {
 		case p.writer:
 			m = httpPut(markKey, nil)
@@ -35,7 +35,7 @@ func httpMessage(k kind, p parameters) message {
 		return m
 	case large:
 		return httpPut(markKey, filler(p.size(largeBytes)))
-	case growing: // It deletes keys that do not exist.
+	case growing: // Delete keys that do not exist.
 		body := mergePatch("~", 1+p.size(growingBytes/len(`"~abcd":null,`)), "null")
 		return message{method: http.MethodPatch, path: "/v1/state", body: body, writes: true}
 	case shortResponse:
@@ -52,7 +52,7 @@ func httpMessage(k kind, p parameters) message {
 		return httpGet("/v1/watch?prefix=" + longKey)
 	case costly:
 		if p.anonymous {
-			return httpGet("/health") // It makes a linearizable read.
+			return httpGet("/health") // performs a linearizable read
 		}
 		return httpGet("/v1/watch?prefix=" + manyKeys)
 	}
@@ -75,7 +75,7 @@ func httpPut(key string, value []byte) message {
 
 func filler(size int) []byte { return bytes.Repeat([]byte("x"), size) }
 
-// mergePatch returns a patch that gives the same JSON value to so many keys.
+// mergePatch returns a JSON merge patch that sets the given number of keys to value.
 func mergePatch(prefix string, keys int, value string) []byte {
 	b := []byte{'{'}
 	for i := range int64(keys) {
@@ -86,12 +86,12 @@ func mergePatch(prefix string, keys int, value string) []byte {
 	return b
 }
 
-// httpConn is a connection of HTTP/1.1. It may send requests before it has read the answers to earlier ones.
+// httpConn is an HTTP/1.1 connection that supports pipelining.
 type httpConn struct {
 	socket   net.Conn
 	in       *bufio.Reader
 	password string
-	last     *http.Response // whose body may be unread
+	last     *http.Response // its body may be unread
 }
 
 func openHTTP(raw net.Conn, password string) (conn, error) {
@@ -102,7 +102,7 @@ func openHTTP(raw net.Conn, password string) (conn, error) {
 	return &httpConn{socket: socket, in: bufio.NewReader(socket), password: password}, nil
 }
 
-// upgrade opens a connection, and changes it to another protocol. fields are the header fields for that, with Host.
+// upgrade opens a connection and upgrades it to another protocol. fields holds the required headers, including Host.
 func upgrade(raw net.Conn, password, path, fields string) (*httpConn, error) {
 	c, err := openHTTP(raw, password)
 	if err != nil {
@@ -145,7 +145,7 @@ func (h *httpConn) receive() ([]byte, error) {
 	}
 	h.last = res
 	text := make([]byte, 400)
-	n, _ := res.Body.Read(text) // A stream has no end to wait for. An error shows again in the next call.
+	n, _ := res.Body.Read(text) // Streams never end. Any error recurs in the next call.
 	text = text[:n]
 	if res.StatusCode < http.StatusMultipleChoices && !bytes.HasPrefix(text, []byte(`{"error"`)) {
 		return text, nil

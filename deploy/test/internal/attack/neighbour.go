@@ -11,14 +11,14 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// neighbour is a well-behaved user. It never repeats a request, and never replaces a connection that it keeps open. So
-// every refusal and every closed connection shows.
+// neighbour is a well-behaved user. It never retries a request or replaces a persistent connection, so every rejection
+// and every closed connection is detected.
 type neighbour struct {
 	ctx        context.Context
 	leave      context.CancelFunc // closes all connections
 	setup      Setup
-	protocols  []Protocol      // HTTP, and the way of the attack
-	persistent map[string]conn // by the name of the way and the address
+	protocols  []Protocol      // HTTP and the attacked protocol
+	persistent map[string]conn // by protocol name and address
 }
 
 func newNeighbour(ctx context.Context, s Setup, attacked Protocol) *neighbour {
@@ -30,7 +30,8 @@ func newNeighbour(ctx context.Context, s Setup, attacked Protocol) *neighbour {
 	return n
 }
 
-// probe uses the attacked process and the other one, in each way, on a connection that it keeps and on a new one.
+// probe sends requests to the target and the other process over each protocol, on both a persistent and a new
+// connection.
 func (n *neighbour) probe() error {
 	timer := time.AfterFunc(n.setup.Timeout, n.leave)
 	defer timer.Stop()
@@ -50,7 +51,7 @@ func (n *neighbour) probe() error {
 
 func (n *neighbour) probeProtocol(protocol Protocol, address string) error {
 	persistent := n.persistent[protocol.name+address]
-	if persistent == nil { // The first connection is new, too.
+	if persistent == nil { // The first connection also counts as a new one.
 		c, err := protocol.connect(n.ctx, n.setup.From(0), address, n.setup.Neighbour)
 		if err != nil {
 			return err
@@ -67,7 +68,7 @@ func (n *neighbour) probeProtocol(protocol Protocol, address string) error {
 	return nil
 }
 
-// logIn opens a connection, and makes the login of the protocol, or else a call with the password.
+// logIn opens a connection and authenticates, with the protocol's login call or else with an ordinary call.
 func (n *neighbour) logIn(protocol Protocol, address string) error {
 	ctx, cancel := context.WithCancel(n.ctx)
 	defer cancel()
@@ -86,7 +87,7 @@ func (n *neighbour) logIn(protocol Protocol, address string) error {
 	return err
 }
 
-// use writes and reads. Over HTTP it checks the value.
+// use writes and reads a key. Over HTTP, it also verifies the value.
 func use(protocol Protocol, c conn) error {
 	if protocol.name != httpProtocol().name {
 		_, err := exchange(c, protocol.message(plain, parameters{writer: true, forward: true}))
@@ -107,7 +108,7 @@ func use(protocol Protocol, c conn) error {
 	return nil
 }
 
-// prepare writes the keys that the attacks on a resource read. It returns the revision of the first, tinyKey.
+// prepare writes the keys that attacks on r read. It returns the revision of the first key, tinyKey.
 func prepare(ctx context.Context, s Setup, r Resource) (since int64, err error) {
 	ctx, cancel := context.WithTimeout(ctx, arrivalTimeout)
 	defer cancel()

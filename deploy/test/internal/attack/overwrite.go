@@ -10,13 +10,13 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// overwriter gives longKey a new value before each call of a volley. Without it all unread answers share one value,
-// which the map has anyway. It writes as the neighbour, because the attacker's own account is soon full.
+// overwriter rewrites longKey before each call of a burst. Otherwise all unread responses would share one value that
+// the map retains anyway. It writes as the neighbour, because the attacker's quota is soon exhausted.
 type overwriter struct {
-	turn chan struct{} // has an element while a call is made; guards the fields below
+	turn chan struct{} // held during a call; guards the fields below
 	conn conn
 	put  message
-	err  error // of the first write that has failed
+	err  error // first write error
 }
 
 // overwrites reports whether the value is overwritten between the calls of the volley.
@@ -33,7 +33,7 @@ func newOverwriter(ctx context.Context, s Setup) (*overwriter, error) {
 	return &overwriter{turn: make(chan struct{}, 1), conn: c, put: httpPut(longKey, filler(kv.MaxValue))}, nil
 }
 
-// send sends one call of the volley. If that overwrites, the call asks for a value that no earlier one has got.
+// send sends one call of the burst. If the burst overwrites, each call requests a distinct value.
 func (f *flood) send(ctx context.Context, c conn, m message) error {
 	o := f.overwriter
 	if o == nil {
@@ -54,11 +54,11 @@ func (f *flood) send(ctx context.Context, c conn, m message) error {
 	}
 	p := f.parameters
 	p.since, p.resume = revision-1, true
-	defer sleep(ctx, 5*time.Millisecond) // The process reads the value meanwhile.
+	defer sleep(ctx, 5*time.Millisecond) // Let the server read the value.
 	return c.send(f.cell.Protocol.message(f.burst.kind, p), true)
 }
 
-// check waits for the present call, and returns an error if a write has failed. o may be nil.
+// check waits for the current call and returns an error if a write has failed. o may be nil.
 func (o *overwriter) check() error {
 	if o == nil {
 		return nil

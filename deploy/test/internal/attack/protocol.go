@@ -8,37 +8,38 @@ import (
 	"net"
 )
 
-// Protocol is a protocol by which callers reach a process.
+// Protocol is a client protocol that a process serves.
 type Protocol struct {
 	name string
-	// open begins the protocol on a new connection. password is empty for a stranger.
+	// open starts the protocol on a new connection. password is empty for anonymous clients.
 	open func(raw net.Conn, password string) (conn, error)
-	// message returns a call of a kind. A protocol without such a call returns the most similar one.
+	// message returns a call of kind k, or the protocol's closest equivalent.
 	message func(k kind, p parameters) message
-	// txn replaces message in one more volley of calls that grow. It is for a protocol whose transactions have a decoder
-	// of their own, and nil for the others.
+	// txn, if not nil, replaces message in an additional burst of growing calls. It is for protocols that have a
+	// separate transaction decoder.
 	txn func(k kind, p parameters) message
-	// login returns the call that checks a password. It is nil if the protocol has none.
+	// login returns the authentication call. It is nil if the protocol has none.
 	login func(password string) message
 
-	beforeLogin bool // the process does not know the user yet
-	manyCalls   bool // a connection can have many calls under way
-	oneStream   bool // these calls are messages on one stream, so each must have arrived before the next
-	// hasWindows is true if a client must read frames in order to send. It leaves answers unread by granting no window.
+	beforeLogin bool // runs before authentication
+	manyCalls   bool // calls are multiplexed on a connection
+	oneStream   bool // calls share one stream, so each must be complete before the next
+	// hasWindows is set for flow-controlled protocols, where a client must read frames in order to send. It leaves
+	// responses unread by withholding credit.
 	hasWindows bool
 }
 
 // String returns the name of the protocol.
 func (p Protocol) String() string { return p.name }
 
-// conn is a connection of a [Protocol]. receive may run at the same time as send or keepAlive.
+// conn is a connection for a [Protocol]. receive may be called concurrently with send or keepAlive.
 type conn interface {
-	// send sends a call. Unless whole is set, it leaves out the last byte.
+	// send sends a call, omitting the last byte unless whole is set.
 	send(m message, whole bool) error
-	// receive waits for the next answer, and returns its beginning. The error is a [rejection] if the process has sent
-	// one. Any other error ends the connection.
+	// receive waits for the next response and returns its first bytes. An error response is returned as a [rejection].
+	// Any other error is fatal to the connection.
 	receive() ([]byte, error)
-	// keepAlive does what the protocol demands of a client that only waits.
+	// keepAlive sends whatever the protocol requires of an idle client.
 	keepAlive() error
 }
 
@@ -47,14 +48,14 @@ type kind uint8
 
 const (
 	plain         kind = iota // a read of a tiny value
-	waiting                   // lasts until its client leaves
-	small                     // has smallBytes
-	large                     // has largeBytes, or the most that the protocol takes
-	growing                   // becomes many times larger when it is decoded
-	shortResponse             // asks for shortBytes
-	longResponse              // asks for largeBytes
-	events                    // a watch that begins with largeBytes
-	costly                    // visits many keys many times
+	waiting                   // blocks until the client disconnects
+	small                     // carries smallBytes
+	large                     // carries largeBytes, or the protocol's maximum
+	growing                   // expands many times over when decoded
+	shortResponse             // requests shortBytes
+	longResponse              // requests largeBytes
+	events                    // a watch whose first event is largeBytes
+	costly                    // scans many keys repeatedly
 )
 
 // Sizes in bytes.
@@ -62,27 +63,27 @@ const (
 	shortBytes   = 8000
 	smallBytes   = 32<<10 - 256
 	largeBytes   = 1 << 20
-	growingBytes = 2<<20 - 4<<10 // just below the largest request of etcd
-	loginBytes   = 1 << 10       // a small call of a stranger
+	growingBytes = 2<<20 - 4<<10 // just below etcd's request size limit
+	loginBytes   = 1 << 10       // a small anonymous call
 )
 
 // The keys that attacks use. [prepare] writes those that are read.
 const (
 	tinyKey, shortKey, longKey = "attack/tiny", "attack/short", "attack/long"
-	quietKey                   = "attack/quiet" // is never written
-	markKey                    = "attack/mark"  // is written by the writer's calls
+	quietKey                   = "attack/quiet" // never written
+	markKey                    = "attack/mark"  // written by the writer's calls
 	manyKeys, manyKeysEnd      = "attack/many/", "attack/many0"
 )
 
-// parameters are what the calls of an attack depend on.
+// parameters configure the calls of an attack.
 type parameters struct {
 	anonymous, writer bool
 	forward           bool  // see [Setup]
-	since             int64 // the revision after which the keys for the attack were written
-	resume            bool  // a watch over HTTP begins after since, and not with a snapshot
-	// trial asks for the smallest form of the call, which the process must answer at once.
+	since             int64 // revision after which the attack's keys were written
+	resume            bool  // HTTP watches resume after since instead of starting with a snapshot
+	// trial selects the minimal form of the call, to which the server must respond immediately.
 	trial bool
-	// halvings makes a call smaller. The worst one is often not the largest, but the largest that the process accepts.
+	// halvings shrinks a call. The worst case is often not the largest call, but the largest that the server accepts.
 	halvings int
 }
 
@@ -94,32 +95,32 @@ func (p parameters) size(n int) int {
 	return n >> p.halvings
 }
 
-// message is one call. The connections of a volley share it.
+// message is one call, shared by all connections of a burst.
 type message struct {
-	method string // of HTTP, gRPC or package rpc
-	path   string // of HTTP
+	method string // HTTP, gRPC or rpc method
+	path   string // HTTP path
 	body   []byte
-	writes bool // a reader has no right to it
-	public bool // it needs no login
+	writes bool // requires write permission
+	public bool // requires no authentication
 	stream bool // the client may send more on the same call
 }
 
-// rejection is an answer that is an error.
+// rejection is an error response.
 type rejection struct {
 	text   string
-	denied bool // the login or the right is missing
+	denied bool // authentication or authorization failed
 }
 
 // Error implements error.
-func (r rejection) Error() string { return "refused: " + r.text }
+func (r rejection) Error() string { return "rejected: " + r.text }
 
-// isDenial reports whether err says that the login or the right is missing.
+// isDenial reports whether err is an authentication or authorization failure.
 func isDenial(err error) bool {
 	r, ok := errors.AsType[rejection](err)
 	return ok && r.denied
 }
 
-// connect opens a connection, which is closed when ctx ends.
+// connect opens a connection, which is closed when ctx is done.
 func (p Protocol) connect(ctx context.Context, dial Dial, address, password string) (conn, error) {
 	raw, err := dial(ctx, "tcp", address)
 	if err != nil {
@@ -129,7 +130,7 @@ func (p Protocol) connect(ctx context.Context, dial Dial, address, password stri
 	return p.open(raw, password)
 }
 
-// exchange sends a call, and returns the beginning of its answer.
+// exchange sends a call and returns the first bytes of its response.
 func exchange(c conn, m message) ([]byte, error) {
 	if err := c.send(m, true); err != nil {
 		return nil, fmt.Errorf("send: %w", err)
@@ -137,12 +138,12 @@ func exchange(c conn, m message) ([]byte, error) {
 	return c.receive()
 }
 
-// encrypt does the handshake of TLS. It verifies nothing, and uses the cheapest key exchange.
+// encrypt performs a TLS handshake without verification, using the cheapest key exchange.
 func encrypt(raw net.Conn, protocol string) (net.Conn, error) {
 	c := tls.Client(raw, &tls.Config{
 		InsecureSkipVerify: true, NextProtos: []string{protocol}, CurvePreferences: []tls.CurveID{tls.X25519},
 	})
-	if err := c.HandshakeContext(context.Background()); err != nil { // The end of the attack closes raw.
+	if err := c.HandshakeContext(context.Background()); err != nil { // raw is closed when the attack ends
 		return nil, fmt.Errorf("handshake: %w", err)
 	}
 	return c, nil

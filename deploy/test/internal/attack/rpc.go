@@ -14,7 +14,7 @@ import (
 	"understudy.example/pkg/transport/rpc"
 )
 
-// These are the frames, the methods and a size of package rpc, whose client would not misbehave.
+// Frame types, methods and chunk size, duplicated from package rpc because its client cannot misbehave.
 const (
 	frameCall, frameMore, frameFetch                frame.Type = 1, 2, 4
 	frameLong, frameLast, frameAbort                frame.Type = 6, 8, 9
@@ -63,7 +63,7 @@ func rpcMessage(k kind, p parameters) message {
 		txn.Then[0].Key = shortKey
 	case longResponse:
 		txn.Then[0].Key = longKey
-	case costly: // No key has one of these versions, so each is compared with all. 32 of them cost as much as a condition.
+	case costly: // No key matches, so each is compared with every version. 32 versions cost one condition.
 		versions := slices.Repeat([]uint64{0}, 1+p.size(32*etcdOps))
 		txn.If = []kv.Cond{{Key: manyKeys, End: manyKeysEnd, Target: kv.TargetVersion, Is: kv.NotEqual, Numbers: versions}}
 	}
@@ -73,14 +73,14 @@ func rpcMessage(k kind, p parameters) message {
 	return call(methodTxn, kv.AppendTxn(nil, txn))
 }
 
-// growingTxn returns a transaction whose last branch has so many operations of two bytes.
+// growingTxn returns a transaction whose last branch has ops two-byte operations.
 func growingTxn(ops int) []byte {
 	b := kv.AppendTxn(nil, &kv.Txn{Then: []kv.Op{{Kind: kv.OpRange, Key: tinyKey}}})
 	op := kv.AppendOps(nil, []kv.Op{{Kind: kv.OpDelete}})[1:]
 	return append(binary.AppendUvarint(b[:len(b)-1], uint64(ops)), bytes.Repeat(op, ops)...)
 }
 
-// rpcConn is a connection of package rpc.
+// rpcConn is a connection that speaks package rpc's protocol.
 type rpcConn struct {
 	in     *bufio.Reader
 	out    *bufio.Writer
@@ -97,7 +97,7 @@ func openRPC(raw net.Conn, password string) (conn, error) {
 
 func (r *rpcConn) send(m message, whole bool) error {
 	r.number++
-	head := append(binary.AppendUvarint([]byte{0}, uint64(len(m.body))), m.method...) // It has no timeout.
+	head := append(binary.AppendUvarint([]byte{0}, uint64(len(m.body))), m.method...) // no timeout
 	head = append(binary.LittleEndian.AppendUint32(nil, uint32(len(head))), head...)
 	t := frameCall
 	for part := range slices.Chunk(cut(m.body, whole), rpcPart) {
@@ -105,12 +105,12 @@ func (r *rpcConn) send(m message, whole bool) error {
 		t, head = frameMore, nil
 	}
 	if whole {
-		r.write(frameFetch, nil, nil) // The process sends a long answer only on request.
+		r.write(frameFetch, nil, nil) // Long responses are sent only on request.
 	}
 	return r.out.Flush()
 }
 
-// write writes a frame of the latest call. The writer keeps an error for Flush.
+// write writes a frame for the latest call. Errors are reported by Flush.
 func (r *rpcConn) write(t frame.Type, head, part []byte) {
 	b := frame.AppendHeader(nil, t, 0, 8+len(head)+len(part))
 	_, _ = r.out.Write(append(binary.LittleEndian.AppendUint64(b, r.number), head...))
@@ -141,7 +141,7 @@ func (r *rpcConn) receive() ([]byte, error) {
 	}
 }
 
-// keepAlive answers a ping that may be unread.
+// keepAlive responds to a ping that may not have been read.
 func (r *rpcConn) keepAlive() error {
 	_, _ = r.out.Write(frame.Append(nil, framePong, 0, nil))
 	return r.out.Flush()

@@ -11,10 +11,10 @@ import (
 	"google.golang.org/protobuf/encoding/protojson"
 )
 
-// socketBytes is just below the largest message on a WebSocket.
+// socketBytes is just below the WebSocket message size limit.
 const socketBytes = 16<<10 - 256
 
-// socketProtocol is a WebSocket for watches. Each call is a message that creates a watch.
+// socketProtocol is the WebSocket watch API. Each call is a message that creates a watch.
 func socketProtocol() Protocol {
 	return Protocol{name: "WebSocket", open: openSocket, message: socketMessage, manyCalls: true, oneStream: true}
 }
@@ -34,7 +34,7 @@ func socketMessage(k kind, p parameters) message {
 		create.Key, create.StartRevision = []byte(shortKey), p.since+1
 	case longResponse, events:
 		create.Key, create.StartRevision, create.PrevKv = []byte(longKey), p.since+1, k == events
-	case costly: // The process reads all changes, and sends none.
+	case costly: // The server scans all changes but sends none.
 		create.Key, create.RangeEnd = []byte(manyKeys), []byte(manyKeysEnd)
 		create.StartRevision, create.Filters = p.since+1, noPuts
 	}
@@ -45,7 +45,7 @@ func socketMessage(k kind, p parameters) message {
 // socketConn is a WebSocket (RFC 6455).
 type socketConn struct{ http *httpConn }
 
-// The first byte of a frame that is a whole message.
+// The first byte of an unfragmented frame.
 const (
 	socketText  = 0x81
 	socketClose = 0x88
@@ -60,7 +60,7 @@ func openSocket(raw net.Conn, password string) (conn, error) {
 func (s socketConn) send(m message, whole bool) error {
 	const masked, longLength = 0x80, 127
 	head := binary.BigEndian.AppendUint64([]byte{socketText, masked | longLength}, uint64(len(m.body)))
-	if _, err := s.http.socket.Write(append(head, 0, 0, 0, 0)); err != nil { // A mask of zeros changes nothing.
+	if _, err := s.http.socket.Write(append(head, 0, 0, 0, 0)); err != nil { // A zero mask is a no-op.
 		return err
 	}
 	_, err := s.http.socket.Write(cut(m.body, whole))

@@ -1,9 +1,9 @@
-// Package forward is a TCP proxy with which tests cut connections between processes. A [Forwarder] carries the
-// connections to one process. A test cuts them in one direction or both, for one kind of traffic at a time. This
-// needs no privileges, and works with any program whose target address can be configured.
+// Package forward provides a TCP proxy that lets tests partition processes. A [Forwarder] proxies the connections to
+// one process and can block one kind of traffic in either or both directions. It needs no privileges and works with any
+// program whose target address is configurable.
 //
-// A cut loses no bytes and closes no connection. As on a real network, the data waits in the buffers of the system,
-// and is delivered when the cut ends. [Forwarder.Break] closes the connections and discards their data.
+// A cut neither drops bytes nor closes connections. As on a real network, data waits in kernel buffers and is delivered
+// when the cut heals. [Forwarder.Break] closes the connections and discards their data.
 package forward
 
 import (
@@ -15,25 +15,23 @@ import (
 	"sync"
 )
 
-// Cut selects the data that is held back. The zero Cut holds nothing back.
+// Cut selects the traffic to block. The zero value blocks nothing.
 type Cut struct {
-	Requests  bool // what the dialling side sends, and the dialling itself
-	Responses bool // what the other side sends
-	// ResponsesAfter, if not 0, holds the answers of each connection after about
-	// so many bytes.
+	Requests  bool // data from the client, and the dial to the target
+	Responses bool // data from the target
+	// ResponsesAfter, if nonzero, blocks each connection's responses after roughly this many bytes.
 	ResponsesAfter int64
 }
 
-// Both returns a Cut of both directions.
+// Both returns a Cut that blocks both directions.
 func Both() Cut { return Cut{Requests: true, Responses: true} }
 
-// Forwarder carries connections to one address. Its methods may be called
-// concurrently.
+// Forwarder proxies connections to one address. It is safe for concurrent use.
 type Forwarder struct {
 	target   string
 	classify func(firstLine string) string
 	ln       net.Listener
-	ctx      context.Context // ends with Close
+	ctx      context.Context // canceled by Close
 	cancel   context.CancelFunc
 	work     sync.WaitGroup
 
@@ -43,18 +41,17 @@ type Forwarder struct {
 	pairs   map[*pair]bool
 }
 
-// pair is one connection and its way on.
+// pair is an inbound connection and its outbound counterpart.
 type pair struct {
-	in, out net.Conn // out is nil before it is dialled
-	kind    string   // "" before the first line is read
-	// abandoned: it carries nothing any more, and neither end gets an error.
+	in, out net.Conn // out is nil until dialed
+	kind    string   // "" until the first line is read
+	// abandoned blackholes the connection without reporting an error to either side.
 	abandoned bool
-	broken    bool // it is at its end
+	broken    bool // set by reset
 }
 
-// Listen starts a forwarder on a free port of the loopback. classify names the
-// kind of a connection's traffic from the first line that the dialling side
-// sends.
+// Listen starts a forwarder on a free loopback port. classify derives a connection's kind from the first line that the
+// client sends.
 func Listen(ctx context.Context, target string, classify func(firstLine string) string) (*Forwarder, error) {
 	ln, err := new(net.ListenConfig).Listen(ctx, "tcp", "127.0.0.1:0")
 	if err != nil {
@@ -69,10 +66,10 @@ func Listen(ctx context.Context, target string, classify func(firstLine string) 
 	return f, nil
 }
 
-// Address returns host:port of the forwarder.
+// Address returns the forwarder's host:port.
 func (f *Forwarder) Address() string { return f.ln.Addr().String() }
 
-// Set cuts the traffic of a kind from now on; the zero Cut heals it.
+// Set applies c to traffic of the given kind. The zero Cut heals it.
 func (f *Forwarder) Set(kind string, c Cut) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -80,7 +77,7 @@ func (f *Forwarder) Set(kind string, c Cut) {
 	f.notifyLocked()
 }
 
-// notifyLocked wakes the goroutines that wait for a change. mu is held.
+// notifyLocked wakes the goroutines waiting for a change. The caller must hold mu.
 func (f *Forwarder) notifyLocked() {
 	close(f.changed)
 	f.changed = make(chan struct{})
@@ -97,7 +94,7 @@ func (f *Forwarder) Abandon(kind string) {
 	f.notifyLocked()
 }
 
-// Break closes both sides of all connections of a kind, and discards the data that was held back.
+// Break closes both sides of all connections of a kind and discards their blocked data.
 func (f *Forwarder) Break(kind string) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -122,12 +119,12 @@ func (f *Forwarder) Close() error {
 	return err
 }
 
-// reset ends both connections without a farewell. Forwarder.mu is held.
+// reset aborts both connections with a TCP reset. The caller must hold Forwarder.mu.
 func (p *pair) reset() {
 	p.broken = true
 	for _, c := range []net.Conn{p.in, p.out} {
 		if tcp, ok := c.(*net.TCPConn); ok {
-			_ = tcp.SetLinger(0) // closing tells enough
+			_ = tcp.SetLinger(0) // best effort
 			_ = tcp.Close()
 		}
 	}
@@ -143,7 +140,7 @@ func (f *Forwarder) accept() {
 	}
 }
 
-// serve takes one connection to its end.
+// serve proxies one connection until it is closed.
 func (f *Forwarder) serve(in net.Conn) {
 	p := &pair{in: in}
 	if !f.register(p) {
@@ -153,7 +150,7 @@ func (f *Forwarder) serve(in net.Conn) {
 	reader := bufio.NewReader(in)
 	first, err := reader.ReadString('\n')
 	if err != nil {
-		return // it never said what it wants
+		return // no first line to classify
 	}
 	f.setKind(p, f.classify(first))
 	if f.waitOpen(p, func(c Cut) bool { return !c.Requests }) != nil {
@@ -175,7 +172,7 @@ func (f *Forwarder) serve(in net.Conn) {
 	back.Wait()
 }
 
-// copy carries one direction to its end and passes the end on.
+// copy copies one direction until EOF and propagates the close.
 func (f *Forwarder) copy(p *pair, to net.Conn, from io.Reader, open func(Cut) bool, carried *int64) {
 	buf := make([]byte, 16<<10)
 	for {
@@ -183,7 +180,7 @@ func (f *Forwarder) copy(p *pair, to net.Conn, from io.Reader, open func(Cut) bo
 			return
 		}
 		n, err := from.Read(buf)
-		// A cut that came during the read holds what was read, too.
+		// A cut applied during the read also blocks the data just read.
 		if f.waitOpen(p, open) != nil {
 			return
 		}
@@ -195,7 +192,7 @@ func (f *Forwarder) copy(p *pair, to net.Conn, from io.Reader, open func(Cut) bo
 		}
 		if err != nil {
 			if tcp, ok := to.(*net.TCPConn); ok && errors.Is(err, io.EOF) {
-				_ = tcp.CloseWrite() // the other side may be gone as well
+				_ = tcp.CloseWrite() // the peer may be gone too
 				return
 			}
 			_ = to.Close()
@@ -204,7 +201,7 @@ func (f *Forwarder) copy(p *pair, to net.Conn, from io.Reader, open func(Cut) bo
 	}
 }
 
-// waitOpen waits until the cut of its kind lets a direction of a pair through.
+// waitOpen blocks until the cut for p's kind satisfies open.
 func (f *Forwarder) waitOpen(p *pair, open func(Cut) bool) error {
 	for {
 		f.mu.Lock()
@@ -212,7 +209,7 @@ func (f *Forwarder) waitOpen(p *pair, open func(Cut) bool) error {
 		f.mu.Unlock()
 		switch {
 		case broken:
-			return net.ErrClosed // what has been read of it is lost, too
+			return net.ErrClosed // data already read is discarded
 		case !abandoned && open(c):
 			return f.ctx.Err()
 		}
@@ -224,7 +221,7 @@ func (f *Forwarder) waitOpen(p *pair, open func(Cut) bool) error {
 	}
 }
 
-// register notes a connection, so that Close finds it.
+// register tracks a connection so that Close can close it.
 func (f *Forwarder) register(p *pair) bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -242,7 +239,7 @@ func (f *Forwarder) setKind(p *pair, kind string) {
 	p.kind = kind
 }
 
-// connected notes the way on. It fails if the pair was ended meanwhile.
+// connected records the outbound connection. It returns false if the pair was closed in the meantime.
 func (f *Forwarder) connected(p *pair, out net.Conn) bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()

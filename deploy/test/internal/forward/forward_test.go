@@ -13,7 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// echo answers every line with itself.
+// echo starts a server that echoes each line and returns its address.
 func echo(t *testing.T) string {
 	t.Helper()
 	ln, err := new(net.ListenConfig).Listen(t.Context(), "tcp", "127.0.0.1:0")
@@ -79,7 +79,7 @@ func (c *clientConn) expect(want string) {
 	require.Equal(c.t, want+"\n", got)
 }
 
-// expectNothing waits for a moment in which a byte would have come.
+// expectNothing verifies that no data arrives for a short time.
 func (c *clientConn) expectNothing() {
 	c.t.Helper()
 	require.NoError(c.t, c.conn.SetReadDeadline(time.Now().Add(30*time.Millisecond)))
@@ -114,7 +114,7 @@ func TestCut_BlocksOneKindAndDirection(t *testing.T) {
 	peer.expect("echo 2")
 
 	f.Set("peer", Both())
-	late := dial(t, f) // it connects, and nobody answers
+	late := dial(t, f) // connects, but gets no response
 	late.send("peer 1")
 	late.expectNothing()
 	f.Set("peer", Cut{})
@@ -182,7 +182,7 @@ func TestForwarder_PropagatesHalfClose(t *testing.T) {
 }
 
 func TestForwarder_ClosesWhenTargetIsDown(t *testing.T) {
-	k := dial(t, listen(t, "127.0.0.1:1")) // the port of a closed listener may be given to another
+	k := dial(t, listen(t, "127.0.0.1:1")) // a closed listener's port could be reused
 	k.send("peer 1")
 	k.expectClosed()
 }
@@ -191,7 +191,7 @@ func TestClose_ClosesBlockedConnections(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	f, err := Listen(ctx, echo(t), kind)
 	require.NoError(t, err)
-	cancel() // it outlives the caller's context
+	cancel() // the forwarder outlives ctx
 	f.Set("peer", Both())
 	k, idle := dial(t, f), dial(t, f)
 	k.send("peer 1")

@@ -12,8 +12,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// marker tells the program that has been started again which network it comes
-// from.
+// marker is the environment variable that passes the parent's network namespace to the re-executed process.
 const marker = "ISOLATED_FROM"
 
 func start(wanted bool, run func(missing error) int) int {
@@ -23,11 +22,11 @@ func start(wanted bool, run func(missing error) int) int {
 	case err != nil:
 		return run(err)
 	case !again && !wanted:
-		return run(errors.New("it was asked not to be"))
+		return run(errors.New("isolation is disabled"))
 	case !again:
 		return reexec(home, run)
 	case from == home:
-		return run(fmt.Errorf("it was to have left %s and is still there", home))
+		return run(fmt.Errorf("still in the parent's network namespace %s", home))
 	}
 	if err := errors.Join(os.Unsetenv(marker), loopback()); err != nil {
 		fmt.Fprintln(os.Stderr, err)
@@ -36,7 +35,7 @@ func start(wanted bool, run func(missing error) int) int {
 	return run(nil)
 }
 
-// network names the network that this process is in.
+// network returns the identity of the current network namespace.
 func network() (string, error) {
 	name, err := os.Readlink("/proc/self/ns/net")
 	if err != nil {
@@ -45,9 +44,9 @@ func network() (string, error) {
 	return name, nil
 }
 
-// reexec starts this program again in new namespaces and waits for it.
+// reexec re-executes this binary in new namespaces and waits for it to exit.
 func reexec(home string, run func(missing error) int) int {
-	// The child is killed when the thread that started it ends.
+	// The child is killed when the thread that started it exits.
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
 	cmd := exec.CommandContext(context.Background(), "/proc/self/exe", os.Args[1:]...)
@@ -65,8 +64,8 @@ func reexec(home string, run func(missing error) int) int {
 	return cmd.ProcessState.ExitCode()
 }
 
-// namespaceAttr puts a child on a network and into mounts of its own; who is not root
-// needs a user namespace for that, and is root in it.
+// namespaceAttr places a child in new network and mount namespaces. A non-root user also needs a user namespace, in
+// which it is mapped to root.
 func namespaceAttr() *syscall.SysProcAttr {
 	attr := &syscall.SysProcAttr{
 		Pdeathsig:    syscall.SIGKILL,
@@ -80,7 +79,7 @@ func namespaceAttr() *syscall.SysProcAttr {
 	return attr
 }
 
-// loopback brings the loopback of a new network up.
+// loopback brings up the loopback interface.
 func loopback() (err error) {
 	fd, err := unix.Socket(unix.AF_INET, unix.SOCK_DGRAM|unix.SOCK_CLOEXEC, 0)
 	if err != nil {

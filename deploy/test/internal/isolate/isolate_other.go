@@ -4,7 +4,7 @@ package isolate
 
 import "errors"
 
-var errUnsupported = errors.New("this system has no namespaces: Linux has")
+var errUnsupported = errors.New("namespaces require Linux")
 
 func start(_ bool, run func(missing error) int) int { return run(errUnsupported) }
 

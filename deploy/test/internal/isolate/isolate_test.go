@@ -14,11 +14,11 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// missing is why the tests are not isolated; nil: they are.
+// missing explains why the tests are not isolated, or is nil if they are.
 var missing error
 
-// outside is the environment variable by which the child of a test plays a
-// program that is to be isolated: it has the network that it comes from.
+// outside is the environment variable that makes the test binary run childMain. Its value is the parent's network
+// namespace.
 const outside = "OUTSIDE_IS"
 
 func TestMain(m *testing.M) {
@@ -31,11 +31,11 @@ func TestMain(m *testing.M) {
 	}))
 }
 
-// childMain tells by its exit code what has become of the program.
+// childMain calls Main and returns an exit code that indicates whether the process was isolated.
 func childMain(home string) int {
 	wanted := os.Getenv("WANTED") != ""
 	return Main(wanted, func(err error) int {
-		here, _ := network() // "" is no network
+		here, _ := network() // "" matches no namespace
 		switch {
 		case err == nil && here != home:
 			return codeIsolated

@@ -7,9 +7,9 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// Check compares items, the content of the map, with the recorded answers, and adds what is wrong to
-// [Ledger.Violations]. No write may be in progress, and every replica must be in sync. Check also settles the
-// writes of unknown outcome: one that is absent now must never appear.
+// Check compares items, the map's contents, with the recorded responses and adds any discrepancies to
+// [Ledger.Violations]. No write may be in flight, and every replica must be in sync. Check also resolves writes with
+// unknown outcomes: a write that is absent now must never appear.
 func (l *Ledger) Check(items []wire.Item) {
 	have := map[string]wire.Item{}
 	for _, it := range items {

@@ -16,43 +16,43 @@ import (
 )
 
 const (
-	// requestTimeout is longer than a cluster holds a request.
+	// requestTimeout exceeds the time for which a cluster buffers a request.
 	requestTimeout = 15 * time.Second
 	retryPause     = 5 * time.Millisecond
 	maxResponse    = 16 << 20
 )
 
-// verdict is what an attempt says about its request.
+// verdict classifies the result of an attempt.
 type verdict uint8
 
 const (
 	done       verdict = iota // applied, or read
-	rejected                  // certainly not applied: it may be sent again
+	rejected                  // definitely not applied; safe to retry
 	unsure                    // the outcome is unknown
-	failed                    // a condition does not hold, or there is no such key
-	unexpected                // an answer that should not be
+	failed                    // precondition failed, or key not found
+	unexpected                // invalid response
 )
 
-// response is how one attempt ended.
+// response is the result of one attempt.
 type response struct {
 	verdict verdict
-	status  int // 0: none came
+	status  int // 0 if there was no response
 	etag    string
 	body    string
 	why     string
 }
 
-// request is one call.
+// request describes one HTTP request.
 type request struct {
 	method, path string
 	header       map[string]string
 	body         string
-	ops          []history.Operation // what it does, as the history has it
+	ops          []history.Operation // its operations, as recorded in the history
 }
 
-// once sends a request once.
+// once makes a single attempt.
 func (l *Ledger) once(req request) response {
-	// A request that has been begun is waited for: what became of it matters.
+	// Never cancel a request in flight, because its outcome matters.
 	var connected atomic.Bool
 	ctx := httptrace.WithClientTrace(context.Background(), &httptrace.ClientTrace{
 		GotConn: func(httptrace.GotConnInfo) { connected.Store(true) },
@@ -104,8 +104,7 @@ func classify(res *http.Response, body []byte) verdict {
 	return unexpected
 }
 
-// retry repeats a request while it is refused, until ctx ends; then the last
-// refusal is returned.
+// retry resends req while it is rejected. When ctx is done, it returns the last rejection.
 func (l *Ledger) retry(ctx context.Context, req request) response {
 	for {
 		calls := l.begin(req)
@@ -115,7 +114,7 @@ func (l *Ledger) retry(ctx context.Context, req request) response {
 			l.violate("%s %s: %s", req.method, req.path, a.why)
 		}
 		if a.verdict == unsure && req.method == http.MethodGet {
-			a.verdict = rejected // a read may be repeated
+			a.verdict = rejected // reads are safe to retry
 		}
 		if a.verdict == rejected || a.verdict == unsure {
 			l.countFailure(a.verdict == unsure)

@@ -12,7 +12,7 @@ import (
 // checkTimeout bounds the linearizability check of one key's history.
 const checkTimeout = 5 * time.Second
 
-// What requests do. The history knows a value by its number.
+// put, swap and read build history operations. The history identifies values by number.
 func put(n int, keys ...string) (ops []history.Operation) {
 	for _, key := range keys {
 		ops = append(ops, history.Operation{Kind: history.Write, Key: key, Value: number(n)})
@@ -28,7 +28,7 @@ func read(key string) []history.Operation {
 	return []history.Operation{{Kind: history.Read, Key: key}}
 }
 
-// number names a value; that before the first is nothing.
+// number returns the history's name for the nth value, or "" for 0.
 func number(n int) string {
 	if n == 0 {
 		return ""
@@ -36,13 +36,13 @@ func number(n int) string {
 	return strconv.Itoa(n)
 }
 
-// numberIn names a value that was read.
+// numberIn extracts the number from a stored value.
 func numberIn(value string) string {
 	n, _, _ := strings.Cut(value, ".")
 	return n
 }
 
-// pendingCall is an attempt in the history.
+// pendingCall is an attempt that has been recorded in the history.
 type pendingCall struct {
 	kind history.Kind
 	*history.Call
@@ -55,7 +55,7 @@ func (l *Ledger) begin(req request) (calls []pendingCall) {
 	return calls
 }
 
-// settle enters what an attempt was told.
+// settle records the response to an attempt in the history.
 func settle(calls []pendingCall, a response) {
 	for _, c := range calls {
 		switch {
@@ -73,7 +73,8 @@ func settle(calls []pendingCall, a response) {
 	}
 }
 
-// checkHistory ends the history with the content of the map, checks that it is linearizable, and begins a new one.
+// checkHistory appends the map's contents to the history as final reads, checks linearizability, and starts a new
+// history.
 func (l *Ledger) checkHistory(items []wire.Item) {
 	exists := map[string]string{}
 	for _, it := range items {

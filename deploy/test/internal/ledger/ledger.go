@@ -1,9 +1,9 @@
-// Package ledger puts a cluster under load, records the answer to each request, and checks the map against these
-// answers. No acknowledged write may be lost, no write may be applied twice or in part, and no deleted key may
-// return. It also checks that the history of all requests is linearizable, which finds stale reads.
+// Package ledger generates load on a cluster, records every response, and checks the map against those responses. No
+// acknowledged write may be lost, no write may be applied twice or partially, and no deleted key may reappear. It also
+// checks that the request history is linearizable, which detects stale reads.
 //
-// The writers repeat a request only if that is safe: after an answer that says that nothing was applied, or with a
-// condition that lets it apply only once. Start reading at [Ledger], in ledger.go.
+// Writers retry only when it is safe: after a response stating that nothing was applied, or with a precondition that
+// lets the write apply only once. Start with [Ledger] in ledger.go.
 package ledger
 
 import (
@@ -21,30 +21,30 @@ import (
 	"understudy.example/pkg/testkit/history"
 )
 
-// Options says what to write. Target and Writers are required.
+// Options configures the load. Target and Writers are required.
 type Options struct {
 	Target  string // URL of a monitor or a node
 	Writers int
-	Prefix  string        // of all keys
-	Pause   time.Duration // between two writes of a writer
-	Padding int           // bytes by which values vary in length, at most
-	// Dial connects; nil connects without encryption.
+	Prefix  string        // prefix of all keys
+	Pause   time.Duration // delay between a writer's writes
+	Padding int           // maximum variation in value length, in bytes
+	// Dial opens connections. If nil, connections are unencrypted.
 	Dial func(ctx context.Context, network, address string) (net.Conn, error)
 }
 
-// Counts summarizes the answers that the writers have received.
+// Counts summarizes the responses that the writers have received.
 type Counts struct {
 	Acknowledged int
-	Rejected     int // answers and connections that said that nothing was applied
+	Rejected     int // attempts that were definitely not applied
 	Unknown      int // writes whose outcome is unknown
-	Checked      int // requests in histories that were checked
-	Undecided    int // keys whose histories took too long to check
+	Checked      int // requests checked for linearizability
+	Undecided    int // keys whose linearizability check timed out
 	// LongestGap is the longest time between two acknowledgements within a run.
 	LongestGap time.Duration
 }
 
-// Ledger runs the writers and keeps their results. Its methods may be called concurrently, except that calls of Run
-// and Check must not overlap.
+// Ledger runs the writers and records their results. It is safe for concurrent use, except that calls to Run and Check
+// must not overlap.
 type Ledger struct {
 	opts    Options
 	http    *http.Client
@@ -53,12 +53,12 @@ type Ledger struct {
 
 	mu         sync.Mutex // guards the fields below
 	counts     Counts
-	lastAck    time.Time // in the present run; zero before the first
+	lastAck    time.Time // in the current run; zero before the first
 	ackers     map[kv.Revision]string
 	violations []string
 }
 
-// New returns a ledger with nothing written yet.
+// New returns an empty Ledger.
 func New(opts Options) *Ledger {
 	if opts.Dial == nil {
 		opts.Dial = (&net.Dialer{Timeout: time.Second}).DialContext
@@ -77,7 +77,7 @@ func New(opts Options) *Ledger {
 	return l
 }
 
-// Run writes until ctx ends and every request under way has been answered.
+// Run writes until ctx is done and all in-flight requests have completed.
 func (l *Ledger) Run(ctx context.Context) {
 	l.mu.Lock()
 	l.lastAck = time.Time{}
@@ -97,7 +97,7 @@ func (l *Ledger) Counts() Counts {
 	return l.counts
 }
 
-// Violations returns every broken promise that was found so far.
+// Violations returns the violations found so far.
 func (l *Ledger) Violations() []string {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -110,7 +110,7 @@ func (l *Ledger) violate(format string, args ...any) {
 	l.violations = append(l.violations, fmt.Sprintf(format, args...))
 }
 
-// acknowledged counts a success, and checks that no other write has its revision.
+// acknowledged counts a successful write and checks that its revision is unique.
 func (l *Ledger) acknowledged(node, revision string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -125,13 +125,13 @@ func (l *Ledger) acknowledged(node, revision string) {
 	switch {
 	case err != nil || node == "":
 		l.violations = append(l.violations, fmt.Sprintf("an acknowledgement comes from node %q at revision %q", node, revision))
-	case known: // each write has its own
+	case known: // revisions must be unique
 		l.violations = append(l.violations, fmt.Sprintf("revision %s was acknowledged by %s and by %s", at, before, node))
 	}
 	l.ackers[at] = node
 }
 
-// countFailure counts an answer that is no success.
+// countFailure counts a rejected attempt or an unknown outcome.
 func (l *Ledger) countFailure(unknown bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -142,8 +142,7 @@ func (l *Ledger) countFailure(unknown bool) {
 	}
 }
 
-// value returns what a writer writes as its n-th value: the number, and bytes
-// that anybody can compute again.
+// value returns a writer's nth value: the number followed by deterministic padding.
 func (l *Ledger) value(n int) string {
 	text := strconv.Itoa(n)
 	if l.opts.Padding > 0 {

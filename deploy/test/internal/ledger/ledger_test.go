@@ -21,19 +21,17 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// fakeServer serves the client API. A test chooses which promises it breaks.
+// fakeServer serves the client API, with faults injected by the test.
 type fakeServer struct {
 	mu     sync.Mutex // guards the fields below
 	seq    int
 	items  map[string]wire.Item
 	writes int
-	each   map[string]int // the writes of each writer
+	each   map[string]int // write count per writer
 	node   string
-	// fault is asked before every write; it may apply it by calling apply, and
-	// answers it unless it returns false.
+	// fault is called before every write and may call apply itself. If it returns true, the write is handled normally.
 	fault func(s *fakeServer, w http.ResponseWriter, writes int, apply func()) (honest bool)
-	// stale has every read answered from what was there before the last write of
-	// its key.
+	// stale makes every read return the key's previous value.
 	stale  bool
 	before map[string]wire.Item
 }
@@ -106,8 +104,7 @@ func (f *fakeServer) list() []wire.Item {
 	return all
 }
 
-// write has the ledger write until the shop has seen n more writes, as many of
-// each writer.
+// write runs the ledger until the server has received n more writes, evenly divided among the writers.
 func write(t *testing.T, s *fakeServer, l *Ledger, n int) {
 	t.Helper()
 	ctx, cancel := context.WithCancel(t.Context())
@@ -179,14 +176,14 @@ func TestLedger_DetectsIncorrectResponses(t *testing.T) {
 	}
 	for want, fault := range map[string]func(*fakeServer, http.ResponseWriter, int, func()) bool{
 		"does not hold, and nobody else writes it": func(_ *fakeServer, w http.ResponseWriter, n int, apply func()) bool {
-			if n%5 == 0 { // applied in spite of a refusal
+			if n%5 == 0 { // applied despite the rejection
 				apply()
 				web.WriteError(w, problem.Errorf(problem.NoPrimary, "later"))
 			}
 			return n%5 != 0
 		},
 		"revision 29 was acknowledged by app": at(30, func(s *fakeServer, w http.ResponseWriter, _ func()) bool {
-			s.seq-- // the write gets the revision of the one before
+			s.seq-- // reuse the previous revision
 			s.node = "app2"
 			w.Header().Set(wire.HeaderNode, "app2")
 			return true
@@ -228,8 +225,7 @@ func TestCheck_DetectsCorruptState(t *testing.T) {
 	}
 }
 
-// Reads of another's keys are checked by the history alone: who reads does not know
-// what should be there.
+// Reads of another writer's keys are checked only through the history, because the reader has no expected value.
 func TestCheck_DetectsStaleReadAndLostWrite(t *testing.T) {
 	for name, test := range map[string]struct {
 		stale bool
@@ -277,7 +273,7 @@ func TestCheck_DetectsLateWrite(t *testing.T) {
 		web.WriteError(w, problem.Errorf(problem.OutcomeUnknown, "who knows"))
 		return false
 	})
-	l.writers = l.writers[:1] // so that the 30th write is of a key written once
+	l.writers = l.writers[:1] // makes the 30th write one to a write-once key
 	write(t, s, l, 60)
 	l.Check(s.list())
 	require.Empty(t, l.Violations())

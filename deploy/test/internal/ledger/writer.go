@@ -10,40 +10,38 @@ import (
 	"time"
 )
 
-// writer writes one thing after the other, by turns: the next value of a chain,
-// each conditional on the one before; a key that is written but once; and two
-// such keys at once.
+// writer cycles through three kinds of write: the next value of a compare-and-swap chain, a single write-once key, and
+// an atomic pair of write-once keys.
 type writer struct {
 	ledger *Ledger
 	number int
 	prefix string
 	step   int
 
-	// chain is the newest value of the chain that is known to be applied, and
-	// etag the entity tag that it was given; 0 is before the first.
+	// chain is the latest chain value known to be applied, or 0 if none is, and etag is its ETag.
 	chain int
 	etag  string
-	// pending is a value of the chain whose outcome is not known; 0: none is.
+	// pending is a chain value with an unknown outcome, or 0 if there is none.
 	pending int
 
 	entries []entry
 }
 
-// entry is a write of keys that are written once.
+// entry is a write to write-once keys.
 type entry struct {
 	n       int
 	keys    []string
 	outcome outcome
-	etag    string // "" until it has been told or seen
+	etag    string // "" until returned or observed
 }
 
-// outcome is what is known of an entry.
+// outcome is the known state of an entry.
 type outcome uint8
 
 const (
 	unknown outcome = iota
-	applied         // acknowledged, or seen
-	absent          // not there when everything was quiet: it must never come
+	applied         // acknowledged or observed
+	absent          // missing at a Check; must never appear
 )
 
 func (w *writer) run(ctx context.Context) {
@@ -69,7 +67,7 @@ func (w *writer) run(ctx context.Context) {
 
 func path(key string) string { return "/v1/kv/" + url.PathEscape(key) }
 
-// readPeerChain reads the chain of the next writer, which knows better what it holds.
+// readPeerChain reads the next writer's chain. The result is checked only through the history.
 func (w *writer) readPeerChain(ctx context.Context) {
 	next := w.ledger.writers[(w.number+1)%len(w.ledger.writers)]
 	w.ledger.retry(ctx, request{method: http.MethodGet, path: path(next.chainKey()), ops: read(next.chainKey())})
@@ -86,7 +84,7 @@ func (w *writer) single(ctx context.Context) {
 	w.record(a, entry{n: w.step, keys: []string{key}, etag: a.etag})
 }
 
-// double writes two keys at once: both or none must be applied.
+// double writes two keys atomically.
 func (w *writer) double(ctx context.Context) {
 	a, b := fmt.Sprintf("%spair/%d/a", w.prefix, w.step), fmt.Sprintf("%spair/%d/b", w.prefix, w.step)
 	v := w.ledger.value(w.step)
@@ -104,13 +102,12 @@ func (w *writer) record(a response, e entry) {
 	case unsure:
 		e.etag = ""
 	case rejected, failed, unexpected:
-		return // it was not written, and its name is not used again
+		return // not written; its keys are never reused
 	}
 	w.entries = append(w.entries, e)
 }
 
-// extendChain writes the next value of the chain, on the condition that the last is
-// still there.
+// extendChain writes the next chain value, conditional on the previous one.
 func (w *writer) extendChain(ctx context.Context) {
 	if w.pending != 0 && !w.resolve(ctx) {
 		return
@@ -129,8 +126,7 @@ func (w *writer) extendChain(ctx context.Context) {
 	}
 }
 
-// swapChain writes the n-th value of the chain, unless something else has taken the
-// place of the newest that is known.
+// swapChain writes the nth chain value if the latest known value is still current.
 func (w *writer) swapChain(ctx context.Context, n int) response {
 	header := map[string]string{"If-None-Match": "*"}
 	if w.etag != "" {
@@ -142,9 +138,8 @@ func (w *writer) swapChain(ctx context.Context, n int) response {
 	})
 }
 
-// resolve finds out whether the open value was applied. Where it was not, it
-// might still come: the same condition keeps it from being applied after
-// another.
+// resolve determines whether the pending value was applied. If not, the write may still be in flight, but its
+// precondition prevents it from being applied after another write.
 func (w *writer) resolve(ctx context.Context) bool {
 	for {
 		n, etag, ok := w.readChain(ctx)
@@ -163,14 +158,14 @@ func (w *writer) resolve(ctx context.Context) bool {
 		case done:
 			w.chain, w.etag, w.pending = w.pending, a.etag, 0
 			return true
-		case unsure, failed: // look again
+		case unsure, failed: // read again
 		case rejected, unexpected:
 			return false
 		}
 	}
 }
 
-// readChain reads the chain: its value, 0 if there is none.
+// readChain returns the chain's current value, or 0 if the key does not exist.
 func (w *writer) readChain(ctx context.Context) (n int, etag string, ok bool) {
 	a := w.ledger.retry(ctx, request{method: http.MethodGet, path: path(w.chainKey()), ops: read(w.chainKey())})
 	switch a.verdict {
@@ -189,7 +184,7 @@ func (w *writer) readChain(ctx context.Context) (n int, etag string, ok bool) {
 	return 0, "", false
 }
 
-// reread goes on from what is there, after a violation.
+// reread resynchronizes with the stored value after a violation.
 func (w *writer) reread(ctx context.Context) {
 	if n, etag, ok := w.readChain(ctx); ok {
 		w.chain, w.etag, w.pending = n, etag, 0

@@ -13,21 +13,21 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Ethernet is a network with hardware addresses, ARP and neighbor discovery, which a [Network] lacks.
-// Its switch is a bridge of the kernel, so it can only cut hosts off. This process is a host of it, and
-// must be isolated (package isolate).
+// Ethernet is a network with MAC addresses, ARP and neighbor discovery, which [Network] lacks. Its switch is a kernel
+// bridge, so the only fault it supports is disconnecting a host. The current process is one of its hosts and must be
+// isolated (see package isolate).
 type Ethernet struct {
 	bridge netlink.Link
 	ipv6   bool
 	hosts  map[string]*Host
-	ports  map[string]netlink.Link // of the bridge
+	ports  map[string]netlink.Link // bridge ports, by host
 }
 
-// NewEthernet makes a network of IPv4 or, with six, of IPv6.
+// NewEthernet creates an IPv4 network, or an IPv6 network if ipv6 is set.
 func NewEthernet(ipv6 bool) (*Ethernet, error) {
 	e := &Ethernet{ipv6: ipv6, hosts: map[string]*Host{}, ports: map[string]netlink.Link{}}
 	for number := 0; e.bridge == nil; number++ {
-		// Without a hardware address of its own, a bridge would change it with its ports.
+		// Without a fixed MAC address, a bridge changes its address as ports are added and removed.
 		bridge := &netlink.Bridge{LinkAttrs: netlink.LinkAttrs{
 			Name:         "switch" + strconv.Itoa(number),
 			HardwareAddr: net.HardwareAddr{2, 0, 0, 0, 0, 1},
@@ -41,16 +41,16 @@ func NewEthernet(ipv6 bool) (*Ethernet, error) {
 	return e, configure(e.bridge, e.Address(1))
 }
 
-// Address returns the nth address of the network. This process has the first, and hosts the next ones.
+// Address returns the network's nth address. The current process has the first, followed by the hosts.
 func (e *Ethernet) Address(n byte) netip.Addr {
-	high, low := byte(e.bridge.Attrs().Index>>8), byte(e.bridge.Attrs().Index) // no other network has them
+	high, low := byte(e.bridge.Attrs().Index>>8), byte(e.bridge.Attrs().Index) // unique to this network
 	if e.ipv6 {
 		return netip.AddrFrom16([16]byte{0: 0xfd, 6: high, 7: low, 15: n})
 	}
 	return netip.AddrFrom4([4]byte{10, 128 + high, low, n})
 }
 
-// configure gives a device an address, and brings it up.
+// configure assigns an address to device and brings it up.
 func configure(device netlink.Link, address netip.Addr) error {
 	a := &netlink.Addr{
 		IPNet: &net.IPNet{IP: address.AsSlice(), Mask: net.CIDRMask(address.BitLen()-8, address.BitLen())},
@@ -59,15 +59,15 @@ func configure(device netlink.Link, address netip.Addr) error {
 	return errors.Join(netlink.LinkSetUp(device), netlink.AddrAdd(device, a))
 }
 
-// Add adds a host in a network namespace of its own, with the device eth0. Of its methods, Address and
-// Start may be used.
+// Add adds a host with its own network namespace and the device eth0. Only the host's Address and Start methods may be
+// used.
 func (e *Ethernet) Add(name string) (*Host, error) {
 	h := &Host{name: name, address: e.Address(byte(len(e.hosts) + 2)), machine: new(machine)}
 	port := fmt.Sprintf("%s-%d", e.bridge.Attrs().Name, len(e.hosts))
 	e.hosts[name] = h
 	result := make(chan error)
 	go func() {
-		runtime.LockOSThread() // never undone: the thread ends with the goroutine
+		runtime.LockOSThread() // never unlocked, so the thread exits with the goroutine
 		result <- h.buildEthernet(port)
 	}()
 	err := <-result
@@ -83,7 +83,7 @@ func (e *Ethernet) Add(name string) (*Host, error) {
 	return h, nil
 }
 
-// buildEthernet moves the calling thread to a new namespace, with a cable whose other end stays behind.
+// buildEthernet moves the calling thread to a new namespace and creates a veth pair whose peer is in the original one.
 func (h *Host) buildEthernet(port string) error {
 	home, err := os.Open("/proc/thread-self/ns/net")
 	if err != nil {
@@ -104,7 +104,7 @@ func (h *Host) buildEthernet(port string) error {
 	return errors.Join(configure(card, h.address), netlink.LinkSetUp(&netlink.Device{LinkAttrs: netlink.LinkAttrs{Name: "lo"}}))
 }
 
-// Plug connects a host to the switch, or cuts it off. The host does not notice that.
+// Plug connects a host to the switch or disconnects it. The host's link stays up either way.
 func (e *Ethernet) Plug(name string, in bool) error {
 	if in {
 		return netlink.LinkSetMaster(e.ports[name], e.bridge)
@@ -112,17 +112,17 @@ func (e *Ethernet) Plug(name string, in bool) error {
 	return netlink.LinkSetNoMaster(e.ports[name])
 }
 
-// Has returns true if a host has an address.
+// Has reports whether address is assigned to the named host.
 func (e *Ethernet) Has(name string, address netip.Addr) (has bool, err error) {
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
-		runtime.LockOSThread() // never undone, as above
+		runtime.LockOSThread() // never unlocked, as above
 		if err = unix.Setns(int(e.hosts[name].machine.namespace.Fd()), unix.CLONE_NEWNET); err != nil {
 			return
 		}
 		var all []netlink.Addr
-		for err = netlink.ErrDumpInterrupted; errors.Is(err, netlink.ErrDumpInterrupted); { // an address has changed meanwhile
+		for err = netlink.ErrDumpInterrupted; errors.Is(err, netlink.ErrDumpInterrupted); { // addresses changed mid-dump
 			all, err = netlink.AddrList(nil, netlink.FAMILY_ALL)
 		}
 		for _, a := range all {
@@ -133,11 +133,11 @@ func (e *Ethernet) Has(name string, address netip.Addr) (has bool, err error) {
 	return has, err
 }
 
-// Close removes the network. The processes on the hosts must have ended.
+// Close removes the network. All processes on its hosts must have exited.
 func (e *Ethernet) Close() error {
 	err := netlink.LinkDel(e.bridge)
 	for _, port := range e.ports {
-		err = errors.Join(err, netlink.LinkDel(port)) // at once: the next network may use its name
+		err = errors.Join(err, netlink.LinkDel(port)) // synchronously, so the name can be reused
 	}
 	for _, h := range e.hosts {
 		err = errors.Join(err, h.machine.close())

@@ -5,15 +5,14 @@ import (
 	"time"
 )
 
-// maxQueued is the buffer of a link with a rate.
+// maxQueued is the maximum queueing delay on a rate-limited link.
 const maxQueued = 100 * time.Millisecond
 
-// forward passes a packet on as its link will have it. The packet is the
-// caller's again afterwards.
+// forward delivers a packet according to its link's settings. It does not retain data.
 func (n *Network) forward(from *Host, data []byte) {
 	p, ok := parse(data)
 	if !ok {
-		return // no IPv4: what systems say on every network
+		return // not IPv4, such as kernel background traffic
 	}
 	to, times, delay := n.route(from, p, len(data))
 	if to == nil {
@@ -31,12 +30,11 @@ func (n *Network) forward(from *Host, data []byte) {
 	}
 }
 
-// receive hands a packet to the host. One that it cannot take is lost, as on
-// any network.
+// receive delivers a packet to the host, or drops it if the host cannot accept it.
 func (h *Host) receive(data []byte) { _, _ = h.tun.Write(data) }
 
-// route decides which host gets a packet, how often, and how much later. A nil host
-// gets nothing.
+// route returns a packet's destination, the number of copies to deliver, and the delay. A nil host means that the
+// packet is dropped.
 func (n *Network) route(from *Host, p packet, size int) (to *Host, times int, delay time.Duration) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -65,7 +63,7 @@ func (n *Network) route(from *Host, p packet, size int) (to *Host, times int, de
 	return to, times, delay
 }
 
-// isAbandoned tells whether a packet belongs to a connection that was abandoned.
+// isAbandoned reports whether p belongs to an abandoned connection.
 func (s *state) isAbandoned(p packet) bool {
 	if s.newFlows == nil || !p.tcp {
 		return false

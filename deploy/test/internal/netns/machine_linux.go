@@ -12,27 +12,27 @@ import (
 )
 
 const (
-	// tunNames names the devices; the kernel puts the lowest free number.
+	// tunNames is the device name pattern. The kernel substitutes the lowest free number.
 	tunNames = "cable%d"
-	// tunQueueLen is how many packets wait at a host for the switch. The kernel's 500 are lost
-	// packets on a busy machine: the switch is a process.
+	// tunQueueLen is the length of a host's transmit queue. The kernel's default of 500 drops packets under CPU load,
+	// because the switch runs in user space.
 	tunQueueLen = 10_000
 )
 
-// machine is what a host is made of.
+// machine holds a host's kernel resources.
 type machine struct {
 	namespace *os.File // the network namespace
-	control   *os.File // a socket in it, to ask things of its device
+	control   *os.File // a socket in the namespace, for device ioctls
 	device    string
 }
 
-// New makes a network with one host, the Client: this process. The process must
-// be isolated (package isolate): its own end of a cable appears in it.
+// New creates a network whose only host is Client, the current process. The process must be isolated (see package
+// isolate), because a TUN device is created in its namespace.
 func New() (*Network, error) {
 	n := newNetwork()
 	h := &Host{name: Client}
 	err := h.build(func(number int) (netip.Addr, error) {
-		// The device's number is free in this process, so the subnet is.
+		// The device number is unique in this process, so the subnet is too.
 		if number > 255 {
 			return netip.Addr{}, errors.New("there are 256 networks already")
 		}
@@ -47,7 +47,7 @@ func New() (*Network, error) {
 	return n, n.plug(h)
 }
 
-// Add adds a host in a network namespace of its own.
+// Add adds a host with its own network namespace.
 func (n *Network) Add(name string) (*Host, error) {
 	n.mu.Lock()
 	address := n.subnet.Addr().As4()
@@ -56,7 +56,7 @@ func (n *Network) Add(name string) (*Host, error) {
 	h := &Host{name: name}
 	result := make(chan error)
 	go func() {
-		runtime.LockOSThread() // never undone: the thread ends with the goroutine
+		runtime.LockOSThread() // never unlocked, so the thread exits with the goroutine
 		err := unix.Unshare(unix.CLONE_NEWNET)
 		if err == nil {
 			err = h.build(func(int) (netip.Addr, error) { return netip.AddrFrom4(address), nil })
@@ -69,8 +69,7 @@ func (n *Network) Add(name string) (*Host, error) {
 	return h, n.plug(h)
 }
 
-// build makes the host's device in the namespace of the calling thread. choose
-// gives the address, when the number of the device is known.
+// build creates the host's device in the calling thread's namespace. choose maps the device number to an address.
 func (h *Host) build(choose func(number int) (netip.Addr, error)) (err error) {
 	m := &machine{}
 	h.machine = m
@@ -99,7 +98,7 @@ func (h *Host) build(choose func(number int) (netip.Addr, error)) (err error) {
 	return nil
 }
 
-// configure gives the device its address and brings it and the loopback up.
+// configure assigns the device's address and brings up the device and the loopback interface.
 func (m *machine) configure(choose func(number int) (netip.Addr, error)) (address netip.Addr, err error) {
 	var number int
 	if _, err := fmt.Sscanf(m.device, tunNames, &number); err != nil {
@@ -117,7 +116,7 @@ func (m *machine) configure(choose func(number int) (netip.Addr, error)) (addres
 	)
 }
 
-// openTUN makes a device in the namespace of the calling thread.
+// openTUN creates a TUN device in the calling thread's namespace.
 func openTUN() (tun *os.File, device string, err error) {
 	const path = "/dev/net/tun"
 	fd, err := unix.Open(path, unix.O_RDWR|unix.O_CLOEXEC|unix.O_NONBLOCK, 0)
@@ -144,7 +143,7 @@ func (m *machine) setUp(device string, up bool) error {
 	})
 }
 
-// set asks something of a device in the machine's namespace.
+// set performs an ioctl on a device in the machine's namespace.
 func (m *machine) set(what uint, device string, fill func(*unix.Ifreq) error) error {
 	request, err := unix.NewIfreq(device)
 	if err != nil {
@@ -159,7 +158,7 @@ func (m *machine) set(what uint, device string, fill func(*unix.Ifreq) error) er
 	return nil
 }
 
-// Up brings the host's network device up or down. While it is down, the host's processes get errors at once, unlike
+// Up brings the host's network device up or down. While it is down, the host's processes get errors immediately, unlike
 // during a cut.
 func (h *Host) Up(up bool) error { return h.machine.setUp(h.machine.device, up) }
 

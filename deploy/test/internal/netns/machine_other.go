@@ -7,20 +7,20 @@ import (
 	"os/exec"
 )
 
-var errUnsupported = errors.New("this system has no network namespaces: Linux has")
+var errUnsupported = errors.New("network namespaces require Linux")
 
 type machine struct{}
 
 func (*machine) close() error { return nil }
 
-// New makes a network.
+// New is not supported on this platform.
 func New() (*Network, error) { return nil, errUnsupported }
 
-// Add adds a host.
+// Add is not supported on this platform.
 func (*Network) Add(string) (*Host, error) { return nil, errUnsupported }
 
-// Up brings the host's end of its cable up or down.
+// Up is not supported on this platform.
 func (*Host) Up(bool) error { return errUnsupported }
 
-// Start starts a command on the host.
+// Start is not supported on this platform.
 func (*Host) Start(*exec.Cmd) error { return errUnsupported }

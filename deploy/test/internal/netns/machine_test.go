@@ -13,7 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// namespaces makes a network of real namespaces, or skips the test.
+// namespaces creates a network of real namespaces, or skips the test.
 func namespaces(t *testing.T, hosts ...string) (*Network, map[string]*Host) {
 	t.Helper()
 	if errNoNamespaces != nil {
@@ -32,7 +32,7 @@ func namespaces(t *testing.T, hosts ...string) (*Network, map[string]*Host) {
 	return n, all
 }
 
-// echo runs a process on the host that sends back what it is sent.
+// echo runs an echo server on h.
 func echo(t *testing.T, h *Host) (address string) {
 	t.Helper()
 	self, err := os.Executable()
@@ -64,7 +64,7 @@ func dial(t *testing.T, address string, timeout time.Duration) (net.Conn, error)
 	return c, err
 }
 
-// roundTrip sends a word and returns whether it came back in time.
+// roundTrip reports whether a message is echoed within timeout.
 func roundTrip(t *testing.T, c net.Conn, timeout time.Duration) bool {
 	t.Helper()
 	require.NoError(t, c.SetDeadline(time.Now().Add(timeout)))
@@ -76,8 +76,8 @@ func roundTrip(t *testing.T, c net.Conn, timeout time.Duration) bool {
 }
 
 const (
-	short = 100 * time.Millisecond // in which nothing comes
-	long  = 5 * time.Second        // by which it must have come
+	short = 100 * time.Millisecond // when no response is expected
+	long  = 5 * time.Second        // when a response is expected
 )
 
 func TestNetwork_ConnectsProcesses(t *testing.T) {
@@ -148,5 +148,5 @@ func TestAdd_RejectsDuplicateHost(t *testing.T) {
 	t.Parallel()
 	n, _ := namespaces(t, "a")
 	_, err := n.Add("a")
-	require.EqualError(t, err, "there is a host a already")
+	require.EqualError(t, err, "host a already exists")
 }

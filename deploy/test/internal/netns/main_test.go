@@ -11,7 +11,7 @@ import (
 	"understudy.example/deploy/test/internal/isolate"
 )
 
-// errNoNamespaces is why there are no namespaces here; nil: there are.
+// errNoNamespaces explains why namespaces are unavailable. It is nil otherwise.
 var errNoNamespaces error
 
 func TestMain(m *testing.M) {
@@ -25,8 +25,7 @@ func TestMain(m *testing.M) {
 	}))
 }
 
-// serveEcho sends back what connections to the address send, until the process is
-// ended.
+// serveEcho runs an echo server on address until the process is killed.
 func serveEcho(address string) error {
 	ln, err := new(net.ListenConfig).Listen(context.Background(), "tcp", address)
 	if err != nil {
@@ -41,7 +40,7 @@ func serveEcho(address string) error {
 			return err
 		}
 		go func() {
-			_, _ = io.Copy(c, c) // the caller sees how it ends
+			_, _ = io.Copy(c, c) // the client observes any error
 			_ = c.Close()
 		}()
 	}

@@ -1,11 +1,11 @@
-// Package netns gives each process of a test its own network namespace, connected to a switch that the test
-// controls. The switch forwards the packets of the kernel's real TCP. A test can cut, drop, delay, duplicate and
-// reorder them, separately in each direction.
+// Package netns gives each process of a test its own network namespace, connected to a switch that the test controls.
+// The switch forwards the packets of the kernel's real TCP stack, and can block, drop, delay, duplicate and reorder
+// them independently in each direction.
 //
-// The switch of a [Network] is this process: it reads and writes packets through one TUN device for each host. So
-// it needs no traffic control, no packet filter and no other program. The namespaces and devices disappear with
-// their last open file, however the process ends. [Ethernet] is a simpler network for tests that need ARP. Read
-// network.go first.
+// The switch of a [Network] runs in the test process, which reads and writes packets through one TUN device per host.
+// It therefore needs no traffic control, packet filter or external program. The namespaces and devices disappear when
+// their last file descriptor is closed, however the process exits. [Ethernet] is a simpler network for tests that need
+// ARP. Start with network.go.
 package netns
 
 import (
@@ -21,32 +21,31 @@ import (
 // Client is the name of the host on which the test process itself runs.
 const Client = "client"
 
-// Link is what one direction between two hosts does to packets. The zero Link
-// passes them on at once.
+// Link describes the faults in one direction between two hosts. The zero value delivers all packets immediately.
 type Link struct {
-	Cut       bool // nothing arrives
+	Cut       bool // drop all packets
 	Loss      float64
-	Duplicate float64 // of what arrives
-	// Reorder is the part that overtakes what is delayed.
+	Duplicate float64 // fraction of delivered packets
+	// Reorder is the fraction of packets that skip the delay.
 	Reorder float64
 	Delay   time.Duration
-	// Rate is in bytes a second; 0: no limit. Packets that would wait for maxQueued are dropped.
+	// Rate is the bandwidth in bytes per second, or 0 for no limit. Packets that would be queued for maxQueued are
+	// dropped.
 	Rate int
 }
 
 // Traffic counts the packets of one direction between two hosts.
 type Traffic struct {
-	Delivered int // copies included
+	Delivered int // including duplicates
 	Dropped   int
 }
 
-// Network is a switch with its cables. Its methods may be called concurrently,
-// but for Add and Close.
+// Network is a switch and its hosts. Its methods are safe for concurrent use, except for Add and Close.
 type Network struct {
-	chance  func() float64 // from 0 up to 1
+	chance  func() float64 // returns a number in [0, 1)
 	subnet  netip.Prefix
 	delayed *schedule
-	work    sync.WaitGroup // the readers of the cables
+	work    sync.WaitGroup // readLoop goroutines
 
 	mu         sync.Mutex // guards the fields below
 	hosts      map[netip.Addr]*Host
@@ -54,16 +53,15 @@ type Network struct {
 	directions map[direction]*state
 }
 
-// direction is one direction between two hosts.
+// direction is an ordered pair of hosts.
 type direction struct{ from, to string }
 
-// state is what is known of one direction.
+// state is the state of one direction.
 type state struct {
-	busy    time.Time // until when a link with a rate sends
+	busy    time.Time // when a rate-limited link becomes idle
 	link    Link
 	traffic Traffic
-	// newFlows are the connections begun since the others were abandoned; nil: none
-	// was.
+	// newFlows holds the connections opened since Abandon was called, or is nil if it never was.
 	newFlows map[flow]bool
 }
 
@@ -72,7 +70,7 @@ type Host struct {
 	name    string
 	address netip.Addr
 	tun     io.ReadWriteCloser
-	machine *machine // nil in tests of the switch
+	machine *machine // nil in the switch's unit tests
 }
 
 // Address returns the host's IP address.
@@ -85,19 +83,19 @@ func newNetwork() *Network {
 	}
 }
 
-// plug connects a host and carries what it sends until Close.
+// plug connects a host and forwards its packets until Close is called.
 func (n *Network) plug(h *Host) error {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if n.names[h.name] != nil {
-		return fmt.Errorf("there is a host %s already", h.name)
+		return fmt.Errorf("host %s already exists", h.name)
 	}
 	n.names[h.name], n.hosts[h.address] = h, h
 	n.work.Go(func() { n.readLoop(h) })
 	return nil
 }
 
-// readLoop takes what a host sends to its receivers until the cable is closed.
+// readLoop forwards a host's packets until its device is closed.
 func (n *Network) readLoop(from *Host) {
 	buf := make([]byte, maxPacket)
 	for {
@@ -109,7 +107,7 @@ func (n *Network) readLoop(from *Host) {
 	}
 }
 
-// Set says what the direction from one host to another does from now on.
+// Set configures the link from one host to another.
 func (n *Network) Set(from, to string, l Link) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -127,11 +125,11 @@ func (n *Network) Both(a, b string, l Link) {
 func (n *Network) Abandon(a, b string) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	newFlows := map[flow]bool{} // one for both directions
+	newFlows := map[flow]bool{} // shared by both directions
 	n.direction(a, b).newFlows, n.direction(b, a).newFlows = newFlows, newFlows
 }
 
-// Heal makes all links plain again. Connections that were abandoned stay so.
+// Heal removes all faults from all links. Abandoned connections stay abandoned.
 func (n *Network) Heal() {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -140,18 +138,17 @@ func (n *Network) Heal() {
 	}
 }
 
-// Traffic tells what went from one host to another so far.
+// Traffic returns the packet counts from one host to another.
 func (n *Network) Traffic(from, to string) Traffic {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	return n.direction(from, to).traffic
 }
 
-// direction returns the state of a direction. mu is held. A name that is no host's is
-// a mistake of the test.
+// direction returns the state of one direction, and panics if a host is unknown. The caller must hold mu.
 func (n *Network) direction(from, to string) *state {
 	if n.names[from] == nil || n.names[to] == nil || from == to {
-		panic(fmt.Sprintf("netns: there is no way from %q to %q", from, to))
+		panic(fmt.Sprintf("netns: no link from %q to %q", from, to))
 	}
 	w := direction{from, to}
 	if n.directions[w] == nil {
@@ -160,7 +157,7 @@ func (n *Network) direction(from, to string) *state {
 	return n.directions[w]
 }
 
-// Close pulls all cables. The processes on the hosts must have ended.
+// Close closes all devices. All processes on the hosts must have exited.
 func (n *Network) Close() error {
 	n.delayed.close()
 	n.mu.Lock()

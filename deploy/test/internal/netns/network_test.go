@@ -13,8 +13,8 @@ import (
 
 // fakeTUN replaces a host's TUN device, so that the test sends and receives its packets.
 type fakeTUN struct {
-	sent chan []byte // by the host
-	got  chan []byte // by the host
+	sent chan []byte // packets from the host
+	got  chan []byte // packets to the host
 }
 
 func (n *fakeTUN) Read(b []byte) (int, error) {
@@ -35,7 +35,7 @@ func (n *fakeTUN) Close() error {
 	return nil
 }
 
-// fixture is a network with the hosts a and b, in a bubble.
+// fixture is a network with the hosts a and b, in virtual time.
 type fixture struct {
 	*Network
 	t    *testing.T
@@ -59,7 +59,7 @@ func (f *fixture) addHost(name string, last byte) *fakeTUN {
 	return c
 }
 
-// after waits and returns what a host has got since.
+// after waits for d and returns the marks of the packets that c has received.
 func (f *fixture) after(d time.Duration, c *fakeTUN) (got []byte) {
 	time.Sleep(d)
 	synctest.Wait()
@@ -73,7 +73,7 @@ func (f *fixture) after(d time.Duration, c *fakeTUN) (got []byte) {
 	}
 }
 
-// ipPacket makes a packet from one host to another that ends with mark.
+// ipPacket returns an IPv4 packet whose last byte is mark.
 func ipPacket(from, to, mark byte) []byte {
 	p := make([]byte, minHeader+1)
 	p[0] = 4<<4 | minHeader/4
@@ -83,8 +83,7 @@ func ipPacket(from, to, mark byte) []byte {
 	return p
 }
 
-// segment makes a packet of TCP from one host's port to another's, which ends
-// with mark.
+// segment returns a TCP packet whose last byte is mark.
 func segment(from byte, fromPort uint16, to byte, toPort uint16, flags, mark byte) []byte {
 	p := append(ipPacket(from, to, 0)[:minHeader], make([]byte, minHeader+1)...)
 	p[9] = protoTCP
@@ -205,9 +204,9 @@ func TestNetwork_DropsUnroutablePackets(t *testing.T) {
 
 func TestNetwork_RejectsMisuse(t *testing.T) {
 	withFixture(t, func(t *testing.T, f *fixture) {
-		require.PanicsWithValue(t, `netns: there is no way from "a" to "c"`, func() { f.Set("a", "c", Link{}) })
-		require.PanicsWithValue(t, `netns: there is no way from "a" to "a"`, func() { f.Both("a", "a", Link{}) })
-		require.EqualError(t, f.plug(&Host{name: "a"}), "there is a host a already")
+		require.PanicsWithValue(t, `netns: no link from "a" to "c"`, func() { f.Set("a", "c", Link{}) })
+		require.PanicsWithValue(t, `netns: no link from "a" to "a"`, func() { f.Both("a", "a", Link{}) })
+		require.EqualError(t, f.plug(&Host{name: "a"}), "host a already exists")
 	})
 }
 

@@ -14,7 +14,7 @@ const (
 	flagACK   = 0x10
 )
 
-// packet is what the switch needs of an IPv4 packet.
+// packet holds the IPv4 and TCP header fields that the switch uses.
 type packet struct {
 	from, to         netip.Addr
 	tcp              bool
@@ -22,11 +22,10 @@ type packet struct {
 	opening          bool // the first packet of a TCP connection
 }
 
-// flow names a TCP connection, the same for both directions.
+// flow identifies a TCP connection, regardless of direction.
 type flow struct{ a, b netip.AddrPort }
 
-// parse reads the headers of an IPv4 packet. Of a fragment or a short packet it
-// reads no TCP.
+// parse parses the headers of an IPv4 packet. It skips the TCP header of fragments and truncated packets.
 func parse(data []byte) (p packet, ok bool) {
 	if len(data) < minHeader || data[0]>>4 != 4 {
 		return packet{}, false

@@ -6,19 +6,18 @@ import (
 	"time"
 )
 
-// schedule does things later, in the order of their times; what is due at one
-// time is done in the order of asking.
+// schedule runs delayed tasks in deadline order. Tasks with the same deadline run in submission order.
 type schedule struct {
 	mu    sync.Mutex // guards the fields below
 	queue queue
 	count int
 
-	changed chan struct{} // has one element when the queue has a new head
+	changed chan struct{} // signals that the queue may have a new head
 	closing chan struct{}
 	ended   chan struct{}
 }
 
-// task is one thing to do.
+// task is a scheduled function.
 type task struct {
 	due time.Time
 	nth int
@@ -27,12 +26,11 @@ type task struct {
 
 func newSchedule() *schedule {
 	s := &schedule{changed: make(chan struct{}, 1), closing: make(chan struct{}), ended: make(chan struct{})}
-	go s.run() // ends with close
+	go s.run() // exits on close
 	return s
 }
 
-// after does something when a time has passed. What is not done at the closing
-// is not done any more.
+// after schedules do to run after d. Tasks still pending at close are discarded.
 func (s *schedule) after(d time.Duration, do func()) {
 	s.mu.Lock()
 	s.count++
@@ -66,8 +64,7 @@ func (s *schedule) run() {
 	}
 }
 
-// doDue does what is due and returns how long the next is away; 0: there is
-// none.
+// doDue runs all due tasks and returns the time until the next one, or 0 if there is none.
 func (s *schedule) doDue() time.Duration {
 	for {
 		s.mu.Lock()
@@ -99,10 +96,10 @@ func (q queue) Less(i, j int) bool {
 
 func (q queue) Swap(i, j int) { q[i], q[j] = q[j], q[i] }
 
-// Push is for package heap.
+// Push implements [heap.Interface].
 func (q *queue) Push(x any) { *q = append(*q, x.(task)) }
 
-// Pop is for package heap.
+// Pop implements [heap.Interface].
 func (q *queue) Pop() any {
 	last := (*q)[len(*q)-1]
 	(*q)[len(*q)-1] = task{}

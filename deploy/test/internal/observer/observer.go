@@ -1,6 +1,6 @@
-// Package observer polls a cluster from outside, and records violations of its invariants. An epoch has only one
-// primary, and these numbers never decrease: the registry's epochs and versions, the epoch that a node has
-// accepted, and a node's commit seq within one boot.
+// Package observer polls a cluster from outside and records invariant violations. Each epoch must have only one
+// primary, and these values must never decrease: the registry's epochs and versions, a node's accepted epoch, and a
+// node's commit seq within one incarnation.
 package observer
 
 import (
@@ -17,7 +17,7 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// Observer remembers what it has seen. Its methods may be called concurrently.
+// Observer checks each observation against earlier ones. It is safe for concurrent use.
 type Observer struct {
 	http *http.Client
 
@@ -52,7 +52,7 @@ type incarnation struct {
 	mapID protocol.MapID
 }
 
-// committed is a commit seq, and the version of the map's configuration in the last report.
+// committed is a commit seq and the map configuration version from the latest report.
 type committed struct {
 	seq     protocol.Seq
 	version protocol.Version
@@ -63,7 +63,7 @@ type leadership struct {
 	mapID protocol.MapID
 }
 
-// New returns a witness that has seen nothing. dial connects to the processes.
+// New returns an Observer that uses dial to connect to the processes.
 func New(dial func(ctx context.Context, network, address string) (net.Conn, error)) *Observer {
 	return &Observer{
 		http: &http.Client{
@@ -75,17 +75,18 @@ func New(dial func(ctx context.Context, network, address string) (net.Conn, erro
 	}
 }
 
-// ExpectSpares is for a cluster in which nodes become spares and then members again. Such a node deletes its copy
-// and fills a new one, so its commit seq begins anew within one boot. The witness may miss the time without a copy.
-// It therefore accepts a lower commit seq from a node that does not serve, if its configuration has changed.
+// ExpectSpares relaxes the checks for clusters in which nodes become spares and later rejoin. Such a node deletes its
+// replica and builds a new one, which resets its commit seq within one incarnation. Because polling may miss the
+// interval without a replica, the observer then accepts a lower commit seq from a non-serving node whose configuration
+// has changed.
 func (o *Observer) ExpectSpares() {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	o.spares = true
 }
 
-// Watch calls [Observer.Poll] at an interval until ctx ends. The monitor and the nodes are given by URL. A process
-// that does not answer is skipped.
+// Watch calls [Observer.Poll] periodically until ctx is done. monitor and nodes are URLs. Unresponsive processes are
+// skipped.
 func (o *Observer) Watch(ctx context.Context, every time.Duration, monitor string, nodes []string) {
 	ticker := time.NewTicker(every)
 	defer ticker.Stop()
@@ -99,7 +100,7 @@ func (o *Observer) Watch(ctx context.Context, every time.Duration, monitor strin
 	}
 }
 
-// Poll requests the state of the monitor and of each node once, and checks the answers.
+// Poll fetches and checks the state of the monitor and each node once.
 func (o *Observer) Poll(ctx context.Context, monitor string, nodes []string) {
 	var c wire.Cluster
 	if o.get(ctx, monitor+"/v1/cluster", &c) == nil {
@@ -129,8 +130,8 @@ func (o *Observer) get(ctx context.Context, url string, into any) error {
 	return json.NewDecoder(res.Body).Decode(into)
 }
 
-// Cluster checks a monitor's status against earlier ones. It ignores a monitor that does not lead, because one that
-// has just started may show an older state.
+// Cluster checks a monitor's status against earlier ones. It ignores a status without a leader, because a monitor that
+// has just started may report stale state.
 func (o *Observer) Cluster(c wire.Cluster) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -170,10 +171,10 @@ func (o *Observer) replica(hb wire.Heartbeat, g protocol.MapReport) {
 	id := replica{hb.UUID, g.Map}
 	before := o.replicas[id]
 	if hb.Incarnation.Count < before.incarnations {
-		return // a late word of an earlier boot
+		return // delayed report from an earlier incarnation
 	}
 	if g.Epoch < before.epoch {
-		o.violate("%s had accepted epoch %d and says epoch %d in boot %s", hb.Name, before.epoch, g.Epoch, hb.Incarnation)
+		o.violate("%s had accepted epoch %d but reports epoch %d in incarnation %s", hb.Name, before.epoch, g.Epoch, hb.Incarnation)
 	}
 	o.replicas[id] = seen{max(g.Epoch, before.epoch), hb.Incarnation.Count}
 }
@@ -182,10 +183,10 @@ func (o *Observer) commit(hb wire.Heartbeat, g protocol.MapReport) {
 	id := incarnation{protocol.ReplicaIncarnation{UUID: hb.UUID, Incarnation: hb.Incarnation}, g.Map}
 	before := o.incarnations[id]
 	if o.spares && !g.Serving && g.Version != before.version {
-		before.seq = 0 // This may be a new copy.
+		before.seq = 0 // This may be a new replica.
 	}
 	if g.Commit.Seq < before.seq {
-		o.violate("the commit seq of %s went back from %d to %d in boot %s", hb.Name, before.seq, g.Commit.Seq, hb.Incarnation)
+		o.violate("the commit seq of %s went back from %d to %d in incarnation %s", hb.Name, before.seq, g.Commit.Seq, hb.Incarnation)
 	}
 	o.incarnations[id] = committed{max(before.seq, g.Commit.Seq), g.Version}
 }
@@ -196,7 +197,7 @@ func (o *Observer) leadership(hb wire.Heartbeat, g protocol.MapReport) {
 	}
 	id, me := leadership{g.Epoch, g.Map}, protocol.ReplicaIncarnation{UUID: hb.UUID, Incarnation: hb.Incarnation}
 	if other, known := o.serving[id]; known && other != me {
-		o.violate("epoch %d was served by boot %s of %s and by boot %s of %s", g.Epoch, other.Incarnation, other.UUID, me.Incarnation, me.UUID)
+		o.violate("epoch %d was served by incarnation %s of %s and by incarnation %s of %s", g.Epoch, other.Incarnation, other.UUID, me.Incarnation, me.UUID)
 	}
 	o.serving[id] = me
 }
@@ -205,14 +206,14 @@ func (o *Observer) violate(format string, args ...any) {
 	o.violations = append(o.violations, fmt.Sprintf(format, args...))
 }
 
-// Violations describes each violation that was found so far.
+// Violations returns the violations found so far.
 func (o *Observer) Violations() []string {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	return slices.Clone(o.violations)
 }
 
-// Observations returns how many answers were checked.
+// Observations returns the number of responses checked.
 func (o *Observer) Observations() int {
 	o.mu.Lock()
 	defer o.mu.Unlock()

@@ -29,11 +29,11 @@ func node(uuid protocol.UUID, incarnation uint64, epoch protocol.Epoch, commit p
 func TestObserver_AcceptsValidHistory(t *testing.T) {
 	o := New(new(net.Dialer).DialContext)
 	o.Cluster(registry("m1", "c", 1, 3))
-	o.Cluster(registry("", "", 0, 0)) // it has just started
+	o.Cluster(registry("", "", 0, 0)) // just started
 	o.Cluster(registry("m1", "c", 2, 4))
 	o.Node(node("a", 1, 1, 7, true))
-	o.Node(node("a", 2, 1, 5, false)) // a new boot knows less to be committed
-	o.Node(node("a", 1, 1, 7, true))  // late
+	o.Node(node("a", 2, 1, 5, false)) // a restart may lower the commit seq
+	o.Node(node("a", 1, 1, 7, true))  // delayed
 	o.Node(node("b", 1, 2, 8, true))
 	require.Empty(t, o.Violations())
 	require.Equal(t, 6, o.Observations())
@@ -53,19 +53,19 @@ func TestObserver_DetectsViolations(t *testing.T) {
 			o.Cluster(registry("m1", "c", 1, 1))
 			o.Cluster(registry("m1", "d", 1, 1))
 		},
-		"a had accepted epoch 2 and says epoch 1 in boot 2-n": func(o *Observer) {
+		"a had accepted epoch 2 but reports epoch 1 in incarnation 2-n": func(o *Observer) {
 			o.Node(node("a", 1, 2, 7, false))
 			o.Node(node("a", 2, 1, 7, false))
 		},
-		"the commit seq of a went back from 7 to 6 in boot 1-n": func(o *Observer) {
+		"the commit seq of a went back from 7 to 6 in incarnation 1-n": func(o *Observer) {
 			o.Node(node("a", 1, 2, 7, false))
 			o.Node(node("a", 1, 2, 6, false))
 		},
-		"epoch 2 was served by boot 1-n of a and by boot 1-n of b": func(o *Observer) {
+		"epoch 2 was served by incarnation 1-n of a and by incarnation 1-n of b": func(o *Observer) {
 			o.Node(node("a", 1, 2, 7, true))
 			o.Node(node("b", 1, 2, 7, true))
 		},
-		"epoch 2 was served by boot 1-n of a and by boot 2-n of a": func(o *Observer) {
+		"epoch 2 was served by incarnation 1-n of a and by incarnation 2-n of a": func(o *Observer) {
 			o.Node(node("a", 1, 2, 7, true))
 			o.Node(node("a", 2, 2, 7, true))
 		},
