@@ -18,7 +18,7 @@ export async function readPairs(file) {
     const end = bytes.indexOf(newline, at) + 1 || bytes.length;
     try {
       const [key, value] = pair(bytes.subarray(at, end)) ?? [];
-      if (lines.has(key)) throw new Error(`the key ${quote(key)} is already on line ${lines.get(key)}: keep one of the two`);
+      if (lines.has(key)) throw new Error(`duplicate key ${quote(key)}, first set on line ${lines.get(key)}: remove one`);
       if (key) {
         pairs.set(key, value);
         lines.set(key, number);
@@ -44,14 +44,14 @@ function pair(bytes) {
   try {
     strict.decode(bytes);
   } catch {
-    throw new Error("it is not UTF-8 text: save the file as UTF-8");
+    throw new Error("invalid UTF-8: save the file as UTF-8");
   }
-  if (split < 0) throw new Error(`${quote(line)} has no "=": write key=value`);
+  if (split < 0) throw new Error(`${quote(line)} has no "=": expected key=value`);
   const key = line.slice(0, line.indexOf("=")), size = bytes.length - split - 1;
-  if (key === "") throw new Error(`the key is empty: a key has 1 to ${maxKey} bytes`);
+  if (key === "") throw new Error(`key is empty: must be 1 to ${maxKey} bytes`);
   // The server checks keys in base64.
-  if (split > maxKey && !key.startsWith("base64:")) throw new Error(`key ${quote(key)} has ${split} bytes: a key has 1 to ${maxKey} bytes`);
-  if (size > maxValue) throw new Error(`the value of ${quote(key)} has ${size} bytes: the limit is ${maxValue} (1.5 MiB)`);
-  if (/^\p{White_Space}|\p{White_Space}$/u.test(key)) throw new Error(`the key ${quote(key)} begins or ends with a space: remove it`);
+  if (split > maxKey && !key.startsWith("base64:")) throw new Error(`key ${quote(key)} is too long: ${split} bytes, limit ${maxKey}`);
+  if (size > maxValue) throw new Error(`the value of ${quote(key)} is ${size} bytes: the limit is ${maxValue} (1.5 MiB)`);
+  if (/^\p{White_Space}|\p{White_Space}$/u.test(key)) throw new Error(`key ${quote(key)} has leading or trailing whitespace: remove it`);
   return [key, line.slice(key.length + 1)];
 }

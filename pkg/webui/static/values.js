@@ -25,7 +25,7 @@ export const mapPath = (map) => `/v1/maps/${encodeURIComponent(map)}`;
 export function keyPath(map, key) {
   let escaped = encodeURIComponent(key.toWellFormed());
   if (key.startsWith("base64:")) {
-    if (!/^base64:([\w-]{4})*([\w-]{2,3})?$/.test(key)) throw rejection('after "base64:" come the bytes of the key in base64url without "="');
+    if (!/^base64:([\w-]{4})*([\w-]{2,3})?$/.test(key)) throw rejection('"base64:" must be followed by unpadded base64url');
     escaped = atob(key.slice(7).replaceAll("-", "+").replaceAll("_", "/")).replace(/[^]/g, (c) => `%${c.charCodeAt(0).toString(16).padStart(2, "0")}`);
   }
   if (/^(\.|%2e){1,2}$/.test(escaped)) throw rejection("a browser cannot name this key in a URL: use the command line");
