@@ -118,7 +118,7 @@ func (s *anonymousScanner) forgedMember() {
 	authority := conn.ConnectionState().PeerCertificates[0].Issuer
 	_ = conn.Close()
 	conn = s.encrypted(&tls.Config{
-		InsecureSkipVerify: true, //nolint:gosec // a stranger trusts everybody
+		InsecureSkipVerify: true, //nolint:gosec // an attacker verifies nothing
 		NextProtos:         []string{"http/1.1", "understudy/" + strings.TrimPrefix(authority.CommonName, "Understudy ")},
 		GetClientCertificate: func(*tls.CertificateRequestInfo) (*tls.Certificate, error) {
 			return forged(authority), nil

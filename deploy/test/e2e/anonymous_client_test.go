@@ -193,7 +193,7 @@ func (s *anonymousScanner) encrypted(config *tls.Config) *tls.Conn {
 		return nil
 	}
 	if config == nil {
-		config = &tls.Config{InsecureSkipVerify: true} //nolint:gosec // a stranger trusts everybody
+		config = &tls.Config{InsecureSkipVerify: true} //nolint:gosec // an attacker verifies nothing
 	}
 	conn := tls.Client(raw, config)
 	if err := conn.Handshake(); err != nil {

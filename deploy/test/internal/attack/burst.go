@@ -83,7 +83,7 @@ type flood struct {
 	pool       quota.Amounts // the pool that the caller draws from
 
 	connections, callsEach int         // set by run
-	overwriter             *overwriter // set by run; nil unless the volley overwrites
+	overwriter             *overwriter // set by run; nil unless the burst overwrites
 
 	mu     sync.Mutex // guards counts
 	counts Report

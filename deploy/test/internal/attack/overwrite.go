@@ -19,7 +19,7 @@ type overwriter struct {
 	err  error // first write error
 }
 
-// overwrites reports whether the value is overwritten between the calls of the volley.
+// overwrites reports whether the value is overwritten between the calls of the burst.
 func (f *flood) overwrites() bool {
 	return f.setup.AfterOverwrites != nil && f.cell.Caller == Writer && !f.cell.IsAnonymous() &&
 		f.burst.mode == unread && f.burst.weight == largeBytes
