@@ -37,7 +37,7 @@ func TestRun_TestsBucketAndExits(t *testing.T) {
 		store.SetFaults(fakebucket.Faults{IgnoresConditions: true})
 		require.ErrorContains(t, Run(t.Context(), o), "bucket test failed: the store ignores If-Match")
 		require.Empty(t, store.Objects())
-		store.SetFaults(fakebucket.Faults{Away: true})
+		store.SetFaults(fakebucket.Faults{Unavailable: true})
 		require.EqualError(t, Run(t.Context(), o), "cannot use bucket: request to store timed out")
 	})
 }

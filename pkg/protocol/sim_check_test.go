@@ -264,7 +264,7 @@ func (r *clientRead) respond(d *directory, upTo protocol.Seq) {
 			break
 		}
 	}
-	r.call.Shown(value)
+	r.call.Returned(value)
 }
 
 // acknowledgeable returns the highest seq that may be acknowledged to clients.
@@ -282,8 +282,8 @@ func (w *simulation) checkHistory() {
 	}
 	v := w.check.clients.history.Check(checkTimeout)
 	w.check.clients.undecided = len(v.Undecided)
-	if len(v.Broken) > 0 {
-		w.check.violation = v.Broken[0]
+	if len(v.Violations) > 0 {
+		w.check.violation = v.Violations[0]
 		w.tracef("VIOLATION: %s", w.check.violation)
 	}
 }
@@ -295,7 +295,7 @@ func TestSimulation_HistoryCheckDetectsInjectedBugs(t *testing.T) {
 		"reads without a read-index round": func(w *simulation) { w.skipReadIndex = true },
 		"acknowledged by the primary only": func(w *simulation) { w.ackLocally = true },
 	} {
-		t.Run(name, func(t *testing.T) { requireDetected(t, breakRule, "no order explains its") })
+		t.Run(name, func(t *testing.T) { requireDetected(t, breakRule, "not linearizable") })
 	}
 }
 

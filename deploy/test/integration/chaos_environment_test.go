@@ -313,7 +313,7 @@ func (c *chaos) moveMonitors() {
 
 func (c *chaos) injectDNSFault() {
 	c.logs.note("the resolver changes")
-	c.net.SetResolver([]memnet.Resolver{memnet.ResolverResponds, memnet.ResolverFails, memnet.ResolverSilent}[c.rng.IntN(3)])
+	c.net.SetResolver([]memnet.Resolver{memnet.ResolverResponds, memnet.ResolverFails, memnet.ResolverHangs}[c.rng.IntN(3)])
 }
 
 // sendLateAdminRequest freezes a monitor as an admin request is sent to it, until the sender has timed out.

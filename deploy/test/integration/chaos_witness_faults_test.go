@@ -162,7 +162,7 @@ func (b *bucketChaos) interrupt(kind requestKind) {
 				continue
 			}
 			b.logs.note(fmt.Sprintf("%s sends a request: %s", r.from.monitor, kind))
-			if f := pick(b, b.lateWrites(), b.lateWrites(), fakebucket.Faults{LosesResponses: true}, b.store); f != b.store {
+			if f := pick(b, b.lateWrites(), b.lateWrites(), fakebucket.Faults{DropsWriteResponses: true}, b.store); f != b.store {
 				before := b.store
 				b.faults++
 				b.setStore(f)
@@ -301,12 +301,12 @@ func (b *bucketChaos) cutFromStore(m sharedMachine) func() {
 
 func (b *bucketChaos) injectStoreFault(sharedMachine) func() {
 	b.setStore(pick(b, b.lateWrites(),
-		fakebucket.Faults{Delay: b.upTo(3 * time.Second)}, fakebucket.Faults{Away: true}, fakebucket.Faults{LosesResponses: true}))
+		fakebucket.Faults{Delay: b.upTo(3 * time.Second)}, fakebucket.Faults{Unavailable: true}, fakebucket.Faults{DropsWriteResponses: true}))
 	return func() { b.setStore(fakebucket.Faults{}) }
 }
 
 func (b *bucketChaos) lateWrites() fakebucket.Faults {
-	return fakebucket.Faults{WritesAfter: b.upTo(longestFault - time.Second)}
+	return fakebucket.Faults{WriteDelay: b.upTo(longestFault - time.Second)}
 }
 
 // setStore sets the object store's faults, with a latency of at least b.delay.

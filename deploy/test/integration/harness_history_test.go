@@ -34,7 +34,7 @@ func (c *cluster) accessSharedKeyWithin(limit time.Duration, via, at, value stri
 		if code := a.code(); code == "" {
 			call.Done()
 		} else if code != problem.OutcomeUnknown && code != noResponse {
-			call.Withdrawn()
+			call.NotApplied()
 		}
 		return a
 	}
@@ -43,9 +43,9 @@ func (c *cluster) accessSharedKeyWithin(limit time.Duration, via, at, value stri
 	switch {
 	case a.err != nil:
 	case a.status == http.StatusOK:
-		call.Shown(string(a.body))
+		call.Returned(string(a.body))
 	case a.status == http.StatusNotFound:
-		call.Shown("")
+		call.Returned("")
 	}
 	return a
 }
@@ -54,9 +54,9 @@ func (c *cluster) accessSharedKeyWithin(limit time.Duration, via, at, value stri
 func (l *ledger) checkShared(state map[string]string) {
 	l.t.Helper()
 	for _, key := range l.shared.Keys() {
-		l.shared.Begin(history.Operation{Kind: history.Read, Key: key}).Shown(state[key])
+		l.shared.Begin(history.Operation{Kind: history.Read, Key: key}).Returned(state[key])
 	}
-	require.Empty(l.t, l.shared.Check(0).Broken)
+	require.Empty(l.t, l.shared.Check(0).Violations)
 }
 
 // The history recorded by a load must expose both a stale read and a lost write.
@@ -68,11 +68,11 @@ func TestHistory_DetectsStaleReadAndLostWrite(t *testing.T) {
 		l.stop()
 		require.Greater(t, c.ledger.shared.Len(), scaledCount(100))
 		c.verify()
-		c.ledger.shared.Begin(history.Operation{Kind: history.Read, Key: sharedPrefix + "0"}).Shown("load-0-0")
-		c.ledger.shared.Begin(history.Operation{Kind: history.Read, Key: sharedPrefix + "1"}).Shown("")
-		broken := c.ledger.shared.Check(0).Broken
+		c.ledger.shared.Begin(history.Operation{Kind: history.Read, Key: sharedPrefix + "0"}).Returned("load-0-0")
+		c.ledger.shared.Begin(history.Operation{Kind: history.Read, Key: sharedPrefix + "1"}).Returned("")
+		broken := c.ledger.shared.Check(0).Violations
 		require.Len(t, broken, 2)
-		require.Contains(t, broken[0], "nothing fits read load-0-0")
-		require.Contains(t, broken[1], "nothing fits read nothing")
+		require.Contains(t, broken[0], "cannot linearize read load-0-0")
+		require.Contains(t, broken[1], "cannot linearize read nothing")
 	})
 }

@@ -13,7 +13,7 @@ import (
 func TestFailover_NeedsNoDNS(t *testing.T) {
 	t.Parallel()
 	try := variants(t)
-	for name, resolver := range map[string]memnet.Resolver{"resolver fails": memnet.ResolverFails, "resolver times out": memnet.ResolverSilent} {
+	for name, resolver := range map[string]memnet.Resolver{"resolver fails": memnet.ResolverFails, "resolver times out": memnet.ResolverHangs} {
 		try(name, func(t *testing.T) {
 			withCluster(t, clusterOptions{nodes: 2, monitors: 3}, func(t *testing.T, c *cluster) {
 				c.lanLinks()

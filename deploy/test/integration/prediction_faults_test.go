@@ -173,7 +173,7 @@ func predictedFaults() []predictedFault {
 		}.shows(once, diagnose.PartialPartition),
 		row("resolver fails", once, func(c *cluster, _ string) { c.net.SetResolver(memnet.ResolverFails) }).
 			showsAny(once, diagnose.PartialPartition),
-		row("resolver times out", once, func(c *cluster, _ string) { c.net.SetResolver(memnet.ResolverSilent) }).
+		row("resolver times out", once, func(c *cluster, _ string) { c.net.SetResolver(memnet.ResolverHangs) }).
 			showsAny(once, diagnose.PartialPartition),
 		predictedFault{
 			name: "certificate expired", at: atAll, inject: whileDown((*cluster).giveShortCertificate),

@@ -243,7 +243,7 @@ func bucketFaults() []bucketFault {
 			code:   diagnose.WitnessUnusable,
 			settle: 40 * time.Second, // Allows for a generation increment, a release and both monitors' self-tests in turn.
 			inject: func(c *cluster, _, _ machine) {
-				c.bucket.SetFaults(fakebucket.Faults{Delay: bucketDelay, LosesResponses: true})
+				c.bucket.SetFaults(fakebucket.Faults{Delay: bucketDelay, DropsWriteResponses: true})
 			},
 		},
 		{

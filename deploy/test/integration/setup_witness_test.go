@@ -292,7 +292,7 @@ func TestSetupWitness_RecoversFromRegistryLoss(t *testing.T) {
 		_, err := two.init(none, token)
 		require.ErrorContains(t, err, "the registry is not lost")
 
-		s.store.SetFaults(fakebucket.Faults{Away: true})
+		s.store.SetFaults(fakebucket.Faults{Unavailable: true})
 		one.powerOff()
 		time.Sleep(10 * time.Second)
 		token, next := two.token(), s.add("next", "10.0.0.4")

@@ -218,7 +218,7 @@ func TestWitness_ExcludesMachineWithHungDisk(t *testing.T) {
 func TestWitness_MachineLossDuringBucketOutage(t *testing.T) {
 	t.Parallel()
 	measurePauses(t, bucketDelay, 4*time.Second, func(c *cluster, hit sharedMachine, other *machineLoad) time.Duration {
-		c.bucket.SetFaults(fakebucket.Faults{Away: true})
+		c.bucket.SetFaults(fakebucket.Faults{Unavailable: true})
 		time.Sleep(bucketDelay) // Let accepted requests complete.
 		c.powerOffMachine(hit)
 		c.requireWaits(other, time.Second+time.Duration(rand.New(rand.NewPCG(c.seed, 1)).Int64N(int64(8*time.Second))))

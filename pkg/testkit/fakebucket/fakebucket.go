@@ -27,12 +27,12 @@ const (
 // Faults configures fault injection. The zero value injects no faults.
 type Faults struct {
 	Delay time.Duration // per request: half before it takes effect, half after
-	// Away drops every request without responding, so the client blocks until it times out.
-	Away bool
-	// LosesResponses applies every write but never responds to it.
-	LosesResponses bool
-	// WritesAfter, if nonzero, applies every write after this delay, even if the client has timed out.
-	WritesAfter time.Duration
+	// Unavailable drops every request without responding, so the client blocks until it times out.
+	Unavailable bool
+	// DropsWriteResponses applies every write but never responds to it.
+	DropsWriteResponses bool
+	// WriteDelay, if nonzero, applies every write after this delay, even if the client has timed out.
+	WriteDelay time.Duration
 
 	IgnoresConditions bool // every write succeeds
 	ChecksBeforeBody  bool // a write's precondition is checked only before its body is read
@@ -101,17 +101,17 @@ func (s *Store) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	if err != nil {
 		return
 	}
-	if faults.Away {
+	if faults.Unavailable {
 		s.neverRespond(r)
 	}
 	isWrite := r.Method == http.MethodPut
 	s.sleep(faults.Delay / 2)
 	if isWrite {
-		s.sleep(faults.WritesAfter)
+		s.sleep(faults.WriteDelay)
 	}
 	a := s.apply(r, body, faults.IgnoresConditions || (faults.ChecksBeforeBody && isAllowed))
 	s.sleep(faults.Delay / 2)
-	if isWrite && faults.LosesResponses {
+	if isWrite && faults.DropsWriteResponses {
 		s.neverRespond(r)
 	}
 	if a.etag != "" {
@@ -130,11 +130,11 @@ func (s *Store) arrive(r *http.Request) (f Faults, isAllowed bool) {
 	} else {
 		s.writes++
 	}
-	return s.faults, s.holdsCondition(r)
+	return s.faults, s.preconditionHolds(r)
 }
 
-// holdsCondition reports whether a write's precondition holds. The caller must hold s.mu.
-func (s *Store) holdsCondition(r *http.Request) bool {
+// preconditionHolds reports whether a write's precondition holds. The caller must hold s.mu.
+func (s *Store) preconditionHolds(r *http.Request) bool {
 	data, exists := s.objects[r.URL.Path]
 	if etag := r.Header.Get("If-Match"); etag != "" {
 		if s.faults.UnquotedETags {
@@ -163,34 +163,34 @@ type response struct {
 	body   []byte
 }
 
-func rejection(status int, code string) response {
+func errorResponse(status int, code string) response {
 	return response{status: status, body: fmt.Appendf(nil, "<Error><Code>%s</Code></Error>", code)}
 }
 
-// apply executes a request. If skipsCondition is true, a write's precondition is ignored.
-func (s *Store) apply(r *http.Request, body []byte, skipsCondition bool) response {
+// apply executes a request. If skipPrecondition is true, a write's precondition is ignored.
+func (s *Store) apply(r *http.Request, body []byte, skipPrecondition bool) response {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	data, exists := s.objects[r.URL.Path]
 	switch {
 	case !strings.Contains(r.Header.Get("Authorization"), "Credential="+keyID+"/"):
-		return rejection(http.StatusForbidden, "InvalidAccessKeyId")
+		return errorResponse(http.StatusForbidden, "InvalidAccessKeyId")
 	case !strings.HasPrefix(r.URL.Path, "/"+Bucket+"/"):
-		return rejection(http.StatusNotFound, "NoSuchBucket")
+		return errorResponse(http.StatusNotFound, "NoSuchBucket")
 	case r.Method != http.MethodGet && !s.admitsWrite(r.URL.Path):
-		return rejection(http.StatusTooManyRequests, "TooManyRequests")
+		return errorResponse(http.StatusTooManyRequests, "TooManyRequests")
 	case r.Method == http.MethodDelete:
 		delete(s.objects, r.URL.Path)
 		return response{status: http.StatusNoContent}
-	case r.Method == http.MethodPut && (skipsCondition || s.holdsCondition(r)):
+	case r.Method == http.MethodPut && (skipPrecondition || s.preconditionHolds(r)):
 		s.objects[r.URL.Path] = body
 		return response{status: http.StatusOK, etag: etagOf(body)}
 	case !exists:
-		return rejection(http.StatusNotFound, "NoSuchKey")
+		return errorResponse(http.StatusNotFound, "NoSuchKey")
 	case r.Method == http.MethodGet:
 		return response{http.StatusOK, etagOf(data), data}
 	}
-	return rejection(http.StatusPreconditionFailed, "PreconditionFailed")
+	return errorResponse(http.StatusPreconditionFailed, "PreconditionFailed")
 }
 
 // etagOf depends only on the content, as in S3.

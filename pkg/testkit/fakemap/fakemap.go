@@ -17,10 +17,10 @@ import (
 	"understudy.example/pkg/sys/wake"
 )
 
-// copies is the replica count reported in write responses: a primary and one standby.
-const copies = 2
+// replicas is the replica count reported in write responses: a primary and one standby.
+const replicas = 2
 
-// MaxStep is the maximum step for callers that drive [Map.Pass] from a real clock. Leases start MaxStep late so that
+// MaxStep is the maximum step for callers that drive [Map.Advance] from a real clock. Leases start MaxStep late so that
 // they never expire early, because the next step also covers time from before the lease was granted.
 const MaxStep = 200 * time.Millisecond
 
@@ -32,7 +32,7 @@ const (
 // runsPerFetch is the number of runs of changes that a watcher fetches from the history at a time.
 const runsPerFetch = 256
 
-// Map implements [kv.Service] and is safe for concurrent use. It has its own clock, which only [Map.Pass] advances;
+// Map implements [kv.Service] and is safe for concurrent use. It has its own clock, which only [Map.Advance] advances;
 // leases expire and revisions are compacted only when it does.
 type Map struct {
 	// Fail, if set, is called with the map's mutex held before each transaction. A non-nil error fails the transaction.
@@ -55,8 +55,8 @@ type Map struct {
 
 // lease holds a lease's timing, measured on the map's clock.
 type lease struct {
-	ttl, began time.Duration
-	lock       bool // may guard a lock, which extends its lifetime; see store.LeaseLifetime
+	ttl, startedAt time.Duration
+	lock           bool // may guard a lock, which extends its lifetime; see store.LeaseLifetime
 }
 
 // mark samples the map's revision at a point in time, to determine which revisions are old enough to compact.
@@ -80,7 +80,7 @@ func (m *Map) TakeOver(name string) {
 	defer m.mu.Unlock()
 	at := m.data.Position()
 	if err := m.data.ApplyEpochStart(protocol.Position{Epoch: at.Epoch + 1, Seq: at.Seq + 1}, nil); err != nil {
-		panic(fmt.Sprintf("begin the epoch after %s: %v", at, err)) // fails only for an invalid position
+		panic(fmt.Sprintf("start epoch after %s: %v", at, err)) // fails only for an invalid position
 	}
 	m.primary, m.view = name, m.data.ReadView()
 	m.unrecorded = m.now - m.data.LeaseClock()
@@ -133,8 +133,8 @@ func (m *Map) Txn(_ context.Context, t *kv.Txn) (*kv.TxnResult, error) {
 	defer m.mu.Unlock()
 	// A new client sends its first write without a StartSeq, only to learn one from the rejection. Hide that attempt
 	// from Fail.
-	withoutBirth := t.ID.OfSession() && t.ID.StartSeq == 0
-	if m.Fail != nil && !withoutBirth {
+	noStartSeq := t.ID.OfSession() && t.ID.StartSeq == 0
+	if m.Fail != nil && !noStartSeq {
 		if err := m.Fail(t); err != nil {
 			return nil, err
 		}
@@ -152,11 +152,11 @@ func (m *Map) Txn(_ context.Context, t *kv.Txn) (*kv.TxnResult, error) {
 // write executes a transaction that may modify the map. The caller must hold mu.
 func (m *Map) write(t *kv.Txn) (*kv.TxnResult, error) {
 	if m.data.NeedsFirstCheckpoint(t) {
-		m.recordClock()
+		m.checkpointLeases()
 	}
 	result, _, err := m.data.Execute(t, m.next(), m.created.UnixNano()+int64(time.Since(m.created)), nil)
 	if err != nil {
-		return nil, fmt.Errorf("execute a transaction: %w", err)
+		return nil, fmt.Errorf("execute transaction: %w", err)
 	}
 	m.view = m.data.ReadView()
 	m.changed.Send()
@@ -164,7 +164,7 @@ func (m *Map) write(t *kv.Txn) (*kv.TxnResult, error) {
 	if result.Err != nil {
 		return nil, result.Err
 	}
-	res := &kv.TxnResult{Header: m.header(), Outcome: result.Outcome, Replicas: copies, Duplicate: result.Duplicate}
+	res := &kv.TxnResult{Header: m.header(), Outcome: result.Outcome, Replicas: replicas, Duplicate: result.Duplicate}
 	res.Revision = result.Revision
 	return res, nil
 }
@@ -175,8 +175,8 @@ func (m *Map) next() protocol.Position {
 	return protocol.Position{Epoch: at.Epoch, Seq: at.Seq + 1}
 }
 
-// recordClock applies a lease checkpoint. The caller must hold mu.
-func (m *Map) recordClock() {
+// checkpointLeases applies a lease checkpoint. The caller must hold mu.
+func (m *Map) checkpointLeases() {
 	elapsed := m.now - m.unrecorded
 	reading := store.LeaseCheckpoint{Elapsed: elapsed, Start: elapsed + MaxStep, Responded: m.data.Position().Seq}
 	_ = m.data.ApplyLeaseClock(m.next(), store.AppendLeaseClock(nil, reading)) // Fails only after 146 years.
@@ -192,14 +192,14 @@ func (m *Map) renew(l kv.Lease) {
 	}
 }
 
-// Pass advances the map's clock by d, revokes expired leases and compacts the history.
-func (m *Map) Pass(d time.Duration) {
+// Advance advances the map's clock by d, revokes expired leases and compacts the history.
+func (m *Map) Advance(d time.Duration) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.now += d
 	var expired []kv.LeaseID
 	for id, l := range m.leases {
-		if m.now-l.began >= store.LeaseLifetime(l.ttl, l.lock) {
+		if m.now-l.startedAt >= store.LeaseLifetime(l.ttl, l.lock) {
 			expired = append(expired, id)
 		}
 	}
@@ -207,7 +207,7 @@ func (m *Map) Pass(d time.Duration) {
 		m.writeInternal(kv.Op{Kind: kv.OpRevoke, Lease: id})
 	}
 	if m.data.IsCheckpointDue(m.now - m.unrecorded) {
-		m.recordClock()
+		m.checkpointLeases()
 	}
 	m.compact()
 }
@@ -237,7 +237,7 @@ func (m *Map) writeInternal(op kv.Op) {
 
 // startLease starts a lease with its full TTL. The caller must hold mu.
 func (m *Map) startLease(id kv.LeaseID, ttl time.Duration, lock bool) {
-	m.leases[id] = lease{ttl: ttl, began: m.now + MaxStep, lock: lock}
+	m.leases[id] = lease{ttl: ttl, startedAt: m.now + MaxStep, lock: lock}
 }
 
 // restartLeases resets every lease to its full TTL, except those timed from a checkpoint. It treats every lease as a
@@ -247,7 +247,7 @@ func (m *Map) restartLeases() {
 	m.data.Leases(func(id kv.LeaseID, l store.LeaseTime) bool {
 		m.startLease(id, l.TTL, true)
 		if l.Started {
-			m.leases[id] = lease{ttl: l.TTL, began: l.Start + m.unrecorded, lock: true}
+			m.leases[id] = lease{ttl: l.TTL, startedAt: l.Start + m.unrecorded, lock: true}
 		}
 		return true
 	})
@@ -292,7 +292,7 @@ func (m *Map) Lease(_ context.Context, r *kv.LeaseRequest) (*kv.LeaseResult, err
 		if r.Renew {
 			m.renew(found)
 		}
-		found.Remaining = max(0, found.TTL-(m.now+MaxStep-m.leases[id].began))
+		found.Remaining = max(0, found.TTL-(m.now+MaxStep-m.leases[id].startedAt))
 		res.Leases = append(res.Leases, found)
 	}
 	return res, nil

@@ -13,8 +13,8 @@ import (
 // Verdict is the result of [History.Check].
 type Verdict struct {
 	Keys, Operations int
-	// Broken describes each key whose history is not linearizable.
-	Broken []string
+	// Violations describes each key whose history is not linearizable.
+	Violations []string
 	// Undecided lists the keys whose check timed out and is therefore inconclusive.
 	Undecided []string
 }
@@ -27,7 +27,7 @@ func (h *History) Check(limit time.Duration) Verdict {
 	byKey := map[string][]*Call{}
 	var keys []string
 	for _, c := range h.calls {
-		if c.outcome == withdrawn || (c.op.Kind == Read && c.outcome == unknown) {
+		if c.outcome == notApplied || (c.op.Kind == Read && c.outcome == unknown) {
 			continue // It cannot affect any response.
 		}
 		if byKey[c.op.Key] == nil {
@@ -45,7 +45,7 @@ func (h *History) Check(limit time.Duration) Verdict {
 		switch porcupine.CheckOperationsTimeout(m, ops, limit) {
 		case porcupine.Ok:
 		case porcupine.Illegal:
-			v.Broken = append(v.Broken, fmt.Sprintf("%s: %s", key, explain(m, ops, limit)))
+			v.Violations = append(v.Violations, fmt.Sprintf("%s: %s", key, explain(m, ops, limit)))
 		case porcupine.Unknown:
 			v.Undecided = append(v.Undecided, key)
 		}
@@ -66,10 +66,10 @@ func (h *History) Check(limit time.Duration) Verdict {
 func operations(calls []*Call) []porcupine.Operation {
 	writers := map[string]int{}     // number of writers of each value
 	firstSeen := map[string]int64{} // when each value was first observed
-	lastRejection := int64(0)       // when a swap last failed
+	lastFailure := int64(0)         // when a swap last failed
 	for _, c := range calls {
 		if c.outcome == failed {
-			lastRejection = max(lastRejection, c.ended)
+			lastFailure = max(lastFailure, c.ended)
 		}
 		if c.op.Kind != Read {
 			writers[c.op.Value]++
@@ -85,7 +85,7 @@ func operations(calls []*Call) []porcupine.Operation {
 		if c.outcome == unknown {
 			at, ok := firstSeen[c.op.Value]
 			switch {
-			case !ok && c.began > lastRejection:
+			case !ok && c.began > lastFailure:
 				continue
 			case ok && writers[c.op.Value] == 1 && at > c.began:
 				end = at
@@ -157,6 +157,6 @@ func explain(m porcupine.Model, ops []porcupine.Operation, limit time.Duration) 
 			first = op
 		}
 	}
-	return fmt.Sprintf("no order explains its %d operations: after %s, nothing fits %v",
+	return fmt.Sprintf("not linearizable (%d operations): after %s, cannot linearize %v",
 		len(ops), strings.Join(before, ", "), first.Input)
 }

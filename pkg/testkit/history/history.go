@@ -61,8 +61,8 @@ type outcome uint8
 const (
 	unknown outcome = iota
 	done
-	failed    // a swap did not find the expected value
-	withdrawn // definitely not applied
+	failed     // a swap did not find the expected value
+	notApplied // definitely not applied
 )
 
 // Begin records that an operation is about to be sent.
@@ -75,8 +75,8 @@ func (h *History) Begin(op Operation) *Call {
 	return c
 }
 
-// Shown records the value that a read returned.
-func (c *Call) Shown(value string) { c.end(done, value) }
+// Returned records the value that a read returned.
+func (c *Call) Returned(value string) { c.end(done, value) }
 
 // Done records that a write was acknowledged.
 func (c *Call) Done() { c.end(done, "") }
@@ -84,8 +84,8 @@ func (c *Call) Done() { c.end(done, "") }
 // Failed records that a swap did not find the expected value.
 func (c *Call) Failed() { c.end(failed, "") }
 
-// Withdrawn records that the operation was definitely not applied and never will be.
-func (c *Call) Withdrawn() { c.end(withdrawn, "") }
+// NotApplied records that the operation was definitely not applied and never will be.
+func (c *Call) NotApplied() { c.end(notApplied, "") }
 
 func (c *Call) end(result outcome, valueRead string) {
 	h := c.history
@@ -128,10 +128,10 @@ func (c *Call) String() string {
 	}
 	switch c.outcome {
 	case failed:
-		what += ", refused"
+		what += ", failed"
 	case unknown:
 		return fmt.Sprintf("%s, of unknown outcome [%d-", what, c.began)
-	case done, withdrawn:
+	case done, notApplied:
 	}
 	return fmt.Sprintf("%s [%d-%d]", what, c.began, c.ended)
 }

@@ -28,13 +28,13 @@ func tell(t *testing.T, begin string, lines ...string) *History {
 		case "swaps":
 			calls[who] = h.Begin(Operation{Kind: Swap, Key: "k", Old: arg, Value: second})
 		case "sees":
-			calls[who].Shown(arg)
+			calls[who].Returned(arg)
 		case "done":
 			calls[who].Done()
 		case "failed":
 			calls[who].Failed()
 		case "withdrawn":
-			calls[who].Withdrawn()
+			calls[who].NotApplied()
 		default:
 			t.Fatalf("%q says nothing", line)
 		}
@@ -52,15 +52,15 @@ func TestHistories(t *testing.T) {
 		"a write, read":                {lines: []string{"a writes 1", "a done", "b reads", "b sees 1"}},
 		"the first value":              {begin: "0", lines: []string{"b reads", "b sees 0"}},
 		"another first value":          {begin: "0", lines: []string{"b reads", "b sees"}, wrong: "read nothing [1-2]"},
-		"a stale read":                 {lines: []string{"a writes 1", "a done", "a writes 2", "a done", "b reads", "b sees 1"}, wrong: "after write 1 [1-2], write 2 [3-4], nothing fits read 1 [5-6]"},
-		"a lost write":                 {lines: []string{"a writes 1", "a done", "b reads", "b sees"}, wrong: "nothing fits"},
+		"a stale read":                 {lines: []string{"a writes 1", "a done", "a writes 2", "a done", "b reads", "b sees 1"}, wrong: "after write 1 [1-2], write 2 [3-4], cannot linearize read 1 [5-6]"},
+		"a lost write":                 {lines: []string{"a writes 1", "a done", "b reads", "b sees"}, wrong: "cannot linearize"},
 		"a read of what nobody wrote":  {lines: []string{"b reads", "b sees 7"}, wrong: "read 7"},
 		"a read beside a write, old":   {lines: []string{"a writes 1", "b reads", "b sees", "a done"}},
 		"a read beside a write, new":   {lines: []string{"a writes 1", "b reads", "b sees 1", "a done"}},
-		"new and then old":             {lines: []string{"a writes 1", "b reads", "b sees 1", "c reads", "c sees", "a done"}, wrong: "nothing fits"},
+		"new and then old":             {lines: []string{"a writes 1", "b reads", "b sees 1", "c reads", "c sees", "a done"}, wrong: "cannot linearize"},
 		"unknown, and never":           {lines: []string{"a writes 1", "b reads", "b sees", "c reads", "c sees"}},
 		"unknown, and later":           {lines: []string{"a writes 1", "b reads", "b sees", "c reads", "c sees 1"}},
-		"unknown, seen and gone":       {lines: []string{"a writes 1", "b reads", "b sees 1", "c reads", "c sees"}, wrong: "nothing fits"},
+		"unknown, seen and gone":       {lines: []string{"a writes 1", "b reads", "b sees 1", "c reads", "c sees"}, wrong: "cannot linearize"},
 		"unknown, and above a later":   {lines: []string{"a writes 1", "b writes 2", "b done", "c reads", "c sees 1"}},
 		"unknown, back from the dead":  {lines: []string{"a writes 1", "b reads", "b sees 1", "b writes 2", "b done", "c reads", "c sees 1"}, wrong: "read 1"},
 		"seen before it was asked for": {lines: []string{"b reads", "b sees 1", "a writes 1"}, wrong: "read 1"},
@@ -68,25 +68,25 @@ func TestHistories(t *testing.T) {
 		"withdrawn":                    {lines: []string{"a writes 1", "a withdrawn", "b reads", "b sees"}},
 		"a swap":                       {lines: []string{"a swaps . 1", "a done", "a swaps 1 2", "a done", "b reads", "b sees 2"}},
 		"a swap of what is not there":  {lines: []string{"a swaps 3 1", "a done"}, wrong: "swap 3 for 1"},
-		"a swap refused for nothing":   {lines: []string{"a swaps . 1", "a failed"}, wrong: "swap nothing for 1, refused"},
+		"a swap refused for nothing":   {lines: []string{"a swaps . 1", "a failed"}, wrong: "swap nothing for 1, failed"},
 		"a swap refused":               {lines: []string{"a swaps 3 1", "a failed", "b reads", "b sees"}},
 		"a swap done twice":            {lines: []string{"a writes 1", "a done", "b swaps 1 2", "b done", "c swaps 1 3", "c done"}, wrong: "swap 1 for"},
 		"an unknown swap, sent again":  {lines: []string{"a swaps . 1", "b swaps . 1", "b failed", "c reads", "c sees 1"}},
 		"unknown, and in the way":      {begin: "0", lines: []string{"a writes 1", "b swaps 0 2", "b failed"}},
-		"nothing in the way":           {begin: "0", lines: []string{"b swaps 0 2", "b failed", "a writes 1"}, wrong: "swap 0 for 2, refused"},
+		"nothing in the way":           {begin: "0", lines: []string{"b swaps 0 2", "b failed", "a writes 1"}, wrong: "swap 0 for 2, failed"},
 		"unknown swaps, one after one": {lines: []string{"a swaps . 1", "b swaps 1 2", "b done", "c reads", "c sees 2"}},
-		"swaps of unknown outcome":     {lines: []string{"a swaps . 1", "b swaps . 1", "c reads", "c sees", "d reads", "d sees 1", "e reads", "e sees"}, wrong: "nothing fits"},
+		"swaps of unknown outcome":     {lines: []string{"a swaps . 1", "b swaps . 1", "c reads", "c sees", "d reads", "d sees 1", "e reads", "e sees"}, wrong: "cannot linearize"},
 		"a read that never returns":    {lines: []string{"a writes 1", "a done", "b reads"}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			v := tell(t, test.begin, test.lines...).Check(0)
 			require.Empty(t, v.Undecided)
 			if test.wrong == "" {
-				require.Empty(t, v.Broken)
+				require.Empty(t, v.Violations)
 				return
 			}
-			require.Len(t, v.Broken, 1)
-			require.Contains(t, v.Broken[0], test.wrong)
+			require.Len(t, v.Violations, 1)
+			require.Contains(t, v.Violations[0], test.wrong)
 		})
 	}
 }
@@ -95,15 +95,15 @@ func TestKeysAreJudgedApart(t *testing.T) {
 	h := New(nil)
 	for _, key := range []string{"c", "a", "b"} {
 		h.Begin(Operation{Kind: Write, Key: key, Value: "1"}).Done()
-		h.Begin(Operation{Kind: Read, Key: key}).Shown(map[string]string{"b": "1"}[key])
+		h.Begin(Operation{Kind: Read, Key: key}).Returned(map[string]string{"b": "1"}[key])
 	}
 	require.ElementsMatch(t, []string{"a", "b", "c"}, h.Keys())
 	v := h.Check(0)
 	require.Equal(t, 3, v.Keys)
 	require.Equal(t, 6, v.Operations)
-	require.Len(t, v.Broken, 2)
-	require.True(t, strings.HasPrefix(v.Broken[0], "a: "), v.Broken[0])
-	require.True(t, strings.HasPrefix(v.Broken[1], "c: "), v.Broken[1])
+	require.Len(t, v.Violations, 2)
+	require.True(t, strings.HasPrefix(v.Violations[0], "a: "), v.Violations[0])
+	require.True(t, strings.HasPrefix(v.Violations[1], "c: "), v.Violations[1])
 }
 
 // If each write has its own value, many unknown outcomes are checked quickly.
@@ -122,15 +122,15 @@ func TestManyUnknownOutcomes(t *testing.T) {
 				c.Done()
 				is = value
 			}
-			h.Begin(Operation{Kind: Read, Key: "k"}).Shown(is)
+			h.Begin(Operation{Kind: Read, Key: "k"}).Returned(is)
 		}
 		if stale {
-			h.Begin(Operation{Kind: Read, Key: "k"}).Shown("1990")
+			h.Begin(Operation{Kind: Read, Key: "k"}).Returned("1990")
 		}
 		began := time.Now()
 		v := h.Check(10 * time.Second)
 		require.Empty(t, v.Undecided)
-		require.Equal(t, stale, len(v.Broken) == 1, v.Broken)
+		require.Equal(t, stale, len(v.Violations) == 1, v.Violations)
 		require.Less(t, time.Since(began), 5*time.Second)
 	}
 }
@@ -143,14 +143,14 @@ func TestUndecided(t *testing.T) {
 		calls = append(calls, h.Begin(Operation{Kind: Write, Key: "k", Value: "1"}), h.Begin(Operation{Kind: Write, Key: "k", Value: "2"}))
 	}
 	for i := range 100 {
-		h.Begin(Operation{Kind: Read, Key: "k"}).Shown(fmt.Sprint(1 + i%2))
+		h.Begin(Operation{Kind: Read, Key: "k"}).Returned(fmt.Sprint(1 + i%2))
 	}
-	h.Begin(Operation{Kind: Read, Key: "k"}).Shown("3")
+	h.Begin(Operation{Kind: Read, Key: "k"}).Returned("3")
 	for _, c := range calls {
 		c.Done()
 	}
 	v := h.Check(20 * time.Millisecond)
-	require.Empty(t, v.Broken)
+	require.Empty(t, v.Violations)
 	require.Equal(t, []string{"k"}, v.Undecided)
 }
 
@@ -171,7 +171,7 @@ func TestConcurrentCallers(t *testing.T) {
 					mu.Lock()
 					shown := is
 					mu.Unlock()
-					c.Shown(shown)
+					c.Returned(shown)
 				case 2:
 					c := h.Begin(Operation{Kind: Write, Key: "k", Value: value})
 					mu.Lock()
@@ -203,7 +203,7 @@ func TestConcurrentCallers(t *testing.T) {
 	callers.Wait()
 	require.Equal(t, 1600, h.Len())
 	v := h.Check(20 * time.Second)
-	require.Empty(t, v.Broken)
+	require.Empty(t, v.Violations)
 	require.Empty(t, v.Undecided)
 	require.Equal(t, 1, v.Keys)
 }

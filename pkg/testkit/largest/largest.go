@@ -19,8 +19,8 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// copies is the maximum replication factor.
-const copies = 9
+// maxReplicas is the maximum replication factor.
+const maxReplicas = 9
 
 // Name returns a maximum-length name that is unique to i.
 func Name(i int) string { return fmt.Sprintf("n%062d", i) }
@@ -69,7 +69,7 @@ func (b *builder) apply(cmd registry.Command) {
 func Registry(t testing.TB) registry.Registry {
 	t.Helper()
 	settings := protocol.DefaultSettings()
-	settings.ReplicationFactor = copies
+	settings.ReplicationFactor = maxReplicas
 	b := &builder{t: t}
 	b.apply(registry.Command{Found: &registry.Found{Cluster: strings.Repeat("f", 32), Settings: settings}})
 	for i := range registry.MaxNodes {
@@ -82,7 +82,7 @@ func Registry(t testing.TB) registry.Registry {
 	b.fillMap()
 	b.apply(registry.Command{RaiseLevel: program().FeatureLevel})
 	for i := range protocol.MaxAsyncStandbys {
-		asyncStandby := b.reg.Nodes[Name(copies+i)]
+		asyncStandby := b.reg.Nodes[Name(maxReplicas+i)]
 		asyncStandby.Async = true
 		b.apply(registry.Command{Register: &registry.Register{Empty: true, Node: asyncStandby}})
 	}
@@ -124,7 +124,7 @@ func Registry(t testing.TB) registry.Registry {
 func (b *builder) fillMap() {
 	var nodes []protocol.ReplicaIncarnation
 	var all []protocol.UUID
-	for n := range copies {
+	for n := range maxReplicas {
 		nodes = append(nodes, replicaIncarnation(n))
 		all = append(all, replicaIncarnation(n).UUID)
 	}
@@ -136,7 +136,7 @@ func (b *builder) fillMap() {
 	b.apply(registry.Command{Promote: &registry.Promote{
 		Map: mapID(0), Version: config.Version + 1, Primary: nodes[0], Down: all[1:],
 	}})
-	for i := range copies {
+	for i := range maxReplicas {
 		b.apply(registry.Command{SetMaintenance: &registry.SetMaintenance{Node: Name(i), On: true}})
 	}
 }
@@ -179,7 +179,7 @@ func Heartbeat(reg registry.Registry) *wire.Heartbeat {
 		}
 	}
 	var peers []protocol.PeerReport
-	for i := range copies + protocol.MaxAsyncStandbys {
+	for i := range maxReplicas + protocol.MaxAsyncStandbys {
 		peers = append(peers, protocol.PeerReport{
 			UUID: replicaIncarnation(i).UUID, Durable: math.MaxUint64, BehindMS: math.MaxInt64, WriteDelayMS: math.MaxInt64,
 		})

@@ -49,9 +49,9 @@ type state struct {
 	pending []change        // directory changes that are not yet durable, oldest first
 	locks   map[string]bool // locked paths
 
-	steps        int // steps executed so far
-	powerCutStep int // step after which power is lost; 0 means never
-	fullStep     int // step at which the disk becomes full; 0 means never
+	steps         int // steps executed so far
+	powerLossStep int // step after which power is lost; 0 means never
+	fullStep      int // step at which the disk becomes full; 0 means never
 
 	used        int64 // total size of all files
 	capacity    int64 // maximum for used; 0 means unlimited
@@ -154,7 +154,7 @@ func (d *Disk) Steps() int {
 func (d *Disk) StopAfter(n int) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	d.powerCutStep = d.steps + n
+	d.powerLossStep = d.steps + n
 	d.off = n == 0
 }
 
@@ -172,7 +172,7 @@ func (d *Disk) Kill() *Disk {
 	defer d.mu.Unlock()
 	d.off = true
 	s := *d.state
-	s.locks, s.powerCutStep = map[string]bool{}, 0
+	s.locks, s.powerLossStep = map[string]bool{}, 0
 	return &Disk{state: &s}
 }
 
@@ -417,7 +417,7 @@ func (d *Disk) step() error {
 	if d.readOnly {
 		return syscall.EROFS
 	}
-	if d.powerCutStep > 0 && d.steps >= d.powerCutStep {
+	if d.powerLossStep > 0 && d.steps >= d.powerLossStep {
 		d.off = true
 		return ErrPowerOff
 	}

@@ -13,7 +13,7 @@ type Resolver uint8
 const (
 	ResolverResponds Resolver = iota // each name resolves to itself
 	ResolverFails                    // every lookup fails immediately
-	ResolverSilent                   // every lookup hangs
+	ResolverHangs                    // every lookup hangs
 )
 
 // SetResolver sets the resolver's behavior.

@@ -21,7 +21,7 @@ func TestResolver(t *testing.T) {
 		_, err = h.Lookup(t.Context(), "b")
 		require.ErrorAs(t, err, new(*net.DNSError))
 
-		n.SetResolver(ResolverSilent)
+		n.SetResolver(ResolverHangs)
 		short, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
 		_, err = h.Lookup(short, "b")

@@ -21,13 +21,13 @@ const (
 // stream is one direction of a connection, holding data that was sent but not yet read. It is guarded by the network's
 // mutex.
 type stream struct {
-	net      *Net
-	link     *link
-	queue    []segment // in send order
-	arrived  int       // number of queued segments that have arrived
-	bytes    int       // bytes in the queue
-	ended    ending    // as seen by the receiver
-	lineFree time.Time // when a rate-limited link can send the next segment
+	net        *Net
+	link       *link
+	queue      []segment // in send order
+	arrived    int       // number of queued segments that have arrived
+	bytes      int       // bytes in the queue
+	ended      ending    // as seen by the receiver
+	nextSendAt time.Time // when a rate-limited link can send the next segment
 }
 
 // segment carries either data or an end-of-stream marker.
@@ -43,11 +43,11 @@ func (s *stream) send(data []byte, end ending, now time.Time) {
 		s.block(now)
 	}
 	start := now
-	if s.lineFree.After(start) {
-		start = s.lineFree
+	if s.nextSendAt.After(start) {
+		start = s.nextSendAt
 	}
-	s.lineFree = start.Add(s.link.sendTime(len(data)))
-	arrival := s.lineFree.Add(s.link.transitTime(s.net.rng))
+	s.nextSendAt = start.Add(s.link.sendTime(len(data)))
+	arrival := s.nextSendAt.Add(s.link.transitTime(s.net.rng))
 	if k := len(s.queue); k > 0 && s.queue[k-1].arrival.After(arrival) {
 		arrival = s.queue[k-1].arrival // segments are never reordered
 	}

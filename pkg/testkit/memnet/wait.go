@@ -42,7 +42,7 @@ func (a *alarm) await(mu *sync.Mutex, at, now time.Time) {
 		a.timer.Stop()
 	}
 	a.waiting, a.at = true, time.Time{}
-	a.ringBy(at, now)
+	a.notifyBy(at, now)
 	mu.Unlock()
 	select {
 	case <-a.notifier:
@@ -53,8 +53,8 @@ func (a *alarm) await(mu *sync.Mutex, at, now time.Time) {
 	a.timer.Stop()
 }
 
-// ring wakes the waiter immediately.
-func (a *alarm) ring() {
+// notify wakes the waiter immediately.
+func (a *alarm) notify() {
 	if a.waiting {
 		select {
 		case a.notifier <- struct{}{}:
@@ -63,12 +63,12 @@ func (a *alarm) ring() {
 	}
 }
 
-// ringBy wakes the waiter no later than at. A zero time has no effect.
-func (a *alarm) ringBy(at, now time.Time) {
+// notifyBy wakes the waiter no later than at. A zero time has no effect.
+func (a *alarm) notifyBy(at, now time.Time) {
 	switch {
 	case !a.waiting || at.IsZero():
 	case !at.After(now):
-		a.ring()
+		a.notify()
 	case a.at.IsZero() || at.Before(a.at):
 		a.at = at
 		a.timer.Reset(at.Sub(now))

@@ -61,8 +61,8 @@ func (m Mutant) editedFiles() (map[string]string, error) {
 			texts[path] = string(b)
 		}
 		if n := strings.Count(texts[path], e.Old); n != 1 {
-			return nil, fmt.Errorf("mutant %q: %s should hold this exactly once, and holds it %d times; "+
-				"bring the mutant up to date with the source:\n%s", m.Rule, e.File, n, e.Old)
+			return nil, fmt.Errorf("mutant %q: %s must contain this text exactly once, found %d times; "+
+				"update the mutant to match the source:\n%s", m.Rule, e.File, n, e.Old)
 		}
 		texts[path] = strings.Replace(texts[path], e.Old, e.New, 1)
 	}
@@ -81,13 +81,13 @@ type Trial struct {
 type Result struct {
 	// Caught lists the failed tests, or the panic that aborted them. No new test starts after the first failure. It is
 	// empty if the mutant survived.
-	Caught []string
-	Output string
-	Took   time.Duration // including the build
+	Caught  []string
+	Output  string
+	Elapsed time.Duration // including the build
 }
 
 // errInconclusive indicates that the mutant did not compile or its tests did not finish.
-var errInconclusive = errors.New("the trial shows nothing")
+var errInconclusive = errors.New("inconclusive trial")
 
 var (
 	failedTest = regexp.MustCompile(`(?m)^--- FAIL: (\S+)`)
@@ -115,7 +115,7 @@ func (m Mutant) Try(ctx context.Context, dir string, t Trial) (Result, error) {
 	// Clear Env so that the tests do not recursively run their own mutants.
 	cmd.Env = slices.Concat(os.Environ(), []string{testsize.Variable + "=1"}, t.Env, []string{Env + "="})
 	out, err := cmd.CombinedOutput()
-	r := Result{Output: string(out), Took: time.Since(began)}
+	r := Result{Output: string(out), Elapsed: time.Since(began)}
 	if err == nil {
 		return r, nil
 	}
@@ -126,7 +126,7 @@ func (m Mutant) Try(ctx context.Context, dir string, t Trial) (Result, error) {
 	case ctx.Err() != nil:
 		return r, fmt.Errorf("%w: %w", errInconclusive, ctx.Err())
 	case strings.Contains(r.Output, "panic: test timed out after"):
-		return r, fmt.Errorf("%w: the tests did not end within %s", errInconclusive, limit)
+		return r, fmt.Errorf("%w: tests timed out after %s", errInconclusive, limit)
 	case len(r.Caught) == 0 && panicked.MatchString(r.Output):
 		r.Caught = []string{panicked.FindString(r.Output)}
 	case len(r.Caught) == 0:

@@ -64,9 +64,9 @@ func TestTrialsThatShowNothing(t *testing.T) {
 		says  string
 	}{
 		"it cannot be built":      {Edit{subject, "return b", "return c"}, Trial{}, "undefined: c"},
-		"its tests do not end":    {Edit{subject, "return b", "for {\n\t}"}, Trial{Limit: time.Second}, "did not end within 1s"},
-		"the place is not there":  {Edit{subject, "return c", "return d"}, Trial{}, "holds it 0 times"},
-		"the place is there more": {Edit{subject, "\treturn", "\treturn 1 +"}, Trial{}, "holds it 2 times"},
+		"its tests do not end":    {Edit{subject, "return b", "for {\n\t}"}, Trial{Limit: time.Second}, "tests timed out after 1s"},
+		"the place is not there":  {Edit{subject, "return c", "return d"}, Trial{}, "found 0 times"},
+		"the place is there more": {Edit{subject, "\treturn", "\treturn 1 +"}, Trial{}, "found 2 times"},
 		"the file is not there":   {Edit{"testdata/nothing.go", "a", "b"}, Trial{}, "no such file"},
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -167,7 +167,7 @@ func (c *Cluster) runClock(ctx context.Context) error {
 		now := time.Now()
 		if c.faults.check() == nil {
 			for _, m := range c.maps {
-				m.Pass(min(now.Sub(last), fakemap.MaxStep))
+				m.Advance(min(now.Sub(last), fakemap.MaxStep))
 			}
 		}
 		last = now

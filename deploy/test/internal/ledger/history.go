@@ -60,15 +60,15 @@ func settle(calls []pendingCall, a response) {
 	for _, c := range calls {
 		switch {
 		case a.verdict == done && c.kind == history.Read:
-			c.Shown(numberIn(a.body))
+			c.Returned(numberIn(a.body))
 		case a.verdict == done:
 			c.Done()
 		case a.verdict == failed && c.kind == history.Read:
-			c.Shown("")
+			c.Returned("")
 		case a.verdict == failed && c.kind == history.Swap:
 			c.Failed()
 		case a.verdict == rejected, a.verdict == failed:
-			c.Withdrawn()
+			c.NotApplied()
 		}
 	}
 }
@@ -83,10 +83,10 @@ func (l *Ledger) checkHistory(items []wire.Item) {
 		}
 	}
 	for _, key := range l.history.Keys() {
-		l.history.Begin(history.Operation{Kind: history.Read, Key: key}).Shown(exists[key])
+		l.history.Begin(history.Operation{Kind: history.Read, Key: key}).Returned(exists[key])
 	}
 	v := l.history.Check(checkTimeout)
-	for _, finding := range v.Broken {
+	for _, finding := range v.Violations {
 		l.violate("%s", finding)
 	}
 	l.mu.Lock()

@@ -246,7 +246,7 @@ func TestCheck_DetectsStaleReadAndLostWrite(t *testing.T) {
 			s.stale = test.stale
 			write(t, s, l, 80)
 			l.Check(s.list())
-			require.True(t, slices.ContainsFunc(l.Violations(), func(v string) bool { return strings.Contains(v, "no order explains its") }), "%v", l.Violations())
+			require.True(t, slices.ContainsFunc(l.Violations(), func(v string) bool { return strings.Contains(v, "not linearizable") }), "%v", l.Violations())
 			require.Positive(t, l.Counts().Checked)
 		})
 	}

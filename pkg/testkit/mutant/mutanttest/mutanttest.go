@@ -31,7 +31,7 @@ func Run(t *testing.T, mutants []mutant.Mutant, trial mutant.Trial, found func(*
 					found(t, r)
 					return
 				}
-				t.Logf("caught by %s, in %.1f s", strings.Join(r.Caught, ", "), r.Took.Seconds())
+				t.Logf("caught by %s, in %.1f s", strings.Join(r.Caught, ", "), r.Elapsed.Seconds())
 			})
 		}
 	})
