@@ -25,7 +25,7 @@ const replicas = 2
 const MaxStep = 200 * time.Millisecond
 
 const (
-	markInterval    = 30 * time.Second // how often Pass records a mark
+	markInterval    = 30 * time.Second // how often Advance records a mark
 	maxHistoryBytes = 256 << 20        // a larger history is compacted regardless of age
 )
 
@@ -46,7 +46,7 @@ type Map struct {
 	data     *store.Map
 	view     *store.ReadView // current state of data
 	watchErr error           // if non-nil, all watches fail with it
-	now      time.Duration   // the map's clock: the sum of all Pass steps
+	now      time.Duration   // the map's clock: the sum of all Advance steps
 	// unrecorded is the portion of now that was lost in failovers. Lease checkpoints exclude it.
 	unrecorded time.Duration
 	leases     map[kv.LeaseID]lease
