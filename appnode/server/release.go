@@ -35,7 +35,8 @@ import (
 // invalidated if the node has been a member in the meantime.
 //
 // Confirmation runs on its own goroutine, because a request to a dead primary is slow and must not block Run from
-// opening replicas. The rules are implemented by [replication.Spare]. See "Deleting a copy" in pkg/protocol/DESIGN.md.
+// opening replicas. The rules are implemented by [replication.Spare]. See "Deleting stray replicas" in
+// pkg/protocol/DESIGN.md.
 
 const (
 	// confirmInterval is the minimum interval between rounds of confirmation requests.

@@ -212,7 +212,7 @@ func open(ctx context.Context, o Options, buckets consensus.BucketClient) (*moni
 	m.membership = consensus.NewMembership(m.store)
 	m.requests = newRequestTally(m.membership.PeerReports)
 	var compared sync.Once
-	o.Protocol.Generation = rand.Text() // See pkg/protocol/DESIGN.md, "An old copy of the registry".
+	o.Protocol.Generation = rand.Text() // See pkg/protocol/DESIGN.md, "Stale registry detection".
 	m.coordinator = coordinator.New(coordinator.Options{
 		Name:       o.Name,
 		Store:      m.store,

@@ -40,8 +40,8 @@ import (
 // the final batch is indistinguishable from a torn write, and is truncated.
 //
 // Recovery runs on the goroutine that calls Open, before the Journal is shared, so it takes no locks. It is itself
-// crash-safe: scanning is read-only, and the repair is an ordinary truncation (truncate.go). See "Opening: the end, or
-// damage?" in DESIGN.md.
+// crash-safe: scanning is read-only, and the repair is an ordinary truncation (truncate.go). See "Recovery" in
+// DESIGN.md.
 
 // recoverJournal implements Open. If the files are corrupt, the error is a *corruption.
 func (d directory) recoverJournal() (*Journal, Opened, error) {

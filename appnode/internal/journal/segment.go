@@ -40,7 +40,7 @@ const fullRetryDelay = time.Second
 //
 // The drawback is that the file size does not mark the end of the records. Instead, only zeros may follow the last
 // batch, and recovery treats any other byte as a torn write or corruption. This is why truncated bytes are zeroed and
-// segment files are never recycled. See "Files" and "Why not simpler" in DESIGN.md.
+// segment files are never recycled. See "Files" and "Rejected alternatives" in DESIGN.md.
 //
 // header, file, seed and size are immutable. The other fields describe the durable batches; modifying them requires
 // both the Journal's writeLock and mu, so either suffices for reading. Only the holder of writeLock writes to the file,

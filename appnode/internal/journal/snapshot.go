@@ -30,7 +30,7 @@ import (
 //
 // WriteSnapshot, InstallSnapshot and Trim hold snapshotLock throughout. They take writeLock only to publish the
 // snapshot's position, switch generations, and detach old segments. OpenSnapshot and StreamSnapshot take neither lock.
-// See "Files" and "Snapshots do not stop writers" in DESIGN.md.
+// See "Files" and "Snapshots" in DESIGN.md.
 
 // snapshotName is the file name of the latest snapshot.
 const snapshotName = "snapshot"

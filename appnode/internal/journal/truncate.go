@@ -45,7 +45,7 @@ import (
 // does not take snapshotLock, so it never waits for a snapshot in progress; instead it rejects positions below
 // Journal.pendingSnapshot. Truncation during Open needs no locks, because no Journal exists yet.
 //
-// See "Cutting off records" and "Why not simpler" in DESIGN.md.
+// See "Truncation" and "Rejected alternatives" in DESIGN.md.
 
 // intentName is the name of the file that holds a truncateIntent.
 const intentName = "cut"

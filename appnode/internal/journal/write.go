@@ -28,7 +28,7 @@ import (
 // Any other error leaves the file in an unknown state and makes the journal unusable.
 //
 // Write and [Journal.EnsureSpace] hold writeLock throughout, and all other methods in this file require it. See
-// "Writing a batch" and "A full disk" in DESIGN.md.
+// "Write path" and "Full disks" in DESIGN.md.
 
 // Write durably appends a batch. The first BatchHeaderSize bytes of batch are overwritten with the header, and must be
 // followed by records whose seqs continue from Last. If Write returns nil, the entire batch is durable.

@@ -89,7 +89,7 @@ func (p Promote) HasOther(config protocol.MapConfig) bool {
 
 // ForcedFailover promotes a replica outside the in-sync set, losing every write that the replica is missing. It becomes
 // the only in-sync replica, because the others have a divergent history and must not be promoted later. Only an
-// operator can force a failover, and the reason is recorded in the history. See "Override" in DESIGN.md.
+// operator can force a failover, and the reason is recorded in the history. See "Forced failover" in DESIGN.md.
 type ForcedFailover struct {
 	Map     protocol.MapID              `json:"map"`
 	Version protocol.Version            `json:"version"` // expected configuration version

@@ -11,7 +11,7 @@ import (
 )
 
 // RaiseEpoch moves a map's current primary to a new epoch of at least Epoch. A restore derives its revisions from that
-// epoch, so a later forced failover continues above them even on a replica that missed the restore. See "Restoring" in
+// epoch, so a later forced failover continues above them even on a replica that missed the restore. See "Restores" in
 // DESIGN.md.
 type RaiseEpoch struct {
 	Map     protocol.MapID   `json:"map"`

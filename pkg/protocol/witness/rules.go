@@ -4,7 +4,7 @@
 // performs no I/O and never reads the clock.
 //
 // Start with [Rules] in rules.go, which enforces safety. [Voter] in voter.go decides when to apply the rules. See
-// ../DESIGN.md, "A bucket as the third vote".
+// ../DESIGN.md, "Witness".
 package witness
 
 import (
