@@ -35,7 +35,7 @@ import (
 // invalidated if the node has been a member in the meantime.
 //
 // Confirmation runs on its own goroutine, because a request to a dead primary is slow and must not block Run from
-// opening replicas. The rules are implemented by [replication.Spare]. See "Deleting stray replicas" in
+// opening replicas. The rules are implemented by [replication.StrayReplica]. See "Deleting stray replicas" in
 // pkg/protocol/DESIGN.md.
 
 const (
