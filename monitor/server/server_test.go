@@ -32,9 +32,9 @@ type logWatcher struct {
 	once atomic.Bool
 }
 
-func (f *logWatcher) Write(line []byte) (int, error) {
-	if strings.Contains(string(line), f.text) && !f.once.Swap(true) {
-		close(f.seen)
+func (w *logWatcher) Write(line []byte) (int, error) {
+	if strings.Contains(string(line), w.text) && !w.once.Swap(true) {
+		close(w.seen)
 	}
 	return len(line), nil
 }

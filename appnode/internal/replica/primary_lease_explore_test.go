@@ -86,107 +86,107 @@ type lockState struct {
 	event  string
 }
 
-func (w *lockState) time() time.Time            { return time.Time{}.Add(w.now) }
-func (w *lockState) committed() *store.ReadView { return w.states[1] }
-func (w *lockState) latest() *store.ReadView    { return w.states[len(w.states)-1] }
-func (w *lockState) allCommitted() bool         { return len(w.states) == 2 }
+func (l *lockState) time() time.Time            { return time.Time{}.Add(l.now) }
+func (l *lockState) committed() *store.ReadView { return l.states[1] }
+func (l *lockState) latest() *store.ReadView    { return l.states[len(l.states)-1] }
+func (l *lockState) allCommitted() bool         { return len(l.states) == 2 }
 
-func (w *lockState) must(err error) {
+func (l *lockState) must(err error) {
 	if err != nil {
-		w.t.Fatal(err, w.trace())
+		l.t.Fatal(err, l.trace())
 	}
 }
 
 // write appends one record.
-func (w *lockState) write(apply func(*store.Map, protocol.Position) error) *store.Map {
-	m := w.latest().Map(0)
-	w.must(apply(m, protocol.Position{Epoch: w.epoch, Seq: m.Position().Seq + 1}))
-	w.states = append(slices.Clip(w.states), m.ReadView())
+func (l *lockState) write(apply func(*store.Map, protocol.Position) error) *store.Map {
+	m := l.latest().Map(0)
+	l.must(apply(m, protocol.Position{Epoch: l.epoch, Seq: m.Position().Seq + 1}))
+	l.states = append(slices.Clip(l.states), m.ReadView())
 	return m
 }
 
-func (w *lockState) execute(t *kv.Txn) {
-	if w.latest().NeedsFirstCheckpoint(t) && (w.level >= leaseClockLevel || w.without == ruleLevel) {
-		w.checkpoint()
+func (l *lockState) execute(t *kv.Txn) {
+	if l.latest().NeedsFirstCheckpoint(t) && (l.level >= leaseClockLevel || l.without == ruleLevel) {
+		l.checkpoint()
 	}
-	w.write(func(m *store.Map, pos protocol.Position) error {
+	l.write(func(m *store.Map, pos protocol.Position) error {
 		v, _, err := m.Execute(t, pos, 1, nil)
-		w.must(v.Err)
+		l.must(v.Err)
 		return err
 	})
 }
 
-func (w *lockState) checkpoint() {
-	r := w.clock.reading(w.committed().Position().Seq, w.time())
-	if w.without == ruleResponded {
-		r.Responded = w.latest().Position().Seq
+func (l *lockState) checkpoint() {
+	r := l.clock.reading(l.committed().Position().Seq, l.time())
+	if l.without == ruleResponded {
+		r.Responded = l.latest().Position().Seq
 	}
-	if w.without == ruleBound {
+	if l.without == ruleBound {
 		r.Start = r.Elapsed
 	}
-	w.write(func(m *store.Map, pos protocol.Position) error {
+	l.write(func(m *store.Map, pos protocol.Position) error {
 		return m.ApplyLeaseClock(pos, store.AppendLeaseClock(nil, r))
 	})
 }
 
 // grant grants a lease, which represents holding the lock.
-func (w *lockState) grant(id kv.LeaseID) {
-	w.execute(&kv.Txn{Then: []kv.Op{{Kind: kv.OpGrant, Lease: id, TTL: lockTTL}}})
-	w.clock.start(id, leaseTimer{ttl: lockTTL, grantSeq: w.latest().Position().Seq, mayHoldLock: true}, w.time())
+func (l *lockState) grant(id kv.LeaseID) {
+	l.execute(&kv.Txn{Then: []kv.Op{{Kind: kv.OpGrant, Lease: id, TTL: lockTTL}}})
+	l.clock.start(id, leaseTimer{ttl: lockTTL, grantSeq: l.latest().Position().Seq, mayHoldLock: true}, l.time())
 }
 
 func annHas(v *store.ReadView) bool { return v.LeaseTime(annsLease).TTL != 0 }
 
 // pass starts a round, confirms it immediately and advances time by d.
-func (w *lockState) pass(d time.Duration) {
-	w.clock.addRound(leaseRound{uint64(w.now), w.time(), w.latest().Position().Seq})
-	w.advance()
-	w.now += d
+func (l *lockState) pass(d time.Duration) {
+	l.clock.addRound(leaseRound{uint64(l.now), l.time(), l.latest().Position().Seq})
+	l.advance()
+	l.now += d
 }
 
-func (w *lockState) advance() { w.clock.advance(uint64(w.now), w.committed().Position().Seq, w.time()) }
+func (l *lockState) advance() { l.clock.advance(uint64(l.now), l.committed().Position().Seq, l.time()) }
 
 // commit commits one record. If it is Ann's grant, she receives the response.
-func (w *lockState) commit() {
-	w.states = w.states[1:]
-	if w.grantPending && w.committed().Position().Seq >= w.grantSeq {
-		w.grantPending = false
-		if t, ok := w.clock.leases[annsLease]; ok {
-			w.clock.start(annsLease, t, w.time())
-			if !w.responseLost {
-				w.annUntil = w.now + annHoldTime
+func (l *lockState) commit() {
+	l.states = l.states[1:]
+	if l.grantPending && l.committed().Position().Seq >= l.grantSeq {
+		l.grantPending = false
+		if t, ok := l.clock.leases[annsLease]; ok {
+			l.clock.start(annsLease, t, l.time())
+			if !l.responseLost {
+				l.annUntil = l.now + annHoldTime
 			}
 		}
 	}
-	w.advance()
+	l.advance()
 }
 
-func (w *lockState) commitAll() {
-	for !w.allCommitted() {
-		w.commit()
+func (l *lockState) commitAll() {
+	for !l.allCommitted() {
+		l.commit()
 	}
 }
 
 // beginEpoch promotes a primary that has the given states. Its epoch-start commits them.
-func (w *lockState) beginEpoch(states []*store.ReadView, fork []byte) {
-	w.states, w.epoch = states, w.epoch+1
-	w.responseLost, w.grantPending = w.responseLost || w.grantPending, false
-	w.recordQueued = w.recordQueued && w.without == ruleOwnEpoch
-	w.clock.resume(w.latest().Map(0), w.time())
-	m := w.write(func(m *store.Map, pos protocol.Position) error { return m.ApplyEpochStart(pos, fork) })
+func (l *lockState) beginEpoch(states []*store.ReadView, fork []byte) {
+	l.states, l.epoch = states, l.epoch+1
+	l.responseLost, l.grantPending = l.responseLost || l.grantPending, false
+	l.recordQueued = l.recordQueued && l.without == ruleOwnEpoch
+	l.clock.resume(l.latest().Map(0), l.time())
+	m := l.write(func(m *store.Map, pos protocol.Position) error { return m.ApplyEpochStart(pos, fork) })
 	if fork != nil {
-		w.clock.restartAll(m, w.time())
+		l.clock.restartAll(m, l.time())
 	}
-	if t, ok := w.clock.leases[annsLease]; ok && w.without == ruleMargin {
+	if t, ok := l.clock.leases[annsLease]; ok && l.without == ruleMargin {
 		t.mayHoldLock = false
-		w.clock.leases[annsLease] = t
+		l.clock.leases[annsLease] = t
 	}
-	w.commitAll()
+	l.commitAll()
 }
 
 // skipsRecord reports whether the disabled rule allows a renewal without a record.
-func (w *lockState) skipsRecord() bool {
-	return w.without == ruleMarked || (w.level == 0 && (w.without == ruleLevel || w.without == ruleState))
+func (l *lockState) skipsRecord() bool {
+	return l.without == ruleMarked || (l.level == 0 && (l.without == ruleLevel || l.without == ruleState))
 }
 
 // spend decrements a bound and reports whether any budget was left.
@@ -347,24 +347,24 @@ type lockKey struct {
 	}
 }
 
-func (w *lockState) key() lockKey {
+func (l *lockState) key() lockKey {
 	k := lockKey{
-		lockFacts: w.lockFacts, elapsed: w.clock.elapsed, counted: w.clock.countedUntil, timer: w.clock.leases[annsLease],
-		committed: w.committed().Position().Seq, last: w.latest().Position().Seq,
+		lockFacts: l.lockFacts, elapsed: l.clock.elapsed, counted: l.clock.countedUntil, timer: l.clock.leases[annsLease],
+		committed: l.committed().Position().Seq, last: l.latest().Position().Seq,
 	}
-	for i, r := range w.clock.rounds {
+	for i, r := range l.clock.rounds {
 		k.rounds[i].at, k.rounds[i].seq = time.Duration(r.number), r.lastSeq
 	}
-	for i, s := range w.states {
+	for i, s := range l.states {
 		k.states[i].lease, k.states[i].elapsed = s.LeaseTime(annsLease), s.LeaseClock()
 	}
 	return k
 }
 
-func (w *lockState) trace() string {
+func (l *lockState) trace() string {
 	var events []string
-	for ; w.from != nil; w = w.from {
-		events = append(events, w.event)
+	for ; l.from != nil; l = l.from {
+		events = append(events, l.event)
 	}
 	slices.Reverse(events)
 	return strings.Join(events, "; ")

@@ -293,8 +293,8 @@ type recordingConn struct {
 	all [][]byte
 }
 
-func (w *recordingConn) Write(b []byte) (int, error) {
-	w.all = append(w.all, bytes.Clone(b))
+func (c *recordingConn) Write(b []byte) (int, error) {
+	c.all = append(c.all, bytes.Clone(b))
 	return len(b), nil
 }
 

@@ -282,7 +282,7 @@ func (u *upgrade) useClients(key string, clients ...string) {
 		value := fmt.Sprintf("client%d", i)
 		u.mustRun(client, "put", key, value)
 		require.Contains(u.t, u.mustRun(client, "get", key), value)
-		require.Contains(u.t, u.mustRun(client, "status"), "app2")
+		require.Contains(u.t, u.mustRun(client, "status", "-o", "json"), "app2")
 	}
 }
 

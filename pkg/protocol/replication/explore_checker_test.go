@@ -28,26 +28,26 @@ type epochRecords struct {
 	acked       protocol.Seq // highest acknowledged seq, or 0
 }
 
-func (l *checker) fail(format string, args ...any) {
-	if l.violation == "" {
-		l.violation = fmt.Sprintf(format, args...)
+func (c *checker) fail(format string, args ...any) {
+	if c.violation == "" {
+		c.violation = fmt.Sprintf(format, args...)
 	}
 }
 
 // epochStarted checks that an epoch belongs to one incarnation, and that its primary has every acknowledged record
 // (leader completeness).
-func (l *checker) epochStarted(m *machine) {
-	prim := &l.epochs[m.lead]
+func (c *checker) epochStarted(m *machine) {
+	prim := &c.epochs[m.lead]
 	if prim.first != 0 {
-		l.fail("both %s and %s start epoch %d", prim.by, m.me, m.lead)
+		c.fail("both %s and %s start epoch %d", prim.by, m.me, m.lead)
 	}
 	*prim = epochRecords{by: m.me, before: m.last(), first: m.last().Seq + 1, last: m.last().Seq}
 	// A delayed configuration can still start the primary of a superseded epoch. That primary may lack later records,
 	// but cannot commit anything.
 	for e := m.lead - 1; e > 0; e-- {
-		if told := (protocol.Position{Epoch: e, Seq: l.epochs[e].acked}); told.Seq > 0 {
+		if told := (protocol.Position{Epoch: e, Seq: c.epochs[e].acked}); told.Seq > 0 {
 			if !hasPosition(m, told, len(m.journal)) {
-				l.fail("%s becomes primary of epoch %d with %s, but %s was acknowledged", m.me, m.lead, m.last(), told)
+				c.fail("%s becomes primary of epoch %d with %s, but %s was acknowledged", m.me, m.lead, m.last(), told)
 			}
 			return
 		}
@@ -55,23 +55,23 @@ func (l *checker) epochStarted(m *machine) {
 }
 
 // appended checks that a primary appends at an unused position.
-func (l *checker) appended(m *machine, at protocol.Position) {
-	prim := &l.epochs[at.Epoch]
+func (c *checker) appended(m *machine, at protocol.Position) {
+	prim := &c.epochs[at.Epoch]
 	if prim.by != m.me || at.Seq != prim.last+1 {
-		l.fail("%s appends %s, but %s appended up to %d", m.me, at, prim.by, prim.last)
+		c.fail("%s appends %s, but %s appended up to %d", m.me, at, prim.by, prim.last)
 	}
 	prim.last = at.Seq
 }
 
 // replicated checks Raft's log matching property. It must be called before the record is added to the journal.
-func (l *checker) replicated(m *machine, at protocol.Position) {
-	prim := &l.epochs[at.Epoch]
+func (c *checker) replicated(m *machine, at protocol.Position) {
+	prim := &c.epochs[at.Epoch]
 	before := protocol.Position{Epoch: at.Epoch, Seq: at.Seq - 1}
 	if at.Seq == prim.first {
 		before = prim.before
 	}
 	if m.last() != before {
-		l.fail("%s appends %s after %s, but it was created after %s", m.me, at, m.last(), before)
+		c.fail("%s appends %s after %s, but it was created after %s", m.me, at, m.last(), before)
 	}
 }
 
@@ -81,61 +81,61 @@ func hasPosition(m *machine, at protocol.Position, n int) bool {
 }
 
 // committed checks that all replicas commit the same records.
-func (l *checker) committed(m *machine, from, to protocol.Seq) {
+func (c *checker) committed(m *machine, from, to protocol.Seq) {
 	switch {
 	case to < from:
-		l.fail("%s: commit seq regresses from %d to %d", m.me, from, to)
+		c.fail("%s: commit seq regresses from %d to %d", m.me, from, to)
 		return
 	case int(to) > m.durable:
-		l.fail("%s commits %d but has synced only %d", m.me, to, m.durable)
+		c.fail("%s commits %d but has synced only %d", m.me, to, m.durable)
 		return
 	}
 	if m.core.Role() == protocol.RolePrimary {
-		l.maxCommit = max(l.maxCommit, to)
+		c.maxCommit = max(c.maxCommit, to)
 	}
-	if to > l.maxCommit {
-		l.fail("%s commits %d, but no primary committed past %d", m.me, to, l.maxCommit)
+	if to > c.maxCommit {
+		c.fail("%s commits %d, but no primary committed past %d", m.me, to, c.maxCommit)
 	}
 	for seq := from + 1; seq <= to; seq++ {
 		at := m.journal[seq-1].at
-		if int(seq) > len(l.history) {
-			l.history = append(l.history, at)
-		} else if l.history[seq-1] != at {
-			l.fail("%s applies %s, but %s was applied elsewhere", m.me, at, l.history[seq-1])
+		if int(seq) > len(c.history) {
+			c.history = append(c.history, at)
+		} else if c.history[seq-1] != at {
+			c.fail("%s applies %s, but %s was applied elsewhere", m.me, at, c.history[seq-1])
 		}
 	}
 }
 
-func (l *checker) acknowledged(at protocol.Position) {
-	l.epochs[at.Epoch].acked = at.Seq
-	if at.Compare(l.maxAcked) > 0 {
-		l.maxAcked = at
+func (c *checker) acknowledged(at protocol.Position) {
+	c.epochs[at.Epoch].acked = at.Seq
+	if at.Compare(c.maxAcked) > 0 {
+		c.maxAcked = at
 	}
 }
 
-func (l *checker) registry(before, now protocol.MapConfig) {
+func (c *checker) registry(before, now protocol.MapConfig) {
 	if (now.Version <= before.Version && (now.Epoch != before.Epoch || !slices.Equal(now.InSync, before.InSync))) || now.Version < before.Version || now.Epoch < before.Epoch {
-		l.fail("configuration changes from v%d epoch %d to v%d epoch %d", before.Version, before.Epoch, now.Version, now.Epoch)
+		c.fail("configuration changes from v%d epoch %d to v%d epoch %d", before.Version, before.Epoch, now.Version, now.Epoch)
 	}
 	if now.Epoch > before.Epoch && before.Epoch > 0 && !slices.Equal(now.InSync, before.InSync) {
-		l.fail("the promotion to epoch %d changes the in-sync set from %v to %v", now.Epoch, before.InSync, now.InSync)
+		c.fail("the promotion to epoch %d changes the in-sync set from %v to %v", now.Epoch, before.InSync, now.InSync)
 	}
 	if now.Epoch == before.Epoch && before.Epoch > 0 && now.Primary != before.Primary {
-		l.fail("epoch %d goes from %s to %s", now.Epoch, before.Primary, now.Primary)
+		c.fail("epoch %d goes from %s to %s", now.Epoch, before.Primary, now.Primary)
 	}
 }
 
 // readFloor returns the lowest seq that a read starting now may observe.
-func (l *checker) readFloor() protocol.Seq { return max(l.maxAcked.Seq, l.maxRead) }
+func (c *checker) readFloor() protocol.Seq { return max(c.maxAcked.Seq, c.maxRead) }
 
-func (l *checker) responded(m *machine, r pendingRead) {
+func (c *checker) responded(m *machine, r pendingRead) {
 	if r.readSeq < r.floor {
-		l.fail("%s serves a read at %d, but %d was acknowledged or read before it started", m.me, r.readSeq, r.floor)
+		c.fail("%s serves a read at %d, but %d was acknowledged or read before it started", m.me, r.readSeq, r.floor)
 	}
-	if int(r.readSeq) > len(l.history) {
-		l.fail("%s serves a read at %d, but only %d are committed", m.me, r.readSeq, len(l.history))
+	if int(r.readSeq) > len(c.history) {
+		c.fail("%s serves a read at %d, but only %d are committed", m.me, r.readSeq, len(c.history))
 	}
-	l.maxRead = max(l.maxRead, r.readSeq)
+	c.maxRead = max(c.maxRead, r.readSeq)
 }
 
 // checkInvariants checks the conditions that must hold after every step.

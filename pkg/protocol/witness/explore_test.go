@@ -125,68 +125,68 @@ func (m *modelMonitor) begin(step Step) bool {
 }
 
 // giveUp abandons m's operation. Its write may still take effect.
-func (w *modelState) giveUp(m *modelMonitor, b bounds) bool {
-	if m.action == Write && !m.hasResponse && !m.write.condition.isGone && !slices.Contains(w.late[:], m.write) {
-		free := slices.Index(w.late[:b.late], modelWrite{})
+func (s *modelState) giveUp(m *modelMonitor, b bounds) bool {
+	if m.action == Write && !m.hasResponse && !m.write.condition.isGone && !slices.Contains(s.late[:], m.write) {
+		free := slices.Index(s.late[:b.late], modelWrite{})
 		if free < 0 {
 			return false
 		}
-		w.late[free] = m.write
+		s.late[free] = m.write
 	}
 	return m.begin(Step{})
 }
 
 // replace replaces the object with next.
-func (w *modelState) replace(next version) {
-	if w.object.entry == originalEntry {
-		w.violation = "the original's object is overwritten"
+func (s *modelState) replace(next version) {
+	if s.object.entry == originalEntry {
+		s.violation = "the original's object is overwritten"
 	}
-	if old, gone := w.object, (version{exists: true, isGone: true}); old.hasNonce {
-		for i := range w.monitors {
-			for _, etag := range []*version{&w.monitors[i].read, &w.monitors[i].write.condition} {
+	if old, gone := s.object, (version{exists: true, isGone: true}); old.hasNonce {
+		for i := range s.monitors {
+			for _, etag := range []*version{&s.monitors[i].read, &s.monitors[i].write.condition} {
 				if *etag == old {
 					*etag = gone
 				}
 			}
 		}
-		for i := range w.late {
-			if w.late[i].condition == old {
-				w.late[i] = modelWrite{}
+		for i := range s.late {
+			if s.late[i].condition == old {
+				s.late[i] = modelWrite{}
 			}
 		}
 	}
-	w.object = next
+	s.object = next
 }
 
 // commit commits a leader's log up to entry.
-func (w *modelState) commit(m *modelMonitor, entry uint8) bool {
+func (s *modelState) commit(m *modelMonitor, entry uint8) bool {
 	m.commit = max(m.commit, entry)
 	switch prefix := m.log.upTo(entry); {
-	case prefix.has(w.committed):
-		w.committed = prefix
-	case !w.committed.has(prefix):
-		w.violation = "a committed entry is replaced"
+	case prefix.has(s.committed):
+		s.committed = prefix
+	case !s.committed.has(prefix):
+		s.violation = "a committed entry is replaced"
 	}
 	return true
 }
 
 // acknowledge requests the witness's acknowledgement of a leader's log up to entry.
-func (w *modelState) acknowledge(m *modelMonitor, entry uint8) bool {
+func (s *modelState) acknowledge(m *modelMonitor, entry uint8) bool {
 	return m.role == Leader && entry > 0 && m.log[entry-1] == m.term &&
-		m.rules.Acknowledge(uint64(m.term), uint64(entry), uint64(m.commit)) && w.commit(m, entry)
+		m.rules.Acknowledge(uint64(m.term), uint64(entry), uint64(m.commit)) && s.commit(m, entry)
 }
 
 // proceed advances m's operation by one step.
-func (w *modelState) proceed(m, other *modelMonitor) bool {
+func (s *modelState) proceed(m, other *modelMonitor) bool {
 	switch {
 	case m.action == Read:
-		o, etag := Object{Entry: uint64(w.object.entry)}, map[bool]string{true: "etag"}[w.object.exists]
+		o, etag := Object{Entry: uint64(s.object.entry)}, map[bool]string{true: "etag"}[s.object.exists]
 		for i, id := range ids {
-			if w.object.inSync[i] {
+			if s.object.inSync[i] {
 				o.InSync = append(o.InSync, id)
 			}
 		}
-		m.read = w.object
+		m.read = s.object
 		return m.begin(m.rules.Read(o, etag, m.raft()))
 	case m.action == QueryPeer && !m.hasResponse:
 		m.hasResponse, m.response = true, Progress{uint64(other.term), uint64(other.commit)}
@@ -196,8 +196,8 @@ func (w *modelState) proceed(m, other *modelMonitor) bool {
 	case m.action == Write && m.hasResponse:
 		m.rules.Written()
 		return m.begin(Step{})
-	case m.action == Write && m.write.condition == w.object:
-		w.replace(m.write.content)
+	case m.action == Write && m.write.condition == s.object:
+		s.replace(m.write.content)
 		m.hasResponse, m.write = true, modelWrite{}
 		return true
 	}
@@ -283,16 +283,16 @@ func witnessEvents(b bounds) []event {
 }
 
 // check returns the violated invariant, or "".
-func (w *modelState) check() string {
-	for i, m := range w.monitors {
-		if w.object.inSync[i] && w.object.entry != originalEntry && !m.log.has(w.committed) {
+func (s *modelState) check() string {
+	for i, m := range s.monitors {
+		if s.object.inSync[i] && s.object.entry != originalEntry && !m.log.has(s.committed) {
 			return "the object lists " + ids[i] + ", which lacks a committed entry"
 		}
 	}
-	if a, b := w.monitors[0], w.monitors[1]; a.role == Leader && b.role == Leader && a.term == b.term {
+	if a, b := s.monitors[0], s.monitors[1]; a.role == Leader && b.role == Leader && a.term == b.term {
 		return "a term has two leaders"
 	}
-	return w.violation
+	return s.violation
 }
 
 // explore visits every state within the bounds, breadth first, and returns the number of states. On a violation it
