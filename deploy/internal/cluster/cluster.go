@@ -150,7 +150,7 @@ func (c *Cluster) watchExit(p *process, exited <-chan struct{}) {
 	if respawn {
 		next = "it is started again after " + c.opts.Respawn.String()
 	}
-	c.opts.Log.Warn().Str("subject", p.name).Str("detail", p.lastExit()+"; "+next).Msg("process ended")
+	c.opts.Log.Warn().Str("subject", p.name).Str("detail", p.lastExit()+"; "+next).Msg("process exited")
 	if !respawn {
 		return
 	}
@@ -161,11 +161,11 @@ func (c *Cluster) watchExit(p *process, exited <-chan struct{}) {
 	}
 	if err := c.start(p); err != nil {
 		if !errors.Is(err, errClosed) {
-			c.opts.Log.Error().Str("subject", p.name).Str("detail", err.Error()).Msg("process not started again")
+			c.opts.Log.Error().Str("subject", p.name).Str("detail", err.Error()).Msg("failed to restart process")
 		}
 		return
 	}
-	c.opts.Log.Info().Str("subject", p.name).Int("pid", p.pid()).Msg("process started again")
+	c.opts.Log.Info().Str("subject", p.name).Int("pid", p.pid()).Msg("process restarted")
 }
 
 // ProcessInfo describes a process of the cluster.

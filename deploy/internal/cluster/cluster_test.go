@@ -125,8 +125,8 @@ func TestADeadNodeIsStartedAgain(t *testing.T) {
 		now := c.Processes()[2].PID
 		return now != 0 && now != before
 	}, 5*time.Second, 5*time.Millisecond)
-	require.Eventually(t, func() bool { return bytes.Contains([]byte(log.String()), []byte("process started again")) }, 5*time.Second, 5*time.Millisecond)
-	require.Contains(t, log.String(), `"subject":"app2","detail":"signal: killed; it is started again after 20ms","message":"process ended"`)
+	require.Eventually(t, func() bool { return bytes.Contains([]byte(log.String()), []byte("process restarted")) }, 5*time.Second, 5*time.Millisecond)
+	require.Contains(t, log.String(), `"subject":"app2","detail":"signal: killed; it is started again after 20ms","message":"process exited"`)
 }
 
 func TestADeadMonitorStaysDead(t *testing.T) {

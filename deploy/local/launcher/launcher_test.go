@@ -30,7 +30,7 @@ func TestUsageErrors(t *testing.T) {
 		"-nodes 0 is out of range: 1 to 9":                {"-nodes", "0"},
 		"-nodes 10 is out of range: 1 to 9":               {"-nodes", "10"},
 		"-want-copies 3 is out of range: 1 to -nodes (2)": {"-want-copies", "3"},
-		`-reads "all" is not known: primary or spread`:    {"-reads", "all"},
+		`invalid -reads "all": must be primary or spread`: {"-reads", "all"},
 		"-port 0 is out of range: 1 to 65000":             {"-port", "0"},
 		"-respawn -1s is negative":                        {"-respawn", "-1s"},
 		"unknown flag --node: did you mean --nodes?":      {"-node", "2"},

@@ -31,7 +31,7 @@ func TestAnObjectIsShownWhenItsMonitorsChange(t *testing.T) {
 		return two.describeObject(map[string][]byte{"/votes/vote-1": []byte(object), "/votes/test-m1": []byte("RANDOM")})
 	}
 	require.Empty(t, describe(`{"in_sync":[]}`))
-	require.Equal(t, `the bucket's object: {"in_sync":["m1","m2"],"entry":4}`, describe(`{"in_sync":["m1","m2"],"entry":4}`))
+	require.Equal(t, `witness object: {"in_sync":["m1","m2"],"entry":4}`, describe(`{"in_sync":["m1","m2"],"entry":4}`))
 	require.Empty(t, describe(`{"in_sync":["m1","m2"],"entry":5}`))
 	require.Contains(t, describe(`{"in_sync":["m2"],"entry":5}`), `["m2"]`)
 }

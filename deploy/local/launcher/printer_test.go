@@ -215,11 +215,11 @@ func TestStates(t *testing.T) {
 		return v
 	}
 	for want, v := range map[string]wire.Cluster{
-		"app1 is the primary; in sync: app1, app2":                               view(func(g *wire.MapStatus) { g.Failover.Possible = true }),
-		"app1 is the primary; in sync: app1, app2; no failover is possible: why": view(func(*wire.MapStatus) {}),
-		"app1 is the primary; in sync: app1; 2 copies are wanted":                view(func(g *wire.MapStatus) { g.InSync = g.InSync[:1] }),
-		"app1 is the primary, but does not serve: why":                           view(func(g *wire.MapStatus) { g.Serving = false }),
-		"there is no primary: why":                                               view(func(g *wire.MapStatus) { g.Primary = "" }),
+		"app1 is the primary; in sync: app1, app2":                                view(func(g *wire.MapStatus) { g.Failover.Possible = true }),
+		"app1 is the primary; in sync: app1, app2; failover is not possible: why": view(func(*wire.MapStatus) {}),
+		"app1 is the primary; in sync: app1; replication factor is 2":             view(func(g *wire.MapStatus) { g.InSync = g.InSync[:1] }),
+		"app1 is the primary but is not serving: why":                             view(func(g *wire.MapStatus) { g.Serving = false }),
+		"no primary: why": view(func(g *wire.MapStatus) { g.Primary = "" }),
 	} {
 		require.Equal(t, want, describeCluster(v, nil))
 	}
@@ -232,6 +232,6 @@ func TestStates(t *testing.T) {
 	several.Maps[1].Primary = "app2"
 	require.Equal(t, "2 maps: app1 is the primary; in sync: app1, app2\nmap orders: app2 is the primary; in sync: app1, app2", describeCluster(several, nil))
 	require.Equal(t, "no node has joined", describeCluster(wire.Cluster{Leader: "m1"}, nil))
-	require.Equal(t, "no monitor leads, because a majority of them is needed: nothing fails over", describeCluster(wire.Cluster{}, nil))
-	require.Equal(t, "no monitor answers: nothing fails over", describeCluster(wire.Cluster{}, errors.New("refused")))
+	require.Equal(t, "no leader: failover is unavailable until a quorum of monitors is running", describeCluster(wire.Cluster{}, nil))
+	require.Equal(t, "no monitor is reachable: failover is unavailable", describeCluster(wire.Cluster{}, errors.New("refused")))
 }

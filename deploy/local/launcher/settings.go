@@ -29,28 +29,28 @@ func parseSettings(args []string, help io.Writer) (settings, error) {
 	var s settings
 	fs := flag.NewFlagSet("local", flag.ContinueOnError)
 	fs.SetOutput(help)
-	fs.IntVar(&s.nodes, "nodes", 2, "nodes to run, `1 to 9`: app1, app2, …")
-	fs.IntVar(&s.copies, "want-copies", 0, "nodes that hold a copy; the others are spares (default: all)")
-	fs.IntVar(&s.monitors, "monitors", 1, "monitors to run, `1 to 5`: m1, m2, …; a majority must run")
+	fs.IntVar(&s.nodes, "nodes", 2, "number of nodes, `1 to 9`: app1, app2, …")
+	fs.IntVar(&s.copies, "want-copies", 0, "number of replicas per map; the remaining nodes are spares (default: all)")
+	fs.IntVar(&s.monitors, "monitors", 1, "number of monitors, `1 to 5`: m1, m2, …; failover requires a quorum")
 	fs.BoolVar(&s.bucket, "bucket", false,
-		"run two nodes and two monitors as on two machines, and a small store whose bucket has the third vote")
-	maps := fs.String("maps", "", "`names` of further maps to create, for example orders,users")
+		"simulate two machines, each with a node and a monitor, and an object store as the witness")
+	maps := fs.String("maps", "", "`names` of additional maps to create, for example orders,users")
 	fs.StringVar(&s.topology, "topology", protocol.Star,
 		"replication topology: `star`, from the primary to each standby, or chain, from one standby to the next")
 	fs.StringVar(&s.reads, "reads", protocol.ReadsPrimary,
-		"who answers reads through a monitor: the `primary`, or spread: all in-sync replicas")
+		"where monitors route reads: to the `primary`, or spread across all in-sync replicas")
 	fs.StringVar(&s.dir, "dir", "",
-		"`directory` for data and logs, which is kept (default: a temporary one, removed at the end)")
+		"persistent `directory` for data and logs (default: a temporary directory, removed on exit)")
 	fs.DurationVar(&s.respawn, "respawn", 3*time.Second,
-		"time until a stopped node starts again, and a monitor if there are several; 0 for never")
-	fs.IntVar(&s.port, "port", 8080, "port of the first monitor; the others use the ports after it")
-	fs.BoolVar(&s.secure, "secure", false, "encrypt all connections, with a secret in the directory")
-	fs.BoolVar(&s.quiet, "quiet", false, "run no clients; otherwise three write leases and read a key all the time")
-	fs.StringVar(&s.profile, "profile", "", "`file` of the nodes' profile (default: a sample person record)")
+		"delay before restarting an exited node, or monitor if there are several; 0 disables restarts")
+	fs.IntVar(&s.port, "port", 8080, "port of the first monitor; the other processes use the following ports")
+	fs.BoolVar(&s.secure, "secure", false, "encrypt all connections, using a secret stored in the directory")
+	fs.BoolVar(&s.quiet, "quiet", false, "disable the three background clients, which continuously write leases and read a key")
+	fs.StringVar(&s.profile, "profile", "", "profile `file` for the nodes (default: a sample person record)")
 	// -memory is declared only so that the help lists it. With that flag, deploy/local starts another program.
 	fs.BoolFunc("memory",
-		"in place of a cluster, run one process without a disk, for the tests of your programs; see -memory -help",
-		func(string) error { return errors.New("write go run ./deploy/local -memory") })
+		"run a single in-memory process instead of a cluster, for testing applications; see -memory -help",
+		func(string) error { return errors.New("use go run ./deploy/local -memory") })
 	if err := parseFlags(fs, args); err != nil {
 		return s, err
 	}
@@ -75,13 +75,13 @@ func parseSettings(args []string, help io.Writer) (settings, error) {
 	case s.copies < 0 || s.copies > s.nodes:
 		return s, usageError{fmt.Errorf("-want-copies %d is out of range: 1 to -nodes (%d)", s.copies, s.nodes)}
 	case s.topology != protocol.Star && s.topology != protocol.Chain:
-		return s, usageError{fmt.Errorf("-topology %q is not known: %s or %s", s.topology, protocol.Star, protocol.Chain)}
+		return s, usageError{fmt.Errorf("invalid -topology %q: must be %s or %s", s.topology, protocol.Star, protocol.Chain)}
 	case s.reads != protocol.ReadsPrimary && s.reads != protocol.ReadsSpread:
-		return s, usageError{fmt.Errorf("-reads %q is not known: %s or %s", s.reads, protocol.ReadsPrimary, protocol.ReadsSpread)}
+		return s, usageError{fmt.Errorf("invalid -reads %q: must be %s or %s", s.reads, protocol.ReadsPrimary, protocol.ReadsSpread)}
 	case s.port < 1 || s.port > 65000:
 		return s, usageError{fmt.Errorf("-port %d is out of range: 1 to 65000", s.port)}
 	case s.respawn < 0:
-		return s, usageError{fmt.Errorf("-respawn %s is negative: give a duration such as 3s, or 0 for never", s.respawn)}
+		return s, usageError{fmt.Errorf("-respawn %s is negative: specify a duration such as 3s, or 0 for never", s.respawn)}
 	}
 	return s, nil
 }
@@ -92,13 +92,13 @@ func (s *settings) useBucket(fs *flag.FlagSet) error {
 	fs.Visit(func(f *flag.Flag) { isGiven = isGiven || f.Name == "monitors" })
 	switch {
 	case isGiven && s.monitors != 2:
-		return fmt.Errorf("-bucket votes only beside two monitors: leave out -monitors %d", s.monitors)
+		return fmt.Errorf("-bucket requires exactly two monitors: omit -monitors %d", s.monitors)
 	case s.nodes != 2:
-		return fmt.Errorf("-bucket shows two machines, with one node each: leave out -nodes %d", s.nodes)
+		return fmt.Errorf("-bucket simulates two machines with one node each: omit -nodes %d", s.nodes)
 	case s.copies == 1:
-		return errors.New("-bucket shows two machines, with one copy each: leave out -want-copies 1")
+		return errors.New("-bucket simulates two machines with one replica each: omit -want-copies 1")
 	case s.secure:
-		return errors.New("the store of -bucket has no https, so the monitors must accept plain connections: leave out -secure")
+		return errors.New("the object store of -bucket does not support HTTPS, so the monitors must allow plaintext: omit -secure")
 	}
 	s.monitors = 2
 	return nil

@@ -34,16 +34,16 @@ func main() {
 func run(ctx context.Context, args []string, out io.Writer) (int, error) {
 	fs := flag.NewFlagSet("local -memory", flag.ContinueOnError)
 	fs.SetOutput(out)
-	memory := fs.Bool("memory", true, "one process without a disk, for the tests of your programs")
-	port := fs.Int("port", 8080, "port to listen on; 0 for any free one")
-	maps := fs.String("maps", "", "`names` of further maps to create, for example orders,users")
+	memory := fs.Bool("memory", true, "run a single in-memory process, for testing applications")
+	port := fs.Int("port", 8080, "port to listen on; 0 selects a free port")
+	maps := fs.String("maps", "", "`names` of additional maps to create, for example orders,users")
 	switch err := daemon.ParseFlags(fs, args); {
 	case errors.Is(err, flag.ErrHelp):
 		return problem.ExitDone, nil
 	case err != nil:
 		return problem.ExitUsage, err
 	case !*memory:
-		return problem.ExitUsage, errors.New("for a real cluster, leave out -memory")
+		return problem.ExitUsage, errors.New("omit -memory to run a real cluster")
 	case *port < 0 || *port > 65535:
 		return problem.ExitUsage, fmt.Errorf("-port %d is out of range: 0 to 65535", *port)
 	}
