@@ -12,48 +12,47 @@ import (
 	"understudy.example/pkg/transport/access"
 )
 
-// protocolPrefix begins the ALPN names with which a member offers its lines. The id of a line follows it.
+// protocolPrefix, followed by a line ID, forms the ALPN name with which a member offers that line of the secret.
 const protocolPrefix = "understudy/"
 
 const (
-	// http1 is the preferred protocol, because the cluster's own protocols are upgrades of HTTP/1.1.
+	// http1 is the preferred protocol, because the cluster's own protocols start as HTTP/1.1 upgrades.
 	http1 = "http/1.1"
-	// http2 is for clients that do not offer http1, such as the gRPC clients of etcd.
+	// http2 is for clients that do not offer http1, such as etcd's gRPC clients.
 	http2 = "h2"
 )
 
-// tlsConfigs holds the settings for handshakes that follow from one content of the files. It is never modified.
+// tlsConfigs holds the TLS configurations derived from one version of the files. It is immutable.
 type tlsConfigs struct {
 	authorities []*Authority
 	dial        *tls.Config
 	listen      *tls.Config
-	expires     time.Time // the end of the operator's certificate; zero if there is none
+	expires     time.Time // expiry of the operator's certificate; zero if there is none
 }
 
-// configure returns the settings for the lines of the secret. operatorCert may be zero.
+// configure returns the TLS configurations for the secret's lines. operatorCert may be the zero value.
 //
-// One port serves members, which must show a certificate, and browsers, which must not be asked for one: they would
-// show their user a dialog. So one configuration with an optional client certificate does not work. Also, while a
-// secret is being replaced, two members may have different sets of lines. The server must choose its certificate
-// before it has seen the client's.
+// A single listener serves members, which must present a certificate, and browsers, which would prompt the user if
+// asked for one. One configuration with an optional client certificate therefore does not work. In addition, two
+// members may have different sets of lines during secret rotation, and the server must choose its certificate before it
+// sees the client's.
 //
-// So the server chooses a configuration by the protocols in the client's first message (ALPN):
+// The server therefore selects a configuration by the ALPN protocols in the ClientHello:
 //
-//	offered              caller          client certificate
-//	understudy/ID, ...   a member        required, and verified by the line ID
-//	only h2              a gRPC client   optional and not verified; its key may belong to a user
-//	anything else        another client  not requested
+//	offered              client         client certificate
+//	understudy/ID, ...   member         required; verified against line ID
+//	only h2              gRPC client    optional and unverified; its key may identify a user
+//	anything else        other client   not requested
 //
-// A member offers all its lines. The server takes the last line of its own file that was offered, and the client
-// answers with its certificate of that line. So lines can be added and deleted one process at a time, as long as any
-// two processes have one in common.
+// A member offers all its lines. The server selects the last line in its own file that was offered, and the client
+// presents its certificate for that line. Lines can thus be added and deleted one process at a time, as long as every
+// pair of processes has one in common.
 //
-// The invariant is that a peer gets a role only from a certificate that one of the authorities has signed. The offer
-// alone proves nothing, because the ids are public. The one case with an unverified certificate always negotiates h2,
-// which a member's connection never does. Keys.handshake relies on that.
+// The invariant is that a peer obtains a role only from a certificate signed by one of the CAs. The offer itself proves
+// nothing, because the IDs are public. The only case with an unverified certificate always negotiates h2, which member
+// connections never do. Keys.handshake relies on this.
 //
-// Handshakes run concurrently, and share the result without a lock. When a file changes, Keys replaces the whole
-// result.
+// Concurrent handshakes share the result without locking. When a file changes, Keys replaces it as a whole.
 func (k *Keys) configure(authorities []*Authority, operatorCert operatorCertificate) *tlsConfigs {
 	c := &tlsConfigs{authorities: authorities, dial: baseConfig(), listen: baseConfig(), expires: operatorCert.expires}
 	c.dial.Time = fixedTime
@@ -84,7 +83,7 @@ func (k *Keys) configure(authorities []*Authority, operatorCert operatorCertific
 	}
 	c.listen.NextProtos = []string{http1, http2} // in order of preference
 	c.listen.GetCertificate = serverCerts.get
-	// Clients of etcd may log in with a certificate. Only its key counts, so its issuer is not verified.
+	// etcd clients may authenticate with a certificate. Only its public key matters, so the issuer is not verified.
 	users := c.listen.Clone()
 	users.ClientAuth = tls.RequestClientCert
 	c.listen.GetConfigForClient = func(h *tls.ClientHelloInfo) (*tls.Config, error) {
@@ -94,13 +93,13 @@ func (k *Keys) configure(authorities []*Authority, operatorCert operatorCertific
 			}
 			return nil, nil // nil selects c.listen itself.
 		}
-		// Prefer the last line: when a secret is replaced, that one stays.
+		// Prefer the last line, because it is the one that survives a rotation.
 		for _, a := range slices.Backward(authorities) {
 			if protocol := protocolPrefix + a.ID; slices.Contains(h.SupportedProtos, protocol) {
 				return members[protocol], nil
 			}
 		}
-		// There is no common line. Show a certificate anyway, so that the client can report the cause too.
+		// No line in common. Present a certificate anyway, so that the client can report the cause too.
 		if s, ok := h.Conn.(*socket); ok {
 			s.otherSecret = true
 		}
@@ -109,10 +108,10 @@ func (k *Keys) configure(authorities []*Authority, operatorCert operatorCertific
 	return c
 }
 
-// isMemberProtocol reports whether an ALPN name is a member's offer of a line.
+// isMemberProtocol reports whether an ALPN name offers a line of the secret.
 func isMemberProtocol(protocol string) bool { return strings.HasPrefix(protocol, protocolPrefix) }
 
-// memberConfig returns the server's settings for members that use the line of a.
+// memberConfig returns the server configuration for members that use a's line.
 func memberConfig(a *Authority, cert tls.Certificate) *tls.Config {
 	c := baseConfig()
 	c.Time = fixedTime
@@ -124,32 +123,32 @@ func memberConfig(a *Authority, cert tls.Certificate) *tls.Config {
 	return c
 }
 
-// baseConfig returns the settings that all connections share.
+// baseConfig returns the configuration common to all connections.
 func baseConfig() *tls.Config {
 	return &tls.Config{
 		MinVersion: tls.VersionTLS13,
 		NextProtos: []string{http1},
-		// With a ticket, a peer could resume its session after its line was deleted.
+		// A session ticket would let a peer resume a session after its line was deleted.
 		SessionTicketsDisabled: true,
-		// Many small records at the start of a connection would cost a system call each.
+		// Dynamic sizing starts a connection with many small records, each costing a system call.
 		DynamicRecordSizingDisabled: true,
 	}
 }
 
 func fixedTime() time.Time { return verifiedAt }
 
-// verifyPeer refuses a certificate whose owner has no known role.
+// verifyPeer rejects a certificate whose subject has no known role.
 func verifyPeer(s tls.ConnectionState) error {
 	_, err := peerOf(s.PeerCertificates[0])
 	return err
 }
 
-// maxServerCertificates bounds the cache of server certificates. A machine has few addresses.
+// maxServerCertificates limits the server certificate cache. A machine has only a few addresses.
 const maxServerCertificates = 64
 
-// serverCertificates supplies the certificate for unauthenticated clients. That is the operator's if there is one.
-// Otherwise one is signed for each local address when a client first connects to it, because a process that listens on
-// all addresses does not know them in advance.
+// serverCertificates provides the certificate presented to unauthenticated clients. It uses the operator's certificate
+// if there is one. Otherwise it issues one per local address on first use, because a process listening on all
+// interfaces does not know its addresses in advance.
 type serverCertificates struct {
 	authority    *Authority
 	key          *ecdsa.PrivateKey
@@ -160,9 +159,9 @@ type serverCertificates struct {
 	byHost map[string]*tls.Certificate // by local address
 }
 
-// get returns the certificate for a handshake. It is the GetCertificate of a [tls.Config].
+// get implements [tls.Config.GetCertificate].
 func (s *serverCertificates) get(h *tls.ClientHelloInfo) (*tls.Certificate, error) {
-	// A client with a login file asks for this name, and trusts only the authority.
+	// A client with a login file requests this server name, and trusts only the cluster CA.
 	if s.operatorCert != nil && h.ServerName != access.MemberHost {
 		return s.operatorCert, nil
 	}
@@ -175,8 +174,8 @@ func (s *serverCertificates) get(h *tls.ClientHelloInfo) (*tls.Certificate, erro
 	if len(s.byHost) >= maxServerCertificates || s.byHost == nil {
 		s.byHost = map[string]*tls.Certificate{}
 	}
-	// Loopback is always included. Through a tunnel or a container's published port, a client that connects to
-	// loopback arrives at another address.
+	// Always include loopback, because a client that dials it through a tunnel or a published container port arrives at
+	// a different local address.
 	hosts := slices.Concat([]string{"localhost", "127.0.0.1", "::1", access.MemberHost, address}, s.hosts)
 	slices.Sort(hosts)
 	cert := s.authority.serverCertificate(slices.Compact(hosts), s.key)

@@ -10,14 +10,14 @@ import (
 	"understudy.example/pkg/transport/access"
 )
 
-// Conn is an encrypted connection.
+// Conn is a TLS connection.
 type Conn struct {
 	*tls.Conn
 	socket *socket
 	keys   *Keys
 	peer   access.Peer
-	line   string      // the id of the line that verified the peer; empty unless both ends are members
-	ending atomic.Bool // the line was deleted, and the connection will be closed
+	line   string      // ID of the line that verified the peer; empty unless both ends are members
+	ending atomic.Bool // the line was deleted, and the connection is about to be closed
 }
 
 // Read implements [net.Conn].
@@ -31,13 +31,13 @@ func (c *Conn) Read(b []byte) (int, error) {
 
 // Close implements [net.Conn]. It does not wait for the peer, because callers may hold locks.
 //
-// Between members it sends no close_notify alert: all their messages have a length, so truncation is noticed anyway.
-// On other connections it sends the alert if the socket takes it at once, because some clients treat a missing one as
-// an attack.
+// Between members, it sends no close_notify alert, because all their messages are length-delimited and truncation is
+// detected anyway. On other connections, it sends the alert if it can do so without blocking, because some clients
+// treat a missing alert as an attack.
 func (c *Conn) Close() error {
 	if c.line == "" {
 		c.socket.closing.Store(true)
-		// A Read may be blocked in the answer to a key update, and package tls would wait for it.
+		// A Read may be blocked responding to a key update, and crypto/tls would wait for it.
 		_ = c.socket.SetWriteDeadline(time.Now().Add(closeNotifyTimeout))
 		return c.Conn.Close()
 	}
@@ -45,7 +45,7 @@ func (c *Conn) Close() error {
 	return c.socket.Close()
 }
 
-// PeerOf returns the process at the other end of a connection, or the zero value if the connection is not encrypted.
+// PeerOf returns the identity of c's peer, or the zero value if c is not encrypted.
 func PeerOf(c net.Conn) access.Peer {
 	if c, ok := c.(*Conn); ok {
 		return c.peer
@@ -53,13 +53,13 @@ func PeerOf(c net.Conn) access.Peer {
 	return access.Peer{}
 }
 
-// IsEnding reports whether a connection will soon be closed, because its line of the secret was deleted.
+// IsEnding reports whether c is about to be closed because its line of the secret was deleted.
 func IsEnding(c net.Conn) bool {
 	s, ok := c.(*Conn)
 	return ok && s.ending.Load()
 }
 
-// Socket returns the innermost connection that c wraps, below the encryption and all other layers.
+// Socket returns the innermost connection wrapped by c, beneath TLS and any other layers.
 func Socket(c net.Conn) net.Conn {
 	for {
 		above, ok := c.(interface{ NetConn() net.Conn })
@@ -70,25 +70,26 @@ func Socket(c net.Conn) net.Conn {
 	}
 }
 
-// closeNotifyTimeout bounds the write of the close_notify alert to a peer that does not read.
+// closeNotifyTimeout is the write timeout for the close_notify alert, in case the peer is not reading.
 const closeNotifyTimeout = time.Millisecond
 
-// maxUndelivered bounds the bytes that a client may send for its handshake, and later without any data in them. Package
-// tls would buffer a message of 256 KiB for any stranger. A record of data has up to 17 KiB.
+// maxUndelivered limits the bytes that a client may send during its handshake, or later without delivering application
+// data. Otherwise crypto/tls would buffer a 256 KiB message for any unauthenticated client. A data record is at most 17
+// KiB.
 const maxUndelivered = 32 << 10
 
 var errTooLong = errors.New("TLS handshake messages exceed 32 KiB: present a shorter certificate chain")
 
-// socket is the connection below TLS. It can replay the first byte, which the listener reads to recognize TLS.
+// socket is the connection beneath TLS. It can replay the first byte, which the listener consumes to detect TLS.
 type socket struct {
 	net.Conn
-	first       []byte      // the byte that the next Read returns; empty if there is none
-	otherSecret bool        // set in the handshake if the client has offered only lines that this process lacks
+	first       []byte      // byte to return from the next Read; may be empty
+	otherSecret bool        // set during the handshake if the client offered only unknown lines
 	closing     atomic.Bool // set by [Conn.Close]
 
-	// These fields are for a TLS connection that a listener has accepted.
+	// These fields apply only to TLS connections accepted by a listener.
 	bounded     bool         // maxUndelivered applies
-	undelivered atomic.Int64 // the bytes that were read since [Conn.Read] last returned data
+	undelivered atomic.Int64 // bytes read since [Conn.Read] last returned data
 	ticket      *cpuTicket   // nil after the handshake
 }
 
@@ -109,7 +110,7 @@ func (s *socket) Read(b []byte) (int, error) {
 	n, err := s.Conn.Read(b)
 	s.undelivered.Add(int64(n))
 	if err := s.ticket.await(); err != nil {
-		return 0, err // Package tls would compute with any bytes that it gets.
+		return 0, err // crypto/tls would spend CPU on any bytes returned.
 	}
 	return n, err
 }
@@ -128,8 +129,8 @@ func (s *socket) Write(b []byte) (int, error) {
 	return n, err
 }
 
-// SetWriteDeadline implements [net.Conn]. During Close it shortens the deadline to closeNotifyTimeout, because package
-// tls would wait for 5 s.
+// SetWriteDeadline implements [net.Conn]. During Close, it caps the deadline at closeNotifyTimeout, because crypto/tls
+// would wait 5 s.
 func (s *socket) SetWriteDeadline(t time.Time) error {
 	if s.closing.Load() {
 		if soon := time.Now().Add(closeNotifyTimeout); t.After(soon) {
@@ -142,7 +143,7 @@ func (s *socket) SetWriteDeadline(t time.Time) error {
 // NetConn returns the wrapped connection, as [tls.Conn] does.
 func (s *socket) NetConn() net.Conn { return s.Conn }
 
-// hostOf returns the host of an address, without its port.
+// hostOf returns the host part of an address.
 func hostOf(a net.Addr) string {
 	host, _, err := net.SplitHostPort(a.String())
 	if err != nil {

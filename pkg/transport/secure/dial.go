@@ -11,19 +11,19 @@ import (
 	"time"
 )
 
-// activateByte is the first byte that a member sends after the handshake. The server echoes it if it has accepted the
-// member. In TLS 1.3 the handshake itself does not tell a client whether its certificate was accepted. Without the
-// echo, a refusal would look like a connection that broke after a request was sent.
+// activateByte is the first byte that a member sends after the handshake. The server echoes it to confirm that it
+// accepted the member. A TLS 1.3 handshake does not tell the client whether its certificate was accepted, so without
+// the echo, a rejection would look like a connection failure after a request was sent.
 const activateByte = '+'
 
-// handshakeTimeout bounds a handshake, at both ends.
+// handshakeTimeout is the TLS handshake timeout for both client and server.
 const handshakeTimeout = 5 * time.Second
 
 // Dial connects to an address, like [net.Dialer.DialContext].
 type Dial func(ctx context.Context, network, address string) (net.Conn, error)
 
-// Dial connects to another member, like [net.Dialer.DialContext]. It uses a spare connection if there is one. It
-// returns only after the other side has accepted this process. So after an error, no request can have been sent.
+// Dial connects to another member, like [net.Dialer.DialContext], using an idle connection if one is available. It
+// returns only after the peer has accepted this process, so an error guarantees that no request was sent.
 func (k *Keys) Dial(ctx context.Context, network, address string) (net.Conn, error) {
 	if c := k.idlePool.get(ctx, address); c != nil {
 		return c, nil
@@ -35,7 +35,7 @@ func (k *Keys) Dial(ctx context.Context, network, address string) (net.Conn, err
 	return conn, err
 }
 
-// DialNew is [Keys.Dial], but never uses a spare connection.
+// DialNew is like [Keys.Dial], but never uses an idle connection.
 func (k *Keys) DialNew(ctx context.Context, network, address string) (net.Conn, error) {
 	c, err := k.connect(ctx, network, address)
 	if err == nil {
@@ -49,15 +49,15 @@ func (k *Keys) DialNew(ctx context.Context, network, address string) (net.Conn, 
 	case err == nil:
 		return c, nil
 	case !ok:
-		return nil, err // There was no TCP connection.
+		return nil, err // The TCP dial failed.
 	case k.opts.Plain && ctx.Err() == nil && !errors.Is(err, errUnknownAuthority):
-		return k.opts.Dial(ctx, network, address) // The other process may have no secret yet.
+		return k.opts.Dial(ctx, network, address) // The peer may not have a secret yet.
 	}
-	// Callers recognize by the operation "dial" that nothing was sent.
+	// The "dial" operation tells callers that nothing was sent.
 	return nil, &net.OpError{Op: "dial", Net: network, Addr: setupErr.peer, Err: setupErr.error}
 }
 
-// connect opens a connection, and does the TLS handshake. The connection must be activated before it is used.
+// connect dials and performs the TLS handshake. The connection must be activated before use.
 func (k *Keys) connect(ctx context.Context, network, address string) (*Conn, error) {
 	raw, err := k.opts.Dial(ctx, network, address)
 	if err != nil {
@@ -80,8 +80,8 @@ func (k *Keys) connect(ctx context.Context, network, address string) (*Conn, err
 	return c, nil
 }
 
-// memberConn returns the registered connection to a member after a successful handshake, at either end. It fails if
-// the line that verified the peer was deleted meanwhile.
+// memberConn registers and returns a member connection after a successful handshake, on either side. It fails if the
+// line that verified the peer has since been deleted.
 func (k *Keys) memberConn(conn *tls.Conn, s *socket) (*Conn, error) {
 	state := conn.ConnectionState()
 	peer, err := peerOf(state.PeerCertificates[0])
@@ -102,7 +102,8 @@ func (k *Keys) memberConn(conn *tls.Conn, s *socket) (*Conn, error) {
 	return nil, errLineDeleted
 }
 
-// activate sends activateByte, and waits for its echo. Only then does the server's listener hand out the connection.
+// activate sends activateByte and waits for the echo. The server's listener does not return the connection from Accept
+// until then.
 func (c *Conn) activate(ctx context.Context) error {
 	return c.socket.runSetupStep(ctx, func() error {
 		response := []byte{activateByte}
@@ -117,8 +118,8 @@ func (c *Conn) activate(ctx context.Context) error {
 	})
 }
 
-// runSetupStep runs a step of the connection's set-up, and interrupts it when ctx ends or after handshakeTimeout.
-// Every error is a [*setupError].
+// runSetupStep runs one step of connection setup, interrupting it when ctx is done or handshakeTimeout expires. Any
+// error is a [*setupError].
 func (s *socket) runSetupStep(ctx context.Context, step func() error) error {
 	ctx, cancel := context.WithTimeout(ctx, handshakeTimeout)
 	defer cancel()
@@ -126,7 +127,7 @@ func (s *socket) runSetupStep(ctx context.Context, step func() error) error {
 	stop := context.AfterFunc(ctx, func() { _ = s.SetDeadline(time.Unix(1, 0)) })
 	err := step()
 	if !stop() {
-		err = ctx.Err() // Even if the step has succeeded, the deadline has made the connection useless.
+		err = ctx.Err() // Even if the step succeeded, the expired deadline makes the connection unusable.
 	}
 	if err != nil {
 		return &setupError{explainSetupError(err), s.RemoteAddr()}
@@ -134,8 +135,7 @@ func (s *socket) runSetupStep(ctx context.Context, step func() error) error {
 	return nil
 }
 
-// explainSetupError replaces the errors of package tls that have a likely cause by ones that tell an operator what to
-// do.
+// explainSetupError translates crypto/tls errors that have a likely cause into errors that an operator can act on.
 func explainSetupError(err error) error {
 	if errors.Is(err, errOtherAuthority) {
 		return errOtherAuthority
@@ -143,7 +143,7 @@ func explainSetupError(err error) error {
 	if _, plain := errors.AsType[tls.RecordHeaderError](err); plain {
 		return errPeerPlain
 	}
-	// Members verify each other at a fixed time, so only the certificate of --tls-cert can be outside of its dates.
+	// Members verify each other at a fixed time, so only a --tls-cert certificate can be outside its validity period.
 	if invalid, ok := errors.AsType[x509.CertificateInvalidError](err); ok && invalid.Reason == x509.Expired {
 		return Mismatch("peer certificate has expired or is not yet valid (" + invalid.Detail +
 			"): renew its --tls-cert, or correct the local clock")
@@ -154,7 +154,7 @@ func explainSetupError(err error) error {
 	return fmt.Errorf("TLS handshake: %w", err)
 }
 
-// setupError is the error of a TCP connection on which encryption could not be set up.
+// setupError reports that TLS setup failed on an established TCP connection.
 type setupError struct {
 	error
 	peer net.Addr
@@ -164,53 +164,53 @@ type setupError struct {
 func (e *setupError) Unwrap() error { return e.error }
 
 const (
-	// idleConnsPerAddress is how many connections are kept for an address. A monitor needs three at once in a failover:
-	// to probe the candidate, to send it the assignment, and to forward requests.
+	// idleConnsPerAddress is the number of idle connections kept per address. During a failover, a monitor needs three
+	// concurrently: to probe the candidate, to send it the assignment and to forward requests.
 	idleConnsPerAddress = 3
-	// maxIdleAddresses bounds the addresses for which connections are kept.
+	// maxIdleAddresses limits the number of addresses with idle connections.
 	maxIdleAddresses = 32
-	// refillDelay is the wait before a used connection is replaced. A handshake takes about a millisecond of CPU time,
-	// which a failover in progress needs for other things.
+	// refillDelay is the delay before replacing a used connection. A handshake costs about 1 ms of CPU time, which an
+	// ongoing failover needs for other work.
 	refillDelay = time.Second
-	// activationTimeout bounds the activation of spare connections in one Dial, which then opens a new connection. A
-	// firewall may have forgotten an idle connection, and drop its packets.
+	// activationTimeout limits the total time that Dial spends activating idle connections before it opens a new one. A
+	// firewall may have expired an idle connection and be dropping its packets.
 	activationTimeout = 100 * time.Millisecond
 )
 
-// idlePool is a pool of connections to other members that have finished their TLS handshake, but are not in use yet.
+// idlePool holds connections to other members that have completed the TLS handshake but are not yet in use.
 //
-// A failover opens several connections at its most urgent moment, and a probe that is late counts as a failure. A new
-// encrypted connection takes three round trips and about a millisecond of CPU time. Session resumption is no way out:
-// it saves no round trip, and a ticket would outlive a deleted line. So after each Dial, the pool prepares a few more
-// connections to the same address. Taking one costs a single round trip, like a connection without encryption.
+// A failover opens several connections on its critical path, and a late probe counts as a failure. A new TLS connection
+// costs three round trips and about 1 ms of CPU time. Session resumption does not help: it saves no round trip, and a
+// ticket would outlive a deleted line. After each Dial, the pool therefore prepares a few more connections to the same
+// address. Using one costs a single round trip, the same as a plaintext connection.
 //
-// An ordinary pool of idle connections would not do. Its connections may have died unnoticed, and a request on a dead
-// connection has an unknown outcome. The invariant here is that get returns a connection only after the server has
-// echoed activateByte on it, during that call. So the pool needs no health checks. Until the activation the server
-// holds the connection in its listener, where the timeouts and limits of its HTTP server do not apply. A connection is
-// handed out once, and never returns to the pool.
+// An ordinary idle pool is not sufficient, because its connections may have died unnoticed, and a request on a dead
+// connection has an unknown outcome. The invariant here is that get returns a connection only if the server echoed
+// activateByte on it during that call, so no health checks are needed. Until activation, the server keeps the
+// connection in its listener, where the HTTP server's timeouts and limits do not apply. A connection is handed out once
+// and never returned to the pool.
 //
-// get runs on the caller's goroutine. Each address has at most one goroutine that refills it, and run waits for all of
-// them. mu is not held during a handshake or an activation. It is held while connections are closed, which takes the
-// mutex of Keys and does not block.
+// get runs on the caller's goroutine. Each address has at most one refill goroutine, and run waits for all of them. mu
+// is not held during a handshake or an activation. It is held while closing connections, which acquires the Keys mutex
+// and does not block.
 type idlePool struct {
 	connect func(ctx context.Context, network, address string) (*Conn, error)
 
 	mu        sync.Mutex         // guards the fields below
-	ctx       context.Context    // the context of run; nil while run is not running
-	conns     map[string][]*Conn // by address, oldest first; never an empty list
-	refilling map[string]bool    // the addresses that a goroutine is refilling
-	wg        sync.WaitGroup     // those goroutines
+	ctx       context.Context    // run's context; nil unless run is active
+	conns     map[string][]*Conn // by address, oldest first; no slice is empty
+	refilling map[string]bool    // addresses with a refill goroutine
+	wg        sync.WaitGroup     // tracks the refill goroutines
 }
 
-// run enables the pool until ctx ends, and then closes all its connections.
+// run enables the pool until ctx is done, then closes all its connections.
 func (p *idlePool) run(ctx context.Context) {
 	p.mu.Lock()
 	p.ctx, p.conns, p.refilling = ctx, map[string][]*Conn{}, map[string]bool{}
 	p.mu.Unlock()
 	<-ctx.Done()
 	p.mu.Lock()
-	p.ctx = nil // No further refill starts, so the wait below is safe.
+	p.ctx = nil // No new refill can start, so the Wait below is safe.
 	p.mu.Unlock()
 	p.wg.Wait()
 	p.mu.Lock()
@@ -223,7 +223,7 @@ func (p *idlePool) run(ctx context.Context) {
 	p.conns = nil
 }
 
-// get returns an activated connection to address, or nil if no spare one works.
+// get returns an activated connection to address, or nil if no idle connection is usable.
 func (p *idlePool) get(ctx context.Context, address string) *Conn {
 	ctx, cancel := context.WithTimeout(ctx, activationTimeout)
 	defer cancel()
@@ -237,7 +237,7 @@ func (p *idlePool) get(ctx context.Context, address string) *Conn {
 	return nil
 }
 
-// pop removes the oldest connection to address from the pool, and returns it. It returns nil if there is none.
+// pop removes and returns the oldest connection to address, or nil if there is none.
 func (p *idlePool) pop(address string) *Conn {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -253,11 +253,11 @@ func (p *idlePool) pop(address string) *Conn {
 	return all[0]
 }
 
-// migrate starts to replace the spare connections that use another line than the given one. That succeeds once the
-// other side has this line too.
+// migrate starts replacing the idle connections that do not use the given line. This succeeds once the peer has the
+// line too.
 //
-// All connections of a deleted line end together. If the spare ones were among them, probes and standbys would need
-// new handshakes at the same moment. They could be too late, and a healthy primary would be replaced.
+// All connections that use a deleted line are closed together. If that included the idle ones, probes and standbys
+// would all need new handshakes at the same moment. They could time out, causing a failover from a healthy primary.
 func (p *idlePool) migrate(line string) {
 	var old []string
 	p.mu.Lock()
@@ -272,7 +272,7 @@ func (p *idlePool) migrate(line string) {
 	}
 }
 
-// refill starts a goroutine that fills the pool for address after refillDelay, unless there is one already.
+// refill starts a goroutine that fills the pool for address after refillDelay, unless one is already running.
 func (p *idlePool) refill(address string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -294,9 +294,9 @@ func (p *idlePool) refill(address string) {
 	})
 }
 
-// add opens a connection to address, which replaces the oldest one if the pool is full. It returns true if another one
-// is needed: the pool is not full, or its oldest connection uses another line than the new one. An error ends the
-// refill, and the next Dial starts another.
+// add opens a connection to address, evicting the oldest one if the pool is full. It reports whether another is needed,
+// because the pool is not full or its oldest connection uses a different line than the new one. An error stops the
+// refill until the next Dial.
 func (p *idlePool) add(ctx context.Context, address string) bool {
 	c, err := p.connect(ctx, "tcp", address)
 	p.mu.Lock()

@@ -1,23 +1,23 @@
-// Package secure encrypts the connections of a cluster with TLS 1.3, and identifies the process at the other end.
+// Package secure encrypts a cluster's connections with TLS 1.3 and authenticates their peers.
 //
-// All monitors and nodes have the same secret file, and derive their certificates from it. So there is nothing to
-// renew or to distribute but that file. In this package a "member" is any process that has the file, which includes
-// clients with the secret. All other clients are "unauthenticated": they verify the server, but the handshake proves
-// nothing about them. Package access asks them to log in.
+// All monitors and nodes share a secret file and derive their certificates from it, so there is nothing else to
+// distribute and nothing to renew. In this package, a "member" is any process that has the file, including clients with
+// the secret. All other clients are "unauthenticated": they verify the server, but the handshake proves nothing about
+// them, and package access requires them to log in.
 //
-// [Keys] is the main type: it listens and dials for a member. [Login] dials for a client program. Read the files in
-// this order:
+// The main type is [Keys], which listens and dials for a member. [Login] dials for a client application. Read the files
+// in this order:
 //
-//	secret.go    the secret file, and how an [Authority] is derived from each of its lines
-//	config.go    how a handshake tells members from other clients, and agrees on a line
-//	keys.go      [Keys], and what happens when the file changes
-//	dial.go      outgoing connections, and the spare ones that keep handshakes out of a failover
-//	listen.go    incoming connections
-//	limiter.go   how their handshakes share the CPU
-//	conn.go      an encrypted connection
-//	plain.go     connections without encryption
-//	login.go     the credentials of a client program
-//	loginfile.go the one file that an application needs
-//	source.go    files that are read again when they change
-//	failures.go  errors, and their counters
+//	secret.go     the secret file, and the derivation of an [Authority] from each line
+//	config.go     how a handshake identifies members and negotiates a line
+//	keys.go       [Keys], and reloading the secret
+//	dial.go       outgoing connections, and the idle pool that avoids handshakes during a failover
+//	listen.go     incoming connections
+//	limiter.go    CPU limits for incoming handshakes
+//	conn.go       TLS connections
+//	plain.go      plaintext connections
+//	login.go      client credentials
+//	loginfile.go  the login file, which holds everything an application needs
+//	source.go     reloading files when they change
+//	failures.go   errors and failure counters
 package secure

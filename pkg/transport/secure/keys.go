@@ -20,51 +20,52 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// deletedLineGrace is how long the connections of a deleted line stay open, so that pending HTTP requests are
-// answered. The other protocols repeat their requests on the next connection.
+// deletedLineGrace is how long connections that use a deleted line stay open, so that pending HTTP requests can
+// complete. The other protocols retry their requests on a new connection.
 const deletedLineGrace = time.Second
 
-// Options are the settings of [Open]. Self is required, and SecretFile or Secret.
+// Options configures [Open]. Self and either SecretFile or Secret are required.
 type Options struct {
 	SecretFile string
-	Secret     []*Authority // from [ParseSecret], for a secret that no file has yet
+	Secret     []*Authority // from [ParseSecret], for a secret not yet written to a file
 	Self       access.Peer  // the identity in this process's certificate
-	Dial       Dial         // connects without encryption; nil for a process that only listens
-	// Plain also accepts connections without encryption. If a handshake fails for any reason but another secret, it
-	// dials again without encryption. So a running cluster can switch to encryption one process at a time.
+	Dial       Dial         // plaintext dialer; nil if the process only listens
+	// Plain also accepts plaintext connections, and redials in plaintext if a handshake fails for any reason other than
+	// a different secret. This lets a running cluster enable TLS one process at a time.
 	Plain bool
-	// KeepIdleConns keeps encrypted connections ready for [Keys.Dial] while [Keys.Run] runs.
+	// KeepIdleConns keeps TLS connections ready for [Keys.Dial] while [Keys.Run] is running.
 	KeepIdleConns bool
 
-	// Hosts are the names and IP addresses in a server's certificate for unauthenticated clients. It always has
-	// localhost, and the address that the client has connected to.
+	// Hosts are the names and IP addresses in the server certificate presented to unauthenticated clients. The
+	// certificate always includes localhost and the address that the client connected to.
 	Hosts []string
-	// CertFile and KeyFile may hold an operator's certificate, which replaces that server certificate.
+	// CertFile and KeyFile optionally name an operator-supplied certificate that replaces the derived server
+	// certificate.
 	CertFile, KeyFile string
 	Log               zerolog.Logger
 }
 
-// Keys encrypts the connections of a process that has the secret. Its methods may be called concurrently.
+// Keys provides TLS for a process that has the secret. It is safe for concurrent use.
 //
-// The secret can be replaced while the process runs. Deleting a line must also end the connections that were verified
-// by it, or a holder of the old secret could stay connected. So Keys tracks all connections between members. apply
-// first publishes the new lines, and then looks through the connections under mu. register checks the line under mu.
-// So a handshake that overlaps with the deletion is either refused, or found and closed.
+// The secret can be rotated at run time. Deleting a line must also close the connections it verified, or a holder of
+// the old secret could stay connected, so Keys tracks all member connections. apply publishes the new lines and then
+// scans the connections under mu, while register checks the line under mu. A handshake that races with the deletion is
+// therefore either rejected, or found and closed.
 type Keys struct {
 	opts         Options
-	key          *ecdsa.PrivateKey               // the key of all certificates that this process derives; never stored
+	key          *ecdsa.PrivateKey               // key for all certificates this process derives; never persisted
 	secret       fileSource[[]*Authority]        // after Open, used only by reread
 	operatorCert fileSource[operatorCertificate] // after Open, used only by reread
-	current      atomic.Pointer[tlsConfigs]      // replaced when a file has changed
+	current      atomic.Pointer[tlsConfigs]      // replaced when a file changes
 	failures     failures
 	plain        plainHosts
 	idlePool     idlePool
 
 	mu    sync.Mutex         // guards conns
-	conns map[*Conn]struct{} // the open connections to and from members
+	conns map[*Conn]struct{} // open connections to and from members
 }
 
-// Open reads the files that o names, and returns their keys. [Keys.Run] reads them again when they change.
+// Open loads the files named in o. [Keys.Run] reloads them when they change.
 func Open(o Options) (*Keys, error) {
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
@@ -96,9 +97,8 @@ func Open(o Options) (*Keys, error) {
 	return k, nil
 }
 
-// Run applies changes of the files, and maintains the spare connections, until ctx ends. A file that cannot be used is
-// logged, and changes nothing. Run also logs an operator's certificate that has expired, or will soon. Run always
-// returns nil.
+// Run reloads changed files and maintains the idle connections until ctx is done. An invalid file is logged and
+// ignored. Run also logs when the operator's certificate has expired or is about to. It always returns nil.
 func (k *Keys) Run(ctx context.Context) error {
 	var wg sync.WaitGroup
 	if k.opts.KeepIdleConns {
@@ -116,8 +116,8 @@ func (k *Keys) Run(ctx context.Context) error {
 	return nil
 }
 
-// logExpiry returns the present problem of the operator's certificate, and logs it unless it is the same as last.
-// An expired certificate does not stop the process: members and clients with the secret never see it.
+// logExpiry returns the current expiry warning for the operator's certificate, and logs it if it differs from last. An
+// expired certificate is not fatal, because members and clients with the secret never see it.
 func (k *Keys) logExpiry(last string) string {
 	e, now := &wire.Encryption{Expires: k.Expires()}, time.Now()
 	text := e.CertificateProblem(k.opts.Self.Name, now)
@@ -131,7 +131,7 @@ func (k *Keys) logExpiry(last string) string {
 	return text
 }
 
-// reread applies changes of the files. It must not be called concurrently.
+// reread reloads any changed files. It must not be called concurrently.
 func (k *Keys) reread() {
 	secretChanged := k.secret.reread(k.opts.Log)
 	certChanged := k.operatorCert.reread(k.opts.Log)
@@ -141,7 +141,7 @@ func (k *Keys) reread() {
 	}
 }
 
-// apply makes new handshakes use what was read from the files. It closes the connections of deleted lines after
+// apply publishes the loaded files to new handshakes, and closes connections that use deleted lines after
 // deletedLineGrace.
 func (k *Keys) apply() {
 	k.current.Store(k.configure(k.secret.value, k.operatorCert.value))
@@ -149,13 +149,13 @@ func (k *Keys) apply() {
 	defer k.mu.Unlock()
 	for c := range k.conns {
 		if !k.hasLine(c.line) && !c.ending.Swap(true) {
-			time.AfterFunc(deletedLineGrace, func() { _ = c.Close() }) // A second Close does no harm.
+			time.AfterFunc(deletedLineGrace, func() { _ = c.Close() }) // Closing twice is harmless.
 		}
 	}
 }
 
-// register adds a member's connection to those that are closed when their line is deleted. It returns false if the
-// line is already deleted.
+// register tracks a member connection so that it is closed when its line is deleted. It returns false if the line has
+// already been deleted.
 func (k *Keys) register(c *Conn) bool {
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -174,7 +174,7 @@ func (k *Keys) unregister(c *Conn) {
 
 func (k *Keys) hasLine(line string) bool { return slices.Contains(k.Lines(), line) }
 
-// Lines returns the ids of the secret's lines, in order.
+// Lines returns the IDs of the secret's lines, in order.
 func (k *Keys) Lines() []string {
 	var ids []string
 	for _, a := range k.current.Load().authorities {
@@ -183,7 +183,7 @@ func (k *Keys) Lines() []string {
 	return ids
 }
 
-// Expires returns when the operator's certificate expires. It returns the zero time if there is none, or k is nil.
+// Expires returns the expiry of the operator's certificate, or the zero time if there is none or k is nil.
 func (k *Keys) Expires() time.Time {
 	if k == nil {
 		return time.Time{}
@@ -191,7 +191,7 @@ func (k *Keys) Expires() time.Time {
 	return k.current.Load().expires
 }
 
-// Status describes the encryption for the cluster's status. It returns nil if k is nil.
+// Status returns the encryption state for the cluster status, or nil if k is nil.
 func (k *Keys) Status() *wire.Encryption {
 	if k == nil {
 		return nil
@@ -199,14 +199,14 @@ func (k *Keys) Status() *wire.Encryption {
 	return &wire.Encryption{Lines: k.Lines(), Plain: k.plain.hosts(), Expires: k.Expires()}
 }
 
-// Failed returns how many incoming connections were refused with a kind of failure.
+// Failed returns the number of incoming connections rejected with the given kind of failure.
 func (k *Keys) Failed(kind Failure) uint64 {
 	k.failures.mu.Lock()
 	defer k.failures.mu.Unlock()
 	return k.failures.byKind[kind]
 }
 
-// secretFile returns the source of the authorities in a secret file.
+// secretFile returns a source for the CAs of a secret file.
 func secretFile(name string) fileSource[[]*Authority] {
 	return fileSource[[]*Authority]{
 		files: []string{name},
@@ -214,14 +214,14 @@ func secretFile(name string) fileSource[[]*Authority] {
 	}
 }
 
-// operatorCertificate is the content of --tls-cert and --tls-key. It is zero without these flags.
+// operatorCertificate is the certificate loaded from --tls-cert and --tls-key. It is zero if they are not set.
 type operatorCertificate struct {
 	pair *tls.Certificate
-	// expires is the earliest end in the chain, because clients also refuse an expired intermediate certificate.
+	// expires is the earliest expiry in the chain, because clients also reject an expired intermediate certificate.
 	expires time.Time
 }
 
-// certificateFiles returns the source of an operator's certificate. cert and key may be empty.
+// certificateFiles returns a source for the operator's certificate. cert and key may be empty.
 func certificateFiles(cert, key string) fileSource[operatorCertificate] {
 	if cert == "" {
 		return constantSource(operatorCertificate{})
@@ -238,8 +238,8 @@ func certificateFiles(cert, key string) fileSource[operatorCertificate] {
 	}
 }
 
-// earliestExpiry returns when the first certificate of a chain expires. It skips those that package x509 cannot parse:
-// the libraries of clients may accept them.
+// earliestExpiry returns the earliest expiry in a certificate chain. It skips certificates that crypto/x509 cannot
+// parse, because client libraries may still accept them.
 func earliestExpiry(chain [][]byte) (earliest time.Time) {
 	for _, raw := range chain {
 		if cert, err := x509.ParseCertificate(raw); err == nil && (earliest.IsZero() || cert.NotAfter.Before(earliest)) {

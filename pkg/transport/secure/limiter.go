@@ -10,29 +10,29 @@ import (
 	"understudy.example/pkg/transport/access"
 )
 
-// handshakeLimiter bounds the CPU time of handshakes, and shares it among the hosts that they come from.
+// handshakeLimiter limits the CPU time spent on handshakes and shares it fairly among remote hosts.
 //
-// Any client can start a handshake, and the only thing known before it is the remote host. A limit on whole handshakes
-// does not work: a few clients that send nothing would hold all its slots until their timeout. So a handshake holds a
-// slot only while it computes, and gives it up for each read and write. See [turn].
+// Any client can start a handshake, and only its host is known beforehand. Limiting concurrent handshakes does not
+// work, because a few clients that send nothing would occupy every slot until they time out. A handshake therefore
+// holds a slot only while computing, and releases it around each read and write. See [cpuTicket].
 //
-// Let n be half the number of processors, and at least 1. Each host has n slots of its own. The hosts that belong to no
-// member also share n further slots, and their handshakes need one of each kind. A handshake takes its host's slot
-// first, so that one host cannot fill the queue of the shared ones. So the hosts take turns, and the host of a member
-// never waits for another host.
+// Let n be half the number of processors, but at least 1. Each host has n slots of its own. Hosts that run no member
+// also share n additional slots, and their handshakes need one slot of each kind. A handshake acquires its host's slot
+// first, so a single host cannot fill the queue for the shared slots. Hosts are thus served in turn, and a member's
+// host never waits for another host.
 //
-// A host has further slots for the handshakes that were answered already. In one queue, the end of each handshake would
-// wait for the beginning of all others, and in a large burst all would run out of time together.
+// Each host has separate slots for handshakes to which the server has already responded. With a single queue, the end
+// of each handshake would wait behind the start of all others, and in a large burst they would all time out together.
 //
-// Slots are buffered channels. mu is never held during a wait.
+// Slots are semaphores implemented as buffered channels. mu is never held while waiting.
 type handshakeLimiter struct {
-	shared chan struct{} // the slots that unknown hosts share
+	shared chan struct{} // slots shared by unknown hosts
 
-	mu    sync.Mutex            // guards hosts, and hostSlots.pending
-	hosts map[string]*hostSlots // the hosts with pending handshakes
+	mu    sync.Mutex            // guards hosts and hostSlots.pending
+	hosts map[string]*hostSlots // hosts with pending handshakes
 }
 
-// hostSlots is the state of one remote host in a handshakeLimiter.
+// hostSlots is the per-host state of a handshakeLimiter.
 type hostSlots struct {
 	name             string
 	fresh, responded chan struct{}
@@ -43,19 +43,20 @@ func newHandshakeLimiter() *handshakeLimiter {
 	return &handshakeLimiter{shared: make(chan struct{}, max(1, runtime.GOMAXPROCS(0)/2)), hosts: map[string]*hostSlots{}}
 }
 
-// cpuTicket is the place of one handshake in a [handshakeLimiter]. Only the goroutine of the handshake uses it.
+// cpuTicket tracks one handshake in a [handshakeLimiter]. It is used only by the handshake's goroutine.
 type cpuTicket struct {
 	limiter   *handshakeLimiter
-	ctx       context.Context // ends all waits
+	ctx       context.Context // cancels all waits
 	raw       net.Conn
 	host      *hostSlots
-	known     bool            // the host belongs to a member
-	responded bool            // the server has sent something
-	deadline  time.Time       // of raw
-	held      []chan struct{} // the slots that the handshake has now
+	known     bool            // the host runs a member
+	responded bool            // the server has written to the connection
+	deadline  time.Time       // current deadline of raw
+	held      []chan struct{} // slots currently held
 }
 
-// newTicket begins a handshake, and gives its client handshakeTimeout. The caller must call [turn.finish].
+// newTicket registers a handshake and sets its deadline to handshakeTimeout from now. The caller must call
+// [cpuTicket.finish].
 func (l *handshakeLimiter) newTicket(ctx context.Context, raw net.Conn, known bool) *cpuTicket {
 	t := &cpuTicket{limiter: l, ctx: ctx, raw: raw, known: known, deadline: time.Now().Add(handshakeTimeout)}
 	_ = raw.SetDeadline(t.deadline) // A broken connection fails the next read too.
@@ -74,7 +75,8 @@ func (l *handshakeLimiter) newTicket(ctx context.Context, raw net.Conn, known bo
 	return t
 }
 
-// await waits until the handshake may compute. The wait does not count against the client. t may be nil.
+// await blocks until the handshake has acquired its slots, and extends the client's deadline by the time spent waiting.
+// t may be nil.
 func (t *cpuTicket) await() error {
 	if t == nil {
 		return nil
@@ -99,7 +101,7 @@ func (t *cpuTicket) await() error {
 	return t.raw.SetDeadline(t.deadline)
 }
 
-// yield gives up the slots of the handshake, if it has any. t may be nil.
+// yield releases any slots that the handshake holds. t may be nil.
 func (t *cpuTicket) yield() {
 	if t == nil {
 		return

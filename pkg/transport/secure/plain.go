@@ -11,25 +11,25 @@ import (
 )
 
 const (
-	// plainHostTTL is how long a host stays listed after its last connection without encryption has ended.
+	// plainHostTTL is how long a host remains listed after its last plaintext connection closes.
 	plainHostTTL = 10 * time.Minute
-	// maxPlainHosts bounds the listed hosts.
+	// maxPlainHosts limits the number of listed hosts.
 	maxPlainHosts = 100
 )
 
-// plainHosts lists the hosts that connect without encryption to a process with Options.Plain. The cluster's status
-// shows them, so that an operator knows when encryption can be enforced.
+// plainHosts tracks the hosts that connect in plaintext to a process with Options.Plain. The cluster status lists them,
+// so that an operator can tell when it is safe to enforce TLS.
 type plainHosts struct {
 	mu     sync.Mutex // guards byHost and its elements
 	byHost map[string]*plainHost
 }
 
 type plainHost struct {
-	open int       // the number of open connections
-	last time.Time // when a connection last began or ended
+	open int       // number of open connections
+	last time.Time // when a connection was last opened or closed
 }
 
-// plainConn is a connection without encryption that plainHosts counts until it is closed.
+// plainConn is a plaintext connection that plainHosts counts until it is closed.
 type plainConn struct {
 	*socket
 	onClose func()
@@ -41,7 +41,7 @@ func (c *plainConn) Close() error {
 	return c.socket.Close()
 }
 
-// track lists the host of s, and returns the connection to use in its place.
+// track records the remote host of s, and returns the connection to use in place of s.
 func (p *plainHosts) track(s *socket) net.Conn {
 	host := hostOf(s.RemoteAddr())
 	p.mu.Lock()
@@ -64,7 +64,7 @@ func (p *plainHosts) track(s *socket) net.Conn {
 	})}
 }
 
-// prune creates the map if necessary, and drops the hosts whose plainHostTTL is over. p.mu must be held.
+// prune initializes the map if necessary and removes expired hosts. p.mu must be held.
 func (p *plainHosts) prune() {
 	if p.byHost == nil {
 		p.byHost = map[string]*plainHost{}
@@ -74,7 +74,7 @@ func (p *plainHosts) prune() {
 	})
 }
 
-// hosts returns the hosts that are connected, or were within plainHostTTL, in sorted order.
+// hosts returns the sorted list of hosts that are connected or were connected within plainHostTTL.
 func (p *plainHosts) hosts() []string {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -82,8 +82,8 @@ func (p *plainHosts) hosts() []string {
 	return slices.Sorted(maps.Keys(p.byHost))
 }
 
-// ListenPlain wraps the listener of a process without a secret. It logs attempts to connect with TLS, because they
-// usually mean that this process lacks the secret that the others have.
+// ListenPlain wraps the listener of a process without a secret. It logs TLS connection attempts, which usually mean
+// that this process is missing the secret that the others have.
 func ListenPlain(ln net.Listener, log zerolog.Logger) net.Listener {
 	return &noSecretListener{ln, &failures{log: log}}
 }
@@ -102,14 +102,14 @@ func (l *noSecretListener) Accept() (net.Conn, error) {
 	return &noSecretConn{Conn: conn, failures: l.failures}, nil
 }
 
-// noSecretConn is a connection to a process without a secret.
+// noSecretConn is a connection accepted by a process without a secret.
 type noSecretConn struct {
 	net.Conn
 	failures *failures // nil after the first byte
 }
 
-// Read implements [net.Conn]. It logs a first byte that begins a TLS handshake, and passes it on. The HTTP server then
-// answers with an error, from which the client learns that this process does not encrypt.
+// Read implements [net.Conn]. If the first byte starts a TLS handshake, Read logs that and still returns the data. The
+// HTTP server then responds with an error, which tells the client that this process does not use TLS.
 func (c *noSecretConn) Read(b []byte) (int, error) {
 	n, err := c.Conn.Read(b)
 	if n > 0 && c.failures != nil {

@@ -14,19 +14,19 @@ import (
 	"understudy.example/pkg/sys/wake"
 )
 
-// pollInterval is how often the files are read. It is much shorter than the time that an operator takes to get from
-// one machine to the next.
+// pollInterval is how often the files are reloaded. It is much shorter than the time an operator needs to move from one
+// machine to the next.
 const pollInterval = 2 * time.Second
 
-// fileSource is a value that is parsed from files, and parsed again when their content changes. After an error it
-// keeps the last good value. It is not safe for concurrent use.
+// fileSource holds a value that is parsed from files and reparsed when their contents change. After an error, it
+// retains the last valid value. It is not safe for concurrent use.
 type fileSource[T any] struct {
 	files []string
-	parse func(texts [][]byte) (T, error) // gets the content of each file
+	parse func(texts [][]byte) (T, error) // receives the contents of each file
 
 	value     T
 	lastTexts [][]byte // the contents from which value was parsed
-	lastErr   string   // the text of the last read's error; empty if it had none
+	lastErr   string   // error text of the last read; empty if it succeeded
 }
 
 // constantSource returns a source without files. Its value is set by the first read.
@@ -34,8 +34,8 @@ func constantSource[T any](value T) fileSource[T] {
 	return fileSource[T]{parse: func([][]byte) (T, error) { return value, nil }}
 }
 
-// read reads the files, and reports whether there is a new value. It does not return the same error twice in a row, so
-// that polling does not fill the log.
+// read reads the files and reports whether the value changed. It suppresses consecutive identical errors, so that
+// polling does not flood the log.
 func (s *fileSource[T]) read() (changed bool, err error) {
 	texts := make([][]byte, len(s.files))
 	for i, name := range s.files {
@@ -62,11 +62,11 @@ func (s *fileSource[T]) read() (changed bool, err error) {
 	return true, nil
 }
 
-// reread is like read for a source that already has a value, but logs the error.
+// reread is like read, but logs any error. The source must already have a value.
 func (s *fileSource[T]) reread(log zerolog.Logger) (changed bool) {
 	for _, name := range s.files {
 		if info, err := os.Stat(name); err == nil && !info.Mode().IsRegular() {
-			return false // A pipe delivers its text only once, and a second read could block for ever.
+			return false // A pipe can be read only once, and a second read could block forever.
 		}
 	}
 	changed, err := s.read()
@@ -76,7 +76,7 @@ func (s *fileSource[T]) reread(log zerolog.Logger) (changed bool) {
 	return changed
 }
 
-// readSmall reads a file, unless it is larger than maxFileSize.
+// readSmall reads a file of at most maxFileSize bytes.
 func readSmall(name string) ([]byte, error) {
 	if info, err := os.Stat(name); err == nil && info.Size() > maxFileSize {
 		return nil, fmt.Errorf("%s is too large (%d bytes): check that it is the right file", name, info.Size())
@@ -84,7 +84,7 @@ func readSmall(name string) ([]byte, error) {
 	return os.ReadFile(name)
 }
 
-// poll calls read every pollInterval until ctx ends.
+// poll calls read every pollInterval until ctx is done.
 func poll(ctx context.Context, read func()) {
 	for wake.Sleep(ctx, wake.Until(pollInterval)) == nil {
 		read()
