@@ -1,12 +1,13 @@
-// Package tally counts the requests of a cluster as its clients see them: how many there were, how
-// many failed, and how long the longest took.
+// Package tally measures a cluster's requests from the clients' point of view: their number, their failures and their
+// maximum latency.
 //
-// Replicas count the requests that they answer. They cannot see a request that fails or waits for lack of a primary.
-// So [Observed] measures failures and durations where requests wait: in the process that the client has reached, or in
-// the Go library. No request counts twice.
+// Replicas count the requests that they serve, but cannot see a request that fails or waits because there is no
+// primary. [Observed] therefore measures failures and latency where requests wait: in the process that the client
+// connected to, or in the Go library. No request is counted twice.
 //
-// Each process has a [Counter], and reports it to the monitors. Each monitor adds the reports up in an [Hour], so the
-// numbers survive the loss of a node. A [Summary] presents them. Read observed.go, counter.go and hour.go in this order.
+// Each process reports its [Counter] to the monitors. Each monitor aggregates the reports in an [Hour], so the numbers
+// survive the loss of a node, and presents them as a [Summary]. Read observed.go, counter.go and hour.go, in that
+// order.
 package tally
 
 import (
@@ -16,24 +17,24 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// Counter counts the failed requests of one process, and keeps the longest duration in each of the last seconds.
-// Its methods may be called concurrently.
+// Counter counts a process's failed requests and tracks the maximum latency in each of the last few seconds. It is safe
+// for concurrent use.
 type Counter struct {
 	start  time.Time
 	failed atomic.Uint64
-	// longest is a ring with an element for each of the last seconds. The upper 32 bits have the number of the second,
-	// and the lower ones the microseconds of its longest request. Both a longer request and a later second make a larger
-	// value. So an atomic maximum updates an element or reuses it, and no lock is needed.
+	// longest is a ring buffer with one element per second. The upper 32 bits hold the second, and the lower 32 bits
+	// its maximum latency in microseconds. Both a higher latency and a later second yield a larger value, so an atomic
+	// maximum either updates or recycles an element without locking.
 	longest [len(wire.Waits{}.LongestUS)]atomic.Uint64
 }
 
-// NewCounter returns a counter that begins now.
+// NewCounter returns a counter that starts now.
 func NewCounter() *Counter { return &Counter{start: time.Now()} }
 
-// second returns the number of the present second, counted from began.
+// second returns the number of whole seconds since start.
 func (c *Counter) second() int64 { return int64(time.Since(c.start) / time.Second) }
 
-// Add counts requests that end now: how many of them failed, and how long the longest took.
+// Add records requests that have just completed, given the number that failed and their maximum latency.
 func (c *Counter) Add(failed uint64, longest time.Duration) {
 	if failed > 0 {
 		c.failed.Add(failed)
@@ -49,10 +50,10 @@ func (c *Counter) Add(failed uint64, longest time.Duration) {
 	}
 }
 
-// Microseconds converts a duration to the unit of [wire.Waits]. It cuts the duration to [wire.MaxLongest].
+// Microseconds converts d to the unit of [wire.Waits], capping it at [wire.MaxLongest].
 func Microseconds(d time.Duration) uint32 { return uint32(min(d, wire.MaxLongest).Microseconds()) }
 
-// Read returns the report for the monitors. It resets nothing, so a report may be lost or repeated.
+// Read returns a report for the monitors. It does not reset the counter, so lost or duplicated reports are harmless.
 func (c *Counter) Read() wire.Waits {
 	w := wire.Waits{Run: c.start.UnixMicro(), Failed: c.failed.Load(), Second: c.second()}
 	for i := range c.longest {

@@ -10,44 +10,44 @@ import (
 )
 
 const (
-	// hourSeconds is how many seconds an [Hour] keeps.
+	// hourSeconds is the number of seconds that an [Hour] retains.
 	hourSeconds = 3600
-	// maxSteps is the most steps that a [Summary] has.
+	// maxSteps is the maximum number of steps in a [Summary].
 	maxSteps = 120
 )
 
-// Hour adds up the reports of all processes, for each second of the last hour. It takes 113 KiB. Its methods may be
-// called concurrently.
+// Hour aggregates the reports of all processes into per-second buckets for the last hour. It occupies 113 KiB and is
+// safe for concurrent use.
 type Hour struct {
 	start time.Time
 
 	mu      sync.Mutex          // guards the fields below
-	buckets [hourSeconds]bucket // a ring, indexed by the number of the second
-	reports map[string]report   // the last one of each process
+	buckets [hourSeconds]bucket // ring buffer indexed by second
+	reports map[string]report   // latest report from each process
 }
 
-// bucket has the requests of one second. It is reset when it is needed for another second.
+// bucket counts the requests of one second. It is reset when reused for a later second.
 type bucket struct {
-	second int64 // counted from Hour.began
+	second int64 // since Hour.start
 	Count
 }
 
-// report has the totals that a process has reported. The next report counts only with what it adds to them.
+// report holds a process's cumulative totals, against which the delta of its next report is computed.
 type report struct {
 	responded uint64
 	wire.Waits
-	receivedAt int64 // a second, counted from Hour.began
+	receivedAt int64 // seconds since Hour.start
 }
 
-// NewHour returns an hour that begins now.
+// NewHour returns an Hour that starts now.
 func NewHour() *Hour { return &Hour{start: time.Now(), reports: map[string]report{}} }
 
-// now returns the number of the present second.
+// now returns the number of whole seconds since start.
 func (h *Hour) now() int64 { return int64(time.Since(h.start) / time.Second) }
 
-// AddReport adds what is new in the report of a process. answered is how many requests its replicas have answered since its
-// start. Reports may be lost, repeated or reordered. The first report of a process adds nothing, because its totals may
-// be older than the hour.
+// AddReport adds the delta between a process's report and its previous one. responded is the number of requests that
+// its replicas have served since it started. Reports may be lost, duplicated or reordered. A process's first report
+// only sets the baseline, because its totals may predate the hour.
 func (h *Hour) AddReport(process string, responded uint64, w wire.Waits) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -58,15 +58,15 @@ func (h *Hour) AddReport(process string, responded uint64, w wire.Waits) {
 		h.evictStale(now)
 		last = report{responded: responded, Waits: w}
 	case last.Run != w.Run:
-		last = report{} // The process has restarted, and counts from zero.
+		last = report{} // The process has restarted and counts from zero.
 	case responded < last.responded || w.Failed < last.Failed || w.Second < last.Second:
-		return // The report is older than the last one. A heartbeat can overtake the answer to a probe.
+		return // Stale report: a heartbeat can overtake a probe response.
 	}
 	failed := w.Failed - last.Failed
 	h.add(now, Count{Requests: responded - last.responded + failed, Failed: failed})
 
-	// A report repeats the durations of earlier seconds. These must not be added again: the seconds of two processes
-	// begin at different moments, so a repetition could land in the next bucket.
+	// A report repeats the latencies of earlier seconds. Do not add them twice, because second boundaries differ
+	// between processes, so a duplicate could land in the next bucket.
 	elapsed := w.Second - last.Second
 	for ago, us := range w.LongestUS {
 		agoInLast := int64(ago) - elapsed
@@ -88,7 +88,7 @@ func (h *Hour) add(second int64, c Count) {
 	b.add(c)
 }
 
-// evictStale drops the processes that have not reported for an hour. mu must be held.
+// evictStale removes the processes that have not reported for an hour. mu must be held.
 func (h *Hour) evictStale(now int64) {
 	for process, last := range h.reports {
 		if now-last.receivedAt > hourSeconds {
@@ -97,12 +97,12 @@ func (h *Hour) evictStale(now int64) {
 	}
 }
 
-// During returns the requests that ended between two times, and some from the seconds beside them: the seconds of two
-// processes begin at different moments. known is false if the hour does not go back to from.
+// During returns the requests that completed between from and to. It includes some from the adjacent seconds, because
+// second boundaries differ between processes. known is false if from predates the retained data.
 func (h *Hour) During(from, to time.Time) (count Count, known bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	// The times are taken relative to the present, because the wall clock may have been set since the hour began.
+	// Compute offsets relative to now, because the wall clock may have been stepped since start.
 	age := time.Since(h.start)
 	first, last := age-time.Since(from), age-time.Since(to)
 	if first < max(0, age-time.Hour) {
@@ -116,33 +116,33 @@ func (h *Hour) During(from, to time.Time) (count Count, known bool) {
 	return count, true
 }
 
-// Summary is an [Hour] in the form in which it is displayed.
+// Summary is an [Hour] prepared for display.
 type Summary struct {
-	// Count is the total of all steps.
+	// Count is the total over all steps.
 	Count
-	// Line is that total as text.
+	// Line is the total formatted as text.
 	Line string `json:"line"`
-	// Reports has a line for each user whose programs have reported failed or slow requests. See [Reports].
+	// Reports contains one line per user whose applications have reported failed or slow requests. See [Reports].
 	Reports []string `json:"reports,omitempty"`
-	// Seconds is the time that the summary covers: an hour, or less if the monitor has started since.
+	// Seconds is the period covered: an hour, or less if the monitor started more recently.
 	Seconds int64 `json:"seconds"`
-	// Steps divide that time, the oldest first. The last step has not ended yet.
+	// Steps subdivides that period, oldest first. The last step is still in progress.
 	Steps []Count `json:"steps"`
-	// StepSeconds is the length of a step. It grows from 1 to 30 with the time that is covered.
+	// StepSeconds is the length of a step. It grows from 1 to 30 with the period covered.
 	StepSeconds int64 `json:"step_seconds"`
-	// Now is the time on the monitor's clock, which also dates the events of the cluster's history.
+	// Now is the current time on the monitor's clock, which also timestamps the events in the cluster history.
 	Now time.Time `json:"now"`
-	// End is when the last step will end, on that clock.
+	// End is the end of the last step, on the same clock.
 	End time.Time `json:"end"`
 }
 
-// Summary returns the requests of the last hour.
+// Summary summarizes the requests of the last hour.
 func (h *Hour) Summary() Summary {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	now := h.now()
 	s := Summary{Now: time.Now(), Seconds: min(now+1, hourSeconds), StepSeconds: stepSeconds(now)}
-	// Steps begin at multiples of their length, so that a step which has ended no longer changes.
+	// Align steps to multiples of their length, so that a completed step never changes.
 	lastStep := now / s.StepSeconds
 	s.End = s.Now.Add(time.Duration((lastStep+1)*s.StepSeconds)*time.Second - time.Since(h.start))
 	firstStep := max(0, lastStep-maxSteps+1)
@@ -158,7 +158,8 @@ func (h *Hour) Summary() Summary {
 	return s
 }
 
-// stepSeconds returns the shortest length of a step with which maxSteps cover the time up to the second now, or an hour.
+// stepSeconds returns the shortest step length at which maxSteps steps cover the time up to second now, or an hour if
+// that is less.
 func stepSeconds(now int64) int64 {
 	for _, seconds := range []int64{1, 5, 15} {
 		if now < maxSteps*seconds {
@@ -168,11 +169,11 @@ func stepSeconds(now int64) int64 {
 	return hourSeconds / maxSteps
 }
 
-// Count describes the requests of a period.
+// Count holds the request statistics for a period.
 type Count struct {
-	Requests  uint64 `json:"requests"` // answered or failed
+	Requests  uint64 `json:"requests"` // served or failed
 	Failed    uint64 `json:"failed,omitempty"`
-	LongestUS uint32 `json:"longest_us,omitempty"` // the duration of the longest request, in microseconds
+	LongestUS uint32 `json:"longest_us,omitempty"` // maximum latency in microseconds
 }
 
 func (c *Count) add(more Count) {
@@ -194,7 +195,7 @@ func (c Count) Text() string {
 		withCommas(c.Requests), noun, withCommas(c.Failed), withCommas(milliseconds(c.LongestUS)))
 }
 
-// WaitText returns a clause such as "clients waited at most 74 ms", for the requests around a change of the primary.
+// WaitText returns a clause such as "clients waited at most 74 ms", describing the requests around a primary change.
 func (c Count) WaitText() string {
 	text := "clients waited at most " + withCommas(milliseconds(c.LongestUS)) + " ms"
 	switch c.Failed {
@@ -206,13 +207,13 @@ func (c Count) WaitText() string {
 	return text + ", and " + withCommas(c.Failed) + " requests failed"
 }
 
-// LongestMS returns the duration of the longest request in milliseconds, rounded up.
+// LongestMS returns the maximum latency in milliseconds, rounded up.
 func (c Count) LongestMS() int64 { return int64(milliseconds(c.LongestUS)) }
 
-// milliseconds converts microseconds, and rounds up.
+// milliseconds converts microseconds to milliseconds, rounding up.
 func milliseconds(us uint32) uint64 { return (uint64(us) + 999) / 1000 }
 
-// withCommas returns a number with commas between the thousands.
+// withCommas formats n with thousands separators.
 func withCommas(n uint64) string {
 	if n < 1000 {
 		return strconv.FormatUint(n, 10)

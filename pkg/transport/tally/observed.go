@@ -9,13 +9,13 @@ import (
 	"understudy.example/pkg/problem"
 )
 
-// minCanceledWait is how long a request must have waited to count as failed when its client cancels it. A program
-// that exits also cancels its requests, and that says nothing about the cluster.
+// minCanceledWait is how long a canceled request must have waited to count as failed. An exiting application also
+// cancels its requests, which does not indicate a cluster problem.
 const minCanceledWait = 100 * time.Millisecond
 
-// Observed wraps s, and calls add, such as [Counter.Add], at the end of each read, transaction and lease request.
-// failed is 1 if the cluster has failed to serve the request, and otherwise 0. Watches are not counted. add is called
-// concurrently.
+// Observed wraps s to call add, such as [Counter.Add], after each read, transaction and lease request. failed is 1 if
+// the cluster failed to serve the request, and 0 otherwise. Watches are not counted. add must be safe for concurrent
+// use.
 func Observed(s kv.Service, add func(failed uint64, took time.Duration)) kv.Service {
 	return observed{s, add}
 }
@@ -54,7 +54,7 @@ func (o observed) count(ctx context.Context, start time.Time, err error) {
 	o.add(failed, took)
 }
 
-// gaveUpEarly reports whether the client gave the cluster no time to answer.
+// gaveUpEarly reports whether the client gave the cluster no time to respond.
 func gaveUpEarly(ctx context.Context, start time.Time, took time.Duration) bool {
 	if deadline, ok := ctx.Deadline(); ok && !deadline.After(start) {
 		return true
@@ -62,7 +62,7 @@ func gaveUpEarly(ctx context.Context, start time.Time, took time.Duration) bool 
 	return took < minCanceledWait && errors.Is(ctx.Err(), context.Canceled)
 }
 
-// isClusterFailure reports whether err is the fault of the cluster, and not the refusal of a wrong request.
+// isClusterFailure reports whether err is a failure of the cluster rather than the rejection of an invalid request.
 func isClusterFailure(err error) bool {
 	code := problem.CodeOf(err)
 	return code == "" || code == problem.OutOfMemory || code.Meaning().Exit == problem.ExitUnavailable

@@ -12,27 +12,27 @@ import (
 )
 
 const (
-	// reportSteps is the number of steps in which [Reports] forgets an hour.
+	// reportSteps is the number of intervals into which [Reports] divides its one-hour sliding window.
 	reportSteps = 12
-	// maxReports is how many users a list of reports has. Those with the most failures are kept.
+	// maxReports limits the number of users listed. Those with the most failures take precedence.
 	maxReports = 10
 )
 
-// Reports keeps what the Go library has reported to one monitor in the last hour, for each user. No process can verify
-// such a report, so it must not count in an [Hour]: any user could falsify the figures of the whole cluster. The zero
-// value is ready for use. Its methods may be called concurrently.
+// Reports stores, per user, what the Go library has reported to one monitor in the last hour. These reports cannot be
+// verified, so they must not be added to an [Hour], where any user could falsify the whole cluster's statistics. The
+// zero value is ready to use and safe for concurrent use.
 type Reports struct {
 	mu    sync.Mutex // guards steps
 	steps [reportSteps]reportStep
 }
 
-// reportStep has the reports of five minutes. Only users that exist can report, which bounds its size.
+// reportStep holds five minutes of reports. Its size is bounded because only existing users can report.
 type reportStep struct {
 	start  time.Time
 	byUser map[string]wire.Waited
 }
 
-// Add counts a report of a user.
+// Add records a report from user.
 func (r *Reports) Add(user string, w wire.Waited) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -43,7 +43,7 @@ func (r *Reports) Add(user string, w wire.Waited) {
 	addReport(r.steps[0].byUser, user, w)
 }
 
-// Read returns the reports of the last hour together with others, the user with the most failures first.
+// Read merges the last hour's reports with others, and returns them sorted by descending failure count.
 func (r *Reports) Read(others ...wire.UserReport) []wire.UserReport {
 	sums := map[string]wire.Waited{}
 	for _, other := range others {

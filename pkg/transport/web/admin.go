@@ -22,54 +22,51 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// defaultAdminTimeout bounds the work on an order whose sender gives no deadline.
+// defaultAdminTimeout is the timeout for an admin request that specifies no deadline.
 const defaultAdminTimeout = 30 * time.Second
 
 const (
-	// ForwardTimeout bounds the wait for the answer to a forwarded request. It is longer than an
-	// order may take.
+	// ForwardTimeout is the timeout for a forwarded request. It exceeds the time that an admin request may take.
 	ForwardTimeout = 12 * time.Second
-	// ClockTimeout is the clockTimeout of [Forward] for a nearby receiver.
+	// ClockTimeout is the clockTimeout to pass to [Forward] for a nearby receiver.
 	ClockTimeout = time.Second
 )
 
-// Clock keeps a process from carrying out an order after its sender has given up. An order is a request that changes
-// the cluster, such as a switchover. Clock counts the time since the start of the process, and does not follow the
-// wall clock. It is immutable, so its methods may be called concurrently.
+// Clock prevents a process from executing an admin request, such as a switchover, after its sender has given up. It
+// measures monotonic time since process start. It is immutable and safe for concurrent use.
 //
-// A request may be read late, because the process was stopped or the network held the request back. The operator has
-// seen a timeout by then, and does not expect the order to take effect. A timeout in the request would not help,
-// because it would start when the request is read. A deadline on the wall clock would need synchronized clocks.
+// A request may be read late because the process was paused or the network delayed it. By then the operator has seen a
+// timeout and does not expect the request to take effect. A relative timeout would not help, because it would start
+// when the request is read, and a wall-clock deadline would require synchronized clocks.
 //
-// So the sender first asks the receiver for its clock, and then sends the order with a deadline on that clock
-// ([SetDeadline]). The receiver refuses an order that it reads after the deadline ([Clock.Guard]). No two clocks are
-// compared, so none has to be right.
+// Instead, the sender first queries the receiver's clock, and then sends the request with a deadline on that clock
+// ([SetDeadline]). The receiver rejects a request that it reads after the deadline ([Clock.Guard]). Clocks are never
+// compared with each other, so none needs to be correct.
 //
-// An order without a deadline, as curl sends it, is refused if the sender has closed the connection. That covers a
-// process that was stopped. It does not cover a network that held back the request, because the end of the connection
-// is then held back as well.
+// A request without a deadline, such as one from curl, is rejected if the sender has closed the connection. This covers
+// a paused process but not a network delay, which would delay the close as well.
 type Clock struct {
-	runID string // random, so that a deadline from before a restart is recognized
+	runID string // random, to detect deadlines from before a restart
 	start time.Time
 	log   zerolog.Logger
 }
 
-// NewClock returns a clock that starts now. It logs the orders that it refuses.
+// NewClock returns a clock that starts now and logs the admin requests that it rejects.
 func NewClock(log zerolog.Logger) *Clock {
 	return &Clock{runID: rand.Text(), start: time.Now(), log: log}
 }
 
-// ServeHTTP answers with the time on this clock, a [wire.Clock].
+// ServeHTTP responds with the clock's current reading, as a [wire.Clock].
 func (c *Clock) ServeHTTP(w http.ResponseWriter, _ *http.Request) {
-	text, _ := json.Marshal(wire.Clock{Run: c.runID, MS: c.elapsedMS()}) // This type always encodes.
+	text, _ := json.Marshal(wire.Clock{Run: c.runID, MS: c.elapsedMS()}) // Cannot fail for this type.
 	WriteJSON(w, http.StatusOK, text)
 }
 
 func (c *Clock) elapsedMS() int64 { return time.Since(c.start).Milliseconds() }
 
-// Guard returns a handler that refuses orders whose sender has given up, and passes the others to next. It reads the
-// whole body before it checks the deadline, because reading may take long. The context that next gets ends at the
-// deadline.
+// Guard returns a handler that rejects admin requests whose sender has given up, and passes the rest to next with a
+// context that expires at the deadline. It reads the whole body before checking the deadline, because reading may be
+// slow.
 func (c *Clock) Guard(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		body, err := ReadBody(w, r, wire.MaxAdminRequest, nil)
@@ -95,7 +92,7 @@ func (c *Clock) Guard(next http.Handler) http.Handler {
 }
 
 // timeLeft returns the time until a deadline of the form RUN.MS, or defaultAdminTimeout if deadline is empty. It
-// returns an error if the deadline is malformed, has passed, or is from another run of the process.
+// returns an error if the deadline is malformed, has expired or refers to another run of the process.
 func (c *Clock) timeLeft(deadline string) (time.Duration, error) {
 	if deadline == "" {
 		return defaultAdminTimeout, nil
@@ -117,9 +114,9 @@ func (c *Clock) timeLeft(deadline string) (time.Duration, error) {
 	return left, nil
 }
 
-// SetDeadline asks the receiver of the order req for its clock, and adds a deadline on that clock to req. The deadline
-// is a little before the context of req ends, so that a refusal still reaches the sender. ctx bounds only the request
-// for the clock. SetDeadline does not send the order.
+// SetDeadline queries the clock of req's receiver and sets a deadline on that clock in req's header. The deadline is
+// slightly earlier than that of req's context, so that a rejection still reaches the sender. ctx applies only to the
+// clock query. SetDeadline does not send req.
 func SetDeadline(ctx context.Context, client *http.Client, req *http.Request) error {
 	deadline, ok := req.Context().Deadline()
 	if !ok {
@@ -129,15 +126,15 @@ func SetDeadline(ctx context.Context, client *http.Client, req *http.Request) er
 	if err := Call(ctx, client, http.MethodGet, req.URL.Host, wire.PathClock, nil, &now); err != nil {
 		return err
 	}
-	// The receiver read its clock before its answer arrived here. So the deadline errs on the early side.
+	// The receiver read its clock before the response arrived here, so the deadline errs on the early side.
 	left := time.Until(deadline) * 9 / 10
 	req.Header.Set(wire.HeaderDeadline, now.Run+"."+strconv.FormatInt(now.MS+left.Milliseconds(), 10))
 	return nil
 }
 
-// senderHasClosed reports whether the sender of a request has closed its connection. Package net/http cancels the
-// request's context in that case too, but only after another goroutine has run. The result is false for connections
-// other than sockets.
+// senderHasClosed reports whether the request's sender has closed its connection. net/http also cancels the request's
+// context in that case, but only after another goroutine has been scheduled. It returns false if the connection is not
+// a socket.
 func senderHasClosed(ctx context.Context) bool {
 	conn, ok := ConnOf(ctx).(syscall.Conn)
 	if !ok {
@@ -148,28 +145,28 @@ func senderHasClosed(ctx context.Context) bool {
 		return true
 	}
 	closed := false
-	// raw.Read would wait for the read that net/http has pending.
+	// raw.Read would block behind net/http's pending read.
 	err = raw.Control(func(fd uintptr) { closed = peerHasClosed(fd) })
 	return closed || err != nil
 }
 
-// Forward sends r to the process at address, and copies the answer to w. An order that has passed [Clock.Guard] gets a
-// deadline on the clock of that process, which must report its clock within clockTimeout.
+// Forward proxies r to the process at address and copies the response to w. An admin request that has passed
+// [Clock.Guard] gets a deadline on that process's clock, which must be reported within clockTimeout.
 //
-// If Forward returns an error, it has written nothing to w, and the caller may try another process. If the process may
-// have received a request other than GET or HEAD, repeating it is not safe. Forward then answers with outcome_unknown,
-// and returns nil.
+// If Forward returns an error, it has written nothing to w, and the caller may try another process. Retrying is unsafe
+// if the process may have received a request other than GET or HEAD, so in that case Forward responds with
+// outcome_unknown and returns nil.
 func Forward(client *http.Client, w http.ResponseWriter, r *http.Request, address string, clockTimeout time.Duration) error {
 	readOnly := r.Method == http.MethodGet || r.Method == http.MethodHead
 	r = r.Clone(r.Context())
 	r.URL.Scheme, r.URL.Host = "http", address
 	if body, ok := r.Body.(bufferedBody); ok {
-		// The transport needs GetBody to send the request again if an idle connection turns out to be broken.
+		// The transport needs GetBody to retry the request if an idle connection turns out to be broken.
 		r.Body = body.clone()
 		r.GetBody = func() (io.ReadCloser, error) { return body.clone(), nil }
 	}
 	if !readOnly {
-		_, isAdmin := r.Context().Deadline() // Clock.Guard has set the deadline.
+		_, isAdmin := r.Context().Deadline() // Set by Clock.Guard.
 		ctx, cancel := context.WithTimeout(r.Context(), ForwardTimeout)
 		defer cancel()
 		r = r.WithContext(ctx)
@@ -185,15 +182,16 @@ func Forward(client *http.Client, w http.ResponseWriter, r *http.Request, addres
 	proxy := httputil.ReverseProxy{
 		Transport:  client.Transport,
 		BufferPool: copyBuffers{},
-		ErrorLog:   stdlog.New(io.Discard, "", 0), // The proxy would log every client that disconnects.
+		ErrorLog:   stdlog.New(io.Discard, "", 0), // The proxy would log every client disconnect.
 		Rewrite: func(p *httputil.ProxyRequest) {
-			// This process has checked the caller already. The client's transport names the user to the next one.
+			// The caller has already been authenticated here. The client's transport passes the user to the next
+			// process.
 			for _, name := range []string{"Origin", "Authorization", "Cookie"} {
 				p.Out.Header.Del(name)
 			}
 		},
 		ModifyResponse: func(res *http.Response) error {
-			// The proxy adds the fields of res to those of w. A browser ignores a policy that is given twice.
+			// The proxy appends res's headers to w's, and browsers ignore a policy header that appears twice.
 			SetSecurityHeaders(res.Header)
 			for name := range res.Header {
 				w.Header().Del(name)
@@ -214,17 +212,17 @@ func Forward(client *http.Client, w http.ResponseWriter, r *http.Request, addres
 	return nil
 }
 
-// copyBufferSize is the size of the buffer through which [Forward] copies an answer. A forwarded stream of events keeps
-// it for as long as it lasts.
+// copyBufferSize is the size of the buffer that [Forward] uses to copy a response. A forwarded event stream holds the
+// buffer for its entire lifetime.
 const copyBufferSize = 4 << 10
 
-// copyBuffers is an [httputil.BufferPool] that only sets the size of the buffer.
+// copyBuffers is an [httputil.BufferPool] that only controls the buffer size.
 type copyBuffers struct{}
 
 func (copyBuffers) Get() []byte { return make([]byte, copyBufferSize) }
 func (copyBuffers) Put([]byte)  {}
 
-// deadlineWriter gives each write a deadline, because the client may have stopped reading.
+// deadlineWriter sets a deadline on each write, in case the client has stopped reading.
 type deadlineWriter struct{ http.ResponseWriter }
 
 // Write implements [io.Writer].

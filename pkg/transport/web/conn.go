@@ -7,13 +7,13 @@ import (
 
 type connKey struct{}
 
-// WithConn returns a context for the requests of conn, from which [ConnOf] returns it. [Clock.Guard] needs it to
-// refuse orders whose sender has closed the connection.
+// WithConn returns a context that carries conn, for [ConnOf]. [Clock.Guard] needs it to reject admin requests whose
+// sender has closed the connection.
 func WithConn(ctx context.Context, conn net.Conn) context.Context {
 	return context.WithValue(ctx, connKey{}, conn)
 }
 
-// ConnOf returns the connection of a request, or nil.
+// ConnOf returns the request's connection, or nil.
 func ConnOf(ctx context.Context) net.Conn {
 	conn, _ := ctx.Value(connKey{}).(net.Conn)
 	return conn
@@ -21,8 +21,8 @@ func ConnOf(ctx context.Context) net.Conn {
 
 type drainKey struct{}
 
-// WithDrain returns a context for the requests of a connection to a virtual address. drain ends when this process
-// begins to release the address, or stops. If drain is nil, ctx is returned unchanged.
+// WithDrain returns a context for requests that arrive on a virtual IP. drain must be canceled when this process starts
+// releasing the VIP or shuts down. If drain is nil, ctx is returned unchanged.
 func WithDrain(ctx, drain context.Context) context.Context {
 	if drain == nil {
 		return ctx
@@ -30,8 +30,7 @@ func WithDrain(ctx, drain context.Context) context.Context {
 	return context.WithValue(ctx, drainKey{}, drain)
 }
 
-// DrainContext returns the drain context that [WithDrain] has added. It returns nil for a connection to any other
-// address.
+// DrainContext returns the drain context added by [WithDrain], or nil if the connection is not to a virtual IP.
 func DrainContext(ctx context.Context) context.Context {
 	drain, _ := ctx.Value(drainKey{}).(context.Context)
 	return drain

@@ -2,6 +2,6 @@
 
 package web
 
-// peerHasClosed always returns false. On systems other than Linux, only net/http notices that the sender of an order
-// is gone, a moment later.
+// peerHasClosed always returns false. On systems other than Linux, only net/http detects that an admin request's sender
+// has disconnected, slightly later.
 func peerHasClosed(uintptr) bool { return false }

@@ -17,31 +17,30 @@ import (
 )
 
 const (
-	// HeaderLastEventID is the request header with the last id that a reader has received.
+	// HeaderLastEventID is the request header that carries the last event ID the client received.
 	HeaderLastEventID = "Last-Event-Id"
-	// EventsType is the media type of a stream of server-sent events.
+	// EventsType is the media type of a server-sent event stream.
 	EventsType = "text/event-stream"
 )
 
-// Event is one block of a stream of server-sent events (WHATWG HTML, section 9.2). A block is lines
-// that end with an empty line. Browsers read them with EventSource.
+// Event is one block of a server-sent event stream (WHATWG HTML, section 9.2), which browsers read with EventSource. A
+// block is a sequence of lines terminated by an empty line.
 //
-// A block with an id but no data is not an event. It only changes the id from which the reader
-// continues after it reconnects. A line that starts with a colon is a comment, which keeps the
-// connection alive.
+// A block with an ID but no data dispatches no event, and only updates the ID from which the reader resumes after
+// reconnecting. A line starting with a colon is a comment, used as a keepalive.
 type Event struct {
-	// ID is the position from which a reader can continue. If the block has no id, HasID is false, and the previous id
-	// still holds.
+	// ID is the position from which a reader can resume. If the block has no ID, HasID is false and the previous ID
+	// remains in effect.
 	ID    string
 	HasID bool
 	Name  string // empty means "message", the standard's default
-	Data  []byte // lines are separated by \n; nil for a block without data
-	// Raw is the whole block with its empty line.
+	Data  []byte // lines separated by newlines; nil if the block has no data
+	// Raw is the entire block, including the terminating empty line.
 	Raw []byte
 }
 
-// AppendEvent appends an event to dst. It omits an empty id or name, and panics if either has a line break: both are
-// constants or numbers, never a client's input. data may contain \n.
+// AppendEvent appends an event to dst, omitting id and name if they are empty. It panics if either contains a line
+// break, because both must be constants or numbers, never client input. data may contain newlines.
 func AppendEvent(dst []byte, id, name string, data []byte) []byte {
 	if strings.ContainsAny(id+name, "\r\n\x00") {
 		panic(fmt.Sprintf("event id %q or name %q contains a line break", id, name))
@@ -66,14 +65,14 @@ func AppendEvent(dst []byte, id, name string, data []byte) []byte {
 	return append(dst, '\n')
 }
 
-// AppendComment appends a comment to dst, which readers ignore.
+// AppendComment appends a comment, which readers ignore, to dst.
 func AppendComment(dst []byte, text string) []byte {
 	dst = append(dst, ": "...)
 	dst = append(dst, text...)
 	return append(dst, "\n\n"...)
 }
 
-// ErrEventTooLong is returned for a block above the reader's limit.
+// ErrEventTooLong is returned when a block exceeds the reader's limit.
 var ErrEventTooLong = errors.New("a server-sent event is too long")
 
 // EventReader reads the blocks of a stream. It is not safe for concurrent use.
@@ -83,14 +82,13 @@ type EventReader struct {
 	raw   []byte
 }
 
-// NewEventReader returns a reader of r. A block may have at most limit bytes.
+// NewEventReader returns a reader for r that accepts blocks of up to limit bytes.
 func NewEventReader(r io.Reader, limit int) *EventReader {
 	return &EventReader{in: bufio.NewReader(r), limit: limit}
 }
 
-// Next returns the next block, even if it has only a comment, an id or a retry time. The result
-// is valid until the next call. The error is io.EOF if the stream ends between two blocks, and
-// io.ErrUnexpectedEOF if it ends inside one.
+// Next returns the next block, even if it contains only a comment, an ID or a retry time. The result is valid until the
+// next call. The error is io.EOF if the stream ends between blocks, and io.ErrUnexpectedEOF if it ends within one.
 func (r *EventReader) Next() (Event, error) {
 	r.raw = r.raw[:0]
 	for {
@@ -111,7 +109,7 @@ func (r *EventReader) Next() (Event, error) {
 	}
 }
 
-// readLine appends the next line to r.raw, with its line break.
+// readLine appends the next line, including its terminator, to r.raw.
 func (r *EventReader) readLine() error {
 	for {
 		part, err := r.in.ReadSlice('\n')
@@ -155,41 +153,41 @@ func parseEvent(raw []byte) Event {
 	return e
 }
 
-// The timing of an [EventStream].
+// Timing parameters for [EventStream].
 const (
-	// keepAliveInterval is how often the monitor is asked to send something, even if there is no event.
+	// keepAliveInterval is the keepalive interval requested from the monitor.
 	keepAliveInterval = 300 * time.Millisecond
-	// streamIdleTimeout is how long a monitor may send nothing before the stream moves on. It also bounds connecting.
+	// streamIdleTimeout is how long a monitor may send nothing before the stream switches to the next one. It is also
+	// the connection timeout.
 	streamIdleTimeout = time.Second
-	// minRetryDelay and maxRetryDelay bound the wait between attempts after all monitors have failed.
+	// minRetryDelay and maxRetryDelay bound the backoff once all monitors have failed.
 	minRetryDelay = 20 * time.Millisecond
 	maxRetryDelay = 500 * time.Millisecond
 )
 
-// ErrSilent is the error for a monitor that has sent nothing for too long.
+// ErrSilent indicates that a monitor exceeded the idle timeout.
 var ErrSilent = errors.New("the monitor stopped responding")
 
 var errStreamEnded = errors.New("monitor closed the event stream")
 
-// EventStream reads the events of a cluster from one monitor at a time. If that monitor fails, the stream continues at
-// the next one, after the last event that it has received. All exported fields are required. The two functions are
-// called on the goroutine of Run.
+// EventStream reads cluster events from one monitor at a time. If that monitor fails, the stream resumes at the next
+// one, after the last event received. All exported fields are required. The callbacks run on Run's goroutine.
 type EventStream struct {
 	HTTP     *http.Client
 	Monitors []string // host:port
-	// OnEvent is called for each block, including those without an event. If it returns an error, the stream moves to the
+	// OnEvent is called for every block, even one without an event. If it returns an error, the stream switches to the
 	// next monitor.
 	OnEvent func(monitor string, e Event) error
-	// OnLost is called when the stream from a monitor has ended, or could not be opened. If it returns an error, Run
-	// returns that error.
+	// OnLost is called when a monitor's stream ends or cannot be opened. If it returns an error, Run returns that
+	// error.
 	OnLost func(monitor string, why error) error
 
-	lastID string // id of the last event
+	lastID string // ID of the last event
 }
 
-// Run reads events until ctx ends or a lost monitor ends the stream. It always returns an error.
+// Run reads events until ctx is done or OnLost returns an error. It always returns a non-nil error.
 func (s *EventStream) Run(ctx context.Context) error {
-	failures := 0 // in a row
+	failures := 0 // consecutive
 	for i := 0; ; i++ {
 		monitor := s.Monitors[i%len(s.Monitors)]
 		gotEvent, err := s.readFrom(ctx, monitor)
@@ -209,8 +207,8 @@ func (s *EventStream) Run(ctx context.Context) error {
 	}
 }
 
-// retryDelay returns how long to wait after so many failures in a row. It is zero until each monitor has failed once,
-// and then doubles with each round.
+// retryDelay returns the backoff after the given number of consecutive failures. It is zero until every monitor has
+// failed once, and then doubles with each round.
 func (s *EventStream) retryDelay(failures int) time.Duration {
 	rounds := failures / len(s.Monitors)
 	switch {
@@ -222,8 +220,7 @@ func (s *EventStream) retryDelay(failures int) time.Duration {
 	return min(minRetryDelay<<(rounds-1), maxRetryDelay)
 }
 
-// readFrom reads one monitor's events until an error occurs. It reports whether there was a named event, and returns
-// the error.
+// readFrom reads one monitor's events until an error occurs. gotEvent reports whether it received a named event.
 func (s *EventStream) readFrom(ctx context.Context, monitor string) (gotEvent bool, err error) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
@@ -251,7 +248,7 @@ func (s *EventStream) readFrom(ctx context.Context, monitor string) (gotEvent bo
 	}
 }
 
-// open requests the events of a monitor. If the monitor refuses, the error is a [*problem.Error].
+// open requests a monitor's event stream. If the monitor rejects the request, the error is a [*problem.Error].
 func (s *EventStream) open(ctx context.Context, monitor string) (*http.Response, error) {
 	query := url.Values{wire.QueryKeepAlive: {keepAliveInterval.String()}}
 	req, err := NewRequest(ctx, http.MethodGet, monitor, wire.PathEvents+"?"+query.Encode(), nil)
@@ -266,11 +263,11 @@ func (s *EventStream) open(ctx context.Context, monitor string) (*http.Response,
 		return res, err
 	}
 	defer res.Body.Close()
-	body, _ := io.ReadAll(io.LimitReader(res.Body, MaxError)) // If the body cannot be read, the status is enough.
+	body, _ := io.ReadAll(io.LimitReader(res.Body, MaxError)) // If the body cannot be read, the status suffices.
 	return nil, ParseError(res.StatusCode, res.Header, body)
 }
 
-// endCause returns the most specific error for a stream that has ended with err.
+// endCause returns the most specific cause for a stream that ended with err.
 func endCause(ctx context.Context, err error) error {
 	if cause := context.Cause(ctx); cause != nil {
 		return cause

@@ -10,43 +10,43 @@ import (
 	"understudy.example/pkg/problem"
 )
 
-// The limits for slow clients.
+// Limits for slow clients.
 //
-// A client may be gone without having closed its connection, or may be slow on purpose. Its request holds a
-// connection, a goroutine and memory meanwhile. One timeout for the whole request does not work: it would be too short
-// for a large value on a slow link and for a watch, or too long to be a protection. So these limits ask for progress:
+// A client may disappear without closing its connection, or be deliberately slow, while its request holds a connection,
+// a goroutine and memory. A single timeout for the whole request would be either too short for a watch or for a large
+// value on a slow link, or too long to offer protection. These limits require progress instead:
 //
 //   - A body of up to MinBodyRate bytes must arrive within the server's ReadTimeout, which is BodyTimeout.
-//   - A larger body may pause for BodyTimeout. In all it gets BodyTimeout, plus the time that its size takes at
-//     MinBodyRate. Without this second limit, a byte every few seconds would keep a request alive. See [BodyReader].
-//   - An answer of more than ResponseChunk bytes, or of unknown size, is written in pieces. The client has
-//     ResponseTimeout for each piece. See [ResponseBodyWriter]. Package httpd gives all other writes the same time.
+//   - A larger body may stall for up to BodyTimeout, and must arrive in full within BodyTimeout plus its transfer time
+//     at MinBodyRate. Without the second limit, one byte every few seconds would keep a request alive. See
+//     [BodyReader].
+//   - A response larger than ResponseChunk or of unknown size is written in chunks, each with a deadline of
+//     ResponseTimeout. See [ResponseBodyWriter]. Package httpd applies the same timeout to all other writes.
 //   - Memory for a body is allocated as its bytes arrive, not when its length is announced. See [ReadBody].
 //
-// All times are deadlines of the connection, which the handler's goroutine sets before it reads or writes. There are
-// no locks and no further goroutines, and small requests cost nothing extra. Connections that do not support deadlines
-// are left as they are.
+// All timeouts are connection deadlines, set by the handler's goroutine before it reads or writes. They need no locks
+// or extra goroutines, and add no cost to small requests. Connections that do not support deadlines are left unchanged.
 //
-// A deadline must not outlive its body or answer, or it would end a request that only waits. Package net/http clears
-// the read deadline at the end of the body, and the write deadline at the end of the answer. So this file sets no read
-// deadline after a body has ended.
+// A deadline must not outlive its body or response, or it would abort a request that is merely waiting. net/http clears
+// the read deadline at the end of the body and the write deadline at the end of the response, so this file never sets a
+// read deadline after the body has ended.
 const (
-	// BodyTimeout is how long the next bytes of a body may take. Servers must use it as their ReadTimeout.
+	// BodyTimeout is the idle timeout for a request body. Servers must use it as their ReadTimeout.
 	BodyTimeout = 10 * time.Second
-	// MinBodyRate is the lowest average speed of a large body, in bytes per second.
+	// MinBodyRate is the minimum average transfer rate of a large body, in bytes per second.
 	MinBodyRate = 64 << 10
-	// ResponseChunk is the size of the pieces of a large answer, in bytes.
+	// ResponseChunk is the chunk size for large responses, in bytes.
 	ResponseChunk = 64 << 10
-	// ResponseTimeout is how long the client may take to read a piece.
+	// ResponseTimeout is how long the client may take to read one chunk.
 	ResponseTimeout = time.Minute
 )
 
-// firstBuffer is the size of the buffer with which [ReadBody] begins, unless the body is known to be smaller.
+// firstBuffer is the initial buffer size in [ReadBody], unless the body is known to be smaller.
 const firstBuffer = 32 << 10
 
-// ReadBody reads the body of r, which may have at most limit bytes. It grows its buffer as the bytes arrive, and calls
-// reserve with the size of each new buffer. So a client cannot take much memory by only announcing a large body. If
-// reserve is nil, the body is charged to the request: see [RequestCharge.chargeBody]. The error is that of reserve, or a
+// ReadBody reads r's body, which must not exceed limit bytes. It grows its buffer as data arrives, calling reserve with
+// each new buffer size, so a client cannot consume much memory merely by announcing a large body. If reserve is nil,
+// the body is charged to the request; see [RequestCharge.chargeBody]. Any error is either from reserve or a
 // [*problem.Error].
 func ReadBody(w http.ResponseWriter, r *http.Request, limit int64, reserve func(bytes int64) error) ([]byte, error) {
 	charge := ChargeOf(r.Context())
@@ -63,7 +63,7 @@ func ReadBody(w http.ResponseWriter, r *http.Request, limit int64, reserve func(
 	case size == 0:
 		return nil, nil
 	case size < 0:
-		size = limit + 1 // The length is unknown. One byte over the limit shows that the body is too large.
+		size = limit + 1 // Unknown length: read one extra byte to detect an oversized body.
 	}
 	in := BodyReader(w, r, limit)
 	if err := reserve(min(size, firstBuffer)); err != nil {
@@ -90,7 +90,7 @@ func ReadBody(w http.ResponseWriter, r *http.Request, limit int64, reserve func(
 	if int64(len(buf)) > limit {
 		return nil, tooLarge(limit)
 	}
-	_ = r.Body.Close() // Otherwise net/http tries to read more of the body before it answers.
+	_ = r.Body.Close() // Otherwise net/http tries to drain the body before responding.
 	return buf, nil
 }
 
@@ -98,8 +98,8 @@ func tooLarge(limit int64) error {
 	return problem.Errorf(problem.TooLarge, "request body exceeds %d bytes", limit)
 }
 
-// BodyReader returns a reader of r's body that fails if the client sends too slowly. The caller must read at most limit
-// bytes, which the reader does not enforce.
+// BodyReader returns a reader for r's body that fails if the client sends too slowly. The caller must read at most
+// limit bytes; the reader does not enforce this.
 func BodyReader(w http.ResponseWriter, r *http.Request, limit int64) io.Reader {
 	size := r.ContentLength
 	_, buffered := r.Body.(bufferedBody)
@@ -116,12 +116,12 @@ func BodyReader(w http.ResponseWriter, r *http.Request, limit int64) io.Reader {
 	}
 }
 
-// timedBody reads a large body, and moves the connection's read deadline before each read.
+// timedBody reads a large body, extending the connection's read deadline before each read.
 type timedBody struct {
 	body     io.Reader
 	control  *http.ResponseController
-	deadline time.Time // when the whole body must have arrived
-	ended    bool      // the body has ended, so a deadline would hit a later read of net/http
+	deadline time.Time // for the whole body
+	ended    bool      // the body has ended, so a deadline would affect a later read by net/http
 }
 
 // Read implements [io.Reader].
@@ -138,15 +138,15 @@ func (b *timedBody) Read(p []byte) (n int, err error) {
 	return n, err
 }
 
-// ResetBodyDeadline gives the client BodyTimeout from now to send the body. A handler calls it after it has made the request
-// wait, because the server's ReadTimeout has been running meanwhile.
+// ResetBodyDeadline gives the client BodyTimeout from now to send the body. A handler calls it after making the request
+// wait, because the server's ReadTimeout keeps running in the meantime.
 func ResetBodyDeadline(w http.ResponseWriter) {
 	// A broken connection fails the next read too.
 	_ = http.NewResponseController(w).SetReadDeadline(time.Now().Add(BodyTimeout))
 }
 
-// BufferedBody returns a request body for bytes that were already read, so that the next handler can read them again.
-// [BodyReader] sets no deadlines for such a body, and [Forward] can send it more than once.
+// BufferedBody wraps bytes that were already read as a request body for the next handler. [BodyReader] sets no
+// deadlines for such a body, and [Forward] can replay it.
 func BufferedBody(body []byte) io.ReadCloser { return bufferedBody{bytes.NewReader(body)} }
 
 type bufferedBody struct{ *bytes.Reader }
@@ -154,14 +154,14 @@ type bufferedBody struct{ *bytes.Reader }
 // Close implements [io.Closer].
 func (bufferedBody) Close() error { return nil }
 
-// clone returns an independent reader of the bytes that b has not read yet.
+// clone returns an independent reader for b's unread bytes.
 func (b bufferedBody) clone() io.ReadCloser {
 	left := *b.Reader
 	return bufferedBody{&left}
 }
 
-// ResponseBodyWriter returns the writer for an answer of size bytes. A negative size means that it is unknown. If the answer is
-// large or of unknown size, a write fails when the client reads too slowly.
+// ResponseBodyWriter returns a writer for a response of size bytes, where a negative size means unknown. For a large or
+// unknown size, writes fail if the client reads too slowly.
 func ResponseBodyWriter(w http.ResponseWriter, size int) io.Writer {
 	if size >= 0 && size <= ResponseChunk {
 		return w
@@ -173,7 +173,7 @@ func ResponseBodyWriter(w http.ResponseWriter, size int) io.Writer {
 	return p
 }
 
-// chunkWriter writes a large answer in pieces, each with its own deadline.
+// chunkWriter writes a large response in chunks, each with its own deadline.
 type chunkWriter struct {
 	w       io.Writer
 	control *http.ResponseController

@@ -1,13 +1,13 @@
-// Package web holds what all processes do alike over HTTP, as clients and as servers. Its files are independent enough
-// to be read in any order:
+// Package web provides the HTTP client and server helpers common to all processes. Its files are largely independent
+// and can be read in any order:
 //
-//	web.go     sends a JSON message, and reads the answer: [Call]
-//	error.go   errors as application/problem+json (RFC 9457), and the status of each code
-//	orders.go  refuses orders whose sender has given up ([Clock]), and forwards requests
-//	events.go  writes and reads server-sent events; [EventStream] reads those of the monitors
-//	slow.go    bounds the time and memory that a slow client can take
-//	charge.go  what a request holds in the account of its caller: [RequestCharge]
-//	conn.go    what a request's context says about its connection
+//	web.go       JSON requests and responses: [Call]
+//	error.go     errors as application/problem+json (RFC 9457), and the status for each code
+//	admin.go     deadlines for admin requests ([Clock]), and request forwarding
+//	events.go    server-sent events; [EventStream] consumes the monitors' events
+//	timeouts.go  time and memory limits for slow clients
+//	charge.go    per-request quota accounting: [RequestCharge]
+//	conn.go      connection information in a request's context
 package web
 
 import (
@@ -22,29 +22,30 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// SecurityHeaders are the lines of the header that every answer has. Without them, a page of another site could load an
-// answer as a script or an image, and so learn a value, or whether a key exists.
+// SecurityHeaders are the header lines included in every response. Without them, a cross-site page could load a
+// response as a script or image, and thereby learn a value or whether a key exists.
 const SecurityHeaders = "Cross-Origin-Resource-Policy: same-origin\r\nX-Content-Type-Options: nosniff\r\n"
 
-// All answers share these values, to save allocations. No slice has spare capacity, so an Add cannot write into it.
+// All responses share these values to save allocations. The slices have no spare capacity, so Header.Add cannot modify
+// them.
 var sameOrigin, noSniff = []string{"same-origin"}, []string{"nosniff"}
 
-// SetSecurityHeaders sets the [SecurityHeaders] in the header of an answer.
+// SetSecurityHeaders sets the [SecurityHeaders] in a response header.
 func SetSecurityHeaders(h http.Header) {
 	h["Cross-Origin-Resource-Policy"], h["X-Content-Type-Options"] = sameOrigin, noSniff
 }
 
-// WriteJSON answers with JSON text.
+// WriteJSON responds with already encoded JSON.
 func WriteJSON(w http.ResponseWriter, status int, text []byte) {
 	h := w.Header()
 	h.Set("Content-Type", "application/json")
 	h.Set("Cache-Control", "no-store")
 	h.Set("Content-Length", strconv.Itoa(len(text)))
 	w.WriteHeader(status)
-	_, _ = ResponseBodyWriter(w, len(text)).Write(text) // An error means that the client is gone.
+	_, _ = ResponseBodyWriter(w, len(text)).Write(text) // Fails only if the client has disconnected.
 }
 
-// Call sends a message to the process at address, and decodes the answer into out. It combines [NewRequest] and [Do].
+// Call sends message to the process at address and decodes the response into out. It combines [NewRequest] and [Do].
 func Call(ctx context.Context, client *http.Client, method, address, path string, message, out any) error {
 	req, err := NewRequest(ctx, method, address, path, message)
 	if err != nil {
@@ -53,8 +54,8 @@ func Call(ctx context.Context, client *http.Client, method, address, path string
 	return Do(client, req, out)
 }
 
-// NewRequest returns a request to the process at address, with message as its JSON body. A []byte is sent as it is,
-// and nil gives an empty body. The scheme is always http, because the client's dialer does the encryption.
+// NewRequest returns a request to the process at address, with message as its JSON body. A []byte is sent verbatim, and
+// nil yields an empty body. The scheme is always http, because the client's dialer handles TLS.
 func NewRequest(ctx context.Context, method, address, path string, message any) (*http.Request, error) {
 	body, encoded := message.([]byte)
 	if !encoded && message != nil {
@@ -71,8 +72,8 @@ func NewRequest(ctx context.Context, method, address, path string, message any) 
 	return req, nil
 }
 
-// Do sends a request, and decodes the JSON answer into out. It reads at most [wire.MaxMessage] bytes. If out is nil,
-// the body of a successful answer is ignored. A status of 400 or more is returned as a [*problem.Error].
+// Do sends req and decodes the JSON response into out, reading at most [wire.MaxMessage] bytes. If out is nil, the body
+// of a successful response is ignored. A status of 400 or above is returned as a [*problem.Error].
 func Do(client *http.Client, req *http.Request, out any) error {
 	res, err := client.Do(req)
 	if err != nil {
