@@ -16,7 +16,7 @@ import (
 const maxSpan = 8192
 
 // staleAfter is the age at which an idle session is retired, and at which a position is no longer used as a session's
-// Birth. The map may evict a session after ten minutes, or sooner if 10,000 others write. If a write in an evicted
+// StartSeq. The map may evict a session after ten minutes, or sooner if 10,000 others write. If a write in an evicted
 // session then loses its response in a failover, its outcome is unknown. A new session avoids that risk.
 const staleAfter = time.Minute
 
@@ -27,11 +27,11 @@ const staleAfter = time.Minute
 //
 //   - Lowest is the session's lowest outstanding serial. The map evicts the responses below it and rejects late
 //     duplicates of those writes, so Lowest must never pass a write that may be retried.
-//   - Birth is a position committed before the session started. It lets the map distinguish a new session from an
+//   - StartSeq is a position committed before the session started. It lets the map distinguish a new session from an
 //     evicted one, whose writes would otherwise be applied twice.
 //
-// The source learns positions from write responses. Without a recent one, it starts a session with Birth 0. Every map
-// rejects that and reports its position, and the write then moves to a session with a valid Birth.
+// The source learns positions from write responses. Without a recent one, it starts a session with StartSeq 0. Every
+// map rejects that and reports its position, and the write then moves to a session with a valid StartSeq.
 //
 // Sessions are per user. One outstanding write pins all later responses of its session in the cache, where they count
 // against their user's quota, so a shared session would let one user exhaust the quotas of others.
@@ -43,7 +43,7 @@ const staleAfter = time.Minute
 // A source and its tickets are safe for concurrent use.
 type idSource struct {
 	mu         sync.Mutex            // guards the fields below, and all sessions and tickets
-	position   protocol.Seq          // from the last response; Birth of the next session
+	position   protocol.Seq          // from the last response; StartSeq of the next session
 	positionAt time.Time             // when position was learned
 	open       map[string][]*session // sessions accepting new tickets, by user; usually one
 }
@@ -52,7 +52,7 @@ type idSource struct {
 type session struct {
 	id        kv.SessionID
 	user      string
-	birth     protocol.Seq
+	startSeq  protocol.Seq
 	lastUsed  time.Time // start of the session, or of its last successful write
 	lowest    uint64    // lowest outstanding serial, or the next serial if there is none
 	acked     uint64    // value of lowest when the latest ticket was issued
@@ -61,8 +61,8 @@ type session struct {
 
 func newIDSource() *idSource { return &idSource{open: map[string][]*session{}} }
 
-// notePosition records a committed position as the Birth of later sessions. It accepts a lower position than before,
-// because positions regress when acknowledged writes are lost, and the map rejects a Birth beyond its own position.
+// notePosition records a committed position as the StartSeq of later sessions. It accepts a lower position than before,
+// because positions regress when acknowledged writes are lost, and the map rejects a StartSeq beyond its own position.
 func (s *idSource) notePosition(seq protocol.Seq) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -92,7 +92,7 @@ func (s *idSource) newTicketLocked(user string) *ticket {
 		for name := range s.open { // Sweep all users, because a removed user never writes again.
 			s.retire(name, isStale)
 		}
-		current = &session{user: user, birth: s.position, lastUsed: now, lowest: 1}
+		current = &session{user: user, startSeq: s.position, lastUsed: now, lowest: 1}
 		_, _ = rand.Read(current.id[:]) // Never returns an error: it crashes the process instead.
 		s.open[user] = append(s.open[user], current)
 	}
@@ -128,7 +128,7 @@ func (t *ticket) id() kv.ID {
 	defer t.source.mu.Unlock()
 	return kv.ID{
 		Session:  t.session.id,
-		StartSeq: t.session.birth,
+		StartSeq: t.session.startSeq,
 		Serial:   t.serial,
 		Lowest:   min(t.session.lowest, t.serial),
 	}

@@ -157,7 +157,8 @@ func (m *Maps) Forwarder() kv.Service {
 	})
 }
 
-// CheckDirectRoute is [Client.CheckDirectRoute] for a map. If the map has no route, it first waits up to 100 ms for one.
+// CheckDirectRoute is [Client.CheckDirectRoute] for a map. If the map has no route, it first waits up to 100 ms for
+// one.
 func (m *Maps) CheckDirectRoute(ctx context.Context, id protocol.MapID) error {
 	c, err := m.Of(id)
 	if err != nil {

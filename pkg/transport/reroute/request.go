@@ -267,9 +267,9 @@ func (c *Client) classifyUnanswered(ctx context.Context, rt *route, err error) *
 	return problem.RetryLater(code, "%s did not respond: %v", rt.target.Name, err)
 }
 
-// canBeApplied reports whether an attempt would modify the map if it arrived. It is false for a session with Birth 0,
-// which every map rejects. A new client sends its first write that way to learn a valid Birth from the rejection. See
-// [idSource].
+// canBeApplied reports whether an attempt would modify the map if it arrived. It is false for a session with StartSeq
+// 0, which every map rejects. A new client sends its first write that way to learn a valid StartSeq from the rejection.
+// See [idSource].
 func (r *request) canBeApplied() bool {
 	return r.isWrite && (r.ticket == nil || r.ticket.id().StartSeq > 0)
 }
@@ -392,10 +392,10 @@ func (c *Client) rangeAtPrimary(ctx context.Context, req *kv.RangeRequest) (*kv.
 	return r.rangeRes, nil
 }
 
-// runSessionRead reads a state from the primary that has at least the revision req.MinRevision. It does not send the read at
-// the level kv.Session, because the primary would wait for the whole hold for a revision that does not exist. It sends
-// a stale read, which is cheap and nearly always new enough. If not, it sends a linearizable one, which proves that no
-// newer revision exists.
+// runSessionRead reads a state from the primary that has at least the revision req.MinRevision. It does not send the
+// read at the level kv.Session, because the primary would wait for the whole hold for a revision that does not exist.
+// It sends a stale read, which is cheap and nearly always new enough. If not, it sends a linearizable one, which proves
+// that no newer revision exists.
 func (r *request) runSessionRead(ctx context.Context, req kv.RangeRequest) (*kv.RangeResult, error) {
 	for _, level := range []kv.Consistency{kv.Stale, kv.Linearizable} {
 		atLevel := req // An earlier attempt may still use the last copy.

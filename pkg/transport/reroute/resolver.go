@@ -51,7 +51,7 @@ type resolver struct {
 	direct *candidate // the target itself; nil if there is no primary
 	detour *candidate // the last process tried as a detour, or nil
 
-	unreachableSince time.Time // when direct probes started going unanswered; zero if the last got a response
+	unreachableSince time.Time // when direct probes stopped getting responses; zero if the last got one
 	detoursTried     int       // selects the next process to try
 
 	probing     bool               // a probe is in flight or its result is unread

@@ -7,70 +7,69 @@ import (
 	"understudy.example/pkg/protocol"
 )
 
-// PathClock is the path of every process's [Clock].
+// PathClock serves the [Clock] of any process.
 const PathClock = "/v1/clock"
 
-// Clock is the time since the start of a process, in milliseconds. The deadline of an order refers to the clock of its
-// receiver, and is sent in [HeaderDeadline] as RUN.MS. Package web explains why.
+// Clock is the time since a process started, in milliseconds. An admin request's deadline refers to the receiver's
+// clock, and is sent in [HeaderDeadline] as RUN.MS. See web.Clock for the rationale.
 type Clock struct {
 	Run string `json:"run"` // identifies this run of the process
 	MS  int64  `json:"ms"`
 }
 
-// PathConfig is the path of the cluster's settings: PATCH changes some of them.
+// PathConfig is the path of the cluster settings. PATCH updates a subset of them.
 const PathConfig = "/v1/config"
 
-// Configured answers a change of the settings. It has all settings, not only the changed ones.
+// Configured is the response to a settings update. It contains all settings, not only those that changed.
 type Configured struct {
 	protocol.Settings
 	Warning string `json:"warning,omitempty"`
 }
 
-// PrimaryChangeRequest is the body of POST /v1/switchover and /v1/failover at a monitor.
+// PrimaryChangeRequest is the body of POST /v1/switchover and POST /v1/failover on a monitor.
 type PrimaryChangeRequest struct {
-	Map    string `json:"map,omitempty"` // the map's name; empty: default
-	To     string `json:"to,omitempty"`  // the node's name; empty: the best candidate
+	Map    string `json:"map,omitempty"` // map name; empty means the default map
+	To     string `json:"to,omitempty"`  // node name; empty means the best candidate
 	Reason string `json:"reason,omitempty"`
-	// Force and PrimaryIsStopped are only for /v1/failover: they allow a node that may lack
-	// acknowledged writes.
+	// Force and PrimaryIsStopped apply only to /v1/failover. They allow promoting a node that may lack acknowledged
+	// writes.
 	Force            bool `json:"force,omitempty"`
 	PrimaryIsStopped bool `json:"primary_is_stopped,omitempty"`
-	// Discard needs Force. It names the running nodes whose writes may be lost too.
+	// Discard lists the running nodes whose writes may also be lost. It requires Force.
 	Discard []string `json:"discard,omitempty"`
 }
 
-// PrimaryChanged answers a [PrimaryChangeRequest] that was carried out.
+// PrimaryChanged is the response to a successful [PrimaryChangeRequest].
 type PrimaryChanged struct {
-	Map   string         `json:"map"`  // the map's name
-	Kind  string         `json:"kind"` // switchover, failover or override
+	Map   string         `json:"map"`  // map name
+	Kind  string         `json:"kind"` // "switchover", "failover" or "override" (forced)
 	From  string         `json:"from"`
 	To    string         `json:"to"`
 	Epoch protocol.Epoch `json:"epoch"`
-	Loss  string         `json:"loss,omitempty"` // of an override: which writes were lost, as far as known
-	// TimelineMS has the time of each step in milliseconds since the start.
+	Loss  string         `json:"loss,omitempty"` // forced failover only: the lost writes, if known
+	// TimelineMS maps each step to its time in milliseconds since the start.
 	TimelineMS map[string]float64 `json:"timeline_ms"`
 }
 
-// Maintenance is the body of PUT /v1/nodes/{name}/maintenance at a monitor, and
-// its answer.
+// Maintenance is the request and response body of PUT /v1/nodes/{name}/maintenance on a monitor.
 type Maintenance struct {
 	Node string `json:"node,omitempty"`
 	On   bool   `json:"on"`
-	// Needed says why the copy of a node in maintenance is still needed; "" if it is not.
+	// Needed explains why the node's replica is still needed during maintenance. It is empty if it is not.
 	Needed string `json:"needed,omitempty"`
 }
 
-// Freeze is the body of POST /v1/nodes/{name}/freeze at a monitor and of POST /v1/freeze at
-// any process, and its answer. It stops a process for a while, as if it hung.
+// Freeze is the request and response body of POST /v1/nodes/{name}/freeze on a monitor and POST /v1/freeze on any
+// process. It pauses the process temporarily to simulate a hang.
 type Freeze struct {
 	Node string            `json:"node,omitempty"`
 	For  protocol.Duration `json:"for"`
 }
 
-// maxFreeze bounds how long a process can be frozen.
+// maxFreeze is the maximum duration of a freeze.
 const maxFreeze = time.Minute
 
-// Check refuses a duration that is not positive, or too long.
+// Check returns an error if the duration is not positive or is too long.
 func (f Freeze) Check() error {
 	if f.For <= 0 || time.Duration(f.For) > maxFreeze {
 		return problem.Errorf(problem.BadRequest,
@@ -79,85 +78,84 @@ func (f Freeze) Check() error {
 	return nil
 }
 
-// PathMaps is the root of the maps: POST takes a [MapRequest] and creates a map, DELETE with a
-// name below it and ?yes=NAME drops one.
+// PathMaps is the map collection. POST with a [MapRequest] creates a map, and DELETE on /NAME?yes=NAME deletes one.
 const PathMaps = "/v1/maps"
 
-// MapRequest asks for a new map.
+// MapRequest is a request to create a map.
 type MapRequest struct {
 	Name string `json:"name"`
 }
 
-// MapChanged answers an order to create or drop a map.
+// MapChanged is the response to creating or deleting a map.
 type MapChanged struct {
 	Name    string         `json:"name"`
 	Map     protocol.MapID `json:"map"`
-	Primary string         `json:"primary,omitempty"` // of a new map
+	Primary string         `json:"primary,omitempty"` // only for a new map
 	Members []string       `json:"members,omitempty"`
 	Serving bool           `json:"serving,omitempty"` // the new map is ready for requests
-	// Unconfirmed names the primary of a dropped map that has not confirmed the drop yet. That node may still answer
-	// clients.
+	// Unconfirmed names the primary of a deleted map if it has not yet confirmed the deletion. That node may still be
+	// serving clients.
 	Unconfirmed string `json:"unconfirmed,omitempty"`
 }
 
-// Killed is the answer of POST /v1/nodes/{name}/kill at a monitor.
+// Killed is the response to POST /v1/nodes/{name}/kill on a monitor.
 type Killed struct {
 	Node string `json:"node"`
 }
 
-// Moved answers POST /v1/nodes/{name}/moved at a monitor: the in-sync copy is now at Address. With
-// ?primary_is_stopped=true, the new data directory at Address has replaced the one at From.
+// Moved is the response to POST /v1/nodes/{name}/moved on a monitor, and confirms that the in-sync replica is now at
+// Address. With ?primary_is_stopped=true, the new data directory at Address has replaced the one at From.
 type Moved struct {
 	Node    string `json:"node"`
 	From    string `json:"from"`
 	Address string `json:"address"`
 }
 
-// Removed answers DELETE /v1/nodes/{name} at a monitor.
+// Removed is the response to DELETE /v1/nodes/{name} on a monitor.
 type Removed struct {
 	Node string `json:"node"`
-	Why  string `json:"why"` // a sentence that says what happens next
+	Why  string `json:"why"` // human-readable description of what happens next
 }
 
-// MonitorRequest asks for a monitor to be added: the body of POST /v1/monitors.
+// MonitorRequest is the body of POST /v1/monitors, which adds a monitor.
 type MonitorRequest struct {
 	Name    string `json:"name"`
 	Address string `json:"address"`
 }
 
-// Monitors answers an order that adds or removes a monitor. It lists all present monitors.
+// Monitors is the response to adding or removing a monitor. It lists all current monitors.
 type Monitors struct {
 	Monitors []MonitorStatus `json:"monitors"`
 }
 
-// PathRebuild is the path to rebuild the registry from the nodes: POST takes an [RebuildRequest] and
-// answers with [Rebuilt]; GET answers with [Evidence].
+// PathRebuild is the endpoint for rebuilding the registry from the nodes. POST accepts a [RebuildRequest] and returns
+// [Rebuilt]. GET returns [Evidence].
 const PathRebuild = "/v1/adopt"
 
-// RebuildRequest asks for a lost registry to be rebuilt from the nodes.
+// RebuildRequest is a request to rebuild a lost registry from the nodes.
 type RebuildRequest struct {
-	Node   string `json:"node,omitempty"` // the next primary; if empty, for each map a node with all its records
+	Node   string `json:"node,omitempty"` // new primary; if empty, each map gets a node with all its records
 	Reason string `json:"reason"`
-	Force  bool   `json:"force,omitempty"` // even if acknowledged writes may be lost
+	Force  bool   `json:"force,omitempty"` // proceed even if acknowledged writes may be lost
 }
 
-// Rebuilt answers an [RebuildRequest] that was carried out.
+// Rebuilt is the response to a successful [RebuildRequest].
 type Rebuilt struct {
 	Node    string               `json:"node,omitempty"`
-	Cluster string               `json:"cluster"` // the nodes' cluster, now also the registry's
+	Cluster string               `json:"cluster"` // the nodes' cluster ID, now also the registry's
 	Maps    []protocol.MapConfig `json:"maps"`
-	Loss    string               `json:"loss,omitempty"` // why acknowledged writes may be lost; empty: none are
-	Serving bool                 `json:"serving"`        // the new primary already serves requests
+	Loss    string               `json:"loss,omitempty"` // why acknowledged writes may be lost; empty if none are
+	Serving bool                 `json:"serving"`        // the new primary is already serving
 	Heard   []NodeEvidence       `json:"heard"`          // the reports from which the registry was rebuilt
 }
 
-// Evidence has the last report that the leader has received from each node, including the nodes that it refuses.
+// Evidence contains the last report that the leader received from each node, including rejected nodes.
 type Evidence struct {
-	Cluster string         `json:"cluster"` // of the registry
+	Cluster string         `json:"cluster"` // the registry's cluster ID
 	Heard   []NodeEvidence `json:"heard"`
 }
 
-// NodeEvidence is a node's last report, as evidence for an adoption.
+// NodeEvidence is a node's last report, used as input to a registry rebuild.
 type NodeEvidence struct {
 	Name    string         `json:"name"`
 	UUID    protocol.UUID  `json:"uuid"`
@@ -166,116 +164,118 @@ type NodeEvidence struct {
 	State   protocol.State `json:"state"`
 	AgoMS   int64          `json:"ago_ms"` // age of the report
 	Running bool           `json:"there"`  // the node is still reporting
-	// Why says why the node is refused; "" if it is not.
+	// Why is the reason the node is rejected, or empty if it is not.
 	Why  string               `json:"why,omitempty"`
 	Maps []protocol.MapReport `json:"maps"`
 }
 
 const (
-	// PathBackup answers GET with an [Inventory]. It takes a [BackupMade] by PUT.
-	// A restore adds ?restore=true to the GET, and with --force also &force=true.
+	// PathBackup returns an [Inventory] on GET and accepts a [BackupMade] on PUT. A restore adds ?restore=true to the
+	// GET, and also &force=true if run with --force.
 	PathBackup = "/v1/backup"
-	// PathBackupOfMap is followed by a slash and the name of a map. It answers GET with [Inventory.Only] that map.
+	// PathBackupOfMap is followed by a slash and a map name. GET returns the result of [Inventory.Only] for that map.
 	PathBackupOfMap = PathBackup + "/maps"
-	// PathRestore takes a [BeginRestore] by POST, and answers with [MapChanged]. It takes an [EndRestore] by PUT.
+	// PathRestore accepts a [BeginRestore] on POST, returning [MapChanged], and an [EndRestore] on PUT.
 	PathRestore = "/v1/restore"
-	// PathForceLostMap takes an [ForceLostMap] by POST.
+	// PathForceLostMap accepts a [ForceLostMap] on POST.
 	PathForceLostMap = PathRestore + "/override"
 )
 
-// Inventory is what a backup needs besides the keys. It is confidential, because it has the hashes of all passwords.
+// Inventory is the metadata that a backup needs in addition to the keys. It is confidential, because it contains all
+// password hashes.
 type Inventory struct {
 	Saved protocol.Saved `json:"saved,omitzero"`
-	Maps  []MapSource    `json:"maps"` // sorted by name, without hidden maps
-	// Record is the order to send after a complete backup. It is nil if the cluster does not record backups.
+	Maps  []MapSource    `json:"maps"` // sorted by name, excluding hidden maps
+	// Record is the admin request to send after a complete backup. It is nil if the cluster does not record backups.
 	Record *BackupMade `json:"record,omitempty"`
-	// Addresses has the address of each node in [MapSource.Replicas].
+	// Addresses maps each node in [MapSource.Replicas] to its address.
 	Addresses map[string]string `json:"addresses,omitempty"`
-	// ByNode names the node that has made the inventory from what it knew, because no monitor gave one.
+	// ByNode names the node that built the inventory from its local state because no monitor provided one.
 	ByNode string `json:"by_node,omitempty"`
-	// Restarted means that no monitor has answered that node since its start. It knows only its own copies and the
-	// users. The settings are the defaults.
+	// Restarted means that the node has not reached a monitor since it started. It knows only its own replicas and the
+	// users, and the settings are the defaults.
 	Restarted bool `json:"restarted,omitempty"`
-	// Restoring means that the restore of the cluster is not finished. The monitors refuse a backup then.
+	// Restoring means that a cluster restore is unfinished, in which case the monitors reject backups.
 	Restoring bool `json:"restoring,omitempty"`
 	// Restore is set only for ?restore=true.
 	Restore RestoreState `json:"restore,omitzero"`
 }
 
-// RestoreState is what a restore needs to know of the cluster besides its maps.
+// RestoreState is the cluster state that a restore needs in addition to the maps.
 type RestoreState struct {
-	// Orphans has the users whose right is for a dropped or hidden map, with the name of that map. The name is empty
+	// Orphans maps each user whose permission refers to a deleted or hidden map to that map's name. The name is empty
 	// if the monitors no longer know it.
 	Orphans map[string]string `json:"orphans,omitempty"`
-	// Progress is the id of the map [ProgressMap], or 0 if there is none, or if it is lost.
+	// Progress is the ID of [ProgressMap], or 0 if that map does not exist or is lost.
 	Progress protocol.MapID `json:"progress,omitempty"`
-	// Lost has the sorted names of the visible maps that have no primary, and no replica that can take over.
+	// Lost lists, in sorted order, the visible maps that have no primary and no promotable replica.
 	Lost []string `json:"lost,omitempty"`
-	// Overridden has the epoch of the last override of each map that had one, by the map's name.
+	// Overridden maps the name of each map that has had a forced failover to the epoch of the latest one.
 	Overridden map[string]protocol.Epoch `json:"overridden,omitempty"`
 }
 
-// ForceLostMap gives lost maps a primary, so that they can be restored. All their writes are given up.
+// ForceLostMap assigns a primary to lost maps so that they can be restored. All their writes are discarded.
 type ForceLostMap struct {
 	Maps []protocol.MapID `json:"maps"` // exactly one, unless Check is set
-	// Check asks whether the order would be refused for any of the maps, and overrides none. If it would not,
-	// PrimaryIsStopped still admits the empty nodes that wait for the names of lost ones.
+	// Check requests a dry run, which reports whether the request would be rejected for any of the maps and forces no
+	// failover. If the check passes, PrimaryIsStopped still admits the empty nodes that are waiting to take over the
+	// names of lost nodes.
 	Check bool `json:"check,omitempty"`
-	// These are the fields of a forced [PrimaryChangeRequest].
+	// These fields have the same meaning as in a forced [PrimaryChangeRequest].
 	Reason           string   `json:"reason"`
 	PrimaryIsStopped bool     `json:"primary_is_stopped,omitempty"`
 	Discard          []string `json:"discard,omitempty"`
 }
 
-// ProgressMap is the name of a hidden map that exists from the beginning of the restore of a cluster to its end. The
-// client notes its steps there. The name alone marks it, because an adoption makes all maps visible.
+// ProgressMap is the name of a hidden map that exists for the duration of a cluster restore, and in which the client
+// records its progress. It is identified by name alone, because a registry rebuild makes all maps visible.
 const ProgressMap = "restore-progress"
 
-// RestoreUnfinished is shown while there is a [ProgressMap].
+// RestoreUnfinished is the warning shown while a [ProgressMap] exists.
 const RestoreUnfinished = "the restore of the cluster is not finished, so keys, maps or users may be missing: " +
 	"if it was interrupted, rerun the command. To abandon it, run understudy map delete " + ProgressMap + " --yes " + ProgressMap
 
-// MapSource says where to read a map.
+// MapSource lists the nodes from which a map can be read.
 type MapSource struct {
 	Map      protocol.MapID `json:"map"`
 	Name     string         `json:"name"`
-	Standbys []string       `json:"standbys,omitempty"` // the addresses of the standbys in sync
-	Primary  string         `json:"primary,omitempty"`  // the name of the primary's node
-	Replicas []string       `json:"copies,omitempty"`   // the names of all nodes that should have a copy
+	Standbys []string       `json:"standbys,omitempty"` // addresses of the in-sync standbys
+	Primary  string         `json:"primary,omitempty"`  // name of the primary node
+	Replicas []string       `json:"copies,omitempty"`   // names of all nodes that should hold a replica
 }
 
 // BeginRestore prepares a map for a restore.
 type BeginRestore struct {
 	Name  string         `json:"name"`
-	Epoch protocol.Epoch `json:"epoch"` // the map gets a new epoch, which is at least this one
-	// Create asks for a new map, which is hidden until the restore ends. An existing hidden map of that name is
-	// dropped first.
+	Epoch protocol.Epoch `json:"epoch"` // lower bound on the map's new epoch
+	// Create requests a new map, which stays hidden until the restore finishes. An existing hidden map with that name
+	// is deleted first.
 	Create bool `json:"create,omitempty"`
 }
 
-// EndRestore makes the hidden maps visible, and sets the saved users and settings. With Abort it drops those maps
+// EndRestore makes the hidden maps visible and applies the saved users and settings. With Abort, it deletes those maps
 // instead.
 type EndRestore struct {
 	Maps  []protocol.MapID `json:"maps"`
 	Saved *protocol.Saved  `json:"saved,omitempty"`
 	Abort bool             `json:"abort,omitempty"`
-	// Permissions gives a map to each of these users of [RestoreState.Orphans].
+	// Permissions assigns a map to each of the given users from [RestoreState.Orphans].
 	Permissions map[string]protocol.MapID `json:"rights,omitempty"`
 }
 
 const (
-	// PathUsers answers GET with [Users], and takes a [NewUser] by POST. DELETE with a name below it removes a user.
+	// PathUsers returns [Users] on GET and accepts a [NewUser] on POST. DELETE on /NAME removes a user.
 	PathUsers = "/v1/users"
-	// PathPassword follows the name of a user. POST takes a [Login], and adds a second password. DELETE revokes the
+	// PathPassword is a suffix to a user's path. POST accepts a [Login] and adds a second password. DELETE revokes the
 	// older one.
 	PathPassword = "/password"
 )
 
-// UserRequest adds a user, or changes the rights of an existing one.
+// UserRequest adds a user or changes an existing user's permissions.
 type UserRequest struct {
 	Name string              `json:"name"`
 	Can  protocol.Permission `json:"can"`
-	Map  string              `json:"map,omitempty"` // the map's name; empty: all maps
+	Map  string              `json:"map,omitempty"` // map name; empty means all maps
 }
 
 // NewUser is a [UserRequest] with a [Login], which is used if the user does not exist yet.
@@ -284,9 +284,9 @@ type NewUser struct {
 	Login
 }
 
-// Login asks for a new credential of a user: a certificate's key, or a password.
+// Login requests a new credential for a user: either a certificate's public key or a password.
 type Login struct {
-	// Key is what access.KeyCredential returns for the public key of a certificate. If it is empty, the answer has a
+	// Key is the result of access.KeyCredential for a certificate's public key. If it is empty, the response contains a
 	// new password.
 	Key []byte `json:"key,omitempty"`
 }
@@ -296,18 +296,19 @@ type Users struct {
 	Users []UserStatus `json:"users"`
 }
 
-// UserStatus is a user without its passwords.
+// UserStatus describes a user, omitting the passwords themselves.
 type UserStatus struct {
 	UserRequest
-	Passwords int `json:"passwords"` // the number of valid ones
+	Passwords int `json:"passwords"` // number of valid passwords
 }
 
-// UserChanged answers a change of a user.
+// UserChanged is the response to changing a user.
 type UserChanged struct {
 	Name string `json:"name"`
-	// Password is the new password, if one was made. The cluster stores only its hash, so it cannot be shown again.
+	// Password is the new password, if one was generated. The cluster stores only its hash, so it cannot be shown
+	// again.
 	Password string `json:"password,omitempty"`
-	// Unconfirmed lists the nodes that have not confirmed the change yet. They apply it within a second of reaching a
+	// Unconfirmed lists the nodes that have not yet confirmed the change. They apply it within a second of reaching a
 	// monitor.
 	Unconfirmed []string `json:"unconfirmed,omitempty"`
 }

@@ -10,25 +10,26 @@ import (
 	"understudy.example/pkg/protocol"
 )
 
-// PathTestBucket is where the leader posts a [BucketTest] to the other monitor, before it adds a bucket.
+// PathTestBucket is where the leader posts a [BucketTest] to the other monitor before adding a witness bucket.
 const PathTestBucket = "/internal/monitor/test-bucket"
 
-// BucketTest asks a monitor to test a store with its own key. The answer is the same message, or an error.
+// BucketTest asks a monitor to test an object store with its own access key. The response is the same message, or an
+// error.
 type BucketTest struct {
 	V   int    `json:"v"`
 	URL string `json:"url"`
 }
 
-// IsBucket reports whether the address of a monitor is meant as the URL of a bucket.
+// IsBucket reports whether a monitor address is intended as a bucket URL.
 func IsBucket(address string) bool { return strings.Contains(address, "://") }
 
-// bucketURL matches URLs that need no escapes: not in a signature, nor in --peers, nor in a file of settings.
+// bucketURL matches URLs that need no escaping in a request signature, in --peers or in a configuration file.
 var bucketURL = regexp.MustCompile(`^https?://[\w.:\[\]-]+(/[\w-][\w.-]*)+/?$`)
 
-// CheckBucketURL refuses a URL that no bucket can have. A right one has the form https://HOST/BUCKET/PREFIX, and at
-// most [protocol.MaxAddress] bytes. Whether http is allowed is left to the monitor.
+// CheckBucketURL validates a bucket URL, which must have the form https://HOST/BUCKET/PREFIX and be at most
+// [protocol.MaxAddress] bytes long. The monitor decides whether plain http is allowed.
 func CheckBucketURL(address string) error {
-	if strings.ContainsAny(address, "@?") { // The error must not quote a URL that may have a key in it.
+	if strings.ContainsAny(address, "@?") { // Do not quote the URL, which may contain an access key.
 		return problem.Errorf(problem.BadRequest,
 			"bucket URL must not contain @ or ?: use https://HOST/BUCKET/PREFIX, and put the access key in a file")
 	}
@@ -43,15 +44,15 @@ func CheckBucketURL(address string) error {
 	return nil
 }
 
-// IsBucket reports whether the voter is a bucket, for which no process runs.
+// IsBucket reports whether the voter is a witness bucket rather than a process.
 func (m MonitorStatus) IsBucket() bool { return IsBucket(m.Address) }
 
-// MonitorProcesses returns the monitors without the bucket.
+// MonitorProcesses returns the monitors, excluding the witness.
 func (c Cluster) MonitorProcesses() []MonitorStatus {
 	return slices.DeleteFunc(slices.Clone(c.Monitors), MonitorStatus.IsBucket)
 }
 
-// Bucket returns the bucket among the monitors, and reports whether there is one.
+// Bucket returns the witness bucket's entry in Monitors, and reports whether there is one.
 func (c Cluster) Bucket() (MonitorStatus, bool) {
 	if i := slices.IndexFunc(c.Monitors, MonitorStatus.IsBucket); i >= 0 {
 		return c.Monitors[i], true
