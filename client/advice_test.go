@@ -175,7 +175,7 @@ var notCommands = []string{
 	"understudy commands that",
 }
 
-func TestAdvisedCommandsExist(t *testing.T) {
+func TestAdvisedCommands_Exist(t *testing.T) {
 	root, checked := newTestRoot(), 0
 	walkRepository(t, containsAdvice, func(name, content string) {
 		texts := []string{content}

@@ -16,7 +16,7 @@ import (
 	"understudy.example/client/backup"
 )
 
-func TestAFullDiskLeavesTheEarlierBackup(t *testing.T) {
+func TestWriteAtomically_KeepsPreviousBackupOnFullDisk(t *testing.T) {
 	dir := t.TempDir()
 	file := filepath.Join(dir, "backup")
 	require.NoError(t, os.WriteFile(file, []byte("earlier"), 0o600))
@@ -34,7 +34,7 @@ func TestAFullDiskLeavesTheEarlierBackup(t *testing.T) {
 	require.ErrorContains(t, writeAtomically(dir, nil), "not a regular file")
 }
 
-func TestAnIncompleteBackupReplacesNoEarlierOne(t *testing.T) {
+func TestWriteAtomically_KeepsPreviousBackupIfIncomplete(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "backup")
 	for _, c := range []struct{ text, in string }{{"first", file}, {"second", file + ".incomplete"}} {
 		err := writeAtomically(file, func(w io.Writer) error {
@@ -50,7 +50,7 @@ func TestAnIncompleteBackupReplacesNoEarlierOne(t *testing.T) {
 	}
 }
 
-func TestTheCheckNamesWhatABackupLacks(t *testing.T) {
+func TestBackupVerify_ListsMissingMaps(t *testing.T) {
 	var file []byte
 	for _, line := range []string{
 		`{"type":"understudy-backup","format":1,"maps":["orders"]}`,
@@ -65,14 +65,14 @@ func TestTheCheckNamesWhatABackupLacks(t *testing.T) {
 	require.Contains(t, got.errors, "the backup is incomplete")
 }
 
-func TestTheRestoreOfAClusterFailsIfTheBackupLacksAMap(t *testing.T) {
+func TestCheckRestored_FailsClusterRestoreWithMissingMap(t *testing.T) {
 	lacking := backup.Result{Gaps: backup.Gaps{Missing: []backup.Missing{{Map: "orders"}}}}
 	require.ErrorIs(t, checkRestored(lacking, backup.Target{}), backup.ErrIncomplete)
 	require.NoError(t, checkRestored(lacking, backup.Target{Map: "default"}))
 	require.NoError(t, checkRestored(backup.Result{}, backup.Target{}))
 }
 
-func TestARestoreFromASilentPipeCanBeInterrupted(t *testing.T) {
+func TestInterruptibleReader_UnblocksOnCancel(t *testing.T) {
 	silent, w := io.Pipe()
 	defer w.Close()
 	ctx, interrupt := context.WithCancel(t.Context())
@@ -81,7 +81,7 @@ func TestARestoreFromASilentPipeCanBeInterrupted(t *testing.T) {
 	require.ErrorContains(t, err, "interrupted")
 }
 
-func TestFlagsOfBackups(t *testing.T) {
+func TestBackup_ValidatesFlags(t *testing.T) {
 	for want, args := range map[string][]string{
 		"missing file":           {"backup", "save", ""},
 		"unknown flag":           {"backup", "save", "f", "--replace"},
@@ -97,7 +97,7 @@ func TestFlagsOfBackups(t *testing.T) {
 }
 
 // deploy/package/backup.sh reads the lines about maps.
-func TestABackupIsCheckedWithoutACluster(t *testing.T) {
+func TestBackupVerify_NeedsNoCluster(t *testing.T) {
 	const file = "backup/testdata/format1.jsonl"
 	want := result{out: `the backup is intact, taken at 2026-03-14T15:09:26Z by release 0.1.0
 found map default at revision 9, keys: 3, with a lease: 1
@@ -120,8 +120,8 @@ found settings and users: 1
 	require.Contains(t, cut.errors, "standard input: the backup is truncated at line 15")
 }
 
-func TestABackupIsNotWrittenToATerminal(t *testing.T) {
-	f := newFake(t)
+func TestBackupSave_RejectsTerminal(t *testing.T) {
+	f := newFakeMonitor(t)
 	backUpTo := func(device string) (code int, message string) {
 		out, err := os.OpenFile(device, os.O_RDWR|syscall.O_NOCTTY, 0)
 		if err != nil {

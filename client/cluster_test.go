@@ -19,8 +19,8 @@ import (
 	"understudy.example/pkg/webui"
 )
 
-func TestStatusAndHistory(t *testing.T) {
-	f := newFake(t)
+func TestStatusAndEvents_PrintTextAndJSON(t *testing.T) {
+	f := newFakeMonitor(t)
 	f.on("GET /v1/cluster", wire.Cluster{Cluster: "c1", Leader: "m1"})
 	f.on("GET /v1/history", registry.History{Cluster: "c1", Events: []registry.HistoryEvent{{Kind: "founded", Detail: "cluster c1 founded"}}})
 	require.Contains(t, f.run(t, "status", "-o", "table").out, "cluster c1, led by m1")
@@ -35,8 +35,8 @@ func TestStatusAndHistory(t *testing.T) {
 }
 
 // Version 0.1.0 gave maps ids of 64 bits.
-func TestLargeIDsArePrintedAsStrings(t *testing.T) {
-	f := newFake(t)
+func TestMapList_PrintsLargeIDsAsStrings(t *testing.T) {
+	f := newFakeMonitor(t)
 	sent := []wire.MapStatus{{Map: 1<<53 - 1, Name: `a\`}, {Map: 1 << 53, Name: `"18446744073709551613`}, {Map: 1<<64 - 2}}
 	f.on("GET /v1/maps", sent)
 	out := f.run(t, "map", "list", "-o", "json").out
@@ -48,15 +48,15 @@ func TestLargeIDsArePrintedAsStrings(t *testing.T) {
 	require.Equal(t, sent, back)
 }
 
-func TestMaps(t *testing.T) {
-	f := newFake(t)
+func TestMap_ListsCreatesAndDeletes(t *testing.T) {
+	f := newFakeMonitor(t)
 	f.on("GET /v1/maps", []wire.MapStatus{{Name: "default", Primary: "app1"}, {Map: ordersID, Name: "orders", Primary: "app2"}})
 	require.Regexp(t, `(?s)^MAP .*\ndefault +app1 .*\norders +app2 `, f.run(t, "map", "list").out)
 	var all []wire.MapStatus
 	require.NoError(t, json.Unmarshal([]byte(f.run(t, "map", "list", "-o", "json").out), &all))
 	require.Equal(t, "orders", all[1].Name)
 
-	f = newFake(t)
+	f = newFakeMonitor(t)
 	f.on("POST /v1/maps", wire.MapChanged{Name: "users", Primary: "app1", Members: []string{"app1", "app2"}, Serving: true})
 	require.Equal(t, result{problem.ExitDone, "created map users on app1, app2, with app1 as primary\n", ""}, f.run(t, "map", "create", "users"))
 	f.on("DELETE /v1/maps/users", wire.MapChanged{Name: "users"})
@@ -64,15 +64,15 @@ func TestMaps(t *testing.T) {
 	require.Equal(t, []string{`POST /v1/maps {"name":"users"}`, "DELETE /v1/maps/users?yes=users"}, f.requests())
 }
 
-func TestEventsOfSeveralMaps(t *testing.T) {
-	f := newFake(t)
-	second := f.ofOrders()
+func TestEvents_NameTheirMap(t *testing.T) {
+	f := newFakeMonitor(t)
+	second := f.ordersPrimary()
 	second.Version++
 	dropped := wire.PrimaryEvent{Cluster: "c1", Map: ordersID, MapName: "orders", Dropped: true}
-	f.stream("/v1/events", f.primaryEvent(t), event(t, "7", wire.EventPrimary, f.ofOrders()), f.primaryEvent(t),
+	f.stream("/v1/events", f.primaryEvent(t), event(t, "7", wire.EventPrimary, f.ordersPrimary()), f.primaryEvent(t),
 		event(t, "7", wire.EventPrimary, second), event(t, "7", wire.EventPrimary, dropped),
 		event(t, "8", wire.EventHistory, registry.HistoryEvent{ID: 8, Kind: "promoted", Map: ordersID, MapName: "orders", Epoch: 4, Detail: "app1 is down"}))
-	lines, code := f.interrupted(t, 4, "cluster", "events", "-f")
+	lines, code := f.runUntilLines(t, 4, "cluster", "events", "-f")
 	require.Equal(t, problem.ExitDone, code)
 	require.Contains(t, lines[0], "  primary is app1 at ")
 	require.Contains(t, lines[1], "  map orders: primary is app2 at ")
@@ -80,45 +80,45 @@ func TestEventsOfSeveralMaps(t *testing.T) {
 	require.Contains(t, lines[3], "  promoted: app1 is down (map orders, epoch 4)")
 }
 
-var founded = registry.HistoryEvent{
+var promotedEvent = registry.HistoryEvent{
 	ID: 8, At: time.Date(2026, 3, 4, 5, 6, 7, 89e6, time.UTC), Kind: "promoted", Epoch: 4, Detail: "app1 is\ndown",
 	TimelineMS: map[string]float64{"serving": 180.4, "suspected": 30},
 }
 
-func TestEvents(t *testing.T) {
-	f := newFake(t)
-	f.stream("/v1/events", f.primaryEvent(t), event(t, "8", wire.EventHistory, founded), web.AppendComment(nil, "quiet"),
+func TestEvents_PrintTextAndJSON(t *testing.T) {
+	f := newFakeMonitor(t)
+	f.stream("/v1/events", f.primaryEvent(t), event(t, "8", wire.EventHistory, promotedEvent), web.AppendComment(nil, "quiet"),
 		event(t, "8", wire.EventPrimary, wire.PrimaryEvent{Cluster: "c1", MapName: "default", Name: "app1", Address: f.address, Epoch: 3, Version: 10, Serving: true}),
 		event(t, "8", wire.EventPrimary, wire.PrimaryEvent{MapName: "default", Epoch: 3}))
-	lines, code := f.interrupted(t, 3, "cluster", "events", "-f")
+	lines, code := f.runUntilLines(t, 3, "cluster", "events", "-f")
 	require.Equal(t, problem.ExitDone, code)
 	require.Regexp(t, `^\d{4}-\d\d-\d\d \d\d:\d\d:\d\d\.\d{3}Z  primary is app1 at `+f.address+`, epoch 3$`, lines[0])
 	require.Equal(t, "2026-03-04 05:06:07.089Z  promoted: app1 is down (epoch 4); steps since the last heartbeat: suspected 30 ms, serving 180 ms", lines[1])
 	require.Contains(t, lines[2], "no primary")
 
-	lines, code = f.interrupted(t, 2, "cluster", "events", "-f", "-o", "json")
+	lines, code = f.runUntilLines(t, 2, "cluster", "events", "-f", "-o", "json")
 	require.Equal(t, problem.ExitDone, code)
 	require.JSONEq(t, `{"primary":{"cluster":"c1","map":0,"map_name":"default","name":"app1","address":"`+f.address+`","epoch":3,"version":9,"serving":true}}`, lines[0])
 	require.Contains(t, lines[1], `{"history":{"id":8,`)
 }
 
-func TestEventsGoOnWhereTheyWere(t *testing.T) {
-	f := newFake(t)
+func TestEvents_ResumeFromLastID(t *testing.T) {
+	f := newFakeMonitor(t)
 	asked := make(chan string, 10)
-	f.answers["GET /v1/events"] = func(w http.ResponseWriter, r *http.Request) {
+	f.handlers["GET /v1/events"] = func(w http.ResponseWriter, r *http.Request) {
 		asked <- r.Header.Get(web.HeaderLastEventID)
 		_, _ = w.Write(f.primaryEvent(t)) // which is no news the second time
 		if len(asked) < 2 {
-			_, _ = w.Write(event(t, "8", wire.EventHistory, founded))
+			_, _ = w.Write(event(t, "8", wire.EventHistory, promotedEvent))
 			return
 		}
-		later := founded
+		later := promotedEvent
 		later.ID, later.Kind = 9, "restarted"
 		_, _ = w.Write(event(t, "9", wire.EventHistory, later))
 		_ = http.NewResponseController(w).Flush()
 		<-r.Context().Done()
 	}
-	lines, code := f.interrupted(t, 3, "cluster", "events", "-f")
+	lines, code := f.runUntilLines(t, 3, "cluster", "events", "-f")
 	require.Equal(t, problem.ExitDone, code)
 	require.Contains(t, lines[0], "primary is app1")
 	require.Contains(t, lines[1], "promoted: ")
@@ -127,8 +127,8 @@ func TestEventsGoOnWhereTheyWere(t *testing.T) {
 	require.Equal(t, "8", <-asked)
 }
 
-func TestEventsOfNobody(t *testing.T) {
-	f := newFake(t)
+func TestEvents_ReportStreamFailures(t *testing.T) {
+	f := newFakeMonitor(t)
 	f.on("GET /v1/events", problem.Errorf(problem.Overloaded, "too many subscribers"))
 	got := f.run(t, "cluster", "events", "-f", "--timeout", "200ms")
 	require.Equal(t, problem.ExitUnavailable, got.code)
@@ -150,11 +150,11 @@ func TestEventsOfNobody(t *testing.T) {
 	require.Contains(t, got.errors, "the monitor stopped responding")
 }
 
-func TestOrders(t *testing.T) {
-	f := newFake(t)
+func TestAdminCommands_SendRequestAndPrintResult(t *testing.T) {
+	f := newFakeMonitor(t)
 	changed := wire.PrimaryChanged{Map: "default", Kind: "switchover", From: "app1", To: "app2", Epoch: 4, TimelineMS: map[string]float64{"sealed": 2, "serving": 12.4}}
 	f.on("POST /v1/switchover", changed)
-	f.measured(webui.Change{Wait: "clients waited at most 14 ms", WaitedMS: 14})
+	f.reportChange(webui.Change{Wait: "clients waited at most 14 ms", WaitedMS: 14})
 	f.on("POST /v1/failover", wire.PrimaryChanged{Map: "default", Kind: "override", From: "app1", To: "app2", Epoch: 4, Loss: "at least 2 records"})
 	f.on("PUT /v1/nodes/app2/maintenance", wire.Maintenance{Node: "app2", On: true})
 	f.on("PUT /v1/nodes/app1/maintenance", wire.Maintenance{Node: "app1", On: true, Needed: "app1 holds the only copy"})
@@ -204,8 +204,8 @@ func TestOrders(t *testing.T) {
 	}
 }
 
-func TestSettings(t *testing.T) {
-	f := newFake(t)
+func TestConfig_ListsAndValidatesSettings(t *testing.T) {
+	f := newFakeMonitor(t)
 	f.on("GET /v1/cluster", wire.Cluster{Cluster: "c1", Leader: "m1", Settings: protocol.DefaultSettings()})
 	r := f.run(t, "config", "list")
 	require.Zero(t, r.code, r.errors)
@@ -222,16 +222,16 @@ func TestSettings(t *testing.T) {
 	}
 }
 
-func TestARefusedOrder(t *testing.T) {
-	f := newFake(t)
+func TestAdminCommands_ReportRejection(t *testing.T) {
+	f := newFakeMonitor(t)
 	f.on("POST /v1/switchover", problem.Errorf(problem.StaleVersion, "another change is under way"))
 	r := f.run(t, "switchover")
 	require.Equal(t, problem.ExitRejected, r.code)
 	require.Equal(t, "client: another change is under way\n", r.errors)
 }
 
-func TestOrdersThatSayTooLittleOrTooMuch(t *testing.T) {
-	f := newFake(t)
+func TestAdminCommands_ValidateArguments(t *testing.T) {
+	f := newFakeMonitor(t)
 	for _, c := range []struct {
 		args []string
 		why  string
@@ -267,7 +267,7 @@ func TestOrdersThatSayTooLittleOrTooMuch(t *testing.T) {
 	require.Empty(t, f.requests())
 }
 
-func heardNodes() []wire.NodeEvidence {
+func nodeEvidence() []wire.NodeEvidence {
 	return []wire.NodeEvidence{
 		{
 			Name: "app1", UUID: "u1", Address: "127.0.0.1:8081", Cluster: "c-0", State: protocol.StatePrimary, AgoMS: 41, Running: true,
@@ -277,23 +277,23 @@ func heardNodes() []wire.NodeEvidence {
 	}
 }
 
-const heardTable = `NODE  STATE    MAP      EPOCH  VERSION  POSITION  SERVING  LAST SEEN  CLUSTER  ADDRESS
+const evidenceTable = `NODE  STATE    MAP      EPOCH  VERSION  POSITION  SERVING  LAST SEEN  CLUSTER  ADDRESS
 app1  primary  default  3      12       3.100     yes      41ms       c-0      127.0.0.1:8081
 app2  down     -        -      -        -         -        1m1s       c-0      127.0.0.1:8082
 
 `
 
-func TestAdopt(t *testing.T) {
-	f := newFake(t)
+func TestClusterRecover_PrintsOutcome(t *testing.T) {
+	f := newFakeMonitor(t)
 	rebuilt := wire.Rebuilt{
-		Node: "app1", Cluster: "c-0", Serving: true, Heard: heardNodes(),
+		Node: "app1", Cluster: "c-0", Serving: true, Heard: nodeEvidence(),
 		Maps: []protocol.MapConfig{{Name: "default", Epoch: 4, Version: 13, Primary: protocol.ReplicaIncarnation{UUID: "u1"}}},
 	}
 	f.on("POST /v1/adopt", rebuilt)
 	r := f.run(t, "cluster", "recover", "--to", "app1", "--reason", "disk lost")
 	require.Zero(t, r.code, r.errors)
 	require.Equal(t, []string{`POST /v1/adopt {"node":"app1","reason":"disk lost"}`}, f.requests())
-	require.Equal(t, heardTable+"the registry of cluster c-0 was rebuilt\napp1 is the primary of map default in epoch 4, version 13\nno acknowledged writes were lost\n", r.out)
+	require.Equal(t, evidenceTable+"the registry of cluster c-0 was rebuilt\napp1 is the primary of map default in epoch 4, version 13\nno acknowledged writes were lost\n", r.out)
 
 	rebuilt.Loss, rebuilt.Serving = "app2 was last heard 1m0s ago", false
 	f.on("POST /v1/adopt", rebuilt)
@@ -309,19 +309,19 @@ func TestAdopt(t *testing.T) {
 }
 
 // What was heard is shown beside the refusal: the operator decides by it.
-func TestARefusedAdoptionShowsWhatWasHeard(t *testing.T) {
-	f := newFake(t)
+func TestClusterRecover_PrintsEvidenceOnRejection(t *testing.T) {
+	f := newFakeMonitor(t)
 	f.on("POST /v1/adopt", problem.Errorf(problem.WouldLoseData, "app2 was last heard 1m0s ago"))
-	f.on("GET /v1/adopt", wire.Evidence{Heard: heardNodes()})
+	f.on("GET /v1/adopt", wire.Evidence{Heard: nodeEvidence()})
 	r := f.run(t, "cluster", "recover", "--to", "app1", "--reason", "disk lost")
 	require.Equal(t, problem.ExitRejected, r.code)
 	require.Empty(t, r.out)
-	require.Equal(t, heardTable+"client: app2 was last heard 1m0s ago\n", r.errors)
+	require.Equal(t, evidenceTable+"client: app2 was last heard 1m0s ago\n", r.errors)
 }
 
-func TestStatusShowsWhoIsRefused(t *testing.T) {
-	f := newFake(t)
-	rejected := heardNodes()[:1]
+func TestStatus_ListsRejectedNodes(t *testing.T) {
+	f := newFakeMonitor(t)
+	rejected := nodeEvidence()[:1]
 	rejected[0].Why = "app1 belongs to another cluster"
 	f.on("GET /v1/cluster", wire.Cluster{Cluster: "c-1", Rejected: rejected})
 	r := f.run(t, "status", "-o", "table")
@@ -329,8 +329,8 @@ func TestStatusShowsWhoIsRefused(t *testing.T) {
 	require.Contains(t, r.out, "app1  primary  default  3      12       3.100     yes      41ms       c-0")
 }
 
-func TestASwitchoverToThePrimaryIsDone(t *testing.T) {
-	f := newFake(t)
+func TestSwitchover_ToServingPrimarySucceeds(t *testing.T) {
+	f := newFakeMonitor(t)
 	f.on("POST /v1/switchover", problem.Errorf(problem.StaleVersion, "not now"))
 	f.on("GET /v1/maps/default", wire.MapStatus{Name: "default", Primary: "app1", Serving: true})
 	require.Equal(t, result{problem.ExitDone, "app1 is already the primary\n", ""}, f.run(t, "switchover", "--to", "app1"))
@@ -340,7 +340,7 @@ func TestASwitchoverToThePrimaryIsDone(t *testing.T) {
 }
 
 func TestStatus_SuggestsNoDestructiveCommand(t *testing.T) {
-	f, c := newFake(t), wellCluster()
+	f, c := newFakeMonitor(t), healthyCluster()
 	c.Maps[0].Serving = false
 	c.Maps[0].Failover = wire.FailoverStatus{Reason: "app1 is lost. Continue with understudy failover --to app3 --force"}
 	c.Rejected = []wire.NodeEvidence{{Name: "app4", Why: "app4 has moved: run understudy join --confirm-stopped"}}

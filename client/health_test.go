@@ -17,8 +17,8 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// wellCluster returns a status with two maps. app1 is their primary, app2 their standby, and app3 a spare.
-func wellCluster() wire.Cluster {
+// healthyCluster returns a status with two maps. app1 is their primary, app2 their standby, and app3 a spare.
+func healthyCluster() wire.Cluster {
 	c := wire.Cluster{
 		Cluster: "c1", Leader: "m1", Settings: protocol.DefaultSettings(),
 		Monitors: []wire.MonitorStatus{{Name: "m1", Reachable: true}},
@@ -37,19 +37,19 @@ func wellCluster() wire.Cluster {
 	return c
 }
 
-// failsCheck has a health check answer with status 503.
-func (f *fakeMonitor) failsCheck(path, body string) {
+// failCheck has a health check answer with status 503.
+func (f *fakeMonitor) failCheck(path, body string) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.answers["GET "+path] = func(w http.ResponseWriter, _ *http.Request) {
+	f.handlers["GET "+path] = func(w http.ResponseWriter, _ *http.Request) {
 		w.WriteHeader(http.StatusServiceUnavailable)
 		_, _ = io.WriteString(w, body)
 	}
 }
 
-func TestHealth(t *testing.T) {
+func TestHealth_ReportsCodeAndSummary(t *testing.T) {
 	expired := &wire.Encryption{Expires: time.Unix(1, 0)}
-	noRead := func(f *fakeMonitor) { f.failsCheck("/health", `{"health":"false","reason":"no route"}`) }
+	noRead := func(f *fakeMonitor) { f.failCheck("/health", `{"health":"false","reason":"no route"}`) }
 	atApp3 := func(f *fakeMonitor) { f.on("GET /readyz", `{"name":"app3"}`) }
 	fullDisk := func(c *wire.Cluster) { c.Nodes[2].Disk.Full = true }
 	noRegistry := func(c *wire.Cluster) { c.Maps, c.Nodes = nil, nil }
@@ -69,21 +69,21 @@ func TestHealth(t *testing.T) {
 		}
 	}
 	for name, test := range map[string]struct {
-		status func(*wire.Cluster)
-		checks func(*fakeMonitor)
-		code   int
-		says   string
+		status   func(*wire.Cluster)
+		checks   func(*fakeMonitor)
+		code     int
+		wantText string
 	}{
 		"well":                       {nil, nil, 0, "healthy: All 2 maps are served."},
 		"well at a node":             {nil, atApp3, 0, "healthy: "},
 		"another node has a problem": {fullDisk, nil, 0, "\n- app3 has a full disk"},
 		"this node has a problem":    {fullDisk, atApp3, 1, "app3 is not ready: app3 has a full disk"},
 		"this node is not ready": {
-			nil, func(f *fakeMonitor) { f.failsCheck("/readyz", `{"name":"app3","reason":"it copies"}`) },
+			nil, func(f *fakeMonitor) { f.failCheck("/readyz", `{"name":"app3","reason":"it copies"}`) },
 			1, "app3 is not ready: it copies",
 		},
 		"this monitor is not ready": {
-			nil, func(f *fakeMonitor) { f.failsCheck("/readyz", "not ready: it has no vote yet\n") },
+			nil, func(f *fakeMonitor) { f.failCheck("/readyz", "not ready: it has no vote yet\n") },
 			1, "the monitor is not ready: it has no vote yet\n",
 		},
 		"no failover of one map": {
@@ -134,7 +134,7 @@ func TestHealth(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			f, c := newFake(t), wellCluster()
+			f, c := newFakeMonitor(t), healthyCluster()
 			f.on("GET /health", `{"health":"true"}`)
 			f.on("GET /readyz", "ready")
 			if test.status != nil {
@@ -146,14 +146,14 @@ func TestHealth(t *testing.T) {
 			f.on("GET /v1/cluster", c)
 			got := f.run(t, "health", "--timeout", "1m")
 			require.Equal(t, result{test.code, got.out, ""}, got)
-			require.Contains(t, got.out, test.says)
+			require.Contains(t, got.out, test.wantText)
 		})
 	}
 }
 
 // A script takes the exit code 1 for "served".
-func TestNoErrorOfHealthLooksLikeAServedCluster(t *testing.T) {
-	f := newFake(t)
+func TestHealth_MapsErrorsToUnavailable(t *testing.T) {
+	f := newFakeMonitor(t)
 	f.on("GET /v1/cluster", "another program")
 	require.Equal(t, problem.ExitUnavailable, f.run(t, "health").code)
 	require.Equal(t, problem.ExitUnavailable, f.run(t, "health", "--secret-file", filepath.Join(t.TempDir(), "none")).code)
@@ -161,9 +161,9 @@ func TestNoErrorOfHealthLooksLikeAServedCluster(t *testing.T) {
 }
 
 // Each request waits a second for each machine that is off. These waits must not add up to the timeout.
-func TestHealthWithAddressesThatAreSilent(t *testing.T) {
+func TestHealth_ToleratesUnresponsiveAddresses(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		f, c := &fakeMonitor{answers: map[string]http.HandlerFunc{}}, wellCluster()
+		f, c := &fakeMonitor{handlers: map[string]http.HandlerFunc{}}, healthyCluster()
 		c.Leader, c.Maps[0].Failover, c.Maps[1].Failover = "", wire.FailoverStatus{}, wire.FailoverStatus{}
 		f.on("GET /v1/cluster", c)
 		f.on("GET /health", `{"health":"true"}`)
@@ -172,7 +172,7 @@ func TestHealthWithAddressesThatAreSilent(t *testing.T) {
 		r := runner{
 			Process:  Process{Stdout: &stdout},
 			args:     &arguments{timeout: defaultTimeout},
-			monitors: clientOf(t, f, defaultTimeout, func(string) {}, "m2:8080", "m3:8080"),
+			monitors: inMemoryClient(t, f, defaultTimeout, func(string) {}, "m2:8080", "m3:8080"),
 		}
 		err := r.health(t.Context())
 		require.Equal(t, health.AtRisk, commandOf(t, "health").exitCode(err), err)

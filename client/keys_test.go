@@ -13,8 +13,8 @@ import (
 	"understudy.example/pkg/problem"
 )
 
-func TestOneKey(t *testing.T) {
-	f := newFake(t)
+func TestKeys_PutGetAndDelete(t *testing.T) {
+	f := newFakeMonitor(t)
 	missing := result{problem.ExitFailed, "", "client: key \"other\" not found\n"}
 	require.Equal(t, result{problem.ExitDone, "set \"a/b\" at revision 2, replicas: 2\n", ""}, f.run(t, "put", "a/b", "x=y"))
 	require.Equal(t, result{problem.ExitDone, "x=y\n", ""}, f.run(t, "get", "a/b"))
@@ -30,8 +30,8 @@ func TestOneKey(t *testing.T) {
 
 // A write whose outcome is not known names the key to ask again with, and the same subcommand
 // takes it.
-func TestAWriteIsRepeatedWithItsKey(t *testing.T) {
-	f := newFake(t)
+func TestPut_RetriesWithIdempotencyKey(t *testing.T) {
+	f := newFakeMonitor(t)
 	put := []string{"put", "a", "1", "--idempotency-key", "mine"}
 	require.Contains(t, f.run(t, put...).out, "at revision 2")
 	require.Contains(t, f.run(t, put...).out, "at revision 2")
@@ -42,7 +42,7 @@ func TestAWriteIsRepeatedWithItsKey(t *testing.T) {
 	require.Contains(t, f.run(t, "status", "--idempotency-key", "x").errors, "unknown flag")
 }
 
-func TestWatch(t *testing.T) {
+func TestWatch_PrintsSnapshotAndChanges(t *testing.T) {
 	for form, want := range map[string][]string{
 		"table": {
 			"2          is      p/a = 1",
@@ -57,24 +57,24 @@ func TestWatch(t *testing.T) {
 		},
 	} {
 		t.Run(form, func(t *testing.T) {
-			f := newFake(t)
+			f := newFakeMonitor(t)
 			f.write(t, kv.Op{Kind: kv.OpPut, Key: "p/a", Value: "1"})
 			f.write(t, kv.Op{Kind: kv.OpPut, Key: "other", Value: "1"})
-			f.shown = func(lines int) {
+			f.onLine = func(lines int) {
 				if lines == 1 {
 					f.write(t, kv.Op{Kind: kv.OpPut, Key: "p/a", Value: "a\nb"}, kv.Op{Kind: kv.OpPut, Key: "p/b", Value: "\xff"})
 					f.write(t, kv.Op{Kind: kv.OpDelete, Key: "p/a"})
 				}
 			}
-			lines, code := f.interrupted(t, len(want), "watch", "p/", "-o", form)
+			lines, code := f.runUntilLines(t, len(want), "watch", "p/", "-o", form)
 			require.Equal(t, problem.ExitDone, code)
 			require.Equal(t, want, lines)
 		})
 	}
 }
 
-func TestAWatchThatCannotBegin(t *testing.T) {
-	f := newFake(t)
+func TestWatch_ReportsStartupErrors(t *testing.T) {
+	f := newFakeMonitor(t)
 	f.stream("/v1/events")
 	got := f.run(t, "watch", "--timeout", "200ms")
 	require.Equal(t, problem.ExitUnavailable, got.code)
@@ -89,16 +89,16 @@ func TestAWatchThatCannotBegin(t *testing.T) {
 	require.Contains(t, got.errors, "unknown flag")
 }
 
-func TestDataOfAnotherMap(t *testing.T) {
-	f := newFake(t)
+func TestMapFlag_SelectsMap(t *testing.T) {
+	f := newFakeMonitor(t)
 	f.write(t, kv.Op{Kind: kv.OpPut, Key: "k", Value: "of default"})
 	require.Equal(t, result{problem.ExitDone, "set \"k\" at revision 2, replicas: 2\n", ""}, f.run(t, "--map", "orders", "put", "k", "of orders"))
 	require.Equal(t, "of orders\n", f.run(t, "--map", "orders", "get", "k").out)
 	require.Equal(t, "of default\n", f.run(t, "--map", "default", "get", "k").out)
 	require.Equal(t, "of default\n", f.run(t, "get", "k").out)
-	f.copyAt("/v1/maps/orders", 2, 2, `{"k":"of orders"}`)
+	f.setReplicas("/v1/maps/orders", 2, 2, `{"k":"of orders"}`)
 	require.JSONEq(t, `{"k":"of orders"}`, f.run(t, "--map", "orders", "-get-state", "app2").out)
-	lines, code := f.interrupted(t, 1, "--map", "orders", "watch")
+	lines, code := f.runUntilLines(t, 1, "--map", "orders", "watch")
 	require.Equal(t, problem.ExitDone, code)
 	require.Equal(t, "2          is      k = of orders", lines[0])
 
@@ -109,10 +109,10 @@ func TestDataOfAnotherMap(t *testing.T) {
 	}
 }
 
-func TestTheSearchForAMapIsInterrupted(t *testing.T) {
-	f := newFake(t)
+func TestMapLookup_IsInterruptible(t *testing.T) {
+	f := newFakeMonitor(t)
 	ctx, cancel := context.WithCancel(t.Context())
-	f.answers["GET /v1/maps/orders"] = func(_ http.ResponseWriter, r *http.Request) {
+	f.handlers["GET /v1/maps/orders"] = func(_ http.ResponseWriter, r *http.Request) {
 		cancel()
 		<-r.Context().Done()
 	}
@@ -124,8 +124,8 @@ func TestTheSearchForAMapIsInterrupted(t *testing.T) {
 	require.Contains(t, errs.String(), "canceled")
 }
 
-func TestList(t *testing.T) {
-	f := newFake(t)
+func TestList_PrintsKeys(t *testing.T) {
+	f := newFakeMonitor(t)
 	require.Equal(t, result{}, f.run(t, "list"))
 	require.Equal(t, result{out: "{}\n"}, f.run(t, "list", "-o", "json"))
 	f.put(t, "jobs/1", "<a>", "jobs/2\n", "\xff", "jobs0", "", "\xff\xff", "x", "base64:", "y")
@@ -137,8 +137,8 @@ func TestList(t *testing.T) {
 	require.Equal(t, result{out: "{\n  \"jobs/1\": \"<a>\",\n  \"jobs/2\\n\": {\n    \"base64\": \"/w==\"\n  }\n}\n"}, f.run(t, "list", "jobs/", "-o", "json"))
 }
 
-func TestDeleteByPrefix(t *testing.T) {
-	f := newFake(t)
+func TestDelete_ByPrefix(t *testing.T) {
+	f := newFakeMonitor(t)
 	f.put(t, "jobs", "", "jobs/1", "", "jobs/\xff", "", "jobs0", "", "\xff\x00", "", "-prefix", "")
 	require.Equal(t, result{out: "deleted the prefix \"jobs/\" at revision 8, keys: 2, replicas: 2\n"}, f.run(t, "delete", "--prefix", "jobs/", "--yes", "jobs/"))
 	require.Contains(t, f.run(t, "delete", "jobs/", "--prefix", "--yes", "jobs/").out, "keys: 0")
@@ -148,7 +148,7 @@ func TestDeleteByPrefix(t *testing.T) {
 	require.Contains(t, f.run(t, "delete", "--prefix", "", "--yes", "default").out, "keys: 2")
 }
 
-func TestADeletionByPrefixMustBeConfirmed(t *testing.T) {
+func TestDelete_ByPrefixRequiresConfirmation(t *testing.T) {
 	for line, want := range map[string]string{
 		"delete --prefix a":                             `confirm with --yes "a"`,
 		"delete --prefix a/b --yes a":                   `confirm with --yes "a/b"`,

@@ -16,8 +16,8 @@ import (
 	"understudy.example/pkg/webui"
 )
 
-func TestKill(t *testing.T) {
-	f := newFake(t)
+func TestNodeKill_ReportsResult(t *testing.T) {
+	f := newFakeMonitor(t)
 	f.on("POST /v1/nodes/app2/kill", wire.Killed{Node: "app2"})
 	require.Equal(t, result{problem.ExitDone, "killed app2\n", ""}, f.run(t, "node", "kill", "app2"))
 	f.on("POST /v1/nodes/app1/kill", problem.Errorf(problem.Forbidden, "app1 runs without --allow-kill"))
@@ -28,19 +28,19 @@ func cluster(m wire.MapStatus) wire.Cluster {
 	return wire.Cluster{Leader: "m1", Maps: []wire.MapStatus{m}, Settings: protocol.Settings{ReplicationFactor: 2}}
 }
 
-// killed makes the fake change to the given view when its primary is killed.
-func (f *fakeMonitor) killed(before, after wire.MapStatus) {
+// onKill makes the fake change to the given view when its primary is killed.
+func (f *fakeMonitor) onKill(before, after wire.MapStatus) {
 	f.on("GET /v1/cluster", cluster(before))
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.answers["POST /v1/nodes/"+before.Primary+"/kill"] = func(w http.ResponseWriter, _ *http.Request) {
+	f.handlers["POST /v1/nodes/"+before.Primary+"/kill"] = func(w http.ResponseWriter, _ *http.Request) {
 		f.on("GET /v1/cluster", cluster(after))
 		_ = json.NewEncoder(w).Encode(wire.Killed{Node: before.Primary})
 	}
 }
 
-// measured makes the fake report a change of the default map to epoch 4. The first view has not measured it yet.
-func (f *fakeMonitor) measured(change webui.Change) {
+// reportChange makes the fake report a change of the default map to epoch 4. The first view has not measured it yet.
+func (f *fakeMonitor) reportChange(change webui.Change) {
 	f.on("GET /v1/history", registry.History{Events: []registry.HistoryEvent{
 		{ID: 1, Epoch: 3, TimelineMS: map[string]float64{"serving": 11}},
 		{ID: 2, Epoch: 4, TimelineMS: map[string]float64{"serving": 96.5, "first_answer": 120}},
@@ -50,47 +50,47 @@ func (f *fakeMonitor) measured(change webui.Change) {
 	change.FirstReport, change.LastReport = 2, 2
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.answers["GET "+webui.PathView] = func(w http.ResponseWriter, _ *http.Request) {
+	f.handlers["GET "+webui.PathView] = func(w http.ResponseWriter, _ *http.Request) {
 		f.on("GET "+webui.PathView, webui.View{Changes: []webui.Change{change}})
 		_ = json.NewEncoder(w).Encode(webui.View{Changes: []webui.Change{{FirstReport: 2, LastReport: 2, Measuring: true}}})
 	}
 }
 
-func TestKillPrimary(t *testing.T) {
+func TestKillPrimary_ReportsClientWait(t *testing.T) {
 	const served = "; it served 97 ms after the last heartbeat of app1"
 	for end, change := range map[string]webui.Change{
 		": clients waited at most 26 ms":   {Wait: "clients waited at most 26 ms", WaitedMS: 26},
 		": no client was waiting" + served: {Wait: "no client was waiting"},
 		served:                             {},
 	} {
-		f := newFake(t)
-		f.killed(wire.MapStatus{Name: "default", Epoch: 3, Primary: "app1", Serving: true}, wire.MapStatus{Name: "default", Epoch: 4, Primary: "app2", Serving: true})
-		f.measured(change)
+		f := newFakeMonitor(t)
+		f.onKill(wire.MapStatus{Name: "default", Epoch: 3, Primary: "app1", Serving: true}, wire.MapStatus{Name: "default", Epoch: 4, Primary: "app2", Serving: true})
+		f.reportChange(change)
 		require.Equal(t, result{problem.ExitDone, "killed app1\napp2 took over in epoch 4 (failover)" + end + "\n", ""}, f.run(t, "-kill-primary"))
 	}
 }
 
-func TestKillPrimaryNamesNoDurationThatTheHistoryLacks(t *testing.T) {
-	f := newFake(t)
-	f.killed(wire.MapStatus{Name: "default", Epoch: 3, Primary: "app1", Serving: true}, wire.MapStatus{Name: "default", Epoch: 4, Primary: "app2", Serving: true})
+func TestKillPrimary_OmitsUnknownDuration(t *testing.T) {
+	f := newFakeMonitor(t)
+	f.onKill(wire.MapStatus{Name: "default", Epoch: 3, Primary: "app1", Serving: true}, wire.MapStatus{Name: "default", Epoch: 4, Primary: "app2", Serving: true})
 	f.on("GET /v1/history", registry.History{})
 	got := f.run(t, "-kill-primary", "--timeout", "1s")
 	require.Equal(t, problem.ExitDone, got.code, got.errors)
 	require.Equal(t, "killed app1\napp2 took over in epoch 4 (failover)\n", got.out)
 }
 
-func TestKillPrimaryWaitsUntilTheNextServes(t *testing.T) {
-	f := newFake(t)
-	f.killed(wire.MapStatus{Name: "default", Epoch: 3, Primary: "app1", Serving: true}, wire.MapStatus{Name: "default", Epoch: 4, Primary: "app2"})
+func TestKillPrimary_WaitsUntilSuccessorServes(t *testing.T) {
+	f := newFakeMonitor(t)
+	f.onKill(wire.MapStatus{Name: "default", Epoch: 3, Primary: "app1", Serving: true}, wire.MapStatus{Name: "default", Epoch: 4, Primary: "app2"})
 	got := f.run(t, "-kill-primary", "--timeout", "100ms")
 	require.Equal(t, problem.ExitUnavailable, got.code)
 	require.Equal(t, "killed app1\n", got.out)
 	require.Contains(t, got.errors, "no failover within 100ms: see understudy status")
 }
 
-func TestKillPrimaryTellsWhyNobodyTakesOver(t *testing.T) {
-	f := newFake(t)
-	f.killed(
+func TestKillPrimary_ExplainsImpossibleFailover(t *testing.T) {
+	f := newFakeMonitor(t)
+	f.onKill(
 		wire.MapStatus{Name: "default", Epoch: 3, Primary: "app1", Serving: true},
 		wire.MapStatus{Name: "default", Epoch: 3, Primary: "app1", Failover: wire.FailoverStatus{Reason: "app1 held the only copy: start it again"}},
 	)
@@ -118,8 +118,8 @@ func lonePrimary() wire.MapStatus {
 }
 
 func TestKillPrimary_KillsNothingWithoutStandby(t *testing.T) {
-	f := newFake(t)
-	f.killed(lonePrimary(), lonePrimary())
+	f := newFakeMonitor(t)
+	f.onKill(lonePrimary(), lonePrimary())
 	want := "client: waiting up to 200ms for a standby of map default to be in sync\n" +
 		"client: a standby of map default is not in sync after 200ms, so nothing was killed: see understudy status\n"
 	require.Equal(t, result{problem.ExitUnavailable, "", want}, f.run(t, "-kill-primary", "--timeout", "200ms"))
@@ -130,14 +130,14 @@ func TestKillPrimary_KillsNothingWithoutStandby(t *testing.T) {
 // a second, full timeout.
 func TestKillPrimary_WaitsForStandby(t *testing.T) {
 	const timeout = 500 * time.Millisecond
-	f := newFake(t)
-	f.killed(healthyPair(), healthyPair())
+	f := newFakeMonitor(t)
+	f.onKill(healthyPair(), healthyPair())
 	statuses := make(chan wire.Cluster, 3)
 	for _, c := range []wire.Cluster{cluster(lonePrimary()), {}, cluster(lonePrimary())} {
 		statuses <- c
 	}
 	f.mu.Lock()
-	f.answers["GET /v1/cluster"] = func(w http.ResponseWriter, _ *http.Request) {
+	f.handlers["GET /v1/cluster"] = func(w http.ResponseWriter, _ *http.Request) {
 		status := cluster(healthyPair())
 		select {
 		case status = <-statuses:
@@ -146,16 +146,16 @@ func TestKillPrimary_WaitsForStandby(t *testing.T) {
 		_ = json.NewEncoder(w).Encode(status)
 	}
 	f.mu.Unlock()
-	began := time.Now()
+	start := time.Now()
 	got := f.run(t, "-kill-primary", "--timeout", timeout.String())
 	require.Empty(t, statuses, "the primary was killed too early")
 	require.Equal(t, "killed app1\n", got.out)
 	require.Equal(t, "client: waiting up to 500ms for a standby of map default to be in sync\n"+
 		"client: no failover within 500ms: see understudy status\n", got.errors)
-	require.GreaterOrEqual(t, time.Since(began), timeout+2*takeoverPollInterval)
+	require.GreaterOrEqual(t, time.Since(start), timeout+2*takeoverPollInterval)
 }
 
-func TestLacksStandby(t *testing.T) {
+func TestLacksStandby_ClassifiesMapStates(t *testing.T) {
 	alone, noCandidate := []string{"app1"}, wire.FailoverStatus{Reason: "any"}
 	for name, tc := range map[string]struct {
 		change func(*wire.Cluster, *wire.MapStatus)
@@ -194,8 +194,8 @@ func TestLacksStandby(t *testing.T) {
 	}
 }
 
-func TestKillPrimaryWithoutOne(t *testing.T) {
-	f := newFake(t)
+func TestKillPrimary_FailsWithoutPrimary(t *testing.T) {
+	f := newFakeMonitor(t)
 	f.on("GET /v1/cluster", wire.Cluster{Leader: "m1"})
 	require.Equal(t, result{problem.ExitFailed, "", "client: " + errNoMap.Error() + "\n"}, f.run(t, "-kill-primary"))
 	f.on("GET /v1/cluster", cluster(wire.MapStatus{Name: "default", Failover: wire.FailoverStatus{Reason: "no node has joined"}}))
@@ -208,11 +208,11 @@ func TestKillPrimaryWithoutOne(t *testing.T) {
 }
 
 // The order is done by then. A notice about retries would read as if it were sent again.
-func TestAMonitorThatGoesAwayCostsOnlyTheWait(t *testing.T) {
-	f := newFake(t)
+func TestSwitchover_SucceedsIfHistoryIsUnavailable(t *testing.T) {
+	f := newFakeMonitor(t)
 	f.on("POST /v1/switchover", wire.PrimaryChanged{Map: "default", Kind: "switchover", From: "app1", To: "app2", Epoch: 4})
 	f.mu.Lock()
-	f.answers["GET /v1/history"] = func(http.ResponseWriter, *http.Request) { panic(http.ErrAbortHandler) }
+	f.handlers["GET /v1/history"] = func(http.ResponseWriter, *http.Request) { panic(http.ErrAbortHandler) }
 	f.mu.Unlock()
 	want := result{problem.ExitDone, "app2 took over from app1 in epoch 4 (switchover)\n", ""}
 	require.Equal(t, want, f.run(t, "switchover", "--timeout", "1s"))

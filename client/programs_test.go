@@ -26,7 +26,7 @@ func TestMain(m *testing.M) {
 	m.Run()
 }
 
-func TestTheCommandIsLeftAsItIs(t *testing.T) {
+func TestParse_PassesCommandVerbatim(t *testing.T) {
 	for _, line := range []string{"lock x", "lock x", "lock x --wait=0", "node on-role x --map lock", "node on-role x=a:1 --timeout 1m"} {
 		args, err := parseLine(line + " -- status -help -- -lock")
 		require.NoError(t, err, line)
@@ -40,7 +40,7 @@ func TestTheCommandIsLeftAsItIs(t *testing.T) {
 	require.Equal(t, "lock", args.operand)
 }
 
-func TestTheLimitsOfLockAndOnRole(t *testing.T) {
+func TestLockAndOnRole_ValidateArguments(t *testing.T) {
 	name := strings.Repeat("n", lock.MaxName)
 	for line, want := range map[string]string{ // "": it is accepted
 		"lock x":                               "missing command",
@@ -80,11 +80,11 @@ func TestTheLimitsOfLockAndOnRole(t *testing.T) {
 	}
 }
 
-func TestACommandThatIsNotThereReachesNoCluster(t *testing.T) {
+func TestLockAndOnRole_CheckCommandBeforeConnecting(t *testing.T) {
 	if runtime.GOOS != "linux" {
 		t.Skip("commands are run on Linux only")
 	}
-	f := newFake(t)
+	f := newFakeMonitor(t)
 	for _, subcommand := range []string{"lock", "node on-role"} {
 		for command, want := range map[string]result{
 			"echo hello": {code: 127, errors: "use -- sh -c 'LINE'"},
@@ -101,7 +101,7 @@ func TestACommandThatIsNotThereReachesNoCluster(t *testing.T) {
 }
 
 // A client that waits for its own messages would run no command at the next failover.
-func TestOnRoleDoesNotWaitForItsMessages(t *testing.T) {
+func TestOnRole_DoesNotBlockOnStderr(t *testing.T) {
 	if runtime.GOOS != "linux" {
 		t.Skip("commands are run on Linux only")
 	}

@@ -21,7 +21,7 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-func TestNewSecretAndItsCertificate(t *testing.T) {
+func TestNewSecret_YieldsCACertificate(t *testing.T) {
 	a, b := run(t, "", "cluster", "new-secret"), run(t, "", "cluster", "new-secret")
 	require.Zero(t, a.code)
 	require.NotEqual(t, a.out, b.out)
@@ -55,7 +55,7 @@ func pipeWith(t *testing.T, text []byte) string {
 }
 
 // Some actions go to the monitors, and others use the library.
-func TestActionsWithASecret(t *testing.T) {
+func TestSecretFile_AuthenticatesCommands(t *testing.T) {
 	dir := t.TempDir()
 	file, other := filepath.Join(dir, "secret"), filepath.Join(dir, "other")
 	for _, name := range []string{file, other} {
@@ -65,7 +65,7 @@ func TestActionsWithASecret(t *testing.T) {
 	require.NoError(t, err)
 	ln, err := new(net.ListenConfig).Listen(t.Context(), "tcp", "127.0.0.1:0")
 	require.NoError(t, err)
-	f := newFake(t)
+	f := newFakeMonitor(t)
 	f.address = ln.Addr().String()
 	f.stream("/v1/events", f.primaryEvent(t))
 	f.on("GET /v1/cluster", wire.Cluster{Cluster: "c1", Leader: "m1"})
@@ -91,7 +91,7 @@ func TestActionsWithASecret(t *testing.T) {
 }
 
 // The shell creates the file of "understudy cluster new-secret > secret" for all to read.
-func TestAFileWithASecretIsPrivate(t *testing.T) {
+func TestSecretOutput_MakesFilePrivate(t *testing.T) {
 	for subcommand, want := range map[string]os.FileMode{"cluster new-secret": 0o600, "-help": 0o644} {
 		name := filepath.Join(t.TempDir(), "secret")
 		file, err := os.Create(name)

@@ -53,7 +53,7 @@ func TestSetup_ChecksOptions(t *testing.T) {
 	}
 }
 
-func TestSetupNeedsATokenRootAndThePackage(t *testing.T) {
+func TestSetup_RequiresTokenRootAndPackage(t *testing.T) {
 	token := setup.Token{Secret: []string{secure.NewLine()}, Monitors: []string{"10.0.0.3:8080"}}.Text() + "\n"
 	m := machineWith(t, map[string]string{"run/systemd/system/x": ""})
 	for _, tt := range []struct {
@@ -78,7 +78,7 @@ func TestSetupNeedsATokenRootAndThePackage(t *testing.T) {
 	}
 }
 
-func TestTheMachineSuppliesWhatIsNotGiven(t *testing.T) {
+func TestUseMachine_SuppliesDefaults(t *testing.T) {
 	m := machineWith(t, map[string]string{
 		"etc/understudy/monitor.env":            "#UNDERSTUDY_LISTEN=127.0.0.1:8080\n",
 		"etc/understudy/node.env":               "UNDERSTUDY_NAME=one\nUNDERSTUDY_LISTEN=:81\nUNDERSTUDY_MONITORS=old:1\nUNDERSTUDY_SECRET_FILE=/s\n",
@@ -102,7 +102,7 @@ func TestTheMachineSuppliesWhatIsNotGiven(t *testing.T) {
 	}
 }
 
-func TestStatusOnTheMachineOfAStoppedMonitor(t *testing.T) {
+func TestUseMachine_HandlesStoppedMonitor(t *testing.T) {
 	m := machineWith(t, map[string]string{
 		"etc/understudy/monitor.env": "UNDERSTUDY_LISTEN=127.0.0.1:1\n",
 		"etc/understudy/node.env":    "UNDERSTUDY_VIRTUAL_ADDRESS=10.0.0.100@eth0\n",
@@ -119,7 +119,7 @@ func TestStatusOnTheMachineOfAStoppedMonitor(t *testing.T) {
 	require.NotContains(t, errs.String(), "deploy/local")
 }
 
-func TestTheOptionsOfABucket(t *testing.T) {
+func TestInit_ValidatesBucketFlags(t *testing.T) {
 	args, err := parseLine("init --bucket https://s/b/p --bucket-key-file key")
 	require.NoError(t, err)
 	require.Equal(t, setup.Options{BucketURL: "https://s/b/p", BucketKeyFile: "key"}, args.setup)

@@ -17,7 +17,7 @@ import (
 	"understudy.example/pkg/transport/secure"
 )
 
-func TestNoErrorRepeatsAMisplacedToken(t *testing.T) {
+func TestToken_NeverEchoedInErrors(t *testing.T) {
 	token := setup.Token{Secret: []string{secure.NewLine()}, Monitors: []string{"10.0.0.3:8080"}}.Text()
 	for _, line := range []string{
 		"T", "jion T", "token T", "cluster token T", "cluster T", "-T", "join -T", "join --async=T", "join --timeout T", "status -o T",

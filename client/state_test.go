@@ -24,14 +24,14 @@ import (
 // fakeReplicas is a monitor of one map with a primary and one other copy.
 type fakeReplicas struct {
 	primary kv.Revision        // 0: there is none
-	copy    func() kv.Revision // 0: it cannot be reached
+	replica func() kv.Revision // 0: it cannot be reached
 	state   string             // of the copy; "": its revision
 }
 
 func (r fakeReplicas) ServeHTTP(w http.ResponseWriter, req *http.Request) {
 	at := r.primary
 	if from := req.URL.Query().Get("from"); from != "" && from != "primary" {
-		at = r.copy()
+		at = r.replica()
 	} else if at == 0 {
 		<-req.Context().Done()
 		return
@@ -51,9 +51,9 @@ func (r fakeReplicas) ServeHTTP(w http.ResponseWriter, req *http.Request) {
 	}
 }
 
-// clientOf serves h on a network in memory, so that it works in virtual time, and returns a client of it. The client
+// inMemoryClient serves h on a network in memory, so that it works in virtual time, and returns a client of it. The client
 // first tries the addresses in silent, at which nothing answers.
-func clientOf(t *testing.T, h http.Handler, timeout time.Duration, notice func(string), silent ...string) *admin.Client {
+func inMemoryClient(t *testing.T, h http.Handler, timeout time.Duration, notice func(string), silent ...string) *admin.Client {
 	t.Helper()
 	const address = "m1:8080"
 	network := memnet.New(1)
@@ -81,31 +81,31 @@ func clientOf(t *testing.T, h http.Handler, timeout time.Duration, notice func(s
 
 func fixed(at kv.Revision) func() kv.Revision { return func() kv.Revision { return at } }
 
-// copyAt gives the map below a path a primary and another copy, at these revisions.
-func (f *fakeMonitor) copyAt(path string, primary, other kv.Revision, state string) {
+// setReplicas gives the map below a path a primary and another copy, at these revisions.
+func (f *fakeMonitor) setReplicas(path string, primary, other kv.Revision, state string) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	monitor := fakeReplicas{primary, fixed(other), state}
-	f.answers["GET "+path+"/kv"], f.answers["GET "+path+"/state"] = monitor.ServeHTTP, monitor.ServeHTTP
+	f.handlers["GET "+path+"/kv"], f.handlers["GET "+path+"/state"] = monitor.ServeHTTP, monitor.ServeHTTP
 }
 
-func TestGetState(t *testing.T) {
+func TestGetState_PrintsStandbyState(t *testing.T) {
 	for _, flag := range []string{"-get-state", "-get_state", "--get-state"} {
-		f := newFake(t)
-		f.copyAt("/v1", 7, 7, `{"b":"2","a":{"base64":"/w=="}}`)
+		f := newFakeMonitor(t)
+		f.setReplicas("/v1", 7, 7, `{"b":"2","a":{"base64":"/w=="}}`)
 		got := f.run(t, flag, "standby")
 		require.Equal(t, result{problem.ExitDone, "{\n  \"a\": {\n    \"base64\": \"/w==\"\n  },\n  \"b\": \"2\"\n}\n", ""}, got)
 		require.Equal(t, []string{"GET /v1/kv?limit=1", "GET /v1/state?from=standby"}, f.requests())
 	}
 }
 
-func TestGetStateNeverShowsOldDataInSilence(t *testing.T) {
+func TestGetState_NeverPrintsStaleDataSilently(t *testing.T) {
 	const timeout, never = 5 * time.Second, time.Hour
 	for name, c := range map[string]struct {
-		from          string
-		primary, copy kv.Revision
-		catchesUp     time.Duration
-		shows, says   string // shows is "" if the subcommand fails
+		from            string
+		primary, copy   kv.Revision
+		catchesUp       time.Duration
+		shows, wantText string // shows is "" if the subcommand fails
 	}{
 		"a standby catches up":  {"standby", 7, 6, 3 * time.Second, "7", "app1 has not reached revision 7; retrying"},
 		"a standby returns":     {"standby", 7, 0, 3 * time.Second, "7", "no standby is reachable; retrying"},
@@ -122,9 +122,9 @@ func TestGetStateNeverShowsOldDataInSilence(t *testing.T) {
 		for _, mapName := range []string{"", "orders"} {
 			t.Run(name+"/"+mapName, func(t *testing.T) {
 				synctest.Test(t, func(t *testing.T) {
-					began := time.Now()
-					monitor := fakeReplicas{primary: c.primary, copy: func() kv.Revision {
-						if time.Since(began) >= c.catchesUp {
+					start := time.Now()
+					monitor := fakeReplicas{primary: c.primary, replica: func() kv.Revision {
+						if time.Since(start) >= c.catchesUp {
 							return c.primary
 						}
 						return c.copy
@@ -133,20 +133,20 @@ func TestGetStateNeverShowsOldDataInSilence(t *testing.T) {
 					a := runner{
 						Process:  Process{Stdout: &stdout, Stderr: &stderr},
 						args:     &arguments{operand: c.from, mapName: mapName, timeout: timeout},
-						monitors: clientOf(t, monitor, timeout, func(text string) { stderr.WriteString(text) }),
+						monitors: inMemoryClient(t, monitor, timeout, func(text string) { stderr.WriteString(text) }),
 					}
 					err := a.getState(t.Context())
-					require.LessOrEqual(t, time.Since(began), timeout)
+					require.LessOrEqual(t, time.Since(start), timeout)
 					if c.shows == "" {
-						require.ErrorContains(t, err, c.says)
+						require.ErrorContains(t, err, c.wantText)
 						require.Equal(t, problem.ExitUnavailable, commandOf(t, "-get-state standby").exitCode(err))
 						require.Empty(t, stdout.String())
 						return
 					}
 					require.NoError(t, err)
 					require.JSONEq(t, `{"at":"`+c.shows+`"}`, stdout.String())
-					require.Contains(t, stderr.String(), c.says)
-					require.Equal(t, c.says == "", stderr.Len() == 0, stderr.String())
+					require.Contains(t, stderr.String(), c.wantText)
+					require.Equal(t, c.wantText == "", stderr.Len() == 0, stderr.String())
 					require.NotContains(t, stderr.String(), "deadline")
 				})
 			})

@@ -35,24 +35,24 @@ import (
 
 const proxyAddress = "localhost:9000"
 
-// pageFixture is a proxy that was given the address of m1. The cluster also has m2, the node app1 and the follower far.
-type pageFixture struct {
+// proxyFixture is a proxy that was given the address of m1. The cluster also has m2, the node app1 and the follower far.
+type proxyFixture struct {
 	t       *testing.T
 	net     *memnet.Net
 	url     string // of the page, with the token and the last slash
 	browser *http.Client
 
-	mu      sync.Mutex                  // guards the fields below
-	views   map[string]webui.View       // by process
-	answers map[string]http.HandlerFunc // by path, for all processes; the default is the name of the process
-	seen    []string                    // process, method, URI and body of each request, except for views and clocks
-	header  http.Header                 // of the last of these
+	mu       sync.Mutex                  // guards the fields below
+	views    map[string]webui.View       // by process
+	handlers map[string]http.HandlerFunc // by path, for all processes; the default is the name of the process
+	seen     []string                    // process, method, URI and body of each request, except for views and clocks
+	header   http.Header                 // of the last of these
 }
 
-func withPageProxy(t *testing.T, test func(t *testing.T, f *pageFixture)) {
+func withUIProxy(t *testing.T, test func(t *testing.T, f *proxyFixture)) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
-		f := &pageFixture{t: t, net: memnet.New(1), views: map[string]webui.View{}, answers: map[string]http.HandlerFunc{}}
+		f := &proxyFixture{t: t, net: memnet.New(1), views: map[string]webui.View{}, handlers: map[string]http.HandlerFunc{}}
 		var running sync.WaitGroup
 		defer time.Sleep(time.Second) // net/http lingers after an answer that ends its connection.
 		defer running.Wait()
@@ -82,7 +82,7 @@ func withPageProxy(t *testing.T, test func(t *testing.T, f *pageFixture)) {
 	})
 }
 
-func (f *pageFixture) start(name string, running *sync.WaitGroup) {
+func (f *proxyFixture) start(name string, running *sync.WaitGroup) {
 	f.change(name, func(v *webui.View) {
 		*v = webui.View{
 			By: name, Cluster: "c1",
@@ -104,7 +104,7 @@ func (f *pageFixture) start(name string, running *sync.WaitGroup) {
 		f.mu.Lock()
 		f.seen = append(f.seen, strings.TrimSpace(name+" "+r.Method+" "+r.RequestURI+" "+string(body)))
 		f.header = r.Header
-		response := f.answers[r.URL.Path]
+		response := f.handlers[r.URL.Path]
 		f.mu.Unlock()
 		if response == nil {
 			_, _ = io.WriteString(w, name)
@@ -117,7 +117,7 @@ func (f *pageFixture) start(name string, running *sync.WaitGroup) {
 	running.Go(func() { _ = http.Serve(listener, mux) })
 }
 
-func (f *pageFixture) change(name string, change func(*webui.View)) {
+func (f *proxyFixture) change(name string, change func(*webui.View)) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	view := f.views[name]
@@ -125,20 +125,20 @@ func (f *pageFixture) change(name string, change func(*webui.View)) {
 	f.views[name] = view
 }
 
-func (f *pageFixture) on(path string, response http.HandlerFunc) {
+func (f *proxyFixture) on(path string, response http.HandlerFunc) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.answers[path] = response
+	f.handlers[path] = response
 }
 
-func (f *pageFixture) requests() ([]string, http.Header) {
+func (f *proxyFixture) requests() ([]string, http.Header) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	return slices.Clone(f.seen), f.header
 }
 
 // send sends "METHOD URL BODY", with a URL that is relative to the page. fields are names and values of the header.
-func (f *pageFixture) send(request string, fields ...string) (*http.Response, string) {
+func (f *proxyFixture) send(request string, fields ...string) (*http.Response, string) {
 	f.t.Helper()
 	words := append(strings.SplitN(request, " ", 3), "")
 	target := f.url + words[1]
@@ -159,23 +159,23 @@ func (f *pageFixture) send(request string, fields ...string) (*http.Response, st
 	return res, string(body)
 }
 
-func (f *pageFixture) body(request string, fields ...string) string {
+func (f *proxyFixture) body(request string, fields ...string) string {
 	f.t.Helper()
 	_, body := f.send(request, fields...)
 	return body
 }
 
 // source returns the process that answers a read, which must come within the time that the page waits for a view.
-func (f *pageFixture) source() string {
+func (f *proxyFixture) source() string {
 	f.t.Helper()
-	began := time.Now()
+	start := time.Now()
 	name := f.body("GET page/data")
-	require.Less(f.t, time.Since(began), 2500*time.Millisecond)
+	require.Less(f.t, time.Since(start), 2500*time.Millisecond)
 	return name
 }
 
-func TestThePageLoadsBelowItsToken(t *testing.T) {
-	withPageProxy(t, func(t *testing.T, f *pageFixture) {
+func TestUIProxy_ServesUIUnderToken(t *testing.T) {
+	withUIProxy(t, func(t *testing.T, f *proxyFixture) {
 		base, _ := url.Parse(f.url)
 		res, index := f.send("GET " + strings.TrimSuffix(base.Path, "/"))
 		require.Equal(t, f.url, res.Request.URL.String())
@@ -191,8 +191,8 @@ func TestThePageLoadsBelowItsToken(t *testing.T) {
 	})
 }
 
-func TestThePageProxyForwardsOnlyThePagesRequests(t *testing.T) {
-	withPageProxy(t, func(t *testing.T, f *pageFixture) {
+func TestUIProxy_ForwardsOnlyUIRequests(t *testing.T) {
+	withUIProxy(t, func(t *testing.T, f *proxyFixture) {
 		token := strings.Split(f.url, "/")[3]
 		for _, rejected := range [][]string{
 			{"GET /"},
@@ -234,8 +234,8 @@ func TestThePageProxyForwardsOnlyThePagesRequests(t *testing.T) {
 	})
 }
 
-func TestThePageProxyFiltersHeaders(t *testing.T) {
-	withPageProxy(t, func(t *testing.T, f *pageFixture) {
+func TestUIProxy_FiltersHeaders(t *testing.T) {
+	withUIProxy(t, func(t *testing.T, f *proxyFixture) {
 		f.on("/page/data", func(w http.ResponseWriter, _ *http.Request) {
 			w.Header().Set("Set-Cookie", "a=b")
 			web.WriteError(w, problem.Errorf(problem.Unauthenticated, "wrong password"))
@@ -251,12 +251,12 @@ func TestThePageProxyFiltersHeaders(t *testing.T) {
 	})
 }
 
-func TestThePageFollowsToOtherProcesses(t *testing.T) {
+func TestUIProxy_FailsOverToOtherProcesses(t *testing.T) {
 	for name, fail := range map[string]func(*memnet.Net, string){
 		"crash": (*memnet.Net).Crash, "power cut": (*memnet.Net).PowerOff, "freeze": (*memnet.Net).Freeze,
 	} {
 		t.Run(name, func(t *testing.T) {
-			withPageProxy(t, func(t *testing.T, f *pageFixture) {
+			withUIProxy(t, func(t *testing.T, f *proxyFixture) {
 				fail(f.net, "m1")
 				require.Equal(t, "m2", f.source())
 				fail(f.net, "m2")
@@ -277,8 +277,8 @@ func TestThePageFollowsToOtherProcesses(t *testing.T) {
 	}
 }
 
-func TestThePageAvoidsOldViewsAndOtherClusters(t *testing.T) {
-	withPageProxy(t, func(t *testing.T, f *pageFixture) {
+func TestUIProxy_AvoidsStaleViewsAndOtherClusters(t *testing.T) {
+	withUIProxy(t, func(t *testing.T, f *proxyFixture) {
 		noLeader := func(v *webui.View) { v.Monitors = nil }
 		f.change("m1", noLeader)
 		f.change("m2", func(v *webui.View) { v.Cluster = "c2" })
@@ -292,8 +292,8 @@ func TestThePageAvoidsOldViewsAndOtherClusters(t *testing.T) {
 	})
 }
 
-func TestThePagesEventsLastUntilTheirSourceHangs(t *testing.T) {
-	withPageProxy(t, func(t *testing.T, f *pageFixture) {
+func TestUIProxy_StreamsEventsUntilSourceHangs(t *testing.T) {
+	withUIProxy(t, func(t *testing.T, f *proxyFixture) {
 		const quiet = 25 * time.Second // It is longer than the server's timeouts for reading.
 		f.on(wire.PathEvents, func(w http.ResponseWriter, _ *http.Request) {
 			w.Header().Set("Content-Type", web.EventsType)
@@ -310,17 +310,17 @@ func TestThePagesEventsLastUntilTheirSourceHangs(t *testing.T) {
 		_, err = events.Next()
 		require.NoError(t, err)
 		f.net.Freeze("m1")
-		began := time.Now()
+		start := time.Now()
 		_, err = events.Next()
 		require.Error(t, err)
-		require.Less(t, time.Since(began), 2*time.Second)
+		require.Less(t, time.Since(start), 2*time.Second)
 	})
 }
 
-func TestThePageProxyNeverRepeatsAWrite(t *testing.T) {
+func TestUIProxy_NeverRetriesWrites(t *testing.T) {
 	for _, request := range []string{"POST v1/switchover {}", "PUT v1/maps/m/kv/k v", "DELETE v1/maps/m/kv/k"} {
 		for _, fail := range []func(*memnet.Net, string){(*memnet.Net).Crash, (*memnet.Net).Freeze} {
-			withPageProxy(t, func(t *testing.T, f *pageFixture) {
+			withUIProxy(t, func(t *testing.T, f *proxyFixture) {
 				f.on("/"+strings.Fields(request)[1], func(http.ResponseWriter, *http.Request) { fail(f.net, "m1") })
 				// With this field, net/http would repeat the request by itself.
 				require.Contains(t, f.body(request, "Idempotency-Key", "k"), problem.OutcomeUnknown)
@@ -331,8 +331,8 @@ func TestThePageProxyNeverRepeatsAWrite(t *testing.T) {
 	}
 }
 
-func TestAnOrderOfThePageKeepsItsDeadline(t *testing.T) {
-	withPageProxy(t, func(t *testing.T, f *pageFixture) {
+func TestUIProxy_PreservesAdminRequestDeadline(t *testing.T) {
+	withUIProxy(t, func(t *testing.T, f *proxyFixture) {
 		var clock wire.Clock
 		require.NoError(t, json.Unmarshal([]byte(f.body("GET v1/clock")), &clock))
 		require.Zero(t, clock.MS)
@@ -345,8 +345,8 @@ func TestAnOrderOfThePageKeepsItsDeadline(t *testing.T) {
 	})
 }
 
-func TestThePageProxyBoundsItsCallers(t *testing.T) {
-	withPageProxy(t, func(t *testing.T, f *pageFixture) {
+func TestUIProxy_LimitsConnectionsAndBodies(t *testing.T) {
+	withUIProxy(t, func(t *testing.T, f *proxyFixture) {
 		anonymous := f.net.Host("stranger")
 		dial := func() net.Conn {
 			conn, err := anonymous.Dial(t.Context(), "tcp", proxyAddress)

@@ -13,13 +13,13 @@ import (
 	"understudy.example/pkg/webui"
 )
 
-func TestPagePrintsANewAddressOnLoopback(t *testing.T) {
-	f := newFake(t)
+func TestUI_PrintsFreshLoopbackURL(t *testing.T) {
+	f := newFakeMonitor(t)
 	f.on(http.MethodGet+" "+webui.PathView, webui.View{})
-	first, code := f.interrupted(t, 1, "cluster", "ui")
+	first, code := f.runUntilLines(t, 1, "cluster", "ui")
 	require.Equal(t, problem.ExitDone, code)
 	require.Regexp(t, `^http://127\.0\.0\.1:\d+/[A-Z2-7]{26,}/$`, first[0])
-	second, _ := f.interrupted(t, 3, "cluster", "ui", "-o", "json")
+	second, _ := f.runUntilLines(t, 3, "cluster", "ui", "-o", "json")
 	require.Contains(t, second[1], `"url": "http://127.0.0.1:`)
 	require.NotContains(t, second[1], strings.Split(first[0], "/")[3])
 
@@ -28,8 +28,8 @@ func TestPagePrintsANewAddressOnLoopback(t *testing.T) {
 	require.True(t, args.command.printsSecret(args), "a file with the token must be private")
 }
 
-func TestPageSaysWhyItCannotStart(t *testing.T) {
-	f := newFake(t)
+func TestUI_ReportsStartupErrors(t *testing.T) {
+	f := newFakeMonitor(t)
 	f.on(http.MethodGet+" "+webui.PathView, problem.Errorf(problem.Unauthenticated, "wrong password"))
 	require.Equal(t, result{problem.ExitRejected, "", "client: wrong password\n"}, f.run(t, "cluster", "ui"))
 

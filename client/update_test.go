@@ -15,8 +15,8 @@ import (
 	"understudy.example/pkg/problem"
 )
 
-func TestUpdate(t *testing.T) {
-	f := newFake(t)
+func TestUpdate_AppliesFileAndPrintsState(t *testing.T) {
+	f := newFakeMonitor(t)
 	file := filepath.Join(t.TempDir(), "changes")
 	require.NoError(t, os.WriteFile(file, []byte("# a person\nname=Ada\ncolor=<red>\n"), 0o600))
 	got := f.run(t, "-update", "-file", file)
@@ -25,7 +25,7 @@ func TestUpdate(t *testing.T) {
 	require.Equal(t, result{problem.ExitDone, "{\n  \"color\": \"<red>\",\n  \"id\": \"1\",\n  \"name\": \"Ada\"\n}\n", ""}, got)
 }
 
-func TestUpdateSendsNothingOfABadFile(t *testing.T) {
+func TestUpdate_SendsNothingForInvalidFile(t *testing.T) {
 	dir := t.TempDir()
 	tests := map[string]struct{ file, want string }{
 		"no =":        {"name=Ada\nsurname\n", `line 2: "surname" has no "=": expected key=value (nothing was sent)`},
@@ -34,7 +34,7 @@ func TestUpdateSendsNothingOfABadFile(t *testing.T) {
 	}
 	for name, tt := range tests {
 		t.Run(name, func(t *testing.T) {
-			f := newFake(t)
+			f := newFakeMonitor(t)
 			file := filepath.Join(dir, "changes")
 			require.NoError(t, os.WriteFile(file, []byte(tt.file), 0o600))
 			got := f.run(t, "-update", "-file", file)
@@ -45,15 +45,15 @@ func TestUpdateSendsNothingOfABadFile(t *testing.T) {
 			require.Equal(t, kv.Empty, f.revision(t))
 		})
 	}
-	f := newFake(t)
+	f := newFakeMonitor(t)
 	got := f.run(t, "-update", "-file", filepath.Join(dir, "missing"))
 	require.Equal(t, problem.ExitFailed, got.code)
 	require.Contains(t, got.errors, "no such file")
 	require.Equal(t, kv.Empty, f.revision(t))
 }
 
-func TestUpdateFromJSON(t *testing.T) {
-	f := newFake(t)
+func TestUpdate_AcceptsJSON(t *testing.T) {
+	f := newFakeMonitor(t)
 	f.put(t, "same", "1", "gone", "2", "other", "3")
 	update := func(file string) result { return run(t, file, "--monitor", f.address, "-update", "-file", "-") }
 	got := update("\ufeff {\n" + `"same": "1", "gone": null, "empty": "", "base64:_w": { "base64" : "/w==" }}`)
@@ -80,15 +80,15 @@ func TestUpdateFromJSON(t *testing.T) {
 	require.Equal(t, at, f.revision(t))
 }
 
-func TestUpdateSaysWhatItLeavesOut(t *testing.T) {
-	f := newFake(t)
+func TestUpdate_ReportsDroppedFields(t *testing.T) {
+	f := newFakeMonitor(t)
 	got := run(t, `[{"key": "a", "flags": 7, "value": "MQ=="}]`, "--monitor", f.address, "-update", "-file", "-")
 	note := "client: imported values without their Consul flags: 1 key, \"a\"\n"
 	require.Equal(t, result{problem.ExitDone, "{\n  \"a\": \"1\"\n}\n", note}, got)
 }
 
-func TestASnapshotOfEtcdIsRecognized(t *testing.T) {
-	f := newFake(t)
+func TestInput_RecognizesEtcdSnapshot(t *testing.T) {
+	f := newFakeMonitor(t)
 	snapshot := strings.Repeat("\x00", 8) + "\x04" + strings.Repeat("\x00", 7) + "\xed\xda\x0c\xed\x02\x00\x00\x00"
 	for _, subcommand := range []string{"-update -file - --monitor " + f.address, "backup verify -"} {
 		got := run(t, snapshot, strings.Fields(subcommand)...)
@@ -98,7 +98,7 @@ func TestASnapshotOfEtcdIsRecognized(t *testing.T) {
 	}
 }
 
-func TestTheLimitOfJSON(t *testing.T) {
+func TestReadUpdate_LimitsJSONSize(t *testing.T) {
 	file := func(last int) string {
 		return fmt.Sprintf(`{"a":"%[1]s","b":"%[1]s","c":"%[2]s"}`, strings.Repeat("v", kv.MaxValue), strings.Repeat("v", last))
 	}
@@ -108,20 +108,20 @@ func TestTheLimitOfJSON(t *testing.T) {
 	require.NoError(t, got.Txn.Check())
 	_, err = readUpdate("-", strings.NewReader(file(most+1)))
 	require.ErrorContains(t, err, "accepts JSON with up to 4 MiB")
-	_, err = readUpdate("-", io.MultiReader(strings.NewReader(`{"`), endless{}))
+	_, err = readUpdate("-", io.MultiReader(strings.NewReader(`{"`), endlessReader{}))
 	require.ErrorContains(t, err, "accepts JSON with up to 4 MiB")
 }
 
-func TestParseRefusesFiles(t *testing.T) {
+func TestReadUpdate_RejectsEmptyAndEndlessInput(t *testing.T) {
 	for _, empty := range []string{"", "\n\n", "# nothing\n", "\ufeff"} {
 		_, err := readUpdate("-", strings.NewReader(empty))
 		require.ErrorContains(t, err, "the file has no key=value lines")
 	}
-	_, err := readUpdate("-", io.MultiReader(strings.NewReader("a=1\n"), endless{}))
+	_, err := readUpdate("-", io.MultiReader(strings.NewReader("a=1\n"), endlessReader{}))
 	require.ErrorContains(t, err, "the file is larger than 8 MiB")
 }
 
-func TestReadFile(t *testing.T) {
+func TestReadUpdate_ReadsFilesAndStdin(t *testing.T) {
 	dir := t.TempDir()
 	good := filepath.Join(dir, "good")
 	require.NoError(t, os.WriteFile(good, []byte("name=Ada\n"), 0o600))
@@ -139,7 +139,7 @@ func TestReadFile(t *testing.T) {
 		require.ErrorContains(t, err, "invalid JSON", broken)
 	}
 
-	_, err = readUpdate("-", failing{})
+	_, err = readUpdate("-", failingReader{})
 	require.EqualError(t, err, "standard input: broken pipe")
 
 	_, err = readUpdate("-", strings.NewReader("id"))
@@ -150,7 +150,7 @@ func TestReadFile(t *testing.T) {
 	require.ErrorContains(t, err, "is a directory: specify a file of key=value lines")
 }
 
-func TestALargeFileIsRefused(t *testing.T) {
+func TestReadUpdate_RejectsLargeFile(t *testing.T) {
 	large := filepath.Join(t.TempDir(), "large")
 	require.NoError(t, os.WriteFile(large, nil, 0o600))
 	require.NoError(t, os.Truncate(large, 8<<20+1)) // sparse
@@ -159,10 +159,10 @@ func TestALargeFileIsRefused(t *testing.T) {
 	require.ErrorContains(t, err, large)
 }
 
-type endless struct{}
+type endlessReader struct{}
 
-func (endless) Read(b []byte) (int, error) { return len(b), nil }
+func (endlessReader) Read(b []byte) (int, error) { return len(b), nil }
 
-type failing struct{}
+type failingReader struct{}
 
-func (failing) Read([]byte) (int, error) { return 0, errors.New("broken pipe") }
+func (failingReader) Read([]byte) (int, error) { return 0, errors.New("broken pipe") }

@@ -12,8 +12,8 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-func TestUsers(t *testing.T) {
-	f := newFake(t)
+func TestUser_AddsRemovesAndLists(t *testing.T) {
+	f := newFakeMonitor(t)
 	f.on("POST /v1/users", wire.UserChanged{Name: "ann", Password: "ann.secret"})
 	f.on("DELETE /v1/users/ann", wire.UserChanged{Name: "ann", Unconfirmed: []string{"app2"}})
 	f.on("GET /v1/users", wire.Users{Users: []wire.UserStatus{{UserRequest: wire.UserRequest{Name: "ann", Can: protocol.MayWrite, Map: "orders"}, Passwords: 1}}})
@@ -26,12 +26,12 @@ func TestUsers(t *testing.T) {
 	require.Regexp(t, `(?s)^USER .*\nann +write +orders +1`, f.run(t, "user", "list").out)
 }
 
-func TestALoginIsWholeOrRefused(t *testing.T) {
+func TestUser_ValidatesCredentialFlags(t *testing.T) {
 	password := filepath.Join(t.TempDir(), "password")
 	require.NoError(t, os.WriteFile(password, []byte("ann.secret\n"), 0o600))
 	for _, c := range []struct {
-		says string
-		args []string
+		wantText string
+		args     []string
 	}{
 		{`"" is not a valid permission`, []string{"user", "add", "ann"}},
 		{"choose another name", []string{"user", "add", "root", "--can", "read"}},
@@ -42,7 +42,7 @@ func TestALoginIsWholeOrRefused(t *testing.T) {
 	} {
 		got := run(t, "", c.args...)
 		require.Equal(t, problem.ExitUsage, got.code)
-		require.Contains(t, got.errors, c.says)
+		require.Contains(t, got.errors, c.wantText)
 	}
 	got := run(t, "", "status", "--user", "ann", "--password-file", password, "--ca-file", password)
 	require.Equal(t, problem.ExitFailed, got.code)

@@ -15,7 +15,7 @@ import (
 	"understudy.example/pkg/protocol"
 )
 
-func saved(key, value string) kv.BackupEntry {
+func backupEntry(key, value string) kv.BackupEntry {
 	return kv.BackupEntry{Entry: kv.Entry{Key: key, Value: value, Create: 2, Mod: 7, Version: 3}}
 }
 
@@ -64,14 +64,14 @@ func golden(t testing.TB) []byte {
 	return text
 }
 
-func TestTheFormatIsStable(t *testing.T) {
+func TestFormat_MatchesGoldenFile(t *testing.T) {
 	h := header{typeHeader, 1, "0.1.0", time.Date(2026, 3, 14, 15, 9, 26, 0, time.UTC), []string{"default", "empty", "orders"}, &protocol.Saved{
 		Settings: protocol.DefaultSettings(),
 		Users:    []protocol.SavedUser{{Name: "ann", Can: protocol.MayWrite, Map: "orders", Passwords: [][]byte{make([]byte, 32)}}},
 	}, "", false, false}
-	lock := saved("lock", "")
+	lock := backupEntry("lock", "")
 	lock.Lease, lock.TTL = kv.MaxLeaseID, 30*time.Second
-	maps := map[string][]kv.BackupEntry{"default": {saved("base64:x", "<é>\n"), lock, saved("\xff\x00", "\xfe")}, "orders": {saved("a", "1")}}
+	maps := map[string][]kv.BackupEntry{"default": {backupEntry("base64:x", "<é>\n"), lock, backupEntry("\xff\x00", "\xfe")}, "orders": {backupEntry("a", "1")}}
 	text, err := write(h, maps)
 	require.NoError(t, err)
 	require.Equal(t, string(golden(t)), string(text))
@@ -80,7 +80,7 @@ func TestTheFormatIsStable(t *testing.T) {
 	require.Equal(t, maps, got)
 }
 
-func TestEveryCutAndEveryChangedByteIsFound(t *testing.T) {
+func TestCheck_DetectsEveryTruncationAndBitFlip(t *testing.T) {
 	text := golden(t)
 	require.True(t, Intact(bytes.NewReader(text)))
 	require.False(t, Intact(bytes.NewReader(append(bytes.Clone(text), text...))))
@@ -97,13 +97,13 @@ func TestEveryCutAndEveryChangedByteIsFound(t *testing.T) {
 }
 
 // A restore raises an epoch by the revision before it reads the keys, and cannot undo that.
-func TestADamagedRevisionIsNotUsed(t *testing.T) {
+func TestReader_RejectsCorruptRevisionBeforeUse(t *testing.T) {
 	r, err := newReader(strings.NewReader(strings.Replace(string(golden(t)), `"revision":"9"`, `"revision":"9999999999999999"`, 1)))
 	require.NoError(t, err)
 	require.ErrorContains(t, r.forEachMap(func(m mapLine, _ keySource) error { return fmt.Errorf("revision %s is used", m.Revision) }), "checksum mismatch")
 }
 
-func TestBadBackupsAreExplained(t *testing.T) {
+func TestCheck_DescribesInvalidBackups(t *testing.T) {
 	text := string(golden(t))
 	for want, bad := range map[string]string{
 		"not a backup":               "\x1f\x8b\x08",
@@ -116,14 +116,14 @@ func TestBadBackupsAreExplained(t *testing.T) {
 	}
 }
 
-func TestTheLargestBackupIsRead(t *testing.T) {
+func TestFormat_RoundTripsAtSizeLimits(t *testing.T) {
 	h := header{Cluster: &protocol.Saved{Settings: protocol.DefaultSettings()}}
 	for i := range protocol.MaxMaps {
 		name := fmt.Sprintf("%063d", i)
 		h.Maps = append(h.Maps, name)
 		h.Cluster.Users = append(h.Cluster.Users, protocol.SavedUser{Name: name, Can: protocol.MayWrite, Map: name, Passwords: [][]byte{make([]byte, 33), make([]byte, 32)}})
 	}
-	e := saved(strings.Repeat("\x00", kv.MaxKey), strings.Repeat("\x00", kv.MaxValue))
+	e := backupEntry(strings.Repeat("\x00", kv.MaxKey), strings.Repeat("\x00", kv.MaxValue))
 	e.Lease, e.TTL = kv.MaxLeaseID, kv.MaxTTL
 	maps := map[string][]kv.BackupEntry{h.Maps[0]: {e}}
 	text, err := write(h, maps)
@@ -131,7 +131,7 @@ func TestTheLargestBackupIsRead(t *testing.T) {
 	_, got := read(t, text)
 	require.Equal(t, maps, got)
 
-	_, err = write(h, map[string][]kv.BackupEntry{h.Maps[0]: {saved("a", strings.Repeat("x", kv.MaxValue+1))}})
+	_, err = write(h, map[string][]kv.BackupEntry{h.Maps[0]: {backupEntry("a", strings.Repeat("x", kv.MaxValue+1))}})
 	require.ErrorContains(t, err, "is too large")
 	h.Maps = append(h.Maps, "more")
 	_, err = newWriter(io.Discard, h)

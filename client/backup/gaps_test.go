@@ -12,9 +12,9 @@ import (
 	"understudy.example/pkg/kv"
 )
 
-// withGap returns a backup of the maps a and b. Map a announces two keys, and is given up after it has yielded these.
+// backupWithGap returns a backup of the maps a and b. Map a announces two keys, and is given up after it has yielded these.
 // With nil it is given up before it begins.
-func withGap(t *testing.T, keys []kv.BackupEntry) []byte {
+func backupWithGap(t *testing.T, keys []kv.BackupEntry) []byte {
 	var out bytes.Buffer
 	w, err := newWriter(&out, header{Maps: []string{"a", "b"}})
 	require.NoError(t, err)
@@ -30,16 +30,16 @@ func withGap(t *testing.T, keys []kv.BackupEntry) []byte {
 	}
 	require.NoError(t, w.writeMissing(newMissing("a", "no primary")))
 	require.NoError(t, w.writeMap(mapLine{Map: "b", Revision: 9, Keys: 1}, func(yield func(kv.BackupEntry) error) error {
-		return yield(saved("k", "v"))
+		return yield(backupEntry("k", "v"))
 	}))
 	return out.Bytes()
 }
 
-func TestAMapCanBreakOffAnywhere(t *testing.T) {
-	three := []kv.BackupEntry{saved("1", ""), saved("2", ""), saved("3", "")}
-	for i, keys := range [][]kv.BackupEntry{nil, {}, three[:1], three[:2], three, {saved("", "invalid")}} {
+func TestCheck_ReportsMapAbortedAtAnyPoint(t *testing.T) {
+	three := []kv.BackupEntry{backupEntry("1", ""), backupEntry("2", ""), backupEntry("3", "")}
+	for i, keys := range [][]kv.BackupEntry{nil, {}, three[:1], three[:2], three, {backupEntry("", "invalid")}} {
 		t.Run(fmt.Sprint(i), func(t *testing.T) {
-			text := withGap(t, keys)
+			text := backupWithGap(t, keys)
 			require.True(t, Intact(bytes.NewReader(text)))
 			found, err := Check(bytes.NewReader(text))
 			require.ErrorIs(t, err, ErrIncomplete)
@@ -49,8 +49,8 @@ func TestAMapCanBreakOffAnywhere(t *testing.T) {
 	}
 }
 
-func TestDamageIsNotTakenForAGap(t *testing.T) {
-	text := withGap(t, []kv.BackupEntry{saved("1", "")})
+func TestCheck_DistinguishesCorruptionFromMissingMap(t *testing.T) {
+	text := backupWithGap(t, []kv.BackupEntry{backupEntry("1", "")})
 	for i := range text {
 		changed := bytes.Clone(text)
 		changed[i] ^= 1
@@ -62,6 +62,6 @@ func TestDamageIsNotTakenForAGap(t *testing.T) {
 	}
 }
 
-func TestAReasonIsBounded(t *testing.T) {
+func TestNewMissing_TruncatesReason(t *testing.T) {
 	require.LessOrEqual(t, len(newMissing("a", strings.Repeat("x", maxLineBytes)).Reason), maxReasonBytes+len("…"))
 }

@@ -10,7 +10,7 @@ import (
 )
 
 // Each line must give the same key or error as with package json.
-func FuzzALineMeansWhatPackageJSONSays(f *testing.F) {
+func FuzzKeyDecoder(f *testing.F) {
 	for line := range bytes.Lines(golden(f)) {
 		f.Add(string(bytes.TrimSuffix(line, []byte("\n"))))
 	}
@@ -36,7 +36,7 @@ func FuzzALineMeansWhatPackageJSONSays(f *testing.F) {
 	})
 }
 
-func TestTheLinesOfTheWriterAreUsual(t *testing.T) {
+func TestDecodeFast_AcceptsWriterOutput(t *testing.T) {
 	var k keyDecoder
 	for line := range bytes.Lines(golden(t)) {
 		if bytes.HasPrefix(line, []byte(`{"type":"key"`)) {

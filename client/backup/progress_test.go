@@ -11,7 +11,7 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-func TestTheProgressMapTakesNoPlaceThatTheRestoreNeeds(t *testing.T) {
+func TestBeginProgress_LeavesMapSlotsForRestore(t *testing.T) {
 	for _, c := range []struct {
 		maps            int
 		replace, begins bool

@@ -16,22 +16,22 @@ import (
 type source struct {
 	n, read int
 	err     error
-	ended   bool
+	done    bool
 }
 
 func (s *source) all(yield func(kv.BackupEntry) error) error {
-	defer func() { s.ended = true }()
+	defer func() { s.done = true }()
 	value := strings.Repeat("x", stepBytes/2)
 	for s.read < s.n {
 		s.read++
-		if err := yield(saved(strconv.Itoa(s.read), value)); err != nil {
+		if err := yield(backupEntry(strconv.Itoa(s.read), value)); err != nil {
 			return err
 		}
 	}
 	return s.err
 }
 
-func TestReadingAheadKeepsTheOrderAndTheError(t *testing.T) {
+func TestReadAhead_PreservesOrderAndError(t *testing.T) {
 	for n := range 10 {
 		taken := 0
 		require.NoError(t, readAhead((&source{n: n}).all)(func(e kv.BackupEntry) error {
@@ -45,7 +45,7 @@ func TestReadingAheadKeepsTheOrderAndTheError(t *testing.T) {
 	}
 }
 
-func TestReadingAheadIsBoundedAndEndsWithAFailedStep(t *testing.T) {
+func TestReadAhead_IsBoundedAndStopsOnFailure(t *testing.T) {
 	for _, n := range []int{1, 5, 100} {
 		synctest.Test(t, func(t *testing.T) {
 			s, rejected := &source{n: n}, errors.New("refused")
@@ -53,7 +53,7 @@ func TestReadingAheadIsBoundedAndEndsWithAFailedStep(t *testing.T) {
 				synctest.Wait()
 				return rejected
 			}))
-			require.True(t, s.ended)
+			require.True(t, s.done)
 			require.Equal(t, min(n, 6), s.read)
 		})
 	}

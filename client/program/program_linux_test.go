@@ -23,8 +23,8 @@ func TestMain(m *testing.M) {
 	os.Exit(m.Run())
 }
 
-// stubborn starts a process in a session of its own, whose parent has ended. It survives SIGTERM.
-const stubborn = `(setsid sh -c 'trap "echo term" TERM; echo $$; while :; do sleep 60 & wait; done' &); `
+// stubbornDaemon starts a process in a session of its own, whose parent has ended. It survives SIGTERM.
+const stubbornDaemon = `(setsid sh -c 'trap "echo term" TERM; echo $$; while :; do sleep 60 & wait; done' &); `
 
 // script is a run of the shell.
 type script struct {
@@ -65,14 +65,14 @@ func (s script) pid() int {
 
 func requireGone(t *testing.T, pid int) { require.ErrorIs(t, syscall.Kill(pid, 0), syscall.ESRCH) }
 
-func TestTheCommandHasItsVariablesAndNoOtherFile(t *testing.T) {
+func TestStart_PassesEnvironmentButNoExtraFiles(t *testing.T) {
 	s := start(t, false, `echo $GIVEN; [ -e /proc/$$/fd/3 ] || exit 7`)
 	require.Equal(t, "yes", s.line())
 	require.Equal(t, 7, <-s.Done())
 }
 
-func TestAllDescendantsGetBothSignals(t *testing.T) {
-	s := start(t, false, stubborn+"read x")
+func TestRun_SignalsAllDescendants(t *testing.T) {
+	s := start(t, false, stubbornDaemon+"read x")
 	pid := s.pid()
 	s.Terminate()
 	require.Equal(t, "term", s.line())
@@ -82,8 +82,8 @@ func TestAllDescendantsGetBothSignals(t *testing.T) {
 	requireGone(t, pid)
 }
 
-func TestWhatTheCommandLeavesIsEnded(t *testing.T) {
-	s := start(t, false, stubborn+"read x; exit 0")
+func TestRun_KillsLeftoverProcesses(t *testing.T) {
+	s := start(t, false, stubbornDaemon+"read x; exit 0")
 	pid := s.pid()
 	s.in.Close()
 	require.Equal(t, "term", s.line())
@@ -92,21 +92,21 @@ func TestWhatTheCommandLeavesIsEnded(t *testing.T) {
 	requireGone(t, pid)
 }
 
-func TestWhatADetachedCommandLeavesGoesOn(t *testing.T) {
+func TestRun_DetachedLeftoversSurvive(t *testing.T) {
 	s := start(t, true, "sleep 60 & echo $!")
 	pid := s.pid()
 	require.Zero(t, <-s.Done())
 	require.NoError(t, syscall.Kill(pid, syscall.SIGKILL))
 }
 
-func TestOtherChildrenOfTheCallerGoOn(t *testing.T) {
+func TestRun_SparesOtherChildrenOfCaller(t *testing.T) {
 	other := start(t, false, "read x; exit 3")
 	require.Zero(t, <-start(t, false, "true").Done())
 	other.in.Close()
 	require.Equal(t, 3, <-other.Done())
 }
 
-func TestProcessesThatForkAllTheTimeAreKilled(t *testing.T) {
+func TestRun_KillsContinuouslyForkingProcesses(t *testing.T) {
 	s := start(t, false, `for i in 1 2; do (echo on; while :; do (setsid sleep 60 &); done) & done; wait`)
 	s.line()
 	s.line()
@@ -117,9 +117,9 @@ func TestProcessesThatForkAllTheTimeAreKilled(t *testing.T) {
 }
 
 // At SIGABRT the runtime exits with a code, as it does if it gets no memory or no thread.
-func TestTheCallerTakesOverFromAKeeperThatFails(t *testing.T) {
+func TestRun_CleansUpAfterShimFailure(t *testing.T) {
 	for _, signal := range []syscall.Signal{syscall.SIGKILL, syscall.SIGABRT} {
-		s := start(t, false, "echo $PPID; "+stubborn+"read x")
+		s := start(t, false, "echo $PPID; "+stubbornDaemon+"read x")
 		shim, pid := s.pid(), s.pid()
 		require.NoError(t, syscall.Kill(shim, signal))
 		code := <-s.Done()
@@ -128,20 +128,20 @@ func TestTheCallerTakesOverFromAKeeperThatFails(t *testing.T) {
 	}
 }
 
-func TestSignalsGoToTheFirstProcessAlone(t *testing.T) {
+func TestRun_ForwardsSignalsOnlyToCommand(t *testing.T) {
 	s := start(t, false, `sleep 60 & trap 'kill -0 $! && exit 5' USR1; echo on; wait`)
 	s.line()
 	s.signals <- syscall.SIGUSR1
 	require.Equal(t, 5, <-s.Done())
 }
 
-func TestTheLatestDeadlineHasNotPassed(t *testing.T) {
+func TestStart_AcceptsMaximumDeadline(t *testing.T) {
 	run, err := Command{Args: []string{"true"}}.Start(time.Now().Add(math.MaxInt64))
 	require.NoError(t, err)
 	require.Zero(t, <-run.Done())
 }
 
-func TestWhatCannotBeStarted(t *testing.T) {
+func TestStart_ReportsCommandThatCannotRun(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "script")
 	require.NoError(t, os.WriteFile(file, []byte("true\n"), 0o700))
 	for want, c := range map[string]struct {

@@ -72,7 +72,7 @@ func runsFor(t *testing.T, takes time.Duration, firstCode int, responses ...stri
 }
 
 // A command may do less for a new epoch than for a new role.
-func TestAnEpochChangeFollowsOnlyASuccessInTheSameRole(t *testing.T) {
+func TestRun_ReportsEpochChangeOnlyAfterSuccessInSameRole(t *testing.T) {
 	require.Equal(t, []string{"ROLE=standby EPOCH=1 EVENT=start", "ROLE=primary EPOCH=3 EVENT=role-change"},
 		runsFor(t, 4*time.Second, 0, "standby 1", "primary 2", "primary 3"))
 	require.Equal(t, []string{"ROLE=primary EPOCH=1 EVENT=start", "ROLE=primary EPOCH=2 EVENT=role-change"},
@@ -82,7 +82,7 @@ func TestAnEpochChangeFollowsOnlyASuccessInTheSameRole(t *testing.T) {
 }
 
 // A node leaves out the epoch while it does not accept the client's password.
-func TestAMissingEpochIsNoChange(t *testing.T) {
+func TestRun_IgnoresMissingEpoch(t *testing.T) {
 	require.Equal(t, []string{"ROLE=primary EPOCH=2 EVENT=start"}, runsFor(t, 0, 0, "primary 2", "primary", "primary 2"))
 	require.Equal(t, []string{"ROLE=primary EPOCH=2 EVENT=start", "ROLE=standby EPOCH=0 EVENT=role-change"},
 		runsFor(t, 0, 0, "primary 2", "standby"))

@@ -12,7 +12,7 @@ import (
 )
 
 // The client may start before the monitors. A node that answers in their place may not know a new node yet.
-func TestOnlyAMonitorCanSayThatANodeIsUnknown(t *testing.T) {
+func TestCheckNames_TrustsOnlyMonitorOnUnknownNode(t *testing.T) {
 	for byNode, isFinal := range map[string]bool{"": true, "app1": false} {
 		server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 			_ = json.NewEncoder(w).Encode(wire.Cluster{ByNode: byNode, Cluster: "c1", Nodes: []wire.NodeStatus{{Name: "app1"}}})

@@ -36,7 +36,7 @@ func TestChooseAdvertise_DefaultsToListenPort(t *testing.T) {
 
 // movedNode returns the facts of node two, whose machine now has 10.0.0.4 instead of 10.0.0.2.
 func movedNode() joinFacts {
-	j := joinFacts{status: withLostNode(), hostname: "two", networks: networksOf("10.0.0.4/24"), source: virtualIP("10.0.0.4")}
+	j := joinFacts{status: clusterWithLostNode(), hostname: "two", networks: networksOf("10.0.0.4/24"), source: virtualIP("10.0.0.4")}
 	j.state.identity, j.state.node = identity{Cluster: "c1", UUID: "u2"}, settings{kindNode, keyListen + "=10.0.0.2:9000\n"}
 	return j
 }
@@ -81,7 +81,7 @@ func TestPlanNode_ReplaceConfirmsNoMove(t *testing.T) {
 
 func TestAdmission_ReportsLimitAsLimit(t *testing.T) {
 	full := admin.Readiness{Rejection: problem.Forbidden, Reason: "no more are possible"}
-	require.Contains(t, nodePlan{name: "new"}.admission(withLostNode(), full, false).text, full.Reason)
-	require.Contains(t, nodePlan{name: "two"}.admission(withLostNode(), full, true).text, full.Reason)
-	require.Contains(t, nodePlan{name: "forgotten"}.admission(withLostNode(), full, true).text, "understudy leave")
+	require.Contains(t, nodePlan{name: "new"}.admission(clusterWithLostNode(), full, false).text, full.Reason)
+	require.Contains(t, nodePlan{name: "two"}.admission(clusterWithLostNode(), full, true).text, full.Reason)
+	require.Contains(t, nodePlan{name: "forgotten"}.admission(clusterWithLostNode(), full, true).text, "understudy leave")
 }

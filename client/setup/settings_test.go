@@ -7,7 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestASettingChangesOneLine(t *testing.T) {
+func TestSettings_ChangeOnlyOneLine(t *testing.T) {
 	for before, after := range map[string]string{
 		"":                      "A=new\n",
 		"B=1":                   "B=1\nA=new\n",

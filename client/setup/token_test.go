@@ -11,7 +11,7 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-func TestATokenIsReadAgain(t *testing.T) {
+func TestToken_RoundTripsAtMaximumSize(t *testing.T) {
 	longest := []string{strings.Repeat("h", 253) + ":65535"}
 	token := Token{
 		Monitors: slices.Repeat(longest, wire.MaxMonitors), Nodes: slices.Repeat(longest, maxTokenNodes),
@@ -29,7 +29,7 @@ func TestATokenIsReadAgain(t *testing.T) {
 	require.Equal(t, token, got)
 }
 
-func TestWrongTokens(t *testing.T) {
+func TestParseToken_RejectsInvalidTokens(t *testing.T) {
 	secret := []string{secure.NewLine()}
 	monitors := []string{"10.0.0.3:8080"}
 	good := Token{Secret: secret, Monitors: monitors}.Text()

@@ -10,7 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestReadinessAndEventsGiveTheAdviceOfTheOptions(t *testing.T) {
+func TestReadinessAndEvents_IncludeConfiguredAdvice(t *testing.T) {
 	c := New(Options{
 		Monitors: []string{"m1:8080"}, Timeout: time.Millisecond, Notify: func(string) {}, Advice: "see the monitor's unit",
 		Dial: func(context.Context, string, string) (net.Conn, error) { return nil, syscall.ECONNREFUSED },

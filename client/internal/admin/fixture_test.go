@@ -25,8 +25,8 @@ type fixture struct {
 	net *memnet.Net
 }
 
-// inBubble runs a test in a bubble. What hangs in it is to be released by then.
-func inBubble(t *testing.T, test func(t *testing.T, f *fixture)) {
+// withFixture runs a test in a bubble. What hangs in it is to be released by then.
+func withFixture(t *testing.T, test func(t *testing.T, f *fixture)) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
 		f := &fixture{t, memnet.New(1)}
@@ -52,15 +52,15 @@ func (f *fixture) monitor(name string, h http.HandlerFunc) string {
 }
 
 func (f *fixture) client(timeout time.Duration, monitors ...string) *Client {
-	c := client(f.t, timeout, monitors...)
+	c := newTestClient(f.t, timeout, monitors...)
 	c.http.Transport = access.Transport(&http.Transport{DialContext: f.net.Host("client").Dial})
 	return c
 }
 
-const ample = 10 * time.Second
+const longTimeout = 10 * time.Second
 
-// monitor runs a fake monitor and returns its host:port.
-func monitor(t *testing.T, h http.HandlerFunc) string {
+// startMonitor runs a fake monitor and returns its host:port.
+func startMonitor(t *testing.T, h http.HandlerFunc) string {
 	t.Helper()
 	srv := httptest.NewServer(withClock(h))
 	t.Cleanup(srv.Close)
@@ -89,7 +89,7 @@ func unusedAddress(t *testing.T) string {
 	return ln.Addr().String()
 }
 
-func client(t *testing.T, timeout time.Duration, monitors ...string) *Client {
+func newTestClient(t *testing.T, timeout time.Duration, monitors ...string) *Client {
 	t.Helper()
 	c := New(Options{Monitors: monitors, Timeout: timeout, Dial: new(net.Dialer).DialContext, Notify: func(string) {}})
 	t.Cleanup(c.Close)

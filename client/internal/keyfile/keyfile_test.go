@@ -43,7 +43,7 @@ func requireRejected(t *testing.T, name string, errorByFile map[string]string) {
 	}
 }
 
-func TestTheNameChoosesTheFormat(t *testing.T) {
+func TestParse_SelectsFormatByFileName(t *testing.T) {
 	for name, want := range map[string]string{
 		".env": `a\:`, "dir/shop.ENV": `a\:`, "shop.properties": `'a:'`,
 		"f": `'a\:'`, "standard input": `'a\:'`, ".env.local": `'a\:'`, "shop.env/f": `'a\:'`,
@@ -52,7 +52,7 @@ func TestTheNameChoosesTheFormat(t *testing.T) {
 	}
 }
 
-func TestEnv(t *testing.T) {
+func TestParse_Dotenv(t *testing.T) {
 	t.Setenv("X", "expanded")
 	longest := strings.Repeat("v", 64<<10-len(`A=''`)-1)
 	requireValueOfA(t, "f.env", map[string]string{
@@ -97,7 +97,7 @@ func TestEnv(t *testing.T) {
 	})
 }
 
-func TestProperties(t *testing.T) {
+func TestParse_Properties(t *testing.T) {
 	t.Setenv("X", "expanded")
 	requireValueOfA(t, "f.properties", map[string]string{
 		"\ufeff# a\\\n! b\r  A : b \r\n": "b ",
@@ -125,7 +125,7 @@ func TestProperties(t *testing.T) {
 
 const header = `{"header":{"cluster_id":14841639068965178418,"revision":2}`
 
-func TestExports(t *testing.T) {
+func TestParse_EtcdAndConsulExports(t *testing.T) {
 	for _, file := range []string{
 		header + `,"kvs":[{"key":"YS8=","version":1},{"key":"YmFzZTY0OiE=","mod_revision":2,"value":"/wA="},` +
 			`{"key":"bA==","value":"MQ==","lease":7587869753155000000}],"count":3}`,
@@ -163,7 +163,7 @@ func TestExports(t *testing.T) {
 	})
 }
 
-func TestKeysThatLookLikeAListStayLiteral(t *testing.T) {
+func TestParse_KeepsListLikeKeysLiteral(t *testing.T) {
 	for _, key := range []string{"[0]", `["a"]`, `[{"a":1}]`} {
 		got, err := values(t, "f", key+"=1")
 		require.NoError(t, err)
@@ -171,7 +171,7 @@ func TestKeysThatLookLikeAListStayLiteral(t *testing.T) {
 	}
 }
 
-func TestNotes(t *testing.T) {
+func TestParse_ReturnsNotes(t *testing.T) {
 	for _, c := range []struct{ name, file, want string }{
 		{"f.env", "A=1\nA=2\nA=3\nB=1\nB=1", `last value of duplicate keys: 1 key, "A"`},
 		{"f.properties", "a\nb\nc\nd\ne\nf\na 1\nb 1\nc 1\nd 1\ne 1\nf 1", `6 keys, "a", "b", "c", "d", "e", …`},
@@ -188,7 +188,7 @@ func TestNotes(t *testing.T) {
 	requireValueOfA(t, "f.properties", map[string]string{"A=1\nA=2": "2"})
 }
 
-func TestTheLimitOfAnExport(t *testing.T) {
+func TestParse_LimitsExportSize(t *testing.T) {
 	testsize.FullOnly(t)
 	file := func(sizes ...int) []byte {
 		var items []string
@@ -213,7 +213,7 @@ func TestTheLimitOfAnExport(t *testing.T) {
 	require.ErrorIs(t, err, errExportTooLarge)
 }
 
-func TestALongListIsRefusedBeforeItIsDecoded(t *testing.T) {
+func TestParse_RejectsLongListBeforeDecoding(t *testing.T) {
 	testsize.FullOnly(t)
 	list := func(items int) string { return "[" + strings.Repeat("{},", items-1) + "{}]" }
 	require.False(t, hasLongList([]byte(list(maxExportKeys))))

@@ -11,7 +11,7 @@ import (
 	"understudy.example/pkg/kv"
 )
 
-func TestParse(t *testing.T) {
+func TestParse_AcceptsValidLines(t *testing.T) {
 	tests := map[string]struct {
 		file string
 		want map[string]string
@@ -40,7 +40,7 @@ func TestParse(t *testing.T) {
 	}
 }
 
-func TestParseRefusesLines(t *testing.T) {
+func TestParse_RejectsInvalidLines(t *testing.T) {
 	tests := map[string]struct {
 		file string
 		line int

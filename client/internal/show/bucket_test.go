@@ -12,7 +12,7 @@ import (
 
 // twoMachines returns a healthy cluster with a node and a monitor on each of two machines, and a bucket.
 func twoMachines() wire.Cluster {
-	c := healthy("app", 2)
+	c := healthyCluster("app", 2)
 	c.Monitors[0].Address, c.Monitors[1].Address = "10.0.0.1:8079", "10.0.0.2:8079"
 	c.Monitors = append(c.Monitors, wire.MonitorStatus{
 		Name: "vote", Address: "https://s3.example.org/votes/shop", Reachable: true, InSync: []string{"m1", "m2"},
@@ -20,7 +20,7 @@ func twoMachines() wire.Cluster {
 	return c
 }
 
-func TestTheShortStatusHasTheBucket(t *testing.T) {
+func TestShortStatus_IncludesWitness(t *testing.T) {
 	c := twoMachines()
 	text := shortStatus(t, c)
 	require.LessOrEqual(t, strings.Count(text, "\n"), 10, text)
@@ -35,7 +35,7 @@ vote     -       yes        -           https://s3.example.org/votes/shop
 `)
 }
 
-func TestTheStatusOfABucketInTrouble(t *testing.T) {
+func TestStatus_ReportsWitnessFault(t *testing.T) {
 	c := twoMachines()
 	c.Monitors[1].WitnessFault, c.Monitors[2].InSync = "monitor m2 is missing", []string{"m1"}
 	c.Maps[0].Failover = wire.FailoverStatus{Candidate: "app2", Reason: "not if its machine fails"}
@@ -50,7 +50,7 @@ func TestTheStatusOfABucketInTrouble(t *testing.T) {
 	require.Regexp(t, `(?m)^m2 +no +yes +unknown .*\nvote +- +no `, out.String())
 }
 
-func TestALimitedTakeoverIsExplained(t *testing.T) {
+func TestTakeover_ExplainsLimitedFailover(t *testing.T) {
 	require.Regexp(t, `^  not if its machine fails\n  app2 would be promoted within`,
 		takeover(wire.IfPrimaryDied{Candidate: "app2", Reason: "not if its machine fails"}))
 }

@@ -12,9 +12,9 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// healthy returns a cluster with encryption, a virtual address and a backup. The names of its nodes begin with prefix.
+// healthyCluster returns a cluster with encryption, a virtual address and a backup. The names of its nodes begin with prefix.
 // Three monitors share their machines with the nodes.
-func healthy(prefix string, monitorCount int) wire.Cluster {
+func healthyCluster(prefix string, monitorCount int) wire.Cluster {
 	program, secret := protocol.Program{Release: "0.2.0", FeatureLevel: 1}, &wire.Encryption{Lines: []string{"a1"}}
 	c := wire.Cluster{
 		Cluster: "0123456789abcdef0123456789abcdef", Leader: "m1", Term: 2, FeatureLevel: 1, LastBackup: time.Now(),
@@ -49,8 +49,8 @@ func shortStatus(t *testing.T, c wire.Cluster) string {
 	return out.String()
 }
 
-func TestShortStatus(t *testing.T) {
-	c := healthy("app", 1)
+func TestShortStatus_SummarizesHealthyCluster(t *testing.T) {
+	c := healthyCluster("app", 1)
 	require.Equal(t, `app1 serves map default.
 If it failed now, app2 would take over, and no acknowledged write would be lost.
 
@@ -65,10 +65,10 @@ the last complete backup was made at `+c.LastBackup.UTC().Format(time.RFC3339)+`
 	require.ErrorIs(t, ShortStatus(fullDisk{}, c), errFull)
 }
 
-func TestTheShortStatusFitsTenLines(t *testing.T) {
+func TestShortStatus_FitsTenLines(t *testing.T) {
 	for length := 1; length <= 24; length++ {
 		for _, monitorCount := range []int{1, 3} {
-			c := healthy(strings.Repeat("n", length), monitorCount)
+			c := healthyCluster(strings.Repeat("n", length), monitorCount)
 			const release = "v0.0.0-20260102030405-0123456789ab"
 			for i := range c.Monitors {
 				c.Monitors[i].Program.Release = release
@@ -82,7 +82,7 @@ func TestTheShortStatusFitsTenLines(t *testing.T) {
 	}
 }
 
-func TestTheShortStatusHidesNothingUnusual(t *testing.T) {
+func TestShortStatus_FallsBackToTablesIfUnusual(t *testing.T) {
 	for name, change := range map[string]func(*wire.Cluster){
 		"no leader":     func(c *wire.Cluster) { c.Leader = "" },
 		"two maps":      func(c *wire.Cluster) { c.Maps = append(c.Maps, c.Maps[0]) },
@@ -95,15 +95,15 @@ func TestTheShortStatusHidesNothingUnusual(t *testing.T) {
 		"a follower":    func(c *wire.Cluster) { c.Nodes[1].Async = true },
 		"catching up":   func(c *wire.Cluster) { c.Nodes[1].Maps[0].State = protocol.StateCatchingUp },
 	} {
-		c := healthy("app", 1)
+		c := healthyCluster("app", 1)
 		change(&c)
 		require.Contains(t, shortStatus(t, c), "HEARTBEAT", name)
 	}
 }
 
 // Scripts find the leader of a cluster on one machine in that table.
-func TestTheShortStatusKeepsTheTableOfThreeLocalMonitors(t *testing.T) {
-	c := healthy("app", 3)
+func TestShortStatus_KeepsTableForLocalMonitors(t *testing.T) {
+	c := healthyCluster("app", 3)
 	for i := range c.Monitors {
 		c.Monitors[i].Program.Release = "(devel)"
 	}
@@ -117,7 +117,7 @@ func TestTheShortStatusKeepsTheTableOfThreeLocalMonitors(t *testing.T) {
 
 // The primary has restarted with its data disk unmounted, and no replica of any map can take over.
 func TestShortStatus_SingleFaultFits(t *testing.T) {
-	c := healthy("app", 1)
+	c := healthyCluster("app", 1)
 	c.Nodes[0].State, c.Nodes[0].UUID = protocol.StateUnreachable, "old"
 	c.Maps = nil
 	for i := range 40 {

@@ -14,7 +14,7 @@ import (
 	"understudy.example/pkg/protocol/registry"
 )
 
-func TestControlCodesAreShown(t *testing.T) {
+func TestTerminal_EscapesControlCodes(t *testing.T) {
 	for given, want := range map[string]string{
 		"plain\ttext\nÄ €\ufffd":   "plain\ttext\nÄ €\ufffd",
 		"\x1b]0;title\a":           `\u001b]0;title\u0007`,
@@ -30,7 +30,7 @@ func TestControlCodesAreShown(t *testing.T) {
 	}
 }
 
-func TestOnlyATerminalGetsOtherBytes(t *testing.T) {
+func TestTerminal_WrapsOnlyTerminals(t *testing.T) {
 	device, err := os.OpenFile(os.DevNull, os.O_WRONLY, 0) // a character device, as a tape with a backup is
 	require.NoError(t, err)
 	defer func() { require.NoError(t, device.Close()) }()
@@ -54,7 +54,7 @@ func TestOnlyATerminalGetsOtherBytes(t *testing.T) {
 }
 
 // What people read has no control codes, wherever it goes: they may send it on to a terminal.
-func TestTablesAndLinesHaveNoControlCodes(t *testing.T) {
+func TestTextOutput_EscapesControlCodes(t *testing.T) {
 	var b strings.Builder
 	rows := newTable(&b, "A", "B")
 	rows.row("\x1b[2J", "two\nlines")

@@ -11,9 +11,9 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// tell creates the history of key k from lines such as "w1 call write 5" and "w1 done":
+// parseHistory creates the history of key k from lines such as "w1 call write 5" and "w1 done":
 // a name, and an event.
-func tell(t *testing.T, begin string, lines ...string) *History {
+func parseHistory(t *testing.T, begin string, lines ...string) *History {
 	t.Helper()
 	h := New(map[string]string{"k": begin})
 	calls := map[string]*Call{}
@@ -42,56 +42,56 @@ func tell(t *testing.T, begin string, lines ...string) *History {
 	return h
 }
 
-func TestHistories(t *testing.T) {
+func TestCheck_ClassifiesHistories(t *testing.T) {
 	for name, test := range map[string]struct {
-		begin string
-		lines []string
-		wrong string // part of the finding; "" for none
+		begin     string
+		lines     []string
+		violation string // part of the finding; "" for none
 	}{
 		"nothing":                      {},
 		"a write, read":                {lines: []string{"a writes 1", "a done", "b reads", "b sees 1"}},
 		"the first value":              {begin: "0", lines: []string{"b reads", "b sees 0"}},
-		"another first value":          {begin: "0", lines: []string{"b reads", "b sees"}, wrong: "read nothing [1-2]"},
-		"a stale read":                 {lines: []string{"a writes 1", "a done", "a writes 2", "a done", "b reads", "b sees 1"}, wrong: "after write 1 [1-2], write 2 [3-4], cannot linearize read 1 [5-6]"},
-		"a lost write":                 {lines: []string{"a writes 1", "a done", "b reads", "b sees"}, wrong: "cannot linearize"},
-		"a read of what nobody wrote":  {lines: []string{"b reads", "b sees 7"}, wrong: "read 7"},
+		"another first value":          {begin: "0", lines: []string{"b reads", "b sees"}, violation: "read nothing [1-2]"},
+		"a stale read":                 {lines: []string{"a writes 1", "a done", "a writes 2", "a done", "b reads", "b sees 1"}, violation: "after write 1 [1-2], write 2 [3-4], cannot linearize read 1 [5-6]"},
+		"a lost write":                 {lines: []string{"a writes 1", "a done", "b reads", "b sees"}, violation: "cannot linearize"},
+		"a read of what nobody wrote":  {lines: []string{"b reads", "b sees 7"}, violation: "read 7"},
 		"a read beside a write, old":   {lines: []string{"a writes 1", "b reads", "b sees", "a done"}},
 		"a read beside a write, new":   {lines: []string{"a writes 1", "b reads", "b sees 1", "a done"}},
-		"new and then old":             {lines: []string{"a writes 1", "b reads", "b sees 1", "c reads", "c sees", "a done"}, wrong: "cannot linearize"},
+		"new and then old":             {lines: []string{"a writes 1", "b reads", "b sees 1", "c reads", "c sees", "a done"}, violation: "cannot linearize"},
 		"unknown, and never":           {lines: []string{"a writes 1", "b reads", "b sees", "c reads", "c sees"}},
 		"unknown, and later":           {lines: []string{"a writes 1", "b reads", "b sees", "c reads", "c sees 1"}},
-		"unknown, seen and gone":       {lines: []string{"a writes 1", "b reads", "b sees 1", "c reads", "c sees"}, wrong: "cannot linearize"},
+		"unknown, seen and gone":       {lines: []string{"a writes 1", "b reads", "b sees 1", "c reads", "c sees"}, violation: "cannot linearize"},
 		"unknown, and above a later":   {lines: []string{"a writes 1", "b writes 2", "b done", "c reads", "c sees 1"}},
-		"unknown, back from the dead":  {lines: []string{"a writes 1", "b reads", "b sees 1", "b writes 2", "b done", "c reads", "c sees 1"}, wrong: "read 1"},
-		"seen before it was asked for": {lines: []string{"b reads", "b sees 1", "a writes 1"}, wrong: "read 1"},
-		"withdrawn, and seen":          {lines: []string{"a writes 1", "a withdrawn", "b reads", "b sees 1"}, wrong: "read 1"},
+		"unknown, back from the dead":  {lines: []string{"a writes 1", "b reads", "b sees 1", "b writes 2", "b done", "c reads", "c sees 1"}, violation: "read 1"},
+		"seen before it was asked for": {lines: []string{"b reads", "b sees 1", "a writes 1"}, violation: "read 1"},
+		"withdrawn, and seen":          {lines: []string{"a writes 1", "a withdrawn", "b reads", "b sees 1"}, violation: "read 1"},
 		"withdrawn":                    {lines: []string{"a writes 1", "a withdrawn", "b reads", "b sees"}},
 		"a swap":                       {lines: []string{"a swaps . 1", "a done", "a swaps 1 2", "a done", "b reads", "b sees 2"}},
-		"a swap of what is not there":  {lines: []string{"a swaps 3 1", "a done"}, wrong: "swap 3 for 1"},
-		"a swap refused for nothing":   {lines: []string{"a swaps . 1", "a failed"}, wrong: "swap nothing for 1, failed"},
+		"a swap of what is not there":  {lines: []string{"a swaps 3 1", "a done"}, violation: "swap 3 for 1"},
+		"a swap refused for nothing":   {lines: []string{"a swaps . 1", "a failed"}, violation: "swap nothing for 1, failed"},
 		"a swap refused":               {lines: []string{"a swaps 3 1", "a failed", "b reads", "b sees"}},
-		"a swap done twice":            {lines: []string{"a writes 1", "a done", "b swaps 1 2", "b done", "c swaps 1 3", "c done"}, wrong: "swap 1 for"},
+		"a swap done twice":            {lines: []string{"a writes 1", "a done", "b swaps 1 2", "b done", "c swaps 1 3", "c done"}, violation: "swap 1 for"},
 		"an unknown swap, sent again":  {lines: []string{"a swaps . 1", "b swaps . 1", "b failed", "c reads", "c sees 1"}},
 		"unknown, and in the way":      {begin: "0", lines: []string{"a writes 1", "b swaps 0 2", "b failed"}},
-		"nothing in the way":           {begin: "0", lines: []string{"b swaps 0 2", "b failed", "a writes 1"}, wrong: "swap 0 for 2, failed"},
+		"nothing in the way":           {begin: "0", lines: []string{"b swaps 0 2", "b failed", "a writes 1"}, violation: "swap 0 for 2, failed"},
 		"unknown swaps, one after one": {lines: []string{"a swaps . 1", "b swaps 1 2", "b done", "c reads", "c sees 2"}},
-		"swaps of unknown outcome":     {lines: []string{"a swaps . 1", "b swaps . 1", "c reads", "c sees", "d reads", "d sees 1", "e reads", "e sees"}, wrong: "cannot linearize"},
+		"swaps of unknown outcome":     {lines: []string{"a swaps . 1", "b swaps . 1", "c reads", "c sees", "d reads", "d sees 1", "e reads", "e sees"}, violation: "cannot linearize"},
 		"a read that never returns":    {lines: []string{"a writes 1", "a done", "b reads"}},
 	} {
 		t.Run(name, func(t *testing.T) {
-			v := tell(t, test.begin, test.lines...).Check(0)
+			v := parseHistory(t, test.begin, test.lines...).Check(0)
 			require.Empty(t, v.Undecided)
-			if test.wrong == "" {
+			if test.violation == "" {
 				require.Empty(t, v.Violations)
 				return
 			}
 			require.Len(t, v.Violations, 1)
-			require.Contains(t, v.Violations[0], test.wrong)
+			require.Contains(t, v.Violations[0], test.violation)
 		})
 	}
 }
 
-func TestKeysAreJudgedApart(t *testing.T) {
+func TestCheck_TreatsKeysIndependently(t *testing.T) {
 	h := New(nil)
 	for _, key := range []string{"c", "a", "b"} {
 		h.Begin(Operation{Kind: Write, Key: key, Value: "1"}).Done()
@@ -107,36 +107,36 @@ func TestKeysAreJudgedApart(t *testing.T) {
 }
 
 // If each write has its own value, many unknown outcomes are checked quickly.
-func TestManyUnknownOutcomes(t *testing.T) {
+func TestCheck_ScalesToManyUnknownOutcomes(t *testing.T) {
 	for _, stale := range []bool{false, true} {
 		h := New(nil)
-		is := ""
+		current := ""
 		for i := range 2000 {
 			value := fmt.Sprint(i)
 			c := h.Begin(Operation{Kind: Write, Key: "k", Value: value})
 			switch i % 4 {
 			case 0: // unknown, but applied
-				is = value
+				current = value
 			case 1: // unknown, and never applied
 			default:
 				c.Done()
-				is = value
+				current = value
 			}
-			h.Begin(Operation{Kind: Read, Key: "k"}).Returned(is)
+			h.Begin(Operation{Kind: Read, Key: "k"}).Returned(current)
 		}
 		if stale {
 			h.Begin(Operation{Kind: Read, Key: "k"}).Returned("1990")
 		}
-		began := time.Now()
+		start := time.Now()
 		v := h.Check(10 * time.Second)
 		require.Empty(t, v.Undecided)
 		require.Equal(t, stale, len(v.Violations) == 1, v.Violations)
-		require.Less(t, time.Since(began), 5*time.Second)
+		require.Less(t, time.Since(start), 5*time.Second)
 	}
 }
 
 // A check that exceeds the limit is reported as undecided, not as a violation.
-func TestUndecided(t *testing.T) {
+func TestCheck_ReportsTimeoutAsUndecided(t *testing.T) {
 	h := New(nil)
 	var calls []*Call
 	for range 200 { // only two values, so the writes cannot be distinguished
@@ -155,10 +155,10 @@ func TestUndecided(t *testing.T) {
 }
 
 // A map under a lock is linearizable.
-func TestConcurrentCallers(t *testing.T) {
+func TestHistory_SupportsConcurrentCallers(t *testing.T) {
 	h := New(nil)
 	var mu sync.Mutex
-	is := ""
+	current := ""
 	var callers sync.WaitGroup
 	for i := range 8 {
 		callers.Go(func() {
@@ -169,26 +169,26 @@ func TestConcurrentCallers(t *testing.T) {
 				case 0, 1:
 					c := h.Begin(Operation{Kind: Read, Key: "k"})
 					mu.Lock()
-					shown := is
+					shown := current
 					mu.Unlock()
 					c.Returned(shown)
 				case 2:
 					c := h.Begin(Operation{Kind: Write, Key: "k", Value: value})
 					mu.Lock()
-					is = value
+					current = value
 					mu.Unlock()
 					if rng.IntN(20) > 0 { // each unknown outcome doubles the search
 						c.Done()
 					}
 				case 3:
 					mu.Lock()
-					old := is
+					old := current
 					mu.Unlock()
 					c := h.Begin(Operation{Kind: Swap, Key: "k", Old: old, Value: value})
 					mu.Lock()
-					fits := is == old
+					fits := current == old
 					if fits {
-						is = value
+						current = value
 					}
 					mu.Unlock()
 					if fits {

@@ -14,8 +14,8 @@ import (
 	"understudy.example/pkg/testkit/memdisk"
 )
 
-// outcomes returns the contents of name after each of many power cuts.
-func outcomes(m *memdisk.Disk, name string) map[string]bool {
+// contentsAfterPowerLoss returns the contents of name after each of many power cuts.
+func contentsAfterPowerLoss(m *memdisk.Disk, name string) map[string]bool {
 	seen := map[string]bool{}
 	for seed := range uint64(200) {
 		b, err := disk.ReadFile(m.PowerLoss(rand.New(rand.NewPCG(seed, 1))), "read", name)
@@ -27,7 +27,7 @@ func outcomes(m *memdisk.Disk, name string) map[string]bool {
 	return seen
 }
 
-func TestPowerCutKeepsWhatWasSyncedAndMayLoseTheRest(t *testing.T) {
+func TestPowerLoss_KeepsSyncedData(t *testing.T) {
 	m := memdisk.New()
 	f, err := m.OpenFile("make", "/f", os.O_CREATE|os.O_RDWR, 0o600)
 	require.NoError(t, err)
@@ -37,13 +37,13 @@ func TestPowerCutKeepsWhatWasSyncedAndMayLoseTheRest(t *testing.T) {
 	require.NoError(t, m.SyncDir("sync", "/"))
 	_, err = f.WriteAt([]byte("new"), 0)
 	require.NoError(t, err)
-	require.Equal(t, map[string]bool{"old": true, "new": true}, outcomes(m, "/f"))
+	require.Equal(t, map[string]bool{"old": true, "new": true}, contentsAfterPowerLoss(m, "/f"))
 	_, err = f.WriteAt([]byte("x"), 0)
 	require.ErrorIs(t, err, memdisk.ErrPowerOff)
 	require.True(t, m.Off())
 }
 
-func TestPowerCutLosesSectorsOneByOne(t *testing.T) {
+func TestPowerLoss_DropsSectorsIndependently(t *testing.T) {
 	m := memdisk.New()
 	f, err := m.OpenFile("make", "/f", os.O_CREATE|os.O_RDWR, 0o600)
 	require.NoError(t, err)
@@ -57,10 +57,10 @@ func TestPowerCutLosesSectorsOneByOne(t *testing.T) {
 	}
 	_, err = f.WriteAt(page, 0)
 	require.NoError(t, err)
-	require.Len(t, outcomes(m, "/f"), 16, "each of four sectors is old or new")
+	require.Len(t, contentsAfterPowerLoss(m, "/f"), 16, "each of four sectors is old or new")
 }
 
-func TestPowerCutWithoutSyncDirLosesNames(t *testing.T) {
+func TestPowerLoss_MayUndoUnsyncedRename(t *testing.T) {
 	m := memdisk.New()
 	write := func(name, text string) {
 		f, err := m.OpenFile("make", name, os.O_CREATE|os.O_RDWR|os.O_TRUNC, 0o600)
@@ -78,10 +78,10 @@ func TestPowerCutWithoutSyncDirLosesNames(t *testing.T) {
 	got, err := disk.ReadFile(killed, "read", "/a")
 	require.NoError(t, err)
 	require.Equal(t, "second", string(got), "a process that dies loses nothing that it wrote")
-	require.Equal(t, map[string]bool{"first": true, "second": true}, outcomes(killed, "/a"))
+	require.Equal(t, map[string]bool{"first": true, "second": true}, contentsAfterPowerLoss(killed, "/a"))
 }
 
-func TestSyncDirOfAnotherDirectoryDoesNotHelp(t *testing.T) {
+func TestSyncDir_AffectsOnlyItsDirectory(t *testing.T) {
 	m := memdisk.New()
 	require.NoError(t, disk.MakeDir(m, "mkdir", "/a"))
 	require.NoError(t, disk.MakeDir(m, "mkdir", "/b"))
@@ -89,16 +89,16 @@ func TestSyncDirOfAnotherDirectoryDoesNotHelp(t *testing.T) {
 	require.NoError(t, err)
 	require.NoError(t, f.Sync("sync"))
 	require.NoError(t, m.SyncDir("sync", "/b"))
-	require.True(t, outcomes(m, "/a/f")["missing"])
+	require.True(t, contentsAfterPowerLoss(m, "/a/f")["missing"])
 }
 
-func TestReplaceIsOldOrNewAtEveryStep(t *testing.T) {
+func TestWriteFile_IsAtomicAtEveryStep(t *testing.T) {
 	for n := 0; ; n++ {
 		m := memdisk.New()
 		require.NoError(t, disk.WriteFile(m, "write", "/f", []byte("old")))
 		m.StopAfter(n)
 		err := disk.WriteFile(m, "write", "/f", []byte("new"))
-		for text := range outcomes(m, "/f") {
+		for text := range contentsAfterPowerLoss(m, "/f") {
 			if err == nil {
 				require.Equal(t, "new", text)
 			}
@@ -112,7 +112,7 @@ func TestReplaceIsOldOrNewAtEveryStep(t *testing.T) {
 	}
 }
 
-func TestRoomRunsOutAndComesBack(t *testing.T) {
+func TestCapacity_IsEnforcedAndReclaimed(t *testing.T) {
 	m := memdisk.New()
 	m.SetCapacity(10)
 	require.NoError(t, disk.WriteFile(m, "write", "/a", make([]byte, 8)))
@@ -125,7 +125,7 @@ func TestRoomRunsOutAndComesBack(t *testing.T) {
 	require.EqualValues(t, 8, m.PowerLoss(rand.New(rand.NewPCG(1, 1))).Used())
 }
 
-func TestAFullDiskTakesNoNewName(t *testing.T) {
+func TestFullDisk_RejectsNewEntries(t *testing.T) {
 	m := memdisk.New()
 	require.NoError(t, disk.WriteFile(m, "write", "/a", make([]byte, 8)))
 	m.SetCapacity(8)
@@ -136,7 +136,7 @@ func TestAFullDiskTakesNoNewName(t *testing.T) {
 	require.NoError(t, err)
 }
 
-func TestADiskThatCopiesOnWrite(t *testing.T) {
+func TestCopyOnWrite_NeedsSpaceForOverwrites(t *testing.T) {
 	m := memdisk.New()
 	m.CopyOnWrite()
 	f, err := m.OpenFile("make", "/f", os.O_CREATE|os.O_RDWR, 0o600)
@@ -164,7 +164,7 @@ func TestADiskThatCopiesOnWrite(t *testing.T) {
 	require.Zero(t, after.Used())
 }
 
-func TestKillFreesLocks(t *testing.T) {
+func TestKill_ReleasesLocks(t *testing.T) {
 	m := memdisk.New()
 	_, err := m.Lock("lock", "/l")
 	require.NoError(t, err)
@@ -175,7 +175,7 @@ func TestKillFreesLocks(t *testing.T) {
 	require.ErrorIs(t, err, memdisk.ErrPowerOff)
 }
 
-func TestFaultyFailsExactlyTheCallThatWasChosen(t *testing.T) {
+func TestFaulty_FailsOnlySelectedCall(t *testing.T) {
 	f := memdisk.NewFaulty(memdisk.New())
 	file, err := f.OpenFile("open", "/f", os.O_CREATE|os.O_RDWR, 0o600)
 	require.NoError(t, err)
@@ -196,7 +196,7 @@ func TestFaultyFailsExactlyTheCallThatWasChosen(t *testing.T) {
 	require.NoError(t, err)
 }
 
-func TestFaultyStallsUntilReleased(t *testing.T) {
+func TestFaulty_StallsUntilReleased(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := memdisk.NewFaulty(memdisk.New())
 		file, err := f.OpenFile("open", "/f", os.O_CREATE|os.O_RDWR, 0o600)
@@ -215,7 +215,7 @@ func TestFaultyStallsUntilReleased(t *testing.T) {
 	})
 }
 
-func TestCopyIsApart(t *testing.T) {
+func TestCopy_IsIndependent(t *testing.T) {
 	m := memdisk.New()
 	m.CopyOnWrite()
 	require.NoError(t, disk.MakeDir(m, "make", "/d"))
@@ -228,6 +228,6 @@ func TestCopyIsApart(t *testing.T) {
 	require.NoError(t, disk.WriteFile(c, "write", "/d/g", []byte("more")))
 	_, err = c.Lock("lock", "/d/lock")
 	require.NoError(t, err, "another process uses the copy")
-	require.Equal(t, map[string]bool{"old": true}, outcomes(c, "/d/f"), "it is on the disk")
-	require.Equal(t, map[string]bool{"missing": true}, outcomes(m, "/d/g"))
+	require.Equal(t, map[string]bool{"old": true}, contentsAfterPowerLoss(c, "/d/f"), "it is on the disk")
+	require.Equal(t, map[string]bool{"missing": true}, contentsAfterPowerLoss(m, "/d/g"))
 }

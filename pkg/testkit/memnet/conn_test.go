@@ -28,9 +28,9 @@ func connect(t *testing.T, n *Net) (client, server net.Conn) {
 	return client, server
 }
 
-// bubble runs f in a synctest bubble with a network, and requires that no connection is
+// withNet runs f in a synctest bubble with a network, and requires that no connection is
 // left at the end.
-func bubble(t *testing.T, f func(t *testing.T, n *Net)) {
+func withNet(t *testing.T, f func(t *testing.T, n *Net)) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
 		n := New(1)
@@ -61,8 +61,8 @@ func read(c net.Conn) error {
 	return err
 }
 
-func TestConnCarriesBytesBothWays(t *testing.T) {
-	bubble(t, func(t *testing.T, n *Net) {
+func TestConn_IsBidirectional(t *testing.T) {
+	withNet(t, func(t *testing.T, n *Net) {
 		a, b := connect(t, n)
 		require.Equal(t, "b:1", a.RemoteAddr().String())
 		require.Equal(t, a.LocalAddr(), b.RemoteAddr())
@@ -78,8 +78,8 @@ func TestConnCarriesBytesBothWays(t *testing.T) {
 	})
 }
 
-func TestConnLargeTransfer(t *testing.T) {
-	bubble(t, func(t *testing.T, n *Net) {
+func TestConn_TransfersLargePayloadOverLossyLink(t *testing.T) {
+	withNet(t, func(t *testing.T, n *Net) {
 		n.SetLink("a", "b", Link{Delay: 3 * time.Millisecond, Jitter: 5 * time.Millisecond, Loss: 0.3})
 		a, b := connect(t, n)
 		sent := bytes.Repeat([]byte("0123456789abcdef"), 1<<16) // 1 MiB
@@ -95,8 +95,8 @@ func TestConnLargeTransfer(t *testing.T) {
 	})
 }
 
-func TestWritesOfSeveralGoroutinesDoNotInterleave(t *testing.T) {
-	bubble(t, func(t *testing.T, n *Net) {
+func TestWrite_DoesNotInterleave(t *testing.T) {
+	withNet(t, func(t *testing.T, n *Net) {
 		a, b := connect(t, n)
 		const size = 100_000 // several segments
 		wrote := make(chan error, 8)
@@ -115,8 +115,8 @@ func TestWritesOfSeveralGoroutinesDoNotInterleave(t *testing.T) {
 	})
 }
 
-func TestWriterWaitsForReader(t *testing.T) {
-	bubble(t, func(t *testing.T, n *Net) {
+func TestWrite_BlocksOnFullBuffer(t *testing.T) {
+	withNet(t, func(t *testing.T, n *Net) {
 		a, b := connect(t, n)
 		require.NoError(t, a.SetWriteDeadline(time.Now().Add(time.Second)))
 		k, err := a.Write(make([]byte, bufferSize+1))
@@ -133,8 +133,8 @@ func TestWriterWaitsForReader(t *testing.T) {
 	})
 }
 
-func TestDeadlines(t *testing.T) {
-	bubble(t, func(t *testing.T, n *Net) {
+func TestConn_HonorsDeadlines(t *testing.T) {
+	withNet(t, func(t *testing.T, n *Net) {
 		a, b := connect(t, n)
 		start := time.Now()
 		require.NoError(t, a.SetReadDeadline(start.Add(70*time.Millisecond)))
@@ -157,8 +157,8 @@ func TestDeadlines(t *testing.T) {
 	})
 }
 
-func TestHalfClose(t *testing.T) {
-	bubble(t, func(t *testing.T, n *Net) {
+func TestConn_SupportsHalfClose(t *testing.T) {
+	withNet(t, func(t *testing.T, n *Net) {
 		a, b := connect(t, n)
 		mustWrite(t, a, "request")
 		require.NoError(t, a.(*conn).CloseWrite())
@@ -175,8 +175,8 @@ func TestHalfClose(t *testing.T) {
 	})
 }
 
-func TestCloseEndsCallsOfBothEnds(t *testing.T) {
-	bubble(t, func(t *testing.T, n *Net) {
+func TestClose_UnblocksBothEnds(t *testing.T) {
+	withNet(t, func(t *testing.T, n *Net) {
 		a, b := connect(t, n)
 		own, theirs := make(chan error, 1), make(chan error, 1)
 		go func() { own <- read(a) }()
@@ -198,8 +198,8 @@ func TestCloseEndsCallsOfBothEnds(t *testing.T) {
 	})
 }
 
-func TestLingerZeroResets(t *testing.T) {
-	bubble(t, func(t *testing.T, n *Net) {
+func TestClose_ResetsWithZeroLinger(t *testing.T) {
+	withNet(t, func(t *testing.T, n *Net) {
 		a, b := connect(t, n)
 		mustWrite(t, a, "last")
 		require.NoError(t, a.(*conn).SetLinger(0))
@@ -209,8 +209,8 @@ func TestLingerZeroResets(t *testing.T) {
 	})
 }
 
-func TestResetEndsBothEndsThroughACut(t *testing.T) {
-	bubble(t, func(t *testing.T, n *Net) {
+func TestReset_CrossesPartition(t *testing.T) {
+	withNet(t, func(t *testing.T, n *Net) {
 		a, b := connect(t, n)
 		other, _ := n.Host("c").Listen(t.Context(), "c:1")
 		stays, err := n.Host("a").Dial(t.Context(), "tcp", "c:1")
@@ -231,7 +231,7 @@ func TestResetEndsBothEndsThroughACut(t *testing.T) {
 	})
 }
 
-func TestDialErrors(t *testing.T) {
+func TestDial_ReturnsOpErrors(t *testing.T) {
 	for name, c := range map[string]struct {
 		network, address string
 		want             error
@@ -241,7 +241,7 @@ func TestDialErrors(t *testing.T) {
 		"another network": {"udp", "b:1", net.UnknownNetworkError("udp")},
 	} {
 		t.Run(name, func(t *testing.T) {
-			bubble(t, func(t *testing.T, n *Net) {
+			withNet(t, func(t *testing.T, n *Net) {
 				_, err := n.Host("b").Listen(t.Context(), "b:1")
 				require.NoError(t, err)
 				_, err = n.Host("a").Dial(t.Context(), c.network, c.address)
@@ -254,8 +254,8 @@ func TestDialErrors(t *testing.T) {
 	}
 }
 
-func TestDialNeedsAPort(t *testing.T) {
-	bubble(t, func(t *testing.T, n *Net) {
+func TestDialAndListen_RejectInvalidArguments(t *testing.T) {
+	withNet(t, func(t *testing.T, n *Net) {
 		_, err := n.Host("a").Dial(t.Context(), "tcp", "b")
 		require.ErrorContains(t, err, "missing port")
 		_, err = n.Host("a").Listen(t.Context(), "a")

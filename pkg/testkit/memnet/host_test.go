@@ -12,8 +12,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestListen(t *testing.T) {
-	bubble(t, func(t *testing.T, n *Net) {
+func TestListen_BindsAndReleasesPorts(t *testing.T) {
+	withNet(t, func(t *testing.T, n *Net) {
 		h := n.Host("a")
 		require.Equal(t, "a", h.Name())
 		ln, err := h.Listen(t.Context(), "a:80")
@@ -39,8 +39,8 @@ func TestListen(t *testing.T) {
 	})
 }
 
-func TestFullBacklogMakesDialsWait(t *testing.T) {
-	bubble(t, func(t *testing.T, n *Net) {
+func TestDial_BlocksOnFullBacklog(t *testing.T) {
+	withNet(t, func(t *testing.T, n *Net) {
 		ln, err := n.Host("b").Listen(t.Context(), "b:1")
 		require.NoError(t, err)
 		for range backlog {
@@ -66,8 +66,8 @@ func TestFullBacklogMakesDialsWait(t *testing.T) {
 	})
 }
 
-func TestClosedListenerResetsWhatWaits(t *testing.T) {
-	bubble(t, func(t *testing.T, n *Net) {
+func TestListener_CloseResetsPendingConnections(t *testing.T) {
+	withNet(t, func(t *testing.T, n *Net) {
 		ln, err := n.Host("b").Listen(t.Context(), "b:1")
 		require.NoError(t, err)
 		c, err := n.Host("a").Dial(t.Context(), "tcp", "b:1")
@@ -77,8 +77,8 @@ func TestClosedListenerResetsWhatWaits(t *testing.T) {
 	})
 }
 
-func TestCrash(t *testing.T) {
-	bubble(t, func(t *testing.T, n *Net) {
+func TestCrash_ClosesConnectionsAndListeners(t *testing.T) {
+	withNet(t, func(t *testing.T, n *Net) {
 		old := n.Host("b")
 		a, b := connect(t, n)
 		ln, err := old.Listen(t.Context(), "b:2")
@@ -108,8 +108,8 @@ func TestCrash(t *testing.T) {
 	})
 }
 
-func TestCrashWithUnreadBytesResets(t *testing.T) {
-	bubble(t, func(t *testing.T, n *Net) {
+func TestCrash_ResetsConnectionWithUnreadBytes(t *testing.T) {
+	withNet(t, func(t *testing.T, n *Net) {
 		a, _ := connect(t, n)
 		mustWrite(t, a, "never read")
 		n.Crash("b")
@@ -117,8 +117,8 @@ func TestCrashWithUnreadBytesResets(t *testing.T) {
 	})
 }
 
-func TestCrashEndsADialUnderWay(t *testing.T) {
-	bubble(t, func(t *testing.T, n *Net) {
+func TestCrash_AbortsPendingDial(t *testing.T) {
+	withNet(t, func(t *testing.T, n *Net) {
 		n.Cut("a", "b")
 		done := make(chan error, 1)
 		h := n.Host("a")
@@ -129,8 +129,8 @@ func TestCrashEndsADialUnderWay(t *testing.T) {
 	})
 }
 
-func TestFreeze(t *testing.T) {
-	bubble(t, func(t *testing.T, n *Net) {
+func TestFreeze_BlocksCallsUntilUnfrozen(t *testing.T) {
+	withNet(t, func(t *testing.T, n *Net) {
 		a, b := connect(t, n)
 		ln, err := n.Host("b").Listen(t.Context(), "b:2")
 		require.NoError(t, err)
@@ -165,8 +165,8 @@ func TestFreeze(t *testing.T) {
 	})
 }
 
-func TestFrozenHostKeepsItsEndOfConnectionsBack(t *testing.T) {
-	bubble(t, func(t *testing.T, n *Net) {
+func TestFreeze_DefersClose(t *testing.T) {
+	withNet(t, func(t *testing.T, n *Net) {
 		a, b := connect(t, n)
 		n.Freeze("b")
 		require.NoError(t, b.Close())
@@ -179,8 +179,8 @@ func TestFrozenHostKeepsItsEndOfConnectionsBack(t *testing.T) {
 	})
 }
 
-func TestCrashOfAFrozenHostEndsItsCalls(t *testing.T) {
-	bubble(t, func(t *testing.T, n *Net) {
+func TestCrash_UnblocksFrozenHost(t *testing.T) {
+	withNet(t, func(t *testing.T, n *Net) {
 		a, b := connect(t, n)
 		n.Freeze("b")
 		done := make(chan error, 2)
@@ -195,8 +195,8 @@ func TestCrashOfAFrozenHostEndsItsCalls(t *testing.T) {
 	})
 }
 
-func TestPowerOff(t *testing.T) {
-	bubble(t, func(t *testing.T, n *Net) {
+func TestPowerOff_DropsTrafficSilently(t *testing.T) {
+	withNet(t, func(t *testing.T, n *Net) {
 		n.SetLink("b", "a", Link{Delay: 10 * time.Millisecond})
 		a, b := connect(t, n)
 		mustWrite(t, b, "arrives")
@@ -226,7 +226,7 @@ func TestPowerOff(t *testing.T) {
 	})
 }
 
-func TestCloseEndsEverything(t *testing.T) {
+func TestNetClose_UnblocksAllCalls(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := New(1)
 		a, b := connect(t, n)

@@ -13,8 +13,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestDelay(t *testing.T) {
-	bubble(t, func(t *testing.T, n *Net) {
+func TestLink_DelaysInOrder(t *testing.T) {
+	withNet(t, func(t *testing.T, n *Net) {
 		n.SetLink("a", "b", Link{Delay: 30 * time.Millisecond})
 		n.SetLink("b", "a", Link{Delay: 10 * time.Millisecond})
 		start := time.Now()
@@ -47,7 +47,7 @@ func TestDelay(t *testing.T) {
 	})
 }
 
-func TestJitterAndLossKeepTheirBounds(t *testing.T) {
+func TestLink_BoundsJitterAndLoss(t *testing.T) {
 	rng := rand.New(rand.NewPCG(7, 7))
 	jittery := Link{Delay: 10 * time.Millisecond, Jitter: 5 * time.Millisecond}
 	lossy := Link{Loss: 0.3}
@@ -65,8 +65,8 @@ func TestJitterAndLossKeepTheirBounds(t *testing.T) {
 	require.Equal(t, retransmitTimeout*(1<<maxLosses-1), Link{Loss: 1}.transitTime(rng), "even a link that loses all is bounded")
 }
 
-func TestRate(t *testing.T) {
-	bubble(t, func(t *testing.T, n *Net) {
+func TestLink_LimitsRate(t *testing.T) {
+	withNet(t, func(t *testing.T, n *Net) {
 		n.SetLink("a", "b", Link{Rate: 1000})
 		a, b := connect(t, n)
 		start := time.Now()
@@ -79,8 +79,8 @@ func TestRate(t *testing.T) {
 	})
 }
 
-func TestCutHoldsBytesUntilHealed(t *testing.T) {
-	bubble(t, func(t *testing.T, n *Net) {
+func TestCut_BuffersUntilHealed(t *testing.T) {
+	withNet(t, func(t *testing.T, n *Net) {
 		n.SetLink("a", "b", Link{Delay: 10 * time.Millisecond})
 		a, b := connect(t, n)
 		mustWrite(t, a, "arrived")
@@ -104,8 +104,8 @@ func TestCutHoldsBytesUntilHealed(t *testing.T) {
 	})
 }
 
-func TestCutIsOneWay(t *testing.T) {
-	bubble(t, func(t *testing.T, n *Net) {
+func TestCut_IsUnidirectional(t *testing.T) {
+	withNet(t, func(t *testing.T, n *Net) {
 		a, b := connect(t, n)
 		n.Cut("a", "b")
 		mustWrite(t, b, "x")
@@ -118,10 +118,10 @@ func TestCutIsOneWay(t *testing.T) {
 	})
 }
 
-func TestDialWaitsWhileEitherWayIsCut(t *testing.T) {
+func TestDial_BlocksWhileEitherDirectionIsCut(t *testing.T) {
 	for _, way := range []path{{"a", "b"}, {"b", "a"}} {
 		t.Run(way.from+" to "+way.to, func(t *testing.T) {
-			bubble(t, func(t *testing.T, n *Net) {
+			withNet(t, func(t *testing.T, n *Net) {
 				ln, err := n.Host("b").Listen(t.Context(), "b:1")
 				require.NoError(t, err)
 				n.Cut(way.from, way.to)
@@ -144,8 +144,8 @@ func TestDialWaitsWhileEitherWayIsCut(t *testing.T) {
 	}
 }
 
-func TestHostIsNeverCutFromItself(t *testing.T) {
-	bubble(t, func(t *testing.T, n *Net) {
+func TestCut_IgnoresLoopback(t *testing.T) {
+	withNet(t, func(t *testing.T, n *Net) {
 		ln, err := n.Host("a").Listen(t.Context(), "a:1")
 		require.NoError(t, err)
 		n.CutBoth("a", "a")
@@ -158,8 +158,8 @@ func TestHostIsNeverCutFromItself(t *testing.T) {
 	})
 }
 
-func TestEndReachesAWriterWhenItArrives(t *testing.T) {
-	bubble(t, func(t *testing.T, n *Net) {
+func TestClose_ReachesWriterAfterLinkDelay(t *testing.T) {
+	withNet(t, func(t *testing.T, n *Net) {
 		n.SetLink("b", "a", Link{Delay: time.Second})
 		a, b := connect(t, n)
 		blocked := make(chan error, 1)

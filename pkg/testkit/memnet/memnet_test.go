@@ -24,8 +24,8 @@ func requireSilent(t *testing.T, c net.Conn) {
 	require.ErrorIs(t, read(c), os.ErrDeadlineExceeded)
 }
 
-func TestFilterDropsOnlyNewConnections(t *testing.T) {
-	bubble(t, func(t *testing.T, n *Net) {
+func TestFilter_DropsOnlyNewConnections(t *testing.T) {
+	withNet(t, func(t *testing.T, n *Net) {
 		a, b := connect(t, n)
 		n.Filter("b", true)
 		ctx, cancel := context.WithTimeout(t.Context(), time.Hour)
@@ -39,8 +39,8 @@ func TestFilterDropsOnlyNewConnections(t *testing.T) {
 	})
 }
 
-func TestForgottenConnectionsAreSilent(t *testing.T) {
-	bubble(t, func(t *testing.T, n *Net) {
+func TestForget_BlackholesExistingConnections(t *testing.T) {
+	withNet(t, func(t *testing.T, n *Net) {
 		a, b := connect(t, n)
 		n.Forget("a", "b")
 		mustWrite(t, b, "x")
@@ -52,8 +52,8 @@ func TestForgottenConnectionsAreSilent(t *testing.T) {
 	})
 }
 
-func TestALostLargeSegmentHoldsUpWhatFollows(t *testing.T) {
-	bubble(t, func(t *testing.T, n *Net) {
+func TestMTU_BlocksStreamAfterOversizedSegment(t *testing.T) {
+	withNet(t, func(t *testing.T, n *Net) {
 		a, b := connect(t, n)
 		n.SetLink("a", "b", Link{MTU: 3})
 		mustWrite(t, a, "123")
@@ -97,8 +97,8 @@ func get(ctx context.Context, c *http.Client, url string) (string, error) {
 	return string(b), err
 }
 
-func TestHTTP(t *testing.T) {
-	bubble(t, func(t *testing.T, n *Net) {
+func TestHTTP_ServesKeepAliveAndLargeRequests(t *testing.T) {
+	withNet(t, func(t *testing.T, n *Net) {
 		stop := serve(t, n, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			b, _ := io.ReadAll(r.Body)
 			_, _ = fmt.Fprintf(w, "%s %d", r.URL.Path, len(b))
@@ -124,8 +124,8 @@ func TestHTTP(t *testing.T) {
 	})
 }
 
-func TestHTTPTimeoutCutsRequestShort(t *testing.T) {
-	bubble(t, func(t *testing.T, n *Net) {
+func TestHTTP_TimesOutOnFrozenServer(t *testing.T) {
+	withNet(t, func(t *testing.T, n *Net) {
 		stop := serve(t, n, http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 			_, _ = io.WriteString(w, "answer")
 		}))
@@ -146,8 +146,8 @@ func TestHTTPTimeoutCutsRequestShort(t *testing.T) {
 	})
 }
 
-func TestHTTPCrashIsSeenByTheClient(t *testing.T) {
-	bubble(t, func(t *testing.T, n *Net) {
+func TestHTTP_ClientObservesCrash(t *testing.T) {
+	withNet(t, func(t *testing.T, n *Net) {
 		arrived, leave := make(chan struct{}), make(chan struct{})
 		stop := serve(t, n, http.HandlerFunc(func(http.ResponseWriter, *http.Request) {
 			close(arrived)
@@ -168,8 +168,8 @@ func TestHTTPCrashIsSeenByTheClient(t *testing.T) {
 	})
 }
 
-func TestHTTPUpgrade(t *testing.T) {
-	bubble(t, func(t *testing.T, n *Net) {
+func TestHTTP_SupportsUpgrade(t *testing.T) {
+	withNet(t, func(t *testing.T, n *Net) {
 		stop := serve(t, n, http.HandlerFunc(echoUpgraded))
 		defer stop()
 		c, err := n.Host("a").Dial(t.Context(), "tcp", "b:80")

@@ -10,8 +10,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestResolver(t *testing.T) {
-	bubble(t, func(t *testing.T, n *Net) {
+func TestResolver_RespondsFailsOrHangs(t *testing.T) {
+	withNet(t, func(t *testing.T, n *Net) {
 		h := n.Host("a")
 		got, err := h.Lookup(t.Context(), "b")
 		require.NoError(t, err)

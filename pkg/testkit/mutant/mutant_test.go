@@ -19,7 +19,7 @@ func try(t *testing.T, m Mutant, trial Trial) (Result, error) {
 	return m.Try(t.Context(), t.TempDir(), trial)
 }
 
-func TestAMutantIsCaughtAndTheSourceStays(t *testing.T) {
+func TestTry_CatchesMutantWithoutModifyingSource(t *testing.T) {
 	testsize.FullOnly(t)
 	before, err := os.ReadFile(subject)
 	require.NoError(t, err)
@@ -33,7 +33,7 @@ func TestAMutantIsCaughtAndTheSourceStays(t *testing.T) {
 	require.Equal(t, before, after)
 }
 
-func TestAMutantSurvives(t *testing.T) {
+func TestTry_ReportsSurvivor(t *testing.T) {
 	testsize.FullOnly(t)
 	same := One("no rule", subject, "a > b", "a >= b")
 	r, err := try(t, same, Trial{})
@@ -47,7 +47,7 @@ func TestAMutantSurvives(t *testing.T) {
 	require.Equal(t, []string{"TestEnvironment"}, r.Caught)
 }
 
-func TestEditsAddUp(t *testing.T) {
+func TestTry_AppliesEditsInOrder(t *testing.T) {
 	testsize.FullOnly(t)
 	m := Mutant{"both", []Edit{{subject, "a > b", "a < b"}, {subject, "a < b", "b < a"}}}
 	require.NoError(t, m.Check())
@@ -56,12 +56,12 @@ func TestEditsAddUp(t *testing.T) {
 	require.Empty(t, r.Caught, "the second undoes the first")
 }
 
-func TestTrialsThatShowNothing(t *testing.T) {
+func TestTry_FailsOnInconclusiveTrial(t *testing.T) {
 	testsize.FullOnly(t)
 	for name, test := range map[string]struct {
-		edit  Edit
-		trial Trial
-		says  string
+		edit     Edit
+		trial    Trial
+		wantText string
 	}{
 		"it cannot be built":      {Edit{subject, "return b", "return c"}, Trial{}, "undefined: c"},
 		"its tests do not end":    {Edit{subject, "return b", "for {\n\t}"}, Trial{Limit: time.Second}, "tests timed out after 1s"},
@@ -71,12 +71,12 @@ func TestTrialsThatShowNothing(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			r, err := try(t, Mutant{"a rule", []Edit{test.edit}}, test.trial)
-			require.ErrorContains(t, err, test.says, r.Output)
+			require.ErrorContains(t, err, test.wantText, r.Output)
 		})
 	}
 }
 
-func TestAPanicCounts(t *testing.T) {
+func TestTry_CountsPanicAsCaught(t *testing.T) {
 	testsize.FullOnly(t)
 	r, err := try(t, One("no exit", subject, "if a > b {", "go func() { panic(\"on its own\") }()\n\tfor {\n\t}\n\tif a > b {"), Trial{})
 	require.NoError(t, err)

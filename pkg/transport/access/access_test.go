@@ -11,9 +11,9 @@ import (
 
 // Who gets in where is checked at the routes of each role, by package accesstest.
 
-func TestARefusalSaysWhatIsAccepted(t *testing.T) {
+func TestGuard_RejectionStatesWhatIsAllowed(t *testing.T) {
 	g := NewGuard("m1.example.org:8080", "127.0.0.1:8080", "M1.example.org.", "")
-	for _, c := range []struct{ method, path, host, origin, says string }{
+	for _, c := range []struct{ method, path, host, origin, wantText string }{
 		{"GET", "/v1/state", "evil.example:8080", "", "evil.example:8080 is not a host name of this process: use its IP address or localhost or m1.example.org, or add the name with --host"},
 		{"POST", "/internal/assign", "127.0.0.1:8080", "", "/internal/assign is restricted to cluster members, which send Host: understudy.internal"},
 		{"PUT", "/v1/kv/a", "127.0.0.1:8080", "http://evil.example", "cross-origin request from http://evil.example rejected: writes are only allowed from http://127.0.0.1:8080"},
@@ -24,11 +24,11 @@ func TestARefusalSaysWhatIsAccepted(t *testing.T) {
 		if c.origin != "" {
 			r.Header.Set("Origin", c.origin)
 		}
-		require.EqualError(t, g.Check(r), c.says)
+		require.EqualError(t, g.Check(r), c.wantText)
 	}
 }
 
-func TestWhatStrangersSeeOfChecks(t *testing.T) {
+func TestGuard_FiltersHealthBodiesForAnonymousClients(t *testing.T) {
 	g := NewGuard()
 	h := g.Handler(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { _, _ = w.Write([]byte("text")) }))
 	for request, text := range map[string]string{"GET /readyz": "", "GET /primary": "", "OPTIONS /": "", "GET /health": "text", "OPTIONS /health": "text"} {
@@ -40,7 +40,7 @@ func TestWhatStrangersSeeOfChecks(t *testing.T) {
 	}
 }
 
-func TestPagesOfOtherSitesAreKnownByEitherHeader(t *testing.T) {
+func TestGuard_DetectsCrossOriginByEitherHeader(t *testing.T) {
 	g := NewGuard()
 	for _, header := range [][2]string{{"Origin", "null"}, {"Origin", "::"}, {"Origin", "http://127.0.0.1:81"}, {"Sec-Fetch-Site", "cross-site"}, {"Sec-Fetch-Site", "same-site"}} {
 		r := httptest.NewRequestWithContext(t.Context(), "PUT", "/v1/kv/a", http.NoBody)
@@ -54,7 +54,7 @@ func TestPagesOfOtherSitesAreKnownByEitherHeader(t *testing.T) {
 	}
 }
 
-func TestHostsAreComparedAsBrowsersDo(t *testing.T) {
+func TestHostOf_NormalizesLikeBrowsers(t *testing.T) {
 	for address, host := range map[string]string{
 		"": "", ":8080": "", "M1": "m1", "m1:8080": "m1", "m1.example.org.:8080": "m1.example.org",
 		"192.0.2.7:80": "192.0.2.7", "[2001:db8::7]:80": "2001:db8::7", "[::1]": "::1", "::1": "::1",
@@ -64,7 +64,7 @@ func TestHostsAreComparedAsBrowsersDo(t *testing.T) {
 }
 
 // An order of a user needs messages between members, which no user may send.
-func TestTransportNamesTheUserWhereOneMayEnter(t *testing.T) {
+func TestTransport_ForwardsUserOnlyOnUserPaths(t *testing.T) {
 	s := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { w.Header().Set("User-Was", r.Header.Get(HeaderUser)) }))
 	defer s.Close()
 	c := &http.Client{Transport: Transport(&http.Transport{})}
@@ -81,7 +81,7 @@ func TestTransportNamesTheUserWhereOneMayEnter(t *testing.T) {
 	}
 }
 
-func TestTransportSendsTheHostOfMembers(t *testing.T) {
+func TestTransport_SetsMemberHost(t *testing.T) {
 	s := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { w.Header().Set("Host-Was", r.Host) }))
 	defer s.Close()
 	c := &http.Client{Transport: Transport(&http.Transport{})}

@@ -7,7 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestClientOf(t *testing.T) {
+func TestClientOf_ReturnsAddressOrUser(t *testing.T) {
 	from := func(p Peer) context.Context { return WithAddress(WithPeer(t.Context(), p), "192.0.2.1:99") }
 	named := func(p Peer, name string) context.Context {
 		ctx, err := WithForwardedUser(from(p), name)
@@ -24,7 +24,7 @@ func TestClientOf(t *testing.T) {
 	require.Empty(t, ClientOf(WithAddress(from(Peer{}), "")))
 }
 
-func TestAnIPv6NetworkIsOneStranger(t *testing.T) {
+func TestCallerOf_GroupsIPv6ByPrefix(t *testing.T) {
 	for address, name := range map[string]string{
 		"192.0.2.1:9": "192.0.2.1", "[2001:db8:0:1:a::7]:9": "2001:db8:0:1::/64", "[2001:db8:0:2::7]:9": "2001:db8:0:2::/64",
 		"[fe80::1%eth0]:9": "fe80::/64", "[::ffff:192.0.2.1]:9": "::ffff:192.0.2.1",

@@ -16,8 +16,8 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// entered returns the context of a request that a member has passed on for a user.
-func entered(t *testing.T, u *Users, name string, id protocol.MapID, write bool) context.Context {
+// enterAs returns the context of a request that a member has passed on for a user.
+func enterAs(t *testing.T, u *Users, name string, id protocol.MapID, write bool) context.Context {
 	t.Helper()
 	ctx, err := WithForwardedUser(WithPeer(t.Context(), Peer{Encrypted: true, Role: RoleNode}), name)
 	require.NoError(t, err)
@@ -27,12 +27,12 @@ func entered(t *testing.T, u *Users, name string, id protocol.MapID, write bool)
 	return ctx
 }
 
-func TestRequestsEndWithTheirRight(t *testing.T) {
+func TestUsers_CancelRequestsWhenPermissionIsRevoked(t *testing.T) {
 	ann := protocol.User{Name: "ann", Can: protocol.MayWrite}
 	bob := protocol.User{Name: "bob", Can: protocol.MayRead, Map: new(protocol.MapID(7))}
 	u := new(Users)
 	u.Set(protocol.Users{Version: 1, List: []protocol.User{ann, bob}})
-	reads, writes, other := entered(t, u, "ann", 7, false), entered(t, u, "ann", 7, true), entered(t, u, "bob", 7, false)
+	reads, writes, other := enterAs(t, u, "ann", 7, false), enterAs(t, u, "ann", 7, true), enterAs(t, u, "bob", 7, false)
 
 	ann.Can = protocol.MayRead
 	u.Set(protocol.Users{Version: 2, List: []protocol.User{ann, bob}})
@@ -47,7 +47,7 @@ func TestRequestsEndWithTheirRight(t *testing.T) {
 }
 
 // A password that was stolen is of no use as soon as it is dropped, and who has the new one goes on.
-func TestRequestsEndWithTheirPassword(t *testing.T) {
+func TestUsers_CancelRequestsWhenPasswordIsRemoved(t *testing.T) {
 	first, a := NewPassword("ann")
 	second, b := NewPassword("ann")
 	u := new(Users)
@@ -75,7 +75,7 @@ func TestRequestsEndWithTheirPassword(t *testing.T) {
 }
 
 // A process that has just started, or a new registry, must not send users away for good.
-func TestWithoutAListUsersAreToTryAgain(t *testing.T) {
+func TestLogin_IsRetryableWithoutUserList(t *testing.T) {
 	u := new(Users)
 	u.Set(protocol.Users{})
 	r := httptest.NewRequestWithContext(t.Context(), "GET", "/", http.NoBody)
@@ -84,7 +84,7 @@ func TestWithoutAListUsersAreToTryAgain(t *testing.T) {
 	require.True(t, problem.CodeOf(err).Meaning().Retryable)
 }
 
-func TestHealthChecksTellStrangersOnlyTheStatus(t *testing.T) {
+func TestHealthCheck_RevealsOnlyStatusToAnonymousClients(t *testing.T) {
 	password, hash := NewPassword("ann")
 	g := NewGuard()
 	g.Users.Set(protocol.Users{Version: 1, List: []protocol.User{{Name: "ann", Can: protocol.MayRead, Passwords: [][]byte{hash}}}})
@@ -106,7 +106,7 @@ func TestHealthChecksTellStrangersOnlyTheStatus(t *testing.T) {
 }
 
 // The router reads %2F in a name as a part of it. So no path of an order may look like one of data.
-func TestAnOrderDoesNotPassAsData(t *testing.T) {
+func TestPermissionOf_SeparatesAdminFromDataPaths(t *testing.T) {
 	for path, who := range map[string]audience{
 		"/v1/maps/orders/kv/a": anyUser, "/v1/maps/orders": admins, "/v1/maps//kv": admins, "/v1/maps/orders/kvx": admins, "/v1/kvx": membersOnly, "/v1/nodes/a/kv": admins,
 	} {
@@ -121,7 +121,7 @@ func TestAnOrderDoesNotPassAsData(t *testing.T) {
 
 // A public key is known to everybody. It is good only for who has the private one, which the
 // connection has proved.
-func TestAPublicKeyIsNoPassword(t *testing.T) {
+func TestLogin_RejectsPublicKeyAsPassword(t *testing.T) {
 	public := []byte("a public key")
 	key := KeyCredential(public)
 	var u Users
@@ -141,7 +141,7 @@ func TestAPublicKeyIsNoPassword(t *testing.T) {
 	require.Error(t, u.MayRead(ctx, 0), "the certificate was replaced")
 }
 
-func TestPagesLogInToAWebSocketByItsProtocol(t *testing.T) {
+func TestLogin_AcceptsWebSocketSubprotocol(t *testing.T) {
 	password, hash := NewPassword("ann")
 	g := NewGuard()
 	g.Users.Set(protocol.Users{Version: 1, List: []protocol.User{{Name: "ann", Can: protocol.MayRead, Passwords: [][]byte{hash}}}})

@@ -59,10 +59,10 @@ func (f *fixture) reach(t *testing.T, address string) (time.Duration, error) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 	defer cancel()
-	began := time.Now()
+	start := time.Now()
 	f.dialled = nil
 	conn, err := f.Dial(ctx, "tcp", address)
-	took := time.Since(began)
+	took := time.Since(start)
 	if err == nil {
 		require.NoError(t, conn.Close())
 	}
@@ -78,7 +78,7 @@ func (f *fixture) requireReached(t *testing.T, address string, within time.Durat
 	require.Equal(t, dialled, f.dialled)
 }
 
-func TestTheResolverFails(t *testing.T) {
+func TestDial_UsesCacheIfResolverFails(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFixture()
 		f.addresses["m1"], f.up["10.0.0.1:80"] = []string{"10.0.0.1"}, true
@@ -98,7 +98,7 @@ func TestTheResolverFails(t *testing.T) {
 }
 
 // A slow resolver costs a moment, and only once. A changed address is learnt all the same.
-func TestTheResolverIsSlow(t *testing.T) {
+func TestDial_UsesCacheIfResolverIsSlow(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFixture()
 		f.delay = 100 * time.Millisecond
@@ -113,7 +113,7 @@ func TestTheResolverIsSlow(t *testing.T) {
 	})
 }
 
-func TestTheResolverIsSilent(t *testing.T) {
+func TestDial_TimesOutIfResolverHangs(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFixture()
 		f.delay = time.Hour
@@ -128,7 +128,7 @@ func TestTheResolverIsSilent(t *testing.T) {
 
 // Of several addresses the one that was reached last comes first, and a silent one leaves
 // time for the others.
-func TestSeveralAddresses(t *testing.T) {
+func TestDial_PrefersLastWorkingAddress(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFixture()
 		f.addresses["m1"] = []string{"::1", "10.0.0.1", "10.0.0.2"}
@@ -146,7 +146,7 @@ func TestSeveralAddresses(t *testing.T) {
 	})
 }
 
-func TestLearn(t *testing.T) {
+func TestLearn_PopulatesCache(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFixture()
 		f.Learn("m1:80")
@@ -167,7 +167,7 @@ func TestLearn(t *testing.T) {
 	})
 }
 
-func TestIPAddressesNeedNoResolver(t *testing.T) {
+func TestDial_SkipsResolverForIPAddresses(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFixture()
 		f.delay = time.Hour
@@ -178,7 +178,7 @@ func TestIPAddressesNeedNoResolver(t *testing.T) {
 	})
 }
 
-func TestTheNamesAreBounded(t *testing.T) {
+func TestLearn_BoundsCacheSize(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFixture()
 		for i := range maxNames {

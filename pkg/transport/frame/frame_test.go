@@ -16,7 +16,7 @@ import (
 	"understudy.example/pkg/problem"
 )
 
-func TestFramesComeBackAsWritten(t *testing.T) {
+func TestFrame_RoundTrips(t *testing.T) {
 	b := Append(nil, 3, 7, []byte("records"))
 	b = AppendNumber(b, 5, 9, 1<<40)
 	b = Append(b, 1, 0, nil)
@@ -43,7 +43,7 @@ func TestFramesComeBackAsWritten(t *testing.T) {
 	require.Equal(t, io.EOF, err)
 }
 
-func TestFrameCutAnywhereIsAnError(t *testing.T) {
+func TestRead_RejectsTruncatedFrame(t *testing.T) {
 	whole := Append(nil, 3, 7, []byte("records"))
 	for cut := 1; cut < len(whole); cut++ {
 		_, _, err := Read(bufio.NewReader(bytes.NewReader(whole[:cut])), nil)
@@ -51,13 +51,13 @@ func TestFrameCutAnywhereIsAnError(t *testing.T) {
 	}
 }
 
-func TestFrameTooLongIsRefusedUnread(t *testing.T) {
+func TestRead_RejectsOversizedFrame(t *testing.T) {
 	b := AppendHeader(nil, 3, 7, MaxPayload+1)
 	_, _, err := Read(bufio.NewReader(bytes.NewReader(b)), nil)
 	require.ErrorIs(t, err, ErrTooLong)
 }
 
-func TestFrameOverItsProtocolsLimitIsRefused(t *testing.T) {
+func TestReadUpTo_EnforcesLimit(t *testing.T) {
 	b := Append(nil, 3, 7, []byte("records"))
 	_, _, err := ReadUpTo(bufio.NewReader(bytes.NewReader(b)), nil, 6)
 	require.ErrorIs(t, err, ErrTooLong)
@@ -66,18 +66,18 @@ func TestFrameOverItsProtocolsLimitIsRefused(t *testing.T) {
 	require.Equal(t, "records", string(payload))
 }
 
-func TestRetype(t *testing.T) {
+func TestRetype_ChangesOnlyType(t *testing.T) {
 	b := Append(nil, 3, 7, []byte("records"))
 	Retype(b, 9)
 	require.Equal(t, Append(nil, 9, 7, []byte("records")), b)
 }
 
-func TestNumberOfAnotherLength(t *testing.T) {
+func TestNumber_RejectsInvalidLength(t *testing.T) {
 	_, err := Number([]byte("seven b"))
 	require.ErrorContains(t, err, "7 bytes")
 }
 
-func TestUpgradeCarriesFramesBothWays(t *testing.T) {
+func TestUpgrade_CarriesFramesBothWays(t *testing.T) {
 	srv := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		conn, in, err := Accept(w, r, "understudy-test/1")
 		if err != nil {
@@ -108,7 +108,7 @@ func TestUpgradeCarriesFramesBothWays(t *testing.T) {
 }
 
 // Whatever answers at an address must not take this process's memory.
-func TestAnswerWithoutAnEnd(t *testing.T) {
+func TestDial_LimitsResponseSize(t *testing.T) {
 	took := make(chan int, 1)
 	_, _, err := Dial(t.Context(), func(context.Context, string, string) (net.Conn, error) {
 		here, there := net.Pipe()

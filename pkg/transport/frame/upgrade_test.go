@@ -12,7 +12,7 @@ import (
 )
 
 // The kernel is real here, with the smallest buffers that it allows. The peer reads nothing.
-func TestTheSmallestSocketTakesNoWait(t *testing.T) {
+func TestNoWait_FitsSmallestSocketBuffer(t *testing.T) {
 	for _, start := range []func(http.Handler) *httptest.Server{httptest.NewServer, httptest.NewTLSServer} {
 		accepted := make(chan net.Conn, 1)
 		server := start(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {

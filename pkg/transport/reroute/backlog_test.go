@@ -30,10 +30,10 @@ func (slowDisk) Txn(ctx context.Context, _ *kv.Txn) (*kv.TxnResult, error) {
 }
 
 // Three times as many goroutines as the account allows write for longer than the hold. They begin without a primary.
-func TestRequestsOfAFullAccountTakeTurns(t *testing.T) {
+func TestBacklog_QueuesRequestsOverQuota(t *testing.T) {
 	limits := quota.LimitsFor(testsize.Choose[int64](2<<20, 32<<20), 1024)
 	var net *memnet.Net
-	play(t, func(_ *fixture, o *Options) {
+	withFixture(t, func(_ *fixture, o *Options) {
 		net = memnet.New(1)
 		o.Connect, o.Dial = nil, net.Host("client").Dial
 	}, func(t *testing.T, f *fixture) {
@@ -48,10 +48,10 @@ func TestRequestsOfAFullAccountTakeTurns(t *testing.T) {
 		defer serving.Wait()
 		defer srv.Close()
 		defer calls.Close()
-		defer f.names("")
+		defer f.setPrimary("")
 
-		f.names("")
-		time.AfterFunc(time.Second, func() { f.moves("a") })
+		f.setPrimary("")
+		time.AfterFunc(time.Second, func() { f.setRPCPrimary("a") })
 		var failure atomic.Value
 		end := time.Now().Add(DefaultRequestTimeout + 2*time.Second)
 		for range limits.Clients[quota.Calls] * 9 / 4 {

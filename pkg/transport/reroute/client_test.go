@@ -25,14 +25,14 @@ func atNode(name string) func(f *fixture, o *Options) {
 	return func(f *fixture, o *Options) { o.Local, o.LocalAddress = f.nodes[name], name }
 }
 
-func TestTheOwnReplica(t *testing.T) {
-	play(t, atNode("a"), func(t *testing.T, f *fixture) {
+func TestClient_PrefersLocalReplica(t *testing.T) {
+	withFixture(t, atNode("a"), func(t *testing.T, f *fixture) {
 		node, err := f.get()
 		require.NoError(t, err)
 		require.Equal(t, "a", node, "a replica may answer although no primary is known")
 
 		// It is a standby.
-		f.names("b")
+		f.setPrimary("b")
 		synctest.Wait()
 		node, err = f.put("v")
 		require.NoError(t, err)
@@ -44,10 +44,10 @@ func TestTheOwnReplica(t *testing.T) {
 
 		// What it does not answer, or not in time, the primary does.
 		for _, c := range []struct {
-			act  act
-			took time.Duration
-		}{{says(problem.NotPrimary), 0}, {says(problem.Overloaded), 0}, {hangs, localTimeout}} {
-			f.does("a", c.act)
+			behavior behavior
+			took     time.Duration
+		}{{failsWith(problem.NotPrimary), 0}, {failsWith(problem.Overloaded), 0}, {hangs, localTimeout}} {
+			f.setBehavior("a", c.behavior)
 			start := time.Now()
 			node, err = f.get()
 			require.NoError(t, err)
@@ -56,23 +56,23 @@ func TestTheOwnReplica(t *testing.T) {
 		}
 
 		// It becomes the primary. No connection is made to it.
-		f.does("a", responds)
-		f.cuts("a")
-		f.names("a")
+		f.setBehavior("a", responds)
+		f.partitionFrom("a")
+		f.setPrimary("a")
 		synctest.Wait()
 		for _, fn := range []func() (string, error){f.get, func() (string, error) { return f.put("w") }} {
 			node, err = fn()
 			require.NoError(t, err)
 			require.Equal(t, "a", node)
 		}
-		before := len(f.asked("a"))
-		f.does("a", inTurn(says(problem.NotPrimary), responds))
+		before := len(f.requests("a"))
+		f.setBehavior("a", sequence(failsWith(problem.NotPrimary), responds))
 		_, err = f.get()
 		require.NoError(t, err)
-		require.Len(t, f.asked("a"), before+2, "it is asked once at a time")
+		require.Len(t, f.requests("a"), before+2, "it is asked once at a time")
 
 		// The replica bounds the wait itself, but not what comes after it.
-		f.does("a", func(context.Context, func() error) error {
+		f.setBehavior("a", func(context.Context, func() error) error {
 			time.Sleep(DefaultRequestTimeout + time.Second)
 			return problem.Errorf(problem.OutcomeUnknown, "so it is")
 		})
@@ -84,23 +84,23 @@ func TestTheOwnReplica(t *testing.T) {
 }
 
 // Pages come from the replica that has begun the answer. The own one may be behind, and would wait with each.
-func TestAnswerInPagesThatTheOwnReplicaDidNotBegin(t *testing.T) {
-	play(t, atNode("a"), func(t *testing.T, f *fixture) {
-		f.names("b")
-		f.does("a", hangs)
+func TestRange_PagesStayOnPrimaryAfterFallback(t *testing.T) {
+	withFixture(t, atNode("a"), func(t *testing.T, f *fixture) {
+		f.setPrimary("b")
+		f.setBehavior("a", hangs)
 		start := time.Now()
-		f.pages(f, 20)
+		f.readPages(f, 20)
 		require.Equal(t, localTimeout, time.Since(start))
-		f.does("a", responds)
-		before := len(f.asked("b"))
-		f.pages(f, 20)
-		require.Len(t, f.asked("b"), before)
+		f.setBehavior("a", responds)
+		before := len(f.requests("b"))
+		f.readPages(f, 20)
+		require.Len(t, f.requests("b"), before)
 	})
 }
 
 // A watch begins at the own replica, and goes on at the primary where that fails.
-func TestAWatchAtTheOwnReplica(t *testing.T) {
-	play(t, atNode("a"), func(t *testing.T, s *fixture) {
+func TestWatch_FallsBackFromLocalReplica(t *testing.T) {
+	withFixture(t, atNode("a"), func(t *testing.T, s *fixture) {
 		all := sampleChanges(rand.New(rand.NewPCG(1, 1)))
 		var order []string
 		for _, name := range []string{"a", "b"} {
@@ -108,7 +108,7 @@ func TestAWatchAtTheOwnReplica(t *testing.T) {
 				order = append(order, name)
 				f := &feed{all: all, at: r.After}
 				if name == "a" && r.After < all[2].Revision {
-					return &short{feed: f}, nil
+					return &oneEventWatcher{feed: f}, nil
 				}
 				return f, nil
 			}
@@ -116,7 +116,7 @@ func TestAWatchAtTheOwnReplica(t *testing.T) {
 		w, err := s.Watch(t.Context(), &kv.WatchRequest{End: kv.NoEnd, After: 1})
 		require.NoError(t, err, "without a primary")
 		defer w.Close()
-		s.names("b")
+		s.setPrimary("b")
 		for i := range all {
 			e, err := w.Next(t.Context(), time.Second)
 			require.NoError(t, err)
@@ -137,14 +137,14 @@ func TestAWatchAtTheOwnReplica(t *testing.T) {
 }
 
 // A follower may be hours behind. It would use up the hold, and leave no time to ask the primary.
-func TestAWatchThatTheOwnReplicaHasNotReached(t *testing.T) {
-	play(t, atNode("a"), func(t *testing.T, f *fixture) {
+func TestWatch_SkipsLaggingLocalReplica(t *testing.T) {
+	withFixture(t, atNode("a"), func(t *testing.T, f *fixture) {
 		f.nodes["a"].watch = func(ctx context.Context, _ *kv.WatchRequest) (kv.Watcher, error) {
 			<-ctx.Done()
 			return nil, problem.RetryLater(problem.Overloaded, "it is behind")
 		}
 		f.nodes["b"].watch = func(context.Context, *kv.WatchRequest) (kv.Watcher, error) { return &feed{}, nil }
-		f.names("b")
+		f.setPrimary("b")
 		start := time.Now()
 		w, err := f.Watch(t.Context(), &kv.WatchRequest{End: kv.NoEnd, After: 1})
 		require.NoError(t, err)
@@ -155,14 +155,14 @@ func TestAWatchThatTheOwnReplicaHasNotReached(t *testing.T) {
 
 // The own replica may drop changes that a slow watch has not read yet. The primary may still
 // have them.
-func TestAWatchThatIsTooSlowForTheOwnReplica(t *testing.T) {
-	play(t, atNode("a"), func(t *testing.T, f *fixture) {
+func TestWatch_ResumesOnPrimaryAfterLocalCompaction(t *testing.T) {
+	withFixture(t, atNode("a"), func(t *testing.T, f *fixture) {
 		all := sampleChanges(rand.New(rand.NewPCG(1, 1)))
-		f.nodes["a"].watch = func(context.Context, *kv.WatchRequest) (kv.Watcher, error) { return compacted{}, nil }
+		f.nodes["a"].watch = func(context.Context, *kv.WatchRequest) (kv.Watcher, error) { return compactedWatcher{}, nil }
 		f.nodes["b"].watch = func(_ context.Context, r *kv.WatchRequest) (kv.Watcher, error) {
 			return &feed{all: all[:1], at: r.After}, nil
 		}
-		f.names("b")
+		f.setPrimary("b")
 		w, err := f.Watch(t.Context(), &kv.WatchRequest{End: kv.NoEnd, After: 1})
 		require.NoError(t, err)
 		defer w.Close()
@@ -170,51 +170,51 @@ func TestAWatchThatIsTooSlowForTheOwnReplica(t *testing.T) {
 		require.NoError(t, err)
 		require.Equal(t, all[0], e)
 
-		f.names("a")
+		f.setPrimary("a")
 		_, err = w.Next(t.Context(), time.Minute)
 		requireProblem(t, err, problem.Compacted, "so it is")
 	})
 }
 
-// compacted is a source that has dropped what comes next.
-type compacted struct{ broken }
+// compactedWatcher is a source that has dropped what comes next.
+type compactedWatcher struct{ brokenWatcher }
 
 // Next implements [kv.Watcher].
-func (compacted) Next(context.Context, time.Duration) (kv.Event, error) {
+func (compactedWatcher) Next(context.Context, time.Duration) (kv.Event, error) {
 	return kv.Event{}, problem.Errorf(problem.Compacted, "so it is")
 }
 
-// short is a feed that ends after one event.
-type short struct {
+// oneEventWatcher is a feed that ends after one event.
+type oneEventWatcher struct {
 	*feed
 	ended bool
 }
 
 // Next implements [kv.Watcher].
-func (s *short) Next(ctx context.Context, quiet time.Duration) (kv.Event, error) {
-	if s.ended {
+func (w *oneEventWatcher) Next(ctx context.Context, quiet time.Duration) (kv.Event, error) {
+	if w.ended {
 		return kv.Event{}, problem.Errorf(problem.NoPrimary, "it is stopping")
 	}
-	s.ended = true
-	return s.feed.Next(ctx, quiet)
+	w.ended = true
+	return w.feed.Next(ctx, quiet)
 }
 
-// playRPC is play with real connections to the nodes a and b. Their reads have so many
+// withRPCFixture is play with real connections to the nodes a and b. Their reads have so many
 // entries.
-func playRPC(t *testing.T, entries int, fn func(t *testing.T, f *fixture, net *memnet.Net)) {
+func withRPCFixture(t *testing.T, entries int, fn func(t *testing.T, f *fixture, net *memnet.Net)) {
 	t.Helper()
 	var end []func()
 	var net *memnet.Net
-	play(t, func(f *fixture, o *Options) {
+	withFixture(t, func(f *fixture, o *Options) {
 		net = memnet.New(1)
 		o.Connect, o.Dial = nil, net.Host("client").Dial
 		for _, name := range []string{"a", "b"} {
-			end = append(end, serve(f.t, net, name, &paging{f.nodes[name], entries}))
+			end = append(end, serve(f.t, net, name, &pagingNode{f.nodes[name], entries}))
 		}
 	}, func(t *testing.T, f *fixture) {
 		defer net.Close()
 		defer func() {
-			f.names("")
+			f.setPrimary("")
 			for _, fn := range end {
 				fn()
 			}
@@ -224,7 +224,7 @@ func playRPC(t *testing.T, entries int, fn func(t *testing.T, f *fixture, net *m
 }
 
 // serve has a host answer calls until the end.
-func serve(t *testing.T, net *memnet.Net, host string, n *paging) (end func()) {
+func serve(t *testing.T, net *memnet.Net, host string, n *pagingNode) (end func()) {
 	ln, err := net.Host(host).Listen(t.Context(), host+":80")
 	require.NoError(t, err)
 	calls := rpc.NewServer(rpc.Services{Local: n, Serves: func(ctx context.Context, _ protocol.MapID, _ bool) error { return n.Serves(ctx) }}, nil, zerolog.Nop())
@@ -238,19 +238,19 @@ func serve(t *testing.T, net *memnet.Net, host string, n *paging) (end func()) {
 	}
 }
 
-// moves makes a node the primary of the next epoch, at its real address.
-func (f *fixture) moves(name string) {
+// setRPCPrimary makes a node the primary of the next epoch, at its real address.
+func (f *fixture) setRPCPrimary(name string) {
 	f.change(func() { f.target = Target{Name: name, Address: name + ":80", Epoch: f.target.Epoch + 1} })
 }
 
-// paging is a node that answers reads with many entries.
-type paging struct {
+// pagingNode is a node that answers reads with many entries.
+type pagingNode struct {
 	*node
 	entries int
 }
 
 // Range implements [kv.Service].
-func (p *paging) Range(ctx context.Context, r *kv.RangeRequest) (*kv.RangeResult, error) {
+func (p *pagingNode) Range(ctx context.Context, r *kv.RangeRequest) (*kv.RangeResult, error) {
 	res, err := p.node.Range(ctx, r)
 	if err != nil {
 		return nil, err
@@ -268,15 +268,15 @@ func (p *paging) Range(ctx context.Context, r *kv.RangeRequest) (*kv.RangeResult
 }
 
 // A long answer is whole, although the hold ends and the primary is replaced while it is read.
-func TestALongAnswerIsNotCut(t *testing.T) {
+func TestRange_CompletesAcrossTimeoutAndFailover(t *testing.T) {
 	const entries = 3000
-	playRPC(t, entries, func(t *testing.T, f *fixture, _ *memnet.Net) {
-		f.moves("a")
+	withRPCFixture(t, entries, func(t *testing.T, f *fixture, _ *memnet.Net) {
+		f.setRPCPrimary("a")
 		long, err := f.Range(t.Context(), &kv.RangeRequest{End: kv.NoEnd})
 		require.NoError(t, err)
 		defer long.Close()
 		time.Sleep(f.RequestTimeout() + time.Second)
-		f.moves("b")
+		f.setRPCPrimary("b")
 		synctest.Wait()
 		start := time.Now()
 		node, err := f.put("v")
@@ -298,31 +298,31 @@ func TestALongAnswerIsNotCut(t *testing.T) {
 }
 
 // A write whose connection breaks is sent again on another one, and carried out once.
-func TestAWriteWhoseConnectionBreaks(t *testing.T) {
-	playRPC(t, 0, func(t *testing.T, f *fixture, net *memnet.Net) {
-		f.does("a", inTurn(func(ctx context.Context, apply func() error) error {
+func TestTxn_AppliesOnceAfterConnectionReset(t *testing.T) {
+	withRPCFixture(t, 0, func(t *testing.T, f *fixture, net *memnet.Net) {
+		f.setBehavior("a", sequence(func(ctx context.Context, apply func() error) error {
 			err := apply()
 			net.Reset("client", "a")
 			<-ctx.Done()
 			return err
 		}, responds))
-		f.moves("a")
+		f.setRPCPrimary("a")
 		_, err := f.put("v")
 		require.NoError(t, err)
-		ids := f.asked("a")
+		ids := f.requests("a")
 		require.Len(t, ids, 2)
 		require.Equal(t, ids[0], ids[1])
-		require.Equal(t, 1, f.ledger.count("v"))
+		require.Equal(t, 1, f.store.count("v"))
 	})
 }
 
 // A primary that loses its power is given up as soon as another one is named.
-func TestAPrimaryThatLosesItsPower(t *testing.T) {
-	playRPC(t, 0, func(t *testing.T, f *fixture, net *memnet.Net) {
-		f.does("a", hangs)
-		f.moves("a")
+func TestTxn_LeavesPoweredOffPrimaryOnFailover(t *testing.T) {
+	withRPCFixture(t, 0, func(t *testing.T, f *fixture, net *memnet.Net) {
+		f.setBehavior("a", hangs)
+		f.setRPCPrimary("a")
 		time.AfterFunc(time.Second, func() { net.PowerOff("a") })
-		time.AfterFunc(2*time.Second, func() { f.moves("b") })
+		time.AfterFunc(2*time.Second, func() { f.setRPCPrimary("b") })
 		start := time.Now()
 		node, err := f.put("v")
 		require.NoError(t, err)

@@ -27,32 +27,32 @@ func wait(ctx context.Context, d time.Duration) error { return wake.Sleep(ctx, d
 // them. The nodes share one map.
 type fixture struct {
 	*Client
-	t      *testing.T
-	ledger *ledger
+	t     *testing.T
+	store *fakeStore
 	// leaseAge is set before the requests begin.
 	leaseAge time.Duration
 
-	mu      sync.Mutex // guards the fields below, and those of the nodes
-	target  Target
-	changed chan struct{}
-	refused string
-	others  []string // processes that pass requests on
-	inSync  []string // standbys
-	standby string
-	nodes   map[string]*node
-	passing map[string]LocalReplica // processes that pass requests on
-	cut     map[string]bool         // from the client
-	opened  []Reopening
-	left    int // connections of which nothing is left
+	mu             sync.Mutex // guards the fields below, and those of the nodes
+	target         Target
+	changed        chan struct{}
+	refused        string
+	forwarderNames []string // processes that pass requests on
+	inSync         []string // standbys
+	standby        string
+	nodes          map[string]*node
+	forwarders     map[string]LocalReplica // processes that pass requests on
+	partitioned    map[string]bool         // from the client
+	opened         []Reopening
+	closedConns    int // connections of which nothing is left
 }
 
-// play runs fn in a bubble with a client and the nodes a, b and c, none of which is known to
+// withFixture runs fn in a bubble with a client and the nodes a, b and c, none of which is known to
 // be the primary. change may change the client's options.
-func play(t *testing.T, change func(f *fixture, o *Options), fn func(t *testing.T, f *fixture)) {
+func withFixture(t *testing.T, change func(f *fixture, o *Options), fn func(t *testing.T, f *fixture)) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
 		f := newFixture(t)
-		o := Options{Route: f.known, Connect: f.connect, Reopened: func(r Reopening) {
+		o := Options{Route: f.currentRoute, Connect: f.connect, Reopened: func(r Reopening) {
 			f.mu.Lock()
 			defer f.mu.Unlock()
 			f.opened = append(f.opened, r)
@@ -61,16 +61,16 @@ func play(t *testing.T, change func(f *fixture, o *Options), fn func(t *testing.
 			change(f, &o)
 		}
 		f.Client = New(o)
-		f.ids.notePosition(f.ledger.latest) // it is not a new client, which has to learn a position first
+		f.ids.notePosition(f.store.latest) // it is not a new client, which has to learn a position first
 		defer f.run(f.Client.Run)()
 		fn(t, f)
 	})
 }
 
 func newFixture(t *testing.T) *fixture {
-	f := &fixture{t: t, ledger: newLedger(), changed: make(chan struct{}), nodes: map[string]*node{}, passing: map[string]LocalReplica{}, cut: map[string]bool{}}
+	f := &fixture{t: t, store: newFakeStore(), changed: make(chan struct{}), nodes: map[string]*node{}, forwarders: map[string]LocalReplica{}, partitioned: map[string]bool{}}
 	for _, name := range []string{"a", "b", "c"} {
-		f.nodes[name] = &node{fixture: f, name: name, ready: yes, act: responds}
+		f.nodes[name] = &node{fixture: f, name: name, ready: probeServing, behavior: responds}
 	}
 	return f
 }
@@ -96,40 +96,40 @@ func (f *fixture) change(how func()) {
 	f.changed = make(chan struct{})
 }
 
-// names makes a node the primary of the next epoch, as the client knows it; "": there is none.
-func (f *fixture) names(name string) {
+// setPrimary makes a node the primary of the next epoch, as the client knows it; "": there is none.
+func (f *fixture) setPrimary(name string) {
 	f.change(func() { f.target = Target{Name: name, Address: name, Epoch: f.target.Epoch + 1} })
 }
 
-// does changes what a node does with requests.
-func (f *fixture) does(name string, act act) {
+// setBehavior changes what a node does with requests.
+func (f *fixture) setBehavior(name string, act behavior) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.nodes[name].act = act
+	f.nodes[name].behavior = act
 }
 
-// serves changes what a node says when it is asked whether it serves.
-func (f *fixture) serves(name string, says func(context.Context) error) {
+// setProbeResult changes what a node says when it is asked whether it serves.
+func (f *fixture) setProbeResult(name string, says func(context.Context) error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.nodes[name].ready = says
 }
 
-// cuts cuts the client off from other processes, and from no others.
-func (f *fixture) cuts(from ...string) {
+// partitionFrom cuts the client off from other processes, and from no others.
+func (f *fixture) partitionFrom(from ...string) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	clear(f.cut)
+	clear(f.partitioned)
 	for _, name := range from {
-		f.cut[name] = true
+		f.partitioned[name] = true
 	}
 }
 
-// asked returns the ids of the writes that a node got, and "" for each read.
-func (f *fixture) asked(name string) []string {
+// requests returns the ids of the writes that a node got, and "" for each read.
+func (f *fixture) requests(name string) []string {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	return slices.Clone(f.nodes[name].asked)
+	return slices.Clone(f.nodes[name].requests)
 }
 
 func (f *fixture) probes(name string) int {
@@ -154,8 +154,8 @@ func put(ctx context.Context, to kv.Service, id kv.ID, value string) (node strin
 // get reads a key, and returns who answered.
 func (f *fixture) get() (node string, err error) { return get(f.t.Context(), f) }
 
-// pages reads so many pages of an answer that has more.
-func (f *fixture) pages(from kv.Service, n int) {
+// readPages reads so many pages of an answer that has more.
+func (f *fixture) readPages(from kv.Service, n int) {
 	for _, node := range f.nodes {
 		node.pages = true
 	}
@@ -177,11 +177,11 @@ func get(ctx context.Context, from kv.Service) (node string, err error) {
 	return res.Node, nil
 }
 
-func (f *fixture) known() (Route, <-chan struct{}) {
+func (f *fixture) currentRoute() (Route, <-chan struct{}) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	at := func(name string) Target { return Target{Name: name, Address: name, Epoch: f.target.Epoch} }
-	v := Route{Standby: at(f.standby), Monitors: f.others, Refused: f.refused}
+	v := Route{Standby: at(f.standby), Monitors: f.forwarderNames, Refused: f.refused}
 	v.Primary = wire.PrimaryEvent{Name: f.target.Name, Address: f.target.Address, Epoch: f.target.Epoch}
 	for _, name := range f.inSync {
 		v.InSync = append(v.InSync, at(name))
@@ -194,44 +194,46 @@ func (f *fixture) known() (Route, <-chan struct{}) {
 
 // node is a fake node.
 type node struct {
-	fixture *fixture
-	name    string
-	ready   func(ctx context.Context) error // what it says when it is asked whether it serves
-	act     act
-	watch   func(ctx context.Context, w *kv.WatchRequest) (kv.Watcher, error)
-	free    func()          // of its answers to reads
-	pages   bool            // its answers to reads go on
-	asked   []string        // ids of writes, and "" for each read
-	read    kv.RangeRequest // the last one
-	probes  int
+	fixture  *fixture
+	name     string
+	ready    func(ctx context.Context) error // what it says when it is asked whether it serves
+	behavior behavior
+	watch    func(ctx context.Context, w *kv.WatchRequest) (kv.Watcher, error)
+	free     func()          // of its answers to reads
+	pages    bool            // its answers to reads go on
+	requests []string        // ids of writes, and "" for each read
+	lastRead kv.RangeRequest // the last one
+	probes   int
 }
 
-// act is what a node does with a request. apply carries the request out.
-type act func(ctx context.Context, apply func() error) error
+// behavior is what a node does with a request. apply carries the request out.
+type behavior func(ctx context.Context, apply func() error) error
 
 var (
 	errUnsent = fmt.Errorf("connection refused: %w", rpc.ErrNotSent)
 	errLost   = fmt.Errorf("connection reset: %w", rpc.ErrLost)
 )
 
-func yes(context.Context) error { return nil }
+func probeServing(context.Context) error { return nil }
 
-func no(context.Context) error { return problem.Errorf(problem.NotPrimary, "it is a standby") }
+func probeStandby(context.Context) error {
+	return problem.Errorf(problem.NotPrimary, "it is a standby")
+}
 
-func gone(context.Context) error { return errUnsent }
+func probeRefused(context.Context) error { return errUnsent }
 
 func responds(_ context.Context, apply func() error) error { return apply() }
 
-// loses carries the request out, and its answer is lost.
-func loses(_ context.Context, apply func() error) error {
+// losesResponse carries the request out, and its answer is lost.
+func losesResponse(_ context.Context, apply func() error) error {
 	_ = apply()
 	return errLost
 }
 
-// drops loses the request. The client cannot tell that from a lost answer.
-func drops(context.Context, func() error) error { return errLost }
+// dropsRequest loses the request. The client cannot tell that from a lost answer.
+func dropsRequest(context.Context, func() error) error { return errLost }
 
-func refuses(context.Context, func() error) error { return errUnsent }
+func refusesConn(context.Context, func() error) error { return errUnsent }
 
 // hangs never answers.
 func hangs(ctx context.Context, _ func() error) error {
@@ -239,8 +241,8 @@ func hangs(ctx context.Context, _ func() error) error {
 	return fmt.Errorf("%w: %w", rpc.ErrLost, ctx.Err())
 }
 
-// after answers so late.
-func after(d time.Duration) act {
+// respondsAfter answers so late.
+func respondsAfter(d time.Duration) behavior {
 	return func(ctx context.Context, apply func() error) error {
 		if err := wait(ctx, d); err != nil {
 			return fmt.Errorf("%w: %w", rpc.ErrLost, err)
@@ -249,12 +251,12 @@ func after(d time.Duration) act {
 	}
 }
 
-func says(code problem.Code) act {
+func failsWith(code problem.Code) behavior {
 	return func(context.Context, func() error) error { return problem.Errorf(code, "so it is") }
 }
 
-// inTurn does one thing after the other, and then the last one again and again.
-func inTurn(acts ...act) act {
+// sequence does one thing after the other, and then the last one again and again.
+func sequence(acts ...behavior) behavior {
 	var mu sync.Mutex // guards acts
 	return func(ctx context.Context, apply func() error) error {
 		mu.Lock()
@@ -273,11 +275,11 @@ func (n *node) Range(ctx context.Context, r *kv.RangeRequest) (*kv.RangeResult, 
 		return nil, err
 	}
 	n.fixture.mu.Lock()
-	n.read = *r
+	n.lastRead = *r
 	n.fixture.mu.Unlock()
 	var res *kv.RangeResult
 	err := n.do(ctx, "", func() error {
-		res = &kv.RangeResult{Header: n.fixture.ledger.header(n.name), Free: n.free}
+		res = &kv.RangeResult{Header: n.fixture.store.header(n.name), Free: n.free}
 		if n.pages {
 			res.More, res.Entries = true, []*kv.Entry{{Key: "k"}}
 		}
@@ -290,7 +292,7 @@ func (n *node) Range(ctx context.Context, r *kv.RangeRequest) (*kv.RangeResult, 
 func (n *node) Txn(ctx context.Context, t *kv.Txn) (*kv.TxnResult, error) {
 	var res *kv.TxnResult
 	err := n.do(ctx, t.ID.AsKey(), func() (err error) {
-		res, err = n.fixture.ledger.txn(n.name, t)
+		res, err = n.fixture.store.txn(n.name, t)
 		return err
 	})
 	return res, err
@@ -299,8 +301,8 @@ func (n *node) Txn(ctx context.Context, t *kv.Txn) (*kv.TxnResult, error) {
 // do plays a request.
 func (n *node) do(ctx context.Context, mark string, apply func() error) error {
 	n.fixture.mu.Lock()
-	n.asked = append(n.asked, mark)
-	act := n.act
+	n.requests = append(n.requests, mark)
+	act := n.behavior
 	n.fixture.mu.Unlock()
 	return act(ctx, apply)
 }
@@ -352,9 +354,9 @@ func (f *fixture) connect(address string, forward bool) Node {
 	defer f.mu.Unlock()
 	c := &conn{LocalReplica: f.nodes[address], fixture: f, to: address}
 	if forward {
-		c.LocalReplica = f.passing[address]
+		c.LocalReplica = f.forwarders[address]
 		if c.LocalReplica == nil {
-			c.LocalReplica = &node{fixture: f, ready: no} // the nodes reach no other
+			c.LocalReplica = &node{fixture: f, ready: probeStandby} // the nodes reach no other
 		}
 	}
 	c.open, c.close = context.WithCancel(context.Background())
@@ -366,11 +368,11 @@ func (c *conn) Close() {
 	c.close()
 	c.fixture.mu.Lock()
 	defer c.fixture.mu.Unlock()
-	c.fixture.left++
+	c.fixture.closedConns++
 }
 
-// silence is how long a connection may be silent.
-const silence = 3 * time.Second
+// silenceTimeout is how long a connection may be silent.
+const silenceTimeout = 3 * time.Second
 
 // do carries a call. Nothing answers where the way is cut, or the connection is closed.
 func (c *conn) do(ctx context.Context, call func(ctx context.Context) error) error {
@@ -381,10 +383,10 @@ func (c *conn) do(ctx context.Context, call func(ctx context.Context) error) err
 	defer cancel()
 	defer context.AfterFunc(c.open, cancel)()
 	c.fixture.mu.Lock()
-	cut := c.fixture.cut[c.to]
+	cut := c.fixture.partitioned[c.to]
 	c.fixture.mu.Unlock()
 	if cut {
-		_ = wait(ctx, silence)
+		_ = wait(ctx, silenceTimeout)
 		return errUnsent
 	}
 	err := call(ctx)
@@ -412,17 +414,17 @@ func (c *conn) Watch(ctx context.Context, w *kv.WatchRequest) (kv.Watcher, error
 	if err != nil {
 		return nil, err
 	}
-	return &connected{events, c}, nil
+	return &connWatcher{events, c}, nil
 }
 
-// connected is a watch that ends with its connection.
-type connected struct {
+// connWatcher is a watch that ends with its connection.
+type connWatcher struct {
 	kv.Watcher
 	conn *conn
 }
 
 // Next implements [kv.Watcher].
-func (c *connected) Next(ctx context.Context, quiet time.Duration) (e kv.Event, err error) {
+func (c *connWatcher) Next(ctx context.Context, quiet time.Duration) (e kv.Event, err error) {
 	err = c.conn.do(ctx, func(ctx context.Context) error {
 		e, err = c.Watcher.Next(ctx, quiet)
 		return err
@@ -439,95 +441,95 @@ func (c *conn) Txn(ctx context.Context, t *kv.Txn) (res *kv.TxnResult, err error
 	return res, err
 }
 
-// ledger is a map as far as the ids of writes matter.
-type ledger struct {
+// fakeStore is a map as far as the ids of writes matter.
+type fakeStore struct {
 	mu       sync.Mutex // guards the fields below
 	latest   protocol.Seq
 	horizon  protocol.Seq // the highest birth of a session that was forgotten
-	sessions map[kv.SessionID]*memory
+	sessions map[kv.SessionID]*fakeSession
 	keys     map[string]kv.TxnResult
 	applied  map[string]int // how often, by the value
 }
 
-// memory is what the ledger knows of a session.
-type memory struct {
-	birth  protocol.Seq
-	lowest uint64
-	used   time.Time
-	known  map[uint64]kv.TxnResult
+// fakeSession is what the ledger knows of a session.
+type fakeSession struct {
+	startSeq protocol.Seq
+	lowest   uint64
+	used     time.Time
+	results  map[uint64]kv.TxnResult
 }
 
-func newLedger() *ledger {
-	return &ledger{latest: 1, sessions: map[kv.SessionID]*memory{}, keys: map[string]kv.TxnResult{}, applied: map[string]int{}}
+func newFakeStore() *fakeStore {
+	return &fakeStore{latest: 1, sessions: map[kv.SessionID]*fakeSession{}, keys: map[string]kv.TxnResult{}, applied: map[string]int{}}
 }
 
-func (l *ledger) header(node string) kv.Header {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return kv.Header{Node: node, Revision: kv.Revision(l.latest), Seq: l.latest}
+func (s *fakeStore) header(node string) kv.Header {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return kv.Header{Node: node, Revision: kv.Revision(s.latest), Seq: s.latest}
 }
 
 // count returns how often a value was written.
-func (l *ledger) count(value string) int {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return l.applied[value]
+func (s *fakeStore) count(value string) int {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.applied[value]
 }
 
 // txn applies a write once, however often it comes.
-func (l *ledger) txn(node string, t *kv.Txn) (*kv.TxnResult, error) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	l.forget()
+func (s *fakeStore) txn(node string, t *kv.Txn) (*kv.TxnResult, error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.forget()
 	if t.ID.Key != "" {
-		res, ok := l.keys[t.ID.Key]
+		res, ok := s.keys[t.ID.Key]
 		if !ok {
-			res = l.apply(node, t)
-			l.keys[t.ID.Key] = res
+			res = s.apply(node, t)
+			s.keys[t.ID.Key] = res
 		}
 		return &res, nil
 	}
-	m := l.sessions[t.ID.Session]
+	m := s.sessions[t.ID.Session]
 	switch {
-	case m == nil && (t.ID.StartSeq <= l.horizon || t.ID.StartSeq > l.latest), m != nil && t.ID.Serial < m.lowest:
-		return nil, &problem.Error{Code: problem.SessionExpired, Seq: uint64(l.latest)}
+	case m == nil && (t.ID.StartSeq <= s.horizon || t.ID.StartSeq > s.latest), m != nil && t.ID.Serial < m.lowest:
+		return nil, &problem.Error{Code: problem.SessionExpired, Seq: uint64(s.latest)}
 	case m == nil:
-		m = &memory{birth: t.ID.StartSeq, known: map[uint64]kv.TxnResult{}}
-		l.sessions[t.ID.Session] = m
+		m = &fakeSession{startSeq: t.ID.StartSeq, results: map[uint64]kv.TxnResult{}}
+		s.sessions[t.ID.Session] = m
 	}
 	m.used, m.lowest = time.Now(), max(m.lowest, t.ID.Lowest)
-	for serial := range m.known {
+	for serial := range m.results {
 		if serial < m.lowest {
-			delete(m.known, serial)
+			delete(m.results, serial)
 		}
 	}
-	res, ok := m.known[t.ID.Serial]
+	res, ok := m.results[t.ID.Serial]
 	res.Duplicate = ok
 	if !ok {
-		res = l.apply(node, t)
-		m.known[t.ID.Serial] = res
+		res = s.apply(node, t)
+		m.results[t.ID.Serial] = res
 	}
 	return &res, nil
 }
 
-func (l *ledger) apply(node string, t *kv.Txn) kv.TxnResult {
-	l.latest++
-	l.applied[t.Then[0].Value]++
+func (s *fakeStore) apply(node string, t *kv.Txn) kv.TxnResult {
+	s.latest++
+	s.applied[t.Then[0].Value]++
 	out := kv.Outcome{Succeeded: true}
 	for i, op := range t.Then {
 		if op.TTL != 0 {
 			out.Ops = append(out.Ops, kv.OpResult{Lease: kv.Lease{ID: kv.LeaseID(7 + i), TTL: op.TTL, Remaining: op.TTL}})
 		}
 	}
-	return kv.TxnResult{Header: kv.Header{Node: node, Revision: kv.Revision(l.latest), Seq: l.latest}, Outcome: out}
+	return kv.TxnResult{Header: kv.Header{Node: node, Revision: kv.Revision(s.latest), Seq: s.latest}, Outcome: out}
 }
 
 // forget drops the sessions that were idle for ten minutes.
-func (l *ledger) forget() {
-	for id, m := range l.sessions {
+func (s *fakeStore) forget() {
+	for id, m := range s.sessions {
 		if time.Since(m.used) > 10*time.Minute {
-			l.horizon = max(l.horizon, m.birth)
-			delete(l.sessions, id)
+			s.horizon = max(s.horizon, m.startSeq)
+			delete(s.sessions, id)
 		}
 	}
 }

@@ -16,7 +16,7 @@ import (
 
 // The lowest that an id tells is the lowest serial of its session that was neither answered
 // nor renewed, whatever the order of things.
-func TestIDsAgainstAModel(t *testing.T) {
+func TestIDs_MatchModel(t *testing.T) {
 	for seed := range uint64(50) {
 		rng := rand.New(rand.NewPCG(seed, 1))
 		s := newIDSource()
@@ -49,7 +49,7 @@ func TestIDsAgainstAModel(t *testing.T) {
 				i := rng.IntN(len(open))
 				tk, id := open[i].ticket, open[i].id
 				open = slices.Delete(open, i, i+1)
-				id.Lowest = least(unanswered[id.Session])
+				id.Lowest = minSerial(unanswered[id.Session])
 				require.Equal(t, id, tk.id())
 				switch {
 				case n < 16:
@@ -69,7 +69,7 @@ func TestIDsAgainstAModel(t *testing.T) {
 	}
 }
 
-func least(serials map[uint64]bool) uint64 {
+func minSerial(serials map[uint64]bool) uint64 {
 	out := uint64(1<<64 - 1)
 	for n := range serials {
 		out = min(out, n)
@@ -77,7 +77,7 @@ func least(serials map[uint64]bool) uint64 {
 	return out
 }
 
-func TestBirths(t *testing.T) {
+func TestIDs_StartSessionsAtRecentPosition(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newIDSource()
 		first := s.newTicket("")
@@ -104,7 +104,7 @@ func TestBirths(t *testing.T) {
 }
 
 // A map drops a session that does not write, whatever the client reads meanwhile.
-func TestASessionThatDoesNotWriteIsLeft(t *testing.T) {
+func TestIDs_RetireIdleSession(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newIDSource()
 		s.notePosition(1)
@@ -124,7 +124,7 @@ func TestASessionThatDoesNotWriteIsLeft(t *testing.T) {
 }
 
 // One request that stays unanswered must not fill the memory of its session.
-func TestSpanIsBounded(t *testing.T) {
+func TestIDs_BoundSessionSpan(t *testing.T) {
 	s := newIDSource()
 	stuck := s.newTicket("")
 	sessions := map[kv.SessionID]int{}
@@ -138,7 +138,7 @@ func TestSpanIsBounded(t *testing.T) {
 	require.Equal(t, uint64(1), stuck.id().Lowest)
 }
 
-func TestIDsFromManyGoroutines(t *testing.T) {
+func TestIDs_AreUniqueUnderConcurrency(t *testing.T) {
 	s := newIDSource()
 	var mu sync.Mutex // guards keys
 	keys := map[string]bool{}
@@ -181,7 +181,7 @@ func BenchmarkTicket(b *testing.B) {
 	}
 }
 
-func TestAnUnansweredWriteKeepsNoAnswersOfOtherUsers(t *testing.T) {
+func TestIDs_IsolateSessionsByUser(t *testing.T) {
 	s := newIDSource()
 	stuck := s.newTicket("ann")
 	s.newTicket("ben").finish()
@@ -193,7 +193,7 @@ func TestAnUnansweredWriteKeepsNoAnswersOfOtherUsers(t *testing.T) {
 }
 
 // Each round has more writes under way than one session can take.
-func TestTheAnswersOfAFullSessionAreConfirmedLater(t *testing.T) {
+func TestIDs_AcknowledgeFullSessionLater(t *testing.T) {
 	s := newIDSource()
 	kept := map[kv.SessionID]uint64{} // how many answers the map has of each session
 	for range 4 {

@@ -14,120 +14,120 @@ import (
 	"understudy.example/pkg/problem"
 )
 
-// forAMinute returns a put of a key that ends after a minute.
-func forAMinute(value string, conditions ...kv.Cond) *kv.Txn {
+// putWithTTL returns a put of a key that ends after a minute.
+func putWithTTL(value string, conditions ...kv.Cond) *kv.Txn {
 	return &kv.Txn{If: conditions, Then: []kv.Op{{Kind: kv.OpPut, Key: "k", Value: value, TTL: time.Minute}}}
 }
 
-// leaves carries out a request after a while, and then its node is gone.
-func (f *fixture) leaves(name string) act {
+// respondsThenDies carries out a request after a while, and then its node is gone.
+func (f *fixture) respondsThenDies(name string) behavior {
 	return func(ctx context.Context, apply func() error) error {
-		err := after(2*maxLeaseAge)(ctx, apply)
-		f.does(name, refuses)
-		f.serves(name, gone)
+		err := respondsAfter(2*maxLeaseAge)(ctx, apply)
+		f.setBehavior(name, refusesConn)
+		f.setProbeResult(name, probeRefused)
 		return err
 	}
 }
 
 // A write with a lease was applied, and the primary dies before the lease is renewed. The caller learns
 // how to ask again, and what has become of it.
-func TestAnAppliedWriteWithALeaseIsNotDenied(t *testing.T) {
-	play(t, nil, func(t *testing.T, f *fixture) {
-		f.names("a")
-		f.does("a", f.leaves("a"))
-		_, err := f.Txn(t.Context(), forAMinute("v"))
+func TestLease_FailedRenewalReportsWriteAsApplied(t *testing.T) {
+	withFixture(t, nil, func(t *testing.T, f *fixture) {
+		f.setPrimary("a")
+		f.setBehavior("a", f.respondsThenDies("a"))
+		_, err := f.Txn(t.Context(), putWithTTL("v"))
 		requireProblem(t, err, problem.OutcomeUnknown, "the write was applied")
-		require.Equal(t, 1, f.ledger.count("v"))
+		require.Equal(t, 1, f.store.count("v"))
 
-		f.names("b")
+		f.setPrimary("b")
 		e, _ := errors.AsType[*problem.Error](err)
-		again := forAMinute("v")
+		again := putWithTTL("v")
 		again.ID, err = kv.ParseKey(e.Key)
 		require.NoError(t, err)
 		res, err := f.Txn(t.Context(), again)
 		require.NoError(t, err)
 		require.True(t, res.Duplicate, "the map remembers it")
-		require.Contains(t, f.asked("b"), "lease 7", "a kept answer is not passed on before the lease is renewed")
-		require.Equal(t, 1, f.ledger.count("v"))
+		require.Contains(t, f.requests("b"), "lease 7", "a kept answer is not passed on before the lease is renewed")
+		require.Equal(t, 1, f.store.count("v"))
 	})
 }
 
 // A lease has ended before the answer to its write could be given.
-func TestALeaseThatEndedBeforeItsAnswer(t *testing.T) {
+func TestLease_ExpiresBeforeResponse(t *testing.T) {
 	for name, tc := range map[string]struct {
 		txn  *kv.Txn
 		code problem.Code
 	}{
-		"a key":   {forAMinute("v"), ""},
-		"a lock":  {forAMinute("v", kv.Absent("k")), ""}, // another write has ended it, for its minute is not over
+		"a key":   {putWithTTL("v"), ""},
+		"a lock":  {putWithTTL("v", kv.Absent("k")), ""}, // another write has ended it, for its minute is not over
 		"a lease": {&kv.Txn{Then: []kv.Op{{Kind: kv.OpGrant, Value: "v", TTL: time.Minute}}}, problem.LeaseNotFound},
 	} {
-		play(t, nil, func(t *testing.T, f *fixture) {
-			f.names("a")
-			f.does("a", inTurn(after(2*maxLeaseAge), says(problem.LeaseNotFound)))
+		withFixture(t, nil, func(t *testing.T, f *fixture) {
+			f.setPrimary("a")
+			f.setBehavior("a", sequence(respondsAfter(2*maxLeaseAge), failsWith(problem.LeaseNotFound)))
 			_, err := f.Txn(t.Context(), tc.txn)
 			require.Equal(t, tc.code, problem.CodeOf(err), name)
-			require.Equal(t, 1, f.ledger.count("v"))
+			require.Equal(t, 1, f.store.count("v"))
 		})
 	}
 }
 
 // A transaction may grant thousands of leases. They are renewed in time, too.
-func TestManyLeasesAfterALostAnswer(t *testing.T) {
-	play(t, nil, func(t *testing.T, f *fixture) {
+func TestLease_RenewsManyAfterLostResponse(t *testing.T) {
+	withFixture(t, nil, func(t *testing.T, f *fixture) {
 		txn := &kv.Txn{}
 		for i := range 5000 {
 			txn.Then = append(txn.Then, kv.Op{Kind: kv.OpPut, Key: fmt.Sprint(i), Value: "v", TTL: time.Minute})
 		}
 		f.leaseAge = maxLeaseAge
-		f.names("a")
-		f.does("a", inTurn(loses, after(2*time.Millisecond)))
+		f.setPrimary("a")
+		f.setBehavior("a", sequence(losesResponse, respondsAfter(2*time.Millisecond)))
 		res, err := f.Txn(t.Context(), txn)
 		require.NoError(t, err)
 		require.True(t, res.Duplicate)
-		require.Len(t, f.asked("a"), 2+maxParallelRenewals+len(txn.Then), "each worker asks for one time first")
+		require.Len(t, f.requests("a"), 2+maxParallelRenewals+len(txn.Then), "each worker asks for one time first")
 	})
 }
 
 // A key whose time has just begun is not renewed, or it would start anew in each epoch.
-func TestAKeyThatHasJustBegunIsNotRenewed(t *testing.T) {
+func TestLease_SkipsRenewalIfFresh(t *testing.T) {
 	const half = maxLeaseAge / 2
 	for _, tc := range []struct {
 		age, delay time.Duration // of the lease, and of the answer about it
 		renewed    bool
 	}{{0, 0, false}, {half, half, false}, {half + 1, 0, true}, {0, half + 1, true}} {
-		play(t, nil, func(t *testing.T, f *fixture) {
+		withFixture(t, nil, func(t *testing.T, f *fixture) {
 			f.leaseAge = tc.age
-			f.names("a")
-			f.does("a", inTurn(loses, responds, after(tc.delay), responds))
-			_, err := f.Txn(t.Context(), forAMinute("v", kv.Absent("k")))
+			f.setPrimary("a")
+			f.setBehavior("a", sequence(losesResponse, responds, respondsAfter(tc.delay), responds))
+			_, err := f.Txn(t.Context(), putWithTTL("v", kv.Absent("k")))
 			require.NoError(t, err)
-			require.Equal(t, tc.renewed, slices.Contains(f.asked("a"), "lease 7"), "%+v", tc)
+			require.Equal(t, tc.renewed, slices.Contains(f.requests("a"), "lease 7"), "%+v", tc)
 		})
 	}
 }
 
 // Answers about leases that took more than a second are not passed on.
-func TestNoOldAnswerAboutLeases(t *testing.T) {
-	play(t, nil, func(t *testing.T, f *fixture) {
-		f.names("a")
+func TestLease_DiscardsStaleResponses(t *testing.T) {
+	withFixture(t, nil, func(t *testing.T, f *fixture) {
+		f.setPrimary("a")
 		for _, tc := range []struct {
 			late  time.Duration
 			asked int
 		}{{0, 1}, {maxLeaseAge, 1}, {maxLeaseAge + time.Millisecond, 2}} {
-			before := len(f.asked("a"))
-			f.does("a", inTurn(after(tc.late), responds))
+			before := len(f.requests("a"))
+			f.setBehavior("a", sequence(respondsAfter(tc.late), responds))
 			_, err := f.Lease(t.Context(), &kv.LeaseRequest{ID: 7, Renew: true})
 			require.NoError(t, err)
-			require.Len(t, f.asked("a"), before+tc.asked)
+			require.Len(t, f.requests("a"), before+tc.asked)
 
-			before = len(f.asked("a"))
-			f.does("a", inTurn(after(tc.late), responds))
-			_, err = f.Txn(t.Context(), forAMinute("v"))
+			before = len(f.requests("a"))
+			f.setBehavior("a", sequence(respondsAfter(tc.late), responds))
+			_, err = f.Txn(t.Context(), putWithTTL("v"))
 			require.NoError(t, err)
-			require.Len(t, f.asked("a"), before+tc.asked)
+			require.Len(t, f.requests("a"), before+tc.asked)
 		}
-		f.does("a", after(2*maxLeaseAge))
+		f.setBehavior("a", respondsAfter(2*maxLeaseAge))
 		start := time.Now()
 		_, err := f.Lease(t.Context(), &kv.LeaseRequest{ID: 7})
 		require.True(t, problem.CodeOf(err).Meaning().Retryable, "%v", err)
@@ -136,7 +136,7 @@ func TestNoOldAnswerAboutLeases(t *testing.T) {
 }
 
 // Leases that nested transactions have granted are renewed, too.
-func TestGrantedLeasesAreFound(t *testing.T) {
+func TestAppendGrants_FindsNestedLeases(t *testing.T) {
 	lease := func(id kv.LeaseID) kv.OpResult { return kv.OpResult{Lease: kv.Lease{ID: id}} }
 	inner := &kv.Outcome{Ops: []kv.OpResult{{}, lease(3)}}
 	put := func(key string) kv.Op { return kv.Op{Kind: kv.OpPut, Key: key, TTL: time.Minute} }

@@ -21,11 +21,11 @@ type mapsFixture struct {
 
 	mu       sync.Mutex // guards the fields below
 	fixtures map[protocol.MapID]*fixture
-	made     int // clients
+	created  int // clients
 }
 
-// playMaps runs fn with the clients of the maps 0 and 7. Neither has a primary.
-func playMaps(t *testing.T, fn func(t *testing.T, m *mapsFixture)) {
+// withMaps runs fn with the clients of the maps 0 and 7. Neither has a primary.
+func withMaps(t *testing.T, fn func(t *testing.T, m *mapsFixture)) {
 	synctest.Test(t, func(t *testing.T) {
 		m := &mapsFixture{t: t, fixtures: map[protocol.MapID]*fixture{0: newFixture(t), 7: newFixture(t)}}
 		m.Maps = NewMaps(func(id protocol.MapID) (*Client, error) {
@@ -35,15 +35,15 @@ func playMaps(t *testing.T, fn func(t *testing.T, m *mapsFixture)) {
 			if s == nil {
 				return nil, problem.Errorf(problem.NoSuchMap, "there is no map %d", id)
 			}
-			m.made++
-			return New(Options{Route: s.known, Connect: s.connect, Map: id}), nil
+			m.created++
+			return New(Options{Route: s.currentRoute, Connect: s.connect, Map: id}), nil
 		})
 		defer m.fixtures[0].run(m.Run)()
 		fn(t, m)
 	})
 }
 
-func (m *mapsFixture) drops(id protocol.MapID) {
+func (m *mapsFixture) deleteMap(id protocol.MapID) {
 	m.mu.Lock()
 	delete(m.fixtures, id)
 	m.mu.Unlock()
@@ -55,20 +55,20 @@ func (m *mapsFixture) put(id protocol.MapID, value string) error {
 	return err
 }
 
-func TestRequestsGoToTheClientOfTheirMap(t *testing.T) {
-	playMaps(t, func(t *testing.T, m *mapsFixture) {
-		m.fixtures[0].names("a")
-		m.fixtures[7].names("b")
+func TestMaps_RouteByMapID(t *testing.T) {
+	withMaps(t, func(t *testing.T, m *mapsFixture) {
+		m.fixtures[0].setPrimary("a")
+		m.fixtures[7].setPrimary("b")
 		var all sync.WaitGroup
 		for range 10 {
 			all.Go(func() { require.NoError(t, m.put(7, "x")) })
 		}
 		all.Wait()
 		require.NoError(t, m.put(0, "y"))
-		require.Equal(t, 10, m.fixtures[7].ledger.count("x"))
-		require.Zero(t, m.fixtures[0].ledger.count("x"))
-		require.Equal(t, 1, m.fixtures[0].ledger.count("y"))
-		require.Equal(t, 2, m.made, "one client for each map")
+		require.Equal(t, 10, m.fixtures[7].store.count("x"))
+		require.Zero(t, m.fixtures[0].store.count("x"))
+		require.Equal(t, 1, m.fixtures[0].store.count("y"))
+		require.Equal(t, 2, m.created, "one client for each map")
 
 		for name, read := range map[string]func(*kv.RangeRequest) (*kv.RangeResult, error){
 			"b": func(r *kv.RangeRequest) (*kv.RangeResult, error) { return m.Forwarder().Range(t.Context(), r) },
@@ -83,15 +83,15 @@ func TestRequestsGoToTheClientOfTheirMap(t *testing.T) {
 	})
 }
 
-func TestADroppedMapHasNoClient(t *testing.T) {
-	playMaps(t, func(t *testing.T, m *mapsFixture) {
-		m.fixtures[0].names("a")
+func TestMaps_ReleaseClientOfDeletedMap(t *testing.T) {
+	withMaps(t, func(t *testing.T, m *mapsFixture) {
+		m.fixtures[0].setPrimary("a")
 		require.NoError(t, m.put(0, "x"))
 		held := make(chan error)
 		go func() { held <- m.put(7, "x") }()
 		synctest.Wait()
 		start := time.Now()
-		m.drops(7)
+		m.deleteMap(7)
 		requireProblem(t, <-held, problem.NoSuchMap, "nothing was applied: the map was dropped")
 		require.Zero(t, time.Since(start))
 		requireProblem(t, m.put(7, "x"), problem.NoSuchMap, "there is no map 7")
@@ -99,8 +99,8 @@ func TestADroppedMapHasNoClient(t *testing.T) {
 	})
 }
 
-func TestDrainEndsTheWaitForAllMaps(t *testing.T) {
-	playMaps(t, func(t *testing.T, m *mapsFixture) {
+func TestMaps_DrainFailsAllBufferedRequests(t *testing.T) {
+	withMaps(t, func(t *testing.T, m *mapsFixture) {
 		m.SetRequestTimeout(time.Minute)
 		held := make(chan error)
 		for id := range m.fixtures {
@@ -117,12 +117,12 @@ func TestDrainEndsTheWaitForAllMaps(t *testing.T) {
 	})
 }
 
-func TestManyMapsAskForTheirPrimariesLessOften(t *testing.T) {
+func TestMaps_ShareProbeRate(t *testing.T) {
 	const count = 400
-	playMaps(t, func(t *testing.T, m *mapsFixture) {
+	withMaps(t, func(t *testing.T, m *mapsFixture) {
 		s := m.fixtures[7]
-		s.serves("a", func(context.Context) error { return problem.Errorf(problem.NotPrimary, "not yet") })
-		s.names("a")
+		s.setProbeResult("a", func(context.Context) error { return problem.Errorf(problem.NotPrimary, "not yet") })
+		s.setPrimary("a")
 		for id := range protocol.MapID(count) {
 			m.fixtures[100+id] = s
 			_, err := m.Of(100 + id)
@@ -133,7 +133,7 @@ func TestManyMapsAskForTheirPrimariesLessOften(t *testing.T) {
 		time.Sleep(2 * time.Second)
 		require.InDelta(t, 4000, s.probes("a")-before, 2*count, "2,000 a second")
 
-		s.serves("a", yes)
+		s.setProbeResult("a", probeServing)
 		s.change(func() {})
 		synctest.Wait()
 		for id, c := range m.All() {

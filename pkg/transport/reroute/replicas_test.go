@@ -13,18 +13,18 @@ import (
 	"understudy.example/pkg/problem"
 )
 
-// from reads the copy of a replica.
-func (f *fixture) from(name string, least kv.Revision) (node string, err error) {
-	return f.asks(name, &kv.RangeRequest{Key: "k", MinRevision: least})
+// readFrom reads the copy of a replica.
+func (f *fixture) readFrom(name string, least kv.Revision) (node string, err error) {
+	return f.rangeFrom(name, &kv.RangeRequest{Key: "k", MinRevision: least})
 }
 
-// mayRead makes a node the best standby, and lets the client learn it; "": there is none.
-func (f *fixture) mayRead(standby string) {
+// setStandby makes a node the best standby, and lets the client learn it; "": there is none.
+func (f *fixture) setStandby(standby string) {
 	f.change(func() { f.standby = standby })
 	synctest.Wait()
 }
 
-func (f *fixture) asks(name string, q *kv.RangeRequest) (node string, err error) {
+func (f *fixture) rangeFrom(name string, q *kv.RangeRequest) (node string, err error) {
 	res, err := f.Replicas.Range(f.t.Context(), name, q)
 	if err != nil {
 		return "", err
@@ -32,16 +32,16 @@ func (f *fixture) asks(name string, q *kv.RangeRequest) (node string, err error)
 	return res.Node, nil
 }
 
-func TestReplicasByName(t *testing.T) {
-	play(t, atNode("c"), func(t *testing.T, f *fixture) {
-		f.names("a")
-		f.mayRead("b")
+func TestReplicas_ReadByName(t *testing.T) {
+	withFixture(t, atNode("c"), func(t *testing.T, f *fixture) {
+		f.setPrimary("a")
+		f.setStandby("b")
 		for name, want := range map[string]string{"primary": "a", "standby": "b", "a": "a", "b": "b", "c": "c"} {
-			node, err := f.from(name, 0)
+			node, err := f.readFrom(name, 0)
 			require.NoError(t, err)
 			require.Equal(t, want, node, name)
 		}
-		_, err := f.from("x", 0)
+		_, err := f.readFrom("x", 0)
 		requireProblem(t, err, problem.NotFound, `unknown node "x"; the nodes are: a, b, c`)
 
 		// What is read is not older than what was answered here before.
@@ -50,90 +50,90 @@ func TestReplicasByName(t *testing.T) {
 			require.NoError(t, err)
 		}
 		for least, want := range map[kv.Revision]kv.Revision{0: 6, 5: 6, 7: 7} {
-			_, err = f.from("b", least)
+			_, err = f.readFrom("b", least)
 			require.NoError(t, err)
-			require.Equal(t, kv.Stale, f.nodes["b"].read.Consistency)
-			require.Equal(t, want, f.nodes["b"].read.MinRevision)
+			require.Equal(t, kv.Stale, f.nodes["b"].lastRead.Consistency)
+			require.Equal(t, want, f.nodes["b"].lastRead.MinRevision)
 		}
 
 		// An earlier revision need not be newer than that.
 		for _, name := range []string{"b", "standby"} {
-			_, err = f.asks(name, &kv.RangeRequest{Key: "k", At: 3})
+			_, err = f.rangeFrom(name, &kv.RangeRequest{Key: "k", At: 3})
 			require.NoError(t, err)
-			require.Equal(t, kv.Stale, f.nodes["b"].read.Consistency)
-			require.EqualValues(t, 3, f.nodes["b"].read.MinRevision)
+			require.Equal(t, kv.Stale, f.nodes["b"].lastRead.Consistency)
+			require.EqualValues(t, 3, f.nodes["b"].lastRead.MinRevision)
 		}
 
-		f.does("b", drops)
-		_, err = f.from("b", 0)
+		f.setBehavior("b", dropsRequest)
+		_, err = f.readFrom("b", 0)
 		requireProblem(t, err, problem.NoPrimary, "b did not respond")
-		f.does("b", hangs)
+		f.setBehavior("b", hangs)
 		start := time.Now()
-		_, err = f.from("b", 0)
+		_, err = f.readFrom("b", 0)
 		requireProblem(t, err, problem.NoPrimary, "b did not respond")
 		require.Equal(t, DefaultRequestTimeout, time.Since(start))
 	})
 }
 
 // A session read is never older than its revision, whichever replica answers it.
-func TestASessionReadOfANamedReplica(t *testing.T) {
-	play(t, nil, func(t *testing.T, f *fixture) {
-		f.names("a")
-		f.mayRead("b")
+func TestReplicas_HonorSessionRevision(t *testing.T) {
+	withFixture(t, nil, func(t *testing.T, f *fixture) {
+		f.setPrimary("a")
+		f.setStandby("b")
 		_, err := f.put("v")
 		require.NoError(t, err)
 		for _, name := range []string{"b", "standby"} {
-			_, err = f.asks(name, &kv.RangeRequest{Key: "k", Consistency: kv.Session, MinRevision: 2})
+			_, err = f.rangeFrom(name, &kv.RangeRequest{Key: "k", Consistency: kv.Session, MinRevision: 2})
 			require.NoError(t, err)
-			require.Equal(t, kv.Session, f.nodes["b"].read.Consistency)
-			require.EqualValues(t, 2, f.nodes["b"].read.MinRevision)
+			require.Equal(t, kv.Session, f.nodes["b"].lastRead.Consistency)
+			require.EqualValues(t, 2, f.nodes["b"].lastRead.MinRevision)
 
-			before := len(f.asked("b"))
-			_, err = f.asks(name, &kv.RangeRequest{Key: "k", Consistency: kv.Session, MinRevision: 3})
+			before := len(f.requests("b"))
+			_, err = f.rangeFrom(name, &kv.RangeRequest{Key: "k", Consistency: kv.Session, MinRevision: 3})
 			requireProblem(t, err, problem.BadRequest, "revision 3 is in the future: the map is at 2")
-			require.Len(t, f.asked("b"), before, "it would wait for the hold")
+			require.Len(t, f.requests("b"), before, "it would wait for the hold")
 		}
 
 		// Without a primary the replica itself waits for the revision.
-		f.names("")
+		f.setPrimary("")
 		synctest.Wait()
-		_, err = f.asks("b", &kv.RangeRequest{Key: "k", Consistency: kv.Session, MinRevision: 3})
+		_, err = f.rangeFrom("b", &kv.RangeRequest{Key: "k", Consistency: kv.Session, MinRevision: 3})
 		require.NoError(t, err)
-		require.EqualValues(t, 3, f.nodes["b"].read.MinRevision)
+		require.EqualValues(t, 3, f.nodes["b"].lastRead.MinRevision)
 	})
 }
 
-func TestASessionReadSaysWhichRevisionTheStandbyLacks(t *testing.T) {
-	play(t, nil, func(t *testing.T, f *fixture) {
-		f.names("a")
-		f.mayRead("b")
+func TestReplicas_ReportRevisionMissingOnStandby(t *testing.T) {
+	withFixture(t, nil, func(t *testing.T, f *fixture) {
+		f.setPrimary("a")
+		f.setStandby("b")
 		_, err := f.put("v")
 		require.NoError(t, err)
-		f.does("b", hangs)
-		_, err = f.asks("standby", &kv.RangeRequest{Key: "k", Consistency: kv.Session, MinRevision: 2})
+		f.setBehavior("b", hangs)
+		_, err = f.rangeFrom("standby", &kv.RangeRequest{Key: "k", Consistency: kv.Session, MinRevision: 2})
 		requireProblem(t, err, problem.NoPrimary, "standby b has not reached revision 2")
 	})
 }
 
 // A reader of a standby waits through a failover, and not for a standby to be started.
-func TestTheStandbyMayBeAnotherOne(t *testing.T) {
-	play(t, nil, func(t *testing.T, f *fixture) {
-		f.mayRead("a")
-		f.does("a", refuses)
+func TestReplicas_FollowStandbyChange(t *testing.T) {
+	withFixture(t, nil, func(t *testing.T, f *fixture) {
+		f.setStandby("a")
+		f.setBehavior("a", refusesConn)
 		go func() {
 			time.Sleep(standbyTimeout / 2)
 			f.change(func() { f.standby = "b" })
 		}()
-		node, err := f.from("standby", 0)
+		node, err := f.readFrom("standby", 0)
 		require.NoError(t, err)
 		require.Equal(t, "b", node)
 
-		f.does("b", says(problem.BadRequest))
-		_, err = f.from("standby", 0)
+		f.setBehavior("b", failsWith(problem.BadRequest))
+		_, err = f.readFrom("standby", 0)
 		requireProblem(t, err, problem.BadRequest, "so it is")
-		f.mayRead("")
+		f.setStandby("")
 		start := time.Now()
-		_, err = f.from("standby", 0)
+		_, err = f.readFrom("standby", 0)
 		requireProblem(t, err, problem.NoPrimary, "no standby is reachable")
 		require.Equal(t, standbyTimeout, time.Since(start))
 	})
@@ -141,60 +141,60 @@ func TestTheStandbyMayBeAnotherOne(t *testing.T) {
 
 // Where more replicas are asked than connections are kept to, what was not answered is asked
 // again.
-func TestAConnectionThatMakesRoomForOthers(t *testing.T) {
-	play(t, nil, func(t *testing.T, f *fixture) {
+func TestReplicas_RetryAfterConnectionEviction(t *testing.T) {
+	withFixture(t, nil, func(t *testing.T, f *fixture) {
 		f.change(func() {
 			for i := range maxReplicas {
 				name := fmt.Sprint("x", i)
-				f.nodes[name] = &node{fixture: f, name: name, ready: yes, act: responds}
+				f.nodes[name] = &node{fixture: f, name: name, ready: probeServing, behavior: responds}
 			}
 		})
-		f.does("a", inTurn(hangs, responds))
+		f.setBehavior("a", sequence(hangs, responds))
 		done := make(chan error, 1)
 		go func() {
-			_, err := f.from("a", 0)
+			_, err := f.readFrom("a", 0)
 			done <- err
 		}()
 		synctest.Wait()
 		for i := range maxReplicas {
-			_, err := f.from(fmt.Sprint("x", i), 0)
+			_, err := f.readFrom(fmt.Sprint("x", i), 0)
 			require.NoError(t, err)
 		}
 		require.NoError(t, <-done)
-		require.Len(t, f.asked("a"), 2)
+		require.Len(t, f.requests("a"), 2)
 		synctest.Wait()
-		require.Equal(t, maxReplicas, f.left)
+		require.Equal(t, maxReplicas, f.closedConns)
 
-		f.does("a", hangs)
+		f.setBehavior("a", hangs)
 		go func() {
-			_, err := f.from("a", 0)
+			_, err := f.readFrom("a", 0)
 			done <- err
 		}()
 		synctest.Wait()
 		f.Replicas.close()
 		requireProblem(t, <-done, problem.NoPrimary, "this process is stopping")
 		synctest.Wait()
-		require.Equal(t, maxReplicas+2, f.left)
+		require.Equal(t, maxReplicas+2, f.closedConns)
 	})
 }
 
 // Nothing is left of an old primary, or of the last one after Run.
-func TestWhatIsLeftOfAnOldPrimary(t *testing.T) {
+func TestClient_ClosesConnectionsToFormerPrimaries(t *testing.T) {
 	var after *fixture
-	play(t, nil, func(t *testing.T, f *fixture) {
+	withFixture(t, nil, func(t *testing.T, f *fixture) {
 		after = f
 		for i, name := range []string{"a", "b", "a", "b"} {
-			f.names(name)
+			f.setPrimary(name)
 			synctest.Wait()
 			start := time.Now()
 			_, err := f.get()
 			require.NoError(t, err)
 			require.Zero(t, time.Since(start))
-			require.Equal(t, i, f.left)
+			require.Equal(t, i, f.closedConns)
 		}
-		require.Len(t, f.asked("b"), 2)
+		require.Len(t, f.requests("b"), 2)
 	})
-	require.Equal(t, 4, after.left)
+	require.Equal(t, 4, after.closedConns)
 	_, err := after.Client.Range(context.Background(), &kv.RangeRequest{Key: "k"})
 	requireProblem(t, err, problem.NoPrimary, "this process is stopping")
 }

@@ -17,13 +17,13 @@ import (
 type otherProcess struct {
 	*Client
 	kv.Service // that passes requests on
-	passed     atomic.Int32
+	forwarded  atomic.Int32
 	stop       func()
 }
 
-// opens has a process pass requests on.
-func (f *fixture) opens(name string) *otherProcess {
-	p := &otherProcess{Client: New(Options{Route: f.known, Connect: func(address string, forward bool) Node {
+// startForwarder has a process pass requests on.
+func (f *fixture) startForwarder(name string) *otherProcess {
+	p := &otherProcess{Client: New(Options{Route: f.currentRoute, Connect: func(address string, forward bool) Node {
 		require.False(f.t, forward, "what was passed on is not passed on further")
 		return localNode{f.nodes[address]}
 	}})}
@@ -31,8 +31,8 @@ func (f *fixture) opens(name string) *otherProcess {
 	p.stop = f.run(p.Run)
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.others = append(f.others, name)
-	f.passing[name] = p
+	f.forwarderNames = append(f.forwarderNames, name)
+	f.forwarders[name] = p
 	return p
 }
 
@@ -41,40 +41,40 @@ func (o *otherProcess) Serves(context.Context) error { return o.CheckDirectRoute
 
 // Range implements [kv.Service].
 func (o *otherProcess) Range(ctx context.Context, r *kv.RangeRequest) (*kv.RangeResult, error) {
-	o.passed.Add(1)
+	o.forwarded.Add(1)
 	return o.Service.Range(ctx, r)
 }
 
 // Txn implements [kv.Service].
 func (o *otherProcess) Txn(ctx context.Context, t *kv.Txn) (*kv.TxnResult, error) {
-	o.passed.Add(1)
+	o.forwarded.Add(1)
 	return o.Service.Txn(ctx, t)
 }
 
 // Lease implements [kv.Service].
 func (o *otherProcess) Lease(ctx context.Context, r *kv.LeaseRequest) (*kv.LeaseResult, error) {
-	o.passed.Add(1)
+	o.forwarded.Add(1)
 	return o.Service.Lease(ctx, r)
 }
 
 // Watch implements [kv.Service].
 func (o *otherProcess) Watch(ctx context.Context, w *kv.WatchRequest) (kv.Watcher, error) {
-	o.passed.Add(1)
+	o.forwarded.Add(1)
 	return o.Service.Watch(ctx, w)
 }
 
-func TestAPrimaryThatServesAndIsNotReached(t *testing.T) {
-	play(t, nil, func(t *testing.T, f *fixture) {
-		m1, m2 := f.opens("m1"), f.opens("m2")
+func TestDetour_ReachesPartitionedPrimary(t *testing.T) {
+	withFixture(t, nil, func(t *testing.T, f *fixture) {
+		m1, m2 := f.startForwarder("m1"), f.startForwarder("m2")
 		defer m1.stop()
 		defer m2.stop()
-		f.cuts("a", "m1", "m2")
-		f.names("a")
+		f.partitionFrom("a", "m1", "m2")
+		f.setPrimary("a")
 		_, err := f.put("v")
 		requireProblem(t, err, problem.NoPrimary, "waited for")
-		require.Zero(t, m1.passed.Load()+m2.passed.Load(), "they are not reached either")
+		require.Zero(t, m1.forwarded.Load()+m2.forwarded.Load(), "they are not reached either")
 
-		f.cuts("a")
+		f.partitionFrom("a")
 		start := time.Now()
 		_, err = f.put("v")
 		require.NoError(t, err)
@@ -84,73 +84,73 @@ func TestAPrimaryThatServesAndIsNotReached(t *testing.T) {
 			require.NoError(t, err)
 		}
 		used, other, name := m1, m2, "m1"
-		if m2.passed.Load() > 0 {
+		if m2.forwarded.Load() > 0 {
 			used, other, name = m2, m1, "m2"
 		}
-		require.EqualValues(t, 11, used.passed.Load())
-		require.Zero(t, other.passed.Load())
+		require.EqualValues(t, 11, used.forwarded.Load())
+		require.Zero(t, other.forwarded.Load())
 
 		// Another process takes the place of one that is lost.
-		f.cuts("a", name)
+		f.partitionFrom("a", name)
 		start = time.Now()
 		_, err = f.put("w")
 		require.NoError(t, err)
-		require.Less(t, time.Since(start), silence+2*probeTimeout)
+		require.Less(t, time.Since(start), silenceTimeout+2*probeTimeout)
 
 		// The direct way is taken again once there is one.
-		f.cuts()
+		f.partitionFrom()
 		time.Sleep(directProbeInterval)
-		passed := m1.passed.Load() + m2.passed.Load()
+		passed := m1.forwarded.Load() + m2.forwarded.Load()
 		_, err = f.put("x")
 		require.NoError(t, err)
-		require.Equal(t, passed, m1.passed.Load()+m2.passed.Load())
+		require.Equal(t, passed, m1.forwarded.Load()+m2.forwarded.Load())
 		for _, value := range []string{"v", "w", "x"} {
-			require.Equal(t, 1, f.ledger.count(value))
+			require.Equal(t, 1, f.store.count(value))
 		}
 		require.Len(t, f.opened, 2)
 	})
 }
 
 // A new primary is asked directly first.
-func TestADetourEndsWithItsPrimary(t *testing.T) {
-	play(t, nil, func(t *testing.T, f *fixture) {
-		m := f.opens("m")
+func TestDetour_EndsOnFailover(t *testing.T) {
+	withFixture(t, nil, func(t *testing.T, f *fixture) {
+		m := f.startForwarder("m")
 		defer m.stop()
-		f.cuts("a")
-		f.names("a")
+		f.partitionFrom("a")
+		f.setPrimary("a")
 		_, err := f.put("v")
 		require.NoError(t, err)
-		require.EqualValues(t, 1, m.passed.Load())
-		f.names("b")
+		require.EqualValues(t, 1, m.forwarded.Load())
+		f.setPrimary("b")
 		synctest.Wait()
 		node, err := f.put("w")
 		require.NoError(t, err)
 		require.Equal(t, "b", node)
-		require.EqualValues(t, 1, m.passed.Load())
+		require.EqualValues(t, 1, m.forwarded.Load())
 	})
 }
 
 // What is lost behind the other process is sent again by the first one.
-func TestWhatIsLostOnADetour(t *testing.T) {
-	play(t, nil, func(t *testing.T, f *fixture) {
-		m := f.opens("m")
+func TestDetour_RetriesLostRequests(t *testing.T) {
+	withFixture(t, nil, func(t *testing.T, f *fixture) {
+		m := f.startForwarder("m")
 		defer m.stop()
-		f.cuts("a")
-		f.names("a")
-		f.does("a", inTurn(loses, refuses, responds))
+		f.partitionFrom("a")
+		f.setPrimary("a")
+		f.setBehavior("a", sequence(losesResponse, refusesConn, responds))
 		_, err := f.put("v")
 		require.NoError(t, err)
-		require.Equal(t, 1, f.ledger.count("v"))
-		f.does("a", inTurn(drops, refuses, responds))
+		require.Equal(t, 1, f.store.count("v"))
+		f.setBehavior("a", sequence(dropsRequest, refusesConn, responds))
 		_, err = f.get()
 		require.NoError(t, err)
 	})
 }
 
 // What another process has passed on is sent to the primary once, or not at all.
-func TestOnce(t *testing.T) {
-	play(t, nil, func(t *testing.T, f *fixture) {
-		m := f.opens("m")
+func TestForwarder_SendsAtMostOnce(t *testing.T) {
+	withFixture(t, nil, func(t *testing.T, f *fixture) {
+		m := f.startForwarder("m")
 		defer m.stop()
 		o := f.Forwarder()
 		w := &kv.WatchRequest{End: kv.NoEnd}
@@ -163,8 +163,8 @@ func TestOnce(t *testing.T) {
 			requireProblem(t, fn(), problem.NoPrimary, "no direct route to the primary")
 		}
 		require.Error(t, f.CheckDirectRoute())
-		f.cuts("a")
-		f.names("a")
+		f.partitionFrom("a")
+		f.setPrimary("a")
 		_, err := f.get()
 		require.NoError(t, err)
 		require.Error(t, f.CheckDirectRoute(), "it is reached by a detour only")
@@ -172,30 +172,30 @@ func TestOnce(t *testing.T) {
 			requireProblem(t, fn(), problem.NoPrimary, "no direct route to the primary")
 		}
 
-		f.names("b")
+		f.setPrimary("b")
 		synctest.Wait()
 		require.NoError(t, f.CheckDirectRoute())
 		require.NoError(t, ask["write"]())
 		require.NoError(t, ask["read"]())
 		for _, code := range []problem.Code{problem.NotPrimary, problem.Overloaded, problem.Compacted} {
-			f.does("b", says(code))
+			f.setBehavior("b", failsWith(code))
 			requireProblem(t, ask["write"](), code, "so it is")
 		}
 
 		// A caller that gives up says nothing of the primary.
-		f.does("b", hangs)
+		f.setBehavior("b", hangs)
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
 		_, err = get(ctx, o)
 		require.Error(t, err)
 		require.NoError(t, f.CheckDirectRoute())
 
-		f.does("b", refuses)
+		f.setBehavior("b", refusesConn)
 		probes := f.probes("b")
 		requireProblem(t, ask["write"](), problem.NoPrimary, "b did not respond")
 		synctest.Wait()
 		require.Equal(t, probes+1, f.probes("b"), "it is looked for anew")
-		f.does("b", drops)
+		f.setBehavior("b", dropsRequest)
 		requireProblem(t, ask["write"](), problem.OutcomeUnknown, "b did not respond")
 		require.Zero(t, f.Buffered())
 	})

@@ -21,10 +21,10 @@ type spreadFixture struct {
 	resent []string // standbys that left a read to the primary
 }
 
-func playTrio(t *testing.T, fn func(t *testing.T, s *spreadFixture)) {
+func withSpread(t *testing.T, fn func(t *testing.T, s *spreadFixture)) {
 	t.Helper()
 	s := &spreadFixture{}
-	play(t, func(_ *fixture, o *Options) {
+	withFixture(t, func(_ *fixture, o *Options) {
 		o.Resent = func(standby string) {
 			s.mu.Lock()
 			defer s.mu.Unlock()
@@ -33,10 +33,10 @@ func playTrio(t *testing.T, fn func(t *testing.T, s *spreadFixture)) {
 	}, func(t *testing.T, sc *fixture) {
 		s.fixture = sc
 		for name := range s.nodes {
-			s.does(name, after(ms))
+			s.setBehavior(name, respondsAfter(ms))
 		}
 		s.inSync = []string{"b", "c"}
-		s.names("a")
+		s.setPrimary("a")
 		s.SetSpread(true)
 		synctest.Wait()
 		fn(t, s)
@@ -52,8 +52,8 @@ func (s *spreadFixture) read() (node string, took time.Duration) {
 	return node, time.Since(start)
 }
 
-// shares reads n times, one after the other, and counts who answers.
-func (s *spreadFixture) shares(n int) map[string]int {
+// countByNode reads n times, one after the other, and counts who answers.
+func (s *spreadFixture) countByNode(n int) map[string]int {
 	s.t.Helper()
 	counts := map[string]int{}
 	for range n {
@@ -63,58 +63,58 @@ func (s *spreadFixture) shares(n int) map[string]int {
 	return counts
 }
 
-// even checks that the named replicas answer about the same number of reads, and others none.
-func (s *spreadFixture) even(names ...string) {
+// requireBalanced checks that the named replicas answer about the same number of reads, and others none.
+func (s *spreadFixture) requireBalanced(names ...string) {
 	s.t.Helper()
 	const each = 1000
-	counts := s.shares(each * len(names))
+	counts := s.countByNode(each * len(names))
 	require.Len(s.t, counts, len(names))
 	for _, name := range names {
 		require.InDelta(s.t, each, counts[name], each/5)
 	}
 }
 
-func TestEveryReplicaAnswersItsShare(t *testing.T) {
-	playTrio(t, func(t *testing.T, s *spreadFixture) {
-		s.even("a", "b", "c")
+func TestSpread_BalancesReads(t *testing.T) {
+	withSpread(t, func(t *testing.T, s *spreadFixture) {
+		s.requireBalanced("a", "b", "c")
 		for range 10 {
 			node, err := s.put("v")
 			require.NoError(t, err)
 			require.Equal(t, "a", node)
 		}
 		s.SetSpread(false)
-		s.even("a")
+		s.requireBalanced("a")
 	})
 }
 
 // What a standby does not answer the primary does, at once, and the standby rests.
-func TestWhatAStandbyDoesNotAnswerThePrimaryDoes(t *testing.T) {
-	for name, act := range map[string]act{
-		"lost": drops, "not sent": refuses, "not following": says(problem.NotPrimary), "overloaded": says(problem.Overloaded),
-		"broken": says(problem.OutcomeUnknown),
+func TestSpread_FallsBackToPrimary(t *testing.T) {
+	for name, act := range map[string]behavior{
+		"lost": dropsRequest, "not sent": refusesConn, "not following": failsWith(problem.NotPrimary), "overloaded": failsWith(problem.Overloaded),
+		"broken": failsWith(problem.OutcomeUnknown),
 	} {
 		t.Run(name, func(t *testing.T) {
-			playTrio(t, func(t *testing.T, s *spreadFixture) {
-				s.does("b", act)
+			withSpread(t, func(t *testing.T, s *spreadFixture) {
+				s.setBehavior("b", act)
 				for start := time.Now(); time.Since(start) < standbyBackoff; {
 					node, took := s.read()
 					require.NotEqual(t, "b", node)
 					require.Equal(t, ms, took)
 				}
-				require.Len(t, s.asked("b"), 1, "it rests")
+				require.Len(t, s.requests("b"), 1, "it rests")
 				require.Equal(t, []string{"b"}, s.resent)
-				s.does("b", after(ms))
+				s.setBehavior("b", respondsAfter(ms))
 				time.Sleep(standbyBackoff)
-				s.even("a", "b", "c")
+				s.requireBalanced("a", "b", "c")
 			})
 		})
 	}
 }
 
-func TestWhatAStandbySaysOfTheRequestCounts(t *testing.T) {
-	playTrio(t, func(t *testing.T, s *spreadFixture) {
+func TestSpread_ReturnsRequestErrors(t *testing.T) {
+	withSpread(t, func(t *testing.T, s *spreadFixture) {
 		for _, name := range []string{"a", "b", "c"} {
-			s.does(name, says(problem.BadRequest))
+			s.setBehavior(name, failsWith(problem.BadRequest))
 		}
 		for range 20 {
 			_, err := s.get()
@@ -126,9 +126,9 @@ func TestWhatAStandbySaysOfTheRequestCounts(t *testing.T) {
 
 // A standby that is silent, although it is in the set, costs the patience once and is then
 // tried now and then.
-func TestASilentStandbyIsNotWaitedFor(t *testing.T) {
-	playTrio(t, func(t *testing.T, s *spreadFixture) {
-		s.does("b", hangs)
+func TestSpread_HedgesUnresponsiveStandby(t *testing.T) {
+	withSpread(t, func(t *testing.T, s *spreadFixture) {
+		s.setBehavior("b", hangs)
 		late := 0
 		for start := time.Now(); time.Since(start) < 10*time.Second; {
 			node, took := s.read()
@@ -139,41 +139,41 @@ func TestASilentStandbyIsNotWaitedFor(t *testing.T) {
 			}
 		}
 		require.InDelta(t, 9, late, 2)
-		s.does("b", after(ms))
+		s.setBehavior("b", respondsAfter(ms))
 		time.Sleep(2 * standbyBackoff)
-		s.even("a", "b", "c")
+		s.requireBalanced("a", "b", "c")
 	})
 }
 
 // Where the primary is as late no standby is to blame.
-func TestAStallOfAllIsNoStandbysFault(t *testing.T) {
-	playTrio(t, func(t *testing.T, s *spreadFixture) {
-		s.does("a", after(200*ms))
-		s.does("b", hangs)
-		s.does("c", hangs)
+func TestSpread_DoesNotPenalizeStandbysInGlobalStall(t *testing.T) {
+	withSpread(t, func(t *testing.T, s *spreadFixture) {
+		s.setBehavior("a", respondsAfter(200*ms))
+		s.setBehavior("b", hangs)
+		s.setBehavior("c", hangs)
 		for range 20 {
 			node, took := s.read()
 			require.Equal(t, "a", node)
 			require.LessOrEqual(t, took, hedgeDelay+200*ms)
 		}
 		for _, name := range []string{"a", "b", "c"} {
-			s.does(name, after(ms))
+			s.setBehavior(name, respondsAfter(ms))
 		}
-		s.even("a", "b", "c")
+		s.requireBalanced("a", "b", "c")
 	})
 }
 
 // The standby that was asked first may still be the first to answer. The other answer is
 // closed.
-func TestTheFirstAnswerCounts(t *testing.T) {
-	playTrio(t, func(t *testing.T, s *spreadFixture) {
+func TestSpread_UsesFirstResponse(t *testing.T) {
+	withSpread(t, func(t *testing.T, s *spreadFixture) {
 		var closed atomic.Int32
 		s.nodes["a"].free = func() { closed.Add(1) }
-		s.does("a", func(_ context.Context, apply func() error) error {
+		s.setBehavior("a", func(_ context.Context, apply func() error) error {
 			time.Sleep(30 * ms) // and takes no notice of the end
 			return apply()
 		})
-		s.does("b", after(hedgeDelay+20*ms))
+		s.setBehavior("b", respondsAfter(hedgeDelay+20*ms))
 		s.change(func() { s.inSync = []string{"b"} })
 		synctest.Wait()
 		for {
@@ -191,14 +191,14 @@ func TestTheFirstAnswerCounts(t *testing.T) {
 }
 
 // What is under way to a standby that leaves the set is asked elsewhere.
-func TestAStandbyThatLeavesTheSet(t *testing.T) {
+func TestSpread_RetriesWhenStandbyLeavesInSyncSet(t *testing.T) {
 	for name, leave := range map[string]func(s *spreadFixture){
 		"removed":   func(s *spreadFixture) { s.inSync = []string{"c"} },
 		"new epoch": func(s *spreadFixture) { s.target.Epoch++ },
 	} {
 		t.Run(name, func(t *testing.T) {
-			playTrio(t, func(t *testing.T, s *spreadFixture) {
-				s.does("b", hangs)
+			withSpread(t, func(t *testing.T, s *spreadFixture) {
+				s.setBehavior("b", hangs)
 				var reading sync.WaitGroup
 				for range 10 {
 					reading.Go(func() {
@@ -216,9 +216,9 @@ func TestAStandbyThatLeavesTheSet(t *testing.T) {
 }
 
 // A standby that stays in the set is not disturbed by other news.
-func TestAStandbyThatStaysInTheSet(t *testing.T) {
-	playTrio(t, func(t *testing.T, s *spreadFixture) {
-		s.does("c", after(20*ms))
+func TestSpread_KeepsReadsAcrossRouteUpdates(t *testing.T) {
+	withSpread(t, func(t *testing.T, s *spreadFixture) {
+		s.setBehavior("c", respondsAfter(20*ms))
 		var reading sync.WaitGroup
 		for range 10 {
 			reading.Go(func() { s.read() })
@@ -228,21 +228,21 @@ func TestAStandbyThatStaysInTheSet(t *testing.T) {
 		s.change(func() { s.inSync = []string{"c"} })
 		reading.Wait()
 		require.Empty(t, s.resent)
-		s.does("c", after(ms))
+		s.setBehavior("c", respondsAfter(ms))
 		s.change(func() { s.inSync = nil })
 		synctest.Wait()
-		s.even("a")
+		s.requireBalanced("a")
 		s.change(func() { s.inSync = []string{"b"} })
 		synctest.Wait()
-		s.even("a", "b")
+		s.requireBalanced("a", "b")
 	})
 }
 
 // The hold is for all of a read, and is that of its beginning.
-func TestTheHoldOfASpreadRead(t *testing.T) {
-	playTrio(t, func(t *testing.T, s *spreadFixture) {
+func TestSpread_SharesOneRequestTimeout(t *testing.T) {
+	withSpread(t, func(t *testing.T, s *spreadFixture) {
 		for _, name := range []string{"a", "b", "c"} {
-			s.does(name, hangs)
+			s.setBehavior(name, hangs)
 		}
 		for range 5 {
 			start := time.Now()
@@ -253,42 +253,42 @@ func TestTheHoldOfASpreadRead(t *testing.T) {
 	})
 }
 
-func TestACallerOfASpreadReadGivesUp(t *testing.T) {
-	playTrio(t, func(t *testing.T, s *spreadFixture) {
-		s.does("b", after(20*ms))
-		s.does("c", after(20*ms))
+func TestSpread_CancellationDoesNotPenalizeStandbys(t *testing.T) {
+	withSpread(t, func(t *testing.T, s *spreadFixture) {
+		s.setBehavior("b", respondsAfter(20*ms))
+		s.setBehavior("c", respondsAfter(20*ms))
 		for range 20 {
 			ctx, cancel := context.WithTimeout(t.Context(), 10*ms)
 			_, _ = get(ctx, s)
 			cancel()
 		}
-		s.does("b", after(ms))
-		s.does("c", after(ms))
-		s.even("a", "b", "c") // that says nothing of the standbys
+		s.setBehavior("b", respondsAfter(ms))
+		s.setBehavior("c", respondsAfter(ms))
+		s.requireBalanced("a", "b", "c") // that says nothing of the standbys
 		require.Empty(t, s.resent)
 	})
 }
 
 // Without a primary no standby can confirm anything.
-func TestASpreadReadWaitsForAPrimary(t *testing.T) {
-	playTrio(t, func(t *testing.T, s *spreadFixture) {
-		s.names("")
+func TestSpread_WaitsForPrimary(t *testing.T) {
+	withSpread(t, func(t *testing.T, s *spreadFixture) {
+		s.setPrimary("")
 		synctest.Wait()
 		go func() {
 			time.Sleep(time.Second)
-			s.names("a")
+			s.setPrimary("a")
 		}()
 		node, took := s.read()
 		require.Equal(t, "a", node)
 		require.Equal(t, time.Second+ms, took)
-		require.Empty(t, s.asked("b"))
-		s.even("a", "b", "c")
+		require.Empty(t, s.requests("b"))
+		s.requireBalanced("a", "b", "c")
 	})
 }
 
 // All pages of an answer come from the replica that has begun it, as long as it is there.
-func TestAnswerInPagesStaysWhereItBegan(t *testing.T) {
-	playTrio(t, func(t *testing.T, s *spreadFixture) {
+func TestSpread_KeepsPagesOnOneReplica(t *testing.T) {
+	withSpread(t, func(t *testing.T, s *spreadFixture) {
 		for _, name := range []string{"b", "c"} {
 			r := &kv.RangeRequest{End: kv.NoEnd, At: 1, Node: name}
 			for range 10 {
@@ -296,7 +296,7 @@ func TestAnswerInPagesStaysWhereItBegan(t *testing.T) {
 				require.NoError(t, err)
 				require.Equal(t, name, res.Node)
 			}
-			s.does(name, refuses)
+			s.setBehavior(name, refusesConn)
 			res, err := s.Range(t.Context(), r)
 			require.NoError(t, err)
 			require.Equal(t, "a", res.Node)
@@ -305,14 +305,14 @@ func TestAnswerInPagesStaysWhereItBegan(t *testing.T) {
 }
 
 // If that replica is silent, the other pages come from the one that answers instead.
-func TestAnswerInPagesLeavesASilentStandby(t *testing.T) {
-	playTrio(t, func(t *testing.T, s *spreadFixture) {
+func TestSpread_MovesPagesOffUnresponsiveStandby(t *testing.T) {
+	withSpread(t, func(t *testing.T, s *spreadFixture) {
 		for _, name := range []string{"b", "c"} {
-			s.does(name, inTurn(responds, hangs))
+			s.setBehavior(name, sequence(responds, hangs))
 		}
 		for range 10 {
 			start := time.Now()
-			s.pages(s, 20)
+			s.readPages(s, 20)
 			require.Less(t, time.Since(start), 3*hedgeDelay)
 		}
 	})

@@ -9,7 +9,7 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-func TestClientsAreSentToAFollowerOnlyIfItIsThePrimary(t *testing.T) {
+func TestRoute_ListsAsyncStandbyOnlyAsPrimary(t *testing.T) {
 	nodes := []wire.NodeInfo{{Name: "a", UUID: "A", Address: "a:1"}, {Name: "far", UUID: "F", Address: "far:1"}}
 	for primary, want := range map[protocol.UUID][]string{"A": {"m:1", "a:1"}, "F": {"m:1", "a:1", "far:1"}} {
 		rec := protocol.MapConfig{Primary: protocol.ReplicaIncarnation{UUID: primary}, AsyncStandbys: []protocol.UUID{"F"}}

@@ -38,11 +38,11 @@ func sampleChanges(rng *rand.Rand) (all changes) {
 // feed is a watch at one node. With rng it passes transactions on in parts, reports
 // progress at any time, and breaks.
 type feed struct {
-	all    changes
-	at     kv.Revision // passed on whole
-	passed int         // entries of the next one
-	rng    *rand.Rand
-	closed func()
+	all       changes
+	at        kv.Revision // passed on whole
+	delivered int         // entries of the next one
+	rng       *rand.Rand
+	closed    func()
 }
 
 // Next implements [kv.Watcher].
@@ -68,17 +68,17 @@ func (f *feed) Next(ctx context.Context, quiet time.Duration) (kv.Event, error) 
 				errLost, errUnsent, problem.Errorf(problem.NoPrimary, "it stops"), problem.Errorf(problem.OutcomeUnknown, "it breaks"),
 			}[f.rng.IntN(4)]
 		case 1:
-			if f.passed == 0 {
+			if f.delivered == 0 {
 				f.at = max(f.at, next.Revision-1)
 			}
 			return kv.Event{Revision: f.at}, nil
 		}
-		end = f.passed + 1 + f.rng.IntN(end-f.passed)
+		end = f.delivered + 1 + f.rng.IntN(end-f.delivered)
 	}
-	e := kv.Event{Revision: next.Revision, Offset: f.passed, Entries: next.Entries[f.passed:end], Before: next.Before[f.passed:end], Partial: end < len(next.Entries)}
-	f.passed = end
+	e := kv.Event{Revision: next.Revision, Offset: f.delivered, Entries: next.Entries[f.delivered:end], Before: next.Before[f.delivered:end], Partial: end < len(next.Entries)}
+	f.delivered = end
 	if !e.Partial {
-		f.at, f.passed = next.Revision, 0
+		f.at, f.delivered = next.Revision, 0
 	}
 	return e, nil
 }
@@ -92,11 +92,11 @@ func (f *feed) Close() {
 
 // Whatever its sources do, a watch neither misses nor repeats anything, and what follows a
 // part is the next part.
-func TestAWatchMissesAndRepeatsNothing(t *testing.T) {
+func TestWatch_DeliversExactlyOnce(t *testing.T) {
 	for seed := range uint64(300) {
 		rng := rand.New(rand.NewPCG(seed, 1))
 		all, sources := sampleChanges(rng), 0
-		play(t, nil, func(t *testing.T, f *fixture) {
+		withFixture(t, nil, func(t *testing.T, f *fixture) {
 			f.nodes["a"].watch = func(_ context.Context, r *kv.WatchRequest) (kv.Watcher, error) {
 				if rng.IntN(4) == 0 {
 					return nil, errLost
@@ -104,11 +104,11 @@ func TestAWatchMissesAndRepeatsNothing(t *testing.T) {
 				sources++
 				w := &feed{all: all, at: r.After, rng: rng, closed: func() { sources-- }}
 				if rng.IntN(2) == 0 { // else it repeats what was passed on
-					w.passed = r.Delivered
+					w.delivered = r.Delivered
 				}
 				return w, nil
 			}
-			f.names("a")
+			f.setPrimary("a")
 			w, err := f.Watch(t.Context(), &kv.WatchRequest{End: kv.NoEnd, After: 1})
 			require.NoError(t, err)
 			var got changes
@@ -136,8 +136,8 @@ func TestAWatchMissesAndRepeatsNothing(t *testing.T) {
 	}
 }
 
-func TestAWatchGoesOnAtTheNextPrimary(t *testing.T) {
-	play(t, nil, func(t *testing.T, f *fixture) {
+func TestWatch_ResumesOnNewPrimary(t *testing.T) {
+	withFixture(t, nil, func(t *testing.T, f *fixture) {
 		all := sampleChanges(rand.New(rand.NewPCG(1, 1)))
 		closed := 0
 		f.nodes["a"].watch = func(_ context.Context, r *kv.WatchRequest) (kv.Watcher, error) {
@@ -146,7 +146,7 @@ func TestAWatchGoesOnAtTheNextPrimary(t *testing.T) {
 		f.nodes["b"].watch = func(_ context.Context, r *kv.WatchRequest) (kv.Watcher, error) {
 			return &feed{all: all, at: r.After}, nil
 		}
-		f.names("a")
+		f.setPrimary("a")
 		w, err := f.Watch(t.Context(), &kv.WatchRequest{End: kv.NoEnd, After: 1})
 		require.NoError(t, err)
 		defer w.Close()
@@ -155,7 +155,7 @@ func TestAWatchGoesOnAtTheNextPrimary(t *testing.T) {
 		require.Equal(t, all[0], e)
 		go func() {
 			time.Sleep(time.Second)
-			f.names("b")
+			f.setPrimary("b")
 		}()
 		start := time.Now()
 		e, err = w.Next(t.Context(), time.Hour)
@@ -166,8 +166,8 @@ func TestAWatchGoesOnAtTheNextPrimary(t *testing.T) {
 	})
 }
 
-func TestAWatchGoesOnAfterALongOutage(t *testing.T) {
-	play(t, nil, func(t *testing.T, f *fixture) {
+func TestWatch_ResumesAfterLongOutage(t *testing.T) {
+	withFixture(t, nil, func(t *testing.T, f *fixture) {
 		all := sampleChanges(rand.New(rand.NewPCG(1, 1)))
 		ended := false
 		f.nodes["a"].watch = func(_ context.Context, r *kv.WatchRequest) (kv.Watcher, error) {
@@ -176,28 +176,28 @@ func TestAWatchGoesOnAfterALongOutage(t *testing.T) {
 			}
 			return &feed{all: all[:1], at: r.After}, nil
 		}
-		f.names("a")
+		f.setPrimary("a")
 		w, err := f.Watch(t.Context(), &kv.WatchRequest{End: kv.NoEnd, After: 1})
 		require.NoError(t, err)
 		defer w.Close()
 		e, err := w.Next(t.Context(), time.Hour)
 		require.NoError(t, err)
 		require.Equal(t, all[0], e)
-		f.names("")
+		f.setPrimary("")
 		for range 3 {
 			_, err = w.Next(t.Context(), time.Hour)
 			requireProblem(t, err, problem.NoPrimary, "waited for 10s")
 		}
 		ended = true
-		f.names("a")
+		f.setPrimary("a")
 		e, err = w.Next(t.Context(), time.Hour)
 		require.NoError(t, err)
 		require.Equal(t, all[1], e)
 	})
 }
 
-func TestAWatchThatFindsNoSource(t *testing.T) {
-	play(t, nil, func(t *testing.T, f *fixture) {
+func TestWatch_FailsWithoutSource(t *testing.T) {
+	withFixture(t, nil, func(t *testing.T, f *fixture) {
 		start := time.Now()
 		_, err := f.Watch(t.Context(), &kv.WatchRequest{End: kv.NoEnd})
 		requireProblem(t, err, problem.NoPrimary, "waited for 10s: no primary is available")
@@ -207,7 +207,7 @@ func TestAWatchThatFindsNoSource(t *testing.T) {
 			f.nodes["a"].watch = func(context.Context, *kv.WatchRequest) (kv.Watcher, error) {
 				return nil, problem.Errorf(code, "so it is")
 			}
-			f.names("a")
+			f.setPrimary("a")
 			_, err = f.Watch(t.Context(), &kv.WatchRequest{End: kv.NoEnd})
 			requireProblem(t, err, code, "so it is")
 		}
@@ -216,16 +216,16 @@ func TestAWatchThatFindsNoSource(t *testing.T) {
 		asked := 0
 		f.nodes["b"].watch = func(context.Context, *kv.WatchRequest) (kv.Watcher, error) {
 			asked++
-			return broken{}, nil
+			return brokenWatcher{}, nil
 		}
-		f.names("b")
+		f.setPrimary("b")
 		synctest.Wait()
 		w, err := f.Watch(t.Context(), &kv.WatchRequest{End: kv.NoEnd})
 		require.NoError(t, err)
 		defer w.Close()
 		go func() {
 			time.Sleep(time.Second)
-			f.names("a")
+			f.setPrimary("a")
 		}()
 		_, err = w.Next(t.Context(), time.Minute)
 		requireProblem(t, err, problem.BadRequest, "so it is")
@@ -233,19 +233,21 @@ func TestAWatchThatFindsNoSource(t *testing.T) {
 	})
 }
 
-// broken is a source that brings nothing.
-type broken struct{}
+// brokenWatcher is a source that brings nothing.
+type brokenWatcher struct{}
 
 // Next implements [kv.Watcher].
-func (broken) Next(context.Context, time.Duration) (kv.Event, error) { return kv.Event{}, errLost }
+func (brokenWatcher) Next(context.Context, time.Duration) (kv.Event, error) {
+	return kv.Event{}, errLost
+}
 
 // Close implements [kv.Watcher].
-func (broken) Close() {}
+func (brokenWatcher) Close() {}
 
-func TestTheEndOfAWatch(t *testing.T) {
-	play(t, nil, func(t *testing.T, f *fixture) {
+func TestWatch_EndsOnDeadlineAndDrain(t *testing.T) {
+	withFixture(t, nil, func(t *testing.T, f *fixture) {
 		f.nodes["a"].watch = func(_ context.Context, r *kv.WatchRequest) (kv.Watcher, error) { return &feed{at: r.After}, nil }
-		f.names("a")
+		f.setPrimary("a")
 		w, err := f.Watch(t.Context(), &kv.WatchRequest{End: kv.NoEnd, After: 7})
 		require.NoError(t, err)
 		defer w.Close()
@@ -265,20 +267,20 @@ func TestTheEndOfAWatch(t *testing.T) {
 		f.Drain()
 		synctest.Wait()
 		require.Empty(t, done, "what is under way goes on")
-		f.names("")
+		f.setPrimary("")
 		requireProblem(t, <-done, problem.NoPrimary, "this process is stopping")
 		_, is := errors.AsType[*problem.Error](err)
 		require.False(t, is)
 	})
 }
 
-func TestTheWaitForASourceIsBounded(t *testing.T) {
-	play(t, nil, func(t *testing.T, f *fixture) {
+func TestWatch_TimesOutWhileOpening(t *testing.T) {
+	withFixture(t, nil, func(t *testing.T, f *fixture) {
 		f.nodes["a"].watch = func(ctx context.Context, _ *kv.WatchRequest) (kv.Watcher, error) {
 			<-ctx.Done()
 			return nil, ctx.Err()
 		}
-		f.names("a")
+		f.setPrimary("a")
 		start := time.Now()
 		_, err := f.Watch(t.Context(), &kv.WatchRequest{End: kv.NoEnd})
 		requireProblem(t, err, problem.Overloaded, "waited for 10s: primary a did not respond in time")
@@ -287,11 +289,11 @@ func TestTheWaitForASourceIsBounded(t *testing.T) {
 }
 
 // A caller that does not wait for changes still waits for the rest of an event.
-func TestTheRestOfAnEventIsWaitedFor(t *testing.T) {
-	play(t, nil, func(t *testing.T, f *fixture) {
-		source := &slowPart{ready: time.Now().Add(time.Minute)}
+func TestWatch_WaitsForRestOfPartialEvent(t *testing.T) {
+	withFixture(t, nil, func(t *testing.T, f *fixture) {
+		source := &slowPartWatcher{ready: time.Now().Add(time.Minute)}
 		f.nodes["a"].watch = func(context.Context, *kv.WatchRequest) (kv.Watcher, error) { return source, nil }
-		f.names("a")
+		f.setPrimary("a")
 		w, err := f.Watch(t.Context(), &kv.WatchRequest{End: kv.NoEnd, After: 1})
 		require.NoError(t, err)
 		defer w.Close()
@@ -305,15 +307,15 @@ func TestTheRestOfAnEventIsWaitedFor(t *testing.T) {
 	})
 }
 
-// slowPart is a source whose only event comes in two parts, the second one late.
-type slowPart struct {
-	broken
+// slowPartWatcher is a source whose only event comes in two parts, the second one late.
+type slowPartWatcher struct {
+	brokenWatcher
 	ready time.Time
 	asked int
 }
 
 // Next implements [kv.Watcher].
-func (p *slowPart) Next(ctx context.Context, quiet time.Duration) (kv.Event, error) {
+func (p *slowPartWatcher) Next(ctx context.Context, quiet time.Duration) (kv.Event, error) {
 	p.asked++
 	part := kv.Event{Revision: 2, Offset: min(1, p.asked-1), Entries: []*kv.Entry{{Key: "k", Mod: 2}}, Partial: p.asked == 1}
 	if p.asked == 1 || p.asked > 1000 || !time.Now().Before(p.ready) {

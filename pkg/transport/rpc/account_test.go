@@ -27,18 +27,18 @@ func smallMachine() *quota.Ledger {
 	return quota.NewLedger(quota.LimitsFor(256<<20, 1024), access.CallerOf)
 }
 
-// playMember is play between two members on small machines. The users ann and ben may write to the map 0 only. as returns
+// withMembers is play between two members on small machines. The users ann and ben may write to the map 0 only. as returns
 // the context of a user's request.
-func playMember(t *testing.T, fn func(t *testing.T, f *fixture, as func(user string) context.Context)) {
+func withMembers(t *testing.T, fn func(t *testing.T, f *fixture, as func(user string) context.Context)) {
 	member := access.Peer{Encrypted: true, Role: access.RoleMonitor, Name: "m1"}
 	users, only := new(access.Users), new(protocol.MapID)
 	users.Set(protocol.Users{Version: 1, List: []protocol.User{
 		{Name: "ann", Can: protocol.MayWrite, Map: only}, {Name: "ben", Can: protocol.MayWrite, Map: only},
 	}})
-	perform(t, func(f *fixture) http.Handler {
-		f.own, f.memory = smallMachine(), smallMachine()
+	withHandler(t, func(f *fixture) http.Handler {
+		f.clientLedger, f.serverLedger = smallMachine(), smallMachine()
 		services := Services{Local: f.service, Any: f.service, Serves: f.service.Serves, Users: users}
-		f.server = NewServer(services, f.memory, zerolog.Nop())
+		f.server = NewServer(services, f.serverLedger, zerolog.Nop())
 		return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			f.server.ServeHTTP(w, r.WithContext(access.WithPeer(r.Context(), member)))
 		})
@@ -52,14 +52,14 @@ func playMember(t *testing.T, fn func(t *testing.T, f *fixture, as func(user str
 	})
 }
 
-func TestOneUserLeavesRoomOnASharedConnection(t *testing.T) {
+func TestQuota_IsolatesUsersOnSharedConnection(t *testing.T) {
 	for name, tc := range map[string]struct{ size, fit int }{
 		"calls": {1, 1024},
 		"bytes": {1 << 20, 27},
 	} {
 		t.Run(name, func(t *testing.T) {
-			playMember(t, func(t *testing.T, f *fixture, as func(string) context.Context) {
-				stuck := f.service.stick()
+			withMembers(t, func(t *testing.T, f *fixture, as func(string) context.Context) {
+				stuck := f.service.blockStuckKey()
 				for range tc.fit {
 					go func() { _ = f.put(as("ann"), "stuck", pattern(tc.size)) }()
 				}
@@ -77,9 +77,9 @@ func TestOneUserLeavesRoomOnASharedConnection(t *testing.T) {
 	}
 }
 
-func TestPollsAreChargedAsWatches(t *testing.T) {
-	play(t, func(t *testing.T, f *fixture) {
-		f.follow()
+func TestQuota_ChargesPollsAsWatches(t *testing.T) {
+	withFixture(t, func(t *testing.T, f *fixture) {
+		f.serveFeed()
 		for i := range 4 { // The caller may have three.
 			w, err := f.Watch(t.Context(), &kv.WatchRequest{Key: "a", After: 2})
 			if i == 3 {
@@ -96,11 +96,11 @@ func TestPollsAreChargedAsWatches(t *testing.T) {
 	})
 }
 
-func TestTheRightIsCheckedBeforeTheBodyHasArrived(t *testing.T) {
-	playMember(t, func(t *testing.T, f *fixture, _ func(string) context.Context) {
+func TestServer_AuthorizesBeforeReadingBody(t *testing.T) {
+	withMembers(t, func(t *testing.T, f *fixture, _ func(string) context.Context) {
 		b := appendCallHead(beginCallFrame(nil), callHead{method: methodTxn, length: MaxCall, user: "ann"})
 		sealCallFrame(b, frameCall, 1, len(b))
-		p := f.peer()
+		p := f.dialRaw()
 		defer p.conn.Close()
 		for _, part := range binary.AppendUvarint(nil, 1000) {
 			b = appendPart(b, frameMore, 1, []byte{part})
@@ -109,12 +109,12 @@ func TestTheRightIsCheckedBeforeTheBodyHasArrived(t *testing.T) {
 		got, payload := p.read()
 		require.Equal(t, frameLast, got)
 		require.Contains(t, string(payload), "user ann lacks read permission")
-		require.Zero(t, f.memory.Used(quota.Bytes))
+		require.Zero(t, f.serverLedger.Used(quota.Bytes))
 	})
 }
 
-// reads returns a transaction of so many operations that are as small as possible.
-func reads(n int) *kv.Txn {
+// readTxn returns a transaction of so many operations that are as small as possible.
+func readTxn(n int) *kv.Txn {
 	t := &kv.Txn{Then: make([]kv.Op, n)}
 	for i := range t.Then {
 		t.Then[i].Kind = kv.OpRange
@@ -122,10 +122,10 @@ func reads(n int) *kv.Txn {
 	return t
 }
 
-func TestWhatACallBecomesIsCharged(t *testing.T) {
-	play(t, func(t *testing.T, f *fixture) {
-		txn := reads(2000)
-		other := f.take(f.memory, largeBytes-100<<10)
+func TestQuota_ChargesDecodedSize(t *testing.T) {
+	withFixture(t, func(t *testing.T, f *fixture) {
+		txn := readTxn(2000)
+		other := f.reserve(f.serverLedger, largeBytes-100<<10)
 		_, err := f.Txn(t.Context(), txn)
 		require.ErrorIs(t, err, ErrNoMemory)
 		require.ErrorIs(t, err, ErrNotSent)
@@ -133,21 +133,21 @@ func TestWhatACallBecomesIsCharged(t *testing.T) {
 
 		tiny := &series{entries: 1000, size: 1}
 		f.service.read = tiny.read
-		page, err := f.all()
+		page, err := f.rangeAll()
 		require.NoError(t, err)
-		require.Greater(t, f.own.Used(quota.Bytes), int64(tiny.entries*50))
+		require.Greater(t, f.clientLedger.Used(quota.Bytes), int64(tiny.entries*50))
 		page.Close()
 	})
 }
 
-func TestTheLargestCallsPassOnASmallMachine(t *testing.T) {
+func TestQuota_AdmitsLargestCallsOnSmallMachine(t *testing.T) {
 	testsize.FullOnly(t)
 	const most = kv.MaxTxn/40 - 1
-	nested := reads(most / 2)
+	nested := readTxn(most / 2)
 	for i := range nested.Then {
 		nested.Then[i] = kv.Op{Kind: kv.OpTxn, Txn: new(kv.Txn)}
 	}
-	playMember(t, func(t *testing.T, f *fixture, as func(string) context.Context) {
+	withMembers(t, func(t *testing.T, f *fixture, as func(string) context.Context) {
 		f.options.Forward = true // Such a call takes the most.
 		response := func(ops, entries, size int) *kv.TxnResult {
 			res := &kv.TxnResult{Outcome: kv.Outcome{Ops: make([]kv.OpResult, ops)}}
@@ -160,10 +160,10 @@ func TestTheLargestCallsPassOnASmallMachine(t *testing.T) {
 			txn *kv.Txn
 			res *kv.TxnResult
 		}{
-			{reads(most), response(most, 0, 0)},
+			{readTxn(most), response(most, 0, 0)},
 			{nested, response(most/2, 0, 0)},
-			{reads(1), response(1, kv.MaxRead/(kv.EntryCost+6), 0)},
-			{reads(1), response(1, 8, 1<<20-100)},
+			{readTxn(1), response(1, kv.MaxRead/(kv.EntryCost+6), 0)},
+			{readTxn(1), response(1, 8, 1<<20-100)},
 		} {
 			require.LessOrEqual(t, tc.txn.Size(), kv.MaxTxn)
 			f.service.txn = func(context.Context, *kv.Txn) (*kv.TxnResult, error) { return tc.res, nil }
@@ -171,30 +171,30 @@ func TestTheLargestCallsPassOnASmallMachine(t *testing.T) {
 			require.NoError(t, err)
 			synctest.Wait()
 		}
-		_, err := f.Txn(as("ann"), reads(most+1))
+		_, err := f.Txn(as("ann"), readTxn(most+1))
 		require.Equal(t, problem.TooLarge, problem.CodeOf(err))
 	})
 }
 
 // The account fills up at both ends while a write is executed.
-func TestTheAnswerToAWriteHasRoom(t *testing.T) {
+func TestQuota_AlwaysAdmitsWriteResponse(t *testing.T) {
 	for _, size := range []int{1, 20_000, 200_000} {
-		play(t, func(t *testing.T, f *fixture) {
-			server := f.memory.Charge(t.Context())
+		withFixture(t, func(t *testing.T, f *fixture) {
+			server := f.serverLedger.Charge(t.Context())
 			defer server.Release()
-			defer f.take(f.own, fixtureBytes).Release()
+			defer f.reserve(f.clientLedger, fixtureBytes).Release()
 			f.service.txn = func(ctx context.Context, txn *kv.Txn) (*kv.TxnResult, error) {
 				server.Overdraw(quota.Bytes, fixtureBytes)
-				return new(service).Txn(ctx, txn)
+				return new(fakeService).Txn(ctx, txn)
 			}
 			require.NoError(t, f.put(t.Context(), "k", pattern(size)))
 		})
 	}
 }
 
-func TestALongErrorIsCutIfItHasNoRoom(t *testing.T) {
-	play(t, func(t *testing.T, f *fixture) {
-		defer f.take(f.memory, fixtureBytes-2*smallResponse).Release()
+func TestQuota_TruncatesLongError(t *testing.T) {
+	withFixture(t, func(t *testing.T, f *fixture) {
+		defer f.reserve(f.serverLedger, fixtureBytes-2*smallResponse).Release()
 		f.service.serves = func(context.Context, bool) error {
 			return problem.Errorf(problem.BadRequest, "%s", strings.Repeat("x", problem.MaxDetail))
 		}
@@ -204,12 +204,12 @@ func TestALongErrorIsCutIfItHasNoRoom(t *testing.T) {
 	})
 }
 
-func TestAReadWithoutRoomForItsAnswerCanBeSentAgain(t *testing.T) {
-	play(t, func(t *testing.T, f *fixture) {
-		f.large(20_000, 1)
-		for _, ledger := range []*quota.Ledger{f.memory, f.own} {
-			other := f.take(ledger, fixtureBytes-4*smallResponse)
-			_, err := f.all()
+func TestQuota_RejectsReadRetryably(t *testing.T) {
+	withFixture(t, func(t *testing.T, f *fixture) {
+		f.serveLargeValues(20_000, 1)
+		for _, ledger := range []*quota.Ledger{f.serverLedger, f.clientLedger} {
+			other := f.reserve(ledger, fixtureBytes-4*smallResponse)
+			_, err := f.rangeAll()
 			require.ErrorIs(t, err, ErrNoMemory)
 			other.Release()
 		}
@@ -217,17 +217,17 @@ func TestAReadWithoutRoomForItsAnswerCanBeSentAgain(t *testing.T) {
 }
 
 // Whatever makes the server answer, a client that does not read is no longer read from, and is then disconnected.
-func TestAClientThatDoesNotReadMakesNothingGrow(t *testing.T) {
-	text := txnText(writing("k", "v"))
+func TestServer_DisconnectsClientThatDoesNotRead(t *testing.T) {
+	text := encodedTxn(putTxn("k", "v"))
 	for name, next := range map[string]func(number uint64) []byte{
 		"pings": func(uint64) []byte { return frame.Append(nil, framePing, 0, nil) },
 		"voids": func(number uint64) []byte { return appendPart(nil, frameVoid, number, nil) },
 		"calls": func(number uint64) []byte { return callFrame(number, methodTxn, text, len(text)) },
 	} {
 		t.Run(name, func(t *testing.T) {
-			play(t, func(t *testing.T, f *fixture) {
-				defer f.take(f.memory, fixtureBytes-100*smallResponse).Release()
-				p := f.peer()
+			withFixture(t, func(t *testing.T, f *fixture) {
+				defer f.reserve(f.serverLedger, fixtureBytes-100*smallResponse).Release()
+				p := f.dialRaw()
 				defer p.conn.Close()
 				f.net.SetLink("a", "b", memnet.Link{Buffer: 1 << 10})
 				f.net.SetLink("b", "a", memnet.Link{Buffer: 1})

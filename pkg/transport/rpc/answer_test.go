@@ -12,14 +12,14 @@ import (
 )
 
 // A watch is not charged for its keys, so long ones must not let its events overdraw the account.
-func TestOnlySmallEventsOverdraw(t *testing.T) {
+func TestQuota_OnlySmallEventsOverdraw(t *testing.T) {
 	for size, want := range map[int]error{smallResponse / 2: nil, smallResponse: ErrNoMemory} {
-		play(t, func(t *testing.T, f *fixture) {
-			changes := f.follow()
+		withFixture(t, func(t *testing.T, f *fixture) {
+			changes := f.serveFeed()
 			w, err := f.Watch(t.Context(), &kv.WatchRequest{Key: pattern(kv.MaxKey), After: 2})
 			require.NoError(t, err)
 			defer w.Close()
-			defer f.take(f.own, fixtureBytes).Release()
+			defer f.reserve(f.clientLedger, fixtureBytes).Release()
 			changes.add(putAt(3, size), nil)
 			_, err = w.Next(t.Context(), time.Minute)
 			require.ErrorIs(t, err, want)
@@ -27,13 +27,13 @@ func TestOnlySmallEventsOverdraw(t *testing.T) {
 	}
 }
 
-func TestTheCopyOfAForwardedCallIsCharged(t *testing.T) {
-	play(t, func(t *testing.T, f *fixture) {
+func TestQuota_ChargesCopyOfForwardedCall(t *testing.T) {
+	withFixture(t, func(t *testing.T, f *fixture) {
 		const size = 100_000
 		f.options.Forward = true
-		f.service.stick()
-		f.under("stuck", pattern(size))
+		f.service.blockStuckKey()
+		f.putAsync("stuck", pattern(size))
 		synctest.Wait()
-		require.Greater(t, f.memory.Used(quota.Bytes), int64(2*size))
+		require.Greater(t, f.serverLedger.Used(quota.Bytes), int64(2*size))
 	})
 }

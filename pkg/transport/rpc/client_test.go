@@ -29,8 +29,8 @@ import (
 	"understudy.example/pkg/transport/web"
 )
 
-func TestCallsAndAnswersArriveAsTheyWere(t *testing.T) {
-	play(t, func(t *testing.T, f *fixture) {
+func TestCall_RoundTripsMessages(t *testing.T) {
+	withFixture(t, func(t *testing.T, f *fixture) {
 		entries := []*kv.Entry{{Key: "a", Value: "\x00\xff", Create: 1, Mod: 1 << 60, Version: 3}, {Key: "b", Mod: 4}}
 		header := kv.Header{Node: "app1", Revision: 42, Seq: 1042}
 		txn := &kv.Txn{
@@ -58,8 +58,8 @@ func TestCallsAndAnswersArriveAsTheyWere(t *testing.T) {
 	})
 }
 
-func TestErrorsArriveAsTheyWere(t *testing.T) {
-	play(t, func(t *testing.T, f *fixture) {
+func TestCall_RoundTripsErrors(t *testing.T) {
+	withFixture(t, func(t *testing.T, f *fixture) {
 		rejected := error(&problem.Error{Code: problem.OutcomeUnknown, Detail: "perhaps", Key: "us1.x", RetryAfter: time.Second, Seq: 9})
 		f.service.txn = func(context.Context, *kv.Txn) (*kv.TxnResult, error) { return nil, rejected }
 		f.service.read = func(context.Context, *kv.RangeRequest) (*kv.RangeResult, error) { return nil, rejected }
@@ -83,21 +83,21 @@ func TestErrorsArriveAsTheyWere(t *testing.T) {
 }
 
 // Sizes at which a text goes another way, or fills a part to the last byte.
-func TestTextsOfAllSizes(t *testing.T) {
+func TestCall_HandlesBoundarySizes(t *testing.T) {
 	sizes := []int{0, 1, kv.MaxValue}
 	for _, edge := range []int{maxInlineCall, maxPart, 2 * maxPart} {
 		for n := edge - 300; n < edge+10; n += 7 {
 			sizes = append(sizes, n)
 		}
 	}
-	play(t, func(t *testing.T, f *fixture) {
+	withFixture(t, func(t *testing.T, f *fixture) {
 		f.service.read = func(_ context.Context, r *kv.RangeRequest) (*kv.RangeResult, error) {
 			return &kv.RangeResult{Entries: []*kv.Entry{{Value: pattern(r.Limit)}}}, nil
 		}
 		for _, n := range sizes {
 			require.NoError(t, f.put(t.Context(), "k", pattern(n)), n)
 			// A condition travels as well as a value does.
-			txn := writing("k", "v")
+			txn := putTxn("k", "v")
 			txn.If = []kv.Cond{{Key: "k", Target: kv.TargetValue, Value: pattern(n)}}
 			_, err := f.Txn(t.Context(), txn)
 			require.NoError(t, err, n)
@@ -117,8 +117,8 @@ func TestTextsOfAllSizes(t *testing.T) {
 }
 
 // An answer that is a whole number of parts is followed by an empty one.
-func TestAnswersThatFillTheirParts(t *testing.T) {
-	play(t, func(t *testing.T, f *fixture) {
+func TestResponse_HandlesExactMultipleOfPartSize(t *testing.T) {
+	withFixture(t, func(t *testing.T, f *fixture) {
 		extra := 0
 		f.service.txn = func(context.Context, *kv.Txn) (*kv.TxnResult, error) {
 			return &kv.TxnResult{Header: kv.Header{Node: pattern(extra)}}, nil
@@ -133,8 +133,8 @@ func TestAnswersThatFillTheirParts(t *testing.T) {
 	})
 }
 
-func TestLargestTransaction(t *testing.T) {
-	play(t, func(t *testing.T, f *fixture) {
+func TestTxn_EnforcesSizeLimit(t *testing.T) {
+	withFixture(t, func(t *testing.T, f *fixture) {
 		txn := &kv.Txn{ID: kv.ID{Key: strings.Repeat("k", kv.MaxIDKey)}}
 		for i := range 8 {
 			txn.Then = append(txn.Then, kv.Op{Kind: kv.OpPut, Key: fmt.Sprint(i), Value: pattern(1<<20 - 100)})
@@ -153,9 +153,9 @@ func TestLargestTransaction(t *testing.T) {
 }
 
 // Who asks says whether a call may go on to the primary.
-func TestForward(t *testing.T) {
-	said := func(name string) *service {
-		return &service{txn: func(context.Context, *kv.Txn) (*kv.TxnResult, error) {
+func TestForward_SelectsService(t *testing.T) {
+	said := func(name string) *fakeService {
+		return &fakeService{txn: func(context.Context, *kv.Txn) (*kv.TxnResult, error) {
 			return &kv.TxnResult{Header: kv.Header{Node: name}}, nil
 		}}
 	}
@@ -179,8 +179,8 @@ func TestForward(t *testing.T) {
 }
 
 // Answers come as they are ready, not in the order of the calls.
-func TestAnswersInAnyOrder(t *testing.T) {
-	play(t, func(t *testing.T, f *fixture) {
+func TestResponse_ArrivesOutOfOrder(t *testing.T) {
+	withFixture(t, func(t *testing.T, f *fixture) {
 		release := map[string]chan struct{}{}
 		for i := range 50 {
 			release[fmt.Sprint(i)] = make(chan struct{})
@@ -207,8 +207,8 @@ func TestAnswersInAnyOrder(t *testing.T) {
 	})
 }
 
-func TestLoneCallerUsesOneConnection(t *testing.T) {
-	play(t, func(t *testing.T, f *fixture) {
+func TestClient_UsesOneConnectionForSequentialCalls(t *testing.T) {
+	withFixture(t, func(t *testing.T, f *fixture) {
 		for range 5 {
 			require.NoError(t, f.put(t.Context(), "k", "v"))
 		}
@@ -216,15 +216,15 @@ func TestLoneCallerUsesOneConnection(t *testing.T) {
 	})
 }
 
-func TestUpgradeToSomethingElseIsRefused(t *testing.T) {
+func TestServer_RejectsUnknownUpgrade(t *testing.T) {
 	w := httptest.NewRecorder()
 	NewServer(Services{}, nil, zerolog.Nop()).ServeHTTP(w, httptest.NewRequest(http.MethodGet, Path, nil))
 	require.Equal(t, problem.UnsupportedVersion, web.ParseError(w.Code, w.Header(), w.Body.Bytes()).Code)
 }
 
-func TestCancelEndsTheCall(t *testing.T) {
-	play(t, func(t *testing.T, f *fixture) {
-		ended := f.service.wait()
+func TestCall_PropagatesCancellation(t *testing.T) {
+	withFixture(t, func(t *testing.T, f *fixture) {
+		ended := f.service.blockTxns()
 		ctx, cancel := context.WithCancel(t.Context())
 		time.AfterFunc(time.Second, cancel)
 		err := f.put(ctx, "k", "v")
@@ -236,13 +236,13 @@ func TestCancelEndsTheCall(t *testing.T) {
 	})
 }
 
-func TestDeadlineIsTheServicesToo(t *testing.T) {
-	play(t, func(t *testing.T, f *fixture) {
-		ended := f.service.wait()
+func TestCall_PropagatesDeadline(t *testing.T) {
+	withFixture(t, func(t *testing.T, f *fixture) {
+		ended := f.service.blockTxns()
 		start := time.Now()
 		// The word of the cancellation is held up.
 		time.AfterFunc(500*time.Millisecond, func() { f.net.CutBoth("a", "b") })
-		err := f.put(limited(t, time.Second), "k", "v")
+		err := f.put(timeoutContext(t, time.Second), "k", "v")
 		require.ErrorIs(t, err, ErrLost)
 		require.ErrorIs(t, err, context.DeadlineExceeded)
 		require.Equal(t, context.DeadlineExceeded, <-ended)
@@ -251,21 +251,21 @@ func TestDeadlineIsTheServicesToo(t *testing.T) {
 	})
 }
 
-func TestCallWithoutADeadlineHasNone(t *testing.T) {
-	play(t, func(t *testing.T, f *fixture) {
+func TestCall_HasNoImplicitDeadline(t *testing.T) {
+	withFixture(t, func(t *testing.T, f *fixture) {
 		f.service.serves = func(ctx context.Context, _ bool) error {
 			_, bounded := ctx.Deadline()
 			require.False(t, bounded)
 			return nil
 		}
 		require.NoError(t, f.Serves(t.Context()))
-		err := f.Serves(limited(t, -time.Second))
+		err := f.Serves(timeoutContext(t, -time.Second))
 		require.ErrorIs(t, err, ErrNotSent)
 		require.ErrorIs(t, err, context.DeadlineExceeded)
 	})
 }
 
-func TestDeadlineOfAnyLengthTravels(t *testing.T) {
+func TestCall_ClampsTimeout(t *testing.T) {
 	for within, want := range map[time.Duration]time.Duration{
 		-time.Second:         time.Microsecond,
 		time.Millisecond * 7: time.Millisecond * 7,
@@ -273,7 +273,7 @@ func TestDeadlineOfAnyLengthTravels(t *testing.T) {
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			var x clientCall
-			x.encode(limited(t, within), &callSpec{method: methodServes, appendBody: func(b []byte) []byte { return b }})
+			x.encode(timeoutContext(t, within), &callSpec{method: methodServes, appendBody: func(b []byte) []byte { return b }})
 			head, err := headReader{rest: string(x.frame[headOffset:])}.callHead()
 			require.NoError(t, err)
 			require.Equal(t, want, head.timeout)
@@ -283,8 +283,8 @@ func TestDeadlineOfAnyLengthTravels(t *testing.T) {
 
 // What was taken back before it left is never carried out, also where the peer reads on
 // later.
-func TestWhatIsTakenBackIsNeverCarriedOut(t *testing.T) {
-	play(t, func(t *testing.T, f *fixture) {
+func TestCall_CanceledBeforeSendIsNeverExecuted(t *testing.T) {
+	withFixture(t, func(t *testing.T, f *fixture) {
 		var mu sync.Mutex
 		calls := map[string]bool{}
 		f.service.txn = func(_ context.Context, t *kv.Txn) (*kv.TxnResult, error) {
@@ -298,16 +298,16 @@ func TestWhatIsTakenBackIsNeverCarriedOut(t *testing.T) {
 		f.net.Freeze("b")
 		large := make(chan error, 1)
 		go func() { // more than the kernel takes
-			txn := writing("large", pattern(kv.MaxValue))
+			txn := putTxn("large", pattern(kv.MaxValue))
 			txn.Then = append(txn.Then, txn.Then[0], txn.Then[0])
-			_, err := f.Txn(limited(t, 2*time.Second), txn)
+			_, err := f.Txn(timeoutContext(t, 2*time.Second), txn)
 			large <- err
 		}()
 		for key, size := range map[string]int{"small": 10, "medium": 100 << 10} {
-			go func() { _ = f.put(limited(t, 2*time.Second), key, pattern(size)) }()
+			go func() { _ = f.put(timeoutContext(t, 2*time.Second), key, pattern(size)) }()
 		}
 		time.Sleep(time.Second)
-		behind := f.put(limited(t, time.Second), "behind", "v")
+		behind := f.put(timeoutContext(t, time.Second), "behind", "v")
 		for _, err := range []error{behind, <-large} {
 			require.ErrorIs(t, err, ErrNotSent)
 			require.ErrorIs(t, err, context.DeadlineExceeded)
@@ -324,14 +324,14 @@ func TestWhatIsTakenBackIsNeverCarriedOut(t *testing.T) {
 	})
 }
 
-func TestAnswerThatComesWithTheDeadline(t *testing.T) {
-	play(t, func(t *testing.T, f *fixture) {
+func TestCall_ToleratesResponseAtDeadline(t *testing.T) {
+	withFixture(t, func(t *testing.T, f *fixture) {
 		f.service.txn = func(context.Context, *kv.Txn) (*kv.TxnResult, error) {
 			time.Sleep(time.Second)
 			return &kv.TxnResult{}, nil
 		}
 		for range 20 {
-			if err := f.put(limited(t, time.Second), "k", "v"); err != nil {
+			if err := f.put(timeoutContext(t, time.Second), "k", "v"); err != nil {
 				require.ErrorIs(t, err, ErrLost)
 			}
 		}
@@ -341,29 +341,29 @@ func TestAnswerThatComesWithTheDeadline(t *testing.T) {
 }
 
 // A server that answers an abandoned call all the same changes nothing.
-func TestLateAnswerIsDropped(t *testing.T) {
-	playServer(t, func(conn net.Conn, in *bufio.Reader) {
-		number := numberOf(in)
+func TestClient_DiscardsLateResponse(t *testing.T) {
+	withRawServer(t, func(conn net.Conn, in *bufio.Reader) {
+		number := readCallNumber(in)
 		_, _, _ = frame.Read(in, nil) // the cancel
 		_, _ = conn.Write(okFrame(frameLast, number, "too late"))
-		_, _ = conn.Write(okFrame(frameLast, numberOf(in), ""))
+		_, _ = conn.Write(okFrame(frameLast, readCallNumber(in), ""))
 		_, _ = io.Copy(io.Discard, in)
 	}, func(t *testing.T, f *fixture) {
 		f.connect(1)
-		require.ErrorIs(t, f.Serves(limited(t, tick/4)), ErrLost) // before a ping
+		require.ErrorIs(t, f.Serves(timeoutContext(t, tick/4)), ErrLost) // before a ping
 		require.NoError(t, f.Serves(t.Context()))
 	})
 }
 
-func TestServerThatCannotBeReached(t *testing.T) {
-	play(t, func(t *testing.T, f *fixture) {
+func TestClient_ReportsUnreachableServerAsNotSent(t *testing.T) {
+	withFixture(t, func(t *testing.T, f *fixture) {
 		f.net.Cut("a", "b")
 		start := time.Now()
 		err := f.Serves(t.Context())
 		require.ErrorIs(t, err, ErrNotSent)
 		require.ErrorIs(t, err, context.DeadlineExceeded)
 		require.Equal(t, defaultDialTimeout, time.Since(start))
-		require.ErrorIs(t, f.Serves(limited(t, time.Millisecond)), ErrNotSent)
+		require.ErrorIs(t, f.Serves(timeoutContext(t, time.Millisecond)), ErrNotSent)
 
 		f.net.Crash("b") // first: the last dial is still under way
 		f.net.Heal("a", "b")
@@ -373,15 +373,15 @@ func TestServerThatCannotBeReached(t *testing.T) {
 	})
 }
 
-func TestProcessThatTakesNoCalls(t *testing.T) {
-	perform(t, func(*fixture) http.Handler { return http.NotFoundHandler() }, func(t *testing.T, f *fixture) {
+func TestClient_ReportsFailedUpgradeAsNotSent(t *testing.T) {
+	withHandler(t, func(*fixture) http.Handler { return http.NotFoundHandler() }, func(t *testing.T, f *fixture) {
 		err := f.Serves(t.Context())
 		require.ErrorIs(t, err, ErrNotSent)
 		require.ErrorContains(t, err, "server returned status 404")
 	})
 }
 
-func other(err error) error {
+func oppositeOutcome(err error) error {
 	if err == ErrLost { //nolint:errorlint // one of the two, itself
 		return ErrNotSent
 	}
@@ -390,41 +390,41 @@ func other(err error) error {
 
 // The caller learns whether the call may have been carried out, wherever it was when the
 // connection broke.
-func TestConnectionThatBreaksAtEveryStage(t *testing.T) {
+func TestClient_ClassifiesConnectionLossAtEveryStage(t *testing.T) {
 	for name, tc := range map[string]struct {
 		server func(conn net.Conn, in *bufio.Reader)
 		size   int
 		err    error
 	}{
-		"after the call":                {func(_ net.Conn, in *bufio.Reader) { numberOf(in) }, 0, ErrLost},
+		"after the call":                {func(_ net.Conn, in *bufio.Reader) { readCallNumber(in) }, 0, ErrLost},
 		"in the middle of the call":     {func(_ net.Conn, in *bufio.Reader) { _, _ = in.Peek(5) }, 0, ErrLost},
 		"in the middle of a large call": {func(_ net.Conn, in *bufio.Reader) { _, _ = io.CopyN(io.Discard, in, 1<<20) }, 7 << 20, ErrNotSent},
 		"after the size": {func(conn net.Conn, in *bufio.Reader) {
-			_, _ = conn.Write(longFrame(numberOf(in), 100))
+			_, _ = conn.Write(longFrame(readCallNumber(in), 100))
 		}, 0, ErrLost},
 		"after a part": {func(conn net.Conn, in *bufio.Reader) {
-			number := numberOf(in)
+			number := readCallNumber(in)
 			_, _ = conn.Write(longFrame(number, 100))
-			numberOf(in)
+			readCallNumber(in)
 			_, _ = conn.Write(okFrame(framePart, number, "begun"))
 		}, 0, ErrLost},
 		"by a refusal": {func(conn net.Conn, in *bufio.Reader) {
-			_, _ = conn.Write(reasonFrame(frameReject, numberOf(in), "no"))
+			_, _ = conn.Write(reasonFrame(frameReject, readCallNumber(in), "no"))
 		}, 0, ErrNotSent},
 		"by a refusal of a large call": {func(conn net.Conn, in *bufio.Reader) {
-			_, _ = conn.Write(reasonFrame(frameReject, numberOf(in), "no"))
+			_, _ = conn.Write(reasonFrame(frameReject, readCallNumber(in), "no"))
 			_, _ = io.Copy(io.Discard, in)
 		}, 7 << 20, ErrNotSent},
 		"by a farewell": {func(conn net.Conn, in *bufio.Reader) {
-			numberOf(in)
+			readCallNumber(in)
 			_, _ = conn.Write(frame.Append(nil, frameBye, 0, []byte("enough")))
 		}, 0, ErrLost},
 	} {
 		t.Run(name, func(t *testing.T) {
-			playServer(t, tc.server, func(t *testing.T, f *fixture) {
-				_, err := f.Txn(t.Context(), writing("k", pattern(tc.size)))
+			withRawServer(t, tc.server, func(t *testing.T, f *fixture) {
+				_, err := f.Txn(t.Context(), putTxn("k", pattern(tc.size)))
 				require.ErrorIs(t, err, tc.err)
-				require.NotErrorIs(t, err, other(tc.err))
+				require.NotErrorIs(t, err, oppositeOutcome(tc.err))
 				synctest.Wait()
 				require.True(t, f.settled())
 			})
@@ -432,11 +432,11 @@ func TestConnectionThatBreaksAtEveryStage(t *testing.T) {
 	}
 }
 
-func TestAnswerCutAtEveryByteIsLost(t *testing.T) {
+func TestClient_ReportsTruncatedResponseAsLost(t *testing.T) {
 	response := okFrame(frameLast, 1, string(kv.AppendResult(nil, &kv.TxnResult{Header: kv.Header{Node: "app1"}})))
 	for n := range response {
-		playServer(t, func(conn net.Conn, in *bufio.Reader) {
-			numberOf(in)
+		withRawServer(t, func(conn net.Conn, in *bufio.Reader) {
+			readCallNumber(in)
 			_, _ = conn.Write(response[:n])
 		}, func(t *testing.T, f *fixture) {
 			_, err := f.Txn(t.Context(), &kv.Txn{})
@@ -447,20 +447,20 @@ func TestAnswerCutAtEveryByteIsLost(t *testing.T) {
 
 // A call that did not come whole is not carried out, and the memory that it was promised is
 // free again.
-func TestCallCutAtEveryByteIsNotCarriedOut(t *testing.T) {
-	text := txnText(writing("k", "value"))
+func TestServer_NeverExecutesTruncatedCall(t *testing.T) {
+	text := encodedTxn(putTxn("k", "value"))
 	whole := append(callFrame(1, methodTxn, text, 2), appendPart(nil, frameMore, 1, []byte(text[2:]))...)
-	play(t, func(t *testing.T, f *fixture) {
+	withFixture(t, func(t *testing.T, f *fixture) {
 		calls := 0
 		f.service.txn = func(context.Context, *kv.Txn) (*kv.TxnResult, error) { calls++; return &kv.TxnResult{}, nil }
 		for n := range whole {
-			p := f.peer()
+			p := f.dialRaw()
 			p.write(whole[:n])
 			require.NoError(t, p.conn.Close())
 		}
 		synctest.Wait()
-		require.Zero(t, f.memory.Used(quota.Bytes))
-		p := f.peer()
+		require.Zero(t, f.serverLedger.Used(quota.Bytes))
+		p := f.dialRaw()
 		p.write(whole)
 		response, _ := p.read()
 		require.Equal(t, frameLast, response)
@@ -469,9 +469,9 @@ func TestCallCutAtEveryByteIsNotCarriedOut(t *testing.T) {
 	})
 }
 
-func TestBreakEndsTheCall(t *testing.T) {
-	play(t, func(t *testing.T, f *fixture) {
-		ended := f.service.wait()
+func TestCall_IsCanceledOnConnectionReset(t *testing.T) {
+	withFixture(t, func(t *testing.T, f *fixture) {
+		ended := f.service.blockTxns()
 		time.AfterFunc(time.Second, func() { f.net.Reset("a", "b") })
 		require.ErrorIs(t, f.put(t.Context(), "k", "v"), ErrLost)
 		require.Equal(t, context.Canceled, <-ended)
@@ -479,8 +479,8 @@ func TestBreakEndsTheCall(t *testing.T) {
 }
 
 // After a break the next call makes a new connection.
-func TestConnectionIsMadeAnew(t *testing.T) {
-	play(t, func(t *testing.T, f *fixture) {
+func TestClient_Reconnects(t *testing.T) {
+	withFixture(t, func(t *testing.T, f *fixture) {
 		for range 3 {
 			require.NoError(t, f.Serves(t.Context()))
 			f.net.Reset("a", "b")
@@ -491,10 +491,10 @@ func TestConnectionIsMadeAnew(t *testing.T) {
 
 // Many callers, with texts of all sizes, of whom some leave early: each gets its own answer
 // or the truth, and nothing is left in flight.
-func TestManyCallers(t *testing.T) {
+func TestClient_SupportsManyConcurrentCallers(t *testing.T) {
 	const size, entries = 900, 3000
 	memory := newLedger()
-	s := &service{read: (&series{entries: entries, size: size}).read}
+	s := &fakeService{read: (&series{entries: entries, size: size}).read}
 	server := NewServer(Services{Local: s, Any: s, Serves: s.Serves}, memory, zerolog.Nop())
 	srv := httptest.NewServer(server)
 	defer srv.Close()
@@ -546,7 +546,7 @@ func callOnce(ctx context.Context, t *testing.T, c *Client, rng *rand.Rand) erro
 		}
 		return err
 	}
-	return put(ctx, c, "k", source[rng.IntN(len(source)-size):][:size])
+	return put(ctx, c, "k", patternData[rng.IntN(len(patternData)-size):][:size])
 }
 
 // idle tells whether no job is left at the server.

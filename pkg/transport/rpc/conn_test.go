@@ -23,60 +23,60 @@ import (
 	"understudy.example/pkg/transport/frame"
 )
 
-// within checks a time that is judged in ticks.
-func within(t *testing.T, ticks int, start time.Time) {
+// requireTicks checks a time that is judged in ticks.
+func requireTicks(t *testing.T, ticks int, start time.Time) {
 	t.Helper()
 	took := time.Since(start)
 	require.GreaterOrEqual(t, took, time.Duration(ticks)*tick-tick)
 	require.LessOrEqual(t, took, time.Duration(ticks)*tick+tick+100*time.Millisecond)
 }
 
-func TestSilentServerIsGivenUp(t *testing.T) {
-	playServer(t, func(_ net.Conn, in *bufio.Reader) { _, _ = io.Copy(io.Discard, in) }, func(t *testing.T, f *fixture) {
+func TestKeepalive_DetectsUnresponsiveServer(t *testing.T) {
+	withRawServer(t, func(_ net.Conn, in *bufio.Reader) { _, _ = io.Copy(io.Discard, in) }, func(t *testing.T, f *fixture) {
 		start := time.Now()
 		err := f.Serves(t.Context())
 		require.ErrorIs(t, err, ErrLost)
 		require.ErrorIs(t, err, errSilent)
-		within(t, silentTicks, start)
+		requireTicks(t, silentTicks, start)
 	})
 }
 
-func TestServerWithoutPowerIsNoticed(t *testing.T) {
-	play(t, func(t *testing.T, f *fixture) {
-		f.service.wait()
+func TestKeepalive_DetectsPoweredOffServer(t *testing.T) {
+	withFixture(t, func(t *testing.T, f *fixture) {
+		f.service.blockTxns()
 		time.AfterFunc(100*time.Millisecond, func() { f.net.PowerOff("b") })
 		start := time.Now()
 		require.ErrorIs(t, f.put(t.Context(), "k", "v"), errSilent)
-		within(t, silentTicks, start)
+		requireTicks(t, silentTicks, start)
 	})
 }
 
 // A call that takes long is no reason to give the server up: it answers pings.
-func TestBusyServerIsWaitedFor(t *testing.T) {
-	play(t, func(t *testing.T, f *fixture) {
+func TestKeepalive_ToleratesSlowCall(t *testing.T) {
+	withFixture(t, func(t *testing.T, f *fixture) {
 		f.service.serves = func(context.Context, bool) error { time.Sleep(time.Minute); return nil }
 		require.NoError(t, f.Serves(t.Context()))
 	})
 }
 
-func TestSilentClientIsGivenUp(t *testing.T) {
-	play(t, func(t *testing.T, f *fixture) {
-		ended := f.service.wait()
-		text := txnText(writing("k", "v"))
-		f.peer().write(callFrame(1, methodTxn, text, len(text)))
+func TestKeepalive_DetectsUnresponsiveClient(t *testing.T) {
+	withFixture(t, func(t *testing.T, f *fixture) {
+		ended := f.service.blockTxns()
+		text := encodedTxn(putTxn("k", "v"))
+		f.dialRaw().write(callFrame(1, methodTxn, text, len(text)))
 		start := time.Now()
 		require.ErrorIs(t, <-ended, context.Canceled)
-		within(t, silentTicks, start)
+		requireTicks(t, silentTicks, start)
 	})
 }
 
 // A client that talks but does not read is cut.
-func TestStuckClientIsGivenUp(t *testing.T) {
-	play(t, func(t *testing.T, f *fixture) {
+func TestKeepalive_DetectsStuckClient(t *testing.T) {
+	withFixture(t, func(t *testing.T, f *fixture) {
 		f.service.txn = func(context.Context, *kv.Txn) (*kv.TxnResult, error) {
 			return &kv.TxnResult{Header: kv.Header{Node: pattern(maxPart - 1000)}}, nil
 		}
-		p, text := f.peer(), txnText(&kv.Txn{})
+		p, text := f.dialRaw(), encodedTxn(&kv.Txn{})
 		for i := range uint64(100) {
 			p.write(callFrame(i, methodTxn, text, len(text)))
 		}
@@ -87,12 +87,12 @@ func TestStuckClientIsGivenUp(t *testing.T) {
 				break
 			}
 		}
-		within(t, stuckTicks, start)
+		requireTicks(t, stuckTicks, start)
 	})
 }
 
-func TestNothingIsSaidOnAnIdleConnection(t *testing.T) {
-	play(t, func(t *testing.T, f *fixture) {
+func TestKeepalive_SkipsIdleConnection(t *testing.T) {
+	withFixture(t, func(t *testing.T, f *fixture) {
 		require.NoError(t, f.Serves(t.Context()))
 		heard := f.slots[0].conn.framesRead.Load()
 		time.Sleep(time.Minute)
@@ -103,12 +103,12 @@ func TestNothingIsSaidOnAnIdleConnection(t *testing.T) {
 }
 
 // A large call on a slow line lets small ones pass.
-func TestLargeCallHoldsUpNobody(t *testing.T) {
-	play(t, func(t *testing.T, f *fixture) {
+func TestConn_InterleavesSmallCallsWithLarge(t *testing.T) {
+	withFixture(t, func(t *testing.T, f *fixture) {
 		f.connect(1)
 		require.NoError(t, f.Serves(t.Context()))
 		f.net.SetLink("a", "b", memnet.Link{Rate: 1 << 20})
-		large := f.under("k", pattern(kv.MaxValue))
+		large := f.putAsync("k", pattern(kv.MaxValue))
 		time.Sleep(100 * time.Millisecond)
 		start := time.Now()
 		require.NoError(t, f.Serves(t.Context()))
@@ -118,8 +118,8 @@ func TestLargeCallHoldsUpNobody(t *testing.T) {
 	})
 }
 
-func TestCallsBeyondTheBoundWait(t *testing.T) {
-	play(t, func(t *testing.T, f *fixture) {
+func TestConn_BlocksAtCallLimit(t *testing.T) {
+	withFixture(t, func(t *testing.T, f *fixture) {
 		release := make(chan struct{})
 		f.service.txn = func(context.Context, *kv.Txn) (*kv.TxnResult, error) {
 			<-release
@@ -131,10 +131,10 @@ func TestCallsBeyondTheBoundWait(t *testing.T) {
 			wait.Go(func() { require.NoError(t, f.put(t.Context(), "k", "v")) })
 		}
 		synctest.Wait()
-		err := f.put(limited(t, time.Second), "k", "v")
+		err := f.put(timeoutContext(t, time.Second), "k", "v")
 		require.ErrorIs(t, err, ErrNotSent)
 		require.ErrorContains(t, err, "8192 requests are in flight")
-		waits := f.under("k", "v")
+		waits := f.putAsync("k", "v")
 		synctest.Wait()
 		close(release)
 		wait.Wait()
@@ -143,8 +143,8 @@ func TestCallsBeyondTheBoundWait(t *testing.T) {
 	})
 }
 
-func TestBytesBeyondTheBoundWait(t *testing.T) {
-	play(t, func(t *testing.T, f *fixture) {
+func TestConn_BlocksAtByteLimit(t *testing.T) {
+	withFixture(t, func(t *testing.T, f *fixture) {
 		f.connect(1)
 		require.NoError(t, f.Serves(t.Context()))
 		conn := f.slots[0].conn
@@ -155,19 +155,19 @@ func TestBytesBeyondTheBoundWait(t *testing.T) {
 			conn.wakeWaiters()
 		}
 		hold(MaxBytesInFlight)
-		require.ErrorIs(t, f.put(limited(t, time.Second), "k", "v"), ErrNotSent)
-		under := f.under("k", "v")
+		require.ErrorIs(t, f.put(timeoutContext(t, time.Second), "k", "v"), ErrNotSent)
+		pending := f.putAsync("k", "v")
 		synctest.Wait()
-		require.Empty(t, under)
+		require.Empty(t, pending)
 		hold(-MaxBytesInFlight)
-		require.NoError(t, <-under)
+		require.NoError(t, <-pending)
 	})
 }
 
 // Where the server's memory is taken, large calls are refused unread, and small ones go on.
-func TestCallsBeyondTheMemoryAreRefused(t *testing.T) {
-	play(t, func(t *testing.T, f *fixture) {
-		other := f.take(f.memory, largeBytes)
+func TestServer_RejectsLargeCallsWithoutMemory(t *testing.T) {
+	withFixture(t, func(t *testing.T, f *fixture) {
+		other := f.reserve(f.serverLedger, largeBytes)
 		err := f.put(t.Context(), "k", pattern(kv.MaxValue))
 		require.ErrorIs(t, err, ErrNotSent)
 		require.ErrorIs(t, err, ErrNoMemory)
@@ -178,36 +178,36 @@ func TestCallsBeyondTheMemoryAreRefused(t *testing.T) {
 	})
 }
 
-// calls returns the beginnings of n calls whose messages have size bytes.
-func calls(n, size int) (frames []byte) {
+// callFrames returns the beginnings of n calls whose messages have size bytes.
+func callFrames(n, size int) (frames []byte) {
 	for i := range n {
 		frames = append(frames, callFrame(uint64(i+1), methodTxn, pattern(size), 0)...)
 	}
 	return frames
 }
 
-func TestClientsThatBreakTheProtocol(t *testing.T) {
+func TestServer_DisconnectsOnProtocolViolation(t *testing.T) {
 	more := func(text string) []byte { return appendPart(nil, frameMore, 1, []byte(text)) }
-	garbled := calls(1, 3)
+	garbled := callFrames(1, 3)
 	garbled[headOffset+1] = 0xff
 	for name, tc := range map[string]struct {
 		frames []byte
 		why    string
 	}{
-		"in flight":  {calls(MaxInFlight+1, 1), "too many requests in flight"},
-		"number":     {append(calls(1, 3), calls(1, 3)...), "duplicate call number"},
+		"in flight":  {callFrames(MaxInFlight+1, 1), "too many requests in flight"},
+		"number":     {append(callFrames(1, 3), callFrames(1, 3)...), "duplicate call number"},
 		"type":       {frame.Append(nil, 99, 0, make([]byte, 8)), "frame of type 99 from a client"},
 		"answer":     {appendPart(nil, framePart, 1, nil), "from a client"},
 		"no number":  {frame.Append(nil, frameCancel, 0, []byte("seven b")), "malformed frame"},
 		"no head":    {frame.Append(nil, frameCall, 0, make([]byte, 11)), "malformed frame"},
 		"head":       {garbled, "malformed frame"},
 		"long frame": {frame.AppendHeader(nil, frameCall, 0, maxPayload+1), "exceeds the size limit"},
-		"much text":  {append(calls(1, 3), more("abcd")...), "exceeds its announced length"},
-		"empty part": {append(calls(1, 3), more("")...), "exceeds its announced length"},
+		"much text":  {append(callFrames(1, 3), more("abcd")...), "exceeds its announced length"},
+		"empty part": {append(callFrames(1, 3), more("")...), "exceeds its announced length"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			play(t, func(t *testing.T, f *fixture) {
-				p := f.peer()
+			withFixture(t, func(t *testing.T, f *fixture) {
+				p := f.dialRaw()
 				p.write(tc.frames)
 				got, payload := p.read()
 				require.Equal(t, frameBye, got)
@@ -221,17 +221,17 @@ func TestClientsThatBreakTheProtocol(t *testing.T) {
 }
 
 // A part after the last one must not start the call again, nor give its memory back again.
-func TestClientThatRepeatsTheLastPart(t *testing.T) {
-	play(t, func(t *testing.T, f *fixture) {
+func TestServer_IgnoresRepeatedLastPart(t *testing.T) {
+	withFixture(t, func(t *testing.T, f *fixture) {
 		started, end := 0, make(chan struct{})
 		f.service.txn = func(context.Context, *kv.Txn) (*kv.TxnResult, error) {
 			started++
 			<-end
 			return &kv.TxnResult{}, nil
 		}
-		text := txnText(writing("k", pattern(1000)))
+		text := encodedTxn(putTxn("k", pattern(1000)))
 		last := appendPart(nil, frameMore, 1, []byte(text[10:]))
-		p := f.peer()
+		p := f.dialRaw()
 		p.write(callFrame(1, methodTxn, text, 10))
 		p.write(last)
 		synctest.Wait()
@@ -242,20 +242,20 @@ func TestClientThatRepeatsTheLastPart(t *testing.T) {
 		require.Equal(t, frameLast, got)
 		synctest.Wait()
 		require.Equal(t, 1, started)
-		require.Zero(t, f.memory.Used(quota.Bytes))
+		require.Zero(t, f.serverLedger.Used(quota.Bytes))
 		require.NoError(t, p.conn.Close())
 	})
 }
 
 // What is only announced is charged, but takes no memory, and is bounded for each connection.
-func TestClientThatAnnouncesTooMuch(t *testing.T) {
-	play(t, func(t *testing.T, f *fixture) {
-		p := f.peer()
-		before := heap()
-		p.write(calls(MaxBytesInFlight/MaxCall, MaxCall))
+func TestServer_LimitsAnnouncedBytes(t *testing.T) {
+	withFixture(t, func(t *testing.T, f *fixture) {
+		p := f.dialRaw()
+		before := heapInUse()
+		p.write(callFrames(MaxBytesInFlight/MaxCall, MaxCall))
 		synctest.Wait()
-		require.EqualValues(t, MaxBytesInFlight/MaxCall*(MaxCall+smallResponse), f.memory.Used(quota.Bytes))
-		require.Less(t, heap()-before, int64(1<<20))
+		require.EqualValues(t, MaxBytesInFlight/MaxCall*(MaxCall+smallResponse), f.serverLedger.Used(quota.Bytes))
+		require.Less(t, heapInUse()-before, int64(1<<20))
 		p.write(callFrame(99, methodTxn, pattern(MaxCall), 0))
 		got, payload := p.read()
 		require.Equal(t, frameBye, got)
@@ -266,16 +266,16 @@ func TestClientThatAnnouncesTooMuch(t *testing.T) {
 }
 
 // A client that answers, but never sends the rest of its calls, loses their memory.
-func TestClientThatNeverSendsTheRest(t *testing.T) {
-	play(t, func(t *testing.T, f *fixture) {
-		p := f.peer()
+func TestServer_TimesOutIncompleteCalls(t *testing.T) {
+	withFixture(t, func(t *testing.T, f *fixture) {
+		p := f.dialRaw()
 		const sent = maxPart / 2
 		for i := range uint64(3) {
 			p.write(callFrame(i, methodTxn, pattern(kv.MaxValue), 0))
 			p.write(appendPart(nil, frameMore, i, []byte(pattern(sent))))
 		}
 		synctest.Wait()
-		require.EqualValues(t, 3*(kv.MaxValue+smallResponse), f.memory.Used(quota.Bytes))
+		require.EqualValues(t, 3*(kv.MaxValue+smallResponse), f.serverLedger.Used(quota.Bytes))
 		start := time.Now()
 		for rejected := 0; rejected < 3; {
 			switch got, payload := p.read(); got {
@@ -287,9 +287,9 @@ func TestClientThatNeverSendsTheRest(t *testing.T) {
 			}
 		}
 		require.Less(t, time.Since(start), 30*time.Second)
-		require.Zero(t, f.memory.Used(quota.Bytes))
+		require.Zero(t, f.serverLedger.Used(quota.Bytes))
 		p.write(appendPart(nil, frameMore, 1, []byte("late"))) // is ignored
-		text := txnText(writing("k", "v"))
+		text := encodedTxn(putTxn("k", "v"))
 		p.write(callFrame(9, methodTxn, text, len(text)))
 		got, _ := p.read()
 		require.Equal(t, frameLast, got, "the connection goes on")
@@ -297,9 +297,9 @@ func TestClientThatNeverSendsTheRest(t *testing.T) {
 	})
 }
 
-func TestCallThatCannotBeRead(t *testing.T) {
-	play(t, func(t *testing.T, f *fixture) {
-		p := f.peer()
+func TestServer_RejectsMalformedCall(t *testing.T) {
+	withFixture(t, func(t *testing.T, f *fixture) {
+		p := f.dialRaw()
 		for i, m := range []Method{methodRange, methodTxn, methodWatch, 99} {
 			p.write(callFrame(uint64(i), m, "\xff", 1))
 			got, payload := p.read()
@@ -310,7 +310,7 @@ func TestCallThatCannotBeRead(t *testing.T) {
 	})
 }
 
-func TestServersThatBreakTheProtocol(t *testing.T) {
+func TestClient_DisconnectsOnProtocolViolation(t *testing.T) {
 	for name, tc := range map[string]struct {
 		frames []byte
 		why    string
@@ -319,7 +319,7 @@ func TestServersThatBreakTheProtocol(t *testing.T) {
 		"not fetched":  {append(longFrame(1, maxPart), okFrame(frameLast, 1, "1")...), "unsolicited response"},
 		"end unasked":  {reasonFrame(frameAbort, 7, ""), "not in flight"},
 		"type":         {appendPart(nil, 99, 1, nil), "frame of type 99 from a server"},
-		"call":         {calls(1, 1), "from a server"},
+		"call":         {callFrames(1, 1), "from a server"},
 		"size twice":   {append(longFrame(1, 9), longFrame(1, 9)...), "unsolicited response"},
 		"no size":      {longFrame(1, 0), "invalid response size"},
 		"large size":   {longFrame(1, MaxResponse+1), "invalid response size"},
@@ -331,11 +331,11 @@ func TestServersThatBreakTheProtocol(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			told := make(chan string, 1)
-			playServer(t, func(conn net.Conn, in *bufio.Reader) {
-				numberOf(in)
+			withRawServer(t, func(conn net.Conn, in *bufio.Reader) {
+				readCallNumber(in)
 				if strings.HasPrefix(name, "too ") { // the long answer is fetched
 					_, _ = conn.Write(longFrame(1, 9))
-					numberOf(in)
+					readCallNumber(in)
 				}
 				_, _ = conn.Write(tc.frames)
 				for h, payload, err := frame.Read(in, nil); err == nil; h, payload, err = frame.Read(in, nil) {
@@ -345,7 +345,7 @@ func TestServersThatBreakTheProtocol(t *testing.T) {
 				}
 			}, func(t *testing.T, f *fixture) {
 				if name == "not fetched" { // the client has no memory for the answer until the part has arrived
-					all := f.take(f.own, fixtureBytes)
+					all := f.reserve(f.clientLedger, fixtureBytes)
 					time.AfterFunc(time.Millisecond, all.Release)
 				}
 				_, err := f.Txn(t.Context(), &kv.Txn{})
@@ -359,7 +359,7 @@ func TestServersThatBreakTheProtocol(t *testing.T) {
 }
 
 // An answer that is whole and still cannot be read is lost: the call was carried out.
-func TestAnswersThatCannotBeRead(t *testing.T) {
+func TestClient_ReportsMalformedResponseAsLost(t *testing.T) {
 	for name, response := range map[string]string{
 		"empty":      "",
 		"first byte": "\x07",
@@ -368,8 +368,8 @@ func TestAnswersThatCannotBeRead(t *testing.T) {
 		"more":       "\x00" + strings.Repeat("\x00", 99),
 	} {
 		t.Run(name, func(t *testing.T) {
-			playServer(t, func(conn net.Conn, in *bufio.Reader) {
-				_, _ = conn.Write(appendPart(nil, frameLast, numberOf(in), []byte(response)))
+			withRawServer(t, func(conn net.Conn, in *bufio.Reader) {
+				_, _ = conn.Write(appendPart(nil, frameLast, readCallNumber(in), []byte(response)))
 				_, _ = io.Copy(io.Discard, in)
 			}, func(t *testing.T, f *fixture) {
 				_, txn := f.Txn(t.Context(), &kv.Txn{})
@@ -382,7 +382,7 @@ func TestAnswersThatCannotBeRead(t *testing.T) {
 
 // Whatever a client says, the server ends the connection, and keeps no memory for it.
 func FuzzServer(f *testing.F) {
-	text := txnText(writing("k", "value"))
+	text := encodedTxn(putTxn("k", "value"))
 	whole := callFrame(1, methodTxn, text, len(text))
 	f.Add(append(bytes.Clone(whole), appendPart(nil, frameCancel, 1, nil)...))
 	f.Add(append(bytes.Clone(whole), appendPart(nil, frameFetch, 1, nil)...))
@@ -390,9 +390,9 @@ func FuzzServer(f *testing.F) {
 	f.Add(append(callFrame(1, methodTxn, text, 2), appendPart(nil, frameCancel, 1, nil)...))
 	f.Add(appendPart(frame.Append(nil, framePing, 0, nil), frameVoid, 1, nil))
 	f.Fuzz(func(t *testing.T, b []byte) {
-		play(t, func(t *testing.T, s *fixture) {
-			s.follow()
-			p := s.peer()
+		withFixture(t, func(t *testing.T, s *fixture) {
+			s.serveFeed()
+			p := s.dialRaw()
 			_, _ = p.conn.Write(b) // the server may have cut the connection
 			_ = p.conn.(interface{ CloseWrite() error }).CloseWrite()
 			_, _ = io.Copy(io.Discard, p.in)
@@ -409,13 +409,13 @@ func FuzzClient(f *testing.F) {
 	f.Add(reasonFrame(frameReject, 1, "no"))
 	f.Add(frame.Append(frame.Append(nil, frameGoAway, 0, nil), frameBye, 0, []byte("enough")))
 	f.Fuzz(func(t *testing.T, b []byte) {
-		playServer(t, func(conn net.Conn, in *bufio.Reader) {
-			numberOf(in)
+		withRawServer(t, func(conn net.Conn, in *bufio.Reader) {
+			readCallNumber(in)
 			_, _ = conn.Write(b)
 		}, func(t *testing.T, s *fixture) {
 			_, err := s.Txn(t.Context(), &kv.Txn{})
 			requireOutcome(t, err)
-			res, err := s.all()
+			res, err := s.rangeAll()
 			for entries := []*kv.Entry{nil}; err == nil && len(entries) > 0; {
 				entries, err = res.Next(t.Context())
 			}

@@ -14,30 +14,30 @@ import (
 	"understudy.example/pkg/kv"
 )
 
-// narrow loses what is written on a connection from the first large write on.
-type narrow struct {
+// blackholeDialer loses what is written on a connection from the first large write on.
+type blackholeDialer struct {
 	dial  func(ctx context.Context, network, address string) (net.Conn, error)
 	dials atomic.Int32
 	dead  atomic.Bool // new connections lose everything, too
 }
 
-type narrowConn struct {
+type blackholeConn struct {
 	net.Conn
-	of   *narrow
-	mute atomic.Bool
+	dialer *blackholeDialer
+	mute   atomic.Bool
 }
 
-func (n *narrow) Dial(ctx context.Context, network, address string) (net.Conn, error) {
-	n.dials.Add(1)
-	c, err := n.dial(ctx, network, address)
+func (d *blackholeDialer) Dial(ctx context.Context, network, address string) (net.Conn, error) {
+	d.dials.Add(1)
+	c, err := d.dial(ctx, network, address)
 	if err != nil {
 		return nil, err
 	}
-	return &narrowConn{Conn: c, of: n}, nil
+	return &blackholeConn{Conn: c, dialer: d}, nil
 }
 
-func (c *narrowConn) Write(b []byte) (int, error) {
-	if len(b) > 1300 || c.of.dead.Load() {
+func (c *blackholeConn) Write(b []byte) (int, error) {
+	if len(b) > 1300 || c.dialer.dead.Load() {
 		c.mute.Store(true)
 	}
 	if c.mute.Load() {
@@ -46,9 +46,9 @@ func (c *narrowConn) Write(b []byte) (int, error) {
 	return c.Conn.Write(b)
 }
 
-// through gives the fixture clients whose connections are narrow.
-func (f *fixture) through(clients int) (*narrow, []*Client) {
-	n := &narrow{dial: f.net.Host("a").Dial}
+// blackholeClients gives the fixture clients whose connections are narrow.
+func (f *fixture) blackholeClients(clients int) (*blackholeDialer, []*Client) {
+	n := &blackholeDialer{dial: f.net.Host("a").Dial}
 	all := make([]*Client, clients)
 	pool := new(Pool)
 	for i := range all {
@@ -58,9 +58,9 @@ func (f *fixture) through(clients int) (*narrow, []*Client) {
 }
 
 // One request that does not get through holds up no others for long, and is not sent again.
-func TestSilentConnectionIsLeft(t *testing.T) {
-	play(t, func(t *testing.T, f *fixture) {
-		n, clients := f.through(1)
+func TestConnSet_ReplacesUnresponsiveConnection(t *testing.T) {
+	withFixture(t, func(t *testing.T, f *fixture) {
+		n, clients := f.blackholeClients(1)
 		c := clients[0]
 		defer c.Close()
 		require.NoError(t, put(t.Context(), c, "a", "1"))
@@ -78,15 +78,15 @@ func TestSilentConnectionIsLeft(t *testing.T) {
 		err := <-stuck
 		require.ErrorIs(t, err, ErrLost)
 		require.ErrorIs(t, err, ErrConnReplaced)
-		within(t, silentTicks, start)
+		requireTicks(t, silentTicks, start)
 		require.EqualValues(t, 2, n.dials.Load())
 	})
 }
 
 // After that, what is too large for the path holds up no small calls at all.
-func TestLargeCallsAreKeptApart(t *testing.T) {
-	play(t, func(t *testing.T, f *fixture) {
-		n, clients := f.through(1)
+func TestConnSet_IsolatesLargeCalls(t *testing.T) {
+	withFixture(t, func(t *testing.T, f *fixture) {
+		n, clients := f.blackholeClients(1)
 		c := clients[0]
 		defer c.Close()
 		require.ErrorIs(t, put(t.Context(), c, "large", pattern(3000)), ErrConnReplaced)
@@ -96,7 +96,7 @@ func TestLargeCallsAreKeptApart(t *testing.T) {
 			go func() { ended <- put(t.Context(), c, "large", pattern(3000)) }()
 			for range 100 {
 				time.Sleep(10 * time.Millisecond)
-				require.NoError(t, put(limited(t, 20*time.Millisecond), c, "a", "1"))
+				require.NoError(t, put(timeoutContext(t, 20*time.Millisecond), c, "a", "1"))
 			}
 			if len(ended) > 0 {
 				require.ErrorIs(t, <-ended, ErrLost)
@@ -108,9 +108,9 @@ func TestLargeCallsAreKeptApart(t *testing.T) {
 }
 
 // A peer that takes long for an answer is not asked on a new connection.
-func TestSlowAnswersMakeNoConnections(t *testing.T) {
-	play(t, func(t *testing.T, f *fixture) {
-		n, clients := f.through(1)
+func TestConnSet_DoesNotRedialForSlowResponses(t *testing.T) {
+	withFixture(t, func(t *testing.T, f *fixture) {
+		n, clients := f.blackholeClients(1)
 		defer clients[0].Close()
 		f.service.serves = func(context.Context, bool) error { time.Sleep(time.Minute); return nil }
 		f.service.txn = func(context.Context, *kv.Txn) (*kv.TxnResult, error) {
@@ -128,10 +128,10 @@ func TestSlowAnswersMakeNoConnections(t *testing.T) {
 
 // While a peer does not answer, all clients together ask once a second. Once it does, the new
 // connection serves them all.
-func TestQuestionsAreBounded(t *testing.T) {
-	play(t, func(t *testing.T, f *fixture) {
+func TestConnSet_RateLimitsProbes(t *testing.T) {
+	withFixture(t, func(t *testing.T, f *fixture) {
 		const maps = 100
-		n, clients := f.through(maps)
+		n, clients := f.blackholeClients(maps)
 		for _, c := range clients {
 			defer c.Close()
 			require.NoError(t, put(t.Context(), c, "a", "1"))
@@ -146,7 +146,7 @@ func TestQuestionsAreBounded(t *testing.T) {
 		n.dead.Store(false)
 		time.Sleep(3 * tick)
 		for _, c := range clients {
-			require.NoError(t, put(limited(t, time.Millisecond), c, "a", "3"))
+			require.NoError(t, put(timeoutContext(t, time.Millisecond), c, "a", "3"))
 		}
 		time.Sleep(time.Minute)
 		require.LessOrEqual(t, n.dials.Load()-before, int32(defaultConns+1))

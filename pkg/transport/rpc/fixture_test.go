@@ -31,10 +31,10 @@ type fixture struct {
 	*Client
 	t       *testing.T
 	net     *memnet.Net
-	service *service // of the server; a test fills it in before its first call
+	service *fakeService // of the server; a test fills it in before its first call
 	server  *Server
 	// The ledgers of the client and of the server.
-	own, memory *quota.Ledger
+	clientLedger, serverLedger *quota.Ledger
 }
 
 // fixtureBytes is what the fixture's caller may hold. Large requests may take seven eighths of it.
@@ -51,27 +51,27 @@ func newLedger() *quota.Ledger {
 	})
 }
 
-// take charges bytes to the fixture's caller, as other requests of it would.
-func (f *fixture) take(l *quota.Ledger, bytes int64) *quota.Charge {
+// reserve charges bytes to the fixture's caller, as other requests of it would.
+func (f *fixture) reserve(l *quota.Ledger, bytes int64) *quota.Charge {
 	synctest.Wait()
 	charge := l.Charge(f.t.Context())
 	charge.Overdraw(quota.Bytes, bytes)
 	return &charge
 }
 
-// play runs fn with a client and a server.
-func play(t *testing.T, fn func(t *testing.T, f *fixture)) {
+// withFixture runs fn with a client and a server.
+func withFixture(t *testing.T, fn func(t *testing.T, f *fixture)) {
 	t.Helper()
-	perform(t, func(f *fixture) http.Handler {
-		f.server = NewServer(Services{Local: f.service, Any: f.service, Serves: f.service.Serves}, f.memory, zerolog.Nop())
+	withHandler(t, func(f *fixture) http.Handler {
+		f.server = NewServer(Services{Local: f.service, Any: f.service, Serves: f.service.Serves}, f.serverLedger, zerolog.Nop())
 		return f.server
 	}, fn)
 }
 
-// playServer runs fn with a server of the test's own.
-func playServer(t *testing.T, serve func(conn net.Conn, in *bufio.Reader), fn func(t *testing.T, f *fixture)) {
+// withRawServer runs fn with a server of the test's own.
+func withRawServer(t *testing.T, serve func(conn net.Conn, in *bufio.Reader), fn func(t *testing.T, f *fixture)) {
 	t.Helper()
-	perform(t, func(*fixture) http.Handler {
+	withHandler(t, func(*fixture) http.Handler {
 		return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			conn, in, err := frame.Accept(w, r, Protocol)
 			if err != nil {
@@ -83,10 +83,10 @@ func playServer(t *testing.T, serve func(conn net.Conn, in *bufio.Reader), fn fu
 	}, fn)
 }
 
-func perform(t *testing.T, handler func(f *fixture) http.Handler, fn func(t *testing.T, f *fixture)) {
+func withHandler(t *testing.T, handler func(f *fixture) http.Handler, fn func(t *testing.T, f *fixture)) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
-		f := &fixture{t: t, net: memnet.New(1), service: new(service), own: newLedger(), memory: newLedger()}
+		f := &fixture{t: t, net: memnet.New(1), service: new(fakeService), clientLedger: newLedger(), serverLedger: newLedger()}
 		ln, err := f.net.Host("b").Listen(t.Context(), address)
 		require.NoError(t, err)
 		srv := &http.Server{Handler: handler(f), ReadHeaderTimeout: time.Second}
@@ -108,8 +108,8 @@ func perform(t *testing.T, handler func(f *fixture) http.Handler, fn func(t *tes
 			f.server.Close()
 		}
 		for _, r := range []quota.Resource{quota.Calls, quota.Watches, quota.Bytes} {
-			require.Zero(t, f.own.Used(r), "%v are given back", r)
-			require.Zero(t, f.memory.Used(r), "%v are given back", r)
+			require.Zero(t, f.clientLedger.Used(r), "%v are given back", r)
+			require.Zero(t, f.serverLedger.Used(r), "%v are given back", r)
 		}
 	})
 }
@@ -119,7 +119,7 @@ func (f *fixture) connect(conns int) {
 	if f.Client != nil {
 		f.Client.Close()
 	}
-	f.Client = NewClient(ClientOptions{Dial: f.net.Host("a").Dial, Address: address, Conns: conns, Ledger: f.own})
+	f.Client = NewClient(ClientOptions{Dial: f.net.Host("a").Dial, Address: address, Conns: conns, Ledger: f.clientLedger})
 }
 
 // settled tells whether nothing is in flight at the client any more.
@@ -142,8 +142,8 @@ func (c *clientConn) settled() bool {
 	return len(c.calls) == 0 && c.bytesInFlight == 0 && c.inFlight.Load() == 0
 }
 
-// service is a [kv.Service] made of functions. Where there is none it answers at once.
-type service struct {
+// fakeService is a [kv.Service] made of functions. Where there is none it answers at once.
+type fakeService struct {
 	txn    func(ctx context.Context, t *kv.Txn) (*kv.TxnResult, error)
 	read   func(ctx context.Context, r *kv.RangeRequest) (*kv.RangeResult, error)
 	watch  func(ctx context.Context, w *kv.WatchRequest) (kv.Watcher, error)
@@ -151,7 +151,7 @@ type service struct {
 }
 
 // Txn answers with what was put.
-func (s *service) Txn(ctx context.Context, t *kv.Txn) (*kv.TxnResult, error) {
+func (s *fakeService) Txn(ctx context.Context, t *kv.Txn) (*kv.TxnResult, error) {
 	if s.txn != nil {
 		return s.txn(ctx, t)
 	}
@@ -162,30 +162,30 @@ func (s *service) Txn(ctx context.Context, t *kv.Txn) (*kv.TxnResult, error) {
 	return res, nil
 }
 
-func (s *service) Range(ctx context.Context, r *kv.RangeRequest) (*kv.RangeResult, error) {
+func (s *fakeService) Range(ctx context.Context, r *kv.RangeRequest) (*kv.RangeResult, error) {
 	if s.read != nil {
 		return s.read(ctx, r)
 	}
 	return &kv.RangeResult{}, nil
 }
 
-func (s *service) Lease(_ context.Context, r *kv.LeaseRequest) (*kv.LeaseResult, error) {
+func (s *fakeService) Lease(_ context.Context, r *kv.LeaseRequest) (*kv.LeaseResult, error) {
 	return &kv.LeaseResult{Leases: []kv.Lease{{ID: r.ID, TTL: time.Minute, Keys: []string{"a"}}}}, nil
 }
 
-func (s *service) Watch(ctx context.Context, w *kv.WatchRequest) (kv.Watcher, error) {
+func (s *fakeService) Watch(ctx context.Context, w *kv.WatchRequest) (kv.Watcher, error) {
 	return s.watch(ctx, w)
 }
 
-func (s *service) Serves(ctx context.Context, _ protocol.MapID, forward bool) error {
+func (s *fakeService) Serves(ctx context.Context, _ protocol.MapID, forward bool) error {
 	if s.serves != nil {
 		return s.serves(ctx, forward)
 	}
 	return nil
 }
 
-// wait has transactions wait for the end of their context, and returns where that shows.
-func (s *service) wait() (ended chan error) {
+// blockTxns has transactions wait for the end of their context, and returns where that shows.
+func (s *fakeService) blockTxns() (ended chan error) {
 	ended = make(chan error, 1)
 	s.txn = func(ctx context.Context, _ *kv.Txn) (*kv.TxnResult, error) {
 		<-ctx.Done()
@@ -204,19 +204,19 @@ func (f *fixture) put(ctx context.Context, key, value string) error {
 }
 
 func put(ctx context.Context, c *Client, key, value string) error {
-	res, err := c.Txn(ctx, writing(key, value))
+	res, err := c.Txn(ctx, putTxn(key, value))
 	if err == nil && len(res.Ops) > 0 && (res.Ops[0].Entries[0].Key != key || res.Ops[0].Entries[0].Value != value) {
 		return fmt.Errorf("the answer to %.20q is another one's", key)
 	}
 	return err
 }
 
-func writing(key, value string) *kv.Txn {
+func putTxn(key, value string) *kv.Txn {
 	return &kv.Txn{Then: []kv.Op{{Kind: kv.OpPut, Key: key, Value: value}}}
 }
 
-// under puts a transaction under way, and returns where its error comes.
-func (f *fixture) under(key, value string) chan error {
+// putAsync puts a transaction under way, and returns where its error comes.
+func (f *fixture) putAsync(key, value string) chan error {
 	err := make(chan error, 1)
 	go func() { err <- f.put(f.t.Context(), key, value) }()
 	return err
@@ -225,12 +225,12 @@ func (f *fixture) under(key, value string) chan error {
 // series is a range of so many entries with values of so many bytes.
 type series struct {
 	entries, size int
-	given         atomic.Int32
+	served        atomic.Int32
 	fail          func() error // of a page; nil: all are answered
 }
 
 func entryOf(i, size int) *kv.Entry {
-	return &kv.Entry{Key: fmt.Sprintf("%08d", i), Value: source[i%256:][:size], Create: 1, Mod: kv.Revision(i + 1), Version: 1}
+	return &kv.Entry{Key: fmt.Sprintf("%08d", i), Value: patternData[i%256:][:size], Create: 1, Mod: kv.Revision(i + 1), Version: 1}
 }
 
 // read answers with a page.
@@ -250,13 +250,13 @@ func (s *series) read(_ context.Context, r *kv.RangeRequest) (*kv.RangeResult, e
 		res.Entries = append(res.Entries, entryOf(at, s.size))
 		at++
 	}
-	s.given.Add(int32(len(res.Entries)))
+	s.served.Add(int32(len(res.Entries)))
 	res.More = at < s.entries
 	return res, nil
 }
 
-// all asks for everything.
-func (f *fixture) all() (*kv.RangeResult, error) {
+// rangeAll asks for everything.
+func (f *fixture) rangeAll() (*kv.RangeResult, error) {
 	return f.Range(f.t.Context(), &kv.RangeRequest{End: kv.NoEnd})
 }
 
@@ -278,27 +278,27 @@ func drain(ctx context.Context, t *testing.T, res *kv.RangeResult, size int) (n 
 	}
 }
 
-// peer is a client of the test's own.
-type peer struct {
+// rawClient is a client of the test's own.
+type rawClient struct {
 	t    *testing.T
 	conn net.Conn
 	in   *bufio.Reader
 }
 
-func (f *fixture) peer() *peer {
+func (f *fixture) dialRaw() *rawClient {
 	conn, in, err := frame.Dial(f.t.Context(), f.net.Host("a").Dial, address, Path, Protocol)
 	require.NoError(f.t, err)
-	return &peer{f.t, conn, in}
+	return &rawClient{f.t, conn, in}
 }
 
-func (p *peer) write(frames []byte) {
-	_, err := p.conn.Write(frames)
-	require.NoError(p.t, err)
+func (c *rawClient) write(frames []byte) {
+	_, err := c.conn.Write(frames)
+	require.NoError(c.t, err)
 }
 
-func (p *peer) read() (frame.Type, []byte) {
-	h, payload, err := frame.Read(p.in, nil)
-	require.NoError(p.t, err)
+func (c *rawClient) read() (frame.Type, []byte) {
+	h, payload, err := frame.Read(c.in, nil)
+	require.NoError(c.t, err)
 	return h.Type, payload
 }
 
@@ -311,22 +311,22 @@ func callFrame(number uint64, m Method, text string, bytes int) []byte {
 	return b
 }
 
-func txnText(t *kv.Txn) string { return string(kv.AppendTxn(nil, t)) }
+func encodedTxn(t *kv.Txn) string { return string(kv.AppendTxn(nil, t)) }
 
 // okFrame is the first part of an answer that is no error.
 func okFrame(t frame.Type, number uint64, text string) []byte {
 	return appendPart(nil, t, number, []byte("\x00"+text))
 }
 
-// numberOf returns the number that the next frame begins with.
-func numberOf(in *bufio.Reader) uint64 {
+// readCallNumber returns the number that the next frame begins with.
+func readCallNumber(in *bufio.Reader) uint64 {
 	_, payload, _ := frame.Read(in, nil)
 	number, _, _ := cutNumber(payload)
 	return number
 }
 
-// source is a text that shows where bytes are lost or swapped.
-var source = func() string {
+// patternData is a text that shows where bytes are lost or swapped.
+var patternData = func() string {
 	b := make([]byte, MaxCall+1<<10)
 	for i := range b {
 		b[i] = byte(i ^ i>>8 ^ i>>16)
@@ -334,10 +334,10 @@ var source = func() string {
 	return string(b)
 }()
 
-func pattern(n int) string { return source[:n] }
+func pattern(n int) string { return patternData[:n] }
 
-// limited returns a context that ends after d.
-func limited(t *testing.T, d time.Duration) context.Context {
+// timeoutContext returns a context that ends after d.
+func timeoutContext(t *testing.T, d time.Duration) context.Context {
 	ctx, cancel := context.WithTimeout(t.Context(), d)
 	t.Cleanup(cancel)
 	return ctx

@@ -19,7 +19,7 @@ import (
 // smallSocket has room for one lone message.
 var smallSocket = memnet.Link{Buffer: frame.NoWait}
 
-func TestWhichCallsTheCallerWrites(t *testing.T) {
+func TestOutbox_WritesDirectlyOnlyIfItCannotBlock(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		near, far := net.Pipe()
 		o := newOutbox(near)
@@ -49,9 +49,9 @@ func TestWhichCallsTheCallerWrites(t *testing.T) {
 	})
 }
 
-func TestLoneCallsEndInTimeIfTheServerStopsReading(t *testing.T) {
+func TestDirectWrite_HonorsDeadlineIfServerStopsReading(t *testing.T) {
 	for _, size := range []int{10, frame.NoWait - 100, frame.NoWait, 2 * frame.NoWait} {
-		play(t, func(t *testing.T, f *fixture) {
+		withFixture(t, func(t *testing.T, f *fixture) {
 			f.connect(1)
 			require.NoError(t, f.put(t.Context(), "k", "v"))
 			f.net.SetLink("a", "b", smallSocket)
@@ -59,22 +59,22 @@ func TestLoneCallsEndInTimeIfTheServerStopsReading(t *testing.T) {
 			f.net.Freeze("b")
 			defer f.net.Unfreeze("b")
 			for range 50 {
-				began := time.Now()
-				require.ErrorIs(t, f.put(limited(t, time.Millisecond), "k", pattern(size)), context.DeadlineExceeded)
-				require.Equal(t, time.Millisecond, time.Since(began))
+				start := time.Now()
+				require.ErrorIs(t, f.put(timeoutContext(t, time.Millisecond), "k", pattern(size)), context.DeadlineExceeded)
+				require.Equal(t, time.Millisecond, time.Since(start))
 			}
 		})
 	}
 }
 
 // The server answers a call while the cancel of an earlier one, and more, may be unread.
-func TestALoneCallDoesNotWaitBehindUnreadFrames(t *testing.T) {
-	play(t, func(t *testing.T, f *fixture) {
+func TestDirectWrite_DoesNotBlockBehindUnreadFrames(t *testing.T) {
+	withFixture(t, func(t *testing.T, f *fixture) {
 		f.connect(1)
 		f.net.SetLink("b", "a", memnet.Link{Delay: 2 * time.Millisecond})
 		require.NoError(t, f.put(t.Context(), "k", "v"))
 		f.net.SetLink("a", "b", smallSocket)
-		responded := f.under("k", "v")
+		responded := f.putAsync("k", "v")
 		synctest.Wait()
 		f.net.Cut("a", "b")
 		defer f.net.Heal("a", "b")
@@ -85,18 +85,18 @@ func TestALoneCallDoesNotWaitBehindUnreadFrames(t *testing.T) {
 			conn.out.add(frame.Append(nil, framePong, 0, nil))
 		}
 		require.NoError(t, <-responded)
-		began := time.Now()
-		require.ErrorIs(t, f.put(limited(t, time.Millisecond), "k", pattern(100)), context.DeadlineExceeded)
-		require.Equal(t, time.Millisecond, time.Since(began))
+		start := time.Now()
+		require.ErrorIs(t, f.put(timeoutContext(t, time.Millisecond), "k", pattern(100)), context.DeadlineExceeded)
+		require.Equal(t, time.Millisecond, time.Since(start))
 	})
 }
 
 // A worker that writes its answer may wait for the client. Other calls are carried out and cancelled meanwhile.
-func TestAWorkerThatWritesHoldsUpNoOtherCall(t *testing.T) {
+func TestDirectWrite_BlockedWorkerDelaysNoOtherCall(t *testing.T) {
 	for _, readsOn := range []bool{true, false} {
 		t.Run(fmt.Sprint("reads on: ", readsOn), func(t *testing.T) {
-			play(t, func(t *testing.T, f *fixture) {
-				p := f.peer()
+			withFixture(t, func(t *testing.T, f *fixture) {
+				p := f.dialRaw()
 				defer p.conn.Close()
 				f.net.SetLink("b", "a", memnet.Link{Buffer: 1})
 				cancelled := make(chan error, 1)
@@ -109,24 +109,24 @@ func TestAWorkerThatWritesHoldsUpNoOtherCall(t *testing.T) {
 				}
 				for i, key := range []string{"first", "second", "waits"} {
 					synctest.Wait()
-					text := txnText(writing(key, "v"))
+					text := encodedTxn(putTxn(key, "v"))
 					p.write(callFrame(uint64(i+1), methodTxn, text, len(text)))
 				}
-				began := time.Now()
+				start := time.Now()
 				p.write(appendPart(nil, frameCancel, 3, nil))
 				require.Equal(t, context.Canceled, <-cancelled)
 				if readsOn {
-					require.Equal(t, []uint64{1, 2, 3}, []uint64{numberOf(p.in), numberOf(p.in), numberOf(p.in)})
+					require.Equal(t, []uint64{1, 2, 3}, []uint64{readCallNumber(p.in), readCallNumber(p.in), readCallNumber(p.in)})
 				} else {
 					f.server.Close() // it waits for the workers
 				}
-				require.Zero(t, time.Since(began))
+				require.Zero(t, time.Since(start))
 			})
 		})
 	}
 }
 
-func TestALoneCallThatCannotBeWrittenIsNotSent(t *testing.T) {
+func TestDirectWrite_FailureMeansNotSent(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		near, far := net.Pipe()
 		o := newOutbox(near)

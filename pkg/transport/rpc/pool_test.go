@@ -19,8 +19,8 @@ import (
 	"understudy.example/pkg/testkit/memnet"
 )
 
-// pooled returns the clients of so many maps, and counts their dials.
-func (f *fixture) pooled(maps int, address string) (clients []*Client, dials *atomic.Int32) {
+// pooledClients returns the clients of so many maps, and counts their dials.
+func (f *fixture) pooledClients(maps int, address string) (clients []*Client, dials *atomic.Int32) {
 	pool, dials := new(Pool), new(atomic.Int32)
 	dial := func(ctx context.Context, network, address string) (net.Conn, error) {
 		dials.Add(1)
@@ -34,8 +34,8 @@ func (f *fixture) pooled(maps int, address string) (clients []*Client, dials *at
 	return clients, dials
 }
 
-// stick has writes of the key "stuck" wait for the end of their context. It counts those that wait.
-func (s *service) stick() *atomic.Int32 {
+// blockStuckKey has writes of the key "stuck" wait for the end of their context. It counts those that wait.
+func (s *fakeService) blockStuckKey() *atomic.Int32 {
 	stuck := new(atomic.Int32)
 	s.txn = func(ctx context.Context, t *kv.Txn) (*kv.TxnResult, error) {
 		if t.Then[0].Key == "stuck" {
@@ -49,13 +49,13 @@ func (s *service) stick() *atomic.Int32 {
 }
 
 // Two containers have swapped their addresses, and the name of one still led to the other when it was dialed.
-func TestAConnectionToTheWrongProcessIsReplaced(t *testing.T) {
-	play(t, func(t *testing.T, f *fixture) {
+func TestPool_ReplacesConnectionToWrongProcess(t *testing.T) {
+	withFixture(t, func(t *testing.T, f *fixture) {
 		const wrongAddress = "c:80"
 		reject := func(context.Context, protocol.MapID, bool) error {
 			return problem.Errorf(problem.NotPrimary, "this is another node")
 		}
-		wrong := NewServer(Services{Serves: reject}, f.memory, zerolog.Nop())
+		wrong := NewServer(Services{Serves: reject}, f.serverLedger, zerolog.Nop())
 		listener, err := f.net.Host("c").Listen(t.Context(), wrongAddress)
 		require.NoError(t, err)
 		server := &http.Server{Handler: wrong, ReadHeaderTimeout: time.Second}
@@ -92,9 +92,9 @@ func TestAConnectionToTheWrongProcessIsReplaced(t *testing.T) {
 	})
 }
 
-func TestMapsShareAConnectionUntilTheLastIsClosed(t *testing.T) {
-	play(t, func(t *testing.T, f *fixture) {
-		clients, dials := f.pooled(20, address)
+func TestPool_SharesConnectionUntilLastClose(t *testing.T) {
+	withFixture(t, func(t *testing.T, f *fixture) {
+		clients, dials := f.pooledClients(20, address)
 		for i, c := range clients {
 			f.server.services.Serves = func(_ context.Context, id protocol.MapID, _ bool) error {
 				require.EqualValues(t, i, id)
@@ -111,9 +111,9 @@ func TestMapsShareAConnectionUntilTheLastIsClosed(t *testing.T) {
 	})
 }
 
-func TestDeadProcessIsDialledOnceForAllMaps(t *testing.T) {
-	play(t, func(t *testing.T, f *fixture) {
-		clients, dials := f.pooled(100, "b:81")
+func TestPool_SharesDialsToDeadProcess(t *testing.T) {
+	withFixture(t, func(t *testing.T, f *fixture) {
+		clients, dials := f.pooledClients(100, "b:81")
 		require.ErrorIs(t, clients[0].Serves(t.Context()), ErrNotSent)
 		var wait sync.WaitGroup
 		for _, c := range clients {
@@ -125,10 +125,10 @@ func TestDeadProcessIsDialledOnceForAllMaps(t *testing.T) {
 	})
 }
 
-func TestClosingAMapEndsOnlyItsCalls(t *testing.T) {
-	play(t, func(t *testing.T, f *fixture) {
-		stuck := f.service.stick()
-		clients, dials := f.pooled(4, address)
+func TestPool_CloseCancelsOnlyOwnCalls(t *testing.T) {
+	withFixture(t, func(t *testing.T, f *fixture) {
+		stuck := f.service.blockStuckKey()
+		clients, dials := f.pooledClients(4, address)
 		begin := func(c *Client, value string) chan error {
 			ended := make(chan error, 1)
 			go func() { ended <- put(t.Context(), c, "stuck", value) }()
@@ -161,19 +161,19 @@ func TestClosingAMapEndsOnlyItsCalls(t *testing.T) {
 }
 
 // The server has as many stuck calls as it accepts, and more wait at the client.
-func TestStuckMapsBlockNoOther(t *testing.T) {
+func TestPool_IsolatesStuckMaps(t *testing.T) {
 	const full = MaxInFlight / maxMemberCalls
-	for name, c := range map[string]struct{ maps, calls, size, arrive, dials int }{
+	for name, c := range map[string]struct{ maps, callFrames, size, arrive, dials int }{
 		"one fills its share and its own connection": {1, maxMemberCalls + MaxInFlight + 1, 1, maxMemberCalls + MaxInFlight, 0},
 		"one fills its share of the bytes":           {1, 9, maxMemberBytes / 9, 9, 0},
 		"many fill the common connection":            {full, maxMemberCalls, 1, MaxInFlight, 1},
 	} {
 		t.Run(name, func(t *testing.T) {
-			play(t, func(t *testing.T, f *fixture) {
-				stuck := f.service.stick()
-				clients, dials := f.pooled(c.maps+1, address)
+			withFixture(t, func(t *testing.T, f *fixture) {
+				stuck := f.service.blockStuckKey()
+				clients, dials := f.pooledClients(c.maps+1, address)
 				for _, client := range clients[1:] {
-					for range c.calls {
+					for range c.callFrames {
 						go func() { _ = put(t.Context(), client, "stuck", pattern(c.size)) }()
 					}
 				}
@@ -181,7 +181,7 @@ func TestStuckMapsBlockNoOther(t *testing.T) {
 				require.EqualValues(t, c.arrive, stuck.Load())
 				before := dials.Load()
 				require.EqualValues(t, 2-c.dials, before, "a map beyond its share has a connection of its own")
-				require.NoError(t, put(limited(t, time.Millisecond), clients[0], "k", "v"))
+				require.NoError(t, put(timeoutContext(t, time.Millisecond), clients[0], "k", "v"))
 				require.EqualValues(t, c.dials, dials.Load()-before)
 				require.EqualValues(t, c.arrive, stuck.Load(), "the server has cut no connection")
 			})

@@ -13,18 +13,18 @@ import (
 )
 
 // The account has room for the body, but not for what is decoded from it.
-func TestTheWriteOfAReaderIsNotDecoded(t *testing.T) {
-	playMember(t, func(t *testing.T, f *fixture, as func(string) context.Context) {
+func TestServer_RejectsUnauthorizedWriteBeforeDecoding(t *testing.T) {
+	withMembers(t, func(t *testing.T, f *fixture, as func(string) context.Context) {
 		f.server.services.Users.Set(protocol.Users{Version: 2, List: []protocol.User{{Name: "ann", Can: protocol.MayRead}}})
-		other := f.memory.Charge(as("ann"))
+		other := f.serverLedger.Charge(as("ann"))
 		other.Overdraw(quota.Bytes, 28<<20-100<<10)
 		defer other.Release()
 
-		_, err := f.Txn(as("ann"), &kv.Txn{Then: []kv.Op{{Kind: kv.OpTxn, Txn: reads(1)}}})
+		_, err := f.Txn(as("ann"), &kv.Txn{Then: []kv.Op{{Kind: kv.OpTxn, Txn: readTxn(1)}}})
 		require.NoError(t, err)
-		last, nested := reads(2000), reads(2000)
+		last, nested := readTxn(2000), readTxn(2000)
 		last.Then[1999].Kind = kv.OpPut
-		nested.Else = []kv.Op{{Kind: kv.OpTxn, Txn: writing("k", "v")}}
+		nested.Else = []kv.Op{{Kind: kv.OpTxn, Txn: putTxn("k", "v")}}
 		for _, txn := range []*kv.Txn{last, nested} {
 			_, err := f.Txn(as("ann"), txn)
 			require.Equal(t, problem.Forbidden, problem.CodeOf(err), err)

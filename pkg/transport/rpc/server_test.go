@@ -25,33 +25,33 @@ import (
 // shutdown stops the server meanwhile, and returns where its error comes.
 func (f *fixture) shutdown(within time.Duration) chan error {
 	down := make(chan error, 1)
-	go func() { down <- f.server.Shutdown(limited(f.t, within)) }()
+	go func() { down <- f.server.Shutdown(timeoutContext(f.t, within)) }()
 	synctest.Wait()
 	return down
 }
 
-func TestShutdownLetsAnswersEnd(t *testing.T) {
-	play(t, func(t *testing.T, f *fixture) {
+func TestShutdown_CompletesInFlightCalls(t *testing.T) {
+	withFixture(t, func(t *testing.T, f *fixture) {
 		f.connect(1)
 		f.service.txn = func(ctx context.Context, _ *kv.Txn) (*kv.TxnResult, error) {
 			time.Sleep(time.Second)
 			return &kv.TxnResult{}, ctx.Err()
 		}
-		under := f.under("k", "v")
+		pending := f.putAsync("k", "v")
 		synctest.Wait()
 		down := f.shutdown(5 * time.Second)
 		err := f.Serves(t.Context())
 		require.ErrorIs(t, err, ErrNotSent)
 		require.Equal(t, problem.NoPrimary, problem.CodeOf(err))
-		require.NoError(t, <-under)
+		require.NoError(t, <-pending)
 		require.NoError(t, <-down)
 		require.NoError(t, f.server.Shutdown(t.Context()), "once more is nothing more")
 	})
 }
 
 // A call that crosses the word that the server stops is refused, not lost.
-func TestCallThatCrossesTheShutdownIsRefused(t *testing.T) {
-	play(t, func(t *testing.T, f *fixture) {
+func TestShutdown_RejectsRacingCall(t *testing.T) {
+	withFixture(t, func(t *testing.T, f *fixture) {
 		f.connect(1)
 		require.NoError(t, f.Serves(t.Context()))
 		f.net.Cut("b", "a")
@@ -64,33 +64,33 @@ func TestCallThatCrossesTheShutdownIsRefused(t *testing.T) {
 	})
 }
 
-func TestShutdownEndsWhatTakesTooLong(t *testing.T) {
-	play(t, func(t *testing.T, f *fixture) {
-		ended := f.service.wait()
-		under := f.under("k", "v")
+func TestShutdown_CancelsCallsAtDeadline(t *testing.T) {
+	withFixture(t, func(t *testing.T, f *fixture) {
+		ended := f.service.blockTxns()
+		pending := f.putAsync("k", "v")
 		synctest.Wait()
 		start := time.Now()
-		require.ErrorIs(t, f.server.Shutdown(limited(t, time.Second)), context.DeadlineExceeded)
+		require.ErrorIs(t, f.server.Shutdown(timeoutContext(t, time.Second)), context.DeadlineExceeded)
 		require.Equal(t, time.Second, time.Since(start))
 		require.Equal(t, context.Canceled, <-ended)
-		require.ErrorIs(t, <-under, ErrLost)
+		require.ErrorIs(t, <-pending, ErrLost)
 	})
 }
 
 // A client that is gone does not use up the time that the others are given.
-func TestShutdownDoesNotWaitForTheDead(t *testing.T) {
-	play(t, func(t *testing.T, f *fixture) {
+func TestShutdown_DoesNotWaitForDeadClient(t *testing.T) {
+	withFixture(t, func(t *testing.T, f *fixture) {
 		require.NoError(t, f.Serves(t.Context()))
 		f.net.PowerOff("a")
 		start := time.Now()
-		require.NoError(t, f.server.Shutdown(limited(t, time.Minute)))
-		within(t, silentTicks, start)
+		require.NoError(t, f.server.Shutdown(timeoutContext(t, time.Minute)))
+		requireTicks(t, silentTicks, start)
 	})
 }
 
 // Whoever serves the port may end without a word to the connections.
-func TestEndOfThePortsServerEndsTheConnections(t *testing.T) {
-	s := new(service)
+func TestServer_ClosesConnectionsWithBaseContext(t *testing.T) {
+	s := new(fakeService)
 	server := NewServer(Services{Local: s, Serves: s.Serves}, nil, zerolog.Nop())
 	ctx, cancel := context.WithCancel(t.Context())
 	srv := httptest.NewUnstartedServer(server)
@@ -101,12 +101,12 @@ func TestEndOfThePortsServerEndsTheConnections(t *testing.T) {
 	defer c.Close()
 	require.NoError(t, c.Serves(t.Context()))
 	cancel()
-	require.NoError(t, server.Shutdown(limited(t, 5*time.Second)))
+	require.NoError(t, server.Shutdown(timeoutContext(t, 5*time.Second)))
 }
 
 // A broken invariant in a service must not be served on: the process ends. This test runs
 // itself as that process.
-func TestPanicInAServiceEndsTheProcess(t *testing.T) {
+func TestServer_CrashesOnServicePanic(t *testing.T) {
 	const child = "UNDERSTUDY_TEST_CRASH"
 	if os.Getenv(child) != "" {
 		server := NewServer(Services{Serves: func(context.Context, protocol.MapID, bool) error { panic(errors.New("an invariant is broken")) }}, nil, zerolog.Nop())
@@ -115,7 +115,7 @@ func TestPanicInAServiceEndsTheProcess(t *testing.T) {
 		_ = c.Serves(t.Context())
 		return
 	}
-	cmd := exec.CommandContext(limited(t, 30*time.Second), os.Args[0], "-test.run=^TestPanicInAServiceEndsTheProcess$")
+	cmd := exec.CommandContext(timeoutContext(t, 30*time.Second), os.Args[0], "-test.run=^TestServer_CrashesOnServicePanic$")
 	cmd.Env = append(os.Environ(), child+"=1")
 	out, err := cmd.CombinedOutput()
 	require.Error(t, err, "%s", out)
@@ -123,14 +123,14 @@ func TestPanicInAServiceEndsTheProcess(t *testing.T) {
 }
 
 // The name of the user travels with each call of a member, and the rights are checked at both ends.
-func TestCallsNeedTheRightsOfTheirUser(t *testing.T) {
+func TestServer_EnforcesUserPermissions(t *testing.T) {
 	node := access.Peer{Encrypted: true, Role: access.RoleNode, Name: "app1"}
 	client := access.Peer{Encrypted: true, Role: access.RoleClient, Name: "root"}
 	for _, peer := range []access.Peer{node, client} {
 		users := new(access.Users)
 		users.Set(protocol.Users{Version: 1, List: []protocol.User{{Name: "ann", Can: protocol.MayWrite}, {Name: "bob", Can: protocol.MayRead}}})
-		perform(t, func(f *fixture) http.Handler {
-			f.server = NewServer(Services{Local: f.service, Any: f.service, Serves: f.service.Serves, Users: users}, f.memory, zerolog.Nop())
+		withHandler(t, func(f *fixture) http.Handler {
+			f.server = NewServer(Services{Local: f.service, Any: f.service, Serves: f.service.Serves, Users: users}, f.serverLedger, zerolog.Nop())
 			return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 				f.server.ServeHTTP(w, r.WithContext(access.WithPeer(r.Context(), peer)))
 			})
@@ -163,7 +163,7 @@ func TestCallsNeedTheRightsOfTheirUser(t *testing.T) {
 			require.Empty(t, put("root"))
 
 			synctest.Wait() // the server gives a place back after its answer has arrived
-			others := f.memory.Account(quota.Caller{Kind: quota.User, Name: "ann"}).Charge()
+			others := f.serverLedger.Account(quota.Caller{Kind: quota.User, Name: "ann"}).Charge()
 			require.NoError(t, others.TryAdd(quota.Calls, 2*MaxInFlight-1))
 			require.Empty(t, put("ann"))
 			synctest.Wait()
@@ -172,7 +172,7 @@ func TestCallsNeedTheRightsOfTheirUser(t *testing.T) {
 			require.Empty(t, put("root"), "others have places")
 			others.Release()
 
-			ended, code := f.service.wait(), make(chan problem.Code)
+			ended, code := f.service.blockTxns(), make(chan problem.Code)
 			go func() { code <- put("ann") }()
 			synctest.Wait()
 			users.Set(protocol.Users{Version: 2})
@@ -183,8 +183,8 @@ func TestCallsNeedTheRightsOfTheirUser(t *testing.T) {
 }
 
 // A call can arrive between the drop of a password and the end of its connection.
-func TestACallWithADroppedPasswordCanBeSentAgain(t *testing.T) {
-	play(t, func(t *testing.T, f *fixture) {
+func TestCall_WithRemovedPasswordIsRetryable(t *testing.T) {
+	withFixture(t, func(t *testing.T, f *fixture) {
 		f.service.txn = func(context.Context, *kv.Txn) (*kv.TxnResult, error) {
 			return nil, problem.Errorf(problem.Unauthenticated, "not valid any more")
 		}

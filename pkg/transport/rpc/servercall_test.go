@@ -17,20 +17,20 @@ import (
 	"understudy.example/pkg/transport/web"
 )
 
-// long has reads answered with so many entries of 1000 bytes.
-func (f *fixture) long(entries int) *series {
+// serveSeries has reads answered with so many entries of 1000 bytes.
+func (f *fixture) serveSeries(entries int) *series {
 	all := &series{entries: entries, size: 1000}
 	f.service.read = all.read
 	return all
 }
 
 // A reader that does not read costs a page, and holds up nobody else on its connection.
-func TestSlowReaderHoldsUpNobody(t *testing.T) {
+func TestRange_SlowReaderBlocksNoOtherCall(t *testing.T) {
 	const entries = 16_000
-	play(t, func(t *testing.T, f *fixture) {
+	withFixture(t, func(t *testing.T, f *fixture) {
 		f.connect(1)
-		all := f.long(entries)
-		res, err := f.all()
+		all := f.serveSeries(entries)
+		res, err := f.rangeAll()
 		require.NoError(t, err)
 		require.Equal(t, kv.Header{Node: "app1", Revision: 7, Seq: 9}, res.Header)
 		for range 100 {
@@ -38,19 +38,19 @@ func TestSlowReaderHoldsUpNobody(t *testing.T) {
 		}
 		time.Sleep(time.Hour)
 		require.True(t, f.settled())
-		require.LessOrEqual(t, int(all.given.Load())*all.size, kv.PageBytes)
+		require.LessOrEqual(t, int(all.served.Load())*all.size, kv.PageBytes)
 		n, err := drain(t.Context(), t, res, all.size)
 		require.NoError(t, err)
 		require.Equal(t, entries, n)
-		require.EqualValues(t, entries, all.given.Load())
+		require.EqualValues(t, entries, all.served.Load())
 	})
 }
 
 // A page that is lost can be requested again: nothing is missing, and nothing comes twice.
-func TestLongAnswerGoesOnAfterAnError(t *testing.T) {
-	play(t, func(t *testing.T, f *fixture) {
-		all := f.long(2000)
-		res, err := f.all()
+func TestRange_ResumesAfterPageError(t *testing.T) {
+	withFixture(t, func(t *testing.T, f *fixture) {
+		all := f.serveSeries(2000)
+		res, err := f.rangeAll()
 		require.NoError(t, err)
 		defer res.Close()
 		failures := 0
@@ -82,11 +82,11 @@ func TestLongAnswerGoesOnAfterAnError(t *testing.T) {
 }
 
 // A long answer that is not fetched takes memory for a bounded time.
-func TestAnswerThatIsNotFetched(t *testing.T) {
-	play(t, func(t *testing.T, f *fixture) {
-		f.large(kv.MaxValue, 1)
-		text := txnText(&kv.Txn{})
-		p := f.peer()
+func TestLongResponse_ExpiresIfNotFetched(t *testing.T) {
+	withFixture(t, func(t *testing.T, f *fixture) {
+		f.serveLargeValues(kv.MaxValue, 1)
+		text := encodedTxn(&kv.Txn{})
+		p := f.dialRaw()
 		p.write(callFrame(1, methodTxn, text, len(text)))
 		got, payload := p.read()
 		require.Equal(t, frameLong, got)
@@ -95,7 +95,7 @@ func TestAnswerThatIsNotFetched(t *testing.T) {
 		size, err := parseLongSize(payload)
 		require.NoError(t, err)
 		require.Greater(t, size, kv.MaxValue)
-		require.GreaterOrEqual(t, f.memory.Used(quota.Bytes), int64(size))
+		require.GreaterOrEqual(t, f.serverLedger.Used(quota.Bytes), int64(size))
 		start := time.Now()
 		for got != frameAbort {
 			got, payload = p.read()
@@ -106,18 +106,18 @@ func TestAnswerThatIsNotFetched(t *testing.T) {
 		require.Equal(t, fetchTimeout, time.Since(start))
 		require.Contains(t, string(payload), "not fetched in time")
 		synctest.Wait()
-		require.Zero(t, f.memory.Used(quota.Bytes))
+		require.Zero(t, f.serverLedger.Used(quota.Bytes))
 		require.NoError(t, p.conn.Close())
 	})
 }
 
 // The call ends with its context also while the long answer is on its way.
-func TestDeadlineWithinALongAnswer(t *testing.T) {
-	play(t, func(t *testing.T, f *fixture) {
+func TestLongResponse_HonorsDeadline(t *testing.T) {
+	withFixture(t, func(t *testing.T, f *fixture) {
 		f.connect(1)
-		f.large(kv.MaxValue, 4)
+		f.serveLargeValues(kv.MaxValue, 4)
 		f.net.SetLink("b", "a", memnet.Link{Rate: 1 << 20})
-		_, err := f.Txn(limited(t, time.Second), &kv.Txn{})
+		_, err := f.Txn(timeoutContext(t, time.Second), &kv.Txn{})
 		require.ErrorIs(t, err, ErrLost)
 		require.ErrorIs(t, err, context.DeadlineExceeded)
 		start := time.Now()
@@ -129,27 +129,27 @@ func TestDeadlineWithinALongAnswer(t *testing.T) {
 }
 
 // A long answer waits for memory, and ends where there is none.
-func TestLongAnswerNeedsMemory(t *testing.T) {
-	play(t, func(t *testing.T, f *fixture) {
+func TestLongResponse_WaitsForMemory(t *testing.T) {
+	withFixture(t, func(t *testing.T, f *fixture) {
 		f.service.read = func(context.Context, *kv.RangeRequest) (*kv.RangeResult, error) {
 			return &kv.RangeResult{Entries: []*kv.Entry{{Value: pattern(kv.MaxValue)}}}, nil
 		}
-		other := f.take(f.own, largeBytes)
-		_, err := f.all()
+		other := f.reserve(f.clientLedger, largeBytes)
+		_, err := f.rangeAll()
 		require.Equal(t, problem.Overloaded, problem.CodeOf(err))
 		time.AfterFunc(quota.WaitTimeout/2, other.Release)
-		res, err := f.all()
+		res, err := f.rangeAll()
 		require.NoError(t, err)
 		res.Close()
 	})
 }
 
 // A client may give an answer up as soon as it has requested it.
-func TestAnswerThatIsFetchedAndCancelled(t *testing.T) {
-	play(t, func(t *testing.T, f *fixture) {
-		f.large(kv.MaxValue, 1)
-		text := txnText(&kv.Txn{})
-		p := f.peer()
+func TestLongResponse_CanBeCanceledAfterFetch(t *testing.T) {
+	withFixture(t, func(t *testing.T, f *fixture) {
+		f.serveLargeValues(kv.MaxValue, 1)
+		text := encodedTxn(&kv.Txn{})
+		p := f.dialRaw()
 		for i := range uint64(100) {
 			p.write(callFrame(i, methodTxn, text, len(text)))
 			got, _ := p.read()
@@ -160,13 +160,13 @@ func TestAnswerThatIsFetchedAndCancelled(t *testing.T) {
 			}
 		}
 		synctest.Wait()
-		require.Zero(t, f.memory.Used(quota.Bytes))
+		require.Zero(t, f.serverLedger.Used(quota.Bytes))
 		require.NoError(t, p.conn.Close())
 	})
 }
 
-// heap returns the bytes in use.
-func heap() int64 {
+// heapInUse returns the bytes in use.
+func heapInUse() int64 {
 	runtime.GC()
 	runtime.GC() // what was in a pool
 	var m runtime.MemStats
@@ -174,14 +174,14 @@ func heap() int64 {
 	return int64(m.HeapAlloc)
 }
 
-// grown returns what the bubble keeps since before, without what the ledgers have of it.
-func (f *fixture) grown(before int64) int64 {
+// unchargedGrowth returns what the bubble keeps since before, without what the ledgers have of it.
+func (f *fixture) unchargedGrowth(before int64) int64 {
 	synctest.Wait()
-	return heap() - before - f.own.Used(quota.Bytes) - f.memory.Used(quota.Bytes)
+	return heapInUse() - before - f.clientLedger.Used(quota.Bytes) - f.serverLedger.Used(quota.Bytes)
 }
 
-// large has reads and transactions answered with the same entry of so many bytes, several times.
-func (f *fixture) large(size, times int) {
+// serveLargeValues has reads and transactions answered with the same entry of so many bytes, several times.
+func (f *fixture) serveLargeValues(size, times int) {
 	entries := make([]*kv.Entry, times)
 	for i := range entries {
 		entries[i] = &kv.Entry{Key: "k", Value: pattern(size), Mod: 5, Version: 1}
@@ -193,15 +193,15 @@ func (f *fixture) large(size, times int) {
 }
 
 // Beside its charge, a reader that waits takes at most a part at each end.
-func TestReadersThatWaitAreCharged(t *testing.T) {
+func TestMemory_IdleReadersAreCharged(t *testing.T) {
 	const readers = 30
 	for _, values := range []int{1, 8} {
-		play(t, func(t *testing.T, f *fixture) {
-			f.large(kv.MaxValue, values)
+		withFixture(t, func(t *testing.T, f *fixture) {
+			f.serveLargeValues(kv.MaxValue, values)
 			require.NoError(t, f.Serves(t.Context()))
-			before := heap()
+			before := heapInUse()
 			for range readers {
-				res, err := f.all()
+				res, err := f.rangeAll()
 				require.NoError(t, err)
 				defer res.Close()
 				for range min(2, values-1) {
@@ -210,18 +210,18 @@ func TestReadersThatWaitAreCharged(t *testing.T) {
 					require.Len(t, entries, 1)
 				}
 			}
-			require.Less(t, f.grown(before)/readers, int64(maxPart))
+			require.Less(t, f.unchargedGrowth(before)/readers, int64(maxPart))
 		})
 	}
 }
 
 // A key that is kept does not keep its value.
-func TestKeysDoNotKeepValues(t *testing.T) {
-	play(t, func(t *testing.T, f *fixture) {
-		f.large(kv.MaxValue, 30)
-		res, err := f.all()
+func TestMemory_KeysDoNotRetainValues(t *testing.T) {
+	withFixture(t, func(t *testing.T, f *fixture) {
+		f.serveLargeValues(kv.MaxValue, 30)
+		res, err := f.rangeAll()
 		require.NoError(t, err)
-		before := heap()
+		before := heapInUse()
 		var keys []string
 		for {
 			entries, err := res.Next(t.Context())
@@ -232,15 +232,15 @@ func TestKeysDoNotKeepValues(t *testing.T) {
 			keys = append(keys, entries[0].Key)
 		}
 		res.Close()
-		require.Less(t, f.grown(before), int64(kv.MaxValue))
+		require.Less(t, f.unchargedGrowth(before), int64(kv.MaxValue))
 		require.Len(t, keys, 30)
 	})
 }
 
 // A write under way is charged at the server, and takes nothing at the client, which has sent it.
-func TestWritesUnderWayAreCharged(t *testing.T) {
+func TestMemory_InFlightWritesAreCharged(t *testing.T) {
 	const writes = 30
-	play(t, func(t *testing.T, f *fixture) {
+	withFixture(t, func(t *testing.T, f *fixture) {
 		require.NoError(t, f.Serves(t.Context()))
 		f.service.txn = func(ctx context.Context, txn *kv.Txn) (*kv.TxnResult, error) {
 			<-ctx.Done()
@@ -248,31 +248,31 @@ func TestWritesUnderWayAreCharged(t *testing.T) {
 			return nil, ctx.Err()
 		}
 		ctx, cancel := context.WithCancel(t.Context())
-		before := heap()
+		before := heapInUse()
 		for range writes {
 			go func() { _ = f.put(ctx, "k", pattern(kv.MaxValue)) }() // it is given up below
 		}
-		require.Less(t, f.grown(before)/writes, int64(maxPart))
+		require.Less(t, f.unchargedGrowth(before)/writes, int64(maxPart))
 		cancel()
 	})
 }
 
 // The same for answers that a client has asked for and does not read: long ones, and many
 // short ones.
-func TestAnswersThatNobodyReadsAreCharged(t *testing.T) {
-	for name, tc := range map[string]struct{ calls, size, times int }{
+func TestMemory_UnreadResponsesAreCharged(t *testing.T) {
+	for name, tc := range map[string]struct{ callFrames, size, times int }{
 		"long":  {20, 256 << 10, 8},
 		"short": {2000, 60 << 10, 1},
 	} {
 		t.Run(name, func(t *testing.T) {
-			play(t, func(t *testing.T, f *fixture) {
-				f.large(tc.size, tc.times)
-				p, text := f.peer(), txnText(&kv.Txn{})
-				before := heap()
-				for i := range tc.calls {
+			withFixture(t, func(t *testing.T, f *fixture) {
+				f.serveLargeValues(tc.size, tc.times)
+				p, text := f.dialRaw(), encodedTxn(&kv.Txn{})
+				before := heapInUse()
+				for i := range tc.callFrames {
 					p.write(callFrame(uint64(i), methodTxn, text, len(text)))
 				}
-				require.Less(t, f.grown(before), int64(16<<20))
+				require.Less(t, f.unchargedGrowth(before), int64(16<<20))
 				require.NoError(t, p.conn.Close())
 			})
 		})
@@ -280,15 +280,15 @@ func TestAnswersThatNobodyReadsAreCharged(t *testing.T) {
 }
 
 // A transaction was carried out, even if one of the two ends has no memory for its answer.
-func TestNoMemoryForTheAnswerToATransaction(t *testing.T) {
-	play(t, func(t *testing.T, f *fixture) {
-		f.large(kv.MaxValue, 1)
-		other := f.take(f.memory, largeBytes)
-		_, err := f.Txn(t.Context(), writing("k", "v"))
+func TestTxn_OutcomeUnknownWithoutMemoryForResponse(t *testing.T) {
+	withFixture(t, func(t *testing.T, f *fixture) {
+		f.serveLargeValues(kv.MaxValue, 1)
+		other := f.reserve(f.serverLedger, largeBytes)
+		_, err := f.Txn(t.Context(), putTxn("k", "v"))
 		require.Equal(t, problem.OutcomeUnknown, problem.CodeOf(err))
 		other.Release()
-		other = f.take(f.own, largeBytes)
-		_, err = f.Txn(t.Context(), writing("k", "v"))
+		other = f.reserve(f.clientLedger, largeBytes)
+		_, err = f.Txn(t.Context(), putTxn("k", "v"))
 		require.ErrorIs(t, err, ErrLost)
 		require.Empty(t, problem.CodeOf(err))
 		other.Release()
@@ -298,9 +298,9 @@ func TestNoMemoryForTheAnswerToATransaction(t *testing.T) {
 }
 
 // The next bytes of a call have to come as soon as those of a request over HTTP.
-func TestClientThatStopsWithinACall(t *testing.T) {
-	play(t, func(t *testing.T, f *fixture) {
-		p := f.peer()
+func TestServer_TimesOutStalledCallBody(t *testing.T) {
+	withFixture(t, func(t *testing.T, f *fixture) {
+		p := f.dialRaw()
 		p.write(callFrame(1, methodTxn, pattern(MaxCall), 0))
 		start := time.Now()
 		sent := start
@@ -317,23 +317,23 @@ func TestClientThatStopsWithinACall(t *testing.T) {
 			}
 		}
 		require.Equal(t, web.BodyTimeout, time.Since(sent))
-		require.Zero(t, f.memory.Used(quota.Bytes))
+		require.Zero(t, f.serverLedger.Used(quota.Bytes))
 		require.NoError(t, p.conn.Close())
 	})
 }
 
 // Readers that keep their pages leave room for small requests, however many they are.
-func TestPagesLeaveRoomForSmallRequests(t *testing.T) {
-	play(t, func(t *testing.T, f *fixture) {
-		f.large(10_000, 100)
+func TestMemory_PagesLeaveQuotaForSmallRequests(t *testing.T) {
+	withFixture(t, func(t *testing.T, f *fixture) {
+		f.serveLargeValues(10_000, 100)
 		for {
-			res, err := f.all()
+			res, err := f.rangeAll()
 			if err != nil {
 				require.Equal(t, problem.Overloaded, problem.CodeOf(err))
 				break
 			}
 			defer res.Close()
 		}
-		require.LessOrEqual(t, f.own.Used(quota.Bytes), int64(largeBytes))
+		require.LessOrEqual(t, f.clientLedger.Used(quota.Bytes), int64(largeBytes))
 	})
 }

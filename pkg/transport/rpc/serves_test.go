@@ -11,8 +11,8 @@ import (
 )
 
 // The refusal of a node names the map. So a user could count through the ids, and learn all names.
-func TestAUserCannotAskWhetherOtherMapsAreServed(t *testing.T) {
-	playMember(t, func(t *testing.T, f *fixture, as func(string) context.Context) {
+func TestServes_RequiresPermissionForMap(t *testing.T) {
+	withMembers(t, func(t *testing.T, f *fixture, as func(string) context.Context) {
 		f.server.services.Serves = func(context.Context, protocol.MapID, bool) error {
 			return problem.Errorf(problem.NotPrimary, "app1 holds no copy of map payroll")
 		}

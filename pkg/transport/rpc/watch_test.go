@@ -28,13 +28,13 @@ type feed struct {
 	changed chan struct{}
 }
 
-// follow has watches answered from a feed. The map is at revision 2.
-func (f *fixture) follow() *feed {
+// serveFeed has watches answered from a feed. The map is at revision 2.
+func (f *fixture) serveFeed() *feed {
 	changes := &feed{now: 2, changed: make(chan struct{})}
 	f.service.watch = func(_ context.Context, w *kv.WatchRequest) (kv.Watcher, error) {
 		changes.calls.Add(1)
 		changes.open.Add(1)
-		return &following{changes, max(w.After, 1)}, nil
+		return &feedWatcher{changes, max(w.After, 1)}, nil
 	}
 	return changes
 }
@@ -63,13 +63,13 @@ func (f *feed) after(at kv.Revision) (e kv.Event, changed chan struct{}, err err
 	return kv.Event{Revision: f.now}, f.changed, f.err
 }
 
-// following implements [kv.Watcher].
-type following struct {
+// feedWatcher implements [kv.Watcher].
+type feedWatcher struct {
 	*feed
 	at kv.Revision
 }
 
-func (f *following) Next(ctx context.Context, quiet time.Duration) (kv.Event, error) {
+func (f *feedWatcher) Next(ctx context.Context, quiet time.Duration) (kv.Event, error) {
 	timer := time.NewTimer(quiet)
 	defer timer.Stop()
 	for {
@@ -88,16 +88,16 @@ func (f *following) Next(ctx context.Context, quiet time.Duration) (kv.Event, er
 	}
 }
 
-func (f *following) Close() { f.open.Add(-1) }
+func (f *feedWatcher) Close() { f.open.Add(-1) }
 
 // putAt is an event of one key.
 func putAt(at kv.Revision, size int) kv.Event {
 	return kv.Event{Revision: at, Entries: []*kv.Entry{{Key: "a", Value: pattern(size), Mod: at, Version: 1}}}
 }
 
-func TestWatch(t *testing.T) {
-	play(t, func(t *testing.T, f *fixture) {
-		changes := f.follow()
+func TestWatch_DeliversEventsProgressAndErrors(t *testing.T) {
+	withFixture(t, func(t *testing.T, f *fixture) {
+		changes := f.serveFeed()
 		w, err := f.Watch(t.Context(), &kv.WatchRequest{Key: "a", After: 1})
 		require.NoError(t, err)
 		next := func(quiet time.Duration) kv.Event {
@@ -106,12 +106,12 @@ func TestWatch(t *testing.T) {
 			return e
 		}
 		require.Equal(t, kv.Event{Revision: 2}, next(time.Minute), "how far the map is")
-		began := time.Now()
+		start := time.Now()
 		require.Equal(t, kv.Event{Revision: 2}, next(100*time.Millisecond), "nothing has come")
-		require.Equal(t, 100*time.Millisecond, time.Since(began))
+		require.Equal(t, 100*time.Millisecond, time.Since(start))
 		changes.add(kv.Event{Revision: 3}, nil)
 		require.Equal(t, kv.Event{Revision: 3}, next(2*progressInterval))
-		require.LessOrEqual(t, time.Since(began), 2*progressInterval)
+		require.LessOrEqual(t, time.Since(start), 2*progressInterval)
 		for at := range kv.Revision(3) {
 			changes.add(putAt(4+at, 1), nil)
 		}
@@ -119,7 +119,7 @@ func TestWatch(t *testing.T) {
 			require.Equal(t, putAt(4+at, 1), next(time.Minute))
 		}
 
-		_, err = w.Next(limited(t, time.Millisecond), time.Minute)
+		_, err = w.Next(timeoutContext(t, time.Millisecond), time.Minute)
 		require.ErrorIs(t, err, context.DeadlineExceeded)
 		gone := problem.Errorf(problem.Compacted, "gone")
 		changes.add(kv.Event{}, gone)
@@ -134,15 +134,15 @@ func TestWatch(t *testing.T) {
 }
 
 // A watch whose keys are quiet calls seldom, and does not raise the pings on its connection.
-func TestQuietWatchesCostLittle(t *testing.T) {
-	play(t, func(t *testing.T, f *fixture) {
+func TestWatch_PollsRarelyWhenIdle(t *testing.T) {
+	withFixture(t, func(t *testing.T, f *fixture) {
 		f.connect(1)
-		changes := f.follow()
+		changes := f.serveFeed()
 		w, err := f.Watch(t.Context(), &kv.WatchRequest{Key: "a", After: 2})
 		require.NoError(t, err)
 		defer w.Close()
 		heard := f.slots[0].conn.framesRead.Load()
-		for began := time.Now(); time.Since(began) < 10*watchPollTimeout; {
+		for start := time.Now(); time.Since(start) < 10*watchPollTimeout; {
 			_, err := w.Next(t.Context(), time.Second)
 			require.NoError(t, err)
 		}
@@ -154,8 +154,8 @@ func TestQuietWatchesCostLittle(t *testing.T) {
 // Other keys change all the time. The watcher makes calls only as often as its caller needs progress, and still gets
 // current progress as soon as the caller asks for it.
 func TestWatch_PollsOnlyForNeededProgress(t *testing.T) {
-	play(t, func(t *testing.T, f *fixture) {
-		changes := f.follow()
+	withFixture(t, func(t *testing.T, f *fixture) {
+		changes := f.serveFeed()
 		w, err := f.Watch(t.Context(), &kv.WatchRequest{Key: "a", After: 2})
 		require.NoError(t, err)
 		defer w.Close()
@@ -166,7 +166,7 @@ func TestWatch_PollsOnlyForNeededProgress(t *testing.T) {
 				changes.add(kv.Event{Revision: at}, nil)
 			}
 		}()
-		_, err = w.Next(limited(t, 25*time.Second), time.Minute)
+		_, err = w.Next(timeoutContext(t, 25*time.Second), time.Minute)
 		require.ErrorIs(t, err, context.DeadlineExceeded)
 		require.EqualValues(t, 2, changes.calls.Load(), "one call opens the watch, and one waits")
 
@@ -192,9 +192,9 @@ func TestPoll_CompatibleWithPreviousRelease(t *testing.T) {
 }
 
 // The entries before take much more than a deletion itself. Each answer has as many of both as fit.
-func TestWatchOfALargeDeletion(t *testing.T) {
-	play(t, func(t *testing.T, f *fixture) {
-		changes := f.follow()
+func TestWatch_SplitsLargeDeletion(t *testing.T) {
+	withFixture(t, func(t *testing.T, f *fixture) {
+		changes := f.serveFeed()
 		w, err := f.Watch(t.Context(), &kv.WatchRequest{End: kv.NoEnd, After: 8, Before: true})
 		require.NoError(t, err)
 		defer w.Close()
@@ -221,11 +221,11 @@ func TestWatchOfALargeDeletion(t *testing.T) {
 
 // A large event waits for memory, also when the context of the call has ended. Close ends
 // the wait.
-func TestWatchWaitsForMemory(t *testing.T) {
-	play(t, func(t *testing.T, f *fixture) {
-		other := f.take(f.own, largeBytes)
+func TestWatch_WaitsForMemory(t *testing.T) {
+	withFixture(t, func(t *testing.T, f *fixture) {
+		other := f.reserve(f.clientLedger, largeBytes)
 		for _, room := range []bool{false, true} {
-			changes := f.follow()
+			changes := f.serveFeed()
 			ctx, cancel := context.WithCancel(t.Context())
 			w, err := f.Watch(ctx, &kv.WatchRequest{Key: "a", After: 2})
 			require.NoError(t, err)
@@ -240,9 +240,9 @@ func TestWatchWaitsForMemory(t *testing.T) {
 				require.NoError(t, err)
 				require.Equal(t, putAt(5, kv.MaxValue), e)
 			}
-			began := time.Now()
+			start := time.Now()
 			w.Close()
-			require.Zero(t, time.Since(began))
+			require.Zero(t, time.Since(start))
 			synctest.Wait()
 			require.Zero(t, changes.open.Load())
 		}
@@ -250,9 +250,9 @@ func TestWatchWaitsForMemory(t *testing.T) {
 }
 
 // An answer with several events can be sent at once.
-func TestEventsThatAreAnsweredTogether(t *testing.T) {
-	play(t, func(t *testing.T, f *fixture) {
-		changes, w := f.follow(), kv.WatchRequest{Key: "a", After: 2}
+func TestEncodeEvents_BatchesUpToPageSize(t *testing.T) {
+	withFixture(t, func(t *testing.T, f *fixture) {
+		changes, w := f.serveFeed(), kv.WatchRequest{Key: "a", After: 2}
 		for at := range kv.Revision(100) {
 			changes.add(putAt(3+at, 10_000), nil)
 		}
@@ -264,10 +264,10 @@ func TestEventsThatAreAnsweredTogether(t *testing.T) {
 	})
 }
 
-func TestWatchThatIsClosedOrLost(t *testing.T) {
-	play(t, func(t *testing.T, f *fixture) {
+func TestWatch_ReleasesSourceWhenClosedOrLost(t *testing.T) {
+	withFixture(t, func(t *testing.T, f *fixture) {
 		for _, lost := range []bool{false, true} {
-			changes := f.follow()
+			changes := f.serveFeed()
 			w, err := f.Watch(t.Context(), &kv.WatchRequest{Key: "a", After: 2})
 			require.NoError(t, err)
 			_, err = w.Next(t.Context(), time.Millisecond) // a call is under way

@@ -26,7 +26,7 @@ type fixture struct {
 	net *memnet.Net
 }
 
-func play(t *testing.T, act func(f *fixture)) {
+func withFixture(t *testing.T, act func(f *fixture)) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
 		f := &fixture{t, memnet.New(1)}
@@ -46,23 +46,23 @@ type process struct {
 	*Keys
 	fixture *fixture
 	file    string
-	log     *logText
-	end     func() // of Run
+	log     *logBuffer
+	stop    func() // of Run
 }
 
-// logText is what was logged.
-type logText struct {
+// logBuffer is what was logged.
+type logBuffer struct {
 	mu   sync.Mutex // guards text
 	text strings.Builder
 }
 
-func (l *logText) Write(b []byte) (int, error) {
+func (l *logBuffer) Write(b []byte) (int, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.text.Write(b)
 }
 
-func (l *logText) String() string {
+func (l *logBuffer) String() string {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.text.String()
@@ -71,8 +71,8 @@ func (l *logText) String() string {
 // process returns one with these lines in its secret file.
 func (f *fixture) process(name string, lines []string, change ...func(*Options)) *process {
 	f.Helper()
-	p := &process{fixture: f, file: filepath.Join(f.TempDir(), "secret"), log: new(logText)}
-	p.writes(lines...)
+	p := &process{fixture: f, file: filepath.Join(f.TempDir(), "secret"), log: new(logBuffer)}
+	p.writeSecret(lines...)
 	o := Options{SecretFile: p.file, Self: node(name), Dial: f.net.Host(name).Dial, Log: zerolog.New(p.log)}
 	for _, c := range change {
 		c(&o)
@@ -83,12 +83,12 @@ func (f *fixture) process(name string, lines []string, change ...func(*Options))
 	ctx, cancel := context.WithCancel(context.Background())
 	var running sync.WaitGroup
 	running.Go(func() { _ = p.Run(ctx) })
-	p.end = func() { cancel(); running.Wait() }
-	f.Cleanup(p.end)
+	p.stop = func() { cancel(); running.Wait() }
+	f.Cleanup(p.stop)
 	return p
 }
 
-func (p *process) writes(lines ...string) {
+func (p *process) writeSecret(lines ...string) {
 	p.fixture.Helper()
 	require.NoError(p.fixture, os.WriteFile(p.file, []byte(strings.Join(lines, "\n")+"\n"), 0o600))
 }
@@ -101,25 +101,25 @@ func monitor(name string) access.Peer {
 	return access.Peer{Encrypted: true, Role: access.RoleMonitor, Name: name}
 }
 
-// server takes connections at host:80, and answers what it is sent.
-type server struct {
+// echoServer takes connections at host:80, and answers what it is sent.
+type echoServer struct {
 	mu    sync.Mutex // guards peers
 	peers []access.Peer
 }
 
-func (s *server) met() []access.Peer {
+func (s *echoServer) acceptedPeers() []access.Peer {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.peers
 }
 
-// serves runs a server. wrap is [Keys.Listen] or [ListenPlain].
-func (f *fixture) serves(host string, wrap func(net.Listener) net.Listener) *server {
+// serveEcho runs a server. wrap is [Keys.Listen] or [ListenPlain].
+func (f *fixture) serveEcho(host string, wrap func(net.Listener) net.Listener) *echoServer {
 	f.Helper()
 	ln, err := f.net.Host(host).Listen(f.Context(), host+":80")
 	require.NoError(f, err)
 	ln = wrap(ln)
-	srv := new(server)
+	srv := new(echoServer)
 	var running sync.WaitGroup
 	running.Go(func() {
 		for {
@@ -140,25 +140,25 @@ func (f *fixture) serves(host string, wrap func(net.Listener) net.Listener) *ser
 	return srv
 }
 
-func (p *process) serves(host string) *server {
+func (p *process) serveEcho(host string) *echoServer {
 	p.fixture.Helper()
-	return p.fixture.serves(host, func(ln net.Listener) net.Listener { return p.Listen(ln, nil) })
+	return p.fixture.serveEcho(host, func(ln net.Listener) net.Listener { return p.Listen(ln, nil) })
 }
 
-// reaches connects to host:80 as a member, and sends something.
-func (p *process) reaches(host string) (net.Conn, error) {
+// connect connects to host:80 as a member, and sends something.
+func (p *process) connect(host string) (net.Conn, error) {
 	ctx, cancel := context.WithTimeout(p.fixture.Context(), 10*time.Second)
 	defer cancel()
 	conn, err := p.Dial(ctx, "tcp", host+":80")
 	if err == nil {
 		p.fixture.Cleanup(func() { _ = conn.Close() })
-		require.NoError(p.fixture, talk(conn))
+		require.NoError(p.fixture, roundTrip(conn))
 	}
 	return conn, err
 }
 
-// talk sends something and waits for the echo.
-func talk(conn net.Conn) error {
+// roundTrip sends something and waits for the echo.
+func roundTrip(conn net.Conn) error {
 	const said = "hello"
 	if _, err := io.WriteString(conn, said); err != nil {
 		return err

@@ -13,11 +13,11 @@ import (
 )
 
 // A handshake that waits for its client holds no slot.
-func TestStalledHandshakesKeepNoOtherOut(t *testing.T) {
-	play(t, func(f *fixture) {
+func TestLimiter_StalledHandshakesHoldNoSlot(t *testing.T) {
+	withFixture(t, func(f *fixture) {
 		secret := []string{NewLine()}
 		a, b := f.process("a", secret), f.process("b", secret)
-		b.serves("b")
+		b.serveEcho("b")
 		for i := range 300 {
 			conn, err := f.net.Host(fmt.Sprint("stranger", i%50)).Dial(f.Context(), "tcp", "b:80")
 			require.NoError(f, err)
@@ -27,23 +27,23 @@ func TestStalledHandshakesKeepNoOtherOut(t *testing.T) {
 		}
 		synctest.Wait()
 		start := time.Now()
-		_, err := a.reaches("b")
+		_, err := a.connect("b")
 		require.NoError(f, err)
-		conn, err := f.anonymous(b, "stranger1")(f.Context(), "tcp", "b:80")
+		conn, err := f.anonymousDialer(b, "stranger1")(f.Context(), "tcp", "b:80")
 		require.NoError(f, err)
-		require.NoError(f, talk(conn))
+		require.NoError(f, roundTrip(conn))
 		require.Zero(f, time.Since(start))
 		f.wait(handshakeTimeout)
 		require.EqualValues(f, 300, b.Failed(FailedOther), "they have run out of time")
 	})
 }
 
-func TestHandshakesTakeTurns(t *testing.T) {
-	play(t, func(f *fixture) {
+func TestLimiter_QueuesAnonymousHandshakes(t *testing.T) {
+	withFixture(t, func(f *fixture) {
 		secret := []string{NewLine()}
 		a, b := f.process("a", secret), f.process("b", secret)
 		var limiter *handshakeLimiter
-		f.serves("b", func(ln net.Listener) net.Listener {
+		f.serveEcho("b", func(ln net.Listener) net.Listener {
 			ln = b.Listen(ln, func(host string) bool { return host == "a" })
 			limiter = ln.(*listener).limiter
 			limiter.shared = make(chan struct{}, 1)
@@ -52,17 +52,17 @@ func TestHandshakesTakeTurns(t *testing.T) {
 		limiter.shared <- struct{}{} // The CPU is busy with strangers.
 		done := make(chan error, 5)
 		for range cap(done) {
-			dial := f.anonymous(b, "c")
+			dial := f.anonymousDialer(b, "c")
 			go func() {
 				conn, err := dial(f.Context(), "tcp", "b:80")
 				if err == nil {
-					err = talk(conn)
+					err = roundTrip(conn)
 				}
 				done <- err
 			}()
 		}
 		start := time.Now()
-		_, err := a.reaches("b")
+		_, err := a.connect("b")
 		require.NoError(f, err)
 		require.Zero(f, time.Since(start), "the host of a member waits for no other")
 		f.wait(2 * handshakeTimeout)
@@ -74,17 +74,17 @@ func TestHandshakesTakeTurns(t *testing.T) {
 		require.Empty(f, limiter.hosts)
 
 		limiter.shared <- struct{}{}
-		_, err = f.anonymous(b, "c")(f.Context(), "tcp", "b:80")
+		_, err = f.anonymousDialer(b, "c")(f.Context(), "tcp", "b:80")
 		require.Error(f, err)
 		synctest.Wait()
 		require.EqualValues(f, 1, b.Failed(FailedBusy))
 	})
 }
 
-func TestAHandshakeIsSmall(t *testing.T) {
-	play(t, func(f *fixture) {
+func TestLimiter_BoundsHandshakeSize(t *testing.T) {
+	withFixture(t, func(f *fixture) {
 		b := f.process("b", []string{NewLine()})
-		b.serves("b")
+		b.serveEcho("b")
 		pem := selfSigned("ann", time.Now().Add(time.Hour))
 		for size, fits := range map[int]bool{maxUndelivered - 4<<10: true, 3 * maxUndelivered: false} {
 			cert, err := tls.X509KeyPair(pem[0], pem[1])
@@ -95,7 +95,7 @@ func TestAHandshakeIsSmall(t *testing.T) {
 			raw, err := f.net.Host("a").Dial(f.Context(), "tcp", "b:80")
 			require.NoError(f, err)
 			conn := tls.Client(raw, &tls.Config{InsecureSkipVerify: true, NextProtos: []string{http2}, Certificates: []tls.Certificate{cert}}) //nolint:gosec // it sends nothing secret
-			require.Equal(f, fits, talk(conn) == nil)
+			require.Equal(f, fits, roundTrip(conn) == nil)
 			if fits {
 				go func() { _, _ = conn.Write(make([]byte, 4*maxUndelivered)) }()
 				_, err = io.ReadFull(conn, make([]byte, 4*maxUndelivered))

@@ -14,7 +14,7 @@ import (
 	"understudy.example/pkg/transport/access"
 )
 
-func TestAPasswordCountsOnceItIsWhole(t *testing.T) {
+func TestLogin_IgnoresIncompletePasswordFile(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "password")
 	old, _ := access.NewPassword("ann")
 	next, _ := access.NewPassword("ann")
@@ -45,7 +45,7 @@ func TestAPasswordCountsOnceItIsWhole(t *testing.T) {
 	require.NotContains(t, log.String(), next[4:12])
 }
 
-func TestCertificatesCountOnceTheyAreWhole(t *testing.T) {
+func TestAuthorityFile_RejectsTruncatedCertificates(t *testing.T) {
 	both, err := ParseSecret("secret", []byte(NewLine()+"\n"+NewLine()))
 	require.NoError(t, err)
 	first, whole := both[0].PEM(), slices.Concat(both[0].PEM(), both[1].PEM())
@@ -56,14 +56,14 @@ func TestCertificatesCountOnceTheyAreWhole(t *testing.T) {
 	}
 }
 
-func TestCredentialsThatContradictEachOther(t *testing.T) {
-	for says, c := range map[string]Credentials{
+func TestNewLogin_RejectsConflictingCredentials(t *testing.T) {
+	for wantText, c := range map[string]Credentials{
 		"secret and a user":              {User: "ann", SecretFile: "secret"},
 		"requires a user name":           {PasswordFile: "password"},
 		"a password and a password file": {User: "ann", Password: "ann.x", PasswordFile: "password"},
 		"read the password: open":        {User: "ann", PasswordFile: filepath.Join(t.TempDir(), "none")},
 	} {
 		_, err := NewLogin(c, nil, zerolog.Nop())
-		require.ErrorContains(t, err, says)
+		require.ErrorContains(t, err, wantText)
 	}
 }

@@ -24,7 +24,7 @@ func loginFor(t *testing.T, line string, monitors ...string) *LoginFile {
 	return &LoginFile{User: "shop", Password: password, Monitors: monitors, Nodes: []string{}, Authority: authorities[0].PEM()}
 }
 
-func TestALoginFileCountsOnceItIsWhole(t *testing.T) {
+func TestParseLoginFile_RequiresCompleteValidFile(t *testing.T) {
 	f := loginFor(t, NewLine(), "m1:80", "[fd00::3]:80")
 	f.Nodes, f.VIP = []string{"10.0.0.1:80"}, "10.0.0.100:80"
 	text := f.Text()
@@ -42,7 +42,7 @@ func TestALoginFileCountsOnceItIsWhole(t *testing.T) {
 		_, err := ParseLoginFile(append(f.Text(), strings.Repeat("#", maxFileSize+extra-len(text))...))
 		require.Equal(t, extra > 0, err != nil)
 	}
-	for _, c := range []struct{ old, new, says string }{
+	for _, c := range []struct{ old, new, wantText string }{
 		{"\nnodes=", "\nnode=", "line 8 has an unknown or repeated name"},
 		{"\nnodes=", "\nmonitors=", "line 8 has an unknown or repeated name"},
 		{`password="`, `password=`, "line 6 is not of the form"},
@@ -52,12 +52,12 @@ func TestALoginFileCountsOnceItIsWhole(t *testing.T) {
 		{"-----END CERTIFICATE-----\n", "-----END CERTIFICATE-----\n-----BEGIN", "invalid authority"},
 	} {
 		_, err := ParseLoginFile(bytes.Replace(text, []byte(c.old), []byte(c.new), 1))
-		require.ErrorContains(t, err, c.says)
+		require.ErrorContains(t, err, c.wantText)
 		require.NotContains(t, err.Error(), f.Password[5:15])
 	}
 }
 
-func TestCurlGetsTwoAddressesIfItCanTakeThem(t *testing.T) {
+func TestLoginFile_ListsFallbackAddressForCurl(t *testing.T) {
 	for want, f := range map[string]LoginFile{
 		`resolve = "understudy.internal:80:10.0.0.100,10.0.0.1"`: {
 			Monitors: []string{"10.0.0.3:80"}, Nodes: []string{"10.0.0.1:80", "[fd00::80]:80"}, VIP: "10.0.0.100:80",
@@ -77,10 +77,10 @@ func TestCurlGetsTwoAddressesIfItCanTakeThem(t *testing.T) {
 }
 
 // The file is first of another cluster, and names a machine that is gone.
-func TestALoginFollowsItsFile(t *testing.T) {
-	play(t, func(f *fixture) {
+func TestLogin_ReloadsLoginFile(t *testing.T) {
+	withFixture(t, func(f *fixture) {
 		line, name := NewLine(), filepath.Join(f.TempDir(), "shop.login")
-		f.process("new", []string{line}).serves("new")
+		f.process("new", []string{line}).serveEcho("new")
 		require.NoError(f, os.WriteFile(name, loginFor(f.T, NewLine(), "old:80").Text(), 0o600))
 		l, err := NewLogin(Credentials{LoginFile: name}, f.net.Host("shop").Dial, zerolog.Nop())
 		require.NoError(f, err)
@@ -92,7 +92,7 @@ func TestALoginFollowsItsFile(t *testing.T) {
 			require.NoError(f, os.WriteFile(name, text, 0o600))
 			conn, err := l.Dial(f.Context(), "tcp", "old:80")
 			require.NoError(f, err)
-			require.NoError(f, talk(conn))
+			require.NoError(f, roundTrip(conn))
 			require.NoError(f, conn.Close())
 			require.Equal(f, access.Authorization("shop", next.Password), l.Authorization())
 		}
@@ -101,15 +101,15 @@ func TestALoginFollowsItsFile(t *testing.T) {
 	})
 }
 
-func TestALoginFileWorksBesideAnOperatorsCertificate(t *testing.T) {
-	play(t, func(f *fixture) {
+func TestLoginFile_WorksWithOperatorCertificate(t *testing.T) {
+	withFixture(t, func(f *fixture) {
 		line, own := NewLine(), filepath.Join(f.TempDir(), "own.pem")
 		other := deriveAuthority([]byte("operator"))
 		key, err := x509.MarshalECPrivateKey(other.key)
 		require.NoError(f, err)
 		text := append(other.PEM(), pem.EncodeToMemory(&pem.Block{Type: "EC PRIVATE KEY", Bytes: key})...)
 		require.NoError(f, os.WriteFile(own, text, 0o600))
-		f.process("a", []string{line}, func(o *Options) { o.CertFile, o.KeyFile = own, own }).serves("a")
+		f.process("a", []string{line}, func(o *Options) { o.CertFile, o.KeyFile = own, own }).serveEcho("a")
 		file := loginFor(f.T, line, "a:80")
 		l, err := NewLogin(Credentials{Login: file}, f.net.Host("shop").Dial, zerolog.Nop())
 		require.NoError(f, err)

@@ -11,7 +11,7 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-func TestReportsAreKeptForAnHour(t *testing.T) {
+func TestReports_ExpireAfterOneHour(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var r Reports
 		for range 100 {
@@ -26,7 +26,7 @@ func TestReportsAreKeptForAnHour(t *testing.T) {
 	})
 }
 
-func TestTheUsersWithTheMostFailuresAreListed(t *testing.T) {
+func TestReports_ListUsersWithMostFailures(t *testing.T) {
 	var r Reports
 	for n := range uint64(maxReports + 1) {
 		r.Add(fmt.Sprint("user", n), wire.Waited{Failed: n})

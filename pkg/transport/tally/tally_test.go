@@ -19,14 +19,14 @@ import (
 
 const ms = time.Millisecond
 
-// process returns an hour, and a counter whose start it has heard.
-func process() (*Hour, *Counter) {
+// newHourAndCounter returns an hour, and a counter whose start it has heard.
+func newHourAndCounter() (*Hour, *Counter) {
 	h, c := NewHour(), NewCounter()
 	h.AddReport("a", 0, c.Read())
 	return h, c
 }
 
-func TestTheLine(t *testing.T) {
+func TestCount_FormatsText(t *testing.T) {
 	for want, c := range map[string]Count{
 		"no requests":                                        {},
 		"1 request, 1 failed, longest 1 ms":                  {1, 1, 1},
@@ -38,7 +38,7 @@ func TestTheLine(t *testing.T) {
 	}
 }
 
-func TestACounterKeepsTheLongestOfEachSecond(t *testing.T) {
+func TestCounter_KeepsMaximumPerSecond(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := NewCounter()
 		var all sync.WaitGroup
@@ -57,7 +57,7 @@ func TestACounterKeepsTheLongestOfEachSecond(t *testing.T) {
 	})
 }
 
-func TestAReportCountsOnce(t *testing.T) {
+func TestHour_DeduplicatesReports(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := NewHour()
 		time.Sleep(500 * ms) // the seconds of the process are not those of the monitor
@@ -74,9 +74,9 @@ func TestAReportCountsOnce(t *testing.T) {
 	})
 }
 
-func TestALateReportHasTheTimeOfItsWaits(t *testing.T) {
+func TestHour_BackdatesLateReport(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		h, c := process()
+		h, c := newHourAndCounter()
 		c.Add(0, 74*ms)
 		time.Sleep(2 * time.Second)
 		h.AddReport("a", 1, c.Read())
@@ -84,7 +84,7 @@ func TestALateReportHasTheTimeOfItsWaits(t *testing.T) {
 	})
 }
 
-func TestRestarts(t *testing.T) {
+func TestHour_HandlesRestarts(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := NewCounter()
 		c.Add(7, time.Second)
@@ -100,9 +100,9 @@ func TestRestarts(t *testing.T) {
 	})
 }
 
-func TestTheHourEnds(t *testing.T) {
+func TestHour_SlidesWindow(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		h, c := process()
+		h, c := newHourAndCounter()
 		c.Add(1, time.Second)
 		stepsAt := map[int][2]int{0: {1, 1}, 119: {120, 1}, 120: {25, 5}, 600: {41, 15}, 1800: {61, 30}, 3599: {120, 30}, 3600: {120, 30}}
 		for second := range 2*hourSeconds + 30 {
@@ -121,7 +121,7 @@ func TestTheHourEnds(t *testing.T) {
 	})
 }
 
-func TestProcessesThatAreGoneAreForgotten(t *testing.T) {
+func TestHour_EvictsDepartedProcesses(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := NewHour()
 		for i := range 600 {
@@ -132,7 +132,7 @@ func TestProcessesThatAreGoneAreForgotten(t *testing.T) {
 	})
 }
 
-func TestWhatIsAFailure(t *testing.T) {
+func TestObserved_ClassifiesFailures(t *testing.T) {
 	cancelled, cancel := context.WithCancel(t.Context())
 	cancel()
 	rejection := func(code problem.Code) error { return problem.Errorf(code, "no") }

@@ -25,7 +25,7 @@ func smallLedger() *quota.Ledger {
 }
 
 // If each took its memory as its bytes arrive, they would all wait for each other.
-func TestManyUploadsAreServedInTurn(t *testing.T) {
+func TestReadBody_QueuesConcurrentUploads(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l, body := smallLedger(), strings.Repeat("x", 256<<10)
 		done := make(chan error, 30)
@@ -44,14 +44,14 @@ func TestManyUploadsAreServedInTurn(t *testing.T) {
 	})
 }
 
-func TestValuesAreCounted(t *testing.T) {
+func TestCountValues_SkipsStringContents(t *testing.T) {
 	for text, n := range map[string]int64{``: 0, `"a,b"`: 0, `{"a":"\\","b":"\",{"}`: 2, `[[[{},{}`: 6, `"\`: 0} {
 		require.Equal(t, n, countValues([]byte(text)), text)
 	}
 }
 
 // A browser ignores a policy that is given twice.
-func TestAForwardedAnswerHasTheBrowserFieldsOnce(t *testing.T) {
+func TestForward_DoesNotDuplicateSecurityHeaders(t *testing.T) {
 	other := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { SetSecurityHeaders(w.Header()) }))
 	defer other.Close()
 	w := httptest.NewRecorder()

@@ -17,7 +17,7 @@ import (
 	"understudy.example/pkg/problem"
 )
 
-func TestWrittenEventsAreReadBack(t *testing.T) {
+func TestEvents_RoundTrip(t *testing.T) {
 	var text []byte
 	text = AppendComment(text, "hello")
 	text = AppendEvent(text, "3.7", "batch", []byte(`{"a":1}`))
@@ -45,7 +45,7 @@ func TestWrittenEventsAreReadBack(t *testing.T) {
 	}
 }
 
-func TestWhatOthersWriteIsRead(t *testing.T) {
+func TestEventReader_AcceptsSyntaxVariants(t *testing.T) {
 	cases := map[string]Event{
 		"data:x\r\n\r\n":             {Data: []byte("x")},
 		"data\n\n":                   {Data: []byte{}},
@@ -65,7 +65,7 @@ func TestWhatOthersWriteIsRead(t *testing.T) {
 	}
 }
 
-func TestHalfAnEventIsNone(t *testing.T) {
+func TestEventReader_RejectsTruncatedEvent(t *testing.T) {
 	for _, text := range []string{"d", "data: x", "data: x\n", "data: x\r", "data: x\r\n\r"} {
 		_, err := NewEventReader(strings.NewReader(text), 100).Next()
 		require.Equal(t, io.ErrUnexpectedEOF, err, "%q", text)
@@ -74,7 +74,7 @@ func TestHalfAnEventIsNone(t *testing.T) {
 	require.Equal(t, io.EOF, err)
 }
 
-func TestBlocksAreBounded(t *testing.T) {
+func TestEventReader_LimitsEventSize(t *testing.T) {
 	event := AppendEvent(nil, "", "", bytes.Repeat([]byte("x"), 10_000))
 	e, err := NewEventReader(bytes.NewReader(event), len(event)).Next()
 	require.NoError(t, err)
@@ -85,7 +85,7 @@ func TestBlocksAreBounded(t *testing.T) {
 	}
 }
 
-func TestAppendRefusesBreaksInItsOwnWords(t *testing.T) {
+func TestAppendEvent_PanicsOnLineBreakInField(t *testing.T) {
 	require.Panics(t, func() { AppendEvent(nil, "a\nb", "", nil) })
 	require.Panics(t, func() { AppendEvent(nil, "", "a\rb", nil) })
 }
@@ -114,7 +114,7 @@ func FuzzReader(f *testing.F) {
 }
 
 // The next monitor continues behind the last event that was taken.
-func TestFollower(t *testing.T) {
+func TestEventStream_ResumesOnNextMonitor(t *testing.T) {
 	asked := make(chan string, 10) // the last id, by each request
 	monitor := func(response func(w http.ResponseWriter)) string {
 		srv := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -165,7 +165,7 @@ func TestFollower(t *testing.T) {
 }
 
 // Each monitor is asked at once, and the next rounds are slower and slower.
-func TestPausesOfAFollower(t *testing.T) {
+func TestEventStream_BacksOffPerRound(t *testing.T) {
 	const ms = time.Millisecond
 	f := EventStream{Monitors: []string{"m1", "m2"}}
 	for failures, want := range []time.Duration{0, 0, 20 * ms, 20 * ms, 40 * ms, 40 * ms, 80 * ms, 80 * ms, 160 * ms, 160 * ms, 320 * ms, 320 * ms, 500 * ms} {

@@ -11,23 +11,23 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// lateReader lets each read take a millisecond.
-type lateReader struct{ io.Reader }
+// slowReader lets each read take a millisecond.
+type slowReader struct{ io.Reader }
 
-func (l lateReader) Read(p []byte) (int, error) {
+func (r slowReader) Read(p []byte) (int, error) {
 	time.Sleep(time.Millisecond)
-	return l.Reader.Read(p)
+	return r.Reader.Read(p)
 }
 
 // These bodies need more memory after they have got some. Their beginnings together fill the account.
-func TestGrowingBodiesDoNotWaitForEachOther(t *testing.T) {
+func TestReadJSON_GrowingBodiesDoNotDeadlock(t *testing.T) {
 	values := "[" + strings.Repeat(`"`+strings.Repeat("v", 47)+`",`, 2000) + "0]"
 	for name, length := range map[string]int64{"many values": int64(len(values)), "no length": -1} {
 		synctest.Test(t, func(t *testing.T) {
 			l, done := smallLedger(), make(chan error, 60)
 			for range cap(done) {
 				r, charge := chargedRequest(t, l, values)
-				r.Body, r.ContentLength = io.NopCloser(lateReader{r.Body}), length
+				r.Body, r.ContentLength = io.NopCloser(slowReader{r.Body}), length
 				go func() {
 					defer charge.Release()
 					_, err := ReadJSON(httptest.NewRecorder(), r, 1<<20)
@@ -35,14 +35,14 @@ func TestGrowingBodiesDoNotWaitForEachOther(t *testing.T) {
 					done <- err
 				}()
 			}
-			began, failed := time.Now(), 0
+			start, failed := time.Now(), 0
 			for range cap(done) {
 				if <-done != nil {
 					failed++
 				}
 			}
 			require.Zero(t, failed, name)
-			require.Less(t, time.Since(began), time.Second, name)
+			require.Less(t, time.Since(start), time.Second, name)
 		})
 	}
 }

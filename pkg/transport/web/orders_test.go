@@ -23,8 +23,8 @@ import (
 
 // receiver is a process that takes orders, and a client that reaches it without a network.
 type receiver struct {
-	clock *Clock
-	taken []string
+	clock    *Clock
+	executed []string
 	// left is how long the newest order taken may go on.
 	left time.Duration
 }
@@ -38,7 +38,7 @@ func (r *receiver) ServeHTTP(w http.ResponseWriter, req *http.Request) {
 	}
 	r.clock.Guard(http.HandlerFunc(func(_ http.ResponseWriter, req *http.Request) {
 		body, _ := io.ReadAll(req.Body)
-		r.taken = append(r.taken, string(body))
+		r.executed = append(r.executed, string(body))
 		by, _ := req.Context().Deadline()
 		r.left = time.Until(by)
 	})).ServeHTTP(w, req)
@@ -55,15 +55,15 @@ func (r *receiver) RoundTrip(req *http.Request) (*http.Response, error) {
 func (r *receiver) prepare(t *testing.T, limit time.Duration) *http.Request {
 	ctx, cancel := context.WithTimeout(t.Context(), limit)
 	t.Cleanup(cancel)
-	order := httptest.NewRequestWithContext(ctx, http.MethodPost, "http://m1:8080/v1/order", strings.NewReader("pause"))
-	require.NoError(t, SetDeadline(ctx, &http.Client{Transport: r}, order))
-	return order.WithContext(t.Context()) // the receiver sees nothing of the sender's context
+	adminReq := httptest.NewRequestWithContext(ctx, http.MethodPost, "http://m1:8080/v1/order", strings.NewReader("pause"))
+	require.NoError(t, SetDeadline(ctx, &http.Client{Transport: r}, adminReq))
+	return adminReq.WithContext(t.Context()) // the receiver sees nothing of the sender's context
 }
 
-// give has the receiver read the order now.
-func (r *receiver) give(order *http.Request) (problem.Code, string) {
+// deliver has the receiver read the order now.
+func (r *receiver) deliver(adminReq *http.Request) (problem.Code, string) {
 	w := httptest.NewRecorder()
-	r.ServeHTTP(w, order)
+	r.ServeHTTP(w, adminReq)
 	if w.Code == http.StatusOK {
 		return "", ""
 	}
@@ -71,7 +71,7 @@ func (r *receiver) give(order *http.Request) (problem.Code, string) {
 	return why.Code, why.Detail
 }
 
-func TestAnOrderIsCarriedOutBeforeItsDeadlineOnly(t *testing.T) {
+func TestAdminRequest_ExecutesOnlyBeforeDeadline(t *testing.T) {
 	for _, c := range []struct {
 		after time.Duration
 		taken bool
@@ -79,62 +79,62 @@ func TestAnOrderIsCarriedOutBeforeItsDeadlineOnly(t *testing.T) {
 		t.Run(c.after.String(), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				r := newReceiver()
-				order := r.prepare(t, time.Second)
+				adminReq := r.prepare(t, time.Second)
 				time.Sleep(c.after)
-				code, why := r.give(order)
+				code, why := r.deliver(adminReq)
 				if c.taken {
 					require.Empty(t, code, why)
-					require.Equal(t, []string{"pause"}, r.taken)
+					require.Equal(t, []string{"pause"}, r.executed)
 					require.Equal(t, 900*time.Millisecond-c.after, r.left, "the work ends before the sender gives up")
 					return
 				}
 				require.Equal(t, problem.TooLate, code)
 				require.Contains(t, why, "not executed")
-				require.Empty(t, r.taken)
+				require.Empty(t, r.executed)
 			})
 		})
 	}
 }
 
 // A process that has started again cannot know how old the order is.
-func TestAnOrderForAnEarlierRunIsVoid(t *testing.T) {
-	order := newReceiver().prepare(t, time.Minute)
+func TestAdminRequest_IsRejectedAfterRestart(t *testing.T) {
+	adminReq := newReceiver().prepare(t, time.Minute)
 	r := newReceiver()
-	code, why := r.give(order)
+	code, why := r.deliver(adminReq)
 	require.Equal(t, problem.TooLate, code)
 	require.Contains(t, why, "process restarted")
-	require.Empty(t, r.taken)
+	require.Empty(t, r.executed)
 }
 
-func TestADeadlineThatCannotBeRead(t *testing.T) {
+func TestAdminRequest_RejectsMalformedDeadline(t *testing.T) {
 	r := newReceiver()
 	for _, by := range []string{"x", "5", ".", r.clock.runID, r.clock.runID + ".x"} {
-		order := httptest.NewRequestWithContext(t.Context(), http.MethodPost, "/v1/order", nil)
-		order.Header.Set(wire.HeaderDeadline, by)
-		code, why := r.give(order)
+		adminReq := httptest.NewRequestWithContext(t.Context(), http.MethodPost, "/v1/order", nil)
+		adminReq.Header.Set(wire.HeaderDeadline, by)
+		code, why := r.deliver(adminReq)
 		require.Equal(t, problem.BadRequest, code, by)
 		require.Contains(t, why, "RUN.MS")
 	}
-	require.Empty(t, r.taken)
+	require.Empty(t, r.executed)
 }
 
-func TestNothingIsSentToWhatDoesNotTellItsClock(t *testing.T) {
-	order, err := http.NewRequestWithContext(t.Context(), http.MethodPost, "http://m1:8080/v1/order", nil)
+func TestSetDeadline_RequiresReceiverClock(t *testing.T) {
+	adminReq, err := http.NewRequestWithContext(t.Context(), http.MethodPost, "http://m1:8080/v1/order", nil)
 	require.NoError(t, err)
-	require.ErrorContains(t, SetDeadline(t.Context(), nil, order), "deadline")
+	require.ErrorContains(t, SetDeadline(t.Context(), nil, adminReq), "deadline")
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
 	silent := httptest.NewServer(http.NotFoundHandler())
 	defer silent.Close()
-	order, err = http.NewRequestWithContext(ctx, http.MethodPost, silent.URL+"/v1/order", nil)
+	adminReq, err = http.NewRequestWithContext(ctx, http.MethodPost, silent.URL+"/v1/order", nil)
 	require.NoError(t, err)
-	require.ErrorContains(t, SetDeadline(ctx, silent.Client(), order), "404")
-	require.Empty(t, order.Header)
+	require.ErrorContains(t, SetDeadline(ctx, silent.Client(), adminReq), "404")
+	require.Empty(t, adminReq.Header)
 }
 
 // A process that was stopped finds orders in its sockets, and the ends of their
 // connections behind them.
-func TestAnOrderOnAClosedConnectionIsVoid(t *testing.T) {
+func TestAdminRequest_IsRejectedOnClosedConnection(t *testing.T) {
 	for _, closed := range []bool{false, true} {
 		r := newReceiver()
 		handled := make(chan struct{})
@@ -157,28 +157,28 @@ func TestAnOrderOnAClosedConnectionIsVoid(t *testing.T) {
 			require.NoError(t, sender.Close())
 		}
 		<-handled
-		require.Equal(t, closed, len(r.taken) == 0, "closed: %t", closed)
+		require.Equal(t, closed, len(r.executed) == 0, "closed: %t", closed)
 		_ = sender.Close()
 		srv.Close()
 	}
 }
 
-// mortal is a connection to a process that may have died since the last request.
-type mortal struct {
+// killableConn is a connection to a process that may have died since the last request.
+type killableConn struct {
 	net.Conn
 	dead *atomic.Bool
 }
 
-func (m mortal) Write(data []byte) (int, error) {
-	if m.dead.Load() {
+func (c killableConn) Write(data []byte) (int, error) {
+	if c.dead.Load() {
 		return 0, syscall.EPIPE
 	}
-	return m.Conn.Write(data)
+	return c.Conn.Write(data)
 }
 
 // A process dies between two orders, and the sender still has a connection to it. The second order
 // never left, so another process gets all of it.
-func TestAnOrderThatNeverLeftIsSentElsewhere(t *testing.T) {
+func TestForward_RetriesUnsentRequestElsewhere(t *testing.T) {
 	var dead atomic.Bool
 	served := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { _, _ = io.Copy(w, r.Body) }))
 	defer served.Close()
@@ -188,22 +188,22 @@ func TestAnOrderThatNeverLeftIsSentElsewhere(t *testing.T) {
 		}
 		c, err := new(net.Dialer).DialContext(ctx, network, served.Listener.Addr().String())
 		if address == "first:80" {
-			c = mortal{c, &dead}
+			c = killableConn{c, &dead}
 		}
 		return c, err
 	}}}
 	defer client.CloseIdleConnections()
-	order := func() *http.Request {
+	adminReq := func() *http.Request {
 		r := httptest.NewRequestWithContext(t.Context(), http.MethodPost, "/order", strings.NewReader("all of it"))
 		r.Body = BufferedBody([]byte("all of it"))
 		return r
 	}
 	w := httptest.NewRecorder()
-	require.NoError(t, Forward(client, w, order(), "first:80", ClockTimeout))
+	require.NoError(t, Forward(client, w, adminReq(), "first:80", ClockTimeout))
 	require.Equal(t, "all of it", w.Body.String())
 
 	dead.Store(true)
-	w, again := httptest.NewRecorder(), order()
+	w, again := httptest.NewRecorder(), adminReq()
 	require.ErrorIs(t, Forward(client, w, again, "first:80", ClockTimeout), syscall.ECONNREFUSED, w.Body)
 	require.NoError(t, Forward(client, w, again, "second:80", ClockTimeout))
 	require.Equal(t, "all of it", w.Body.String())

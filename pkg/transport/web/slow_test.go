@@ -21,9 +21,9 @@ import (
 	"understudy.example/pkg/testkit/memnet"
 )
 
-// inServer runs a test in a bubble, with a connection to a server of h. ended is told
+// withServer runs a test in a bubble, with a connection to a server of h. ended is told
 // how long each request took.
-func inServer(t *testing.T, h http.HandlerFunc, test func(t *testing.T, conn net.Conn, ended <-chan time.Duration)) {
+func withServer(t *testing.T, h http.HandlerFunc, test func(t *testing.T, conn net.Conn, ended <-chan time.Duration)) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
 		n := memnet.New(1)
@@ -31,9 +31,9 @@ func inServer(t *testing.T, h http.HandlerFunc, test func(t *testing.T, conn net
 		require.NoError(t, err)
 		ended := make(chan time.Duration, 2)
 		srv := &http.Server{ReadHeaderTimeout: time.Second, ReadTimeout: BodyTimeout, IdleTimeout: time.Hour, Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-			began := time.Now()
+			start := time.Now()
 			h(w, r)
-			ended <- time.Since(began)
+			ended <- time.Since(start)
 		})}
 		var serving sync.WaitGroup
 		serving.Go(func() { _ = srv.Serve(ln) })
@@ -50,8 +50,8 @@ func inServer(t *testing.T, h http.HandlerFunc, test func(t *testing.T, conn net
 	})
 }
 
-// read reads the whole body, and then does something else for long.
-func read(t *testing.T, wait time.Duration) http.HandlerFunc {
+// readBodyHandler reads the whole body, and then does something else for long.
+func readBodyHandler(t *testing.T, wait time.Duration) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		if wait > 0 {
 			time.Sleep(wait)
@@ -72,7 +72,7 @@ func read(t *testing.T, wait time.Duration) http.HandlerFunc {
 }
 
 // A body that does not come is given up, and so is one that comes by drips.
-func TestABodyThatDoesNotCome(t *testing.T) {
+func TestBodyReader_TimesOutOnStalledBody(t *testing.T) {
 	for name, c := range map[string]struct {
 		length string
 		drip   time.Duration // between two bytes; 0: none comes
@@ -87,7 +87,7 @@ func TestABodyThatDoesNotCome(t *testing.T) {
 		"of no size":      {"Transfer-Encoding: chunked", 0, 0, BodyTimeout},
 	} {
 		t.Run(name, func(t *testing.T) {
-			inServer(t, read(t, c.wait), func(t *testing.T, conn net.Conn, ended <-chan time.Duration) {
+			withServer(t, readBodyHandler(t, c.wait), func(t *testing.T, conn net.Conn, ended <-chan time.Duration) {
 				_, err := fmt.Fprintf(conn, "PUT / HTTP/1.1\r\nHost: m\r\n%s\r\n\r\n", c.length)
 				require.NoError(t, err)
 				for {
@@ -109,9 +109,9 @@ func TestABodyThatDoesNotCome(t *testing.T) {
 }
 
 // One that comes is taken, and what the handler does then takes as long as it takes.
-func TestABodyThatComes(t *testing.T) {
+func TestBodyReader_ClearsDeadlineAfterBody(t *testing.T) {
 	for _, size := range []int{0, 10, 1 << 20} {
-		inServer(t, read(t, 0), func(t *testing.T, conn net.Conn, ended <-chan time.Duration) {
+		withServer(t, readBodyHandler(t, 0), func(t *testing.T, conn net.Conn, ended <-chan time.Duration) {
 			in := bufio.NewReader(conn)
 			for range 2 {
 				_, err := fmt.Fprintf(conn, "PUT / HTTP/1.1\r\nHost: m\r\nContent-Length: %d\r\n\r\n", size)
@@ -131,14 +131,14 @@ func TestABodyThatComes(t *testing.T) {
 }
 
 // What was read before is read again without a deadline.
-func TestABodyThatIsHere(t *testing.T) {
+func TestBodyReader_SetsNoDeadlineForBufferedBody(t *testing.T) {
 	body := bytes.Repeat([]byte("x"), 1<<20)
-	inServer(t, func(w http.ResponseWriter, r *http.Request) {
+	withServer(t, func(w http.ResponseWriter, r *http.Request) {
 		if _, err := io.Copy(io.Discard, BodyReader(w, r, 4<<20)); err != nil {
 			t.Error(err)
 		}
 		r.Body = BufferedBody(body)
-		read(t, 0)(w, r)
+		readBodyHandler(t, 0)(w, r)
 	}, func(t *testing.T, conn net.Conn, ended <-chan time.Duration) {
 		_, err := fmt.Fprintf(conn, "PUT / HTTP/1.1\r\nHost: m\r\nContent-Length: %d\r\n\r\n%s", len(body), body)
 		require.NoError(t, err)
@@ -147,17 +147,17 @@ func TestABodyThatIsHere(t *testing.T) {
 }
 
 // A long answer that nobody takes is given up; one that is taken slowly is whole.
-func TestAnAnswerThatNobodyTakes(t *testing.T) {
+func TestResponseBodyWriter_TimesOutOnlyWithoutProgress(t *testing.T) {
 	const size = 1 << 20
 	response := func(w http.ResponseWriter, _ *http.Request) {
 		_, _ = io.WriteString(ResponseBodyWriter(w, size), strings.Repeat("x", size))
 	}
-	inServer(t, response, func(t *testing.T, conn net.Conn, ended <-chan time.Duration) {
+	withServer(t, response, func(t *testing.T, conn net.Conn, ended <-chan time.Duration) {
 		_, err := io.WriteString(conn, "GET / HTTP/1.1\r\nHost: m\r\n\r\n")
 		require.NoError(t, err)
 		require.Equal(t, ResponseTimeout, <-ended)
 	})
-	inServer(t, response, func(t *testing.T, conn net.Conn, ended <-chan time.Duration) {
+	withServer(t, response, func(t *testing.T, conn net.Conn, ended <-chan time.Duration) {
 		_, err := io.WriteString(conn, "GET / HTTP/1.1\r\nHost: m\r\n\r\n")
 		require.NoError(t, err)
 		res, err := http.ReadResponse(bufio.NewReader(conn), nil)
@@ -176,7 +176,7 @@ func TestAnAnswerThatNobodyTakes(t *testing.T) {
 }
 
 // What knows no deadlines is written to as it is.
-func TestAnAnswerWithoutDeadlines(t *testing.T) {
+func TestResponseBodyWriter_PassesThroughWithoutDeadlineSupport(t *testing.T) {
 	w := httptest.NewRecorder()
 	require.Equal(t, http.ResponseWriter(w), ResponseBodyWriter(w, 10))
 	require.Equal(t, http.ResponseWriter(w), ResponseBodyWriter(w, -1))

@@ -7,7 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestTheStatusOfBackups(t *testing.T) {
+func TestBackupAge_DescribesLastBackup(t *testing.T) {
 	at := time.Date(2026, 3, 14, 15, 9, 26, 0, time.UTC)
 	require.Empty(t, Cluster{}.BackupAge(at))
 	require.Empty(t, Cluster{FeatureLevel: 1, ByNode: "app1"}.BackupAge(at))

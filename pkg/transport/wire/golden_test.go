@@ -216,7 +216,7 @@ func examples() map[string]any {
 	}
 }
 
-func TestMessagesAreTheirGoldenFiles(t *testing.T) {
+func TestMessages_MatchGoldenFiles(t *testing.T) {
 	for name, value := range examples() {
 		t.Run(name, func(t *testing.T) {
 			got, err := json.MarshalIndent(value, "", "  ")
@@ -240,7 +240,7 @@ func TestMessagesAreTheirGoldenFiles(t *testing.T) {
 }
 
 // A field that an example leaves empty would not be pinned by its golden file.
-func TestExamplesSetEveryField(t *testing.T) {
+func TestExamples_SetEveryField(t *testing.T) {
 	// An item has a value or its base64, a change one of these or a deletion, and
 	// all together set every field.
 	seen := map[string]bool{}
@@ -275,13 +275,13 @@ func requireSet(t *testing.T, at string, v reflect.Value, seen map[string]bool) 
 	require.False(t, v.IsZero(), "%s is not set", at)
 }
 
-func TestGoldenFilesHaveExamples(t *testing.T) {
+func TestGoldenFiles_HaveExamples(t *testing.T) {
 	files, err := filepath.Glob(filepath.Join("testdata", "*.json"))
 	require.NoError(t, err)
 	require.Len(t, files, len(examples()), "a golden file without an example pins nothing")
 }
 
-func TestCheckFormat(t *testing.T) {
+func TestCheckFormat_RejectsOtherVersions(t *testing.T) {
 	require.NoError(t, CheckFormat(Format))
 	for _, v := range []int{0, Format + 1, -1} {
 		err := CheckFormat(v)

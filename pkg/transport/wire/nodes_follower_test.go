@@ -8,7 +8,7 @@ import (
 	"understudy.example/pkg/protocol"
 )
 
-func TestAFollowerIsPassiveOnlyInAllMapsAtOnce(t *testing.T) {
+func TestIsPassive_RequiresAllMaps(t *testing.T) {
 	f := []protocol.UUID{"F"}
 	passive := protocol.MapConfig{AsyncStandbys: f}
 	with := func(level protocol.FeatureLevel, configs ...protocol.MapConfig) *Assignment {

@@ -7,7 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestLatencies(t *testing.T) {
+func TestLatencyOf_SelectsBucket(t *testing.T) {
 	for took, element := range map[time.Duration]int{
 		-time.Second: 0, 0: 0, 63 * time.Microsecond: 0, 64 * time.Microsecond: 1, 127 * time.Microsecond: 1,
 		128 * time.Microsecond: 2, time.Millisecond: 4, 64 * time.Microsecond << 14: 15, time.Hour: 15,

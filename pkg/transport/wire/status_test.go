@@ -8,7 +8,7 @@ import (
 	"understudy.example/pkg/protocol"
 )
 
-func TestDifferences(t *testing.T) {
+func TestDifferences_ListDisagreementsWithMonitor(t *testing.T) {
 	c := Cluster{Nodes: []NodeStatus{
 		{Name: "app1", State: protocol.StatePrimary, Sees: map[string]string{"app2": SeesUp, "app3": SeesDown, "gone": SeesDown}},
 		{Name: "app2", State: protocol.StateStandby, Sees: map[string]string{"app1": SeesDown, "app3": SeesUp}},

@@ -29,7 +29,7 @@ func subjects() map[string][]mutant.Mutant {
 func TestSubject(t *testing.T) {
 	name := os.Getenv(envSubject)
 	if name == "" {
-		t.Skip("it is run by TestRun")
+		t.Skip("it is run by TestRun_ReportsEachOutcome")
 	}
 	var found func(*testing.T, mutant.Result)
 	if name == "judged" {
@@ -38,12 +38,12 @@ func TestSubject(t *testing.T) {
 	Run(t, subjects()[name], mutant.Trial{Package: "../testdata/subject"}, found)
 }
 
-func TestRun(t *testing.T) {
+func TestRun_ReportsEachOutcome(t *testing.T) {
 	testsize.FullOnly(t)
 	for _, test := range []struct {
 		subject, env string
 		fails        bool
-		says         string
+		wantText     string
 	}{
 		{"caught", "", false, "set UNDERSTUDY_MUTANTS=1 to run"},
 		{"caught", "1", false, "caught by TestLarger"},
@@ -58,7 +58,7 @@ func TestRun(t *testing.T) {
 			cmd.Env = append(os.Environ(), envSubject+"="+test.subject, mutant.Env+"="+test.env)
 			out, err := cmd.CombinedOutput()
 			require.Equal(t, test.fails, err != nil, "%s", out)
-			require.Contains(t, string(out), test.says)
+			require.Contains(t, string(out), test.wantText)
 		})
 	}
 }
