@@ -392,10 +392,10 @@ func (c *Client) rangeAtPrimary(ctx context.Context, req *kv.RangeRequest) (*kv.
 	return r.rangeRes, nil
 }
 
-// runSessionRead reads a state from the primary that has at least the revision req.MinRevision. It does not send the
-// read at the level kv.Session, because the primary would wait for the whole hold for a revision that does not exist.
-// It sends a stale read, which is cheap and nearly always new enough. If not, it sends a linearizable one, which proves
-// that no newer revision exists.
+// runSessionRead reads from the primary at revision req.MinRevision or later. It avoids consistency level kv.Session,
+// because the primary would block for the entire request timeout on a revision that does not exist. Instead it tries a
+// stale read, which is cheap and almost always recent enough, and falls back to a linearizable read, which proves that
+// no newer revision exists.
 func (r *request) runSessionRead(ctx context.Context, req kv.RangeRequest) (*kv.RangeResult, error) {
 	for _, level := range []kv.Consistency{kv.Stale, kv.Linearizable} {
 		atLevel := req // An earlier attempt may still use the last copy.
