@@ -16,31 +16,31 @@ import (
 	"understudy.example/pkg/sys/spool"
 )
 
-type fakeOptions struct{ wrong error }
+type fakeOptions struct{ err error }
 
-func (o fakeOptions) Validate() error { return o.wrong }
+func (o fakeOptions) Validate() error { return o.err }
 
 func (fakeOptions) logger() zerolog.Logger { return zerolog.Nop() }
 
-func TestMainReturnsItsExitCode(t *testing.T) {
-	wrong := errors.New("it is wrong")
+func TestMain_ReturnsExitCode(t *testing.T) {
+	errInjected := errors.New("injected error")
 	for _, c := range []struct {
 		name    string
 		parse   error
 		options fakeOptions
 		run     error
 		code    int
-		said    string
+		stderr  string
 	}{
 		{"runs", nil, fakeOptions{}, nil, problem.ExitDone, ""},
-		{"help", flag.ErrHelp, fakeOptions{}, wrong, problem.ExitDone, ""},
-		{"a flag is wrong", wrong, fakeOptions{}, nil, problem.ExitUsage, "role: it is wrong\n"},
-		{"a value is wrong", nil, fakeOptions{wrong}, nil, problem.ExitUsage, "role: it is wrong\n"},
-		{"it fails", nil, fakeOptions{}, wrong, problem.ExitFailed, "role: it is wrong\n"},
+		{"help", flag.ErrHelp, fakeOptions{}, errInjected, problem.ExitDone, ""},
+		{"invalid flag", errInjected, fakeOptions{}, nil, problem.ExitUsage, "role: injected error\n"},
+		{"invalid value", nil, fakeOptions{errInjected}, nil, problem.ExitUsage, "role: injected error\n"},
+		{"run fails", nil, fakeOptions{}, errInjected, problem.ExitFailed, "role: injected error\n"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			var said strings.Builder
-			code := Main([]string{"-a"}, &said, "role",
+			var stderr strings.Builder
+			code := Main([]string{"-a"}, &stderr, "role",
 				func(args []string, _ *spool.Writer) (fakeOptions, error) {
 					require.Equal(t, []string{"-a"}, args)
 					return c.options, c.parse
@@ -50,13 +50,13 @@ func TestMainReturnsItsExitCode(t *testing.T) {
 					return c.run
 				})
 			require.Equal(t, c.code, code)
-			require.Equal(t, c.said, said.String())
+			require.Equal(t, c.stderr, stderr.String())
 		})
 	}
 }
 
-// If SIGHUP is not caught, it ends the process of this test.
-func TestSIGHUPDoesNotEndADaemon(t *testing.T) {
+// An uncaught SIGHUP would terminate the test process.
+func TestMain_IgnoresSIGHUP(t *testing.T) {
 	parse := func([]string, *spool.Writer) (fakeOptions, error) { return fakeOptions{}, nil }
 	Main(nil, os.Stderr, "role", parse, func(ctx context.Context, _ fakeOptions) error {
 		require.NoError(t, syscall.Kill(os.Getpid(), syscall.SIGHUP))

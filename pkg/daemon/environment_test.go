@@ -9,9 +9,9 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestVariablesWithoutEffectGetAWarning(t *testing.T) {
+func TestEnvironment_WarnsAboutIgnoredVariables(t *testing.T) {
 	const args = "-async -data /a -monitors m1:1"
-	for _, c := range []struct{ args, entry, says string }{
+	for _, c := range []struct{ args, entry, want string }{
 		{"", "UNDERSTUDY_DATA=/hidden", ""},
 		{args, "UNDERSTUDY_DATA=/a", ""},
 		{args, "UNDERSTUDY_DATA=", ""},
@@ -38,8 +38,8 @@ func TestVariablesWithoutEffectGetAWarning(t *testing.T) {
 		require.NoError(t, fs.Parse(strings.Fields(c.args)))
 		var log strings.Builder
 		warnIgnoredVariables(zerolog.New(&log), fs, strings.Fields(c.args), []string{c.entry})
-		require.Equal(t, c.says == "", log.Len() == 0, "%s: %s", c.entry, log.String())
-		require.Contains(t, log.String(), c.says)
+		require.Equal(t, c.want == "", log.Len() == 0, "%s: %s", c.entry, log.String())
+		require.Contains(t, log.String(), c.want)
 		require.NotContains(t, log.String(), "hidden", "a value may be a secret")
 	}
 }

@@ -11,14 +11,14 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// The tests run in bubbles, which fail when a goroutine is left behind.
+// The tests use synctest, which detects leaked goroutines.
 
 func untilDone(ctx context.Context) error {
 	<-ctx.Done()
 	return ctx.Err()
 }
 
-func TestGroupFirstErrorStopsTheRest(t *testing.T) {
+func TestGroup_FirstErrorCancelsOthers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g := NewGroup(t.Context(), zerolog.Nop())
 		broken := errors.New("broken")
@@ -38,7 +38,7 @@ func TestGroupFirstErrorStopsTheRest(t *testing.T) {
 	})
 }
 
-func TestGroupStopIsNoError(t *testing.T) {
+func TestGroup_StopReturnsNil(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g := NewGroup(t.Context(), zerolog.Nop())
 		g.Go("a", untilDone)
@@ -52,7 +52,7 @@ func TestGroupStopIsNoError(t *testing.T) {
 	})
 }
 
-func TestGroupEndsWithItsParent(t *testing.T) {
+func TestGroup_StopsWithParentContext(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
@@ -62,7 +62,7 @@ func TestGroupEndsWithItsParent(t *testing.T) {
 	})
 }
 
-func TestGroupGoesOnWhenOneReturnsNil(t *testing.T) {
+func TestGroup_ContinuesAfterNilReturn(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g := NewGroup(t.Context(), zerolog.Nop())
 		g.Go("short", func(context.Context) error { return nil })
@@ -73,7 +73,7 @@ func TestGroupGoesOnWhenOneReturnsNil(t *testing.T) {
 	})
 }
 
-func TestGroupReportsARealErrorWhileStopping(t *testing.T) {
+func TestGroup_ReportsErrorDuringStop(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g := NewGroup(t.Context(), zerolog.Nop())
 		g.Go("closer", func(ctx context.Context) error {
@@ -85,7 +85,7 @@ func TestGroupReportsARealErrorWhileStopping(t *testing.T) {
 	})
 }
 
-func TestGroupContextErrorOfAnothersTimeoutCounts(t *testing.T) {
+func TestGroup_ReportsUnrelatedContextError(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g := NewGroup(t.Context(), zerolog.Nop())
 		g.Go("dials", func(context.Context) error { return context.DeadlineExceeded })

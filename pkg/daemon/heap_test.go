@@ -14,19 +14,19 @@ func TestHeapPercent(t *testing.T) {
 	for live, want := range map[uint64]int{
 		0: 400, 1: 400, 1 << 20: 400, 3 << 20: 400, 4 << 20: 300, 6 << 20: 166, 8 << 20: 100, 32 << 20: 100, 64 << 20: 100, 100 << 20: 64, 128 << 20: 50, 1 << 40: 50,
 	} {
-		require.Equal(t, want, heapPercent(live), "%d bytes are alive", live)
+		require.Equal(t, want, heapPercent(live), "live heap of %d bytes", live)
 	}
 }
 
-// The pace follows what is alive, there and back.
-func TestThePaceFollowsTheHeap(t *testing.T) {
+// GOGC tracks the live heap as it grows and shrinks.
+func TestPaceHeap_TracksLiveHeap(t *testing.T) {
 	t.Setenv("GOGC", "")
 	was := debug.SetGCPercent(77)
 	defer debug.SetGCPercent(was)
 	stop := paceHeap()
 	pace := func() int {
 		runtime.GC()
-		s := []metrics.Sample{{Name: "/gc/gogc:percent"}} // setting it back would undo what the pacer sets meanwhile
+		s := []metrics.Sample{{Name: "/gc/gogc:percent"}} // SetGCPercent would race with the pacer
 		metrics.Read(s)
 		return int(s[0].Value.Uint64())
 	}
@@ -43,7 +43,7 @@ func TestThePaceFollowsTheHeap(t *testing.T) {
 	require.Equal(t, 77, pace())
 }
 
-func TestThePaceOfTheEnvironmentHolds(t *testing.T) {
+func TestPaceHeap_RespectsGOGC(t *testing.T) {
 	t.Setenv("GOGC", "50")
 	was := debug.SetGCPercent(50)
 	defer debug.SetGCPercent(was)

@@ -21,7 +21,7 @@ import (
 	"understudy.example/pkg/sys/spool"
 )
 
-func TestLoggerJSON(t *testing.T) {
+func TestLogger_JSONFormat(t *testing.T) {
 	var out bytes.Buffer
 	log, err := NewLogger(&out, "json", "info")
 	require.NoError(t, err)
@@ -36,7 +36,7 @@ func TestLoggerJSON(t *testing.T) {
 	require.WithinDuration(t, time.Now(), at, time.Minute)
 }
 
-func TestLoggerConsole(t *testing.T) {
+func TestLogger_ConsoleFormat(t *testing.T) {
 	var out bytes.Buffer
 	log, err := NewLogger(&out, "console", "debug")
 	require.NoError(t, err)
@@ -44,7 +44,7 @@ func TestLoggerConsole(t *testing.T) {
 	require.Regexp(t, `^\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d\.\d{3}Z DBG failover complete epoch=3\n$`, out.String())
 }
 
-func TestLoggerCutsIDs(t *testing.T) {
+func TestLogger_AbbreviatesIDs(t *testing.T) {
 	const id = "0123456789abcdef0123456789abcdef"
 	for _, format := range []string{"console", "json"} {
 		var out bytes.Buffer
@@ -56,7 +56,7 @@ func TestLoggerCutsIDs(t *testing.T) {
 	}
 }
 
-func TestLoggerRefusesUnknownSettings(t *testing.T) {
+func TestLogger_RejectsUnknownSettings(t *testing.T) {
 	_, err := NewLogger(&bytes.Buffer{}, "xml", "info")
 	require.EqualError(t, err, `unknown log format "xml": must be console or json`)
 	for _, level := range []string{"loud", "", "panic", "disabled"} {
@@ -76,20 +76,20 @@ func TestBuildInfo(t *testing.T) {
 	require.ErrorContains(t, registerBuildInfo(reg, "monitor"), "register understudy_build_info")
 }
 
-// reader is a log whose reader can stop.
-type reader struct {
-	pause sync.Mutex // held: nothing is read
+// pausableWriter is a log sink that can be paused.
+type pausableWriter struct {
+	pause sync.Mutex // blocks Write while held
 	text  strings.Builder
 }
 
-func (r *reader) Write(b []byte) (int, error) {
-	r.pause.Lock()
-	defer r.pause.Unlock()
-	return r.text.Write(b)
+func (w *pausableWriter) Write(b []byte) (int, error) {
+	w.pause.Lock()
+	defer w.pause.Unlock()
+	return w.text.Write(b)
 }
 
-func TestALogThatIsNotReadDoesNotBlock(t *testing.T) {
-	var r reader
+func TestLogger_DoesNotBlockOnStalledOutput(t *testing.T) {
+	var r pausableWriter
 	o := spool.New(&r)
 	defer o.Close()
 	reg := prometheus.NewRegistry()
@@ -103,7 +103,7 @@ func TestALogThatIsNotReadDoesNotBlock(t *testing.T) {
 		log.Info().Strs("texts", texts).Msg(line)
 	}
 	dropped := o.Dropped()
-	require.InDelta(t, 100, dropped, 50, "one write is under way, and as much waits")
+	require.InDelta(t, 100, dropped, 50, "one write is in flight, and as much is buffered")
 	families, err := reg.Gather()
 	require.NoError(t, err)
 	require.InDelta(t, dropped, families[0].GetMetric()[0].GetCounter().GetValue(), 0)
@@ -114,38 +114,38 @@ func TestALogThatIsNotReadDoesNotBlock(t *testing.T) {
 		defer r.pause.Unlock()
 		return strings.Contains(r.text.String(), "WRN dropped log lines: output was blocked lines=")
 	}, 10*time.Second, time.Millisecond)
-	log.Info().Msg("it goes on")
+	log.Info().Msg("logging resumed")
 	o.Close()
 	require.Equal(t, 250-dropped, strings.Count(r.text.String(), line))
-	require.Contains(t, r.text.String(), "it goes on\n")
+	require.Contains(t, r.text.String(), "logging resumed\n")
 	require.Equal(t, dropped, o.Dropped())
 }
 
-// A daemon outlives the reader of its log, and does not wait for one that has stopped. This test runs
-// itself as that daemon, because Go ends a process only for a broken pipe at stdout or stderr.
-func TestADaemonDoesNotNeedTheReaderOfItsLog(t *testing.T) {
+// A daemon must survive the exit of its log reader, and must not block on a stalled one. The test re-executes itself as
+// the daemon, because Go exits on a broken pipe only for stdout and stderr.
+func TestMain_SurvivesLossOfLogReader(t *testing.T) {
 	const child = "UNDERSTUDY_TEST_LOG"
 	if os.Getenv(child) != "" {
-		parse := func(_ []string, out *spool.Writer) (unchecked, error) {
-			return unchecked{Options{Log: zerolog.New(out)}}, nil
+		parse := func(_ []string, out *spool.Writer) (validOptions, error) {
+			return validOptions{Options{Log: zerolog.New(out)}}, nil
 		}
 		os.Exit(Main(nil, os.Stderr, "role", parse,
-			func(context.Context, unchecked) error {
-				_, _ = os.Stdin.Read(make([]byte, 1)) // until the reader is gone
+			func(context.Context, validOptions) error {
+				_, _ = os.Stdin.Read(make([]byte, 1)) // wait until the reader is gone
 				for range 100 {
 					stdlog.Print(strings.Repeat("x", 40_000)) //nolint:forbidigo // as libraries do; more than a pipe holds
 				}
 				return nil
 			}))
 	}
-	for name, ends := range map[string]bool{"it has ended": true, "it has stopped": false} {
+	for name, ends := range map[string]bool{"reader exited": true, "reader stalled": false} {
 		t.Run(name, func(t *testing.T) {
 			ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
 			defer cancel()
 			read, write, err := os.Pipe()
 			require.NoError(t, err)
 			defer func() { _ = read.Close() }()
-			cmd := exec.CommandContext(ctx, os.Args[0], "-test.run=^TestADaemonDoesNotNeedTheReaderOfItsLog$")
+			cmd := exec.CommandContext(ctx, os.Args[0], "-test.run=^TestMain_SurvivesLossOfLogReader$")
 			cmd.Env, cmd.Stderr = append(os.Environ(), child+"=1"), write
 			begin, err := cmd.StdinPipe()
 			require.NoError(t, err)
@@ -160,18 +160,18 @@ func TestADaemonDoesNotNeedTheReaderOfItsLog(t *testing.T) {
 	}
 }
 
-// unchecked are options that are always valid.
-type unchecked struct{ Options }
+// validOptions is an Options that always passes validation.
+type validOptions struct{ Options }
 
-func (unchecked) Validate() error { return nil }
+func (validOptions) Validate() error { return nil }
 
 // gRPC and net/http write their errors to the standard logger.
 func TestMain_SamplesStandardLogger(t *testing.T) {
 	var out strings.Builder
-	parse := func(_ []string, w *spool.Writer) (unchecked, error) {
-		return unchecked{Options{Log: zerolog.New(w)}}, nil
+	parse := func(_ []string, w *spool.Writer) (validOptions, error) {
+		return validOptions{Options{Log: zerolog.New(w)}}, nil
 	}
-	Main(nil, &out, "role", parse, func(context.Context, unchecked) error {
+	Main(nil, &out, "role", parse, func(context.Context, validOptions) error {
 		for range logs.Burst + 5 {
 			stdlog.Print("bad frame") //nolint:forbidigo // as libraries do
 		}

@@ -9,7 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestTheLowestLimitOfMemoryCounts(t *testing.T) {
+func TestChooseMemory_UsesLowestLimit(t *testing.T) {
 	for _, c := range []struct {
 		machine, cgroup int64
 		bits            int
@@ -30,7 +30,7 @@ func TestTheLowestLimitOfMemoryCounts(t *testing.T) {
 	}
 }
 
-func TestTheHeapFollowsTheMemory(t *testing.T) {
+func TestLimitHeap_FollowsMemoryBudget(t *testing.T) {
 	const before int64 = 1 << 40
 	defer debug.SetMemoryLimit(debug.SetMemoryLimit(before))
 	var log bytes.Buffer
@@ -50,7 +50,7 @@ func TestTheHeapFollowsTheMemory(t *testing.T) {
 	require.Contains(t, log.String(), `"memory":"256.0 MiB","from":"--memory","heap":"208.0 MiB","requests":"64.0 MiB"`)
 }
 
-func TestTooLittleMemoryIsRefused(t *testing.T) {
+func TestOptions_RejectsTooLittleMemory(t *testing.T) {
 	o := Options{Name: "a", Data: "/data", Listen: "127.0.0.1:1", Memory: minMemory}
 	require.NoError(t, o.Validate("node"))
 	o.Memory--

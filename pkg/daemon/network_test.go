@@ -12,7 +12,7 @@ import (
 	"understudy.example/pkg/testkit/memnet"
 )
 
-func TestTCPListenAndDial(t *testing.T) {
+func TestTCP_ListenAndDial(t *testing.T) {
 	n := TCP()
 	ln, err := n.Listen(t.Context(), "127.0.0.1:0")
 	require.NoError(t, err)
@@ -22,7 +22,7 @@ func TestTCPListenAndDial(t *testing.T) {
 	require.NoError(t, c.Close())
 }
 
-func TestTCPListenOnATakenPort(t *testing.T) {
+func TestTCP_ListenReportsPortInUse(t *testing.T) {
 	ln, err := TCP().Listen(t.Context(), "127.0.0.1:0")
 	require.NoError(t, err)
 	defer ln.Close()
@@ -30,7 +30,7 @@ func TestTCPListenOnATakenPort(t *testing.T) {
 	require.EqualError(t, err, "address "+ln.Addr().String()+" is in use: stop the other process or choose another with --listen")
 }
 
-func TestTCPListenOnNoAddress(t *testing.T) {
+func TestTCP_ListenRejectsInvalidAddress(t *testing.T) {
 	_, err := TCP().Listen(t.Context(), "127.0.0.1")
 	require.ErrorContains(t, err, "listen on 127.0.0.1: ")
 }
@@ -84,24 +84,24 @@ func TestCheckAdvertise(t *testing.T) {
 	require.ErrorContains(t, checkAdvertise("0.0.0.0:8080", "0.0.0.0:8080"), "--advertise: 0.0.0.0:8080 is a wildcard address")
 }
 
-func TestReaches(t *testing.T) {
+func TestNetwork_Reaches(t *testing.T) {
 	for _, c := range []struct {
 		name   string
-		serve  func(net.Conn) // nil: nothing listens
+		serve  func(net.Conn) // nil if there is no listener
 		within time.Duration
 		want   bool
 	}{
-		{"any answer counts", func(c net.Conn) { _, _ = c.Write([]byte("HTTP/1.1 503 Service Unavailable\r\n\r\n")) }, 0, true},
-		{"nothing listens", nil, 0, false},
-		{"it closes the connection", func(net.Conn) {}, 0, false},
-		{"it takes the connection, and does not answer", func(net.Conn) { time.Sleep(time.Minute) }, probeTimeout, false},
+		{"any response counts", func(c net.Conn) { _, _ = c.Write([]byte("HTTP/1.1 503 Service Unavailable\r\n\r\n")) }, 0, true},
+		{"no listener", nil, 0, false},
+		{"connection closed", func(net.Conn) {}, 0, false},
+		{"connection accepted without response", func(net.Conn) { time.Sleep(time.Minute) }, probeTimeout, false},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				world := memnet.New(1)
-				defer world.Close()
+				fakeNet := memnet.New(1)
+				defer fakeNet.Close()
 				if c.serve != nil {
-					ln, err := world.Host("b").Listen(t.Context(), "b:80")
+					ln, err := fakeNet.Host("b").Listen(t.Context(), "b:80")
 					require.NoError(t, err)
 					defer ln.Close()
 					go func() {
@@ -113,11 +113,11 @@ func TestReaches(t *testing.T) {
 					}()
 				}
 				n := Network{DialNew: func(ctx context.Context, network, address string) (net.Conn, error) {
-					return world.Host("a").Dial(ctx, network, address)
+					return fakeNet.Host("a").Dial(ctx, network, address)
 				}}
-				began := time.Now()
+				start := time.Now()
 				require.Equal(t, c.want, n.Reaches(t.Context(), "b:80"))
-				require.Equal(t, c.within, time.Since(began))
+				require.Equal(t, c.within, time.Since(start))
 				time.Sleep(time.Minute)
 			})
 		})

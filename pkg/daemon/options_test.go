@@ -8,7 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestParseFlagsReadsItsEnvironment(t *testing.T) {
+func TestParseFlags_ReadsEnvironment(t *testing.T) {
 	t.Setenv("UNDERSTUDY_HEARTBEAT_EXPIRY", "450ms")
 	fs := flag.NewFlagSet("monitor", flag.ContinueOnError)
 	expiry := fs.Duration("heartbeat-expiry", time.Second, "")

@@ -19,17 +19,17 @@ import (
 
 const watchdog = 30 * time.Second
 
-// supervised runs play while a supervisor watches a process that answers on its port while answers
-// is true. said has the seconds at which it got each message.
-func supervised(t *testing.T, play func(responses *atomic.Bool, said map[string][]int)) {
+// withSupervisor calls play while a Supervisor probes a server that responds only while responses is true. said records the
+// times, in seconds, at which each notification was sent.
+func withSupervisor(t *testing.T, test func(responsive *atomic.Bool, sent map[string][]int)) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
-		world := memnet.New(1)
-		defer world.Close()
-		host := world.Host("a")
+		fakeNet := memnet.New(1)
+		defer fakeNet.Close()
+		host := fakeNet.Host("a")
 		ln, err := host.Listen(t.Context(), "a:80")
 		require.NoError(t, err)
-		var responses atomic.Bool
+		var responsive atomic.Bool
 		go func() {
 			for {
 				conn, err := ln.Accept()
@@ -39,16 +39,16 @@ func supervised(t *testing.T, play func(responses *atomic.Bool, said map[string]
 				go func() {
 					defer conn.Close()
 					_, _ = conn.Read(make([]byte, 1000))
-					if !responses.Load() {
+					if !responsive.Load() {
 						time.Sleep(time.Hour)
 					}
 					_, _ = conn.Write([]byte("HTTP/1.1 503 Service Unavailable\r\n\r\n"))
 				}()
 			}
 		}()
-		began, said := time.Now(), map[string][]int{}
+		start, sent := time.Now(), map[string][]int{}
 		s := Supervisor{Watchdog: watchdog, Notify: func(message string) error {
-			said[message] = append(said[message], int(time.Since(began).Seconds()))
+			sent[message] = append(sent[message], int(time.Since(start).Seconds()))
 			return nil
 		}}
 		ctx, stop := context.WithCancel(t.Context())
@@ -56,10 +56,10 @@ func supervised(t *testing.T, play func(responses *atomic.Bool, said map[string]
 		n := Network{DialNew: func(ctx context.Context, network, address string) (net.Conn, error) {
 			return host.Dial(ctx, network, address)
 		}}
-		responses.Store(true)
+		responsive.Store(true)
 		go func() { ended <- s.Run(ctx, n, ln.Addr().String(), zerolog.Nop()) }()
-		play(&responses, said)
-		require.Equal(t, []int{0}, said["READY=1"])
+		test(&responsive, sent)
+		require.Equal(t, []int{0}, sent["READY=1"])
 		stop()
 		require.NoError(t, <-ended)
 		require.NoError(t, ln.Close())
@@ -67,41 +67,41 @@ func supervised(t *testing.T, play func(responses *atomic.Bool, said map[string]
 	})
 }
 
-// longest returns the longest time between two messages, in seconds.
-func longest(at []int) int {
-	most := 0
+// longestGap returns the longest gap between two notifications, in seconds.
+func longestGap(at []int) int {
+	maxGap := 0
 	for i := range at[1:] {
-		most = max(most, at[i+1]-at[i])
+		maxGap = max(maxGap, at[i+1]-at[i])
 	}
-	return most
+	return maxGap
 }
 
-func TestAProcessThatAnswersIsNotEnded(t *testing.T) {
-	supervised(t, func(_ *atomic.Bool, said map[string][]int) {
+func TestSupervisor_NotifiesWhileResponsive(t *testing.T) {
+	withSupervisor(t, func(_ *atomic.Bool, sent map[string][]int) {
 		time.Sleep(time.Hour)
 		synctest.Wait()
-		require.LessOrEqual(t, longest(said["WATCHDOG=1"]), 5)
-		require.Greater(t, slices.Max(said["WATCHDOG=1"]), 3590)
+		require.LessOrEqual(t, longestGap(sent["WATCHDOG=1"]), 5)
+		require.Greater(t, slices.Max(sent["WATCHDOG=1"]), 3590)
 	})
 }
 
-func TestAHungProcessIsEnded(t *testing.T) {
-	supervised(t, func(responses *atomic.Bool, said map[string][]int) {
+func TestSupervisor_StopsNotifyingWhenHung(t *testing.T) {
+	withSupervisor(t, func(responsive *atomic.Bool, sent map[string][]int) {
 		time.Sleep(time.Minute + time.Second)
-		responses.Store(false)
+		responsive.Store(false)
 		time.Sleep(time.Minute)
 		synctest.Wait()
-		require.LessOrEqual(t, slices.Max(said["WATCHDOG=1"]), 61)
+		require.LessOrEqual(t, slices.Max(sent["WATCHDOG=1"]), 61)
 	})
 }
 
-// An answer may take a while: the machine has too much to do.
-func TestASlowProcessIsNotEnded(t *testing.T) {
+// Responses may be slow on an overloaded machine.
+func TestSupervisor_ToleratesSlowResponses(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		began, last, most := time.Now(), time.Duration(0), time.Duration(0)
+		start, last, maxGap := time.Now(), time.Duration(0), time.Duration(0)
 		s := Supervisor{Watchdog: watchdog, Notify: func(string) error {
-			now := time.Since(began)
-			most, last = max(most, now-last), now
+			now := time.Since(start)
+			maxGap, last = max(maxGap, now-last), now
 			return nil
 		}}
 		ctx, stop := context.WithTimeout(t.Context(), time.Hour)
@@ -117,16 +117,16 @@ func TestASlowProcessIsNotEnded(t *testing.T) {
 			return near, nil
 		}}
 		require.NoError(t, s.Run(ctx, n, "a:80", zerolog.Nop()))
-		require.Less(t, most, watchdog*2/3+time.Second)
+		require.Less(t, maxGap, watchdog*2/3+time.Second)
 		time.Sleep(time.Minute)
 	})
 }
 
-// A firewall may keep the process from its own port. A restart would not change that.
-func TestAProcessThatNeverReachedItselfIsNotEnded(t *testing.T) {
+// A firewall may block the process from its own port, and a restart would not fix that.
+func TestSupervisor_NotifiesIfNeverReachable(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		said := 0
-		s := Supervisor{Watchdog: watchdog, Notify: func(string) error { said++; return nil }}
+		sent := 0
+		s := Supervisor{Watchdog: watchdog, Notify: func(string) error { sent++; return nil }}
 		ctx, stop := context.WithTimeout(t.Context(), time.Hour)
 		defer stop()
 		n := Network{DialNew: func(ctx context.Context, _, _ string) (net.Conn, error) {
@@ -134,11 +134,11 @@ func TestAProcessThatNeverReachedItselfIsNotEnded(t *testing.T) {
 			return nil, ctx.Err()
 		}}
 		require.NoError(t, s.Run(ctx, n, "a:80", zerolog.Nop()))
-		require.Greater(t, said, 3600/int((watchdog*2/3).Seconds()))
+		require.Greater(t, sent, 3600/int((watchdog*2/3).Seconds()))
 	})
 }
 
-func TestSupervisorOfTheEnvironment(t *testing.T) {
+func TestSupervisorFromEnv(t *testing.T) {
 	socket := filepath.Join(t.TempDir(), "notify")
 	ln, err := net.ListenUnixgram("unixgram", &net.UnixAddr{Name: socket, Net: "unixgram"})
 	require.NoError(t, err)

@@ -10,7 +10,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-func TestTimerSlack(t *testing.T) {
+func TestSetTimerSlack(t *testing.T) {
 	slack := func() time.Duration {
 		ns, err := unix.PrctlRetInt(unix.PR_GET_TIMERSLACK, 0, 0, 0, 0)
 		require.NoError(t, err)

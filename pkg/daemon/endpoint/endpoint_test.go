@@ -11,8 +11,8 @@ import (
 	"understudy.example/pkg/transport/tally"
 )
 
-// Package httpd refuses a request before package httpapi sees it.
-func TestARefusedRequestIsInTheMetrics(t *testing.T) {
+// Package httpd rejects some requests before they reach package httpapi.
+func TestEndpoint_CountsRejectedRequests(t *testing.T) {
 	var statuses []int
 	observe := func(_ string, status int, _ string, _ time.Duration) { statuses = append(statuses, status) }
 	e := &Endpoint{opts: Options{Waits: tally.NewCounter(), Observe: observe}}

@@ -16,8 +16,8 @@ import (
 	"understudy.example/pkg/transport/access"
 )
 
-func TestHealth(t *testing.T) {
-	why := errors.New("there is no primary now")
+func TestHealth_Responses(t *testing.T) {
+	errNoPrimary := errors.New("there is no primary now")
 	for name, c := range map[string]struct {
 		path   string
 		peer   access.Peer
@@ -25,15 +25,15 @@ func TestHealth(t *testing.T) {
 		status int
 		body   string
 	}{
-		"healthy":               {"/health", access.Peer{}, nil, 200, `{"health":"true","reason":""}`},
-		"not healthy":           {"/health", access.Peer{}, why, 503, `{"health":"false","reason":"there is no primary now"}`},
-		"without a password":    {"/health", access.Peer{Encrypted: true}, why, 503, `{"health":"false","reason":""}`},
-		"is the process to die": {"/health?exclude=NOSPACE&serializable=true", access.Peer{}, why, 200, `{"health":"true","reason":""}`},
+		"healthy":            {"/health", access.Peer{}, nil, 200, `{"health":"true","reason":""}`},
+		"not healthy":        {"/health", access.Peer{}, errNoPrimary, 503, `{"health":"false","reason":"there is no primary now"}`},
+		"without a password": {"/health", access.Peer{Encrypted: true}, errNoPrimary, 503, `{"health":"false","reason":""}`},
+		"liveness check":     {"/health?exclude=NOSPACE&serializable=true", access.Peer{}, errNoPrimary, 200, `{"health":"true","reason":""}`},
 	} {
 		t.Run(name, func(t *testing.T) {
 			w := httptest.NewRecorder()
 			newHealth(func(ctx context.Context) error {
-				require.Equal(t, protocol.RootUser, access.UserOf(ctx), "other processes must answer the read")
+				require.Equal(t, protocol.RootUser, access.UserOf(ctx), "other processes must authorize the read")
 				return c.err
 			}).
 				ServeHTTP(w, httptest.NewRequestWithContext(access.WithPeer(t.Context(), c.peer), "GET", c.path, nil))
@@ -43,8 +43,8 @@ func TestHealth(t *testing.T) {
 	}
 }
 
-// A thousand probes cost one read.
-func TestProbesShareARead(t *testing.T) {
+// A thousand concurrent probes cause a single read.
+func TestHealth_CoalescesProbes(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		reads, hangs := atomic.Int32{}, true
 		check := newHealth(func(ctx context.Context) error {
@@ -54,18 +54,18 @@ func TestProbesShareARead(t *testing.T) {
 			}
 			return ctx.Err()
 		})
-		began := time.Now()
+		start := time.Now()
 		var probes sync.WaitGroup
 		for range 1000 {
 			probes.Go(func() {
 				if check.Err() == nil {
-					t.Error("no read was answered")
+					t.Error("probe succeeded although the read hung")
 				}
 			})
 		}
 		probes.Wait()
 		require.EqualValues(t, 1, reads.Load())
-		require.Equal(t, healthTimeout, time.Since(began))
+		require.Equal(t, healthTimeout, time.Since(start))
 		hangs = false
 		for range 10 {
 			require.NoError(t, check.Err())

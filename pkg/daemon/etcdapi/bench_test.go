@@ -20,11 +20,11 @@ import (
 	"understudy.example/pkg/transport/access"
 )
 
-// BenchmarkSmallCalls measures the server together with a client, over TCP.
+// BenchmarkSmallCalls measures server and client together over TCP.
 func BenchmarkSmallCalls(b *testing.B) {
 	ctx, data := access.WithPeer(b.Context(), access.Peer{}), fakemap.New("app1")
 	ledger := quota.NewLedger(quota.LimitsFor(1<<40, 1<<16), access.CallerOf)
-	api := New(Options{Service: data, Route: view, Ledger: ledger})
+	api := New(Options{Service: data, Route: testRoute, Ledger: ledger})
 	go func() { _ = api.Run(ctx) }()
 	ln, err := new(net.ListenConfig).Listen(ctx, "tcp", "127.0.0.1:0")
 	require.NoError(b, err)
@@ -71,7 +71,7 @@ func BenchmarkSmallCalls(b *testing.B) {
 	stream, err := pb.NewWatchClient(conn).Watch(ctx)
 	require.NoError(b, err)
 	for range watches {
-		create := &pb.WatchRequest_CreateRequest{CreateRequest: key("w")}
+		create := &pb.WatchRequest_CreateRequest{CreateRequest: watchKey("w")}
 		require.NoError(b, stream.Send(&pb.WatchRequest{RequestUnion: create}))
 		_, err = stream.Recv()
 		require.NoError(b, err)

@@ -26,7 +26,7 @@ import (
 	"understudy.example/pkg/transport/access"
 )
 
-// fill puts so many keys that begin with k, in one revision.
+// fill writes the given number of keys with prefix "k" in a single revision.
 func (f *fixture) fill(keys, valueSize int) {
 	value, t := strings.Repeat("v", valueSize), &kv.Txn{}
 	for i := range keys {
@@ -36,9 +36,9 @@ func (f *fixture) fill(keys, valueSize int) {
 	require.NoError(f.t, err)
 }
 
-func filled() *pb.RangeRequest { return &pb.RangeRequest{Key: []byte("k"), RangeEnd: []byte("l")} }
+func filledRange() *pb.RangeRequest { return &pb.RangeRequest{Key: []byte("k"), RangeEnd: []byte("l")} }
 
-func TestRequestsAreBoundedBeforeTheyAreDecoded(t *testing.T) {
+func TestRequest_BoundedBeforeDecoding(t *testing.T) {
 	s := newFixture(t)
 	deep := []byte{}
 	for range 1000 {
@@ -58,8 +58,8 @@ func TestRequestsAreBoundedBeforeTheyAreDecoded(t *testing.T) {
 		require.ErrorContains(t, err, want)
 		require.Less(t, after.TotalAlloc-before.TotalAlloc, uint64(10<<20))
 	}
-	_, err := s.Range(t.Context(), filled(), grpc.UseCompressor("gzip"))
-	require.ErrorContains(t, err, "not installed", "a compressed request could become any size")
+	_, err := s.Range(t.Context(), filledRange(), grpc.UseCompressor("gzip"))
+	require.ErrorContains(t, err, "not installed", "a compressed request could expand without bound")
 	for want, body := range map[string]string{
 		"toomanyoperations": `{"success":[` + strings.Repeat("{},", maxParts) + `{}]}`,
 		"recursiondepth":    strings.Repeat(`{"success":[{"request_txn":`, 1000),
@@ -70,17 +70,17 @@ func TestRequestsAreBoundedBeforeTheyAreDecoded(t *testing.T) {
 	}
 }
 
-// Together the reads need more than the account has. None of them waits until its time is over.
-func TestLargeReadsTakeTurns(t *testing.T) {
-	inBubble(t, func(t *testing.T, s *fixture) {
+// The concurrent reads exceed the account's quota, but none of them times out.
+func TestRange_LargeReadsQueueForMemory(t *testing.T) {
+	withFixture(t, func(t *testing.T, s *fixture) {
 		s.fill(20, 50<<10)
 		s.api.opts.Service = slowPages{s.data}
-		s.occupy(s.account(root), quota.Bytes, 3<<20)
+		s.occupy(s.account(testCaller), quota.Bytes, 3<<20)
 		start := time.Now()
 		var all sync.WaitGroup
 		for range 6 {
 			all.Go(func() {
-				res, err := s.Range(t.Context(), filled())
+				res, err := s.Range(t.Context(), filledRange())
 				require.NoError(t, err)
 				require.Len(t, res.GetKvs(), 20)
 			})
@@ -90,7 +90,7 @@ func TestLargeReadsTakeTurns(t *testing.T) {
 	})
 }
 
-// slowPages takes a millisecond for each page, and does not look at the context.
+// slowPages delays each page by a millisecond and ignores the context.
 type slowPages struct{ kv.Service }
 
 func (s slowPages) Range(ctx context.Context, r *kv.RangeRequest) (*kv.RangeResult, error) {
@@ -102,12 +102,12 @@ func (s slowPages) Range(ctx context.Context, r *kv.RangeRequest) (*kv.RangeResu
 	return res, err
 }
 
-func TestAReadEndsWithItsCaller(t *testing.T) {
-	inBubble(t, func(t *testing.T, s *fixture) {
+func TestHashKV_StopsOnCancel(t *testing.T) {
+	withFixture(t, func(t *testing.T, s *fixture) {
 		s.fill(20, 50<<10)
 		s.api.opts.Service = slowPages{s.data}
-		ctx, leave := context.WithCancel(t.Context())
-		time.AfterFunc(2500*time.Microsecond, leave)
+		ctx, cancel := context.WithCancel(t.Context())
+		time.AfterFunc(2500*time.Microsecond, cancel)
 		_, err := s.HashKV(ctx, &pb.HashKVRequest{})
 		require.Error(t, err)
 		time.Sleep(2 * time.Millisecond)
@@ -115,38 +115,38 @@ func TestAReadEndsWithItsCaller(t *testing.T) {
 	})
 }
 
-// The error must not say that nothing was written.
-func TestAWriteWithoutRoomForItsAnswer(t *testing.T) {
-	inBubble(t, func(t *testing.T, s *fixture) {
+// The error must not suggest that the write was not applied.
+func TestPut_OutcomeUnknownIfResponseExceedsQuota(t *testing.T) {
+	withFixture(t, func(t *testing.T, s *fixture) {
 		s.put("a=" + strings.Repeat("v", 100<<10))
 		synctest.Wait()
-		s.occupy(s.account(root), quota.Bytes, 0)
+		s.occupy(s.account(testCaller), quota.Bytes, 0)
 		_, err := s.Put(t.Context(), &pb.PutRequest{Key: []byte("a"), Value: []byte("new"), PrevKv: true})
 		require.EqualError(t, err, rpctypes.ErrGRPCTimeoutDueToLeaderFail.Error())
 		require.Equal(t, "new", s.get("a"))
 	})
 }
 
-func TestASmallAnswerToAWriteNeedsNoRoom(t *testing.T) {
-	inBubble(t, func(t *testing.T, s *fixture) {
+func TestPut_SmallResponseBypassesQuota(t *testing.T) {
+	withFixture(t, func(t *testing.T, s *fixture) {
 		s.put("a=" + strings.Repeat("v", 3<<10))
 		synctest.Wait()
-		others := s.account(root).Charge()
+		others := s.account(testCaller).Charge()
 		defer others.Release()
-		others.Overdraw(quota.Bytes, quota.LimitsFor(1<<40, 1024).Clients[quota.Bytes]/2-4<<10) // The request has room.
+		others.Overdraw(quota.Bytes, quota.LimitsFor(1<<40, 1024).Clients[quota.Bytes]/2-4<<10) // The request itself still fits.
 		res, err := s.Put(t.Context(), &pb.PutRequest{Key: []byte("a"), Value: []byte("new"), PrevKv: true})
 		require.NoError(t, err)
 		require.Len(t, res.PrevKv.Value, 3<<10)
 	})
 }
 
-// Events wait for memory as long as it takes, and leave room for the client's other calls.
-func TestEventsWaitForMemory(t *testing.T) {
-	inBubble(t, func(t *testing.T, s *fixture) {
+// Events wait for memory indefinitely, and leave capacity for the client's other calls.
+func TestWatch_EventsWaitForMemory(t *testing.T) {
+	withFixture(t, func(t *testing.T, s *fixture) {
 		w := s.watch()
-		w.create(key("a"))
+		w.create(watchKey("a"))
 		require.Equal(t, "0@1 created", w.next())
-		release := s.occupy(s.account(root), quota.Bytes, 0)
+		release := s.occupy(s.account(testCaller), quota.Bytes, 0)
 		s.put("a=1")
 		time.Sleep(3 * quota.WaitTimeout)
 		release()
@@ -154,32 +154,32 @@ func TestEventsWaitForMemory(t *testing.T) {
 	})
 }
 
-func TestTheServerOfTheConnectionCanRefuseACall(t *testing.T) {
+func TestServeConn_AdmissionRejectsCall(t *testing.T) {
 	s := newFixture(t)
 	conn, err := grpc.NewClient("passthrough:///app1", grpc.WithTransportCredentials(insecure.NewCredentials()),
 		grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) {
 			here, there := net.Pipe()
 			s.api.ServeConn(access.WithPeer(ctx, access.Peer{}), there, func(ctx context.Context) error {
-				require.Equal(t, root, access.CallerOf(ctx))
+				require.Equal(t, testCaller, access.CallerOf(ctx))
 				return problem.Errorf(problem.Overloaded, "too many connections")
 			})
 			return here, nil
 		}))
 	require.NoError(t, err)
 	defer conn.Close()
-	_, err = pb.NewKVClient(conn).Range(t.Context(), filled())
+	_, err = pb.NewKVClient(conn).Range(t.Context(), filledRange())
 	require.EqualError(t, err, rpctypes.ErrGRPCRequestTooManyRequests.Error())
 }
 
-func TestTheLargestAnswersPassOnASmallMachine(t *testing.T) {
+func TestTxn_LargestResponsesFitSmallMachine(t *testing.T) {
 	testsize.FullOnly(t)
 	for keys, size := range map[int]int{8: 1<<20 - 100, 1250: 0} {
 		s := newFixture(t)
 		s.api.opts.Ledger = ledgerFor(256 << 20)
 		s.fill(keys, size)
-		r := &pb.TxnRequest{Success: []*pb.RequestOp{opGet(filled())}}
+		r := &pb.TxnRequest{Success: []*pb.RequestOp{opGet(filledRange())}}
 		for size == 0 && len(r.Success) < maxOps {
-			r.Success = append(r.Success, opGet(filled()))
+			r.Success = append(r.Success, opGet(filledRange()))
 		}
 		_, err := s.Txn(t.Context(), r, grpc.MaxCallRecvMsgSize(16<<20))
 		require.NoError(t, err)

@@ -27,7 +27,7 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// fixture is an API over a map in memory, with a client.
+// fixture is an API backed by an in-memory map, with a gRPC client.
 type fixture struct {
 	t    *testing.T
 	data *fakemap.Map
@@ -40,8 +40,8 @@ type fixture struct {
 	pb.ClusterClient
 }
 
-// view is that of a cluster whose primary is another node.
-func view() *reroute.Route {
+// testRoute returns a route whose primary is another node.
+func testRoute() *reroute.Route {
 	return &reroute.Route{
 		Primary: wire.PrimaryEvent{Name: "app2", Address: "10.0.0.2:80", Epoch: 7},
 		Nodes:   []wire.NodeInfo{{Name: "app1", Address: "10.0.0.1:80"}, {Name: "app2", Address: "10.0.0.2:80"}},
@@ -50,7 +50,7 @@ func view() *reroute.Route {
 
 func newFixture(t *testing.T) *fixture { return newFixtureFor(t, access.Peer{}, nil) }
 
-// newFixtureFor has a client that is this peer.
+// newFixtureFor returns a fixture whose client connects as p.
 func newFixtureFor(t *testing.T, p access.Peer, users *access.Users) *fixture {
 	return newFixtureWithLedger(t, p, users, ledgerFor(1<<40))
 }
@@ -64,7 +64,7 @@ func newSmallFixture(t *testing.T) *fixture {
 func newFixtureWithLedger(t *testing.T, p access.Peer, users *access.Users, ledger *quota.Ledger) *fixture {
 	s := &fixture{t: t, data: fakemap.New("app1")}
 	s.api = New(Options{
-		Service: s.data, Route: view, Users: users, Name: "app1", Address: "10.0.0.1:80", Ledger: ledger,
+		Service: s.data, Route: testRoute, Users: users, Name: "app1", Address: "10.0.0.1:80", Ledger: ledger,
 		Cluster: func() string { return "c1" }, Size: func() int64 { return 42 },
 	})
 	ended := make(chan error, 1)
@@ -92,21 +92,22 @@ func newFixtureWithLedger(t *testing.T, p access.Peer, users *access.Users, ledg
 	return s
 }
 
-// ledgerFor returns the ledger of a process with so many bytes of memory.
+// ledgerFor returns the ledger for a process with the given memory size.
 func ledgerFor(memory int64) *quota.Ledger {
 	return quota.NewLedger(quota.LimitsFor(memory, 1024), access.CallerOf)
 }
 
-// admitAll is an argument for [API.ServeConn].
+// admitAll is an admission callback for [API.ServeConn] that accepts every call.
 func admitAll(context.Context) error { return nil }
 
-// root is the caller of the fixture's client, if that has no encryption.
-var root = quota.Caller{Kind: quota.Address, Name: "pipe"}
+// testCaller is the quota caller of the fixture's client on an unencrypted connection.
+var testCaller = quota.Caller{Kind: quota.Address, Name: "pipe"}
 
-// used returns how much of a resource is charged.
+// used returns the amount of r that is currently charged.
 func (f *fixture) used(r quota.Resource) int { return int(f.api.opts.Ledger.Used(r)) }
 
-// awaitUsed waits until so much of a resource is charged. A client has its answer before that is released.
+// awaitUsed waits until the charged amount of r equals want. Charges are released after the client receives its
+// response.
 func (f *fixture) awaitUsed(r quota.Resource, want int) {
 	f.t.Helper()
 	for start := time.Now(); f.used(r) != want && time.Since(start) < 20*time.Second; {
@@ -115,11 +116,11 @@ func (f *fixture) awaitUsed(r quota.Resource, want int) {
 	require.Equal(f.t, want, f.used(r), "%v", r)
 }
 
-// occupy fills an account but for so much of a resource, until the test ends or release is called.
+// occupy charges a until only free units of r remain. The charge is held until release is called or the test ends.
 func (f *fixture) occupy(a quota.Account, r quota.Resource, free int64) (release func()) {
 	c := a.Charge()
 	for n := int64(1 << 30); n > 0; n /= 2 {
-		_ = c.TryAdd(r, n) // The sum of those that fit is all that is free.
+		_ = c.TryAdd(r, n) // The amounts that fit add up to the remaining quota.
 	}
 	c.ShrinkTo(r, c.Held(r)-free)
 	release = sync.OnceFunc(c.Release) // A timer may call it.
@@ -129,15 +130,15 @@ func (f *fixture) occupy(a quota.Account, r quota.Resource, free int64) (release
 
 func (f *fixture) account(c quota.Caller) quota.Account { return f.api.opts.Ledger.Account(c) }
 
-// handler returns the handler of the JSON form, for requests of [root].
+// handler returns the JSON gateway's handler, with all requests attributed to [testCaller].
 func (f *fixture) handler(next http.Handler) http.Handler {
 	h := f.api.Handler(next)
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		h.ServeHTTP(w, r.WithContext(access.WithAddress(access.WithPeer(r.Context(), access.Peer{}), root.Name)))
+		h.ServeHTTP(w, r.WithContext(access.WithAddress(access.WithPeer(r.Context(), access.Peer{}), testCaller.Name)))
 	})
 }
 
-// put sets keys to values, as in "a=1 b=2", each with a revision of its own. The first is 2.
+// put writes pairs such as "a=1 b=2", one revision each. The first write to a map has revision 2.
 func (f *fixture) put(pairs string) (latest int64) {
 	f.t.Helper()
 	for pair := range strings.FieldsSeq(pairs) {
@@ -149,7 +150,7 @@ func (f *fixture) put(pairs string) (latest int64) {
 	return latest
 }
 
-// get reads a key. It returns "" if there is none.
+// get returns the value of key, or "" if it does not exist.
 func (f *fixture) get(key string) string {
 	f.t.Helper()
 	res, err := f.data.Range(f.t.Context(), &kv.RangeRequest{Key: key})
@@ -160,18 +161,18 @@ func (f *fixture) get(key string) string {
 	return res.Entries[0].Value
 }
 
-// withToken returns the context of calls with a token.
+// withToken attaches an authentication token to ctx.
 func withToken(ctx context.Context, token string) context.Context {
 	return metadata.AppendToOutgoingContext(ctx, rpctypes.TokenFieldNameGRPC, token)
 }
 
-// inBubble runs a test with a fixture, in virtual time.
-func inBubble(t *testing.T, f func(*testing.T, *fixture)) {
+// withFixture runs f with a new fixture in virtual time.
+func withFixture(t *testing.T, f func(*testing.T, *fixture)) {
 	synctest.Test(t, func(t *testing.T) { f(t, newFixture(t)) })
 }
 
-// port serves the JSON form in virtual time, and returns a client whose connections hold little.
-func (f *fixture) port() *http.Client {
+// gatewayClient serves the JSON gateway on an in-memory network, and returns a client whose connections have small buffers.
+func (f *fixture) gatewayClient() *http.Client {
 	n := memnet.New(1)
 	ln, err := n.Host("m").Listen(f.t.Context(), "m:80")
 	require.NoError(f.t, err)

@@ -22,17 +22,17 @@ import (
 	"understudy.example/pkg/transport/rpc"
 )
 
-// forward puts the map into another process, as it is for a monitor. Package rpc then charges the pages that it receives
-// to the same account as the API charges its answers. That account has room for so many bytes.
-func (f *fixture) forward(room int64) {
+// forward moves the map to another process, as seen from a monitor. Package rpc then charges received pages to the same
+// account as the API's responses. That account is left with free bytes of quota.
+func (f *fixture) forward(free int64) {
 	n := memnet.New(1)
-	ln, err := n.Host("10.0.0.2").Listen(f.t.Context(), view().Primary.Address)
+	ln, err := n.Host("10.0.0.2").Listen(f.t.Context(), testRoute().Primary.Address)
 	require.NoError(f.t, err)
 	serves := func(context.Context, protocol.MapID, bool) error { return nil }
 	calls := rpc.NewServer(rpc.Services{Local: f.data, Serves: serves}, nil, zerolog.Nop())
 	srv := &http.Server{Handler: calls, ReadHeaderTimeout: time.Second}
 	client := reroute.New(reroute.Options{
-		Route:  func() (reroute.Route, <-chan struct{}) { return *view(), nil },
+		Route:  func() (reroute.Route, <-chan struct{}) { return *testRoute(), nil },
 		Dial:   n.Host("monitor").Dial,
 		Ledger: f.api.opts.Ledger,
 	})
@@ -46,18 +46,19 @@ func (f *fixture) forward(room int64) {
 		n.Close()
 	})
 	f.api.opts.Service = client
-	f.occupy(f.account(root), quota.Bytes, room)
+	f.occupy(f.account(testCaller), quota.Bytes, free)
 }
 
-// watchTogether has many watches get one revision of so many keys. Together they need more than the account has.
-func watchTogether(t *testing.T, watches, keys, valueSize int) {
-	inBubble(t, func(t *testing.T, s *fixture) {
+// testConcurrentWatches delivers one revision with the given number of keys to many watches, which together exceed the
+// account's quota.
+func testConcurrentWatches(t *testing.T, watches, keys, valueSize int) {
+	withFixture(t, func(t *testing.T, s *fixture) {
 		s.forward(2 << 20)
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
 		all, err := s.Watch(ctx)
 		require.NoError(t, err)
-		w := stream{t, all}
+		w := watchClient{t, all}
 		for range watches {
 			w.create(&pb.WatchCreateRequest{Key: []byte("k"), RangeEnd: []byte("l")})
 			require.Contains(t, w.next(), "created")
@@ -72,23 +73,23 @@ func watchTogether(t *testing.T, watches, keys, valueSize int) {
 	})
 }
 
-func TestForwardedWatchesOfALargeValueDoNotBlockEachOther(t *testing.T) {
-	watchTogether(t, 30, 1, 100<<10)
+func TestForwardedWatch_LargeValueDoesNotDeadlock(t *testing.T) {
+	testConcurrentWatches(t, 30, 1, 100<<10)
 }
 
-func TestForwardedWatchesOfALargeRevisionDoNotBlockEachOther(t *testing.T) {
-	watchTogether(t, 20, 3, 70<<10)
+func TestForwardedWatch_LargeRevisionDoesNotDeadlock(t *testing.T) {
+	testConcurrentWatches(t, 20, 3, 70<<10)
 }
 
-func TestForwardedReadsOfALargeValueDoNotBlockEachOther(t *testing.T) {
-	inBubble(t, func(t *testing.T, s *fixture) {
+func TestForwardedRead_LargeValueDoesNotDeadlock(t *testing.T) {
+	withFixture(t, func(t *testing.T, s *fixture) {
 		s.fill(1, 100<<10)
 		s.forward(850 << 10)
 		start := time.Now()
 		var all sync.WaitGroup
 		for range 30 {
 			all.Go(func() {
-				_, err := s.Range(t.Context(), filled())
+				_, err := s.Range(t.Context(), filledRange())
 				require.NoError(t, err)
 			})
 		}

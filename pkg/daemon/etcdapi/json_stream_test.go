@@ -22,13 +22,13 @@ import (
 	"understudy.example/pkg/transport/web"
 )
 
-// padded returns a message of so many bytes that renews lease 7.
+// padded returns a keepalive message for lease 7, padded to size bytes.
 func padded(size int) string {
 	const begin, end = `{"ID":"7","unknown":"`, `"}`
 	return begin + strings.Repeat("x", size-len(begin)-len(end)) + end
 }
 
-func TestSeveralMessagesInABody(t *testing.T) {
+func TestJSONStream_MultipleMessagesPerBody(t *testing.T) {
 	s := newFixture(t)
 	_, err := s.LeaseGrant(t.Context(), &pb.LeaseGrantRequest{ID: 7, TTL: 60})
 	require.NoError(t, err)
@@ -51,7 +51,7 @@ func TestSeveralMessagesInABody(t *testing.T) {
 		{`x`, 400, []string{`invalidJSONinrequestbody:invalidcharacter'x'lookingforbeginningofvalue"}`}},
 		{`{"ID":"7"`, 400, []string{`invalidJSONinrequestbody:unexpectedEOF"}`}},
 		{`{"ID":"7"}{"ID":"seven"}{"ID":"7"}`, 200, []string{ok, `"}}`}},
-		{strings.Repeat(`{"ID":"7"}`, 1000), 200, slicesOf(ok, 1000)},
+		{strings.Repeat(`{"ID":"7"}`, 1000), 200, repeated(ok, 1000)},
 	} {
 		status, text := fetch(t, "POST", url, c.body)
 		require.Equal(t, c.status, status, "%.99s: %s", c.body, text)
@@ -66,17 +66,17 @@ func TestSeveralMessagesInABody(t *testing.T) {
 	}
 }
 
-func slicesOf(text string, n int) []string {
+func repeated(text string, n int) []string {
 	return strings.Split(strings.Repeat(text+"\n", n)[:n*(len(text)+1)-1], "\n")
 }
 
-// A client may read the answer to a message before it sends the next one.
-func TestABodyWithoutEnd(t *testing.T) {
+// A client may read each response before it sends the next message.
+func TestJSONStream_FullDuplex(t *testing.T) {
 	s := newFixture(t)
 	_, err := s.LeaseGrant(t.Context(), &pb.LeaseGrantRequest{ID: 7, TTL: 60})
 	require.NoError(t, err)
-	ctx, leave := context.WithCancel(t.Context())
-	defer leave()
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
 	body, in := io.Pipe()
 	r, err := http.NewRequestWithContext(ctx, "POST", s.gateway()+"/v3/lease/keepalive", body)
 	require.NoError(t, err)
@@ -84,7 +84,7 @@ func TestABodyWithoutEnd(t *testing.T) {
 	res, err := http.DefaultClient.Do(r)
 	require.NoError(t, err)
 	defer res.Body.Close()
-	require.True(t, res.Close, "the rest of the body must not be taken for a request")
+	require.True(t, res.Close, "the rest of the body must not be parsed as a request")
 	lines := bufio.NewScanner(res.Body)
 	for range 3 {
 		require.True(t, lines.Scan())
@@ -99,8 +99,8 @@ func TestABodyWithoutEnd(t *testing.T) {
 	}
 }
 
-// talk sends a request by hand, and returns the connection.
-func (f *fixture) talk(head, body string) net.Conn {
+// rawRequest writes a raw HTTP request and returns the connection.
+func (f *fixture) rawRequest(head, body string) net.Conn {
 	conn, err := (&net.Dialer{}).DialContext(f.t.Context(), "tcp", strings.TrimPrefix(f.gateway(), "http://"))
 	require.NoError(f.t, err)
 	f.t.Cleanup(func() { _ = conn.Close() })
@@ -109,15 +109,15 @@ func (f *fixture) talk(head, body string) net.Conn {
 	return conn
 }
 
-func TestAWatchEndsWithItsConnection(t *testing.T) {
+func TestJSONStream_DisconnectCancelsWatch(t *testing.T) {
 	s := newFixture(t)
 	const create = `{"create_request": {"key": "YQ=="}}`
 	for _, c := range []struct{ head, body string }{
 		{fmt.Sprint("Content-Length: ", len(create)), create},
-		{"Content-Length: 1000", create}, // more is to come
+		{"Content-Length: 1000", create}, // the body is incomplete
 		{"Transfer-Encoding: chunked", fmt.Sprintf("%x\r\n%s\r\n", len(create), create)},
 	} {
-		conn := s.talk(c.head, c.body)
+		conn := s.rawRequest(c.head, c.body)
 		_, err := conn.Read(make([]byte, 1))
 		require.NoError(t, err)
 		require.Equal(t, 1, s.used(quota.Watches))
@@ -126,22 +126,22 @@ func TestAWatchEndsWithItsConnection(t *testing.T) {
 	}
 }
 
-// silent is a map without a primary.
-type silent struct{ kv.Service }
+// blockingService is a service whose reads block, as if the map had no primary.
+type blockingService struct{ kv.Service }
 
 // Range implements [kv.Service].
-func (silent) Range(ctx context.Context, _ *kv.RangeRequest) (*kv.RangeResult, error) {
+func (blockingService) Range(ctx context.Context, _ *kv.RangeRequest) (*kv.RangeResult, error) {
 	<-ctx.Done()
-	time.Sleep(time.Millisecond) // the reader of the body sees the end first
+	time.Sleep(time.Millisecond) // lets the body reader observe the cancellation first
 	return nil, ctx.Err()
 }
 
-// A drain ends the request while its body is still open.
-func TestAWatchThatEndsBeforeItsBeginIsNoSuccess(t *testing.T) {
+// A drain cancels the request while its body is still open.
+func TestJSONStream_FailsIfCanceledBeforeFirstResponse(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newFixture(t)
-		s.api.opts.Service = silent{}
-		for range 20 { // a select decides
+		s.api.opts.Service = blockingService{}
+		for range 20 { // the outcome depends on a select
 			ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 			rest, in := io.Pipe()
 			context.AfterFunc(ctx, func() { _ = in.Close() })
@@ -153,11 +153,11 @@ func TestAWatchThatEndsBeforeItsBeginIsNoSuccess(t *testing.T) {
 	})
 }
 
-func TestAWaitingCallKeepsLittleMemory(t *testing.T) {
+func TestGateway_BlockedCallRetainsLittleMemory(t *testing.T) {
 	s := newFixture(t)
 	s.put("l/1=")
-	ctx, leave := context.WithCancel(t.Context())
-	r, err := http.NewRequestWithContext(ctx, "POST", s.gateway()+"/v3/lock/lock", io.MultiReader(strings.NewReader(`{"name": "bA=="}`))) // of unknown length
+	ctx, cancel := context.WithCancel(t.Context())
+	r, err := http.NewRequestWithContext(ctx, "POST", s.gateway()+"/v3/lock/lock", io.MultiReader(strings.NewReader(`{"name": "bA=="}`))) // no Content-Length
 	require.NoError(t, err)
 	done := make(chan error)
 	go func() {
@@ -169,12 +169,12 @@ func TestAWaitingCallKeepsLittleMemory(t *testing.T) {
 	}()
 	require.Eventually(t, func() bool { return s.count("l/") == 2 }, 10*time.Second, time.Millisecond)
 	require.Eventually(t, func() bool { return s.used(quota.Bytes) < 1000 }, 10*time.Second, time.Millisecond)
-	leave()
+	cancel()
 	require.ErrorIs(t, <-done, context.Canceled)
 	require.Eventually(t, func() bool { return s.count("l/") == 1 }, 10*time.Second, time.Millisecond)
 }
 
-// dial opens a WebSocket for a call.
+// dial opens a WebSocket for the given method.
 func (f *fixture) dial(call string) *websocket.Conn {
 	f.t.Helper()
 	c, res, err := websocket.Dial(f.t.Context(), f.gateway()+"/v3/"+call, nil)
@@ -185,14 +185,14 @@ func (f *fixture) dial(call string) *websocket.Conn {
 	return c
 }
 
-// say sends a message.
-func say(t *testing.T, c *websocket.Conn, text string) {
+// writeMessage writes a text message.
+func writeMessage(t *testing.T, c *websocket.Conn, text string) {
 	t.Helper()
 	require.NoError(t, c.Write(t.Context(), websocket.MessageText, []byte(text)))
 }
 
-// hear returns the next message.
-func hear(t *testing.T, c *websocket.Conn) string {
+// readMessage reads the next message and strips its spaces.
+func readMessage(t *testing.T, c *websocket.Conn) string {
 	t.Helper()
 	kind, text, err := c.Read(t.Context())
 	require.NoError(t, err)
@@ -200,41 +200,41 @@ func hear(t *testing.T, c *websocket.Conn) string {
 	return strings.ReplaceAll(string(text), " ", "")
 }
 
-func TestWatchesOverAWebSocket(t *testing.T) {
+func TestWebSocket_Watch(t *testing.T) {
 	s := newFixture(t)
 	c := s.dial("watch")
-	say(t, c, `{"create_request": {"key": "YQ=="}}`)
-	require.Contains(t, hear(t, c), `"revision":"1","raft_term":"7"},"created":true}}`)
-	say(t, c, `{"create_request": {"key": "Yg=="}}`)
-	require.Contains(t, hear(t, c), `"watch_id":"1","created":true}}`)
+	writeMessage(t, c, `{"create_request": {"key": "YQ=="}}`)
+	require.Contains(t, readMessage(t, c), `"revision":"1","raft_term":"7"},"created":true}}`)
+	writeMessage(t, c, `{"create_request": {"key": "Yg=="}}`)
+	require.Contains(t, readMessage(t, c), `"watch_id":"1","created":true}}`)
 	s.put("b=1")
-	require.Contains(t, hear(t, c), `"watch_id":"1","events":[{"kv":{"key":"Yg=="`)
+	require.Contains(t, readMessage(t, c), `"watch_id":"1","events":[{"kv":{"key":"Yg=="`)
 	s.put("a=2")
-	require.Contains(t, hear(t, c), `"events":[{"kv":{"key":"YQ=="`)
-	say(t, c, `{"cancel_request": {"watch_id": 1}}`)
-	require.Contains(t, hear(t, c), `"watch_id":"1","canceled":true}}`)
+	require.Contains(t, readMessage(t, c), `"events":[{"kv":{"key":"YQ=="`)
+	writeMessage(t, c, `{"cancel_request": {"watch_id": 1}}`)
+	require.Contains(t, readMessage(t, c), `"watch_id":"1","canceled":true}}`)
 	require.NoError(t, c.Close(websocket.StatusNormalClosure, ""))
 	require.Eventually(t, func() bool { return s.used(quota.Watches) == 0 }, 10*time.Second, time.Millisecond)
 }
 
-func TestTheEndOfAWebSocket(t *testing.T) {
+func TestWebSocket_Close(t *testing.T) {
 	s := newFixture(t)
 	_, err := s.LeaseGrant(t.Context(), &pb.LeaseGrantRequest{ID: 7, TTL: 60})
 	require.NoError(t, err)
 	for name, c := range map[string]struct {
-		says string
-		last string
-		code websocket.StatusCode
+		message string
+		last    string
+		code    websocket.StatusCode
 	}{
-		"longest":  {padded(maxStreamMessage), `"TTL":"60"}}`, -1},
-		"too long": {padded(maxStreamMessage + 1), "", websocket.StatusMessageTooBig},
-		"no JSON":  {"x", `invalidJSONinrequestbody`, websocket.StatusNormalClosure},
+		"longest":      {padded(maxStreamMessage), `"TTL":"60"}}`, -1},
+		"too long":     {padded(maxStreamMessage + 1), "", websocket.StatusMessageTooBig},
+		"invalid JSON": {"x", `invalidJSONinrequestbody`, websocket.StatusNormalClosure},
 	} {
 		t.Run(name, func(t *testing.T) {
 			conn := s.dial("lease/keepalive")
-			say(t, conn, c.says)
+			writeMessage(t, conn, c.message)
 			if c.last != "" {
-				require.Contains(t, hear(t, conn), c.last)
+				require.Contains(t, readMessage(t, conn), c.last)
 			}
 			if c.code > 0 {
 				_, _, err := conn.Read(t.Context())
@@ -243,15 +243,15 @@ func TestTheEndOfAWebSocket(t *testing.T) {
 		})
 	}
 	conn := s.dial("watch")
-	say(t, conn, `{"create_request": {"key": "YQ=="}}`)
-	hear(t, conn)
+	writeMessage(t, conn, `{"create_request": {"key": "YQ=="}}`)
+	readMessage(t, conn)
 	s.api.stop()
-	require.Contains(t, hear(t, conn), `"message":"etcdserver:serverstopped"`)
+	require.Contains(t, readMessage(t, conn), `"message":"etcdserver:serverstopped"`)
 	_, _, err = conn.Read(t.Context())
 	require.Equal(t, websocket.StatusNormalClosure, websocket.CloseStatus(err))
 }
 
-func TestOnlyStreamsHaveWebSockets(t *testing.T) {
+func TestWebSocket_UpgradeRejected(t *testing.T) {
 	s := newFixture(t)
 	_, res, err := websocket.Dial(t.Context(), s.gateway()+"/v3/kv/range", nil)
 	require.Error(t, err)
@@ -264,7 +264,7 @@ func TestOnlyStreamsHaveWebSockets(t *testing.T) {
 	require.Equal(t, http.StatusServiceUnavailable, res.StatusCode)
 }
 
-func TestAReaderOfJSONThatDoesNotReadIsCut(t *testing.T) {
+func TestJSONStream_DisconnectsStalledReader(t *testing.T) {
 	const create = `{"create_request": {"key": "YQ=="}}`
 	for name, begin := range map[string]func(*testing.T, *http.Client) (end func() error){
 		"lines": func(t *testing.T, c *http.Client) func() error {
@@ -277,14 +277,14 @@ func TestAReaderOfJSONThatDoesNotReadIsCut(t *testing.T) {
 		"socket": func(t *testing.T, c *http.Client) func() error {
 			conn, _, err := websocket.Dial(t.Context(), "ws://m:80/v3/watch", &websocket.DialOptions{HTTPClient: c})
 			require.NoError(t, err)
-			say(t, conn, create)
-			hear(t, conn)
+			writeMessage(t, conn, create)
+			readMessage(t, conn)
 			return func() error { _ = conn.CloseNow(); return nil }
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			inBubble(t, func(t *testing.T, s *fixture) {
-				end := begin(t, s.port())
+			withFixture(t, func(t *testing.T, s *fixture) {
+				end := begin(t, s.gatewayClient())
 				for range 20 {
 					_, err := s.data.Txn(t.Context(), &kv.Txn{Then: []kv.Op{{Kind: kv.OpPut, Key: "a", Value: strings.Repeat("v", 1<<20)}}})
 					require.NoError(t, err)
@@ -299,24 +299,24 @@ func TestAReaderOfJSONThatDoesNotReadIsCut(t *testing.T) {
 	}
 }
 
-func TestAMessageMustArriveInTime(t *testing.T) {
-	inBubble(t, func(t *testing.T, s *fixture) {
+func TestJSONStream_IncompleteMessageTimesOut(t *testing.T) {
+	withFixture(t, func(t *testing.T, s *fixture) {
 		body, in := io.Pipe()
-		say := func(text string) { _, _ = io.WriteString(in, text) }
-		go say(`{"ID":"7"}`)
+		send := func(text string) { _, _ = io.WriteString(in, text) }
+		go send(`{"ID":"7"}`)
 		r, err := http.NewRequestWithContext(t.Context(), "POST", "http://m:80/v3/lease/keepalive", body)
 		require.NoError(t, err)
-		res, err := s.port().Do(r)
+		res, err := s.gatewayClient().Do(r)
 		require.NoError(t, err)
 		defer res.Body.Close()
 		lines := bufio.NewScanner(res.Body)
 		for range 2 {
 			require.True(t, lines.Scan())
-			time.Sleep(time.Hour) // between two messages
-			go say(`{"ID":"7"}`)
+			time.Sleep(time.Hour) // idle time between messages is not limited
+			go send(`{"ID":"7"}`)
 		}
 		require.True(t, lines.Scan())
-		go say(`{"ID":`)
+		go send(`{"ID":`)
 		start := time.Now()
 		for lines.Scan() {
 			require.Contains(t, lines.Text(), `"error"`)
@@ -326,25 +326,25 @@ func TestAMessageMustArriveInTime(t *testing.T) {
 	})
 }
 
-// A WebSocket lasts as long as its client answers pings, even while no call reads it.
-func TestAWebSocketOfAClientThatIsGone(t *testing.T) {
-	inBubble(t, func(t *testing.T, s *fixture) {
-		conn, _, err := websocket.Dial(t.Context(), "ws://m:80/v3/election/observe", &websocket.DialOptions{HTTPClient: s.port()})
+// A WebSocket stays open as long as the client responds to pings, even if no call is reading from it.
+func TestWebSocket_ClosesWithoutPongs(t *testing.T) {
+	withFixture(t, func(t *testing.T, s *fixture) {
+		conn, _, err := websocket.Dial(t.Context(), "ws://m:80/v3/election/observe", &websocket.DialOptions{HTTPClient: s.gatewayClient()})
 		require.NoError(t, err)
-		say(t, conn, "{}")
-		say(t, conn, "{}") // the call never reads it
-		say(t, conn, "{}")
-		ctx, leave := context.WithTimeout(t.Context(), time.Hour+pingInterval/2) // not at the moment of a ping
-		defer leave()
+		writeMessage(t, conn, "{}")
+		writeMessage(t, conn, "{}") // the call never reads it
+		writeMessage(t, conn, "{}")
+		ctx, cancel := context.WithTimeout(t.Context(), time.Hour+pingInterval/2) // avoid coinciding with a ping
+		defer cancel()
 		_, _, err = conn.Read(ctx)
 		require.ErrorIs(t, err, context.DeadlineExceeded)
 		time.Sleep(2 * pingInterval)
 		require.Zero(t, s.used(quota.Watches))
 
-		conn, _, err = websocket.Dial(t.Context(), "ws://m:80/v3/watch", &websocket.DialOptions{HTTPClient: s.port()})
+		conn, _, err = websocket.Dial(t.Context(), "ws://m:80/v3/watch", &websocket.DialOptions{HTTPClient: s.gatewayClient()})
 		require.NoError(t, err)
-		say(t, conn, `{"create_request": {"key": "YQ=="}}`)
-		hear(t, conn) // and nothing after that
+		writeMessage(t, conn, `{"create_request": {"key": "YQ=="}}`)
+		readMessage(t, conn) // the client stops reading after this
 		time.Sleep(pingInterval)
 		require.Equal(t, 1, s.used(quota.Watches))
 		time.Sleep(2 * pingTimeout)

@@ -14,7 +14,7 @@ import (
 	"understudy.example/pkg/sys/quota"
 )
 
-// gateway serves the JSON form of a fixture's API.
+// gateway starts the fixture's JSON gateway and returns its URL.
 func (f *fixture) gateway() string {
 	other := http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { _, _ = io.WriteString(w, "another part") })
 	g := httptest.NewServer(f.handler(other))
@@ -22,7 +22,7 @@ func (f *fixture) gateway() string {
 	return g.URL
 }
 
-// fetch returns the status and the text of an answer. Package protojson adds spaces at random.
+// fetch returns the response's status and body. It strips spaces, which package protojson inserts at random.
 func fetch(t *testing.T, method, url, body string) (int, string) {
 	t.Helper()
 	r, err := http.NewRequestWithContext(t.Context(), method, url, strings.NewReader(body))
@@ -35,10 +35,10 @@ func fetch(t *testing.T, method, url, body string) (int, string) {
 	return res.StatusCode, strings.ReplaceAll(string(text), " ", "")
 }
 
-func TestGateway(t *testing.T) {
+func TestGateway_Methods(t *testing.T) {
 	s := newFixture(t)
 	url := s.gateway()
-	for _, c := range []struct{ call, body, has string }{
+	for _, c := range []struct{ call, body, want string }{
 		{"kv/put", `{"key": "YQ==", "value": "MQ=="}`, `"revision":"2"`},
 		{"kv/put", `{"key": "YQ==", "value": "Mg==", "prev_kv": true, "unknown": {}}`, `"prev_kv":{"key":"YQ==","create_revision":"2","mod_revision":"2","version":"1","value":"MQ=="}`},
 		{"kv/range", `{"key": "YQ=="}`, `"kvs":[{"key":"YQ==","create_revision":"2","mod_revision":"3","version":"2","value":"Mg=="}],"count":"1"}`},
@@ -57,7 +57,7 @@ func TestGateway(t *testing.T) {
 	} {
 		code, text := fetch(t, "POST", url+"/v3/"+c.call, c.body)
 		require.Equal(t, http.StatusOK, code, text)
-		require.Contains(t, text, c.has, c.call)
+		require.Contains(t, text, c.want, c.call)
 	}
 	code, text := fetch(t, "GET", url+"/version", "")
 	require.Equal(t, http.StatusOK, code)
@@ -66,9 +66,9 @@ func TestGateway(t *testing.T) {
 	require.Equal(t, "anotherpart", text)
 }
 
-// A body that is only announced takes little memory from the requests of others.
-func TestAnnouncedBodies(t *testing.T) {
-	inBubble(t, func(t *testing.T, s *fixture) {
+// A large Content-Length alone reserves little memory.
+func TestGateway_ContentLengthReservesLittleMemory(t *testing.T) {
+	withFixture(t, func(t *testing.T, s *fixture) {
 		body, in := io.Pipe()
 		r := httptest.NewRequestWithContext(t.Context(), "POST", "/v3/kv/put", body)
 		r.ContentLength = 1_500_000
@@ -81,13 +81,13 @@ func TestAnnouncedBodies(t *testing.T) {
 	})
 }
 
-func TestGatewayRefuses(t *testing.T) {
+func TestGateway_RejectsInvalidRequests(t *testing.T) {
 	s := newFixture(t)
 	url := s.gateway()
 	for _, c := range []struct {
 		method, call, body string
 		status             int
-		has                string
+		want               string
 	}{
 		{"POST", "lease/revoke", `{"ID": 5}`, http.StatusNotFound, `{"code":5,"error":"etcdserver:requestedleasenotfound","message":"etcdserver:requestedleasenotfound"}`},
 		{"POST", "kv/range", `{`, http.StatusBadRequest, `invalidJSONinrequestbody`},
@@ -101,11 +101,11 @@ func TestGatewayRefuses(t *testing.T) {
 	} {
 		code, text := fetch(t, c.method, url+"/v3/"+c.call, c.body)
 		require.Equal(t, c.status, code, text)
-		require.Contains(t, text, c.has)
+		require.Contains(t, text, c.want)
 	}
 }
 
-func TestGatewayWatch(t *testing.T) {
+func TestGateway_Watch(t *testing.T) {
 	s := newFixture(t)
 	ctx, leave := context.WithCancel(t.Context())
 	defer leave()
@@ -128,7 +128,7 @@ func TestGatewayWatch(t *testing.T) {
 	require.False(t, lines.Scan())
 }
 
-// FuzzGateway sends any body to each call. None may crash or hang.
+// FuzzGateway sends arbitrary bodies to every method. None may panic or hang.
 func FuzzGateway(f *testing.F) {
 	for _, body := range []string{
 		`{"key": "YQ==", "range_end": "AA==", "limit": "1", "sort_target": "MOD"}`,
@@ -141,7 +141,7 @@ func FuzzGateway(f *testing.F) {
 		s := newFixture(t)
 		h := s.handler(http.NotFoundHandler())
 		ctx, cancel := context.WithCancel(t.Context())
-		cancel() // watches end at once
+		cancel() // watches return immediately
 		for path := range s.api.jsonCalls() {
 			w := httptest.NewRecorder()
 			h.ServeHTTP(w, httptest.NewRequestWithContext(ctx, "POST", path, strings.NewReader(body)))

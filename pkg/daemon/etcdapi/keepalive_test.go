@@ -14,7 +14,7 @@ import (
 	"understudy.example/pkg/sys/quota"
 )
 
-// slowFirstRenewals takes a time for the first renewal of each lease, and notes when each was last renewed.
+// slowFirstRenewals delays the first renewal of each lease, and records the time of its latest renewal.
 type slowFirstRenewals struct {
 	kv.Service
 	delay   func(kv.LeaseID) time.Duration
@@ -29,7 +29,7 @@ func (s *slowFirstRenewals) Lease(_ context.Context, r *kv.LeaseRequest) (*kv.Le
 	return &kv.LeaseResult{Leases: []kv.Lease{{ID: r.ID, TTL: time.Minute}}}, nil
 }
 
-// keepAlive asks for the leases 1 to n on one stream, and checks the order and the age of the answers.
+// keepAlive renews leases 1 to n on one stream, and checks the order and age of the responses.
 func (f *fixture) keepAlive(n int64, delay func(kv.LeaseID) time.Duration) (took time.Duration) {
 	slow := &slowFirstRenewals{Service: f.data, delay: delay}
 	f.api.opts.Service = slow
@@ -38,7 +38,7 @@ func (f *fixture) keepAlive(n int64, delay func(kv.LeaseID) time.Duration) (took
 	start := time.Now()
 	for id := range n {
 		require.NoError(f.t, alive.Send(&pb.LeaseKeepAliveRequest{ID: id + 1}))
-		synctest.Wait() // So the first request runs alone, and the others wait for it.
+		synctest.Wait() // The first request runs alone, and the others queue behind it.
 	}
 	for id := range n {
 		res, err := alive.Recv()
@@ -50,19 +50,20 @@ func (f *fixture) keepAlive(n int64, delay func(kv.LeaseID) time.Duration) (took
 	return time.Since(start)
 }
 
-func TestRenewalsOfAStreamRunTogether(t *testing.T) {
+func TestKeepAlive_RenewsConcurrently(t *testing.T) {
 	const commit = 10 * time.Millisecond
 	for free, commits := range map[int64]time.Duration{0: 7, 1: 4, 4: 3, 5: 2} {
-		inBubble(t, func(t *testing.T, s *fixture) {
-			s.occupy(s.account(root).ForBulk(), quota.Calls, free+1) // The stream is a call too.
+		withFixture(t, func(t *testing.T, s *fixture) {
+			s.occupy(s.account(testCaller).ForBulk(), quota.Calls, free+1) // The stream is a call too.
 			require.Equal(t, commits*commit, s.keepAlive(7, func(kv.LeaseID) time.Duration { return commit }))
 		})
 	}
 }
 
-// The client counts from the answer. So an answer that has waited for a slow renewal is not passed on.
-func TestNoOldAnswerOnAStream(t *testing.T) {
-	inBubble(t, func(t *testing.T, s *fixture) {
+// The client measures the TTL from the response, so a response that was delayed behind a slow renewal must not be
+// delivered.
+func TestKeepAlive_NeverSendsStaleResponse(t *testing.T) {
+	withFixture(t, func(t *testing.T, s *fixture) {
 		delays := map[kv.LeaseID]time.Duration{1: time.Millisecond, 3: maxRenewalAge + time.Millisecond}
 		s.keepAlive(4, func(id kv.LeaseID) time.Duration { return delays[id] })
 	})

@@ -16,8 +16,8 @@ import (
 	"understudy.example/pkg/problem"
 )
 
-// pairs writes entries as "a=1 b=2".
-func pairs(kvs []*mvccpb.KeyValue) string {
+// formatKVs formats entries as "a=1 b=2".
+func formatKVs(kvs []*mvccpb.KeyValue) string {
 	var out []string
 	for _, e := range kvs {
 		out = append(out, string(e.Key)+"="+string(e.Value))
@@ -38,32 +38,32 @@ func TestRange(t *testing.T) {
 		more    bool
 		count   int64
 	}{
-		"one key":              {&pb.RangeRequest{Key: []byte("a")}, "a=3", false, 1},
-		"no key":               {&pb.RangeRequest{Key: []byte("x")}, "", false, 0},
-		"all keys":             {&pb.RangeRequest{Key: []byte{0}, RangeEnd: []byte{0}}, "a=3 b=5 c=1 d=4", false, 4},
-		"a range":              {&pb.RangeRequest{Key: []byte("b"), RangeEnd: []byte("d")}, "b=5 c=1", false, 2},
-		"a range that is none": {&pb.RangeRequest{Key: []byte("d"), RangeEnd: []byte("b")}, "", false, 0},
-		"a limit":              {all(&pb.RangeRequest{Limit: 2}), "a=3 b=5", true, 4},
-		"a limit of all":       {all(&pb.RangeRequest{Limit: 4}), "a=3 b=5 c=1 d=4", false, 4},
-		"the count":            {all(&pb.RangeRequest{CountOnly: true}), "", false, 4},
-		"the keys":             {all(&pb.RangeRequest{KeysOnly: true}), "a= b= c= d=", false, 4},
-		"the past":             {all(&pb.RangeRequest{Revision: 4}), "a=3 b=2 c=1", false, 3},
-		"descending":           {all(&pb.RangeRequest{SortOrder: pb.RangeRequest_DESCEND, Limit: 3}), "d=4 c=1 b=5", true, 4},
-		"by value":             {all(&pb.RangeRequest{SortTarget: pb.RangeRequest_VALUE}), "c=1 a=3 d=4 b=5", false, 4},
-		"by value, keys only":  {all(&pb.RangeRequest{SortTarget: pb.RangeRequest_VALUE, KeysOnly: true}), "c= a= d= b=", false, 4},
-		"by value, no order":   {all(&pb.RangeRequest{SortTarget: pb.RangeRequest_VALUE, Limit: 1}), "a=3", true, 4}, // of a and b
-		"a negative revision":  {all(&pb.RangeRequest{MaxModRevision: -1, MinModRevision: -1}), "", false, 4},
-		"by the last write":    {all(&pb.RangeRequest{SortTarget: pb.RangeRequest_MOD, SortOrder: pb.RangeRequest_DESCEND, Limit: 1}), "b=5", true, 4},
-		"by the first write":   {all(&pb.RangeRequest{SortTarget: pb.RangeRequest_CREATE}), "a=3 b=5 c=1 d=4", false, 4},
-		"by version":           {all(&pb.RangeRequest{SortTarget: pb.RangeRequest_VERSION, SortOrder: pb.RangeRequest_DESCEND, Limit: 1}), "b=5", true, 4},
-		"what is new":          {all(&pb.RangeRequest{MinModRevision: 5}), "b=5 d=4", false, 4},
-		"what is old":          {all(&pb.RangeRequest{MaxModRevision: 4, Limit: 1}), "a=3", true, 4},
-		"what was created":     {all(&pb.RangeRequest{MinCreateRevision: 3, MaxCreateRevision: 4}), "b=5 c=1", false, 4},
-		"the first holder":     {all(&pb.RangeRequest{MaxCreateRevision: 4, SortTarget: pb.RangeRequest_CREATE, SortOrder: pb.RangeRequest_DESCEND, Limit: 1}), "c=1", true, 4},
+		"one key":                         {&pb.RangeRequest{Key: []byte("a")}, "a=3", false, 1},
+		"no key":                          {&pb.RangeRequest{Key: []byte("x")}, "", false, 0},
+		"all keys":                        {&pb.RangeRequest{Key: []byte{0}, RangeEnd: []byte{0}}, "a=3 b=5 c=1 d=4", false, 4},
+		"a range":                         {&pb.RangeRequest{Key: []byte("b"), RangeEnd: []byte("d")}, "b=5 c=1", false, 2},
+		"inverted range":                  {&pb.RangeRequest{Key: []byte("d"), RangeEnd: []byte("b")}, "", false, 0},
+		"a limit":                         {all(&pb.RangeRequest{Limit: 2}), "a=3 b=5", true, 4},
+		"limit equals count":              {all(&pb.RangeRequest{Limit: 4}), "a=3 b=5 c=1 d=4", false, 4},
+		"count only":                      {all(&pb.RangeRequest{CountOnly: true}), "", false, 4},
+		"keys only":                       {all(&pb.RangeRequest{KeysOnly: true}), "a= b= c= d=", false, 4},
+		"past revision":                   {all(&pb.RangeRequest{Revision: 4}), "a=3 b=2 c=1", false, 3},
+		"descending":                      {all(&pb.RangeRequest{SortOrder: pb.RangeRequest_DESCEND, Limit: 3}), "d=4 c=1 b=5", true, 4},
+		"by value":                        {all(&pb.RangeRequest{SortTarget: pb.RangeRequest_VALUE}), "c=1 a=3 d=4 b=5", false, 4},
+		"by value, keys only":             {all(&pb.RangeRequest{SortTarget: pb.RangeRequest_VALUE, KeysOnly: true}), "c= a= d= b=", false, 4},
+		"by value, no order":              {all(&pb.RangeRequest{SortTarget: pb.RangeRequest_VALUE, Limit: 1}), "a=3", true, 4}, // only a and b are sorted
+		"a negative revision":             {all(&pb.RangeRequest{MaxModRevision: -1, MinModRevision: -1}), "", false, 4},
+		"by mod revision":                 {all(&pb.RangeRequest{SortTarget: pb.RangeRequest_MOD, SortOrder: pb.RangeRequest_DESCEND, Limit: 1}), "b=5", true, 4},
+		"by create revision":              {all(&pb.RangeRequest{SortTarget: pb.RangeRequest_CREATE}), "a=3 b=5 c=1 d=4", false, 4},
+		"by version":                      {all(&pb.RangeRequest{SortTarget: pb.RangeRequest_VERSION, SortOrder: pb.RangeRequest_DESCEND, Limit: 1}), "b=5", true, 4},
+		"min mod revision":                {all(&pb.RangeRequest{MinModRevision: 5}), "b=5 d=4", false, 4},
+		"max mod revision":                {all(&pb.RangeRequest{MaxModRevision: 4, Limit: 1}), "a=3", true, 4},
+		"create revision range":           {all(&pb.RangeRequest{MinCreateRevision: 3, MaxCreateRevision: 4}), "b=5 c=1", false, 4},
+		"latest created up to a revision": {all(&pb.RangeRequest{MaxCreateRevision: 4, SortTarget: pb.RangeRequest_CREATE, SortOrder: pb.RangeRequest_DESCEND, Limit: 1}), "c=1", true, 4},
 	} {
 		res, err := s.Range(t.Context(), c.request)
 		require.NoError(t, err, name)
-		require.Equal(t, c.found, pairs(res.Kvs), name)
+		require.Equal(t, c.found, formatKVs(res.Kvs), name)
 		require.Equal(t, []any{c.more, c.count}, []any{res.More, res.Count}, name)
 		require.EqualValues(t, 6, res.Header.Revision, name)
 
@@ -75,7 +75,7 @@ func TestRange(t *testing.T) {
 			last = r.RangeResponse
 			kvs = append(kvs, last.Kvs...)
 		}
-		require.Equal(t, c.found, pairs(kvs), name)
+		require.Equal(t, c.found, formatKVs(kvs), name)
 		require.Equal(t, []any{c.more, c.count}, []any{last.More, last.Count}, name)
 	}
 	res, err := s.Range(t.Context(), &pb.RangeRequest{Key: []byte("b")})
@@ -84,7 +84,7 @@ func TestRange(t *testing.T) {
 	require.Equal(t, []uint64{idOf("c1"), idOf("10.0.0.1:80"), 7}, []uint64{res.Header.ClusterId, res.Header.MemberId, res.Header.RaftTerm})
 }
 
-func TestReadsThatAreRefused(t *testing.T) {
+func TestRange_RejectsInvalidRequests(t *testing.T) {
 	s := newFixture(t)
 	s.put("a=1 a=2 a=3")
 	_, err := s.Compact(t.Context(), &pb.CompactionRequest{Revision: 3})
@@ -127,21 +127,21 @@ func TestPutAndDelete(t *testing.T) {
 	require.NoError(t, err)
 	res, err := put(&pb.PutRequest{IgnoreValue: true, Lease: lease.ID, PrevKv: true})
 	require.NoError(t, err)
-	require.Equal(t, "a=1", pairs([]*mvccpb.KeyValue{res.PrevKv}))
+	require.Equal(t, "a=1", formatKVs([]*mvccpb.KeyValue{res.PrevKv}))
 	res, err = put(&pb.PutRequest{IgnoreLease: true, Value: []byte("2"), PrevKv: true})
 	require.NoError(t, err)
 	require.Equal(t, lease.ID, res.PrevKv.Lease)
 	s.put("b=3 c=4")
 	gone, err := s.DeleteRange(t.Context(), &pb.DeleteRangeRequest{Key: []byte("a"), RangeEnd: []byte("c"), PrevKv: true})
 	require.NoError(t, err)
-	require.Equal(t, "a=2 b=3", pairs(gone.PrevKvs))
+	require.Equal(t, "a=2 b=3", formatKVs(gone.PrevKvs))
 	require.EqualValues(t, 2, gone.Deleted)
 	_, err = s.DeleteRange(t.Context(), &pb.DeleteRangeRequest{})
 	require.Equal(t, rpctypes.ErrGRPCEmptyKey.Error(), err.Error())
 }
 
-// Clients compare the texts of errors.
-func TestErrors(t *testing.T) {
+// Clients match on error messages.
+func TestErrors_MapToEtcdErrors(t *testing.T) {
 	s := newFixture(t)
 	for code, want := range map[problem.Code]codes.Code{
 		problem.NoPrimary: codes.Unavailable, problem.OutcomeUnknown: codes.Unavailable, problem.OutOfMemory: codes.ResourceExhausted,
@@ -162,10 +162,10 @@ func TestErrors(t *testing.T) {
 	}
 	s.data.Fail = func(*kv.Txn) error { return problem.Errorf(problem.BadRequest, "%s", strings.Repeat("\x00", 1<<20)) }
 	_, err := s.Put(t.Context(), &pb.PutRequest{Key: []byte("a")})
-	require.Less(t, 3*len(status.Convert(err).Message()), 8<<10, "the header fields that all clients take")
+	require.Less(t, 3*len(status.Convert(err).Message()), 8<<10, "must fit every client's header limit")
 }
 
-func TestLargeRequestsAndAnswers(t *testing.T) {
+func TestKV_LargeRequestsAndResponses(t *testing.T) {
 	s := newFixture(t)
 	large := make([]byte, kv.MaxValue)
 	for _, key := range []string{"a", "b", "c"} {
@@ -179,20 +179,20 @@ func TestLargeRequestsAndAnswers(t *testing.T) {
 	require.Equal(t, rpctypes.ErrGRPCRequestTooLarge.Error(), err.Error())
 }
 
-// levels notes how new the answers to reads must be.
-type levels struct {
+// consistencyRecorder records the consistency level of each read.
+type consistencyRecorder struct {
 	kv.Service
 	asked []kv.Consistency
 }
 
-func (l *levels) Range(ctx context.Context, r *kv.RangeRequest) (*kv.RangeResult, error) {
-	l.asked = append(l.asked, r.Consistency)
-	return l.Service.Range(ctx, r)
+func (c *consistencyRecorder) Range(ctx context.Context, r *kv.RangeRequest) (*kv.RangeResult, error) {
+	c.asked = append(c.asked, r.Consistency)
+	return c.Service.Range(ctx, r)
 }
 
-func TestSerializableReadsMayBeALittleOld(t *testing.T) {
+func TestRange_SerializableUsesRecentConsistency(t *testing.T) {
 	s := newFixture(t)
-	l := &levels{Service: s.data}
+	l := &consistencyRecorder{Service: s.data}
 	s.api.opts.Service = l
 	for _, serializable := range []bool{true, false} {
 		_, err := s.Range(t.Context(), &pb.RangeRequest{Key: []byte("a"), Serializable: serializable})

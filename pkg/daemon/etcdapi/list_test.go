@@ -9,33 +9,33 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
 
-// The lists that have got their memory must still have room for a page.
-func TestListsLeaveRoomForTheirPages(t *testing.T) {
-	for room := int64(500 << 10); room < 900<<10; room += 40 << 10 {
-		atAMonitor(t, func(t *testing.T, s *fixture) {
+// Lists that have reserved their memory must still be able to fetch a page.
+func TestRange_ReservationLeavesMemoryForPages(t *testing.T) {
+	for free := int64(500 << 10); free < 900<<10; free += 40 << 10 {
+		withMonitor(t, func(t *testing.T, s *fixture) {
 			s.fill(3, 50<<10)
-			s.leaveRoom(room)
+			s.leaveFree(free)
 			s.api.opts.Service = slowPages{s.api.opts.Service}
 			start := time.Now()
 			var all sync.WaitGroup
 			for range 8 {
 				all.Go(func() {
-					res, err := s.Range(t.Context(), filled())
+					res, err := s.Range(t.Context(), filledRange())
 					require.NoError(t, err)
 					require.Len(t, res.GetKvs(), 3)
 				})
 			}
 			all.Wait()
-			require.Less(t, time.Since(start), 5*time.Second, room)
+			require.Less(t, time.Since(start), 5*time.Second, free)
 		})
 	}
 }
 
-func TestAListNeedsLittleMoreThanItsSize(t *testing.T) {
-	inBubble(t, func(t *testing.T, s *fixture) {
+func TestRange_MemoryOverheadIsSmall(t *testing.T) {
+	withFixture(t, func(t *testing.T, s *fixture) {
 		s.fill(100, 10<<10)
-		s.leaveRoom(1300 << 10)
-		res, err := s.Range(t.Context(), filled())
+		s.leaveFree(1300 << 10)
+		res, err := s.Range(t.Context(), filledRange())
 		require.NoError(t, err)
 		require.Len(t, res.Kvs, 100)
 		require.IsIncreasing(t, []string{string(res.Kvs[0].Key), string(res.Kvs[50].Key), string(res.Kvs[99].Key)})
@@ -43,10 +43,10 @@ func TestAListNeedsLittleMoreThanItsSize(t *testing.T) {
 	})
 }
 
-// If all sorts of a caller ran at once, a heartbeat would wait behind them for a CPU.
-func TestLongSortsTakeTurns(t *testing.T) {
-	inBubble(t, func(t *testing.T, s *fixture) {
-		r := filled()
+// If all of a caller's sorts ran concurrently, they would starve heartbeats of CPU.
+func TestRange_LongSortsWaitForSlot(t *testing.T) {
+	withFixture(t, func(t *testing.T, s *fixture) {
+		r := filledRange()
 		r.SortOrder = pb.RangeRequest_DESCEND
 		for _, read := range []func() error{
 			func() error { _, err := s.Range(t.Context(), r); return err },
@@ -56,7 +56,7 @@ func TestLongSortsTakeTurns(t *testing.T) {
 			},
 		} {
 			s.fill(shortSort+1, 1)
-			slot := s.api.slots[idOf(root.Name)%uint64(len(s.api.slots))]
+			slot := s.api.slots[idOf(testCaller.Name)%uint64(len(s.api.slots))]
 			slot <- struct{}{}
 			time.AfterFunc(time.Second, func() { <-slot })
 			start := time.Now()

@@ -23,31 +23,31 @@ import (
 	"understudy.example/pkg/sys/quota"
 )
 
-// queues are the clients of a fixture for locks and elections, with leases 1 to 9.
-type queues struct {
+// lockFixture extends fixture with lock and election clients. Leases 1 to 9 exist.
+type lockFixture struct {
 	*fixture
 	lockpb.LockClient
 	electionpb.ElectionClient
 }
 
-// queue runs a test in virtual time.
-func queue(t *testing.T, f func(t *testing.T, q *queues)) {
-	inBubble(t, func(t *testing.T, s *fixture) { f(t, newQueues(s)) })
+// withLockFixture runs f with a lock fixture in virtual time.
+func withLockFixture(t *testing.T, f func(t *testing.T, q *lockFixture)) {
+	withFixture(t, func(t *testing.T, s *fixture) { f(t, newLockFixture(s)) })
 }
 
-func newQueues(s *fixture) *queues {
+func newLockFixture(s *fixture) *lockFixture {
 	for id := range int64(9) {
 		_, err := s.LeaseGrant(s.t.Context(), &pb.LeaseGrantRequest{ID: id + 1, TTL: 60})
 		require.NoError(s.t, err)
 	}
-	return &queues{s, lockpb.NewLockClient(s.conn), electionpb.NewElectionClient(s.conn)}
+	return &lockFixture{s, lockpb.NewLockClient(s.conn), electionpb.NewElectionClient(s.conn)}
 }
 
-// lock begins to wait for the lock "l". The channel gets the key, or the error.
-func (q *queues) lock(ctx context.Context, lease int64) <-chan string {
+// lock starts acquiring the lock "l". The returned channel receives the key or the error message.
+func (f *lockFixture) lock(ctx context.Context, lease int64) <-chan string {
 	done := make(chan string, 1)
 	go func() {
-		res, err := q.Lock(ctx, &lockpb.LockRequest{Name: []byte("l"), Lease: lease})
+		res, err := f.Lock(ctx, &lockpb.LockRequest{Name: []byte("l"), Lease: lease})
 		if err != nil {
 			done <- status.Convert(err).Message()
 			return
@@ -58,37 +58,37 @@ func (q *queues) lock(ctx context.Context, lease int64) <-chan string {
 	return done
 }
 
-// waits fails if a call has ended.
-func (q *queues) waits(calls ...<-chan string) {
-	q.t.Helper()
+// requireBlocked asserts that all calls are still blocked.
+func (f *lockFixture) requireBlocked(calls ...<-chan string) {
+	f.t.Helper()
 	synctest.Wait()
 	for _, c := range calls {
 		select {
 		case got := <-c:
-			require.Fail(q.t, "it should wait", got)
+			require.Fail(f.t, "call returned instead of blocking", got)
 		default:
 		}
 	}
 }
 
-func (q *queues) unlock(key string) {
-	q.t.Helper()
-	_, err := q.Unlock(q.t.Context(), &lockpb.UnlockRequest{Key: []byte(key)})
-	require.NoError(q.t, err)
+func (f *lockFixture) unlock(key string) {
+	f.t.Helper()
+	_, err := f.Unlock(f.t.Context(), &lockpb.UnlockRequest{Key: []byte(key)})
+	require.NoError(f.t, err)
 }
 
-func TestALockPassesFromOneToTheNext(t *testing.T) {
-	queue(t, func(t *testing.T, q *queues) {
+func TestLock_PassesToNextWaiter(t *testing.T) {
+	withLockFixture(t, func(t *testing.T, q *lockFixture) {
 		ctx := t.Context()
 		require.Equal(t, "l/9", <-q.lock(ctx, 9))
-		require.Equal(t, "l/9", <-q.lock(ctx, 9), "it has the lock already")
+		require.Equal(t, "l/9", <-q.lock(ctx, 9), "the lease already holds the lock")
 		second, third := q.lock(ctx, 5), q.lock(ctx, 7)
-		q.put("l=0 l0=1") // keys beside the queue
+		q.put("l=0 l0=1") // keys adjacent to the lock's prefix
 		time.Sleep(time.Hour)
-		q.waits(second, third)
+		q.requireBlocked(second, third)
 		q.unlock("l/9")
 		require.Equal(t, "l/5", <-second)
-		q.waits(third)
+		q.requireBlocked(third)
 		_, err := q.LeaseRevoke(ctx, &pb.LeaseRevokeRequest{ID: 5})
 		require.NoError(t, err)
 		require.Equal(t, "l/7", <-third)
@@ -107,16 +107,16 @@ func leaseIn(t *testing.T, key []byte, prefix string) int64 {
 	return id
 }
 
-func TestACallThatEndsLeavesTheQueue(t *testing.T) {
-	queue(t, func(t *testing.T, q *queues) {
+func TestLock_CanceledWaiterLeavesQueue(t *testing.T) {
+	withLockFixture(t, func(t *testing.T, q *lockFixture) {
 		require.Equal(t, "l/9", <-q.lock(t.Context(), 9))
-		ctx, giveUp := context.WithCancel(t.Context())
+		ctx, cancel := context.WithCancel(t.Context())
 		second, third := q.lock(ctx, 2), q.lock(t.Context(), 3)
-		again, giveUpAgain := context.WithCancel(t.Context())
-		defer giveUpAgain()
+		again, cancelAgain := context.WithCancel(t.Context())
+		defer cancelAgain()
 		fourth := q.lock(ctx, 4)
 		sameAsFourth := q.lock(again, 4)
-		giveUp()
+		cancel()
 		require.Equal(t, "context canceled", <-second)
 		require.Equal(t, "context canceled", <-fourth)
 		synctest.Wait()
@@ -128,7 +128,7 @@ func TestACallThatEndsLeavesTheQueue(t *testing.T) {
 	})
 }
 
-// count returns how many keys begin with a prefix.
+// count returns the number of keys with the given prefix.
 func (f *fixture) count(prefix string) int {
 	f.t.Helper()
 	res, err := f.data.Range(f.t.Context(), &kv.RangeRequest{Key: prefix, End: kv.PrefixEnd(prefix)})
@@ -136,8 +136,8 @@ func (f *fixture) count(prefix string) int {
 	return res.Count
 }
 
-func TestALeaseThatEndsInTheQueue(t *testing.T) {
-	queue(t, func(t *testing.T, q *queues) {
+func TestLock_WaiterLeaseRevoked(t *testing.T) {
+	withLockFixture(t, func(t *testing.T, q *lockFixture) {
 		require.Equal(t, "l/9", <-q.lock(t.Context(), 9))
 		second := q.lock(t.Context(), 2)
 		_, err := q.LeaseRevoke(t.Context(), &pb.LeaseRevokeRequest{ID: 2})
@@ -150,25 +150,25 @@ func TestALeaseThatEndsInTheQueue(t *testing.T) {
 	})
 }
 
-func TestACallWaitsThroughAnOutage(t *testing.T) {
-	queue(t, func(t *testing.T, q *queues) {
+func TestLock_WaiterSurvivesOutage(t *testing.T) {
+	withLockFixture(t, func(t *testing.T, q *lockFixture) {
 		require.Equal(t, "l/9", <-q.lock(t.Context(), 9))
 		second := q.lock(t.Context(), 2)
 		q.data.End(problem.Errorf(problem.NoPrimary, "there is no primary now"))
 		time.Sleep(time.Minute)
-		q.waits(second)
+		q.requireBlocked(second)
 		q.data.End(nil)
 		q.unlock("l/9")
 		require.Equal(t, "l/2", <-second)
 	})
 }
 
-func TestWaitingCallsAreBounded(t *testing.T) {
-	queue(t, func(t *testing.T, q *queues) {
+func TestLock_LimitsWaiters(t *testing.T) {
+	withLockFixture(t, func(t *testing.T, q *lockFixture) {
 		require.Equal(t, "l/9", <-q.lock(t.Context(), 9))
-		release := q.occupy(q.account(root), quota.Watches, 1)
+		release := q.occupy(q.account(testCaller), quota.Watches, 1)
 		last := q.lock(t.Context(), 2)
-		q.waits(last)
+		q.requireBlocked(last)
 		require.Equal(t, rpctypes.ErrorDesc(rpctypes.ErrGRPCRequestTooManyRequests), <-q.lock(t.Context(), 3))
 		require.Equal(t, 2, q.count("l/"))
 		release()
@@ -181,51 +181,51 @@ func TestWaitingCallsAreBounded(t *testing.T) {
 // The connection has seven streams. If waiters took them all, the holder could never send its unlock.
 func TestLock_WaitersLeaveStreamsForUnlock(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		q := newQueues(newSmallFixture(t))
+		q := newLockFixture(newSmallFixture(t))
 		require.Equal(t, "l/9", <-q.lock(t.Context(), 9))
 		var waiters []<-chan string
 		for lease := range int64(6) {
 			waiters = append(waiters, q.lock(t.Context(), lease+1))
 		}
-		q.waits(waiters...)
+		q.requireBlocked(waiters...)
 		rejected := q.lock(t.Context(), 7)
 		require.Len(t, rejected, 1)
 		require.Equal(t, status.Convert(errBusy).Message(), <-rejected)
 		q.unlock("l/9")
 		require.Equal(t, "l/1", <-waiters[0])
-		q.waits(q.lock(t.Context(), 7))
+		q.requireBlocked(q.lock(t.Context(), 7))
 	})
 }
 
-// slow is a map whose transactions take a while, both ways.
-type slow struct{ kv.Service }
+// slowService is a service that adds random latency before and after each transaction.
+type slowService struct{ kv.Service }
 
-func (s slow) Txn(ctx context.Context, t *kv.Txn) (*kv.TxnResult, error) {
+func (s slowService) Txn(ctx context.Context, t *kv.Txn) (*kv.TxnResult, error) {
 	time.Sleep(rand.N(10 * time.Millisecond))
 	res, err := s.Service.Txn(ctx, t)
 	time.Sleep(rand.N(10 * time.Millisecond))
 	return res, err
 }
 
-// Clients give up and ask again at once, with the same lease. None loses a lock that it was given.
-func TestALockStaysWithItsHolder(t *testing.T) {
-	queue(t, func(t *testing.T, q *queues) {
-		q.api.opts.Service = slow{q.data}
+// Clients time out and immediately retry with the same lease. No client may lose a lock that it has acquired.
+func TestLock_RetriesDoNotReleaseLock(t *testing.T) {
+	withLockFixture(t, func(t *testing.T, q *lockFixture) {
+		q.api.opts.Service = slowService{q.data}
 		var clients sync.WaitGroup
-		var holders, turns atomic.Int64
+		var holders, acquisitions atomic.Int64
 		for lease := range int64(5) {
 			clients.Go(func() {
 				for range 50 {
-					ctx, giveUp := context.WithTimeout(t.Context(), rand.N(100*time.Millisecond))
+					ctx, cancel := context.WithTimeout(t.Context(), rand.N(100*time.Millisecond))
 					res, err := q.Lock(ctx, &lockpb.LockRequest{Name: []byte("l"), Lease: lease + 1})
-					giveUp()
+					cancel()
 					if err != nil {
 						continue
 					}
 					if holders.Add(1) > 1 {
-						t.Error("two have the lock")
+						t.Error("lock has two holders")
 					}
-					turns.Add(1)
+					acquisitions.Add(1)
 					time.Sleep(rand.N(30 * time.Millisecond))
 					if q.count(string(res.Key)) == 0 {
 						t.Error("the lock is lost")
@@ -236,12 +236,12 @@ func TestALockStaysWithItsHolder(t *testing.T) {
 			})
 		}
 		clients.Wait()
-		require.Greater(t, turns.Load(), int64(10))
+		require.Greater(t, acquisitions.Load(), int64(10))
 	})
 }
 
 func TestElection(t *testing.T) {
-	queue(t, func(t *testing.T, q *queues) {
+	withLockFixture(t, func(t *testing.T, q *lockFixture) {
 		ctx, name := t.Context(), []byte("e")
 		_, err := q.Leader(ctx, &electionpb.LeaderRequest{Name: name})
 		require.EqualError(t, err, errNoElectionLeader.Error())

@@ -31,10 +31,10 @@ func opTxn(r *pb.TxnRequest) *pb.RequestOp {
 	return &pb.RequestOp{Request: &pb.RequestOp_RequestTxn{RequestTxn: r}}
 }
 
-// TestComparisons compares the numbers of a key, of a missing key, and of a range.
-func TestComparisons(t *testing.T) {
+// TestTxn_Comparisons covers an existing key, a missing key and a range.
+func TestTxn_Comparisons(t *testing.T) {
 	s := newFixture(t)
-	s.put("a=1 a=2 b=2") // a: created 2, written 3, version 2; b: created and written 4, version 1
+	s.put("a=1 a=2 b=2") // a: create 2, mod 3, version 2; b: create 4, mod 4, version 1
 	_, err := s.LeaseGrant(t.Context(), &pb.LeaseGrantRequest{ID: 7, TTL: 10})
 	require.NoError(t, err)
 	_, err = s.Put(t.Context(), &pb.PutRequest{Key: []byte("l"), Lease: 7})
@@ -57,7 +57,7 @@ func TestComparisons(t *testing.T) {
 	for _, c := range []struct {
 		keys  string // key or key-end
 		cond  *pb.Compare
-		holds string // the relations that hold, of = ! < >
+		holds string // which of = ! < > hold
 	}{
 		{"a", value("2"), "="},
 		{"a", value("1"), "!>"},
@@ -95,7 +95,7 @@ func TestComparisons(t *testing.T) {
 	}
 }
 
-func TestTransaction(t *testing.T) {
+func TestTxn_Operations(t *testing.T) {
 	s := newFixture(t)
 	s.put("a=1 b=2 b=3")
 	every := &pb.RangeRequest{Key: []byte("a"), RangeEnd: []byte("z"), SortOrder: pb.RangeRequest_DESCEND, Limit: 2}
@@ -115,19 +115,19 @@ func TestTransaction(t *testing.T) {
 	require.Equal(t, "1", string(res.Responses[0].GetResponsePut().PrevKv.Value))
 	require.EqualValues(t, 1, res.Responses[1].GetResponseDeleteRange().Deleted)
 	require.EqualValues(t, 0, res.Responses[2].GetResponseDeleteRange().Deleted)
-	require.Equal(t, "a=4", pairs(res.Responses[3].GetResponseRange().Kvs), "it sees what came before it")
-	require.Equal(t, "b=2", pairs(res.Responses[4].GetResponseRange().Kvs), "it reads an earlier revision")
+	require.Equal(t, "a=4", formatKVs(res.Responses[3].GetResponseRange().Kvs), "a read observes earlier operations")
+	require.Equal(t, "b=2", formatKVs(res.Responses[4].GetResponseRange().Kvs), "it reads an earlier revision")
 	require.True(t, res.Responses[5].GetResponseTxn().Succeeded)
 	require.Equal(t, "5", s.get("x"))
 
 	res, err = s.Txn(t.Context(), r)
 	require.NoError(t, err)
 	require.False(t, res.Succeeded)
-	require.Equal(t, "x=5 a=4", pairs(res.Responses[0].GetResponseRange().Kvs))
+	require.Equal(t, "x=5 a=4", formatKVs(res.Responses[0].GetResponseRange().Kvs))
 }
 
-// As in etcd, each operation names the revision that it sees, and a nested transaction names none.
-func TestRevisionsOfOperations(t *testing.T) {
+// As in etcd, each operation reports the revision that it observes, and a nested transaction reports none.
+func TestTxn_ReportsRevisionPerOperation(t *testing.T) {
 	s := newFixture(t)
 	s.put("a=1")
 	read, nothing := opGet(&pb.RangeRequest{Key: []byte("a")}), opDelete("x", "")
@@ -150,7 +150,7 @@ func TestRevisionsOfOperations(t *testing.T) {
 	require.EqualValues(t, 3, res.Responses[0].GetResponseDeleteRange().Header.Revision, "nothing has changed")
 }
 
-func TestTransactionsThatAreRefused(t *testing.T) {
+func TestTxn_Validation(t *testing.T) {
 	s := newFixture(t)
 	ops := func(n int) (out []*pb.RequestOp) {
 		for i := range n {
@@ -163,27 +163,27 @@ func TestTransactionsThatAreRefused(t *testing.T) {
 	}
 	for name, c := range map[string]struct {
 		success []*pb.RequestOp
-		err     error // nil: it is accepted
+		err     error // nil if accepted
 	}{
-		"128 operations":                {ops(128), nil},
-		"129 operations":                {ops(129), rpctypes.ErrGRPCTooManyOps},
-		"128 with those around them":    {[]*pb.RequestOp{nested(ops(127), nil)}, nil},
-		"129 with those around them":    {[]*pb.RequestOp{nested(ops(128), nil)}, rpctypes.ErrGRPCTooManyOps},
-		"a key put twice":               {[]*pb.RequestOp{opPut("a", "1"), opPut("a", "2")}, rpctypes.ErrGRPCDuplicateKey},
-		"a key put and deleted":         {[]*pb.RequestOp{opPut("b", "1"), opDelete("a", "c")}, rpctypes.ErrGRPCDuplicateKey},
-		"a key deleted and put":         {[]*pb.RequestOp{opDelete("b", ""), opPut("b", "1")}, rpctypes.ErrGRPCDuplicateKey},
-		"a key put twice, once deeper":  {[]*pb.RequestOp{opPut("a", "1"), nested(nil, []*pb.RequestOp{opPut("a", "2")})}, rpctypes.ErrGRPCDuplicateKey},
-		"a key put in either branch":    {[]*pb.RequestOp{nested([]*pb.RequestOp{opPut("a", "1")}, []*pb.RequestOp{opPut("a", "2")})}, nil},
-		"a key put, then deleted":       {[]*pb.RequestOp{nested([]*pb.RequestOp{opPut("a", "1")}, nil), nested([]*pb.RequestOp{opDelete("a", "")}, nil)}, nil},
-		"a key deleted, then put":       {[]*pb.RequestOp{nested([]*pb.RequestOp{opDelete("a", "")}, nil), nested([]*pb.RequestOp{opPut("a", "1")}, nil)}, rpctypes.ErrGRPCDuplicateKey},
-		"a key put beside all deleted":  {[]*pb.RequestOp{opPut("a", "1"), opDelete("a", "\x00")}, nil},
-		"a key deleted twice":           {[]*pb.RequestOp{opDelete("a", ""), opDelete("a", "c")}, nil},
-		"no key":                        {[]*pb.RequestOp{opPut("", "1")}, rpctypes.ErrGRPCEmptyKey},
-		"an order that is not known":    {[]*pb.RequestOp{opGet(&pb.RangeRequest{Key: []byte("a"), SortTarget: 9})}, rpctypes.ErrGRPCInvalidSortOption},
-		"a revision that is not there":  {[]*pb.RequestOp{opPut("never", "1"), opGet(&pb.RangeRequest{Key: []byte("a"), Revision: 999})}, rpctypes.ErrGRPCFutureRev},
-		"one that is not there, unread": {[]*pb.RequestOp{nested(nil, []*pb.RequestOp{opGet(&pb.RangeRequest{Key: []byte("a"), Revision: 999})})}, nil},
-		"no key beside one put twice":   {[]*pb.RequestOp{nested([]*pb.RequestOp{opPut("a", "1"), opPut("a", "2")}, nil), opPut("", "1")}, rpctypes.ErrGRPCEmptyKey},
-		"an operation without contents": {[]*pb.RequestOp{{}}, invalidArgument("empty transaction operation: must be a range, put, delete or transaction")},
+		"128 operations":                        {ops(128), nil},
+		"129 operations":                        {ops(129), rpctypes.ErrGRPCTooManyOps},
+		"128 including enclosing operations":    {[]*pb.RequestOp{nested(ops(127), nil)}, nil},
+		"129 including enclosing operations":    {[]*pb.RequestOp{nested(ops(128), nil)}, rpctypes.ErrGRPCTooManyOps},
+		"a key put twice":                       {[]*pb.RequestOp{opPut("a", "1"), opPut("a", "2")}, rpctypes.ErrGRPCDuplicateKey},
+		"a key put and deleted":                 {[]*pb.RequestOp{opPut("b", "1"), opDelete("a", "c")}, rpctypes.ErrGRPCDuplicateKey},
+		"a key deleted and put":                 {[]*pb.RequestOp{opDelete("b", ""), opPut("b", "1")}, rpctypes.ErrGRPCDuplicateKey},
+		"a key put twice, once nested":          {[]*pb.RequestOp{opPut("a", "1"), nested(nil, []*pb.RequestOp{opPut("a", "2")})}, rpctypes.ErrGRPCDuplicateKey},
+		"a key put in either branch":            {[]*pb.RequestOp{nested([]*pb.RequestOp{opPut("a", "1")}, []*pb.RequestOp{opPut("a", "2")})}, nil},
+		"a key put, then deleted":               {[]*pb.RequestOp{nested([]*pb.RequestOp{opPut("a", "1")}, nil), nested([]*pb.RequestOp{opDelete("a", "")}, nil)}, nil},
+		"a key deleted, then put":               {[]*pb.RequestOp{nested([]*pb.RequestOp{opDelete("a", "")}, nil), nested([]*pb.RequestOp{opPut("a", "1")}, nil)}, rpctypes.ErrGRPCDuplicateKey},
+		"a key put within an open-ended delete": {[]*pb.RequestOp{opPut("a", "1"), opDelete("a", "\x00")}, nil},
+		"a key deleted twice":                   {[]*pb.RequestOp{opDelete("a", ""), opDelete("a", "c")}, nil},
+		"no key":                                {[]*pb.RequestOp{opPut("", "1")}, rpctypes.ErrGRPCEmptyKey},
+		"unknown sort target":                   {[]*pb.RequestOp{opGet(&pb.RangeRequest{Key: []byte("a"), SortTarget: 9})}, rpctypes.ErrGRPCInvalidSortOption},
+		"future revision":                       {[]*pb.RequestOp{opPut("never", "1"), opGet(&pb.RangeRequest{Key: []byte("a"), Revision: 999})}, rpctypes.ErrGRPCFutureRev},
+		"future revision in untaken branch":     {[]*pb.RequestOp{nested(nil, []*pb.RequestOp{opGet(&pb.RangeRequest{Key: []byte("a"), Revision: 999})})}, nil},
+		"empty key and duplicate key":           {[]*pb.RequestOp{nested([]*pb.RequestOp{opPut("a", "1"), opPut("a", "2")}, nil), opPut("", "1")}, rpctypes.ErrGRPCEmptyKey},
+		"empty operation":                       {[]*pb.RequestOp{{}}, invalidArgument("empty transaction operation: must be a range, put, delete or transaction")},
 	} {
 		_, err := s.Txn(t.Context(), &pb.TxnRequest{Success: c.success})
 		if c.err == nil {
@@ -195,8 +195,8 @@ func TestTransactionsThatAreRefused(t *testing.T) {
 	require.Empty(t, s.get("never"))
 }
 
-// FuzzTransaction decodes any transaction. What is accepted, package kv must accept, too, but for
-// its own limits.
+// FuzzTransaction translates arbitrary transactions. Package kv must accept the result, unless it exceeds kv's own
+// limits.
 func FuzzTransaction(f *testing.F) {
 	for _, r := range []*pb.TxnRequest{
 		{Success: []*pb.RequestOp{opPut("a", "1"), opDelete("b", "c"), opGet(&pb.RangeRequest{Key: []byte("a"), Revision: 1})}},
@@ -225,9 +225,8 @@ func FuzzTransaction(f *testing.F) {
 	})
 }
 
-// All reads of earlier revisions in a transaction return as much together as a transaction may. If it is too much,
-// nothing is written.
-func TestReadsOfEarlierRevisionsAreBounded(t *testing.T) {
+// A transaction's historical reads share its result size limit. If they exceed it, nothing is written.
+func TestTxn_BoundsHistoricalReads(t *testing.T) {
 	s := newFixture(t)
 	s.put("a=" + strings.Repeat("v", 1<<20-1))
 	revision := s.put("a=1")

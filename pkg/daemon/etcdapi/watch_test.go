@@ -19,42 +19,42 @@ import (
 	"understudy.example/pkg/sys/quota"
 )
 
-// stream is a client's stream of watches.
-type stream struct {
+// watchClient is the client side of a watch stream.
+type watchClient struct {
 	t *testing.T
 	grpc.BidiStreamingClient[pb.WatchRequest, pb.WatchResponse]
 }
 
-func (f *fixture) watch() stream {
+func (f *fixture) watch() watchClient {
 	f.t.Helper()
 	w, err := f.Watch(f.t.Context())
 	require.NoError(f.t, err)
-	return stream{f.t, w}
+	return watchClient{f.t, w}
 }
 
-func (s stream) create(r *pb.WatchCreateRequest) {
-	s.t.Helper()
-	require.NoError(s.t, s.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: r}}))
+func (c watchClient) create(r *pb.WatchCreateRequest) {
+	c.t.Helper()
+	require.NoError(c.t, c.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: r}}))
 }
 
-func (s stream) cancel(id int64) {
-	s.t.Helper()
-	require.NoError(s.t, s.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CancelRequest{CancelRequest: &pb.WatchCancelRequest{WatchId: id}}}))
+func (c watchClient) cancel(id int64) {
+	c.t.Helper()
+	require.NoError(c.t, c.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CancelRequest{CancelRequest: &pb.WatchCancelRequest{WatchId: id}}}))
 }
 
-func (s stream) progress() {
-	s.t.Helper()
-	require.NoError(s.t, s.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_ProgressRequest{ProgressRequest: &pb.WatchProgressRequest{}}}))
+func (c watchClient) progress() {
+	c.t.Helper()
+	require.NoError(c.t, c.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_ProgressRequest{ProgressRequest: &pb.WatchProgressRequest{}}}))
 }
 
-// next returns the next message as text, such as "0@5 put a=1 was b=2; delete c".
-func (s stream) next() string {
-	s.t.Helper()
-	r, err := s.Recv()
-	require.NoError(s.t, err)
+// next receives a message and formats it like "0@5 put a=1 was b=2; delete c".
+func (c watchClient) next() string {
+	c.t.Helper()
+	r, err := c.Recv()
+	require.NoError(c.t, err)
 	var events []string
 	for _, e := range r.Events {
-		text := "put " + pairs([]*mvccpb.KeyValue{e.Kv})
+		text := "put " + formatKVs([]*mvccpb.KeyValue{e.Kv})
 		if e.Type == mvccpb.Event_DELETE {
 			text = "delete " + string(e.Kv.Key)
 		}
@@ -75,13 +75,13 @@ func (s stream) next() string {
 	return strings.TrimSpace(out + " " + strings.Join(events, "; "))
 }
 
-func key(text string) *pb.WatchCreateRequest { return &pb.WatchCreateRequest{Key: []byte(text)} }
+func watchKey(text string) *pb.WatchCreateRequest { return &pb.WatchCreateRequest{Key: []byte(text)} }
 
-func TestWatch(t *testing.T) {
+func TestWatch_DeliversEvents(t *testing.T) {
 	s := newFixture(t)
 	s.put("a=1 a=2 b=3")
 	w := s.watch()
-	w.create(key("a"))
+	w.create(watchKey("a"))
 	require.Equal(t, "0@4 created", w.next())
 	s.put("a=4")
 	require.Equal(t, "0@5 put a=4", w.next())
@@ -94,26 +94,26 @@ func TestWatch(t *testing.T) {
 
 	w.cancel(0)
 	require.Equal(t, "0@5 canceled", w.next())
-	w.cancel(77) // etcd does not answer this
+	w.cancel(77) // etcd does not respond to this
 	_, err := s.Txn(t.Context(), &pb.TxnRequest{Success: []*pb.RequestOp{opDelete("a", "c"), opPut("d", "5")}})
 	require.NoError(t, err)
 	require.Equal(t, "9@6 delete a was 4; delete b was 3; put d=5", w.next())
 	require.NoError(t, w.CloseSend())
 	s.put("d=6")
-	require.Equal(t, "9@7 put d=6 was 5", w.next(), "it has more to say, as in etcd")
+	require.Equal(t, "9@7 put d=6 was 5", w.next(), "events continue after CloseSend, as in etcd")
 }
 
-func TestWatchLeavesOut(t *testing.T) {
+func TestWatch_Filters(t *testing.T) {
 	s := newFixture(t)
 	w := s.watch()
 	for i, f := range []pb.WatchCreateRequest_FilterType{pb.WatchCreateRequest_NOPUT, pb.WatchCreateRequest_NODELETE} {
-		r := key("a")
+		r := watchKey("a")
 		r.Filters = []pb.WatchCreateRequest_FilterType{f}
 		w.create(r)
 		require.Equal(t, fmt.Sprint(i, "@1 created"), w.next())
 	}
-	r := key("a")
-	r.StartRevision = 4 // is still to come
+	r := watchKey("a")
+	r.StartRevision = 4 // a future revision
 	w.create(r)
 	require.Equal(t, "2@1 created", w.next())
 	s.put("a=1")
@@ -125,13 +125,13 @@ func TestWatchLeavesOut(t *testing.T) {
 	require.ElementsMatch(t, []string{"1@4 put a=2", "2@4 put a=2"}, []string{w.next(), w.next()})
 }
 
-func TestWatchesThatAreRefused(t *testing.T) {
+func TestWatch_RejectsInvalidRequests(t *testing.T) {
 	s := newFixture(t)
 	s.put("a=1 a=2 a=3 a=4")
 	_, err := s.Compact(t.Context(), &pb.CompactionRequest{Revision: 4})
 	require.NoError(t, err)
 	w := s.watch()
-	r := key("a")
+	r := watchKey("a")
 	r.StartRevision = 3
 	w.create(r)
 	require.Equal(t, "0@5 created", w.next())
@@ -142,21 +142,21 @@ func TestWatchesThatAreRefused(t *testing.T) {
 	require.Equal(t, "1@4 put a=3", w.next())
 	require.Equal(t, "1@5 put a=4", w.next())
 
-	used, negative, none := key("a"), key("a"), key("b")
+	used, negative, none := watchKey("a"), watchKey("a"), watchKey("b")
 	used.WatchId, used.StartRevision, negative.StartRevision, none.RangeEnd = 1, 3, -5, []byte("b")
-	for _, r := range []*pb.WatchCreateRequest{used, negative, none, key(strings.Repeat("k", 1025))} {
+	for _, r := range []*pb.WatchCreateRequest{used, negative, none, watchKey(strings.Repeat("k", 1025))} {
 		w.create(r)
 		res, err := w.Recv()
 		require.NoError(t, err)
 		require.Equal(t, []any{int64(-1), true, true}, []any{res.WatchId, res.Created, res.Canceled})
 		require.NotEmpty(t, res.CancelReason)
 	}
-	w.create(key("a"))
-	require.Equal(t, "2@5 created", w.next(), "a refused watch takes no id")
+	w.create(watchKey("a"))
+	require.Equal(t, "2@5 created", w.next(), "a rejected watch does not consume an ID")
 }
 
-// The previous value is that before the transaction, though this has put the key before it deletes it.
-func TestWatchOfAKeyThatIsPutAndDeleted(t *testing.T) {
+// The previous value is the one before the transaction, even if the transaction puts the key before deleting it.
+func TestWatch_PrevKVOfPutThenDelete(t *testing.T) {
 	s := newFixture(t)
 	s.put("a=1")
 	w := s.watch()
@@ -170,15 +170,15 @@ func TestWatchOfAKeyThatIsPutAndDeleted(t *testing.T) {
 	require.Equal(t, "0@3 put a=2 was 1; put b=2; delete a was 1; delete b", w.next())
 }
 
-// A progress message with revision r comes behind all events up to r, and before all later ones.
-func TestProgress(t *testing.T) {
+// A progress response at revision r follows all events up to r and precedes all later ones.
+func TestWatch_ProgressIsOrderedWithEvents(t *testing.T) {
 	s := newFixture(t)
 	w := s.watch()
 	w.progress()
 	require.Equal(t, "-1@1", w.next())
 	const watches = 10
 	for i := range watches {
-		w.create(key(fmt.Sprint("key", i)))
+		w.create(watchKey(fmt.Sprint("key", i)))
 		w.next()
 	}
 	ended := make(chan int64)
@@ -213,7 +213,7 @@ func TestProgress(t *testing.T) {
 	}
 }
 
-func TestFragments(t *testing.T) {
+func TestWatch_FragmentsLargeRevision(t *testing.T) {
 	s := newFixture(t)
 	whole, parts := s.watch(), s.watch()
 	r := &pb.WatchCreateRequest{Key: []byte("a"), RangeEnd: []byte("b")}
@@ -239,22 +239,22 @@ func TestFragments(t *testing.T) {
 	}
 }
 
-func TestWatchesEndWithTheProcess(t *testing.T) {
+func TestWatch_EndsOnShutdown(t *testing.T) {
 	s := newFixture(t)
 	w := s.watch()
-	w.create(key("a"))
+	w.create(watchKey("a"))
 	w.next()
 	go s.api.Shutdown(t.Context())
 	_, err := w.Recv()
 	require.EqualError(t, err, rpctypes.ErrGRPCStopped.Error())
 }
 
-func TestAWatcherThatDoesNotReadIsCut(t *testing.T) {
-	inBubble(t, func(t *testing.T, s *fixture) {
+func TestWatch_DisconnectsStalledReader(t *testing.T) {
+	withFixture(t, func(t *testing.T, s *fixture) {
 		w := s.watch()
-		w.create(key("a"))
+		w.create(watchKey("a"))
 		require.Equal(t, "0@1 created", w.next())
-		for range 5 { // more than the connection holds
+		for range 5 { // more than the connection buffers
 			_, err := s.data.Txn(t.Context(), &kv.Txn{Then: []kv.Op{{Kind: kv.OpPut, Key: "a", Value: strings.Repeat("v", 200<<10)}}})
 			require.NoError(t, err)
 		}
@@ -265,13 +265,13 @@ func TestAWatcherThatDoesNotReadIsCut(t *testing.T) {
 	})
 }
 
-func TestQuietWatchesReportTheirProgress(t *testing.T) {
-	inBubble(t, func(t *testing.T, s *fixture) {
+func TestWatch_ProgressNotify(t *testing.T) {
+	withFixture(t, func(t *testing.T, s *fixture) {
 		w := s.watch()
-		r := key("a")
+		r := watchKey("a")
 		r.ProgressNotify = true
 		w.create(r)
-		w.create(key("b"))
+		w.create(watchKey("b"))
 		require.Equal(t, []string{"0@1 created", "1@1 created"}, []string{w.next(), w.next()})
 		start := time.Now()
 		for range 3 {
@@ -281,12 +281,12 @@ func TestQuietWatchesReportTheirProgress(t *testing.T) {
 	})
 }
 
-// A watch may begin during an outage, and a client whose process stops then goes on at another one.
-func TestWatchesBeginDuringAnOutage(t *testing.T) {
-	inBubble(t, func(t *testing.T, s *fixture) {
+// A watch can be created during an outage. If the process then stops, the client resumes on another endpoint.
+func TestWatch_CreatedDuringOutage(t *testing.T) {
+	withFixture(t, func(t *testing.T, s *fixture) {
 		s.api.opts.Service = kv.Rejecting{Err: problem.Errorf(problem.NoPrimary, "there is no primary now")}
 		w := s.watch()
-		w.create(key("a"))
+		w.create(watchKey("a"))
 		time.Sleep(time.Minute)
 		go s.api.Shutdown(t.Context())
 		_, err := w.Recv()
@@ -294,14 +294,14 @@ func TestWatchesBeginDuringAnOutage(t *testing.T) {
 	})
 }
 
-// A plain watch of etcd's Go client ends for good with the error "no leader".
-func TestWatchesOutlastAnOutage(t *testing.T) {
-	inBubble(t, func(t *testing.T, s *fixture) {
+// By default, a "no leader" error permanently terminates a watch in etcd's Go client.
+func TestWatch_SurvivesOutage(t *testing.T) {
+	withFixture(t, func(t *testing.T, s *fixture) {
 		plain := s.watch()
 		asked, err := s.Watch(metadata.AppendToOutgoingContext(t.Context(), rpctypes.MetadataRequireLeaderKey, rpctypes.MetadataHasLeader))
 		require.NoError(t, err)
-		for _, w := range []stream{plain, {t, asked}} {
-			w.create(key("a"))
+		for _, w := range []watchClient{plain, {t, asked}} {
+			w.create(watchKey("a"))
 			require.Equal(t, "0@1 created", w.next())
 		}
 		for _, code := range []problem.Code{problem.NoPrimary, problem.Overloaded} {
@@ -318,10 +318,10 @@ func TestWatchesOutlastAnOutage(t *testing.T) {
 	})
 }
 
-// All watches of a large value get it, also if the client cannot have memory for all of them at once.
-func TestManyWatchesOfALargeValue(t *testing.T) {
+// Every watch receives a large value, even if the client's quota cannot cover all of them concurrently.
+func TestWatch_FansOutLargeValue(t *testing.T) {
 	s := newFixture(t)
-	s.occupy(s.account(root), quota.Bytes, 12<<20)
+	s.occupy(s.account(testCaller), quota.Bytes, 12<<20)
 	var all []pb.Watch_WatchClient
 	for range 40 {
 		watch, err := s.Watch(t.Context())

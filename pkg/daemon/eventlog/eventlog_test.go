@@ -8,7 +8,7 @@ import (
 	"understudy.example/pkg/protocol/registry"
 )
 
-// The details are those that 0.2.0 stores. All events are about app2.
+// The details are in the format stored by 0.2.0. All events concern app2.
 func TestDescribe_RewordsStoredEvents(t *testing.T) {
 	for _, c := range []struct {
 		kind, detail string

@@ -17,13 +17,13 @@ import (
 	"understudy.example/pkg/transport/web"
 )
 
-// fakeService notes what a map in memory is asked.
+// fakeService records the requests to an in-memory map.
 type fakeService struct {
 	kv.Service
 	reads    []kv.RangeRequest
 	writes   []*kv.Txn
-	err      error                                   // the answer to everything, if set
-	response func(*kv.RangeResult, *kv.RangeRequest) // changes the answer to a read, if set
+	err      error                                   // if set, returned by every call
+	response func(*kv.RangeResult, *kv.RangeRequest) // if set, modifies the result of each read
 }
 
 // Range implements [kv.Service].
@@ -48,7 +48,7 @@ func (s *fakeService) Txn(ctx context.Context, t *kv.Txn) (*kv.TxnResult, error)
 	return s.Service.Txn(ctx, t)
 }
 
-// fakeReplicas answers for one copy, which is named here.
+// fakeReplicas serves a single named replica.
 type fakeReplicas struct {
 	*fakeService
 	name string
@@ -62,16 +62,14 @@ func (r fakeReplicas) Range(ctx context.Context, from string, q *kv.RangeRequest
 	return r.fakeService.Range(ctx, q)
 }
 
-// fixture is the API in front of a map in memory. Its own name is m1, and that of the node
-// that answers app1.
+// fixture is an API named m1, backed by an in-memory map on node app1.
 type fixture struct {
 	*fakeService
 	t   *testing.T
 	api *API
 }
 
-// newFixture returns a fixture whose map has these keys and values. The first is written by
-// revision 2.
+// newFixture returns a fixture whose map contains the given keys and values. The first pair has revision 2.
 func newFixture(t *testing.T, pairs ...string) *fixture {
 	t.Helper()
 	s := &fixture{t: t, fakeService: &fakeService{Service: fakemap.New("app1")}}
@@ -82,7 +80,7 @@ func newFixture(t *testing.T, pairs ...string) *fixture {
 	return s
 }
 
-// set writes keys and values in one transaction, past the API.
+// set writes pairs in one transaction, bypassing the API.
 func (f *fixture) set(pairs ...string) {
 	f.t.Helper()
 	txn := &kv.Txn{}
@@ -93,7 +91,7 @@ func (f *fixture) set(pairs ...string) {
 	require.NoError(f.t, err)
 }
 
-// content returns the keys and values of the map.
+// content returns the map's keys and values.
 func (f *fixture) content() map[string]string {
 	f.t.Helper()
 	res, err := f.Service.Range(f.t.Context(), &kv.RangeRequest{End: kv.NoEnd})
@@ -109,7 +107,7 @@ func (f *fixture) content() map[string]string {
 	return out
 }
 
-// do sends a request. Each header is "Name: value".
+// do sends a request. Headers have the form "Name: value".
 func (f *fixture) do(method, target, body string, headers ...string) *httptest.ResponseRecorder {
 	f.t.Helper()
 	r := httptest.NewRequestWithContext(f.t.Context(), method, target, strings.NewReader(body))
@@ -126,8 +124,8 @@ func (f *fixture) send(r *http.Request) *httptest.ResponseRecorder {
 	return w
 }
 
-// rejected expects an answer that is an error with these words.
-func rejected(t *testing.T, w *httptest.ResponseRecorder, status int, code problem.Code, words string) {
+// requireError asserts that w is an error response whose detail contains words.
+func requireError(t *testing.T, w *httptest.ResponseRecorder, status int, code problem.Code, detail string) {
 	t.Helper()
 	require.Equal(t, status, w.Code, w.Body)
 	require.Equal(t, web.ErrorType, w.Header().Get("Content-Type"))
@@ -135,5 +133,5 @@ func rejected(t *testing.T, w *httptest.ResponseRecorder, status int, code probl
 	require.NoError(t, json.Unmarshal(w.Body.Bytes(), &b))
 	require.Equal(t, code, b.Code)
 	require.Equal(t, status, b.Status)
-	require.Contains(t, b.Detail, words)
+	require.Contains(t, b.Detail, detail)
 }

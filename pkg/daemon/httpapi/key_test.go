@@ -17,7 +17,7 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-func TestAKeyIsRead(t *testing.T) {
+func TestKey_Get(t *testing.T) {
 	s := newFixture(t, "name", "Ada\x00\xff", "empty", "")
 	w := s.do("GET", "/v1/kv/name", "")
 	require.Equal(t, http.StatusOK, w.Code)
@@ -33,13 +33,13 @@ func TestAKeyIsRead(t *testing.T) {
 	require.Equal(t, "0", w.Header().Get("Content-Length"))
 
 	w = s.do("GET", "/v1/kv/absent", "")
-	rejected(t, w, http.StatusNotFound, problem.NotFound, `key "absent" not found`)
-	require.Equal(t, "3", w.Header().Get(wire.HeaderRevision), "a session goes on from here")
+	requireError(t, w, http.StatusNotFound, problem.NotFound, `key "absent" not found`)
+	require.Equal(t, "3", w.Header().Get(wire.HeaderRevision), "a session continues from this revision")
 	require.Equal(t, "app1", w.Header().Get(wire.HeaderNode))
 }
 
-// Some header values are shared between answers, so that a read allocates little.
-func TestAnswersDoNotShareHeaders(t *testing.T) {
+// Responses share some header values to reduce allocations.
+func TestKey_ResponseHeadersAreIndependent(t *testing.T) {
 	s := newFixture(t, "a", "1")
 	names := []string{"ETag", "Content-Type", "Content-Length", "Cache-Control", wire.HeaderNode, wire.HeaderRevision}
 	for _, name := range names {
@@ -52,7 +52,7 @@ func TestAnswersDoNotShareHeaders(t *testing.T) {
 	}
 }
 
-func TestAKeyIsWrittenAndDeleted(t *testing.T) {
+func TestKey_PutAndDelete(t *testing.T) {
 	s := newFixture(t)
 	w := s.do("PUT", "/v1/kv/a", "\xff raw")
 	require.Equal(t, http.StatusNoContent, w.Code)
@@ -68,10 +68,10 @@ func TestAKeyIsWrittenAndDeleted(t *testing.T) {
 	require.Equal(t, "4", w.Header().Get(wire.HeaderRevision))
 	require.Empty(t, w.Header().Get("ETag"))
 	require.Empty(t, s.content())
-	rejected(t, s.do("DELETE", "/v1/kv/a", ""), http.StatusNotFound, problem.NotFound, `key "a" not found`)
+	requireError(t, s.do("DELETE", "/v1/kv/a", ""), http.StatusNotFound, problem.NotFound, `key "a" not found`)
 }
 
-func TestAKeyEndsAfterATime(t *testing.T) {
+func TestKey_TTL(t *testing.T) {
 	s := newFixture(t)
 	require.Equal(t, http.StatusNoContent, s.do("PUT", "/v1/kv/a?ttl=90s", "v").Code)
 	res, err := s.Lease(t.Context(), &kv.LeaseRequest{})
@@ -79,20 +79,20 @@ func TestAKeyEndsAfterATime(t *testing.T) {
 	require.Len(t, res.Leases, 1)
 	require.Equal(t, 90*time.Second, res.Leases[0].TTL)
 	for _, path := range []string{"/v1/kv/a?ttl=soon", "/v1/kv/a?ttl=0s"} {
-		rejected(t, s.do("PUT", path, "v"), http.StatusBadRequest, problem.BadRequest, "such as 30s")
+		requireError(t, s.do("PUT", path, "v"), http.StatusBadRequest, problem.BadRequest, "such as 30s")
 	}
 	for _, ttl := range []string{"1s", "8999999999s", "9000000000s"} {
 		require.Equal(t, http.StatusNoContent, s.do("PUT", "/v1/kv/a?ttl="+ttl, "v").Code, ttl)
 	}
 	for _, ttl := range []string{"9000000001s", "9300000000s"} {
-		rejected(t, s.do("PUT", "/v1/kv/a?ttl="+ttl, "v"), http.StatusBadRequest, problem.BadRequest, "9000000000")
+		requireError(t, s.do("PUT", "/v1/kv/a?ttl="+ttl, "v"), http.StatusBadRequest, problem.BadRequest, "9000000000")
 	}
-	rejected(t, s.do("PUT", "/v1/kv/a?ttl=1500ms", "v"), http.StatusBadRequest, problem.BadRequest, "must be whole seconds")
-	rejected(t, s.do("DELETE", "/v1/kv/a?ttl=1s", ""), http.StatusBadRequest, problem.BadRequest, "requires PUT")
-	rejected(t, s.do("PUT", "/v1/kv/a?life=1s", ""), http.StatusBadRequest, problem.BadRequest, "only valid query parameter is ttl")
+	requireError(t, s.do("PUT", "/v1/kv/a?ttl=1500ms", "v"), http.StatusBadRequest, problem.BadRequest, "must be whole seconds")
+	requireError(t, s.do("DELETE", "/v1/kv/a?ttl=1s", ""), http.StatusBadRequest, problem.BadRequest, "requires PUT")
+	requireError(t, s.do("PUT", "/v1/kv/a?life=1s", ""), http.StatusBadRequest, problem.BadRequest, "only valid query parameter is ttl")
 }
 
-func TestEarlierRevisionsAreRead(t *testing.T) {
+func TestRead_PastRevision(t *testing.T) {
 	s := newFixture(t, "a", "1", "b", "1")
 	s.do("PUT", "/v1/kv/a", "2")
 	s.do("DELETE", "/v1/kv/b", "")
@@ -105,13 +105,12 @@ func TestEarlierRevisionsAreRead(t *testing.T) {
 		require.Equal(t, "5", w.Header().Get(wire.HeaderRevision))
 	}
 	for _, path := range []string{"/v1/kv/a", "/v1/state", "/v1/kv"} {
-		rejected(t, s.do("GET", path+"?revision=old", ""), http.StatusBadRequest, problem.BadRequest, "such as 1042")
+		requireError(t, s.do("GET", path+"?revision=old", ""), http.StatusBadRequest, problem.BadRequest, "such as 1042")
 	}
 }
 
-// What follows the prefix is the key, unescaped once: a server that cleaned the path would
-// write another one.
-func TestPathsAreNotCleaned(t *testing.T) {
+// The key is the rest of the path, unescaped once. Cleaning the path would write a different key.
+func TestKey_PathIsNotCleaned(t *testing.T) {
 	s := newFixture(t)
 	srv := httptest.NewServer(s.api)
 	defer srv.Close()
@@ -135,32 +134,32 @@ func TestPathsAreNotCleaned(t *testing.T) {
 		require.Equal(t, map[string]string{key: "<html>"}, s.content(), path)
 		head := send("HEAD", "/v1/kv/"+path, "")
 		require.EqualValues(t, 6, head.ContentLength)
-		require.Equal(t, "application/octet-stream", head.Header.Get("Content-Type"), "a browser must not take it for a page")
+		require.Equal(t, "application/octet-stream", head.Header.Get("Content-Type"), "a browser must not render it as HTML")
 		require.Equal(t, http.StatusNoContent, send("DELETE", "/v1/kv/"+path, "").StatusCode, path)
 	}
 	require.Empty(t, s.content())
 }
 
-func TestKeysThatAreRefused(t *testing.T) {
+func TestKey_RejectsInvalid(t *testing.T) {
 	long := strings.Repeat("k", 1025)
 	s := newFixture(t)
 	for _, method := range []string{"GET", "PUT", "DELETE"} {
-		for target, words := range map[string]string{
+		for target, detail := range map[string]string{
 			"/v1/kv/":    "key is empty: must be 1 to 1024 bytes",
 			"/v1/kv/a?b": "escape a question mark in a key as %3F",
 			"/v1/kv/a?":  "escape a question mark in a key as %3F",
 		} {
-			rejected(t, s.do(method, target, "x"), http.StatusBadRequest, problem.BadRequest, words)
+			requireError(t, s.do(method, target, "x"), http.StatusBadRequest, problem.BadRequest, detail)
 		}
-		rejected(t, s.do(method, "/v1/kv/"+long, "x"), http.StatusRequestEntityTooLarge, problem.TooLarge, "is too long: 1025 bytes, limit 1024")
+		requireError(t, s.do(method, "/v1/kv/"+long, "x"), http.StatusRequestEntityTooLarge, problem.TooLarge, "is too long: 1025 bytes, limit 1024")
 	}
 	require.Empty(t, s.writes)
 	require.Empty(t, s.reads)
 	require.Equal(t, http.StatusNoContent, s.do("PUT", "/v1/kv/"+long[1:], "").Code)
 }
 
-// The key a was last written by revision 3, and b is not there.
-func TestConditionsOfWrites(t *testing.T) {
+// Key a was last modified at revision 3, and b does not exist.
+func TestKey_ConditionalWrites(t *testing.T) {
 	for _, c := range []struct {
 		key, header string
 		holds       bool
@@ -189,7 +188,7 @@ func TestConditionsOfWrites(t *testing.T) {
 				w := s.do(method, "/v1/kv/"+c.key, "new", c.header)
 				switch {
 				case !c.holds:
-					rejected(t, w, http.StatusPreconditionFailed, problem.PreconditionFailed, fmt.Sprintf("precondition failed for key %q: read it again", c.key))
+					requireError(t, w, http.StatusPreconditionFailed, problem.PreconditionFailed, fmt.Sprintf("precondition failed for key %q: read it again", c.key))
 					require.Equal(t, "3", w.Header().Get(wire.HeaderRevision))
 					require.Equal(t, map[string]string{"a": "1"}, s.content())
 				case method == "PUT":
@@ -203,10 +202,10 @@ func TestConditionsOfWrites(t *testing.T) {
 	}
 	s := newFixture(t, "a", "1")
 	require.Equal(t, http.StatusNoContent, s.do("PUT", "/v1/kv/a", "2", `If-Match: "9"`, `If-Match: "2"`).Code, "a list in two lines is one list")
-	rejected(t, s.do("PUT", "/v1/kv/a", "3", `If-Match: "3"`, `If-None-Match: *`), http.StatusPreconditionFailed, problem.PreconditionFailed, "")
+	requireError(t, s.do("PUT", "/v1/kv/a", "3", `If-Match: "3"`, `If-None-Match: *`), http.StatusPreconditionFailed, problem.PreconditionFailed, "")
 }
 
-func TestConditionsOfReads(t *testing.T) {
+func TestKey_ConditionalReads(t *testing.T) {
 	s := newFixture(t, "a", "value")
 	w := s.do("GET", "/v1/kv/a", "", `If-None-Match: "1", "2"`)
 	require.Equal(t, http.StatusNotModified, w.Code)
@@ -214,17 +213,17 @@ func TestConditionsOfReads(t *testing.T) {
 	require.Equal(t, `"2"`, w.Header().Get("ETag"))
 	require.Equal(t, "value", s.do("GET", "/v1/kv/a", "", `If-None-Match: "1"`).Body.String())
 	require.Equal(t, "value", s.do("GET", "/v1/kv/a", "", `If-Match: "1", "2"`).Body.String())
-	rejected(t, s.do("GET", "/v1/kv/a", "", `If-Match: "1"`), http.StatusPreconditionFailed, problem.PreconditionFailed, `its ETag is "2"`)
+	requireError(t, s.do("GET", "/v1/kv/a", "", `If-Match: "1"`), http.StatusPreconditionFailed, problem.PreconditionFailed, `its ETag is "2"`)
 }
 
-func TestConditionsThatAreRefused(t *testing.T) {
+func TestKey_RejectsInvalidConditions(t *testing.T) {
 	s := newFixture(t, "a", "1")
 	for _, header := range []string{
 		"If-Match: 2", `If-Match: "2`, `If-Match: "2" "3"`, `If-None-Match: *, "2"`, `If-None-Match: W/2`, `If-Match: "2"x`,
 	} {
 		name, value, _ := strings.Cut(header, ": ")
 		for _, method := range []string{"GET", "PUT", "DELETE"} {
-			rejected(t, s.do(method, "/v1/kv/a", "x", header), http.StatusBadRequest, problem.BadRequest,
+			requireError(t, s.do(method, "/v1/kv/a", "x", header), http.StatusBadRequest, problem.BadRequest,
 				fmt.Sprintf("invalid %s %q: must be * or a list of double-quoted ETags", name, value))
 		}
 	}

@@ -10,17 +10,16 @@ import (
 	"understudy.example/pkg/problem"
 )
 
-// TestDocumentedLimits has the limits of docs/guarantees.md and docs/http.md for one request: the largest
-// that fits, the smallest that does not, and what the client reads then. The numbers are those of
-// the documents.
+// TestDocumentedLimits checks each per-request limit in docs/guarantees.md and docs/http.md: the largest accepted
+// request, the smallest rejected one, and the error message. The numbers are copied from the documents.
 func TestDocumentedLimits(t *testing.T) {
 	type request struct{ method, target, body, header string }
 	long := strings.Repeat
 	patch := func(size int) string { return `{"a":"1"` + long(" ", size-len(`{"a":"1"}`)) + `}` }
-	for what, c := range map[string]struct {
+	for name, c := range map[string]struct {
 		fits, above request
 		code        problem.Code
-		says        string
+		detail      string
 	}{
 		"a key has up to 1,024 bytes": {
 			request{"PUT", "/v1/kv/" + long("k", 1024), "1", ""},
@@ -58,7 +57,7 @@ func TestDocumentedLimits(t *testing.T) {
 			problem.BadRequest, "whole seconds from 1 to 9000000000",
 		},
 	} {
-		t.Run(what, func(t *testing.T) {
+		t.Run(name, func(t *testing.T) {
 			s := newFixture(t)
 			send := func(r request) (status int, response string) {
 				var headers []string
@@ -73,7 +72,7 @@ func TestDocumentedLimits(t *testing.T) {
 			before := s.content()
 			status, response = send(c.above)
 			require.Equal(t, map[problem.Code]int{problem.TooLarge: http.StatusRequestEntityTooLarge, problem.BadRequest: http.StatusBadRequest}[c.code], status)
-			require.Contains(t, response, c.says)
+			require.Contains(t, response, c.detail)
 			require.Contains(t, response, `"code":"`+string(c.code)+`"`)
 			require.Equal(t, before, s.content())
 		})

@@ -21,7 +21,7 @@ func (f *fixture) page(q url.Values) (p wire.Page) {
 	return p
 }
 
-func TestKeysAreListed(t *testing.T) {
+func TestList_ReturnsEntries(t *testing.T) {
 	s := newFixture(t)
 	require.JSONEq(t, `{"items": []}`, s.do("GET", "/v1/kv", "").Body.String())
 	s = newFixture(t, "b", "", "a", "text", "c", "\xff")
@@ -34,7 +34,7 @@ func TestKeysAreListed(t *testing.T) {
 	require.Equal(t, "application/json", w.Header().Get("Content-Type"))
 }
 
-func TestKeysAreListedInPages(t *testing.T) {
+func TestList_Paginates(t *testing.T) {
 	s := newFixture(t, "p", "before", "p0", "behind")
 	var want []string
 	for i := range 250 {
@@ -57,13 +57,13 @@ func TestKeysAreListedInPages(t *testing.T) {
 			more = p.Next != ""
 		}
 		require.Equal(t, want, got, "limit %s", limit)
-		require.Equal(t, pages, count, "limit %s: the last page names no next", limit)
+		require.Equal(t, pages, count, "limit %s: the last page has no next key", limit)
 	}
 	require.Empty(t, s.page(url.Values{"prefix": {"p/"}, "after": {"q"}}).Items)
 	require.Len(t, s.page(url.Values{"prefix": {"p/"}, "after": {"a"}}).Items, 100)
 }
 
-func TestThePageOfLargeValuesIsShorter(t *testing.T) {
+func TestList_LimitsPageBytes(t *testing.T) {
 	s := newFixture(t)
 	for i := range 5 {
 		s.set(fmt.Sprint(i), strings.Repeat("v", 1<<20))

@@ -16,11 +16,11 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-func TestTheWholeMapIsRead(t *testing.T) {
+func TestState_Get(t *testing.T) {
 	s := newFixture(t)
 	require.JSONEq(t, "{}", s.do("GET", "/v1/state", "").Body.String())
 	s.set("name", "Ada\r\n\t\"\\\x01é", "raw", "\xff")
-	for range 2 { // the second answer may come from memory
+	for range 2 { // the second response may be cached
 		w := s.do("GET", "/v1/state", "")
 		require.Equal(t, http.StatusOK, w.Code)
 		require.JSONEq(t, `{"name":"Ada\r\n\t\"\\\u0001é","raw":{"base64":"/w=="}}`, w.Body.String())
@@ -34,8 +34,8 @@ func TestTheWholeMapIsRead(t *testing.T) {
 	require.Contains(t, s.do("GET", "/v1/state", "").Body.String(), `"raw":"text"`)
 }
 
-// A large value is escaped and sent in pieces, which must not part a character.
-func TestALargeMapIsWhole(t *testing.T) {
+// A large value is escaped and sent in chunks, which must not split a UTF-8 sequence.
+func TestState_ChunksLargeValues(t *testing.T) {
 	text, raw := strings.Repeat("aé\n", 100_000), strings.Repeat("\xff\x00", 100_000)
 	s := newFixture(t, "text", text, "raw", raw)
 	w := s.do("GET", "/v1/state", "")
@@ -48,25 +48,25 @@ func TestALargeMapIsWhole(t *testing.T) {
 	require.Equal(t, raw, string(got.Raw.Base64))
 }
 
-// JSON has no bytes: a key that is not text has a form of its own, in both directions.
-func TestKeysThatAreNoText(t *testing.T) {
+// JSON cannot represent raw bytes, so binary keys use a special encoding in requests and responses.
+func TestState_BinaryKeys(t *testing.T) {
 	s := newFixture(t, "\xff\x00", "1")
 	require.Equal(t, http.StatusOK, s.do("PATCH", "/v1/state", `{"base64:_w":"2","base64:YmFzZTY0Og":"3"}`).Code)
 	require.Equal(t, map[string]string{"\xff\x00": "1", "\xff": "2", "base64:": "3"}, s.content())
 	require.JSONEq(t, `{"base64:_wA":"1","base64:_w":"2","base64:YmFzZTY0Og":"3"}`, s.do("GET", "/v1/state", "").Body.String())
 	require.Contains(t, s.do("GET", "/v1/kv?prefix=%ff&limit=1", "").Body.String(), `"next":"base64:_w"`)
 	require.Contains(t, s.do("GET", "/v1/kv?prefix=%ff&after=base64:_w", "").Body.String(), `[{"key":"base64:_wA","value":"1"`)
-	rejected(t, s.do("PATCH", "/v1/state", `{"base64:/w==":"4"}`), http.StatusBadRequest, problem.BadRequest, `"base64:" must be followed by`)
+	requireError(t, s.do("PATCH", "/v1/state", `{"base64:/w==":"4"}`), http.StatusBadRequest, problem.BadRequest, `"base64:" must be followed by`)
 }
 
-func TestTheCopyOfOneNodeIsRead(t *testing.T) {
+func TestState_ReadsFromNamedReplica(t *testing.T) {
 	s := newFixture(t, "a", "1")
 	require.JSONEq(t, `{"a":"1"}`, s.do("GET", "/v1/state?from=app2", "").Body.String())
-	rejected(t, s.do("GET", "/v1/state?from=app9", ""), http.StatusNotFound, problem.NotFound, "no node is named app9")
-	rejected(t, s.do("GET", "/v1/state?from=", ""), http.StatusBadRequest, problem.BadRequest, "from is empty")
+	requireError(t, s.do("GET", "/v1/state?from=app9", ""), http.StatusNotFound, problem.NotFound, "no node is named app9")
+	requireError(t, s.do("GET", "/v1/state?from=", ""), http.StatusBadRequest, problem.BadRequest, "from is empty")
 }
 
-func TestSeveralKeysAreWrittenAtOnce(t *testing.T) {
+func TestPatch_WritesAtomically(t *testing.T) {
 	s := newFixture(t, "name", "Ada", "gone", "x")
 	w := s.do("PATCH", "/v1/state", `{"name": "Grace", "gone": null, "absent": null, "new": ""}`)
 	require.Equal(t, http.StatusOK, w.Code, w.Body)
@@ -74,14 +74,14 @@ func TestSeveralKeysAreWrittenAtOnce(t *testing.T) {
 	require.Equal(t, "2", w.Header().Get(wire.HeaderReplicas))
 	require.Equal(t, "4", w.Header().Get(wire.HeaderRevision), "one transaction")
 	require.Equal(t, kv.Session, s.reads[0].Consistency)
-	require.EqualValues(t, 4, s.reads[0].MinRevision, "the answer shows what was written")
+	require.EqualValues(t, 4, s.reads[0].MinRevision, "the response reflects the write")
 
 	w = s.do("PATCH", "/v1/state", `{}`)
 	require.JSONEq(t, `{"name":"Grace","new":""}`, w.Body.String())
 	require.Len(t, s.writes, 1, "there was nothing to write")
 }
 
-func TestAWriterMayWantNoMap(t *testing.T) {
+func TestPatch_PreferMinimal(t *testing.T) {
 	for header, applied := range map[string]bool{
 		"return=minimal": true, "respond-async, Return=Minimal": true, "return=representation": false, "return=minimalist": false,
 	} {
@@ -98,13 +98,13 @@ func TestAWriterMayWantNoMap(t *testing.T) {
 	}
 }
 
-// pages is an answer in pages. Behind them it ends, or fails with err.
-type pages struct {
+// fakePages is a paginated result. If err is set, it is returned after the last page.
+type fakePages struct {
 	left [][]*kv.Entry
 	err  error
 }
 
-func (p *pages) read(context.Context, *kv.RangeRequest) (*kv.RangeResult, error) {
+func (p *fakePages) read(context.Context, *kv.RangeRequest) (*kv.RangeResult, error) {
 	if len(p.left) == 0 {
 		return nil, p.err
 	}
@@ -113,8 +113,8 @@ func (p *pages) read(context.Context, *kv.RangeRequest) (*kv.RangeResult, error)
 	return &kv.RangeResult{Entries: next, More: len(p.left) > 0 || p.err != nil}, nil
 }
 
-// begin puts the first page into an answer.
-func (p *pages) begin(res *kv.RangeResult, r *kv.RangeRequest) {
+// begin stores the first page in res.
+func (p *fakePages) begin(res *kv.RangeResult, r *kv.RangeRequest) {
 	first, _ := p.read(context.Background(), r)
 	res.Entries, res.More = first.Entries, first.More
 	res.SetPageReader(r, p.read)
@@ -122,23 +122,23 @@ func (p *pages) begin(res *kv.RangeResult, r *kv.RangeRequest) {
 
 var errLost = problem.Errorf(problem.NoPrimary, "there is no primary")
 
-// An error would have the client write once more what was written.
-func TestAWriteThatWasAppliedIsNoError(t *testing.T) {
+// An error would make the client retry a write that was already applied.
+func TestPatch_SucceedsIfReadBackFails(t *testing.T) {
 	s := newFixture(t)
-	s.response = func(res *kv.RangeResult, r *kv.RangeRequest) { (&pages{[][]*kv.Entry{nil}, errLost}).begin(res, r) }
+	s.response = func(res *kv.RangeResult, r *kv.RangeRequest) { (&fakePages{[][]*kv.Entry{nil}, errLost}).begin(res, r) }
 	w := s.do("PATCH", "/v1/state", `{"a":"1"}`)
 	require.Equal(t, http.StatusNoContent, w.Code, w.Body)
 	require.Equal(t, "2", w.Header().Get(wire.HeaderRevision))
-	rejected(t, s.do("PATCH", "/v1/state", `{}`), http.StatusServiceUnavailable, problem.NoPrimary, "there is no primary")
+	requireError(t, s.do("PATCH", "/v1/state", `{}`), http.StatusServiceUnavailable, problem.NoPrimary, "there is no primary")
 }
 
-// What was sent cannot be taken back: only a broken connection tells that it is not whole.
-func TestAnAnswerThatBreaksOffBreaksTheConnection(t *testing.T) {
+// Once the status is sent, only an aborted connection can signal that the response is incomplete.
+func TestRead_PartialResponseAbortsConnection(t *testing.T) {
 	s := newFixture(t)
 	srv := httptest.NewServer(s.api)
 	defer srv.Close()
 	s.response = func(res *kv.RangeResult, r *kv.RangeRequest) {
-		(&pages{[][]*kv.Entry{{{Key: "a", Value: strings.Repeat("v", 2*chunkSize), Version: 1}}}, errLost}).begin(res, r)
+		(&fakePages{[][]*kv.Entry{{{Key: "a", Value: strings.Repeat("v", 2*chunkSize), Version: 1}}}, errLost}).begin(res, r)
 	}
 	for _, path := range []string{PathState, PathKeys} {
 		r, err := http.NewRequestWithContext(t.Context(), http.MethodGet, srv.URL+path, http.NoBody)
@@ -153,21 +153,21 @@ func TestAnAnswerThatBreaksOffBreaksTheConnection(t *testing.T) {
 	srv.Close()
 }
 
-// gone is a client that takes nothing more.
-type gone struct{ http.ResponseWriter }
+// closedWriter is a ResponseWriter whose client has disconnected.
+type closedWriter struct{ http.ResponseWriter }
 
 // Write implements [http.ResponseWriter].
-func (gone) Write([]byte) (int, error) { return 0, net.ErrClosed }
+func (closedWriter) Write([]byte) (int, error) { return 0, net.ErrClosed }
 
-// A map may be large, and come from another node.
-func TestPresentStateThatIsForgottenIsReadAnew(t *testing.T) {
+// A large map may be fetched from another node, and its revision may be compacted during the read.
+func TestRead_RestartsAfterCompaction(t *testing.T) {
 	s := newFixture(t, "a", "1")
 	for path, want := range map[string]string{PathState: `{"a":"1"}`, PathKeys: `{"items":[{"key":"a","value":"1","etag":"\"2\""}]}`} {
 		times := 3
 		s.response = func(res *kv.RangeResult, r *kv.RangeRequest) {
 			times--
 			if times > 0 {
-				(&pages{[][]*kv.Entry{nil}, problem.Errorf(problem.Compacted, "it is forgotten")}).begin(res, r)
+				(&fakePages{[][]*kv.Entry{nil}, problem.Errorf(problem.Compacted, "it is forgotten")}).begin(res, r)
 			}
 		}
 		require.Equal(t, http.StatusGone, s.do("GET", path+"?revision=2", "").Code)
@@ -178,19 +178,19 @@ func TestPresentStateThatIsForgottenIsReadAnew(t *testing.T) {
 	}
 }
 
-func TestNothingIsReadForAClientThatIsGone(t *testing.T) {
+func TestRead_StopsAfterDisconnect(t *testing.T) {
 	s := newFixture(t)
 	large := []*kv.Entry{{Key: "a", Value: strings.Repeat("v", 2*chunkSize), Version: 1}}
 	for _, path := range []string{PathState, PathKeys} {
-		rest := &pages{left: [][]*kv.Entry{large, large, large}}
+		rest := &fakePages{left: [][]*kv.Entry{large, large, large}}
 		s.response = rest.begin
-		s.api.ServeHTTP(gone{httptest.NewRecorder()}, httptest.NewRequestWithContext(t.Context(), http.MethodGet, path, http.NoBody))
-		require.Len(t, rest.left, 1, "one more is looked at")
+		s.api.ServeHTTP(closedWriter{httptest.NewRecorder()}, httptest.NewRequestWithContext(t.Context(), http.MethodGet, path, http.NoBody))
+		require.Len(t, rest.left, 1, "only one page is read ahead")
 	}
 }
 
-func TestPatchesThatAreRefused(t *testing.T) {
-	for name, c := range map[string]struct{ body, header, query, words string }{
+func TestPatch_RejectsInvalid(t *testing.T) {
+	for name, c := range map[string]struct{ body, header, query, detail string }{
 		"empty":      {"", "", "", "empty request body: expected a JSON object"},
 		"number":     {`{"age": 41}`, "", "", `value of key "age" is a number: expected a string, or null to delete the key`},
 		"array":      {`[{"a": "b"}]`, "", "", "found an array, expected an object"},
@@ -207,7 +207,7 @@ func TestPatchesThatAreRefused(t *testing.T) {
 			if c.header != "" {
 				headers = []string{c.header}
 			}
-			rejected(t, s.do("PATCH", "/v1/state"+c.query, c.body, headers...), http.StatusBadRequest, problem.BadRequest, c.words)
+			requireError(t, s.do("PATCH", "/v1/state"+c.query, c.body, headers...), http.StatusBadRequest, problem.BadRequest, c.detail)
 			require.Empty(t, s.writes)
 		})
 	}

@@ -18,11 +18,11 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-func TestATransactionChangesAllOrNothing(t *testing.T) {
+func TestTxn_IsAtomic(t *testing.T) {
 	const move = `{"if": [{"key": "waiting", "etag": "\"2\""}, {"key": "running", "exists": false}],
 		"then": [{"key": "waiting", "delete": true}, {"key": "running", "value": "job"}]}`
 	s := newFixture(t, "waiting", "job", "running", "other")
-	rejected(t, s.do("POST", "/v1/txn", move), http.StatusPreconditionFailed, problem.PreconditionFailed, "nothing was changed")
+	requireError(t, s.do("POST", "/v1/txn", move), http.StatusPreconditionFailed, problem.PreconditionFailed, "nothing was changed")
 	require.Equal(t, map[string]string{"waiting": "job", "running": "other"}, s.content())
 
 	s.do("DELETE", "/v1/kv/running", "")
@@ -32,9 +32,9 @@ func TestATransactionChangesAllOrNothing(t *testing.T) {
 	require.Equal(t, `"`+w.Header().Get(wire.HeaderRevision)+`"`, s.do("GET", "/v1/kv/running", "").Header().Get("ETag"))
 }
 
-func TestDeletionByPrefix(t *testing.T) {
+func TestDeletePrefix(t *testing.T) {
 	s := newFixture(t, "a", "1", "a/1", "1", "a/2", "1", "a0", "1", "\xff\xff", "1")
-	for query, words := range map[string]string{
+	for query, detail := range map[string]string{
 		"":                         "no keys specified",
 		"?yes=default":             "no keys specified",
 		"?prefix=a/":               "repeat the prefix",
@@ -44,7 +44,7 @@ func TestDeletionByPrefix(t *testing.T) {
 		"?prefix=a&yes=a&limit=1":  `parameter "limit"`,
 		"?prefix=a&prefix=b&yes=a": "duplicate query parameter",
 	} {
-		rejected(t, s.do("DELETE", "/v1/kv"+query, ""), http.StatusBadRequest, problem.BadRequest, words)
+		requireError(t, s.do("DELETE", "/v1/kv"+query, ""), http.StatusBadRequest, problem.BadRequest, detail)
 	}
 	require.Empty(t, s.writes)
 	require.JSONEq(t, `{"deleted":2}`, s.do("DELETE", "/v1/kv?prefix=a/&yes=a/", "").Body.String())
@@ -57,37 +57,37 @@ func TestDeletionByPrefix(t *testing.T) {
 	}
 }
 
-// cutService answers as a map that has kept only the outcome of a repeated write.
-type cutService struct{ kv.Service }
+// truncatedService simulates a retried write whose cached response was truncated to its outcome.
+type truncatedService struct{ kv.Service }
 
-func (cutService) Txn(context.Context, *kv.Txn) (*kv.TxnResult, error) {
+func (truncatedService) Txn(context.Context, *kv.Txn) (*kv.TxnResult, error) {
 	return &kv.TxnResult{Outcome: kv.Outcome{Succeeded: true, Truncated: true}, Duplicate: true}, nil
 }
 
-func TestAForgottenNumberOfDeletedKeysIsLeftOut(t *testing.T) {
+func TestDeletePrefix_OmitsTruncatedCount(t *testing.T) {
 	s := newFixture(t)
-	s.api.Service = cutService{}
+	s.api.Service = truncatedService{}
 	require.JSONEq(t, `{}`, s.do("DELETE", "/v1/kv?prefix=a&yes=a", "").Body.String())
 }
 
-func TestWritesOfSeveralKeysInANamedMap(t *testing.T) {
+func TestMultiKeyWrite_NamedMap(t *testing.T) {
 	s := newFixture(t)
 	s.api.MapNamed = func(string) (protocol.MapID, error) { return 7, nil }
-	rejected(t, s.do("DELETE", "/v1/maps/orders/kv?prefix=&yes=default", ""), http.StatusBadRequest, problem.BadRequest, "yes=orders")
+	requireError(t, s.do("DELETE", "/v1/maps/orders/kv?prefix=&yes=default", ""), http.StatusBadRequest, problem.BadRequest, "yes=orders")
 	for _, r := range [][3]string{
 		{"POST", "/v1/maps/orders/txn", `{"then":[{"key":"a","value":"1"}]}`},
 		{"DELETE", "/v1/maps/orders/kv?prefix=&yes=orders"},
 	} {
 		s.writes = nil
-		rejected(t, s.do(r[0], r[1], r[2], `If-Match: "2"`), http.StatusBadRequest, problem.BadRequest, "conditional headers apply to a single key")
-		rejected(t, s.do(r[0], r[1], r[2], "Idempotency-Key: "), http.StatusBadRequest, problem.BadRequest, "must be 1 to 64")
+		requireError(t, s.do(r[0], r[1], r[2], `If-Match: "2"`), http.StatusBadRequest, problem.BadRequest, "conditional headers apply to a single key")
+		requireError(t, s.do(r[0], r[1], r[2], "Idempotency-Key: "), http.StatusBadRequest, problem.BadRequest, "must be 1 to 64")
 		s.do(r[0], r[1], r[2])
 		require.Len(t, s.writes, 1)
 		require.EqualValues(t, 7, s.writes[0].Map)
 	}
 }
 
-func TestTheRightToWriteIsCheckedBeforeTheBodyIsRead(t *testing.T) {
+func TestMultiKeyWrite_ChecksPermissionBeforeReadingBody(t *testing.T) {
 	s := newFixture(t, "a", "1")
 	password, hash := access.NewPassword("eve")
 	s.api.Users = new(access.Users)
@@ -95,20 +95,20 @@ func TestTheRightToWriteIsCheckedBeforeTheBodyIsRead(t *testing.T) {
 	ctx, err := s.api.Users.Login(access.WithPeer(t.Context(), access.Peer{Encrypted: true}), access.Authorization("eve", password))
 	require.NoError(t, err)
 	for method, target := range map[string]string{"POST": "/v1/txn", "DELETE": "/v1/kv?prefix=a&yes=a"} {
-		r := chunked(t, method, target, iotest.ErrReader(errors.New("it was read")))
-		rejected(t, s.send(r.WithContext(ctx)), http.StatusForbidden, problem.Forbidden, "eve")
+		r := chunked(t, method, target, iotest.ErrReader(errors.New("unexpected body read")))
+		requireError(t, s.send(r.WithContext(ctx)), http.StatusForbidden, problem.Forbidden, "eve")
 	}
 	require.Empty(t, s.writes)
 }
 
-func TestATransactionIsChargedBeforeItIsDecoded(t *testing.T) {
+func TestTxn_ChargedBeforeDecoding(t *testing.T) {
 	s := newChargedFixture(t)
 	body := `{"if":[` + strings.Repeat(`{"key":"a","exists":false},`, 10_000) + `not JSON`
-	rejected(t, s.do("POST", "/v1/txn", body), http.StatusRequestEntityTooLarge, problem.TooLarge, "split it into smaller requests")
+	requireError(t, s.do("POST", "/v1/txn", body), http.StatusRequestEntityTooLarge, problem.TooLarge, "split it into smaller requests")
 	require.Zero(t, s.ledger.Used(quota.Bytes))
 }
 
-func TestTheLimitsOfWritesOfSeveralKeys(t *testing.T) {
+func TestMultiKeyWrite_Limits(t *testing.T) {
 	txn := func(condition, change string) [3]string {
 		return [3]string{"POST", "/v1/txn", `{"if":[` + condition + `],"then":[` + change + `]}`}
 	}
@@ -117,7 +117,7 @@ func TestTheLimitsOfWritesOfSeveralKeys(t *testing.T) {
 	for _, c := range []struct {
 		limit   int
 		request func(n int) [3]string
-		says    string
+		detail  string
 	}{
 		{kv.MaxKey, func(n int) [3]string { return txn("", `{"value":"","key":`+text(n)+`}`) }, "limit 1024"},
 		{kv.MaxKey, func(n int) [3]string { return txn(`{"exists":false,"key":`+text(n)+`}`, change) }, "limit 1024"},
@@ -130,10 +130,10 @@ func TestTheLimitsOfWritesOfSeveralKeys(t *testing.T) {
 		}, "limit 1024"},
 	} {
 		s := newFixture(t)
-		s.err = errors.New("it has reached the map")
-		for n, says := range map[int]string{c.limit - 1: s.err.Error(), c.limit: s.err.Error(), c.limit + 1: c.says} {
+		s.err = errors.New("request reached the map")
+		for n, detail := range map[int]string{c.limit - 1: s.err.Error(), c.limit: s.err.Error(), c.limit + 1: c.detail} {
 			r := c.request(n)
-			require.Contains(t, s.do(r[0], r[1], r[2]).Body.String(), says)
+			require.Contains(t, s.do(r[0], r[1], r[2]).Body.String(), detail)
 		}
 		require.Len(t, s.writes, 2)
 	}

@@ -24,13 +24,13 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// watchFixture is the API on a network in memory, in a bubble.
+// watchFixture serves the API on an in-memory network in virtual time.
 type watchFixture struct {
 	*fixture
 	host *memnet.Host
 }
 
-func inWatch(t *testing.T, pairs []string, test func(t *testing.T, s *watchFixture)) {
+func withWatchFixture(t *testing.T, pairs []string, test func(t *testing.T, s *watchFixture)) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
 		s := newFixture(t, pairs...)
@@ -53,16 +53,16 @@ func inWatch(t *testing.T, pairs []string, test func(t *testing.T, s *watchFixtu
 	})
 }
 
-// reading is an open watch as its reader sees it.
-type reading struct {
+// watchReader is the client side of an open watch.
+type watchReader struct {
 	*web.EventReader
 	t        *testing.T
 	response *http.Response
 	close    func()
 }
 
-// open begins to watch, and reads the first block, which is for browsers.
-func (f *watchFixture) open(query string, headers ...string) *reading {
+// open starts a watch and consumes the initial retry block, which is meant for browsers.
+func (f *watchFixture) open(query string, headers ...string) *watchReader {
 	f.t.Helper()
 	transport := &http.Transport{DialContext: f.host.Dial, DisableKeepAlives: true}
 	r, err := http.NewRequestWithContext(f.t.Context(), http.MethodGet, "http://m1:1/v1/watch"+query, http.NoBody)
@@ -74,7 +74,7 @@ func (f *watchFixture) open(query string, headers ...string) *reading {
 	response, err := transport.RoundTrip(r)
 	require.NoError(f.t, err)
 	require.Equal(f.t, http.StatusOK, response.StatusCode)
-	out := &reading{web.NewEventReader(response.Body, 64<<20), f.t, response, func() {
+	out := &watchReader{web.NewEventReader(response.Body, 64<<20), f.t, response, func() {
 		_ = response.Body.Close()
 		transport.CloseIdleConnections()
 	}}
@@ -84,8 +84,8 @@ func (f *watchFixture) open(query string, headers ...string) *reading {
 	return out
 }
 
-// event returns the next block as "id name data", without empty parts.
-func (r *reading) event() string {
+// event reads the next block and formats it as "id name data", omitting empty parts.
+func (r *watchReader) event() string {
 	r.t.Helper()
 	e, err := r.Next()
 	require.NoError(r.t, err)
@@ -95,14 +95,14 @@ func (r *reading) event() string {
 	return strings.TrimSpace(e.ID + " " + e.Name + " " + string(e.Data))
 }
 
-// fakeWatcher is a source of events that are known in advance.
+// fakeWatcher replays scripted events.
 type fakeWatcher struct {
 	kv.Service
 	steps []step
-	calls atomic.Int32 // of Next
+	calls atomic.Int32 // calls to Next
 }
 
-// step is what the source returns after a while.
+// step is a result that fakeWatcher returns after a delay.
 type step struct {
 	after time.Duration
 	event kv.Event
@@ -137,8 +137,8 @@ func (f *fakeWatcher) Next(ctx context.Context, timeout time.Duration) (kv.Event
 // Close implements [kv.Watcher].
 func (*fakeWatcher) Close() {}
 
-func TestAWatchBeginsWithTheState(t *testing.T) {
-	inWatch(t, []string{"b", "\xff", "a/1", "x", "a/2", "y"}, func(t *testing.T, s *watchFixture) {
+func TestWatch_StartsWithSnapshot(t *testing.T) {
+	withWatchFixture(t, []string{"b", "\xff", "a/1", "x", "a/2", "y"}, func(t *testing.T, s *watchFixture) {
 		r := s.open("?prefix=a/")
 		defer r.close()
 		for name, want := range map[string]string{
@@ -156,8 +156,8 @@ func TestAWatchBeginsWithTheState(t *testing.T) {
 	})
 }
 
-func TestAWatchOfNothing(t *testing.T) {
-	inWatch(t, nil, func(t *testing.T, s *watchFixture) {
+func TestWatch_EmptySnapshot(t *testing.T) {
+	withWatchFixture(t, nil, func(t *testing.T, s *watchFixture) {
 		r := s.open("")
 		defer r.close()
 		require.Equal(t, `1 snapshot {"first":true,"last":true,"items":[]}`, r.event())
@@ -166,10 +166,10 @@ func TestAWatchOfNothing(t *testing.T) {
 	})
 }
 
-// Only the last page has an id: who saw less begins anew.
-func TestALargeStateComesInPages(t *testing.T) {
-	inWatch(t, nil, func(t *testing.T, s *watchFixture) {
-		s.response = (&pages{left: [][]*kv.Entry{{{Key: "a", Mod: 1, Version: 1}}, {{Key: "b", Mod: 1, Version: 1}}, {{Key: "c", Mod: 1, Version: 1}}}}).begin
+// Only the last page has an ID, so a client that received a partial snapshot starts over.
+func TestWatch_PaginatesSnapshot(t *testing.T) {
+	withWatchFixture(t, nil, func(t *testing.T, s *watchFixture) {
+		s.response = (&fakePages{left: [][]*kv.Entry{{{Key: "a", Mod: 1, Version: 1}}, {{Key: "b", Mod: 1, Version: 1}}, {{Key: "c", Mod: 1, Version: 1}}}}).begin
 		r := s.open("")
 		defer r.close()
 		require.Equal(t, `snapshot {"first":true,"items":[{"key":"a","value":"","etag":"\"1\""}]}`, r.event())
@@ -178,9 +178,9 @@ func TestALargeStateComesInPages(t *testing.T) {
 	})
 }
 
-// A browser that connects again sends the id of the last event, and its first address.
-func TestAWatchGoesOnWhereItWas(t *testing.T) {
-	inWatch(t, []string{"a", "1", "b", "2", "c", "3"}, func(t *testing.T, s *watchFixture) {
+// A reconnecting browser requests the original URL with the ID of the last event.
+func TestWatch_Resumes(t *testing.T) {
+	withWatchFixture(t, []string{"a", "1", "b", "2", "c", "3"}, func(t *testing.T, s *watchFixture) {
 		for _, c := range [][2]string{{"?since=3", "Accept: text/event-stream"}, {"?since=1", "Last-Event-ID: 3"}, {"", "Last-Event-ID: 3"}, {"?since=3", "Last-Event-ID: "}} {
 			r := s.open(c[0], c[1])
 			require.Equal(t, "3", r.response.Header.Get(wire.HeaderRevision))
@@ -190,25 +190,24 @@ func TestAWatchGoesOnWhereItWas(t *testing.T) {
 	})
 }
 
-func TestWatchesThatAreRefused(t *testing.T) {
+func TestWatch_RejectsInvalidRequests(t *testing.T) {
 	s := newFixture(t)
-	for target, words := range map[string]string{
+	for target, detail := range map[string]string{
 		"?since=":          "since: invalid revision \"\"",
 		"?since=3.1":       `since: invalid revision "3.1": expected a number such as 1042`,
 		"?since=1&since=2": "duplicate query parameter since",
 		"?from=app2":       `unknown query parameter "from": this path accepts prefix, since`,
 	} {
-		rejected(t, s.do("GET", "/v1/watch"+target, ""), http.StatusBadRequest, problem.BadRequest, words)
+		requireError(t, s.do("GET", "/v1/watch"+target, ""), http.StatusBadRequest, problem.BadRequest, detail)
 	}
-	rejected(t, s.do("GET", "/v1/watch?since=9", ""), http.StatusBadRequest, problem.FutureRevision, "revision 9 is in the future: the map is at 1")
-	rejected(t, s.do("GET", "/v1/watch", "", "Last-Event-ID: x"), http.StatusBadRequest, problem.BadRequest, `Last-Event-ID: invalid revision "x"`)
+	requireError(t, s.do("GET", "/v1/watch?since=9", ""), http.StatusBadRequest, problem.FutureRevision, "revision 9 is in the future: the map is at 1")
+	requireError(t, s.do("GET", "/v1/watch", "", "Last-Event-ID: x"), http.StatusBadRequest, problem.BadRequest, `Last-Event-ID: invalid revision "x"`)
 	require.Zero(t, s.api.Watches())
 }
 
-// A reader whose keys are quiet is told how far the map has come, and where nobody writes,
-// that the connection lives.
-func TestAQuietWatch(t *testing.T) {
-	inWatch(t, []string{"a", "1"}, func(t *testing.T, s *watchFixture) {
+// A watch on idle keys receives progress updates, or keepalives if the whole map is idle.
+func TestWatch_SendsProgressAndKeepalives(t *testing.T) {
+	withWatchFixture(t, []string{"a", "1"}, func(t *testing.T, s *watchFixture) {
 		r := s.open("?since=2&prefix=a")
 		defer r.close()
 		began := time.Now()
@@ -225,7 +224,7 @@ func TestAQuietWatch(t *testing.T) {
 }
 
 func TestIdleWatch_WakesOnlyForKeepalives(t *testing.T) {
-	inWatch(t, nil, func(t *testing.T, s *watchFixture) {
+	withWatchFixture(t, nil, func(t *testing.T, s *watchFixture) {
 		source := &fakeWatcher{Service: s.fakeService}
 		s.api.Service = source
 		r := s.open("?since=1")
@@ -238,9 +237,9 @@ func TestIdleWatch_WakesOnlyForKeepalives(t *testing.T) {
 	})
 }
 
-// A large transaction comes in parts, with any time between them. It is one event.
-func TestAnEventInParts(t *testing.T) {
-	inWatch(t, nil, func(t *testing.T, s *watchFixture) {
+// A large transaction arrives in parts with arbitrary delays, but is sent as a single event.
+func TestWatch_JoinsPartialEvents(t *testing.T) {
+	withWatchFixture(t, nil, func(t *testing.T, s *watchFixture) {
 		part := func(key string, more bool) kv.Event {
 			return kv.Event{Revision: 2, Offset: int(key[0] - 'a'), Entries: []*kv.Entry{{Key: key, Mod: 2}}, Partial: more}
 		}
@@ -251,10 +250,9 @@ func TestAnEventInParts(t *testing.T) {
 	})
 }
 
-// The last word is an event of its own, also where a piece of the one before was not sent
-// yet.
-func TestAWatchThatEndsSaysWhy(t *testing.T) {
-	inWatch(t, nil, func(t *testing.T, s *watchFixture) {
+// The final error is a separate event, even if part of the previous event was still buffered.
+func TestWatch_SendsFinalError(t *testing.T) {
+	withWatchFixture(t, nil, func(t *testing.T, s *watchFixture) {
 		large := &kv.Entry{Key: "a", Value: strings.Repeat("v", chunkSize+chunkSize/2), Mod: 2, Version: 1}
 		gone := problem.Errorf(problem.Compacted, "the changes are gone")
 		s.api.Service = &fakeWatcher{Service: s.fakeService, steps: []step{{event: kv.Event{Revision: 2, Entries: []*kv.Entry{large}}}, {err: gone}}}
@@ -273,24 +271,24 @@ func TestAWatchThatEndsSaysWhy(t *testing.T) {
 	})
 }
 
-func TestWatchesEndWithTheProcess(t *testing.T) {
-	inWatch(t, nil, func(t *testing.T, s *watchFixture) {
+func TestWatch_EndsOnDrain(t *testing.T) {
+	withWatchFixture(t, nil, func(t *testing.T, s *watchFixture) {
 		r := s.open("?since=1")
 		defer r.close()
 		synctest.Wait()
 		require.EqualValues(t, 1, s.api.Watches())
 		s.api.Drain()
 		_, err := r.Next()
-		require.Equal(t, io.EOF, err, "without a reason, so that the reader goes on elsewhere")
+		require.Equal(t, io.EOF, err, "without a reason, so that the client reconnects elsewhere")
 	})
 }
 
-// A clean end would let a client take the part for an event.
-func TestAWatchThatEndsWithinAnEventBreaksTheConnection(t *testing.T) {
+// After a clean close, a client could mistake the partial event for a complete one.
+func TestWatch_AbortsConnectionMidEvent(t *testing.T) {
 	large := []*kv.Entry{{Key: "a", Value: strings.Repeat("v", chunkSize+chunkSize/2), Mod: 2, Version: 1}}
 	for name, last := range map[string]step{"the source fails": {err: errLost}, "the process stops": {after: time.Hour}} {
 		t.Run(name, func(t *testing.T) {
-			inWatch(t, nil, func(t *testing.T, s *watchFixture) {
+			withWatchFixture(t, nil, func(t *testing.T, s *watchFixture) {
 				s.api.Service = &fakeWatcher{Service: s.fakeService, steps: []step{{event: kv.Event{Revision: 2, Entries: large, Partial: true}}, last}}
 				r := s.open("?since=1")
 				defer r.close()
@@ -302,23 +300,23 @@ func TestAWatchThatEndsWithinAnEventBreaksTheConnection(t *testing.T) {
 	}
 }
 
-func TestAReaderThatTakesNothingIsCut(t *testing.T) {
-	inWatch(t, nil, func(t *testing.T, s *watchFixture) {
+func TestWatch_DisconnectsStalledReader(t *testing.T) {
+	withWatchFixture(t, nil, func(t *testing.T, s *watchFixture) {
 		r := s.open("?since=1")
 		defer r.close()
-		s.set("a", strings.Repeat("v", 1<<20)) // more than the network holds
+		s.set("a", strings.Repeat("v", 1<<20)) // more than the network buffers
 		time.Sleep(chunkTimeout - time.Second)
 		require.EqualValues(t, 1, s.api.Watches())
 		time.Sleep(2 * time.Second)
 		require.Zero(t, s.api.Watches())
 		_, err := r.Next()
-		require.Error(t, err, "what it has is no whole event")
+		require.Error(t, err, "the last event is incomplete")
 	})
 }
 
-// What a slow reader has not taken stays at the source, however much it is.
-func TestASlowReaderMissesNothing(t *testing.T) {
-	inWatch(t, nil, func(t *testing.T, s *watchFixture) {
+// Events that a slow reader has not consumed remain at the source, regardless of their size.
+func TestWatch_SlowReaderMissesNoEvents(t *testing.T) {
+	withWatchFixture(t, nil, func(t *testing.T, s *watchFixture) {
 		r := s.open("?since=1")
 		defer r.close()
 		for range 60 {

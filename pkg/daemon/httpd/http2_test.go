@@ -12,8 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// echo is an [HTTP2] that returns what it reads. A connection is in use after its first byte that is
-// not of the preface.
+// echo is an [HTTP2] that echoes its input. A connection counts as used after the first byte beyond the preface.
 type echo struct{ ended chan struct{} }
 
 func (e echo) ServeConn(ctx context.Context, conn net.Conn, used func(context.Context) error) {
@@ -26,15 +25,15 @@ func (e echo) ServeConn(ctx context.Context, conn net.Conn, used func(context.Co
 			}
 			_, _ = conn.Write(first)
 		}
-		_, _ = io.Copy(conn, conn) // until the client or Shutdown ends it
+		_, _ = io.Copy(conn, conn) // until the client or Shutdown closes it
 	}()
 }
 
 func (e echo) Shutdown(context.Context) { close(e.ended) }
 
-func TestConnectionsThatBeginAsHTTP2(t *testing.T) {
+func TestHTTP2_DetectedByPreface(t *testing.T) {
 	two := echo{make(chan struct{})}
-	address, stop := serving(t, Options{
+	address, stop := startServer(t, Options{
 		Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { _, _ = io.WriteString(w, r.Method) }),
 		HTTP2:   two, Grace: time.Second,
 	})
@@ -43,7 +42,7 @@ func TestConnectionsThatBeginAsHTTP2(t *testing.T) {
 	require.Equal(t, "GET", body)
 
 	text := bytes.Repeat([]byte("PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n and more"), 1000)
-	for _, first := range []int{len(text), len(preface) + 3, len(preface), 5} { // bytes that arrive at once
+	for _, first := range []int{len(text), len(preface) + 3, len(preface), 5} { // size of the first write
 		conn, err := new(net.Dialer).DialContext(t.Context(), "tcp", address)
 		require.NoError(t, err)
 		ended := make(chan error, 1)
@@ -58,35 +57,35 @@ func TestConnectionsThatBeginAsHTTP2(t *testing.T) {
 		_, err = io.ReadFull(conn, read)
 		require.NoError(t, err)
 		require.NoError(t, <-ended)
-		require.Equal(t, text, read, "it gets the connection from its first byte on")
+		require.Equal(t, text, read, "the handler receives the connection from its first byte")
 		require.NoError(t, conn.Close())
 	}
 	require.NoError(t, stop())
 	<-two.ended
 }
 
-// A client that opens many connections without using them keeps no other one out.
-func TestUnusedConnectionsOfHTTP2GiveWay(t *testing.T) {
-	playPort(t, portOptions{connections: 8}, func(p *port) {
+// A client that opens many unused connections does not lock out other clients.
+func TestHTTP2_EvictsUnusedConnections(t *testing.T) {
+	withFixture(t, fixtureOptions{connections: 8}, func(p *fixture) {
 		echoes := func(c *client, text string) bool {
-			_, _ = io.WriteString(c, text) // the answer shows an error
+			_, _ = io.WriteString(c, text) // errors surface in the response
 			got, _ := io.ReadAll(io.LimitReader(c, int64(len(text))))
 			return string(got) == text
 		}
-		user := p.connects("a")
+		user := p.connect("a")
 		require.True(t, echoes(user, preface+"1"))
 		for range 30 {
-			_, err := io.WriteString(p.connects("a"), preface) // it stays open on this side
+			_, err := io.WriteString(p.connect("a"), preface) // never closed by the client
 			require.NoError(t, err)
-			last := p.connects("a")
+			last := p.connect("a")
 			require.True(t, echoes(last, preface+"1"))
 			require.NoError(t, last.Close())
 		}
 		require.True(t, echoes(user, "2"))
 		for range 3 {
-			require.True(t, echoes(p.connects("a"), preface+"1"))
+			require.True(t, echoes(p.connect("a"), preface+"1"))
 		}
-		require.False(t, echoes(p.connects("a"), preface+"1"), "used connections are not idle, and the account is full")
-		require.True(t, echoes(p.connects("b"), preface+"1"))
+		require.False(t, echoes(p.connect("a"), preface+"1"), "used connections are not idle, and the account is full")
+		require.True(t, echoes(p.connect("b"), preface+"1"))
 	})
 }

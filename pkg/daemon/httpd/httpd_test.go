@@ -21,8 +21,8 @@ import (
 	"understudy.example/pkg/daemon"
 )
 
-// serving runs Serve on loopback. stop ends its context and returns its error.
-func serving(t *testing.T, opts Options) (address string, stop func() error) {
+// startServer runs Serve on loopback. stop cancels it and returns its error.
+func startServer(t *testing.T, opts Options) (address string, stop func() error) {
 	t.Helper()
 	ln, err := daemon.TCP().Listen(t.Context(), "127.0.0.1:0")
 	require.NoError(t, err)
@@ -39,7 +39,7 @@ func serving(t *testing.T, opts Options) (address string, stop func() error) {
 
 func get(url string) (string, error) { return getAs(url, "") }
 
-// getAs sends a Host of its own.
+// getAs is like get, but overrides the Host header.
 func getAs(url, host string) (string, error) {
 	client := &http.Client{Transport: &http.Transport{DisableKeepAlives: true}}
 	req, err := http.NewRequestWithContext(context.Background(), http.MethodGet, url, nil)
@@ -56,8 +56,8 @@ func getAs(url, host string) (string, error) {
 	return string(body), err
 }
 
-func TestServeAnswersAndStops(t *testing.T) {
-	address, stop := serving(t, Options{
+func TestServe_RespondsAndStops(t *testing.T) {
+	address, stop := startServer(t, Options{
 		Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { _, _ = io.WriteString(w, r.Host) }),
 		Names:   []string{"db.example.org:80"}, Grace: time.Second,
 	})
@@ -71,11 +71,11 @@ func TestServeAnswersAndStops(t *testing.T) {
 	}
 	require.NoError(t, stop())
 	_, err = get("http://" + address)
-	require.Error(t, err, "nobody listens any more")
+	require.Error(t, err, "the listener is closed")
 }
 
-func TestHeaderFieldsAreLimited(t *testing.T) {
-	address, _ := serving(t, Options{Handler: http.NotFoundHandler(), Grace: time.Second})
+func TestServe_LimitsHeaders(t *testing.T) {
+	address, _ := startServer(t, Options{Handler: http.NotFoundHandler(), Grace: time.Second})
 	many := func(n int) (fields string) {
 		for i := range n {
 			fields += "x" + strconv.Itoa(i) + ":\r\n"
@@ -101,9 +101,9 @@ func TestHeaderFieldsAreLimited(t *testing.T) {
 	}
 }
 
-func TestServeLetsRequestsFinish(t *testing.T) {
+func TestServe_DrainsRequests(t *testing.T) {
 	started, release := make(chan struct{}), make(chan struct{})
-	address, stop := serving(t, Options{
+	address, stop := startServer(t, Options{
 		Handler: http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 			close(started)
 			<-release
@@ -121,7 +121,7 @@ func TestServeLetsRequestsFinish(t *testing.T) {
 	go func() { stopped <- stop() }()
 	select {
 	case err := <-stopped:
-		t.Fatalf("Serve returned while a request was under way: %v", err)
+		t.Fatalf("Serve returned while a request was in flight: %v", err)
 	case <-time.After(20 * time.Millisecond):
 	}
 	close(release)
@@ -129,9 +129,9 @@ func TestServeLetsRequestsFinish(t *testing.T) {
 	require.Equal(t, "finished", <-response)
 }
 
-func TestServeAbandonsRequestsAfterTheGrace(t *testing.T) {
+func TestServe_CancelsRequestsAfterGracePeriod(t *testing.T) {
 	started, gone := make(chan struct{}), make(chan struct{})
-	address, stop := serving(t, Options{
+	address, stop := startServer(t, Options{
 		Handler: http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
 			close(started)
 			<-r.Context().Done()
@@ -150,9 +150,9 @@ func TestServeAbandonsRequestsAfterTheGrace(t *testing.T) {
 	require.Error(t, <-response)
 }
 
-func TestServeLeavesHijackedConnectionsAlone(t *testing.T) {
+func TestServe_KeepsHijackedConnections(t *testing.T) {
 	hijacked := make(chan net.Conn, 1)
-	address, stop := serving(t, Options{
+	address, stop := startServer(t, Options{
 		Handler: http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 			c, _, err := http.NewResponseController(w).Hijack()
 			if err == nil {
@@ -176,16 +176,16 @@ func TestServeLeavesHijackedConnectionsAlone(t *testing.T) {
 	require.Equal(t, "still here\n", line)
 }
 
-func TestServeReportsABrokenListener(t *testing.T) {
+func TestServe_ReportsListenerError(t *testing.T) {
 	ln, err := daemon.TCP().Listen(t.Context(), "127.0.0.1:0")
 	require.NoError(t, err)
 	require.NoError(t, ln.Close())
 	require.ErrorContains(t, Serve(t.Context(), ln, Options{Handler: http.NotFoundHandler()}), "use of closed")
 }
 
-func TestServeLogsThroughZerolog(t *testing.T) {
+func TestServe_LogsThroughZerolog(t *testing.T) {
 	var out bytes.Buffer // written by one connection's goroutine, read after Serve has returned
-	address, stop := serving(t, Options{
+	address, stop := startServer(t, Options{
 		Handler: http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 			w.WriteHeader(http.StatusNoContent)
 			w.WriteHeader(http.StatusNoContent)
@@ -200,12 +200,12 @@ func TestServeLogsThroughZerolog(t *testing.T) {
 	require.Contains(t, out.String(), "superfluous")
 }
 
-// A broken invariant in a handler must not be served on: the process ends. This
-// test runs itself as that process.
-func TestPanicInAHandlerEndsTheProcess(t *testing.T) {
+// A panic indicates a violated invariant, so the process must exit rather than keep serving. The test re-executes
+// itself as that process.
+func TestServe_HandlerPanicExitsProcess(t *testing.T) {
 	const child = "UNDERSTUDY_TEST_CRASH"
 	if os.Getenv(child) != "" {
-		address, _ := serving(t, Options{
+		address, _ := startServer(t, Options{
 			Handler: http.HandlerFunc(func(http.ResponseWriter, *http.Request) { panic("an invariant is broken") }),
 		})
 		_, _ = get("http://" + address)
@@ -213,7 +213,7 @@ func TestPanicInAHandlerEndsTheProcess(t *testing.T) {
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
 	defer cancel()
-	cmd := exec.CommandContext(ctx, os.Args[0], "-test.run=^TestPanicInAHandlerEndsTheProcess$")
+	cmd := exec.CommandContext(ctx, os.Args[0], "-test.run=^TestServe_HandlerPanicExitsProcess$")
 	cmd.Env = append(os.Environ(), child+"=1")
 	out, err := cmd.CombinedOutput()
 	require.Error(t, err, "%s", out)

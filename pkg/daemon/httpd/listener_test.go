@@ -15,138 +15,138 @@ import (
 	"understudy.example/pkg/transport/access"
 )
 
-func TestIdleConnectionsGiveWay(t *testing.T) {
-	playPort(t, portOptions{connections: 16}, func(p *port) {
-		steady := p.connects("a")
-		require.Equal(t, 200, steady.asks("GET /"))
+func TestListener_EvictsIdleConnections(t *testing.T) {
+	withFixture(t, fixtureOptions{connections: 16}, func(p *fixture) {
+		steady := p.connect("a")
+		require.Equal(t, 200, steady.roundTrip("GET /"))
 		for i := range 100 {
-			c := p.connects("a")
+			c := p.connect("a")
 			if i%2 == 0 {
-				require.Equal(t, 200, c.asks("GET /livez"))
+				require.Equal(t, 200, c.roundTrip("GET /livez"))
 			}
 			time.Sleep(time.Millisecond)
 		}
-		require.Equal(t, 200, steady.asks("GET /"), "a client keeps its connection")
+		require.Equal(t, 200, steady.roundTrip("GET /"), "a client keeps its connection")
 		require.Equal(t, 8, p.held(quota.Address, "a"))
 	})
 }
 
-func TestANewConnectionHasTimeForItsFirstCall(t *testing.T) {
-	playPort(t, portOptions{connections: 16}, func(p *port) {
+func TestListener_ProtectsNewConnections(t *testing.T) {
+	withFixture(t, fixtureOptions{connections: 16}, func(p *fixture) {
 		for range 8 {
-			require.Equal(t, 200, p.connects("a").asks("GET /"))
+			require.Equal(t, 200, p.connect("a").roundTrip("GET /"))
 			time.Sleep(time.Millisecond)
 		}
-		first := p.connects("a")
+		first := p.connect("a")
 		time.Sleep(time.Millisecond)
-		second := p.connects("a")
-		require.Equal(t, 200, first.asks("GET /"))
-		require.Equal(t, 200, second.asks("GET /"))
+		second := p.connect("a")
+		require.Equal(t, 200, first.roundTrip("GET /"))
+		require.Equal(t, 200, second.roundTrip("GET /"))
 	})
 }
 
-// Callers that each take half of what is left fill the pool.
-func TestIdleConnectionsOfLargerCallersGiveWay(t *testing.T) {
-	playPort(t, portOptions{connections: 16}, func(p *port) {
-		small := p.connects("small")
-		require.Equal(t, 200, small.asks("GET /"))
+// The pool fills up as each caller takes half of the remainder.
+func TestListener_EvictsFromLargerCallersFirst(t *testing.T) {
+	withFixture(t, fixtureOptions{connections: 16}, func(p *fixture) {
+		small := p.connect("small")
+		require.Equal(t, 200, small.roundTrip("GET /"))
 		for i := range 80 {
-			require.Equal(t, 200, p.connects(fmt.Sprint("large", i/10)).asks("GET /"))
+			require.Equal(t, 200, p.connect(fmt.Sprint("large", i/10)).roundTrip("GET /"))
 		}
-		require.Equal(t, 200, small.asks("GET /"))
+		require.Equal(t, 200, small.roundTrip("GET /"))
 	})
 }
 
-// Without encryption, members and health checks may come from the machine of a client whose account is full.
-func TestCallsUnderWayLeaveRoomForOthers(t *testing.T) {
-	playPort(t, portOptions{connections: 8}, func(p *port) {
+// Without encryption, members and health checks may share an address with a client that has exhausted its quota.
+func TestListener_BusyClientDoesNotBlockOthers(t *testing.T) {
+	withFixture(t, fixtureOptions{connections: 8}, func(p *fixture) {
 		for range 4 {
-			require.Zero(t, p.connects("a").asks("GET /?slow"))
+			require.Zero(t, p.connect("a").roundTrip("GET /?slow"))
 		}
-		status, header, body := p.connects("a").sends("GET /").respond()
+		status, header, body := p.connect("a").send("GET /").readResponse()
 		require.Equal(t, 503, status)
 		require.Equal(t, "1", header.Get("Retry-After"))
 		require.Contains(t, body, "a: 4 connections in use, limit 4")
-		require.Equal(t, 503, p.connects("a").asks("GET /", asMember))
-		for i := range 100 { // These bodies never come.
-			p.connects("a").sends([]string{"POST /", "POST /livez"}[i%2], "Content-Length: 100")
+		require.Equal(t, 503, p.connect("a").roundTrip("GET /", asMember))
+		for i := range 100 { // These bodies are never sent.
+			p.connect("a").send([]string{"POST /", "POST /livez"}[i%2], "Content-Length: 100")
 		}
-		require.Equal(t, 200, p.connects("a").asks("GET /livez"), "a supervisor must not take it for dead")
-		require.Equal(t, 200, p.connects("a").asks("GET /internal/heartbeat", asMember))
-		require.Equal(t, 200, p.connects("b").asks("GET /"))
+		require.Equal(t, 200, p.connect("a").roundTrip("GET /livez"), "a supervisor must not consider the process dead")
+		require.Equal(t, 200, p.connect("a").roundTrip("GET /internal/heartbeat", asMember))
+		require.Equal(t, 200, p.connect("b").roundTrip("GET /"))
 	})
 }
 
-func TestOneUserLeavesConnectionsToOthers(t *testing.T) {
-	playPort(t, portOptions{connections: 8, encrypted: true}, func(p *port) {
+func TestListener_IsolatesUsers(t *testing.T) {
+	withFixture(t, fixtureOptions{connections: 8, encrypted: true}, func(p *fixture) {
 		for i := range 3 {
-			p.connects(fmt.Sprint("a", i)).sends("GET /v1/state?slow", p.logins["ann"])
+			p.connect(fmt.Sprint("a", i)).send("GET /v1/state?slow", p.logins["ann"])
 		}
-		last := p.connects("a")
-		require.Equal(t, 200, last.asks("GET /v1/state", p.logins["ann"]))
-		last.sends("GET /v1/state?slow", p.logins["ann"])
-		require.Equal(t, 503, p.connects("a").asks("GET /v1/state", p.logins["ann"]))
-		require.Equal(t, 200, p.connects("a").asks("GET /livez", p.logins["ann"]))
-		require.Equal(t, 200, p.connects("a").asks("GET /v1/state", p.logins["ben"]))
+		last := p.connect("a")
+		require.Equal(t, 200, last.roundTrip("GET /v1/state", p.logins["ann"]))
+		last.send("GET /v1/state?slow", p.logins["ann"])
+		require.Equal(t, 503, p.connect("a").roundTrip("GET /v1/state", p.logins["ann"]))
+		require.Equal(t, 200, p.connect("a").roundTrip("GET /livez", p.logins["ann"]))
+		require.Equal(t, 200, p.connect("a").roundTrip("GET /v1/state", p.logins["ben"]))
 	})
 }
 
-func TestOnlyALoginEndsBeingAStranger(t *testing.T) {
-	playPort(t, portOptions{connections: 8, encrypted: true}, func(p *port) {
-		c := p.connects("a")
+func TestListener_ConnectionIsAnonymousUntilLogin(t *testing.T) {
+	withFixture(t, fixtureOptions{connections: 8, encrypted: true}, func(p *fixture) {
+		c := p.connect("a")
 		require.Equal(t, 1, p.held(quota.Anonymous, "a"), "before the handshake")
-		require.Equal(t, 200, c.asks("POST /v3/auth/authenticate"))
-		require.Equal(t, 200, c.asks("GET /health"))
-		require.Equal(t, 401, c.asks("GET /v1/state", p.logins["ann"]+"x"))
-		require.Equal(t, 401, c.asks("GET /v1/watch"))
+		require.Equal(t, 200, c.roundTrip("POST /v3/auth/authenticate"))
+		require.Equal(t, 200, c.roundTrip("GET /health"))
+		require.Equal(t, 401, c.roundTrip("GET /v1/state", p.logins["ann"]+"x"))
+		require.Equal(t, 401, c.roundTrip("GET /v1/watch"))
 		require.Equal(t, 1, p.held(quota.Anonymous, "a"))
-		require.Equal(t, 403, c.asks("POST /v1/switchover", p.logins["ann"]))
+		require.Equal(t, 403, c.roundTrip("POST /v1/switchover", p.logins["ann"]))
 		require.Equal(t, 1, p.held(quota.User, "ann"))
-		require.Equal(t, 200, c.asks("POST /v3/auth/authenticate"))
+		require.Equal(t, 200, c.roundTrip("POST /v3/auth/authenticate"))
 		require.Equal(t, 1, p.held(quota.Anonymous, "a"), "a user cannot send slow logins that are never displaced")
 	})
 }
 
-func TestSlowLoginsKeepNoOtherOut(t *testing.T) {
+func TestListener_SlowLoginsDoNotBlockOthers(t *testing.T) {
 	for _, addresses := range []int{1, 40} {
-		playPort(t, portOptions{connections: 8, encrypted: true}, func(p *port) {
-			user := p.connects("a")
-			require.Equal(t, 200, user.asks("GET /v1/state", p.logins["ann"]))
-			next, member := 0, p.connects("member")
+		withFixture(t, fixtureOptions{connections: 8, encrypted: true}, func(p *fixture) {
+			user := p.connect("a")
+			require.Equal(t, 200, user.roundTrip("GET /v1/state", p.logins["ann"]))
+			next, member := 0, p.connect("member")
 			attack := func(n int) {
 				for range n {
 					next++
-					c := p.connects(fmt.Sprint("stranger", next%addresses))
-					if next%4 == 0 { // The others do not even begin their handshake.
-						c.sends("POST /v3/auth/authenticate", "Transfer-Encoding: chunked")
+					c := p.connect(fmt.Sprint("stranger", next%addresses))
+					if next%4 == 0 { // The others do not even start the handshake.
+						c.send("POST /v3/auth/authenticate", "Transfer-Encoding: chunked")
 					}
 				}
 			}
 			attack(40)
-			replacement := p.connects("b")
+			replacement := p.connect("b")
 			attack(map[int]int{1: 40, 40: 6}[addresses])
 			require.EqualValues(t, 8+1, p.ledger.Used(quota.Connections))
-			require.Equal(t, 200, replacement.asks("GET /v1/state", p.logins["ben"]))
-			require.Equal(t, 200, member.asks("GET /livez"), "the host of a member is displaced last")
-			require.Equal(t, 200, user.asks("GET /v1/state", p.logins["ann"]))
-			require.Equal(t, 200, p.dials(p.keys("node").Dial).asks("GET /internal/heartbeat", asMember))
+			require.Equal(t, 200, replacement.roundTrip("GET /v1/state", p.logins["ben"]))
+			require.Equal(t, 200, member.roundTrip("GET /livez"), "the host of a member is displaced last")
+			require.Equal(t, 200, user.roundTrip("GET /v1/state", p.logins["ann"]))
+			require.Equal(t, 200, p.dialWith(p.keys("node").Dial).roundTrip("GET /internal/heartbeat", asMember))
 		})
 	}
 }
 
-// Many clients of one machine connect at the same time, as after a failover.
-func TestManyClientsOfOneMachine(t *testing.T) {
+// Many clients on one machine connect concurrently, as they do after a failover.
+func TestListener_ManyClientsFromOneAddress(t *testing.T) {
 	clients := testsize.Choose(30, 1000)
-	playPort(t, portOptions{connections: 2 * int64(clients), encrypted: true}, func(p *port) {
+	withFixture(t, fixtureOptions{connections: 2 * int64(clients), encrypted: true}, func(p *fixture) {
 		all := make([]*client, clients)
 		for i := range all {
-			all[i] = p.connects("a")
+			all[i] = p.connect("a")
 		}
 		statuses := make(chan int, clients)
 		for _, c := range all {
 			go func() {
 				_, _ = io.WriteString(c, "GET /v1/watch HTTP/1.1\r\nHost: localhost\r\n"+p.logins["ann"]+"\r\n\r\n")
-				statuses <- c.gets()
+				statuses <- c.readStatus()
 			}()
 		}
 		for range all {
@@ -156,39 +156,39 @@ func TestManyClientsOfOneMachine(t *testing.T) {
 	})
 }
 
-func TestForwardedRequestsDoNotCrowdOutHeartbeats(t *testing.T) {
-	playPort(t, portOptions{connections: 8, encrypted: true}, func(p *port) {
+func TestListener_ForwardedRequestsDoNotStarveHeartbeats(t *testing.T) {
+	withFixture(t, fixtureOptions{connections: 8, encrypted: true}, func(p *fixture) {
 		dial, forAnn := p.keys("node").Dial, access.HeaderUser+": ann"
-		pooled := p.dials(dial)
+		pooled := p.dialWith(dial)
 		require.Equal(t, 1, p.held(quota.Member, "node"), "after the handshake")
-		require.Equal(t, 200, pooled.asks("GET /v1/cluster", asMember, forAnn))
+		require.Equal(t, 200, pooled.roundTrip("GET /v1/cluster", asMember, forAnn))
 		for range 4 {
-			p.dials(dial).sends("GET /v1/events?slow", asMember, forAnn)
+			p.dialWith(dial).send("GET /v1/events?slow", asMember, forAnn)
 		}
-		require.Equal(t, 503, p.dials(dial).asks("GET /v1/events", asMember, forAnn))
-		require.Equal(t, 200, p.dials(dial).asks("GET /internal/heartbeat", asMember))
-		require.Equal(t, 200, pooled.asks("POST /internal/proposal", asMember))
+		require.Equal(t, 503, p.dialWith(dial).roundTrip("GET /v1/events", asMember, forAnn))
+		require.Equal(t, 200, p.dialWith(dial).roundTrip("GET /internal/heartbeat", asMember))
+		require.Equal(t, 200, pooled.roundTrip("POST /internal/proposal", asMember))
 	})
 }
 
-// What a handler has taken over counts until it is closed.
-func TestAnUpgradedConnectionIsNotIdle(t *testing.T) {
+// A hijacked connection is charged until it is closed.
+func TestListener_UpgradedConnectionIsNotIdle(t *testing.T) {
 	var upgraded net.Conn
 	hijack := func(w http.ResponseWriter, r *http.Request) {
 		if r.Header.Get("Upgrade") != "" {
 			upgraded, _, _ = http.NewResponseController(w).Hijack()
 		}
 	}
-	playPort(t, portOptions{connections: 2, handler: hijack}, func(p *port) {
-		p.connects("a").sends("GET /internal/rpc", asMember, "Upgrade: any")
+	withFixture(t, fixtureOptions{connections: 2, handler: hijack}, func(p *fixture) {
+		p.connect("a").send("GET /internal/rpc", asMember, "Upgrade: any")
 		require.NotNil(t, upgraded)
-		require.Equal(t, 503, p.connects("a").asks("GET /"))
+		require.Equal(t, 503, p.connect("a").roundTrip("GET /"))
 		require.NoError(t, upgraded.Close())
-		require.Equal(t, 200, p.connects("a").asks("GET /"))
+		require.Equal(t, 200, p.connect("a").roundTrip("GET /"))
 	})
 }
 
-// slowClosing accepts connections whose Close begins late, as when its goroutine is interrupted.
+// slowClosing accepts connections whose Close is delayed, as if its goroutine were preempted.
 type slowClosing struct{ net.Listener }
 
 func (s slowClosing) Accept() (net.Conn, error) {
@@ -203,41 +203,41 @@ func (c slowClose) Close() error {
 	return c.Conn.Close()
 }
 
-// Package net/http answers 200 for a handler that returns without an answer. A client would take
-// that for the success of its write.
-func TestARequestOnAClosingConnectionGetsNoAnswer(t *testing.T) {
-	for name, play := range map[string]func(*client, *connection){
-		"it arrives while an idle connection is closed": func(c *client, served *connection) {
+// Package net/http sends 200 if a handler returns without responding, which a client would mistake for a successful
+// write.
+func TestListener_NoResponseOnClosingConnection(t *testing.T) {
+	for name, scenario := range map[string]func(*client, *connection){
+		"request arrives during idle close": func(c *client, served *connection) {
 			require.Same(t, served, claimIdle([]*connection{served}))
-			c.sends("GET /")
+			c.send("GET /")
 		},
-		"it is pending": func(c *client, served *connection) {
-			c.sends("GET /?slow")
+		"request in flight": func(c *client, served *connection) {
+			c.send("GET /?slow")
 			go served.Close()
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			playPort(t, portOptions{connections: 8, wrap: func(ln net.Listener) net.Listener { return slowClosing{ln} }}, func(p *port) {
-				c := p.connects("a")
-				play(c, p.conns.byOwner[quota.Caller{Kind: quota.Address, Name: "a"}][0])
-				require.Zero(t, c.gets())
-				time.Sleep(time.Second) // for the slow closes
+			withFixture(t, fixtureOptions{connections: 8, wrap: func(ln net.Listener) net.Listener { return slowClosing{ln} }}, func(p *fixture) {
+				c := p.connect("a")
+				scenario(c, p.conns.byOwner[quota.Caller{Kind: quota.Address, Name: "a"}][0])
+				require.Zero(t, c.readStatus())
+				time.Sleep(time.Second) // wait for the delayed closes
 			})
 		})
 	}
 }
 
-// Without encryption, a member looks like the clients of its machine until its first request.
-func TestClientsOfItsMachineDoNotCloseTheNewConnectionOfAMember(t *testing.T) {
+// Without encryption, a member is indistinguishable from clients on its machine until its first request.
+func TestListener_ClientsDoNotEvictNewMemberConnection(t *testing.T) {
 	for _, busy := range []int{6, 7, 8} {
-		playPort(t, portOptions{connections: 16}, func(p *port) {
+		withFixture(t, fixtureOptions{connections: 16}, func(p *fixture) {
 			for range busy {
-				p.connects("a").sends("GET /?slow")
+				p.connect("a").send("GET /?slow")
 			}
-			member := p.connects("a")
+			member := p.connect("a")
 			time.Sleep(time.Millisecond)
-			p.connects("a").sends("GET /?slow")
-			require.Equal(t, 200, member.asks("GET /internal/heartbeat", asMember), busy)
+			p.connect("a").send("GET /?slow")
+			require.Equal(t, 200, member.roundTrip("GET /internal/heartbeat", asMember), busy)
 		})
 	}
 }

@@ -13,27 +13,27 @@ import (
 
 // After ann is removed, a connection is closed only if its latest login is hers.
 func TestRevocation_ClosesOnlyConnectionsOfLatestLogin(t *testing.T) {
-	playPort(t, portOptions{connections: 100, encrypted: true}, func(p *port) {
+	withFixture(t, fixtureOptions{connections: 100, encrypted: true}, func(p *fixture) {
 		const get = "GET /v1/state"
 		ann, ben, forwarded := p.logins["ann"], p.logins["ben"], access.HeaderUser+": ann"
-		idle, switched, late, anonymous := p.connects("a"), p.connects("b"), p.connects("c"), p.connects("d")
-		member := p.dials(p.keys("member").Dial)
+		idle, switched, late, anonymous := p.connect("a"), p.connect("b"), p.connect("c"), p.connect("d")
+		member := p.dialWith(p.keys("member").Dial)
 		for _, c := range []*client{idle, switched, late} {
-			require.Equal(p.t, http.StatusOK, c.asks(get, ann))
+			require.Equal(p.t, http.StatusOK, c.roundTrip(get, ann))
 		}
-		require.Equal(p.t, http.StatusOK, switched.asks(get, ben))
-		require.Equal(p.t, http.StatusOK, anonymous.asks("GET /livez"))
-		require.Equal(p.t, http.StatusOK, member.asks(get, asMember, forwarded))
+		require.Equal(p.t, http.StatusOK, switched.roundTrip(get, ben))
+		require.Equal(p.t, http.StatusOK, anonymous.roundTrip("GET /livez"))
+		require.Equal(p.t, http.StatusOK, member.roundTrip(get, asMember, forwarded))
 
 		p.conns.users.Set(protocol.Users{Version: 2, List: p.conns.users.List().List[1:]})
-		require.Equal(p.t, http.StatusUnauthorized, idle.asks(get, ann), "the error still arrives")
-		require.Equal(p.t, http.StatusOK, late.asks(get, ben))
+		require.Equal(p.t, http.StatusUnauthorized, idle.roundTrip(get, ann), "the error still arrives")
+		require.Equal(p.t, http.StatusOK, late.roundTrip(get, ben))
 		time.Sleep(2 * time.Second)
 
-		require.Zero(p.t, idle.asks(get, ben))
-		require.Equal(p.t, http.StatusOK, switched.asks(get, ben))
-		require.Equal(p.t, http.StatusOK, late.asks(get, ben))
-		require.Equal(p.t, http.StatusOK, anonymous.asks("GET /livez"))
-		require.Equal(p.t, http.StatusForbidden, member.asks(get, asMember, forwarded))
+		require.Zero(p.t, idle.roundTrip(get, ben))
+		require.Equal(p.t, http.StatusOK, switched.roundTrip(get, ben))
+		require.Equal(p.t, http.StatusOK, late.roundTrip(get, ben))
+		require.Equal(p.t, http.StatusOK, anonymous.roundTrip("GET /livez"))
+		require.Equal(p.t, http.StatusForbidden, member.roundTrip(get, asMember, forwarded))
 	})
 }

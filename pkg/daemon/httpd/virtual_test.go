@@ -10,7 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// drainedConn is a connection to an address, of which only the close counts.
+// drainedConn is a stub connection with a fixed local address. It records whether it was closed.
 type drainedConn struct {
 	net.Conn
 	at     netip.Addr
@@ -20,8 +20,8 @@ type drainedConn struct {
 func (c *drainedConn) LocalAddr() net.Addr { return &net.TCPAddr{IP: c.at.AsSlice(), Port: 80} }
 func (c *drainedConn) Close() error        { c.closed = true; return nil }
 
-// A request that arrives while the process does not run is unread, so its connection looks idle.
-func TestADrainDoesNotTakeItsOwnPauseForIdleClients(t *testing.T) {
+// A request that arrives while the process is paused remains unread, so its connection appears idle.
+func TestDrain_IgnoresProcessPause(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		conn := &drainedConn{at: netip.MustParseAddr("10.0.0.100")}
 		v := NewVirtualConns(conn.at)

@@ -13,7 +13,7 @@ import (
 	"understudy.example/pkg/webui"
 )
 
-// changesFixture is a history that grows, with the requests that a monitor has counted.
+// changesFixture holds a growing event history and a monitor's request counters.
 type changesFixture struct {
 	changes Changes
 	history registry.History
@@ -44,7 +44,7 @@ func (f *changesFixture) report(kind string, id protocol.MapID, epoch protocol.E
 	})
 }
 
-func TestTheWaitIsMeasuredOnceAllReportsAreDue(t *testing.T) {
+func TestChanges_MeasuresWaitOnceReportsAreDue(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := &changesFixture{count: tally.Count{Requests: 9, LongestUS: 25_001}}
 		f.promote(0, 2, "app1", "app2")
@@ -67,7 +67,7 @@ func TestTheWaitIsMeasuredOnceAllReportsAreDue(t *testing.T) {
 	})
 }
 
-func TestTheWordsForAWait(t *testing.T) {
+func TestChanges_FormatsWait(t *testing.T) {
 	for want, f := range map[string]*changesFixture{
 		"no client was waiting":        {},
 		"":                             {unknown: true},
@@ -83,7 +83,7 @@ func TestTheWordsForAWait(t *testing.T) {
 	}
 }
 
-func TestAPromotionWithoutAReportHasNoWait(t *testing.T) {
+func TestChanges_NoWaitWithoutReport(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := new(changesFixture)
 		f.promote(0, 2, "app1", "app2")
@@ -94,7 +94,7 @@ func TestAPromotionWithoutAReportHasNoWait(t *testing.T) {
 	})
 }
 
-func TestAForcedFailoverNeverSaysThatNothingWasLost(t *testing.T) {
+func TestChanges_ForcedFailoverReportsLoss(t *testing.T) {
 	for end, want := range map[string]string{
 		": at least 7 records are lost, and whatever was acknowledged later": "At least 7 writes were lost.",
 		": at least 0 records are lost, and whatever was acknowledged later": "Acknowledged writes may have been lost.",
@@ -110,7 +110,7 @@ func TestAForcedFailoverNeverSaysThatNothingWasLost(t *testing.T) {
 	}
 }
 
-func TestOnlyTheLastChangesAreKept(t *testing.T) {
+func TestChanges_RetainsOnlyLatest(t *testing.T) {
 	f := new(changesFixture)
 	for n := 1; n <= maxChanges+1; n++ {
 		f.promote(0, protocol.Epoch(n), "app1", "app2")
@@ -121,8 +121,8 @@ func TestOnlyTheLastChangesAreKept(t *testing.T) {
 	require.Empty(t, f.update())
 }
 
-// Otherwise the page would go on showing the failover before the adoption, which has lost nothing.
-func TestAnAdoptionThatMayLoseWritesIsAChange(t *testing.T) {
+// Otherwise the web UI would keep showing the lossless failover that preceded the registry rebuild.
+func TestChanges_IncludesLossyRebuild(t *testing.T) {
 	f := new(changesFixture)
 	rebuild := func(end string) []webui.Change {
 		f.add(registry.HistoryEvent{Kind: registry.KindRebuilt, Epoch: 9, Node: "app2", Detail: "heard: app2" + end})

@@ -27,7 +27,7 @@ func idOf(name string) (protocol.MapID, error) {
 	return 0, protocol.NoMap(name)
 }
 
-func askFor(ctx context.Context, h http.Handler, query string) *httptest.ResponseRecorder {
+func requestData(ctx context.Context, h http.Handler, query string) *httptest.ResponseRecorder {
 	w := httptest.NewRecorder()
 	h.ServeHTTP(w, httptest.NewRequestWithContext(ctx, http.MethodGet, webui.PathData+"?"+query, http.NoBody))
 	return w
@@ -35,7 +35,7 @@ func askFor(ctx context.Context, h http.Handler, query string) *httptest.Respons
 
 func dataOf(t *testing.T, m kv.Service, query string) (d Data) {
 	t.Helper()
-	w := askFor(t.Context(), NewDataReader(m, idOf, nil), "map=default&"+query)
+	w := requestData(t.Context(), NewDataReader(m, idOf, nil), "map=default&"+query)
 	require.Equal(t, http.StatusOK, w.Code, w.Body)
 	require.NoError(t, json.Unmarshal(w.Body.Bytes(), &d))
 	return d
@@ -50,7 +50,7 @@ func do(t *testing.T, m kv.Service, op kv.Op) kv.Revision {
 
 func put(key, value string) kv.Op { return kv.Op{Kind: kv.OpPut, Key: key, Value: value} }
 
-func TestTheListHasPages(t *testing.T) {
+func TestData_PaginatesList(t *testing.T) {
 	m := fakemap.New("app2")
 	do(t, m, put("\xff\x00", "\xfe\x01"))
 	for n := 1; n <= maxRows+1; n++ {
@@ -66,11 +66,11 @@ func TestTheListHasPages(t *testing.T) {
 		"map=none": 404, "map=default&key=base64:!": 400,
 		"map=default&prefix=" + strings.Repeat("k", kv.MaxKey): 200, "map=default&prefix=" + strings.Repeat("k", kv.MaxKey+1): 413,
 	} {
-		require.Equal(t, status, askFor(t.Context(), NewDataReader(m, idOf, nil), query).Code, query)
+		require.Equal(t, status, requestData(t.Context(), NewDataReader(m, idOf, nil), query).Code, query)
 	}
 }
 
-func TestAListOfLargeValuesEndsEarly(t *testing.T) {
+func TestData_LimitsListBytes(t *testing.T) {
 	m := fakemap.New("app2")
 	for i := range 4 {
 		do(t, m, put(fmt.Sprint(i), strings.Repeat("x", kv.MaxValue)))
@@ -80,7 +80,7 @@ func TestAListOfLargeValuesEndsEarly(t *testing.T) {
 	require.Equal(t, 1, d.More)
 }
 
-func TestValuesAreCut(t *testing.T) {
+func TestValueOf_Truncates(t *testing.T) {
 	for _, c := range []struct {
 		value, text string
 		cut         bool
@@ -98,7 +98,7 @@ func TestValuesAreCut(t *testing.T) {
 	}
 }
 
-func TestAKeyHasItsHistory(t *testing.T) {
+func TestData_IncludesKeyHistory(t *testing.T) {
 	m := fakemap.New("app1")
 	require.Equal(t, &Key{}, dataOf(t, m, "key=k").Open)
 	var last kv.Revision
@@ -121,7 +121,7 @@ func TestAKeyHasItsHistory(t *testing.T) {
 	require.True(t, k.Forgotten)
 }
 
-// noPrimary has a copy, and does not know the time of leases.
+// noPrimary serves reads from a replica, but blocks on lease queries.
 type noPrimary struct{ kv.Service }
 
 func (n noPrimary) Lease(ctx context.Context, _ *kv.LeaseRequest) (*kv.LeaseResult, error) {
@@ -129,7 +129,7 @@ func (n noPrimary) Lease(ctx context.Context, _ *kv.LeaseRequest) (*kv.LeaseResu
 	return nil, ctx.Err()
 }
 
-func TestOnlyTheTimeLeftNeedsAPrimary(t *testing.T) {
+func TestData_OnlyRemainingTTLNeedsPrimary(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m := fakemap.New("app1")
 		do(t, m, kv.Op{Kind: kv.OpPut, Key: "k", Value: "v", TTL: time.Minute})
@@ -141,7 +141,7 @@ func TestOnlyTheTimeLeftNeedsAPrimary(t *testing.T) {
 	})
 }
 
-func TestTheDataNeedsTheRightForItsMap(t *testing.T) {
+func TestData_RequiresMapPermission(t *testing.T) {
 	for _, right := range []protocol.Permission{protocol.MayRead, protocol.MayWrite} {
 		password, hash := access.NewPassword("ann")
 		guard := access.NewGuard()

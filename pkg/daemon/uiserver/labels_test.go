@@ -9,14 +9,14 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-func TestTheCauseAndTheDrawing(t *testing.T) {
+func TestStatus_CauseAndNodeLabels(t *testing.T) {
 	down := func(c *wire.Cluster, name string, ageMS int64) {
 		c.Nodes = append(c.Nodes, wire.NodeStatus{Name: name, State: protocol.StateUnreachable, HeartbeatAgeMS: ageMS})
 	}
 	for _, test := range []struct {
 		change  func(c *wire.Cluster)
 		cause   string
-		standby string // what the drawing says of app2
+		standby string // app2's label in the diagram
 	}{
 		{func(*wire.Cluster) {}, "", "standby: in sync"},
 		{func(c *wire.Cluster) { c.Nodes[1].State = protocol.StateUnreachable }, "app2 is down", "down: "},
@@ -48,11 +48,11 @@ func TestTheCauseAndTheDrawing(t *testing.T) {
 		require.Equal(t, test.cause, v.Cause)
 		require.Equal(t, "primary: serving", v.Nodes[0].Role+": "+v.Nodes[0].Doing)
 		require.Equal(t, test.standby, v.Nodes[1].Role+": "+v.Nodes[1].Doing)
-		require.Empty(t, NewStatus("m1", c, Permissions{Map: func(protocol.MapID) bool { return true }}).Cause, "it names machines")
+		require.Empty(t, NewStatus("m1", c, Permissions{Map: func(protocol.MapID) bool { return true }}).Cause, "the cause would reveal machine names")
 	}
 }
 
-func TestWritesFlowAlongTheChain(t *testing.T) {
+func TestStatus_SourcesFollowReplicationChain(t *testing.T) {
 	c := healthy(1)
 	c.Nodes = append(c.Nodes, wire.NodeStatus{Name: "app3", State: protocol.StateStandby})
 	for i, upstream := range []string{"", "", "app2"} {

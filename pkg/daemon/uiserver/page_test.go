@@ -13,7 +13,7 @@ import (
 	"understudy.example/pkg/webui"
 )
 
-func TestBrowsersGetThePage(t *testing.T) {
+func TestIndex_ServesHTMLToBrowsers(t *testing.T) {
 	index := Index(nil, func(w http.ResponseWriter, _ *http.Request) { _, _ = w.Write([]byte("text")) })
 	get := func(accept string) *httptest.ResponseRecorder {
 		r := httptest.NewRequestWithContext(t.Context(), http.MethodGet, Path, http.NoBody)
@@ -30,8 +30,8 @@ func TestBrowsersGetThePage(t *testing.T) {
 	require.Equal(t, "text", get("*/*").Body.String())
 }
 
-// Programs get the state of all maps at the same path.
-func TestProgramsNeedTheRightForAllMaps(t *testing.T) {
+// Non-browser clients receive the status of all maps at the same path.
+func TestIndex_TextRequiresAllMapsPermission(t *testing.T) {
 	password, hash := access.NewPassword("ann")
 	users := new(access.Users)
 	users.Set(protocol.Users{Version: 1, List: []protocol.User{{Name: "ann", Can: protocol.MayRead, Map: new(protocol.MapID(7)), Passwords: [][]byte{hash}}}})
@@ -48,7 +48,7 @@ func TestProgramsNeedTheRightForAllMaps(t *testing.T) {
 	}
 }
 
-func TestFiles(t *testing.T) {
+func TestServeFile(t *testing.T) {
 	get := func(path string) *httptest.ResponseRecorder {
 		w := httptest.NewRecorder()
 		webui.ServeFile(w, httptest.NewRequestWithContext(t.Context(), http.MethodGet, path, http.NoBody))

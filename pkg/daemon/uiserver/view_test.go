@@ -14,7 +14,7 @@ import (
 	"understudy.example/pkg/webui"
 )
 
-// healthy returns a cluster of two nodes with so many maps.
+// healthy returns a healthy two-node cluster with the given number of maps.
 func healthy(maps int) wire.Cluster {
 	c := wire.Cluster{Cluster: "c1", Leader: "m1", Settings: protocol.DefaultSettings(), Monitors: []wire.MonitorStatus{{Name: "m1", Reachable: true, Leader: true}}}
 	for i := range maps {
@@ -32,7 +32,7 @@ func healthy(maps int) wire.Cluster {
 	return c
 }
 
-func TestCertificatesAreProblemsFrom14DaysBeforeTheirEnd(t *testing.T) {
+func TestStatus_WarnsBeforeCertificateExpiry(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := healthy(1)
 		problems := func() []string { return NewStatus("m1", c, AllPermissions()).Problems }
@@ -48,8 +48,8 @@ func TestCertificatesAreProblemsFrom14DaysBeforeTheirEnd(t *testing.T) {
 	})
 }
 
-func TestSummary(t *testing.T) {
-	alone := func(c *wire.Cluster, i int) {
+func TestStatus_Summary(t *testing.T) {
+	dropStandby := func(c *wire.Cluster, i int) {
 		c.Maps[i].InSync = c.Maps[i].InSync[:1]
 		c.Maps[i].Failover = wire.FailoverStatus{Reason: "no other replica is in sync: only app1 holds every acknowledged write", Loss: "nothing as long as app1 returns with its disk"}
 	}
@@ -73,10 +73,10 @@ func TestSummary(t *testing.T) {
 			maps: 3, health: webui.Healthy,
 			summary: "All 3 maps are served. If the primary of any map failed now, another node would take over, and no acknowledged write would be lost.",
 		},
-		"one copy wanted": {
+		"replication factor 1": {
 			maps: 1, health: webui.Warning,
 			change: func(c *wire.Cluster) {
-				alone(c, 0)
+				dropStandby(c, 0)
 				c.Settings.ReplicationFactor = 1
 			},
 			summary: "app1 serves map default, but no failover is possible for it now.",
@@ -91,21 +91,21 @@ func TestSummary(t *testing.T) {
 		"the standby is down": {
 			maps: 1, health: webui.Warning,
 			change: func(c *wire.Cluster) {
-				alone(c, 0)
+				dropStandby(c, 0)
 				c.Nodes[1].State = protocol.StateUnreachable
 			},
 			summary: "app1 serves map default, but no failover is possible for it now.",
 		},
-		"some maps are alone": {
+		"some maps have no standby": {
 			maps: 9, health: webui.Warning,
 			change: func(c *wire.Cluster) {
 				for i := range 7 {
-					alone(c, i)
+					dropStandby(c, i)
 				}
 			},
 			summary: "All 9 maps are served, but no failover is possible for 7 of them now.",
 		},
-		"a copy is missing": {
+		"a replica is missing": {
 			maps: 2, health: webui.Warning,
 			change: func(c *wire.Cluster) {
 				c.Settings.ReplicationFactor = 3
@@ -119,10 +119,10 @@ func TestSummary(t *testing.T) {
 			},
 			summary: "1 of 2 maps has no primary that is known to serve.",
 		},
-		"too few copies to write": {
+		"too few replicas to write": {
 			maps: 1, health: webui.Failure,
 			change: func(c *wire.Cluster) {
-				alone(c, 0)
+				dropStandby(c, 0)
 				c.Settings.MinReplicas = 2
 			},
 			summary: "Map default rejects writes.",
@@ -142,7 +142,7 @@ func TestSummary(t *testing.T) {
 			},
 			summary: "No node has joined yet.",
 		},
-		"a new monitor in place of a lost one": {
+		"replacement for a lost monitor": {
 			maps: 1, health: webui.Failure,
 			change: func(c *wire.Cluster) {
 				c.Nodes, c.Maps[0] = nil, wire.MapStatus{Name: "default", Failover: wire.FailoverStatus{Reason: "app1 is foreign"}}
@@ -155,7 +155,7 @@ func TestSummary(t *testing.T) {
 			},
 			summary: "This monitor is new, and does not know the cluster whose data is on app1, app2.",
 		},
-		"a node of another cluster beside a map in use": {
+		"foreign node while a map is in use": {
 			maps: 1, health: webui.Warning,
 			change: func(c *wire.Cluster) {
 				c.Maps[0].Epoch = 1
@@ -168,7 +168,7 @@ func TestSummary(t *testing.T) {
 			health: webui.Failure, change: func(c *wire.Cluster) { c.Cluster = "" },
 			summary: "The state of the cluster is unknown.",
 		},
-		"before all monitors have answered": {
+		"before all monitors have responded": {
 			health: webui.Failure, change: func(c *wire.Cluster) {
 				c.Cluster, c.Unknown = "", "monitor m0 is in no cluster yet: monitor m2 has not answered yet"
 			},
@@ -201,7 +201,7 @@ func TestSummary(t *testing.T) {
 			},
 			summary: "app1 serves map default. If it failed now, app2 would take over, and no acknowledged write would be lost.",
 		},
-		"everything on one machine, to try it": {
+		"everything on loopback": {
 			maps: 1, health: webui.Healthy,
 			change: func(c *wire.Cluster) {
 				c.Monitors[0].Address, c.Nodes[0].Address = "127.0.0.1:8080", "127.0.0.1:8081"
@@ -216,14 +216,14 @@ func TestSummary(t *testing.T) {
 			},
 			summary: "All 3 maps are served. If the primary of any map failed now, another node would take over, and no acknowledged write would be lost.",
 		},
-		"a spare that keeps a copy": {
+		"a spare with a stray replica": {
 			maps: 3, health: webui.Warning,
 			change: func(c *wire.Cluster) {
 				c.Nodes[0].Maps = []wire.NodeMapStatus{{Name: "default"}, {Name: "map1", State: protocol.StateSpare}}
 			},
 			summary: "All 3 maps are served. If the primary of any map failed now, another node would take over, and no acknowledged write would be lost.",
 		},
-		"what an operator should know": {
+		"several warnings": {
 			maps: 1, health: webui.Warning,
 			change: func(c *wire.Cluster) {
 				c.Settings.Paused = true
@@ -252,8 +252,8 @@ func TestSummary(t *testing.T) {
 	}
 }
 
-func TestWhatAFailureWouldDo(t *testing.T) {
-	said := func(maps int, change func(c *wire.Cluster)) (all []string) {
+func TestStatus_PredictsNodeFailure(t *testing.T) {
+	predictions := func(maps int, change func(c *wire.Cluster)) (all []string) {
 		c := healthy(maps)
 		c.Nodes = append(c.Nodes, wire.NodeStatus{Name: "app3", State: protocol.StateSpare})
 		change(&c)
@@ -264,16 +264,16 @@ func TestWhatAFailureWouldDo(t *testing.T) {
 	}
 	standby := "It is not the primary of any map. Writes to its maps would pause briefly, until it is removed from their in-sync sets."
 	spare := "No request would wait: it has no in-sync replica."
-	require.Equal(t, []string{"app2 would take over map default, and no acknowledged write would be lost.", standby, spare}, said(1, func(*wire.Cluster) {}))
+	require.Equal(t, []string{"app2 would take over map default, and no acknowledged write would be lost.", standby, spare}, predictions(1, func(*wire.Cluster) {}))
 	require.Equal(t, []string{
 		"Other nodes would take over 2 maps, and no acknowledged write would be lost. No node would take over map map2, and requests would wait: app2 is down: start it again.", standby, spare,
-	}, said(3, func(c *wire.Cluster) {
+	}, predictions(3, func(c *wire.Cluster) {
 		c.Maps[2].Failover = wire.FailoverStatus{Reason: "app2 is down: start it again"}
 	}))
 }
 
-// A user with a right for one map sees that one, and no nodes.
-func TestAUserOfOneMapSeesNoOther(t *testing.T) {
+// A user with permission for one map sees only that map, and no nodes.
+func TestStatus_HidesOtherMapsFromMapUser(t *testing.T) {
 	c := healthy(3)
 	c.Settings.Paused = true
 	one := Permissions{Map: func(id protocol.MapID) bool { return id == 1 }}
@@ -288,7 +288,7 @@ func TestAUserOfOneMapSeesNoOther(t *testing.T) {
 	require.Equal(t, "There is no map that you may see.", NewStatus("m1", c, one).Summary)
 }
 
-func TestNewView_ShowsUnwritablePrimaryToUserOfItsMap(t *testing.T) {
+func TestStatus_ShowsUnwritablePrimaryToMapUser(t *testing.T) {
 	c := healthy(2)
 	c.Maps[1].Primary, c.Nodes[0].Disk.Full = "app2", true
 	viewFor := func(own protocol.MapID) webui.View {

@@ -11,7 +11,7 @@ import (
 	"understudy.example/pkg/sys/quota"
 )
 
-// observedWrites calls before for each transaction.
+// observedWrites calls before ahead of each transaction.
 type observedWrites struct {
 	kv.Service
 	before func()
@@ -22,7 +22,7 @@ func (o observedWrites) Txn(ctx context.Context, t *kv.Txn) (*kv.TxnResult, erro
 	return o.Service.Txn(ctx, t)
 }
 
-func TestAWriteIsChargedForItsEncodedForm(t *testing.T) {
+func TestQuota_ChargesEncodedWrite(t *testing.T) {
 	s, value := newChargedFixture(t), strings.Repeat("v", 10_000)
 	var charged int64
 	s.Service = observedWrites{s.Service, func() { charged = s.ledger.Used(quota.Bytes) }}

@@ -17,11 +17,12 @@ import (
 	"understudy.example/pkg/transport/web"
 )
 
-// chargedFixture charges its requests as package httpd does. Its only caller can have 8 MiB, and 7 for large requests.
+// chargedFixture charges requests like package httpd. Its only caller has a quota of 8 MiB, of which large requests may
+// use 7.
 type chargedFixture struct {
 	*fixture
 	ledger  *quota.Ledger
-	sending int64 // the most that was charged while an answer was written
+	sending int64 // peak charge while a response was being written
 }
 
 func newChargedFixture(t *testing.T, pairs ...string) *chargedFixture {
@@ -53,8 +54,8 @@ func (s sendingWriter) Write(b []byte) (int, error) {
 	return s.ResponseWriter.Write(b)
 }
 
-// A large body or answer waits for room, but not for ever. Small ones go on.
-func TestRequestsWaitForMemory(t *testing.T) {
+// Large bodies and responses wait for memory until a timeout. Small ones proceed.
+func TestQuota_LargeRequestsWaitForMemory(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		value := strings.Repeat("v", kv.MaxValue)
 		s := newChargedFixture(t, "large", value, "text", value[:10<<10])
@@ -62,7 +63,7 @@ func TestRequestsWaitForMemory(t *testing.T) {
 		require.NoError(t, other.TryAdd(quota.Bytes, 7<<20))
 		for _, r := range [][3]string{{"PUT", "/v1/kv/a", value}, {"GET", "/v1/kv/large"}, {"GET", "/v1/kv"}, {"GET", "/v1/state"}} {
 			began := time.Now()
-			rejected(t, s.do(r[0], r[1], r[2]), http.StatusServiceUnavailable, problem.Overloaded, "quota exceeded")
+			requireError(t, s.do(r[0], r[1], r[2]), http.StatusServiceUnavailable, problem.Overloaded, "quota exceeded")
 			require.Equal(t, quota.WaitTimeout, time.Since(began))
 		}
 		require.Equal(t, http.StatusNoContent, s.do("PUT", "/v1/kv/a", "small").Code)
@@ -71,11 +72,11 @@ func TestRequestsWaitForMemory(t *testing.T) {
 
 		time.AfterFunc(time.Second, other.Release)
 		require.Equal(t, http.StatusNoContent, s.do("PUT", "/v1/kv/a", value).Code)
-		require.Zero(t, s.ledger.Used(quota.Bytes), "all is given back")
+		require.Zero(t, s.ledger.Used(quota.Bytes), "all charges are released")
 	})
 }
 
-func TestAnswersAreChargedWhileTheyAreSent(t *testing.T) {
+func TestQuota_ChargesResponseWhileSending(t *testing.T) {
 	for _, size := range []int{1, 100 << 10} {
 		s := newChargedFixture(t, "a", strings.Repeat("v", size))
 		for _, target := range []string{"/v1/kv/a", "/v1/kv", "/v1/state", "/v1/state"} {
@@ -86,19 +87,20 @@ func TestAnswersAreChargedWhileTheyAreSent(t *testing.T) {
 	}
 }
 
-func TestAPatchIsChargedBeforeItIsDecoded(t *testing.T) {
+func TestQuota_ChargesPatchBeforeDecoding(t *testing.T) {
 	s := newChargedFixture(t)
 	var patch strings.Builder
 	for i := range 30_000 {
 		_, _ = fmt.Fprintf(&patch, `,"%d":""`, i)
 	}
-	rejected(t, s.do("PATCH", "/v1/state", `{"a":""`+patch.String()+"}"), http.StatusRequestEntityTooLarge, problem.TooLarge, "split it into smaller requests")
+	requireError(t, s.do("PATCH", "/v1/state", `{"a":""`+patch.String()+"}"), http.StatusRequestEntityTooLarge, problem.TooLarge, "split it into smaller requests")
 	require.Empty(t, s.writes)
 	require.Equal(t, http.StatusOK, s.do("PATCH", "/v1/state", `{"a":"`+strings.Repeat(`\",`, 30_000)+`"}`).Code, "this is one value")
 }
 
-// An answer that waits for room keeps no value meanwhile. So it has the value of the time when there is room.
-func TestAnAnswerThatWaitsForRoomIsReadAgain(t *testing.T) {
+// A response does not retain its value while it waits for memory, so it returns the value that is current after the
+// wait.
+func TestQuota_RereadsResponseAfterWaiting(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		for _, target := range []string{"/v1/kv/a", "/v1/kv", "/v1/state"} {
 			s := newChargedFixture(t, "a", strings.Repeat("old", kv.PageBytes))
@@ -114,8 +116,8 @@ func TestAnAnswerThatWaitsForRoomIsReadAgain(t *testing.T) {
 	})
 }
 
-// A watch waits for room for longer than a request, and then goes on with the event that it has dropped.
-func TestAWatchWaitsForRoom(t *testing.T) {
+// A watch waits for memory longer than a request does, and then resumes with the event that it dropped.
+func TestQuota_WatchWaitsForMemory(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		value := strings.Repeat("v", kv.PageBytes)
 		s := newChargedFixture(t, "a", "small", "b", value, "c", "small")

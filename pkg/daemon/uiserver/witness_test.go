@@ -23,7 +23,7 @@ func twoMachines() wire.Cluster {
 	return c
 }
 
-func TestTheSummaryWithABucket(t *testing.T) {
+func TestStatus_SummaryWithWitness(t *testing.T) {
 	const (
 		safe      = "app1 serves map default. If it failed now, app2 would take over, and no acknowledged write would be lost."
 		unreached = " cannot reach the bucket (no answer)"
@@ -34,14 +34,14 @@ func TestTheSummaryWithABucket(t *testing.T) {
 	for name, test := range map[string]struct {
 		change         func(c *wire.Cluster)
 		summary, cause string
-		why            string // the machine of app1 is needed
+		why            string // why app1's machine is critical
 	}{
-		"well": {change: func(*wire.Cluster) {}, summary: safe},
-		"the standby's monitor lacks the bucket": {
+		"healthy": {change: func(*wire.Cluster) {}, summary: safe},
+		"the standby's monitor cannot reach the bucket": {
 			change:  func(c *wire.Cluster) { c.Monitors[1].WitnessFault = "monitor m2" + unreached },
 			summary: needs("app1"), cause: "monitor m2 cannot use the bucket", why: "monitor m2 cannot use the bucket",
 		},
-		"the primary's monitor lacks the bucket": {
+		"the primary's monitor cannot reach the bucket": {
 			change: func(c *wire.Cluster) {
 				c.Monitors[0].WitnessFault, c.Monitors[2].Reachable = "monitor m1"+unreached, false
 			},
@@ -72,7 +72,7 @@ func TestTheSummaryWithABucket(t *testing.T) {
 			summary: needs("app1"), why: "no monitor runs on another machine",
 			cause: "app1 and m1, m2 are on the same machine",
 		},
-		"monitors on machines of their own": {
+		"monitors on dedicated machines": {
 			change: func(c *wire.Cluster) {
 				c.Monitors[0].Address, c.Monitors[1].Address, c.Monitors[1].Reachable = "10.0.0.3:8079", "10.0.0.4:8079", false
 			},
@@ -100,14 +100,14 @@ func TestTheSummaryWithABucket(t *testing.T) {
 	}
 }
 
-// Other processes are found at the addresses of the monitors, so the bucket must not be among them.
-func TestTheBucketIsNoProcessOfTheView(t *testing.T) {
+// The web UI contacts other processes at the monitors' addresses, so the bucket must not be listed as a monitor.
+func TestStatus_DoesNotListWitnessAsMonitor(t *testing.T) {
 	v := NewStatus("m1", twoMachines(), AllPermissions())
 	require.Len(t, v.Monitors, 2)
 	require.Equal(t, &webui.Bucket{Name: "vote", Reachable: true, InSync: []string{"m1", "m2"}}, v.Bucket)
 }
 
-func TestTheUserOfOneMapSeesALimitedFailover(t *testing.T) {
+func TestStatus_ShowsLimitedFailoverToMapUser(t *testing.T) {
 	c := twoMachines()
 	c.Monitors[1].Reachable = false
 	c.Maps[0].Failover.Possible, c.Maps[0].Failover.Reason = false, "not if its machine fails"

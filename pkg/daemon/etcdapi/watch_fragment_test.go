@@ -7,13 +7,13 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// etcd's Go client drops a message that comes between the fragments of another watch.
-func TestNothingComesBetweenFragments(t *testing.T) {
-	for _, room := range []int64{3 << 20, 50 << 20} {
-		atAMonitor(t, func(t *testing.T, s *fixture) {
+// etcd's Go client drops a message that arrives between the fragments of another watch.
+func TestWatch_FragmentsAreNotInterleaved(t *testing.T) {
+	for _, free := range []int64{3 << 20, 50 << 20} {
+		withMonitor(t, func(t *testing.T, s *fixture) {
 			const watches, keys = 3, 12
 			w := s.watchFilled(watches, true)
-			s.leaveRoom(room)
+			s.leaveFree(free)
 			s.fill(keys, 200<<10)
 			for i := 0; i < watches; {
 				first, err := w.Recv()
@@ -22,7 +22,7 @@ func TestNothingComesBetweenFragments(t *testing.T) {
 					continue
 				}
 				w.cancel(first.WatchId)
-				w.create(key("a"))
+				w.create(watchKey("a"))
 				seen := map[string]bool{}
 				for r := first; ; {
 					require.Equal(t, first.WatchId, r.WatchId)

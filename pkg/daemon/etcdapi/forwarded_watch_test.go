@@ -21,23 +21,23 @@ import (
 	"understudy.example/pkg/transport/rpc"
 )
 
-// atAMonitor is [inBubble] for a process that asks another one for the map. The pages that it receives are charged to
-// the same account as the answers that it makes of them.
-func atAMonitor(t *testing.T, f func(*testing.T, *fixture)) {
-	atAMonitorOf(t, func(s kv.Service) kv.Service { return s }, f)
+// withMonitor is like [withFixture], but the API forwards requests to another process. Received pages are charged to the
+// same account as the responses built from them.
+func withMonitor(t *testing.T, f func(*testing.T, *fixture)) {
+	withWrappedMonitor(t, func(s kv.Service) kv.Service { return s }, f)
 }
 
-// atAMonitorOf is [atAMonitor] with a primary that serves the map through wrap.
-func atAMonitorOf(t *testing.T, wrap func(kv.Service) kv.Service, f func(*testing.T, *fixture)) {
-	inBubble(t, func(t *testing.T, s *fixture) {
+// withWrappedMonitor is like [withMonitor], but wraps the primary's service with wrap.
+func withWrappedMonitor(t *testing.T, wrap func(kv.Service) kv.Service, f func(*testing.T, *fixture)) {
+	withFixture(t, func(t *testing.T, s *fixture) {
 		n := memnet.New(1)
-		ln, err := n.Host("10.0.0.2").Listen(t.Context(), view().Primary.Address)
+		ln, err := n.Host("10.0.0.2").Listen(t.Context(), testRoute().Primary.Address)
 		require.NoError(t, err)
 		serves := func(context.Context, protocol.MapID, bool) error { return nil }
 		calls := rpc.NewServer(rpc.Services{Local: wrap(s.data), Any: s.data, Serves: serves}, nil, zerolog.Nop())
 		primary := &http.Server{Handler: calls, ReadHeaderTimeout: time.Second}
 		client := reroute.New(reroute.Options{
-			Route: func() (reroute.Route, <-chan struct{}) { return *view(), nil },
+			Route: func() (reroute.Route, <-chan struct{}) { return *testRoute(), nil },
 			Dial:  n.Host("10.0.0.1").Dial, Ledger: s.api.opts.Ledger,
 		})
 		s.api.opts.Service = client
@@ -54,36 +54,36 @@ func atAMonitorOf(t *testing.T, wrap func(kv.Service) kv.Service, f func(*testin
 	})
 }
 
-// watchFilled opens a stream with so many watches of [filled]. It ends after a minute.
-func (f *fixture) watchFilled(watches int, fragments bool) stream {
+// watchFilled opens a stream with the given number of watches on [filledRange]. The stream times out after a minute.
+func (f *fixture) watchFilled(watches int, fragments bool) watchClient {
 	ctx, cancel := context.WithTimeout(f.t.Context(), time.Minute)
 	f.t.Cleanup(cancel)
 	raw, err := f.Watch(ctx)
 	require.NoError(f.t, err)
-	w := stream{f.t, raw}
+	w := watchClient{f.t, raw}
 	for range watches {
-		w.create(&pb.WatchCreateRequest{Key: filled().Key, RangeEnd: filled().RangeEnd, Fragment: fragments})
+		w.create(&pb.WatchCreateRequest{Key: filledRange().Key, RangeEnd: filledRange().RangeEnd, Fragment: fragments})
 		w.next()
 	}
 	return w
 }
 
-// leaveRoom fills the account of [root] but for so many bytes for large requests.
-func (f *fixture) leaveRoom(bytes int64) (release func()) {
+// leaveFree charges the account of [testCaller] until only bytes remain for large requests.
+func (f *fixture) leaveFree(bytes int64) (release func()) {
 	synctest.Wait()
-	return f.occupy(f.account(root).ForBulk(), quota.Bytes, bytes)
+	return f.occupy(f.account(testCaller).ForBulk(), quota.Bytes, bytes)
 }
 
-// The pages of the watches fill the account. Still each gets its revision, and in one message.
-func TestWatchesDoNotWaitForEachOthersPages(t *testing.T) {
+// Although their pages exhaust the quota, every watch receives the revision in a single message.
+func TestForwardedWatch_PagesDoNotDeadlock(t *testing.T) {
 	for keys, size := range map[int]int{1: 100 << 10, 4: 40 << 10} {
-		atAMonitor(t, func(t *testing.T, s *fixture) {
+		withMonitor(t, func(t *testing.T, s *fixture) {
 			const watches = 12
 			w := s.watchFilled(watches, false)
-			s.leaveRoom(800 << 10)
-			release := s.leaveRoom(0)
+			s.leaveFree(800 << 10)
+			release := s.leaveFree(0)
 			s.fill(keys, size)
-			time.Sleep(time.Second) // Then all watches wait for their first page.
+			time.Sleep(time.Second) // All watches now wait for their first page.
 			release()
 			for range watches {
 				r, err := w.Recv()
@@ -129,7 +129,7 @@ func TestIdleWatch_ReportsProgressOnDemand(t *testing.T) {
 		primary.Service = s
 		return primary
 	}
-	atAMonitorOf(t, wrap, func(t *testing.T, s *fixture) {
+	withWrappedMonitor(t, wrap, func(t *testing.T, s *fixture) {
 		write := func(seconds int) {
 			for range seconds {
 				_, err := s.data.Txn(t.Context(), &kv.Txn{Then: []kv.Op{{Kind: kv.OpPut, Key: "other"}}})
@@ -138,7 +138,7 @@ func TestIdleWatch_ReportsProgressOnDemand(t *testing.T) {
 			}
 		}
 		w := s.watch()
-		w.create(key("a"))
+		w.create(watchKey("a"))
 		require.Equal(t, "0@1 created", w.next())
 		synctest.Wait()
 		before := primary.waits.Load()
@@ -150,7 +150,7 @@ func TestIdleWatch_ReportsProgressOnDemand(t *testing.T) {
 		require.Equal(t, "-1@21", w.next())
 		require.Less(t, time.Since(start), time.Second)
 
-		r := key("b")
+		r := watchKey("b")
 		r.ProgressNotify = true
 		w.create(r)
 		require.Equal(t, "1@21 created", w.next())

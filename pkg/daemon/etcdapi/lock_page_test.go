@@ -9,7 +9,7 @@ import (
 	"understudy.example/pkg/kv"
 )
 
-// countedPages counts the pages that are not closed, and calls read after each read.
+// countedPages counts open pages, and calls read after each Range.
 type countedPages struct {
 	kv.Service
 	open int
@@ -26,11 +26,11 @@ func (c *countedPages) Range(ctx context.Context, r *kv.RangeRequest) (*kv.Range
 	return res, err
 }
 
-func TestALockThatIsGivenUpClosesItsPage(t *testing.T) {
-	queue(t, func(t *testing.T, q *queues) {
+func TestLock_CancelClosesPage(t *testing.T) {
+	withLockFixture(t, func(t *testing.T, q *lockFixture) {
 		q.put("l/1=")
-		ctx, giveUp := context.WithCancel(t.Context())
-		pages := &countedPages{Service: q.data, read: giveUp}
+		ctx, cancel := context.WithCancel(t.Context())
+		pages := &countedPages{Service: q.data, read: cancel}
 		q.api.opts.Service = pages
 		_, err := queueService{API: q.api}.enqueue(ctx, t.Context(), []byte("l"), 1, nil)
 		require.ErrorIs(t, err, context.Canceled)
