@@ -1,7 +1,7 @@
-// Command local runs a cluster on this machine. The monitors and nodes are child processes, and end with it.
+// Command local runs a cluster on this machine. The monitors and nodes are child processes and exit with it.
 //
-// This program only compiles the others, and then replaces itself with deploy/local/launcher, which has the flags
-// and runs the cluster. It imports few packages, so that go run starts it quickly.
+// It only compiles the other binaries and then execs deploy/local/launcher, which parses the flags and runs the
+// cluster. It has few imports so that go run starts it quickly.
 package main
 
 import (
@@ -20,8 +20,8 @@ import (
 
 func main() {
 	fmt.Fprintln(os.Stderr, "compiling: the first start takes a minute or two")
-	runtime.LockOSThread() // endWithGoRun applies to this thread, and survives exec
-	err := endWithGoRun()
+	runtime.LockOSThread() // exitWithGoRun applies to this thread, and survives exec
+	err := exitWithGoRun()
 	if err == nil {
 		err = launch()
 	}
@@ -29,7 +29,7 @@ func main() {
 	os.Exit(1)
 }
 
-// launch builds the programs and executes the launcher. It returns only after an error.
+// launch builds the binaries and execs the launcher. It returns only on error.
 func launch() error {
 	programs := []string{"./deploy/local/launcher", "./monitor", "./appnode", "./client"}
 	if wantsMemory(os.Args[1:]) {
@@ -50,9 +50,9 @@ func launch() error {
 	return nil
 }
 
-// wantsMemory reports whether the arguments contain the flag -memory. deploy/local/memory then runs in place of the
-// launcher, and nothing else is compiled. It is a separate program, because compiling it into this one would delay
-// the first line of output by a minute when the build cache is empty.
+// wantsMemory reports whether args contains the -memory flag, in which case only deploy/local/memory is compiled and
+// run. That is a separate binary because linking it into this one would delay the first output by a minute with a cold
+// build cache.
 func wantsMemory(args []string) bool {
 	return slices.ContainsFunc(args, func(arg string) bool {
 		name, _, _ := strings.Cut(arg, "=")

@@ -2,5 +2,5 @@
 
 package main
 
-// endWithGoRun does nothing on this system. If go run is killed, the user must stop this process too.
-func endWithGoRun() error { return nil }
+// exitWithGoRun is a no-op on this platform. If go run is killed, the user must stop this process separately.
+func exitWithGoRun() error { return nil }

@@ -6,6 +6,6 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestTyingToGoRunDoesNoHarm(t *testing.T) {
-	require.NoError(t, endWithGoRun())
+func TestExitWithGoRun_Succeeds(t *testing.T) {
+	require.NoError(t, exitWithGoRun())
 }

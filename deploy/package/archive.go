@@ -14,8 +14,8 @@ import (
 	"time"
 )
 
-// writeArchive packs a tree into a .tar.gz file, below a top directory called name. All files belong to root and
-// have the time modTime, so that the result does not depend on who builds it, or when.
+// writeArchive writes t to a .tar.gz file under the top-level directory name. For reproducibility, all files are owned
+// by root and have the modification time modTime.
 func writeArchive(file string, t tree, name string, modTime time.Time) (err error) {
 	out, err := os.Create(file)
 	if err != nil {
@@ -61,7 +61,7 @@ func copyFile(to io.Writer, path string) error {
 	return err
 }
 
-// writeSums writes the file SHA256SUMS to dir, in the format of sha256sum -c, and returns its path.
+// writeSums writes SHA256SUMS to dir in sha256sum format and returns its path.
 func writeSums(dir string, files []string) (string, error) {
 	var text bytes.Buffer
 	for _, file := range files {

@@ -10,13 +10,13 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// clientWrites makes the backups of fakeClient have this text, and end with this exit code.
-func clientWrites(t *testing.T, text, code string) {
+// setBackupResult sets the backup contents and exit code produced by fakeClient.
+func setBackupResult(t *testing.T, text, code string) {
 	t.Setenv("FAKE_TEXT", text)
 	t.Setenv("FAKE_CODE", code)
 }
 
-func TestTheDailyBackupBoundsIncompleteFiles(t *testing.T) {
+func TestDailyBackup_PrunesIncompleteFiles(t *testing.T) {
 	fakeClient(t)
 	dir := t.TempDir()
 	for day := 1; day <= 9; day++ {
@@ -25,26 +25,26 @@ func TestTheDailyBackupBoundsIncompleteFiles(t *testing.T) {
 			require.NoError(t, tree(dir).write(fmt.Sprintf("incomplete-1999010%dT0%d0000Z.jsonl", day, hour), text, 0o600))
 		}
 	}
-	clientWrites(t, "some", "1")
+	setBackupResult(t, "some", "1")
 	require.Error(t, exec.CommandContext(t.Context(), "sh", "backup.sh", dir).Run())
 	require.Regexp(t, `^(daily-1998\w+.jsonl\n){9}(incomplete-1999010[14-9]T01\w+.jsonl\n){7}incomplete-2\w+.jsonl\n$`,
 		run(t, dir, "ls"))
 
-	clientWrites(t, "", "0")
-	young := "incomplete-" + time.Now().Add(-167*time.Hour).UTC().Format("20060102T150405Z") + ".jsonl"
-	require.NoError(t, tree(dir).write(young, "", 0o600))
+	setBackupResult(t, "", "0")
+	recent := "incomplete-" + time.Now().Add(-167*time.Hour).UTC().Format("20060102T150405Z") + ".jsonl"
+	require.NoError(t, tree(dir).write(recent, "", 0o600))
 	run(t, "", "sh", "backup.sh", dir)
-	require.Regexp(t, `^(daily-\w+.jsonl\n){7}`+young+`\n(incomplete-2\w+.jsonl\n)?$`, run(t, dir, "ls"))
+	require.Regexp(t, `^(daily-\w+.jsonl\n){7}`+recent+`\n(incomplete-2\w+.jsonl\n)?$`, run(t, dir, "ls"))
 }
 
-func TestTheDailyBackupBoundsFilesThatFailTheCheck(t *testing.T) {
+func TestDailyBackup_PrunesCorruptFiles(t *testing.T) {
 	fakeClient(t)
 	for text, days := range map[string]string{"": "3456789", "damaged": "23456789"} {
 		dir := t.TempDir()
 		for _, day := range "123456789" {
 			require.NoError(t, tree(dir).write("daily-1999010"+string(day)+"T000000Z.jsonl", "damaged", 0o600))
 		}
-		clientWrites(t, text, "0")
+		setBackupResult(t, text, "0")
 		run(t, "", "sh", "backup.sh", dir)
 		require.Regexp(t, fmt.Sprintf(`^(daily-1999010[%s]\w+.jsonl\n){%d}daily-2\w+.jsonl\n$`, days, len(days)), run(t, dir, "ls"))
 	}

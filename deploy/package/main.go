@@ -1,8 +1,8 @@
-// Command package builds the files of a release: an archive and a Debian package for each architecture, and
-// SHA256SUMS. The build is reproducible: the same source gives the same bytes.
+// Command package builds the release artifacts: an archive and a Debian package per architecture, and SHA256SUMS. The
+// build is reproducible.
 //
-// For each architecture it first writes all installed files to a temporary directory (tree.go), and then packs that
-// directory in both formats.
+// For each architecture, it stages the installed files in a temporary directory (tree.go) and then packs that directory
+// in both formats.
 package main
 
 import (
@@ -25,7 +25,7 @@ func main() {
 	flag.StringVar(&o.version, "version", "",
 		"build a release with this version (default: the commit's tag, or else the last release with +dev)")
 	flag.StringVar(&o.out, "out", "dist", "`directory` for the packages")
-	arch := flag.String("arch", hostArch(), "architectures, separated by commas; a release has amd64,arm64,armhf")
+	arch := flag.String("arch", hostArch(), "comma-separated architectures; releases use amd64,arm64,armhf")
 	flag.Parse()
 	o.arch = strings.Split(*arch, ",")
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt)
@@ -46,16 +46,16 @@ func hostArch() string {
 	return runtime.GOARCH
 }
 
-// options say what is built.
+// options configures a build.
 type options struct {
-	root    string // of the repository
-	version string // if it is empty, that of the source
-	out     string // the directory for the results
+	root    string // repository root
+	version string // derived from the source if empty
+	out     string // output directory
 	arch    []string
-	debian  bool // whether to build Debian packages beside the archives
+	debian  bool // also build Debian packages
 }
 
-// build writes all archives, packages and checksums, and returns the paths of these files.
+// build writes all archives, packages and checksums, and returns their paths.
 func (o options) build(ctx context.Context) (files []string, err error) {
 	if o.version == "" {
 		if o.version, err = o.sourceVersion(ctx); err != nil {
@@ -95,12 +95,12 @@ func (o options) build(ctx context.Context) (files []string, err error) {
 	return append(files, sums), err
 }
 
-// nfpm is the tool that writes Debian packages. It is started with go run, so that it appears in no go.mod.
+// nfpm is the tool that builds Debian packages. It is invoked with go run to keep it out of go.mod.
 const nfpm = "github.com/goreleaser/nfpm/v2/cmd/nfpm@v2.48.0"
 
-// writeDebian writes the Debian package of a tree.
+// writeDebian writes t as a Debian package.
 func (o options) writeDebian(ctx context.Context, file string, t tree, arch string, modTime time.Time) error {
-	work := string(t) + ".debian" // beside the tree
+	work := string(t) + ".debian" // sibling of the tree
 	if err := os.CopyFS(work, sources); err != nil {
 		return err
 	}
@@ -119,8 +119,8 @@ func (o options) writeDebian(ctx context.Context, file string, t tree, arch stri
 	return cmd.Run()
 }
 
-// commitTime returns the time of the newest commit, or the Unix epoch if there is no repository. All packed files
-// get this time, which keeps the build reproducible.
+// commitTime returns the time of the latest commit, or the Unix epoch outside a repository. It is used as the
+// modification time of all packaged files to keep the build reproducible.
 func (o options) commitTime(ctx context.Context) time.Time {
 	text, _ := o.command(ctx, "git", "log", "-1", "--format=%ct").Output()
 	seconds, _ := strconv.ParseInt(strings.TrimSpace(string(text)), 10, 64)

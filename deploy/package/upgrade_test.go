@@ -10,7 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// dpkgRoot is a directory into which the real dpkg installs. The scripts of a package find it in DPKG_ROOT.
+// dpkgRoot is an installation root for the real dpkg. Maintainer scripts find it in DPKG_ROOT.
 type dpkgRoot struct {
 	t   *testing.T
 	dir string
@@ -20,13 +20,13 @@ func newDpkgRoot(t *testing.T) dpkgRoot {
 	t.Helper()
 	r := dpkgRoot{t, t.TempDir()}
 	require.NoError(t, tree(r.dir).write("var/lib/dpkg/status", "", 0o644))
-	for _, program := range []string{"useradd", "systemctl"} { // The real ones would change this machine.
+	for _, program := range []string{"useradd", "systemctl"} { // The real commands would modify this machine.
 		require.NoError(t, tree(r.dir).write("stubs/"+program, "#!/bin/sh\n", 0o755))
 	}
 	return r
 }
 
-// dpkg returns what dpkg prints. A question makes it fail, because it has no input, and no answer is configured.
+// dpkg runs dpkg and returns its output. Any prompt fails the test, because there is no input and no default choice.
 func (r dpkgRoot) dpkg(args ...string) string {
 	r.t.Helper()
 	cmd := exec.CommandContext(r.t.Context(), "dpkg", append([]string{
@@ -39,7 +39,7 @@ func (r dpkgRoot) dpkg(args ...string) string {
 	return string(text)
 }
 
-// settings returns the files in /etc/understudy, which must be hidden from other users.
+// settings returns the files in /etc/understudy, and checks that they are not world-readable.
 func (r dpkgRoot) settings() map[string]string {
 	r.t.Helper()
 	files, err := filepath.Glob(filepath.Join(r.dir, "etc/understudy/*"))
@@ -59,7 +59,7 @@ func (r dpkgRoot) edit(name, text string) {
 	require.NoError(r.t, tree(r.dir).write("etc/understudy/"+name, text, 0o640))
 }
 
-// pack returns a Debian package with the files of dir, and the given version.
+// pack builds a Debian package with the given version from the files in dir.
 func pack(t *testing.T, dir, version string) string {
 	t.Helper()
 	control := "Package: understudy\nVersion: " + version + "\nArchitecture: all\nMaintainer: test\nDescription: test\n"
@@ -70,14 +70,15 @@ func pack(t *testing.T, dir, version string) string {
 	return file
 }
 
-// upgrades installs the Debian package that is unpacked in u, beside a later version. It changes u.
+// upgrades tests upgrading and downgrading between the Debian package extracted in u and a later version. It modifies
+// u.
 func (u unpacked) upgrades(t *testing.T) {
-	require.NoError(t, os.RemoveAll(filepath.Join(u.dir, "usr/bin"))) // Unpacking the programs takes seconds.
+	require.NoError(t, os.RemoveAll(filepath.Join(u.dir, "usr/bin"))) // Unpacking the binaries takes seconds.
 	templates := map[string]string{}
 	for _, name := range []string{"monitor.env", "node.env"} {
 		templates[name] = u.read(t, "usr/share/understudy/"+name)
 	}
-	present := pack(t, u.dir, "1.2.3")
+	current := pack(t, u.dir, "1.2.3")
 	for name, text := range templates {
 		require.NoError(t, tree(u.dir).write("usr/share/understudy/"+name, text+"#UNDERSTUDY_NEW=\n", 0o644))
 	}
@@ -85,16 +86,16 @@ func (u unpacked) upgrades(t *testing.T) {
 
 	t.Run("edited files", func(t *testing.T) {
 		r := newDpkgRoot(t)
-		r.dpkg("--install", present)
-		r.edit("node.env", "UNDERSTUDY_NAME=app1\n") // monitor.env stays as it was installed.
+		r.dpkg("--install", current)
+		r.edit("node.env", "UNDERSTUDY_NAME=app1\n") // monitor.env is left unmodified.
 		r.edit("secret", "secret")
 		want := r.settings()
 		for i, step := range [][]string{
-			{"--install", present},
+			{"--install", current},
 			{"--install", next},
-			{"--install", present},
+			{"--install", current},
 			{"--remove", "understudy"},
-			{"--install", present},
+			{"--install", current},
 		} {
 			require.NotContains(t, r.dpkg(step...), "understudy init", "step %d", i)
 			require.Equal(t, want, r.settings(), "step %d", i)
@@ -104,10 +105,10 @@ func (u unpacked) upgrades(t *testing.T) {
 	})
 	t.Run("missing files", func(t *testing.T) {
 		r := newDpkgRoot(t)
-		require.Regexp(t, "understudy init.*understudy join'", r.dpkg("--install", present))
+		require.Regexp(t, "understudy init.*understudy join'", r.dpkg("--install", current))
 		require.Equal(t, templates, r.settings())
 		require.NoError(t, os.Remove(filepath.Join(r.dir, "etc/understudy/node.env")))
-		r.dpkg("--install", present)
+		r.dpkg("--install", current)
 		require.Equal(t, templates, r.settings())
 		r.dpkg("--purge", "understudy")
 		require.NoDirExists(t, filepath.Join(r.dir, "etc/understudy"))

@@ -12,19 +12,19 @@ import (
 	"strings"
 )
 
-// lastRelease is the version of the newest release, for a source that came without tags.
+// lastRelease is the latest released version. It is the fallback for source trees without tags.
 const lastRelease = "0.2.0"
 
-// releaseTag matches the tag of a release, such as v0.2.0. The v may be missing.
+// releaseTag matches a release tag such as v0.2.0. The v is optional.
 var releaseTag = regexp.MustCompile(`(?m)^v?(\d+\.\d+\.\d+)$`)
 
-// sourceVersion returns the version of the source. That of a release's commit without changes is its tag.
+// sourceVersion returns the version of the source tree. A clean checkout of a release uses its tag.
 //
-// Any other source gets a version such as 0.2.0+dev.20261226.202500.g2351351: the release before it, and the time and
-// hash of the commit. Changes that are not committed add ".dirty". dpkg sorts such a version above that release, below
-// every later one, and by the time of the commit.
+// Any other tree gets a version such as 0.2.0+dev.20261226.202500.g2351351, made of the preceding release and the
+// commit's time and hash. Uncommitted changes append ".dirty". dpkg orders such versions by commit time, after that
+// release and before any later one.
 func (o options) sourceVersion(ctx context.Context) (string, error) {
-	// An archive of the source may be inside another repository, which git would find.
+	// An extracted source archive may be inside another repository, which git would pick up.
 	if _, err := os.Stat(filepath.Join(o.root, ".git")); err != nil {
 		return lastRelease + "+dev", nil
 	}
@@ -37,7 +37,7 @@ func (o options) sourceVersion(ctx context.Context) (string, error) {
 	} {
 		text, err := o.command(ctx, "git", args...).Output()
 		if err != nil {
-			return "", fmt.Errorf("git %s failed, so name the version with -version: %w", args[0], err)
+			return "", fmt.Errorf("git %s failed, so specify the version with -version: %w", args[0], err)
 		}
 		*result = string(text)
 	}
@@ -52,7 +52,7 @@ func (o options) sourceVersion(ctx context.Context) (string, error) {
 	return version, nil
 }
 
-// latestRelease returns the highest version in a list with one tag in each line, or "" if none is of a release.
+// latestRelease returns the highest release version among newline-separated tags, or "" if there is none.
 func latestRelease(tags string) string {
 	latest := ""
 	for _, tag := range releaseTag.FindAllStringSubmatch(tags, -1) {

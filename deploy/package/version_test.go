@@ -11,10 +11,10 @@ import (
 	"understudy.example/pkg/testkit/testsize"
 )
 
-func TestOnlyATaggedCommitWithoutChangesIsARelease(t *testing.T) {
+func TestSourceVersion_ReleaseRequiresCleanTaggedCommit(t *testing.T) {
 	testsize.FullOnly(t)
-	needs(t, "git", "git")
-	needs(t, "dpkg", "dpkg")
+	requireProgram(t, "git", "git")
+	requireProgram(t, "dpkg", "dpkg")
 	t.Setenv("GIT_CONFIG_GLOBAL", os.DevNull)
 	o := options{root: t.TempDir()}
 	git := func(args ...string) {
@@ -25,8 +25,8 @@ func TestOnlyATaggedCommitWithoutChangesIsARelease(t *testing.T) {
 		git("commit", "--allow-empty", "-m", "a")
 	}
 	previous := lastRelease
-	// follows checks the present version, and that dpkg takes it for an upgrade from the one before.
-	follows := func(pattern string) {
+	// follows checks the current version, and that dpkg treats it as an upgrade from the previous one.
+	requireUpgrade := func(pattern string) {
 		t.Helper()
 		version, err := o.sourceVersion(t.Context())
 		require.NoError(t, err)
@@ -37,23 +37,23 @@ func TestOnlyATaggedCommitWithoutChangesIsARelease(t *testing.T) {
 	}
 	dev := regexp.QuoteMeta(lastRelease + "+dev")
 
-	follows(dev)
+	requireUpgrade(dev)
 	git("init")
 	commit("2030-01-02T23:04:05Z")
 	git("tag", "v99.0.0-try")
-	follows(dev + `\.20300102\.230405\.g[0-9a-f]{7}`)
+	requireUpgrade(dev + `\.20300102\.230405\.g[0-9a-f]{7}`)
 	commit("2030-01-03T00:00:01Z")
-	follows(dev + `\.20300103\.000001\.g[0-9a-f]{7}`)
+	requireUpgrade(dev + `\.20300103\.000001\.g[0-9a-f]{7}`)
 	git("tag", "90.9.0")
-	follows(`90\.9\.0`)
+	requireUpgrade(`90\.9\.0`)
 	require.NoError(t, tree(o.root).write("new.go", "", 0o600))
-	follows(`90\.9\.0\+dev\.20300103\.000001\.g[0-9a-f]{7}\.dirty`)
+	requireUpgrade(`90\.9\.0\+dev\.20300103\.000001\.g[0-9a-f]{7}\.dirty`)
 	git("add", "new.go")
 	commit("2030-01-04T00:00:00Z")
-	follows(`90\.9\.0\+dev\.20300104\.000000\.g[0-9a-f]{7}`)
+	requireUpgrade(`90\.9\.0\+dev\.20300104\.000000\.g[0-9a-f]{7}`)
 	run(t, "", "dpkg", "--compare-versions", previous, "lt", "90.9.1~rc1")
 	git("tag", "-a", "-m", "a", "v90.10.0")
-	follows(`90\.10\.0`)
+	requireUpgrade(`90\.10\.0`)
 	commit("2030-01-05T00:00:00Z")
-	follows(`90\.10\.0\+dev\..*`)
+	requireUpgrade(`90\.10\.0\+dev\..*`)
 }

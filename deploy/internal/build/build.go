@@ -1,8 +1,8 @@
-// Package build compiles the programs of this repository, for deploy/local, the packages and the tests. [Programs]
-// builds the working tree, and [Commit] builds an earlier release.
+// Package build compiles this repository's binaries for deploy/local, packaging and tests. [Programs] builds the
+// working tree, and [Commit] builds an earlier release.
 //
-// The package imports only the standard library, so that go run ./deploy/local prints its first line quickly even
-// with an empty build cache.
+// The package imports only the standard library, so that go run ./deploy/local prints its first line quickly even with
+// a cold build cache.
 package build
 
 import (
@@ -15,11 +15,11 @@ import (
 	"strings"
 )
 
-// Programs compiles main packages and returns the directory of the binaries. The packages are named relative to the
-// root of the workspace, such as "./monitor". The output of the go command goes to standard error.
+// Programs compiles the given main packages and returns the directory containing the binaries. Package paths are
+// relative to the workspace root, such as "./monitor". The go command's output is written to standard error.
 //
-// The directory is .understudy/bin in that root. It is kept, so that unchanged programs are not linked again.
-// Several processes may call Programs at once: a file lock makes them build one after the other.
+// Binaries are cached in .understudy/bin under the workspace root, so unchanged ones are not relinked. Concurrent
+// calls, including calls from other processes, are serialized by a file lock.
 func Programs(ctx context.Context, packages ...string) (dir string, err error) {
 	root, err := workspace(ctx)
 	if err != nil {
@@ -27,14 +27,14 @@ func Programs(ctx context.Context, packages ...string) (dir string, err error) {
 	}
 	dir = filepath.Join(root, ".understudy", "bin")
 	if err := os.MkdirAll(dir, 0o755); err != nil {
-		return "", fmt.Errorf("make a directory for the binaries: %w", err)
+		return "", fmt.Errorf("create binary directory: %w", err)
 	}
 	unlock, err := lock(filepath.Join(dir, ".lock"))
 	if err != nil {
-		return "", fmt.Errorf("lock the directory of the binaries: %w", err)
+		return "", fmt.Errorf("lock binary directory: %w", err)
 	}
 	defer unlock()
-	// Without -buildvcs=false, each new commit would cause all programs to be linked again.
+	// Without -buildvcs=false, every commit would relink all binaries.
 	args := append([]string{"build", "-buildvcs=false", "-o", dir + string(filepath.Separator)}, packages...)
 	cmd := exec.CommandContext(ctx, "go", args...)
 	cmd.Dir = root
@@ -45,15 +45,15 @@ func Programs(ctx context.Context, packages ...string) (dir string, err error) {
 	return dir, nil
 }
 
-// workspace finds the directory of the go.work file.
+// workspace returns the directory containing go.work.
 func workspace(ctx context.Context) (string, error) {
 	out, err := exec.CommandContext(ctx, "go", "env", "GOWORK").Output()
 	if err != nil {
-		return "", fmt.Errorf("ask the go command for the workspace: %w", err)
+		return "", fmt.Errorf("locate workspace: %w", err)
 	}
 	file := strings.TrimSpace(string(out))
 	if file == "" || file == "off" {
-		return "", errors.New("there is no go.work file here: run this inside the repository")
+		return "", errors.New("go.work not found: run this inside the repository")
 	}
 	return filepath.Dir(file), nil
 }

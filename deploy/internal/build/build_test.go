@@ -8,13 +8,13 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestWorkspaceAndLock(t *testing.T) {
+func TestBuild_FindsWorkspaceAndLocks(t *testing.T) {
 	root, err := workspace(t.Context())
 	require.NoError(t, err)
 	require.FileExists(t, filepath.Join(root, "go.work"))
 	t.Setenv("GOWORK", "off")
 	_, err = workspace(t.Context())
-	require.EqualError(t, err, "there is no go.work file here: run this inside the repository")
+	require.EqualError(t, err, "go.work not found: run this inside the repository")
 
 	file := filepath.Join(t.TempDir(), "lock")
 	unlock, err := lock(file)
@@ -29,7 +29,7 @@ func TestWorkspaceAndLock(t *testing.T) {
 	}()
 	select {
 	case <-second:
-		t.Fatal("two hold the lock")
+		t.Fatal("lock acquired twice")
 	case <-time.After(20 * time.Millisecond):
 	}
 	unlock()

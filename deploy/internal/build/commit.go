@@ -11,12 +11,12 @@ import (
 	"strings"
 )
 
-// ErrNoHistory means that the source came without earlier commits.
-var ErrNoHistory = errors.New("this source is an archive or a shallow clone, without earlier commits: use a full git clone")
+// ErrNoHistory is returned when the source tree has no Git history.
+var ErrNoHistory = errors.New("source tree is an archive or a shallow clone without history: use a full git clone")
 
-// Commit is like [Programs], but builds an earlier commit, given by its full hash. The programs report the hash as
-// their version. They are kept in .understudy/HASH, and are built only once. Commit returns [ErrNoHistory] if the
-// source is an archive, or a shallow clone that lacks the commit.
+// Commit is like [Programs], but builds the commit with the given full hash. The binaries report the hash as their
+// version, and are cached in .understudy/HASH. Commit returns [ErrNoHistory] if the source tree is an archive or a
+// shallow clone that lacks the commit.
 func Commit(ctx context.Context, hash string, packages ...string) (dir string, err error) {
 	root, err := workspace(ctx)
 	if err != nil {
@@ -27,11 +27,11 @@ func Commit(ctx context.Context, hash string, packages ...string) (dir string, e
 	}
 	dir = filepath.Join(root, ".understudy", hash)
 	if err := os.MkdirAll(dir, 0o755); err != nil {
-		return "", fmt.Errorf("make a directory for the binaries: %w", err)
+		return "", fmt.Errorf("create binary directory: %w", err)
 	}
 	unlock, err := lock(filepath.Join(dir, ".lock"))
 	if err != nil {
-		return "", fmt.Errorf("lock the directory of the binaries: %w", err)
+		return "", fmt.Errorf("lock binary directory: %w", err)
 	}
 	defer unlock()
 	marker, wanted := filepath.Join(dir, ".built"), strings.Join(packages, " ")
@@ -47,7 +47,7 @@ func Commit(ctx context.Context, hash string, packages ...string) (dir string, e
 // findCommit returns an error unless the repository at root contains the commit.
 func findCommit(ctx context.Context, root, hash string) error {
 	if !regexp.MustCompile(`^[0-9a-f]{40}$`).MatchString(hash) {
-		return fmt.Errorf("%q is no hash of a commit: write all 40 digits", hash)
+		return fmt.Errorf("invalid commit hash %q: use all 40 hex digits", hash)
 	}
 	if _, err := os.Stat(filepath.Join(root, ".git")); err != nil {
 		return ErrNoHistory
@@ -59,11 +59,11 @@ func findCommit(ctx context.Context, root, hash string) error {
 	if shallow, _ := output(ctx, root, "git", "rev-parse", "--is-shallow-repository"); shallow == "true" {
 		return ErrNoHistory
 	}
-	return fmt.Errorf("commit %s was not found in this repository: fetch it, or name another one: %w", hash, err)
+	return fmt.Errorf("commit %s was not found in this repository: fetch it, or specify another commit: %w", hash, err)
 }
 
-// compileCommit builds with the compiler flags of [Programs], so the build cache has most dependencies
-// already. With -trimpath or without cgo they would all be compiled again, which takes minutes.
+// compileCommit uses the same compiler flags as [Programs], so that most dependencies are already in the build cache.
+// Adding -trimpath or disabling cgo would recompile all of them, which takes minutes.
 func compileCommit(ctx context.Context, root, hash, to string, packages []string) error {
 	source, err := os.MkdirTemp("", "understudy-commit-")
 	if err != nil {
@@ -86,7 +86,7 @@ func compileCommit(ctx context.Context, root, hash, to string, packages []string
 	return nil
 }
 
-// output runs a command in dir, and returns its standard output and standard error.
+// output runs a command in dir and returns its combined output.
 func output(ctx context.Context, dir string, command ...string) (string, error) {
 	cmd := exec.CommandContext(ctx, command[0], command[1:]...)
 	cmd.Dir = dir

@@ -11,7 +11,7 @@ import (
 	"understudy.example/pkg/testkit/testsize"
 )
 
-func TestOnlyAFullCloneMustHaveACommit(t *testing.T) {
+func TestFindCommit_RequiresCommitOnlyInFullClone(t *testing.T) {
 	testsize.FullOnly(t)
 	if _, err := exec.LookPath("git"); err != nil && os.Getenv("CI") != "true" {
 		t.Skip("git is not installed")
@@ -31,7 +31,7 @@ func TestOnlyAFullCloneMustHaveACommit(t *testing.T) {
 
 	require.NoError(t, findCommit(ctx, full, first))
 	require.ErrorContains(t, findCommit(ctx, full, strings.Repeat("1", 40)), "was not found in this repository")
-	require.ErrorContains(t, findCommit(ctx, full, "HEAD"), "write all 40 digits")
+	require.ErrorContains(t, findCommit(ctx, full, "HEAD"), "use all 40 hex digits")
 	require.ErrorIs(t, findCommit(ctx, shallow, first), ErrNoHistory)
 	require.ErrorIs(t, findCommit(ctx, t.TempDir(), first), ErrNoHistory)
 }

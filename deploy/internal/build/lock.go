@@ -7,8 +7,8 @@ import (
 	"syscall"
 )
 
-// lock waits for an exclusive lock on file. The system releases the lock if the process ends before it calls
-// unlock.
+// lock blocks until it acquires an exclusive lock on file. The kernel releases the lock if the process exits without
+// calling unlock.
 func lock(file string) (unlock func(), err error) {
 	f, err := os.OpenFile(file, os.O_CREATE|os.O_RDWR, 0o644)
 	if err != nil {

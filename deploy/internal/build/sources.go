@@ -10,18 +10,18 @@ import (
 	"sync"
 )
 
-// Test is the part of testing.TB that [DependOnSources] uses. Programs import this package too, so it
-// does not import package testing.
+// Test is the subset of testing.TB that [DependOnSources] needs. It avoids importing package testing into non-test
+// binaries.
 type Test interface {
 	Helper()
 	Fatal(args ...any)
 }
 
-// DependOnSources makes go test discard its cached result when any file of the repository changes.
-// Every test that builds programs calls it. Otherwise the test passes from the cache although a
-// program no longer compiles: go test knows only the packages that the test imports.
+// DependOnSources invalidates the cached test result whenever any file in the repository changes. Every test that
+// builds binaries must call it: go test tracks only imported packages, so it would otherwise report a cached pass for a
+// binary that no longer compiles.
 //
-// Call it in a test. go test does not track the files that TestMain uses.
+// It must be called from a test, because go test does not track files accessed by TestMain.
 func DependOnSources(t Test) {
 	t.Helper()
 	if err := statSourcesOnce(); err != nil {
@@ -29,11 +29,11 @@ func DependOnSources(t Test) {
 	}
 }
 
-// statSourcesOnce saves time only: go test caches one result for all tests of a package.
+// statSourcesOnce is only an optimization: go test caches a single result per package.
 var statSourcesOnce = sync.OnceValue(statSources)
 
-// statSources calls os.Lstat for each file and directory. go test tracks such a call only if the name
-// begins with the directory of the test's module. So each name has the form "deploy/../FILE".
+// statSources calls os.Lstat on every file and directory. go test tracks the call only if the path starts with the
+// test's module directory, so paths have the form "deploy/../FILE".
 func statSources() error {
 	module, err := moduleDir()
 	if err != nil {
@@ -43,7 +43,7 @@ func statSources() error {
 		switch {
 		case err != nil || name == ".":
 			return err
-		case entry.IsDir() && strings.HasPrefix(entry.Name(), "."): // git and the tests themselves write there
+		case entry.IsDir() && strings.HasPrefix(entry.Name(), "."): // modified by git and by the tests
 			return fs.SkipDir
 		}
 		_, err = os.Lstat(module + "/../" + name)
@@ -51,7 +51,7 @@ func statSources() error {
 	})
 }
 
-// moduleDir returns the directory of the module that the working directory is in.
+// moduleDir returns the root of the module containing the working directory.
 func moduleDir() (string, error) {
 	dir, err := os.Getwd()
 	if err != nil {
@@ -62,5 +62,5 @@ func moduleDir() (string, error) {
 			return dir, nil
 		}
 	}
-	return "", errors.New("the working directory is in no module")
+	return "", errors.New("working directory is not in a module")
 }

@@ -14,11 +14,11 @@ import (
 	"understudy.example/pkg/testkit/fakebucket"
 )
 
-// BucketName is the name under which the bucket of [Options.Bucket] votes.
+// BucketName is the voter name of the witness created by [Options.Bucket].
 const BucketName = "vote"
 
-// bucket is the store of [Options.Bucket]. Its objects are in memory only. So a second start in the same directory
-// finds none, and the monitors write theirs again once they have met. A nil bucket stands for none.
+// bucket is the in-memory object store behind [Options.Bucket]. It is empty after a restart in the same directory, so
+// the monitors recreate their object once they have contacted each other. A nil *bucket means that there is no witness.
 type bucket struct {
 	address string // host:port
 	store   *fakebucket.Store
@@ -26,7 +26,8 @@ type bucket struct {
 	serving sync.WaitGroup
 }
 
-// startBucket starts the store on the port after those of the nodes. It returns nil without [Options.Bucket].
+// startBucket starts the object store on the port following the nodes' ports. It returns nil unless [Options.Bucket] is
+// set.
 func startBucket(ctx context.Context, opts Options) (*bucket, error) {
 	if !opts.Bucket {
 		return nil, nil
@@ -41,11 +42,11 @@ func startBucket(ctx context.Context, opts Options) (*bucket, error) {
 	}
 	b := &bucket{address: ln.Addr().String(), store: fakebucket.New()}
 	b.server = &http.Server{Handler: b.store, ReadTimeout: requestTimeout, IdleTimeout: time.Minute}
-	b.serving.Go(func() { _ = b.server.Serve(ln) }) // The status of the monitors shows if it fails.
+	b.serving.Go(func() { _ = b.server.Serve(ln) }) // failures show up in the monitors' status
 	return b, nil
 }
 
-// close stops the store. It may be called more than once.
+// close stops the object store. It is idempotent.
 func (b *bucket) close() {
 	if b == nil {
 		return
@@ -62,40 +63,40 @@ func (b *bucket) url() string {
 	return "http://" + b.address + "/" + fakebucket.Bucket
 }
 
-// BucketURL returns the URL of the bucket, or "" without [Options.Bucket].
+// BucketURL returns the bucket's URL, or "" unless [Options.Bucket] is set.
 func (c *Cluster) BucketURL() string { return c.opts.bucketURL }
 
-// BucketObjects returns the content of all objects in the bucket, by path. It needs [Options.Bucket].
+// BucketObjects returns the contents of all objects in the bucket, keyed by path. It requires [Options.Bucket].
 func (c *Cluster) BucketObjects() map[string][]byte { return c.bucket.store.Objects() }
 
 func (o *Options) bucketKeyFile() string { return filepath.Join(o.Dir, "bucket-key") }
 
-// bucketURLFile has the URL of the bucket with which the monitors in Dir have created their registry.
+// bucketURLFile returns the file storing the bucket URL with which the monitors in Dir created their registry.
 func (o *Options) bucketURLFile() string { return filepath.Join(o.Dir, "bucket-url") }
 
-// checkKeptBucket refuses a directory whose cluster differs in its bucket. The voters are in the monitors' logs, and
-// -peers does not change them. So the cluster would never become ready.
-func (o *Options) checkKeptBucket() error {
+// checkStoredBucket rejects a directory that was initialized with a different bucket configuration. The voter set is
+// stored in the monitors' Raft logs and -peers does not change it, so the cluster would never become ready.
+func (o *Options) checkStoredBucket() error {
 	if o.Dir == "" {
 		return nil
 	}
-	kept, err := os.ReadFile(o.bucketURLFile())
+	stored, err := os.ReadFile(o.bucketURLFile())
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return fmt.Errorf("read the cluster's directory: %w", err)
+		return fmt.Errorf("read cluster directory: %w", err)
 	}
 	_, err = os.Stat(filepath.Join(o.Dir, monitorName(0)))
-	switch isNew := err != nil && len(kept) == 0; {
-	case isNew || string(kept) == o.bucketURL:
+	switch isNew := err != nil && len(stored) == 0; {
+	case isNew || string(stored) == o.bucketURL:
 		return nil
-	case len(kept) == 0:
-		return fmt.Errorf("the cluster in %s has no bucket: leave out -bucket, or use another -dir", o.Dir)
+	case len(stored) == 0:
+		return fmt.Errorf("the cluster in %s has no bucket: omit -bucket, or use another -dir", o.Dir)
 	case o.bucketURL == "":
 		return fmt.Errorf("the cluster in %s has a bucket: add -bucket, or use another -dir", o.Dir)
 	}
-	return fmt.Errorf("the cluster in %s has its bucket at %s: use the -port of its first start, or another -dir", o.Dir, kept)
+	return fmt.Errorf("the cluster in %s has its bucket at %s: use the original -port, or another -dir", o.Dir, stored)
 }
 
-// writeBucketFiles writes the URL of the bucket and its key into Dir, if there is a bucket.
+// writeBucketFiles writes the bucket's URL and access key to Dir, if there is a bucket.
 func (o *Options) writeBucketFiles() error {
 	if o.bucketURL == "" {
 		return nil

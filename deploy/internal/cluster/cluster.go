@@ -1,8 +1,8 @@
-// Package cluster runs monitors and nodes as child processes on this machine. The launcher of deploy/local, the
-// end-to-end tests and the benchmarks use it.
+// Package cluster runs monitors and nodes as local child processes. It is used by the deploy/local launcher, the
+// end-to-end tests and the benchmarks.
 //
-// [Start] takes [Options] and returns a [Cluster]. Its methods kill, freeze and restart processes by name
-// (cluster.go), send requests to them (requests.go), and wait for a state (wait.go). Read cluster.go first.
+// [Start] returns a [Cluster], whose methods kill, suspend and restart processes by name (cluster.go), send them
+// requests (requests.go), and wait for a given state (wait.go).
 package cluster
 
 import (
@@ -20,24 +20,24 @@ import (
 	"time"
 )
 
-// Cluster is a running cluster. Its methods may be called concurrently.
+// Cluster is a running cluster. It is safe for concurrent use.
 type Cluster struct {
 	opts       Options
 	processes  []*process // monitors first
 	bucket     *bucket    // nil without [Options.Bucket]
 	spawner    *spawner
-	secretFile atomic.Pointer[string] // the file with the secret; "" for none
+	secretFile atomic.Pointer[string] // path of the secret file; "" if none
 	http       *http.Client
 
 	closing   chan struct{}  // closed by Close
 	closeOnce func()         // calls close once
-	watchers  sync.WaitGroup // one watchExit for each start of a process
-	mu        sync.Mutex     // held by start, so that no process starts once Close has begun
+	watchers  sync.WaitGroup // tracks the watchExit goroutines
+	mu        sync.Mutex     // held by start, so that no process starts after Close is called
 }
 
-// Start starts all processes of a new cluster, except those in [Options.Later]. It does not wait until they are
-// ready: see [Cluster.WaitReady]. If a port is taken, it fails before it starts a process or creates a file. The
-// caller must call [Cluster.Close].
+// Start launches all processes of a new cluster except those in [Options.Later]. It does not wait for readiness; see
+// [Cluster.WaitReady]. If a port is in use, it fails before starting any process or creating any file. The caller must
+// call [Cluster.Close].
 func Start(ctx context.Context, opts Options) (_ *Cluster, err error) {
 	if err := opts.validate(); err != nil {
 		return nil, err
@@ -89,8 +89,8 @@ func Start(ctx context.Context, opts Options) (_ *Cluster, err error) {
 	return c, nil
 }
 
-// Close stops all processes and waits for them. It stops the monitors first, so that no failover begins. A process
-// that takes more than 5 s is killed. Close may be called more than once.
+// Close stops all processes and waits for them to exit, killing any that take longer than 5s. Monitors are stopped
+// first to avoid triggering a failover. Close is idempotent.
 func (c *Cluster) Close() { c.closeOnce() }
 
 func (c *Cluster) close() {
@@ -112,7 +112,7 @@ func (c *Cluster) close() {
 	c.http.CloseIdleConnections()
 }
 
-var errClosed = errors.New("the cluster has been closed")
+var errClosed = errors.New("cluster is closed")
 
 // start starts p, and a goroutine that waits for its exit.
 func (c *Cluster) start(p *process) error {
@@ -131,13 +131,13 @@ func (c *Cluster) start(p *process) error {
 	return nil
 }
 
-// respawns reports whether p is started again after it exits. A single monitor is not.
+// respawns reports whether p is restarted after it exits. A sole monitor is never restarted.
 func (c *Cluster) respawns(p *process) bool {
 	return c.opts.Respawn > 0 && (p.role == RoleNode || c.opts.Monitors > 1)
 }
 
-// watchExit waits for p to exit, logs that, and starts p again if it respawns. The log lines have the fields
-// subject and detail like those of a monitor, so that the launcher can print both alike.
+// watchExit waits for p to exit, logs the exit, and restarts p if it respawns. It logs the same subject and detail
+// fields as a monitor, so that the launcher can format both the same way.
 func (c *Cluster) watchExit(p *process, exited <-chan struct{}) {
 	<-exited
 	select {
@@ -146,9 +146,9 @@ func (c *Cluster) watchExit(p *process, exited <-chan struct{}) {
 	default:
 	}
 	respawn := c.respawns(p)
-	next := "it is not started again"
+	next := "not restarting"
 	if respawn {
-		next = "it is started again after " + c.opts.Respawn.String()
+		next = "restarting in " + c.opts.Respawn.String()
 	}
 	c.opts.Log.Warn().Str("subject", p.name).Str("detail", p.lastExit()+"; "+next).Msg("process exited")
 	if !respawn {
@@ -173,10 +173,10 @@ type ProcessInfo struct {
 	Name string
 	Role Role
 	URL  string
-	PID  int // 0: it is not running
+	PID  int // 0 if not running
 }
 
-// Processes lists all processes, the monitors first.
+// Processes returns all processes, monitors first.
 func (c *Cluster) Processes() []ProcessInfo {
 	var all []ProcessInfo
 	for _, p := range c.processes {
@@ -218,13 +218,13 @@ func (c *Cluster) URL(name string) string {
 	return ""
 }
 
-// Dir returns the directory with data, logs and profile.
+// Dir returns the directory containing the data, logs and profile.
 func (c *Cluster) Dir() string { return c.opts.Dir }
 
 // DataDir returns the data directory of the named process.
 func (c *Cluster) DataDir(name string) string { return filepath.Join(c.opts.Dir, name) }
 
-// LogFile returns the file that keeps the output of the named process.
+// LogFile returns the path of the named process's log file.
 func (c *Cluster) LogFile(name string) string { return filepath.Join(c.opts.Dir, name+".log") }
 
 // Kill sends SIGKILL to the named process, and waits until it has exited.
@@ -233,13 +233,13 @@ func (c *Cluster) Kill(name string) error { return c.signalAndWait(name, syscall
 // Terminate sends SIGTERM to the named process, and waits until it has exited.
 func (c *Cluster) Terminate(name string) error { return c.signalAndWait(name, syscall.SIGTERM) }
 
-// Stop freezes the named process with SIGSTOP, until [Cluster.Cont] is called.
+// Stop suspends the named process with SIGSTOP until [Cluster.Cont] is called.
 func (c *Cluster) Stop(name string) error { return c.signal(name, syscall.SIGSTOP) }
 
-// Cont resumes a frozen process with SIGCONT.
+// Cont resumes a suspended process with SIGCONT.
 func (c *Cluster) Cont(name string) error { return c.signal(name, syscall.SIGCONT) }
 
-// Start starts the named process, which has exited or is one of [Options.Later]. It fails if the process is
+// Start starts the named process, which must have exited or be listed in [Options.Later]. It fails if the process is
 // running.
 func (c *Cluster) Start(name string) error {
 	p, err := c.find(name)
@@ -249,8 +249,8 @@ func (c *Cluster) Start(name string) error {
 	return c.start(p)
 }
 
-// AddFlags appends flags to the command line of the named process, from its next start on. If a flag occurs twice,
-// the later one applies.
+// AddFlags appends flags to the named process's command line, effective at its next start. If a flag is repeated, the
+// last value wins.
 func (c *Cluster) AddFlags(name string, flags ...string) error {
 	p, err := c.find(name)
 	if err != nil {
@@ -262,7 +262,7 @@ func (c *Cluster) AddFlags(name string, flags ...string) error {
 	return nil
 }
 
-// Install replaces the program of the named process, from its next start on. Tests of upgrades use it.
+// Install replaces the named process's binary, effective at its next start. It is used by upgrade tests.
 func (c *Cluster) Install(name string, b Binaries) error {
 	p, err := c.find(name)
 	if err != nil {
@@ -285,7 +285,7 @@ func (c *Cluster) find(name string) (*process, error) {
 	for _, p := range c.processes {
 		names = append(names, p.name)
 	}
-	return nil, fmt.Errorf("there is no process %q: %s", name, strings.Join(names, ", "))
+	return nil, fmt.Errorf("unknown process %q: expected one of %s", name, strings.Join(names, ", "))
 }
 
 func (c *Cluster) signal(name string, sig syscall.Signal) error {

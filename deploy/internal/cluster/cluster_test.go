@@ -25,7 +25,7 @@ import (
 
 func TestMain(m *testing.M) { os.Exit(clustertest.Main(m)) }
 
-func options(t *testing.T) Options {
+func testOptions(t *testing.T) Options {
 	t.Helper()
 	self, err := os.Executable()
 	require.NoError(t, err)
@@ -43,22 +43,22 @@ func start(t *testing.T, opts Options) *Cluster {
 	return c
 }
 
-func ready(t *testing.T, c *Cluster) {
+func requireReady(t *testing.T, c *Cluster) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
 	defer cancel()
 	require.NoError(t, c.WaitReady(ctx))
 }
 
-// alive tells whether a process exists.
+// alive reports whether the process exists.
 func alive(pid int) bool { return syscall.Kill(pid, 0) == nil }
 
-func TestACompleteLife(t *testing.T) {
-	opts := options(t)
-	var told safeBuffer
-	opts.OnMonitorLine = func(monitor string, line []byte) { _, _ = fmt.Fprintf(&told, "%s | %s\n", monitor, line) }
+func TestCluster_Lifecycle(t *testing.T) {
+	opts := testOptions(t)
+	var lines safeBuffer
+	opts.OnMonitorLine = func(monitor string, line []byte) { _, _ = fmt.Fprintf(&lines, "%s | %s\n", monitor, line) }
 	c := start(t, opts)
-	ready(t, c)
+	requireReady(t, c)
 	infos := c.Processes()
 	require.Len(t, infos, 3)
 	require.Equal(t, []string{"m1", "app1", "app2"}, []string{infos[0].Name, infos[1].Name, infos[2].Name})
@@ -70,55 +70,55 @@ func TestACompleteLife(t *testing.T) {
 		require.True(t, alive(p.PID))
 	}
 	c.Close()
-	c.Close() // once more changes nothing
+	c.Close() // idempotent
 	for _, p := range infos {
 		require.False(t, alive(p.PID))
 	}
-	require.Equal(t, "m1 | m1 starts\n", told.String())
+	require.Equal(t, "m1 | m1 starts\n", lines.String())
 	log, err := os.ReadFile(filepath.Join(c.Dir(), "app1.log"))
 	require.NoError(t, err)
 	require.Equal(t, "app1 starts\n", string(log))
 	require.ErrorIs(t, c.Start("app1"), errClosed)
 }
 
-func TestKillAndStartAgain(t *testing.T) {
-	c := start(t, options(t))
-	ready(t, c)
+func TestCluster_KillAndRestart(t *testing.T) {
+	c := start(t, testOptions(t))
+	requireReady(t, c)
 	before := c.Processes()[1].PID
 	require.NoError(t, c.Kill("app1"))
 	require.False(t, alive(before))
 	require.Zero(t, c.Processes()[1].PID)
 	require.EqualError(t, c.Kill("app1"), "app1 is not running")
 	require.NoError(t, c.Start("app1"))
-	require.EqualError(t, c.Start("app1"), "app1 is running already")
+	require.EqualError(t, c.Start("app1"), "app1 is already running")
 	require.NotEqual(t, before, c.Processes()[1].PID)
 	require.NoError(t, c.Terminate("app1"))
-	require.EqualError(t, c.Kill("app9"), `there is no process "app9": m1, app1, app2`)
-	require.ErrorContains(t, c.Start("app9"), "there is no process")
-	require.ErrorContains(t, c.Stop("app9"), "there is no process")
+	require.EqualError(t, c.Kill("app9"), `unknown process "app9": expected one of m1, app1, app2`)
+	require.ErrorContains(t, c.Start("app9"), "unknown process")
+	require.ErrorContains(t, c.Stop("app9"), "unknown process")
 }
 
-func TestFreeze(t *testing.T) {
-	c := start(t, options(t))
-	ready(t, c)
+func TestCluster_SuspendAndResume(t *testing.T) {
+	c := start(t, testOptions(t))
+	requireReady(t, c)
 	require.NoError(t, c.Stop("app1"))
 	require.Eventually(t, func() bool {
 		view, err := c.View(t.Context())
 		return err == nil && view.Maps[0].Primary == "app2"
 	}, 5*time.Second, 10*time.Millisecond)
 	require.NoError(t, c.Cont("app1"))
-	ready(t, c)
-	require.NoError(t, c.Stop("app1")) // Close must wake it up
+	requireReady(t, c)
+	require.NoError(t, c.Stop("app1")) // Close must resume it
 	c.Close()
 }
 
-func TestADeadNodeIsStartedAgain(t *testing.T) {
-	opts := options(t)
+func TestRespawn_RestartsNode(t *testing.T) {
+	opts := testOptions(t)
 	opts.Respawn = 20 * time.Millisecond
 	var log safeBuffer
 	opts.Log = zerolog.New(&log)
 	c := start(t, opts)
-	ready(t, c)
+	requireReady(t, c)
 	before := c.Processes()[2].PID
 	require.NoError(t, c.Kill("app2"))
 	require.Eventually(t, func() bool {
@@ -126,44 +126,44 @@ func TestADeadNodeIsStartedAgain(t *testing.T) {
 		return now != 0 && now != before
 	}, 5*time.Second, 5*time.Millisecond)
 	require.Eventually(t, func() bool { return bytes.Contains([]byte(log.String()), []byte("process restarted")) }, 5*time.Second, 5*time.Millisecond)
-	require.Contains(t, log.String(), `"subject":"app2","detail":"signal: killed; it is started again after 20ms","message":"process exited"`)
+	require.Contains(t, log.String(), `"subject":"app2","detail":"signal: killed; restarting in 20ms","message":"process exited"`)
 }
 
-func TestADeadMonitorStaysDead(t *testing.T) {
-	opts := options(t)
+func TestRespawn_SkipsSoleMonitor(t *testing.T) {
+	opts := testOptions(t)
 	opts.Respawn = time.Millisecond
 	c := start(t, opts)
-	ready(t, c)
+	requireReady(t, c)
 	require.NoError(t, c.Kill("m1"))
-	require.ErrorContains(t, c.WaitReady(t.Context()), "m1 has ended (signal: killed")
+	require.ErrorContains(t, c.WaitReady(t.Context()), "m1 exited (signal: killed")
 }
 
-func TestCloseDuringTheWaitForARespawn(t *testing.T) {
-	opts := options(t)
+func TestClose_CancelsPendingRespawn(t *testing.T) {
+	opts := testOptions(t)
 	opts.Respawn = time.Hour
 	c := start(t, opts)
 	require.NoError(t, c.Kill("app1"))
 	c.Close()
 }
 
-func TestAProcessThatEndsIsReportedWithItsLastLine(t *testing.T) {
-	opts := options(t)
+func TestWaitReady_ReportsLastLineOfExitedProcess(t *testing.T) {
+	opts := testOptions(t)
 	opts.NodeFlags = []string{"-die", "first line\n-name is missing"}
 	c := start(t, opts)
 	err := c.WaitReady(t.Context())
-	require.ErrorContains(t, err, "has ended (exit status 7: -name is missing); its log is ")
+	require.ErrorContains(t, err, "exited (exit status 7: -name is missing); see ")
 }
 
-func TestWhatIsMissingIsSaid(t *testing.T) {
-	opts := options(t)
+func TestWaitReady_ReportsUnmetCondition(t *testing.T) {
+	opts := testOptions(t)
 	c := start(t, opts)
-	ready(t, c)
+	requireReady(t, c)
 	require.NoError(t, c.Stop("app2"))
 	require.Eventually(t, func() bool {
 		ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
 		defer cancel()
 		err := c.WaitReady(ctx)
-		return err != nil && err.Error() == "the cluster is not ready: 2 copies of map default are wanted, and in sync are app1 (the logs are in "+c.Dir()+")"
+		return err != nil && err.Error() == "the cluster is not ready: map default needs 2 in-sync replicas, has app1 (the logs are in "+c.Dir()+")"
 	}, 5*time.Second, 10*time.Millisecond)
 	require.NoError(t, c.Stop("app1"))
 	require.Eventually(t, func() bool {
@@ -174,16 +174,16 @@ func TestWhatIsMissingIsSaid(t *testing.T) {
 	}, 5*time.Second, 10*time.Millisecond)
 }
 
-func TestAProcessThatDoesNotEndIsKilled(t *testing.T) {
+func TestStop_KillsAfterTimeout(t *testing.T) {
 	self, err := os.Executable()
 	require.NoError(t, err)
 	log := filepath.Join(t.TempDir(), "log")
 	s := newSpawner()
 	defer s.close()
-	p := &process{name: "app1", path: self, args: []string{"-data", "x", "-monitors", "127.0.0.1:1", "-name", "app1", "-deaf"}, logFile: log}
+	p := &process{name: "app1", path: self, args: []string{"-data", "x", "-monitors", "127.0.0.1:1", "-name", "app1", "-ignore-sigterm"}, logFile: log}
 	exited, err := p.start(s)
 	require.NoError(t, err)
-	require.Eventually(t, func() bool { // it has said that it started, and is deaf soon after
+	require.Eventually(t, func() bool { // it ignores SIGTERM shortly after logging its start
 		b, _ := os.ReadFile(log)
 		return len(b) > 0
 	}, 5*time.Second, 5*time.Millisecond)
@@ -193,25 +193,25 @@ func TestAProcessThatDoesNotEndIsKilled(t *testing.T) {
 	require.Contains(t, p.lastExit(), "signal: killed")
 }
 
-func TestATakenPortIsFoundBeforeAnythingStarts(t *testing.T) {
+func TestStart_FailsEarlyIfPortInUse(t *testing.T) {
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)
 	defer ln.Close()
 	_, port, err := net.SplitHostPort(ln.Addr().String())
 	require.NoError(t, err)
-	opts := options(t)
+	opts := testOptions(t)
 	number, err := strconv.Atoi(port)
 	require.NoError(t, err)
-	opts.Port = number - 2 // app2's
+	opts.Port = number - 2 // app2's port
 	_, err = Start(t.Context(), opts)
-	require.Regexp(t, `^port \d+ is taken: stop the process that listens there, or use other ports, such as -port 9900$`, err)
+	require.Regexp(t, `^port \d+ is in use: stop the process listening on it, or use other ports, such as -port 9900$`, err)
 	left, err := os.ReadDir(opts.Dir)
 	require.NoError(t, err)
 	require.Empty(t, left)
 }
 
-func TestPortsOfAPlan(t *testing.T) {
-	opts := options(t)
+func TestAssignAddresses_PicksFreePorts(t *testing.T) {
+	opts := testOptions(t)
 	opts.Port = 0
 	monitors, nodes, err := assignAddresses(t.Context(), opts)
 	require.NoError(t, err)
@@ -220,32 +220,32 @@ func TestPortsOfAPlan(t *testing.T) {
 	require.NotEqual(t, nodes[0], nodes[1])
 }
 
-func TestOptionsAreChecked(t *testing.T) {
+func TestStart_ValidatesOptions(t *testing.T) {
 	for want, change := range map[string]func(*Options){
-		"0 nodes are not possible here: 1 to 9":                  func(o *Options) { o.Nodes = 0 },
-		"10 nodes are not possible here: 1 to 9":                 func(o *Options) { o.Nodes = 10 },
-		"6 monitors are not possible here: 1 to 5":               func(o *Options) { o.Monitors = 6 },
-		"3 copies on 2 nodes are not possible: 1 to 2":           func(o *Options) { o.ReplicationFactor = 3 },
-		"port 70000 is out of range":                             func(o *Options) { o.Port = 70000 },
-		"a node cannot be started again -1s after its end":       func(o *Options) { o.Respawn = -time.Second },
-		"the profile: stat /nonexistent/profile: no such file":   func(o *Options) { o.Profile = "/nonexistent/profile" },
-		"start m1: fork/exec /nonexistent/monitor: no such file": func(o *Options) { o.Binaries.Monitor = "/nonexistent/monitor" },
+		"0 nodes is out of range: 1 to 9":                          func(o *Options) { o.Nodes = 0 },
+		"10 nodes is out of range: 1 to 9":                         func(o *Options) { o.Nodes = 10 },
+		"6 monitors is out of range: 1 to 5":                       func(o *Options) { o.Monitors = 6 },
+		"replication factor 3 is out of range for 2 nodes: 1 to 2": func(o *Options) { o.ReplicationFactor = 3 },
+		"port 70000 is out of range":                               func(o *Options) { o.Port = 70000 },
+		"negative respawn delay -1s":                               func(o *Options) { o.Respawn = -time.Second },
+		"invalid profile: stat /nonexistent/profile: no such file": func(o *Options) { o.Profile = "/nonexistent/profile" },
+		"start m1: fork/exec /nonexistent/monitor: no such file":   func(o *Options) { o.Binaries.Monitor = "/nonexistent/monitor" },
 	} {
-		opts := options(t)
+		opts := testOptions(t)
 		change(&opts)
 		_, err := Start(t.Context(), opts)
 		require.ErrorContains(t, err, want)
 	}
 }
 
-func TestAFailedStartLeavesNothing(t *testing.T) {
+func TestStart_CleansUpOnFailure(t *testing.T) {
 	for want, change := range map[string]func(*Options){
-		"the profile":       func(o *Options) { o.Profile = "/nonexistent/profile" },
+		"invalid profile":   func(o *Options) { o.Profile = "/nonexistent/profile" },
 		"/nonexistent/node": func(o *Options) { o.Binaries.Appnode = "/nonexistent/node" },
 	} {
 		temporary := t.TempDir()
 		t.Setenv("TMPDIR", temporary)
-		opts := options(t)
+		opts := testOptions(t)
 		opts.Dir = ""
 		change(&opts)
 		_, err := Start(t.Context(), opts)
@@ -256,7 +256,7 @@ func TestAFailedStartLeavesNothing(t *testing.T) {
 	}
 }
 
-func TestTheSampleRecord(t *testing.T) {
+func TestSampleProfile_Keys(t *testing.T) {
 	var sample struct {
 		Initial  map[string]string
 		ReadOnly []string `json:"read_only"`
@@ -267,7 +267,7 @@ func TestTheSampleRecord(t *testing.T) {
 	require.ElementsMatch(t, strings.Fields("gender company email phone address"), sample.ReadOnly)
 }
 
-func TestLines(t *testing.T) {
+func TestLineWriter_SplitsLines(t *testing.T) {
 	var file bytes.Buffer
 	l := &lineWriter{name: "app1", file: &file}
 	for _, part := range []string{"one\ntw", "o\n\nthr", "ee"} {
@@ -279,17 +279,17 @@ func TestLines(t *testing.T) {
 	require.Equal(t, "one\ntwo\n\nthree\n", file.String())
 
 	_, _ = l.Write(bytes.Repeat([]byte("x"), maxLineBytes+5))
-	require.Empty(t, l.partial, "a line without end is passed on")
+	require.Empty(t, l.partial, "an overlong line is flushed")
 }
 
-func TestLinesOfJSONAreKeptForPeople(t *testing.T) {
+func TestLineWriter_ConvertsJSONToConsoleFormat(t *testing.T) {
 	var file bytes.Buffer
-	var told []string
-	l := &lineWriter{name: "m1", file: &file, onLine: func(process string, line []byte) { told = append(told, process+" "+string(line)) }}
+	var lines []string
+	l := &lineWriter{name: "m1", file: &file, onLine: func(process string, line []byte) { lines = append(lines, process+" "+string(line)) }}
 	line := `{"level":"info","time":"2026-01-02T03:04:05.678Z","subject":"app1","message":"node is back"}`
 	_, err := l.Write([]byte(line + "\npanic: no JSON\n"))
 	require.NoError(t, err)
-	require.Equal(t, []string{"m1 " + line, "m1 panic: no JSON"}, told)
+	require.Equal(t, []string{"m1 " + line, "m1 panic: no JSON"}, lines)
 	require.Equal(t, "2026-01-02T03:04:05.678Z INF node is back subject=app1\npanic: no JSON\n", file.String())
 }
 

@@ -11,8 +11,8 @@ import (
 	"strings"
 )
 
-// newProcesses returns the processes for these addresses with their command lines, the monitors first. It starts
-// none.
+// newProcesses builds the processes and their command lines for the given addresses, monitors first. It does not start
+// them.
 func newProcesses(opts Options, monitors, nodes []string) ([]*process, error) {
 	var all []*process
 	add := func(name string, role Role, address, path string, flags ...string) {
@@ -26,7 +26,7 @@ func newProcesses(opts Options, monitors, nodes []string) ([]*process, error) {
 	for i, address := range monitors {
 		flags := append([]string{"-want-copies", strconv.Itoa(opts.ReplicationFactor), "-allow-kill"}, opts.MonitorFlags...)
 		switch {
-		case opts.bucketURL != "": // Its URL begins with http, which needs -insecure.
+		case opts.bucketURL != "": // an http URL requires -insecure
 			peers := peersFlag(monitors) + "," + BucketName + "=" + opts.bucketURL
 			flags = append(flags, "-peers", peers, "-bucket-key-file", opts.bucketKeyFile(), "-insecure")
 		case len(monitors) > 1:
@@ -62,8 +62,8 @@ func newProcesses(opts Options, monitors, nodes []string) ([]*process, error) {
 	return all, nil
 }
 
-// confirmMove returns the flag -moved-from if [Options.Moved] is set and the named monitor had another address before.
-// It keeps the last two addresses in a file, because a monitor may be stopped before it has recorded its move.
+// confirmMove returns the -moved-from flag if [Options.Moved] is set and the named monitor's address has changed. It
+// persists the last two addresses, because a monitor may be stopped before it has recorded the move.
 func (o *Options) confirmMove(name, address string) ([]string, error) {
 	if !o.Moved {
 		return nil, nil
@@ -86,7 +86,7 @@ func (o *Options) confirmMove(name, address string) ([]string, error) {
 	return []string{"-moved-from", previous}, nil
 }
 
-// peersFlag returns the value of a monitor's flag -peers.
+// peersFlag returns the value of the monitors' -peers flag.
 func peersFlag(monitors []string) string {
 	var all []string
 	for i, address := range monitors {
@@ -99,7 +99,7 @@ func monitorName(i int) string { return "m" + strconv.Itoa(i+1) }
 
 func nodeName(i int) string { return "app" + strconv.Itoa(i+1) }
 
-// addressFlags returns a node's flag -monitors, and also -advertise if [Options.Route] applies.
+// addressFlags returns a node's -monitors flag, plus -advertise if [Options.Route] applies.
 func (o *Options) addressFlags(name, address string, monitors []string) ([]string, error) {
 	if o.Route == nil || o.Hosts != nil {
 		return []string{"-monitors", strings.Join(monitors, ",")}, nil
@@ -108,7 +108,7 @@ func (o *Options) addressFlags(name, address string, monitors []string) ([]strin
 	for i, m := range monitors {
 		route, err := o.Route(name, monitorName(i), m)
 		if err != nil {
-			return nil, fmt.Errorf("the way from %s to %s: %w", name, monitorName(i), err)
+			return nil, fmt.Errorf("route from %s to %s: %w", name, monitorName(i), err)
 		}
 		routes = append(routes, route)
 	}
@@ -119,11 +119,11 @@ func (o *Options) addressFlags(name, address string, monitors []string) ([]strin
 	return []string{"-monitors", strings.Join(routes, ","), "-advertise", route}, nil
 }
 
-// advertisedAddress returns the value of the flag -advertise, as [Options.Route] chooses it.
+// advertisedAddress returns the -advertise value chosen by [Options.Route].
 func (o *Options) advertisedAddress(name, address string) (string, error) {
 	route, err := o.Route("", name, address)
 	if err != nil {
-		return "", fmt.Errorf("the way to %s: %w", name, err)
+		return "", fmt.Errorf("route to %s: %w", name, err)
 	}
 	return route, nil
 }

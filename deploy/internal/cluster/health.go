@@ -10,28 +10,29 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// maxHeartbeatAge is the greatest age of a healthy node's last heartbeat, unless the node is a follower.
+// maxHeartbeatAge is the maximum age of a healthy node's last heartbeat. It does not apply to asynchronous standbys.
 const maxHeartbeatAge = time.Second
 
-// Diagnose returns the first reason why a cluster is not well, or "" if it is well. view is the status from the
-// leading monitor, and copies is the wanted number of copies. A cluster is well if all of this holds:
-//   - Every monitor is reachable. So is the bucket, if one votes, and each monitor could go on with its vote.
-//   - Every node has a recent heartbeat and a settled role.
-//   - No process sees another one differently than the monitor does.
-//   - Every map has a primary that serves, and exactly the wanted copies in sync.
-//   - If several copies are wanted, a standby of every map could take over.
-func Diagnose(view wire.Cluster, copies int) string {
-	if err := checkReady(view, copies); err != nil {
+// Diagnose returns the first reason why a cluster is unhealthy, or "" if it is healthy. view is the status reported by
+// the leader, and replicas is the replication factor. A cluster is healthy if:
+//   - Every monitor is reachable. If there is a witness, it is reachable too, and either monitor could form a quorum
+//     with it.
+//   - Every node has a recent heartbeat and a stable role.
+//   - No process disagrees with the monitor about the state of another.
+//   - Every map has a serving primary and exactly the configured number of in-sync replicas.
+//   - Every map can fail over, unless the replication factor is 1.
+func Diagnose(view wire.Cluster, replicas int) string {
+	if err := checkReady(view, replicas); err != nil {
 		return err.Error()
 	}
 	for _, m := range view.Monitors {
 		if !m.Reachable {
-			return m.Name + " is not reached"
+			return m.Name + " is unreachable"
 		}
 	}
-	nodes := 0 // without followers
+	nodes := 0 // excluding asynchronous standbys
 	for _, n := range view.Nodes {
-		if fault := diagnoseNode(n, copies); fault != "" {
+		if fault := diagnoseNode(n, replicas); fault != "" {
 			return fault
 		}
 		if !n.Async {
@@ -39,36 +40,36 @@ func Diagnose(view wire.Cluster, copies int) string {
 		}
 	}
 	if d := view.Differences(); len(d) > 0 {
-		return fmt.Sprintf("%s sees %s %s, and the monitor sees it otherwise", d[0].By, d[0].Of, d[0].Sees)
+		return fmt.Sprintf("%s sees %s %s, but the monitor disagrees", d[0].By, d[0].Of, d[0].Sees)
 	}
 	for _, m := range view.Maps {
-		if fault := diagnoseMap(m, nodes, copies); fault != "" {
+		if fault := diagnoseMap(m, nodes, replicas); fault != "" {
 			return fault
 		}
 	}
 	return ""
 }
 
-// diagnoseMap is the part of [Diagnose] for one map. nodes is the number of nodes without followers.
-func diagnoseMap(m wire.MapStatus, nodes, copies int) string {
+// diagnoseMap implements [Diagnose] for one map. nodes is the node count, excluding asynchronous standbys.
+func diagnoseMap(m wire.MapStatus, nodes, replicas int) string {
 	switch {
-	case len(m.InSync) != copies || len(m.Members) != copies:
-		return fmt.Sprintf("%d copies are wanted; members are %s, in sync %s",
-			copies, strings.Join(m.Members, ", "), strings.Join(m.InSync, ", "))
+	case len(m.InSync) != replicas || len(m.Members) != replicas:
+		return fmt.Sprintf("replication factor is %d; members are %s, in sync %s",
+			replicas, strings.Join(m.Members, ", "), strings.Join(m.InSync, ", "))
 	case len(m.Leaving) > 0:
-		return strings.Join(m.Leaving, ", ") + " is to leave the in-sync set"
-	case len(m.Spares) != nodes-copies:
-		return fmt.Sprintf("%d nodes are no members, and spares are %s", nodes-copies, strings.Join(m.Spares, ", "))
-	case copies > 1 && !m.Failover.Possible:
-		return "nobody could take over: " + m.Failover.Reason
+		return strings.Join(m.Leaving, ", ") + " is leaving the in-sync set"
+	case len(m.Spares) != nodes-replicas:
+		return fmt.Sprintf("%d nodes are not members, but the spares are %s", nodes-replicas, strings.Join(m.Spares, ", "))
+	case replicas > 1 && !m.Failover.Possible:
+		return "failover is not possible: " + m.Failover.Reason
 	}
 	return ""
 }
 
-// diagnoseNode is the part of [Diagnose] for one node.
-func diagnoseNode(n wire.NodeStatus, copies int) string {
+// diagnoseNode implements [Diagnose] for one node.
+func diagnoseNode(n wire.NodeStatus, replicas int) string {
 	healthy := []protocol.State{protocol.StatePrimary, protocol.StateStandby, protocol.StateSpare, protocol.StateAsync}
-	if copies == 1 {
+	if replicas == 1 {
 		healthy = append(healthy, protocol.StatePrimaryAlone)
 	}
 	age := time.Duration(n.HeartbeatAgeMS) * time.Millisecond
@@ -86,11 +87,11 @@ func diagnoseNode(n wire.NodeStatus, copies int) string {
 	case n.NotFollowing != "":
 		return n.NotFollowing
 	case n.Async && slices.ContainsFunc(n.Maps, func(m wire.NodeMapStatus) bool { return m.Fault != "" }):
-		return n.Name + " fails to copy a map"
+		return n.Name + " is failing to replicate a map"
 	case n.Maintenance || n.Removed:
-		return n.Name + " is kept out by an operator"
+		return n.Name + " is in maintenance or removed"
 	case age < 0 || age > maxAge:
-		return fmt.Sprintf("%s was heard %s ago", n.Name, age)
+		return fmt.Sprintf("%s was last seen %s ago", n.Name, age)
 	}
 	return ""
 }

@@ -9,8 +9,8 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// well is two copies and a spare, as a monitor shows them when nothing ails them.
-func well() wire.Cluster {
+// healthyStatus returns the status of a healthy cluster with two replicas and a spare.
+func healthyStatus() wire.Cluster {
 	return wire.Cluster{
 		Leader:   "m1",
 		Monitors: []wire.MonitorStatus{{Name: "m1", Leader: true, Reachable: true}},
@@ -26,32 +26,32 @@ func well() wire.Cluster {
 	}
 }
 
-func TestAilments(t *testing.T) {
-	require.Empty(t, Diagnose(well(), 2))
-	for want, harm := range map[string]func(c *wire.Cluster){
-		"no monitor leads yet":                            func(c *wire.Cluster) { c.Leader = "" },
-		"a is the primary of map default, but":            func(c *wire.Cluster) { c.Maps[0].Serving = false },
-		"2 copies of map default are wanted, and in sync": func(c *wire.Cluster) { c.Maps[0].InSync = []string{"a"} },
-		"2 copies are wanted; members are":                func(c *wire.Cluster) { c.Maps[0].Members = []string{"a", "b", "c"} },
-		"b is to leave the in-sync set":                   func(c *wire.Cluster) { c.Maps[0].Leaving = []string{"b"} },
-		"1 nodes are no members":                          func(c *wire.Cluster) { c.Maps[0].Spares = nil },
-		"nobody could take over: why":                     func(c *wire.Cluster) { c.Maps[0].Failover = wire.FailoverStatus{Reason: "why"} },
-		"d, e is to leave":                                func(c *wire.Cluster) { c.Maps = append(c.Maps, c.Maps[0]); c.Maps[1].Leaving = []string{"d", "e"} },
-		"m1 is not reached":                               func(c *wire.Cluster) { c.Monitors[0].Reachable = false },
-		"b is catching-up":                                func(c *wire.Cluster) { c.Nodes[1].State = protocol.StateCatchingUp },
-		"a is primary-alone":                              func(c *wire.Cluster) { c.Nodes[0].State = protocol.StatePrimaryAlone },
-		"b is kept out by an operator":                    func(c *wire.Cluster) { c.Nodes[1].Maintenance = true },
-		"b was heard 2s ago":                              func(c *wire.Cluster) { c.Nodes[1].HeartbeatAgeMS = 2000 },
-		"a sees c down":                                   func(c *wire.Cluster) { c.Nodes[0].Sees["c"] = wire.SeesDown },
+func TestDiagnose_ReportsFaults(t *testing.T) {
+	require.Empty(t, Diagnose(healthyStatus(), 2))
+	for want, injectFault := range map[string]func(c *wire.Cluster){
+		"no leader yet":                        func(c *wire.Cluster) { c.Leader = "" },
+		"a is the primary of map default but":  func(c *wire.Cluster) { c.Maps[0].Serving = false },
+		"map default needs 2 in-sync replicas": func(c *wire.Cluster) { c.Maps[0].InSync = []string{"a"} },
+		"replication factor is 2; members are": func(c *wire.Cluster) { c.Maps[0].Members = []string{"a", "b", "c"} },
+		"b is leaving the in-sync set":         func(c *wire.Cluster) { c.Maps[0].Leaving = []string{"b"} },
+		"1 nodes are not members":              func(c *wire.Cluster) { c.Maps[0].Spares = nil },
+		"failover is not possible: why":        func(c *wire.Cluster) { c.Maps[0].Failover = wire.FailoverStatus{Reason: "why"} },
+		"d, e is leaving":                      func(c *wire.Cluster) { c.Maps = append(c.Maps, c.Maps[0]); c.Maps[1].Leaving = []string{"d", "e"} },
+		"m1 is unreachable":                    func(c *wire.Cluster) { c.Monitors[0].Reachable = false },
+		"b is catching-up":                     func(c *wire.Cluster) { c.Nodes[1].State = protocol.StateCatchingUp },
+		"a is primary-alone":                   func(c *wire.Cluster) { c.Nodes[0].State = protocol.StatePrimaryAlone },
+		"b is in maintenance or removed":       func(c *wire.Cluster) { c.Nodes[1].Maintenance = true },
+		"b was last seen 2s ago":               func(c *wire.Cluster) { c.Nodes[1].HeartbeatAgeMS = 2000 },
+		"a sees c down":                        func(c *wire.Cluster) { c.Nodes[0].Sees["c"] = wire.SeesDown },
 	} {
-		c := well()
-		harm(&c)
+		c := healthyStatus()
+		injectFault(&c)
 		require.Contains(t, Diagnose(c, 2), want)
 	}
 }
 
-func TestOneCopyIsWellAlone(t *testing.T) {
-	c := well()
+func TestDiagnose_AcceptsSingleReplica(t *testing.T) {
+	c := healthyStatus()
 	c.Maps[0].InSync, c.Maps[0].Members, c.Maps[0].Spares = []string{"a"}, []string{"a"}, []string{"b", "c"}
 	c.Maps[0].Failover = wire.FailoverStatus{}
 	c.Nodes[0].State, c.Nodes[1].State = protocol.StatePrimaryAlone, protocol.StateSpare

@@ -26,15 +26,15 @@ func (f *fakeHosts) Start(process string, cmd *exec.Cmd) error {
 	return cmd.Start()
 }
 
-func TestProcessesRunOnTheMachinesThatTheyAreGiven(t *testing.T) {
+func TestHosts_StartsProcessesOnAssignedHosts(t *testing.T) {
 	free, err := FreeAddresses(t.Context(), 3)
 	require.NoError(t, err)
 	hosts := &fakeHosts{addresses: map[string]string{"m1": free[0], "app1": free[1], "app2": free[2]}}
-	opts := options(t)
+	opts := testOptions(t)
 	opts.Hosts = hosts
-	opts.Route = func(string, string, string) (string, error) { panic("it is not asked") }
+	opts.Route = func(string, string, string) (string, error) { panic("unexpected call to Route") }
 	c := start(t, opts)
-	ready(t, c)
+	requireReady(t, c)
 	require.Equal(t, "http://"+free[0], c.MonitorURL())
 	require.Equal(t, "http://"+free[2], c.URL("app2"))
 	require.NoError(t, c.Kill("app2"))

@@ -18,99 +18,97 @@ import (
 const (
 	maxNodes    = 9
 	maxMonitors = 5
-	// stopTimeout is how long a process may take to exit after SIGTERM, before it is killed.
+	// stopTimeout is the grace period between SIGTERM and SIGKILL.
 	stopTimeout = 5 * time.Second
-	// requestTimeout bounds a request to a process. It must outlast a pause of the whole machine. It should be no
-	// longer, because each request to a frozen process waits this long.
+	// requestTimeout bounds each request to a process. It must outlast a pause of the whole machine, but should be no
+	// longer, because every request to a suspended process waits for it.
 	requestTimeout = 5 * time.Second
 )
 
-// Options describe the cluster to run. Binaries, Nodes and Monitors are required.
+// Options configures a cluster. Binaries, Nodes and Monitors are required.
 type Options struct {
 	Binaries Binaries
 	Nodes    int // 1 to 9, named app1, app2, …
 	Monitors int // 1 to 5, named m1, m2, …
-	// ReplicationFactor is how many replicas are to be in sync; 0 for all nodes.
+	// ReplicationFactor is the number of in-sync replicas. Zero means one on every node.
 	ReplicationFactor int
-	// Dir holds the data directories, the logs (NAME.log) and the sample profile; "" for a new temporary directory.
-	// It is created only after the options and the ports have been checked. Close does not remove it.
+	// Dir holds the data directories, the logs (NAME.log) and the sample profile. If empty, a temporary directory is
+	// used. It is created only after the options and ports have been validated, and Close does not remove it.
 	Dir string
-	// Moved declares that Dir may have been used with other ports, and that no other process has a copy of its
-	// data. The monitors then get -moved-from, and [Cluster.WaitReady] has them accept the nodes at their new addresses.
+	// Moved asserts that Dir may have been used with different ports and that no other process has a clone of its data.
+	// Monitors are then started with -moved-from, and [Cluster.WaitReady] confirms the nodes' new addresses.
 	Moved bool
-	// Port is the port of the first monitor, from which the other ports are derived; 0 for any free ports.
+	// Port is the first monitor's port, from which the others are derived. Zero selects free ports.
 	Port int
-	// Respawn is the delay before a node that has exited is started again; 0 for never. It also applies to monitors
-	// if there are several.
+	// Respawn is the delay before restarting a node that has exited. Zero disables restarts. It also applies to
+	// monitors if there is more than one.
 	Respawn time.Duration
-	Profile string // file of the nodes' profile; "" for a sample
-	// Later names processes that [Start] leaves out. The caller starts them with [Cluster.Start].
+	Profile string // path of the nodes' profile; "" for a sample
+	// Later lists processes that [Start] skips. The caller starts them with [Cluster.Start].
 	Later []string
-	// Secure encrypts all connections, with a secret in Dir.
+	// Secure encrypts all connections using a secret stored in Dir.
 	Secure bool
-	// Bucket gives the third vote to a bucket, in a store that runs in this process. It needs two monitors, and
-	// excludes Secure and Hosts.
+	// Bucket adds a witness backed by an in-process object store. It requires two monitors and is incompatible with
+	// Secure and Hosts.
 	Bucket bool
-	// MonitorFlags and NodeFlags are added to the command lines.
+	// MonitorFlags and NodeFlags are appended to the respective command lines.
 	MonitorFlags, NodeFlags []string
-	// Route, if set, lets a test put a proxy between processes. The process named to listens on address, and Route
-	// returns the address at which the process named from reaches it. If from is "", the result is the address that
-	// the process advertises. Route is called before any process starts. It is not called for the connections
-	// between monitors.
+	// Route, if set, lets a test insert a proxy between processes. Given that process to listens on address, it returns
+	// the address that process from should dial, or the address to advertise if from is "". Route is called before any
+	// process starts, and is not called for connections between monitors.
 	Route func(from, to, address string) (string, error)
-	// Hosts, if set, runs each process on a machine of its own, such as a network namespace. Route and Port are
-	// then ignored.
+	// Hosts, if set, runs each process on its own host, such as a network namespace. Route and Port are then ignored.
 	Hosts Hosts
-	// OnMonitorLine, if set, receives each line that a monitor logs, as JSON. The log files still get the console
-	// format. Several goroutines call it, and it must not keep line.
+	// OnMonitorLine, if set, is called with each monitor log line in JSON format. Log files still use the console
+	// format. It is called concurrently and must not retain line.
 	OnMonitorLine func(monitor string, line []byte)
-	Log           zerolog.Logger // receives the exits and restarts of processes
+	Log           zerolog.Logger // logs process exits and restarts
 
-	bucketURL string // is set by Start; "" without Bucket
+	bucketURL string // set by Start if Bucket is true
 }
 
-// Hosts is a set of machines, one for each process. Its methods may be called concurrently.
+// Hosts provides one host per process. Implementations must be safe for concurrent use.
 type Hosts interface {
 	// Address returns the host:port for the process to listen on.
 	Address(process string) string
-	// Start starts the command of the process on its machine.
+	// Start starts cmd on the process's host.
 	Start(process string, cmd *exec.Cmd) error
 }
 
-// validate fills in the default of ReplicationFactor, and checks the ranges.
+// validate defaults ReplicationFactor and checks that all options are in range.
 func (o *Options) validate() error {
 	if o.ReplicationFactor == 0 {
 		o.ReplicationFactor = o.Nodes
 	}
 	switch {
 	case o.Nodes < 1 || o.Nodes > maxNodes:
-		return fmt.Errorf("%d nodes are not possible here: 1 to %d", o.Nodes, maxNodes)
+		return fmt.Errorf("%d nodes is out of range: 1 to %d", o.Nodes, maxNodes)
 	case o.Monitors < 1 || o.Monitors > maxMonitors:
-		return fmt.Errorf("%d monitors are not possible here: 1 to %d", o.Monitors, maxMonitors)
+		return fmt.Errorf("%d monitors is out of range: 1 to %d", o.Monitors, maxMonitors)
 	case o.ReplicationFactor < 1 || o.ReplicationFactor > o.Nodes:
-		return fmt.Errorf("%d copies on %d nodes are not possible: 1 to %d", o.ReplicationFactor, o.Nodes, o.Nodes)
+		return fmt.Errorf("replication factor %d is out of range for %d nodes: 1 to %d", o.ReplicationFactor, o.Nodes, o.Nodes)
 	case o.Port < 0 || o.Port > 65535-maxMonitors*monitorPortStep:
-		return fmt.Errorf("port %d is out of range: 1 to %d, or 0 for free ones", o.Port, 65535-maxMonitors*monitorPortStep)
+		return fmt.Errorf("port %d is out of range: 1 to %d, or 0 for free ports", o.Port, 65535-maxMonitors*monitorPortStep)
 	case o.Respawn < 0:
-		return fmt.Errorf("a node cannot be started again %s after its end: give a positive duration, or 0 for never", o.Respawn)
+		return fmt.Errorf("negative respawn delay %s: use a positive duration, or 0 to disable restarts", o.Respawn)
 	case o.Bucket && (o.Monitors != 2 || o.Secure || o.Hosts != nil):
-		return errors.New("a bucket is possible here only beside two monitors on this machine, without a secret")
+		return errors.New("a bucket requires two monitors on the local host and no secret")
 	}
 	return nil
 }
 
-// prepareDir creates the directory, with the sample profile, the secret and the bucket's files if they are needed.
-// It makes Dir and Profile absolute, because the processes run in Dir.
+// prepareDir creates Dir and, as needed, the sample profile, the secret and the bucket files. It makes Dir and Profile
+// absolute, because Dir is the processes' working directory.
 func (o *Options) prepareDir() (err error) {
-	if o.Profile != "" { // checked first, so that a wrong name leaves no directory behind
+	if o.Profile != "" { // checked first, so that a bad path leaves no directory behind
 		if o.Profile, err = filepath.Abs(o.Profile); err != nil {
 			return err
 		}
 		if _, err := os.Stat(o.Profile); err != nil {
-			return fmt.Errorf("the profile: %w", err)
+			return fmt.Errorf("invalid profile: %w", err)
 		}
 	}
-	if err := o.checkKeptBucket(); err != nil {
+	if err := o.checkStoredBucket(); err != nil {
 		return err
 	}
 	if o.Dir == "" {
@@ -119,7 +117,7 @@ func (o *Options) prepareDir() (err error) {
 		err = os.MkdirAll(o.Dir, 0o755)
 	}
 	if err != nil {
-		return fmt.Errorf("make the cluster's directory: %w", err)
+		return fmt.Errorf("create cluster directory: %w", err)
 	}
 	if o.Profile == "" {
 		o.Profile = filepath.Join(o.Dir, "profile.json")
@@ -130,16 +128,16 @@ func (o *Options) prepareDir() (err error) {
 	return errors.Join(o.makeSecret(), o.writeBucketFiles())
 }
 
-// sampleProfile is the default profile: the keys that describe a person, some of them read-only.
+// sampleProfile is the default profile: a person record with some read-only keys.
 //
 //go:embed profile.json
 var sampleProfile []byte
 
-// Binaries are the programs that a cluster is made of.
+// Binaries holds the paths of a cluster's executables.
 type Binaries struct {
 	Monitor string
 	Appnode string
-	Client  string // not started by a cluster; for tests and benchmarks that act as a user
+	Client  string // not started by the cluster; for use by tests and benchmarks
 }
 
 // Build compiles the monitor, the node and the client with [build.Programs].
@@ -151,7 +149,7 @@ func Build(ctx context.Context) (Binaries, error) {
 	return BinariesIn(dir), nil
 }
 
-// BinariesIn returns the paths of the programs that were built into dir.
+// BinariesIn returns the paths of the binaries in dir.
 func BinariesIn(dir string) Binaries {
 	return Binaries{
 		Monitor: filepath.Join(dir, "monitor"),

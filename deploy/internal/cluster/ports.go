@@ -11,12 +11,11 @@ import (
 	"syscall"
 )
 
-// monitorPortStep is the distance between the ports of two monitors. The nodes use the ports between the first two
-// monitors.
+// monitorPortStep is the spacing between monitor ports. Nodes use the ports between the first two monitors.
 const monitorPortStep = 10
 
-// assignAddresses chooses the host:port of every process. The monitors get Port, Port+10 and so on, and the nodes
-// Port+1, Port+2 and so on. If Port is 0, all get random free ports. It fails if a port is taken.
+// assignAddresses chooses each process's host:port. Monitors use Port, Port+10, ..., and nodes use Port+1, Port+2, ....
+// If Port is 0, random free ports are used. It fails if a port is in use.
 func assignAddresses(ctx context.Context, opts Options) (monitors, nodes []string, err error) {
 	if opts.Hosts != nil {
 		monitors, nodes = opts.hostAddresses()
@@ -64,25 +63,25 @@ func checkFree(ctx context.Context, address string) error {
 	return ln.Close()
 }
 
-// listen listens on a loopback address. If the port is taken, its error says what to do.
+// listen listens on a loopback address. If the port is in use, the error suggests a remedy.
 func listen(ctx context.Context, address string) (net.Listener, error) {
 	ln, err := new(net.ListenConfig).Listen(ctx, "tcp", address)
 	switch {
 	case errors.Is(err, syscall.EADDRINUSE):
-		_, port, _ := net.SplitHostPort(address) // as loopback joined them
-		return nil, fmt.Errorf("port %s is taken: stop the process that listens there, or use other ports, such as -port 9900", port)
+		_, port, _ := net.SplitHostPort(address) // built by loopback, so always valid
+		return nil, fmt.Errorf("port %s is in use: stop the process listening on it, or use other ports, such as -port 9900", port)
 	case err != nil:
 		return nil, fmt.Errorf("listen on %s: %w", address, err)
 	}
 	return ln, nil
 }
 
-// Free ports are chosen below the range that systems use for outgoing connections. Otherwise a connection could
-// take the port of a killed process, and the process could not start again.
+// Free ports are chosen below the ephemeral range. Otherwise an outgoing connection could take a killed process's port
+// and prevent it from restarting.
 const firstFreePort, lastFreePort = 10_000, 30_000
 
-// FreeAddresses returns n different free loopback addresses, as host:port. The ports are not reserved. If another
-// program takes one first, the process that was to use it exits with an error.
+// FreeAddresses returns n distinct free loopback addresses as host:port. The ports are not reserved: if another program
+// binds one first, the intended process exits with an error.
 func FreeAddresses(ctx context.Context, n int) ([]string, error) {
 	var addresses []string
 	for range 100 * n {
@@ -95,5 +94,5 @@ func FreeAddresses(ctx context.Context, n int) ([]string, error) {
 			return addresses, nil
 		}
 	}
-	return nil, fmt.Errorf("find %d free ports from %d to %d: too many are taken", n, firstFreePort, lastFreePort)
+	return nil, fmt.Errorf("find %d free ports from %d to %d: too many are in use", n, firstFreePort, lastFreePort)
 }

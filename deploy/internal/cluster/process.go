@@ -19,43 +19,43 @@ import (
 // Role distinguishes monitors from nodes.
 type Role string
 
-// The roles of a process.
+// Process roles.
 const (
 	RoleMonitor Role = "monitor"
 	RoleNode    Role = "node"
 )
 
-// process is one monitor or node, running or not.
+// process is a monitor or node, which may or may not be running.
 type process struct {
 	name    string
 	role    Role
-	address string                            // host:port
-	logFile string                            // the file that keeps its output
-	onLine  func(process string, line []byte) // receives each line of output; may be nil
-	hosts   Hosts                             // nil: this machine
+	address string // host:port
+	logFile string
+	onLine  func(process string, line []byte) // called for each output line; may be nil
+	hosts   Hosts                             // nil for the local host
 
 	mu         sync.Mutex // guards the fields below
 	path       string
 	args       []string
-	cmd        *exec.Cmd     // of the latest start; nil before the first
+	cmd        *exec.Cmd     // most recent run; nil before the first start
 	exited     chan struct{} // closed when cmd has exited and its output is written
-	exitStatus string        // how cmd ended, with its last line unless a signal killed it; "" until then
+	exitStatus string        // how cmd exited, with its last line unless killed by a signal; "" while running
 }
 
-// start starts the process, which must not be running, and returns a channel
-// that is closed when it has ended and its output is written.
+// start starts the process, which must not be running. The returned channel is closed once the process has exited and
+// its output has been written.
 func (p *process) start(s *spawner) (<-chan struct{}, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.running() {
-		return nil, fmt.Errorf("%s is running already", p.name)
+		return nil, fmt.Errorf("%s is already running", p.name)
 	}
 	file, err := os.OpenFile(p.logFile, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o644)
 	if err != nil {
 		return nil, fmt.Errorf("open the log of %s: %w", p.name, err)
 	}
 	lines := &lineWriter{name: p.name, file: file, onLine: p.onLine}
-	cmd := exec.CommandContext(context.Background(), p.path, p.args...) // it outlives the caller's context
+	cmd := exec.CommandContext(context.Background(), p.path, p.args...) // outlives the caller's context
 	cmd.Dir = filepath.Dir(p.logFile)
 	cmd.Stdout, cmd.Stderr = lines, lines
 	cmd.WaitDelay = time.Second // Wait must return even if a grandchild keeps the output open
@@ -66,9 +66,9 @@ func (p *process) start(s *spawner) (<-chan struct{}, error) {
 	}
 	exited := make(chan struct{})
 	p.cmd, p.exited, p.exitStatus = cmd, exited, ""
-	go func() { // ends with the process
+	go func() { // exits with the process
 		defer close(exited)
-		_ = cmd.Wait() // its outcome is in the process state
+		_ = cmd.Wait() // the result is in ProcessState
 		last := lines.finish()
 		_ = file.Close()
 		p.recordExit(cmd.ProcessState, last)
@@ -76,7 +76,7 @@ func (p *process) start(s *spawner) (<-chan struct{}, error) {
 	return exited, nil
 }
 
-// startCommand starts cmd on the process's machine.
+// startCommand starts cmd on the process's host.
 func (p *process) startCommand(cmd *exec.Cmd) error {
 	if p.hosts != nil {
 		return p.hosts.Start(p.name, cmd)
@@ -84,17 +84,17 @@ func (p *process) startCommand(cmd *exec.Cmd) error {
 	return cmd.Start()
 }
 
-// recordExit stores how the process ended.
+// recordExit records the exit status.
 func (p *process) recordExit(state *os.ProcessState, lastLine string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.exitStatus = state.String()
-	if state.Exited() && lastLine != "" { // the last line of a killed process explains nothing
+	if state.Exited() && lastLine != "" { // a killed process's last line is irrelevant
 		p.exitStatus += ": " + lastLine
 	}
 }
 
-// running reports whether the process has been started and has not exited. The caller holds p.mu.
+// running reports whether the process has started and not yet exited. The caller must hold p.mu.
 func (p *process) running() bool {
 	if p.cmd == nil {
 		return false
@@ -107,7 +107,7 @@ func (p *process) running() bool {
 	}
 }
 
-// signal sends sig, and returns the channel that is closed when the process has exited.
+// signal sends sig and returns a channel that is closed when the process exits.
 func (p *process) signal(sig syscall.Signal) (<-chan struct{}, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -120,7 +120,7 @@ func (p *process) signal(sig syscall.Signal) (<-chan struct{}, error) {
 	return p.exited, nil
 }
 
-// lastExit describes how the process ended. It returns "" while the process runs, and before its first start.
+// lastExit describes how the process exited. It returns "" if the process is running or was never started.
 func (p *process) lastExit() string {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -138,11 +138,11 @@ func (p *process) pid() int {
 
 // stop sends SIGTERM, then SIGKILL after the timeout, and waits until the process has exited.
 func (p *process) stop(timeout time.Duration) {
-	// A frozen process would not handle SIGTERM.
+	// A suspended process cannot handle SIGTERM.
 	_, _ = p.signal(syscall.SIGCONT)
 	exited, err := p.signal(syscall.SIGTERM)
 	if err != nil {
-		return // it is not running
+		return // not running
 	}
 	select {
 	case <-exited:
@@ -152,12 +152,11 @@ func (p *process) stop(timeout time.Duration) {
 	}
 }
 
-// spawner starts all children from one operating-system thread, which lives as long as the cluster.
+// spawner starts all children from a single OS thread that lives as long as the cluster.
 //
-// On Linux the children have a parent-death signal (see childAttributes), so that they do not outlive a test that
-// is killed. The kernel sends that signal when the thread that started the child ends, not the process. Go ends a
-// thread when a goroutine exits while locked to it. A child that was started from an arbitrary goroutine could
-// therefore be killed at any time.
+// On Linux, children have a parent-death signal (see childAttributes) so that they do not outlive a killed test. The
+// kernel sends it when the parent thread exits, not the parent process, and Go terminates a thread when a goroutine
+// exits while locked to it. A child started from an arbitrary goroutine could therefore be killed at any time.
 type spawner struct {
 	starts chan func()
 	done   chan struct{}
@@ -165,7 +164,7 @@ type spawner struct {
 
 func newSpawner() *spawner {
 	s := &spawner{starts: make(chan func()), done: make(chan struct{})}
-	go s.loop() // ends with close
+	go s.loop() // stopped by close
 	return s
 }
 
@@ -178,10 +177,10 @@ func (s *spawner) loop() {
 	}
 }
 
-// start calls begin on the spawner's thread, and returns its error. It must not be called after close.
-func (s *spawner) start(begin func() error) error {
+// start runs fn on the spawner's thread and returns its error. It must not be called after close.
+func (s *spawner) start(fn func() error) error {
 	result := make(chan error, 1)
-	s.starts <- func() { result <- begin() }
+	s.starts <- func() { result <- fn() }
 	return <-result
 }
 
@@ -190,18 +189,17 @@ func (s *spawner) close() {
 	<-s.done
 }
 
-// maxLineBytes bounds the buffer for an unfinished line. A line that reaches it is split.
+// maxLineBytes limits the buffer for a partial line. Longer lines are split.
 const maxLineBytes = 64 << 10
 
-// lineWriter splits the output of a process into lines, and writes them to its log file. It is not safe for
-// concurrent use.
+// lineWriter splits a process's output into lines and writes them to its log file. It is not safe for concurrent use.
 type lineWriter struct {
-	name string // of the process
+	name string // process name
 	file io.Writer
-	// onLine, if set, receives each line unchanged. The file then gets JSON lines in the console format.
+	// onLine, if set, is called with each raw line. JSON lines are then converted to console format for the file.
 	onLine  func(process string, line []byte)
 	partial []byte
-	last    []byte // the line before the partial one
+	last    []byte // last complete line
 }
 
 func (l *lineWriter) Write(b []byte) (int, error) {
@@ -222,23 +220,23 @@ func (l *lineWriter) Write(b []byte) (int, error) {
 	return n, nil
 }
 
-// flush passes the partial line on as if it had ended.
+// flush emits the partial line as if it were complete.
 func (l *lineWriter) flush() {
 	l.last = append(l.last[:0], l.partial...)
 	l.partial = append(l.partial, '\n')
-	// Write errors are ignored: a full disk must not break the output pipe of the process.
+	// Write errors are ignored, because a full disk must not break the process's output pipe.
 	if l.onLine == nil {
 		_, _ = l.file.Write(l.partial)
 	} else {
 		l.onLine(l.name, l.last)
 		if _, err := daemon.Console(l.file).Write(l.partial); err != nil {
-			_, _ = l.file.Write(l.partial) // it is no JSON, such as the end of a panic
+			_, _ = l.file.Write(l.partial) // not JSON, for example a panic trace
 		}
 	}
 	l.partial = l.partial[:0]
 }
 
-// finish flushes an unfinished line, and returns the last line.
+// finish flushes any partial line and returns the last line.
 func (l *lineWriter) finish() string {
 	if len(l.partial) > 0 {
 		l.flush()

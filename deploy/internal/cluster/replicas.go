@@ -22,15 +22,15 @@ func (c *Cluster) inSyncNodes(ctx context.Context) ([]string, error) {
 	return view.Maps[0].InSync, nil
 }
 
-// comparePositions returns "" if all in-sync copies have the same position and have committed up to it. Otherwise
+// comparePositions returns "" if all in-sync replicas are at the same position and have committed up to it. Otherwise
 // it describes the difference.
 func (c *Cluster) comparePositions(ctx context.Context) (string, error) {
-	_, why, err := c.commonPosition(ctx)
-	return why, err
+	_, mismatch, err := c.commonPosition(ctx)
+	return mismatch, err
 }
 
-// commonPosition is comparePositions, and also returns the position if there is no difference.
-func (c *Cluster) commonPosition(ctx context.Context) (common protocol.Position, why string, err error) {
+// commonPosition is like comparePositions, but also returns the position if the replicas agree.
+func (c *Cluster) commonPosition(ctx context.Context) (common protocol.Position, mismatch string, err error) {
 	nodes, err := c.inSyncNodes(ctx)
 	if err != nil {
 		return common, "", err
@@ -57,28 +57,28 @@ func (c *Cluster) commonPosition(ctx context.Context) (common protocol.Position,
 	return common, "", nil
 }
 
-// AgreedItems reads every in-sync copy of the default map, and returns their common content. If two copies differ,
-// the error names the first difference.
+// AgreedItems reads every in-sync replica of the default map and returns their common contents. If two replicas differ,
+// the error describes the first difference.
 //
-// A write can arrive between two reads although all clients have stopped: one whose client gave up still waits at a
-// monitor or node, until that has noticed. So a difference counts only if the copies stood still meanwhile, or if it
-// lasts.
+// A write can land between two reads even after all clients have stopped, because an abandoned request stays queued
+// until the monitor or node notices the cancellation. A difference is therefore reported only if the replicas'
+// positions did not change during the comparison, or if it persists.
 func (c *Cluster) AgreedItems(ctx context.Context) ([]wire.Item, error) {
-	for began := time.Now(); ; {
-		before, why, _ := c.commonPosition(ctx)
+	for start := time.Now(); ; {
+		before, mismatch, _ := c.commonPosition(ctx)
 		items, err := c.compareItems(ctx)
 		if err == nil {
 			return items, nil
 		}
-		after, whyAfter, _ := c.commonPosition(ctx)
-		stoodStill := why == "" && whyAfter == "" && before == after
-		if stoodStill || time.Since(began) > time.Minute || wake.Sleep(ctx, pollInterval) != nil {
+		after, mismatchAfter, _ := c.commonPosition(ctx)
+		unchanged := mismatch == "" && mismatchAfter == "" && before == after
+		if unchanged || time.Since(start) > time.Minute || wake.Sleep(ctx, pollInterval) != nil {
 			return nil, err
 		}
 	}
 }
 
-// compareItems is one attempt of AgreedItems.
+// compareItems makes a single attempt for AgreedItems.
 func (c *Cluster) compareItems(ctx context.Context) ([]wire.Item, error) {
 	nodes, err := c.inSyncNodes(ctx)
 	if err != nil {

@@ -9,7 +9,7 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-func TestDifferencesAreFound(t *testing.T) {
+func TestDifference_ReportsFirstMismatch(t *testing.T) {
 	one, two := "1", "2"
 	list := []wire.Item{{Key: "a", Value: &one, ETag: `"1.1"`}, {Key: "b", Base64: &one, ETag: `"1.2"`}}
 	require.Empty(t, difference(list, list))
@@ -26,8 +26,8 @@ func TestDifferencesAreFound(t *testing.T) {
 	}
 }
 
-func TestRoutes(t *testing.T) {
-	opts := options(t)
+func TestNewProcesses_AppliesRoutes(t *testing.T) {
+	opts := testOptions(t)
 	opts.Route = func(from, to, address string) (string, error) { return from + ">" + to + "@" + address, nil }
 	all, err := newProcesses(opts, []string{"m"}, []string{"a", "b"})
 	require.NoError(t, err)
@@ -37,20 +37,20 @@ func TestRoutes(t *testing.T) {
 
 	opts.Route = func(from, to, _ string) (string, error) {
 		if from == "" {
-			return "", errors.New("no way")
+			return "", errors.New("no route")
 		}
 		return to, nil
 	}
 	_, err = newProcesses(opts, []string{"m"}, []string{"a"})
-	require.EqualError(t, err, "the way to m1: no way")
+	require.EqualError(t, err, "route to m1: no route")
 	opts.Route = func(from, to, _ string) (string, error) {
 		if from == "" {
 			return to, nil
 		}
-		return "", errors.New("no way")
+		return "", errors.New("no route")
 	}
 	_, err = newProcesses(opts, []string{"m"}, []string{"a"})
-	require.EqualError(t, err, "the way from app1 to m1: no way")
+	require.EqualError(t, err, "route from app1 to m1: no route")
 }
 
 func TestConfirmMove_NamesPreviousAddress(t *testing.T) {

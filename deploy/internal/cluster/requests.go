@@ -16,8 +16,8 @@ import (
 	"understudy.example/pkg/webui"
 )
 
-// View returns the status of the cluster from the first monitor that knows a leader. If none knows one, it returns
-// the last answer. It fails only if no monitor answers.
+// View returns the cluster status from the first monitor that has a leader, or the last response if none does. It fails
+// only if no monitor responds.
 func (c *Cluster) View(ctx context.Context) (view wire.Cluster, err error) {
 	responded := false
 	for _, monitor := range c.MonitorURLs() {
@@ -38,7 +38,7 @@ func (c *Cluster) View(ctx context.Context) (view wire.Cluster, err error) {
 	return view, err
 }
 
-// UIStatus returns what the browser page shows. It returns the zero value if no monitor answers.
+// UIStatus returns the status shown in the web UI, or the zero value if no monitor responds.
 func (c *Cluster) UIStatus(ctx context.Context) webui.View {
 	for _, monitor := range c.MonitorURLs() {
 		var view webui.View
@@ -49,15 +49,15 @@ func (c *Cluster) UIStatus(ctx context.Context) webui.View {
 	return webui.View{}
 }
 
-// Heartbeat probes the named node, and returns the state that it reports.
+// Heartbeat probes the named node and returns its reported state.
 func (c *Cluster) Heartbeat(ctx context.Context, name string) (hb wire.Heartbeat, err error) {
 	err = c.get(ctx, c.URL(name)+wire.PathProbe, &hb)
 	return hb, err
 }
 
-// Items reads all keys of the default map from the named node's own copy, which may be stale.
+// Items reads all keys of the default map from the named node's local replica, which may be stale.
 func (c *Cluster) Items(ctx context.Context, name string) (all []wire.Item, err error) {
-	client := &http.Client{Transport: c.http.Transport, Timeout: time.Minute} // a page may have many megabytes
+	client := &http.Client{Transport: c.http.Transport, Timeout: time.Minute} // a page can be many megabytes
 	stale := map[string]string{wire.HeaderConsistency: wire.Stale}
 	for after := ""; ; {
 		var page wire.Page
@@ -73,8 +73,8 @@ func (c *Cluster) Items(ctx context.Context, name string) (all []wire.Item, err 
 	}
 }
 
-// CreateMap creates a map unless it exists, and waits until it can be used. It retries after retryable errors until
-// ctx ends.
+// CreateMap creates a map if it does not exist and waits until it is usable. Retryable errors are retried until ctx is
+// done.
 func (c *Cluster) CreateMap(ctx context.Context, name string) error {
 	for {
 		err := c.createMap(ctx, name)
@@ -104,7 +104,7 @@ func (c *Cluster) createMap(ctx context.Context, name string) error {
 	if err != nil {
 		return err
 	}
-	res, err := (&http.Client{Transport: c.http.Transport}).Do(req) // no timeout: the answer waits for the map
+	res, err := (&http.Client{Transport: c.http.Transport}).Do(req) // no timeout: blocks until the map is ready
 	if err != nil {
 		return err
 	}
@@ -116,9 +116,9 @@ func (c *Cluster) createMap(ctx context.Context, name string) error {
 	return web.ParseError(res.StatusCode, res.Header, response)
 }
 
-// orderMoves asks the monitors to accept every node at its present address. It ignores the answers, because a
-// refusal is normal for a node that has not moved, and once a primary serves.
-func (c *Cluster) orderMoves(ctx context.Context) {
+// confirmNodeMoves asks the monitors to accept every node at its current address. Responses are ignored, because rejection is
+// expected if the node has not moved or a primary is already serving.
+func (c *Cluster) confirmNodeMoves(ctx context.Context) {
 	for _, node := range c.Nodes() {
 		req, err := http.NewRequestWithContext(ctx, http.MethodPost, c.MonitorURL()+"/v1/nodes/"+node+"/moved", nil)
 		if err != nil {
@@ -130,7 +130,7 @@ func (c *Cluster) orderMoves(ctx context.Context) {
 	}
 }
 
-// get sends a GET request to a URL, and decodes the JSON answer.
+// get sends a GET request and decodes the JSON response.
 func (c *Cluster) get(ctx context.Context, address string, into any) error {
 	return getWith(ctx, c.http, address, nil, into)
 }
@@ -149,10 +149,10 @@ func getWith(ctx context.Context, client *http.Client, address string, header ma
 	}
 	defer res.Body.Close()
 	if res.StatusCode != http.StatusOK {
-		return fmt.Errorf("%s answered %s", address, res.Status)
+		return fmt.Errorf("%s returned %s", address, res.Status)
 	}
 	if err := json.NewDecoder(res.Body).Decode(into); err != nil {
-		return fmt.Errorf("read the answer of %s: %w", address, err)
+		return fmt.Errorf("read response from %s: %w", address, err)
 	}
 	return nil
 }

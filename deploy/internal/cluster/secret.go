@@ -15,11 +15,10 @@ import (
 	"understudy.example/pkg/transport/secure"
 )
 
-// SecretFile returns the file with the cluster's secret, or "" if it has none.
+// SecretFile returns the path of the cluster's secret file, or "" if there is none.
 func (c *Cluster) SecretFile() string { return *c.secretFile.Load() }
 
-// UseSecret makes the methods of c connect with the secret in file. A test calls it after it has given the
-// processes another secret.
+// UseSecret makes c connect using the secret in file. Tests call it after rotating the processes' secret.
 func (c *Cluster) UseSecret(file string) { c.secretFile.Store(&file) }
 
 func (o *Options) secretFile() string {
@@ -29,13 +28,12 @@ func (o *Options) secretFile() string {
 	return filepath.Join(o.Dir, "secret")
 }
 
-// CAFile returns the file with the certificate by which curl verifies the processes.
+// CAFile returns the path of the CA certificate, for use with curl.
 func (c *Cluster) CAFile() string { return c.opts.caFile() }
 
 func (o *Options) caFile() string { return filepath.Join(o.Dir, "ca.pem") }
 
-// makeSecret writes the secret, unless the directory has one, and the certificate of its
-// authority.
+// makeSecret creates the secret if it does not exist, and writes its CA certificate.
 func (o *Options) makeSecret() error {
 	if !o.Secure {
 		return nil
@@ -55,7 +53,7 @@ func (o *Options) makeSecret() error {
 	return nil
 }
 
-// secretFlags returns the flags of each process for the secret.
+// secretFlags returns the flags that pass the secret to a process.
 func (o *Options) secretFlags() []string {
 	if !o.Secure {
 		return nil
@@ -63,8 +61,8 @@ func (o *Options) secretFlags() []string {
 	return []string{"-secret-file", o.secretFile()}
 }
 
-// Dial connects to a process of the cluster like [net.Dialer.DialContext], as the client root. If the cluster has a
-// secret, the connection is already encrypted, so HTTP requests over it use http:// in either case.
+// Dial connects to a cluster process like [net.Dialer.DialContext], authenticating as the root client. If the cluster
+// has a secret, the returned connection is already encrypted, so HTTP requests always use the http scheme.
 func (c *Cluster) Dial(ctx context.Context, network, address string) (net.Conn, error) {
 	return c.DialAs(access.Peer{Role: access.RoleClient, Name: "root"})(ctx, network, address)
 }

@@ -13,16 +13,16 @@ import (
 
 const pollInterval = 20 * time.Millisecond
 
-// WaitReady waits until every map has a primary that serves, and the wanted number of copies in sync. If a bucket
-// votes, each monitor must also be able to go on without the other. It fails if ctx ends first, or if a process has
-// exited and will not respawn. The error then says what is missing. With [Options.Moved] it also has the monitors
-// accept the nodes at their new addresses, as an operator would.
+// WaitReady waits until every map has a serving primary and the configured number of in-sync replicas. With a witness,
+// each monitor must also be able to survive the loss of the other. It returns an error describing the unmet condition
+// if ctx is done first, or if a process has exited and will not respawn. With [Options.Moved], it also confirms the
+// nodes' new addresses, as an operator would.
 func (c *Cluster) WaitReady(ctx context.Context) error {
 	for {
 		view, err := c.View(ctx)
 		cause := checkReady(view, c.opts.ReplicationFactor)
 		if err != nil {
-			cause = fmt.Errorf("the monitor does not answer: %w", err)
+			cause = fmt.Errorf("no monitor responded: %w", err)
 		}
 		if cause == nil {
 			return nil
@@ -31,7 +31,7 @@ func (c *Cluster) WaitReady(ctx context.Context) error {
 			return errors.New(dead)
 		}
 		if c.opts.Moved {
-			c.orderMoves(ctx)
+			c.confirmNodeMoves(ctx)
 		}
 		select {
 		case <-ctx.Done():
@@ -41,11 +41,11 @@ func (c *Cluster) WaitReady(ctx context.Context) error {
 	}
 }
 
-// checkReady returns an error for the first condition of readiness that a cluster does not meet.
-func checkReady(view wire.Cluster, copies int) error {
+// checkReady returns an error describing the first unmet readiness condition.
+func checkReady(view wire.Cluster, replicas int) error {
 	switch {
 	case view.Leader == "":
-		return errors.New("no monitor leads yet") // the rest of the view may be out of date
+		return errors.New("no leader yet") // the rest of the status may be stale
 	case len(view.Maps) == 0:
 		return errors.New("no node has joined yet")
 	}
@@ -54,9 +54,9 @@ func checkReady(view wire.Cluster, copies int) error {
 		case m.Primary == "":
 			return fmt.Errorf("map %s has no primary: %s", m.Name, m.Failover.Reason)
 		case !m.Serving:
-			return fmt.Errorf("%s is the primary of map %s, but does not serve yet", m.Primary, m.Name)
-		case len(m.InSync) < copies:
-			return fmt.Errorf("%d copies of map %s are wanted, and in sync are %s", copies, m.Name, strings.Join(m.InSync, ", "))
+			return fmt.Errorf("%s is the primary of map %s but is not serving yet", m.Primary, m.Name)
+		case len(m.InSync) < replicas:
+			return fmt.Errorf("map %s needs %d in-sync replicas, has %s", m.Name, replicas, strings.Join(m.InSync, ", "))
 		}
 	}
 	for _, m := range view.MonitorProcesses() {
@@ -71,34 +71,34 @@ func checkReady(view wire.Cluster, copies int) error {
 func (c *Cluster) describeDeadProcess() string {
 	for _, p := range c.processes {
 		if end := p.lastExit(); end != "" && !c.respawns(p) {
-			return fmt.Sprintf("%s has ended (%s); its log is %s", p.name, end, p.logFile)
+			return fmt.Sprintf("%s exited (%s); see %s", p.name, end, p.logFile)
 		}
 	}
 	return ""
 }
 
-// WaitQuiet waits until the cluster is ready, and all in-sync copies have the same position and have committed up
-// to it. The cluster must have only one map, and clients must not write meanwhile.
+// WaitQuiet waits until the cluster is ready and all in-sync replicas have committed up to the same position. The
+// cluster must have a single map and no concurrent writers.
 func (c *Cluster) WaitQuiet(ctx context.Context) error {
 	return c.await(ctx, "the replicas do not agree", c.comparePositions)
 }
 
-// WaitHealthy waits until [Diagnose] finds nothing wrong.
+// WaitHealthy waits until [Diagnose] reports no problem.
 func (c *Cluster) WaitHealthy(ctx context.Context) error {
-	return c.await(ctx, "the cluster is not well", func(ctx context.Context) (string, error) {
+	return c.await(ctx, "the cluster is unhealthy", func(ctx context.Context) (string, error) {
 		view, err := c.View(ctx)
 		return Diagnose(view, c.opts.ReplicationFactor), err
 	})
 }
 
-// await polls until the cluster is ready and obstacle returns "" without an error. If ctx ends first, the last
-// obstacle is returned as an error that begins with failure.
-func (c *Cluster) await(ctx context.Context, failure string, obstacle func(context.Context) (string, error)) error {
+// await polls until the cluster is ready and check returns "" and no error. If ctx is done first, it returns the last
+// result as an error prefixed with failure.
+func (c *Cluster) await(ctx context.Context, failure string, check func(context.Context) (string, error)) error {
 	for {
 		if err := c.WaitReady(ctx); err != nil {
 			return err
 		}
-		reason, err := obstacle(ctx)
+		reason, err := check(ctx)
 		if err == nil && reason == "" {
 			return nil
 		}

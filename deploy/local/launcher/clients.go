@@ -19,17 +19,17 @@ import (
 
 const (
 	clientCount = 3
-	// clientInterval is a client's pause between two rounds. It is shorter than a failover, so every failover
+	// clientInterval is the delay between a client's iterations. It is shorter than a failover, so every failover
 	// affects every client.
 	clientInterval = 15 * time.Millisecond
-	// errorDelay is the pause after a failed request, so that errors do not flood the terminal.
+	// errorDelay is the backoff after a failed request, which keeps errors from flooding the terminal.
 	errorDelay = 5 * time.Second
-	// leaseTTL is the time after which a lease expires that an error or an earlier run has left behind.
+	// leaseTTL bounds the lifetime of leases leaked by an error or an earlier run.
 	leaseTTL = time.Minute
 )
 
-// startClients starts clients that write and read until stop is called. They use the Go library like any
-// application, so the page counts their requests, and shows what a failover costs them.
+// startClients starts background clients that read and write until stop is called. They use the Go library like any
+// application, so the web UI shows their request counts and the impact of a failover.
 func startClients(ctx context.Context, c *cluster.Cluster, log zerolog.Logger) (stop func(), err error) {
 	db, err := understudy.Open(understudy.Options{Monitors: monitorAddresses(c), SecretFile: c.SecretFile()})
 	if err != nil {
@@ -47,11 +47,11 @@ func startClients(ctx context.Context, c *cluster.Cluster, log zerolog.Logger) (
 	}, nil
 }
 
-// runClient writes and reads in the default map until ctx ends.
+// runClient reads and writes the default map until ctx is done.
 //
-// It grants and revokes leases, and writes no keys. A lease is replicated like any other write, but the keys stay
-// as the user left them. Keys in a separate map would not do: that map has its own primary, which client
-// -kill-primary and switchover could miss.
+// It grants and revokes leases instead of writing keys, because leases are replicated like any other write but leave
+// the user's keys untouched. A separate map would not work: it has its own primary, which -kill-primary and switchover
+// might not affect.
 func runClient(ctx context.Context, db *understudy.Client, name string, log zerolog.Logger) {
 	var held kv.LeaseID
 	for wake.Sleep(ctx, clientInterval) == nil {
@@ -63,7 +63,7 @@ func runClient(ctx context.Context, db *understudy.Client, name string, log zero
 		switch {
 		case err == nil || ctx.Err() != nil:
 		case errors.Is(err, understudy.ErrNotFound): // the user may delete the key
-		case problem.CodeOf(err) == problem.LeaseNotFound: // a restore ends all leases
+		case problem.CodeOf(err) == problem.LeaseNotFound: // a restore revokes all leases
 		default:
 			log.Error().Str("subject", name).Str("detail", err.Error()).Msg("request failed")
 			_ = wake.Sleep(ctx, errorDelay)
@@ -71,8 +71,8 @@ func runClient(ctx context.Context, db *understudy.Client, name string, log zero
 	}
 }
 
-// toggleLease makes one write: it ends the lease that is held, or takes one if held is 0. It returns the
-// lease that is held afterwards, or 0 after an error.
+// toggleLease performs one write: it revokes held, or grants a new lease if held is 0. It returns the lease held
+// afterwards, or 0 on error.
 func toggleLease(ctx context.Context, db *understudy.Client, held kv.LeaseID) (kv.LeaseID, error) {
 	if held != 0 {
 		_, err := db.Txn(ctx, kv.Txn{Then: []kv.Op{{Kind: kv.OpRevoke, Lease: held}}})

@@ -18,7 +18,7 @@ import (
 	"understudy.example/pkg/understudy/understudytest"
 )
 
-func TestTheClientsWriteToTheDefaultMapAndChangeNoKey(t *testing.T) {
+func TestRunClient_WritesWithoutChangingKeys(t *testing.T) {
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)
 	c := understudytest.Start(ln)
@@ -48,7 +48,7 @@ func TestTheClientsWriteToTheDefaultMapAndChangeNoKey(t *testing.T) {
 	require.Empty(t, log.String())
 }
 
-// awaitWrites waits until the default map has had more writes.
+// awaitWrites waits for the given number of additional writes to the default map.
 func awaitWrites(t *testing.T, monitor net.Addr, more protocol.Seq) {
 	t.Helper()
 	writes := func() protocol.Seq {
@@ -64,6 +64,6 @@ func awaitWrites(t *testing.T, monitor net.Addr, more protocol.Seq) {
 	}
 	wanted := writes() + more
 	for end := time.Now().Add(time.Minute); writes() < wanted; time.Sleep(clientInterval) {
-		require.False(t, time.Now().After(end), "the client does not write")
+		require.False(t, time.Now().After(end), "the client is not writing")
 	}
 }

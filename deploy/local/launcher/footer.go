@@ -6,15 +6,14 @@ import (
 	"sync"
 )
 
-// eraseLine empties the line of the cursor.
+// eraseLine clears the current terminal line.
 const eraseLine = "\r\x1b[K"
 
-// footer writes to a terminal, and keeps a status line below all other output. Its methods may be called
-// concurrently.
+// footer is a terminal writer that maintains a status line below all other output. It is safe for concurrent use.
 type footer struct {
 	mu   sync.Mutex // guards the fields below
 	w    io.Writer
-	line string // "": there is none
+	line string // "" if there is no status line
 }
 
 // isTerminal reports whether f is a terminal that can show a status line.
@@ -40,6 +39,6 @@ func (f *footer) show(line string) {
 	defer f.mu.Unlock()
 	if line != f.line {
 		f.line = line
-		_, _ = io.WriteString(f.w, eraseLine+line) // the cluster runs on without a terminal
+		_, _ = io.WriteString(f.w, eraseLine+line) // the cluster must survive losing its terminal
 	}
 }

@@ -23,7 +23,7 @@ import (
 
 func TestMain(m *testing.M) { os.Exit(clustertest.Main(m)) }
 
-func TestUsageErrors(t *testing.T) {
+func TestRun_RejectsInvalidFlags(t *testing.T) {
 	for want, args := range map[string][]string{
 		"-monitors 6 is out of range: 1 to 5":             {"-monitors", "6"},
 		`-maps: "-x" is not a valid map name`:             {"-maps", "a,-x"},
@@ -44,13 +44,13 @@ func TestUsageErrors(t *testing.T) {
 	require.Contains(t, out.String(), "-respawn")
 }
 
-func TestDefaults(t *testing.T) {
+func TestParseSettings_Defaults(t *testing.T) {
 	s, err := parseSettings(nil, io.Discard)
 	require.NoError(t, err)
 	require.Equal(t, settings{nodes: 2, monitors: 1, topology: "star", reads: "primary", respawn: 3 * time.Second, port: 8080}, s)
 }
 
-func TestATakenPortLeavesNothing(t *testing.T) {
+func TestRun_CleansUpIfPortInUse(t *testing.T) {
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)
 	defer ln.Close()
@@ -58,13 +58,13 @@ func TestATakenPortLeavesNothing(t *testing.T) {
 	temporary := t.TempDir()
 	t.Setenv("TMPDIR", temporary)
 	err = run(t.Context(), cluster.Binaries{}, []string{"-port", port}, io.Discard)
-	require.ErrorContains(t, err, "port "+port+" is taken: ")
+	require.ErrorContains(t, err, "port "+port+" is in use: ")
 	left, err := os.ReadDir(temporary)
 	require.NoError(t, err)
 	require.Empty(t, left)
 }
 
-func options(t *testing.T) cluster.Options {
+func testOptions(t *testing.T) cluster.Options {
 	t.Helper()
 	self, err := os.Executable()
 	require.NoError(t, err)
@@ -74,14 +74,14 @@ func options(t *testing.T) cluster.Options {
 	}
 }
 
-func TestAClusterIsShownAndStopped(t *testing.T) {
+func TestRunCluster_PrintsBannerAndStops(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	var out buffer
-	ended := make(chan error, 1)
-	opts := options(t)
+	done := make(chan error, 1)
+	opts := testOptions(t)
 	opts.Dir = ""
 	t.Setenv("TMPDIR", t.TempDir())
-	go func() { ended <- runCluster(ctx, settings{quiet: true}, opts, &out) }()
+	go func() { done <- runCluster(ctx, settings{quiet: true}, opts, &out) }()
 	require.Eventually(t, func() bool { return strings.Contains(out.String(), " status ") }, 10*time.Second, 10*time.Millisecond)
 	text := out.String()
 	require.Regexp(t, `^watch the cluster in a browser: http://127\.0\.0\.1:\d+/\n`, text)
@@ -91,23 +91,23 @@ func TestAClusterIsShownAndStopped(t *testing.T) {
 	dir := filepath.Dir(regexp.MustCompile(`/\S+/m1\.log`).FindString(text))
 	require.DirExists(t, dir)
 	cancel()
-	require.NoError(t, <-ended)
+	require.NoError(t, <-done)
 	require.Contains(t, out.String(), "stopping the monitors, then the nodes")
 	require.NoDirExists(t, dir)
 }
 
-func TestAClusterThatDoesNotStart(t *testing.T) {
-	opts := options(t)
+func TestRunCluster_KeepsLogsOnStartupFailure(t *testing.T) {
+	opts := testOptions(t)
 	opts.NodeFlags = []string{"-die", "the disk is full"}
-	require.ErrorContains(t, runCluster(t.Context(), settings{quiet: true}, opts, io.Discard), "has ended (exit status 7: the disk is full)")
+	require.ErrorContains(t, runCluster(t.Context(), settings{quiet: true}, opts, io.Discard), "exited (exit status 7: the disk is full)")
 	require.FileExists(t, filepath.Join(opts.Dir, "app1.log"))
 }
 
-func TestAnInterruptionDuringTheStartIsNoError(t *testing.T) {
+func TestRunCluster_IgnoresInterruptDuringStartup(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
-	opts := options(t)
+	opts := testOptions(t)
 	opts.NodeFlags = []string{"-die", "x"}
-	opts.Respawn = time.Hour // so that the wait goes on
+	opts.Respawn = time.Hour // keeps WaitReady waiting
 	time.AfterFunc(50*time.Millisecond, cancel)
 	require.NoError(t, runCluster(ctx, settings{quiet: true}, opts, io.Discard))
 }

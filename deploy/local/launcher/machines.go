@@ -11,15 +11,15 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// machines describes the two machines of -bucket. One is m1 with app1, and the other m2 with app2. Its methods return
-// "" if there is nothing new to print.
+// machines reports on the two machines simulated by -bucket: m1 with app1, and m2 with app2. Its methods return "" if
+// there is nothing new to print.
 type machines struct {
-	inSync map[string][]string // the monitors in each object when it was last described, by its path
+	inSync map[string][]string // last reported in-sync monitors, by object path
 	kills  string              // the last result of suggestKills
 }
 
-// describeObject quotes an object of the bucket if it names other monitors than before. objects has all, by path.
-// Those with which the monitors test the store name none.
+// describeObject returns a line quoting a witness object whose set of in-sync monitors has changed. objects is the
+// whole bucket, keyed by path. Probe objects list no monitors and are skipped.
 func (m *machines) describeObject(objects map[string][]byte) string {
 	for path, data := range objects {
 		var o witness.Object
@@ -35,10 +35,10 @@ func (m *machines) describeObject(objects map[string][]byte) string {
 	return ""
 }
 
-// suggestKills returns the commands that kill each machine, once the other could go on. It returns them again after
-// a process has started again, because that has a new id. processes are m1, m2, app1 and app2.
+// suggestKills returns commands that kill each machine, once the cluster could survive either loss. It returns them
+// again after a restart changes a PID. processes must be m1, m2, app1 and app2, in that order.
 func (m *machines) suggestKills(view wire.Cluster, processes []cluster.ProcessInfo) string {
-	isDown := func(p cluster.ProcessInfo) bool { return p.PID == 0 } // kill -9 0 would end the user's shell
+	isDown := func(p cluster.ProcessInfo) bool { return p.PID == 0 } // kill -9 0 would kill the user's shell
 	if cluster.Diagnose(view, 2) != "" || slices.ContainsFunc(processes, isDown) {
 		return ""
 	}

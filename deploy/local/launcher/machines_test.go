@@ -12,7 +12,7 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-func TestFlagsBesideABucket(t *testing.T) {
+func TestParseSettings_BucketConflicts(t *testing.T) {
 	for _, flags := range []string{"", "-monitors 2 -nodes 2 -want-copies 2", "-secure=false -maps a -topology chain -dir d"} {
 		s, err := parseSettings(strings.Fields("-bucket "+flags), io.Discard)
 		require.NoError(t, err, flags)
@@ -21,14 +21,14 @@ func TestFlagsBesideABucket(t *testing.T) {
 	for _, flags := range []string{"-monitors 1", "-monitors 3", "-nodes 1", "-nodes 3", "-want-copies 1", "-secure"} {
 		_, err := parseSettings(strings.Fields(flags+" -bucket"), io.Discard)
 		require.ErrorAs(t, err, new(usageError), flags)
-		require.ErrorContains(t, err, "leave out "+flags)
+		require.ErrorContains(t, err, "omit "+flags)
 	}
 }
 
-func TestAnObjectIsShownWhenItsMonitorsChange(t *testing.T) {
-	var two machines
+func TestDescribeObject_ReportsInSyncChanges(t *testing.T) {
+	var pair machines
 	describe := func(object string) string {
-		return two.describeObject(map[string][]byte{"/votes/vote-1": []byte(object), "/votes/test-m1": []byte("RANDOM")})
+		return pair.describeObject(map[string][]byte{"/votes/vote-1": []byte(object), "/votes/test-m1": []byte("RANDOM")})
 	}
 	require.Empty(t, describe(`{"in_sync":[]}`))
 	require.Equal(t, `witness object: {"in_sync":["m1","m2"],"entry":4}`, describe(`{"in_sync":["m1","m2"],"entry":4}`))
@@ -36,7 +36,7 @@ func TestAnObjectIsShownWhenItsMonitorsChange(t *testing.T) {
 	require.Contains(t, describe(`{"in_sync":["m2"],"entry":5}`), `["m2"]`)
 }
 
-func TestKillsAreSuggestedOnlyWhileEitherMachineMayFail(t *testing.T) {
+func TestSuggestKills_OnlyWhileFaultTolerant(t *testing.T) {
 	both := []string{"app1", "app2"}
 	view := wire.Cluster{
 		Leader:   "m1",
@@ -45,14 +45,14 @@ func TestKillsAreSuggestedOnlyWhileEitherMachineMayFail(t *testing.T) {
 		Nodes:    []wire.NodeStatus{{Name: "app1", State: protocol.StatePrimary}, {Name: "app2", State: protocol.StateStandby}},
 	}
 	processes := []cluster.ProcessInfo{{Name: "m1", PID: 11}, {Name: "m2", PID: 12}, {Name: "app1", PID: 13}, {Name: "app2", PID: 14}}
-	var two machines
-	require.Contains(t, two.suggestKills(view, processes),
+	var pair machines
+	require.Contains(t, pair.suggestKills(view, processes),
 		"\n    kill -9 11 13   # the machine of m1 and app1\n    kill -9 12 14   # the machine of m2 and app2")
-	require.Empty(t, two.suggestKills(view, processes), "nothing is new")
+	require.Empty(t, pair.suggestKills(view, processes), "nothing changed")
 	processes[1].PID = 0
-	require.Empty(t, two.suggestKills(view, processes), "m2 has ended since the status was read")
+	require.Empty(t, pair.suggestKills(view, processes), "m2 exited after the status was read")
 	processes[1].PID, view.Monitors[1].WitnessFault = 15, "m2 is missing from the object"
-	require.Empty(t, two.suggestKills(view, processes))
+	require.Empty(t, pair.suggestKills(view, processes))
 	view.Monitors[1].WitnessFault = ""
-	require.Contains(t, two.suggestKills(view, processes), "kill -9 15 14 ")
+	require.Contains(t, pair.suggestKills(view, processes), "kill -9 15 14 ")
 }

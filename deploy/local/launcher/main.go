@@ -1,8 +1,8 @@
-// Command launcher runs the cluster of go run ./deploy/local, which compiles and executes it. It expects the
-// programs monitor and appnode in its own directory.
+// Command launcher runs a local cluster. It is compiled and executed by go run ./deploy/local, and expects the monitor
+// and appnode binaries in its own directory.
 //
-// main.go starts and stops the cluster, settings.go has the flags, clients.go produces a little load, and
-// printer.go prints what happens. machines.go adds what -bucket shows.
+// main.go starts and stops the cluster, settings.go defines the flags, clients.go generates background load, and
+// printer.go prints events. machines.go adds the output specific to -bucket.
 package main
 
 import (
@@ -49,10 +49,10 @@ func main() {
 	}
 }
 
-// readyTimeout bounds the start of a cluster, and then the creation of each map.
+// readyTimeout bounds cluster startup and, separately, the creation of each map.
 const readyTimeout = 15 * time.Second
 
-// run parses the flags, and runs the cluster that they describe until ctx ends.
+// run parses args and runs the cluster until ctx is done.
 func run(ctx context.Context, binaries cluster.Binaries, args []string, stdout io.Writer) error {
 	s, err := parseSettings(args, stdout)
 	if err != nil {
@@ -62,10 +62,10 @@ func run(ctx context.Context, binaries cluster.Binaries, args []string, stdout i
 		Binaries:          binaries,
 		Nodes:             s.nodes,
 		Monitors:          s.monitors,
-		ReplicationFactor: s.copies,
+		ReplicationFactor: s.replicas,
 		MonitorFlags:      []string{"-topology", s.topology, "-reads", s.reads},
 		Dir:               s.dir,
-		Moved:             s.dir != "", // a kept directory may have been used with another -port
+		Moved:             s.dir != "", // a persistent directory may have been used with another -port
 		Port:              s.port,
 		Respawn:           s.respawn,
 		Profile:           s.profile,
@@ -74,10 +74,10 @@ func run(ctx context.Context, binaries cluster.Binaries, args []string, stdout i
 	}, stdout)
 }
 
-// runCluster starts a cluster, prints its events until ctx ends, and stops it. It removes a temporary directory at
-// the end, unless the start has failed: the user then needs the logs.
+// runCluster starts a cluster, prints its events until ctx is done, and stops it. A temporary directory is then
+// removed, unless startup failed and the user needs the logs.
 func runCluster(ctx context.Context, s settings, opts cluster.Options, stdout io.Writer) error {
-	began := time.Now()
+	start := time.Now()
 	out := &printer{w: stdout}
 	log, err := daemon.NewLogger(out, "json", "info")
 	if err != nil {
@@ -101,11 +101,11 @@ func runCluster(ctx context.Context, s settings, opts cluster.Options, stdout io
 	}
 	switch {
 	case err == nil:
-		out.printBanner(c, filepath.Dir(opts.Binaries.Client), time.Since(began))
+		out.printBanner(c, filepath.Dir(opts.Binaries.Client), time.Since(start))
 		out.follow(ctx, c)
 		stopClients()
 	case !errors.Is(ctx.Err(), context.Canceled): // not interrupted by the user
-		return err // the logs are kept
+		return err // preserves the logs
 	}
 	fmt.Fprintln(stdout, "\nstopping the monitors, then the nodes")
 	c.Close()
@@ -115,10 +115,10 @@ func runCluster(ctx context.Context, s settings, opts cluster.Options, stdout io
 	return nil
 }
 
-// maxConcurrentCreates is how many maps are created at the same time.
+// maxConcurrentCreates limits concurrent map creation.
 const maxConcurrentCreates = 16
 
-// createMaps creates the maps that are not there yet.
+// createMaps creates any of the named maps that do not exist yet.
 func createMaps(ctx context.Context, c *cluster.Cluster, names []string) error {
 	view, err := c.View(ctx)
 	if err != nil {

@@ -20,9 +20,9 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// TestTheStoryOfAFailover kills the primary of real processes. With several monitors
-// each event is printed once.
-func TestTheStoryOfAFailover(t *testing.T) {
+// TestRunCluster_PrintsFailover kills the primary of a real cluster. Each event must be printed once, even with several
+// monitors.
+func TestRunCluster_PrintsFailover(t *testing.T) {
 	testsize.FullOnly(t)
 	build.DependOnSources(t)
 	binaries, err := cluster.Build(t.Context())
@@ -32,39 +32,39 @@ func TestTheStoryOfAFailover(t *testing.T) {
 			t.Parallel()
 			ctx, cancel := context.WithCancel(t.Context())
 			var out buffer
-			ended := make(chan error, 1)
-			opts := options(t)
+			done := make(chan error, 1)
+			opts := testOptions(t)
 			opts.Binaries, opts.Monitors, opts.Respawn = binaries, monitors, 500*time.Millisecond
-			go func() { ended <- runCluster(ctx, settings{}, opts, &out) }()
+			go func() { done <- runCluster(ctx, settings{}, opts, &out) }()
 			await := func(pattern string) {
 				t.Helper()
 				require.Eventually(t, func() bool { return regexp.MustCompile(pattern).MatchString(out.String()) }, 20*time.Second, 20*time.Millisecond,
 					"%s", &out)
 			}
 			await(` is the primary; in sync: app1, app2\n`)
-			was := regexp.MustCompile(`(app\d) is the primary; in sync: app1, app2\n`).FindStringSubmatch(out.String())[1]
-			next := map[string]string{"app1": "app2", "app2": "app1"}[was]
+			oldPrimary := regexp.MustCompile(`(app\d) is the primary; in sync: app1, app2\n`).FindStringSubmatch(out.String())[1]
+			next := map[string]string{"app1": "app2", "app2": "app1"}[oldPrimary]
 			monitor := regexp.MustCompile(`-monitor (\S+)`).FindStringSubmatch(out.String())[1]
-			said, err := exec.CommandContext(ctx, binaries.Client, "-monitor", monitor, "-kill-primary").CombinedOutput()
-			require.NoError(t, err, "%s", said)
-			lost := was + ": heartbeat connection lost, retrying "
-			await(`(?s) ` + lost + `1/3 .* ` + lost + `2/3 .* ` + lost + `3/3 .* failover complete: ` + next + ` took over from ` + was + `\n` +
-				`.* ` + was + `: process started again\n.* ` + next + ` is the primary; in sync: app1, app2\n`)
+			output, err := exec.CommandContext(ctx, binaries.Client, "-monitor", monitor, "-kill-primary").CombinedOutput()
+			require.NoError(t, err, "%s", output)
+			lost := oldPrimary + ": heartbeat connection lost, retrying "
+			await(`(?s) ` + lost + `1/3 .* ` + lost + `2/3 .* ` + lost + `3/3 .* failover complete: ` + next + ` took over from ` + oldPrimary + `\n` +
+				`.* ` + oldPrimary + `: process restarted\n.* ` + next + ` is the primary; in sync: app1, app2\n`)
 			await(`(?s)failover complete.* [\d,]+ requests, 0 failed, longest [\d,]+ ms\n`)
-			waited := regexp.MustCompile(`: clients waited at most [\d,]+ ms\n`).Find(said)
-			require.NotNil(t, waited, "%s", said)
-			await(" failover" + string(waited)) // The client and the launcher name one time.
+			waited := regexp.MustCompile(`: clients waited at most [\d,]+ ms\n`).Find(output)
+			require.NotNil(t, waited, "%s", output)
+			await(" failover" + string(waited)) // The client and the launcher report the same wait time.
 			require.NotContains(t, out.String(), "request failed")
 			require.Equal(t, 1, strings.Count(out.String(), "failover complete"), "%s", &out)
 			require.Equal(t, 1, strings.Count(out.String(), lost+"3/3"), "%s", &out)
 			cancel()
-			require.NoError(t, <-ended)
+			require.NoError(t, <-done)
 		})
 	}
 }
 
-// TestAKeptDirectoryOnOtherPorts starts a cluster twice. Each start has other ports.
-func TestAKeptDirectoryOnOtherPorts(t *testing.T) {
+// TestRunCluster_ReusesDirectoryOnNewPorts starts a cluster twice in the same directory, on different ports.
+func TestRunCluster_ReusesDirectoryOnNewPorts(t *testing.T) {
 	testsize.FullOnly(t)
 	build.DependOnSources(t)
 	binaries, err := cluster.Build(t.Context())
@@ -72,35 +72,35 @@ func TestAKeptDirectoryOnOtherPorts(t *testing.T) {
 	for _, monitors := range []int{1, 3} {
 		t.Run(fmt.Sprint("monitors ", monitors), func(t *testing.T) {
 			t.Parallel()
-			opts := options(t)
+			opts := testOptions(t)
 			opts.Binaries, opts.Moved, opts.Monitors = binaries, true, monitors
 			for _, action := range [][]string{{"put", "name", "Grace"}, {"get", "name"}} {
-				requireAction(t, opts, action)
+				requireCommand(t, opts, action)
 			}
 		})
 	}
 }
 
-// requireAction starts a cluster, has the client do something, and stops the cluster.
-func requireAction(t *testing.T, opts cluster.Options, action []string) {
+// requireCommand starts a cluster, runs a client command, and stops the cluster.
+func requireCommand(t *testing.T, opts cluster.Options, action []string) {
 	t.Helper()
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
 	var out buffer
-	ended := make(chan error, 1)
-	go func() { ended <- runCluster(ctx, settings{}, opts, &out) }()
+	done := make(chan error, 1)
+	go func() { done <- runCluster(ctx, settings{}, opts, &out) }()
 	require.Eventually(t, func() bool { return strings.Contains(out.String(), " is the primary; in sync: app1, app2\n") }, 20*time.Second, 20*time.Millisecond, "%s", &out)
 	monitor := regexp.MustCompile(`-monitor (\S+)`).FindStringSubmatch(out.String())[1]
-	said, err := exec.CommandContext(ctx, opts.Binaries.Client, append([]string{"-monitor", monitor}, action...)...).CombinedOutput()
-	require.NoError(t, err, "%s", said)
+	output, err := exec.CommandContext(ctx, opts.Binaries.Client, append([]string{"-monitor", monitor}, action...)...).CombinedOutput()
+	require.NoError(t, err, "%s", output)
 	if action[0] == "get" {
-		require.Equal(t, "Grace\n", string(said))
+		require.Equal(t, "Grace\n", string(output))
 	}
 	cancel()
-	require.NoError(t, <-ended)
+	require.NoError(t, <-done)
 }
 
-func TestOnlyTheLeaderIsTold(t *testing.T) {
+func TestPrinter_PrintsOnlyLeaderEvents(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var out buffer
 		p := &printer{w: &out}
@@ -115,7 +115,7 @@ func TestOnlyTheLeaderIsTold(t *testing.T) {
 		retry("m1")
 		retry("m2")
 		leads("m2", "true")
-		leads("m1", "false") // it notices later
+		leads("m1", "false") // m1 notices late
 		retry("m1")
 		retry("m2")
 		leads("m2", "false")
@@ -132,7 +132,7 @@ func TestOnlyTheLeaderIsTold(t *testing.T) {
 	})
 }
 
-func TestEvents(t *testing.T) {
+func TestPrinter_FormatsEvents(t *testing.T) {
 	for want, lines := range map[string][]string{
 		"failover complete: b took over from a":             {`{"from":"a","to":"b","map":"default","serving_ms":82.6,"message":"failover complete"}`},
 		"map orders: failover complete: b took over from a": {`{"from":"a","to":"b","map":"orders","serving_ms":82.6,"message":"failover complete"}`},
@@ -159,7 +159,7 @@ func TestEvents(t *testing.T) {
 	}
 }
 
-func TestTheCommandsArePrintedOnce(t *testing.T) {
+func TestPrinter_PrintsSuggestionsOnce(t *testing.T) {
 	var out buffer
 	p := &printer{w: &out, suggestions: "try\n"}
 	for i := range 30 {
@@ -168,30 +168,30 @@ func TestTheCommandsArePrintedOnce(t *testing.T) {
 	require.Equal(t, 1, strings.Count(out.String(), "try\n"))
 }
 
-func TestTheRequestsFollowAStateOrAFailure(t *testing.T) {
+func TestPrinter_PrintsRequestsAfterStateChangeOrFailure(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var out buffer
 		p := &printer{w: &out}
-		looks := func(c tally.Count) {
+		poll := func(c tally.Count) {
 			for range 3 * requestsDelay / pollInterval {
 				p.printRequests(&tally.Summary{Count: c, Line: c.Text()})
 				time.Sleep(pollInterval)
 			}
 		}
 		p.printState("first")
-		looks(tally.Count{})
+		poll(tally.Count{})
 		p.printRequests(nil)
-		looks(tally.Count{Requests: 5})
-		looks(tally.Count{Requests: 6})
-		looks(tally.Count{Requests: 7, Failed: 1})
-		looks(tally.Count{Requests: 8, Failed: 1})
+		poll(tally.Count{Requests: 5})
+		poll(tally.Count{Requests: 6})
+		poll(tally.Count{Requests: 7, Failed: 1})
+		poll(tally.Count{Requests: 8, Failed: 1})
 		p.printState("second")
-		looks(tally.Count{Requests: 9, Failed: 1})
+		poll(tally.Count{Requests: 9, Failed: 1})
 		require.Regexp(t, `^.* first\n.* 5 requests, 0 failed.*\n.* 7 requests, 1 failed.*\n.* second\n.* 9 requests.*\n$`, out.String())
 	})
 }
 
-func TestATerminalHasTheRequestsInItsLastLine(t *testing.T) {
+func TestPrinter_ShowsRequestsInStatusLine(t *testing.T) {
 	var out buffer
 	terminal := &footer{w: &out}
 	p := &printer{w: terminal}
@@ -205,7 +205,7 @@ func TestATerminalHasTheRequestsInItsLastLine(t *testing.T) {
 	require.Equal(t, "before\n"+eraseLine+"one"+eraseLine+"two"+eraseLine+"event\ntwo"+eraseLine+"after\n", out.String())
 }
 
-func TestStates(t *testing.T) {
+func TestDescribeCluster_States(t *testing.T) {
 	view := func(change func(g *wire.MapStatus)) wire.Cluster {
 		v := wire.Cluster{Leader: "m1", Maps: []wire.MapStatus{{
 			Primary: "app1", Serving: true, InSync: []string{"app1", "app2"}, Failover: wire.FailoverStatus{Reason: "why"},

@@ -12,11 +12,11 @@ import (
 	"understudy.example/pkg/protocol"
 )
 
-// settings are the values of the flags.
+// settings holds the flag values.
 type settings struct {
 	nodes, monitors        int
-	maps                   []string // beside the default map
-	copies                 int      // 0: one on every node
+	maps                   []string // in addition to the default map
+	replicas               int      // 0 for one on every node
 	dir, profile, topology string
 	reads                  string
 	respawn                time.Duration
@@ -24,13 +24,13 @@ type settings struct {
 	secure, quiet, bucket  bool
 }
 
-// parseSettings parses and checks the command line. With -help it writes to help, and returns flag.ErrHelp.
+// parseSettings parses and validates the command line. For -help, it writes the usage to help and returns flag.ErrHelp.
 func parseSettings(args []string, help io.Writer) (settings, error) {
 	var s settings
 	fs := flag.NewFlagSet("local", flag.ContinueOnError)
 	fs.SetOutput(help)
 	fs.IntVar(&s.nodes, "nodes", 2, "number of nodes, `1 to 9`: app1, app2, …")
-	fs.IntVar(&s.copies, "want-copies", 0, "number of replicas per map; the remaining nodes are spares (default: all)")
+	fs.IntVar(&s.replicas, "want-copies", 0, "number of replicas per map; the remaining nodes are spares (default: all)")
 	fs.IntVar(&s.monitors, "monitors", 1, "number of monitors, `1 to 5`: m1, m2, …; failover requires a quorum")
 	fs.BoolVar(&s.bucket, "bucket", false,
 		"simulate two machines, each with a node and a monitor, and an object store as the witness")
@@ -47,7 +47,7 @@ func parseSettings(args []string, help io.Writer) (settings, error) {
 	fs.BoolVar(&s.secure, "secure", false, "encrypt all connections, using a secret stored in the directory")
 	fs.BoolVar(&s.quiet, "quiet", false, "disable the three background clients, which continuously write leases and read a key")
 	fs.StringVar(&s.profile, "profile", "", "profile `file` for the nodes (default: a sample person record)")
-	// -memory is declared only so that the help lists it. With that flag, deploy/local starts another program.
+	// -memory is declared only so that it appears in the help. deploy/local handles it by running a different binary.
 	fs.BoolFunc("memory",
 		"run a single in-memory process instead of a cluster, for testing applications; see -memory -help",
 		func(string) error { return errors.New("use go run ./deploy/local -memory") })
@@ -72,8 +72,8 @@ func parseSettings(args []string, help io.Writer) (settings, error) {
 		return s, usageError{fmt.Errorf("-monitors %d is out of range: 1 to 5", s.monitors)}
 	case s.nodes < 1 || s.nodes > 9:
 		return s, usageError{fmt.Errorf("-nodes %d is out of range: 1 to 9", s.nodes)}
-	case s.copies < 0 || s.copies > s.nodes:
-		return s, usageError{fmt.Errorf("-want-copies %d is out of range: 1 to -nodes (%d)", s.copies, s.nodes)}
+	case s.replicas < 0 || s.replicas > s.nodes:
+		return s, usageError{fmt.Errorf("-want-copies %d is out of range: 1 to -nodes (%d)", s.replicas, s.nodes)}
 	case s.topology != protocol.Star && s.topology != protocol.Chain:
 		return s, usageError{fmt.Errorf("invalid -topology %q: must be %s or %s", s.topology, protocol.Star, protocol.Chain)}
 	case s.reads != protocol.ReadsPrimary && s.reads != protocol.ReadsSpread:
@@ -86,16 +86,16 @@ func parseSettings(args []string, help io.Writer) (settings, error) {
 	return s, nil
 }
 
-// useBucket sets the number of monitors for -bucket, and refuses the flags in fs that contradict it.
+// useBucket sets the monitor count for -bucket and rejects conflicting flags in fs.
 func (s *settings) useBucket(fs *flag.FlagSet) error {
-	isGiven := false
-	fs.Visit(func(f *flag.Flag) { isGiven = isGiven || f.Name == "monitors" })
+	isSet := false
+	fs.Visit(func(f *flag.Flag) { isSet = isSet || f.Name == "monitors" })
 	switch {
-	case isGiven && s.monitors != 2:
+	case isSet && s.monitors != 2:
 		return fmt.Errorf("-bucket requires exactly two monitors: omit -monitors %d", s.monitors)
 	case s.nodes != 2:
 		return fmt.Errorf("-bucket simulates two machines with one node each: omit -nodes %d", s.nodes)
-	case s.copies == 1:
+	case s.replicas == 1:
 		return errors.New("-bucket simulates two machines with one replica each: omit -want-copies 1")
 	case s.secure:
 		return errors.New("the object store of -bucket does not support HTTPS, so the monitors must allow plaintext: omit -secure")
@@ -104,7 +104,7 @@ func (s *settings) useBucket(fs *flag.FlagSet) error {
 	return nil
 }
 
-// usageError is an invalid command line.
+// usageError reports an invalid command line.
 type usageError struct{ error }
 
 // parseFlags parses args. It returns a usageError, or flag.ErrHelp after it has printed the help.

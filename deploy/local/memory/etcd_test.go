@@ -16,7 +16,7 @@ import (
 	"understudy.example/pkg/understudy/understudytest"
 )
 
-func TestAClientOfEtcdLosesAnAnswer(t *testing.T) {
+func TestLoseResponse_AppliesToEtcdClients(t *testing.T) {
 	ln, err := new(net.ListenConfig).Listen(t.Context(), "tcp", "127.0.0.1:0")
 	require.NoError(t, err)
 	cluster := understudytest.StartWithEtcd(ln, etcdapi.ForEndpoint, etcdapi.ConnOf)

@@ -1,5 +1,5 @@
-// Command memory is what go run ./deploy/local -memory runs: the cluster of package understudytest
-// on a port of this machine, for the tests of programs in any language.
+// Command memory implements go run ./deploy/local -memory. It serves an understudytest cluster on a local port, for
+// testing applications written in any language.
 package main
 
 import (
@@ -30,7 +30,7 @@ func main() {
 	os.Exit(code)
 }
 
-// run serves until ctx ends, and returns the exit code.
+// run serves until ctx is done and returns the exit code.
 func run(ctx context.Context, args []string, out io.Writer) (int, error) {
 	fs := flag.NewFlagSet("local -memory", flag.ContinueOnError)
 	fs.SetOutput(out)

@@ -13,15 +13,15 @@ import (
 	"understudy.example/pkg/understudy"
 )
 
-func TestItServesAtTheAddressOfItsFirstLine(t *testing.T) {
+func TestRun_ServesAtPrintedAddress(t *testing.T) {
 	ctx, stop := context.WithCancel(t.Context())
 	defer stop()
 	printed, out := io.Pipe()
-	ended := make(chan int)
+	done := make(chan int)
 	go func() {
 		code, err := run(ctx, []string{"-memory", "-port", "0", "-maps", "orders,users"}, out)
 		out.CloseWithError(err)
-		ended <- code
+		done <- code
 	}()
 	line, err := bufio.NewReader(printed).ReadString('\n')
 	require.NoError(t, err)
@@ -39,20 +39,20 @@ func TestItServesAtTheAddressOfItsFirstLine(t *testing.T) {
 	require.ErrorContains(t, err, "choose another port")
 	require.Equal(t, problem.ExitFailed, code)
 	stop()
-	require.Zero(t, <-ended)
+	require.Zero(t, <-done)
 }
 
-func TestWrongCommandLines(t *testing.T) {
-	for args, says := range map[string]string{
+func TestRun_RejectsInvalidFlags(t *testing.T) {
+	for args, want := range map[string]string{
 		"-nodes 3":                   "-nodes",
-		"-memory=false":              "leave out -memory",
+		"-memory=false":              "omit -memory",
 		"-port -1":                   "0 to 65535",
 		"-port 65536":                "0 to 65535",
 		"-port 0 -maps users,users":  "map users already exists",
 		"-port 0 -maps users,a/name": "-maps: ",
 	} {
 		code, err := run(t.Context(), strings.Fields(args), io.Discard)
-		require.ErrorContains(t, err, says)
+		require.ErrorContains(t, err, want)
 		require.Equal(t, problem.ExitUsage, code)
 	}
 }

@@ -15,41 +15,41 @@ import (
 	"understudy.example/pkg/sys/wake"
 )
 
-// The size of the browser's window, in CSS pixels. The pictures have twice this resolution.
+// Viewport size in CSS pixels. Screenshots are taken at twice this resolution.
 const (
 	width  = 1180
 	height = 1000
 )
 
-// failedOver is a JavaScript expression. It is true while the page shows the killed node, and how long clients waited.
+// failedOver is a JavaScript expression that is true while the web UI shows the killed node and the client wait time.
 const failedOver = `document.getElementById("health").textContent.endsWith(" is down") &&
 	document.getElementById("recent-wait").textContent.startsWith("Clients waited")`
 
-// asDescribed is a JavaScript expression. It is true if the page shows what README.md says of the picture.
+// asDescribed is a JavaScript expression that is true if the web UI matches the description in README.md.
 const asDescribed = failedOver + ` && document.getElementById("line").textContent.includes(" 0 failed")`
 
-// captureFailover opens the page, calls killPrimary, and waits until the page shows the failover. It then writes a
-// light and a dark picture to dir. It writes neither unless both were captured.
+// captureFailover opens the web UI, calls killPrimary, and waits for the failover to appear. It then writes light and
+// dark screenshots to dir, but only if both were captured.
 func captureFailover(ctx context.Context, chromium, url, dir string, killPrimary func() error) error {
 	options := append(slices.Clone(chromedp.DefaultExecAllocatorOptions[:]),
 		chromedp.ExecPath(chromium), chromedp.DisableGPU, chromedp.Flag("disable-component-update", true))
 	if os.Geteuid() == 0 {
 		options = append(options, chromedp.NoSandbox)
 	}
-	ctx, end := chromedp.NewExecAllocator(ctx, options...)
-	defer end()
-	ctx, end = chromedp.NewContext(ctx)
-	defer end()
+	ctx, cancel := chromedp.NewExecAllocator(ctx, options...)
+	defer cancel()
+	ctx, cancel = chromedp.NewContext(ctx)
+	defer cancel()
 	if err := chromedp.Do(ctx, chromedp.EmulateViewport(width, height, chromedp.EmulateScale(2))); err != nil {
 		return fmt.Errorf("start the browser: %w", err)
 	}
-	if err := waitFor(ctx, "the page", func() bool { return chromedp.Do(ctx, chromedp.Navigate(url)) == nil }); err != nil {
+	if err := waitFor(ctx, "the web UI", func() bool { return chromedp.Do(ctx, chromedp.Navigate(url)) == nil }); err != nil {
 		return err
 	}
 	if err := killPrimary(); err != nil {
 		return err
 	}
-	if err := waitFor(ctx, "the failover on the page", func() bool {
+	if err := waitFor(ctx, "the failover to appear in the web UI", func() bool {
 		shown, err := chromedp.Run(ctx, chromedp.Evaluate[bool](failedOver))
 		return shown && err == nil
 	}); err != nil {
@@ -57,11 +57,11 @@ func captureFailover(ctx context.Context, chromium, url, dir string, killPrimary
 	}
 	light, err := capture(ctx, "light")
 	if err != nil {
-		return fmt.Errorf("the light picture: %w", err)
+		return fmt.Errorf("capture light screenshot: %w", err)
 	}
 	dark, err := capture(ctx, "dark")
 	if err != nil {
-		return fmt.Errorf("the dark picture: %w", err)
+		return fmt.Errorf("capture dark screenshot: %w", err)
 	}
 	return errors.Join(
 		os.WriteFile(filepath.Join(dir, "page-light.png"), light, 0o644),
@@ -78,11 +78,11 @@ func waitFor(ctx context.Context, what string, done func() bool) error {
 	return nil
 }
 
-// redrawDelay is how long the page takes at most to draw its charts again, in the colours of a new scheme.
+// redrawDelay is the maximum time the web UI takes to redraw its charts in a new color scheme.
 const redrawDelay = 2200 * time.Millisecond
 
-// capture returns a PNG picture of the page in a colour scheme, down to the counts of requests. A taller picture
-// would push the commands of README.md off the first screen.
+// capture returns a PNG screenshot in the given color scheme, cropped below the request counts. A taller image would
+// push the commands in README.md below the fold.
 func capture(ctx context.Context, scheme string) ([]byte, error) {
 	media := emulation.SetEmulatedMediaParams{
 		Features: []*emulation.MediaFeature{
@@ -111,7 +111,7 @@ func capture(ctx context.Context, scheme string) ([]byte, error) {
 	case err != nil:
 		return nil, err
 	case !same:
-		return nil, errors.New("a request has failed, or the page has changed: try again on an idle machine")
+		return nil, errors.New("a request failed or the web UI changed: retry on an idle machine")
 	}
 	return shrink(picture)
 }

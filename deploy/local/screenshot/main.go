@@ -1,6 +1,5 @@
-// Command screenshot makes the pictures of README.md. It starts the cluster of go run ./deploy/local,
-// kills the primary, and captures the page in a browser. Run it in the root of the repository, on an
-// idle machine. It needs chromium.
+// Command screenshot generates the images for README.md. It starts the same cluster as go run ./deploy/local, kills the
+// primary, and captures the web UI. Run it from the repository root on an idle machine. It requires chromium.
 package main
 
 import (
@@ -20,9 +19,9 @@ import (
 )
 
 const (
-	// killDelay is the time before the primary is killed, in which the page's charts fill.
+	// killDelay is the delay before killing the primary, which lets the charts fill.
 	killDelay = 30 * time.Second
-	// totalTimeout bounds everything after the programs are compiled.
+	// totalTimeout bounds everything after compilation.
 	totalTimeout = killDelay + time.Minute
 )
 
@@ -41,7 +40,7 @@ func main() {
 
 func run(ctx context.Context, dir, port string) error {
 	if _, err := os.ReadDir(dir); err != nil {
-		return fmt.Errorf("run this in the root of the repository, or name a directory with -to: %w", err)
+		return fmt.Errorf("run this in the root of the repository, or specify a directory with -to: %w", err)
 	}
 	chromium, err := exec.LookPath("chromium")
 	if err != nil {
@@ -53,31 +52,31 @@ func run(ctx context.Context, dir, port string) error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, totalTimeout)
 	defer cancel()
-	// The killed node stays down, because the pictures show that.
+	// The screenshots show the killed node as down, so it must not respawn.
 	launcher := exec.CommandContext(ctx, filepath.Join(bin, "launcher"), "-port", port, "-respawn", totalTimeout.String())
 	launcher.Stdout, launcher.Stderr = os.Stdout, os.Stderr
 	launcher.Cancel = func() error { return launcher.Process.Signal(os.Interrupt) }
 	if err := launcher.Start(); err != nil {
 		return fmt.Errorf("start the cluster: %w", err)
 	}
-	ended := make(chan struct{})
+	exited := make(chan struct{})
 	go func() {
-		defer close(ended)
-		_ = launcher.Wait() // it has printed its error
-		cancel()            // if the port is taken, the primary of another cluster must not be killed
+		defer close(exited)
+		_ = launcher.Wait() // the launcher prints its own errors
+		cancel()            // if the port is in use, avoid killing another cluster's primary
 	}()
 	defer func() {
 		cancel()
-		<-ended
+		<-exited
 	}()
 
 	if err := wake.Sleep(ctx, time.Second); err != nil {
-		return fmt.Errorf("the cluster has ended: %w", err)
+		return fmt.Errorf("cluster exited: %w", err)
 	}
 	monitor := "127.0.0.1:" + port
 	return captureFailover(ctx, chromium, "http://"+monitor+"/", dir, func() error {
 		if err := wake.Sleep(ctx, killDelay); err != nil {
-			return fmt.Errorf("the cluster has ended: %w", err)
+			return fmt.Errorf("cluster exited: %w", err)
 		}
 		kill := exec.CommandContext(ctx, filepath.Join(bin, "client"), "-monitor", monitor, "-kill-primary")
 		if output, err := kill.CombinedOutput(); err != nil {

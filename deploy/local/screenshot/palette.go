@@ -12,16 +12,15 @@ import (
 	"slices"
 )
 
-// paletteSize is the number of colours in a picture. The page uses about a dozen, and the rest smooth the edges of
-// letters.
+// paletteSize is the number of colors in a screenshot. The web UI uses about a dozen, and the rest antialias text.
 const paletteSize = 128
 
-// shrink reduces a PNG file to its most frequent colours, and so to about a third of its size. That matters because
-// the repository keeps every version of the pictures.
+// shrink reduces a PNG to its most frequent colors, which cuts its size to about a third. Size matters because every
+// version stays in the Git history.
 func shrink(file []byte) ([]byte, error) {
 	from, err := png.Decode(bytes.NewReader(file))
 	if err != nil {
-		return nil, fmt.Errorf("read the browser's picture: %w", err)
+		return nil, fmt.Errorf("decode screenshot: %w", err)
 	}
 	area, counts := from.Bounds(), map[color.Color]int{}
 	for y := area.Min.Y; y < area.Max.Y; y++ {

@@ -10,11 +10,11 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestShrinkKeepsFrequentColoursExactly(t *testing.T) {
-	ground := color.RGBA{20, 23, 28, 255}
+func TestShrink_PreservesFrequentColors(t *testing.T) {
+	background := color.RGBA{20, 23, 28, 255}
 	from := image.NewRGBA(image.Rect(0, 0, 256, 2))
 	for x := range 256 {
-		from.Set(x, 0, ground)
+		from.Set(x, 0, background)
 		from.Set(x, 1, color.Gray{uint8(x)})
 	}
 	var file bytes.Buffer
@@ -24,5 +24,5 @@ func TestShrinkKeepsFrequentColoursExactly(t *testing.T) {
 	to, err := png.Decode(bytes.NewReader(small))
 	require.NoError(t, err)
 	require.Len(t, to.ColorModel(), paletteSize)
-	require.Equal(t, ground, color.RGBAModel.Convert(to.At(7, 0)))
+	require.Equal(t, background, color.RGBAModel.Convert(to.At(7, 0)))
 }

@@ -1,5 +1,5 @@
-// Package clustertest lets a test binary act as a fake monitor or node. Tests of package cluster and of the
-// launcher start these fakes, so that they need not compile the real programs.
+// Package clustertest lets a test binary act as a fake monitor or node, so that tests of package cluster and the
+// launcher need not compile the real binaries.
 package clustertest
 
 import (
@@ -20,10 +20,10 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// Main is called by TestMain, and returns the exit code. If the command line is that of a daemon, Main runs a fake
-// daemon until the process is killed. Otherwise it runs the tests.
+// Main is called from TestMain and returns the exit code. Given a daemon's command line, it runs a fake daemon until
+// the process is killed; otherwise it runs the tests.
 //
-// The fakes have two flags of their own: -die TEXT prints the text and exits at once, and -deaf ignores SIGTERM.
+// The fakes accept two extra flags: -die TEXT prints TEXT and exits immediately, and -ignore-sigterm ignores SIGTERM.
 func Main(tests interface{ Run() int }) int {
 	if args := os.Args[1:]; slices.Contains(args, "-data") {
 		return runFakeDaemon(args)
@@ -36,7 +36,7 @@ func runFakeDaemon(args []string) int {
 	name, listen := fs.String("name", "", ""), fs.String("listen", "", "")
 	monitors := fs.String("monitors", "", "")
 	die := fs.String("die", "", "")
-	deaf := fs.Bool("deaf", false, "")
+	ignoreSIGTERM := fs.Bool("ignore-sigterm", false, "")
 	fs.String("data", "", "")
 	fs.String("peers", "", "")
 	fs.String("profile", "", "")
@@ -49,7 +49,7 @@ func runFakeDaemon(args []string) int {
 		fmt.Fprint(os.Stderr, *die)
 		return 7
 	}
-	if *deaf {
+	if *ignoreSIGTERM {
 		signal.Ignore(syscall.SIGTERM)
 	}
 	if *monitors != "" {
@@ -58,7 +58,7 @@ func runFakeDaemon(args []string) int {
 	return runFakeMonitor(*listen)
 }
 
-// runFakeNode sends a request to the fake monitor every 10 ms, in place of heartbeats.
+// runFakeNode simulates heartbeats by sending the fake monitor a request every 10ms.
 func runFakeNode(name, monitor string) int {
 	for {
 		req, err := http.NewRequestWithContext(context.Background(), http.MethodPost, "http://"+monitor+"/alive/"+name, nil)
@@ -73,20 +73,20 @@ func runFakeNode(name, monitor string) int {
 	}
 }
 
-// runFakeMonitor serves a status with one map. The nodes that sent a request in the last 200 ms are in sync, and
-// the first of them by name is the primary.
+// runFakeMonitor serves a cluster status with a single map. Nodes seen in the last 200ms are in sync, and the first of
+// them by name is the primary.
 func runFakeMonitor(listen string) int {
 	var mu sync.Mutex
-	heard := map[string]time.Time{}
+	lastSeen := map[string]time.Time{}
 	err := http.ListenAndServe(listen, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		mu.Lock()
 		defer mu.Unlock()
 		if name, ok := strings.CutPrefix(r.URL.Path, "/alive/"); ok {
-			heard[name] = time.Now()
+			lastSeen[name] = time.Now()
 			return
 		}
 		m := wire.MapStatus{Name: protocol.DefaultMapName, Epoch: 1, Failover: wire.FailoverStatus{Reason: "no node has joined"}}
-		for n, at := range heard {
+		for n, at := range lastSeen {
 			if time.Since(at) < 200*time.Millisecond {
 				m.InSync = append(m.InSync, n)
 			}
