@@ -26,7 +26,7 @@ func (c *checker) checkCluster() {
 	case len(withData) > 0:
 		c.suggest(RegistryLost, cluster,
 			"this monitor is new, and does not know the cluster whose data is on "+strings.Join(withData, ", "),
-			"check its data disk and the nodes' --monitors. If nodes are lost too, see docs/lost.md. "+
+			"check its data disk and the nodes' --monitors. If nodes are lost too, see docs/disaster-recovery.md. "+
 				"If it replaces a lost monitor, start all nodes and run", "understudy cluster recover --reason 'monitor replaced'")
 	case len(c.Nodes) == 0:
 		c.suggest(NoNodes, cluster, "no node has joined yet", "add two with", "understudy join")

@@ -20,11 +20,11 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// A lossScenario corresponds to one row of docs/lost.md, which supplies the recovery commands.
+// A lossScenario corresponds to one row of docs/disaster-recovery.md, which supplies the recovery commands.
 type lossScenario struct {
 	monitors     int  // 0 means one
 	asyncStandby bool // run app3 as the asynchronous standby "far"
-	// cause injects the loss and performs the step in the "first" column.
+	// cause injects the loss and performs the step in the "Preparation" column.
 	cause func(r *recovery)
 	// status must appear in the status output before the commands are run.
 	status string
@@ -37,7 +37,7 @@ var lossMaps = []string{"default", "orders"}
 
 // lossScenarios is keyed by the table's first column.
 var lossScenarios = map[string]lossScenario{
-	"a node": {
+	"Node": {
 		cause: func(r *recovery) {
 			r.kill("app1")
 			r.awaitSoleReplica("app2")
@@ -45,10 +45,10 @@ var lossScenarios = map[string]lossScenario{
 		},
 		status: "app1 is down",
 	},
-	"a node's disk": {
+	"Node's disk": {
 		cause: func(r *recovery) { r.replaceNodes("app1") },
 	},
-	"the last copy in sync": {
+	"Last in-sync replica": {
 		cause: func(r *recovery) {
 			r.kill("app2")
 			r.awaitSoleReplica("app1")
@@ -58,24 +58,24 @@ var lossScenarios = map[string]lossScenario{
 		},
 		status: "understudy failover --map MAP --to app2 --force",
 	},
-	"both nodes": {
+	"Both nodes": {
 		cause:    func(r *recovery) { r.replaceNodes("app1", "app2") },
 		status:   "understudy backup restore FILE --force",
 		reverted: lossMaps,
 	},
-	"both nodes, but not a follower": {
+	"Both nodes, with an asynchronous standby": {
 		asyncStandby: true,
 		cause:        func(r *recovery) { r.replaceNodes("app1", "app2") },
 		status:       "understudy failover --map MAP --to far --force",
 	},
-	"the monitor": {
+	"Monitor": {
 		cause: func(r *recovery) {
 			r.destroy("m1")
 			r.start("m1")
 		},
 		status: "whose data is on app1, app2",
 	},
-	"one of three monitors": {
+	"One of three monitors": {
 		monitors: 3,
 		cause: func(r *recovery) {
 			r.destroy("m3")
@@ -89,7 +89,7 @@ var lossScenarios = map[string]lossScenario{
 		},
 		status: "m3 is down",
 	},
-	"everything but a follower": {
+	"All but an asynchronous standby": {
 		asyncStandby: true,
 		cause: func(r *recovery) {
 			r.destroy("m1", "app1", "app2")
@@ -97,9 +97,9 @@ var lossScenarios = map[string]lossScenario{
 			r.awaitStatus("whose data is on far")
 			r.startNodes("app1", "app2")
 		},
-		status: "docs/lost.md",
+		status: "docs/disaster-recovery.md",
 	},
-	"everything": {
+	"Everything": {
 		cause: func(r *recovery) {
 			r.destroy("m1", "app1", "app2")
 			r.start("m1", "app1", "app2")
@@ -107,17 +107,17 @@ var lossScenarios = map[string]lossScenario{
 		},
 		reverted: lossMaps,
 	},
-	"a map, by mistake": {
+	"Deleted map": {
 		cause:    func(r *recovery) { r.mustRun("map", "delete", "orders", "--yes", "orders") },
 		reverted: []string{"orders"},
 	},
-	"keys of a map, by mistake": {
+	"Deleted keys": {
 		cause:    func(r *recovery) { r.mustRun("--map", "orders", "delete", "written") },
 		reverted: []string{"orders"},
 	},
 }
 
-// TestDisasterRecovery_ProceduresSucceed runs each row of docs/lost.md in a shell, substituting only addresses and
+// TestDisasterRecovery_ProceduresSucceed runs each row of docs/disaster-recovery.md in a shell, substituting only addresses and
 // paths. At the short size, it only checks that each row has a scenario.
 func TestDisasterRecovery_ProceduresSucceed(t *testing.T) {
 	build.DependOnSources(t)
@@ -148,7 +148,7 @@ func TestDisasterRecovery_ProceduresSucceed(t *testing.T) {
 
 // readRecoveryTable returns the code block above the table and the commands of each row.
 func readRecoveryTable(t *testing.T) (variables string, rows map[string][]string) {
-	_, page, _ := strings.Cut(document(t, "docs/lost.md"), "\n## All losses\n")
+	_, page, _ := strings.Cut(document(t, "docs/disaster-recovery.md"), "\n## Recovery commands\n")
 	first := block.FindStringSubmatch(page)
 	require.NotNil(t, first)
 	lines := regexp.MustCompile(`(?m)^\|.*`).FindAllString(page, -1)

@@ -296,7 +296,7 @@ func TestSetupWitness_RecoversFromRegistryLoss(t *testing.T) {
 		one.powerOff()
 		time.Sleep(10 * time.Second)
 		token, next := two.token(), s.add("next", "10.0.0.4")
-		next.rejects(next.join, none, token, "see Two machines and a bucket in docs/lost.md")
+		next.rejects(next.join, none, token, "see docs/disaster-recovery.md#witness-clusters")
 		_, err = two.init(none, token)
 		require.ErrorContains(t, err, "make sure that the other machine stays off")
 

@@ -61,7 +61,7 @@ func (s *slot) checkNotInSync() (err error) {
 		case !slices.ContainsFunc(config.InSync, isOtherUp):
 			return fmt.Errorf("may have the last in-sync replica of map %s: restart the old node, "+
 				"and give the new one another name. Only if the old one is permanently lost and stays off, "+
-				"run understudy node admit %s --confirm-stopped. See When something is lost (docs/lost.md)",
+				"run understudy node admit %s --confirm-stopped. See docs/disaster-recovery.md",
 				s.Registry.MapName(id), s.name)
 		case err == nil:
 			err = fmt.Errorf("is still in sync in map %s: the new one waits until that map continues without the old one. "+
