@@ -43,8 +43,8 @@ type guideStep struct {
 
 // notGuides lists the pages whose blocks need no step. New pages count as guides by default.
 var notGuides = []string{
-	"tour.md", "containers.md", "kubernetes.md", "postgresql.md", // covered by other tests
-	"from-etcd.md", "http.md", "internals.md", "measuring.md", "settings.md", "testing.md", "topology.md",
+	"getting-started.md", "containers.md", "kubernetes.md", "postgresql.md", // covered by other tests
+	"from-etcd.md", "http.md", "internals.md", "performance.md", "settings.md", "testing.md", "topology.md",
 }
 
 var (

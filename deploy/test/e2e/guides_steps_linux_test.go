@@ -48,9 +48,9 @@ var dataSteps = []guideStep{
 	{do: `echo "export color='dark blue'" >shop.env && echo 'size : 3' >shop.properties`},
 	{page: "docs/keys.md", contains: "shop.env"},
 	{do: `[ "$(understudy get color), $(understudy get size)" = "dark blue, 3" ]`},
-	{page: "docs/maps.md", contains: "map create", on: "app2"},
+	{page: "docs/concepts.md", contains: "map create", on: "app2"},
 	untilHealthy,
-	{page: "docs/maps.md", contains: "min-copies"},
+	{page: "docs/concepts.md", contains: "min-replicas"},
 	{do: "understudy config set min-copies=1"},
 
 	{page: "docs/access.md", contains: "user add shop"},

@@ -27,7 +27,7 @@ import (
 // root is the repository's root directory.
 const root = "../../.."
 
-// The tour starts in README.md and continues in docs/tour.md. It has these kinds of code block:
+// The tour starts in README.md and continues in docs/getting-started.md. It has these kinds of code block:
 //   - console: commands, each prefixed with "$ ", and their output;
 //   - text: an excerpt of the launcher's output after the most recent kill;
 //   - go: a file, named on the preceding line;
@@ -38,7 +38,7 @@ var (
 )
 
 // TestTour_MatchesOutput runs the tour's commands and compares their output; see [outputPattern] for what may differ.
-// It makes no assumptions about timing or the order of the launcher's lines.
+// After the initial setup it runs the commands back to back, as if pasted, so the text must contain every wait.
 func TestTour_MatchesOutput(t *testing.T) {
 	same := strings.NewReplacer()
 	tour(t, "", same, func(*terminalWindow, shell) *strings.Replacer { return same })
@@ -63,21 +63,22 @@ func tour(t *testing.T, flags string, start *strings.Replacer, begin func(first 
 	t.Helper()
 	requireFixedPorts(t)
 	requireProgram(t, "curl")
-	readme := document(t, "README.md") + document(t, "docs/tour.md")
+	readme := document(t, "README.md") + document(t, "docs/getting-started.md")
 	before := entries(t)
 	user := openShell(t, root, (*exec.Cmd).Start)
 	var first terminalWindow
 	var here *strings.Replacer
+	var logChecks []func() // deferred, because waiting for log lines would delay the next command
 	for _, b := range block.FindAllStringSubmatchIndex(readme, -1) {
 		switch kind, text := readme[b[2]:b[3]], readme[b[4]:b[5]]; kind {
 		case "text":
-			first.awaitLines(t, text)
+			window := first
+			logChecks = append(logChecks, func() { window.awaitLines(t, text) })
 		case "go":
 			name := fileName.FindStringSubmatch(readme[:b[0]])
 			require.NotNil(t, name, "the line above a file says how to name it")
 			require.NoError(t, os.WriteFile(filepath.Join(root, name[1]), []byte(here.Replace(text)), 0o600))
 		case "console":
-			killed := false
 			for step := range strings.SplitSeq(strings.TrimPrefix(text, "$ "), "\n$ ") {
 				command, prints, _ := strings.Cut(strings.TrimSuffix(step, "\n")+"\n", "\n")
 				if strings.HasPrefix(command, "go run ./deploy/local") {
@@ -92,16 +93,15 @@ func tour(t *testing.T, flags string, start *strings.Replacer, begin func(first 
 					user.stabilize(t)
 					continue
 				}
-				if !killed { // the commands after a kill must work without a standby
-					user.awaitStandbys(t)
-				}
 				if command == "client -kill-primary" || strings.HasPrefix(command, "client node kill ") {
 					first.skip(t)
-					killed = true
 				}
 				user.check(t, here.Replace(command), prints)
 			}
 		}
+	}
+	for _, check := range logChecks {
+		check()
 	}
 	user.requireOnlySampleKeys(t)
 	require.NotRegexp(t, `request failed|requests, [1-9][\d,]* failed`, first.text(t))
@@ -217,7 +217,7 @@ func (w *terminalWindow) skip(t *testing.T) {
 	w.seen = strings.LastIndex(w.text(t), "\n") + 1
 }
 
-// awaitSecretLines waits until the output contains lines. They may appear in any order, because several processes print
+// awaitLines waits until the output contains lines. They may appear in any order, because several processes print
 // them.
 func (w *terminalWindow) awaitLines(t *testing.T, lines string) {
 	t.Helper()
@@ -283,19 +283,11 @@ func (s shell) run(t *testing.T, command string) string {
 	}
 }
 
-// check runs command once and compares its output with prints. Only the status command is retried, because it briefly
-// reports no failover candidate after each pause of the monitor.
+// check runs command once and compares its output with prints.
 func (s shell) check(t *testing.T, command, prints string) {
 	t.Helper()
-	pattern := regexp.MustCompile(`^` + outputPattern(prints) + `\n?$`)
-	for end := time.Now().Add(requestTimeout); ; time.Sleep(50 * time.Millisecond) {
-		out := delayed.ReplaceAllString(s.run(t, command), "")
-		if pattern.MatchString(out) {
-			return
-		}
-		waits := command == "client status" && time.Now().Before(end)
-		require.True(t, waits, "$ %s\nthe tour says:\n%s\nand it prints:\n%s", command, prints, out)
-	}
+	out := delayed.ReplaceAllString(s.run(t, command), "")
+	require.Regexp(t, `^`+outputPattern(prints)+`\n?$`, out, "$ %s\nexpected output:\n%s", command, prints)
 }
 
 // delayed matches the notice that the CLI prints when a request is slow.
@@ -310,7 +302,7 @@ func (s shell) stabilize(t *testing.T) {
 	s.check(t, "client switchover --to app1 >/dev/null", "")
 }
 
-// awaitStandbys waits until every map can fail over. A human types slowly enough not to need it.
+// awaitStandbys waits until every map can fail over.
 func (s shell) awaitStandbys(t *testing.T) {
 	t.Helper()
 	for end := time.Now().Add(requestTimeout); ; time.Sleep(50 * time.Millisecond) {
