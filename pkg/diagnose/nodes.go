@@ -90,7 +90,8 @@ func (c *checker) checkUnreachable(n wire.NodeStatus, reached bool) {
 		hasData := slices.ContainsFunc(w.Maps, func(m protocol.MapReport) bool { return m.Epoch > 0 })
 		if w.Name == n.Name && w.UUID != n.UUID && !hasData {
 			c.report(NodeDataMissing, s, nil, n.Name+" is running with an empty data directory",
-				"the monitors reject it. Check that its data disk is mounted, then restart it. If the data is lost, see docs/disaster-recovery.md")
+				"the monitors reject it. Check that its data disk is mounted, then restart it. "+
+					"If the data is lost, see docs/disaster-recovery.md")
 			return
 		}
 	}
