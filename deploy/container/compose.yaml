@@ -1,4 +1,4 @@
-# Two nodes and a monitor, with encryption. It needs the file secrets/secret: see docs/containers.md.
+# Two nodes and a monitor, with encryption. It needs the file secrets/secret: see docs/installation.md#containers.
 # Each process advertises its name, because a new container may get another IP address.
 #
 # Each container has the health check of the image: understudy health. A test given here would fail with

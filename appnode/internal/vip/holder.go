@@ -7,7 +7,7 @@
 //
 // Start with decide.go, a pure state machine that decides when to acquire and release the VIP. A [Holder] gathers its
 // inputs from a [Node] and applies its effects to a [Machine], which is implemented in kernel_linux.go.
-// docs/virtual-address.md describes the behavior seen by clients.
+// docs/deployment.md#virtual-ip describes the behavior seen by clients.
 package vip
 
 import (

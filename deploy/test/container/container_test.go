@@ -30,7 +30,7 @@ func TestContainers_SurviveFaultsAndUpgrade(t *testing.T) {
 	for tag, version := range map[string]string{":latest": oldVersion, ":next": newVersion} {
 		root.runDocBlock("Build the image", "go run ./deploy/package", "", ":latest", tag, "$version", version)
 	}
-	root.runDocBlock("Start")
+	root.runDocBlock("Start the containers")
 	h := host{t, filepath.Join(root.dir, "deploy/container")}
 	c := connect(h, "127.0.0.1:8080", "127.0.0.1:8081", "127.0.0.1:8082")
 	c.awaitHealthy()
@@ -43,7 +43,7 @@ func TestContainers_SurviveFaultsAndUpgrade(t *testing.T) {
 	c.upgrade()
 
 	h.sh("podman-compose down; for i in 1 2 3; do ip addr add 10.0.0.$i/32 dev lo; done")
-	h.runDocBlock("On three machines")
+	h.runDocBlock("Run on three hosts")
 	c = connect(h, "10.0.0.3:8080", "10.0.0.1:8080", "10.0.0.2:8080")
 	primary := c.primary()
 	c.underLoad("kill the primary behind a published port", other(primary), func(served func()) {
@@ -56,7 +56,7 @@ func TestContainers_SurviveFaultsAndUpgrade(t *testing.T) {
 // use writes with curl, and reads from a container and through the library, which cannot resolve the primary's host
 // name here.
 func (c *composeCluster) use() {
-	c.runDocBlock("Use it")
+	c.runDocBlock("Connect to the containers")
 	require.Equal(c.t, "Ada", c.sh("podman exec understudy-app1 understudy --monitor app2:8080 get name"))
 	client, err := understudy.Open(understudy.Options{
 		Monitors: []string{"127.0.0.1:8080"}, User: "shop", Password: c.sh("cat password"), CAFile: filepath.Join(c.dir, "ca.pem"),
@@ -96,7 +96,7 @@ func survivor(service string) string {
 func (c *composeCluster) recreate(service string) {
 	before := c.ip(service)
 	c.underLoad("recreate "+service+" at another address", survivor(service), func(func()) {
-		c.runDocBlock("Upgrade", "app1", service, ":next", ":latest")
+		c.runDocBlock("Upgrade the containers", "app1", service, ":next", ":latest")
 	})
 	require.NotEqual(c.t, before, c.ip(service))
 }
@@ -150,7 +150,9 @@ func (c *composeCluster) upgrade() {
 	first := c.primary()
 	for _, service := range []string{first, other(first), "m1"} {
 		runs(service, oldVersion)
-		c.underLoad("upgrade "+service, survivor(service), func(func()) { c.runDocBlock("Upgrade", "app1", service) })
+		c.underLoad("upgrade "+service, survivor(service), func(func()) {
+			c.runDocBlock("Upgrade the containers", "app1", service)
+		})
 		runs(service, newVersion)
 		c.awaitHealthy()
 	}

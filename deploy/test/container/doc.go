@@ -1,3 +1,3 @@
 // Package container tests the image and compose file in deploy/container with Podman, using the commands in
-// docs/containers.md.
+// docs/installation.md#containers.
 package container

@@ -82,10 +82,10 @@ func (h host) sh(script string) string {
 	return strings.TrimSpace(string(text))
 }
 
-// runDocBlock runs the first code block under a heading in docs/containers.md. replace lists old, new string pairs.
+// runDocBlock runs the first code block under a heading in docs/installation.md. replace lists old, new string pairs.
 func (h host) runDocBlock(heading string, replace ...string) {
 	h.t.Helper()
-	page, err := os.ReadFile("../../../docs/containers.md")
+	page, err := os.ReadFile("../../../docs/installation.md")
 	require.NoError(h.t, err)
 	_, text, _ := strings.Cut(string(page), "## "+heading+"\n")
 	_, text, _ = strings.Cut(text, "```sh\n")

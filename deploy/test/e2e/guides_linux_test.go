@@ -43,8 +43,8 @@ type guideStep struct {
 
 // notGuides lists the pages whose blocks need no step. New pages count as guides by default.
 var notGuides = []string{
-	"getting-started.md", "containers.md", "kubernetes.md", "postgresql.md", // covered by other tests
-	"from-etcd.md", "http.md", "internals.md", "performance.md", "settings.md", "testing.md", "topology.md",
+	"getting-started.md", "kubernetes.md", "postgresql.md", // covered by other tests
+	"from-etcd.md", "http.md", "internals.md", "performance.md", "settings.md", "testing.md",
 }
 
 var (
@@ -85,7 +85,7 @@ func stepBlocks(t *testing.T) (texts []string) {
 		for _, b := range anyBlock.FindAllStringSubmatch(document(t, page), -1) {
 			isOutput, isTour := b[1] == "text" || b[1] == "toml", b[1] == "console" && page == "README.md"
 			if !isOutput && !isTour {
-				left[page] = append(left[page], b[2])
+				left[page] = append(left[page], unindent(b[2]))
 			}
 		}
 	}
@@ -105,6 +105,12 @@ func stepBlocks(t *testing.T) (texts []string) {
 		require.Empty(t, blocks, "these blocks of %s need a step in guideSteps", page)
 	}
 	return texts
+}
+
+// unindent removes the first line's indentation from every line of a block that is nested in a list item.
+func unindent(text string) string {
+	rest := strings.TrimLeft(text, " ")
+	return strings.ReplaceAll(rest, "\n"+text[:len(text)-len(rest)], "\n")
 }
 
 // guideSession holds the hosts on which the guides run.

@@ -6,6 +6,8 @@ const (
 	bothNodes = "app1 app2"
 	// withSystemd names the test for blocks that need the installed package or take a minute.
 	withSystemd = "deploy/test/machines"
+	// withPodman names the test that runs the container blocks.
+	withPodman = "deploy/test/container"
 )
 
 // untilHealthy waits until a failover is possible. A human types slowly enough not to need it.
@@ -16,13 +18,18 @@ var guideSteps = slices.Concat(skippedSteps, setUpSteps, dataSteps, programSteps
 
 var skippedSteps = []guideStep{
 	{page: "README.md", contains: "go test work", skipReason: "TestTour_MatchesOutput, and .ci/run"},
-	{page: "docs/install.md", contains: "apt install", skipReason: withSystemd},
+	{page: "docs/installation.md", contains: "apt install", skipReason: withSystemd},
 	{page: "docs/upgrading.md", contains: "apt install", skipReason: withSystemd},
 	{page: "docs/disaster-recovery.md", contains: "join --replace", skipReason: withSystemd},
 	{page: "docs/disaster-recovery.md", contains: "BACKUP=", skipReason: "TestDisasterRecovery_ProceduresSucceed"},
-	{page: "docs/by-hand.md", contains: "bin/monitor", skipReason: "TestManualInstall_CommandsSucceed"},
-	{page: "docs/by-hand.md", contains: "bin/client", skipReason: "TestManualInstall_CommandsSucceed"},
-	{page: "docs/by-hand.md", contains: "/opt/understudy", skipReason: "TestTheUnitsOfTheDocumentation in deploy/package"},
+	{page: "docs/installation.md", contains: "bin/monitor", skipReason: "TestManualInstall_CommandsSucceed"},
+	{page: "docs/installation.md", contains: "bin/client", skipReason: "TestManualInstall_CommandsSucceed"},
+	{page: "docs/installation.md", contains: "podman build", skipReason: withPodman},
+	{page: "docs/installation.md", contains: "mkdir -m 700 secrets", skipReason: withPodman},
+	{page: "docs/installation.md", contains: "podman exec", skipReason: withPodman},
+	{page: "docs/installation.md", contains: "podman stop", skipReason: withPodman},
+	{page: "docs/installation.md", contains: "podman run --name", skipReason: withPodman},
+	{page: "docs/installation.md", contains: "/opt/understudy", skipReason: "TestTheUnitsOfTheDocumentation in deploy/package"},
 	{page: "docs/programs.md", contains: "[Timer]", skipReason: "TestTheUnitsOfTheDocumentation in deploy/package"},
 	{page: "docs/keys.md", contains: "consul kv export", skipReason: "needs etcd and Consul"},
 	{page: "docs/reference.md", contains: "c.Lock(", skipReason: "is a part of a Go function; deploy/test/examples runs a whole one"},
@@ -36,7 +43,9 @@ var setUpSteps = []guideStep{
 	{do: `cp "$shared/shop.login" .`, on: "fourth"},
 	{page: "README.md", contains: "curl", on: "fourth"},
 	{do: `[ "$(understudy get name)" = Ada ]`, on: "m1 app1 app2"},
-	{page: "docs/install.md", contains: "on the small machine", on: "m1, app1 app2, app2"},
+	{page: "docs/installation.md", contains: "understudy init"},
+	{page: "docs/installation.md", contains: "understudy join", on: bothNodes},
+	{page: "docs/installation.md", contains: "understudy status\n", on: "app2"},
 	{page: "docs/monitoring.md", contains: "understudy status", on: "app1", retry: true},
 	{page: "docs/upgrading.md", contains: "understudy status", on: "app1"},
 	{page: "docs/upgrading.md", contains: "finish-upgrade", on: "app1"},
@@ -53,14 +62,14 @@ var dataSteps = []guideStep{
 	{page: "docs/concepts.md", contains: "min-replicas"},
 	{do: "understudy config set min-copies=1"},
 
-	{page: "docs/access.md", contains: "user add shop"},
-	{page: "docs/access.md", contains: "rotate shop --write-login"},
-	{page: "docs/access.md", contains: "--finish"},
+	{page: "docs/security.md", contains: "user add shop"},
+	{page: "docs/security.md", contains: "rotate shop --write-login"},
+	{page: "docs/security.md", contains: "--finish"},
 	{do: "understudy get name --login shop.login", retry: true},
 	{do: "understudy get name --login shop.login; [ $? = 4 ]", on: "fourth", retry: true},
-	{page: "docs/access.md", contains: "understudy user list"},
-	{page: "docs/access.md", contains: "audit="},
-	{page: "docs/encryption.md", contains: "understudy cluster ca", on: "app1"},
+	{page: "docs/security.md", contains: "understudy user list"},
+	{page: "docs/security.md", contains: "audit="},
+	{page: "docs/security.md", contains: "understudy cluster ca", on: "app1"},
 
 	{page: "docs/backup-restore.md", contains: "backup save", on: "app1"},
 	{page: "docs/backup-restore.md", contains: "systemctl start"},
@@ -130,29 +139,29 @@ var maintenanceSteps = []guideStep{
 	untilHealthy,
 	{page: "docs/maintenance.md", contains: "systemctl restart", on: "app1"},
 	untilHealthy,
-	{page: "docs/virtual-address.md", contains: "understudy init", on: "m1, app1 app2"},
+	{page: "docs/deployment.md", contains: "understudy init", on: "m1, app1 app2"},
 	{do: "understudy get name --monitor 10.0.0.100:8080", retry: true},
 	untilHealthy,
 	{do: "wipe"},
 	{page: "docs/disaster-recovery.md", contains: "init --replace"},
 	untilHealthy,
-	{page: "docs/follower.md", contains: "--async", on: "fourth"},
+	{page: "docs/deployment.md", contains: "--async", on: "fourth"},
 	{do: "understudy -get-state far | grep Ada", retry: true},
 	{page: "docs/maintenance.md", contains: "understudy leave", on: "fourth"},
-	{page: "docs/encryption.md", contains: "new-secret"},
+	{page: "docs/security.md", contains: "new-secret"},
 }
 
 // manualInstallSteps create a second cluster and restore the first cluster's backup.
 var manualInstallSteps = []guideStep{
 	{do: "wipe", on: "m1 fourth app1 app2"},
-	{page: "docs/by-hand.md", contains: "new-secret"},
+	{page: "docs/installation.md", contains: "new-secret > /etc"},
 	{do: `cp /etc/understudy/secret "$shared"`},
 	{do: `cp "$shared/secret" /etc/understudy`, on: "app1 app2 fourth"},
-	{page: "docs/by-hand.md", contains: "monitor.env"},
-	{page: "docs/by-hand.md", contains: "--now understudy-monitor"},
-	{page: "docs/by-hand.md", contains: "node.env", on: bothNodes},
+	{page: "docs/installation.md", contains: "monitor.env"},
+	{page: "docs/installation.md", contains: "--now understudy-monitor"},
+	{page: "docs/installation.md", contains: "node.env", on: bothNodes},
 	{do: "sed -i 's/app1/app2/; s/10.0.0.1:/10.0.0.2:/' /etc/understudy/node.env", on: "app2"},
-	{page: "docs/by-hand.md", contains: "--now understudy-node", on: bothNodes},
+	{page: "docs/installation.md", contains: "--now understudy-node", on: bothNodes},
 	untilHealthy,
 	{do: "BACKUP=$shared/backup"},
 	{page: "docs/backup-restore.md", contains: "understudy backup restore"},
@@ -161,12 +170,12 @@ var manualInstallSteps = []guideStep{
 
 	{do: "systemctl stop understudy-monitor && rm -r /var/lib/understudy/monitor && systemctl start understudy-monitor"},
 	{do: "understudy status | grep 'whose data is on app1, app2'", retry: true},
-	{page: "docs/monitors.md", contains: "cluster recover"},
+	{page: "docs/deployment.md", contains: "cluster recover"},
 	untilHealthy,
-	{page: "docs/virtual-address.md", contains: "virtual-address.conf", on: "app2"},
+	{page: "docs/deployment.md", contains: "virtual-address.conf", on: "app2"},
 	untilHealthy,
-	{page: "docs/monitors.md", contains: "monitor.env", on: "fourth"},
-	{page: "docs/monitors.md", contains: "systemctl enable", on: "fourth"},
-	{page: "docs/monitors.md", contains: "monitor add", on: "app1"},
+	{page: "docs/deployment.md", contains: "monitor.env", on: "fourth"},
+	{page: "docs/deployment.md", contains: "systemctl enable", on: "fourth"},
+	{page: "docs/deployment.md", contains: "monitor add", on: "app1"},
 	{do: "understudy health", on: "fourth", retry: true},
 }

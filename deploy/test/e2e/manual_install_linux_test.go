@@ -14,7 +14,7 @@ import (
 	"understudy.example/deploy/test/internal/netns"
 )
 
-// manualRunner follows "Without the package" in docs/by-hand.md on three hosts, each with its own directory and network
+// manualRunner follows docs/installation.md#install-from-source on three hosts, each with its own directory and network
 // namespace.
 type manualRunner struct {
 	t    *testing.T
@@ -28,8 +28,9 @@ func TestManualInstall_CommandsSucceed(t *testing.T) {
 	t.Parallel()
 	requireProgram(t, "curl")
 	r := newManualRunner(t, "10.0.0.1", "10.0.0.2", "10.0.0.3")
-	_, chapter, found := strings.Cut(document(t, "docs/by-hand.md"), "\n## Without the package\n")
+	_, chapter, found := strings.Cut(document(t, "docs/installation.md"), "\n## Install from source\n")
 	require.True(t, found)
+	chapter, _, _ = strings.Cut(chapter, "\n## ")
 	secret := regexp.MustCompile("`(\\(umask .*? > secret\\))`").FindStringSubmatch(chapter)
 	require.NotNil(t, secret)
 	r.shellOn("10.0.0.1").run(t, secret[1])

@@ -23,7 +23,7 @@ import (
 )
 
 // TestCredentialRotation_FailsNoRequest rotates a server certificate and a password under load, following
-// docs/access.md and docs/encryption.md.
+// docs/security.md.
 func TestCredentialRotation_FailsNoRequest(t *testing.T) {
 	dir := t.TempDir()
 	ca, cert, key := filepath.Join(dir, "ca.pem"), filepath.Join(dir, "cert.pem"), filepath.Join(dir, "key.pem")

@@ -44,7 +44,7 @@ func TestAsyncStandby_FailsBackUnderLoadWithHighLatency(t *testing.T) {
 	})
 }
 
-// The link has the minimum bandwidth specified in docs/follower.md.
+// The link has the minimum bandwidth specified in docs/deployment.md#asynchronous-standbys.
 func TestAsyncStandby_FailsBackOverSlowLink(t *testing.T) {
 	t.Parallel()
 	withCluster(t, withAsyncStandbys(false), func(t *testing.T, c *cluster) {

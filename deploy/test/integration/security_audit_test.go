@@ -24,7 +24,7 @@ import (
 	"understudy.example/pkg/understudy"
 )
 
-// auditLine is the filter documented in docs/access.md.
+// auditLine is the filter documented in docs/security.md#audit-log.
 var auditLine = regexp.MustCompile(`^\S+ WRN [a-z ]+ audit=`)
 
 // auditTrail returns a function that asserts that exactly one audit line was logged since its previous call, and that

@@ -1,7 +1,7 @@
 // Package attack runs resource exhaustion attacks against a process, as an unauthenticated attacker or a user's faulty
 // client would. The attacks form a table with one [Cell] for each combination of [Protocol], [Resource] and [Caller].
 // During each attack, another user must still be served. Authenticated attacks do not target unaccounted memory, which
-// SECURITY.md lists as undefended.
+// docs/security.md lists as undefended.
 //
 // The package relies only on addresses, passwords and the limits in docs/guarantees.md. It accepts any dial function,
 // so the same attacks run in virtual time and against real processes. The calling tests add external checks: memory
@@ -50,7 +50,7 @@ const (
 )
 
 // anonymousHosts is the number of addresses used by [MultiHostAnonymous]. Each may take half of the remaining capacity,
-// so many more would exhaust the anonymous call pool, as SECURITY.md documents.
+// so many more would exhaust the anonymous call pool, as docs/security.md documents.
 const anonymousHosts = 4
 
 // Cell is one attack.
