@@ -164,7 +164,7 @@ func parseSettings(pairs []string) (map[string]any, error) {
 	for _, pair := range pairs {
 		name, value, ok := strings.Cut(strings.TrimSpace(pair), "=")
 		if !ok || value == "" {
-			return nil, fmt.Errorf("%q is not of the form NAME=VALUE, for example want-copies=3", pair)
+			return nil, fmt.Errorf("%q is not of the form NAME=VALUE, for example replication-factor=3", pair)
 		}
 		all := protocol.DefaultSettings().List()
 		i := slices.IndexFunc(all, func(s protocol.Setting) bool { return jsonName(s.Name) == jsonName(name) })
@@ -201,8 +201,10 @@ func parseLike(example, value string) (any, error) {
 	return value, nil // the monitor validates strings such as durations
 }
 
-// jsonName returns a setting's JSON field name.
-func jsonName(name string) string { return strings.ReplaceAll(name, "-", "_") }
+// jsonName returns a setting's JSON field name. It accepts current and former names, with dashes or underscores.
+func jsonName(name string) string {
+	return strings.ReplaceAll(protocol.StoredName(strings.ReplaceAll(name, "_", "-")), "-", "_")
+}
 
 // checkFailover validates the failover flags. A forced failover requires a target and a reason.
 func checkFailover(args *arguments) error {

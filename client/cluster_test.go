@@ -188,11 +188,16 @@ func TestAdminCommands_SendRequestAndPrintResult(t *testing.T) {
 		{[]string{"node", "remove", "app3", "--force"}, "DELETE /v1/nodes/app3?force=true", "app3 was removed: app4 takes its place\n"},
 		{[]string{"config", "set", "paused=true"}, `PATCH /v1/config {"paused":true}`, "updated settings: paused=true; automatic failover is paused; start more nodes\n"},
 		{
-			[]string{"config", "set", "want-copies=3", "hold=1s", "paused=true"},
+			[]string{"config", "set", "replication-factor=3", "request-timeout=1s", "paused=true"},
 			`PATCH /v1/config {"hold":"1s","paused":true,"want_copies":3}`,
-			"updated settings: want-copies=3 hold=1s paused=true; automatic failover is paused; start more nodes\n",
+			"updated settings: replication-factor=3 request-timeout=1s paused=true; automatic failover is paused; start more nodes\n",
 		},
-		{[]string{"config", "set", "min_copies=2", "--force"}, `PATCH /v1/config?force=true {"min_copies":2}`, "updated settings: min-copies=1; automatic failover is paused; start more nodes\n"},
+		{ // The names of 0.2.0 are still accepted.
+			[]string{"config", "set", "want-copies=3", "hold=1s", "min-replicas=1"},
+			`PATCH /v1/config {"hold":"1s","min_copies":1,"want_copies":3}`,
+			"updated settings: replication-factor=3 min-replicas=1 request-timeout=1s; automatic failover is paused; start more nodes\n",
+		},
+		{[]string{"config", "set", "min_copies=2", "--force"}, `PATCH /v1/config?force=true {"min_copies":2}`, "updated settings: min-replicas=1; automatic failover is paused; start more nodes\n"},
 		{[]string{"node", "freeze", "app2", "--for", "2s"}, `POST /v1/nodes/app2/freeze {"for":"2s"}`, "app2 is frozen for 2s\n"},
 	} {
 		r := f.run(t, c.args...)
@@ -209,12 +214,12 @@ func TestConfig_ListsAndValidatesSettings(t *testing.T) {
 	f.on("GET /v1/cluster", wire.Cluster{Cluster: "c1", Leader: "m1", Settings: protocol.DefaultSettings()})
 	r := f.run(t, "config", "list")
 	require.Zero(t, r.code, r.errors)
-	require.Contains(t, r.out, "SETTING             VALUE    MEANING\nwant-copies         2        replication factor: replicas per map\n")
+	require.Contains(t, r.out, "SETTING             VALUE    MEANING\nreplication-factor  2        replicas per map\n")
 	f.on("GET /v1/cluster", wire.Cluster{})
 	require.Contains(t, f.run(t, "config", "list").errors, "has no cluster state yet")
 	for set, why := range map[string]string{
-		"want-copies": `"want-copies" is not of the form NAME=VALUE`, "hold=": "is not of the form NAME=VALUE", "copies=2": `unknown setting "copies"`,
-		"retries=many": `invalid value for retries: "many" is not an integer`, "paused=yes": `invalid value for paused: expected true or false, got "yes"`, "hold=1s hold=2s": "hold is specified more than once",
+		"replication-factor": `"replication-factor" is not of the form NAME=VALUE`, "hold=": "is not of the form NAME=VALUE", "copies=2": `unknown setting "copies"`,
+		"retries=many": `invalid value for retries: "many" is not an integer`, "paused=yes": `invalid value for paused: expected true or false, got "yes"`, "request-timeout=1s hold=2s": "hold is specified more than once",
 	} {
 		r := f.run(t, splitWords("config set "+set)...)
 		require.Equal(t, problem.ExitUsage, r.code)

@@ -79,7 +79,7 @@ groups:
         labels: {severity: page}
         annotations:
           summary: Monitor {{ $labels.instance }} of {{ $labels.cluster }} has held requests for more than a minute, {{ $value }} just now.
-          description: They wait for a primary that answers and are refused after --hold. Where the map has a primary, this monitor does not reach it; look at its network, and at `understudy status`.
+          description: They wait for a primary that answers and are refused after request-timeout. Where the map has a primary, this monitor does not reach it; look at its network, and at `understudy status`.
           runbook: docs/troubleshooting.md#understudyproxyholding
       - alert: UnderstudyTwoPrimaries
         expr: sum by (cluster, map) (understudy_is_primary) > 1

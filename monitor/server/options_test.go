@@ -18,11 +18,11 @@ func TestLogIgnoredFlags_ReportsOnlyGivenFlags(t *testing.T) {
 	o := DefaultOptions()
 	cluster := o.Settings
 	cluster.MinReplicas, cluster.Retries, cluster.Hold = 2, 5, protocol.Duration(time.Second)
-	o.GivenFlags = []string{"name", "min-copies", "hold", "want-copies"}
+	o.GivenFlags = []string{"name", "min-replicas", "request-timeout", "replication-factor"}
 	o.logIgnoredFlags(cluster, zerolog.New(&text))
 	require.Equal(t, 2, strings.Count(text.String(), "ignoring flag"))
-	require.Contains(t, text.String(), `"flag":"--min-copies","value":"1","cluster":"2"`)
-	require.Contains(t, text.String(), `"flag":"--hold","value":"10s","cluster":"1s"`)
+	require.Contains(t, text.String(), `"flag":"--min-replicas","value":"1","cluster":"2"`)
+	require.Contains(t, text.String(), `"flag":"--request-timeout","value":"10s","cluster":"1s"`)
 }
 
 func TestPeers_ParseAndValidate(t *testing.T) {

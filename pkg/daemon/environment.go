@@ -2,6 +2,7 @@ package daemon
 
 import (
 	"flag"
+	"os"
 	"regexp"
 	"strings"
 
@@ -14,8 +15,21 @@ import (
 // only causes a warning: an asynchronous standby would join the in-sync set after the upgrade.
 var parser = flags.Parser{EnvPrefix: EnvPrefix, Renamed: map[string]string{
 	"follower":        "async",
+	"hold":            "request-timeout",
+	"min-copies":      "min-replicas",
 	"virtual-address": "vip",
+	"want-copies":     "replication-factor",
 }}
+
+// InEnvironment reports whether an environment variable sets the named flag, under its current or a former name.
+func InEnvironment(name string) bool {
+	for former, current := range parser.Renamed {
+		if current == name && InEnvironment(former) {
+			return true
+		}
+	}
+	return os.Getenv(EnvPrefix+"_"+strings.ToUpper(strings.ReplaceAll(name, "-", "_"))) != ""
+}
 
 // logFormerNames logs the current name of each renamed flag or variable in use. It is not a warning, because init and
 // join write the former names, so that a machine can be downgraded.

@@ -43,3 +43,11 @@ func TestEnvironment_WarnsAboutIgnoredVariables(t *testing.T) {
 		require.NotContains(t, log.String(), "hidden", "a value may be a secret")
 	}
 }
+
+func TestInEnvironment_AcceptsFormerNames(t *testing.T) {
+	t.Setenv("UNDERSTUDY_WANT_COPIES", "3")
+	t.Setenv("UNDERSTUDY_MIN_REPLICAS", "2")
+	require.True(t, InEnvironment("replication-factor"))
+	require.True(t, InEnvironment("min-replicas"))
+	require.False(t, InEnvironment("request-timeout"))
+}

@@ -67,7 +67,7 @@ func (c *checker) checkMaps() {
 			f.Code, f.Title = MapUnavailable, "no primary is known to serve"
 		case replicas < c.Settings.MinReplicas && !m.Hidden:
 			f.Code, f.Title = MapBelowMinReplicas, "writes are rejected"
-			detail = fmt.Sprintf("%d of %d required replicas in sync (min-copies)", replicas, c.Settings.MinReplicas)
+			detail = fmt.Sprintf("%d of %d required replicas in sync (min-replicas)", replicas, c.Settings.MinReplicas)
 		case !m.Failover.Possible && m.Failover.Candidate != "":
 			f.Code, f.Title = FailoverUnavailable, "failover is limited"
 		case !m.Serving, !m.Failover.Possible && c.ByNode == "":

@@ -85,11 +85,12 @@ func (s Settings) Validate() error {
 	case s.RetryInterval < Duration(5*time.Millisecond) || s.RetryInterval/10 > s.HeartbeatExpiry:
 		return fmt.Errorf("retry-interval %s is out of range: 5ms to ten times the heartbeat-expiry", s.RetryInterval)
 	case s.ReplicationFactor < 1 || s.ReplicationFactor > 9:
-		return fmt.Errorf("want-copies %d is out of range: 1 to 9", s.ReplicationFactor)
+		return fmt.Errorf("replication-factor %d is out of range: 1 to 9", s.ReplicationFactor)
 	case s.MinReplicas < 1 || s.MinReplicas > s.ReplicationFactor:
-		return fmt.Errorf("min-copies %d is out of range: 1 to want-copies (%d)", s.MinReplicas, s.ReplicationFactor)
+		return fmt.Errorf("min-replicas %d is out of range: 1 to replication-factor (%d)",
+			s.MinReplicas, s.ReplicationFactor)
 	case s.Hold < Duration(100*time.Millisecond) || s.Hold > Duration(5*time.Minute):
-		return fmt.Errorf("hold %s is out of range: 100ms to 5m", s.Hold)
+		return fmt.Errorf("request-timeout %s is out of range: 100ms to 5m", s.Hold)
 	case s.ReplaceAfter < 0,
 		s.ReplaceAfter > 0 && (s.ReplaceAfter < Duration(time.Second) || s.ReplaceAfter/2 < s.HeartbeatExpiry):
 		return fmt.Errorf("replace-after %s is too short: at least 1s and twice the heartbeat-expiry (%s), or 0s for never",
@@ -122,17 +123,32 @@ func (s Settings) ProbeTimeout(minimum time.Duration) time.Duration {
 
 // Setting is a single setting formatted for display.
 type Setting struct {
-	Name    string `json:"name"` // monitor flag name; the JSON key in Settings uses underscores instead of dashes
+	Name    string `json:"name"` // monitor flag name; see StoredName for the JSON key in Settings
 	Value   string `json:"value"`
 	Meaning string `json:"meaning"`
+}
+
+// StoredName returns the name under which a setting appears in the event history and, with underscores instead of
+// dashes, in JSON. Both are stable formats, so a renamed setting keeps its former name there. Any other name is returned
+// unchanged.
+func StoredName(name string) string {
+	switch name {
+	case "replication-factor":
+		return "want-copies"
+	case "min-replicas":
+		return "min-copies"
+	case "request-timeout":
+		return "hold"
+	}
+	return name
 }
 
 // List returns every setting with its value and description.
 func (s Settings) List() []Setting {
 	return []Setting{
-		{"want-copies", strconv.Itoa(s.ReplicationFactor), "replication factor: replicas per map"},
-		{"min-copies", strconv.Itoa(s.MinReplicas), "in-sync replicas that a write needs"},
-		{"hold", s.Hold.String(), "how long a request waits for a primary"},
+		{"replication-factor", strconv.Itoa(s.ReplicationFactor), "replicas per map"},
+		{"min-replicas", strconv.Itoa(s.MinReplicas), "in-sync replicas that a write needs"},
+		{"request-timeout", s.Hold.String(), "how long a request waits for a primary"},
 		{"replace-after", s.ReplaceAfter.String(), "how long a member may be down before a spare replaces it, 0s for never"},
 		{"reads", cmp.Or(s.Reads, ReadsPrimary), "which replicas serve reads: primary, or spread over all in-sync replicas"},
 		{"topology", cmp.Or(s.Topology, Star), "how records reach the standbys: star or chain"},

@@ -35,16 +35,16 @@ func TestSettings_RejectsInvalidValues(t *testing.T) {
 		"retries too far apart":        {func(s *Settings) { s.RetryInterval = 11 * s.HeartbeatExpiry }, "ten times"},
 		"zero replication factor":      {func(s *Settings) { s.ReplicationFactor = 0 }, "1 to 9"},
 		"replication factor too high":  {func(s *Settings) { s.ReplicationFactor = 10 }, "1 to 9"},
-		"zero min replicas":            {func(s *Settings) { s.MinReplicas = 0 }, "1 to want-copies"},
-		"min above replication factor": {func(s *Settings) { s.MinReplicas = s.ReplicationFactor + 1 }, "1 to want-copies (2)"},
+		"zero min replicas":            {func(s *Settings) { s.MinReplicas = 0 }, "1 to replication-factor"},
+		"min above replication factor": {func(s *Settings) { s.MinReplicas = s.ReplicationFactor + 1 }, "1 to replication-factor (2)"},
 		"replace-after too short":      {func(s *Settings) { s.ReplaceAfter = Duration(time.Second - 1) }, "0s for never"},
 		"replace-after near expiry": {func(s *Settings) {
 			s.HeartbeatExpiry, s.ReplaceAfter = Duration(time.Second), Duration(2*time.Second-2)
 		}, "twice the heartbeat-expiry"},
 		"invalid read routing":   {func(s *Settings) { s.Reads = "standby" }, "primary or spread"},
 		"negative replace-after": {func(s *Settings) { s.ReplaceAfter = -1 }, "0s for never"},
-		"hold too short":         {func(s *Settings) { s.Hold = Duration(99 * time.Millisecond) }, "100ms to 5m"},
-		"hold too long":          {func(s *Settings) { s.Hold = Duration(5*time.Minute + 1) }, "100ms to 5m"},
+		"timeout too short":      {func(s *Settings) { s.Hold = Duration(99 * time.Millisecond) }, "100ms to 5m"},
+		"timeout too long":       {func(s *Settings) { s.Hold = Duration(5*time.Minute + 1) }, "100ms to 5m"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := DefaultSettings()
@@ -64,9 +64,9 @@ func TestSettings_MatchDocumentedRanges(t *testing.T) {
 		step        int64
 		low, high   string // expected errors
 	}{
-		"want-copies":        {func(s *Settings, v int64) { s.ReplicationFactor = int(v) }, 1, 9, 1, "1 to 9", "1 to 9"},
-		"min-copies":         {func(s *Settings, v int64) { s.MinReplicas = int(v) }, 1, 2, 1, "1 to want-copies (2)", "1 to want-copies (2)"},
-		"hold":               {func(s *Settings, v int64) { s.Hold = Duration(v) }, 100 * ms, 300_000 * ms, ms, "100ms to 5m", "100ms to 5m"},
+		"replication-factor": {func(s *Settings, v int64) { s.ReplicationFactor = int(v) }, 1, 9, 1, "1 to 9", "1 to 9"},
+		"min-replicas":       {func(s *Settings, v int64) { s.MinReplicas = int(v) }, 1, 2, 1, "1 to replication-factor (2)", "1 to replication-factor (2)"},
+		"request-timeout":    {func(s *Settings, v int64) { s.Hold = Duration(v) }, 100 * ms, 300_000 * ms, ms, "100ms to 5m", "100ms to 5m"},
 		"replace-after":      {func(s *Settings, v int64) { s.ReplaceAfter = Duration(v) }, 1000 * ms, 365 * 24 * hour, ms, "at least 1s", "at most 8760h"},
 		"heartbeat-interval": {func(s *Settings, v int64) { s.HeartbeatInterval = Duration(v) }, 10 * ms, 150 * ms, ms, "at least 10ms", "must be at least twice"},
 		"heartbeat-expiry": {

@@ -25,15 +25,15 @@ func TestMain(m *testing.M) { os.Exit(clustertest.Main(m)) }
 
 func TestRun_RejectsInvalidFlags(t *testing.T) {
 	for want, args := range map[string][]string{
-		"-monitors 6 is out of range: 1 to 5":             {"-monitors", "6"},
-		`-maps: "-x" is not a valid map name`:             {"-maps", "a,-x"},
-		"-nodes 0 is out of range: 1 to 9":                {"-nodes", "0"},
-		"-nodes 10 is out of range: 1 to 9":               {"-nodes", "10"},
-		"-want-copies 3 is out of range: 1 to -nodes (2)": {"-want-copies", "3"},
-		`invalid -reads "all": must be primary or spread`: {"-reads", "all"},
-		"-port 0 is out of range: 1 to 65000":             {"-port", "0"},
-		"-respawn -1s is negative":                        {"-respawn", "-1s"},
-		"unknown flag --node: did you mean --nodes?":      {"-node", "2"},
+		"-monitors 6 is out of range: 1 to 5":                    {"-monitors", "6"},
+		`-maps: "-x" is not a valid map name`:                    {"-maps", "a,-x"},
+		"-nodes 0 is out of range: 1 to 9":                       {"-nodes", "0"},
+		"-nodes 10 is out of range: 1 to 9":                      {"-nodes", "10"},
+		"-replication-factor 3 is out of range: 1 to -nodes (2)": {"-replication-factor", "3"},
+		`invalid -reads "all": must be primary or spread`:        {"-reads", "all"},
+		"-port 0 is out of range: 1 to 65000":                    {"-port", "0"},
+		"-respawn -1s is negative":                               {"-respawn", "-1s"},
+		"unknown flag --node: did you mean --nodes?":             {"-node", "2"},
 	} {
 		err := run(t.Context(), cluster.Binaries{}, args, io.Discard)
 		require.ErrorAs(t, err, new(usageError), want)

@@ -13,12 +13,12 @@ import (
 )
 
 func TestParseSettings_BucketConflicts(t *testing.T) {
-	for _, flags := range []string{"", "-monitors 2 -nodes 2 -want-copies 2", "-secure=false -maps a -topology chain -dir d"} {
+	for _, flags := range []string{"", "-monitors 2 -nodes 2 -replication-factor 2", "-secure=false -maps a -topology chain -dir d"} {
 		s, err := parseSettings(strings.Fields("-bucket "+flags), io.Discard)
 		require.NoError(t, err, flags)
 		require.Equal(t, 2, s.monitors, flags)
 	}
-	for _, flags := range []string{"-monitors 1", "-monitors 3", "-nodes 1", "-nodes 3", "-want-copies 1", "-secure"} {
+	for _, flags := range []string{"-monitors 1", "-monitors 3", "-nodes 1", "-nodes 3", "-replication-factor 1", "-secure"} {
 		_, err := parseSettings(strings.Fields(flags+" -bucket"), io.Discard)
 		require.ErrorAs(t, err, new(usageError), flags)
 		require.ErrorContains(t, err, "omit "+flags)

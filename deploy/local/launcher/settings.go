@@ -30,7 +30,7 @@ func parseSettings(args []string, help io.Writer) (settings, error) {
 	fs := flag.NewFlagSet("local", flag.ContinueOnError)
 	fs.SetOutput(help)
 	fs.IntVar(&s.nodes, "nodes", 2, "number of nodes, `1 to 9`: app1, app2, …")
-	fs.IntVar(&s.replicas, "want-copies", 0, "number of replicas per map; the remaining nodes are spares (default: all)")
+	fs.IntVar(&s.replicas, "replication-factor", 0, "number of replicas per map; the remaining nodes are spares (default: all)")
 	fs.IntVar(&s.monitors, "monitors", 1, "number of monitors, `1 to 5`: m1, m2, …; failover requires a quorum")
 	fs.BoolVar(&s.bucket, "bucket", false,
 		"simulate two machines, each with a node and a monitor, and an object store as the witness")
@@ -73,7 +73,7 @@ func parseSettings(args []string, help io.Writer) (settings, error) {
 	case s.nodes < 1 || s.nodes > 9:
 		return s, usageError{fmt.Errorf("-nodes %d is out of range: 1 to 9", s.nodes)}
 	case s.replicas < 0 || s.replicas > s.nodes:
-		return s, usageError{fmt.Errorf("-want-copies %d is out of range: 1 to -nodes (%d)", s.replicas, s.nodes)}
+		return s, usageError{fmt.Errorf("-replication-factor %d is out of range: 1 to -nodes (%d)", s.replicas, s.nodes)}
 	case s.topology != protocol.Star && s.topology != protocol.Chain:
 		return s, usageError{fmt.Errorf("invalid -topology %q: must be %s or %s", s.topology, protocol.Star, protocol.Chain)}
 	case s.reads != protocol.ReadsPrimary && s.reads != protocol.ReadsSpread:
@@ -96,7 +96,7 @@ func (s *settings) useBucket(fs *flag.FlagSet) error {
 	case s.nodes != 2:
 		return fmt.Errorf("-bucket simulates two machines with one node each: omit -nodes %d", s.nodes)
 	case s.replicas == 1:
-		return errors.New("-bucket simulates two machines with one replica each: omit -want-copies 1")
+		return errors.New("-bucket simulates two machines with one replica each: omit -replication-factor 1")
 	case s.secure:
 		return errors.New("the object store of -bucket does not support HTTPS, so the monitors must allow plaintext: omit -secure")
 	}

@@ -29,7 +29,7 @@ func TestFaultyClients_AreContained(t *testing.T) {
 	const memory = 128 << 20
 	flags := []string{"-memory", "128MiB"}
 	f := startSerialCluster(t, encrypted, withFlags(flags, flags))
-	for _, setting := range []string{"replace-after=0s", "heartbeat-expiry=5m", "hold=5m"} {
+	for _, setting := range []string{"replace-after=0s", "heartbeat-expiry=5m", "request-timeout=5m"} {
 		f.admin("config", "set", setting)
 	}
 	s := f.attackSetup(memory)

@@ -60,7 +60,7 @@ var dataSteps = []guideStep{
 	{page: "docs/concepts.md", contains: "map create", on: "app2"},
 	untilHealthy,
 	{page: "docs/concepts.md", contains: "min-replicas"},
-	{do: "understudy config set min-copies=1"},
+	{do: "understudy config set min-replicas=1"},
 
 	{page: "docs/security.md", contains: "user add shop"},
 	{page: "docs/security.md", contains: "rotate shop --write-login"},

@@ -124,7 +124,7 @@ func TestPartition_PrimaryFromStandby(t *testing.T) {
 }
 
 func TestWrites_RejectedWithTooFewReplicas(t *testing.T) {
-	f := startCluster(t, withPartitionableLinks, withFlags([]string{"-min-copies", "2"}, nil))
+	f := startCluster(t, withPartitionableLinks, withFlags([]string{"-min-replicas", "2"}, nil))
 	f.startLoad()
 	primary, _ := f.roles()
 	f.cutPeers()

@@ -34,7 +34,15 @@ func TestDaemons_AcceptSettingsOf020(t *testing.T) {
 		requireProgram, settings, exit string
 		flags, variables               []string
 	}{
-		{binaries.Monitor, monitorFlags020, "bucket", nil, nil},
+		{
+			binaries.Monitor, monitorFlags020, "bucket",
+			[]string{
+				`"former":"--want-copies","current":"--replication-factor"`,
+				`"former":"--min-copies","current":"--min-replicas"`,
+				`"former":"--hold","current":"--request-timeout"`,
+			},
+			[]string{`"UNDERSTUDY_REPLICATION_FACTOR"`, `"UNDERSTUDY_MIN_REPLICAS"`, `"UNDERSTUDY_REQUEST_TIMEOUT"`},
+		},
 		{
 			binaries.Appnode, nodeFlags020, "read the profile",
 			[]string{`"former":"--follower","current":"--async"`, `"former":"--virtual-address","current":"--vip"`},

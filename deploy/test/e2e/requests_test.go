@@ -190,7 +190,7 @@ func TestClient_WorksAfterRegistryRebuild(t *testing.T) {
 
 // Without a primary, nothing is applied, and the CLI must report that for any --timeout.
 func TestClientTimeout_ReportsNotAppliedWithoutPrimary(t *testing.T) {
-	f := startCluster(t, withFlags([]string{"-hold", "2s"}, nil))
+	f := startCluster(t, withFlags([]string{"-request-timeout", "2s"}, nil))
 	f.kill("app1", "app2")
 	f.await("the primary is missed", func() bool { return !f.mapStatus().Serving })
 	for _, timeout := range []string{"300ms", "1900ms", "2s", "2100ms", "4s"} {

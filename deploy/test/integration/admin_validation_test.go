@@ -45,7 +45,7 @@ func TestStaleRead_OnlyMembersServeLocally(t *testing.T) {
 	})
 }
 
-// Without the node, fewer than min_copies replicas would be in sync and every write would be rejected.
+// Without the node, fewer than min-replicas replicas would be in sync and every write would be rejected.
 func TestMaintenance_RejectedIfWritesWouldStop(t *testing.T) {
 	t.Parallel()
 	o := twoNodes()
@@ -112,7 +112,7 @@ func TestConfig_WarnsIfTooFewNodes(t *testing.T) {
 			require.NoError(t, json.Unmarshal(a.body, &set))
 			return set.Warning
 		}
-		require.Equal(t, "want_copies is 9, but the node count is 2: start more nodes", warning(`{"want_copies":9}`))
+		require.Equal(t, "replication-factor is 9, but the node count is 2: start more nodes", warning(`{"want_copies":9}`))
 		require.Empty(t, warning(`{"want_copies":2}`))
 	})
 }

@@ -198,12 +198,12 @@ func TestInit_ReplacesMonitor(t *testing.T) {
 				out := next.mustInit(setup.Options{}, token)
 				require.Equal(t, tt.rebuilds, strings.Contains(out, "no acknowledged writes were lost"))
 				if tt.ofANode {
-					require.Regexp(t, `(?s)understudy config set min-copies=2\n.*in this order: two, one\n`, out)
+					require.Regexp(t, `(?s)understudy config set min-replicas=2\n.*in this order: two, one\n`, out)
 				}
 				next.mustInit(setup.Options{}, token)
 				out += two.mustJoin(setup.Options{}, s.tokenIn(out)) + "\n"
 				one.mustJoin(setup.Options{}, next.token())
-				require.Contains(t, out, "min-copies=1")
+				require.Contains(t, out, "min-replicas=1")
 				require.Contains(t, one.read("etc/understudy/node.env"), "MONITORS="+tt.ip+":8080\n")
 				next.requireHealthy()
 			})

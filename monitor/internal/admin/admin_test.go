@@ -74,7 +74,7 @@ func TestRequests_NeedForceToStopAllWrites(t *testing.T) {
 	responseOf[protocol.Settings](c, "PATCH", "/v1/config", `{"min_copies":2}`)
 	c.requireRejected(problem.BadRequest, "without app2, all writes to map default would be rejected", "PUT", "/v1/nodes/app2/maintenance", `{"on":true}`)
 	responseOf[wire.Maintenance](c, "PUT", "/v1/nodes/app2/maintenance?force=true", `{"on":true}`)
-	c.requireRejected(problem.BadRequest, "min_copies", "PATCH", "/v1/config", `{"want_copies":3,"min_copies":3}`)
+	c.requireRejected(problem.BadRequest, "min-replicas", "PATCH", "/v1/config", `{"want_copies":3,"min_copies":3}`)
 	responseOf[protocol.Settings](c, "PATCH", "/v1/config?force=true", `{"want_copies":3,"min_copies":3}`)
 }
 
@@ -82,7 +82,7 @@ func TestSettings_PatchAndValidate(t *testing.T) {
 	c := newFixture(t)
 	require.True(t, responseOf[protocol.Settings](c, "PATCH", "/v1/config", `{"paused":true}`).Paused)
 	require.True(t, c.reg.Settings.Paused)
-	require.Equal(t, "want_copies is 5, but the node count is 3: start more nodes", responseOf[wire.Configured](c, "PATCH", "/v1/config", `{"want_copies":5}`).Warning)
+	require.Equal(t, "replication-factor is 5, but the node count is 3: start more nodes", responseOf[wire.Configured](c, "PATCH", "/v1/config", `{"want_copies":5}`).Warning)
 	// The error identifies the invalid setting.
 	for patch, want := range map[string]string{
 		"":                      "empty request body",

@@ -37,7 +37,7 @@ func configure(ctx context.Context, o *request) (any, error) {
 	out := wire.Configured{Settings: next}
 	want, have := next.ReplicationFactor, len(reg.Nodes)-len(reg.Maps[protocol.DefaultMap].AsyncStandbys)
 	if want > have {
-		out.Warning = fmt.Sprintf("want_copies is %d, but the node count is %d: start more nodes", want, have)
+		out.Warning = fmt.Sprintf("replication-factor is %d, but the node count is %d: start more nodes", want, have)
 	}
 	return out, err
 }

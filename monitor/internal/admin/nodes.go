@@ -40,7 +40,7 @@ func setMaintenance(ctx context.Context, o *request, msg wire.Maintenance) (any,
 	return set, nil
 }
 
-// checkMinReplicas rejects maintenance that would block writes by leaving a map with fewer than min_copies in-sync
+// checkMinReplicas rejects maintenance that would block writes by leaving a map with fewer than min-replicas in-sync
 // replicas. A map's last replica stays in sync during maintenance, so that case does not block writes.
 func checkMinReplicas(reg registry.Registry, node string) error {
 	n, minReplicas := reg.Nodes[node], reg.Settings.MinReplicas
@@ -53,7 +53,7 @@ func checkMinReplicas(reg registry.Registry, node string) error {
 		}
 		if cfg.IsInSync(n.UUID) && !cfg.IsLeaving(n.UUID) && 0 < others && others < minReplicas {
 			return problem.Errorf(problem.BadRequest,
-				"without %s, all writes to map %s would be rejected (min_copies: %d, other in-sync replicas: %d): bring more replicas in sync, lower min_copies, or retry with --force (HTTP: ?force=true)",
+				"without %s, all writes to map %s would be rejected (min-replicas: %d, other in-sync replicas: %d): bring more replicas in sync, lower min-replicas, or retry with --force (HTTP: ?force=true)",
 				node, cfg.Name, minReplicas, others)
 		}
 	}

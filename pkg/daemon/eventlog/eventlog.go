@@ -13,6 +13,7 @@ import (
 	"strconv"
 	"strings"
 
+	"understudy.example/pkg/protocol"
 	"understudy.example/pkg/protocol/registry"
 )
 
@@ -97,10 +98,22 @@ func Describe(e registry.HistoryEvent) Entry {
 		if names, ok := strings.CutPrefix(e.Detail, "born with "); ok {
 			entry.Message = "initial members: " + names
 		}
+	case "config":
+		if text := renameSettings(e.Detail); text != e.Detail {
+			entry.Message = text
+		}
 	case "in-sync":
 		entry.Message = "in-sync set: " + e.Detail
 	}
 	return entry
+}
+
+// renameSettings replaces the stored names in a list of changed settings with the current ones.
+func renameSettings(detail string) string {
+	for _, s := range protocol.DefaultSettings().List() {
+		detail = strings.ReplaceAll(detail, " "+protocol.StoredName(s.Name)+" is ", " "+s.Name+" is ")
+	}
+	return detail
 }
 
 // change is the decoded detail of a promotion or its timeline.

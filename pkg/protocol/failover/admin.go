@@ -347,7 +347,7 @@ func (m *Monitor) CheckStandbys(name string, now time.Time) error {
 		staying := m.facts(id, now).placement().Eligible()
 		if slices.Contains(staying, name) && len(staying) <= need && len(m.reg.Maps[id].InSync) >= need {
 			return problem.Errorf(problem.WouldLoseData,
-				"without %s, map %s would have no in-sync standby, or fewer replicas than min_copies: "+
+				"without %s, map %s would have no in-sync standby, or fewer replicas than min-replicas: "+
 					"join another node first, or add --force (HTTP: ?force=true)", name, m.reg.MapName(id))
 		}
 	}
@@ -365,7 +365,7 @@ func (m *Monitor) CheckCanStop(node string, now time.Time) (temporary bool, err 
 		f := m.facts(id, now)
 		if !f.config.IsInSync(w.entry.UUID) {
 			if minReplicas := m.reg.Settings.MinReplicas; f.config.IsMember(w.entry.UUID) && len(f.config.InSync) < minReplicas {
-				return false, fmt.Errorf("all writes are rejected without it, because min_copies is %d", minReplicas)
+				return false, fmt.Errorf("all writes are rejected without it, because min-replicas is %d", minReplicas)
 			}
 			continue
 		}

@@ -218,12 +218,12 @@ func TestCheckCanStop_ReportsWhetherReplicaIsNeeded(t *testing.T) {
 		{"a standby that has left", []protocol.UUID{"A", "B"}, func(f *fixture) {
 			require.NoError(f.t, f.apply(registrytest.Change(f.reg.Maps[0].Version, 1, replicaID("A", 1), "A")))
 		}, "B", "", false},
-		{"a standby required by min_copies", []protocol.UUID{"A", "B"}, func(f *fixture) {
+		{"a standby required by min-replicas", []protocol.UUID{"A", "B"}, func(f *fixture) {
 			s := f.reg.Settings
 			s.MinReplicas = 2
 			require.NoError(f.t, f.apply(registry.Command{SetSettings: &registry.SetSettings{Settings: s}}))
 			require.NoError(f.t, f.apply(registrytest.Change(f.reg.Maps[0].Version, 1, replicaID("A", 1), "A")))
-		}, "B", "all writes are rejected without it, because min_copies is 2", false},
+		}, "B", "all writes are rejected without it, because min-replicas is 2", false},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			f := newReadyFixture(t, registrytest.Bootstrapped(t, c.nodes...).Reg)

@@ -52,15 +52,25 @@ func TestSetSettings_ValidatesSettings(t *testing.T) {
 	require.True(t, c.Reg.Settings.Paused)
 	s.MinReplicas = 5
 	why := c.Rejects(problem.BadRequest, registry.Command{SetSettings: &registry.SetSettings{Settings: s}})
-	require.Contains(t, why, "min-copies")
+	require.Contains(t, why, "min-replicas")
 }
 
-// A min_copies above the number of in-sync replicas would block all writes.
+// Monitors of all versions must store the same text for the same command.
+func TestSetSettings_HistoryUsesStoredNames(t *testing.T) {
+	c := registrytest.Founded(t)
+	s := protocol.DefaultSettings()
+	s.ReplicationFactor, s.MinReplicas, s.Hold = 4, 2, s.Hold*2
+	c.MustApply(registry.Command{SetSettings: &registry.SetSettings{Settings: s}})
+	require.Equal(t, "settings changed: want-copies is 4 (was 3), min-copies is 2 (was 1), hold is 20s (was 10s)",
+		c.Reg.History[len(c.Reg.History)-1].Detail)
+}
+
+// A min-replicas above the number of in-sync replicas would block all writes.
 func TestSetSettings_RejectsUnsatisfiableMinReplicas(t *testing.T) {
 	c := registrytest.Bootstrapped(t, "A", "B")
 	s := c.Reg.Settings
 	s.ReplicationFactor = 9
-	c.MustApply(registry.Command{SetSettings: &registry.SetSettings{Settings: s}}) // does not change min_copies
+	c.MustApply(registry.Command{SetSettings: &registry.SetSettings{Settings: s}}) // does not change min-replicas
 	s.MinReplicas = 3
 	why := c.Rejects(problem.BadRequest, registry.Command{SetSettings: &registry.SetSettings{Settings: s}})
 	require.Contains(t, why, "all writes would be rejected (in-sync replicas: 2). Bring more in sync first, or retry with --force (HTTP: ?force=true)")
@@ -69,7 +79,7 @@ func TestSetSettings_RejectsUnsatisfiableMinReplicas(t *testing.T) {
 	s.MinReplicas = 3
 	c.MustApply(registry.Command{SetSettings: &registry.SetSettings{Settings: s, Force: true}})
 	s.Paused, s.MinReplicas = true, 3
-	c.MustApply(registry.Command{SetSettings: &registry.SetSettings{Settings: s}}) // min_copies is unchanged
+	c.MustApply(registry.Command{SetSettings: &registry.SetSettings{Settings: s}}) // min-replicas is unchanged
 	s.MinReplicas = 1
 	c.MustApply(registry.Command{SetSettings: &registry.SetSettings{Settings: s}})
 }
