@@ -90,7 +90,7 @@ func TestCheck_ListsConsequencesUnderCause(t *testing.T) {
 			c.Settings.Paused, c.Settings.MinReplicas = true, 3
 		}},
 		{"MONITORS_UNREACHABLE > MONITOR_DOWN > MONITOR_DOWN", "app1 cannot reach any monitor", func(c *wire.Cluster) {
-			c.ByNode, c.Leader = "app1", "" // The node's list lacks the witness.
+			c.ByNode, c.Leader = "app1", "" // The node's list does not include the witness.
 			c.Monitors = []wire.MonitorStatus{{Name: "a", Address: "10.0.0.1:1"}, {Name: "b", Address: "10.0.0.2:1"}}
 		}},
 		{"WITNESS_UNUSABLE > MACHINE_CRITICAL", "monitor m2 cannot use the bucket", func(c *wire.Cluster) {
@@ -138,7 +138,7 @@ func TestCheck_MemoryNearLimit(t *testing.T) {
 	require.Contains(t, problem(90<<20), "No write is rejected")
 }
 
-// A last choice takes over after a crash, but a working primary does not hand over to it.
+// A last-resort candidate takes over after a crash, but a healthy primary does not hand over to it.
 func TestCheck_PredictsNoVIPHandoverToLastChoice(t *testing.T) {
 	c := healthy()
 	c.Nodes[0].VIP = protocol.VIP{Address: "10.0.0.100", Fault: "no carrier"}

@@ -15,14 +15,14 @@ import (
 	"understudy.example/pkg/protocol"
 )
 
-// codec is an Append function with the decoder's method that reads the same.
+// codec pairs an Append function with the corresponding Decoder method.
 type codec struct {
 	make   func(g gen) any
 	append func(b []byte, v any) []byte
 	read   func(d *Decoder) any
 }
 
-func pair[T any](some func(gen) T, write func([]byte, T) []byte, read func(*Decoder) T) codec {
+func newCodec[T any](some func(gen) T, write func([]byte, T) []byte, read func(*Decoder) T) codec {
 	return codec{
 		func(g gen) any { return some(g) },
 		func(b []byte, v any) []byte { return write(b, v.(T)) },
@@ -36,27 +36,27 @@ func byValue[T any](write func([]byte, *T) []byte) func([]byte, T) []byte {
 }
 
 var codecs = map[string]codec{
-	"text":     pair(gen.text, AppendText, (*Decoder).Text),
-	"number":   pair(gen.number, binary.AppendUvarint, (*Decoder).Number),
-	"fixed":    pair(gen.number, binary.LittleEndian.AppendUint64, (*Decoder).Fixed),
-	"ops":      pair(func(g gen) []Op { return g.txn(maxDepth).Then }, AppendOps, (*Decoder).Ops),
-	"branches": pair(func(g gen) *Txn { return g.txn(maxDepth) }, AppendBranches, (*Decoder).Branches),
-	"id":       pair(gen.id, AppendID, (*Decoder).ID),
-	"txn":      pair(gen.named, AppendTxn, (*Decoder).Txn),
-	"range":    pair(gen.read, AppendRange, (*Decoder).Range),
-	"watch":    pair(gen.watch, AppendWatch, (*Decoder).Watch),
-	"entry":    pair(gen.entry, AppendEntry, (*Decoder).Entry),
-	"entries":  pair(gen.entries, AppendEntries, (*Decoder).Entries),
-	"header":   pair(gen.header, byValue(AppendHeader), (*Decoder).Header),
-	"outcome":  pair(func(g gen) Outcome { return g.outcome(maxDepth) }, byValue(AppendOutcome), (*Decoder).Outcome),
-	"result":   pair(gen.result, AppendResult, (*Decoder).Result),
-	"leases?":  pair(gen.leaseRequest, AppendLeaseRequest, (*Decoder).LeaseRequest),
-	"leases":   pair(gen.leases, AppendLeases, (*Decoder).Leases),
-	"event":    pair(gen.event, byValue(AppendEvent), (*Decoder).Event),
-	"error":    pair(gen.problem, AppendError, (*Decoder).Error),
+	"text":     newCodec(gen.text, AppendText, (*Decoder).Text),
+	"number":   newCodec(gen.number, binary.AppendUvarint, (*Decoder).Number),
+	"fixed":    newCodec(gen.number, binary.LittleEndian.AppendUint64, (*Decoder).Fixed),
+	"ops":      newCodec(func(g gen) []Op { return g.txn(maxDepth).Then }, AppendOps, (*Decoder).Ops),
+	"branches": newCodec(func(g gen) *Txn { return g.txn(maxDepth) }, AppendBranches, (*Decoder).Branches),
+	"id":       newCodec(gen.id, AppendID, (*Decoder).ID),
+	"txn":      newCodec(gen.txnWithID, AppendTxn, (*Decoder).Txn),
+	"range":    newCodec(gen.read, AppendRange, (*Decoder).Range),
+	"watch":    newCodec(gen.watch, AppendWatch, (*Decoder).Watch),
+	"entry":    newCodec(gen.entry, AppendEntry, (*Decoder).Entry),
+	"entries":  newCodec(gen.entries, AppendEntries, (*Decoder).Entries),
+	"header":   newCodec(gen.header, byValue(AppendHeader), (*Decoder).Header),
+	"outcome":  newCodec(func(g gen) Outcome { return g.outcome(maxDepth) }, byValue(AppendOutcome), (*Decoder).Outcome),
+	"result":   newCodec(gen.result, AppendResult, (*Decoder).Result),
+	"leases?":  newCodec(gen.leaseRequest, AppendLeaseRequest, (*Decoder).LeaseRequest),
+	"leases":   newCodec(gen.leases, AppendLeases, (*Decoder).Leases),
+	"event":    newCodec(gen.event, byValue(AppendEvent), (*Decoder).Event),
+	"error":    newCodec(gen.problem, AppendError, (*Decoder).Error),
 }
 
-// gen creates random values of all shapes.
+// gen generates random values of every encoded type.
 type gen struct{ *rand.Rand }
 
 func (g gen) number() uint64 { return g.Uint64() >> g.IntN(64) }
@@ -129,7 +129,7 @@ func (g gen) id() ID {
 	return ID{}
 }
 
-func (g gen) named() *Txn {
+func (g gen) txnWithID() *Txn {
 	t := g.txn(2)
 	t.Map, t.ID = protocol.MapID(g.number()), g.id()
 	return t
@@ -201,9 +201,8 @@ func (g gen) problem() *problem.Error {
 	return &problem.Error{Code: problem.Code(g.text()), Detail: g.text(), Key: g.text(), RetryAfter: time.Duration(g.number() >> 2), Seq: g.number()}
 }
 
-// Every value is read back as it was written, with other data around it. If it is cut
-// off anywhere, it is malformed.
-func TestEverythingIsReadAsItWasWritten(t *testing.T) {
+// Every value round-trips when embedded in other data, and a truncated encoding is malformed.
+func TestCodec_RoundTrips(t *testing.T) {
 	for name, c := range codecs {
 		for seed := range uint64(200) {
 			v := c.make(gen{rand.New(rand.NewPCG(seed, 0))})
@@ -223,12 +222,12 @@ func TestEverythingIsReadAsItWasWritten(t *testing.T) {
 			require.ErrorIs(t, d.End(), ErrMalformed, "%s %d cut at %d", name, seed, cut)
 			d = NewDecoder(text + "after")
 			c.read(d)
-			require.ErrorIs(t, d.End(), ErrMalformed, "there is more")
+			require.ErrorIs(t, d.End(), ErrMalformed, "trailing data")
 		}
 	}
 }
 
-// Arbitrary bytes are refused, or decoded to a value that can be written and read back.
+// Arbitrary input is either rejected or decoded to a value that round-trips.
 func FuzzDecoder(f *testing.F) {
 	for _, c := range codecs {
 		for seed := range uint64(3) {
@@ -251,7 +250,7 @@ func FuzzDecoder(f *testing.F) {
 	})
 }
 
-// nested returns a transaction with so many levels, and a write in the innermost one.
+// nested returns a transaction of the given depth, with a write at the innermost level.
 func nested(depth int) *Txn {
 	t := &Txn{Then: []Op{{Kind: OpPut, Key: "k"}}}
 	for range depth - 1 {
@@ -260,7 +259,7 @@ func nested(depth int) *Txn {
 	return t
 }
 
-func TestDepthIsBounded(t *testing.T) {
+func TestCodec_LimitsDepth(t *testing.T) {
 	for depth, possible := range map[int]bool{1: true, maxDepth: true, maxDepth + 1: false, 100_000: false} {
 		txn := nested(depth)
 		require.Equal(t, possible, txn.Check() == nil, depth)
@@ -283,9 +282,9 @@ func TestDepthIsBounded(t *testing.T) {
 	}
 }
 
-// The memory that the decoder allocates must be proportional to the input, even if the
-// counts at every level are as high as the input allows.
-func TestGarbageTakesLittleMemory(t *testing.T) {
+// The decoder's allocations must be proportional to the input size, even if the counts at every level are as large as
+// the input allows.
+func TestDecoder_BoundsAllocations(t *testing.T) {
 	const size = 1 << 20
 	claim := func(b []byte, least int) []byte { return binary.AppendUvarint(b, uint64((size-len(b)-8)/least)) }
 	var ops, outcome []byte
@@ -310,24 +309,24 @@ func TestGarbageTakesLittleMemory(t *testing.T) {
 	}
 }
 
-func TestErrorsAreBounded(t *testing.T) {
+func TestAppendError_TruncatesDetail(t *testing.T) {
 	b := AppendError(nil, &problem.Error{Code: problem.BadRequest, Detail: strings.Repeat("x", 9<<20), Key: "k"})
 	require.Less(t, len(b), problem.MaxDetail+100)
 	e := NewDecoder(string(b)).Error()
 	require.Equal(t, []string{string(problem.BadRequest), "k"}, []string{string(e.Code), e.Key})
 }
 
-// aboveMaxLimit returns the lowest limit that is too high. With 32 bits there is none, and the result is negative.
+// aboveMaxLimit returns the smallest invalid limit. On 32-bit platforms it overflows to a negative number.
 func aboveMaxLimit() int {
 	limit := int64(maxLimit + 1)
 	return int(limit)
 }
 
-func TestDecoderRefuses(t *testing.T) {
+func TestDecoder_RejectsMalformedInput(t *testing.T) {
 	for name, tc := range map[string]struct {
-		bytes []byte
-		read  func(d *Decoder)
-		why   string
+		bytes   []byte
+		read    func(d *Decoder)
+		wantErr string
 	}{
 		"long number":      {[]byte("\xff\xff\xff\xff\xff\xff\xff\xff\xff\x02"), func(d *Decoder) { d.Number() }, "overlong"},
 		"unknown op":       {[]byte{1, 9, 0}, func(d *Decoder) { d.Ops() }, "unknown operation 9"},
@@ -339,13 +338,13 @@ func TestDecoderRefuses(t *testing.T) {
 		"id that is a key": {AppendID(nil, ID{Key: "us1.mine"}), func(d *Decoder) { d.ID() }, "us1."},
 		"bytes":            {[]byte("abc"), func(d *Decoder) { d.Bytes(4) }, "truncated string"},
 		"negative bytes":   {[]byte("abc"), func(d *Decoder) { d.Bytes(-1) }, "truncated string"},
-		"said by another":  {[]byte("abc"), func(d *Decoder) { d.Fail("%d is odd", 3); d.Fail("later") }, "3 is odd"},
+		"first Fail wins":  {[]byte("abc"), func(d *Decoder) { d.Fail("%d is odd", 3); d.Fail("later") }, "3 is odd"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			d := NewDecoder(string(tc.bytes))
 			tc.read(d)
 			require.ErrorIs(t, d.End(), ErrMalformed)
-			require.ErrorContains(t, d.Err(), tc.why)
+			require.ErrorContains(t, d.Err(), tc.wantErr)
 			require.Empty(t, d.Rest(), "nothing is read after an error")
 		})
 	}

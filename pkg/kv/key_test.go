@@ -8,12 +8,12 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestEveryKeyHasATextOfItsOwn(t *testing.T) {
+func TestKeyText_RoundTrips(t *testing.T) {
 	seen := map[string]bool{}
 	for _, key := range []string{"a", "é", "\xff", "\xff=", "base64:", "base64:_w", "base64:YQ", "\x00"} {
 		text := KeyText(key)
 		require.True(t, utf8.ValidString(text))
-		require.NotContains(t, text, "=", "a file of pairs ends the key there")
+		require.NotContains(t, text, "=", "key=value files use it as the separator")
 		require.False(t, seen[text], text)
 		seen[text] = true
 		again, err := ParseKeyText(text)
@@ -28,7 +28,7 @@ func TestEveryKeyHasATextOfItsOwn(t *testing.T) {
 
 func TestPrefixEnd(t *testing.T) {
 	keys := []string{""}
-	for range 3 { // all texts of up to three of these bytes
+	for range 3 { // all strings of up to three of these bytes
 		for _, k := range keys {
 			for _, b := range []string{"\x00", "\x01", "a", "\xfe", "\xff"} {
 				keys = append(keys, k+b)
@@ -46,7 +46,7 @@ func TestPrefixEnd(t *testing.T) {
 func TestCovers(t *testing.T) {
 	for _, tc := range []struct {
 		begin, end string
-		covered    string // of a, b, bb, c
+		covered    string // subset of a, b, bb, c
 	}{
 		{"b", "", "b"},
 		{"b", NoEnd, "b bb c"},
@@ -66,8 +66,8 @@ func TestCovers(t *testing.T) {
 	}
 }
 
-func TestQuoteIsShort(t *testing.T) {
+func TestQuote_Truncates(t *testing.T) {
 	require.Equal(t, `"a\n"`, Quote("a\n"))
-	require.Equal(t, `"`+strings.Repeat("a", 63)+`"…`, Quote(strings.Repeat("a", 63)+"éé"), "no character is cut")
+	require.Equal(t, `"`+strings.Repeat("a", 63)+`"…`, Quote(strings.Repeat("a", 63)+"éé"), "no character is split")
 	require.Less(t, len(Quote(strings.Repeat("\x80", MaxKey))), 300)
 }

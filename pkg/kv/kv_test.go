@@ -9,7 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestRevisionAsText(t *testing.T) {
+func TestRevision_TextEncoding(t *testing.T) {
 	for _, r := range []Revision{0, Empty, 1042, 1<<64 - 1} {
 		b, err := json.Marshal(r)
 		require.NoError(t, err)
@@ -24,13 +24,13 @@ func TestRevisionAsText(t *testing.T) {
 	}
 }
 
-func TestRefusing(t *testing.T) {
-	why := errors.New("no replica")
-	var s Service = Rejecting{why}
+func TestRejecting_ReturnsError(t *testing.T) {
+	wantErr := errors.New("no replica")
+	var s Service = Rejecting{wantErr}
 	_, err := s.Range(context.Background(), nil)
-	require.Equal(t, why, err)
+	require.Equal(t, wantErr, err)
 	_, err = s.Txn(context.Background(), nil)
-	require.Equal(t, why, err)
+	require.Equal(t, wantErr, err)
 	_, err = s.Watch(context.Background(), nil)
-	require.Equal(t, why, err)
+	require.Equal(t, wantErr, err)
 }

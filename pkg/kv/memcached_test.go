@@ -30,10 +30,10 @@ type memcached struct {
 	out  *bufio.Writer
 }
 
-// errQuit ends a connection after the command quit.
+// errQuit closes the connection after a quit command.
 var errQuit = errors.New("the client has said quit")
 
-// serve handles requests until the connection ends.
+// serve handles requests until the connection is closed.
 func (m memcached) serve(ctx context.Context) error {
 	for {
 		line, err := m.in.ReadString('\n')
@@ -53,7 +53,7 @@ func (m memcached) serve(ctx context.Context) error {
 
 func (m memcached) command(ctx context.Context, words []string) error {
 	if len(words) == 0 {
-		return m.say("ERROR")
+		return m.writeLine("ERROR")
 	}
 	switch name, args := words[0], words[1:]; {
 	case (name == "get" || name == "gets") && len(args) > 0:
@@ -63,14 +63,14 @@ func (m memcached) command(ctx context.Context, words []string) error {
 	case name == "delete" && len(args) > 0:
 		return m.delete(ctx, args)
 	case name == "version":
-		return m.say("VERSION understudy")
+		return m.writeLine("VERSION understudy")
 	case name == "quit":
 		return cmp.Or(m.out.Flush(), errQuit)
 	}
-	return m.say("ERROR")
+	return m.writeLine("ERROR")
 }
 
-func (m memcached) say(text string) error {
+func (m memcached) writeLine(text string) error {
 	_, err := m.out.WriteString(text + "\r\n")
 	return err
 }
@@ -83,10 +83,10 @@ func (m memcached) respond(words []string, text string, err error) error {
 	if slices.Contains(words, "noreply") {
 		return nil
 	}
-	return m.say(text)
+	return m.writeLine(text)
 }
 
-// get reads all keys in one transaction, so that the values belong to the same state.
+// get reads all keys in one transaction, so that the values are consistent.
 func (m memcached) get(ctx context.Context, keys []string, unique bool) error {
 	read := kv.Txn{}
 	for _, key := range keys {
@@ -102,23 +102,23 @@ func (m memcached) get(ctx context.Context, keys []string, unique bool) error {
 			if unique {
 				line += " " + e.Mod.String()
 			}
-			if err := m.say(line + "\r\n" + e.Value); err != nil {
+			if err := m.writeLine(line + "\r\n" + e.Value); err != nil {
 				return err
 			}
 		}
 	}
-	return m.say("END")
+	return m.writeLine("END")
 }
 
 // store executes "set KEY FLAGS EXPTIME BYTES [UNIQUE] [noreply]" and the similar
 // commands.
 func (m memcached) store(ctx context.Context, name string, words []string) error {
 	if len(words) < 4 {
-		return m.say("ERROR")
+		return m.writeLine("ERROR")
 	}
 	size, err := strconv.Atoi(words[3])
 	if err != nil || size < 0 || size > kv.MaxValue {
-		return m.say("CLIENT_ERROR bad data chunk")
+		return m.writeLine("CLIENT_ERROR bad data chunk")
 	}
 	value := make([]byte, size+len("\r\n"))
 	if _, err := io.ReadFull(m.in, value); err != nil {
@@ -143,15 +143,14 @@ func (m memcached) store(ctx context.Context, name string, words []string) error
 	return m.respond(words, "STORED", err)
 }
 
-// swap writes if the key has not changed since "gets". Otherwise it checks whether the
-// key exists.
+// swap performs a compare-and-swap against the revision from "gets". On failure, it reports whether the key exists.
 func (m memcached) swap(ctx context.Context, words []string, write kv.Txn) error {
 	if len(words) < 5 {
-		return m.say("ERROR")
+		return m.writeLine("ERROR")
 	}
 	seen, err := kv.ParseRevision(words[4])
 	if err != nil {
-		return m.say("CLIENT_ERROR bad unique")
+		return m.writeLine("CLIENT_ERROR bad unique")
 	}
 	write.If = []kv.Cond{{Key: words[0], Target: kv.TargetMod, Numbers: []uint64{uint64(seen)}}}
 	write.Else = []kv.Op{{Kind: kv.OpRange, Key: words[0]}}

@@ -12,7 +12,7 @@ import (
 	"understudy.example/pkg/problem"
 )
 
-func TestParse(t *testing.T) {
+func TestParsePatch_Valid(t *testing.T) {
 	for text, want := range map[string]map[string]*string{
 		`{}`:                             {},
 		" \r\n\t{ } ":                    {},
@@ -29,8 +29,8 @@ func TestParse(t *testing.T) {
 	}
 }
 
-func TestParseObjectErrorsSayWhatWouldBeRight(t *testing.T) {
-	for text, sentence := range map[string]string{
+func TestParsePatch_Errors(t *testing.T) {
+	for text, wantErr := range map[string]string{
 		``:                         `found end of input, expected an object such as {"name": "Ada"}`,
 		`[]`:                       "found an array, expected an object",
 		`"a"`:                      "found a string, expected an object",
@@ -73,15 +73,15 @@ func TestParseObjectErrorsSayWhatWouldBeRight(t *testing.T) {
 		"{\"a\":\"\ufffd\xff\"}":   "invalid UTF-8 at byte 9",
 	} {
 		got, err := ParsePatch([]byte(text))
-		require.ErrorContains(t, err, "invalid JSON: "+sentence, text)
+		require.ErrorContains(t, err, "invalid JSON: "+wantErr, text)
 		require.Equal(t, problem.BadRequest, problem.CodeOf(err), text)
 		require.Nil(t, got)
 	}
 }
 
-// FuzzParse compares with encoding/json. Both accept the same input with the same
-// result, except for the errors that ParsePatch finds and encoding/json ignores.
-func FuzzParse(f *testing.F) {
+// FuzzParsePatch compares ParsePatch with encoding/json. They must agree, except on invalid input that encoding/json
+// tolerates.
+func FuzzParsePatch(f *testing.F) {
 	f.Add([]byte(`{"a":"1","b":null}`))
 	f.Add([]byte(`{"\ud83d\ude00":"\"\\\/\b\f\n\r\t\u00e9"}`))
 	f.Add([]byte(`{"a":"1","a":"2"}`))
@@ -102,7 +102,7 @@ func FuzzParse(f *testing.F) {
 		lossy := !utf8.Valid(text) || strings.Contains(err.Error(), "duplicate") ||
 			strings.Contains(err.Error(), "surrogate") || string(bytes.TrimSpace(text)) == "null"
 		if !lossy {
-			require.Error(t, errWant, "refused with %q", err)
+			require.Error(t, errWant, "rejected with %q", err)
 		}
 	})
 }

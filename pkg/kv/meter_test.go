@@ -14,27 +14,27 @@ import (
 	"understudy.example/pkg/testkit/testsize"
 )
 
-var errNoRoom = errors.New("no room")
+var errBudgetExceeded = errors.New("budget exceeded")
 
-// room is a [Meter] that admits so many bytes.
-type room struct{ left int64 }
+// fixedMeter is a [Meter] with a fixed byte budget.
+type fixedMeter struct{ left int64 }
 
-func (r *room) Allocate(bytes int64) error {
-	if bytes > r.left {
-		return errNoRoom
+func (m *fixedMeter) Allocate(bytes int64) error {
+	if bytes > m.left {
+		return errBudgetExceeded
 	}
-	r.left -= bytes
+	m.left -= bytes
 	return nil
 }
 
-func TestTheDecoderStopsAtTheLimitsOfARequest(t *testing.T) {
+func TestMeteredDecoder_EnforcesRequestLimits(t *testing.T) {
 	testsize.FullOnly(t)
 	list := func(n int, item string) string {
 		return string(binary.AppendUvarint(nil, uint64(n))) + strings.Repeat(item, n)
 	}
 	const items = MaxTxn/itemCost - 1
 	for name, tc := range map[string]struct {
-		most     int
+		limit    int
 		branches func(n int) string
 	}{
 		"operations":    {items, func(n int) string { return "\x00" + list(n, "\x02\x00") + "\x00" }},
@@ -46,23 +46,23 @@ func TestTheDecoderStopsAtTheLimitsOfARequest(t *testing.T) {
 			func(n int) string { return "\x01\x00\x00\x00\x00" + list(n, "\x01") + "\x00\x00" },
 		},
 	} {
-		d := NewMeteredDecoder("\x00\x00"+tc.branches(tc.most), &room{27 << 20})
+		d := NewMeteredDecoder("\x00\x00"+tc.branches(tc.limit), &fixedMeter{27 << 20})
 		require.LessOrEqual(t, d.Txn().Size(), MaxTxn, name)
 		require.NoError(t, d.End(), name)
 
-		d = NewMeteredDecoder("\x00\x00"+tc.branches(tc.most+1), &room{27 << 20})
+		d = NewMeteredDecoder("\x00\x00"+tc.branches(tc.limit+1), &fixedMeter{27 << 20})
 		d.Txn()
 		require.Equal(t, problem.TooLarge, problem.CodeOf(d.End()), name)
 
 		if name == "numbers" {
-			d = NewDecoder(tc.branches(tc.most + 1))
+			d = NewDecoder(tc.branches(tc.limit + 1))
 			require.Greater(t, d.Branches().Size(), MaxTxn)
 			require.NoError(t, d.End(), "a record has no limit")
 		}
 	}
 }
 
-func TestTheMeterIsAskedForWhatIsAllocated(t *testing.T) {
+func TestMeteredDecoder_ChargesAllocations(t *testing.T) {
 	const n = 5000
 	entries := make([]*Entry, n)
 	var events []byte
@@ -84,7 +84,7 @@ func TestTheMeterIsAskedForWhatIsAllocated(t *testing.T) {
 		"page":    {AppendPage(nil, &RangeResult{Entries: entries}), func(d *Decoder) { d.Page() }},
 		"events":  {events, func(d *Decoder) { d.Events() }},
 	} {
-		meter := &room{1 << 30}
+		meter := &fixedMeter{1 << 30}
 		d := NewMeteredDecoder(string(tc.text), meter)
 		var before, after runtime.MemStats
 		runtime.ReadMemStats(&before)
@@ -94,13 +94,13 @@ func TestTheMeterIsAskedForWhatIsAllocated(t *testing.T) {
 		charged := 1<<30 - meter.left
 		require.Less(t, int64(after.TotalAlloc-before.TotalAlloc), 2*charged, name)
 
-		d = NewMeteredDecoder(string(tc.text), &room{charged - 1})
+		d = NewMeteredDecoder(string(tc.text), &fixedMeter{charged - 1})
 		tc.read(d)
-		require.Equal(t, errNoRoom, d.End(), name)
+		require.Equal(t, errBudgetExceeded, d.End(), name)
 	}
 }
 
-func TestSizesBoundEncodedAnswers(t *testing.T) {
+func TestSize_BoundsEncodedResponses(t *testing.T) {
 	for seed := range uint64(300) {
 		g := gen{rand.New(rand.NewPCG(seed, 2))}
 		result, leases, event := g.result(), g.leases(), g.event()
@@ -115,7 +115,7 @@ func TestSizesBoundEncodedAnswers(t *testing.T) {
 	}
 }
 
-func TestWritesAreFoundWithoutDecoding(t *testing.T) {
+func TestTxnWrites_AvoidsDecoding(t *testing.T) {
 	for seed := range uint64(300) {
 		txn := gen{rand.New(rand.NewPCG(seed, 3))}.txn(1)
 		require.Equal(t, txn.Writes(), TxnWrites(string(AppendTxn(nil, txn))), seed)

@@ -8,7 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// fakePages has a range of so many keys answered in pages of up to three, and notes the requests.
+// fakePages serves a range in pages of up to three keys, and records the requests.
 type fakePages struct {
 	keys     int
 	requests []RangeRequest
@@ -31,7 +31,7 @@ func (f *fakePages) read(_ context.Context, r *RangeRequest) (*RangeResult, erro
 	return res, nil
 }
 
-func TestAnswerInPages(t *testing.T) {
+func TestRangeResult_Paginates(t *testing.T) {
 	for _, tc := range []struct {
 		keys, limit, got, pages int
 		more                    bool
@@ -77,7 +77,7 @@ func TestAnswerInPages(t *testing.T) {
 	}
 }
 
-func TestCheckOfReads(t *testing.T) {
+func TestReadRequests_Check(t *testing.T) {
 	require.NoError(t, (&RangeRequest{Key: "a", Limit: 1, Consistency: Stale}).Check())
 	require.Error(t, (&RangeRequest{Key: "a", Limit: -1}).Check())
 	require.Error(t, (&RangeRequest{Key: "a", Consistency: Recent + 1}).Check())

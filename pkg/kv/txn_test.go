@@ -13,15 +13,15 @@ import (
 	"understudy.example/pkg/problem"
 )
 
-func TestConditions(t *testing.T) {
-	there := &Entry{Key: "k", Value: "m", Create: 3, Mod: 7, Version: 2, Lease: 5}
+func TestCond_Holds(t *testing.T) {
+	present := &Entry{Key: "k", Value: "m", Create: 3, Mod: 7, Version: 2, Lease: 5}
 	number := func(target Target, is Relation, numbers ...uint64) Cond {
 		return Cond{Key: "k", Target: target, Is: is, Numbers: numbers}
 	}
 	value := func(is Relation, v string) Cond { return Cond{Key: "k", Target: TargetValue, Is: is, Value: v} }
 	for _, tc := range []struct {
-		cond          Cond
-		there, absent bool // whether it holds
+		cond            Cond
+		present, absent bool // expected result if the key exists, and if it does not
 	}{
 		{Exists("k"), true, false},
 		{Absent("k"), false, true},
@@ -49,12 +49,12 @@ func TestConditions(t *testing.T) {
 		{value(Greater, "m"), false, false},
 	} {
 		require.NoError(t, (&Txn{If: []Cond{tc.cond}}).Check())
-		require.Equal(t, tc.there, tc.cond.Holds(there), "%+v, and the key is there", tc.cond)
+		require.Equal(t, tc.present, tc.cond.Holds(present), "%+v, and the key is there", tc.cond)
 		require.Equal(t, tc.absent, tc.cond.Holds(nil), "%+v, and the key is absent", tc.cond)
 	}
 }
 
-func TestCheck(t *testing.T) {
+func TestTxn_Check(t *testing.T) {
 	long, large := strings.Repeat("k", MaxKey), strings.Repeat("v", MaxValue)
 	put := func(key, value string) Op { return Op{Kind: OpPut, Key: key, Value: value} }
 	remove := func(key, end string) Op { return Op{Kind: OpDelete, Key: key, End: end} }
@@ -65,55 +65,55 @@ func TestCheck(t *testing.T) {
 		return ops
 	}
 	for name, tc := range map[string]struct {
-		txn Txn
-		why string // "": nothing is wrong
+		txn     Txn
+		wantErr string // empty if valid
 	}{
 		"nothing":          {Txn{}, ""},
 		"longest":          {Txn{Then: []Op{put(long, large), remove("", NoEnd)}}, ""},
 		"prefix":           {Txn{Then: []Op{remove(long, PrefixEnd(long)), remove(long+"\x00", PrefixEnd(long))}}, ""},
 		"once in each":     {Txn{Then: []Op{put("a", "")}, Else: []Op{put("a", "")}}, ""},
 		"read and written": {Txn{Then: []Op{put("a", ""), {Kind: OpRange, Key: "a"}}}, ""},
-		"as much as can":   {Txn{Then: many(7)}, ""},
+		"largest":          {Txn{Then: many(7)}, ""},
 
 		"too much":            {Txn{Then: many(8)}, "request too large: 838"},
-		"too much in all":     {Txn{Then: many(4), Else: many(4)}, "request too large: 838"},
-		"too much within":     {Txn{Then: append(many(4), Op{Kind: OpTxn, Txn: &Txn{Else: many(4)}})}, "request too large: 838"},
+		"too much in total":   {Txn{Then: many(4), Else: many(4)}, "request too large: 838"},
+		"too much nested":     {Txn{Then: append(many(4), Op{Kind: OpTxn, Txn: &Txn{Else: many(4)}})}, "request too large: 838"},
 		"too much to compare": {Txn{If: slices.Repeat([]Cond{{Key: "a", Target: TargetValue, Value: strings.Repeat("v", MaxValue)}}, 6)}, "request too large: 943"},
 		"value to compare":    {Txn{If: []Cond{{Key: "a", Target: TargetValue, Value: strings.Repeat("v", MaxValue+1)}}}, "limit 1572864"},
 		"too many numbers":    {Txn{If: []Cond{{Key: "a", Numbers: make([]uint64, MaxTxn)}}}, "request too large: 838"},
 
-		"value":          {Txn{Then: []Op{put("a", large+"v")}}, `value of key "a" is too large: 1572865 bytes`},
-		"no key":         {Txn{Then: []Op{put("", "")}}, "key is empty"},
-		"long key":       {Txn{Else: []Op{put(long+"k", "")}}, "too long: 1025 bytes"},
-		"twice":          {Txn{Then: []Op{put("b", ""), put("a", ""), remove("b", "")}}, `key "b" is written twice`},
-		"no operation":   {Txn{Then: []Op{{Key: "a"}}}, "unknown operation 0"},
-		"no transaction": {Txn{Then: []Op{{Kind: OpTxn}}}, "missing nested transaction"},
-		"within":         {Txn{Then: []Op{{Kind: OpTxn, Txn: &Txn{Then: []Op{put("", "")}}}}}, "key is empty"},
-		"limit":          {Txn{Then: []Op{{Kind: OpRange, Key: "a", Limit: -1}}}, "invalid limit -1"},
-		"large limit":    {Txn{Then: []Op{{Kind: OpRange, Key: "a", Limit: aboveMaxLimit()}}}, fmt.Sprint("limit ", aboveMaxLimit())},
-		"end of a put":   {Txn{Then: []Op{{Kind: OpPut, Key: "a", End: "b"}}}, "must not have a range end"},
-		"backwards":      {Txn{Then: []Op{remove("b", "a")}}, `end "a" is before start "b"`},
-		"long end":       {Txn{Then: []Op{remove("b", long+"kk")}}, "keys are limited to 1024 bytes"},
-		"condition":      {Txn{If: []Cond{{Key: ""}}}, "key is empty"},
-		"target":         {Txn{If: []Cond{{Key: "a", Target: TargetLease + 1}}}, "unknown condition"},
-		"relation":       {Txn{If: []Cond{{Key: "a", Is: Greater + 1}}}, "unknown condition"},
-		"less than none": {Txn{If: []Cond{{Key: "a", Is: Less}}}, "exactly one number, got 0"},
-		"more than two":  {Txn{If: []Cond{{Key: "a", Is: Greater, Numbers: []uint64{1, 2}}}}, "exactly one number, got 2"},
+		"value":                    {Txn{Then: []Op{put("a", large+"v")}}, `value of key "a" is too large: 1572865 bytes`},
+		"no key":                   {Txn{Then: []Op{put("", "")}}, "key is empty"},
+		"long key":                 {Txn{Else: []Op{put(long+"k", "")}}, "too long: 1025 bytes"},
+		"twice":                    {Txn{Then: []Op{put("b", ""), put("a", ""), remove("b", "")}}, `key "b" is written twice`},
+		"no operation":             {Txn{Then: []Op{{Key: "a"}}}, "unknown operation 0"},
+		"no transaction":           {Txn{Then: []Op{{Kind: OpTxn}}}, "missing nested transaction"},
+		"within":                   {Txn{Then: []Op{{Kind: OpTxn, Txn: &Txn{Then: []Op{put("", "")}}}}}, "key is empty"},
+		"limit":                    {Txn{Then: []Op{{Kind: OpRange, Key: "a", Limit: -1}}}, "invalid limit -1"},
+		"large limit":              {Txn{Then: []Op{{Kind: OpRange, Key: "a", Limit: aboveMaxLimit()}}}, fmt.Sprint("limit ", aboveMaxLimit())},
+		"put with range end":       {Txn{Then: []Op{{Kind: OpPut, Key: "a", End: "b"}}}, "must not have a range end"},
+		"backwards":                {Txn{Then: []Op{remove("b", "a")}}, `end "a" is before start "b"`},
+		"long end":                 {Txn{Then: []Op{remove("b", long+"kk")}}, "keys are limited to 1024 bytes"},
+		"condition":                {Txn{If: []Cond{{Key: ""}}}, "key is empty"},
+		"target":                   {Txn{If: []Cond{{Key: "a", Target: TargetLease + 1}}}, "unknown condition"},
+		"relation":                 {Txn{If: []Cond{{Key: "a", Is: Greater + 1}}}, "unknown condition"},
+		"less without number":      {Txn{If: []Cond{{Key: "a", Is: Less}}}, "exactly one number, got 0"},
+		"greater with two numbers": {Txn{If: []Cond{{Key: "a", Is: Greater, Numbers: []uint64{1, 2}}}}, "exactly one number, got 2"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			err := tc.txn.Check()
-			if tc.why == "" {
+			if tc.wantErr == "" {
 				require.NoError(t, err)
 				return
 			}
-			require.ErrorContains(t, err, tc.why)
+			require.ErrorContains(t, err, tc.wantErr)
 			require.Contains(t, []problem.Code{problem.BadRequest, problem.TooLarge}, problem.CodeOf(err))
 			require.Less(t, len(err.Error()), 400)
 		})
 	}
 }
 
-func TestSizeAndHashAreThoseOfWhatTravels(t *testing.T) {
+func TestTxn_SizeAndHashMatchEncoding(t *testing.T) {
 	for seed := range uint64(500) {
 		txn := gen{rand.New(rand.NewPCG(seed, 2))}.txn(maxDepth)
 		b := AppendBranches(nil, txn)
@@ -122,7 +122,7 @@ func TestSizeAndHashAreThoseOfWhatTravels(t *testing.T) {
 	}
 }
 
-func TestWrites(t *testing.T) {
+func TestTxn_Writes(t *testing.T) {
 	read, put, remove := Op{Kind: OpRange}, Op{Kind: OpPut}, Op{Kind: OpDelete}
 	within := func(op Op) Op { return Op{Kind: OpTxn, Txn: &Txn{Else: []Op{read, op}}} }
 	require.False(t, (&Txn{Then: []Op{read}, Else: []Op{within(read)}}).Writes())
@@ -132,7 +132,7 @@ func TestWrites(t *testing.T) {
 	}
 }
 
-func TestHashTellsTransactionsApart(t *testing.T) {
+func TestTxn_HashDistinguishesTransactions(t *testing.T) {
 	put := Op{Kind: OpPut, Key: "ab", Value: "c"}
 	cond := Cond{Key: "a", Numbers: []uint64{1}}
 	all := []*Txn{
@@ -168,48 +168,48 @@ func TestHashTellsTransactionsApart(t *testing.T) {
 		seen[txn.Hash()] = i
 	}
 
-	// The hash ignores fields that have no effect, because they are not sent either.
-	require.Equal(t, (&Txn{Then: []Op{put}}).Hash(), (&Txn{Map: 1, ID: someID, Then: []Op{{Kind: OpPut, Key: "ab", Value: "c", Limit: 1}}}).Hash())
+	// The hash ignores fields that have no effect, because they are not encoded.
+	require.Equal(t, (&Txn{Then: []Op{put}}).Hash(), (&Txn{Map: 1, ID: testID, Then: []Op{{Kind: OpPut, Key: "ab", Value: "c", Limit: 1}}}).Hash())
 	require.Equal(t, all[7].Hash(), (&Txn{Then: []Op{{Kind: OpDelete, Key: "ab", Value: "c", Limit: 1}}}).Hash())
 	require.Equal(t, all[14].Hash(), (&Txn{If: []Cond{{Key: "a", Numbers: []uint64{1}, Value: "b"}}, Then: []Op{put}}).Hash())
 	require.Equal(t, all[22].Hash(), (&Txn{If: []Cond{{Key: "a", Target: TargetValue, Numbers: []uint64{1}}}, Then: []Op{put}}).Hash())
 }
 
-func TestOutcomeWithoutResults(t *testing.T) {
+func TestOutcome_OpDefaultsToZero(t *testing.T) {
 	require.Equal(t, OpResult{}, (&Outcome{}).Op(3))
 	require.Equal(t, 2, (&Outcome{Ops: []OpResult{{}, {Count: 2}}}).Op(1).Count)
 }
 
-func TestCheckOfLeases(t *testing.T) {
+func TestTxn_CheckLeases(t *testing.T) {
 	put := Op{Kind: OpPut, Key: "k"}
 	grant := Op{Kind: OpGrant, TTL: time.Minute}
 	for name, tc := range map[string]struct {
-		ops []Op
-		why string
+		ops     []Op
+		wantErr string
 	}{
-		"of a lease":         {[]Op{{Kind: OpPut, Key: "k", Lease: 7}}, ""},
-		"for a time":         {[]Op{{Kind: OpPut, Key: "k", TTL: time.Minute}, {Kind: OpPut, Key: "l", TTL: time.Hour}}, ""},
-		"ended":              {[]Op{{Kind: OpRevoke, Lease: 7}}, ""},
-		"too short":          {[]Op{{Kind: OpGrant, TTL: time.Millisecond}}, "invalid TTL 1ms"},
-		"shortest":           {[]Op{{Kind: OpGrant, TTL: MinTTL}}, ""},
-		"nearly longest":     {[]Op{{Kind: OpPut, Key: "k", TTL: MaxTTL - time.Second}}, ""},
-		"longest":            {[]Op{{Kind: OpGrant, TTL: MaxTTL}}, ""},
-		"too long":           {[]Op{{Kind: OpGrant, TTL: MaxTTL + time.Second}}, "from 1 to 9000000000"},
-		"too long for a key": {[]Op{{Kind: OpPut, Key: "k", TTL: MaxTTL + time.Second}}, "from 1 to 9000000000"},
-		"highest id":         {[]Op{{Kind: OpGrant, TTL: MinTTL, Lease: MaxLeaseID}}, ""},
-		"too high an id":     {[]Op{{Kind: OpGrant, TTL: MinTTL, Lease: MaxLeaseID + 1}}, "invalid lease ID"},
-		"no seconds":         {[]Op{{Kind: OpPut, Key: "k", TTL: 1500 * time.Millisecond}}, "invalid TTL 1.5s"},
-		"nested":             {[]Op{{Kind: OpTxn, Txn: &Txn{Then: []Op{grant}}}}, "alone in its transaction"},
-		"the end of none":    {[]Op{{Kind: OpRevoke}}, "missing or invalid lease ID"},
-		"an end with others": {[]Op{{Kind: OpRevoke, Lease: 7}, put}, "alone in its transaction"},
-		"compaction of none": {[]Op{{Kind: OpCompact}}, "missing or invalid compaction revision"},
-		"kept and set":       {[]Op{{Kind: OpPut, Key: "k", Value: "v", KeepValue: true}}, "both keep and set"},
+		"put with lease":               {[]Op{{Kind: OpPut, Key: "k", Lease: 7}}, ""},
+		"put with TTL":                 {[]Op{{Kind: OpPut, Key: "k", TTL: time.Minute}, {Kind: OpPut, Key: "l", TTL: time.Hour}}, ""},
+		"revoke":                       {[]Op{{Kind: OpRevoke, Lease: 7}}, ""},
+		"too short":                    {[]Op{{Kind: OpGrant, TTL: time.Millisecond}}, "invalid TTL 1ms"},
+		"shortest":                     {[]Op{{Kind: OpGrant, TTL: MinTTL}}, ""},
+		"nearly longest":               {[]Op{{Kind: OpPut, Key: "k", TTL: MaxTTL - time.Second}}, ""},
+		"longest":                      {[]Op{{Kind: OpGrant, TTL: MaxTTL}}, ""},
+		"too long":                     {[]Op{{Kind: OpGrant, TTL: MaxTTL + time.Second}}, "from 1 to 9000000000"},
+		"too long for a key":           {[]Op{{Kind: OpPut, Key: "k", TTL: MaxTTL + time.Second}}, "from 1 to 9000000000"},
+		"highest id":                   {[]Op{{Kind: OpGrant, TTL: MinTTL, Lease: MaxLeaseID}}, ""},
+		"too high an id":               {[]Op{{Kind: OpGrant, TTL: MinTTL, Lease: MaxLeaseID + 1}}, "invalid lease ID"},
+		"fractional TTL":               {[]Op{{Kind: OpPut, Key: "k", TTL: 1500 * time.Millisecond}}, "invalid TTL 1.5s"},
+		"nested":                       {[]Op{{Kind: OpTxn, Txn: &Txn{Then: []Op{grant}}}}, "alone in its transaction"},
+		"revoke without ID":            {[]Op{{Kind: OpRevoke}}, "missing or invalid lease ID"},
+		"revoke with other operations": {[]Op{{Kind: OpRevoke, Lease: 7}, put}, "alone in its transaction"},
+		"compaction without revision":  {[]Op{{Kind: OpCompact}}, "missing or invalid compaction revision"},
+		"kept and set":                 {[]Op{{Kind: OpPut, Key: "k", Value: "v", KeepValue: true}}, "both keep and set"},
 	} {
 		err := (&Txn{Then: tc.ops}).Check()
-		if tc.why == "" {
+		if tc.wantErr == "" {
 			require.NoError(t, err, name)
 		} else {
-			require.ErrorContains(t, err, tc.why, name)
+			require.ErrorContains(t, err, tc.wantErr, name)
 		}
 	}
 	for _, r := range []LeaseRequest{{Renew: true}, {Keys: true}, {ID: MaxLeaseID + 1}} {

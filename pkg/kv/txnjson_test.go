@@ -14,7 +14,7 @@ const txnWithAllFields = ` { "if" : [ {"key":"a","etag":"\"7\""} , {"etag":"8","
 	{"key":"d","exists":false}, {"key":"e","value":""}, {"key":"base64:_w","base64":"/w=="} ],
 	"then": [{"key":"a","value":"\u00e9","delete":false}, {"key":"b","base64":"AP8=","ttl":"1m"}, {"key":"c","delete":true}] } `
 
-func TestParseTxn(t *testing.T) {
+func TestParseTxn_Valid(t *testing.T) {
 	got, err := ParseTxn([]byte(txnWithAllFields))
 	require.NoError(t, err)
 	require.Equal(t, &Txn{
@@ -34,7 +34,7 @@ func TestParseTxn(t *testing.T) {
 	}, got)
 }
 
-func TestParseTxnRefuses(t *testing.T) {
+func TestParseTxn_Errors(t *testing.T) {
 	const then = `"then":[{"key":"a","value":"1"}]`
 	condition := func(text string) string { return `{"if":[` + text + `],` + then + `}` }
 	change := func(text string) string { return `{"then":[` + text + `]}` }

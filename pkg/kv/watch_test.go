@@ -7,8 +7,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// Events are cut and taken in again, in parts that overlap.
-func TestEventsInParts(t *testing.T) {
+// An event is split and reassembled from overlapping parts.
+func TestEvent_SplitAndReassemble(t *testing.T) {
 	whole := Event{Revision: 9}
 	for i := range 10 {
 		e := &Entry{Key: strconv.Itoa(i), Mod: 9}
@@ -26,7 +26,7 @@ func TestEventsInParts(t *testing.T) {
 			require.True(t, w.Advance(&part))
 			require.False(t, w.Advance(&again), "nothing new")
 			got.Entries, got.Before = append(got.Entries, part.Entries...), append(got.Before, part.Before...)
-			all := whole // as from another replica
+			all := whole // as if resent by another replica
 			if part.Partial && w.Advance(&all) {
 				got.Entries, got.Before = append(got.Entries, all.Entries...), append(got.Before, all.Before...)
 				break

@@ -8,7 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// documented is the list of codes of the client API's documentation.
+// documented lists the error codes in the client API documentation.
 var documented = []Code{
 	"bad_request", "not_updatable", "too_large", "precondition_failed", "id_reused", "session_expired",
 	"not_primary", "fenced", "no_primary", "no_leader", "too_few_copies", "disk_full", "overloaded", "outcome_unknown", "too_late",
@@ -16,7 +16,7 @@ var documented = []Code{
 	"registry_behind", "unauthenticated", "forbidden", "unsupported_version", "no_such_map",
 }
 
-func TestEveryDocumentedCodeHasAMeaning(t *testing.T) {
+func TestCodes_MatchDocumentation(t *testing.T) {
 	codes := Codes()
 	for _, c := range documented {
 		require.Contains(t, codes, c)
@@ -25,15 +25,15 @@ func TestEveryDocumentedCodeHasAMeaning(t *testing.T) {
 		require.Contains(t, codes, c)
 		delete(codes, c)
 	}
-	require.Len(t, codes, len(documented), "a code was added or removed: bring the documentation along")
+	require.Len(t, codes, len(documented), "a code was added or removed: update the documentation")
 }
 
-func TestCodesReturnsACopy(t *testing.T) {
+func TestCodes_ReturnsCopy(t *testing.T) {
 	delete(Codes(), BadRequest)
 	require.Contains(t, Codes(), BadRequest)
 }
 
-func TestMeaningsAgreeWithThemselves(t *testing.T) {
+func TestMeaning_IsConsistent(t *testing.T) {
 	for c, m := range Codes() {
 		t.Run(string(c), func(t *testing.T) {
 			require.NotEmpty(t, m.Title)
@@ -46,13 +46,13 @@ func TestMeaningsAgreeWithThemselves(t *testing.T) {
 	}
 }
 
-func TestUnknownCodeIsNotRetried(t *testing.T) {
+func TestMeaning_UnknownCodeIsNotRetryable(t *testing.T) {
 	m := Code("made_up").Meaning()
 	require.False(t, m.Retryable)
 	require.Equal(t, ExitFailed, m.Exit)
 }
 
-func TestOutcomeUnknownIsNotRetriedBlindly(t *testing.T) {
+func TestMeaning_OutcomeUnknownIsNotRetryable(t *testing.T) {
 	require.False(t, OutcomeUnknown.Meaning().Retryable)
 }
 

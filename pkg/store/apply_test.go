@@ -10,11 +10,11 @@ import (
 	"understudy.example/pkg/protocol"
 )
 
-func TestRecordsAreAppliedInOrder(t *testing.T) {
+func TestApply_EnforcesRecordOrder(t *testing.T) {
 	m := NewMap()
 	start := func(pos protocol.Position) error { return m.ApplyEpochStart(pos, nil) }
 	require.NoError(t, start(at(3, 1)))
-	payload := appendTxnRecord(nil, &txnRecord{txn: do(put("a", "1"))})
+	payload := appendTxnRecord(nil, &txnRecord{txn: newTxn(put("a", "1"))})
 	for _, pos := range []protocol.Position{{}, at(3, 1), at(3, 3), at(2, 2)} {
 		require.ErrorIs(t, start(pos), errOrder)
 		err := m.ApplyTxn(pos, payload)
@@ -28,28 +28,28 @@ func TestRecordsAreAppliedInOrder(t *testing.T) {
 	require.Equal(t, kv.Empty, m.Revision())
 }
 
-// After a fork, a revision that a client saw before never identifies another state.
-func TestForkGivesNewRevisions(t *testing.T) {
+// After a fork, a revision that a client has observed never identifies a different state.
+func TestFork_RenumbersRevisions(t *testing.T) {
 	m := NewMap()
 	write(t, m, put("old", "1"))
 	known := m.Revision()
 	id := serial(1, 1)
-	lost := execute(t, m, named(id, do(put("old", "2"), put("new", "1"))))
+	lost := execute(t, m, withID(id, newTxn(put("old", "2"), put("new", "1"))))
 	write(t, m, put("new", "2"))
 	seen := m.Revision()
 	err := m.ApplyEpochStart(at(2, m.position.Seq+1), AppendFork(nil, known))
 	require.NoError(t, err)
 	now := m.Revision()
 	_, err = m.ReadView().Range(&kv.RangeRequest{Key: "old", At: now - 1})
-	require.Equal(t, problem.Compacted, problem.CodeOf(err), "earlier revisions may have named other states")
+	require.Equal(t, problem.Compacted, problem.CodeOf(err), "earlier revisions may have identified other states")
 	require.GreaterOrEqual(t, now, seen+RevisionBump)
 	require.Equal(t, []kv.Entry{
 		{Key: "new", Value: "2", Create: now - 1, Mod: now, Version: 2}, {Key: "old", Value: "2", Create: known, Mod: now - 1, Version: 2},
-	}, contents(&m.state), "the order stays")
-	again := execute(t, m, named(id, do(put("old", "2"), put("new", "1"))))
+	}, contents(&m.state), "the order is preserved")
+	again := execute(t, m, withID(id, newTxn(put("old", "2"), put("new", "1"))))
 	require.True(t, again.Duplicate)
 	require.Less(t, lost.Revision, seen)
-	require.Equal(t, now-1, again.Revision, "a repeated write gets the new one, too")
+	require.Equal(t, now-1, again.Revision, "a retry also reports the new revision")
 	err = m.ApplyEpochStart(at(3, m.position.Seq+1), []byte{0xff})
 	require.ErrorIs(t, err, kv.ErrMalformed)
 	require.Equal(t, now, m.Revision())
@@ -57,5 +57,5 @@ func TestForkGivesNewRevisions(t *testing.T) {
 	require.NoError(t, m.ApplyEpochStart(at(3, m.position.Seq+1), AppendFork(nil, now-2)))
 	e, _ := m.ReadView().Get("old")
 	require.Equal(t, m.Revision()-1, e.Mod)
-	require.Equal(t, e.Mod, execute(t, m, named(id, do(put("old", "2"), put("new", "1")))).Revision, "also after another fork")
+	require.Equal(t, e.Mod, execute(t, m, withID(id, newTxn(put("old", "2"), put("new", "1")))).Revision, "also after another fork")
 }

@@ -12,7 +12,7 @@ import (
 	"understudy.example/pkg/problem"
 )
 
-// budgetFixture is a primary with room for 100 small answers, and a standby with room for none.
+// budgetFixture has a primary with a budget of 100 small responses, and a standby with a budget too small for any.
 type budgetFixture struct {
 	*testing.T
 	m, standby *Map
@@ -23,21 +23,21 @@ type budgetFixture struct {
 const testBudget = 100 * MinDedupEntryCost
 
 func newBudgetFixture(t *testing.T) *budgetFixture {
-	f := &budgetFixture{T: t, m: NewMap(), standby: NewMap(), now: 1, txn: do(put("a", ""))}
+	f := &budgetFixture{T: t, m: NewMap(), standby: NewMap(), now: 1, txn: newTxn(put("a", ""))}
 	f.m.LimitDedupCache(DedupBudget{Bytes: testBudget})
 	f.standby.LimitDedupCache(DedupBudget{Bytes: 1})
 	f.send(0, kv.ID{})
 	return f
 }
 
-// send does what the writer of a primary does.
+// send executes and replicates a transaction like the primary's writer.
 func (f *budgetFixture) send(client uint32, id kv.ID) Evaluation {
 	if id.Key != "" {
 		id.Client = client
 	}
 	for {
 		next := NextRecord{at(1, f.m.position.Seq+1), f.now, client}
-		v, payload, err := f.m.ExecuteMetered(new(Meter), named(id, f.txn), next, nil)
+		v, payload, err := f.m.ExecuteMetered(new(Meter), withID(id, f.txn), next, nil)
 		require.NoError(f, err)
 		if v.Recorded {
 			require.NoError(f, f.standby.ApplyTxn(next.Position, payload))
@@ -48,7 +48,7 @@ func (f *budgetFixture) send(client uint32, id kv.ID) Evaluation {
 	}
 }
 
-// fill sends ids until one is refused, and returns how many were accepted.
+// fill sends IDs until one is rejected, and returns the number accepted.
 func (f *budgetFixture) fill(client uint32, id func(n int) kv.ID) int {
 	for n := range 1000 {
 		if v := f.send(client, id(n)); v.Err != nil {
@@ -57,7 +57,7 @@ func (f *budgetFixture) fill(client uint32, id func(n int) kv.ID) int {
 			return n
 		}
 	}
-	require.FailNow(f, "no id is refused")
+	require.FailNow(f, "no ID was rejected")
 	return 0
 }
 
@@ -67,7 +67,7 @@ func ownKeys(prefix string) func(int) kv.ID {
 
 func unconfirmed(n int) kv.ID { return serial(uint64(n+1), 0) }
 
-func TestAllIDsOfAClientShareOneBudget(t *testing.T) {
+func TestDedupBudget_SharedByAllIDsOfClient(t *testing.T) {
 	sessions := func(n int) kv.ID { return kv.ID{Session: kv.SessionID{1, byte(n)}, StartSeq: 1, Serial: 1} }
 	for want, id := range map[int]func(int) kv.ID{60: ownKeys("a"), 56: unconfirmed, 12: sessions} {
 		f := newBudgetFixture(t)
@@ -78,19 +78,19 @@ func TestAllIDsOfAClientShareOneBudget(t *testing.T) {
 		require.Equal(t, 10, f.fill(0, ownKeys("c")), "the unknown client has no more")
 		requireSame(t, f.m.ReadView(), f.standby.ReadView())
 		require.Equal(t, f.m.DedupBytes(), f.standby.DedupBytes())
-		require.Equal(t, f.m.DedupBytes(), decoded(t, f.m).DedupBytes())
+		require.Equal(t, f.m.DedupBytes(), reload(t, f.m).DedupBytes())
 
-		next := &budgetFixture{T: t, m: f.standby.ReadView().Map(0), standby: decoded(t, f.m), now: f.now, txn: f.txn}
-		require.True(t, next.send(1, id(want-1)).Duplicate, "also at a new primary that is above its budget")
+		next := &budgetFixture{T: t, m: f.standby.ReadView().Map(0), standby: reload(t, f.m), now: f.now, txn: f.txn}
+		require.True(t, next.send(1, id(want-1)).Duplicate, "even on a new primary that is over budget")
 
 		f.now += int64(DedupRetention) + 1
-		require.Equal(t, 60, f.fill(1, ownKeys("later")), "expired answers make room, although all writes were refused")
+		require.Equal(t, 60, f.fill(1, ownKeys("later")), "expired responses are freed, although all writes were rejected")
 		require.EqualValues(t, 60*MinDedupEntryCost, f.m.DedupBytes())
 		requireSame(t, f.m.ReadView(), f.standby.ReadView())
 	}
 }
 
-func TestAnExpiredKeyOfAnotherClientRaisesNoShare(t *testing.T) {
+func TestDedupBudget_ExpiryDoesNotExceedShare(t *testing.T) {
 	f := newBudgetFixture(t)
 	for n := range 30 {
 		f.now++
@@ -105,9 +105,9 @@ func TestAnExpiredKeyOfAnotherClientRaisesNoShare(t *testing.T) {
 	require.Equal(t, 60, held)
 }
 
-func TestASessionAtItsShareCanConfirmItsAnswers(t *testing.T) {
+func TestDedupBudget_FullSessionCanAcknowledge(t *testing.T) {
 	f := newBudgetFixture(t)
-	f.txn = do(put("a", strings.Repeat("v", 100)), get("a"))
+	f.txn = newTxn(put("a", strings.Repeat("v", 100)), get("a"))
 	n := uint64(f.fill(1, func(n int) kv.ID { return serial(uint64(n+2), 1) }))
 	require.Less(t, n, uint64(20), "results count")
 	require.NoError(t, f.send(1, serial(1, 1)).Err, "all others wait for this one")
@@ -116,7 +116,7 @@ func TestASessionAtItsShareCanConfirmItsAnswers(t *testing.T) {
 	require.Less(t, f.m.DedupBytes(), int64(testBudget/10))
 }
 
-func TestAClientHasOneShareInAllMaps(t *testing.T) {
+func TestDedupBudget_SharedAcrossMaps(t *testing.T) {
 	first, second := newBudgetFixture(t), newBudgetFixture(t)
 	require.Equal(t, 60, first.fill(1, ownKeys("a")))
 	second.m.LimitDedupCache(DedupBudget{testBudget, first.m.DedupBytes(), first.m.DedupBytesOf})
@@ -124,32 +124,32 @@ func TestAClientHasOneShareInAllMaps(t *testing.T) {
 	require.Equal(t, 24, second.fill(2, ownKeys("b")))
 }
 
-func TestOrdinaryWritesGoOnAboveTheBudget(t *testing.T) {
+func TestDedupBudget_ReservesCapacityForOrdinaryWrites(t *testing.T) {
 	f := newBudgetFixture(t)
 	f.m.LimitDedupCache(DedupBudget{MinDedupBytes, 2 * MinDedupBytes, func(uint32) int64 { return 0 }})
 	require.Zero(t, f.fill(1, ownKeys("a")))
 	require.Zero(t, f.fill(1, unconfirmed))
-	for n := range uint64(2048) { // So many calls can be under way at a small node.
+	for n := range uint64(2048) { // the maximum number of in-flight calls on a small node
 		require.NoError(t, f.send(1, serial(n+1, 1)).Err)
 	}
 	require.Equal(t, 406, f.fill(1, func(n int) kv.ID { return serial(uint64(n+3000), 1) }), "the reserve is bounded")
 }
 
-func TestLargeAnswersKeepNoSmallWriteOut(t *testing.T) {
+func TestDedupBudget_LargeResponsesDoNotBlockSmallWrites(t *testing.T) {
 	f := newBudgetFixture(t)
 	f.m.LimitDedupCache(DedupBudget{Bytes: MinDedupBytes})
-	f.txn = do(put("large", strings.Repeat("v", maxResponseBytes-1000)))
+	f.txn = newTxn(put("large", strings.Repeat("v", maxResponseBytes-1000)))
 	f.send(0, kv.ID{})
-	f.txn = do(put("a", ""), get("large"))
+	f.txn = newTxn(put("a", ""), get("large"))
 	require.Equal(t, 2, f.fill(1, func(n int) kv.ID { return serial(uint64(n+2), 1) }))
 	require.NoError(t, f.send(1, serial(1, 1)).Err, "all others wait for this one")
 	require.Less(t, f.m.DedupBytes(), int64(MinDedupBytes))
-	f.txn = do(put("a", ""), get("a"))
+	f.txn = newTxn(put("a", ""), get("a"))
 	require.NoError(t, f.send(1, kv.ID{Session: kv.SessionID{9}, StartSeq: 1, Serial: 1, Lowest: 1}).Err)
 	requireSame(t, f.m.ReadView(), f.standby.ReadView())
 }
 
-func TestDescendingSerialsTakeLittleMemory(t *testing.T) {
+func TestSession_DescendingSerialsStayCompact(t *testing.T) {
 	s := &session{owner: new(owner)}
 	for n := range uint64(chunkLen) {
 		s.add(sessionEntry{serial: n + 1})
@@ -160,9 +160,9 @@ func TestDescendingSerialsTakeLittleMemory(t *testing.T) {
 	require.LessOrEqual(t, len(s.chunks), 2*s.count/chunkLen+1)
 }
 
-// This finds a tree or a list that is added to the state, and is forgotten where the state is copied.
-func TestAMapCanWriteToNothingOfAView(t *testing.T) {
-	m := full(t)
+// This catches a tree or slice that is added to the state but not cloned with it.
+func TestReadView_SharesNoMutableState(t *testing.T) {
+	m := populatedMap(t)
 	m.forks = make([]fork, 1, 2)
 	view := m.ReadView()
 	trees := 0
@@ -187,8 +187,8 @@ func TestAMapCanWriteToNothingOfAView(t *testing.T) {
 	require.GreaterOrEqual(t, trees, 8)
 }
 
-// A list of forks from a snapshot has spare capacity.
-func TestTwoMapsFromOneViewKeepTheirForksApart(t *testing.T) {
+// A fork list decoded from a snapshot has spare capacity.
+func TestReadView_DerivedMapsHaveSeparateForks(t *testing.T) {
 	m := NewMap()
 	m.forks = make([]fork, 0, 1)
 	base := m.ReadView()

@@ -16,35 +16,35 @@ import (
 	"understudy.example/pkg/protocol"
 )
 
-var hop = kv.SessionID{1, 15: 2}
+var testSession = kv.SessionID{1, 15: 2}
 
-// serial returns an id in a session whose birth is the first record.
+// serial returns a request ID in a session that starts at the first record.
 func serial(n, lowest uint64) kv.ID {
-	return kv.ID{Session: hop, StartSeq: 1, Serial: n, Lowest: lowest}
+	return kv.ID{Session: testSession, StartSeq: 1, Serial: n, Lowest: lowest}
 }
 
-// named returns the transaction with the id.
-func named(id kv.ID, t *kv.Txn) *kv.Txn {
+// withID returns a copy of t with the given request ID.
+func withID(id kv.ID, t *kv.Txn) *kv.Txn {
 	c := *t
 	c.ID = id
 	return &c
 }
 
-// A late copy gets the first answer, even if the state has changed. Another transaction
-// with the same id is refused.
-func TestEachTransactionIsCarriedOutOnce(t *testing.T) {
+// A retry receives the original response, even if the state has changed. A different transaction with the same ID is
+// rejected.
+func TestDedup_ExecutesExactlyOnce(t *testing.T) {
 	for name, tc := range map[string]struct {
 		txn   *kv.Txn
 		out   kv.Outcome
 		code  problem.Code
 		again string
 	}{
-		"put":            {txn: do(put("a", "2")), out: kv.Outcome{Succeeded: true}},
-		"delete":         {txn: do(del("gone")), out: kv.Outcome{Succeeded: true, Ops: []kv.OpResult{{Count: 1}}}},
-		"delete nothing": {txn: do(del("absent")), out: kv.Outcome{Succeeded: true}},
+		"put":            {txn: newTxn(put("a", "2")), out: kv.Outcome{Succeeded: true}},
+		"delete":         {txn: newTxn(del("gone")), out: kv.Outcome{Succeeded: true, Ops: []kv.OpResult{{Count: 1}}}},
+		"delete nothing": {txn: newTxn(del("absent")), out: kv.Outcome{Succeeded: true}},
 		"condition":      {txn: &kv.Txn{If: []kv.Cond{kv.Absent("a")}, Then: []kv.Op{put("a", "2")}}},
-		"profile":        {txn: do(put("id", "2")), code: problem.NotUpdatable, again: "was read-only"},
-		"no room":        {txn: do(put("large", strings.Repeat("v", 4000))), code: problem.OutOfMemory, again: "the map was full"},
+		"profile":        {txn: newTxn(put("id", "2")), code: problem.NotUpdatable, again: "was read-only"},
+		"map full":       {txn: newTxn(put("large", strings.Repeat("v", 4000))), code: problem.OutOfMemory, again: "the map was full"},
 	} {
 		for _, id := range []kv.ID{serial(1, 1), {Key: "mine"}} {
 			t.Run(name+"/"+id.Key, func(t *testing.T) {
@@ -52,8 +52,8 @@ func TestEachTransactionIsCarriedOutOnce(t *testing.T) {
 				m.LimitBytes(2000)
 				err := m.ApplyProfile(at(1, 1), []byte(`{"initial": {"id": "1", "a": "1", "gone": "x"}, "read_only": ["id"]}`))
 				require.NoError(t, err)
-				first := execute(t, m, named(id, tc.txn))
-				require.True(t, first.Recorded, "also what changes nothing")
+				first := execute(t, m, withID(id, tc.txn))
+				require.True(t, first.Recorded, "no-ops are recorded too")
 				require.Equal(t, tc.code, problem.CodeOf(first.Err))
 				if first.Err == nil {
 					require.Equal(t, tc.out, first.Outcome)
@@ -65,7 +65,7 @@ func TestEachTransactionIsCarriedOutOnce(t *testing.T) {
 				m.LimitBytes(0)
 
 				before := m.ReadView()
-				again := execute(t, m, named(id, tc.txn))
+				again := execute(t, m, withID(id, tc.txn))
 				require.True(t, again.Duplicate)
 				require.False(t, again.Recorded)
 				require.Equal(t, seq, again.Seq)
@@ -75,7 +75,7 @@ func TestEachTransactionIsCarriedOutOnce(t *testing.T) {
 				if tc.again != "" {
 					require.ErrorContains(t, again.Err, tc.again)
 				}
-				other := execute(t, m, named(id, do(put("b", "other"))))
+				other := execute(t, m, withID(id, newTxn(put("b", "other"))))
 				require.Equal(t, problem.IDReused, problem.CodeOf(other.Err))
 				require.ErrorContains(t, other.Err, id.AsKey())
 				require.False(t, other.Recorded)
@@ -85,47 +85,47 @@ func TestEachTransactionIsCarriedOutOnce(t *testing.T) {
 	}
 }
 
-// The stored answer includes the entries that the transaction read, up to a limit.
-func TestAnswersKeepWhatWasRead(t *testing.T) {
+// The cached response includes the entries that the transaction read, up to a size limit.
+func TestDedup_CachesReadResults(t *testing.T) {
 	m := NewMap()
 	write(t, m, put("a", "1"), put("big", strings.Repeat("v", maxResponseBytes)))
-	read := func(key string) *kv.Txn { return do(get(key), put("b", "")) }
-	small := execute(t, m, named(serial(1, 1), read("a")))
+	read := func(key string) *kv.Txn { return newTxn(get(key), put("b", "")) }
+	small := execute(t, m, withID(serial(1, 1), read("a")))
 	require.Len(t, small.Outcome.Ops[0].Entries, 1)
-	large := execute(t, m, named(serial(2, 1), read("big")))
+	large := execute(t, m, withID(serial(2, 1), read("big")))
 	require.Len(t, large.Outcome.Ops[0].Entries, 1)
-	require.Len(t, execute(t, m, named(kv.ID{Key: "k"}, read("a"))).Outcome.Ops[0].Entries, 1)
+	require.Len(t, execute(t, m, withID(kv.ID{Key: "k"}, read("a"))).Outcome.Ops[0].Entries, 1)
 
-	require.Equal(t, small.Outcome, execute(t, m, named(serial(1, 1), read("a"))).Outcome)
+	require.Equal(t, small.Outcome, execute(t, m, withID(serial(1, 1), read("a"))).Outcome)
 	without := kv.Outcome{Succeeded: true, Truncated: true, Ops: []kv.OpResult{{Count: 1}, {}}}
-	require.Equal(t, without, execute(t, m, named(serial(2, 1), read("big"))).Outcome)
-	require.Equal(t, without, execute(t, m, named(kv.ID{Key: "k"}, read("a"))).Outcome)
+	require.Equal(t, without, execute(t, m, withID(serial(2, 1), read("big"))).Outcome)
+	require.Equal(t, without, execute(t, m, withID(kv.ID{Key: "k"}, read("a"))).Outcome)
 }
 
-// No primary can create these records, so they must be reported as damaged.
-func TestRecordsThatNoPrimaryMakes(t *testing.T) {
+// No primary can produce these records, so they must be reported as corrupt.
+func TestApplyTxn_RejectsCorruptRecords(t *testing.T) {
 	m := NewMap()
 	write(t, m, put("a", "1"))
-	execute(t, m, named(serial(7, 5), do(put("a", "2"))))
-	execute(t, m, named(kv.ID{Key: "k"}, do(put("a", "3"))))
+	execute(t, m, withID(serial(7, 5), newTxn(put("a", "2"))))
+	execute(t, m, withID(kv.ID{Key: "k"}, newTxn(put("a", "3"))))
 	other := kv.SessionID{9}
-	good := appendTxnRecord(nil, &txnRecord{id: kv.ID{Session: other, StartSeq: 3, Serial: 1}, txn: do(put("a", "4"))})
+	good := appendTxnRecord(nil, &txnRecord{id: kv.ID{Session: other, StartSeq: 3, Serial: 1}, txn: newTxn(put("a", "4"))})
 	bad := map[string][]byte{"too long": append(slices.Clip(good), 0)}
 	for n := range good {
 		bad[fmt.Sprint("cut at ", n)] = good[:n]
 	}
 	for name, e := range map[string]*txnRecord{
-		"answered twice":     {id: serial(7, 5)},
-		"below the lowest":   {id: serial(4, 4)},
-		"key twice":          {id: kv.ID{Key: "k"}},
-		"born at 0":          {id: kv.ID{Session: other, Serial: 1}},
-		"born in the future": {id: kv.ID{Session: other, StartSeq: 4, Serial: 1}},
-		"refusal":            {rejected: rejection(len(rejections))},
-		"empty key":          {txn: do(put("", "1"))},
-		"value too long":     {txn: do(put("a", strings.Repeat("v", kv.MaxValue+1)))},
+		"duplicate serial":  {id: serial(7, 5)},
+		"below the lowest":  {id: serial(4, 4)},
+		"key twice":         {id: kv.ID{Key: "k"}},
+		"start seq 0":       {id: kv.ID{Session: other, Serial: 1}},
+		"future start seq":  {id: kv.ID{Session: other, StartSeq: 4, Serial: 1}},
+		"unknown rejection": {rejected: rejection(len(rejections))},
+		"empty key":         {txn: newTxn(put("", "1"))},
+		"value too long":    {txn: newTxn(put("a", strings.Repeat("v", kv.MaxValue+1)))},
 	} {
 		if e.txn == nil {
-			e.txn = do(put("a", "4"))
+			e.txn = newTxn(put("a", "4"))
 		}
 		bad[name] = appendTxnRecord(nil, e)
 	}
@@ -139,28 +139,28 @@ func TestRecordsThatNoPrimaryMakes(t *testing.T) {
 	require.NoError(t, err)
 }
 
-func TestExpiredSessionsSayWhy(t *testing.T) {
+func TestDedup_ExplainsExpiredSession(t *testing.T) {
 	m := NewMap()
 	write(t, m, put("a", "1"))
-	execute(t, m, named(serial(7, 5), do(put("a", "2"))))
-	v := execute(t, m, named(serial(4, 1), do(put("a", "2"))))
+	execute(t, m, withID(serial(7, 5), newTxn(put("a", "2"))))
+	v := execute(t, m, withID(serial(4, 1), newTxn(put("a", "2"))))
 	require.Equal(t, problem.SessionExpired, problem.CodeOf(v.Err))
 	require.ErrorContains(t, v.Err, "response to request 4 was discarded")
-	v = execute(t, m, named(kv.ID{Session: kv.SessionID{9}, Serial: 1}, do(put("a", "2"))))
+	v = execute(t, m, withID(kv.ID{Session: kv.SessionID{9}, Serial: 1}, newTxn(put("a", "2"))))
 	require.Equal(t, problem.SessionExpired, problem.CodeOf(v.Err))
 	require.ErrorContains(t, v.Err, "unknown session started at seq 0")
 	var p *problem.Error
 	require.ErrorAs(t, v.Err, &p)
-	require.Equal(t, uint64(2), p.Seq, "where a new session can be born")
+	require.Equal(t, uint64(2), p.Seq, "the start seq for a new session")
 }
 
-// The limits are as documented.
-func TestFullTables(t *testing.T) {
+// The limits match the documentation.
+func TestDedup_EnforcesLimits(t *testing.T) {
 	m := NewMap()
 	write(t, m, put("a", "1"))
-	txn, now := do(put("a", "2")), int64(2)
+	txn, now := newTxn(put("a", "2")), int64(2)
 	execute := func(id kv.ID) Evaluation {
-		v, _, err := m.Execute(named(id, txn), at(1, m.position.Seq+1), now, nil)
+		v, _, err := m.Execute(withID(id, txn), at(1, m.position.Seq+1), now, nil)
 		require.NoError(t, err)
 		return v
 	}
@@ -191,7 +191,7 @@ func TestFullTables(t *testing.T) {
 	require.Equal(t, protocol.Seq(0), m.dedup.horizon, "none was dropped")
 	require.True(t, execute(ids[0]).Duplicate)
 
-	// A new session takes the place of the oldest ones. What they have written is refused for good.
+	// A new session evicts the oldest ones, whose retries are then rejected permanently.
 	now++
 	fresh := session(MaxSessions)
 	require.NoError(t, execute(fresh).Err)
@@ -207,10 +207,11 @@ func TestFullTables(t *testing.T) {
 	}
 }
 
-// The writer returns to an earlier view after a full disk. The keys of the dropped batch must not count there.
-func TestAMapFromAViewCountsKeysOfItsOwn(t *testing.T) {
+// After a full disk, the writer rolls back to an earlier read view. The keys of the discarded batch must not be charged
+// to it.
+func TestDedup_DerivedMapHasSeparateCosts(t *testing.T) {
 	send := func(m *Map, key string) {
-		txn := named(kv.ID{Key: key}.ChosenBy("ann"), do(put(key, "v")))
+		txn := withID(kv.ID{Key: key}.ChosenBy("ann"), newTxn(put(key, "v")))
 		_, _, err := m.Execute(txn, at(1, m.position.Seq+1), 1, nil)
 		require.NoError(t, err)
 	}
@@ -223,8 +224,8 @@ func TestAMapFromAViewCountsKeysOfItsOwn(t *testing.T) {
 	require.EqualValues(t, MinDedupEntryCost, view.dedup.costs.of(ann))
 }
 
-// colliding returns two keys of the same hash.
-func colliding(t *testing.T) (string, string) {
+// collidingKeys returns two keys with the same hash.
+func collidingKeys(t *testing.T) (string, string) {
 	seen := map[uint32]string{}
 	for i := range 1_000_000 {
 		key := strconv.Itoa(i)
@@ -237,67 +238,67 @@ func colliding(t *testing.T) (string, string) {
 	return "", ""
 }
 
-func TestKeysOfTheSameHashAreApart(t *testing.T) {
-	one, two := colliding(t)
-	answer := func(seq protocol.Seq) dedupEntry {
+func TestKeyTable_HandlesHashCollisions(t *testing.T) {
+	one, two := collidingKeys(t)
+	response := func(seq protocol.Seq) dedupEntry {
 		return dedupEntry{hash: uint64(seq), seq: seq, outcome: plainSuccess}
 	}
 	var table keyTable
-	table.add(&keyEntry{key: one, response: answer(1), time: 1})
+	table.add(&keyEntry{key: one, response: response(1), time: 1})
 	require.Nil(t, table.get(two))
 	before := table.clone()
-	table.add(&keyEntry{key: two, response: answer(2), time: 2})
-	require.Equal(t, answer(1), table.get(one).response)
-	require.Equal(t, answer(2), table.get(two).response)
+	table.add(&keyEntry{key: two, response: response(2), time: 2})
+	require.Equal(t, response(1), table.get(one).response)
+	require.Equal(t, response(2), table.get(two).response)
 	require.Equal(t, 2, table.len())
-	require.Nil(t, before.get(two), "a table that shares with it is as it was")
+	require.Nil(t, before.get(two), "a clone is unaffected")
 
 	both := table.clone()
 	table.expire(1 + int64(DedupRetention) + 1)
 	require.Nil(t, table.get(one))
-	require.Equal(t, answer(2), table.get(two).response)
+	require.Equal(t, response(2), table.get(two).response)
 	table.expire(2 + int64(DedupRetention) + 1)
 	require.Nil(t, table.get(two))
 	require.Zero(t, table.len())
 	require.Zero(t, table.byHash.Len())
-	require.Equal(t, answer(1), both.get(one).response)
-	require.Equal(t, answer(2), both.get(two).response)
+	require.Equal(t, response(1), both.get(one).response)
+	require.Equal(t, response(2), both.get(two).response)
 }
 
-// idModel is a simple model of the table of request ids.
-type idModel struct {
+// dedupModel is a reference model of the deduplication cache.
+type dedupModel struct {
 	horizon  protocol.Seq
 	sessions map[kv.SessionID]*sessionModel
-	keys     []keyModel // by age
+	keys     []keyModel // oldest first
 }
 
 type sessionModel struct {
-	birth   protocol.Seq
-	lowest  uint64
-	used    int64
-	answers map[uint64]dedupEntry
+	startSeq  protocol.Seq
+	lowest    uint64
+	used      int64
+	responses map[uint64]dedupEntry
 }
 
 type keyModel struct {
-	key    string
-	client uint32
-	answer dedupEntry
-	time   int64
+	key      string
+	client   uint32
+	response dedupEntry
+	time     int64
 }
 
-func (m *idModel) find(id kv.ID) (dedupEntry, bool) {
+func (m *dedupModel) find(id kv.ID) (dedupEntry, bool) {
 	if s := m.sessions[id.Session]; s != nil {
-		a, ok := s.answers[id.Serial]
+		a, ok := s.responses[id.Serial]
 		return a, ok
 	}
 	i := slices.IndexFunc(m.keys, func(k keyModel) bool { return k.key == id.Key })
 	if id.OfSession() || i < 0 {
 		return dedupEntry{}, false
 	}
-	return m.keys[i].answer, true
+	return m.keys[i].response, true
 }
 
-func (m *idModel) forgotten(id kv.ID, last protocol.Seq) bool {
+func (m *dedupModel) forgotten(id kv.ID, last protocol.Seq) bool {
 	s := m.sessions[id.Session]
 	switch {
 	case !id.OfSession():
@@ -308,12 +309,12 @@ func (m *idModel) forgotten(id kv.ID, last protocol.Seq) bool {
 	return id.StartSeq <= m.horizon || id.StartSeq > last
 }
 
-func (m *idModel) full(id kv.ID, l dedupLimits) bool {
+func (m *dedupModel) full(id kv.ID, l dedupLimits) bool {
 	unconfirmed, isGap := 0, false
 	costs, available := map[uint32]int64{}, l.bytes
 	for name, s := range m.sessions {
 		costs[0] += sessionCost
-		for serial, a := range s.answers {
+		for serial, a := range s.responses {
 			if name == id.Session && serial < id.Lowest {
 				continue
 			}
@@ -325,7 +326,7 @@ func (m *idModel) full(id kv.ID, l dedupLimits) bool {
 		}
 	}
 	for _, k := range m.keys {
-		costs[k.client] += k.answer.cost()
+		costs[k.client] += k.response.cost()
 	}
 	for client, n := range costs {
 		if client != id.Client {
@@ -335,7 +336,7 @@ func (m *idModel) full(id kv.ID, l dedupLimits) bool {
 	return unconfirmed >= l.responses || costs[id.Client] >= available*4/5 || (!isGap && costs[id.Client] >= available*3/5)
 }
 
-func (m *idModel) hasExpired(now int64) bool {
+func (m *dedupModel) hasExpired(now int64) bool {
 	for _, s := range m.sessions {
 		if expired(s.used, now) {
 			return true
@@ -344,7 +345,7 @@ func (m *idModel) hasExpired(now int64) bool {
 	return len(m.keys) > 0 && expired(m.keys[0].time, now)
 }
 
-func (m *idModel) add(id kv.ID, a dedupEntry, now int64, l dedupLimits) {
+func (m *dedupModel) add(id kv.ID, a dedupEntry, now int64, l dedupLimits) {
 	if !id.OfSession() {
 		m.keys = append(m.keys, keyModel{id.Key, id.Client, a, now})
 		return
@@ -352,31 +353,31 @@ func (m *idModel) add(id kv.ID, a dedupEntry, now int64, l dedupLimits) {
 	s := m.sessions[id.Session]
 	if s == nil {
 		if len(m.sessions) >= l.sessions {
-			m.makeRoom(now, l)
+			m.evict(now, l)
 		}
-		s = &sessionModel{birth: id.StartSeq, answers: map[uint64]dedupEntry{}}
+		s = &sessionModel{startSeq: id.StartSeq, responses: map[uint64]dedupEntry{}}
 		m.sessions[id.Session] = s
 	}
 	s.used, s.lowest = now, max(s.lowest, id.Lowest)
-	s.answers[id.Serial] = a
-	for serial := range s.answers {
+	s.responses[id.Serial] = a
+	for serial := range s.responses {
 		if serial < s.lowest {
-			delete(s.answers, serial)
+			delete(s.responses, serial)
 		}
 	}
 }
 
-func (m *idModel) sweep(now int64) {
+func (m *dedupModel) sweep(now int64) {
 	for name, s := range m.sessions {
 		if expired(s.used, now) {
-			m.horizon = max(m.horizon, s.birth)
+			m.horizon = max(m.horizon, s.startSeq)
 			delete(m.sessions, name)
 		}
 	}
 }
 
-// evictOldest drops the idle sessions. If there are none, it drops the one that was used longest ago.
-func (m *idModel) makeRoom(now int64, l dedupLimits) {
+// evict evicts the expired sessions or, if there are none, the least recently used one.
+func (m *dedupModel) evict(now int64, l dedupLimits) {
 	m.sweep(now)
 	if len(m.sessions) < l.sessions {
 		return
@@ -388,12 +389,12 @@ func (m *idModel) makeRoom(now int64, l dedupLimits) {
 			oldest = name
 		}
 	}
-	m.horizon = max(m.horizon, m.sessions[oldest].birth)
+	m.horizon = max(m.horizon, m.sessions[oldest].startSeq)
 	delete(m.sessions, oldest)
 }
 
 // expire must be called after each record.
-func (m *idModel) expire(seq protocol.Seq, now int64) {
+func (m *dedupModel) expire(seq protocol.Seq, now int64) {
 	for n := 0; n < expirationsPerRecord && len(m.keys) > 0 && expired(m.keys[0].time, now); n++ {
 		m.keys = m.keys[1:]
 	}
@@ -402,19 +403,19 @@ func (m *idModel) expire(seq protocol.Seq, now int64) {
 	}
 }
 
-// idsOf returns the content of a table as a model.
-func idsOf(t *dedupCache) *idModel {
-	m := &idModel{horizon: t.horizon, sessions: map[kv.SessionID]*sessionModel{}}
+// modelOf converts a deduplication cache to its model.
+func modelOf(t *dedupCache) *dedupModel {
+	m := &dedupModel{horizon: t.horizon, sessions: map[kv.SessionID]*sessionModel{}}
 	if t.sessions != nil {
 		t.sessions.Scan(func(name string, s *session) bool {
 			c := &sessionModel{s.startSeq, s.lowest, s.lastUsed, map[uint64]dedupEntry{}}
 			for _, r := range s.chunks {
 				for _, a := range r.responses {
-					c.answers[a.serial] = a.dedupEntry
+					c.responses[a.serial] = a.dedupEntry
 				}
 			}
-			if len(c.answers) != s.count {
-				panic(fmt.Sprintf("%d answers are counted, %d are there", s.count, len(c.answers)))
+			if len(c.responses) != s.count {
+				panic(fmt.Sprintf("count is %d, but found %d responses", s.count, len(c.responses)))
 			}
 			m.sessions[kv.SessionID([]byte(name))] = c
 			return true
@@ -429,26 +430,26 @@ func idsOf(t *dedupCache) *idModel {
 	return m
 }
 
-// idFixture sends the same requests to a map and to the model.
-type idFixture struct {
-	t      *testing.T
-	rng    *rand.Rand
-	m      *Map
-	model  *idModel
-	limits dedupLimits
-	now    int64
-	busy   bool    // few sessions with many answers
-	names  []kv.ID // the present sessions
+// dedupFixture sends the same requests to a map and to the model.
+type dedupFixture struct {
+	t        *testing.T
+	rng      *rand.Rand
+	m        *Map
+	model    *dedupModel
+	limits   dedupLimits
+	now      int64
+	busy     bool    // few sessions with many responses
+	sessions []kv.ID // the current sessions
 }
 
-// TestRequestIDsAgainstAModel compares every result and the whole table with the model,
-// with long pauses, full tables, clones, and restarts from snapshots.
-func TestRequestIDsAgainstAModel(t *testing.T) {
+// TestDedup_MatchesReferenceModel compares every result and the cache contents with the model, across long pauses, full
+// caches, clones and restarts from snapshots.
+func TestDedup_MatchesReferenceModel(t *testing.T) {
 	for seed := range uint64(6) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
-			w := &idFixture{
+			w := &dedupFixture{
 				t: t, rng: rand.New(rand.NewPCG(seed, 7)), m: NewMap(), now: 1,
-				model: &idModel{sessions: map[kv.SessionID]*sessionModel{}}, limits: dedupLimits{6, 150, 60 << 10}, busy: seed%3 == 0,
+				model: &dedupModel{sessions: map[kv.SessionID]*sessionModel{}}, limits: dedupLimits{6, 150, 60 << 10}, busy: seed%3 == 0,
 			}
 			if w.busy {
 				w.limits.bytes = DefaultDedupBytes
@@ -460,18 +461,18 @@ func TestRequestIDsAgainstAModel(t *testing.T) {
 			for i := range 3000 {
 				w.step()
 				if i%97 == 0 {
-					w.same(&w.m.dedup)
+					w.requireMatchesModel(&w.m.dedup)
 					w.restart()
 				}
 			}
-			w.same(&w.m.dedup)
+			w.requireMatchesModel(&w.m.dedup)
 		})
 	}
 }
 
-func (f *idFixture) same(t *dedupCache) {
+func (f *dedupFixture) requireMatchesModel(t *dedupCache) {
 	f.t.Helper()
-	got := idsOf(t)
+	got := modelOf(t)
 	require.Equal(f.t, f.model.horizon, got.horizon)
 	require.Equal(f.t, f.model.sessions, got.sessions)
 	require.Len(f.t, got.keys, len(f.model.keys))
@@ -480,9 +481,9 @@ func (f *idFixture) same(t *dedupCache) {
 	}
 }
 
-// restart continues with a copy of the state: a clone, or one from a snapshot.
-// Meanwhile the old state is changed further, which must not affect the copy.
-func (f *idFixture) restart() {
+// restart continues with a clone or a decoded snapshot of the state. It then modifies the old state, which must not
+// affect the new one.
+func (f *dedupFixture) restart() {
 	old := f.m
 	switch f.rng.IntN(3) {
 	case 0:
@@ -496,18 +497,18 @@ func (f *idFixture) restart() {
 		f.m = f.m.ReadView().Map(f.m.maxBytes)
 	case 2:
 		view := f.m.ReadView()
-		defer func() { f.same(&view.dedup) }() // a view never changes
+		defer func() { f.requireMatchesModel(&view.dedup) }() // read views are immutable
 		old = f.m.ReadView().Map(f.m.maxBytes)
 	}
-	for i := range 30 { // must not affect w.m
+	for i := range 30 { // must not affect f.m
 		id := kv.ID{Session: kv.SessionID{99}, StartSeq: old.position.Seq, Serial: uint64(i + 1)}
-		err := old.ApplyTxn(at(1, old.position.Seq+1), appendTxnRecord(nil, &txnRecord{id: id, time: f.now, txn: do()}))
+		err := old.ApplyTxn(at(1, old.position.Seq+1), appendTxnRecord(nil, &txnRecord{id: id, time: f.now, txn: newTxn()}))
 		require.NoError(f.t, err)
 	}
-	f.same(&f.m.dedup)
+	f.requireMatchesModel(&f.m.dedup)
 }
 
-func (f *idFixture) step() {
+func (f *dedupFixture) step() {
 	switch n := f.rng.IntN(100); {
 	case f.busy:
 		f.now++
@@ -526,19 +527,19 @@ func (f *idFixture) step() {
 	f.send(f.request(id))
 }
 
-// sessionID returns one of a few sessions, and sometimes a new one.
-func (f *idFixture) sessionID() kv.ID {
-	if len(f.names) < 3 || (!f.busy && f.rng.IntN(60) == 0) {
-		name := kv.ID{Session: kv.SessionID{1 + byte(f.rng.IntN(98)), byte(len(f.names))}}
-		// The birth may also be in the future, or long ago.
+// sessionID returns an ID in one of a few sessions, and occasionally starts a new session.
+func (f *dedupFixture) sessionID() kv.ID {
+	if len(f.sessions) < 3 || (!f.busy && f.rng.IntN(60) == 0) {
+		name := kv.ID{Session: kv.SessionID{1 + byte(f.rng.IntN(98)), byte(len(f.sessions))}}
+		// The start seq may be in the future or long past.
 		name.StartSeq = protocol.Seq(f.rng.IntN(int(f.m.position.Seq) + 3))
 		if f.rng.IntN(2) == 0 {
 			name.StartSeq = f.m.position.Seq
 		}
-		f.names = append(f.names, name)
+		f.sessions = append(f.sessions, name)
 	}
-	i := len(f.names) - 1 - min(f.rng.IntN(8), f.rng.IntN(len(f.names)))
-	id := f.names[max(i, 0)]
+	i := len(f.sessions) - 1 - min(f.rng.IntN(8), f.rng.IntN(len(f.sessions)))
+	id := f.sessions[max(i, 0)]
 	lowest := uint64(1)
 	if s := f.model.sessions[id.Session]; s != nil {
 		lowest = max(s.lowest, 1)
@@ -553,9 +554,9 @@ func (f *idFixture) sessionID() kv.ID {
 	return id
 }
 
-// request returns one of a few transactions. Some are refused, and some change nothing.
-// Copies with the same id are rarely another transaction.
-func (f *idFixture) request(id kv.ID) *kv.Txn {
+// request returns one of a few transactions, including rejected ones and no-ops. Occasionally it reuses an ID for a
+// different transaction.
+func (f *dedupFixture) request(id kv.ID) *kv.Txn {
 	kind := int(id.Serial) + len(id.Key)
 	if id.Key != "" {
 		kind += int(id.Key[len(id.Key)-1])
@@ -563,12 +564,12 @@ func (f *idFixture) request(id kv.ID) *kv.Txn {
 	if f.rng.IntN(8) == 0 {
 		kind++
 	}
-	return named(id, [...]*kv.Txn{
-		do(put("there", "x")), do(put("locked", "x")), do(del("absent")), {If: []kv.Cond{kv.Absent("there")}, Then: []kv.Op{put("there", "y")}},
+	return withID(id, [...]*kv.Txn{
+		newTxn(put("there", "x")), newTxn(put("locked", "x")), newTxn(del("absent")), {If: []kv.Cond{kv.Absent("there")}, Then: []kv.Op{put("there", "y")}},
 	}[kind%4])
 }
 
-func (f *idFixture) send(txn *kv.Txn) {
+func (f *dedupFixture) send(txn *kv.Txn) {
 	id, last := txn.ID, f.m.position.Seq
 	v, _, err := f.m.Execute(txn, at(1, last+1), f.now, nil)
 	require.NoError(f.t, err)
@@ -576,10 +577,10 @@ func (f *idFixture) send(txn *kv.Txn) {
 	switch {
 	case id.IsZero():
 	case f.model.forgotten(id, last):
-		f.rejected(v, problem.SessionExpired)
+		f.requireRejected(v, problem.SessionExpired)
 		return
 	case found && first.hash != txn.Hash():
-		f.rejected(v, problem.IDReused)
+		f.requireRejected(v, problem.IDReused)
 		return
 	case found:
 		require.Equal(f.t, Evaluation{Duplicate: true, Seq: first.seq, Revision: first.revision, Outcome: *first.outcome, Err: v.Err}, v)
@@ -592,7 +593,7 @@ func (f *idFixture) send(txn *kv.Txn) {
 			f.model.expire(last+1, f.m.time)
 			v.Recorded = false
 		}
-		f.rejected(v, problem.Overloaded)
+		f.requireRejected(v, problem.Overloaded)
 		return
 	}
 	require.False(f.t, v.Duplicate)
@@ -606,7 +607,7 @@ func (f *idFixture) send(txn *kv.Txn) {
 	f.model.expire(last+1, f.m.time)
 }
 
-func (f *idFixture) rejected(v Evaluation, code problem.Code) {
+func (f *dedupFixture) requireRejected(v Evaluation, code problem.Code) {
 	f.t.Helper()
 	require.Equal(f.t, code, problem.CodeOf(v.Err))
 	require.False(f.t, v.Recorded || v.Duplicate)

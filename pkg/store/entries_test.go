@@ -10,9 +10,9 @@ import (
 	"understudy.example/pkg/kv"
 )
 
-func TestPackedEntriesAreWhatTheyWere(t *testing.T) {
+func TestPack_RoundTrips(t *testing.T) {
 	for _, e := range []kv.Entry{
-		{Key: "k", Mod: 7}, // a deletion
+		{Key: "k", Mod: 7}, // a tombstone
 		{Key: "k", Value: "", Create: 2, Mod: 2, Version: 1},
 		{Key: strings.Repeat("\xff", kv.MaxKey), Value: strings.Repeat("v", kv.MaxValue), Create: 1, Mod: math.MaxUint64, Version: math.MaxUint64, Lease: kv.MaxLeaseID},
 	} {
@@ -23,6 +23,6 @@ func TestPackedEntriesAreWhatTheyWere(t *testing.T) {
 		require.Equal(t, e.Deleted(), p.deleted())
 		require.Equal(t, e.Key, packedKey(e.Key).key())
 	}
-	require.Empty(t, packedKey("").key(), "the race detector checks that it does not point behind its object")
+	require.Empty(t, packedKey("").key(), "the race detector checks that it does not point past its allocation")
 	require.Nil(t, (*packed)(nil).entry())
 }

@@ -16,9 +16,9 @@ import (
 	"understudy.example/pkg/problem"
 )
 
-// All conditions, nested ones too, see the state before the transaction. Reads see the
-// effects of earlier operations.
-func TestConditionsSeeTheStateBeforeAndReadsTheStateSoFar(t *testing.T) {
+// All conditions, including nested ones, see the state before the transaction. Reads see the effects of earlier
+// operations.
+func TestTxn_ConditionsSeeInitialState(t *testing.T) {
 	m := NewMap()
 	write(t, m, put("a", "1"))
 	nested := func(c kv.Cond) kv.Op {
@@ -38,7 +38,7 @@ func TestConditionsSeeTheStateBeforeAndReadsTheStateSoFar(t *testing.T) {
 		{Count: 1, Entries: b},
 		{Txn: &kv.Outcome{Succeeded: true, Ops: []kv.OpResult{{}, {Count: 1, Entries: b}}}},
 		{Count: 1},
-		{Txn: &kv.Outcome{}}, // a existed before, but not any more
+		{Txn: &kv.Outcome{}}, // a existed before the transaction, and is now deleted
 	}}, v.Outcome)
 	require.Equal(t, kv.Revision(3), v.Revision, "one revision for all of it")
 	var keys []string
@@ -48,8 +48,8 @@ func TestConditionsSeeTheStateBeforeAndReadsTheStateSoFar(t *testing.T) {
 	require.Equal(t, []string{"b", "else", "then"}, keys)
 }
 
-// A transaction that reads a revision which is not kept is refused, if it comes to this read.
-func TestTransactionsThatReadEarlierRevisions(t *testing.T) {
+// Reading an unavailable revision fails the transaction only if that branch is executed.
+func TestTxn_HistoricalReads(t *testing.T) {
 	m := NewMap()
 	write(t, m, put("a", "1"))
 	write(t, m, put("a", "2"))
@@ -57,30 +57,30 @@ func TestTransactionsThatReadEarlierRevisions(t *testing.T) {
 	for at, code := range map[kv.Revision]problem.Code{1: problem.Compacted, 2: "", 3: "", 4: problem.FutureRevision} {
 		read := get("a")
 		read.At = at
-		nested := kv.Op{Kind: kv.OpTxn, Txn: do(read)}
+		nested := kv.Op{Kind: kv.OpTxn, Txn: newTxn(read)}
 		for _, ops := range [][]kv.Op{{read}, {nested}, {put("b", "1"), nested}} {
 			if len(ops) == 1 {
-				_, err := m.ReadView().Read(do(ops...))
+				_, err := m.ReadView().Read(newTxn(ops...))
 				require.Equal(t, code, problem.CodeOf(err))
 			}
 			if code != "" {
-				require.Equal(t, code, problem.CodeOf(execute(t, m, do(ops...)).Err))
+				require.Equal(t, code, problem.CodeOf(execute(t, m, newTxn(ops...)).Err))
 			}
 			v := execute(t, m, &kv.Txn{If: []kv.Cond{kv.Exists("x")}, Then: ops})
-			require.NoError(t, v.Err, "it does not come to the read")
+			require.NoError(t, v.Err, "the read is not executed")
 		}
 	}
 	require.Equal(t, kv.Revision(3), m.Revision())
 }
 
-func TestProfileRefusesKeys(t *testing.T) {
+func TestProfile_RejectsReadOnlyKeys(t *testing.T) {
 	allow := `{"initial": {"id": "1", "name": "Ada", "born": "1815"}, "read_only": ["id", "secret"]}`
 	reject := `{"initial": {"id": "1", "name": "Ada", "born": "1815"}, "read_only": ["id"], "other_keys": "refuse"}`
-	nested := kv.Op{Kind: kv.OpTxn, Txn: do(put("id", "2"))}
+	nested := kv.Op{Kind: kv.OpTxn, Txn: newTxn(put("id", "2"))}
 	for name, tc := range map[string]struct {
 		profile  string
 		ops      []kv.Op
-		rejected []string // parts of the message; empty: accepted
+		rejected []string // substrings of the error; empty if accepted
 	}{
 		"initial key":              {allow, []kv.Op{put("name", "x")}, nil},
 		"other key":                {allow, []kv.Op{put("new", "x")}, nil},
@@ -89,7 +89,7 @@ func TestProfileRefusesKeys(t *testing.T) {
 		"read-only, not initial":   {allow, []kv.Op{put("secret", "2")}, []string{`key "secret"`}},
 		"delete of read-only":      {allow, []kv.Op{del("id")}, []string{`key "id"`}},
 		"nested":                   {allow, []kv.Op{nested}, []string{`key "id"`}},
-		"range with read-only":     {allow, []kv.Op{everything(kv.OpDelete)}, []string{`key "id"`}},
+		"range with read-only":     {allow, []kv.Op{allKeys(kv.OpDelete)}, []string{`key "id"`}},
 		"range without":            {allow, []kv.Op{{Kind: kv.OpDelete, Key: "j", End: kv.NoEnd}}, nil},
 		"several":                  {reject, []kv.Op{put("id", "2"), put("x", "y"), put("name", "z")}, []string{`keys "id", "x" cannot be updated`, `the updatable keys are "born", "name"`}},
 		"refuse: initial key":      {reject, []kv.Op{put("name", "x"), del("born")}, nil},
@@ -101,7 +101,7 @@ func TestProfileRefusesKeys(t *testing.T) {
 			err := m.ApplyProfile(at(1, 1), []byte(tc.profile))
 			require.NoError(t, err)
 			before := contents(&m.state)
-			v := execute(t, m, do(tc.ops...))
+			v := execute(t, m, newTxn(tc.ops...))
 			if tc.rejected == nil {
 				require.NoError(t, v.Err)
 				require.True(t, v.Recorded)
@@ -121,7 +121,7 @@ func TestLimitBytes(t *testing.T) {
 	m := NewMap()
 	write(t, m, put("a", "12345"), put("b", "12345"))
 	m.LimitBytes(m.Bytes() + entrySize(1, 5))
-	all := everything(kv.OpDelete)
+	all := allKeys(kv.OpDelete)
 	for name, tc := range map[string]struct {
 		ops []kv.Op
 		ok  bool
@@ -138,7 +138,7 @@ func TestLimitBytes(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			m := m.ReadView().Map(m.maxBytes)
 			before := contents(&m.state)
-			v := execute(t, m, do(tc.ops...))
+			v := execute(t, m, newTxn(tc.ops...))
 			if tc.ok {
 				require.NoError(t, v.Err)
 				return
@@ -150,18 +150,17 @@ func TestLimitBytes(t *testing.T) {
 	}
 	m.LimitBytes(1)
 	write(t, m, put("a", "1")) // a map above the limit can shrink
-	require.Equal(t, problem.OutOfMemory, problem.CodeOf(execute(t, m, do(put("a", "123456"))).Err))
+	require.Equal(t, problem.OutOfMemory, problem.CodeOf(execute(t, m, newTxn(put("a", "123456"))).Err))
 }
 
-// The limit applies to all reads of a transaction together, and is checked before
-// anything changes.
-func TestReadsOfATransactionAreBounded(t *testing.T) {
+// The limit applies to the sum of a transaction's reads, and is checked before any change is made.
+func TestTxn_BoundsResultSize(t *testing.T) {
 	m := NewMap()
 	for _, key := range []string{"1", "2", "3", "4", "5", "6", "7"} {
 		write(t, m, put(key, strings.Repeat("v", 1<<20)))
 	}
-	all := everything(kv.OpRange)
-	prev := everything(kv.OpDelete)
+	all := allKeys(kv.OpRange)
+	prev := allKeys(kv.OpDelete)
 	prev.Prev = true
 	rest := MaxRead - 7*(1+(1<<20)+kv.EntryCost) - (1 + kv.EntryCost)
 	for name, tc := range map[string]struct {
@@ -171,7 +170,7 @@ func TestReadsOfATransactionAreBounded(t *testing.T) {
 		"as much as fits":      {[]kv.Op{put("8", strings.Repeat("v", rest)), all}, true},
 		"with what is written": {[]kv.Op{put("8", strings.Repeat("v", rest+1)), all}, false},
 		"several reads":        {[]kv.Op{put("x", ""), all, get("1"), get("2")}, false},
-		"nested":               {[]kv.Op{put("x", ""), all, {Kind: kv.OpTxn, Txn: do(all)}}, false},
+		"nested":               {[]kv.Op{put("x", ""), all, {Kind: kv.OpTxn, Txn: newTxn(all)}}, false},
 		"what was deleted":     {[]kv.Op{all, prev}, false},
 		"not what is left":     {[]kv.Op{prev, all}, true},
 		"with limits":          {[]kv.Op{put("x", ""), {Kind: kv.OpRange, End: kv.NoEnd, Limit: 3}, {Kind: kv.OpRange, End: kv.NoEnd, Limit: 4}}, true},
@@ -179,7 +178,7 @@ func TestReadsOfATransactionAreBounded(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			m := m.ReadView().Map(m.maxBytes)
 			before, revision := m.Len(), m.Revision()
-			txn := do(tc.ops...)
+			txn := newTxn(tc.ops...)
 			txn.ID = kv.ID{Key: "mine"}
 			v := execute(t, m, txn)
 			if tc.ok {
@@ -192,18 +191,18 @@ func TestReadsOfATransactionAreBounded(t *testing.T) {
 			require.Equal(t, revision, m.Revision())
 			v = execute(t, m, txn)
 			require.True(t, v.Duplicate)
-			require.Equal(t, problem.TooLarge, problem.CodeOf(v.Err), "a late copy is refused as well")
+			require.Equal(t, problem.TooLarge, problem.CodeOf(v.Err), "a retry is rejected as well")
 		})
 	}
-	_, err := m.ReadView().Read(do(all, get("1"), get("2")))
+	_, err := m.ReadView().Read(newTxn(all, get("1"), get("2")))
 	require.Equal(t, problem.TooLarge, problem.CodeOf(err))
-	_, err = m.ReadView().Read(do(all))
+	_, err = m.ReadView().Read(newTxn(all))
 	require.NoError(t, err)
-	_, err = m.ReadView().Read(do(put("x", "")))
+	_, err = m.ReadView().Read(newTxn(put("x", "")))
 	require.Equal(t, problem.BadRequest, problem.CodeOf(err))
 }
 
-func TestFirstProfileBringsItsEntries(t *testing.T) {
+func TestProfile_FirstWritesInitialEntries(t *testing.T) {
 	m := NewMap()
 	write(t, m, put("name", "kept"))
 	err := m.ApplyProfile(at(1, 2), []byte(`{"initial": 1}`))
@@ -220,8 +219,8 @@ func TestFirstProfileBringsItsEntries(t *testing.T) {
 	require.True(t, m.Profile().Updatable("id"))
 }
 
-// A small request with many ranges would keep all others waiting for minutes.
-func TestConditionsOnTooManyKeys(t *testing.T) {
+// Without a work limit, a small request with many ranges would block all others for minutes.
+func TestTxn_RejectsConditionsOnTooManyKeys(t *testing.T) {
 	m := NewMap()
 	const keys = 10_000
 	ops := make([]kv.Op, keys)
@@ -234,7 +233,7 @@ func TestConditionsOnTooManyKeys(t *testing.T) {
 		conditions[i] = kv.Cond{End: kv.NoEnd, Target: kv.TargetVersion, Numbers: []uint64{1}}
 	}
 	require.NoError(t, execute(t, m, &kv.Txn{If: conditions, Then: []kv.Op{put("0", "")}}).Err)
-	write(t, m, del("0"), put("new", "")) // all are at their first version again
+	write(t, m, del("0"), put("new", "")) // all keys are at version 1 again
 	for range 50_000 {
 		conditions = append(conditions, conditions[0])
 	}
@@ -244,8 +243,8 @@ func TestConditionsOnTooManyKeys(t *testing.T) {
 	require.Equal(t, problem.TooLarge, problem.CodeOf(err))
 }
 
-// So would many deletions in a map with a profile, which looks for keys that cannot be deleted.
-func TestDeletionsOfTooManyKeys(t *testing.T) {
+// Range deletions also need a work limit, because a map with a profile scans each range for read-only keys.
+func TestTxn_RejectsDeletionOfTooManyKeys(t *testing.T) {
 	m := NewMap()
 	require.NoError(t, m.ApplyProfile(at(1, 1), []byte(`{"initial": {"k": ""}, "read_only": ["k"]}`)))
 	ops := make([]kv.Op, 10_000)
@@ -254,12 +253,12 @@ func TestDeletionsOfTooManyKeys(t *testing.T) {
 	}
 	write(t, m, ops...)
 	deletion := kv.Op{Kind: kv.OpDelete, Key: "0", End: "a"}
-	require.NoError(t, execute(t, m, do(slices.Repeat([]kv.Op{deletion}, 10)...)).Err)
+	require.NoError(t, execute(t, m, newTxn(slices.Repeat([]kv.Op{deletion}, 10)...)).Err)
 	write(t, m, ops...)
-	require.Equal(t, problem.TooLarge, problem.CodeOf(execute(t, m, do(slices.Repeat([]kv.Op{deletion}, 50_000)...)).Err))
+	require.Equal(t, problem.TooLarge, problem.CodeOf(execute(t, m, newTxn(slices.Repeat([]kv.Op{deletion}, 50_000)...)).Err))
 }
 
-// mapModel is a simple model of transactions.
+// mapModel is a reference model of transaction execution.
 type mapModel struct {
 	entries  map[string]kv.Entry
 	revision kv.Revision
@@ -274,7 +273,7 @@ func within(entries map[string]kv.Entry, key, end string) (found []*kv.Entry) {
 	return found
 }
 
-// execute executes a transaction and returns what it changed.
+// execute applies t and returns the changed entries.
 func (m *mapModel) execute(t *kv.Txn) (out kv.Outcome, changed []*kv.Entry) {
 	before := maps.Clone(m.entries)
 	out = m.branch(t, before, &changed)
@@ -297,13 +296,13 @@ func (m *mapModel) branch(t *kv.Txn, before map[string]kv.Entry, changed *[]*kv.
 			}
 		}
 	}
-	tells := false
+	hasResults := false
 	for i := range ops {
 		r := m.op(&ops[i], before, changed)
-		tells = tells || r.Count > 0 || r.Entries != nil || r.Txn != nil
+		hasResults = hasResults || r.Count > 0 || r.Entries != nil || r.Txn != nil
 		out.Ops = append(out.Ops, r)
 	}
-	if !tells {
+	if !hasResults {
 		out.Ops = nil
 	}
 	return out
@@ -345,17 +344,17 @@ func (m *mapModel) op(op *kv.Op, before map[string]kv.Entry, changed *[]*kv.Entr
 	return r
 }
 
-// maker creates random transactions on a few keys.
-type maker struct {
+// txnGenerator generates random transactions on a small key space.
+type txnGenerator struct {
 	*rand.Rand
 	revision kv.Revision
 }
 
-func (m maker) span() (key, end string) {
-	key = fmt.Sprintf("k%02d", m.IntN(30))
-	switch m.IntN(6) {
+func (g txnGenerator) span() (key, end string) {
+	key = fmt.Sprintf("k%02d", g.IntN(30))
+	switch g.IntN(6) {
 	case 0:
-		return key, fmt.Sprintf("%s%d", key, m.IntN(9))
+		return key, fmt.Sprintf("%s%d", key, g.IntN(9))
 	case 1:
 		return key, kv.PrefixEnd(key[:2])
 	case 2:
@@ -364,38 +363,38 @@ func (m maker) span() (key, end string) {
 	return key, ""
 }
 
-func (m maker) txn(depth int) *kv.Txn {
+func (g txnGenerator) txn(depth int) *kv.Txn {
 	t := new(kv.Txn)
-	for range m.IntN(3) {
-		c := kv.Cond{Target: kv.Target(m.IntN(4)), Is: kv.Relation(m.IntN(4)), Value: fmt.Sprint(m.IntN(100))}
-		c.Key, c.End = m.span()
+	for range g.IntN(3) {
+		c := kv.Cond{Target: kv.Target(g.IntN(4)), Is: kv.Relation(g.IntN(4)), Value: fmt.Sprint(g.IntN(100))}
+		c.Key, c.End = g.span()
 		if c.Target != kv.TargetValue {
-			c.Value, c.Numbers = "", []uint64{uint64(m.IntN(2)) * m.Uint64N(uint64(m.revision)+2)}
+			c.Value, c.Numbers = "", []uint64{uint64(g.IntN(2)) * g.Uint64N(uint64(g.revision)+2)}
 		}
 		t.If = append(t.If, c)
 	}
-	t.Then, t.Else = m.ops(depth), m.ops(depth)
+	t.Then, t.Else = g.ops(depth), g.ops(depth)
 	return t
 }
 
-func (m maker) ops(depth int) (ops []kv.Op) {
-	for range m.IntN(4) {
-		op := kv.Op{Kind: kv.OpKind(1 + m.IntN(4)), Prev: m.IntN(3) == 0}
-		op.Key, op.End = m.span()
+func (g txnGenerator) ops(depth int) (ops []kv.Op) {
+	for range g.IntN(4) {
+		op := kv.Op{Kind: kv.OpKind(1 + g.IntN(4)), Prev: g.IntN(3) == 0}
+		op.Key, op.End = g.span()
 		switch op.Kind {
 		case kv.OpPut:
-			op.End, op.Value = "", fmt.Sprint(m.IntN(100))
+			op.End, op.Value = "", fmt.Sprint(g.IntN(100))
 		case kv.OpDelete:
-			if m.IntN(4) > 0 {
+			if g.IntN(4) > 0 {
 				op.End = ""
 			}
 		case kv.OpRange:
-			op.Prev, op.Limit = false, m.IntN(5)
+			op.Prev, op.Limit = false, g.IntN(5)
 		case kv.OpTxn:
 			if depth == 3 {
 				continue
 			}
-			op = kv.Op{Kind: kv.OpTxn, Txn: m.txn(depth + 1)}
+			op = kv.Op{Kind: kv.OpTxn, Txn: g.txn(depth + 1)}
 		case kv.OpGrant, kv.OpRevoke, kv.OpCompact, kv.OpRestore:
 		}
 		ops = append(ops, op)
@@ -403,18 +402,17 @@ func (m maker) ops(depth int) (ops []kv.Op) {
 	return ops
 }
 
-// TestTransactionsAgainstAModel executes random transactions, and compares every answer
-// and every state with the model. A second map applies the records, and is sometimes
-// replaced by its snapshot. It must always have exactly the same state.
-func TestTransactionsAgainstAModel(t *testing.T) {
+// TestTxn_MatchesReferenceModel executes random transactions and compares every response and state with the model. A
+// second map applies the records and is periodically reloaded from its snapshot. Its state must remain identical.
+func TestTxn_MatchesReferenceModel(t *testing.T) {
 	type responded struct {
 		txn *kv.Txn
 		v   Evaluation
 	}
 	for seed := range uint64(5) {
-		r, m, other := maker{rand.New(rand.NewPCG(seed, 3)), kv.Empty}, NewMap(), NewMap()
+		r, m, other := txnGenerator{rand.New(rand.NewPCG(seed, 3)), kv.Empty}, NewMap(), NewMap()
 		model := &mapModel{entries: map[string]kv.Entry{}, revision: kv.Empty}
-		write(t, m, del("absent")) // no record
+		write(t, m, del("absent")) // produces no record
 		for _, m := range []*Map{m, other} {
 			err := m.ApplyEpochStart(at(1, 1), nil)
 			require.NoError(t, err)
@@ -429,7 +427,7 @@ func TestTransactionsAgainstAModel(t *testing.T) {
 			pos := at(1, m.position.Seq+1)
 			v, payload, err := m.Execute(txn, pos, int64(n), nil)
 			require.NoError(t, err)
-			require.LessOrEqual(t, len(payload), txn.Size()+128, "the journal has room for that much")
+			require.LessOrEqual(t, len(payload), txn.Size()+128, "must fit the journal's size bound")
 			before := model.revision
 			out, changed := model.execute(txn)
 			require.Equal(t, out, v.Outcome)
@@ -457,7 +455,7 @@ func TestTransactionsAgainstAModel(t *testing.T) {
 	}
 }
 
-// changedAfter returns the entries after the changes since a revision.
+// changedAfter returns the entries written after revision at.
 func changedAfter(m *Map, at kv.Revision) (all []*kv.Entry) {
 	m.history.ascend(func(c change) bool {
 		if c.revision() > at {
@@ -476,8 +474,8 @@ func byKey(s *state) map[string]kv.Entry {
 	return all
 }
 
-// A transaction that did something, and is not committed yet, has an unknown outcome.
-func TestWhatWrites(t *testing.T) {
+// Wrote matters because an uncommitted transaction that had an effect has an unknown outcome.
+func TestEvaluation_Wrote(t *testing.T) {
 	m := NewMap()
 	for _, tc := range []struct {
 		op    kv.Op
@@ -492,7 +490,7 @@ func TestWhatWrites(t *testing.T) {
 		{kv.Op{Kind: kv.OpCompact, At: 2}, true},
 		{kv.Op{Kind: kv.OpCompact, At: 2}, false},
 	} {
-		v := execute(t, m, do(tc.op))
+		v := execute(t, m, newTxn(tc.op))
 		require.Equal(t, tc.wrote, v.Wrote(), "%+v", tc.op)
 	}
 }

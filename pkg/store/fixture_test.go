@@ -22,12 +22,12 @@ func del(key string) kv.Op { return kv.Op{Kind: kv.OpDelete, Key: key} }
 
 func get(key string) kv.Op { return kv.Op{Kind: kv.OpRange, Key: key} }
 
-// everything returns an operation on all keys.
-func everything(kind kv.OpKind) kv.Op { return kv.Op{Kind: kind, End: kv.NoEnd} }
+// allKeys returns an operation on all keys.
+func allKeys(kind kv.OpKind) kv.Op { return kv.Op{Kind: kind, End: kv.NoEnd} }
 
-func do(ops ...kv.Op) *kv.Txn { return &kv.Txn{Then: ops} }
+func newTxn(ops ...kv.Op) *kv.Txn { return &kv.Txn{Then: ops} }
 
-// execute runs a transaction as the next record. Its time is its seq.
+// execute runs txn as the next record, using its seq as the time.
 func execute(t testing.TB, m *Map, txn *kv.Txn) Evaluation {
 	t.Helper()
 	require.NoError(t, txn.Check())
@@ -37,13 +37,13 @@ func execute(t testing.TB, m *Map, txn *kv.Txn) Evaluation {
 	return v
 }
 
-// write executes operations that must be accepted.
+// write executes ops and requires success.
 func write(t testing.TB, m *Map, ops ...kv.Op) {
 	t.Helper()
-	require.NoError(t, execute(t, m, do(ops...)).Err)
+	require.NoError(t, execute(t, m, newTxn(ops...)).Err)
 }
 
-// contents returns the entries of a state in order.
+// contents returns the entries of s in key order.
 func contents(s *state) (all []kv.Entry) {
 	s.tree.Scan(func(p *packed) bool {
 		all = append(all, p.unpack())
@@ -54,7 +54,7 @@ func contents(s *state) (all []kv.Entry) {
 
 func grant(id kv.LeaseID) kv.Op { return kv.Op{Kind: kv.OpGrant, Lease: id, TTL: time.Minute} }
 
-// read returns the entries of an answer.
+// read returns the entries from all pages of res.
 func read(t *testing.T, res *kv.RangeResult) (all []kv.Entry) {
 	for {
 		entries, err := res.Next(t.Context())
@@ -68,7 +68,7 @@ func read(t *testing.T, res *kv.RangeResult) (all []kv.Entry) {
 	}
 }
 
-func decoded(t *testing.T, m *Map) *Map {
+func reload(t *testing.T, m *Map) *Map {
 	got, err := DecodeMap(bytes.NewReader(encode(t, m.ReadView())))
 	require.NoError(t, err)
 	return got

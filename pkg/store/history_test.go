@@ -13,7 +13,7 @@ import (
 	"understudy.example/pkg/problem"
 )
 
-func TestRevisionsThatCannotBeRead(t *testing.T) {
+func TestHistory_RejectsUnavailableRevisions(t *testing.T) {
 	m := NewMap()
 	write(t, m, put("a", "1"))
 	write(t, m, put("a", "2"))
@@ -23,11 +23,11 @@ func TestRevisionsThatCannotBeRead(t *testing.T) {
 		require.Equal(t, code, problem.CodeOf(err))
 	}
 	for _, at := range []kv.Revision{3, 4} {
-		require.Error(t, execute(t, m, do(kv.Op{Kind: kv.OpCompact, At: at})).Err)
+		require.Error(t, execute(t, m, newTxn(kv.Op{Kind: kv.OpCompact, At: at})).Err)
 	}
 }
 
-func TestTheHistoryGivesMemoryBack(t *testing.T) {
+func TestCompact_ReducesHistorySize(t *testing.T) {
 	m := NewMap()
 	for i := range 1000 {
 		write(t, m, put("k", fmt.Sprint(i)))
@@ -42,8 +42,8 @@ func TestTheHistoryGivesMemoryBack(t *testing.T) {
 	require.Less(t, left, int64(2*(entryOverhead+20)))
 }
 
-// So it does where a few changes take all of it.
-func TestTheHistoryOfLargeValuesGivesMemoryBack(t *testing.T) {
+// Compaction also frees memory when a few large changes account for all of it.
+func TestCompact_ReducesHistoryOfLargeValues(t *testing.T) {
 	m := NewMap()
 	for range 20 {
 		write(t, m, put("k", strings.Repeat("x", kv.MaxValue)))
@@ -55,8 +55,8 @@ func TestTheHistoryOfLargeValuesGivesMemoryBack(t *testing.T) {
 	require.Less(t, left, int64(3*kv.MaxValue))
 }
 
-// What a compaction forgets takes no memory any more, wherever in a run of changes it ends.
-func TestACompactionFreesMemory(t *testing.T) {
+// Compacted values are garbage collected, wherever in a run of changes the compaction ends.
+func TestCompact_ReleasesValues(t *testing.T) {
 	m := NewMap()
 	var values []weak.Pointer[packed]
 	for i := range 2*runChanges + runChanges/2 {
@@ -69,7 +69,7 @@ func TestACompactionFreesMemory(t *testing.T) {
 		runtime.GC()
 		for i, v := range values {
 			revision := kv.Revision(i + 2)
-			// The value before a revision is still shown to watches that begin with it.
+			// The value preceding a revision is retained for watches that start at that revision.
 			require.Equal(t, revision+1 >= at, v.Value() != nil, "revision %s after a compaction at %s", revision, at)
 		}
 	}

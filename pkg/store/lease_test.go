@@ -12,48 +12,48 @@ import (
 	"understudy.example/pkg/testkit/testsize"
 )
 
-// putFor returns a put of a key that ends after a minute.
-func putFor(key string) kv.Op { return kv.Op{Kind: kv.OpPut, Key: key, TTL: time.Minute} }
+// putWithTTL returns a put with a TTL of one minute.
+func putWithTTL(key string) kv.Op { return kv.Op{Kind: kv.OpPut, Key: key, TTL: time.Minute} }
 
-// A map takes MaxLeases leases. At the limit, a key that ends can still be written again.
-func TestLimitOfLeases(t *testing.T) {
+// A map holds at most MaxLeases leases. At the limit, an expiring key can still be overwritten.
+func TestLease_EnforcesLimit(t *testing.T) {
 	testsize.FullOnly(t)
 	m := NewMap()
 	grant := kv.Op{Kind: kv.OpGrant, TTL: time.Minute}
 	many := make([]kv.Op, 0, MaxLeases+1)
 	for i := range cap(many) {
-		many = append(many, putFor(fmt.Sprint(i)))
+		many = append(many, putWithTTL(fmt.Sprint(i)))
 	}
-	require.NoError(t, execute(t, m, do(many[:MaxLeases/2]...)).Err)
-	require.Equal(t, problem.OutOfMemory, problem.CodeOf(execute(t, m, do(many[MaxLeases/2:]...)).Err), "all of one transaction count")
-	require.NoError(t, execute(t, m, do(many[MaxLeases/2:MaxLeases-2]...)).Err)
-	require.Equal(t, problem.OutOfMemory, problem.CodeOf(execute(t, m, do(putFor("a"), putFor("b"), putFor("c"))).Err))
-	require.NoError(t, execute(t, m, do(grant)).Err, "one below")
-	require.NoError(t, execute(t, m, do(putFor("last"))).Err)
+	require.NoError(t, execute(t, m, newTxn(many[:MaxLeases/2]...)).Err)
+	require.Equal(t, problem.OutOfMemory, problem.CodeOf(execute(t, m, newTxn(many[MaxLeases/2:]...)).Err), "all leases in a transaction count")
+	require.NoError(t, execute(t, m, newTxn(many[MaxLeases/2:MaxLeases-2]...)).Err)
+	require.Equal(t, problem.OutOfMemory, problem.CodeOf(execute(t, m, newTxn(putWithTTL("a"), putWithTTL("b"), putWithTTL("c"))).Err))
+	require.NoError(t, execute(t, m, newTxn(grant)).Err, "one below")
+	require.NoError(t, execute(t, m, newTxn(putWithTTL("last"))).Err)
 	require.Equal(t, MaxLeases, m.LeaseCount())
 
-	err := execute(t, m, do(grant)).Err
+	err := execute(t, m, newTxn(grant)).Err
 	require.Equal(t, problem.OutOfMemory, problem.CodeOf(err))
 	require.ErrorContains(t, err, "limit 200000")
-	require.Equal(t, problem.OutOfMemory, problem.CodeOf(execute(t, m, do(putFor("new"))).Err))
-	require.NoError(t, execute(t, m, do(putFor("last"))).Err, "the key had a time before")
-	require.NoError(t, execute(t, m, do(putFor("last"), putFor("0"))).Err)
-	require.Equal(t, problem.OutOfMemory, problem.CodeOf(execute(t, m, do(putFor("last"), putFor("new"))).Err))
+	require.Equal(t, problem.OutOfMemory, problem.CodeOf(execute(t, m, newTxn(putWithTTL("new"))).Err))
+	require.NoError(t, execute(t, m, newTxn(putWithTTL("last"))).Err, "the key already had a TTL")
+	require.NoError(t, execute(t, m, newTxn(putWithTTL("last"), putWithTTL("0"))).Err)
+	require.Equal(t, problem.OutOfMemory, problem.CodeOf(execute(t, m, newTxn(putWithTTL("last"), putWithTTL("new"))).Err))
 	require.Equal(t, MaxLeases, m.LeaseCount())
-	require.NoError(t, execute(t, m, do(put("last", ""))).Err, "without a time")
-	require.NoError(t, execute(t, m, do(grant)).Err)
+	require.NoError(t, execute(t, m, newTxn(put("last", ""))).Err, "removes the TTL")
+	require.NoError(t, execute(t, m, newTxn(grant)).Err)
 	require.Equal(t, MaxLeases, m.LeaseCount())
 }
 
-// A lease for one key that another key takes in the same transaction does not end, so it counts.
-func TestNoTransactionExceedsTheLimitOfLeases(t *testing.T) {
+// A per-key lease survives if the same transaction attaches another key to it, so it counts toward the limit.
+func TestLease_LimitCountsReattachedLeases(t *testing.T) {
 	testsize.FullOnly(t)
 	m := NewMap()
 	many := make([]kv.Op, 0, MaxLeases/2)
 	for part := range 2 {
 		many = many[:0]
 		for i := range cap(many) {
-			many = append(many, putFor(fmt.Sprint(part, "-", i)))
+			many = append(many, putWithTTL(fmt.Sprint(part, "-", i)))
 		}
 		write(t, m, many...)
 	}
@@ -61,36 +61,36 @@ func TestNoTransactionExceedsTheLimitOfLeases(t *testing.T) {
 	a, _ := m.ReadView().Get("0-0")
 	b, _ := m.ReadView().Get("0-1")
 	for _, txn := range []*kv.Txn{
-		do(putFor("0-0"), kv.Op{Kind: kv.OpPut, Key: "other", Lease: a.Lease}),
-		do(kv.Op{Kind: kv.OpPut, Key: "other", Lease: a.Lease}, putFor("0-0")),
-		do(putFor("0-0"), putFor("0-1"), kv.Op{Kind: kv.OpPut, Key: "0-2", Lease: b.Lease}, kv.Op{Kind: kv.OpPut, Key: "0-3", Lease: a.Lease}, putFor("new")),
-		do(kv.Op{Kind: kv.OpTxn, Txn: do(kv.Op{Kind: kv.OpPut, Key: "other", Lease: a.Lease})}, putFor("0-0")),
+		newTxn(putWithTTL("0-0"), kv.Op{Kind: kv.OpPut, Key: "other", Lease: a.Lease}),
+		newTxn(kv.Op{Kind: kv.OpPut, Key: "other", Lease: a.Lease}, putWithTTL("0-0")),
+		newTxn(putWithTTL("0-0"), putWithTTL("0-1"), kv.Op{Kind: kv.OpPut, Key: "0-2", Lease: b.Lease}, kv.Op{Kind: kv.OpPut, Key: "0-3", Lease: a.Lease}, putWithTTL("new")),
+		newTxn(kv.Op{Kind: kv.OpTxn, Txn: newTxn(kv.Op{Kind: kv.OpPut, Key: "other", Lease: a.Lease})}, putWithTTL("0-0")),
 	} {
 		v := execute(t, m, txn)
 		require.LessOrEqual(t, m.LeaseCount(), MaxLeases, "%v", v.Err)
 	}
 }
 
-func TestLeasesEndWithTheirKeys(t *testing.T) {
+func TestLease_RevokeDeletesKeys(t *testing.T) {
 	m := NewMap()
 	leased := func(key string, id kv.LeaseID) kv.Op { return kv.Op{Kind: kv.OpPut, Key: key, Value: "v", Lease: id} }
 	write(t, m, grant(7))
-	v := execute(t, m, do(kv.Op{Kind: kv.OpPut, Key: "chosen", TTL: time.Minute}))
+	v := execute(t, m, newTxn(kv.Op{Kind: kv.OpPut, Key: "chosen", TTL: time.Minute}))
 	chosen := v.Outcome.Op(0).Lease.ID
 	require.NotZero(t, chosen)
 	write(t, m, leased("a", 7), leased("b", 7), leased("c", chosen), put("free", ""))
-	write(t, m, leased("b", chosen)) // it belongs to the other one now
+	write(t, m, leased("b", chosen)) // moves b to the other lease
 	write(t, m, kv.Op{Kind: kv.OpPut, Key: "a", Value: "new", KeepLease: true})
 	write(t, m, kv.Op{Kind: kv.OpPut, Key: "free", KeepValue: true, Lease: 7})
 
-	for name, m := range map[string]*Map{"map": m.ReadView().Map(m.maxBytes), "snapshot": decoded(t, m)} {
+	for name, m := range map[string]*Map{"map": m.ReadView().Map(m.maxBytes), "snapshot": reload(t, m)} {
 		l, ok := m.Lease(7, true)
 		require.True(t, ok)
 		require.Equal(t, kv.Lease{ID: 7, TTL: time.Minute, Keys: []string{"a", "free"}}, l, name)
 		e, _ := m.ReadView().Get("a")
 		require.Equal(t, "new", e.Value)
 		before := m.Revision()
-		v := execute(t, m, do(kv.Op{Kind: kv.OpRevoke, Lease: 7}))
+		v := execute(t, m, newTxn(kv.Op{Kind: kv.OpRevoke, Lease: 7}))
 		require.Equal(t, 2, v.Outcome.Op(0).Count)
 		require.Equal(t, before+1, m.Revision())
 		_, exists := m.ReadView().Get("a")
@@ -99,7 +99,7 @@ func TestLeasesEndWithTheirKeys(t *testing.T) {
 		require.True(t, exists)
 		_, ok = m.Lease(7, false)
 		require.False(t, ok)
-		write(t, m, grant(7)) // it begins without keys
+		write(t, m, grant(7)) // the new lease has no keys
 		l, _ = m.Lease(7, true)
 		require.Empty(t, l.Keys)
 	}
@@ -108,7 +108,7 @@ func TestLeasesEndWithTheirKeys(t *testing.T) {
 		problem.LeaseNotFound: leased("x", 8),
 		problem.KeyNotFound:   {Kind: kv.OpPut, Key: "absent", KeepValue: true},
 	} {
-		txn := named(kv.ID{Key: string(code)}, do(op))
+		txn := withID(kv.ID{Key: string(code)}, newTxn(op))
 		require.Equal(t, code, problem.CodeOf(execute(t, m, txn).Err))
 		again := execute(t, m, txn)
 		require.True(t, again.Duplicate)

@@ -12,20 +12,20 @@ import (
 	"understudy.example/pkg/testkit/testsize"
 )
 
-// naiveTimes follows the records about leases in a random history, with a start for each lease.
-type naiveTimes struct {
-	grants map[kv.LeaseID]protocol.Seq // of the unrenewed leases; nil before the first clock record
+// leaseTimeModel is a reference model of lease timing in a random history. It stores a start time per lease.
+type leaseTimeModel struct {
+	grants map[kv.LeaseID]protocol.Seq // unrenewed leases; nil before the first checkpoint
 	starts map[kv.LeaseID]time.Duration
 }
 
-// granted notes the leases that the last transaction of m has granted.
-func (n *naiveTimes) granted(m *Map, a *Applied) {
-	if n.grants == nil {
+// granted records the leases granted by m's last transaction.
+func (ltm *leaseTimeModel) granted(m *Map, a *Applied) {
+	if ltm.grants == nil {
 		return
 	}
 	note := func(id kv.LeaseID, _ LeaseTime) bool {
-		n.grants[id] = m.position.Seq
-		delete(n.starts, id)
+		ltm.grants[id] = m.position.Seq
+		delete(ltm.starts, id)
 		return true
 	}
 	if a.Swapped {
@@ -36,11 +36,11 @@ func (n *naiveTimes) granted(m *Map, a *Applied) {
 	}
 }
 
-func (n *naiveTimes) require(t require.TestingT, s *state) {
+func (ltm *leaseTimeModel) require(t require.TestingT, s *state) {
 	unrenewed := 0
 	s.Leases(func(id kv.LeaseID, l LeaseTime) bool {
-		start, started := n.starts[id]
-		require.Equal(t, LeaseTime{l.TTL, l.Final, n.grants[id] != 0, started, start}, l, "lease %d", id)
+		start, started := ltm.starts[id]
+		require.Equal(t, LeaseTime{l.TTL, l.Final, ltm.grants[id] != 0, started, start}, l, "lease %d", id)
 		if l.Unrenewed {
 			unrenewed++
 		}
@@ -49,8 +49,8 @@ func (n *naiveTimes) require(t require.TestingT, s *state) {
 	require.Equal(t, unrenewed, s.leases.unrenewed)
 }
 
-// leaseRecord applies a clock record or a renewal record at both replicas.
-func (f *fixture) leaseRecord(pos protocol.Position) {
+// leaseRecord applies a lease checkpoint or a renewal to both replicas.
+func (f *historyFixture) leaseRecord(pos protocol.Position) {
 	n, revision := &f.times, f.m.revision
 	apply, payload := (*Map).ApplyRenewal, []byte(nil)
 	if id := f.lease(); f.IntN(3) == 0 {
@@ -77,33 +77,33 @@ func (f *fixture) leaseRecord(pos protocol.Position) {
 	}
 }
 
-// recordClock applies a clock record after which all grants count.
-func recordClock(t testing.TB, m *Map, elapsed time.Duration) {
+// applyCheckpoint applies a lease checkpoint that starts the TTL of all granted leases.
+func applyCheckpoint(t testing.TB, m *Map, elapsed time.Duration) {
 	t.Helper()
 	payload := AppendLeaseClock(nil, LeaseCheckpoint{elapsed, elapsed + 1, m.position.Seq})
 	require.NoError(t, m.ApplyLeaseClock(at(1, m.position.Seq+1), payload))
 }
 
-// Until the first clock record, a snapshot has the format that programs of level 0 read.
-func TestOnlyAClockRecordChangesTheFormat(t *testing.T) {
+// Until the first lease checkpoint, snapshots use the format that feature level 0 can read.
+func TestLeaseCheckpoint_UpgradesSnapshotFormat(t *testing.T) {
 	m := NewMap()
 	write(t, m, grant(1))
 	require.EqualValues(t, stateFormat, encode(t, m.ReadView())[2])
-	recordClock(t, m, time.Hour)
+	applyCheckpoint(t, m, time.Hour)
 	require.EqualValues(t, clockFormat, encode(t, m.ReadView())[2])
-	require.Equal(t, time.Hour, decoded(t, m).LeaseClock())
+	require.Equal(t, time.Hour, reload(t, m).LeaseClock())
 	require.False(t, m.HasUnrenewedLease(), "the lease may have been renewed without a record")
 }
 
-func TestWhenAClockRecordIsNeeded(t *testing.T) {
+func TestLeaseCheckpoint_WhenNeeded(t *testing.T) {
 	m := NewMap()
 	ends := kv.Op{Kind: kv.OpPut, Key: "k", TTL: time.Hour}
-	require.False(t, m.NeedsFirstCheckpoint(do(put("k", "v"))))
-	for _, txn := range []*kv.Txn{do(grant(1)), do(ends), {Else: []kv.Op{{Kind: kv.OpTxn, Txn: do(ends)}}}} {
+	require.False(t, m.NeedsFirstCheckpoint(newTxn(put("k", "v"))))
+	for _, txn := range []*kv.Txn{newTxn(grant(1)), newTxn(ends), {Else: []kv.Op{{Kind: kv.OpTxn, Txn: newTxn(ends)}}}} {
 		require.True(t, m.NeedsFirstCheckpoint(txn))
 	}
 
-	step := func(r kv.Restore) *kv.Txn { r.ID, r.Revision = 1, 1; return do(r.Op()) }
+	step := func(r kv.Restore) *kv.Txn { r.ID, r.Revision = 1, 1; return newTxn(r.Op()) }
 	require.NoError(t, m.ApplyEpochStart(at(1, 1), nil))
 	require.NoError(t, execute(t, m, step(kv.Restore{Step: kv.StepBegin})).Err)
 	require.False(t, m.NeedsFirstCheckpoint(step(kv.Restore{Step: kv.StepSwap})))
@@ -111,22 +111,23 @@ func TestWhenAClockRecordIsNeeded(t *testing.T) {
 	require.NoError(t, execute(t, m, step(kv.Restore{Step: kv.StepAdd, Entries: []kv.BackupEntry{saved}})).Err)
 	require.True(t, m.NeedsFirstCheckpoint(step(kv.Restore{Step: kv.StepSwap})))
 
-	recordClock(t, m, time.Hour)
-	require.False(t, m.NeedsFirstCheckpoint(do(ends)))
+	applyCheckpoint(t, m, time.Hour)
+	require.False(t, m.NeedsFirstCheckpoint(newTxn(ends)))
 	require.False(t, m.IsCheckpointDue(2*time.Hour))
 	require.NoError(t, execute(t, m, step(kv.Restore{Step: kv.StepSwap})).Err)
-	require.Equal(t, LeaseTime{TTL: time.Hour, Unrenewed: true}, m.LeaseTime(7), "it has its full time")
+	require.Equal(t, LeaseTime{TTL: time.Hour, Unrenewed: true}, m.LeaseTime(7), "the lease has its full TTL")
 	require.False(t, m.IsCheckpointDue(time.Hour+LeaseCheckpointInterval-1))
 	require.True(t, m.IsCheckpointDue(time.Hour+LeaseCheckpointInterval))
 }
 
-// The starts take no more memory with each minute. Maps from one view do not change each other's starts.
-func TestTheStartsOfLeasesAreBounded(t *testing.T) {
+// The list of start times does not grow with each checkpoint, and is not shared between maps created from the same read
+// view.
+func TestLeaseCheckpoint_BoundsStartTimes(t *testing.T) {
 	m := NewMap()
-	recordClock(t, m, 0)
+	applyCheckpoint(t, m, 0)
 	write(t, m, grant(1))
 	for i := range 100 {
-		recordClock(t, m, time.Duration(1+i)*time.Minute)
+		applyCheckpoint(t, m, time.Duration(1+i)*time.Minute)
 		require.LessOrEqual(t, len(m.clock.starts), 3)
 	}
 	require.Equal(t, time.Minute+1, m.LeaseTime(1).Start)
@@ -134,12 +135,12 @@ func TestTheStartsOfLeasesAreBounded(t *testing.T) {
 	write(t, m, grant(2))
 	m.clock.starts = append(make([]leaseStart, 0, 10), m.clock.starts...)
 	other := m.ReadView().Map(0)
-	recordClock(t, m, 2*time.Hour)
-	recordClock(t, other, 3*time.Hour)
+	applyCheckpoint(t, m, 2*time.Hour)
+	applyCheckpoint(t, other, 3*time.Hour)
 	require.Equal(t, 2*time.Hour+1, m.LeaseTime(2).Start)
 }
 
-func TestDamagedRecordsAboutLeasesChangeNothing(t *testing.T) {
+func TestLeaseCheckpoint_RejectsCorruptRecords(t *testing.T) {
 	m := NewMap()
 	write(t, m, grant(1))
 	before := encode(t, m.ReadView())
@@ -158,24 +159,24 @@ func TestDamagedRecordsAboutLeasesChangeNothing(t *testing.T) {
 	require.NoError(t, m.ApplyLeaseClock(at(1, 2), good))
 }
 
-// A map with the most leases, each with a start of its own, keeps them in a snapshot. Their starts end with them.
-func TestTheStartsOfTheMostLeases(t *testing.T) {
+// A snapshot preserves MaxLeases leases with distinct start times. The start times are removed with their leases.
+func TestLeaseCheckpoint_HandlesMaxLeases(t *testing.T) {
 	testsize.FullOnly(t)
 	m := NewMap()
-	recordClock(t, m, 0)
+	applyCheckpoint(t, m, 0)
 	for id := kv.LeaseID(1); id <= MaxLeases; id++ {
 		m.position.Seq++
 		m.leases.set(id, lease{ttl: kv.MaxTTL, grantSeq: m.position.Seq})
-		recordClock(t, m, time.Duration(id)*LeaseCheckpointInterval)
+		applyCheckpoint(t, m, time.Duration(id)*LeaseCheckpointInterval)
 	}
-	other := decoded(t, m)
+	other := reload(t, m)
 	require.Equal(t, MaxLeases, other.leases.unrenewed)
 	for id := kv.LeaseID(1); id <= MaxLeases; id++ {
 		if got := other.LeaseTime(id); !got.Started || got.Start != time.Duration(id)*LeaseCheckpointInterval+1 {
-			require.FailNow(t, "a wrong start", "lease %d has %+v", id, got)
+			require.FailNow(t, "incorrect start time", "lease %d has %+v", id, got)
 		}
 		other.leases.remove(id)
 	}
-	recordClock(t, other, other.LeaseClock())
+	applyCheckpoint(t, other, other.LeaseClock())
 	require.Len(t, other.clock.starts, 1)
 }

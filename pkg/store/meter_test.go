@@ -16,18 +16,18 @@ import (
 
 var errStop = errors.New("stop")
 
-// stopper is a pacer that lets the work go on so many times.
-type stopper struct{ left int }
+// failingPacer is a pacer that fails after a fixed number of calls.
+type failingPacer struct{ left int }
 
-func (s *stopper) Pace() error {
-	s.left--
-	if s.left < 0 {
+func (p *failingPacer) Pace() error {
+	p.left--
+	if p.left < 0 {
 		return errStop
 	}
 	return nil
 }
 
-// putMany returns puts of n keys that begin with k.
+// putMany returns puts of n keys with prefix "k".
 func putMany(n int, value string) []kv.Op {
 	ops := make([]kv.Op, n)
 	for i := range ops {
@@ -36,24 +36,24 @@ func putMany(n int, value string) []kv.Op {
 	return ops
 }
 
-// noVersionIn returns a condition on all keys, with a list of n numbers. It holds.
+// noVersionIn returns a true condition that compares all keys with n numbers.
 func noVersionIn(n int) kv.Cond {
 	return kv.Cond{End: kv.NoEnd, Target: kv.TargetVersion, Is: kv.NotEqual, Numbers: make([]uint64, n)}
 }
 
-func TestTheBoundOfAMeter(t *testing.T) {
+func TestMeter_EnforcesWorkLimit(t *testing.T) {
 	m := NewMap()
 	write(t, m, put("a", strings.Repeat("v", 2*bytesPerStep)))
 	var meter Meter
 	meter.bound(&m.state)
-	require.True(t, meter.Pace(10*maxSteps), "paced work is not refused")
+	require.True(t, meter.Pace(10*maxSteps), "paced work is not rejected")
 	require.True(t, meter.spend(maxSteps+2))
 	require.True(t, meter.spend(1), "one key, and two steps for its value")
 	require.False(t, meter.spend(1))
 	require.ErrorContains(t, meter.Err(), "work limit of 4000003 key visits exceeded; split it")
 }
 
-func TestCostlyTransactionsAreRefused(t *testing.T) {
+func TestMeter_RejectsExpensiveTransactions(t *testing.T) {
 	testsize.FullOnly(t)
 	m := NewMap()
 	write(t, m, putMany(2000, "")...)
@@ -68,15 +68,15 @@ func TestCostlyTransactionsAreRefused(t *testing.T) {
 		"values": {If: slices.Repeat([]kv.Cond{
 			{Key: "long", End: kv.NoEnd, Target: kv.TargetValue, Value: long[:100<<10]},
 		}, 50)},
-		"nested conditions": do(slices.Repeat([]kv.Op{nested}, 5000)...),
-		"counts":            do(slices.Repeat([]kv.Op{empty}, 100_000)...),
-		"empty deletions":   do(slices.Repeat([]kv.Op{{Kind: kv.OpDelete, Key: empty.Key, End: empty.End}}, 100_000)...),
+		"nested conditions": newTxn(slices.Repeat([]kv.Op{nested}, 5000)...),
+		"counts":            newTxn(slices.Repeat([]kv.Op{empty}, 100_000)...),
+		"empty deletions":   newTxn(slices.Repeat([]kv.Op{{Kind: kv.OpDelete, Key: empty.Key, End: empty.End}}, 100_000)...),
 	} {
 		if !txn.Writes() {
 			_, err := m.ReadView().Read(txn)
 			require.ErrorContains(t, err, "work limit", name)
 		}
-		txn = named(kv.ID{Key: name}, txn)
+		txn = withID(kv.ID{Key: name}, txn)
 		txn.Then = append(txn.Then, put("new", ""))
 		before := m.Revision()
 		require.ErrorContains(t, execute(t, m, txn).Err, "work limit", name)
@@ -87,21 +87,21 @@ func TestCostlyTransactionsAreRefused(t *testing.T) {
 	}
 }
 
-// An older primary has accepted transactions above the bound.
-func TestAReplicaAppliesARecordAboveTheBound(t *testing.T) {
+// A primary running an older version may have accepted transactions above the work limit.
+func TestApplyTxn_IgnoresWorkLimit(t *testing.T) {
 	testsize.FullOnly(t)
 	m := NewMap()
 	write(t, m, put("a", ""))
 	key := strings.Repeat("k", kv.MaxKey)
 	reads := slices.Repeat([]kv.Op{{Kind: kv.OpRange, Key: "", End: "a"}}, 150_000)
-	txn := do(append(reads, put(key, "v"))...)
+	txn := newTxn(append(reads, put(key, "v"))...)
 	require.ErrorContains(t, execute(t, m, txn).Err, "work limit")
 	require.NoError(t, m.ApplyTxn(at(1, 2), appendTxnRecord(nil, &txnRecord{txn: txn})))
 	require.Equal(t, 2, m.Len())
 }
 
-// Wherever its pacer stops a write, the write has no effect or its whole effect.
-func TestAStoppedWriteChangesNothing(t *testing.T) {
+// A write is atomic, no matter where its pacer interrupts it.
+func TestMeter_InterruptedWriteChangesNothing(t *testing.T) {
 	base := NewMap()
 	write(t, base, grant(7))
 	leased := putMany(2000, "")
@@ -111,27 +111,27 @@ func TestAStoppedWriteChangesNothing(t *testing.T) {
 	write(t, base, leased...)
 	write(t, base, put("last", ""))
 	before := base.ReadView()
-	returning := everything(kv.OpDelete)
+	returning := allKeys(kv.OpDelete)
 	returning.Prev = true
 	for name, txn := range map[string]*kv.Txn{
 		"conditions": {If: []kv.Cond{noVersionIn(500)}, Then: []kv.Op{put("a", "")}},
-		"puts":       do(putMany(500, "new")...),
-		"deletion":   do(everything(kv.OpDelete)),
-		"trial":      do(returning),
-		"revocation": do(kv.Op{Kind: kv.OpRevoke, Lease: 7}),
-		"compaction": do(kv.Op{Kind: kv.OpCompact, At: base.Revision()}),
+		"puts":       newTxn(putMany(500, "new")...),
+		"deletion":   newTxn(allKeys(kv.OpDelete)),
+		"trial":      newTxn(returning),
+		"revocation": newTxn(kv.Op{Kind: kv.OpRevoke, Lease: 7}),
+		"compaction": newTxn(kv.Op{Kind: kv.OpCompact, At: base.Revision()}),
 	} {
-		txn = named(kv.ID{Key: "mine"}, txn)
+		txn = withID(kv.ID{Key: "mine"}, txn)
 		whole := before.Map(0)
 		want := execute(t, whole, txn)
 		next := NextRecord{Position: whole.position, Time: whole.time}
 		for paces, stopped := 0, true; stopped; paces++ {
-			m, meter := before.Map(0), NewMeter(5000, &stopper{paces})
+			m, meter := before.Map(0), NewMeter(5000, &failingPacer{paces})
 			got, record, err := m.ExecuteMetered(&meter, txn, next, nil)
 			require.NoError(t, err)
 			stopped = got.Interrupted
 			if !stopped {
-				require.Positive(t, paces, "%s: the pacer is asked before the changes begin", name)
+				require.Positive(t, paces, "%s: the pacer is called before any change", name)
 				require.Equal(t, want, got, name)
 				require.Equal(t, encode(t, whole.ReadView()), encode(t, m.ReadView()), name)
 				continue
@@ -143,8 +143,8 @@ func TestAStoppedWriteChangesNothing(t *testing.T) {
 	}
 }
 
-// Each kind of costly read asks its pacer, and returns no partial answer.
-func TestEveryReadCanBeStopped(t *testing.T) {
+// Every kind of expensive read calls its pacer, and never returns a partial result.
+func TestMeter_InterruptsEveryKindOfRead(t *testing.T) {
 	m := NewMap()
 	m.LimitTombstoneBytes(MaxTombstoneBytes)
 	write(t, m, grant(7))
@@ -176,7 +176,7 @@ func TestEveryReadCanBeStopped(t *testing.T) {
 	}
 	for name, read := range map[string]func(MeteredReadView) (any, error){
 		"conditions":         func(v MeteredReadView) (any, error) { return v.Read(&kv.Txn{If: []kv.Cond{noVersionIn(500)}}) },
-		"entries":            func(v MeteredReadView) (any, error) { return v.Read(do(everything(kv.OpRange))) },
+		"entries":            func(v MeteredReadView) (any, error) { return v.Read(newTxn(allKeys(kv.OpRange))) },
 		"keys of a lease":    func(v MeteredReadView) (any, error) { return v.LeaseKeys(7) },
 		"page":               page(kv.RangeRequest{End: kv.NoEnd}),
 		"earlier key":        page(kv.RangeRequest{Key: "x", At: old}),
@@ -187,7 +187,7 @@ func TestEveryReadCanBeStopped(t *testing.T) {
 		var got any
 		err, paces := errStop, 0
 		for ; errors.Is(err, errStop); paces++ {
-			got, err = read(m.ReadView().Metered(new(NewMeter(500, &stopper{paces}))))
+			got, err = read(m.ReadView().Metered(new(NewMeter(500, &failingPacer{paces}))))
 		}
 		require.NoError(t, err, name)
 		require.Greater(t, paces, 1, name)

@@ -10,8 +10,8 @@ import (
 	"understudy.example/pkg/kv"
 )
 
-func TestProfileErrorsSayWhatWouldBeRight(t *testing.T) {
-	for text, sentence := range map[string]string{
+func TestParseProfile_Errors(t *testing.T) {
+	for text, wantErr := range map[string]string{
 		``:                                     "invalid JSON",
 		`{`:                                    "invalid JSON",
 		`null`:                                 "found null, expected an object with initial, read_only and other_keys",
@@ -32,7 +32,7 @@ func TestProfileErrorsSayWhatWouldBeRight(t *testing.T) {
 		`{"initial": {"a": "` + strings.Repeat("v", kv.MaxValue+1) + `"}}`: "1572865 bytes, limit 1572864",
 	} {
 		_, err := ParseProfile([]byte(text))
-		require.ErrorContains(t, err, sentence, "%.60s", text)
+		require.ErrorContains(t, err, wantErr, "%.60s", text)
 		require.ErrorContains(t, err, "invalid profile: ")
 	}
 }

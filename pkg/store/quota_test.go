@@ -10,45 +10,45 @@ import (
 	"understudy.example/pkg/problem"
 )
 
-func roomOf(bytes int64) Quota {
-	return Quota{Bytes: bytes, Reject: func(_, _ int64) error { return problem.Errorf(problem.OutOfMemory, "no room") }}
+func quotaOf(bytes int64) Quota {
+	return Quota{Bytes: bytes, Reject: func(_, _ int64) error { return problem.Errorf(problem.OutOfMemory, "quota exceeded") }}
 }
 
-func TestOnlyGrowthNeedsRoom(t *testing.T) {
+func TestQuota_RejectsOnlyGrowth(t *testing.T) {
 	m := NewMap()
 	rejects := func(ops ...kv.Op) {
 		t.Helper()
-		require.ErrorContains(t, execute(t, m, do(ops...)).Err, "no room")
+		require.ErrorContains(t, execute(t, m, newTxn(ops...)).Err, "quota exceeded")
 	}
-	ending := put("e", "")
-	ending.TTL = time.Minute
-	write(t, m, ending)
-	m.SetQuota(roomOf(m.Footprint() + entrySize(1, 100)))
+	expiring := put("e", "")
+	expiring.TTL = time.Minute
+	write(t, m, expiring)
+	m.SetQuota(quotaOf(m.Footprint() + entrySize(1, 100)))
 	rejects(put("a", string(make([]byte, 101))))
 	write(t, m, put("a", string(make([]byte, 99))))
 	write(t, m, put("a", string(make([]byte, 100))))
 	rejects(grant(7))
 
-	m.SetQuota(roomOf(-1))
+	m.SetQuota(quotaOf(-1))
 	rejects(put("b", ""))
-	write(t, m, ending)
+	write(t, m, expiring)
 	write(t, m, put("a", string(make([]byte, 100))))
 	write(t, m, del("a"), put("b", ""))
-	write(t, m, everything(kv.OpDelete))
+	write(t, m, allKeys(kv.OpDelete))
 	require.Zero(t, m.Footprint())
 }
 
-func TestARestoreIsRefusedBeforeItChangesAKey(t *testing.T) {
+func TestQuota_RejectsRestoreBeforeSwap(t *testing.T) {
 	m, size := NewMap(), entrySize(1, len("saved"))
 	write(t, m, put("f", "saved"))
 	write(t, m, restoreStep(kv.StepBegin))
-	m.SetQuota(roomOf(2 * size))
+	m.SetQuota(quotaOf(2 * size))
 	write(t, m, restoreStep(kv.StepAdd, savedKey("a", 0), savedKey("b", 0)))
 	require.Equal(t, 2*size, m.Footprint())
-	require.ErrorContains(t, execute(t, m, do(restoreStep(kv.StepAdd, savedKey("c", 0)))).Err, "no room")
-	m.SetQuota(roomOf(3*size - 1))
-	require.ErrorContains(t, execute(t, m, do(restoreStep(kv.StepSwap))).Err, "no room", "for the former keys")
-	m.SetQuota(roomOf(3 * size))
+	require.ErrorContains(t, execute(t, m, newTxn(restoreStep(kv.StepAdd, savedKey("c", 0)))).Err, "quota exceeded")
+	m.SetQuota(quotaOf(3*size - 1))
+	require.ErrorContains(t, execute(t, m, newTxn(restoreStep(kv.StepSwap))).Err, "quota exceeded", "the previous keys need quota too")
+	m.SetQuota(quotaOf(3 * size))
 	write(t, m, restoreStep(kv.StepSwap))
-	require.Equal(t, 2*size, m.Footprint(), "the former keys count for the map that gets them")
+	require.Equal(t, 2*size, m.Footprint(), "the previous keys are charged to the map that receives them")
 }

@@ -21,18 +21,18 @@ import (
 	"understudy.example/pkg/testkit/testsize"
 )
 
-// TestReplicasAgreeOnRandomHistories carries out random requests of the whole language of package kv. After each one, a second
-// replica applies the record. Often a third is made from a snapshot and takes its place. All must agree.
-// Reads of earlier revisions, in pages, and watches are compared with a naive copy of everything that was.
-// UNDERSTUDY_HISTORIES sets the number of seeds.
-func TestReplicasAgreeOnRandomHistories(t *testing.T) {
+// TestReplicas_AgreeOnRandomHistories executes random requests that cover all operations of package kv. A second replica
+// applies each record, and is frequently replaced by one loaded from a snapshot. All replicas must agree. Paginated
+// historical reads and watches are compared with a reference model that retains every state. UNDERSTUDY_HISTORIES sets
+// the number of seeds.
+func TestReplicas_AgreeOnRandomHistories(t *testing.T) {
 	seeds, err := strconv.ParseUint(cmp.Or(os.Getenv("UNDERSTUDY_HISTORIES"), testsize.Choose("8", "16")), 10, 64)
 	require.NoError(t, err)
 	for seed := range seeds {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
-			h := &fixture{T: t, Rand: rand.New(rand.NewPCG(seed, 77)), m: NewMap(), other: NewMap(), epoch: 1}
+			h := &historyFixture{T: t, Rand: rand.New(rand.NewPCG(seed, 77)), m: NewMap(), other: NewMap(), epoch: 1}
 			h.m.dedup.limits.sessions, h.other.dedup.limits.sessions = fewSessions, fewSessions
-			h.was = []moment{{revision: kv.Empty}}
+			h.states = []pastState{{revision: kv.Empty}}
 			h.keys = 5 + h.IntN(60)
 			steps := 100 + h.IntN(900)
 			switch seed % 8 {
@@ -63,43 +63,43 @@ var profiles = []string{
 	`{"initial": {"k000": "a", "k001": "b", "k004": "c"}, "read_only": ["k001"], "other_keys": "refuse"}`,
 }
 
-// fewSessions are so few that new ones take the places of others.
+// fewSessions is a session limit low enough to cause evictions.
 const fewSessions = 3
 
-// manyKeys are so many that most deletions stay.
+// manyKeys is a key space large enough that most deleted keys are not recreated.
 const manyKeys = 400
 
-// fixture is a map under random requests, with every state that it has had.
-type fixture struct {
+// historyFixture sends random requests to a map, and records every state that it passes through.
+type historyFixture struct {
 	*testing.T
 	*rand.Rand
 	m, other *Map
 	epoch    protocol.Epoch
 	now      int64
-	birth    protocol.Seq // of the newest session
-	serial   uint64       // the newest one in it
-	keys     int          // how many there are
-	size     int          // of many values
+	startSeq protocol.Seq // start seq of the latest session
+	serial   uint64       // latest serial in that session
+	keys     int          // size of the key space
+	size     int          // typical value size
 	leases   []kv.LeaseID
-	profile  []byte // nil: none
+	profile  []byte // nil if there is no profile
 	restores bool
-	times    naiveTimes
+	times    leaseTimeModel
 
-	was   []moment    // after each change
-	log   []change    // all of them
-	lost  kv.Revision // where a fork or a restore has ended all watches
-	asked kv.Revision // the last compaction of a client
+	states      []pastState // the state after each change
+	log         []change    // every change
+	invalidated kv.Revision // revision at which a fork or restore last invalidated all watches
+	compacted   kv.Revision // latest compaction requested by a client
 
-	kept     *ReadView // as for the transfer of a snapshot, which encodes it again after a break
-	keptText []byte
+	pinned      *ReadView // re-encoded later, like a resumed snapshot transfer
+	pinnedBytes []byte
 }
 
-type moment struct {
+type pastState struct {
 	revision kv.Revision
 	entries  []kv.Entry
 }
 
-func (f *fixture) key() string {
+func (f *historyFixture) key() string {
 	switch f.IntN(40) {
 	case 0:
 		return fmt.Sprintf("k%03d\x00", f.IntN(f.keys))
@@ -113,7 +113,7 @@ func (f *fixture) key() string {
 	return fmt.Sprintf("k%03d", f.IntN(f.keys))
 }
 
-func (f *fixture) span() (string, string) {
+func (f *historyFixture) span() (string, string) {
 	a, b := f.key(), f.key()
 	switch f.IntN(8) {
 	case 0:
@@ -129,7 +129,7 @@ func (f *fixture) span() (string, string) {
 	return a, ""
 }
 
-func (f *fixture) value() string {
+func (f *historyFixture) value() string {
 	switch {
 	case f.size > 0 && f.IntN(3) > 0:
 		return strings.Repeat("x", f.size-f.IntN(2))
@@ -139,15 +139,15 @@ func (f *fixture) value() string {
 	return strings.Repeat("v", f.IntN(40))
 }
 
-// lease returns mostly one that may exist.
-func (f *fixture) lease() kv.LeaseID {
+// lease returns a lease ID, usually one that was granted.
+func (f *historyFixture) lease() kv.LeaseID {
 	if len(f.leases) > 0 && f.IntN(8) > 0 {
 		return f.leases[f.IntN(len(f.leases))]
 	}
 	return kv.LeaseID(1 + f.IntN(9))
 }
 
-func (f *fixture) put() kv.Op {
+func (f *historyFixture) put() kv.Op {
 	op := kv.Op{Kind: kv.OpPut, Key: f.key(), Prev: f.IntN(4) == 0}
 	op.KeepValue = f.IntN(6) == 0
 	if !op.KeepValue {
@@ -166,7 +166,7 @@ func (f *fixture) put() kv.Op {
 	return op
 }
 
-func (f *fixture) cond() kv.Cond {
+func (f *historyFixture) cond() kv.Cond {
 	c := kv.Cond{Target: kv.Target(f.IntN(5)), Is: kv.Relation(f.IntN(4))}
 	c.Key, c.End = f.span()
 	if c.Target == kv.TargetValue {
@@ -179,7 +179,7 @@ func (f *fixture) cond() kv.Cond {
 	return c
 }
 
-func (f *fixture) txn(depth int) *kv.Txn {
+func (f *historyFixture) txn(depth int) *kv.Txn {
 	t := &kv.Txn{Then: f.ops(depth), Else: f.ops(depth)}
 	for range f.IntN(3) {
 		t.If = append(t.If, f.cond())
@@ -187,10 +187,10 @@ func (f *fixture) txn(depth int) *kv.Txn {
 	return t
 }
 
-func (f *fixture) ops(depth int) (ops []kv.Op) {
+func (f *historyFixture) ops(depth int) (ops []kv.Op) {
 	n := f.IntN(5)
 	if f.size == kv.MaxValue {
-		n = f.IntN(9) // as many as a transaction has room for
+		n = f.IntN(9) // as many as fit in a transaction
 	}
 	written := map[string]bool{}
 	for range n {
@@ -210,7 +210,7 @@ func (f *fixture) ops(depth int) (ops []kv.Op) {
 		}
 		if op.Kind == kv.OpPut || (op.Kind == kv.OpDelete && op.End == "") {
 			if written[op.Key] {
-				continue // it would be refused
+				continue // duplicate writes are rejected
 			}
 			written[op.Key] = true
 		}
@@ -219,8 +219,8 @@ func (f *fixture) ops(depth int) (ops []kv.Op) {
 	return ops
 }
 
-// request returns the next one: mostly a transaction on keys.
-func (f *fixture) request() *kv.Txn {
+// request returns the next random request, usually a transaction on keys.
+func (f *historyFixture) request() *kv.Txn {
 	t := &kv.Txn{}
 	switch n := f.IntN(60); {
 	case n >= 50 && f.restores:
@@ -247,24 +247,24 @@ func (f *fixture) request() *kv.Txn {
 	} else if n > 1 {
 		f.serial++
 		if f.serial == 1 || f.IntN(60) == 0 {
-			f.birth, f.serial = f.m.position.Seq, 1
+			f.startSeq, f.serial = f.m.position.Seq, 1
 		}
-		t.ID = kv.ID{Session: kv.SessionID{1, byte(f.birth >> 8), byte(f.birth)}, StartSeq: f.birth, Serial: f.serial, Lowest: f.serial - min(f.serial-1, uint64(f.IntN(40)))}
+		t.ID = kv.ID{Session: kv.SessionID{1, byte(f.startSeq >> 8), byte(f.startSeq)}, StartSeq: f.startSeq, Serial: f.serial, Lowest: f.serial - min(f.serial-1, uint64(f.IntN(40)))}
 	}
 	return t
 }
 
-func (f *fixture) step() {
+func (f *historyFixture) step() {
 	pos := at(f.epoch, f.m.position.Seq+1)
 	f.now += f.Int64N(int64(20 * time.Second))
 	if pos.Seq == 1 || f.IntN(150) == 0 || (f.restores && f.IntN(50) == 0) {
-		f.begin(pos)
+		f.startEpoch(pos)
 		return
 	}
 	if pos.Seq == 2 && f.profile != nil {
 		require.NoError(f, f.m.ApplyProfile(pos, f.profile))
 		require.NoError(f, f.other.ApplyProfile(pos, f.profile))
-		f.remember()
+		f.recordChanges()
 		return
 	}
 	if f.IntN(12) == 0 {
@@ -278,11 +278,11 @@ func (f *fixture) step() {
 	from, bytes := f.m.history.from, f.m.bytes
 	v, payload, err := f.m.Execute(txn, pos, f.now, nil)
 	require.NoError(f, err)
-	require.LessOrEqual(f, len(payload), kv.MaxTxn+256, "a record has room for that much")
+	require.LessOrEqual(f, len(payload), kv.MaxTxn+256, "must fit in a record")
 	if limit := f.m.maxBytes; limit > 0 {
 		require.LessOrEqual(f, f.m.bytes, max(limit, bytes))
 	}
-	f.travel(&v)
+	f.checkEncoding(&v)
 	if v.Recorded {
 		require.NoError(f, f.other.ApplyTxn(pos, payload))
 	} else {
@@ -293,11 +293,11 @@ func (f *fixture) step() {
 	}
 	f.times.granted(f.m, &v.Applied)
 	if v.Swapped {
-		f.swapped()
+		f.checkSwap()
 	} else if f.m.history.from > from && !txn.Then[0].Auto {
-		f.asked = f.m.history.from
+		f.compacted = f.m.history.from
 	}
-	f.remember()
+	f.recordChanges()
 	if !txn.ID.IsZero() && v.Recorded {
 		again, _, err := f.other.Execute(txn, pos, f.now, nil)
 		require.NoError(f, err)
@@ -317,18 +317,18 @@ func (f *fixture) step() {
 	}
 }
 
-// travel sees that the answer can be sent, and takes no more than it says.
-func (f *fixture) travel(v *Evaluation) {
+// checkEncoding checks that the outcome round-trips through the codec and does not exceed its reported size.
+func (f *historyFixture) checkEncoding(v *Evaluation) {
 	text := kv.AppendOutcome(nil, &v.Outcome)
 	require.LessOrEqual(f, len(text), v.Outcome.Size())
-	require.Less(f, len(text), 2*MaxRead, "an answer has room for that much")
+	require.Less(f, len(text), 2*MaxRead, "must fit in a response")
 	d := kv.NewDecoder(string(text))
 	require.Equal(f, v.Outcome, d.Outcome())
 	require.NoError(f, d.End())
 }
 
-// begin begins an epoch, sometimes after acknowledged writes may have been lost.
-func (f *fixture) begin(pos protocol.Position) {
+// startEpoch starts a new epoch, sometimes with a fork, as if acknowledged writes may have been lost.
+func (f *historyFixture) startEpoch(pos protocol.Position) {
 	f.epoch++
 	pos.Epoch = f.epoch
 	var payload []byte
@@ -339,18 +339,18 @@ func (f *fixture) begin(pos protocol.Position) {
 	require.NoError(f, f.other.ApplyEpochStart(pos, payload))
 	if payload != nil {
 		clear(f.times.starts)
-		f.was, f.log, f.lost = []moment{{f.m.revision, contents(&f.m.state)}}, nil, f.m.revision
+		f.states, f.log, f.invalidated = []pastState{{f.m.revision, contents(&f.m.state)}}, nil, f.m.revision
 	}
 }
 
-// remember adds what the last request has changed.
-func (f *fixture) remember() {
-	last := f.was[len(f.was)-1].revision
+// recordChanges records the last request's changes in the model.
+func (f *historyFixture) recordChanges() {
+	last := f.states[len(f.states)-1].revision
 	if f.m.revision == last {
 		return
 	}
 	require.Equal(f, last+1, f.m.revision)
-	f.was = append(f.was, moment{f.m.revision, contents(&f.m.state)})
+	f.states = append(f.states, pastState{f.m.revision, contents(&f.m.state)})
 	f.m.history.ascend(func(c change) bool {
 		if c.revision() > last {
 			f.log = append(f.log, c)
@@ -359,12 +359,12 @@ func (f *fixture) remember() {
 	})
 }
 
-// replicate compares the replicas, and puts one from a snapshot in the place of the second.
-func (f *fixture) replicate() {
-	require.True(f, f.kept == nil || bytes.Equal(f.keptText, encode(f, f.kept)), "an earlier state has other bytes now")
-	f.kept = f.m.ReadView()
-	text := encode(f, f.kept)
-	f.keptText = text
+// replicate compares the replicas, and replaces the second with one loaded from a snapshot.
+func (f *historyFixture) replicate() {
+	require.True(f, f.pinned == nil || bytes.Equal(f.pinnedBytes, encode(f, f.pinned)), "the encoding of an earlier read view changed")
+	f.pinned = f.m.ReadView()
+	text := encode(f, f.pinned)
+	f.pinnedBytes = text
 	require.True(f, bytes.Equal(text, encode(f, f.other.ReadView())), "the other replica differs")
 	third, err := DecodeMap(bytes.NewReader(text))
 	require.NoError(f, err)
@@ -378,14 +378,14 @@ func (f *fixture) replicate() {
 	}
 }
 
-// leasesOf describes the leases with their keys.
-func (f *fixture) leasesOf(s *state) string {
+// leasesOf formats the leases of s and their keys.
+func (f *historyFixture) leasesOf(s *state) string {
 	var b strings.Builder
 	keys := map[string]kv.LeaseID{}
 	s.Leases(func(id kv.LeaseID, t LeaseTime) bool {
 		l, _ := s.leases.get(id)
 		k, _ := s.Lease(id, true)
-		require.True(f, !l.perKey || len(k.Keys) > 0, "a lease for one key outlives it")
+		require.True(f, !l.perKey || len(k.Keys) > 0, "a per-key lease outlived its key")
 		for _, key := range k.Keys {
 			keys[key] = id
 		}
@@ -400,9 +400,9 @@ func (f *fixture) leasesOf(s *state) string {
 	return b.String()
 }
 
-// read compares a page of a revision with what was there.
-func (f *fixture) read() {
-	was := f.was[f.IntN(len(f.was))]
+// read compares a historical range read with the model.
+func (f *historyFixture) read() {
+	was := f.states[f.IntN(len(f.states))]
 	r := &kv.RangeRequest{At: was.revision, Limit: f.IntN(4) * f.IntN(30)}
 	r.Key, r.End = f.span()
 	if r.Check() != nil {
@@ -428,9 +428,9 @@ func (f *fixture) read() {
 	require.Equal(f, []any{want, count, count > len(want)}, []any{got, res.Count, res.More}, "%+v", r)
 }
 
-// watch compares the events after a revision with the changes that were made.
-func (f *fixture) watch() {
-	w := &kv.WatchRequest{After: f.was[f.IntN(len(f.was))].revision, Before: f.IntN(2) == 0, Resumed: f.IntN(2) == 0}
+// watch compares the events after a random revision with the model.
+func (f *historyFixture) watch() {
+	w := &kv.WatchRequest{After: f.states[f.IntN(len(f.states))].revision, Before: f.IntN(2) == 0, Resumed: f.IntN(2) == 0}
 	w.Key, w.End = f.span()
 	if w.Check() != nil {
 		return
@@ -451,15 +451,15 @@ func (f *fixture) watch() {
 			continue
 		}
 		before := c.before.entry()
-		if before != nil && before.Mod == c.revision() { // the transaction has changed it twice
+		if before != nil && before.Mod == c.revision() { // changed twice by this transaction
 			before = e.Before[slices.IndexFunc(e.Entries, func(e *kv.Entry) bool { return e.Key == c.after.key() })]
 		}
 		e.Before = append(e.Before, before)
 	}
 	v := f.m.ReadView()
 	begin, err := v.Metered(nil).Resume(w, w.After)
-	if missed || w.After+1 < f.lost || (w.After+1 < f.asked && !w.Resumed) {
-		require.Equal(f, problem.Compacted, problem.CodeOf(err), "from %s, lost %s, history from %s", w.After, f.lost, f.m.history.from)
+	if missed || w.After+1 < f.invalidated || (w.After+1 < f.compacted && !w.Resumed) {
+		require.Equal(f, problem.Compacted, problem.CodeOf(err), "from %s, lost %s, history from %s", w.After, f.invalidated, f.m.history.from)
 		return
 	}
 	if err != nil {
@@ -468,12 +468,12 @@ func (f *fixture) watch() {
 	}
 	from := *w
 	from.After = begin
-	got := watched(f, v, from, 1+f.IntN(3))
+	got := collectEvents(f, v, from, 1+f.IntN(3))
 	require.Equal(f, slices.Clip(want), slices.Clip(got))
 }
 
-// restore returns a step of a restore. Most fit the stage. Some are out of turn, or have a wrong byte.
-func (f *fixture) restore() *kv.Txn {
+// restore returns a restore step. Most are valid for the current stage; some are out of order or have a corrupt byte.
+func (f *historyFixture) restore() *kv.Txn {
 	r := kv.Restore{Step: kv.StepBegin, ID: 1 + f.Uint64N(2), Replace: f.IntN(8) > 0}
 	r.Revision = []kv.Revision{9, f.m.revision, epochRevision(f.epoch), math.MaxUint64}[f.IntN(4)]
 	if g := f.m.stage; g != nil && f.IntN(10) > 0 {
@@ -492,10 +492,10 @@ func (f *fixture) restore() *kv.Txn {
 		op.Key, op.Lease, op.TTL, op.Prev = f.key(), f.lease(), time.Second, true
 		return &kv.Txn{If: []kv.Cond{f.cond()}, Then: f.ops(1), Else: []kv.Op{op}}
 	}
-	return do(op)
+	return newTxn(op)
 }
 
-func (f *fixture) savedKeys(g *stage) (all []kv.BackupEntry) {
+func (f *historyFixture) savedKeys(g *stage) (all []kv.BackupEntry) {
 	for range f.IntN(f.keys) {
 		e := kv.BackupEntry{Entry: kv.Entry{Key: f.key(), Value: f.value(), Version: []uint64{1, 2, math.MaxInt64}[f.IntN(3)]}}
 		e.Mod = max(1, g.backupRevision>>(f.IntN(3)*f.IntN(30)))
@@ -511,11 +511,11 @@ func (f *fixture) savedKeys(g *stage) (all []kv.BackupEntry) {
 	return slices.CompactFunc(all, func(a, b kv.BackupEntry) bool { return a.Key == b.Key })
 }
 
-// swapped checks a swap, and begins the naive copy anew.
-func (f *fixture) swapped() {
-	before, now := f.was[len(f.was)-1], moment{f.m.revision, contents(&f.m.state)}
+// checkSwap verifies a swap and resets the model.
+func (f *historyFixture) checkSwap() {
+	before, now := f.states[len(f.states)-1], pastState{f.m.revision, contents(&f.m.state)}
 	require.Greater(f, now.revision, before.revision)
-	require.Less(f, now.revision, epochRevision(f.epoch+1), "a forced takeover goes on above it")
+	require.Less(f, now.revision, epochRevision(f.epoch+1), "a forced failover continues above this revision")
 	for _, e := range now.entries {
 		require.Greater(f, e.Mod, before.revision)
 		require.Less(f, e.Mod, now.revision, "a watch can begin with this revision, and would miss the key")
@@ -523,6 +523,6 @@ func (f *fixture) swapped() {
 	if g := f.m.stage; g != nil {
 		require.Equal(f, before.entries, contents(&state{content: g.content}))
 	}
-	f.was, f.log, f.lost = []moment{before, now}, nil, now.revision
+	f.states, f.log, f.invalidated = []pastState{before, now}, nil, now.revision
 	f.replicate()
 }

@@ -16,8 +16,8 @@ import (
 	"understudy.example/pkg/protocol"
 )
 
-// full returns a map with everything that a state can have.
-func full(t testing.TB) *Map {
+// populatedMap returns a map that populates every part of the state.
+func populatedMap(t testing.TB) *Map {
 	m := NewMap()
 	err := m.ApplyEpochStart(at(1, 1), nil)
 	require.NoError(t, err)
@@ -25,12 +25,12 @@ func full(t testing.TB) *Map {
 	require.NoError(t, err)
 	write(t, m, put("name", "Grace"), put("raw", "\xff\x00"), put("empty", ""), put(strings.Repeat("é", 512), strings.Repeat("v", 300)))
 	for n := range uint64(3) {
-		read := do(get("raw"), put("name", "Mary"))
+		read := newTxn(get("raw"), put("name", "Mary"))
 		for _, id := range []kv.ID{serial(n+5, n+4), {Session: kv.SessionID{2}, StartSeq: 2, Serial: n + 1}, {Key: fmt.Sprint("key-", 9-n)}} {
-			require.True(t, execute(t, m, named(id, read)).Recorded)
+			require.True(t, execute(t, m, withID(id, read)).Recorded)
 		}
 	}
-	require.Error(t, execute(t, m, named(kv.ID{Key: "refused"}, do(put("id", "2")))).Err)
+	require.Error(t, execute(t, m, withID(kv.ID{Key: "refused"}, newTxn(put("id", "2")))).Err)
 	m.dedup.horizon, m.forks = 1, []fork{{3, 4}, {5, 6}}
 	return m
 }
@@ -38,37 +38,37 @@ func full(t testing.TB) *Map {
 func requireSame(t testing.TB, want, got *ReadView) {
 	t.Helper()
 	require.Equal(t, contents(&want.state), contents(&got.state))
-	require.Equal(t, idsOf(&want.dedup), idsOf(&got.dedup))
-	require.Equal(t, pastOf(want), pastOf(got))
+	require.Equal(t, modelOf(&want.dedup), modelOf(&got.dedup))
+	require.Equal(t, historyOf(want), historyOf(got))
 	require.Equal(t, want.Profile(), got.Profile())
 	require.Equal(t, []any{want.Revision(), want.forks, want.Position(), want.MapTime(), want.Bytes()},
 		[]any{got.Revision(), got.forks, got.Position(), got.MapTime(), got.Bytes()})
 }
 
-func TestSnapshotHoldsEverything(t *testing.T) {
+func TestSnapshot_RoundTrips(t *testing.T) {
 	many := NewMap()
 	write(t, many, put("a", ""))
 	for i := range 3000 {
-		execute(t, many, named(serial(uint64(i+1), 0), do(put(fmt.Sprint(i), fmt.Sprint(i)))))
-		execute(t, many, named(kv.ID{Key: fmt.Sprint(i)}, do(del("absent"))))
+		execute(t, many, withID(serial(uint64(i+1), 0), newTxn(put(fmt.Sprint(i), fmt.Sprint(i)))))
+		execute(t, many, withID(kv.ID{Key: fmt.Sprint(i)}, newTxn(del("absent"))))
 	}
 	large := NewMap()
 	err := large.ApplyProfile(at(1, 1), []byte("{}"+strings.Repeat(" ", MaxProfile-2)))
 	require.NoError(t, err)
-	for name, m := range map[string]*Map{"empty": NewMap(), "full": full(t), "many": many, "largest profile": large} {
+	for name, m := range map[string]*Map{"empty": NewMap(), "full": populatedMap(t), "many": many, "largest profile": large} {
 		t.Run(name, func(t *testing.T) {
 			text := encode(t, m.ReadView())
 			got, err := DecodeMap(iotest.HalfReader(bytes.NewReader(text)))
 			require.NoError(t, err)
 			requireSame(t, m.ReadView(), got.ReadView())
-			write(t, got, put("15", "new")) // the decoded map can be changed
+			write(t, got, put("15", "new")) // the decoded map is writable
 			require.Equal(t, m.Revision()+1, got.Revision())
 		})
 	}
 }
 
-func TestDecodeRefusesEveryCut(t *testing.T) {
-	text := encode(t, full(t).ReadView())
+func TestDecodeMap_RejectsTruncation(t *testing.T) {
+	text := encode(t, populatedMap(t).ReadView())
 	for n := range text {
 		m, err := DecodeMap(bytes.NewReader(text[:n]))
 		require.ErrorIs(t, err, io.ErrUnexpectedEOF, "cut at %d", n)
@@ -78,7 +78,7 @@ func TestDecodeRefusesEveryCut(t *testing.T) {
 	require.ErrorContains(t, err, "trailing data")
 }
 
-func TestDecodeRefusesDamage(t *testing.T) {
+func TestDecodeMap_RejectsCorruption(t *testing.T) {
 	block := func(kind byte, parts ...[]byte) []byte {
 		body := append([]byte{kind}, bytes.Join(parts, nil)...)
 		return append(binary.AppendUvarint(nil, uint64(len(body))), body...)
@@ -98,49 +98,49 @@ func TestDecodeRefusesDamage(t *testing.T) {
 		}
 		return block(blockSession, b)
 	}
-	keyed := func(key string, time byte, answer []byte) []byte {
-		return append(append(kv.AppendText(nil, key), 3, time), answer...) // by client 3
+	keyed := func(key string, time byte, response []byte) []byte {
+		return append(append(kv.AppendText(nil, key), 3, time), response...) // from client 3
 	}
 	for name, tc := range map[string]struct {
-		text     [][]byte
-		sentence string
+		text    [][]byte
+		wantErr string
 	}{
-		"format":           {[][]byte{block(blockState, []byte{11, 0, 0, 0, 0, 0})}, "unsupported format 11 (this release reads formats 9 and 10)"},
-		"no lease clock":   {[][]byte{begin, block(blockLeases, []byte{7, 1, leaseUnrenewed, 1})}, "unexpected unrenewed lease from record 1"},
-		"grant to come":    {[][]byte{clocked, block(blockLeases, []byte{7, 1, leaseUnrenewed, 6})}, "unexpected unrenewed lease from record 6"},
-		"no grant":         {[][]byte{clocked, block(blockLeases, []byte{7, 1, leaseUnrenewed, 0})}, "unexpected unrenewed lease from record 0"},
-		"no beginning":     {[][]byte{block(blockEntries, entry("a", 1, 1))}, "block 5 comes after block 0"},
-		"two beginnings":   {[][]byte{begin, begin}, "block 1 comes after block 1"},
-		"order of blocks":  {[][]byte{begin, session(2, 1, 1), block(blockEntries, entry("a", 1, 1))}, "block 5 comes after block 7"},
-		"unknown block":    {[][]byte{begin, block(12, []byte{1})}, "unknown block type 12"},
-		"huge block":       {[][]byte{binary.AppendUvarint(nil, 1<<50)}, "invalid block size 1125899906842624"},
-		"profile":          {[][]byte{block(blockState, []byte{stateFormat, 1, 5, 9, 0, 0, 0, 0, 1, 0, 1, 0}, []byte("[]"))}, "invalid profile"},
-		"empty key":        {[][]byte{begin, block(blockEntries, entry("", 1, 1))}, "key size 0"},
-		"key twice":        {[][]byte{begin, block(blockEntries, entry("a", 1, 1)), block(blockEntries, entry("a", 1, 1))}, `key "a" comes after key "a"`},
-		"key order":        {[][]byte{begin, block(blockEntries, entry("b", 1, 1), entry("a", 1, 1))}, `key "a" comes after key "b"`},
-		"revision to come": {[][]byte{begin, block(blockEntries, entry("a", 1, 10))}, `key "a" has invalid revisions 1 and 10 for a map at 9`},
-		"revision order":   {[][]byte{begin, block(blockEntries, entry("a", 3, 2))}, `key "a" has invalid revisions 3 and 2`},
-		"session order":    {[][]byte{begin, session(3, 1), session(2, 1)}, "comes after session 03"},
-		"no session":       {[][]byte{begin, session(0, 1)}, "session 00000000000000000000000000000000 comes after"},
-		"answer twice":     {[][]byte{begin, session(2, 1, 5, 5)}, "response 5 of session 02"},
-		"answer order":     {[][]byte{begin, session(2, 1, 6), session(2, 1, 5)}, "response 5 of session 02"},
-		"answer forgotten": {[][]byte{begin, session(2, 6, 5)}, "response 5 of session 02"},
-		"answer 0":         {[][]byte{begin, session(2, 0, 0)}, "response 0 of session 02"},
-		"answer to come":   {[][]byte{begin, block(blockKeys, keyed("a", 1, by(6, 0)))}, "cached response at seq 6"},
-		"refusal":          {[][]byte{begin, block(blockKeys, keyed("a", 1, by(1, rejection(len(rejections)))))}, "unknown rejection code 11"},
-		"id twice":         {[][]byte{begin, block(blockKeys, keyed("a", 1, by(1, 0)), keyed("a", 1, by(2, 0)))}, "or duplicated"},
-		"age of records":   {[][]byte{begin, block(blockKeys, keyed("a", 1, by(2, 0)), keyed("b", 1, by(2, 0)))}, "out of order"},
-		"age of times":     {[][]byte{begin, block(blockKeys, keyed("a", 2, by(1, 0)), keyed("b", 1, by(2, 0)))}, "out of order"},
-		"id's form":        {[][]byte{begin, block(blockKeys, keyed("\n", 1, by(1, 0)))}, "printable ASCII"},
+		"format":                {[][]byte{block(blockState, []byte{11, 0, 0, 0, 0, 0})}, "unsupported format 11 (this release reads formats 9 and 10)"},
+		"no lease clock":        {[][]byte{begin, block(blockLeases, []byte{7, 1, leaseUnrenewed, 1})}, "unexpected unrenewed lease from record 1"},
+		"future grant":          {[][]byte{clocked, block(blockLeases, []byte{7, 1, leaseUnrenewed, 6})}, "unexpected unrenewed lease from record 6"},
+		"no grant":              {[][]byte{clocked, block(blockLeases, []byte{7, 1, leaseUnrenewed, 0})}, "unexpected unrenewed lease from record 0"},
+		"missing state block":   {[][]byte{block(blockEntries, entry("a", 1, 1))}, "block 5 comes after block 0"},
+		"duplicate state block": {[][]byte{begin, begin}, "block 1 comes after block 1"},
+		"order of blocks":       {[][]byte{begin, session(2, 1, 1), block(blockEntries, entry("a", 1, 1))}, "block 5 comes after block 7"},
+		"unknown block":         {[][]byte{begin, block(12, []byte{1})}, "unknown block type 12"},
+		"huge block":            {[][]byte{binary.AppendUvarint(nil, 1<<50)}, "invalid block size 1125899906842624"},
+		"profile":               {[][]byte{block(blockState, []byte{stateFormat, 1, 5, 9, 0, 0, 0, 0, 1, 0, 1, 0}, []byte("[]"))}, "invalid profile"},
+		"empty key":             {[][]byte{begin, block(blockEntries, entry("", 1, 1))}, "key size 0"},
+		"key twice":             {[][]byte{begin, block(blockEntries, entry("a", 1, 1)), block(blockEntries, entry("a", 1, 1))}, `key "a" comes after key "a"`},
+		"key order":             {[][]byte{begin, block(blockEntries, entry("b", 1, 1), entry("a", 1, 1))}, `key "a" comes after key "b"`},
+		"future revision":       {[][]byte{begin, block(blockEntries, entry("a", 1, 10))}, `key "a" has invalid revisions 1 and 10 for a map at 9`},
+		"revision order":        {[][]byte{begin, block(blockEntries, entry("a", 3, 2))}, `key "a" has invalid revisions 3 and 2`},
+		"session order":         {[][]byte{begin, session(3, 1), session(2, 1)}, "comes after session 03"},
+		"no session":            {[][]byte{begin, session(0, 1)}, "session 00000000000000000000000000000000 comes after"},
+		"duplicate response":    {[][]byte{begin, session(2, 1, 5, 5)}, "response 5 of session 02"},
+		"response order":        {[][]byte{begin, session(2, 1, 6), session(2, 1, 5)}, "response 5 of session 02"},
+		"response below lowest": {[][]byte{begin, session(2, 6, 5)}, "response 5 of session 02"},
+		"response 0":            {[][]byte{begin, session(2, 0, 0)}, "response 0 of session 02"},
+		"future response":       {[][]byte{begin, block(blockKeys, keyed("a", 1, by(6, 0)))}, "cached response at seq 6"},
+		"unknown rejection":     {[][]byte{begin, block(blockKeys, keyed("a", 1, by(1, rejection(len(rejections)))))}, "unknown rejection code 11"},
+		"id twice":              {[][]byte{begin, block(blockKeys, keyed("a", 1, by(1, 0)), keyed("a", 1, by(2, 0)))}, "or duplicated"},
+		"seq order":             {[][]byte{begin, block(blockKeys, keyed("a", 1, by(2, 0)), keyed("b", 1, by(2, 0)))}, "out of order"},
+		"time order":            {[][]byte{begin, block(blockKeys, keyed("a", 2, by(1, 0)), keyed("b", 1, by(2, 0)))}, "out of order"},
+		"invalid key":           {[][]byte{begin, block(blockKeys, keyed("\n", 1, by(1, 0)))}, "printable ASCII"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			_, err := DecodeMap(bytes.NewReader(bytes.Join(tc.text, nil)))
-			require.ErrorContains(t, err, tc.sentence)
+			require.ErrorContains(t, err, tc.wantErr)
 		})
 	}
 }
 
-// failingWriter is a writer that fails after some writes.
+// failingWriter fails after a fixed number of writes.
 type failingWriter struct{ left int }
 
 var errBroken = errors.New("broken")
@@ -153,8 +153,8 @@ func (f *failingWriter) Write(b []byte) (int, error) {
 	return len(b), nil
 }
 
-// An error instead of io.EOF, such as a wrong checksum, must be returned.
-func TestEncodeAndDecodePassErrorsOn(t *testing.T) {
+// An error in place of io.EOF, such as a checksum mismatch, must be returned.
+func TestSnapshot_PropagatesIOErrors(t *testing.T) {
 	m := NewMap()
 	for i := range 10 {
 		write(t, m, put(fmt.Sprint(i), strings.Repeat("v", 30<<10)))
@@ -170,11 +170,11 @@ func TestEncodeAndDecodePassErrorsOn(t *testing.T) {
 }
 
 func FuzzDecodeMap(f *testing.F) {
-	f.Add(encode(f, full(f).ReadView()))
+	f.Add(encode(f, populatedMap(f).ReadView()))
 	f.Add(encode(f, NewMap().ReadView()))
 	clocked := NewMap()
 	for id := range kv.LeaseID(3) {
-		recordClock(f, clocked, 5)
+		applyCheckpoint(f, clocked, 5)
 		write(f, clocked, grant(1+id))
 	}
 	f.Add(encode(f, clocked.ReadView()))
@@ -189,8 +189,8 @@ func FuzzDecodeMap(f *testing.F) {
 	})
 }
 
-// pastOf returns the changes of the history, as they are compared.
-func pastOf(v *ReadView) (all []any) {
+// historyOf returns the history of v in a comparable form.
+func historyOf(v *ReadView) (all []any) {
 	all = append(all, v.history.from, v.history.bytes, v.history.latest, v.leases.len())
 	v.history.ascend(func(c change) bool {
 		all = append(all, c.after.unpack(), c.before.entry())

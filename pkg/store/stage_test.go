@@ -26,14 +26,14 @@ func staged(t *testing.T, v *ReadView) *kv.RangeResult {
 	return page
 }
 
-// A standby that loads a snapshot before each step agrees with the primary. Earlier views do not change.
-func TestEachStepOfARestoreIsInRecordsAndSnapshots(t *testing.T) {
+// A standby that loads a snapshot before each step agrees with the primary, and earlier read views are unaffected.
+func TestRestore_ReplicatesEveryStep(t *testing.T) {
 	m := NewMap()
 	require.NoError(t, m.ApplyProfile(at(1, 1), []byte(`{"initial":{"a":"1"},"read_only":["a"]}`)))
 	empty := (&kv.Restore{Step: kv.StepBegin, ID: 2}).Op()
 	write(t, m, empty) // initial keys do not count
 	write(t, m, kv.Op{Kind: kv.OpPut, Key: "former", TTL: time.Minute})
-	require.ErrorContains(t, execute(t, m, do((&kv.Restore{Step: kv.StepSwap, ID: 2}).Op())).Err, "map is not empty")
+	require.ErrorContains(t, execute(t, m, newTxn((&kv.Restore{Step: kv.StepSwap, ID: 2}).Op())).Err, "map is not empty")
 	for _, op := range []kv.Op{
 		restoreStep(kv.StepBegin), restoreStep(kv.StepAdd, savedKey("a", 0), savedKey("b", 5)), restoreStep(kv.StepAdd, savedKey("c", 5)),
 		restoreStep(kv.StepSwap), put("later", ""),
@@ -44,7 +44,7 @@ func TestEachStepOfARestoreIsInRecordsAndSnapshots(t *testing.T) {
 		snapshot := encode(t, before)
 		standby, err := DecodeMap(bytes.NewReader(snapshot))
 		require.NoError(t, err)
-		v, record, err := m.Execute(do(op), pos, int64(pos.Seq), nil)
+		v, record, err := m.Execute(newTxn(op), pos, int64(pos.Seq), nil)
 		require.NoError(t, err)
 		require.True(t, v.Wrote(), v.Err)
 		require.NoError(t, standby.ApplyTxn(pos, record))
@@ -57,18 +57,18 @@ func TestEachStepOfARestoreIsInRecordsAndSnapshots(t *testing.T) {
 		{Key: "later", Create: RevisionBump + restoreSpan + 1, Mod: RevisionBump + restoreSpan + 1, Version: 1},
 	}, contents(&m.state))
 	require.Zero(t, m.LeaseCount())
-	require.ErrorContains(t, execute(t, m, do(put("a", ""))).Err, "cannot be updated")
+	require.ErrorContains(t, execute(t, m, newTxn(put("a", ""))).Err, "cannot be updated")
 
 	require.NoError(t, m.ApplyEpochStart(at(2, m.position.Seq+1), AppendFork(nil, 2)))
-	require.Less(t, m.Revision(), 3*RevisionBump, "the next epoch can go on above it")
+	require.Less(t, m.Revision(), 3*RevisionBump, "the next epoch can continue above this revision")
 }
 
-func TestStepsThatDoNotFitAreRefused(t *testing.T) {
+func TestRestore_RejectsInvalidSteps(t *testing.T) {
 	m := NewMap()
 	write(t, m, put("former", ""))
 	rejects := func(reason string, op kv.Op) {
 		t.Helper()
-		require.ErrorContains(t, execute(t, m, do(op)).Err, reason)
+		require.ErrorContains(t, execute(t, m, newTxn(op)).Err, reason)
 	}
 	rejects("invalid restore step", kv.Op{Kind: kv.OpRestore})
 	rejects("were discarded", restoreStep(kv.StepSwap))

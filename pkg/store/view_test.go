@@ -17,7 +17,7 @@ import (
 	"understudy.example/pkg/testkit/testsize"
 )
 
-func TestCloneChangesIndependently(t *testing.T) {
+func TestReadView_DerivedMapIsIndependent(t *testing.T) {
 	m := NewMap()
 	write(t, m, put("a", "1"))
 	c := m.ReadView().Map(m.maxBytes)
@@ -30,9 +30,8 @@ func TestCloneChangesIndependently(t *testing.T) {
 	}, contents(&c.state))
 }
 
-// Readers take no lock. The race detector checks that the owner never modifies what
-// they read.
-func TestReadersShareViewsWithTheOwner(t *testing.T) {
+// Readers do not lock. The race detector verifies that the writer never modifies what they read.
+func TestReadView_SafeForConcurrentReaders(t *testing.T) {
 	m := NewMap()
 	fill := func(value string) {
 		ops := make([]kv.Op, 200)
@@ -63,9 +62,9 @@ func TestReadersShareViewsWithTheOwner(t *testing.T) {
 	readers.Wait()
 }
 
-// A view does not change, whatever the owner does.
-func TestViewsNeverChange(t *testing.T) {
-	r, m := maker{rand.New(rand.NewPCG(1, 2)), kv.Empty}, NewMap()
+// A read view is immutable, regardless of later writes.
+func TestReadView_IsImmutable(t *testing.T) {
+	r, m := txnGenerator{rand.New(rand.NewPCG(1, 2)), kv.Empty}, NewMap()
 	var views []*ReadView
 	var was [][]kv.Entry
 	for range 300 {
@@ -88,8 +87,8 @@ func TestViewsNeverChange(t *testing.T) {
 	}
 }
 
-// A range is read in pages, all of the same revision, also as it was before.
-func TestRangeInPages(t *testing.T) {
+// All pages of a range come from the same revision, whether it is current or historical.
+func TestRange_Paginates(t *testing.T) {
 	const perPage = kv.PageBytes / (kv.EntryCost + len("0000v"))
 	m := NewMap()
 	ops := make([]kv.Op, 3*perPage)
@@ -98,7 +97,7 @@ func TestRangeInPages(t *testing.T) {
 	}
 	write(t, m, ops...)
 	v := m.ReadView()
-	write(t, m, everything(kv.OpDelete))
+	write(t, m, allKeys(kv.OpDelete))
 	for _, tc := range []struct {
 		r     kv.RangeRequest
 		first string
@@ -147,7 +146,7 @@ func TestRangeInPages(t *testing.T) {
 	}
 }
 
-func TestTheNumberOfKeysInARange(t *testing.T) {
+func TestRange_CountsKeys(t *testing.T) {
 	m := NewMap()
 	for i := range 500 {
 		write(t, m, put(fmt.Sprintf("%03d", i), ""))
@@ -162,7 +161,7 @@ func TestTheNumberOfKeysInARange(t *testing.T) {
 	}
 }
 
-// rewrite replaces all values of a map of about 20 MiB, and returns the new state.
+// rewrite overwrites all values of a map of about 20 MiB, and returns a read view of the result.
 func rewrite(t *testing.T, m *Map) *ReadView {
 	t.Helper()
 	for i := range 20 {
@@ -171,8 +170,8 @@ func rewrite(t *testing.T, m *Map) *ReadView {
 	return m.ReadView()
 }
 
-// begin reads the first page of a state, and returns the request for the next one.
-func begin(t *testing.T, v *ReadView) *kv.RangeRequest {
+// readFirstPage reads the first page of v, and returns the request for the second.
+func readFirstPage(t *testing.T, v *ReadView) *kv.RangeRequest {
 	t.Helper()
 	res, err := v.Range(&kv.RangeRequest{End: kv.NoEnd})
 	require.NoError(t, err)
@@ -180,11 +179,11 @@ func begin(t *testing.T, v *ReadView) *kv.RangeRequest {
 	return &kv.RangeRequest{Key: kv.After(res.Entries[len(res.Entries)-1].Key), End: kv.NoEnd, At: v.Revision(), Node: "app1"}
 }
 
-// A map keeps the states that are read in pages for some time: not for ever, and not more than twice its size.
-func TestStatesThatAreReadInPages(t *testing.T) {
+// A map pins the states of paginated reads for a limited time, and up to twice its own size.
+func TestRange_PinsStateForPagination(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m := NewMap()
-		first := begin(t, rewrite(t, m))
+		first := readFirstPage(t, rewrite(t, m))
 		for range 3 {
 			rewrite(t, m)
 		}
@@ -195,20 +194,20 @@ func TestStatesThatAreReadInPages(t *testing.T) {
 		}
 		for range 5 {
 			time.Sleep(sourceIdleTimeout - time.Millisecond)
-			require.NoError(t, next(first), "one alone goes on")
+			require.NoError(t, next(first), "a single pinned state is retained")
 		}
-		second := begin(t, m.ReadView())
+		second := readFirstPage(t, m.ReadView())
 		for range 10 {
-			begin(t, m.ReadView())
+			readFirstPage(t, m.ReadView())
 		}
 		require.Len(t, m.sources.list, 2)
-		require.NoError(t, next(first), "two states are as much as is allowed")
+		require.NoError(t, next(first), "two states fit within the limit")
 		anonymous := *first
 		anonymous.Node = ""
-		require.Equal(t, problem.Compacted, problem.CodeOf(next(&anonymous)), "only an answer that has begun goes on")
+		require.Equal(t, problem.Compacted, problem.CodeOf(next(&anonymous)), "only a read in progress may use a pinned state")
 
 		rewrite(t, m)
-		third := begin(t, m.ReadView())
+		third := readFirstPage(t, m.ReadView())
 		require.Equal(t, problem.Compacted, problem.CodeOf(next(first)))
 		require.NoError(t, next(second))
 		require.NoError(t, next(third))
@@ -219,14 +218,14 @@ func TestStatesThatAreReadInPages(t *testing.T) {
 	})
 }
 
-func TestManyStatesThatAreReadInPages(t *testing.T) {
+func TestRange_LimitsPinnedStates(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m := NewMap()
 		rewrite(t, m)
 		var requests []*kv.RangeRequest
 		for range maxSources + 1 {
 			write(t, m, put("k00", "v"))
-			requests = append(requests, begin(t, m.ReadView()))
+			requests = append(requests, readFirstPage(t, m.ReadView()))
 		}
 		require.Len(t, m.sources.list, maxSources)
 		for _, r := range requests {
@@ -237,8 +236,8 @@ func TestManyStatesThatAreReadInPages(t *testing.T) {
 	})
 }
 
-// Pages of an earlier revision go on where the last one ended, and do not undo all changes again.
-func TestPagesOfAnEarlierRevision(t *testing.T) {
+// Each page of a historical read resumes where the previous one ended, without undoing all changes again.
+func TestRange_HistoricalPagesResume(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m := NewMap()
 		const keys = 10_000
@@ -281,8 +280,8 @@ func TestPagesOfAnEarlierRevision(t *testing.T) {
 	})
 }
 
-// The changes that a reader of an earlier revision undoes take memory, too.
-func TestManyReadersOfAnEarlierRevision(t *testing.T) {
+// The undo lists of historical reads count toward the memory limit.
+func TestRange_BoundsHistoricalReaderMemory(t *testing.T) {
 	testsize.FullOnly(t)
 	synctest.Test(t, func(t *testing.T) {
 		m := NewMap()
@@ -307,21 +306,21 @@ func TestManyReadersOfAnEarlierRevision(t *testing.T) {
 	})
 }
 
-// A backup of an earlier revision also keeps the times of all leases whose keys have changed, however small its range.
-func TestManyBackupsOfAnEarlierRevision(t *testing.T) {
+// A historical backup also retains the TTLs of all leases whose keys have changed, however small its range is.
+func TestBackup_BoundsHistoricalReaderMemory(t *testing.T) {
 	testsize.FullOnly(t)
 	synctest.Test(t, func(t *testing.T) {
 		m := NewMap()
 		ops := make([]kv.Op, 10_000)
 		for i := range ops {
-			ops[i] = putFor(fmt.Sprintf("k%05d", i))
+			ops[i] = putWithTTL(fmt.Sprintf("k%05d", i))
 		}
-		write(t, m, putFor("a"), put("b", strings.Repeat("v", kv.PageBytes)))
+		write(t, m, putWithTTL("a"), put("b", strings.Repeat("v", kv.PageBytes)))
 		write(t, m, ops...)
 		at := m.Revision()
 		write(t, m, ops...)
 		v := m.ReadView()
-		const leastBytes = 16 // an id and a time
+		const leastBytes = 16 // an ID and a TTL
 		for range 120 {
 			_, err := v.Range(&kv.RangeRequest{End: "c", At: at, Source: kv.ForBackup})
 			require.NoError(t, err)
@@ -331,7 +330,7 @@ func TestManyBackupsOfAnEarlierRevision(t *testing.T) {
 	})
 }
 
-func TestAnAnswerInPagesIsOfOneState(t *testing.T) {
+func TestRange_PagesAreConsistent(t *testing.T) {
 	m := NewMap()
 	rewrite(t, m)
 	v := m.ReadView()
@@ -342,31 +341,31 @@ func TestAnAnswerInPagesIsOfOneState(t *testing.T) {
 	require.Len(t, read(t, res), 20)
 }
 
-// A page of a backup that is read from the history has the times that the leases had at its revision.
-func TestABackupHasTheTimesOfEndedLeases(t *testing.T) {
+// A backup page read from the history reports the TTLs that the leases had at its revision.
+func TestBackup_IncludesTTLsOfRevokedLeases(t *testing.T) {
 	m := NewMap()
 	token := func(ttl time.Duration) kv.Op { return kv.Op{Kind: kv.OpPut, Key: "token", TTL: ttl} }
 	write(t, m, grant(7))
 	write(t, m, grant(8))
 	write(t, m, kv.Op{Kind: kv.OpPut, Key: "detached", Lease: 7}, put("plain", ""))
-	write(t, m, kv.Op{Kind: kv.OpPut, Key: "revoked", Lease: 8}, token(24*time.Hour), putFor("unchanged"))
+	write(t, m, kv.Op{Kind: kv.OpPut, Key: "revoked", Lease: 8}, token(24*time.Hour), putWithTTL("unchanged"))
 	request := &kv.RangeRequest{End: kv.NoEnd, Source: kv.ForBackup, At: m.Revision()}
-	loadedBefore := decoded(t, m)
+	loadedBefore := reload(t, m)
 	for _, m := range []*Map{m, loadedBefore} {
 		write(t, m, token(time.Hour))
 		write(t, m, token(time.Second))
 		write(t, m, put("detached", ""))
 		write(t, m, kv.Op{Kind: kv.OpRevoke, Lease: 7})
 		write(t, m, kv.Op{Kind: kv.OpRevoke, Lease: 8})
-		write(t, m, kv.Op{Kind: kv.OpGrant, Lease: 8, TTL: time.Hour}) // another lease with the same id
+		write(t, m, kv.Op{Kind: kv.OpGrant, Lease: 8, TTL: time.Hour}) // a new lease with the same ID
 		write(t, m, kv.Op{Kind: kv.OpPut, Key: "revoked", Lease: 8})
 		page, err := m.ReadView().Range(request)
 		require.NoError(t, err)
 		require.Equal(t, []time.Duration{time.Minute, 0, time.Minute, 24 * time.Hour, time.Minute}, page.Details.TTLs)
 	}
 
-	// A snapshot does not have these times.
-	loadedAfter := decoded(t, m).ReadView()
+	// Snapshots do not include these TTLs.
+	loadedAfter := reload(t, m).ReadView()
 	_, err := loadedAfter.Range(request)
 	require.Equal(t, problem.Compacted, problem.CodeOf(err))
 	request.Key = "unchanged"

@@ -13,8 +13,8 @@ import (
 	"understudy.example/pkg/testkit/testsize"
 )
 
-// watched returns all events of a watch, whole.
-func watched(t require.TestingT, v *ReadView, w kv.WatchRequest, limit int) (all []kv.Event) {
+// collectEvents returns all events of a watch, with partial events reassembled.
+func collectEvents(t require.TestingT, v *ReadView, w kv.WatchRequest, limit int) (all []kv.Event) {
 	var buf []*Run
 	for w.After < v.Revision() {
 		before := w
@@ -38,14 +38,14 @@ func watched(t require.TestingT, v *ReadView, w kv.WatchRequest, limit int) (all
 		if w.Delivered == 0 {
 			w.After = max(w.After, events.Seen)
 		}
-		require.NotEqual(t, before, w, "it goes on")
+		require.NotEqual(t, before, w, "the watch must advance")
 	}
 	return all
 }
 
-// One deletion can have more changes than a watcher may hold. It gets them in parts, with what each key was before
-// the transaction, also where that changed a key twice.
-func TestWatchesOfALargeTransaction(t *testing.T) {
+// A single deletion can produce more changes than a watcher may buffer. They are delivered in parts, each with the
+// key's value before the transaction, even if the transaction changed the key twice.
+func TestWatch_SplitsLargeTransaction(t *testing.T) {
 	const keys = 5*partChanges + 7
 	m := NewMap()
 	ops := make([]kv.Op, keys)
@@ -62,7 +62,7 @@ func TestWatchesOfALargeTransaction(t *testing.T) {
 	}{{"", kv.NoEnd, keys + 2}, {"k", "l", keys + 1}, {"k0100", "k0200", 1000}, {"k03000", "", 1}, {"k05000", kv.NoEnd, keys - 5000 + 1}, {"y", "z", 0}} {
 		for _, limit := range []int{1, 100} {
 			w := kv.WatchRequest{Key: tc.key, End: tc.end, After: 2, Before: true}
-			events := watched(t, v, w, limit)
+			events := collectEvents(t, v, w, limit)
 			if kv.Covers(tc.key, tc.end, "last") {
 				events = events[:len(events)-1]
 			}
@@ -85,8 +85,8 @@ func TestWatchesOfALargeTransaction(t *testing.T) {
 	}
 }
 
-// A watcher that has a part of a large transaction keeps only that part unpacked.
-func TestAPartOfALargeTransactionTakesLittleMemory(t *testing.T) {
+// A watcher unpacks only its current part of a large transaction.
+func TestWatch_PartUsesLittleMemory(t *testing.T) {
 	m := NewMap()
 	ops := make([]kv.Op, 100_000)
 	for i := range ops {
@@ -104,8 +104,8 @@ func TestAPartOfALargeTransactionTakesLittleMemory(t *testing.T) {
 	runtime.KeepAlive(events)
 }
 
-// A watcher that is far behind looks at a part of the changes at a time.
-func TestWatchesReadTheChangesInPieces(t *testing.T) {
+// A lagging watcher scans the history incrementally.
+func TestWatch_ScansHistoryIncrementally(t *testing.T) {
 	m := NewMap()
 	const last = 10*runChanges + 10
 	for i := range last {
@@ -114,7 +114,7 @@ func TestWatchesReadTheChangesInPieces(t *testing.T) {
 	v := m.ReadView()
 	for _, w := range []kv.WatchRequest{{Key: "k1"}, {Key: "k", End: "l", Before: true}, {Key: "x"}} {
 		w.After = kv.Empty
-		events := watched(t, v, w, 3)
+		events := collectEvents(t, v, w, 3)
 		var want []kv.Event
 		values := map[string]*kv.Entry{}
 		m.history.ascend(func(c change) bool {
@@ -145,8 +145,9 @@ func TestWatchesReadTheChangesInPieces(t *testing.T) {
 	require.NoError(t, err)
 }
 
-// After a node was started again, thousands of watches go on from before the history. None searches all of it.
-func TestManyWatchesFromBeforeTheHistory(t *testing.T) {
+// After a node restarts, thousands of watches resume from before the start of the history. None of them may scan all of
+// it.
+func TestResume_DoesNotScanWholeHistory(t *testing.T) {
 	testsize.FullOnly(t)
 	m := NewMap()
 	m.LimitTombstoneBytes(MaxTombstoneBytes)
@@ -169,7 +170,7 @@ func TestManyWatchesFromBeforeTheHistory(t *testing.T) {
 	began := time.Now()
 	v := m.ReadView()
 	for i := range 10_000 {
-		if i%100 == 0 { // the history grows meanwhile
+		if i%100 == 0 { // the history keeps growing
 			write(t, m, put("new", ""))
 			v = m.ReadView()
 		}

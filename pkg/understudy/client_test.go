@@ -17,10 +17,10 @@ import (
 	"understudy.example/pkg/problem"
 )
 
-func one() []string { return []string{"m1"} }
+func oneMonitor() []string { return []string{"m1"} }
 
-func TestTheCallsOfAClient(t *testing.T) {
-	play(t, one(), func(t *testing.T, f *fixture) {
+func TestClient_BasicOperations(t *testing.T) {
+	withFixture(t, oneMonitor(), func(t *testing.T, f *fixture) {
 		ctx := t.Context()
 		_, err := f.Get(ctx, "a/ b")
 		require.ErrorIs(t, err, ErrNotFound)
@@ -33,7 +33,7 @@ func TestTheCallsOfAClient(t *testing.T) {
 		require.NoError(t, err)
 		require.Equal(t, Entry{Key: "a/ b", Value: []byte("1"), Revision: first}, e)
 
-		// A condition that fails is an error, and nothing is changed.
+		// A failed precondition returns an error and changes nothing.
 		_, err = f.Put(ctx, "a/ b", []byte("2"), IfAbsent())
 		require.ErrorIs(t, err, ErrPrecondition)
 		require.EqualError(t, err, `precondition failed for key "a/ b"`)
@@ -56,9 +56,9 @@ func TestTheCallsOfAClient(t *testing.T) {
 		require.NoError(t, err)
 		require.Equal(t, map[string]string{"x": "<b>", "y": "2"}, state)
 		_, err = f.State(ctx, Session(at+1))
-		require.Equal(t, problem.Overloaded, problem.CodeOf(err), "the node has not come so far")
+		require.Equal(t, problem.Overloaded, problem.CodeOf(err), "the node has not reached this revision")
 
-		// A transaction whose condition fails is no error.
+		// A transaction with a failed condition does not return an error.
 		res, err := f.Txn(ctx, kv.Txn{
 			If: []kv.Cond{kv.Absent("x")}, Else: []kv.Op{{Kind: kv.OpRange, End: kv.NoEnd}, {Kind: kv.OpDelete, Key: "y"}},
 		})
@@ -75,13 +75,13 @@ func TestTheCallsOfAClient(t *testing.T) {
 		e, err = f.Get(ctx, "k", Stale())
 		require.NoError(t, err)
 		require.Equal(t, "k", string(e.Value), "it was applied once")
-		require.Zero(t, f.monitors["m1"].passed.Load(), "all of it went directly")
+		require.Zero(t, f.monitors["m1"].forwarded.Load(), "no request was forwarded")
 	})
 }
 
-// Pages of any size have every key once, in order.
-func TestPagesOfAList(t *testing.T) {
-	play(t, one(), func(t *testing.T, f *fixture) {
+// Every key is returned exactly once and in order, for any page size.
+func TestList_Paginates(t *testing.T) {
+	withFixture(t, oneMonitor(), func(t *testing.T, f *fixture) {
 		changes := map[string]*string{"a": new("")}
 		var all []string
 		for i := range 25 {
@@ -123,8 +123,8 @@ func TestPagesOfAList(t *testing.T) {
 	})
 }
 
-func TestWhatCannotBeIsRefusedBeforeItIsSent(t *testing.T) {
-	play(t, one(), func(t *testing.T, f *fixture) {
+func TestClient_ValidatesBeforeSending(t *testing.T) {
+	withFixture(t, oneMonitor(), func(t *testing.T, f *fixture) {
 		for key, code := range map[string]problem.Code{"": problem.BadRequest, strings.Repeat("x", 1025): problem.TooLarge} {
 			_, err := f.Put(t.Context(), key, nil)
 			require.Equal(t, code, problem.CodeOf(err))
@@ -148,8 +148,8 @@ func TestWhatCannotBeIsRefusedBeforeItIsSent(t *testing.T) {
 	}
 }
 
-func TestAFailoverIsAPauseAndEveryWriteIsAppliedOnce(t *testing.T) {
-	play(t, []string{"m1", "m2", "m3"}, func(t *testing.T, f *fixture) {
+func TestClient_AppliesWritesOnceAcrossFailover(t *testing.T) {
+	withFixture(t, []string{"m1", "m2", "m3"}, func(t *testing.T, f *fixture) {
 		const writers, writes = 16, 50
 		var all sync.WaitGroup
 		for range writers {
@@ -171,10 +171,10 @@ func TestAFailoverIsAPauseAndEveryWriteIsAppliedOnce(t *testing.T) {
 	})
 }
 
-func TestAnAnswerThatIsLostIsAskedForAgain(t *testing.T) {
-	play(t, one(), func(t *testing.T, f *fixture) {
+func TestClient_RetriesLostResponse(t *testing.T) {
+	withFixture(t, oneMonitor(), func(t *testing.T, f *fixture) {
 		var lost atomic.Int32
-		f.data.meddles(func(stage, node string) {
+		f.data.setHook(func(stage, node string) {
 			if stage == "after" && lost.Add(1) <= 3 {
 				f.net.Reset("client", node)
 			}
@@ -186,10 +186,10 @@ func TestAnAnswerThatIsLostIsAskedForAgain(t *testing.T) {
 	})
 }
 
-// A long answer is read anew if its revision is forgotten meanwhile, within the hold. A lost connection costs only a
-// page.
-func TestAStateOfWhichTheEndIsLost(t *testing.T) {
-	play(t, one(), func(t *testing.T, f *fixture) {
+// If its revision is compacted, a paginated read restarts until the request timeout expires. A lost connection only
+// repeats one page.
+func TestState_RestartsInterruptedRead(t *testing.T) {
+	withFixture(t, oneMonitor(), func(t *testing.T, f *fixture) {
 		changes := map[string]*string{}
 		for i := range 4 {
 			changes[fmt.Sprint(i)] = new(strings.Repeat("v", kv.MaxValue))
@@ -197,7 +197,7 @@ func TestAStateOfWhichTheEndIsLost(t *testing.T) {
 		_, err := f.Update(t.Context(), changes)
 		require.NoError(t, err)
 		var pages atomic.Int32
-		f.data.meddles(func(stage, node string) {
+		f.data.setHook(func(stage, node string) {
 			if stage == "read" && pages.Add(1) == 3 {
 				f.net.Reset("client", node)
 			}
@@ -209,45 +209,45 @@ func TestAStateOfWhichTheEndIsLost(t *testing.T) {
 		require.Len(t, state["3"], kv.MaxValue)
 
 		pages.Store(10)
-		f.data.forgets = 2
+		f.data.compactedReads = 2
 		state, err = f.State(t.Context())
 		require.NoError(t, err)
 		require.Len(t, state, 4)
 		require.EqualValues(t, 10+2+2+4, pages.Load())
 
-		f.data.forgets = 1 << 30
+		f.data.compactedReads = 1 << 30
 		f.Client.rerouter.SetRequestTimeout(500 * time.Millisecond)
 		began := time.Now()
 		_, err = f.State(t.Context())
 		require.Equal(t, problem.NoPrimary, problem.CodeOf(err))
 		require.ErrorContains(t, err, "response was interrupted")
 		require.InDelta(t, 0.5, time.Since(began).Seconds(), 0.1)
-		require.Less(t, pages.Load(), int32(60), "and at a pace")
-		f.data.forgets = 0
+		require.Less(t, pages.Load(), int32(60), "retries are paced")
+		f.data.compactedReads = 0
 	})
 }
 
-// Nothing of a list was returned yet when its revision is forgotten.
-func TestAListOfWhichTheEndIsLost(t *testing.T) {
-	play(t, one(), func(t *testing.T, f *fixture) {
+// List can restart after a compaction, because it has not returned any entries yet.
+func TestList_RestartsAfterCompaction(t *testing.T) {
+	withFixture(t, oneMonitor(), func(t *testing.T, f *fixture) {
 		for i := range 4 {
 			f.put(fmt.Sprint(i))
 		}
-		f.data.short, f.data.forgets = true, 2
+		f.data.shortPages, f.data.compactedReads = true, 2
 		entries, next, err := f.List(t.Context(), "", "", 3)
 		require.NoError(t, err)
 		require.Len(t, entries, 3)
 		require.Equal(t, "2", next)
-		require.Zero(t, f.data.forgets)
+		require.Zero(t, f.data.compactedReads)
 
-		f.data.forgets = 1
+		f.data.compactedReads = 1
 		_, _, err = f.List(t.Context(), "", "", 3, At(2))
-		require.Equal(t, problem.Compacted, problem.CodeOf(err), "the caller wants no other revision")
+		require.Equal(t, problem.Compacted, problem.CodeOf(err), "the caller requested this revision")
 	})
 }
 
-func TestAConnectionThatIsCutWithoutAWord(t *testing.T) {
-	play(t, one(), func(t *testing.T, f *fixture) {
+func TestClient_RecoversFromSilentPartition(t *testing.T) {
+	withFixture(t, oneMonitor(), func(t *testing.T, f *fixture) {
 		f.put("k")
 		f.net.CutBoth("client", "a")
 		began := time.Now()
@@ -260,8 +260,8 @@ func TestAConnectionThatIsCutWithoutAWord(t *testing.T) {
 	})
 }
 
-func TestErrorsSayWhatIsTrue(t *testing.T) {
-	play(t, one(), func(t *testing.T, f *fixture) {
+func TestClient_ReportsOutageCause(t *testing.T) {
+	withFixture(t, oneMonitor(), func(t *testing.T, f *fixture) {
 		f.crash("a")
 		_, err := f.Put(t.Context(), "k", []byte("v"))
 		require.Equal(t, problem.NoPrimary, problem.CodeOf(err))
@@ -276,9 +276,9 @@ func TestErrorsSayWhatIsTrue(t *testing.T) {
 	})
 }
 
-func TestAWriteOfUnknownOutcomeCanBeAskedForAgain(t *testing.T) {
-	play(t, one(), func(t *testing.T, f *fixture) {
-		f.data.meddles(func(stage, node string) {
+func TestRetryKey_ResolvesUnknownOutcome(t *testing.T) {
+	withFixture(t, oneMonitor(), func(t *testing.T, f *fixture) {
+		f.data.setHook(func(stage, node string) {
 			if stage == "after" {
 				f.net.CutBoth("client", node)
 				f.net.CutBoth("m1", node)
@@ -289,9 +289,9 @@ func TestAWriteOfUnknownOutcomeCanBeAskedForAgain(t *testing.T) {
 		key := RetryKey(err)
 		require.Contains(t, err.Error(), key)
 		_, err = f.Put(t.Context(), "k", []byte("v"), IdempotencyKey(key))
-		require.ErrorIs(t, err, ErrOutcomeUnknown, "it still is")
+		require.ErrorIs(t, err, ErrOutcomeUnknown, "the outcome is still unknown")
 		require.Equal(t, key, RetryKey(err))
-		f.data.meddles(nil)
+		f.data.setHook(nil)
 		f.net.HealAll()
 		_, err = f.Put(t.Context(), "k", []byte("v"), IdempotencyKey(key))
 		require.NoError(t, err)
@@ -301,11 +301,11 @@ func TestAWriteOfUnknownOutcomeCanBeAskedForAgain(t *testing.T) {
 	})
 }
 
-func TestTheContextEndsARequest(t *testing.T) {
-	play(t, one(), func(t *testing.T, f *fixture) {
+func TestClient_HonorsContext(t *testing.T) {
+	withFixture(t, oneMonitor(), func(t *testing.T, f *fixture) {
 		f.put("k")
 		release := make(chan struct{})
-		f.data.meddles(func(string, string) { <-release })
+		f.data.setHook(func(string, string) { <-release })
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
 		_, err := f.Get(ctx, "k")
@@ -322,7 +322,7 @@ func TestTheContextEndsARequest(t *testing.T) {
 		require.ErrorIs(t, err, context.Canceled)
 		require.ErrorIs(t, err, ErrOutcomeUnknown)
 		require.NotEmpty(t, RetryKey(err))
-		require.True(t, f.Client.rerouter.HasRoute(), "it says nothing of the way")
+		require.True(t, f.Client.rerouter.HasRoute(), "cancellation does not invalidate the route")
 		close(release)
 		_, err = f.Put(ctx, "k", nil)
 		require.ErrorIs(t, err, context.Canceled)
@@ -330,12 +330,12 @@ func TestTheContextEndsARequest(t *testing.T) {
 	})
 }
 
-func TestCloseEndsWhatIsInFlight(t *testing.T) {
-	play(t, one(), func(t *testing.T, f *fixture) {
+func TestClose_CancelsInFlightRequests(t *testing.T) {
+	withFixture(t, oneMonitor(), func(t *testing.T, f *fixture) {
 		f.put("k")
 		release := make(chan struct{})
-		goOn := sync.OnceFunc(func() { close(release) })
-		defer goOn()
+		unblock := sync.OnceFunc(func() { close(release) })
+		defer unblock()
 		errs := make(chan error, 3)
 		go func() {
 			for _, err := range f.Watch(t.Context(), "") {
@@ -345,7 +345,7 @@ func TestCloseEndsWhatIsInFlight(t *testing.T) {
 			}
 		}()
 		synctest.Wait()
-		f.data.meddles(func(string, string) { <-release })
+		f.data.setHook(func(string, string) { <-release })
 		go func() {
 			_, err := f.Put(t.Context(), "k", nil)
 			errs <- err
@@ -368,7 +368,7 @@ func TestCloseEndsWhatIsInFlight(t *testing.T) {
 		}
 		require.Equal(t, 1, unknown, "the write may have been applied")
 		require.Zero(t, time.Since(began))
-		goOn()
+		unblock()
 		synctest.Wait()
 
 		_, err := f.Get(t.Context(), "k")
@@ -377,12 +377,12 @@ func TestCloseEndsWhatIsInFlight(t *testing.T) {
 		for _, err = range f.Watch(t.Context(), "") {
 			require.EqualError(t, err, "client is closed")
 		}
-		f.Close() // once more does no harm
+		f.Close() // Close is idempotent
 	})
 }
 
-func TestAClientThatReachesNoMonitorClosesAtOnce(t *testing.T) {
-	play(t, one(), func(t *testing.T, f *fixture) {
+func TestClose_ReturnsImmediatelyWithoutMonitor(t *testing.T) {
+	withFixture(t, oneMonitor(), func(t *testing.T, f *fixture) {
 		f.net.PowerOff("m1")
 		f.stop["m1"]()
 		time.Sleep(time.Minute)
@@ -392,10 +392,10 @@ func TestAClientThatReachesNoMonitorClosesAtOnce(t *testing.T) {
 	})
 }
 
-func TestAMapIsFoundByItsName(t *testing.T) {
-	play(t, []string{"m1", "m2"}, func(t *testing.T, f *fixture) {
+func TestMap_ResolvesName(t *testing.T) {
+	withFixture(t, []string{"m1", "m2"}, func(t *testing.T, f *fixture) {
 		f.crash("m1")
-		f.monitors["m2"].creates(7, "orders")
+		f.monitors["m2"].createMap(7, "orders")
 		orders, err := f.Map(t.Context(), "orders")
 		require.NoError(t, err)
 		_, err = orders.Put(t.Context(), "k", nil)
@@ -421,10 +421,10 @@ func TestAMapIsFoundByItsName(t *testing.T) {
 	})
 }
 
-// A program may ask for the map at each of its requests. That must not start anything each time.
-func TestAMapHasOneClient(t *testing.T) {
-	play(t, one(), func(t *testing.T, f *fixture) {
-		f.monitors["m1"].creates(7, "orders")
+// An application may call Map for every request, so Map must not start a new client each time.
+func TestMap_ReusesClient(t *testing.T) {
+	withFixture(t, oneMonitor(), func(t *testing.T, f *fixture) {
+		f.monitors["m1"].createMap(7, "orders")
 		orders, err := f.Map(t.Context(), "orders")
 		require.NoError(t, err)
 		again, err := f.Map(t.Context(), "orders")
@@ -436,28 +436,27 @@ func TestAMapHasOneClient(t *testing.T) {
 	})
 }
 
-// Requests for a dropped map fail at once, also where it was dropped while no monitor was
-// followed.
-func TestADroppedMap(t *testing.T) {
+// Requests to a deleted map fail immediately, even if it was deleted while the client was not connected to a monitor.
+func TestMap_FailsFastAfterDeletion(t *testing.T) {
 	for name, drop := range map[string]func(f *fixture){
-		"while a monitor is followed": func(f *fixture) { f.monitors["m1"].drops() },
-		"unseen": func(f *fixture) {
+		"while connected": func(f *fixture) { f.monitors["m1"].deleteMap() },
+		"while disconnected": func(f *fixture) {
 			f.crash("m1")
 			time.Sleep(time.Second)
-			f.monitors["m1"].drops()
+			f.monitors["m1"].deleteMap()
 			f.startMonitor("m1")
 			time.Sleep(time.Second)
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			play(t, one(), func(t *testing.T, f *fixture) {
-				f.monitors["m1"].creates(7, "orders")
+			withFixture(t, oneMonitor(), func(t *testing.T, f *fixture) {
+				f.monitors["m1"].createMap(7, "orders")
 				orders, err := f.Map(t.Context(), "orders")
 				require.NoError(t, err)
 				_, err = orders.Put(t.Context(), "k", nil)
 				require.NoError(t, err)
 				drop(f)
-				time.Sleep(10 * time.Millisecond) // until the client has heard of it
+				time.Sleep(10 * time.Millisecond) // wait for the client to be notified
 				began := time.Now()
 				_, err = orders.Put(t.Context(), "k", nil)
 				require.ErrorIs(t, err, ErrNoSuchMap)
@@ -475,9 +474,9 @@ func TestADroppedMap(t *testing.T) {
 	}
 }
 
-func TestAMonitorThatHangsHoldsUpCloseOnlyBriefly(t *testing.T) {
+func TestClose_BoundsWaitForHungMonitor(t *testing.T) {
 	for failed, want := range []time.Duration{0, closeReportTimeout} {
-		play(t, []string{"m1"}, func(t *testing.T, f *fixture) {
+		withFixture(t, []string{"m1"}, func(t *testing.T, f *fixture) {
 			f.put("k")
 			f.net.Freeze("m1")
 			f.unreported.add(uint64(failed), time.Second)

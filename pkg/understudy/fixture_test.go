@@ -26,12 +26,12 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// fixture is a client with a fake cluster, on a network in memory and in virtual time.
+// fixture is a client and a fake cluster on an in-memory network, in virtual time.
 type fixture struct {
 	*Client
 	t        *testing.T
 	net      *memnet.Net
-	data     *replicated
+	data     *fakeCluster
 	monitors map[string]*fakeMonitor
 	stop     map[string]func() // by host
 	serving  sync.WaitGroup
@@ -57,12 +57,12 @@ func (l *logBuffer) String() string {
 	return l.text.String()
 }
 
-// play runs fn with the nodes a and b and the monitors given, which know a as the primary.
-// The client has found it.
-func play(t *testing.T, monitors []string, fn func(t *testing.T, f *fixture)) {
+// withFixture runs fn with nodes a and b and the given monitors. Node a is the primary, and the client has already discovered
+// it.
+func withFixture(t *testing.T, monitors []string, fn func(t *testing.T, f *fixture)) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
-		f := &fixture{t: t, net: memnet.New(1), data: newReplicated(), monitors: map[string]*fakeMonitor{}, stop: map[string]func(){}}
+		f := &fixture{t: t, net: memnet.New(1), data: newFakeCluster(), monitors: map[string]*fakeMonitor{}, stop: map[string]func(){}}
 		f.startNode("a")
 		f.startNode("b")
 		var addresses []string
@@ -77,19 +77,19 @@ func play(t *testing.T, monitors []string, fn func(t *testing.T, f *fixture)) {
 		var err error
 		f.Client, err = Open(Options{Monitors: addresses, Dial: f.net.Host("client").Dial, Log: zerolog.New(&f.log)})
 		require.NoError(t, err)
-		defer f.end()
-		synctest.Wait() // the client connects by itself
+		defer f.shutdown()
+		synctest.Wait() // the client connects in the background
 		fn(t, f)
 	})
 }
 
-// end stops everything, and checks that nothing is left of the client.
-func (f *fixture) end() {
+// shutdown stops all processes and checks that the client has not leaked connections.
+func (f *fixture) shutdown() {
 	f.Close()
 	f.net.HealAll()
 	for name := range f.monitors {
 		f.net.Unfreeze(name)
-		f.net.Host(name) // a machine without power keeps its connections until it returns
+		f.net.Host(name) // a powered-off host keeps its connections until it restarts
 	}
 	for _, stop := range f.stop {
 		stop()
@@ -99,12 +99,12 @@ func (f *fixture) end() {
 	if f.t.Failed() {
 		f.t.Log(f.log.String())
 	} else {
-		require.Zero(f.t, f.net.OpenConnections(), "connections are left")
+		require.Zero(f.t, f.net.OpenConnections(), "leaked connections")
 	}
 	f.net.Close()
 }
 
-// run serves a handler at a host.
+// run serves h at address.
 func (f *fixture) run(address string, h http.Handler, last func()) {
 	host, _, _ := strings.Cut(address, ":")
 	ln, err := f.net.Host(host).Listen(f.t.Context(), address)
@@ -128,21 +128,21 @@ func (f *fixture) startMonitor(name string) {
 	f.run(name+":8080", h, stop)
 }
 
-// crash ends a host's process as kill -9 does.
+// crash terminates a host's process like kill -9.
 func (f *fixture) crash(host string) {
 	f.net.Crash(host)
 	f.stop[host]()
 }
 
-// names has every monitor say that a node is the primary of an epoch.
-func (f *fixture) names(node string, epoch protocol.Epoch) {
+// announce makes every monitor announce node as the primary for epoch.
+func (f *fixture) announce(node string, epoch protocol.Epoch) {
 	for _, m := range f.monitors {
-		m.say(node, epoch)
+		m.announce(node, epoch)
 	}
 }
 
-// failover makes another node the primary.
-func (f *fixture) failover(to string) { f.names(to, f.data.leads(to)) }
+// failover promotes the given node.
+func (f *fixture) failover(to string) { f.announce(to, f.data.promote(to)) }
 
 func (f *fixture) put(key string) {
 	f.t.Helper()
@@ -150,77 +150,77 @@ func (f *fixture) put(key string) {
 	require.NoError(f.t, err)
 }
 
-// replicated is the map of a cluster, and which node leads it. All nodes use one [fakemap.Map], so the
-// next primary has every write.
-type replicated struct {
+// fakeCluster holds the cluster's map and its current primary. All nodes share one [fakemap.Map], so a new primary has
+// every write.
+type fakeCluster struct {
 	*fakemap.Map
 
-	mu      sync.Mutex // guards the fields below
-	primary string
-	epoch   protocol.Epoch
-	writes  map[protocol.MapID]int   // that were applied
-	repeats int                      // writes that came again
-	short   bool                     // each page has one entry, also with a limit
-	forgets int                      // of the next reads that name a revision, for how many it is compacted
-	meddle  func(stage, node string) // called in the middle of requests; nil: nothing happens
+	mu             sync.Mutex // guards the fields below
+	primary        string
+	epoch          protocol.Epoch
+	writes         map[protocol.MapID]int   // applied writes per map
+	repeats        int                      // deduplicated retries
+	shortPages     bool                     // return one entry per page, even with a limit
+	compactedReads int                      // number of upcoming reads at a revision that fail as compacted
+	hook           func(stage, node string) // if set, called at each stage of a request
 }
 
-func newReplicated() *replicated {
-	return &replicated{Map: fakemap.New(""), writes: map[protocol.MapID]int{}}
+func newFakeCluster() *fakeCluster {
+	return &fakeCluster{Map: fakemap.New(""), writes: map[protocol.MapID]int{}}
 }
 
-// leads makes a node the primary of the next epoch.
-func (r *replicated) leads(name string) protocol.Epoch {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	r.primary = name
-	r.epoch++
-	r.TakeOver(name)
-	return r.epoch
+// promote makes the named node the primary of the next epoch.
+func (c *fakeCluster) promote(name string) protocol.Epoch {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.primary = name
+	c.epoch++
+	c.TakeOver(name)
+	return c.epoch
 }
 
-func (r *replicated) meddles(fn func(stage, node string)) {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	r.meddle = fn
+func (c *fakeCluster) setHook(fn func(stage, node string)) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.hook = fn
 }
 
-func (r *replicated) stage(name, node string) {
-	r.mu.Lock()
-	fn := r.meddle
-	r.mu.Unlock()
+func (c *fakeCluster) stage(name, node string) {
+	c.mu.Lock()
+	fn := c.hook
+	c.mu.Unlock()
 	if fn != nil {
 		fn(name, node)
 	}
 }
 
-// counts returns how many writes were applied, and how many came again.
-func (r *replicated) counts() (applied, repeats int) {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	for _, n := range r.writes {
+// counts returns the number of applied writes and deduplicated retries.
+func (c *fakeCluster) counts() (applied, repeats int) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for _, n := range c.writes {
 		applied += n
 	}
-	return applied, r.repeats
+	return applied, c.repeats
 }
 
-// start returns what a node serves, and what ends it.
-func (r *replicated) start(name string) (h http.Handler, stop func()) {
-	n := &fakeNode{r, name}
+// start returns the named node's handler and a function that stops it.
+func (c *fakeCluster) start(name string) (h http.Handler, stop func()) {
+	n := &fakeNode{c, name}
 	calls := rpc.NewServer(rpc.Services{Local: n, Any: n, Serves: func(ctx context.Context, _ protocol.MapID, _ bool) error { return n.Serves(ctx) }}, nil, zerolog.Nop())
 	mux := http.NewServeMux()
 	mux.Handle(rpc.Path, calls)
 	return mux, calls.Close
 }
 
-// fakeNode is one replica of the map. It implements [kv.Service]. Only the primary reads and writes, but
-// standbys can be watched.
+// fakeNode is a replica that implements [kv.Service]. Only the primary serves reads and writes; standbys also serve
+// watches.
 type fakeNode struct {
-	*replicated
+	*fakeCluster
 	name string
 }
 
-// Serves tells whether the node is the primary.
+// Serves returns an error unless the node is the primary.
 func (f *fakeNode) Serves(context.Context) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -241,12 +241,12 @@ func (f *fakeNode) Range(ctx context.Context, r *kv.RangeRequest) (*kv.RangeResu
 	if view, _ := f.State(); r.MinRevision > view.Revision() {
 		return nil, problem.Errorf(problem.Overloaded, "revision %s is not reached", r.MinRevision)
 	}
-	if r.At > 0 && f.forgets > 0 {
-		f.forgets--
+	if r.At > 0 && f.compactedReads > 0 {
+		f.compactedReads--
 		return nil, problem.Errorf(problem.Compacted, "revision %s is forgotten", r.At)
 	}
 	page := *r
-	if r.Limit == 0 || f.short {
+	if r.Limit == 0 || f.shortPages {
 		page.Limit = 1
 	}
 	return f.Map.Range(ctx, &page)
@@ -273,44 +273,44 @@ func (f *fakeNode) Txn(ctx context.Context, t *kv.Txn) (*kv.TxnResult, error) {
 	return res, nil
 }
 
-// writesOf returns how many writes of a map were applied.
-func (r *replicated) writesOf(id protocol.MapID) int {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	return r.writes[id]
+// writesOf returns the number of writes applied to a map.
+func (c *fakeCluster) writesOf(id protocol.MapID) int {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.writes[id]
 }
 
-// fakeMonitor announces the primary that the test chooses, and passes requests on to it.
+// fakeMonitor announces the primary chosen by the test, and forwards requests to it.
 type fakeMonitor struct {
-	passed atomic.Int32 // requests
+	forwarded atomic.Int32 // forwarded requests
 
 	mu      sync.Mutex // guards the fields below
 	primary wire.PrimaryEvent
-	other   wire.PrimaryEvent   // of another map; zero: there is none
-	dropped []wire.PrimaryEvent // the events with the ids 1, 2 and so on
+	other   wire.PrimaryEvent   // primary of a second map; zero if there is none
+	dropped []wire.PrimaryEvent // deletion events, with IDs starting at 1
 	changed chan struct{}
-	streams int // of events that were asked for
+	streams int // number of event streams opened
 }
 
-// sayThat has the monitor tell of another primary.
-func (f *fakeMonitor) sayThat(e wire.PrimaryEvent) { f.learns(func() { f.primary = e }) }
+// announceEvent announces e.
+func (f *fakeMonitor) announceEvent(e wire.PrimaryEvent) { f.update(func() { f.primary = e }) }
 
-// creates gives the cluster another map, whose primary is the node a.
-func (f *fakeMonitor) creates(id protocol.MapID, name string) {
-	f.learns(func() {
+// createMap adds a second map, whose primary is node a.
+func (f *fakeMonitor) createMap(id protocol.MapID, name string) {
+	f.update(func() {
 		f.other = wire.PrimaryEvent{Cluster: "c1", Map: id, MapName: name, Name: "a", Address: "a:8081", Epoch: 1, Version: 1, Serving: true}
 	})
 }
 
-// drops drops that map.
-func (f *fakeMonitor) drops() {
-	f.learns(func() {
+// deleteMap deletes the second map.
+func (f *fakeMonitor) deleteMap() {
+	f.update(func() {
 		f.dropped = append(f.dropped, wire.PrimaryEvent{Cluster: f.other.Cluster, Map: f.other.Map, MapName: f.other.MapName, Dropped: true})
 		f.other = wire.PrimaryEvent{}
 	})
 }
 
-func (f *fakeMonitor) learns(change func()) {
+func (f *fakeMonitor) update(change func()) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	change()
@@ -320,32 +320,32 @@ func (f *fakeMonitor) learns(change func()) {
 	f.changed = make(chan struct{})
 }
 
-// say has the monitor tell that a node is the primary of an epoch, and serves.
-func (f *fakeMonitor) say(name string, epoch protocol.Epoch) {
-	f.sayThat(wire.PrimaryEvent{Cluster: "c1", Name: name, Address: name + ":8081", Epoch: epoch, Version: protocol.Version(epoch), Serving: true})
+// announce announces the named node as the serving primary for epoch.
+func (f *fakeMonitor) announce(name string, epoch protocol.Epoch) {
+	f.announceEvent(wire.PrimaryEvent{Cluster: "c1", Name: name, Address: name + ":8081", Epoch: epoch, Version: protocol.Version(epoch), Serving: true})
 }
 
-func (f *fakeMonitor) followed() int {
+func (f *fakeMonitor) streamCount() int {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	return f.streams
 }
 
-func (f *fakeMonitor) view() (reroute.Route, <-chan struct{}) {
+func (f *fakeMonitor) route() (reroute.Route, <-chan struct{}) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	return reroute.Route{Primary: f.primary}, f.changed
 }
 
-// start returns what the monitor serves at a host, and what ends it.
+// start returns the monitor's handler for host and a function that stops it.
 func (f *fakeMonitor) start(host *memnet.Host) (h http.Handler, stop func()) {
-	way := reroute.New(reroute.Options{Route: f.view, Dial: host.Dial})
+	router := reroute.New(reroute.Options{Route: f.route, Dial: host.Dial})
 	ctx, cancel := context.WithCancel(context.Background())
 	var running sync.WaitGroup
-	running.Go(func() { _ = way.Run(ctx) }) // it ends without an error
+	running.Go(func() { _ = router.Run(ctx) }) // never returns an error
 	calls := rpc.NewServer(rpc.Services{
-		Local: kv.Rejecting{Err: problem.Errorf(problem.NotPrimary, "a monitor has no replica")}, Any: counted{way.Forwarder(), &f.passed},
-		Serves: func(context.Context, protocol.MapID, bool) error { return way.CheckDirectRoute() },
+		Local: kv.Rejecting{Err: problem.Errorf(problem.NotPrimary, "a monitor has no replica")}, Any: countingService{router.Forwarder(), &f.forwarded},
+		Serves: func(context.Context, protocol.MapID, bool) error { return router.CheckDirectRoute() },
 	}, nil, zerolog.Nop())
 	mux := http.NewServeMux()
 	mux.Handle(rpc.Path, calls)
@@ -358,20 +358,20 @@ func (f *fakeMonitor) start(host *memnet.Host) (h http.Handler, stop func()) {
 	}
 }
 
-// counted counts requests.
-type counted struct {
+// countingService is a service that counts requests.
+type countingService struct {
 	kv.Service
 	n *atomic.Int32
 }
 
 // Range implements [kv.Service].
-func (c counted) Range(ctx context.Context, r *kv.RangeRequest) (*kv.RangeResult, error) {
+func (c countingService) Range(ctx context.Context, r *kv.RangeRequest) (*kv.RangeResult, error) {
 	c.n.Add(1)
 	return c.Service.Range(ctx, r)
 }
 
 // Txn implements [kv.Service].
-func (c counted) Txn(ctx context.Context, t *kv.Txn) (*kv.TxnResult, error) {
+func (c countingService) Txn(ctx context.Context, t *kv.Txn) (*kv.TxnResult, error) {
 	c.n.Add(1)
 	return c.Service.Txn(ctx, t)
 }
@@ -394,33 +394,33 @@ func (f *fakeMonitor) events(w http.ResponseWriter, r *http.Request) {
 	}
 	f.mu.Lock()
 	f.streams++
-	told := len(f.dropped)
+	lastID := len(f.dropped)
 	f.mu.Unlock()
 	if id := r.Header.Get(web.HeaderLastEventID); id != "" {
-		told, _ = strconv.Atoi(id)
+		lastID, _ = strconv.Atoi(id)
 	}
 	beat := time.NewTicker(every)
 	defer beat.Stop()
-	said := map[bool]wire.PrimaryEvent{} // of the default map, and of the other
+	sent := map[bool]wire.PrimaryEvent{} // keyed by whether it is the default map
 	for {
 		f.mu.Lock()
 		now, dropped, changed := map[bool]wire.PrimaryEvent{true: f.primary, false: f.other}, f.dropped, f.changed
 		f.mu.Unlock()
 		out := web.AppendComment(nil, "quiet")
-		tell := func(e wire.PrimaryEvent) {
+		send := func(e wire.PrimaryEvent) {
 			text, _ := json.Marshal(e)
-			out = web.AppendEvent(out, strconv.Itoa(told), wire.EventPrimary, text)
+			out = web.AppendEvent(out, strconv.Itoa(lastID), wire.EventPrimary, text)
 		}
 		for _, which := range []bool{true, false} {
-			if e := now[which]; e != said[which] && e.Cluster != "" {
-				tell(e)
+			if e := now[which]; e != sent[which] && e.Cluster != "" {
+				send(e)
 			}
 		}
-		for _, e := range dropped[told:] {
-			told++
-			tell(e)
+		for _, e := range dropped[lastID:] {
+			lastID++
+			send(e)
 		}
-		said = now
+		sent = now
 		_, _ = w.Write(out)
 		if http.NewResponseController(w).Flush() != nil {
 			return

@@ -18,7 +18,7 @@ import (
 	"understudy.example/pkg/understudy/understudytest"
 )
 
-// lockFixture is a cluster in memory and in virtual time, with one client.
+// lockFixture is an in-memory cluster with one client, in virtual time.
 type lockFixture struct {
 	*understudytest.Cluster
 	t *testing.T
@@ -44,7 +44,7 @@ func (l lockFixture) writesUnder(lock *u.Lock) bool {
 	return res.Succeeded
 }
 
-// requireEmpty requires that the map has no key and no lease.
+// requireEmpty asserts that the map has no keys or leases.
 func (l lockFixture) requireEmpty() {
 	state, err := l.c.State(l.t.Context())
 	require.NoError(l.t, err)
@@ -56,12 +56,12 @@ func (l lockFixture) requireEmpty() {
 	require.Empty(l.t, res.Leases)
 }
 
-func TestALockPassesOnWhenItIsUnlocked(t *testing.T) {
+func TestLock_PassesToWaiterOnUnlock(t *testing.T) {
 	withLocks(t, func(t *testing.T, f lockFixture) {
 		ctx, cancel := context.WithCancel(t.Context())
 		first, err := f.c.TryLock(ctx, "job", u.LockHolder("ann"), u.LockTTL(u.MinLockTTL))
 		require.NoError(t, err)
-		cancel() // This ends only a wait.
+		cancel() // This only cancels the acquisition.
 		_, err = f.c.TryLock(t.Context(), "job")
 		require.ErrorIs(t, err, u.ErrLocked)
 		require.ErrorContains(t, err, `lock "job" is held: "ann" is ahead`)
@@ -69,10 +69,10 @@ func TestALockPassesOnWhenItIsUnlocked(t *testing.T) {
 		f.Failover()
 		time.AfterFunc(8*time.Second, func() { _ = first.Unlock() })
 		began := time.Now()
-		var said []string
-		second := f.lock(u.LockOnWait(func(ahead string) { said = append(said, ahead) }))
+		var reported []string
+		second := f.lock(u.LockOnWait(func(ahead string) { reported = append(reported, ahead) }))
 		require.Equal(t, 8*time.Second, time.Since(began))
-		require.Len(t, said, 1)
+		require.Len(t, reported, 1)
 		require.Equal(t, context.Canceled, context.Cause(first.Context()))
 		require.Greater(t, second.Revision(), first.Revision())
 		require.False(t, f.writesUnder(first))
@@ -84,10 +84,10 @@ func TestALockPassesOnWhenItIsUnlocked(t *testing.T) {
 	})
 }
 
-func TestTheWaitForALockIsBounded(t *testing.T) {
+func TestLock_WaitTimesOut(t *testing.T) {
 	withLocks(t, func(t *testing.T, f lockFixture) {
 		f.Failover()
-		holder := f.lock(u.LockWait(time.Nanosecond)) // It is free, although the answers take longer.
+		holder := f.lock(u.LockWait(time.Nanosecond)) // A free lock is acquired even if the responses take longer.
 		began := time.Now()
 		_, err := f.c.Lock(t.Context(), "job", u.LockWait(2*time.Second))
 		require.ErrorIs(t, err, u.ErrLocked)
@@ -101,11 +101,11 @@ func TestTheWaitForALockIsBounded(t *testing.T) {
 		_, err = f.c.Lock(t.Context(), "job", u.LockWait(2*time.Second), u.LockTTL(u.MaxLockTTL))
 		require.Equal(t, problem.NoPrimary, problem.CodeOf(err))
 		require.NotErrorIs(t, err, u.ErrLocked)
-		require.Less(t, time.Since(began), 16*time.Second, "one hold and the release")
+		require.Less(t, time.Since(began), 16*time.Second, "one request timeout plus the release")
 	})
 }
 
-func TestDataInTheQueueOfALockIsNoHolder(t *testing.T) {
+func TestLock_KeyWithoutLeaseIsNotHolder(t *testing.T) {
 	withLocks(t, func(t *testing.T, f lockFixture) {
 		_, err := f.c.Put(t.Context(), "job/data", nil)
 		require.NoError(t, err)
@@ -117,10 +117,10 @@ func TestDataInTheQueueOfALockIsNoHolder(t *testing.T) {
 	})
 }
 
-// In each case the wait ends after 2 s, and the cluster answers again after 20 s.
-func TestACancelledWaitLeavesNothing(t *testing.T) {
+// In each case the wait is canceled after 2 s, and the cluster resumes after 20 s.
+func TestLock_CanceledWaitCleansUp(t *testing.T) {
 	for name, prepare := range map[string]func(lockFixture){
-		"the grant is not answered": func(f lockFixture) { f.HangAfterWrite() },
+		"no response to the grant": func(f lockFixture) { f.HangAfterWrite() },
 		"in the queue": func(f lockFixture) {
 			holder := f.lock()
 			time.AfterFunc(3*time.Second, func() { _ = holder.Unlock() })
@@ -132,7 +132,7 @@ func TestACancelledWaitLeavesNothing(t *testing.T) {
 				_ = holder.Unlock()
 			})
 		},
-		"the write for LockAtLeast is not answered": func(f lockFixture) {
+		"no response to the LockAtLeast write": func(f lockFixture) {
 			_, err := f.c.Put(f.t.Context(), "job/ahead", nil, u.TTL(time.Second))
 			require.NoError(f.t, err)
 			time.AfterFunc(500*time.Millisecond, f.HangAfterWrite) // The expiry does not count as a write.
@@ -140,7 +140,7 @@ func TestACancelledWaitLeavesNothing(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			withLocks(t, func(t *testing.T, f lockFixture) {
-				require.NoError(t, f.lock().Unlock()) // A client's first write is refused once.
+				require.NoError(t, f.lock().Unlock()) // A client's first write is rejected once.
 				prepare(f)
 				began := time.Now()
 				ctx, cancel := context.WithTimeout(t.Context(), 2*time.Second)
@@ -157,7 +157,7 @@ func TestACancelledWaitLeavesNothing(t *testing.T) {
 	}
 }
 
-func TestTheContextOfALockSaysWhyItHasEnded(t *testing.T) {
+func TestLock_ContextReportsLossCause(t *testing.T) {
 	var suspended atomic.Int64
 	for _, tc := range []struct {
 		reason        string
@@ -205,7 +205,7 @@ func TestTheContextOfALockSaysWhyItHasEnded(t *testing.T) {
 	}
 }
 
-func TestErrOfALockDoesNotWaitForATimer(t *testing.T) {
+func TestLock_ContextErrChecksClock(t *testing.T) {
 	withLocks(t, func(t *testing.T, f lockFixture) {
 		var suspended atomic.Int64
 		lock := f.lock(u.WithSuspensionClock(func() time.Duration { return time.Duration(suspended.Load()) }))
@@ -217,7 +217,7 @@ func TestErrOfALockDoesNotWaitForATimer(t *testing.T) {
 	})
 }
 
-func TestCloseEndsTheWaitForALock(t *testing.T) {
+func TestClose_CancelsLockWait(t *testing.T) {
 	withLocks(t, func(t *testing.T, f lockFixture) {
 		f.lock()
 		time.AfterFunc(time.Second, f.c.Close)
@@ -228,7 +228,7 @@ func TestCloseEndsTheWaitForALock(t *testing.T) {
 	})
 }
 
-func TestTheLimitsOfALock(t *testing.T) {
+func TestLock_ValidatesArguments(t *testing.T) {
 	withLocks(t, func(t *testing.T, f lockFixture) {
 		rejected := func(name string, options ...u.LockOption) {
 			_, err := f.c.TryLock(t.Context(), name, options...)

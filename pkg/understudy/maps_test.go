@@ -7,14 +7,14 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestAKnownMapNeedsNoMonitor(t *testing.T) {
-	play(t, one(), func(t *testing.T, f *fixture) {
-		f.monitors["m1"].creates(7, "orders")
+func TestMap_CachedNeedsNoMonitor(t *testing.T) {
+	withFixture(t, oneMonitor(), func(t *testing.T, f *fixture) {
+		f.monitors["m1"].createMap(7, "orders")
 		orders, err := f.Map(t.Context(), "orders")
 		require.NoError(t, err)
 		f.net.PowerOff("m1")
 		f.stop["m1"]()
-		for _, longest := range []time.Duration{responseTimeout, 0} { // before and after the silence was noticed
+		for _, longest := range []time.Duration{responseTimeout, 0} { // before and after the client detects the failure
 			began := time.Now()
 			again, err := f.Map(t.Context(), "orders")
 			require.NoError(t, err)
@@ -25,22 +25,22 @@ func TestAKnownMapNeedsNoMonitor(t *testing.T) {
 	})
 }
 
-func TestADroppedMapIsNotKnown(t *testing.T) {
-	play(t, one(), func(t *testing.T, f *fixture) {
-		f.monitors["m1"].creates(7, "orders")
+func TestMap_DeletedIsEvictedFromCache(t *testing.T) {
+	withFixture(t, oneMonitor(), func(t *testing.T, f *fixture) {
+		f.monitors["m1"].createMap(7, "orders")
 		_, err := f.Map(t.Context(), "orders")
 		require.NoError(t, err)
-		f.monitors["m1"].drops()
+		f.monitors["m1"].deleteMap()
 		time.Sleep(time.Second)
 		f.crash("m1")
 		_, err = f.Map(t.Context(), "orders")
-		require.ErrorIs(t, err, ErrNoMonitor, "there may be a new one")
+		require.ErrorIs(t, err, ErrNoMonitor, "the map may have been recreated")
 	})
 }
 
-func TestCloseEndsTheSearchForAMap(t *testing.T) {
-	play(t, one(), func(t *testing.T, f *fixture) {
-		f.monitors["m1"].creates(7, "orders")
+func TestClose_CancelsMapLookup(t *testing.T) {
+	withFixture(t, oneMonitor(), func(t *testing.T, f *fixture) {
+		f.monitors["m1"].createMap(7, "orders")
 		_, err := f.Map(t.Context(), "orders")
 		require.NoError(t, err)
 		f.crash("m1")

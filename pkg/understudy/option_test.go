@@ -13,7 +13,7 @@ import (
 	"understudy.example/pkg/transport/secure"
 )
 
-func TestAnOptionCompilesOnlyWhereItIsUsed(t *testing.T) {
+func TestOptions_CompileOnlyWhereApplicable(t *testing.T) {
 	reads, oneKey := []string{"Get", "List", "Scan", "State", "Watch"}, []string{"Delete", "Put"}
 	for _, tc := range []struct {
 		option any
@@ -40,25 +40,25 @@ func TestAnOptionCompilesOnlyWhereItIsUsed(t *testing.T) {
 	}
 }
 
-func TestOptionsWithoutAnEffectAreRefused(t *testing.T) {
-	play(t, one(), func(t *testing.T, f *fixture) {
+func TestOptions_RejectsIneffective(t *testing.T) {
+	withFixture(t, oneMonitor(), func(t *testing.T, f *fixture) {
 		ctx := t.Context()
 		errOf := func(_ any, err error) error { return err }
 		watch := func(options ...WatchOption) error {
-			r := &replica{}
+			r := &watchCache{}
 			f.follow(ctx, r, options...)
 			return r.err
 		}
-		put, forNoTime := If().Then(Put("a", nil)), If().Then(PutFor("a", nil, 0))
+		put, zeroTTL := If().Then(Put("a", nil)), If().Then(PutFor("a", nil, 0))
 		for _, tc := range []struct {
-			says string
-			err  error
+			wantErr string
+			err     error
 		}{
 			{"TTL of 0s or less", errOf(f.Put(ctx, "a", nil, TTL(0)))},
 			{"TTL of 0s or less", errOf(f.Put(ctx, "a", nil, TTL(-time.Second)))},
 			{"invalid TTL 999ms", errOf(f.Put(ctx, "a", nil, TTL(999*time.Millisecond)))},
-			{"TTL of 0s or less", errOf(f.Txn(ctx, forNoTime))},
-			{"TTL of 0s or less", errOf(f.Txn(ctx, If().Then(kv.Op{Kind: kv.OpTxn, Txn: &forNoTime})))},
+			{"TTL of 0s or less", errOf(f.Txn(ctx, zeroTTL))},
+			{"TTL of 0s or less", errOf(f.Txn(ctx, If().Then(kv.Op{Kind: kv.OpTxn, Txn: &zeroTTL})))},
 			{"duplicate option TTL", errOf(f.Put(ctx, "a", nil, TTL(time.Second), TTL(time.Hour)))},
 			{"duplicate option IdempotencyKey", f.Delete(ctx, "a", IdempotencyKey("x"), IdempotencyKey("y"))},
 			{"length 0", errOf(f.Update(ctx, map[string]*string{"a": nil}, IdempotencyKey("")))},
@@ -72,8 +72,8 @@ func TestOptionsWithoutAnEffectAreRefused(t *testing.T) {
 			{"reads no snapshot", watch(Since(1), Stale())},
 			{"reads no snapshot", watch(At(1), Since(1))},
 		} {
-			require.ErrorContains(t, tc.err, tc.says)
-			require.Equal(t, problem.BadRequest, problem.CodeOf(tc.err), tc.says)
+			require.ErrorContains(t, tc.err, tc.wantErr)
+			require.Equal(t, problem.BadRequest, problem.CodeOf(tc.err), tc.wantErr)
 		}
 		require.Error(t, errOf(f.Put(ctx, "a", nil, IfRevision())))
 		state, err := f.State(ctx, nil)
@@ -83,10 +83,10 @@ func TestOptionsWithoutAnEffectAreRefused(t *testing.T) {
 	})
 }
 
-func TestFieldsWithoutAnEffectAreRefused(t *testing.T) {
+func TestOpen_RejectsIneffectiveFields(t *testing.T) {
 	for _, tc := range []struct {
-		says string
-		o    Options
+		wantErr string
+		o       Options
 	}{
 		{"password file requires a user", Options{Password: "p"}},
 		{"password file requires a user", Options{PasswordFile: "p"}},
@@ -97,6 +97,6 @@ func TestFieldsWithoutAnEffectAreRefused(t *testing.T) {
 	} {
 		tc.o.Monitors = []string{"m1:8080"}
 		_, err := Open(tc.o)
-		require.ErrorContains(t, err, tc.says)
+		require.ErrorContains(t, err, tc.wantErr)
 	}
 }

@@ -16,52 +16,52 @@ import (
 	"understudy.example/pkg/problem"
 )
 
-// replica is a copy that follows by a watch.
-type replica struct {
+// watchCache is a local copy of the map, maintained by a watch.
+type watchCache struct {
 	mu      sync.Mutex // guards the fields below
 	state   map[string]string
-	history []string // keys that were changed
+	history []string // changed keys, in order
 	resets  int
-	at      Revision // of the last event that was complete
+	at      Revision // revision of the last complete event
 	err     error
 }
 
-// follow applies what a watch yields, until it ends.
-func (f *fixture) follow(ctx context.Context, r *replica, options ...WatchOption) {
+// follow applies watch events to r until the watch ends.
+func (f *fixture) follow(ctx context.Context, r *watchCache, options ...WatchOption) {
 	for e, err := range f.Watch(ctx, "", options...) {
-		r.take(e, err)
+		r.apply(e, err)
 	}
 }
 
-func (r *replica) take(e Event, err error) {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	r.err = err
+func (w *watchCache) apply(e Event, err error) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.err = err
 	if e.Reset {
-		r.state = map[string]string{}
-		r.resets++
+		w.state = map[string]string{}
+		w.resets++
 	}
-	r.at = max(r.at, e.Revision)
+	w.at = max(w.at, e.Revision)
 	for _, c := range e.Changes {
 		if c.Deleted {
-			delete(r.state, c.Key)
+			delete(w.state, c.Key)
 		} else {
-			r.state[c.Key] = string(c.Value)
+			w.state[c.Key] = string(c.Value)
 		}
 		if !e.Snapshot {
-			r.history = append(r.history, c.Key)
+			w.history = append(w.history, c.Key)
 		}
 	}
 }
 
-func (r *replica) look() (state map[string]string, history []string) {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	return maps.Clone(r.state), slices.Clone(r.history)
+func (w *watchCache) snapshot() (state map[string]string, history []string) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return maps.Clone(w.state), slices.Clone(w.history)
 }
 
-// following runs fn while a watch runs.
-func (f *fixture) following(r *replica, options []WatchOption, fn func()) {
+// withWatch runs fn while a watch updates r.
+func (f *fixture) withWatch(r *watchCache, options []WatchOption, fn func()) {
 	ctx, cancel := context.WithCancel(f.t.Context())
 	done := make(chan struct{})
 	go func() {
@@ -73,14 +73,14 @@ func (f *fixture) following(r *replica, options []WatchOption, fn func()) {
 	<-done
 }
 
-func TestAWatchGoesOnThroughFailoversAndBreaks(t *testing.T) {
-	play(t, []string{"m1", "m2"}, func(t *testing.T, f *fixture) {
+func TestWatch_ResumesAfterFailoverAndDisconnect(t *testing.T) {
+	withFixture(t, []string{"m1", "m2"}, func(t *testing.T, f *fixture) {
 		f.put("old1")
 		f.put("old2")
-		r := &replica{}
-		f.following(r, nil, func() {
+		r := &watchCache{}
+		f.withWatch(r, nil, func() {
 			time.Sleep(time.Second)
-			state, history := r.look()
+			state, history := r.snapshot()
 			require.Equal(t, map[string]string{"old1": "old1", "old2": "old2"}, state)
 			require.Empty(t, history)
 			var want []string
@@ -106,7 +106,7 @@ func TestAWatchGoesOnThroughFailoversAndBreaks(t *testing.T) {
 			want = append(want, "old1")
 			require.NoError(t, f.Delete(t.Context(), "old1"))
 			time.Sleep(time.Second)
-			state, history = r.look()
+			state, history = r.snapshot()
 			require.Equal(t, want, history, "nothing is missed, and nothing repeated")
 			require.Len(t, state, 61)
 			require.NotContains(t, state, "old1")
@@ -117,10 +117,10 @@ func TestAWatchGoesOnThroughFailoversAndBreaks(t *testing.T) {
 	})
 }
 
-// Each event is all that one write did to the keys with the prefix.
-func TestTheEventsOfAWatch(t *testing.T) {
-	play(t, one(), func(t *testing.T, f *fixture) {
-		large := strings.Repeat("v", 200<<10) // such an event travels in parts
+// Each event contains all changes that one write made under the prefix.
+func TestWatch_GroupsChangesByWrite(t *testing.T) {
+	withFixture(t, oneMonitor(), func(t *testing.T, f *fixture) {
+		large := strings.Repeat("v", 200<<10) // large enough to split the event
 		old, err := f.Update(t.Context(), map[string]*string{"a": new("1"), "b/1": new("\xff"), "c": new("1")})
 		require.NoError(t, err)
 		var events []Event
@@ -131,7 +131,7 @@ func TestTheEventsOfAWatch(t *testing.T) {
 			if len(events) == 2 {
 				break
 			}
-			f.put("a") // which is not watched
+			f.put("a") // outside the watched prefix
 			last, err = f.Update(t.Context(), map[string]*string{"b/1": nil, "b/2": &large, "b/3": &large, "c": nil})
 			require.NoError(t, err)
 		}
@@ -146,21 +146,21 @@ func TestTheEventsOfAWatch(t *testing.T) {
 	})
 }
 
-func TestASnapshotThatIsCutBeginsAnew(t *testing.T) {
-	play(t, one(), func(t *testing.T, f *fixture) {
+func TestWatch_RestartsInterruptedSnapshot(t *testing.T) {
+	withFixture(t, oneMonitor(), func(t *testing.T, f *fixture) {
 		changes := map[string]*string{}
 		for i := range 4 {
 			changes[fmt.Sprint(i)] = new(strings.Repeat("v", kv.MaxValue))
 		}
 		_, err := f.Update(t.Context(), changes)
 		require.NoError(t, err)
-		f.data.forgets = 1
-		r := &replica{}
-		f.following(r, nil, func() {
+		f.data.compactedReads = 1
+		r := &watchCache{}
+		f.withWatch(r, nil, func() {
 			time.Sleep(time.Second)
 			f.put("new")
 			time.Sleep(time.Second)
-			state, history := r.look()
+			state, history := r.snapshot()
 			require.Len(t, state, 5)
 			require.Equal(t, []string{"new"}, history)
 			require.Equal(t, 2, r.resets)
@@ -168,17 +168,17 @@ func TestASnapshotThatIsCutBeginsAnew(t *testing.T) {
 	})
 }
 
-func TestAWatchFromARevision(t *testing.T) {
-	play(t, one(), func(t *testing.T, f *fixture) {
+func TestWatch_StartsFromRevision(t *testing.T) {
+	withFixture(t, oneMonitor(), func(t *testing.T, f *fixture) {
 		f.put("a")
 		at := f.Revision()
 		f.put("b")
-		r := &replica{state: map[string]string{}}
-		f.following(r, []WatchOption{Since(at)}, func() {
+		r := &watchCache{state: map[string]string{}}
+		f.withWatch(r, []WatchOption{Since(at)}, func() {
 			time.Sleep(time.Second)
 			f.put("c")
 			time.Sleep(time.Second)
-			_, history := r.look()
+			_, history := r.snapshot()
 			require.Equal(t, []string{"b", "c"}, history)
 			require.Zero(t, r.resets)
 		})
@@ -186,12 +186,12 @@ func TestAWatchFromARevision(t *testing.T) {
 		_, err := f.data.Txn(t.Context(), &kv.Txn{Then: []kv.Op{{Kind: kv.OpCompact, At: f.Revision()}}})
 		require.NoError(t, err)
 		f.follow(t.Context(), r, Since(at))
-		require.Equal(t, problem.Compacted, problem.CodeOf(r.err), "it ends with the refusal")
+		require.Equal(t, problem.Compacted, problem.CodeOf(r.err), "the watch ends with the rejection")
 	})
 }
 
-func TestASlowReaderLosesNothing(t *testing.T) {
-	play(t, one(), func(t *testing.T, f *fixture) {
+func TestWatch_SlowReaderMissesNoEvents(t *testing.T) {
+	withFixture(t, oneMonitor(), func(t *testing.T, f *fixture) {
 		go func() {
 			time.Sleep(time.Second)
 			f.put("a")
@@ -200,7 +200,7 @@ func TestASlowReaderLosesNothing(t *testing.T) {
 		var got []string
 		for e, err := range f.Watch(t.Context(), "") {
 			require.NoError(t, err)
-			time.Sleep(2 * time.Minute) // longer than anybody waits for a reader
+			time.Sleep(2 * time.Minute) // longer than any send timeout
 			for _, c := range e.Changes {
 				got = append(got, c.Key)
 			}
@@ -212,15 +212,15 @@ func TestASlowReaderLosesNothing(t *testing.T) {
 	})
 }
 
-// The outage begins while the reader has an event: within the snapshot, at its end, or behind it.
-func TestAWatchOutlastsAnOutage(t *testing.T) {
+// The outage starts while the reader is handling an event: during the snapshot, at its end, or after it.
+func TestWatch_SurvivesOutage(t *testing.T) {
 	for name, begins := range map[string]func(Event) bool{
 		"within the snapshot": func(e Event) bool { return e.Reset && !e.Complete },
 		"after the snapshot":  func(e Event) bool { return e.Complete },
 		"after a change":      func(e Event) bool { return !e.Snapshot },
 	} {
 		t.Run(name, func(t *testing.T) {
-			play(t, one(), func(t *testing.T, f *fixture) {
+			withFixture(t, oneMonitor(), func(t *testing.T, f *fixture) {
 				for i := range 4 {
 					_, err := f.Put(t.Context(), fmt.Sprint(i), make([]byte, kv.MaxValue))
 					require.NoError(t, err)
@@ -229,11 +229,11 @@ func TestAWatchOutlastsAnOutage(t *testing.T) {
 				var watching sync.WaitGroup
 				defer watching.Wait()
 				defer cancel()
-				r, reached, down := &replica{}, make(chan struct{}), make(chan struct{})
+				r, reached, down := &watchCache{}, make(chan struct{}), make(chan struct{})
 				pause := sync.OnceFunc(func() { close(reached); <-down })
 				watching.Go(func() {
 					for e, err := range f.Watch(ctx, "") {
-						r.take(e, err)
+						r.apply(e, err)
 						if err == nil && begins(e) {
 							pause()
 						}
@@ -258,14 +258,14 @@ func TestAWatchOutlastsAnOutage(t *testing.T) {
 	}
 }
 
-func TestWhatEndsAWatchInAnOutage(t *testing.T) {
-	for says, end := range map[string]func(*fixture, context.CancelFunc){
+func TestWatch_TerminatesDuringOutage(t *testing.T) {
+	for wantErr, end := range map[string]func(*fixture, context.CancelFunc){
 		"the request was cancelled": func(_ *fixture, cancel context.CancelFunc) { cancel() },
 		"the client is closed":      func(f *fixture, _ context.CancelFunc) { f.Close() },
-		"map orders was deleted":    func(f *fixture, _ context.CancelFunc) { f.monitors["m1"].drops() },
+		"map orders was deleted":    func(f *fixture, _ context.CancelFunc) { f.monitors["m1"].deleteMap() },
 	} {
-		play(t, one(), func(t *testing.T, f *fixture) {
-			f.monitors["m1"].creates(7, "orders")
+		withFixture(t, oneMonitor(), func(t *testing.T, f *fixture) {
+			f.monitors["m1"].createMap(7, "orders")
 			orders, err := f.Map(t.Context(), "orders")
 			require.NoError(t, err)
 			ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
@@ -277,18 +277,18 @@ func TestWhatEndsAWatchInAnOutage(t *testing.T) {
 					f.crash("a")
 				}
 			}
-			require.ErrorContains(t, err, says)
+			require.ErrorContains(t, err, wantErr)
 			require.Equal(t, 25*time.Second, time.Since(began).Round(time.Second))
 		})
 	}
 }
 
-// Otherwise a wrong address would never show.
-func TestAWatchDoesNotBeginInAnOutage(t *testing.T) {
-	play(t, one(), func(t *testing.T, f *fixture) {
+// Otherwise a misconfigured address would never be reported.
+func TestWatch_FailsToStartDuringOutage(t *testing.T) {
+	withFixture(t, oneMonitor(), func(t *testing.T, f *fixture) {
 		f.crash("a")
 		for _, option := range []WatchOption{nil, Since(1)} {
-			r := &replica{}
+			r := &watchCache{}
 			f.follow(t.Context(), r, option)
 			require.Equal(t, problem.NoPrimary, problem.CodeOf(r.err))
 		}

@@ -15,16 +15,15 @@ import (
 	"understudy.example/pkg/testkit/memdisk"
 )
 
-// each runs a test on the real file system and on the one in memory. Both must behave
-// the same.
-func each(t *testing.T, test func(t *testing.T, fsys disk.FS, dir string)) {
+// forEachFS runs test on the real and the in-memory file systems, which must behave identically.
+func forEachFS(t *testing.T, test func(t *testing.T, fsys disk.FS, dir string)) {
 	t.Run("os", func(t *testing.T) { test(t, disk.OS(), t.TempDir()) })
 	t.Run("mem", func(t *testing.T) { test(t, memdisk.New(), "/") })
 	t.Run("faulty", func(t *testing.T) { test(t, memdisk.NewFaulty(memdisk.New()), "/") })
 }
 
-func TestFilesReadAndWrite(t *testing.T) {
-	each(t, func(t *testing.T, fsys disk.FS, dir string) {
+func TestFS_ReadAndWrite(t *testing.T) {
+	forEachFS(t, func(t *testing.T, fsys disk.FS, dir string) {
 		f, err := fsys.OpenFile("make", filepath.Join(dir, "a"), os.O_CREATE|os.O_RDWR, 0o600)
 		require.NoError(t, err)
 		_, err = f.Write([]byte("hello "))
@@ -68,11 +67,11 @@ func TestFilesReadAndWrite(t *testing.T) {
 	})
 }
 
-func TestNames(t *testing.T) {
-	each(t, func(t *testing.T, fsys disk.FS, dir string) {
+func TestFS_DirectoryOperations(t *testing.T) {
+	forEachFS(t, func(t *testing.T, fsys disk.FS, dir string) {
 		in := func(name string) string { return filepath.Join(dir, name) }
 		require.NoError(t, disk.MakeDir(fsys, "mkdir", in("d/e")))
-		require.NoError(t, disk.MakeDir(fsys, "mkdir", in("d/e")), "once more")
+		require.NoError(t, disk.MakeDir(fsys, "mkdir", in("d/e")), "MakeDir is idempotent")
 		require.ErrorIs(t, fsys.Mkdir("mkdir", in("d/e"), 0o700), fs.ErrExist)
 		require.ErrorIs(t, fsys.Mkdir("mkdir", in("x/y"), 0o700), fs.ErrNotExist)
 		require.NoError(t, disk.WriteFile(fsys, "write", in("d/two"), []byte("2")))
@@ -87,7 +86,7 @@ func TestNames(t *testing.T) {
 			names = append(names, e.Name())
 			require.Equal(t, e.Name() == "e", e.IsDir())
 		}
-		require.Equal(t, []string{"e", "one", "two"}, names, "no temporary file stays")
+		require.Equal(t, []string{"e", "one", "two"}, names, "no temporary file remains")
 
 		require.NoError(t, fsys.Rename("move", in("d/one"), in("d/two")))
 		require.ErrorIs(t, fsys.Rename("move", in("d/one"), in("d/two")), fs.ErrNotExist)
@@ -118,8 +117,8 @@ func TestNames(t *testing.T) {
 	})
 }
 
-func TestOneLockAtATime(t *testing.T) {
-	each(t, func(t *testing.T, fsys disk.FS, dir string) {
+func TestFS_LockIsExclusive(t *testing.T) {
+	forEachFS(t, func(t *testing.T, fsys disk.FS, dir string) {
 		name := filepath.Join(dir, "lock")
 		l, err := fsys.Lock("lock", name)
 		require.NoError(t, err)
@@ -132,7 +131,7 @@ func TestOneLockAtATime(t *testing.T) {
 	})
 }
 
-func TestAFailedReplaceLeavesTheOldFile(t *testing.T) {
+func TestWriteFile_FailurePreservesOldFile(t *testing.T) {
 	eio := syscall.EIO
 	for _, op := range []string{"new write", "new"} {
 		f := memdisk.NewFaulty(memdisk.New())
@@ -155,14 +154,14 @@ func TestIsFull(t *testing.T) {
 	require.False(t, disk.IsFull(errors.New("no space left on device")))
 }
 
-func TestAFileThatHasLostItsName(t *testing.T) {
+func TestCheckPath_DetectsMovedOrDeletedFile(t *testing.T) {
 	for name, change := range map[string]func(dir, file string) error{
-		"deleted":                func(_, file string) error { return os.Remove(file) },
-		"renamed":                func(_, file string) error { return os.Rename(file, file+"2") },
-		"directory deleted":      func(dir, _ string) error { return os.RemoveAll(dir) },
-		"directory renamed":      func(dir, _ string) error { return os.Rename(dir, dir+"2") },
-		"a file in place of it":  func(dir, _ string) error { return os.Rename(dir, dir+"2") },
-		"another in place of it": func(_, file string) error { return os.Rename(file+".other", file) },
+		"deleted":                      func(_, file string) error { return os.Remove(file) },
+		"renamed":                      func(_, file string) error { return os.Rename(file, file+"2") },
+		"directory deleted":            func(dir, _ string) error { return os.RemoveAll(dir) },
+		"directory renamed":            func(dir, _ string) error { return os.Rename(dir, dir+"2") },
+		"directory replaced by a file": func(dir, _ string) error { return os.Rename(dir, dir+"2") },
+		"replaced by another file":     func(_, file string) error { return os.Rename(file+".other", file) },
 	} {
 		t.Run(name, func(t *testing.T) {
 			dir := filepath.Join(t.TempDir(), "data")
@@ -179,7 +178,7 @@ func TestAFileThatHasLostItsName(t *testing.T) {
 			require.NoError(t, disk.CheckPath(disk.OS(), "", file, info))
 
 			require.NoError(t, change(dir, file))
-			if name == "a file in place of it" {
+			if name == "directory replaced by a file" {
 				require.NoError(t, os.WriteFile(dir, nil, 0o600))
 			}
 			require.ErrorIs(t, disk.CheckPath(disk.OS(), "", file, info), disk.ErrGone)

@@ -13,16 +13,16 @@ import (
 	"understudy.example/pkg/testkit/memdisk"
 )
 
-// probed is a running probe that has made its first write.
-type probed struct {
+// probeFixture is a running probe that has completed its first write.
+type probeFixture struct {
 	*disk.Probe
 	mem   *memdisk.Disk
-	files *memdisk.Faulty // each write is one call of the operation "write"
+	files *memdisk.Faulty // each probe write is one "write" operation
 }
 
-func withProbe(t *testing.T, test func(t *testing.T, p probed)) {
+func withProbe(t *testing.T, test func(t *testing.T, p probeFixture)) {
 	synctest.Test(t, func(t *testing.T) {
-		p := probed{mem: memdisk.New()}
+		p := probeFixture{mem: memdisk.New()}
 		p.files = memdisk.NewFaulty(p.mem)
 		require.NoError(t, disk.WriteFile(p.mem, "test", "/file", nil))
 		p.Probe = disk.NewProbe(disk.ProbeOptions{
@@ -36,15 +36,15 @@ func withProbe(t *testing.T, test func(t *testing.T, p probed)) {
 	})
 }
 
-// writesAfter lets time pass, and returns how many writes the probe has begun since its start.
-func (p probed) writesAfter(d time.Duration) int {
+// writesAfter advances time by d, and returns the total number of writes that the probe has started.
+func (p probeFixture) writesAfter(d time.Duration) int {
 	time.Sleep(d)
 	synctest.Wait()
 	return p.files.Calls("write")
 }
 
-func TestOnlyAFaultOfTheDiskCountsAsItsFailure(t *testing.T) {
-	withProbe(t, func(t *testing.T, p probed) {
+func TestProbe_OnlyDiskFaultsAreFailures(t *testing.T) {
+	withProbe(t, func(t *testing.T, p probeFixture) {
 		after := func(err error) error {
 			if err != nil {
 				p.files.Fail("write", 1, err)
@@ -58,15 +58,15 @@ func TestOnlyAFaultOfTheDiskCountsAsItsFailure(t *testing.T) {
 			require.NoError(t, after(other))
 			for _, fault := range []error{syscall.EROFS, syscall.EIO, syscall.EACCES} {
 				require.ErrorIs(t, after(fault), fault)
-				require.ErrorIs(t, after(other), fault, "only a good probe clears it")
+				require.ErrorIs(t, after(other), fault, "only a successful probe clears the failure")
 				require.NoError(t, after(nil))
 			}
 		}
 	})
 }
 
-func TestAProbeWritesOnlyAfterAQuietTime(t *testing.T) {
-	withProbe(t, func(t *testing.T, p probed) {
+func TestProbe_WritesOnlyWhenIdle(t *testing.T) {
+	withProbe(t, func(t *testing.T, p probeFixture) {
 		require.Equal(t, 1, p.writesAfter(disk.MaxIdle-disk.CheckInterval))
 		require.Equal(t, 2, p.writesAfter(disk.CheckInterval))
 		require.Equal(t, 2, p.writesAfter(disk.CheckInterval))
@@ -79,8 +79,8 @@ func TestAProbeWritesOnlyAfterAQuietTime(t *testing.T) {
 	})
 }
 
-func TestAReadOnlyFileSystemIsNoticedWithoutAWrite(t *testing.T) {
-	withProbe(t, func(t *testing.T, p probed) {
+func TestProbe_DetectsReadOnlyWithoutWriting(t *testing.T) {
+	withProbe(t, func(t *testing.T, p probeFixture) {
 		p.mem.SetReadOnly(true)
 		require.Equal(t, 1, p.writesAfter(disk.CheckInterval))
 		require.ErrorIs(t, p.Failure(), syscall.EROFS)
@@ -90,8 +90,8 @@ func TestAReadOnlyFileSystemIsNoticedWithoutAWrite(t *testing.T) {
 	})
 }
 
-func TestAFailedWriteOfTheProcessStartsOneRound(t *testing.T) {
-	withProbe(t, func(t *testing.T, p probed) {
+func TestProbe_FailedWriteTriggersOneRound(t *testing.T) {
+	withProbe(t, func(t *testing.T, p probeFixture) {
 		p.files.FailAlways("write", syscall.EIO)
 		for range 3 {
 			p.NoteWrite(syscall.EIO)
@@ -101,12 +101,12 @@ func TestAFailedWriteOfTheProcessStartsOneRound(t *testing.T) {
 	})
 }
 
-func TestATestWaitsForAWrite(t *testing.T) {
-	withProbe(t, func(t *testing.T, p probed) {
+func TestProbe_TestWaitsForWrite(t *testing.T) {
+	withProbe(t, func(t *testing.T, p probeFixture) {
 		time.Sleep(disk.CheckInterval / 2)
 		for range 3 {
 			require.NoError(t, p.Test(t.Context()))
-			require.Equal(t, 2, p.writesAfter(0), "tests that come together share a write")
+			require.Equal(t, 2, p.writesAfter(0), "concurrent probes share a write")
 		}
 		time.Sleep(disk.CheckInterval)
 		defer p.files.Stall("write")()

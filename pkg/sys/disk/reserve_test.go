@@ -12,21 +12,21 @@ import (
 )
 
 const (
-	wholeReserve = 1 << 20
-	others       = 64 << 10 // bytes of other files on the disk
+	reserveSize    = 1 << 20
+	otherFilesSize = 64 << 10 // bytes used by other files
 )
 
-// fullDisks runs a test on disks that are full except for the reserve.
-func fullDisks(t *testing.T, test func(t *testing.T, m *memdisk.Disk, r *disk.Reserve)) {
+// withFullDisks runs test on disks that are full except for the reserve.
+func withFullDisks(t *testing.T, test func(t *testing.T, m *memdisk.Disk, r *disk.Reserve)) {
 	for name, copying := range map[string]bool{"in place": false, "copy on write": true} {
 		t.Run(name, func(t *testing.T) {
 			m := memdisk.New()
 			if copying {
 				m.CopyOnWrite()
 			}
-			require.NoError(t, disk.WriteFile(m, "others", "/others", make([]byte, others)))
+			require.NoError(t, disk.WriteFile(m, "others", "/others", make([]byte, otherFilesSize)))
 			require.NoError(t, disk.WriteFile(m, "write", "/small", []byte("old")))
-			r, err := disk.OpenReserve(m, "/reserve", wholeReserve)
+			r, err := disk.OpenReserve(m, "/reserve", reserveSize)
 			require.NoError(t, err)
 			require.NoError(t, r.Fill())
 			m.SetCapacity(m.Used())
@@ -42,54 +42,54 @@ func sizeOf(t *testing.T, m disk.FS, name string) int64 {
 	return info.Size()
 }
 
-func TestASmallFileIsWrittenOnAFullDisk(t *testing.T) {
-	fullDisks(t, func(t *testing.T, m *memdisk.Disk, r *disk.Reserve) {
+func TestReserve_AllowsSmallWriteOnFullDisk(t *testing.T) {
+	withFullDisks(t, func(t *testing.T, m *memdisk.Disk, r *disk.Reserve) {
 		write := func() error { return disk.WriteFile(m, "write", "/small", []byte("new")) }
 		require.True(t, disk.IsFull(write()))
 		for range 100 {
 			require.NoError(t, r.Do(write))
 		}
-		require.GreaterOrEqual(t, sizeOf(t, m, "/reserve"), int64(wholeReserve-1024), "it is taken back")
+		require.GreaterOrEqual(t, sizeOf(t, m, "/reserve"), int64(reserveSize-1024), "the reserve is refilled")
 		require.True(t, disk.IsFull(write()))
 
-		r, err := disk.OpenReserve(m.Kill(), "/reserve", wholeReserve)
+		r, err := disk.OpenReserve(m.Kill(), "/reserve", reserveSize)
 		require.NoError(t, err)
 		require.True(t, r.Fill() == nil || disk.IsFull(r.Fill()))
 	})
 }
 
-func TestWhatStaysLeavesHalfOfTheReserve(t *testing.T) {
-	fullDisks(t, func(t *testing.T, m *memdisk.Disk, r *disk.Reserve) {
+func TestReserve_PermanentWritesLeaveHalf(t *testing.T) {
+	withFullDisks(t, func(t *testing.T, m *memdisk.Disk, r *disk.Reserve) {
 		name := "/kept-"
-		kept := 0
-		for err := error(nil); err == nil; kept++ {
-			require.Less(t, kept, 100)
+		written := 0
+		for err := error(nil); err == nil; written++ {
+			require.Less(t, written, 100)
 			name += "x"
 			err = r.DoPermanent(50<<10, func() error { return disk.WriteFile(m, "keep", name, make([]byte, 50<<10)) })
 		}
-		require.Greater(t, kept, 5)
-		require.GreaterOrEqual(t, sizeOf(t, m, "/reserve"), int64(wholeReserve/2))
+		require.Greater(t, written, 5)
+		require.GreaterOrEqual(t, sizeOf(t, m, "/reserve"), int64(reserveSize/2))
 		require.NoError(t, r.Do(func() error { return disk.WriteFile(m, "write", "/small", []byte("new")) }))
 	})
 }
 
-func TestTheReserveGrowsWhenThereIsRoom(t *testing.T) {
-	fullDisks(t, func(t *testing.T, m *memdisk.Disk, r *disk.Reserve) {
-		err := r.Do(func() error { return disk.WriteFile(m, "write", "/large", make([]byte, wholeReserve-100)) })
+func TestReserve_RefillsWhenSpaceIsFreed(t *testing.T) {
+	withFullDisks(t, func(t *testing.T, m *memdisk.Disk, r *disk.Reserve) {
+		err := r.Do(func() error { return disk.WriteFile(m, "write", "/large", make([]byte, reserveSize-100)) })
 		require.NoError(t, err)
 		require.True(t, disk.IsFull(r.Fill()))
 		require.Less(t, sizeOf(t, m, "/reserve"), int64(1024))
 		require.True(t, disk.IsFull(r.Do(func() error { return disk.WriteFile(m, "write", "/more", make([]byte, 2048)) })))
 		m.SetCapacity(0)
 		require.NoError(t, r.Fill())
-		require.EqualValues(t, wholeReserve, sizeOf(t, m, "/reserve"))
+		require.EqualValues(t, reserveSize, sizeOf(t, m, "/reserve"))
 	})
 }
 
-// A file system may have room for data, but not for another file.
-func TestTheReserveIsAlsoAFile(t *testing.T) {
+// A file system may have free space but no free inodes.
+func TestReserve_ReleasesInode(t *testing.T) {
 	m := memdisk.New()
-	r, err := disk.OpenReserve(m, "/reserve", wholeReserve)
+	r, err := disk.OpenReserve(m, "/reserve", reserveSize)
 	require.NoError(t, err)
 	require.NoError(t, r.Fill())
 	write := func() error {
@@ -99,23 +99,23 @@ func TestTheReserveIsAlsoAFile(t *testing.T) {
 		return nil
 	}
 	require.NoError(t, r.Do(write))
-	require.EqualValues(t, wholeReserve, sizeOf(t, m, "/reserve"))
+	require.EqualValues(t, reserveSize, sizeOf(t, m, "/reserve"))
 }
 
 // An operator may delete the reserve to free disk space.
-func TestAReserveThatWasRemovedIsMadeAgain(t *testing.T) {
+func TestReserve_RecreatedAfterDeletion(t *testing.T) {
 	m := memdisk.New()
-	r, err := disk.OpenReserve(m, "/reserve", wholeReserve)
+	r, err := disk.OpenReserve(m, "/reserve", reserveSize)
 	require.NoError(t, err)
 	require.NoError(t, r.Fill())
 	require.NoError(t, m.Remove("remove", "/reserve"))
 	require.ErrorIs(t, r.Do(func() error { return syscall.ENOSPC }), syscall.ENOSPC)
-	require.EqualValues(t, wholeReserve, sizeOf(t, m, "/reserve"))
+	require.EqualValues(t, reserveSize, sizeOf(t, m, "/reserve"))
 }
 
-func TestTheReserveIsForFullDisksAlone(t *testing.T) {
+func TestReserve_UsedOnlyWhenDiskIsFull(t *testing.T) {
 	f := memdisk.NewFaulty(memdisk.New())
-	r, err := disk.OpenReserve(f, "/reserve", wholeReserve)
+	r, err := disk.OpenReserve(f, "/reserve", reserveSize)
 	require.NoError(t, err)
 	require.NoError(t, r.Fill())
 	tries := 0

@@ -15,7 +15,7 @@ import (
 	"understudy.example/pkg/sys/disk"
 )
 
-// The file is real, because direct I/O has alignment rules that a disk in memory does not enforce.
+// The test uses a real file, because the in-memory disk does not enforce the alignment rules of direct I/O.
 func TestOpenUncached_ReadsAnySizeAtLimitedRate(t *testing.T) {
 	name := filepath.Join(t.TempDir(), "file")
 	synctest.Test(t, func(t *testing.T) {

@@ -26,7 +26,7 @@ type settings struct {
 }
 
 func newSet(out *bytes.Buffer) (*flag.FlagSet, *settings) {
-	fs := flag.NewFlagSet("demo", flag.ExitOnError) // Parse must make it return all the same
+	fs := flag.NewFlagSet("demo", flag.ExitOnError) // Parse must return errors anyway
 	fs.SetOutput(out)
 	var s settings
 	fs.DurationVar(&s.expiry, "heartbeat-expiry", 300*time.Millisecond, "how long")
@@ -89,13 +89,13 @@ func TestParser_RenamedFlags(t *testing.T) {
 	}
 }
 
-func TestParseReadsBothDashes(t *testing.T) {
+func TestParse_AcceptsOneOrTwoDashes(t *testing.T) {
 	fs, s := newSet(&bytes.Buffer{})
 	require.NoError(t, parse(fs, []string{"-heartbeat-expiry", "1s", "--retries=7", "-insecure", "--name", "m1"}, ""))
 	require.Equal(t, settings{expiry: time.Second, timeout: time.Second, retries: 7, ratio: 1, insecure: true, name: "m1"}, *s)
 }
 
-func TestParseReadsTheEnvironment(t *testing.T) {
+func TestParse_ReadsEnvironment(t *testing.T) {
 	t.Setenv("DEMO_HEARTBEAT_EXPIRY", "2s")
 	t.Setenv("DEMO_RETRIES", "9")
 	fs, s := newSet(&bytes.Buffer{})
@@ -108,12 +108,12 @@ func TestParseReadsTheEnvironment(t *testing.T) {
 	require.Equal(t, 300*time.Millisecond, s.expiry, "without a prefix the environment is not read")
 }
 
-func TestParseExplainsMistakes(t *testing.T) {
+func TestParse_ExplainsErrors(t *testing.T) {
 	tests := map[string]struct {
 		args []string
 		want string
 	}{
-		"a slip of the finger":  {[]string{"-heartbeat-expriy", "1s"}, "unknown flag --heartbeat-expriy: did you mean --heartbeat-expiry? (--help lists all)"},
+		"typo":                  {[]string{"-heartbeat-expriy", "1s"}, "unknown flag --heartbeat-expriy: did you mean --heartbeat-expiry? (--help lists all)"},
 		"an underscore":         {[]string{"--heartbeat_expiry=1s"}, "unknown flag --heartbeat_expiry: did you mean --heartbeat-expiry? (--help lists all)"},
 		"a part of a name":      {[]string{"-expiry", "1s"}, "unknown flag --expiry: did you mean --heartbeat-expiry? (--help lists all)"},
 		"two near names":        {[]string{"-tame", "x"}, "unknown flag --tame: did you mean --name? (--help lists all)"},
@@ -126,7 +126,7 @@ func TestParseExplainsMistakes(t *testing.T) {
 		"a bad number":          {[]string{"-retries", "many"}, "invalid value for --retries: expected an integer"},
 		"a bad ratio":           {[]string{"-ratio", "x"}, "invalid value for --ratio: expected a number"},
 		"a bad switch":          {[]string{"-insecure=maybe"}, "invalid value for --insecure: expected true or false"},
-		"a stray word":          {[]string{"-name", "m1", "extra"}, `unexpected argument "extra": write every setting as --name value`},
+		"positional argument":   {[]string{"-name", "m1", "extra"}, `unexpected argument "extra": write every setting as --name value`},
 		"a flag without a dash": {[]string{"retries=3"}, `unexpected argument "retries=3": did you mean --retries=3?`},
 		"a switch with a value": {[]string{"-insecure", "false"}, `unexpected argument "false": to disable a boolean flag, write --name=false`},
 		"an empty name":         {[]string{"-=x"}, "bad flag syntax"},
@@ -136,14 +136,14 @@ func TestParseExplainsMistakes(t *testing.T) {
 			var out bytes.Buffer
 			fs, _ := newSet(&out)
 			require.ErrorContains(t, parse(fs, tt.args, ""), tt.want)
-			require.Empty(t, out.String(), "the error alone speaks")
+			require.Empty(t, out.String(), "nothing is printed")
 
 			require.ErrorContains(t, parse(fs, tt.args, "DEMO"), tt.want)
 		})
 	}
 }
 
-func TestParseExplainsTheEnvironment(t *testing.T) {
+func TestParse_ExplainsEnvironmentErrors(t *testing.T) {
 	t.Setenv("DEMO_TIMEOUT", "soon")
 	fs, _ := newSet(&bytes.Buffer{})
 	err := parse(fs, nil, "DEMO")
@@ -151,7 +151,7 @@ func TestParseExplainsTheEnvironment(t *testing.T) {
 	require.ErrorContains(t, err, "DEMO_TIMEOUT")
 }
 
-func TestHelpPrintsTheUsage(t *testing.T) {
+func TestParse_HelpPrintsUsage(t *testing.T) {
 	for _, arg := range []string{"-h", "-help", "--help"} {
 		var out bytes.Buffer
 		fs, _ := newSet(&out)
@@ -161,16 +161,16 @@ func TestHelpPrintsTheUsage(t *testing.T) {
 	}
 }
 
-func TestHelpPrintsTheSetsOwnUsage(t *testing.T) {
+func TestParse_HelpPrintsCustomUsage(t *testing.T) {
 	var out bytes.Buffer
 	fs, _ := newSet(&out)
-	fs.Usage = func() { out.WriteString("my own words") }
+	fs.Usage = func() { out.WriteString("custom usage") }
 	require.ErrorIs(t, parse(fs, []string{"-h"}, ""), flag.ErrHelp)
-	require.Equal(t, "my own words", out.String())
+	require.Equal(t, "custom usage", out.String())
 }
 
-// A script reads the version from stdout. A container's variable of this name is no setting.
-func TestVersion(t *testing.T) {
+// Scripts read the version from stdout. A VERSION variable, as containers may set, is not treated as a flag.
+func TestParse_PrintsVersion(t *testing.T) {
 	t.Setenv("DEMO_VERSION", "1.2.3")
 	for _, prefix := range []string{"", "DEMO"} {
 		read, write, err := os.Pipe()

@@ -7,7 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestSizes(t *testing.T) {
+func TestSizeVar(t *testing.T) {
 	parse := func(text string) (n int64, err error) {
 		fs := flag.NewFlagSet("test", flag.ContinueOnError)
 		SizeVar(fs, &n, "memory", "`size` of the memory")

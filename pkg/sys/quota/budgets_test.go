@@ -7,7 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestSharesAreThoseOfTheTable(t *testing.T) {
+func TestBudgetsOf_MatchesTable(t *testing.T) {
 	for memory, want := range map[int64]Budgets{
 		256:      {208, 64, 16, 8, 4, 28},
 		512:      {448, 128, 32, 16, 8, 66},
@@ -21,7 +21,7 @@ func TestSharesAreThoseOfTheTable(t *testing.T) {
 	}
 }
 
-func TestMoreMemoryNeverMeansLessForMaps(t *testing.T) {
+func TestBudgetsOf_MapBudgetGrowsWithMemory(t *testing.T) {
 	last := BudgetsOf(16 << 20)
 	require.Positive(t, last.Maps)
 	for memory := int64(32 << 20); memory <= 2*LargeMemory; memory += 16 << 20 {

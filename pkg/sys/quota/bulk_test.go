@@ -6,7 +6,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestBulkLeavesRoomForOtherCharges(t *testing.T) {
+func TestForBulk_LeavesCapacityForOtherCharges(t *testing.T) {
 	l, caller := testLedger(), Caller{User, "a"}
 	bulk := l.Account(caller).ForBulk().Charge()
 	require.NoError(t, bulk.TryAdd(Watches, 7))

@@ -8,8 +8,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// The ledger's mutex is held while waiters are examined, and all callers need it.
-func TestAReleaseExaminesOneWaiterOfEachLine(t *testing.T) {
+// Waiters are examined under the ledger's mutex, which all callers contend for.
+func TestLedger_GroupsWaitersIntoQueues(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := testLedger()
 		ctx, cancel := context.WithCancel(t.Context())

@@ -10,8 +10,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// The bound is exact: a line that fits is kept, one byte more is dropped.
-func TestWriterAtItsLimit(t *testing.T) {
+// The limit is exact: a line that just fits is buffered, and one more byte is dropped.
+func TestWriter_DropsLinesAboveLimit(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		read, write := io.Pipe()
 		o := New(write)
@@ -20,7 +20,7 @@ func TestWriterAtItsLimit(t *testing.T) {
 			require.NoError(t, err)
 		}
 		send(10)
-		synctest.Wait() // it is being written
+		synctest.Wait() // the first line is now in flight
 		send(MaxPending - 2)
 		send(2)
 		require.Zero(t, o.Dropped())
@@ -29,13 +29,13 @@ func TestWriterAtItsLimit(t *testing.T) {
 
 		began := time.Now()
 		o.Close()
-		require.Equal(t, closeTimeout, time.Since(began), "the end does not wait for long")
+		require.Equal(t, closeTimeout, time.Since(began), "Close times out")
 		require.NoError(t, read.Close())
 		synctest.Wait()
 	})
 }
 
-func TestALogWhoseReaderHasEnded(t *testing.T) {
+func TestWriter_DropsLinesAfterReaderCloses(t *testing.T) {
 	read, write := io.Pipe()
 	require.NoError(t, read.Close())
 	o := New(write)

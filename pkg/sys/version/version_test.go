@@ -7,7 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestRead(t *testing.T) {
+func TestFromBuildInfo(t *testing.T) {
 	committed := []debug.BuildSetting{{Key: "vcs.revision", Value: "c0508"}, {Key: "vcs.modified", Value: "false"}}
 	changed := []debug.BuildSetting{{Key: "vcs.revision", Value: "c0508"}, {Key: "vcs.modified", Value: "true"}}
 	for name, c := range map[string]struct {
@@ -15,10 +15,10 @@ func TestRead(t *testing.T) {
 		release           string
 		version, revision string
 	}{
-		"a package":           {debug.BuildInfo{Main: debug.Module{Version: "(devel)"}, Settings: committed}, "0.1.0", "0.1.0", "c0508"},
-		"go build":            {debug.BuildInfo{Main: debug.Module{Version: "(devel)"}, Settings: changed}, "", "(devel)", "c0508+dirty"},
-		"without build info":  {debug.BuildInfo{}, "", "unknown", "unknown"},
-		"without the history": {debug.BuildInfo{Main: debug.Module{Version: "(devel)"}}, "0.1.0", "0.1.0", "unknown"},
+		"a package":          {debug.BuildInfo{Main: debug.Module{Version: "(devel)"}, Settings: committed}, "0.1.0", "0.1.0", "c0508"},
+		"go build":           {debug.BuildInfo{Main: debug.Module{Version: "(devel)"}, Settings: changed}, "", "(devel)", "c0508+dirty"},
+		"without build info": {debug.BuildInfo{}, "", "unknown", "unknown"},
+		"without VCS info":   {debug.BuildInfo{Main: debug.Module{Version: "(devel)"}}, "0.1.0", "0.1.0", "unknown"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			version, revision := fromBuildInfo(&c.info, c.release)

@@ -10,13 +10,13 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestBell(t *testing.T) {
+func TestNotifier_Coalesces(t *testing.T) {
 	n := NewNotifier()
 	for range 3 {
 		n.Notify()
 	}
 	<-n
-	require.Empty(t, n, "several rings are one")
+	require.Empty(t, n, "notifications are coalesced")
 	n.Notify()
 	require.Len(t, n, 1)
 }
@@ -38,7 +38,7 @@ func TestSleep(t *testing.T) {
 func TestSignal(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var s Signal
-		s.Send() // nobody waits
+		s.Send() // no waiters
 		woken := make(chan struct{})
 		for range 3 {
 			next := s.Next()
@@ -51,7 +51,7 @@ func TestSignal(t *testing.T) {
 		}
 		select {
 		case <-s.Next():
-			require.Fail(t, "the next call of Send has not come")
+			require.Fail(t, "signaled before the next Send")
 		default:
 		}
 	})
@@ -71,8 +71,8 @@ func TestUntil(t *testing.T) {
 func TestWithin(t *testing.T) {
 	for _, c := range []struct{ at, wait, want time.Duration }{
 		{30, 100, 70},
-		{30, 58, 70}, // a little late
-		{30, 57, 57}, // no multiple is near
+		{30, 58, 70}, // slightly late
+		{30, 57, 57}, // no multiple within the slack
 		{30, 170, 170},
 		{30, 175, 170},
 		{0, 100, 100},
@@ -87,9 +87,8 @@ func TestWithin(t *testing.T) {
 	}
 }
 
-// Nobody waits for much longer than without, and who comes again at each due moment
-// ends up on the multiples.
-func TestWithinIsNeverLateAndComesTogether(t *testing.T) {
+// The wait never grows by more than the slack, and a periodic caller converges on multiples of the interval.
+func TestWithin_BoundsDelayAndConverges(t *testing.T) {
 	rng := rand.New(rand.NewPCG(1, 1))
 	for range 1000 {
 		now := time.Unix(rng.Int64N(1e9), rng.Int64N(1e9))
@@ -102,7 +101,7 @@ func TestWithinIsNeverLateAndComesTogether(t *testing.T) {
 		}
 	}
 	now, due := time.Unix(7, int64(40*ms)), time.Duration(0)
-	for range 20 { // due 90 ms after the last time
+	for range 20 { // due 90 ms after the previous run
 		wait := within(now, due, 100*ms, 12*ms)
 		now, due = now.Add(wait), due-wait
 		if due <= 12*ms {

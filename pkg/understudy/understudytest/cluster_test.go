@@ -23,7 +23,7 @@ import (
 
 // TestMemoryAnswersAsACluster in deploy/test/integration compares the answers with those of real daemons.
 
-func TestEachClusterIsNew(t *testing.T) {
+func TestCluster_StartsEmpty(t *testing.T) {
 	for range 2 {
 		revision, err := understudytest.New(t).Put(t.Context(), "name", []byte("Ada"), understudy.IfAbsent())
 		require.NoError(t, err)
@@ -31,8 +31,8 @@ func TestEachClusterIsNew(t *testing.T) {
 	}
 }
 
-// Each write is applied once, and the watch sees each once, whatever faults come meanwhile.
-func TestNoFaultReachesTheLibrary(t *testing.T) {
+// Each write is applied and observed exactly once, regardless of injected faults.
+func TestFaults_AreTransparentToClient(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const writes = 200
 		cluster := understudytest.NewCluster(t)
@@ -67,11 +67,11 @@ func TestNoFaultReachesTheLibrary(t *testing.T) {
 	})
 }
 
-func TestAKeyNeverEndsEarly(t *testing.T) {
+func TestTTL_NeverExpiresEarly(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := understudytest.New(t)
 		for range 10 {
-			time.Sleep(33 * time.Millisecond) // at other moments between two steps of the clock
+			time.Sleep(33 * time.Millisecond) // vary the phase relative to the clock's ticks
 			revision, err := c.Put(t.Context(), "a", nil, understudy.TTL(time.Second))
 			require.NoError(t, err)
 			began := time.Now()
@@ -85,8 +85,8 @@ func TestAKeyNeverEndsEarly(t *testing.T) {
 	})
 }
 
-// Each failover comes 10 s after a record of the clock. The key counts from the first record.
-func TestAKeyEndsInSpiteOfFailovers(t *testing.T) {
+// Each failover occurs 10 s after a lease checkpoint. The key's TTL counts from the first checkpoint.
+func TestTTL_ExpiresDespiteFailovers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		cluster := understudytest.NewCluster(t)
 		c := cluster.Client()
@@ -101,7 +101,7 @@ func TestAKeyEndsInSpiteOfFailovers(t *testing.T) {
 	})
 }
 
-func TestRevisionsAndAnswersAreKeptForTenMinutes(t *testing.T) {
+func TestCluster_RetainsHistoryAndResponsesForTenMinutes(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := understudytest.New(t)
 		put := func(key string) understudy.Revision {
@@ -122,7 +122,7 @@ func TestRevisionsAndAnswersAreKeptForTenMinutes(t *testing.T) {
 	})
 }
 
-func TestTheLimitOfMaps(t *testing.T) {
+func TestCreateMap_EnforcesLimit(t *testing.T) {
 	cluster := understudytest.NewCluster(t)
 	for i := 1; i < protocol.MaxMaps; i++ {
 		require.NoError(t, cluster.CreateMap(fmt.Sprint("m", i)))
@@ -136,8 +136,8 @@ func TestTheLimitOfMaps(t *testing.T) {
 	require.NoError(t, err)
 }
 
-// A test may end at any moment. The bubble fails if a goroutine is left.
-func TestCloseWaitsForNothing(t *testing.T) {
+// A test may finish at any time. synctest detects leaked goroutines.
+func TestClose_DoesNotBlock(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		cluster := understudytest.NewCluster(t)
 		own, err := understudy.Open(cluster.Options())
@@ -159,7 +159,7 @@ func TestCloseWaitsForNothing(t *testing.T) {
 	})
 }
 
-func TestFaultsOverHTTP(t *testing.T) {
+func TestFaults_OverHTTP(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		o := understudytest.NewCluster(t).Options()
 		client := http.Client{Transport: &http.Transport{DialContext: o.Dial, DisableKeepAlives: true}}
@@ -171,7 +171,7 @@ func TestFaultsOverHTTP(t *testing.T) {
 			}
 			res, err := client.Do(req)
 			if err != nil {
-				return "no answer"
+				return "no response"
 			}
 			defer res.Body.Close()
 			return strings.TrimSpace(fmt.Sprint(res.StatusCode, " ", res.Header.Get("ETag"), " ", res.Header.Get("Understudy-Node")))
@@ -179,7 +179,7 @@ func TestFaultsOverHTTP(t *testing.T) {
 		for _, step := range []struct{ fault, key, response string }{
 			{"resume", "a", `204 "2" app1`},
 			{"failover", "b", `204 "3" app2`},
-			{"lose-answer", "c", "no answer"},
+			{"lose-answer", "c", "no response"},
 			{"resume", "c", `204 "4" app2`},
 			{"hang", "d", "503  memory"},
 			{"resume", "e", `204 "5" app2`},
@@ -194,8 +194,8 @@ func TestFaultsOverHTTP(t *testing.T) {
 	})
 }
 
-// Also the first write of a client, which takes two attempts.
-func TestAWriteBeforeAHangHasAnUnknownOutcome(t *testing.T) {
+// This also applies to a client's first write, which takes two attempts.
+func TestHangAfterWrite_CausesUnknownOutcome(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		cluster := understudytest.NewCluster(t)
 		c := cluster.Client()
@@ -213,9 +213,9 @@ func TestAWriteBeforeAHangHasAnUnknownOutcome(t *testing.T) {
 	})
 }
 
-// A put with a condition and a time is applied, and its answer is lost in a failover. Another client uses
-// the key before the put is sent again. The put fails only if it may be a lock that ran out.
-func TestALateAnswerForAKeyThatEnds(t *testing.T) {
+// A conditional put with a TTL is applied, but its response is lost in a failover. Another client uses the key before
+// the retry. The put fails only if it could be a lock that has expired.
+func TestTTL_LateResponse(t *testing.T) {
 	const ttl = 5 * time.Second
 	type step func(*testing.T, *understudy.Client)
 	put := func(options ...understudy.PutOption) step {
@@ -226,21 +226,21 @@ func TestALateAnswerForAKeyThatEnds(t *testing.T) {
 	}
 	wait := func(d time.Duration) step { return func(*testing.T, *understudy.Client) { time.Sleep(d) } }
 	remove := func(t *testing.T, c *understudy.Client) { require.NoError(t, c.Delete(t.Context(), "k")) }
-	replace, take := put(understudy.IfRevision(2), understudy.TTL(time.Hour)), put(understudy.IfAbsent(), understudy.TTL(ttl))
+	replace, acquire := put(understudy.IfRevision(2), understudy.TTL(time.Hour)), put(understudy.IfAbsent(), understudy.TTL(ttl))
 
-	const over = problem.LeaseNotFound
+	const expired = problem.LeaseNotFound
 	for name, tc := range map[string]struct {
-		meanwhile     []step
-		plain, ownKey problem.Code // without and with an idempotency key, which an older request may have had
+		steps         []step
+		plain, ownKey problem.Code // without and with an idempotency key, which an earlier request may have used
 	}{
-		"untouched":          {},
-		"replaced":           {meanwhile: []step{replace}},
-		"replaced for ever":  {meanwhile: []step{put()}},
-		"replaced long ago":  {meanwhile: []step{replace, wait(2 * ttl)}},
-		"deleted":            {[]step{remove}, "", over},
-		"deleted, and taken": {[]step{remove, take, wait(ttl - time.Second)}, "", over},
-		"ran out":            {[]step{wait(2 * ttl)}, over, over},
-		"ran out, and taken": {[]step{wait(ttl + 3*time.Second), take}, over, over},
+		"untouched":              {},
+		"replaced":               {steps: []step{replace}},
+		"replaced without TTL":   {steps: []step{put()}},
+		"replaced long ago":      {steps: []step{replace, wait(2 * ttl)}},
+		"deleted":                {[]step{remove}, "", expired},
+		"deleted, then acquired": {[]step{remove, acquire, wait(ttl - time.Second)}, "", expired},
+		"expired":                {[]step{wait(2 * ttl)}, expired, expired},
+		"expired, then acquired": {[]step{wait(ttl + 3*time.Second), acquire}, expired, expired},
 	} {
 		for key, want := range map[string]problem.Code{"": tc.plain, "own": tc.ownKey} {
 			t.Run(name+"/"+key, func(t *testing.T) {
@@ -262,7 +262,7 @@ func TestALateAnswerForAKeyThatEnds(t *testing.T) {
 					c, err := understudy.Open(o)
 					require.NoError(t, err)
 					defer c.Close()
-					require.ErrorIs(t, c.Delete(t.Context(), "k"), understudy.ErrNotFound) // connects
+					require.ErrorIs(t, c.Delete(t.Context(), "k"), understudy.ErrNotFound) // establishes the connection
 					close(cut)
 
 					var id understudy.WriteOption
@@ -277,7 +277,7 @@ func TestALateAnswerForAKeyThatEnds(t *testing.T) {
 					})
 					synctest.Wait()
 					cluster.Failover()
-					for _, step := range tc.meanwhile {
+					for _, step := range tc.steps {
 						step(t, cluster.Client())
 					}
 					close(reachable)
@@ -295,24 +295,24 @@ func TestALateAnswerForAKeyThatEnds(t *testing.T) {
 	}
 }
 
-// An answer that is too large is kept without its leases. Its repetition must not make a second holder.
-func TestARepeatedAnswerWithoutItsLeases(t *testing.T) {
+// An oversized response is cached without its leases. Replaying it must not create a second lock holder.
+func TestTTL_TruncatedDuplicateResponse(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		cluster := understudytest.NewCluster(t)
 		c, changes := cluster.Client(), []kv.Op{understudy.PutFor("lock", nil, time.Second)}
 		for i := range 30_000 {
 			changes = append(changes, understudy.Delete(strconv.Itoa(i)))
 		}
-		take := understudy.If(understudy.Absent("lock")).Then(changes...)
-		_, err := c.Txn(t.Context(), take, understudy.IdempotencyKey("first"))
+		acquire := understudy.If(understudy.Absent("lock")).Then(changes...)
+		_, err := c.Txn(t.Context(), acquire, understudy.IdempotencyKey("first"))
 		require.NoError(t, err)
 		time.Sleep(5 * time.Second)
 
 		cluster.LoseResponse()
-		second, err := c.Txn(t.Context(), take)
-		require.NoError(t, err, "it is too young to have run out")
+		second, err := c.Txn(t.Context(), acquire)
+		require.NoError(t, err, "the lease is too recent to have expired")
 		require.True(t, second.Succeeded && second.Truncated)
-		_, err = c.Txn(t.Context(), take, understudy.IdempotencyKey("first"))
+		_, err = c.Txn(t.Context(), acquire, understudy.IdempotencyKey("first"))
 		require.Equal(t, problem.LeaseNotFound, problem.CodeOf(err))
 	})
 }

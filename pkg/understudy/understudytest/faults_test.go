@@ -12,7 +12,7 @@ import (
 	"understudy.example/pkg/understudy/understudytest"
 )
 
-func TestReadsInAHang(t *testing.T) {
+func TestHang_AllowsOnlyStandbyReads(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		cluster := understudytest.NewCluster(t)
 		c, o := cluster.Client(), cluster.Options()

@@ -9,9 +9,9 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// The imports of tests count too, because "go mod tidy" in a program downloads them. The test reads the sources
-// itself, so that a change of them invalidates its cached result.
-func TestAProgramNeedsNeitherEtcdNorGRPC(t *testing.T) {
+// Test imports count too, because "go mod tidy" in a dependent module downloads them. The test reads the sources
+// directly, so that changing them invalidates its cached result.
+func TestImports_ExcludeEtcdAndGRPC(t *testing.T) {
 	const module = "understudy.example/pkg/"
 	seen := map[string]bool{}
 	var visit func(path string)

@@ -8,7 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestALaterStepDoesNotWaitBehindOtherRequests(t *testing.T) {
+func TestAhead_BypassesQueuedRequests(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		account := NewLedger(Limits{Clients: Amounts{Bytes: 16 << 20}}, nil).Account(Caller{Kind: User})
 		request, next, step := account.Charge(), account.Charge(), account.Ahead().Charge()

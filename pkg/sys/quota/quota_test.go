@@ -7,9 +7,9 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// A standby has a connection to the primary of each map. If that filled its account, its other requests would be refused
-// too. Without encryption, so would the probes of a monitor on the same machine.
-func TestMembersHaveAConnectionForEachMap(t *testing.T) {
+// A standby connects to the primary of every map. If that exhausted its quota, its other requests would be rejected, as
+// would the probes of a monitor on the same machine when encryption is off.
+func TestLimitsFor_AllowsMemberConnectionPerMap(t *testing.T) {
 	const maps, others = 1000, 100
 	for _, files := range []int{1024, 4096, 65536} {
 		l := NewLedger(LimitsFor(256<<20, files), nil)
