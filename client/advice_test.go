@@ -21,8 +21,8 @@ import (
 // This file checks the commands that the documentation and the messages of all programs suggest.
 
 var (
-	// These find the words after the program's name, up to what a shell would not pass on. A command in a block may
-	// follow a prompt, another command, the times of cron, or a directory.
+	// These patterns capture the arguments after the program name, up to the first shell metacharacter. In a code
+	// block, a command may follow a prompt, another command, a cron schedule or a directory.
 	commandInBlock = regexp.MustCompile(`(?m)(?:^ *|[$|;&*] |\$\(|sudo |ssh \S+ |bin/|go run \./)(?:understudy|client) ` +
 		`((?:'[^'\n]*'|[^ \n|;<>#)&])(?:'[^'\n]*'|"[^"\n]*"|[^|;<>#)&\n])*)`)
 	commandInSentence = regexp.MustCompile("(?:[`(|] ?(?:sudo )?understudy|`client) ([^|>`)\n]+)")
@@ -37,11 +37,11 @@ var (
 	flagName = regexp.MustCompile(`^\[?(--?)([a-z][a-z_-]*)`)
 )
 
-// walkRepository calls fn with the name and content of each file that wanted accepts. Names are relative to the
-// repository.
+// walkRepository calls fn with the name and content of each file accepted by wanted. Names are relative to the
+// repository root.
 func walkRepository(t *testing.T, wanted func(name string) bool, fn func(name, text string)) {
 	t.Helper()
-	// go test discards a cached result only for files whose names begin with the module's directory.
+	// The test cache only tracks files whose paths start with the module directory.
 	module, err := os.Getwd()
 	require.NoError(t, err)
 	repository := os.DirFS(module + "/..")
@@ -67,8 +67,8 @@ func newTestRoot() *cobra.Command {
 	return root
 }
 
-// checkSpelling returns an error unless words begin with a command and contain only its flags, spelled as the help
-// prints them. It ignores other words, which may be operands or the rest of a sentence.
+// checkSpelling returns an error unless words start with a valid command and use only its flags, spelled as in the
+// help. Other words are ignored, because they may be operands or the rest of a sentence.
 func checkSpelling(root *cobra.Command, words []string) error {
 	if end := slices.Index(words, "--"); end >= 0 {
 		words = words[:end]
@@ -100,8 +100,8 @@ func checkSpelling(root *cobra.Command, words []string) error {
 	return nil
 }
 
-// The guides are run in deploy/test/e2e. This test also covers the blocks that cannot run there, and all sentences.
-// A sentence may omit operands and values.
+// deploy/test/e2e executes the guides. This test also covers the code blocks that cannot run there, and inline
+// commands, which may omit operands and values.
 func TestDocumentation_CommandsParse(t *testing.T) {
 	root, checked := newTestRoot(), 0
 	isCurrent := func(name string) bool {
@@ -129,7 +129,8 @@ func TestDocumentation_CommandsParse(t *testing.T) {
 	require.Greater(t, checked, 100, "the patterns no longer find the commands")
 }
 
-// stringsOf returns the string literals of a Go file. It joins concatenations, with X for each other operand.
+// stringsOf returns the string literals in a Go file. Concatenations are joined, with X standing in for non-literal
+// operands.
 func stringsOf(t *testing.T, source string) (texts []string) {
 	t.Helper()
 	file, err := parser.ParseFile(token.NewFileSet(), "", source, parser.SkipObjectResolution)
@@ -160,7 +161,8 @@ func stringsOf(t *testing.T, source string) (texts []string) {
 	return texts
 }
 
-// containsAdvice reports whether users see the texts of a file: Go code, the web UI, alert rules, scripts and units.
+// containsAdvice reports whether a file contains user-visible text: Go code, the web UI, alert rules, scripts and
+// systemd units.
 func containsAdvice(name string) bool {
 	if strings.HasSuffix(name, "_test.go") || strings.HasPrefix(name, "deploy/test/") || strings.Contains(name, "/testkit/") {
 		return false
@@ -169,7 +171,7 @@ func containsAdvice(name string) bool {
 		(strings.HasPrefix(name, "deploy/package/") && filepath.Ext(name) != ".md")
 }
 
-// notCommands are the beginnings of texts in which "understudy" is not the program.
+// notCommands lists the prefixes of strings in which "understudy" is not a command.
 var notCommands = []string{
 	"understudy ca v1", // a key derivation label
 	"understudy commands that",

@@ -96,7 +96,7 @@ func TestBackup_ValidatesFlags(t *testing.T) {
 	}
 }
 
-// deploy/package/backup.sh reads the lines about maps.
+// deploy/package/backup.sh parses the per-map lines.
 func TestBackupVerify_NeedsNoCluster(t *testing.T) {
 	const file = "backup/testdata/format1.jsonl"
 	want := result{out: `the backup is intact, taken at 2026-03-14T15:09:26Z by release 0.1.0

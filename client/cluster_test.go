@@ -34,7 +34,7 @@ func TestStatusAndEvents_PrintTextAndJSON(t *testing.T) {
 	require.Equal(t, "founded", h.Events[0].Kind)
 }
 
-// Version 0.1.0 gave maps ids of 64 bits.
+// Version 0.1.0 assigned 64-bit map IDs.
 func TestMapList_PrintsLargeIDsAsStrings(t *testing.T) {
 	f := newFakeMonitor(t)
 	sent := []wire.MapStatus{{Map: 1<<53 - 1, Name: `a\`}, {Map: 1 << 53, Name: `"18446744073709551613`}, {Map: 1<<64 - 2}}
@@ -107,7 +107,7 @@ func TestEvents_ResumeFromLastID(t *testing.T) {
 	asked := make(chan string, 10)
 	f.handlers["GET /v1/events"] = func(w http.ResponseWriter, r *http.Request) {
 		asked <- r.Header.Get(web.HeaderLastEventID)
-		_, _ = w.Write(f.primaryEvent(t)) // which is no news the second time
+		_, _ = w.Write(f.primaryEvent(t)) // the duplicate is not printed
 		if len(asked) < 2 {
 			_, _ = w.Write(event(t, "8", wire.EventHistory, promotedEvent))
 			return
@@ -203,7 +203,7 @@ func TestAdminCommands_SendRequestAndPrintResult(t *testing.T) {
 		r := f.run(t, c.args...)
 		require.Zero(t, r.code, r.errors)
 		require.Equal(t, c.out, r.out)
-		// After a change of the primary, the client also reads how long clients waited.
+		// After a primary change, the client also fetches the client wait time.
 		seen := slices.DeleteFunc(f.requests(), func(request string) bool { return strings.HasPrefix(request, "GET ") })
 		require.Equal(t, c.sent, seen[len(seen)-1])
 	}
@@ -313,7 +313,7 @@ func TestClusterRecover_PrintsOutcome(t *testing.T) {
 	require.Equal(t, `POST /v1/adopt {"reason":"disk lost"}`, f.requests()[3])
 }
 
-// What was heard is shown beside the refusal: the operator decides by it.
+// The operator needs the node evidence to decide how to proceed after the rejection.
 func TestClusterRecover_PrintsEvidenceOnRejection(t *testing.T) {
 	f := newFakeMonitor(t)
 	f.on("POST /v1/adopt", problem.Errorf(problem.WouldLoseData, "app2 was last heard 1m0s ago"))

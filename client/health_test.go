@@ -17,7 +17,7 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// healthyCluster returns a status with two maps. app1 is their primary, app2 their standby, and app3 a spare.
+// healthyCluster returns a status with two maps, each with primary app1 and standby app2. app3 is a spare.
 func healthyCluster() wire.Cluster {
 	c := wire.Cluster{
 		Cluster: "c1", Leader: "m1", Settings: protocol.DefaultSettings(),
@@ -37,7 +37,7 @@ func healthyCluster() wire.Cluster {
 	return c
 }
 
-// failCheck has a health check answer with status 503.
+// failCheck makes the health check at path respond with status 503.
 func (f *fakeMonitor) failCheck(path, body string) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -151,7 +151,7 @@ func TestHealth_ReportsCodeAndSummary(t *testing.T) {
 	}
 }
 
-// A script takes the exit code 1 for "served".
+// Scripts interpret exit code 1 as "still serving".
 func TestHealth_MapsErrorsToUnavailable(t *testing.T) {
 	f := newFakeMonitor(t)
 	f.on("GET /v1/cluster", "another program")
@@ -160,7 +160,7 @@ func TestHealth_MapsErrorsToUnavailable(t *testing.T) {
 	require.Equal(t, problem.ExitFailed, f.run(t, "status").code)
 }
 
-// Each request waits a second for each machine that is off. These waits must not add up to the timeout.
+// Each request waits one second per powered-off machine. These delays must not add up to the timeout.
 func TestHealth_ToleratesUnresponsiveAddresses(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f, c := &fakeMonitor{handlers: map[string]http.HandlerFunc{}}, healthyCluster()

@@ -28,8 +28,7 @@ func TestKeys_PutGetAndDelete(t *testing.T) {
 	require.Equal(t, missing, f.run(t, "delete", "other"))
 }
 
-// A write whose outcome is not known names the key to ask again with, and the same subcommand
-// takes it.
+// A write with an unknown outcome prints an idempotency key, which the same subcommand accepts for a retry.
 func TestPut_RetriesWithIdempotencyKey(t *testing.T) {
 	f := newFakeMonitor(t)
 	put := []string{"put", "a", "1", "--idempotency-key", "mine"}

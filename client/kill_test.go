@@ -28,7 +28,7 @@ func cluster(m wire.MapStatus) wire.Cluster {
 	return wire.Cluster{Leader: "m1", Maps: []wire.MapStatus{m}, Settings: protocol.Settings{ReplicationFactor: 2}}
 }
 
-// onKill makes the fake change to the given view when its primary is killed.
+// onKill makes the fake report before until its primary is killed, and after from then on.
 func (f *fakeMonitor) onKill(before, after wire.MapStatus) {
 	f.on("GET /v1/cluster", cluster(before))
 	f.mu.Lock()
@@ -39,7 +39,8 @@ func (f *fakeMonitor) onKill(before, after wire.MapStatus) {
 	}
 }
 
-// reportChange makes the fake report a change of the default map to epoch 4. The first view has not measured it yet.
+// reportChange makes the fake report a change of the default map to epoch 4. The first response shows the measurement
+// as still in progress.
 func (f *fakeMonitor) reportChange(change webui.Change) {
 	f.on("GET /v1/history", registry.History{Events: []registry.HistoryEvent{
 		{ID: 1, Epoch: 3, TimelineMS: map[string]float64{"serving": 11}},
@@ -207,7 +208,7 @@ func TestKillPrimary_FailsWithoutPrimary(t *testing.T) {
 	require.NotContains(t, strings.Join(f.requests(), "\n"), "POST")
 }
 
-// The order is done by then. A notice about retries would read as if it were sent again.
+// The switchover has already completed, and a retry notice would suggest that it is being resent.
 func TestSwitchover_SucceedsIfHistoryIsUnavailable(t *testing.T) {
 	f := newFakeMonitor(t)
 	f.on("POST /v1/switchover", wire.PrimaryChanged{Map: "default", Kind: "switchover", From: "app1", To: "app2", Epoch: 4})

@@ -18,7 +18,7 @@ import (
 	"understudy.example/client/program"
 )
 
-// TestMain lets the test's executable be the keeper of a command.
+// TestMain lets the test binary act as the shim process.
 func TestMain(m *testing.M) {
 	if program.IsShim(os.Args) {
 		os.Exit(program.ShimMain(os.Args))
@@ -42,7 +42,7 @@ func TestParse_PassesCommandVerbatim(t *testing.T) {
 
 func TestLockAndOnRole_ValidateArguments(t *testing.T) {
 	name := strings.Repeat("n", lock.MaxName)
-	for line, want := range map[string]string{ // "": it is accepted
+	for line, want := range map[string]string{ // "" means valid
 		"lock x":                               "missing command",
 		"lock x --":                            "missing command",
 		"lock x ./backup.sh -v":                "unknown shorthand flag",
@@ -100,7 +100,7 @@ func TestLockAndOnRole_CheckCommandBeforeConnecting(t *testing.T) {
 	require.Empty(t, f.seen)
 }
 
-// A client that waits for its own messages would run no command at the next failover.
+// A client blocked on stderr would not run the command at the next failover.
 func TestOnRole_DoesNotBlockOnStderr(t *testing.T) {
 	if runtime.GOOS != "linux" {
 		t.Skip("commands are run on Linux only")

@@ -56,7 +56,7 @@ func reference() string {
 }
 
 func TestReference_IsCurrent(t *testing.T) {
-	// go test discards a cached result only for files whose names begin with the module's directory.
+	// The test cache only tracks files whose paths start with the module directory.
 	module, err := os.Getwd()
 	require.NoError(t, err)
 	name := module + "/../docs/reference/cli.md"

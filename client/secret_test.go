@@ -43,7 +43,7 @@ func TestNewSecret_YieldsCACertificate(t *testing.T) {
 	}
 }
 
-// pipeWith returns the name of a file that can be read once, as <(…) does in a shell.
+// pipeWith returns the name of a file that can be read only once, like the shell's <(…).
 func pipeWith(t *testing.T, text []byte) string {
 	t.Helper()
 	r, w, err := os.Pipe()
@@ -54,7 +54,7 @@ func pipeWith(t *testing.T, text []byte) string {
 	return fmt.Sprint("/dev/fd/", r.Fd())
 }
 
-// Some actions go to the monitors, and others use the library.
+// This covers both the subcommands that use the admin API and those that use the client library.
 func TestSecretFile_AuthenticatesCommands(t *testing.T) {
 	dir := t.TempDir()
 	file, other := filepath.Join(dir, "secret"), filepath.Join(dir, "other")
@@ -90,7 +90,7 @@ func TestSecretFile_AuthenticatesCommands(t *testing.T) {
 	require.Contains(t, got.errors, "this port requires TLS: create a login file ")
 }
 
-// The shell creates the file of "understudy cluster new-secret > secret" for all to read.
+// With "understudy cluster new-secret > secret", the shell creates a world-readable file.
 func TestSecretOutput_MakesFilePrivate(t *testing.T) {
 	for subcommand, want := range map[string]os.FileMode{"cluster new-secret": 0o600, "-help": 0o644} {
 		name := filepath.Join(t.TempDir(), "secret")

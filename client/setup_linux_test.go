@@ -12,7 +12,7 @@ import (
 	"understudy.example/client/setup"
 )
 
-// openPseudoTerminal returns the user's and the program's end of a new terminal.
+// openPseudoTerminal returns the user's end and the program's end of a new pseudo-terminal.
 func openPseudoTerminal(t *testing.T) (user, tty *os.File) {
 	t.Helper()
 	user, err := os.OpenFile("/dev/ptmx", os.O_RDWR|unix.O_NOCTTY, 0)

@@ -13,7 +13,7 @@ import (
 	"understudy.example/pkg/transport/secure"
 )
 
-// machineAt is this machine with another root directory.
+// machineAt is the local machine with a different root directory.
 type machineAt struct {
 	setup.Local
 	root   string

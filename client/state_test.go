@@ -21,11 +21,11 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// fakeReplicas is a monitor of one map with a primary and one other copy.
+// fakeReplicas is a monitor for a single map with a primary and one other replica.
 type fakeReplicas struct {
-	primary kv.Revision        // 0: there is none
-	replica func() kv.Revision // 0: it cannot be reached
-	state   string             // of the copy; "": its revision
+	primary kv.Revision        // 0 means no primary
+	replica func() kv.Revision // returns 0 if the replica is unreachable
+	state   string             // the replica's contents; defaults to its revision
 }
 
 func (r fakeReplicas) ServeHTTP(w http.ResponseWriter, req *http.Request) {
@@ -51,8 +51,8 @@ func (r fakeReplicas) ServeHTTP(w http.ResponseWriter, req *http.Request) {
 	}
 }
 
-// inMemoryClient serves h on a network in memory, so that it works in virtual time, and returns a client of it. The client
-// first tries the addresses in silent, at which nothing answers.
+// inMemoryClient serves h on an in-memory network, which works in virtual time, and returns a client for it. The client
+// first tries the addresses in silent, which never respond.
 func inMemoryClient(t *testing.T, h http.Handler, timeout time.Duration, notice func(string), silent ...string) *admin.Client {
 	t.Helper()
 	const address = "m1:8080"
@@ -74,14 +74,14 @@ func inMemoryClient(t *testing.T, h http.Handler, timeout time.Duration, notice 
 		c.Close()
 		_ = srv.Close()
 		serving.Wait()
-		time.Sleep(time.Second) // net/http lingers after an answer that ends its connection
+		time.Sleep(time.Second) // net/http lingers after a response that closes its connection
 	})
 	return c
 }
 
 func fixed(at kv.Revision) func() kv.Revision { return func() kv.Revision { return at } }
 
-// setReplicas gives the map below a path a primary and another copy, at these revisions.
+// setReplicas serves the map under path from a primary and another replica at the given revisions.
 func (f *fakeMonitor) setReplicas(path string, primary, other kv.Revision, state string) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -105,7 +105,7 @@ func TestGetState_NeverPrintsStaleDataSilently(t *testing.T) {
 		from            string
 		primary, copy   kv.Revision
 		catchesUp       time.Duration
-		shows, wantText string // shows is "" if the subcommand fails
+		shows, wantText string // shows is "" if the subcommand must fail
 	}{
 		"a standby catches up":  {"standby", 7, 6, 3 * time.Second, "7", "app1 has not reached revision 7; retrying"},
 		"a standby returns":     {"standby", 7, 0, 3 * time.Second, "7", "no standby is reachable; retrying"},

@@ -1,6 +1,6 @@
 package main
 
-// These are the tests of package pageproxy, with fake processes in virtual time.
+// This file tests package uiproxy against fake processes in virtual time.
 
 import (
 	"context"
@@ -35,18 +35,19 @@ import (
 
 const proxyAddress = "localhost:9000"
 
-// proxyFixture is a proxy that was given the address of m1. The cluster also has m2, the node app1 and the follower far.
+// proxyFixture is a UI proxy configured with the address of m1. The cluster also contains m2, the node app1 and the
+// asynchronous standby far.
 type proxyFixture struct {
 	t       *testing.T
 	net     *memnet.Net
-	url     string // of the page, with the token and the last slash
+	url     string // of the web UI, including the token and a trailing slash
 	browser *http.Client
 
 	mu       sync.Mutex                  // guards the fields below
 	views    map[string]webui.View       // by process
-	handlers map[string]http.HandlerFunc // by path, for all processes; the default is the name of the process
-	seen     []string                    // process, method, URI and body of each request, except for views and clocks
-	header   http.Header                 // of the last of these
+	handlers map[string]http.HandlerFunc // by path, for all processes; the default returns the process name
+	seen     []string                    // process, method, URI and body of each request, except view and clock queries
+	header   http.Header                 // of the last request in seen
 }
 
 func withUIProxy(t *testing.T, test func(t *testing.T, f *proxyFixture)) {
@@ -54,7 +55,7 @@ func withUIProxy(t *testing.T, test func(t *testing.T, f *proxyFixture)) {
 	synctest.Test(t, func(t *testing.T) {
 		f := &proxyFixture{t: t, net: memnet.New(1), views: map[string]webui.View{}, handlers: map[string]http.HandlerFunc{}}
 		var running sync.WaitGroup
-		defer time.Sleep(time.Second) // net/http lingers after an answer that ends its connection.
+		defer time.Sleep(time.Second) // net/http lingers after a response that closes its connection
 		defer running.Wait()
 		defer f.net.Close()
 		for _, name := range []string{"m1", "m2", "app1", "far"} {
@@ -137,7 +138,8 @@ func (f *proxyFixture) requests() ([]string, http.Header) {
 	return slices.Clone(f.seen), f.header
 }
 
-// send sends "METHOD URL BODY", with a URL that is relative to the page. fields are names and values of the header.
+// send sends a request of the form "METHOD URL BODY", where URL is relative to the web UI. fields holds alternating
+// header names and values.
 func (f *proxyFixture) send(request string, fields ...string) (*http.Response, string) {
 	f.t.Helper()
 	words := append(strings.SplitN(request, " ", 3), "")
@@ -165,7 +167,7 @@ func (f *proxyFixture) body(request string, fields ...string) string {
 	return body
 }
 
-// source returns the process that answers a read, which must come within the time that the page waits for a view.
+// source returns the process that serves a read. The response must arrive within the web UI's view timeout.
 func (f *proxyFixture) source() string {
 	f.t.Helper()
 	start := time.Now()
@@ -225,7 +227,7 @@ func TestUIProxy_ForwardsOnlyUIRequests(t *testing.T) {
 			"PUT v1/maps/m/kv/%2F v", "DELETE v1/maps/m/kv/k", "PATCH v1/maps/m/state {}", "POST v1/switchover {}",
 			"PUT v1/nodes/n/maintenance {}", "POST v1/nodes/n/kill", "POST v1/nodes/n/freeze {}",
 		} {
-			// ssh -L has changed the port.
+			// Simulate a port remapped by ssh -L.
 			require.Equal(t, "m1", f.body(request, "Host", "127.0.0.1:7", "Origin", "http://127.0.0.1:7"), request)
 			want = append(want, "m1 "+strings.Replace(request, " ", " /", 1))
 		}
@@ -294,7 +296,7 @@ func TestUIProxy_AvoidsStaleViewsAndOtherClusters(t *testing.T) {
 
 func TestUIProxy_StreamsEventsUntilSourceHangs(t *testing.T) {
 	withUIProxy(t, func(t *testing.T, f *proxyFixture) {
-		const quiet = 25 * time.Second // It is longer than the server's timeouts for reading.
+		const quiet = 25 * time.Second // longer than the server's read timeouts
 		f.on(wire.PathEvents, func(w http.ResponseWriter, _ *http.Request) {
 			w.Header().Set("Content-Type", web.EventsType)
 			_ = http.NewResponseController(w).Flush()
@@ -322,7 +324,7 @@ func TestUIProxy_NeverRetriesWrites(t *testing.T) {
 		for _, fail := range []func(*memnet.Net, string){(*memnet.Net).Crash, (*memnet.Net).Freeze} {
 			withUIProxy(t, func(t *testing.T, f *proxyFixture) {
 				f.on("/"+strings.Fields(request)[1], func(http.ResponseWriter, *http.Request) { fail(f.net, "m1") })
-				// With this field, net/http would repeat the request by itself.
+				// This header would make net/http retry the request automatically.
 				require.Contains(t, f.body(request, "Idempotency-Key", "k"), problem.OutcomeUnknown)
 				seen, _ := f.requests()
 				require.Len(t, seen, 1)

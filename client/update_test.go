@@ -102,7 +102,7 @@ func TestReadUpdate_LimitsJSONSize(t *testing.T) {
 	file := func(last int) string {
 		return fmt.Sprintf(`{"a":"%[1]s","b":"%[1]s","c":"%[2]s"}`, strings.Repeat("v", kv.MaxValue), strings.Repeat("v", last))
 	}
-	most := 4<<20 - 2*kv.MaxValue - 3*(1+80) - 20 // the request itself takes the last 20
+	most := 4<<20 - 2*kv.MaxValue - 3*(1+80) - 20 // 20 bytes of request overhead
 	got, err := readUpdate("-", strings.NewReader(file(most)))
 	require.NoError(t, err)
 	require.NoError(t, got.Txn.Check())

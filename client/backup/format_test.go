@@ -57,7 +57,8 @@ func check(from io.Reader) error {
 	return err
 }
 
-// golden returns a backup of release 0.1.0. The file never changes: every later release must read it.
+// golden returns a backup written by release 0.1.0. The file must never change, because every later release has to read
+// it.
 func golden(t testing.TB) []byte {
 	text, err := os.ReadFile("testdata/format1.jsonl")
 	require.NoError(t, err)
@@ -96,7 +97,7 @@ func TestCheck_DetectsEveryTruncationAndBitFlip(t *testing.T) {
 	}
 }
 
-// A restore raises an epoch by the revision before it reads the keys, and cannot undo that.
+// A restore irreversibly raises the epoch according to the revision before it reads the keys.
 func TestReader_RejectsCorruptRevisionBeforeUse(t *testing.T) {
 	r, err := newReader(strings.NewReader(strings.Replace(string(golden(t)), `"revision":"9"`, `"revision":"9999999999999999"`, 1)))
 	require.NoError(t, err)

@@ -12,8 +12,8 @@ import (
 	"understudy.example/pkg/kv"
 )
 
-// backupWithGap returns a backup of the maps a and b. Map a announces two keys, and is given up after it has yielded these.
-// With nil it is given up before it begins.
+// backupWithGap returns a backup of maps a and b. Map a announces two keys and is aborted after yielding keys. If keys
+// is nil, it is aborted before it starts.
 func backupWithGap(t *testing.T, keys []kv.BackupEntry) []byte {
 	var out bytes.Buffer
 	w, err := newWriter(&out, header{Maps: []string{"a", "b"}})

@@ -9,7 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// Each line must give the same key or error as with package json.
+// Every line must decode to the same key or error as with encoding/json.
 func FuzzKeyDecoder(f *testing.F) {
 	for line := range bytes.Lines(golden(f)) {
 		f.Add(string(bytes.TrimSuffix(line, []byte("\n"))))

@@ -12,7 +12,7 @@ import (
 	"understudy.example/pkg/kv"
 )
 
-// source has n keys, two for each step, and then returns err.
+// source yields n keys, two per step, and then returns err.
 type source struct {
 	n, read int
 	err     error

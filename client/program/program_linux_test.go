@@ -15,7 +15,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// The tests do not run in parallel: after a keeper was killed, all descendants of this process are.
+// These tests must not run in parallel, because the death of a shim makes this process kill all its descendants.
 func TestMain(m *testing.M) {
 	if IsShim(os.Args) {
 		os.Exit(ShimMain(os.Args))
@@ -23,10 +23,10 @@ func TestMain(m *testing.M) {
 	os.Exit(m.Run())
 }
 
-// stubbornDaemon starts a process in a session of its own, whose parent has ended. It survives SIGTERM.
+// stubbornDaemon starts an orphaned process in its own session that survives SIGTERM.
 const stubbornDaemon = `(setsid sh -c 'trap "echo term" TERM; echo $$; while :; do sleep 60 & wait; done' &); `
 
-// script is a run of the shell.
+// script is a running shell script.
 type script struct {
 	Run
 	t       *testing.T
@@ -87,7 +87,7 @@ func TestRun_KillsLeftoverProcesses(t *testing.T) {
 	pid := s.pid()
 	s.in.Close()
 	require.Equal(t, "term", s.line())
-	s.KillAt(time.Now().Add(time.Hour)) // a renewal does not extend the grace
+	s.KillAt(time.Now().Add(time.Hour)) // a renewal does not extend the grace period
 	require.Zero(t, <-s.Done())
 	requireGone(t, pid)
 }
@@ -116,7 +116,7 @@ func TestRun_KillsContinuouslyForkingProcesses(t *testing.T) {
 	require.ErrorIs(t, err, io.EOF, "no process has the pipe any more")
 }
 
-// At SIGABRT the runtime exits with a code, as it does if it gets no memory or no thread.
+// On SIGABRT the Go runtime exits with a status code, as it does when it runs out of memory or threads.
 func TestRun_CleansUpAfterShimFailure(t *testing.T) {
 	for _, signal := range []syscall.Signal{syscall.SIGKILL, syscall.SIGABRT} {
 		s := start(t, false, "echo $PPID; "+stubbornDaemon+"read x")

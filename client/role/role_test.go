@@ -17,7 +17,7 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// fakeNode answers the checks. It holds its role and the epoch of its header, such as "primary 2".
+// fakeNode serves role checks. It stores a role and the value of the epoch header, such as "primary 2".
 type fakeNode struct{ atomic.Pointer[string] }
 
 func (f *fakeNode) RoundTrip(r *http.Request) (*http.Response, error) {
@@ -31,15 +31,15 @@ func (f *fakeNode) RoundTrip(r *http.Request) (*http.Response, error) {
 	return w.Result(), nil
 }
 
-// fakeRun is a command that ends by itself.
+// fakeRun is a command that exits on its own.
 type fakeRun chan int
 
 func (fakeRun) Terminate()         {}
 func (fakeRun) KillAt(time.Time)   {}
 func (f fakeRun) Done() <-chan int { return f }
 
-// runsFor lets a node give each of the answers for a second, and returns the role, epoch and event of each run. The
-// first run ends with firstCode. All runs take the given time.
+// runsFor makes a node serve each response for one second, and returns the role, epoch and event of every run. Each run
+// lasts for takes, and the first exits with firstCode.
 func runsFor(t *testing.T, takes time.Duration, firstCode int, responses ...string) (runs []string) {
 	synctest.Test(t, func(t *testing.T) {
 		var node fakeNode
@@ -71,7 +71,7 @@ func runsFor(t *testing.T, takes time.Duration, firstCode int, responses ...stri
 	return runs
 }
 
-// A command may do less for a new epoch than for a new role.
+// Commands may do less work on an epoch change than on a role change.
 func TestRun_ReportsEpochChangeOnlyAfterSuccessInSameRole(t *testing.T) {
 	require.Equal(t, []string{"ROLE=standby EPOCH=1 EVENT=start", "ROLE=primary EPOCH=3 EVENT=role-change"},
 		runsFor(t, 4*time.Second, 0, "standby 1", "primary 2", "primary 3"))
@@ -81,7 +81,7 @@ func TestRun_ReportsEpochChangeOnlyAfterSuccessInSameRole(t *testing.T) {
 		runsFor(t, 4*time.Second, 0, "primary 1", "standby 2", "primary 3"))
 }
 
-// A node leaves out the epoch while it does not accept the client's password.
+// A node omits the epoch while it rejects the client's password.
 func TestRun_IgnoresMissingEpoch(t *testing.T) {
 	require.Equal(t, []string{"ROLE=primary EPOCH=2 EVENT=start"}, runsFor(t, 0, 0, "primary 2", "primary", "primary 2"))
 	require.Equal(t, []string{"ROLE=primary EPOCH=2 EVENT=start", "ROLE=standby EPOCH=0 EVENT=role-change"},

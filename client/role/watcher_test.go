@@ -11,7 +11,7 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// The client may start before the monitors. A node that answers in their place may not know a new node yet.
+// The client may start before the monitors, and a node that responds on their behalf may not know about a new node yet.
 func TestCheckNames_TrustsOnlyMonitorOnUnknownNode(t *testing.T) {
 	for byNode, isFinal := range map[string]bool{"": true, "app1": false} {
 		server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {

@@ -19,13 +19,13 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// fixture is a network in memory for a test in virtual time, where nothing is late because the machine is busy.
+// fixture is an in-memory network in virtual time, so that timing does not depend on machine load.
 type fixture struct {
 	t   *testing.T
 	net *memnet.Net
 }
 
-// withFixture runs a test in a bubble. What hangs in it is to be released by then.
+// withFixture runs test in a synctest bubble. The test must unblock its handlers before it returns.
 func withFixture(t *testing.T, test func(t *testing.T, f *fixture)) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
@@ -34,7 +34,7 @@ func withFixture(t *testing.T, test func(t *testing.T, f *fixture)) {
 	})
 }
 
-// monitor runs a fake monitor on a host of the name and returns its host:port.
+// monitor starts a fake monitor on the named host and returns its host:port.
 func (f *fixture) monitor(name string, h http.HandlerFunc) string {
 	f.t.Helper()
 	address := net.JoinHostPort(name, "8080")
@@ -46,7 +46,7 @@ func (f *fixture) monitor(name string, h http.HandlerFunc) string {
 	f.t.Cleanup(func() {
 		_ = srv.Close()
 		serving.Wait()
-		time.Sleep(time.Second) // net/http lingers after an answer that ends its connection
+		time.Sleep(time.Second) // net/http lingers after a response that closes its connection
 	})
 	return address
 }
@@ -59,7 +59,7 @@ func (f *fixture) client(timeout time.Duration, monitors ...string) *Client {
 
 const longTimeout = 10 * time.Second
 
-// startMonitor runs a fake monitor and returns its host:port.
+// startMonitor starts a fake monitor on loopback and returns its host:port.
 func startMonitor(t *testing.T, h http.HandlerFunc) string {
 	t.Helper()
 	srv := httptest.NewServer(withClock(h))
@@ -67,8 +67,7 @@ func startMonitor(t *testing.T, h http.HandlerFunc) string {
 	return strings.TrimPrefix(srv.URL, "http://")
 }
 
-// withClock answers the question that comes before every order, so that h sees the orders
-// alone.
+// withClock serves the clock query that precedes every admin request, so that h does not see it.
 func withClock(h http.HandlerFunc) http.Handler {
 	clock := web.NewClock(zerolog.Nop())
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -80,7 +79,7 @@ func withClock(h http.HandlerFunc) http.Handler {
 	})
 }
 
-// unusedAddress returns an address on loopback where nobody listens.
+// unusedAddress returns a loopback address without a listener.
 func unusedAddress(t *testing.T) string {
 	t.Helper()
 	ln, err := net.Listen("tcp", "127.0.0.1:0")

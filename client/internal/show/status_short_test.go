@@ -12,8 +12,8 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// healthyCluster returns a cluster with encryption, a virtual address and a backup. The names of its nodes begin with prefix.
-// Three monitors share their machines with the nodes.
+// healthyCluster returns a cluster with encryption, a VIP and a backup. Node names start with prefix. With three
+// monitors, the nodes share machines with them.
 func healthyCluster(prefix string, monitorCount int) wire.Cluster {
 	program, secret := protocol.Program{Release: "0.2.0", FeatureLevel: 1}, &wire.Encryption{Lines: []string{"a1"}}
 	c := wire.Cluster{
@@ -101,7 +101,7 @@ func TestShortStatus_FallsBackToTablesIfUnusual(t *testing.T) {
 	}
 }
 
-// Scripts find the leader of a cluster on one machine in that table.
+// Scripts parse this table to find the leader of a single-machine cluster.
 func TestShortStatus_KeepsTableForLocalMonitors(t *testing.T) {
 	c := healthyCluster("app", 3)
 	for i := range c.Monitors {

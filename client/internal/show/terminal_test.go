@@ -31,7 +31,7 @@ func TestTerminal_EscapesControlCodes(t *testing.T) {
 }
 
 func TestTerminal_WrapsOnlyTerminals(t *testing.T) {
-	device, err := os.OpenFile(os.DevNull, os.O_WRONLY, 0) // a character device, as a tape with a backup is
+	device, err := os.OpenFile(os.DevNull, os.O_WRONLY, 0) // a character device, like a backup tape
 	require.NoError(t, err)
 	defer func() { require.NoError(t, device.Close()) }()
 	require.Equal(t, device, Terminal(device))
@@ -53,7 +53,7 @@ func TestTerminal_WrapsOnlyTerminals(t *testing.T) {
 	require.Equal(t, terminal{tty}, Terminal(tty))
 }
 
-// What people read has no control codes, wherever it goes: they may send it on to a terminal.
+// Human-readable output is always escaped, because it may be piped to a terminal later.
 func TestTextOutput_EscapesControlCodes(t *testing.T) {
 	var b strings.Builder
 	rows := newTable(&b, "A", "B")

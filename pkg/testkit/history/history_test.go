@@ -11,8 +11,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// parseHistory creates the history of key k from lines such as "w1 call write 5" and "w1 done":
-// a name, and an event.
+// parseHistory builds the history of key k from lines such as "a writes 5" and "a done", each a caller followed by an
+// event.
 func parseHistory(t *testing.T, begin string, lines ...string) *History {
 	t.Helper()
 	h := New(map[string]string{"k": begin})
@@ -46,7 +46,7 @@ func TestCheck_ClassifiesHistories(t *testing.T) {
 	for name, test := range map[string]struct {
 		begin     string
 		lines     []string
-		violation string // part of the finding; "" for none
+		violation string // expected substring; "" if linearizable
 	}{
 		"nothing":                      {},
 		"a write, read":                {lines: []string{"a writes 1", "a done", "b reads", "b sees 1"}},
@@ -106,7 +106,7 @@ func TestCheck_TreatsKeysIndependently(t *testing.T) {
 	require.True(t, strings.HasPrefix(v.Violations[1], "c: "), v.Violations[1])
 }
 
-// If each write has its own value, many unknown outcomes are checked quickly.
+// With a unique value per write, the check stays fast despite many unknown outcomes.
 func TestCheck_ScalesToManyUnknownOutcomes(t *testing.T) {
 	for _, stale := range []bool{false, true} {
 		h := New(nil)
@@ -154,7 +154,7 @@ func TestCheck_ReportsTimeoutAsUndecided(t *testing.T) {
 	require.Equal(t, []string{"k"}, v.Undecided)
 }
 
-// A map under a lock is linearizable.
+// A mutex-protected register is linearizable.
 func TestHistory_SupportsConcurrentCallers(t *testing.T) {
 	h := New(nil)
 	var mu sync.Mutex

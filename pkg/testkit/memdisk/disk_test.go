@@ -14,7 +14,7 @@ import (
 	"understudy.example/pkg/testkit/memdisk"
 )
 
-// contentsAfterPowerLoss returns the contents of name after each of many power cuts.
+// contentsAfterPowerLoss returns the set of contents that the file has after many simulated power losses.
 func contentsAfterPowerLoss(m *memdisk.Disk, name string) map[string]bool {
 	seen := map[string]bool{}
 	for seed := range uint64(200) {

@@ -28,8 +28,7 @@ func connect(t *testing.T, n *Net) (client, server net.Conn) {
 	return client, server
 }
 
-// withNet runs f in a synctest bubble with a network, and requires that no connection is
-// left at the end.
+// withNet runs f with a new network in a synctest bubble, and checks that no connection is leaked.
 func withNet(t *testing.T, f func(t *testing.T, n *Net)) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
@@ -182,8 +181,8 @@ func TestClose_UnblocksBothEnds(t *testing.T) {
 		go func() { own <- read(a) }()
 		go func() { _, err := b.Write(make([]byte, 2*bufferSize)); theirs <- err }()
 		synctest.Wait()
-		// The writer at b waits for space. The reader at a took only one byte, so Close
-		// finds unread bytes and resets the connection.
+		// The writer at b is blocked on a full buffer. The reader at a consumed only one byte, so Close finds unread
+		// data and resets the connection.
 		require.NoError(t, <-own)
 		require.NoError(t, a.Close())
 		require.ErrorIs(t, <-theirs, syscall.EPIPE)

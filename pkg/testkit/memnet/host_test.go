@@ -84,8 +84,8 @@ func TestCrash_ClosesConnectionsAndListeners(t *testing.T) {
 		ln, err := old.Listen(t.Context(), "b:2")
 		require.NoError(t, err)
 		mustWrite(t, b, "last words")
-		n.Crash("b") // there is no such process: no effect
-		n.Crash("b") // of nobody: nothing happens
+		n.Crash("b")
+		n.Crash("b") // no process is running, so this is a no-op
 
 		mustRead(t, a, "last words")
 		require.Equal(t, io.EOF, read(a))
@@ -94,7 +94,7 @@ func TestCrash_ClosesConnectionsAndListeners(t *testing.T) {
 		_, err = n.Host("a").Dial(t.Context(), "tcp", "b:2")
 		require.ErrorIs(t, err, syscall.ECONNREFUSED)
 
-		// The dead process can do nothing any more, but the next one can.
+		// Every call by the crashed process fails, but its successor works.
 		require.ErrorIs(t, read(b), net.ErrClosed)
 		_, err = ln.Accept()
 		require.ErrorIs(t, err, net.ErrClosed)
@@ -202,8 +202,8 @@ func TestPowerOff_DropsTrafficSilently(t *testing.T) {
 		mustWrite(t, b, "arrives")
 		time.Sleep(10 * time.Millisecond)
 		mustWrite(t, b, " lost")
-		n.PowerOff("b") // there is no such process: no effect
-		n.PowerOff("b") // of nobody: nothing happens
+		n.PowerOff("b")
+		n.PowerOff("b") // no process is running, so this is a no-op
 		require.ErrorIs(t, read(b), net.ErrClosed)
 
 		mustRead(t, a, "arrives")

@@ -38,7 +38,7 @@ func TestLink_DelaysInOrder(t *testing.T) {
 		mustWrite(t, a, "2")
 		mustRead(t, b, "12")
 
-		// Nor must the end of the connection.
+		// EOF is delayed as well.
 		n.SetLink("a", "b", Link{Delay: 30 * time.Millisecond})
 		start = time.Now()
 		require.NoError(t, a.Close())

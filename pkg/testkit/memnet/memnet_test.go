@@ -189,7 +189,7 @@ func TestHTTP_SupportsUpgrade(t *testing.T) {
 	})
 }
 
-// echoUpgraded takes over the connection and returns what it receives.
+// echoUpgraded hijacks the connection and echoes its input.
 func echoUpgraded(w http.ResponseWriter, _ *http.Request) {
 	c, rw, err := http.NewResponseController(w).Hijack()
 	if err != nil {

@@ -23,7 +23,7 @@ func TestTry_CatchesMutantWithoutModifyingSource(t *testing.T) {
 	testsize.FullOnly(t)
 	before, err := os.ReadFile(subject)
 	require.NoError(t, err)
-	t.Setenv(Env, "1") // must not be passed on, or the subject's tests would run their own mutants
+	t.Setenv(Env, "1") // must not be inherited, or the subject's tests would run their own mutants
 	r, err := try(t, One("the larger", subject, "a > b", "a < b"), Trial{})
 	require.NoError(t, err)
 	require.Equal(t, []string{"TestLarger"}, r.Caught)

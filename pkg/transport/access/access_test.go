@@ -9,7 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// Who gets in where is checked at the routes of each role, by package accesstest.
+// Package accesstest checks the per-route permissions of each role.
 
 func TestGuard_RejectionStatesWhatIsAllowed(t *testing.T) {
 	g := NewGuard("m1.example.org:8080", "127.0.0.1:8080", "M1.example.org.", "")
@@ -63,7 +63,7 @@ func TestHostOf_NormalizesLikeBrowsers(t *testing.T) {
 	}
 }
 
-// An order of a user needs messages between members, which no user may send.
+// A user's admin request triggers member-only requests, which must not carry the user's identity.
 func TestTransport_ForwardsUserOnlyOnUserPaths(t *testing.T) {
 	s := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { w.Header().Set("User-Was", r.Header.Get(HeaderUser)) }))
 	defer s.Close()

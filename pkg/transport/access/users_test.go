@@ -16,7 +16,7 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// enterAs returns the context of a request that a member has passed on for a user.
+// enterAs returns the context of a request that a member forwarded on behalf of a user.
 func enterAs(t *testing.T, u *Users, name string, id protocol.MapID, write bool) context.Context {
 	t.Helper()
 	ctx, err := WithForwardedUser(WithPeer(t.Context(), Peer{Encrypted: true, Role: RoleNode}), name)
@@ -46,7 +46,7 @@ func TestUsers_CancelRequestsWhenPermissionIsRevoked(t *testing.T) {
 	require.Error(t, other.Err())
 }
 
-// A password that was stolen is of no use as soon as it is dropped, and who has the new one goes on.
+// Removing a stolen password takes effect immediately, without affecting requests that use the new one.
 func TestUsers_CancelRequestsWhenPasswordIsRemoved(t *testing.T) {
 	first, a := NewPassword("ann")
 	second, b := NewPassword("ann")
@@ -74,7 +74,7 @@ func TestUsers_CancelRequestsWhenPasswordIsRemoved(t *testing.T) {
 	require.Equal(t, problem.Unauthenticated, problem.CodeOf(err))
 }
 
-// A process that has just started, or a new registry, must not send users away for good.
+// A freshly started process or a new registry must not reject users permanently.
 func TestLogin_IsRetryableWithoutUserList(t *testing.T) {
 	u := new(Users)
 	u.Set(protocol.Users{})
@@ -105,7 +105,7 @@ func TestHealthCheck_RevealsOnlyStatusToAnonymousClients(t *testing.T) {
 	}
 }
 
-// The router reads %2F in a name as a part of it. So no path of an order may look like one of data.
+// The router treats %2F as part of a name, so no admin path may be mistaken for a data path.
 func TestPermissionOf_SeparatesAdminFromDataPaths(t *testing.T) {
 	for path, who := range map[string]audience{
 		"/v1/maps/orders/kv/a": anyUser, "/v1/maps/orders": admins, "/v1/maps//kv": admins, "/v1/maps/orders/kvx": admins, "/v1/kvx": membersOnly, "/v1/nodes/a/kv": admins,
@@ -119,8 +119,7 @@ func TestPermissionOf_SeparatesAdminFromDataPaths(t *testing.T) {
 	}
 }
 
-// A public key is known to everybody. It is good only for who has the private one, which the
-// connection has proved.
+// A public key authenticates only a connection that has proved possession of the private key.
 func TestLogin_RejectsPublicKeyAsPassword(t *testing.T) {
 	public := []byte("a public key")
 	key := KeyCredential(public)

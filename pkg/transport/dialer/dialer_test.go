@@ -13,12 +13,12 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// fixture is a resolver and a network.
+// fixture is a Dialer with a fake resolver and network.
 type fixture struct {
 	*Dialer
-	addresses map[string][]string // what the resolver answers; none: an error
-	delay     time.Duration       // of its answers
-	up        map[string]bool     // true: the address accepts connections; false: it is silent
+	addresses map[string][]string // DNS records; missing hosts fail to resolve
+	delay     time.Duration       // lookup latency
+	up        map[string]bool     // true accepts connections, false hangs, absent refuses
 	dialled   []string
 }
 
@@ -47,14 +47,14 @@ func (f *fixture) dial(ctx context.Context, _, address string) (net.Conn, error)
 	case accepts:
 		a, b := net.Pipe()
 		return a, b.Close()
-	case known: // it is silent
+	case known: // hang
 		<-ctx.Done()
 		return nil, ctx.Err()
 	}
 	return nil, &net.OpError{Op: "dial", Err: syscall.ECONNREFUSED}
 }
 
-// reach connects within a second, and returns how long that took.
+// reach dials address with a one-second timeout and returns the elapsed time.
 func (f *fixture) reach(t *testing.T, address string) (time.Duration, error) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), time.Second)
@@ -97,7 +97,7 @@ func TestDial_UsesCacheIfResolverFails(t *testing.T) {
 	})
 }
 
-// A slow resolver costs a moment, and only once. A changed address is learnt all the same.
+// A slow resolver delays a dial only briefly and only once, and an address change is still picked up.
 func TestDial_UsesCacheIfResolverIsSlow(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFixture()
@@ -126,8 +126,7 @@ func TestDial_TimesOutIfResolverHangs(t *testing.T) {
 	})
 }
 
-// Of several addresses the one that was reached last comes first, and a silent one leaves
-// time for the others.
+// The last working address is tried first, and an unresponsive address leaves time for the others.
 func TestDial_PrefersLastWorkingAddress(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFixture()
@@ -152,10 +151,10 @@ func TestLearn_PopulatesCache(t *testing.T) {
 		f.Learn("m1:80")
 		synctest.Wait()
 		f.addresses["m1"], f.up["10.0.0.1:80"] = []string{"10.0.0.1"}, true
-		f.Learn("m1:80") // again, because it failed
+		f.Learn("m1:80") // retried, because the first lookup failed
 		synctest.Wait()
 		delete(f.addresses, "m1")
-		f.Learn("m1:80") // which is known well enough
+		f.Learn("m1:80") // already cached
 		synctest.Wait()
 		f.requireReached(t, "m1:80", 0, "10.0.0.1:80")
 		require.True(t, f.Known("10.0.0.1"))

@@ -107,7 +107,7 @@ func TestUpgrade_CarriesFramesBothWays(t *testing.T) {
 	require.Equal(t, problem.UnsupportedVersion, problem.CodeOf(err))
 }
 
-// Whatever answers at an address must not take this process's memory.
+// A peer that sends an endless response must not exhaust this process's memory.
 func TestDial_LimitsResponseSize(t *testing.T) {
 	took := make(chan int, 1)
 	_, _, err := Dial(t.Context(), func(context.Context, string, string) (net.Conn, error) {

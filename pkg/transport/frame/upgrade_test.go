@@ -11,12 +11,12 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// The kernel is real here, with the smallest buffers that it allows. The peer reads nothing.
+// This test uses real sockets with the smallest buffers that the kernel allows, and a peer that never reads.
 func TestNoWait_FitsSmallestSocketBuffer(t *testing.T) {
 	for _, start := range []func(http.Handler) *httptest.Server{httptest.NewServer, httptest.NewTLSServer} {
 		accepted := make(chan net.Conn, 1)
 		server := start(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-			conn, _, _ := Accept(w, r, "test") // nil after an error, which the client sees too
+			conn, _, _ := Accept(w, r, "test") // nil on an error, which the client also sees
 			accepted <- conn
 		}))
 		t.Cleanup(server.Close)

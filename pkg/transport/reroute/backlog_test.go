@@ -29,7 +29,8 @@ func (slowDisk) Txn(ctx context.Context, _ *kv.Txn) (*kv.TxnResult, error) {
 	return &kv.TxnResult{Header: kv.Header{Seq: 1}}, wait(ctx, 200*time.Millisecond)
 }
 
-// Three times as many goroutines as the account allows write for longer than the hold. They begin without a primary.
+// Three times as many goroutines as the quota allows keep writing for longer than the request timeout. Initially there
+// is no primary.
 func TestBacklog_QueuesRequestsOverQuota(t *testing.T) {
 	limits := quota.LimitsFor(testsize.Choose[int64](2<<20, 32<<20), 1024)
 	var net *memnet.Net

@@ -20,7 +20,7 @@ import (
 	"understudy.example/pkg/transport/rpc"
 )
 
-// atNode has the client be at a node.
+// atNode makes the named node the client's local replica.
 func atNode(name string) func(f *fixture, o *Options) {
 	return func(f *fixture, o *Options) { o.Local, o.LocalAddress = f.nodes[name], name }
 }
@@ -31,7 +31,7 @@ func TestClient_PrefersLocalReplica(t *testing.T) {
 		require.NoError(t, err)
 		require.Equal(t, "a", node, "a replica may answer although no primary is known")
 
-		// It is a standby.
+		// As a standby, the local replica serves only reads.
 		f.setPrimary("b")
 		synctest.Wait()
 		node, err = f.put("v")
@@ -42,7 +42,7 @@ func TestClient_PrefersLocalReplica(t *testing.T) {
 		require.Equal(t, "a", node)
 		require.EqualValues(t, 2, f.LatestRevision())
 
-		// What it does not answer, or not in time, the primary does.
+		// Reads that it rejects or does not serve in time fall back to the primary.
 		for _, c := range []struct {
 			behavior behavior
 			took     time.Duration
@@ -55,7 +55,7 @@ func TestClient_PrefersLocalReplica(t *testing.T) {
 			require.Equal(t, c.took, time.Since(start))
 		}
 
-		// It becomes the primary. No connection is made to it.
+		// As the primary, it is called without a connection.
 		f.setBehavior("a", responds)
 		f.partitionFrom("a")
 		f.setPrimary("a")
@@ -71,7 +71,7 @@ func TestClient_PrefersLocalReplica(t *testing.T) {
 		require.NoError(t, err)
 		require.Len(t, f.requests("a"), before+2, "it is asked once at a time")
 
-		// The replica bounds the wait itself, but not what comes after it.
+		// The local replica enforces the timeout itself, and the client does not cut it short.
 		f.setBehavior("a", func(context.Context, func() error) error {
 			time.Sleep(DefaultRequestTimeout + time.Second)
 			return problem.Errorf(problem.OutcomeUnknown, "so it is")
@@ -83,7 +83,7 @@ func TestClient_PrefersLocalReplica(t *testing.T) {
 	})
 }
 
-// Pages come from the replica that has begun the answer. The own one may be behind, and would wait with each.
+// Later pages come from the replica that served the first. The local replica may be lagging and would delay every page.
 func TestRange_PagesStayOnPrimaryAfterFallback(t *testing.T) {
 	withFixture(t, atNode("a"), func(t *testing.T, f *fixture) {
 		f.setPrimary("b")
@@ -98,7 +98,7 @@ func TestRange_PagesStayOnPrimaryAfterFallback(t *testing.T) {
 	})
 }
 
-// A watch begins at the own replica, and goes on at the primary where that fails.
+// A watch starts on the local replica and resumes on the primary if that fails.
 func TestWatch_FallsBackFromLocalReplica(t *testing.T) {
 	withFixture(t, atNode("a"), func(t *testing.T, s *fixture) {
 		all := sampleChanges(rand.New(rand.NewPCG(1, 1)))
@@ -136,7 +136,8 @@ func TestWatch_FallsBackFromLocalReplica(t *testing.T) {
 	})
 }
 
-// A follower may be hours behind. It would use up the hold, and leave no time to ask the primary.
+// An asynchronous standby may be hours behind. Waiting for it would use up the request timeout and leave no time for
+// the primary.
 func TestWatch_SkipsLaggingLocalReplica(t *testing.T) {
 	withFixture(t, atNode("a"), func(t *testing.T, f *fixture) {
 		f.nodes["a"].watch = func(ctx context.Context, _ *kv.WatchRequest) (kv.Watcher, error) {
@@ -153,8 +154,7 @@ func TestWatch_SkipsLaggingLocalReplica(t *testing.T) {
 	})
 }
 
-// The own replica may drop changes that a slow watch has not read yet. The primary may still
-// have them.
+// The local replica may compact changes that a slow watch has not read yet, while the primary still retains them.
 func TestWatch_ResumesOnPrimaryAfterLocalCompaction(t *testing.T) {
 	withFixture(t, atNode("a"), func(t *testing.T, f *fixture) {
 		all := sampleChanges(rand.New(rand.NewPCG(1, 1)))
@@ -176,7 +176,7 @@ func TestWatch_ResumesOnPrimaryAfterLocalCompaction(t *testing.T) {
 	})
 }
 
-// compactedWatcher is a source that has dropped what comes next.
+// compactedWatcher is a source whose next event has been compacted.
 type compactedWatcher struct{ brokenWatcher }
 
 // Next implements [kv.Watcher].
@@ -184,7 +184,7 @@ func (compactedWatcher) Next(context.Context, time.Duration) (kv.Event, error) {
 	return kv.Event{}, problem.Errorf(problem.Compacted, "so it is")
 }
 
-// oneEventWatcher is a feed that ends after one event.
+// oneEventWatcher is a feed that fails after one event.
 type oneEventWatcher struct {
 	*feed
 	ended bool
@@ -199,7 +199,7 @@ func (w *oneEventWatcher) Next(ctx context.Context, quiet time.Duration) (kv.Eve
 	return w.feed.Next(ctx, quiet)
 }
 
-// withRPCFixture is play with real connections to the nodes a and b. Their reads have so many
+// withRPCFixture is like withFixture, but uses real RPC connections to nodes a and b. Reads return the given number of
 // entries.
 func withRPCFixture(t *testing.T, entries int, fn func(t *testing.T, f *fixture, net *memnet.Net)) {
 	t.Helper()
@@ -223,7 +223,7 @@ func withRPCFixture(t *testing.T, entries int, fn func(t *testing.T, f *fixture,
 	})
 }
 
-// serve has a host answer calls until the end.
+// serve runs an RPC server on host until end is called.
 func serve(t *testing.T, net *memnet.Net, host string, n *pagingNode) (end func()) {
 	ln, err := net.Host(host).Listen(t.Context(), host+":80")
 	require.NoError(t, err)
@@ -238,12 +238,12 @@ func serve(t *testing.T, net *memnet.Net, host string, n *pagingNode) (end func(
 	}
 }
 
-// setRPCPrimary makes a node the primary of the next epoch, at its real address.
+// setRPCPrimary is like setPrimary, but uses the node's RPC address.
 func (f *fixture) setRPCPrimary(name string) {
 	f.change(func() { f.target = Target{Name: name, Address: name + ":80", Epoch: f.target.Epoch + 1} })
 }
 
-// pagingNode is a node that answers reads with many entries.
+// pagingNode is a node that serves reads with many entries, in pages.
 type pagingNode struct {
 	*node
 	entries int
@@ -267,7 +267,7 @@ func (p *pagingNode) Range(ctx context.Context, r *kv.RangeRequest) (*kv.RangeRe
 	return res, nil
 }
 
-// A long answer is whole, although the hold ends and the primary is replaced while it is read.
+// A long response is read completely, even though the request timeout expires and the primary changes in the meantime.
 func TestRange_CompletesAcrossTimeoutAndFailover(t *testing.T) {
 	const entries = 3000
 	withRPCFixture(t, entries, func(t *testing.T, f *fixture, _ *memnet.Net) {
@@ -297,7 +297,6 @@ func TestRange_CompletesAcrossTimeoutAndFailover(t *testing.T) {
 	})
 }
 
-// A write whose connection breaks is sent again on another one, and carried out once.
 func TestTxn_AppliesOnceAfterConnectionReset(t *testing.T) {
 	withRPCFixture(t, 0, func(t *testing.T, f *fixture, net *memnet.Net) {
 		f.setBehavior("a", sequence(func(ctx context.Context, apply func() error) error {
@@ -316,7 +315,7 @@ func TestTxn_AppliesOnceAfterConnectionReset(t *testing.T) {
 	})
 }
 
-// A primary that loses its power is given up as soon as another one is named.
+// A primary that lost power is abandoned as soon as the route names another.
 func TestTxn_LeavesPoweredOffPrimaryOnFailover(t *testing.T) {
 	withRPCFixture(t, 0, func(t *testing.T, f *fixture, net *memnet.Net) {
 		f.setBehavior("a", hangs)

@@ -23,31 +23,30 @@ const ms = time.Millisecond
 
 func wait(ctx context.Context, d time.Duration) error { return wake.Sleep(ctx, d) }
 
-// fixture is a client in front of nodes that a test plays. It is also what the client knows of
-// them. The nodes share one map.
+// fixture is a Client in front of scripted nodes that share one map. It also supplies the client's route.
 type fixture struct {
 	*Client
 	t     *testing.T
 	store *fakeStore
-	// leaseAge is set before the requests begin.
+	// leaseAge must be set before the first request.
 	leaseAge time.Duration
 
-	mu             sync.Mutex // guards the fields below, and those of the nodes
+	mu             sync.Mutex // guards the fields below and those of the nodes
 	target         Target
 	changed        chan struct{}
 	refused        string
-	forwarderNames []string // processes that pass requests on
+	forwarderNames []string // processes that forward requests
 	inSync         []string // standbys
 	standby        string
 	nodes          map[string]*node
-	forwarders     map[string]LocalReplica // processes that pass requests on
-	partitioned    map[string]bool         // from the client
+	forwarders     map[string]LocalReplica // by name
+	partitioned    map[string]bool         // unreachable from the client
 	opened         []Reopening
-	closedConns    int // connections of which nothing is left
+	closedConns    int
 }
 
-// withFixture runs fn in a bubble with a client and the nodes a, b and c, none of which is known to
-// be the primary. change may change the client's options.
+// withFixture runs fn in a synctest bubble with a client and the nodes a, b and c. The route initially has no primary.
+// If change is not nil, it adjusts the client's options.
 func withFixture(t *testing.T, change func(f *fixture, o *Options), fn func(t *testing.T, f *fixture)) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
@@ -61,7 +60,7 @@ func withFixture(t *testing.T, change func(f *fixture, o *Options), fn func(t *t
 			change(f, &o)
 		}
 		f.Client = New(o)
-		f.ids.notePosition(f.store.latest) // it is not a new client, which has to learn a position first
+		f.ids.notePosition(f.store.latest) // skip a new client's position discovery
 		defer f.run(f.Client.Run)()
 		fn(t, f)
 	})
@@ -75,11 +74,11 @@ func newFixture(t *testing.T) *fixture {
 	return f
 }
 
-// run runs what ends with its context, and returns what ends it.
+// run starts fn in a goroutine and returns a function that cancels it and waits for it.
 func (f *fixture) run(fn func(context.Context) error) (stop func()) {
 	ctx, cancel := context.WithCancel(context.Background())
 	var running sync.WaitGroup
-	running.Go(func() { _ = fn(ctx) }) // it ends without an error
+	running.Go(func() { _ = fn(ctx) }) // never fails
 	synctest.Wait()
 	return func() {
 		cancel()
@@ -87,7 +86,7 @@ func (f *fixture) run(fn func(context.Context) error) (stop func()) {
 	}
 }
 
-// change changes what the client knows.
+// change applies a route change and notifies the client.
 func (f *fixture) change(how func()) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -96,26 +95,26 @@ func (f *fixture) change(how func()) {
 	f.changed = make(chan struct{})
 }
 
-// setPrimary makes a node the primary of the next epoch, as the client knows it; "": there is none.
+// setPrimary routes to the named node in a new epoch. An empty name means no primary.
 func (f *fixture) setPrimary(name string) {
 	f.change(func() { f.target = Target{Name: name, Address: name, Epoch: f.target.Epoch + 1} })
 }
 
-// setBehavior changes what a node does with requests.
+// setBehavior sets how a node handles requests.
 func (f *fixture) setBehavior(name string, act behavior) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.nodes[name].behavior = act
 }
 
-// setProbeResult changes what a node says when it is asked whether it serves.
+// setProbeResult sets how a node responds to Serves probes.
 func (f *fixture) setProbeResult(name string, says func(context.Context) error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.nodes[name].ready = says
 }
 
-// partitionFrom cuts the client off from other processes, and from no others.
+// partitionFrom partitions the client from exactly the named processes.
 func (f *fixture) partitionFrom(from ...string) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -125,7 +124,7 @@ func (f *fixture) partitionFrom(from ...string) {
 	}
 }
 
-// requests returns the ids of the writes that a node got, and "" for each read.
+// requests returns a node's request log: the ID of each write, and "" for each read.
 func (f *fixture) requests(name string) []string {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -138,7 +137,7 @@ func (f *fixture) probes(name string) int {
 	return f.nodes[name].probes
 }
 
-// put writes a value that no other write has, and returns who answered.
+// put writes value, which identifies the write, and returns the node that served it.
 func (f *fixture) put(value string) (node string, err error) {
 	return put(f.t.Context(), f, kv.ID{}, value)
 }
@@ -151,10 +150,10 @@ func put(ctx context.Context, to kv.Service, id kv.ID, value string) (node strin
 	return res.Node, nil
 }
 
-// get reads a key, and returns who answered.
+// get reads a key and returns the node that served it.
 func (f *fixture) get() (node string, err error) { return get(f.t.Context(), f) }
 
-// readPages reads so many pages of an answer that has more.
+// readPages reads n pages of an endless response.
 func (f *fixture) readPages(from kv.Service, n int) {
 	for _, node := range f.nodes {
 		node.pages = true
@@ -196,17 +195,17 @@ func (f *fixture) currentRoute() (Route, <-chan struct{}) {
 type node struct {
 	fixture  *fixture
 	name     string
-	ready    func(ctx context.Context) error // what it says when it is asked whether it serves
+	ready    func(ctx context.Context) error // responds to Serves probes
 	behavior behavior
 	watch    func(ctx context.Context, w *kv.WatchRequest) (kv.Watcher, error)
-	free     func()          // of its answers to reads
-	pages    bool            // its answers to reads go on
-	requests []string        // ids of writes, and "" for each read
-	lastRead kv.RangeRequest // the last one
+	free     func()   // the Free callback of read responses
+	pages    bool     // whether read responses have further pages
+	requests []string // write IDs, and "" for each read
+	lastRead kv.RangeRequest
 	probes   int
 }
 
-// behavior is what a node does with a request. apply carries the request out.
+// behavior defines how a node handles a request. Calling apply executes the request.
 type behavior func(ctx context.Context, apply func() error) error
 
 var (
@@ -224,24 +223,24 @@ func probeRefused(context.Context) error { return errUnsent }
 
 func responds(_ context.Context, apply func() error) error { return apply() }
 
-// losesResponse carries the request out, and its answer is lost.
+// losesResponse executes the request and loses the response.
 func losesResponse(_ context.Context, apply func() error) error {
 	_ = apply()
 	return errLost
 }
 
-// dropsRequest loses the request. The client cannot tell that from a lost answer.
+// dropsRequest loses the request, which the client cannot distinguish from a lost response.
 func dropsRequest(context.Context, func() error) error { return errLost }
 
 func refusesConn(context.Context, func() error) error { return errUnsent }
 
-// hangs never answers.
+// hangs never responds.
 func hangs(ctx context.Context, _ func() error) error {
 	<-ctx.Done()
 	return fmt.Errorf("%w: %w", rpc.ErrLost, ctx.Err())
 }
 
-// respondsAfter answers so late.
+// respondsAfter executes the request after a delay of d.
 func respondsAfter(d time.Duration) behavior {
 	return func(ctx context.Context, apply func() error) error {
 		if err := wait(ctx, d); err != nil {
@@ -255,7 +254,7 @@ func failsWith(code problem.Code) behavior {
 	return func(context.Context, func() error) error { return problem.Errorf(code, "so it is") }
 }
 
-// sequence does one thing after the other, and then the last one again and again.
+// sequence uses each behavior once, in order, and then repeats the last.
 func sequence(acts ...behavior) behavior {
 	var mu sync.Mutex // guards acts
 	return func(ctx context.Context, apply func() error) error {
@@ -298,7 +297,7 @@ func (n *node) Txn(ctx context.Context, t *kv.Txn) (*kv.TxnResult, error) {
 	return res, err
 }
 
-// do plays a request.
+// do logs a request and runs the node's behavior.
 func (n *node) do(ctx context.Context, mark string, apply func() error) error {
 	n.fixture.mu.Lock()
 	n.requests = append(n.requests, mark)
@@ -307,7 +306,7 @@ func (n *node) do(ctx context.Context, mark string, apply func() error) error {
 	return act(ctx, apply)
 }
 
-// Lease implements [kv.Service]: every lease is for a minute, of which fixture.leaseAge has passed.
+// Lease implements [kv.Service]. Every lease has a TTL of one minute, of which fixture.leaseAge has elapsed.
 func (n *node) Lease(ctx context.Context, r *kv.LeaseRequest) (res *kv.LeaseResult, err error) {
 	mark, left := "lease ", time.Minute
 	if !r.Renew {
@@ -340,7 +339,7 @@ func (n *node) Serves(ctx context.Context) error {
 	return ready(ctx)
 }
 
-// conn is what the client has to a process, until it is closed.
+// conn is a fake connection from the client to a process.
 type conn struct {
 	LocalReplica
 	fixture *fixture
@@ -356,7 +355,7 @@ func (f *fixture) connect(address string, forward bool) Node {
 	if forward {
 		c.LocalReplica = f.forwarders[address]
 		if c.LocalReplica == nil {
-			c.LocalReplica = &node{fixture: f, ready: probeStandby} // the nodes reach no other
+			c.LocalReplica = &node{fixture: f, ready: probeStandby} // nodes do not forward
 		}
 	}
 	c.open, c.close = context.WithCancel(context.Background())
@@ -371,10 +370,10 @@ func (c *conn) Close() {
 	c.fixture.closedConns++
 }
 
-// silenceTimeout is how long a connection may be silent.
+// streamIdleTimeout is how long a call over a partitioned connection takes to fail.
 const silenceTimeout = 3 * time.Second
 
-// do carries a call. Nothing answers where the way is cut, or the connection is closed.
+// do runs call, unless the connection is partitioned or closed.
 func (c *conn) do(ctx context.Context, call func(ctx context.Context) error) error {
 	if c.open.Err() != nil {
 		return fmt.Errorf("%w: %w", rpc.ErrNotSent, rpc.ErrClosed)
@@ -417,7 +416,7 @@ func (c *conn) Watch(ctx context.Context, w *kv.WatchRequest) (kv.Watcher, error
 	return &connWatcher{events, c}, nil
 }
 
-// connWatcher is a watch that ends with its connection.
+// connWatcher is a watcher that fails when its connection does.
 type connWatcher struct {
 	kv.Watcher
 	conn *conn
@@ -441,17 +440,17 @@ func (c *conn) Txn(ctx context.Context, t *kv.Txn) (res *kv.TxnResult, err error
 	return res, err
 }
 
-// fakeStore is a map as far as the ids of writes matter.
+// fakeStore models only the write deduplication of a map.
 type fakeStore struct {
 	mu       sync.Mutex // guards the fields below
 	latest   protocol.Seq
-	horizon  protocol.Seq // the highest birth of a session that was forgotten
+	horizon  protocol.Seq // highest StartSeq of an expired session
 	sessions map[kv.SessionID]*fakeSession
 	keys     map[string]kv.TxnResult
-	applied  map[string]int // how often, by the value
+	applied  map[string]int // number of executions by value
 }
 
-// fakeSession is what the ledger knows of a session.
+// fakeSession is the deduplication state of one session.
 type fakeSession struct {
 	startSeq protocol.Seq
 	lowest   uint64
@@ -469,14 +468,14 @@ func (s *fakeStore) header(node string) kv.Header {
 	return kv.Header{Node: node, Revision: kv.Revision(s.latest), Seq: s.latest}
 }
 
-// count returns how often a value was written.
+// count returns how many times value was written.
 func (s *fakeStore) count(value string) int {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.applied[value]
 }
 
-// txn applies a write once, however often it comes.
+// txn applies a write at most once per ID.
 func (s *fakeStore) txn(node string, t *kv.Txn) (*kv.TxnResult, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -524,7 +523,7 @@ func (s *fakeStore) apply(node string, t *kv.Txn) kv.TxnResult {
 	return kv.TxnResult{Header: kv.Header{Node: node, Revision: kv.Revision(s.latest), Seq: s.latest}, Outcome: out}
 }
 
-// forget drops the sessions that were idle for ten minutes.
+// forget expires the sessions that have been idle for ten minutes.
 func (s *fakeStore) forget() {
 	for id, m := range s.sessions {
 		if time.Since(m.used) > 10*time.Minute {
@@ -534,7 +533,7 @@ func (s *fakeStore) forget() {
 	}
 }
 
-// requireProblem checks the code of an error, and words of its sentence.
+// requireProblem checks that err has the given code and that its message contains words.
 func requireProblem(t *testing.T, err error, code problem.Code, words string) {
 	t.Helper()
 	require.Equal(t, code, problem.CodeOf(err), "%v", err)

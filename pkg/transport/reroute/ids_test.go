@@ -14,8 +14,8 @@ import (
 	"understudy.example/pkg/protocol"
 )
 
-// The lowest that an id tells is the lowest serial of its session that was neither answered
-// nor renewed, whatever the order of things.
+// In any order of operations, an ID's Lowest is the lowest serial in its session that has been neither finished nor
+// reissued.
 func TestIDs_MatchModel(t *testing.T) {
 	for seed := range uint64(50) {
 		rng := rand.New(rand.NewPCG(seed, 1))
@@ -56,14 +56,14 @@ func TestIDs_MatchModel(t *testing.T) {
 					tk.finish()
 					delete(unanswered[id.Session], id.Serial)
 				case n < 18:
-					tk.abandon() // it stays unanswered for ever
+					tk.abandon() // stays unanswered forever
 					retired[id.Session] = true
 				default:
 					delete(unanswered[id.Session], id.Serial)
 					retired[id.Session] = true
 					take(tk.reissue())
 				}
-				tk.finish() // what comes after the end is ignored
+				tk.finish() // finishing twice is a no-op
 			}
 		}
 	}
@@ -103,7 +103,7 @@ func TestIDs_StartSessionsAtRecentPosition(t *testing.T) {
 	})
 }
 
-// A map drops a session that does not write, whatever the client reads meanwhile.
+// A map expires a session that does not write, even if the client keeps reading.
 func TestIDs_RetireIdleSession(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newIDSource()
@@ -115,7 +115,7 @@ func TestIDs_RetireIdleSession(t *testing.T) {
 		s.notePosition(3)
 		second := s.newTicket("")
 		require.Equal(t, first.session, second.session)
-		second.finish() // it was refused, so the map does not know of it
+		second.finish() // rejected, so the map never saw it
 		time.Sleep(time.Nanosecond)
 		third := s.newTicket("").id()
 		require.NotEqual(t, first.session.id, third.Session)
@@ -123,7 +123,7 @@ func TestIDs_RetireIdleSession(t *testing.T) {
 	})
 }
 
-// One request that stays unanswered must not fill the memory of its session.
+// A single unanswered request must not make its session's deduplication cache grow without bound.
 func TestIDs_BoundSessionSpan(t *testing.T) {
 	s := newIDSource()
 	stuck := s.newTicket("")
@@ -192,10 +192,10 @@ func TestIDs_IsolateSessionsByUser(t *testing.T) {
 	require.Equal(t, next.Session, s.newTicket("ben").id().Session)
 }
 
-// Each round has more writes under way than one session can take.
+// Each round has more writes in flight than fit in one session.
 func TestIDs_AcknowledgeFullSessionLater(t *testing.T) {
 	s := newIDSource()
-	kept := map[kv.SessionID]uint64{} // how many answers the map has of each session
+	kept := map[kv.SessionID]uint64{} // cached responses per session
 	for range 4 {
 		var round []*ticket
 		for range maxSpan + 100 {

@@ -14,12 +14,12 @@ import (
 	"understudy.example/pkg/problem"
 )
 
-// putWithTTL returns a put of a key that ends after a minute.
+// putWithTTL returns a put of a key with a TTL of one minute.
 func putWithTTL(value string, conditions ...kv.Cond) *kv.Txn {
 	return &kv.Txn{If: conditions, Then: []kv.Op{{Kind: kv.OpPut, Key: "k", Value: value, TTL: time.Minute}}}
 }
 
-// respondsThenDies carries out a request after a while, and then its node is gone.
+// respondsThenDies executes a request after a delay and then makes the node unreachable.
 func (f *fixture) respondsThenDies(name string) behavior {
 	return func(ctx context.Context, apply func() error) error {
 		err := respondsAfter(2*maxLeaseAge)(ctx, apply)
@@ -29,8 +29,8 @@ func (f *fixture) respondsThenDies(name string) behavior {
 	}
 }
 
-// A write with a lease was applied, and the primary dies before the lease is renewed. The caller learns
-// how to ask again, and what has become of it.
+// The primary dies after applying a write with a lease, but before renewing the lease. The error reports that the write
+// was applied and includes the key for a retry.
 func TestLease_FailedRenewalReportsWriteAsApplied(t *testing.T) {
 	withFixture(t, nil, func(t *testing.T, f *fixture) {
 		f.setPrimary("a")
@@ -52,14 +52,14 @@ func TestLease_FailedRenewalReportsWriteAsApplied(t *testing.T) {
 	})
 }
 
-// A lease has ended before the answer to its write could be given.
+// The lease is gone before the response to its write can be returned.
 func TestLease_ExpiresBeforeResponse(t *testing.T) {
 	for name, tc := range map[string]struct {
 		txn  *kv.Txn
 		code problem.Code
 	}{
 		"a key":   {putWithTTL("v"), ""},
-		"a lock":  {putWithTTL("v", kv.Absent("k")), ""}, // another write has ended it, for its minute is not over
+		"a lock":  {putWithTTL("v", kv.Absent("k")), ""}, // deleted by another write, since its TTL has not elapsed
 		"a lease": {&kv.Txn{Then: []kv.Op{{Kind: kv.OpGrant, Value: "v", TTL: time.Minute}}}, problem.LeaseNotFound},
 	} {
 		withFixture(t, nil, func(t *testing.T, f *fixture) {
@@ -72,7 +72,7 @@ func TestLease_ExpiresBeforeResponse(t *testing.T) {
 	}
 }
 
-// A transaction may grant thousands of leases. They are renewed in time, too.
+// A transaction may grant thousands of leases, which must all be renewed in time.
 func TestLease_RenewsManyAfterLostResponse(t *testing.T) {
 	withFixture(t, nil, func(t *testing.T, f *fixture) {
 		txn := &kv.Txn{}
@@ -89,11 +89,11 @@ func TestLease_RenewsManyAfterLostResponse(t *testing.T) {
 	})
 }
 
-// A key whose time has just begun is not renewed, or it would start anew in each epoch.
+// A key whose TTL has just started is not renewed, because it would then restart in every epoch.
 func TestLease_SkipsRenewalIfFresh(t *testing.T) {
 	const half = maxLeaseAge / 2
 	for _, tc := range []struct {
-		age, delay time.Duration // of the lease, and of the answer about it
+		age, delay time.Duration // age of the lease; latency of the lease query
 		renewed    bool
 	}{{0, 0, false}, {half, half, false}, {half + 1, 0, true}, {0, half + 1, true}} {
 		withFixture(t, nil, func(t *testing.T, f *fixture) {
@@ -107,7 +107,7 @@ func TestLease_SkipsRenewalIfFresh(t *testing.T) {
 	}
 }
 
-// Answers about leases that took more than a second are not passed on.
+// Lease responses that took more than a second are not returned to the caller.
 func TestLease_DiscardsStaleResponses(t *testing.T) {
 	withFixture(t, nil, func(t *testing.T, f *fixture) {
 		f.setPrimary("a")
@@ -135,7 +135,7 @@ func TestLease_DiscardsStaleResponses(t *testing.T) {
 	})
 }
 
-// Leases that nested transactions have granted are renewed, too.
+// Leases granted by nested transactions must be renewed too.
 func TestAppendGrants_FindsNestedLeases(t *testing.T) {
 	lease := func(id kv.LeaseID) kv.OpResult { return kv.OpResult{Lease: kv.Lease{ID: id}} }
 	inner := &kv.Outcome{Ops: []kv.OpResult{{}, lease(3)}}

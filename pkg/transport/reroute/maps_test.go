@@ -14,7 +14,7 @@ import (
 	"understudy.example/pkg/protocol"
 )
 
-// mapsFixture has a fixture for each map, in one bubble.
+// mapsFixture holds one fixture per map, all in the same synctest bubble.
 type mapsFixture struct {
 	*Maps
 	t *testing.T
@@ -24,7 +24,7 @@ type mapsFixture struct {
 	created  int // clients
 }
 
-// withMaps runs fn with the clients of the maps 0 and 7. Neither has a primary.
+// withMaps runs fn with clients for maps 0 and 7, neither of which has a primary.
 func withMaps(t *testing.T, fn func(t *testing.T, m *mapsFixture)) {
 	synctest.Test(t, func(t *testing.T) {
 		m := &mapsFixture{t: t, fixtures: map[protocol.MapID]*fixture{0: newFixture(t), 7: newFixture(t)}}
@@ -106,7 +106,7 @@ func TestMaps_DrainFailsAllBufferedRequests(t *testing.T) {
 		for id := range m.fixtures {
 			go func() { held <- m.put(id, "x") }()
 		}
-		time.Sleep(DefaultRequestTimeout + time.Second) // the hold is also that of later clients
+		time.Sleep(DefaultRequestTimeout + time.Second) // the timeout also applies to clients created later
 		start := time.Now()
 		m.Drain()
 		for range m.fixtures {

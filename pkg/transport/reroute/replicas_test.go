@@ -13,12 +13,12 @@ import (
 	"understudy.example/pkg/problem"
 )
 
-// readFrom reads the copy of a replica.
+// readFrom reads from the named replica and returns the node that served the read.
 func (f *fixture) readFrom(name string, least kv.Revision) (node string, err error) {
 	return f.rangeFrom(name, &kv.RangeRequest{Key: "k", MinRevision: least})
 }
 
-// setStandby makes a node the best standby, and lets the client learn it; "": there is none.
+// setStandby makes a node the preferred standby and waits for the client to notice. An empty name means no standby.
 func (f *fixture) setStandby(standby string) {
 	f.change(func() { f.standby = standby })
 	synctest.Wait()
@@ -44,7 +44,7 @@ func TestReplicas_ReadByName(t *testing.T) {
 		_, err := f.readFrom("x", 0)
 		requireProblem(t, err, problem.NotFound, `unknown node "x"; the nodes are: a, b, c`)
 
-		// What is read is not older than what was answered here before.
+		// A read is never older than a response that this client has already returned.
 		for range 5 {
 			_, err = f.put("v")
 			require.NoError(t, err)
@@ -56,7 +56,7 @@ func TestReplicas_ReadByName(t *testing.T) {
 			require.Equal(t, want, f.nodes["b"].lastRead.MinRevision)
 		}
 
-		// An earlier revision need not be newer than that.
+		// A historical read only requires its own revision.
 		for _, name := range []string{"b", "standby"} {
 			_, err = f.rangeFrom(name, &kv.RangeRequest{Key: "k", At: 3})
 			require.NoError(t, err)
@@ -75,7 +75,7 @@ func TestReplicas_ReadByName(t *testing.T) {
 	})
 }
 
-// A session read is never older than its revision, whichever replica answers it.
+// A session read is never older than its revision, whichever replica serves it.
 func TestReplicas_HonorSessionRevision(t *testing.T) {
 	withFixture(t, nil, func(t *testing.T, f *fixture) {
 		f.setPrimary("a")
@@ -94,7 +94,7 @@ func TestReplicas_HonorSessionRevision(t *testing.T) {
 			require.Len(t, f.requests("b"), before, "it would wait for the hold")
 		}
 
-		// Without a primary the replica itself waits for the revision.
+		// Without a primary, the replica itself waits for the revision.
 		f.setPrimary("")
 		synctest.Wait()
 		_, err = f.rangeFrom("b", &kv.RangeRequest{Key: "k", Consistency: kv.Session, MinRevision: 3})
@@ -115,7 +115,7 @@ func TestReplicas_ReportRevisionMissingOnStandby(t *testing.T) {
 	})
 }
 
-// A reader of a standby waits through a failover, and not for a standby to be started.
+// A standby read waits through a failover, but not for a new standby to be started.
 func TestReplicas_FollowStandbyChange(t *testing.T) {
 	withFixture(t, nil, func(t *testing.T, f *fixture) {
 		f.setStandby("a")
@@ -139,8 +139,7 @@ func TestReplicas_FollowStandbyChange(t *testing.T) {
 	})
 }
 
-// Where more replicas are asked than connections are kept to, what was not answered is asked
-// again.
+// Reading from more than maxReplicas replicas evicts a connection, and its pending requests are retried.
 func TestReplicas_RetryAfterConnectionEviction(t *testing.T) {
 	withFixture(t, nil, func(t *testing.T, f *fixture) {
 		f.change(func() {
@@ -178,7 +177,7 @@ func TestReplicas_RetryAfterConnectionEviction(t *testing.T) {
 	})
 }
 
-// Nothing is left of an old primary, or of the last one after Run.
+// The connection to a former primary is closed, and so is the last connection when Run returns.
 func TestClient_ClosesConnectionsToFormerPrimaries(t *testing.T) {
 	var after *fixture
 	withFixture(t, nil, func(t *testing.T, f *fixture) {

@@ -44,8 +44,8 @@ func TestRequest_IsBufferedUntilPrimaryServes(t *testing.T) {
 }
 
 func TestBuffer_ReleasesInOrderAndSharesProbes(t *testing.T) {
-	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(1)) // with several the scheduler mixes them
-	// Even so it mixes them now and then. It never sorts them: in a random order they lose 16n places.
+	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(1)) // parallel scheduling would reorder the requests
+	// The scheduler still reorders them occasionally, but it never sorts them: a random order loses about 16n places.
 	const n = 100
 	late := placesLost(t, n)
 	for round := 1; round < 20 && late >= 5*n; round++ {
@@ -54,7 +54,7 @@ func TestBuffer_ReleasesInOrderAndSharesProbes(t *testing.T) {
 	require.Less(t, late, 5*n)
 }
 
-// placesLost holds n writes, and returns by how many places they are answered later than they came, together.
+// placesLost buffers n writes and returns the total number of places by which they complete later than they arrived.
 func placesLost(t *testing.T, n int) (late int) {
 	withFixture(t, nil, func(t *testing.T, f *fixture) {
 		f.setProbeResult("a", probeRefused)
@@ -67,7 +67,7 @@ func placesLost(t *testing.T, n int) (late int) {
 				require.NoError(t, err)
 				order <- i
 			})
-			synctest.Wait() // so that the order is certain
+			synctest.Wait() // fix the arrival order
 		}
 		require.Equal(t, n, f.Buffered())
 		time.Sleep(time.Second)
@@ -151,19 +151,19 @@ func TestRequest_BacksOffFromNonPrimary(t *testing.T) {
 	}
 }
 
-// The replica says that the map was dropped, which ends a request at once. A write whose first
-// answer was lost may have been applied before.
+// A request fails immediately if the replica reports that the map was deleted. If an earlier response was lost, the
+// write may have been applied before the deletion.
 func TestTxn_FailsImmediatelyOnDeletedMap(t *testing.T) {
 	withFixture(t, nil, func(t *testing.T, f *fixture) {
 		f.setPrimary("a")
 		for code, act := range map[problem.Code]behavior{
 			problem.NoSuchMap: failsWith(problem.NoSuchMap), problem.OutcomeUnknown: sequence(responds, losesResponse, failsWith(problem.NoSuchMap)),
-			problem.KeyNotFound: sequence(responds, losesResponse, failsWith(problem.KeyNotFound)), // of a map that is there, and has not applied it
+			problem.KeyNotFound: sequence(responds, losesResponse, failsWith(problem.KeyNotFound)), // the map exists and did not apply the write
 		} {
 			f.setBehavior("a", act)
 			start := time.Now()
 			var err error
-			for err == nil { // the first write of a client only learns when its session begins
+			for err == nil { // a client's first write only learns the session's start position
 				_, err = f.put("v")
 			}
 			requireProblem(t, err, code, "so it is")
@@ -172,14 +172,13 @@ func TestTxn_FailsImmediatelyOnDeletedMap(t *testing.T) {
 	})
 }
 
-// At the end of the hold the caller learns which is true: nothing was applied, or it cannot
-// be known.
+// When the request timeout expires, the error states correctly whether nothing was applied or the outcome is unknown.
 func TestRequest_ReportsOutcomeOnTimeout(t *testing.T) {
 	write := func(f *fixture) error { _, err := f.put("v"); return err }
 	read := func(f *fixture) error { _, err := f.get(); return err }
 	for name, c := range map[string]struct {
 		ask      func(f *fixture) error
-		behavior behavior // nil: there is no primary
+		behavior behavior // nil means no primary
 		code     problem.Code
 		words    string
 	}{
@@ -211,7 +210,7 @@ func TestRequest_ReportsOutcomeOnTimeout(t *testing.T) {
 					require.Empty(t, e.Key)
 					return
 				}
-				// The map goes on remembering the write, so that the caller can ask again.
+				// The write stays in the deduplication cache, so the caller can retry it.
 				require.Contains(t, e.Detail, e.Key)
 				id, err := kv.ParseKey(e.Key)
 				require.NoError(t, err)
@@ -228,7 +227,7 @@ func TestRequest_ReportsOutcomeOnTimeout(t *testing.T) {
 	}
 }
 
-// After a failover more requests are held than the new primary takes at once.
+// After a failover, more requests may be buffered than the new primary accepts at once.
 func TestRequest_BacksOffFromOverloadedPrimary(t *testing.T) {
 	withFixture(t, nil, func(t *testing.T, f *fixture) {
 		overloaded := failsWith(problem.Overloaded)
@@ -253,8 +252,8 @@ func TestRequest_BacksOffFromOverloadedPrimary(t *testing.T) {
 	})
 }
 
-// A session read names a revision that was answered, so the primary has it. One that it lacks
-// is a mistake of the caller.
+// A session read specifies a revision from an earlier response, so the primary must have it. A later revision is a
+// caller error.
 func TestRange_RejectsFutureSessionRevision(t *testing.T) {
 	withFixture(t, nil, func(t *testing.T, f *fixture) {
 		f.setPrimary("a")
@@ -269,7 +268,7 @@ func TestRange_RejectsFutureSessionRevision(t *testing.T) {
 	})
 }
 
-// A further page may come to a replica that is behind, and is not the primary any more.
+// A later page request may reach a lagging replica that is no longer the primary.
 func TestRange_RetriesPageMissingOnFormerPrimary(t *testing.T) {
 	withFixture(t, nil, func(t *testing.T, f *fixture) {
 		f.setPrimary("a")
@@ -287,8 +286,8 @@ func TestRange_RetriesPageMissingOnFormerPrimary(t *testing.T) {
 	})
 }
 
-// A process may know that it will have no primary, for example because the monitors refuse it.
-// Nothing waits then.
+// A process that knows it will not get a primary, for example because the monitors reject it, fails requests
+// immediately.
 func TestRequest_IsNotBufferedByRejectedProcess(t *testing.T) {
 	withFixture(t, nil, func(t *testing.T, f *fixture) {
 		held := make(chan error, 1)
@@ -304,7 +303,7 @@ func TestRequest_IsNotBufferedByRejectedProcess(t *testing.T) {
 		requireProblem(t, err, problem.NoPrimary, "m1 refuses this node")
 		require.Zero(t, time.Since(start))
 
-		// A primary that serves is asked all the same.
+		// A serving primary is still used.
 		f.setPrimary("a")
 		synctest.Wait()
 		_, err = f.get()
@@ -317,7 +316,7 @@ func TestRequest_IsNotBufferedByRejectedProcess(t *testing.T) {
 	})
 }
 
-// What an earlier primary said is no reason once another one was asked.
+// An error from a former primary is not reported once another primary has been tried.
 func TestRequest_ReportsErrorOfLatestPrimary(t *testing.T) {
 	withFixture(t, nil, func(t *testing.T, f *fixture) {
 		f.setBehavior("a", sequence(failsWith(problem.NotPrimary), hangs))
@@ -332,8 +331,8 @@ func TestRequest_ReportsErrorOfLatestPrimary(t *testing.T) {
 	})
 }
 
-// What a replica says of its own state ends a write only if no earlier attempt may have been
-// carried out: the map does not remember having said so.
+// A rejection caused by a replica's own state is not cached for deduplication. It therefore ends a write only if no
+// earlier attempt may have been applied.
 func TestTxn_InDoubtEndsOnlyWithDeduplicatedResponse(t *testing.T) {
 	for _, code := range []problem.Code{problem.Overloaded, problem.TooFewReplicas, problem.DiskFull} {
 		t.Run(string(code), func(t *testing.T) {
@@ -342,7 +341,7 @@ func TestTxn_InDoubtEndsOnlyWithDeduplicatedResponse(t *testing.T) {
 				f.setPrimary("a")
 				_, err := f.put("v")
 				requireProblem(t, err, code, "so it is")
-				if code != problem.Overloaded { // which may pass within the hold
+				if code != problem.Overloaded { // overload is retried until the timeout
 					require.Len(t, f.requests("a"), 1)
 				}
 				f.setBehavior("a", sequence(losesResponse, failsWith(code), failsWith(code), responds))
@@ -377,7 +376,7 @@ func TestTxn_HandlesExpiredSession(t *testing.T) {
 		require.Len(t, ids, 3)
 		require.NotEqual(t, ids[1], ids[2])
 
-		// An attempt may have been carried out, and its answer dropped with the session.
+		// An attempt may have been applied, and its cached response expired with the session.
 		f.setBehavior("a", sequence(losesResponse, expired(100), responds))
 		start := time.Now()
 		_, err = f.put("w")
@@ -385,7 +384,7 @@ func TestTxn_HandlesExpiredSession(t *testing.T) {
 		require.Zero(t, time.Since(start))
 		require.Equal(t, 1, f.store.count("w"))
 
-		// The map has lost the history in which the session was born.
+		// The map has lost the history that contains the session's start position.
 		f.store.latest = 90
 		f.setBehavior("a", sequence(expired(90), responds))
 		_, err = f.put("x")
@@ -393,8 +392,8 @@ func TestTxn_HandlesExpiredSession(t *testing.T) {
 	})
 }
 
-// No map takes what was born at 0: with its first write a new client learns a position, and
-// an attempt of which the answer is lost has changed nothing.
+// Every map rejects a session with StartSeq 0. A new client's first attempt therefore only learns a position, and has
+// no effect even if its response is lost.
 func TestTxn_FirstWriteLearnsPosition(t *testing.T) {
 	withFixture(t, nil, func(t *testing.T, f *fixture) {
 		f.ids = newIDSource()
@@ -482,12 +481,12 @@ func TestDrain_FailsOnlyBufferedRequests(t *testing.T) {
 	})
 }
 
-// chaos does to requests all that can happen to them.
+// chaos injects every kind of fault into requests.
 type chaos struct {
 	fixture *fixture
 	mu      sync.Mutex // guards rng
 	rng     *rand.Rand
-	// late are copies of requests that arrive after their sender has given them up.
+	// late tracks the requests that arrive after their sender has abandoned them.
 	late sync.WaitGroup
 }
 
@@ -497,7 +496,7 @@ func (c *chaos) intN(n int) int {
 	return c.rng.IntN(n)
 }
 
-// asPrimary is what the node does as the primary of an epoch.
+// asPrimary returns the behavior of the named node as the primary of epoch.
 func (c *chaos) asPrimary(name string, epoch protocol.Epoch) behavior {
 	deposed := func() bool {
 		now, _ := c.fixture.currentRoute()
@@ -516,7 +515,7 @@ func (c *chaos) asPrimary(name string, epoch protocol.Epoch) behavior {
 			c.late.Go(func() {
 				time.Sleep(time.Duration(c.intN(3000)) * time.Millisecond)
 				if !deposed() {
-					_ = apply() // its answer is lost
+					_ = apply() // the response is lost
 				}
 			})
 			return errLost
@@ -527,15 +526,15 @@ func (c *chaos) asPrimary(name string, epoch protocol.Epoch) behavior {
 		case 5:
 			return failsWith(problem.Overloaded)(ctx, apply)
 		case 6:
-			_ = apply() // the replica was deposed before it knew
+			_ = apply() // applied by a replica that was already deposed
 			return failsWith(problem.OutcomeUnknown)(ctx, apply)
 		}
 		return respondsAfter(time.Duration(c.intN(20))*time.Millisecond)(ctx, apply)
 	}
 }
 
-// Whatever happens to the attempts, what the caller is told is true: a write was applied
-// once, or not at all, or asking again with the key makes it once.
+// Whatever happens to the attempts, the reported outcome is accurate: the write was applied once or not at all, or a
+// retry with the idempotency key applies it exactly once.
 func TestTxn_ReportsTrueOutcomeUnderChaos(t *testing.T) {
 	for seed := range uint64(20) {
 		withFixture(t, func(_ *fixture, o *Options) { o.RequestTimeout = 2 * time.Second }, func(t *testing.T, f *fixture) {
@@ -570,7 +569,7 @@ func TestTxn_ReportsTrueOutcomeUnderChaos(t *testing.T) {
 						require.Equal(t, want, f.store.count(value), "%v", err)
 						time.Sleep(time.Duration(c.intN(100)) * time.Millisecond)
 						if i == 10 {
-							time.Sleep(11 * time.Minute) // the map forgets the session
+							time.Sleep(11 * time.Minute) // let the session expire
 						}
 					}
 				})
@@ -585,7 +584,7 @@ func TestTxn_ReportsTrueOutcomeUnderChaos(t *testing.T) {
 	}
 }
 
-// Requests that were stuck, or refused, together do not come back together.
+// Requests that stalled or were rejected together must not retry in lockstep.
 func TestRetryDelay_IsJittered(t *testing.T) {
 	require.Zero(t, (&request{}).retryDelay(1))
 	for _, x := range []*request{{connReplaced: true}, {lastErr: problem.Errorf(problem.Overloaded, "full")}} {

@@ -13,15 +13,15 @@ import (
 	"understudy.example/pkg/problem"
 )
 
-// otherProcess is another process with a client of its own, which reaches all nodes.
+// otherProcess is a forwarding process with its own client, which can reach every node.
 type otherProcess struct {
 	*Client
-	kv.Service // that passes requests on
+	kv.Service // the client's Forwarder
 	forwarded  atomic.Int32
 	stop       func()
 }
 
-// startForwarder has a process pass requests on.
+// startForwarder starts a process that forwards requests.
 func (f *fixture) startForwarder(name string) *otherProcess {
 	p := &otherProcess{Client: New(Options{Route: f.currentRoute, Connect: func(address string, forward bool) Node {
 		require.False(f.t, forward, "what was passed on is not passed on further")
@@ -90,14 +90,14 @@ func TestDetour_ReachesPartitionedPrimary(t *testing.T) {
 		require.EqualValues(t, 11, used.forwarded.Load())
 		require.Zero(t, other.forwarded.Load())
 
-		// Another process takes the place of one that is lost.
+		// Another forwarder replaces the unreachable one.
 		f.partitionFrom("a", name)
 		start = time.Now()
 		_, err = f.put("w")
 		require.NoError(t, err)
 		require.Less(t, time.Since(start), silenceTimeout+2*probeTimeout)
 
-		// The direct way is taken again once there is one.
+		// The direct route is used again once it recovers.
 		f.partitionFrom()
 		time.Sleep(directProbeInterval)
 		passed := m1.forwarded.Load() + m2.forwarded.Load()
@@ -111,7 +111,7 @@ func TestDetour_ReachesPartitionedPrimary(t *testing.T) {
 	})
 }
 
-// A new primary is asked directly first.
+// A new primary is tried directly first.
 func TestDetour_EndsOnFailover(t *testing.T) {
 	withFixture(t, nil, func(t *testing.T, f *fixture) {
 		m := f.startForwarder("m")
@@ -130,7 +130,7 @@ func TestDetour_EndsOnFailover(t *testing.T) {
 	})
 }
 
-// What is lost behind the other process is sent again by the first one.
+// The originating process retries requests that are lost beyond the forwarder.
 func TestDetour_RetriesLostRequests(t *testing.T) {
 	withFixture(t, nil, func(t *testing.T, f *fixture) {
 		m := f.startForwarder("m")
@@ -147,7 +147,6 @@ func TestDetour_RetriesLostRequests(t *testing.T) {
 	})
 }
 
-// What another process has passed on is sent to the primary once, or not at all.
 func TestForwarder_SendsAtMostOnce(t *testing.T) {
 	withFixture(t, nil, func(t *testing.T, f *fixture) {
 		m := f.startForwarder("m")
@@ -182,7 +181,7 @@ func TestForwarder_SendsAtMostOnce(t *testing.T) {
 			requireProblem(t, ask["write"](), code, "so it is")
 		}
 
-		// A caller that gives up says nothing of the primary.
+		// A caller's timeout does not invalidate the route.
 		f.setBehavior("b", hangs)
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()

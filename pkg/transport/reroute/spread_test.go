@@ -14,11 +14,10 @@ import (
 	"understudy.example/pkg/problem"
 )
 
-// spreadFixture is a spread over the primary a and the standbys b and c. Each answers after a
-// millisecond.
+// spreadFixture spreads reads over the primary a and the standbys b and c, each with a latency of one millisecond.
 type spreadFixture struct {
 	*fixture
-	resent []string // standbys that left a read to the primary
+	resent []string // standbys whose reads fell back to the primary
 }
 
 func withSpread(t *testing.T, fn func(t *testing.T, s *spreadFixture)) {
@@ -43,7 +42,7 @@ func withSpread(t *testing.T, fn func(t *testing.T, s *spreadFixture)) {
 	})
 }
 
-// read reads a key, and returns who answered and after how long.
+// read reads a key and returns the serving node and the latency.
 func (s *spreadFixture) read() (node string, took time.Duration) {
 	s.t.Helper()
 	start := time.Now()
@@ -52,7 +51,7 @@ func (s *spreadFixture) read() (node string, took time.Duration) {
 	return node, time.Since(start)
 }
 
-// countByNode reads n times, one after the other, and counts who answers.
+// countByNode performs n sequential reads and counts them by serving node.
 func (s *spreadFixture) countByNode(n int) map[string]int {
 	s.t.Helper()
 	counts := map[string]int{}
@@ -63,7 +62,8 @@ func (s *spreadFixture) countByNode(n int) map[string]int {
 	return counts
 }
 
-// requireBalanced checks that the named replicas answer about the same number of reads, and others none.
+// requireBalanced checks that the named replicas serve roughly equal shares of the reads, and that no other replica
+// serves any.
 func (s *spreadFixture) requireBalanced(names ...string) {
 	s.t.Helper()
 	const each = 1000
@@ -87,7 +87,8 @@ func TestSpread_BalancesReads(t *testing.T) {
 	})
 }
 
-// What a standby does not answer the primary does, at once, and the standby rests.
+// A read that fails on a standby is retried on the primary immediately, and the standby is skipped for a backoff
+// period.
 func TestSpread_FallsBackToPrimary(t *testing.T) {
 	for name, act := range map[string]behavior{
 		"lost": dropsRequest, "not sent": refusesConn, "not following": failsWith(problem.NotPrimary), "overloaded": failsWith(problem.Overloaded),
@@ -124,8 +125,7 @@ func TestSpread_ReturnsRequestErrors(t *testing.T) {
 	})
 }
 
-// A standby that is silent, although it is in the set, costs the patience once and is then
-// tried now and then.
+// An unresponsive in-sync standby costs one hedge delay, and is then retried only occasionally.
 func TestSpread_HedgesUnresponsiveStandby(t *testing.T) {
 	withSpread(t, func(t *testing.T, s *spreadFixture) {
 		s.setBehavior("b", hangs)
@@ -145,7 +145,7 @@ func TestSpread_HedgesUnresponsiveStandby(t *testing.T) {
 	})
 }
 
-// Where the primary is as late no standby is to blame.
+// A standby is not penalized if the primary is equally slow.
 func TestSpread_DoesNotPenalizeStandbysInGlobalStall(t *testing.T) {
 	withSpread(t, func(t *testing.T, s *spreadFixture) {
 		s.setBehavior("a", respondsAfter(200*ms))
@@ -163,14 +163,13 @@ func TestSpread_DoesNotPenalizeStandbysInGlobalStall(t *testing.T) {
 	})
 }
 
-// The standby that was asked first may still be the first to answer. The other answer is
-// closed.
+// The standby may still respond before the hedged request does. The losing response is closed.
 func TestSpread_UsesFirstResponse(t *testing.T) {
 	withSpread(t, func(t *testing.T, s *spreadFixture) {
 		var closed atomic.Int32
 		s.nodes["a"].free = func() { closed.Add(1) }
 		s.setBehavior("a", func(_ context.Context, apply func() error) error {
-			time.Sleep(30 * ms) // and takes no notice of the end
+			time.Sleep(30 * ms) // ignore cancellation
 			return apply()
 		})
 		s.setBehavior("b", respondsAfter(hedgeDelay+20*ms))
@@ -190,7 +189,6 @@ func TestSpread_UsesFirstResponse(t *testing.T) {
 	})
 }
 
-// What is under way to a standby that leaves the set is asked elsewhere.
 func TestSpread_RetriesWhenStandbyLeavesInSyncSet(t *testing.T) {
 	for name, leave := range map[string]func(s *spreadFixture){
 		"removed":   func(s *spreadFixture) { s.inSync = []string{"c"} },
@@ -215,7 +213,7 @@ func TestSpread_RetriesWhenStandbyLeavesInSyncSet(t *testing.T) {
 	}
 }
 
-// A standby that stays in the set is not disturbed by other news.
+// Unrelated route updates do not disturb a standby that stays in sync.
 func TestSpread_KeepsReadsAcrossRouteUpdates(t *testing.T) {
 	withSpread(t, func(t *testing.T, s *spreadFixture) {
 		s.setBehavior("c", respondsAfter(20*ms))
@@ -223,7 +221,7 @@ func TestSpread_KeepsReadsAcrossRouteUpdates(t *testing.T) {
 		for range 10 {
 			reading.Go(func() { s.read() })
 		}
-		time.Sleep(5 * ms) // only c has not answered yet
+		time.Sleep(5 * ms) // only the reads on c are still pending
 		s.change(func() {})
 		s.change(func() { s.inSync = []string{"c"} })
 		reading.Wait()
@@ -238,7 +236,7 @@ func TestSpread_KeepsReadsAcrossRouteUpdates(t *testing.T) {
 	})
 }
 
-// The hold is for all of a read, and is that of its beginning.
+// The request timeout covers all attempts of a read and is fixed when the read starts.
 func TestSpread_SharesOneRequestTimeout(t *testing.T) {
 	withSpread(t, func(t *testing.T, s *spreadFixture) {
 		for _, name := range []string{"a", "b", "c"} {
@@ -264,12 +262,12 @@ func TestSpread_CancellationDoesNotPenalizeStandbys(t *testing.T) {
 		}
 		s.setBehavior("b", respondsAfter(ms))
 		s.setBehavior("c", respondsAfter(ms))
-		s.requireBalanced("a", "b", "c") // that says nothing of the standbys
+		s.requireBalanced("a", "b", "c") // the standbys were not penalized
 		require.Empty(t, s.resent)
 	})
 }
 
-// Without a primary no standby can confirm anything.
+// Without a primary, a standby cannot confirm a read.
 func TestSpread_WaitsForPrimary(t *testing.T) {
 	withSpread(t, func(t *testing.T, s *spreadFixture) {
 		s.setPrimary("")
@@ -286,7 +284,7 @@ func TestSpread_WaitsForPrimary(t *testing.T) {
 	})
 }
 
-// All pages of an answer come from the replica that has begun it, as long as it is there.
+// All pages of a response come from the replica that served the first, as long as it is available.
 func TestSpread_KeepsPagesOnOneReplica(t *testing.T) {
 	withSpread(t, func(t *testing.T, s *spreadFixture) {
 		for _, name := range []string{"b", "c"} {
@@ -304,7 +302,7 @@ func TestSpread_KeepsPagesOnOneReplica(t *testing.T) {
 	})
 }
 
-// If that replica is silent, the other pages come from the one that answers instead.
+// If the first replica stops responding, the remaining pages come from the one that took over.
 func TestSpread_MovesPagesOffUnresponsiveStandby(t *testing.T) {
 	withSpread(t, func(t *testing.T, s *spreadFixture) {
 		for _, name := range []string{"b", "c"} {

@@ -15,11 +15,11 @@ import (
 	"understudy.example/pkg/problem"
 )
 
-// changes is what all nodes show of their map: one event for each transaction.
+// changes is the history of a map, with one event per transaction.
 type changes []kv.Event
 
-// sampleChanges returns transactions of 1 to 5 entries, with the entries before. Some revisions touch nothing that
-// is watched.
+// sampleChanges returns transactions of 1 to 5 entries, including the previous entries. Some revisions are skipped, as
+// if they touched no watched key.
 func sampleChanges(rng *rand.Rand) (all changes) {
 	at := kv.Revision(1)
 	for range 30 {
@@ -35,12 +35,11 @@ func sampleChanges(rng *rand.Rand) (all changes) {
 	return all
 }
 
-// feed is a watch at one node. With rng it passes transactions on in parts, reports
-// progress at any time, and breaks.
+// feed is a watcher on one node. If rng is set, it randomly splits transactions into parts, reports progress and fails.
 type feed struct {
 	all       changes
-	at        kv.Revision // passed on whole
-	delivered int         // entries of the next one
+	at        kv.Revision // last fully delivered revision
+	delivered int         // entries delivered from the next revision
 	rng       *rand.Rand
 	closed    func()
 }
@@ -90,8 +89,7 @@ func (f *feed) Close() {
 	}
 }
 
-// Whatever its sources do, a watch neither misses nor repeats anything, and what follows a
-// part is the next part.
+// Whatever its sources do, a watch neither misses nor repeats an entry, and the parts of an event are contiguous.
 func TestWatch_DeliversExactlyOnce(t *testing.T) {
 	for seed := range uint64(300) {
 		rng := rand.New(rand.NewPCG(seed, 1))
@@ -103,7 +101,7 @@ func TestWatch_DeliversExactlyOnce(t *testing.T) {
 				}
 				sources++
 				w := &feed{all: all, at: r.After, rng: rng, closed: func() { sources-- }}
-				if rng.IntN(2) == 0 { // else it repeats what was passed on
+				if rng.IntN(2) == 0 { // otherwise the source redelivers entries
 					w.delivered = r.Delivered
 				}
 				return w, nil
@@ -141,7 +139,7 @@ func TestWatch_ResumesOnNewPrimary(t *testing.T) {
 		all := sampleChanges(rand.New(rand.NewPCG(1, 1)))
 		closed := 0
 		f.nodes["a"].watch = func(_ context.Context, r *kv.WatchRequest) (kv.Watcher, error) {
-			return &feed{all: all[:1], at: r.After, closed: func() { closed++ }}, nil // then it is silent: it is cut off from the others
+			return &feed{all: all[:1], at: r.After, closed: func() { closed++ }}, nil // then goes quiet, as if partitioned
 		}
 		f.nodes["b"].watch = func(_ context.Context, r *kv.WatchRequest) (kv.Watcher, error) {
 			return &feed{all: all, at: r.After}, nil
@@ -212,7 +210,7 @@ func TestWatch_FailsWithoutSource(t *testing.T) {
 			requireProblem(t, err, code, "so it is")
 		}
 
-		// The same later, when its source is lost.
+		// The same applies when an established watch loses its source.
 		asked := 0
 		f.nodes["b"].watch = func(context.Context, *kv.WatchRequest) (kv.Watcher, error) {
 			asked++
@@ -233,7 +231,7 @@ func TestWatch_FailsWithoutSource(t *testing.T) {
 	})
 }
 
-// brokenWatcher is a source that brings nothing.
+// brokenWatcher is a source that always fails.
 type brokenWatcher struct{}
 
 // Next implements [kv.Watcher].
@@ -288,7 +286,7 @@ func TestWatch_TimesOutWhileOpening(t *testing.T) {
 	})
 }
 
-// A caller that does not wait for changes still waits for the rest of an event.
+// Even a non-blocking Next waits for the rest of a partial event.
 func TestWatch_WaitsForRestOfPartialEvent(t *testing.T) {
 	withFixture(t, nil, func(t *testing.T, f *fixture) {
 		source := &slowPartWatcher{ready: time.Now().Add(time.Minute)}
@@ -307,7 +305,7 @@ func TestWatch_WaitsForRestOfPartialEvent(t *testing.T) {
 	})
 }
 
-// slowPartWatcher is a source whose only event comes in two parts, the second one late.
+// slowPartWatcher delivers a single event in two parts and delays the second.
 type slowPartWatcher struct {
 	brokenWatcher
 	ready time.Time

@@ -82,7 +82,7 @@ func TestCall_RoundTripsErrors(t *testing.T) {
 	})
 }
 
-// Sizes at which a text goes another way, or fills a part to the last byte.
+// This covers the sizes at which a message takes a different code path or fills a part exactly.
 func TestCall_HandlesBoundarySizes(t *testing.T) {
 	sizes := []int{0, 1, kv.MaxValue}
 	for _, edge := range []int{maxInlineCall, maxPart, 2 * maxPart} {
@@ -96,7 +96,7 @@ func TestCall_HandlesBoundarySizes(t *testing.T) {
 		}
 		for _, n := range sizes {
 			require.NoError(t, f.put(t.Context(), "k", pattern(n)), n)
-			// A condition travels as well as a value does.
+			// Large conditions must work like large values.
 			txn := putTxn("k", "v")
 			txn.If = []kv.Cond{{Key: "k", Target: kv.TargetValue, Value: pattern(n)}}
 			_, err := f.Txn(t.Context(), txn)
@@ -116,7 +116,7 @@ func TestCall_HandlesBoundarySizes(t *testing.T) {
 	})
 }
 
-// An answer that is a whole number of parts is followed by an empty one.
+// A response that fills its last part exactly is terminated by an empty part.
 func TestResponse_HandlesExactMultipleOfPartSize(t *testing.T) {
 	withFixture(t, func(t *testing.T, f *fixture) {
 		extra := 0
@@ -152,7 +152,7 @@ func TestTxn_EnforcesSizeLimit(t *testing.T) {
 	})
 }
 
-// Who asks says whether a call may go on to the primary.
+// The caller decides whether a call may be forwarded to the primary.
 func TestForward_SelectsService(t *testing.T) {
 	said := func(name string) *fakeService {
 		return &fakeService{txn: func(context.Context, *kv.Txn) (*kv.TxnResult, error) {
@@ -178,7 +178,7 @@ func TestForward_SelectsService(t *testing.T) {
 	}
 }
 
-// Answers come as they are ready, not in the order of the calls.
+// Responses are sent in completion order, not call order.
 func TestResponse_ArrivesOutOfOrder(t *testing.T) {
 	withFixture(t, func(t *testing.T, f *fixture) {
 		release := map[string]chan struct{}{}
@@ -196,7 +196,7 @@ func TestResponse_ArrivesOutOfOrder(t *testing.T) {
 				require.NoError(t, f.put(t.Context(), key, ""))
 				responded <- key
 			})
-			time.Sleep(extraConnDelay / 10) // later calls while one is in flight have the other connection made
+			time.Sleep(extraConnDelay / 10) // overlapping calls trigger the second connection
 		}
 		for key, ready := range release {
 			close(ready)
@@ -240,7 +240,7 @@ func TestCall_PropagatesDeadline(t *testing.T) {
 	withFixture(t, func(t *testing.T, f *fixture) {
 		ended := f.service.blockTxns()
 		start := time.Now()
-		// The word of the cancellation is held up.
+		// Delay the cancel frame.
 		time.AfterFunc(500*time.Millisecond, func() { f.net.CutBoth("a", "b") })
 		err := f.put(timeoutContext(t, time.Second), "k", "v")
 		require.ErrorIs(t, err, ErrLost)
@@ -281,8 +281,7 @@ func TestCall_ClampsTimeout(t *testing.T) {
 	}
 }
 
-// What was taken back before it left is never carried out, also where the peer reads on
-// later.
+// A call that is canceled before it is sent never executes, even if the peer resumes reading later.
 func TestCall_CanceledBeforeSendIsNeverExecuted(t *testing.T) {
 	withFixture(t, func(t *testing.T, f *fixture) {
 		var mu sync.Mutex
@@ -297,7 +296,7 @@ func TestCall_CanceledBeforeSendIsNeverExecuted(t *testing.T) {
 		require.NoError(t, f.put(t.Context(), "first", ""))
 		f.net.Freeze("b")
 		large := make(chan error, 1)
-		go func() { // more than the kernel takes
+		go func() { // larger than the socket buffers
 			txn := putTxn("large", pattern(kv.MaxValue))
 			txn.Then = append(txn.Then, txn.Then[0], txn.Then[0])
 			_, err := f.Txn(timeoutContext(t, 2*time.Second), txn)
@@ -340,17 +339,17 @@ func TestCall_ToleratesResponseAtDeadline(t *testing.T) {
 	})
 }
 
-// A server that answers an abandoned call all the same changes nothing.
+// A response to an abandoned call is ignored.
 func TestClient_DiscardsLateResponse(t *testing.T) {
 	withRawServer(t, func(conn net.Conn, in *bufio.Reader) {
 		number := readCallNumber(in)
-		_, _, _ = frame.Read(in, nil) // the cancel
+		_, _, _ = frame.Read(in, nil) // the cancel frame
 		_, _ = conn.Write(okFrame(frameLast, number, "too late"))
 		_, _ = conn.Write(okFrame(frameLast, readCallNumber(in), ""))
 		_, _ = io.Copy(io.Discard, in)
 	}, func(t *testing.T, f *fixture) {
 		f.connect(1)
-		require.ErrorIs(t, f.Serves(timeoutContext(t, tick/4)), ErrLost) // before a ping
+		require.ErrorIs(t, f.Serves(timeoutContext(t, tick/4)), ErrLost) // before the first ping
 		require.NoError(t, f.Serves(t.Context()))
 	})
 }
@@ -365,7 +364,7 @@ func TestClient_ReportsUnreachableServerAsNotSent(t *testing.T) {
 		require.Equal(t, defaultDialTimeout, time.Since(start))
 		require.ErrorIs(t, f.Serves(timeoutContext(t, time.Millisecond)), ErrNotSent)
 
-		f.net.Crash("b") // first: the last dial is still under way
+		f.net.Crash("b") // before healing, because a dial is still pending
 		f.net.Heal("a", "b")
 		err = f.Serves(t.Context())
 		require.ErrorIs(t, err, ErrNotSent)
@@ -388,8 +387,7 @@ func oppositeOutcome(err error) error {
 	return ErrLost
 }
 
-// The caller learns whether the call may have been carried out, wherever it was when the
-// connection broke.
+// At whatever stage the connection breaks, the error tells the caller whether the call may have executed.
 func TestClient_ClassifiesConnectionLossAtEveryStage(t *testing.T) {
 	for name, tc := range map[string]struct {
 		server func(conn net.Conn, in *bufio.Reader)
@@ -445,8 +443,7 @@ func TestClient_ReportsTruncatedResponseAsLost(t *testing.T) {
 	}
 }
 
-// A call that did not come whole is not carried out, and the memory that it was promised is
-// free again.
+// A truncated call is not executed, and its reserved memory is released.
 func TestServer_NeverExecutesTruncatedCall(t *testing.T) {
 	text := encodedTxn(putTxn("k", "value"))
 	whole := append(callFrame(1, methodTxn, text, 2), appendPart(nil, frameMore, 1, []byte(text[2:]))...)
@@ -478,7 +475,6 @@ func TestCall_IsCanceledOnConnectionReset(t *testing.T) {
 	})
 }
 
-// After a break the next call makes a new connection.
 func TestClient_Reconnects(t *testing.T) {
 	withFixture(t, func(t *testing.T, f *fixture) {
 		for range 3 {
@@ -489,8 +485,8 @@ func TestClient_Reconnects(t *testing.T) {
 	})
 }
 
-// Many callers, with texts of all sizes, of whom some leave early: each gets its own answer
-// or the truth, and nothing is left in flight.
+// Many callers send messages of all sizes, and some cancel early. Each gets its own response or an accurate error, and
+// nothing is left in flight.
 func TestClient_SupportsManyConcurrentCallers(t *testing.T) {
 	const size, entries = 900, 3000
 	memory := newLedger()
@@ -528,7 +524,7 @@ func TestClient_SupportsManyConcurrentCallers(t *testing.T) {
 	require.Zero(t, memory.Used(quota.Bytes))
 }
 
-// callOnce makes one call.
+// callOnce makes a call of random kind and size.
 func callOnce(ctx context.Context, t *testing.T, c *Client, rng *rand.Rand) error {
 	size := rng.IntN(2000)
 	switch rng.IntN(200) {
@@ -549,7 +545,7 @@ func callOnce(ctx context.Context, t *testing.T, c *Client, rng *rand.Rand) erro
 	return put(ctx, c, "k", patternData[rng.IntN(len(patternData)-size):][:size])
 }
 
-// idle tells whether no job is left at the server.
+// idle reports whether the server has no calls in flight.
 func idle(s *Server) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -23,7 +23,7 @@ import (
 	"understudy.example/pkg/transport/frame"
 )
 
-// requireTicks checks a time that is judged in ticks.
+// requireTicks checks that about ticks keepalive ticks have elapsed since start.
 func requireTicks(t *testing.T, ticks int, start time.Time) {
 	t.Helper()
 	took := time.Since(start)
@@ -51,7 +51,7 @@ func TestKeepalive_DetectsPoweredOffServer(t *testing.T) {
 	})
 }
 
-// A call that takes long is no reason to give the server up: it answers pings.
+// A slow call does not fail as long as the server responds to pings.
 func TestKeepalive_ToleratesSlowCall(t *testing.T) {
 	withFixture(t, func(t *testing.T, f *fixture) {
 		f.service.serves = func(context.Context, bool) error { time.Sleep(time.Minute); return nil }
@@ -70,7 +70,7 @@ func TestKeepalive_DetectsUnresponsiveClient(t *testing.T) {
 	})
 }
 
-// A client that talks but does not read is cut.
+// A client that writes but never reads is disconnected.
 func TestKeepalive_DetectsStuckClient(t *testing.T) {
 	withFixture(t, func(t *testing.T, f *fixture) {
 		f.service.txn = func(context.Context, *kv.Txn) (*kv.TxnResult, error) {
@@ -102,7 +102,7 @@ func TestKeepalive_SkipsIdleConnection(t *testing.T) {
 	})
 }
 
-// A large call on a slow line lets small ones pass.
+// On a slow link, small calls overtake a large one.
 func TestConn_InterleavesSmallCallsWithLarge(t *testing.T) {
 	withFixture(t, func(t *testing.T, f *fixture) {
 		f.connect(1)
@@ -164,7 +164,7 @@ func TestConn_BlocksAtByteLimit(t *testing.T) {
 	})
 }
 
-// Where the server's memory is taken, large calls are refused unread, and small ones go on.
+// When the server's memory quota is exhausted, large calls are rejected unread while small ones succeed.
 func TestServer_RejectsLargeCallsWithoutMemory(t *testing.T) {
 	withFixture(t, func(t *testing.T, f *fixture) {
 		other := f.reserve(f.serverLedger, largeBytes)
@@ -178,7 +178,7 @@ func TestServer_RejectsLargeCallsWithoutMemory(t *testing.T) {
 	})
 }
 
-// callFrames returns the beginnings of n calls whose messages have size bytes.
+// callFrames returns the initial frames of n calls that each announce size bytes.
 func callFrames(n, size int) (frames []byte) {
 	for i := range n {
 		frames = append(frames, callFrame(uint64(i+1), methodTxn, pattern(size), 0)...)
@@ -220,7 +220,7 @@ func TestServer_DisconnectsOnProtocolViolation(t *testing.T) {
 	}
 }
 
-// A part after the last one must not start the call again, nor give its memory back again.
+// A repeated last part must neither restart the call nor release its memory twice.
 func TestServer_IgnoresRepeatedLastPart(t *testing.T) {
 	withFixture(t, func(t *testing.T, f *fixture) {
 		started, end := 0, make(chan struct{})
@@ -247,7 +247,7 @@ func TestServer_IgnoresRepeatedLastPart(t *testing.T) {
 	})
 }
 
-// What is only announced is charged, but takes no memory, and is bounded for each connection.
+// Announced bytes are charged but not allocated, and are limited per connection.
 func TestServer_LimitsAnnouncedBytes(t *testing.T) {
 	withFixture(t, func(t *testing.T, f *fixture) {
 		p := f.dialRaw()
@@ -265,7 +265,7 @@ func TestServer_LimitsAnnouncedBytes(t *testing.T) {
 	})
 }
 
-// A client that answers, but never sends the rest of its calls, loses their memory.
+// If a client responds to pings but never completes its calls, their memory is reclaimed.
 func TestServer_TimesOutIncompleteCalls(t *testing.T) {
 	withFixture(t, func(t *testing.T, f *fixture) {
 		p := f.dialRaw()
@@ -288,7 +288,7 @@ func TestServer_TimesOutIncompleteCalls(t *testing.T) {
 		}
 		require.Less(t, time.Since(start), 30*time.Second)
 		require.Zero(t, f.serverLedger.Used(quota.Bytes))
-		p.write(appendPart(nil, frameMore, 1, []byte("late"))) // is ignored
+		p.write(appendPart(nil, frameMore, 1, []byte("late"))) // ignored
 		text := encodedTxn(putTxn("k", "v"))
 		p.write(callFrame(9, methodTxn, text, len(text)))
 		got, _ := p.read()
@@ -333,7 +333,7 @@ func TestClient_DisconnectsOnProtocolViolation(t *testing.T) {
 			told := make(chan string, 1)
 			withRawServer(t, func(conn net.Conn, in *bufio.Reader) {
 				readCallNumber(in)
-				if strings.HasPrefix(name, "too ") { // the long answer is fetched
+				if strings.HasPrefix(name, "too ") { // wait for the fetch of the long response
 					_, _ = conn.Write(longFrame(1, 9))
 					readCallNumber(in)
 				}
@@ -344,21 +344,21 @@ func TestClient_DisconnectsOnProtocolViolation(t *testing.T) {
 					}
 				}
 			}, func(t *testing.T, f *fixture) {
-				if name == "not fetched" { // the client has no memory for the answer until the part has arrived
+				if name == "not fetched" { // withhold memory until the part has arrived
 					all := f.reserve(f.clientLedger, fixtureBytes)
 					time.AfterFunc(time.Millisecond, all.Release)
 				}
 				_, err := f.Txn(t.Context(), &kv.Txn{})
 				require.ErrorIs(t, err, ErrLost)
 				require.ErrorContains(t, err, tc.why)
-				time.Sleep(time.Second) // the server reads the reason before the client closes the connection
+				time.Sleep(time.Second) // let the server read the reason before the client closes
 			})
 			require.Contains(t, <-told, tc.why)
 		})
 	}
 }
 
-// An answer that is whole and still cannot be read is lost: the call was carried out.
+// A complete but undecodable response counts as lost, because the call was executed.
 func TestClient_ReportsMalformedResponseAsLost(t *testing.T) {
 	for name, response := range map[string]string{
 		"empty":      "",
@@ -380,7 +380,7 @@ func TestClient_ReportsMalformedResponseAsLost(t *testing.T) {
 	}
 }
 
-// Whatever a client says, the server ends the connection, and keeps no memory for it.
+// For any client input, the server eventually closes the connection and releases its memory.
 func FuzzServer(f *testing.F) {
 	text := encodedTxn(putTxn("k", "value"))
 	whole := callFrame(1, methodTxn, text, len(text))
@@ -393,7 +393,7 @@ func FuzzServer(f *testing.F) {
 		withFixture(t, func(t *testing.T, s *fixture) {
 			s.serveFeed()
 			p := s.dialRaw()
-			_, _ = p.conn.Write(b) // the server may have cut the connection
+			_, _ = p.conn.Write(b) // the server may have disconnected
 			_ = p.conn.(interface{ CloseWrite() error }).CloseWrite()
 			_, _ = io.Copy(io.Discard, p.in)
 			_ = p.conn.Close()
@@ -401,7 +401,7 @@ func FuzzServer(f *testing.F) {
 	})
 }
 
-// Whatever a server says, a call has an outcome, and it is one of three.
+// For any server output, a call ends with a response, ErrLost or ErrNotSent.
 func FuzzClient(f *testing.F) {
 	f.Add(okFrame(frameLast, 1, string(kv.AppendText(nil, string(kv.AppendResult(nil, &kv.TxnResult{Replicas: 2}))))))
 	f.Add(append(append(longFrame(1, 7), okFrame(framePart, 1, "\x03\x00")...), appendPart(nil, frameLast, 1, []byte("\x05\x01\x01"))...))

@@ -14,11 +14,11 @@ import (
 	"understudy.example/pkg/kv"
 )
 
-// blackholeDialer loses what is written on a connection from the first large write on.
+// blackholeDialer simulates an MTU black hole: each connection discards all writes from its first large write on.
 type blackholeDialer struct {
 	dial  func(ctx context.Context, network, address string) (net.Conn, error)
 	dials atomic.Int32
-	dead  atomic.Bool // new connections lose everything, too
+	dead  atomic.Bool // discard all writes, even on new connections
 }
 
 type blackholeConn struct {
@@ -46,7 +46,7 @@ func (c *blackholeConn) Write(b []byte) (int, error) {
 	return c.Conn.Write(b)
 }
 
-// blackholeClients gives the fixture clients whose connections are narrow.
+// blackholeClients returns clients that share a pool and a blackholeDialer.
 func (f *fixture) blackholeClients(clients int) (*blackholeDialer, []*Client) {
 	n := &blackholeDialer{dial: f.net.Host("a").Dial}
 	all := make([]*Client, clients)
@@ -57,7 +57,7 @@ func (f *fixture) blackholeClients(clients int) (*blackholeDialer, []*Client) {
 	return n, all
 }
 
-// One request that does not get through holds up no others for long, and is not sent again.
+// A call that is stuck on the network delays others only briefly, and is not resent.
 func TestConnSet_ReplacesUnresponsiveConnection(t *testing.T) {
 	withFixture(t, func(t *testing.T, f *fixture) {
 		n, clients := f.blackholeClients(1)
@@ -83,7 +83,7 @@ func TestConnSet_ReplacesUnresponsiveConnection(t *testing.T) {
 	})
 }
 
-// After that, what is too large for the path holds up no small calls at all.
+// Once a black hole has been detected, oversized calls no longer delay small ones.
 func TestConnSet_IsolatesLargeCalls(t *testing.T) {
 	withFixture(t, func(t *testing.T, f *fixture) {
 		n, clients := f.blackholeClients(1)
@@ -107,7 +107,6 @@ func TestConnSet_IsolatesLargeCalls(t *testing.T) {
 	})
 }
 
-// A peer that takes long for an answer is not asked on a new connection.
 func TestConnSet_DoesNotRedialForSlowResponses(t *testing.T) {
 	withFixture(t, func(t *testing.T, f *fixture) {
 		n, clients := f.blackholeClients(1)
@@ -126,8 +125,8 @@ func TestConnSet_DoesNotRedialForSlowResponses(t *testing.T) {
 	})
 }
 
-// While a peer does not answer, all clients together ask once a second. Once it does, the new
-// connection serves them all.
+// While a peer is unresponsive, all clients together probe it once per second. When it recovers, they all share the new
+// connection.
 func TestConnSet_RateLimitsProbes(t *testing.T) {
 	withFixture(t, func(t *testing.T, f *fixture) {
 		const maps = 100

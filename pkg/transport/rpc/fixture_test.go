@@ -25,25 +25,24 @@ import (
 
 const address = "b:80"
 
-// fixture is a client at host a and a server at host b, in a bubble. When play returns, no
-// goroutine of either is left, and nothing is charged in their ledgers.
+// fixture is a client on host a and a server on host b, in a synctest bubble. When withFixture returns, it has checked
+// that neither leaked a goroutine or a quota charge.
 type fixture struct {
 	*Client
-	t       *testing.T
-	net     *memnet.Net
-	service *fakeService // of the server; a test fills it in before its first call
-	server  *Server
-	// The ledgers of the client and of the server.
+	t                          *testing.T
+	net                        *memnet.Net
+	service                    *fakeService // the server's backend; configure it before the first call
+	server                     *Server
 	clientLedger, serverLedger *quota.Ledger
 }
 
-// fixtureBytes is what the fixture's caller may hold. Large requests may take seven eighths of it.
+// fixtureBytes is the memory quota of the fixture's caller. Large requests may use seven eighths of it.
 const (
 	fixtureBytes = 96 << 20
 	largeBytes   = fixtureBytes / 8 * 7
 )
 
-// newLedger returns a ledger in which every context has the caller that a connection without encryption has.
+// newLedger returns a ledger that attributes every request to the caller of an unencrypted connection.
 func newLedger() *quota.Ledger {
 	pool := quota.Amounts{quota.Calls: 4 * MaxInFlight, quota.Watches: 4, quota.Bytes: fixtureBytes / 3 * 4}
 	return quota.NewLedger(quota.Limits{Clients: pool, Members: pool}, func(context.Context) quota.Caller {
@@ -51,7 +50,7 @@ func newLedger() *quota.Ledger {
 	})
 }
 
-// reserve charges bytes to the fixture's caller, as other requests of it would.
+// reserve charges bytes to the fixture's caller, simulating its other requests.
 func (f *fixture) reserve(l *quota.Ledger, bytes int64) *quota.Charge {
 	synctest.Wait()
 	charge := l.Charge(f.t.Context())
@@ -68,7 +67,7 @@ func withFixture(t *testing.T, fn func(t *testing.T, f *fixture)) {
 	}, fn)
 }
 
-// withRawServer runs fn with a server of the test's own.
+// withRawServer runs fn against serve, which speaks the frame protocol directly.
 func withRawServer(t *testing.T, serve func(conn net.Conn, in *bufio.Reader), fn func(t *testing.T, f *fixture)) {
 	t.Helper()
 	withHandler(t, func(*fixture) http.Handler {
@@ -93,7 +92,7 @@ func withHandler(t *testing.T, handler func(f *fixture) http.Handler, fn func(t 
 		var wait sync.WaitGroup
 		wait.Go(func() { _ = srv.Serve(ln) })
 		f.connect(defaultConns)
-		defer func() { // also when fn fails
+		defer func() { // also runs if fn fails
 			f.Client.Close()
 			if f.server != nil {
 				f.server.Close()
@@ -114,7 +113,7 @@ func withHandler(t *testing.T, handler func(f *fixture) http.Handler, fn func(t 
 	})
 }
 
-// connect gives the fixture another client, of so many connections.
+// connect replaces the fixture's client with one that uses up to conns connections.
 func (f *fixture) connect(conns int) {
 	if f.Client != nil {
 		f.Client.Close()
@@ -122,7 +121,7 @@ func (f *fixture) connect(conns int) {
 	f.Client = NewClient(ClientOptions{Dial: f.net.Host("a").Dial, Address: address, Conns: conns, Ledger: f.clientLedger})
 }
 
-// settled tells whether nothing is in flight at the client any more.
+// settled reports whether the client has no calls in flight.
 func (f *fixture) settled() bool { return settled(f.Client) }
 
 func settled(c *Client) bool {
@@ -142,7 +141,7 @@ func (c *clientConn) settled() bool {
 	return len(c.calls) == 0 && c.bytesInFlight == 0 && c.inFlight.Load() == 0
 }
 
-// fakeService is a [kv.Service] made of functions. Where there is none it answers at once.
+// fakeService is a [kv.Service] with optional hooks. Without a hook, a method responds immediately.
 type fakeService struct {
 	txn    func(ctx context.Context, t *kv.Txn) (*kv.TxnResult, error)
 	read   func(ctx context.Context, r *kv.RangeRequest) (*kv.RangeResult, error)
@@ -150,7 +149,7 @@ type fakeService struct {
 	serves func(ctx context.Context, forward bool) error
 }
 
-// Txn answers with what was put.
+// Txn echoes the entries that were put.
 func (s *fakeService) Txn(ctx context.Context, t *kv.Txn) (*kv.TxnResult, error) {
 	if s.txn != nil {
 		return s.txn(ctx, t)
@@ -184,21 +183,22 @@ func (s *fakeService) Serves(ctx context.Context, _ protocol.MapID, forward bool
 	return nil
 }
 
-// blockTxns has transactions wait for the end of their context, and returns where that shows.
+// blockTxns makes transactions block until their context is done, and returns a channel that receives the context's
+// error.
 func (s *fakeService) blockTxns() (ended chan error) {
 	ended = make(chan error, 1)
 	s.txn = func(ctx context.Context, _ *kv.Txn) (*kv.TxnResult, error) {
 		<-ctx.Done()
 		select {
 		case ended <- ctx.Err():
-		default: // one is enough
+		default: // only the first is reported
 		}
 		return nil, ctx.Err()
 	}
 	return ended
 }
 
-// put writes a value, and expects it back.
+// put writes a value and checks that it is echoed.
 func (f *fixture) put(ctx context.Context, key, value string) error {
 	return put(ctx, f.Client, key, value)
 }
@@ -215,25 +215,25 @@ func putTxn(key, value string) *kv.Txn {
 	return &kv.Txn{Then: []kv.Op{{Kind: kv.OpPut, Key: key, Value: value}}}
 }
 
-// putAsync puts a transaction under way, and returns where its error comes.
+// putAsync starts a put and returns a channel that receives its result.
 func (f *fixture) putAsync(key, value string) chan error {
 	err := make(chan error, 1)
 	go func() { err <- f.put(f.t.Context(), key, value) }()
 	return err
 }
 
-// series is a range of so many entries with values of so many bytes.
+// series is a range with the given number of entries and value size.
 type series struct {
 	entries, size int
 	served        atomic.Int32
-	fail          func() error // of a page; nil: all are answered
+	fail          func() error // if set, can fail a page request
 }
 
 func entryOf(i, size int) *kv.Entry {
 	return &kv.Entry{Key: fmt.Sprintf("%08d", i), Value: patternData[i%256:][:size], Create: 1, Mod: kv.Revision(i + 1), Version: 1}
 }
 
-// read answers with a page.
+// read returns one page.
 func (s *series) read(_ context.Context, r *kv.RangeRequest) (*kv.RangeResult, error) {
 	if s.fail != nil {
 		if err := s.fail(); err != nil {
@@ -255,12 +255,12 @@ func (s *series) read(_ context.Context, r *kv.RangeRequest) (*kv.RangeResult, e
 	return res, nil
 }
 
-// rangeAll asks for everything.
+// rangeAll reads the entire key range.
 func (f *fixture) rangeAll() (*kv.RangeResult, error) {
 	return f.Range(f.t.Context(), &kv.RangeRequest{End: kv.NoEnd})
 }
 
-// drain reads a series to its end, and returns how many entries came.
+// drain reads a series to its end and returns the number of entries.
 func drain(ctx context.Context, t *testing.T, res *kv.RangeResult, size int) (n int, err error) {
 	t.Helper()
 	defer res.Close()
@@ -278,7 +278,7 @@ func drain(ctx context.Context, t *testing.T, res *kv.RangeResult, size int) (n 
 	}
 }
 
-// rawClient is a client of the test's own.
+// rawClient speaks the frame protocol directly.
 type rawClient struct {
 	t    *testing.T
 	conn net.Conn
@@ -302,7 +302,7 @@ func (c *rawClient) read() (frame.Type, []byte) {
 	return h.Type, payload
 }
 
-// callFrame is a call whose frame holds so many bytes of its text.
+// callFrame returns the initial frame of a call, containing text[:bytes].
 func callFrame(number uint64, m Method, text string, bytes int) []byte {
 	b := appendCallHead(beginCallFrame(nil), callHead{method: m, length: len(text)})
 	head := len(b)
@@ -313,19 +313,19 @@ func callFrame(number uint64, m Method, text string, bytes int) []byte {
 
 func encodedTxn(t *kv.Txn) string { return string(kv.AppendTxn(nil, t)) }
 
-// okFrame is the first part of an answer that is no error.
+// okFrame returns the first part of a successful response.
 func okFrame(t frame.Type, number uint64, text string) []byte {
 	return appendPart(nil, t, number, []byte("\x00"+text))
 }
 
-// readCallNumber returns the number that the next frame begins with.
+// readCallNumber reads a frame and returns its call number.
 func readCallNumber(in *bufio.Reader) uint64 {
 	_, payload, _ := frame.Read(in, nil)
 	number, _, _ := cutNumber(payload)
 	return number
 }
 
-// patternData is a text that shows where bytes are lost or swapped.
+// patternData is a byte pattern that exposes lost or reordered bytes.
 var patternData = func() string {
 	b := make([]byte, MaxCall+1<<10)
 	for i := range b {
@@ -336,7 +336,7 @@ var patternData = func() string {
 
 func pattern(n int) string { return patternData[:n] }
 
-// timeoutContext returns a context that ends after d.
+// timeoutContext returns a context that expires after d.
 func timeoutContext(t *testing.T, d time.Duration) context.Context {
 	ctx, cancel := context.WithTimeout(t.Context(), d)
 	t.Cleanup(cancel)

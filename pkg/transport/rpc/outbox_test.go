@@ -16,7 +16,7 @@ import (
 	"understudy.example/pkg/transport/frame"
 )
 
-// smallSocket has room for one lone message.
+// smallSocket buffers exactly one directly written message.
 var smallSocket = memnet.Link{Buffer: frame.NoWait}
 
 func TestOutbox_WritesDirectlyOnlyIfItCannotBlock(t *testing.T) {
@@ -25,7 +25,7 @@ func TestOutbox_WritesDirectlyOnlyIfItCannotBlock(t *testing.T) {
 		o := newOutbox(near)
 		go func() { _ = o.run() }()
 		defer o.close(false)
-		// writes reports whether the caller waits in a write: a pipe takes nothing before it is read.
+		// writes reports whether the caller writes directly, which blocks because net.Pipe is unbuffered.
 		writes := func(m *message, size int) bool {
 			synctest.Wait()
 			posted := make(chan bool, 1)
@@ -67,7 +67,7 @@ func TestDirectWrite_HonorsDeadlineIfServerStopsReading(t *testing.T) {
 	}
 }
 
-// The server answers a call while the cancel of an earlier one, and more, may be unread.
+// The server may respond to a call while later frames, such as the cancellation of an earlier call, are still unread.
 func TestDirectWrite_DoesNotBlockBehindUnreadFrames(t *testing.T) {
 	withFixture(t, func(t *testing.T, f *fixture) {
 		f.connect(1)
@@ -91,7 +91,8 @@ func TestDirectWrite_DoesNotBlockBehindUnreadFrames(t *testing.T) {
 	})
 }
 
-// A worker that writes its answer may wait for the client. Other calls are carried out and cancelled meanwhile.
+// A worker that writes its response directly may block on the client. Other calls are still executed and canceled in
+// the meantime.
 func TestDirectWrite_BlockedWorkerDelaysNoOtherCall(t *testing.T) {
 	for _, readsOn := range []bool{true, false} {
 		t.Run(fmt.Sprint("reads on: ", readsOn), func(t *testing.T) {
@@ -118,7 +119,7 @@ func TestDirectWrite_BlockedWorkerDelaysNoOtherCall(t *testing.T) {
 				if readsOn {
 					require.Equal(t, []uint64{1, 2, 3}, []uint64{readCallNumber(p.in), readCallNumber(p.in), readCallNumber(p.in)})
 				} else {
-					f.server.Close() // it waits for the workers
+					f.server.Close() // waits for the workers
 				}
 				require.Zero(t, time.Since(start))
 			})

@@ -19,7 +19,7 @@ import (
 	"understudy.example/pkg/testkit/memnet"
 )
 
-// pooledClients returns the clients of so many maps, and counts their dials.
+// pooledClients returns one client per map, all sharing a pool, and a counter of their dials.
 func (f *fixture) pooledClients(maps int, address string) (clients []*Client, dials *atomic.Int32) {
 	pool, dials := new(Pool), new(atomic.Int32)
 	dial := func(ctx context.Context, network, address string) (net.Conn, error) {
@@ -34,7 +34,8 @@ func (f *fixture) pooledClients(maps int, address string) (clients []*Client, di
 	return clients, dials
 }
 
-// blockStuckKey has writes of the key "stuck" wait for the end of their context. It counts those that wait.
+// blockStuckKey makes writes to the key "stuck" block until their context is done. It returns the number of blocked
+// writes.
 func (s *fakeService) blockStuckKey() *atomic.Int32 {
 	stuck := new(atomic.Int32)
 	s.txn = func(ctx context.Context, t *kv.Txn) (*kv.TxnResult, error) {
@@ -48,7 +49,7 @@ func (s *fakeService) blockStuckKey() *atomic.Int32 {
 	return stuck
 }
 
-// Two containers have swapped their addresses, and the name of one still led to the other when it was dialed.
+// Two containers have swapped addresses, and the name of one still resolved to the other when it was dialed.
 func TestPool_ReplacesConnectionToWrongProcess(t *testing.T) {
 	withFixture(t, func(t *testing.T, f *fixture) {
 		const wrongAddress = "c:80"
@@ -102,7 +103,7 @@ func TestPool_SharesConnectionUntilLastClose(t *testing.T) {
 			}
 			require.NoError(t, c.Serves(t.Context()))
 			c.Close()
-			c.Close() // it leaves only once
+			c.Close() // Close is idempotent
 		}
 		require.EqualValues(t, 1, dials.Load())
 		synctest.Wait()
@@ -160,7 +161,7 @@ func TestPool_CloseCancelsOnlyOwnCalls(t *testing.T) {
 	})
 }
 
-// The server has as many stuck calls as it accepts, and more wait at the client.
+// The server is at its limit of stuck calls, and more are queued at the client.
 func TestPool_IsolatesStuckMaps(t *testing.T) {
 	const full = MaxInFlight / maxMemberCalls
 	for name, c := range map[string]struct{ maps, callFrames, size, arrive, dials int }{

@@ -22,7 +22,7 @@ import (
 	"understudy.example/pkg/transport/access"
 )
 
-// shutdown stops the server meanwhile, and returns where its error comes.
+// shutdown starts a graceful shutdown and returns a channel that receives its result.
 func (f *fixture) shutdown(within time.Duration) chan error {
 	down := make(chan error, 1)
 	go func() { down <- f.server.Shutdown(timeoutContext(f.t, within)) }()
@@ -49,7 +49,7 @@ func TestShutdown_CompletesInFlightCalls(t *testing.T) {
 	})
 }
 
-// A call that crosses the word that the server stops is refused, not lost.
+// A call that races with the go-away frame is rejected, not lost.
 func TestShutdown_RejectsRacingCall(t *testing.T) {
 	withFixture(t, func(t *testing.T, f *fixture) {
 		f.connect(1)
@@ -77,7 +77,7 @@ func TestShutdown_CancelsCallsAtDeadline(t *testing.T) {
 	})
 }
 
-// A client that is gone does not use up the time that the others are given.
+// A dead client does not use up the shutdown timeout.
 func TestShutdown_DoesNotWaitForDeadClient(t *testing.T) {
 	withFixture(t, func(t *testing.T, f *fixture) {
 		require.NoError(t, f.Serves(t.Context()))
@@ -88,7 +88,7 @@ func TestShutdown_DoesNotWaitForDeadClient(t *testing.T) {
 	})
 }
 
-// Whoever serves the port may end without a word to the connections.
+// The HTTP server may stop without notifying hijacked connections.
 func TestServer_ClosesConnectionsWithBaseContext(t *testing.T) {
 	s := new(fakeService)
 	server := NewServer(Services{Local: s, Serves: s.Serves}, nil, zerolog.Nop())
@@ -104,8 +104,8 @@ func TestServer_ClosesConnectionsWithBaseContext(t *testing.T) {
 	require.NoError(t, server.Shutdown(timeoutContext(t, 5*time.Second)))
 }
 
-// A broken invariant in a service must not be served on: the process ends. This test runs
-// itself as that process.
+// A service must not keep serving after an invariant violation, so a panic crashes the process. The test re-executes
+// itself to observe this.
 func TestServer_CrashesOnServicePanic(t *testing.T) {
 	const child = "UNDERSTUDY_TEST_CRASH"
 	if os.Getenv(child) != "" {
@@ -122,7 +122,7 @@ func TestServer_CrashesOnServicePanic(t *testing.T) {
 	require.Contains(t, string(out), "an invariant is broken")
 }
 
-// The name of the user travels with each call of a member, and the rights are checked at both ends.
+// Every call from a member carries the user name, and permissions are checked at both ends.
 func TestServer_EnforcesUserPermissions(t *testing.T) {
 	node := access.Peer{Encrypted: true, Role: access.RoleNode, Name: "app1"}
 	client := access.Peer{Encrypted: true, Role: access.RoleClient, Name: "root"}
@@ -137,7 +137,7 @@ func TestServer_EnforcesUserPermissions(t *testing.T) {
 		}, func(t *testing.T, f *fixture) {
 			f.service.txn = func(ctx context.Context, _ *kv.Txn) (*kv.TxnResult, error) {
 				require.Contains(t, []string{"ann", "root"}, access.UserOf(ctx))
-				return &kv.TxnResult{Outcome: kv.Outcome{Ops: []kv.OpResult{{Entries: []*kv.Entry{{Value: pattern(maxPart)}}}}}}, nil // a long answer
+				return &kv.TxnResult{Outcome: kv.Outcome{Ops: []kv.OpResult{{Entries: []*kv.Entry{{Value: pattern(maxPart)}}}}}}, nil // a long response
 			}
 			put := func(user string) problem.Code {
 				ctx, err := access.WithForwardedUser(access.WithPeer(t.Context(), node), user)
@@ -162,7 +162,7 @@ func TestServer_EnforcesUserPermissions(t *testing.T) {
 			require.Empty(t, put("ann"))
 			require.Empty(t, put("root"))
 
-			synctest.Wait() // the server gives a place back after its answer has arrived
+			synctest.Wait() // the server releases the call quota after responding
 			others := f.serverLedger.Account(quota.Caller{Kind: quota.User, Name: "ann"}).Charge()
 			require.NoError(t, others.TryAdd(quota.Calls, 2*MaxInFlight-1))
 			require.Empty(t, put("ann"))
@@ -182,7 +182,7 @@ func TestServer_EnforcesUserPermissions(t *testing.T) {
 	}
 }
 
-// A call can arrive between the drop of a password and the end of its connection.
+// A call can arrive between the removal of a password and the closing of its connection.
 func TestCall_WithRemovedPasswordIsRetryable(t *testing.T) {
 	withFixture(t, func(t *testing.T, f *fixture) {
 		f.service.txn = func(context.Context, *kv.Txn) (*kv.TxnResult, error) {

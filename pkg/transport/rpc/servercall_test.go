@@ -17,14 +17,14 @@ import (
 	"understudy.example/pkg/transport/web"
 )
 
-// serveSeries has reads answered with so many entries of 1000 bytes.
+// serveSeries makes reads return the given number of 1000-byte entries.
 func (f *fixture) serveSeries(entries int) *series {
 	all := &series{entries: entries, size: 1000}
 	f.service.read = all.read
 	return all
 }
 
-// A reader that does not read costs a page, and holds up nobody else on its connection.
+// An idle reader costs one page and does not block other calls on its connection.
 func TestRange_SlowReaderBlocksNoOtherCall(t *testing.T) {
 	const entries = 16_000
 	withFixture(t, func(t *testing.T, f *fixture) {
@@ -46,7 +46,7 @@ func TestRange_SlowReaderBlocksNoOtherCall(t *testing.T) {
 	})
 }
 
-// A page that is lost can be requested again: nothing is missing, and nothing comes twice.
+// A failed page can be requested again without gaps or duplicates.
 func TestRange_ResumesAfterPageError(t *testing.T) {
 	withFixture(t, func(t *testing.T, f *fixture) {
 		all := f.serveSeries(2000)
@@ -81,7 +81,7 @@ func TestRange_ResumesAfterPageError(t *testing.T) {
 	})
 }
 
-// A long answer that is not fetched takes memory for a bounded time.
+// A long response that is never fetched holds memory only for a bounded time.
 func TestLongResponse_ExpiresIfNotFetched(t *testing.T) {
 	withFixture(t, func(t *testing.T, f *fixture) {
 		f.serveLargeValues(kv.MaxValue, 1)
@@ -111,7 +111,7 @@ func TestLongResponse_ExpiresIfNotFetched(t *testing.T) {
 	})
 }
 
-// The call ends with its context also while the long answer is on its way.
+// The deadline also applies while a long response is being transferred.
 func TestLongResponse_HonorsDeadline(t *testing.T) {
 	withFixture(t, func(t *testing.T, f *fixture) {
 		f.connect(1)
@@ -128,7 +128,7 @@ func TestLongResponse_HonorsDeadline(t *testing.T) {
 	})
 }
 
-// A long answer waits for memory, and ends where there is none.
+// A long response waits for memory, and fails if none becomes available.
 func TestLongResponse_WaitsForMemory(t *testing.T) {
 	withFixture(t, func(t *testing.T, f *fixture) {
 		f.service.read = func(context.Context, *kv.RangeRequest) (*kv.RangeResult, error) {
@@ -144,7 +144,7 @@ func TestLongResponse_WaitsForMemory(t *testing.T) {
 	})
 }
 
-// A client may give an answer up as soon as it has requested it.
+// A client may cancel a response immediately after fetching it.
 func TestLongResponse_CanBeCanceledAfterFetch(t *testing.T) {
 	withFixture(t, func(t *testing.T, f *fixture) {
 		f.serveLargeValues(kv.MaxValue, 1)
@@ -165,22 +165,22 @@ func TestLongResponse_CanBeCanceledAfterFetch(t *testing.T) {
 	})
 }
 
-// heapInUse returns the bytes in use.
+// heapInUse returns the size of the live heap.
 func heapInUse() int64 {
 	runtime.GC()
-	runtime.GC() // what was in a pool
+	runtime.GC() // the second cycle empties sync.Pools
 	var m runtime.MemStats
 	runtime.ReadMemStats(&m)
 	return int64(m.HeapAlloc)
 }
 
-// unchargedGrowth returns what the bubble keeps since before, without what the ledgers have of it.
+// unchargedGrowth returns the heap growth since before, minus the bytes charged to the ledgers.
 func (f *fixture) unchargedGrowth(before int64) int64 {
 	synctest.Wait()
 	return heapInUse() - before - f.clientLedger.Used(quota.Bytes) - f.serverLedger.Used(quota.Bytes)
 }
 
-// serveLargeValues has reads and transactions answered with the same entry of so many bytes, several times.
+// serveLargeValues makes reads and transactions return times entries of size bytes each.
 func (f *fixture) serveLargeValues(size, times int) {
 	entries := make([]*kv.Entry, times)
 	for i := range entries {
@@ -192,7 +192,7 @@ func (f *fixture) serveLargeValues(size, times int) {
 	}
 }
 
-// Beside its charge, a reader that waits takes at most a part at each end.
+// Beyond its charge, an idle reader uses at most one part at each end.
 func TestMemory_IdleReadersAreCharged(t *testing.T) {
 	const readers = 30
 	for _, values := range []int{1, 8} {
@@ -215,7 +215,6 @@ func TestMemory_IdleReadersAreCharged(t *testing.T) {
 	}
 }
 
-// A key that is kept does not keep its value.
 func TestMemory_KeysDoNotRetainValues(t *testing.T) {
 	withFixture(t, func(t *testing.T, f *fixture) {
 		f.serveLargeValues(kv.MaxValue, 30)
@@ -237,7 +236,7 @@ func TestMemory_KeysDoNotRetainValues(t *testing.T) {
 	})
 }
 
-// A write under way is charged at the server, and takes nothing at the client, which has sent it.
+// An in-flight write is charged at the server, and uses no memory at the client once it is sent.
 func TestMemory_InFlightWritesAreCharged(t *testing.T) {
 	const writes = 30
 	withFixture(t, func(t *testing.T, f *fixture) {
@@ -250,15 +249,14 @@ func TestMemory_InFlightWritesAreCharged(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
 		before := heapInUse()
 		for range writes {
-			go func() { _ = f.put(ctx, "k", pattern(kv.MaxValue)) }() // it is given up below
+			go func() { _ = f.put(ctx, "k", pattern(kv.MaxValue)) }() // canceled below
 		}
 		require.Less(t, f.unchargedGrowth(before)/writes, int64(maxPart))
 		cancel()
 	})
 }
 
-// The same for answers that a client has asked for and does not read: long ones, and many
-// short ones.
+// Responses that a client never reads are charged, whether they are long or short and numerous.
 func TestMemory_UnreadResponsesAreCharged(t *testing.T) {
 	for name, tc := range map[string]struct{ callFrames, size, times int }{
 		"long":  {20, 256 << 10, 8},
@@ -279,7 +277,7 @@ func TestMemory_UnreadResponsesAreCharged(t *testing.T) {
 	}
 }
 
-// A transaction was carried out, even if one of the two ends has no memory for its answer.
+// A transaction has executed even if either end lacks the memory for its response.
 func TestTxn_OutcomeUnknownWithoutMemoryForResponse(t *testing.T) {
 	withFixture(t, func(t *testing.T, f *fixture) {
 		f.serveLargeValues(kv.MaxValue, 1)
@@ -297,7 +295,7 @@ func TestTxn_OutcomeUnknownWithoutMemoryForResponse(t *testing.T) {
 	})
 }
 
-// The next bytes of a call have to come as soon as those of a request over HTTP.
+// The body of a call has the same inactivity timeout as that of an HTTP request.
 func TestServer_TimesOutStalledCallBody(t *testing.T) {
 	withFixture(t, func(t *testing.T, f *fixture) {
 		p := f.dialRaw()
@@ -306,7 +304,7 @@ func TestServer_TimesOutStalledCallBody(t *testing.T) {
 		sent := start
 		for rejected := false; !rejected; {
 			switch got, _ := p.read(); got {
-			case framePing: // one a second
+			case framePing: // once per second
 				p.write(frame.Append(nil, framePong, 0, nil))
 				if time.Since(start) < 20*time.Second {
 					p.write(appendPart(nil, frameMore, 1, []byte("x")))
@@ -322,7 +320,7 @@ func TestServer_TimesOutStalledCallBody(t *testing.T) {
 	})
 }
 
-// Readers that keep their pages leave room for small requests, however many they are.
+// However many readers hold on to their pages, quota remains for small requests.
 func TestMemory_PagesLeaveQuotaForSmallRequests(t *testing.T) {
 	withFixture(t, func(t *testing.T, f *fixture) {
 		f.serveLargeValues(10_000, 100)

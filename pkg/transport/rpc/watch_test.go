@@ -16,19 +16,19 @@ import (
 	"understudy.example/pkg/sys/quota"
 )
 
-// feed has the events that watches return.
+// feed supplies the events for watches.
 type feed struct {
 	calls atomic.Int32
 	open  atomic.Int32
 
 	mu      sync.Mutex // guards the fields below
 	events  []kv.Event
-	err     error // of each watch from now on
+	err     error // returned by every watch once set
 	now     kv.Revision
 	changed chan struct{}
 }
 
-// serveFeed has watches answered from a feed. The map is at revision 2.
+// serveFeed serves watches from a new feed at revision 2.
 func (f *fixture) serveFeed() *feed {
 	changes := &feed{now: 2, changed: make(chan struct{})}
 	f.service.watch = func(_ context.Context, w *kv.WatchRequest) (kv.Watcher, error) {
@@ -39,7 +39,7 @@ func (f *fixture) serveFeed() *feed {
 	return changes
 }
 
-// add adds an event, or progress, or an error.
+// add publishes an event, a progress notification or an error.
 func (f *feed) add(e kv.Event, err error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -90,7 +90,7 @@ func (f *feedWatcher) Next(ctx context.Context, quiet time.Duration) (kv.Event, 
 
 func (f *feedWatcher) Close() { f.open.Add(-1) }
 
-// putAt is an event of one key.
+// putAt returns an event that puts one key.
 func putAt(at kv.Revision, size int) kv.Event {
 	return kv.Event{Revision: at, Entries: []*kv.Entry{{Key: "a", Value: pattern(size), Mod: at, Version: 1}}}
 }
@@ -133,7 +133,7 @@ func TestWatch_DeliversEventsProgressAndErrors(t *testing.T) {
 	})
 }
 
-// A watch whose keys are quiet calls seldom, and does not raise the pings on its connection.
+// An idle watch polls rarely and causes no extra pings on its connection.
 func TestWatch_PollsRarelyWhenIdle(t *testing.T) {
 	withFixture(t, func(t *testing.T, f *fixture) {
 		f.connect(1)
@@ -191,7 +191,7 @@ func TestPoll_CompatibleWithPreviousRelease(t *testing.T) {
 	require.Equal(t, time.Second, interval)
 }
 
-// The entries before take much more than a deletion itself. Each answer has as many of both as fit.
+// The previous entries are much larger than the deletions themselves. Each response carries as many pairs as fit.
 func TestWatch_SplitsLargeDeletion(t *testing.T) {
 	withFixture(t, func(t *testing.T, f *fixture) {
 		changes := f.serveFeed()
@@ -219,8 +219,7 @@ func TestWatch_SplitsLargeDeletion(t *testing.T) {
 	})
 }
 
-// A large event waits for memory, also when the context of the call has ended. Close ends
-// the wait.
+// A large event waits for memory, even after the context passed to Watch is done. Close aborts the wait.
 func TestWatch_WaitsForMemory(t *testing.T) {
 	withFixture(t, func(t *testing.T, f *fixture) {
 		other := f.reserve(f.clientLedger, largeBytes)
@@ -249,7 +248,7 @@ func TestWatch_WaitsForMemory(t *testing.T) {
 	})
 }
 
-// An answer with several events can be sent at once.
+// A batch of events fits in a single page.
 func TestEncodeEvents_BatchesUpToPageSize(t *testing.T) {
 	withFixture(t, func(t *testing.T, f *fixture) {
 		changes, w := f.serveFeed(), kv.WatchRequest{Key: "a", After: 2}
@@ -270,7 +269,7 @@ func TestWatch_ReleasesSourceWhenClosedOrLost(t *testing.T) {
 			changes := f.serveFeed()
 			w, err := f.Watch(t.Context(), &kv.WatchRequest{Key: "a", After: 2})
 			require.NoError(t, err)
-			_, err = w.Next(t.Context(), time.Millisecond) // a call is under way
+			_, err = w.Next(t.Context(), time.Millisecond) // leaves a poll in flight
 			require.NoError(t, err)
 			if lost {
 				f.net.Reset("a", "b")

@@ -20,7 +20,7 @@ import (
 	"understudy.example/pkg/transport/access"
 )
 
-// fixture is a network in a bubble, with processes that have secret files.
+// fixture is an in-memory network of processes with secret files, in a synctest bubble.
 type fixture struct {
 	*testing.T
 	net *memnet.Net
@@ -35,22 +35,22 @@ func withFixture(t *testing.T, act func(f *fixture)) {
 	})
 }
 
-// wait lets time pass, and waits for what happens at its end.
+// wait sleeps for d and then waits until all goroutines are blocked.
 func (f *fixture) wait(d time.Duration) {
 	time.Sleep(d)
 	synctest.Wait()
 }
 
-// process is a monitor or a node, named like its host.
+// process is a monitor or node, named after its host.
 type process struct {
 	*Keys
 	fixture *fixture
 	file    string
 	log     *logBuffer
-	stop    func() // of Run
+	stop    func() // stops Run
 }
 
-// logBuffer is what was logged.
+// logBuffer collects log output. It is safe for concurrent use.
 type logBuffer struct {
 	mu   sync.Mutex // guards text
 	text strings.Builder
@@ -68,7 +68,7 @@ func (l *logBuffer) String() string {
 	return l.text.String()
 }
 
-// process returns one with these lines in its secret file.
+// process starts a process whose secret file contains lines.
 func (f *fixture) process(name string, lines []string, change ...func(*Options)) *process {
 	f.Helper()
 	p := &process{fixture: f, file: filepath.Join(f.TempDir(), "secret"), log: new(logBuffer)}
@@ -101,7 +101,7 @@ func monitor(name string) access.Peer {
 	return access.Peer{Encrypted: true, Role: access.RoleMonitor, Name: name}
 }
 
-// echoServer takes connections at host:80, and answers what it is sent.
+// echoServer accepts connections on host:80 and echoes their input.
 type echoServer struct {
 	mu    sync.Mutex // guards peers
 	peers []access.Peer
@@ -113,7 +113,7 @@ func (s *echoServer) acceptedPeers() []access.Peer {
 	return s.peers
 }
 
-// serveEcho runs a server. wrap is [Keys.Listen] or [ListenPlain].
+// serveEcho starts an echo server. wrap applies [Keys.Listen] or [ListenPlain].
 func (f *fixture) serveEcho(host string, wrap func(net.Listener) net.Listener) *echoServer {
 	f.Helper()
 	ln, err := f.net.Host(host).Listen(f.Context(), host+":80")
@@ -145,7 +145,7 @@ func (p *process) serveEcho(host string) *echoServer {
 	return p.fixture.serveEcho(host, func(ln net.Listener) net.Listener { return p.Listen(ln, nil) })
 }
 
-// connect connects to host:80 as a member, and sends something.
+// connect dials host:80 as a member and checks the connection with a round trip.
 func (p *process) connect(host string) (net.Conn, error) {
 	ctx, cancel := context.WithTimeout(p.fixture.Context(), 10*time.Second)
 	defer cancel()
@@ -157,7 +157,7 @@ func (p *process) connect(host string) (net.Conn, error) {
 	return conn, err
 }
 
-// roundTrip sends something and waits for the echo.
+// roundTrip sends a message and waits for its echo.
 func roundTrip(conn net.Conn) error {
 	const said = "hello"
 	if _, err := io.WriteString(conn, said); err != nil {

@@ -12,7 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// A handshake that waits for its client holds no slot.
+// A handshake that is waiting for its client does not hold a slot.
 func TestLimiter_StalledHandshakesHoldNoSlot(t *testing.T) {
 	withFixture(t, func(f *fixture) {
 		secret := []string{NewLine()}
@@ -49,7 +49,7 @@ func TestLimiter_QueuesAnonymousHandshakes(t *testing.T) {
 			limiter.shared = make(chan struct{}, 1)
 			return ln
 		})
-		limiter.shared <- struct{}{} // The CPU is busy with strangers.
+		limiter.shared <- struct{}{} // occupy the only slot for unauthenticated clients
 		done := make(chan error, 5)
 		for range cap(done) {
 			dial := f.anonymousDialer(b, "c")

@@ -51,7 +51,7 @@ func TestAuthorityFile_RejectsTruncatedCertificates(t *testing.T) {
 	first, whole := both[0].PEM(), slices.Concat(both[0].PEM(), both[1].PEM())
 	for n := range len(whole) + 1 {
 		_, err := authorityFile("ca.pem").parse([][]byte{whole[:n]})
-		complete := n == len(first)-1 || n == len(first) || n >= len(whole)-1 // with or without the line end
+		complete := n == len(first)-1 || n == len(first) || n >= len(whole)-1 // with or without the final newline
 		require.Equal(t, complete, err == nil, "%d bytes: %v", n, err)
 	}
 }

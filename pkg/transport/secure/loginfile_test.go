@@ -76,7 +76,7 @@ func TestLoginFile_ListsFallbackAddressForCurl(t *testing.T) {
 	}
 }
 
-// The file is first of another cluster, and names a machine that is gone.
+// Initially the file belongs to another cluster and lists a machine that no longer exists.
 func TestLogin_ReloadsLoginFile(t *testing.T) {
 	withFixture(t, func(f *fixture) {
 		line, name := NewLine(), filepath.Join(f.TempDir(), "shop.login")

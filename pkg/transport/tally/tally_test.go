@@ -19,7 +19,7 @@ import (
 
 const ms = time.Millisecond
 
-// newHourAndCounter returns an hour, and a counter whose start it has heard.
+// newHourAndCounter returns a Counter and an Hour that has received its initial report.
 func newHourAndCounter() (*Hour, *Counter) {
 	h, c := NewHour(), NewCounter()
 	h.AddReport("a", 0, c.Read())
@@ -51,7 +51,7 @@ func TestCounter_KeepsMaximumPerSecond(t *testing.T) {
 		require.Equal(t, [6]uint32{0: 3600e6, 5: 100e3}, c.Read().LongestUS)
 		time.Sleep(time.Second)
 		require.Equal(t, [6]uint32{1: 3600e6}, c.Read().LongestUS)
-		c.Add(0, ms) // in the place of the first second
+		c.Add(0, ms) // reuses the slot of the first second
 		require.Equal(t, [6]uint32{1e3, 3600e6}, c.Read().LongestUS)
 		require.EqualValues(t, 100, c.Read().Failed)
 	})
@@ -60,7 +60,7 @@ func TestCounter_KeepsMaximumPerSecond(t *testing.T) {
 func TestHour_DeduplicatesReports(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := NewHour()
-		time.Sleep(500 * ms) // the seconds of the process are not those of the monitor
+		time.Sleep(500 * ms) // offset the process's seconds from the monitor's
 		c := NewCounter()
 		old := c.Read()
 		h.AddReport("a", 0, old)

@@ -19,12 +19,12 @@ func chargedRequest(t *testing.T, l *quota.Ledger, body string) (*http.Request, 
 	return httptest.NewRequestWithContext(WithCharge(t.Context(), c), http.MethodGet, "/", strings.NewReader(body)), c
 }
 
-// smallLedger lets one caller have 3.5 MiB for large requests.
+// smallLedger allows each caller 3.5 MiB for large requests.
 func smallLedger() *quota.Ledger {
 	return quota.NewLedger(quota.Limits{Clients: quota.Amounts{quota.Bytes: 8 << 20}}, nil)
 }
 
-// If each took its memory as its bytes arrive, they would all wait for each other.
+// If uploads acquired memory incrementally as their bytes arrived, they would deadlock.
 func TestReadBody_QueuesConcurrentUploads(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l, body := smallLedger(), strings.Repeat("x", 256<<10)
@@ -50,7 +50,7 @@ func TestCountValues_SkipsStringContents(t *testing.T) {
 	}
 }
 
-// A browser ignores a policy that is given twice.
+// Browsers ignore a policy header that appears twice.
 func TestForward_DoesNotDuplicateSecurityHeaders(t *testing.T) {
 	other := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { SetSecurityHeaders(w.Header()) }))
 	defer other.Close()

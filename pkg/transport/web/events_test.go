@@ -90,8 +90,7 @@ func TestAppendEvent_PanicsOnLineBreakInField(t *testing.T) {
 	require.Panics(t, func() { AppendEvent(nil, "", "a\rb", nil) })
 }
 
-// Whatever is read, the blocks are the stream, cut at its empty lines, and a
-// block that was read means the same when it is read again.
+// For any input, the raw events are substrings of the stream, and parsing a raw event again yields the same event.
 func FuzzReader(f *testing.F) {
 	f.Add([]byte(": c\n\nid: 1\nevent: e\ndata: x\ndata: y\n\n"))
 	f.Add([]byte("data: x\r\n\r\nid\n\n\n"))
@@ -113,9 +112,9 @@ func FuzzReader(f *testing.F) {
 	})
 }
 
-// The next monitor continues behind the last event that was taken.
+// The next monitor resumes after the last accepted event.
 func TestEventStream_ResumesOnNextMonitor(t *testing.T) {
-	asked := make(chan string, 10) // the last id, by each request
+	asked := make(chan string, 10) // the Last-Event-ID of each request
 	monitor := func(response func(w http.ResponseWriter)) string {
 		srv := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			asked <- r.Header.Get(HeaderLastEventID)
@@ -164,7 +163,7 @@ func TestEventStream_ResumesOnNextMonitor(t *testing.T) {
 	require.Equal(t, context.Canceled, f.Run(ctx))
 }
 
-// Each monitor is asked at once, and the next rounds are slower and slower.
+// The first round tries every monitor without delay, and later rounds back off exponentially.
 func TestEventStream_BacksOffPerRound(t *testing.T) {
 	const ms = time.Millisecond
 	f := EventStream{Monitors: []string{"m1", "m2"}}

@@ -69,7 +69,7 @@ var (
 	bytes64 = "/wAB"
 )
 
-// examples holds one value of every message, with every field set.
+// examples returns one value of every message type, with every field set.
 func examples() map[string]any {
 	saved := protocol.Saved{Settings: settings, Users: []protocol.SavedUser{{Name: "ann", Can: protocol.MayWrite, Map: "orders", Passwords: [][]byte{{0xde, 0xad}}}}}
 	program := protocol.Program{Release: "0.3.0", FeatureLevel: 2}
@@ -241,8 +241,8 @@ func TestMessages_MatchGoldenFiles(t *testing.T) {
 
 // A field that an example leaves empty would not be pinned by its golden file.
 func TestExamples_SetEveryField(t *testing.T) {
-	// An item has a value or its base64, a change one of these or a deletion, and
-	// all together set every field.
+	// An item has either a value or its base64 form, and a change may also be a deletion, so these fields only need to
+	// be set across all examples.
 	seen := map[string]bool{}
 	for name, value := range examples() {
 		requireSet(t, name, reflect.ValueOf(value), seen)
@@ -257,7 +257,7 @@ func requireSet(t *testing.T, at string, v reflect.Value, seen map[string]bool) 
 	if v.Kind() == reflect.Struct && v.Type() != reflect.TypeFor[time.Time]() {
 		for f, field := range v.Fields() {
 			if f.Tag.Get("json") == "-" {
-				continue // it is not sent
+				continue // not serialized
 			}
 			if (v.Type() == reflect.TypeFor[Item]() || v.Type() == reflect.TypeFor[KeyChange]()) && field.IsZero() {
 				continue
@@ -290,8 +290,7 @@ func TestCheckFormat_RejectsOtherVersions(t *testing.T) {
 	}
 }
 
-// What comes from the network is decoded or refused, and what was decoded means
-// the same when it is sent on.
+// Input from the network is either rejected or survives a re-encoding unchanged.
 func FuzzHeartbeat(f *testing.F) {
 	for _, name := range []string{"heartbeat", "cluster", "assignment"} {
 		b, err := os.ReadFile(filepath.Join("testdata", name+".json"))

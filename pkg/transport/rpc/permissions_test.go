@@ -12,7 +12,7 @@ import (
 	"understudy.example/pkg/sys/quota"
 )
 
-// The account has room for the body, but not for what is decoded from it.
+// The quota fits the encoded body, but not the decoded transaction.
 func TestServer_RejectsUnauthorizedWriteBeforeDecoding(t *testing.T) {
 	withMembers(t, func(t *testing.T, f *fixture, as func(string) context.Context) {
 		f.server.services.Users.Set(protocol.Users{Version: 2, List: []protocol.User{{Name: "ann", Can: protocol.MayRead}}})

@@ -21,8 +21,8 @@ import (
 	"understudy.example/pkg/testkit/memnet"
 )
 
-// withServer runs a test in a bubble, with a connection to a server of h. ended is told
-// how long each request took.
+// withServer runs test in a synctest bubble with a connection to a server for h. ended receives the duration of each
+// request.
 func withServer(t *testing.T, h http.HandlerFunc, test func(t *testing.T, conn net.Conn, ended <-chan time.Duration)) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
@@ -43,14 +43,14 @@ func withServer(t *testing.T, h http.HandlerFunc, test func(t *testing.T, conn n
 			_ = conn.Close()
 			_ = srv.Close()
 			serving.Wait()
-			time.Sleep(time.Second) // net/http lingers after an answer that ends its connection
+			time.Sleep(time.Second) // net/http lingers after a response that closes its connection
 			n.Close()
 		}()
 		test(t, conn, ended)
 	})
 }
 
-// readBodyHandler reads the whole body, and then does something else for long.
+// readBodyHandler returns a handler that sleeps for wait, reads the whole body and then works for a minute.
 func readBodyHandler(t *testing.T, wait time.Duration) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		if wait > 0 {
@@ -71,12 +71,12 @@ func readBodyHandler(t *testing.T, wait time.Duration) http.HandlerFunc {
 	}
 }
 
-// A body that does not come is given up, and so is one that comes by drips.
+// Both a missing body and a trickling body time out.
 func TestBodyReader_TimesOutOnStalledBody(t *testing.T) {
 	for name, c := range map[string]struct {
 		length string
-		drip   time.Duration // between two bytes; 0: none comes
-		wait   time.Duration // before it is read
+		drip   time.Duration // interval between bytes; 0 sends none
+		wait   time.Duration // delay before the handler reads
 		took   time.Duration
 	}{
 		"small":           {"Content-Length: 10", 0, 0, BodyTimeout},
@@ -108,7 +108,7 @@ func TestBodyReader_TimesOutOnStalledBody(t *testing.T) {
 	}
 }
 
-// One that comes is taken, and what the handler does then takes as long as it takes.
+// Once the body has arrived, the handler runs without a deadline.
 func TestBodyReader_ClearsDeadlineAfterBody(t *testing.T) {
 	for _, size := range []int{0, 10, 1 << 20} {
 		withServer(t, readBodyHandler(t, 0), func(t *testing.T, conn net.Conn, ended <-chan time.Duration) {
@@ -130,7 +130,6 @@ func TestBodyReader_ClearsDeadlineAfterBody(t *testing.T) {
 	}
 }
 
-// What was read before is read again without a deadline.
 func TestBodyReader_SetsNoDeadlineForBufferedBody(t *testing.T) {
 	body := bytes.Repeat([]byte("x"), 1<<20)
 	withServer(t, func(w http.ResponseWriter, r *http.Request) {
@@ -146,7 +145,7 @@ func TestBodyReader_SetsNoDeadlineForBufferedBody(t *testing.T) {
 	})
 }
 
-// A long answer that nobody takes is given up; one that is taken slowly is whole.
+// A long response times out if it is never read, but completes if it is read slowly.
 func TestResponseBodyWriter_TimesOutOnlyWithoutProgress(t *testing.T) {
 	const size = 1 << 20
 	response := func(w http.ResponseWriter, _ *http.Request) {
@@ -175,7 +174,6 @@ func TestResponseBodyWriter_TimesOutOnlyWithoutProgress(t *testing.T) {
 	})
 }
 
-// What knows no deadlines is written to as it is.
 func TestResponseBodyWriter_PassesThroughWithoutDeadlineSupport(t *testing.T) {
 	w := httptest.NewRecorder()
 	require.Equal(t, http.ResponseWriter(w), ResponseBodyWriter(w, 10))

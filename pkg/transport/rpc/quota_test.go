@@ -27,8 +27,8 @@ func smallMachine() *quota.Ledger {
 	return quota.NewLedger(quota.LimitsFor(256<<20, 1024), access.CallerOf)
 }
 
-// withMembers is play between two members on small machines. The users ann and ben may write to the map 0 only. as returns
-// the context of a user's request.
+// withMembers is like withFixture, but connects two cluster members with the quotas of a small machine. The users ann
+// and ben may write only to map 0. as returns the request context for a user.
 func withMembers(t *testing.T, fn func(t *testing.T, f *fixture, as func(user string) context.Context)) {
 	member := access.Peer{Encrypted: true, Role: access.RoleMonitor, Name: "m1"}
 	users, only := new(access.Users), new(protocol.MapID)
@@ -80,7 +80,7 @@ func TestQuota_IsolatesUsersOnSharedConnection(t *testing.T) {
 func TestQuota_ChargesPollsAsWatches(t *testing.T) {
 	withFixture(t, func(t *testing.T, f *fixture) {
 		f.serveFeed()
-		for i := range 4 { // The caller may have three.
+		for i := range 4 { // the quota is three watches
 			w, err := f.Watch(t.Context(), &kv.WatchRequest{Key: "a", After: 2})
 			if i == 3 {
 				require.ErrorIs(t, err, ErrNoMemory)
@@ -113,7 +113,7 @@ func TestServer_AuthorizesBeforeReadingBody(t *testing.T) {
 	})
 }
 
-// readTxn returns a transaction of so many operations that are as small as possible.
+// readTxn returns a transaction of n minimal range operations.
 func readTxn(n int) *kv.Txn {
 	t := &kv.Txn{Then: make([]kv.Op, n)}
 	for i := range t.Then {
@@ -148,7 +148,7 @@ func TestQuota_AdmitsLargestCallsOnSmallMachine(t *testing.T) {
 		nested.Then[i] = kv.Op{Kind: kv.OpTxn, Txn: new(kv.Txn)}
 	}
 	withMembers(t, func(t *testing.T, f *fixture, as func(string) context.Context) {
-		f.options.Forward = true // Such a call takes the most.
+		f.options.Forward = true // forwarded calls use the most memory
 		response := func(ops, entries, size int) *kv.TxnResult {
 			res := &kv.TxnResult{Outcome: kv.Outcome{Ops: make([]kv.OpResult, ops)}}
 			for i := range entries {
@@ -176,7 +176,7 @@ func TestQuota_AdmitsLargestCallsOnSmallMachine(t *testing.T) {
 	})
 }
 
-// The account fills up at both ends while a write is executed.
+// The quota is exhausted at both ends while the write executes.
 func TestQuota_AlwaysAdmitsWriteResponse(t *testing.T) {
 	for _, size := range []int{1, 20_000, 200_000} {
 		withFixture(t, func(t *testing.T, f *fixture) {
@@ -216,7 +216,8 @@ func TestQuota_RejectsReadRetryably(t *testing.T) {
 	})
 }
 
-// Whatever makes the server answer, a client that does not read is no longer read from, and is then disconnected.
+// Whatever triggers the responses, the server stops reading from a client that does not read, and eventually
+// disconnects it.
 func TestServer_DisconnectsClientThatDoesNotRead(t *testing.T) {
 	text := encodedTxn(putTxn("k", "v"))
 	for name, next := range map[string]func(number uint64) []byte{

@@ -21,11 +21,11 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// receiver is a process that takes orders, and a client that reaches it without a network.
+// receiver executes admin requests. It is also a RoundTripper that reaches it without a network.
 type receiver struct {
 	clock    *Clock
 	executed []string
-	// left is how long the newest order taken may go on.
+	// left is the time that remained until the deadline of the last executed request.
 	left time.Duration
 }
 
@@ -51,16 +51,16 @@ func (r *receiver) RoundTrip(req *http.Request) (*http.Response, error) {
 	return w.Result(), nil
 }
 
-// prepare returns an order whose sender waits for the limit.
+// prepare returns an admin request whose sender times out after limit.
 func (r *receiver) prepare(t *testing.T, limit time.Duration) *http.Request {
 	ctx, cancel := context.WithTimeout(t.Context(), limit)
 	t.Cleanup(cancel)
 	adminReq := httptest.NewRequestWithContext(ctx, http.MethodPost, "http://m1:8080/v1/order", strings.NewReader("pause"))
 	require.NoError(t, SetDeadline(ctx, &http.Client{Transport: r}, adminReq))
-	return adminReq.WithContext(t.Context()) // the receiver sees nothing of the sender's context
+	return adminReq.WithContext(t.Context()) // the receiver does not see the sender's context
 }
 
-// deliver has the receiver read the order now.
+// deliver makes the receiver handle the request now.
 func (r *receiver) deliver(adminReq *http.Request) (problem.Code, string) {
 	w := httptest.NewRecorder()
 	r.ServeHTTP(w, adminReq)
@@ -96,7 +96,7 @@ func TestAdminRequest_ExecutesOnlyBeforeDeadline(t *testing.T) {
 	}
 }
 
-// A process that has started again cannot know how old the order is.
+// A restarted process cannot determine the age of the request.
 func TestAdminRequest_IsRejectedAfterRestart(t *testing.T) {
 	adminReq := newReceiver().prepare(t, time.Minute)
 	r := newReceiver()
@@ -132,8 +132,7 @@ func TestSetDeadline_RequiresReceiverClock(t *testing.T) {
 	require.Empty(t, adminReq.Header)
 }
 
-// A process that was stopped finds orders in its sockets, and the ends of their
-// connections behind them.
+// A process that resumes after being stopped may find admin requests in sockets that the sender has since closed.
 func TestAdminRequest_IsRejectedOnClosedConnection(t *testing.T) {
 	for _, closed := range []bool{false, true} {
 		r := newReceiver()
@@ -142,7 +141,7 @@ func TestAdminRequest_IsRejectedOnClosedConnection(t *testing.T) {
 			defer close(handled)
 			body, _ := io.ReadAll(req.Body)
 			req.Body = io.NopCloser(bytes.NewReader(body))
-			for closed && !senderHasClosed(req.Context()) { // its end is a packet of its own
+			for closed && !senderHasClosed(req.Context()) { // the FIN is a separate packet
 				time.Sleep(time.Millisecond)
 			}
 			r.ServeHTTP(w, req.WithContext(context.WithoutCancel(req.Context())))
@@ -176,8 +175,8 @@ func (c killableConn) Write(data []byte) (int, error) {
 	return c.Conn.Write(data)
 }
 
-// A process dies between two orders, and the sender still has a connection to it. The second order
-// never left, so another process gets all of it.
+// A process dies between two admin requests while the sender still has a connection to it. The second request was never
+// sent, so another process receives its complete body.
 func TestForward_RetriesUnsentRequestElsewhere(t *testing.T) {
 	var dead atomic.Bool
 	served := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { _, _ = io.Copy(w, r.Body) }))

@@ -10,7 +10,7 @@ import (
 	"understudy.example/pkg/protocol"
 )
 
-// The refusal of a node names the map. So a user could count through the ids, and learn all names.
+// A node's rejection contains the map name, so a user could otherwise enumerate IDs to discover all names.
 func TestServes_RequiresPermissionForMap(t *testing.T) {
 	withMembers(t, func(t *testing.T, f *fixture, as func(string) context.Context) {
 		f.server.services.Serves = func(context.Context, protocol.MapID, bool) error {

@@ -11,7 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// slowReader lets each read take a millisecond.
+// slowReader delays each read by a millisecond.
 type slowReader struct{ io.Reader }
 
 func (r slowReader) Read(p []byte) (int, error) {
@@ -19,7 +19,7 @@ func (r slowReader) Read(p []byte) (int, error) {
 	return r.Reader.Read(p)
 }
 
-// These bodies need more memory after they have got some. Their beginnings together fill the account.
+// These bodies need more memory after their initial charges, which together exhaust the quota.
 func TestReadJSON_GrowingBodiesDoNotDeadlock(t *testing.T) {
 	values := "[" + strings.Repeat(`"`+strings.Repeat("v", 47)+`",`, 2000) + "0]"
 	for name, length := range map[string]int64{"many values": int64(len(values)), "no length": -1} {

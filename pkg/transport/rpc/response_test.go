@@ -11,7 +11,7 @@ import (
 	"understudy.example/pkg/sys/quota"
 )
 
-// A watch is not charged for its keys, so long ones must not let its events overdraw the account.
+// A watch is not charged for its keys, so long keys must not let its events overdraw the account.
 func TestQuota_OnlySmallEventsOverdraw(t *testing.T) {
 	for size, want := range map[int]error{smallResponse / 2: nil, smallResponse: ErrNoMemory} {
 		withFixture(t, func(t *testing.T, f *fixture) {
