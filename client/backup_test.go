@@ -141,5 +141,5 @@ func TestBackupSave_RejectsTerminal(t *testing.T) {
 	require.Empty(t, f.requests())
 
 	_, message = backUpTo(os.DevNull)
-	require.Contains(t, message, "the fake has no GET", "another device is not refused")
+	require.Contains(t, message, "the fake has no GET", "other devices are accepted")
 }

@@ -104,11 +104,11 @@ func TestEvents_PrintTextAndJSON(t *testing.T) {
 
 func TestEvents_ResumeFromLastID(t *testing.T) {
 	f := newFakeMonitor(t)
-	asked := make(chan string, 10)
+	lastIDs := make(chan string, 10)
 	f.handlers["GET /v1/events"] = func(w http.ResponseWriter, r *http.Request) {
-		asked <- r.Header.Get(web.HeaderLastEventID)
+		lastIDs <- r.Header.Get(web.HeaderLastEventID)
 		_, _ = w.Write(f.primaryEvent(t)) // the duplicate is not printed
-		if len(asked) < 2 {
+		if len(lastIDs) < 2 {
 			_, _ = w.Write(event(t, "8", wire.EventHistory, promotedEvent))
 			return
 		}
@@ -123,8 +123,8 @@ func TestEvents_ResumeFromLastID(t *testing.T) {
 	require.Contains(t, lines[0], "primary is app1")
 	require.Contains(t, lines[1], "promoted: ")
 	require.Contains(t, lines[2], "restarted: ")
-	require.Empty(t, <-asked)
-	require.Equal(t, "8", <-asked)
+	require.Empty(t, <-lastIDs)
+	require.Equal(t, "8", <-lastIDs)
 }
 
 func TestEvents_ReportStreamFailures(t *testing.T) {
@@ -341,7 +341,7 @@ func TestSwitchover_ToServingPrimarySucceeds(t *testing.T) {
 	require.Equal(t, result{problem.ExitDone, "app1 is already the primary\n", ""}, f.run(t, "switchover", "--to", "app1"))
 	require.Equal(t, problem.ExitRejected, f.run(t, "switchover", "--to", "app2").code)
 	f.on("GET /v1/maps/default", wire.MapStatus{Name: "default", Primary: "app1"})
-	require.Equal(t, problem.ExitRejected, f.run(t, "switchover", "--to", "app1").code, "it does not serve")
+	require.Equal(t, problem.ExitRejected, f.run(t, "switchover", "--to", "app1").code, "app1 is not serving")
 }
 
 func TestStatus_SuggestsNoDestructiveCommand(t *testing.T) {

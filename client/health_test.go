@@ -74,8 +74,8 @@ func TestHealth_ReportsCodeAndSummary(t *testing.T) {
 		code     int
 		wantText string
 	}{
-		"well":                       {nil, nil, 0, "healthy: All 2 maps are served."},
-		"well at a node":             {nil, atApp3, 0, "healthy: "},
+		"healthy":                    {nil, nil, 0, "healthy: All 2 maps are served."},
+		"healthy, via a node":        {nil, atApp3, 0, "healthy: "},
 		"another node has a problem": {fullDisk, nil, 0, "\n- app3 has a full disk"},
 		"this node has a problem":    {fullDisk, atApp3, 1, "app3 is not ready: app3 has a full disk"},
 		"this node is not ready": {
@@ -98,22 +98,22 @@ func TestHealth_ReportsCodeAndSummary(t *testing.T) {
 			func(c *wire.Cluster) { c.Maps[1] = wire.MapStatus{Map: 1, Name: "orders", Hidden: true} },
 			nil, 1, "no failover is possible",
 		},
-		"a new monitor, at a node": {newMonitor, atApp3, 1, "a read succeeded, but the status reports: This monitor is new"},
-		"a new monitor, at itself": {newMonitor, noRead, 3, "unavailable: This monitor is new"},
-		"the registry is lost":     {noRegistry, nil, 1, "a read succeeded, but"},
-		"no node has joined":       {noRegistry, noRead, 3, "unavailable: No node has joined yet"},
-		"the primary is unheard":   {func(c *wire.Cluster) { c.Maps[0].Serving = false }, nil, 1, "a read succeeded, but"},
-		"one map is not served":    {func(c *wire.Cluster) { c.Maps[1].Serving = false }, nil, 3, "1 of 2 maps has no primary"},
-		"writes are refused":       {func(c *wire.Cluster) { c.Settings.MinReplicas = 3 }, nil, 3, "reject writes"},
-		"reads fail":               {nil, noRead, 3, "failed: no route"},
+		"new monitor, via a node":     {newMonitor, atApp3, 1, "a read succeeded, but the status reports: This monitor is new"},
+		"new monitor, directly":       {newMonitor, noRead, 3, "unavailable: This monitor is new"},
+		"the registry is lost":        {noRegistry, nil, 1, "a read succeeded, but"},
+		"no node has joined":          {noRegistry, noRead, 3, "unavailable: No node has joined yet"},
+		"the primary is unresponsive": {func(c *wire.Cluster) { c.Maps[0].Serving = false }, nil, 1, "a read succeeded, but"},
+		"one map is not served":       {func(c *wire.Cluster) { c.Maps[1].Serving = false }, nil, 3, "1 of 2 maps has no primary"},
+		"writes are rejected":         {func(c *wire.Cluster) { c.Settings.MinReplicas = 3 }, nil, 3, "reject writes"},
+		"reads fail":                  {nil, noRead, 3, "failed: no route"},
 
-		"the primary lacks the address": {addresses(unplugged, filtered), nil, 3, "unavailable: app1 cannot use the virtual IP"},
-		"the standby lacks the address": {addresses(held, unplugged), nil, 1, "app2 would take over without the virtual IP"},
-		"the standby does not say":      {addresses(held), nil, 1, "app2 would take over without the virtual IP"},
-		"the primary does not say":      {addresses(protocol.VIP{}, usable), nil, 1, "app1 does not have the virtual"},
-		"a filter hides the address":    {addresses(held, filtered), nil, 1, "it is not known whether clients reach the virtual"},
-		"a spare lacks the address":     {addresses(held, usable, unplugged), nil, 0, "\n- app3 cannot use the virtual IP"},
-		"this node lacks the address":   {addresses(held, usable, unplugged), atApp3, 1, "is not ready: app3 cannot use the virtual"},
+		"the primary cannot use the VIP": {addresses(unplugged, filtered), nil, 3, "unavailable: app1 cannot use the virtual IP"},
+		"the standby cannot use the VIP": {addresses(held, unplugged), nil, 1, "app2 would take over without the virtual IP"},
+		"the standby reports no VIP":     {addresses(held), nil, 1, "app2 would take over without the virtual IP"},
+		"the primary reports no VIP":     {addresses(protocol.VIP{}, usable), nil, 1, "app1 does not have the virtual"},
+		"the VIP is filtered":            {addresses(held, filtered), nil, 1, "it is not known whether clients reach the virtual"},
+		"a spare cannot use the VIP":     {addresses(held, usable, unplugged), nil, 0, "\n- app3 cannot use the virtual IP"},
+		"this node cannot use the VIP":   {addresses(held, usable, unplugged), atApp3, 1, "is not ready: app3 cannot use the virtual"},
 
 		"the primary's disk is full": {
 			func(c *wire.Cluster) { c.Nodes[0].Disk.Full = true }, nil, 3, "app1 cannot store writes",

@@ -107,17 +107,17 @@ func TestGetState_NeverPrintsStaleDataSilently(t *testing.T) {
 		catchesUp       time.Duration
 		shows, wantText string // shows is "" if the subcommand must fail
 	}{
-		"a standby catches up":  {"standby", 7, 6, 3 * time.Second, "7", "app1 has not reached revision 7; retrying"},
-		"a standby returns":     {"standby", 7, 0, 3 * time.Second, "7", "no standby is reachable; retrying"},
-		"a standby is ahead":    {"standby", 7, 8, never, "8", ""},
-		"a standby stays old":   {"standby", 7, 6, never, "", "every acknowledged write: app1 has not reached revision 7"},
-		"no standby":            {"standby", 7, 0, never, "", "every acknowledged write: no standby is reachable"},
-		"a standby, no primary": {"standby", 0, 6, never, "", "only the primary knows"},
-		"the primary":           {"primary", 7, 6, never, "7", ""},
-		"no primary":            {"primary", 0, 6, never, "", "there is probably no primary"},
-		"a node in sync":        {"app1", 7, 7, never, "7", ""},
-		"a node behind":         {"app1", 7, 6, never, "6", "app1 is behind: it is at revision 6, and the primary at 7"},
-		"a node, no primary":    {"app1", 0, 6, never, "6", "app1 may be behind"},
+		"a standby catches up":   {"standby", 7, 6, 3 * time.Second, "7", "app1 has not reached revision 7; retrying"},
+		"a standby returns":      {"standby", 7, 0, 3 * time.Second, "7", "no standby is reachable; retrying"},
+		"a standby is ahead":     {"standby", 7, 8, never, "8", ""},
+		"a standby stays behind": {"standby", 7, 6, never, "", "every acknowledged write: app1 has not reached revision 7"},
+		"no standby":             {"standby", 7, 0, never, "", "every acknowledged write: no standby is reachable"},
+		"a standby, no primary":  {"standby", 0, 6, never, "", "only the primary knows"},
+		"the primary":            {"primary", 7, 6, never, "7", ""},
+		"no primary":             {"primary", 0, 6, never, "", "there is probably no primary"},
+		"a node in sync":         {"app1", 7, 7, never, "7", ""},
+		"a node behind":          {"app1", 7, 6, never, "6", "app1 is behind: it is at revision 6, and the primary at 7"},
+		"a node, no primary":     {"app1", 0, 6, never, "6", "app1 may be behind"},
 	} {
 		for _, mapName := range []string{"", "orders"} {
 			t.Run(name+"/"+mapName, func(t *testing.T) {

@@ -185,7 +185,7 @@ func TestUIProxy_ServesUIUnderToken(t *testing.T) {
 		require.NotEmpty(t, links)
 		for _, link := range append(links, []string{1: ""}, []string{1: "page/view"}) {
 			res, _ := f.send("GET " + link[1])
-			require.Equal(t, http.StatusOK, res.StatusCode, "the page must use relative URLs: %s", link[1])
+			require.Equal(t, http.StatusOK, res.StatusCode, "the web UI must use relative URLs: %s", link[1])
 			require.Equal(t, []string{"no-referrer"}, res.Header["Referrer-Policy"])
 			require.Equal(t, []string{"same-origin"}, res.Header["Cross-Origin-Resource-Policy"])
 			require.Contains(t, res.Header.Get("Content-Security-Policy"), "frame-ancestors 'none'")
@@ -255,14 +255,14 @@ func TestUIProxy_FiltersHeaders(t *testing.T) {
 
 func TestUIProxy_FailsOverToOtherProcesses(t *testing.T) {
 	for name, fail := range map[string]func(*memnet.Net, string){
-		"crash": (*memnet.Net).Crash, "power cut": (*memnet.Net).PowerOff, "freeze": (*memnet.Net).Freeze,
+		"crash": (*memnet.Net).Crash, "power loss": (*memnet.Net).PowerOff, "freeze": (*memnet.Net).Freeze,
 	} {
 		t.Run(name, func(t *testing.T) {
 			withUIProxy(t, func(t *testing.T, f *proxyFixture) {
 				fail(f.net, "m1")
 				require.Equal(t, "m2", f.source())
 				fail(f.net, "m2")
-				require.Equal(t, "app1", f.body("PUT v1/maps/m/kv/k v"), "a write that was not sent goes on too")
+				require.Equal(t, "app1", f.body("PUT v1/maps/m/kv/k v"), "an unsent write also fails over")
 				require.Equal(t, "app1", f.source())
 				fail(f.net, "app1")
 				require.Contains(t, f.body("GET page/data"), "no monitor or node is serving the web UI")
@@ -289,7 +289,7 @@ func TestUIProxy_AvoidsStaleViewsAndOtherClusters(t *testing.T) {
 		f.change("app1", noLeader)
 		for range 3 {
 			time.Sleep(time.Second)
-			require.Equal(t, "app1", f.source(), "among equals the source stays")
+			require.Equal(t, "app1", f.source(), "ties keep the current source")
 		}
 	})
 }

@@ -19,7 +19,7 @@ func TestUser_AddsRemovesAndLists(t *testing.T) {
 	f.on("GET /v1/users", wire.Users{Users: []wire.UserStatus{{UserRequest: wire.UserRequest{Name: "ann", Can: protocol.MayWrite, Map: "orders"}, Passwords: 1}}})
 	got := f.run(t, "user", "add", "ann", "--can", "write", "--map", "orders")
 	require.Zero(t, got.code, got.errors)
-	require.Equal(t, "ann.secret\n", got.out, "it can be written to a file")
+	require.Equal(t, "ann.secret\n", got.out, "stdout contains only the password")
 	got = f.run(t, "user", "remove", "ann")
 	require.Empty(t, got.out)
 	require.Contains(t, got.errors, "app2 did not confirm the change")

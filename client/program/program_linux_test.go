@@ -113,7 +113,7 @@ func TestRun_KillsContinuouslyForkingProcesses(t *testing.T) {
 	s.KillAt(time.Now().Add(50 * time.Millisecond))
 	require.Equal(t, 128+9, <-s.Done())
 	_, err := s.out.ReadByte()
-	require.ErrorIs(t, err, io.EOF, "no process has the pipe any more")
+	require.ErrorIs(t, err, io.EOF, "no process holds the pipe open")
 }
 
 // On SIGABRT the Go runtime exits with a status code, as it does when it runs out of memory or threads.

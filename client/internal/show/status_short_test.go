@@ -84,16 +84,16 @@ func TestShortStatus_FitsTenLines(t *testing.T) {
 
 func TestShortStatus_FallsBackToTablesIfUnusual(t *testing.T) {
 	for name, change := range map[string]func(*wire.Cluster){
-		"no leader":     func(c *wire.Cluster) { c.Leader = "" },
-		"two maps":      func(c *wire.Cluster) { c.Maps = append(c.Maps, c.Maps[0]) },
-		"two versions":  func(c *wire.Cluster) { c.Nodes[1].Program.Release = "0.2.1" },
-		"an upgrade":    func(c *wire.Cluster) { c.FeatureLevel, c.LevelDelayMS = 0, 1000 },
-		"a new secret":  func(c *wire.Cluster) { c.Nodes[1].Encryption = &wire.Encryption{Lines: []string{"a1", "b2"}} },
-		"plain clients": func(c *wire.Cluster) { c.Nodes[1].Encryption.Plain = []string{"10.0.0.7"} },
-		"spread reads":  func(c *wire.Cluster) { c.Settings.Reads = protocol.ReadsSpread },
-		"a chain":       func(c *wire.Cluster) { c.Nodes[1].Maps[0].Upstream = "app3" },
-		"a follower":    func(c *wire.Cluster) { c.Nodes[1].Async = true },
-		"catching up":   func(c *wire.Cluster) { c.Nodes[1].Maps[0].State = protocol.StateCatchingUp },
+		"no leader":         func(c *wire.Cluster) { c.Leader = "" },
+		"two maps":          func(c *wire.Cluster) { c.Maps = append(c.Maps, c.Maps[0]) },
+		"two versions":      func(c *wire.Cluster) { c.Nodes[1].Program.Release = "0.2.1" },
+		"an upgrade":        func(c *wire.Cluster) { c.FeatureLevel, c.LevelDelayMS = 0, 1000 },
+		"a new secret":      func(c *wire.Cluster) { c.Nodes[1].Encryption = &wire.Encryption{Lines: []string{"a1", "b2"}} },
+		"plaintext clients": func(c *wire.Cluster) { c.Nodes[1].Encryption.Plain = []string{"10.0.0.7"} },
+		"spread reads":      func(c *wire.Cluster) { c.Settings.Reads = protocol.ReadsSpread },
+		"a chain":           func(c *wire.Cluster) { c.Nodes[1].Maps[0].Upstream = "app3" },
+		"an async standby":  func(c *wire.Cluster) { c.Nodes[1].Async = true },
+		"catching up":       func(c *wire.Cluster) { c.Nodes[1].Maps[0].State = protocol.StateCatchingUp },
 	} {
 		c := healthyCluster("app", 1)
 		change(&c)

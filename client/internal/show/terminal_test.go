@@ -43,7 +43,7 @@ func TestTerminal_WrapsOnlyTerminals(t *testing.T) {
 	require.Equal(t, &b, Terminal(&b))
 
 	if runtime.GOOS != "linux" {
-		t.Skip("elsewhere /dev/ptmx alone may not be a terminal")
+		t.Skip("/dev/ptmx may not be a terminal outside Linux")
 	}
 	tty, err := os.OpenFile("/dev/ptmx", os.O_RDWR|syscall.O_NOCTTY, 0)
 	if err != nil {

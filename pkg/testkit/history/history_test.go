@@ -36,7 +36,7 @@ func parseHistory(t *testing.T, begin string, lines ...string) *History {
 		case "withdrawn":
 			calls[who].NotApplied()
 		default:
-			t.Fatalf("%q says nothing", line)
+			t.Fatalf("unknown event in %q", line)
 		}
 	}
 	return h
@@ -48,35 +48,35 @@ func TestCheck_ClassifiesHistories(t *testing.T) {
 		lines     []string
 		violation string // expected substring; "" if linearizable
 	}{
-		"nothing":                      {},
-		"a write, read":                {lines: []string{"a writes 1", "a done", "b reads", "b sees 1"}},
-		"the first value":              {begin: "0", lines: []string{"b reads", "b sees 0"}},
-		"another first value":          {begin: "0", lines: []string{"b reads", "b sees"}, violation: "read nothing [1-2]"},
-		"a stale read":                 {lines: []string{"a writes 1", "a done", "a writes 2", "a done", "b reads", "b sees 1"}, violation: "after write 1 [1-2], write 2 [3-4], cannot linearize read 1 [5-6]"},
-		"a lost write":                 {lines: []string{"a writes 1", "a done", "b reads", "b sees"}, violation: "cannot linearize"},
-		"a read of what nobody wrote":  {lines: []string{"b reads", "b sees 7"}, violation: "read 7"},
-		"a read beside a write, old":   {lines: []string{"a writes 1", "b reads", "b sees", "a done"}},
-		"a read beside a write, new":   {lines: []string{"a writes 1", "b reads", "b sees 1", "a done"}},
-		"new and then old":             {lines: []string{"a writes 1", "b reads", "b sees 1", "c reads", "c sees", "a done"}, violation: "cannot linearize"},
-		"unknown, and never":           {lines: []string{"a writes 1", "b reads", "b sees", "c reads", "c sees"}},
-		"unknown, and later":           {lines: []string{"a writes 1", "b reads", "b sees", "c reads", "c sees 1"}},
-		"unknown, seen and gone":       {lines: []string{"a writes 1", "b reads", "b sees 1", "c reads", "c sees"}, violation: "cannot linearize"},
-		"unknown, and above a later":   {lines: []string{"a writes 1", "b writes 2", "b done", "c reads", "c sees 1"}},
-		"unknown, back from the dead":  {lines: []string{"a writes 1", "b reads", "b sees 1", "b writes 2", "b done", "c reads", "c sees 1"}, violation: "read 1"},
-		"seen before it was asked for": {lines: []string{"b reads", "b sees 1", "a writes 1"}, violation: "read 1"},
-		"withdrawn, and seen":          {lines: []string{"a writes 1", "a withdrawn", "b reads", "b sees 1"}, violation: "read 1"},
-		"withdrawn":                    {lines: []string{"a writes 1", "a withdrawn", "b reads", "b sees"}},
-		"a swap":                       {lines: []string{"a swaps . 1", "a done", "a swaps 1 2", "a done", "b reads", "b sees 2"}},
-		"a swap of what is not there":  {lines: []string{"a swaps 3 1", "a done"}, violation: "swap 3 for 1"},
-		"a swap refused for nothing":   {lines: []string{"a swaps . 1", "a failed"}, violation: "swap nothing for 1, failed"},
-		"a swap refused":               {lines: []string{"a swaps 3 1", "a failed", "b reads", "b sees"}},
-		"a swap done twice":            {lines: []string{"a writes 1", "a done", "b swaps 1 2", "b done", "c swaps 1 3", "c done"}, violation: "swap 1 for"},
-		"an unknown swap, sent again":  {lines: []string{"a swaps . 1", "b swaps . 1", "b failed", "c reads", "c sees 1"}},
-		"unknown, and in the way":      {begin: "0", lines: []string{"a writes 1", "b swaps 0 2", "b failed"}},
-		"nothing in the way":           {begin: "0", lines: []string{"b swaps 0 2", "b failed", "a writes 1"}, violation: "swap 0 for 2, failed"},
-		"unknown swaps, one after one": {lines: []string{"a swaps . 1", "b swaps 1 2", "b done", "c reads", "c sees 2"}},
-		"swaps of unknown outcome":     {lines: []string{"a swaps . 1", "b swaps . 1", "c reads", "c sees", "d reads", "d sees 1", "e reads", "e sees"}, violation: "cannot linearize"},
-		"a read that never returns":    {lines: []string{"a writes 1", "a done", "b reads"}},
+		"empty":                                {},
+		"read after write":                     {lines: []string{"a writes 1", "a done", "b reads", "b sees 1"}},
+		"initial value":                        {begin: "0", lines: []string{"b reads", "b sees 0"}},
+		"initial value not seen":               {begin: "0", lines: []string{"b reads", "b sees"}, violation: "read nothing [1-2]"},
+		"a stale read":                         {lines: []string{"a writes 1", "a done", "a writes 2", "a done", "b reads", "b sees 1"}, violation: "after write 1 [1-2], write 2 [3-4], cannot linearize read 1 [5-6]"},
+		"a lost write":                         {lines: []string{"a writes 1", "a done", "b reads", "b sees"}, violation: "cannot linearize"},
+		"read of an unwritten value":           {lines: []string{"b reads", "b sees 7"}, violation: "read 7"},
+		"concurrent read sees the old value":   {lines: []string{"a writes 1", "b reads", "b sees", "a done"}},
+		"concurrent read sees the new value":   {lines: []string{"a writes 1", "b reads", "b sees 1", "a done"}},
+		"new and then old":                     {lines: []string{"a writes 1", "b reads", "b sees 1", "c reads", "c sees", "a done"}, violation: "cannot linearize"},
+		"unknown write never applied":          {lines: []string{"a writes 1", "b reads", "b sees", "c reads", "c sees"}},
+		"unknown write applied later":          {lines: []string{"a writes 1", "b reads", "b sees", "c reads", "c sees 1"}},
+		"unknown write seen, then lost":        {lines: []string{"a writes 1", "b reads", "b sees 1", "c reads", "c sees"}, violation: "cannot linearize"},
+		"unknown write overwrites a later one": {lines: []string{"a writes 1", "b writes 2", "b done", "c reads", "c sees 1"}},
+		"unknown write applied twice":          {lines: []string{"a writes 1", "b reads", "b sees 1", "b writes 2", "b done", "c reads", "c sees 1"}, violation: "read 1"},
+		"write seen before its invocation":     {lines: []string{"b reads", "b sees 1", "a writes 1"}, violation: "read 1"},
+		"unapplied write seen":                 {lines: []string{"a writes 1", "a withdrawn", "b reads", "b sees 1"}, violation: "read 1"},
+		"withdrawn":                            {lines: []string{"a writes 1", "a withdrawn", "b reads", "b sees"}},
+		"a swap":                               {lines: []string{"a swaps . 1", "a done", "a swaps 1 2", "a done", "b reads", "b sees 2"}},
+		"swap succeeds on a mismatch":          {lines: []string{"a swaps 3 1", "a done"}, violation: "swap 3 for 1"},
+		"swap fails on a match":                {lines: []string{"a swaps . 1", "a failed"}, violation: "swap nothing for 1, failed"},
+		"swap fails on a mismatch":             {lines: []string{"a swaps 3 1", "a failed", "b reads", "b sees"}},
+		"swap applied twice":                   {lines: []string{"a writes 1", "a done", "b swaps 1 2", "b done", "c swaps 1 3", "c done"}, violation: "swap 1 for"},
+		"unknown swap retried":                 {lines: []string{"a swaps . 1", "b swaps . 1", "b failed", "c reads", "c sees 1"}},
+		"unknown write explains a failed swap": {begin: "0", lines: []string{"a writes 1", "b swaps 0 2", "b failed"}},
+		"unexplained failed swap":              {begin: "0", lines: []string{"b swaps 0 2", "b failed", "a writes 1"}, violation: "swap 0 for 2, failed"},
+		"swap after an unknown swap":           {lines: []string{"a swaps . 1", "b swaps 1 2", "b done", "c reads", "c sees 2"}},
+		"swaps of unknown outcome":             {lines: []string{"a swaps . 1", "b swaps . 1", "c reads", "c sees", "d reads", "d sees 1", "e reads", "e sees"}, violation: "cannot linearize"},
+		"a read that never returns":            {lines: []string{"a writes 1", "a done", "b reads"}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			v := parseHistory(t, test.begin, test.lines...).Check(0)

@@ -77,7 +77,7 @@ func TestPowerLoss_MayUndoUnsyncedRename(t *testing.T) {
 	killed := m.Kill()
 	got, err := disk.ReadFile(killed, "read", "/a")
 	require.NoError(t, err)
-	require.Equal(t, "second", string(got), "a process that dies loses nothing that it wrote")
+	require.Equal(t, "second", string(got), "a process crash loses no writes")
 	require.Equal(t, map[string]bool{"first": true, "second": true}, contentsAfterPowerLoss(killed, "/a"))
 }
 
@@ -149,8 +149,8 @@ func TestCopyOnWrite_NeedsSpaceForOverwrites(t *testing.T) {
 	require.NoError(t, err)
 	require.EqualValues(t, 8<<10, m.Used(), "the old bytes are free again")
 	n, err := f.WriteAt([]byte("x"+string(make([]byte, 2<<10))), 0)
-	require.True(t, disk.IsFull(err), "it needs room for the new ones")
-	require.Equal(t, 1<<10, n, "what there is room for is written")
+	require.True(t, disk.IsFull(err), "an overwrite needs free space")
+	require.Equal(t, 1<<10, n, "the write is partial")
 
 	require.NoError(t, f.Truncate(5<<10))
 	require.EqualValues(t, 5<<10, m.Used())
@@ -228,6 +228,6 @@ func TestCopy_IsIndependent(t *testing.T) {
 	require.NoError(t, disk.WriteFile(c, "write", "/d/g", []byte("more")))
 	_, err = c.Lock("lock", "/d/lock")
 	require.NoError(t, err, "another process uses the copy")
-	require.Equal(t, map[string]bool{"old": true}, contentsAfterPowerLoss(c, "/d/f"), "it is on the disk")
+	require.Equal(t, map[string]bool{"old": true}, contentsAfterPowerLoss(c, "/d/f"), "the copy is durable")
 	require.Equal(t, map[string]bool{"missing": true}, contentsAfterPowerLoss(m, "/d/g"))
 }

@@ -144,7 +144,7 @@ func TestConn_HonorsDeadlines(t *testing.T) {
 		require.True(t, ok && nerr.Timeout())
 
 		mustWrite(t, b, "x")
-		require.ErrorIs(t, read(a), os.ErrDeadlineExceeded, "a deadline comes before data")
+		require.ErrorIs(t, read(a), os.ErrDeadlineExceeded, "an expired deadline takes precedence over data")
 		require.NoError(t, a.SetDeadline(time.Time{}))
 		require.NoError(t, read(a))
 
@@ -152,7 +152,7 @@ func TestConn_HonorsDeadlines(t *testing.T) {
 		go func() { done <- read(a) }()
 		synctest.Wait()
 		require.NoError(t, a.SetReadDeadline(time.Now()))
-		require.ErrorIs(t, <-done, os.ErrDeadlineExceeded, "a deadline ends the read under way")
+		require.ErrorIs(t, <-done, os.ErrDeadlineExceeded, "a deadline interrupts a pending read")
 	})
 }
 
@@ -235,9 +235,9 @@ func TestDial_ReturnsOpErrors(t *testing.T) {
 		network, address string
 		want             error
 	}{
-		"nobody listens":  {"tcp", "b:2", syscall.ECONNREFUSED},
+		"no listener":     {"tcp", "b:2", syscall.ECONNREFUSED},
 		"no such host":    {"tcp", "zz:1", syscall.ECONNREFUSED},
-		"another network": {"udp", "b:1", net.UnknownNetworkError("udp")},
+		"unknown network": {"udp", "b:1", net.UnknownNetworkError("udp")},
 	} {
 		t.Run(name, func(t *testing.T) {
 			withNet(t, func(t *testing.T, n *Net) {

@@ -138,7 +138,7 @@ func TestFreeze_BlocksCallsUntilUnfrozen(t *testing.T) {
 		n.Freeze("b")
 
 		late, err := n.Host("a").Dial(t.Context(), "tcp", "b:2")
-		require.NoError(t, err, "the kernel takes connections for a stopped process")
+		require.NoError(t, err, "the kernel accepts connections for a stopped process")
 		mustWrite(t, late, "hello")
 		accepted := make(chan net.Conn, 1)
 		go func() { c, _ := ln.Accept(); accepted <- c }()
@@ -149,7 +149,7 @@ func TestFreeze_BlocksCallsUntilUnfrozen(t *testing.T) {
 		dialled := make(chan error, 1)
 		go func() { _, err := n.Host("b").Dial(t.Context(), "tcp", "b:2"); dialled <- err }()
 		require.NoError(t, a.SetReadDeadline(time.Now().Add(time.Hour)))
-		require.Error(t, read(a), "a stopped process answers nothing")
+		require.Error(t, read(a), "a stopped process does not respond")
 		require.NoError(t, a.SetReadDeadline(time.Time{}))
 		require.Empty(t, accepted)
 		require.Empty(t, got)
@@ -209,7 +209,7 @@ func TestPowerOff_DropsTrafficSilently(t *testing.T) {
 		mustRead(t, a, "arrives")
 		mustWrite(t, a, "to nobody")
 		require.NoError(t, a.SetReadDeadline(time.Now().Add(time.Hour)))
-		require.NotErrorIs(t, read(a), syscall.ECONNRESET, "a machine without power says nothing")
+		require.NotErrorIs(t, read(a), syscall.ECONNRESET, "a powered-off machine sends no reset")
 		require.NoError(t, a.SetReadDeadline(time.Time{}))
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
@@ -222,7 +222,7 @@ func TestPowerOff_DropsTrafficSilently(t *testing.T) {
 		_, err = n.Host("b").Listen(t.Context(), "b:1")
 		require.NoError(t, err)
 		require.NoError(t, <-dialled)
-		require.ErrorIs(t, read(a), syscall.ECONNRESET, "the next process knows no such connection")
+		require.ErrorIs(t, read(a), syscall.ECONNRESET, "the restarted host resets the unknown connection")
 	})
 }
 

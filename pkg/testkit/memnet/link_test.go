@@ -30,7 +30,7 @@ func TestLink_DelaysInOrder(t *testing.T) {
 		start = time.Now()
 		_, err := n.Host("a").Dial(t.Context(), "tcp", "b:9")
 		require.ErrorIs(t, err, syscall.ECONNREFUSED)
-		require.Equal(t, 40*time.Millisecond, time.Since(start), "so does a refusal")
+		require.Equal(t, 40*time.Millisecond, time.Since(start), "a refused dial takes a round trip")
 
 		// With a faster link, later bytes must not overtake earlier ones.
 		mustWrite(t, a, "1")
@@ -62,7 +62,7 @@ func TestLink_BoundsJitterAndLoss(t *testing.T) {
 		}
 	}
 	require.InDelta(t, 3000, lost, 200)
-	require.Equal(t, retransmitTimeout*(1<<maxLosses-1), Link{Loss: 1}.transitTime(rng), "even a link that loses all is bounded")
+	require.Equal(t, retransmitTimeout*(1<<maxLosses-1), Link{Loss: 1}.transitTime(rng), "the delay is bounded even at 100% loss")
 }
 
 func TestLink_LimitsRate(t *testing.T) {
@@ -92,7 +92,7 @@ func TestCut_BuffersUntilHealed(t *testing.T) {
 		require.NoError(t, a.Close())
 
 		require.NoError(t, b.SetReadDeadline(time.Now().Add(time.Hour)))
-		require.ErrorIs(t, read(b), os.ErrDeadlineExceeded, "not even the end comes through")
+		require.ErrorIs(t, read(b), os.ErrDeadlineExceeded, "EOF does not cross the partition")
 		mustWrite(t, b, "the other way is open")
 
 		require.NoError(t, b.SetReadDeadline(time.Time{}))
@@ -129,7 +129,7 @@ func TestDial_BlocksWhileEitherDirectionIsCut(t *testing.T) {
 					ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 					_, err = n.Host("a").Dial(ctx, "tcp", address)
 					cancel()
-					require.ErrorIs(t, err, context.DeadlineExceeded, "neither an answer nor a refusal")
+					require.ErrorIs(t, err, context.DeadlineExceeded, "the dial is neither accepted nor refused")
 				}
 				dialled := make(chan error, 1)
 				go func() { _, err := n.Host("a").Dial(t.Context(), "tcp", "b:1"); dialled <- err }()
@@ -168,6 +168,6 @@ func TestClose_ReachesWriterAfterLinkDelay(t *testing.T) {
 		start := time.Now()
 		require.NoError(t, b.Close())
 		require.ErrorIs(t, <-blocked, syscall.EPIPE)
-		require.Equal(t, time.Second, time.Since(start), "a writer learns of it when the word has come")
+		require.Equal(t, time.Second, time.Since(start), "the writer fails when the close arrives")
 	})
 }

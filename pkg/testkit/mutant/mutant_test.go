@@ -63,11 +63,11 @@ func TestTry_FailsOnInconclusiveTrial(t *testing.T) {
 		trial    Trial
 		wantText string
 	}{
-		"it cannot be built":      {Edit{subject, "return b", "return c"}, Trial{}, "undefined: c"},
-		"its tests do not end":    {Edit{subject, "return b", "for {\n\t}"}, Trial{Limit: time.Second}, "tests timed out after 1s"},
-		"the place is not there":  {Edit{subject, "return c", "return d"}, Trial{}, "found 0 times"},
-		"the place is there more": {Edit{subject, "\treturn", "\treturn 1 +"}, Trial{}, "found 2 times"},
-		"the file is not there":   {Edit{"testdata/nothing.go", "a", "b"}, Trial{}, "no such file"},
+		"build failure":   {Edit{subject, "return b", "return c"}, Trial{}, "undefined: c"},
+		"test timeout":    {Edit{subject, "return b", "for {\n\t}"}, Trial{Limit: time.Second}, "tests timed out after 1s"},
+		"no match":        {Edit{subject, "return c", "return d"}, Trial{}, "found 0 times"},
+		"ambiguous match": {Edit{subject, "\treturn", "\treturn 1 +"}, Trial{}, "found 2 times"},
+		"missing file":    {Edit{"testdata/nothing.go", "a", "b"}, Trial{}, "no such file"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			r, err := try(t, Mutant{"a rule", []Edit{test.edit}}, test.trial)

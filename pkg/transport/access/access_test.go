@@ -48,9 +48,9 @@ func TestGuard_DetectsCrossOriginByEitherHeader(t *testing.T) {
 		r.Header.Set(header[0], header[1])
 		require.ErrorContains(t, g.Check(r), "cross-origin request", header)
 		r.Method = "GET"
-		require.NoError(t, g.Check(r), "the browser keeps the answer from the page")
+		require.NoError(t, g.Check(r), "the browser hides the response from the page")
 		r.Header.Set("Upgrade", "websocket")
-		require.Error(t, g.Check(r), "the page would get the answers of a WebSocket")
+		require.Error(t, g.Check(r), "a page can read cross-origin WebSocket messages")
 	}
 }
 
@@ -92,5 +92,5 @@ func TestTransport_SetsMemberHost(t *testing.T) {
 	require.NoError(t, err)
 	defer res.Body.Close()
 	require.Equal(t, MemberHost, res.Header.Get("Host-Was"))
-	require.NotEqual(t, MemberHost, r.Host, "the request is the caller's")
+	require.NotEqual(t, MemberHost, r.Host, "the caller's request is not modified")
 }

@@ -29,7 +29,7 @@ func TestClient_PrefersLocalReplica(t *testing.T) {
 	withFixture(t, atNode("a"), func(t *testing.T, f *fixture) {
 		node, err := f.get()
 		require.NoError(t, err)
-		require.Equal(t, "a", node, "a replica may answer although no primary is known")
+		require.Equal(t, "a", node, "the local replica serves reads without a known primary")
 
 		// As a standby, the local replica serves only reads.
 		f.setPrimary("b")
@@ -69,16 +69,16 @@ func TestClient_PrefersLocalReplica(t *testing.T) {
 		f.setBehavior("a", sequence(failsWith(problem.NotPrimary), responds))
 		_, err = f.get()
 		require.NoError(t, err)
-		require.Len(t, f.requests("a"), before+2, "it is asked once at a time")
+		require.Len(t, f.requests("a"), before+2, "each attempt calls the replica once")
 
 		// The local replica enforces the timeout itself, and the client does not cut it short.
 		f.setBehavior("a", func(context.Context, func() error) error {
 			time.Sleep(DefaultRequestTimeout + time.Second)
-			return problem.Errorf(problem.OutcomeUnknown, "so it is")
+			return problem.Errorf(problem.OutcomeUnknown, "injected error")
 		})
 		start := time.Now()
 		_, err = f.put("x")
-		requireProblem(t, err, problem.OutcomeUnknown, "so it is")
+		requireProblem(t, err, problem.OutcomeUnknown, "injected error")
 		require.Equal(t, DefaultRequestTimeout+time.Second, time.Since(start))
 	})
 }
@@ -125,14 +125,14 @@ func TestWatch_FallsBackFromLocalReplica(t *testing.T) {
 		require.Equal(t, []string{"a", "b"}, order)
 		w.Close()
 		s.nodes["a"].watch = func(context.Context, *kv.WatchRequest) (kv.Watcher, error) {
-			return nil, problem.Errorf(problem.Compacted, "so it is")
+			return nil, problem.Errorf(problem.Compacted, "injected error")
 		}
 		w, err = s.Watch(t.Context(), &kv.WatchRequest{End: kv.NoEnd, After: 1})
 		require.NoError(t, err, "the primary still has the changes")
 		w.Close()
 		s.nodes["b"].watch = s.nodes["a"].watch
 		_, err = s.Watch(t.Context(), &kv.WatchRequest{End: kv.NoEnd, After: 1})
-		requireProblem(t, err, problem.Compacted, "so it is")
+		requireProblem(t, err, problem.Compacted, "injected error")
 	})
 }
 
@@ -172,7 +172,7 @@ func TestWatch_ResumesOnPrimaryAfterLocalCompaction(t *testing.T) {
 
 		f.setPrimary("a")
 		_, err = w.Next(t.Context(), time.Minute)
-		requireProblem(t, err, problem.Compacted, "so it is")
+		requireProblem(t, err, problem.Compacted, "injected error")
 	})
 }
 
@@ -181,7 +181,7 @@ type compactedWatcher struct{ brokenWatcher }
 
 // Next implements [kv.Watcher].
 func (compactedWatcher) Next(context.Context, time.Duration) (kv.Event, error) {
-	return kv.Event{}, problem.Errorf(problem.Compacted, "so it is")
+	return kv.Event{}, problem.Errorf(problem.Compacted, "injected error")
 }
 
 // oneEventWatcher is a feed that fails after one event.

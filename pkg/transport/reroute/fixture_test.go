@@ -251,7 +251,7 @@ func respondsAfter(d time.Duration) behavior {
 }
 
 func failsWith(code problem.Code) behavior {
-	return func(context.Context, func() error) error { return problem.Errorf(code, "so it is") }
+	return func(context.Context, func() error) error { return problem.Errorf(code, "injected error") }
 }
 
 // sequence uses each behavior once, in order, and then repeats the last.

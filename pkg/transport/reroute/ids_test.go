@@ -27,12 +27,12 @@ func TestIDs_MatchModel(t *testing.T) {
 		var open []held
 		unanswered := map[kv.SessionID]map[uint64]bool{}
 		retired := map[kv.SessionID]bool{}
-		given := map[string]bool{}
+		issued := map[string]bool{}
 		take := func(tk *ticket) {
 			id := tk.id()
-			require.False(t, given[id.AsKey()], "an id is given once")
-			require.False(t, retired[id.Session], "nothing is added to a session that was left")
-			given[id.AsKey()] = true
+			require.False(t, issued[id.AsKey()], "IDs are unique")
+			require.False(t, retired[id.Session], "a retired session issues no IDs")
+			issued[id.AsKey()] = true
 			if unanswered[id.Session] == nil {
 				unanswered[id.Session] = map[uint64]bool{}
 			}
@@ -84,20 +84,20 @@ func TestIDs_StartSessionsAtRecentPosition(t *testing.T) {
 		require.Zero(t, first.id().StartSeq, "nothing was seen yet")
 		s.notePosition(100)
 		second := s.newTicket("")
-		require.Zero(t, second.id().StartSeq, "the birth of a session does not change")
+		require.Zero(t, second.id().StartSeq, "a session's StartSeq is immutable")
 		third := second.reissue()
 		require.Equal(t, protocol.Seq(100), third.id().StartSeq)
 		require.Equal(t, uint64(1), third.id().Serial)
 		s.notePosition(40)
-		require.Equal(t, third.id().Session, first.reissue().id().Session, "the session that was left is renewed once")
-		require.Equal(t, protocol.Seq(40), third.reissue().id().StartSeq, "positions may go back")
+		require.Equal(t, third.id().Session, first.reissue().id().Session, "a retired session is replaced only once")
+		require.Equal(t, protocol.Seq(40), third.reissue().id().StartSeq, "positions may decrease")
 
 		time.Sleep(staleAfter)
 		last := s.newTicket("").id()
 		require.Equal(t, protocol.Seq(40), last.StartSeq)
 		time.Sleep(time.Nanosecond)
 		old := s.newTicket("").id()
-		require.Zero(t, old.StartSeq, "a position that is old is not used")
+		require.Zero(t, old.StartSeq, "a stale position is not used")
 		require.NotEqual(t, last.Session, old.Session)
 		require.Equal(t, old.Session, s.newTicket("").id().Session)
 	})
@@ -134,7 +134,7 @@ func TestIDs_BoundSessionSpan(t *testing.T) {
 		tk.finish()
 	}
 	require.Equal(t, maxSpan-1, sessions[stuck.id().Session])
-	require.Len(t, sessions, 2, "in the second session all are answered")
+	require.Len(t, sessions, 2, "the second session has no stuck request")
 	require.Equal(t, uint64(1), stuck.id().Lowest)
 }
 
@@ -167,7 +167,7 @@ func TestIDs_AreUniqueUnderConcurrency(t *testing.T) {
 		})
 	}
 	all.Wait()
-	require.Len(t, keys, 16*200, "an id is given once")
+	require.Len(t, keys, 16*200, "IDs are unique")
 }
 
 func BenchmarkTicket(b *testing.B) {
@@ -195,25 +195,25 @@ func TestIDs_IsolateSessionsByUser(t *testing.T) {
 // Each round has more writes in flight than fit in one session.
 func TestIDs_AcknowledgeFullSessionLater(t *testing.T) {
 	s := newIDSource()
-	kept := map[kv.SessionID]uint64{} // cached responses per session
+	cached := map[kv.SessionID]uint64{} // cached responses per session
 	for range 4 {
 		var round []*ticket
 		for range maxSpan + 100 {
 			round = append(round, s.newTicket(""))
 		}
 		for _, tk := range round {
-			kept[tk.session.id]++
+			cached[tk.session.id]++
 			tk.finish()
 		}
 	}
-	require.Len(t, kept, 2)
+	require.Len(t, cached, 2)
 	for range 2 {
 		tk := s.newTicket("")
 		id := tk.id()
-		kept[id.Session] = id.Serial - id.Lowest + 1
+		cached[id.Session] = id.Serial - id.Lowest + 1
 		tk.finish()
 	}
-	for _, n := range kept {
+	for _, n := range cached {
 		require.EqualValues(t, 1, n)
 	}
 }

@@ -46,8 +46,8 @@ func TestLease_FailedRenewalReportsWriteAsApplied(t *testing.T) {
 		require.NoError(t, err)
 		res, err := f.Txn(t.Context(), again)
 		require.NoError(t, err)
-		require.True(t, res.Duplicate, "the map remembers it")
-		require.Contains(t, f.requests("b"), "lease 7", "a kept answer is not passed on before the lease is renewed")
+		require.True(t, res.Duplicate, "the write is deduplicated")
+		require.Contains(t, f.requests("b"), "lease 7", "the lease is renewed before a cached response is returned")
 		require.Equal(t, 1, f.store.count("v"))
 	})
 }
@@ -85,7 +85,7 @@ func TestLease_RenewsManyAfterLostResponse(t *testing.T) {
 		res, err := f.Txn(t.Context(), txn)
 		require.NoError(t, err)
 		require.True(t, res.Duplicate)
-		require.Len(t, f.requests("a"), 2+maxParallelRenewals+len(txn.Then), "each worker asks for one time first")
+		require.Len(t, f.requests("a"), 2+maxParallelRenewals+len(txn.Then), "each worker first queries one remaining TTL")
 	})
 }
 

@@ -21,7 +21,7 @@ type mapsFixture struct {
 
 	mu       sync.Mutex // guards the fields below
 	fixtures map[protocol.MapID]*fixture
-	created  int // clients
+	created  int // number of clients
 }
 
 // withMaps runs fn with clients for maps 0 and 7, neither of which has a primary.
@@ -137,7 +137,7 @@ func TestMaps_ShareProbeRate(t *testing.T) {
 		s.change(func() {})
 		synctest.Wait()
 		for id, c := range m.All() {
-			require.True(t, c.HasRoute(), "a new view ends the pause of map %d", id)
+			require.True(t, c.HasRoute(), "a route update ends the backoff of map %d", id)
 		}
 	})
 }

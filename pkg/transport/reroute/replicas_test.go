@@ -91,7 +91,7 @@ func TestReplicas_HonorSessionRevision(t *testing.T) {
 			before := len(f.requests("b"))
 			_, err = f.rangeFrom(name, &kv.RangeRequest{Key: "k", Consistency: kv.Session, MinRevision: 3})
 			requireProblem(t, err, problem.BadRequest, "revision 3 is in the future: the map is at 2")
-			require.Len(t, f.requests("b"), before, "it would wait for the hold")
+			require.Len(t, f.requests("b"), before, "the replica would block until the request timeout")
 		}
 
 		// Without a primary, the replica itself waits for the revision.
@@ -130,7 +130,7 @@ func TestReplicas_FollowStandbyChange(t *testing.T) {
 
 		f.setBehavior("b", failsWith(problem.BadRequest))
 		_, err = f.readFrom("standby", 0)
-		requireProblem(t, err, problem.BadRequest, "so it is")
+		requireProblem(t, err, problem.BadRequest, "injected error")
 		f.setStandby("")
 		start := time.Now()
 		_, err = f.readFrom("standby", 0)

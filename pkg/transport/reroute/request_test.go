@@ -31,7 +31,7 @@ func TestRequest_IsBufferedUntilPrimaryServes(t *testing.T) {
 		require.Equal(t, 1, f.Buffered())
 		f.setPrimary("a")
 		time.Sleep(time.Second)
-		require.Equal(t, 1, f.Buffered(), "it is named, and does not serve")
+		require.Equal(t, 1, f.Buffered(), "the primary is known but not serving")
 		require.False(t, f.HasRoute())
 		f.setProbeResult("a", probeServing)
 		require.NoError(t, <-done)
@@ -93,7 +93,7 @@ func TestBuffer_RejectsWhenFull(t *testing.T) {
 		requireProblem(t, err, problem.Overloaded, "10000 requests are already waiting for a primary")
 		cancel()
 		all.Wait()
-		require.Zero(t, f.Buffered(), "a caller that has gone is not held")
+		require.Zero(t, f.Buffered(), "canceled requests leave the buffer")
 	})
 }
 
@@ -166,7 +166,7 @@ func TestTxn_FailsImmediatelyOnDeletedMap(t *testing.T) {
 			for err == nil { // a client's first write only learns the session's start position
 				_, err = f.put("v")
 			}
-			requireProblem(t, err, code, "so it is")
+			requireProblem(t, err, code, "injected error")
 			require.Less(t, time.Since(start), time.Second)
 		}
 	})
@@ -182,17 +182,17 @@ func TestRequest_ReportsOutcomeOnTimeout(t *testing.T) {
 		code     problem.Code
 		words    string
 	}{
-		"a read without a primary":          {read, nil, problem.NoPrimary, "waited for 10s: no primary is available"},
-		"a read that hangs":                 {read, hangs, problem.Overloaded, "waited for 10s: primary a did not respond in time"},
-		"a read that is lost":               {read, dropsRequest, problem.NoPrimary, "waited for 10s: a did not respond: connection reset"},
-		"a read of an unknown outcome":      {read, failsWith(problem.OutcomeUnknown), problem.NoPrimary, "so it is"},
-		"a write without a primary":         {write, nil, problem.NoPrimary, "nothing was applied: waited for 10s"},
-		"a write that was never sent":       {write, refusesConn, problem.NoPrimary, "nothing was applied: waited for 10s: a did not respond"},
-		"a write that no replica takes":     {write, failsWith(problem.NotPrimary), problem.NoPrimary, "nothing was applied"},
-		"a write that is lost":              {write, dropsRequest, problem.OutcomeUnknown, "the idempotency key us1."},
-		"a write that hangs":                {write, hangs, problem.OutcomeUnknown, "the idempotency key us1."},
-		"a write of an unknown outcome":     {write, failsWith(problem.OutcomeUnknown), problem.OutcomeUnknown, "so it is"},
-		"a write that is lost, and refused": {write, sequence(losesResponse, refusesConn), problem.OutcomeUnknown, "connection refused"},
+		"a read without a primary":           {read, nil, problem.NoPrimary, "waited for 10s: no primary is available"},
+		"a read that hangs":                  {read, hangs, problem.Overloaded, "waited for 10s: primary a did not respond in time"},
+		"a read that is lost":                {read, dropsRequest, problem.NoPrimary, "waited for 10s: a did not respond: connection reset"},
+		"a read of an unknown outcome":       {read, failsWith(problem.OutcomeUnknown), problem.NoPrimary, "injected error"},
+		"a write without a primary":          {write, nil, problem.NoPrimary, "nothing was applied: waited for 10s"},
+		"a write that was never sent":        {write, refusesConn, problem.NoPrimary, "nothing was applied: waited for 10s: a did not respond"},
+		"a write that no replica accepts":    {write, failsWith(problem.NotPrimary), problem.NoPrimary, "nothing was applied"},
+		"a write that is lost":               {write, dropsRequest, problem.OutcomeUnknown, "the idempotency key us1."},
+		"a write that hangs":                 {write, hangs, problem.OutcomeUnknown, "the idempotency key us1."},
+		"a write of an unknown outcome":      {write, failsWith(problem.OutcomeUnknown), problem.OutcomeUnknown, "injected error"},
+		"a write that is lost, then refused": {write, sequence(losesResponse, refusesConn), problem.OutcomeUnknown, "connection refused"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			withFixture(t, nil, func(t *testing.T, f *fixture) {
@@ -246,7 +246,7 @@ func TestRequest_BacksOffFromOverloadedPrimary(t *testing.T) {
 		f.setBehavior("a", overloaded)
 		start := time.Now()
 		_, err := f.put("w")
-		requireProblem(t, err, problem.Overloaded, "nothing was applied: waited for 10s: so it is")
+		requireProblem(t, err, problem.Overloaded, "nothing was applied: waited for 10s: injected error")
 		require.Equal(t, DefaultRequestTimeout, time.Since(start))
 		require.InDelta(t, 40, len(f.requests("a"))-before, 20)
 	})
@@ -261,10 +261,10 @@ func TestRange_RejectsFutureSessionRevision(t *testing.T) {
 		require.NoError(t, err)
 		_, err = f.Range(t.Context(), &kv.RangeRequest{Key: "k", Consistency: kv.Session, MinRevision: 2})
 		require.NoError(t, err)
-		require.Len(t, f.requests("a"), 2, "it is asked once")
+		require.Len(t, f.requests("a"), 2, "the read takes one attempt")
 		_, err = f.Range(t.Context(), &kv.RangeRequest{Key: "k", Consistency: kv.Session, MinRevision: 3})
 		requireProblem(t, err, problem.BadRequest, "revision 3 is in the future: the map is at 2")
-		require.Equal(t, kv.Linearizable, f.nodes["a"].lastRead.Consistency, "it has confirmed that")
+		require.Equal(t, kv.Linearizable, f.nodes["a"].lastRead.Consistency, "a linearizable read confirmed the revision")
 	})
 }
 
@@ -282,7 +282,7 @@ func TestRange_RetriesPageMissingOnFormerPrimary(t *testing.T) {
 		require.Equal(t, "b", res.Node)
 		f.setBehavior("b", failsWith(problem.FutureRevision))
 		_, err = f.Range(t.Context(), &kv.RangeRequest{Key: "k", End: kv.NoEnd, Consistency: kv.Session, MinRevision: 2, At: 2, Node: "c"})
-		requireProblem(t, err, problem.FutureRevision, "so it is")
+		requireProblem(t, err, problem.FutureRevision, "injected error")
 	})
 }
 
@@ -308,11 +308,11 @@ func TestRequest_IsNotBufferedByRejectedProcess(t *testing.T) {
 		synctest.Wait()
 		_, err = f.get()
 		require.NoError(t, err)
-		f.change(func() { f.refused = "so it is" })
+		f.change(func() { f.refused = "injected error" })
 		synctest.Wait()
 		_, err = f.get()
 		require.NoError(t, err)
-		require.Equal(t, 1, f.probes("a"), "the connection stays")
+		require.Equal(t, 1, f.probes("a"), "the connection is reused")
 	})
 }
 
@@ -323,7 +323,7 @@ func TestRequest_ReportsErrorOfLatestPrimary(t *testing.T) {
 		f.setBehavior("b", hangs)
 		f.setPrimary("a")
 		_, err := f.get()
-		requireProblem(t, err, problem.NoPrimary, "waited for 10s: so it is")
+		requireProblem(t, err, problem.NoPrimary, "waited for 10s: injected error")
 		f.setBehavior("a", sequence(failsWith(problem.NotPrimary), hangs))
 		time.AfterFunc(time.Second, func() { f.setPrimary("b") })
 		_, err = f.get()
@@ -340,7 +340,7 @@ func TestTxn_InDoubtEndsOnlyWithDeduplicatedResponse(t *testing.T) {
 				f.setBehavior("a", failsWith(code))
 				f.setPrimary("a")
 				_, err := f.put("v")
-				requireProblem(t, err, code, "so it is")
+				requireProblem(t, err, code, "injected error")
 				if code != problem.Overloaded { // overload is retried until the timeout
 					require.Len(t, f.requests("a"), 1)
 				}
@@ -355,7 +355,7 @@ func TestTxn_InDoubtEndsOnlyWithDeduplicatedResponse(t *testing.T) {
 		f.setBehavior("a", sequence(dropsRequest, failsWith(problem.OutOfMemory)))
 		f.setPrimary("a")
 		_, err := f.put("v")
-		requireProblem(t, err, problem.OutOfMemory, "so it is")
+		requireProblem(t, err, problem.OutOfMemory, "injected error")
 	})
 }
 
@@ -371,7 +371,7 @@ func TestTxn_HandlesExpiredSession(t *testing.T) {
 		require.NoError(t, err)
 		time.Sleep(time.Hour)
 		_, err = f.put("v")
-		require.NoError(t, err, "it gets another id")
+		require.NoError(t, err, "the write is retried with a new ID")
 		ids := f.requests("a")
 		require.Len(t, ids, 3)
 		require.NotEqual(t, ids[1], ids[2])
@@ -427,7 +427,7 @@ func TestTxn_KeepsCallerIdempotencyKey(t *testing.T) {
 		_, err = f.Txn(t.Context(), &kv.Txn{Then: []kv.Op{{Kind: kv.OpRange, Key: "k"}}})
 		requireProblem(t, err, problem.NoPrimary, "waited for 10s: a did not respond")
 		asked := f.requests("a")
-		require.Empty(t, asked[len(asked)-1], "a transaction that only reads has no id")
+		require.Empty(t, asked[len(asked)-1], "a read-only transaction has no ID")
 	})
 }
 
@@ -446,7 +446,7 @@ func TestRequest_CancellationKeepsRoute(t *testing.T) {
 		_, err = put(ctx, f, kv.ID{}, "v")
 		requireProblem(t, err, problem.NoPrimary, "nothing was applied: the request was cancelled")
 		require.True(t, f.HasRoute())
-		require.Len(t, f.requests("a"), 1, "nothing is sent for a caller that has gone")
+		require.Len(t, f.requests("a"), 1, "a canceled request is not sent")
 		require.Equal(t, 1, f.probes("a"))
 	})
 }
@@ -477,7 +477,7 @@ func TestDrain_FailsOnlyBufferedRequests(t *testing.T) {
 		f.setPrimary("a")
 		synctest.Wait()
 		_, err = f.put("v")
-		require.NoError(t, err, "what need not wait goes on")
+		require.NoError(t, err, "requests that need no buffering still succeed")
 	})
 }
 

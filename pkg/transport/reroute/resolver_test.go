@@ -24,7 +24,7 @@ type otherProcess struct {
 // startForwarder starts a process that forwards requests.
 func (f *fixture) startForwarder(name string) *otherProcess {
 	p := &otherProcess{Client: New(Options{Route: f.currentRoute, Connect: func(address string, forward bool) Node {
-		require.False(f.t, forward, "what was passed on is not passed on further")
+		require.False(f.t, forward, "a request is forwarded at most once")
 		return localNode{f.nodes[address]}
 	}})}
 	p.Service = p.Forwarder()
@@ -72,7 +72,7 @@ func TestDetour_ReachesPartitionedPrimary(t *testing.T) {
 		f.setPrimary("a")
 		_, err := f.put("v")
 		requireProblem(t, err, problem.NoPrimary, "waited for")
-		require.Zero(t, m1.forwarded.Load()+m2.forwarded.Load(), "they are not reached either")
+		require.Zero(t, m1.forwarded.Load()+m2.forwarded.Load(), "the forwarders are unreachable too")
 
 		f.partitionFrom("a")
 		start := time.Now()
@@ -166,7 +166,7 @@ func TestForwarder_SendsAtMostOnce(t *testing.T) {
 		f.setPrimary("a")
 		_, err := f.get()
 		require.NoError(t, err)
-		require.Error(t, f.CheckDirectRoute(), "it is reached by a detour only")
+		require.Error(t, f.CheckDirectRoute(), "the primary is reachable only through a forwarder")
 		for _, fn := range ask {
 			requireProblem(t, fn(), problem.NoPrimary, "no direct route to the primary")
 		}
@@ -178,7 +178,7 @@ func TestForwarder_SendsAtMostOnce(t *testing.T) {
 		require.NoError(t, ask["read"]())
 		for _, code := range []problem.Code{problem.NotPrimary, problem.Overloaded, problem.Compacted} {
 			f.setBehavior("b", failsWith(code))
-			requireProblem(t, ask["write"](), code, "so it is")
+			requireProblem(t, ask["write"](), code, "injected error")
 		}
 
 		// A caller's timeout does not invalidate the route.
@@ -193,7 +193,7 @@ func TestForwarder_SendsAtMostOnce(t *testing.T) {
 		probes := f.probes("b")
 		requireProblem(t, ask["write"](), problem.NoPrimary, "b did not respond")
 		synctest.Wait()
-		require.Equal(t, probes+1, f.probes("b"), "it is looked for anew")
+		require.Equal(t, probes+1, f.probes("b"), "the primary is probed again")
 		f.setBehavior("b", dropsRequest)
 		requireProblem(t, ask["write"](), problem.OutcomeUnknown, "b did not respond")
 		require.Zero(t, f.Buffered())

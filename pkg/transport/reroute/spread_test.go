@@ -102,7 +102,7 @@ func TestSpread_FallsBackToPrimary(t *testing.T) {
 					require.NotEqual(t, "b", node)
 					require.Equal(t, ms, took)
 				}
-				require.Len(t, s.requests("b"), 1, "it rests")
+				require.Len(t, s.requests("b"), 1, "the standby is in backoff")
 				require.Equal(t, []string{"b"}, s.resent)
 				s.setBehavior("b", respondsAfter(ms))
 				time.Sleep(standbyBackoff)
@@ -119,7 +119,7 @@ func TestSpread_ReturnsRequestErrors(t *testing.T) {
 		}
 		for range 20 {
 			_, err := s.get()
-			requireProblem(t, err, problem.BadRequest, "so it is")
+			requireProblem(t, err, problem.BadRequest, "injected error")
 		}
 		require.Empty(t, s.resent)
 	})

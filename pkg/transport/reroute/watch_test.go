@@ -203,11 +203,11 @@ func TestWatch_FailsWithoutSource(t *testing.T) {
 
 		for _, code := range []problem.Code{problem.Compacted, problem.BadRequest} {
 			f.nodes["a"].watch = func(context.Context, *kv.WatchRequest) (kv.Watcher, error) {
-				return nil, problem.Errorf(code, "so it is")
+				return nil, problem.Errorf(code, "injected error")
 			}
 			f.setPrimary("a")
 			_, err = f.Watch(t.Context(), &kv.WatchRequest{End: kv.NoEnd})
-			requireProblem(t, err, code, "so it is")
+			requireProblem(t, err, code, "injected error")
 		}
 
 		// The same applies when an established watch loses its source.
@@ -226,8 +226,8 @@ func TestWatch_FailsWithoutSource(t *testing.T) {
 			f.setPrimary("a")
 		}()
 		_, err = w.Next(t.Context(), time.Minute)
-		requireProblem(t, err, problem.BadRequest, "so it is")
-		require.Less(t, asked, 40, "sources that bring nothing are asked at a pace")
+		requireProblem(t, err, problem.BadRequest, "injected error")
+		require.Less(t, asked, 40, "failing sources are retried with backoff")
 	})
 }
 
@@ -264,7 +264,7 @@ func TestWatch_EndsOnDeadlineAndDrain(t *testing.T) {
 		synctest.Wait()
 		f.Drain()
 		synctest.Wait()
-		require.Empty(t, done, "what is under way goes on")
+		require.Empty(t, done, "an open watch survives Drain")
 		f.setPrimary("")
 		requireProblem(t, <-done, problem.NoPrimary, "this process is stopping")
 		_, is := errors.AsType[*problem.Error](err)

@@ -76,7 +76,7 @@ func TestCall_RoundTripsErrors(t *testing.T) {
 		}
 		rejected = errors.New("plain")
 		for _, err := range errs() {
-			require.Equal(t, problem.OutcomeUnknown, problem.CodeOf(err), "a call that failed may have been carried out")
+			require.Equal(t, problem.OutcomeUnknown, problem.CodeOf(err), "a failed call may have executed")
 			require.EqualError(t, err, "plain")
 		}
 	})
@@ -148,7 +148,7 @@ func TestTxn_EnforcesSizeLimit(t *testing.T) {
 		_, err = f.Txn(t.Context(), txn)
 		require.ErrorIs(t, err, ErrNotSent)
 		require.ErrorContains(t, err, "limit 9437184")
-		require.NoError(t, f.Serves(t.Context()), "the connection goes on")
+		require.NoError(t, f.Serves(t.Context()), "the connection is still usable")
 	})
 }
 
@@ -203,7 +203,7 @@ func TestResponse_ArrivesOutOfOrder(t *testing.T) {
 			require.Equal(t, key, <-responded)
 		}
 		wait.Wait()
-		require.Equal(t, defaultConns, f.net.OpenConnections(), "all on the connections that the client may have")
+		require.Equal(t, defaultConns, f.net.OpenConnections(), "the client stays within its connection limit")
 	})
 }
 
@@ -232,7 +232,7 @@ func TestCall_PropagatesCancellation(t *testing.T) {
 		require.ErrorIs(t, err, context.Canceled)
 		require.Equal(t, context.Canceled, <-ended)
 		synctest.Wait()
-		require.True(t, f.settled(), "the number is free again")
+		require.True(t, f.settled(), "the call number is released")
 	})
 }
 
@@ -319,7 +319,7 @@ func TestCall_CanceledBeforeSendIsNeverExecuted(t *testing.T) {
 		defer mu.Unlock()
 		require.NotContains(t, calls, "large")
 		require.NotContains(t, calls, "behind")
-		require.True(t, f.settled(), "the server has ended every number")
+		require.True(t, f.settled(), "the server has completed every call")
 	})
 }
 
@@ -406,14 +406,14 @@ func TestClient_ClassifiesConnectionLossAtEveryStage(t *testing.T) {
 			readCallNumber(in)
 			_, _ = conn.Write(okFrame(framePart, number, "begun"))
 		}, 0, ErrLost},
-		"by a refusal": {func(conn net.Conn, in *bufio.Reader) {
+		"by a rejection": {func(conn net.Conn, in *bufio.Reader) {
 			_, _ = conn.Write(reasonFrame(frameReject, readCallNumber(in), "no"))
 		}, 0, ErrNotSent},
-		"by a refusal of a large call": {func(conn net.Conn, in *bufio.Reader) {
+		"by a rejection of a large call": {func(conn net.Conn, in *bufio.Reader) {
 			_, _ = conn.Write(reasonFrame(frameReject, readCallNumber(in), "no"))
 			_, _ = io.Copy(io.Discard, in)
 		}, 7 << 20, ErrNotSent},
-		"by a farewell": {func(conn net.Conn, in *bufio.Reader) {
+		"by a bye frame": {func(conn net.Conn, in *bufio.Reader) {
 			readCallNumber(in)
 			_, _ = conn.Write(frame.Append(nil, frameBye, 0, []byte("enough")))
 		}, 0, ErrLost},

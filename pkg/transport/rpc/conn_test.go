@@ -94,11 +94,11 @@ func TestKeepalive_DetectsStuckClient(t *testing.T) {
 func TestKeepalive_SkipsIdleConnection(t *testing.T) {
 	withFixture(t, func(t *testing.T, f *fixture) {
 		require.NoError(t, f.Serves(t.Context()))
-		heard := f.slots[0].conn.framesRead.Load()
+		framesBefore := f.slots[0].conn.framesRead.Load()
 		time.Sleep(time.Minute)
-		require.Equal(t, heard, f.slots[0].conn.framesRead.Load())
+		require.Equal(t, framesBefore, f.slots[0].conn.framesRead.Load())
 		require.NoError(t, f.Serves(t.Context()))
-		require.Equal(t, 1, f.net.OpenConnections(), "and it is still there")
+		require.Equal(t, 1, f.net.OpenConnections(), "the idle connection stays open")
 	})
 }
 
@@ -112,7 +112,7 @@ func TestConn_InterleavesSmallCallsWithLarge(t *testing.T) {
 		time.Sleep(100 * time.Millisecond)
 		start := time.Now()
 		require.NoError(t, f.Serves(t.Context()))
-		require.Less(t, time.Since(start), 700*time.Millisecond, "not behind 1 MiB, which takes a second")
+		require.Less(t, time.Since(start), 700*time.Millisecond, "the small call must not wait for 1 MiB, which takes a second")
 		require.NoError(t, <-large)
 		require.GreaterOrEqual(t, time.Since(start), 800*time.Millisecond)
 	})
@@ -194,16 +194,16 @@ func TestServer_DisconnectsOnProtocolViolation(t *testing.T) {
 		frames []byte
 		why    string
 	}{
-		"in flight":  {callFrames(MaxInFlight+1, 1), "too many requests in flight"},
-		"number":     {append(callFrames(1, 3), callFrames(1, 3)...), "duplicate call number"},
-		"type":       {frame.Append(nil, 99, 0, make([]byte, 8)), "frame of type 99 from a client"},
-		"answer":     {appendPart(nil, framePart, 1, nil), "from a client"},
-		"no number":  {frame.Append(nil, frameCancel, 0, []byte("seven b")), "malformed frame"},
-		"no head":    {frame.Append(nil, frameCall, 0, make([]byte, 11)), "malformed frame"},
-		"head":       {garbled, "malformed frame"},
-		"long frame": {frame.AppendHeader(nil, frameCall, 0, maxPayload+1), "exceeds the size limit"},
-		"much text":  {append(callFrames(1, 3), more("abcd")...), "exceeds its announced length"},
-		"empty part": {append(callFrames(1, 3), more("")...), "exceeds its announced length"},
+		"in flight":      {callFrames(MaxInFlight+1, 1), "too many requests in flight"},
+		"number":         {append(callFrames(1, 3), callFrames(1, 3)...), "duplicate call number"},
+		"type":           {frame.Append(nil, 99, 0, make([]byte, 8)), "frame of type 99 from a client"},
+		"response frame": {appendPart(nil, framePart, 1, nil), "from a client"},
+		"no number":      {frame.Append(nil, frameCancel, 0, []byte("seven b")), "malformed frame"},
+		"no head":        {frame.Append(nil, frameCall, 0, make([]byte, 11)), "malformed frame"},
+		"head":           {garbled, "malformed frame"},
+		"long frame":     {frame.AppendHeader(nil, frameCall, 0, maxPayload+1), "exceeds the size limit"},
+		"excess body":    {append(callFrames(1, 3), more("abcd")...), "exceeds its announced length"},
+		"empty part":     {append(callFrames(1, 3), more("")...), "exceeds its announced length"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			withFixture(t, func(t *testing.T, f *fixture) {
@@ -213,7 +213,7 @@ func TestServer_DisconnectsOnProtocolViolation(t *testing.T) {
 				require.Equal(t, frameBye, got)
 				require.Contains(t, string(payload), tc.why)
 				_, err := io.Copy(io.Discard, p.in)
-				require.NoError(t, err, "and the connection is closed")
+				require.NoError(t, err, "the server closes the connection")
 				require.NoError(t, p.conn.Close())
 			})
 		})
@@ -260,7 +260,7 @@ func TestServer_LimitsAnnouncedBytes(t *testing.T) {
 		got, payload := p.read()
 		require.Equal(t, frameBye, got)
 		require.Contains(t, string(payload), "too many bytes in flight")
-		require.NoError(t, f.put(t.Context(), "k", "v"), "others go on")
+		require.NoError(t, f.put(t.Context(), "k", "v"), "other connections are unaffected")
 		require.NoError(t, p.conn.Close())
 	})
 }
@@ -292,7 +292,7 @@ func TestServer_TimesOutIncompleteCalls(t *testing.T) {
 		text := encodedTxn(putTxn("k", "v"))
 		p.write(callFrame(9, methodTxn, text, len(text)))
 		got, _ := p.read()
-		require.Equal(t, frameLast, got, "the connection goes on")
+		require.Equal(t, frameLast, got, "the connection is still usable")
 		require.NoError(t, p.conn.Close())
 	})
 }
@@ -315,22 +315,22 @@ func TestClient_DisconnectsOnProtocolViolation(t *testing.T) {
 		frames []byte
 		why    string
 	}{
-		"part unasked": {appendPart(nil, frameLast, 7, []byte("x")), "unsolicited response"},
-		"not fetched":  {append(longFrame(1, maxPart), okFrame(frameLast, 1, "1")...), "unsolicited response"},
-		"end unasked":  {reasonFrame(frameAbort, 7, ""), "not in flight"},
-		"type":         {appendPart(nil, 99, 1, nil), "frame of type 99 from a server"},
-		"call":         {callFrames(1, 1), "from a server"},
-		"size twice":   {append(longFrame(1, 9), longFrame(1, 9)...), "unsolicited response"},
-		"no size":      {longFrame(1, 0), "invalid response size"},
-		"large size":   {longFrame(1, MaxResponse+1), "invalid response size"},
-		"size length":  {appendPart(nil, frameLong, 1, []byte("abc")), "malformed frame"},
-		"no long one":  {okFrame(framePart, 1, "x"), "does not match its announced size"},
-		"too short":    {okFrame(frameLast, 1, "1234567"), "does not match its announced size"},
-		"too long":     {okFrame(framePart, 1, "123456789"), "does not match its announced size"},
-		"long frame":   {frame.AppendHeader(nil, framePart, 0, maxPayload+1), "exceeds the size limit"},
+		"unsolicited part":    {appendPart(nil, frameLast, 7, []byte("x")), "unsolicited response"},
+		"not fetched":         {append(longFrame(1, maxPart), okFrame(frameLast, 1, "1")...), "unsolicited response"},
+		"unsolicited abort":   {reasonFrame(frameAbort, 7, ""), "not in flight"},
+		"type":                {appendPart(nil, 99, 1, nil), "frame of type 99 from a server"},
+		"call":                {callFrames(1, 1), "from a server"},
+		"size twice":          {append(longFrame(1, 9), longFrame(1, 9)...), "unsolicited response"},
+		"no size":             {longFrame(1, 0), "invalid response size"},
+		"large size":          {longFrame(1, MaxResponse+1), "invalid response size"},
+		"size length":         {appendPart(nil, frameLong, 1, []byte("abc")), "malformed frame"},
+		"part without a size": {okFrame(framePart, 1, "x"), "does not match its announced size"},
+		"too short":           {okFrame(frameLast, 1, "1234567"), "does not match its announced size"},
+		"too long":            {okFrame(framePart, 1, "123456789"), "does not match its announced size"},
+		"long frame":          {frame.AppendHeader(nil, framePart, 0, maxPayload+1), "exceeds the size limit"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			told := make(chan string, 1)
+			byeReason := make(chan string, 1)
 			withRawServer(t, func(conn net.Conn, in *bufio.Reader) {
 				readCallNumber(in)
 				if strings.HasPrefix(name, "too ") { // wait for the fetch of the long response
@@ -340,7 +340,7 @@ func TestClient_DisconnectsOnProtocolViolation(t *testing.T) {
 				_, _ = conn.Write(tc.frames)
 				for h, payload, err := frame.Read(in, nil); err == nil; h, payload, err = frame.Read(in, nil) {
 					if h.Type == frameBye {
-						told <- string(payload)
+						byeReason <- string(payload)
 					}
 				}
 			}, func(t *testing.T, f *fixture) {
@@ -353,7 +353,7 @@ func TestClient_DisconnectsOnProtocolViolation(t *testing.T) {
 				require.ErrorContains(t, err, tc.why)
 				time.Sleep(time.Second) // let the server read the reason before the client closes
 			})
-			require.Contains(t, <-told, tc.why)
+			require.Contains(t, <-byeReason, tc.why)
 		})
 	}
 }

@@ -102,7 +102,7 @@ func TestConnSet_IsolatesLargeCalls(t *testing.T) {
 				require.ErrorIs(t, <-ended, ErrLost)
 			}
 		}
-		require.LessOrEqual(t, n.dials.Load()-before, int32(6), "one in a second")
+		require.LessOrEqual(t, n.dials.Load()-before, int32(6), "at most one dial per second")
 		c.Close()
 	})
 }

@@ -107,8 +107,8 @@ func withHandler(t *testing.T, handler func(f *fixture) http.Handler, fn func(t 
 			f.server.Close()
 		}
 		for _, r := range []quota.Resource{quota.Calls, quota.Watches, quota.Bytes} {
-			require.Zero(t, f.clientLedger.Used(r), "%v are given back", r)
-			require.Zero(t, f.serverLedger.Used(r), "%v are given back", r)
+			require.Zero(t, f.clientLedger.Used(r), "leaked %v", r)
+			require.Zero(t, f.serverLedger.Used(r), "leaked %v", r)
 		}
 	})
 }
@@ -206,7 +206,7 @@ func (f *fixture) put(ctx context.Context, key, value string) error {
 func put(ctx context.Context, c *Client, key, value string) error {
 	res, err := c.Txn(ctx, putTxn(key, value))
 	if err == nil && len(res.Ops) > 0 && (res.Ops[0].Entries[0].Key != key || res.Ops[0].Entries[0].Value != value) {
-		return fmt.Errorf("the answer to %.20q is another one's", key)
+		return fmt.Errorf("response for %.20q belongs to another call", key)
 	}
 	return err
 }

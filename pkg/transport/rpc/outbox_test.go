@@ -43,9 +43,9 @@ func TestOutbox_WritesDirectlyOnlyIfItCannotBlock(t *testing.T) {
 			o.noteResponded(&m)
 		}
 		require.True(t, writes(&m, 1))
-		require.False(t, writes(&later, 1), "the last call has no answer")
+		require.False(t, writes(&later, 1), "the previous call is still pending")
 		o.noteResponded(&m)
-		require.False(t, writes(&m, 1), "the answer was for an earlier call")
+		require.False(t, writes(&m, 1), "the response was for an earlier call")
 	})
 }
 
@@ -94,8 +94,8 @@ func TestDirectWrite_DoesNotBlockBehindUnreadFrames(t *testing.T) {
 // A worker that writes its response directly may block on the client. Other calls are still executed and canceled in
 // the meantime.
 func TestDirectWrite_BlockedWorkerDelaysNoOtherCall(t *testing.T) {
-	for _, readsOn := range []bool{true, false} {
-		t.Run(fmt.Sprint("reads on: ", readsOn), func(t *testing.T) {
+	for _, clientReads := range []bool{true, false} {
+		t.Run(fmt.Sprint("client reads: ", clientReads), func(t *testing.T) {
 			withFixture(t, func(t *testing.T, f *fixture) {
 				p := f.dialRaw()
 				defer p.conn.Close()
@@ -116,7 +116,7 @@ func TestDirectWrite_BlockedWorkerDelaysNoOtherCall(t *testing.T) {
 				start := time.Now()
 				p.write(appendPart(nil, frameCancel, 3, nil))
 				require.Equal(t, context.Canceled, <-cancelled)
-				if readsOn {
+				if clientReads {
 					require.Equal(t, []uint64{1, 2, 3}, []uint64{readCallNumber(p.in), readCallNumber(p.in), readCallNumber(p.in)})
 				} else {
 					f.server.Close() // waits for the workers

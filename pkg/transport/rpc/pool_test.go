@@ -84,9 +84,9 @@ func TestPool_ReplacesConnectionToWrongProcess(t *testing.T) {
 		}
 
 		require.Error(t, probeFor(recheckInterval))
-		require.EqualValues(t, 1, dials.Load(), "a short refusal is part of every failover")
+		require.EqualValues(t, 1, dials.Load(), "brief rejections are normal during a failover")
 		require.Error(t, probeFor(3*recheckInterval))
-		require.EqualValues(t, 4, dials.Load(), "one more in each interval")
+		require.EqualValues(t, 4, dials.Load(), "one redial per interval")
 		resolved.Store(address)
 		require.NoError(t, probeFor(2*recheckInterval))
 		require.EqualValues(t, 6, dials.Load(), "the last check, and the new connection")
@@ -154,7 +154,7 @@ func TestPool_CloseCancelsOnlyOwnCalls(t *testing.T) {
 		closed(clients[2], begin(clients[2], pattern(kv.MaxValue)), ErrNotSent, ErrLost)
 		closed(clients[2], begin(clients[2], "after the close"), ErrNotSent, ErrLost)
 		time.Sleep(2 * time.Second)
-		require.EqualValues(t, 1, stuck.Load(), "the server has ended the call that it had, and begun no other")
+		require.EqualValues(t, 1, stuck.Load(), "the server canceled the running call and started no other")
 		require.Empty(t, other)
 		require.NoError(t, put(t.Context(), clients[3], "k", "v"))
 		require.EqualValues(t, 1, dials.Load())
@@ -165,9 +165,9 @@ func TestPool_CloseCancelsOnlyOwnCalls(t *testing.T) {
 func TestPool_IsolatesStuckMaps(t *testing.T) {
 	const full = MaxInFlight / maxMemberCalls
 	for name, c := range map[string]struct{ maps, callFrames, size, arrive, dials int }{
-		"one fills its share and its own connection": {1, maxMemberCalls + MaxInFlight + 1, 1, maxMemberCalls + MaxInFlight, 0},
-		"one fills its share of the bytes":           {1, 9, maxMemberBytes / 9, 9, 0},
-		"many fill the common connection":            {full, maxMemberCalls, 1, MaxInFlight, 1},
+		"one map fills its share and its dedicated connection": {1, maxMemberCalls + MaxInFlight + 1, 1, maxMemberCalls + MaxInFlight, 0},
+		"one map fills its byte share":                         {1, 9, maxMemberBytes / 9, 9, 0},
+		"many maps fill the shared connection":                 {full, maxMemberCalls, 1, MaxInFlight, 1},
 	} {
 		t.Run(name, func(t *testing.T) {
 			withFixture(t, func(t *testing.T, f *fixture) {
@@ -181,10 +181,10 @@ func TestPool_IsolatesStuckMaps(t *testing.T) {
 				time.Sleep(time.Millisecond)
 				require.EqualValues(t, c.arrive, stuck.Load())
 				before := dials.Load()
-				require.EqualValues(t, 2-c.dials, before, "a map beyond its share has a connection of its own")
+				require.EqualValues(t, 2-c.dials, before, "a map over its share gets a dedicated connection")
 				require.NoError(t, put(timeoutContext(t, time.Millisecond), clients[0], "k", "v"))
 				require.EqualValues(t, c.dials, dials.Load()-before)
-				require.EqualValues(t, c.arrive, stuck.Load(), "the server has cut no connection")
+				require.EqualValues(t, c.arrive, stuck.Load(), "the server closed no connection")
 			})
 		})
 	}

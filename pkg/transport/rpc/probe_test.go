@@ -20,7 +20,7 @@ func TestServes_RequiresPermissionForMap(t *testing.T) {
 		defer other.Close()
 		require.EqualError(t, other.Serves(as("ann")), "user ann lacks read permission for this map")
 		require.ErrorContains(t, other.Serves(as(protocol.RootUser)), "payroll")
-		require.ErrorContains(t, other.Serves(t.Context()), "payroll", "a member asks for itself")
-		require.Equal(t, problem.NotPrimary, problem.CodeOf(f.Serves(as("carl"))), "all may ask for the default map")
+		require.ErrorContains(t, other.Serves(t.Context()), "payroll", "a member may probe any map")
+		require.Equal(t, problem.NotPrimary, problem.CodeOf(f.Serves(as("carl"))), "anyone may probe the default map")
 	})
 }

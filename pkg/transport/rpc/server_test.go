@@ -45,7 +45,7 @@ func TestShutdown_CompletesInFlightCalls(t *testing.T) {
 		require.Equal(t, problem.NoPrimary, problem.CodeOf(err))
 		require.NoError(t, <-pending)
 		require.NoError(t, <-down)
-		require.NoError(t, f.server.Shutdown(t.Context()), "once more is nothing more")
+		require.NoError(t, f.server.Shutdown(t.Context()), "Shutdown is idempotent")
 	})
 }
 
@@ -153,7 +153,7 @@ func TestServer_EnforcesUserPermissions(t *testing.T) {
 			}
 			if peer == client {
 				require.Empty(t, put(""))
-				require.Equal(t, problem.Forbidden, put("ann"), "only members name a user")
+				require.Equal(t, problem.Forbidden, put("ann"), "only members may forward a user")
 				return
 			}
 			require.Equal(t, problem.Forbidden, put(""))
@@ -169,7 +169,7 @@ func TestServer_EnforcesUserPermissions(t *testing.T) {
 			synctest.Wait()
 			require.NoError(t, others.TryAdd(quota.Calls, 1))
 			require.Equal(t, problem.Overloaded, put("ann"))
-			require.Empty(t, put("root"), "others have places")
+			require.Empty(t, put("root"), "other users still have quota")
 			others.Release()
 
 			ended, code := f.service.blockTxns(), make(chan problem.Code)

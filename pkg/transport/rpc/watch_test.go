@@ -105,9 +105,9 @@ func TestWatch_DeliversEventsProgressAndErrors(t *testing.T) {
 			require.NoError(t, err)
 			return e
 		}
-		require.Equal(t, kv.Event{Revision: 2}, next(time.Minute), "how far the map is")
+		require.Equal(t, kv.Event{Revision: 2}, next(time.Minute), "the first event reports the current revision")
 		start := time.Now()
-		require.Equal(t, kv.Event{Revision: 2}, next(100*time.Millisecond), "nothing has come")
+		require.Equal(t, kv.Event{Revision: 2}, next(100*time.Millisecond), "no new events")
 		require.Equal(t, 100*time.Millisecond, time.Since(start))
 		changes.add(kv.Event{Revision: 3}, nil)
 		require.Equal(t, kv.Event{Revision: 3}, next(2*progressInterval))
@@ -124,12 +124,12 @@ func TestWatch_DeliversEventsProgressAndErrors(t *testing.T) {
 		gone := problem.Errorf(problem.Compacted, "gone")
 		changes.add(kv.Event{}, gone)
 		_, err = w.Next(t.Context(), time.Minute)
-		require.Equal(t, gone, err, "the end comes as it was, also after a wait that was given up")
+		require.Equal(t, gone, err, "the error is preserved, even after a canceled Next")
 		w.Close()
 		synctest.Wait()
 		require.Zero(t, changes.open.Load())
 		_, err = f.Watch(t.Context(), &kv.WatchRequest{Key: "a", After: 6})
-		require.Equal(t, gone, err, "and at once to a new one")
+		require.Equal(t, gone, err, "a new watch fails immediately")
 	})
 }
 
@@ -141,13 +141,13 @@ func TestWatch_PollsRarelyWhenIdle(t *testing.T) {
 		w, err := f.Watch(t.Context(), &kv.WatchRequest{Key: "a", After: 2})
 		require.NoError(t, err)
 		defer w.Close()
-		heard := f.slots[0].conn.framesRead.Load()
+		framesBefore := f.slots[0].conn.framesRead.Load()
 		for start := time.Now(); time.Since(start) < 10*watchPollTimeout; {
 			_, err := w.Next(t.Context(), time.Second)
 			require.NoError(t, err)
 		}
 		require.LessOrEqual(t, changes.calls.Load(), int32(12))
-		require.Less(t, f.slots[0].conn.framesRead.Load()-heard, uint64(15*watchPollTimeout/time.Second))
+		require.Less(t, f.slots[0].conn.framesRead.Load()-framesBefore, uint64(15*watchPollTimeout/time.Second))
 	})
 }
 
@@ -223,7 +223,7 @@ func TestWatch_SplitsLargeDeletion(t *testing.T) {
 func TestWatch_WaitsForMemory(t *testing.T) {
 	withFixture(t, func(t *testing.T, f *fixture) {
 		other := f.reserve(f.clientLedger, largeBytes)
-		for _, room := range []bool{false, true} {
+		for _, hasMemory := range []bool{false, true} {
 			changes := f.serveFeed()
 			ctx, cancel := context.WithCancel(t.Context())
 			w, err := f.Watch(ctx, &kv.WatchRequest{Key: "a", After: 2})
@@ -233,7 +233,7 @@ func TestWatch_WaitsForMemory(t *testing.T) {
 			e, err := w.Next(t.Context(), quota.WaitTimeout/2)
 			require.NoError(t, err)
 			require.Empty(t, e.Entries)
-			if room {
+			if hasMemory {
 				other.Release()
 				e, err = w.Next(t.Context(), time.Minute)
 				require.NoError(t, err)

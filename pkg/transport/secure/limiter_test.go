@@ -34,7 +34,7 @@ func TestLimiter_StalledHandshakesHoldNoSlot(t *testing.T) {
 		require.NoError(f, roundTrip(conn))
 		require.Zero(f, time.Since(start))
 		f.wait(handshakeTimeout)
-		require.EqualValues(f, 300, b.Failed(FailedOther), "they have run out of time")
+		require.EqualValues(f, 300, b.Failed(FailedOther), "the stalled handshakes timed out")
 	})
 }
 
@@ -64,12 +64,12 @@ func TestLimiter_QueuesAnonymousHandshakes(t *testing.T) {
 		start := time.Now()
 		_, err := a.connect("b")
 		require.NoError(f, err)
-		require.Zero(f, time.Since(start), "the host of a member waits for no other")
+		require.Zero(f, time.Since(start), "member hosts bypass the shared queue")
 		f.wait(2 * handshakeTimeout)
 		require.Empty(f, done)
 		<-limiter.shared
 		for range cap(done) {
-			require.NoError(f, <-done, "the wait does not count against the client")
+			require.NoError(f, <-done, "queueing does not count toward the handshake timeout")
 		}
 		require.Empty(f, limiter.hosts)
 
@@ -99,7 +99,7 @@ func TestLimiter_BoundsHandshakeSize(t *testing.T) {
 			if fits {
 				go func() { _, _ = conn.Write(make([]byte, 4*maxUndelivered)) }()
 				_, err = io.ReadFull(conn, make([]byte, 4*maxUndelivered))
-				require.NoError(f, err, "data has no such bound")
+				require.NoError(f, err, "application data is not limited")
 			}
 			require.NoError(f, raw.Close())
 		}

@@ -41,7 +41,7 @@ func TestLogin_IgnoresIncompletePasswordFile(t *testing.T) {
 	require.NoError(t, os.Remove(file))
 	require.Equal(t, access.Authorization("ann", next), l.Authorization())
 	require.NoError(t, syscall.Mkfifo(file, 0o600))
-	require.Equal(t, access.Authorization("ann", next), l.Authorization(), "it does not wait for a pipe")
+	require.Equal(t, access.Authorization("ann", next), l.Authorization(), "a FIFO does not block the reload")
 	require.NotContains(t, log.String(), next[4:12])
 }
 

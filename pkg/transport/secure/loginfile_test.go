@@ -31,7 +31,7 @@ func TestParseLoginFile_RequiresCompleteValidFile(t *testing.T) {
 	got, err := ParseLoginFile(text)
 	require.NoError(t, err)
 	require.Equal(t, f, got)
-	require.True(t, x509.NewCertPool().AppendCertsFromPEM(text), "it is a file of certificates")
+	require.True(t, x509.NewCertPool().AppendCertsFromPEM(text), "a login file is also a valid CA bundle")
 	_, err = ParseLoginFile(bytes.ReplaceAll(text, []byte("\n"), []byte("\r\n")))
 	require.NoError(t, err)
 	for n := len(text) - 2; n >= 0; n -= 7 {

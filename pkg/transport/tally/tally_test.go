@@ -90,7 +90,7 @@ func TestHour_HandlesRestarts(t *testing.T) {
 		c.Add(7, time.Second)
 		h := NewHour()
 		h.AddReport("a", 1000, c.Read())
-		require.Zero(t, h.Summary().Count, "that was before the monitor's start")
+		require.Zero(t, h.Summary().Count, "requests before the monitor started are not counted")
 		h.AddReport("a", 1010, c.Read())
 		time.Sleep(ms)
 		c = NewCounter()
@@ -117,7 +117,7 @@ func TestHour_SlidesWindow(t *testing.T) {
 		}
 		require.Equal(t, Count{Requests: hourSeconds - 30}, h.Summary().Count, "the last step has just begun")
 		time.Sleep(time.Hour)
-		require.Zero(t, h.Summary().Count, "also without reports")
+		require.Zero(t, h.Summary().Count, "the window advances without reports")
 	})
 }
 

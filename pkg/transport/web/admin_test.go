@@ -85,7 +85,7 @@ func TestAdminRequest_ExecutesOnlyBeforeDeadline(t *testing.T) {
 				if c.taken {
 					require.Empty(t, code, why)
 					require.Equal(t, []string{"pause"}, r.executed)
-					require.Equal(t, 900*time.Millisecond-c.after, r.left, "the work ends before the sender gives up")
+					require.Equal(t, 900*time.Millisecond-c.after, r.left, "the deadline precedes the sender's timeout")
 					return
 				}
 				require.Equal(t, problem.TooLate, code)

@@ -114,10 +114,10 @@ func FuzzReader(f *testing.F) {
 
 // The next monitor resumes after the last accepted event.
 func TestEventStream_ResumesOnNextMonitor(t *testing.T) {
-	asked := make(chan string, 10) // the Last-Event-ID of each request
+	lastIDs := make(chan string, 10) // the Last-Event-ID of each request
 	monitor := func(response func(w http.ResponseWriter)) string {
 		srv := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-			asked <- r.Header.Get(HeaderLastEventID)
+			lastIDs <- r.Header.Get(HeaderLastEventID)
 			response(w)
 		}))
 		t.Cleanup(srv.Close)
@@ -155,7 +155,7 @@ func TestEventStream_ResumesOnNextMonitor(t *testing.T) {
 	require.Equal(t, []string{m1 + " 7", m1 + " 8", m3 + " 9"}, taken)
 	require.Equal(t, []string{m1 + ": monitor closed the event stream", m2 + ": not now", m3 + ": not this one"}, left)
 	for _, last := range []string{"", "8", "8"} {
-		require.Equal(t, last, <-asked)
+		require.Equal(t, last, <-lastIDs)
 	}
 
 	ctx, cancel := context.WithCancel(t.Context())

@@ -84,7 +84,7 @@ func TestBodyReader_TimesOutOnStalledBody(t *testing.T) {
 		"small, late":     {"Content-Length: 10", 0, 15 * time.Second, 15*time.Second + BodyTimeout},
 		"large":           {"Content-Length: 1048576", 0, 0, BodyTimeout},
 		"large, dripping": {"Content-Length: 1048576", BodyTimeout - time.Second, 0, BodyTimeout + 16*time.Second},
-		"of no size":      {"Transfer-Encoding: chunked", 0, 0, BodyTimeout},
+		"chunked":         {"Transfer-Encoding: chunked", 0, 0, BodyTimeout},
 	} {
 		t.Run(name, func(t *testing.T) {
 			withServer(t, readBodyHandler(t, c.wait), func(t *testing.T, conn net.Conn, ended <-chan time.Duration) {

@@ -18,7 +18,7 @@ import (
 	"understudy.example/pkg/protocol/witness"
 )
 
-var update = flag.Bool("update", false, "write the golden files anew")
+var update = flag.Bool("update", false, "rewrite the golden files")
 
 const (
 	uuid1 = protocol.UUID("0a1b2c3d4e5f60718293a4b5c6d7e8f9")

@@ -19,10 +19,10 @@ func TestDifferences_ListDisagreementsWithMonitor(t *testing.T) {
 		{By: "app2", Of: "app3", Sees: SeesUp},
 	}, c.Differences())
 	c.Nodes[2].HeartbeatAgeMS--
-	require.Len(t, c.Differences(), 1, "the others may not have noticed yet that it is gone")
+	require.Len(t, c.Differences(), 1, "the peers may not have detected the failure yet")
 	require.Empty(t, Cluster{}.Differences())
 	replaced := NodeStatus{Name: "app1", Sees: map[string]string{"app1": SeesDown}}
-	require.Empty(t, Cluster{Nodes: []NodeStatus{replaced}}.Differences(), "that is its former data directory")
+	require.Empty(t, Cluster{Nodes: []NodeStatus{replaced}}.Differences(), "the entry refers to the node that it replaced")
 	c.Nodes[0].Closed = "app1 answers no new connections"
 	require.Empty(t, c.Differences(), "the monitor does not reach app1 either")
 }
