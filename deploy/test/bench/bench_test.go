@@ -21,37 +21,37 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-func TestUsageErrors(t *testing.T) {
+func TestRun_RejectsInvalidFlags(t *testing.T) {
 	for want, args := range map[string][]string{
-		"name what to measure: load, failover, resync":                   nil,
-		`"speed" is not known: load, failover, resync`:                   {"speed"},
-		"unknown flag --client: did you mean --clients?":                 {"load", "-client", "1"},
-		`-o "xml" is not known: table or json`:                           {"load", "-o", "xml"},
-		"-nodes 0 is out of range: 1 to 9":                               {"load", "-nodes", "0"},
-		`-through: "proxy" is not known: direct, monitor, library`:       {"load", "-through", "direct,proxy"},
-		`-ops: "scan" is not known: read, stale-read, write`:             {"load", "-ops", "scan"},
-		`-clients: "0" is not a whole number from 1 to 10000`:            {"load", "-clients", "1,0"},
-		`-rates: "read" is not of the form write=100`:                    {"load", "-rates", "write=100,read"},
-		`-rates: "scan=5" is not of the form write=100`:                  {"load", "-rates", "scan=5"},
-		`-rates: "read=0" is not of the form write=100`:                  {"load", "-rates", "read=0"},
-		"-ops is not for -rates":                                         {"load", "-rates", "read=5", "-ops", "read"},
-		`-reads: "all" is not known: primary, spread`:                    {"load", "-reads", "all"},
-		"-reads is for a cluster that bench starts":                      {"load", "-reads", "spread", "-monitor", "127.0.0.1:1"},
-		"-keys and -rounds at least 1":                                   {"load", "-rounds", "0"},
-		`-against: "paper" is not known: redis, etcd, or a directory`:    {"load", "-against", "paper"},
-		"-against etcd is only for -ops read,write":                      {"load", "-against", "etcd", "-ops", "stale-read"},
-		"-secure is not for -against redis":                              {"load", "-against", "redis", "-secure"},
-		"-plot is not for -rates":                                        {"load", "-rates", "read=5", "-plot", "a.svg"},
-		"-for must be positive":                                          {"load", "-for", "0s"},
-		`-kinds: "fire" is not known: kill, stop, cut, term, switchover`: {"failover", "-kinds", "kill,fire"},
-		`-ways: "direct" is not known: monitor, standby, library`:        {"failover", "-ways", "direct"},
-		`-against: "paper" is not known: redis, etcd, etcd-fast`:         {"failover", "-against", "paper"},
-		"-trials and -writers must be at least 1":                        {"failover", "-trials", "0"},
-		"no duration may be negative":                                    {"failover", "-down", "-1s"},
-		"-nodes must be at least 2":                                      {"failover", "-nodes", "1"},
-		"-nodes needs a value: an integer":                               {"failover", "-nodes"},
-		"-copies 4 is out of range: 2 to -nodes (3)":                     {"maps", "-copies", "4"},
-		"-maps 1001 is out of range: 1 to 1000":                          {"maps", "-maps", "1001"},
+		"specify a subcommand: load, failover, resync":                    nil,
+		`"speed" is not one of: load, failover, resync`:                   {"speed"},
+		"unknown flag --client: did you mean --clients?":                  {"load", "-client", "1"},
+		`-o "xml" is not one of: table or json`:                           {"load", "-o", "xml"},
+		"-nodes 0 is out of range: 1 to 9":                                {"load", "-nodes", "0"},
+		`-through: "proxy" is not one of: direct, monitor, library`:       {"load", "-through", "direct,proxy"},
+		`-ops: "scan" is not one of: read, stale-read, write`:             {"load", "-ops", "scan"},
+		`-clients: "0" is not a whole number from 1 to 10000`:             {"load", "-clients", "1,0"},
+		`-rates: "read" is not of the form write=100`:                     {"load", "-rates", "write=100,read"},
+		`-rates: "scan=5" is not of the form write=100`:                   {"load", "-rates", "scan=5"},
+		`-rates: "read=0" is not of the form write=100`:                   {"load", "-rates", "read=0"},
+		"-ops cannot be used with -rates":                                 {"load", "-rates", "read=5", "-ops", "read"},
+		`-reads: "all" is not one of: primary, spread`:                    {"load", "-reads", "all"},
+		"-reads applies only to a cluster that bench starts":              {"load", "-reads", "spread", "-monitor", "127.0.0.1:1"},
+		"-keys and -rounds at least 1":                                    {"load", "-rounds", "0"},
+		`-against: "paper" is not one of: redis, etcd, or a directory`:    {"load", "-against", "paper"},
+		"-against etcd supports only -ops read,write":                     {"load", "-against", "etcd", "-ops", "stale-read"},
+		"-secure cannot be used with -against redis":                      {"load", "-against", "redis", "-secure"},
+		"-plot cannot be used with -rates":                                {"load", "-rates", "read=5", "-plot", "a.svg"},
+		"-for must be positive":                                           {"load", "-for", "0s"},
+		`-kinds: "fire" is not one of: kill, stop, cut, term, switchover`: {"failover", "-kinds", "kill,fire"},
+		`-ways: "direct" is not one of: monitor, standby, library`:        {"failover", "-ways", "direct"},
+		`-against: "paper" is not one of: redis, etcd, etcd-fast`:         {"failover", "-against", "paper"},
+		"-trials and -writers must be at least 1":                         {"failover", "-trials", "0"},
+		"no duration may be negative":                                     {"failover", "-down", "-1s"},
+		"-nodes must be at least 2":                                       {"failover", "-nodes", "1"},
+		"-nodes needs a value: an integer":                                {"failover", "-nodes"},
+		"-copies 4 is out of range: 2 to -nodes (3)":                      {"maps", "-copies", "4"},
+		"-maps 1001 is out of range: 1 to 1000":                           {"maps", "-maps", "1001"},
 	} {
 		err := run(t.Context(), args, io.Discard, io.Discard)
 		require.ErrorIs(t, err, errUsage, want)
@@ -59,7 +59,7 @@ func TestUsageErrors(t *testing.T) {
 	}
 }
 
-func TestHelp(t *testing.T) {
+func TestRun_PrintsHelp(t *testing.T) {
 	var out strings.Builder
 	require.NoError(t, run(t.Context(), []string{"-help"}, &out, io.Discard))
 	require.Contains(t, out.String(), "bench failover")
@@ -70,8 +70,8 @@ func TestHelp(t *testing.T) {
 	}
 }
 
-// running is a monitor of a running cluster that is its own primary.
-func running(t *testing.T) string {
+// startFakeMonitor starts a fake monitor that also acts as the primary, and returns its address.
+func startFakeMonitor(t *testing.T) string {
 	t.Helper()
 	mux := http.NewServeMux()
 	srv := httptest.NewServer(mux)
@@ -87,10 +87,10 @@ func running(t *testing.T) string {
 	return address
 }
 
-func TestLoadOfARunningCluster(t *testing.T) {
+func TestLoad_UsesRunningCluster(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
-	args := []string{"load", "-monitor", running(t), "-clients", "1,2", "-for", "500ms", "-warm-up", "1ms", "-keys", "5", "-through", "direct,monitor"}
+	args := []string{"load", "-monitor", startFakeMonitor(t), "-clients", "1,2", "-for", "500ms", "-warm-up", "1ms", "-keys", "5", "-through", "direct,monitor"}
 	var out, progress strings.Builder
 	require.NoError(t, run(t.Context(), args, &out, &progress))
 	require.Len(t, strings.Split(strings.TrimSpace(out.String()), "\n"), 9)
@@ -105,8 +105,8 @@ func TestLoadOfARunningCluster(t *testing.T) {
 	require.Equal(t, "read", cells[0].Op)
 }
 
-func TestRatesOfARunningCluster(t *testing.T) {
-	args := []string{"load", "-monitor", running(t), "-rates", "write=50,read=100", "-for", "200ms", "-warm-up", "1ms", "-keys", "5"}
+func TestRates_UseRunningCluster(t *testing.T) {
+	args := []string{"load", "-monitor", startFakeMonitor(t), "-rates", "write=50,read=100", "-for", "200ms", "-warm-up", "1ms", "-keys", "5"}
 	var out strings.Builder
 	require.NoError(t, run(t.Context(), args, &out, io.Discard))
 	require.Contains(t, out.String(), "uneven")
@@ -118,8 +118,8 @@ func TestRatesOfARunningCluster(t *testing.T) {
 	require.Equal(t, 20, flows[1].Requests)
 }
 
-// A request that fails fails the measurement, and who answered nothing is named.
-func TestFailedRates(t *testing.T) {
+// A failed request fails the benchmark, and nodes that served no requests are still listed.
+func TestRates_FailOnRequestError(t *testing.T) {
 	mux := http.NewServeMux()
 	srv := httptest.NewServer(mux)
 	defer srv.Close()
@@ -139,28 +139,28 @@ func TestFailedRates(t *testing.T) {
 	s.Targets = []load.Target{{Open: func() call.Caller { return call.NewHTTP(call.At(strings.TrimPrefix(srv.URL, "http://")), time.Second) }}}
 	var out strings.Builder
 	require.ErrorIs(t, measureRates(t.Context(), s, view, &out), errFailedRequests)
-	require.Contains(t, out.String(), "read: answered by app1 4 app2 0\n")
+	require.Contains(t, out.String(), "read: served by app1 4 app2 0\n")
 	require.Contains(t, out.String(), "read: a failure after ")
 	require.Contains(t, out.String(), "100.00 %")
 }
 
-func TestPrimaryOfAView(t *testing.T) {
+func TestPrimary_RequiresServingNodeWithAddress(t *testing.T) {
 	view := wire.Cluster{Maps: []wire.MapStatus{{Primary: "app1"}}}
 	_, _, err := primary(wire.Cluster{})
-	require.ErrorContains(t, err, "no primary serves now")
+	require.ErrorContains(t, err, "no primary is serving")
 	_, _, err = primary(view)
-	require.ErrorContains(t, err, "no primary serves now")
+	require.ErrorContains(t, err, "no primary is serving")
 	require.ErrorContains(t, err, `epoch 0 of "app1", in sync [], failover possible: false`)
 	view.Maps[0].Serving = true
 	_, _, err = primary(view)
-	require.ErrorContains(t, err, "the monitor names app1 as primary, but not its address")
+	require.ErrorContains(t, err, "the monitor reports no address for primary app1")
 	view.Nodes = []wire.NodeStatus{{Name: "app1", Address: "a:1"}}
 	name, address, err := primary(view)
 	require.NoError(t, err)
 	require.Equal(t, []string{"app1", "a:1"}, []string{name, address})
 }
 
-func rows() []trials.Row {
+func sampleRows() []trials.Row {
 	row := trials.Row{Kind: "kill", Way: "monitor", Trials: []trials.Trial{{
 		Struck: "app1", Successor: "app2", WritePause: 80, Pauses: []float64{80}, Codes: map[string]int{},
 		Examples: []string{}, Lost: []string{"key 3 is gone"}, Doubled: []string{}, Stale: []string{},
@@ -169,15 +169,15 @@ func rows() []trials.Row {
 	return []trials.Row{row}
 }
 
-func TestShowFailover(t *testing.T) {
+func TestShow_PrintsFailoverResults(t *testing.T) {
 	var out strings.Builder
-	require.NoError(t, show(&out, rows(), "table"))
+	require.NoError(t, show(&out, sampleRows(), "table"))
 	require.Contains(t, out.String(), "  trial 1: key 3 is gone\n")
 	out.Reset()
-	require.NoError(t, show(&out, rows(), "json"))
+	require.NoError(t, show(&out, sampleRows(), "json"))
 	var back []trials.Row
 	require.NoError(t, json.Unmarshal([]byte(out.String()), &back))
-	require.Equal(t, rows(), back)
+	require.Equal(t, sampleRows(), back)
 	out.Reset()
 	require.NoError(t, show(&out, nil, "json"))
 	require.Equal(t, "[]\n", out.String())
@@ -186,7 +186,7 @@ func TestShowFailover(t *testing.T) {
 	require.Empty(t, out.String())
 }
 
-func TestPlans(t *testing.T) {
+func TestPlans_CombineKindsAndPaths(t *testing.T) {
 	s, err := parseFailover([]string{"-kinds", "kill,cut", "-ways", "monitor,library", "-against", "etcd"}, io.Discard)
 	require.NoError(t, err)
 	var all []string
@@ -197,50 +197,50 @@ func TestPlans(t *testing.T) {
 	require.Equal(t, []string{"kill monitor", "kill library", "kill etcd", "cut monitor", "cut library"}, all)
 	s, err = parseFailover([]string{"-ways", "none", "-against", "redis", "-kinds", "switchover"}, io.Discard)
 	require.NoError(t, err)
-	require.Empty(t, s.plans(), "other stores are only sent signals")
+	require.Empty(t, s.plans(), "other stores support only signal-based faults")
 }
 
-func TestAStoreThatIsNotInstalledIsLeftOut(t *testing.T) {
+func TestFailover_SkipsUninstalledStores(t *testing.T) {
 	t.Setenv("PATH", t.TempDir())
 	var out, progress strings.Builder
 	require.NoError(t, run(t.Context(), []string{"failover", "-ways", "none", "-kinds", "kill", "-against", "redis,etcd"}, &out, &progress))
 	require.Empty(t, out.String())
-	require.Equal(t, "kill, redis: left out: redis-server is not installed: on Debian it is in the package redis-server\n"+
-		"kill, etcd: left out: etcd is not installed: on Debian it is in the package etcd-server\n", progress.String())
+	require.Equal(t, "kill, redis: skipped: redis-server is not installed: on Debian it is in the package redis-server\n"+
+		"kill, etcd: skipped: etcd is not installed: on Debian it is in the package etcd-server\n", progress.String())
 }
 
-func TestLinksAreCutBothWays(t *testing.T) {
+func TestLinks_PartitionBothDirections(t *testing.T) {
 	l := newLinks(t.Context())
 	defer l.close()
 	echo := httptest.NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {}))
 	defer echo.Close()
 	to := strings.TrimPrefix(echo.URL, "http://")
-	addresses := map[span]string{}
-	for _, s := range []span{{"", "app1"}, {"app1", "m1"}, {"", "app2"}, {"app2", "m1"}} {
+	addresses := map[linkID]string{}
+	for _, s := range []linkID{{"", "app1"}, {"app1", "m1"}, {"", "app2"}, {"app2", "m1"}} {
 		address, err := l.route(s.from, s.to, to)
 		require.NoError(t, err)
 		addresses[s] = address
 	}
-	reaches := func(s span) bool {
+	reaches := func(s linkID) bool {
 		c := call.NewHTTP(call.At(addresses[s]), 100*time.Millisecond)
 		defer c.Close()
 		return c.Call(t.Context(), call.Request{Method: http.MethodGet, Key: "k"}).Success()
 	}
 	subject := subject{links: l}
 	require.NoError(t, subject.Cut("app1"))
-	require.False(t, reaches(span{"", "app1"}))
-	require.False(t, reaches(span{"app1", "m1"}))
-	require.True(t, reaches(span{"", "app2"}))
-	require.True(t, reaches(span{"app2", "m1"}))
+	require.False(t, reaches(linkID{"", "app1"}))
+	require.False(t, reaches(linkID{"app1", "m1"}))
+	require.True(t, reaches(linkID{"", "app2"}))
+	require.True(t, reaches(linkID{"app2", "m1"}))
 	require.NoError(t, subject.Heal("app1"))
-	require.True(t, reaches(span{"", "app1"}))
+	require.True(t, reaches(linkID{"", "app1"}))
 	require.ErrorContains(t, subject.Cut("app3"), `there is no link to a node "app3"`)
 	subject.links = nil
 	require.ErrorContains(t, subject.Cut("app1"), "without links")
 	subject.links.close()
 }
 
-func TestOneTrialOfARealCluster(t *testing.T) {
+func TestFailover_RealCluster(t *testing.T) {
 	testsize.FullOnly(t)
 	build.DependOnSources(t)
 	t.Parallel()

@@ -15,16 +15,16 @@ import (
 	"understudy.example/deploy/test/bench/internal/rival"
 )
 
-// isBuild tells a directory of programs from the name of another store.
+// isBuild reports whether an -against entry is a directory of binaries rather than the name of another store.
 func isBuild(against string) bool { return strings.Contains(against, "/") }
 
-// checkAgainst finds what is wrong or missing before any process is started.
+// checkAgainst validates -against before any process is started.
 func (s *loadSettings) checkAgainst() error {
 	seen := map[string]bool{}
 	for _, name := range s.against {
 		label := filepath.Base(name)
 		if seen[label] {
-			return fmt.Errorf("%w: -against has two of the name %q", errUsage, label)
+			return fmt.Errorf("%w: -against has a duplicate entry %q", errUsage, label)
 		}
 		seen[label] = true
 		if err := s.checkRival(name); err != nil {
@@ -40,12 +40,12 @@ func (s *loadSettings) checkRival(name string) error {
 	}
 	switch {
 	case !slices.Contains(rival.SteadyNames(), name):
-		return fmt.Errorf("%w: -against: %q is not known: %s, or a directory such as ./old",
+		return fmt.Errorf("%w: -against: %q is not one of: %s, or a directory such as ./old",
 			errUsage, name, strings.Join(rival.SteadyNames(), ", "))
 	case slices.Contains(s.Ops, load.StaleRead) || slices.Contains(s.Ops, load.KeyWrite):
-		return fmt.Errorf("%w: -against %s is only for -ops read,write", errUsage, name)
+		return fmt.Errorf("%w: -against %s supports only -ops read,write", errUsage, name)
 	case s.secure:
-		return fmt.Errorf("%w: -secure is not for -against %s, which would run without encryption", errUsage, name)
+		return fmt.Errorf("%w: -secure cannot be used with -against %s, which would run without encryption", errUsage, name)
 	}
 	_, err := rival.Installed(name)
 	return err
@@ -55,13 +55,13 @@ func checkBuild(dir string) error {
 	programs := cluster.BinariesIn(dir)
 	for _, path := range []string{programs.Monitor, programs.Appnode} {
 		if _, err := os.Stat(path); err != nil {
-			return fmt.Errorf("%s must have the programs monitor and appnode: %w", dir, err)
+			return fmt.Errorf("%s must contain the monitor and appnode binaries: %w", dir, err)
 		}
 	}
 	return nil
 }
 
-// startRival starts one of -against, and returns the ways to it.
+// startRival starts one -against entry and returns its targets.
 func (s *loadSettings) startRival(ctx context.Context, name string, progress io.Writer) ([]load.Target, func(), error) {
 	if isBuild(name) {
 		return s.startBuild(ctx, name)
@@ -75,7 +75,7 @@ func (s *loadSettings) startRival(ctx context.Context, name string, progress io.
 	if err != nil {
 		return nil, nil, err
 	}
-	ready, cancel := context.WithTimeout(ctx, readyWithin)
+	ready, cancel := context.WithTimeout(ctx, readyTimeout)
 	defer cancel()
 	r, err := rival.StartSteady(ready, name, dir)
 	if err != nil {
@@ -85,27 +85,26 @@ func (s *loadSettings) startRival(ctx context.Context, name string, progress io.
 	return []load.Target{{Rival: name, Open: r.Open, Servers: r.Servers}}, func() { r.Close(); remove() }, nil
 }
 
-// startBuild starts a second cluster with the programs in a directory. Its clients are
-// those of this build.
+// startBuild starts a second cluster from the binaries in dir. The clients still come from this build.
 func (s *loadSettings) startBuild(ctx context.Context, dir string) ([]load.Target, func(), error) {
 	other := *s
 	other.monitor, other.programs = "", dir
-	r, end, err := loadSubject(ctx, other)
+	r, cleanup, err := loadSubject(ctx, other)
 	if err != nil {
 		return nil, nil, err
 	}
-	all, hangUp, err := targets(s.ways, r)
+	all, closeCallers, err := targets(s.ways, r)
 	if err != nil {
-		end()
+		cleanup()
 		return nil, nil, err
 	}
 	for i := range all {
 		all[i].Rival = filepath.Base(dir)
 	}
-	return all, func() { hangUp(); end() }, nil
+	return all, func() { closeCallers(); cleanup() }, nil
 }
 
-// groups splits cells where their key changes.
+// groups splits cells into runs with the same key.
 func groups[K comparable](cells []load.Cell, key func(load.Cell) K) [][]load.Cell {
 	var all [][]load.Cell
 	for i, c := range cells {
@@ -117,23 +116,22 @@ func groups[K comparable](cells []load.Cell, key func(load.Cell) K) [][]load.Cel
 	return all
 }
 
-// contests returns the cells of each operation and number of clients. Each contest has
-// the same targets in the same order.
-func contests(cells []load.Cell) [][]load.Cell {
+// comparisonGroups groups cells by operation and client count. Every group has the same targets in the same order.
+func comparisonGroups(cells []load.Cell) [][]load.Cell {
 	return groups(cells, func(c load.Cell) string { return c.Op + strconv.Itoa(c.Clients) })
 }
 
-// showComparison prints Markdown, so that it can be pasted into the documentation.
+// showComparison prints the comparison as Markdown, for pasting into the documentation.
 func showComparison(w io.Writer, cells []load.Cell) error {
 	var b strings.Builder
 	b.WriteString("Operations per second. A ratio above 1 means that Understudy is faster:\n\n")
 	compare(&b, cells,
-		func(c load.Cell) string { return figure(c.PerSec) },
+		func(c load.Cell) string { return formatNumber(c.PerSec) },
 		func(c load.Cell) float64 { return c.PerSec })
-	b.WriteString("\nCPU time for one operation in µs, of all servers + of the clients. " +
-		"The ratios are of the servers; below 1, Understudy takes less:\n\n")
+	b.WriteString("\nCPU time per operation in µs, servers + clients. " +
+		"Ratios compare the servers; below 1, Understudy uses less:\n\n")
 	compare(&b, cells,
-		func(c load.Cell) string { return figure(c.ServerCPU) + " + " + figure(c.ClientCPU) },
+		func(c load.Cell) string { return formatNumber(c.ServerCPU) + " + " + formatNumber(c.ClientCPU) },
 		func(c load.Cell) float64 { return c.ServerCPU })
 	for _, c := range cells {
 		if c.Errors > 0 {
@@ -144,16 +142,16 @@ func showComparison(w io.Writer, cells []load.Cell) error {
 	return err
 }
 
-// compare writes one table. It compares each way to the cluster with each other store,
-// and with the same way to another build.
+// compare writes one table. Each access path is compared with every other store, and with the same path in other
+// builds.
 func compare(b *strings.Builder, cells []load.Cell, text func(load.Cell) string, value func(load.Cell) float64) {
-	for i, contest := range contests(cells) {
-		head, row := []string{"", "clients"}, []string{contest[0].Op, strconv.Itoa(contest[0].Clients)}
-		for _, c := range contest {
+	for i, group := range comparisonGroups(cells) {
+		head, row := []string{"", "clients"}, []string{group[0].Op, strconv.Itoa(group[0].Clients)}
+		for _, c := range group {
 			head, row = append(head, c.Name()), append(row, text(c))
 		}
-		for _, other := range contest {
-			for _, own := range contest {
+		for _, other := range group {
+			for _, own := range group {
 				if own.Rival == "" && other.Rival != "" && (other.Through == "" || other.Through == own.Through) {
 					head = append(head, own.Through+" ÷ "+other.Rival)
 					row = append(row, ratio(value(own), value(other)))
@@ -167,7 +165,7 @@ func compare(b *strings.Builder, cells []load.Cell, text func(load.Cell) string,
 	}
 }
 
-// unknown stands for a figure that could not be measured.
+// unknown is the placeholder for a value that could not be measured.
 const unknown = "?"
 
 func ratio(a, b float64) string {
@@ -177,8 +175,8 @@ func ratio(a, b float64) string {
 	return fmt.Sprintf("%.2f", a/b)
 }
 
-// figure writes a measured number with commas, and a small one with a decimal.
-func figure(v float64) string {
+// formatNumber formats v with thousands separators, or with one decimal if it is small.
+func formatNumber(v float64) string {
 	if v <= 0 {
 		return unknown
 	}

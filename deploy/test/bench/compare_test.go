@@ -16,7 +16,7 @@ import (
 	"understudy.example/pkg/testkit/testsize"
 )
 
-func compared() []load.Cell {
+func sampleCells() []load.Cell {
 	cells := []load.Cell{
 		{Through: "monitor", PerSec: 1000, ServerCPU: 200, ClientCPU: 20},
 		{Through: "library", PerSec: 3000, ServerCPU: 100, ClientCPU: 9.5},
@@ -29,9 +29,9 @@ func compared() []load.Cell {
 	return cells
 }
 
-func TestShowComparison(t *testing.T) {
+func TestShowComparison_PrintsRatios(t *testing.T) {
 	var out strings.Builder
-	require.NoError(t, showComparison(&out, compared()))
+	require.NoError(t, showComparison(&out, sampleCells()))
 	require.Contains(t, out.String(),
 		"|  | clients | monitor | library | redis | a&b library | monitor ÷ redis | library ÷ redis | library ÷ a&b |\n"+
 			"|---|--:|--:|--:|--:|--:|--:|--:|--:|\n"+
@@ -40,7 +40,7 @@ func TestShowComparison(t *testing.T) {
 	require.Contains(t, out.String(), "write redis, 16 clients: 2 requests failed.")
 }
 
-func TestPlot(t *testing.T) {
+func TestPlot_DrawsBarPerCell(t *testing.T) {
 	var svg struct {
 		Legend []string `xml:"text"`
 		Labels []string `xml:"g>text"`
@@ -48,27 +48,27 @@ func TestPlot(t *testing.T) {
 			Height float64 `xml:"height,attr"`
 		} `xml:"g>rect"`
 	}
-	require.NoError(t, xml.Unmarshal(plot(compared()), &svg))
+	require.NoError(t, xml.Unmarshal(plot(sampleCells()), &svg))
 	require.Equal(t, []string{"Understudy, monitor", "Understudy, library", "redis", "a&b library"}, svg.Legend)
 	require.Subset(t, svg.Labels, []string{"0", "4,000", "writes per second", "16", "clients"})
 	require.Len(t, svg.Bars, 4)
-	for i, c := range compared() {
+	for i, c := range sampleCells() {
 		require.InDelta(t, barsHeight*c.PerSec/4000, svg.Bars[i].Height, 0.1)
 	}
 }
 
-// Without PATH not even the cluster can be built, so another error would come first.
-func TestWhatIsMissingIsReportedBeforeAnythingStarts(t *testing.T) {
+// With an empty PATH the cluster cannot be built, so starting anything first would produce a different error.
+func TestLoad_ChecksBinariesBeforeStarting(t *testing.T) {
 	t.Setenv("PATH", t.TempDir())
 	for _, name := range rival.SteadyNames() {
 		err := run(t.Context(), []string{"load", "-against", name}, io.Discard, io.Discard)
 		require.ErrorIs(t, err, rival.ErrNotFound)
 	}
 	err := run(t.Context(), []string{"load", "-against", t.TempDir()}, io.Discard, io.Discard)
-	require.ErrorContains(t, err, "must have the programs monitor and appnode")
+	require.ErrorContains(t, err, "must contain the monitor and appnode binaries")
 }
 
-func TestLoadAgainstAnotherBuild(t *testing.T) {
+func TestLoad_ComparesWithAnotherBuild(t *testing.T) {
 	testsize.FullOnly(t)
 	build.DependOnSources(t)
 	t.Parallel()

@@ -12,10 +12,10 @@ import (
 	"understudy.example/deploy/test/bench/internal/trials"
 )
 
-// errBrokenPromise makes bench fail when a promise of the cluster is broken.
-var errBrokenPromise = errors.New("acknowledged writes were lost, writes applied twice, or reads stale: the results name them")
+// errInconsistent is returned when the cluster violated a consistency guarantee.
+var errInconsistent = errors.New("found lost writes, duplicated writes or stale reads: see the results")
 
-// failoverSettings are the flags of bench failover.
+// failoverSettings holds the flags of bench failover.
 type failoverSettings struct {
 	common
 	trials.Options
@@ -25,20 +25,20 @@ type failoverSettings struct {
 func parseFailover(args []string, help io.Writer) (s failoverSettings, err error) {
 	fs := newFlags("failover", help, &s.common)
 	kinds := fs.String("kinds", "kill,stop,cut,term,switchover",
-		"how the primary ends: `kill,stop,cut,term,switchover,both`; "+
-			"both: with the leader of three monitors, clients asking another")
+		"faults to inject into the primary: `kill,stop,cut,term,switchover,both`; "+
+			"both also kills the leader of three monitors while clients use another")
 	ways := fs.String("ways", "monitor",
-		"how clients reach it, plain HTTP at a monitor or a standby, or the Go library: `monitor,standby,library`, or none")
+		"client access paths (HTTP to a monitor or standby, or the Go library): `monitor,standby,library`, or none")
 	against := fs.String("against", "",
-		"other stores to try the same with, where their programs are found: `redis,etcd,etcd-fast`")
-	fs.IntVar(&s.Trials, "trials", 10, "`number` of strikes of each kind on each way")
-	fs.IntVar(&s.Writers, "writers", 16, "`number` of writers; every second one counts by compare-and-set")
+		"other stores to compare with, if installed: `redis,etcd,etcd-fast`")
+	fs.IntVar(&s.Trials, "trials", 10, "`number` of trials per fault kind and access path")
+	fs.IntVar(&s.Writers, "writers", 16, "`number` of writers; half of them increment a counter with compare-and-swap")
 	fs.IntVar(&s.Readers, "readers", 16, "`number` of readers")
-	fs.DurationVar(&s.Think, "think", 2*time.Millisecond, "pause of each client between two requests")
-	fs.DurationVar(&s.Settle, "settle", 500*time.Millisecond, "load before each strike; up to as much again is added at random")
-	fs.DurationVar(&s.Down, "down", 3*time.Second, "how long a stop or a cut lasts")
-	fs.DurationVar(&s.After, "after", 200*time.Millisecond, "load once all copies are in sync again")
-	fs.DurationVar(&s.Limit, "limit", 30*time.Second, "how long a takeover may take, and the return of the node")
+	fs.DurationVar(&s.Think, "think", 2*time.Millisecond, "delay between a client's requests")
+	fs.DurationVar(&s.Settle, "settle", 500*time.Millisecond, "duration of load before each fault, plus up to 100% jitter")
+	fs.DurationVar(&s.Down, "down", 3*time.Second, "duration of a stop or cut fault")
+	fs.DurationVar(&s.After, "after", 200*time.Millisecond, "duration of load after all replicas are back in sync")
+	fs.DurationVar(&s.Limit, "limit", 30*time.Second, "timeout for the failover and for the node's recovery")
 	s.secureFlag(fs)
 	if err := s.parse(fs, args); err != nil {
 		return s, err
@@ -47,16 +47,16 @@ func parseFailover(args []string, help io.Writer) (s failoverSettings, err error
 }
 
 func (s *failoverSettings) check(kinds, ways, against string) (err error) {
-	if s.kinds, err = words("kinds", kinds, trials.KindNames()...); err != nil {
+	if s.kinds, err = parseChoices("kinds", kinds, trials.KindNames()...); err != nil {
 		return err
 	}
 	if ways != "none" {
-		if s.ways, err = words("ways", ways, wayNames()...); err != nil {
+		if s.ways, err = parseChoices("ways", ways, accessPathNames()...); err != nil {
 			return err
 		}
 	}
 	if against != "" {
-		if s.against, err = words("against", against, rival.Names()...); err != nil {
+		if s.against, err = parseChoices("against", against, rival.Names()...); err != nil {
 			return err
 		}
 	}
@@ -66,7 +66,7 @@ func (s *failoverSettings) check(kinds, ways, against string) (err error) {
 	case s.Think < 0 || s.Settle < 0 || s.Down < 0 || s.After < 0 || s.Limit <= 0:
 		return fmt.Errorf("%w: no duration may be negative, and -limit must be positive", errUsage)
 	case s.nodes < 2:
-		return fmt.Errorf("%w: -nodes must be at least 2, so that somebody can take over", errUsage)
+		return fmt.Errorf("%w: -nodes must be at least 2, so that a standby can take over", errUsage)
 	}
 	return nil
 }
@@ -91,18 +91,18 @@ func runFailover(ctx context.Context, args []string, stdout, stderr io.Writer) e
 			break
 		}
 	}
-	errs = append(errs, show(stdout, rows, s.form)) // what was measured is shown in any case
+	errs = append(errs, show(stdout, rows, s.format)) // print partial results even after an error
 	if err := errors.Join(errs...); err != nil {
 		return err
 	}
 	if slices.ContainsFunc(rows, func(r trials.Row) bool { return !r.Rival && r.Summary.Broken() }) {
-		return errBrokenPromise
+		return errInconsistent
 	}
 	return nil
 }
 
-func show(w io.Writer, rows []trials.Row, form string) error {
-	if form == "json" {
+func show(w io.Writer, rows []trials.Row, format string) error {
+	if format == "json" {
 		return writeJSON(w, append([]trials.Row{}, rows...))
 	}
 	if len(rows) == 0 {
@@ -111,7 +111,7 @@ func show(w io.Writer, rows []trials.Row, form string) error {
 	return trials.Show(w, rows)
 }
 
-// plan is a row of the results before it is measured.
+// plan describes one result row to be measured.
 type plan struct {
 	trials.Options
 	way   string
@@ -121,8 +121,8 @@ type plan struct {
 	secure bool
 }
 
-// plans lists what is to be measured: the cluster on each way, then the rivals,
-// which know the kinds of end that a signal brings.
+// plans lists the rows to measure: the cluster over each access path, then the other stores, which support only
+// signal-based faults.
 func (s *failoverSettings) plans() []plan {
 	var all []plan
 	add := func(way string, kind trials.Kind, rival bool) {
@@ -144,7 +144,7 @@ func (s *failoverSettings) plans() []plan {
 	return all
 }
 
-// run measures a row on a system of its own. After a failure its logs stay.
+// run measures one row on a fresh cluster. The logs are preserved on failure.
 func (p plan) run(ctx context.Context, progress io.Writer) (row trials.Row, err error) {
 	row = trials.Row{Kind: p.Kind.Name, Way: p.way, Rival: p.other}
 	dir, remove, err := tempDir()
@@ -154,7 +154,7 @@ func (p plan) run(ctx context.Context, progress io.Writer) (row trials.Row, err 
 	err = p.measure(ctx, dir, &row, progress)
 	switch {
 	case errors.Is(err, rival.ErrNotFound):
-		fmt.Fprintf(progress, "%s, %s: left out: %s\n", row.Kind, row.Way, err)
+		fmt.Fprintf(progress, "%s, %s: skipped: %s\n", row.Kind, row.Way, err)
 		err = nil
 	case err != nil && ctx.Err() == nil:
 		return row, fmt.Errorf("%w (the logs are in %s)", err, dir)
@@ -164,21 +164,21 @@ func (p plan) run(ctx context.Context, progress io.Writer) (row trials.Row, err 
 }
 
 func (p *plan) measure(ctx context.Context, dir string, row *trials.Row, progress io.Writer) error {
-	open := p.openWay
+	open := p.openCluster
 	if p.other {
 		open = p.openRival
 	}
-	c, end, err := open(ctx, dir)
+	c, cleanup, err := open(ctx, dir)
 	if err != nil {
 		return err
 	}
-	defer end()
+	defer cleanup()
 	return trials.Run(ctx, c, p.Options, func(t trials.Trial) {
 		row.Trials = append(row.Trials, t)
 		fmt.Fprintf(progress, "%s, %s, trial %d: %s to %s: longest pause %.0f ms, %d failed, %d lost, %d doubled, %d stale\n", row.Kind, row.Way,
 			len(row.Trials), t.Struck, t.Successor, t.Longest(), t.Failed, len(t.Lost), len(t.Doubled), len(t.Stale))
 		if p.other {
-			return // it fails requests by design
+			return // other stores fail requests by design
 		}
 		for _, example := range t.Examples {
 			fmt.Fprintln(progress, "  "+example)

@@ -12,8 +12,8 @@ import (
 	"understudy.example/pkg/testkit/testsize"
 )
 
-// An encrypted cluster goes the whole way once, on every way of a client.
-func TestFailoverOfAnEncryptedCluster(t *testing.T) {
+// Runs one full trial against an encrypted cluster over each access path.
+func TestFailover_EncryptedCluster(t *testing.T) {
 	testsize.FullOnly(t)
 	build.DependOnSources(t)
 	t.Parallel()
@@ -29,6 +29,6 @@ func TestFailoverOfAnEncryptedCluster(t *testing.T) {
 	for _, r := range rows {
 		require.Len(t, r.Trials, 1)
 		require.Zero(t, r.Trials[0].Failed, progress.String())
-		require.Positive(t, r.Trials[0].Longest(), "nobody noticed the failover")
+		require.Positive(t, r.Trials[0].Longest(), "clients did not observe the failover")
 	}
 }

@@ -9,24 +9,24 @@ import (
 )
 
 const (
-	leaderWithin = 15 * time.Second
-	leaderPoll   = 10 * time.Millisecond
+	leaderTimeout = 15 * time.Second
+	leaderPoll    = 10 * time.Millisecond
 )
 
-// KillWithLeader kills a node and the monitor that leads at once. Clients ask the
-// first monitor, which is not to be that one: see [subject.Follow].
+// KillWithLeader kills a node and the leader together. The first monitor, which clients use, must not be the leader;
+// see [subject.Follow].
 func (s subject) KillWithLeader(ctx context.Context, node string) error {
 	view, err := s.View(ctx)
 	if err != nil {
 		return err
 	}
 	if view.Leader == "" || view.Leader == s.first() {
-		return fmt.Errorf("the monitor %q leads, and another than %s was to", view.Leader, s.first())
+		return fmt.Errorf("the leader is %q, expected a monitor other than %s", view.Leader, s.first())
 	}
 	return errors.Join(s.Kill(view.Leader), s.Kill(node))
 }
 
-// StartDead starts every process again that has ended.
+// StartDead restarts every process that has exited.
 func (s subject) StartDead() error {
 	var errs []error
 	for _, p := range s.Processes() {
@@ -37,9 +37,9 @@ func (s subject) StartDead() error {
 	return errors.Join(errs...)
 }
 
-// Follow has another monitor lead than the first, which clients ask.
+// Follow ensures that the first monitor, which clients use, is not the leader.
 func (s subject) Follow(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, leaderWithin)
+	ctx, cancel := context.WithTimeout(ctx, leaderTimeout)
 	defer cancel()
 	killed := false
 	for {
@@ -61,13 +61,13 @@ func (s subject) Follow(ctx context.Context) error {
 		}
 		select {
 		case <-ctx.Done():
-			return fmt.Errorf("no other monitor than %s leads (%w)", s.first(), ctx.Err())
+			return fmt.Errorf("no monitor other than %s became leader (%w)", s.first(), ctx.Err())
 		case <-time.After(leaderPoll):
 		}
 	}
 }
 
-// awaitFirst waits until the monitor that clients ask can do its work.
+// awaitFirst waits until the first monitor is ready.
 func (s subject) awaitFirst(ctx context.Context) error {
 	for {
 		err := s.call(ctx, http.MethodGet, "/readyz", nil)
@@ -82,5 +82,5 @@ func (s subject) awaitFirst(ctx context.Context) error {
 	}
 }
 
-// first is the name of the monitor that clients ask.
+// first returns the name of the monitor that clients use.
 func (s subject) first() string { return s.Processes()[0].Name }

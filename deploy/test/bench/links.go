@@ -9,24 +9,23 @@ import (
 	"understudy.example/deploy/test/internal/forward"
 )
 
-// links stand on every way between the monitor and the nodes, and between the
-// nodes, and are cut as a network is: whatever is under way is held, and neither
-// end gets an error.
+// links proxies all connections between the monitor and the nodes, and among the nodes, to simulate partitions. As in a
+// real partition, in-flight data stalls and neither side sees an error.
 type links struct {
 	ctx context.Context
 
 	mu  sync.Mutex // guards all
-	all map[span]*forward.Forwarder
+	all map[linkID]*forward.Forwarder
 }
 
-// span is from whom and to whom a link leads; from "" is everybody.
-type span struct{ from, to string }
+// linkID identifies a link by its endpoints. An empty from means any process.
+type linkID struct{ from, to string }
 
 func newLinks(ctx context.Context) *links {
-	return &links{ctx: ctx, all: map[span]*forward.Forwarder{}}
+	return &links{ctx: ctx, all: map[linkID]*forward.Forwarder{}}
 }
 
-// route puts a link on a way of the cluster.
+// route inserts a proxy into a route. It implements [cluster.Options.Route].
 func (l *links) route(from, to, address string) (string, error) {
 	f, err := forward.Listen(l.ctx, address, func(string) string { return "" })
 	if err != nil {
@@ -34,19 +33,18 @@ func (l *links) route(from, to, address string) (string, error) {
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.all[span{from, to}] = f
+	l.all[linkID{from, to}] = f
 	return f.Address(), nil
 }
 
-// set cuts or heals the links to a node and from it to the monitor. As primary
-// it has no other.
+// set partitions or heals the links to a node and from it to the monitor. A primary has no other links.
 func (l *links) set(node string, c forward.Cut) error {
 	if l == nil {
-		return errors.New("the cluster was started without links that can be cut")
+		return errors.New("the cluster was started without links, so it cannot be partitioned")
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.all[span{"", node}] == nil {
+	if l.all[linkID{"", node}] == nil {
 		return fmt.Errorf("there is no link to a node %q", node)
 	}
 	for way, f := range l.all {
@@ -64,12 +62,12 @@ func (l *links) close() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for _, f := range l.all {
-		_ = f.Close() // the listener only; what it carried is over
+		_ = f.Close() // closes only the listener; its connections have ended
 	}
 }
 
-// Cut cuts a node off from everybody.
+// Cut partitions a node from all other processes.
 func (s subject) Cut(name string) error { return s.links.set(name, forward.Both()) }
 
-// Heal ends a cut.
+// Heal removes a partition.
 func (s subject) Heal(name string) error { return s.links.set(name, forward.Cut{}) }

@@ -17,40 +17,40 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// loadTimeout bounds a request: whatever is held is answered before.
-const loadTimeout = holdTimeout
+// loadTimeout bounds a request. Buffered requests complete within this time.
+const loadTimeout = requestTimeout
 
-// loadSettings are the flags of bench load.
+// loadSettings holds the flags of bench load.
 type loadSettings struct {
 	common
 	load.Options
 	monitor  string
-	programs string   // their directory; "": build them
-	against  []string // names of other stores, and directories of other builds
-	plot     string   // file; "" for none
+	programs string   // directory of binaries; "" to build them
+	against  []string // names of other stores and directories of other builds
+	plot     string   // output file; "" for none
 	reads    string
 	ways     []string
-	rates    []load.Rate // in place of the closed loop; empty: that
+	rates    []load.Rate // if set, run open-loop instead of closed-loop
 }
 
 func parseLoad(args []string, help io.Writer) (s loadSettings, err error) {
 	fs := newFlags("load", help, &s.common)
 	fs.StringVar(&s.monitor, "monitor", "", "`host:port` of a running cluster's monitor, instead of starting one")
-	fs.StringVar(&s.reads, "reads", "", "who answers reads in the cluster to start: `primary or spread`")
-	rates := fs.String("rates", "", "fixed rates, all at the same time and through the monitor, in place of clients that wait: `write=100,read=1000`; fails if a request does")
+	fs.StringVar(&s.reads, "reads", "", "read routing in the started cluster: `primary or spread`")
+	rates := fs.String("rates", "", "run open-loop through the monitor at these concurrent rates: `write=100,read=1000`; fails if any request fails")
 	clients := fs.String("clients", "1,16,64,256", "`numbers` of clients")
-	through := fs.String("through", "direct,monitor,library", "where requests go: `direct,monitor,library`")
-	ops := fs.String("ops", "read,write", "what they do: `read,stale-read,write,key-write`; "+
-		"a stale-read waits for no confirm, a key-write has a key of the client's")
-	against := fs.String("against", "", "what to measure in turn with the cluster: `redis,etcd,./dir`; "+
-		"a directory has monitor and appnode of another build")
+	through := fs.String("through", "direct,monitor,library", "access path: `direct,monitor,library`")
+	ops := fs.String("ops", "read,write", "operations: `read,stale-read,write,key-write`; "+
+		"stale-read skips the read-index round, and key-write uses a client-supplied idempotency key")
+	against := fs.String("against", "", "stores to compare with: `redis,etcd,./dir`; "+
+		"a directory must contain another build's monitor and appnode")
 	fs.StringVar(&s.programs, "programs", "", "`directory` with the monitor and appnode to start, instead of building them")
-	fs.StringVar(&s.plot, "plot", "", "draw the rates into this SVG `file`")
-	fs.IntVar(&s.Rounds, "rounds", 1, "`number` of times that all is measured; the results are medians")
+	fs.StringVar(&s.plot, "plot", "", "plot throughput to this SVG `file`")
+	fs.IntVar(&s.Rounds, "rounds", 1, "`number` of rounds; results are medians")
 	fs.DurationVar(&s.WarmUp, "warm-up", 200*time.Millisecond, "load before each measurement")
 	fs.DurationVar(&s.For, "for", 3*time.Second, "duration of each measurement")
 	fs.IntVar(&s.Value, "value", 100, "size of a value in `bytes`")
-	fs.IntVar(&s.Keys, "keys", 1000, "`number` of different keys")
+	fs.IntVar(&s.Keys, "keys", 1000, "`number` of distinct keys")
 	s.secureFlag(fs)
 	if err := s.parse(fs, args); err != nil {
 		return s, err
@@ -65,30 +65,30 @@ func parseLoad(args []string, help io.Writer) (s loadSettings, err error) {
 		*through = "monitor"
 	}
 	if s.reads != "" {
-		if _, err = words("reads", s.reads, protocol.ReadsPrimary, protocol.ReadsSpread); err != nil {
+		if _, err = parseChoices("reads", s.reads, protocol.ReadsPrimary, protocol.ReadsSpread); err != nil {
 			return s, err
 		}
 	}
 	if s.monitor != "" && s.secure {
-		return s, fmt.Errorf("%w: -secure is for a cluster that bench starts", errUsage)
+		return s, fmt.Errorf("%w: -secure applies only to a cluster that bench starts", errUsage)
 	}
 	if s.monitor != "" && s.reads != "" {
-		return s, fmt.Errorf("%w: -reads is for a cluster that bench starts; use understudy config set reads=spread for a running one", errUsage)
+		return s, fmt.Errorf("%w: -reads applies only to a cluster that bench starts; use understudy config set reads=spread for a running one", errUsage)
 	}
-	if s.ways, err = words("through", *through, "direct", "monitor", "library"); err != nil {
+	if s.ways, err = parseChoices("through", *through, "direct", "monitor", "library"); err != nil {
 		return s, err
 	}
-	if s.Ops, err = words("ops", *ops, load.Read, load.StaleRead, load.Write, load.KeyWrite); err != nil {
+	if s.Ops, err = parseChoices("ops", *ops, load.Read, load.StaleRead, load.Write, load.KeyWrite); err != nil {
 		return s, err
 	}
-	if s.Clients, err = numbers("clients", *clients, maxClients); err != nil {
+	if s.Clients, err = parseInts("clients", *clients, maxClients); err != nil {
 		return s, err
 	}
 	if s.For <= 0 || s.WarmUp < 0 || s.Value < 0 || s.Value > 1<<20 || s.Keys < 1 || s.Rounds < 1 {
 		return s, fmt.Errorf("%w: -for must be positive, -value 0 to 1048576, and -keys and -rounds at least 1", errUsage)
 	}
 	if s.monitor != "" && s.programs != "" {
-		return s, fmt.Errorf("%w: -programs is for a cluster that bench starts", errUsage)
+		return s, fmt.Errorf("%w: -programs applies only to a cluster that bench starts", errUsage)
 	}
 	if s.programs != "" {
 		if err := checkBuild(s.programs); err != nil {
@@ -106,48 +106,47 @@ func runLoad(ctx context.Context, args []string, stdout, stderr io.Writer) error
 	if err != nil {
 		return err
 	}
-	r, end, err := loadSubject(ctx, s)
+	r, cleanup, err := loadSubject(ctx, s)
 	if err != nil {
 		return err
 	}
-	defer end()
-	targets, hangUp, err := targets(s.ways, r)
+	defer cleanup()
+	targets, closeCallers, err := targets(s.ways, r)
 	if err != nil {
 		return err
 	}
-	defer hangUp()
+	defer closeCallers()
 	s.Targets = targets
 	if len(s.rates) > 0 {
 		return measureRates(ctx, s, r.view, stdout)
 	}
 	for _, name := range s.against {
-		more, end, err := s.startRival(ctx, name, stderr)
+		more, cleanup, err := s.startRival(ctx, name, stderr)
 		if err != nil {
 			return fmt.Errorf("start %s: %w", name, err)
 		}
-		defer end()
+		defer cleanup()
 		s.Targets = append(s.Targets, more...)
 	}
 	return measureLoad(ctx, s, stdout, stderr)
 }
 
-// reached is the cluster to measure.
-type reached struct {
+// endpoint describes how to connect to the cluster under test.
+type endpoint struct {
 	view    wire.Cluster
 	monitor string                                                  // address
-	call    func(func(context.Context) (string, error)) call.Caller // by HTTP
-	secret  string                                                  // file; "" for none
-	servers []int                                                   // process ids; nil: not known
+	call    func(func(context.Context) (string, error)) call.Caller // creates an HTTP caller
+	secret  string                                                  // secret file; "" for none
+	servers []int                                                   // PIDs; nil if unknown
 }
 
-// loadSubject returns the cluster to measure: that of the named monitor, or one that is
-// started now.
-func loadSubject(ctx context.Context, o loadSettings) (r reached, end func(), err error) {
+// loadSubject connects to the cluster given by -monitor, or starts a new one.
+func loadSubject(ctx context.Context, o loadSettings) (r endpoint, cleanup func(), err error) {
 	if o.monitor != "" {
 		r.monitor, r.call = o.monitor, func(target func(context.Context) (string, error)) call.Caller {
 			return call.NewHTTP(target, loadTimeout)
 		}
-		r.view, err = ask(ctx, o.monitor)
+		r.view, err = fetchStatus(ctx, o.monitor)
 		return r, func() {}, err
 	}
 	dir, remove, err := tempDir()
@@ -158,28 +157,28 @@ func loadSubject(ctx context.Context, o loadSettings) (r reached, end func(), er
 	if o.reads != "" {
 		flags = []string{"-reads", o.reads}
 	}
-	s, stop, err := newSubject(ctx, dir, size{nodes: o.nodes, secure: o.secure, programs: o.programs}, flags...)
+	s, stop, err := newSubject(ctx, dir, clusterSpec{nodes: o.nodes, secure: o.secure, programs: o.programs}, flags...)
 	if err != nil {
 		remove()
 		return r, nil, err
 	}
-	end = func() {
+	cleanup = func() {
 		stop()
 		remove()
 	}
 	if r.view, err = s.View(ctx); err != nil {
-		end()
+		cleanup()
 		return r, nil, err
 	}
 	r.monitor, r.call, r.secret = s.monitorAddress(), s.caller, s.SecretFile()
 	for _, p := range s.Processes() {
 		r.servers = append(r.servers, p.PID)
 	}
-	return r, end, nil
+	return r, cleanup, nil
 }
 
-// ask reads the view of a monitor that runs already.
-func ask(ctx context.Context, monitor string) (view wire.Cluster, err error) {
+// fetchStatus fetches the cluster status from a running monitor.
+func fetchStatus(ctx context.Context, monitor string) (view wire.Cluster, err error) {
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+monitor+"/v1/cluster", nil)
 	if err != nil {
 		return view, err
@@ -190,18 +189,18 @@ func ask(ctx context.Context, monitor string) (view wire.Cluster, err error) {
 	}
 	defer res.Body.Close()
 	if err := json.NewDecoder(res.Body).Decode(&view); err != nil {
-		return view, fmt.Errorf("read the view of the monitor at %s: %w", monitor, err)
+		return view, fmt.Errorf("read cluster status from %s: %w", monitor, err)
 	}
 	return view, nil
 }
 
-// targets lists the ways to a cluster. hangUp ends what their callers share.
-func targets(ways []string, r reached) (all []load.Target, hangUp func(), err error) {
+// targets returns a target for each access path. closeCallers releases the resources that their callers share.
+func targets(ways []string, r endpoint) (all []load.Target, closeCallers func(), err error) {
 	_, address, err := primary(r.view)
 	if err != nil {
 		return nil, nil, err
 	}
-	shared, hangUp, err := library(r.monitor, r.secret)
+	shared, closeCallers, err := library(r.monitor, r.secret)
 	if err != nil {
 		return nil, nil, err
 	}
@@ -212,7 +211,7 @@ func targets(ways []string, r reached) (all []load.Target, hangUp func(), err er
 	for _, way := range ways {
 		all = append(all, load.Target{Through: way, Open: open[way], Servers: r.servers})
 	}
-	return all, hangUp, nil
+	return all, closeCallers, nil
 }
 
 func measureLoad(ctx context.Context, s loadSettings, stdout, stderr io.Writer) error {
@@ -220,14 +219,14 @@ func measureLoad(ctx context.Context, s loadSettings, stdout, stderr io.Writer) 
 	err := load.Run(ctx, s.Options, func(c load.Cell) {
 		rounds = append(rounds, c)
 		fmt.Fprintf(stderr, "%s %s, %d clients: %.0f/s, CPU %s + %s µs\n",
-			c.Op, c.Name(), c.Clients, c.PerSec, figure(c.ServerCPU), figure(c.ClientCPU))
+			c.Op, c.Name(), c.Clients, c.PerSec, formatNumber(c.ServerCPU), formatNumber(c.ClientCPU))
 	})
 	if err != nil {
 		return err
 	}
 	cells := load.Medians(rounds)
 	switch {
-	case s.form == "json":
+	case s.format == "json":
 		err = writeJSON(stdout, cells)
 	case len(s.against) > 0:
 		err = showComparison(stdout, cells)
@@ -245,7 +244,7 @@ func showLoad(w io.Writer, cells []load.Cell) error {
 	fmt.Fprintln(t, "through\top\tclients\tops/s\tp50 µs\tp99 µs\tp999 µs\tmax µs\terrors\tserver CPU µs\tclient CPU µs\t")
 	for _, c := range cells {
 		fmt.Fprintf(t, "%s\t%s\t%d\t%.0f\t%.0f\t%.0f\t%.0f\t%.0f\t%d\t%s\t%s\t\n", c.Through, c.Op, c.Clients,
-			c.PerSec, c.P50, c.P99, c.P999, c.Max, c.Errors, figure(c.ServerCPU), figure(c.ClientCPU))
+			c.PerSec, c.P50, c.P99, c.P999, c.Max, c.Errors, formatNumber(c.ServerCPU), formatNumber(c.ClientCPU))
 	}
 	return t.Flush()
 }

@@ -1,8 +1,8 @@
-// Command bench starts a cluster and measures it. It has four subcommands, each in the file of its name:
+// Command bench starts a cluster and benchmarks it. It has four subcommands, each in the file of the same name:
 //   - load measures throughput and latency.
-//   - failover measures what clients see when the primary fails.
-//   - resync measures what clients see while an empty node is filled.
-//   - maps measures how long the failover of many maps takes.
+//   - failover measures what clients observe when the primary fails.
+//   - resync measures what clients observe while an empty node catches up.
+//   - maps measures how long it takes to fail over many maps.
 package main
 
 import (
@@ -16,17 +16,17 @@ import (
 	"syscall"
 )
 
-const usage = `bench measures a cluster that it starts for the purpose:
+const usage = `bench starts a cluster and benchmarks it:
 
-  bench load      throughput, latency and CPU time of reads and writes, also against other stores
-  bench failover  takes the primary away under load, in several ways, and judges what clients saw
-  bench resync    fills an empty node under load, and tells what writers waited for it
-  bench maps      creates many maps, kills a node, and tells when all its maps have taken a write
+  bench load      throughput, latency and CPU time of reads and writes, optionally compared with other stores
+  bench failover  injects faults into the primary under load and checks what clients observe
+  bench resync    resynchronizes an empty node under load and reports the impact on writers
+  bench maps      creates many maps, kills a node, and reports when all its maps accept writes again
 
-bench load -help and so on list the flags.
+Run bench SUBCOMMAND -help to list the flags.
 `
 
-// errUsage marks a command line that is wrong.
+// errUsage indicates an invalid command line.
 var errUsage = errors.New("usage")
 
 func main() {
@@ -45,7 +45,7 @@ func main() {
 
 func run(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	if len(args) == 0 {
-		return fmt.Errorf("%w: name what to measure: load, failover, resync or maps", errUsage)
+		return fmt.Errorf("%w: specify a subcommand: load, failover, resync or maps", errUsage)
 	}
 	switch args[0] {
 	case "load":
@@ -60,5 +60,5 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 		_, err := io.WriteString(stdout, usage)
 		return err
 	}
-	return fmt.Errorf("%w: %q is not known: load, failover, resync or maps", errUsage, args[0])
+	return fmt.Errorf("%w: %q is not one of: load, failover, resync or maps", errUsage, args[0])
 }

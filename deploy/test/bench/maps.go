@@ -16,43 +16,43 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// mapsWithin bounds a whole run of bench maps.
-const mapsWithin = 10 * time.Minute
+// mapsTimeout bounds a whole run of bench maps.
+const mapsTimeout = 10 * time.Minute
 
-// warmAtOnce is how many maps get their first write at the same time.
-const warmAtOnce = 16
+// warmUpConcurrency is the number of maps warmed up concurrently.
+const warmUpConcurrency = 16
 
-// afterMetrics is the pause between reading the CPU times and the kill. The metrics of 1,000 maps are large, and the
-// processes collect that garbage first. The CPU times include the pause.
-const afterMetrics = 200 * time.Millisecond
+// metricsGCDelay is the delay between reading the CPU times and the kill. It lets the processes garbage-collect the large
+// metrics output for 1,000 maps. The reported CPU times include this delay.
+const metricsGCDelay = 200 * time.Millisecond
 
 type mapsSettings struct {
 	common
 	maps     int
-	copies   int
+	replicas int
 	creators int
 	settle   time.Duration
 	programs string
 }
 
-// mapsResult is what bench maps has measured.
+// mapsResult holds the results of bench maps.
 type mapsResult struct {
 	Maps     int     `json:"maps"`
-	Creation float64 `json:"creation_s"` // until all copies are in sync
+	Creation float64 `json:"creation_s"` // until all replicas are in sync
 	Killed   string  `json:"killed"`
 	Moved    int     `json:"moved"` // maps whose primary was killed
-	// From the kill until the first, half, and all of those maps have taken a write.
+	// Time from the kill until the first, half, and all of those maps have accepted a write.
 	First float64            `json:"first_ms"`
 	Half  float64            `json:"half_ms"`
 	All   float64            `json:"all_ms"`
-	CPU   map[string]float64 `json:"cpu_ms"` // of each remaining process in that time
+	CPU   map[string]float64 `json:"cpu_ms"` // per surviving process during that time
 }
 
 func parseMaps(args []string, help io.Writer) (s mapsSettings, err error) {
 	fs := newFlags("maps", help, &s.common)
 	s.nodes, fs.Lookup("nodes").DefValue = 3, "3"
-	fs.IntVar(&s.maps, "maps", protocol.MaxMaps, "`number` of maps, with the map default")
-	fs.IntVar(&s.copies, "copies", protocol.DefaultSettings().ReplicationFactor, "`number` of copies of each map")
+	fs.IntVar(&s.maps, "maps", protocol.MaxMaps, "`number` of maps, including the default map")
+	fs.IntVar(&s.replicas, "copies", protocol.DefaultSettings().ReplicationFactor, "`number` of replicas per map")
 	fs.IntVar(&s.creators, "creators", 16, "`number` of clients that create maps at the same time")
 	fs.DurationVar(&s.settle, "settle", 2*time.Second, "pause before the kill")
 	fs.StringVar(&s.programs, "programs", "", "`directory` with the monitor and appnode to measure (default: build them)")
@@ -67,45 +67,45 @@ func parseMaps(args []string, help io.Writer) (s mapsSettings, err error) {
 		return s, fmt.Errorf("%w: -creators %d is out of range: 1 to %d", errUsage, s.creators, maxClients)
 	case s.nodes < 2:
 		return s, fmt.Errorf("%w: -nodes must be at least 2, so that a standby can take over", errUsage)
-	case s.copies < 2 || s.copies > s.nodes:
-		return s, fmt.Errorf("%w: -copies %d is out of range: 2 to -nodes (%d)", errUsage, s.copies, s.nodes)
+	case s.replicas < 2 || s.replicas > s.nodes:
+		return s, fmt.Errorf("%w: -copies %d is out of range: 2 to -nodes (%d)", errUsage, s.replicas, s.nodes)
 	}
 	return s, nil
 }
 
-// runMaps measures how long it takes to create many maps, and to fail over those of one node.
+// runMaps measures how long it takes to create many maps, and to fail over all maps of one node.
 func runMaps(ctx context.Context, args []string, stdout, _ io.Writer) error {
 	s, err := parseMaps(args, stdout)
 	if err != nil {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(ctx, mapsWithin)
+	ctx, cancel := context.WithTimeout(ctx, mapsTimeout)
 	defer cancel()
 	dir, remove, err := tempDir()
 	if err != nil {
 		return err
 	}
 	defer remove()
-	sub, end, err := newSubject(ctx, dir, size{nodes: s.nodes, copies: s.copies, secure: s.secure, programs: s.programs})
+	sub, cleanup, err := newSubject(ctx, dir, clusterSpec{nodes: s.nodes, replicas: s.replicas, secure: s.secure, programs: s.programs})
 	if err != nil {
 		return err
 	}
-	defer end()
-	began := time.Now()
+	defer cleanup()
+	start := time.Now()
 	if err := sub.createMaps(ctx, s.maps, s.creators); err != nil {
 		return err
 	}
-	r := mapsResult{Maps: s.maps, Creation: time.Since(began).Seconds()}
+	r := mapsResult{Maps: s.maps, Creation: time.Since(start).Seconds()}
 	if err := sub.failOverMaps(ctx, s.settle, &r); err != nil {
 		return err
 	}
-	if s.form == "json" {
+	if s.format == "json" {
 		return writeJSON(stdout, r)
 	}
 	return r.show(stdout)
 }
 
-// createMaps creates maps until there are so many, and waits until all their copies are in sync.
+// createMaps creates maps up to the given total and waits until all their replicas are in sync.
 func (s subject) createMaps(ctx context.Context, maps, creators int) error {
 	errs := make([]error, creators)
 	var running sync.WaitGroup
@@ -138,9 +138,9 @@ func (s subject) failOverMaps(ctx context.Context, settle time.Duration, r *maps
 	}
 	client := &http.Client{Transport: &http.Transport{DialContext: s.Dial, MaxIdleConnsPerHost: len(view.Maps)}}
 	defer client.CloseIdleConnections()
-	// All maps are in use before the kill. Few are written at a time, so that this is no test of its own.
+	// Warm up all maps before the kill, a few at a time so that the warm-up is not itself a stress test.
 	for _, names := range primaries {
-		for some := range slices.Chunk(names, warmAtOnce) {
+		for some := range slices.Chunk(names, warmUpConcurrency) {
 			if _, err := s.writeToEach(ctx, client, some, time.Now()); err != nil {
 				return err
 			}
@@ -149,14 +149,14 @@ func (s subject) failOverMaps(ctx context.Context, settle time.Duration, r *maps
 	if err := s.WaitReady(ctx); err != nil {
 		return err
 	}
-	if err := pass(ctx, settle); err != nil {
+	if err := sleep(ctx, settle); err != nil {
 		return err
 	}
 	before, err := s.cpuWithout(ctx, r.Killed)
 	if err != nil {
 		return err
 	}
-	if err := pass(ctx, afterMetrics); err != nil {
+	if err := sleep(ctx, metricsGCDelay); err != nil {
 		return err
 	}
 	killed := time.Now()
@@ -175,15 +175,15 @@ func (s subject) failOverMaps(ctx context.Context, settle time.Duration, r *maps
 	return err
 }
 
-// writeToEach writes to all these maps at once. It returns the milliseconds from began to each answer, sorted.
-func (s subject) writeToEach(ctx context.Context, c *http.Client, maps []string, began time.Time) ([]float64, error) {
+// writeToEach writes to all maps concurrently. It returns the sorted completion times in milliseconds since start.
+func (s subject) writeToEach(ctx context.Context, c *http.Client, maps []string, start time.Time) ([]float64, error) {
 	took, errs := make([]float64, len(maps)), make([]error, len(maps))
 	var writers sync.WaitGroup
 	for i, name := range maps {
 		writers.Go(func() {
 			path := wire.PathMaps + "/" + name + "/state"
 			errs[i] = web.Call(ctx, c, http.MethodPatch, s.monitorAddress(), path, map[string]string{"bench": name}, nil)
-			took[i] = 1000 * time.Since(began).Seconds()
+			took[i] = 1000 * time.Since(start).Seconds()
 		})
 	}
 	writers.Wait()
@@ -191,7 +191,7 @@ func (s subject) writeToEach(ctx context.Context, c *http.Client, maps []string,
 	return took, cmp.Or(errs...)
 }
 
-// cpuWithout returns the milliseconds of CPU time that each process but one has used so far.
+// cpuWithout returns the CPU time in milliseconds used by every process except the named one.
 func (s subject) cpuWithout(ctx context.Context, name string) (map[string]float64, error) {
 	all := map[string]float64{}
 	for _, p := range s.Processes() {
@@ -214,14 +214,14 @@ func (r *mapsResult) show(w io.Writer) error {
 	}
 	slices.Sort(cpu)
 	_, err := fmt.Fprintf(w, "%d maps were created in %.1f s.\n"+
-		"%s was killed. Its %d maps took a write: the first after %.0f ms, half after %.0f ms, all after %.0f ms.\n"+
-		"CPU time meanwhile: %s.\n",
+		"%s was killed. Its %d maps accepted a write: the first after %.0f ms, half after %.0f ms, all after %.0f ms.\n"+
+		"CPU time during failover: %s.\n",
 		r.Maps, r.Creation, r.Killed, r.Moved, r.First, r.Half, r.All, strings.Join(cpu, ", "))
 	return err
 }
 
-// pass waits for d, or until ctx ends.
-func pass(ctx context.Context, d time.Duration) error {
+// sleep sleeps for d or until ctx is done.
+func sleep(ctx context.Context, d time.Duration) error {
 	select {
 	case <-time.After(d):
 		return nil

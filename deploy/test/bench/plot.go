@@ -9,18 +9,18 @@ import (
 	"understudy.example/deploy/test/bench/internal/load"
 )
 
-// The measures of a plot, in pixels.
+// Plot dimensions in pixels.
 const (
 	plotWidth   = 800
-	plotLeft    = 90 // of the axis
+	plotLeft    = 90 // x position of the axis
 	plotRight   = 20
 	legendLine  = 22
 	panelHeight = 280
 	barsHeight  = 190
 )
 
-// plotStyle has a background of its own. A page's theme may differ from the one that
-// the browser reports, and the text must be readable then, too.
+// plotStyle sets an explicit background, so that the text is readable even if the page's theme differs from the
+// browser's color scheme.
 const plotStyle = `<style>
 svg { font: 13px sans-serif; --paper: #fff; --ink: #1f2328; --grid: #d8dee4 }
 @media (prefers-color-scheme: dark) { svg { --paper: #0d1117; --ink: #e6edf3; --grid: #30363d } }
@@ -28,17 +28,16 @@ text { fill: var(--ink) } line { stroke: var(--grid) } .paper { fill: var(--pape
 </style>
 `
 
-// colour returns one of Okabe and Ito's colours, which colour-blind readers can tell apart.
-func colour(i int) string {
+// color returns a color from the colorblind-safe Okabe-Ito palette.
+func color(i int) string {
 	all := []string{"#56b4e9", "#0072b2", "#d55e00", "#999999", "#009e73", "#e69f00", "#cc79a7", "#f0e442"}
 	return all[i%len(all)]
 }
 
-// plot draws the rates as SVG: a panel for each operation, and in it a bar for each
-// target and number of clients.
+// plot renders throughput as SVG, with one panel per operation and one bar per target and client count.
 func plot(cells []load.Cell) []byte {
 	const columns = 4
-	legend := contests(cells)[0]
+	legend := comparisonGroups(cells)[0]
 	panels := groups(cells, func(c load.Cell) string { return c.Op })
 	top := 12 + legendLine*((len(legend)+columns-1)/columns)
 	var b bytes.Buffer
@@ -52,7 +51,7 @@ func plot(cells []load.Cell) []byte {
 			name = "Understudy, " + name
 		}
 		fmt.Fprintf(&b, `<rect x="%d" y="%d" width="12" height="12" fill="%s"/><text x="%d" y="%d">%s</text>`+"\n",
-			x, y, colour(i), x+18, y+11, html.EscapeString(name))
+			x, y, color(i), x+18, y+11, html.EscapeString(name))
 	}
 	for i, panel := range panels {
 		fmt.Fprintf(&b, `<g transform="translate(%d %d)" text-anchor="middle">`+"\n", plotLeft, top+i*panelHeight+30)
@@ -76,7 +75,7 @@ func plotPanel(b *bytes.Buffer, cells []load.Cell) {
 	for i := range int(ticks) + 1 {
 		rate, label := float64(i)*step, "0"
 		if i > 0 {
-			label = figure(rate)
+			label = formatNumber(rate)
 		}
 		fmt.Fprintf(b, `<line x2="%d" y1="%.1f" y2="%.1[2]f"/>`, width, y(rate))
 		fmt.Fprintf(b, `<text x="-8" y="%.1f" dy="4" text-anchor="end">%s</text>`+"\n", y(rate), label)
@@ -84,21 +83,21 @@ func plotPanel(b *bytes.Buffer, cells []load.Cell) {
 	fmt.Fprintf(b, `<text transform="translate(-70 %d) rotate(-90)" font-weight="bold">%ss per second</text>`+"\n",
 		barsHeight/2, cells[0].Op)
 	fmt.Fprintf(b, `<text x="%d" y="%d">clients</text>`+"\n", width/2, barsHeight+40)
-	all := contests(cells)
-	room := width / float64(len(all))
-	for i, contest := range all {
-		bar := room / float64(len(contest)+1)
-		fmt.Fprintf(b, `<text x="%.1f" y="%d">%d</text>`+"\n", (float64(i)+0.5)*room, barsHeight+20, contest[0].Clients)
-		for j, c := range contest {
-			x := float64(i)*room + (float64(j)+0.5)*bar
+	all := comparisonGroups(cells)
+	groupWidth := width / float64(len(all))
+	for i, group := range all {
+		bar := groupWidth / float64(len(group)+1)
+		fmt.Fprintf(b, `<text x="%.1f" y="%d">%d</text>`+"\n", (float64(i)+0.5)*groupWidth, barsHeight+20, group[0].Clients)
+		for j, c := range group {
+			x := float64(i)*groupWidth + (float64(j)+0.5)*bar
 			fmt.Fprintf(b, `<rect x="%.1f" y="%.1f" width="%.1f" height="%.1f" fill="%s"/>`,
-				x+1, y(c.PerSec), 0.92*bar, barsHeight-y(c.PerSec), colour(j))
+				x+1, y(c.PerSec), 0.92*bar, barsHeight-y(c.PerSec), color(j))
 			fmt.Fprintf(b, `<text x="%.1f" y="%.1f" font-size="10">%.1fk</text>`+"\n", x+bar/2, y(c.PerSec)-4, c.PerSec/1000)
 		}
 	}
 }
 
-// tickStep returns 1, 2 or 5 times a power of ten, so that at most five steps reach most.
+// tickStep returns 1, 2 or 5 times a power of ten, such that five steps cover most.
 func tickStep(most float64) float64 {
 	for power := 1.0; ; power *= 10 {
 		for _, step := range []float64{power, 2 * power, 5 * power} {

@@ -17,14 +17,13 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// errFailedRequests makes bench fail when not every request at a fixed rate was
-// answered.
-var errFailedRequests = errors.New("requests failed: the results tell how many, and of each kind one")
+// errFailedRequests is returned when any fixed-rate request failed.
+var errFailedRequests = errors.New("requests failed: see the results for counts and examples")
 
-// maxRate is more than a machine of this kind answers.
+// maxRate exceeds what any machine of this class can serve.
 const maxRate = 1_000_000
 
-// parseRates reads a list of the form write=100,read=1000.
+// parseRates parses a list of the form write=100,read=1000.
 func parseRates(list string) ([]load.Rate, error) {
 	var all []load.Rate
 	known := []string{load.Read, load.StaleRead, load.Write, load.KeyWrite}
@@ -40,23 +39,23 @@ func parseRates(list string) ([]load.Rate, error) {
 	return all, nil
 }
 
-// checkRates refuses flags of the closed loop beside -rates.
+// checkRates rejects closed-loop flags combined with -rates.
 func checkRates(fs *flag.FlagSet) (err error) {
 	fs.Visit(func(f *flag.Flag) {
 		if slices.Contains([]string{"clients", "through", "ops", "against", "rounds", "plot"}, f.Name) {
-			err = fmt.Errorf("%w: -%s is not for -rates, which names the operations itself and goes through the monitor", errUsage, f.Name)
+			err = fmt.Errorf("%w: -%s cannot be used with -rates, which specifies its own operations and goes through the monitor", errUsage, f.Name)
 		}
 	})
 	return err
 }
 
-// flow is a rate's result, with what there is to compare.
+// flow is a rate's result together with its load imbalance.
 type flow struct {
 	load.Flow
-	Uneven float64 `json:"uneven"` // part of its share by which a node differs at most
+	Uneven float64 `json:"uneven"` // largest relative deviation from an equal share
 }
 
-// measureRates sends all rates at the same time through the monitor.
+// measureRates runs all rates concurrently through the monitor.
 func measureRates(ctx context.Context, s loadSettings, view wire.Cluster, stdout io.Writer) error {
 	measured, err := load.RunRates(ctx, s.Options, s.rates)
 	if err != nil {
@@ -66,12 +65,12 @@ func measureRates(ctx context.Context, s loadSettings, view wire.Cluster, stdout
 	failed := false
 	for i, f := range measured {
 		if reads := f.Op == load.Read || f.Op == load.StaleRead; reads && view.Settings.Reads == protocol.ReadsSpread {
-			addSilent(f.Nodes, view.Maps[0].InSync)
+			addIdleNodes(f.Nodes, view.Maps[0].InSync)
 		}
 		flows[i] = flow{f, f.Uneven()}
 		failed = failed || f.Failed > 0
 	}
-	if err := showRates(stdout, flows, s.form); err != nil {
+	if err := showRates(stdout, flows, s.format); err != nil {
 		return err
 	}
 	if failed {
@@ -80,19 +79,19 @@ func measureRates(ctx context.Context, s loadSettings, view wire.Cluster, stdout
 	return nil
 }
 
-// addSilent names the nodes that should have answered and did not.
-func addSilent(counts map[string]int, names []string) {
+// addIdleNodes adds zero counts for nodes that should have served requests but did not.
+func addIdleNodes(counts map[string]int, names []string) {
 	for _, name := range names {
 		counts[name] += 0
 	}
 }
 
-func showRates(w io.Writer, flows []flow, form string) error {
-	if form == "json" {
+func showRates(w io.Writer, flows []flow, format string) error {
+	if format == "json" {
 		return writeJSON(w, flows)
 	}
 	t := tabwriter.NewWriter(w, 0, 0, 2, ' ', tabwriter.AlignRight)
-	fmt.Fprintln(t, "op\tper s\tanswered\tfailed\tp50 µs\tp99 µs\tp999 µs\tmax µs\tuneven\t")
+	fmt.Fprintln(t, "op\tper s\tsucceeded\tfailed\tp50 µs\tp99 µs\tp999 µs\tmax µs\tuneven\t")
 	for _, f := range flows {
 		fmt.Fprintf(t, "%s\t%d\t%d\t%d\t%.0f\t%.0f\t%.0f\t%.0f\t%.2f %%\t\n",
 			f.Op, f.Rate, f.Requests, f.Failed, f.P50, f.P99, f.P999, f.Max, 100*f.Uneven)
@@ -101,7 +100,7 @@ func showRates(w io.Writer, flows []flow, form string) error {
 		return err
 	}
 	for _, f := range flows {
-		fmt.Fprintf(w, "%s: answered by", f.Op)
+		fmt.Fprintf(w, "%s: served by", f.Op)
 		for _, name := range slices.Sorted(maps.Keys(f.Nodes)) {
 			fmt.Fprintf(w, " %s %d", name, f.Nodes[name])
 		}

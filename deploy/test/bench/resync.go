@@ -20,10 +20,10 @@ import (
 	"understudy.example/deploy/test/bench/internal/resync"
 )
 
-// errDisturbed makes bench fail where filling a node cost a client something.
-var errDisturbed = errors.New("requests failed, writes were lost, or writers waited for too long: the results name them")
+// errClientsAffected is returned when the resync affected clients.
+var errClientsAffected = errors.New("requests failed, writes were lost, or writers waited too long: see the results")
 
-// resyncSettings are the flags of bench resync.
+// resyncSettings holds the flags of bench resync.
 type resyncSettings struct {
 	common
 	size    byteSize
@@ -41,37 +41,37 @@ type resyncSettings struct {
 func parseResync(args []string, help io.Writer) (s resyncSettings, err error) {
 	s.size = 1 << 30
 	fs := newFlags("resync", help, &s.common)
-	fs.Var(&s.size, "size", "`bytes` of values in the map; KiB, MiB and GiB are known")
+	fs.Var(&s.size, "size", "`bytes` of values in the map; accepts KiB, MiB and GiB")
 	value := byteSize(4 << 10)
 	fs.Var(&value, "value", "size of a value in `bytes`")
 	fs.IntVar(&s.clients, "clients", 16, "`number` of writers")
 	fs.IntVar(&s.readers, "readers", 2, "`number` of readers")
-	fs.StringVar(&s.through, "through", "direct", "where requests go: `direct or monitor`")
-	fs.DurationVar(&s.settle, "settle", 20*time.Second, "rest after the map has been filled: disks keep much in memory that they say is written")
+	fs.StringVar(&s.through, "through", "direct", "access path: `direct or monitor`")
+	fs.DurationVar(&s.settle, "settle", 20*time.Second, "idle time after populating the map, to let disks drain their write caches")
 	fs.DurationVar(&s.span, "for", 10*time.Second, "load before the node is started, and once it is in sync")
-	fs.DurationVar(&s.limit, "limit", 5*time.Minute, "how long the node may take to be in sync")
-	fs.DurationVar(&s.bound, "pause", 0, "fail if a writer waits for longer than this once the node has been started (0: any wait is well)")
-	fs.StringVar(&s.dir, "dir", "", "`directory` on the disk to measure, for what is removed at the end (default: that for temporary files)")
+	fs.DurationVar(&s.limit, "limit", 5*time.Minute, "timeout for the node to catch up")
+	fs.DurationVar(&s.bound, "pause", 0, "fail if a writer waits for longer than this once the node has been started (0: no limit)")
+	fs.StringVar(&s.dir, "dir", "", "`directory` for temporary data on the disk to benchmark (default: the system temporary directory)")
 	if err := s.parse(fs, args); err != nil {
 		return s, err
 	}
 	s.value = int(value)
 	switch {
 	case s.nodes < 2:
-		err = fmt.Errorf("%w: -nodes must be at least 2: one of them is filled by another", errUsage)
+		err = fmt.Errorf("%w: -nodes must be at least 2: one of them catches up from another", errUsage)
 	case s.value < resync.MinValueBytes || s.value > 1<<20 || int64(s.size) < int64(s.value):
 		err = fmt.Errorf("%w: -value must be %d to 1048576, and -size at least as much", errUsage, resync.MinValueBytes)
 	case s.clients < 1 || s.readers < 0 || s.clients > 10_000 || s.readers > 10_000:
 		err = fmt.Errorf("%w: -clients must be 1 to 10000, and -readers 0 to 10000", errUsage)
 	case s.through != "direct" && s.through != "monitor":
-		err = fmt.Errorf("%w: -through %q is not known: direct or monitor", errUsage, s.through)
+		err = fmt.Errorf("%w: -through %q is not one of: direct or monitor", errUsage, s.through)
 	case s.span <= 0 || s.limit <= 0 || s.bound < 0 || s.settle < 0:
 		err = fmt.Errorf("%w: -for and -limit must be positive, and -pause and -settle not negative", errUsage)
 	}
 	return s, err
 }
 
-// byteSize is a number of bytes on the command line.
+// byteSize is a flag value that holds a size in bytes.
 type byteSize int64
 
 var units = []struct {
@@ -114,62 +114,62 @@ func runResync(ctx context.Context, args []string, stdout, stderr io.Writer) err
 	}
 	dir, err := os.MkdirTemp(s.dir, "understudy-resync-")
 	if err != nil {
-		return fmt.Errorf("make a temporary directory: %w", err)
+		return fmt.Errorf("create temporary directory: %w", err)
 	}
 	defer os.RemoveAll(dir)
-	f, end, err := newFilled(ctx, dir, s.nodes)
+	f, cleanup, err := newResyncCluster(ctx, dir, s.nodes)
 	if err != nil {
 		return err
 	}
-	defer end()
+	defer cleanup()
 	report, err := f.measure(ctx, s, stderr)
 	if err != nil {
 		return err
 	}
-	if err := f.print(report, s.form, stdout); err != nil {
+	if err := f.print(report, s.format, stdout); err != nil {
 		return err
 	}
 	if report.Failed > 0 || len(report.Wrong) > 0 || (s.bound > 0 && report.Worst > s.bound) {
-		return errDisturbed
+		return errClientsAffected
 	}
 	return nil
 }
 
-// filled is a cluster one node of which is away and comes back empty.
-type filled struct {
+// resyncCluster is a cluster in which one node is down and rejoins empty.
+type resyncCluster struct {
 	*cluster.Cluster
-	primary string // its address
-	away    string // the node's name
+	primary   string // the primary's address
+	emptyNode string // name of the empty node
 }
 
-// newFilled starts a cluster and takes a standby away from it, with its data.
-func newFilled(ctx context.Context, dir string, nodes int) (f filled, end func(), err error) {
+// newResyncCluster starts a cluster, stops one standby and deletes its data.
+func newResyncCluster(ctx context.Context, dir string, nodes int) (f resyncCluster, cleanup func(), err error) {
 	binaries, err := cluster.Build(ctx)
 	if err != nil {
 		return f, nil, err
 	}
 	f.Cluster, err = cluster.Start(ctx, cluster.Options{
 		Binaries: binaries, Nodes: nodes, Monitors: 1, Dir: dir, Log: zerolog.Nop(),
-		// No spare may take the place of the node that is away.
+		// Prevent a spare from replacing the stopped node.
 		MonitorFlags: []string{"-replace-after", "0"},
 	})
 	if err != nil {
 		return f, nil, err
 	}
-	if err := f.takeAway(ctx); err != nil {
+	if err := f.wipeStandby(ctx); err != nil {
 		f.Close()
 		return f, nil, err
 	}
 	return f, f.Close, nil
 }
 
-func (f *filled) takeAway(ctx context.Context) error {
-	ready, cancel := context.WithTimeout(ctx, readyWithin)
+func (c *resyncCluster) wipeStandby(ctx context.Context) error {
+	ready, cancel := context.WithTimeout(ctx, readyTimeout)
 	defer cancel()
-	if err := f.WaitReady(ready); err != nil {
+	if err := c.WaitReady(ready); err != nil {
 		return err
 	}
-	view, err := f.View(ctx)
+	view, err := c.View(ctx)
 	if err != nil {
 		return err
 	}
@@ -177,67 +177,67 @@ func (f *filled) takeAway(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	f.primary = address
-	for _, n := range f.Nodes() {
+	c.primary = address
+	for _, n := range c.Nodes() {
 		if n != name {
-			f.away = n
+			c.emptyNode = n
 		}
 	}
-	if err := f.Terminate(f.away); err != nil {
+	if err := c.Terminate(c.emptyNode); err != nil {
 		return err
 	}
-	return os.RemoveAll(f.DataDir(f.away))
+	return os.RemoveAll(c.DataDir(c.emptyNode))
 }
 
 // InSync implements [resync.Cluster].
-func (f *filled) InSync(ctx context.Context) (bool, error) {
-	view, err := f.View(ctx)
-	return err == nil && len(view.Maps) > 0 && slices.Contains(view.Maps[0].InSync, f.away), err
+func (c *resyncCluster) InSync(ctx context.Context) (bool, error) {
+	view, err := c.View(ctx)
+	return err == nil && len(view.Maps) > 0 && slices.Contains(view.Maps[0].InSync, c.emptyNode), err
 }
 
 // Join implements [resync.Cluster].
-func (f *filled) Join() error { return f.Start(f.away) }
+func (c *resyncCluster) Join() error { return c.Start(c.emptyNode) }
 
 // Processes implements [resync.Cluster].
-func (f *filled) Processes() []resync.Process {
+func (c *resyncCluster) Processes() []resync.Process {
 	var all []resync.Process
-	for _, p := range f.Cluster.Processes() {
-		all = append(all, resync.Process{Name: p.Name, PID: p.PID, Dir: f.DataDir(p.Name)})
+	for _, p := range c.Cluster.Processes() {
+		all = append(all, resync.Process{Name: p.Name, PID: p.PID, Dir: c.DataDir(p.Name)})
 	}
 	return all
 }
 
-func (f *filled) measure(ctx context.Context, s resyncSettings, stderr io.Writer) (*resync.Report, error) {
+func (c *resyncCluster) measure(ctx context.Context, s resyncSettings, stderr io.Writer) (*resync.Report, error) {
 	keys := resync.NewKeys(int64(s.size), s.value)
-	began := time.Now()
-	if err := keys.Fill(ctx, f.primary); err != nil {
+	start := time.Now()
+	if err := keys.Fill(ctx, c.primary); err != nil {
 		return nil, err
 	}
-	fmt.Fprintf(stderr, "filled with %s in %.1f s\n", s.size.String(), time.Since(began).Seconds())
+	fmt.Fprintf(stderr, "filled with %s in %.1f s\n", s.size.String(), time.Since(start).Seconds())
 	select {
 	case <-ctx.Done():
 		return nil, ctx.Err()
 	case <-time.After(s.settle):
 	}
-	address := f.primary
+	address := c.primary
 	if s.through == "monitor" {
-		address = strings.TrimPrefix(f.MonitorURL(), "http://")
+		address = strings.TrimPrefix(c.MonitorURL(), "http://")
 	}
 	report, err := resync.Run(ctx, resync.Options{
-		Cluster: f, Keys: keys, Writers: s.clients, Readers: s.readers, For: s.span, Limit: s.limit,
+		Cluster: c, Keys: keys, Writers: s.clients, Readers: s.readers, For: s.span, Limit: s.limit,
 		Open:   func() call.Caller { return call.NewHTTP(call.At(address), loadTimeout) },
-		Second: func(sec resync.Second) { f.tell(stderr, sec) },
+		Second: func(sec resync.Second) { c.printSecond(stderr, sec) },
 	})
 	if err != nil {
 		return nil, err
 	}
 	quiet, cancel := context.WithTimeout(ctx, s.limit)
 	defer cancel()
-	if err := f.WaitQuiet(quiet); err != nil {
+	if err := c.WaitQuiet(quiet); err != nil {
 		return nil, err
 	}
-	for _, n := range f.Nodes() {
-		wrong, err := keys.Check(ctx, strings.TrimPrefix(f.URL(n), "http://"))
+	for _, n := range c.Nodes() {
+		wrong, err := keys.Check(ctx, strings.TrimPrefix(c.URL(n), "http://"))
 		if err != nil {
 			return nil, err
 		}
@@ -245,44 +245,43 @@ func (f *filled) measure(ctx context.Context, s resyncSettings, stderr io.Writer
 			report.Wrong = append(report.Wrong, n+": "+w)
 		}
 	}
-	report.Restart, err = f.restart(quiet)
+	report.Restart, err = c.restart(quiet)
 	return report, err
 }
 
-// restart kills the node and tells how long its next process takes to be in sync,
-// in seconds.
-func (f *filled) restart(ctx context.Context) (float64, error) {
-	if err := f.Kill(f.away); err != nil {
+// restart kills and restarts the node, and returns the seconds it takes to get back in sync.
+func (c *resyncCluster) restart(ctx context.Context) (float64, error) {
+	if err := c.Kill(c.emptyNode); err != nil {
 		return 0, err
 	}
 	for in := true; in; {
-		time.Sleep(againAfter) // and InSync fails once ctx has ended
+		time.Sleep(retryInterval) // InSync fails once ctx is done
 		var err error
-		in, err = f.InSync(ctx)
+		in, err = c.InSync(ctx)
 		if err != nil {
 			return 0, err
 		}
 	}
-	began := time.Now()
-	if err := f.Join(); err != nil {
+	start := time.Now()
+	if err := c.Join(); err != nil {
 		return 0, err
 	}
-	if err := f.WaitReady(ctx); err != nil {
+	if err := c.WaitReady(ctx); err != nil {
 		return 0, err
 	}
-	return time.Since(began).Seconds(), nil
+	return time.Since(start).Seconds(), nil
 }
 
-// tell says how a second went.
-func (f *filled) tell(w io.Writer, s resync.Second) {
+// printSecond prints the results for one second.
+func (c *resyncCluster) printSecond(w io.Writer, s resync.Second) {
 	fmt.Fprintf(w, "%s: %d writes, longest %.0f ms, longest pause %.0f ms, memory %s\n",
-		s.Phase, s.Writes, s.Longest.Seconds()*1e3, s.Pause.Seconds()*1e3, f.each(s.Memory))
+		s.Phase, s.Writes, s.Longest.Seconds()*1e3, s.Pause.Seconds()*1e3, c.formatSizes(s.Memory))
 }
 
-// each names the processes with what they take.
-func (f *filled) each(bytes []int64) string {
+// formatSizes formats one size per process.
+func (c *resyncCluster) formatSizes(bytes []int64) string {
 	var parts []string
-	for i, p := range f.Processes() {
+	for i, p := range c.Processes() {
 		if i < len(bytes) {
 			parts = append(parts, fmt.Sprintf("%s %d MiB", p.Name, bytes[i]>>20))
 		}
@@ -290,8 +289,8 @@ func (f *filled) each(bytes []int64) string {
 	return strings.Join(parts, ", ")
 }
 
-func (f *filled) print(r *resync.Report, form string, stdout io.Writer) error {
-	if form == "json" {
+func (c *resyncCluster) print(r *resync.Report, format string, stdout io.Writer) error {
+	if format == "json" {
 		return writeJSON(stdout, r)
 	}
 	t := tabwriter.NewWriter(stdout, 0, 0, 2, ' ', tabwriter.AlignRight)
@@ -304,9 +303,9 @@ func (f *filled) print(r *resync.Report, form string, stdout io.Writer) error {
 		return err
 	}
 	for _, p := range r.Phases {
-		fmt.Fprintf(stdout, "%s: memory %s; disk %s\n", p.Phase, f.each(p.Memory), f.each(p.Disk))
+		fmt.Fprintf(stdout, "%s: memory %s; disk %s\n", p.Phase, c.formatSizes(p.Memory), c.formatSizes(p.Disk))
 	}
-	fmt.Fprintf(stdout, "in sync after %.1f s; writers' longest pause %.1f ms, longest write %.1f ms; failed %d %s; wrong %d %s\nkilled and started again: in sync after %.1f s\n",
+	fmt.Fprintf(stdout, "in sync after %.1f s; writers' longest pause %.1f ms, longest write %.1f ms; failed %d %s; wrong %d %s\nkilled and restarted: in sync after %.1f s\n",
 		r.InSync, r.Pause, r.Longest, r.Failed, r.Failure, len(r.Wrong), strings.Join(r.Wrong, "; "), r.Restart)
 	return nil
 }

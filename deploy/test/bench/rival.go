@@ -8,15 +8,14 @@ import (
 	"understudy.example/deploy/test/bench/internal/trials"
 )
 
-// openRival starts another store in a directory, and completes the
-// options. Its writers write without conditions and without request keys, which
-// not all stores have.
+// openRival starts another store in dir and completes the options. Its writers use neither preconditions nor
+// idempotency keys, which not all stores support.
 func (p *plan) openRival(ctx context.Context, dir string) (trials.Cluster, func(), error) {
 	r, err := rival.Start(ctx, p.way, dir)
 	if err != nil {
 		return nil, nil, err
 	}
-	ready, cancel := context.WithTimeout(ctx, readyWithin)
+	ready, cancel := context.WithTimeout(ctx, readyTimeout)
 	defer cancel()
 	if err := r.WaitReady(ready); err != nil {
 		r.Close()

@@ -10,12 +10,12 @@ import (
 	"time"
 )
 
-// askTimeout bounds a question to a process that is measured.
-const askTimeout = 5 * time.Second
+// scrapeTimeout bounds a metrics request.
+const scrapeTimeout = 5 * time.Second
 
-// scrape reads a metric that has no labels from a process of a cluster.
+// scrape reads an unlabeled metric from a cluster process.
 func scrape(ctx context.Context, client *http.Client, url, name string) (float64, error) {
-	ctx, cancel := context.WithTimeout(ctx, askTimeout)
+	ctx, cancel := context.WithTimeout(ctx, scrapeTimeout)
 	defer cancel()
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, url+"/metrics", nil)
 	if err != nil {
@@ -38,7 +38,7 @@ func scrape(ctx context.Context, client *http.Client, url, name string) (float64
 	}
 	value, err := strconv.ParseFloat(text, 64)
 	if err != nil {
-		return 0, fmt.Errorf("%s does not tell %s: it has %q", url, name, text)
+		return 0, fmt.Errorf("%s does not report %s: got %q", url, name, text)
 	}
 	return value, nil
 }

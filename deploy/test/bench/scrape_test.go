@@ -9,7 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestScrape(t *testing.T) {
+func TestScrape_ReadsUnlabeledMetric(t *testing.T) {
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 		_, _ = io.WriteString(w, "# HELP a one\na 1.5\nab 7\nb 2e3\nc{of=\"x\"} 3\nd much\n")
 	}))
@@ -21,7 +21,7 @@ func TestScrape(t *testing.T) {
 	}
 	for _, name := range []string{"c", "d", "e"} {
 		_, err := scrape(t.Context(), server.Client(), server.URL, name)
-		require.ErrorContains(t, err, "does not tell "+name)
+		require.ErrorContains(t, err, "does not report "+name)
 	}
 	server.Close()
 	_, err := scrape(t.Context(), server.Client(), server.URL, "a")

@@ -12,17 +12,17 @@ import (
 	"understudy.example/pkg/daemon"
 )
 
-// maxClients bounds the clients of a measurement.
+// maxClients limits the number of benchmark clients.
 const maxClients = 10_000
 
-// common are the flags of both measurements.
+// common holds the flags shared by all subcommands.
 type common struct {
 	nodes  int
-	form   string
+	format string
 	secure bool
 }
 
-// secureFlag defines the flag -secure, for the measurements that can encrypt.
+// secureFlag defines -secure for the subcommands that support encryption.
 func (c *common) secureFlag(fs *flag.FlagSet) {
 	fs.BoolVar(&c.secure, "secure", false, "encrypt all connections of the cluster to start")
 }
@@ -31,11 +31,11 @@ func newFlags(name string, help io.Writer, c *common) *flag.FlagSet {
 	fs := flag.NewFlagSet("bench "+name, flag.ContinueOnError)
 	fs.SetOutput(help)
 	fs.IntVar(&c.nodes, "nodes", 2, "nodes of the cluster to start, `1 to 9`")
-	fs.StringVar(&c.form, "o", "table", "form of the results: `table or json`")
+	fs.StringVar(&c.format, "o", "table", "output format: `table or json`")
 	return fs
 }
 
-// parse reads the flags and checks the common ones.
+// parse parses the flags and validates the common ones.
 func (c *common) parse(fs *flag.FlagSet, args []string) error {
 	if err := daemon.ParseFlags(fs, args); err != nil {
 		if errors.Is(err, flag.ErrHelp) {
@@ -44,27 +44,27 @@ func (c *common) parse(fs *flag.FlagSet, args []string) error {
 		return fmt.Errorf("%w: %w", errUsage, err)
 	}
 	switch {
-	case c.form != "table" && c.form != "json":
-		return fmt.Errorf("%w: -o %q is not known: table or json", errUsage, c.form)
+	case c.format != "table" && c.format != "json":
+		return fmt.Errorf("%w: -o %q is not one of: table or json", errUsage, c.format)
 	case c.nodes < 1 || c.nodes > 9:
 		return fmt.Errorf("%w: -nodes %d is out of range: 1 to 9", errUsage, c.nodes)
 	}
 	return nil
 }
 
-// words reads a comma-separated list of known words.
-func words(name, list string, known ...string) ([]string, error) {
+// parseChoices parses a comma-separated list whose items must be in known.
+func parseChoices(name, list string, known ...string) ([]string, error) {
 	chosen := strings.Split(list, ",")
 	for _, w := range chosen {
 		if !slices.Contains(known, w) {
-			return nil, fmt.Errorf("%w: -%s: %q is not known: %s", errUsage, name, w, strings.Join(known, ", "))
+			return nil, fmt.Errorf("%w: -%s: %q is not one of: %s", errUsage, name, w, strings.Join(known, ", "))
 		}
 	}
 	return chosen, nil
 }
 
-// numbers reads a comma-separated list of whole numbers from 1 to most.
-func numbers(name, list string, most int) ([]int, error) {
+// parseInts parses a comma-separated list of integers from 1 to most.
+func parseInts(name, list string, most int) ([]int, error) {
 	var all []int
 	for s := range strings.SplitSeq(list, ",") {
 		n, err := strconv.Atoi(s)

@@ -24,40 +24,40 @@ import (
 )
 
 const (
-	readyWithin = 15 * time.Second
-	callWithin  = 15 * time.Second
-	// againAfter is the pause before the monitor is asked again.
-	againAfter = 20 * time.Millisecond
-	// removeAtOnce bounds the keys of one request.
-	removeAtOnce = 2000
+	readyTimeout = 15 * time.Second
+	callTimeout  = 15 * time.Second
+	// retryInterval is the delay between requests to the monitor when polling or retrying.
+	retryInterval = 20 * time.Millisecond
+	// removeBatchSize limits the number of keys deleted per request.
+	removeBatchSize = 2000
 )
 
-// subject is a cluster that is measured.
+// subject is a cluster under test.
 type subject struct {
 	*cluster.Cluster
-	links *links // nil: none that can be cut
+	links *links // nil if partitions are not supported
 }
 
-// tempDir makes a directory for a system under test, and what removes it.
+// tempDir creates a directory for a system under test and returns a function that removes it.
 func tempDir() (dir string, remove func(), err error) {
 	dir, err = os.MkdirTemp("", "understudy-bench-")
 	if err != nil {
-		return "", nil, fmt.Errorf("make a temporary directory: %w", err)
+		return "", nil, fmt.Errorf("create temporary directory: %w", err)
 	}
-	return dir, func() { _ = os.RemoveAll(dir) }, nil // a temporary directory that stays does no harm
+	return dir, func() { _ = os.RemoveAll(dir) }, nil // a leftover temporary directory is harmless
 }
 
-// size is what cluster to start.
-type size struct {
+// clusterSpec describes the cluster to start.
+type clusterSpec struct {
 	nodes    int
-	copies   int  // of each map; 0: one on each node
-	monitors int  // 0: one
-	linked   bool // with links that can be cut
+	replicas int  // per map; 0 for one on every node
+	monitors int  // 0 means 1
+	linked   bool // support partitions
 	secure   bool
-	programs string // their directory; "": build them
+	programs string // directory of binaries; "" to build them
 }
 
-func (s size) binaries(ctx context.Context) (cluster.Binaries, error) {
+func (s clusterSpec) binaries(ctx context.Context) (cluster.Binaries, error) {
 	if s.programs == "" {
 		return cluster.Build(ctx)
 	}
@@ -65,18 +65,17 @@ func (s size) binaries(ctx context.Context) (cluster.Binaries, error) {
 	return cluster.BinariesIn(dir), err
 }
 
-// newSubject builds and starts a cluster in a directory; end stops it. The flags
-// are the monitor's.
-func newSubject(ctx context.Context, dir string, of size, flags ...string) (s subject, end func(), err error) {
-	binaries, err := of.binaries(ctx)
+// newSubject builds and starts a cluster in dir, passing flags to the monitors. end stops it.
+func newSubject(ctx context.Context, dir string, spec clusterSpec, flags ...string) (s subject, cleanup func(), err error) {
+	binaries, err := spec.binaries(ctx)
 	if err != nil {
 		return s, nil, err
 	}
 	opts := cluster.Options{
-		Binaries: binaries, Nodes: of.nodes, ReplicationFactor: of.copies, Monitors: max(1, of.monitors), Secure: of.secure,
+		Binaries: binaries, Nodes: spec.nodes, ReplicationFactor: spec.replicas, Monitors: max(1, spec.monitors), Secure: spec.secure,
 		Dir: dir, MonitorFlags: flags, Log: zerolog.Nop(),
 	}
-	if of.linked {
+	if spec.linked {
 		s.links = newLinks(ctx)
 		opts.Route = s.links.route
 	}
@@ -85,20 +84,20 @@ func newSubject(ctx context.Context, dir string, of size, flags ...string) (s su
 		s.links.close()
 		return s, nil, err
 	}
-	end = func() {
+	cleanup = func() {
 		s.Close()
 		s.links.close()
 	}
-	ready, cancel := context.WithTimeout(ctx, readyWithin)
+	ready, cancel := context.WithTimeout(ctx, readyTimeout)
 	defer cancel()
 	if err := s.WaitReady(ready); err != nil {
-		end()
+		cleanup()
 		return s, nil, err
 	}
-	return s, end, nil
+	return s, cleanup, nil
 }
 
-// Primary returns the node that serves map 0 now.
+// Primary returns the serving primary of the first map.
 func (s subject) Primary(ctx context.Context) (name, address string, err error) {
 	view, err := s.View(ctx)
 	if err != nil {
@@ -109,10 +108,10 @@ func (s subject) Primary(ctx context.Context) (name, address string, err error) 
 
 func primary(view wire.Cluster) (name, address string, err error) {
 	if len(view.Maps) == 0 {
-		return "", "", errors.New("no primary serves now: no node has joined")
+		return "", "", errors.New("no primary is serving: no node has joined")
 	}
 	if g := view.Maps[0]; g.Primary == "" || !g.Serving {
-		return "", "", fmt.Errorf("no primary serves now: epoch %d of %q, in sync %v, failover possible: %t %s",
+		return "", "", fmt.Errorf("no primary is serving: epoch %d of %q, in sync %v, failover possible: %t %s",
 			g.Epoch, g.Primary, g.InSync, g.Failover.Possible, g.Failover.Reason)
 	}
 	name = view.Maps[0].Primary
@@ -121,25 +120,25 @@ func primary(view wire.Cluster) (name, address string, err error) {
 			return name, n.Address, nil
 		}
 	}
-	return "", "", fmt.Errorf("the monitor names %s as primary, but not its address", name)
+	return "", "", fmt.Errorf("the monitor reports no address for primary %s", name)
 }
 
-// caller returns a caller by HTTP.
+// caller returns an HTTP caller.
 func (s subject) caller(target func(context.Context) (string, error)) call.Caller {
-	c := call.NewHTTP(target, holdTimeout)
+	c := call.NewHTTP(target, requestTimeout)
 	c.Dial = s.Dial
 	return c
 }
 
-// client returns a client for single requests.
+// client returns an HTTP client without keep-alives.
 func (s subject) client() *http.Client {
 	return &http.Client{Transport: &http.Transport{DialContext: s.Dial, DisableKeepAlives: true}}
 }
 
 func (s subject) monitorAddress() string { return strings.TrimPrefix(s.MonitorURL(), "http://") }
 
-// Items returns the keys of a prefix once all copies are at the same position,
-// and fails where they differ.
+// Items waits until all replicas are at the same position and returns the keys with the given prefix. It fails if the
+// replicas differ.
 func (s subject) Items(ctx context.Context, prefix string) ([]wire.Item, error) {
 	if err := s.WaitQuiet(ctx); err != nil {
 		return nil, err
@@ -153,7 +152,7 @@ func (s subject) Items(ctx context.Context, prefix string) ([]wire.Item, error) 
 
 // Remove deletes keys through the monitor.
 func (s subject) Remove(ctx context.Context, keys []string) error {
-	for chunk := range slices.Chunk(keys, removeAtOnce) {
+	for chunk := range slices.Chunk(keys, removeBatchSize) {
 		patch := make(map[string]*string, len(chunk))
 		for _, k := range chunk {
 			patch[k] = nil
@@ -169,11 +168,10 @@ func (s subject) Remove(ctx context.Context, keys []string) error {
 	return nil
 }
 
-// Switchover asks the monitor to change the primary, and again while it says
-// that it may be asked again: one that the machine has kept from running learns
-// first who is there.
+// Switchover requests a switchover and retries on retryable errors. A monitor that was starved of CPU rejects the
+// request until its grace period is over.
 func (s subject) Switchover(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, callWithin)
+	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	for {
 		err := s.call(ctx, http.MethodPost, "/v1/switchover", []byte("{}"))
@@ -183,14 +181,14 @@ func (s subject) Switchover(ctx context.Context) error {
 		select {
 		case <-ctx.Done():
 			return err
-		case <-time.After(againAfter):
+		case <-time.After(retryInterval):
 		}
 	}
 }
 
-// call sends a request to the monitor; its answer must be a success.
+// call sends a request to the monitor and returns an error unless it succeeds.
 func (s subject) call(ctx context.Context, method, path string, body []byte) error {
-	ctx, cancel := context.WithTimeout(ctx, callWithin)
+	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	req, err := http.NewRequestWithContext(ctx, method, s.MonitorURL()+path, bytes.NewReader(body))
 	if err != nil {

@@ -1,5 +1,5 @@
-// Package call sends single requests to a cluster, over HTTP or through the Go library, behind the one interface
-// [Caller]. It never repeats a request itself, because the benchmarks count the attempts that fail.
+// Package call sends single requests to a cluster, over HTTP or through the Go library, behind the common [Caller]
+// interface. It never retries, because the benchmarks count failed attempts.
 package call
 
 import (
@@ -7,32 +7,32 @@ import (
 	"net/http"
 )
 
-// Codes of attempts that no problem document explains.
+// Error codes for attempts that did not return a problem document.
 const (
-	NoConnection = "no_connection" // the request has not been sent
-	NoResponse   = "no_answer"     // it may have been carried out
+	NoConnection = "no_connection" // the request was not sent
+	NoResponse   = "no_answer"     // the request may have been executed
 )
 
-// Request is a call on one key.
+// Request is an operation on a single key.
 type Request struct {
 	Method string // GET or PUT
 	Key    string
-	Match  string // the entity tag that the key must have; "" for any
+	Match  string // required ETag; "" for any
 	Absent bool   // the key must not exist
-	Stale  bool   // read the state as it is
+	Stale  bool   // allow a stale read
 	ID     string // the Idempotency-Key; "" for none
 	Body   []byte
 }
 
-// Response is how one attempt ended. Body is valid until the next call.
+// Response is the outcome of one attempt. Body is valid until the next call.
 type Response struct {
-	Status int    // 0: no answer
-	Code   string // why it is no success; "" for a success
-	Detail string // the same for people
-	Key    string // the Idempotency-Key to ask again with, where the answer names one
-	Sent   bool   // the request may have been carried out
+	Status int    // 0 if there was no response
+	Code   string // error code; "" on success
+	Detail string // human-readable error
+	Key    string // Idempotency-Key to retry with, if the response provides one
+	Sent   bool   // the request may have been executed
 	ETag   string
-	Node   string // who answered; "" where that is not told
+	Node   string // responding node; "" if unknown
 	Body   []byte
 }
 

@@ -13,23 +13,23 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// HTTP calls on one kept connection. It is not safe for concurrent use.
+// HTTP is a [Caller] that uses one persistent connection. It is not safe for concurrent use.
 type HTTP struct {
-	// Dial connects; nil connects without encryption.
+	// Dial opens connections. If nil, plain TCP is used.
 	Dial func(ctx context.Context, network, address string) (net.Conn, error)
 
 	target  func(ctx context.Context) (address string, err error)
 	timeout time.Duration
-	conn    *rawhttp.Client // nil: not connected
+	conn    *rawhttp.Client // nil if not connected
 }
 
-// NewHTTP returns a caller that asks target for a host:port whenever it needs a new connection. The timeout applies
-// separately to connecting and to each answer.
+// NewHTTP returns a caller that resolves target to a host:port for each new connection. The timeout applies separately
+// to dialing and to each response.
 func NewHTTP(target func(ctx context.Context) (string, error), timeout time.Duration) *HTTP {
 	return &HTTP{target: target, timeout: timeout}
 }
 
-// At returns a target for [NewHTTP] that is always the same address.
+// At returns a fixed target for [NewHTTP].
 func At(address string) func(context.Context) (string, error) {
 	return func(context.Context) (string, error) { return address, nil }
 }
@@ -37,12 +37,12 @@ func At(address string) func(context.Context) (string, error) {
 // Close closes the connection.
 func (h *HTTP) Close() {
 	if h.conn != nil {
-		_ = h.conn.Close() // it is of no further use, whatever is said
+		_ = h.conn.Close() // the connection is discarded either way
 		h.conn = nil
 	}
 }
 
-// Call sends a request once.
+// Call sends a request without retrying.
 func (h *HTTP) Call(ctx context.Context, req Request) Response {
 	if err := h.connect(ctx); err != nil {
 		return Response{Code: NoConnection, Detail: err.Error()}
@@ -54,10 +54,10 @@ func (h *HTTP) Call(ctx context.Context, req Request) Response {
 	}
 	a := Response{Status: res.Status, ETag: string(res.ETag), Node: res.Node, Body: res.Body, Sent: true}
 	if !a.Success() {
-		explain(&a)
+		parseError(&a)
 	}
 	if res.Last || res.Status == http.StatusServiceUnavailable {
-		h.Close() // the next request may belong to another node
+		h.Close() // the next request may need another node
 	}
 	return a
 }
@@ -102,9 +102,8 @@ func encode(req Request) rawhttp.Request {
 	return rawhttp.Request{Method: req.Method, Path: "/v1/kv/" + url.PathEscape(req.Key), Header: header, Body: req.Body}
 }
 
-// explain takes from an answer why it is no success, and whether the request may
-// have been carried out all the same.
-func explain(a *Response) {
+// parseError parses an error response and determines whether the request may have been executed anyway.
+func parseError(a *Response) {
 	e := web.ParseError(a.Status, http.Header{}, a.Body)
 	a.Code, a.Detail, a.Key = string(e.Code), e.Detail, e.Key
 	a.Sent = e.Code == problem.OutcomeUnknown || (a.Status >= http.StatusInternalServerError && !e.Code.Meaning().Retryable)

@@ -27,7 +27,7 @@ func serve(t *testing.T, h http.HandlerFunc) *HTTP {
 	return c
 }
 
-func TestARequestArrivesWhole(t *testing.T) {
+func TestHTTP_EncodesRequest(t *testing.T) {
 	c := serve(t, func(w http.ResponseWriter, r *http.Request) {
 		body, _ := io.ReadAll(r.Body)
 		w.Header().Set("ETag", `"1.7"`)
@@ -45,7 +45,7 @@ func TestARequestArrivesWhole(t *testing.T) {
 	require.Equal(t, `If-Match= If-None-Match=* Idempotency-Key= Understudy-Consistency=stale GET /v1/kv/k `, string(a.Body))
 }
 
-func TestAnswersThatAreNoSuccess(t *testing.T) {
+func TestHTTP_ParsesErrorResponses(t *testing.T) {
 	unknown := problem.Errorf(problem.OutcomeUnknown, "who knows")
 	unknown.Key = "us1.x"
 	for name, c := range map[string]struct {
@@ -82,7 +82,7 @@ func TestAnswersThatAreNoSuccess(t *testing.T) {
 	}
 }
 
-func TestABrokenConnectionIsMadeAnew(t *testing.T) {
+func TestHTTP_ReconnectsAfterError(t *testing.T) {
 	var requests atomic.Int64
 	c := serve(t, func(_ http.ResponseWriter, _ *http.Request) {
 		if requests.Add(1) == 1 {
@@ -95,7 +95,7 @@ func TestABrokenConnectionIsMadeAnew(t *testing.T) {
 	require.True(t, c.Call(t.Context(), Request{Method: http.MethodGet, Key: "k"}).Success())
 }
 
-func TestARefusalAsksForTheTargetAgain(t *testing.T) {
+func TestHTTP_ResolvesTargetAfterRejection(t *testing.T) {
 	ok := httptest.NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {}))
 	defer ok.Close()
 	busy := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
@@ -114,7 +114,7 @@ func TestARefusalAsksForTheTargetAgain(t *testing.T) {
 	require.True(t, c.Call(t.Context(), Request{Method: http.MethodGet}).Success())
 }
 
-func TestNoConnection(t *testing.T) {
+func TestHTTP_ReportsDialFailure(t *testing.T) {
 	for _, target := range []func(context.Context) (string, error){
 		At("127.0.0.1:1"),
 		func(context.Context) (string, error) { return "", errors.New("nobody is named") },

@@ -12,7 +12,7 @@ import (
 	"understudy.example/pkg/understudy"
 )
 
-// Store is the part of the Go library that [Library] uses. Many callers share one.
+// Store is the subset of the Go library that [Library] uses. It is shared between callers.
 type Store interface {
 	Get(ctx context.Context, key string, options ...understudy.ReadOption) (understudy.Entry, error)
 	Put(ctx context.Context, key string, value []byte, options ...understudy.PutOption) (understudy.Revision, error)
@@ -24,17 +24,17 @@ type Library struct {
 	timeout time.Duration
 }
 
-// NewLibrary returns a caller that uses the store. The timeout bounds each call.
+// NewLibrary returns a caller backed by store. The timeout bounds each call.
 func NewLibrary(store Store, timeout time.Duration) *Library {
 	return &Library{store, timeout}
 }
 
-// Close does nothing: the store is shared, and its owner closes it.
+// Close is a no-op, because the shared store is closed by its owner.
 func (l *Library) Close() {}
 
-// Call makes one call of the library, which may retry internally.
+// Call makes one library call, which may retry internally.
 func (l *Library) Call(ctx context.Context, req Request) Response {
-	// A deadline and nothing else: what became of a write that was begun matters.
+	// Ignore cancellation, because the outcome of an in-flight write must be known.
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), l.timeout)
 	defer cancel()
 	if req.Method == http.MethodGet {
@@ -62,7 +62,7 @@ func readOptions(req Request) []understudy.ReadOption {
 
 func putOptions(req Request) (all []understudy.PutOption) {
 	if req.Match != "" {
-		at, _ := kv.ParseRevision(strings.Trim(req.Match, `"`)) // 0, which no key has, where it is none
+		at, _ := kv.ParseRevision(strings.Trim(req.Match, `"`)) // on error 0, which matches no key
 		all = append(all, understudy.IfRevision(at))
 	}
 	if req.Absent {
@@ -74,8 +74,7 @@ func putOptions(req Request) (all []understudy.PutOption) {
 	return all
 }
 
-// failure tells an error as the answer that it stands for. One without a code is
-// an attempt whose outcome is unknown.
+// failure converts err to a Response. An error without a code has an unknown outcome.
 func failure(err error) Response {
 	code := problem.CodeOf(err)
 	if code == "" {

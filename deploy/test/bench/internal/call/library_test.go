@@ -13,29 +13,29 @@ import (
 	"understudy.example/pkg/understudy"
 )
 
-// fakeStore gives the same answer to every request.
+// fakeStore returns the same response to every request.
 type fakeStore struct {
 	options int
 	bounded bool
 	err     error
 }
 
-func (f *fakeStore) note(ctx context.Context, options int) {
+func (f *fakeStore) record(ctx context.Context, options int) {
 	f.options = options
 	_, f.bounded = ctx.Deadline()
 }
 
 func (f *fakeStore) Get(ctx context.Context, key string, options ...understudy.ReadOption) (understudy.Entry, error) {
-	f.note(ctx, len(options))
+	f.record(ctx, len(options))
 	return understudy.Entry{Key: key, Value: []byte("v"), Revision: 11}, f.err
 }
 
 func (f *fakeStore) Put(ctx context.Context, _ string, _ []byte, options ...understudy.PutOption) (understudy.Revision, error) {
-	f.note(ctx, len(options))
+	f.record(ctx, len(options))
 	return 12, f.err
 }
 
-func TestTheLibraryIsCalled(t *testing.T) {
+func TestLibrary_PassesOptions(t *testing.T) {
 	s := &fakeStore{}
 	c := NewLibrary(s, time.Second)
 	defer c.Close()
@@ -48,7 +48,7 @@ func TestTheLibraryIsCalled(t *testing.T) {
 	require.Equal(t, 3, s.options)
 }
 
-func TestErrorsOfTheLibrary(t *testing.T) {
+func TestLibrary_ConvertsErrors(t *testing.T) {
 	unknown := problem.Errorf(problem.OutcomeUnknown, "who knows")
 	unknown.Key = "us1.x"
 	for want, err := range map[*Response]error{

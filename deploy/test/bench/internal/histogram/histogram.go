@@ -1,5 +1,5 @@
-// Package histogram counts durations in fixed buckets, each at most 1.6 % wide,
-// as HdrHistogram does: recording costs a few instructions and no allocation.
+// Package histogram counts durations in fixed buckets at most 1.6% wide, like HdrHistogram. Recording takes a few
+// instructions and does not allocate.
 package histogram
 
 import (
@@ -9,20 +9,20 @@ import (
 )
 
 const (
-	subBits    = 6 // 64 buckets in each power of two
+	subBits    = 6 // 64 buckets per power of two
 	subBuckets = 1 << subBits
 	buckets    = (64 - subBits + 1) * subBuckets
 )
 
-// Histogram counts durations. The zero value is empty and ready. It is not safe
-// for concurrent use: give each goroutine its own and merge them.
+// Histogram counts durations. The zero value is ready to use. It is not safe for concurrent use; give each goroutine
+// its own and merge them.
 type Histogram struct {
 	counts [buckets]uint64
 	count  uint64
 	max    time.Duration
 }
 
-// Record counts d; a negative one counts as zero.
+// Record counts d. Negative durations count as zero.
 func (h *Histogram) Record(d time.Duration) {
 	d = max(d, 0)
 	h.counts[bucket(uint64(d))]++
@@ -30,7 +30,7 @@ func (h *Histogram) Record(d time.Duration) {
 	h.max = max(h.max, d)
 }
 
-// Merge adds what other has counted.
+// Merge adds the counts of other to h.
 func (h *Histogram) Merge(other *Histogram) {
 	for i, n := range other.counts {
 		h.counts[i] += n
@@ -39,14 +39,14 @@ func (h *Histogram) Merge(other *Histogram) {
 	h.max = max(h.max, other.max)
 }
 
-// Count returns how many durations were recorded.
+// Count returns the number of recorded durations.
 func (h *Histogram) Count() uint64 { return h.count }
 
-// Max returns the longest duration, exactly.
+// Max returns the exact maximum duration.
 func (h *Histogram) Max() time.Duration { return h.max }
 
-// Quantile returns a duration that the share q of all (0 to 1) did not exceed,
-// at most one bucket too long. Of nothing it is zero.
+// Quantile returns the q-quantile for q in [0, 1], overestimated by at most one bucket. It returns zero for an empty
+// histogram.
 func (h *Histogram) Quantile(q float64) time.Duration {
 	if h.count == 0 {
 		return 0
@@ -62,8 +62,8 @@ func (h *Histogram) Quantile(q float64) time.Duration {
 	return h.max
 }
 
-// bucket returns the index for v: exact below 2·subBuckets, then by the highest
-// bit and the subBits that follow it.
+// bucket returns the bucket index of v. Values below 2*subBuckets are exact; larger ones are indexed by their highest
+// bit and the following subBits bits.
 func bucket(v uint64) int {
 	shift := max(bits.Len64(v)-subBits-1, 0)
 	return shift*subBuckets + int(v>>shift)

@@ -9,14 +9,14 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestEmpty(t *testing.T) {
+func TestHistogram_ZeroValue(t *testing.T) {
 	var h Histogram
 	require.Zero(t, h.Quantile(0.5))
 	require.Zero(t, h.Max())
 	require.Zero(t, h.Count())
 }
 
-func TestBucketsAreContiguousAndNarrow(t *testing.T) {
+func TestBuckets_AreContiguousAndNarrow(t *testing.T) {
 	for i := 1; i < buckets-subBuckets; i++ {
 		low, high := highest(i-1)+1, highest(i)
 		require.Equal(t, i, bucket(low))
@@ -26,7 +26,7 @@ func TestBucketsAreContiguousAndNarrow(t *testing.T) {
 	require.Less(t, bucket(1<<63-1), buckets)
 }
 
-func TestQuantilesAgainstSorting(t *testing.T) {
+func TestQuantile_MatchesSortedValues(t *testing.T) {
 	rng := rand.New(rand.NewPCG(1, 2))
 	var h Histogram
 	var all []time.Duration
@@ -44,7 +44,7 @@ func TestQuantilesAgainstSorting(t *testing.T) {
 	require.Equal(t, h.Max(), h.Quantile(1))
 }
 
-func TestMerge(t *testing.T) {
+func TestMerge_CombinesCounts(t *testing.T) {
 	var a, b Histogram
 	a.Record(time.Millisecond)
 	a.Record(-time.Second)

@@ -1,5 +1,5 @@
-// Package load measures a cluster's throughput and latency. [Run] uses a closed loop: each client sends its next
-// request when the last one is answered. [RunRates] uses an open loop: it sends requests at fixed rates.
+// Package load measures a cluster's throughput and latency. [Run] is a closed-loop benchmark, in which each client
+// waits for a response before sending its next request. [RunRates] is open-loop and sends requests at fixed rates.
 package load
 
 import (
@@ -19,37 +19,36 @@ import (
 	"understudy.example/deploy/test/bench/internal/histogram"
 )
 
-// afterError keeps a client from spinning while the cluster refuses.
-const afterError = 10 * time.Millisecond
+// errorBackoff keeps a client from spinning while the cluster rejects requests.
+const errorBackoff = 10 * time.Millisecond
 
-// The operations.
+// Operations.
 const (
 	Read      = "read"       // linearizable
-	StaleRead = "stale-read" // of the state as it is, without a confirm
+	StaleRead = "stale-read" // skips the read-index round
 	Write     = "write"
-	HopWrite  = "hop-write" // with the id that a first hop gives it
-	KeyWrite  = "key-write" // with a key of the client's own
+	HopWrite  = "hop-write" // with a request ID assigned by the first hop
+	KeyWrite  = "key-write" // with a client-supplied idempotency key
 )
 
-// Target is where requests go.
+// Target is a destination for requests.
 type Target struct {
-	Through string             // the way to the store
-	Rival   string             // the store; "" for the cluster that is compared with the others
-	Open    func() call.Caller // for one client
-	Servers []int              // the ids of the store's processes; nil: not known
+	Through string             // access path
+	Rival   string             // name of another store; "" for the cluster under test
+	Open    func() call.Caller // returns a caller for one client
+	Servers []int              // server PIDs; nil if unknown
 }
 
-// Options says what to measure. Every combination of a target, an operation and
-// a number of clients is one cell.
+// Options configures a benchmark. Each combination of target, operation and client count is one cell.
 type Options struct {
 	Targets []Target
 	Ops     []string
 	Clients []int
-	Rounds  int           // how often each cell is measured; 0: once
-	For     time.Duration // of each cell
-	WarmUp  time.Duration // before each cell, not counted
-	Value   int           // size of a value in bytes
-	Keys    int           // how many different keys
+	Rounds  int           // measurements per cell; 0 means 1
+	For     time.Duration // duration of each cell
+	WarmUp  time.Duration // unmeasured load before each cell
+	Value   int           // value size in bytes
+	Keys    int           // number of distinct keys
 }
 
 // Cell is one measurement. Times are in microseconds.
@@ -64,12 +63,12 @@ type Cell struct {
 	P999    float64 `json:"p999_us"`
 	Max     float64 `json:"max_us"`
 	Errors  int     `json:"errors"`
-	// CPU time for one operation: of all servers together, and of this process. 0: not known.
+	// CPU time per operation of all servers combined and of this process. Zero if unknown.
 	ServerCPU float64 `json:"server_cpu_us,omitzero"`
 	ClientCPU float64 `json:"client_cpu_us,omitzero"`
 }
 
-// Name tells the cell's target from the others.
+// Name returns a unique name for the cell's target.
 func (c Cell) Name() string {
 	if c.Rival == "" || c.Through == "" {
 		return c.Rival + c.Through
@@ -77,13 +76,12 @@ func (c Cell) Name() string {
 	return c.Rival + " " + c.Through
 }
 
-// Run measures every cell in each round, and passes each on when it is done. The keys
-// are written first, so that reads find them.
+// Run measures every cell in each round and calls done with each result. Keys are written first, so that reads find
+// them.
 //
-// The targets take turns within an operation and a number of clients. So cells that
-// are compared are seconds apart, and a slow minute of the machine affects them all.
-// Each round begins with another target, because a store may still be busy with its
-// files while the next is measured.
+// Targets are interleaved for each operation and client count, so compared cells are measured seconds apart and machine
+// noise affects them equally. Each round starts with a different target, because a store may still be doing background
+// I/O while the next is measured.
 func Run(ctx context.Context, opts Options, done func(Cell)) error {
 	if err := prepare(ctx, opts); err != nil {
 		return err
@@ -104,8 +102,8 @@ func Run(ctx context.Context, opts Options, done func(Cell)) error {
 	return nil
 }
 
-// Medians merges the rounds of each cell into one cell of medians, in the order of the first round. Errors are
-// added up, and Max is the maximum of all rounds, because a median would hide them.
+// Medians reduces the rounds of each cell to their medians, in first-round order. Errors are summed and Max is the
+// maximum over all rounds, because a median would hide them.
 func Medians(cells []Cell) []Cell {
 	var all []Cell
 	for i, c := range cells {
@@ -202,7 +200,7 @@ func measure(ctx context.Context, opts Options, target Target, op string, client
 	}
 	c := Cell{Through: target.Through, Rival: target.Rival, Op: op, Clients: clients, Errors: errs}
 	if all.Count() == 0 && workers[0].last == nil {
-		return Cell{}, fmt.Errorf("%s %s with %d clients: no request was answered within %s: measure for longer",
+		return Cell{}, fmt.Errorf("%s %s with %d clients: no request completed within %s: increase the duration",
 			op, c.Name(), clients, opts.For)
 	}
 	if all.Count() == 0 {
@@ -216,9 +214,9 @@ func measure(ctx context.Context, opts Options, target Target, op string, client
 	return c, nil
 }
 
-// cpuTime returns the CPU time that processes have used, or 0 where the system does not
-// say. It reads the clocks of clock_getcpuclockid(3), which only Linux numbers this way.
-// /proc and /metrics count in steps of 10 ms, too coarse for a cell of one second.
+// cpuTime returns the total CPU time used by the processes, or 0 if it is unavailable. It reads the
+// clock_getcpuclockid(3) clocks, whose ID encoding is Linux-specific. /proc and /metrics have a 10ms resolution, which
+// is too coarse for a one-second cell.
 func cpuTime(pids ...int) time.Duration {
 	var sum time.Duration
 	for _, pid := range pids {

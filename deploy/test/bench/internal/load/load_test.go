@@ -28,14 +28,14 @@ func serve(t *testing.T, h http.HandlerFunc) Target {
 	return Target{Through: "direct", Open: func() call.Caller { return call.NewHTTP(call.At(address), 10*time.Second) }}
 }
 
-// cellTime is long enough for a request to be answered, on a busy machine too.
+// cellTime is long enough to complete a request even on a busy machine.
 const cellTime = 500 * time.Millisecond
 
 func options(target Target) Options {
 	return Options{Targets: []Target{target}, Ops: []string{Write, Read}, Clients: []int{1, 4}, For: cellTime, WarmUp: 10 * time.Millisecond, Value: 10, Keys: 20}
 }
 
-func TestEveryCellIsMeasured(t *testing.T) {
+func TestRun_MeasuresEveryCell(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
 	var values sync.Map
@@ -58,7 +58,7 @@ func TestEveryCellIsMeasured(t *testing.T) {
 	require.Len(t, cells, 4)
 	for _, c := range cells {
 		require.Equal(t, "direct", c.Through)
-		require.Zero(t, c.Errors, "all keys were there")
+		require.Zero(t, c.Errors, "all keys exist")
 		require.Positive(t, c.PerSec)
 		require.LessOrEqual(t, c.P50, c.P99)
 		require.LessOrEqual(t, c.P99, c.P999)
@@ -68,12 +68,12 @@ func TestEveryCellIsMeasured(t *testing.T) {
 	require.Equal(t, 4, cells[1].Clients)
 }
 
-// store is a caller that takes a millisecond, and has a key once it is written.
-type store struct{ keys sync.Map }
+// fakeStore is an in-memory caller with 1ms latency.
+type fakeStore struct{ keys sync.Map }
 
-func (s *store) Close() {}
+func (s *fakeStore) Close() {}
 
-func (s *store) Call(_ context.Context, req call.Request) call.Response {
+func (s *fakeStore) Call(_ context.Context, req call.Request) call.Response {
 	time.Sleep(time.Millisecond)
 	if req.Method == http.MethodPut {
 		s.keys.Store(req.Key, true)
@@ -84,9 +84,9 @@ func (s *store) Call(_ context.Context, req call.Request) call.Response {
 	return call.Response{Status: http.StatusOK}
 }
 
-func TestStoresTakeTurns(t *testing.T) {
+func TestRun_InterleavesTargets(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		var own, other store
+		var own, other fakeStore
 		opts := options(Target{Through: "direct", Open: func() call.Caller { return &own }})
 		opts.Targets = append(opts.Targets, Target{Rival: "other", Open: func() call.Caller { return &other }})
 		opts.Ops, opts.Rounds = []string{Read}, 2
@@ -99,7 +99,7 @@ func TestStoresTakeTurns(t *testing.T) {
 	})
 }
 
-func TestMedians(t *testing.T) {
+func TestMedians_MergesRounds(t *testing.T) {
 	require.Equal(t, []Cell{
 		{Through: "a", PerSec: 20, ServerCPU: 5, Max: 9, Errors: 3},
 		{Through: "a", Rival: "old", PerSec: 3},
@@ -114,13 +114,13 @@ func TestMedians(t *testing.T) {
 	}))
 }
 
-func TestErrorsAreCountedAndConnectionsMadeAnew(t *testing.T) {
+func TestRun_CountsErrorsAndReconnects(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
 	var n atomic.Int64
 	target := serve(t, func(w http.ResponseWriter, _ *http.Request) {
 		switch i := n.Add(1); {
-		case i <= 20: // the preparation
+		case i <= 20: // initial writes
 		case i%10 == 0:
 			w.WriteHeader(http.StatusServiceUnavailable)
 		case i%10 == 3:
@@ -131,7 +131,7 @@ func TestErrorsAreCountedAndConnectionsMadeAnew(t *testing.T) {
 	})
 	var cells []Cell
 	opts := options(target)
-	opts.For = 2 * cellTime // long enough for every tenth request, on a busy machine too
+	opts.For = 2 * cellTime // long enough for ten requests on a busy machine
 	require.NoError(t, Run(t.Context(), opts, func(c Cell) { cells = append(cells, c) }))
 	for _, c := range cells {
 		require.Positive(t, c.Errors)
@@ -139,7 +139,7 @@ func TestErrorsAreCountedAndConnectionsMadeAnew(t *testing.T) {
 	}
 }
 
-func TestNothingSucceeds(t *testing.T) {
+func TestRun_FailsIfNoRequestSucceeds(t *testing.T) {
 	t.Parallel()
 	var n atomic.Int64
 	target := serve(t, func(w http.ResponseWriter, _ *http.Request) {
@@ -151,12 +151,12 @@ func TestNothingSucceeds(t *testing.T) {
 	require.ErrorContains(t, err, "write direct with 1 clients: no request succeeded: server returned status 503: no primary")
 }
 
-func TestThePreparationFails(t *testing.T) {
+func TestRun_FailsIfPrepareFails(t *testing.T) {
 	err := Run(t.Context(), options(serve(t, http.NotFound)), func(Cell) {})
 	require.ErrorContains(t, err, "prepare key 0: server returned status 404")
 }
 
-func TestAnInterruption(t *testing.T) {
+func TestRun_StopsOnCancel(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	var n atomic.Int64
 	opts := options(serve(t, func(http.ResponseWriter, *http.Request) {
@@ -168,7 +168,7 @@ func TestAnInterruption(t *testing.T) {
 	require.ErrorIs(t, Run(ctx, opts, func(Cell) {}), context.Canceled)
 }
 
-func TestWritesWithKeysOfTheirOwn(t *testing.T) {
+func TestRun_SendsIdempotencyKeys(t *testing.T) {
 	t.Parallel()
 	var plain, keyed atomic.Int64
 	target := serve(t, func(w http.ResponseWriter, r *http.Request) {
@@ -182,6 +182,6 @@ func TestWritesWithKeysOfTheirOwn(t *testing.T) {
 	o := options(target)
 	o.Ops, o.Clients, o.For = []string{KeyWrite}, []int{4}, 2*cellTime
 	require.NoError(t, Run(t.Context(), o, func(c Cell) { require.Zero(t, c.Errors) }))
-	require.EqualValues(t, o.Keys, plain.Load(), "the preparation")
+	require.EqualValues(t, o.Keys, plain.Load(), "initial writes")
 	require.Positive(t, keyed.Load())
 }

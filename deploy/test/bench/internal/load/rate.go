@@ -12,34 +12,32 @@ import (
 	"understudy.example/deploy/test/bench/internal/histogram"
 )
 
-// callersOfRate is how many requests of one rate may be under way at a time. What
-// is due while as many are waits, and its time runs.
-const callersOfRate = 64
+// maxInFlight limits in-flight requests per rate. Further requests are queued, and the wait counts toward their
+// latency.
+const maxInFlight = 64
 
-// Rate is an operation that is started a fixed number of times a second, whether or not earlier requests have been
-// answered.
+// Rate is an operation issued a fixed number of times per second, whether or not earlier requests have completed.
 type Rate struct {
 	Op     string
 	PerSec int
 }
 
-// Flow is the result of the requests of one [Rate]. Times are in microseconds, from the moment for which a request
-// was scheduled.
+// Flow is the result for one [Rate]. Latencies are in microseconds, measured from each request's scheduled time.
 type Flow struct {
 	Op       string         `json:"op"`
 	Rate     int            `json:"per_second"`
-	Requests int            `json:"requests"` // that were answered with success
+	Requests int            `json:"requests"` // successful requests
 	Failed   int            `json:"failed"`
-	Example  string         `json:"example,omitempty"` // of a failure
+	Example  string         `json:"example,omitempty"` // an example failure
 	P50      float64        `json:"p50_us"`
 	P99      float64        `json:"p99_us"`
 	P999     float64        `json:"p999_us"`
 	Max      float64        `json:"max_us"`
-	Nodes    map[string]int `json:"nodes"` // how many each has answered
+	Nodes    map[string]int `json:"nodes"` // responses per node
 }
 
-// Uneven returns the largest relative deviation of a node from an equal share of the answers. It is 0 if all nodes
-// have answered the same number of requests.
+// Uneven returns the largest relative deviation of any node from an equal share of the responses. It is 0 if the load
+// is perfectly balanced.
 func (f Flow) Uneven() float64 {
 	if f.Requests == 0 {
 		return 0
@@ -51,17 +49,17 @@ func (f Flow) Uneven() float64 {
 	return worst
 }
 
-// RunRates sends requests at all rates at the same time, and returns the result of each rate. Of the options it
-// uses the first target, the times, the keys and the values.
+// RunRates runs all rates concurrently and returns a result for each. It uses only the first target and the duration,
+// key and value settings of opts.
 func RunRates(ctx context.Context, opts Options, rates []Rate) ([]Flow, error) {
 	if err := prepare(ctx, opts); err != nil {
 		return nil, err
 	}
-	begin := time.Now()
+	start := time.Now()
 	flows := make([]Flow, len(rates))
 	var running sync.WaitGroup
 	for i, r := range rates {
-		running.Go(func() { flows[i] = newPacer(opts, r, begin).run(ctx) })
+		running.Go(func() { flows[i] = newPacer(opts, r, start).run(ctx) })
 	}
 	running.Wait()
 	return flows, ctx.Err()
@@ -71,21 +69,21 @@ func RunRates(ctx context.Context, opts Options, rates []Rate) ([]Flow, error) {
 type pacer struct {
 	opts  Options
 	rate  Rate
-	begin time.Time
-	next  atomic.Int64 // request
+	start time.Time
+	next  atomic.Int64 // index of the next request
 
 	mu    sync.Mutex // guards flow and times
 	flow  Flow
 	times histogram.Histogram
 }
 
-func newPacer(opts Options, r Rate, begin time.Time) *pacer {
-	return &pacer{opts: opts, rate: r, begin: begin, flow: Flow{Op: r.Op, Rate: r.PerSec, Nodes: map[string]int{}}}
+func newPacer(opts Options, r Rate, start time.Time) *pacer {
+	return &pacer{opts: opts, rate: r, start: start, flow: Flow{Op: r.Op, Rate: r.PerSec, Nodes: map[string]int{}}}
 }
 
 func (p *pacer) run(ctx context.Context) Flow {
 	var callers sync.WaitGroup
-	for i := range callersOfRate {
+	for i := range maxInFlight {
 		w := &worker{
 			caller: p.opts.Targets[0].Open(), op: p.rate.Op, keys: p.opts.Keys,
 			value: make([]byte, p.opts.Value), random: rand.New(rand.NewPCG(uint64(i), 2)),
@@ -101,26 +99,26 @@ func (p *pacer) run(ctx context.Context) Flow {
 	return p.flow
 }
 
-// send takes one request after the other, each when it is due, until the end.
+// send issues requests sequentially at their scheduled times until the run is over.
 func (p *pacer) send(ctx context.Context, w *worker) {
 	for {
 		due := time.Duration(p.next.Add(1)-1) * time.Second / time.Duration(p.rate.PerSec)
 		if due >= p.opts.WarmUp+p.opts.For {
 			return
 		}
-		at := p.begin.Add(due)
+		at := p.start.Add(due)
 		select {
 		case <-ctx.Done():
 			return
 		case <-time.After(time.Until(at)):
 		}
 		node, err := w.once(ctx)
-		p.note(due >= p.opts.WarmUp, node, time.Since(at), err)
+		p.record(due >= p.opts.WarmUp, node, time.Since(at), err)
 	}
 }
 
-// note counts an outcome; a failure also where it is not measured.
-func (p *pacer) note(measured bool, node string, took time.Duration, err error) {
+// record records an outcome. Failures count even during warm-up.
+func (p *pacer) record(measured bool, node string, took time.Duration, err error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	switch {

@@ -16,7 +16,7 @@ func rateOptions(target Target) Options {
 	return Options{Targets: []Target{target}, For: 300 * time.Millisecond, WarmUp: 100 * time.Millisecond, Value: 10, Keys: 20}
 }
 
-func TestRatesAreKept(t *testing.T) {
+func TestRunRates_MaintainsRates(t *testing.T) {
 	var reads atomic.Int64
 	target := serve(t, func(w http.ResponseWriter, r *http.Request) {
 		name := "app1"
@@ -37,24 +37,23 @@ func TestRatesAreKept(t *testing.T) {
 	require.LessOrEqual(t, read.P50, read.Max)
 }
 
-// A stall is in the times of all that were due meanwhile, although they were sent
-// later.
-func TestTimeRunsFromWhenARequestIsDue(t *testing.T) {
-	began := time.Now()
+// A stall counts toward the latency of every request scheduled during it, avoiding coordinated omission.
+func TestRunRates_MeasuresFromScheduledTime(t *testing.T) {
+	start := time.Now()
 	target := serve(t, func(w http.ResponseWriter, r *http.Request) {
-		if r.Method == http.MethodGet && time.Since(began) < 200*time.Millisecond {
-			time.Sleep(time.Until(began.Add(200 * time.Millisecond)))
+		if r.Method == http.MethodGet && time.Since(start) < 200*time.Millisecond {
+			time.Sleep(time.Until(start.Add(200 * time.Millisecond)))
 		}
 	})
 	o := rateOptions(target)
 	o.WarmUp = 0
 	flows, err := RunRates(t.Context(), o, []Rate{{Read, 1000}})
 	require.NoError(t, err)
-	require.Equal(t, 300, flows[0].Requests, "none was left out")
+	require.Equal(t, 300, flows[0].Requests, "no request was skipped")
 	require.Greater(t, flows[0].P50, 10_000.0)
 }
 
-func TestEveryFailureOfARateCounts(t *testing.T) {
+func TestRunRates_CountsWarmUpFailures(t *testing.T) {
 	var n atomic.Int64
 	target := serve(t, func(w http.ResponseWriter, _ *http.Request) {
 		if i := n.Add(1); i > 20 && i%10 == 0 {
@@ -63,11 +62,11 @@ func TestEveryFailureOfARateCounts(t *testing.T) {
 	})
 	flows, err := RunRates(t.Context(), rateOptions(target), []Rate{{Write, 100}})
 	require.NoError(t, err)
-	require.Equal(t, 4, flows[0].Failed, "of 40, those of the warm-up too")
+	require.Equal(t, 4, flows[0].Failed, "out of 40, including the warm-up")
 	require.Contains(t, flows[0].Example, "503")
 }
 
-func TestRatesAreInterrupted(t *testing.T) {
+func TestRunRates_StopsOnCancel(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	var n atomic.Int64
 	o := rateOptions(serve(t, func(http.ResponseWriter, *http.Request) {
@@ -83,7 +82,7 @@ func TestRatesAreInterrupted(t *testing.T) {
 	require.ErrorContains(t, err, "prepare key 0")
 }
 
-func TestUneven(t *testing.T) {
+func TestUneven_ReturnsLargestDeviation(t *testing.T) {
 	require.Zero(t, Flow{Requests: 30, Nodes: map[string]int{"a": 10, "b": 10, "c": 10}}.Uneven())
 	require.InDelta(t, 0.2, Flow{Requests: 30, Nodes: map[string]int{"a": 11, "b": 11, "c": 8}}.Uneven(), 1e-9)
 	require.InDelta(t, 1, Flow{Requests: 10, Nodes: map[string]int{"a": 10, "b": 0}}.Uneven(), 1e-9)

@@ -12,7 +12,7 @@ import (
 	"understudy.example/deploy/test/bench/internal/histogram"
 )
 
-// worker is one client in its own goroutine.
+// worker is a single client, running in its own goroutine.
 type worker struct {
 	caller      call.Caller
 	op          string
@@ -26,33 +26,33 @@ type worker struct {
 	last   error
 }
 
-// run sends requests until the end; those begun before from are not counted.
+// run sends requests until w.until. Requests started before w.from are not counted.
 func (w *worker) run(ctx context.Context) {
 	defer w.caller.Close()
 	for ctx.Err() == nil {
-		began := time.Now()
-		if began.After(w.until) {
+		start := time.Now()
+		if start.After(w.until) {
 			return
 		}
 		_, err := w.once(ctx)
 		switch {
-		case began.Before(w.from):
+		case start.Before(w.from):
 		case err != nil:
 			w.errors++
 		default:
-			w.times.Record(time.Since(began))
+			w.times.Record(time.Since(start))
 		}
 		if err != nil {
 			w.last = err
 			select {
 			case <-ctx.Done():
-			case <-time.After(afterError):
+			case <-time.After(errorBackoff):
 			}
 		}
 	}
 }
 
-// once sends one request and returns who answered.
+// once sends one request and returns the responding node.
 func (w *worker) once(ctx context.Context) (node string, err error) {
 	req := call.Request{Method: http.MethodGet, Key: key(w.random.IntN(w.keys))}
 	switch w.op {

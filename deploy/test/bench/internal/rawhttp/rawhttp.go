@@ -1,6 +1,5 @@
-// Package rawhttp is a small HTTP/1.1 client on one kept connection. A load
-// generator that shares a machine with the servers it loads must be cheaper
-// than they are; net/http's client is not.
+// Package rawhttp is a minimal HTTP/1.1 client for a single persistent connection. A load generator that shares a
+// machine with its servers must use less CPU than they do, which the net/http client does not.
 package rawhttp
 
 import (
@@ -20,8 +19,8 @@ const (
 	nodeHeader = "understudy-node"
 )
 
-// Client is one connection. It is not safe for concurrent use. After an error
-// of Do, or an answer that ends the connection, it is of no further use.
+// Client is a single connection. It is not safe for concurrent use, and is unusable after Do fails or a response closes
+// the connection.
 type Client struct {
 	conn    net.Conn
 	r       *bufio.Reader
@@ -29,10 +28,10 @@ type Client struct {
 	request []byte
 	body    []byte
 	etag    []byte
-	node    string // who answered; made anew only where it changes
+	node    string // responding node; reallocated only when it changes
 }
 
-// Dial connects to address, host:port.
+// Dial connects to a host:port address.
 func Dial(ctx context.Context, address string) (*Client, error) {
 	return DialWith(ctx, new(net.Dialer).DialContext, address)
 }
@@ -55,8 +54,7 @@ func newClient(conn net.Conn, host string) *Client {
 // Close closes the connection.
 func (c *Client) Close() error { return c.conn.Close() }
 
-// Request is one call. Path is escaped; Header holds whole lines, each ending
-// in CRLF, or nothing.
+// Request is an HTTP request. Path must be escaped. Header holds zero or more CRLF-terminated lines.
 type Request struct {
 	Method string
 	Path   string
@@ -64,18 +62,18 @@ type Request struct {
 	Body   []byte
 }
 
-// Response is an answer. Node is who gave it, by the header Understudy-Node. ETag
-// and Body are valid until the next call of Do.
+// Response is an HTTP response. Node is the value of the Understudy-Node header. ETag and Body are valid until the next
+// call to Do.
 type Response struct {
 	Status int
 	Node   string
 	ETag   []byte
 	Body   []byte
-	Last   bool // the server closes the connection after this answer
+	Last   bool // the server closes the connection after this response
 }
 
-// Do sends the request and reads the answer, both within the timeout. An error
-// leaves open whether the server has carried the request out.
+// Do sends req and reads the response within the timeout. After an error, the server may or may not have executed the
+// request.
 func (c *Client) Do(req Request, timeout time.Duration) (Response, error) {
 	if err := c.conn.SetDeadline(time.Now().Add(timeout)); err != nil {
 		return Response{}, err
@@ -101,7 +99,7 @@ func (c *Client) encode(req Request) []byte {
 	return b
 }
 
-var errMalformed = errors.New("the answer is not HTTP/1.1")
+var errMalformed = errors.New("malformed HTTP/1.1 response")
 
 func (c *Client) read(head bool) (res Response, err error) {
 	res.Status, err = c.statusLine()
@@ -122,7 +120,7 @@ func (c *Client) read(head bool) (res Response, err error) {
 	case f.length >= 0:
 		c.body, err = c.fill(c.body[:0], f.length)
 	default:
-		return res, fmt.Errorf("%w: it has no length", errMalformed)
+		return res, fmt.Errorf("%w: missing length", errMalformed)
 	}
 	res.Body = c.body
 	return res, err
@@ -138,14 +136,14 @@ func (c *Client) statusLine() (int, error) {
 	}
 	status, err := strconv.Atoi(string(line[9:12]))
 	if err != nil || status < 200 {
-		return 0, errMalformed // nothing here asks for an interim answer
+		return 0, errMalformed // 1xx responses are never requested
 	}
 	return status, nil
 }
 
-// framing is what the headers say of the body.
+// framing describes how the body is delimited.
 type framing struct {
-	length  int // -1: not told
+	length  int // -1 if absent
 	chunked bool
 	last    bool
 }
@@ -173,7 +171,7 @@ func (c *Client) headers() (framing, error) {
 			return f, err
 		}
 	}
-	return f, fmt.Errorf("%w: it has more than %d headers", errMalformed, maxHeaders)
+	return f, fmt.Errorf("%w: more than %d headers", errMalformed, maxHeaders)
 }
 
 func (c *Client) header(f *framing, line []byte) (err error) {
@@ -189,7 +187,7 @@ func (c *Client) header(f *framing, line []byte) (err error) {
 	return err
 }
 
-// value returns the value of a header line of the given lower-case name.
+// value returns the value of a header line if it has the given lowercase name.
 func value(line []byte, name string) ([]byte, bool) {
 	if len(line) <= len(name) || line[len(name)] != ':' {
 		return nil, false
@@ -206,16 +204,16 @@ func value(line []byte, name string) ([]byte, bool) {
 	return v, true
 }
 
-// size reads a length, which is bounded.
+// size parses a length and checks it against maxBody.
 func size(s string, base int) (int, error) {
 	n, err := strconv.ParseUint(s, base, 31)
 	if err != nil || n > maxBody {
-		return 0, fmt.Errorf("%w: its length is %q", errMalformed, s)
+		return 0, fmt.Errorf("%w: invalid length %q", errMalformed, s)
 	}
 	return int(n), nil
 }
 
-// line reads up to CRLF or LF and leaves those out.
+// line reads a line and strips its CRLF or LF terminator.
 func (c *Client) line() ([]byte, error) {
 	line, err := c.r.ReadSlice('\n')
 	if err != nil {
@@ -247,7 +245,7 @@ func (c *Client) chunks(body []byte) ([]byte, error) {
 				return body, err
 			}
 		}
-		end, err := c.line() // after a chunk, and after the last: no trailers
+		end, err := c.line() // every chunk ends with an empty line; trailers are unsupported
 		switch {
 		case err != nil:
 			return body, err
@@ -259,8 +257,7 @@ func (c *Client) chunks(body []byte) ([]byte, error) {
 	}
 }
 
-// fill appends n bytes to body. It grows as they arrive: a length is only a
-// claim.
+// fill appends n bytes to body. The buffer grows incrementally, because the declared length is untrusted.
 func (c *Client) fill(body []byte, n int) ([]byte, error) {
 	const step = 1 << 20
 	for n > 0 {

@@ -24,7 +24,7 @@ func server(t testing.TB, h http.HandlerFunc) *Client {
 	return c
 }
 
-func TestRequestsOverOneConnection(t *testing.T) {
+func TestDo_ReusesConnection(t *testing.T) {
 	var peers []string
 	c := server(t, func(w http.ResponseWriter, r *http.Request) {
 		peers = append(peers, r.RemoteAddr)
@@ -51,7 +51,7 @@ func TestRequestsOverOneConnection(t *testing.T) {
 	require.Equal(t, peers[0], peers[1])
 }
 
-func TestBodiesOfEveryKind(t *testing.T) {
+func TestDo_ReadsAllBodyFramings(t *testing.T) {
 	large := strings.Repeat("0123456789", 300_000)
 	c := server(t, func(w http.ResponseWriter, r *http.Request) {
 		switch r.URL.Path {
@@ -90,7 +90,7 @@ func TestBodiesOfEveryKind(t *testing.T) {
 	require.True(t, res.Last)
 }
 
-func TestAServerThatHangs(t *testing.T) {
+func TestDo_TimesOut(t *testing.T) {
 	release := make(chan struct{})
 	c := server(t, func(http.ResponseWriter, *http.Request) { <-release })
 	_, err := c.Do(Request{Method: "GET", Path: "/"}, 20*time.Millisecond)
@@ -98,7 +98,7 @@ func TestAServerThatHangs(t *testing.T) {
 	require.ErrorContains(t, err, "i/o timeout")
 }
 
-func TestNobodyListens(t *testing.T) {
+func TestDial_ConnectionRefused(t *testing.T) {
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)
 	require.NoError(t, ln.Close())
@@ -106,19 +106,19 @@ func TestNobodyListens(t *testing.T) {
 	require.ErrorContains(t, err, "refused")
 }
 
-// respond parses text as an answer.
-func respond(text string) (Response, error) {
+// parseResponse parses text as an HTTP response.
+func parseResponse(text string) (Response, error) {
 	c := &Client{r: bufio.NewReaderSize(strings.NewReader(text), 4096)}
 	return c.read(false)
 }
 
-func TestMalformedAnswers(t *testing.T) {
+func TestRead_RejectsMalformedResponses(t *testing.T) {
 	for name, text := range map[string]string{
 		"nothing":              "",
 		"another protocol":     "SSH-2.0-OpenSSH_9.6\r\n",
 		"an old version":       "HTTP/1.0 200 OK\r\n\r\n",
 		"no status":            "HTTP/1.1 abc\r\n\r\n",
-		"an interim answer":    "HTTP/1.1 100 Continue\r\n\r\n",
+		"interim response":     "HTTP/1.1 100 Continue\r\n\r\n",
 		"no length":            "HTTP/1.1 200 OK\r\n\r\n",
 		"a bad length":         "HTTP/1.1 200 OK\r\nContent-Length: -1\r\n\r\n",
 		"a huge length":        "HTTP/1.1 200 OK\r\nContent-Length: 999999999999\r\n\r\n",
@@ -131,7 +131,7 @@ func TestMalformedAnswers(t *testing.T) {
 		"torn headers":         "HTTP/1.1 200 OK\r\nContent-",
 	} {
 		t.Run(name, func(t *testing.T) {
-			_, err := respond(text)
+			_, err := parseResponse(text)
 			require.Error(t, err)
 		})
 	}
@@ -142,7 +142,7 @@ func FuzzRead(f *testing.F) {
 	f.Add("HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n3\r\nabc\r\n0\r\n\r\n")
 	f.Add("HTTP/1.1 204 No Content\n\n")
 	f.Fuzz(func(t *testing.T, text string) {
-		res, err := respond(text)
+		res, err := parseResponse(text)
 		if err == nil && (res.Status < 200 || len(res.Body) > len(text)) {
 			t.Fatalf("%d bytes of body out of %d, status %d", len(res.Body), len(text), res.Status)
 		}

@@ -17,28 +17,27 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// errNotThere tells that nothing but time was missing.
-var errNotThere = errors.New("it catches up, too slowly")
+// errStillCatchingUp is reported when the node timed out without any other error.
+var errStillCatchingUp = errors.New("still catching up")
 
 const (
 	prefix = "resync/"
-	// fillers is how many requests fill the cluster at a time.
+	// fillers is the number of concurrent requests that populate the cluster.
 	fillers = 4
-	// fillBytes is about how much each of them writes.
+	// fillBytes is the approximate size of each such request.
 	fillBytes = 1 << 20
-	// MinValueBytes is the shortest value that can carry its key and version.
+	// MinValueBytes is the smallest value size that fits the key index and version.
 	MinValueBytes = 32
 )
 
-// Keys are the keys of the map, with their expected values. Each key is changed by only one writer.
+// Keys tracks the map's keys and their expected values. Each key has a single writer.
 type Keys struct {
-	value   []byte   // what follows key and version in every value
-	version []uint32 // acknowledged
-	tried   []uint32 // sent
+	value   []byte   // padding after the key index and version
+	version []uint32 // last acknowledged version
+	tried   []uint32 // last attempted version
 }
 
-// NewKeys returns keys that take size bytes together, in values of the given
-// size.
+// NewKeys returns enough keys to hold size bytes in values of the given size.
 func NewKeys(size int64, value int) *Keys {
 	n := max(1, size/int64(value))
 	k := &Keys{value: make([]byte, value), version: make([]uint32, n), tried: make([]uint32, n)}
@@ -49,19 +48,19 @@ func NewKeys(size int64, value int) *Keys {
 	return k
 }
 
-// Len returns how many keys there are.
+// Len returns the number of keys.
 func (k *Keys) Len() int { return len(k.version) }
 
 func name(i int) string { return fmt.Sprintf("%s%08d", prefix, i) }
 
-// put writes the value of a key at a version into buf, which has its size.
+// put writes the value of key i at version into buf, which must be as long as a value.
 func (k *Keys) put(buf []byte, i int, version uint32) {
 	n := copy(buf, k.value)
 	head := strconv.AppendUint(append(strconv.AppendInt(nil, int64(i), 10), ' '), uint64(version), 10)
 	copy(buf[:n], append(head, ' '))
 }
 
-// Fill writes every key once, at the node with the address.
+// Fill writes every key once to the node at address.
 func (k *Keys) Fill(ctx context.Context, address string) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
@@ -107,17 +106,17 @@ func (k *Keys) fill(ctx context.Context, address string, from, to int) error {
 	}
 	defer res.Body.Close()
 	if res.StatusCode != http.StatusNoContent {
-		text, _ := io.ReadAll(io.LimitReader(res.Body, 4<<10)) // the status tells enough
+		text, _ := io.ReadAll(io.LimitReader(res.Body, 4<<10)) // the status alone is sufficient
 		return fmt.Errorf("%s: %s", res.Status, text)
 	}
 	return nil
 }
 
-// maxNamed bounds the keys that an error names.
-const maxNamed = 5
+// maxMismatches limits the number of mismatches reported.
+const maxMismatches = 5
 
-// Check reads all keys from the copy of one node, and compares them with the acknowledged writes. No write may be
-// in progress.
+// Check reads all keys from one node's replica and compares them with the acknowledged writes. No write may be in
+// flight.
 func (k *Keys) Check(ctx context.Context, address string) (wrong []string, err error) {
 	next, after := 0, ""
 	for {
@@ -127,48 +126,48 @@ func (k *Keys) Check(ctx context.Context, address string) (wrong []string, err e
 		}
 		for _, it := range page.Items {
 			for next < k.Len() && name(next) < it.Key {
-				wrong = note(wrong, name(next)+" is missing")
+				wrong = appendMismatch(wrong, name(next)+" is missing")
 				next++
 			}
 			if next >= k.Len() || name(next) != it.Key {
-				wrong = note(wrong, it.Key+" was never written")
+				wrong = appendMismatch(wrong, it.Key+" was never written")
 				continue
 			}
 			if why := k.compare(next, it); why != "" {
-				wrong = note(wrong, it.Key+" "+why)
+				wrong = appendMismatch(wrong, it.Key+" "+why)
 			}
 			next++
 		}
 		after = page.Next
 		if after == "" {
 			for ; next < k.Len(); next++ {
-				wrong = note(wrong, name(next)+" is missing")
+				wrong = appendMismatch(wrong, name(next)+" is missing")
 			}
 			return wrong, nil
 		}
 	}
 }
 
-func note(wrong []string, text string) []string {
-	if len(wrong) < maxNamed {
+func appendMismatch(wrong []string, text string) []string {
+	if len(wrong) < maxMismatches {
 		return append(wrong, text)
 	}
 	return wrong
 }
 
-// compare tells what is wrong with what is kept of key i, if anything.
+// compare describes how the stored item differs from the expected value of key i, or returns "".
 func (k *Keys) compare(i int, it wire.Item) string {
 	if it.Value == nil {
-		return "is not the text that was written"
+		return "is not a text value"
 	}
 	var of int
 	var version uint32
 	if _, err := fmt.Sscanf(*it.Value, "%d %d ", &of, &version); err != nil || of != i || len(*it.Value) != len(k.value) ||
 		!strings.HasSuffix(*it.Value, string(k.value[MinValueBytes:])) {
-		return "holds what was never written to it"
+		return "has a value that was never written"
 	}
 	if version < k.version[i] || version > k.tried[i] {
-		return fmt.Sprintf("is at version %d, and %d was acknowledged", version, k.version[i])
+		return fmt.Sprintf("is at version %d, but %d was acknowledged", version, k.version[i])
 	}
 	return ""
 }

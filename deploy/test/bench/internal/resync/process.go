@@ -9,15 +9,14 @@ import (
 	"syscall"
 )
 
-// Process is a monitor or node of the cluster. PID is 0 while it does not run.
+// Process is a monitor or node. PID is 0 if it is not running.
 type Process struct {
 	Name string
 	PID  int
-	Dir  string // its data
+	Dir  string // data directory
 }
 
-// Memory returns the resident memory of the process in bytes, 0 where it cannot
-// be told.
+// Memory returns the process's resident set size in bytes, or 0 if it is unavailable.
 func (p Process) Memory() int64 {
 	status, err := os.ReadFile("/proc/" + strconv.Itoa(p.PID) + "/status")
 	if err != nil || p.PID == 0 {
@@ -25,15 +24,15 @@ func (p Process) Memory() int64 {
 	}
 	for line := range strings.Lines(string(status)) {
 		if rest, ok := strings.CutPrefix(line, "VmRSS:"); ok {
-			n, _ := strconv.ParseInt(strings.TrimSuffix(strings.TrimSpace(rest), " kB"), 10, 64) // else 0
+			n, _ := strconv.ParseInt(strings.TrimSuffix(strings.TrimSpace(rest), " kB"), 10, 64) // 0 on error
 			return n << 10
 		}
 	}
 	return 0
 }
 
-// Disk returns what the files of the process take on the disk, in bytes. What
-// comes and goes meanwhile counts or does not.
+// Disk returns the disk usage of the process's files in bytes. Files created or removed concurrently may or may not be
+// counted.
 func (p Process) Disk() int64 {
 	var sum int64
 	_ = filepath.WalkDir(p.Dir, func(_ string, e fs.DirEntry, err error) error {

@@ -6,21 +6,21 @@ import (
 	"understudy.example/deploy/test/bench/internal/histogram"
 )
 
-// Report is what was measured.
+// Report holds the benchmark results.
 type Report struct {
 	Phases  []Row         `json:"phases"`
-	InSync  float64       `json:"in_sync_after_s"` // from the start of the node
+	InSync  float64       `json:"in_sync_after_s"` // since the node started
 	Pause   float64       `json:"longest_pause_ms"`
 	Longest float64       `json:"longest_write_ms"`
 	Failed  int           `json:"failed"`
-	Failure string        `json:"failure,omitempty"` // the first
-	Wrong   []string      `json:"wrong"`             // keys that are not what was acknowledged
+	Failure string        `json:"failure,omitempty"` // first failure
+	Wrong   []string      `json:"wrong"`             // keys that differ from the acknowledged writes
 	Restart float64       `json:"restarted_in_sync_after_s"`
-	Worst   time.Duration `json:"-"` // the longer one of pause and write
+	Worst   time.Duration `json:"-"` // the greater of Pause and Longest
 }
 
-// Row is one phase. Memory and disk are the most of each process, in the order of
-// the cluster's processes, in bytes.
+// Row holds the results of one phase. Memory and Disk are each process's peak usage in bytes, in the order of
+// [Cluster.Processes].
 type Row struct {
 	Phase   string  `json:"phase"`
 	Seconds float64 `json:"seconds"`
@@ -31,7 +31,7 @@ type Row struct {
 	Disk    []int64 `json:"disk_bytes"`
 }
 
-// Figures are the rate and the latencies of one kind of request. Times are in milliseconds.
+// Figures holds the throughput and latencies of one request type. Times are in milliseconds.
 type Figures struct {
 	PerSec float64 `json:"per_second"`
 	P50    float64 `json:"p50_ms"`
@@ -39,7 +39,7 @@ type Figures struct {
 	Max    float64 `json:"max_ms"`
 }
 
-func (g *gauge) report(took [phases]time.Duration) *Report {
+func (g *recorder) report(took [phases]time.Duration) *Report {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	r := &Report{InSync: took[During].Seconds(), Failed: g.failed, Failure: g.failure, Wrong: []string{}}

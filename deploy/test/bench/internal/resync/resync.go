@@ -1,5 +1,5 @@
-// Package resync measures how much clients are slowed while an empty node is filled. [Keys.Fill] fills the cluster.
-// [Run] then puts it under full load, starts the empty node, and measures until a while after that node is in sync.
+// Package resync measures the impact on clients while an empty node catches up. [Keys.Fill] populates the cluster.
+// [Run] then applies full load, starts the empty node, and measures until shortly after that node is in sync.
 package resync
 
 import (
@@ -11,62 +11,61 @@ import (
 	"understudy.example/deploy/test/bench/internal/call"
 )
 
-// Phase is a part of the measurement.
+// Phase is a stage of the benchmark.
 type Phase int
 
-// The phases. A request belongs to the one in which it is answered.
+// Phases. A request is attributed to the phase in which it completes.
 const (
-	Before Phase = iota // the node is away
-	During              // it is being filled
-	After               // it is in sync
+	Before Phase = iota // the node is down
+	During              // the node is catching up
+	After               // the node is in sync
 	phases
 )
 
 func (p Phase) String() string { return [...]string{"before", "during", "after"}[p] }
 
-// Cluster is what is measured.
+// Cluster is the cluster under test.
 type Cluster interface {
-	// Join starts the node with the empty directory.
+	// Join starts the node whose data directory is empty.
 	Join() error
-	// InSync tells whether that node is in sync.
+	// InSync reports whether that node is in sync.
 	InSync(ctx context.Context) (bool, error)
 	Processes() []Process
 }
 
-// Options says what to measure.
+// Options configures a benchmark.
 type Options struct {
 	Cluster Cluster
 	Keys    *Keys
-	Open    func() call.Caller // for one client
+	Open    func() call.Caller // returns a caller for one client
 	Writers int
 	Readers int
-	For     time.Duration  // of the phases before and after
-	Limit   time.Duration  // for the node to be in sync
-	Second  func(s Second) // is called after each second
+	For     time.Duration  // duration of the Before and After phases
+	Limit   time.Duration  // timeout for the node to catch up
+	Second  func(s Second) // called once per second
 }
 
-// Second is one second of the measurement.
+// Second holds the results for one second.
 type Second struct {
 	Phase   Phase
 	Writes  int
-	Longest time.Duration // write that was answered in it
-	Pause   time.Duration // the longest between two answers to writers that ended in it
-	Memory  []int64       // of each process
+	Longest time.Duration // slowest write completed in this second
+	Pause   time.Duration // longest gap between write responses ending in this second
+	Memory  []int64       // per process
 }
 
 const (
-	// poll is how often the monitor is asked whether the node is in sync, and how
-	// exactly the time to it is known.
-	poll = 50 * time.Millisecond
-	// sample is how often memory and disk are looked at.
-	sample = time.Second
+	// pollInterval is the interval between in-sync checks, and thus the resolution of the catch-up time.
+	pollInterval = 50 * time.Millisecond
+	// sampleInterval is the interval between memory and disk samples.
+	sampleInterval = time.Second
 )
 
-// Run measures. The keys must have been written.
+// Run runs the benchmark. The keys must already have been written.
 func Run(ctx context.Context, o Options) (*Report, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	g := newGauge(o)
+	g := newRecorder(o)
 	var load, watch sync.WaitGroup
 	for i := range o.Writers {
 		load.Go(func() { g.write(ctx, i) })
@@ -75,7 +74,7 @@ func Run(ctx context.Context, o Options) (*Report, error) {
 		load.Go(func() { g.read(ctx, i) })
 	}
 	watch.Go(func() { g.sample(ctx) })
-	took, err := phasesOf(ctx, o, g)
+	took, err := runPhases(ctx, o, g)
 	cancel()
 	load.Wait()
 	watch.Wait()
@@ -85,13 +84,13 @@ func Run(ctx context.Context, o Options) (*Report, error) {
 	return g.report(took), nil
 }
 
-// phasesOf goes through the phases, and tells how long each took.
-func phasesOf(ctx context.Context, o Options, g *gauge) (took [phases]time.Duration, err error) {
-	began := time.Now()
+// runPhases runs through the phases and returns the duration of each.
+func runPhases(ctx context.Context, o Options, g *recorder) (took [phases]time.Duration, err error) {
+	start := time.Now()
 	if err := wait(ctx, o.For); err != nil {
 		return took, err
 	}
-	took[Before] = time.Since(began)
+	took[Before] = time.Since(start)
 	g.enter(During)
 	joined := time.Now()
 	if err := o.Cluster.Join(); err != nil {
@@ -105,7 +104,7 @@ func phasesOf(ctx context.Context, o Options, g *gauge) (took [phases]time.Durat
 		if time.Since(joined) > o.Limit {
 			return took, fmt.Errorf("the node is not in sync after %s (%w)", o.Limit, errorOr(err))
 		}
-		if err := wait(ctx, poll); err != nil {
+		if err := wait(ctx, pollInterval); err != nil {
 			return took, err
 		}
 	}
@@ -120,7 +119,7 @@ func phasesOf(ctx context.Context, o Options, g *gauge) (took [phases]time.Durat
 
 func errorOr(err error) error {
 	if err == nil {
-		return errNotThere
+		return errStillCatchingUp
 	}
 	return err
 }

@@ -21,18 +21,18 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// fake is a store whose other node is in sync a while after it was started.
-type fake struct {
+// fakeCluster is a cluster whose second node is in sync shortly after it joins.
+type fakeCluster struct {
 	mu     sync.Mutex // guards the fields below
 	values map[string]string
-	pause  time.Duration // the first write after the start takes this long
-	fail   bool          // and then fails
-	never  bool          // the node is never in sync
+	pause  time.Duration // latency of the first write after Join
+	fail   bool          // that write also fails
+	never  bool          // the node never catches up
 	joined time.Time
 }
 
-func newFake(t *testing.T) (*fake, string) {
-	f := &fake{values: map[string]string{}}
+func newFake(t *testing.T) (*fakeCluster, string) {
+	f := &fakeCluster{values: map[string]string{}}
 	mux := http.NewServeMux()
 	mux.HandleFunc("PATCH /v1/state", f.patch)
 	mux.HandleFunc("PUT /v1/kv/{key}", f.put)
@@ -43,14 +43,14 @@ func newFake(t *testing.T) (*fake, string) {
 	return f, strings.TrimPrefix(srv.URL, "http://")
 }
 
-func (f *fake) patch(w http.ResponseWriter, r *http.Request) {
+func (f *fakeCluster) patch(w http.ResponseWriter, r *http.Request) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	_ = json.NewDecoder(r.Body).Decode(&f.values)
 	w.WriteHeader(http.StatusNoContent)
 }
 
-func (f *fake) put(w http.ResponseWriter, r *http.Request) {
+func (f *fakeCluster) put(w http.ResponseWriter, r *http.Request) {
 	body, _ := io.ReadAll(r.Body)
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -65,7 +65,7 @@ func (f *fake) put(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-func (f *fake) page(w http.ResponseWriter, r *http.Request) {
+func (f *fakeCluster) page(w http.ResponseWriter, r *http.Request) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	var page wire.Page
@@ -83,14 +83,14 @@ func (f *fake) page(w http.ResponseWriter, r *http.Request) {
 	_ = json.NewEncoder(w).Encode(page)
 }
 
-func (f *fake) Join() error {
+func (f *fakeCluster) Join() error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.joined = time.Now()
 	return nil
 }
 
-func (f *fake) InSync(context.Context) (bool, error) {
+func (f *fakeCluster) InSync(context.Context) (bool, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if f.never {
@@ -99,16 +99,16 @@ func (f *fake) InSync(context.Context) (bool, error) {
 	return time.Since(f.joined) > 100*time.Millisecond, nil
 }
 
-func (f *fake) Processes() []Process { return []Process{{Name: "none"}} }
+func (f *fakeCluster) Processes() []Process { return []Process{{Name: "none"}} }
 
-func (f *fake) options(address string, k *Keys) Options {
+func (f *fakeCluster) options(address string, k *Keys) Options {
 	return Options{
 		Cluster: f, Keys: k, Writers: 3, Readers: 1, For: 100 * time.Millisecond, Limit: 5 * time.Second, Second: func(Second) {},
 		Open: func() call.Caller { return call.NewHTTP(call.At(address), 10*time.Second) },
 	}
 }
 
-func TestAMeasurement(t *testing.T) {
+func TestRun_MeasuresAllPhases(t *testing.T) {
 	f, address := newFake(t)
 	f.pause = 70 * time.Millisecond
 	k := NewKeys(64*20, 64)
@@ -130,13 +130,13 @@ func TestAMeasurement(t *testing.T) {
 	require.Empty(t, wrong)
 }
 
-func TestPausesBelongToThePhaseInWhichTheyEnd(t *testing.T) {
+func TestRecorder_AttributesPauseToEndingPhase(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		g := newGauge(Options{})
-		well := call.Response{Status: http.StatusOK}
-		responded := func(ofWriter bool, after, took time.Duration) {
+		g := newRecorder(Options{})
+		ok := call.Response{Status: http.StatusOK}
+		responded := func(isWrite bool, after, took time.Duration) {
 			time.Sleep(after)
-			g.responded(ofWriter, time.Now().Add(-took), well)
+			g.responded(isWrite, time.Now().Add(-took), ok)
 		}
 		responded(true, time.Second, time.Millisecond)
 		responded(true, 50*time.Millisecond, 5*time.Millisecond)
@@ -153,7 +153,7 @@ func TestPausesBelongToThePhaseInWhichTheyEnd(t *testing.T) {
 	})
 }
 
-func TestWhatIsLostIsFound(t *testing.T) {
+func TestCheck_DetectsLostWrites(t *testing.T) {
 	f, address := newFake(t)
 	k := NewKeys(64*20, 64)
 	require.NoError(t, k.Fill(t.Context(), address))
@@ -165,18 +165,18 @@ func TestWhatIsLostIsFound(t *testing.T) {
 	wrong, err := k.Check(t.Context(), address)
 	require.NoError(t, err)
 	require.Equal(t, []string{
-		"resync/00000003 is missing", "resync/00000004 holds what was never written to it",
-		"resync/00000007 is at version 0, and 2 was acknowledged", "resync/00000019 is missing", "resync/new was never written",
+		"resync/00000003 is missing", "resync/00000004 has a value that was never written",
+		"resync/00000007 is at version 0, but 2 was acknowledged", "resync/00000019 is missing", "resync/new was never written",
 	}, wrong)
 	buf := make([]byte, 64)
-	for version, well := range map[uint32]bool{1: false, 2: true, 3: true, 4: false} {
+	for version, ok := range map[uint32]bool{1: false, 2: true, 3: true, 4: false} {
 		k.put(buf, 7, version)
 		v := string(buf)
-		require.Equal(t, well, k.compare(7, wire.Item{Value: &v}) == "", version)
+		require.Equal(t, ok, k.compare(7, wire.Item{Value: &v}) == "", version)
 	}
 }
 
-func TestFailuresAreCounted(t *testing.T) {
+func TestRun_CountsFailures(t *testing.T) {
 	f, address := newFake(t)
 	f.fail = true
 	k := NewKeys(64*20, 64)
@@ -187,7 +187,7 @@ func TestFailuresAreCounted(t *testing.T) {
 	require.NotEmpty(t, r.Failure)
 }
 
-func TestANodeThatIsNeverInSync(t *testing.T) {
+func TestRun_FailsIfNodeNeverSyncs(t *testing.T) {
 	f, address := newFake(t)
 	f.never = true
 	o := f.options(address, NewKeys(64, 64))
@@ -199,7 +199,7 @@ func TestANodeThatIsNeverInSync(t *testing.T) {
 	require.ErrorContains(t, NewKeys(64*20, 64).Fill(t.Context(), rejected+"/nowhere"), "fill the cluster")
 }
 
-func TestOfAProcess(t *testing.T) {
+func TestProcess_ZeroUsageWhenNotRunning(t *testing.T) {
 	p := Process{Name: "none", Dir: t.TempDir()}
 	require.Zero(t, p.Memory())
 	require.Zero(t, p.Disk())

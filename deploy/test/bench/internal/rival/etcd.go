@@ -19,14 +19,13 @@ import (
 
 const etcdMembers = 3
 
-// fast are the lowest times that etcd accepts and that its documentation names
-// for a network of this kind.
-var fast = []string{"--heartbeat-interval", "10", "--election-timeout", "100"}
+// fastEtcdFlags holds the lowest timeouts that etcd accepts and documents for this kind of network.
+var fastEtcdFlags = []string{"--heartbeat-interval", "10", "--election-timeout", "100"}
 
-// etcd is a cluster of etcd, spoken to through its JSON gateway.
+// etcd is an etcd cluster, accessed through its JSON gateway.
 type etcd struct {
 	processes
-	clients []string // addresses for clients
+	clients []string // client addresses
 	opened  atomic.Int64
 }
 
@@ -59,7 +58,7 @@ func startEtcd(ctx context.Context, dir string, flags ...string) (*etcd, error) 
 
 func memberName(i int) string { return "etcd" + strconv.Itoa(i+1) }
 
-// status is what a member says of itself. Numbers of 64 bits are strings.
+// status is a member's status response. 64-bit integers are encoded as strings.
 type status struct {
 	Header struct {
 		Member string `json:"member_id"`
@@ -69,7 +68,7 @@ type status struct {
 	Applied string `json:"raftAppliedIndex"`
 }
 
-// post calls the gateway of one member.
+// post calls a member's JSON gateway.
 func post(ctx context.Context, address, path string, in, out any) error {
 	conn, err := rawhttp.Dial(ctx, address)
 	if err != nil {
@@ -85,12 +84,12 @@ func post(ctx context.Context, address, path string, in, out any) error {
 		return err
 	}
 	if res.Status != http.StatusOK {
-		return fmt.Errorf("%s %s answered %d: %s", address, path, res.Status, res.Body)
+		return fmt.Errorf("%s %s returned %d: %s", address, path, res.Status, res.Body)
 	}
 	return json.Unmarshal(res.Body, out)
 }
 
-// Primary returns the member that says that it leads, in the newest term.
+// Primary returns the member that claims leadership in the highest term.
 func (e *etcd) Primary(ctx context.Context) (name, address string, err error) {
 	latest := -1
 	for i, client := range e.clients {
@@ -103,12 +102,12 @@ func (e *etcd) Primary(ctx context.Context) (name, address string, err error) {
 		}
 	}
 	if latest < 0 {
-		return "", "", errors.New("no member says that it leads")
+		return "", "", errors.New("no member claims leadership")
 	}
 	return name, address, nil
 }
 
-// WaitReady waits until all members follow one leader.
+// WaitReady waits until all members agree on the leader.
 func (e *etcd) WaitReady(ctx context.Context) error {
 	return await(ctx, func(ctx context.Context) error {
 		leaders := map[string]bool{}
@@ -126,24 +125,24 @@ func (e *etcd) WaitReady(ctx context.Context) error {
 	})
 }
 
-// pair is a key and its value; JSON carries both in base64.
+// pair is a key and its value, both base64-encoded in JSON.
 type pair struct {
 	Key   []byte `json:"key"`
 	Value []byte `json:"value,omitempty"`
 }
 
-// span names the keys from Key up to End, which is left out.
-type span struct {
+// keyRange is the key range [Key, End).
+type keyRange struct {
 	Key []byte `json:"key"`
 	End []byte `json:"range_end,omitempty"`
 }
 
-// found is the answer to a range.
-type found struct {
+// rangeResponse is the response to a range request.
+type rangeResponse struct {
 	Pairs []pair `json:"kvs"`
 }
 
-// Items reads the keys of a prefix, linearizably.
+// Items reads the keys with the given prefix linearizably.
 func (e *etcd) Items(ctx context.Context, prefix string) ([]wire.Item, error) {
 	_, address, err := e.Primary(ctx)
 	if err != nil {
@@ -151,8 +150,8 @@ func (e *etcd) Items(ctx context.Context, prefix string) ([]wire.Item, error) {
 	}
 	end := []byte(prefix)
 	end[len(end)-1]++
-	var res found
-	if err := post(ctx, address, "/v3/kv/range", span{[]byte(prefix), end}, &res); err != nil {
+	var res rangeResponse
+	if err := post(ctx, address, "/v3/kv/range", keyRange{[]byte(prefix), end}, &res); err != nil {
 		return nil, err
 	}
 	have := map[string]string{}
@@ -162,7 +161,7 @@ func (e *etcd) Items(ctx context.Context, prefix string) ([]wire.Item, error) {
 	return items(have), nil
 }
 
-// Remove deletes everything from the first key to the last.
+// Remove deletes the range from the first key through the last.
 func (e *etcd) Remove(ctx context.Context, keys []string) error {
 	if len(keys) == 0 {
 		return nil
@@ -171,17 +170,16 @@ func (e *etcd) Remove(ctx context.Context, keys []string) error {
 	if err != nil {
 		return err
 	}
-	return post(ctx, address, "/v3/kv/deleterange", span{[]byte(keys[0]), []byte(keys[len(keys)-1] + "\x00")}, &struct{}{})
+	return post(ctx, address, "/v3/kv/deleterange", keyRange{[]byte(keys[0]), []byte(keys[len(keys)-1] + "\x00")}, &struct{}{})
 }
 
-// Open returns a client that stays with one member as long as it answers. The
-// clients begin at different ones.
+// Open returns a client that sticks to one member until a request fails. Clients are spread across the members.
 func (e *etcd) Open() call.Caller { return &etcdCaller{etcd: e, at: int(e.opened.Add(1))} }
 
 type etcdCaller struct {
 	etcd *etcd
 	at   int
-	conn *rawhttp.Client // nil: not connected
+	conn *rawhttp.Client // nil if not connected
 }
 
 // Close closes the connection; the next request goes to the next member.
@@ -207,7 +205,7 @@ func (c *etcdCaller) Call(ctx context.Context, req call.Request) call.Response {
 	}
 	path, in := "/v3/kv/put", any(pair{[]byte(req.Key), req.Body})
 	if req.Method == http.MethodGet {
-		path, in = "/v3/kv/range", span{Key: []byte(req.Key)}
+		path, in = "/v3/kv/range", keyRange{Key: []byte(req.Key)}
 	}
 	body, err := json.Marshal(in)
 	if err != nil {
@@ -225,14 +223,14 @@ func (c *etcdCaller) Call(ctx context.Context, req call.Request) call.Response {
 	case req.Method != http.MethodGet:
 		return call.Response{Status: http.StatusOK, Sent: true}
 	}
-	return read(res.Body)
+	return parseRange(res.Body)
 }
 
-// read makes an answer of a range of one key.
-func read(body []byte) call.Response {
-	var res found
+// parseRange converts a single-key range response to a call.Response.
+func parseRange(body []byte) call.Response {
+	var res rangeResponse
 	if err := json.Unmarshal(body, &res); err != nil {
-		return call.Response{Code: call.NoResponse, Detail: "read the answer: " + err.Error()}
+		return call.Response{Code: call.NoResponse, Detail: "read response: " + err.Error()}
 	}
 	if len(res.Pairs) == 0 {
 		return call.Response{Status: http.StatusNotFound, Code: "not_found"}

@@ -16,8 +16,8 @@ import (
 	"understudy.example/deploy/test/bench/internal/call"
 )
 
-// serveResp answers commands, each read as one line of words; an empty answer
-// ends the connection.
+// serveResp starts a RESP server that passes each command to response as a space-separated string. An empty response
+// closes the connection.
 func serveResp(t *testing.T, response func(command string) string) (address string) {
 	t.Helper()
 	ln, err := new(net.ListenConfig).Listen(t.Context(), "tcp", "127.0.0.1:0")
@@ -52,7 +52,7 @@ func serveResp(t *testing.T, response func(command string) string) (address stri
 	return ln.Addr().String()
 }
 
-// list encodes texts as an array.
+// list encodes texts as a RESP array.
 func list(texts ...string) string {
 	s := fmt.Sprintf("*%d\r\n", len(texts))
 	for _, one := range texts {
@@ -61,7 +61,7 @@ func list(texts ...string) string {
 	return s
 }
 
-// fakeRedis is one server and one sentinel that answer from tables.
+// fakeRedis returns one server and one sentinel with canned responses.
 func fakeRedis(t *testing.T, server, sentinel map[string]string) *redis {
 	t.Helper()
 	r := &redis{processes: newProcesses()}
@@ -75,7 +75,7 @@ func fakeRedis(t *testing.T, server, sentinel map[string]string) *redis {
 	return r
 }
 
-func TestRedisCalls(t *testing.T) {
+func TestRedis_Calls(t *testing.T) {
 	server := map[string]string{
 		"GET a": "$1\r\n7\r\n", "GET none": "$-1\r\n", "SET a 7": "+OK\r\n", "WAIT 1 500": ":1\r\n",
 		"SET ro 1": "-READONLY You can't write against a read only replica.\r\n", "GET gone": "",
@@ -103,31 +103,31 @@ func TestRedisCalls(t *testing.T) {
 	require.True(t, a.Sent, "the master may keep it")
 }
 
-func TestRedisWithoutAMaster(t *testing.T) {
+func TestRedis_NoMaster(t *testing.T) {
 	r := fakeRedis(t, nil, map[string]string{"SENTINEL get-master-addr-by-name map": "*-1\r\n"})
 	a := r.Open().Call(t.Context(), call.Request{Method: http.MethodGet, Key: "a"})
 	require.Equal(t, call.NoConnection, a.Code)
-	require.Contains(t, a.Detail, "no sentinel names a master")
+	require.Contains(t, a.Detail, "no sentinel reports a master")
 	_, _, err := r.Primary(t.Context())
-	require.ErrorContains(t, err, "no sentinel names a master")
+	require.ErrorContains(t, err, "no sentinel reports a master")
 	r = fakeRedis(t, map[string]string{"ROLE": list("slave")}, nil)
 	_, _, err = r.Primary(t.Context())
-	require.ErrorContains(t, err, "is named as master, and is none")
+	require.ErrorContains(t, err, "is reported as master but has another role")
 	r = fakeRedis(t, map[string]string{"ROLE": list("master")}, nil)
 	name, _, err := r.Primary(t.Context())
 	require.NoError(t, err)
 	require.Equal(t, "redis1", name)
 }
 
-func TestWhatSentinelsKnow(t *testing.T) {
+func TestCheckSentinel_RequiresHealthyPeers(t *testing.T) {
 	for want, response := range map[string]string{
-		"knows 1 replicas of 2":                        "*1\r\n" + list("flags", "slave"),
-		"takes one of the replicas for slave,s_down":   "*2\r\n" + list("flags", "slave") + list("flags", "slave,s_down"),
-		"takes one of the replicas for x,disconnected": "*2\r\n" + list("flags", "slave") + list("flags", "x,disconnected"),
+		"knows 1 replicas of 2":                         "*1\r\n" + list("flags", "slave"),
+		"reports one of the replicas as slave,s_down":   "*2\r\n" + list("flags", "slave") + list("flags", "slave,s_down"),
+		"reports one of the replicas as x,disconnected": "*2\r\n" + list("flags", "slave") + list("flags", "x,disconnected"),
 		"": "*2\r\n" + list("name", "down", "flags", "slave") + list("flags", "slave"),
 	} {
 		address := serveResp(t, func(string) string { return response })
-		err := follows(t.Context(), address, "SENTINEL", "replicas", 2)
+		err := checkSentinel(t.Context(), address, "SENTINEL", "replicas", 2)
 		if want == "" {
 			require.NoError(t, err)
 		} else {
@@ -136,7 +136,7 @@ func TestWhatSentinelsKnow(t *testing.T) {
 	}
 }
 
-// fakeEtcd is a cluster whose members answer from tables, by path.
+// fakeEtcd returns a cluster whose members serve canned responses by path.
 func fakeEtcd(t *testing.T, members ...map[string]string) *etcd {
 	t.Helper()
 	e := &etcd{processes: newProcesses()}
@@ -155,24 +155,24 @@ func fakeEtcd(t *testing.T, members ...map[string]string) *etcd {
 	return e
 }
 
-func says(member, leader, term string) map[string]string {
+func memberStatus(member, leader, term string) map[string]string {
 	return map[string]string{"/v3/maintenance/status": fmt.Sprintf(`{"header":{"member_id":%q},"leader":%q,"raftTerm":%q}`, member, leader, term)}
 }
 
-func TestTheLeaderOfEtcd(t *testing.T) {
-	name, _, err := fakeEtcd(t, says("1", "1", "4"), says("2", "2", "10"), says("3", "2", "10")).Primary(t.Context())
+func TestEtcd_FindsLeader(t *testing.T) {
+	name, _, err := fakeEtcd(t, memberStatus("1", "1", "4"), memberStatus("2", "2", "10"), memberStatus("3", "2", "10")).Primary(t.Context())
 	require.NoError(t, err)
-	require.Equal(t, "etcd2", name, "the newest term counts")
-	e := fakeEtcd(t, says("1", "0", "4"), nil, nil)
+	require.Equal(t, "etcd2", name, "the highest term wins")
+	e := fakeEtcd(t, memberStatus("1", "0", "4"), nil, nil)
 	_, _, err = e.Primary(t.Context())
-	require.ErrorContains(t, err, "no member says that it leads")
+	require.ErrorContains(t, err, "no member claims leadership")
 	_, err = e.Items(t.Context(), "p/")
 	require.Error(t, err)
 	require.Error(t, e.Remove(t.Context(), []string{"a"}))
 	require.NoError(t, e.Remove(t.Context(), nil))
 }
 
-func TestEtcdCalls(t *testing.T) {
+func TestEtcd_Calls(t *testing.T) {
 	found := `{"kvs":[{"key":"YQ==","value":"Nw=="}]}`
 	ok := map[string]string{"/v3/kv/put": `{}`, "/v3/kv/range": found}
 	c := fakeEtcd(t, map[string]string{}, ok, map[string]string{"/v3/kv/range": `{}`}).Open()
@@ -186,12 +186,12 @@ func TestEtcdCalls(t *testing.T) {
 	a := c.Call(t.Context(), get)
 	require.Equal(t, "http_503", a.Code)
 	require.Contains(t, a.Detail, "leader changed")
-	require.True(t, c.Call(t.Context(), get).Success(), "the next member is asked")
+	require.True(t, c.Call(t.Context(), get).Success(), "the next member is tried")
 }
 
-func TestEtcdThatIsGone(t *testing.T) {
+func TestEtcd_Unreachable(t *testing.T) {
 	e := &etcd{processes: newProcesses(), clients: []string{"127.0.0.1:1", "127.0.0.1:1", "127.0.0.1:1"}}
 	a := e.Open().Call(t.Context(), call.Request{Method: http.MethodGet, Key: "a"})
 	require.Equal(t, call.NoConnection, a.Code)
-	require.Equal(t, call.NoResponse, read([]byte("{")).Code)
+	require.Equal(t, call.NoResponse, parseRange([]byte("{")).Code)
 }

@@ -17,15 +17,13 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// Three servers, so that one copy beside the new master's is left when a server
-// has died and a write can be acknowledged by two; three sentinels.
+// Three servers are needed so that, after one fails, the new master still has a replica to acknowledge writes.
 const (
 	redisServers   = 3
 	redisSentinels = 3
 )
 
-// What a server syncs and refuses so that an acknowledged write is as safe as
-// Redis can make it. Clients add WAIT 1 to each write.
+// redisSettings makes acknowledged writes as durable as Redis allows. Clients also send WAIT 1 after each write.
 const redisSettings = `bind 127.0.0.1
 port %d
 dir %s
@@ -38,8 +36,7 @@ min-replicas-to-write 1
 min-replicas-max-lag 10
 `
 
-// 500 ms is the lowest time by which a busy machine's hiccups are not taken for
-// a death; a sentinel asks once in that time.
+// 500ms is the lowest timeout that avoids false positives on a busy machine. A sentinel pings once per timeout.
 const sentinelSettings = `bind 127.0.0.1
 port %d
 dir %s
@@ -49,7 +46,7 @@ sentinel failover-timeout map 3000
 sentinel parallel-syncs map 2
 `
 
-// redis is Redis with Sentinel.
+// redis is a Redis deployment with Sentinel.
 type redis struct {
 	processes
 	servers   []string // addresses
@@ -101,11 +98,11 @@ func serverName(i int) string { return "redis" + strconv.Itoa(i+1) }
 
 func port(address string) int {
 	_, p, _ := net.SplitHostPort(address)
-	n, _ := strconv.Atoi(p) // addresses are of our making
+	n, _ := strconv.Atoi(p) // generated locally, so always valid
 	return n
 }
 
-// configure writes the settings of a process: Sentinel rewrites them.
+// configure writes a process's configuration file, which Sentinel later rewrites.
 func (r *redis) configure(dir, name, program, settings string, port int) error {
 	own := filepath.Join(dir, name)
 	if err := os.MkdirAll(own, 0o755); err != nil {
@@ -119,11 +116,11 @@ func (r *redis) configure(dir, name, program, settings string, port int) error {
 	return nil
 }
 
-// master asks the sentinels, the first that answers, for the master's address.
+// master returns the master's address from the first sentinel that responds.
 func (r *redis) master(ctx context.Context) (string, error) {
 	var errs []error
 	for _, s := range r.sentinels {
-		res, err := ask(ctx, s, "SENTINEL", "get-master-addr-by-name", "map")
+		res, err := runCommand(ctx, s, "SENTINEL", "get-master-addr-by-name", "map")
 		switch {
 		case err != nil:
 			errs = append(errs, err)
@@ -131,11 +128,11 @@ func (r *redis) master(ctx context.Context) (string, error) {
 			return net.JoinHostPort(res.array[0].text, res.array[1].text), nil
 		}
 	}
-	return "", fmt.Errorf("no sentinel names a master: %w", errors.Join(errs...))
+	return "", fmt.Errorf("no sentinel reports a master: %w", errors.Join(errs...))
 }
 
-// ask opens a connection for a single command.
-func ask(ctx context.Context, address string, args ...string) (reply, error) {
+// runCommand runs a single command on a new connection.
+func runCommand(ctx context.Context, address string, args ...string) (reply, error) {
 	c, err := dialResp(ctx, address)
 	if err != nil {
 		return reply{}, err
@@ -144,24 +141,24 @@ func ask(ctx context.Context, address string, args ...string) (reply, error) {
 	return c.do(args...)
 }
 
-// Primary returns the server that the sentinels name, if it is a master.
+// Primary returns the master reported by the sentinels, after verifying its role.
 func (r *redis) Primary(ctx context.Context) (name, address string, err error) {
 	if address, err = r.master(ctx); err != nil {
 		return "", "", err
 	}
-	role, err := ask(ctx, address, "ROLE")
+	role, err := runCommand(ctx, address, "ROLE")
 	if err != nil {
 		return "", "", err
 	}
 	i := slices.Index(r.servers, address)
 	if i < 0 || len(role.array) == 0 || role.array[0].text != "master" {
-		return "", "", fmt.Errorf("%s is named as master, and is none", address)
+		return "", "", fmt.Errorf("%s is reported as master but has another role", address)
 	}
 	return serverName(i), address, nil
 }
 
-// WaitReady waits until every other server follows the master, and every
-// sentinel knows both of them and the other sentinels.
+// WaitReady waits until both replicas follow the master, and every sentinel has discovered them and the other
+// sentinels.
 func (r *redis) WaitReady(ctx context.Context) error {
 	return await(ctx, func(ctx context.Context) error {
 		_, address, err := r.Primary(ctx)
@@ -169,14 +166,14 @@ func (r *redis) WaitReady(ctx context.Context) error {
 			return err
 		}
 		for _, s := range r.sentinels {
-			if err := follows(ctx, s, "SENTINEL", "sentinels", redisSentinels-1); err != nil {
+			if err := checkSentinel(ctx, s, "SENTINEL", "sentinels", redisSentinels-1); err != nil {
 				return err
 			}
-			if err := follows(ctx, s, "SENTINEL", "replicas", redisServers-1); err != nil {
+			if err := checkSentinel(ctx, s, "SENTINEL", "replicas", redisServers-1); err != nil {
 				return err
 			}
 		}
-		role, err := ask(ctx, address, "ROLE")
+		role, err := runCommand(ctx, address, "ROLE")
 		if err != nil {
 			return err
 		}
@@ -187,9 +184,9 @@ func (r *redis) WaitReady(ctx context.Context) error {
 	})
 }
 
-// follows checks that a sentinel lists as many others as it should, all well.
-func follows(ctx context.Context, sentinel, command, what string, want int) error {
-	res, err := ask(ctx, sentinel, command, what, "map")
+// checkSentinel checks that a sentinel lists the expected number of replicas or sentinels, all healthy.
+func checkSentinel(ctx context.Context, sentinel, command, what string, want int) error {
+	res, err := runCommand(ctx, sentinel, command, what, "map")
 	if err != nil {
 		return err
 	}
@@ -200,14 +197,14 @@ func follows(ctx context.Context, sentinel, command, what string, want int) erro
 		for i := 0; i+1 < len(one.array); i += 2 {
 			flags := one.array[i+1].text
 			if one.array[i].text == "flags" && (strings.Contains(flags, "down") || strings.Contains(flags, "disconnected")) {
-				return fmt.Errorf("sentinel %s takes one of the %s for %s", sentinel, what, flags)
+				return fmt.Errorf("sentinel %s reports one of the %s as %s", sentinel, what, flags)
 			}
 		}
 	}
 	return nil
 }
 
-// onMaster runs commands at the master.
+// onMaster calls do with a connection to the master.
 func (r *redis) onMaster(ctx context.Context, do func(*respConn) error) error {
 	_, address, err := r.Primary(ctx)
 	if err != nil {
@@ -221,10 +218,10 @@ func (r *redis) onMaster(ctx context.Context, do func(*respConn) error) error {
 	return do(c)
 }
 
-// atOnce bounds the keys of one command.
-const atOnce = 1000
+// batchSize limits the number of keys per command.
+const batchSize = 1000
 
-// Items reads the keys of a prefix at the master.
+// Items reads the keys with the given prefix from the master.
 func (r *redis) Items(ctx context.Context, prefix string) ([]wire.Item, error) {
 	have := map[string]string{}
 	err := r.onMaster(ctx, func(c *respConn) error {
@@ -232,7 +229,7 @@ func (r *redis) Items(ctx context.Context, prefix string) ([]wire.Item, error) {
 		if err != nil {
 			return err
 		}
-		for chunk := range slices.Chunk(keys.array, atOnce) {
+		for chunk := range slices.Chunk(keys.array, batchSize) {
 			args := []string{"MGET"}
 			for _, k := range chunk {
 				args = append(args, k.text)
@@ -256,7 +253,7 @@ func (r *redis) Items(ctx context.Context, prefix string) ([]wire.Item, error) {
 // Remove deletes keys.
 func (r *redis) Remove(ctx context.Context, keys []string) error {
 	return r.onMaster(ctx, func(c *respConn) error {
-		for chunk := range slices.Chunk(keys, atOnce) {
+		for chunk := range slices.Chunk(keys, batchSize) {
 			if _, err := c.do(append([]string{"DEL"}, chunk...)...); err != nil {
 				return err
 			}
@@ -265,13 +262,12 @@ func (r *redis) Remove(ctx context.Context, keys []string) error {
 	})
 }
 
-// Open returns a client that asks the sentinels for the master when it has lost
-// its connection or was refused.
+// Open returns a client that rediscovers the master through the sentinels after any error.
 func (r *redis) Open() call.Caller { return &redisCaller{master: r.master} }
 
 type redisCaller struct {
 	master func(context.Context) (address string, err error)
-	conn   *respConn // nil: not connected
+	conn   *respConn // nil if not connected
 }
 
 // Close closes the connection.
@@ -298,7 +294,7 @@ func (c *redisCaller) Call(ctx context.Context, req call.Request) call.Response 
 	if err == nil {
 		return a
 	}
-	c.Close() // a refusal too may mean that this is the wrong server
+	c.Close() // an error reply may also mean that this is no longer the master
 	a = call.Response{Code: call.NoResponse, Detail: err.Error(), Sent: true}
 	if text, ok := errors.AsType[rejection](err); ok {
 		code, _, _ := strings.Cut(string(text), " ")
@@ -318,11 +314,11 @@ func (c *redisCaller) send(req call.Request) (call.Response, error) {
 		}
 		return call.Response{Status: http.StatusOK, Body: []byte(res.text)}, nil
 	}
-	copies, err := c.conn.pipeline([]string{"SET", req.Key, string(req.Body)}, []string{"WAIT", "1", "500"})
+	acks, err := c.conn.pipeline([]string{"SET", req.Key, string(req.Body)}, []string{"WAIT", "1", "500"})
 	if err != nil {
 		return call.Response{}, err
 	}
-	if copies.number < 1 {
+	if acks.number < 1 {
 		return call.Response{}, errors.New("no other server has acknowledged the write within 500 ms")
 	}
 	return call.Response{Status: http.StatusNoContent, Sent: true}, nil

@@ -11,7 +11,7 @@ import (
 	"time"
 )
 
-// A small client of Redis's protocol, RESP 2 (redis.io/docs/reference/protocol-spec).
+// Limits of this minimal RESP2 client (redis.io/docs/reference/protocol-spec).
 
 const (
 	maxBulk  = 64 << 20
@@ -19,14 +19,14 @@ const (
 	maxDepth = 8
 )
 
-// rejection is an error that the server answered.
+// rejection is an error reply from the server.
 type rejection string
 
-func (r rejection) Error() string { return "the server answered: " + string(r) }
+func (r rejection) Error() string { return "server error: " + string(r) }
 
-var errProtocol = errors.New("the answer is not RESP")
+var errProtocol = errors.New("malformed RESP reply")
 
-// reply is an answer: a text, a number or an array, or nothing.
+// reply is a RESP string, integer, array or null.
 type reply struct {
 	text   string
 	number int64
@@ -34,8 +34,7 @@ type reply struct {
 	null   bool
 }
 
-// respConn is one connection. After an error that is no refusal it is of no
-// further use.
+// respConn is a RESP connection. It is unusable after any error other than a rejection.
 type respConn struct {
 	conn net.Conn
 	r    *bufio.Reader
@@ -53,11 +52,11 @@ func dialResp(ctx context.Context, address string) (*respConn, error) {
 
 func (c *respConn) close() { _ = c.conn.Close() }
 
-// do sends a command and reads its answer.
+// do sends a command and reads its reply.
 func (c *respConn) do(args ...string) (reply, error) { return c.pipeline(args) }
 
-// pipeline sends commands in one write, and returns the answer to the last. If it
-// fails with several commands, answers may be left unread: close the connection.
+// pipeline sends commands in a single write and returns the last reply. If a multi-command pipeline fails, replies may
+// be left unread and the caller must close the connection.
 func (c *respConn) pipeline(commands ...[]string) (last reply, err error) {
 	if err := c.conn.SetDeadline(time.Now().Add(requestTimeout)); err != nil {
 		return reply{}, err
@@ -80,7 +79,7 @@ func (c *respConn) pipeline(commands ...[]string) (last reply, err error) {
 	return last, nil
 }
 
-// readReply reads one answer. What the server says of lengths is bounded.
+// readReply reads one reply, enforcing limits on lengths and nesting.
 func readReply(r *bufio.Reader, depth int) (reply, error) {
 	line, err := readLine(r)
 	if err != nil {
@@ -126,7 +125,7 @@ func readLine(r *bufio.Reader) (string, error) {
 }
 
 func readBulk(r *bufio.Reader, n int) (reply, error) {
-	// Read as it comes: a length is only a claim.
+	// Read incrementally, because the declared length is untrusted.
 	b, err := io.ReadAll(io.LimitReader(r, int64(n)+2))
 	switch {
 	case err != nil:

@@ -11,7 +11,7 @@ import (
 
 func parse(s string) (reply, error) { return readReply(bufio.NewReader(strings.NewReader(s)), 0) }
 
-func TestReplies(t *testing.T) {
+func TestReadReply_ParsesAllTypes(t *testing.T) {
 	for in, want := range map[string]reply{
 		"+OK\r\n":                             {text: "OK"},
 		":-7\r\n":                             {number: -7},
@@ -28,10 +28,10 @@ func TestReplies(t *testing.T) {
 	}
 }
 
-func TestRepliesThatAreWrong(t *testing.T) {
+func TestReadReply_RejectsMalformedInput(t *testing.T) {
 	_, err := parse("-READONLY no\r\n")
 	require.Equal(t, rejection("READONLY no"), err)
-	require.ErrorContains(t, err, "the server answered: READONLY no")
+	require.ErrorContains(t, err, "server error: READONLY no")
 	for in, want := range map[string]error{
 		"":                              io.EOF,
 		"$3\r\nab":                      io.ErrUnexpectedEOF,

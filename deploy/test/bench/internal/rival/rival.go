@@ -1,6 +1,5 @@
-// Package rival runs other replicated stores on this machine, so that they can
-// be put through the same trials and the same load: Redis and etcd. Their
-// programs are used where they are installed; nothing of the project needs them.
+// Package rival runs Redis and etcd locally, so that they can be subjected to the same faults and load for comparison.
+// It uses their binaries if they are installed; nothing else in the project depends on them.
 package rival
 
 import (
@@ -20,51 +19,49 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// ErrNotFound says that a program is not installed.
+// ErrNotFound indicates that a binary is not installed.
 var ErrNotFound = errors.New("is not installed")
 
 const (
-	// patience is how long a process may take to end by itself.
-	patience = 5 * time.Second
-	poll     = 20 * time.Millisecond
-	// requestTimeout bounds one attempt of a client. Longer would not help: etcd
-	// loses what a follower had passed on to a leader that died, and says so only
-	// after 5 s.
+	// stopTimeout is how long a process may take to exit before it is killed.
+	stopTimeout  = 5 * time.Second
+	pollInterval = 20 * time.Millisecond
+	// requestTimeout bounds each client attempt. A longer timeout would not help: etcd drops requests that a follower
+	// forwarded to a failed leader, and reports that only after 5s.
 	requestTimeout = time.Second
 )
 
-// Rival is a running store. Its methods may be called concurrently.
+// Rival is a running store. It is safe for concurrent use.
 type Rival interface {
-	// Open returns a client of its own for one goroutine.
+	// Open returns a new client for use by one goroutine.
 	Open() call.Caller
 	Primary(ctx context.Context) (name, address string, err error)
 	WaitReady(ctx context.Context) error
 	Items(ctx context.Context, prefix string) ([]wire.Item, error)
-	// Remove deletes the keys, and may delete what sorts between them.
+	// Remove deletes the keys, and may also delete keys that sort between them.
 	Remove(ctx context.Context, keys []string) error
 	Kill(name string) error
 	Terminate(name string) error
 	Start(name string) error
 	Stop(name string) error
 	Cont(name string) error
-	// Close ends all its processes.
+	// Close kills all processes.
 	Close()
 }
 
 var starts = map[string]func(ctx context.Context, dir string) (Rival, error){
 	"redis":     startRedis,
 	"etcd":      func(ctx context.Context, dir string) (Rival, error) { return startEtcd(ctx, dir) },
-	"etcd-fast": func(ctx context.Context, dir string) (Rival, error) { return startEtcd(ctx, dir, fast...) },
+	"etcd-fast": func(ctx context.Context, dir string) (Rival, error) { return startEtcd(ctx, dir, fastEtcdFlags...) },
 }
 
-// Names lists the stores that are known.
+// Names returns the names of the supported stores.
 func Names() []string { return []string{"redis", "etcd", "etcd-fast"} }
 
-// Start starts the store of a name that is one of [Names] in a directory, and
-// waits until it is ready.
+// Start starts the named store in dir. The name must be one of [Names].
 func Start(ctx context.Context, name, dir string) (Rival, error) { return starts[name](ctx, dir) }
 
-// program finds an installed program.
+// program looks up an installed binary.
 func program(name, pack string) (path string, err error) {
 	if path, err = exec.LookPath(name); err != nil {
 		return "", fmt.Errorf("%s %w: on Debian it is in the package %s", name, ErrNotFound, pack)
@@ -72,30 +69,30 @@ func program(name, pack string) (path string, err error) {
 	return path, nil
 }
 
-// processes are those of one store, by name.
+// processes holds one store's processes by name.
 type processes struct {
 	all map[string]*process
 }
 
-// process is one server, running or not.
+// process is a server, which may or may not be running.
 type process struct {
 	path string
 	args []string
 	log  string
 
-	mu   sync.Mutex // guards the fields below
-	cmd  *exec.Cmd
-	gone chan struct{} // closed at the end of cmd
+	mu     sync.Mutex // guards the fields below
+	cmd    *exec.Cmd
+	exited chan struct{} // closed when cmd exits
 }
 
 func newProcesses() processes { return processes{all: map[string]*process{}} }
 
-// add makes a process that is yet to be started, with a directory of its own.
+// add registers a process without starting it.
 func (p processes) add(name, dir, path string, args ...string) {
 	p.all[name] = &process{path: path, args: args, log: filepath.Join(dir, name+".log")}
 }
 
-// startAll starts those that do not run.
+// startAll starts all processes.
 func (p processes) startAll() error {
 	for name := range p.all {
 		if err := p.Start(name); err != nil {
@@ -106,11 +103,11 @@ func (p processes) startAll() error {
 	return nil
 }
 
-// Start starts a process that does not run.
+// Start starts a process, which must not be running.
 func (p processes) Start(name string) error {
 	one, ok := p.all[name]
 	if !ok {
-		return fmt.Errorf("there is no process %q", name)
+		return fmt.Errorf("unknown process %q", name)
 	}
 	one.mu.Lock()
 	defer one.mu.Unlock()
@@ -118,27 +115,27 @@ func (p processes) Start(name string) error {
 	if err != nil {
 		return err
 	}
-	defer file.Close()                                                      // the child has its own copy
-	cmd := exec.CommandContext(context.Background(), one.path, one.args...) // it outlives the caller's context
+	defer file.Close()                                                      // the child has its own descriptor
+	cmd := exec.CommandContext(context.Background(), one.path, one.args...) // outlives the caller's context
 	cmd.Dir = filepath.Dir(one.log)
 	cmd.Stdout, cmd.Stderr = file, file
 	if err := cmd.Start(); err != nil {
 		return fmt.Errorf("start %s: %w", name, err)
 	}
-	gone := make(chan struct{})
-	one.cmd, one.gone = cmd, gone
-	go func() { // ends with the process
-		defer close(gone)
-		_ = cmd.Wait() // how it ended is in its log
+	exited := make(chan struct{})
+	one.cmd, one.exited = cmd, exited
+	go func() { // exits with the process
+		defer close(exited)
+		_ = cmd.Wait() // the cause is in its log
 	}()
 	return nil
 }
 
-// signal sends a signal and returns what is closed at the process's end.
+// signal sends sig and returns a channel that is closed when the process exits.
 func (p processes) signal(name string, sig os.Signal) (<-chan struct{}, error) {
 	one, ok := p.all[name]
 	if !ok {
-		return nil, fmt.Errorf("there is no process %q", name)
+		return nil, fmt.Errorf("unknown process %q", name)
 	}
 	one.mu.Lock()
 	defer one.mu.Unlock()
@@ -148,51 +145,51 @@ func (p processes) signal(name string, sig os.Signal) (<-chan struct{}, error) {
 	if err := one.cmd.Process.Signal(sig); err != nil {
 		return nil, fmt.Errorf("send %s to %s: %w", sig, name, err)
 	}
-	return one.gone, nil
+	return one.exited, nil
 }
 
-// end sends a signal and waits for the process's end.
-func (p processes) end(name string, sig os.Signal) error {
-	gone, err := p.signal(name, sig)
+// signalAndWait sends sig and waits for the process to exit.
+func (p processes) signalAndWait(name string, sig os.Signal) error {
+	exited, err := p.signal(name, sig)
 	if err != nil {
 		return err
 	}
 	select {
-	case <-gone:
-	case <-time.After(patience):
-		if gone, err = p.signal(name, os.Kill); err == nil {
-			<-gone
+	case <-exited:
+	case <-time.After(stopTimeout):
+		if exited, err = p.signal(name, os.Kill); err == nil {
+			<-exited
 		}
 	}
 	return nil
 }
 
-// Kill ends a process as kill -9 does.
-func (p processes) Kill(name string) error { return p.end(name, os.Kill) }
+// Kill sends SIGKILL and waits for the process to exit.
+func (p processes) Kill(name string) error { return p.signalAndWait(name, os.Kill) }
 
-// Terminate asks a process to end, and waits until it has.
-func (p processes) Terminate(name string) error { return p.end(name, syscall.SIGTERM) }
+// Terminate sends SIGTERM and waits for the process to exit.
+func (p processes) Terminate(name string) error { return p.signalAndWait(name, syscall.SIGTERM) }
 
-// Stop freezes a process until Cont.
+// Stop suspends a process until Cont is called.
 func (p processes) Stop(name string) error {
 	_, err := p.signal(name, syscall.SIGSTOP)
 	return err
 }
 
-// Cont lets a frozen process go on.
+// Cont resumes a suspended process.
 func (p processes) Cont(name string) error {
 	_, err := p.signal(name, syscall.SIGCONT)
 	return err
 }
 
-// Close kills all processes: what they hold is thrown away.
+// Close kills all processes without a clean shutdown.
 func (p processes) Close() {
 	for name := range p.all {
-		_ = p.Kill(name) // it may have ended, or never begun
+		_ = p.Kill(name) // it may not be running
 	}
 }
 
-// pids returns the ids of the processes. All must have been started.
+// pids returns the PIDs of all processes, which must have been started.
 func (p processes) pids() []int {
 	var all []int
 	for _, one := range p.all {
@@ -203,22 +200,22 @@ func (p processes) pids() []int {
 	return all
 }
 
-// await polls until done says that nothing is missing.
-func await(ctx context.Context, missing func(ctx context.Context) error) error {
+// await polls check until it returns nil. If ctx is done first, it returns the last error.
+func await(ctx context.Context, check func(ctx context.Context) error) error {
 	for {
-		err := missing(ctx)
+		err := check(ctx)
 		if err == nil {
 			return nil
 		}
 		select {
 		case <-ctx.Done():
 			return err
-		case <-time.After(poll):
+		case <-time.After(pollInterval):
 		}
 	}
 }
 
-// items makes a sorted list of keys and values.
+// items converts a map to a list sorted by key.
 func items(have map[string]string) []wire.Item {
 	all := make([]wire.Item, 0, len(have))
 	for k, v := range have {

@@ -13,11 +13,10 @@ import (
 	"understudy.example/deploy/test/bench/internal/call"
 )
 
-// envRivals has the tests start real stores.
+// envRivals enables the tests that start real stores.
 const envRivals = "UNDERSTUDY_RIVALS"
 
-// start starts a store and waits until it is ready; where it is not installed
-// the test is skipped.
+// start starts a store and waits until it is ready. It skips the test if the store is not installed.
 func start(t *testing.T, name string) Rival {
 	t.Helper()
 	r, err := Start(t.Context(), name, t.TempDir())
@@ -32,13 +31,13 @@ func start(t *testing.T, name string) Rival {
 	return r
 }
 
-// insist repeats a request until it succeeds.
-func insist(t *testing.T, c call.Caller, req call.Request) {
+// retryUntilSuccess retries a request until it succeeds.
+func retryUntilSuccess(t *testing.T, c call.Caller, req call.Request) {
 	t.Helper()
 	require.Eventually(t, func() bool { return c.Call(t.Context(), req).Success() }, 20*time.Second, 10*time.Millisecond)
 }
 
-func TestAStoreGoesOnWithoutItsPrimary(t *testing.T) {
+func TestRival_SurvivesPrimaryFailure(t *testing.T) {
 	if os.Getenv(envRivals) == "" {
 		t.Skip("set " + envRivals + "=1 to start other stores where they are installed: about 15 s")
 	}
@@ -51,14 +50,14 @@ func TestAStoreGoesOnWithoutItsPrimary(t *testing.T) {
 			get := call.Request{Method: http.MethodGet, Key: "p/b"}
 			require.Equal(t, http.StatusNotFound, c.Call(t.Context(), get).Status)
 			for _, key := range []string{"p/a", "p/b", "q"} {
-				insist(t, c, call.Request{Method: http.MethodPut, Key: key, Body: []byte("1" + key)})
+				retryUntilSuccess(t, c, call.Request{Method: http.MethodPut, Key: key, Body: []byte("1" + key)})
 			}
 			a := c.Call(t.Context(), get)
 			require.Equal(t, "1p/b", string(a.Body))
 			first, _, err := r.Primary(t.Context())
 			require.NoError(t, err)
 			require.NoError(t, r.Kill(first))
-			insist(t, c, call.Request{Method: http.MethodPut, Key: "p/c", Body: []byte("2")})
+			retryUntilSuccess(t, c, call.Request{Method: http.MethodPut, Key: "p/c", Body: []byte("2")})
 			second, _, err := r.Primary(t.Context())
 			require.NoError(t, err)
 			require.NotEqual(t, first, second)
@@ -75,7 +74,7 @@ func TestAStoreGoesOnWithoutItsPrimary(t *testing.T) {
 	}
 }
 
-func TestASteadyStore(t *testing.T) {
+func TestStartSteady_ServesRequests(t *testing.T) {
 	if os.Getenv(envRivals) == "" {
 		t.Skip("set " + envRivals + "=1 to start other stores where they are installed")
 	}
@@ -100,7 +99,7 @@ func TestASteadyStore(t *testing.T) {
 	}
 }
 
-func TestAProgramThatIsNotInstalled(t *testing.T) {
+func TestStart_ReportsMissingBinary(t *testing.T) {
 	t.Setenv("PATH", t.TempDir())
 	for _, name := range Names() {
 		_, err := Start(t.Context(), name, t.TempDir())
@@ -109,7 +108,7 @@ func TestAProgramThatIsNotInstalled(t *testing.T) {
 	}
 }
 
-func TestProcesses(t *testing.T) {
+func TestProcesses_Lifecycle(t *testing.T) {
 	sleep, err := program("sleep", "coreutils")
 	require.NoError(t, err)
 	p := newProcesses()
@@ -119,16 +118,16 @@ func TestProcesses(t *testing.T) {
 	require.NoError(t, p.Stop("one"))
 	require.NoError(t, p.Cont("one"))
 	require.NoError(t, p.Terminate("one"))
-	require.Error(t, p.Kill("one"), "it has ended")
+	require.Error(t, p.Kill("one"), "already exited")
 	require.NoError(t, p.Start("one"))
 	p.Close()
 	require.Error(t, p.Stop("one"))
 	for _, do := range []func(string) error{p.Start, p.Kill, p.Terminate, p.Stop, p.Cont} {
-		require.ErrorContains(t, do("two"), `there is no process "two"`)
+		require.ErrorContains(t, do("two"), `unknown process "two"`)
 	}
 }
 
-func TestAwaitTellsWhatIsMissing(t *testing.T) {
+func TestAwait_ReturnsLastError(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Millisecond)
 	defer cancel()
 	require.EqualError(t, await(ctx, func(context.Context) error { return errors.New("the leader is missing") }), "the leader is missing")

@@ -10,22 +10,21 @@ import (
 	"understudy.example/deploy/test/bench/internal/call"
 )
 
-// counter increments a key by compare-and-set; no other client writes it. So a
-// condition that does not hold is a write that was lost or applied twice.
+// counter increments a key with compare-and-swap. It is the key's only writer, so a failed precondition indicates a
+// lost or duplicated write.
 type counter struct {
 	*worker
 	key string
 
-	acked atomic.Int64 // the newest value that was acknowledged; 0: none
-	begun atomic.Int64 // the newest value that may have been applied
-	etag  string       // of the acknowledged value
+	acked     atomic.Int64 // latest acknowledged value; 0 if none
+	attempted atomic.Int64 // latest value that may have been applied
+	etag      string       // ETag of the acknowledged value
 }
 
-// step increments once, half of the times under a key of its own, which is
-// sometimes repeated.
+// step increments the counter once. Half of the writes carry an idempotency key, and some of those are replayed.
 func (c *counter) step(ctx context.Context) error {
 	n := int(c.acked.Load()) + 1
-	c.begun.Store(int64(n))
+	c.attempted.Store(int64(n))
 	id := ""
 	if oneIn(2) {
 		id = c.id()
@@ -34,16 +33,15 @@ func (c *counter) step(ctx context.Context) error {
 	if err != nil || req.ID == "" || !oneIn(4) || int(c.acked.Load()) != n {
 		return err
 	}
-	return c.repeat(ctx, req, c.etag)
+	return c.replay(ctx, req, c.etag)
 }
 
-// increment writes n on the condition that n-1 is still there, until it is
-// acknowledged.
+// increment writes n, conditional on the value still being n-1, and retries until the write is acknowledged.
 func (c *counter) increment(ctx context.Context, n int, id string) (req call.Request, err error) {
 	for {
 		req = put(c.key, n)
 		req.Match, req.Absent, req.ID = c.etag, c.etag == "", id
-		out, err := c.insist(ctx, req, http.StatusPreconditionFailed)
+		out, err := c.retry(ctx, req, http.StatusPreconditionFailed)
 		if err != nil {
 			return req, err
 		}
@@ -53,21 +51,21 @@ func (c *counter) increment(ctx context.Context, n int, id string) (req call.Req
 			c.succeeded()
 			return req, nil
 		}
-		if !out.unsure {
+		if !out.ambiguous {
 			c.failed(req, out.Response)
 		}
-		again, err := c.settle(ctx, n, out.unsure)
+		again, err := c.resolveConflict(ctx, n, out.ambiguous)
 		if err != nil || !again {
 			return req, err
 		}
-		id = "" // of a request that was evaluated
+		id = "" // the key was consumed by the failed attempt
 	}
 }
 
-// settle finds out why the condition for n does not hold: an earlier copy of the
-// request has arrived, or something has happened that must not.
-func (c *counter) settle(ctx context.Context, n int, unsure bool) (again bool, err error) {
-	out, err := c.insist(ctx, get(c.key), http.StatusNotFound)
+// resolveConflict determines why the precondition for n failed: either an earlier attempt was applied, or a guarantee was
+// violated.
+func (c *counter) resolveConflict(ctx context.Context, n int, ambiguous bool) (again bool, err error) {
+	out, err := c.retry(ctx, get(c.key), http.StatusNotFound)
 	if err != nil {
 		return false, err
 	}
@@ -81,13 +79,13 @@ func (c *counter) settle(ctx context.Context, n int, unsure bool) (again bool, e
 	value, err := strconv.Atoi(string(out.Body))
 	switch {
 	case err != nil:
-		return false, fmt.Errorf("%s holds %q, which nobody wrote", c.key, out.Body)
-	case value == n && unsure:
+		return false, fmt.Errorf("%s holds %q, which was never written", c.key, out.Body)
+	case value == n && ambiguous:
 		c.acked.Store(int64(n))
 		c.succeeded()
 		return false, nil
 	case value >= before:
-		c.doubled = append(c.doubled, fmt.Sprintf("%s: value %d was written once more, or in spite of a refusal", c.key, value))
+		c.doubled = append(c.doubled, fmt.Sprintf("%s: value %d was applied twice, or despite a rejection", c.key, value))
 		c.acked.Store(int64(value))
 		return value != n, nil
 	}
@@ -98,9 +96,9 @@ func (c *counter) settle(ctx context.Context, n int, unsure bool) (again bool, e
 func (c *counter) sample() (key string, least int, greatest func() int) {
 	least = int(c.acked.Load())
 	if least == 0 {
-		least = -1 // the key may not be there yet
+		least = -1 // the key may not exist yet
 	}
-	return c.key, least, func() int { return int(c.begun.Load()) }
+	return c.key, least, func() int { return int(c.attempted.Load()) }
 }
 
 func (c *counter) expect(found func(key string, value int, etag string)) {

@@ -6,41 +6,39 @@ import (
 	"slices"
 )
 
-// Kind is a way in which a primary fails or is replaced.
+// Kind is a type of primary failure or replacement.
 type Kind struct {
 	Name string
-	// Linked: the cluster must have links that can be cut.
+	// Linked is set if the fault requires links that can be partitioned.
 	Linked bool
-	// Signal: it needs nothing but a signal, so that any store can be tried.
+	// Signal is set if the fault requires only a signal, so it works with any store.
 	Signal bool
-	// Lasts: what the strike does is undone only after [Options.Down].
+	// Lasts is set if the fault persists for [Options.Down].
 	Lasts bool
-	// Monitors is how many monitors the cluster must have; 0: one will do.
+	// Monitors is the required number of monitors. Zero means one.
 	Monitors int
-	// prepare comes before the load of each trial; nil: nothing is to be done.
+	// prepare, if set, runs before each trial's load starts.
 	prepare func(ctx context.Context, c Cluster) error
-	// strike does it to the primary of that name, undo lets it return; nil: it
-	// was never gone.
-	strike, undo func(ctx context.Context, c Cluster, name string) error
+	// inject injects the fault into the named primary, and undo reverts it. undo is nil if there is nothing to revert.
+	inject, revert func(ctx context.Context, c Cluster, name string) error
 }
 
-// Linked is a cluster whose nodes can be cut off from all other processes.
+// Linked is a cluster whose nodes can be partitioned from all other processes.
 type Linked interface {
 	Cut(name string) error
 	Heal(name string) error
 }
 
-// Switcher is a cluster that changes its primary on request.
+// Switcher is a cluster that supports switchover.
 type Switcher interface {
 	Switchover(ctx context.Context) error
 }
 
-// Led is a cluster of several monitors, one of which leads.
+// Led is a cluster with several monitors.
 type Led interface {
-	// Follow has another monitor lead than the one that clients ask.
+	// Follow ensures that the monitor used by clients is not the leader.
 	Follow(ctx context.Context) error
-	// KillWithLeader kills a node and the monitor that leads at once, and StartDead
-	// starts them again.
+	// KillWithLeader kills a node and the leader together. StartDead restarts them.
 	KillWithLeader(ctx context.Context, node string) error
 	StartDead() error
 }
@@ -48,40 +46,40 @@ type Led interface {
 var kinds = []Kind{
 	{
 		Name: "kill", Signal: true,
-		strike: func(_ context.Context, c Cluster, name string) error { return c.Kill(name) },
-		undo:   start,
+		inject: func(_ context.Context, c Cluster, name string) error { return c.Kill(name) },
+		revert: start,
 	},
 	{
 		Name: "stop", Signal: true, Lasts: true,
-		strike: func(_ context.Context, c Cluster, name string) error { return c.Stop(name) },
-		undo:   func(_ context.Context, c Cluster, name string) error { return c.Cont(name) },
+		inject: func(_ context.Context, c Cluster, name string) error { return c.Stop(name) },
+		revert: func(_ context.Context, c Cluster, name string) error { return c.Cont(name) },
 	},
 	{
 		Name: "cut", Lasts: true, Linked: true,
-		strike: func(_ context.Context, c Cluster, name string) error { return cut(c, name, Linked.Cut) },
-		undo:   func(_ context.Context, c Cluster, name string) error { return cut(c, name, Linked.Heal) },
+		inject: func(_ context.Context, c Cluster, name string) error { return cut(c, name, Linked.Cut) },
+		revert: func(_ context.Context, c Cluster, name string) error { return cut(c, name, Linked.Heal) },
 	},
 	{
 		Name: "term", Signal: true,
-		strike: func(_ context.Context, c Cluster, name string) error { return c.Terminate(name) },
-		undo:   start,
+		inject: func(_ context.Context, c Cluster, name string) error { return c.Terminate(name) },
+		revert: start,
 	},
 	{
 		Name: "switchover",
-		strike: func(ctx context.Context, c Cluster, _ string) error {
+		inject: func(ctx context.Context, c Cluster, _ string) error {
 			if s, ok := c.(Switcher); ok {
 				return s.Switchover(ctx)
 			}
-			return fmt.Errorf("%T knows no switchover", c)
+			return fmt.Errorf("%T does not support switchover", c)
 		},
 	},
 	{
 		Name: "both", Monitors: 3,
 		prepare: func(ctx context.Context, c Cluster) error { return led(c, func(l Led) error { return l.Follow(ctx) }) },
-		strike: func(ctx context.Context, c Cluster, name string) error {
+		inject: func(ctx context.Context, c Cluster, name string) error {
 			return led(c, func(l Led) error { return l.KillWithLeader(ctx, name) })
 		},
-		undo: func(_ context.Context, c Cluster, _ string) error { return led(c, Led.StartDead) },
+		revert: func(_ context.Context, c Cluster, _ string) error { return led(c, Led.StartDead) },
 	},
 }
 
@@ -89,7 +87,7 @@ func led(c Cluster, do func(Led) error) error {
 	if l, ok := c.(Led); ok {
 		return do(l)
 	}
-	return fmt.Errorf("%T has no several monitors", c)
+	return fmt.Errorf("%T does not have several monitors", c)
 }
 
 func start(_ context.Context, c Cluster, name string) error { return c.Start(name) }
@@ -98,10 +96,10 @@ func cut(c Cluster, name string, do func(Linked, string) error) error {
 	if l, ok := c.(Linked); ok {
 		return do(l, name)
 	}
-	return fmt.Errorf("%T has no links that can be cut", c)
+	return fmt.Errorf("%T does not support partitions", c)
 }
 
-// KindNames lists the names of all kinds.
+// KindNames returns the names of all kinds.
 func KindNames() []string {
 	var names []string
 	for _, k := range kinds {
@@ -110,7 +108,7 @@ func KindNames() []string {
 	return names
 }
 
-// KindOf returns the kind of that name, which must be one of [KindNames].
+// KindOf returns the named kind, which must be one of [KindNames].
 func KindOf(name string) Kind {
 	return kinds[slices.IndexFunc(kinds, func(k Kind) bool { return k.Name == name })]
 }

@@ -7,12 +7,12 @@ import (
 	"sync/atomic"
 )
 
-// onceWriter writes keys that are written but once, each under a request key of its
-// own where that is possible, and sometimes repeats an older request.
+// onceWriter writes each key exactly once, with an idempotency key if supported, and occasionally replays an earlier
+// request.
 type onceWriter struct {
 	*worker
 	prefix string
-	acked  atomic.Int64 // how many keys were acknowledged: all below this number
+	acked  atomic.Int64 // number of acknowledged keys, which are numbered from 0
 	past   []written
 }
 
@@ -27,12 +27,12 @@ func (o *onceWriter) step(ctx context.Context) error {
 	n := len(o.past)
 	req := put(o.name(n), n)
 	req.ID = o.id()
-	out, err := o.insist(ctx, req)
+	out, err := o.retry(ctx, req)
 	if err != nil {
 		return err
 	}
-	if out.unsure && req.ID == "" {
-		out.ETag = "" // an earlier copy may come later and give it another
+	if out.ambiguous && req.ID == "" {
+		out.ETag = "" // a delayed earlier attempt may still change the ETag
 	}
 	o.past = append(o.past, written{req.ID, out.ETag})
 	o.acked.Store(int64(n + 1))
@@ -40,11 +40,11 @@ func (o *onceWriter) step(ctx context.Context) error {
 	if req.ID == "" || !oneIn(4) {
 		return nil
 	}
-	// Mostly a young one, as a network's late copies are.
+	// Prefer recent requests, like duplicates delayed by a network.
 	old := n - min(n, rand.IntN(1+rand.IntN(100)))
 	again := put(o.name(old), old)
 	again.ID = o.past[old].id
-	return o.repeat(ctx, again, o.past[old].etag)
+	return o.replay(ctx, again, o.past[old].etag)
 }
 
 func (o *onceWriter) sample() (key string, least int, greatest func() int) {

@@ -8,8 +8,7 @@ import (
 	"strconv"
 )
 
-// reader reads what the writers write, and compares it with what they were told
-// before the read began.
+// reader reads the writers' keys and checks each result against the writes acknowledged before the read started.
 type reader struct {
 	*worker
 	writers []writer
@@ -17,7 +16,7 @@ type reader struct {
 
 func (r *reader) step(ctx context.Context) error {
 	key, least, greatest := r.writers[rand.IntN(len(r.writers))].sample()
-	out, err := r.insist(ctx, get(key), http.StatusNotFound)
+	out, err := r.retry(ctx, get(key), http.StatusNotFound)
 	if err != nil {
 		return err
 	}
@@ -25,7 +24,7 @@ func (r *reader) step(ctx context.Context) error {
 	value := -1
 	if out.Status != http.StatusNotFound {
 		if value, err = strconv.Atoi(string(out.Body)); err != nil {
-			return fmt.Errorf("%s holds %q, which nobody wrote", key, out.Body)
+			return fmt.Errorf("%s holds %q, which was never written", key, out.Body)
 		}
 	}
 	switch most := greatest(); {
@@ -33,7 +32,7 @@ func (r *reader) step(ctx context.Context) error {
 		r.stale = append(r.stale, fmt.Sprintf("%s: value %d was acknowledged before the read, which returned %d (-1: nothing)",
 			key, least, value))
 	case value > most:
-		r.stale = append(r.stale, fmt.Sprintf("%s: the read returned %d, and nobody had written more than %d", key, value, most))
+		r.stale = append(r.stale, fmt.Sprintf("%s: the read returned %d, but the highest value written was %d", key, value, most))
 	}
 	return nil
 }

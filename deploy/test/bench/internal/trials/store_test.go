@@ -22,39 +22,39 @@ const (
 	takeover = 50 * time.Millisecond
 )
 
-// store is a cluster without copies whose requests wait out a change of its
-// primary, as a good proxy lets them. It does wrong where a test asks for it.
-type store struct {
+// fakeStore is an unreplicated fake cluster that buffers requests during a failover, like a good proxy. Tests can make it
+// misbehave.
+type fakeStore struct {
 	mu      sync.Mutex // guards the fields below
 	keys    map[string]entry
-	ids     map[string]string // request key to entity tag
+	ids     map[string]string // idempotency key to ETag
 	seq     int
 	primary string
 	down    bool
 	calls   []string
 
-	onStrike func(*store)                                     // as the other takes over
-	spoil    func(*store, call.Request) (call.Response, bool) // answers in the store's place
-	items    func([]wire.Item) ([]wire.Item, error)
-	deaf     bool // nobody takes over
+	onFailover func(*fakeStore)                                     // called when the new primary takes over
+	intercept  func(*fakeStore, call.Request) (call.Response, bool) // overrides the response
+	items      func([]wire.Item) ([]wire.Item, error)
+	noFailover bool // failover never completes
 }
 
 type entry struct{ value, etag string }
 
-func newStore() *store {
-	return &store{keys: map[string]entry{}, ids: map[string]string{}, primary: "app1"}
+func newStore() *fakeStore {
+	return &fakeStore{keys: map[string]entry{}, ids: map[string]string{}, primary: "app1"}
 }
 
-// Open returns a way to the store.
-func (s *store) Open() call.Caller { return way{s} }
+// Open returns a caller for the store.
+func (s *fakeStore) Open() call.Caller { return fakeCaller{s} }
 
-type way struct{ *store }
+type fakeCaller struct{ *fakeStore }
 
-func (way) Close() {}
+func (fakeCaller) Close() {}
 
-func (w way) Call(ctx context.Context, req call.Request) call.Response {
+func (c fakeCaller) Call(ctx context.Context, req call.Request) call.Response {
 	time.Sleep(latency)
-	s := w.store
+	s := c.fakeStore
 	for {
 		s.mu.Lock()
 		if !s.down {
@@ -66,25 +66,25 @@ func (w way) Call(ctx context.Context, req call.Request) call.Response {
 		}
 	}
 	defer s.mu.Unlock()
-	if s.spoil != nil {
-		if a, ok := s.spoil(s, req); ok {
+	if s.intercept != nil {
+		if a, ok := s.intercept(s, req); ok {
 			return a
 		}
 	}
-	return s.carryOut(req)
+	return s.execute(req)
 }
 
-func (s *store) carryOut(req call.Request) call.Response {
-	old, there := s.keys[req.Key]
+func (s *fakeStore) execute(req call.Request) call.Response {
+	old, exists := s.keys[req.Key]
 	etag, known := s.ids[req.ID]
 	switch {
-	case req.Method == http.MethodGet && !there:
+	case req.Method == http.MethodGet && !exists:
 		return call.Response{Status: http.StatusNotFound, Code: "not_found"}
 	case req.Method == http.MethodGet:
 		return call.Response{Status: http.StatusOK, ETag: old.etag, Body: []byte(old.value)}
 	case req.ID != "" && known:
 		return call.Response{Status: http.StatusNoContent, ETag: etag}
-	case req.Match != "" && req.Match != old.etag, req.Absent && there:
+	case req.Match != "" && req.Match != old.etag, req.Absent && exists:
 		return call.Response{Status: http.StatusPreconditionFailed, Code: "precondition_failed"}
 	}
 	etag = s.set(req.Key, string(req.Body))
@@ -94,31 +94,31 @@ func (s *store) carryOut(req call.Request) call.Response {
 	return call.Response{Status: http.StatusNoContent, ETag: etag}
 }
 
-func (s *store) set(key, value string) (etag string) {
+func (s *fakeStore) set(key, value string) (etag string) {
 	s.seq++
 	etag = fmt.Sprintf(`"1.%d"`, s.seq)
 	s.keys[key] = entry{value, etag}
 	return etag
 }
 
-func (s *store) Primary(context.Context) (string, string, error) {
+func (s *fakeStore) Primary(context.Context) (string, string, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.down {
-		return "", "", errors.New("no primary serves now")
+		return "", "", errors.New("no primary is serving")
 	}
 	return s.primary, "", nil
 }
 
-func (s *store) record(what, name string) { s.calls = append(s.calls, what+" "+name) }
+func (s *fakeStore) record(what, name string) { s.calls = append(s.calls, what+" "+name) }
 
-// strike lets the other take over a moment later.
-func (s *store) strike(what, name string) error {
+// inject takes the primary down and schedules a failover.
+func (s *fakeStore) inject(what, name string) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.record(what, name)
 	s.down = true
-	if s.deaf {
+	if s.noFailover {
 		return nil
 	}
 	time.AfterFunc(takeover, func() {
@@ -126,27 +126,27 @@ func (s *store) strike(what, name string) error {
 		defer s.mu.Unlock()
 		s.down = false
 		s.primary = map[string]string{"app1": "app2", "app2": "app1"}[name]
-		if s.onStrike != nil {
-			s.onStrike(s)
+		if s.onFailover != nil {
+			s.onFailover(s)
 		}
 	})
 	return nil
 }
 
-func (s *store) undo(what, name string) error {
+func (s *fakeStore) revert(what, name string) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.record(what, name)
 	return nil
 }
 
-func (s *store) Kill(name string) error          { return s.strike("kill", name) }
-func (s *store) Terminate(name string) error     { return s.strike("terminate", name) }
-func (s *store) Stop(name string) error          { return s.strike("stop", name) }
-func (s *store) Start(name string) error         { return s.undo("start", name) }
-func (s *store) Cont(name string) error          { return s.undo("cont", name) }
-func (s *store) WaitReady(context.Context) error { return s.undo("ready", "") }
-func (s *store) Remove(_ context.Context, keys []string) error {
+func (s *fakeStore) Kill(name string) error          { return s.inject("kill", name) }
+func (s *fakeStore) Terminate(name string) error     { return s.inject("terminate", name) }
+func (s *fakeStore) Stop(name string) error          { return s.inject("stop", name) }
+func (s *fakeStore) Start(name string) error         { return s.revert("start", name) }
+func (s *fakeStore) Cont(name string) error          { return s.revert("cont", name) }
+func (s *fakeStore) WaitReady(context.Context) error { return s.revert("ready", "") }
+func (s *fakeStore) Remove(_ context.Context, keys []string) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, k := range keys {
@@ -155,7 +155,7 @@ func (s *store) Remove(_ context.Context, keys []string) error {
 	return nil
 }
 
-func (s *store) Items(_ context.Context, prefix string) (all []wire.Item, err error) {
+func (s *fakeStore) Items(_ context.Context, prefix string) (all []wire.Item, err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for k, e := range s.keys {
@@ -169,14 +169,14 @@ func (s *store) Items(_ context.Context, prefix string) (all []wire.Item, err er
 	return all, nil
 }
 
-// linked is a store with links and a switchover.
-type linked struct{ *store }
+// linked is a store that supports partitions and switchover.
+type linked struct{ *fakeStore }
 
-func (l linked) Cut(name string) error            { return l.strike("cut", name) }
-func (l linked) Heal(name string) error           { return l.undo("heal", name) }
-func (l linked) Switchover(context.Context) error { return l.strike("switchover", l.primary) }
+func (l linked) Cut(name string) error            { return l.inject("cut", name) }
+func (l linked) Heal(name string) error           { return l.revert("heal", name) }
+func (l linked) Switchover(context.Context) error { return l.inject("switchover", l.primary) }
 
-func options(s *store, kind string) Options {
+func options(s *fakeStore, kind string) Options {
 	return Options{
 		Kind: KindOf(kind), Trials: 1, Writers: 4, Readers: 3, Settle: 100 * time.Millisecond, Down: time.Second,
 		After: 50 * time.Millisecond, Think: time.Millisecond, Limit: 5 * time.Second,
@@ -184,7 +184,7 @@ func options(s *store, kind string) Options {
 	}
 }
 
-// run makes trials in a bubble, where time is exact.
+// run runs the trials with synctest's fake clock.
 func run(t *testing.T, c Cluster, opts Options) (trials []Trial, err error) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
@@ -193,8 +193,8 @@ func run(t *testing.T, c Cluster, opts Options) (trials []Trial, err error) {
 	return trials, err
 }
 
-// one makes one trial by kill that must succeed.
-func one(t *testing.T, s *store, change ...func(*Options)) Trial {
+// runOne runs a single kill trial, which must succeed.
+func runOne(t *testing.T, s *fakeStore, change ...func(*Options)) Trial {
 	t.Helper()
 	opts := options(s, "kill")
 	for _, c := range change {

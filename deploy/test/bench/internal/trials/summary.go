@@ -8,23 +8,23 @@ import (
 	"text/tabwriter"
 )
 
-// Row is all trials of one kind on one way.
+// Row holds all trials of one fault kind over one access path.
 type Row struct {
 	Kind    string  `json:"kind"`
 	Way     string  `json:"way"`
-	Rival   bool    `json:"rival,omitempty"` // the way names another store
+	Rival   bool    `json:"rival,omitempty"` // Way names another store
 	Trials  []Trial `json:"trials"`
 	Summary Summary `json:"summary"`
 }
 
-// Summary sums up the trials of a row. Times are in milliseconds.
+// Summary aggregates the trials of a row. Times are in milliseconds.
 type Summary struct {
-	Requests   int    `json:"requests"` // answered with a success
+	Requests   int    `json:"requests"` // successful requests
 	Failed     int    `json:"failed"`
 	Lost       int    `json:"lost"`
 	Doubled    int    `json:"doubled"`
 	Stale      int    `json:"stale"`
-	Pause      Spread `json:"longest_pause_ms"` // of any worker, for each trial
+	Pause      Spread `json:"longest_pause_ms"` // longest pause of any worker per trial
 	WritePause Spread `json:"write_pause_ms"`
 	ReadPause  Spread `json:"read_pause_ms"`
 	Return     Spread `json:"return_pause_ms"`
@@ -32,13 +32,13 @@ type Summary struct {
 	Quiet      Spread `json:"quiet_pause_ms"`
 }
 
-// Spread is the middle and the worst of a number of trials.
+// Spread is the median and maximum over a set of trials.
 type Spread struct {
 	Median float64 `json:"median"`
 	Worst  float64 `json:"worst"`
 }
 
-// Sum fills the summary from the trials.
+// Sum computes the summary from the trials.
 func (r *Row) Sum() {
 	s := Summary{
 		Pause:      spread(r.Trials, func(t *Trial) float64 { return t.Longest() }),
@@ -58,7 +58,7 @@ func (r *Row) Sum() {
 	r.Summary = s
 }
 
-// spread returns the median, the upper one of two in the middle, and the worst.
+// spread returns the upper median and the maximum.
 func spread(trials []Trial, of func(*Trial) float64) Spread {
 	if len(trials) == 0 {
 		return Spread{}
@@ -71,11 +71,10 @@ func spread(trials []Trial, of func(*Trial) float64) Spread {
 	return Spread{all[len(all)/2], all[len(all)-1]}
 }
 
-// Broken tells whether a promise about the data was broken.
+// Broken reports whether a consistency guarantee was violated.
 func (s *Summary) Broken() bool { return s.Lost+s.Doubled+s.Stale > 0 }
 
-// Show writes the rows as a table, what was wrong, and a histogram of each row's
-// pauses.
+// Show writes the rows as a table, followed by each row's pause histogram and violations.
 func Show(out io.Writer, rows []Row) error {
 	t := tabwriter.NewWriter(out, 0, 0, 2, ' ', tabwriter.AlignRight)
 	fmt.Fprintln(t, "kind\tway\ttrials\trequests\tfailed\tlost\tdoubled\tstale\tlongest pause\twrites\treads\treturn\tno write\tquiet\t")
@@ -88,20 +87,20 @@ func Show(out io.Writer, rows []Row) error {
 		return err
 	}
 	var b strings.Builder
-	b.WriteString("\nPauses are median/worst of the trials in ms: the longest time between two successes of one client,\n" +
-		"of writers, of readers, after the return of the node, of all writers together, and before the strike.\n")
+	b.WriteString("\nPauses are median/worst over the trials in ms: the longest gap between two successes for any client,\n" +
+		"for writers, for readers, after the node returns, for all writers combined, and before the fault.\n")
 	for i := range rows {
-		rows[i].tell(&b)
+		rows[i].writeDetails(&b)
 	}
 	_, err := io.WriteString(out, b.String())
 	return err
 }
 
-// String returns the numbers for the table.
+// String formats s for the table.
 func (s Spread) String() string { return fmt.Sprintf("%.0f/%.0f", s.Median, s.Worst) }
 
-// tell adds the histogram of the row, and what was wrong in it.
-func (r *Row) tell(b *strings.Builder) {
+// writeDetails appends the row's histogram, failures and violations to b.
+func (r *Row) writeDetails(b *strings.Builder) {
 	fmt.Fprintf(b, "\n%s, %s: the longest pause of each client in each trial\n", r.Kind, r.Way)
 	var pauses []float64
 	codes := map[string]int{}
@@ -126,15 +125,15 @@ func (r *Row) tell(b *strings.Builder) {
 	}
 }
 
-// maxFaults bounds how many faults of a trial are shown.
+// maxFaults limits the violations shown per trial.
 const maxFaults = 10
 
-// edges are the upper ends of the histogram's buckets but the last, in ms.
+// edges holds the upper bounds in milliseconds of all but the last histogram bucket.
 var edges = []float64{5, 10, 20, 50, 100, 150, 200, 300, 500, 1000, 2000, 5000}
 
 const widest = 50
 
-// bars draws a histogram, leaving out what is empty at both ends.
+// bars draws a histogram, omitting leading and trailing empty buckets.
 func bars(b *strings.Builder, values []float64) {
 	counts := make([]int, len(edges)+1)
 	for _, v := range values {

@@ -8,7 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestLongest(t *testing.T) {
+func TestLongestPause_RespectsBounds(t *testing.T) {
 	at := func(ms ...int64) (all []time.Time) {
 		for _, m := range ms {
 			all = append(all, time.UnixMilli(m))
@@ -23,13 +23,13 @@ func TestLongest(t *testing.T) {
 	require.InDelta(t, 85, longestPause(at(10, 95, 245), never, strike), 0.001)
 }
 
-func TestSpread(t *testing.T) {
+func TestSpread_ReturnsMedianAndWorst(t *testing.T) {
 	trials := []Trial{{WritePause: 4}, {WritePause: 1}, {WritePause: 3}, {WritePause: 2}}
 	require.Equal(t, Spread{3, 4}, spread(trials, func(t *Trial) float64 { return t.WritePause }))
 	require.Equal(t, Spread{}, spread(nil, nil))
 }
 
-func TestShow(t *testing.T) {
+func TestShow_PrintsTableAndHistogram(t *testing.T) {
 	faults := make([]string, maxFaults+1)
 	faults[0] = "key is gone"
 	row := Row{Kind: "kill", Way: "monitor", Trials: []Trial{
@@ -53,7 +53,7 @@ func TestShow(t *testing.T) {
 	require.NotContains(t, shown, "trial 1:")
 }
 
-func TestHistogramOfNothing(t *testing.T) {
+func TestBars_EmptyInput(t *testing.T) {
 	var b strings.Builder
 	bars(&b, nil)
 	require.Empty(t, b.String())

@@ -12,11 +12,11 @@ import (
 
 const (
 	pollPause = 5 * time.Millisecond
-	// verifyTimeout bounds the reading and the removal of a trial's keys.
+	// verifyTimeout bounds reading back and deleting a trial's keys.
 	verifyTimeout = 30 * time.Second
 )
 
-// trial is one strike and what belongs to it.
+// trial holds the state of one fault injection.
 type trial struct {
 	Trial
 	opts    Options
@@ -25,21 +25,21 @@ type trial struct {
 	writers []writer
 	readers []*reader
 
-	struck   time.Time
-	returned time.Time // when the node was let come back
+	injectedAt time.Time
+	returned   time.Time // when the fault was reverted
 }
 
-// writer is a worker that writes keys of its own.
+// writer is a worker that owns a set of keys.
 type writer interface {
 	client
-	// sample returns a key, and the least and the greatest value that a read of
-	// it may return; the greatest is asked after the read. -1 is no value.
+	// sample returns a key and the bounds on the value that a read may return. greatest must be called after the read.
+	// -1 means that the key is absent.
 	sample() (key string, least int, greatest func() int)
-	// expect tells what must be there at the end.
+	// expect calls found for each key that must exist after the trial.
 	expect(found func(key string, value int, etag string))
 }
 
-// client does one thing after the other.
+// client performs operations sequentially.
 type client interface {
 	step(ctx context.Context) error
 }
@@ -99,8 +99,8 @@ func (t *trial) run(ctx context.Context, c Cluster) (Trial, error) {
 	return t.Trial, nil
 }
 
-// underLoad runs strikeAndRecover while all workers work, and stops them: each ends
-// when its request has been answered, so that no outcome is left open.
+// underLoad runs injectAndRecover while the workers generate load, and then stops them. Each worker finishes its
+// in-flight request, so no outcome is left unknown.
 func (t *trial) underLoad(ctx context.Context, c Cluster) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
@@ -125,15 +125,15 @@ func (t *trial) underLoad(ctx context.Context, c Cluster) error {
 			}
 		})
 	}
-	err := t.strikeAndRecover(ctx, c)
+	err := t.injectAndRecover(ctx, c)
 	if err != nil && ctx.Err() != nil {
-		err = context.Cause(ctx) // a worker's error is the reason
+		err = context.Cause(ctx) // report the worker's error
 	}
 	if err != nil {
 		cancel(err)
 	}
 	stop.Store(true)
-	limit := time.AfterFunc(t.opts.Limit, func() { cancel(fmt.Errorf("a request was not answered within %s", t.opts.Limit)) })
+	limit := time.AfterFunc(t.opts.Limit, func() { cancel(fmt.Errorf("a request did not complete within %s", t.opts.Limit)) })
 	defer limit.Stop()
 	running.Wait()
 	if err == nil {
@@ -142,8 +142,8 @@ func (t *trial) underLoad(ctx context.Context, c Cluster) error {
 	return err
 }
 
-// strikeAndRecover lets the load settle, strikes, and waits until all is as before.
-func (t *trial) strikeAndRecover(ctx context.Context, c Cluster) (err error) {
+// injectAndRecover lets the load settle, injects the fault, and waits for full recovery.
+func (t *trial) injectAndRecover(ctx context.Context, c Cluster) (err error) {
 	if err := pause(ctx, t.opts.Settle+rand.N(t.opts.Settle+1)); err != nil {
 		return err
 	}
@@ -151,21 +151,21 @@ func (t *trial) strikeAndRecover(ctx context.Context, c Cluster) (err error) {
 	if err != nil {
 		return fmt.Errorf("find the primary: %w", err)
 	}
-	t.struck = time.Now()
-	if err := t.opts.Kind.strike(ctx, c, t.Struck); err != nil {
+	t.injectedAt = time.Now()
+	if err := t.opts.Kind.inject(ctx, c, t.Struck); err != nil {
 		return fmt.Errorf("%s %s: %w", t.opts.Kind.Name, t.Struck, err)
 	}
 	if err := t.awaitSuccessor(ctx, c); err != nil {
 		return err
 	}
 	if t.opts.Kind.Lasts {
-		if err := pause(ctx, time.Until(t.struck.Add(t.opts.Down))); err != nil {
+		if err := pause(ctx, time.Until(t.injectedAt.Add(t.opts.Down))); err != nil {
 			return err
 		}
 	}
 	t.returned = time.Now()
-	if t.opts.Kind.undo != nil {
-		if err := t.opts.Kind.undo(ctx, c, t.Struck); err != nil {
+	if t.opts.Kind.revert != nil {
+		if err := t.opts.Kind.revert(ctx, c, t.Struck); err != nil {
 			return fmt.Errorf("let %s return: %w", t.Struck, err)
 		}
 	}
@@ -177,14 +177,13 @@ func (t *trial) strikeAndRecover(ctx context.Context, c Cluster) (err error) {
 	return pause(ctx, t.opts.After)
 }
 
-var errUnchanged = errors.New("it still is the primary")
+var errUnchanged = errors.New("it is still the primary")
 
-// awaitSuccessor waits until another node is the primary and every worker has
-// been served since.
+// awaitSuccessor waits until another node is the primary and every worker has completed a request since.
 func (t *trial) awaitSuccessor(ctx context.Context, c Cluster) error {
 	limit, cancel := context.WithTimeout(ctx, t.opts.Limit)
 	defer cancel()
-	why := errUnchanged
+	cause := errUnchanged
 	for {
 		name, _, err := c.Primary(limit)
 		if err == nil && name != t.Struck {
@@ -192,19 +191,19 @@ func (t *trial) awaitSuccessor(ctx context.Context, c Cluster) error {
 			break
 		}
 		if limit.Err() != nil {
-			return fmt.Errorf("nobody took over from %s within %s: %w", t.Struck, t.opts.Limit, why)
+			return fmt.Errorf("no node took over from %s within %s: %w", t.Struck, t.opts.Limit, cause)
 		}
-		why = err
+		cause = err
 		if err == nil {
-			why = errUnchanged
+			cause = errUnchanged
 		}
-		_ = pause(limit, pollPause) // its end is seen above
+		_ = pause(limit, pollPause) // the timeout is checked above
 	}
 	taken := time.Now()
 	for _, w := range t.workers {
 		for w.lastSuccess().Before(taken) {
 			if pause(limit, pollPause) != nil {
-				return fmt.Errorf("a client was not served again within %s; the last that it was told: %s",
+				return fmt.Errorf("a client was not served again within %s; last error: %s",
 					t.opts.Limit, w.lastFailure())
 			}
 		}

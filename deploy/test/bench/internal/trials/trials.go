@@ -1,6 +1,6 @@
-// Package trials makes the primary of a cluster fail under load, repeatedly and in several ways. It records what
-// the clients saw: failed requests, each client's longest wait, lost writes, writes that were applied twice, and
-// stale reads. [Run] is the entry point, and trial.go has the steps of one trial.
+// Package trials repeatedly injects faults into a cluster's primary under load. It records what clients observe: failed
+// requests, each client's longest wait, lost writes, duplicated writes and stale reads. [Run] is the entry point, and
+// trial.go implements a single trial.
 package trials
 
 import (
@@ -12,76 +12,73 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// Cluster is what the trials need of a cluster. Its methods may be called
-// concurrently.
+// Cluster is the cluster under test. Implementations must be safe for concurrent use.
 type Cluster interface {
-	// Primary returns the node that serves as primary now.
+	// Primary returns the currently serving primary.
 	Primary(ctx context.Context) (name, address string, err error)
-	// WaitReady waits until all wanted copies are in sync.
+	// WaitReady waits until all replicas are in sync.
 	WaitReady(ctx context.Context) error
-	// Items returns all keys that begin with the prefix, once no client writes any
-	// more, and fails if the copies differ.
+	// Items returns all keys with the given prefix, and fails if the replicas differ. It is called only after writes
+	// have stopped.
 	Items(ctx context.Context, prefix string) ([]wire.Item, error)
 	// Remove deletes keys.
 	Remove(ctx context.Context, keys []string) error
 
-	Kill(name string) error // as kill -9 does
+	Kill(name string) error // SIGKILL
 	Terminate(name string) error
-	Start(name string) error // again, after its end
-	Stop(name string) error  // freezes it
+	Start(name string) error // restarts an exited process
+	Stop(name string) error  // suspends the process
 	Cont(name string) error
 }
 
-// Options describe the trials. Readers, Settle, After, Down and Think are optional.
+// Options configures the trials. Readers, Settle, After, Down and Think are optional.
 type Options struct {
 	Kind    Kind
 	Trials  int
 	Writers int
 	Readers int
-	Settle  time.Duration // of load before each strike; up to as much again is added at random
-	Down    time.Duration // how long a freeze or a cut lasts
-	After   time.Duration // of load once all is as before
-	Think   time.Duration // between two requests of a worker
-	Limit   time.Duration // for the takeover, and for the return of the node
-	// Prefix of all keys; no other run on the same cluster may have it.
+	Settle  time.Duration // load before each fault, plus up to 100% jitter
+	Down    time.Duration // duration of a suspension or partition
+	After   time.Duration // load after recovery
+	Think   time.Duration // delay between a worker's requests
+	Limit   time.Duration // timeout for the failover and for the node's recovery
+	// Prefix is prepended to all keys. It must be unique among runs on the same cluster.
 	Prefix string
-	// Open returns a way to the cluster for one worker.
+	// Open returns a caller for one worker.
 	Open func() call.Caller
-	// Named: requests may have a key of the caller's own. Conditional: writes may
-	// have conditions.
+	// Named enables client-supplied idempotency keys, and Conditional enables conditional writes.
 	Named, Conditional bool
 }
 
-// Trial is the outcome of one strike. Times are in milliseconds. A pause is the
-// time between two successes of one worker; those that end after the strike
-// count.
+// Trial is the result of one fault injection. Times are in milliseconds. A pause is the time between two successful
+// requests of one worker. Only pauses that end after the fault count.
 type Trial struct {
 	Struck     string         `json:"struck"`
 	Successor  string         `json:"successor"`
-	Quiet      float64        `json:"quiet_pause_ms"`  // the longest pause before the strike: how noisy the machine is
-	WritePause float64        `json:"write_pause_ms"`  // the longest of any writer
-	ReadPause  float64        `json:"read_pause_ms"`   // the longest of any reader
-	Return     float64        `json:"return_pause_ms"` // the longest of those that ended after the node came back
-	Outage     float64        `json:"outage_ms"`       // the longest time in which no write of anybody succeeded
-	Pauses     []float64      `json:"pauses_ms"`       // the longest of each worker
+	Quiet      float64        `json:"quiet_pause_ms"`  // longest pause before the fault, a measure of machine noise
+	WritePause float64        `json:"write_pause_ms"`  // longest pause of any writer
+	ReadPause  float64        `json:"read_pause_ms"`   // longest pause of any reader
+	Return     float64        `json:"return_pause_ms"` // longest pause ending after the node returned
+	Outage     float64        `json:"outage_ms"`       // longest period without any successful write
+	Pauses     []float64      `json:"pauses_ms"`       // longest pause of each worker
 	Writes     int            `json:"writes"`          // acknowledged
-	Reads      int            `json:"reads"`           // answered
-	Repeats    int            `json:"repeats"`         // of acknowledged writes, with the same key, on purpose
-	Failed     int            `json:"failed"`          // attempts that were no success
-	Codes      map[string]int `json:"codes"`           // of those
-	Examples   []string       `json:"examples"`        // the first of those of some workers
-	Lost       []string       `json:"lost"`            // acknowledged writes that are not there
-	Doubled    []string       `json:"doubled"`         // writes that were applied once too often
-	Stale      []string       `json:"stale"`           // reads of something older than what was acknowledged before them
+	Reads      int            `json:"reads"`           // successful
+	Repeats    int            `json:"repeats"`         // deliberate replays of acknowledged writes
+	Failed     int            `json:"failed"`          // failed attempts
+	Codes      map[string]int `json:"codes"`           // failed attempts by error code
+	Examples   []string       `json:"examples"`        // a sample of the failures
+	Lost       []string       `json:"lost"`            // acknowledged writes that are missing
+	Doubled    []string       `json:"doubled"`         // writes that were applied twice
+	Stale      []string       `json:"stale"`           // reads that missed a previously acknowledged write
 }
 
 // Longest returns the longest pause of any worker.
 func (t *Trial) Longest() float64 { return max(t.WritePause, t.ReadPause) }
 
-// Broken tells whether a promise about the data was broken.
+// Broken reports whether a consistency guarantee was violated.
 func (t *Trial) Broken() bool { return len(t.Lost)+len(t.Doubled)+len(t.Stale) > 0 }
 
-// Run makes the trials and passes each on when it is done.
+// Run runs the trials and calls done with each result.
 func Run(ctx context.Context, c Cluster, opts Options, done func(Trial)) error {
 	for i := range opts.Trials {
 		t, err := newTrial(opts, i).run(ctx, c)
@@ -93,7 +90,7 @@ func Run(ctx context.Context, c Cluster, opts Options, done func(Trial)) error {
 	return nil
 }
 
-// pause waits for d or the end of ctx.
+// pause sleeps for d or until ctx is done.
 func pause(ctx context.Context, d time.Duration) error {
 	select {
 	case <-ctx.Done():

@@ -14,7 +14,7 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-func TestEveryKindStrikesAndUndoes(t *testing.T) {
+func TestKinds_InjectAndRevert(t *testing.T) {
 	for kind, want := range map[string]string{
 		"kill":       "kill app1, start app1, ready ",
 		"stop":       "stop app1, cont app1, ready ",
@@ -30,7 +30,7 @@ func TestEveryKindStrikesAndUndoes(t *testing.T) {
 			require.NoError(t, err)
 			require.Equal(t, want, strings.Join(s.calls, ", "))
 			require.Equal(t, []string{"app1", "app2"}, []string{trials[0].Struck, trials[0].Successor})
-			// What lasts is under load for as long: a writer does a step in 2 ms or 3.
+			// Load continues throughout a lasting fault. Each writer step takes 2 to 3ms.
 			steps := 1 + int(opts.Down/(3*time.Millisecond))
 			require.Equal(t, opts.Kind.Lasts, trials[0].Writes/opts.Writers > steps, "%d writes", trials[0].Writes)
 		})
@@ -38,7 +38,7 @@ func TestEveryKindStrikesAndUndoes(t *testing.T) {
 	require.Equal(t, []string{"kill", "stop", "cut", "term", "switchover", "both"}, KindNames())
 }
 
-func TestACleanTakeover(t *testing.T) {
+func TestRun_CleanFailover(t *testing.T) {
 	s := newStore()
 	trials, err := run(t, s, func() Options { o := options(s, "kill"); o.Trials = 2; return o }())
 	require.NoError(t, err)
@@ -59,10 +59,10 @@ func TestACleanTakeover(t *testing.T) {
 	require.Empty(t, s.keys, "a trial leaves nothing behind")
 }
 
-// failing answers every n-th write in the store's place.
-func failing(n int, response func(*store, call.Request) call.Response) func(*store, call.Request) (call.Response, bool) {
+// failing overrides the response to every nth write.
+func failing(n int, response func(*fakeStore, call.Request) call.Response) func(*fakeStore, call.Request) (call.Response, bool) {
 	writes := 0
-	return func(s *store, req call.Request) (call.Response, bool) {
+	return func(s *fakeStore, req call.Request) (call.Response, bool) {
 		if req.Method == http.MethodGet {
 			return call.Response{}, false
 		}
@@ -74,28 +74,28 @@ func failing(n int, response func(*store, call.Request) call.Response) func(*sto
 	}
 }
 
-func TestFailuresAreCountedAndAreNoFaults(t *testing.T) {
-	reject := func(*store, call.Request) call.Response {
+func TestRun_FailuresAreNotViolations(t *testing.T) {
+	reject := func(*fakeStore, call.Request) call.Response {
 		return call.Response{Status: 503, Code: "no_primary", Detail: "later"}
 	}
-	lose := func(*store, call.Request) call.Response { return call.Response{Code: call.NoResponse, Sent: true} }
-	loseApplied := func(s *store, req call.Request) call.Response {
-		s.carryOut(req)
+	lose := func(*fakeStore, call.Request) call.Response { return call.Response{Code: call.NoResponse, Sent: true} }
+	loseApplied := func(s *fakeStore, req call.Request) call.Response {
+		s.execute(req)
 		return call.Response{Code: call.NoResponse, Sent: true}
 	}
 	for name, c := range map[string]struct {
 		code     string
-		response func(*store, call.Request) call.Response
+		response func(*fakeStore, call.Request) call.Response
 	}{
 		"refused":      {"no_primary", reject},
 		"lost":         {"no_answer", lose},
 		"lost applied": {"no_answer", loseApplied},
-		"no code":      {"http_500", func(*store, call.Request) call.Response { return call.Response{Status: 500} }},
+		"no code":      {"http_500", func(*fakeStore, call.Request) call.Response { return call.Response{Status: 500} }},
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := newStore()
-			s.spoil = failing(7, c.response)
-			tr := one(t, s)
+			s.intercept = failing(7, c.response)
+			tr := runOne(t, s)
 			require.Positive(t, tr.Failed)
 			require.Equal(t, map[string]int{c.code: tr.Failed}, tr.Codes)
 			require.Len(t, tr.Examples, maxTrialExamples)
@@ -106,54 +106,54 @@ func TestFailuresAreCountedAndAreNoFaults(t *testing.T) {
 	}
 }
 
-func TestAnUnknownOutcomeIsAskedAgainWithItsKey(t *testing.T) {
+func TestRun_RetriesUnknownOutcomeWithKey(t *testing.T) {
 	for _, applied := range []bool{false, true} {
 		s := newStore()
 		asked := 0
-		lose := failing(7, func(s *store, req call.Request) call.Response {
+		lose := failing(7, func(s *fakeStore, req call.Request) call.Response {
 			key := req.ID
 			if key == "" {
 				key = "us1." + strconv.Itoa(s.seq) + req.Key
 			}
 			if applied {
 				req.ID = key
-				s.carryOut(req)
+				s.execute(req)
 			}
 			return call.Response{Status: 504, Code: "outcome_unknown", Key: key, Sent: true}
 		})
-		s.spoil = func(s *store, req call.Request) (call.Response, bool) {
+		s.intercept = func(s *fakeStore, req call.Request) (call.Response, bool) {
 			if strings.HasPrefix(req.ID, "us1.") {
 				asked++
 				return call.Response{}, false
 			}
 			return lose(s, req)
 		}
-		tr := one(t, s)
+		tr := runOne(t, s)
 		require.Positive(t, asked)
 		require.GreaterOrEqual(t, tr.Codes["outcome_unknown"], asked)
 		require.False(t, tr.Broken(), "%+v", tr)
 	}
 }
 
-func TestFaultsAreFound(t *testing.T) {
+func TestRun_DetectsLostAndDuplicatedWrites(t *testing.T) {
 	const counter, once = "b/0/w0/counter", "b/0/w1/once/"
 	for name, c := range map[string]struct {
-		onStrike             func(*store)
+		onFailover           func(*fakeStore)
 		lost, doubled, stale string
 	}{
-		"a write is gone":         {onStrike: func(s *store) { delete(s.keys, once+"0") }, lost: once + "0: value 0 was acknowledged, and the key is gone"},
-		"a write is another":      {onStrike: func(s *store) { s.set(once+"0", "7") }, lost: once + `0: value 0 was acknowledged, and "7" is there`},
-		"a write came twice":      {onStrike: func(s *store) { s.set(once+"0", "0") }, doubled: once + "0: value 0 was written as "},
-		"a counter is gone":       {onStrike: func(s *store) { delete(s.keys, counter) }, lost: counter + ": value "},
-		"a counter goes back":     {onStrike: func(s *store) { s.set(counter, "1") }, lost: counter + ": value "},
-		"a counter goes forward":  {onStrike: func(s *store) { s.set(counter, "999") }, doubled: counter + ": value 999 was written once more"},
-		"a counter counts twice":  {onStrike: func(s *store) { s.set(counter, s.keys[counter].value) }, doubled: counter + ": value "},
-		"a key that nobody wrote": {onStrike: func(s *store) { s.set("b/0/x", "1") }, doubled: "b/0/x is there, although no write of it was acknowledged"},
+		"write lost":         {onFailover: func(s *fakeStore) { delete(s.keys, once+"0") }, lost: once + "0: value 0 was acknowledged, but the key is missing"},
+		"write changed":      {onFailover: func(s *fakeStore) { s.set(once+"0", "7") }, lost: once + `0: value 0 was acknowledged, but found "7"`},
+		"write duplicated":   {onFailover: func(s *fakeStore) { s.set(once+"0", "0") }, doubled: once + "0: value 0 was written as "},
+		"counter lost":       {onFailover: func(s *fakeStore) { delete(s.keys, counter) }, lost: counter + ": value "},
+		"counter regressed":  {onFailover: func(s *fakeStore) { s.set(counter, "1") }, lost: counter + ": value "},
+		"counter jumped":     {onFailover: func(s *fakeStore) { s.set(counter, "999") }, doubled: counter + ": value 999 was applied twice"},
+		"counter duplicated": {onFailover: func(s *fakeStore) { s.set(counter, s.keys[counter].value) }, doubled: counter + ": value "},
+		"unexpected key":     {onFailover: func(s *fakeStore) { s.set("b/0/x", "1") }, doubled: "b/0/x exists, but no write to it was acknowledged"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := newStore()
-			s.onStrike = c.onStrike
-			tr := one(t, s, func(o *Options) { o.Writers = 2; o.After = 500 * time.Millisecond })
+			s.onFailover = c.onFailover
+			tr := runOne(t, s, func(o *Options) { o.Writers = 2; o.After = 500 * time.Millisecond })
 			require.True(t, tr.Broken())
 			for want, got := range map[string][]string{c.lost: tr.Lost, c.doubled: tr.Doubled} {
 				if want != "" {
@@ -170,102 +170,102 @@ func TestFaultsAreFound(t *testing.T) {
 	}
 }
 
-func TestARepeatThatIsJudgedAnewIsFound(t *testing.T) {
+func TestRun_DetectsMissingDeduplication(t *testing.T) {
 	s := newStore()
-	s.spoil = func(s *store, req call.Request) (call.Response, bool) {
+	s.intercept = func(s *fakeStore, req call.Request) (call.Response, bool) {
 		req.ID = ""
-		return s.carryOut(req), true
+		return s.execute(req), true
 	}
-	tr := one(t, s)
-	require.Contains(t, strings.Join(tr.Doubled, "\n"), "was judged anew, and refused")
+	tr := runOne(t, s)
+	require.Contains(t, strings.Join(tr.Doubled, "\n"), "was re-evaluated and rejected")
 	require.Contains(t, strings.Join(tr.Doubled, "\n"), "was applied as ")
 	require.Positive(t, tr.Codes["precondition_failed"])
 }
 
-func TestARefusalThatWasAppliedIsFound(t *testing.T) {
+func TestRun_DetectsAppliedRejection(t *testing.T) {
 	s := newStore()
-	s.spoil = failing(20, func(s *store, req call.Request) call.Response {
+	s.intercept = failing(20, func(s *fakeStore, req call.Request) call.Response {
 		if req.Match == "" {
-			return s.carryOut(req)
+			return s.execute(req)
 		}
-		s.carryOut(req)
+		s.execute(req)
 		return call.Response{Status: http.StatusPreconditionFailed, Code: "precondition_failed"}
 	})
-	tr := one(t, s, func(o *Options) { o.Named = false })
-	require.Contains(t, strings.Join(tr.Doubled, "\n"), "or in spite of a refusal")
+	tr := runOne(t, s, func(o *Options) { o.Named = false })
+	require.Contains(t, strings.Join(tr.Doubled, "\n"), "or despite a rejection")
 	require.Equal(t, tr.Failed, tr.Codes["precondition_failed"])
 	require.Positive(t, tr.Failed)
 }
 
-func TestAReadOfOldStateIsFound(t *testing.T) {
+func TestRun_DetectsStaleRead(t *testing.T) {
 	s := newStore()
 	old := map[string]entry{}
-	s.spoil = func(s *store, req call.Request) (call.Response, bool) {
+	s.intercept = func(s *fakeStore, req call.Request) (call.Response, bool) {
 		e, ok := old[req.Key]
 		if req.Method == http.MethodGet && ok && s.primary == "app2" {
 			return call.Response{Status: 200, ETag: e.etag, Body: []byte(e.value)}, true
 		}
 		if _, kept := old[req.Key]; !kept && s.primary == "app1" {
-			old[req.Key] = s.keys[req.Key] // as of before this request
+			old[req.Key] = s.keys[req.Key] // the value before this request
 		}
 		return call.Response{}, false
 	}
-	s.onStrike = func(s *store) {
+	s.onFailover = func(s *fakeStore) {
 		for k := range old {
 			old[k] = entry{"0", `"1.0"`}
 		}
 	}
-	tr := one(t, s)
+	tr := runOne(t, s)
 	require.Contains(t, strings.Join(tr.Stale, "\n"), "was acknowledged before the read, which returned 0")
 	require.Empty(t, tr.Lost)
 }
 
-func TestAReadOfWhatNobodyWroteIsFound(t *testing.T) {
+func TestRun_DetectsReadOfUnwrittenValue(t *testing.T) {
 	s := newStore()
-	s.spoil = func(s *store, req call.Request) (call.Response, bool) {
+	s.intercept = func(s *fakeStore, req call.Request) (call.Response, bool) {
 		return call.Response{Status: 200, Body: []byte("999")}, req.Method == http.MethodGet && s.primary == "app2"
 	}
-	tr := one(t, s)
-	require.Contains(t, strings.Join(tr.Stale, "\n"), "the read returned 999, and nobody had written more than ")
+	tr := runOne(t, s)
+	require.Contains(t, strings.Join(tr.Stale, "\n"), "the read returned 999, but the highest value written was ")
 	require.Empty(t, tr.Lost)
 }
 
-func TestWithoutConditionsAndKeys(t *testing.T) {
+func TestRun_WithoutPreconditionsOrIdempotencyKeys(t *testing.T) {
 	s := newStore()
-	s.spoil = failing(9, func(s *store, req call.Request) call.Response {
-		s.carryOut(req)
+	s.intercept = failing(9, func(s *fakeStore, req call.Request) call.Response {
+		s.execute(req)
 		return call.Response{Code: call.NoResponse, Sent: true}
 	})
-	tr := one(t, s, func(o *Options) { o.Named, o.Conditional = false, false })
-	require.False(t, tr.Broken(), "a repeat of a write whose answer was lost is no fault: %+v", tr)
+	tr := runOne(t, s, func(o *Options) { o.Named, o.Conditional = false, false })
+	require.False(t, tr.Broken(), "retrying a write after a lost response is not a violation: %+v", tr)
 	require.Zero(t, tr.Repeats)
 	require.Positive(t, tr.Failed)
 }
 
-func TestWhatEndsARun(t *testing.T) {
-	for want, prepare := range map[string]func(*store, *Options){
-		"nobody took over from app1 within 5s: no primary serves now": func(s *store, _ *Options) { s.deaf = true },
-		"a client was not served again within 5s; the last that it was told: ": func(s *store, _ *Options) {
-			s.onStrike = func(s *store) {
-				s.spoil = func(*store, call.Request) (call.Response, bool) {
+func TestRun_FatalErrors(t *testing.T) {
+	for want, prepare := range map[string]func(*fakeStore, *Options){
+		"no node took over from app1 within 5s: no primary is serving": func(s *fakeStore, _ *Options) { s.noFailover = true },
+		"a client was not served again within 5s; last error: ": func(s *fakeStore, _ *Options) {
+			s.onFailover = func(s *fakeStore) {
+				s.intercept = func(*fakeStore, call.Request) (call.Response, bool) {
 					return call.Response{Status: 503, Code: "overloaded"}, true
 				}
 			}
 		},
-		`holds "x", which nobody wrote`: func(s *store, _ *Options) {
-			s.spoil = func(_ *store, req call.Request) (call.Response, bool) {
+		`holds "x", which was never written`: func(s *fakeStore, _ *Options) {
+			s.intercept = func(_ *fakeStore, req call.Request) (call.Response, bool) {
 				return call.Response{Status: 200, Body: []byte("x")}, req.Method == http.MethodGet
 			}
 		},
-		"read everything back: the copies differ": func(s *store, _ *Options) {
-			s.items = func([]wire.Item) ([]wire.Item, error) { return nil, errors.New("the copies differ") }
+		"read everything back: the replicas differ": func(s *fakeStore, _ *Options) {
+			s.items = func([]wire.Item) ([]wire.Item, error) { return nil, errors.New("the replicas differ") }
 		},
-		"find the primary: no primary serves now": func(s *store, o *Options) {
+		"find the primary: no primary is serving": func(s *fakeStore, o *Options) {
 			o.Settle, s.down = 0, true
 		},
-		"*trials.store has no links that can be cut": func(_ *store, o *Options) { o.Kind = KindOf("cut") },
-		"*trials.store has no several monitors":      func(_ *store, o *Options) { o.Kind = KindOf("both") },
-		"*trials.store knows no switchover":          func(_ *store, o *Options) { o.Kind = KindOf("switchover") },
+		"*trials.fakeStore does not support partitions":    func(_ *fakeStore, o *Options) { o.Kind = KindOf("cut") },
+		"*trials.fakeStore does not have several monitors": func(_ *fakeStore, o *Options) { o.Kind = KindOf("both") },
+		"*trials.fakeStore does not support switchover":    func(_ *fakeStore, o *Options) { o.Kind = KindOf("switchover") },
 	} {
 		t.Run(want, func(t *testing.T) {
 			s := newStore()
@@ -278,15 +278,15 @@ func TestWhatEndsARun(t *testing.T) {
 	}
 }
 
-func TestARequestThatHangsEndsTheRun(t *testing.T) {
+func TestRun_FailsOnHungRequest(t *testing.T) {
 	s := newStore()
-	s.onStrike = func(s *store) {
-		time.AfterFunc(20*time.Millisecond, func() { // after all have been served, and before the end
+	s.onFailover = func(s *fakeStore) {
+		time.AfterFunc(20*time.Millisecond, func() { // after every worker was served, but before the trial ends
 			s.mu.Lock()
 			s.down = true
 			s.mu.Unlock()
 		})
 	}
 	_, err := run(t, s, options(s, "kill"))
-	require.ErrorContains(t, err, "a request was not answered within 5s")
+	require.ErrorContains(t, err, "a request did not complete within 5s")
 }

@@ -10,7 +10,7 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// verify compares items, the content of the map, with the acknowledged writes.
+// verify compares the map's contents with the acknowledged writes.
 func (t *trial) verify(items []wire.Item) {
 	t.Lost, t.Doubled, t.Stale = []string{}, []string{}, []string{}
 	have := make(map[string]wire.Item, len(items))
@@ -19,20 +19,20 @@ func (t *trial) verify(items []wire.Item) {
 	}
 	for _, w := range t.writers {
 		w.expect(func(key string, want int, etag string) {
-			it, there := have[key]
+			it, exists := have[key]
 			delete(have, key)
 			switch {
-			case !there:
-				t.Lost = append(t.Lost, fmt.Sprintf("%s: value %d was acknowledged, and the key is gone", key, want))
+			case !exists:
+				t.Lost = append(t.Lost, fmt.Sprintf("%s: value %d was acknowledged, but the key is missing", key, want))
 			case it.Value == nil || *it.Value != strconv.Itoa(want):
-				t.Lost = append(t.Lost, fmt.Sprintf("%s: value %d was acknowledged, and %s is there", key, want, text(it)))
+				t.Lost = append(t.Lost, fmt.Sprintf("%s: value %d was acknowledged, but found %s", key, want, text(it)))
 			case etag != "" && it.ETag != etag:
 				t.Doubled = append(t.Doubled, fmt.Sprintf("%s: value %d was written as %s, and again as %s", key, want, etag, it.ETag))
 			}
 		})
 	}
 	for _, key := range slices.Sorted(maps.Keys(have)) {
-		t.Doubled = append(t.Doubled, key+" is there, although no write of it was acknowledged")
+		t.Doubled = append(t.Doubled, key+" exists, but no write to it was acknowledged")
 	}
 }
 
@@ -43,13 +43,13 @@ func text(it wire.Item) string {
 	return strconv.Quote(*it.Value)
 }
 
-// sum fills the outcome from the workers' records.
+// sum aggregates the workers' results.
 func (t *trial) sum() {
 	t.Codes = map[string]int{}
 	var writes []time.Time
 	for i, w := range t.workers {
-		t.Quiet = max(t.Quiet, longestPause(w.successes, time.Time{}, t.struck))
-		pause := longestPause(w.successes, t.struck, time.Time{})
+		t.Quiet = max(t.Quiet, longestPause(w.successes, time.Time{}, t.injectedAt))
+		pause := longestPause(w.successes, t.injectedAt, time.Time{})
 		t.Return = max(t.Return, longestPause(w.successes, t.returned, time.Time{}))
 		t.Pauses = append(t.Pauses, pause)
 		if i < len(t.writers) { // writers come first
@@ -71,16 +71,16 @@ func (t *trial) sum() {
 		t.Stale = append(t.Stale, w.stale...)
 	}
 	slices.SortFunc(writes, time.Time.Compare)
-	t.Outage = longestPause(writes, t.struck, time.Time{})
+	t.Outage = longestPause(writes, t.injectedAt, time.Time{})
 	slices.Sort(t.Examples)
 	t.Examples = t.Examples[:min(len(t.Examples), maxTrialExamples)]
 }
 
-// maxTrialExamples bounds how many failures of a trial are reported in full.
+// maxTrialExamples limits the failures per trial that are reported in full.
 const maxTrialExamples = 3
 
-// longestPause returns the longest time between two successes that ended after from
-// and not after until, zero for any time, in milliseconds.
+// longestPause returns the longest gap in milliseconds between consecutive successes, among gaps that end in (from,
+// until]. A zero time means unbounded.
 func longestPause(successes []time.Time, from, until time.Time) float64 {
 	result := time.Duration(0)
 	for i := 1; i < len(successes); i++ {

@@ -13,20 +13,20 @@ import (
 	"understudy.example/deploy/test/bench/internal/call"
 )
 
-// maxExamples bounds how many failures of a worker are told in full.
+// maxExamples limits the failures per worker that are recorded in full.
 const maxExamples = 2
 
-// retryPause is how long a worker waits after a failure.
+// retryPause is the backoff after a failure.
 const retryPause = 5 * time.Millisecond
 
-// worker is what writers and readers have in common: a way to the cluster, and a
-// record of what it was told. It belongs to one goroutine but for the atomics.
+// worker holds the state common to writers and readers: a caller and the history of its responses. Except for the
+// atomic fields, it is owned by one goroutine.
 type worker struct {
 	caller call.Caller
 	named  bool
 
-	latest  atomic.Int64           // time of the newest success, Unix ns
-	failure atomic.Pointer[string] // the newest
+	latest  atomic.Int64           // time of the latest success in Unix nanoseconds
+	failure atomic.Pointer[string] // latest failure
 
 	successes []time.Time
 	repeats   int
@@ -64,31 +64,29 @@ func (w *worker) failed(req call.Request, a call.Response) {
 	}
 }
 
-// outcome is the answer that ended a request.
+// outcome is the final response to a request.
 type outcome struct {
 	call.Response
-	unsure bool // an earlier attempt may have been carried out
+	ambiguous bool // an earlier attempt may have been executed
 }
 
-// insist sends a request until its answer is a success or has one of the
-// statuses that tell something of the data, and counts every other attempt as
-// failed. An answer that names a key has the request asked again with it. The
-// error is the end of ctx.
-func (w *worker) insist(ctx context.Context, req call.Request, telling ...int) (outcome, error) {
-	unsure := false
+// retry retries req until it succeeds or returns one of the final statuses, counting every other attempt as failed. If
+// a response provides an idempotency key, the retry uses it. It returns an error only if ctx is done.
+func (w *worker) retry(ctx context.Context, req call.Request, final ...int) (outcome, error) {
+	ambiguous := false
 	for {
 		if err := ctx.Err(); err != nil {
 			return outcome{}, err
 		}
 		a := w.caller.Call(ctx, req)
-		if a.Success() || slices.Contains(telling, a.Status) {
-			return outcome{a, unsure}, nil
+		if a.Success() || slices.Contains(final, a.Status) {
+			return outcome{a, ambiguous}, nil
 		}
 		if err := ctx.Err(); err != nil {
-			return outcome{}, err // the trial has failed, not the request
+			return outcome{}, err // the trial failed, not the request
 		}
 		w.failed(req, a)
-		unsure = unsure || a.Sent
+		ambiguous = ambiguous || a.Sent
 		if a.Key != "" && w.named {
 			req.ID = a.Key
 		}
@@ -96,7 +94,7 @@ func (w *worker) insist(ctx context.Context, req call.Request, telling ...int) (
 	}
 }
 
-// id returns a key for a request of the worker's own, or "" where there is none.
+// id returns a new idempotency key, or "" if they are disabled.
 func (w *worker) id() string {
 	if !w.named {
 		return ""
@@ -104,10 +102,9 @@ func (w *worker) id() string {
 	return fmt.Sprintf("bench-%016x%016x", rand.Uint64(), rand.Uint64())
 }
 
-// repeat sends an acknowledged write once more, with its key: the answer must be
-// the first one.
-func (w *worker) repeat(ctx context.Context, req call.Request, etag string) error {
-	out, err := w.insist(ctx, req, http.StatusPreconditionFailed)
+// replay replays an acknowledged write with the same idempotency key. The response must match the original.
+func (w *worker) replay(ctx context.Context, req call.Request, etag string) error {
+	out, err := w.retry(ctx, req, http.StatusPreconditionFailed)
 	if err != nil {
 		return err
 	}
@@ -115,9 +112,9 @@ func (w *worker) repeat(ctx context.Context, req call.Request, etag string) erro
 	switch {
 	case out.Status == http.StatusPreconditionFailed:
 		w.failed(req, out.Response)
-		w.doubled = append(w.doubled, fmt.Sprintf("%s: the repeat of %s was judged anew, and refused", req.Key, etag))
+		w.doubled = append(w.doubled, fmt.Sprintf("%s: the replay of %s was re-evaluated and rejected", req.Key, etag))
 	case out.ETag != etag:
-		w.doubled = append(w.doubled, fmt.Sprintf("%s: the repeat of %s was applied as %s", req.Key, etag, out.ETag))
+		w.doubled = append(w.doubled, fmt.Sprintf("%s: the replay of %s was applied as %s", req.Key, etag, out.ETag))
 	default:
 		w.succeeded()
 	}
@@ -130,5 +127,5 @@ func put(key string, value int) call.Request {
 
 func get(key string) call.Request { return call.Request{Method: http.MethodGet, Key: key} }
 
-// oneIn is true once in n times, at random.
+// oneIn returns true with probability 1/n.
 func oneIn(n int) bool { return rand.IntN(n) == 0 }

@@ -11,39 +11,39 @@ import (
 	"understudy.example/deploy/test/bench/internal/histogram"
 )
 
-// afterError keeps a client from spinning while the cluster refuses.
-const afterError = 10 * time.Millisecond
+// errorBackoff keeps a client from spinning while the cluster rejects requests.
+const errorBackoff = 10 * time.Millisecond
 
-// gauge takes the measurements.
-type gauge struct {
+// recorder generates load and records measurements.
+type recorder struct {
 	o     Options
-	began time.Time
+	start time.Time
 
 	mu      sync.Mutex // guards the fields below
 	phase   Phase
 	writes  [phases]histogram.Histogram
 	reads   [phases]histogram.Histogram
-	pause   [phases]time.Duration // the longest between two answers to writers
-	last    time.Time             // the last of these
+	pause   [phases]time.Duration // longest gap between write responses
+	last    time.Time             // time of the last write response
 	failed  int
-	failure string // the first
-	second  Second // so far
+	failure string // first failure
+	second  Second // the current second
 	memory  [phases][]int64
 	disk    [phases][]int64
 }
 
-func newGauge(o Options) *gauge { return &gauge{o: o, began: time.Now()} }
+func newRecorder(o Options) *recorder { return &recorder{o: o, start: time.Now()} }
 
-func (g *gauge) enter(p Phase) {
+func (g *recorder) enter(p Phase) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	g.phase = p
 }
 
-// responded notes the answer to a request that began at the given moment.
-func (g *gauge) responded(ofWriter bool, began time.Time, a call.Response) {
+// responded records the response to a request sent at start.
+func (g *recorder) responded(isWrite bool, start time.Time, a call.Response) {
 	now := time.Now()
-	took := now.Sub(began)
+	took := now.Sub(start)
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if !a.Success() {
@@ -53,7 +53,7 @@ func (g *gauge) responded(ofWriter bool, began time.Time, a call.Response) {
 		}
 		return
 	}
-	if !ofWriter {
+	if !isWrite {
 		g.reads[g.phase].Record(took)
 		return
 	}
@@ -68,9 +68,8 @@ func (g *gauge) responded(ofWriter bool, began time.Time, a call.Response) {
 	g.last = now
 }
 
-// write is one writer: it writes the keys that are its own, in no order, each
-// time with the next version.
-func (g *gauge) write(ctx context.Context, id int) {
+// write runs one writer. It updates its own share of the keys in random order, incrementing the version each time.
+func (g *recorder) write(ctx context.Context, id int) {
 	k := g.o.Keys
 	own := (k.Len() - id + g.o.Writers - 1) / g.o.Writers
 	if own <= 0 {
@@ -84,36 +83,36 @@ func (g *gauge) write(ctx context.Context, id int) {
 		i := id + random.IntN(own)*g.o.Writers
 		k.tried[i]++
 		k.put(buf, i, k.tried[i])
-		began := time.Now()
-		// What was begun is waited for: it must not look lost.
+		start := time.Now()
+		// Let in-flight writes finish, so that they do not appear lost.
 		a := c.Call(context.WithoutCancel(ctx), call.Request{Method: http.MethodPut, Key: name(i), Body: buf})
-		g.responded(true, began, a)
+		g.responded(true, start, a)
 		if a.Success() {
 			k.version[i] = k.tried[i]
 		} else {
-			_ = wait(ctx, afterError) // the loop sees the end of ctx
+			_ = wait(ctx, errorBackoff) // the loop checks ctx
 		}
 	}
 }
 
-// read is one reader.
-func (g *gauge) read(ctx context.Context, id int) {
+// read runs one reader.
+func (g *recorder) read(ctx context.Context, id int) {
 	c := g.o.Open()
 	defer c.Close()
 	random := rand.New(rand.NewPCG(uint64(id), 2))
 	for ctx.Err() == nil {
-		began := time.Now()
+		start := time.Now()
 		a := c.Call(context.WithoutCancel(ctx), call.Request{Method: http.MethodGet, Key: name(random.IntN(g.o.Keys.Len()))})
-		g.responded(false, began, a)
+		g.responded(false, start, a)
 		if !a.Success() {
-			_ = wait(ctx, afterError) // the loop sees the end of ctx
+			_ = wait(ctx, errorBackoff) // the loop checks ctx
 		}
 	}
 }
 
-// sample looks at the processes from time to time, and tells of each second.
-func (g *gauge) sample(ctx context.Context) {
-	for wait(ctx, sample) == nil {
+// sample records memory and disk usage every second and reports each second's results.
+func (g *recorder) sample(ctx context.Context) {
+	for wait(ctx, sampleInterval) == nil {
 		var memory, disk []int64
 		for _, p := range g.o.Cluster.Processes() {
 			memory = append(memory, p.Memory())
@@ -130,7 +129,7 @@ func (g *gauge) sample(ctx context.Context) {
 	}
 }
 
-// highest keeps the higher one of each pair.
+// highest returns the element-wise maximum of a and b.
 func highest(a, b []int64) []int64 {
 	if a == nil {
 		return b

@@ -11,40 +11,39 @@ import (
 	"understudy.example/pkg/understudy"
 )
 
-// holdTimeout is longer than any process holds a request.
-const holdTimeout = 15 * time.Second
+// requestTimeout is longer than any process buffers a request.
+const requestTimeout = 15 * time.Second
 
-// way is how clients reach the cluster.
-type way struct {
+// accessPath is an access path from clients to the cluster.
+type accessPath struct {
 	name string
-	// open returns a caller for each of many clients, and what ends them all.
-	open func(s subject) (caller func() call.Caller, end func(), err error)
+	// open returns a factory for callers and a function that releases them all.
+	open func(s subject) (caller func() call.Caller, cleanup func(), err error)
 }
 
-var ways = []way{
+var accessPaths = []accessPath{
 	{"monitor", func(s subject) (func() call.Caller, func(), error) {
 		return func() call.Caller { return s.caller(call.At(s.monitorAddress())) }, func() {}, nil
 	}},
 	{"standby", func(s subject) (func() call.Caller, func(), error) {
-		return func() call.Caller { return s.caller(s.standbyAtFirst()) }, func() {}, nil
+		return func() call.Caller { return s.caller(s.stickyStandby()) }, func() {}, nil
 	}},
 	{"library", func(s subject) (func() call.Caller, func(), error) {
 		return library(s.monitorAddress(), s.SecretFile())
 	}},
 }
 
-// library opens one client of the library for all callers.
+// library opens a single library client shared by all callers.
 func library(monitor, secretFile string) (func() call.Caller, func(), error) {
 	c, err := understudy.Open(understudy.Options{Monitors: []string{monitor}, SecretFile: secretFile})
 	if err != nil {
 		return nil, nil, err
 	}
-	return func() call.Caller { return call.NewLibrary(c, holdTimeout) }, c.Close, nil
+	return func() call.Caller { return call.NewLibrary(c, requestTimeout) }, c.Close, nil
 }
 
-// standbyAtFirst is a target for a client that stays with one node: a standby when the client
-// first connects.
-func (s subject) standbyAtFirst() func(context.Context) (string, error) {
+// stickyStandby returns a target that sticks to a node that was a standby when the client first connected.
+func (s subject) stickyStandby() func(context.Context) (string, error) {
 	chosen := ""
 	return func(ctx context.Context) (string, error) {
 		if chosen != "" {
@@ -64,34 +63,33 @@ func (s subject) standbyAtFirst() func(context.Context) (string, error) {
 	}
 }
 
-func wayNames() []string {
+func accessPathNames() []string {
 	var names []string
-	for _, w := range ways {
+	for _, w := range accessPaths {
 		names = append(names, w.name)
 	}
 	return names
 }
 
-// openWay starts a cluster, with links that can be cut where that is needed, and
-// completes the options.
-func (p *plan) openWay(ctx context.Context, dir string) (trials.Cluster, func(), error) {
-	s, end, err := newSubject(ctx, dir, size{
+// openCluster starts a cluster, with partitionable links if needed, and completes the options.
+func (p *plan) openCluster(ctx context.Context, dir string) (trials.Cluster, func(), error) {
+	s, cleanup, err := newSubject(ctx, dir, clusterSpec{
 		nodes: p.nodes, monitors: p.Kind.Monitors, linked: p.Kind.Linked, secure: p.secure,
 	})
 	if err != nil {
 		return nil, nil, err
 	}
-	for _, w := range ways {
+	for _, w := range accessPaths {
 		if w.name != p.way {
 			continue
 		}
-		caller, hangUp, err := w.open(s)
+		caller, closeCallers, err := w.open(s)
 		if err != nil {
-			end()
+			cleanup()
 			return nil, nil, err
 		}
 		p.Open, p.Named, p.Conditional = caller, true, true
-		return s, func() { hangUp(); end() }, nil
+		return s, func() { closeCallers(); cleanup() }, nil
 	}
-	panic("bench: a way that has been checked is not known")
+	panic("bench: unknown access path after validation")
 }

@@ -16,17 +16,17 @@ import (
 	"understudy.example/deploy/test/bench/internal/call"
 )
 
-// Steady is a store that is set up for its speed, and in which nothing fails.
+// Steady is a store configured for throughput, with no fault injection.
 //
-// A [Rival] would be at a disadvantage under load. Its Redis has a third copy and three
-// sentinels on the same cores, and its etcd translates each request from JSON.
+// A [Rival] would be at a disadvantage under load: its Redis runs a third server and three sentinels on the same cores,
+// and its etcd translates every request from JSON.
 type Steady struct {
-	Open    func() call.Caller // for one client
-	Servers []int              // the ids of its processes
+	Open    func() call.Caller // returns a caller for one client
+	Servers []int              // server PIDs
 	Close   func()
 }
 
-// steady has the program of each store, its Debian package, and how to start it.
+// steady lists each store's binary, Debian package and start function.
 var steady = map[string]struct {
 	program, pack string
 	start         func(ctx context.Context, dir string) (Steady, error)
@@ -35,32 +35,31 @@ var steady = map[string]struct {
 	"etcd":  {"etcd", "etcd-server", startSteadyEtcd},
 }
 
-// SteadyNames lists the stores that [StartSteady] knows.
+// SteadyNames returns the stores supported by [StartSteady].
 func SteadyNames() []string { return []string{"redis", "etcd"} }
 
-// Installed returns the program of one of [SteadyNames], or [ErrNotFound].
+// Installed returns the path of the named store's binary, or [ErrNotFound]. The name must be one of [SteadyNames].
 func Installed(name string) (path string, err error) {
 	return program(steady[name].program, steady[name].pack)
 }
 
-// Version returns what the program of one of [SteadyNames] says of its version.
+// Version returns the version string of the named store, which must be one of [SteadyNames].
 func Version(ctx context.Context, name string) (string, error) {
 	out, err := exec.CommandContext(ctx, steady[name].program, "--version").Output()
 	if err != nil {
-		return "", fmt.Errorf("ask %s for its version: %w", name, err)
+		return "", fmt.Errorf("get %s version: %w", name, err)
 	}
 	first, _, _ := strings.Cut(string(out), "\n")
 	return first, nil
 }
 
-// StartSteady starts one of [SteadyNames] in a directory, and waits until it is ready.
-// The context bounds only that wait.
+// StartSteady starts one of [SteadyNames] in dir and waits until it is ready. The context bounds only that wait.
 func StartSteady(ctx context.Context, name, dir string) (Steady, error) {
 	return steady[name].start(ctx, dir)
 }
 
-// startSteadyRedis starts a master and one replica: as many copies as two nodes have.
-// Each client has a connection of its own, because WAIT blocks it.
+// startSteadyRedis starts a master and one replica, matching a two-node cluster. Each client has its own connection,
+// because WAIT blocks it.
 func startSteadyRedis(ctx context.Context, dir string) (Steady, error) {
 	addresses, err := cluster.FreeAddresses(ctx, 2)
 	if err != nil {
@@ -89,8 +88,8 @@ func startSteadyRedis(ctx context.Context, dir string) (Steady, error) {
 	return Steady{Open: open, Servers: r.pids(), Close: r.Close}, nil
 }
 
-// startSteadyEtcd starts three members. All clients share one gRPC connection, as the
-// users of one client of etcd do. It goes to the leader, which saves etcd a hop.
+// startSteadyEtcd starts three members. All clients share one gRPC connection, like the users of a single etcd client.
+// It connects to the leader, which saves etcd a hop.
 func startSteadyEtcd(ctx context.Context, dir string) (_ Steady, err error) {
 	e, err := startEtcd(ctx, dir)
 	if err != nil {
@@ -122,15 +121,15 @@ func startSteadyEtcd(ctx context.Context, dir string) (_ Steady, err error) {
 	}, nil
 }
 
-// grpcCaller calls etcd by gRPC.
+// grpcCaller calls etcd over gRPC.
 type grpcCaller struct{ kv etcdserverpb.KVClient }
 
-// Close leaves the connection to its owner.
+// Close is a no-op, because the connection is shared.
 func (grpcCaller) Close() {}
 
 // Call puts a key, or gets it linearizably.
 func (g grpcCaller) Call(ctx context.Context, req call.Request) call.Response {
-	ctx, cancel := context.WithTimeout(ctx, patience)
+	ctx, cancel := context.WithTimeout(ctx, stopTimeout)
 	defer cancel()
 	if req.Method != http.MethodGet {
 		if _, err := g.kv.Put(ctx, &etcdserverpb.PutRequest{Key: []byte(req.Key), Value: req.Body}); err != nil {
