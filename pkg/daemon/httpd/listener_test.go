@@ -116,7 +116,7 @@ func TestListener_SlowLoginsDoNotBlockOthers(t *testing.T) {
 			attack := func(n int) {
 				for range n {
 					next++
-					c := p.connect(fmt.Sprint("stranger", next%addresses))
+					c := p.connect(fmt.Sprint("anonymous", next%addresses))
 					if next%4 == 0 { // The others do not even start the handshake.
 						c.send("POST /v3/auth/authenticate", "Transfer-Encoding: chunked")
 					}

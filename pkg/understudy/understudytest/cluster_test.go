@@ -21,7 +21,7 @@ import (
 	"understudy.example/pkg/understudy/understudytest"
 )
 
-// TestMemoryAnswersAsACluster in deploy/test/integration compares the answers with those of real daemons.
+// TestFakeCluster_MatchesRealCluster in deploy/test/integration compares the responses with those of real daemons.
 
 func TestCluster_StartsEmpty(t *testing.T) {
 	for range 2 {
