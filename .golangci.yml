@@ -23,44 +23,44 @@ linters:
     - usetesting
 
   settings:
-    # Who may import whom: pkg <- monitor, appnode, client <- deploy.
+    # Allowed import direction: pkg <- monitor, appnode, client <- deploy.
     depguard:
       rules:
         floor:
           list-mode: lax
           files: ["${base-path}/pkg/**"]
           deny:
-            - {pkg: understudy.example/monitor, desc: "pkg imports no sibling"}
-            - {pkg: understudy.example/appnode, desc: "pkg imports no sibling"}
-            - {pkg: understudy.example/client, desc: "pkg imports no sibling"}
-            - {pkg: understudy.example/deploy, desc: "pkg imports no sibling"}
+            - {pkg: understudy.example/monitor, desc: "pkg must not import other modules"}
+            - {pkg: understudy.example/appnode, desc: "pkg must not import other modules"}
+            - {pkg: understudy.example/client, desc: "pkg must not import other modules"}
+            - {pkg: understudy.example/deploy, desc: "pkg must not import other modules"}
         monitor:
           list-mode: lax
           files: ["${base-path}/monitor/**"]
           deny:
-            - {pkg: understudy.example/appnode, desc: "the roles meet only in pkg"}
-            - {pkg: understudy.example/client, desc: "the roles meet only in pkg"}
-            - {pkg: understudy.example/deploy, desc: "deploy stands above the roles"}
+            - {pkg: understudy.example/appnode, desc: "shared code belongs in pkg"}
+            - {pkg: understudy.example/client, desc: "shared code belongs in pkg"}
+            - {pkg: understudy.example/deploy, desc: "deploy is a higher layer"}
         appnode:
           list-mode: lax
           files: ["${base-path}/appnode/**"]
           deny:
-            - {pkg: understudy.example/monitor, desc: "the roles meet only in pkg"}
-            - {pkg: understudy.example/client, desc: "the roles meet only in pkg"}
-            - {pkg: understudy.example/deploy, desc: "deploy stands above the roles"}
+            - {pkg: understudy.example/monitor, desc: "shared code belongs in pkg"}
+            - {pkg: understudy.example/client, desc: "shared code belongs in pkg"}
+            - {pkg: understudy.example/deploy, desc: "deploy is a higher layer"}
         client:
           list-mode: lax
           files: ["${base-path}/client/**"]
           deny:
-            - {pkg: understudy.example/monitor, desc: "the roles meet only in pkg"}
-            - {pkg: understudy.example/appnode, desc: "the roles meet only in pkg"}
-            - {pkg: understudy.example/deploy, desc: "deploy stands above the roles"}
+            - {pkg: understudy.example/monitor, desc: "shared code belongs in pkg"}
+            - {pkg: understudy.example/appnode, desc: "shared code belongs in pkg"}
+            - {pkg: understudy.example/deploy, desc: "deploy is a higher layer"}
         client-page:
           list-mode: lax
           files: ["${base-path}/client/**"]
           deny:
             - {pkg: understudy.example/pkg/daemon/uiserver, desc: "the client uses pkg/diagnose and pkg/webui"}
-        # Findings depend only on the status. No decision of the protocol depends on them.
+        # Findings depend only on the status, and no protocol decision depends on findings.
         diagnose:
           list-mode: strict
           files: ["${base-path}/pkg/diagnose/**", "!$test"]
@@ -69,7 +69,7 @@ linters:
           list-mode: lax
           files: ["${base-path}/pkg/transport/**", "${base-path}/pkg/store/**", "${base-path}/pkg/kv/**", "${base-path}/pkg/sys/**", "!$test"]
           deny:
-            - {pkg: understudy.example/pkg/diagnose, desc: "it is in a higher layer"}
+            - {pkg: understudy.example/pkg/diagnose, desc: "must not import a higher layer"}
         # TestLibrary_DoesNotLinkRegistry also checks transitive imports.
         library:
           list-mode: lax
@@ -82,53 +82,54 @@ linters:
           list-mode: lax
           files: ["${base-path}/pkg/daemon/**", "${base-path}/pkg/testkit/**", "!$test"]
           deny:
-            - {pkg: understudy.example/pkg/understudy, desc: "it is in a higher layer"}
+            - {pkg: understudy.example/pkg/understudy, desc: "must not import a higher layer"}
         layer-transport:
           list-mode: lax
           files: ["${base-path}/pkg/transport/**", "${base-path}/pkg/store/**", "!$test"]
           deny:
-            - {pkg: understudy.example/pkg/understudy, desc: "it is in a higher layer"}
-            - {pkg: understudy.example/pkg/daemon, desc: "it is in a higher layer"}
-            - {pkg: understudy.example/pkg/testkit, desc: "it is in a higher layer"}
+            - {pkg: understudy.example/pkg/understudy, desc: "must not import a higher layer"}
+            - {pkg: understudy.example/pkg/daemon, desc: "must not import a higher layer"}
+            - {pkg: understudy.example/pkg/testkit, desc: "must not import a higher layer"}
         layer-kv:
           list-mode: lax
           files: ["${base-path}/pkg/kv/**", "${base-path}/pkg/sys/**", "!$test"]
           deny:
-            - {pkg: understudy.example/pkg/understudy, desc: "it is in a higher layer"}
-            - {pkg: understudy.example/pkg/daemon, desc: "it is in a higher layer"}
-            - {pkg: understudy.example/pkg/testkit, desc: "it is in a higher layer"}
-            - {pkg: understudy.example/pkg/transport, desc: "it is in a higher layer"}
-            - {pkg: understudy.example/pkg/store, desc: "it is in a higher layer"}
+            - {pkg: understudy.example/pkg/understudy, desc: "must not import a higher layer"}
+            - {pkg: understudy.example/pkg/daemon, desc: "must not import a higher layer"}
+            - {pkg: understudy.example/pkg/testkit, desc: "must not import a higher layer"}
+            - {pkg: understudy.example/pkg/transport, desc: "must not import a higher layer"}
+            - {pkg: understudy.example/pkg/store, desc: "must not import a higher layer"}
         layer-problem:
           list-mode: lax
           files: ["${base-path}/pkg/problem/**", "!$test"]
           deny:
-            - {pkg: understudy.example, desc: "pkg/problem imports no other package"}
-        # The pure core: no I/O, no clock, no goroutine, nothing of the house but error codes.
+            - {pkg: understudy.example, desc: "pkg/problem must not import other project packages"}
+        # The pure core has no I/O, clock or goroutines, and imports no project package except error codes.
         protocol:
           list-mode: lax
           files: ["${base-path}/pkg/protocol/**", "!$test", "!**/*test/*.go"]
           allow: [understudy.example/pkg/protocol, understudy.example/pkg/problem]
           deny:
-            - {pkg: understudy.example, desc: "pkg/protocol imports nothing of the house but error codes"}
-            - {pkg: net, desc: "pkg/protocol knows no network"}
-            - {pkg: os, desc: "pkg/protocol knows no files"}
-            - {pkg: io, desc: "pkg/protocol does no I/O"}
-            - {pkg: sync, desc: "pkg/protocol knows no goroutines"}
-            - {pkg: context, desc: "pkg/protocol waits for nothing"}
-            - {pkg: math/rand, desc: "randomness is an argument"}
-            - {pkg: crypto/rand, desc: "randomness is an argument"}
-        # A monitor knows the registry. Otherwise the three do not know each other.
+            - {pkg: understudy.example, desc: "pkg/protocol may import only pkg/problem from this project"}
+            - {pkg: net, desc: "pkg/protocol must not use the network"}
+            - {pkg: os, desc: "pkg/protocol must not use files"}
+            - {pkg: io, desc: "pkg/protocol must not perform I/O"}
+            - {pkg: sync, desc: "pkg/protocol must not use concurrency"}
+            - {pkg: context, desc: "pkg/protocol must not block"}
+            - {pkg: math/rand, desc: "pass randomness as an argument"}
+            - {pkg: crypto/rand, desc: "pass randomness as an argument"}
+        # Failover may import the registry. Otherwise failover, registry and replication are independent.
         protocol-failover:
           list-mode: lax
           files: ["${base-path}/pkg/protocol/failover/**", "!$test"]
           deny:
-            - {pkg: understudy.example/pkg/protocol/replication, desc: "a monitor knows replicas only from reports"}
+            - {pkg: understudy.example/pkg/protocol/replication, desc: "monitors observe replicas only through reports"}
         failover-detector:
           list-mode: strict
           files: ["${base-path}/pkg/protocol/failover/internal/detector/**", "!$test"]
           allow: [$gostd]
-        # The parts of failover import neither it nor each other, except that admission reads the detector's verdicts.
+        # Failover's internal packages import neither failover nor each other, except that admission uses the
+        # detector.
         failover-parts:
           list-mode: strict
           files: ["${base-path}/pkg/protocol/failover/internal/**", "!**/internal/admission/*.go", "!$test"]
@@ -150,21 +151,21 @@ linters:
           list-mode: lax
           files: ["${base-path}/pkg/protocol/replication/*.go", "!$test"]
           deny:
-            - {pkg: understudy.example/pkg/protocol/failover, desc: "a replica knows only its configuration"}
-            - {pkg: understudy.example/pkg/protocol/registry, desc: "a replica knows only its configuration"}
+            - {pkg: understudy.example/pkg/protocol/failover, desc: "a replica depends only on its configuration"}
+            - {pkg: understudy.example/pkg/protocol/registry, desc: "a replica depends only on its configuration"}
         protocol-registry:
           list-mode: lax
           files: ["${base-path}/pkg/protocol/registry/**", "!$test"]
           deny:
-            - {pkg: understudy.example/pkg/protocol/failover, desc: "the registry decides by what is in it"}
-            - {pkg: understudy.example/pkg/protocol/replication, desc: "the registry decides by what is in it"}
-        # The copies of a map agree only if its state depends on the records alone.
+            - {pkg: understudy.example/pkg/protocol/failover, desc: "the registry depends only on its own state"}
+            - {pkg: understudy.example/pkg/protocol/replication, desc: "the registry depends only on its own state"}
+        # Replicas of a map agree only if its state is a deterministic function of the journal records.
         store:
           list-mode: lax
           files: ["${base-path}/pkg/store/*.go", "!$test"]
           allow: [understudy.example/pkg/kv, understudy.example/pkg/problem, understudy.example/pkg/protocol]
           deny:
-            - {pkg: understudy.example, desc: "pkg/store knows the data model, and no network or disk"}
+            - {pkg: understudy.example, desc: "pkg/store may depend on the data model, but not on the network or disk"}
         tests-only:
           list-mode: lax
           files: ["!$test", "!${base-path}/pkg/testkit/**", "!${base-path}/deploy/**", "!**/*test/*.go"] # as in httptest
@@ -183,8 +184,8 @@ linters:
             - {pkg: github.com/rs/zerolog/log, desc: "the logger is passed in"}
             - {pkg: log/slog, desc: "use the zerolog logger that is passed in"}
 
-    # A clock in the pure core, an exit below main, the standard library's global
-    # logger. The reach of the first two is narrowed under exclusions.
+    # Forbid clocks in the pure core, os.Exit outside main, and the standard library's global logger. The exclusions
+    # below narrow the scope of the first two.
     forbidigo:
       analyze-types: true
       forbid:
@@ -216,7 +217,7 @@ linters:
         - name: indent-error-flow
         - name: package-comments
         - name: range
-        - name: receiver-naming # the same in all methods; deploy/test/style checks the letter
+        - name: receiver-naming # checks consistency; deploy/test/style checks the letter
         - name: redefines-builtin-id
         - name: superfluous-else
         - name: time-naming
@@ -227,12 +228,12 @@ linters:
         - name: var-naming
 
     staticcheck:
-      checks: ["all", "-ST1000", "-ST1003", "-ST1020", "-ST1021", "-ST1022", "-QF1008"] # revive's, or of taste
+      checks: ["all", "-ST1000", "-ST1003", "-ST1020", "-ST1021", "-ST1022", "-QF1008"] # covered by revive, or stylistic
 
   exclusions:
     presets:
-      - common-false-positives # of gosec and the like
-      - std-error-handling # Close, Flush and the like unchecked on the way out
+      - common-false-positives # mostly from gosec
+      - std-error-handling # unchecked Close, Flush and similar cleanup calls
     rules:
       - path-except: (^|/)pkg/protocol/
         linters: [forbidigo]
@@ -245,7 +246,7 @@ linters:
         text: "exit:"
       - path: _test\.go$
         linters: [unparam, bodyclose, noctx, lll]
-      - source: '["`][^"`]{80,}["`]' # a message stays in one piece, so that grep finds it
+      - source: '["`][^"`]{80,}["`]' # keep messages on one line so that grep finds them
         linters: [lll]
       - path: _test\.go$
         linters: [revive]

@@ -1,9 +1,9 @@
-# Two nodes and a monitor, with encryption. It needs the file secrets/secret: see docs/installation.md#containers.
-# Each process advertises its name, because a new container may get another IP address.
+# Two nodes and a monitor, with encryption. Requires the file secrets/secret; see docs/installation.md#containers.
+# Each process advertises its host name, because a new container may get a different IP address.
 #
-# Each container has the health check of the image: understudy health. A test given here would fail with
-# podman-compose 1.0, which runs it in a shell that the image does not have. Do not add depends_on with
-# service_healthy between these three: none is healthy before the others run.
+# Each container uses the image's health check, understudy health. Defining one here would fail with podman-compose
+# 1.0, which runs it in a shell that the image lacks. Do not add depends_on with service_healthy between these
+# services: none is healthy until the others are running.
 
 x-process: &process
   image: ${UNDERSTUDY_IMAGE:-localhost/understudy:latest}
@@ -15,7 +15,7 @@ x-process: &process
   cap_drop: [ALL]
   security_opt: [no-new-privileges]
 
-# The secret is mounted as a directory: the mount of a file would not show a new file in its place.
+# The secret is mounted as a directory, because a file mount would not reflect a replaced file.
 services:
   m1:
     <<: *process

@@ -1,4 +1,4 @@
-# Deb package, for nfpm. The words in capitals are replaced.
+# nfpm configuration for the Debian package. Uppercase words are placeholders.
 name: understudy
 arch: ARCH
 version: VERSION
@@ -6,18 +6,18 @@ section: database
 maintainer: The Understudy Authors <understudy@localhost>
 description: |-
   key/value store that survives the loss of one of two machines
-  A monitor on a small third machine makes the standby the new primary. Or each
-  machine has a monitor, and an S3-compatible bucket has the third vote.
-  The package has the programs for all machines, and the command line.
+  A monitor on a small third machine promotes the standby to primary. Alternatively,
+  each machine runs a monitor, and an S3-compatible bucket acts as the witness.
+  This package contains the daemons for all machines and the command-line client.
 license: MIT
 depends:
   - passwd
 recommends:
-  - ca-certificates # for a bucket, and for a webhook with https
+  - ca-certificates # for witness buckets and HTTPS webhooks
 disable_globbing: true
 contents:
   - {src: TREE/usr, dst: /usr}
-  - {dst: /etc/understudy, type: dir, file_info: {mode: 0755}} # postinst creates the settings there
+  - {dst: /etc/understudy, type: dir, file_info: {mode: 0755}} # postinst creates the settings files here
 scripts:
   postinstall: SCRIPTS/postinst
   preremove: SCRIPTS/prerm

@@ -116,8 +116,8 @@ func (c *Cluster) createMap(ctx context.Context, name string) error {
 	return web.ParseError(res.StatusCode, res.Header, response)
 }
 
-// confirmNodeMoves asks the monitors to accept every node at its current address. Responses are ignored, because rejection is
-// expected if the node has not moved or a primary is already serving.
+// confirmNodeMoves asks the monitors to accept every node at its current address. Responses are ignored, because
+// rejection is expected if the node has not moved or a primary is already serving.
 func (c *Cluster) confirmNodeMoves(ctx context.Context) {
 	for _, node := range c.Nodes() {
 		req, err := http.NewRequestWithContext(ctx, http.MethodPost, c.MonitorURL()+"/v1/nodes/"+node+"/moved", nil)

@@ -77,7 +77,8 @@ func parseSettings(args []string, help io.Writer) (settings, error) {
 	case s.topology != protocol.Star && s.topology != protocol.Chain:
 		return s, usageError{fmt.Errorf("invalid -topology %q: must be %s or %s", s.topology, protocol.Star, protocol.Chain)}
 	case s.reads != protocol.ReadsPrimary && s.reads != protocol.ReadsSpread:
-		return s, usageError{fmt.Errorf("invalid -reads %q: must be %s or %s", s.reads, protocol.ReadsPrimary, protocol.ReadsSpread)}
+		return s, usageError{fmt.Errorf("invalid -reads %q: must be %s or %s",
+			s.reads, protocol.ReadsPrimary, protocol.ReadsSpread)}
 	case s.port < 1 || s.port > 65000:
 		return s, usageError{fmt.Errorf("-port %d is out of range: 1 to 65000", s.port)}
 	case s.respawn < 0:

@@ -24,9 +24,9 @@ import (
 func TestRun_RejectsInvalidFlags(t *testing.T) {
 	for want, args := range map[string][]string{
 		"specify a subcommand: load, failover, resync":                    nil,
-		`"speed" is not one of: load, failover, resync`:                   {"speed"},
+		`"speed" is invalid: must be load, failover, resync`:              {"speed"},
 		"unknown flag --client: did you mean --clients?":                  {"load", "-client", "1"},
-		`-o "xml" is not one of: table or json`:                           {"load", "-o", "xml"},
+		`-o "xml" is invalid: must be table or json`:                      {"load", "-o", "xml"},
 		"-nodes 0 is out of range: 1 to 9":                                {"load", "-nodes", "0"},
 		`-through: "proxy" is not one of: direct, monitor, library`:       {"load", "-through", "direct,proxy"},
 		`-ops: "scan" is not one of: read, stale-read, write`:             {"load", "-ops", "scan"},

@@ -37,7 +37,8 @@ func parseLoad(args []string, help io.Writer) (s loadSettings, err error) {
 	fs := newFlags("load", help, &s.common)
 	fs.StringVar(&s.monitor, "monitor", "", "`host:port` of a running cluster's monitor, instead of starting one")
 	fs.StringVar(&s.reads, "reads", "", "read routing in the started cluster: `primary or spread`")
-	rates := fs.String("rates", "", "run open-loop through the monitor at these concurrent rates: `write=100,read=1000`; fails if any request fails")
+	rates := fs.String("rates", "",
+		"run open-loop through the monitor at these concurrent rates: `write=100,read=1000`; fails if any request fails")
 	clients := fs.String("clients", "1,16,64,256", "`numbers` of clients")
 	through := fs.String("through", "direct,monitor,library", "access path: `direct,monitor,library`")
 	ops := fs.String("ops", "read,write", "operations: `read,stale-read,write,key-write`; "+

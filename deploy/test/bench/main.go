@@ -60,5 +60,5 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 		_, err := io.WriteString(stdout, usage)
 		return err
 	}
-	return fmt.Errorf("%w: %q is not one of: load, failover, resync or maps", errUsage, args[0])
+	return fmt.Errorf("%w: %q is invalid: must be load, failover, resync or maps", errUsage, args[0])
 }

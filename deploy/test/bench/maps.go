@@ -86,7 +86,8 @@ func runMaps(ctx context.Context, args []string, stdout, _ io.Writer) error {
 		return err
 	}
 	defer remove()
-	sub, cleanup, err := newSubject(ctx, dir, clusterSpec{nodes: s.nodes, replicas: s.replicas, secure: s.secure, programs: s.programs})
+	sub, cleanup, err := newSubject(ctx, dir,
+		clusterSpec{nodes: s.nodes, replicas: s.replicas, secure: s.secure, programs: s.programs})
 	if err != nil {
 		return err
 	}

@@ -47,7 +47,8 @@ func parseResync(args []string, help io.Writer) (s resyncSettings, err error) {
 	fs.IntVar(&s.clients, "clients", 16, "`number` of writers")
 	fs.IntVar(&s.readers, "readers", 2, "`number` of readers")
 	fs.StringVar(&s.through, "through", "direct", "access path: `direct or monitor`")
-	fs.DurationVar(&s.settle, "settle", 20*time.Second, "idle time after populating the map, to let disks drain their write caches")
+	fs.DurationVar(&s.settle, "settle", 20*time.Second,
+		"idle time after populating the map, to let disks drain their write caches")
 	fs.DurationVar(&s.span, "for", 10*time.Second, "load before the node is started, and once it is in sync")
 	fs.DurationVar(&s.limit, "limit", 5*time.Minute, "timeout for the node to catch up")
 	fs.DurationVar(&s.bound, "pause", 0, "fail if a writer waits for longer than this once the node has been started (0: no limit)")
@@ -64,7 +65,7 @@ func parseResync(args []string, help io.Writer) (s resyncSettings, err error) {
 	case s.clients < 1 || s.readers < 0 || s.clients > 10_000 || s.readers > 10_000:
 		err = fmt.Errorf("%w: -clients must be 1 to 10000, and -readers 0 to 10000", errUsage)
 	case s.through != "direct" && s.through != "monitor":
-		err = fmt.Errorf("%w: -through %q is not one of: direct or monitor", errUsage, s.through)
+		err = fmt.Errorf("%w: -through %q is invalid: must be direct or monitor", errUsage, s.through)
 	case s.span <= 0 || s.limit <= 0 || s.bound < 0 || s.settle < 0:
 		err = fmt.Errorf("%w: -for and -limit must be positive, and -pause and -settle not negative", errUsage)
 	}

@@ -15,16 +15,16 @@ import (
 
 func TestResync_RejectsInvalidFlags(t *testing.T) {
 	for want, args := range map[string][]string{
-		"-nodes must be at least 2: one of them":              {"-nodes", "1"},
-		"-value must be 32 to 1048576, and -size at least":    {"-value", "31"},
-		"-size at least as much":                              {"-size", "1KiB"},
-		`"12XB" is not a size from 1 to 1024GiB`:              {"-size", "12XB"},
-		`"0MiB" is not a size`:                                {"-size", "0MiB"},
-		`"1025GiB" is not a size`:                             {"-size", "1025GiB"},
-		"-clients must be 1 to 10000":                         {"-clients", "0"},
-		`-through "library" is not one of: direct or monitor`: {"-through", "library"},
-		"-for and -limit must be positive":                    {"-for", "0s"},
-		"-pause and -settle not negative":                     {"-settle", "-1s"},
+		"-nodes must be at least 2: one of them":                   {"-nodes", "1"},
+		"-value must be 32 to 1048576, and -size at least":         {"-value", "31"},
+		"-size at least as much":                                   {"-size", "1KiB"},
+		`"12XB" is not a size from 1 to 1024GiB`:                   {"-size", "12XB"},
+		`"0MiB" is not a size`:                                     {"-size", "0MiB"},
+		`"1025GiB" is not a size`:                                  {"-size", "1025GiB"},
+		"-clients must be 1 to 10000":                              {"-clients", "0"},
+		`-through "library" is invalid: must be direct or monitor`: {"-through", "library"},
+		"-for and -limit must be positive":                         {"-for", "0s"},
+		"-pause and -settle not negative":                          {"-settle", "-1s"},
 	} {
 		err := run(t.Context(), append([]string{"resync"}, args...), io.Discard, io.Discard)
 		require.ErrorIs(t, err, errUsage, want)

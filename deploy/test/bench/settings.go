@@ -45,7 +45,7 @@ func (c *common) parse(fs *flag.FlagSet, args []string) error {
 	}
 	switch {
 	case c.format != "table" && c.format != "json":
-		return fmt.Errorf("%w: -o %q is not one of: table or json", errUsage, c.format)
+		return fmt.Errorf("%w: -o %q is invalid: must be table or json", errUsage, c.format)
 	case c.nodes < 1 || c.nodes > 9:
 		return fmt.Errorf("%w: -nodes %d is out of range: 1 to 9", errUsage, c.nodes)
 	}

@@ -72,8 +72,9 @@ func newSubject(ctx context.Context, dir string, spec clusterSpec, flags ...stri
 		return s, nil, err
 	}
 	opts := cluster.Options{
-		Binaries: binaries, Nodes: spec.nodes, ReplicationFactor: spec.replicas, Monitors: max(1, spec.monitors), Secure: spec.secure,
-		Dir: dir, MonitorFlags: flags, Log: zerolog.Nop(),
+		Binaries: binaries, Nodes: spec.nodes, ReplicationFactor: spec.replicas, Monitors: max(1, spec.monitors),
+		Secure: spec.secure,
+		Dir:    dir, MonitorFlags: flags, Log: zerolog.Nop(),
 	}
 	if spec.linked {
 		s.links = newLinks(ctx)

@@ -1,6 +1,6 @@
-# The parts changed_addresses and nat of ./run, which reads this file inside its namespaces.
+# The changed_addresses and nat scenarios. ./run sources this file inside its namespaces.
 
-# reboot_at MACHINE ADDRESS/LENGTH [OPTION...] cuts the power, and boots with only this address.
+# reboot_at MACHINE ADDRESS/LENGTH [OPTION...] power-cycles the machine and boots it with only this address.
 reboot_at() {
   [ -z "${init[$1]:-}" ] || power_off "$1"
   ip -n "$1" address flush dev eth0
@@ -8,23 +8,23 @@ reboot_at() {
   power_on "$1"
 }
 
-# After a new lease, a plain join is enough, because the other node has continued alone.
+# After a new DHCP lease a plain join suffices, because the other node has continued on its own.
 new_lease() {
   reboot_at app1 10.0.0.51/24 valid_lft 3600 preferred_lft 3600
-  await "the log of app1 names join" on app1 "journalctl --unit understudy-node | grep 'understudy join'"
-  await "the status names join" on m1 "understudy status | grep 'app1 is down.*understudy join'"
-  says 'app1 is in sync' app1 understudy join </dev/null
+  await "app1's log suggests join" on app1 "journalctl --unit understudy-node | grep 'understudy join'"
+  await "the status suggests join" on m1 "understudy status | grep 'app1 is down.*understudy join'"
+  expect 'app1 is in sync' app1 understudy join </dev/null
   grep -q '10.0.0.51 was assigned dynamically' "$work/last" || fail "join did not warn: $(cat "$work/last")"
-  await_well
+  await_healthy
 }
 
-# The lease expires while the node runs, and the machine gets a new one and a static address.
+# The DHCP lease expires while the node is running, and the machine gets a new lease and a static address.
 lose_address() {
   ip -n app1 address flush dev eth0
   ip -n app1 address add 10.0.0.61/24 dev eth0 valid_lft 3600 preferred_lft 3600
   ip -n app1 address add 10.0.0.1/24 dev eth0
-  says 'UNDERSTUDY_LISTEN=10.0.0.1:8080' app1 understudy join --confirm-stopped </dev/null
-  await_well
+  expect 'UNDERSTUDY_LISTEN=10.0.0.1:8080' app1 understudy join --confirm-stopped </dev/null
+  await_healthy
 }
 
 # renumber NETWORK moves all machines and the virtual IP to NETWORK.0/24.
@@ -36,11 +36,11 @@ renumber() {
   reboot_at app2 "$1.2/24"
   succeeds m1 understudy init --listen "$1.3" --vip "$1.100"
   line=$(tail -1 "$work/last")
-  says 'understudy join --confirm-stopped' app1 '! understudy join' <<<"$line"
-  says 'understudy join --confirm-stopped' m1 'understudy failover --dry-run || true'
+  expect 'understudy join --confirm-stopped' app1 '! understudy join' <<<"$line"
+  expect 'understudy join --confirm-stopped' m1 'understudy failover --dry-run || true'
   succeeds app1 understudy join --confirm-stopped <<<"$line"
-  says 'app2 is in sync' app2 understudy join --confirm-stopped <<<"$line"
-  await_well
+  expect 'app2 is in sync' app2 understudy join --confirm-stopped <<<"$line"
+  await_healthy
   await "the new virtual IP is served" on m1 understudy --monitor "$1.100:8080" get name
 }
 
@@ -58,7 +58,7 @@ changed_addresses() {
   check_written
 }
 
-# The monitor has only the private address 172.31.0.5. This script is the router that translates 203.0.113.5 to it.
+# The monitor has only the private address 172.31.0.5. This script acts as the NAT router for 203.0.113.5.
 nat() {
   local m line
   command -v nft >/dev/null || fail "nat needs nft: on Debian, install nftables"
@@ -74,18 +74,18 @@ nat() {
   reboot_at m1 172.31.0.5/24
   ip -n m1 route add default via 172.31.0.1
   install m1 "$version"
-  says 'with --advertise' m1 '! understudy init --listen 203.0.113.5'
-  says 'the monitor is running at 203.0.113.5:8080' m1 understudy init --advertise 203.0.113.5
+  expect 'with --advertise' m1 '! understudy init --listen 203.0.113.5'
+  expect 'the monitor is running at 203.0.113.5:8080' m1 understudy init --advertise 203.0.113.5
   line=$(tail -1 "$work/last")
   for m in app1 app2; do
     new_machine $m ${m#app}
     ip -n $m route add 203.0.113.5 via 10.0.0.9
-    says "$m is in sync" $m understudy join <<<"$line"
+    expect "$m is in sync" $m understudy join <<<"$line"
   done
   log_in
   step "a failover through the NAT"
   under_load at_10.0.0.2 succeeds app1 systemctl kill --signal KILL understudy-node
-  await_well
+  await_healthy
   nft delete table ip cloud
   ip address delete 172.31.0.1/24 dev switch
 }

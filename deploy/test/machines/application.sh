@@ -1,7 +1,7 @@
-# The application for ./run, which reads this file inside its namespaces. It runs on none of the machines, and logs in
-# as the user shop. $work/written lists the keys whose writes were acknowledged. Each has its own name as its value.
+# The test application. ./run sources this file inside its namespaces. The application runs outside the machines and
+# logs in as the user shop. $work/written lists the acknowledged keys, each of which has its own name as its value.
 
-# log_in [MACHINE] makes the login file, and tries it with curl, as in README.md.
+# log_in [MACHINE] creates the login file and tests it with curl, as in README.md.
 log_in() {
   succeeds "${1:-m1}" understudy user add shop --can write --write-login shop.login
   on "${1:-m1}" cat shop.login | (umask 077 && tee "$work/ca.pem" >"$work/shop.login")
@@ -9,26 +9,26 @@ log_in() {
   sed -n 's/^#curl //p' "$work/shop.login" |
     curl -sS --fail-with-body -K - --cacert "$work/shop.login" -X PUT -d Ada https://understudy.internal/v1/kv/name
   [ "$(curl --noproxy '*' -s --max-time 20 --cacert "$work/ca.pem" -o /dev/null -w %{http_code} https://10.0.0.1:8080/v1/kv/name)" = 401 ] ||
-    fail "a request needs no password"
+    fail "a request without a password was not rejected"
 }
 
 request() { curl --noproxy '*' -sS --fail-with-body --max-time 20 --cacert "$work/ca.pem" --oauth2-bearer "$password" "$@"; }
 
-# write WAY writes a new key in one of these ways:
-#   library     the command line, which uses the Go library, with only the login file
-#   at_ADDRESS  curl, which does not repeat the request
-#   repeating   curl at the virtual address, which prints the error of a request, and repeats it
+# write METHOD writes a new key using one of these methods:
+#   library     the CLI, which uses the Go library, given only the login file
+#   at_ADDRESS  curl, without retries
+#   retrying    curl to the VIP, printing errors and retrying
 write() {
   local key=$1-$EPOCHREALTIME
   case $1 in
   library) "$work/application/usr/bin/understudy" put "$key" "$key" --login "$work/shop.login" >/dev/null ;;
   at_*) request -X PUT -d "$key" "https://${1#at_}:8080/v1/kv/$key" ;;
-  repeating) request --max-time 3 --retry 5 --retry-all-errors -X PUT -d "$key" "https://10.0.0.100:8080/v1/kv/$key" ;;
+  retrying) request --max-time 3 --retry 5 --retry-all-errors -X PUT -d "$key" "https://10.0.0.100:8080/v1/kv/$key" ;;
   esac
   echo "$key" >>"$work/written"
 }
 
-# under_load WAY COMMAND writes before, during and after a command. No write may fail, and none may be lost.
+# under_load METHOD COMMAND writes before, during and after COMMAND. No write may fail or be lost.
 under_load() {
   local running writer
   running=$(mktemp -p "$work")
@@ -46,7 +46,7 @@ under_load() {
 }
 
 check_written() {
-  cp "$work/written" "$work/wanted" # Another writer may go on.
+  cp "$work/written" "$work/wanted" # Another writer may still be running.
   sed 's|^|url = https://10.0.0.2:8080/v1/kv/|' "$work/wanted" | request --write-out '\n' -K - | cmp - "$work/wanted" ||
     fail "an acknowledged write is lost"
 }

@@ -1,10 +1,10 @@
-# The part bucket_cluster of ./run, which reads this file inside its namespaces: two machines, and MinIO at 10.0.0.9.
+# The bucket_cluster scenario: two machines, and MinIO at 10.0.0.9. ./run sources this file inside its namespaces.
 
 store=https://10.0.0.9:9000 key_id=understudy key_secret=a-secret-of-the-test
 
 at_store() { curl --noproxy '*' -sS --fail-with-body --max-time 20 --cacert "$work/certs/public.crt" "$@"; }
 
-# start_store starts MinIO with the bucket votes. It ends with the namespaces.
+# start_store starts MinIO and creates the bucket "votes". MinIO exits with the namespaces.
 start_store() {
   mkdir "$work/certs" /run/store
   openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=store -addext subjectAltName=IP:10.0.0.9 \
@@ -16,20 +16,20 @@ start_store() {
     -H 'x-amz-content-sha256: UNSIGNED-PAYLOAD' -X PUT $store/votes
 }
 
-# new_bucket_machine NAME NUMBER makes a machine that knows the store's certificate.
+# new_bucket_machine NAME NUMBER creates a machine that trusts the object store's certificate.
 new_bucket_machine() {
   new_machine "$1" "$2"
   on "$1" install -D -m 644 /dev/stdin /etc/ssl/certs/store.pem <"$work/certs/public.crt"
 }
 
-either_goes_on='the cluster tolerates the loss of either machine'
-# A monitor is ready once the bucket's object names it.
+fault_tolerant='the cluster tolerates the loss of either machine'
+# A monitor is ready once the witness object lists it.
 is_ready() { request "https://$1:8081/readyz" && request "https://$1:8080/readyz"; }
 await_pair() {
   local m
   for m in app1 app2; do
     await "$m is ready" is_ready "$(ip -n $m -4 -oneline address show eth0 | grep -o '10\.0\.0\.[0-9]\b' | head -1)"
-    await "$m is well" on $m understudy health
+    await "$m is healthy" on $m understudy health
   done
 }
 
@@ -38,12 +38,12 @@ set_up_pair() {
   new_bucket_machine app1 1
   new_bucket_machine app2 2
   on app1 "printf '%s\n' $key_id wrong >key"
-  says 'cannot use bucket' app1 "! $first"
+  expect 'cannot use bucket' app1 "! $first"
   succeeds app1 test ! -e /etc/understudy/secret
   on app1 "printf '%s\n' $key_id $key_secret >key"
-  says "contains the cluster secret and the bucket's access key" app1 "$first"
-  says "$either_goes_on" app2 understudy join <<<"$(tail -1 "$work/last")"
-  for m in app1 app2; do says '^understudy 600$' $m stat -c "'%U %a'" /etc/understudy/bucket-key; done
+  expect "contains the cluster secret and the bucket's access key" app1 "$first"
+  expect "$fault_tolerant" app2 understudy join <<<"$(tail -1 "$work/last")"
+  for m in app1 app2; do expect '^understudy 600$' $m stat -c "'%U %a'" /etc/understudy/bucket-key; done
 }
 
 other_than() { if [ "$1" = app1 ]; then echo app2; else echo app1; fi; }
@@ -58,7 +58,7 @@ make_primary() {
 cut_power() {
   power_off "$1"
   ip -n "$1" address delete 10.0.0.100/32 dev eth0 2>/dev/null || true
-  await "the other machine has the virtual address" has_virtual_address "$(other_than "$1")"
+  await "the other machine has the virtual IP" has_vip "$(other_than "$1")"
   power_on "$1"
   await_pair
 }
@@ -77,7 +77,7 @@ reboot_machine() {
 replace_machine() {
   power_off app1
   new_bucket_machine app1 4
-  token app2 | says "$either_goes_on" app1 understudy join --replace
+  token app2 | expect "$fault_tolerant" app1 understudy join --replace
   await_pair
 }
 
@@ -100,6 +100,6 @@ bucket_cluster() {
   await_pair
   step "a new machine, at a new address: join --replace"
   under_load at_10.0.0.2 replace_machine
-  step "a power cut of the machine that was left"
+  step "power loss on the remaining original machine"
   under_load at_10.0.0.4 cut_power app2
 }

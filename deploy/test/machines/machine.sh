@@ -1,18 +1,18 @@
-# Machines for ./run, which reads this file inside its namespaces. Each has a copy-on-write view of this
-# machine's root, its own processes, cgroups and network, and systemd.
+# Simulated machines. ./run sources this file inside its namespaces. Each machine has a copy-on-write overlay of the
+# host's root file system, its own PID, cgroup and network namespaces, and systemd.
 
-declare -A init # the process id of each machine's systemd
+declare -A init # PID of each machine's systemd
 
-# make_network connects this script, as 10.0.0.9, to a switch that leads nowhere else.
+# make_network connects this script, as 10.0.0.9, to an isolated bridge.
 make_network() {
-  mount -t tmpfs tmpfs /run # ip netns keeps its names there
+  mount -t tmpfs tmpfs /run # ip netns stores its names there
   ip link set lo up
   ip link add switch up type bridge
   ip address add 10.0.0.9/24 dev switch
 }
 
-# make_machine NAME makes a machine without an address, and with none of this machine's services. It takes the place
-# of an earlier one of that name, which must be off.
+# make_machine NAME creates a machine with no address and none of the host's services. It replaces any existing
+# machine of that name, which must be powered off.
 make_machine() {
   local disk=/run/machines/$1
   if [ -e "$disk" ]; then
@@ -25,7 +25,7 @@ make_machine() {
   mkdir -p "$disk"/{changes,work,root}
   mount -t overlay overlay -o "lowerdir=/,upperdir=$disk/changes,workdir=$disk/work" "$disk/root"
   chroot "$disk/root" bash -c 'rm -rf /{etc,lib}/systemd/{system/*.{wants,requires},system-generators} /{etc,var/lib}/understudy /etc/{machine-id,hostname}
-    rm -f /etc/dpkg/dpkg.cfg.d/* # they may answer questions of dpkg
+    rm -f /etc/dpkg/dpkg.cfg.d/* # they may preselect answers to dpkg prompts
     mkdir /etc/systemd/system/sysinit.target.wants
     ln -s /lib/systemd/system/systemd-journald.service /etc/systemd/system/sysinit.target.wants/'
   tr -d - </proc/sys/kernel/random/uuid >"$disk/root/etc/machine-id"
@@ -36,7 +36,7 @@ make_machine() {
   ip -n "$1" link set eth0 up
 }
 
-# become_init NAME runs as the first process of a machine. The kernel's settings are read-only there.
+# become_init NAME runs as a machine's init process. Kernel settings are mounted read-only.
 become_init() {
   cd "/run/machines/$1/root"
   mount -t proc proc proc
@@ -72,7 +72,7 @@ power_on() {
 
 booted() { init[$1]=$(pgrep --parent "$2" --exact systemd) && on "$1" systemctl is-active basic.target; }
 
-# power_off NAME cuts the cable first: other machines see no connection close.
+# power_off NAME takes the link down first, so that other machines do not see connections close.
 power_off() {
   ip link set "$1" down
   kill -KILL "${init[$1]}"
@@ -82,5 +82,5 @@ power_off() {
 
 power_off_all() { for m in "${!init[@]}"; do power_off "$m"; done; }
 
-# on NAME COMMAND runs a line of shell on a machine, as root, in the directory with the packages.
+# on NAME COMMAND runs a shell command on a machine as root, in the directory containing the packages.
 on() { nsenter --target "${init[$1]}" --all env -i PATH=/usr/sbin:/usr/bin:/sbin:/bin bash -ec "cd /srv; ${*:2}"; }

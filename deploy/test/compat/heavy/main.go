@@ -54,7 +54,7 @@ func main() {
 	compared, failed := 0, 0
 	for _, w := range workloads() {
 		if !etcd.serves(w) {
-			continue // An overloaded machine can cause this. It is no fault of Understudy.
+			continue // An overloaded machine can cause this, and Understudy is not at fault.
 		}
 		compared++
 		for _, s := range ours {
@@ -81,7 +81,7 @@ func readFile(name string) []byte {
 	return content
 }
 
-// enableAuth adds a user who may read and write all keys, and makes etcd require a login.
+// enableAuth adds a user with read and write access to all keys, and enables authentication in etcd.
 func enableAuth(etcd server) error {
 	ctx, cancel := context.WithTimeout(context.Background(), workloadTimeout)
 	defer cancel()
@@ -108,7 +108,7 @@ func enableAuth(etcd server) error {
 	return err
 }
 
-// connect returns a client that has logged in on a connection of its own. The client is closed when ctx is done.
+// connect returns an authenticated client with its own connection. The client is closed when ctx is done.
 func (s server) connect(ctx context.Context) (*clientv3.Client, error) {
 	c, err := clientv3.New(clientv3.Config{
 		Endpoints: []string{s.address}, TLS: s.tls, Username: user, Password: s.password, Context: ctx, Logger: zap.NewNop(),

@@ -10,8 +10,8 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
-// workload is the traffic of one application. run gets a client of s, and returns an error if any request fails or
-// returns wrong data.
+// workload is one application's traffic. run is given a client of s, and returns an error if any request fails or
+// returns incorrect data.
 type workload struct {
 	name string
 	run  func(ctx context.Context, s server, c *clientv3.Client) error
@@ -78,7 +78,7 @@ func writeAndRead(connections, goroutines, size int) runFunc {
 			}
 			clients = append(clients, c)
 		}
-		value := strings.Repeat(s.name[:1], size) // It differs from what the previous run wrote.
+		value := strings.Repeat(s.name[:1], size) // differs from the previous run's value
 		key := func(i int) string { return fmt.Sprintf("values/%d/%d/%d", goroutines, size, i%4) }
 		err := concurrently(goroutines, func(i int) error {
 			_, err := clients[i%connections].Put(ctx, key(i), value)
@@ -112,7 +112,7 @@ func list(prefix string, keys, size, goroutines int) runFunc {
 	}
 }
 
-// watch opens n watches of one key, writes the key, and expects the event on each.
+// watch opens n watches on one key, writes the key, and expects the event on each.
 func watch(n int) runFunc {
 	return func(ctx context.Context, _ server, c *clientv3.Client) error {
 		watches := make([]clientv3.WatchChan, n)

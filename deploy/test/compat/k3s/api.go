@@ -12,18 +12,17 @@ import (
 
 const configMaps = "https://127.0.0.1:6443/api/v1/namespaces/default/configmaps"
 
-// api is a client of the API server on this machine. Unlike that of Kubernetes it repeats nothing, so
-// it shows every failure.
+// api is a client for the local API server. Unlike the Kubernetes client it never retries, so it exposes every failure.
 type api struct {
 	http  *http.Client
 	token string
 }
 
-// object is an object of Kubernetes, or a list of them.
+// object is a Kubernetes object or list.
 type object struct {
 	Metadata struct{ Name, ResourceVersion string }
 	Items    []object
-	Message  string // of an error
+	Message  string // error message
 }
 
 func newAPI(token string) api {
@@ -31,7 +30,7 @@ func newAPI(token string) api {
 	return api{&http.Client{Transport: &http.Transport{TLSClientConfig: selfSigned}}, token}
 }
 
-// open returns the body of a successful answer.
+// open sends a request and returns the body of a successful response.
 func (a api) open(ctx context.Context, method, query, body string) (io.ReadCloser, error) {
 	request, err := http.NewRequestWithContext(ctx, method, configMaps+query, strings.NewReader(body))
 	if err != nil {
@@ -39,30 +38,30 @@ func (a api) open(ctx context.Context, method, query, body string) (io.ReadClose
 	}
 	request.Header.Set("Authorization", "Bearer "+a.token)
 	request.Header.Set("Content-Type", "application/json")
-	answer, err := a.http.Do(request)
+	response, err := a.http.Do(request)
 	if err != nil {
 		return nil, err
 	}
-	if answer.StatusCode >= 300 {
-		defer answer.Body.Close()
-		text, _ := io.ReadAll(answer.Body)
-		return nil, fmt.Errorf("%s: %s", answer.Status, text)
+	if response.StatusCode >= 300 {
+		defer response.Body.Close()
+		text, _ := io.ReadAll(response.Body)
+		return nil, fmt.Errorf("%s: %s", response.Status, text)
 	}
-	return answer.Body, nil
+	return response.Body, nil
 }
 
 func (a api) call(ctx context.Context, method, query, body string) (o object, err error) {
-	answer, err := a.open(ctx, method, query, body)
+	response, err := a.open(ctx, method, query, body)
 	if err != nil {
 		return o, err
 	}
-	defer answer.Close()
-	err = json.NewDecoder(answer).Decode(&o)
+	defer response.Close()
+	err = json.NewDecoder(response).Decode(&o)
 	return o, err
 }
 
-// watchedWriter returns a function that creates an object and waits for its event. All events come
-// from one watch, which ends with ctx. A missing or repeated event is an error.
+// watchedWriter returns a function that creates an object and waits for its event. All events come from one watch,
+// which lasts until ctx is done. A missing or duplicate event is an error.
 func (a api) watchedWriter(ctx context.Context, label string) (writer, error) {
 	query := "?labelSelector=load%3D" + label
 	list, err := a.call(ctx, "GET", query, "")
@@ -88,7 +87,7 @@ func (a api) watchedWriter(ctx context.Context, label string) (writer, error) {
 			return fmt.Errorf("watch: %w", err)
 		}
 		if event.Type != "ADDED" || event.Object.Metadata.Name != name {
-			return fmt.Errorf("the watch has another event: %+v", event)
+			return fmt.Errorf("unexpected watch event: %+v", event)
 		}
 		return nil
 	}, nil

@@ -12,7 +12,7 @@ import (
 	"time"
 )
 
-// writer writes a key or an object of this name.
+// writer writes a key or an object with the given name.
 type writer func(ctx context.Context, name string) error
 
 // load writes keys and objects until SIGTERM. No request may fail.
@@ -28,27 +28,27 @@ func (s server) load(ctx context.Context, name string) error {
 	}
 	running, stop := signal.NotifyContext(ctx, syscall.SIGTERM)
 	defer stop()
-	ended := make(chan error)
-	go func() { ended <- repeat(running, name+"-key", s.writeKey, acked) }()
-	go func() { ended <- repeat(running, name+"-object", writeObject, acked) }()
-	first := <-ended
+	done := make(chan error)
+	go func() { done <- repeat(running, name+"-key", s.writeKey, acked) }()
+	go func() { done <- repeat(running, name+"-object", writeObject, acked) }()
+	first := <-done
 	stop()
-	return errors.Join(first, <-ended)
+	return errors.Join(first, <-done)
 }
 
-// repeat writes while running lasts, and prints the longest wait. It completes the last write.
+// repeat writes until running is done, completes the in-flight write, and prints the longest wait.
 func repeat(running context.Context, prefix string, write writer, acked io.Writer) error {
 	var longest time.Duration
 	n := 0
 	for ; running.Err() == nil; n++ {
-		name, began := fmt.Sprintf("%s-%d", prefix, n), time.Now()
+		name, start := fmt.Sprintf("%s-%d", prefix, n), time.Now()
 		ctx, cancel := context.WithTimeout(context.Background(), timeout)
 		err := write(ctx, name)
 		cancel()
 		if err != nil {
 			return fmt.Errorf("write %s: %w", name, err)
 		}
-		longest = max(longest, time.Since(began))
+		longest = max(longest, time.Since(start))
 		if _, err := fmt.Fprintln(acked, name); err != nil {
 			return err
 		}
@@ -58,11 +58,11 @@ func repeat(running context.Context, prefix string, write writer, acked io.Write
 	return nil
 }
 
-// verify checks that this server has all that any server has acknowledged.
+// verify checks that this server sees every write acknowledged by any server.
 func (s server) verify(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, 3*timeout)
 	defer cancel()
-	acked, err := os.ReadFile(s.acked) // before the lists: writers may go on
+	acked, err := os.ReadFile(s.acked) // read before listing, because writers may still be running
 	if err != nil {
 		return err
 	}
@@ -83,7 +83,7 @@ func (s server) verify(ctx context.Context) error {
 	}
 	for name := range strings.FieldsSeq(string(acked)) {
 		if !has[name] {
-			return fmt.Errorf("%s was acknowledged, and is missing", name)
+			return fmt.Errorf("%s was acknowledged but is missing", name)
 		}
 	}
 	return nil

@@ -1,5 +1,5 @@
-// Command k3s stands in for a k3s server towards its datastore, and is a client of the API server on
-// the same machine. The script run starts it on each machine.
+// Command k3s emulates a k3s server's use of its datastore, and acts as a client of the local API server. The run
+// script starts it on each machine.
 package main
 
 import (
@@ -14,14 +14,14 @@ import (
 	"github.com/k3s-io/kine/pkg/endpoint"
 )
 
-// timeout is the time that k3s gives its datastore for a request.
+// timeout is k3s's datastore request timeout.
 const timeout = 10 * time.Second
 
 // server is one of the two machines.
 type server struct {
 	store client.Client
 	api   api
-	acked string // file with a line for each acknowledged write of any server
+	acked string // file listing the writes acknowledged by any server, one per line
 }
 
 func main() {
@@ -43,12 +43,12 @@ func run() error {
 
 	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Minute)
 	defer cancel()
-	etcd, err := endpoint.Listen(ctx, config) // kine decides here what kind of datastore this is
+	etcd, err := endpoint.Listen(ctx, config) // kine detects the datastore type here
 	if err != nil {
 		return err
 	}
 	if !etcd.LeaderElect {
-		return errors.New("kine takes the datastore for that of a single server")
+		return errors.New("kine treats the datastore as single-server")
 	}
 	store, err := client.New(etcd)
 	if err != nil {

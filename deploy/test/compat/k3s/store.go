@@ -11,9 +11,9 @@ import (
 	"github.com/k3s-io/kine/pkg/client"
 )
 
-// bootstrap sends the requests of a k3s server that starts. The first server creates an empty key as a
-// lock, and fills it with the cluster's keys. All others wait for those. It prints "locked" if this
-// server was the first, and the hash of the data.
+// bootstrap sends the requests of a starting k3s server. The first server creates an empty key as a lock and then
+// stores the cluster's keys in it, while the others wait. bootstrap prints "locked" if this server was first, followed
+// by the hash of the data.
 func (s server) bootstrap(ctx context.Context) error {
 	const key = "/bootstrap/0123456789ab"
 	ctx, cancel := context.WithTimeout(ctx, 3*timeout)
@@ -40,13 +40,13 @@ func (s server) bootstrap(ctx context.Context) error {
 	}
 }
 
-// exists returns true if Create found the key. Kine has only a text for that.
+// exists reports whether Create failed because the key exists. Kine exposes this only as error text.
 func exists(err error) bool { return err != nil && err.Error() == "key exists" }
 
 const keyPrefix = "/compat/"
 
-// writeKey leaves a key whose value is its name. On the way it takes a lock, breaks it and takes it
-// again. Each write has a condition, so it fails if it is applied twice.
+// writeKey creates a key whose value is its name. Along the way it acquires a lock, breaks it and reacquires it. Every
+// write is conditional, so it fails if applied twice.
 func (s server) writeKey(ctx context.Context, name string) error {
 	key := keyPrefix + name
 	broken, err := s.lock(ctx, key)
@@ -69,7 +69,7 @@ func (s server) writeKey(ctx context.Context, name string) error {
 	return s.store.Update(ctx, key, held.Modified, []byte(name))
 }
 
-// lock creates an empty key, and checks that this works only once.
+// lock creates an empty key and checks that a second create fails.
 func (s server) lock(ctx context.Context, key string) (client.Value, error) {
 	if err := s.store.Create(ctx, key, nil); err != nil {
 		return client.Value{}, fmt.Errorf("create: %w", err)

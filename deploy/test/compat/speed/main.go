@@ -1,5 +1,4 @@
-// Command speed measures servers of the etcd v3 API with etcd's own client, one after the other in
-// each round:
+// Command speed benchmarks etcd v3 API servers with etcd's client, alternating between them in each round:
 //
 //	speed NAME=ENDPOINT,… NAME=ENDPOINT,…
 package main
@@ -26,25 +25,25 @@ const (
 	keys     = 10_000
 	leases   = 10_000
 	watchers = 1_000
-	perConn  = 100 // watchers of a connection
+	perConn  = 100 // watchers per connection
 	leaseTTL = 600 // seconds
 )
 
-// subject is a server that is measured.
+// subject is a server under test.
 type subject struct {
 	name      string
 	endpoints []string
 	leases    []clientv3.LeaseID
 }
 
-// result is what one measurement of a subject has shown.
+// result is the outcome of one measurement.
 type result struct {
 	rate     float64 // per second
 	p50, p99 time.Duration
 }
 
-// measure is a measurement. It calls start when all is ready, which returns a context for the time to
-// measure, and returns how long each operation took.
+// measure is a benchmark. run calls start after its setup, runs until the returned context is done, and returns each
+// operation's latency.
 type measure struct {
 	name string
 	run  func(s *subject, start func() context.Context) []time.Duration
@@ -52,20 +51,20 @@ type measure struct {
 
 func main() {
 	log.SetFlags(0)
-	rounds := flag.Int("rounds", 3, "`number` of times that everything is measured")
+	rounds := flag.Int("rounds", 3, "`number` of rounds")
 	length := flag.Duration("for", 3*time.Second, "`time` of each measurement")
-	only := flag.String("only", "", "measure only those whose name contains `text`")
+	only := flag.String("only", "", "run only benchmarks whose name contains `text`")
 	flag.Parse()
 	var subjects []*subject
 	for _, arg := range flag.Args() {
 		name, endpoints, ok := strings.Cut(arg, "=")
 		if !ok {
-			log.Fatalf("%q is no NAME=ENDPOINT,…", arg)
+			log.Fatalf("%q is not of the form NAME=ENDPOINT,…", arg)
 		}
 		subjects = append(subjects, &subject{name: name, endpoints: strings.Split(endpoints, ",")})
 	}
 	if len(subjects) == 0 {
-		log.Fatal("name at least one server: NAME=ENDPOINT,…")
+		log.Fatal("specify at least one server: NAME=ENDPOINT,…")
 	}
 	var measures []measure
 	for _, clients := range []int{1, 16, 64, 256} {
@@ -137,7 +136,7 @@ func (s *subject) connect() *clientv3.Client {
 
 type operation func(context.Context, *clientv3.Client) error
 
-// many has clients with a connection each do one operation after the other.
+// many returns a benchmark in which each client performs operations sequentially on its own connection.
 func many(clients int, do operation) func(*subject, func() context.Context) []time.Duration {
 	return func(s *subject, start func() context.Context) []time.Duration {
 		conns := make([]*clientv3.Client, clients)
@@ -176,7 +175,7 @@ func read(ctx context.Context, c *clientv3.Client) error {
 	return err
 }
 
-// renewals renews leases in turn, as their holders do.
+// renewals renews leases round-robin.
 func renewals(s *subject, start func() context.Context) []time.Duration {
 	if s.leases == nil {
 		s.grant()
@@ -206,8 +205,8 @@ func (s *subject) grant() {
 	group.Wait()
 }
 
-// watches writes a key as soon as all watchers of its prefix have the write before. It returns how
-// long each watcher waited for each write.
+// watches writes a key as soon as all watchers have received the previous write. It returns the delivery latency for
+// each watcher and write.
 func watches(s *subject, start func() context.Context) []time.Duration {
 	watching, cancel := context.WithCancel(context.Background())
 	defer cancel()

@@ -1,2 +1,2 @@
-// Package store has only the requirements of the tests that its script runs.
+// Package store only pins the dependencies of the tests that the run script executes.
 package store

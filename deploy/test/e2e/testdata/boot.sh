@@ -1,6 +1,6 @@
-# Makes the shell that reads it a machine of TestGuides_CommandsSucceed, with the package installed. The shell is the first process
-# of its namespaces. $shared is a directory of all machines, and has the programs.
-set -e # After a failed mount, no step may change the real /etc.
+# Turns the sourcing shell into a machine for TestGuides_CommandsSucceed, with the package installed. The shell is the
+# init process of its namespaces. $shared is a directory common to all machines that contains the binaries.
+set -e # If a mount fails, later steps must not modify the real /etc.
 hostname "$machine"
 mount -t proc proc /proc
 mount -t tmpfs tmpfs /run
@@ -24,12 +24,12 @@ unit understudy-node notify node "'$node' -data /var/lib/understudy/node"
 unit understudy-backup oneshot monitor "mkdir -p $backups; sh '$repository/deploy/package/backup.sh' $backups"
 touch /etc/systemd/system/understudy-backup.timer
 
-# program NAME COMMAND writes one of the reader's own programs.
+# program NAME COMMAND installs a stub for one of the reader's own programs.
 program() { printf '#!/bin/sh\n%s\n' "$2" >"/usr/local/bin/$1" && chmod +x "/usr/local/bin/$1"; }
 
-program journalctl 'cat /run/*.log' # The stand-in for systemctl writes the logs of all units there.
+program journalctl 'cat /run/*.log' # The fake systemctl writes all units' logs there.
 
-# wipe makes this a new machine.
+# wipe resets the machine to its initial state.
 wipe() { systemctl stop understudy-monitor understudy-node && rm -rf /etc/understudy/* /var/lib/understudy /etc/systemd/system/*.d; }
 
 primary() { understudy map list | awk '$1 == "default" { print $2 }'; }

@@ -34,59 +34,59 @@ type recorder struct {
 
 func newRecorder(o Options) *recorder { return &recorder{o: o, start: time.Now()} }
 
-func (g *recorder) enter(p Phase) {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	g.phase = p
+func (r *recorder) enter(p Phase) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.phase = p
 }
 
 // responded records the response to a request sent at start.
-func (g *recorder) responded(isWrite bool, start time.Time, a call.Response) {
+func (r *recorder) responded(isWrite bool, start time.Time, a call.Response) {
 	now := time.Now()
 	took := now.Sub(start)
-	g.mu.Lock()
-	defer g.mu.Unlock()
+	r.mu.Lock()
+	defer r.mu.Unlock()
 	if !a.Success() {
-		g.failed++
-		if g.failure == "" {
-			g.failure = a.Code + ": " + a.Detail
+		r.failed++
+		if r.failure == "" {
+			r.failure = a.Code + ": " + a.Detail
 		}
 		return
 	}
 	if !isWrite {
-		g.reads[g.phase].Record(took)
+		r.reads[r.phase].Record(took)
 		return
 	}
-	g.writes[g.phase].Record(took)
-	g.second.Writes++
-	g.second.Longest = max(g.second.Longest, took)
-	if !g.last.IsZero() {
-		pause := now.Sub(g.last)
-		g.pause[g.phase] = max(g.pause[g.phase], pause)
-		g.second.Pause = max(g.second.Pause, pause)
+	r.writes[r.phase].Record(took)
+	r.second.Writes++
+	r.second.Longest = max(r.second.Longest, took)
+	if !r.last.IsZero() {
+		pause := now.Sub(r.last)
+		r.pause[r.phase] = max(r.pause[r.phase], pause)
+		r.second.Pause = max(r.second.Pause, pause)
 	}
-	g.last = now
+	r.last = now
 }
 
 // write runs one writer. It updates its own share of the keys in random order, incrementing the version each time.
-func (g *recorder) write(ctx context.Context, id int) {
-	k := g.o.Keys
-	own := (k.Len() - id + g.o.Writers - 1) / g.o.Writers
+func (r *recorder) write(ctx context.Context, id int) {
+	k := r.o.Keys
+	own := (k.Len() - id + r.o.Writers - 1) / r.o.Writers
 	if own <= 0 {
 		return
 	}
-	c := g.o.Open()
+	c := r.o.Open()
 	defer c.Close()
 	random := rand.New(rand.NewPCG(uint64(id), 1))
 	buf := make([]byte, len(k.value))
 	for ctx.Err() == nil {
-		i := id + random.IntN(own)*g.o.Writers
+		i := id + random.IntN(own)*r.o.Writers
 		k.tried[i]++
 		k.put(buf, i, k.tried[i])
 		start := time.Now()
 		// Let in-flight writes finish, so that they do not appear lost.
 		a := c.Call(context.WithoutCancel(ctx), call.Request{Method: http.MethodPut, Key: name(i), Body: buf})
-		g.responded(true, start, a)
+		r.responded(true, start, a)
 		if a.Success() {
 			k.version[i] = k.tried[i]
 		} else {
@@ -96,14 +96,14 @@ func (g *recorder) write(ctx context.Context, id int) {
 }
 
 // read runs one reader.
-func (g *recorder) read(ctx context.Context, id int) {
-	c := g.o.Open()
+func (r *recorder) read(ctx context.Context, id int) {
+	c := r.o.Open()
 	defer c.Close()
 	random := rand.New(rand.NewPCG(uint64(id), 2))
 	for ctx.Err() == nil {
 		start := time.Now()
-		a := c.Call(context.WithoutCancel(ctx), call.Request{Method: http.MethodGet, Key: name(random.IntN(g.o.Keys.Len()))})
-		g.responded(false, start, a)
+		a := c.Call(context.WithoutCancel(ctx), call.Request{Method: http.MethodGet, Key: name(random.IntN(r.o.Keys.Len()))})
+		r.responded(false, start, a)
 		if !a.Success() {
 			_ = wait(ctx, errorBackoff) // the loop checks ctx
 		}
@@ -111,21 +111,21 @@ func (g *recorder) read(ctx context.Context, id int) {
 }
 
 // sample records memory and disk usage every second and reports each second's results.
-func (g *recorder) sample(ctx context.Context) {
+func (r *recorder) sample(ctx context.Context) {
 	for wait(ctx, sampleInterval) == nil {
 		var memory, disk []int64
-		for _, p := range g.o.Cluster.Processes() {
+		for _, p := range r.o.Cluster.Processes() {
 			memory = append(memory, p.Memory())
 			disk = append(disk, p.Disk())
 		}
-		g.mu.Lock()
-		s := g.second
-		s.Phase, s.Memory = g.phase, memory
-		g.second = Second{}
-		g.memory[g.phase] = highest(g.memory[g.phase], memory)
-		g.disk[g.phase] = highest(g.disk[g.phase], disk)
-		g.mu.Unlock()
-		g.o.Second(s)
+		r.mu.Lock()
+		s := r.second
+		s.Phase, s.Memory = r.phase, memory
+		r.second = Second{}
+		r.memory[r.phase] = highest(r.memory[r.phase], memory)
+		r.disk[r.phase] = highest(r.disk[r.phase], disk)
+		r.mu.Unlock()
+		r.o.Second(s)
 	}
 }
 

@@ -39,24 +39,24 @@ type Figures struct {
 	Max    float64 `json:"max_ms"`
 }
 
-func (g *recorder) report(took [phases]time.Duration) *Report {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	r := &Report{InSync: took[During].Seconds(), Failed: g.failed, Failure: g.failure, Wrong: []string{}}
+func (r *recorder) report(took [phases]time.Duration) *Report {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	rep := &Report{InSync: took[During].Seconds(), Failed: r.failed, Failure: r.failure, Wrong: []string{}}
 	for p := range phases {
-		r.Phases = append(r.Phases, Row{
-			Phase: p.String(), Seconds: took[p].Seconds(), Pause: millis(g.pause[p]),
-			Writes: figures(&g.writes[p], took[p]), Reads: figures(&g.reads[p], took[p]),
-			Memory: g.memory[p], Disk: g.disk[p],
+		rep.Phases = append(rep.Phases, Row{
+			Phase: p.String(), Seconds: took[p].Seconds(), Pause: millis(r.pause[p]),
+			Writes: figures(&r.writes[p], took[p]), Reads: figures(&r.reads[p], took[p]),
+			Memory: r.memory[p], Disk: r.disk[p],
 		})
 		if p == Before {
 			continue
 		}
-		r.Pause = max(r.Pause, millis(g.pause[p]))
-		r.Longest = max(r.Longest, millis(g.writes[p].Max()))
-		r.Worst = max(r.Worst, g.pause[p], g.writes[p].Max())
+		rep.Pause = max(rep.Pause, millis(r.pause[p]))
+		rep.Longest = max(rep.Longest, millis(r.writes[p].Max()))
+		rep.Worst = max(rep.Worst, r.pause[p], r.writes[p].Max())
 	}
-	return r
+	return rep
 }
 
 func figures(h *histogram.Histogram, over time.Duration) Figures {

@@ -1,4 +1,4 @@
-module understudy.example/deploy/test/compat/answers
+module understudy.example/deploy/test/compat/differential
 
 go 1.26.0
 

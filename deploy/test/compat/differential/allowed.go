@@ -17,70 +17,70 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 )
 
-// allowance is a difference that docs/from-etcd.md has.
+// allowance is a documented difference from etcd.
 type allowance struct {
-	sentence string // of that page
-	// applies returns true if the answers may differ. It may also remove a part in which they may.
-	applies func(v *verifier, r proto.Message, ours, etcds *answer) bool
+	sentence string // quoted from the documentation
+	// applies reports whether the responses may differ. It may also strip the fields that are allowed to differ.
+	applies func(v *verifier, r proto.Message, ours, theirs *response) bool
 }
 
 var allowed = []allowance{
 	{"Serializable reads are answered by the node that you ask, from its own copy", asOf},
-	{"The shortest lease is one second", func(_ *verifier, r proto.Message, ours, etcds *answer) bool {
+	{"The shortest lease is one second", func(_ *verifier, r proto.Message, ours, theirs *response) bool {
 		a, ok := ours.message.(*pb.LeaseGrantResponse)
-		b, _ := etcds.message.(*pb.LeaseGrantResponse)
+		b, _ := theirs.message.(*pb.LeaseGrantResponse)
 		return ok && b != nil && a.TTL == 1 && b.TTL == 2 && proto.Equal(a.Header, b.Header) && r.(*pb.LeaseGrantRequest).TTL < 2
 	}},
-	{"Reads without values include the leases of keys", func(_ *verifier, r proto.Message, ours, etcds *answer) bool {
+	{"Reads without values include the leases of keys", func(_ *verifier, r proto.Message, ours, theirs *response) bool {
 		if keysOnly(r) {
-			ours.forgetLeases()
-			etcds.forgetLeases()
+			ours.clearLeases()
+			theirs.clearLeases()
 		}
 		return false
 	}},
-	{"Some errors have another text", func(_ *verifier, _ proto.Message, ours, etcds *answer) bool {
-		return ours.err != nil && etcds.err != nil && status.Code(ours.err) == status.Code(etcds.err) && !ofEtcd(ours.err)
+	{"Some errors have another text", func(_ *verifier, _ proto.Message, ours, theirs *response) bool {
+		return ours.err != nil && theirs.err != nil && status.Code(ours.err) == status.Code(theirs.err) && !isEtcdError(ours.err)
 	}},
 }
 
-// checkAllowed returns an error if a page lacks a difference that is allowed here.
+// checkAllowed returns an error if page does not document every difference allowed here.
 func checkAllowed(page string) error {
 	text, err := os.ReadFile(page)
 	if err != nil {
 		return err
 	}
-	sentences := []string{stillHas}
+	sentences := []string{retainsPrevious}
 	for _, a := range allowed {
 		sentences = append(sentences, a.sentence)
 	}
-	for _, r := range refusals {
+	for _, r := range rejections {
 		sentences = append(sentences, r.sentence)
 	}
 	for _, s := range sentences {
 		if !bytes.Contains(text, []byte(s)) {
-			return fmt.Errorf("%s does not say %q", page, s)
+			return fmt.Errorf("%s does not contain %q", page, s)
 		}
 	}
 	return nil
 }
 
-// stillHas is why an event has a previous value that etcd has forgotten.
-const stillHas = "After a compaction at revision 9, a watch from 9 still has the previous value"
+// retainsPrevious documents why an event may carry a previous value that etcd has compacted.
+const retainsPrevious = "After a compaction at revision 9, a watch from 9 still has the previous value"
 
-// lacksPrevious returns true if two events differ only by that.
-func (v *verifier) lacksPrevious(ours, etcds *mvccpb.Event) bool {
-	if ours.Kv.ModRevision > v.compacted || etcds.PrevKv != nil {
+// lacksPrevious reports whether two events differ only in such a previous value.
+func (v *verifier) lacksPrevious(ours, theirs *mvccpb.Event) bool {
+	if ours.Kv.ModRevision > v.compacted || theirs.PrevKv != nil {
 		return false
 	}
 	c := proto.Clone(ours).(*mvccpb.Event)
 	c.PrevKv = nil
-	return proto.Equal(c, etcds)
+	return proto.Equal(c, theirs)
 }
 
-// asOf has etcd answer a serializable read as of the revision that the node has.
-func asOf(v *verifier, r proto.Message, ours, etcds *answer) bool {
+// asOf repeats a serializable read on etcd at the revision that the node served.
+func asOf(v *verifier, r proto.Message, ours, theirs *response) bool {
 	q, ok := r.(*pb.RangeRequest)
-	if !ok || !q.Serializable || etcds.err != nil {
+	if !ok || !q.Serializable || theirs.err != nil {
 		return false
 	}
 	if ours.err != nil {
@@ -90,15 +90,15 @@ func asOf(v *verifier, r proto.Message, ours, etcds *answer) bool {
 	if q.Revision <= 0 && at < v.now {
 		q = proto.Clone(q).(*pb.RangeRequest)
 		q.Revision = at
-		*etcds = plain(v.etcd.ask(0, q, false))
+		*theirs = normalize(v.etcd.do(0, q, false))
 	}
-	if etcds.err == nil && at <= v.now {
-		etcds.message.(*pb.RangeResponse).Header.Revision = at
+	if theirs.err == nil && at <= v.now {
+		theirs.message.(*pb.RangeResponse).Header.Revision = at
 	}
-	return errors.Is(etcds.err, rpctypes.ErrGRPCCompacted)
+	return errors.Is(theirs.err, rpctypes.ErrGRPCCompacted)
 }
 
-// keysOnly returns true if a request has a read without values.
+// keysOnly reports whether r contains a keys-only read.
 func keysOnly(r proto.Message) (found bool) {
 	eachMessage(r.ProtoReflect(), func(m protoreflect.Message) {
 		q, ok := m.Interface().(*pb.RangeRequest)
@@ -107,8 +107,8 @@ func keysOnly(r proto.Message) (found bool) {
 	return found
 }
 
-// forgetLeases removes the leases of keys without a value.
-func (a *answer) forgetLeases() {
+// clearLeases clears the lease of every key without a value.
+func (a *response) clearLeases() {
 	if a.err != nil {
 		return
 	}
@@ -119,14 +119,14 @@ func (a *answer) forgetLeases() {
 	})
 }
 
-// ofEtcd returns true if an error has a text of etcd, which clients may compare.
-func ofEtcd(err error) bool {
+// isEtcdError reports whether err has one of etcd's error messages, which clients may match on.
+func isEtcdError(err error) bool {
 	text := status.Convert(err).Message()
 	return strings.HasPrefix(text, "etcdserver: ") || strings.HasPrefix(text, "mvcc: ")
 }
 
-// refusals are requests that etcd would accept, and that only the cluster gets.
-var refusals = []refusal{
+// rejections lists requests that etcd accepts but the cluster rejects. They are sent only to the cluster.
+var rejections = []rejection{
 	{"Keys have up to 1,024 bytes", tooLong},
 	{"The ids of leases are positive", func(r proto.Message) (found bool) {
 		eachMessage(r.ProtoReflect(), func(m protoreflect.Message) {
@@ -138,26 +138,26 @@ var refusals = []refusal{
 	}},
 }
 
-type refusal struct {
-	sentence string // of docs/from-etcd.md
+type rejection struct {
+	sentence string // quoted from the documentation
 	of       func(proto.Message) bool
 }
 
-// longestKey is the most bytes of a key.
-const longestKey = 1024
+// maxKeyBytes is the maximum key size in bytes.
+const maxKeyBytes = 1024
 
-// tooLong returns true if a request names a key that cannot be.
+// tooLong reports whether r refers to a key that exceeds the size limit.
 func tooLong(r proto.Message) (long bool) {
 	eachMessage(r.ProtoReflect(), func(m protoreflect.Message) {
 		key, ok := m.Interface().(interface{ GetKey() []byte })
 		to, isRange := m.Interface().(interface{ GetRangeEnd() []byte })
-		long = long || (ok && len(key.GetKey()) > longestKey && !(isRange && len(to.GetRangeEnd()) > 0))
+		long = long || (ok && len(key.GetKey()) > maxKeyBytes && !(isRange && len(to.GetRangeEnd()) > 0))
 	})
 	return long
 }
 
-// plain removes from an answer what etcd does not define.
-func plain(a answer) answer {
+// normalize normalizes the parts of a response that etcd leaves unspecified.
+func normalize(a response) response {
 	if a.err != nil {
 		return a
 	}
@@ -169,12 +169,12 @@ func plain(a answer) answer {
 	})
 	switch m := m.(type) {
 	case *pb.LeaseTimeToLiveResponse:
-		if m.TTL > 0 && m.GrantedTTL-m.TTL < longestRound {
+		if m.TTL > 0 && m.GrantedTTL-m.TTL < maxRoundSeconds {
 			m.TTL = m.GrantedTTL
 		}
 		slices.SortFunc(m.Keys, bytes.Compare)
 	case *pb.LeaseLeasesResponse:
 		slices.SortFunc(m.Leases, func(a, b *pb.LeaseStatus) int { return cmp.Compare(a.ID, b.ID) })
 	}
-	return answer{message: m}
+	return response{message: m}
 }

@@ -15,28 +15,28 @@ import (
 	"time"
 )
 
-// cluster kills the primary, and starts it again.
+// cluster kills and restarts the primary.
 type cluster struct {
-	monitor string       // its address
-	dir     string       // has the processes' ids
-	dead    atomic.Int32 // the place that cannot be asked; 0: none
+	monitor string       // address
+	dir     string       // contains the PID files
+	dead    atomic.Int32 // index of the killed process in processNames; 0 if none
 }
 
-// place returns the process to ask instead of one that is dead: a monitor stays.
-func (c *cluster) place(i int) int {
+// liveProcess returns i, or the monitor's index if process i has been killed.
+func (c *cluster) liveProcess(i int) int {
 	if int(c.dead.Load()) == i {
 		return 0
 	}
 	return i
 }
 
-// primary returns the place of the primary, once another node could take over.
+// primary waits until failover is possible and returns the primary's index.
 func (c *cluster) primary() (int, error) {
 	var m struct {
 		Primary string
 		InSync  []string `json:"in_sync"`
 	}
-	for late := time.Now().Add(patience); time.Now().Before(late); time.Sleep(20 * time.Millisecond) {
+	for deadline := time.Now().Add(timeout); time.Now().Before(deadline); time.Sleep(20 * time.Millisecond) {
 		r, err := http.Get("http://" + c.monitor + "/v1/maps/default")
 		if err != nil {
 			return 0, err
@@ -50,10 +50,10 @@ func (c *cluster) primary() (int, error) {
 			return strconv.Atoi(strings.TrimPrefix(m.Primary, "app"))
 		}
 	}
-	return 0, fmt.Errorf("after %s, only %s are in sync", patience, m.InSync)
+	return 0, fmt.Errorf("after %s, only %s are in sync", timeout, m.InSync)
 }
 
-// kill kills the primary while the next requests are on their way.
+// kill is a step that kills the primary while subsequent requests are in flight.
 type kill struct{ after time.Duration }
 
 func (k kill) String() string { return fmt.Sprint("the primary is killed ", k.after, " later") }
@@ -70,8 +70,8 @@ func (k kill) run(v *verifier) error {
 	c.dead.Store(int32(i))
 	go func() {
 		time.Sleep(k.after)
-		if err := c.restart(places[i]); err != nil {
-			fmt.Fprintln(os.Stderr, "restart", places[i], err)
+		if err := c.restart(processNames[i]); err != nil {
+			fmt.Fprintln(os.Stderr, "restart", processNames[i], err)
 			return
 		}
 		if _, err = c.primary(); err == nil {
@@ -98,7 +98,7 @@ func (c *cluster) restart(name string) error {
 	if err := syscall.Kill(pid, syscall.SIGKILL); err != nil {
 		return err
 	}
-	time.Sleep(500 * time.Millisecond) // the other one takes over
+	time.Sleep(500 * time.Millisecond) // let the standby take over
 	args := strings.Split(string(bytes.TrimRight(line, "\x00")), "\x00")
 	cmd := exec.Command(args[0], args[1:]...)
 	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}

@@ -12,31 +12,31 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// streams is how many streams of watches there are.
+// streams is the number of watch streams per server.
 const streams = 3
 
-// watchStream is a stream of watches at one server.
+// watchStream is a watch stream to one server.
 type watchStream struct {
 	grpc.BidiStreamingClient[pb.WatchRequest, pb.WatchResponse]
-	cancel   context.CancelFunc
-	base     int64
-	patience time.Duration
-	sending  sync.Mutex // one message at a time
+	cancel  context.CancelFunc
+	base    int64
+	timeout time.Duration
+	sending sync.Mutex // serializes Send
 
 	mu       sync.Mutex // guards the fields below
 	changed  chan struct{}
 	created  []*pb.WatchResponse
-	seen     map[int64]*seen // by the id of the watch
-	progress int64           // the highest revision of a progress message for all watches
+	seen     map[int64]*seen // by watch ID
+	progress int64           // highest revision of a stream-wide progress notification
 	fault    error
 }
 
-// seen is what a watch has sent.
+// seen records what a watch has delivered.
 type seen struct {
 	events  []*mvccpb.Event
 	ended   string
-	newest  int64 // revision of the newest event
-	passed  int64 // highest revision of a progress message: no event up to it may follow
+	latest  int64 // revision of the latest event
+	passed  int64 // highest progress revision; later events must exceed it
 	partial bool  // more fragments follow
 }
 
@@ -48,7 +48,7 @@ func (s *server) open(process int) (*watchStream, error) {
 		return nil, err
 	}
 	w := &watchStream{
-		BidiStreamingClient: c, cancel: cancel, base: s.base, patience: s.patience,
+		BidiStreamingClient: c, cancel: cancel, base: s.base, timeout: s.timeout,
 		changed: make(chan struct{}), seen: map[int64]*seen{},
 	}
 	go func() {
@@ -58,7 +58,7 @@ func (s *server) open(process int) (*watchStream, error) {
 			if err == nil {
 				r = shifted(r, -w.base).(*pb.WatchResponse)
 			}
-			w.take(r, err)
+			w.handle(r, err)
 		}
 	}()
 	return w, nil
@@ -76,7 +76,7 @@ func (w *watchStream) sendEnd(id int64) error {
 	})
 }
 
-func (w *watchStream) take(r *pb.WatchResponse, err error) {
+func (w *watchStream) handle(r *pb.WatchResponse, err error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	defer func() { close(w.changed); w.changed = make(chan struct{}) }()
@@ -107,7 +107,7 @@ func (w *watchStream) take(r *pb.WatchResponse, err error) {
 	case r.Canceled:
 		if s.ended == "" {
 			s.ended = fmt.Sprintf("ended, compacted: %d, reason: %q", r.CompactRevision, r.CancelReason)
-			if r.CompactRevision > 0 { // until the client ends it, too, etcd does not tell the progress of others
+			if r.CompactRevision > 0 { // etcd withholds progress for other watches until the client also cancels
 				_ = w.sendEnd(r.WatchId)
 			}
 		}
@@ -116,20 +116,20 @@ func (w *watchStream) take(r *pb.WatchResponse, err error) {
 	}
 	for _, e := range r.Events {
 		at := e.Kv.ModRevision
-		if at <= s.passed || at < s.newest || at > r.Header.Revision ||
-			(at == s.newest && !s.partial && e == r.Events[0]) {
-			w.fault = fmt.Errorf("after progress %d and an event at %d comes one at %d, in a message at %d",
-				s.passed, s.newest, at, r.Header.Revision)
+		if at <= s.passed || at < s.latest || at > r.Header.Revision ||
+			(at == s.latest && !s.partial && e == r.Events[0]) {
+			w.fault = fmt.Errorf("out-of-order event: progress %d, previous event %d, event %d, header revision %d",
+				s.passed, s.latest, at, r.Header.Revision)
 		}
-		s.newest = at
+		s.latest = at
 		s.events = append(s.events, e)
 	}
 	s.partial = r.Fragment
 }
 
-// wait waits until ready returns true, which is called with the mutex held.
+// wait blocks until ready returns true. ready is called with w.mu held.
 func (w *watchStream) wait(what string, ready func() bool) error {
-	for late := time.After(w.patience); ; {
+	for deadline := time.After(w.timeout); ; {
 		w.mu.Lock()
 		done, changed, fault := ready(), w.changed, w.fault
 		w.mu.Unlock()
@@ -141,30 +141,30 @@ func (w *watchStream) wait(what string, ready func() bool) error {
 		}
 		select {
 		case <-changed:
-		case <-late:
-			return fmt.Errorf("after %s there is no %s", w.patience, what)
+		case <-deadline:
+			return fmt.Errorf("timed out after %s waiting for %s", w.timeout, what)
 		}
 	}
 }
 
-// create begins a watch, and returns the answer.
-func (w *watchStream) create(r *pb.WatchCreateRequest) answer {
+// create creates a watch and returns the response.
+func (w *watchStream) create(r *pb.WatchCreateRequest) response {
 	w.mu.Lock()
 	n := len(w.created)
 	w.mu.Unlock()
 	r = shifted(r, w.base).(*pb.WatchCreateRequest)
 	if err := w.send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: r}}); err != nil {
-		return answer{err: err}
+		return response{err: err}
 	}
-	if err := w.wait("answer to the creation of a watch", func() bool { return len(w.created) > n }); err != nil {
-		return answer{err: err}
+	if err := w.wait("watch create response", func() bool { return len(w.created) > n }); err != nil {
+		return response{err: err}
 	}
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	return answer{message: proto.Clone(w.created[n])}
+	return response{message: proto.Clone(w.created[n])}
 }
 
-// end ends a watch.
+// end cancels a watch.
 func (w *watchStream) end(id int64) error {
 	w.mu.Lock()
 	s := w.seen[id]
@@ -173,11 +173,11 @@ func (w *watchStream) end(id int64) error {
 	if err := w.sendEnd(id); err != nil || !known {
 		return err
 	}
-	return w.wait("answer to the end of a watch", func() bool { return s.ended != "" })
+	return w.wait("watch cancel response", func() bool { return s.ended != "" })
 }
 
-// hasAll returns true if every watch has sent as much as that of the other stream. The mutex is
-// held.
+// hasAll reports whether every watch has delivered at least as much as its counterpart in other. The caller must hold
+// w.mu.
 func (w *watchStream) hasAll(other *watchStream) bool {
 	other.mu.Lock()
 	defer other.mu.Unlock()
@@ -189,12 +189,12 @@ func (w *watchStream) hasAll(other *watchStream) bool {
 	return true
 }
 
-// reach waits until all watches have sent their events up to a revision.
-func (w *watchStream) reach(revision int64) error {
+// awaitRevision waits until all watches have delivered their events up to revision.
+func (w *watchStream) awaitRevision(revision int64) error {
 	done, stop := make(chan struct{}), sync.WaitGroup{}
 	defer stop.Wait()
 	defer close(done)
-	stop.Go(func() { // etcd does not answer while a watch is behind
+	stop.Go(func() { // etcd ignores progress requests while a watch is lagging
 		for {
 			progress := &pb.WatchRequest_ProgressRequest{ProgressRequest: &pb.WatchProgressRequest{}}
 			if w.send(&pb.WatchRequest{RequestUnion: progress}) != nil {

@@ -10,33 +10,33 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 )
 
-// random makes requests. Revisions count from the start of a round, which is revision 1.
+// random generates requests. Revisions are relative to the start of the round, which is revision 1.
 type random struct {
 	*rand.Rand
-	now  int64 // the newest revision
-	wide bool  // there are many keys, some with large values
+	now  int64 // the latest revision
+	wide bool  // use many keys, some with large values
 }
 
-// few is true once in n times.
-func (r *random) few(n int) bool { return r.IntN(n) == 0 }
+// oneIn returns true with probability 1/n.
+func (r *random) oneIn(n int) bool { return r.IntN(n) == 0 }
 
-// keys are few, so that requests meet. If there are more than twelve, etcd does not sort them stably.
+// keys is small so that requests conflict. etcd's sort is not stable for more than twelve keys.
 var keys = []string{"a", "a\x00", "aa", "ab", "b", "ba", "c", "\x00", "\xff", "\xff\xff", strings.Repeat("k", 1024)}
 
 func (r *random) key() []byte {
 	switch {
-	case r.few(200):
+	case r.oneIn(200):
 		return nil
-	case r.few(300):
+	case r.oneIn(300):
 		return []byte(strings.Repeat("k", 1025))
 	}
-	if r.wide && !r.few(3) {
+	if r.wide && !r.oneIn(3) {
 		return fmt.Appendf(nil, "b%02d", r.IntN(60))
 	}
 	return []byte(pick(r.Rand, keys...))
 }
 
-// end returns the end of a range: of one key, of all further ones, of a prefix, or any.
+// end returns a range end that selects a single key, all following keys, a prefix or an arbitrary range.
 func (r *random) end(key []byte) []byte {
 	switch r.IntN(8) {
 	case 0, 1, 2:
@@ -59,15 +59,15 @@ func (r *random) end(key []byte) []byte {
 
 func (r *random) value() []byte {
 	switch {
-	case r.few(100) || (r.wide && r.few(8)):
+	case r.oneIn(100) || (r.wide && r.oneIn(8)):
 		return []byte(strings.Repeat("v", pick(r.Rand, 1<<10, 64<<10, 300<<10)))
-	case r.few(500):
+	case r.oneIn(500):
 		return []byte(strings.Repeat("v", pick(r.Rand, 3<<19-4<<10, 3<<19+1, 2<<20, 3<<20)))
 	}
 	return []byte(pick(r.Rand, "", "0", "1", "2", "10", "\x00", "\xff\xfe", "ä"))
 }
 
-// revision returns 0, one that is kept or forgotten, or one of the future.
+// revision returns a retained, compacted, future or invalid revision.
 func (r *random) revision() int64 {
 	switch r.IntN(12) {
 	case 0:
@@ -80,38 +80,38 @@ func (r *random) revision() int64 {
 	return 1 + r.Int64N(r.now)
 }
 
-// maybe returns a revision once in n times, or else 0.
+// maybe returns a revision with probability 1/n, and 0 otherwise.
 func (r *random) maybe(n int) int64 {
-	if r.few(n) {
+	if r.oneIn(n) {
 		return r.revision()
 	}
 	return 0
 }
 
-// lease returns an id. There are few, so that they meet.
+// lease returns a lease ID from a small set, so that requests conflict.
 func (r *random) lease() int64 {
-	if r.few(50) {
+	if r.oneIn(50) {
 		return pick[int64](r.Rand, math.MaxInt64, -1)
 	}
 	return 1 + r.Int64N(4)
 }
 
 func (r *random) get() *pb.RangeRequest {
-	q := &pb.RangeRequest{Key: r.key(), Revision: r.maybe(3), KeysOnly: r.few(6), CountOnly: r.few(10), Serializable: r.few(4)}
+	q := &pb.RangeRequest{Key: r.key(), Revision: r.maybe(3), KeysOnly: r.oneIn(6), CountOnly: r.oneIn(10), Serializable: r.oneIn(4)}
 	q.RangeEnd = r.end(q.Key)
-	if r.few(3) {
+	if r.oneIn(3) {
 		q.Limit = pick[int64](r.Rand, 1, 2, 3, 5, 100, -1, math.MaxInt64)
 	}
-	if r.few(3) {
+	if r.oneIn(3) {
 		q.SortOrder = pb.RangeRequest_SortOrder(r.IntN(3))
 		if !r.wide {
 			q.SortTarget = pb.RangeRequest_SortTarget(r.IntN(5))
 		}
 	}
-	if r.few(200) {
+	if r.oneIn(200) {
 		q.SortOrder, q.SortTarget = pick(r.Rand, q.SortOrder, 3, -1), pick(r.Rand, q.SortTarget, 5, -1)
 	}
-	if r.few(5) {
+	if r.oneIn(5) {
 		q.MinModRevision, q.MaxModRevision = r.maybe(3), r.maybe(3)
 		q.MinCreateRevision, q.MaxCreateRevision = r.maybe(3), r.maybe(3)
 	}
@@ -119,19 +119,19 @@ func (r *random) get() *pb.RangeRequest {
 }
 
 func (r *random) put() *pb.PutRequest {
-	q := &pb.PutRequest{Key: r.key(), PrevKv: r.few(3), IgnoreValue: r.few(12), IgnoreLease: r.few(12)}
-	if !q.IgnoreValue || r.few(20) {
+	q := &pb.PutRequest{Key: r.key(), PrevKv: r.oneIn(3), IgnoreValue: r.oneIn(12), IgnoreLease: r.oneIn(12)}
+	if !q.IgnoreValue || r.oneIn(20) {
 		q.Value = r.value()
 	}
-	if r.few(5) && (!q.IgnoreLease || r.few(10)) {
+	if r.oneIn(5) && (!q.IgnoreLease || r.oneIn(10)) {
 		q.Lease = r.lease()
 	}
 	return q
 }
 
 func (r *random) deletion() *pb.DeleteRangeRequest {
-	q := &pb.DeleteRangeRequest{Key: r.key(), PrevKv: r.few(2)}
-	if r.few(3) {
+	q := &pb.DeleteRangeRequest{Key: r.key(), PrevKv: r.oneIn(2)}
+	if r.oneIn(3) {
 		q.RangeEnd = r.end(q.Key)
 	}
 	return q
@@ -139,7 +139,7 @@ func (r *random) deletion() *pb.DeleteRangeRequest {
 
 func (r *random) compare() *pb.Compare {
 	c := &pb.Compare{Key: r.key(), Result: pb.Compare_CompareResult(r.IntN(4)), Target: pb.Compare_CompareTarget(r.IntN(5))}
-	if r.few(3) {
+	if r.oneIn(3) {
 		c.RangeEnd = r.end(c.Key)
 	}
 	switch c.Target {
@@ -154,14 +154,14 @@ func (r *random) compare() *pb.Compare {
 	case pb.Compare_LEASE:
 		c.TargetUnion = &pb.Compare_Lease{Lease: pick(r.Rand, 0, r.lease())}
 	}
-	if r.few(100) { // the number is missing
+	if r.oneIn(100) { // omit the operand
 		c.TargetUnion = nil
 	}
 	return c
 }
 
-// transaction returns one that etcd survives: it ends when a put keeps something of a key that the
-// same transaction has deleted.
+// transaction returns a transaction that is safe for etcd, which crashes if a put preserves the value or lease of a key
+// deleted by the same transaction.
 func (r *random) transaction() *pb.TxnRequest {
 	t := r.txn(pick(r.Rand, 0, 1, 3, 6))
 	if deletes(t) {
@@ -174,7 +174,7 @@ func (r *random) transaction() *pb.TxnRequest {
 	return t
 }
 
-// deletes returns true if a transaction can delete something.
+// deletes reports whether t contains a delete.
 func deletes(t *pb.TxnRequest) (found bool) {
 	eachMessage(t.ProtoReflect(), func(m protoreflect.Message) {
 		_, ok := m.Interface().(*pb.DeleteRangeRequest)
@@ -183,7 +183,7 @@ func deletes(t *pb.TxnRequest) (found bool) {
 	return found
 }
 
-// txn returns a transaction. It can have others, up to so many levels.
+// txn returns a transaction nested up to the given number of levels.
 func (r *random) txn(levels int) *pb.TxnRequest {
 	t := &pb.TxnRequest{}
 	for range pick(r.Rand, 0, 0, 1, 1, 2, 3) {
@@ -195,7 +195,7 @@ func (r *random) txn(levels int) *pb.TxnRequest {
 
 func (r *random) ops(levels int) (all []*pb.RequestOp) {
 	n := pick(r.Rand, 0, 1, 1, 2, 3, 4)
-	if r.few(300) {
+	if r.oneIn(300) {
 		n = pick(r.Rand, 127, 128, 129)
 	}
 	for range n {
@@ -209,7 +209,7 @@ func (r *random) ops(levels int) (all []*pb.RequestOp) {
 			op.Request = &pb.RequestOp_RequestDeleteRange{RequestDeleteRange: r.deletion()}
 		case levels > 0:
 			op.Request = &pb.RequestOp_RequestTxn{RequestTxn: r.txn(levels - 1)}
-		case !r.few(20):
+		case !r.oneIn(20):
 			op.Request = r.nestedGet()
 		}
 		all = append(all, op)
@@ -217,8 +217,7 @@ func (r *random) ops(levels int) (all []*pb.RequestOp) {
 	return all
 }
 
-// nestedGet returns a read without a negative revision, which means the present only outside of
-// transactions.
+// nestedGet returns a read with a non-negative revision. A negative one means "latest" only outside transactions.
 func (r *random) nestedGet() *pb.RequestOp_RequestRange {
 	q := r.get()
 	q.Revision = max(q.Revision, 0)
@@ -227,19 +226,19 @@ func (r *random) nestedGet() *pb.RequestOp_RequestRange {
 
 func (r *random) watch() *pb.WatchCreateRequest {
 	w := &pb.WatchCreateRequest{
-		Key: r.key(), StartRevision: r.maybe(2), PrevKv: r.few(2), Fragment: r.few(3), ProgressNotify: r.few(3),
+		Key: r.key(), StartRevision: r.maybe(2), PrevKv: r.oneIn(2), Fragment: r.oneIn(3), ProgressNotify: r.oneIn(3),
 	}
 	if tooLong(w) {
 		w.Key = nil
 	}
 	w.RangeEnd = r.end(w.Key)
-	if w.StartRevision > r.now+5 { // events come after a few more changes
+	if w.StartRevision > r.now+5 { // events start after a few more writes
 		w.StartRevision = r.now + 2
 	}
-	if r.few(4) {
+	if r.oneIn(4) {
 		w.Filters = append(w.Filters, pick(r.Rand, pb.WatchCreateRequest_NOPUT, pb.WatchCreateRequest_NODELETE))
 	}
-	if r.few(20) {
+	if r.oneIn(20) {
 		w.WatchId = 1 + r.Int64N(3)
 	}
 	return w

@@ -17,19 +17,19 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// patience bounds every wait. The search for fewer requests has less.
-const patience = 30 * time.Second
+// timeout is the timeout for every wait. Minimization uses a shorter one.
+const timeout = 30 * time.Second
 
-// server is one of the two whose answers are compared.
+// server is one of the two systems being compared.
 type server struct {
-	name     string
-	conns    []*grpc.ClientConn // to each process that answers
-	base     int64              // revision before which the round began, less one
-	streams  [streams]*watchStream
-	patience time.Duration
+	name    string
+	conns   []*grpc.ClientConn // one per process
+	base    int64              // offset from the round's revisions to the server's
+	streams [streams]*watchStream
+	timeout time.Duration
 }
 
-// startEtcd starts an etcd in this process, at a port and the next one.
+// startEtcd starts an embedded etcd on port and port+1.
 func startEtcd(dir string, port int) error {
 	c := embed.NewConfig()
 	c.Dir, c.LogLevel, c.UnsafeNoFsync = dir, "fatal", true
@@ -47,7 +47,7 @@ func startEtcd(dir string, port int) error {
 }
 
 func connect(name string, addresses ...string) (*server, error) {
-	s := &server{name: name, patience: patience}
+	s := &server{name: name, timeout: timeout}
 	for _, address := range addresses {
 		c, err := grpc.NewClient("passthrough:///"+address, grpc.WithTransportCredentials(insecure.NewCredentials()),
 			grpc.WithDefaultCallOptions(grpc.WaitForReady(true), grpc.MaxCallRecvMsgSize(1<<30)),
@@ -62,14 +62,13 @@ func connect(name string, addresses ...string) (*server, error) {
 	return s, nil
 }
 
-// answer is what a server says to a request: a message or an error, with revisions that count from
-// the start of the round.
-type answer struct {
+// response is a server's response message or error. Revisions are relative to the start of the round.
+type response struct {
 	message proto.Message
 	err     error
 }
 
-func (a answer) String() string {
+func (a response) String() string {
 	if a.err != nil {
 		s := status.Convert(a.err)
 		return fmt.Sprintf("%s: %s", s.Code(), s.Message())
@@ -77,22 +76,22 @@ func (a answer) String() string {
 	return text(a.message)
 }
 
-// ask sends a request to a process of the server.
-func (s *server) ask(process int, request proto.Message, streamed bool) answer {
-	ctx, cancel := context.WithTimeout(context.Background(), s.patience)
+// do sends a request to one of the server's processes.
+func (s *server) do(process int, request proto.Message, streamed bool) response {
+	ctx, cancel := context.WithTimeout(context.Background(), s.timeout)
 	defer cancel()
 	m, err := call(ctx, s.conns[min(process, len(s.conns)-1)], shifted(request, s.base), streamed)
 	if err != nil {
-		return answer{err: err}
+		return response{err: err}
 	}
-	return answer{message: shifted(m, -s.base)}
+	return response{message: shifted(m, -s.base)}
 }
 
 func call(ctx context.Context, c *grpc.ClientConn, request proto.Message, streamed bool) (proto.Message, error) {
 	switch r := request.(type) {
 	case *pb.RangeRequest:
 		if streamed {
-			return stitched(pb.NewKVClient(c).RangeStream(ctx, r))
+			return mergeParts(pb.NewKVClient(c).RangeStream(ctx, r))
 		}
 		return pb.NewKVClient(c).Range(ctx, r)
 	case *pb.PutRequest:
@@ -121,11 +120,11 @@ func call(ctx context.Context, c *grpc.ClientConn, request proto.Message, stream
 		}
 		return alive.Recv()
 	}
-	return nil, fmt.Errorf("no call takes a %T", request)
+	return nil, fmt.Errorf("unsupported request type %T", request)
 }
 
-// stitched returns the answer that comes in parts.
-func stitched(parts pb.KV_RangeStreamClient, err error) (proto.Message, error) {
+// mergeParts merges the parts of a streamed range response.
+func mergeParts(parts pb.KV_RangeStreamClient, err error) (proto.Message, error) {
 	all := &pb.RangeResponse{}
 	for err == nil {
 		var part *pb.RangeStreamResponse

@@ -11,26 +11,26 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// step is one step of a round. It returns an error if the two servers differ.
+// step is one step of a round. run returns an error if the two servers disagree.
 type step interface {
 	run(v *verifier) error
 	String() string
 }
 
-// hasRequest is a step whose request can be made simpler.
+// hasRequest is a step whose request can be minimized.
 type hasRequest interface {
 	step
 	message() proto.Message
 	with(proto.Message) step
 }
 
-var places = [...]string{"monitor", "app1", "app2"}
+var processNames = [...]string{"monitor", "app1", "app2"}
 
-// request sends a request to both.
+// request is a step that sends a request to both servers.
 type request struct {
-	process  int // of the cluster; see places
+	process  int // index into processNames
 	proto    proto.Message
-	streamed bool // a read whose answer comes in parts
+	streamed bool // use RangeStream
 }
 
 func (r request) message() proto.Message    { return r.proto }
@@ -39,21 +39,21 @@ func (r request) with(m proto.Message) step { r.proto = m; return r }
 func (r request) String() string {
 	parts := ""
 	if r.streamed {
-		parts = ", in parts"
+		parts = ", streamed"
 	}
-	return fmt.Sprintf("%s (at %s%s)", text(r.proto), places[r.process], parts)
+	return fmt.Sprintf("%s (at %s%s)", text(r.proto), processNames[r.process], parts)
 }
 
 func (r request) run(v *verifier) error {
-	if c, ok := r.proto.(*pb.CompactionRequest); ok { // etcd may end watches that are behind
-		if v.again[c.Revision] {
+	if c, ok := r.proto.(*pb.CompactionRequest); ok { // etcd may cancel lagging watches
+		if v.recreated[c.Revision] {
 			return nil
 		}
 		if err := (settle{last: v.cluster.dead.Load() != 0}.run(v)); err != nil {
 			return err
 		}
 	}
-	a, err := v.both(r)
+	a, err := v.sendToBoth(r)
 	if a.err != nil {
 		return err
 	}
@@ -62,13 +62,13 @@ func (r request) run(v *verifier) error {
 		v.compacted = m.Revision
 	case *pb.TxnRequest:
 		if deletes(m) {
-			v.again[v.now] = true
+			v.recreated[v.now] = true
 		}
 	}
 	return err
 }
 
-// pages reads a range page by page, each from where the last one ended.
+// pages is a step that reads a range with pagination.
 type pages struct{ request }
 
 func (p pages) with(m proto.Message) step { p.proto = m; return p }
@@ -76,7 +76,7 @@ func (p pages) String() string            { return "page by page: " + p.request.
 
 func (p pages) run(v *verifier) error {
 	for {
-		got, err := v.both(p.request)
+		got, err := v.sendToBoth(p.request)
 		if err != nil || got.err != nil {
 			return err
 		}
@@ -90,7 +90,7 @@ func (p pages) run(v *verifier) error {
 	}
 }
 
-// changes is many changes.
+// changes is a step that performs many writes.
 type changes struct{ count int }
 
 func (c changes) String() string { return fmt.Sprint(c.count, " transactions that put all keys") }
@@ -103,33 +103,33 @@ func (c changes) run(v *verifier) error {
 		})
 	}
 	for range c.count {
-		if _, err := v.both(request{proto: t}); err != nil {
+		if _, err := v.sendToBoth(request{proto: t}); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// watch begins a watch on a stream.
+// watch is a step that creates a watch on a stream.
 type watch struct {
 	stream  int
-	process int // where the stream begins
+	process int // process to open the stream on
 	proto   *pb.WatchCreateRequest
 }
 
 func (w watch) message() proto.Message    { return w.proto }
 func (w watch) with(m proto.Message) step { w.proto = m.(*pb.WatchCreateRequest); return w }
 func (w watch) String() string {
-	return fmt.Sprint("on stream ", w.stream, " at ", places[w.process], ": ", text(w.proto))
+	return fmt.Sprint("on stream ", w.stream, " at ", processNames[w.process], ": ", text(w.proto))
 }
 
 func (w watch) run(v *verifier) error {
-	if w.proto.WatchId != 0 { // it may be that of a watch that is about to end
+	if w.proto.WatchId != 0 { // the ID may belong to a watch that is about to be canceled
 		if err := (settle{}.run(v)); err != nil {
 			return err
 		}
 	}
-	var got [2]answer
+	var got [2]response
 	for i, server := range v.servers() {
 		if server.streams[w.stream] == nil {
 			opened, err := server.open(w.process)
@@ -142,19 +142,19 @@ func (w watch) run(v *verifier) error {
 	}
 	v.starts = max(v.starts, w.proto.StartRevision)
 	err := v.compare(w.proto, got[0], got[1])
-	if err == nil && w.proto.StartRevision > 0 && w.proto.StartRevision < v.compacted { // it ends at once, and its id is free
+	if err == nil && w.proto.StartRevision > 0 && w.proto.StartRevision < v.compacted { // canceled immediately, which frees its ID
 		err = settle{}.run(v)
 	}
 	return err
 }
 
-// unwatch ends a watch when it has sent everything.
+// unwatch is a step that cancels a watch after it has delivered all events.
 type unwatch struct {
 	stream int
 	id     int64
 }
 
-func (u unwatch) String() string { return fmt.Sprint("end watch ", u.id, " on stream ", u.stream) }
+func (u unwatch) String() string { return fmt.Sprint("cancel watch ", u.id, " on stream ", u.stream) }
 
 func (u unwatch) run(v *verifier) error {
 	if v.ours.streams[u.stream] == nil {
@@ -166,34 +166,34 @@ func (u unwatch) run(v *verifier) error {
 	return errors.Join(v.ours.streams[u.stream].end(u.id), v.etcd.streams[u.stream].end(u.id))
 }
 
-// settle waits until all watches have sent everything, and compares what they sent. Understudy tells
-// its progress once a second, so only the last step of a round waits for that.
+// settle is a step that waits until all watches have delivered their events, and compares them. Understudy reports
+// progress only once a second, so only the last step of a round waits for it.
 type settle struct{ last bool }
 
 func (s settle) String() string { return "wait for all watches" }
 
 func (s settle) run(v *verifier) error {
-	for v.now < v.starts { // etcd tells no progress before all watches have begun
-		if _, err := v.both(request{proto: &pb.PutRequest{Key: []byte("later")}}); err != nil {
+	for v.now < v.starts { // etcd reports no progress until all watches have started
+		if _, err := v.sendToBoth(request{proto: &pb.PutRequest{Key: []byte("later")}}); err != nil {
 			return err
 		}
 	}
 	for i := range streams {
-		ours, etcds := v.ours.streams[i], v.etcd.streams[i]
+		ours, theirs := v.ours.streams[i], v.etcd.streams[i]
 		if ours == nil {
 			continue
 		}
-		err := in("etcd", etcds.reach(v.now))
+		err := in("etcd", theirs.awaitRevision(v.now))
 		if err == nil && s.last {
-			err = in("Understudy", ours.reach(v.now))
+			err = in("Understudy", ours.awaitRevision(v.now))
 		}
 		if err != nil {
 			return fmt.Errorf("stream %d: %w", i, err)
 		}
-		// If something is missing, sameEvents says what. The progress can be from before the newest watch.
-		_ = ours.wait("further events", func() bool { return ours.hasAll(etcds) })
-		_ = etcds.wait("further events", func() bool { return etcds.hasAll(ours) })
-		if err := v.sameEvents(ours, etcds); err != nil {
+		// sameEvents reports any missing events. The progress notification may predate the latest watch.
+		_ = ours.wait("further events", func() bool { return ours.hasAll(theirs) })
+		_ = theirs.wait("further events", func() bool { return theirs.hasAll(ours) })
+		if err := v.sameEvents(ours, theirs); err != nil {
 			return fmt.Errorf("stream %d: %w", i, err)
 		}
 	}
@@ -207,14 +207,14 @@ func in(name string, err error) error {
 	return fmt.Errorf("%s: %w", name, err)
 }
 
-// sameEvents compares what the watches of two streams have sent.
-func (v *verifier) sameEvents(ours, etcds *watchStream) error {
+// sameEvents compares the events delivered on two streams.
+func (v *verifier) sameEvents(ours, theirs *watchStream) error {
 	ours.mu.Lock()
 	defer ours.mu.Unlock()
-	etcds.mu.Lock()
-	defer etcds.mu.Unlock()
+	theirs.mu.Lock()
+	defer theirs.mu.Unlock()
 	for id, o := range ours.seen {
-		e := etcds.seen[id]
+		e := theirs.seen[id]
 		if e == nil {
 			return fmt.Errorf("watch %d: etcd has none", id)
 		}
@@ -238,35 +238,35 @@ func at(events []*mvccpb.Event, i int) *mvccpb.Event {
 	return nil
 }
 
-// lapse has a lease with a few keys end by itself.
-type lapse struct{ ttl int64 }
+// expireLease is a step that lets a lease with a few keys expire.
+type expireLease struct{ ttl int64 }
 
-func (l lapse) String() string { return fmt.Sprint("a lease of ", l.ttl, " s ends") }
+func (l expireLease) String() string { return fmt.Sprint("a lease of ", l.ttl, " s expires") }
 
-func (l lapse) run(v *verifier) error {
+func (l expireLease) run(v *verifier) error {
 	const id = 99
-	granted, err := v.both(request{proto: &pb.LeaseGrantRequest{ID: id, TTL: l.ttl}})
+	granted, err := v.sendToBoth(request{proto: &pb.LeaseGrantRequest{ID: id, TTL: l.ttl}})
 	if err != nil || granted.err != nil {
 		return err
 	}
 	for _, key := range keys[:3] {
-		if _, err := v.both(request{proto: &pb.PutRequest{Key: []byte(key), Lease: id}}); err != nil {
+		if _, err := v.sendToBoth(request{proto: &pb.PutRequest{Key: []byte(key), Lease: id}}); err != nil {
 			return err
 		}
 	}
 	for _, server := range v.servers() {
-		if err := server.gone(id); err != nil {
+		if err := server.awaitExpiry(id); err != nil {
 			return err
 		}
 	}
-	_, err = v.both(everything)
+	_, err = v.sendToBoth(readAll)
 	return err
 }
 
-// everything reads all keys. Their revisions show whether anything has changed.
-var everything = request{proto: &pb.RangeRequest{Key: []byte{0}, RangeEnd: []byte{0}, KeysOnly: true}}
+// readAll reads all keys, whose revisions reveal any change.
+var readAll = request{proto: &pb.RangeRequest{Key: []byte{0}, RangeEnd: []byte{0}, KeysOnly: true}}
 
-// formatSteps returns steps, one on a line.
+// formatSteps formats steps one per line.
 func formatSteps(all []step) string {
 	var b strings.Builder
 	for i, s := range all {

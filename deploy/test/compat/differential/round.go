@@ -8,13 +8,13 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// round carries out random steps, and returns them up to the one that showed a difference.
+// round runs random steps and returns them, up to and including the first mismatch.
 func (v *verifier) round(seed uint64, kills bool) (done []step, err error) {
 	if err := v.begin(); err != nil {
 		return nil, err
 	}
 	r := &random{Rand: rand.New(rand.NewPCG(seed, 0))}
-	r.wide = r.few(3)
+	r.wide = r.oneIn(3)
 	count := pick(r.Rand, 50, 200, 500)
 	for i := range count + 1 {
 		r.now = v.now
@@ -32,7 +32,7 @@ func (v *verifier) round(seed uint64, kills bool) (done []step, err error) {
 
 // step returns a random step.
 func (r *random) step(kills bool) step {
-	process := r.IntN(len(places))
+	process := r.IntN(len(processNames))
 	send := func(m proto.Message) step { return request{process: process, proto: m} }
 	switch k := r.IntN(1000); {
 	case k < 280:
@@ -47,8 +47,8 @@ func (r *random) step(kills bool) step {
 		return send(r.deletion())
 	case k < 800:
 		return send(r.transaction())
-	case k < 810 && !r.wide: // the first revisions have few of the keys
-		return send(&pb.CompactionRequest{Revision: r.revision(), Physical: r.few(2)})
+	case k < 810 && !r.wide: // early revisions contain few of the keys
+		return send(&pb.CompactionRequest{Revision: r.revision(), Physical: r.oneIn(2)})
 	case k < 840:
 		return send(&pb.LeaseGrantRequest{
 			ID: r.lease(), TTL: pick[int64](r.Rand, 1000, 5000, 1_000_000, 9_000_000_000, 9_000_000_001),
@@ -56,14 +56,14 @@ func (r *random) step(kills bool) step {
 	case k < 855:
 		return send(&pb.LeaseRevokeRequest{ID: r.lease()})
 	case k < 875:
-		return send(&pb.LeaseTimeToLiveRequest{ID: r.lease(), Keys: r.few(2)})
+		return send(&pb.LeaseTimeToLiveRequest{ID: r.lease(), Keys: r.oneIn(2)})
 	case k < 885:
 		return send(&pb.LeaseKeepAliveRequest{ID: r.lease()})
 	case k < 890:
 		return send(&pb.LeaseLeasesRequest{})
 	case k < 940:
 		w := watch{stream: r.IntN(streams), proto: r.watch()}
-		if !kills { // a stream ends with the process
+		if !kills { // a stream would die with its process
 			w.process = w.stream
 		}
 		return w
@@ -75,7 +75,7 @@ func (r *random) step(kills bool) step {
 		}
 		return pages{request{process: process, proto: q}}
 	case k < 986:
-		return lapse{pick[int64](r.Rand, -1, 0, 1, 2, 3)}
+		return expireLease{pick[int64](r.Rand, -1, 0, 1, 2, 3)}
 	case k < 987:
 		return changes{pick(r.Rand, 3, 30, 1000)}
 	case k < 992 && kills:

@@ -9,7 +9,7 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 )
 
-// eachMessage calls f for a message and all in it.
+// eachMessage calls f for m and every message nested in it.
 func eachMessage(m protoreflect.Message, f func(protoreflect.Message)) {
 	f(m)
 	m.Range(func(fd protoreflect.FieldDescriptor, v protoreflect.Value) bool {
@@ -26,13 +26,13 @@ func eachMessage(m protoreflect.Message, f func(protoreflect.Message)) {
 	})
 }
 
-// revisions are the fields with a revision, in requests and answers.
+// revisions is the set of request and response fields that hold a revision.
 var revisions = map[protoreflect.Name]bool{
 	"revision": true, "create_revision": true, "mod_revision": true, "compact_revision": true, "start_revision": true,
 	"min_mod_revision": true, "max_mod_revision": true, "min_create_revision": true, "max_create_revision": true,
 }
 
-// shifted returns a copy of a message, with all its revisions higher by n. 0 stays: it means none.
+// shifted returns a copy of m with n added to every revision. Zero means unset and is left unchanged.
 func shifted(m proto.Message, n int64) proto.Message {
 	m = proto.Clone(m)
 	eachMessage(m.ProtoReflect(), func(m protoreflect.Message) {
@@ -46,10 +46,10 @@ func shifted(m proto.Message, n int64) proto.Message {
 	return m
 }
 
-// longest is the most bytes of a field that are printed.
+// longest is the maximum number of bytes printed per field.
 const longest = 40
 
-// text returns a message on one line. Long fields are cut.
+// text formats m on one line, truncating long fields.
 func text(m proto.Message) string {
 	if !m.ProtoReflect().IsValid() {
 		return "none"
@@ -66,12 +66,11 @@ func text(m proto.Message) string {
 	return fmt.Sprintf("%s{%s}", m.ProtoReflect().Descriptor().Name(), prototext.MarshalOptions{}.Format(m))
 }
 
-// simpler calls try with copies of a message that each lack a field, or an element of a list, and
-// continues with those for which it returns true.
-func simpler(m proto.Message, try func(proto.Message) bool) proto.Message {
+// minimize minimizes m by removing one field or list element at a time, keeping each removal for which try returns true.
+func minimize(m proto.Message, try func(proto.Message) bool) proto.Message {
 	for i := 0; ; {
 		c := proto.Clone(m)
-		if !cut(c, i) {
+		if !removePart(c, i) {
 			return m
 		}
 		if try(c) {
@@ -82,8 +81,8 @@ func simpler(m proto.Message, try func(proto.Message) bool) proto.Message {
 	}
 }
 
-// cut removes the i-th part of a message, and returns false if there is none.
-func cut(m proto.Message, i int) bool {
+// removePart removes the ith field or list element of m, and reports whether it existed.
+func removePart(m proto.Message, i int) bool {
 	done := false
 	eachMessage(m.ProtoReflect(), func(m protoreflect.Message) {
 		fields := m.Descriptor().Fields()
@@ -116,5 +115,5 @@ func cut(m proto.Message, i int) bool {
 	return done
 }
 
-// pick returns one of several.
+// pick returns a random element of all.
 func pick[T any](r *rand.Rand, all ...T) T { return all[r.IntN(len(all))] }

@@ -8,20 +8,20 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// search looks for fewer steps that still show a difference.
+// search minimizes a sequence of steps that reproduces a mismatch.
 type search struct {
 	*verifier
 	steps []step
-	why   error // what they show
+	why   error // the mismatch that steps reproduces
 	until time.Time
 }
 
-// reduce prints the steps that are needed for a difference, as far as it finds them in time.
+// reduce minimizes steps within the time limit and prints the result.
 func (v *verifier) reduce(steps []step, longest time.Duration) {
-	v.ours.patience, v.etcd.patience = 5*time.Second, 5*time.Second
+	v.ours.timeout, v.etcd.timeout = 5*time.Second, 5*time.Second
 	s := &search{verifier: v, until: time.Now().Add(longest)}
 	if !s.try(steps) {
-		fmt.Printf("The same requests show no difference when they are sent again. The last ones were:\n%s", formatSteps(steps[max(0, len(steps)-30):]))
+		fmt.Printf("The mismatch did not reproduce. The last requests were:\n%s", formatSteps(steps[max(0, len(steps)-30):]))
 		return
 	}
 	s.dropSteps()
@@ -29,7 +29,7 @@ func (v *verifier) reduce(steps []step, longest time.Duration) {
 	fmt.Printf("From an empty map at revision 1:\n%s%v\n", formatSteps(s.steps), s.why)
 }
 
-// try carries out steps, and keeps them if they show a difference.
+// try runs steps and keeps them if they reproduce a mismatch.
 func (s *search) try(steps []step) bool {
 	if time.Now().After(s.until) || s.begin() != nil {
 		return false
@@ -43,7 +43,7 @@ func (s *search) try(steps []step) bool {
 	return false
 }
 
-// dropSteps leaves out ever smaller parts.
+// dropSteps removes progressively smaller runs of steps.
 func (s *search) dropSteps() {
 	for size := len(s.steps) / 2; size > 0; size /= 2 {
 		for i := 0; i+size <= len(s.steps); {
@@ -54,11 +54,11 @@ func (s *search) dropSteps() {
 	}
 }
 
-// simplify leaves out parts of requests.
+// simplify removes fields from individual requests.
 func (s *search) simplify() {
 	for i := 0; i < len(s.steps); i++ {
 		if one, ok := s.steps[i].(hasRequest); ok {
-			simpler(one.message(), func(m proto.Message) bool {
+			minimize(one.message(), func(m proto.Message) bool {
 				steps := slices.Clone(s.steps)
 				steps[i] = one.with(m)
 				return s.try(steps)
