@@ -111,7 +111,7 @@ func TestHealth_ReportsCodeAndSummary(t *testing.T) {
 		"the standby cannot use the VIP": {addresses(held, unplugged), nil, 1, "app2 would take over without the virtual IP"},
 		"the standby reports no VIP":     {addresses(held), nil, 1, "app2 would take over without the virtual IP"},
 		"the primary reports no VIP":     {addresses(protocol.VIP{}, usable), nil, 1, "app1 does not have the virtual"},
-		"the VIP is filtered":            {addresses(held, filtered), nil, 1, "it is not known whether clients reach the virtual"},
+		"the VIP is filtered":            {addresses(held, filtered), nil, 1, "it is unknown whether clients can reach the virtual"},
 		"a spare cannot use the VIP":     {addresses(held, usable, unplugged), nil, 0, "\n- app3 cannot use the virtual IP"},
 		"this node cannot use the VIP":   {addresses(held, usable, unplugged), atApp3, 1, "is not ready: app3 cannot use the virtual"},
 

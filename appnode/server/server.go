@@ -190,7 +190,7 @@ func Run(ctx context.Context, o Options) (err error) {
 	g.Go("disk probe", n.probeDisk)
 	g.Go("scrubber", n.scrubFiles)
 	if holder != nil {
-		g.Go("virtual address", func(ctx context.Context) error { return holder.Run(ctx, vipNode{n}) })
+		g.Go("virtual IP", func(ctx context.Context) error { return holder.Run(ctx, vipNode{n}) })
 	}
 	err = g.Wait()
 	n.client.CloseIdleConnections()

@@ -35,7 +35,7 @@ func (c *checker) checkCluster() {
 	}
 	if c.ByNode != "" {
 		c.report(MonitorsUnreachable, cluster, nil, c.ByNode+" cannot reach any monitor",
-			"this is the cluster as it sees it without a monitor. Check that the monitors are running and connected")
+			"this status is its local view. Check that the monitors are running and connected")
 	}
 	if c.Settings.Paused {
 		c.suggest(FailoverPaused, cluster, "automatic failover is paused", "resume it with", "understudy config set paused=false")
@@ -163,7 +163,7 @@ func (c *checker) checkUpgrade() {
 		c.add(Finding{Code: VersionSkew, Subject: cluster, Title: "some processes run an older version", Message: err.Error()})
 	case len(unknown) > 0:
 		c.report(UpgradePending, cluster, nil, pending,
-			fmt.Sprintf("the features of level %d stay off while the version of %s is not known", level, strings.Join(unknown, ", ")))
+			fmt.Sprintf("the features of level %d stay disabled while the version of %s is unknown", level, strings.Join(unknown, ", ")))
 	case c.LevelDelayMS > 0: // Otherwise the cluster is new or rebuilt, or the level is being raised.
 		hours, minutes := c.LevelDelayMS/time.Hour.Milliseconds(), c.LevelDelayMS/time.Minute.Milliseconds()
 		delay := fmt.Sprintf("%dh%dm", hours, minutes%60)
@@ -223,7 +223,7 @@ func (c *checker) checkVIP() {
 	case lacks(primary):
 		f.Title = "the primary " + primary.Name + " does not have the virtual IP " + address
 	case unanswered != nil:
-		f.Title, f.Cause = "it is not known whether clients reach the virtual IP "+address, unanswered
+		f.Title, f.Cause = "it is unknown whether clients can reach the virtual IP "+address, unanswered
 	case lacks(next):
 		f.Title = fmt.Sprintf("if %s failed now, %s would take over without the virtual IP %s",
 			primary.Name, next.Name, address)

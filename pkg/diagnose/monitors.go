@@ -17,7 +17,7 @@ func (c *checker) checkMonitors() {
 		s := Subject{KindMonitor, m.Name}
 		var diskFault *Ref
 		if m.StalledMS > 0 { // A stalled disk also fails the probe.
-			diskFault = c.report(DiskSlow, s, nil, "the disk of monitor "+m.Name+" hangs, or is very slow",
+			diskFault = c.report(DiskSlow, s, nil, "the disk of monitor "+m.Name+" is stalled or very slow",
 				fmt.Sprintf("a write has waited for %d s", m.StalledMS/1000))
 		} else if m.DiskFault != "" {
 			diskFault = c.add(Finding{
@@ -45,7 +45,7 @@ func (c *checker) checkMonitors() {
 		})
 	}
 	if hasWitness && len(processes) == 1 {
-		c.suggest(WitnessRedundant, cluster, "the bucket is of no use with only one monitor",
+		c.suggest(WitnessRedundant, cluster, "the witness has no effect with only one monitor",
 			"remove it with understudy monitor remove "+witness.Name+", or add a second monitor with", "understudy monitor add")
 	} else if c.ByNode == "" { // A node does not know whether there is a witness.
 		c.checkColocation(hasWitness)

@@ -125,7 +125,7 @@ func (c *checker) checkRunning(n wire.NodeStatus) {
 	case n.Disk.Full:
 		diskFault = c.report(DiskFull, s, nil, n.Name+" has a full disk", "it cannot store writes until you free space")
 	case diskFault == nil && n.Disk.Unsynced() > maxDiskWait:
-		c.report(DiskSlow, s, nil, "the disk of "+n.Name+" hangs, or is very slow",
+		c.report(DiskSlow, s, nil, "the disk of "+n.Name+" is stalled or very slow",
 			fmt.Sprintf("a write has waited for %d s", n.Disk.OldestUnsyncedMS/1000))
 	}
 	if diskFault != nil && slices.ContainsFunc(c.Maps, func(m wire.MapStatus) bool { return m.Primary == n.Name && !m.Hidden }) {

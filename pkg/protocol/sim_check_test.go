@@ -367,62 +367,62 @@ func (w *simulation) startProxy(seed uint64) {
 }
 
 // send makes one attempt, which may be lost or overtaken by later attempts.
-func (h *proxy) send(r *request) {
+func (p *proxy) send(r *request) {
 	if r.done {
 		return
 	}
-	if !h.w.now.Before(r.until) {
-		h.giveUp(r)
+	if !p.w.now.Before(r.until) {
+		p.giveUp(r)
 		return
 	}
 	r.attempt++
 	attempt := r.attempt
-	to := h.target()
-	h.transmit(func() { to.handleRequest(h, r, attempt) })
-	h.w.after(30*time.Millisecond+time.Duration(h.rng.Int64N(int64(200*time.Millisecond))), func() {
+	to := p.target()
+	p.transmit(func() { to.handleRequest(p, r, attempt) })
+	p.w.after(30*time.Millisecond+time.Duration(p.rng.Int64N(int64(200*time.Millisecond))), func() {
 		if !r.done && r.attempt == attempt {
 			r.uncertain = true
-			h.send(r)
+			p.send(r)
 		}
 	})
 }
 
 // target returns the serving node, or occasionally a random one.
-func (h *proxy) target() *node {
-	for _, n := range h.w.nodes {
-		if p := n.process; p != nil && !p.dead && p.core.Serving() && h.rng.IntN(8) > 0 {
+func (p *proxy) target() *node {
+	for _, n := range p.w.nodes {
+		if proc := n.process; proc != nil && !proc.dead && proc.core.Serving() && p.rng.IntN(8) > 0 {
 			return n
 		}
 	}
-	return h.w.nodes[h.rng.IntN(len(h.w.nodes))]
+	return p.w.nodes[p.rng.IntN(len(p.w.nodes))]
 }
 
 // transmit delivers a request or a response, with random loss and delay.
-func (h *proxy) transmit(arrive func()) {
+func (p *proxy) transmit(arrive func()) {
 	late := time.Duration(0)
-	switch h.rng.IntN(24) {
+	switch p.rng.IntN(24) {
 	case 0:
 		return
 	case 1, 2:
-		late = time.Duration(h.rng.Int64N(int64(3 * time.Second)))
+		late = time.Duration(p.rng.Int64N(int64(3 * time.Second)))
 	}
-	h.w.after(200*time.Microsecond+late, arrive)
+	p.w.after(200*time.Microsecond+late, arrive)
 }
 
 // giveUp fails r after requestTimeout. Unless an attempt is unaccounted for, it reports r as not applied.
-func (h *proxy) giveUp(r *request) {
+func (p *proxy) giveUp(r *request) {
 	r.done = true
 	if !r.uncertain {
-		h.w.check.reportedNotApplied(h.w, r.id)
+		p.w.check.reportedNotApplied(p.w, r.id)
 	}
 }
 
 // rejectedBy retries after a node that is not the primary has rejected an attempt without applying it.
-func (h *proxy) rejectedBy(r *request, attempt int) {
+func (p *proxy) rejectedBy(r *request, attempt int) {
 	if !r.done && r.attempt == attempt {
-		h.w.after(10*time.Millisecond, func() {
+		p.w.after(10*time.Millisecond, func() {
 			if r.attempt == attempt {
-				h.send(r)
+				p.send(r)
 			}
 		})
 	}

@@ -251,56 +251,56 @@ func (w *simulation) cloneDirectory() {
 	}
 }
 
-// startClone starts s after a random delay. An operator later retires either s or the original.
-func (w *simulation) startClone(s *node) {
-	w.tracef("%s is cloned to %s", s.dir.uuid, s.address)
-	w.clones = append(w.clones, s)
+// startClone starts clone after a random delay. An operator later retires either clone or the original.
+func (w *simulation) startClone(clone *node) {
+	w.tracef("%s is cloned to %s", clone.dir.uuid, clone.address)
+	w.clones = append(w.clones, clone)
 	w.after(w.downtime(), func() {
-		if slices.Contains(w.clones, s) {
-			w.startProcess(s)
+		if slices.Contains(w.clones, clone) {
+			w.startProcess(clone)
 		}
 	})
-	w.after(2*time.Second+w.upTo(4*time.Second), func() { w.retire(s) })
+	w.after(2*time.Second+w.upTo(4*time.Second), func() { w.retire(clone) })
 }
 
-// retire stops and wipes whichever of s and its original the cluster does not need.
-func (w *simulation) retire(s *node) {
-	i := slices.Index(w.clones, s)
+// retire stops and wipes whichever of clone and its original the cluster does not need.
+func (w *simulation) retire(clone *node) {
+	i := slices.Index(w.clones, clone)
 	if i < 0 {
 		return
 	}
 	w.clones = slices.Delete(w.clones, i, i+1)
-	n := w.nodes[slices.IndexFunc(w.nodes, func(n *node) bool { return n.name == s.name })]
-	if w.prefers(s, n) {
-		*n, *s = *s, *n
-		n.directories = max(n.directories, s.directories)
-		for _, m := range []*node{n, s} {
+	n := w.nodes[slices.IndexFunc(w.nodes, func(n *node) bool { return n.name == clone.name })]
+	if w.prefers(clone, n) {
+		*n, *clone = *clone, *n
+		n.directories = max(n.directories, clone.directories)
+		for _, m := range []*node{n, clone} {
 			if m.process != nil {
 				m.process.n = m
 			}
 		}
 	}
-	w.tracef("%s at %s is retired", s.name, s.address)
-	if s.process != nil && !s.process.dead {
-		s.process.die()
+	w.tracef("%s at %s is retired", clone.name, clone.address)
+	if clone.process != nil && !clone.process.dead {
+		clone.process.die()
 	}
-	if s.dir != nil {
-		s.dir.lost = true
+	if clone.dir != nil {
+		clone.dir.lost = true
 	}
 	w.startProcess(n)
 }
 
-// prefers reports whether the cluster needs s rather than n. The in-sync directory wins, or else the registered one. If
-// n has lost the directory, s is needed only as the last in-sync replica.
-func (w *simulation) prefers(s, n *node) bool {
-	home, inSync := w.reg.Maps[0].Addresses[s.dir.uuid]
+// prefers reports whether the cluster needs clone rather than n. The in-sync directory wins, or else the registered one. If
+// n has lost the directory, clone is needed only as the last in-sync replica.
+func (w *simulation) prefers(clone, n *node) bool {
+	home, inSync := w.reg.Maps[0].Addresses[clone.dir.uuid]
 	switch {
-	case n.dir == nil || n.dir.uuid != s.dir.uuid:
-		return inSync && home == s.address && !w.hasOther(s.dir.uuid)
+	case n.dir == nil || n.dir.uuid != clone.dir.uuid:
+		return inSync && home == clone.address && !w.hasOther(clone.dir.uuid)
 	case inSync:
-		return home == s.address
+		return home == clone.address
 	}
-	return w.reg.Nodes[n.name].Address == s.address
+	return w.reg.Nodes[n.name].Address == clone.address
 }
 
 // moveNode restarts a node at a new address. Half of the time, the old machine later restarts with its clone of the

@@ -69,7 +69,7 @@ func registryWithMetrics(t *testing.T) *prometheus.Registry {
 func TestMetrics_CountRemovalsByReason(t *testing.T) {
 	before := protocol.MapConfig{Version: 7, Epoch: 3, InSync: []protocol.UUID{"a", "b", "c"}}
 	after := protocol.MapConfig{Version: 8, Epoch: 3, InSync: []protocol.UUID{"a", "c"}}
-	proposal := protocol.ChangeInSync{Version: 7, Epoch: 3, Reason: "its answer is overdue"}
+	proposal := protocol.ChangeInSync{Version: 7, Epoch: 3, Reason: "its acknowledgment timed out"}
 	for name, test := range map[string]struct {
 		change func(proposal *protocol.ChangeInSync, rec *protocol.MapConfig)
 		reason string
@@ -95,10 +95,10 @@ func TestMetrics_CountRemovalsByReason(t *testing.T) {
 func TestPropose_KeepsReasonOfAbandonedRemoval(t *testing.T) {
 	c := control{opts: &Options{Propose: func(protocol.ChangeInSync) {}}}
 	for _, version := range []protocol.Version{7, 9} {
-		removal := protocol.ChangeInSync{Version: version, InSync: []protocol.UUID{"a"}, Reason: "the monitor has declared it down"}
+		removal := protocol.ChangeInSync{Version: version, InSync: []protocol.UUID{"a"}, Reason: "the monitor declared it down"}
 		c.propose(protocol.ChangeInSync{Version: version, InSync: []protocol.UUID{"a", "b", "c"}, Reason: "it has caught up"})
 		c.propose(removal)
-		c.propose(protocol.ChangeInSync{Version: version, InSync: []protocol.UUID{"a", "b"}, Reason: "an earlier request is given up"})
+		c.propose(protocol.ChangeInSync{Version: version, InSync: []protocol.UUID{"a", "b"}, Reason: "an earlier request was abandoned"})
 		require.Equal(t, removal, c.smallestProposal)
 	}
 }

@@ -335,7 +335,7 @@ func TestStalledDisk_StandbyConfirmsReads(t *testing.T) {
 		out := <-write
 		require.NoError(t, out.err)
 		require.InDelta(t, 0.5, out.took.Seconds(), 0.03)
-		require.Contains(t, f.registry.reasons(), "its answer is overdue")
+		require.Contains(t, f.registry.reasons(), "its acknowledgment timed out")
 		require.NoError(t, b.replica.Alive())
 		release()
 		f.registry.waitInSync("a", "b")

@@ -62,7 +62,7 @@ func TestWalkthrough_SpareReplacesStandby(t *testing.T) {
 	require.Equal(t, "killed "+victim+"\n", f.client("node", "kill", victim).stdout)
 	f.await("the spare is in sync", func() bool { return len(f.mapStatus().InSync) == 2 && slices.Contains(f.mapStatus().InSync, spare) })
 	require.Equal(t, "Grace", f.state(spare)["name"])
-	require.Contains(t, f.client("cluster", "events").stdout, victim+" has not been heard for 1s: "+spare+" takes its place")
+	require.Contains(t, f.client("cluster", "events").stdout, victim+" has been unresponsive for 1s: "+spare+" takes its place")
 	ctx, cancel := context.WithTimeout(t.Context(), requestTimeout)
 	defer cancel()
 	require.NoError(t, f.WaitHealthy(ctx))

@@ -147,7 +147,7 @@ func (b *browserTab) requireNoOverlap() {
 	run[bool](b, checkLayout)
 	b.await("body[data-checked]", "Understudy")
 	require.Empty(b.t, run[[]string](b, "window.faults"))
-	require.Equal(b.t, "app2 took over map orders (since dropped) from app1.", run[string](b, "window.dropped"))
+	require.Equal(b.t, "app2 took over map orders (since deleted) from app1.", run[string](b, "window.dropped"))
 }
 
 // requireLossShownAfterSwitchover renders a forced failover followed by a switchover, and checks that the data loss is

@@ -152,7 +152,7 @@ func TestLog_WarnsOnBriefStandbyLoss(t *testing.T) {
 		c.timedPut("/v1/kv/k", "v")
 		c.net.HealBoth(primary, standby)
 		c.waitReplicas()
-		require.Regexp(c.t, `WRN standby removed from the in-sync set .*reason="its answer is overdue" standby=`+standby, logs.matching(warning))
+		require.Regexp(c.t, `WRN standby removed from the in-sync set .*reason="its acknowledgment timed out" standby=`+standby, logs.matching(warning))
 	})
 }
 

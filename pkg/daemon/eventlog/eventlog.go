@@ -41,6 +41,10 @@ var labels = map[string]string{
 	"follower":                  "async standby",
 	"leader-deaf":               "leader transfer",
 	"level":                     "feature level",
+	"founded":                   "initialized",
+	"forgotten":                 "removal complete",
+	"map-created":               "map created",
+	"map-dropped":               "map deleted",
 	"registry-behind":           "stale registry",
 }
 
@@ -78,7 +82,7 @@ func Describe(e registry.HistoryEvent) Entry {
 			entry.Message = fmt.Sprintf("%s from %s to %s complete", entry.Label, c.from, e.Node)
 		}
 		cause := strings.ReplaceAll(cmp.Or(causes[c.cause], c.cause), "NODE", c.from)
-		remarks := confirmedLayout.ReplaceAllString(c.remarks, ", confirmed by $1")
+		remarks := confirmedLayout.ReplaceAllString(c.remarks, ", confirmed by $1$2")
 		remarks = disputedLayout.ReplaceAllString(remarks, "; $1 was in contact with it $2 longer than the monitor")
 		entry.Message += " (" + cause + remarks + ")"
 		return entry
@@ -94,18 +98,74 @@ func Describe(e registry.HistoryEvent) Entry {
 		entry.Message = e.Node + " is now an asynchronous standby"
 	case "leader-deaf":
 		entry.Message = "no failover: leadership moved to a monitor that still receives heartbeats from " + e.Node
-	case registry.KindMembers:
-		if names, ok := strings.CutPrefix(e.Detail, "born with "); ok {
-			entry.Message = "initial members: " + names
-		}
-	case "config":
-		if text := renameSettings(e.Detail); text != e.Detail {
-			entry.Message = text
-		}
 	case "in-sync":
 		entry.Message = "in-sync set: " + e.Detail
+	default:
+		if text := reword(e); text != e.Detail {
+			entry.Message = text
+		}
 	}
 	return entry
+}
+
+// A rewording replaces the part of a detail that matches layout with template, as in [regexp.Regexp.Expand].
+type rewording struct {
+	layout   *regexp.Regexp
+	template string
+}
+
+func rewrite(layout, template string) rewording {
+	return rewording{regexp.MustCompile(layout), template}
+}
+
+// rewordings holds the rewordings for each event kind. The registry generates most of these details while it applies a
+// command, so they must be identical in every release and can be reworded only for display.
+var rewordings = map[string][]rewording{
+	"birth-held": {
+		rewrite(`^(\S+) of cluster (\S+) has data, .*`, registry.Hold{Node: "${1}", Cluster: "${2}"}.Advice()),
+	},
+	"founded": {rewrite(` founded$`, " initialized")},
+	"leaving": {rewrite(` and leaves the in-sync set$`, " and leaving the in-sync set")},
+	"level": {
+		rewrite(`^all monitors and nodes know (feature level \d+): .*`, "$1 is active: all monitors and nodes support it"),
+	},
+	"maintenance": {
+		rewrite(` taken out for maintenance$`, " entered maintenance"),
+		rewrite(` back from maintenance$`, " left maintenance"),
+	},
+	"map-created": {rewrite(`^the (map \S+) begins empty`, "$1 was initialized empty")},
+	"map-dropped": {rewrite(`^(map \S+) was dropped`, "$1 was deleted")},
+	"removed":     {rewrite(`^(\S+) is removed`, "$1 was removed")},
+	registry.KindForcedFailover: {
+		rewrite(`^(\S+) made primary by (.*?) though it is not in sync `, "$1 was promoted by $2 while out of sync "),
+		rewrite(`; the old primary was last heard at `, "; the old primary was last seen at "),
+		rewrite(`; the old primary was never heard by the deciding monitor`, "; the leader never saw the old primary"),
+	},
+	registry.KindMembers: {rewrite(`^born with `, "initial members: ")},
+	registry.KindRebuilt: {
+		rewrite(`\); heard: `, "); node reports: "),
+		rewrite(`; what may be lost: `, "; possible data loss: "),
+		rewrite(`; nothing acknowledged is lost$`, "; no acknowledged writes were lost"),
+	},
+	registry.KindRestore: {rewrite(`^a (restore of map \S+) was begun`, "$1 started")},
+	registry.KindUser: {
+		rewrite(`^(user \S+) has the right "(\w+)" for (all maps|map \S+) now`, "$1 now has $2 permission for $3"),
+		rewrite(`^(user \S+) got a second password`, "a second password was added for $1"),
+		rewrite(`^(user \S+) has only the newer password now`, "the older password of $1 was revoked"),
+		rewrite(`^the list of (\d+) users was taken .*`, "a newer list of $1 users was recovered from the nodes"),
+	},
+}
+
+// reword returns the detail of e in current terminology.
+func reword(e registry.HistoryEvent) string {
+	if e.Kind == "config" {
+		return renameSettings(e.Detail)
+	}
+	text := e.Detail
+	for _, r := range rewordings[e.Kind] {
+		text = r.layout.ReplaceAllString(text, r.template)
+	}
+	return text
 }
 
 // renameSettings replaces the stored names in a list of changed settings with the current ones.
@@ -127,8 +187,9 @@ type change struct {
 var (
 	promotionLayout = regexp.MustCompile(`^\S+ took over from (\S+) \(([a-z-]+)(.*)\)$`)
 	timelineLayout  = regexp.MustCompile(`^\S+ from (\S+) to \S+ complete \(([a-z-]+)(.*)\)$`)
-	// A failover's remarks may end with the new primary's last contact with the former one.
-	confirmedLayout = regexp.MustCompile(`; (\S+) did not hear \S+ any more either$`)
+	// A failover's remarks may end with the new primary's last contact with the former one. The wordings with
+	// "hear" are those of 0.2.0.
+	confirmedLayout = regexp.MustCompile(`; (?:confirmed by (\S+)|(\S+) did not hear \S+ any more either)$`)
 	disputedLayout  = regexp.MustCompile(`; (\S+) still heard \S+ (\S+) after this monitor did$`)
 	// The greedy prefix skips the operator's reason, which may contain anything.
 	forcedLayout = regexp.MustCompile(`^.*: at least (\d+) records are lost`)

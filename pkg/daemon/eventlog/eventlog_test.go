@@ -43,6 +43,34 @@ func TestDescribe_RewordsStoredEvents(t *testing.T) {
 			"promoted: app2 took over from app1 (app1 was down; app2 was in contact with it 300ms longer than the monitor)",
 		},
 		{"members", "born with app1, app2", false, "members: initial members: app1, app2"},
+		{
+			"promoted", "app2 took over from app1 (primary-down; confirmed by app2)", false,
+			"promoted: app2 took over from app1 (app1 was down, confirmed by app2)",
+		},
+		{
+			"config", "settings changed: want-copies is 3 (was 2), hold is 1s (was 10s), retries is 1 (was 3)", false,
+			"config: settings changed: replication-factor is 3 (was 2), request-timeout is 1s (was 10s), retries is 1 (was 3)",
+		},
+		{
+			"birth-held", "app2 of cluster c1 has data, and this registry may have taken the place of its own", false,
+			"bootstrap deferred: " + registry.Hold{Node: "app2", Cluster: "c1"}.Advice(),
+		},
+		{
+			"level", "all monitors and nodes know feature level 1: its features are on", false,
+			"feature level: feature level 1 is active: all monitors and nodes support it",
+		},
+		{"maintenance", "app2 taken out for maintenance", false, "maintenance: app2 entered maintenance"},
+		{"map-dropped", "map a was dropped, by ann", false, "map deleted: map a was deleted, by ann"},
+		{"restore", "a restore of map a was begun, by ann", false, "restore: restore of map a started, by ann"},
+		{"user", `user u has the right "read" for map a now, by ann`, false, "user: user u now has read permission for map a, by ann"},
+		{
+			"override", "app2 made primary by ann though it is not in sync (x); the old primary was last heard at T; y", false,
+			"forced failover: app2 was promoted by ann while out of sync (x); the old primary was last seen at T; y",
+		},
+		{
+			"adopted", "rebuilt (x); heard: app2; nothing acknowledged is lost", false,
+			"registry rebuild: rebuilt (x); node reports: app2; no acknowledged writes were lost",
+		},
 		{"promoted", "an unknown layout", false, "promoted: an unknown layout"},
 		{"members", "app2 took over from app1 (operator)", false, "members: app2 took over from app1 (operator)"},
 	} {

@@ -96,8 +96,8 @@ func TestChanges_NoWaitWithoutReport(t *testing.T) {
 
 func TestChanges_ForcedFailoverReportsLoss(t *testing.T) {
 	for end, want := range map[string]string{
-		": at least 7 records are lost, and whatever was acknowledged later": "At least 7 writes were lost.",
-		": at least 0 records are lost, and whatever was acknowledged later": "Acknowledged writes may have been lost.",
+		": at least 7 records are lost, plus any acknowledged later": "At least 7 writes were lost.",
+		": at least 0 records are lost, plus any acknowledged later": "Acknowledged writes may have been lost.",
 		"": "Acknowledged writes may have been lost.",
 	} {
 		f := new(changesFixture)

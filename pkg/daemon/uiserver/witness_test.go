@@ -56,7 +56,7 @@ func TestStatus_SummaryWithWitness(t *testing.T) {
 		},
 		"the disk of the standby's monitor hangs": {
 			change:  func(c *wire.Cluster) { c.Monitors[1].StalledMS = 1000 },
-			summary: needs("app1"), cause: "the disk of monitor m2 hangs, or is very slow", why: "monitor m2 cannot write to its disk",
+			summary: needs("app1"), cause: "the disk of monitor m2 is stalled or very slow", why: "monitor m2 cannot write to its disk",
 		},
 		"the disk of the standby's monitor has failed": {
 			change:  func(c *wire.Cluster) { c.Monitors[1].DiskFault = "monitor m2 has a failed disk (EIO)" },
@@ -65,7 +65,7 @@ func TestStatus_SummaryWithWitness(t *testing.T) {
 		"one monitor": {
 			change:  func(c *wire.Cluster) { c.Monitors = []wire.MonitorStatus{c.Monitors[0], c.Monitors[2]} },
 			summary: needs("app1"), why: "no monitor runs on another machine",
-			cause: "the bucket is of no use with only one monitor",
+			cause: "the witness has no effect with only one monitor",
 		},
 		"both monitors on one machine": {
 			change:  func(c *wire.Cluster) { c.Monitors[1].Address = "10.0.0.1:8078" },

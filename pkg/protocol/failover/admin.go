@@ -236,7 +236,7 @@ func (f *facts) describeForcedLoss(to *watchedNode) string {
 			continue
 		}
 		at := w.report.Map(f.id).Position
-		positions = append(positions, fmt.Sprintf("%s was last heard at %s", w.name, at))
+		positions = append(positions, fmt.Sprintf("%s last reported %s", w.name, at))
 		if at.Seq > end.Seq {
 			lost = max(lost, at.Seq-end.Seq)
 		}
@@ -247,7 +247,7 @@ func (f *facts) describeForcedLoss(to *watchedNode) string {
 			continue
 		}
 		positions = append(positions,
-			fmt.Sprintf("%s has more, up to %s, and will give it up", f.m.describeProcess(w.report), at))
+			fmt.Sprintf("%s is ahead at %s and will discard those records", f.m.describeProcess(w.report), at))
 		if at.Seq > end.Seq {
 			lost = max(lost, at.Seq-end.Seq)
 		}
@@ -258,7 +258,7 @@ func (f *facts) describeForcedLoss(to *watchedNode) string {
 	}
 	text := strings.Join(positions, ", ")
 	if len(unheard) > 0 {
-		text += "; nothing is known of " + strings.Join(unheard, ", ")
+		text += "; no report from " + strings.Join(unheard, ", ")
 	}
 	// Stored format: package eventlog decodes this text. Do not reword it.
 	text += fmt.Sprintf(": at least %d records are lost", lost)
@@ -266,7 +266,7 @@ func (f *facts) describeForcedLoss(to *watchedNode) string {
 		since := f.now.Add(-lag.Age).UTC().Format(time.RFC3339)
 		text += fmt.Sprintf(" (about %s, written since %s)", protocol.Size(lag.Bytes), since)
 	}
-	return text + ", and whatever was acknowledged later"
+	return text + ", plus any acknowledged later"
 }
 
 // checkReady returns an error unless this monitor is the leader and its grace period is over.

@@ -63,7 +63,7 @@ func (m *Monitor) describeProcess(report protocol.NodeReport) string {
 	case !m.nodes[report.Name].matches(report):
 		return "the unregistered " + report.Name + " at " + report.Address
 	case m.nodes[report.Name].isAsync():
-		return "the follower " + report.Name
+		return "the asynchronous standby " + report.Name
 	}
 	return report.Name
 }

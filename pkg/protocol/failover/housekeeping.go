@@ -159,7 +159,7 @@ func (m *Monitor) compareMaps(now time.Time) {
 			config, ok := m.reg.Maps[id]
 			if ok && id != protocol.DefaultMap && now.Sub(m.housekeeping.dropProposedAt) >= m.cfg.ProposalTimeout {
 				m.housekeeping.dropProposedAt = now
-				by := "the monitors: " + w.name + " knows that it was dropped before"
+				by := "the monitors: " + w.name + " reports that it was already deleted"
 				m.propose(w.name, registry.Command{DropMap: &registry.DropMap{Map: id, Name: config.Name, By: by}})
 			}
 		}
@@ -194,7 +194,7 @@ func (m *Monitor) requestSpares(now time.Time) {
 				continue
 			}
 			w.spareRequested = true
-			detail := fmt.Sprintf("%s has not been heard for %s, and there is no spare to take its place: start another node",
+			detail := fmt.Sprintf("%s has been unresponsive for %s, and no spare can replace it: start another node",
 				w.name, time.Duration(m.reg.Settings.ReplaceAfter))
 			m.emit(Effect{Kind: EffectPropose, Map: id, Node: w.name, Command: registry.Command{Note: &registry.HistoryEvent{
 				Kind: registry.KindNoSpare, Map: id, Epoch: f.config.Epoch, Version: f.config.Version,
@@ -217,6 +217,6 @@ type lostMap struct {
 }
 
 func (l lostMap) describe(id protocol.MapID) string {
-	return fmt.Sprintf("%s holds a map %s (%d), which the registry does not know: the registry is older than the nodes; "+
-		"bring back the newest copy of it, or have it rebuilt from the nodes with understudy cluster recover", l.node, l.name, id)
+	return fmt.Sprintf("%s has map %s (%d), which is missing from the registry: the registry is older than the nodes; "+
+		"restore its latest copy, or rebuild it from the nodes with understudy cluster recover", l.node, l.name, id)
 }

@@ -117,7 +117,7 @@ func TestStaleRegistry_IsRebuiltOnUnknownGeneration(t *testing.T) {
 	f.nodes["A"].Maps[0].Position.Seq = 70
 	f.advance(2 * time.Second)
 	require.Empty(t, f.promotions())
-	f.requireRebuildRejected(RebuildRequest{Reason: "r"}, problem.WouldLoseData, "A may know the other nodes only from this old copy of the registry")
+	f.requireRebuildRejected(RebuildRequest{Reason: "r"}, problem.WouldLoseData, "A may know the other nodes only from this stale registry")
 
 	c, err := f.m.Rebuild(RebuildRequest{Reason: "r", Force: true}, f.now)
 	require.NoError(t, err)

@@ -86,7 +86,7 @@ func (m *Monitor) ProbeDone(name string, number uint64, outcome ProbeOutcome, re
 		// only once, as a rejected node.
 		err := m.HeardResponse(report, number, now)
 		if err != nil && !m.admission.IsReplacement(m.cluster(), name, report) {
-			m.log(LogWarn, name, "probe answered by another process", err.Error())
+			m.log(LogWarn, name, "unexpected process responded to probe", err.Error())
 		}
 	}
 	failure := detector.NoResponse
@@ -342,8 +342,8 @@ func (d *decision) transferLead() {
 	to := f.betterLeader()
 	d.m.leadTransferAt = f.now
 	name := f.primary.name
-	why := fmt.Sprintf("this monitor does not hear %s, and monitor %s does: "+
-		"that monitor leads from now on, and there is no failover", name, to)
+	why := fmt.Sprintf("this monitor receives no heartbeats from %s, but monitor %s does: "+
+		"transferring leadership instead of failing over", name, to)
 	d.log(LogWarn, name, "transferring leadership", why)
 	note := &registry.HistoryEvent{Kind: "leader-deaf", Map: f.id, Epoch: f.config.Epoch, Node: name, Detail: why}
 	d.m.emit(Effect{Kind: EffectTransferLead, Map: f.id, Peer: to, Command: registry.Command{Note: note}})

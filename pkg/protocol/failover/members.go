@@ -23,7 +23,7 @@ func (f *facts) checkBootstrap() error {
 	case !found && f.m.reg.Held == nil:
 		return nil
 	case !found:
-		return errors.New(f.m.reg.Held.Detail())
+		return errors.New(f.m.reg.Held.Advice())
 	case node.Cluster == f.m.reg.Cluster:
 		return admission.UnknownJournalError(node.Name)
 	}
@@ -60,7 +60,7 @@ func (d *decision) setFirstMembers() {
 		names = append(names, w.name)
 	}
 	// Stored format: package eventlog decodes this text. Do not reword it.
-	d.propose(registry.Command{SetMembers: d.facts.withMembers("", "born with "+strings.Join(names, ", "), nodes...)})
+	d.propose(registry.Command{SetMembers: d.facts.withMembers("", "initial members: "+strings.Join(names, ", "), nodes...)})
 }
 
 // promoteFirst promotes the first available member by name. A member that has priority 0 or cannot use the virtual IP

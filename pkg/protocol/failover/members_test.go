@@ -61,7 +61,7 @@ func TestMembers_SpareReplacesMissingNode(t *testing.T) {
 	require.Equal(t, []protocol.UUID{"A", "C", "uD"}, f.members())
 	last := f.reg.History[len(f.reg.History)-1]
 	require.Equal(t, registry.KindReplaced, last.Kind)
-	require.Equal(t, "B has not been heard for 30s: D takes its place", last.Detail)
+	require.Equal(t, "B has been unresponsive for 30s: D takes its place", last.Detail)
 	f.advance(2 * replaceAfter)
 	require.Equal(t, []protocol.UUID{"A", "C", "uD"}, f.members(), "only one spare replaces the same member")
 	delete(f.refusing, "B")

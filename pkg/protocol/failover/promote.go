@@ -140,7 +140,7 @@ func (w *watchedNode) checkReachedByLeader() error {
 	if incarnation, ok := w.m.unreachedByLeader[w.name]; !ok || incarnation != w.entry.Incarnation || w.m.leader {
 		return nil
 	}
-	return errors.New("the leading monitor cannot reach " + w.name + ": check the network and the firewall between them")
+	return errors.New("the leader cannot reach " + w.name + ": check the network and the firewall between them")
 }
 
 // failOver promotes the candidate.

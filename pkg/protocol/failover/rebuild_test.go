@@ -168,7 +168,7 @@ func TestRebuild_RequiresForceOnPossibleLoss(t *testing.T) {
 		{"another knows a later epoch", func(f *fixture) { f.nodes["B"].Maps[0].Epoch = 4 }, "B knows epoch 4, and A epoch 3"},
 		{"another serves", func(f *fixture) {
 			f.nodes["A"].Maps[0].Serving, f.nodes["B"].Maps[0].Serving = false, true
-		}, "B is the primary and serves"},
+		}, "B is the serving primary"},
 		{"another is unresponsive", func(f *fixture) { f.silent["B"] = true; f.advance(5 * time.Second) }, "B was last heard 5s ago"},
 		{"another was never seen", func(f *fixture) { f.nodes["A"].Knows = peersOf("A", "B", "C", "D") }, "D, which A knows, has not been heard"},
 		{"another directory has its name", func(f *fixture) { f.nodes["A"].Knows["B"] = "B-before" }, "B, which A knows, has not been heard"},
@@ -294,7 +294,7 @@ func staleByEpoch(t *testing.T) *fixture {
 
 func TestRebuild_RecoversStaleRegistry(t *testing.T) {
 	f := staleByEpoch(t)
-	f.requireRebuildRejected(rebuildA(), problem.WouldLoseData, "B is the primary and serves")
+	f.requireRebuildRejected(rebuildA(), problem.WouldLoseData, "B is the serving primary")
 	require.NoError(t, f.apply(registrytest.Maintenance("C", true)))
 	c := f.mustRebuild(RebuildRequest{Node: "B", Reason: "restored from a backup"})
 	require.Empty(t, c.Loss)
@@ -335,7 +335,7 @@ func TestRebuild_WaitsForNodesOfStaleRegistry(t *testing.T) {
 		f.nodes[n].Maps = []protocol.MapReport{{Epoch: 5, Version: 40, Position: protocol.Position{Epoch: 5, Seq: 70}}}
 	}
 	f.advance(2 * time.Second)
-	f.requireRebuildRejected(RebuildRequest{Node: "B", Reason: "r"}, problem.WouldLoseData, "C, which is registered, has not been heard")
+	f.requireRebuildRejected(RebuildRequest{Node: "B", Reason: "r"}, problem.WouldLoseData, "C is registered but has sent no heartbeat")
 }
 
 // A node that was offline during the rebuild can join later, because its journal ends before the rebuild's epoch. An

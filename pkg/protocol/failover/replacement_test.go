@@ -74,7 +74,7 @@ func TestReplacement_NeverDisplacesLastReplicaAutomatically(t *testing.T) {
 		require.ErrorContains(t, f.runReplacement("A", address, 2*nameDelay), "understudy node admit A --confirm-stopped")
 		f.requireDirectory("A", "A")
 		require.Len(t, f.logged("node rejected"), 1)
-		require.Empty(t, f.logged("probe answered by another process"))
+		require.Empty(t, f.logged("unexpected process responded to probe"))
 		f.admit("A")
 		f.requireDirectory("A", "A2")
 		require.Equal(t, []protocol.UUID{"A"}, f.reg.Maps[0].InSync)

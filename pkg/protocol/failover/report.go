@@ -29,12 +29,11 @@ func (f *facts) describeCandidateStatus() string {
 		return ""
 	}
 	heardThere := c.live().HeardAt.Add(-time.Duration(agoMS) * time.Millisecond)
-	// Stored format: package eventlog decodes both texts. Do not reword them.
 	if f.isClearlyLater(heardThere, heardHere) {
-		return fmt.Sprintf("%s still heard %s %s after this monitor did",
-			c.name, f.primary.name, heardThere.Sub(heardHere).Round(time.Millisecond))
+		return fmt.Sprintf("%s was in contact with it %s longer than the monitor",
+			c.name, heardThere.Sub(heardHere).Round(time.Millisecond))
 	}
-	return fmt.Sprintf("%s did not hear %s any more either", c.name, f.primary.name)
+	return "confirmed by " + c.name // Stored format: package eventlog decodes this text.
 }
 
 // startReport returns the report for the change being decided. It reuses an uncommitted report from declareDown or an

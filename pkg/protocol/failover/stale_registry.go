@@ -37,7 +37,7 @@ func (d *decision) rejectStaleRegistry() {
 		return // The flag is already set, or about to be.
 	}
 	report, replica := f.ahead.report, f.ahead.report.Map(f.id)
-	detail := protocol.Line(fmt.Sprintf("%s is ahead of the registry: it has epoch %d, version %d, and stamp %d (%s)",
+	detail := protocol.Line(fmt.Sprintf("%s is ahead of the registry: it has epoch %d, version %d, and generation %d (%s)",
 		f.ahead.name, replica.Epoch, replica.Version, report.Generation.Count, report.Generation.ID), protocol.MaxDetail/2)
 	isNote := func(e registry.HistoryEvent) bool { return e.Map == f.id && e.Detail == detail }
 	switch {

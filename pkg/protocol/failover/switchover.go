@@ -262,11 +262,11 @@ func (f *facts) neededSwitchover() (p plan, to *watchedNode, err error) {
 	case w.entry.Maintenance:
 		p.cause, p.reason = causeMaintenance, w.name+" is in maintenance"
 	case !f.config.IsMember(w.entry.UUID) && w.entry.Async:
-		p.cause, p.reason = causeLeaving, w.name+" is a follower"
+		p.cause, p.reason = causeLeaving, w.name+" is an asynchronous standby"
 	case !f.config.IsMember(w.entry.UUID):
-		p.cause, p.reason = causeLeaving, w.name+" is not a member any more"
+		p.cause, p.reason = causeLeaving, w.name+" is no longer a member"
 	case f.hasLostVIP():
-		p.cause, p.reason = causeVIP, w.name+" cannot use the virtual address"
+		p.cause, p.reason = causeVIP, w.name+" cannot use the virtual IP"
 		target = f.vipTarget
 	default:
 		return plan{}, nil, nil

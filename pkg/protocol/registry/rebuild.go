@@ -203,11 +203,18 @@ func (h Hold) apply(reg Registry, at time.Time) (Registry, error) {
 		return reg, nil
 	}
 	reg.Held = &h
-	return reg.withEvent(HistoryEvent{Kind: "birth-held", Node: h.Node, Detail: h.Detail()}, at), nil
+	return reg.withEvent(HistoryEvent{Kind: "birth-held", Node: h.Node, Detail: h.describe()}, at), nil
 }
 
-// Detail returns an operator-facing explanation of the hold and the two ways to clear it.
-func (h Hold) Detail() string {
+// Advice returns an operator-facing explanation of the hold and the two ways to clear it.
+func (h Hold) Advice() string {
+	return fmt.Sprintf("%s has data of cluster %s, whose registry may have been lost: rebuild it from the nodes with "+
+		"understudy cluster recover, or start with an empty map with understudy map create %s",
+		h.Node, h.Cluster, protocol.DefaultMapName)
+}
+
+// describe formats the hold for the history.
+func (h Hold) describe() string {
 	return fmt.Sprintf("%s of cluster %s has data, and this registry may have taken the place of its own: have it rebuilt from the nodes with understudy cluster recover, or begin with an empty map with understudy map create %s",
 		h.Node, h.Cluster, protocol.DefaultMapName)
 }

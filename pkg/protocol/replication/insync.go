@@ -123,13 +123,13 @@ func (p *Primary) isRegistered(standby *peer) bool {
 // Reasons for removal from the in-sync set, as recorded in the cluster history. A standby that reports a fault supplies
 // its own reason.
 const (
-	reasonNotMember    = "it is not a member any more"
+	reasonNotMember    = "it is no longer a member"
 	reasonMaintenance  = "it is in maintenance"
 	reasonLeaving      = "it is leaving"
-	reasonDeclaredDown = "the monitor has declared it down"
-	reasonRolledBack   = "it came back with an older copy of its data directory"
-	reasonDisconnected = "its connection closed and did not return"
-	reasonAckTimeout   = "its answer is overdue"
+	reasonDeclaredDown = "the monitor declared it down"
+	reasonRolledBack   = "its data directory was rolled back"
+	reasonDisconnected = "it disconnected and did not reconnect"
+	reasonAckTimeout   = "its acknowledgment timed out"
 )
 
 // RemovalLabels maps removal reasons to metric label values. It excludes the reasons reported by standbys, and must not
@@ -235,7 +235,7 @@ func (p *Primary) requestReason(want []protocol.UUID, now time.Time) string {
 	if len(want) > len(p.config.InSync) {
 		return "it has caught up"
 	}
-	return "an earlier request is given up"
+	return "an earlier request was abandoned"
 }
 
 // hasRequest reports whether a request is outstanding, that is, was sent at the current version.

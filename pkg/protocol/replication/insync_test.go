@@ -81,7 +81,7 @@ func TestAddition_SkipsFrozenStandby(t *testing.T) {
 	s.takeConfig(configOf(2, 1, replicaID("A", 1), "A", "B"))
 	s.r.Primary().BeginRound(s.now)
 	s.advance(500 * ms)
-	require.Equal(t, "its answer is overdue", s.requireProposed("A").Reason)
+	require.Equal(t, "its acknowledgment timed out", s.requireProposed("A").Reason)
 	s.takeConfig(configOf(3, 1, replicaID("A", 1), "A"))
 	s.advance(2 * time.Second)
 	s.requireNoProposal()
@@ -185,7 +185,7 @@ func TestMaximalSet_KeepsStandbyDisconnectedAfterRequest(t *testing.T) {
 	s := servingPrimary(t, "A")
 	s.catchUp("B")
 	s.disconnect(1)
-	require.Equal(t, "an earlier request is given up", s.requireProposed("A").Reason)
+	require.Equal(t, "an earlier request was abandoned", s.requireProposed("A").Reason)
 	s.write(1)
 	s.advance(time.Minute)
 	require.Equal(t, []protocol.UUID{"A", "B"}, s.r.Primary().MaximalSet())
@@ -217,7 +217,7 @@ func TestRemoval_Triggers(t *testing.T) {
 		s.advance(10 * time.Second) // idle, so nothing is outstanding
 		s.requireNoProposal()
 		s.write(1)
-		s.requireRemovedAfter(500*ms, "its answer is overdue", "A")
+		s.requireRemovedAfter(500*ms, "its acknowledgment timed out", "A")
 		require.Equal(t, protocol.Seq(1), s.r.Commit(), "commits wait until the removal is committed")
 		s.takeConfig(configOf(2, 1, replicaID("A", 1), "A"))
 		require.Equal(t, protocol.Seq(2), s.r.Commit())
@@ -234,7 +234,7 @@ func TestRemoval_Triggers(t *testing.T) {
 	t.Run("a round times out after 500ms", func(t *testing.T) {
 		s := servingPrimary(t, "A", "B")
 		s.r.Primary().BeginRound(s.now)
-		s.requireRemovedAfter(500*ms, "its answer is overdue", "A")
+		s.requireRemovedAfter(500*ms, "its acknowledgment timed out", "A")
 	})
 	t.Run("a confirmed round does not time out", func(t *testing.T) {
 		s := servingPrimary(t, "A", "B")
@@ -248,20 +248,20 @@ func TestRemoval_Triggers(t *testing.T) {
 		s.r.Primary().BeginRound(s.now)
 		s.write(1)
 		s.ack(1, 2)
-		s.requireRemovedAfter(500*ms, "its answer is overdue", "A")
+		s.requireRemovedAfter(500*ms, "its acknowledgment timed out", "A")
 	})
 	t.Run("a confirmed round is not an ack", func(t *testing.T) {
 		s := servingPrimary(t, "A", "B")
 		s.write(1)
 		s.r.Primary().BeginRound(s.now)
 		s.r.Primary().Confirmed(1, 1, 1)
-		s.requireRemovedAfter(500*ms, "its answer is overdue", "A")
+		s.requireRemovedAfter(500*ms, "its acknowledgment timed out", "A")
 	})
 	t.Run("disconnected for 50ms", func(t *testing.T) {
 		s := servingPrimary(t, "A", "B")
 		s.advance(time.Second)
 		s.disconnect(1)
-		s.requireRemovedAfter(50*ms, "its connection closed and did not return", "A")
+		s.requireRemovedAfter(50*ms, "it disconnected and did not reconnect", "A")
 	})
 	t.Run("reconnected within 50ms", func(t *testing.T) {
 		s := servingPrimary(t, "A", "B")
@@ -301,7 +301,7 @@ func TestRemoval_Triggers(t *testing.T) {
 		r := configOf(2, 1, replicaID("A", 1), "A", "B")
 		r.Members = []protocol.UUID{"A", "C"}
 		s.takeConfig(r)
-		require.Equal(t, "it is not a member any more", s.requireProposed("A").Reason)
+		require.Equal(t, "it is no longer a member", s.requireProposed("A").Reason)
 	})
 	t.Run("a down mark is ignored for a connected standby", func(t *testing.T) {
 		s := servingPrimary(t, "A", "B")
@@ -319,10 +319,10 @@ func TestNewPrimary_RemovesAbsentStandbys(t *testing.T) {
 	r.Down = []protocol.UUID{"A"}
 	s := newFixture(t, replicaID("B", 1), Saved{Accepted: 1, Last: protocol.Position{Epoch: 1, Seq: 5}, Boundaries: []protocol.Boundary{{Epoch: 1, First: 1}}})
 	s.takeConfig(r)
-	require.Equal(t, "the monitor has declared it down", s.requireProposed("B", "C").Reason)
+	require.Equal(t, "the monitor declared it down", s.requireProposed("B", "C").Reason)
 	s.takeConfig(configOf(5, 2, replicaID("B", 1), "B", "C"))
 	s.write(1)
-	s.requireRemovedAfter(500*ms, "its answer is overdue", "B")
+	s.requireRemovedAfter(500*ms, "its acknowledgment timed out", "B")
 	require.False(t, s.r.Serving())
 	s.takeConfig(configOf(6, 2, replicaID("B", 1), "B"))
 	require.True(t, s.r.Serving())

@@ -165,7 +165,7 @@ func TestPeers_ReportsStatus(t *testing.T) {
 	}, s.r.Primary().Peers(s.now))
 }
 
-func TestReadRounds_AreScheduledPeriodically(t *testing.T) {
+func TestPrimary_ConfirmsReadsWithReadIndexRounds(t *testing.T) {
 	s := servingPrimary(t, "A", "B")
 	require.True(t, s.r.Primary().ConfirmDue(s.now))
 	require.Equal(t, uint64(1), s.r.Primary().BeginRound(s.now))
@@ -354,7 +354,7 @@ func TestOutdatedReplica_LeavesInSyncSet(t *testing.T) {
 	s.disconnect(1)
 	s.r.SetRegistered(registeredAddresses(map[protocol.UUID]protocol.IncarnationAddress{"B": {Incarnation: incarnation(2), Address: "B:1"}}))
 	require.Empty(t, s.hello(2, Hello{UUID: "B", Incarnation: incarnation(2), Epoch: 1, Last: 2, Boundaries: s.r.Boundaries()}).Rejected)
-	require.Equal(t, "it came back with an older copy of its data directory", s.requireProposed("A").Reason)
+	require.Equal(t, "its data directory was rolled back", s.requireProposed("A").Reason)
 	s.takeConfig(configOf(2, 1, replicaID("A", 1), "A"))
 	s.ack(2, 3)
 	s.advance(DefaultLimits().MinBackoff)

@@ -91,7 +91,7 @@ export class Data {
     this.#drawSource(data);
     list(part("keys"), data.rows, (row) => row.key, (row) => this.#row(row.key, before));
     const count = data.rows.length, { prefix } = this.#query;
-    const none = this.#pages.length ? "There are no further keys." : prefix ? "No key has this prefix." : "This map has no keys.";
+    const none = this.#pages.length ? "There are no more keys." : prefix ? "No key has this prefix." : "This map has no keys.";
     text(part("count"), count === 0 ? none : data.more ? `${data.more.toLocaleString("en")} more` : "");
     part("back").parentNode.hidden = count > 0 && !data.more && !this.#pages.length;
     part("back").hidden = part("next").hidden = !data.more && !this.#pages.length;

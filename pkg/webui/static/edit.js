@@ -11,7 +11,7 @@ const maxValue = 3 << 19; // bytes
 
 const dialog = document.getElementById("edit");
 const part = (name) => document.getElementById(`edit-${name}`);
-let save; // what its button does
+let save; // the action of its button
 
 part("cancel").addEventListener("click", () => dialog.close());
 // The second click of a double click would overwrite what the first one has found.
@@ -47,7 +47,7 @@ export function edit(map, name, shown, done) {
     part("save").disabled = true;
     const failure = await (async () => {
       if (!editable && value === "") throw rejection("enter the new value, or choose a file");
-      if (value.size > maxValue) throw rejection(`the file has ${count(value.size, "byte")}, and a value at most 1.5 MiB`);
+      if (value.size > maxValue) throw rejection(`the file is too large: ${count(value.size, "byte")}, limit 1.5 MiB`);
       await write("PUT", keyPath(map, key) + (ttl && `?${new URLSearchParams({ ttl })}`), unchanged(key === seen.name ? seen.revision : "0"), value);
     })().catch((e) => e);
     const now = failure?.code === "precondition_failed" && await get(`/page/data?${new URLSearchParams({ map, key, prefix: key })}`, timeout).then((d) => d.open, () => false);
@@ -81,19 +81,19 @@ export function remove(map, name, shown, done) {
   });
 }
 
-// drop accepts files of key=value lines that are chosen, or dropped anywhere on the page. writable returns
+// drop accepts files of key=value lines that are chosen, or dropped anywhere in the window. writable returns
 // the map that is shown, if the user may write to it.
 export function drop(section, writable, done) {
   async function take(files) {
     const map = writable(), [file] = files;
     try {
-      if (!map) throw rejection("you may not write to this map");
+      if (!map) throw rejection("you have no write permission for this map");
       if (files.length > 1) throw rejection("drop one file at a time");
       const pairs = await readPairs(file), keys = count(pairs.size, "key");
       const some = [...pairs.keys()].slice(0, 5).map(oneLine).join(", ") + (pairs.size > 5 ? ", …" : "");
       ask({
         title: `Set ${keys} in map ${map}`, button: `Set ${keys}`,
-        what: `${file.name} has ${some}. All are set, or none. Keys that exist are overwritten, whatever their values are.`,
+        what: `${file.name} has ${some}. They are written atomically, and existing keys are overwritten.`,
         action: async () => {
           await write("PATCH", `${mapPath(map)}/state`, { Prefer: "return=minimal" }, JSON.stringify(Object.fromEntries(pairs))).finally(done);
           return `set ${keys} from ${file.name}`;
@@ -109,7 +109,7 @@ export function drop(section, writable, done) {
   for (const name of ["dragover", "dragleave", "drop"]) {
     document.addEventListener(name, (e) => {
       if (!e.dataTransfer.types.includes("Files") || e.target === part("file")) return;
-      e.preventDefault(); // the browser would show the file in place of the page
+      e.preventDefault(); // the browser would show the file instead of the web UI
       if (document.querySelector("dialog[open]")) return;
       section.classList.toggle("target", name === "dragover" && Boolean(writable()));
       if (name === "drop" && e.dataTransfer.files.length) take([...e.dataTransfer.files]);

@@ -54,7 +54,7 @@ export class History {
 function grouped(events, kind) {
   const groups = [];
   for (const e of events) {
-    const of = kind(e), at = Date.parse(e.at), map = e.map_name ?? (e.map ? "(dropped)" : "default");
+    const of = kind(e), at = Date.parse(e.at), map = e.map_name ?? (e.map ? "(deleted)" : "default");
     const group = groups.find((g) => g.of === of && Math.abs(g.at - at) < together && !g.maps.includes(map));
     if (group) {
       group.maps.push(map);
@@ -82,7 +82,7 @@ function change(group) {
     el("p", {},
       maps.length > 1 ? `${maps.length} maps, the slowest: ${event.message}` : `map ${maps[0]}: ${event.message}`,
       event.held ? `; ${event.held} ${event.held === 1 ? "request" : "requests"} buffered at the monitor` : ""),
-    ...timeline(event), el("p", {}, `The phases begin with ${start}.`));
+    ...timeline(event), el("p", {}, `Phases are measured from ${start}.`));
 }
 
 // timeline returns the bar of a change, and its legend. The rounded phases add up to the duration.

@@ -46,7 +46,7 @@ export class Maps {
         text(name, m.name);
         text(primary, m.primary ? (m.serving ? m.primary : `${m.primary} (not known to serve)`) : "none");
         text(inSync, m.in_sync.join(", "));
-        text(next, m.loss ? `${m.next || "no node"} would take over${m.next && m.why ? ", unless the whole machine fails" : ""}` : "not known");
+        text(next, m.loss ? `${m.next || "no node"} would take over${m.next && m.why ? ", unless the whole machine fails" : ""}` : "unknown");
         text(loss, m.loss);
         text(keys, m.size.keys.toLocaleString("en"));
         text(size, bytes(m.size.bytes));

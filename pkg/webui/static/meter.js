@@ -1,6 +1,6 @@
 // The meter turns the counters in two views into rates.
 
-const minSampleInterval = 950; // ms: views that follow an event come earlier, and are not measured
+const minSampleInterval = 950; // ms: views triggered by an event arrive sooner and are not sampled
 const over = 5; // samples for latencies and for writes, which nodes report once a second
 
 export const minute = 60; // samples
@@ -43,7 +43,7 @@ export class Meter {
       if (n.heartbeats) keep(node.heartbeats, fraction, minute);
       const restarted = sum(n.requests) < sum(before.requests);
       const served = n.requests.map((count, i) => (restarted ? count : count - before.requests[i]));
-      // The counters are those of the last heartbeat. A node that is gone has sent none for a while.
+      // The counters are those of the last heartbeat. A node that is down has not sent one recently.
       const elapsed = at - before.at, regular = running ? elapsed > 0 : Math.abs(elapsed - length) < length / 5;
       node.rate = (sum(served) * 1000) / (regular ? elapsed : length);
       keep(node.latencies, served, over);

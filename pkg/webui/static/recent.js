@@ -54,8 +54,8 @@ function describe({ maps, hour, changes = [] }) {
 // because the drawing no longer shows its primary.
 function subjectOf(change, maps) {
   const exists = maps.some((m) => m.name === change.map);
-  if (change.maps > 1) return ` ${change.maps} maps${!exists || change.maps > maps.length ? " (some since dropped)" : ""}`;
-  return exists && maps.length === 1 ? "" : ` map ${short(change.map)}${exists ? "" : " (since dropped)"}`;
+  if (change.maps > 1) return ` ${change.maps} maps${!exists || change.maps > maps.length ? " (some since deleted)" : ""}`;
+  return exists && maps.length === 1 ? "" : ` map ${short(change.map)}${exists ? "" : " (since deleted)"}`;
 }
 
 // short shortens a long name in the middle, as the drawing does, so that the wait and the loss stay visible.

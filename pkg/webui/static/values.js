@@ -28,7 +28,7 @@ export function keyPath(map, key) {
     if (!/^base64:([\w-]{4})*([\w-]{2,3})?$/.test(key)) throw rejection('"base64:" must be followed by unpadded base64url');
     escaped = atob(key.slice(7).replaceAll("-", "+").replaceAll("_", "/")).replace(/[^]/g, (c) => `%${c.charCodeAt(0).toString(16).padStart(2, "0")}`);
   }
-  if (/^(\.|%2e){1,2}$/.test(escaped)) throw rejection("a browser cannot name this key in a URL: use the command line");
+  if (/^(\.|%2e){1,2}$/.test(escaped)) throw rejection("a browser cannot address this key by URL: use the command line");
   return `${mapPath(map)}/kv/${escaped}`;
 }
 

@@ -108,11 +108,11 @@ func keysOnly(r proto.Message) (found bool) {
 }
 
 // clearLeases clears the lease of every key without a value.
-func (a *response) clearLeases() {
-	if a.err != nil {
+func (r *response) clearLeases() {
+	if r.err != nil {
 		return
 	}
-	eachMessage(a.message.ProtoReflect(), func(m protoreflect.Message) {
+	eachMessage(r.message.ProtoReflect(), func(m protoreflect.Message) {
 		if e, ok := m.Interface().(*mvccpb.KeyValue); ok && len(e.Value) == 0 {
 			e.Lease = 0
 		}

@@ -68,12 +68,12 @@ type response struct {
 	err     error
 }
 
-func (a response) String() string {
-	if a.err != nil {
-		s := status.Convert(a.err)
+func (r response) String() string {
+	if r.err != nil {
+		s := status.Convert(r.err)
 		return fmt.Sprintf("%s: %s", s.Code(), s.Message())
 	}
-	return text(a.message)
+	return text(r.message)
 }
 
 // do sends a request to one of the server's processes.

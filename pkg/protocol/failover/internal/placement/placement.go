@@ -91,10 +91,10 @@ func (p *Plan) Next(settled bool) (Kind, *registry.SetMembers) {
 	case !settled || d == nil || (d.mustWait && spare == nil):
 		return None, nil
 	case d.mustWait:
-		reason := d.reason + ": " + spare.Entry.Name + " becomes a member beside it"
+		reason := d.reason + ": " + spare.Entry.Name + " is added as an extra member"
 		return StepIn, p.change(registry.KindReplaced, reason, spare, nil)
 	case spare == nil:
-		return Leave, p.change(registry.KindReplaced, d.reason+": it is not a member any more", nil, d.node)
+		return Leave, p.change(registry.KindReplaced, d.reason+": removed from the map", nil, d.node)
 	default:
 		return Leave, p.change(registry.KindReplaced, d.reason+": "+spare.Entry.Name+" takes its place", spare, d.node)
 	}
@@ -116,7 +116,7 @@ func (p *Plan) Rebalance() *registry.SetMembers {
 	if to == nil {
 		return nil
 	}
-	reason := fmt.Sprintf("%s holds %d copies, and %s %d: %[3]s takes one over",
+	reason := fmt.Sprintf("%s has %d replicas and %s has %d: moving one to %[3]s",
 		from.Entry.Name, from.Replicas, to.Entry.Name, to.Replicas)
 	return p.change(registry.KindReplaced, reason, to, nil)
 }
@@ -162,7 +162,7 @@ func (p *Plan) ifRemoved(n *Node) *departure {
 	case mustWait && p.replacement() == nil && slices.ContainsFunc(p.members, p.isMissingOutOfSync):
 		return nil // The missing member leaves first, so that a spare can join.
 	case !n.Entry.Removed:
-		return &departure{n, n.Entry.Name + " is a follower", mustWait}
+		return &departure{n, n.Entry.Name + " is an asynchronous standby", mustWait}
 	}
 	return &departure{n, n.Entry.Name + " is removed from the cluster", mustWait}
 }
@@ -174,7 +174,7 @@ func (p *Plan) ifMissing(n *Node) *departure {
 		return nil
 	}
 	// Its replica may still be needed: if it is in sync, the primary can reach it even though this monitor cannot.
-	return &departure{n, fmt.Sprintf("%s has not been heard for %s", n.Entry.Name, p.replaceAfter), p.isNeeded(n)}
+	return &departure{n, fmt.Sprintf("%s has been unresponsive for %s", n.Entry.Name, p.replaceAfter), p.isNeeded(n)}
 }
 
 // ifSurplus returns the departure of a member in excess of the replication factor, or nil. It selects a member that
@@ -184,7 +184,7 @@ func (p *Plan) ifSurplus(n *Node) *departure {
 	if !p.hasSurplus() || !p.hasEnoughWithout(n) || (n != p.mostLoadedStandby() && !cannotCatchUp) {
 		return nil
 	}
-	return &departure{node: n, reason: fmt.Sprintf("%d copies are wanted", p.want)}
+	return &departure{node: n, reason: fmt.Sprintf("the replication factor is %d", p.want)}
 }
 
 // replacement returns the spare that would replace a leaving member, or nil if there is no spare or the map already has

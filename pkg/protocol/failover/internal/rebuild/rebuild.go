@@ -316,7 +316,7 @@ func (p *planner) findRisks() {
 			p.risks = append(p.risks, n.Name+" has restarted and does not know the other nodes of the cluster")
 		}
 		if p.knowsOnlyStaleRegistry(n) {
-			p.risks = append(p.risks, n.Name+" may know the other nodes only from this old copy of the registry")
+			p.risks = append(p.risks, n.Name+" may know the other nodes only from this stale registry")
 		}
 	}
 	missing := p.missingNodes() // Steps 3 and 4.
@@ -337,7 +337,7 @@ func (p *planner) missingNodes() map[string]string {
 	missing := map[string]string{}
 	for _, n := range p.evidence {
 		if !n.Running {
-			missing[n.Name] = fmt.Sprintf("%s was last heard %s ago", n.Name, n.Ago.Round(time.Second))
+			missing[n.Name] = fmt.Sprintf("%s was last seen %s ago", n.Name, n.Ago.Round(time.Second))
 			if !n.IsEmpty() {
 				delete(present, n.Name) // Another directory under this name does not have its records.
 			}
@@ -348,12 +348,12 @@ func (p *planner) missingNodes() map[string]string {
 				continue
 			}
 			delete(present, name) // If a node of this name is running, it has another directory.
-			missing[name] = cmp.Or(missing[name], fmt.Sprintf("%s, which %s knows, has not been heard", name, n.Name))
+			missing[name] = cmp.Or(missing[name], fmt.Sprintf("%s is known to %s but has sent no heartbeat", name, n.Name))
 		}
 	}
 	if p.cluster == p.reg.Cluster {
 		for name := range p.reg.Nodes {
-			missing[name] = cmp.Or(missing[name], fmt.Sprintf("%s, which is registered, has not been heard", name))
+			missing[name] = cmp.Or(missing[name], fmt.Sprintf("%s is registered but has sent no heartbeat", name))
 		}
 	}
 	maps.DeleteFunc(missing, func(name, _ string) bool { return present[name] })
@@ -370,11 +370,11 @@ func (p *planner) checkNotAhead(n NodeEvidence) error {
 		chosen := next.Map(replica.Map)
 		switch {
 		case replica.IsCorrupt():
-			return errors.New(n.Name + " has a damaged journal, and what it held is not known")
+			return errors.New(n.Name + " has a corrupt journal, so its position is unknown")
 		case replica.Serving:
-			return errors.New(n.Name + " is the primary and serves")
+			return errors.New(n.Name + " is the serving primary")
 		case replica.Position.Epoch <= chosen.Position.Epoch && replica.Epoch > chosen.Epoch:
-			return fmt.Errorf("%s knows epoch %d, and %s epoch %d", n.Name, replica.Epoch, next.Name, chosen.Epoch)
+			return fmt.Errorf("%s is at epoch %d, but %s at epoch %d", n.Name, replica.Epoch, next.Name, chosen.Epoch)
 		case chosen.Serving && replica.Position.Epoch == chosen.Position.Epoch:
 			// A serving primary has all records of its epoch, so the standby's report is merely more recent.
 		case replica.Position.Compare(chosen.Position) > 0:
