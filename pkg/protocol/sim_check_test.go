@@ -276,15 +276,15 @@ func (p *process) acknowledgeable() protocol.Seq {
 }
 
 // checkHistory checks the client history for linearizability.
-func (w *simulation) checkHistory() {
-	if w.check.violation != "" {
+func (s *simulation) checkHistory() {
+	if s.check.violation != "" {
 		return
 	}
-	v := w.check.clients.history.Check(checkTimeout)
-	w.check.clients.undecided = len(v.Undecided)
+	v := s.check.clients.history.Check(checkTimeout)
+	s.check.clients.undecided = len(v.Undecided)
 	if len(v.Violations) > 0 {
-		w.check.violation = v.Violations[0]
-		w.tracef("VIOLATION: %s", w.check.violation)
+		s.check.violation = v.Violations[0]
+		s.tracef("VIOLATION: %s", s.check.violation)
 	}
 }
 
@@ -357,12 +357,12 @@ type proxy struct {
 	ids int
 }
 
-func (w *simulation) startProxy(seed uint64) {
-	h := &proxy{w: w, rng: rand.New(rand.NewPCG(seed, 2))}
-	w.every(requestInterval, func() bool {
+func (s *simulation) startProxy(seed uint64) {
+	h := &proxy{w: s, rng: rand.New(rand.NewPCG(seed, 2))}
+	s.every(requestInterval, func() bool {
 		h.ids++
-		h.send(&request{id: h.ids, until: w.now.Add(requestTimeout)})
-		return !w.faultFree
+		h.send(&request{id: h.ids, until: s.now.Add(requestTimeout)})
+		return !s.faultFree
 	})
 }
 

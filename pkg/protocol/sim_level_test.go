@@ -49,13 +49,13 @@ func TestSimulation_RollingUpgrade(t *testing.T) {
 }
 
 // installedLevel returns the feature level supported by a process that starts now.
-func (w *simulation) installedLevel() protocol.FeatureLevel {
+func (s *simulation) installedLevel() protocol.FeatureLevel {
 	switch {
-	case w.upgrade == nil:
+	case s.upgrade == nil:
 		return 0
-	case w.upgrade.raised:
+	case s.upgrade.raised:
 		return 1
-	case !w.reg.InUse() || w.chance(8):
+	case !s.reg.InUse() || s.chance(8):
 		return 0
 	}
 	return 1
@@ -98,19 +98,19 @@ func (m *monitorProcess) raiseLevel(to protocol.FeatureLevel) {
 }
 
 // checkLevel checks the level delay. It is called for every command that the registry accepts.
-func (w *simulation) checkLevel(c registry.Command) {
-	u := w.upgrade
+func (s *simulation) checkLevel(c registry.Command) {
+	u := s.upgrade
 	if u == nil || u.raised {
 		return
 	}
-	if level, _ := w.monitor.monitorLevel(); c.Observe != nil && w.reg.CommonLevel(level) == 0 {
-		u.olderAt = w.now
+	if level, _ := s.monitor.monitorLevel(); c.Observe != nil && s.reg.CommonLevel(level) == 0 {
+		u.olderAt = s.now
 	}
 	if c.RaiseLevel == 0 {
 		return
 	}
 	u.raised = true
-	if waited := w.now.Sub(u.olderAt); waited < simLevelDelay {
-		w.check.fail(w, "the level rises %s after an older binary was seen", waited)
+	if waited := s.now.Sub(u.olderAt); waited < simLevelDelay {
+		s.check.fail(s, "the level rises %s after an older binary was seen", waited)
 	}
 }

@@ -28,43 +28,43 @@ type monitorProcess struct {
 }
 
 // startMonitors starts one or three monitors and elects a leader.
-func (w *simulation) startMonitors() {
-	w.monitors = make([]*monitorProcess, 1+2*w.rng.IntN(2))
-	for i := range w.monitors {
-		w.startMonitor(i)
+func (s *simulation) startMonitors() {
+	s.monitors = make([]*monitorProcess, 1+2*s.rng.IntN(2))
+	for i := range s.monitors {
+		s.startMonitor(i)
 	}
-	w.monitor = w.monitors[0]
-	w.after(w.upTo(300*time.Millisecond), w.elect)
-	w.every(50*time.Millisecond, func() bool {
-		w.watchLeaderDisk()
-		if !w.monitor.isHealthy() {
-			w.after(w.upTo(400*time.Millisecond), w.elect)
-		} else if f := w.monitor.frozen; !w.monitor.led && !f.IsZero() && w.now.Sub(f) > 400*time.Millisecond {
-			w.elect() // it was frozen during every election
+	s.monitor = s.monitors[0]
+	s.after(s.upTo(300*time.Millisecond), s.elect)
+	s.every(50*time.Millisecond, func() bool {
+		s.watchLeaderDisk()
+		if !s.monitor.isHealthy() {
+			s.after(s.upTo(400*time.Millisecond), s.elect)
+		} else if f := s.monitor.frozen; !s.monitor.led && !f.IsZero() && s.now.Sub(f) > 400*time.Millisecond {
+			s.elect() // it was frozen during every election
 		}
 		return true
 	})
 }
 
-func (w *simulation) startMonitor(number int) {
-	w.starts++
+func (s *simulation) startMonitor(number int) {
+	s.starts++
 	cfg := failover.DefaultConfig()
-	cfg.Generation, cfg.GenerationInterval = strconv.Itoa(w.starts), generationInterval
+	cfg.Generation, cfg.GenerationInterval = strconv.Itoa(s.starts), generationInterval
 	cfg.LevelDelay, cfg.ForcedFailoverDelay = simLevelDelay, simNameDelay
 	m := &monitorProcess{
-		w: w, number: number, name: "m" + string(rune('1'+number)), known: w.reg,
-		core:  failover.New(cfg, w.reg, w.now),
-		level: w.installedLevel(),
+		w: s, number: number, name: "m" + string(rune('1'+number)), known: s.reg,
+		core:  failover.New(cfg, s.reg, s.now),
+		level: s.installedLevel(),
 	}
-	again := w.monitor == w.monitors[number] && w.monitor != nil
-	w.monitors[number] = m
-	w.tracef("%s starts", m.name)
+	again := s.monitor == s.monitors[number] && s.monitor != nil
+	s.monitors[number] = m
+	s.tracef("%s starts", m.name)
 	if again {
-		w.monitor = m // no other election took place
-		w.after(w.upTo(300*time.Millisecond), w.elect)
+		s.monitor = m // no other election took place
+		s.after(s.upTo(300*time.Millisecond), s.elect)
 	}
-	w.every(10*time.Millisecond, func() bool {
-		m.event(func() { m.core.Tick(w.now) })
+	s.every(10*time.Millisecond, func() bool {
+		m.event(func() { m.core.Tick(s.now) })
 		return !m.dead
 	})
 }
@@ -75,34 +75,34 @@ func (m *monitorProcess) isHealthy() bool {
 }
 
 // elect elects a healthy monitor, preferring the current leader.
-func (w *simulation) elect() {
-	if w.monitor.isHealthy() {
-		w.lead(w.monitor)
+func (s *simulation) elect() {
+	if s.monitor.isHealthy() {
+		s.lead(s.monitor)
 		return
 	}
-	if able := w.electable(); len(able)*2 > len(w.monitors) {
-		w.lead(able[w.rng.IntN(len(able))])
+	if able := s.electable(); len(able)*2 > len(s.monitors) {
+		s.lead(able[s.rng.IntN(len(able))])
 	}
 }
 
 // lead makes m the leader. A frozen former leader finds out only when it resumes.
-func (w *simulation) lead(m *monitorProcess) {
-	if old := w.monitor; old != m {
-		w.tracef("%s leads the registry", m.name)
-		w.monitor = m
-		old.event(func() { old.core.SetLeader(w.monitor == old, w.now) }) // it may have been re-elected
+func (s *simulation) lead(m *monitorProcess) {
+	if old := s.monitor; old != m {
+		s.tracef("%s leads the registry", m.name)
+		s.monitor = m
+		old.event(func() { old.core.SetLeader(s.monitor == old, s.now) }) // it may have been re-elected
 	}
 	m.led = true
 	m.event(func() {
 		m.learn()
-		m.core.SetLeader(w.monitor == m, w.now)
+		m.core.SetLeader(s.monitor == m, s.now)
 	})
 }
 
 // transferLeadership transfers leadership to a random monitor, if it is healthy.
-func (w *simulation) transferLeadership() {
-	if m := w.monitors[w.rng.IntN(len(w.monitors))]; m.isHealthy() {
-		w.lead(m)
+func (s *simulation) transferLeadership() {
+	if m := s.monitors[s.rng.IntN(len(s.monitors))]; m.isHealthy() {
+		s.lead(m)
 	}
 }
 
@@ -238,42 +238,42 @@ func (m *monitorProcess) reach(e failover.Effect) {
 }
 
 // apply applies c to the registry and pushes configuration changes to the nodes.
-func (w *simulation) apply(c registry.Command) (protocol.MapConfig, bool) {
-	c.At = w.now
-	next, err := w.reg.Apply(c)
+func (s *simulation) apply(c registry.Command) (protocol.MapConfig, bool) {
+	c.At = s.now
+	next, err := s.reg.Apply(c)
 	if err != nil {
-		w.tracef("registry rejects: %s", err)
+		s.tracef("registry rejects: %s", err)
 		return protocol.MapConfig{}, false
 	}
-	before, rec := w.reg.Maps[0], next.Maps[0]
-	w.check.registry(w, before, rec)
+	before, rec := s.reg.Maps[0], next.Maps[0]
+	s.check.registry(s, before, rec)
 	if c.Promote != nil && c.Promote.Relieves {
-		w.check.degradedFailover(w, before)
+		s.check.degradedFailover(s, before)
 	}
-	if s := c.SetMembers; s != nil && s.Kind == registry.KindReplaced {
-		w.check.replaced(w, before, rec)
+	if set := c.SetMembers; set != nil && set.Kind == registry.KindReplaced {
+		s.check.replaced(s, before, rec)
 	}
-	w.check.staleFlag(w, c, next)
-	w.checkLevel(c)
-	w.reg = next
+	s.check.staleFlag(s, c, next)
+	s.checkLevel(c)
+	s.reg = next
 	for _, u := range without(rec.InSync, before.InSync) {
-		if p := w.running(u); p != nil {
+		if p := s.running(u); p != nil {
 			p.dir.restored = false
 		}
 	}
-	for _, m := range w.monitors {
+	for _, m := range s.monitors {
 		late := 2 * time.Millisecond
-		if m != w.monitor {
+		if m != s.monitor {
 			late = 60 * time.Millisecond
 		}
-		w.after(w.upTo(late), func() { m.event(m.learn) })
+		s.after(s.upTo(late), func() { m.event(m.learn) })
 	}
 	if rec.Version == before.Version {
 		return rec, true
 	}
-	w.tracef("registry v%d: epoch %d of %s, in sync %v, leaving %v, down %v, in maintenance %v, members %v", rec.Version, rec.Epoch, rec.Primary, rec.InSync, rec.Leaving, rec.Down, rec.InMaintenance, rec.Members)
-	for _, n := range w.machines() {
-		w.send(w.monitor.name, n.address, func() {
+	s.tracef("registry v%d: epoch %d of %s, in sync %v, leaving %v, down %v, in maintenance %v, members %v", rec.Version, rec.Epoch, rec.Primary, rec.InSync, rec.Leaving, rec.Down, rec.InMaintenance, rec.Members)
+	for _, n := range s.machines() {
+		s.send(s.monitor.name, n.address, func() {
 			if p := n.process; p != nil {
 				p.event(func() { p.learn(next, rec) })
 			}
@@ -516,87 +516,87 @@ func (c *checker) completed(w *simulation, f failover.Failover) {
 }
 
 // switchOver requests a switchover to a random node.
-func (w *simulation) switchOver() {
+func (s *simulation) switchOver() {
 	o := failover.AdminRequest{By: "somebody", Reason: "a change"}
-	if w.rng.IntN(2) == 0 {
-		o.To = w.anyNode().name
+	if s.rng.IntN(2) == 0 {
+		o.To = s.anyNode().name
 	}
-	w.monitor.event(func() { w.traceAdminRequest(w.monitor.core.Switchover(o, w.now)) })
+	s.monitor.event(func() { s.traceAdminRequest(s.monitor.core.Switchover(o, s.now)) })
 }
 
 // failOver requests a manual failover, regardless of the primary's state.
-func (w *simulation) failOver() {
+func (s *simulation) failOver() {
 	o := failover.AdminRequest{By: "somebody", Reason: "a change"}
-	if w.rng.IntN(2) == 0 {
-		o.To = w.anyNode().name
+	if s.rng.IntN(2) == 0 {
+		o.To = s.anyNode().name
 	}
-	w.monitor.event(func() { w.traceAdminRequest(w.monitor.core.FailOver(o, w.now)) })
+	s.monitor.event(func() { s.traceAdminRequest(s.monitor.core.FailOver(o, s.now)) })
 }
 
-func (w *simulation) traceAdminRequest(order uint64, err error) {
+func (s *simulation) traceAdminRequest(order uint64, err error) {
 	if err != nil {
-		w.tracef("monitor rejects an admin request: %s", err)
+		s.tracef("monitor rejects an admin request: %s", err)
 		return
 	}
-	w.tracef("monitor accepts admin request %d", order)
+	s.tracef("monitor accepts admin request %d", order)
 }
 
 // planRestores occasionally raises the epoch, as a restore does, in one of four runs. It uses a separate RNG so as not
 // to perturb the other runs.
-func (w *simulation) planRestores() {
-	rng := rand.New(rand.NewPCG(w.seed, 9))
+func (s *simulation) planRestores() {
+	rng := rand.New(rand.NewPCG(s.seed, 9))
 	if rng.IntN(4) > 0 {
 		return
 	}
-	w.every(70*time.Millisecond, func() bool {
-		if m := w.monitor; !w.faultFree && rng.IntN(10) == 0 {
-			least := w.reg.Maps[0].Epoch + protocol.Epoch(rng.IntN(2)*rng.IntN(300)) // less than a rebuild skips
+	s.every(70*time.Millisecond, func() bool {
+		if m := s.monitor; !s.faultFree && rng.IntN(10) == 0 {
+			least := s.reg.Maps[0].Epoch + protocol.Epoch(rng.IntN(2)*rng.IntN(300)) // less than a rebuild skips
 			m.event(func() {
-				if c, err := m.core.RaiseEpoch(protocol.DefaultMapName, "somebody", least, w.now); err == nil {
-					w.tracef("%s raises the epoch for a restore", m.name)
-					w.check.restores++
+				if c, err := m.core.RaiseEpoch(protocol.DefaultMapName, "somebody", least, s.now); err == nil {
+					s.tracef("%s raises the epoch for a restore", m.name)
+					s.check.restores++
 					m.propose(registry.Command{RaiseEpoch: c})
 				}
 			})
 		}
-		return !w.faultFree
+		return !s.faultFree
 	})
 }
 
 // pauseAwhile pauses automatic failover for a random duration.
-func (w *simulation) pauseAwhile() {
-	w.pause(true)
-	w.after(w.downtime(), func() { w.pause(false) })
+func (s *simulation) pauseAwhile() {
+	s.pause(true)
+	s.after(s.downtime(), func() { s.pause(false) })
 }
 
-func (w *simulation) pause(on bool) {
-	if s := w.reg.Settings; s.Paused != on {
-		s.Paused = on
-		w.tracef("failovers paused: %v", on)
-		w.apply(registry.Command{SetSettings: &registry.SetSettings{Settings: s}})
+func (s *simulation) pause(on bool) {
+	if settings := s.reg.Settings; settings.Paused != on {
+		settings.Paused = on
+		s.tracef("failovers paused: %v", on)
+		s.apply(registry.Command{SetSettings: &registry.SetSettings{Settings: settings}})
 	}
 }
 
 // handOff gracefully restarts a random node. The node exits once it has handed over its role, or after 5s.
-func (w *simulation) handOff() {
-	p := w.anyNode().process
+func (s *simulation) handOff() {
+	p := s.anyNode().process
 	if p == nil || p.dead || p.stopping {
 		return
 	}
-	w.tracef("%s starts shutting down", p.n.name)
+	s.tracef("%s starts shutting down", p.n.name)
 	p.stopping = true
 	p.event(p.heartbeat)
-	until := w.now.Add(5 * time.Second)
-	w.every(10*time.Millisecond, func() bool {
+	until := s.now.Add(5 * time.Second)
+	s.every(10*time.Millisecond, func() bool {
 		p.event(func() {
 			switch {
 			case p.core.MayExit():
-				w.check.handOffs++
-			case w.now.Before(until):
+				s.check.handOffs++
+			case s.now.Before(until):
 				return
 			}
-			w.tracef("%s has stopped, handover complete: %v", p.n.name, p.core.MayExit())
-			w.stop(p.n, w.downtime())
+			s.tracef("%s has stopped, handover complete: %v", p.n.name, p.core.MayExit())
+			s.stop(p.n, s.downtime())
 		})
 		return !p.dead
 	})

@@ -59,7 +59,7 @@ type batch struct {
 	records []entry
 }
 
-func (w *simulation) startProcess(n *node) {
+func (s *simulation) startProcess(n *node) {
 	if n.process != nil && !n.process.dead {
 		return // already restarted by an operator
 	}
@@ -69,25 +69,25 @@ func (w *simulation) startProcess(n *node) {
 	}
 	n.dir.incarnations++
 	p := &process{
-		w: w, n: n, dir: n.dir, peers: map[replication.ConnID]*stream{},
-		me: protocol.ReplicaIncarnation{UUID: n.dir.uuid, Incarnation: protocol.Incarnation{Count: n.dir.incarnations, Nonce: fmt.Sprintf("x%d", w.rng.Uint32())}},
+		w: s, n: n, dir: n.dir, peers: map[replication.ConnID]*stream{},
+		me: protocol.ReplicaIncarnation{UUID: n.dir.uuid, Incarnation: protocol.Incarnation{Count: n.dir.incarnations, Nonce: fmt.Sprintf("x%d", s.rng.Uint32())}},
 	}
 	n.dir.durable = len(n.dir.records)
 	p.core = replication.New(simConfig(), 0, p.me, n.dir.saved())
-	p.level = w.installedLevel()
+	p.level = s.installedLevel()
 	p.commit = p.core.Commit()
 	n.process = p
-	w.tracef("%s starts as %s with %s, accepted %d, commit %d", n.name, p.me, n.dir.last(), n.dir.accepted, p.commit)
+	s.tracef("%s starts as %s with %s, accepted %d, commit %d", n.name, p.me, n.dir.last(), n.dir.accepted, p.commit)
 	alive := func(do func()) func() bool {
 		return func() bool {
 			p.event(do)
 			return !p.dead
 		}
 	}
-	w.every(10*time.Millisecond, alive(p.tick))
-	w.every(100*time.Millisecond, alive(p.heartbeat))
-	w.every(15*time.Millisecond, alive(p.client))
-	w.every(10*time.Millisecond, alive(p.read))
+	s.every(10*time.Millisecond, alive(p.tick))
+	s.every(100*time.Millisecond, alive(p.heartbeat))
+	s.every(15*time.Millisecond, alive(p.client))
+	s.every(10*time.Millisecond, alive(p.read))
 	p.event(p.heartbeat)
 }
 
@@ -252,11 +252,11 @@ func (p *process) sync(done func()) {
 	})
 }
 
-func (w *simulation) diskDelay() time.Duration {
-	if w.faults.slowDisk && w.chance(60) {
-		return w.upTo(700 * time.Millisecond)
+func (s *simulation) diskDelay() time.Duration {
+	if s.faults.slowDisk && s.chance(60) {
+		return s.upTo(700 * time.Millisecond)
 	}
-	return 50*time.Microsecond + w.upTo(2*time.Millisecond)
+	return 50*time.Microsecond + s.upTo(2*time.Millisecond)
 }
 
 // next starts the work that is waiting for the disk.

@@ -16,16 +16,16 @@ import (
 const simNameDelay = 4 * time.Second
 
 // admitReplacements has an operator admit the replacement of each node whose in-sync directory no longer exists.
-func (w *simulation) admitReplacements() {
-	for _, n := range w.nodes {
-		old := w.reg.Nodes[n.name].UUID
-		if !w.reg.Maps[0].IsInSync(old) || slices.ContainsFunc(w.machines(), func(m *node) bool { return m.is(old) }) {
+func (s *simulation) admitReplacements() {
+	for _, n := range s.nodes {
+		old := s.reg.Nodes[n.name].UUID
+		if !s.reg.Maps[0].IsInSync(old) || slices.ContainsFunc(s.machines(), func(m *node) bool { return m.is(old) }) {
 			continue
 		}
-		m := w.monitor
+		m := s.monitor
 		m.event(func() {
-			if c, err := m.core.AdmitReplacement(n.name, w.now); err == nil && c.DecidedOn.UUID == old {
-				w.tracef("an operator admits %s", c.Node.UUID)
+			if c, err := m.core.AdmitReplacement(n.name, s.now); err == nil && c.DecidedOn.UUID == old {
+				s.tracef("an operator admits %s", c.Node.UUID)
 				m.propose(registry.Command{Register: c})
 			}
 		})

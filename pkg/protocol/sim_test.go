@@ -111,58 +111,58 @@ func newSimulation(seed uint64, tracing bool, skip []int) *simulation {
 }
 
 // run starts the cluster, injects faults, and waits for recovery.
-func (w *simulation) run() {
-	size := 2 + w.rng.IntN(3)
-	s := protocol.DefaultSettings()
-	s.ReplicationFactor = 2 + w.rng.IntN(min(2, size-1))
-	s.ReplaceAfter = protocol.Duration(time.Second + w.upTo(2*time.Second))
-	w.reg, _ = w.reg.Apply(registry.Command{Found: &registry.Found{Cluster: "c", Settings: s}})
-	w.faults = w.drawFaults()
-	w.startMonitors()
+func (s *simulation) run() {
+	size := 2 + s.rng.IntN(3)
+	settings := protocol.DefaultSettings()
+	settings.ReplicationFactor = 2 + s.rng.IntN(min(2, size-1))
+	settings.ReplaceAfter = protocol.Duration(time.Second + s.upTo(2*time.Second))
+	s.reg, _ = s.reg.Apply(registry.Command{Found: &registry.Found{Cluster: "c", Settings: settings}})
+	s.faults = s.drawFaults()
+	s.startMonitors()
 	for i := range size {
 		n := newNode(string(rune('a' + i)))
-		w.nodes = append(w.nodes, n)
-		w.after(w.upTo(500*time.Millisecond), func() { w.startProcess(n) })
+		s.nodes = append(s.nodes, n)
+		s.after(s.upTo(500*time.Millisecond), func() { s.startProcess(n) })
 	}
-	w.every(300*time.Millisecond, func() bool {
-		w.confirmMoves()
-		w.restartSuperseded()
-		w.admitReplacements()
+	s.every(300*time.Millisecond, func() bool {
+		s.confirmMoves()
+		s.restartSuperseded()
+		s.admitReplacements()
 		return true
 	})
-	w.startProxy(w.seed)
-	w.planRegistryLoss()
-	w.planDegradations()
-	w.planRestores()
-	w.after(time.Second, w.injectFaults)
-	w.runUntil(w.start.Add(simFault))
-	if w.check.violation != "" {
+	s.startProxy(s.seed)
+	s.planRegistryLoss()
+	s.planDegradations()
+	s.planRestores()
+	s.after(time.Second, s.injectFaults)
+	s.runUntil(s.start.Add(simFault))
+	if s.check.violation != "" {
 		return
 	}
-	w.heal()
-	w.recover()
-	w.degradePrimary()
-	w.checkHistory()
+	s.heal()
+	s.recover()
+	s.degradePrimary()
+	s.checkHistory()
 }
 
 // recover checks liveness: without faults, the cluster must become healthy within simHealing.
-func (w *simulation) recover() {
-	end := w.now.Add(simHealing)
-	for w.now.Before(end) && w.check.violation == "" {
-		w.runUntil(w.now.Add(200 * time.Millisecond))
-		if w.isLost() || w.healthProblem() == "" {
+func (s *simulation) recover() {
+	end := s.now.Add(simHealing)
+	for s.now.Before(end) && s.check.violation == "" {
+		s.runUntil(s.now.Add(200 * time.Millisecond))
+		if s.isLost() || s.healthProblem() == "" {
 			return
 		}
 	}
-	if w.check.violation == "" && !w.awaitsRebuild() { // the rebuild may require force
-		w.check.fail(w, "not healthy after %s: %s", simHealing, w.healthProblem())
+	if s.check.violation == "" && !s.awaitsRebuild() { // the rebuild may require force
+		s.check.fail(s, "not healthy after %s: %s", simHealing, s.healthProblem())
 	}
 }
 
 // isLost reports whether every in-sync directory is lost, in which case no failover may ever happen.
-func (w *simulation) isLost() bool {
-	rec := w.reg.Maps[0]
-	for _, n := range w.machines() {
+func (s *simulation) isLost() bool {
+	rec := s.reg.Maps[0]
+	for _, n := range s.machines() {
 		if n.dir != nil && !n.dir.restored && rec.IsInSync(n.dir.uuid) {
 			return false
 		}
@@ -171,9 +171,9 @@ func (w *simulation) isLost() bool {
 }
 
 // healthProblem returns the reason why the cluster is not fully healthy, or "" if it is.
-func (w *simulation) healthProblem() string {
-	rec := w.reg.Maps[0]
-	primary := w.running(rec.Primary.UUID)
+func (s *simulation) healthProblem() string {
+	rec := s.reg.Maps[0]
+	primary := s.running(rec.Primary.UUID)
 	switch {
 	case rec.Epoch == 0:
 		return "there is no primary"
@@ -181,17 +181,17 @@ func (w *simulation) healthProblem() string {
 		return "the configured primary is not running"
 	case !primary.core.Serving():
 		return "the primary does not serve"
-	case len(rec.Members) < w.reg.Settings.ReplicationFactor:
+	case len(rec.Members) < s.reg.Settings.ReplicationFactor:
 		return "there are too few members"
-	case len(rec.Members) > w.reg.Settings.ReplicationFactor:
+	case len(rec.Members) > s.reg.Settings.ReplicationFactor:
 		return "there are too many members"
-	case w.monitor.core.Prediction(0, w.now).Planned != "":
-		return "a planned change is pending: " + w.monitor.core.Prediction(0, w.now).Planned
+	case s.monitor.core.Prediction(0, s.now).Planned != "":
+		return "a planned change is pending: " + s.monitor.core.Prediction(0, s.now).Planned
 	case primary.core.Primary().Quiesced():
 		return "the primary is quiesced"
 	}
 	for _, u := range rec.Members {
-		p := w.running(u)
+		p := s.running(u)
 		switch {
 		case p == nil:
 			return string(u) + " is not running"
@@ -425,82 +425,82 @@ func (e *events) Pop() any {
 }
 
 // after schedules do to run after d.
-func (w *simulation) after(d time.Duration, do func()) {
-	w.serial++
-	heap.Push(&w.queue, event{w.now.Add(d), w.serial, do})
+func (s *simulation) after(d time.Duration, do func()) {
+	s.serial++
+	heap.Push(&s.queue, event{s.now.Add(d), s.serial, do})
 }
 
 // every runs do periodically, with jitter, until it returns false.
-func (w *simulation) every(d time.Duration, do func() (again bool)) {
-	w.after(d+w.upTo(d/20), func() {
+func (s *simulation) every(d time.Duration, do func() (again bool)) {
+	s.after(d+s.upTo(d/20), func() {
 		if do() {
-			w.every(d, do)
+			s.every(d, do)
 		}
 	})
 }
 
 // runUntil processes events until t or the first violation.
-func (w *simulation) runUntil(t time.Time) {
-	for len(w.queue) > 0 && !w.queue[0].at.After(t) && w.check.violation == "" {
-		e := heap.Pop(&w.queue).(event)
-		w.now = e.at
-		w.steps++
-		w.safely(e.do)
-		w.safely(func() { w.check.invariants(w) })
+func (s *simulation) runUntil(t time.Time) {
+	for len(s.queue) > 0 && !s.queue[0].at.After(t) && s.check.violation == "" {
+		e := heap.Pop(&s.queue).(event)
+		s.now = e.at
+		s.steps++
+		s.safely(e.do)
+		s.safely(func() { s.check.invariants(s) })
 	}
-	w.now = t
+	s.now = t
 }
 
 // safely reports a panic, such as a failed assertion, as a violation.
-func (w *simulation) safely(do func()) {
+func (s *simulation) safely(do func()) {
 	defer func() {
 		if p := recover(); p != nil {
-			w.check.fail(w, "panic: %v", p)
+			s.check.fail(s, "panic: %v", p)
 		}
 	}()
 	do()
 }
 
-func (w *simulation) tracef(format string, args ...any) {
-	if w.tracing {
-		w.trace = append(w.trace, fmt.Sprintf("%9.3f ", w.now.Sub(w.start).Seconds())+fmt.Sprintf(format, args...))
+func (s *simulation) tracef(format string, args ...any) {
+	if s.tracing {
+		s.trace = append(s.trace, fmt.Sprintf("%9.3f ", s.now.Sub(s.start).Seconds())+fmt.Sprintf(format, args...))
 	}
 }
 
 // upTo returns a random duration in [0, d).
-func (w *simulation) upTo(d time.Duration) time.Duration {
+func (s *simulation) upTo(d time.Duration) time.Duration {
 	if d <= 0 {
 		return 0
 	}
-	return time.Duration(w.rng.Int64N(int64(d)))
+	return time.Duration(s.rng.Int64N(int64(d)))
 }
 
 // chance returns true with probability 1/n, and always false once faults are disabled.
-func (w *simulation) chance(n int) bool { return !w.faultFree && w.rng.IntN(n) == 0 }
+func (s *simulation) chance(n int) bool { return !s.faultFree && s.rng.IntN(n) == 0 }
 
 // delay returns a random network latency with a long tail.
-func (w *simulation) delay() time.Duration {
-	d := 100*time.Microsecond + w.upTo(time.Millisecond)
-	if w.faults.slowNet && w.chance(20) {
-		d += w.upTo(200 * time.Millisecond)
+func (s *simulation) delay() time.Duration {
+	d := 100*time.Microsecond + s.upTo(time.Millisecond)
+	if s.faults.slowNet && s.chance(20) {
+		d += s.upTo(200 * time.Millisecond)
 	}
 	return d
 }
 
-func (w *simulation) isCut(from, to string) bool { return w.now.Before(w.cuts[[2]string{from, to}]) }
+func (s *simulation) isCut(from, to string) bool { return s.now.Before(s.cuts[[2]string{from, to}]) }
 
 // send delivers a message outside any stream. It may be lost, delayed, or duplicated much later.
-func (w *simulation) send(from, to string, arrive func()) {
-	if w.isCut(from, to) || (w.faults.lossy && w.chance(15)) {
+func (s *simulation) send(from, to string, arrive func()) {
+	if s.isCut(from, to) || (s.faults.lossy && s.chance(15)) {
 		return
 	}
-	w.after(w.delay(), func() {
-		if !w.isCut(from, to) {
+	s.after(s.delay(), func() {
+		if !s.isCut(from, to) {
 			arrive()
 		}
 	})
-	if w.faults.duplicates && w.chance(10) {
-		w.after(w.upTo(3*time.Second), arrive)
+	if s.faults.duplicates && s.chance(10) {
+		s.after(s.upTo(3*time.Second), arrive)
 	}
 }
 
@@ -559,11 +559,11 @@ func (d *directory) saved() replication.Saved {
 }
 
 // machines returns the nodes and their clones.
-func (w *simulation) machines() []*node { return append(slices.Clip(w.nodes), w.clones...) }
+func (s *simulation) machines() []*node { return append(slices.Clip(s.nodes), s.clones...) }
 
 // listening returns the process at an address, or nil.
-func (w *simulation) listening(address string) *process {
-	for _, n := range w.machines() {
+func (s *simulation) listening(address string) *process {
+	for _, n := range s.machines() {
 		if n.address == address && n.process != nil && !n.process.dead {
 			return n.process
 		}
@@ -572,18 +572,18 @@ func (w *simulation) listening(address string) *process {
 }
 
 // running returns the process of replica u at its registered address, or nil.
-func (w *simulation) running(u protocol.UUID) *process {
-	e, _ := w.reg.NodeOf(u)
-	if p := w.listening(e.Address); p != nil && p.me.UUID == u {
+func (s *simulation) running(u protocol.UUID) *process {
+	e, _ := s.reg.NodeOf(u)
+	if p := s.listening(e.Address); p != nil && p.me.UUID == u {
 		return p
 	}
 	return nil
 }
 
 // directory returns the directory of in-sync replica u at the address where it was added, or nil if it is lost.
-func (w *simulation) directory(u protocol.UUID) *directory {
-	for _, n := range w.machines() {
-		if n.dir != nil && n.dir.uuid == u && n.address == w.reg.Maps[0].Addresses[u] && (!n.dir.restored || hasPosition(n.dir, w.check.maxAcked, n.dir.durable)) {
+func (s *simulation) directory(u protocol.UUID) *directory {
+	for _, n := range s.machines() {
+		if n.dir != nil && n.dir.uuid == u && n.address == s.reg.Maps[0].Addresses[u] && (!n.dir.restored || hasPosition(n.dir, s.check.maxAcked, n.dir.durable)) {
 			return n.dir
 		}
 	}

@@ -28,54 +28,54 @@ func TestSimulation_VIPHandover(t *testing.T) {
 	require.Positive(t, handovers, "insufficient coverage")
 }
 
-func (w *simulation) plug(n *node, in bool) {
+func (s *simulation) plug(n *node, in bool) {
 	v := protocol.VIP{Address: "10.0.0.100", Usable: in}
 	if !in {
 		v.Fault = "no carrier"
 	}
-	w.vips[n.name] = v
+	s.vips[n.name] = v
 }
 
 // planCables takes links down and up at random until faults are disabled.
-func (w *simulation) planCables(rng *rand.Rand) {
-	w.vips = map[string]protocol.VIP{}
-	w.every(time.Second, func() bool {
-		for _, n := range w.nodes {
-			if _, known := w.vips[n.name]; w.faultFree || !known || rng.IntN(4) == 0 {
-				w.plug(n, w.faultFree || rng.IntN(2) == 0)
+func (s *simulation) planCables(rng *rand.Rand) {
+	s.vips = map[string]protocol.VIP{}
+	s.every(time.Second, func() bool {
+		for _, n := range s.nodes {
+			if _, known := s.vips[n.name]; s.faultFree || !known || rng.IntN(4) == 0 {
+				s.plug(n, s.faultFree || rng.IntN(2) == 0)
 			}
 		}
-		return !w.faultFree
+		return !s.faultFree
 	})
 }
 
 // unplugPrimary takes down the links of the primary and some other nodes in a healthy cluster. A standby whose link is
 // up must take over exactly once. It returns the number of handovers.
-func (w *simulation) unplugPrimary(rng *rand.Rand) int {
-	w.runUntil(w.now.Add(time.Second))
-	if w.check.violation != "" || w.healthProblem() != "" {
+func (s *simulation) unplugPrimary(rng *rand.Rand) int {
+	s.runUntil(s.now.Add(time.Second))
+	if s.check.violation != "" || s.healthProblem() != "" {
 		return 0
 	}
-	before := w.reg.Maps[0]
-	for _, n := range w.nodes {
-		w.plug(n, !n.is(before.Primary.UUID) && rng.IntN(4) > 0)
+	before := s.reg.Maps[0]
+	for _, n := range s.nodes {
+		s.plug(n, !n.is(before.Primary.UUID) && rng.IntN(4) > 0)
 	}
-	canHold := func(u protocol.UUID) bool { return w.vips[w.reg.NameOf(u)].Usable }
+	canHold := func(u protocol.UUID) bool { return s.vips[s.reg.NameOf(u)].Usable }
 	better := before.Relieved.IsZero() && slices.ContainsFunc(before.InSync, canHold)
-	w.runUntil(w.now.Add(7 * time.Second)) // A late restore raises the epoch, which restarts the 3s delay.
-	after := w.reg.Maps[0]
+	s.runUntil(s.now.Add(7 * time.Second)) // A late restore raises the epoch, which restarts the 3s delay.
+	after := s.reg.Maps[0]
 	if canHold(after.Primary.UUID) != better || (!better && after.Primary != before.Primary) {
-		w.check.fail(w, "a standby can hold the VIP: %v, but: %+v", better, w.monitor.core.Prediction(0, w.now))
+		s.check.fail(s, "a standby can hold the VIP: %v, but: %+v", better, s.monitor.core.Prediction(0, s.now))
 	}
 	if !better {
 		return 0
 	}
-	for _, n := range w.nodes {
-		w.plug(n, !n.is(after.Primary.UUID))
+	for _, n := range s.nodes {
+		s.plug(n, !n.is(after.Primary.UUID))
 	}
-	w.runUntil(w.now.Add(4 * time.Second))
-	if w.reg.Maps[0].Primary != after.Primary {
-		w.check.fail(w, "the map failed back after the link fault moved")
+	s.runUntil(s.now.Add(4 * time.Second))
+	if s.reg.Maps[0].Primary != after.Primary {
+		s.check.fail(s, "the map failed back after the link fault moved")
 	}
 	return 1
 }

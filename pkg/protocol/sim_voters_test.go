@@ -13,11 +13,11 @@ type monitorDisk struct {
 }
 
 // hangMonitorDisks stalls the leader's disk, and sometimes those of other monitors.
-func (w *simulation) hangMonitorDisks() {
-	for _, m := range w.monitors {
-		if !m.hangs() && (m == w.monitor || w.rng.IntN(4) == 0) {
-			w.tracef("the disk of %s hangs", m.name)
-			m.disk = monitorDisk{from: w.now, until: w.now.Add(failover.LogStallTimeout/2 + w.downtime())}
+func (s *simulation) hangMonitorDisks() {
+	for _, m := range s.monitors {
+		if !m.hangs() && (m == s.monitor || s.rng.IntN(4) == 0) {
+			s.tracef("the disk of %s hangs", m.name)
+			m.disk = monitorDisk{from: s.now, until: s.now.Add(failover.LogStallTimeout/2 + s.downtime())}
 		}
 	}
 }
@@ -26,18 +26,18 @@ func (m *monitorProcess) hangs() bool { return m.w.now.Before(m.disk.until) }
 
 // watchLeaderDisk lets a leader with a stalled disk isolate itself, which it must do if and only if the others can
 // elect a successor.
-func (w *simulation) watchLeaderDisk() {
-	leader := w.monitor
+func (s *simulation) watchLeaderDisk() {
+	leader := s.monitor
 	if !leader.hangs() || !leader.isHealthy() {
 		return
 	}
 	var voters failover.Voters
-	for _, m := range w.monitors {
+	for _, m := range s.monitors {
 		v := failover.Voter{Name: m.name, Responding: m.isHealthy(), Fast: m.isHealthy() && !m.hangs()}
 		if m.isHealthy() && m.hangs() {
-			v.Waited = w.now.Sub(m.disk.from)
+			v.Waited = s.now.Sub(m.disk.from)
 		}
-		for _, other := range w.monitors {
+		for _, other := range s.monitors {
 			if other != m && other.isHealthy() {
 				v.Reaches = append(v.Reaches, other.name)
 			}
@@ -45,18 +45,18 @@ func (w *simulation) watchLeaderDisk() {
 		voters = append(voters, v)
 	}
 	leader.disk.isolated = voters.ShouldIsolate(leader.name)
-	stalled := w.now.Sub(leader.disk.from) >= failover.LogStallTimeout
-	if leader.disk.isolated != (stalled && len(w.electable())*2 > len(w.monitors)) {
-		w.check.fail(w, "the leader's disk is stalled, unexpected isolated=%v: %+v", leader.disk.isolated, voters)
+	stalled := s.now.Sub(leader.disk.from) >= failover.LogStallTimeout
+	if leader.disk.isolated != (stalled && len(s.electable())*2 > len(s.monitors)) {
+		s.check.fail(s, "the leader's disk is stalled, unexpected isolated=%v: %+v", leader.disk.isolated, voters)
 	}
 	if stalled && voters.CheckCanStore(leader.name) == nil {
-		w.check.fail(w, "the status does not report the leader's stalled disk: %+v", voters)
+		s.check.fail(s, "the status does not report the leader's stalled disk: %+v", voters)
 	}
 }
 
 // electable returns the monitors that can take part in an election.
-func (w *simulation) electable() (able []*monitorProcess) {
-	for _, m := range w.monitors {
+func (s *simulation) electable() (able []*monitorProcess) {
+	for _, m := range s.monitors {
 		if m.isHealthy() && !m.hangs() {
 			able = append(able, m)
 		}

@@ -165,7 +165,7 @@ func TestPeers_ReportsStatus(t *testing.T) {
 	}, s.r.Primary().Peers(s.now))
 }
 
-func TestPrimary_ConfirmsReadsWithReadIndexRounds(t *testing.T) {
+func TestReadRounds_RepeatWithinEpoch(t *testing.T) {
 	s := servingPrimary(t, "A", "B")
 	require.True(t, s.r.Primary().ConfirmDue(s.now))
 	require.Equal(t, uint64(1), s.r.Primary().BeginRound(s.now))
