@@ -133,8 +133,8 @@ type witnessTransport struct {
 
 // sinceContact returns the time since a peer last responded to RequestVote or AppendEntries, including heartbeats.
 func (t *witnessTransport) sinceContact() time.Duration {
-	if responses := t.lastContact.Load(); responses != nil {
-		return time.Since(*responses)
+	if at := t.lastContact.Load(); at != nil {
+		return time.Since(*at)
 	}
 	return witness.PeerTimeout
 }

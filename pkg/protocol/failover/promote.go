@@ -25,8 +25,8 @@ const reportSkew = 20 * time.Millisecond
 //   - Its node is healthy (see checkHealthy) and does not have priority 0. An asynchronous standby always has priority
 //     0 but is exempt, because after a forced failover to it, it may be the only in-sync replica.
 //   - If it is unverified, no other such replica has a longer journal, because its disk may have lost records. A
-//     replica is unverified if it is empty, or has restarted and not caught up with a primary since. Its promotion may
-//     also wait for that comparison: see unverified.go.
+//     replica is unverified if it is empty, or has neither been primary nor caught up with one since it started. Its
+//     promotion may also wait for that comparison: see unverified.go.
 //
 // Candidates are ranked by these criteria, each of which only breaks ties in the preceding ones (see penalties):
 //  1. Its disk is not full.

@@ -83,7 +83,7 @@ func (p *Primary) reviewInSync(now time.Time) {
 func (p *Primary) tryEnter(standby *peer, now time.Time) bool {
 	switch {
 	case !p.serving:
-		return false // The commit index does not yet cover writes from earlier epochs.
+		return false // The commit seq does not yet cover writes from earlier epochs.
 	case p.Quiesced():
 		return false // The resulting configuration would cancel the quiesce.
 	case standby.conn == 0 || standby.fault != "" || !p.isRegistered(standby):

@@ -148,7 +148,7 @@ type Ack struct {
 	Behind int64        // journal bytes not yet acknowledged
 }
 
-// Acked handles an acknowledgement, which may advance the commit index. It is ignored unless it arrives on the
+// Acked handles an acknowledgement, which may advance the commit seq. It is ignored unless it arrives on the
 // connection of the standby's latest handshake in this epoch, because on any other connection the sequence number could
 // refer to a divergent history.
 func (p *Primary) Acked(conn ConnID, epoch protocol.Epoch, ack Ack, now time.Time) {
@@ -172,7 +172,7 @@ func (p *Primary) Acked(conn ConnID, epoch protocol.Epoch, ack Ack, now time.Tim
 	}
 }
 
-// advanceCommit advances the commit index to the highest sequence number that is durable on the entire maximal set. It
+// advanceCommit advances the commit seq to the highest sequence number that is durable on the entire maximal set. It
 // must be called whenever a replica's durable position advances or a standby leaves the maximal set.
 func (p *Primary) advanceCommit(now time.Time) {
 	lowest := p.durable

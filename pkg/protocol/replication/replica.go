@@ -327,7 +327,7 @@ func (r *Replica) extendTo(p protocol.Position) {
 	r.last = p
 }
 
-// Synced records that the journal is durable up to seq, which may advance the commit index.
+// Synced records that the journal is durable up to seq, which may advance the commit seq.
 func (r *Replica) Synced(seq protocol.Seq, now time.Time) {
 	assert(seq <= r.last.Seq, "synced %d beyond the end %s", seq, r.last)
 	if r.primary != nil && seq > r.durable {
@@ -394,7 +394,7 @@ func (s *state) log(u protocol.UUID, text string) {
 // because [Replica.TakeConfig] can end the role.
 func (r *Replica) Primary() *Primary { return r.primary }
 
-// Commit returns the commit index, which never decreases.
+// Commit returns the commit seq, which never decreases.
 func (r *Replica) Commit() protocol.Seq { return r.commit }
 
 // Committed returns the position of the latest record known to be committed.

@@ -58,7 +58,7 @@ type standbyState struct {
 	// matched is the sequence number up to which the journal is known to match the primary's. Later records must be
 	// truncated and are never considered committed.
 	matched protocol.Seq
-	// primaryCommit is the highest commit index received from the primary on conn.
+	// primaryCommit is the highest commit seq received from the primary on conn.
 	primaryCommit protocol.Seq
 }
 
@@ -143,7 +143,7 @@ func (r *Replica) checkConn(conn ConnID, epoch protocol.Epoch) error {
 	return nil
 }
 
-// LearnCommit handles a commit index received from the primary. It returns the same errors as [Replica.Accepts].
+// LearnCommit handles a commit seq received from the primary. It returns the same errors as [Replica.Accepts].
 func (r *Replica) LearnCommit(conn ConnID, epoch protocol.Epoch, commit protocol.Seq) error {
 	if err := r.Accepts(conn, epoch); err != nil {
 		return err
@@ -159,7 +159,7 @@ func (r *Replica) LearnCommit(conn ConnID, epoch protocol.Epoch, commit protocol
 	return nil
 }
 
-// raiseStandbyCommit advances a standby's commit index toward the primary's, but only over records that are durable
+// raiseStandbyCommit advances a standby's commit seq toward the primary's, but only over records that are durable
 // locally and known to match the primary's.
 func (r *Replica) raiseStandbyCommit() {
 	r.commit = max(r.commit, min(r.standby.primaryCommit, r.durable, r.standby.matched))
