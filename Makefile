@@ -1,0 +1,28 @@
+# Shortcuts for the commands in CONTRIBUTING.md. No target installs system packages or needs root.
+
+.PHONY: help build test lint check package generate
+
+help: ## List the targets
+	@awk -F ':.*## ' '/^[a-z]+:.*## / { printf "make %-9s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
+	@printf '\nTo run every check, use .ci/run. It installs missing Debian packages, which requires root.\n'
+
+build: ## Build monitor, appnode and client into bin/
+	go build -o bin/ ./monitor ./appnode ./client
+
+test: ## Run the short test suite (about two minutes)
+	go test work
+
+lint: ## Run gofmt, go vet, go mod tidy -diff and golangci-lint
+	.ci/run lint
+
+check: ## Run the linters and the short, 32-bit, full and race suites, skipping tests whose programs are missing
+	.ci/run short lint 32bit full race
+
+package: ## Build the archive and the Debian package for this machine into dist/
+	go run ./deploy/package
+
+# The golden files in pkg/transport/wire are left out on purpose: they pin the protocol, so updating them is a decision.
+generate: ## Regenerate the reference documentation, the failover rule table and the OpenAPI test client
+	UPDATE_RULES=1 go test -count=1 ./pkg/protocol -run TestRules_AreListedInDesignDoc
+	go test -count=1 ./client -run TestReference_IsCurrent -update
+	go generate work
