@@ -81,7 +81,7 @@ const dataGoneInterval = 100 * time.Millisecond
 // Changes propagate through notifications without payload (package wake). A woken goroutine reads the current state, so
 // notifications can safely be coalesced.
 //
-// ARCHITECTURE.md shows how the node relates to other processes, and docs/internals.md lists all goroutines.
+// ARCHITECTURE.md shows how the node relates to other processes, and lists the main goroutines.
 type node struct {
 	opts      Options
 	log       zerolog.Logger

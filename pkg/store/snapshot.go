@@ -33,7 +33,7 @@ import (
 // The format is a sequence of blocks, each prefixed with its uvarint length, so neither side buffers more than one
 // encoded block. A block's first byte is its kind. The kinds appear in the order below, and most may be repeated or
 // omitted. The input may come from a corrupt disk or another process, so the decoder validates sizes, ordering and
-// revisions. The format is stable; see "Formats are stable" in CONTRIBUTING.md.
+// revisions. The format is stable; see "Compatibility" in CONTRIBUTING.md.
 const (
 	blockState   = 1  // format version, scalar state, forks and profile; exactly once
 	blockLeases  = 2  // leases with their granted TTLs and flags

@@ -75,7 +75,7 @@ func (b byeError) Error() string { return "disconnected by peer: " + string(b) }
 //
 // Locking. conn has no mutex, because the keepalive loop reads only atomic counters. The embedding type guards its
 // table with its own mutex, which is ordered before the outbox's mutex. Neither is held during I/O. See also
-// "Long-lived goroutines" in docs/internals.md.
+// "Concurrency" in ARCHITECTURE.md.
 type conn struct {
 	socket net.Conn
 	in     *bufio.Reader // used only by the reader
