@@ -129,9 +129,9 @@ func TestDocumentation_CommandsParse(t *testing.T) {
 	require.Greater(t, checked, 100, "the patterns no longer find the commands")
 }
 
-// stringsOf returns the string literals in a Go file. Concatenations are joined, with X standing in for non-literal
+// stringLiterals returns the string literals in a Go file. Concatenations are joined, with X standing in for non-literal
 // operands.
-func stringsOf(t *testing.T, source string) (texts []string) {
+func stringLiterals(t *testing.T, source string) (texts []string) {
 	t.Helper()
 	file, err := parser.ParseFile(token.NewFileSet(), "", source, parser.SkipObjectResolution)
 	require.NoError(t, err)
@@ -182,7 +182,7 @@ func TestAdvisedCommands_Exist(t *testing.T) {
 	walkRepository(t, containsAdvice, func(name, content string) {
 		texts := []string{content}
 		if filepath.Ext(name) == ".go" {
-			texts = stringsOf(t, content)
+			texts = stringLiterals(t, content)
 		}
 		for _, text := range texts {
 			for _, old := range oldSpelling.FindAllString(text, -1) {

@@ -29,7 +29,7 @@ func checkBackup(args *arguments) error {
 			return err
 		}
 	}
-	if args.from != "" && args.mapName == "" {
+	if args.sourceMap != "" && args.mapName == "" {
 		return errors.New("--from requires --map with the name to restore the map as")
 	}
 	return nil
@@ -48,12 +48,12 @@ func (r runner) runBackupOrRestore(w io.Writer, verb string, fn func(backup.Clus
 		Primary:  c.Service,
 		Progress: progress.Show,
 		Standby:  rpc.ClientOptions{Dial: r.login.Dial, Authorization: r.login.Authorization},
-		Request: func(ctx context.Context, method, path string, message, response any) error {
-			text, err := admin.Send[json.RawMessage](ctx, r.monitors, method, path, message)
+		Request: func(ctx context.Context, method, path string, req, response any) error {
+			body, err := admin.Send[json.RawMessage](ctx, r.monitors, method, path, req)
 			if err != nil {
 				return err
 			}
-			return json.Unmarshal(text, response)
+			return json.Unmarshal(body, response)
 		},
 	})
 	progress.End()
@@ -108,23 +108,23 @@ func (r runner) save(ctx context.Context, c backup.Cluster) (result backup.Resul
 // readable only by its owner. The temporary name is random because the directory may be writable by other users.
 //
 // An incomplete backup is retained but never replaces an existing one; it gets the suffix ".incomplete" instead.
-func writeAtomically(name string, fill func(io.Writer) error) error {
-	earlier, err := os.Lstat(name)
+func writeAtomically(name string, write func(io.Writer) error) error {
+	existing, err := os.Lstat(name)
 	exists := err == nil
-	if exists && !earlier.Mode().IsRegular() {
+	if exists && !existing.Mode().IsRegular() {
 		return fmt.Errorf("%s is not a regular file: specify one, or use - for standard output", name)
 	}
 	f, err := os.CreateTemp(filepath.Dir(name), filepath.Base(name)+".*.tmp")
 	if err != nil {
 		return fmt.Errorf("create the backup: %w", err)
 	}
-	err = fill(f)
-	var incomplete error
+	err = write(f)
+	var incompleteErr error
 	if errors.Is(err, backup.ErrIncomplete) {
-		if exists && earlier.Size() > 0 {
+		if exists && existing.Size() > 0 {
 			name += ".incomplete"
 		}
-		incomplete = fmt.Errorf("%w (partial backup written to %s)", err, name)
+		incompleteErr = fmt.Errorf("%w (partial backup written to %s)", err, name)
 		err = nil
 	}
 	if err == nil {
@@ -135,7 +135,7 @@ func writeAtomically(name string, fill func(io.Writer) error) error {
 		err = os.Rename(f.Name(), name)
 	}
 	if err == nil {
-		return errors.Join(incomplete, disk.OS().SyncDir("sync the backup", filepath.Dir(name)))
+		return errors.Join(incompleteErr, disk.OS().SyncDir("sync the backup", filepath.Dir(name)))
 	}
 	if disk.IsFull(err) {
 		err = fmt.Errorf("%w: free disk space or use another disk", err)
@@ -145,12 +145,12 @@ func writeAtomically(name string, fill func(io.Writer) error) error {
 
 // checkRestore validates the restore flags. A forced restore requires a reason.
 func checkRestore(args *arguments) error {
-	switch o := args.change; {
-	case args.given["map"] && args.mapName == "":
+	switch change := args.change; {
+	case args.changedFlags["map"] && args.mapName == "":
 		return errors.New("--map is empty: specify a map, or omit the flag to restore the whole cluster")
-	case o.Force && o.Reason == "":
+	case change.Force && change.Reason == "":
 		return errors.New("--force loses all writes since the backup: it requires --reason TEXT for the event history")
-	case !o.Force && (o.Reason != "" || o.PrimaryIsStopped || len(o.Discard) > 0):
+	case !change.Force && (change.Reason != "" || change.PrimaryIsStopped || len(change.Discard) > 0):
 		return errors.New("--reason, --confirm-stopped and --discard require --force")
 	}
 	return checkBackup(args)
@@ -158,7 +158,7 @@ func checkRestore(args *arguments) error {
 
 // restore restores the backup in the file given by the operand, or on standard input.
 func (r runner) restore(ctx context.Context) error {
-	from := r.Stdin
+	src := r.Stdin
 	var contents backup.Contents
 	if r.args.operand != "-" {
 		f, err := os.Open(r.args.operand)
@@ -175,19 +175,19 @@ func (r runner) restore(ctx context.Context) error {
 			if r.args.change.Force {
 				// A lost map that is missing from the file must not be failed over. The restore itself reports any
 				// error.
-				contents, _ = backup.Check(&interruptibleReader{ctx: ctx, from: io.NewSectionReader(f, 0, info.Size())})
+				contents, _ = backup.Check(&interruptibleReader{ctx: ctx, src: io.NewSectionReader(f, 0, info.Size())})
 			}
 		}
-		from = f
+		src = f
 	}
 	return r.runBackupOrRestore(r.Stdout, "restored", func(c backup.Cluster) (backup.Result, error) {
-		target := backup.Target{Map: r.args.mapName, From: r.args.from, Replace: r.args.replace}
-		if o := r.args.change; o.Force {
+		target := backup.Target{Map: r.args.mapName, From: r.args.sourceMap, Replace: r.args.replace}
+		if change := r.args.change; change.Force {
 			target.Force = &backup.Force{
-				Reason: o.Reason, PrimaryIsStopped: o.PrimaryIsStopped, Discard: o.Discard, Missing: contents.Missing,
+				Reason: change.Reason, ConfirmStopped: change.PrimaryIsStopped, Discard: change.Discard, Missing: contents.Missing,
 			}
 		}
-		result, err := c.Restore(ctx, &interruptibleReader{ctx: ctx, from: from}, target)
+		result, err := c.Restore(ctx, &interruptibleReader{ctx: ctx, src: src}, target)
 		return result, cmp.Or(err, checkRestored(result, target))
 	})
 }
@@ -204,26 +204,26 @@ func checkRestored(result backup.Result, target backup.Target) error {
 // verifyBackupFile returns an error if the backup is truncated or modified. It verifies the checksums first, which is
 // fast, and decodes the keys only on failure, to locate the first invalid line.
 func verifyBackupFile(ctx context.Context, f io.ReaderAt, size int64) error {
-	fromStart := func() io.Reader { return &interruptibleReader{ctx: ctx, from: io.NewSectionReader(f, 0, size)} }
-	if backup.Intact(fromStart()) {
+	newReader := func() io.Reader { return &interruptibleReader{ctx: ctx, src: io.NewSectionReader(f, 0, size)} }
+	if backup.IsIntact(newReader()) {
 		return nil
 	}
-	_, err := backup.Check(fromStart())
+	_, err := backup.Check(newReader())
 	return err
 }
 
 // verifyBackup reads the entire backup from the operand's file or standard input, and prints a summary.
 func (r runner) verifyBackup(ctx context.Context) error {
-	from, name := r.Stdin, "standard input"
+	src, name := r.Stdin, "standard input"
 	if r.args.operand != "-" {
 		f, err := os.Open(r.args.operand)
 		if err != nil {
 			return err
 		}
 		defer f.Close()
-		from, name = f, r.args.operand
+		src, name = f, r.args.operand
 	}
-	contents, err := backup.Check(&interruptibleReader{ctx: ctx, from: from})
+	contents, err := backup.Check(&interruptibleReader{ctx: ctx, src: src})
 	if err != nil {
 		err = fmt.Errorf("%s: %w", name, err)
 	}
@@ -244,7 +244,7 @@ func (r runner) verifyBackup(ctx context.Context) error {
 // interrupted. The goroutine uses a private buffer because it must not write to the caller's after Read returns.
 type interruptibleReader struct {
 	ctx    context.Context
-	from   io.Reader
+	src    io.Reader
 	buffer []byte // reused across reads; nil while a goroutine owns it
 }
 
@@ -253,7 +253,7 @@ func (i *interruptibleReader) Read(b []byte) (int, error) {
 	i.buffer = nil
 	done := make(chan error, 1)
 	go func() {
-		n, err := i.from.Read(buffer)
+		n, err := i.src.Read(buffer)
 		buffer = buffer[:n]
 		done <- err
 	}()

@@ -61,23 +61,23 @@ func TestBackupVerify_ListsMissingMaps(t *testing.T) {
 	}
 	got := run(t, string(file), "backup", "verify", "-")
 	require.Equal(t, 1, got.code)
-	require.Contains(t, got.out, "\nthe backup is missing map orders: no primary\n")
-	require.Contains(t, got.errors, "the backup is incomplete")
+	require.Contains(t, got.stdout, "\nthe backup is missing map orders: no primary\n")
+	require.Contains(t, got.stderr, "the backup is incomplete")
 }
 
 func TestCheckRestored_FailsClusterRestoreWithMissingMap(t *testing.T) {
-	lacking := backup.Result{Gaps: backup.Gaps{Missing: []backup.Missing{{Map: "orders"}}}}
-	require.ErrorIs(t, checkRestored(lacking, backup.Target{}), backup.ErrIncomplete)
-	require.NoError(t, checkRestored(lacking, backup.Target{Map: "default"}))
+	incomplete := backup.Result{Gaps: backup.Gaps{Missing: []backup.Missing{{Map: "orders"}}}}
+	require.ErrorIs(t, checkRestored(incomplete, backup.Target{}), backup.ErrIncomplete)
+	require.NoError(t, checkRestored(incomplete, backup.Target{Map: "default"}))
 	require.NoError(t, checkRestored(backup.Result{}, backup.Target{}))
 }
 
 func TestInterruptibleReader_UnblocksOnCancel(t *testing.T) {
-	silent, w := io.Pipe()
+	blocked, w := io.Pipe()
 	defer w.Close()
 	ctx, interrupt := context.WithCancel(t.Context())
 	interrupt()
-	_, err := io.ReadAll(&interruptibleReader{ctx: ctx, from: silent})
+	_, err := io.ReadAll(&interruptibleReader{ctx: ctx, src: blocked})
 	require.ErrorContains(t, err, "interrupted")
 }
 
@@ -99,7 +99,7 @@ func TestBackup_ValidatesFlags(t *testing.T) {
 // deploy/package/backup.sh parses the per-map lines.
 func TestBackupVerify_NeedsNoCluster(t *testing.T) {
 	const file = "backup/testdata/format1.jsonl"
-	want := result{out: `the backup is intact, taken at 2026-03-14T15:09:26Z by release 0.1.0
+	want := result{stdout: `the backup is intact, taken at 2026-03-14T15:09:26Z by release 0.1.0
 found map default at revision 9, keys: 3, with a lease: 1
 found map empty at revision 9, keys: 0
 found map orders at revision 9, keys: 1
@@ -112,12 +112,12 @@ found settings and users: 1
 	require.JSONEq(t, `{"made":"2026-03-14T15:09:26Z","release":"0.1.0","settings":true,"users":1,"maps":[
 		{"name":"default","keys":3,"revision":"9","leased":1},
 		{"name":"empty","keys":0,"revision":"9"},
-		{"name":"orders","keys":1,"revision":"9"}]}`, run(t, "", "backup", "verify", file, "-o", "json").out)
+		{"name":"orders","keys":1,"revision":"9"}]}`, run(t, "", "backup", "verify", file, "-o", "json").stdout)
 
-	cut := run(t, string(text[:len(text)-1]), "backup", "verify", "-")
-	require.Equal(t, 1, cut.code)
-	require.Empty(t, cut.out)
-	require.Contains(t, cut.errors, "standard input: the backup is truncated at line 15")
+	truncated := run(t, string(text[:len(text)-1]), "backup", "verify", "-")
+	require.Equal(t, 1, truncated.code)
+	require.Empty(t, truncated.stdout)
+	require.Contains(t, truncated.stderr, "standard input: the backup is truncated at line 15")
 }
 
 func TestBackupSave_RejectsTerminal(t *testing.T) {

@@ -43,11 +43,11 @@ func (r runner) listMaps(ctx context.Context) error {
 		return ctx.Err()
 	case <-time.After(rateInterval):
 	}
-	now, err := r.monitors.Maps(ctx)
+	current, err := r.monitors.Maps(ctx)
 	if err != nil {
 		return err
 	}
-	return show.Maps(r.Stdout, before, now, time.Since(start))
+	return show.Maps(r.Stdout, before, current, time.Since(start))
 }
 
 func checkMapName(args *arguments) error { return protocol.CheckName("map", args.operand) }
@@ -68,7 +68,7 @@ func checkDeleteMap(args *arguments) error {
 	if err := checkMapName(args); err != nil {
 		return err
 	}
-	if args.yes != args.operand {
+	if args.confirmation != args.operand {
 		return fmt.Errorf("this deletes all data in map %s: confirm with --yes %s",
 			args.operand, args.operand)
 	}
@@ -81,10 +81,10 @@ func (r runner) deleteMap(ctx context.Context) error {
 		query.Set("primary_is_stopped", "true")
 	}
 	path := r.operandPath(wire.PathMaps) + "?" + query.Encode()
-	return sendRequest(ctx, r, http.MethodDelete, path, nil, func(dropped wire.MapChanged) string {
-		text := "deleted map " + dropped.Name + " and all its data"
-		if dropped.Unconfirmed != "" {
-			text += "; " + dropped.Unconfirmed + " has not confirmed the deletion and may still serve clients"
+	return sendRequest(ctx, r, http.MethodDelete, path, nil, func(deleted wire.MapChanged) string {
+		text := "deleted map " + deleted.Name + " and all its data"
+		if deleted.Unconfirmed != "" {
+			text += "; " + deleted.Unconfirmed + " has not confirmed the deletion and may still serve clients"
 		}
 		return text
 	})
@@ -106,7 +106,7 @@ func (r runner) eventsOrHistory(ctx context.Context) error {
 
 // events prints each map's primary and then streams new events until interrupted.
 func (r runner) events(ctx context.Context) error {
-	known := map[protocol.MapID]wire.PrimaryEvent{}
+	lastPrinted := map[protocol.MapID]wire.PrimaryEvent{}
 	err := r.monitors.Events(ctx, func(e admin.Event) error {
 		if r.args.json {
 			return show.JSONLine(r.Stdout, e)
@@ -114,15 +114,15 @@ func (r runner) events(ctx context.Context) error {
 		if e.History != nil {
 			return show.HistoryLine(r.Stdout, *e.History)
 		}
-		now := *e.Primary
-		now.Version = 0 // the version is not printed, so ignore changes to it
-		if now == known[now.Map] {
+		current := *e.Primary
+		current.Version = 0 // the version is not printed, so ignore changes to it
+		if current == lastPrinted[current.Map] {
 			return nil
 		}
-		known[now.Map] = now
-		return show.PrimaryLine(r.Stdout, time.Now(), now)
+		lastPrinted[current.Map] = current
+		return show.PrimaryLine(r.Stdout, time.Now(), current)
 	})
-	return untilInterrupted(ctx, err)
+	return ignoreInterrupt(ctx, err)
 }
 
 func checkSettings(args *arguments) error {
@@ -140,19 +140,19 @@ func (r runner) changeSettings(ctx context.Context) error {
 	if r.args.change.Force {
 		path += "?force=true"
 	}
-	return sendRequest(ctx, r, http.MethodPatch, path, changes, func(now wire.Configured) string {
+	return sendRequest(ctx, r, http.MethodPatch, path, changes, func(current wire.Configured) string {
 		var changed []string
-		for _, s := range now.List() {
-			if _, named := changes[jsonName(s.Name)]; named {
+		for _, s := range current.List() {
+			if _, ok := changes[jsonName(s.Name)]; ok {
 				changed = append(changed, s.Name+"="+s.Value)
 			}
 		}
 		text := "updated settings: " + strings.Join(changed, " ")
-		if now.Paused {
+		if current.Paused {
 			text += "; automatic failover is paused"
 		}
-		if now.Warning != "" {
-			text += "; " + now.Warning
+		if current.Warning != "" {
+			text += "; " + current.Warning
 		}
 		return text
 	})
@@ -171,10 +171,10 @@ func parseSettings(pairs []string) (map[string]any, error) {
 		if i < 0 {
 			return nil, fmt.Errorf("unknown setting %q: see understudy config list", name)
 		}
-		if _, twice := changes[jsonName(name)]; twice {
+		if _, dup := changes[jsonName(name)]; dup {
 			return nil, fmt.Errorf("%s is specified more than once", name)
 		}
-		typed, err := parseLike(all[i].Value, value)
+		typed, err := parseSettingValue(all[i].Value, value)
 		if err != nil {
 			return nil, fmt.Errorf("invalid value for %s: %w", name, err)
 		}
@@ -183,8 +183,8 @@ func parseSettings(pairs []string) (map[string]any, error) {
 	return changes, nil
 }
 
-// parseLike converts value to the type of example, the setting's default: an integer, a boolean or a string.
-func parseLike(example, value string) (any, error) {
+// parseSettingValue converts value to the type of example, the setting's default: an integer, a boolean or a string.
+func parseSettingValue(example, value string) (any, error) {
 	if _, err := strconv.Atoi(example); err == nil {
 		n, err := strconv.Atoi(value)
 		if err != nil {
@@ -208,15 +208,15 @@ func jsonName(name string) string {
 
 // checkFailover validates the failover flags. A forced failover requires a target and a reason.
 func checkFailover(args *arguments) error {
-	switch o := args.change; {
-	case args.dryRun && (o.Force || o.PrimaryIsStopped || len(o.Discard) > 0 || cmp.Or(o.To, o.Map, o.Reason) != ""):
+	switch req := args.change; {
+	case args.dryRun && (req.Force || req.PrimaryIsStopped || len(req.Discard) > 0 || cmp.Or(req.To, req.Map, req.Reason) != ""):
 		return errors.New("--dry-run reports on all maps and nodes, and cannot be combined with other flags")
-	case o.Force && (o.To == "" || o.Reason == ""):
+	case req.Force && (req.To == "" || req.Reason == ""):
 		return errors.New("--force may lose acknowledged writes: " +
 			"it requires --to NAME, and --reason TEXT for the event history")
-	case o.PrimaryIsStopped && !o.Force:
+	case req.PrimaryIsStopped && !req.Force:
 		return errors.New("--confirm-stopped requires --to NAME --force --reason TEXT")
-	case len(o.Discard) > 0 && !o.Force:
+	case len(req.Discard) > 0 && !req.Force:
 		return errors.New("--discard requires --to NAME --force --reason TEXT")
 	}
 	return nil
@@ -275,14 +275,14 @@ func checkMaintenance(args *arguments) error {
 func (r runner) setMaintenance(ctx context.Context) error {
 	name, on := r.args.operand, r.args.operands[1] == "on"
 	path := pathNodes + "/" + url.PathEscape(name) + "/maintenance" + r.forceQuery()
-	return sendRequest(ctx, r, http.MethodPut, path, wire.Maintenance{On: on}, func(set wire.Maintenance) string {
+	return sendRequest(ctx, r, http.MethodPut, path, wire.Maintenance{On: on}, func(status wire.Maintenance) string {
 		switch {
-		case set.Needed != "":
-			return set.Node + " is in maintenance, but do not stop it or remove its data yet: " + set.Needed
-		case set.On:
-			return set.Node + " is in maintenance and no map depends on it; end it with understudy node maintenance " + set.Node + " off"
+		case status.Needed != "":
+			return status.Node + " is in maintenance, but do not stop it or remove its data yet: " + status.Needed
+		case status.On:
+			return status.Node + " is in maintenance and no map depends on it; end it with understudy node maintenance " + status.Node + " off"
 		}
-		return set.Node + " is no longer in maintenance"
+		return status.Node + " is no longer in maintenance"
 	})
 }
 
@@ -319,7 +319,7 @@ func checkRecover(args *arguments) error {
 	switch {
 	case args.change.Reason == "":
 		return errors.New("--reason TEXT is required for the event history")
-	case args.given["to"] && args.operand == "":
+	case args.changedFlags["to"] && args.operand == "":
 		return errors.New("--to is empty")
 	}
 	return nil
@@ -328,8 +328,8 @@ func checkRecover(args *arguments) error {
 // rebuild rebuilds a lost registry from the nodes. It prints the nodes' reports even if the rebuild is rejected,
 // because the operator needs them to choose another node.
 func (r runner) rebuild(ctx context.Context) error {
-	o := wire.RebuildRequest{Node: r.args.operand, Reason: r.args.change.Reason, Force: r.args.change.Force}
-	rebuilt, err := admin.Send[wire.Rebuilt](ctx, r.monitors, http.MethodPost, wire.PathRebuild, o)
+	req := wire.RebuildRequest{Node: r.args.operand, Reason: r.args.change.Reason, Force: r.args.change.Force}
+	rebuilt, err := admin.Send[wire.Rebuilt](ctx, r.monitors, http.MethodPost, wire.PathRebuild, req)
 	switch {
 	case problem.CodeOf(err) == problem.WouldLoseData || problem.CodeOf(err) == problem.NotFound:
 		if evidence, readErr := r.monitors.Evidence(ctx); readErr == nil {
@@ -360,31 +360,31 @@ func checkNewMonitor(args *arguments) error {
 
 func (r runner) addMonitor(ctx context.Context) error {
 	req := wire.MonitorRequest{Name: r.args.operands[0], Address: r.args.operands[1]}
-	return sendRequest(ctx, r, http.MethodPost, wire.PathMonitors, req, monitorNames)
+	return sendRequest(ctx, r, http.MethodPost, wire.PathMonitors, req, describeMonitors)
 }
 
 func (r runner) removeMonitor(ctx context.Context) error {
-	return sendRequest(ctx, r, http.MethodDelete, r.operandPath(wire.PathMonitors), nil, monitorNames)
+	return sendRequest(ctx, r, http.MethodDelete, r.operandPath(wire.PathMonitors), nil, describeMonitors)
 }
 
-// monitorNames lists the monitors and the witness after a membership change, and warns if the witness is not yet
+// describeMonitors lists the monitors and the witness after a membership change, and warns if the witness is not yet
 // effective.
-func monitorNames(now wire.Monitors) string {
-	c := wire.Cluster{Monitors: now.Monitors}
+func describeMonitors(current wire.Monitors) string {
+	c := wire.Cluster{Monitors: current.Monitors}
 	var names []string
 	for _, m := range c.MonitorProcesses() {
 		names = append(names, m.Name)
 	}
 	text := "monitors: " + strings.Join(names, ", ")
-	bucket, ok := c.Bucket()
+	witness, ok := c.Bucket()
 	if !ok {
 		return text
 	}
-	text += "; witness: " + bucket.Name + " at " + bucket.Address
-	switch lone := diagnose.Check(c, time.Now()).With(diagnose.WitnessRedundant); {
-	case len(lone) > 0:
-		return text + "\n" + lone[0].Message
-	case len(bucket.InSync) < len(names):
+	text += "; witness: " + witness.Name + " at " + witness.Address
+	switch redundant := diagnose.Check(c, time.Now()).With(diagnose.WitnessRedundant); {
+	case len(redundant) > 0:
+		return text + "\n" + redundant[0].Message
+	case len(witness.InSync) < len(names):
 		return text + "\nthe witness does not list both monitors yet: keep both machines up until understudy health exits 0"
 	}
 	return text

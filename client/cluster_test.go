@@ -23,14 +23,14 @@ func TestStatusAndEvents_PrintTextAndJSON(t *testing.T) {
 	f := newFakeMonitor(t)
 	f.on("GET /v1/cluster", wire.Cluster{Cluster: "c1", Leader: "m1"})
 	f.on("GET /v1/history", registry.History{Cluster: "c1", Events: []registry.HistoryEvent{{Kind: "founded", Detail: "cluster c1 founded"}}})
-	require.Contains(t, f.run(t, "status", "-o", "table").out, "cluster c1, led by m1")
-	require.Contains(t, f.run(t, "cluster", "events").out, "cluster c1 founded")
+	require.Contains(t, f.run(t, "status", "-o", "table").stdout, "cluster c1, led by m1")
+	require.Contains(t, f.run(t, "cluster", "events").stdout, "cluster c1 founded")
 
 	var c wire.Cluster
-	require.NoError(t, json.Unmarshal([]byte(f.run(t, "status", "-o", "json").out), &c))
+	require.NoError(t, json.Unmarshal([]byte(f.run(t, "status", "-o", "json").stdout), &c))
 	require.Equal(t, "c1", c.Cluster)
 	var h registry.History
-	require.NoError(t, json.Unmarshal([]byte(f.run(t, "cluster", "events", "-o", "json").out), &h))
+	require.NoError(t, json.Unmarshal([]byte(f.run(t, "cluster", "events", "-o", "json").stdout), &h))
 	require.Equal(t, "founded", h.Events[0].Kind)
 }
 
@@ -39,21 +39,21 @@ func TestMapList_PrintsLargeIDsAsStrings(t *testing.T) {
 	f := newFakeMonitor(t)
 	sent := []wire.MapStatus{{Map: 1<<53 - 1, Name: `a\`}, {Map: 1 << 53, Name: `"18446744073709551613`}, {Map: 1<<64 - 2}}
 	f.on("GET /v1/maps", sent)
-	out := f.run(t, "map", "list", "-o", "json").out
+	out := f.run(t, "map", "list", "-o", "json").stdout
 	for _, id := range []string{`9007199254740991`, `"9007199254740992"`, `"18446744073709551614"`} {
 		require.Contains(t, out, `"map": `+id+",")
 	}
-	back, err := admin.Decode[[]wire.MapStatus](&admin.Response{Body: []byte(out)})
+	decoded, err := admin.Decode[[]wire.MapStatus](&admin.Response{Body: []byte(out)})
 	require.NoError(t, err)
-	require.Equal(t, sent, back)
+	require.Equal(t, sent, decoded)
 }
 
 func TestMap_ListsCreatesAndDeletes(t *testing.T) {
 	f := newFakeMonitor(t)
 	f.on("GET /v1/maps", []wire.MapStatus{{Name: "default", Primary: "app1"}, {Map: ordersID, Name: "orders", Primary: "app2"}})
-	require.Regexp(t, `(?s)^MAP .*\ndefault +app1 .*\norders +app2 `, f.run(t, "map", "list").out)
+	require.Regexp(t, `(?s)^MAP .*\ndefault +app1 .*\norders +app2 `, f.run(t, "map", "list").stdout)
 	var all []wire.MapStatus
-	require.NoError(t, json.Unmarshal([]byte(f.run(t, "map", "list", "-o", "json").out), &all))
+	require.NoError(t, json.Unmarshal([]byte(f.run(t, "map", "list", "-o", "json").stdout), &all))
 	require.Equal(t, "orders", all[1].Name)
 
 	f = newFakeMonitor(t)
@@ -64,7 +64,7 @@ func TestMap_ListsCreatesAndDeletes(t *testing.T) {
 	require.Equal(t, []string{`POST /v1/maps {"name":"users"}`, "DELETE /v1/maps/users?yes=users"}, f.requests())
 }
 
-func TestEvents_NameTheirMap(t *testing.T) {
+func TestEvents_IncludeMapName(t *testing.T) {
 	f := newFakeMonitor(t)
 	second := f.ordersPrimary()
 	second.Version++
@@ -112,9 +112,9 @@ func TestEvents_ResumeFromLastID(t *testing.T) {
 			_, _ = w.Write(event(t, "8", wire.EventHistory, promotedEvent))
 			return
 		}
-		later := promotedEvent
-		later.ID, later.Kind = 9, "restarted"
-		_, _ = w.Write(event(t, "9", wire.EventHistory, later))
+		nextEvent := promotedEvent
+		nextEvent.ID, nextEvent.Kind = 9, "restarted"
+		_, _ = w.Write(event(t, "9", wire.EventHistory, nextEvent))
 		_ = http.NewResponseController(w).Flush()
 		<-r.Context().Done()
 	}
@@ -132,29 +132,29 @@ func TestEvents_ReportStreamFailures(t *testing.T) {
 	f.on("GET /v1/events", problem.Errorf(problem.Overloaded, "too many subscribers"))
 	got := f.run(t, "cluster", "events", "-f", "--timeout", "200ms")
 	require.Equal(t, problem.ExitUnavailable, got.code)
-	require.Contains(t, got.errors, "no monitor responded at "+f.address+": too many subscribers")
+	require.Contains(t, got.stderr, "no monitor responded at "+f.address+": too many subscribers")
 
 	f.on("GET /v1/events", problem.Errorf(problem.Forbidden, "not for you"))
 	got = f.run(t, "cluster", "events", "-f")
 	require.Equal(t, problem.ExitRejected, got.code)
-	require.Contains(t, got.errors, "not for you")
+	require.Contains(t, got.stderr, "not for you")
 
 	f.stream("/v1/events", web.AppendEvent(nil, "", wire.EventPrimary, []byte("{")))
 	got = f.run(t, "cluster", "events", "-f")
 	require.Equal(t, problem.ExitFailed, got.code)
-	require.Contains(t, got.errors, "is this a monitor of the same release?")
+	require.Contains(t, got.stderr, "is this a monitor of the same release?")
 
 	f.stream("/v1/events")
 	got = f.run(t, "cluster", "events", "-f", "--timeout", "100ms")
 	require.Equal(t, problem.ExitUnavailable, got.code)
-	require.Contains(t, got.errors, "the monitor stopped responding")
+	require.Contains(t, got.stderr, "the monitor stopped responding")
 }
 
 func TestAdminCommands_SendRequestAndPrintResult(t *testing.T) {
 	f := newFakeMonitor(t)
 	changed := wire.PrimaryChanged{Map: "default", Kind: "switchover", From: "app1", To: "app2", Epoch: 4, TimelineMS: map[string]float64{"sealed": 2, "serving": 12.4}}
 	f.on("POST /v1/switchover", changed)
-	f.reportChange(webui.Change{Wait: "clients waited at most 14 ms", WaitedMS: 14})
+	f.reportChange(webui.Change{Wait: "clients waited at most 14 ms", WaitMS: 14})
 	f.on("POST /v1/failover", wire.PrimaryChanged{Map: "default", Kind: "override", From: "app1", To: "app2", Epoch: 4, Loss: "at least 2 records"})
 	f.on("PUT /v1/nodes/app2/maintenance", wire.Maintenance{Node: "app2", On: true})
 	f.on("PUT /v1/nodes/app1/maintenance", wire.Maintenance{Node: "app1", On: true, Needed: "app1 holds the only copy"})
@@ -201,11 +201,11 @@ func TestAdminCommands_SendRequestAndPrintResult(t *testing.T) {
 		{[]string{"node", "freeze", "app2", "--for", "2s"}, `POST /v1/nodes/app2/freeze {"for":"2s"}`, "app2 is frozen for 2s\n"},
 	} {
 		r := f.run(t, c.args...)
-		require.Zero(t, r.code, r.errors)
-		require.Equal(t, c.out, r.out)
+		require.Zero(t, r.code, r.stderr)
+		require.Equal(t, c.out, r.stdout)
 		// After a primary change, the client also fetches the client wait time.
-		seen := slices.DeleteFunc(f.requests(), func(request string) bool { return strings.HasPrefix(request, "GET ") })
-		require.Equal(t, c.sent, seen[len(seen)-1])
+		mutations := slices.DeleteFunc(f.requests(), func(request string) bool { return strings.HasPrefix(request, "GET ") })
+		require.Equal(t, c.sent, mutations[len(mutations)-1])
 	}
 }
 
@@ -213,17 +213,17 @@ func TestConfig_ListsAndValidatesSettings(t *testing.T) {
 	f := newFakeMonitor(t)
 	f.on("GET /v1/cluster", wire.Cluster{Cluster: "c1", Leader: "m1", Settings: protocol.DefaultSettings()})
 	r := f.run(t, "config", "list")
-	require.Zero(t, r.code, r.errors)
-	require.Contains(t, r.out, "SETTING             VALUE    MEANING\nreplication-factor  2        replicas per map\n")
+	require.Zero(t, r.code, r.stderr)
+	require.Contains(t, r.stdout, "SETTING             VALUE    MEANING\nreplication-factor  2        replicas per map\n")
 	f.on("GET /v1/cluster", wire.Cluster{})
-	require.Contains(t, f.run(t, "config", "list").errors, "has no cluster state yet")
-	for set, why := range map[string]string{
+	require.Contains(t, f.run(t, "config", "list").stderr, "has no cluster state yet")
+	for set, wantErr := range map[string]string{
 		"replication-factor": `"replication-factor" is not of the form NAME=VALUE`, "hold=": "is not of the form NAME=VALUE", "copies=2": `unknown setting "copies"`,
 		"retries=many": `invalid value for retries: "many" is not an integer`, "paused=yes": `invalid value for paused: expected true or false, got "yes"`, "request-timeout=1s hold=2s": "hold is specified more than once",
 	} {
 		r := f.run(t, splitWords("config set "+set)...)
 		require.Equal(t, problem.ExitUsage, r.code)
-		require.Contains(t, r.errors, why)
+		require.Contains(t, r.stderr, wantErr)
 	}
 }
 
@@ -232,7 +232,7 @@ func TestAdminCommands_ReportRejection(t *testing.T) {
 	f.on("POST /v1/switchover", problem.Errorf(problem.StaleVersion, "another change is under way"))
 	r := f.run(t, "switchover")
 	require.Equal(t, problem.ExitRejected, r.code)
-	require.Equal(t, "client: another change is under way\n", r.errors)
+	require.Equal(t, "client: another change is under way\n", r.stderr)
 }
 
 func TestAdminCommands_ValidateArguments(t *testing.T) {
@@ -267,7 +267,7 @@ func TestAdminCommands_ValidateArguments(t *testing.T) {
 	} {
 		r := f.run(t, c.args...)
 		require.Equal(t, problem.ExitUsage, r.code, c.args)
-		require.Contains(t, r.errors, c.why)
+		require.Contains(t, r.stderr, c.why)
 	}
 	require.Empty(t, f.requests())
 }
@@ -296,19 +296,19 @@ func TestClusterRecover_PrintsOutcome(t *testing.T) {
 	}
 	f.on("POST /v1/adopt", rebuilt)
 	r := f.run(t, "cluster", "recover", "--to", "app1", "--reason", "disk lost")
-	require.Zero(t, r.code, r.errors)
+	require.Zero(t, r.code, r.stderr)
 	require.Equal(t, []string{`POST /v1/adopt {"node":"app1","reason":"disk lost"}`}, f.requests())
-	require.Equal(t, evidenceTable+"the registry of cluster c-0 was rebuilt\napp1 is the primary of map default in epoch 4, version 13\nno acknowledged writes were lost\n", r.out)
+	require.Equal(t, evidenceTable+"the registry of cluster c-0 was rebuilt\napp1 is the primary of map default in epoch 4, version 13\nno acknowledged writes were lost\n", r.stdout)
 
 	rebuilt.Loss, rebuilt.Serving = "app2 was last heard 1m0s ago", false
 	f.on("POST /v1/adopt", rebuilt)
 	r = f.run(t, "cluster", "recover", "--to", "app1", "--reason", "disk lost", "--force")
-	require.Zero(t, r.code, r.errors)
-	require.Contains(t, r.out, "not serving yet: see understudy status\nacknowledged writes may be lost: app2 was last heard 1m0s ago\n")
-	require.Regexp(t, "keep each lost machine off .*\n.*delete its old object", r.out)
+	require.Zero(t, r.code, r.stderr)
+	require.Contains(t, r.stdout, "not serving yet: see understudy status\nacknowledged writes may be lost: app2 was last heard 1m0s ago\n")
+	require.Regexp(t, "keep each lost machine off .*\n.*delete its old object", r.stdout)
 	require.Contains(t, f.requests()[1], `"force":true`)
 	r = f.run(t, "cluster", "recover", "--to", "app1", "--reason", "disk lost", "--force", "-o", "json")
-	require.Contains(t, r.out, `"loss": "app2 was last heard 1m0s ago"`)
+	require.Contains(t, r.stdout, `"loss": "app2 was last heard 1m0s ago"`)
 	require.Zero(t, f.run(t, "cluster", "recover", "--reason", "disk lost").code)
 	require.Equal(t, `POST /v1/adopt {"reason":"disk lost"}`, f.requests()[3])
 }
@@ -320,8 +320,8 @@ func TestClusterRecover_PrintsEvidenceOnRejection(t *testing.T) {
 	f.on("GET /v1/adopt", wire.Evidence{Heard: nodeEvidence()})
 	r := f.run(t, "cluster", "recover", "--to", "app1", "--reason", "disk lost")
 	require.Equal(t, problem.ExitRejected, r.code)
-	require.Empty(t, r.out)
-	require.Equal(t, evidenceTable+"client: app2 was last heard 1m0s ago\n", r.errors)
+	require.Empty(t, r.stdout)
+	require.Equal(t, evidenceTable+"client: app2 was last heard 1m0s ago\n", r.stderr)
 }
 
 func TestStatus_ListsRejectedNodes(t *testing.T) {
@@ -330,8 +330,8 @@ func TestStatus_ListsRejectedNodes(t *testing.T) {
 	rejected[0].Why = "app1 belongs to another cluster"
 	f.on("GET /v1/cluster", wire.Cluster{Cluster: "c-1", Rejected: rejected})
 	r := f.run(t, "status", "-o", "table")
-	require.Contains(t, r.out, "\n- app1 belongs to another cluster [NODE_REJECTED]\n")
-	require.Contains(t, r.out, "app1  primary  default  3      12       3.100     yes      41ms       c-0")
+	require.Contains(t, r.stdout, "\n- app1 belongs to another cluster [NODE_REJECTED]\n")
+	require.Contains(t, r.stdout, "app1  primary  default  3      12       3.100     yes      41ms       c-0")
 }
 
 func TestSwitchover_ToServingPrimarySucceeds(t *testing.T) {
@@ -351,7 +351,7 @@ func TestStatus_SuggestsNoDestructiveCommand(t *testing.T) {
 	c.Rejected = []wire.NodeEvidence{{Name: "app4", Why: "app4 has moved: run understudy join --confirm-stopped"}}
 	f.on("GET /v1/cluster", c)
 	for _, args := range [][]string{{"status"}, {"status", "-o", "table"}, {"status", "-o", "json"}} {
-		out := f.run(t, args...).out
+		out := f.run(t, args...).stdout
 		require.NotRegexp(t, "--force|--confirm-stopped", out)
 		require.Regexp(t, "(?s)app1 is lost.*MAP_UNAVAILABLE.*understudy join", out)
 	}

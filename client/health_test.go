@@ -49,7 +49,7 @@ func (f *fakeMonitor) failCheck(path, body string) {
 
 func TestHealth_ReportsCodeAndSummary(t *testing.T) {
 	expired := &wire.Encryption{Expires: time.Unix(1, 0)}
-	noRead := func(f *fakeMonitor) { f.failCheck("/health", `{"health":"false","reason":"no route"}`) }
+	failRead := func(f *fakeMonitor) { f.failCheck("/health", `{"health":"false","reason":"no route"}`) }
 	atApp3 := func(f *fakeMonitor) { f.on("GET /readyz", `{"name":"app3"}`) }
 	fullDisk := func(c *wire.Cluster) { c.Nodes[2].Disk.Full = true }
 	noRegistry := func(c *wire.Cluster) { c.Maps, c.Nodes = nil, nil }
@@ -57,9 +57,9 @@ func TestHealth_ReportsCodeAndSummary(t *testing.T) {
 		c.Maps, c.Nodes = []wire.MapStatus{{Name: "default"}}, nil
 		c.Rejected = []wire.NodeEvidence{{Name: "app1", Cluster: "lost", Maps: []protocol.MapReport{{Epoch: 3}}}}
 	}
-	held := protocol.VIP{Address: "10.0.0.100", State: protocol.AddressHeld, Usable: true}
-	usable := protocol.VIP{Address: "10.0.0.100", Usable: true}
-	unplugged := protocol.VIP{Address: "10.0.0.100", Fault: "eth1 has no carrier"}
+	heldVIP := protocol.VIP{Address: "10.0.0.100", State: protocol.AddressHeld, Usable: true}
+	usableVIP := protocol.VIP{Address: "10.0.0.100", Usable: true}
+	noCarrierVIP := protocol.VIP{Address: "10.0.0.100", Fault: "eth1 has no carrier"}
 	filtered := protocol.VIP{Address: "10.0.0.100", Usable: true, Unanswered: true}
 	addresses := func(all ...protocol.VIP) func(*wire.Cluster) {
 		return func(c *wire.Cluster) {
@@ -99,21 +99,21 @@ func TestHealth_ReportsCodeAndSummary(t *testing.T) {
 			nil, 1, "no failover is possible",
 		},
 		"new monitor, via a node":     {newMonitor, atApp3, 1, "a read succeeded, but the status reports: This monitor is new"},
-		"new monitor, directly":       {newMonitor, noRead, 3, "unavailable: This monitor is new"},
+		"new monitor, directly":       {newMonitor, failRead, 3, "unavailable: This monitor is new"},
 		"the registry is lost":        {noRegistry, nil, 1, "a read succeeded, but"},
-		"no node has joined":          {noRegistry, noRead, 3, "unavailable: No node has joined yet"},
+		"no node has joined":          {noRegistry, failRead, 3, "unavailable: No node has joined yet"},
 		"the primary is unresponsive": {func(c *wire.Cluster) { c.Maps[0].Serving = false }, nil, 1, "a read succeeded, but"},
 		"one map is not served":       {func(c *wire.Cluster) { c.Maps[1].Serving = false }, nil, 3, "1 of 2 maps has no primary"},
 		"writes are rejected":         {func(c *wire.Cluster) { c.Settings.MinReplicas = 3 }, nil, 3, "reject writes"},
-		"reads fail":                  {nil, noRead, 3, "failed: no route"},
+		"reads fail":                  {nil, failRead, 3, "failed: no route"},
 
-		"the primary cannot use the VIP": {addresses(unplugged, filtered), nil, 3, "unavailable: app1 cannot use the virtual IP"},
-		"the standby cannot use the VIP": {addresses(held, unplugged), nil, 1, "app2 would take over without the virtual IP"},
-		"the standby reports no VIP":     {addresses(held), nil, 1, "app2 would take over without the virtual IP"},
-		"the primary reports no VIP":     {addresses(protocol.VIP{}, usable), nil, 1, "app1 does not have the virtual"},
-		"the VIP is filtered":            {addresses(held, filtered), nil, 1, "it is unknown whether clients can reach the virtual"},
-		"a spare cannot use the VIP":     {addresses(held, usable, unplugged), nil, 0, "\n- app3 cannot use the virtual IP"},
-		"this node cannot use the VIP":   {addresses(held, usable, unplugged), atApp3, 1, "is not ready: app3 cannot use the virtual"},
+		"the primary cannot use the VIP": {addresses(noCarrierVIP, filtered), nil, 3, "unavailable: app1 cannot use the virtual IP"},
+		"the standby cannot use the VIP": {addresses(heldVIP, noCarrierVIP), nil, 1, "app2 would take over without the virtual IP"},
+		"the standby reports no VIP":     {addresses(heldVIP), nil, 1, "app2 would take over without the virtual IP"},
+		"the primary reports no VIP":     {addresses(protocol.VIP{}, usableVIP), nil, 1, "app1 does not have the virtual"},
+		"the VIP is filtered":            {addresses(heldVIP, filtered), nil, 1, "it is unknown whether clients can reach the virtual"},
+		"a spare cannot use the VIP":     {addresses(heldVIP, usableVIP, noCarrierVIP), nil, 0, "\n- app3 cannot use the virtual IP"},
+		"this node cannot use the VIP":   {addresses(heldVIP, usableVIP, noCarrierVIP), atApp3, 1, "is not ready: app3 cannot use the virtual"},
 
 		"the primary's disk is full": {
 			func(c *wire.Cluster) { c.Nodes[0].Disk.Full = true }, nil, 3, "app1 cannot store writes",
@@ -145,8 +145,8 @@ func TestHealth_ReportsCodeAndSummary(t *testing.T) {
 			}
 			f.on("GET /v1/cluster", c)
 			got := f.run(t, "health", "--timeout", "1m")
-			require.Equal(t, result{test.code, got.out, ""}, got)
-			require.Contains(t, got.out, test.wantText)
+			require.Equal(t, result{test.code, got.stdout, ""}, got)
+			require.Contains(t, got.stdout, test.wantText)
 		})
 	}
 }
@@ -175,7 +175,7 @@ func TestHealth_ToleratesUnresponsiveAddresses(t *testing.T) {
 			monitors: inMemoryClient(t, f, defaultTimeout, func(string) {}, "m2:8080", "m3:8080"),
 		}
 		err := r.health(t.Context())
-		require.Equal(t, health.AtRisk, commandOf(t, "health").exitCode(err), err)
+		require.Equal(t, health.AtRisk, parseCommand(t, "health").exitCode(err), err)
 		require.Contains(t, stdout.String(), "at risk: All 2 maps are served")
 	})
 }

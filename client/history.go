@@ -17,13 +17,13 @@ import (
 // measure the downtime itself, because its figure would disagree with the web UI. On error the figure is omitted.
 
 const (
-	waitPollInterval = 100 * time.Millisecond
-	// waitTimeout bounds the wait for the monitors' measurement, which takes 1.25s with one monitor and 3.25s with
+	measurePollInterval = 100 * time.Millisecond
+	// measureTimeout bounds the wait for the monitors' measurement, which takes 1.25s with one monitor and 3.25s with
 	// several.
-	waitTimeout = 8 * time.Second
-	// historyViewTimeout bounds the request for the measurements. It needs the leader, but the history must work
+	measureTimeout = 8 * time.Second
+	// uiStatusTimeout bounds the request for the measurements. It needs the leader, but the history must work
 	// without one.
-	historyViewTimeout = time.Second
+	uiStatusTimeout = time.Second
 )
 
 // history prints the event history.
@@ -37,7 +37,7 @@ func (r runner) history(ctx context.Context) error {
 	}
 	var view webui.View
 	if slices.ContainsFunc(history.Events, func(e registry.HistoryEvent) bool { return e.TimelineMS != nil }) {
-		ctx, cancel := context.WithTimeout(ctx, historyViewTimeout)
+		ctx, cancel := context.WithTimeout(ctx, uiStatusTimeout)
 		defer cancel()
 		view, _ = r.monitors.Quiet().UIStatus(ctx)
 	}
@@ -49,7 +49,7 @@ func (r runner) history(ctx context.Context) error {
 func (r runner) awaitChange(
 	ctx context.Context, mapName string, epoch protocol.Epoch,
 ) (report registry.HistoryEvent, change webui.Change) {
-	ctx, cancel := context.WithTimeout(ctx, min(waitTimeout, r.args.timeout))
+	ctx, cancel := context.WithTimeout(ctx, min(measureTimeout, r.args.timeout))
 	defer cancel()
 	monitors := r.monitors.Quiet() // a retry notice would suggest that the admin request was being resent
 	for {
@@ -68,12 +68,12 @@ func (r runner) awaitChange(
 		}
 		if report.TimelineMS != nil {
 			view, _ := monitors.UIStatus(ctx)
-			change = view.ChangeOf(report.ID)
+			change = view.ChangeByReport(report.ID)
 			if !change.Measuring {
 				return report, change
 			}
 		}
-		if wake.Sleep(ctx, waitPollInterval) != nil {
+		if wake.Sleep(ctx, measurePollInterval) != nil {
 			return report, webui.Change{}
 		}
 	}

@@ -45,23 +45,23 @@ func (r runner) get(ctx context.Context) error {
 			_, err = r.Stdout.Write(append(e.Value, '\n'))
 			return err
 		}
-		it := wire.Item{Key: kv.KeyText(e.Key), ETag: `"` + e.Revision.String() + `"`}
+		item := wire.Item{Key: kv.KeyText(e.Key), ETag: `"` + e.Revision.String() + `"`}
 		if utf8.Valid(e.Value) {
-			it.Value = new(string(e.Value))
+			item.Value = new(string(e.Value))
 		} else {
-			it.Base64 = new(base64.StdEncoding.EncodeToString(e.Value))
+			item.Base64 = new(base64.StdEncoding.EncodeToString(e.Value))
 		}
-		return show.JSON(r.Stdout, it)
+		return show.JSON(r.Stdout, item)
 	})
 }
 
 func checkPair(args *arguments) error {
-	_, _, err := keyfile.Pair(args.operands[0], args.operands[1])
+	_, _, err := keyfile.ParsePair(args.operands[0], args.operands[1])
 	return err
 }
 
 func (r runner) put(ctx context.Context) error {
-	key, value, err := keyfile.Pair(r.args.operands[0], r.args.operands[1])
+	key, value, err := keyfile.ParsePair(r.args.operands[0], r.args.operands[1])
 	if err != nil {
 		return err
 	}
@@ -75,14 +75,14 @@ func checkDelete(args *arguments) error {
 	// unset.
 	name := cmp.Or(args.mapName, protocol.DefaultMapName)
 	switch {
-	case !args.hasPrefix && args.yes != "":
+	case !args.hasPrefix && args.confirmation != "":
 		return errors.New("--yes requires --prefix: deleting a single key needs no confirmation")
 	case !args.hasPrefix:
 		return checkKey(args)
-	case text == "" && args.yes != name:
+	case text == "" && args.confirmation != name:
 		return fmt.Errorf("an empty prefix deletes all keys of map %[1]s: "+
 			"confirm with --yes %[1]s", name)
-	case text != "" && args.yes != text:
+	case text != "" && args.confirmation != text:
 		return fmt.Errorf("--prefix deletes all keys that begin with %[1]q: "+
 			"confirm with --yes %[1]q", text)
 	}
@@ -192,32 +192,32 @@ func (r runner) watch(ctx context.Context) error {
 	defer c.Close()
 	watchCtx, stop := context.WithCancelCause(ctx)
 	defer stop(nil)
-	firstResponse := time.AfterFunc(r.args.timeout, func() {
+	firstResponseTimer := time.AfterFunc(r.args.timeout, func() {
 		stop(problem.Errorf(problem.NoPrimary, "no response within %s: see understudy status", r.args.timeout))
 	})
-	defer firstResponse.Stop()
+	defer firstResponseTimer.Stop()
 	// explain replaces a cancellation with its cause: the timeout, or nil after Ctrl-C.
 	explain := func(err error) error {
 		if errors.Is(err, context.Canceled) {
 			err = context.Cause(watchCtx)
 		}
-		return untilInterrupted(ctx, err)
+		return ignoreInterrupt(ctx, err)
 	}
 	if r.args.mapName != "" {
 		if c, err = c.Map(watchCtx, r.args.mapName); err != nil {
 			return explain(err)
 		}
 	}
-	begun := false
+	started := false
 	for event, err := range c.Watch(watchCtx, r.args.prefix) {
 		if err != nil {
 			return explain(err)
 		}
-		firstResponse.Stop()
-		if event.Reset && begun {
+		firstResponseTimer.Stop()
+		if event.Reset && started {
 			r.notify("the key listing was interrupted; restarting it")
 		}
-		begun = true
+		started = true
 		if err := r.printWatchEvent(event); err != nil {
 			return err
 		}

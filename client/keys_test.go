@@ -18,11 +18,11 @@ func TestKeys_PutGetAndDelete(t *testing.T) {
 	missing := result{problem.ExitFailed, "", "client: key \"other\" not found\n"}
 	require.Equal(t, result{problem.ExitDone, "set \"a/b\" at revision 2, replicas: 2\n", ""}, f.run(t, "put", "a/b", "x=y"))
 	require.Equal(t, result{problem.ExitDone, "x=y\n", ""}, f.run(t, "get", "a/b"))
-	require.JSONEq(t, `{"key":"a/b","value":"x=y","etag":"\"2\""}`, f.run(t, "get", "a/b", "-o", "json").out)
-	require.JSONEq(t, `{"key":"false","revision":"3","copies":2}`, f.run(t, "put", "false", "", "-o", "json").out)
+	require.JSONEq(t, `{"key":"a/b","value":"x=y","etag":"\"2\""}`, f.run(t, "get", "a/b", "-o", "json").stdout)
+	require.JSONEq(t, `{"key":"false","revision":"3","copies":2}`, f.run(t, "put", "false", "", "-o", "json").stdout)
 	f.write(t, kv.Op{Kind: kv.OpPut, Key: "false", Value: "\xff\x00"})
 	require.Equal(t, result{problem.ExitDone, "\xff\x00\n", ""}, f.run(t, "get", "false"), "a key may be called false")
-	require.JSONEq(t, `{"key":"false","base64":"/wA=","etag":"\"4\""}`, f.run(t, "get", "false", "-o", "json").out)
+	require.JSONEq(t, `{"key":"false","base64":"/wA=","etag":"\"4\""}`, f.run(t, "get", "false", "-o", "json").stdout)
 	require.Equal(t, result{problem.ExitDone, "deleted \"a/b\" at revision 5, replicas: 2\n", ""}, f.run(t, "delete", "a/b"))
 	require.Equal(t, missing, f.run(t, "get", "other"))
 	require.Equal(t, missing, f.run(t, "delete", "other"))
@@ -32,13 +32,13 @@ func TestKeys_PutGetAndDelete(t *testing.T) {
 func TestPut_RetriesWithIdempotencyKey(t *testing.T) {
 	f := newFakeMonitor(t)
 	put := []string{"put", "a", "1", "--idempotency-key", "mine"}
-	require.Contains(t, f.run(t, put...).out, "at revision 2")
-	require.Contains(t, f.run(t, put...).out, "at revision 2")
+	require.Contains(t, f.run(t, put...).stdout, "at revision 2")
+	require.Contains(t, f.run(t, put...).stdout, "at revision 2")
 	f.data.Fail = func(*kv.Txn) error { return problem.Errorf(problem.OutcomeUnknown, "cut") }
 	got := f.run(t, "put", "b", "1", "--timeout", "100ms")
 	require.Equal(t, problem.ExitUnavailable, got.code)
-	require.Regexp(t, `to retry safely, rerun the command with --idempotency-key us1\.\S+`, got.errors)
-	require.Contains(t, f.run(t, "status", "--idempotency-key", "x").errors, "unknown flag")
+	require.Regexp(t, `to retry safely, rerun the command with --idempotency-key us1\.\S+`, got.stderr)
+	require.Contains(t, f.run(t, "status", "--idempotency-key", "x").stderr, "unknown flag")
 }
 
 func TestWatch_PrintsSnapshotAndChanges(t *testing.T) {
@@ -77,26 +77,26 @@ func TestWatch_ReportsStartupErrors(t *testing.T) {
 	f.stream("/v1/events")
 	got := f.run(t, "watch", "--timeout", "200ms")
 	require.Equal(t, problem.ExitUnavailable, got.code)
-	require.Contains(t, got.errors, "no response within 200ms")
+	require.Contains(t, got.stderr, "no response within 200ms")
 
 	got = f.run(t, "watch", strings.Repeat("p", 2000))
 	require.Equal(t, problem.ExitUsage, got.code)
-	require.Contains(t, got.errors, "bytes, limit 1024")
+	require.Contains(t, got.stderr, "bytes, limit 1024")
 
 	got = f.run(t, "get", "k", "-prefix", "p")
 	require.Equal(t, problem.ExitUsage, got.code)
-	require.Contains(t, got.errors, "unknown flag")
+	require.Contains(t, got.stderr, "unknown flag")
 }
 
 func TestMapFlag_SelectsMap(t *testing.T) {
 	f := newFakeMonitor(t)
 	f.write(t, kv.Op{Kind: kv.OpPut, Key: "k", Value: "of default"})
 	require.Equal(t, result{problem.ExitDone, "set \"k\" at revision 2, replicas: 2\n", ""}, f.run(t, "--map", "orders", "put", "k", "of orders"))
-	require.Equal(t, "of orders\n", f.run(t, "--map", "orders", "get", "k").out)
-	require.Equal(t, "of default\n", f.run(t, "--map", "default", "get", "k").out)
-	require.Equal(t, "of default\n", f.run(t, "get", "k").out)
+	require.Equal(t, "of orders\n", f.run(t, "--map", "orders", "get", "k").stdout)
+	require.Equal(t, "of default\n", f.run(t, "--map", "default", "get", "k").stdout)
+	require.Equal(t, "of default\n", f.run(t, "get", "k").stdout)
 	f.setReplicas("/v1/maps/orders", 2, 2, `{"k":"of orders"}`)
-	require.JSONEq(t, `{"k":"of orders"}`, f.run(t, "--map", "orders", "-get-state", "app2").out)
+	require.JSONEq(t, `{"k":"of orders"}`, f.run(t, "--map", "orders", "-get-state", "app2").stdout)
 	lines, code := f.runUntilLines(t, 1, "--map", "orders", "watch")
 	require.Equal(t, problem.ExitDone, code)
 	require.Equal(t, "2          is      k = of orders", lines[0])
@@ -104,7 +104,7 @@ func TestMapFlag_SelectsMap(t *testing.T) {
 	for _, subcommand := range [][]string{{"put", "k", "v"}, {"watch"}} {
 		got := f.run(t, append(subcommand, "--map", "users")...)
 		require.Equal(t, problem.ExitRejected, got.code)
-		require.Contains(t, got.errors, `client: there is no map "users": create it with understudy map create users`)
+		require.Contains(t, got.stderr, `client: there is no map "users": create it with understudy map create users`)
 	}
 }
 
@@ -126,25 +126,25 @@ func TestMapLookup_IsInterruptible(t *testing.T) {
 func TestList_PrintsKeys(t *testing.T) {
 	f := newFakeMonitor(t)
 	require.Equal(t, result{}, f.run(t, "list"))
-	require.Equal(t, result{out: "{}\n"}, f.run(t, "list", "-o", "json"))
+	require.Equal(t, result{stdout: "{}\n"}, f.run(t, "list", "-o", "json"))
 	f.put(t, "jobs/1", "<a>", "jobs/2\n", "\xff", "jobs0", "", "\xff\xff", "x", "base64:", "y")
-	require.Equal(t, result{out: "base64:YmFzZTY0Og\njobs/1\nbase64:am9icy8yCg\njobs0\nbase64:__8\n"}, f.run(t, "list"))
-	require.Equal(t, "\xff\n", f.run(t, "get", "base64:am9icy8yCg").out)
-	require.Equal(t, "base64:__8\n", f.run(t, "list", "base64:_w").out)
-	require.Equal(t, "jobs/1\n", f.run(t, "list", "--revision", "2").out)
-	require.Empty(t, f.run(t, "list", "--map", "orders").out)
-	require.Equal(t, result{out: "{\n  \"jobs/1\": \"<a>\",\n  \"jobs/2\\n\": {\n    \"base64\": \"/w==\"\n  }\n}\n"}, f.run(t, "list", "jobs/", "-o", "json"))
+	require.Equal(t, result{stdout: "base64:YmFzZTY0Og\njobs/1\nbase64:am9icy8yCg\njobs0\nbase64:__8\n"}, f.run(t, "list"))
+	require.Equal(t, "\xff\n", f.run(t, "get", "base64:am9icy8yCg").stdout)
+	require.Equal(t, "base64:__8\n", f.run(t, "list", "base64:_w").stdout)
+	require.Equal(t, "jobs/1\n", f.run(t, "list", "--revision", "2").stdout)
+	require.Empty(t, f.run(t, "list", "--map", "orders").stdout)
+	require.Equal(t, result{stdout: "{\n  \"jobs/1\": \"<a>\",\n  \"jobs/2\\n\": {\n    \"base64\": \"/w==\"\n  }\n}\n"}, f.run(t, "list", "jobs/", "-o", "json"))
 }
 
 func TestDelete_ByPrefix(t *testing.T) {
 	f := newFakeMonitor(t)
 	f.put(t, "jobs", "", "jobs/1", "", "jobs/\xff", "", "jobs0", "", "\xff\x00", "", "-prefix", "")
-	require.Equal(t, result{out: "deleted the prefix \"jobs/\" at revision 8, keys: 2, replicas: 2\n"}, f.run(t, "delete", "--prefix", "jobs/", "--yes", "jobs/"))
-	require.Contains(t, f.run(t, "delete", "jobs/", "--prefix", "--yes", "jobs/").out, "keys: 0")
-	require.JSONEq(t, `{"prefix":"base64:_w","deleted":1,"revision":"9","copies":2}`, f.run(t, "delete", "-o", "json", "--prefix", "base64:_w", "--yes", "base64:_w").out)
-	require.Contains(t, f.run(t, "delete", "--", "-prefix").out, `deleted "-prefix"`)
-	require.Equal(t, "jobs\njobs0\n", f.run(t, "list").out)
-	require.Contains(t, f.run(t, "delete", "--prefix", "", "--yes", "default").out, "keys: 2")
+	require.Equal(t, result{stdout: "deleted the prefix \"jobs/\" at revision 8, keys: 2, replicas: 2\n"}, f.run(t, "delete", "--prefix", "jobs/", "--yes", "jobs/"))
+	require.Contains(t, f.run(t, "delete", "jobs/", "--prefix", "--yes", "jobs/").stdout, "keys: 0")
+	require.JSONEq(t, `{"prefix":"base64:_w","deleted":1,"revision":"9","copies":2}`, f.run(t, "delete", "-o", "json", "--prefix", "base64:_w", "--yes", "base64:_w").stdout)
+	require.Contains(t, f.run(t, "delete", "--", "-prefix").stdout, `deleted "-prefix"`)
+	require.Equal(t, "jobs\njobs0\n", f.run(t, "list").stdout)
+	require.Contains(t, f.run(t, "delete", "--prefix", "", "--yes", "default").stdout, "keys: 2")
 }
 
 func TestDelete_ByPrefixRequiresConfirmation(t *testing.T) {

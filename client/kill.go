@@ -20,7 +20,7 @@ import (
 
 // This file implements the failover testing commands: -kill-primary, node kill and node freeze.
 
-const takeoverPollInterval = 20 * time.Millisecond
+const failoverPollInterval = 20 * time.Millisecond
 
 var errNoMap = errors.New("no maps exist yet: no node has joined")
 
@@ -46,7 +46,7 @@ func (r runner) killPrimary(ctx context.Context) error {
 	if err := r.killNode(ctx, before.Primary); err != nil {
 		return err
 	}
-	after, err := r.awaitTakeover(ctx, before)
+	after, err := r.awaitFailover(ctx, before)
 	if err != nil {
 		return err
 	}
@@ -59,16 +59,16 @@ func (r runner) killPrimary(ctx context.Context) error {
 func (r runner) awaitStandbys(ctx context.Context) (wire.MapStatus, error) {
 	ctx, cancel := context.WithTimeout(ctx, r.args.timeout)
 	defer cancel()
-	m, lacking, err := r.mapToKill(ctx)
-	if err != nil || !lacking {
+	m, needsStandby, err := r.mapToKill(ctx)
+	if err != nil || !needsStandby {
 		return m, err
 	}
 	name := m.Name
 	r.notify(fmt.Sprintf("waiting up to %s for a standby of map %s to be in sync", r.args.timeout, name))
-	for wake.Sleep(ctx, takeoverPollInterval) == nil {
+	for wake.Sleep(ctx, failoverPollInterval) == nil {
 		// Errors are retried, because the monitors may be electing a leader.
-		m, lacking, err = r.mapToKill(ctx)
-		if err == nil && !lacking {
+		m, needsStandby, err = r.mapToKill(ctx)
+		if err == nil && !needsStandby {
 			return m, nil
 		}
 	}
@@ -80,7 +80,7 @@ func (r runner) awaitStandbys(ctx context.Context) (wire.MapStatus, error) {
 }
 
 // mapToKill returns the selected map's status and the result of [lacksStandby]. It fails if the primary is unknown.
-func (r runner) mapToKill(ctx context.Context) (m wire.MapStatus, lacking bool, err error) {
+func (r runner) mapToKill(ctx context.Context) (m wire.MapStatus, needsStandby bool, err error) {
 	cluster, err := r.monitors.Cluster(ctx)
 	if err != nil {
 		return m, false, err
@@ -107,9 +107,9 @@ func (r runner) mapToKill(ctx context.Context) (m wire.MapStatus, lacking bool, 
 // lacksStandby reports whether an expected standby is out of sync. It returns false if the map can have only one
 // replica, or if failover is limited, meaning that it covers a killed process but not a lost machine.
 func lacksStandby(cluster wire.Cluster, m wire.MapStatus) bool {
-	wanted := min(cluster.Settings.ReplicationFactor, len(m.Members)+len(m.Spares))
+	wantInSync := min(cluster.Settings.ReplicationFactor, len(m.Members)+len(m.Spares))
 	hasCandidate := m.Failover.Candidate != ""
-	if wanted <= 1 || (hasCandidate && !m.Failover.Possible) {
+	if wantInSync <= 1 || (hasCandidate && !m.Failover.Possible) {
 		return false
 	}
 	// A standby that just died or restarted is still in the in-sync set but is not a candidate. While failover is
@@ -118,31 +118,31 @@ func lacksStandby(cluster wire.Cluster, m wire.MapStatus) bool {
 		isDown := func(n wire.NodeStatus) bool { return n.Name == name && n.State == protocol.StateUnreachable }
 		return slices.Contains(m.Leaving, name) || slices.ContainsFunc(cluster.Nodes, isDown)
 	})
-	return len(inSync) < wanted || (!hasCandidate && !cluster.Settings.Paused)
+	return len(inSync) < wantInSync || (!hasCandidate && !cluster.Settings.Paused)
 }
 
-// awaitTakeover polls until the map has a serving primary in a later epoch, or times out. If the monitor reports that
+// awaitFailover polls until the map has a serving primary in a later epoch, or times out. If the monitor reports that
 // failover is impossible, it prints the reason and keeps waiting, because the killed node may restart. A reason that
 // persists until the timeout becomes the error.
-func (r runner) awaitTakeover(ctx context.Context, before wire.MapStatus) (wire.MapStatus, error) {
+func (r runner) awaitFailover(ctx context.Context, before wire.MapStatus) (wire.MapStatus, error) {
 	ctx, cancel := context.WithTimeout(ctx, r.args.timeout)
 	defer cancel()
 	reason := ""
 	for {
-		now, err := r.currentStatus(ctx, before)
+		current, err := r.currentStatus(ctx, before)
 		switch {
-		case err == nil && now.Epoch > before.Epoch && now.Serving:
-			return now, nil
-		case err == nil && failoverImpossible(now, before) && now.Failover.Reason != reason:
-			reason = now.Failover.Reason
+		case err == nil && current.Epoch > before.Epoch && current.Serving:
+			return current, nil
+		case err == nil && failoverImpossible(current, before) && current.Failover.Reason != reason:
+			reason = current.Failover.Reason
 			r.notify("no failover is possible now: " + reason)
-		case err == nil && !failoverImpossible(now, before):
+		case err == nil && !failoverImpossible(current, before):
 			reason = ""
 		}
 		select {
 		case <-ctx.Done():
-			return wire.MapStatus{}, r.noTakeoverError(ctx, reason)
-		case <-time.After(takeoverPollInterval):
+			return wire.MapStatus{}, r.noFailoverError(ctx, reason)
+		case <-time.After(failoverPollInterval):
 		}
 	}
 }
@@ -163,13 +163,13 @@ func (r runner) currentStatus(ctx context.Context, before wire.MapStatus) (wire.
 
 // failoverImpossible reports whether the map is still in its old epoch and the monitor gives a reason why it cannot
 // fail over. If there is a candidate, the limitation concerns only machine loss, and only a process was killed.
-func failoverImpossible(now, before wire.MapStatus) bool {
-	return now.Epoch == before.Epoch && now.Failover.Candidate == "" && now.Failover.Reason != ""
+func failoverImpossible(current, before wire.MapStatus) bool {
+	return current.Epoch == before.Epoch && current.Failover.Candidate == "" && current.Failover.Reason != ""
 }
 
-// noTakeoverError returns the error for a wait that ended without a failover. reason comes from the monitor and may be
+// noFailoverError returns the error for a wait that ended without a failover. reason comes from the monitor and may be
 // empty.
-func (r runner) noTakeoverError(ctx context.Context, reason string) error {
+func (r runner) noFailoverError(ctx context.Context, reason string) error {
 	switch {
 	case errors.Is(ctx.Err(), context.Canceled):
 		return ctx.Err()

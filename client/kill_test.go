@@ -60,7 +60,7 @@ func (f *fakeMonitor) reportChange(change webui.Change) {
 func TestKillPrimary_ReportsClientWait(t *testing.T) {
 	const served = "; it served 97 ms after the last heartbeat of app1"
 	for end, change := range map[string]webui.Change{
-		": clients waited at most 26 ms":   {Wait: "clients waited at most 26 ms", WaitedMS: 26},
+		": clients waited at most 26 ms":   {Wait: "clients waited at most 26 ms", WaitMS: 26},
 		": no client was waiting" + served: {Wait: "no client was waiting"},
 		served:                             {},
 	} {
@@ -76,8 +76,8 @@ func TestKillPrimary_OmitsUnknownDuration(t *testing.T) {
 	f.onKill(wire.MapStatus{Name: "default", Epoch: 3, Primary: "app1", Serving: true}, wire.MapStatus{Name: "default", Epoch: 4, Primary: "app2", Serving: true})
 	f.on("GET /v1/history", registry.History{})
 	got := f.run(t, "-kill-primary", "--timeout", "1s")
-	require.Equal(t, problem.ExitDone, got.code, got.errors)
-	require.Equal(t, "killed app1\napp2 took over in epoch 4 (failover)\n", got.out)
+	require.Equal(t, problem.ExitDone, got.code, got.stderr)
+	require.Equal(t, "killed app1\napp2 took over in epoch 4 (failover)\n", got.stdout)
 }
 
 func TestKillPrimary_WaitsUntilSuccessorServes(t *testing.T) {
@@ -85,8 +85,8 @@ func TestKillPrimary_WaitsUntilSuccessorServes(t *testing.T) {
 	f.onKill(wire.MapStatus{Name: "default", Epoch: 3, Primary: "app1", Serving: true}, wire.MapStatus{Name: "default", Epoch: 4, Primary: "app2"})
 	got := f.run(t, "-kill-primary", "--timeout", "100ms")
 	require.Equal(t, problem.ExitUnavailable, got.code)
-	require.Equal(t, "killed app1\n", got.out)
-	require.Contains(t, got.errors, "no failover within 100ms: see understudy status")
+	require.Equal(t, "killed app1\n", got.stdout)
+	require.Contains(t, got.stderr, "no failover within 100ms: see understudy status")
 }
 
 func TestKillPrimary_ExplainsImpossibleFailover(t *testing.T) {
@@ -97,9 +97,9 @@ func TestKillPrimary_ExplainsImpossibleFailover(t *testing.T) {
 	)
 	got := f.run(t, "-kill-primary", "--timeout", "100ms")
 	require.Equal(t, problem.ExitRejected, got.code)
-	require.Equal(t, "killed app1\n", got.out)
+	require.Equal(t, "killed app1\n", got.stdout)
 	require.Equal(t, "client: no failover is possible now: app1 held the only copy: start it again\n"+
-		"client: no failover within 100ms: app1 held the only copy: start it again\n", got.errors)
+		"client: no failover within 100ms: app1 held the only copy: start it again\n", got.stderr)
 }
 
 // healthyPair returns the status of a map whose standby app2 can take over.
@@ -111,8 +111,8 @@ func healthyPair() wire.MapStatus {
 	}
 }
 
-// lonePrimary returns the status of a map whose standby app2 is not in sync.
-func lonePrimary() wire.MapStatus {
+// primaryWithoutStandby returns the status of a map whose standby app2 is not in sync.
+func primaryWithoutStandby() wire.MapStatus {
 	m := healthyPair()
 	m.InSync, m.Failover = []string{"app1"}, wire.FailoverStatus{Reason: "no standby is in sync"}
 	return m
@@ -120,7 +120,7 @@ func lonePrimary() wire.MapStatus {
 
 func TestKillPrimary_KillsNothingWithoutStandby(t *testing.T) {
 	f := newFakeMonitor(t)
-	f.onKill(lonePrimary(), lonePrimary())
+	f.onKill(primaryWithoutStandby(), primaryWithoutStandby())
 	want := "client: waiting up to 200ms for a standby of map default to be in sync\n" +
 		"client: a standby of map default is not in sync after 200ms, so nothing was killed: see understudy status\n"
 	require.Equal(t, result{problem.ExitUnavailable, "", want}, f.run(t, "-kill-primary", "--timeout", "200ms"))
@@ -134,7 +134,7 @@ func TestKillPrimary_WaitsForStandby(t *testing.T) {
 	f := newFakeMonitor(t)
 	f.onKill(healthyPair(), healthyPair())
 	statuses := make(chan wire.Cluster, 3)
-	for _, c := range []wire.Cluster{cluster(lonePrimary()), {}, cluster(lonePrimary())} {
+	for _, c := range []wire.Cluster{cluster(primaryWithoutStandby()), {}, cluster(primaryWithoutStandby())} {
 		statuses <- c
 	}
 	f.mu.Lock()
@@ -150,32 +150,32 @@ func TestKillPrimary_WaitsForStandby(t *testing.T) {
 	start := time.Now()
 	got := f.run(t, "-kill-primary", "--timeout", timeout.String())
 	require.Empty(t, statuses, "the primary was killed too early")
-	require.Equal(t, "killed app1\n", got.out)
+	require.Equal(t, "killed app1\n", got.stdout)
 	require.Equal(t, "client: waiting up to 500ms for a standby of map default to be in sync\n"+
-		"client: no failover within 500ms: see understudy status\n", got.errors)
-	require.GreaterOrEqual(t, time.Since(start), timeout+2*takeoverPollInterval)
+		"client: no failover within 500ms: see understudy status\n", got.stderr)
+	require.GreaterOrEqual(t, time.Since(start), timeout+2*failoverPollInterval)
 }
 
 func TestLacksStandby_ClassifiesMapStates(t *testing.T) {
-	alone, noCandidate := []string{"app1"}, wire.FailoverStatus{Reason: "any"}
+	primaryOnly, noCandidate := []string{"app1"}, wire.FailoverStatus{Reason: "any"}
 	for name, tc := range map[string]struct {
 		change func(*wire.Cluster, *wire.MapStatus)
 		want   bool
 	}{
 		"healthy":     {func(*wire.Cluster, *wire.MapStatus) {}, false},
-		"out of sync": {func(_ *wire.Cluster, m *wire.MapStatus) { *m = lonePrimary() }, true},
+		"out of sync": {func(_ *wire.Cluster, m *wire.MapStatus) { *m = primaryWithoutStandby() }, true},
 		"restarted":   {func(_ *wire.Cluster, m *wire.MapStatus) { m.Failover = noCandidate }, true},
 		"leaving":     {func(_ *wire.Cluster, m *wire.MapStatus) { m.Leaving = []string{"app2"} }, true},
 		"limited":     {func(_ *wire.Cluster, m *wire.MapStatus) { m.Failover.Possible = false }, false},
 		"single node": {func(_ *wire.Cluster, m *wire.MapStatus) {
-			m.Members, m.InSync, m.Failover = alone, alone, noCandidate
+			m.Members, m.InSync, m.Failover = primaryOnly, primaryOnly, noCandidate
 		}, false},
 		"spare not yet a member": {func(_ *wire.Cluster, m *wire.MapStatus) {
-			m.Members, m.InSync, m.Spares, m.Failover = alone, alone, []string{"app2"}, noCandidate
+			m.Members, m.InSync, m.Spares, m.Failover = primaryOnly, primaryOnly, []string{"app2"}, noCandidate
 		}, true},
 		"one replica wanted": {func(c *wire.Cluster, m *wire.MapStatus) {
 			c.Settings.ReplicationFactor = 1
-			m.Members, m.InSync, m.Spares, m.Failover = alone, alone, []string{"app2"}, noCandidate
+			m.Members, m.InSync, m.Spares, m.Failover = primaryOnly, primaryOnly, []string{"app2"}, noCandidate
 		}, false},
 		"third replica out of sync": {func(c *wire.Cluster, m *wire.MapStatus) {
 			c.Settings.ReplicationFactor, m.Members = 3, append(m.Members, "app3")
@@ -204,7 +204,7 @@ func TestKillPrimary_FailsWithoutPrimary(t *testing.T) {
 	f.on("GET /v1/cluster", wire.Cluster{Maps: []wire.MapStatus{{Primary: "app1", Epoch: 3}}})
 	leaderless := f.run(t, "-kill-primary")
 	require.Equal(t, problem.ExitUnavailable, leaderless.code)
-	require.Contains(t, leaderless.errors, "no leader")
+	require.Contains(t, leaderless.stderr, "no leader")
 	require.NotContains(t, strings.Join(f.requests(), "\n"), "POST")
 }
 

@@ -38,7 +38,7 @@ func checkOnRole(args *arguments) error {
 func (a *arguments) lockOptions() lock.Options {
 	o := a.lock
 	o.Name = a.operand
-	o.NoWait = a.given["wait"] && o.Wait == 0
+	o.NoWait = a.changedFlags["wait"] && o.Wait == 0
 	return o
 }
 

@@ -87,17 +87,17 @@ func TestLockAndOnRole_CheckCommandBeforeConnecting(t *testing.T) {
 	f := newFakeMonitor(t)
 	for _, subcommand := range []string{"lock", "node on-role"} {
 		for command, want := range map[string]result{
-			"echo hello": {code: 127, errors: "use -- sh -c 'LINE'"},
-			"./missing":  {code: 127, errors: `file "./missing" not found`},
-			"./main.go":  {code: 126, errors: "a file executable by this user"},
-			"/":          {code: 126, errors: "is a directory"},
+			"echo hello": {code: 127, stderr: "use -- sh -c 'LINE'"},
+			"./missing":  {code: 127, stderr: `file "./missing" not found`},
+			"./main.go":  {code: 126, stderr: "a file executable by this user"},
+			"/":          {code: 126, stderr: "is a directory"},
 		} {
 			got := f.run(t, append(strings.Fields(subcommand), "x", "--", command)...)
-			require.Equal(t, want.code, got.code, got.errors)
-			require.Contains(t, got.errors, want.errors)
+			require.Equal(t, want.code, got.code, got.stderr)
+			require.Contains(t, got.stderr, want.stderr)
 		}
 	}
-	require.Empty(t, f.seen)
+	require.Empty(t, f.received)
 }
 
 // A client blocked on stderr would not run the command at the next failover.
@@ -116,8 +116,8 @@ func TestOnRole_DoesNotBlockOnStderr(t *testing.T) {
 		}
 	}))
 	defer node.Close()
-	unread, stderr := io.Pipe()
-	context.AfterFunc(ctx, func() { _ = unread.Close() })
+	stderrReader, stderr := io.Pipe()
+	context.AfterFunc(ctx, func() { _ = stderrReader.Close() })
 	address := node.Listener.Addr().String()
 	Process{
 		Args: []string{"--monitor", address, "node", "on-role", "app1=" + address, "--", "true"},

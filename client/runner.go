@@ -32,7 +32,7 @@ func (r runner) operandPath(root string) string { return root + "/" + url.PathEs
 // printResult returns a command that fetches a value from the monitors and prints it with text or as JSON.
 func printResult[T any](
 	read func(*admin.Client, context.Context) (T, error),
-	text func(io.Writer, T) error,
+	format func(io.Writer, T) error,
 ) func(runner, context.Context) error {
 	return func(r runner, ctx context.Context) error {
 		v, err := read(r.monitors, ctx)
@@ -42,20 +42,20 @@ func printResult[T any](
 		case r.args.json:
 			return show.JSON(r.Stdout, v)
 		}
-		return text(r.Stdout, v)
+		return format(r.Stdout, v)
 	}
 }
 
 // sendRequest sends an admin request and prints the response, either as JSON or as formatted by text.
-func sendRequest[T any](ctx context.Context, r runner, method, path string, message any, text func(T) string) error {
-	response, err := admin.Send[T](ctx, r.monitors, method, path, message)
+func sendRequest[T any](ctx context.Context, r runner, method, path string, req any, format func(T) string) error {
+	response, err := admin.Send[T](ctx, r.monitors, method, path, req)
 	switch {
 	case err != nil:
 		return err
 	case r.args.json:
 		return show.JSON(r.Stdout, response)
 	}
-	_, err = fmt.Fprintln(r.Stdout, text(response))
+	_, err = fmt.Fprintln(r.Stdout, format(response))
 	return err
 }
 
@@ -90,8 +90,8 @@ func (r runner) withMap(ctx context.Context, fn func(*understudy.Client) error) 
 	return err
 }
 
-// untilInterrupted returns err, or nil after Ctrl-C, which is how watch and cluster events --follow normally exit.
-func untilInterrupted(ctx context.Context, err error) error {
+// ignoreInterrupt returns err, or nil after Ctrl-C, which is how watch and cluster events --follow normally exit.
+func ignoreInterrupt(ctx context.Context, err error) error {
 	if ctx.Err() != nil {
 		return nil
 	}

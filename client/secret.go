@@ -12,7 +12,7 @@ import (
 
 // Values for [command.printsSecret].
 
-func always(*arguments) bool { return true }
+func alwaysPrintsSecret(*arguments) bool { return true }
 
 func printsBackup(a *arguments) bool { return a.operand == "-" }
 
@@ -43,7 +43,7 @@ func (r runner) newSecret(context.Context) error {
 
 // printCA prints the CA certificate of each line of the secret file.
 func (r runner) printCA(context.Context) error {
-	if err := r.args.useMachine(r.Machine, r.Env); err != nil {
+	if err := r.args.loadMachineSettings(r.Machine, r.Env); err != nil {
 		return err
 	}
 	if r.args.secretFile == "" {

@@ -24,22 +24,22 @@ import (
 func TestNewSecret_YieldsCACertificate(t *testing.T) {
 	a, b := run(t, "", "cluster", "new-secret"), run(t, "", "cluster", "new-secret")
 	require.Zero(t, a.code)
-	require.NotEqual(t, a.out, b.out)
+	require.NotEqual(t, a.stdout, b.stdout)
 	file := filepath.Join(t.TempDir(), "secret")
-	require.NoError(t, os.WriteFile(file, []byte(a.out+b.out), 0o600))
+	require.NoError(t, os.WriteFile(file, []byte(a.stdout+b.stdout), 0o600))
 	got := run(t, "", "cluster", "ca", "--secret-file", file)
-	require.Zero(t, got.code, got.errors)
-	require.Equal(t, 2, strings.Count(got.out, "BEGIN CERTIFICATE"))
+	require.Zero(t, got.code, got.stderr)
+	require.Equal(t, 2, strings.Count(got.stdout, "BEGIN CERTIFICATE"))
 
 	got = run(t, "", "cluster", "ca")
 	require.Equal(t, problem.ExitUsage, got.code)
-	require.Contains(t, got.errors, "add --secret-file FILE")
+	require.Contains(t, got.stderr, "add --secret-file FILE")
 	require.NoError(t, os.WriteFile(file, []byte("hunter2"), 0o600))
 	for _, subcommand := range []string{"cluster ca", "status", "-get-state=name"} {
 		got = run(t, "", append(strings.Fields(subcommand), "--secret-file", file)...)
 		require.Equal(t, problem.ExitFailed, got.code)
-		require.Contains(t, got.errors, "generate one with understudy cluster new-secret")
-		require.NotContains(t, got.errors, "hunter2")
+		require.Contains(t, got.stderr, "generate one with understudy cluster new-secret")
+		require.NotContains(t, got.stderr, "hunter2")
 	}
 }
 
@@ -73,21 +73,21 @@ func TestSecretFile_AuthenticatesCommands(t *testing.T) {
 	go func() { _ = srv.Serve(keys.Listen(ln, nil)) }()
 	defer srv.Close()
 
-	require.Contains(t, f.run(t, "status", "-o", "table", "--secret-file", file).out, "cluster c1")
+	require.Contains(t, f.run(t, "status", "-o", "table", "--secret-file", file).stdout, "cluster c1")
 	require.Zero(t, f.run(t, "put", "name", "Ada", "--secret-file", file).code)
-	require.Equal(t, "Ada\n", f.run(t, "get", "name", "--secret-file", file).out)
+	require.Equal(t, "Ada\n", f.run(t, "get", "name", "--secret-file", file).stdout)
 
 	secret, err := os.ReadFile(file)
 	require.NoError(t, err)
-	require.Equal(t, result{out: "Ada\n"}, f.run(t, "get", "name", "--secret-file", pipeWith(t, secret)))
+	require.Equal(t, result{stdout: "Ada\n"}, f.run(t, "get", "name", "--secret-file", pipeWith(t, secret)))
 
 	got := f.run(t, "status", "--secret-file", other, "--timeout", "100ms")
 	require.Equal(t, problem.ExitUnavailable, got.code)
-	require.Contains(t, got.errors, "peer has a different secret or is not an Understudy process")
-	require.NotContains(t, got.errors, "is one running?")
+	require.Contains(t, got.stderr, "peer has a different secret or is not an Understudy process")
+	require.NotContains(t, got.stderr, "is one running?")
 	got = f.run(t, "status")
 	require.Equal(t, problem.ExitFailed, got.code)
-	require.Contains(t, got.errors, "this port requires TLS: create a login file ")
+	require.Contains(t, got.stderr, "this port requires TLS: create a login file ")
 }
 
 // With "understudy cluster new-secret > secret", the shell creates a world-readable file.

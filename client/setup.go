@@ -20,9 +20,9 @@ import (
 
 // This file implements the machine setup commands, and locates the cluster of a configured machine.
 
-// optionalTokenWait is how long a machine that has already joined waits for a token on standard input. Provisioning
+// optionalTokenTimeout is how long a machine that has already joined waits for a token on standard input. Provisioning
 // tools and ssh keep it open without writing.
-const optionalTokenWait = 10 * time.Second
+const optionalTokenTimeout = 10 * time.Second
 
 // errTokenArgument rejects an argument of init, join or cluster token. It does not quote the argument, which is
 // probably a token.
@@ -31,23 +31,23 @@ var errTokenArgument = errors.New("the token is not accepted as an argument, bec
 
 func checkSetup(args *arguments) error {
 	for _, name := range []string{"monitor", "secret-file", "user", "password-file", "ca-file", "login", "output"} {
-		if args.given[name] {
+		if args.changedFlags[name] {
 			return fmt.Errorf("this command does not accept --%s: it uses the token and this machine's settings", name)
 		}
 	}
 	if len(args.operands) > 0 {
 		return errTokenArgument
 	}
-	hasBucket := args.given["bucket"] || args.given["bucket-key-file"]
+	hasBucket := args.changedFlags["bucket"] || args.changedFlags["bucket-key-file"]
 	if hasBucket && args.setup.BucketURL == "" && args.setup.BucketKeyFile == "" {
 		return errors.New("empty flag value: specify --bucket https://HOST/BUCKET/PREFIX and --bucket-key-file FILE")
 	}
-	args.setup.Replace, args.setup.PrimaryIsStopped = args.replace, args.change.PrimaryIsStopped
+	args.setup.Replace, args.setup.ConfirmStopped = args.replace, args.change.PrimaryIsStopped
 	return args.setup.Check()
 }
 
 func checkInit(args *arguments) error {
-	if args.given["token-file"] && !args.replace {
+	if args.changedFlags["token-file"] && !args.replace {
 		return errors.New("--token-file requires --replace: a new cluster has no token yet")
 	}
 	return checkSetup(args)
@@ -59,8 +59,8 @@ var errPromptCanceled = errors.New("interrupted; nothing was changed")
 // readToken returns the token from --token-file, the terminal or standard input. If the input is empty on a machine
 // that already belongs to a cluster, it returns that cluster's token.
 func (p Process) readToken(ctx context.Context, args *arguments) (setup.Token, error) {
-	access, _ := setup.Find(p.Machine.Root()) // Init and Join report unreadable settings.
-	isOptional := len(access.Monitors) > 0 && !args.given["token-file"]
+	access, _ := setup.LoadAccess(p.Machine.Root()) // Init and Join report unreadable settings.
+	isOptional := len(access.Monitors) > 0 && !args.changedFlags["token-file"]
 	text, err := p.readTokenText(ctx, args, isOptional)
 	switch {
 	case errors.Is(err, errPromptCanceled):
@@ -80,7 +80,7 @@ func (p Process) readToken(ctx context.Context, args *arguments) (setup.Token, e
 // ctx is done, and the process must then exit.
 func (p Process) readTokenText(ctx context.Context, args *arguments, isOptional bool) (string, error) {
 	in := p.Stdin
-	if args.given["token-file"] {
+	if args.changedFlags["token-file"] {
 		f, err := os.Open(args.tokenFile)
 		if err != nil {
 			return "", err
@@ -91,13 +91,13 @@ func (p Process) readTokenText(ctx context.Context, args *arguments, isOptional 
 	var text string
 	read := func() error {
 		// A token may be wrapped, and its writer may keep the input open, so the first valid token ends the input.
-		lines := bufio.NewScanner(io.LimitReader(in, setup.MaxToken))
+		lines := bufio.NewScanner(io.LimitReader(in, setup.MaxTokenBytes))
 		for !isToken(text) && lines.Scan() {
 			text += strings.TrimSpace(lines.Text())
 		}
 		return lines.Err()
 	}
-	var idle <-chan time.Time
+	var timeoutC <-chan time.Time
 	if f, ok := in.(*os.File); ok && term.IsTerminal(int(f.Fd())) {
 		// Unlike term.ReadPassword, raw mode turns echo off before the prompt appears, and is undone after a signal.
 		state, err := term.MakeRaw(int(f.Fd()))
@@ -115,15 +115,15 @@ func (p Process) readTokenText(ctx context.Context, args *arguments, isOptional 
 			return err
 		}
 	} else if isOptional {
-		idle = time.After(optionalTokenWait)
+		timeoutC = time.After(optionalTokenTimeout)
 	}
 	done := make(chan error, 1)
 	go func() { done <- read() }()
 	select {
 	case err := <-done:
 		return text, err
-	case <-idle:
-		p.notify("no token on standard input after " + optionalTokenWait.String() + ": using this machine's own")
+	case <-timeoutC:
+		p.notify("no token on standard input after " + optionalTokenTimeout.String() + ": using this machine's own")
 		return "", nil
 	case <-ctx.Done():
 		return "", ctx.Err()
@@ -177,15 +177,15 @@ const monitorDownAdvice = "see systemctl status understudy-monitor on its machin
 	"Failover is unavailable until it is running. For the last known state, run understudy status on a running node. " +
 	"If the monitor is permanently lost, see understudy help init"
 
-// useMachine loads the addresses and the secret from this machine's settings, unless flags or environment variables
+// loadMachineSettings loads the addresses and the secret from this machine's settings, unless flags or environment variables
 // override them. m may be nil.
-func (a *arguments) useMachine(m setup.Machine, env func(string) string) error {
-	hasAddresses := a.monitorsText != "" || env(envMonitor) != ""
-	hasLogin := a.secretFile != "" || a.user != "" || a.given["secret-file"]
+func (a *arguments) loadMachineSettings(m setup.Machine, env func(string) string) error {
+	hasAddresses := a.monitorFlag != "" || env(envMonitor) != ""
+	hasLogin := a.secretFile != "" || a.user != "" || a.changedFlags["secret-file"]
 	if m == nil || a.loginFile != "" || (hasAddresses && hasLogin) {
 		return nil
 	}
-	access, err := setup.Find(m.Root())
+	access, err := setup.LoadAccess(m.Root())
 	if errors.Is(err, setup.ErrNotRoot) && (hasAddresses || hasLogin) {
 		return nil
 	}
@@ -196,25 +196,25 @@ func (a *arguments) useMachine(m setup.Machine, env func(string) string) error {
 		a.monitors, a.advice = addressesFor(a.command.route, access), monitorDownAdvice
 	}
 	// A loopback cluster other than the machine's own is a trial cluster, with a different secret or none.
-	isTrial := func(address string) bool {
+	isLocalTestCluster := func(address string) bool {
 		host, _, _ := net.SplitHostPort(address)
 		ip, _ := netip.ParseAddr(host)
 		return (host == "localhost" || ip.IsLoopback()) && address != access.Node && !slices.Contains(access.Monitors, address)
 	}
-	if !hasLogin && (!hasAddresses || !slices.ContainsFunc(a.monitors, isTrial)) {
+	if !hasLogin && (!hasAddresses || !slices.ContainsFunc(a.monitors, isLocalTestCluster)) {
 		a.secretFile = access.SecretFile
 	}
 	return nil
 }
 
 // addressesFor returns the cluster's addresses for a route, in order of preference.
-func addressesFor(to route, access setup.Access) []string {
+func addressesFor(r route, access setup.Access) []string {
 	switch {
-	case to == toLocalNode && access.Node != "":
+	case r == toLocalNode && access.Node != "":
 		return append([]string{access.Node}, access.Monitors...)
-	case to == toLocalNode && access.Virtual != "":
-		return append(access.Monitors, access.Virtual)
-	case to == toAny && access.Node != "":
+	case r == toLocalNode && access.VIP != "":
+		return append(access.Monitors, access.VIP)
+	case r == toAny && access.Node != "":
 		return append(access.Monitors, access.Node)
 	}
 	return access.Monitors

@@ -51,7 +51,7 @@ func TestReadToken_PromptsWithoutEcho(t *testing.T) {
 				rest, _ := screen.ReadString('\n')
 				shown <- prompt + rest
 			}()
-			got, err := Process{Machine: machineWith(t, nil), Stdin: tty, Stderr: tty}.readToken(t.Context(), args)
+			got, err := Process{Machine: newFakeMachine(t, nil), Stdin: tty, Stderr: tty}.readToken(t.Context(), args)
 			require.ErrorIs(t, err, tt.wantErr)
 			require.Equal(t, tt.want, got)
 			require.Regexp(t, `^Token [a-z ()]+: (\^C)?\s+$`, <-shown)

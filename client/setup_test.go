@@ -13,19 +13,19 @@ import (
 	"understudy.example/pkg/transport/secure"
 )
 
-// machineAt is the local machine with a different root directory.
-type machineAt struct {
+// fakeMachine is the local machine with a different root directory.
+type fakeMachine struct {
 	setup.Local
 	root   string
 	isRoot bool
 }
 
-func (m machineAt) Root() string { return m.root }
-func (m machineAt) IsRoot() bool { return m.isRoot }
+func (m fakeMachine) Root() string { return m.root }
+func (m fakeMachine) IsRoot() bool { return m.isRoot }
 
-func machineWith(t *testing.T, files map[string]string) machineAt {
+func newFakeMachine(t *testing.T, files map[string]string) fakeMachine {
 	t.Helper()
-	m := machineAt{root: t.TempDir(), isRoot: true}
+	m := fakeMachine{root: t.TempDir(), isRoot: true}
 	for name, text := range files {
 		require.NoError(t, os.MkdirAll(filepath.Dir(filepath.Join(m.root, name)), 0o700))
 		require.NoError(t, os.WriteFile(filepath.Join(m.root, name), []byte(text), 0o600))
@@ -55,7 +55,7 @@ func TestSetup_ChecksOptions(t *testing.T) {
 
 func TestSetup_RequiresTokenRootAndPackage(t *testing.T) {
 	token := setup.Token{Secret: []string{secure.NewLine()}, Monitors: []string{"10.0.0.3:8080"}}.Text() + "\n"
-	m := machineWith(t, map[string]string{"run/systemd/system/x": ""})
+	m := newFakeMachine(t, map[string]string{"run/systemd/system/x": ""})
 	for _, tt := range []struct {
 		line, stdin string
 		isRoot      bool
@@ -78,8 +78,8 @@ func TestSetup_RequiresTokenRootAndPackage(t *testing.T) {
 	}
 }
 
-func TestUseMachine_SuppliesDefaults(t *testing.T) {
-	m := machineWith(t, map[string]string{
+func TestLoadMachineSettings_SuppliesDefaults(t *testing.T) {
+	m := newFakeMachine(t, map[string]string{
 		"etc/understudy/monitor.env":            "#UNDERSTUDY_LISTEN=127.0.0.1:8080\n",
 		"etc/understudy/node.env":               "UNDERSTUDY_NAME=one\nUNDERSTUDY_LISTEN=:81\nUNDERSTUDY_MONITORS=old:1\nUNDERSTUDY_SECRET_FILE=/s\n",
 		"var/lib/understudy/node/monitors.json": `{"monitors": ["new:1"]}`,
@@ -97,20 +97,20 @@ func TestUseMachine_SuppliesDefaults(t *testing.T) {
 	} {
 		args, err := parseLine(line)
 		require.NoError(t, err)
-		require.NoError(t, args.useMachine(m, func(string) string { return "" }))
+		require.NoError(t, args.loadMachineSettings(m, func(string) string { return "" }))
 		require.Equal(t, want, strings.Join(args.monitors, ",")+" "+strings.TrimPrefix(args.secretFile, m.root), line)
 	}
 }
 
-func TestUseMachine_HandlesStoppedMonitor(t *testing.T) {
-	m := machineWith(t, map[string]string{
+func TestLoadMachineSettings_HandlesStoppedMonitor(t *testing.T) {
+	m := newFakeMachine(t, map[string]string{
 		"etc/understudy/monitor.env": "UNDERSTUDY_LISTEN=127.0.0.1:1\n",
 		"etc/understudy/node.env":    "UNDERSTUDY_VIRTUAL_ADDRESS=10.0.0.100@eth0\n",
 	})
 	noEnv := func(string) string { return "" }
 	args, err := parseLine("status")
 	require.NoError(t, err)
-	require.NoError(t, args.useMachine(m, noEnv))
+	require.NoError(t, args.loadMachineSettings(m, noEnv))
 	require.Equal(t, []string{"127.0.0.1:1", "10.0.0.100:8080"}, args.monitors)
 
 	var errs strings.Builder

@@ -45,26 +45,26 @@ func TestToken_RejectedAsArgument(t *testing.T) {
 	} {
 		got := run(t, "", strings.Fields(strings.ReplaceAll(line, "T", "s3cret"))...)
 		require.Equal(t, problem.ExitUsage, got.code, line)
-		require.Contains(t, got.errors, "not accepted as an argument", line)
-		require.NotContains(t, got.out+got.errors, "s3cret", line)
+		require.Contains(t, got.stderr, "not accepted as an argument", line)
+		require.NotContains(t, got.stdout+got.stderr, "s3cret", line)
 	}
 }
 
 // joinedMachine is a node whose cluster is unreachable.
-type joinedMachine struct{ machineAt }
+type joinedMachine struct{ fakeMachine }
 
 func (joinedMachine) Dial(context.Context, string, string) (net.Conn, error) {
 	return nil, io.ErrClosedPipe
 }
 
 func TestReadToken_Sources(t *testing.T) {
-	piped, filed, own := newTestToken(), newTestToken(), newTestToken()
-	own.Nodes = []string{"10.0.0.1:8080"}
-	wrapped := "\r\n" + piped.Text()[:72] + "\r\n" + piped.Text()[72:] + "\r\n"
+	stdinToken, fileToken, localToken := newTestToken(), newTestToken(), newTestToken()
+	localToken.Nodes = []string{"10.0.0.1:8080"}
+	wrapped := "\r\n" + stdinToken.Text()[:72] + "\r\n" + stdinToken.Text()[72:] + "\r\n"
 	file := filepath.Join(t.TempDir(), "token")
-	require.NoError(t, os.WriteFile(file, []byte(filed.Text()+"\n"), 0o600))
-	empty, joined := machineWith(t, nil), joinedMachine{machineWith(t, map[string]string{
-		"etc/understudy/secret": own.Secret[0],
+	require.NoError(t, os.WriteFile(file, []byte(fileToken.Text()+"\n"), 0o600))
+	empty, joined := newFakeMachine(t, nil), joinedMachine{newFakeMachine(t, map[string]string{
+		"etc/understudy/secret": localToken.Secret[0],
 		"etc/understudy/node.env": "UNDERSTUDY_NAME=one\nUNDERSTUDY_LISTEN=10.0.0.1:8080\n" +
 			"UNDERSTUDY_MONITORS=10.0.0.3:8080\nUNDERSTUDY_SECRET_FILE=/etc/understudy/secret\n",
 	})}
@@ -75,19 +75,19 @@ func TestReadToken_Sources(t *testing.T) {
 		staysOpen   bool
 		wantErr     string
 	}{
-		"standard input":      {machine: empty, line: "join", stdin: piped.Text(), want: piped},
-		"file":                {machine: empty, line: "join --token-file " + file, stdin: piped.Text(), want: filed},
-		"lost monitor":        {machine: empty, line: "init --replace --token-file " + file, want: filed},
+		"standard input":      {machine: empty, line: "join", stdin: stdinToken.Text(), want: stdinToken},
+		"file":                {machine: empty, line: "join --token-file " + file, stdin: stdinToken.Text(), want: fileToken},
+		"lost monitor":        {machine: empty, line: "init --replace --token-file " + file, want: fileToken},
 		"no token":            {machine: empty, line: "init --replace", stdin: "\n", wantErr: "requires the token"},
 		"endless file":        {machine: empty, line: "join --token-file /dev/zero", wantErr: "invalid token"},
-		"joined":              {machine: joined, line: "join", stdin: "\n", want: own},
-		"joined, new monitor": {machine: joined, line: "init --replace", want: own},
-		"joined, new token":   {machine: joined, line: "join", stdin: piped.Text(), want: piped},
+		"joined":              {machine: joined, line: "join", stdin: "\n", want: localToken},
+		"joined, new monitor": {machine: joined, line: "init --replace", want: localToken},
+		"joined, new token":   {machine: joined, line: "join", stdin: stdinToken.Text(), want: stdinToken},
 		"joined, empty file":  {machine: joined, line: "join --token-file /dev/null", wantErr: "requires the token"},
-		"wrapped, CRLF":       {machine: empty, line: "join", stdin: wrapped, want: piped},
-		"open pipe":           {machine: empty, line: "join", stdin: wrapped, staysOpen: true, want: piped},
-		"joined, idle pipe":   {machine: joined, line: "join", staysOpen: true, want: own},
-		"joined, open pipe":   {machine: joined, line: "join", stdin: wrapped, staysOpen: true, want: piped},
+		"wrapped, CRLF":       {machine: empty, line: "join", stdin: wrapped, want: stdinToken},
+		"open pipe":           {machine: empty, line: "join", stdin: wrapped, staysOpen: true, want: stdinToken},
+		"joined, idle pipe":   {machine: joined, line: "join", staysOpen: true, want: localToken},
+		"joined, open pipe":   {machine: joined, line: "join", stdin: wrapped, staysOpen: true, want: stdinToken},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -118,7 +118,7 @@ func TestJoin_TimesOutOnOpenPipe(t *testing.T) {
 		r, w := io.Pipe()
 		args, err := parseLine("join")
 		require.NoError(t, err)
-		err = runner{Process: Process{Machine: machineWith(t, nil), Stdin: r}, args: args}.join(t.Context())
+		err = runner{Process: Process{Machine: newFakeMachine(t, nil), Stdin: r}, args: args}.join(t.Context())
 		require.ErrorIs(t, err, context.DeadlineExceeded)
 		require.NoError(t, w.Close())
 	})

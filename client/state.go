@@ -82,34 +82,34 @@ func (r runner) readNode(ctx context.Context) (*admin.Response, error) {
 	if err != nil {
 		return nil, err
 	}
-	shown, err := revisionOf(response)
+	replicaRev, err := responseRevision(response)
 	switch {
 	case err != nil:
 		return nil, err
 	case primaryErr != nil:
 		r.notify(fmt.Sprintf("the replica on %s may be behind: it is at revision %s, and no primary responded",
-			r.args.operand, shown))
-	case shown < latest:
+			r.args.operand, replicaRev))
+	case replicaRev < latest:
 		r.notify(fmt.Sprintf("the replica on %s is behind: it is at revision %s, and the primary at %s",
-			r.args.operand, shown, latest))
+			r.args.operand, replicaRev, latest))
 	}
 	return response, nil
 }
 
 // latestRevision returns a revision of the map that includes every write acknowledged before the call.
 func (r runner) latestRevision(ctx context.Context) (kv.Revision, error) {
-	req := admin.Request{Method: http.MethodGet, Path: r.dataPath("/kv?limit=1"), Awaits: "primary"}
+	req := admin.Request{Method: http.MethodGet, Path: r.dataPath("/kv?limit=1"), BlocksOn: "primary"}
 	response, err := r.monitors.Do(ctx, req)
 	if err != nil {
 		return 0, err
 	}
-	return revisionOf(response)
+	return responseRevision(response)
 }
 
 // readReplica reads the entire map from the replica given by the operand. For awaits, see [admin.Request].
-func (r runner) readReplica(ctx context.Context, awaits string, header map[string]string) (*admin.Response, error) {
+func (r runner) readReplica(ctx context.Context, blocksOn string, header map[string]string) (*admin.Response, error) {
 	path := r.dataPath("/state?from=" + url.QueryEscape(r.args.operand))
-	return r.monitors.Do(ctx, admin.Request{Method: http.MethodGet, Path: path, Header: header, Awaits: awaits})
+	return r.monitors.Do(ctx, admin.Request{Method: http.MethodGet, Path: path, Header: header, BlocksOn: blocksOn})
 }
 
 // dataPath returns the URL path of the selected map, followed by rest.
@@ -120,8 +120,8 @@ func (r runner) dataPath(rest string) string {
 	return wire.PathMaps + "/" + url.PathEscape(r.args.mapName) + rest
 }
 
-// revisionOf returns the revision reported in a response.
-func revisionOf(response *admin.Response) (kv.Revision, error) {
+// responseRevision returns the revision reported in a response.
+func responseRevision(response *admin.Response) (kv.Revision, error) {
 	revision, err := kv.ParseRevision(response.Header.Get(wire.HeaderRevision))
 	if err != nil {
 		return 0, fmt.Errorf("the response has no revision (is this a monitor?): %w", err)

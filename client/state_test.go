@@ -36,12 +36,12 @@ func (r fakeReplicas) ServeHTTP(w http.ResponseWriter, req *http.Request) {
 		<-req.Context().Done()
 		return
 	}
-	least, _ := kv.ParseRevision(req.Header.Get(wire.HeaderRevision))
+	minRevision, _ := kv.ParseRevision(req.Header.Get(wire.HeaderRevision))
 	switch {
 	case at == 0:
 		web.WriteError(w, problem.RetryLater(problem.NoPrimary, "no standby is reachable"))
-	case at < least && req.Header.Get(wire.HeaderConsistency) == wire.Session:
-		web.WriteError(w, problem.RetryLater(problem.NoPrimary, "app1 has not reached revision %s", least))
+	case at < minRevision && req.Header.Get(wire.HeaderConsistency) == wire.Session:
+		web.WriteError(w, problem.RetryLater(problem.NoPrimary, "app1 has not reached revision %s", minRevision))
 	case r.state != "":
 		w.Header().Set(wire.HeaderRevision, at.String())
 		_, _ = io.WriteString(w, r.state)
@@ -53,7 +53,7 @@ func (r fakeReplicas) ServeHTTP(w http.ResponseWriter, req *http.Request) {
 
 // inMemoryClient serves h on an in-memory network, which works in virtual time, and returns a client for it. The client
 // first tries the addresses in silent, which never respond.
-func inMemoryClient(t *testing.T, h http.Handler, timeout time.Duration, notice func(string), silent ...string) *admin.Client {
+func inMemoryClient(t *testing.T, h http.Handler, timeout time.Duration, notify func(string), unresponsive ...string) *admin.Client {
 	t.Helper()
 	const address = "m1:8080"
 	network := memnet.New(1)
@@ -69,7 +69,7 @@ func inMemoryClient(t *testing.T, h http.Handler, timeout time.Duration, notice 
 		}
 		return network.Host("client").Dial(ctx, kind, to)
 	}
-	c := admin.New(admin.Options{Monitors: append(silent, address), Timeout: timeout, Dial: dial, Notify: notice})
+	c := admin.New(admin.Options{Monitors: append(unresponsive, address), Timeout: timeout, Dial: dial, Notify: notify})
 	t.Cleanup(func() {
 		c.Close()
 		_ = srv.Close()
@@ -79,13 +79,13 @@ func inMemoryClient(t *testing.T, h http.Handler, timeout time.Duration, notice 
 	return c
 }
 
-func fixed(at kv.Revision) func() kv.Revision { return func() kv.Revision { return at } }
+func fixedRevision(at kv.Revision) func() kv.Revision { return func() kv.Revision { return at } }
 
 // setReplicas serves the map under path from a primary and another replica at the given revisions.
 func (f *fakeMonitor) setReplicas(path string, primary, other kv.Revision, state string) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	monitor := fakeReplicas{primary, fixed(other), state}
+	monitor := fakeReplicas{primary, fixedRevision(other), state}
 	f.handlers["GET "+path+"/kv"], f.handlers["GET "+path+"/state"] = monitor.ServeHTTP, monitor.ServeHTTP
 }
 
@@ -102,10 +102,10 @@ func TestGetState_PrintsStandbyState(t *testing.T) {
 func TestGetState_NeverPrintsStaleDataSilently(t *testing.T) {
 	const timeout, never = 5 * time.Second, time.Hour
 	for name, c := range map[string]struct {
-		from            string
-		primary, copy   kv.Revision
-		catchesUp       time.Duration
-		shows, wantText string // shows is "" if the subcommand must fail
+		from                   string
+		primary, replica       kv.Revision
+		catchUpAfter           time.Duration
+		wantRevision, wantText string // shows is "" if the subcommand must fail
 	}{
 		"a standby catches up":   {"standby", 7, 6, 3 * time.Second, "7", "app1 has not reached revision 7; retrying"},
 		"a standby returns":      {"standby", 7, 0, 3 * time.Second, "7", "no standby is reachable; retrying"},
@@ -124,27 +124,27 @@ func TestGetState_NeverPrintsStaleDataSilently(t *testing.T) {
 				synctest.Test(t, func(t *testing.T) {
 					start := time.Now()
 					monitor := fakeReplicas{primary: c.primary, replica: func() kv.Revision {
-						if time.Since(start) >= c.catchesUp {
+						if time.Since(start) >= c.catchUpAfter {
 							return c.primary
 						}
-						return c.copy
+						return c.replica
 					}}
 					var stdout, stderr strings.Builder
-					a := runner{
+					r := runner{
 						Process:  Process{Stdout: &stdout, Stderr: &stderr},
 						args:     &arguments{operand: c.from, mapName: mapName, timeout: timeout},
 						monitors: inMemoryClient(t, monitor, timeout, func(text string) { stderr.WriteString(text) }),
 					}
-					err := a.getState(t.Context())
+					err := r.getState(t.Context())
 					require.LessOrEqual(t, time.Since(start), timeout)
-					if c.shows == "" {
+					if c.wantRevision == "" {
 						require.ErrorContains(t, err, c.wantText)
-						require.Equal(t, problem.ExitUnavailable, commandOf(t, "-get-state standby").exitCode(err))
+						require.Equal(t, problem.ExitUnavailable, parseCommand(t, "-get-state standby").exitCode(err))
 						require.Empty(t, stdout.String())
 						return
 					}
 					require.NoError(t, err)
-					require.JSONEq(t, `{"at":"`+c.shows+`"}`, stdout.String())
+					require.JSONEq(t, `{"at":"`+c.wantRevision+`"}`, stdout.String())
 					require.Contains(t, stderr.String(), c.wantText)
 					require.Equal(t, c.wantText == "", stderr.Len() == 0, stderr.String())
 					require.NotContains(t, stderr.String(), "deadline")

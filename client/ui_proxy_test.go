@@ -46,7 +46,7 @@ type proxyFixture struct {
 	mu       sync.Mutex                  // guards the fields below
 	views    map[string]webui.View       // by process
 	handlers map[string]http.HandlerFunc // by path, for all processes; the default returns the process name
-	seen     []string                    // process, method, URI and body of each request, except view and clock queries
+	received []string                    // process, method, URI and body of each request, except view and clock queries
 	header   http.Header                 // of the last request in seen
 }
 
@@ -66,16 +66,16 @@ func withUIProxy(t *testing.T, test func(t *testing.T, f *proxyFixture)) {
 		require.NoError(t, err)
 		monitors := admin.New(admin.Options{Dial: host.Dial, Authorization: func() string { return "operator" }})
 		ctx, cancel := context.WithCancel(t.Context())
-		ready, ended := make(chan string, 1), make(chan error)
+		ready, done := make(chan string, 1), make(chan error)
 		go func() {
-			ended <- uiproxy.Run(ctx, uiproxy.Options{
+			done <- uiproxy.Run(ctx, uiproxy.Options{
 				Listener: listener, Monitors: []string{"m1:1"}, Transport: monitors.HTTP().Transport, Timeout: defaultTimeout,
 				Ready: func(url string) error { ready <- url; return nil }, Notify: func(string) {},
 			})
 		}()
 		defer func() {
 			cancel()
-			require.NoError(t, <-ended)
+			require.NoError(t, <-done)
 		}()
 		f.url = <-ready
 		f.browser = &http.Client{Transport: &http.Transport{DialContext: f.net.Host("browser").Dial}}
@@ -86,9 +86,9 @@ func withUIProxy(t *testing.T, test func(t *testing.T, f *proxyFixture)) {
 func (f *proxyFixture) start(name string, running *sync.WaitGroup) {
 	f.change(name, func(v *webui.View) {
 		*v = webui.View{
-			By: name, Cluster: "c1",
+			Reporter: name, Cluster: "c1",
 			Monitors: []webui.Monitor{{Address: "m1:1", Leader: true}, {Address: "m2:1"}},
-			Nodes:    []webui.Node{{Address: "app1:1"}, {Address: "far:1", SilenceMS: 1}},
+			Nodes:    []webui.Node{{Address: "app1:1"}, {Address: "far:1", HeartbeatTimeoutMS: 1}},
 		}
 	})
 	clock := web.NewClock(zerolog.Nop())
@@ -103,7 +103,7 @@ func (f *proxyFixture) start(name string, running *sync.WaitGroup) {
 	mux.Handle("/", clock.Guard(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		body, _ := io.ReadAll(r.Body)
 		f.mu.Lock()
-		f.seen = append(f.seen, strings.TrimSpace(name+" "+r.Method+" "+r.RequestURI+" "+string(body)))
+		f.received = append(f.received, strings.TrimSpace(name+" "+r.Method+" "+r.RequestURI+" "+string(body)))
 		f.header = r.Header
 		response := f.handlers[r.URL.Path]
 		f.mu.Unlock()
@@ -135,7 +135,7 @@ func (f *proxyFixture) on(path string, response http.HandlerFunc) {
 func (f *proxyFixture) requests() ([]string, http.Header) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	return slices.Clone(f.seen), f.header
+	return slices.Clone(f.received), f.header
 }
 
 // send sends a request of the form "METHOD URL BODY", where URL is relative to the web UI. fields holds alternating
@@ -231,8 +231,8 @@ func TestUIProxy_ForwardsOnlyUIRequests(t *testing.T) {
 			require.Equal(t, "m1", f.body(request, "Host", "127.0.0.1:7", "Origin", "http://127.0.0.1:7"), request)
 			want = append(want, "m1 "+strings.Replace(request, " ", " /", 1))
 		}
-		seen, _ := f.requests()
-		require.Equal(t, want, seen)
+		requests, _ := f.requests()
+		require.Equal(t, want, requests)
 	})
 }
 
@@ -326,8 +326,8 @@ func TestUIProxy_NeverRetriesWrites(t *testing.T) {
 				f.on("/"+strings.Fields(request)[1], func(http.ResponseWriter, *http.Request) { fail(f.net, "m1") })
 				// This header would make net/http retry the request automatically.
 				require.Contains(t, f.body(request, "Idempotency-Key", "k"), problem.OutcomeUnknown)
-				seen, _ := f.requests()
-				require.Len(t, seen, 1)
+				requests, _ := f.requests()
+				require.Len(t, requests, 1)
 			})
 		}
 	}
@@ -342,8 +342,8 @@ func TestUIProxy_PreservesAdminRequestDeadline(t *testing.T) {
 		require.Equal(t, "m2", f.body("POST v1/switchover", wire.HeaderDeadline, clock.Run+".9000"))
 		time.Sleep(9 * time.Second)
 		require.Contains(t, f.body("POST v1/switchover", wire.HeaderDeadline, clock.Run+".9000"), problem.TooLate)
-		seen, _ := f.requests()
-		require.Len(t, seen, 1)
+		requests, _ := f.requests()
+		require.Len(t, requests, 1)
 	})
 }
 

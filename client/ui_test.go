@@ -33,10 +33,10 @@ func TestUI_ReportsStartupErrors(t *testing.T) {
 	f.on(http.MethodGet+" "+webui.PathView, problem.Errorf(problem.Unauthenticated, "wrong password"))
 	require.Equal(t, result{problem.ExitRejected, "", "client: wrong password\n"}, f.run(t, "cluster", "ui"))
 
-	_, taken, _ := net.SplitHostPort(f.address)
-	got := f.run(t, "cluster", "ui", "--port", taken)
+	_, usedPort, _ := net.SplitHostPort(f.address)
+	got := f.run(t, "cluster", "ui", "--port", usedPort)
 	require.Equal(t, problem.ExitFailed, got.code)
-	require.Contains(t, got.errors, "address already in use: choose another --port")
+	require.Contains(t, got.stderr, "address already in use: choose another --port")
 
 	for port, valid := range map[int]bool{-1: false, 0: true, 65535: true, 65536: false} {
 		_, err := parseLine("cluster ui --port " + strconv.Itoa(port))

@@ -55,7 +55,7 @@ func stateForJSON(state map[string]string) map[string]any {
 }
 
 // readUpdate parses the named file, or from if name is "-".
-func readUpdate(name string, from io.Reader) (u keyfile.Update, err error) {
+func readUpdate(name string, r io.Reader) (u keyfile.Update, err error) {
 	if name == "-" {
 		name = "standard input"
 	} else {
@@ -67,9 +67,9 @@ func readUpdate(name string, from io.Reader) (u keyfile.Update, err error) {
 		if info, err := f.Stat(); err == nil && info.IsDir() {
 			return u, fmt.Errorf("%s is a directory: specify a file of key=value lines or JSON", name)
 		}
-		from = f
+		r = f
 	}
-	data, err := io.ReadAll(io.LimitReader(from, keyfile.MaxBytes+1))
+	data, err := io.ReadAll(io.LimitReader(r, keyfile.MaxBytes+1))
 	if err == nil {
 		err = backup.RejectEtcdSnapshot(data)
 	}

@@ -39,16 +39,16 @@ func TestUpdate_SendsNothingForInvalidFile(t *testing.T) {
 			require.NoError(t, os.WriteFile(file, []byte(tt.file), 0o600))
 			got := f.run(t, "-update", "-file", file)
 			require.Equal(t, problem.ExitFailed, got.code)
-			require.Empty(t, got.out)
-			require.Contains(t, got.errors, tt.want)
-			require.Contains(t, got.errors, file)
+			require.Empty(t, got.stdout)
+			require.Contains(t, got.stderr, tt.want)
+			require.Contains(t, got.stderr, file)
 			require.Equal(t, kv.Empty, f.revision(t))
 		})
 	}
 	f := newFakeMonitor(t)
 	got := f.run(t, "-update", "-file", filepath.Join(dir, "missing"))
 	require.Equal(t, problem.ExitFailed, got.code)
-	require.Contains(t, got.errors, "no such file")
+	require.Contains(t, got.stderr, "no such file")
 	require.Equal(t, kv.Empty, f.revision(t))
 }
 
@@ -57,9 +57,9 @@ func TestUpdate_AcceptsJSON(t *testing.T) {
 	f.put(t, "same", "1", "gone", "2", "other", "3")
 	update := func(file string) result { return run(t, file, "--monitor", f.address, "-update", "-file", "-") }
 	got := update("\ufeff {\n" + `"same": "1", "gone": null, "empty": "", "base64:_w": { "base64" : "/w==" }}`)
-	require.JSONEq(t, `{"same": "1", "other": "3", "empty": "", "base64:_w": {"base64": "/w=="}}`, got.out, got.errors)
+	require.JSONEq(t, `{"same": "1", "other": "3", "empty": "", "base64:_w": {"base64": "/w=="}}`, got.stdout, got.stderr)
 	at := f.revision(t)
-	require.Equal(t, got, update(got.out))
+	require.Equal(t, got, update(got.stdout))
 	require.Equal(t, got, update("{}\n"))
 	for file, want := range map[string]string{
 		`{"a": 1}`:                           `value of key "a" is a number`,
@@ -74,8 +74,8 @@ func TestUpdate_AcceptsJSON(t *testing.T) {
 	} {
 		got := update(file)
 		require.Equal(t, problem.ExitFailed, got.code)
-		require.Contains(t, got.errors, want)
-		require.Contains(t, got.errors, "nothing was sent")
+		require.Contains(t, got.stderr, want)
+		require.Contains(t, got.stderr, "nothing was sent")
 	}
 	require.Equal(t, at, f.revision(t))
 }
@@ -93,8 +93,8 @@ func TestInput_RecognizesEtcdSnapshot(t *testing.T) {
 	for _, subcommand := range []string{"-update -file - --monitor " + f.address, "backup verify -"} {
 		got := run(t, snapshot, strings.Fields(subcommand)...)
 		require.Equal(t, problem.ExitFailed, got.code)
-		require.Contains(t, got.errors, "an etcd snapshot")
-		require.Contains(t, got.errors, "etcdctl make-mirror")
+		require.Contains(t, got.stderr, "an etcd snapshot")
+		require.Contains(t, got.stderr, "etcdctl make-mirror")
 	}
 }
 
@@ -102,11 +102,11 @@ func TestReadUpdate_LimitsJSONSize(t *testing.T) {
 	file := func(last int) string {
 		return fmt.Sprintf(`{"a":"%[1]s","b":"%[1]s","c":"%[2]s"}`, strings.Repeat("v", kv.MaxValue), strings.Repeat("v", last))
 	}
-	most := 4<<20 - 2*kv.MaxValue - 3*(1+80) - 20 // 20 bytes of request overhead
-	got, err := readUpdate("-", strings.NewReader(file(most)))
+	maxSize := 4<<20 - 2*kv.MaxValue - 3*(1+80) - 20 // 20 bytes of request overhead
+	got, err := readUpdate("-", strings.NewReader(file(maxSize)))
 	require.NoError(t, err)
 	require.NoError(t, got.Txn.Check())
-	_, err = readUpdate("-", strings.NewReader(file(most+1)))
+	_, err = readUpdate("-", strings.NewReader(file(maxSize+1)))
 	require.ErrorContains(t, err, "accepts JSON with up to 4 MiB")
 	_, err = readUpdate("-", io.MultiReader(strings.NewReader(`{"`), endlessReader{}))
 	require.ErrorContains(t, err, "accepts JSON with up to 4 MiB")

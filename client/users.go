@@ -32,7 +32,7 @@ func checkRotation(args *arguments) error {
 	switch {
 	case args.operand == "":
 		return errors.New("the name is empty")
-	case args.finish && (args.given["cert"] || args.given["write-login"]):
+	case args.finish && (args.changedFlags["cert"] || args.changedFlags["write-login"]):
 		return errors.New("--finish issues no credentials, so it cannot be combined with --cert or --write-login")
 	}
 	return nil
@@ -69,11 +69,11 @@ func (r runner) changeUser(ctx context.Context, method, path, outcome string, bo
 	if err != nil {
 		return err
 	}
-	var message any
+	var req any
 	if body != nil {
-		message = body(login)
+		req = body(login)
 	}
-	changed, err := admin.Send[wire.UserChanged](ctx, r.monitors, method, path, message)
+	changed, err := admin.Send[wire.UserChanged](ctx, r.monitors, method, path, req)
 	if err != nil {
 		undo()
 		return err

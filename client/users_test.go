@@ -18,12 +18,12 @@ func TestUser_AddsRemovesAndLists(t *testing.T) {
 	f.on("DELETE /v1/users/ann", wire.UserChanged{Name: "ann", Unconfirmed: []string{"app2"}})
 	f.on("GET /v1/users", wire.Users{Users: []wire.UserStatus{{UserRequest: wire.UserRequest{Name: "ann", Can: protocol.MayWrite, Map: "orders"}, Passwords: 1}}})
 	got := f.run(t, "user", "add", "ann", "--can", "write", "--map", "orders")
-	require.Zero(t, got.code, got.errors)
-	require.Equal(t, "ann.secret\n", got.out, "stdout contains only the password")
+	require.Zero(t, got.code, got.stderr)
+	require.Equal(t, "ann.secret\n", got.stdout, "stdout contains only the password")
 	got = f.run(t, "user", "remove", "ann")
-	require.Empty(t, got.out)
-	require.Contains(t, got.errors, "app2 did not confirm the change")
-	require.Regexp(t, `(?s)^USER .*\nann +write +orders +1`, f.run(t, "user", "list").out)
+	require.Empty(t, got.stdout)
+	require.Contains(t, got.stderr, "app2 did not confirm the change")
+	require.Regexp(t, `(?s)^USER .*\nann +write +orders +1`, f.run(t, "user", "list").stdout)
 }
 
 func TestUser_ValidatesCredentialFlags(t *testing.T) {
@@ -42,10 +42,10 @@ func TestUser_ValidatesCredentialFlags(t *testing.T) {
 	} {
 		got := run(t, "", c.args...)
 		require.Equal(t, problem.ExitUsage, got.code)
-		require.Contains(t, got.errors, c.wantText)
+		require.Contains(t, got.stderr, c.wantText)
 	}
 	got := run(t, "", "status", "--user", "ann", "--password-file", password, "--ca-file", password)
 	require.Equal(t, problem.ExitFailed, got.code)
-	require.Contains(t, got.errors, "contains no certificate")
-	require.NotContains(t, got.errors, "secret")
+	require.Contains(t, got.stderr, "contains no certificate")
+	require.NotContains(t, got.stderr, "secret")
 }

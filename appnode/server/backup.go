@@ -74,7 +74,7 @@ func (n *node) localInventory() (wire.Inventory, error) {
 			reg.Maps[c.ID] = protocol.MapConfig{Name: c.Name}
 		}
 	}
-	out := endpoint.InventoryOf(reg)
+	out := endpoint.BuildInventory(reg)
 	if len(out.Maps) == 0 {
 		return out, problem.Errorf(problem.NoLeader, "%s cannot reach any monitor and has no maps: try another node", n.opts.Name)
 	}

@@ -88,7 +88,7 @@ func newFakeNode(t *testing.T) *fakeNode {
 // handler returns the node's router.
 func (n *fakeNode) handler() http.Handler {
 	r := endpoint.NewRouter(n.opts, endpoint.Handlers{
-		Clients: echoHandler("clients"), Calls: echoHandler("calls"), Health: echoHandler("health"), Metrics: echoHandler("metrics"), Data: echoHandler("data"),
+		Clients: echoHandler("clients"), RPC: echoHandler("calls"), Health: echoHandler("health"), Metrics: echoHandler("metrics"), Data: echoHandler("data"),
 	})
 	addStatusRoutes(r, nil, n)
 	return r

@@ -218,7 +218,7 @@ func (a nodeAPI) respondWithoutMonitor(w http.ResponseWriter, r *http.Request, e
 	case r.URL.Path == wire.PathCluster:
 		a.endpoint.Respond(w, r, http.StatusOK, a.statusWithoutMonitor())
 	case r.URL.Path == webui.PathView && a.registry.Load() != nil:
-		may := uiserver.PermissionsOf(r.Context(), a.users)
+		may := uiserver.UserPermissions(r.Context(), a.users)
 		may.Admin = false // admin requests require a monitor
 		a.endpoint.Respond(w, r, http.StatusOK, uiserver.NewStatus(a.opts.Name, a.statusWithoutMonitor(), may))
 	default:

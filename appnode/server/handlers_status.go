@@ -106,7 +106,7 @@ func (a *statusAPI) serveHeartbeat(w http.ResponseWriter, r *http.Request) {
 
 // serveKill terminates the process to simulate a crash, after flushing the response.
 func (a *statusAPI) serveKill(w http.ResponseWriter, r *http.Request) {
-	if err := a.MayKill(); err != nil {
+	if err := a.CheckKillAllowed(); err != nil {
 		a.Fail(w, r, err)
 		return
 	}
@@ -213,7 +213,7 @@ func (h *healthChecks) of(n statusSource, id protocol.MapID, all []protocol.MapR
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if h.byID[id] == nil {
-		kept := map[protocol.MapID]*endpoint.Health{id: endpoint.HealthOf(n.Copy(id), id)}
+		kept := map[protocol.MapID]*endpoint.Health{id: endpoint.NewMapHealth(n.Copy(id), id)}
 		for _, m := range all {
 			if check := h.byID[m.Map]; check != nil {
 				kept[m.Map] = check

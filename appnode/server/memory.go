@@ -81,7 +81,7 @@ func (n *node) trackMemoryLimits(ctx context.Context, stored map[protocol.UUID]w
 			failures.Event(&n.log, "not stored").Err(err).Msg("failed to persist peer memory limits")
 			continue
 		}
-		failures.End()
+		failures.Clear()
 		stored = limits
 	}
 }

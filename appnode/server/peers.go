@@ -123,7 +123,7 @@ func (p *peerWatcher) resolveNames() {
 		addresses = append(addresses, info.Address)
 	}
 	for _, address := range addresses {
-		p.network.Learn(address)
+		p.network.Preresolve(address)
 	}
 }
 
@@ -149,7 +149,7 @@ func (p *peerWatcher) pollAll(ctx context.Context) {
 	p.retainDialFailures(targets)
 	for _, info := range targets {
 		requests.Go(func() {
-			responded := p.network.Reaches(ctx, info.Address)
+			responded := p.network.CanReach(ctx, info.Address)
 			if ctx.Err() == nil {
 				p.recordDial(info.UUID, responded)
 			}

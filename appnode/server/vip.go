@@ -123,7 +123,7 @@ func (v vipNode) HolderUnreachable(ctx context.Context) bool {
 		return false
 	}
 	_, port, _ := net.SplitHostPort(v.opts.Listen) // Already validated. All nodes use the same port.
-	return !v.opts.Network.Reaches(ctx, net.JoinHostPort(address, port))
+	return !v.opts.Network.CanReach(ctx, net.JoinHostPort(address, port))
 }
 
 // CheckedAddress implements [vip.Node].

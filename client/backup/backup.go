@@ -1,7 +1,7 @@
 // Package backup saves a cluster's data to a stream and restores it. It runs in the client and holds only a few pages
 // of keys in memory.
 //
-// The entry points are [Cluster.Save] and [Cluster.Restore]. [Check] and [Intact] verify a backup offline. Start with
+// The entry points are [Cluster.Save] and [Cluster.Restore]. [Check] and [IsIntact] verify a backup offline. Start with
 // format.go, which describes the file format; sources.go selects the replica that each map is read from. Section 6 of
 // pkg/kv/DESIGN.md describes the server side of a restore.
 package backup
@@ -28,9 +28,9 @@ import (
 type Cluster struct {
 	// Request sends a request to the monitors and decodes the JSON response. It must apply its own timeout, because a
 	// restore also calls it with a context that is never canceled.
-	Request func(ctx context.Context, method, path string, message, response any) error
+	Request func(ctx context.Context, method, path string, req, response any) error
 	// Primary returns a service that tracks the map's primary until end is called.
-	Primary func(protocol.MapID) (_ kv.Service, end func())
+	Primary func(protocol.MapID) (_ kv.Service, release func())
 	// Standby supplies Dial and Authorization for direct connections to standbys and other replicas.
 	Standby rpc.ClientOptions
 	// Progress is called for each key, on the goroutine of Save or Restore. verb is "saving", "restoring" or
@@ -40,12 +40,12 @@ type Cluster struct {
 
 // Map summarizes a map that was saved, restored or checked.
 type Map struct {
-	Name     string      `json:"name"`
-	Keys     int         `json:"keys"`
-	Revision kv.Revision `json:"revision"`
-	Node     string      `json:"node,omitempty"`   // set by Save: the node that served the first page
-	Kept     string      `json:"kept,omitempty"`   // set by Restore with Replace: the map holding the previous keys
-	Leased   int         `json:"leased,omitempty"` // set by Check: number of keys with a lease
+	Name        string      `json:"name"`
+	Keys        int         `json:"keys"`
+	Revision    kv.Revision `json:"revision"`
+	Node        string      `json:"node,omitempty"`   // set by Save: the node that served the first page
+	RetainedMap string      `json:"kept,omitempty"`   // set by Restore with Replace: the map holding the previous keys
+	Leased      int         `json:"leased,omitempty"` // set by Check: number of keys with a lease
 }
 
 // Result summarizes a backup or restore.
@@ -60,8 +60,8 @@ type Result struct {
 	record *wire.BackupMade // set by Save: the request for [Cluster.Record]; nil if there is nothing to record
 }
 
-// resultOf returns a result with no maps. s holds the settings and users, or is nil if they were omitted.
-func resultOf(s *protocol.Saved) Result {
+// newResult returns a result with no maps. s holds the settings and users, or is nil if they were omitted.
+func newResult(s *protocol.Saved) Result {
 	if s == nil {
 		return Result{}
 	}
@@ -76,12 +76,12 @@ func resultOf(s *protocol.Saved) Result {
 // If name is empty, an unreadable map is marked as missing in the output and skipped. If the backup is intact but has
 // such [Gaps], Save returns both the result and [ErrIncomplete]. After any other error the output is truncated, and a
 // restore rejects it.
-func (c Cluster) Save(ctx context.Context, to io.Writer, name string) (Result, error) {
+func (c Cluster) Save(ctx context.Context, dst io.Writer, name string) (Result, error) {
 	inventory, err := c.inventory(ctx, name)
 	if err != nil {
 		return Result{}, err
 	}
-	h := header{Made: time.Now().UTC().Truncate(time.Second), ByNode: inventory.ByNode, Restarted: inventory.Restarted}
+	h := header{CreatedAt: time.Now().UTC().Truncate(time.Second), SourceNode: inventory.ByNode, NodeRestarted: inventory.Restarted}
 	h.Release, _ = version.Info()
 	if name == "" {
 		h.Cluster, h.Restoring = &inventory.Saved, inventory.Restoring
@@ -89,17 +89,17 @@ func (c Cluster) Save(ctx context.Context, to io.Writer, name string) (Result, e
 	for _, m := range inventory.Maps {
 		h.Maps = append(h.Maps, m.Name)
 	}
-	w, err := newWriter(to, h)
+	w, err := newWriter(dst, h)
 	if err != nil {
 		return Result{}, err
 	}
-	out := resultOf(h.Cluster)
-	out.ByNode, out.Restarted, out.Restoring = h.ByNode, h.Restarted, h.Restoring
-	from := newSources(c, inventory)
+	out := newResult(h.Cluster)
+	out.SourceNode, out.NodeRestarted, out.Restoring = h.SourceNode, h.NodeRestarted, h.Restoring
+	srcs := newSources(c, inventory)
 	for _, m := range inventory.Maps {
-		saved, mayBeOld, err := c.saveMap(ctx, w, m, from)
-		if mayBeOld {
-			out.MayBeOld = append(out.MayBeOld, m.Name)
+		saved, maybeStale, err := c.saveMap(ctx, w, m, srcs)
+		if maybeStale {
+			out.MaybeStale = append(out.MaybeStale, m.Name)
 		}
 		if problem.CodeOf(err) == problem.Compacted {
 			err = problem.Errorf(problem.Compacted, "revision %s was compacted while the backup was stalled "+
@@ -150,27 +150,27 @@ func (c Cluster) Record(ctx context.Context, saved Result) error {
 
 // saveMap writes one map. If its latest state is unavailable, it falls back to the most recent reachable replica.
 func (c Cluster) saveMap(
-	ctx context.Context, w *writer, m wire.MapSource, from *sources,
-) (_ Map, mayBeOld bool, _ error) {
-	read, end := from.confirmed(m)
-	defer end()
-	first, all, err := readPages(ctx, read, kv.RangeRequest{Map: m.Map, Source: kv.ForBackup})
+	ctx context.Context, w *writer, m wire.MapSource, srcs *sources,
+) (_ Map, maybeStale bool, _ error) {
+	read, release := srcs.latestReader(m)
+	defer release()
+	first, entries, err := readPages(ctx, read, kv.RangeRequest{Map: m.Map, Source: kv.ForBackup})
 	if err != nil {
-		node := from.latestReplica(ctx, m)
+		node := srcs.latestReplica(ctx, m)
 		if node == "" {
 			return Map{}, false, err
 		}
-		read, end := from.replicaAt(node, m.Map, replicaTimeout)
-		defer end()
-		first, all, err = readPages(ctx, read, staleRead(node, m.Map))
+		read, release := srcs.replicaReader(node, m.Map, replicaTimeout)
+		defer release()
+		first, entries, err = readPages(ctx, read, staleRead(node, m.Map))
 		if err != nil {
 			return Map{}, false, err
 		}
-		mayBeOld = true
+		maybeStale = true
 	}
-	line := mapLine{Map: m.Name, Revision: first.Revision, Keys: first.Count, MayBeOld: mayBeOld}
+	line := mapLine{Map: m.Name, Revision: first.Revision, Keys: first.Count, MaybeStale: maybeStale}
 	saved := Map{Name: m.Name, Keys: first.Count, Revision: first.Revision, Node: first.Node}
-	return saved, mayBeOld, w.writeMap(line, c.withProgress("saving", line, all))
+	return saved, maybeStale, w.writeMap(line, c.withProgress("saving", line, entries))
 }
 
 // readPages starts a paginated read of a map or its stage. It fetches the first page eagerly, because the caller needs
@@ -178,7 +178,7 @@ func (c Cluster) saveMap(
 //
 // Later pages of a map are read at the first page's revision. A stage has no history, so all fails if the stage changes
 // between pages.
-func readPages(ctx context.Context, read kv.Read, r kv.RangeRequest) (first *kv.RangeResult, all keySource, err error) {
+func readPages(ctx context.Context, read kv.Read, r kv.RangeRequest) (first *kv.RangeResult, entries keySource, err error) {
 	r.End = kv.NoEnd
 	next := func() (*kv.RangeResult, error) {
 		// Pass a copy, because an abandoned attempt may still use the request after read has returned.
@@ -219,10 +219,10 @@ func readPages(ctx context.Context, read kv.Read, r kv.RangeRequest) (first *kv.
 }
 
 // withProgress wraps all so that Progress is called for each entry.
-func (c Cluster) withProgress(verb string, m mapLine, all keySource) keySource {
+func (c Cluster) withProgress(verb string, m mapLine, entries keySource) keySource {
 	return func(yield func(kv.BackupEntry) error) error {
 		done := 0
-		return all(func(e kv.BackupEntry) error {
+		return entries(func(e kv.BackupEntry) error {
 			done++
 			c.Progress(verb, m.Map, done, m.Keys)
 			return yield(e)

@@ -56,16 +56,16 @@ const maxLineBytes = 6*(kv.MaxKey+kv.MaxValue) + 1024
 
 // header is the first line of a backup.
 type header struct {
-	Type    string          `json:"type"`
-	Format  int             `json:"format"`
-	Release string          `json:"release"`
-	Made    time.Time       `json:"made"`
-	Maps    []string        `json:"maps"`              // map names, in ascending order
-	Cluster *protocol.Saved `json:"cluster,omitempty"` // settings and users; nil in a single-map backup
+	Type      string          `json:"type"`
+	Format    int             `json:"format"`
+	Release   string          `json:"release"`
+	CreatedAt time.Time       `json:"made"`
+	Maps      []string        `json:"maps"`              // map names, in ascending order
+	Cluster   *protocol.Saved `json:"cluster,omitempty"` // settings and users; nil in a single-map backup
 	// See [Gaps] for these three fields.
-	ByNode    string `json:"by_node,omitempty"`
-	Restarted bool   `json:"restarted,omitempty"`
-	Restoring bool   `json:"restoring,omitempty"`
+	SourceNode    string `json:"by_node,omitempty"`
+	NodeRestarted bool   `json:"restarted,omitempty"`
+	Restoring     bool   `json:"restoring,omitempty"`
 }
 
 func (h *header) hasMap(name string) bool { return slices.Contains(h.Maps, name) }
@@ -89,11 +89,11 @@ func (h *header) check() error {
 
 // mapLine starts a map. Keys is the number of key lines that follow.
 type mapLine struct {
-	Type     string      `json:"type"`
-	Map      string      `json:"map"`
-	Revision kv.Revision `json:"revision"`
-	Keys     int         `json:"keys"`
-	MayBeOld bool        `json:"may_be_old,omitempty"` // no primary confirmed that this was the latest state
+	Type       string      `json:"type"`
+	Map        string      `json:"map"`
+	Revision   kv.Revision `json:"revision"`
+	Keys       int         `json:"keys"`
+	MaybeStale bool        `json:"may_be_old,omitempty"` // no primary confirmed that this was the latest state
 }
 
 func (m mapLine) check() error {
@@ -160,10 +160,10 @@ func newKeyLine(mapName string, e *kv.BackupEntry) keyLine {
 }
 
 // entry converts the line to an entry, and verifies that it is a valid key of the map described by in.
-func (l *keyLine) entry(in mapLine) (e kv.BackupEntry, err error) {
+func (l *keyLine) entry(m mapLine) (e kv.BackupEntry, err error) {
 	switch {
-	case l.Type != typeKey || l.Map != in.Map:
-		return e, fmt.Errorf("expected one of the %d keys of map %s", in.Keys, in.Map)
+	case l.Type != typeKey || l.Map != m.Map:
+		return e, fmt.Errorf("expected one of the %d keys of map %s", m.Keys, m.Map)
 	case (l.Value == nil) == (l.Base64 == nil):
 		return e, errors.New("key must have exactly one of value and base64")
 	case l.TTL > uint64(kv.MaxTTL/time.Second):
@@ -178,7 +178,7 @@ func (l *keyLine) entry(in mapLine) (e kv.BackupEntry, err error) {
 	if err != nil {
 		return e, err
 	}
-	return e, e.Check(in.Revision)
+	return e, e.Check(m.Revision)
 }
 
 // sumLine returns the sum line that follows the bytes written to h so far.

@@ -76,22 +76,22 @@ func TestFormat_MatchesGoldenFile(t *testing.T) {
 	text, err := write(h, maps)
 	require.NoError(t, err)
 	require.Equal(t, string(golden(t)), string(text))
-	gotHead, got := read(t, golden(t))
-	require.Equal(t, h, gotHead)
+	gotHeader, got := read(t, golden(t))
+	require.Equal(t, h, gotHeader)
 	require.Equal(t, maps, got)
 }
 
 func TestCheck_DetectsEveryTruncationAndBitFlip(t *testing.T) {
 	text := golden(t)
-	require.True(t, Intact(bytes.NewReader(text)))
-	require.False(t, Intact(bytes.NewReader(append(bytes.Clone(text), text...))))
+	require.True(t, IsIntact(bytes.NewReader(text)))
+	require.False(t, IsIntact(bytes.NewReader(append(bytes.Clone(text), text...))))
 	for i := range text {
-		require.False(t, Intact(bytes.NewReader(text[:i])), "at %d", i)
+		require.False(t, IsIntact(bytes.NewReader(text[:i])), "at %d", i)
 		require.ErrorContains(t, check(bytes.NewReader(text[:i])), "truncated", "at %d", i)
 		for _, bit := range []byte{1, 0x20} {
 			changed := bytes.Clone(text)
 			changed[i] ^= bit
-			require.False(t, Intact(bytes.NewReader(changed)), "at %d", i)
+			require.False(t, IsIntact(bytes.NewReader(changed)), "at %d", i)
 			require.Error(t, check(bytes.NewReader(changed)), "at %d", i)
 		}
 	}

@@ -19,12 +19,12 @@ var ErrIncomplete = errors.New("the backup is incomplete")
 // Gaps describes what is or may be missing from a backup.
 type Gaps struct {
 	Missing []Missing `json:"missing,omitempty"`
-	// MayBeOld lists the maps that were read from a replica without confirmation by a primary.
-	MayBeOld []string `json:"may_be_old,omitempty"`
-	// ByNode is the node that supplied the map list, users and settings because no monitor did.
-	ByNode string `json:"by_node,omitempty"`
-	// Restarted is set if that node knew only its own replicas and the users. The settings are then the defaults.
-	Restarted bool `json:"restarted,omitempty"`
+	// MaybeStale lists the maps that were read from a replica without confirmation by a primary.
+	MaybeStale []string `json:"may_be_old,omitempty"`
+	// SourceNode is the node that supplied the map list, users and settings because no monitor did.
+	SourceNode string `json:"by_node,omitempty"`
+	// NodeRestarted is set if that node knew only its own replicas and the users. The settings are then the defaults.
+	NodeRestarted bool `json:"restarted,omitempty"`
 	// Restoring is set if that node knew of an unfinished cluster restore.
 	Restoring bool `json:"restoring,omitempty"`
 }
@@ -53,8 +53,8 @@ func (g Gaps) check() error {
 		return fmt.Errorf("%w: missing map %s: %s", ErrIncomplete, g.Missing[0].Map, g.Missing[0].Reason)
 	case n > 1:
 		return fmt.Errorf("%w: missing map %s and %d more", ErrIncomplete, g.Missing[0].Map, n-1)
-	case len(g.MayBeOld) > 0 && g.ByNode == "":
-		return fmt.Errorf("%w: it may be missing the latest writes to map %.500s", ErrIncomplete, strings.Join(g.MayBeOld, ", "))
+	case len(g.MaybeStale) > 0 && g.SourceNode == "":
+		return fmt.Errorf("%w: it may be missing the latest writes to map %.500s", ErrIncomplete, strings.Join(g.MaybeStale, ", "))
 	}
 	return nil
 }
@@ -78,10 +78,10 @@ func (r *restore) acceptGaps() error {
 		if r.Map != "" && m.Map == r.From {
 			return problem.Errorf(problem.NotFound, "the backup is missing map %s: %s. Use another backup", m.Map, m.Reason)
 		}
-		if r.saved == nil {
+		if r.metadata == nil {
 			continue
 		}
-		r.saved.Users = slices.DeleteFunc(r.saved.Users, func(u protocol.SavedUser) bool {
+		r.metadata.Users = slices.DeleteFunc(r.metadata.Users, func(u protocol.SavedUser) bool {
 			if u.Map == m.Map {
 				m.Users = append(m.Users, u.Name)
 			}

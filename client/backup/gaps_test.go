@@ -36,11 +36,11 @@ func backupWithGap(t *testing.T, keys []kv.BackupEntry) []byte {
 }
 
 func TestCheck_ReportsMapAbortedAtAnyPoint(t *testing.T) {
-	three := []kv.BackupEntry{backupEntry("1", ""), backupEntry("2", ""), backupEntry("3", "")}
-	for i, keys := range [][]kv.BackupEntry{nil, {}, three[:1], three[:2], three, {backupEntry("", "invalid")}} {
+	threeKeys := []kv.BackupEntry{backupEntry("1", ""), backupEntry("2", ""), backupEntry("3", "")}
+	for i, keys := range [][]kv.BackupEntry{nil, {}, threeKeys[:1], threeKeys[:2], threeKeys, {backupEntry("", "invalid")}} {
 		t.Run(fmt.Sprint(i), func(t *testing.T) {
 			text := backupWithGap(t, keys)
-			require.True(t, Intact(bytes.NewReader(text)))
+			require.True(t, IsIntact(bytes.NewReader(text)))
 			found, err := Check(bytes.NewReader(text))
 			require.ErrorIs(t, err, ErrIncomplete)
 			require.Equal(t, []Map{{Name: "b", Keys: 1, Revision: 9}}, found.Maps)

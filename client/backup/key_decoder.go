@@ -18,26 +18,26 @@ import (
 // writer produces. Any other input falls back to encoding/json, which decodes it or reports the error. A fuzz test
 // verifies that the two agree.
 type keyDecoder struct {
-	in     bytes.Reader
+	src    bytes.Reader
 	tokens jsontext.Decoder
 }
 
 var errNeedsSlowPath = errors.New("line requires the slow path")
 
-func (k *keyDecoder) decode(line []byte, to *keyLine) error {
-	if k.decodeFast(line, to) == nil {
+func (k *keyDecoder) decode(line []byte, dst *keyLine) error {
+	if k.decodeFast(line, dst) == nil {
 		return nil
 	}
-	*to = keyLine{}
-	return json.Unmarshal(line, to)
+	*dst = keyLine{}
+	return json.Unmarshal(line, dst)
 }
 
 // decodeFast either decodes line exactly as encoding/json would or returns an error. An error does not imply that the
 // line is invalid.
-func (k *keyDecoder) decodeFast(line []byte, to *keyLine) error {
-	*to = keyLine{}
-	k.in.Reset(line)
-	k.tokens.Reset(&k.in, jsontext.AllowDuplicateNames(true)) // last duplicate wins, as in encoding/json
+func (k *keyDecoder) decodeFast(line []byte, dst *keyLine) error {
+	*dst = keyLine{}
+	k.src.Reset(line)
+	k.tokens.Reset(&k.src, jsontext.AllowDuplicateNames(true)) // last duplicate wins, as in encoding/json
 	if first, err := k.tokens.ReadToken(); err != nil || first.Kind() != '{' {
 		return errNeedsSlowPath
 	}
@@ -51,7 +51,7 @@ func (k *keyDecoder) decodeFast(line []byte, to *keyLine) error {
 		if err != nil {
 			return err
 		}
-		if err := to.set(name, kind, value); err != nil {
+		if err := dst.set(name, kind, value); err != nil {
 			return err
 		}
 	}
@@ -65,14 +65,14 @@ func (k *keyDecoder) decodeFast(line []byte, to *keyLine) error {
 // decoder's buffer is valid only until its next call.
 func (k *keyDecoder) readValue(line []byte) ([]byte, error) {
 	raw, err := k.tokens.ReadValue()
-	end := int(k.tokens.InputOffset())
+	release := int(k.tokens.InputOffset())
 	switch {
 	case err != nil:
 		return nil, err
 	case raw[0] != '"':
-		return line[end-len(raw) : end], nil
+		return line[release-len(raw) : release], nil
 	case bytes.IndexByte(raw, '\\') < 0:
-		return line[end-len(raw)+1 : end-1], nil
+		return line[release-len(raw)+1 : release-1], nil
 	}
 	return jsontext.AppendUnquote(make([]byte, 0, len(raw)), raw)
 }

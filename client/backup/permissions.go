@@ -17,7 +17,7 @@ import (
 func (r *restore) permissionsFor(stages ...*stage) map[string]protocol.MapID {
 	permissions := map[string]protocol.MapID{}
 	for _, user := range slices.Sorted(maps.Keys(r.state.Orphans)) {
-		name := r.formerMapOf(user)
+		name := r.deletedMapName(user)
 		note := fmt.Sprintf("user %[1]s has a permission on a deleted map whose name is unknown: "+
 			"grant access with understudy user add %[1]s --can PERMISSION --map NAME", user)
 		if i := slices.IndexFunc(stages, func(s *stage) bool { return s.Name == name }); i >= 0 {
@@ -32,9 +32,9 @@ func (r *restore) permissionsFor(stages ...*stage) map[string]protocol.MapID {
 	return permissions
 }
 
-// formerMapOf returns the name of the user's deleted map, or "". The backup is consulted only if the monitors no longer
+// deletedMapName returns the name of the user's deleted map, or "". The backup is consulted only if the monitors no longer
 // know the name, because the user may have been reassigned since the backup.
-func (r *restore) formerMapOf(user string) string {
+func (r *restore) deletedMapName(user string) string {
 	if name := r.state.Orphans[user]; name != "" || r.file.Cluster == nil {
 		return name
 	}

@@ -34,14 +34,14 @@ type progress struct {
 
 // progressEntry is a value in the progress map, keyed by the name of the map being restored.
 type progressEntry struct {
-	Map      protocol.MapID `json:"map"`
-	Made     time.Time      `json:"made"`     // when the backup was taken
-	Revision kv.Revision    `json:"revision"` // map revision after the swap; 0 until the stage is filled
+	Map       protocol.MapID `json:"map"`
+	CreatedAt time.Time      `json:"made"`     // when the backup was taken
+	Revision  kv.Revision    `json:"revision"` // map revision after the swap; 0 until the stage is filled
 	// New is set if the restore created the map and has not filled its stage yet.
 	New bool `json:"new,omitempty"`
 	// Forced is set for a forced restore. Overridden is the epoch of the map's last forced failover before the restore.
-	Forced     bool           `json:"forced,omitempty"`
-	Overridden protocol.Epoch `json:"overridden,omitempty"`
+	Forced      bool           `json:"forced,omitempty"`
+	ForcedEpoch protocol.Epoch `json:"overridden,omitempty"`
 }
 
 // isEmpty reports whether a previous run created the progress map but changed nothing else.
@@ -64,11 +64,11 @@ func (r *restore) readProgress(ctx context.Context) error {
 		return nil
 	}
 	r.progress = progress{mapID: id, entries: map[string]progressEntry{}, resumed: true}
-	primary, end := r.Primary(id)
-	defer end()
-	_, all, err := readPages(ctx, primary.Range, kv.RangeRequest{Map: id, Source: kv.ForBackup})
+	primary, release := r.Primary(id)
+	defer release()
+	_, entries, err := readPages(ctx, primary.Range, kv.RangeRequest{Map: id, Source: kv.ForBackup})
 	if err == nil {
-		err = all(func(e kv.BackupEntry) error {
+		err = entries(func(e kv.BackupEntry) error {
 			var entry progressEntry
 			err := json.Unmarshal([]byte(e.Value), &entry)
 			r.progress.entries[e.Key] = entry
@@ -92,8 +92,8 @@ func (r *restore) beginProgress(ctx context.Context) error {
 	if r.Replace {
 		needed++ // the map for the previous keys
 	}
-	_, taken := r.existing[wire.ProgressMap]
-	if r.progress.resumed || needed >= protocol.MaxMaps || taken {
+	_, exists := r.existing[wire.ProgressMap]
+	if r.progress.resumed || needed >= protocol.MaxMaps || exists {
 		return nil
 	}
 	s, err := r.beginMap(ctx, wire.ProgressMap, 0)
@@ -105,7 +105,7 @@ func (r *restore) beginProgress(ctx context.Context) error {
 
 // recordProgress stores a map's progress entry.
 func (r *restore) recordProgress(ctx context.Context, name string, entry progressEntry) error {
-	entry.Made, entry.Forced = r.file.Made, r.Force != nil
+	entry.CreatedAt, entry.Forced = r.file.CreatedAt, r.Force != nil
 	value, err := json.Marshal(entry)
 	if err != nil {
 		return err
@@ -118,8 +118,8 @@ func (r *restore) writeProgress(ctx context.Context, op kv.Op) error {
 	if id == 0 {
 		return nil
 	}
-	primary, end := r.Primary(id)
-	defer end()
+	primary, release := r.Primary(id)
+	defer release()
 	if _, err := primary.Txn(ctx, &kv.Txn{Map: id, Then: []kv.Op{op}}); err != nil {
 		return fmt.Errorf("write to map %s: %w", wire.ProgressMap, err)
 	}
@@ -139,7 +139,7 @@ func (r *restore) endProgress(ctx context.Context) error {
 func (r *restore) wasStaged(name string) bool {
 	entry := r.progress.entries[name]
 	id, ok := r.existing[name]
-	return ok && !r.isLost(name) && entry.Revision > 0 && entry.Map == id && entry.Made.Equal(r.file.Made)
+	return ok && !r.isLost(name) && entry.Revision > 0 && entry.Map == id && entry.CreatedAt.Equal(r.file.CreatedAt)
 }
 
 // wasCreated reports whether a previous run created an existing map without filling its stage. Such a map was made
@@ -166,11 +166,11 @@ func (r *restore) finishMap(ctx context.Context, name string) (restored bool, er
 	}
 	note := "map " + name + " was restored by an earlier run and was left unchanged"
 	if page.Details.Stage.Swapped {
-		kept, err := r.retainStagedKeys(ctx, name, page)
+		retained, err := r.retainStagedKeys(ctx, name, page)
 		if err != nil {
 			return false, err
 		}
-		note += "; its previous keys are in map " + kept
+		note += "; its previous keys are in map " + retained
 	}
 	r.notes = append(r.notes, note)
 	return true, nil

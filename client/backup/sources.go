@@ -46,34 +46,34 @@ func newSources(c Cluster, inventory wire.Inventory) *sources {
 	}
 }
 
-// confirmed returns a reader for the map's latest state, valid until end is called.
-func (s *sources) confirmed(m wire.MapSource) (_ kv.Read, end func()) {
-	atPrimary, endPrimary := s.primary(m)
+// latestReader returns a reader for the map's latest state, valid until end is called.
+func (s *sources) latestReader(m wire.MapSource) (_ kv.Read, release func()) {
+	readPrimary, closePrimary := s.primaryReader(m)
 	i := slices.IndexFunc(m.Standbys, func(address string) bool { return !s.failedStandbys[address] })
 	if i < 0 {
-		return atPrimary, endPrimary
+		return readPrimary, closePrimary
 	}
 	address := m.Standbys[i]
-	atStandby, endStandby := s.connect(address, m.Map, standbyTimeout)
-	end = func() {
-		endStandby()
-		endPrimary()
+	readStandby, closeStandby := s.connect(address, m.Map, standbyTimeout)
+	release = func() {
+		closeStandby()
+		closePrimary()
 	}
 	return func(ctx context.Context, r *kv.RangeRequest) (*kv.RangeResult, error) {
 		if !s.failedStandbys[address] {
-			if page, err := atStandby(ctx, r); err == nil {
+			if page, err := readStandby(ctx, r); err == nil {
 				return page, nil
 			}
 			s.failedStandbys[address] = true
 		}
-		return atPrimary(ctx, r)
-	}, end
+		return readPrimary(ctx, r)
+	}, release
 }
 
-// primary returns a reader for the map's primary, valid until end is called. Only the first page gets a shortened
+// primaryReader returns a reader for the map's primary, valid until end is called. Only the first page gets a shortened
 // timeout, because no other replica can continue a partially read map.
-func (s *sources) primary(m wire.MapSource) (_ kv.Read, end func()) {
-	primary, end := s.cluster.Primary(m.Map)
+func (s *sources) primaryReader(m wire.MapSource) (_ kv.Read, release func()) {
+	primary, release := s.cluster.Primary(m.Map)
 	return func(ctx context.Context, r *kv.RangeRequest) (*kv.RangeResult, error) {
 		var timeout time.Duration
 		switch {
@@ -99,7 +99,7 @@ func (s *sources) primary(m wire.MapSource) (_ kv.Read, end func()) {
 			return nil, problem.Errorf(problem.NoPrimary, "no primary responded within %s", timeout)
 		}
 		return page, err
-	}, end
+	}, release
 }
 
 // latestReplica returns the node whose replica has the highest revision, or "" if none responds.
@@ -111,9 +111,9 @@ func (s *sources) latestReplica(ctx context.Context, m wire.MapSource) (latest s
 		}
 		r := staleRead(node, m.Map)
 		r.Key = "\x00" // any single key yields the revision
-		read, end := s.replicaAt(node, m.Map, standbyTimeout)
+		read, release := s.replicaReader(node, m.Map, standbyTimeout)
 		page, err := read(ctx, &r)
-		end()
+		release()
 		if err != nil {
 			s.unresponsive[node] = problem.CodeOf(err) == "" // a rejection concerns only this map
 			continue
@@ -131,13 +131,13 @@ func staleRead(node string, id protocol.MapID) kv.RangeRequest {
 	return kv.RangeRequest{Map: id, Source: kv.ForBackup, Consistency: kv.Stale, Node: node}
 }
 
-// replicaAt is like connect, but takes a node name.
-func (s *sources) replicaAt(node string, id protocol.MapID, timeout time.Duration) (_ kv.Read, end func()) {
+// replicaReader is like connect, but takes a node name.
+func (s *sources) replicaReader(node string, id protocol.MapID, timeout time.Duration) (_ kv.Read, release func()) {
 	return s.connect(s.inventory.Addresses[node], id, timeout)
 }
 
 // connect returns a reader for one address with a per-page timeout, valid until end is called.
-func (s *sources) connect(address string, id protocol.MapID, timeout time.Duration) (_ kv.Read, end func()) {
+func (s *sources) connect(address string, id protocol.MapID, timeout time.Duration) (_ kv.Read, release func()) {
 	o := s.cluster.Standby
 	o.Address, o.Map = address, id
 	client := rpc.NewClient(o)

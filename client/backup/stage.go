@@ -13,8 +13,8 @@ import (
 	"understudy.example/pkg/protocol"
 )
 
-// stepBytes is the approximate batch size of one step. It is small because client writes queue behind each step.
-const stepBytes = 256 << 10
+// batchBytes is the approximate batch size of one step. It is small because client writes queue behind each step.
+const batchBytes = 256 << 10
 
 // stage is a handle to a map's staging area, where a restore accumulates keys invisibly to other clients. Each step is
 // a transaction, so it is applied exactly once even across a failover.
@@ -36,29 +36,29 @@ func (s *stage) send(ctx context.Context, primary kv.Service, r kv.Restore) erro
 // step sends a step that carries no data. It uses a temporary connection so that a restore of 1,000 maps does not hold
 // connections for all of them.
 func (s *stage) step(ctx context.Context, step kv.Step) error {
-	primary, end := s.cluster.Primary(s.mapID)
-	defer end()
+	primary, release := s.cluster.Primary(s.mapID)
+	defer release()
 	return s.send(ctx, primary, kv.Restore{Step: step})
 }
 
 // fill starts an empty stage and writes the entries of all to it, then reads them back and compares checksums.
-func (s *stage) fill(ctx context.Context, m mapLine, all keySource) error {
-	primary, end := s.cluster.Primary(s.mapID)
-	defer end()
+func (s *stage) fill(ctx context.Context, m mapLine, entries keySource) error {
+	primary, release := s.cluster.Primary(s.mapID)
+	defer release()
 	m.Map = s.Name
 	if err := s.send(ctx, primary, kv.Restore{Step: kv.StepBegin, Revision: m.Revision}); err != nil {
 		return err
 	}
 	sent, stored := &digest{Hash: sha256.New()}, &digest{Hash: sha256.New()}
-	if err := s.addKeys(ctx, primary, s.cluster.withProgress("restoring", m, readAhead(all)), sent); err != nil {
+	if err := s.addKeys(ctx, primary, s.cluster.withProgress("restoring", m, readAhead(entries)), sent); err != nil {
 		return err
 	}
-	first, back, err := readPages(ctx, primary.Range, kv.RangeRequest{Map: s.mapID, Source: kv.FromStage})
+	first, staged, err := readPages(ctx, primary.Range, kv.RangeRequest{Map: s.mapID, Source: kv.FromStage})
 	if err != nil {
 		return err
 	}
 	s.Keys, s.Revision = m.Keys, first.Details.Stage.Revision
-	err = s.cluster.withProgress("checking", m, readAhead(back))(func(e kv.BackupEntry) error {
+	err = s.cluster.withProgress("checking", m, readAhead(staged))(func(e kv.BackupEntry) error {
 		stored.add(e)
 		return nil
 	})
@@ -68,9 +68,9 @@ func (s *stage) fill(ctx context.Context, m mapLine, all keySource) error {
 	return err
 }
 
-// addKeys sends the entries of all in batches of about stepBytes and adds them to sent. Each lease gets a new ID so
+// addKeys sends the entries of all in batches of about batchBytes and adds them to sent. Each lease gets a new ID so
 // that its previous holder cannot renew it.
-func (s *stage) addKeys(ctx context.Context, primary kv.Service, all keySource, sent *digest) error {
+func (s *stage) addKeys(ctx context.Context, primary kv.Service, entries keySource, sent *digest) error {
 	step, size := kv.Restore{Step: kv.StepAdd}, 0
 	flush := func() error {
 		err := s.send(ctx, primary, step)
@@ -80,7 +80,7 @@ func (s *stage) addKeys(ctx context.Context, primary kv.Service, all keySource, 
 	// leases maps lease IDs in the backup to new leases. ID 0 means no lease and maps to itself.
 	leases := map[kv.LeaseID]kv.Lease{0: {}}
 	lastID := rand.N(kv.MaxLeaseID / 2)
-	err := all(func(e kv.BackupEntry) error {
+	err := entries(func(e kv.BackupEntry) error {
 		l, ok := leases[e.Lease]
 		if !ok {
 			lastID++
@@ -91,7 +91,7 @@ func (s *stage) addKeys(ctx context.Context, primary kv.Service, all keySource, 
 		sent.add(e)
 		step.Entries = append(step.Entries, e)
 		size += e.Size()
-		if size >= stepBytes {
+		if size >= batchBytes {
 			return flush()
 		}
 		return nil
@@ -107,16 +107,16 @@ func (s *stage) addKeys(ctx context.Context, primary kv.Service, all keySource, 
 // yield is still called in order on the caller's goroutine. Sending steps concurrently would be faster, but a failover
 // could reorder them. At most three batches are in memory: one being read, one in the channel and one being consumed.
 // The source returns only after all does, so if yield fails it waits for any read in progress.
-func readAhead(all keySource) keySource {
+func readAhead(entries keySource) keySource {
 	return func(yield func(kv.BackupEntry) error) error {
 		batches, stop := make(chan []kv.BackupEntry, 1), make(chan struct{})
-		var reading sync.WaitGroup
+		var wg sync.WaitGroup
 		var readErr error
-		defer reading.Wait()
+		defer wg.Wait()
 		defer close(stop)
-		reading.Go(func() {
+		wg.Go(func() {
 			defer close(batches)
-			readErr = sendBatches(all, batches, stop)
+			readErr = sendBatches(entries, batches, stop)
 		})
 		for batch := range batches {
 			for _, e := range batch {
@@ -129,11 +129,11 @@ func readAhead(all keySource) keySource {
 	}
 }
 
-// sendBatches sends the entries of all to a channel in batches of about stepBytes, until stop is closed.
-func sendBatches(all keySource, to chan<- []kv.BackupEntry, stop <-chan struct{}) error {
+// sendBatches sends the entries of all to a channel in batches of about batchBytes, until stop is closed.
+func sendBatches(entries keySource, out chan<- []kv.BackupEntry, stop <-chan struct{}) error {
 	var batch []kv.BackupEntry
 	size := 0
-	err := all(func(e kv.BackupEntry) error {
+	err := entries(func(e kv.BackupEntry) error {
 		select {
 		case <-stop:
 			return context.Canceled
@@ -141,9 +141,9 @@ func sendBatches(all keySource, to chan<- []kv.BackupEntry, stop <-chan struct{}
 		}
 		batch = append(batch, e)
 		size += e.Size()
-		if size >= stepBytes {
+		if size >= batchBytes {
 			select {
-			case to <- batch:
+			case out <- batch:
 			case <-stop:
 				return context.Canceled
 			}
@@ -153,7 +153,7 @@ func sendBatches(all keySource, to chan<- []kv.BackupEntry, stop <-chan struct{}
 	})
 	if err == nil {
 		select {
-		case to <- batch:
+		case out <- batch:
 		case <-stop:
 		}
 	}

@@ -21,7 +21,7 @@ type source struct {
 
 func (s *source) all(yield func(kv.BackupEntry) error) error {
 	defer func() { s.done = true }()
-	value := strings.Repeat("x", stepBytes/2)
+	value := strings.Repeat("x", batchBytes/2)
 	for s.read < s.n {
 		s.read++
 		if err := yield(backupEntry(strconv.Itoa(s.read), value)); err != nil {
@@ -33,13 +33,13 @@ func (s *source) all(yield func(kv.BackupEntry) error) error {
 
 func TestReadAhead_PreservesOrderAndError(t *testing.T) {
 	for n := range 10 {
-		taken := 0
+		consumed := 0
 		require.NoError(t, readAhead((&source{n: n}).all)(func(e kv.BackupEntry) error {
-			taken++
-			require.Equal(t, strconv.Itoa(taken), e.Key)
+			consumed++
+			require.Equal(t, strconv.Itoa(consumed), e.Key)
 			return nil
 		}))
-		require.Equal(t, n, taken)
+		require.Equal(t, n, consumed)
 		corrupt := &source{n: n, err: errors.New("damaged")}
 		require.Equal(t, corrupt.err, skipKeys(mapLine{}, readAhead(corrupt.all)))
 	}

@@ -15,19 +15,19 @@ import (
 // writer produces the backup format described in format.go. It applies the reader's validation to the header, maps and
 // entries, so that invalid data fails the backup rather than the restore.
 type writer struct {
-	out   *bufio.Writer
-	hash  hash.Hash
-	lines *json.Encoder // writes to out and to hash
+	out  *bufio.Writer
+	hash hash.Hash
+	enc  *json.Encoder // writes to out and to hash
 }
 
 // newWriter writes the header and its sum.
-func newWriter(to io.Writer, h header) (*writer, error) {
-	w := &writer{out: bufio.NewWriterSize(to, kv.PageBytes), hash: sha256.New()}
-	w.lines = json.NewEncoder(io.MultiWriter(w.out, w.hash))
-	w.lines.SetEscapeHTML(false)
+func newWriter(dst io.Writer, h header) (*writer, error) {
+	w := &writer{out: bufio.NewWriterSize(dst, kv.PageBytes), hash: sha256.New()}
+	w.enc = json.NewEncoder(io.MultiWriter(w.out, w.hash))
+	w.enc.SetEscapeHTML(false)
 	h.Type = typeHeader
 	h.Format = formatVersion
-	if err := errors.Join(h.check(), w.lines.Encode(h)); err != nil {
+	if err := errors.Join(h.check(), w.enc.Encode(h)); err != nil {
 		return nil, err
 	}
 	return w, w.writeSum()
@@ -35,19 +35,19 @@ func newWriter(to io.Writer, h header) (*writer, error) {
 
 // writeMap writes a map line and the entries of all, with a sum after each of the two. It never writes an invalid line,
 // so writeMissing may be called after any error other than an output error.
-func (w *writer) writeMap(m mapLine, all keySource) error {
+func (w *writer) writeMap(m mapLine, entries keySource) error {
 	m.Type = typeMap
 	if err := m.check(); err != nil {
 		return err
 	}
-	if err := w.lines.Encode(m); err != nil {
+	if err := w.enc.Encode(m); err != nil {
 		return err
 	}
 	if err := w.writeSum(); err != nil {
 		return err
 	}
 	n := 0
-	err := all(func(e kv.BackupEntry) error {
+	err := entries(func(e kv.BackupEntry) error {
 		n++
 		if n > m.Keys {
 			return nil // reported below
@@ -55,7 +55,7 @@ func (w *writer) writeMap(m mapLine, all keySource) error {
 		if err := e.Check(m.Revision); err != nil {
 			return err
 		}
-		return w.lines.Encode(newKeyLine(m.Map, &e))
+		return w.enc.Encode(newKeyLine(m.Map, &e))
 	})
 	switch {
 	case err != nil:
@@ -68,7 +68,7 @@ func (w *writer) writeMap(m mapLine, all keySource) error {
 
 // writeMissing terminates a map that could not be saved. A previous output error is returned again.
 func (w *writer) writeMissing(m Missing) error {
-	if err := w.lines.Encode(missingLine{Type: typeMissing, Map: m.Map, Reason: m.Reason}); err != nil {
+	if err := w.enc.Encode(missingLine{Type: typeMissing, Map: m.Map, Reason: m.Reason}); err != nil {
 		return err
 	}
 	return w.writeSum()

@@ -34,7 +34,7 @@ func signalDescendants(s syscall.Signal) {
 	entries, _ := os.ReadDir("/proc") // on error, still signal the processes that were listed
 	for _, e := range entries {
 		if pid, err := strconv.Atoi(e.Name()); err == nil {
-			parent := parentOf(pid)
+			parent := parentPID(pid)
 			children[parent] = append(children[parent], pid)
 		}
 	}
@@ -46,8 +46,8 @@ func signalDescendants(s syscall.Signal) {
 	}
 }
 
-// parentOf returns the parent PID of a process, or 0 if it has exited.
-func parentOf(pid int) int {
+// parentPID returns the parent PID of a process, or 0 if it has exited.
+func parentPID(pid int) int {
 	stat, _ := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/stat")
 	// The line is "PID (NAME) STATE PARENT ...", and NAME may contain spaces and parentheses.
 	fields := bytes.Fields(stat[bytes.LastIndexByte(stat, ')')+1:])
@@ -59,7 +59,7 @@ func parentOf(pid int) int {
 }
 
 // reapChildren calls ended for each exited child and reports whether any children remain. It does not block.
-func reapChildren(ended func(pid int, status syscall.WaitStatus)) (left bool) {
+func reapChildren(onExit func(pid int, status syscall.WaitStatus)) (hasChildren bool) {
 	for {
 		var status syscall.WaitStatus
 		switch pid, err := syscall.Wait4(-1, &status, syscall.WNOHANG|syscall.WALL, nil); {
@@ -68,7 +68,7 @@ func reapChildren(ended func(pid int, status syscall.WaitStatus)) (left bool) {
 		case pid <= 0:
 			return true
 		default:
-			ended(pid, status)
+			onExit(pid, status)
 		}
 	}
 }

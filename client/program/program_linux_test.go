@@ -23,8 +23,8 @@ func TestMain(m *testing.M) {
 	os.Exit(m.Run())
 }
 
-// stubbornDaemon starts an orphaned process in its own session that survives SIGTERM.
-const stubbornDaemon = `(setsid sh -c 'trap "echo term" TERM; echo $$; while :; do sleep 60 & wait; done' &); `
+// sigtermIgnoringDaemon starts an orphaned process in its own session that survives SIGTERM.
+const sigtermIgnoringDaemon = `(setsid sh -c 'trap "echo term" TERM; echo $$; while :; do sleep 60 & wait; done' &); `
 
 // script is a running shell script.
 type script struct {
@@ -72,7 +72,7 @@ func TestStart_PassesEnvironmentButNoExtraFiles(t *testing.T) {
 }
 
 func TestRun_SignalsAllDescendants(t *testing.T) {
-	s := start(t, false, stubbornDaemon+"read x")
+	s := start(t, false, sigtermIgnoringDaemon+"read x")
 	pid := s.pid()
 	s.Terminate()
 	require.Equal(t, "term", s.line())
@@ -83,7 +83,7 @@ func TestRun_SignalsAllDescendants(t *testing.T) {
 }
 
 func TestRun_KillsLeftoverProcesses(t *testing.T) {
-	s := start(t, false, stubbornDaemon+"read x; exit 0")
+	s := start(t, false, sigtermIgnoringDaemon+"read x; exit 0")
 	pid := s.pid()
 	s.in.Close()
 	require.Equal(t, "term", s.line())
@@ -119,7 +119,7 @@ func TestRun_KillsContinuouslyForkingProcesses(t *testing.T) {
 // On SIGABRT the Go runtime exits with a status code, as it does when it runs out of memory or threads.
 func TestRun_CleansUpAfterShimFailure(t *testing.T) {
 	for _, signal := range []syscall.Signal{syscall.SIGKILL, syscall.SIGABRT} {
-		s := start(t, false, "echo $PPID; "+stubbornDaemon+"read x")
+		s := start(t, false, "echo $PPID; "+sigtermIgnoringDaemon+"read x")
 		shim, pid := s.pid(), s.pid()
 		require.NoError(t, syscall.Kill(shim, signal))
 		code := <-s.Done()
@@ -148,14 +148,14 @@ func TestStart_ReportsCommandThatCannotRun(t *testing.T) {
 		program string
 		left    time.Duration
 	}{"must begin with #!": {file, time.Minute}, "deadline already passed": {"true", 0}} {
-		said, stderr, err := os.Pipe()
+		stderrReader, stderr, err := os.Pipe()
 		require.NoError(t, err)
 		run, err := Command{Args: []string{c.program}, Stderr: stderr}.Start(time.Now().Add(c.left))
 		require.NoError(t, err)
 		require.Equal(t, ExitCannotRun, <-run.Done())
 		stderr.Close()
-		text, _ := io.ReadAll(said)
-		said.Close()
+		text, _ := io.ReadAll(stderrReader)
+		stderrReader.Close()
 		require.Contains(t, string(text), want)
 	}
 }

@@ -32,8 +32,8 @@ const (
 )
 
 type message struct {
-	word   string
-	number int64
+	verb string
+	arg  int64
 }
 
 // shim holds the state of the supervisor process between the caller and the command:
@@ -87,8 +87,8 @@ func ShimMain(args []string) int {
 func runShim(args []string, caller io.Reader) int {
 	// The kernel sends Pdeathsig when the thread that started the command exits, so that thread must stay alive.
 	runtime.LockOSThread()
-	childEnded := make(chan os.Signal, 1)
-	signal.Notify(childEnded, syscall.SIGCHLD)
+	sigchld := make(chan os.Signal, 1)
+	signal.Notify(sigchld, syscall.SIGCHLD)
 	// The shim must survive these signals. It catches and discards them because the command would inherit
 	// signal.Ignore.
 	signal.Notify(make(chan os.Signal, 1), ForwardedSignals()...)
@@ -109,10 +109,10 @@ func runShim(args []string, caller io.Reader) int {
 			wait = killInterval
 		}
 		select {
-		case <-childEnded:
+		case <-sigchld:
 		case <-time.After(wait):
-		case msg, open := <-control:
-			if open {
+		case msg, ok := <-control:
+			if ok {
 				s.apply(msg)
 			} else { // the caller died
 				control = nil
@@ -164,7 +164,7 @@ func readMessages(caller io.Reader, control chan<- message) {
 	in := bufio.NewReader(caller)
 	for {
 		var msg message
-		if _, err := fmt.Fscanln(in, &msg.word, &msg.number); err != nil {
+		if _, err := fmt.Fscanln(in, &msg.verb, &msg.arg); err != nil {
 			return
 		}
 		control <- msg
@@ -173,26 +173,26 @@ func readMessages(caller io.Reader, control chan<- message) {
 
 // apply executes a control message.
 func (s *shim) apply(msg message) {
-	switch at := time.Duration(msg.number); {
-	case msg.word == msgKillAt && (!s.deadlineFinal || at < s.deadline):
+	switch at := time.Duration(msg.arg); {
+	case msg.verb == msgKillAt && (!s.deadlineFinal || at < s.deadline):
 		s.deadline = at
-	case msg.word == msgTerminate:
+	case msg.verb == msgTerminate:
 		s.terminate()
-	case msg.word == msgSignal && s.commandPID != 0:
+	case msg.verb == msgSignal && s.commandPID != 0:
 		// The process has not been reaped, so its PID cannot have been reused.
-		_ = syscall.Kill(s.commandPID, syscall.Signal(msg.number))
+		_ = syscall.Kill(s.commandPID, syscall.Signal(msg.arg))
 	}
 }
 
 // reap collects exited children and reports whether the shim must keep waiting. If the main process exited on its own
 // and left others behind, reap starts terminating them.
 func (s *shim) reap() bool {
-	left := reapChildren(func(pid int, status syscall.WaitStatus) {
+	hasChildren := reapChildren(func(pid int, status syscall.WaitStatus) {
 		if pid == s.commandPID {
 			s.commandPID, s.exitCode = 0, exitCode(status)
 		}
 	})
-	if !left || (s.commandPID == 0 && s.detach) {
+	if !hasChildren || (s.commandPID == 0 && s.detach) {
 		return false
 	}
 	if s.commandPID == 0 && !s.terminated {

@@ -37,13 +37,13 @@ func (c Command) Start(deadline time.Time, env ...string) (Run, error) {
 			return nil, err
 		}
 	}
-	ends, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_CLOEXEC|unix.SOCK_NONBLOCK, 0)
+	fds, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_CLOEXEC|unix.SOCK_NONBLOCK, 0)
 	if err != nil {
 		return nil, fmt.Errorf("start %s: %w", c.Args[0], err)
 	}
-	shimEnd := os.NewFile(uintptr(ends[0]), "control")
+	shimEnd := os.NewFile(uintptr(fds[0]), "control")
 	defer shimEnd.Close()
-	control := os.NewFile(uintptr(ends[1]), "control")
+	control := os.NewFile(uintptr(fds[1]), "control")
 	// This path stays valid even if an upgrade replaces the executable.
 	shim := exec.CommandContext(context.Background(), "/proc/self/exe")
 	shim.Args = []string{shimName, strconv.FormatInt(uptimeAt(deadline), 10), strconv.FormatBool(c.Detach)}
@@ -63,17 +63,17 @@ func (c Command) Start(deadline time.Time, env ...string) (Run, error) {
 		control.Close()
 		return nil, fmt.Errorf("start %s: %w", c.Args[0], err)
 	}
-	k := &shimRun{control: control, done: make(chan int, 1)}
-	go k.wait(shim, c) // exits after delivering the exit code to Done
-	return k, nil
+	run := &shimRun{control: control, done: make(chan int, 1)}
+	go run.wait(shim, c) // exits after delivering the exit code to Done
+	return run, nil
 }
 
 // wait forwards signals until the shim exits, then delivers the exit code. If the shim died prematurely, wait reports
 // the command as killed and, unless Detach is set, first kills the remaining processes.
 func (r *shimRun) wait(shim *exec.Cmd, c Command) {
-	ended := make(chan struct{})
+	exited := make(chan struct{})
 	go func() {
-		defer close(ended)
+		defer close(exited)
 		_ = shim.Wait() // the outcome is in ProcessState
 	}()
 	for {
@@ -82,7 +82,7 @@ func (r *shimRun) wait(shim *exec.Cmd, c Command) {
 			if number, ok := s.(syscall.Signal); ok && !fromTerminal(number) {
 				r.send(msgSignal, int64(number))
 			}
-		case <-ended:
+		case <-exited:
 			code := shim.ProcessState.ExitCode()
 			// A shim that finished normally has sent one byte. Its end is now closed, so this read cannot block.
 			n, _ := r.control.Read(make([]byte, 1))
@@ -118,9 +118,9 @@ func fromTerminal(s syscall.Signal) bool {
 
 // send sends a control message. Errors are ignored: a shim that misses one has either exited or still enforces its
 // previous deadline.
-func (r *shimRun) send(word string, number int64) {
+func (r *shimRun) send(verb string, number int64) {
 	_ = r.control.SetWriteDeadline(time.Now().Add(sendTimeout))
-	_, _ = fmt.Fprintln(r.control, word, number)
+	_, _ = fmt.Fprintln(r.control, verb, number)
 }
 
 func (r *shimRun) Terminate()                { r.send(msgTerminate, 0) }

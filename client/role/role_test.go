@@ -38,9 +38,9 @@ func (fakeRun) Terminate()         {}
 func (fakeRun) KillAt(time.Time)   {}
 func (f fakeRun) Done() <-chan int { return f }
 
-// runsFor makes a node serve each response for one second, and returns the role, epoch and event of every run. Each run
+// recordRuns makes a node serve each response for one second, and returns the role, epoch and event of every run. Each run
 // lasts for takes, and the first exits with firstCode.
-func runsFor(t *testing.T, takes time.Duration, firstCode int, responses ...string) (runs []string) {
+func recordRuns(t *testing.T, runTime time.Duration, firstCode int, responses ...string) (runs []string) {
 	synctest.Test(t, func(t *testing.T) {
 		var node fakeNode
 		node.Store(&responses[0])
@@ -52,15 +52,15 @@ func runsFor(t *testing.T, takes time.Duration, firstCode int, responses ...stri
 				runs = append(runs, strings.ReplaceAll(strings.Join(env[:3], " "), "UNDERSTUDY_", ""))
 				run, result := make(fakeRun, 1), code
 				code = 0
-				time.AfterFunc(takes, func() { run <- result })
+				time.AfterFunc(runTime, func() { run <- result })
 				return run, nil
 			},
 		}
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
-		var changing sync.WaitGroup
-		defer changing.Wait()
-		changing.Go(func() {
+		var wg sync.WaitGroup
+		defer wg.Wait()
+		wg.Go(func() {
 			for i := range responses {
 				node.Store(&responses[i])
 				time.Sleep(time.Second)
@@ -74,16 +74,16 @@ func runsFor(t *testing.T, takes time.Duration, firstCode int, responses ...stri
 // Commands may do less work on an epoch change than on a role change.
 func TestRun_ReportsEpochChangeOnlyAfterSuccessInSameRole(t *testing.T) {
 	require.Equal(t, []string{"ROLE=standby EPOCH=1 EVENT=start", "ROLE=primary EPOCH=3 EVENT=role-change"},
-		runsFor(t, 4*time.Second, 0, "standby 1", "primary 2", "primary 3"))
+		recordRuns(t, 4*time.Second, 0, "standby 1", "primary 2", "primary 3"))
 	require.Equal(t, []string{"ROLE=primary EPOCH=1 EVENT=start", "ROLE=primary EPOCH=2 EVENT=role-change"},
-		runsFor(t, 4*time.Second, 1, "primary 1", "primary 2"))
+		recordRuns(t, 4*time.Second, 1, "primary 1", "primary 2"))
 	require.Equal(t, []string{"ROLE=primary EPOCH=1 EVENT=start", "ROLE=primary EPOCH=3 EVENT=epoch-change"},
-		runsFor(t, 4*time.Second, 0, "primary 1", "standby 2", "primary 3"))
+		recordRuns(t, 4*time.Second, 0, "primary 1", "standby 2", "primary 3"))
 }
 
 // A node omits the epoch while it rejects the client's password.
 func TestRun_IgnoresMissingEpoch(t *testing.T) {
-	require.Equal(t, []string{"ROLE=primary EPOCH=2 EVENT=start"}, runsFor(t, 0, 0, "primary 2", "primary", "primary 2"))
+	require.Equal(t, []string{"ROLE=primary EPOCH=2 EVENT=start"}, recordRuns(t, 0, 0, "primary 2", "primary", "primary 2"))
 	require.Equal(t, []string{"ROLE=primary EPOCH=2 EVENT=start", "ROLE=standby EPOCH=0 EVENT=role-change"},
-		runsFor(t, 0, 0, "primary 2", "standby"))
+		recordRuns(t, 0, 0, "primary 2", "standby"))
 }

@@ -30,15 +30,15 @@ func preferStable(ip netip.Addr, networks []netip.Prefix, lifetimes map[netip.Ad
 
 // warnIfUnstable prints a warning if the listen address is dynamically assigned.
 func (s *session) warnIfUnstable(listen string) {
-	if ip, _ := netip.ParseAddr(hostOf(listen)); s.machine.Lifetimes()[ip] != Static {
+	if ip, _ := netip.ParseAddr(addrHost(listen)); s.machine.Lifetimes()[ip] != Static {
 		s.printf("warning: %s was assigned dynamically and may not last. Reserve it on the DHCP server, "+
 			"or rerun the command with --listen and a static address", ip)
 	}
 }
 
-// isGone reports whether listen's IP address is no longer assigned to the machine.
-func isGone(listen string, networks []netip.Prefix) bool {
-	ip, _ := netip.ParseAddr(hostOf(listen))
+// isUnassigned reports whether listen's IP address is no longer assigned to the machine.
+func isUnassigned(listen string, networks []netip.Prefix) bool {
+	ip, _ := netip.ParseAddr(addrHost(listen))
 	return ip.IsGlobalUnicast() && !slices.ContainsFunc(networks, func(n netip.Prefix) bool { return n.Addr() == ip })
 }
 
@@ -48,7 +48,7 @@ func chooseAdvertise(option string, current settings, listen string) string {
 	if option == "" {
 		return current.get(keyAdvertise)
 	}
-	if address := withDefaultPort(option, portOf(listen)); address != listen {
+	if address := withDefaultPort(option, addrPort(listen)); address != listen {
 		return address
 	}
 	return ""

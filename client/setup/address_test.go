@@ -11,7 +11,7 @@ import (
 )
 
 func TestPreferStable_StaysInSubnet(t *testing.T) {
-	networks := networksOf("172.17.0.1/16 10.0.0.100/24 10.0.0.50/24 10.0.0.4/24 10.1.0.50/24 fd00::a/64 fd00::b/64")
+	networks := parseNetworks("172.17.0.1/16 10.0.0.100/24 10.0.0.50/24 10.0.0.4/24 10.1.0.50/24 fd00::a/64 fd00::b/64")
 	lifetimes := map[netip.Addr]Lifetime{
 		virtualIP("10.0.0.50"): Leased, virtualIP("10.1.0.50"): Leased, virtualIP("fd00::a"): Temporary, virtualIP("fd00::b"): Leased,
 	}
@@ -36,20 +36,20 @@ func TestChooseAdvertise_DefaultsToListenPort(t *testing.T) {
 
 // movedNode returns the facts of node two, whose machine now has 10.0.0.4 instead of 10.0.0.2.
 func movedNode() joinFacts {
-	j := joinFacts{status: clusterWithLostNode(), hostname: "two", networks: networksOf("10.0.0.4/24"), source: virtualIP("10.0.0.4")}
+	j := joinFacts{status: clusterWithLostNode(), hostname: "two", networks: parseNetworks("10.0.0.4/24"), source: virtualIP("10.0.0.4")}
 	j.state.identity, j.state.node = identity{Cluster: "c1", UUID: "u2"}, settings{kindNode, keyListen + "=10.0.0.2:9000\n"}
 	return j
 }
 
-func TestPlanNode_ReplacesLostAddress(t *testing.T) {
+func TestPlanNode_ReplacesUnassignedAddress(t *testing.T) {
 	for _, listen := range []string{"", ":9000", "10.0.0.4"} {
 		j := movedNode()
 		j.options.Listen = listen
 		plan, err := j.planNode()
 		require.NoError(t, err)
 		require.Equal(t, "10.0.0.4:9000", plan.listen)
-		require.True(t, plan.readdresses)
-		require.False(t, plan.confirmed)
+		require.True(t, plan.addressChanged)
+		require.False(t, plan.confirmStopped)
 	}
 }
 
@@ -65,21 +65,21 @@ func TestAdmission_BranchesOnRejectionCode(t *testing.T) {
 	}
 	require.Equal(t, moving, stageAfter(problem.DuplicateNode))
 	require.Equal(t, moving, stageAfter(""), "a node of 0.2.0 reports no code")
-	require.Equal(t, copying, plan.admission(j.status, admin.Readiness{}, true).stage, "the node is still starting")
+	require.Equal(t, syncing, plan.admission(j.status, admin.Readiness{}, true).stage, "the node is still starting")
 	j.status.Maps[0].InSync = []string{"two"}
 	require.Equal(t, unconfirmed, stageAfter(problem.DuplicateNode))
 }
 
 // A provisioning tool may repeat the command that once replaced a lost node, also on a clone of the replacement.
-func TestPlanNode_ReplaceConfirmsNoMove(t *testing.T) {
+func TestPlanNode_ReplaceDoesNotConfirmAddressChange(t *testing.T) {
 	j := movedNode()
-	j.options = Options{Replace: true, PrimaryIsStopped: true}
+	j.options = Options{Replace: true, ConfirmStopped: true}
 	plan, err := j.planNode()
 	require.NoError(t, err)
-	require.False(t, plan.confirmed)
+	require.False(t, plan.confirmStopped)
 }
 
-func TestAdmission_ReportsLimitAsLimit(t *testing.T) {
+func TestAdmission_ReportsNodeLimitReason(t *testing.T) {
 	full := admin.Readiness{Rejection: problem.Forbidden, Reason: "no more are possible"}
 	require.Contains(t, nodePlan{name: "new"}.admission(clusterWithLostNode(), full, false).text, full.Reason)
 	require.Contains(t, nodePlan{name: "two"}.admission(clusterWithLostNode(), full, true).text, full.Reason)

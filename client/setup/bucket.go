@@ -14,12 +14,12 @@ import (
 )
 
 const (
-	// bucketName is the member name under which join adds the witness.
-	bucketName = "vote"
-	// maxBucketKey is the maximum size of an access key file, in bytes. The key must fit in a token.
-	maxBucketKey = 8 << 10
-	// monitorProgram is the name of the installed monitor binary, the only one that can sign object store requests.
-	monitorProgram = "understudy-monitor"
+	// witnessName is the member name under which join adds the witness.
+	witnessName = "vote"
+	// maxBucketKeyBytes is the maximum size of an access key file, in bytes. The key must fit in a token.
+	maxBucketKeyBytes = 8 << 10
+	// monitorBinary is the name of the installed monitor binary, the only one that can sign object store requests.
+	monitorBinary = "understudy-monitor"
 )
 
 // Bucket describes the bucket that acts as the witness for two monitors. It is zero if the cluster has no witness.
@@ -34,11 +34,11 @@ func (b Bucket) check(keyName string) error {
 	if err := checkBucketURL(b.URL); err != nil {
 		return err
 	}
-	isOdd := func(r rune) bool { return r < '!' || r > '~' }
+	isInvalid := func(r rune) bool { return r < '!' || r > '~' }
 	words := strings.Fields(b.Key)
-	if len(b.Key) > maxBucketKey || len(words) < 2 || len(words) > 4 || strings.ContainsFunc(strings.Join(words, ""), isOdd) {
+	if len(b.Key) > maxBucketKeyBytes || len(words) < 2 || len(words) > 4 || strings.ContainsFunc(strings.Join(words, ""), isInvalid) {
 		return fmt.Errorf("%s must contain the access key ID, the secret, and optionally a region and a session token, "+
-			"one per line, in at most %d bytes of ASCII", keyName, maxBucketKey)
+			"one per line, in at most %d bytes of ASCII", keyName, maxBucketKeyBytes)
 	}
 	return nil
 }
@@ -61,7 +61,7 @@ func readBucket(o Options) (Bucket, error) {
 		return Bucket{}, fmt.Errorf("read --bucket-key-file: %w", err)
 	}
 	defer f.Close()
-	key, err := io.ReadAll(io.LimitReader(f, maxBucketKey+1))
+	key, err := io.ReadAll(io.LimitReader(f, maxBucketKeyBytes+1))
 	if err != nil {
 		return Bucket{}, fmt.Errorf("read --bucket-key-file: %w", err)
 	}
@@ -72,40 +72,40 @@ func readBucket(o Options) (Bucket, error) {
 // currentBucket returns the machine's bucket, unless status shows that the cluster no longer uses it. Until the second
 // machine joins, the bucket is recorded only in this machine's files.
 func (s state) currentBucket(status wire.Cluster) Bucket {
-	row, votes := status.Bucket()
-	monitors := monitorsOf(status)
-	hasOthers := status.Leader != "" && (len(monitors) > 2 || !slices.Contains(monitors, s.monitor.address()))
-	b := Bucket{URL: cmp.Or(row.Address, s.bucket.URL), Key: s.bucket.Key}
-	if b.URL == "" || b.Key == "" || (hasOthers && !votes) {
+	witness, hasWitness := status.Bucket()
+	monitors := monitorAddresses(status)
+	hasOtherMonitors := status.Leader != "" && (len(monitors) > 2 || !slices.Contains(monitors, s.monitor.address()))
+	b := Bucket{URL: cmp.Or(witness.Address, s.bucket.URL), Key: s.bucket.Key}
+	if b.URL == "" || b.Key == "" || (hasOtherMonitors && !hasWitness) {
 		return Bucket{}
 	}
 	return b
 }
 
-// testBucket runs the monitor binary to probe the object store from this machine. It passes the access key through a
+// probeBucket runs the monitor binary to probe the object store from this machine. It passes the access key through a
 // temporary file in /run, because command lines are visible to all users.
-func (s *session) testBucket(ctx context.Context, b Bucket) error {
-	file := s.changes.path(testedKeyFile)
+func (s *session) probeBucket(ctx context.Context, b Bucket) error {
+	file := s.changes.path(probeKeyFile)
 	defer os.Remove(file)
 	if err := os.WriteFile(file, []byte(b.Key), 0o600); err != nil {
 		return err
 	}
-	printed, err := s.machine.Run(ctx, monitorProgram, "-test-bucket", b.URL, "-bucket-key-file", file)
+	output, err := s.machine.Run(ctx, monitorBinary, "-test-bucket", b.URL, "-bucket-key-file", file)
 	switch {
 	case err == nil:
 		s.printf("the bucket passed the test from this machine: %s", b.URL)
 		return nil
-	case ctx.Err() != nil || printed == "":
+	case ctx.Err() != nil || output == "":
 		return fmt.Errorf("test the bucket: %w", cmp.Or(ctx.Err(), err))
 	}
-	return reject("%s", strings.ReplaceAll(strings.TrimPrefix(printed, monitorProgram+": "), file, "the key file"))
+	return reject("%s", strings.ReplaceAll(strings.TrimPrefix(output, monitorBinary+": "), file, "the key file"))
 }
 
 // installBucket writes the bucket's access key and URL, and adds the key file to the monitor's current settings. It
 // reports whether the monitor must be restarted. Replacing the key in an existing file requires no restart, because the
 // monitor rereads the file for each request and its owner is preserved. For a new file, the unit changes the owner to
 // the monitor's user.
-func (c *changes) installBucket(st state, current settings, b Bucket) (after settings, restart bool, err error) {
+func (c *changes) installBucket(st state, current settings, b Bucket) (updated settings, restart bool, err error) {
 	file := cmp.Or(current.get(keyBucketKeyFile), defaultBucketKeyFile)
 	if st.bucket.Key != b.Key {
 		if err := c.writeFile(file, b.Key, 0o600); err != nil {
@@ -124,7 +124,7 @@ func (c *changes) installBucket(st state, current settings, b Bucket) (after set
 			return current, false, err
 		}
 	}
-	named := setting{keyBucketKeyFile, file}
-	_, err = c.set(current, named)
-	return current.with(named), st.bucket.Key == "", err
+	keySetting := setting{keyBucketKeyFile, file}
+	_, err = c.set(current, keySetting)
+	return current.with(keySetting), st.bucket.Key == "", err
 }

@@ -23,11 +23,11 @@ const undoTimeout = 3 * time.Minute
 // changes modifies a machine and records how to roll each modification back. Every step leaves the machine in a state
 // from which the command can be rerun.
 type changes struct {
-	machine Machine
-	out     io.Writer
-	undone  string         // overrides undo's message when other changes remain on the machine
-	files   []func() error // undo log of file changes
-	units   []unitState
+	machine     Machine
+	out         io.Writer
+	undoMessage string         // overrides undo's message when other changes remain on the machine
+	files       []func() error // undo log of file changes
+	units       []unitState
 }
 
 // unitState is a unit's state before it was first modified.
@@ -39,14 +39,14 @@ type unitState struct {
 
 func (c *changes) path(name string) string { return filepath.Join(c.machine.Root(), name) }
 
-// makeParent creates file's parent directory. The daemons do not run as root, so the directory is made world-readable
+// mkdirParent creates file's parent directory. The daemons do not run as root, so the directory is made world-readable
 // regardless of the umask.
-func (c *changes) makeParent(file string) error {
+func (c *changes) mkdirParent(file string) error {
 	dir := filepath.Dir(file)
 	if _, err := os.Stat(dir); err == nil {
 		return nil
 	}
-	if err := c.makeParent(dir); err != nil {
+	if err := c.mkdirParent(dir); err != nil {
 		return err
 	}
 	if err := os.Mkdir(dir, 0o755); err != nil {
@@ -62,7 +62,7 @@ func (c *changes) writeFile(name, text string, mode fs.FileMode) error {
 	if target, err := filepath.EvalSymlinks(file); err == nil {
 		file = target
 	}
-	if err := c.makeParent(file); err != nil {
+	if err := c.mkdirParent(file); err != nil {
 		return err
 	}
 	old, err := os.ReadFile(file)
@@ -93,21 +93,21 @@ func replaceFile(file string, text []byte, mode fs.FileMode) error {
 
 // set updates variables in a daemon's settings and reports whether any changed.
 func (c *changes) set(s settings, values ...setting) (changed bool, err error) {
-	var printed []string
+	var summary []string
 	for _, v := range values {
 		if s.get(v.key) != v.value {
 			s = s.with(v)
-			printed = append(printed, v.key+"="+v.value)
+			summary = append(summary, v.key+"="+v.value)
 		}
 	}
-	if len(printed) == 0 {
+	if len(summary) == 0 {
 		return false, nil
 	}
 	// The file must not be world-readable, because a webhook URL may be a secret.
 	if err := c.writeFile(settingsFile(s.kind), s.text, 0o640); err != nil {
 		return false, err
 	}
-	fmt.Fprintf(c.out, "set in %s: %s\n", settingsFile(s.kind), strings.Join(printed, " "))
+	fmt.Fprintf(c.out, "set in %s: %s\n", settingsFile(s.kind), strings.Join(summary, " "))
 	return true, nil
 }
 
@@ -122,19 +122,19 @@ func (c *changes) writeOnUndo(s settings) {
 	})
 }
 
-// grantAddressPermissions grants the node's unit the capabilities to manage a virtual IP, and reports whether it lacked
+// grantVIPCapabilities grants the node's unit the capabilities to manage a virtual IP, and reports whether it lacked
 // them.
-func (c *changes) grantAddressPermissions(ctx context.Context) (changed bool, err error) {
-	if !exists(c.machine.Root(), permissionsLink) {
-		link := c.path(permissionsLink)
-		if err := c.makeParent(link); err != nil {
+func (c *changes) grantVIPCapabilities(ctx context.Context) (changed bool, err error) {
+	if !exists(c.machine.Root(), capabilitiesLink) {
+		link := c.path(capabilitiesLink)
+		if err := c.mkdirParent(link); err != nil {
 			return false, err
 		}
-		if err := os.Symlink(permissionsFile, link); err != nil {
+		if err := os.Symlink(capabilitiesFile, link); err != nil {
 			return false, err
 		}
 		c.files = append(c.files, func() error { return os.Remove(link) })
-		fmt.Fprintf(c.out, "granted the node the capabilities for the virtual IP: %s\n", permissionsLink)
+		fmt.Fprintf(c.out, "granted the node the capabilities for the virtual IP: %s\n", capabilitiesLink)
 		changed = true
 	}
 	// Always reload, because an earlier run may have been killed right after creating the link.
@@ -153,8 +153,8 @@ func (c *changes) removeDataOnUndo(kind string) {
 
 // discardOnUndo makes undo stop and disable a daemon and empty its data directory, regardless of their prior state.
 func (c *changes) discardOnUndo(kind string) {
-	c.units = slices.DeleteFunc(c.units, func(u unitState) bool { return u.name == unitOf(kind) })
-	c.units = append(c.units, unitState{name: unitOf(kind)})
+	c.units = slices.DeleteFunc(c.units, func(u unitState) bool { return u.name == unitName(kind) })
+	c.units = append(c.units, unitState{name: unitName(kind)})
 	c.files = append(c.files, func() error { return c.removeData(kind) })
 }
 
@@ -192,9 +192,9 @@ func (c *changes) start(ctx context.Context, unit string, restart bool) error {
 		return err // enabled and active are unreliable now, so undo could stop a running unit.
 	}
 	c.units = append(c.units, unitState{unit, enabled, active, restart})
-	verb, printed := "start", "started"
+	verb, summary := "start", "started"
 	if restart && active {
-		verb, printed = "restart", "restarted"
+		verb, summary = "restart", "restarted"
 	}
 	if err := c.systemctl(ctx, "enable", unit); err != nil {
 		return err
@@ -206,13 +206,13 @@ func (c *changes) start(ctx context.Context, unit string, restart bool) error {
 		}
 		return fmt.Errorf("%s failed to start. Last log lines:\n%s", unit, log)
 	}
-	fmt.Fprintf(c.out, "%s %s; enabled at boot\n", printed, unit)
+	fmt.Fprintf(c.out, "%s %s; enabled at boot\n", summary, unit)
 	return nil
 }
 
 // startMonitor starts the monitor and the daily backup timer, which runs on every monitor's machine.
 func (c *changes) startMonitor(ctx context.Context, restart bool) error {
-	if err := c.start(ctx, unitOf(kindMonitor), restart); err != nil {
+	if err := c.start(ctx, unitName(kindMonitor), restart); err != nil {
 		return err
 	}
 	return c.start(ctx, backupTimer, false)
@@ -252,6 +252,6 @@ func (c *changes) undo(ctx context.Context, cause error) error {
 	if err != nil {
 		return fmt.Errorf("%w\nRollback incomplete: %w", cause, err)
 	}
-	fmt.Fprintln(c.out, cmp.Or(c.undone, "rolled back all changes to this machine"))
+	fmt.Fprintln(c.out, cmp.Or(c.undoMessage, "rolled back all changes to this machine"))
 	return cause
 }

@@ -44,7 +44,7 @@ func (j *joinSession) checkMonitor(ctx context.Context) error {
 			return fmt.Errorf("the node's monitor also requires a port: %w", err)
 		}
 	}
-	return j.testBucket(ctx, j.monitor.bucket)
+	return j.probeBucket(ctx, j.monitor.bucket)
 }
 
 // awaitLostMonitor waits until the monitor being replaced has been unresponsive for long enough. If it recovers in the
@@ -52,25 +52,25 @@ func (j *joinSession) checkMonitor(ctx context.Context) error {
 // is merely rebooting.
 func (j *joinSession) awaitLostMonitor(ctx context.Context) (err error) {
 	// The node being replaced has already passed this check.
-	if j.plan.replaces && colocatedNode(j.facts.status, j.monitor.lost).Name == j.plan.name {
+	if j.plan.isReplacement && colocatedNode(j.facts.status, j.monitor.lost).Name == j.plan.name {
 		return nil
 	}
 	for start, printed := time.Now(), false; j.monitor.lost.Name != ""; printed = true {
-		left := monitorDelayLeft(j.facts.status, j.monitor.lost, time.Since(start))
-		if left == 0 {
+		remaining := remainingMonitorDelay(j.facts.status, j.monitor.lost, time.Since(start))
+		if remaining == 0 {
 			break
 		}
 		if !printed {
 			j.printf("waiting %s until monitor %s has been unresponsive for a minute; this machine will then replace it",
-				left.Round(time.Second), j.monitor.lost.Name)
+				remaining.Round(time.Second), j.monitor.lost.Name)
 		}
-		if err := wake.Sleep(ctx, min(left, time.Second)); err != nil {
+		if err := wake.Sleep(ctx, min(remaining, time.Second)); err != nil {
 			return fmt.Errorf("nothing was changed: wait for monitor %s to time out: %w", j.monitor.lost.Name, err)
 		}
-		if j.facts.status, err = j.status(ctx, []string{j.monitor.other.Address}); err != nil {
+		if j.facts.status, err = j.status(ctx, []string{j.monitor.peer.Address}); err != nil {
 			return err
 		}
-		if err := j.makePlans(); err != nil {
+		if err := j.buildPlans(); err != nil {
 			return err
 		}
 	}
@@ -80,14 +80,14 @@ func (j *joinSession) awaitLostMonitor(ctx context.Context) (err error) {
 // addMonitor executes the monitor plan and waits until the cluster can survive the loss of either machine.
 func (j *joinSession) addMonitor(ctx context.Context) error {
 	if j.monitor.name == "" {
-		if j.monitor.note != "" {
-			j.printf("%s", j.monitor.note)
+		if j.monitor.warning != "" {
+			j.printf("%s", j.monitor.warning)
 		}
 		return nil
 	}
 	// Track these changes separately from the node's, because the cluster may depend on the node but not on the
 	// monitor.
-	c := &changes{machine: j.machine, out: j.out, undone: "rolled back the changes for the monitor"}
+	c := &changes{machine: j.machine, out: j.out, undoMessage: "rolled back the changes for the monitor"}
 	restart, err := j.writeMonitor(c)
 	if err == nil && restart && !hasSystemd(j.machine) {
 		j.printStartCommand(kindMonitor)
@@ -117,23 +117,23 @@ func (j *joinSession) writeMonitor(c *changes) (restart bool, err error) {
 	// bootstrapping its own registry.
 	_, err = c.set(current, setting{keyName, p.name}, setting{keyListen, p.listen}, setting{keyPeers, p.peers()},
 		setting{keyAdvertise, p.advertise}, setting{keySecretFile, j.state.secretFile})
-	return restart || !j.state.hasRegistry || j.facts.running.err != nil, err
+	return restart || !j.state.hasRegistry || j.facts.localMonitor.err != nil, err
 }
 
 // addVoters adds the monitor and then the witness. Both requests are idempotent.
 func (j *joinSession) addVoters(ctx context.Context) error {
 	p := j.monitor
-	if own := j.awaitResponse(ctx, localAddress(p.listen), startTimeout); own.err != nil {
-		return cmp.Or(ctx.Err(), own.explain("the new monitor"))
+	if local := j.awaitResponse(ctx, localAddress(p.listen), startTimeout); local.err != nil {
+		return cmp.Or(ctx.Err(), local.userError("the new monitor"))
 	}
 	if err := j.addVoter(ctx, p.name, p.address); err != nil {
 		return fmt.Errorf("add monitor %s: %w", p.name, err)
 	}
-	if !p.isListed {
+	if !p.isMember {
 		j.printf("added monitor %s at %s", p.name, p.address)
 	}
-	row, _ := j.facts.status.Bucket()
-	if err := j.addVoter(ctx, cmp.Or(row.Name, bucketName), p.bucket.URL); err != nil {
+	witness, _ := j.facts.status.Bucket()
+	if err := j.addVoter(ctx, cmp.Or(witness.Name, witnessName), p.bucket.URL); err != nil {
 		return fmt.Errorf("add the witness: %w", err)
 	}
 	return nil
@@ -141,7 +141,7 @@ func (j *joinSession) addVoters(ctx context.Context) error {
 
 // addVoter requests the addition of a monitor or witness, retrying while a monitor is catching up.
 func (j *joinSession) addVoter(ctx context.Context, name, address string) error {
-	c := j.client(j.monitor.other.Address)
+	c := j.client(j.monitor.peer.Address)
 	defer c.Close()
 	req := wire.MonitorRequest{Name: name, Address: address}
 	for deadline := time.Now().Add(settleDelay); ; {
@@ -157,16 +157,16 @@ func (j *joinSession) addVoter(ctx context.Context, name, address string) error 
 func (j *joinSession) awaitFailover(ctx context.Context) error {
 	var cause error
 	for start := time.Now(); ; {
-		own, ownErr := j.status(ctx, []string{localAddress(j.monitor.listen)})
-		other, otherErr := j.status(ctx, []string{j.monitor.other.Address})
-		if err := cmp.Or(ownErr, otherErr); err == nil {
-			cause = cmp.Or(checkRedundancy(own), checkRedundancy(other))
+		local, localErr := j.status(ctx, []string{localAddress(j.monitor.listen)})
+		peer, peerErr := j.status(ctx, []string{j.monitor.peer.Address})
+		if err := cmp.Or(localErr, peerErr); err == nil {
+			cause = cmp.Or(checkRedundancy(local), checkRedundancy(peer))
 		} else if ctx.Err() == nil {
 			cause = err
 		}
 		if cause == nil && ctx.Err() == nil {
-			text, isPossible := describeFailover(other)
-			if _, isAgreed := describeFailover(own); (isPossible && isAgreed) || time.Since(start) >= settleDelay {
+			text, isPossible := describeFailover(peer)
+			if _, localPossible := describeFailover(local); (isPossible && localPossible) || time.Since(start) >= settleDelay {
 				j.printf("%s", text)
 				return nil
 			}
@@ -187,21 +187,21 @@ func (j *joinSession) keepMonitor(cause error) error {
 func (j *joinSession) rollBackMonitor(parent context.Context, c *changes, cause error) error {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(parent), undoTimeout)
 	defer cancel()
-	stays, unit := j.keepMonitor(cause), unitOf(kindMonitor)
-	if j.monitor.isListed || !hasSystemd(j.machine) {
-		return stays
+	keptErr, unit := j.keepMonitor(cause), unitName(kindMonitor)
+	if j.monitor.isMember || !hasSystemd(j.machine) {
+		return keptErr
 	}
-	isListed, err := j.listsMonitor(ctx)
-	if err == nil && isListed {
+	isMember, err := j.isMonitorMember(ctx)
+	if err == nil && isMember {
 		err = j.removeMonitor(ctx)
 	}
 	if err != nil {
-		return stays
+		return keptErr
 	}
 	err = c.systemctl(ctx, "stop", unit)
 	for deadline := time.Now().Add(settleDelay); ; {
-		if isListed, listErr := j.listsMonitor(ctx); err != nil || listErr != nil || isListed {
-			return errors.Join(stays, err, c.systemctl(ctx, "start", unit))
+		if isMember, listErr := j.isMonitorMember(ctx); err != nil || listErr != nil || isMember {
+			return errors.Join(keptErr, err, c.systemctl(ctx, "start", unit))
 		}
 		if time.Now().After(deadline) {
 			break
@@ -213,16 +213,16 @@ func (j *joinSession) rollBackMonitor(parent context.Context, c *changes, cause 
 	return j.rollBack(ctx, c.undo(ctx, cause), parent.Err() == nil)
 }
 
-// listsMonitor reports whether the other monitor, which must have a leader, lists this machine's monitor as a member.
-func (j *joinSession) listsMonitor(ctx context.Context) (bool, error) {
-	status, err := j.status(ctx, []string{j.monitor.other.Address})
-	return slices.Contains(monitorsOf(status), j.monitor.address), err
+// isMonitorMember reports whether the other monitor, which must have a leader, lists this machine's monitor as a member.
+func (j *joinSession) isMonitorMember(ctx context.Context) (bool, error) {
+	status, err := j.status(ctx, []string{j.monitor.peer.Address})
+	return slices.Contains(monitorAddresses(status), j.monitor.address), err
 }
 
 // removeMonitor removes this machine's monitor from the cluster. The leader rejects the request once the witness is a
 // voter.
 func (j *joinSession) removeMonitor(ctx context.Context) error {
-	c := j.client(j.monitor.other.Address)
+	c := j.client(j.monitor.peer.Address)
 	defer c.Close()
 	_, err := admin.Send[wire.Monitors](ctx, c, http.MethodDelete, wire.PathMonitors+"/"+j.monitor.name, nil)
 	return err

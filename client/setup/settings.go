@@ -24,10 +24,10 @@ const (
 	keyBucketKeyFile = "UNDERSTUDY_BUCKET_KEY_FILE"
 )
 
-// newKeys maps legacy variable names to their current names. Both are read, but only the legacy names are written,
+// renamedKeys maps legacy variable names to their current names. Both are read, but only the legacy names are written,
 // because 0.2.0 ignores the current ones: after a downgrade, a node would start without its virtual IP, or as a
 // synchronous standby. Writing both would leave conflicting values as soon as an operator or 0.2.0 changed either.
-var newKeys = map[string]string{keyAsyncStandby: "UNDERSTUDY_ASYNC", keyVIP: "UNDERSTUDY_VIP"}
+var renamedKeys = map[string]string{keyAsyncStandby: "UNDERSTUDY_ASYNC", keyVIP: "UNDERSTUDY_VIP"}
 
 // Default values of the daemons' flags.
 const (
@@ -82,7 +82,7 @@ func parseAssignment(line, key string) (value string, ok bool) {
 
 // get returns the value of a variable under its current or legacy name, or "" if it is unset.
 func (s settings) get(key string) string {
-	if newKey, ok := newKeys[key]; ok {
+	if newKey, ok := renamedKeys[key]; ok {
 		return cmp.Or(s.last(newKey), s.last(key))
 	}
 	return s.last(key)
@@ -105,11 +105,11 @@ func (s settings) list(key string) []string {
 
 // with returns a copy of s with v applied. It replaces the effective assignment, or else the package's commented-out
 // line, so that the value stays next to its documentation. Other lines are preserved, except that those using the
-// variable's name from [newKeys] are renamed.
+// variable's name from [renamedKeys] are renamed.
 func (s settings) with(v setting) settings {
 	lines, line := s.lines(), v.key+"="+v.value+"\n"
 	keys := []string{v.key, "#" + v.key}
-	if newKey, ok := newKeys[v.key]; ok {
+	if newKey, ok := renamedKeys[v.key]; ok {
 		keys = append(keys, "#"+newKey)
 		for i := range lines {
 			if _, ok := parseAssignment(lines[i], newKey); ok {
@@ -141,21 +141,21 @@ func (s settings) listen() string {
 
 // address returns the address that other machines use to reach the daemon.
 func (s settings) address() string {
-	own, _ := s.peers()
-	return cmp.Or(s.get(keyAdvertise), own, s.listen())
+	self, _ := s.peers()
+	return cmp.Or(s.get(keyAdvertise), self, s.listen())
 }
 
 // peers returns the monitor's own address from -peers, and the other addresses excluding the witness and [unknownPeer].
-func (s settings) peers() (own string, others []string) {
+func (s settings) peers() (self string, others []string) {
 	for _, peer := range s.list(keyPeers) {
 		name, address, _ := strings.Cut(peer, "=")
 		if name == cmp.Or(s.get(keyName), defaultMonitorName) {
-			own = address
+			self = address
 		} else if !wire.IsBucket(address) && peer != unknownPeer {
 			others = append(others, address)
 		}
 	}
-	return own, others
+	return self, others
 }
 
 func (s settings) hasUnknownPeer() bool { return slices.Contains(s.list(keyPeers), unknownPeer) }
@@ -167,18 +167,18 @@ func (s settings) withUnknownPeer() settings {
 
 // localAddress returns the address that local processes use to reach a daemon that listens on listen.
 func localAddress(listen string) string {
-	if host := hostOf(listen); host == "" || net.ParseIP(host).IsUnspecified() {
-		return net.JoinHostPort("127.0.0.1", portOf(listen))
+	if host := addrHost(listen); host == "" || net.ParseIP(host).IsUnspecified() {
+		return net.JoinHostPort("127.0.0.1", addrPort(listen))
 	}
 	return listen
 }
 
-func hostOf(address string) string {
+func addrHost(address string) string {
 	host, _, _ := net.SplitHostPort(address)
 	return host
 }
 
-func portOf(address string) string {
+func addrPort(address string) string {
 	_, port, _ := net.SplitHostPort(address)
 	return port
 }

@@ -25,7 +25,7 @@ func TestSettings_ChangeOnlyOneLine(t *testing.T) {
 }
 
 // Version 0.2.0 ignores the new names, so writing one would lose the setting in a downgrade.
-func TestSettings_ReadBothNamesAndWriteTheFormer(t *testing.T) {
+func TestSettings_ReadBothNamesAndWriteLegacyName(t *testing.T) {
 	for key, names := range map[string]*strings.Replacer{
 		keyVIP:          strings.NewReplacer("OLD", "UNDERSTUDY_VIRTUAL_ADDRESS", "NEW", "UNDERSTUDY_VIP"),
 		keyAsyncStandby: strings.NewReplacer("OLD", "UNDERSTUDY_FOLLOWER", "NEW", "UNDERSTUDY_ASYNC"),

@@ -16,14 +16,14 @@ func TestToken_RoundTripsAtMaximumSize(t *testing.T) {
 	token := Token{
 		Monitors: slices.Repeat(longest, wire.MaxMonitors), Nodes: slices.Repeat(longest, maxTokenNodes),
 		VIP:    "fd00::100@eth0",
-		Bucket: Bucket{URL: "https://s/" + strings.Repeat("b", 245), Key: "id\n" + strings.Repeat("k", maxBucketKey-3)},
+		Bucket: Bucket{URL: "https://s/" + strings.Repeat("b", 245), Key: "id\n" + strings.Repeat("k", maxBucketKeyBytes-3)},
 	}
 	for range 8 {
 		token.Secret = append(token.Secret, secure.NewLine())
 	}
 	text := token.Text()
 	text = text[:80] + "\r\n" + text[80:]
-	require.Less(t, len(text), MaxToken)
+	require.Less(t, len(text), MaxTokenBytes)
 	got, err := ParseToken(text)
 	require.NoError(t, err)
 	require.Equal(t, token, got)

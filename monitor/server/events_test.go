@@ -87,7 +87,7 @@ func withFixture(t *testing.T, fn func(t *testing.T, n *fixture)) {
 		ctx, cancel := context.WithCancel(t.Context())
 		n.stop = cancel
 		go func() {
-			n.served <- httpd.Serve(ctx, ln, httpd.Options{Handler: newAPI(n.fake), Names: []string{"m1"}, Log: zerolog.Nop(), Grace: time.Second})
+			n.served <- httpd.Serve(ctx, ln, httpd.Options{Handler: newAPI(n.fake), HostNames: []string{"m1"}, Log: zerolog.Nop(), GracePeriod: time.Second})
 		}()
 		defer func() {
 			n.fake.update(func(n *fakeEvents) { n.changed = nil })

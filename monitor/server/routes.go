@@ -182,10 +182,10 @@ func (a *api) uiStatus(w http.ResponseWriter, r *http.Request) {
 		a.membership.AtLeader(http.HandlerFunc(a.uiStatus)).ServeHTTP(w, r)
 		return
 	}
-	may := uiserver.PermissionsOf(r.Context(), a.users)
+	may := uiserver.UserPermissions(r.Context(), a.users)
 	v := uiserver.NewStatus(a.Process.Name, status, may)
 	if may.All { // The tally covers requests to all maps.
-		v.Hour = a.requests.summary()
+		v.LastHour = a.requests.summary()
 		v.Changes = a.requests.changes.Update(a.coordinator.History(), a.requests)
 	}
 	a.Respond(w, r, http.StatusOK, v)

@@ -116,7 +116,7 @@ func runOnce(ctx context.Context, o Options, externalDial secure.Dial) (err erro
 	m.endpoint.Start(g, ln)
 	g.Go("membership", m.membership.Run)
 	g.Go("requests", func(ctx context.Context) error { return m.requests.run(ctx, m.coordinator.History) })
-	g.Go("names", func(ctx context.Context) error { return m.resolveNames(ctx, o.Network.Learn) })
+	g.Go("names", func(ctx context.Context) error { return m.resolveNames(ctx, o.Network.Preresolve) })
 	g.Go("health", func(ctx context.Context) error { return m.logHealth(ctx, o.Name, log) })
 	g.Go("hook", m.newHook(o, externalDial, log).Run)
 	g.Go("disk probe", func(ctx context.Context) error {
@@ -219,7 +219,7 @@ func open(ctx context.Context, o Options, buckets consensus.BucketClient) (*moni
 		Membership: m.membership,
 		Config:     o.Protocol,
 		Dial:       o.Network.Dial,
-		Reaches:    o.Network.ReachesNode,
+		Reaches:    o.Network.CanReachNode,
 		OnRegistry: func(r registry.Registry) {
 			compared.Do(func() { o.logIgnoredFlags(r.Settings, log) })
 			m.users.Set(r.Users)
@@ -258,10 +258,10 @@ func (m *monitor) newEndpoint(o Options, metrics *prometheus.Registry) {
 		Options:         o.Options,
 		Users:           m.users,
 		Metrics:         metrics,
-		Waits:           m.requests.local,
+		RequestStats:    m.requests.local,
 		ConfigureClient: m.configureReroute,
 		NewEtcd:         etcdapi.ForEndpoint,
-		MapNamed:        m.coordinator.MapNamed,
+		ResolveMap:      m.coordinator.MapNamed,
 		MapName:         func(id protocol.MapID) string { return m.store.State().MapName(id) },
 		RefreshMap:      m.membership.RefreshMap,
 		Observe:         m.clientMetrics.observe,
@@ -349,7 +349,7 @@ func (m *monitor) logHealth(ctx context.Context, name string, log zerolog.Logger
 	var unhealthy daemon.FaultLog
 	for wake.Sleep(ctx, wake.Until(healthInterval)) == nil {
 		if leader := m.store.LeaderName(); leader != name && leader != "" {
-			unhealthy.End() // The leader logs it, and has the more accurate status.
+			unhealthy.Clear() // The leader logs it, and has the more accurate status.
 			continue
 		}
 		status := m.coordinator.Cluster()
@@ -365,7 +365,7 @@ func (m *monitor) logHealth(ctx context.Context, name string, log zerolog.Logger
 			// Problem texts contain times, so deduplicate on their count instead.
 			unhealthy.EventAt(&log, level, fmt.Sprint(v.Summary, len(v.Problems))).Str("summary", v.Summary).
 				Strs("problems", v.Problems[:min(len(v.Problems), maxLoggedProblems)]).Msg("cluster is unhealthy")
-		case unhealthy.End():
+		case unhealthy.Clear():
 			log.Info().Str("summary", v.Summary).Msg("cluster is healthy")
 		}
 	}

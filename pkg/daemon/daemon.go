@@ -45,8 +45,8 @@ func Main[O Settings](args []string, stderr io.Writer, name string,
 	defer stop()
 	stopPacing := paceHeap()
 	defer stopPacing()
-	stopCatching := catchSignals()
-	defer stopCatching()
+	restoreSignals := catchSignals()
+	defer restoreSignals()
 	out := spool.New(stderr)
 	defer out.Close()
 

@@ -21,10 +21,10 @@ var parser = flags.Parser{EnvPrefix: EnvPrefix, Renamed: map[string]string{
 	"want-copies":     "replication-factor",
 }}
 
-// InEnvironment reports whether an environment variable sets the named flag, under its current or a former name.
-func InEnvironment(name string) bool {
+// IsSetInEnv reports whether an environment variable sets the named flag, under its current or a former name.
+func IsSetInEnv(name string) bool {
 	for former, current := range parser.Renamed {
-		if current == name && InEnvironment(former) {
+		if current == name && IsSetInEnv(former) {
 			return true
 		}
 	}
@@ -49,13 +49,13 @@ var foreignVariable = regexp.MustCompile(`^` + EnvPrefix + `_(LOGIN|MONITOR|USER
 // parsed args. These are not errors, because a daemon must start with an environment file written for a newer version.
 // Values are omitted because a webhook URL may be secret.
 func warnIgnoredVariables(log zerolog.Logger, fs *flag.FlagSet, args, environ []string) {
-	lacksMonitors := fs.Lookup("monitors") != nil
-	fs.Visit(func(f *flag.Flag) { lacksMonitors = lacksMonitors && f.Name != "monitors" })
+	monitorsUnset := fs.Lookup("monitors") != nil
+	fs.Visit(func(f *flag.Flag) { monitorsUnset = monitorsUnset && f.Name != "monitors" })
 	for _, entry := range environ {
 		name, value, _ := strings.Cut(entry, "=")
 		// On a node without --monitors, the CLI's variable was probably meant for that flag.
-		mistaken := lacksMonitors && name == EnvPrefix+"_MONITOR"
-		if foreignVariable.MatchString(entry) && !mistaken {
+		isMisnamed := monitorsUnset && name == EnvPrefix+"_MONITOR"
+		if foreignVariable.MatchString(entry) && !isMisnamed {
 			continue
 		}
 		if err := parser.CheckVariable(fs, args, name, value); err != nil {

@@ -44,10 +44,10 @@ func TestEnvironment_WarnsAboutIgnoredVariables(t *testing.T) {
 	}
 }
 
-func TestInEnvironment_AcceptsFormerNames(t *testing.T) {
+func TestIsSetInEnv_AcceptsFormerNames(t *testing.T) {
 	t.Setenv("UNDERSTUDY_WANT_COPIES", "3")
 	t.Setenv("UNDERSTUDY_MIN_REPLICAS", "2")
-	require.True(t, InEnvironment("replication-factor"))
-	require.True(t, InEnvironment("min-replicas"))
-	require.False(t, InEnvironment("request-timeout"))
+	require.True(t, IsSetInEnv("replication-factor"))
+	require.True(t, IsSetInEnv("min-replicas"))
+	require.False(t, IsSetInEnv("request-timeout"))
 }

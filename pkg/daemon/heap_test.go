@@ -21,8 +21,8 @@ func TestHeapPercent(t *testing.T) {
 // GOGC tracks the live heap as it grows and shrinks.
 func TestPaceHeap_TracksLiveHeap(t *testing.T) {
 	t.Setenv("GOGC", "")
-	was := debug.SetGCPercent(77)
-	defer debug.SetGCPercent(was)
+	prev := debug.SetGCPercent(77)
+	defer debug.SetGCPercent(prev)
 	stop := paceHeap()
 	pace := func() int {
 		runtime.GC()
@@ -45,8 +45,8 @@ func TestPaceHeap_TracksLiveHeap(t *testing.T) {
 
 func TestPaceHeap_RespectsGOGC(t *testing.T) {
 	t.Setenv("GOGC", "50")
-	was := debug.SetGCPercent(50)
-	defer debug.SetGCPercent(was)
+	prev := debug.SetGCPercent(50)
+	defer debug.SetGCPercent(prev)
 	defer paceHeap()()
 	runtime.GC()
 	require.Equal(t, 50, debug.SetGCPercent(50))

@@ -32,7 +32,7 @@ func NewLogger(w io.Writer, format, level string) (zerolog.Logger, error) {
 	default:
 		return zerolog.Nop(), fmt.Errorf("unknown log format %q: must be console or json", format)
 	}
-	log := zerolog.New(shortener{w}).Level(lvl).Hook(zerolog.HookFunc(addTimestamp))
+	log := zerolog.New(truncatingWriter{w}).Level(lvl).Hook(zerolog.HookFunc(addTimestamp))
 	if out != nil {
 		out.OnDropped(func(lines int) {
 			log.Warn().Int("lines", lines).Msg("dropped log lines: output was blocked")
@@ -68,31 +68,31 @@ func Console(w io.Writer) io.Writer {
 // longID matches a cluster, data directory or monitor ID, unless it is part of a path.
 var longID = regexp.MustCompile(`([^/\w][0-9a-f]{8})[0-9a-f]{24}\b`)
 
-// maxLogText limits each string in a log line, in bytes, because many quote caller input.
-const maxLogText = 1024
+// maxLogStringBytes limits each string in a log line, in bytes, because many quote caller input.
+const maxLogStringBytes = 1024
 
 // jsonString matches a JSON string literal.
 var jsonString = regexp.MustCompile(`"(?:[^"\\]|\\.)*"`)
 
-// truncate shortens a JSON string to maxLogText encoded bytes. One input byte may encode to six.
+// truncate shortens a JSON string to maxLogStringBytes encoded bytes. One input byte may encode to six.
 func truncate(quoted []byte) []byte {
-	for n := maxLogText - 1; len(quoted) > maxLogText; n-- { // Don't split an escape sequence or a character.
-		if cut := append(quoted[:n:n], `…"`...); json.Valid(cut) && utf8.RuneStart(quoted[n]) {
-			return cut
+	for n := maxLogStringBytes - 1; len(quoted) > maxLogStringBytes; n-- { // Don't split an escape sequence or a character.
+		if truncated := append(quoted[:n:n], `…"`...); json.Valid(truncated) && utf8.RuneStart(quoted[n]) {
+			return truncated
 		}
 	}
 	return quoted
 }
 
-// shortener truncates strings in log lines and abbreviates IDs to eight digits. Full IDs look like keys, so readers and
+// truncatingWriter truncates strings in log lines and abbreviates IDs to eight digits. Full IDs look like keys, so readers and
 // secret scanners would report the log as a leak. This is done in the writer because most IDs are embedded in error
 // messages, including the Raft library's.
-type shortener struct{ w io.Writer }
+type truncatingWriter struct{ w io.Writer }
 
 // Write implements [io.Writer].
-func (s shortener) Write(line []byte) (int, error) {
+func (s truncatingWriter) Write(line []byte) (int, error) {
 	short := line
-	if len(line) > maxLogText {
+	if len(line) > maxLogStringBytes {
 		short = jsonString.ReplaceAllFunc(line, truncate)
 	}
 	if mayHaveID(short) {
@@ -153,9 +153,9 @@ func (f *FaultLog) EventAt(log *zerolog.Logger, level zerolog.Level, reason stri
 	return log.Info()
 }
 
-// End clears the fault and reports whether there was one.
-func (f *FaultLog) End() bool {
-	was := !f.since.IsZero()
+// Clear clears the fault and reports whether there was one.
+func (f *FaultLog) Clear() bool {
+	wasFaulty := !f.since.IsZero()
 	*f = FaultLog{}
-	return was
+	return wasFaulty
 }

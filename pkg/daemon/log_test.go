@@ -93,7 +93,7 @@ func TestLogger_DoesNotBlockOnStalledOutput(t *testing.T) {
 	o := spool.New(&r)
 	defer o.Close()
 	reg := prometheus.NewRegistry()
-	require.NoError(t, registerOutput(reg, o))
+	require.NoError(t, registerDroppedLines(reg, o))
 	log, err := NewLogger(o, "console", "info")
 	require.NoError(t, err)
 	r.pause.Lock()
@@ -138,7 +138,7 @@ func TestMain_SurvivesLossOfLogReader(t *testing.T) {
 				return nil
 			}))
 	}
-	for name, ends := range map[string]bool{"reader exited": true, "reader stalled": false} {
+	for name, readerExits := range map[string]bool{"reader exited": true, "reader stalled": false} {
 		t.Run(name, func(t *testing.T) {
 			ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
 			defer cancel()
@@ -147,14 +147,14 @@ func TestMain_SurvivesLossOfLogReader(t *testing.T) {
 			defer func() { _ = read.Close() }()
 			cmd := exec.CommandContext(ctx, os.Args[0], "-test.run=^TestMain_SurvivesLossOfLogReader$")
 			cmd.Env, cmd.Stderr = append(os.Environ(), child+"=1"), write
-			begin, err := cmd.StdinPipe()
+			stdin, err := cmd.StdinPipe()
 			require.NoError(t, err)
 			require.NoError(t, cmd.Start())
 			require.NoError(t, write.Close())
-			if ends {
+			if readerExits {
 				require.NoError(t, read.Close())
 			}
-			require.NoError(t, begin.Close())
+			require.NoError(t, stdin.Close())
 			require.NoError(t, cmd.Wait())
 		})
 	}
@@ -181,7 +181,7 @@ func TestMain_SamplesStandardLogger(t *testing.T) {
 	require.Contains(t, out.String(), `"line":"library error","dropped":5`)
 }
 
-func TestLogger_TruncatesTexts(t *testing.T) {
+func TestLogger_TruncatesStrings(t *testing.T) {
 	for _, unit := range []string{"x", "\x00", `"`, `\`, "\n", "é", "😀"} {
 		for offset := range 6 {
 			var out bytes.Buffer
@@ -189,11 +189,11 @@ func TestLogger_TruncatesTexts(t *testing.T) {
 			require.NoError(t, err)
 			text := strings.Repeat("a", offset) + strings.Repeat(unit, 1100)
 			log.Warn().Str("path", text).Str("after", "kept").Msg("request failed")
-			require.Less(t, out.Len(), maxLogText+150)
+			require.Less(t, out.Len(), maxLogStringBytes+150)
 			var line map[string]string
 			require.NoError(t, json.Unmarshal(out.Bytes(), &line))
-			head, cut := strings.CutSuffix(line["path"], "…")
-			require.True(t, cut && strings.HasPrefix(text, head), "%q", line["path"])
+			prefix, truncated := strings.CutSuffix(line["path"], "…")
+			require.True(t, truncated && strings.HasPrefix(text, prefix), "%q", line["path"])
 			require.Equal(t, "kept", line["after"])
 		}
 	}

@@ -39,10 +39,10 @@ func (o *Options) detectMemory() {
 		return
 	}
 	cgroup, err := memlimit.FromCgroup()
-	hasNone := errors.Is(err, memlimit.ErrNoLimit) || errors.Is(err, memlimit.ErrNoCgroup) ||
+	noLimit := errors.Is(err, memlimit.ErrNoLimit) || errors.Is(err, memlimit.ErrNoCgroup) ||
 		errors.Is(err, memlimit.ErrCgroupsNotSupported)
 	o.Memory, o.memorySource = chooseMemory(machineMemory(), int64(cgroup), strconv.IntSize)
-	if err != nil && !hasNone {
+	if err != nil && !noLimit {
 		o.memorySource += " (cgroup limit unknown: " + err.Error() + ")"
 	}
 }
@@ -80,14 +80,14 @@ func (o Options) LimitHeap() {
 	if o.memorySource == "" {
 		return
 	}
-	shares := quota.BudgetsOf(o.Memory)
+	budgets := quota.BudgetsOf(o.Memory)
 	heap := "GOMEMLIMIT"
 	if os.Getenv(heap) == "" {
-		debug.SetMemoryLimit(shares.Heap)
-		heap = protocol.Size(shares.Heap)
+		debug.SetMemoryLimit(budgets.Heap)
+		heap = protocol.Size(budgets.Heap)
 	}
 	o.Log.Info().Str("memory", protocol.Size(o.Memory)).Str("from", o.memorySource).Str("heap", heap).
-		Str("requests", protocol.Size(shares.Requests)).Msg("memory limits set")
+		Str("requests", protocol.Size(budgets.Requests)).Msg("memory limits set")
 	if o.Memory < minMemory {
 		o.Log.Warn().Str("needed", protocol.Size(minMemory)).Msg("insufficient memory: large requests may crash this process")
 	}

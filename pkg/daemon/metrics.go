@@ -54,8 +54,8 @@ func registerEncryption(reg prometheus.Registerer, keys *secure.Keys) error {
 	return nil
 }
 
-// registerOutput registers the counter of dropped log lines. It is a no-op if o is nil.
-func registerOutput(reg prometheus.Registerer, o *spool.Writer) error {
+// registerDroppedLines registers the counter of dropped log lines. It is a no-op if o is nil.
+func registerDroppedLines(reg prometheus.Registerer, o *spool.Writer) error {
 	if o == nil {
 		return nil
 	}

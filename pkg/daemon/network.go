@@ -19,7 +19,7 @@ import (
 )
 
 const (
-	// probeTimeout is the timeout for [Network.Reaches], just under its callers' one-second probe interval.
+	// probeTimeout is the timeout for [Network.CanReach], just under its callers' one-second probe interval.
 	probeTimeout = 990 * time.Millisecond
 	// maxProbeResponse limits how many response bytes a probe reads.
 	maxProbeResponse = 4096
@@ -32,18 +32,18 @@ type Network struct {
 	Dial   func(ctx context.Context, network, address string) (net.Conn, error)
 	// DialNew is like Dial but never returns a pre-opened connection. It is set by [Encryption.Open].
 	DialNew func(ctx context.Context, network, address string) (net.Conn, error)
-	// Learn resolves an address in the background, so that a later Dial does not block on DNS.
-	Learn func(address string)
-	// Known, if not nil, reports whether host is the IP address of a host passed to Learn. Such hosts are cluster
+	// Preresolve resolves an address in the background, so that a later Dial does not block on DNS.
+	Preresolve func(address string)
+	// IsMemberHost, if not nil, reports whether host is the IP address of a host passed to Learn. Such hosts are cluster
 	// members, whose TLS handshakes do not queue behind those of clients.
-	Known func(host string) bool
+	IsMemberHost func(host string) bool
 }
 
 // TCP returns the real network. Its Dial is limited only by the context, and depends on DNS only for names that have
 // never been resolved.
 func TCP() Network {
 	d := dialer.TCP()
-	return Network{Listen: listenTCP, Dial: d.Dial, Learn: d.Learn, Known: d.Known}
+	return Network{Listen: listenTCP, Dial: d.Dial, Preresolve: d.Learn, IsMemberHost: d.Known}
 }
 
 func listenTCP(ctx context.Context, address string) (net.Listener, error) {
@@ -60,16 +60,16 @@ func listenTCP(ctx context.Context, address string) (net.Listener, error) {
 	return ln, nil
 }
 
-// Reaches reports whether the process at address responds to /livez, with any status, on a new connection. An existing
+// CanReach reports whether the process at address responds to /livez, with any status, on a new connection. An existing
 // or pre-opened connection proves too little, because it can keep working while a firewall or a full connection table
 // blocks new ones.
-func (n Network) Reaches(ctx context.Context, address string) bool {
-	return n.ReachesNode(ctx, address, protocol.Settings{})
+func (n Network) CanReach(ctx context.Context, address string) bool {
+	return n.CanReachNode(ctx, address, protocol.Settings{})
 }
 
-// ReachesNode is [Network.Reaches] for a monitor, which may be far from the nodes. Its timeout grows with the heartbeat
+// CanReachNode is [Network.CanReach] for a monitor, which may be far from the nodes. Its timeout grows with the heartbeat
 // expiry.
-func (n Network) ReachesNode(ctx context.Context, address string, settings protocol.Settings) bool {
+func (n Network) CanReachNode(ctx context.Context, address string, settings protocol.Settings) bool {
 	return n.probe(ctx, address, "/livez", settings.RequestTimeout(probeTimeout))
 }
 
@@ -115,7 +115,7 @@ func (n Network) withEncryption(keys *secure.Keys) Network {
 		if err != nil {
 			return nil, err
 		}
-		return keys.Listen(ln, n.Known), nil
+		return keys.Listen(ln, n.IsMemberHost), nil
 	}
 	n.Dial, n.DialNew = keys.Dial, keys.DialNew
 	return n

@@ -84,12 +84,12 @@ func TestCheckAdvertise(t *testing.T) {
 	require.ErrorContains(t, checkAdvertise("0.0.0.0:8080", "0.0.0.0:8080"), "--advertise: 0.0.0.0:8080 is a wildcard address")
 }
 
-func TestNetwork_Reaches(t *testing.T) {
+func TestNetwork_CanReach(t *testing.T) {
 	for _, c := range []struct {
-		name   string
-		serve  func(net.Conn) // nil if there is no listener
-		within time.Duration
-		want   bool
+		name    string
+		serve   func(net.Conn) // nil if there is no listener
+		timeout time.Duration
+		want    bool
 	}{
 		{"any response counts", func(c net.Conn) { _, _ = c.Write([]byte("HTTP/1.1 503 Service Unavailable\r\n\r\n")) }, 0, true},
 		{"no listener", nil, 0, false},
@@ -116,8 +116,8 @@ func TestNetwork_Reaches(t *testing.T) {
 					return fakeNet.Host("a").Dial(ctx, network, address)
 				}}
 				start := time.Now()
-				require.Equal(t, c.want, n.Reaches(t.Context(), "b:80"))
-				require.Equal(t, c.within, time.Since(start))
+				require.Equal(t, c.want, n.CanReach(t.Context(), "b:80"))
+				require.Equal(t, c.timeout, time.Since(start))
 				time.Sleep(time.Minute)
 			})
 		})

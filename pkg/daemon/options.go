@@ -145,7 +145,7 @@ func (o Options) Validate(kind string) error {
 	if o.Data == "" {
 		return fmt.Errorf("a %s needs a data directory: --data DIR", kind)
 	}
-	if isGiven := o.memorySource == "" || o.memorySource == memoryFlag; isGiven && o.Memory != 0 && o.Memory < minMemory {
+	if isExplicit := o.memorySource == "" || o.memorySource == memoryFlag; isExplicit && o.Memory != 0 && o.Memory < minMemory {
 		return fmt.Errorf("--memory of %d bytes is too small: the minimum is %dMiB", o.Memory, minMemory>>20)
 	}
 	if err := checkAdvertise(o.Advertise, o.Listen); err != nil {
@@ -188,7 +188,7 @@ func (o Options) Metrics(kind string) (*prometheus.Registry, error) {
 	err := errors.Join(
 		registerBuildInfo(reg, kind),
 		registerEncryption(reg, o.keys),
-		registerOutput(reg, o.Output),
+		registerDroppedLines(reg, o.Output),
 		reg.Register(collectors.NewGoCollector()),
 		reg.Register(collectors.NewProcessCollector(collectors.ProcessCollectorOpts{})),
 	)

@@ -62,20 +62,20 @@ func (s Supervisor) Run(ctx context.Context, n Network, address string, log zero
 	if s.Watchdog <= 0 {
 		return nil
 	}
-	reached, warned := false, false
+	everResponded, warned := false, false
 	for {
 		responded := n.probe(ctx, address, "/readyz", s.Watchdog/2)
 		if ctx.Err() != nil {
 			return nil
 		}
-		if responded || !reached {
+		if responded || !everResponded {
 			s.notify("WATCHDOG=1", log)
 		}
 		if !responded && !warned {
-			log.Warn().Str("address", address).Bool("will_be_ended", reached).
+			log.Warn().Str("address", address).Bool("will_be_ended", everResponded).
 				Msg("watchdog self-probe failed")
 		}
-		reached = reached || responded
+		everResponded = everResponded || responded
 		warned = !responded
 		if wake.Sleep(ctx, wake.Until(s.Watchdog/6)) != nil {
 			return nil

@@ -52,16 +52,16 @@ func withSupervisor(t *testing.T, test func(responsive *atomic.Bool, sent map[st
 			return nil
 		}}
 		ctx, stop := context.WithCancel(t.Context())
-		ended := make(chan error, 1)
+		done := make(chan error, 1)
 		n := Network{DialNew: func(ctx context.Context, network, address string) (net.Conn, error) {
 			return host.Dial(ctx, network, address)
 		}}
 		responsive.Store(true)
-		go func() { ended <- s.Run(ctx, n, ln.Addr().String(), zerolog.Nop()) }()
+		go func() { done <- s.Run(ctx, n, ln.Addr().String(), zerolog.Nop()) }()
 		test(&responsive, sent)
 		require.Equal(t, []int{0}, sent["READY=1"])
 		stop()
-		require.NoError(t, <-ended)
+		require.NoError(t, <-done)
 		require.NoError(t, ln.Close())
 		time.Sleep(2 * time.Hour)
 	})
@@ -107,14 +107,14 @@ func TestSupervisor_ToleratesSlowResponses(t *testing.T) {
 		ctx, stop := context.WithTimeout(t.Context(), time.Hour)
 		defer stop()
 		n := Network{DialNew: func(context.Context, string, string) (net.Conn, error) {
-			near, far := net.Pipe()
+			client, server := net.Pipe()
 			go func() {
-				_, _ = far.Read(make([]byte, 1000))
+				_, _ = server.Read(make([]byte, 1000))
 				time.Sleep(watchdog/2 - time.Second)
-				_, _ = far.Write([]byte("HTTP/1.1 200 OK\r\n\r\n"))
-				_ = far.Close()
+				_, _ = server.Write([]byte("HTTP/1.1 200 OK\r\n\r\n"))
+				_ = server.Close()
 			}()
-			return near, nil
+			return client, nil
 		}}
 		require.NoError(t, s.Run(ctx, n, "a:80", zerolog.Nop()))
 		require.Less(t, maxGap, watchdog*2/3+time.Second)

@@ -180,9 +180,9 @@ func TestClient_RetriesLostResponse(t *testing.T) {
 			}
 		})
 		f.put("k")
-		applied, repeats := f.data.counts()
+		applied, duplicates := f.data.counts()
 		require.Equal(t, 1, applied)
-		require.Equal(t, 3, repeats)
+		require.Equal(t, 3, duplicates)
 	})
 }
 
@@ -217,11 +217,11 @@ func TestState_RestartsInterruptedRead(t *testing.T) {
 
 		f.data.compactedReads = 1 << 30
 		f.Client.rerouter.SetRequestTimeout(500 * time.Millisecond)
-		began := time.Now()
+		start := time.Now()
 		_, err = f.State(t.Context())
 		require.Equal(t, problem.NoPrimary, problem.CodeOf(err))
 		require.ErrorContains(t, err, "response was interrupted")
-		require.InDelta(t, 0.5, time.Since(began).Seconds(), 0.1)
+		require.InDelta(t, 0.5, time.Since(start).Seconds(), 0.1)
 		require.Less(t, pages.Load(), int32(60), "retries are paced")
 		f.data.compactedReads = 0
 	})
@@ -250,13 +250,13 @@ func TestClient_RecoversFromSilentPartition(t *testing.T) {
 	withFixture(t, oneMonitor(), func(t *testing.T, f *fixture) {
 		f.put("k")
 		f.net.CutBoth("client", "a")
-		began := time.Now()
+		start := time.Now()
 		go func() {
 			time.Sleep(2 * time.Second)
 			f.failover("b")
 		}()
 		f.put("k")
-		require.Less(t, time.Since(began), 2100*time.Millisecond)
+		require.Less(t, time.Since(start), 2100*time.Millisecond)
 	})
 }
 
@@ -295,9 +295,9 @@ func TestRetryKey_ResolvesUnknownOutcome(t *testing.T) {
 		f.net.HealAll()
 		_, err = f.Put(t.Context(), "k", []byte("v"), IdempotencyKey(key))
 		require.NoError(t, err)
-		applied, repeats := f.data.counts()
+		applied, duplicates := f.data.counts()
 		require.Equal(t, 1, applied)
-		require.NotZero(t, repeats)
+		require.NotZero(t, duplicates)
 	})
 }
 
@@ -355,7 +355,7 @@ func TestClose_CancelsInFlightRequests(t *testing.T) {
 			errs <- err
 		}()
 		time.Sleep(time.Second)
-		began := time.Now()
+		start := time.Now()
 		f.Close()
 		unknown := 0
 		for range 3 {
@@ -367,7 +367,7 @@ func TestClose_CancelsInFlightRequests(t *testing.T) {
 			}
 		}
 		require.Equal(t, 1, unknown, "the write may have been applied")
-		require.Zero(t, time.Since(began))
+		require.Zero(t, time.Since(start))
 		unblock()
 		synctest.Wait()
 
@@ -386,9 +386,9 @@ func TestClose_ReturnsImmediatelyWithoutMonitor(t *testing.T) {
 		f.net.PowerOff("m1")
 		f.stop["m1"]()
 		time.Sleep(time.Minute)
-		began := time.Now()
+		start := time.Now()
 		f.Close()
-		require.Zero(t, time.Since(began))
+		require.Zero(t, time.Since(start))
 	})
 }
 
@@ -405,15 +405,15 @@ func TestMap_ResolvesName(t *testing.T) {
 		_, err = first.Put(t.Context(), "k", nil)
 		require.NoError(t, err)
 		f.put("k")
-		require.Equal(t, 1, f.data.writesOf(7))
-		require.Equal(t, 2, f.data.writesOf(0))
+		require.Equal(t, 1, f.data.writeCount(7))
+		require.Equal(t, 2, f.data.writeCount(0))
 
-		began := time.Now()
+		start := time.Now()
 		_, err = f.Map(t.Context(), "users")
 		require.ErrorIs(t, err, ErrNoSuchMap)
 		require.NotErrorIs(t, err, ErrNotFound)
 		require.ErrorContains(t, err, `there is no map "users"`)
-		require.Less(t, time.Since(began), time.Second)
+		require.Less(t, time.Since(start), time.Second)
 		f.crash("m2")
 		_, err = f.Map(t.Context(), "users")
 		require.ErrorIs(t, err, ErrNoMonitor)
@@ -427,9 +427,9 @@ func TestMap_ReusesClient(t *testing.T) {
 		f.monitors["m1"].createMap(7, "orders")
 		orders, err := f.Map(t.Context(), "orders")
 		require.NoError(t, err)
-		again, err := f.Map(t.Context(), "orders")
+		second, err := f.Map(t.Context(), "orders")
 		require.NoError(t, err)
-		require.Same(t, orders, again)
+		require.Same(t, orders, second)
 		first, err := orders.Map(t.Context(), "default")
 		require.NoError(t, err)
 		require.Same(t, f.Client, first)
@@ -438,7 +438,7 @@ func TestMap_ReusesClient(t *testing.T) {
 
 // Requests to a deleted map fail immediately, even if it was deleted while the client was not connected to a monitor.
 func TestMap_FailsFastAfterDeletion(t *testing.T) {
-	for name, drop := range map[string]func(f *fixture){
+	for name, deleteMap := range map[string]func(f *fixture){
 		"while connected": func(f *fixture) { f.monitors["m1"].deleteMap() },
 		"while disconnected": func(f *fixture) {
 			f.crash("m1")
@@ -455,9 +455,9 @@ func TestMap_FailsFastAfterDeletion(t *testing.T) {
 				require.NoError(t, err)
 				_, err = orders.Put(t.Context(), "k", nil)
 				require.NoError(t, err)
-				drop(f)
+				deleteMap(f)
 				time.Sleep(10 * time.Millisecond) // wait for the client to be notified
-				began := time.Now()
+				start := time.Now()
 				_, err = orders.Put(t.Context(), "k", nil)
 				require.ErrorIs(t, err, ErrNoSuchMap)
 				require.ErrorContains(t, err, "nothing was applied: map orders was deleted")
@@ -467,7 +467,7 @@ func TestMap_FailsFastAfterDeletion(t *testing.T) {
 					require.ErrorContains(t, err, "map orders was deleted")
 					require.ErrorIs(t, err, ErrNoSuchMap)
 				}
-				require.Zero(t, time.Since(began))
+				require.Zero(t, time.Since(start))
 				f.put("k")
 			})
 		})
@@ -480,9 +480,9 @@ func TestClose_BoundsWaitForHungMonitor(t *testing.T) {
 			f.put("k")
 			f.net.Freeze("m1")
 			f.unreported.add(uint64(failed), time.Second)
-			began := time.Now()
+			start := time.Now()
 			f.Close()
-			require.Equal(t, want, time.Since(began))
+			require.Equal(t, want, time.Since(start))
 		})
 	}
 }

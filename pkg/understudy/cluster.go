@@ -35,9 +35,9 @@ type clusterClient struct {
 	routes     *routeTable
 	unreported requestCounts
 
-	ctx     context.Context // canceled by Close
-	cancel  context.CancelFunc
-	running sync.WaitGroup
+	ctx    context.Context // canceled by Close
+	cancel context.CancelFunc
+	wg     sync.WaitGroup
 
 	mu      sync.Mutex // guards clients; must be held to call cancel
 	clients map[protocol.MapID]*Client
@@ -66,11 +66,11 @@ func open(o Options, login *secure.Login) *Client {
 	searchDone := func() bool {
 		// If the user has no permission for the default map, switching monitors would not reveal its primary either.
 		found := defaultMap.rerouter.HasRoute() || c.routes.accessError(protocol.DefaultMap) != nil
-		return found && !c.routes.lacksNamedMap()
+		return found && !c.routes.hasUnannouncedMap()
 	}
-	c.running.Go(func() { c.routes.follow(c.ctx, c.http, searchDone) })
-	c.running.Go(func() { c.runReports(c.ctx) })
-	c.running.Go(func() { login.Run(c.ctx) })
+	c.wg.Go(func() { c.routes.follow(c.ctx, c.http, searchDone) })
+	c.wg.Go(func() { c.runReports(c.ctx) })
+	c.wg.Go(func() { login.Run(c.ctx) })
 	return defaultMap
 }
 
@@ -82,7 +82,7 @@ func (c *clusterClient) start(fn func()) bool {
 	if c.ctx.Err() != nil {
 		return false
 	}
-	c.running.Go(fn)
+	c.wg.Go(fn)
 	return true
 }
 
@@ -118,6 +118,6 @@ func (c *clusterClient) startRerouter(ctx context.Context, id protocol.MapID) *r
 			})
 		},
 	})
-	c.running.Go(func() { _ = rerouter.Run(ctx) }) // Run returns only when ctx is done.
+	c.wg.Go(func() { _ = rerouter.Run(ctx) }) // Run returns only when ctx is done.
 	return rerouter
 }

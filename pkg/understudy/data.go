@@ -19,7 +19,7 @@ type Entry struct {
 	Revision Revision // revision of the key's last write; see IfRevision and Unchanged
 }
 
-func entryOf(e *kv.Entry) Entry { return Entry{e.Key, []byte(e.Value), e.Mod} }
+func newEntry(e *kv.Entry) Entry { return Entry{e.Key, []byte(e.Value), e.Mod} }
 
 // Get returns the entry for key, or [ErrNotFound] if the key does not exist.
 func (c *Client) Get(ctx context.Context, key string, options ...ReadOption) (Entry, error) {
@@ -31,7 +31,7 @@ func (c *Client) Get(ctx context.Context, key string, options ...ReadOption) (En
 	if len(res.Entries) == 0 {
 		return Entry{}, newRequestError(problem.Errorf(problem.NotFound, "key %s not found", kv.Quote(key)))
 	}
-	return entryOf(res.Entries[0]), nil
+	return newEntry(res.Entries[0]), nil
 }
 
 // maxListLimit is the maximum number of entries returned by one List call.
@@ -64,7 +64,7 @@ func (c *Client) List(
 		next = all[limit-1].Key
 	}
 	for _, e := range all {
-		entries = append(entries, entryOf(e))
+		entries = append(entries, newEntry(e))
 	}
 	return entries, next, err
 }
@@ -89,7 +89,7 @@ func (c *Client) Scan(ctx context.Context, prefix string, options ...ReadOption)
 				return
 			}
 			for _, e := range entries {
-				if !yield(entryOf(e), nil) {
+				if !yield(newEntry(e), nil) {
 					return
 				}
 			}
@@ -157,8 +157,8 @@ func (c *Client) readAllOnce(
 	for {
 		entries, err := res.Next(ctx)
 		if err != nil {
-			lost := problem.Errorf(problem.NoPrimary, "response was interrupted: %v", err)
-			return nil, true, c.annotate(ctx, newRequestError(lost))
+			interruptErr := problem.Errorf(problem.NoPrimary, "response was interrupted: %v", err)
+			return nil, true, c.annotate(ctx, newRequestError(interruptErr))
 		}
 		if len(entries) == 0 {
 			return all, false, nil

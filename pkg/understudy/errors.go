@@ -71,7 +71,7 @@ func newRequestError(p *problem.Error) *requestError {
 // was denied, no monitor is responding, the client was closed, or ctx is done.
 func (c *Client) annotate(ctx context.Context, err error) error {
 	if problem.CodeOf(err) == problem.NoSuchMap {
-		c.routes.setDropped(c.id)
+		c.routes.markDeleted(c.id)
 	}
 	return c.annotateFor(ctx, c.id, err)
 }

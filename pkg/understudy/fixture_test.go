@@ -105,7 +105,7 @@ func (f *fixture) shutdown() {
 }
 
 // run serves h at address.
-func (f *fixture) run(address string, h http.Handler, last func()) {
+func (f *fixture) run(address string, h http.Handler, cleanup func()) {
 	host, _, _ := strings.Cut(address, ":")
 	ln, err := f.net.Host(host).Listen(f.t.Context(), address)
 	require.NoError(f.t, err)
@@ -114,7 +114,7 @@ func (f *fixture) run(address string, h http.Handler, last func()) {
 	f.stop[host] = func() {
 		delete(f.stop, host)
 		_ = srv.Close()
-		last()
+		cleanup()
 	}
 }
 
@@ -159,7 +159,7 @@ type fakeCluster struct {
 	primary        string
 	epoch          protocol.Epoch
 	writes         map[protocol.MapID]int   // applied writes per map
-	repeats        int                      // deduplicated retries
+	duplicates     int                      // deduplicated retries
 	shortPages     bool                     // return one entry per page, even with a limit
 	compactedReads int                      // number of upcoming reads at a revision that fail as compacted
 	hook           func(stage, node string) // if set, called at each stage of a request
@@ -195,13 +195,13 @@ func (c *fakeCluster) stage(name, node string) {
 }
 
 // counts returns the number of applied writes and deduplicated retries.
-func (c *fakeCluster) counts() (applied, repeats int) {
+func (c *fakeCluster) counts() (applied, duplicates int) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for _, n := range c.writes {
 		applied += n
 	}
-	return applied, c.repeats
+	return applied, c.duplicates
 }
 
 // start returns the named node's handler and a function that stops it.
@@ -264,7 +264,7 @@ func (f *fakeNode) Txn(ctx context.Context, t *kv.Txn) (*kv.TxnResult, error) {
 	}
 	f.mu.Lock()
 	if res.Duplicate {
-		f.repeats++
+		f.duplicates++
 	} else {
 		f.writes[t.Map]++
 	}
@@ -273,8 +273,8 @@ func (f *fakeNode) Txn(ctx context.Context, t *kv.Txn) (*kv.TxnResult, error) {
 	return res, nil
 }
 
-// writesOf returns the number of writes applied to a map.
-func (c *fakeCluster) writesOf(id protocol.MapID) int {
+// writeCount returns the number of writes applied to a map.
+func (c *fakeCluster) writeCount(id protocol.MapID) int {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.writes[id]
@@ -287,7 +287,7 @@ type fakeMonitor struct {
 	mu      sync.Mutex // guards the fields below
 	primary wire.PrimaryEvent
 	other   wire.PrimaryEvent   // primary of a second map; zero if there is none
-	dropped []wire.PrimaryEvent // deletion events, with IDs starting at 1
+	deleted []wire.PrimaryEvent // deletion events, with IDs starting at 1
 	changed chan struct{}
 	streams int // number of event streams opened
 }
@@ -305,7 +305,7 @@ func (f *fakeMonitor) createMap(id protocol.MapID, name string) {
 // deleteMap deletes the second map.
 func (f *fakeMonitor) deleteMap() {
 	f.update(func() {
-		f.dropped = append(f.dropped, wire.PrimaryEvent{Cluster: f.other.Cluster, Map: f.other.Map, MapName: f.other.MapName, Dropped: true})
+		f.deleted = append(f.deleted, wire.PrimaryEvent{Cluster: f.other.Cluster, Map: f.other.Map, MapName: f.other.MapName, Dropped: true})
 		f.other = wire.PrimaryEvent{}
 	})
 }
@@ -387,32 +387,32 @@ func (f *fakeMonitor) find(w http.ResponseWriter, r *http.Request) {
 }
 
 func (f *fakeMonitor) events(w http.ResponseWriter, r *http.Request) {
-	every, err := time.ParseDuration(r.URL.Query().Get(wire.QueryKeepAlive))
+	interval, err := time.ParseDuration(r.URL.Query().Get(wire.QueryKeepAlive))
 	if err != nil {
 		web.WriteError(w, problem.Errorf(problem.BadRequest, "%v", err))
 		return
 	}
 	f.mu.Lock()
 	f.streams++
-	lastID := len(f.dropped)
+	lastID := len(f.deleted)
 	f.mu.Unlock()
 	if id := r.Header.Get(web.HeaderLastEventID); id != "" {
 		lastID, _ = strconv.Atoi(id)
 	}
-	beat := time.NewTicker(every)
-	defer beat.Stop()
+	ticker := time.NewTicker(interval)
+	defer ticker.Stop()
 	sent := map[bool]wire.PrimaryEvent{} // keyed by whether it is the default map
 	for {
 		f.mu.Lock()
-		now, dropped, changed := map[bool]wire.PrimaryEvent{true: f.primary, false: f.other}, f.dropped, f.changed
+		now, dropped, changed := map[bool]wire.PrimaryEvent{true: f.primary, false: f.other}, f.deleted, f.changed
 		f.mu.Unlock()
 		out := web.AppendComment(nil, "quiet")
 		send := func(e wire.PrimaryEvent) {
 			text, _ := json.Marshal(e)
 			out = web.AppendEvent(out, strconv.Itoa(lastID), wire.EventPrimary, text)
 		}
-		for _, which := range []bool{true, false} {
-			if e := now[which]; e != sent[which] && e.Cluster != "" {
+		for _, isDefault := range []bool{true, false} {
+			if e := now[isDefault]; e != sent[isDefault] && e.Cluster != "" {
 				send(e)
 			}
 		}
@@ -427,7 +427,7 @@ func (f *fakeMonitor) events(w http.ResponseWriter, r *http.Request) {
 		}
 		select {
 		case <-changed:
-		case <-beat.C:
+		case <-ticker.C:
 		case <-r.Context().Done():
 			return
 		}

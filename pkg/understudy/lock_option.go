@@ -30,7 +30,7 @@ type lockOptions struct {
 	try       bool // set by TryLock
 	ttl       time.Duration
 	wait      time.Duration // 0 means no limit
-	atLeast   time.Duration // 0 means that Unlock releases the lock immediately
+	minHold   time.Duration // 0 means that Unlock releases the lock immediately
 	holder    string
 	onWait    func(ahead string)   // may be nil
 	suspended func() time.Duration // see newSuspensionClock; overridden in tests
@@ -50,20 +50,20 @@ func (l *lockOptions) apply(name string, options []LockOption) error {
 	if name == "" || len(name) > MaxLockName {
 		return fmt.Errorf("invalid lock name length %d: must be 1 to %d bytes", len(name), MaxLockName)
 	}
-	given := map[string]bool{}
+	seen := map[string]bool{}
 	for _, option := range options {
 		if option.set == nil {
 			continue
 		}
-		if given[option.name] {
+		if seen[option.name] {
 			return fmt.Errorf("duplicate option %s", option.name)
 		}
-		given[option.name] = true
+		seen[option.name] = true
 		if err := option.set(l); err != nil {
 			return err
 		}
 	}
-	if l.try && (given["LockWait"] || given["LockOnWait"]) {
+	if l.try && (seen["LockWait"] || seen["LockOnWait"]) {
 		return errors.New("TryLock does not wait: use LockWait and LockOnWait with Lock")
 	}
 	return nil
@@ -103,7 +103,7 @@ func LockAtLeast(d time.Duration) LockOption {
 		if d <= 0 || d > MaxLockAtLeast || d%time.Second != 0 {
 			return fmt.Errorf("invalid LockAtLeast(%s): must be whole seconds from 1s to %s", d, MaxLockAtLeast)
 		}
-		o.atLeast = d
+		o.minHold = d
 		return nil
 	}}
 }

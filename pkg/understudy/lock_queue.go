@@ -27,8 +27,8 @@ const (
 // process has to wait for that time to elapse.
 const holdSuffix = "-hold"
 
-// errGone indicates that a contender has definitely lost its place in the queue, so retrying is pointless.
-var errGone = errors.New("its key or map was deleted, or its lease expired")
+// errPositionLost indicates that a contender has definitely lost its place in the queue, so retrying is pointless.
+var errPositionLost = errors.New("its key or map was deleted, or its lease expired")
 
 // contender represents one call waiting in a lock's queue.
 //
@@ -45,10 +45,10 @@ type contender struct {
 	name   string
 	start  time.Time // when the call started
 
-	lease       kv.LeaseID // 0 until granted
-	key         string
-	created     kv.Revision // key's create revision, which determines the queue position
-	renewalSent instant     // when the grant or last successful renewal was sent
+	lease         kv.LeaseID // 0 until granted
+	key           string
+	createRev     kv.Revision // key's create revision, which determines the queue position
+	renewalSentAt instant     // when the grant or last successful renewal was sent
 
 	// State that release must roll back after a failed call.
 	pendingGrant    kv.ID // ID of a grant whose outcome is unknown
@@ -56,7 +56,7 @@ type contender struct {
 }
 
 func (c *contender) now() instant {
-	return instant{before: c.suspended(), at: time.Now(), suspended: c.suspended}
+	return instant{suspendedBase: c.suspended(), at: time.Now(), suspended: c.suspended}
 }
 
 // renewInterval returns the interval between renewals. It is capped for long leases, because a holder detects the
@@ -70,16 +70,16 @@ func (c *contender) prefix() string { return c.name + "/" }
 // caller must call release.
 func (c *contender) acquire(ctx context.Context) error {
 	c.start = time.Now()
-	waiting, cancel := context.WithCancel(ctx)
+	waitCtx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer context.AfterFunc(c.client.ctx, cancel)()
 
-	err := c.join(waiting)
+	err := c.join(waitCtx)
 	if err == nil {
-		err = c.awaitFirst(waiting)
+		err = c.awaitFirst(waitCtx)
 	}
-	if err == nil && c.atLeast > 0 {
-		err = c.detachHoldKey(waiting)
+	if err == nil && c.minHold > 0 {
+		err = c.detachHoldKey(waitCtx)
 	}
 	switch {
 	case c.client.ctx.Err() != nil:
@@ -109,13 +109,13 @@ func (c *contender) grant(ctx context.Context) error {
 
 // join obtains a lease and creates the contender's keys at the tail of the queue.
 func (c *contender) join(ctx context.Context) error {
-	c.renewalSent = c.now()
+	c.renewalSentAt = c.now()
 	if err := c.grant(ctx); err != nil {
 		return fmt.Errorf("request lock %s: %w", kv.Quote(c.name), err)
 	}
 	c.key = c.prefix() + strconv.FormatUint(uint64(c.lease), 16)
 	puts := []kv.Op{{Kind: kv.OpPut, Key: c.key, Value: c.holder, Lease: c.lease}}
-	if c.atLeast > 0 {
+	if c.minHold > 0 {
 		puts = append(puts, kv.Op{Kind: kv.OpPut, Key: c.key + holdSuffix, Value: c.holder, Lease: c.lease})
 	}
 	// A conditional write marks the lease as a lock lease, which makes the primary add a margin to its TTL. The
@@ -124,20 +124,20 @@ func (c *contender) join(ctx context.Context) error {
 	if err != nil {
 		return fmt.Errorf("request lock %s: %w", kv.Quote(c.name), err)
 	}
-	c.created = res.Revision
+	c.createRev = res.Revision
 	return nil
 }
 
 // detachHoldKey moves the hold key to its own lease. See holdSuffix.
 func (c *contender) detachHoldKey(ctx context.Context) error {
 	c.holdKeyDetached = true
-	value := c.holder + ", with --hold " + c.atLeast.String()
-	res, err := c.client.Txn(ctx, If(Present(c.key)).Then(PutFor(c.key+holdSuffix, []byte(value), c.atLeast)))
+	value := c.holder + ", with --hold " + c.minHold.String()
+	res, err := c.client.Txn(ctx, If(Present(c.key)).Then(PutFor(c.key+holdSuffix, []byte(value), c.minHold)))
 	switch {
 	case err != nil:
 		return fmt.Errorf("hold lock %s: %w", kv.Quote(c.name), err)
 	case !res.Succeeded:
-		return c.lostPositionError(errGone)
+		return c.lostPositionError(errPositionLost)
 	}
 	// A failover may have delayed the write, so renew the lease again.
 	return c.awaitFirst(ctx)
@@ -146,25 +146,25 @@ func (c *contender) detachHoldKey(ctx context.Context) error {
 // awaitFirst renews the lease until the contender reaches the head of the queue. It gives up if errors persist for a
 // full TTL, even if renewals succeed, because a contender that cannot use the lock must not block those behind it.
 func (c *contender) awaitFirst(ctx context.Context) error {
-	lastSuccess := c.renewalSent
+	lastSuccess := c.renewalSentAt
 	for {
-		nextRound := time.Now().Add(c.renewInterval())
+		nextAttempt := time.Now().Add(c.renewInterval())
 		predecessor, revision, err := c.findPredecessor(ctx)
 		// Require a recent renewal. Otherwise the lock's context could be canceled before the next renewal completes.
-		if err == nil && predecessor == nil && time.Now().After(c.renewalSent.add(c.ttl/4)) {
+		if err == nil && predecessor == nil && time.Now().After(c.renewalSentAt.add(c.ttl/4)) {
 			err = fmt.Errorf("responses are too slow for a TTL of %s", c.ttl)
 		}
 		if err == nil {
-			lastSuccess = c.renewalSent
+			lastSuccess = c.renewalSentAt
 		}
 		timedOut := c.wait > 0 && time.Since(c.start) >= c.wait
-		if c.wait > 0 && c.wait < nextRound.Sub(c.start) {
-			nextRound = c.start.Add(c.wait)
+		if c.wait > 0 && c.wait < nextAttempt.Sub(c.start) {
+			nextAttempt = c.start.Add(c.wait)
 		}
 		switch {
 		case err == nil && predecessor == nil:
 			return nil
-		case errors.Is(err, errGone), err != nil && (timedOut || time.Since(lastSuccess.at) >= c.ttl):
+		case errors.Is(err, errPositionLost), err != nil && (timedOut || time.Since(lastSuccess.at) >= c.ttl):
 			return c.lostPositionError(err)
 		case err != nil:
 			// Retry in the next round.
@@ -175,11 +175,11 @@ func (c *contender) awaitFirst(ctx context.Context) error {
 				c.onWait(describePredecessor(predecessor))
 				c.onWait = nil
 			}
-			if c.awaitDeletion(ctx, predecessor.Key, revision, nextRound) {
+			if c.awaitDeletion(ctx, predecessor.Key, revision, nextAttempt) {
 				continue
 			}
 		}
-		if err := wake.Sleep(ctx, time.Until(nextRound)); err != nil {
+		if err := wake.Sleep(ctx, time.Until(nextAttempt)); err != nil {
 			return err
 		}
 	}
@@ -222,7 +222,7 @@ func describePredecessor(e *kv.Entry) string {
 
 // findPredecessor renews the lease and reads the queue. It returns the entry directly ahead of the contender, or nil if
 // the contender is at the head, along with the revision of the read. The renewal is recorded only if the contender's
-// own key is still queued; otherwise the error is errGone.
+// own key is still queued; otherwise the error is errPositionLost.
 //
 // A preceding key without a lease is returned in preference to others, so that messages identify it.
 func (c *contender) findPredecessor(ctx context.Context) (predecessor *kv.Entry, at kv.Revision, err error) {
@@ -243,17 +243,17 @@ func (c *contender) findPredecessor(ctx context.Context) (predecessor *kv.Entry,
 		case err != nil:
 			return nil, 0, err
 		case len(entries) == 0 && !foundOwnKey:
-			return nil, 0, errGone
+			return nil, 0, errPositionLost
 		case len(entries) == 0:
-			c.renewalSent = sent
+			c.renewalSentAt = sent
 			return predecessor, res.Revision, nil
 		}
 		for _, e := range entries {
 			if e.Key == c.key {
 				// A forced failover or restore may have changed the key's queue position.
-				foundOwnKey = e.Create == c.created
+				foundOwnKey = e.Create == c.createRev
 			}
-			if e.Create >= c.created {
+			if e.Create >= c.createRev {
 				continue
 			}
 			if predecessor == nil || e.Lease == 0 || (predecessor.Lease != 0 && e.Create > predecessor.Create) {
@@ -265,8 +265,8 @@ func (c *contender) findPredecessor(ctx context.Context) (predecessor *kv.Entry,
 
 // awaitDeletion watches key from the given revision and reports whether it is deleted before until. It returns false on
 // error, because the caller rereads the queue in any case.
-func (c *contender) awaitDeletion(ctx context.Context, key string, after kv.Revision, until time.Time) bool {
-	ctx, cancel := context.WithDeadline(ctx, until)
+func (c *contender) awaitDeletion(ctx context.Context, key string, after kv.Revision, deadline time.Time) bool {
+	ctx, cancel := context.WithDeadline(ctx, deadline)
 	defer cancel()
 	w, err := c.client.service.Watch(ctx, &kv.WatchRequest{Map: c.client.id, Key: key, After: after})
 	if err != nil {
@@ -281,25 +281,25 @@ func (c *contender) awaitDeletion(ctx context.Context, key string, after kv.Revi
 	}
 }
 
-// renew renews the lease once. It returns errGone if the lease no longer exists or the contender's key is no longer
+// renew renews the lease once. It returns errPositionLost if the lease no longer exists or the contender's key is no longer
 // attached to it.
 func (c *contender) renew(ctx context.Context) error {
 	res, err := c.client.service.Lease(ctx, &kv.LeaseRequest{Map: c.client.id, ID: c.lease, Renew: true, Keys: true})
 	switch {
 	case problem.CodeOf(err) == problem.NoSuchMap:
-		return fmt.Errorf("%w: %w", errGone, c.client.annotate(ctx, err))
-	case c.isGone(err):
-		return errGone
+		return fmt.Errorf("%w: %w", errPositionLost, c.client.annotate(ctx, err))
+	case c.isLeaseOrMapMissing(err):
+		return errPositionLost
 	case err != nil:
 		return err
 	case len(res.Leases) == 0 || !slices.Contains(res.Leases[0].Keys, c.key):
-		return errGone
+		return errPositionLost
 	}
 	return nil
 }
 
-// isGone reports whether err indicates that the lease or its map no longer exists.
-func (c *contender) isGone(err error) bool {
+// isLeaseOrMapMissing reports whether err indicates that the lease or its map no longer exists.
+func (c *contender) isLeaseOrMapMissing(err error) bool {
 	code := problem.CodeOf(err)
 	return code == problem.LeaseNotFound || code == problem.NoSuchMap
 }
@@ -332,7 +332,7 @@ func (c *contender) leaveWithRetry() bool {
 	defer cancel()
 	for {
 		err := c.leave(ctx)
-		if err == nil || c.isGone(err) {
+		if err == nil || c.isLeaseOrMapMissing(err) {
 			return true
 		}
 		code := problem.CodeOf(err)
@@ -352,7 +352,7 @@ func (c *contender) leave(ctx context.Context) error {
 		}
 	}
 	_, err := c.client.Txn(ctx, kv.Txn{Then: []kv.Op{{Kind: kv.OpRevoke, Lease: c.lease}}})
-	if c.holdKeyDetached && (err == nil || c.isGone(err)) {
+	if c.holdKeyDetached && (err == nil || c.isLeaseOrMapMissing(err)) {
 		_, err = c.client.Txn(ctx, kv.Txn{Then: []kv.Op{Delete(c.key + holdSuffix)}})
 	}
 	return err

@@ -68,10 +68,10 @@ func TestLock_PassesToWaiterOnUnlock(t *testing.T) {
 
 		f.Failover()
 		time.AfterFunc(8*time.Second, func() { _ = first.Unlock() })
-		began := time.Now()
+		start := time.Now()
 		var reported []string
 		second := f.lock(u.LockOnWait(func(ahead string) { reported = append(reported, ahead) }))
-		require.Equal(t, 8*time.Second, time.Since(began))
+		require.Equal(t, 8*time.Second, time.Since(start))
 		require.Len(t, reported, 1)
 		require.Equal(t, context.Canceled, context.Cause(first.Context()))
 		require.Greater(t, second.Revision(), first.Revision())
@@ -88,11 +88,11 @@ func TestLock_WaitTimesOut(t *testing.T) {
 	withLocks(t, func(t *testing.T, f lockFixture) {
 		f.Failover()
 		holder := f.lock(u.LockWait(time.Nanosecond)) // A free lock is acquired even if the responses take longer.
-		began := time.Now()
+		start := time.Now()
 		_, err := f.c.Lock(t.Context(), "job", u.LockWait(2*time.Second))
 		require.ErrorIs(t, err, u.ErrLocked)
 		require.ErrorContains(t, err, "still held after 2s")
-		require.Equal(t, 2*time.Second, time.Since(began))
+		require.Equal(t, 2*time.Second, time.Since(start))
 		require.NoError(t, holder.Unlock())
 		f.requireEmpty()
 
@@ -101,7 +101,7 @@ func TestLock_WaitTimesOut(t *testing.T) {
 		_, err = f.c.Lock(t.Context(), "job", u.LockWait(2*time.Second), u.LockTTL(u.MaxLockTTL))
 		require.Equal(t, problem.NoPrimary, problem.CodeOf(err))
 		require.NotErrorIs(t, err, u.ErrLocked)
-		require.Less(t, time.Since(began), 16*time.Second, "one request timeout plus the release")
+		require.Less(t, time.Since(start), 16*time.Second, "one request timeout plus the release")
 	})
 }
 
@@ -142,13 +142,13 @@ func TestLock_CanceledWaitCleansUp(t *testing.T) {
 			withLocks(t, func(t *testing.T, f lockFixture) {
 				require.NoError(t, f.lock().Unlock()) // A client's first write is rejected once.
 				prepare(f)
-				began := time.Now()
+				start := time.Now()
 				ctx, cancel := context.WithTimeout(t.Context(), 2*time.Second)
 				defer cancel()
 				_, err := f.c.Lock(ctx, "job", u.LockTTL(u.MaxLockTTL), u.LockAtLeast(time.Hour))
 				require.ErrorIs(t, err, context.DeadlineExceeded)
-				require.LessOrEqual(t, time.Since(began), 4*time.Second)
-				time.Sleep(time.Until(began.Add(20 * time.Second)))
+				require.LessOrEqual(t, time.Since(start), 4*time.Second)
+				time.Sleep(time.Until(start.Add(20 * time.Second)))
 				f.Resume()
 				time.Sleep(2 * time.Second)
 				f.requireEmpty()
@@ -221,10 +221,10 @@ func TestClose_CancelsLockWait(t *testing.T) {
 	withLocks(t, func(t *testing.T, f lockFixture) {
 		f.lock()
 		time.AfterFunc(time.Second, f.c.Close)
-		began := time.Now()
+		start := time.Now()
 		_, err := f.c.Lock(t.Context(), "job")
 		require.ErrorIs(t, err, u.ErrClosed)
-		require.Equal(t, time.Second, time.Since(began))
+		require.Equal(t, time.Second, time.Since(start))
 	})
 }
 

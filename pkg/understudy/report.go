@@ -41,30 +41,30 @@ type requestCounts struct {
 // permission or a deleted map are excluded, because those requests fail to reach a primary even though the cluster is
 // healthy.
 func (c *clusterClient) withCounting(id protocol.MapID, s kv.Service) kv.Service {
-	return tally.Observed(s, func(failed uint64, took time.Duration) {
+	return tally.Observed(s, func(failed uint64, latency time.Duration) {
 		if failed > 0 {
 			if route, _ := c.routes.get(id); route.Refused != "" {
 				return
 			}
 		}
-		c.unreported.add(failed, took)
+		c.unreported.add(failed, latency)
 	})
 }
 
 // add records a completed request. failed is 1 if the request failed and 0 otherwise.
-func (r *requestCounts) add(failed uint64, took time.Duration) {
-	if failed == 0 && took < slowThreshold {
+func (r *requestCounts) add(failed uint64, latency time.Duration) {
+	if failed == 0 && latency < slowThreshold {
 		return
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.counts.Failed = min(r.counts.Failed+failed, wire.MaxFailed)
-	r.counts.LongestUS = max(r.counts.LongestUS, tally.Microseconds(took))
+	r.counts.LongestUS = max(r.counts.LongestUS, tally.Microseconds(latency))
 	r.added.Notify()
 }
 
-// take returns the counts and resets them.
-func (r *requestCounts) take() wire.Waited {
+// drain returns the counts and resets them.
+func (r *requestCounts) drain() wire.Waited {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	counts := r.counts
@@ -84,7 +84,7 @@ func (c *clusterClient) runReports(ctx context.Context) {
 		_ = wake.Sleep(ctx, reportDelay)
 		if monitor := c.routes.currentMonitor(); monitor == "" {
 			c.unreported.added.Notify() // Retry after the interval.
-		} else if counts := c.unreported.take(); counts != (wire.Waited{}) {
+		} else if counts := c.unreported.drain(); counts != (wire.Waited{}) {
 			c.sendReport(ctx, responseTimeout, monitor, counts)
 		}
 		_ = wake.Sleep(ctx, reportInterval)

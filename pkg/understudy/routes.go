@@ -72,8 +72,8 @@ func (t *routeTable) get(id protocol.MapID) (reroute.Route, <-chan struct{}) {
 	return route, changed
 }
 
-// idOf returns the cached ID for name, unless that map is known to have been deleted.
-func (t *routeTable) idOf(name string) (protocol.MapID, bool) {
+// cachedID returns the cached ID for name, unless that map is known to have been deleted.
+func (t *routeTable) cachedID(name string) (protocol.MapID, bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	id, ok := t.names[name]
@@ -86,15 +86,15 @@ func (t *routeTable) setName(name string, id protocol.MapID) {
 	t.names[name] = id
 }
 
-func (t *routeTable) forgetName(name string) {
+func (t *routeTable) evictName(name string) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	delete(t.names, name)
 }
 
-// lacksNamedMap reports whether [Client.Map] has resolved a map that no event has announced, which means that the event
+// hasUnannouncedMap reports whether [Client.Map] has resolved a map that no event has announced, which means that the event
 // source is lagging.
-func (t *routeTable) lacksNamedMap() bool {
+func (t *routeTable) hasUnannouncedMap() bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for _, id := range t.names {
@@ -105,9 +105,9 @@ func (t *routeTable) lacksNamedMap() bool {
 	return false
 }
 
-// setDropped records a map deletion learned from a response. A node with no monitor connection does not announce
+// markDeleted records a map deletion learned from a response. A node with no monitor connection does not announce
 // deletions in its event stream.
-func (t *routeTable) setDropped(id protocol.MapID) {
+func (t *routeTable) markDeleted(id protocol.MapID) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if old := t.primaries[id]; !old.Dropped {
@@ -223,8 +223,8 @@ func (t *routeTable) update(monitor string, e wire.PrimaryEvent) (changed bool, 
 	t.cluster = e.Cluster
 	t.setMonitorError(nil)
 	old := t.primaries[e.Map]
-	outdated := !e.Dropped && (e.Epoch < old.Epoch || e.Version < old.Version)
-	if e == old || old.Dropped || outdated {
+	stale := !e.Dropped && (e.Epoch < old.Epoch || e.Version < old.Version)
+	if e == old || old.Dropped || stale {
 		return false, nil
 	}
 	t.primaries[e.Map] = e

@@ -21,9 +21,9 @@ func TestRouting_SkipsDeadFirstMonitor(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			withFixture(t, []string{"m1", "m2"}, func(t *testing.T, f *fixture) {
 				kill(f)
-				began := time.Now()
+				start := time.Now()
 				f.put("k")
-				require.Less(t, time.Since(began), 1100*time.Millisecond)
+				require.Less(t, time.Since(start), 1100*time.Millisecond)
 			})
 		})
 	}
@@ -34,10 +34,10 @@ func TestRouting_LeavesUnresponsiveMonitor(t *testing.T) {
 		f.put("k")
 		f.net.Freeze("m1")
 		f.crash("a")
-		began := time.Now()
+		start := time.Now()
 		f.failover("b")
 		f.put("k")
-		require.Less(t, time.Since(began), 1200*time.Millisecond)
+		require.Less(t, time.Since(start), 1200*time.Millisecond)
 		require.Equal(t, 1, f.monitors["m2"].streamCount())
 		time.Sleep(time.Minute)
 		require.Equal(t, 1, f.monitors["m2"].streamCount(), "the client stays with the working monitor")
@@ -49,9 +49,9 @@ func TestRouting_LeavesStaleMonitor(t *testing.T) {
 	withFixture(t, []string{"m1", "m2"}, func(t *testing.T, f *fixture) {
 		f.put("k")
 		f.monitors["m2"].announce("b", f.data.promote("b"))
-		began := time.Now()
+		start := time.Now()
 		f.put("k")
-		require.Less(t, time.Since(began), time.Second)
+		require.Less(t, time.Since(start), time.Second)
 		// If the client falls back to the first monitor, it ignores the stale route.
 		f.crash("m2")
 		time.Sleep(time.Second)
@@ -71,10 +71,10 @@ func TestRouting_SurvivesLossOfAllMonitors(t *testing.T) {
 		// One monitor returns after the primary has changed.
 		f.crash("a")
 		f.startMonitor("m2")
-		began := time.Now()
+		start := time.Now()
 		f.failover("b")
 		f.put("k")
-		require.Less(t, time.Since(began), time.Second)
+		require.Less(t, time.Since(start), time.Second)
 	})
 }
 
@@ -120,9 +120,9 @@ func TestRouting_FallsBackToMonitor(t *testing.T) {
 		f.net.CutBoth("client", "a")
 		f.net.CutBoth("client", "b")
 		forwarded := func() int32 { return f.monitors["m1"].forwarded.Load() + f.monitors["m2"].forwarded.Load() }
-		began := time.Now()
+		start := time.Now()
 		f.put("first")
-		require.Less(t, time.Since(began), 4*time.Second, "dominated by the open connection's timeout")
+		require.Less(t, time.Since(start), 4*time.Second, "dominated by the open connection's timeout")
 		r := &watchCache{}
 		f.withWatch(r, nil, func() {
 			time.Sleep(time.Second)
@@ -152,9 +152,9 @@ func TestRouting_FallsBackToMonitorOnFirstRequest(t *testing.T) {
 		c, err := Open(Options{Monitors: []string{"m1:8080", "m2:8080"}, Dial: f.net.Host("new").Dial})
 		require.NoError(t, err)
 		defer c.Close()
-		began := time.Now()
+		start := time.Now()
 		_, err = c.Put(t.Context(), "k", []byte("v"))
 		require.NoError(t, err)
-		require.Less(t, time.Since(began), time.Second)
+		require.Less(t, time.Since(start), time.Second)
 	})
 }

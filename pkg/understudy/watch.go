@@ -110,7 +110,7 @@ func (c *Client) watch(ctx context.Context, prefix string, options []WatchOption
 			return err
 		}
 		for _, entry := range e.Entries {
-			next.Changes = append(next.Changes, changeOf(entry))
+			next.Changes = append(next.Changes, newChange(entry))
 		}
 		next.Revision = e.Revision
 		if e.Partial || len(next.Changes) == 0 {
@@ -137,7 +137,7 @@ func (c *Client) retryWatch(ctx context.Context, err error) bool {
 	return true
 }
 
-func changeOf(e *kv.Entry) Change {
+func newChange(e *kv.Entry) Change {
 	c := Change{Key: e.Key, Revision: e.Mod, Deleted: e.Deleted()}
 	if !c.Deleted {
 		c.Value = []byte(e.Value)
@@ -178,7 +178,7 @@ func yieldPages(ctx context.Context, res *kv.RangeResult, yield func(Event) bool
 		}
 		e := Event{Snapshot: true, Reset: reset, Complete: res.Last()}
 		for _, entry := range entries {
-			e.Changes = append(e.Changes, changeOf(entry))
+			e.Changes = append(e.Changes, newChange(entry))
 		}
 		if e.Complete {
 			e.Revision = res.Revision

@@ -214,7 +214,7 @@ func TestWatch_SlowReaderMissesNoEvents(t *testing.T) {
 
 // The outage starts while the reader is handling an event: during the snapshot, at its end, or after it.
 func TestWatch_SurvivesOutage(t *testing.T) {
-	for name, begins := range map[string]func(Event) bool{
+	for name, isTrigger := range map[string]func(Event) bool{
 		"within the snapshot": func(e Event) bool { return e.Reset && !e.Complete },
 		"after the snapshot":  func(e Event) bool { return e.Complete },
 		"after a change":      func(e Event) bool { return !e.Snapshot },
@@ -234,7 +234,7 @@ func TestWatch_SurvivesOutage(t *testing.T) {
 				watching.Go(func() {
 					for e, err := range f.Watch(ctx, "") {
 						r.apply(e, err)
-						if err == nil && begins(e) {
+						if err == nil && isTrigger(e) {
 							pause()
 						}
 					}
@@ -271,14 +271,14 @@ func TestWatch_TerminatesDuringOutage(t *testing.T) {
 			ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 			defer cancel()
 			time.AfterFunc(25*time.Second, func() { end(f, cancel) })
-			began := time.Now()
+			start := time.Now()
 			for _, err = range orders.Watch(ctx, "") {
 				if err == nil {
 					f.crash("a")
 				}
 			}
 			require.ErrorContains(t, err, wantErr)
-			require.Equal(t, 25*time.Second, time.Since(began).Round(time.Second))
+			require.Equal(t, 25*time.Second, time.Since(start).Round(time.Second))
 		})
 	}
 }

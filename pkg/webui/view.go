@@ -19,7 +19,7 @@ const (
 
 // View is the cluster state shown by the web UI. It reflects one process's knowledge, which may be stale.
 type View struct {
-	By       string   `json:"by"` // the reporting process
+	Reporter string   `json:"by"` // the reporting process
 	Cluster  string   `json:"cluster"`
 	Health   Health   `json:"health"`
 	Summary  string   `json:"summary"`
@@ -29,8 +29,8 @@ type View struct {
 	Cause string `json:"cause,omitempty"`
 	// Upgrade describes an upgrade that is not yet finalized, which is not a problem. It is empty otherwise.
 	Upgrade string `json:"upgrade,omitempty"`
-	// Takeover describes the expected failover time. It is empty if no map has a candidate.
-	Takeover string `json:"takeover"`
+	// FailoverTime describes the expected failover time. It is empty if no map has a candidate.
+	FailoverTime string `json:"takeover"`
 	// Backup describes the age of the last complete backup. It is empty if that is unknown or the user may not read all
 	// maps.
 	Backup string `json:"backup,omitempty"`
@@ -40,53 +40,53 @@ type View struct {
 	Nodes         []Node    `json:"nodes"`
 	Monitors      []Monitor `json:"monitors"`
 	CanAdminister bool      `json:"may_order"` // the user may send admin requests
-	// Bucket is the witness. It is listed separately from the monitors because it serves no web UI.
-	Bucket *Bucket `json:"bucket,omitempty"`
-	// Hour summarizes the requests to all maps. It is nil if By is a node or the user may not read all maps.
-	Hour *tally.Summary `json:"hour,omitempty"`
+	// Witness is the witness. It is listed separately from the monitors because it serves no web UI.
+	Witness *Witness `json:"bucket,omitempty"`
+	// LastHour summarizes the requests to all maps. It is nil if By is a node or the user may not read all maps.
+	LastHour *tally.Summary `json:"hour,omitempty"`
 	// Changes lists recent primary changes, newest first. It is empty if Hour is nil.
 	Changes []Change `json:"changes,omitempty"`
 }
 
 // Map is one row of the map table.
 type Map struct {
-	Name    string       `json:"name"`
-	Health  Health       `json:"health"`
-	Primary string       `json:"primary"` // "" if there is none
-	Serving bool         `json:"serving"`
-	InSync  []string     `json:"in_sync"`
-	Next    string       `json:"next"` // the failover candidate, or ""
-	Why     string       `json:"why"`  // why Next is empty, or would not take over if the machine were lost
-	Loss    string       `json:"loss"` // what a primary failure would lose now; "" if unknown
-	Size    wire.MapSize `json:"size"`
+	Name      string       `json:"name"`
+	Health    Health       `json:"health"`
+	Primary   string       `json:"primary"` // "" if there is none
+	Serving   bool         `json:"serving"`
+	InSync    []string     `json:"in_sync"`
+	Candidate string       `json:"next"` // the failover candidate, or ""
+	Reason    string       `json:"why"`  // why Next is empty, or would not take over if the machine were lost
+	Loss      string       `json:"loss"` // what a primary failure would lose now; "" if unknown
+	Size      wire.MapSize `json:"size"`
 }
 
 // Node describes a node's box in the diagram and its table row.
 type Node struct {
-	Name        string         `json:"name"`
-	Address     string         `json:"address"`
-	Health      Health         `json:"health"`
-	State       string         `json:"state"`
-	Maintenance bool           `json:"maintenance"`
-	AgeMS       int64          `json:"age_ms"` // since the last heartbeat; -1 before the first
-	Heartbeats  uint64         `json:"heartbeats"`
-	Requests    wire.Latencies `json:"requests"`
-	Primaries   int            `json:"primaries"`   // number of maps it is the primary of
-	Replicas    int            `json:"copies"`      // number of in-sync replicas
-	LagRecords  int64          `json:"lag_records"` // the largest lag among its replicas
-	LagMS       int64          `json:"lag_ms"`
-	AllowKill   bool           `json:"allow_kill"`
+	Name           string         `json:"name"`
+	Address        string         `json:"address"`
+	Health         Health         `json:"health"`
+	State          string         `json:"state"`
+	Maintenance    bool           `json:"maintenance"`
+	HeartbeatAgeMS int64          `json:"age_ms"` // since the last heartbeat; -1 before the first
+	Heartbeats     uint64         `json:"heartbeats"`
+	Requests       wire.Latencies `json:"requests"`
+	Primaries      int            `json:"primaries"`   // number of maps it is the primary of
+	Replicas       int            `json:"copies"`      // number of in-sync replicas
+	LagRecords     int64          `json:"lag_records"` // the largest lag among its replicas
+	LagMS          int64          `json:"lag_ms"`
+	AllowKill      bool           `json:"allow_kill"`
 	// Role and Doing are display labels, such as "standby" and "catching up". Doing is empty for an unresponsive node.
-	Role  string `json:"role"`
-	Doing string `json:"doing"`
+	Role     string `json:"role"`
+	Activity string `json:"doing"`
 	// Sources lists the nodes it replicates from.
 	Sources []string `json:"sources,omitempty"`
 	// VIP is the virtual IP, while the node holds it.
 	VIP string `json:"virtual_address,omitempty"`
-	// IfFailed describes what would happen if the node's process failed now.
-	IfFailed string `json:"if_failed"`
-	// SilenceMS is the heartbeat timeout of an asynchronous standby. It is 0 for other nodes.
-	SilenceMS int64 `json:"silence_ms,omitempty"`
+	// FailureImpact describes what would happen if the node's process failed now.
+	FailureImpact string `json:"if_failed"`
+	// HeartbeatTimeoutMS is the heartbeat timeout of an asynchronous standby. It is 0 for other nodes.
+	HeartbeatTimeoutMS int64 `json:"silence_ms,omitempty"`
 }
 
 // Monitor is one row of the monitor table.
@@ -95,12 +95,12 @@ type Monitor struct {
 	Address   string `json:"address"`
 	Leader    bool   `json:"leader"`
 	Reachable bool   `json:"reachable"`
-	// LacksBucket reports whether the monitor would be unable to acquire the witness.
-	LacksBucket bool `json:"lacks_bucket,omitempty"`
+	// WitnessUnavailable reports whether the monitor would be unable to acquire the witness.
+	WitnessUnavailable bool `json:"lacks_bucket,omitempty"`
 }
 
-// Bucket is the witness's box in the diagram.
-type Bucket struct {
+// Witness is the witness's box in the diagram.
+type Witness struct {
 	Name      string   `json:"name"`
 	Reachable bool     `json:"reachable"`
 	InSync    []string `json:"in_sync,omitempty"` // the monitors listed in the witness object
@@ -123,15 +123,15 @@ type Change struct {
 	LastReport  uint64 `json:"last_report"`
 	// Measuring is true while processes may still report how long their clients waited.
 	Measuring bool `json:"measuring"`
-	// Wait is a clause such as "clients waited at most 26 ms", shared by all outputs, and WaitedMS is its number. Wait
-	// is empty if unknown. WaitedMS is 0 in that case, and if no client was waiting.
-	Wait     string `json:"wait"`
-	WaitedMS int64  `json:"waited_ms"`
+	// Wait is a clause such as "clients waited at most 26 ms", shared by all outputs, and WaitMS is its number. Wait
+	// is empty if unknown. WaitMS is 0 in that case, and if no client was waiting.
+	Wait   string `json:"wait"`
+	WaitMS int64  `json:"waited_ms"`
 }
 
-// ChangeOf returns the change whose timeline is in the history event with ID report, or the zero value if there is
+// ChangeByReport returns the change whose timeline is in the history event with ID report, or the zero value if there is
 // none.
-func (v *View) ChangeOf(report uint64) Change {
+func (v *View) ChangeByReport(report uint64) Change {
 	for _, c := range v.Changes {
 		if c.FirstReport <= report && report <= c.LastReport {
 			return c

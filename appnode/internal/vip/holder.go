@@ -104,7 +104,7 @@ type Machine interface {
 type Holder struct {
 	address Address
 	machine Machine
-	conns   *httpd.VirtualConns // open connections to the VIP
+	conns   *httpd.VIPConns // open connections to the VIP
 	log     zerolog.Logger
 	status  atomic.Pointer[protocol.VIP] // written only by Run
 
@@ -132,7 +132,7 @@ func New(a Address, m Machine, log zerolog.Logger) *Holder {
 	h := &Holder{
 		address:      a,
 		machine:      m,
-		conns:        httpd.NewVirtualConns(a.IP),
+		conns:        httpd.NewVIPConns(a.IP),
 		log:          log.With().Stringer("virtual_address", a.IP).Logger(),
 		left:         make(chan struct{}),
 		factsChanged: wake.NewNotifier(),

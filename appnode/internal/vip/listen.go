@@ -54,7 +54,7 @@ type acceptResult struct {
 	err  error
 }
 
-func newMultiListener(conns *httpd.VirtualConns, listeners ...net.Listener) *multiListener {
+func newMultiListener(conns *httpd.VIPConns, listeners ...net.Listener) *multiListener {
 	l := &multiListener{listeners: listeners, accepted: make(chan acceptResult)}
 	l.ctx, l.cancel = context.WithCancel(context.Background())
 	for _, ln := range listeners {
@@ -65,7 +65,7 @@ func newMultiListener(conns *httpd.VirtualConns, listeners ...net.Listener) *mul
 
 // accept forwards ln's connections and errors until Close. The channel is unbuffered, so the caller of Accept controls
 // whether and when to retry after an error.
-func (l *multiListener) accept(ln net.Listener, conns *httpd.VirtualConns) {
+func (l *multiListener) accept(ln net.Listener, conns *httpd.VIPConns) {
 	for l.ctx.Err() == nil {
 		conn, err := ln.Accept()
 		if err == nil {

@@ -20,9 +20,9 @@ import (
 // isolated or removed, or from a node that cannot reach a monitor. In that case Cluster queries each address once and
 // prefers a status that reports a leader.
 func (c *Client) Cluster(ctx context.Context) (wire.Cluster, error) {
-	view, err := read[wire.Cluster](ctx, c, wire.PathCluster)
-	if err != nil || view.Leader != "" {
-		return view, err
+	status, err := read[wire.Cluster](ctx, c, wire.PathCluster)
+	if err != nil || status.Leader != "" {
+		return status, err
 	}
 	for i := range c.monitors {
 		response, err := c.attempt(ctx, i, Request{Method: http.MethodGet, Path: wire.PathCluster})
@@ -33,7 +33,7 @@ func (c *Client) Cluster(ctx context.Context) (wire.Cluster, error) {
 			return other, nil
 		}
 	}
-	return view, nil
+	return status, nil
 }
 
 // CheckRead tries a read of the default map once through each address. It returns nil on the first success, and
@@ -42,7 +42,7 @@ func (c *Client) CheckRead(ctx context.Context) (err error) {
 	for i, address := range c.monitors {
 		var response *Response
 		var check struct{ Health, Reason string }
-		response, err = c.attempt(ctx, i, Request{Method: http.MethodGet, Path: "/health", IsCheck: true})
+		response, err = c.attempt(ctx, i, Request{Method: http.MethodGet, Path: "/health", IsHealthCheck: true})
 		if err == nil {
 			err = json.Unmarshal(response.Body, &check)
 		}
@@ -71,7 +71,7 @@ type Readiness struct {
 func (c *Client) Readiness(ctx context.Context) (Readiness, error) {
 	var last error
 	for i := range c.monitors {
-		response, err := c.attempt(ctx, i, Request{Method: http.MethodGet, Path: "/readyz", IsCheck: true})
+		response, err := c.attempt(ctx, i, Request{Method: http.MethodGet, Path: "/readyz", IsHealthCheck: true})
 		if err == nil {
 			return decodeReadiness(response)
 		}
@@ -101,14 +101,14 @@ func (c *Client) Map(ctx context.Context, name string) (wire.MapStatus, error) {
 
 // Settings fetches the cluster settings.
 func (c *Client) Settings(ctx context.Context) ([]protocol.Setting, error) {
-	view, err := c.Cluster(ctx)
+	status, err := c.Cluster(ctx)
 	switch {
 	case err != nil:
 		return nil, err
-	case view.Cluster == "":
-		return nil, problem.Errorf(problem.NoLeader, "%s", cmp.Or(view.Unknown, wire.NotKnown))
+	case status.Cluster == "":
+		return nil, problem.Errorf(problem.NoLeader, "%s", cmp.Or(status.Unknown, wire.NotKnown))
 	}
-	return view.Settings.List(), nil
+	return status.Settings.List(), nil
 }
 
 // Users fetches all users.
@@ -146,11 +146,11 @@ func (c *Client) AdmitReplacement(ctx context.Context, node string) (wire.Moved,
 
 // Send sends an admin request with message, if non-nil, as its JSON body, and decodes the response. path must already
 // be escaped. See [Client.Do] for the errors.
-func Send[T any](ctx context.Context, c *Client, method, path string, message any) (response T, err error) {
+func Send[T any](ctx context.Context, c *Client, method, path string, body any) (response T, err error) {
 	req := Request{Method: method, Path: path}
-	if message != nil {
+	if body != nil {
 		req.Header = map[string]string{"Content-Type": "application/json"}
-		req.Body, err = json.Marshal(message)
+		req.Body, err = json.Marshal(body)
 		if err != nil {
 			return response, fmt.Errorf("encode request: %w", err)
 		}
@@ -165,8 +165,8 @@ func Send[T any](ctx context.Context, c *Client, method, path string, message an
 func read[T any](ctx context.Context, c *Client, path string) (T, error) {
 	response, err := c.Do(ctx, Request{Method: http.MethodGet, Path: path})
 	if err != nil {
-		var none T
-		return none, err
+		var zero T
+		return zero, err
 	}
 	return Decode[T](response)
 }

@@ -28,10 +28,10 @@ func (c *Client) Events(ctx context.Context, handle func(Event) error) error {
 	lastReceived := time.Now()
 	primaries := map[protocol.MapID]wire.PrimaryEvent{}
 	stream := web.EventStream{HTTP: c.http, Monitors: c.monitors}
-	stream.OnEvent = func(_ string, block web.Event) error {
+	stream.OnEvent = func(_ string, event web.Event) error {
 		lastReceived = time.Now()
 		var e Event
-		e, fatalErr = parseEvent(block)
+		e, fatalErr = parseEvent(event)
 		if fatalErr != nil || e == (Event{}) {
 			return fatalErr
 		}
@@ -60,12 +60,12 @@ func (c *Client) Events(ctx context.Context, handle func(Event) error) error {
 }
 
 // parseEvent decodes a server-sent event. It returns the zero Event for other event types.
-func parseEvent(block web.Event) (e Event, err error) {
-	switch block.Name {
+func parseEvent(event web.Event) (e Event, err error) {
+	switch event.Name {
 	case wire.EventPrimary:
-		err = json.Unmarshal(block.Data, &e.Primary)
+		err = json.Unmarshal(event.Data, &e.Primary)
 	case wire.EventHistory:
-		err = json.Unmarshal(block.Data, &e.History)
+		err = json.Unmarshal(event.Data, &e.History)
 	}
 	if err != nil {
 		err = fmt.Errorf("invalid JSON in event (is this a monitor of the same release?): %w", err)

@@ -36,10 +36,10 @@ var errAmbiguousEnv = errors.New(`expected KEY=value; quote values that contain 
 // readEnv parses a *.env file.
 func readEnv(p *pairs, data []byte) error {
 	text := strings.ReplaceAll(string(data), "\r\n", "\n")
-	for number := 1; text != ""; {
+	for lineNumber := 1; text != ""; {
 		line, rest, _ := strings.Cut(text, "\n")
 		if start := strings.TrimSpace(line); start == "" || start[0] == '#' {
-			text, number = rest, number+1
+			text, lineNumber = rest, lineNumber+1
 			continue
 		}
 		key, value, length, err := firstEnvEntry(text)
@@ -47,11 +47,11 @@ func readEnv(p *pairs, data []byte) error {
 			err = p.set(key, value)
 		}
 		if err != nil {
-			return &lineError{number, err.Error()}
+			return &lineError{lineNumber, err.Error()}
 		}
-		text, number = text[length:], number+strings.Count(text[:length], "\n")
+		text, lineNumber = text[length:], lineNumber+strings.Count(text[:length], "\n")
 	}
-	p.note(noteReplaced, p.replaced)
+	p.addNote(duplicateKeysNote, p.replaced)
 	return nil
 }
 
@@ -77,8 +77,8 @@ func firstEnvEntry(text string) (key, value string, length int, err error) {
 		value = escapeInSingleQuotes.Replace("'" + value + "'")
 	}
 	values, err := envparse.Parse(strings.NewReader(key + "=" + value))
-	if wrong, ok := errors.AsType[*envparse.ParseError](err); ok {
-		err = wrong.Err // the library's line number is always 1
+	if parseErr, ok := errors.AsType[*envparse.ParseError](err); ok {
+		err = parseErr.Err // the library's line number is always 1
 	}
 	if errors.Is(err, bufio.ErrTooLong) {
 		return "", "", 0, errors.New("*.env entries must be smaller than 64 KiB: use JSON for larger values")
@@ -88,7 +88,7 @@ func firstEnvEntry(text string) (key, value string, length int, err error) {
 	}
 	value, ok := values[key]
 	if !ok { // the library trimmed the key
-		return "", "", 0, fmt.Errorf("key %q has leading or trailing whitespace: remove it", shorten(key))
+		return "", "", 0, fmt.Errorf("key %q has leading or trailing whitespace: remove it", truncate(key))
 	}
 	return key, value, len(match[0]), nil
 }

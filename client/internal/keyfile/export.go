@@ -40,7 +40,7 @@ func parseExport(read func(*pairs, []byte) error, data []byte, tooLarge bool) (U
 
 // decodeExport decodes JSON strictly. It rejects anything that would be silently ignored or replaced: unknown or
 // duplicate fields, invalid UTF-8, and trailing values.
-func decodeExport(data []byte, to any) error {
+func decodeExport(data []byte, dst any) error {
 	if !jsontext.Value(data).IsValid() {
 		return errors.New("invalid JSON: the file may be truncated or contain several exports. Export it again")
 	}
@@ -49,12 +49,12 @@ func decodeExport(data []byte, to any) error {
 	}
 	decoder := json.NewDecoder(bytes.NewReader(data))
 	decoder.DisallowUnknownFields()
-	err := decoder.Decode(to)
-	if wrong, ok := errors.AsType[*json.UnmarshalTypeError](err); ok { // its message exposes Go type names
-		err = fmt.Errorf("unexpected %s at byte %d", shorten(wrong.Value), wrong.Offset)
+	err := decoder.Decode(dst)
+	if typeErr, ok := errors.AsType[*json.UnmarshalTypeError](err); ok { // its message exposes Go type names
+		err = fmt.Errorf("unexpected %s at byte %d", truncate(typeErr.Value), typeErr.Offset)
 	}
 	if err != nil {
-		return fmt.Errorf("unrecognized JSON structure (%w): %w", err, errOtherJSON)
+		return fmt.Errorf("unrecognized JSON structure (%w): %w", err, errUnsupportedJSON)
 	}
 	return nil
 }
@@ -134,7 +134,7 @@ func readEtcd(p *pairs, data []byte) error {
 		return errors.New("all keys in the etcd export have a lease and would never expire here: " +
 			"let their applications recreate them")
 	}
-	p.note("skipped keys with an etcd lease, because they would never expire", leased)
+	p.addNote("skipped keys with an etcd lease, because they would never expire", leased)
 	return nil
 }
 
@@ -160,7 +160,7 @@ func readConsul(p *pairs, data []byte) error {
 	for i, entry := range export {
 		// Without this check, an unrelated list of keys and values could be accepted and misread as base64.
 		if entry.Key == nil || entry.Flags == nil || entry.Value == nil {
-			return fmt.Errorf(`list item %d is missing "key", "flags" or "value": %w`, i+1, errOtherJSON)
+			return fmt.Errorf(`list item %d is missing "key", "flags" or "value": %w`, i+1, errUnsupportedJSON)
 		}
 		if err := setExported(p, *entry.Key, *entry.Value); err != nil {
 			return err
@@ -172,7 +172,7 @@ func readConsul(p *pairs, data []byte) error {
 			scoped = append(scoped, *entry.Key)
 		}
 	}
-	p.note("imported values without their Consul flags", flagged)
-	p.note("imported values without their Consul namespaces and partitions", scoped)
+	p.addNote("imported values without their Consul flags", flagged)
+	p.addNote("imported values without their Consul namespaces and partitions", scoped)
 	return nil
 }

@@ -27,23 +27,23 @@ const MaxBytes = 32 << 20
 // maxLinesBytes is the size limit for all other formats.
 const maxLinesBytes = 8 << 20
 
-// A file is treated as JSON if its prefix matches beginsAsJSON but not objectAsKey, or if it is entirely valid JSON.
+// A file is treated as JSON if its prefix matches jsonPrefix but not objectAsKey, or if it is entirely valid JSON.
 //
 // A leading brace is not conclusive, because a key may start with one or even be an object, as in {"id":1}=a. In JSON,
 // however, the first "=" is never outside a string. Trying JSON first and falling back to lines would turn malformed
 // JSON into keys.
 var (
-	beginsAsJSON = regexp.MustCompile(`^\s*(\[\s*)?\{\s*("|\}\s*$|$)`)
-	objectAsKey  = regexp.MustCompile(`^\s*(\[\s*)?\{("(\\[^=\n]|[^"\\=\n])*"|[^"=\n])*\}[^"=\n]*=`)
+	jsonPrefix  = regexp.MustCompile(`^\s*(\[\s*)?\{\s*("|\}\s*$|$)`)
+	objectAsKey = regexp.MustCompile(`^\s*(\[\s*)?\{("(\\[^=\n]|[^"\\=\n])*"|[^"=\n])*\}[^"=\n]*=`)
 )
 
-// beginningBytes is the length of the prefix used for format detection.
-const beginningBytes = 4096
+// sniffBytes is the length of the prefix used for format detection.
+const sniffBytes = 4096
 
 var (
-	errLinesTooLarge = errors.New("the file is larger than 8 MiB: split it")
-	errNoPairs       = errors.New("the file has no key=value lines")
-	errOtherJSON     = errors.New(`-update accepts JSON such as {"key": "value"}, ` +
+	errLinesTooLarge   = errors.New("the file is larger than 8 MiB: split it")
+	errNoPairs         = errors.New("the file has no key=value lines")
+	errUnsupportedJSON = errors.New(`-update accepts JSON such as {"key": "value"}, ` +
 		"or the output of etcdctl get -w json or consul kv export")
 )
 
@@ -60,9 +60,9 @@ type Update struct {
 func Parse(name string, data []byte) (Update, error) {
 	size := len(data)
 	data = bytes.TrimPrefix(data, []byte("\ufeff"))
-	first := data[:min(len(data), beginningBytes)]
-	if (beginsAsJSON.Match(first) && !objectAsKey.Match(first)) || json.Valid(data) {
-		return parseJSON(data, first, size > MaxBytes)
+	head := data[:min(len(data), sniffBytes)]
+	if (jsonPrefix.Match(head) && !objectAsKey.Match(head)) || json.Valid(data) {
+		return parseJSON(data, head, size > MaxBytes)
 	}
 	if size > maxLinesBytes {
 		return Update{}, errLinesTooLarge
@@ -87,13 +87,13 @@ func Parse(name string, data []byte) (Update, error) {
 }
 
 // parseJSON parses one of the three supported JSON layouts. first is a prefix of data.
-func parseJSON(data, first []byte, tooLarge bool) (Update, error) {
+func parseJSON(data, head []byte, tooLarge bool) (Update, error) {
 	switch start := bytes.TrimSpace(data)[0]; {
 	case start == '[':
 		return parseExport(readConsul, data, tooLarge)
 	case start != '{':
-		return Update{}, fmt.Errorf("the file contains a single JSON scalar: %w", errOtherJSON)
-	case etcdHeader.Match(first):
+		return Update{}, fmt.Errorf("the file contains a single JSON scalar: %w", errUnsupportedJSON)
+	case etcdHeader.Match(head):
 		return parseExport(readEtcd, data, tooLarge)
 	case tooLarge:
 		return Update{}, errStateTooLarge
@@ -123,14 +123,14 @@ func (p *pairs) set(key, value string) error {
 	return checkValue(key, value)
 }
 
-// noteReplaced is the note for keys that appear with different values.
-const noteReplaced = "using the last value of duplicate keys"
+// duplicateKeysNote is the note for keys that appear with different values.
+const duplicateKeysNote = "using the last value of duplicate keys"
 
-// maxNamedKeys is the maximum number of keys listed in a note. The rest are only counted.
-const maxNamedKeys = 5
+// maxListedKeys is the maximum number of keys listed in a note. The rest are only counted.
+const maxListedKeys = 5
 
-// note adds a note about keys, unless keys is empty.
-func (p *pairs) note(text string, keys []string) {
+// addNote adds a note about keys, unless keys is empty.
+func (p *pairs) addNote(text string, keys []string) {
 	keys = slices.Compact(slices.Sorted(slices.Values(keys)))
 	if len(keys) == 0 {
 		return
@@ -139,10 +139,10 @@ func (p *pairs) note(text string, keys []string) {
 	if len(keys) > 1 {
 		list[0] = fmt.Sprintf("%d keys", len(keys))
 	}
-	for _, key := range keys[:min(len(keys), maxNamedKeys)] {
+	for _, key := range keys[:min(len(keys), maxListedKeys)] {
 		list = append(list, kv.Quote(key))
 	}
-	if len(keys) > maxNamedKeys {
+	if len(keys) > maxListedKeys {
 		list = append(list, "…")
 	}
 	p.notes = append(p.notes, text+": "+strings.Join(list, ", "))

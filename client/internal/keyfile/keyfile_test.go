@@ -24,8 +24,8 @@ func values(t *testing.T, name, file string) (map[string]string, error) {
 	return all, err
 }
 
-// requireValueOfA checks that each file sets only the key A, to the given value.
-func requireValueOfA(t *testing.T, name string, valueByFile map[string]string) {
+// requireParsedValue checks that each file sets only the key A, to the given value.
+func requireParsedValue(t *testing.T, name string, valueByFile map[string]string) {
 	t.Helper()
 	for file, want := range valueByFile {
 		got, err := values(t, name, file)
@@ -38,7 +38,7 @@ func requireRejected(t *testing.T, name string, errorByFile map[string]string) {
 	t.Helper()
 	for file, want := range errorByFile {
 		got, err := values(t, name, file)
-		require.ErrorContains(t, err, want, shorten(file))
+		require.ErrorContains(t, err, want, truncate(file))
 		require.Empty(t, got)
 	}
 }
@@ -48,14 +48,14 @@ func TestParse_SelectsFormatByFileName(t *testing.T) {
 		".env": `a\:`, "dir/shop.ENV": `a\:`, "shop.properties": `'a:'`,
 		"f": `'a\:'`, "standard input": `'a\:'`, ".env.local": `'a\:'`, "shop.env/f": `'a\:'`,
 	} {
-		requireValueOfA(t, name, map[string]string{`A='a\:'`: want})
+		requireParsedValue(t, name, map[string]string{`A='a\:'`: want})
 	}
 }
 
 func TestParse_Dotenv(t *testing.T) {
 	t.Setenv("X", "expanded")
 	longest := strings.Repeat("v", 64<<10-len(`A=''`)-1)
-	requireValueOfA(t, "f.env", map[string]string{
+	requireParsedValue(t, "f.env", map[string]string{
 		"\ufeff# it's\r\n\r\n  export\t A = b c \r\n": "b c",
 		"A=":                      "",
 		"A= # none":               "",
@@ -99,7 +99,7 @@ func TestParse_Dotenv(t *testing.T) {
 
 func TestParse_Properties(t *testing.T) {
 	t.Setenv("X", "expanded")
-	requireValueOfA(t, "f.properties", map[string]string{
+	requireParsedValue(t, "f.properties", map[string]string{
 		"\ufeff# a\\\n! b\r  A : b \r\n": "b ",
 		"A":                              "",
 		"A b=c":                          "b=c",
@@ -184,8 +184,8 @@ func TestParse_ReturnsNotes(t *testing.T) {
 		require.Len(t, u.Notes, 1)
 		require.Contains(t, u.Notes[0], c.want)
 	}
-	requireValueOfA(t, "f.env", map[string]string{"A=1\nA=2": "2"})
-	requireValueOfA(t, "f.properties", map[string]string{"A=1\nA=2": "2"})
+	requireParsedValue(t, "f.env", map[string]string{"A=1\nA=2": "2"})
+	requireParsedValue(t, "f.properties", map[string]string{"A=1\nA=2": "2"})
 }
 
 func TestParse_LimitsExportSize(t *testing.T) {

@@ -60,10 +60,10 @@ func TestParse_RejectsInvalidLines(t *testing.T) {
 	for name, tt := range tests {
 		t.Run(name, func(t *testing.T) {
 			_, err := values(t, "f", tt.file)
-			wrong, ok := errors.AsType[*lineError](err)
+			lineErr, ok := errors.AsType[*lineError](err)
 			require.True(t, ok, "%v", err)
-			require.Equal(t, tt.line, wrong.Line)
-			require.Contains(t, wrong.Reason, tt.why)
+			require.Equal(t, tt.line, lineErr.Line)
+			require.Contains(t, lineErr.Reason, tt.why)
 		})
 	}
 }

@@ -27,16 +27,16 @@ func readProperties(p *pairs, data []byte) error {
 		text = fromLatin1(data)
 		p.notes = append(p.notes, "the file is not valid UTF-8; reading it as ISO-8859-1")
 	}
-	for number, line := range joinedLines(text) {
+	for lineNumber, line := range logicalLines(text) {
 		key, value, err := parseProperty(line)
 		if err == nil {
 			err = p.set(key, value)
 		}
 		if err != nil {
-			return &lineError{number, err.Error()}
+			return &lineError{lineNumber, err.Error()}
 		}
 	}
-	p.note(noteReplaced, p.replaced)
+	p.addNote(duplicateKeysNote, p.replaced)
 	return nil
 }
 
@@ -48,21 +48,21 @@ func fromLatin1(data []byte) string {
 	return text.String()
 }
 
-// joinedLines yields each logical line with its starting line number, skipping comments and blank lines. An odd number
+// logicalLines yields each logical line with its starting line number, skipping comments and blank lines. An odd number
 // of trailing backslashes continues a line.
-func joinedLines(text string) iter.Seq2[int, string] {
+func logicalLines(text string) iter.Seq2[int, string] {
 	text = strings.NewReplacer("\r\n", "\n", "\r", "\n").Replace(text)
 	return func(yield func(int, string) bool) {
 		var entry strings.Builder
-		number, first := 0, 0
+		lineNumber, first := 0, 0
 		for line := range strings.SplitSeq(text+"\n", "\n") { // the extra line terminates a pending continuation
-			number++
+			lineNumber++
 			line = strings.TrimLeft(line, " \t\f")
 			if entry.Len() == 0 {
 				if line == "" || line[0] == '#' || line[0] == '!' {
 					continue
 				}
-				first = number
+				first = lineNumber
 			}
 			if backslashes := len(line) - len(strings.TrimRight(line, `\`)); backslashes%2 == 1 {
 				entry.WriteString(line[:len(line)-1])
@@ -80,7 +80,7 @@ func joinedLines(text string) iter.Seq2[int, string] {
 // "u" is not mistaken for an escape.
 var surrogates = regexp.MustCompile(`\\\\|\\u[dD][89abAB][[:xdigit:]]{2}\\u[dD][c-fC-F][[:xdigit:]]{2}|\\u[dD][89a-fA-F]`)
 
-// parseProperty parses one logical line from [joinedLines].
+// parseProperty parses one logical line from [logicalLines].
 func parseProperty(line string) (key, value string, err error) {
 	if line[0] == '=' || line[0] == ':' {
 		return "", "", errors.New("the key is empty: expected key=value")

@@ -20,8 +20,8 @@ func Backup(w io.Writer, verb string, r backup.Result) error {
 		if m.Node != "" {
 			text.WriteString(", read from " + m.Node)
 		}
-		if m.Kept != "" {
-			text.WriteString("; its previous keys are in map " + m.Kept)
+		if m.RetainedMap != "" {
+			text.WriteString("; its previous keys are in map " + m.RetainedMap)
 		}
 		text.WriteString("\n")
 	}
@@ -38,9 +38,9 @@ func Backup(w io.Writer, verb string, r backup.Result) error {
 
 // writeGaps describes what is or may be missing from a backup.
 func writeGaps(text *strings.Builder, r backup.Result) {
-	switch node := oneLine(r.ByNode); {
+	switch node := oneLine(r.SourceNode); {
 	case node == "" || !r.Settings:
-	case r.Restarted:
+	case r.NodeRestarted:
 		fmt.Fprintf(text, "the backup was taken without a monitor, after %s restarted: it contains only that "+
 			"node's maps, possibly stale users, and the default settings\n", node)
 	default:
@@ -50,7 +50,7 @@ func writeGaps(text *strings.Builder, r backup.Result) {
 	if r.Restoring {
 		text.WriteString("the backup was taken during a cluster restore: it may be missing keys, maps or users\n")
 	}
-	for _, name := range r.MayBeOld {
+	for _, name := range r.MaybeStale {
 		fmt.Fprintf(text, "map %s may be stale: it was read from a replica that no primary confirmed\n", name)
 	}
 	for _, m := range r.Missing {
@@ -63,8 +63,8 @@ func writeGaps(text *strings.Builder, r backup.Result) {
 
 // BackupContents prints the result of verifying a backup.
 func BackupContents(w io.Writer, c backup.Contents) error {
-	made := c.Made.UTC().Format(time.RFC3339)
-	if _, err := fmt.Fprintf(w, "the backup is intact, taken at %s by release %s\n", made, oneLine(c.Release)); err != nil {
+	createdAt := c.CreatedAt.UTC().Format(time.RFC3339)
+	if _, err := fmt.Fprintf(w, "the backup is intact, taken at %s by release %s\n", createdAt, oneLine(c.Release)); err != nil {
 		return err
 	}
 	return Backup(w, "found", c.Result)
@@ -78,27 +78,27 @@ const (
 
 // Progress displays backup or restore progress on a single terminal line. It is not safe for concurrent use.
 type Progress struct {
-	to        io.Writer // the raw terminal, since escaping would disable clearLine; nil if there is none
+	tty       io.Writer // the raw terminal, since escaping would disable clearLine; nil if there is none
 	lastShown time.Time
 }
 
 // NewProgress returns a Progress that writes to w, a result of [Terminal]. It is silent if w is a file or pipe.
 func NewProgress(w io.Writer) *Progress {
 	t, _ := w.(terminal)
-	return &Progress{to: t.w}
+	return &Progress{tty: t.w}
 }
 
 // Show displays the number of keys processed in a map, at most five times per second.
 func (p *Progress) Show(verb, name string, done, total int) {
-	if p.to != nil && time.Since(p.lastShown) >= progressInterval {
+	if p.tty != nil && time.Since(p.lastShown) >= progressInterval {
 		p.lastShown = time.Now()
-		fmt.Fprintf(p.to, "%s%s map %s: %d of %d keys", clearLine, verb, escapeControls(name), done, total)
+		fmt.Fprintf(p.tty, "%s%s map %s: %d of %d keys", clearLine, verb, escapeControls(name), done, total)
 	}
 }
 
 // End erases the progress line.
 func (p *Progress) End() {
 	if !p.lastShown.IsZero() {
-		fmt.Fprint(p.to, clearLine)
+		fmt.Fprint(p.tty, clearLine)
 	}
 }

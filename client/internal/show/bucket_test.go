@@ -50,7 +50,7 @@ func TestStatus_ReportsWitnessFault(t *testing.T) {
 	require.Regexp(t, `(?m)^m2 +no +yes +unknown .*\nvote +- +no `, out.String())
 }
 
-func TestTakeover_ExplainsLimitedFailover(t *testing.T) {
+func TestDescribePromotion_ExplainsLimitedFailover(t *testing.T) {
 	require.Regexp(t, `^  not if its machine fails\n  app2 would be promoted within`,
-		takeover(wire.IfPrimaryDied{Candidate: "app2", Reason: "not if its machine fails"}))
+		describePromotion(wire.IfPrimaryDied{Candidate: "app2", Reason: "not if its machine fails"}))
 }

@@ -24,18 +24,18 @@ func Explain(w io.Writer, e wire.Explain) error {
 		return err
 	}
 	for _, m := range e.Maps {
-		if err := explanation(w, m); err != nil {
+		if err := writeExplanation(w, m); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// explanation prints the part of [Explain] for one map.
-func explanation(w io.Writer, m wire.Explanation) error {
+// writeExplanation prints the part of [Explain] for one map.
+func writeExplanation(w io.Writer, m wire.Explanation) error {
 	_, err := fmt.Fprintf(w, "map %s: primary %s; rule %s: %s, so: %s\n\nif %s failed now:\n%s\n  lost: %s\n\n",
 		m.Name, orNone(m.Primary), m.Rule, m.When, m.Does,
-		cmp.Or(m.Primary, "the primary"), takeover(m.IfPrimaryDied), m.IfPrimaryDied.Loss)
+		cmp.Or(m.Primary, "the primary"), describePromotion(m.IfPrimaryDied), m.IfPrimaryDied.Loss)
 	if err != nil {
 		return err
 	}
@@ -46,8 +46,8 @@ func explanation(w io.Writer, m wire.Explanation) error {
 	return t.flush()
 }
 
-// takeover describes which node would be promoted and how soon, or why none would be.
-func takeover(d wire.IfPrimaryDied) string {
+// describePromotion describes which node would be promoted and how soon, or why none would be.
+func describePromotion(d wire.IfPrimaryDied) string {
 	if d.Candidate == "" {
 		return "  no node would take over: " + cmp.Or(d.Reason, "no reason given")
 	}

@@ -28,7 +28,7 @@ func History(w io.Writer, h registry.History, v webui.View) error {
 		entry := eventlog.Describe(e)
 		detail := entry.Text()
 		if e.TimelineMS != nil {
-			detail += waitClause(v.ChangeOf(e.ID)) + timeline(e)
+			detail += waitClause(v.ChangeByReport(e.ID)) + formatTimeline(e)
 		}
 		t.row(timestamp(e.At), entry.Label, e.MapName, epoch, e.Node, detail)
 	}
@@ -43,9 +43,9 @@ func waitClause(c webui.Change) string {
 	return ": " + c.Wait
 }
 
-// timeline formats the steps of a primary change and the number of buffered requests. It returns "" for other events.
-func timeline(e registry.HistoryEvent) string {
-	text := steps(e.Kind, e.TimelineMS)
+// formatTimeline formats the steps of a primary change and the number of buffered requests. It returns "" for other events.
+func formatTimeline(e registry.HistoryEvent) string {
+	text := formatSteps(e.Kind, e.TimelineMS)
 	if e.Held > 0 {
 		text += fmt.Sprintf(", %d requests buffered", e.Held)
 	}
@@ -57,8 +57,8 @@ var stepNames = map[string]string{
 	"asked": "requested", "sealed": "quiesced", "declared": "declared down", "first_answer": "first response",
 }
 
-// steps formats the steps of a primary change chronologically. ms maps each step to its time in milliseconds.
-func steps(kind string, ms map[string]float64) string {
+// formatSteps formats the steps of a primary change chronologically. ms maps each step to its time in milliseconds.
+func formatSteps(kind string, ms map[string]float64) string {
 	if len(ms) == 0 {
 		return ""
 	}
@@ -85,7 +85,7 @@ func HistoryLine(w io.Writer, e registry.HistoryEvent) error {
 		epoch = fmt.Sprintf(" (%sepoch %d)", name, e.Epoch)
 	}
 	entry := eventlog.Describe(e)
-	_, err := fmt.Fprintf(w, "%s  %s: %s%s%s\n", timestamp(e.At), entry.Label, oneLine(entry.Text()), epoch, timeline(e))
+	_, err := fmt.Fprintf(w, "%s  %s: %s%s%s\n", timestamp(e.At), entry.Label, oneLine(entry.Text()), epoch, formatTimeline(e))
 	return err
 }
 
@@ -111,7 +111,7 @@ func PrimaryLine(w io.Writer, at time.Time, e wire.PrimaryEvent) error {
 // have had no primary. report and change may be zero.
 func Takeover(w io.Writer, killed string, m wire.MapStatus, report registry.HistoryEvent, change webui.Change) error {
 	text := fmt.Sprintf("%s took over in epoch %d (%s)%s", m.Primary, m.Epoch, registry.KindFailover, waitClause(change))
-	if change.WaitedMS == 0 && report.TimelineMS != nil {
+	if change.WaitMS == 0 && report.TimelineMS != nil {
 		text += fmt.Sprintf("; it served %d ms after the last heartbeat of %s", registry.DurationMS(report.TimelineMS), killed)
 	}
 	_, err := fmt.Fprintln(w, text)

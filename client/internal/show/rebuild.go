@@ -8,34 +8,34 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// fenceOldMonitors is the step that follows a forced rebuild. The new registry can neither perform it nor tell whether
+// fencingAdvice is the step that follows a forced rebuild. The new registry can neither perform it nor tell whether
 // there was a bucket, because the object's name was lost with the old registry.
-const fenceOldMonitors = `next, make sure that the old registry cannot return, or two primaries may accept writes:
+const fencingAdvice = `next, make sure that the old registry cannot return, or two primaries may accept writes:
 - keep each lost machine off until its monitor's data directory has been emptied
 - if the cluster had a bucket, delete its old object PREFIX/vote-ID: see docs/disaster-recovery.md#witness-clusters`
 
 // Rebuilt prints the result of cluster recover: the nodes' reports, the new primaries, and whether writes may be lost.
-func Rebuilt(w io.Writer, a wire.Rebuilt) error {
-	if err := Evidence(w, a.Heard); err != nil {
+func Rebuilt(w io.Writer, rebuilt wire.Rebuilt) error {
+	if err := Evidence(w, rebuilt.Heard); err != nil {
 		return err
 	}
 	// Only the last write is checked, since a writer that fails here also fails there.
-	fmt.Fprintf(w, "the registry of cluster %s was rebuilt\n", a.Cluster)
-	for _, m := range a.Maps {
-		primary := a.Node
-		for _, n := range a.Heard {
+	fmt.Fprintf(w, "the registry of cluster %s was rebuilt\n", rebuilt.Cluster)
+	for _, m := range rebuilt.Maps {
+		primary := rebuilt.Node
+		for _, n := range rebuilt.Heard {
 			if n.UUID == m.Primary.UUID {
 				primary = n.Name
 			}
 		}
 		fmt.Fprintf(w, "%s is the primary of map %s in epoch %d, version %d\n", primary, m.Name, m.Epoch, m.Version)
 	}
-	if !a.Serving {
+	if !rebuilt.Serving {
 		fmt.Fprintln(w, "not serving yet: see understudy status")
 	}
 	text := "no acknowledged writes were lost"
-	if a.Loss != "" {
-		text = "acknowledged writes may be lost: " + a.Loss + "\n" + fenceOldMonitors
+	if rebuilt.Loss != "" {
+		text = "acknowledged writes may be lost: " + rebuilt.Loss + "\n" + fencingAdvice
 	}
 	_, err := fmt.Fprintln(w, text)
 	return err
@@ -49,21 +49,21 @@ func Admitted(w io.Writer, m wire.Moved) error {
 }
 
 // Evidence prints the latest report from each node.
-func Evidence(w io.Writer, heard []wire.NodeEvidence) error {
+func Evidence(w io.Writer, reports []wire.NodeEvidence) error {
 	t := newTable(w, "NODE", "STATE", "MAP", "EPOCH", "VERSION", "POSITION", "SERVING",
 		"LAST SEEN", "CLUSTER", "ADDRESS")
-	for _, n := range heard {
-		ago := time.Duration(n.AgoMS) * time.Millisecond
+	for _, n := range reports {
+		age := time.Duration(n.AgoMS) * time.Millisecond
 		state := string(n.State)
 		if !n.Running {
-			ago, state = ago.Round(time.Second), "down"
+			age, state = age.Round(time.Second), "down"
 		}
 		if len(n.Maps) == 0 {
-			t.row(n.Name, state, "", "", "", "", "", ago.String(), n.Cluster, n.Address)
+			t.row(n.Name, state, "", "", "", "", "", age.String(), n.Cluster, n.Address)
 		}
 		for _, m := range n.Maps {
 			t.row(n.Name, state, m.Name, num(m.Epoch), num(m.Version), m.Position.String(), yesNo(m.Serving && n.Running),
-				ago.String(), n.Cluster, n.Address)
+				age.String(), n.Cluster, n.Address)
 		}
 	}
 	if err := t.flush(); err != nil {

@@ -24,7 +24,7 @@ func Status(w io.Writer, c wire.Cluster) error {
 		return err
 	}
 	sections := []func(io.Writer, wire.Cluster) error{
-		summary, allMaps, notes, nodes, rejectedNodes, monitors, versions, encryption,
+		writeSummary, writeMaps, writeNotes, writeNodes, writeRejectedNodes, writeMonitors, writeVersions, writeEncryption,
 	}
 	for _, section := range sections {
 		if err := section(w, c); err != nil {
@@ -34,8 +34,8 @@ func Status(w io.Writer, c wire.Cluster) error {
 	return nil
 }
 
-// summary prints the verdict and all findings, without wrapping them.
-func summary(w io.Writer, c wire.Cluster) error {
+// writeSummary prints the verdict and all findings, without wrapping them.
+func writeSummary(w io.Writer, c wire.Cluster) error {
 	findings := diagnose.Check(c, time.Now())
 	_, err := fmt.Fprint(w, strings.Join(findingLines(findings.Verdict(c.Maps), findings, math.MaxInt), "\n"), "\n\n")
 	return err
@@ -47,7 +47,7 @@ func Summary(w io.Writer, headline string, problems []string) error {
 	return err
 }
 
-func allMaps(w io.Writer, c wire.Cluster) error {
+func writeMaps(w io.Writer, c wire.Cluster) error {
 	if len(c.NodesForRebuild()) > 0 {
 		return nil // the real maps appear under the rejected nodes; this table would only repeat the headline
 	}
@@ -63,8 +63,8 @@ func allMaps(w io.Writer, c wire.Cluster) error {
 	return err
 }
 
-// notes prints a paragraph each on the last backup, the virtual IP and spread reads, where applicable.
-func notes(w io.Writer, c wire.Cluster) error {
+// writeNotes prints a paragraph each on the last backup, the virtual IP and spread reads, where applicable.
+func writeNotes(w io.Writer, c wire.Cluster) error {
 	lines := []string{c.BackupAge(time.Now()), c.AddressHolders()}
 	if c.Settings.Reads == protocol.ReadsSpread {
 		lines = append(lines, "reads through a monitor are spread over all in-sync replicas")
@@ -85,16 +85,16 @@ func Failover(f wire.FailoverStatus) string {
 	return "not possible: " + cmp.Or(f.Reason, "no reason given")
 }
 
-// nodes prints one row per replica, and one for each node without replicas.
-func nodes(w io.Writer, c wire.Cluster) error {
+// writeNodes prints one row per replica, and one for each node without replicas.
+func writeNodes(w io.Writer, c wire.Cluster) error {
 	t := newTable(w, "NODE", "MAP", "ROLE", "STATE", "POSITION", "LAG", "HEARTBEAT", "ADDRESS")
 	for _, n := range c.Nodes {
 		if len(n.Maps) == 0 {
 			t.row(n.Name, "", "", n.Describe(n.State), "", "", heartbeatAge(n.HeartbeatAgeMS), n.Address)
 		}
 		for _, replica := range n.Maps {
-			state := n.Describe(replica.State) + upstreamNote(c, replica)
-			t.row(n.Name, replica.Name, string(replica.Role), state, replica.Position.String(), lag(replica),
+			state := n.Describe(replica.State) + upstreamSuffix(c, replica)
+			t.row(n.Name, replica.Name, string(replica.Role), state, replica.Position.String(), formatLag(replica),
 				heartbeatAge(n.HeartbeatAgeMS), n.Address)
 		}
 	}
@@ -105,8 +105,8 @@ func nodes(w io.Writer, c wire.Cluster) error {
 	return err
 }
 
-// upstreamNote names the standby that a chained replica replicates from. It returns "" if the upstream is the primary.
-func upstreamNote(c wire.Cluster, replica wire.NodeMapStatus) string {
+// upstreamSuffix names the standby that a chained replica replicates from. It returns "" if the upstream is the primary.
+func upstreamSuffix(c wire.Cluster, replica wire.NodeMapStatus) string {
 	for _, m := range c.Maps {
 		if m.Map == replica.Map && replica.Upstream != "" && replica.Upstream != m.Primary {
 			return " (from " + replica.Upstream + ")"
@@ -115,9 +115,9 @@ func upstreamNote(c wire.Cluster, replica wire.NodeMapStatus) string {
 	return ""
 }
 
-func monitors(w io.Writer, c wire.Cluster) error {
-	if bucket, ok := c.Bucket(); ok {
-		return monitorsAndBucket(w, c.MonitorProcesses(), bucket)
+func writeMonitors(w io.Writer, c wire.Cluster) error {
+	if witness, ok := c.Bucket(); ok {
+		return writeMonitorsWithWitness(w, c.MonitorProcesses(), witness)
 	}
 	t := newTable(w, "MONITOR", "LEADER", "REACHABLE", "ADDRESS")
 	for _, m := range c.Monitors {
@@ -126,22 +126,22 @@ func monitors(w io.Writer, c wire.Cluster) error {
 	return t.flush()
 }
 
-// monitorsAndBucket prints the monitor table with a row for the witness and a column for its in-sync set.
-func monitorsAndBucket(w io.Writer, processes []wire.MonitorStatus, bucket wire.MonitorStatus) error {
+// writeMonitorsWithWitness prints the monitor table with a row for the witness and a column for its in-sync set.
+func writeMonitorsWithWitness(w io.Writer, processes []wire.MonitorStatus, witness wire.MonitorStatus) error {
 	t := newTable(w, "MONITOR", "LEADER", "REACHABLE", "IN WITNESS", "ADDRESS")
 	for _, m := range processes {
-		isNamed := "unknown"
-		if bucket.Reachable {
-			isNamed = yesNo(slices.Contains(bucket.InSync, m.Name))
+		inWitness := "unknown"
+		if witness.Reachable {
+			inWitness = yesNo(slices.Contains(witness.InSync, m.Name))
 		}
-		t.row(m.Name, yesNo(m.Leader), yesNo(m.Reachable), isNamed, m.Address)
+		t.row(m.Name, yesNo(m.Leader), yesNo(m.Reachable), inWitness, m.Address)
 	}
-	t.row(bucket.Name, "", yesNo(bucket.Reachable), "", bucket.Address)
+	t.row(witness.Name, "", yesNo(witness.Reachable), "", witness.Address)
 	return t.flush()
 }
 
-// versions prints one row per running release and feature level, listing its processes.
-func versions(w io.Writer, c wire.Cluster) error {
+// writeVersions prints one row per running release and feature level, listing its processes.
+func writeVersions(w io.Writer, c wire.Cluster) error {
 	var order []protocol.Program
 	names := map[protocol.Program][]string{}
 	for name, p := range c.Programs {
@@ -167,8 +167,8 @@ func versions(w io.Writer, c wire.Cluster) error {
 	return t.flush()
 }
 
-// lag returns how far a replica is behind its primary.
-func lag(replica wire.NodeMapStatus) string {
+// formatLag returns how far a replica is behind its primary.
+func formatLag(replica wire.NodeMapStatus) string {
 	if replica.LagRecords == 0 && replica.ReplicaLagMS == 0 {
 		return "0"
 	}
@@ -185,8 +185,8 @@ func heartbeatAge(ms int64) string {
 	return (time.Duration(ms) * time.Millisecond).String()
 }
 
-// rejectedNodes prints the nodes whose heartbeats are rejected.
-func rejectedNodes(w io.Writer, c wire.Cluster) error {
+// writeRejectedNodes prints the nodes whose heartbeats are rejected.
+func writeRejectedNodes(w io.Writer, c wire.Cluster) error {
 	if len(c.Rejected) == 0 {
 		return nil
 	}
@@ -196,29 +196,29 @@ func rejectedNodes(w io.Writer, c wire.Cluster) error {
 	return Evidence(w, c.Rejected)
 }
 
-// encryption prints which processes use each line of the secret file, which shows the progress of a secret rotation,
+// writeEncryption prints which processes use each line of the secret file, which shows the progress of a secret rotation,
 // unless only one line is in use. It also lists hosts that recently connected without encryption.
-func encryption(w io.Writer, c wire.Cluster) error {
-	var all, lines, plain []string
-	namesByLine := map[string][]string{}
+func writeEncryption(w io.Writer, c wire.Cluster) error {
+	var all, lines, plaintextHosts []string
+	namesBySecret := map[string][]string{}
 	for _, p := range runningProcesses(c) {
 		all = append(all, p.name)
 		for _, line := range p.Lines {
-			if namesByLine[line] == nil {
+			if namesBySecret[line] == nil {
 				lines = append(lines, line)
 			}
-			namesByLine[line] = append(namesByLine[line], p.name)
+			namesBySecret[line] = append(namesBySecret[line], p.name)
 		}
 		for _, host := range p.Plain {
-			plain = append(plain, host+" at "+p.name)
+			plaintextHosts = append(plaintextHosts, host+" at "+p.name)
 		}
 	}
 	if len(lines) > 1 {
 		fmt.Fprintln(w)
 		t := newTable(w, "SECRET", "PROCESSES")
 		for _, line := range lines {
-			names := strings.Join(namesByLine[line], ", ")
-			if slices.Equal(namesByLine[line], all) {
+			names := strings.Join(namesBySecret[line], ", ")
+			if slices.Equal(namesBySecret[line], all) {
 				names = "all"
 			}
 			t.row(line, names)
@@ -227,10 +227,10 @@ func encryption(w io.Writer, c wire.Cluster) error {
 			return err
 		}
 	}
-	if len(plain) == 0 {
+	if len(plaintextHosts) == 0 {
 		return nil
 	}
-	_, err := fmt.Fprintf(w, "\nunencrypted connections in the last ten minutes: %s\n", strings.Join(plain, ", "))
+	_, err := fmt.Fprintf(w, "\nunencrypted connections in the last ten minutes: %s\n", strings.Join(plaintextHosts, ", "))
 	return err
 }
 

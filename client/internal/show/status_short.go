@@ -32,25 +32,25 @@ func ShortStatus(w io.Writer, c wire.Cluster) error {
 	findings := diagnose.Check(c, time.Now())
 	verdict := findings.Verdict(c.Maps)
 	if findings.Worst() > diagnose.Info {
-		return faultStatus(w, verdict, findings)
+		return writeFaultStatus(w, verdict, findings)
 	}
 	if !fitsShortStatus(c) {
 		return Status(w, c)
 	}
 	// Scripts parse the map table and the multi-monitor table, so keep each as long as it fits.
 	lines := shortStatusLines(c, verdict, true, len(c.Monitors) > 1)
-	if !fits(lines) {
+	if !fitsShortLayout(lines) {
 		lines = shortStatusLines(c, verdict, true, false)
 	}
-	if !fits(lines) {
+	if !fitsShortLayout(lines) {
 		lines = shortStatusLines(c, verdict, false, false)
 	}
 	_, err := fmt.Fprintln(w, strings.Join(lines, "\n"))
 	return err
 }
 
-// faultStatus prints the verdict and the findings. If they are too long, it shortens consequences to their titles.
-func faultStatus(w io.Writer, verdict string, findings diagnose.Findings) error {
+// writeFaultStatus prints the verdict and the findings. If they are too long, it shortens consequences to their titles.
+func writeFaultStatus(w io.Writer, verdict string, findings diagnose.Findings) error {
 	footer := []string{"", "Details: understudy status -o table, understudy failover --dry-run"}
 	lines := findingLines(verdict, findings, faultColumns)
 	if len(lines)+len(footer) > faultLines {
@@ -99,34 +99,34 @@ func fitsShortStatus(c wire.Cluster) bool {
 		}
 	}
 	for _, n := range c.Nodes {
-		usual := n.State == protocol.StatePrimary || n.State == protocol.StateStandby || n.State == protocol.StateSpare
-		if !usual || n.Describe(n.State) != string(n.State) {
+		steady := n.State == protocol.StatePrimary || n.State == protocol.StateStandby || n.State == protocol.StateSpare
+		if !steady || n.Describe(n.State) != string(n.State) {
 			return false
 		}
 		for _, replica := range n.Maps {
-			if replica.State != n.State || upstreamNote(c, replica) != "" {
+			if replica.State != n.State || upstreamSuffix(c, replica) != "" {
 				return false
 			}
 		}
 	}
-	return c.Settings.Reads != protocol.ReadsSpread && linesOf(c, encryption) == nil
+	return c.Settings.Reads != protocol.ReadsSpread && sectionLines(c, writeEncryption) == nil
 }
 
 // shortStatusLines renders the short status, showing the map and the monitors either as tables or as text.
 func shortStatusLines(c wire.Cluster, headline string, mapTable, monitorTable bool) []string {
 	lines := strings.Split(strings.Replace(headline, ". ", ".\n", 1), "\n")
-	if !fits(lines) {
+	if !fitsShortLayout(lines) {
 		lines = wrap(strings.SplitAfter(headline, ", "), shortColumns)
 	}
 	lines = append(lines, "")
 	if m := c.Maps[0]; mapTable {
-		lines = append(lines, linesOf(c, allMaps)...)
+		lines = append(lines, sectionLines(c, writeMaps)...)
 	} else {
 		lines = append(lines, fmt.Sprintf("epoch %d, in sync: %s", m.Epoch, strings.Join(m.InSync, ", ")))
 	}
 	lines = append(lines, "")
 	if monitorTable {
-		lines = append(lines, linesOf(c, monitors)...)
+		lines = append(lines, sectionLines(c, writeMonitors)...)
 	}
 	lines = append(lines, wrap(processList(c, !monitorTable), shortColumns)...)
 	for _, note := range []string{c.AddressHolders(), c.BackupAge(time.Now())} {
@@ -167,8 +167,8 @@ func processList(c wire.Cluster, withMonitors bool) (items []string) {
 	return append(items, "version "+longID.ReplaceAllString(c.Monitors[0].Program.Release, "$1"))
 }
 
-// linesOf returns the output of a [Status] section, without leading or trailing blank lines.
-func linesOf(c wire.Cluster, section func(io.Writer, wire.Cluster) error) []string {
+// sectionLines returns the output of a [Status] section, without leading or trailing blank lines.
+func sectionLines(c wire.Cluster, section func(io.Writer, wire.Cluster) error) []string {
 	var text strings.Builder
 	_ = section(&text, c) // in-memory writes cannot fail
 	if text.Len() == 0 {
@@ -190,7 +190,7 @@ func wrap(items []string, columns int) (lines []string) {
 	return lines
 }
 
-func fits(lines []string) bool {
+func fitsShortLayout(lines []string) bool {
 	return len(lines) <= shortLines && !slices.ContainsFunc(lines, isTooWide)
 }
 

@@ -12,16 +12,16 @@ import (
 )
 
 // Maps prints the maps in now. Write rates are computed against before, which was sampled elapsed earlier.
-func Maps(w io.Writer, before, now []wire.MapStatus, elapsed time.Duration) error {
+func Maps(w io.Writer, before, current []wire.MapStatus, elapsed time.Duration) error {
 	writes := map[protocol.MapID]protocol.Seq{}
 	for _, m := range before {
 		writes[m.Map] = m.Size.Writes
 	}
 	t := newTable(w, "MAP", "PRIMARY", "IN SYNC", "KEYS", "SIZE", "WRITES/S")
-	for _, m := range now {
+	for _, m := range current {
 		rate := 0.0
-		if was, ok := writes[m.Map]; ok && m.Size.Writes >= was {
-			rate = float64(m.Size.Writes-was) / elapsed.Seconds()
+		if prev, ok := writes[m.Map]; ok && m.Size.Writes >= prev {
+			rate = float64(m.Size.Writes-prev) / elapsed.Seconds()
 		}
 		if m.Hidden {
 			m.Name += " (restore unfinished)"

@@ -15,7 +15,7 @@ import (
 )
 
 func TestTerminal_EscapesControlCodes(t *testing.T) {
-	for given, want := range map[string]string{
+	for input, want := range map[string]string{
 		"plain\ttext\nÄ €\ufffd":   "plain\ttext\nÄ €\ufffd",
 		"\x1b]0;title\a":           `\u001b]0;title\u0007`,
 		"a\rb\x00\x7f":             `a\u000db\u0000\u007f`,
@@ -23,9 +23,9 @@ func TestTerminal_EscapesControlCodes(t *testing.T) {
 		"\x9b2J \xe2\x82 \xff\x1b": `\x9b2J \xe2\x82 \xff\u001b`,
 	} {
 		var b bytes.Buffer
-		n, err := terminal{&b}.Write([]byte(given))
+		n, err := terminal{&b}.Write([]byte(input))
 		require.NoError(t, err)
-		require.Equal(t, len(given), n)
+		require.Equal(t, len(input), n)
 		require.Equal(t, want, b.String())
 	}
 }

@@ -13,7 +13,7 @@ const MaxConnections = 128
 // connections enforces [MaxConnections] by evicting the oldest unauthenticated connection. Rejecting new connections
 // instead would let any local process lock the operator out with idle ones.
 type connections struct {
-	serving sync.WaitGroup // counts connections that the server is still handling
+	wg sync.WaitGroup // counts connections that the server is still handling
 
 	mu        sync.Mutex // guards the fields below
 	trusted   []net.Conn // have presented the token
@@ -24,27 +24,27 @@ type connections struct {
 func (c *connections) track(conn net.Conn, state http.ConnState) {
 	switch state {
 	case http.StateNew:
-		c.serving.Add(1)
-		if surplus := c.add(conn); surplus != nil {
-			_ = surplus.Close() // the server notices and stops the connection's goroutine
+		c.wg.Add(1)
+		if evicted := c.add(conn); evicted != nil {
+			_ = evicted.Close() // the server notices and stops the connection's goroutine
 		}
 	case http.StateClosed, http.StateHijacked:
 		c.remove(conn)
-		c.serving.Done()
+		c.wg.Done()
 	case http.StateActive, http.StateIdle:
 	}
 }
 
 // add registers a new connection and returns the connection to evict, or nil. If all others are authenticated, it
 // returns conn itself.
-func (c *connections) add(conn net.Conn) (surplus net.Conn) {
+func (c *connections) add(conn net.Conn) (evicted net.Conn) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.untrusted = append(c.untrusted, conn)
 	if len(c.trusted)+len(c.untrusted) > MaxConnections {
-		surplus, c.untrusted = c.untrusted[0], c.untrusted[1:]
+		evicted, c.untrusted = c.untrusted[0], c.untrusted[1:]
 	}
-	return surplus
+	return evicted
 }
 
 // trust marks conn as authenticated.
@@ -60,10 +60,10 @@ func (c *connections) trust(conn net.Conn) {
 func (c *connections) remove(conn net.Conn) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	same := func(other net.Conn) bool { return other == conn }
-	c.trusted = slices.DeleteFunc(c.trusted, same)
-	c.untrusted = slices.DeleteFunc(c.untrusted, same)
+	isConn := func(other net.Conn) bool { return other == conn }
+	c.trusted = slices.DeleteFunc(c.trusted, isConn)
+	c.untrusted = slices.DeleteFunc(c.untrusted, isConn)
 }
 
 // wait blocks until the server is done with all connections. The server must have stopped accepting.
-func (c *connections) wait() { c.serving.Wait() }
+func (c *connections) wait() { c.wg.Wait() }

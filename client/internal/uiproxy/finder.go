@@ -39,7 +39,7 @@ const (
 type source struct {
 	address string
 	err     error              // set, with an empty address, if no process responded
-	chosen  context.Context    // canceled when this source is replaced
+	ctx     context.Context    // canceled when this source is replaced
 	cancel  context.CancelFunc // cancels chosen
 }
 
@@ -57,7 +57,7 @@ type source struct {
 // only if it reports the ID of the cluster that advertised it.
 type finder struct {
 	client  *http.Client
-	given   []string // addresses from the command line
+	seeds   []string // addresses from the command line
 	timeout time.Duration
 	notify  func(string)
 
@@ -66,12 +66,12 @@ type finder struct {
 	searched  wake.Signal   // signaled after each search
 
 	// Owned by the search goroutine.
-	learned []string // discovered monitor and node addresses
-	cluster string   // ID of the cluster that advertised them
+	discovered []string // discovered monitor and node addresses
+	cluster    string   // ID of the cluster that advertised them
 }
 
 func newFinder(client *http.Client, o Options) *finder {
-	return &finder{client: client, given: o.Monitors, timeout: o.Timeout, notify: o.Notify, searchNow: wake.NewNotifier()}
+	return &finder{client: client, seeds: o.Monitors, timeout: o.Timeout, notify: o.Notify, searchNow: wake.NewNotifier()}
 }
 
 // current returns the result of the last search. [finder.update] must have been called at least once.
@@ -109,8 +109,8 @@ func (f *finder) update(ctx context.Context) {
 	defer f.searched.Send()
 	old := f.current()
 	best := f.search(ctx, old)
-	if best.rank > rankIsolated || (best.rank == rankIsolated && len(f.learned) == 0) {
-		f.learn(best.view)
+	if best.rank > rankIsolated || (best.rank == rankIsolated && len(f.discovered) == 0) {
+		f.recordAddresses(best.view)
 	}
 	next := &source{address: best.address}
 	if best.err != nil {
@@ -119,7 +119,7 @@ func (f *finder) update(ctx context.Context) {
 	if old != nil && old.err == nil && next.address == old.address {
 		return
 	}
-	next.chosen, next.cancel = context.WithCancel(ctx)
+	next.ctx, next.cancel = context.WithCancel(ctx)
 	f.source.Store(next)
 	if old == nil {
 		return
@@ -134,15 +134,15 @@ func (f *finder) update(ctx context.Context) {
 	}
 }
 
-// learn records the addresses in view, except for asynchronous standbys, whose links may be metered.
-func (f *finder) learn(view webui.View) {
-	f.cluster, f.learned = view.Cluster, nil
+// recordAddresses records the addresses in view, except for asynchronous standbys, whose links may be metered.
+func (f *finder) recordAddresses(view webui.View) {
+	f.cluster, f.discovered = view.Cluster, nil
 	for _, m := range view.Monitors {
-		f.learned = append(f.learned, m.Address)
+		f.discovered = append(f.discovered, m.Address)
 	}
 	for _, n := range view.Nodes {
-		if isAsyncStandby := n.SilenceMS > 0; !isAsyncStandby {
-			f.learned = append(f.learned, n.Address)
+		if isAsyncStandby := n.HeartbeatTimeoutMS > 0; !isAsyncStandby {
+			f.discovered = append(f.discovered, n.Address)
 		}
 	}
 }
@@ -153,7 +153,7 @@ func (f *finder) addresses(current *source) []string {
 	if current != nil && current.err == nil {
 		all = append(all, current.address)
 	}
-	for _, address := range slices.Concat(f.given, f.learned) {
+	for _, address := range slices.Concat(f.seeds, f.discovered) {
 		if address != "" && !slices.Contains(all, address) {
 			all = append(all, address)
 		}
@@ -185,25 +185,25 @@ func (f *finder) search(ctx context.Context, current *source) response {
 		}
 	})
 	wg.Go(func() { responses <- f.query(ctx, addresses[0]) })
-	late := time.After(preferenceDelay)
-	var enough <-chan time.Time // nil until the first successful response
+	hedgeC := time.After(preferenceDelay)
+	var graceC <-chan time.Time // nil until the first successful response
 	var best response
-	for left := len(addresses); left > 0 && best.rank < rankMonitor; {
+	for pending := len(addresses); pending > 0 && best.rank < rankMonitor; {
 		select {
-		case <-late:
-		case <-enough:
+		case <-hedgeC:
+		case <-graceC:
 			return best
-		case a := <-responses:
-			left--
-			if best.address == "" || a.isBetter(best, addresses[0]) {
-				best = a
+		case resp := <-responses:
+			pending--
+			if best.address == "" || resp.isBetter(best, addresses[0]) {
+				best = resp
 			}
 		}
 		if best.rank < rankMonitor {
 			queryOthers()
 		}
-		if best.rank > rankNone && enough == nil {
-			enough = time.After(preferenceDelay)
+		if best.rank > rankNone && graceC == nil {
+			graceC = time.After(preferenceDelay)
 		}
 	}
 	return best
@@ -221,27 +221,27 @@ func (r response) isBetter(other response, first string) bool {
 }
 
 var (
-	errNoResponse   = errors.New("request timed out")
-	errOtherCluster = errors.New("it belongs to another cluster")
+	errNoResponse      = errors.New("request timed out")
+	errClusterMismatch = errors.New("it belongs to another cluster")
 )
 
 // query fetches one process's status and ranks it.
 func (f *finder) query(ctx context.Context, address string) response {
-	a := response{address: address}
-	a.err = web.Call(ctx, f.client, http.MethodGet, address, webui.PathView, nil, &a.view)
-	if urlErr, ok := errors.AsType[*url.Error](a.err); ok {
-		a.err = urlErr.Err // the wrapper adds only the URL
+	resp := response{address: address}
+	resp.err = web.Call(ctx, f.client, http.MethodGet, address, webui.PathView, nil, &resp.view)
+	if urlErr, ok := errors.AsType[*url.Error](resp.err); ok {
+		resp.err = urlErr.Err // the wrapper adds only the URL
 	}
 	switch {
-	case a.err != nil:
-	case a.view.Cluster != f.cluster && !slices.Contains(f.given, address):
-		a.err = errOtherCluster
-	case !slices.ContainsFunc(a.view.Monitors, func(m webui.Monitor) bool { return m.Leader }):
-		a.rank = rankIsolated
-	case slices.ContainsFunc(a.view.Nodes, func(n webui.Node) bool { return n.Address == address }):
-		a.rank = rankNode
+	case resp.err != nil:
+	case resp.view.Cluster != f.cluster && !slices.Contains(f.seeds, address):
+		resp.err = errClusterMismatch
+	case !slices.ContainsFunc(resp.view.Monitors, func(m webui.Monitor) bool { return m.Leader }):
+		resp.rank = rankIsolated
+	case slices.ContainsFunc(resp.view.Nodes, func(n webui.Node) bool { return n.Address == address }):
+		resp.rank = rankNode
 	default:
-		a.rank = rankMonitor
+		resp.rank = rankMonitor
 	}
-	return a
+	return resp
 }

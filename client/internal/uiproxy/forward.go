@@ -25,23 +25,23 @@ const (
 // from the browser. The browser must not receive cookies, redirects, or a challenge for a password that would be
 // ignored.
 var (
-	requestFields  = []string{"Content-Type", "If-Match", "If-None-Match", "Prefer", web.HeaderLastEventID}
-	responseFields = []string{"Content-Type", "Content-Length", "Etag"}
+	requestHeaders  = []string{"Content-Type", "If-Match", "If-None-Match", "Prefer", web.HeaderLastEventID}
+	responseHeaders = []string{"Content-Type", "Content-Length", "Etag"}
 )
 
-// keepOnly deletes all headers from h that are not in names.
-func keepOnly(h http.Header, names []string) {
+// filterHeaders deletes all headers from h that are not in names.
+func filterHeaders(h http.Header, names []string) {
 	maps.DeleteFunc(h, func(name string, _ []string) bool { return !slices.Contains(names, name) })
 }
 
-// responseFilter is a transport that strips response headers not in [responseFields].
+// responseFilter is a transport that strips response headers not in [responseHeaders].
 type responseFilter struct{ next http.RoundTripper }
 
 // RoundTrip implements [http.RoundTripper].
 func (f responseFilter) RoundTrip(r *http.Request) (*http.Response, error) {
 	res, err := f.next.RoundTrip(r)
 	if err == nil {
-		keepOnly(res.Header, responseFields)
+		filterHeaders(res.Header, responseHeaders)
 	}
 	return res, err
 }
@@ -76,16 +76,16 @@ func (p *proxy) serveWrite(w http.ResponseWriter, r *http.Request) {
 // requests: if one may have been delivered, [web.Forward] responds with outcome_unknown and returns nil.
 func (p *proxy) forward(ctx context.Context, w http.ResponseWriter, r *http.Request, body []byte) {
 	var err error
-	from := p.finder.current()
+	src := p.finder.current()
 	for attempt := range maxAttempts {
-		if attempt > 0 || from.err != nil {
-			from = p.finder.replacement(ctx, from)
+		if attempt > 0 || src.err != nil {
+			src = p.finder.replacement(ctx, src)
 		}
-		err = from.err
+		err = src.err
 		if err != nil {
 			break
 		}
-		if err = p.forwardTo(ctx, w, r, body, from); err == nil {
+		if err = p.forwardTo(ctx, w, r, body, src); err == nil {
 			return
 		}
 	}
@@ -98,7 +98,7 @@ func (p *proxy) forward(ctx context.Context, w http.ResponseWriter, r *http.Requ
 }
 
 // forwardTo makes one attempt. If it returns an error, nothing has been written to w.
-func (p *proxy) forwardTo(ctx context.Context, w http.ResponseWriter, r *http.Request, body []byte, to *source) error {
+func (p *proxy) forwardTo(ctx context.Context, w http.ResponseWriter, r *http.Request, body []byte, src *source) error {
 	if err := ctx.Err(); err != nil {
 		return err
 	}
@@ -106,7 +106,7 @@ func (p *proxy) forwardTo(ctx context.Context, w http.ResponseWriter, r *http.Re
 	defer cancel()
 	// A read must not keep waiting for a hung process. A write must, because only that process knows its outcome.
 	if r.Method == http.MethodGet || r.Method == http.MethodHead {
-		defer context.AfterFunc(to.chosen, cancel)()
+		defer context.AfterFunc(src.ctx, cancel)()
 	}
 	out := &http.Request{
 		Method:        r.Method,
@@ -115,6 +115,6 @@ func (p *proxy) forwardTo(ctx context.Context, w http.ResponseWriter, r *http.Re
 		Body:          web.BufferedBody(body),
 		ContentLength: int64(len(body)),
 	}
-	keepOnly(out.Header, requestFields)
-	return web.Forward(p.cluster, w, out.WithContext(ctx), to.address, web.ClockTimeout)
+	filterHeaders(out.Header, requestHeaders)
+	return web.Forward(p.cluster, w, out.WithContext(ctx), src.address, web.ClockTimeout)
 }

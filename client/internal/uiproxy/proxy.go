@@ -87,8 +87,8 @@ func Run(ctx context.Context, o Options) error {
 	}
 	p.handler = http.StripPrefix("/"+p.token, p.newMux())
 
-	var running sync.WaitGroup
-	defer running.Wait()
+	var wg sync.WaitGroup
+	defer wg.Wait()
 	defer p.conns.wait()
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -108,8 +108,8 @@ func Run(ctx context.Context, o Options) error {
 
 		DisableGeneralOptionsHandler: true, // "OPTIONS *" would keep a connection open without the token
 	}
-	running.Go(func() { p.finder.run(ctx) })
-	running.Go(func() {
+	wg.Go(func() { p.finder.run(ctx) })
+	wg.Go(func() {
 		<-ctx.Done()
 		_ = server.Close() // only the listener can fail to close, and it is not reused
 	})

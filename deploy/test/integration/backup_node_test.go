@@ -68,20 +68,20 @@ func TestBackup_ThroughNode(t *testing.T) {
 
 		both := []string{"default", "orders"}
 		c.crashMonitor()
-		has("app1", backup.Gaps{ByNode: "app1"})
+		has("app1", backup.Gaps{SourceNode: "app1"})
 		c.wipeMonitor(monitorName)
 		c.startMonitor()
 		time.Sleep(2 * time.Second)
-		has("app2", backup.Gaps{ByNode: "app2"})
+		has("app2", backup.Gaps{SourceNode: "app2"})
 		c.crashMonitor()
 		c.powerOff("app1")
-		has("app2", backup.Gaps{ByNode: "app2", MayBeOld: both})
+		has("app2", backup.Gaps{SourceNode: "app2", MaybeStale: both})
 		c.powerOff("app2")
-		has(far, backup.Gaps{ByNode: far, MayBeOld: both})
+		has(far, backup.Gaps{SourceNode: far, MaybeStale: both})
 		c.crash(far)
 		c.start(far)
 		time.Sleep(time.Second)
-		has(far, backup.Gaps{ByNode: far, Restarted: true, MayBeOld: both})
+		has(far, backup.Gaps{SourceNode: far, NodeRestarted: true, MaybeStale: both})
 	})
 }
 
@@ -100,7 +100,7 @@ func TestBackup_UsesLatestReplicaWithoutPrimary(t *testing.T) {
 		time.Sleep(time.Second)
 		found, err := a.saveAt(standby)
 		require.ErrorIs(t, err, backup.ErrIncomplete)
-		require.Equal(t, backup.Gaps{MayBeOld: []string{"default"}}, found.Gaps)
+		require.Equal(t, backup.Gaps{MaybeStale: []string{"default"}}, found.Gaps)
 		require.Equal(t, 1, found.Maps[0].Keys)
 
 		c.powerOff(far)

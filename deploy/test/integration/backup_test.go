@@ -282,8 +282,8 @@ func TestRestore_ReplacesMapInUse(t *testing.T) {
 					}
 				}
 				a.requireState("default", want)
-				require.Equal(t, "default-old-1", done.Kept)
-				a.requireState(done.Kept, former)
+				require.Equal(t, "default-old-1", done.RetainedMap)
+				a.requireState(done.RetainedMap, former)
 				for i := 0; err == nil && i < 5; i++ {
 					_, err = watch.Next(t.Context(), time.Second)
 				}
@@ -407,7 +407,7 @@ func TestRestore_SurvivesLostMonitorResponse(t *testing.T) {
 			}
 			return err
 		}
-		a.requireState(a.restore(file, replaceDefault).Kept, want)
+		a.requireState(a.restore(file, replaceDefault).RetainedMap, want)
 		a.requireState("default", want)
 	})
 }

@@ -162,7 +162,7 @@ func (c *cluster) replicationFactor() int { return cmp.Or(c.opts.replicas, len(c
 func (c *cluster) network(name, host string) daemon.Network {
 	h := c.net.Host(host)
 	d := dialer.New(h.Lookup, h.Dial)
-	n := daemon.Network{Listen: h.Listen, Dial: withoutClosingAlerts(d.Dial), Learn: d.Learn, Known: d.Known}
+	n := daemon.Network{Listen: h.Listen, Dial: withoutClosingAlerts(d.Dial), Preresolve: d.Learn, IsMemberHost: d.Known}
 	if c.opts.network != nil {
 		return c.opts.network(name, n)
 	}

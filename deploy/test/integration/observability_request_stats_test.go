@@ -22,8 +22,8 @@ func (c *cluster) requestStats(at string) tally.Count {
 	time.Sleep(4 * time.Second)
 	v, ok := c.http.webView(at)
 	require.True(c.t, ok)
-	require.NotNil(c.t, v.Hour)
-	return v.Hour.Count
+	require.NotNil(c.t, v.LastHour)
+	return v.LastHour.Count
 }
 
 // The web UI's statistics match what the client measured, whichever route it used, and survive the loss of the primary.
@@ -146,7 +146,7 @@ func TestRequestStats_ExcludeClientErrors(t *testing.T) {
 			require.Error(t, err, what)
 			require.Zero(t, c.requestStats(monitorAddress).Failed, what)
 			view, _ := c.http.webView(monitorAddress)
-			for _, line := range view.Hour.Reports {
+			for _, line := range view.LastHour.Reports {
 				require.Contains(t, line, " report 0 failed", what)
 			}
 		}

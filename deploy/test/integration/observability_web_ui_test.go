@@ -51,8 +51,8 @@ func TestWebUI_FollowerEnforcesPermissions(t *testing.T) {
 			time.Sleep(userPropagationDelay)
 			var v webui.View
 			require.NoError(t, json.Unmarshal(user.ask(http.MethodGet, monitorAt(c.followers()[0])+webui.PathView, "").body, &v))
-			require.Equal(t, c.leader(), v.By)
-			return []any{len(v.Maps), len(v.Nodes), v.Hour != nil, v.CanAdminister}
+			require.Equal(t, c.leader(), v.Reporter)
+			return []any{len(v.Maps), len(v.Nodes), v.LastHour != nil, v.CanAdminister}
 		}
 		require.Equal(t, []any{1, 0, false, false}, shown(wire.UserRequest{Name: "dan", Can: "write", Map: "orders"}))
 		require.Equal(t, []any{2, 2, true, false}, shown(wire.UserRequest{Name: "eve", Can: "read"}))

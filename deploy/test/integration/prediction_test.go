@@ -303,7 +303,7 @@ func (c *cluster) predictionAt(at string) prediction {
 		findings: diagnose.Check(status, time.Now()), printed: printed.String(), view: view,
 	}
 	if len(view.Maps) > 0 {
-		p.primary, p.candidate = view.Maps[0].Primary, view.Maps[0].Next
+		p.primary, p.candidate = view.Maps[0].Primary, view.Maps[0].Candidate
 		p.standbys = slices.DeleteFunc(view.Maps[0].InSync, func(name string) bool { return name == p.primary })
 	}
 	return p

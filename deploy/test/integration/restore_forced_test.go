@@ -19,7 +19,7 @@ import (
 
 // forcedTarget returns the target for "understudy backup restore --force --confirm-stopped".
 func forcedTarget(discard ...string) backup.Target {
-	return backup.Target{Force: &backup.Force{Reason: "fire", PrimaryIsStopped: true, Discard: discard}}
+	return backup.Target{Force: &backup.Force{Reason: "fire", ConfirmStopped: true, Discard: discard}}
 }
 
 // backUpThenOverwrite returns a backup in which k is "saved" in the maps "default" and "orders", and then overwrites

@@ -64,7 +64,7 @@ func TestRequestStats_ListUserReportsSeparately(t *testing.T) {
 		require.Zero(t, c.requestStats(monitorAddress).Failed)
 		var v webui.View
 		require.NoError(t, json.Unmarshal(guest.ask(http.MethodGet, monitorAddress+webui.PathView, "").body, &v))
-		require.Less(t, v.Hour.LongestUS, uint32(300_000_000))
-		require.Equal(t, []string{"Programs of user guest report 3,000 failed, longest 300,000 ms"}, v.Hour.Reports)
+		require.Less(t, v.LastHour.LongestUS, uint32(300_000_000))
+		require.Equal(t, []string{"Programs of user guest report 3,000 failed, longest 300,000 ms"}, v.LastHour.Reports)
 	})
 }

@@ -41,7 +41,7 @@ func TestJoin_MovesStandby(t *testing.T) {
 
 		two.powerOff()
 		lost = time.Now()
-		two.withDiskAt("10.0.0.53").mustJoin(setup.Options{PrimaryIsStopped: true}, token)
+		two.withDiskAt("10.0.0.53").mustJoin(setup.Options{ConfirmStopped: true}, token)
 		require.Less(t, time.Since(lost), time.Minute)
 		small.requireHealthy()
 	})
@@ -68,7 +68,7 @@ func TestJoin_RenumbersOnlyWithConfirmation(t *testing.T) {
 				out, err := two.join(setup.Options{}, token)
 				require.Contains(t, fmt.Sprint(out, err), "understudy join --confirm-stopped", "a retry must not count as confirmation")
 
-				confirmed := setup.Options{PrimaryIsStopped: true}
+				confirmed := setup.Options{ConfirmStopped: true}
 				require.Contains(t, two.mustJoin(confirmed, token), "If other nodes have moved too")
 				require.Contains(t, one.mustJoin(confirmed, token), "one is in sync")
 				two.mustJoin(setup.Options{}, token)

@@ -175,7 +175,7 @@ func (s *setupMachine) daemon(unit string) func(context.Context) error {
 		}
 		o.Advertise = env["ADVERTISE"]
 		o.Data, o.Log = filepath.Join(s.root, "var/lib/understudy", kind), s.env.logs.logger()
-		o.Network = daemon.Network{Listen: s.Listen, Dial: withoutClosingAlerts(s.Dial), Learn: func(string) {}}
+		o.Network = daemon.Network{Listen: s.Listen, Dial: withoutClosingAlerts(s.Dial), Preresolve: func(string) {}}
 	}
 	switch kind {
 	case "monitor":
@@ -291,14 +291,14 @@ func (s *setupMachine) token() setup.Token {
 
 // call sends a request to the machine's own monitor, or else to its node, using the machine's configuration.
 func (s *setupMachine) call(method, path string, message, out any) error {
-	found, err := setup.Find(s.root)
+	found, err := setup.LoadAccess(s.root)
 	require.NoError(s.env.t, err)
 	return s.callWith(found, method, path, message, out)
 }
 
 // callMonitor sends an admin request to the first monitor in the machine's configuration.
 func (s *setupMachine) callMonitor(method, path string, message any) error {
-	found, err := setup.Find(s.root)
+	found, err := setup.LoadAccess(s.root)
 	require.NoError(s.env.t, err)
 	found.Node = ""
 	return s.callWith(found, method, path, message, nil)

@@ -62,7 +62,7 @@ func TestJoin_ReplacingInSyncNodeRequiresConfirmation(t *testing.T) {
 		next := s.add("one", "10.0.0.4")
 		next.rejects(next.join, setup.Options{Replace: true}, token, "add --confirm-stopped")
 		require.Zero(t, next.starts)
-		require.Contains(t, next.mustJoin(setup.Options{Replace: true, PrimaryIsStopped: true}, token), "understudy config set paused=false")
+		require.Contains(t, next.mustJoin(setup.Options{Replace: true, ConfirmStopped: true}, token), "understudy config set paused=false")
 	})
 }
 
@@ -80,7 +80,7 @@ func TestJoin_AbortsIfReplacedNodeReturns(t *testing.T) {
 			s.net.Unfreeze(one.ip)
 			time.Sleep(2 * time.Second)
 		})
-		next.rejects(next.join, setup.Options{Replace: true, PrimaryIsStopped: true}, token, "10.0.0.1:8080")
+		next.rejects(next.join, setup.Options{Replace: true, ConfirmStopped: true}, token, "10.0.0.1:8080")
 		require.True(t, small.status().Maps[0].Serving)
 	})
 }

@@ -166,7 +166,7 @@ func TestJoin_ReplacesNode(t *testing.T) {
 		time.Sleep(2 * time.Second)
 		last := s.add("two", "10.0.0.2")
 		last.rejects(last.join, setup.Options{Replace: true}, token, "last in-sync replica of map default")
-		out := last.mustJoin(setup.Options{Replace: true, PrimaryIsStopped: true}, token)
+		out := last.mustJoin(setup.Options{Replace: true, ConfirmStopped: true}, token)
 		require.Contains(t, out, "two is registered, but cannot sync")
 		require.Contains(t, out, "understudy backup restore BACKUP --force")
 		require.False(t, small.status().Maps[0].Serving, "join must not force a lossy failover")

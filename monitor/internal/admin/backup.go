@@ -29,7 +29,7 @@ func inventory(_ context.Context, o *request) (any, error) {
 		return nil, rejection
 	}
 	reg := o.Store.State()
-	out := endpoint.InventoryOf(reg)
+	out := endpoint.BuildInventory(reg)
 	if o.queryFlag("restore") {
 		out.Restore, err = o.restoreState(reg)
 		if err != nil {

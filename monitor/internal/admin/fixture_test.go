@@ -62,7 +62,7 @@ func newFixture(t *testing.T) *fixture {
 		c.settle()
 	}
 	require.Len(t, c.reg.Maps[0].InSync, 2)
-	c.Router = endpoint.NewRouter(daemon.Options{Log: zerolog.Nop()}, endpoint.Handlers{Clients: http.NotFoundHandler(), Calls: http.NotFoundHandler(), Health: http.NotFoundHandler(), Metrics: http.NotFoundHandler(), Data: http.NotFoundHandler()})
+	c.Router = endpoint.NewRouter(daemon.Options{Log: zerolog.Nop()}, endpoint.Handlers{Clients: http.NotFoundHandler(), RPC: http.NotFoundHandler(), Health: http.NotFoundHandler(), Metrics: http.NotFoundHandler(), Data: http.NotFoundHandler()})
 	Route(c.Router, Options{Store: c, Coordinator: c, Membership: c})
 	return c
 }

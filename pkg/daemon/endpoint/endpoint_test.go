@@ -15,7 +15,7 @@ import (
 func TestEndpoint_CountsRejectedRequests(t *testing.T) {
 	var statuses []int
 	observe := func(_ string, status int, _ string, _ time.Duration) { statuses = append(statuses, status) }
-	e := &Endpoint{opts: Options{Waits: tally.NewCounter(), Observe: observe}}
+	e := &Endpoint{opts: Options{RequestStats: tally.NewCounter(), Observe: observe}}
 	for _, path := range []string{"/v1/kv/a", "/metrics"} {
 		e.countRejection(httptest.NewRequestWithContext(t.Context(), http.MethodGet, path, http.NoBody))
 	}

@@ -16,8 +16,8 @@ import (
 const (
 	// healthTimeout limits a probe read. It is longer than a failover and shorter than load balancer timeouts.
 	healthTimeout = time.Second
-	// healthCacheTime is how long a probe's result is cached, measured from the start of the read.
-	healthCacheTime = 100 * time.Millisecond
+	// healthCacheTTL is how long a probe's result is cached, measured from the start of the read.
+	healthCacheTTL = 100 * time.Millisecond
 )
 
 // Health checks whether a map is serving reads. Health checks are unauthenticated, so their rate must not determine the
@@ -40,8 +40,8 @@ type healthProbe struct {
 // newHealth returns a Health that calls read, which must return promptly once its context is done.
 func newHealth(read func(ctx context.Context) error) *Health { return &Health{read: read} }
 
-// HealthOf returns a Health that performs a linearizable read of map id through s.
-func HealthOf(s kv.Service, id protocol.MapID) *Health {
+// NewMapHealth returns a Health that performs a linearizable read of map id through s.
+func NewMapHealth(s kv.Service, id protocol.MapID) *Health {
 	return newHealth(func(ctx context.Context) error {
 		res, err := s.Range(ctx, &kv.RangeRequest{Map: id, Key: "\x00", Node: kv.Uncounted}) // any key will do
 		if err == nil {
@@ -54,30 +54,30 @@ func HealthOf(s kv.Service, id protocol.MapID) *Health {
 // Err returns nil if the map is serving reads. It blocks for at most a second. The read runs with the process's
 // permissions because health checks carry no credentials.
 func (h *Health) Err() error {
-	a, isNew := h.join()
+	probe, isNew := h.join()
 	if isNew {
 		ctx, cancel := context.WithTimeout(access.WithPeer(context.Background(), access.Peer{}), healthTimeout)
 		defer cancel()
-		a.err = h.read(ctx)
-		close(a.done)
+		probe.err = h.read(ctx)
+		close(probe.done)
 	}
-	<-a.done
-	return a.err
+	<-probe.done
+	return probe.err
 }
 
 // join returns the in-flight or cached probe. If there is none, it returns a new one with isNew set, and the caller
 // must perform the read and close done.
-func (h *Health) join() (a *healthProbe, isNew bool) {
+func (h *Health) join() (probe *healthProbe, isNew bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if a := h.last; a != nil {
+	if probe := h.last; probe != nil {
 		select {
-		case <-a.done:
-			if time.Since(a.start) < healthCacheTime {
-				return a, false
+		case <-probe.done:
+			if time.Since(probe.start) < healthCacheTTL {
+				return probe, false
 			}
 		default:
-			return a, false
+			return probe, false
 		}
 	}
 	h.last = &healthProbe{start: time.Now(), done: make(chan struct{})}
@@ -102,6 +102,6 @@ func (h *Health) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 			}
 		}
 	}
-	text, _ := json.Marshal(out) // cannot fail
-	web.WriteJSON(w, status, text)
+	body, _ := json.Marshal(out) // cannot fail
+	web.WriteJSON(w, status, body)
 }

@@ -46,10 +46,10 @@ func TestHealth_Responses(t *testing.T) {
 // A thousand concurrent probes cause a single read.
 func TestHealth_CoalescesProbes(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		reads, hangs := atomic.Int32{}, true
+		reads, hung := atomic.Int32{}, true
 		check := newHealth(func(ctx context.Context) error {
 			reads.Add(1)
-			if hangs {
+			if hung {
 				<-ctx.Done()
 			}
 			return ctx.Err()
@@ -66,12 +66,12 @@ func TestHealth_CoalescesProbes(t *testing.T) {
 		probes.Wait()
 		require.EqualValues(t, 1, reads.Load())
 		require.Equal(t, healthTimeout, time.Since(start))
-		hangs = false
+		hung = false
 		for range 10 {
 			require.NoError(t, check.Err())
 		}
 		require.EqualValues(t, 2, reads.Load())
-		time.Sleep(healthCacheTime)
+		time.Sleep(healthCacheTTL)
 		require.NoError(t, check.Err())
 		require.EqualValues(t, 3, reads.Load())
 	})

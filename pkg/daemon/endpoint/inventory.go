@@ -9,8 +9,8 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// InventoryOf returns the inventory for a backup. It uses only the settings, users, nodes and maps in reg.
-func InventoryOf(reg registry.Registry) wire.Inventory {
+// BuildInventory returns the inventory for a backup. It uses only the settings, users, nodes and maps in reg.
+func BuildInventory(reg registry.Registry) wire.Inventory {
 	out := wire.Inventory{Saved: registry.SavedOf(reg), Addresses: map[string]string{}}
 	nodes := map[protocol.UUID]registry.NodeEntry{}
 	for _, n := range reg.Nodes {

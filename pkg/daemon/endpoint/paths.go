@@ -26,7 +26,7 @@ import (
 // Handlers holds the handlers for the routes common to monitors and nodes.
 type Handlers struct {
 	Clients http.Handler // the client API
-	Calls   http.Handler // package rpc
+	RPC     http.Handler // package rpc
 	Health  http.Handler // GET /health
 	Metrics http.Handler // GET /metrics
 	Data    http.Handler // the web UI's data browser
@@ -44,8 +44,8 @@ type Router struct {
 }
 
 // NewRouter returns a Router with the routes common to monitors and nodes.
-func NewRouter(o daemon.Options, h Handlers) *Router {
-	r := &Router{Mux: chi.NewRouter(), Process: o, clients: h.Clients, clock: web.NewClock(o.Log)}
+func NewRouter(args daemon.Options, h Handlers) *Router {
+	r := &Router{Mux: chi.NewRouter(), Process: args, clients: h.Clients, clock: web.NewClock(args.Log)}
 	r.NotFound(r.notFound)
 	r.MethodNotAllowed(r.methodNotAllowed)
 	r.Use(middleware.GetHead)
@@ -53,7 +53,7 @@ func NewRouter(o daemon.Options, h Handlers) *Router {
 		r.Handle(path, h.Clients)
 	}
 	r.Get(httpapi.PathOpenAPI, httpapi.ServeOpenAPI)
-	r.Method(http.MethodGet, rpc.Path, h.Calls)
+	r.Method(http.MethodGet, rpc.Path, h.RPC)
 	r.AddCheck("/health", h.Health.ServeHTTP)
 	r.Method(http.MethodGet, "/metrics", h.Metrics)
 	r.Get(webui.Files, webui.ServeFile)
@@ -99,12 +99,12 @@ func (r *Router) AddAdminRoutes(add func(chi.Router)) {
 
 // Respond writes v as JSON.
 func (r *Router) Respond(w http.ResponseWriter, req *http.Request, status int, v any) {
-	text, err := json.Marshal(v)
+	body, err := json.Marshal(v)
 	if err != nil {
 		r.Fail(w, req, fmt.Errorf("encode response: %w", err))
 		return
 	}
-	web.WriteJSON(w, status, append(text, '\n'))
+	web.WriteJSON(w, status, append(body, '\n'))
 }
 
 // RespondOrFail writes err if it is not nil, and otherwise v as JSON.
@@ -173,28 +173,28 @@ func ReadAdminRequest[T any](w http.ResponseWriter, r *http.Request) (req T, err
 
 // freeze handles a request to suspend this process temporarily, simulating a hang. Operators use it to test failover.
 func (r *Router) freeze(w http.ResponseWriter, req *http.Request) {
-	var o wire.Freeze
-	err := r.MayKill()
+	var args wire.Freeze
+	err := r.CheckKillAllowed()
 	if err == nil {
-		o, err = ReadAdminRequest[wire.Freeze](w, req)
+		args, err = ReadAdminRequest[wire.Freeze](w, req)
 	}
 	if err == nil {
-		err = o.Check()
+		err = args.Check()
 	}
 	if err == nil {
-		err = r.Process.Freeze(time.Duration(o.For))
+		err = r.Process.Freeze(time.Duration(args.For))
 	}
 	if err != nil {
 		r.Fail(w, req, err)
 		return
 	}
-	r.Users.Audit(req.Context(), access.AuditAdmin, "freeze", r.Process.Name).Dur("for_ms", time.Duration(o.For)).
+	r.Users.Audit(req.Context(), access.AuditAdmin, "freeze", r.Process.Name).Dur("for_ms", time.Duration(args.For)).
 		Msg("frozen on request")
-	r.Respond(w, req, http.StatusAccepted, wire.Freeze{Node: r.Process.Name, For: o.For})
+	r.Respond(w, req, http.StatusAccepted, wire.Freeze{Node: r.Process.Name, For: args.For})
 }
 
-// MayKill returns an error unless the process was started with --allow-kill, which lets operators kill or freeze it.
-func (r *Router) MayKill() error {
+// CheckKillAllowed returns an error unless the process was started with --allow-kill, which lets operators kill or freeze it.
+func (r *Router) CheckKillAllowed() error {
 	if !r.Process.AllowKill {
 		return problem.Errorf(problem.Forbidden,
 			"%s cannot be killed or frozen over HTTP: it was started without --allow-kill", r.Process.Name)
@@ -209,9 +209,9 @@ func PathName(r *http.Request) (string, error) {
 	if r.URL.RawPath == "" {
 		return name, nil
 	}
-	plain, err := url.PathUnescape(name)
+	unescaped, err := url.PathUnescape(name)
 	if err != nil {
 		return "", problem.Errorf(problem.BadRequest, "invalid name %q in path: %v", name, err)
 	}
-	return plain, nil
+	return unescaped, nil
 }

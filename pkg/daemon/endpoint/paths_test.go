@@ -28,7 +28,7 @@ func echoHandler(name string) http.Handler {
 }
 
 func newRouter(o daemon.Options) *Router {
-	return NewRouter(o, Handlers{Clients: echoHandler("clients"), Calls: echoHandler("calls"), Health: echoHandler("health"), Metrics: echoHandler("metrics"), Data: echoHandler("data")})
+	return NewRouter(o, Handlers{Clients: echoHandler("clients"), RPC: echoHandler("calls"), Health: echoHandler("health"), Metrics: echoHandler("metrics"), Data: echoHandler("data")})
 }
 
 func doRequest(t *testing.T, r *Router, method, target, body string) *httptest.ResponseRecorder {
@@ -109,10 +109,10 @@ func TestRouter_Freeze(t *testing.T) {
 	} {
 		requireError(t, doRequest(t, r, "POST", "/v1/freeze", body), 400, problem.BadRequest, detail)
 	}
-	late := httptest.NewRequestWithContext(t.Context(), "POST", "/v1/freeze", strings.NewReader(`{"for":"5s"}`))
-	late.Header.Set(wire.HeaderDeadline, "another-run.5")
+	expired := httptest.NewRequestWithContext(t.Context(), "POST", "/v1/freeze", strings.NewReader(`{"for":"5s"}`))
+	expired.Header.Set(wire.HeaderDeadline, "another-run.5")
 	w = httptest.NewRecorder()
-	r.ServeHTTP(w, late)
+	r.ServeHTTP(w, expired)
 	require.Contains(t, w.Body.String(), problem.TooLate, "the sender's deadline has passed")
 	o.AllowKill = false
 	requireError(t, doRequest(t, newRouter(o), "POST", "/v1/freeze", `{"for":"5s"}`), 403, problem.Forbidden, "started without --allow-kill")

@@ -158,12 +158,12 @@ func TestServeConn_AdmissionRejectsCall(t *testing.T) {
 	s := newFixture(t)
 	conn, err := grpc.NewClient("passthrough:///app1", grpc.WithTransportCredentials(insecure.NewCredentials()),
 		grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) {
-			here, there := net.Pipe()
-			s.api.ServeConn(access.WithPeer(ctx, access.Peer{}), there, func(ctx context.Context) error {
+			client, server := net.Pipe()
+			s.api.ServeConn(access.WithPeer(ctx, access.Peer{}), server, func(ctx context.Context) error {
 				require.Equal(t, testCaller, access.CallerOf(ctx))
 				return problem.Errorf(problem.Overloaded, "too many connections")
 			})
-			return here, nil
+			return client, nil
 		}))
 	require.NoError(t, err)
 	defer conn.Close()

@@ -20,31 +20,31 @@ import (
 const (
 	// maxParts is the part count of the largest transaction, where each operation is two messages.
 	maxParts = 1 + 2*maxTotalOps + maxTotalConds
-	// maxLevels is package kv's limit on transaction nesting.
-	maxLevels = 8
+	// maxTxnDepth is package kv's limit on transaction nesting.
+	maxTxnDepth = 8
 	// maxNesting limits message nesting. It allows one extra level so that JSON requests get package kv's error.
-	maxNesting = 2*(maxLevels+1) + 1
+	maxNesting = 2*(maxTxnDepth+1) + 1
 )
 
 var errMalformed = status.Error(codes.Internal, "grpc: failed to unmarshal the received message: it is malformed")
 
 // countParts counts the parts of an encoded message of type d. It fails if the count exceeds [maxParts] or the nesting
 // exceeds depth.
-func countParts(text []byte, d protoreflect.MessageDescriptor, depth int) (parts int64, err error) {
+func countParts(data []byte, d protoreflect.MessageDescriptor, depth int) (parts int64, err error) {
 	if depth == 0 {
-		return 0, invalidArgument("transactions are nested more than %d deep", maxLevels)
+		return 0, invalidArgument("transactions are nested more than %d deep", maxTxnDepth)
 	}
-	for parts = 1; len(text) > 0; {
-		number, kind, n := protowire.ConsumeTag(text)
+	for parts = 1; len(data) > 0; {
+		number, kind, n := protowire.ConsumeTag(data)
 		if n < 0 || kind == protowire.StartGroupType { // etcd uses no groups, and skipping one recurses.
 			return 0, errMalformed
 		}
-		length := protowire.ConsumeFieldValue(number, kind, text[n:])
+		length := protowire.ConsumeFieldValue(number, kind, data[n:])
 		if length < 0 {
 			return 0, errMalformed
 		}
-		value := text[n : n+length]
-		text = text[n+length:]
+		value := data[n : n+length]
+		data = data[n+length:]
 		switch field := d.Fields().ByNumber(number); {
 		case field == nil: // Unknown fields are skipped.
 		case field.Message() != nil && kind == protowire.BytesType:
@@ -65,15 +65,15 @@ func countParts(text []byte, d protoreflect.MessageDescriptor, depth int) (parts
 }
 
 // decodeProto calls reserve with the number of parts in text, then unmarshals text into to.
-func decodeProto(text []byte, to proto.Message, reserve func(parts int64) error) error {
-	parts, err := countParts(text, to.ProtoReflect().Descriptor(), maxNesting)
+func decodeProto(data []byte, dst proto.Message, reserve func(parts int64) error) error {
+	parts, err := countParts(data, dst.ProtoReflect().Descriptor(), maxNesting)
 	if err != nil {
 		return err
 	}
 	if err := reserve(parts); err != nil {
 		return err
 	}
-	if (proto.UnmarshalOptions{DiscardUnknown: true}).Unmarshal(text, to) != nil {
+	if (proto.UnmarshalOptions{DiscardUnknown: true}).Unmarshal(data, dst) != nil {
 		return errMalformed
 	}
 	return nil
@@ -81,22 +81,22 @@ func decodeProto(text []byte, to proto.Message, reserve func(parts int64) error)
 
 // countJSONParts is [countParts] for JSON. It also counts braces and commas inside strings, but keys and values are
 // base64 and contain none.
-func countJSONParts(text []byte) (parts int64, err error) {
-	const elementsInPart = 8 // Non-object elements are numbers or strings, which are much smaller.
-	parts = int64(bytes.Count(text, []byte("{")))
+func countJSONParts(data []byte) (parts int64, err error) {
+	const elementsPerPart = 8 // Non-object elements are numbers or strings, which are much smaller.
+	parts = int64(bytes.Count(data, []byte("{")))
 	if parts > maxParts {
 		return 0, rpctypes.ErrGRPCTooManyOps
 	}
-	return max(1, parts) + int64(bytes.Count(text, []byte(","))/elementsInPart), nil
+	return max(1, parts) + int64(bytes.Count(data, []byte(","))/elementsPerPart), nil
 }
 
 // decodeJSON unmarshals text into to. As in etcd, empty input is an empty message.
-func decodeJSON(text []byte, to any) error {
-	if len(bytes.TrimSpace(text)) == 0 {
+func decodeJSON(data []byte, dst any) error {
+	if len(bytes.TrimSpace(data)) == 0 {
 		return nil
 	}
 	options := protojson.UnmarshalOptions{DiscardUnknown: true, RecursionLimit: maxNesting}
-	if err := options.Unmarshal(text, to.(proto.Message)); err != nil {
+	if err := options.Unmarshal(data, dst.(proto.Message)); err != nil {
 		return invalidArgument("invalid JSON in request body: %s", errorText(err))
 	}
 	return nil

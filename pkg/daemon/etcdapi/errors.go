@@ -70,11 +70,11 @@ func streamError(err error) error {
 	return err
 }
 
-// maxErrorText limits an error message, in bytes. gRPC sends it in a header, where escaping can triple its length, and
+// maxErrorBytes limits an error message, in bytes. gRPC sends it in a header, where escaping can triple its length, and
 // many clients accept only 8 KiB of headers.
-const maxErrorText = 2 << 10
+const maxErrorBytes = 2 << 10
 
-func errorText(err error) string { return problem.Head(err.Error(), maxErrorText) }
+func errorText(err error) string { return problem.Head(err.Error(), maxErrorBytes) }
 
 // invalidArgument returns an InvalidArgument error, for cases that package rpctypes does not cover.
 func invalidArgument(format string, args ...any) error {
@@ -89,5 +89,5 @@ func explainUnimplemented(call string, err error) error {
 	}
 	return status.Errorf(codes.Unimplemented,
 		"Understudy does not implement etcd method %s: see understudy --help for cluster and user management",
-		problem.Head(call, maxErrorText))
+		problem.Head(call, maxErrorBytes))
 }

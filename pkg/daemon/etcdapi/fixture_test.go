@@ -67,14 +67,14 @@ func newFixtureWithLedger(t *testing.T, p access.Peer, users *access.Users, ledg
 		Service: s.data, Route: testRoute, Users: users, Name: "app1", Address: "10.0.0.1:80", Ledger: ledger,
 		Cluster: func() string { return "c1" }, Size: func() int64 { return 42 },
 	})
-	ended := make(chan error, 1)
-	go func() { ended <- s.api.Run(context.Background()) }()
+	done := make(chan error, 1)
+	go func() { done <- s.api.Run(context.Background()) }()
 	var err error
 	s.conn, err = grpc.NewClient("passthrough:///app1", grpc.WithTransportCredentials(insecure.NewCredentials()),
 		grpc.WithContextDialer(func(context.Context, string) (net.Conn, error) {
-			here, there := net.Pipe()
-			s.api.ServeConn(access.WithPeer(context.Background(), p), there, admitAll)
-			return here, nil
+			client, server := net.Pipe()
+			s.api.ServeConn(access.WithPeer(context.Background(), p), server, admitAll)
+			return client, nil
 		}))
 	require.NoError(t, err)
 	t.Cleanup(func() {
@@ -82,7 +82,7 @@ func newFixtureWithLedger(t *testing.T, p access.Peer, users *access.Users, ledg
 		ctx, cancel := context.WithTimeout(context.Background(), time.Second)
 		defer cancel()
 		s.api.Shutdown(ctx)
-		require.NoError(t, <-ended)
+		require.NoError(t, <-done)
 		for _, r := range []quota.Resource{quota.Calls, quota.Watches, quota.Bytes, quota.Receives} {
 			s.awaitUsed(r, 0)
 		}
@@ -177,15 +177,15 @@ func (f *fixture) gatewayClient() *http.Client {
 	ln, err := n.Host("m").Listen(f.t.Context(), "m:80")
 	require.NoError(f.t, err)
 	srv := &http.Server{Handler: f.handler(http.NotFoundHandler()), ReadTimeout: web.BodyTimeout}
-	var serving sync.WaitGroup
-	serving.Go(func() { _ = srv.Serve(ln) })
-	to := &http.Transport{DialContext: n.Host("client").Dial}
+	var wg sync.WaitGroup
+	wg.Go(func() { _ = srv.Serve(ln) })
+	transport := &http.Transport{DialContext: n.Host("client").Dial}
 	f.t.Cleanup(func() {
-		to.CloseIdleConnections()
+		transport.CloseIdleConnections()
 		_ = srv.Close()
-		serving.Wait()
+		wg.Wait()
 		time.Sleep(2 * lingerTimeout)
 		n.Close()
 	})
-	return &http.Client{Transport: to}
+	return &http.Client{Transport: transport}
 }

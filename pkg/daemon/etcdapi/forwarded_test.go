@@ -28,8 +28,8 @@ func (f *fixture) forward(free int64) {
 	n := memnet.New(1)
 	ln, err := n.Host("10.0.0.2").Listen(f.t.Context(), testRoute().Primary.Address)
 	require.NoError(f.t, err)
-	serves := func(context.Context, protocol.MapID, bool) error { return nil }
-	calls := rpc.NewServer(rpc.Services{Local: f.data, Serves: serves}, nil, zerolog.Nop())
+	checkServing := func(context.Context, protocol.MapID, bool) error { return nil }
+	calls := rpc.NewServer(rpc.Services{Local: f.data, Serves: checkServing}, nil, zerolog.Nop())
 	srv := &http.Server{Handler: calls, ReadHeaderTimeout: time.Second}
 	client := reroute.New(reroute.Options{
 		Route:  func() (reroute.Route, <-chan struct{}) { return *testRoute(), nil },
@@ -126,8 +126,8 @@ func TestForwardedWrite_BoundsWaitingResults(t *testing.T) {
 			c.call(i, pb.KV_Put_FullMethodName, &pb.PutRequest{Key: []byte("k0"), IgnoreValue: true, PrevKv: true})
 			synctest.Wait()
 		}
-		ended := writes - s.used(quota.Calls)
-		waiting := int(results.returned.Load()) - ended
+		finished := writes - s.used(quota.Calls)
+		waiting := int(results.returned.Load()) - finished
 		require.Positive(t, waiting)
 		require.Less(t, waiting*valueSize, share)
 		require.NoError(t, c.Close())

@@ -33,8 +33,8 @@ func withWrappedMonitor(t *testing.T, wrap func(kv.Service) kv.Service, f func(*
 		n := memnet.New(1)
 		ln, err := n.Host("10.0.0.2").Listen(t.Context(), testRoute().Primary.Address)
 		require.NoError(t, err)
-		serves := func(context.Context, protocol.MapID, bool) error { return nil }
-		calls := rpc.NewServer(rpc.Services{Local: wrap(s.data), Any: s.data, Serves: serves}, nil, zerolog.Nop())
+		checkServing := func(context.Context, protocol.MapID, bool) error { return nil }
+		calls := rpc.NewServer(rpc.Services{Local: wrap(s.data), Any: s.data, Serves: checkServing}, nil, zerolog.Nop())
 		primary := &http.Server{Handler: calls, ReadHeaderTimeout: time.Second}
 		client := reroute.New(reroute.Options{
 			Route: func() (reroute.Route, <-chan struct{}) { return *testRoute(), nil },
@@ -68,8 +68,8 @@ func (f *fixture) watchFilled(watches int, fragments bool) watchClient {
 	return w
 }
 
-// leaveFree charges the account of [testCaller] until only bytes remain for large requests.
-func (f *fixture) leaveFree(bytes int64) (release func()) {
+// limitFreeMemory charges the account of [testCaller] until only bytes remain for large requests.
+func (f *fixture) limitFreeMemory(bytes int64) (release func()) {
 	synctest.Wait()
 	return f.occupy(f.account(testCaller).ForBulk(), quota.Bytes, bytes)
 }
@@ -80,8 +80,8 @@ func TestForwardedWatch_PagesDoNotDeadlock(t *testing.T) {
 		withMonitor(t, func(t *testing.T, s *fixture) {
 			const watches = 12
 			w := s.watchFilled(watches, false)
-			s.leaveFree(800 << 10)
-			release := s.leaveFree(0)
+			s.limitFreeMemory(800 << 10)
+			release := s.limitFreeMemory(0)
 			s.fill(keys, size)
 			time.Sleep(time.Second) // All watches now wait for their first page.
 			release()
@@ -98,7 +98,7 @@ func TestForwardedWatch_PagesDoNotDeadlock(t *testing.T) {
 // counts the calls of Next.
 type lazyService struct {
 	kv.Service
-	waits atomic.Int32
+	polls atomic.Int32
 }
 
 func (l *lazyService) Watch(ctx context.Context, r *kv.WatchRequest) (kv.Watcher, error) {
@@ -111,9 +111,9 @@ type lazyWatcher struct {
 	service *lazyService
 }
 
-func (w lazyWatcher) Next(ctx context.Context, quiet time.Duration) (kv.Event, error) {
-	w.service.waits.Add(1)
-	for deadline := time.Now().Add(quiet); ; {
+func (w lazyWatcher) Next(ctx context.Context, idleTimeout time.Duration) (kv.Event, error) {
+	w.service.polls.Add(1)
+	for deadline := time.Now().Add(idleTimeout); ; {
 		e, err := w.Watcher.Next(ctx, time.Until(deadline))
 		if err != nil || len(e.Entries) > 0 || !time.Now().Before(deadline) {
 			return e, err
@@ -141,9 +141,9 @@ func TestIdleWatch_ReportsProgressOnDemand(t *testing.T) {
 		w.create(watchKey("a"))
 		require.Equal(t, "0@1 created", w.next())
 		synctest.Wait()
-		before := primary.waits.Load()
+		before := primary.polls.Load()
 		write(20)
-		require.Equal(t, before, primary.waits.Load())
+		require.Equal(t, before, primary.polls.Load())
 
 		start := time.Now()
 		w.progress()

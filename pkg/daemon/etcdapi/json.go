@@ -23,8 +23,8 @@ import (
 const (
 	jsonPrefix  = "/v3/" // path prefix of all calls
 	pathVersion = "/version"
-	// maxBody limits a unary call's body, in bytes, allowing for base64 expansion.
-	maxBody = maxRequest / 3 * 4
+	// maxBodyBytes limits a unary call's body, in bytes, allowing for base64 expansion.
+	maxBodyBytes = maxRequestBytes / 3 * 4
 )
 
 // jsonCalls returns the methods keyed by their JSON paths under /v3/. The paths come from the annotations in etcd's
@@ -39,15 +39,15 @@ const (
 //
 //   - A unary call is a POST with one request message and one response message; see [API.serveUnary].
 //   - A stream is a POST with any number of request messages and one response per line; see [httpTransport].
-//   - A stream may also be a WebSocket with one text frame per message; see [socketTransport].
+//   - A stream may also be a WebSocket with one text frame per message; see [wsTransport].
 //
 // Requests have already been authenticated by package access and charged as calls by package httpd. Their memory is
 // charged here, as for gRPC; see [call].
 func (a *API) jsonCalls() map[string]*method {
 	calls := map[string]*method{}
 	for name, m := range a.methods {
-		dotted := protoreflect.FullName(strings.ReplaceAll(name[1:], "/", "."))
-		found, err := protoregistry.GlobalFiles.FindDescriptorByName(dotted)
+		fullName := protoreflect.FullName(strings.ReplaceAll(name[1:], "/", "."))
+		found, err := protoregistry.GlobalFiles.FindDescriptorByName(fullName)
 		if err != nil {
 			panic(err) // The imported packages register all these methods.
 		}
@@ -74,8 +74,8 @@ func (a *API) Handler(next http.Handler) http.Handler {
 			next.ServeHTTP(w, r)
 		case !found:
 			err = status.Errorf(codes.NotFound, "unknown method %s", r.URL.Path)
-		case m.stream != nil && wantsSocket(r):
-			a.serveSocket(w, r, m)
+		case m.stream != nil && isWebSocketUpgrade(r):
+			a.serveWebSocket(w, r, m)
 		case r.Method != http.MethodPost:
 			err = status.Errorf(codes.Unimplemented, "%s requires POST", r.URL.Path)
 		case m.stream != nil:
@@ -103,28 +103,28 @@ func (a *API) serveUnary(w http.ResponseWriter, r *http.Request, m *method) erro
 	}
 	ctx, c := a.newJSONCall(r.Context())
 	defer c.memory.Release()
-	limit := int64(maxBody)
+	limit := int64(maxBodyBytes)
 	if m.permission == noPermission {
-		limit = maxLogin
+		limit = maxLoginBytes
 		// These fail only if the connection is closed or does not support deadlines.
-		control := http.NewResponseController(w)
-		_ = control.SetWriteDeadline(time.Now().Add(2 * loginTimeout))
-		defer time.AfterFunc(loginTimeout, func() { _ = control.SetReadDeadline(time.Now()) }).Stop()
+		rc := http.NewResponseController(w)
+		_ = rc.SetWriteDeadline(time.Now().Add(2 * loginTimeout))
+		defer time.AfterFunc(loginTimeout, func() { _ = rc.SetReadDeadline(time.Now()) }).Stop()
 	}
 	body, err := c.readBody(ctx, w, r, limit)
 	if err != nil {
 		return toEtcdError(err)
 	}
-	response, err := m.unary(m.service, ctx, func(to any) error { return decodeJSON(body, to) }, nil)
+	response, err := m.unary(m.service, ctx, func(dst any) error { return decodeJSON(body, dst) }, nil)
 	if err != nil {
 		return explainUnimplemented(m.name, err)
 	}
-	text, err := encodeJSON(ctx, "", response.(proto.Message), &c.memory)
+	data, err := encodeJSON(ctx, "", response.(proto.Message), &c.memory)
 	if err != nil {
 		return err
 	}
-	c.memory.ShrinkTo(quota.Bytes, int64(cap(text)))
-	web.WriteJSON(w, http.StatusOK, text)
+	c.memory.ShrinkTo(quota.Bytes, int64(cap(data)))
+	web.WriteJSON(w, http.StatusOK, data)
 	return nil
 }
 
@@ -160,12 +160,12 @@ func encodeJSON(ctx context.Context, prefix string, response proto.Message, memo
 	if err := growTo(ctx, memory, size); err != nil {
 		return nil, err
 	}
-	text := append(make([]byte, 0, size), prefix...)
-	text, err := protojson.MarshalOptions{UseProtoNames: true}.MarshalAppend(text, response)
+	data := append(make([]byte, 0, size), prefix...)
+	data, err := protojson.MarshalOptions{UseProtoNames: true}.MarshalAppend(data, response)
 	if err != nil {
 		return nil, err
 	}
-	return text, growTo(ctx, memory, int64(len(text)))
+	return data, growTo(ctx, memory, int64(len(data)))
 }
 
 // httpStatuses maps gRPC codes to the HTTP statuses that etcd uses.
@@ -183,8 +183,8 @@ var httpStatuses = map[codes.Code]int{
 	codes.Canceled:           http.StatusRequestTimeout,
 }
 
-// statusOf returns the gRPC and HTTP status for err.
-func statusOf(err error) (s *status.Status, code int) {
+// errorStatus returns the gRPC and HTTP status for err.
+func errorStatus(err error) (s *status.Status, code int) {
 	s = status.Convert(err)
 	code = httpStatuses[s.Code()]
 	if code == 0 {
@@ -195,8 +195,8 @@ func statusOf(err error) (s *status.Status, code int) {
 
 // sendError writes an error response in etcd's format.
 func sendError(w http.ResponseWriter, err error) {
-	s, code := statusOf(err)
+	s, code := errorStatus(err)
 	body := map[string]any{"error": s.Message(), "message": s.Message(), "code": s.Code()}
-	text, _ := json.Marshal(body) // cannot fail
-	web.WriteJSON(w, code, text)
+	data, _ := json.Marshal(body) // cannot fail
+	web.WriteJSON(w, code, data)
 }

@@ -21,9 +21,9 @@ import (
 	"understudy.example/pkg/transport/web"
 )
 
-// maxStreamMessage limits a client message on a JSON stream, in bytes. A range's two keys take up to 3 KiB. These
+// maxStreamMessageBytes limits a client message on a JSON stream, in bytes. A range's two keys take up to 3 KiB. These
 // messages are not charged, because a connection carries only one stream.
-const maxStreamMessage = 16 << 10
+const maxStreamMessageBytes = 16 << 10
 
 // transport carries the messages of a [jsonStream]. read may run concurrently with the other methods; no other calls
 // may overlap.
@@ -31,7 +31,7 @@ type transport interface {
 	// read blocks for the client's next message. It returns io.EOF after the last one.
 	read() ([]byte, error)
 	// write sends one message. It fails if the client does not read it within [sendTimeout].
-	write(text []byte) error
+	write(data []byte) error
 	// finish closes the stream and promptly unblocks a pending read. A non-nil err is sent to the client.
 	finish(err error)
 }
@@ -61,7 +61,7 @@ type jsonStream struct {
 
 // readResult is the result of one transport read.
 type readResult struct {
-	text []byte
+	data []byte
 	err  error
 }
 
@@ -76,8 +76,8 @@ func (a *API) serveStream(ctx context.Context, m *method, t transport) {
 	s := &jsonStream{transport: t, call: c, received: make(chan readResult)}
 	s.ctx, c.cancel = context.WithCancelCause(ctx) // A cause that is a gRPC status is sent to the client.
 	c.stream = s
-	var reading sync.WaitGroup
-	reading.Go(s.readLoop)
+	var wg sync.WaitGroup
+	wg.Go(s.readLoop)
 	err := explainUnimplemented(m.name, m.stream(m.service, s))
 	if failure := s.failure.Load(); failure != nil {
 		c.cancel(*failure)
@@ -89,15 +89,15 @@ func (a *API) serveStream(ctx context.Context, m *method, t transport) {
 	}
 	t.finish(err)
 	c.cancel(nil)
-	reading.Wait()
+	wg.Wait()
 }
 
 // readLoop feeds the client's messages to RecvMsg until a read fails or the call is canceled.
 func (s *jsonStream) readLoop() {
 	for {
-		text, err := s.read()
+		data, err := s.read()
 		select {
-		case s.received <- readResult{text, err}:
+		case s.received <- readResult{data, err}:
 		case <-s.ctx.Done():
 			return
 		}
@@ -111,7 +111,7 @@ func (s *jsonStream) readLoop() {
 func (s *jsonStream) Context() context.Context { return s.ctx }
 
 // RecvMsg implements [grpc.ServerStream].
-func (s *jsonStream) RecvMsg(to any) error {
+func (s *jsonStream) RecvMsg(dst any) error {
 	var next readResult
 	select {
 	case next = <-s.received:
@@ -120,7 +120,7 @@ func (s *jsonStream) RecvMsg(to any) error {
 	}
 	err := next.err
 	if err == nil {
-		err = decodeJSON(next.text, to)
+		err = decodeJSON(next.data, dst)
 	}
 	if err != nil && !errors.Is(err, io.EOF) {
 		s.failure.Store(&err)
@@ -133,25 +133,25 @@ func (s *jsonStream) SendMsg(response any) error { return s.call.sendCharged(res
 
 // send implements [sender]. The write is synchronous, so the charge can stay in reserved.
 func (s *jsonStream) send(response proto.Message, reserved *quota.Charge) error {
-	text, err := encodeJSON(s.ctx, `{"result":`, response, reserved)
+	data, err := encodeJSON(s.ctx, `{"result":`, response, reserved)
 	if err != nil {
 		return err
 	}
-	return s.write(append(text, '}'))
+	return s.write(append(data, '}'))
 }
 
 // errorMessage returns the final message of a failed stream. etcd versions have used two formats, so it includes the
 // fields of both; "code" belongs to the newer one.
 func errorMessage(err error) []byte {
-	s, code := statusOf(err)
-	text, _ := json.Marshal(map[string]any{"error": map[string]any{ // cannot fail
+	s, code := errorStatus(err)
+	data, _ := json.Marshal(map[string]any{"error": map[string]any{ // cannot fail
 		"code":        s.Code(),
 		"grpc_code":   s.Code(),
 		"http_code":   code,
 		"http_status": http.StatusText(code),
 		"message":     s.Message(),
 	}})
-	return text
+	return data
 }
 
 // lingerTimeout is how long net/http may drain the body after the response. Closing the connection immediately could
@@ -166,10 +166,10 @@ type httpTransport struct {
 	controller *http.ResponseController
 
 	// These fields are owned by the reader goroutine.
-	body    io.Reader
-	decoder *json.Decoder // reads the body through [httpTransport.Read]
-	left    int           // remaining byte budget for the current message
-	idle    bool          // the decoder is between messages, so reads have no deadline
+	body      io.Reader
+	decoder   *json.Decoder // reads the body through [httpTransport.Read]
+	remaining int           // remaining byte budget for the current message
+	idle      bool          // the decoder is between messages, so reads have no deadline
 
 	bodyDone atomic.Bool // the body has reached EOF
 	finished atomic.Bool // finish was called, so reads must fail
@@ -184,18 +184,18 @@ func newHTTPTransport(w http.ResponseWriter, r *http.Request) *httpTransport {
 }
 
 func (t *httpTransport) read() ([]byte, error) {
-	t.left = maxStreamMessage
+	t.remaining = maxStreamMessageBytes
 	t.idle = t.decoder.InputOffset() > 0 // The first message must arrive immediately.
 	t.decoder.More()                     // Block until the message's first byte arrives.
 	t.idle = false
-	var text json.RawMessage
-	err := t.decoder.Decode(&text)
+	var data json.RawMessage
+	err := t.decoder.Decode(&data)
 	var syntax *json.SyntaxError
 	switch {
-	case err == nil && len(text) <= maxStreamMessage, errors.Is(err, io.EOF):
-		return text, err
+	case err == nil && len(data) <= maxStreamMessageBytes, errors.Is(err, io.EOF):
+		return data, err
 	case err == nil, errors.Is(err, errTooLong):
-		return nil, invalidArgument("stream message too long: the limit is %d bytes", maxStreamMessage)
+		return nil, invalidArgument("stream message too long: the limit is %d bytes", maxStreamMessageBytes)
 	case errors.As(err, &syntax), errors.Is(err, io.ErrUnexpectedEOF):
 		return nil, invalidArgument("invalid JSON in request body: %v", err)
 	}
@@ -206,7 +206,7 @@ var errTooLong = errors.New("message too long")
 
 // Read implements [io.Reader] for the decoder, enforcing the message size limit and the read deadline.
 func (t *httpTransport) Read(p []byte) (int, error) {
-	if t.left == 0 {
+	if t.remaining == 0 {
 		return 0, errTooLong
 	}
 	// After the body's EOF, net/http reads the connection itself, and a deadline would make it cancel the request.
@@ -221,15 +221,15 @@ func (t *httpTransport) Read(p []byte) (int, error) {
 	if t.finished.Load() {
 		return 0, io.ErrClosedPipe
 	}
-	n, err := t.body.Read(p[:min(len(p), t.left)])
-	t.left -= n
+	n, err := t.body.Read(p[:min(len(p), t.remaining)])
+	t.remaining -= n
 	if errors.Is(err, io.EOF) {
 		t.bodyDone.Store(true)
 	}
 	return n, err
 }
 
-func (t *httpTransport) write(text []byte) error {
+func (t *httpTransport) write(data []byte) error {
 	if !t.started {
 		t.started = true
 		t.w.Header().Set("Content-Type", "application/json")
@@ -239,7 +239,7 @@ func (t *httpTransport) write(text []byte) error {
 	if err := t.controller.SetWriteDeadline(time.Now().Add(sendTimeout)); err != nil {
 		return err
 	}
-	if _, err := t.w.Write(append(text, '\n')); err != nil {
+	if _, err := t.w.Write(append(data, '\n')); err != nil {
 		return err
 	}
 	return t.controller.Flush()
@@ -269,8 +269,8 @@ func (t *httpTransport) finish(err error) {
 	}
 }
 
-// socketTransport is a [transport] over a WebSocket, with one text frame per message in both directions.
-type socketTransport struct {
+// wsTransport is a [transport] over a WebSocket, with one text frame per message in both directions.
+type wsTransport struct {
 	conn   *websocket.Conn
 	ctx    context.Context    // the HTTP request's context; outlives the call so that finish can write
 	cancel context.CancelFunc // cancels the call
@@ -278,14 +278,14 @@ type socketTransport struct {
 	reads atomic.Int64
 }
 
-// wantsSocket reports whether r requests a WebSocket upgrade.
-func wantsSocket(r *http.Request) bool {
+// isWebSocketUpgrade reports whether r requests a WebSocket upgrade.
+func isWebSocketUpgrade(r *http.Request) bool {
 	return r.Method == http.MethodGet && strings.EqualFold(r.Header.Get("Upgrade"), "websocket")
 }
 
-// serveSocket upgrades r to a WebSocket and serves a streaming call on it until either side closes it.
-func (a *API) serveSocket(w http.ResponseWriter, r *http.Request, m *method) {
-	if a.stopping.Err() != nil || !a.detached.TryRLock() {
+// serveWebSocket upgrades r to a WebSocket and serves a streaming call on it until either side closes it.
+func (a *API) serveWebSocket(w http.ResponseWriter, r *http.Request, m *method) {
+	if a.stopCtx.Err() != nil || !a.detached.TryRLock() {
 		sendError(w, rpctypes.ErrGRPCStopped)
 		return
 	}
@@ -297,35 +297,35 @@ func (a *API) serveSocket(w http.ResponseWriter, r *http.Request, m *method) {
 	if err != nil {
 		return // Accept has written the error response.
 	}
-	conn.SetReadLimit(maxStreamMessage)
-	s := &socketTransport{conn: conn, ctx: r.Context()}
+	conn.SetReadLimit(maxStreamMessageBytes)
+	s := &wsTransport{conn: conn, ctx: r.Context()}
 	ctx, cancel := context.WithCancel(r.Context())
 	s.cancel = cancel
-	var pinging sync.WaitGroup
-	pinging.Go(func() { s.pingLoop(ctx) })
+	var wg sync.WaitGroup
+	wg.Go(func() { s.pingLoop(ctx) })
 	a.serveStream(ctx, m, s)
 	cancel()
-	pinging.Wait()
+	wg.Wait()
 }
 
 // read also responds to pings. Each pong is written before reading continues, so pongs cannot accumulate.
-func (s *socketTransport) read() ([]byte, error) {
+func (s *wsTransport) read() ([]byte, error) {
 	s.reads.Add(1)
 	defer s.reads.Add(1)
-	_, text, err := s.conn.Read(s.ctx)
+	_, data, err := s.conn.Read(s.ctx)
 	if err != nil {
 		s.cancel() // The client closed the connection or violated the protocol.
 	}
-	return text, err
+	return data, err
 }
 
-func (s *socketTransport) write(text []byte) error {
+func (s *wsTransport) write(data []byte) error {
 	ctx, cancel := context.WithTimeout(s.ctx, sendTimeout)
 	defer cancel()
-	return s.conn.Write(ctx, websocket.MessageText, text)
+	return s.conn.Write(ctx, websocket.MessageText, data)
 }
 
-func (s *socketTransport) finish(err error) {
+func (s *wsTransport) finish(err error) {
 	if err != nil {
 		_ = s.write(errorMessage(err)) // the client may have disconnected
 	}
@@ -333,7 +333,7 @@ func (s *socketTransport) finish(err error) {
 }
 
 // pingLoop pings the client until ctx is done, and cancels the call if the client does not respond.
-func (s *socketTransport) pingLoop(ctx context.Context) {
+func (s *wsTransport) pingLoop(ctx context.Context) {
 	ticker := time.NewTicker(pingInterval)
 	defer ticker.Stop()
 	for {
@@ -348,8 +348,8 @@ func (s *socketTransport) pingLoop(ctx context.Context) {
 		cancel()
 		// Only a read can receive the pong, and readLoop does not read while the handler is busy. A timeout therefore
 		// proves that the client is gone only if a single read spanned the whole wait.
-		unseen := errors.Is(err, context.DeadlineExceeded) && (before%2 == 0 || s.reads.Load() != before)
-		if err != nil && !unseen {
+		inconclusive := errors.Is(err, context.DeadlineExceeded) && (before%2 == 0 || s.reads.Load() != before)
+		if err != nil && !inconclusive {
 			s.cancel()
 			_ = s.conn.CloseNow() // The connection may already be closed.
 			return

@@ -24,8 +24,8 @@ import (
 
 // padded returns a keepalive message for lease 7, padded to size bytes.
 func padded(size int) string {
-	const begin, end = `{"ID":"7","unknown":"`, `"}`
-	return begin + strings.Repeat("x", size-len(begin)-len(end)) + end
+	const open, end = `{"ID":"7","unknown":"`, `"}`
+	return open + strings.Repeat("x", size-len(open)-len(end)) + end
 }
 
 func TestJSONStream_MultipleMessagesPerBody(t *testing.T) {
@@ -44,10 +44,10 @@ func TestJSONStream_MultipleMessagesPerBody(t *testing.T) {
 		{`{"ID":"7"}`, 200, []string{ok}},
 		{`{"ID":7}{"ID":"8"}` + "\n" + `{"ID":"7"}` + "\n", 200, []string{ok, gone, ok}},
 		{"{\n\"ID\": 7\n}\n", 200, []string{ok}},
-		{padded(maxStreamMessage-1) + padded(maxStreamMessage), 200, []string{ok, ok}},
-		{padded(maxStreamMessage) + padded(maxStreamMessage+1) + `{"ID":"7"}`, 200, []string{ok, `streammessagetoolong:thelimitis16384bytes"}}`}},
-		{padded(maxStreamMessage + 1), 400, []string{`streammessagetoolong:thelimitis16384bytes"}`}},
-		{strings.Repeat(" ", 3*maxStreamMessage) + `{"ID":"7"}`, 400, []string{`"}`}},
+		{padded(maxStreamMessageBytes-1) + padded(maxStreamMessageBytes), 200, []string{ok, ok}},
+		{padded(maxStreamMessageBytes) + padded(maxStreamMessageBytes+1) + `{"ID":"7"}`, 200, []string{ok, `streammessagetoolong:thelimitis16384bytes"}}`}},
+		{padded(maxStreamMessageBytes + 1), 400, []string{`streammessagetoolong:thelimitis16384bytes"}`}},
+		{strings.Repeat(" ", 3*maxStreamMessageBytes) + `{"ID":"7"}`, 400, []string{`"}`}},
 		{`x`, 400, []string{`invalidJSONinrequestbody:invalidcharacter'x'lookingforbeginningofvalue"}`}},
 		{`{"ID":"7"`, 400, []string{`invalidJSONinrequestbody:unexpectedEOF"}`}},
 		{`{"ID":"7"}{"ID":"seven"}{"ID":"7"}`, 200, []string{ok, `"}}`}},
@@ -100,11 +100,11 @@ func TestJSONStream_FullDuplex(t *testing.T) {
 }
 
 // rawRequest writes a raw HTTP request and returns the connection.
-func (f *fixture) rawRequest(head, body string) net.Conn {
+func (f *fixture) rawRequest(header, body string) net.Conn {
 	conn, err := (&net.Dialer{}).DialContext(f.t.Context(), "tcp", strings.TrimPrefix(f.gateway(), "http://"))
 	require.NoError(f.t, err)
 	f.t.Cleanup(func() { _ = conn.Close() })
-	_, err = fmt.Fprintf(conn, "POST /v3/watch HTTP/1.1\r\nHost: localhost\r\n%s\r\n\r\n%s", head, body)
+	_, err = fmt.Fprintf(conn, "POST /v3/watch HTTP/1.1\r\nHost: localhost\r\n%s\r\n\r\n%s", header, body)
 	require.NoError(f.t, err)
 	return conn
 }
@@ -112,17 +112,17 @@ func (f *fixture) rawRequest(head, body string) net.Conn {
 func TestJSONStream_DisconnectCancelsWatch(t *testing.T) {
 	s := newFixture(t)
 	const create = `{"create_request": {"key": "YQ=="}}`
-	for _, c := range []struct{ head, body string }{
+	for _, c := range []struct{ header, body string }{
 		{fmt.Sprint("Content-Length: ", len(create)), create},
 		{"Content-Length: 1000", create}, // the body is incomplete
 		{"Transfer-Encoding: chunked", fmt.Sprintf("%x\r\n%s\r\n", len(create), create)},
 	} {
-		conn := s.rawRequest(c.head, c.body)
+		conn := s.rawRequest(c.header, c.body)
 		_, err := conn.Read(make([]byte, 1))
 		require.NoError(t, err)
 		require.Equal(t, 1, s.used(quota.Watches))
 		require.NoError(t, conn.Close())
-		require.Eventually(t, func() bool { return s.used(quota.Watches) == 0 }, 10*time.Second, time.Millisecond, c.head)
+		require.Eventually(t, func() bool { return s.used(quota.Watches) == 0 }, 10*time.Second, time.Millisecond, c.header)
 	}
 }
 
@@ -226,8 +226,8 @@ func TestWebSocket_Close(t *testing.T) {
 		last    string
 		code    websocket.StatusCode
 	}{
-		"longest":      {padded(maxStreamMessage), `"TTL":"60"}}`, -1},
-		"too long":     {padded(maxStreamMessage + 1), "", websocket.StatusMessageTooBig},
+		"longest":      {padded(maxStreamMessageBytes), `"TTL":"60"}}`, -1},
+		"too long":     {padded(maxStreamMessageBytes + 1), "", websocket.StatusMessageTooBig},
 		"invalid JSON": {"x", `invalidJSONinrequestbody`, websocket.StatusNormalClosure},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -266,7 +266,7 @@ func TestWebSocket_UpgradeRejected(t *testing.T) {
 
 func TestJSONStream_DisconnectsStalledReader(t *testing.T) {
 	const create = `{"create_request": {"key": "YQ=="}}`
-	for name, begin := range map[string]func(*testing.T, *http.Client) (end func() error){
+	for name, open := range map[string]func(*testing.T, *http.Client) (end func() error){
 		"lines": func(t *testing.T, c *http.Client) func() error {
 			r, err := http.NewRequestWithContext(t.Context(), "POST", "http://m:80/v3/watch", strings.NewReader(create))
 			require.NoError(t, err)
@@ -284,7 +284,7 @@ func TestJSONStream_DisconnectsStalledReader(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			withFixture(t, func(t *testing.T, s *fixture) {
-				end := begin(t, s.gatewayClient())
+				end := open(t, s.gatewayClient())
 				for range 20 {
 					_, err := s.data.Txn(t.Context(), &kv.Txn{Then: []kv.Op{{Kind: kv.OpPut, Key: "a", Value: strings.Repeat("v", 1<<20)}}})
 					require.NoError(t, err)

@@ -97,7 +97,7 @@ func TestGateway_RejectsInvalidRequests(t *testing.T) {
 		{"POST", "auth/authenticate", `{"name": "ann", "password": "x"}`, http.StatusBadRequest, `authenticationisnotenabled`},
 		{"POST", "kv/none", `{}`, http.StatusNotFound, `unknownmethod/v3/kv/none`},
 		{"GET", "kv/range", ``, http.StatusNotImplemented, `/v3/kv/rangerequiresPOST`},
-		{"POST", "kv/put", strings.Repeat(" ", maxBody+1), http.StatusBadRequest, `requestistoolarge`},
+		{"POST", "kv/put", strings.Repeat(" ", maxBodyBytes+1), http.StatusBadRequest, `requestistoolarge`},
 	} {
 		code, text := fetch(t, c.method, url+"/v3/"+c.call, c.body)
 		require.Equal(t, c.status, code, text)

@@ -47,7 +47,7 @@ type renewal struct {
 // client retries that lease or stops sending.
 func (s leaseService) LeaseKeepAlive(stream keepAliveStream) error {
 	ctx := stream.Context()
-	defer context.AfterFunc(s.stoppingFor(ctx), func() { abort(ctx) })()
+	defer context.AfterFunc(s.stopContext(ctx), func() { abort(ctx) })()
 	ids := make(chan int64, maxRenewalBatch)
 	var receiveErr error // set before ids is closed
 	go func() {          // Recv may block until this handler returns, so the handler cannot wait for this goroutine.
@@ -55,25 +55,25 @@ func (s leaseService) LeaseKeepAlive(stream keepAliveStream) error {
 		receiveErr = receiveIDs(stream, ids)
 	}()
 	var rejected renewal
-	reserved := callOf(ctx).account.Charge() // for responses, which would go stale waiting for memory
+	reserved := callFromContext(ctx).account.Charge() // for responses, which would go stale waiting for memory
 	defer reserved.Release()
 	for {
-		id, open := <-ids
+		id, ok := <-ids
 		switch {
-		case s.stoppingFor(ctx).Err() != nil:
+		case s.stopContext(ctx).Err() != nil:
 			return rpctypes.ErrGRPCStopped
-		case !open && errors.Is(receiveErr, io.EOF):
+		case !ok && errors.Is(receiveErr, io.EOF):
 			return rejected.err
-		case !open:
+		case !ok:
 			return receiveErr
 		}
-		if err := awaitBytes(ctx, &reserved, noticeCost); err != nil {
+		if err := awaitBytes(ctx, &reserved, emptyResponseCost); err != nil {
 			return err
 		}
 		start := time.Now()
-		all := s.renewBatch(ctx, id, ids, &reserved)
-		for _, r := range all {
-			if len(all) > 1 && r.err == nil && time.Since(start) > maxRenewalAge {
+		batch := s.renewBatch(ctx, id, ids, &reserved)
+		for _, r := range batch {
+			if len(batch) > 1 && r.err == nil && time.Since(start) > maxRenewalAge {
 				s.renew(ctx, r)
 			}
 			if err := s.respondToRenewal(ctx, r, &rejected, &reserved); err != nil {
@@ -101,21 +101,21 @@ func receiveIDs(stream keepAliveStream, ids chan<- int64) error {
 
 // renewBatch renews lease first, concurrently with as many waiting leases as the quota allows, and adds the memory for
 // their responses to reserved. The caller must be the only receiver on waiting.
-func (s leaseService) renewBatch(ctx context.Context, first int64, waiting <-chan int64, reserved *quota.Charge) []*renewal {
-	all, calls := []*renewal{{id: first}}, reserved.Account().ForBulk().Charge()
+func (s leaseService) renewBatch(ctx context.Context, first int64, pending <-chan int64, reserved *quota.Charge) []*renewal {
+	batch, calls := []*renewal{{id: first}}, reserved.Account().ForBulk().Charge()
 	defer calls.Release()
-	var running sync.WaitGroup
-	for len(waiting) > 0 && len(all) < maxRenewalBatch {
-		if calls.TryAdd(quota.Calls, 1) != nil || reserved.TryAdd(quota.Bytes, noticeCost) != nil {
+	var wg sync.WaitGroup
+	for len(pending) > 0 && len(batch) < maxRenewalBatch {
+		if calls.TryAdd(quota.Calls, 1) != nil || reserved.TryAdd(quota.Bytes, emptyResponseCost) != nil {
 			break
 		}
-		r := &renewal{id: <-waiting}
-		all = append(all, r)
-		running.Go(func() { s.renew(ctx, r) })
+		r := &renewal{id: <-pending}
+		batch = append(batch, r)
+		wg.Go(func() { s.renew(ctx, r) })
 	}
-	s.renew(ctx, all[0])
-	running.Wait()
-	return all
+	s.renew(ctx, batch[0])
+	wg.Wait()
+	return batch
 }
 
 func (s leaseService) renew(ctx context.Context, r *renewal) {
@@ -138,5 +138,5 @@ func (s leaseService) respondToRenewal(ctx context.Context, r, rejected *renewal
 	if len(r.result.Leases) > 0 {
 		response.TTL = int64(r.result.Leases[0].TTL / time.Second)
 	}
-	return callOf(ctx).stream.send(response, reserved)
+	return callFromContext(ctx).stream.send(response, reserved)
 }

@@ -81,7 +81,7 @@ func TestRange(t *testing.T) {
 	res, err := s.Range(t.Context(), &pb.RangeRequest{Key: []byte("b")})
 	require.NoError(t, err)
 	require.Equal(t, []int64{3, 6, 2}, []int64{res.Kvs[0].CreateRevision, res.Kvs[0].ModRevision, res.Kvs[0].Version})
-	require.Equal(t, []uint64{idOf("c1"), idOf("10.0.0.1:80"), 7}, []uint64{res.Header.ClusterId, res.Header.MemberId, res.Header.RaftTerm})
+	require.Equal(t, []uint64{hashID("c1"), hashID("10.0.0.1:80"), 7}, []uint64{res.Header.ClusterId, res.Header.MemberId, res.Header.RaftTerm})
 }
 
 func TestRange_RejectsInvalidRequests(t *testing.T) {
@@ -132,10 +132,10 @@ func TestPutAndDelete(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, lease.ID, res.PrevKv.Lease)
 	s.put("b=3 c=4")
-	gone, err := s.DeleteRange(t.Context(), &pb.DeleteRangeRequest{Key: []byte("a"), RangeEnd: []byte("c"), PrevKv: true})
+	deleted, err := s.DeleteRange(t.Context(), &pb.DeleteRangeRequest{Key: []byte("a"), RangeEnd: []byte("c"), PrevKv: true})
 	require.NoError(t, err)
-	require.Equal(t, "a=2 b=3", formatKVs(gone.PrevKvs))
-	require.EqualValues(t, 2, gone.Deleted)
+	require.Equal(t, "a=2 b=3", formatKVs(deleted.PrevKvs))
+	require.EqualValues(t, 2, deleted.Deleted)
 	_, err = s.DeleteRange(t.Context(), &pb.DeleteRangeRequest{})
 	require.Equal(t, rpctypes.ErrGRPCEmptyKey.Error(), err.Error())
 }
@@ -182,11 +182,11 @@ func TestKV_LargeRequestsAndResponses(t *testing.T) {
 // consistencyRecorder records the consistency level of each read.
 type consistencyRecorder struct {
 	kv.Service
-	asked []kv.Consistency
+	levels []kv.Consistency
 }
 
 func (c *consistencyRecorder) Range(ctx context.Context, r *kv.RangeRequest) (*kv.RangeResult, error) {
-	c.asked = append(c.asked, r.Consistency)
+	c.levels = append(c.levels, r.Consistency)
 	return c.Service.Range(ctx, r)
 }
 
@@ -198,5 +198,5 @@ func TestRange_SerializableUsesRecentConsistency(t *testing.T) {
 		_, err := s.Range(t.Context(), &pb.RangeRequest{Key: []byte("a"), Serializable: serializable})
 		require.NoError(t, err)
 	}
-	require.Equal(t, []kv.Consistency{kv.Recent, kv.Linearizable}, l.asked)
+	require.Equal(t, []kv.Consistency{kv.Recent, kv.Linearizable}, l.levels)
 }

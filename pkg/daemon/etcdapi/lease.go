@@ -64,8 +64,8 @@ func (s leaseService) lookUpOrRenew(ctx context.Context, id int64, r kv.LeaseReq
 			return res, toEtcdError(err)
 		}
 	}
-	now, err := s.currentRevision(ctx)
-	return &kv.LeaseResult{Header: kv.Header{Revision: now}}, err
+	rev, err := s.currentRevision(ctx)
+	return &kv.LeaseResult{Header: kv.Header{Revision: rev}}, err
 }
 
 // LeaseTimeToLive implements [pb.LeaseServer]. A missing lease is reported with TTL -1.
@@ -82,9 +82,9 @@ func (s leaseService) LeaseTimeToLive(
 	}
 	l := &res.Leases[0]
 	response.TTL, response.GrantedTTL = int64(l.Remaining/time.Second), int64(l.TTL/time.Second)
-	c, cost := callOf(ctx), int64(0)
+	c, cost := callFromContext(ctx), int64(0)
 	for _, key := range l.Keys {
-		cost += c.costOfBytes(len(key) + elementSize)
+		cost += c.bytesCost(len(key) + elementSize)
 	}
 	if c.tryCharge(cost) != nil { // Keys share memory with their values, so drop them while waiting.
 		if err := c.awaitQuota(ctx, cost); err != nil {
@@ -109,8 +109,8 @@ func (s leaseService) LeaseLeases(ctx context.Context, _ *pb.LeaseLeasesRequest)
 	if err != nil {
 		return nil, toEtcdError(err)
 	}
-	c := callOf(ctx)
-	if err := c.chargeResponse(ctx, c.costOfBytes(len(res.Leases)*3*elementSize)); err != nil {
+	c := callFromContext(ctx)
+	if err := c.chargeResponse(ctx, c.bytesCost(len(res.Leases)*3*elementSize)); err != nil {
 		return nil, err
 	}
 	response := &pb.LeaseLeasesResponse{Header: s.header(res.Revision)}

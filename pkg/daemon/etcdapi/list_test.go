@@ -14,7 +14,7 @@ func TestRange_ReservationLeavesMemoryForPages(t *testing.T) {
 	for free := int64(500 << 10); free < 900<<10; free += 40 << 10 {
 		withMonitor(t, func(t *testing.T, s *fixture) {
 			s.fill(3, 50<<10)
-			s.leaveFree(free)
+			s.limitFreeMemory(free)
 			s.api.opts.Service = slowPages{s.api.opts.Service}
 			start := time.Now()
 			var all sync.WaitGroup
@@ -34,7 +34,7 @@ func TestRange_ReservationLeavesMemoryForPages(t *testing.T) {
 func TestRange_MemoryOverheadIsSmall(t *testing.T) {
 	withFixture(t, func(t *testing.T, s *fixture) {
 		s.fill(100, 10<<10)
-		s.leaveFree(1300 << 10)
+		s.limitFreeMemory(1300 << 10)
 		res, err := s.Range(t.Context(), filledRange())
 		require.NoError(t, err)
 		require.Len(t, res.Kvs, 100)
@@ -55,8 +55,8 @@ func TestRange_LongSortsWaitForSlot(t *testing.T) {
 				return err
 			},
 		} {
-			s.fill(shortSort+1, 1)
-			slot := s.api.slots[idOf(testCaller.Name)%uint64(len(s.api.slots))]
+			s.fill(maxInlineSort+1, 1)
+			slot := s.api.slots[hashID(testCaller.Name)%uint64(len(s.api.slots))]
 			slot <- struct{}{}
 			time.AfterFunc(time.Second, func() { <-slot })
 			start := time.Now()

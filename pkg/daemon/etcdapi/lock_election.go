@@ -29,7 +29,7 @@ const (
 
 // These errors use etcd's exact texts.
 var (
-	errExpired          = status.Error(codes.Unknown, "mutex: session is expired")
+	errSessionExpired   = status.Error(codes.Unknown, "mutex: session is expired")
 	errNotLeader        = status.Error(codes.Unknown, "election: not leader")
 	errNoElectionLeader = status.Error(codes.Unknown, "election: no leader")
 	errNoLeaderField    = status.Error(codes.Unknown, `"leader" field must be provided`)
@@ -84,7 +84,7 @@ func (s queueService) Campaign(ctx context.Context, r *electionpb.CampaignReques
 	if err != nil {
 		return nil, err
 	}
-	leader := &electionpb.LeaderKey{Name: r.Name, Key: []byte(c.key), Rev: int64(c.created), Lease: c.lease}
+	leader := &electionpb.LeaderKey{Name: r.Name, Key: []byte(c.key), Rev: int64(c.createRev), Lease: c.lease}
 	return &electionpb.CampaignResponse{Header: h, Leader: leader}, nil
 }
 
@@ -126,12 +126,12 @@ func (s queueService) Resign(ctx context.Context, r *electionpb.ResignRequest) (
 // ifStillLeader returns a transaction that executes op only if the leader's key has not been deleted since its
 // campaign.
 func ifStillLeader(l *electionpb.LeaderKey, op *pb.RequestOp) *pb.TxnRequest {
-	same := &pb.Compare{
+	cmpCreate := &pb.Compare{
 		Key:         l.Key,
 		Target:      pb.Compare_CREATE,
 		TargetUnion: &pb.Compare_CreateRevision{CreateRevision: l.Rev},
 	}
-	return &pb.TxnRequest{Compare: []*pb.Compare{same}, Success: []*pb.RequestOp{op}}
+	return &pb.TxnRequest{Compare: []*pb.Compare{cmpCreate}, Success: []*pb.RequestOp{op}}
 }
 
 // Leader implements [electionpb.ElectionServer].
@@ -141,18 +141,18 @@ func (s queueService) Leader(ctx context.Context, r *electionpb.LeaderRequest) (
 		return nil, err
 	}
 	defer leave()
-	c := callOf(ctx)
+	c := callFromContext(ctx)
 	for {
-		first, at, err := s.oldest(ctx, queueOf(r.Name), 0)
+		first, rev, err := s.oldest(ctx, queuePrefix(r.Name), 0)
 		switch {
 		case err != nil:
 			return nil, toEtcdError(err)
 		case first == nil:
 			return nil, errNoElectionLeader
 		}
-		cost := c.costOfEntries(first)
+		cost := c.entriesCost(first)
 		if c.tryCharge(cost) == nil {
-			return &electionpb.LeaderResponse{Header: s.header(at), Kv: keyValue(first)}, nil
+			return &electionpb.LeaderResponse{Header: s.header(rev), Kv: keyValue(first)}, nil
 		}
 		if err := c.awaitQuota(ctx, cost); err != nil {
 			return nil, err
@@ -163,14 +163,14 @@ func (s queueService) Leader(ctx context.Context, r *electionpb.LeaderRequest) (
 // oldest returns the first-created entry in a queue, or nil if it is empty. at and the returned revision are as for
 // [queueService.forEachEntry].
 func (s queueService) oldest(
-	ctx context.Context, queue string, at kv.Revision,
+	ctx context.Context, queue string, rev kv.Revision,
 ) (first *kv.Entry, _ kv.Revision, err error) {
-	at, err = s.forEachEntry(ctx, queue, at, func(e *kv.Entry) {
+	rev, err = s.forEachEntry(ctx, queue, rev, func(e *kv.Entry) {
 		if first == nil || e.Create < first.Create {
 			first = e
 		}
 	})
-	return first, at, err
+	return first, rev, err
 }
 
 // Observe implements [electionpb.ElectionServer]. It streams every value of every leader, starting with the current
@@ -178,26 +178,26 @@ func (s queueService) oldest(
 func (s queueService) Observe(
 	r *electionpb.LeaderRequest, out grpc.ServerStreamingServer[electionpb.LeaderResponse],
 ) error {
-	ctx, leave, err := s.enterWaiting(out.Context(), false)
+	ctx, leave, err := s.enterBlocking(out.Context(), false)
 	if err != nil {
 		return err
 	}
 	defer leave()
-	send := func(e *kv.Entry, at kv.Revision) error {
-		if err := callOf(ctx).tryCharge(callOf(ctx).costOfEntries(e) + noticeCost); err != nil {
+	send := func(e *kv.Entry, rev kv.Revision) error {
+		if err := callFromContext(ctx).tryCharge(callFromContext(ctx).entriesCost(e) + emptyResponseCost); err != nil {
 			return err // [retry] rereads the entry.
 		}
 		timer := time.AfterFunc(sendTimeout, func() { abort(ctx) })
 		defer timer.Stop()
-		return out.Send(&electionpb.LeaderResponse{Header: s.header(at), Kv: keyValue(e)})
+		return out.Send(&electionpb.LeaderResponse{Header: s.header(rev), Kv: keyValue(e)})
 	}
-	queue, at := queueOf(r.Name), kv.Revision(0)
+	queue, rev := queuePrefix(r.Name), kv.Revision(0)
 	for {
-		at, err = s.observe(ctx, queue, at, send)
+		rev, err = s.observe(ctx, queue, rev, send)
 		switch {
 		case problem.CodeOf(err) == problem.Compacted:
-			at = 0
-		case s.stoppingFor(ctx).Err() != nil:
+			rev = 0
+		case s.stopContext(ctx).Err() != nil:
 			return rpctypes.ErrGRPCStopped
 		case err != nil:
 			return toEtcdError(err)
@@ -209,30 +209,30 @@ func (s queueService) Observe(
 // update, and returns the revision at which the leader's key is deleted. If there is no leader, it returns the revision
 // at which a key is next added.
 func (s queueService) observe(
-	ctx context.Context, queue string, at kv.Revision, send func(*kv.Entry, kv.Revision) error,
+	ctx context.Context, queue string, rev kv.Revision, send func(*kv.Entry, kv.Revision) error,
 ) (next kv.Revision, err error) {
 	var leader string
-	var now kv.Revision
+	var readRev kv.Revision
 	err = retry(ctx, func() error {
-		first, read, err := s.oldest(ctx, queue, at)
-		leader, now = "", read
+		first, read, err := s.oldest(ctx, queue, rev)
+		leader, readRev = "", read
 		if err != nil || first == nil {
 			return err
 		}
 		leader = strings.Clone(first.Key) // A key shares memory with its value.
-		return send(first, now)
+		return send(first, readRev)
 	})
 	if err != nil {
 		return 0, err
 	}
 	if leader == "" {
-		err = s.forEachChange(ctx, queue, kv.PrefixEnd(queue), now, func(e *kv.Event) (bool, error) {
+		err = s.forEachChange(ctx, queue, kv.PrefixEnd(queue), readRev, func(e *kv.Event) (bool, error) {
 			next = e.Revision
 			return true, nil
 		})
 		return next, err
 	}
-	err = s.forEachChange(ctx, leader, "", now, func(e *kv.Event) (bool, error) {
+	err = s.forEachChange(ctx, leader, "", readRev, func(e *kv.Event) (bool, error) {
 		next = e.Revision
 		if e.Entries[0].Deleted() {
 			return true, nil
@@ -244,29 +244,29 @@ func (s queueService) observe(
 
 // claim is a call's key in a queue.
 type claim struct {
-	queue   string // the queue's key prefix
-	key     string
-	lease   int64
-	created kv.Revision // create revision, which determines the queue position
-	written kv.Revision // revision of this call's write
+	queue     string // the queue's key prefix
+	key       string
+	lease     int64
+	createRev kv.Revision // create revision, which determines the queue position
+	writeRev  kv.Revision // revision of this call's write
 }
 
-// queueOf returns a queue's key prefix.
-func queueOf(name []byte) string { return string(name) + "/" }
+// queuePrefix returns a queue's key prefix.
+func queuePrefix(name []byte) string { return string(name) + "/" }
 
 // acquire enqueues a key and blocks until it is first in the queue. If the call is canceled before then, it deletes the
 // key.
 func (s queueService) acquire(
 	ctx context.Context, name []byte, lease int64, value []byte,
 ) (*claim, *pb.ResponseHeader, error) {
-	ctx, leave, err := s.enterWaiting(ctx, true)
+	ctx, leave, err := s.enterBlocking(ctx, true)
 	if err != nil {
 		return nil, nil, err
 	}
 	defer leave()
 	// The response contains the name and the key. Reserve them now, so that it cannot fail for lack of memory once the
 	// lock is held.
-	if err := callOf(ctx).chargeResponse(ctx, callOf(ctx).costOfBytes(2*len(name))); err != nil {
+	if err := callFromContext(ctx).chargeResponse(ctx, callFromContext(ctx).bytesCost(2*len(name))); err != nil {
 		return nil, nil, err
 	}
 	// Writes use graceCtx, which outlives the call by cleanupTimeout.
@@ -275,20 +275,20 @@ func (s queueService) acquire(
 	defer context.AfterFunc(ctx, func() { time.AfterFunc(cleanupTimeout, cancel) })()
 	c, err := s.enqueue(ctx, graceCtx, name, lease, value)
 	if err == nil {
-		callOf(ctx).trim() // The wait may be long.
-		var at kv.Revision
-		at, err = s.awaitFirst(ctx, c)
+		callFromContext(ctx).trim() // The wait may be long.
+		var rev kv.Revision
+		rev, err = s.awaitFirst(ctx, c)
 		if err == nil {
-			return c, s.header(at), nil
+			return c, s.header(rev), nil
 		}
 		// The condition protects the key of a newer call with the same lease. If the delete fails, the key expires with
 		// its lease.
 		_, _ = s.opts.Service.Txn(graceCtx, &kv.Txn{
-			If:   []kv.Cond{unchanged(c.key, c.written)},
+			If:   []kv.Cond{modRevisionIs(c.key, c.writeRev)},
 			Then: []kv.Op{{Kind: kv.OpDelete, Key: c.key}},
 		})
 	}
-	if s.stoppingFor(ctx).Err() != nil {
+	if s.stopContext(ctx).Err() != nil {
 		err = rpctypes.ErrGRPCStopped
 	}
 	return nil, nil, toEtcdError(err)
@@ -303,22 +303,22 @@ func (s queueService) enqueue(
 	if err != nil {
 		return nil, err
 	}
-	c := &claim{queue: queueOf(name), lease: lease}
+	c := &claim{queue: queuePrefix(name), lease: lease}
 	c.key = c.queue + strconv.FormatInt(lease, 16)
-	put, err := putOf(&pb.PutRequest{Key: []byte(c.key), Value: value, Lease: lease})
+	put, err := toPutOp(&pb.PutRequest{Key: []byte(c.key), Value: value, Lease: lease})
 	if err != nil {
 		return nil, err
 	}
 	existing := &kv.Entry{} // The first attempt assumes that the key does not exist.
 	for {
 		// The condition also marks the lease as possibly backing a lock; see pkg/kv/DESIGN.md, section 4.
-		txn := &kv.Txn{If: []kv.Cond{unchanged(c.key, existing.Mod)}, Then: []kv.Op{put}}
+		txn := &kv.Txn{If: []kv.Cond{modRevisionIs(c.key, existing.Mod)}, Then: []kv.Op{put}}
 		res, err := s.opts.Service.Txn(graceCtx, txn)
 		if err != nil {
 			return nil, err
 		}
 		if res.Succeeded {
-			c.created, c.written = cmp.Or(existing.Create, res.Revision), res.Revision
+			c.createRev, c.writeRev = cmp.Or(existing.Create, res.Revision), res.Revision
 			return c, nil
 		}
 		found, err := s.opts.Service.Range(graceCtx, &kv.RangeRequest{Key: c.key})
@@ -336,9 +336,9 @@ func (s queueService) enqueue(
 	}
 }
 
-// unchanged returns a condition that key was last modified at revision at or, if at is 0, does not exist.
-func unchanged(key string, at kv.Revision) kv.Cond {
-	return kv.Cond{Key: key, Target: kv.TargetMod, Numbers: []uint64{uint64(at)}}
+// modRevisionIs returns a condition that key was last modified at revision at or, if at is 0, does not exist.
+func modRevisionIs(key string, rev kv.Revision) kv.Cond {
+	return kv.Cond{Key: key, Target: kv.TargetMod, Numbers: []uint64{uint64(rev)}}
 }
 
 // ensureLease returns lease or, if it is 0, the ID of a newly granted lease.
@@ -354,18 +354,18 @@ func (s queueService) ensureLease(ctx context.Context, lease int64) (int64, erro
 }
 
 // awaitFirst blocks until c is the oldest claim in its queue and returns a revision at which that was true. It returns
-// [errExpired] if it finds c's key deleted.
-func (s queueService) awaitFirst(ctx context.Context, c *claim) (at kv.Revision, err error) {
+// [errSessionExpired] if it finds c's key deleted.
+func (s queueService) awaitFirst(ctx context.Context, c *claim) (rev kv.Revision, err error) {
 	for {
 		var predecessor *kv.Entry // the entry immediately ahead of the claim
 		queued := false
 		err := retry(ctx, func() (err error) {
 			predecessor, queued = nil, false
-			at, err = s.forEachEntry(ctx, c.queue, 0, func(e *kv.Entry) {
-				if e.Key == c.key && e.Create == c.created {
+			rev, err = s.forEachEntry(ctx, c.queue, 0, func(e *kv.Entry) {
+				if e.Key == c.key && e.Create == c.createRev {
 					queued = true
 				}
-				if e.Create < c.created && (predecessor == nil || e.Create > predecessor.Create) {
+				if e.Create < c.createRev && (predecessor == nil || e.Create > predecessor.Create) {
 					predecessor = &kv.Entry{Key: strings.Clone(e.Key), Create: e.Create} // The value is not charged.
 				}
 			})
@@ -375,11 +375,11 @@ func (s queueService) awaitFirst(ctx context.Context, c *claim) (at kv.Revision,
 		case err != nil:
 			return 0, err
 		case !queued:
-			return 0, errExpired
+			return 0, errSessionExpired
 		case predecessor == nil:
-			return at, nil
+			return rev, nil
 		}
-		err = s.forEachChange(ctx, predecessor.Key, "", at, func(e *kv.Event) (bool, error) {
+		err = s.forEachChange(ctx, predecessor.Key, "", rev, func(e *kv.Event) (bool, error) {
 			return e.Entries[0].Deleted(), nil
 		})
 		if err != nil && problem.CodeOf(err) != problem.Compacted {
@@ -391,13 +391,13 @@ func (s queueService) awaitFirst(ctx context.Context, c *claim) (at kv.Revision,
 // forEachEntry calls visit for each entry in a queue at revision at, or at the current revision if at is 0. It returns
 // the revision it read.
 func (s queueService) forEachEntry(
-	ctx context.Context, queue string, at kv.Revision, visit func(*kv.Entry),
+	ctx context.Context, queue string, rev kv.Revision, visit func(*kv.Entry),
 ) (kv.Revision, error) {
-	res, err := s.opts.Service.Range(ctx, &kv.RangeRequest{Key: queue, End: kv.PrefixEnd(queue), At: at})
+	res, err := s.opts.Service.Range(ctx, &kv.RangeRequest{Key: queue, End: kv.PrefixEnd(queue), At: rev})
 	if err != nil {
 		return 0, err
 	}
-	return cmp.Or(at, res.Revision), s.forEachPage(ctx, res, func(entries []*kv.Entry) error {
+	return cmp.Or(rev, res.Revision), s.forEachPage(ctx, res, func(entries []*kv.Entry) error {
 		for _, e := range entries {
 			visit(e)
 		}

@@ -27,14 +27,14 @@ func (s clusterService) Status(ctx context.Context, _ *pb.StatusRequest) (*pb.St
 	}
 	defer leave()
 	res := &pb.StatusResponse{Version: Version, StorageVersion: Version}
-	now, err := s.currentRevision(ctx)
+	rev, err := s.currentRevision(ctx)
 	if err != nil {
 		res.Errors = []string{rpctypes.ErrorDesc(err)}
 	}
-	res.Header = s.header(now)
-	res.RaftTerm, res.RaftIndex, res.RaftAppliedIndex = res.Header.RaftTerm, uint64(now), uint64(now)
+	res.Header = s.header(rev)
+	res.RaftTerm, res.RaftIndex, res.RaftAppliedIndex = res.Header.RaftTerm, uint64(rev), uint64(rev)
 	if primary := s.opts.Route().Primary; primary.Address != "" && err == nil {
-		res.Leader = idOf(primary.Address)
+		res.Leader = hashID(primary.Address)
 	}
 	if s.opts.Size != nil {
 		res.DbSize = s.opts.Size()
@@ -72,8 +72,8 @@ func (s clusterService) HashKV(ctx context.Context, r *pb.HashKVRequest) (*pb.Ha
 		return nil, err
 	}
 	defer leave()
-	all := &kv.RangeRequest{Key: "\x00", End: kv.NoEnd, At: kv.Revision(max(0, r.Revision))}
-	res, err := s.opts.Service.Range(ctx, all)
+	req := &kv.RangeRequest{Key: "\x00", End: kv.NoEnd, At: kv.Revision(max(0, r.Revision))}
+	res, err := s.opts.Service.Range(ctx, req)
 	if err != nil {
 		return nil, toEtcdError(err)
 	}
@@ -90,11 +90,11 @@ func (s clusterService) HashKV(ctx context.Context, r *pb.HashKVRequest) (*pb.Ha
 	if err != nil {
 		return nil, toEtcdError(err)
 	}
-	at := int64(res.Revision)
+	hashRev := int64(res.Revision)
 	if r.Revision > 0 {
-		at = r.Revision
+		hashRev = r.Revision
 	}
-	return &pb.HashKVResponse{Header: s.header(res.Revision), Hash: sum.Sum32(), HashRevision: at}, nil
+	return &pb.HashKVResponse{Header: s.header(res.Revision), Hash: sum.Sum32(), HashRevision: hashRev}, nil
 }
 
 // MemberList implements [pb.ClusterServer]. It lists all monitors and nodes, since a client can use any of them,
@@ -104,17 +104,17 @@ func (s clusterService) MemberList(ctx context.Context, _ *pb.MemberListRequest)
 	if access.PeerOf(ctx).Encrypted {
 		scheme = "https://"
 	}
-	c, processes := callOf(ctx), s.opts.Route().Processes()
-	cost := c.costOfEntry(len(s.opts.Name) + len(s.opts.Address))
+	c, processes := callFromContext(ctx), s.opts.Route().Processes()
+	cost := c.sizedEntryCost(len(s.opts.Name) + len(s.opts.Address))
 	for _, address := range processes {
-		cost += c.costOfEntry(2 * len(address))
+		cost += c.sizedEntryCost(2 * len(address))
 	}
 	if err := c.chargeResponse(ctx, cost); err != nil {
 		return nil, err
 	}
 	res := &pb.MemberListResponse{Header: s.header(0)}
 	add := func(name, address string) {
-		member := &pb.Member{ID: idOf(address), Name: name, ClientURLs: []string{scheme + address}}
+		member := &pb.Member{ID: hashID(address), Name: name, ClientURLs: []string{scheme + address}}
 		res.Members = append(res.Members, member)
 	}
 	add(s.opts.Name, s.opts.Address)

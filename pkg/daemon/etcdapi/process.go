@@ -28,10 +28,10 @@ func ForEndpoint(e *endpoint.Endpoint, o endpoint.Options, service kv.Service) e
 
 // RedirectLog routes package grpc's errors from stderr to the standard logger, which package daemon makes non-blocking.
 // Call it once, before using gRPC.
-func RedirectLog() { grpclog.SetLoggerV2(grpclog.NewLoggerV2(io.Discard, io.Discard, standardLog{})) }
+func RedirectLog() { grpclog.SetLoggerV2(grpclog.NewLoggerV2(io.Discard, io.Discard, stdLogWriter{})) }
 
-// standardLog writes to the standard logger's current output.
-type standardLog struct{}
+// stdLogWriter writes to the standard logger's current output.
+type stdLogWriter struct{}
 
 // Write implements [io.Writer].
-func (standardLog) Write(line []byte) (int, error) { return stdlog.Writer().Write(line) }
+func (stdLogWriter) Write(line []byte) (int, error) { return stdlog.Writer().Write(line) }

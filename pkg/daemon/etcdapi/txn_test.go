@@ -55,9 +55,9 @@ func TestTxn_Comparisons(t *testing.T) {
 		return &pb.Compare{Target: pb.Compare_LEASE, TargetUnion: &pb.Compare_Lease{Lease: id}}
 	}
 	for _, c := range []struct {
-		keys  string // key or key-end
-		cond  *pb.Compare
-		holds string // which of = ! < > hold
+		keys     string // key or key-end
+		cond     *pb.Compare
+		wantTrue string // which of = ! < > hold
 	}{
 		{"a", value("2"), "="},
 		{"a", value("1"), "!>"},
@@ -90,7 +90,7 @@ func TestTxn_Comparisons(t *testing.T) {
 			cond.Key, cond.RangeEnd, cond.Result = []byte(key), []byte(end), relation
 			res, err := s.Txn(t.Context(), &pb.TxnRequest{Compare: []*pb.Compare{cond}})
 			require.NoError(t, err)
-			require.Equal(t, strings.Contains(c.holds, "=!<>"[i:i+1]), res.Succeeded, "%s: %s", c.keys, cond)
+			require.Equal(t, strings.Contains(c.wantTrue, "=!<>"[i:i+1]), res.Succeeded, "%s: %s", c.keys, cond)
 		}
 	}
 }
@@ -98,15 +98,15 @@ func TestTxn_Comparisons(t *testing.T) {
 func TestTxn_Operations(t *testing.T) {
 	s := newFixture(t)
 	s.put("a=1 b=2 b=3")
-	every := &pb.RangeRequest{Key: []byte("a"), RangeEnd: []byte("z"), SortOrder: pb.RangeRequest_DESCEND, Limit: 2}
+	rangeAll := &pb.RangeRequest{Key: []byte("a"), RangeEnd: []byte("z"), SortOrder: pb.RangeRequest_DESCEND, Limit: 2}
 	missing := &pb.Compare{Key: []byte("x"), Target: pb.Compare_VERSION, TargetUnion: &pb.Compare_Version{}}
 	r := &pb.TxnRequest{
 		Compare: []*pb.Compare{missing},
 		Success: []*pb.RequestOp{
-			opPut("a", "4"), opDelete("b", ""), opDelete("b", ""), opGet(every), opGet(&pb.RangeRequest{Key: []byte("b"), Revision: 3}),
+			opPut("a", "4"), opDelete("b", ""), opDelete("b", ""), opGet(rangeAll), opGet(&pb.RangeRequest{Key: []byte("b"), Revision: 3}),
 			opTxn(&pb.TxnRequest{Compare: []*pb.Compare{missing}, Success: []*pb.RequestOp{opPut("x", "5")}, Failure: []*pb.RequestOp{opPut("x", "6")}}),
 		},
-		Failure: []*pb.RequestOp{opGet(every)},
+		Failure: []*pb.RequestOp{opGet(rangeAll)},
 	}
 	res, err := s.Txn(t.Context(), r)
 	require.NoError(t, err)
@@ -130,22 +130,22 @@ func TestTxn_Operations(t *testing.T) {
 func TestTxn_ReportsRevisionPerOperation(t *testing.T) {
 	s := newFixture(t)
 	s.put("a=1")
-	read, nothing := opGet(&pb.RangeRequest{Key: []byte("a")}), opDelete("x", "")
+	read, noopDelete := opGet(&pb.RangeRequest{Key: []byte("a")}), opDelete("x", "")
 	res, err := s.Txn(t.Context(), &pb.TxnRequest{Success: []*pb.RequestOp{
-		read, nothing, opTxn(&pb.TxnRequest{Success: []*pb.RequestOp{nothing, opPut("b", "1"), nothing}}), read,
+		read, noopDelete, opTxn(&pb.TxnRequest{Success: []*pb.RequestOp{noopDelete, opPut("b", "1"), noopDelete}}), read,
 	}})
 	require.NoError(t, err)
 	require.EqualValues(t, 3, res.Header.Revision)
 	require.EqualValues(t, 2, res.Responses[0].GetResponseRange().Header.Revision)
 	require.EqualValues(t, 2, res.Responses[1].GetResponseDeleteRange().Header.Revision)
-	within := res.Responses[2].GetResponseTxn()
-	require.EqualValues(t, 0, within.Header.Revision)
-	require.EqualValues(t, 2, within.Responses[0].GetResponseDeleteRange().Header.Revision)
-	require.EqualValues(t, 3, within.Responses[1].GetResponsePut().Header.Revision)
-	require.EqualValues(t, 3, within.Responses[2].GetResponseDeleteRange().Header.Revision)
+	nestedResp := res.Responses[2].GetResponseTxn()
+	require.EqualValues(t, 0, nestedResp.Header.Revision)
+	require.EqualValues(t, 2, nestedResp.Responses[0].GetResponseDeleteRange().Header.Revision)
+	require.EqualValues(t, 3, nestedResp.Responses[1].GetResponsePut().Header.Revision)
+	require.EqualValues(t, 3, nestedResp.Responses[2].GetResponseDeleteRange().Header.Revision)
 	require.EqualValues(t, 3, res.Responses[3].GetResponseRange().Header.Revision)
 
-	res, err = s.Txn(t.Context(), &pb.TxnRequest{Success: []*pb.RequestOp{nothing}})
+	res, err = s.Txn(t.Context(), &pb.TxnRequest{Success: []*pb.RequestOp{noopDelete}})
 	require.NoError(t, err)
 	require.EqualValues(t, 3, res.Responses[0].GetResponseDeleteRange().Header.Revision, "nothing has changed")
 }

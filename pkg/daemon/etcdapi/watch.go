@@ -74,18 +74,18 @@ func (s watchService) Watch(stream grpc.BidiStreamingServer[pb.WatchRequest, pb.
 	}
 	defer leave()
 	ctx, cancel := context.WithCancel(ctx)
-	defer context.AfterFunc(s.stoppingFor(ctx), cancel)()
+	defer context.AfterFunc(s.stopContext(ctx), cancel)()
 	ws := &watchStream{
 		api:           s.API,
 		ctx:           ctx,
-		call:          callOf(ctx),
-		notices:       callOf(ctx).account.Charge(),
-		failed:        make(chan error, 1),
+		call:          callFromContext(ctx),
+		controlCharge: callFromContext(ctx).account.Charge(),
+		errC:          make(chan error, 1),
 		requireLeader: requiresLeader(ctx),
 		byID:          map[int64]*watch{},
 	}
-	defer ws.progress.Release()
-	defer ws.running.Wait()
+	defer ws.progressCharge.Release()
+	defer ws.wg.Wait()
 	defer cancel()
 	requests := make(chan *pb.WatchRequest)
 	go func() { // Recv may block until this handler returns, so the handler cannot wait for this goroutine.
@@ -111,10 +111,10 @@ func (s watchService) Watch(stream grpc.BidiStreamingServer[pb.WatchRequest, pb.
 			if err := ws.handle(r); err != nil && ctx.Err() == nil {
 				return err
 			}
-		case err := <-ws.failed:
+		case err := <-ws.errC:
 			return err
 		case <-ctx.Done():
-			if s.stoppingFor(ctx).Err() != nil {
+			if s.stopContext(ctx).Err() != nil {
 				return rpctypes.ErrGRPCStopped
 			}
 			return rpctypes.ErrGRPCWatchCanceled
@@ -148,24 +148,24 @@ type watchStream struct {
 	api           *API
 	ctx           context.Context
 	call          *call
-	notices       quota.Charge   // for responses to the current request
-	failed        chan error     // capacity 1; receives the error that terminates the call
-	running       sync.WaitGroup // watch goroutines
+	controlCharge quota.Charge   // for responses to the current request
+	errC          chan error     // capacity 1; receives the error that terminates the call
+	wg            sync.WaitGroup // watch goroutines
 	requireLeader bool           // the client prefers an error to waiting for a primary
 
-	mu        sync.Mutex // guards the fields below and the last four fields of each watch
-	byID      map[int64]*watch
-	nextID    int64         // next candidate watch ID
-	maxSent   kv.Revision   // highest revision sent in any event or progress message
-	barrier   *barrier      // the pending progress request, or nil
-	progress  quota.Charge  // for the response to that request
-	fragments chan struct{} // closed at a revision's last fragment; nil unless fragments are being sent
+	mu             sync.Mutex // guards the fields below and the last four fields of each watch
+	byID           map[int64]*watch
+	nextID         int64         // next candidate watch ID
+	maxSent        kv.Revision   // highest revision sent in any event or progress message
+	barrier        *barrier      // the pending progress request, or nil
+	progressCharge quota.Charge  // for the response to that request
+	fragmentsDone  chan struct{} // closed at a revision's last fragment; nil unless fragments are being sent
 }
 
 // handle processes one client request. An error terminates the stream.
 func (s *watchStream) handle(r *pb.WatchRequest) error {
-	defer s.notices.Release()
-	if err := awaitBytes(s.ctx, &s.notices, 2*noticeCost); err != nil {
+	defer s.controlCharge.Release()
+	if err := awaitBytes(s.ctx, &s.controlCharge, 2*emptyResponseCost); err != nil {
 		return err
 	}
 	switch r := r.GetRequestUnion().(type) {
@@ -181,8 +181,8 @@ func (s *watchStream) handle(r *pb.WatchRequest) error {
 
 // send sends r with a header for revision at, using the memory in reserved. It aborts the call if the client does not
 // read the message within [sendTimeout]. The caller must hold mu.
-func (s *watchStream) send(r *pb.WatchResponse, at kv.Revision, reserved *quota.Charge) error {
-	r.Header = s.api.header(at)
+func (s *watchStream) send(r *pb.WatchResponse, rev kv.Revision, reserved *quota.Charge) error {
+	r.Header = s.api.header(rev)
 	timer := time.AfterFunc(sendTimeout, func() { abort(s.ctx) })
 	defer timer.Stop()
 	return s.call.stream.send(r, reserved)
@@ -191,8 +191,8 @@ func (s *watchStream) send(r *pb.WatchResponse, at kv.Revision, reserved *quota.
 // awaitFragments blocks until no watch is partway through a revision, or ctx is done. The caller must hold mu, which is
 // released while waiting.
 func (s *watchStream) awaitFragments(ctx context.Context) {
-	for s.fragments != nil && ctx.Err() == nil {
-		done := s.fragments
+	for s.fragmentsDone != nil && ctx.Err() == nil {
+		done := s.fragmentsDone
 		s.mu.Unlock()
 		select {
 		case <-done:
@@ -205,21 +205,21 @@ func (s *watchStream) awaitFragments(ctx context.Context) {
 // fail terminates the call with err. It does not block, and the first error wins.
 func (s *watchStream) fail(err error) {
 	select {
-	case s.failed <- err:
+	case s.errC <- err:
 	default:
 	}
 }
 
 // create responds to a create request and starts the new watch's goroutine.
 func (s *watchStream) create(r *pb.WatchCreateRequest) error {
-	now, err := s.awaitRevision()
+	currentRev, err := s.awaitRevision()
 	if err != nil {
 		return err
 	}
-	if rejected, err := s.rejectInvalid(r, now); rejected {
+	if rejected, err := s.rejectInvalid(r, currentRev); rejected {
 		return err
 	}
-	w := newWatch(r, now)
+	w := newWatch(r, currentRev)
 	w.ctx, w.cancel = context.WithCancel(s.ctx)
 	w.charge, w.memory = s.call.account.Charge(), s.call.account.ForBulk().Charge()
 	err = s.acquireAndOpen(w)
@@ -236,17 +236,17 @@ func (s *watchStream) create(r *pb.WatchCreateRequest) error {
 	}
 	if err != nil {
 		w.cancel()
-		return s.reject(w, now, err)
+		return s.reject(w, currentRev, err)
 	}
 	w.pollCtx, w.interruptPoll = context.WithCancel(w.ctx)
 	s.byID[w.id] = w
-	err = s.send(&pb.WatchResponse{WatchId: w.id, Created: true}, now, &s.notices)
-	s.running.Go(func() { s.run(w) })
+	err = s.send(&pb.WatchResponse{WatchId: w.id, Created: true}, currentRev, &s.controlCharge)
+	s.wg.Go(func() { s.run(w) })
 	return err
 }
 
 // rejectInvalid sends a rejection if r is invalid and reports whether it did. err is the send error.
-func (s *watchStream) rejectInvalid(r *pb.WatchCreateRequest, now kv.Revision) (rejected bool, err error) {
+func (s *watchStream) rejectInvalid(r *pb.WatchCreateRequest, currentRev kv.Revision) (rejected bool, err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	cause := checkWatch(r)
@@ -257,7 +257,7 @@ func (s *watchStream) rejectInvalid(r *pb.WatchCreateRequest, now kv.Revision) (
 		return false, nil
 	}
 	s.awaitFragments(s.ctx)
-	return true, s.sendRejection(now, cause)
+	return true, s.sendRejection(currentRev, cause)
 }
 
 // These errors use etcd's exact texts, which package rpctypes does not export.
@@ -295,26 +295,26 @@ func (s *watchStream) acquireAndOpen(w *watch) error {
 // reject responds to a create request whose watch could not be opened. As in etcd, a watch from a compacted revision is
 // created and then canceled. A transient error terminates the whole stream so that the client reconnects. The caller
 // must hold mu.
-func (s *watchStream) reject(w *watch, now kv.Revision, cause error) error {
+func (s *watchStream) reject(w *watch, currentRev kv.Revision, cause error) error {
 	if problem.CodeOf(cause) == problem.Compacted {
-		err := s.send(&pb.WatchResponse{WatchId: w.id, Created: true}, now, &s.notices)
+		err := s.send(&pb.WatchResponse{WatchId: w.id, Created: true}, currentRev, &s.controlCharge)
 		if err == nil {
-			err = s.sendCompacted(w, now, cause, &s.notices)
+			err = s.sendCompacted(w, currentRev, cause, &s.controlCharge)
 		}
 		return err
 	}
 	if problem.CodeOf(cause).Meaning().Retryable {
 		return toEtcdError(cause)
 	}
-	return s.sendRejection(now, toEtcdError(cause))
+	return s.sendRejection(currentRev, toEtcdError(cause))
 }
 
 // sendRejection responds to a create request with a single message marked both created and canceled. The caller must
 // hold mu.
-func (s *watchStream) sendRejection(now kv.Revision, cause error) error {
+func (s *watchStream) sendRejection(currentRev kv.Revision, cause error) error {
 	return s.send(&pb.WatchResponse{
 		WatchId: noWatch, Created: true, Canceled: true, CancelReason: rpctypes.ErrorDesc(cause),
-	}, now, &s.notices)
+	}, currentRev, &s.controlCharge)
 }
 
 // cancel handles a cancel request.
@@ -327,7 +327,7 @@ func (s *watchStream) cancel(id int64) error {
 		return nil // etcd ignores unknown IDs, too.
 	}
 	s.remove(w)
-	return s.send(&pb.WatchResponse{WatchId: id, Canceled: true}, w.sentUpTo, &s.notices)
+	return s.send(&pb.WatchResponse{WatchId: id, Canceled: true}, w.sentUpTo, &s.controlCharge)
 }
 
 // remove stops w and removes it from the stream, which may complete a pending progress request. The caller must hold
@@ -339,10 +339,10 @@ func (s *watchStream) remove(w *watch) {
 }
 
 // sendCompacted sends the cancellation for a watch whose next events have been compacted. The caller must hold mu.
-func (s *watchStream) sendCompacted(w *watch, now kv.Revision, cause error, reserved *quota.Charge) error {
+func (s *watchStream) sendCompacted(w *watch, currentRev kv.Revision, cause error, reserved *quota.Charge) error {
 	return s.send(&pb.WatchResponse{
 		WatchId: w.id, Canceled: true, CompactRevision: int64(firstRetained(cause, w.request.After)),
-	}, now, reserved)
+	}, currentRev, reserved)
 }
 
 // firstRetained returns the oldest watchable revision according to a Compacted error. The watch requested revision
@@ -358,22 +358,22 @@ func firstRetained(err error, after kv.Revision) kv.Revision {
 // watch is a single watch on a [watchStream].
 type watch struct {
 	// These fields are immutable once the watch goroutine has started.
-	id       int64
-	charge   quota.Charge // holds one unit of quota.Watches
-	from     kv.Revision  // first revision to send; may be in the future
-	notify   bool         // send progress notifications while idle
-	fragment bool         // the client requested fragmentation
-	noPut    bool         // filter out puts
-	noDelete bool         // filter out deletes
-	ctx      context.Context
-	cancel   context.CancelFunc
+	id             int64
+	charge         quota.Charge // holds one unit of quota.Watches
+	startRev       kv.Revision  // first revision to send; may be in the future
+	progressNotify bool         // send progress notifications while idle
+	fragment       bool         // the client requested fragmentation
+	noPut          bool         // filter out puts
+	noDelete       bool         // filter out deletes
+	ctx            context.Context
+	cancel         context.CancelFunc
 
 	// These fields are owned by the watch goroutine.
 	request       kv.WatchRequest // opens the source; advanced past each fragment
 	source        kv.Watcher      // nil while the watch restarts
 	buffered      []*mvccpb.Event // unsent events of the current revision
 	bufferedBytes int
-	needed        int64        // memory for the buffered and next events, including their encoded form
+	neededBytes   int64        // memory for the buffered and next events, including their encoded form
 	memory        quota.Charge // holds at least that much
 	midRevision   bool         // a fragment of the current revision has been sent
 
@@ -386,21 +386,21 @@ type watch struct {
 
 // newWatch returns the watch for r, given the map's current revision now. If the watch starts in the future, its source
 // still starts at now and the earlier events are skipped.
-func newWatch(r *pb.WatchCreateRequest, now kv.Revision) *watch {
+func newWatch(r *pb.WatchCreateRequest, currentRev kv.Revision) *watch {
 	w := &watch{
-		id:       r.WatchId,
-		from:     now + 1,
-		notify:   r.ProgressNotify,
-		fragment: r.Fragment,
-		noPut:    slices.Contains(r.Filters, pb.WatchCreateRequest_NOPUT),
-		noDelete: slices.Contains(r.Filters, pb.WatchCreateRequest_NODELETE),
-		lastSent: time.Now(),
+		id:             r.WatchId,
+		startRev:       currentRev + 1,
+		progressNotify: r.ProgressNotify,
+		fragment:       r.Fragment,
+		noPut:          slices.Contains(r.Filters, pb.WatchCreateRequest_NOPUT),
+		noDelete:       slices.Contains(r.Filters, pb.WatchCreateRequest_NODELETE),
+		lastSent:       time.Now(),
 	}
 	if r.StartRevision > 0 {
-		w.from = kv.Revision(r.StartRevision)
+		w.startRev = kv.Revision(r.StartRevision)
 	}
-	w.request = kv.WatchRequest{After: min(w.from-1, now), Before: r.PrevKv}
-	w.request.Key, w.request.End = rangeOf(r.Key, r.RangeEnd)
+	w.request = kv.WatchRequest{After: min(w.startRev-1, currentRev), Before: r.PrevKv}
+	w.request.Key, w.request.End = toKeyRange(r.Key, r.RangeEnd)
 	if w.request.Key == "" {
 		w.request.Key = "\x00" // As in etcd, an empty key means the smallest one.
 	}
@@ -423,11 +423,11 @@ func (s *watchStream) run(w *watch) {
 			err = s.handleEvent(w, &e)
 		case ctx.Err() != nil:
 			continue // Interrupted by a progress request.
-		case s.pauseToRetry(w.ctx, err):
+		case s.backoff(w.ctx, err):
 			if len(w.buffered) == 0 {
 				continue // A primary may be available again.
 			}
-			w.needed, err = 0, errMustWait // The source may need the memory held by the watch buffers.
+			w.neededBytes, err = 0, errMustWait // The source may need the memory held by the watch buffers.
 		}
 		if errors.Is(err, errMustFragment) {
 			e = kv.Event{}
@@ -438,7 +438,7 @@ func (s *watchStream) run(w *watch) {
 			err = s.restart(w)
 		}
 		if err != nil {
-			s.endOnError(w, err)
+			s.failWatch(w, err)
 			return
 		}
 	}
@@ -458,9 +458,9 @@ func (s *watchStream) sendFragment(w *watch) error {
 // A watch must not wait for memory while holding any, or many watches on one large revision would fill the account and
 // deadlock. Its source holds memory too, for the page received from another process.
 func (s *watchStream) restart(w *watch) error {
-	needed := w.needed
+	needed := w.neededBytes
 	w.closeSource()
-	w.buffered, w.bufferedBytes, w.needed = nil, 0, 0
+	w.buffered, w.bufferedBytes, w.neededBytes = nil, 0, 0
 	w.memory.Release()
 	if !w.midRevision {
 		s.mu.Lock()
@@ -487,13 +487,13 @@ func (w *watch) closeSource() {
 	}
 }
 
-// endOnError terminates a failed watch. A compaction cancels only that watch, unless the client has received part of a
+// failWatch terminates a failed watch. A compaction cancels only that watch, unless the client has received part of a
 // revision and is waiting for the rest. In that case, and for any other error, the whole stream fails.
-func (s *watchStream) endOnError(w *watch, err error) {
+func (s *watchStream) failWatch(w *watch, err error) {
 	w.buffered = nil
 	w.memory.Release()
 	if problem.CodeOf(err) == problem.Compacted {
-		err = cmp.Or(awaitBytes(w.ctx, &w.memory, noticeCost), err)
+		err = cmp.Or(awaitBytes(w.ctx, &w.memory, emptyResponseCost), err)
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -515,7 +515,7 @@ func (s *watchStream) endOnError(w *watch, err error) {
 // handleEvent buffers a full or partial event and sends the revision once it is complete. An event without entries only
 // reports progress.
 func (s *watchStream) handleEvent(w *watch, e *kv.Event) error {
-	if e.Revision >= w.from {
+	if e.Revision >= w.startRev {
 		if err := s.bufferEvents(w, e); err != nil {
 			return err
 		}
@@ -529,7 +529,7 @@ func (s *watchStream) handleEvent(w *watch, e *kv.Event) error {
 	var err error
 	if len(w.buffered) > 0 || w.midRevision {
 		err = s.flush(w, e.Revision, false)
-	} else if w.notify && s.barrier == nil && time.Since(w.lastSent) >= notifyInterval && e.Revision >= w.from-1 {
+	} else if w.progressNotify && s.barrier == nil && time.Since(w.lastSent) >= notifyInterval && e.Revision >= w.startRev-1 {
 		err = s.notify(w, e.Revision)
 	}
 	if err != nil {
@@ -541,14 +541,14 @@ func (s *watchStream) handleEvent(w *watch, e *kv.Event) error {
 }
 
 // notify sends a progress notification, or defers it to a later call if it would have to wait. The caller must hold mu.
-func (s *watchStream) notify(w *watch, at kv.Revision) error {
-	if s.fragments != nil || w.memory.TryAdd(quota.Bytes, noticeCost) != nil {
+func (s *watchStream) notify(w *watch, rev kv.Revision) error {
+	if s.fragmentsDone != nil || w.memory.TryAdd(quota.Bytes, emptyResponseCost) != nil {
 		return nil
 	}
 	defer w.memory.Release()
 	w.lastSent = time.Now()
-	s.maxSent = max(s.maxSent, at)
-	return s.send(&pb.WatchResponse{WatchId: w.id}, at, &w.memory)
+	s.maxSent = max(s.maxSent, rev)
+	return s.send(&pb.WatchResponse{WatchId: w.id}, rev, &w.memory)
 }
 
 // bufferEvents converts and buffers the changes in e that pass w's filters.
@@ -556,13 +556,13 @@ func (s *watchStream) bufferEvents(w *watch, e *kv.Event) error {
 	for rest := *e; len(rest.Entries) > 0; {
 		var part kv.Event
 		part, rest = rest.Split(fragmentSize)
-		size, cost := 0, int64(noticeCost)
-		for entry, before := range w.changes(&part) {
+		size, cost := 0, int64(emptyResponseCost)
+		for entry, prev := range w.changes(&part) {
 			size += entry.Size() + eventCost
-			if before != nil {
-				size += before.Size()
+			if prev != nil {
+				size += prev.Size()
 			}
-			cost += s.call.costOfEntries(entry, before) + eventCost
+			cost += s.call.entriesCost(entry, prev) + eventCost
 		}
 		if size == 0 {
 			continue
@@ -570,8 +570,8 @@ func (s *watchStream) bufferEvents(w *watch, e *kv.Event) error {
 		if err := s.reserveBuffer(w, &part, size, cost); err != nil {
 			return err
 		}
-		for entry, before := range w.changes(&part) {
-			event := &mvccpb.Event{Kv: keyValue(entry), PrevKv: keyValue(before)}
+		for entry, prev := range w.changes(&part) {
+			event := &mvccpb.Event{Kv: keyValue(entry), PrevKv: keyValue(prev)}
 			if entry.Deleted() {
 				event.Type = mvccpb.Event_DELETE
 			}
@@ -587,7 +587,7 @@ func (s *watchStream) bufferEvents(w *watch, e *kv.Event) error {
 // An empty buffer is never sent, and a small revision is split only if the client requested fragmentation; in those two
 // cases a full account yields [errMustWait].
 func (s *watchStream) reserveBuffer(w *watch, part *kv.Event, size int, cost int64) error {
-	reserve := func() bool { return w.memory.TryAdd(quota.Bytes, w.needed+cost-w.memory.Held(quota.Bytes)) == nil }
+	reserve := func() bool { return w.memory.TryAdd(quota.Bytes, w.neededBytes+cost-w.memory.Held(quota.Bytes)) == nil }
 	total := w.bufferedBytes + size
 	mayFragment := len(w.buffered) > 0 && (w.fragment || w.midRevision || total > fragmentSize)
 	if mayFragment && (total > w.maxMessageSize() || !reserve()) {
@@ -595,7 +595,7 @@ func (s *watchStream) reserveBuffer(w *watch, part *kv.Event, size int, cost int
 		return errMustFragment
 	}
 	reserved := reserve() // A no-op if the call above succeeded.
-	w.needed += cost
+	w.neededBytes += cost
 	if !reserved {
 		return errMustWait
 	}
@@ -612,16 +612,16 @@ func (w *watch) maxMessageSize() int {
 
 // changes yields the entries of e that pass w's filters, each with its previous entry or nil.
 func (w *watch) changes(e *kv.Event) iter.Seq2[*kv.Entry, *kv.Entry] {
-	return func(yield func(entry, before *kv.Entry) bool) {
+	return func(yield func(entry, prev *kv.Entry) bool) {
 		for i, entry := range e.Entries {
 			if (entry.Deleted() && w.noDelete) || (!entry.Deleted() && w.noPut) {
 				continue
 			}
-			var before *kv.Entry
+			var prev *kv.Entry
 			if e.Before != nil {
-				before = e.Before[i]
+				prev = e.Before[i]
 			}
-			if !yield(entry, before) {
+			if !yield(entry, prev) {
 				return
 			}
 		}
@@ -629,10 +629,10 @@ func (w *watch) changes(e *kv.Event) iter.Seq2[*kv.Entry, *kv.Entry] {
 }
 
 // flush sends the buffered events of revision at, as a fragment if more is set. The caller must hold mu, which flush
-// may release temporarily; see [watchStream.awaitTurn].
-func (s *watchStream) flush(w *watch, at kv.Revision, more bool) error {
-	if !w.midRevision && !s.awaitTurn(w, at) {
-		w.needed = 0 // There is no need to wait for memory.
+// may release temporarily; see [watchStream.awaitSendSlot].
+func (s *watchStream) flush(w *watch, rev kv.Revision, more bool) error {
+	if !w.midRevision && !s.awaitSendSlot(w, rev) {
+		w.neededBytes = 0 // There is no need to wait for memory.
 		return errMustWait
 	}
 	if w.ctx.Err() != nil {
@@ -640,31 +640,31 @@ func (s *watchStream) flush(w *watch, at kv.Revision, more bool) error {
 	}
 	switch {
 	case more && !w.midRevision:
-		s.fragments = make(chan struct{})
+		s.fragmentsDone = make(chan struct{})
 	case !more && w.midRevision:
-		close(s.fragments)
-		s.fragments = nil
+		close(s.fragmentsDone)
+		s.fragmentsDone = nil
 	}
 	events := w.buffered
-	w.buffered, w.bufferedBytes, w.needed, w.midRevision = nil, 0, 0, more
+	w.buffered, w.bufferedBytes, w.neededBytes, w.midRevision = nil, 0, 0, more
 	w.lastSent = time.Now()
-	s.maxSent = max(s.maxSent, at)
+	s.maxSent = max(s.maxSent, rev)
 	defer w.memory.Release()
-	return s.send(&pb.WatchResponse{WatchId: w.id, Events: events, Fragment: more}, at, &w.memory)
+	return s.send(&pb.WatchResponse{WatchId: w.id, Events: events, Fragment: more}, rev, &w.memory)
 }
 
-// awaitTurn blocks until w may start sending revision at, or is canceled. It returns false if another watch's fragments
+// awaitSendSlot blocks until w may start sending revision at, or is canceled. It returns false if another watch's fragments
 // take longer than [fragmentsTimeout]. The caller must hold mu, which is released while waiting.
-func (s *watchStream) awaitTurn(w *watch, at kv.Revision) bool {
+func (s *watchStream) awaitSendSlot(w *watch, rev kv.Revision) bool {
 	for {
-		s.awaitBarrier(w, at)
-		if s.fragments == nil || w.ctx.Err() != nil {
+		s.awaitBarrier(w, rev)
+		if s.fragmentsDone == nil || w.ctx.Err() != nil {
 			return true
 		}
 		ctx, cancel := context.WithTimeout(w.ctx, fragmentsTimeout)
 		s.awaitFragments(ctx)
 		cancel()
-		if s.fragments != nil {
+		if s.fragmentsDone != nil {
 			return false
 		}
 	}
@@ -689,7 +689,7 @@ type barrier struct {
 // requestProgress handles a progress request. It installs a barrier and interrupts polling watches so that they report
 // their progress promptly.
 func (s *watchStream) requestProgress() error {
-	now, err := s.awaitRevision()
+	currentRev, err := s.awaitRevision()
 	if err != nil {
 		return err
 	}
@@ -698,15 +698,15 @@ func (s *watchStream) requestProgress() error {
 	if s.barrier != nil {
 		return nil // Coalesce with the pending request.
 	}
-	b := &barrier{revision: max(now, s.maxSent), done: make(chan struct{})}
+	b := &barrier{revision: max(currentRev, s.maxSent), done: make(chan struct{})}
 	b.timer = time.AfterFunc(barrierTimeout, func() {
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		s.removeBarrier(b)
 	})
 	s.barrier = b
-	s.progress.Release() // The previous request may have gone without a response.
-	s.progress = s.notices.Split(quota.Bytes, noticeCost)
+	s.progressCharge.Release() // The previous request may have gone without a response.
+	s.progressCharge = s.controlCharge.Split(quota.Bytes, emptyResponseCost)
 	for _, w := range s.byID {
 		w.interruptPoll()
 	}
@@ -737,17 +737,17 @@ func (s *watchStream) respondIfReached() {
 	}
 	s.removeBarrier(b)
 	s.maxSent = max(s.maxSent, b.revision)
-	defer s.progress.Release()
-	if err := s.send(&pb.WatchResponse{WatchId: noWatch}, b.revision, &s.progress); err != nil {
+	defer s.progressCharge.Release()
+	if err := s.send(&pb.WatchResponse{WatchId: noWatch}, b.revision, &s.progressCharge); err != nil {
 		s.fail(err)
 	}
 }
 
 // awaitBarrier blocks while revision at, which w is about to send, lies beyond a barrier. The caller must hold mu,
 // which is released while waiting.
-func (s *watchStream) awaitBarrier(w *watch, at kv.Revision) {
-	for s.barrier != nil && at > s.barrier.revision && w.ctx.Err() == nil {
-		w.sentUpTo = max(w.sentUpTo, at-1) // w has no earlier events left, so it has reached the barrier.
+func (s *watchStream) awaitBarrier(w *watch, rev kv.Revision) {
+	for s.barrier != nil && rev > s.barrier.revision && w.ctx.Err() == nil {
+		w.sentUpTo = max(w.sentUpTo, rev-1) // w has no earlier events left, so it has reached the barrier.
 		done := s.barrier.done
 		s.respondIfReached()
 		if s.barrier == nil {
@@ -774,7 +774,7 @@ func (s *watchStream) nextPoll(w *watch) (context.Context, time.Duration) {
 	if w.pollCtx.Err() != nil {
 		w.pollCtx, w.interruptPoll = context.WithCancel(w.ctx)
 	}
-	if w.notify {
+	if w.progressNotify {
 		return w.pollCtx, max(notifyInterval-time.Since(w.lastSent), minNotifyWait)
 	}
 	return w.pollCtx, pollTimeout
@@ -786,9 +786,9 @@ func requiresLeader(ctx context.Context) bool {
 	return slices.Contains(values, rpctypes.MetadataHasLeader)
 }
 
-// pauseToRetry reports whether err should be retried and, if so, sleeps for [retryDelay]. The stream retries while the
+// backoff reports whether err should be retried and, if so, sleeps for [retryDelay]. The stream retries while the
 // primary is unavailable or overloaded, because most clients never restart a failed watch.
-func (s *watchStream) pauseToRetry(ctx context.Context, err error) bool {
+func (s *watchStream) backoff(ctx context.Context, err error) bool {
 	code := status.Code(toEtcdError(err))
 	if s.requireLeader || (code != codes.Unavailable && code != codes.ResourceExhausted) {
 		return false
@@ -801,21 +801,21 @@ func (s *watchStream) pauseToRetry(ctx context.Context, err error) bool {
 	}
 }
 
-// awaitRevision returns the map's revision, retrying according to [watchStream.pauseToRetry].
+// awaitRevision returns the map's revision, retrying according to [watchStream.backoff].
 func (s *watchStream) awaitRevision() (kv.Revision, error) {
 	for {
-		now, err := s.api.currentRevision(s.ctx)
-		if err == nil || !s.pauseToRetry(s.ctx, err) {
-			return now, err
+		currentRev, err := s.api.currentRevision(s.ctx)
+		if err == nil || !s.backoff(s.ctx, err) {
+			return currentRev, err
 		}
 	}
 }
 
-// awaitWatcher opens w's source, retrying according to [watchStream.pauseToRetry].
+// awaitWatcher opens w's source, retrying according to [watchStream.backoff].
 func (s *watchStream) awaitWatcher(w *watch) (kv.Watcher, error) {
 	for {
 		events, err := s.api.opts.Service.Watch(w.ctx, &w.request)
-		if err == nil || !s.pauseToRetry(w.ctx, err) {
+		if err == nil || !s.backoff(w.ctx, err) {
 			return events, err
 		}
 	}

@@ -13,7 +13,7 @@ func TestWatch_FragmentsAreNotInterleaved(t *testing.T) {
 		withMonitor(t, func(t *testing.T, s *fixture) {
 			const watches, keys = 3, 12
 			w := s.watchFilled(watches, true)
-			s.leaveFree(free)
+			s.limitFreeMemory(free)
 			s.fill(keys, 200<<10)
 			for i := 0; i < watches; {
 				first, err := w.Recv()

@@ -64,8 +64,8 @@ func (c watchClient) next() string {
 		events = append(events, text)
 	}
 	out := fmt.Sprintf("%d@%d", r.WatchId, r.Header.Revision)
-	for text, is := range map[string]bool{" created": r.Created, " canceled": r.Canceled, " fragment": r.Fragment} {
-		if is {
+	for text, set := range map[string]bool{" created": r.Created, " canceled": r.Canceled, " fragment": r.Fragment} {
+		if set {
 			out += text
 		}
 	}
@@ -181,7 +181,7 @@ func TestWatch_ProgressIsOrderedWithEvents(t *testing.T) {
 		w.create(watchKey(fmt.Sprint("key", i)))
 		w.next()
 	}
-	ended := make(chan int64)
+	done := make(chan int64)
 	go func() {
 		latest := int64(0)
 		for range 100 {
@@ -190,7 +190,7 @@ func TestWatch_ProgressIsOrderedWithEvents(t *testing.T) {
 				latest++
 			}
 		}
-		ended <- latest + 1
+		done <- latest + 1
 	}()
 	seen, latest := map[int64]bool{1: true}, int64(0)
 	for responses := 0; latest == 0 || len(seen) < int(latest); {
@@ -207,7 +207,7 @@ func TestWatch_ProgressIsOrderedWithEvents(t *testing.T) {
 			seen[r.Header.Revision] = true
 		}
 		select {
-		case latest = <-ended:
+		case latest = <-done:
 		default:
 		}
 	}
@@ -215,27 +215,27 @@ func TestWatch_ProgressIsOrderedWithEvents(t *testing.T) {
 
 func TestWatch_FragmentsLargeRevision(t *testing.T) {
 	s := newFixture(t)
-	whole, parts := s.watch(), s.watch()
+	unfragmented, fragmented := s.watch(), s.watch()
 	r := &pb.WatchCreateRequest{Key: []byte("a"), RangeEnd: []byte("b")}
-	whole.create(r)
-	whole.next()
+	unfragmented.create(r)
+	unfragmented.next()
 	r.Fragment = true
-	parts.create(r)
-	parts.next()
+	fragmented.create(r)
+	fragmented.next()
 	var ops []kv.Op
 	for i := range 5 {
 		ops = append(ops, kv.Op{Kind: kv.OpPut, Key: fmt.Sprint("a", i), Value: strings.Repeat("x", 600<<10)})
 	}
 	_, err := s.data.Txn(t.Context(), &kv.Txn{Then: ops})
 	require.NoError(t, err)
-	all, err := whole.Recv()
+	all, err := unfragmented.Recv()
 	require.NoError(t, err)
 	require.Len(t, all.Events, 5)
 	for i := range 5 {
-		part, err := parts.Recv()
+		fragment, err := fragmented.Recv()
 		require.NoError(t, err)
-		require.Len(t, part.Events, 1)
-		require.Equal(t, i < 4, part.Fragment)
+		require.Len(t, fragment.Events, 1)
+		require.Equal(t, i < 4, fragment.Fragment)
 	}
 }
 
@@ -298,9 +298,9 @@ func TestWatch_CreatedDuringOutage(t *testing.T) {
 func TestWatch_SurvivesOutage(t *testing.T) {
 	withFixture(t, func(t *testing.T, s *fixture) {
 		plain := s.watch()
-		asked, err := s.Watch(metadata.AppendToOutgoingContext(t.Context(), rpctypes.MetadataRequireLeaderKey, rpctypes.MetadataHasLeader))
+		requireLeader, err := s.Watch(metadata.AppendToOutgoingContext(t.Context(), rpctypes.MetadataRequireLeaderKey, rpctypes.MetadataHasLeader))
 		require.NoError(t, err)
-		for _, w := range []watchClient{plain, {t, asked}} {
+		for _, w := range []watchClient{plain, {t, requireLeader}} {
 			w.create(watchKey("a"))
 			require.Equal(t, "0@1 created", w.next())
 		}
@@ -308,7 +308,7 @@ func TestWatch_SurvivesOutage(t *testing.T) {
 			s.data.End(problem.Errorf(code, "the primary does not answer"))
 			time.Sleep(time.Minute)
 		}
-		_, err = asked.Recv()
+		_, err = requireLeader.Recv()
 		require.EqualError(t, err, rpctypes.ErrGRPCNoLeader.Error())
 		_, err = s.Status(t.Context(), &pb.StatusRequest{})
 		require.NoError(t, err)

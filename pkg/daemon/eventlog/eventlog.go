@@ -82,8 +82,8 @@ func Describe(e registry.HistoryEvent) Entry {
 			entry.Message = fmt.Sprintf("%s from %s to %s complete", entry.Label, c.from, e.Node)
 		}
 		cause := strings.ReplaceAll(cmp.Or(causes[c.cause], c.cause), "NODE", c.from)
-		remarks := confirmedLayout.ReplaceAllString(c.remarks, ", confirmed by $1$2")
-		remarks = disputedLayout.ReplaceAllString(remarks, "; $1 was in contact with it $2 longer than the monitor")
+		remarks := confirmedPattern.ReplaceAllString(c.remarks, ", confirmed by $1$2")
+		remarks = disputedPattern.ReplaceAllString(remarks, "; $1 was in contact with it $2 longer than the monitor")
 		entry.Message += " (" + cause + remarks + ")"
 		return entry
 	}
@@ -110,12 +110,12 @@ func Describe(e registry.HistoryEvent) Entry {
 
 // A rewording replaces the part of a detail that matches layout with template, as in [regexp.Regexp.Expand].
 type rewording struct {
-	layout   *regexp.Regexp
+	pattern  *regexp.Regexp
 	template string
 }
 
-func rewrite(layout, template string) rewording {
-	return rewording{regexp.MustCompile(layout), template}
+func rewrite(pattern, template string) rewording {
+	return rewording{regexp.MustCompile(pattern), template}
 }
 
 // rewordings holds the rewordings for each event kind. The registry generates most of these details while it applies a
@@ -163,7 +163,7 @@ func reword(e registry.HistoryEvent) string {
 	}
 	text := e.Detail
 	for _, r := range rewordings[e.Kind] {
-		text = r.layout.ReplaceAllString(text, r.template)
+		text = r.pattern.ReplaceAllString(text, r.template)
 	}
 	return text
 }
@@ -185,23 +185,23 @@ type change struct {
 
 // Layouts of the details that contain fields.
 var (
-	promotionLayout = regexp.MustCompile(`^\S+ took over from (\S+) \(([a-z-]+)(.*)\)$`)
-	timelineLayout  = regexp.MustCompile(`^\S+ from (\S+) to \S+ complete \(([a-z-]+)(.*)\)$`)
+	promotionPattern = regexp.MustCompile(`^\S+ took over from (\S+) \(([a-z-]+)(.*)\)$`)
+	timelinePattern  = regexp.MustCompile(`^\S+ from (\S+) to \S+ complete \(([a-z-]+)(.*)\)$`)
 	// A failover's remarks may end with the new primary's last contact with the former one. The wordings with
 	// "hear" are those of 0.2.0.
-	confirmedLayout = regexp.MustCompile(`; (?:confirmed by (\S+)|(\S+) did not hear \S+ any more either)$`)
-	disputedLayout  = regexp.MustCompile(`; (\S+) still heard \S+ (\S+) after this monitor did$`)
+	confirmedPattern = regexp.MustCompile(`; (?:confirmed by (\S+)|(\S+) did not hear \S+ any more either)$`)
+	disputedPattern  = regexp.MustCompile(`; (\S+) still heard \S+ (\S+) after this monitor did$`)
 	// The greedy prefix skips the operator's reason, which may contain anything.
-	forcedLayout = regexp.MustCompile(`^.*: at least (\d+) records are lost`)
+	forcedPattern = regexp.MustCompile(`^.*: at least (\d+) records are lost`)
 )
 
 func decodeChange(e registry.HistoryEvent) (c change, ok bool) {
 	var fields []string
 	switch {
 	case e.TimelineMS != nil:
-		fields = timelineLayout.FindStringSubmatch(e.Detail)
+		fields = timelinePattern.FindStringSubmatch(e.Detail)
 	case e.Kind == KindPromoted:
-		fields = promotionLayout.FindStringSubmatch(e.Detail)
+		fields = promotionPattern.FindStringSubmatch(e.Detail)
 	}
 	if fields == nil {
 		return change{}, false
@@ -217,15 +217,15 @@ func FormerPrimary(e registry.HistoryEvent) string {
 
 // Loss reports whether e may have lost acknowledged writes, and a lower bound on their number. Only a forced failover
 // or a registry rebuild can lose writes, and either counts as lossy unless its detail proves otherwise.
-func Loss(e registry.HistoryEvent) (atLeast uint64, possible bool) {
+func Loss(e registry.HistoryEvent) (minLost uint64, possible bool) {
 	if e.Kind == registry.KindRebuilt {
 		return 0, !strings.HasSuffix(e.Detail, "; nothing acknowledged is lost")
 	}
 	if e.Kind != registry.KindForcedFailover {
 		return 0, false
 	}
-	if fields := forcedLayout.FindStringSubmatch(e.Detail); fields != nil {
-		atLeast, _ = strconv.ParseUint(fields[1], 10, 64) // The digits were formatted from a uint64.
+	if fields := forcedPattern.FindStringSubmatch(e.Detail); fields != nil {
+		minLost, _ = strconv.ParseUint(fields[1], 10, 64) // The digits were formatted from a uint64.
 	}
-	return atLeast, true
+	return minLost, true
 }

@@ -15,8 +15,8 @@ const (
 	// chunkSize is the approximate number of bytes written at a time, which bounds the memory for a response of any
 	// length. That memory is not charged, because a connection has only one response at a time.
 	chunkSize = 32 << 10
-	// smallBuffer is a writer's initial capacity, to which an idle watch shrinks back.
-	smallBuffer = 1 << 10
+	// initialBufferSize is a writer's initial capacity, to which an idle watch shrinks back.
+	initialBufferSize = 1 << 10
 )
 
 // jsonWriter streams a JSON response in chunks. Package json would buffer the whole response.
@@ -32,11 +32,11 @@ type jsonWriter struct {
 }
 
 func newJSONWriter(w http.ResponseWriter) *jsonWriter {
-	return &jsonWriter{w: w, buf: make([]byte, 0, smallBuffer)}
+	return &jsonWriter{w: w, buf: make([]byte, 0, initialBufferSize)}
 }
 
-// raw writes text without escaping.
-func (j *jsonWriter) raw(text string) {
+// writeRaw writes text without escaping.
+func (j *jsonWriter) writeRaw(text string) {
 	j.buf = append(j.buf, text...)
 	j.flushIfFull()
 }
@@ -50,8 +50,8 @@ func (j *jsonWriter) flushIfFull() {
 
 // shrink releases a large buffer if it is empty. A watch calls it before waiting for changes.
 func (j *jsonWriter) shrink() {
-	if len(j.buf) == 0 && cap(j.buf) > smallBuffer {
-		j.buf = make([]byte, 0, smallBuffer)
+	if len(j.buf) == 0 && cap(j.buf) > initialBufferSize {
+		j.buf = make([]byte, 0, initialBufferSize)
 	}
 }
 
@@ -64,7 +64,7 @@ func (j *jsonWriter) flush() {
 	default:
 		if j.out == nil {
 			h := j.w.Header()
-			h["Content-Type"], h["Cache-Control"] = jsonText, noCache
+			h["Content-Type"], h["Cache-Control"] = jsonContentType, noCache
 			j.out = web.ResponseBodyWriter(j.w, -1)
 		}
 		_, j.err = j.out.Write(j.buf)
@@ -72,8 +72,10 @@ func (j *jsonWriter) flush() {
 	j.buf = j.buf[:0]
 }
 
-// unsent returns the buffer and whether it still holds the entire output.
-func (j *jsonWriter) unsent() (text []byte, isWhole bool) { return j.buf, j.out == nil && j.err == nil }
+// buffered returns the buffer and whether it still holds the entire output.
+func (j *jsonWriter) buffered() (text []byte, isComplete bool) {
+	return j.buf, j.out == nil && j.err == nil
+}
 
 // finish sends the rest of the response.
 func (j *jsonWriter) finish(contentType []string) {
@@ -100,64 +102,64 @@ func (j *jsonWriter) abort(err error) error {
 // escapeChunkSize is how many bytes of a string are escaped at a time. Each may expand to six.
 const escapeChunkSize = 256
 
-// text writes valid UTF-8 as a JSON string.
-func (j *jsonWriter) text(text string) {
-	j.raw(`"`)
+// writeString writes valid UTF-8 as a JSON string.
+func (j *jsonWriter) writeString(text string) {
+	j.writeRaw(`"`)
 	for len(text) > escapeChunkSize && j.err == nil {
-		cut := escapeChunkSize
-		for !utf8.RuneStart(text[cut]) {
-			cut--
+		truncated := escapeChunkSize
+		for !utf8.RuneStart(text[truncated]) {
+			truncated--
 		}
-		j.buf = appendEscaped(j.buf, text[:cut])
+		j.buf = appendEscaped(j.buf, text[:truncated])
 		j.flushIfFull()
-		text = text[cut:]
+		text = text[truncated:]
 	}
 	if j.err == nil {
 		j.buf = appendEscaped(j.buf, text)
 	}
-	j.raw(`"`)
+	j.writeRaw(`"`)
 }
 
-// base64 writes value in base64, without quotes.
-func (j *jsonWriter) base64(value string) {
-	const part = 3 << 8 // a multiple of three needs no padding
-	for len(value) > part && j.err == nil {
-		j.buf = base64.StdEncoding.AppendEncode(j.buf, []byte(value[:part]))
+// writeBase64 writes value in base64, without quotes.
+func (j *jsonWriter) writeBase64(value string) {
+	const chunk = 3 << 8 // a multiple of three needs no padding
+	for len(value) > chunk && j.err == nil {
+		j.buf = base64.StdEncoding.AppendEncode(j.buf, []byte(value[:chunk]))
 		j.flushIfFull()
-		value = value[part:]
+		value = value[chunk:]
 	}
 	j.buf = base64.StdEncoding.AppendEncode(j.buf, []byte(value))
 	j.flushIfFull()
 }
 
-// item writes an entry as an object with its key, value and ETag. Non-UTF-8 values are base64-encoded.
-func (j *jsonWriter) item(e *kv.Entry) {
-	j.raw(`{"key":`)
-	j.text(kv.KeyText(e.Key))
+// writeItem writes an entry as an object with its key, value and ETag. Non-UTF-8 values are base64-encoded.
+func (j *jsonWriter) writeItem(e *kv.Entry) {
+	j.writeRaw(`{"key":`)
+	j.writeString(kv.KeyText(e.Key))
 	if utf8.ValidString(e.Value) {
-		j.raw(`,"value":`)
-		j.text(e.Value)
+		j.writeRaw(`,"value":`)
+		j.writeString(e.Value)
 	} else {
-		j.raw(`,"base64":"`)
-		j.base64(e.Value)
-		j.raw(`"`)
+		j.writeRaw(`,"base64":"`)
+		j.writeBase64(e.Value)
+		j.writeRaw(`"`)
 	}
-	j.raw(`,"etag":"\"`)
+	j.writeRaw(`,"etag":"\"`)
 	j.buf = strconv.AppendUint(j.buf, uint64(e.Mod), 10)
-	j.raw(`\""}`)
+	j.writeRaw(`\""}`)
 }
 
 // appendEscaped appends s, which must be valid UTF-8, escaped for a JSON string and without quotes.
 func appendEscaped(dst []byte, s string) []byte {
 	const hex = "0123456789abcdef"
-	begin := 0
+	start := 0
 	for i := range len(s) {
 		c := s[i]
 		if c >= ' ' && c != '"' && c != '\\' {
 			continue
 		}
-		dst = append(dst, s[begin:i]...)
-		begin = i + 1
+		dst = append(dst, s[start:i]...)
+		start = i + 1
 		switch c {
 		case '"', '\\':
 			dst = append(dst, '\\', c)
@@ -171,5 +173,5 @@ func appendEscaped(dst []byte, s string) []byte {
 			dst = append(dst, '\\', 'u', '0', '0', hex[c>>4], hex[c&15])
 		}
 	}
-	return append(dst, s[begin:]...)
+	return append(dst, s[start:]...)
 }

@@ -39,7 +39,7 @@ func (e *exchange) getKey() error {
 	if q.At, err = parseRevision(at); err != nil {
 		return err
 	}
-	if q.Consistency, q.MinRevision, err = parseFreshness(e.r.Header); err != nil {
+	if q.Consistency, q.MinRevision, err = parseConsistency(e.r.Header); err != nil {
 		return err
 	}
 	res, err := e.read(e.r.Context(), e.Service.Range, q)
@@ -103,7 +103,7 @@ func (e *exchange) putKey() error {
 	if _, err := e.write(t); err != nil {
 		return err
 	}
-	e.w.Header()[headerETag] = e.headerValue(e.tag)
+	e.w.Header()[headerETag] = e.headerValue(e.etag)
 	e.sendNoContent()
 	return nil
 }
@@ -142,12 +142,12 @@ func (e *exchange) keyTxn() (*kv.Txn, error) {
 		return nil, err
 	}
 	// Allocate the transaction and its operation together.
-	one := &struct {
+	alloc := &struct {
 		txn kv.Txn
 		op  [1]kv.Op
 	}{op: [1]kv.Op{{Key: key}}}
-	t := &one.txn
-	t.Map, t.ID, t.If, t.Then = e.mapID, id, givenConditions(match, noneMatch), one.op[:]
+	t := &alloc.txn
+	t.Map, t.ID, t.If, t.Then = e.mapID, id, nonNilConditions(match, noneMatch), alloc.op[:]
 	if ttl != "" {
 		t.Then[0].TTL, err = time.ParseDuration(ttl)
 		if err != nil || t.Then[0].TTL == 0 || e.r.Method != http.MethodPut {
@@ -178,8 +178,8 @@ func parseConditions(h http.Header, key string) (match, noneMatch *kv.Cond, err 
 	return match, noneMatch, err
 }
 
-// givenConditions returns the non-nil conditions.
-func givenConditions(conds ...*kv.Cond) (out []kv.Cond) {
+// nonNilConditions returns the non-nil conditions.
+func nonNilConditions(conds ...*kv.Cond) (out []kv.Cond) {
 	for _, c := range conds {
 		if c != nil {
 			out = append(out, *c)
@@ -195,17 +195,17 @@ func parseTags(h http.Header, name, key string, weak bool) (*kv.Cond, error) {
 	if !ok {
 		return nil, nil
 	}
-	excludes := name == headerIfNoneMatch
+	negate := name == headerIfNoneMatch
 	rest := strings.TrimSpace(strings.Join(values, ","))
 	if rest == "*" {
 		c := kv.Exists(key)
-		if excludes {
+		if negate {
 			c = kv.Absent(key)
 		}
 		return &c, nil
 	}
 	c := &kv.Cond{Key: key, Target: kv.TargetMod, Is: kv.Equal}
-	if excludes {
+	if negate {
 		c.Is = kv.NotEqual
 	}
 	for n := 0; rest != ""; n++ {
@@ -214,21 +214,21 @@ func parseTags(h http.Header, name, key string, weak bool) (*kv.Cond, error) {
 		}
 		tag, isWeak, after, ok := cutTag(rest)
 		if !ok {
-			return nil, badTags(name, values)
+			return nil, invalidTagsError(name, values)
 		}
 		if rev, err := kv.ParseRevision(tag); err == nil && rev > 0 && (weak || !isWeak) {
 			c.Numbers = append(c.Numbers, uint64(rev))
 		}
 		rest = strings.TrimLeft(after, " \t")
 		if rest != "" && rest[0] != ',' {
-			return nil, badTags(name, values)
+			return nil, invalidTagsError(name, values)
 		}
 		rest = strings.TrimLeft(rest, ", \t")
 	}
 	return c, nil
 }
 
-func badTags(name string, values []string) error {
+func invalidTagsError(name string, values []string) error {
 	text := strings.Join(values, ",")
 	return problem.Errorf(problem.BadRequest,
 		"invalid %s %s: must be * or a list of double-quoted ETags, for example \"1042\"", name, kv.Quote(text))

@@ -162,7 +162,7 @@ func TestKey_RejectsInvalid(t *testing.T) {
 func TestKey_ConditionalWrites(t *testing.T) {
 	for _, c := range []struct {
 		key, header string
-		holds       bool
+		wantMatch   bool
 	}{
 		{"a", `If-Match: "3"`, true},
 		{"a", `If-Match: "x", "9" ,"3"`, true},
@@ -187,7 +187,7 @@ func TestKey_ConditionalWrites(t *testing.T) {
 				s := newFixture(t, "a", "old", "a", "1")
 				w := s.do(method, "/v1/kv/"+c.key, "new", c.header)
 				switch {
-				case !c.holds:
+				case !c.wantMatch:
 					requireError(t, w, http.StatusPreconditionFailed, problem.PreconditionFailed, fmt.Sprintf("precondition failed for key %q: read it again", c.key))
 					require.Equal(t, "3", w.Header().Get(wire.HeaderRevision))
 					require.Equal(t, map[string]string{"a": "1"}, s.content())

@@ -17,9 +17,9 @@ func TestDocumentedLimits(t *testing.T) {
 	long := strings.Repeat
 	patch := func(size int) string { return `{"a":"1"` + long(" ", size-len(`{"a":"1"}`)) + `}` }
 	for name, c := range map[string]struct {
-		fits, above request
-		code        problem.Code
-		detail      string
+		atLimit, overLimit request
+		code               problem.Code
+		detail             string
 	}{
 		"a key has up to 1,024 bytes": {
 			request{"PUT", "/v1/kv/" + long("k", 1024), "1", ""},
@@ -67,10 +67,10 @@ func TestDocumentedLimits(t *testing.T) {
 				w := s.do(r.method, r.target, r.body, headers...)
 				return w.Code, w.Body.String()
 			}
-			status, response := send(c.fits)
+			status, response := send(c.atLimit)
 			require.Less(t, status, 300, response)
 			before := s.content()
-			status, response = send(c.above)
+			status, response = send(c.overLimit)
 			require.Equal(t, map[problem.Code]int{problem.TooLarge: http.StatusRequestEntityTooLarge, problem.BadRequest: http.StatusBadRequest}[c.code], status)
 			require.Contains(t, response, c.detail)
 			require.Contains(t, response, `"code":"`+string(c.code)+`"`)

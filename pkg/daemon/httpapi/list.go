@@ -22,7 +22,7 @@ func (e *exchange) list() error {
 		return err
 	}
 	page := &kv.RangeRequest{Map: e.mapID, Limit: defaultPageItems}
-	if page.Consistency, page.MinRevision, err = parseFreshness(e.r.Header); err != nil {
+	if page.Consistency, page.MinRevision, err = parseConsistency(e.r.Header); err != nil {
 		return err
 	}
 	if page.At, err = parseRevision(q["revision"]); err != nil {
@@ -62,9 +62,9 @@ func (e *exchange) list() error {
 // the client passes as "after" to fetch the next page.
 func (e *exchange) sendPage(res *kv.RangeResult) error {
 	out := newJSONWriter(e.w)
-	out.raw(`{"items":[`)
-	last, size, count, cut := "", 0, 0, false
-	for !cut {
+	out.writeRaw(`{"items":[`)
+	last, size, count, truncated := "", 0, 0, false
+	for !truncated {
 		entries, err := res.Next(e.r.Context())
 		if err != nil {
 			return out.abort(err)
@@ -75,23 +75,23 @@ func (e *exchange) sendPage(res *kv.RangeResult) error {
 		for _, entry := range entries {
 			size += len(entry.Key) + len(entry.Value)
 			if count > 0 && size > maxPageBytes {
-				cut = true
+				truncated = true
 				break
 			}
 			if count > 0 {
-				out.raw(",")
+				out.writeRaw(",")
 			}
-			out.item(entry)
+			out.writeItem(entry)
 			last, count = entry.Key, count+1
 		}
 		last = strings.Clone(last) // A key shares memory with its value.
 	}
-	out.raw("]")
-	if cut || res.More {
-		out.raw(`,"next":`)
-		out.text(kv.KeyText(last))
+	out.writeRaw("]")
+	if truncated || res.More {
+		out.writeRaw(`,"next":`)
+		out.writeString(kv.KeyText(last))
 	}
-	out.raw("}")
-	out.finish(jsonText)
+	out.writeRaw("}")
+	out.finish(jsonContentType)
 	return nil
 }

@@ -21,7 +21,7 @@ func (e *exchange) read(ctx context.Context, read kv.Read, q *kv.RangeRequest) (
 
 // Charge implements [kv.Room]. Local entries are not copied, but a slow client pins them in memory after they are
 // overwritten. A page from another process carries its own charge.
-func (p *pageQuota) Charge(page *kv.RangeResult) (lacking int64) {
+func (p *pageQuota) Charge(page *kv.RangeResult) (shortfall int64) {
 	var needed int64
 	if page.Free == nil {
 		for _, entry := range page.Entries {

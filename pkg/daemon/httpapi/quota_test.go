@@ -21,8 +21,8 @@ import (
 // use 7.
 type chargedFixture struct {
 	*fixture
-	ledger  *quota.Ledger
-	sending int64 // peak charge while a response was being written
+	ledger *quota.Ledger
+	onSend int64 // peak charge while a response was being written
 }
 
 func newChargedFixture(t *testing.T, pairs ...string) *chargedFixture {
@@ -39,7 +39,7 @@ func (f *chargedFixture) do(method, target, body string) *httptest.ResponseRecor
 	charge := &web.RequestCharge{Charge: f.charge()}
 	defer charge.Release()
 	w := httptest.NewRecorder()
-	f.sending = 0
+	f.onSend = 0
 	f.api.ServeHTTP(sendingWriter{w, f}, httptest.NewRequestWithContext(web.WithCharge(f.t.Context(), charge), method, target, strings.NewReader(body)))
 	return w
 }
@@ -50,7 +50,7 @@ type sendingWriter struct {
 }
 
 func (s sendingWriter) Write(b []byte) (int, error) {
-	s.fixture.sending = max(s.fixture.sending, s.fixture.ledger.Used(quota.Bytes))
+	s.fixture.onSend = max(s.fixture.onSend, s.fixture.ledger.Used(quota.Bytes))
 	return s.ResponseWriter.Write(b)
 }
 
@@ -62,9 +62,9 @@ func TestQuota_LargeRequestsWaitForMemory(t *testing.T) {
 		other := s.charge()
 		require.NoError(t, other.TryAdd(quota.Bytes, 7<<20))
 		for _, r := range [][3]string{{"PUT", "/v1/kv/a", value}, {"GET", "/v1/kv/large"}, {"GET", "/v1/kv"}, {"GET", "/v1/state"}} {
-			began := time.Now()
+			start := time.Now()
 			requireError(t, s.do(r[0], r[1], r[2]), http.StatusServiceUnavailable, problem.Overloaded, "quota exceeded")
-			require.Equal(t, quota.WaitTimeout, time.Since(began))
+			require.Equal(t, quota.WaitTimeout, time.Since(start))
 		}
 		require.Equal(t, http.StatusNoContent, s.do("PUT", "/v1/kv/a", "small").Code)
 		require.JSONEq(t, `{"items":[{"key":"text","value":"`+value[:10<<10]+`","etag":"\"3\""}]}`,
@@ -81,7 +81,7 @@ func TestQuota_ChargesResponseWhileSending(t *testing.T) {
 		s := newChargedFixture(t, "a", strings.Repeat("v", size))
 		for _, target := range []string{"/v1/kv/a", "/v1/kv", "/v1/state", "/v1/state"} {
 			require.Equal(t, http.StatusOK, s.do("GET", target, "").Code)
-			require.GreaterOrEqual(t, s.sending, int64(size), target)
+			require.GreaterOrEqual(t, s.onSend, int64(size), target)
 			require.Zero(t, s.ledger.Used(quota.Bytes))
 		}
 	}
@@ -124,13 +124,13 @@ func TestQuota_WatchWaitsForMemory(t *testing.T) {
 		other := s.charge()
 		require.NoError(t, other.TryAdd(quota.Bytes, 7<<20))
 		time.AfterFunc(3*quota.WaitTimeout, other.Release)
-		c := &changes{service: s.api.Service, request: kv.WatchRequest{End: kv.NoEnd, After: 2}, memory: s.charge()}
+		c := &changeReader{service: s.api.Service, request: kv.WatchRequest{End: kv.NoEnd, After: 2}, memory: s.charge()}
 		require.NoError(t, c.open(t.Context()))
 		out := newJSONWriter(httptest.NewRecorder())
 		e, err := c.next(t.Context(), time.Second, out)
 		require.NoError(t, err)
 		require.Equal(t, "b", e.Entries[0].Key)
-		require.EqualValues(t, e.Size()-smallEvent, s.ledger.Used(quota.Bytes))
+		require.EqualValues(t, e.Size()-smallEventBytes, s.ledger.Used(quota.Bytes))
 		e, err = c.next(t.Context(), time.Second, out)
 		require.NoError(t, err)
 		require.Equal(t, "c", e.Entries[0].Key)

@@ -21,7 +21,7 @@ import (
 type encodedState struct {
 	id       protocol.MapID
 	revision kv.Revision
-	text     []byte
+	data     []byte
 }
 
 // getState handles GET for [PathState], returning the whole map.
@@ -30,46 +30,46 @@ func (e *exchange) getState() error {
 	if err != nil {
 		return err
 	}
-	all := &kv.RangeRequest{Map: e.mapID, End: kv.NoEnd}
-	if all.Consistency, all.MinRevision, err = parseFreshness(e.r.Header); err != nil {
+	req := &kv.RangeRequest{Map: e.mapID, End: kv.NoEnd}
+	if req.Consistency, req.MinRevision, err = parseConsistency(e.r.Header); err != nil {
 		return err
 	}
-	if all.At, err = parseRevision(q["revision"]); err != nil {
+	if req.At, err = parseRevision(q["revision"]); err != nil {
 		return err
 	}
-	from, named := q["from"]
-	if named && from == "" {
+	from, hasFrom := q["from"]
+	if hasFrom && from == "" {
 		return problem.Errorf(problem.BadRequest, "from is empty: must be primary, standby or a node name")
 	}
 	read := e.Service.Range
-	if named {
+	if hasFrom {
 		read = func(ctx context.Context, r *kv.RangeRequest) (*kv.RangeResult, error) {
 			return e.Replicas.Range(ctx, from, r)
 		}
 	}
-	return retryIfCompacted(all.At, func() error {
-		res, err := e.read(e.r.Context(), read, all)
+	return retryIfCompacted(req.At, func() error {
+		res, err := e.read(e.r.Context(), read, req)
 		if err != nil {
 			return err
 		}
-		return e.sendState(res, all.At)
+		return e.sendState(res, req.At)
 	})
 }
 
 // sendState writes the entries of res as one JSON object and closes res. at is the requested revision, or 0 for the
 // current one.
-func (e *exchange) sendState(res *kv.RangeResult, at kv.Revision) error {
+func (e *exchange) sendState(res *kv.RangeResult, rev kv.Revision) error {
 	defer res.Close()
 	e.setReplicaHeaders(&res.Header)
-	at = cmp.Or(at, res.Revision)
+	rev = cmp.Or(rev, res.Revision)
 	cached := e.stateCache.Load()
-	isCached := cached != nil && cached.id == e.mapID && cached.revision == at
-	if isCached && e.charge.TryAdd(quota.Bytes, int64(len(cached.text))) == nil {
-		e.sendJSON(cached.text)
+	isCached := cached != nil && cached.id == e.mapID && cached.revision == rev
+	if isCached && e.charge.TryAdd(quota.Bytes, int64(len(cached.data))) == nil {
+		e.sendJSON(cached.data)
 		return nil
 	}
 	out := newJSONWriter(e.w)
-	out.raw("{")
+	out.writeRaw("{")
 	for first := true; ; {
 		entries, err := res.Next(e.r.Context())
 		if err != nil {
@@ -80,25 +80,25 @@ func (e *exchange) sendState(res *kv.RangeResult, at kv.Revision) error {
 		}
 		for _, entry := range entries {
 			if !first {
-				out.raw(",")
+				out.writeRaw(",")
 			}
 			first = false
-			out.text(kv.KeyText(entry.Key))
-			out.raw(":")
+			out.writeString(kv.KeyText(entry.Key))
+			out.writeRaw(":")
 			if utf8.ValidString(entry.Value) {
-				out.text(entry.Value)
+				out.writeString(entry.Value)
 				continue
 			}
-			out.raw(`{"base64":"`)
-			out.base64(entry.Value)
-			out.raw(`"}`)
+			out.writeRaw(`{"base64":"`)
+			out.writeBase64(entry.Value)
+			out.writeRaw(`"}`)
 		}
 	}
-	out.raw("}")
-	if text, isWhole := out.unsent(); isWhole {
-		e.stateCache.Store(&encodedState{e.mapID, at, slices.Clone(text)})
+	out.writeRaw("}")
+	if text, isComplete := out.buffered(); isComplete {
+		e.stateCache.Store(&encodedState{e.mapID, rev, slices.Clone(text)})
 	}
-	out.finish(jsonText)
+	out.finish(jsonContentType)
 	return nil
 }
 
@@ -136,20 +136,20 @@ func (e *exchange) patchState() error {
 			t.Then = append(t.Then, kv.Op{Kind: kv.OpDelete, Key: key})
 		}
 	}
-	all := &kv.RangeRequest{Map: e.mapID, End: kv.NoEnd}
+	req := &kv.RangeRequest{Map: e.mapID, End: kv.NoEnd}
 	if len(t.Then) > 0 {
 		res, err := e.write(t)
 		if err != nil {
 			return err
 		}
-		all.Consistency, all.MinRevision = kv.Session, res.Revision
+		req.Consistency, req.MinRevision = kv.Session, res.Revision
 	}
 	if prefersMinimal(e.r.Header) {
 		e.w.Header().Set("Preference-Applied", preferMinimal)
 		e.sendNoContent()
 		return nil
 	}
-	state, err := e.read(e.r.Context(), e.Service.Range, all)
+	state, err := e.read(e.r.Context(), e.Service.Range, req)
 	if err == nil {
 		err = e.sendState(state, 0)
 	}

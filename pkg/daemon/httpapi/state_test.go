@@ -100,17 +100,17 @@ func TestPatch_PreferMinimal(t *testing.T) {
 
 // fakePages is a paginated result. If err is set, it is returned after the last page.
 type fakePages struct {
-	left [][]*kv.Entry
-	err  error
+	remaining [][]*kv.Entry
+	err       error
 }
 
 func (p *fakePages) read(context.Context, *kv.RangeRequest) (*kv.RangeResult, error) {
-	if len(p.left) == 0 {
+	if len(p.remaining) == 0 {
 		return nil, p.err
 	}
-	next := p.left[0]
-	p.left = p.left[1:]
-	return &kv.RangeResult{Entries: next, More: len(p.left) > 0 || p.err != nil}, nil
+	next := p.remaining[0]
+	p.remaining = p.remaining[1:]
+	return &kv.RangeResult{Entries: next, More: len(p.remaining) > 0 || p.err != nil}, nil
 }
 
 // begin stores the first page in res.
@@ -182,10 +182,10 @@ func TestRead_StopsAfterDisconnect(t *testing.T) {
 	s := newFixture(t)
 	large := []*kv.Entry{{Key: "a", Value: strings.Repeat("v", 2*chunkSize), Version: 1}}
 	for _, path := range []string{PathState, PathKeys} {
-		rest := &fakePages{left: [][]*kv.Entry{large, large, large}}
+		rest := &fakePages{remaining: [][]*kv.Entry{large, large, large}}
 		s.response = rest.begin
 		s.api.ServeHTTP(closedWriter{httptest.NewRecorder()}, httptest.NewRequestWithContext(t.Context(), http.MethodGet, path, http.NoBody))
-		require.Len(t, rest.left, 1, "only one page is read ahead")
+		require.Len(t, rest.remaining, 1, "only one page is read ahead")
 	}
 }
 

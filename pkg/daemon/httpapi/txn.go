@@ -46,7 +46,7 @@ func (e *exchange) deletePrefix() error {
 	if op.Key, op.End, err = prefixRange(q["prefix"]); err != nil {
 		return err
 	}
-	if err := checkConfirmed(q, cmp.Or(mapOf(e.r.URL.Path), protocol.DefaultMapName)); err != nil {
+	if err := checkConfirmed(q, cmp.Or(mapNameFromPath(e.r.URL.Path), protocol.DefaultMapName)); err != nil {
 		return err
 	}
 	id, err := parseMultiKeyWrite(e.r)
@@ -68,8 +68,8 @@ func (e *exchange) deletePrefix() error {
 // checkConfirmed requires the "yes" parameter to repeat the prefix being deleted. An empty prefix must be confirmed
 // with the map name, or "?prefix=$P&yes=$P" would delete every key when the variable is unset.
 func checkConfirmed(q map[string]string, mapName string) error {
-	switch prefix, given := q["prefix"]; {
-	case !given:
+	switch prefix, ok := q["prefix"]; {
+	case !ok:
 		return problem.Errorf(problem.BadRequest,
 			"no keys specified: delete one key at kv/KEY, or a prefix at kv?prefix=PREFIX&yes=PREFIX")
 	case prefix == "" && q["yes"] != mapName:

@@ -72,7 +72,7 @@ func TestDeletePrefix_OmitsTruncatedCount(t *testing.T) {
 
 func TestMultiKeyWrite_NamedMap(t *testing.T) {
 	s := newFixture(t)
-	s.api.MapNamed = func(string) (protocol.MapID, error) { return 7, nil }
+	s.api.ResolveMap = func(string) (protocol.MapID, error) { return 7, nil }
 	requireError(t, s.do("DELETE", "/v1/maps/orders/kv?prefix=&yes=default", ""), http.StatusBadRequest, problem.BadRequest, "yes=orders")
 	for _, r := range [][3]string{
 		{"POST", "/v1/maps/orders/txn", `{"then":[{"key":"a","value":"1"}]}`},

@@ -18,21 +18,21 @@ import (
 )
 
 const (
-	// idInterval is the minimum interval at which an idle watch reports its revision, so that a reconnecting client
+	// progressInterval is the minimum interval at which an idle watch reports its revision, so that a reconnecting client
 	// resumes from there rather than from an old, possibly compacted revision.
-	idInterval = time.Second
-	// commentInterval is how long a stream may be idle before it sends a keepalive comment.
-	commentInterval = 10 * time.Second
+	progressInterval = time.Second
+	// keepAliveInterval is how long a stream may be idle before it sends a keepalive comment.
+	keepAliveInterval = 10 * time.Second
 	// chunkTimeout limits how long sending a chunk may block on a client that is not reading.
 	chunkTimeout = 10 * time.Second
 	// errorTimeout is the write timeout for a stream's final error event.
 	errorTimeout = 100 * time.Millisecond
-	// smallEvent is the size in bytes up to which an event is not charged, which keeps small events off the ledger.
-	smallEvent = 512
+	// smallEventBytes is the size in bytes up to which an event is not charged, which keeps small events off the ledger.
+	smallEventBytes = 512
 )
 
-// errReaderGone terminates a stream that can no longer carry an error event.
-var errReaderGone = errors.New("client disconnected or stopped reading")
+// errClientGone terminates a stream that can no longer carry an error event.
+var errClientGone = errors.New("client disconnected or stopped reading")
 
 // watch handles GET for [wire.PathWatch] with server-sent events. A new watch starts with a snapshot of its keys; a
 // resumed watch receives only the changes after its revision.
@@ -48,18 +48,18 @@ func (e *exchange) watch() error {
 	defer context.AfterFunc(e.draining, cancel)()
 	var state *kv.RangeResult // the snapshot; nil when resuming
 	if !resume {
-		all := &kv.RangeRequest{Map: e.mapID, Key: request.Key, End: request.End}
-		if all.Consistency, all.MinRevision, err = parseFreshness(e.r.Header); err != nil {
+		req := &kv.RangeRequest{Map: e.mapID, Key: request.Key, End: request.End}
+		if req.Consistency, req.MinRevision, err = parseConsistency(e.r.Header); err != nil {
 			return err
 		}
-		if state, err = e.read(ctx, e.Service.Range, all); err != nil {
+		if state, err = e.read(ctx, e.Service.Range, req); err != nil {
 			return err
 		}
 		defer state.Close()
 		e.setReplicaHeaders(&state.Header)
 		request.After = state.Revision
 	}
-	events := &changes{service: e.Service, request: *request, memory: e.charge.Account().ForBulk().Charge()}
+	events := &changeReader{service: e.Service, request: *request, memory: e.charge.Account().ForBulk().Charge()}
 	if err := events.open(ctx); err != nil {
 		return err
 	}
@@ -77,7 +77,7 @@ func (e *exchange) watch() error {
 	if err == nil {
 		err = s.sendChanges(ctx, events)
 	}
-	if ctx.Err() == nil && !errors.Is(err, errReaderGone) {
+	if ctx.Err() == nil && !errors.Is(err, errClientGone) {
 		s.sendError(err)
 	}
 	if s.midEvent && s.err == nil {
@@ -111,15 +111,15 @@ func (e *exchange) parseWatch() (w *kv.WatchRequest, resume bool, err error) {
 	return w, resume, nil
 }
 
-// changes reads a watch's events, charging each until the next is requested.
-type changes struct {
+// changeReader reads a watch's events, charging each until the next is requested.
+type changeReader struct {
 	service kv.Service
 	request kv.WatchRequest // advanced past the events already returned
 	source  kv.Watcher      // nil while waiting for quota
-	memory  quota.Charge    // for the last event, beyond smallEvent
+	memory  quota.Charge    // for the last event, beyond smallEventBytes
 }
 
-func (c *changes) open(ctx context.Context) error {
+func (c *changeReader) open(ctx context.Context) error {
 	source, err := c.service.Watch(ctx, new(c.request))
 	if err == nil {
 		c.source, c.request.Resumed = source, true
@@ -127,7 +127,7 @@ func (c *changes) open(ctx context.Context) error {
 	return err
 }
 
-func (c *changes) close() {
+func (c *changeReader) close() {
 	if c.source != nil {
 		c.source.Close()
 		c.source = nil
@@ -137,14 +137,14 @@ func (c *changes) close() {
 
 // next is [kv.Watcher.Next]. An event that exceeds the quota is dropped and reread once quota is available. out is the
 // watch's writer. After an error, the caller may only call close.
-func (c *changes) next(ctx context.Context, timeout time.Duration, out *jsonWriter) (kv.Event, error) {
+func (c *changeReader) next(ctx context.Context, timeout time.Duration, out *jsonWriter) (kv.Event, error) {
 	c.memory.Release()
 	for {
 		e, err := c.source.Next(ctx, timeout)
 		if err != nil {
 			return kv.Event{}, err
 		}
-		needed := int64(e.Size() - smallEvent)
+		needed := int64(e.Size() - smallEventBytes)
 		c.memory.ShrinkTo(quota.Bytes, max(0, needed))
 		if c.memory.TryAdd(quota.Bytes, needed-c.memory.Held(quota.Bytes)) == nil {
 			if c.request.Advance(&e) || len(e.Entries) == 0 {
@@ -180,16 +180,16 @@ type eventStream struct {
 }
 
 // beginEvents sends the headers for a watch that starts after revision at, and returns its stream.
-func (e *exchange) beginEvents(at kv.Revision) *eventStream {
+func (e *exchange) beginEvents(rev kv.Revision) *eventStream {
 	h := e.w.Header()
-	h[wire.HeaderRevision] = []string{at.String()}
+	h[wire.HeaderRevision] = []string{rev.String()}
 	h.Set("Content-Type", web.EventsType)
 	h["Cache-Control"] = noCache
 	h.Set("X-Accel-Buffering", "no") // Disable proxy buffering.
 	h.Set("Connection", "close")     // The last write deadline would otherwise outlive the response.
-	s := &eventStream{jsonWriter: newJSONWriter(e.w), controller: http.NewResponseController(e.w), lastID: at}
+	s := &eventStream{jsonWriter: newJSONWriter(e.w), controller: http.NewResponseController(e.w), lastID: rev}
 	s.sendChunk = func(b []byte) error { return s.send(b, chunkTimeout) }
-	s.raw("retry: 100\n\n") // The browser's reconnection delay, in milliseconds.
+	s.writeRaw("retry: 100\n\n") // The browser's reconnection delay, in milliseconds.
 	s.flush()
 	return s
 }
@@ -207,7 +207,7 @@ func (s *eventStream) send(b []byte, timeout time.Duration) error {
 		err = s.controller.Flush()
 	}
 	if err != nil {
-		return fmt.Errorf("%w: %w", errReaderGone, err)
+		return fmt.Errorf("%w: %w", errClientGone, err)
 	}
 	s.lastSent, s.midEvent = time.Now(), !bytes.HasSuffix(b, []byte("\n\n"))
 	return nil
@@ -216,10 +216,10 @@ func (s *eventStream) send(b []byte, timeout time.Duration) error {
 // beginEvent writes an event's fields up to the start of its data. An id of 0 is omitted.
 func (s *eventStream) beginEvent(id kv.Revision, name string) {
 	if id > 0 {
-		s.raw("id: " + id.String() + "\n")
+		s.writeRaw("id: " + id.String() + "\n")
 		s.lastID = id
 	}
-	s.raw("event: " + name + "\ndata: ")
+	s.writeRaw("event: " + name + "\ndata: ")
 }
 
 // sendSnapshot sends the state as one event per page. Only the last event has an ID, so a client that disconnects
@@ -236,21 +236,21 @@ func (s *eventStream) sendSnapshot(ctx context.Context, state *kv.RangeResult) e
 		} else {
 			s.beginEvent(0, wire.EventSnapshot)
 		}
-		s.raw("{")
+		s.writeRaw("{")
 		if first {
-			s.raw(`"first":true,`)
+			s.writeRaw(`"first":true,`)
 		}
 		if last {
-			s.raw(`"last":true,`)
+			s.writeRaw(`"last":true,`)
 		}
-		s.raw(`"items":[`)
+		s.writeRaw(`"items":[`)
 		for i, entry := range entries {
 			if i > 0 {
-				s.raw(",")
+				s.writeRaw(",")
 			}
-			s.item(entry)
+			s.writeItem(entry)
 		}
-		s.raw("]}\n\n")
+		s.writeRaw("]}\n\n")
 		if last || s.err != nil {
 			s.flush()
 			return s.err
@@ -259,13 +259,13 @@ func (s *eventStream) sendSnapshot(ctx context.Context, state *kv.RangeResult) e
 }
 
 // sendChanges streams the changes from events until reading or sending fails. It always returns an error.
-func (s *eventStream) sendChanges(ctx context.Context, events *changes) error {
+func (s *eventStream) sendChanges(ctx context.Context, events *changeReader) error {
 	partial := false // an event has been started and awaits more changes
 	for s.err == nil {
 		e, err := events.next(ctx, s.pollTimeout(events.request.After, partial), s.jsonWriter)
 		switch {
 		case err != nil && partial:
-			return errReaderGone // An error event cannot be sent inside another event.
+			return errClientGone // An error event cannot be sent inside another event.
 		case err != nil:
 			return err
 		case len(e.Entries) > 0:
@@ -282,14 +282,14 @@ func (s *eventStream) sendChanges(ctx context.Context, events *changes) error {
 // pollTimeout returns how long to wait for the next change. reached is the revision up to which changes have been read,
 // and partial reports whether an event is incomplete. An idle stream wakes only for its keepalive, or when its source
 // reports progress earlier.
-func (s *eventStream) pollTimeout(reached kv.Revision, partial bool) time.Duration {
+func (s *eventStream) pollTimeout(readRev kv.Revision, partial bool) time.Duration {
 	switch {
 	case len(s.buf) > 0 && !partial:
 		return 0 // Flush now, unless more changes are ready.
-	case partial || reached > s.lastID:
-		return idInterval
+	case partial || readRev > s.lastID:
+		return progressInterval
 	}
-	return max(commentInterval-time.Since(s.lastSent), idInterval)
+	return max(keepAliveInterval-time.Since(s.lastSent), progressInterval)
 }
 
 // writeChanges writes all or part of a transaction's changes and reports whether more parts follow. continued indicates
@@ -297,48 +297,48 @@ func (s *eventStream) pollTimeout(reached kv.Revision, partial bool) time.Durati
 func (s *eventStream) writeChanges(e kv.Event, continued bool) (partial bool) {
 	if !continued {
 		s.beginEvent(e.Revision, wire.EventBatch)
-		s.raw(`{"revision":"` + e.Revision.String() + `","changes":[`)
+		s.writeRaw(`{"revision":"` + e.Revision.String() + `","changes":[`)
 	}
 	for i, c := range e.Entries {
 		if i > 0 || continued {
-			s.raw(",")
+			s.writeRaw(",")
 		}
 		s.writeChange(c)
 	}
 	if !e.Partial {
-		s.raw("]}\n\n")
+		s.writeRaw("]}\n\n")
 	}
 	return e.Partial
 }
 
 func (s *eventStream) writeChange(e *kv.Entry) {
-	s.raw(`{"key":`)
-	s.text(kv.KeyText(e.Key))
+	s.writeRaw(`{"key":`)
+	s.writeString(kv.KeyText(e.Key))
 	switch {
 	case e.Deleted():
-		s.raw(`,"deleted":true}`)
+		s.writeRaw(`,"deleted":true}`)
 	case utf8.ValidString(e.Value):
-		s.raw(`,"value":`)
-		s.text(e.Value)
-		s.raw("}")
+		s.writeRaw(`,"value":`)
+		s.writeString(e.Value)
+		s.writeRaw("}")
 	default:
-		s.raw(`,"base64":"`)
-		s.base64(e.Value)
-		s.raw(`"}`)
+		s.writeRaw(`,"base64":"`)
+		s.writeBase64(e.Value)
+		s.writeRaw(`"}`)
 	}
 }
 
 // writeKeepAlive writes to a stream that has been idle: revision at as an ID if it is new, and otherwise a comment.
-func (s *eventStream) writeKeepAlive(at kv.Revision) {
+func (s *eventStream) writeKeepAlive(rev kv.Revision) {
 	if len(s.buf) > 0 {
 		return
 	}
-	switch silent := time.Since(s.lastSent); {
-	case at > s.lastID && silent >= idInterval:
-		s.raw("id: " + at.String() + "\n\n")
-		s.lastID = at
-	case silent >= commentInterval:
-		s.raw(": nothing new\n\n")
+	switch idle := time.Since(s.lastSent); {
+	case rev > s.lastID && idle >= progressInterval:
+		s.writeRaw("id: " + rev.String() + "\n\n")
+		s.lastID = rev
+	case idle >= keepAliveInterval:
+		s.writeRaw(": nothing new\n\n")
 	}
 }
 

@@ -40,7 +40,7 @@ func withWatchFixture(t *testing.T, pairs []string, test func(t *testing.T, s *w
 		ctx, stop := context.WithCancel(t.Context())
 		var serving sync.WaitGroup
 		serving.Go(func() {
-			if err := httpd.Serve(ctx, ln, httpd.Options{Handler: s.api, Names: []string{"m1"}, Log: zerolog.Nop(), Grace: time.Second}); err != nil {
+			if err := httpd.Serve(ctx, ln, httpd.Options{Handler: s.api, HostNames: []string{"m1"}, Log: zerolog.Nop(), GracePeriod: time.Second}); err != nil {
 				t.Error(err)
 			}
 		})
@@ -169,7 +169,7 @@ func TestWatch_EmptySnapshot(t *testing.T) {
 // Only the last page has an ID, so a client that received a partial snapshot starts over.
 func TestWatch_PaginatesSnapshot(t *testing.T) {
 	withWatchFixture(t, nil, func(t *testing.T, s *watchFixture) {
-		s.response = (&fakePages{left: [][]*kv.Entry{{{Key: "a", Mod: 1, Version: 1}}, {{Key: "b", Mod: 1, Version: 1}}, {{Key: "c", Mod: 1, Version: 1}}}}).begin
+		s.response = (&fakePages{remaining: [][]*kv.Entry{{{Key: "a", Mod: 1, Version: 1}}, {{Key: "b", Mod: 1, Version: 1}}, {{Key: "c", Mod: 1, Version: 1}}}}).begin
 		r := s.open("")
 		defer r.close()
 		require.Equal(t, `snapshot {"first":true,"items":[{"key":"a","value":"","etag":"\"1\""}]}`, r.event())
@@ -210,14 +210,14 @@ func TestWatch_SendsProgressAndKeepalives(t *testing.T) {
 	withWatchFixture(t, []string{"a", "1"}, func(t *testing.T, s *watchFixture) {
 		r := s.open("?since=2&prefix=a")
 		defer r.close()
-		began := time.Now()
+		start := time.Now()
 		require.Equal(t, ": nothing new", r.event())
-		require.Equal(t, commentInterval, time.Since(began))
+		require.Equal(t, keepAliveInterval, time.Since(start))
 		for range 10 {
 			s.set("b", "x")
 		}
 		require.Equal(t, "12", r.event(), "no event, but an id")
-		require.Equal(t, commentInterval+idInterval, time.Since(began))
+		require.Equal(t, keepAliveInterval+progressInterval, time.Since(start))
 		s.set("a", "2")
 		require.Equal(t, `13 batch {"revision":"13","changes":[{"key":"a","value":"2"}]}`, r.event())
 	})
@@ -254,8 +254,8 @@ func TestWatch_JoinsPartialEvents(t *testing.T) {
 func TestWatch_SendsFinalError(t *testing.T) {
 	withWatchFixture(t, nil, func(t *testing.T, s *watchFixture) {
 		large := &kv.Entry{Key: "a", Value: strings.Repeat("v", chunkSize+chunkSize/2), Mod: 2, Version: 1}
-		gone := problem.Errorf(problem.Compacted, "the changes are gone")
-		s.api.Service = &fakeWatcher{Service: s.fakeService, steps: []step{{event: kv.Event{Revision: 2, Entries: []*kv.Entry{large}}}, {err: gone}}}
+		compacted := problem.Errorf(problem.Compacted, "the changes are gone")
+		s.api.Service = &fakeWatcher{Service: s.fakeService, steps: []step{{event: kv.Event{Revision: 2, Entries: []*kv.Entry{large}}}, {err: compacted}}}
 		r := s.open("?since=1")
 		defer r.close()
 		require.Equal(t, fmt.Sprintf(`2 batch {"revision":"2","changes":[{"key":"a","value":"%s"}]}`, large.Value), r.event())
@@ -265,7 +265,7 @@ func TestWatch_SendsFinalError(t *testing.T) {
 		require.False(t, e.HasID)
 		var body web.ErrorBody
 		require.NoError(t, json.Unmarshal(e.Data, &body))
-		require.Equal(t, web.ErrorBodyOf(gone), body)
+		require.Equal(t, web.ErrorBodyOf(compacted), body)
 		_, err = r.Next()
 		require.Equal(t, io.EOF, err)
 	})

@@ -34,18 +34,18 @@ const (
 
 // connection is a connection accepted by a [listener].
 type connection struct {
-	net.Conn           // the socket, replaced by any TLS wrapper in Ready
-	socket    net.Conn // closed by other goroutines to evict the connection
-	listener  *listener
-	known     bool         // the peer is on a cluster member's host
-	anonymous quota.Caller // the owner while unauthenticated
-	peer      quota.Caller // the caller identified by the handshake
+	net.Conn                // the socket, replaced by any TLS wrapper in Ready
+	socket         net.Conn // closed by other goroutines to evict the connection
+	listener       *listener
+	fromMemberHost bool         // the peer is on a cluster member's host
+	anonymous      quota.Caller // the owner while unauthenticated
+	peer           quota.Caller // the caller identified by the handshake
 
 	// account is the owner's account. It is modified under listener.mu, and only by the goroutine serving the
 	// connection, which may therefore read it without the lock.
 	account quota.Account
 	charge  quota.Charge // the connection's charge in account, held until Close
-	arrival uint64       // listener.arrivals when the connection was assigned to its owner
+	seq     uint64       // listener.arrivals when the connection was assigned to its owner
 	// request is the in-flight request's charge. HTTP/1.1 has one request at a time, so it is reused to avoid an
 	// allocation.
 	request web.RequestCharge
@@ -62,28 +62,28 @@ type connection struct {
 	responsePending atomic.Bool               // no part of the current response has been written
 	prober          atomic.Pointer[prober]
 
-	readMu       sync.Mutex // guards the two fields below and calls to Conn.SetReadDeadline
-	readDeadline time.Time  // the latest deadline set
-	isPostponed  bool       // readDeadline has not been applied to Conn yet
+	readMu              sync.Mutex // guards the two fields below and calls to Conn.SetReadDeadline
+	readDeadline        time.Time  // the latest deadline set
+	readDeadlinePending bool       // readDeadline has not been applied to Conn yet
 
-	// life is canceled when this side closes the connection. ctx, the context for its requests, is canceled with it.
-	life context.Context
-	end  context.CancelFunc
-	ctx  context.Context
-	// drain is canceled when the VIP is being released. It is nil for connections to other addresses.
-	drain context.Context
+	// closeCtx is canceled when this side closes the connection. ctx, the context for its requests, is canceled with it.
+	closeCtx context.Context
+	cancel   context.CancelFunc
+	ctx      context.Context
+	// drainCtx is canceled when the VIP is being released. It is nil for connections to other addresses.
+	drainCtx context.Context
 }
 
 type connectionKey struct{}
 
-func connectionOf(r *http.Request) *connection {
+func requestConnection(r *http.Request) *connection {
 	return r.Context().Value(connectionKey{}).(*connection)
 }
 
 func (c *connection) owner() quota.Caller { return c.account.Caller() }
 
 // Context implements [secure.Pending].
-func (c *connection) Context() context.Context { return c.life }
+func (c *connection) Context() context.Context { return c.closeCtx }
 
 // Ready implements [secure.Pending]. If the peer's account is full, the connection stays anonymous.
 //
@@ -108,12 +108,12 @@ func (c *connection) withPeer(ctx context.Context) context.Context {
 func withConnection(ctx context.Context, conn net.Conn) context.Context {
 	c := conn.(*connection)
 	ctx = web.WithConn(ctx, secure.Socket(c.Conn)) // Only the raw socket reveals whether the client has closed it.
-	ctx = c.withPeer(web.WithCharge(withVirtual(ctx, c), &c.request))
+	ctx = c.withPeer(web.WithCharge(withVIPDrain(ctx, c), &c.request))
 	ctx, leave := c.listener.users.WithConnection(ctx, c.abort)
-	context.AfterFunc(c.life, leave)
+	context.AfterFunc(c.closeCtx, leave)
 	// Add cancellation last, so that frequent Done calls need not walk the value chain.
 	ctx, cancel := context.WithCancel(context.WithValue(ctx, connectionKey{}, c))
-	context.AfterFunc(c.life, cancel)
+	context.AfterFunc(c.closeCtx, cancel)
 	c.ctx = ctx
 	return ctx
 }
@@ -139,7 +139,7 @@ func trackState(conn net.Conn, state http.ConnState) {
 // setState sets the state, unless the connection is closed.
 func (c *connection) setState(to int64) {
 	for {
-		if was := c.state.Load(); was == stateClosed || c.state.CompareAndSwap(was, to) {
+		if old := c.state.Load(); old == stateClosed || c.state.CompareAndSwap(old, to) {
 			return
 		}
 	}
@@ -175,8 +175,8 @@ func (c *connection) Read(p []byte) (int, error) {
 func (c *connection) SetReadDeadline(t time.Time) error {
 	c.readMu.Lock()
 	defer c.readMu.Unlock()
-	c.readDeadline, c.isPostponed = t, c.phase.Load() == phaseHeader
-	if c.isPostponed {
+	c.readDeadline, c.readDeadlinePending = t, c.phase.Load() == phaseHeader
+	if c.readDeadlinePending {
 		return nil
 	}
 	return c.Conn.SetReadDeadline(t)
@@ -190,8 +190,8 @@ func (c *connection) SetDeadline(t time.Time) error {
 func (c *connection) applyReadDeadline() {
 	c.readMu.Lock()
 	defer c.readMu.Unlock()
-	if c.isPostponed {
-		c.isPostponed = false
+	if c.readDeadlinePending {
+		c.readDeadlinePending = false
 		_ = c.Conn.SetReadDeadline(c.readDeadline) // A broken connection fails the read too.
 	}
 }
@@ -246,13 +246,13 @@ func (c *connection) SetWriteDeadline(t time.Time) error {
 func (c *connection) abort() {
 	c.setState(stateClosed)
 	_ = c.socket.Close()
-	c.end()
+	c.cancel()
 }
 
 // Close implements [net.Conn].
 func (c *connection) Close() error {
 	c.setState(stateClosed)
-	defer c.end() // Cancel after closing, so that a canceled request cannot send a response.
+	defer c.cancel() // Cancel after closing, so that a canceled request cannot send a response.
 	c.listener.mu.Lock()
 	c.listener.remove(c)
 	c.listener.mu.Unlock()
@@ -302,7 +302,7 @@ func (c *connection) probe(p *prober) {
 		case <-time.After(firstProbeDelay << p.sent):
 		case <-p.stop:
 			return
-		case <-c.life.Done():
+		case <-c.closeCtx.Done():
 			return
 		}
 		c.renewDeadline()

@@ -17,7 +17,7 @@ type HTTP2 interface {
 	// may be canceled before the connection closes. ServeConn must call used with the context of each authenticated
 	// call, and reject the call if used fails. The first success charges the connection to that caller; until then it
 	// may be evicted.
-	ServeConn(ctx context.Context, conn net.Conn, used func(ctx context.Context) error)
+	ServeConn(ctx context.Context, conn net.Conn, admit func(ctx context.Context) error)
 	// Shutdown waits for in-flight requests until ctx is done, then closes all connections.
 	Shutdown(ctx context.Context)
 }
@@ -53,15 +53,15 @@ func splitProtocols(h1 http.Handler, h2 HTTP2) http.Handler {
 			return // The connection is closed.
 		}
 		buffered, _ := buf.Reader.Peek(buf.Reader.Buffered()) // Peeking at buffered bytes cannot fail.
-		c := connectionOf(r)
+		c := requestConnection(r)
 		c.markIdle()
-		fromStart := io.MultiReader(strings.NewReader(preface+string(buffered)), conn)
-		h2.ServeConn(r.Context(), &replayConn{conn, fromStart}, c.useForHTTP2)
+		replay := io.MultiReader(strings.NewReader(preface+string(buffered)), conn)
+		h2.ServeConn(r.Context(), &replayConn{conn, replay}, c.admitHTTP2)
 	})
 }
 
-// useForHTTP2 is the used callback of [HTTP2.ServeConn]. It is safe for concurrent use.
-func (c *connection) useForHTTP2(ctx context.Context) error {
+// admitHTTP2 is the used callback of [HTTP2.ServeConn]. It is safe for concurrent use.
+func (c *connection) admitHTTP2(ctx context.Context) error {
 	if c.used.Load() {
 		return nil
 	}

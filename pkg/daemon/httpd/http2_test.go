@@ -13,7 +13,7 @@ import (
 )
 
 // echo is an [HTTP2] that echoes its input. A connection counts as used after the first byte beyond the preface.
-type echo struct{ ended chan struct{} }
+type echo struct{ done chan struct{} }
 
 func (e echo) ServeConn(ctx context.Context, conn net.Conn, used func(context.Context) error) {
 	go func() {
@@ -29,13 +29,13 @@ func (e echo) ServeConn(ctx context.Context, conn net.Conn, used func(context.Co
 	}()
 }
 
-func (e echo) Shutdown(context.Context) { close(e.ended) }
+func (e echo) Shutdown(context.Context) { close(e.done) }
 
 func TestHTTP2_DetectedByPreface(t *testing.T) {
 	two := echo{make(chan struct{})}
 	address, stop := startServer(t, Options{
 		Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { _, _ = io.WriteString(w, r.Method) }),
-		HTTP2:   two, Grace: time.Second,
+		HTTP2:   two, GracePeriod: time.Second,
 	})
 	body, err := get("http://" + address)
 	require.NoError(t, err)
@@ -45,23 +45,23 @@ func TestHTTP2_DetectedByPreface(t *testing.T) {
 	for _, first := range []int{len(text), len(preface) + 3, len(preface), 5} { // size of the first write
 		conn, err := new(net.Dialer).DialContext(t.Context(), "tcp", address)
 		require.NoError(t, err)
-		ended := make(chan error, 1)
+		done := make(chan error, 1)
 		go func() {
 			_, err := conn.Write(text[:first])
 			if err == nil {
 				_, err = conn.Write(text[first:])
 			}
-			ended <- err
+			done <- err
 		}()
 		read := make([]byte, len(text))
 		_, err = io.ReadFull(conn, read)
 		require.NoError(t, err)
-		require.NoError(t, <-ended)
+		require.NoError(t, <-done)
 		require.Equal(t, text, read, "the handler receives the connection from its first byte")
 		require.NoError(t, conn.Close())
 	}
 	require.NoError(t, stop())
-	<-two.ended
+	<-two.done
 }
 
 // A client that opens many unused connections does not lock out other clients.

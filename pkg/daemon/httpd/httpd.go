@@ -3,7 +3,7 @@
 //
 // Start with [Serve], which lists the middleware chain. listener.go charges each connection to its caller's account and
 // evicts connections to admit new ones. requests.go charges requests, and connection.go enforces per-connection limits.
-// http2.go hands HTTP/2 connections to an [HTTP2]. [VirtualConns] drains the connections to a virtual IP (VIP) before
+// http2.go hands HTTP/2 connections to an [HTTP2]. [VIPConns] drains the connections to a virtual IP (VIP) before
 // it moves to another machine.
 package httpd
 
@@ -39,16 +39,16 @@ const (
 type Options struct {
 	Handler http.Handler
 	HTTP2   HTTP2 // may be nil
-	// Names lists the process's host names, with optional ports. Package access rejects requests for any other host,
+	// HostNames lists the process's host names, with optional ports. Package access rejects requests for any other host,
 	// except IP addresses.
-	Names  []string
-	Users  *access.Users // users who may authenticate over TLS; may be nil
-	Ledger *quota.Ledger // per-caller quotas; nil means unlimited
-	// Overloaded, if not nil, is called for each client request rejected for exceeding its quota.
-	Overloaded func(*http.Request)
+	HostNames []string
+	Users     *access.Users // users who may authenticate over TLS; may be nil
+	Ledger    *quota.Ledger // per-caller quotas; nil means unlimited
+	// OnOverload, if not nil, is called for each client request rejected for exceeding its quota.
+	OnOverload func(*http.Request)
 	Log        zerolog.Logger
-	// Grace is how long in-flight requests may run after the context is done.
-	Grace time.Duration
+	// GracePeriod is how long in-flight requests may run after the context is done.
+	GracePeriod time.Duration
 }
 
 // Serve serves HTTP on ln until ctx is done, then gives in-flight requests opts.Grace to finish. It closes ln, and
@@ -66,22 +66,22 @@ type Options struct {
 //	opts.Handler      responds
 func Serve(ctx context.Context, ln net.Listener, opts Options) error {
 	// Request contexts must outlive ctx, because requests continue during the grace period.
-	requests, abandon := context.WithCancel(context.WithoutCancel(ctx))
-	defer abandon()
+	requests, cancelRequests := context.WithCancel(context.WithoutCancel(ctx))
+	defer cancelRequests()
 	conns := newListener(ln, opts)
 	srv := newServer(opts)
 	srv.BaseContext = func(net.Listener) context.Context { return requests }
 	srv.ErrorLog = stdlog.New(logs.Writer{Log: opts.Log, Message: "http connection failed"}, "", 0)
-	ended := make(chan error, 1)
-	go func() { ended <- srv.Serve(conns) }() // Returns once shutdown is called below.
+	done := make(chan error, 1)
+	go func() { done <- srv.Serve(conns) }() // Returns once shutdown is called below.
 	select {
-	case err := <-ended:
+	case err := <-done:
 		shutdown(srv, opts.HTTP2, 0)
 		return err
 	case <-ctx.Done():
 	}
-	shutdown(srv, opts.HTTP2, opts.Grace)
-	if err := <-ended; !errors.Is(err, http.ErrServerClosed) {
+	shutdown(srv, opts.HTTP2, opts.GracePeriod)
+	if err := <-done; !errors.Is(err, http.ErrServerClosed) {
 		return err
 	}
 	return nil
@@ -89,7 +89,7 @@ func Serve(ctx context.Context, ln net.Listener, opts Options) error {
 
 // newServer returns the server for a [listener]'s connections.
 func newServer(opts Options) *http.Server {
-	guard := access.NewGuard(opts.Names...)
+	guard := access.NewGuard(opts.HostNames...)
 	guard.Admit = admitRequest
 	if opts.Users != nil {
 		guard.Users = opts.Users
@@ -113,12 +113,12 @@ func shutdown(srv *http.Server, h2 HTTP2, grace time.Duration) {
 	ctx, cancel := context.WithTimeout(context.Background(), grace)
 	defer cancel()
 	if h2 != nil {
-		ended := make(chan struct{})
+		done := make(chan struct{})
 		go func() {
-			defer close(ended)
+			defer close(done)
 			h2.Shutdown(ctx)
 		}()
-		defer func() { <-ended }()
+		defer func() { <-done }()
 	}
 	if srv.Shutdown(ctx) != nil {
 		_ = srv.Close() // The grace period has expired.

@@ -27,11 +27,11 @@ func startServer(t *testing.T, opts Options) (address string, stop func() error)
 	ln, err := daemon.TCP().Listen(t.Context(), "127.0.0.1:0")
 	require.NoError(t, err)
 	ctx, cancel := context.WithCancel(t.Context())
-	ended := make(chan error, 1)
-	go func() { ended <- Serve(ctx, ln, opts) }()
+	done := make(chan error, 1)
+	go func() { done <- Serve(ctx, ln, opts) }()
 	stop = sync.OnceValue(func() error {
 		cancel()
-		return <-ended
+		return <-done
 	})
 	t.Cleanup(func() { _ = stop() })
 	return ln.Addr().String(), stop
@@ -58,8 +58,8 @@ func getAs(url, host string) (string, error) {
 
 func TestServe_RespondsAndStops(t *testing.T) {
 	address, stop := startServer(t, Options{
-		Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { _, _ = io.WriteString(w, r.Host) }),
-		Names:   []string{"db.example.org:80"}, Grace: time.Second,
+		Handler:   http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { _, _ = io.WriteString(w, r.Host) }),
+		HostNames: []string{"db.example.org:80"}, GracePeriod: time.Second,
 	})
 	body, err := get("http://" + address)
 	require.NoError(t, err)
@@ -75,7 +75,7 @@ func TestServe_RespondsAndStops(t *testing.T) {
 }
 
 func TestServe_LimitsHeaders(t *testing.T) {
-	address, _ := startServer(t, Options{Handler: http.NotFoundHandler(), Grace: time.Second})
+	address, _ := startServer(t, Options{Handler: http.NotFoundHandler(), GracePeriod: time.Second})
 	many := func(n int) (fields string) {
 		for i := range n {
 			fields += "x" + strconv.Itoa(i) + ":\r\n"
@@ -109,7 +109,7 @@ func TestServe_DrainsRequests(t *testing.T) {
 			<-release
 			_, _ = io.WriteString(w, "finished")
 		}),
-		Grace: 10 * time.Second,
+		GracePeriod: 10 * time.Second,
 	})
 	response := make(chan string, 1)
 	go func() {
@@ -130,14 +130,14 @@ func TestServe_DrainsRequests(t *testing.T) {
 }
 
 func TestServe_CancelsRequestsAfterGracePeriod(t *testing.T) {
-	started, gone := make(chan struct{}), make(chan struct{})
+	started, canceled := make(chan struct{}), make(chan struct{})
 	address, stop := startServer(t, Options{
 		Handler: http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
 			close(started)
 			<-r.Context().Done()
-			close(gone)
+			close(canceled)
 		}),
-		Grace: 10 * time.Millisecond,
+		GracePeriod: 10 * time.Millisecond,
 	})
 	response := make(chan error, 1)
 	go func() {
@@ -146,7 +146,7 @@ func TestServe_CancelsRequestsAfterGracePeriod(t *testing.T) {
 	}()
 	<-started
 	require.NoError(t, stop())
-	<-gone
+	<-canceled
 	require.Error(t, <-response)
 }
 
@@ -159,7 +159,7 @@ func TestServe_KeepsHijackedConnections(t *testing.T) {
 				hijacked <- c
 			}
 		}),
-		Grace: 10 * time.Second,
+		GracePeriod: 10 * time.Second,
 	})
 	client, err := daemon.TCP().Dial(t.Context(), "tcp", address)
 	require.NoError(t, err)
@@ -190,8 +190,8 @@ func TestServe_LogsThroughZerolog(t *testing.T) {
 			w.WriteHeader(http.StatusNoContent)
 			w.WriteHeader(http.StatusNoContent)
 		}),
-		Log:   zerolog.New(zerolog.SyncWriter(&out)),
-		Grace: time.Second,
+		Log:         zerolog.New(zerolog.SyncWriter(&out)),
+		GracePeriod: time.Second,
 	})
 	_, err := get("http://" + address)
 	require.NoError(t, err)

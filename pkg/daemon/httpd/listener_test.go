@@ -27,7 +27,7 @@ func TestListener_EvictsIdleConnections(t *testing.T) {
 			time.Sleep(time.Millisecond)
 		}
 		require.Equal(t, 200, steady.roundTrip("GET /"), "a client keeps its connection")
-		require.Equal(t, 8, p.held(quota.Address, "a"))
+		require.Equal(t, 8, p.connCount(quota.Address, "a"))
 	})
 }
 
@@ -67,12 +67,12 @@ func TestListener_BusyClientDoesNotBlockOthers(t *testing.T) {
 		require.Equal(t, 503, status)
 		require.Equal(t, "1", header.Get("Retry-After"))
 		require.Contains(t, body, "a: 4 connections in use, limit 4")
-		require.Equal(t, 503, p.connect("a").roundTrip("GET /", asMember))
+		require.Equal(t, 503, p.connect("a").roundTrip("GET /", memberHeader))
 		for i := range 100 { // These bodies are never sent.
 			p.connect("a").send([]string{"POST /", "POST /livez"}[i%2], "Content-Length: 100")
 		}
 		require.Equal(t, 200, p.connect("a").roundTrip("GET /livez"), "a supervisor must not consider the process dead")
-		require.Equal(t, 200, p.connect("a").roundTrip("GET /internal/heartbeat", asMember))
+		require.Equal(t, 200, p.connect("a").roundTrip("GET /internal/heartbeat", memberHeader))
 		require.Equal(t, 200, p.connect("b").roundTrip("GET /"))
 	})
 }
@@ -94,16 +94,16 @@ func TestListener_IsolatesUsers(t *testing.T) {
 func TestListener_ConnectionIsAnonymousUntilLogin(t *testing.T) {
 	withFixture(t, fixtureOptions{connections: 8, encrypted: true}, func(p *fixture) {
 		c := p.connect("a")
-		require.Equal(t, 1, p.held(quota.Anonymous, "a"), "before the handshake")
+		require.Equal(t, 1, p.connCount(quota.Anonymous, "a"), "before the handshake")
 		require.Equal(t, 200, c.roundTrip("POST /v3/auth/authenticate"))
 		require.Equal(t, 200, c.roundTrip("GET /health"))
 		require.Equal(t, 401, c.roundTrip("GET /v1/state", p.logins["ann"]+"x"))
 		require.Equal(t, 401, c.roundTrip("GET /v1/watch"))
-		require.Equal(t, 1, p.held(quota.Anonymous, "a"))
+		require.Equal(t, 1, p.connCount(quota.Anonymous, "a"))
 		require.Equal(t, 403, c.roundTrip("POST /v1/switchover", p.logins["ann"]))
-		require.Equal(t, 1, p.held(quota.User, "ann"))
+		require.Equal(t, 1, p.connCount(quota.User, "ann"))
 		require.Equal(t, 200, c.roundTrip("POST /v3/auth/authenticate"))
-		require.Equal(t, 1, p.held(quota.Anonymous, "a"), "a user cannot send slow logins that are never displaced")
+		require.Equal(t, 1, p.connCount(quota.Anonymous, "a"), "a user cannot send slow logins that are never displaced")
 	})
 }
 
@@ -129,7 +129,7 @@ func TestListener_SlowLoginsDoNotBlockOthers(t *testing.T) {
 			require.Equal(t, 200, replacement.roundTrip("GET /v1/state", p.logins["ben"]))
 			require.Equal(t, 200, member.roundTrip("GET /livez"), "the host of a member is displaced last")
 			require.Equal(t, 200, user.roundTrip("GET /v1/state", p.logins["ann"]))
-			require.Equal(t, 200, p.dialWith(p.keys("node").Dial).roundTrip("GET /internal/heartbeat", asMember))
+			require.Equal(t, 200, p.dialWith(p.keys("node").Dial).roundTrip("GET /internal/heartbeat", memberHeader))
 		})
 	}
 }
@@ -152,7 +152,7 @@ func TestListener_ManyClientsFromOneAddress(t *testing.T) {
 		for range all {
 			require.Equal(t, 200, <-statuses)
 		}
-		require.Equal(t, clients, p.held(quota.User, "ann"))
+		require.Equal(t, clients, p.connCount(quota.User, "ann"))
 	})
 }
 
@@ -160,14 +160,14 @@ func TestListener_ForwardedRequestsDoNotStarveHeartbeats(t *testing.T) {
 	withFixture(t, fixtureOptions{connections: 8, encrypted: true}, func(p *fixture) {
 		dial, forAnn := p.keys("node").Dial, access.HeaderUser+": ann"
 		pooled := p.dialWith(dial)
-		require.Equal(t, 1, p.held(quota.Member, "node"), "after the handshake")
-		require.Equal(t, 200, pooled.roundTrip("GET /v1/cluster", asMember, forAnn))
+		require.Equal(t, 1, p.connCount(quota.Member, "node"), "after the handshake")
+		require.Equal(t, 200, pooled.roundTrip("GET /v1/cluster", memberHeader, forAnn))
 		for range 4 {
-			p.dialWith(dial).send("GET /v1/events?slow", asMember, forAnn)
+			p.dialWith(dial).send("GET /v1/events?slow", memberHeader, forAnn)
 		}
-		require.Equal(t, 503, p.dialWith(dial).roundTrip("GET /v1/events", asMember, forAnn))
-		require.Equal(t, 200, p.dialWith(dial).roundTrip("GET /internal/heartbeat", asMember))
-		require.Equal(t, 200, pooled.roundTrip("POST /internal/proposal", asMember))
+		require.Equal(t, 503, p.dialWith(dial).roundTrip("GET /v1/events", memberHeader, forAnn))
+		require.Equal(t, 200, p.dialWith(dial).roundTrip("GET /internal/heartbeat", memberHeader))
+		require.Equal(t, 200, pooled.roundTrip("POST /internal/proposal", memberHeader))
 	})
 }
 
@@ -180,7 +180,7 @@ func TestListener_UpgradedConnectionIsNotIdle(t *testing.T) {
 		}
 	}
 	withFixture(t, fixtureOptions{connections: 2, handler: hijack}, func(p *fixture) {
-		p.connect("a").send("GET /internal/rpc", asMember, "Upgrade: any")
+		p.connect("a").send("GET /internal/rpc", memberHeader, "Upgrade: any")
 		require.NotNil(t, upgraded)
 		require.Equal(t, 503, p.connect("a").roundTrip("GET /"))
 		require.NoError(t, upgraded.Close())
@@ -188,17 +188,17 @@ func TestListener_UpgradedConnectionIsNotIdle(t *testing.T) {
 	})
 }
 
-// slowClosing accepts connections whose Close is delayed, as if its goroutine were preempted.
-type slowClosing struct{ net.Listener }
+// slowCloseListener accepts connections whose Close is delayed, as if its goroutine were preempted.
+type slowCloseListener struct{ net.Listener }
 
-func (s slowClosing) Accept() (net.Conn, error) {
+func (s slowCloseListener) Accept() (net.Conn, error) {
 	conn, err := s.Listener.Accept()
-	return slowClose{conn}, err
+	return slowCloseConn{conn}, err
 }
 
-type slowClose struct{ net.Conn }
+type slowCloseConn struct{ net.Conn }
 
-func (c slowClose) Close() error {
+func (c slowCloseConn) Close() error {
 	time.Sleep(100 * time.Millisecond)
 	return c.Conn.Close()
 }
@@ -207,17 +207,17 @@ func (c slowClose) Close() error {
 // write.
 func TestListener_NoResponseOnClosingConnection(t *testing.T) {
 	for name, scenario := range map[string]func(*client, *connection){
-		"request arrives during idle close": func(c *client, served *connection) {
-			require.Same(t, served, claimIdle([]*connection{served}))
+		"request arrives during idle close": func(c *client, httpConn *connection) {
+			require.Same(t, httpConn, claimIdle([]*connection{httpConn}))
 			c.send("GET /")
 		},
-		"request in flight": func(c *client, served *connection) {
+		"request in flight": func(c *client, httpConn *connection) {
 			c.send("GET /?slow")
-			go served.Close()
+			go httpConn.Close()
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			withFixture(t, fixtureOptions{connections: 8, wrap: func(ln net.Listener) net.Listener { return slowClosing{ln} }}, func(p *fixture) {
+			withFixture(t, fixtureOptions{connections: 8, wrap: func(ln net.Listener) net.Listener { return slowCloseListener{ln} }}, func(p *fixture) {
 				c := p.connect("a")
 				scenario(c, p.conns.byOwner[quota.Caller{Kind: quota.Address, Name: "a"}][0])
 				require.Zero(t, c.readStatus())
@@ -237,7 +237,7 @@ func TestListener_ClientsDoNotEvictNewMemberConnection(t *testing.T) {
 			member := p.connect("a")
 			time.Sleep(time.Millisecond)
 			p.connect("a").send("GET /?slow")
-			require.Equal(t, 200, member.roundTrip("GET /internal/heartbeat", asMember), busy)
+			require.Equal(t, 200, member.roundTrip("GET /internal/heartbeat", memberHeader), busy)
 		})
 	}
 }

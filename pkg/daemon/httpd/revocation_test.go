@@ -23,7 +23,7 @@ func TestRevocation_ClosesOnlyConnectionsOfLatestLogin(t *testing.T) {
 		}
 		require.Equal(p.t, http.StatusOK, switched.roundTrip(get, ben))
 		require.Equal(p.t, http.StatusOK, anonymous.roundTrip("GET /livez"))
-		require.Equal(p.t, http.StatusOK, member.roundTrip(get, asMember, forwarded))
+		require.Equal(p.t, http.StatusOK, member.roundTrip(get, memberHeader, forwarded))
 
 		p.conns.users.Set(protocol.Users{Version: 2, List: p.conns.users.List().List[1:]})
 		require.Equal(p.t, http.StatusUnauthorized, idle.roundTrip(get, ann), "the error still arrives")
@@ -34,6 +34,6 @@ func TestRevocation_ClosesOnlyConnectionsOfLatestLogin(t *testing.T) {
 		require.Equal(p.t, http.StatusOK, switched.roundTrip(get, ben))
 		require.Equal(p.t, http.StatusOK, late.roundTrip(get, ben))
 		require.Equal(p.t, http.StatusOK, anonymous.roundTrip("GET /livez"))
-		require.Equal(p.t, http.StatusForbidden, member.roundTrip(get, asMember, forwarded))
+		require.Equal(p.t, http.StatusForbidden, member.roundTrip(get, memberHeader, forwarded))
 	})
 }

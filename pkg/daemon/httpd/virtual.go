@@ -27,7 +27,7 @@ const (
 	pauseThreshold = 100 * time.Millisecond
 )
 
-// VirtualConns tracks a server's connections to a virtual IP (VIP), which moves between machines with the primary. It
+// VIPConns tracks a server's connections to a virtual IP (VIP), which moves between machines with the primary. It
 // is safe for concurrent use.
 //
 // A connection that is still open when the VIP is removed hangs, because not even its close reaches the client. The
@@ -47,13 +47,13 @@ const (
 // by compare-and-swap on their state, so a request that has just started keeps its connection. Only Close interrupts
 // requests.
 //
-// VirtualConns has no goroutine. The node's package vip polls Drain and decides how long to wait. mu is never held
-// while closing a connection, because virtualConn.Close acquires it.
-type VirtualConns struct {
+// VIPConns has no goroutine. The node's package vip polls Drain and decides how long to wait. mu is never held
+// while closing a connection, because vipConn.Close acquires it.
+type VIPConns struct {
 	address netip.Addr
 
 	mu   sync.Mutex // guards the fields below
-	open map[*virtualConn]struct{}
+	open map[*vipConn]struct{}
 	// drainCtx is given to each new connection. It is canceled when a drain starts, and replaced by Resume.
 	drainCtx   context.Context
 	beginDrain context.CancelFunc // cancels drainCtx
@@ -61,29 +61,29 @@ type VirtualConns struct {
 	lastStep   time.Time          // when step was last called
 }
 
-// NewVirtualConns returns an empty set of connections to address.
-func NewVirtualConns(address netip.Addr) *VirtualConns {
-	v := &VirtualConns{address: address, open: map[*virtualConn]struct{}{}}
+// NewVIPConns returns an empty set of connections to address.
+func NewVIPConns(address netip.Addr) *VIPConns {
+	v := &VIPConns{address: address, open: map[*vipConn]struct{}{}}
 	v.drainCtx, v.beginDrain = context.WithCancel(context.Background())
 	return v
 }
 
 // Track returns the connection to use in place of conn, which was just accepted. Only connections to the VIP are
 // tracked. Call it before the TLS handshake, so that a drain also covers connections that are still being established.
-func (v *VirtualConns) Track(conn net.Conn) net.Conn {
+func (v *VIPConns) Track(conn net.Conn) net.Conn {
 	local, err := netip.ParseAddrPort(conn.LocalAddr().String())
 	if err != nil || local.Addr().Unmap() != v.address {
 		return conn
 	}
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	c := &virtualConn{Conn: conn, set: v, acceptedAt: time.Now(), drainCtx: v.drainCtx}
+	c := &vipConn{Conn: conn, set: v, acceptedAt: time.Now(), drainCtx: v.drainCtx}
 	v.open[c] = struct{}{}
 	return c
 }
 
 // Resume cancels a drain. Connections accepted afterwards are served normally.
-func (v *VirtualConns) Resume() {
+func (v *VIPConns) Resume() {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	if v.drainCtx.Err() != nil {
@@ -93,7 +93,7 @@ func (v *VirtualConns) Resume() {
 
 // Drain starts or continues a drain and reports whether all connections are closed. It does not block. Poll it until it
 // returns true, at intervals well below 100ms; a longer gap restarts the wait for idle connections.
-func (v *VirtualConns) Drain() bool {
+func (v *VIPConns) Drain() bool {
 	open, drainStart := v.step()
 	for _, c := range open {
 		c.closeIdle(drainStart)
@@ -102,7 +102,7 @@ func (v *VirtualConns) Drain() bool {
 }
 
 // Close closes all connections, even those with requests in flight.
-func (v *VirtualConns) Close() {
+func (v *VIPConns) Close() {
 	open, _ := v.step()
 	for _, c := range open {
 		_ = c.Close()
@@ -111,7 +111,7 @@ func (v *VirtualConns) Close() {
 
 // step starts a drain or records that the current one continues. It returns the open connections and the time since
 // which the drain has run without a pause.
-func (v *VirtualConns) step() ([]*virtualConn, time.Time) {
+func (v *VIPConns) step() ([]*vipConn, time.Time) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	now := time.Now()
@@ -123,38 +123,38 @@ func (v *VirtualConns) step() ([]*virtualConn, time.Time) {
 	return slices.Collect(maps.Keys(v.open)), v.drainStart
 }
 
-// virtualConn is a connection to the VIP, underneath any TLS layer.
-type virtualConn struct {
+// vipConn is a connection to the VIP, underneath any TLS layer.
+type vipConn struct {
 	net.Conn
-	set        *VirtualConns
+	set        *VIPConns
 	acceptedAt time.Time
 	drainCtx   context.Context
-	served     atomic.Pointer[connection] // the HTTP server's wrapper; nil until the server has accepted it
+	httpConn   atomic.Pointer[connection] // the HTTP server's wrapper; nil until the server has accepted it
 }
 
 // closeIdle closes the connection if it has been idle for drainIdleTimeout since drainStart.
-func (c *virtualConn) closeIdle(drainStart time.Time) {
-	served := c.served.Load()
+func (c *vipConn) closeIdle(drainStart time.Time) {
+	httpConn := c.httpConn.Load()
 	if time.Since(drainStart) < drainIdleTimeout {
 		return
 	}
-	unused := served == nil || !served.used.Load()
+	unused := httpConn == nil || !httpConn.used.Load()
 	if unused && time.Since(c.acceptedAt) < firstRequestTimeout {
 		return
 	}
-	if served == nil {
+	if httpConn == nil {
 		_ = c.Close() // It is still handshaking, or is a member's pre-opened connection.
 		return
 	}
-	state := served.state.Load()
+	state := httpConn.state.Load()
 	idle := state > stateBusy && time.Since(time.Unix(0, state)) >= drainIdleTimeout
-	if idle && served.state.CompareAndSwap(state, stateClosed) {
-		_ = served.Conn.Close()
+	if idle && httpConn.state.CompareAndSwap(state, stateClosed) {
+		_ = httpConn.Conn.Close()
 	}
 }
 
 // Close implements [net.Conn].
-func (c *virtualConn) Close() error {
+func (c *vipConn) Close() error {
 	c.set.mu.Lock()
 	delete(c.set.open, c)
 	c.set.mu.Unlock()
@@ -162,7 +162,7 @@ func (c *virtualConn) Close() error {
 }
 
 // CloseWrite half-closes the connection, like [net.TCPConn.CloseWrite].
-func (c *virtualConn) CloseWrite() error {
+func (c *vipConn) CloseWrite() error {
 	if half, ok := c.Conn.(interface{ CloseWrite() error }); ok {
 		return half.CloseWrite()
 	}
@@ -170,16 +170,16 @@ func (c *virtualConn) CloseWrite() error {
 }
 
 // NetConn returns the wrapped connection.
-func (c *virtualConn) NetConn() net.Conn { return c.Conn }
+func (c *vipConn) NetConn() net.Conn { return c.Conn }
 
-// withVirtual searches the connections wrapped by c for a virtualConn. If it finds one, it links it to c and adds its
+// withVIPDrain searches the connections wrapped by c for a vipConn. If it finds one, it links it to c and adds its
 // drainCtx to ctx.
-func withVirtual(ctx context.Context, c *connection) context.Context {
+func withVIPDrain(ctx context.Context, c *connection) context.Context {
 	for conn := c.Conn; ; {
 		switch inner := conn.(type) {
-		case *virtualConn:
-			inner.served.Store(c)
-			c.drain = inner.drainCtx
+		case *vipConn:
+			inner.httpConn.Store(c)
+			c.drainCtx = inner.drainCtx
 			return web.WithDrain(ctx, inner.drainCtx)
 		case interface{ NetConn() net.Conn }:
 			conn = inner.NetConn()
@@ -192,7 +192,7 @@ func withVirtual(ctx context.Context, c *connection) context.Context {
 // applyDrain applies a drain to requests on VIP connections.
 func applyDrain(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		drainCtx := connectionOf(r).drain
+		drainCtx := requestConnection(r).drainCtx
 		if drainCtx != nil && drainCtx.Err() != nil {
 			w.Header().Set("Connection", "close")
 		}

@@ -24,20 +24,20 @@ func (c *drainedConn) Close() error        { c.closed = true; return nil }
 func TestDrain_IgnoresProcessPause(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		conn := &drainedConn{at: netip.MustParseAddr("10.0.0.100")}
-		v := NewVirtualConns(conn.at)
-		served := &connection{Conn: v.Track(conn)}
-		served.used.Store(true)
-		served.state.Store(time.Now().UnixNano())
-		withVirtual(t.Context(), served)
+		v := NewVIPConns(conn.at)
+		httpConn := &connection{Conn: v.Track(conn)}
+		httpConn.used.Store(true)
+		httpConn.state.Store(time.Now().UnixNano())
+		withVIPDrain(t.Context(), httpConn)
 
 		require.False(t, v.Drain())
 		time.Sleep(drainIdleTimeout)
-		woke := time.Now()
+		resumedAt := time.Now()
 		for v.Drain(); !conn.closed; v.Drain() {
-			require.Less(t, time.Since(woke), drainIdleTimeout)
+			require.Less(t, time.Since(resumedAt), drainIdleTimeout)
 			time.Sleep(10 * time.Millisecond)
 		}
-		require.Equal(t, drainIdleTimeout, time.Since(woke))
+		require.Equal(t, drainIdleTimeout, time.Since(resumedAt))
 		require.True(t, v.Drain())
 	})
 }

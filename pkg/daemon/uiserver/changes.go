@@ -53,16 +53,16 @@ type Changes struct {
 	mu      sync.Mutex // guards the fields below
 	cluster string
 	lastID  uint64           // the latest event processed
-	all     []*trackedChange // newest first
+	changes []*trackedChange // newest first
 }
 
 // trackedChange is a [webui.Change] and the state needed to complete it.
 type trackedChange struct {
 	webui.Change
-	promotions    map[protocol.MapID]promotion
-	promotedAt    time.Time // time of the last promotion
-	unreported    int       // promotions still awaiting a report
-	start, served time.Time // earliest start and latest end of the timelines
+	promotions       map[protocol.MapID]promotion
+	promotedAt       time.Time // time of the last promotion
+	unreported       int       // promotions still awaiting a report
+	start, servingAt time.Time // earliest start and latest end of the timelines
 }
 
 type promotion struct {
@@ -75,7 +75,7 @@ func (c *Changes) Update(h registry.History, requests Requests) []webui.Change {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if h.Cluster != c.cluster { // A different registry restarts its event IDs.
-		c.cluster, c.lastID, c.all = h.Cluster, 0, nil
+		c.cluster, c.lastID, c.changes = h.Cluster, 0, nil
 	}
 	for _, e := range h.Events {
 		if e.ID <= c.lastID {
@@ -92,7 +92,7 @@ func (c *Changes) Update(h registry.History, requests Requests) []webui.Change {
 		}
 	}
 	var all []webui.Change
-	for _, t := range c.all {
+	for _, t := range c.changes {
 		t.measure(requests)
 		all = append(all, t.Change)
 	}
@@ -103,9 +103,9 @@ func (c *Changes) Update(h registry.History, requests Requests) []webui.Change {
 // because each has its own loss. mu must be held.
 func (c *Changes) addPromotion(e registry.HistoryEvent) {
 	from := eventlog.FormerPrimary(e)
-	i := slices.IndexFunc(c.all, func(t *trackedChange) bool {
-		_, again := t.promotions[e.Map]
-		return t.From == from && t.Loss == "" && !again && e.At.Sub(t.promotedAt) < sameChangeWindow
+	i := slices.IndexFunc(c.changes, func(t *trackedChange) bool {
+		_, dup := t.promotions[e.Map]
+		return t.From == from && t.Loss == "" && !dup && e.At.Sub(t.promotedAt) < sameChangeWindow
 	})
 	if i < 0 || e.Kind == registry.KindForcedFailover {
 		change := webui.Change{From: from}
@@ -115,7 +115,7 @@ func (c *Changes) addPromotion(e registry.HistoryEvent) {
 		c.begin(change, e)
 		i = 0
 	}
-	t := c.all[i]
+	t := c.changes[i]
 	if !slices.Contains(t.To, e.Node) {
 		t.To = append(slices.Clip(t.To), e.Node) // Earlier results of Update share the array.
 	}
@@ -127,24 +127,24 @@ func (c *Changes) addPromotion(e registry.HistoryEvent) {
 // begin prepends a change whose first event is e. mu must be held.
 func (c *Changes) begin(change webui.Change, e registry.HistoryEvent) {
 	change.ID, change.At, change.Map = e.ID, e.At, cmp.Or(e.MapName, protocol.DefaultMapName)
-	begun := &trackedChange{Change: change, promotions: map[protocol.MapID]promotion{}}
-	c.all = slices.Insert(c.all[:min(len(c.all), maxChanges-1)], 0, begun)
+	tracked := &trackedChange{Change: change, promotions: map[protocol.MapID]promotion{}}
+	c.changes = slices.Insert(c.changes[:min(len(c.changes), maxChanges-1)], 0, tracked)
 }
 
 // addReport adds a timeline to the change that contains its promotion. mu must be held.
 func (c *Changes) addReport(e registry.HistoryEvent) {
-	i := slices.IndexFunc(c.all, func(t *trackedChange) bool { return t.promotions[e.Map].epoch == e.Epoch })
+	i := slices.IndexFunc(c.changes, func(t *trackedChange) bool { return t.promotions[e.Map].epoch == e.Epoch })
 	if i < 0 {
 		return
 	}
-	t := c.all[i]
+	t := c.changes[i]
 	step := func(name string) time.Duration { return time.Duration(e.TimelineMS[name] * float64(time.Millisecond)) }
-	began := t.promotions[e.Map].at.Add(-step("committed"))
-	if t.FirstReport == 0 || began.Before(t.start) {
-		t.start = began
+	start := t.promotions[e.Map].at.Add(-step("committed"))
+	if t.FirstReport == 0 || start.Before(t.start) {
+		t.start = start
 	}
-	if served := began.Add(step("serving")); served.After(t.served) {
-		t.served = served
+	if served := start.Add(step("serving")); served.After(t.servingAt) {
+		t.servingAt = served
 	}
 	t.Kind, t.From = e.Kind, cmp.Or(t.From, eventlog.FormerPrimary(e))
 	t.FirstReport, t.LastReport, t.Measuring = cmp.Or(t.FirstReport, e.ID), e.ID, true
@@ -156,7 +156,7 @@ func (t *trackedChange) measure(requests Requests) {
 	if !t.Measuring || (t.unreported > 0 && time.Since(t.promotedAt) < reportTimeout) {
 		return
 	}
-	due := t.served.Add(requests.ReportDelay())
+	due := t.servingAt.Add(requests.ReportDelay())
 	if time.Now().Before(due) {
 		return
 	}
@@ -167,10 +167,10 @@ func (t *trackedChange) measure(requests Requests) {
 	switch count, known := requests.During(t.start, due); {
 	case !known:
 	case count == tally.Count{}:
-		t.Wait, t.WaitedMS = "no client was waiting", 0
+		t.Wait, t.WaitMS = "no client was waiting", 0
 	default:
 		count.LongestUS = max(count.LongestUS, tally.Microseconds(minWait))
-		t.Wait, t.WaitedMS = count.WaitText(), count.LongestMS()
+		t.Wait, t.WaitMS = count.WaitText(), count.LongestMS()
 	}
 }
 

@@ -57,13 +57,13 @@ func TestChanges_MeasuresWaitOnceReportsAreDue(t *testing.T) {
 		want.Kind, want.FirstReport, want.LastReport = registry.KindFailover, 3, 4
 		require.Equal(t, []webui.Change{want}, f.update())
 		time.Sleep(time.Millisecond)
-		want.Measuring, want.Wait, want.WaitedMS = false, "clients waited at most 26 ms", 26
+		want.Measuring, want.Wait, want.WaitMS = false, "clients waited at most 26 ms", 26
 		require.Equal(t, []webui.Change{want}, f.update())
 
 		f.count.LongestUS = 1e6
 		v := webui.View{Changes: f.update()}
-		require.Equal(t, want, v.ChangeOf(4), "all readers get the same number")
-		require.Zero(t, v.ChangeOf(5))
+		require.Equal(t, want, v.ChangeByReport(4), "all readers get the same number")
+		require.Zero(t, v.ChangeByReport(5))
 	})
 }
 

@@ -25,10 +25,10 @@ const (
 
 // Limits on what the web UI shows for a key.
 const (
-	maxPreview = 120      // bytes per value in a list
-	maxShown   = 64 << 10 // bytes of the open key's value
-	maxHex     = 1 << 10  // the same for a binary value
-	maxEarlier = 10       // previous values of the open key
+	maxPreviewBytes = 120      // bytes per value in a list
+	maxValueBytes   = 64 << 10 // bytes of the open key's value
+	maxHexBytes     = 1 << 10  // the same for a binary value
+	maxHistory      = 10       // previous values of the open key
 
 	// detailTimeout limits the lookups of previous values and of a lease's remaining TTL. On timeout, for example while
 	// there is no primary, the value is shown without them.
@@ -37,12 +37,12 @@ const (
 
 // Data is the web UI's view of one replica of a map: a list of keys and optionally one open key.
 type Data struct {
-	Node     string      `json:"node"` // the node whose replica was read
-	Revision kv.Revision `json:"revision"`
-	Rows     []Row       `json:"rows"`
-	More     int         `json:"more"` // number of matching keys after Rows
-	Open     *Key        `json:"open,omitempty"`
-	MayWrite bool        `json:"may_write"`
+	Node      string      `json:"node"` // the node whose replica was read
+	Revision  kv.Revision `json:"revision"`
+	Rows      []Row       `json:"rows"`
+	Remaining int         `json:"more"` // number of matching keys after Rows
+	Open      *Key        `json:"open,omitempty"`
+	CanWrite  bool        `json:"may_write"`
 }
 
 // Row is one key in the list.
@@ -53,38 +53,38 @@ type Row struct {
 
 // Value is a possibly truncated value.
 type Value struct {
-	Revision kv.Revision `json:"revision"` // modification revision; 0 if the key does not exist
-	Size     int         `json:"size"`     // full size in bytes
-	Text     string      `json:"text"`
-	Binary   bool        `json:"binary,omitempty"` // the value is not UTF-8, so Text is hex
-	Cut      bool        `json:"cut,omitempty"`    // Text is truncated
+	Revision  kv.Revision `json:"revision"` // modification revision; 0 if the key does not exist
+	Size      int         `json:"size"`     // full size in bytes
+	Text      string      `json:"text"`
+	Binary    bool        `json:"binary,omitempty"` // the value is not UTF-8, so Text is hex
+	Truncated bool        `json:"cut,omitempty"`    // Text is truncated
 }
 
 // Key holds the details of the key that the user has opened.
 type Key struct {
 	Value
-	// Same indicates that the browser already has this revision, so Text and Earlier are omitted.
-	Same    bool    `json:"same,omitempty"`
-	Writes  uint64  `json:"writes"`            // number of writes since the key was created
-	Earlier []Value `json:"earlier,omitempty"` // newest first
-	// Forgotten indicates that the values preceding Earlier have been compacted.
-	Forgotten bool `json:"forgotten,omitempty"`
+	// Unchanged indicates that the browser already has this revision, so Text and Earlier are omitted.
+	Unchanged bool    `json:"same,omitempty"`
+	Writes    uint64  `json:"writes"`            // number of writes since the key was created
+	History   []Value `json:"earlier,omitempty"` // newest first
+	// Compacted indicates that the values preceding Earlier have been compacted.
+	Compacted bool `json:"forgotten,omitempty"`
 
-	Ends   bool  `json:"ends,omitempty"` // the key has a lease
-	TTL    int64 `json:"ttl"`            // lease TTL in seconds; 0 if the primary did not respond
-	LeftMS int64 `json:"left_ms"`        // lower bound on the lease's remaining time
+	HasLease    bool  `json:"ends,omitempty"` // the key has a lease
+	TTL         int64 `json:"ttl"`            // lease TTL in seconds; 0 if the primary did not respond
+	RemainingMS int64 `json:"left_ms"`        // lower bound on the lease's remaining time
 }
 
 // DataReader is the handler for [webui.PathData]. It is safe for concurrent use.
 type DataReader struct {
-	maps     kv.Service
-	mapNamed func(string) (protocol.MapID, error)
-	users    *access.Users
+	maps       kv.Service
+	resolveMap func(string) (protocol.MapID, error)
+	users      *access.Users
 }
 
-// NewDataReader returns a handler that reads from maps. mapNamed resolves a map name to its ID.
-func NewDataReader(maps kv.Service, mapNamed func(string) (protocol.MapID, error), users *access.Users) *DataReader {
-	return &DataReader{maps: maps, mapNamed: mapNamed, users: users}
+// NewDataReader returns a handler that reads from maps. resolveMap resolves a map name to its ID.
+func NewDataReader(maps kv.Service, resolveMap func(string) (protocol.MapID, error), users *access.Users) *DataReader {
+	return &DataReader{maps: maps, resolveMap: resolveMap, users: users}
 }
 
 // ServeHTTP implements [http.Handler].
@@ -109,7 +109,7 @@ func (d *DataReader) serve(w http.ResponseWriter, r *http.Request) error {
 
 // read authorizes the user and executes the query.
 func (d *DataReader) read(ctx context.Context, q url.Values) (*Data, error) {
-	id, mapErr := d.mapNamed(q.Get("map"))
+	id, mapErr := d.resolveMap(q.Get("map"))
 	if mapErr != nil {
 		id = protocol.NoMapID // A user restricted to one map must not discover which others exist.
 	}
@@ -134,7 +134,7 @@ func (d *DataReader) read(ctx context.Context, q url.Values) (*Data, error) {
 	if err != nil {
 		return nil, err
 	}
-	data.MayWrite = d.users.MayWrite(ctx, id) == nil
+	data.CanWrite = d.users.MayWrite(ctx, id) == nil
 	if keys["key"] != "" {
 		data.Open, err = reader.open(ctx, keys["key"], q.Get("known"))
 	}
@@ -165,15 +165,15 @@ func (r staleReader) list(ctx context.Context, prefix, after string) (*Data, err
 		return nil, err
 	}
 	defer res.Close()
-	data := &Data{Node: res.Node, Revision: res.Revision, Rows: []Row{}, More: res.Count}
+	data := &Data{Node: res.Node, Revision: res.Revision, Rows: []Row{}, Remaining: res.Count}
 	for size := 0; size < maxRowBytes && !res.Last(); {
 		entries, err := res.Next(ctx)
 		if err != nil {
 			return nil, err
 		}
 		for _, e := range entries {
-			data.Rows = append(data.Rows, Row{kv.KeyText(e.Key), valueOf(e, maxPreview)})
-			data.More--
+			data.Rows = append(data.Rows, Row{kv.KeyText(e.Key), newValue(e, maxPreviewBytes)})
+			data.Remaining--
 			size += len(e.Value)
 		}
 	}
@@ -182,27 +182,27 @@ func (r staleReader) list(ctx context.Context, prefix, after string) (*Data, err
 
 // open returns a key's details, or the zero Key if it does not exist. known is the revision that the browser already
 // has.
-func (r staleReader) open(ctx context.Context, key, known string) (*Key, error) {
+func (r staleReader) open(ctx context.Context, key, cachedRev string) (*Key, error) {
 	e, err := r.entry(ctx, key, 0)
 	if err != nil || e == nil {
 		return &Key{}, err
 	}
-	k := &Key{Value: valueOf(e, maxShown), Same: known == e.Mod.String(), Writes: e.Version}
-	k.Ends = e.Lease != 0
-	if k.Ends {
+	k := &Key{Value: newValue(e, maxValueBytes), Unchanged: cachedRev == e.Mod.String(), Writes: e.Version}
+	k.HasLease = e.Lease != 0
+	if k.HasLease {
 		r.addLeaseTime(ctx, k, e.Lease)
 	}
-	if k.Same {
+	if k.Unchanged {
 		k.Text = ""
 	} else {
-		r.addEarlier(ctx, k, e)
+		r.addHistory(ctx, k, e)
 	}
 	return k, nil
 }
 
 // entry returns key's entry at revision at, or at the current revision if at is 0. It returns nil if there is none.
-func (r staleReader) entry(ctx context.Context, key string, at kv.Revision) (*kv.Entry, error) {
-	res, err := r.Range(ctx, &kv.RangeRequest{Map: r.id, Key: key, At: at, Consistency: kv.Stale, Node: kv.Uncounted})
+func (r staleReader) entry(ctx context.Context, key string, rev kv.Revision) (*kv.Entry, error) {
+	res, err := r.Range(ctx, &kv.RangeRequest{Map: r.id, Key: key, At: rev, Consistency: kv.Stale, Node: kv.Uncounted})
 	if err != nil {
 		return nil, err
 	}
@@ -218,32 +218,32 @@ func (r staleReader) addLeaseTime(ctx context.Context, k *Key, id kv.LeaseID) {
 	ctx, cancel := context.WithTimeout(ctx, detailTimeout)
 	defer cancel()
 	if res, err := r.Lease(ctx, &kv.LeaseRequest{Map: r.id, ID: id}); err == nil && len(res.Leases) == 1 {
-		k.TTL, k.LeftMS = int64(res.Leases[0].TTL/time.Second), res.Leases[0].Remaining.Milliseconds()
+		k.TTL, k.RemainingMS = int64(res.Leases[0].TTL/time.Second), res.Leases[0].Remaining.Milliseconds()
 	}
 }
 
-// addEarlier adds the key's values before e, back to its creation. It finds each by reading the revision just before
+// addHistory adds the key's values before e, back to its creation. It finds each by reading the revision just before
 // its successor was written.
-func (r staleReader) addEarlier(ctx context.Context, k *Key, e *kv.Entry) {
+func (r staleReader) addHistory(ctx context.Context, k *Key, e *kv.Entry) {
 	ctx, cancel := context.WithTimeout(ctx, detailTimeout)
 	defer cancel()
-	for e.Version > 1 && len(k.Earlier) < maxEarlier && ctx.Err() == nil {
+	for e.Version > 1 && len(k.History) < maxHistory && ctx.Err() == nil {
 		var err error
 		e, err = r.entry(ctx, e.Key, e.Mod-1)
 		if e == nil {
-			k.Forgotten = problem.CodeOf(err) == problem.Compacted
+			k.Compacted = problem.CodeOf(err) == problem.Compacted
 			return
 		}
-		k.Earlier = append(k.Earlier, valueOf(e, maxPreview))
+		k.History = append(k.History, newValue(e, maxPreviewBytes))
 	}
 }
 
-// valueOf returns e's value as text, truncated to limit bytes. The text is copied so that it does not pin a large value
+// newValue returns e's value as text, truncated to limit bytes. The text is copied so that it does not pin a large value
 // in memory.
-func valueOf(e *kv.Entry, limit int) Value {
+func newValue(e *kv.Entry, limit int) Value {
 	v := Value{Revision: e.Mod, Size: len(e.Value), Binary: !utf8.ValidString(e.Value)}
 	if v.Binary {
-		limit = min(limit/3, maxHex, v.Size) // Each byte takes two digits and a space.
+		limit = min(limit/3, maxHexBytes, v.Size) // Each byte takes two digits and a space.
 		v.Text = fmt.Sprintf("% x", e.Value[:limit])
 	} else {
 		limit = min(limit, v.Size)
@@ -252,6 +252,6 @@ func valueOf(e *kv.Entry, limit int) Value {
 		}
 		v.Text = strings.Clone(e.Value[:limit])
 	}
-	v.Cut = limit < v.Size
+	v.Truncated = limit < v.Size
 	return v
 }

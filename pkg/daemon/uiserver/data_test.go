@@ -20,7 +20,7 @@ import (
 	"understudy.example/pkg/webui"
 )
 
-func idOf(name string) (protocol.MapID, error) {
+func resolveTestMap(name string) (protocol.MapID, error) {
 	if id, ok := map[string]protocol.MapID{"default": protocol.DefaultMap, "orders": 7}[name]; ok {
 		return id, nil
 	}
@@ -33,9 +33,9 @@ func requestData(ctx context.Context, h http.Handler, query string) *httptest.Re
 	return w
 }
 
-func dataOf(t *testing.T, m kv.Service, query string) (d Data) {
+func readData(t *testing.T, m kv.Service, query string) (d Data) {
 	t.Helper()
-	w := requestData(t.Context(), NewDataReader(m, idOf, nil), "map=default&"+query)
+	w := requestData(t.Context(), NewDataReader(m, resolveTestMap, nil), "map=default&"+query)
 	require.Equal(t, http.StatusOK, w.Code, w.Body)
 	require.NoError(t, json.Unmarshal(w.Body.Bytes(), &d))
 	return d
@@ -55,18 +55,18 @@ func TestData_PaginatesList(t *testing.T) {
 	do(t, m, put("\xff\x00", "\xfe\x01"))
 	for n := 1; n <= maxRows+1; n++ {
 		do(t, m, put(fmt.Sprintf("a/%02d", n), "v"))
-		d := dataOf(t, m, "prefix=a/")
+		d := readData(t, m, "prefix=a/")
 		require.Len(t, d.Rows, min(n, maxRows))
-		require.Equal(t, max(0, n-maxRows), d.More)
+		require.Equal(t, max(0, n-maxRows), d.Remaining)
 	}
-	require.Equal(t, Data{Node: "app2", Revision: 23, MayWrite: true, Rows: []Row{{"a/21", Value{Revision: 23, Size: 1, Text: "v"}}}}, dataOf(t, m, "prefix=a/&after=a/20"))
-	require.Empty(t, dataOf(t, m, "prefix=a/&after=z").Rows)
-	require.Equal(t, []Row{{"base64:_wA", Value{Revision: 2, Size: 2, Text: "fe 01", Binary: true}}}, dataOf(t, m, "prefix=base64:_w").Rows)
+	require.Equal(t, Data{Node: "app2", Revision: 23, CanWrite: true, Rows: []Row{{"a/21", Value{Revision: 23, Size: 1, Text: "v"}}}}, readData(t, m, "prefix=a/&after=a/20"))
+	require.Empty(t, readData(t, m, "prefix=a/&after=z").Rows)
+	require.Equal(t, []Row{{"base64:_wA", Value{Revision: 2, Size: 2, Text: "fe 01", Binary: true}}}, readData(t, m, "prefix=base64:_w").Rows)
 	for query, status := range map[string]int{
 		"map=none": 404, "map=default&key=base64:!": 400,
 		"map=default&prefix=" + strings.Repeat("k", kv.MaxKey): 200, "map=default&prefix=" + strings.Repeat("k", kv.MaxKey+1): 413,
 	} {
-		require.Equal(t, status, requestData(t.Context(), NewDataReader(m, idOf, nil), query).Code, query)
+		require.Equal(t, status, requestData(t.Context(), NewDataReader(m, resolveTestMap, nil), query).Code, query)
 	}
 }
 
@@ -75,15 +75,15 @@ func TestData_LimitsListBytes(t *testing.T) {
 	for i := range 4 {
 		do(t, m, put(fmt.Sprint(i), strings.Repeat("x", kv.MaxValue)))
 	}
-	d := dataOf(t, m, "prefix=")
+	d := readData(t, m, "prefix=")
 	require.Len(t, d.Rows, 3)
-	require.Equal(t, 1, d.More)
+	require.Equal(t, 1, d.Remaining)
 }
 
-func TestValueOf_Truncates(t *testing.T) {
+func TestNewValue_Truncates(t *testing.T) {
 	for _, c := range []struct {
 		value, text string
-		cut         bool
+		truncated   bool
 	}{
 		{"", "", false},
 		{"12345", "12345", false},
@@ -93,32 +93,32 @@ func TestValueOf_Truncates(t *testing.T) {
 		{"\xff1", "ff 31", false},
 		{"\xff12", "ff 31", true},
 	} {
-		v := valueOf(&kv.Entry{Value: c.value}, 6)
-		require.Equal(t, []any{c.text, c.cut, len(c.value)}, []any{v.Text, v.Cut, v.Size})
+		v := newValue(&kv.Entry{Value: c.value}, 6)
+		require.Equal(t, []any{c.text, c.truncated, len(c.value)}, []any{v.Text, v.Truncated, v.Size})
 	}
 }
 
 func TestData_IncludesKeyHistory(t *testing.T) {
 	m := fakemap.New("app1")
-	require.Equal(t, &Key{}, dataOf(t, m, "key=k").Open)
+	require.Equal(t, &Key{}, readData(t, m, "key=k").Open)
 	var last kv.Revision
-	for n := 1; n <= maxEarlier+2; n++ {
+	for n := 1; n <= maxHistory+2; n++ {
 		do(t, m, put("other", ""))
 		last = do(t, m, put("k", fmt.Sprint(n)))
-		k := dataOf(t, m, "key=k").Open
-		require.Equal(t, []any{fmt.Sprint(n), uint64(n), false}, []any{k.Text, k.Writes, k.Forgotten})
-		require.Len(t, k.Earlier, min(n-1, maxEarlier))
-		for i, v := range k.Earlier {
+		k := readData(t, m, "key=k").Open
+		require.Equal(t, []any{fmt.Sprint(n), uint64(n), false}, []any{k.Text, k.Writes, k.Compacted})
+		require.Len(t, k.History, min(n-1, maxHistory))
+		for i, v := range k.History {
 			require.Equal(t, []any{fmt.Sprint(n - 1 - i), last - kv.Revision(2+2*i)}, []any{v.Text, v.Revision})
 		}
 	}
-	k := dataOf(t, m, "key=k&known="+last.String()).Open
-	require.Equal(t, []any{true, "", 0}, []any{k.Same, k.Text, len(k.Earlier)})
+	k := readData(t, m, "key=k&known="+last.String()).Open
+	require.Equal(t, []any{true, "", 0}, []any{k.Unchanged, k.Text, len(k.History)})
 
 	do(t, m, kv.Op{Kind: kv.OpCompact, At: last - 1})
-	k = dataOf(t, m, "key=k").Open
-	require.Len(t, k.Earlier, 1)
-	require.True(t, k.Forgotten)
+	k = readData(t, m, "key=k").Open
+	require.Len(t, k.History, 1)
+	require.True(t, k.Compacted)
 }
 
 // noPrimary serves reads from a replica, but blocks on lease queries.
@@ -133,21 +133,21 @@ func TestData_OnlyRemainingTTLNeedsPrimary(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m := fakemap.New("app1")
 		do(t, m, kv.Op{Kind: kv.OpPut, Key: "k", Value: "v", TTL: time.Minute})
-		k := dataOf(t, m, "key=k").Open
-		require.Equal(t, []any{true, int64(60), int64(60_000)}, []any{k.Ends, k.TTL, k.LeftMS})
-		began := time.Now()
-		k = dataOf(t, noPrimary{m}, "key=k").Open
-		require.Equal(t, []any{"v", true, int64(0), detailTimeout}, []any{k.Text, k.Ends, k.TTL, time.Since(began)})
+		k := readData(t, m, "key=k").Open
+		require.Equal(t, []any{true, int64(60), int64(60_000)}, []any{k.HasLease, k.TTL, k.RemainingMS})
+		start := time.Now()
+		k = readData(t, noPrimary{m}, "key=k").Open
+		require.Equal(t, []any{"v", true, int64(0), detailTimeout}, []any{k.Text, k.HasLease, k.TTL, time.Since(start)})
 	})
 }
 
 func TestData_RequiresMapPermission(t *testing.T) {
-	for _, right := range []protocol.Permission{protocol.MayRead, protocol.MayWrite} {
+	for _, permission := range []protocol.Permission{protocol.MayRead, protocol.MayWrite} {
 		password, hash := access.NewPassword("ann")
 		guard := access.NewGuard()
-		guard.Users.Set(protocol.Users{Version: 1, List: []protocol.User{{Name: "ann", Can: right, Map: new(protocol.MapID(7)), Passwords: [][]byte{hash}}}})
-		h := guard.Handler(NewDataReader(fakemap.New("app1"), idOf, guard.Users))
-		for name, want := range map[string]string{"orders": fmt.Sprintf(`"may_write":%t`, right == protocol.MayWrite), "default": "forbidden", "none": "forbidden"} {
+		guard.Users.Set(protocol.Users{Version: 1, List: []protocol.User{{Name: "ann", Can: permission, Map: new(protocol.MapID(7)), Passwords: [][]byte{hash}}}})
+		h := guard.Handler(NewDataReader(fakemap.New("app1"), resolveTestMap, guard.Users))
+		for name, want := range map[string]string{"orders": fmt.Sprintf(`"may_write":%t`, permission == protocol.MayWrite), "default": "forbidden", "none": "forbidden"} {
 			r := httptest.NewRequestWithContext(access.WithPeer(t.Context(), access.Peer{Encrypted: true}), http.MethodGet, "https://127.0.0.1"+webui.PathData+"?map="+name, http.NoBody)
 			r.Header.Set("Authorization", access.Authorization("ann", password))
 			w := httptest.NewRecorder()

@@ -36,28 +36,28 @@ var stateLabels = map[protocol.State]string{
 	protocol.StateFenced:     "not serving",
 }
 
-// describe sets n's role and activity from its status and findings. n.Primaries and n.Replicas must already be set.
-func describe(n *webui.Node, status wire.NodeStatus, findings diagnose.Findings, maps []wire.MapStatus) {
+// setLabels sets n's role and activity from its status and findings. n.Primaries and n.Replicas must already be set.
+func setLabels(n *webui.Node, status wire.NodeStatus, findings diagnose.Findings, maps []wire.MapStatus) {
 	switch {
 	case findings.Has(diagnose.NodeDataMissing):
 		n.Role = "no data"
-	case status.State == protocol.StateUnreachable && (findings.Has(diagnose.PartialPartition) || n.AgeMS < 0):
+	case status.State == protocol.StateUnreachable && (findings.Has(diagnose.PartialPartition) || n.HeartbeatAgeMS < 0):
 		n.Role = "no answer" // It may be running: another node reaches it, or it has never sent a heartbeat here.
 	case status.State == protocol.StateUnreachable:
 		n.Role = "down"
 	case n.Primaries > 0:
-		n.Role, n.Doing = "primary", servingLabel(n.Name, maps)
+		n.Role, n.Activity = "primary", servingLabel(n.Name, maps)
 	case status.Async:
-		n.Role, n.Doing = "follower", "async replica"
+		n.Role, n.Activity = "follower", "async replica"
 	case status.State == protocol.StateSpare:
-		n.Role, n.Doing = "spare", "not in use"
+		n.Role, n.Activity = "spare", "not in use"
 	case n.Replicas > 0:
-		n.Role, n.Doing = "standby", "in sync"
+		n.Role, n.Activity = "standby", "in sync"
 	default:
-		n.Role, n.Doing = "standby", "not in sync"
+		n.Role, n.Activity = "standby", "not in sync"
 	}
-	if f, ok := findings.Impairment(n.Name); ok && n.Doing != "" {
-		n.Doing = cmp.Or(faultLabels[f.Code], stateLabels[status.State])
+	if f, ok := findings.Impairment(n.Name); ok && n.Activity != "" {
+		n.Activity = cmp.Or(faultLabels[f.Code], stateLabels[status.State])
 	}
 }
 
@@ -80,45 +80,45 @@ func servingLabel(node string, maps []wire.MapStatus) string {
 	return fmt.Sprintf("serves %d maps", served)
 }
 
-// sourcesOf returns the nodes that n replicates from. With chained replication, these are not the primaries.
-func sourcesOf(n wire.NodeStatus, maps map[string]webui.Map) (names []string) {
+// upstreamNodes returns the nodes that n replicates from. With chained replication, these are not the primaries.
+func upstreamNodes(n wire.NodeStatus, maps map[string]webui.Map) (names []string) {
 	for _, replica := range n.Maps {
 		m := maps[replica.Name]
 		source := replica.Upstream
 		if source == "" && slices.Contains(m.InSync, n.Name) { // A node's own status reports no upstream.
 			source = m.Primary
 		}
-		flows := m.Serving && m.Primary != n.Name && n.State != protocol.StateUnreachable && replica.Fault == ""
-		if flows && source != "" && !slices.Contains(names, source) {
+		replicating := m.Serving && m.Primary != n.Name && n.State != protocol.StateUnreachable && replica.Fault == ""
+		if replicating && source != "" && !slices.Contains(names, source) {
 			names = append(names, source)
 		}
 	}
 	return names
 }
 
-// ifFailed describes what would happen to a node's maps if its process failed now.
-func ifFailed(node string, maps []wire.MapStatus) string {
-	var taken, waiting []string
-	next, why, hasReplica := "", "", false
+// describeFailureImpact describes what would happen to a node's maps if its process failed now.
+func describeFailureImpact(node string, maps []wire.MapStatus) string {
+	var covered, uncovered []string
+	successor, reason, hasReplica := "", "", false
 	for _, m := range maps {
 		hasReplica = hasReplica || slices.Contains(m.InSync, node)
 		switch {
 		case m.Primary != node || !m.Serving:
 		case m.Failover.Candidate != "":
-			taken, next = append(taken, m.Name), diagnose.Successor(m)
+			covered, successor = append(covered, m.Name), diagnose.Successor(m)
 		default:
-			waiting, why = append(waiting, m.Name), diagnose.Redact(m.Failover.Reason)
+			uncovered, reason = append(uncovered, m.Name), diagnose.Redact(m.Failover.Reason)
 		}
 	}
 	var text []string
-	if len(taken) > 0 {
-		if len(taken) > 1 {
-			next = "Other nodes"
+	if len(covered) > 0 {
+		if len(covered) > 1 {
+			successor = "Other nodes"
 		}
-		text = append(text, next+" would take over "+nameOrCount(taken)+", and no acknowledged write would be lost.")
+		text = append(text, successor+" would take over "+nameOrCount(covered)+", and no acknowledged write would be lost.")
 	}
-	if len(waiting) > 0 {
-		text = append(text, "No node would take over "+nameOrCount(waiting)+", and requests would wait: "+why+".")
+	if len(uncovered) > 0 {
+		text = append(text, "No node would take over "+nameOrCount(uncovered)+", and requests would wait: "+reason+".")
 	}
 	switch {
 	case len(text) > 0:

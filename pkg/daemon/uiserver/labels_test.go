@@ -46,8 +46,8 @@ func TestStatus_CauseAndNodeLabels(t *testing.T) {
 		test.change(&c)
 		v := NewStatus("m1", c, AllPermissions())
 		require.Equal(t, test.cause, v.Cause)
-		require.Equal(t, "primary: serving", v.Nodes[0].Role+": "+v.Nodes[0].Doing)
-		require.Equal(t, test.standby, v.Nodes[1].Role+": "+v.Nodes[1].Doing)
+		require.Equal(t, "primary: serving", v.Nodes[0].Role+": "+v.Nodes[0].Activity)
+		require.Equal(t, test.standby, v.Nodes[1].Role+": "+v.Nodes[1].Activity)
 		require.Empty(t, NewStatus("m1", c, Permissions{Map: func(protocol.MapID) bool { return true }}).Cause, "the cause would reveal machine names")
 	}
 }

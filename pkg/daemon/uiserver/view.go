@@ -26,8 +26,8 @@ func AllPermissions() Permissions {
 	return Permissions{All: true, Admin: true, Map: func(protocol.MapID) bool { return true }}
 }
 
-// PermissionsOf returns the permissions of the user in ctx.
-func PermissionsOf(ctx context.Context, users *access.Users) Permissions {
+// UserPermissions returns the permissions of the user in ctx.
+func UserPermissions(ctx context.Context, users *access.Users) Permissions {
 	return Permissions{
 		All: users.MayReadAll(ctx) == nil, Admin: users.CanAdminister(ctx) == nil,
 		Map: func(id protocol.MapID) bool { return users.MayRead(ctx, id) == nil },
@@ -36,35 +36,35 @@ func PermissionsOf(ctx context.Context, users *access.Users) Permissions {
 
 // NewStatus returns the view of cluster c, restricted to what may allows. by is the name of the process that reported
 // c.
-func NewStatus(by string, c wire.Cluster, may Permissions) webui.View {
+func NewStatus(reporter string, c wire.Cluster, perms Permissions) webui.View {
 	v := webui.View{
-		By: by, Cluster: c.Cluster, IntervalMS: int64(c.Settings.HeartbeatInterval) / 1e6, CanAdminister: may.Admin,
+		Reporter: reporter, Cluster: c.Cluster, IntervalMS: int64(c.Settings.HeartbeatInterval) / 1e6, CanAdminister: perms.Admin,
 		Maps: []webui.Map{}, Nodes: []webui.Node{}, Monitors: []webui.Monitor{},
 	}
 	findings := diagnose.Check(c, time.Now())
-	maps := slices.DeleteFunc(slices.Clone(c.Maps), func(m wire.MapStatus) bool { return !may.Map(m.Map) })
+	maps := slices.DeleteFunc(slices.Clone(c.Maps), func(m wire.MapStatus) bool { return !perms.Map(m.Map) })
 	byName := map[string]webui.Map{}
 	for _, m := range maps {
 		if m.Failover.Candidate != "" {
-			v.Takeover = fmt.Sprintf("within %d ms after a crash, within %d ms after a hang",
+			v.FailoverTime = fmt.Sprintf("within %d ms after a crash, within %d ms after a hang",
 				m.Failover.CrashedMS, m.Failover.SilentMS)
 		}
 		byName[m.Name] = newMap(m, findings.About(diagnose.Subject{Kind: diagnose.KindMap, Name: m.Name}))
 		v.Maps = append(v.Maps, byName[m.Name])
 	}
-	if may.All {
+	if perms.All {
 		for _, n := range c.Nodes {
 			node := newNode(n, findings.About(diagnose.Subject{Kind: diagnose.KindNode, Name: n.Name}), maps)
-			node.Sources = sourcesOf(n, byName)
+			node.Sources = upstreamNodes(n, byName)
 			v.Nodes = append(v.Nodes, node)
 		}
 		for _, m := range c.MonitorProcesses() {
 			v.Monitors = append(v.Monitors, webui.Monitor{
-				Name: m.Name, Address: m.Address, Leader: m.Leader, Reachable: m.Reachable, LacksBucket: m.WitnessFault != "",
+				Name: m.Name, Address: m.Address, Leader: m.Leader, Reachable: m.Reachable, WitnessUnavailable: m.WitnessFault != "",
 			})
 		}
-		if b, ok := c.Bucket(); ok {
-			v.Bucket = &webui.Bucket{Name: b.Name, Reachable: b.Reachable, InSync: b.InSync}
+		if witness, ok := c.Bucket(); ok {
+			v.Witness = &webui.Witness{Name: witness.Name, Reachable: witness.Reachable, InSync: witness.InSync}
 		}
 		v.Cause, v.Backup = findings.Headline(), diagnose.Sentence(c.BackupAge(time.Now()))
 		for _, f := range findings.With(diagnose.UpgradePending) {
@@ -79,7 +79,7 @@ func NewStatus(by string, c wire.Cluster, may Permissions) webui.View {
 			return (f.Subject.Kind == diagnose.KindMap && visible) || slices.Contains(publicCodes, f.Code)
 		})
 	}
-	v.Health, v.Summary, v.Problems = healthOf(findings), findings.Summary(maps), findings.Problems()
+	v.Health, v.Summary, v.Problems = worstHealth(findings), findings.Summary(maps), findings.Problems()
 	if len(maps) == 0 && v.Health == webui.Healthy {
 		v.Health = webui.Warning
 	}
@@ -91,8 +91,8 @@ var publicCodes = []diagnose.Code{
 	diagnose.ClusterUnknown, diagnose.RestoreIncomplete, diagnose.CertsAllExpired, diagnose.MonitorsUnreachable,
 }
 
-// healthOf returns the display health for the most severe finding.
-func healthOf(findings diagnose.Findings) webui.Health {
+// worstHealth returns the display health for the most severe finding.
+func worstHealth(findings diagnose.Findings) webui.Health {
 	switch worst := findings.Worst(); {
 	case worst == diagnose.Critical:
 		return webui.Failure
@@ -104,30 +104,30 @@ func healthOf(findings diagnose.Findings) webui.Health {
 
 func newMap(m wire.MapStatus, findings diagnose.Findings) webui.Map {
 	return webui.Map{
-		Name:    m.Name,
-		Health:  healthOf(findings),
-		Primary: m.Primary,
-		Serving: m.Serving,
-		InSync:  append([]string{}, m.InSync...), // An empty list must be [] in JSON, not null.
-		Next:    m.Failover.Candidate,
-		Why:     diagnose.Redact(m.Failover.Reason),
-		Loss:    strings.Replace(m.Failover.Loss, "nothing", "nothing would be lost", 1),
-		Size:    m.Size,
+		Name:      m.Name,
+		Health:    worstHealth(findings),
+		Primary:   m.Primary,
+		Serving:   m.Serving,
+		InSync:    append([]string{}, m.InSync...), // An empty list must be [] in JSON, not null.
+		Candidate: m.Failover.Candidate,
+		Reason:    diagnose.Redact(m.Failover.Reason),
+		Loss:      strings.Replace(m.Failover.Loss, "nothing", "nothing would be lost", 1),
+		Size:      m.Size,
 	}
 }
 
 func newNode(n wire.NodeStatus, findings diagnose.Findings, maps []wire.MapStatus) webui.Node {
 	out := webui.Node{
-		Name:        n.Name,
-		Address:     n.Address,
-		Health:      healthOf(findings),
-		State:       n.Describe(n.State),
-		Maintenance: n.Maintenance,
-		AgeMS:       n.HeartbeatAgeMS,
-		Heartbeats:  n.Heartbeats,
-		Requests:    n.Requests,
-		AllowKill:   n.AllowKill,
-		IfFailed:    ifFailed(n.Name, maps),
+		Name:           n.Name,
+		Address:        n.Address,
+		Health:         worstHealth(findings),
+		State:          n.Describe(n.State),
+		Maintenance:    n.Maintenance,
+		HeartbeatAgeMS: n.HeartbeatAgeMS,
+		Heartbeats:     n.Heartbeats,
+		Requests:       n.Requests,
+		AllowKill:      n.AllowKill,
+		FailureImpact:  describeFailureImpact(n.Name, maps),
 	}
 	// These are only warnings for the cluster, but the node itself is out of service.
 	if findings.Has(diagnose.NodeDown, diagnose.NodeDataMissing, diagnose.NodePortBlocked, diagnose.JournalCorrupt,
@@ -135,7 +135,7 @@ func newNode(n wire.NodeStatus, findings diagnose.Findings, maps []wire.MapStatu
 		out.Health = webui.Failure
 	}
 	if n.Async {
-		out.SilenceMS = protocol.AsyncStandbyTimeout.Milliseconds()
+		out.HeartbeatTimeoutMS = protocol.AsyncStandbyTimeout.Milliseconds()
 	}
 	for _, m := range maps {
 		if m.Primary == n.Name {
@@ -154,6 +154,6 @@ func newNode(n wire.NodeStatus, findings diagnose.Findings, maps []wire.MapStatu
 		out.VIP = address
 		out.State += ", has " + address
 	}
-	describe(&out, n, findings, maps)
+	setLabels(&out, n, findings, maps)
 	return out
 }

@@ -258,7 +258,7 @@ func TestStatus_PredictsNodeFailure(t *testing.T) {
 		c.Nodes = append(c.Nodes, wire.NodeStatus{Name: "app3", State: protocol.StateSpare})
 		change(&c)
 		for _, n := range NewStatus("m1", c, AllPermissions()).Nodes {
-			all = append(all, n.IfFailed)
+			all = append(all, n.FailureImpact)
 		}
 		return all
 	}
@@ -276,16 +276,16 @@ func TestStatus_PredictsNodeFailure(t *testing.T) {
 func TestStatus_HidesOtherMapsFromMapUser(t *testing.T) {
 	c := healthy(3)
 	c.Settings.Paused = true
-	one := Permissions{Map: func(id protocol.MapID) bool { return id == 1 }}
-	v := NewStatus("m1", c, one)
+	singleMap := Permissions{Map: func(id protocol.MapID) bool { return id == 1 }}
+	v := NewStatus("m1", c, singleMap)
 	require.Equal(t, "app1 serves map map1. If it failed now, app2 would take over, and no acknowledged write would be lost.", v.Summary)
 	require.Len(t, v.Maps, 1)
 	require.Empty(t, v.Nodes)
 	require.Empty(t, v.Monitors)
 	require.Empty(t, v.Problems)
 	require.False(t, v.CanAdminister)
-	one.Map = func(protocol.MapID) bool { return false }
-	require.Equal(t, "There is no map that you may see.", NewStatus("m1", c, one).Summary)
+	singleMap.Map = func(protocol.MapID) bool { return false }
+	require.Equal(t, "There is no map that you may see.", NewStatus("m1", c, singleMap).Summary)
 }
 
 func TestStatus_ShowsUnwritablePrimaryToMapUser(t *testing.T) {

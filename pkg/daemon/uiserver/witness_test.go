@@ -28,48 +28,48 @@ func TestStatus_SummaryWithWitness(t *testing.T) {
 		safe      = "app1 serves map default. If it failed now, app2 would take over, and no acknowledged write would be lost."
 		unreached = " cannot reach the bucket (no answer)"
 	)
-	needs := func(nodes string) string {
+	needsText := func(nodes string) string {
 		return "app1 serves map default, but requests would wait if the machine of " + nodes + " failed."
 	}
 	for name, test := range map[string]struct {
 		change         func(c *wire.Cluster)
 		summary, cause string
-		why            string // why app1's machine is critical
+		reason         string // why app1's machine is critical
 	}{
 		"healthy": {change: func(*wire.Cluster) {}, summary: safe},
 		"the standby's monitor cannot reach the bucket": {
 			change:  func(c *wire.Cluster) { c.Monitors[1].WitnessFault = "monitor m2" + unreached },
-			summary: needs("app1"), cause: "monitor m2 cannot use the bucket", why: "monitor m2 cannot use the bucket",
+			summary: needsText("app1"), cause: "monitor m2 cannot use the bucket", reason: "monitor m2 cannot use the bucket",
 		},
 		"the primary's monitor cannot reach the bucket": {
 			change: func(c *wire.Cluster) {
 				c.Monitors[0].WitnessFault, c.Monitors[2].Reachable = "monitor m1"+unreached, false
 			},
-			summary: needs("app2"), cause: "monitor m1 cannot use the bucket",
+			summary: needsText("app2"), cause: "monitor m1 cannot use the bucket",
 		},
 		"the standby's monitor is down, and then the bucket": {
 			change: func(c *wire.Cluster) {
 				c.Monitors[1].Reachable, c.Monitors[1].WitnessFault = false, "monitor m2 is missing"
 				c.Monitors[2].Reachable, c.Monitors[2].WitnessFault = false, "monitor m1"+unreached
 			},
-			summary: needs("app1"), cause: "monitor m2 is down or unreachable", why: "monitor m2 is unreachable",
+			summary: needsText("app1"), cause: "monitor m2 is down or unreachable", reason: "monitor m2 is unreachable",
 		},
 		"the disk of the standby's monitor hangs": {
 			change:  func(c *wire.Cluster) { c.Monitors[1].StalledMS = 1000 },
-			summary: needs("app1"), cause: "the disk of monitor m2 is stalled or very slow", why: "monitor m2 cannot write to its disk",
+			summary: needsText("app1"), cause: "the disk of monitor m2 is stalled or very slow", reason: "monitor m2 cannot write to its disk",
 		},
 		"the disk of the standby's monitor has failed": {
 			change:  func(c *wire.Cluster) { c.Monitors[1].DiskFault = "monitor m2 has a failed disk (EIO)" },
-			summary: needs("app1"), cause: "monitor m2 cannot write to its disk", why: "monitor m2 cannot write to its disk",
+			summary: needsText("app1"), cause: "monitor m2 cannot write to its disk", reason: "monitor m2 cannot write to its disk",
 		},
 		"one monitor": {
 			change:  func(c *wire.Cluster) { c.Monitors = []wire.MonitorStatus{c.Monitors[0], c.Monitors[2]} },
-			summary: needs("app1"), why: "no monitor runs on another machine",
+			summary: needsText("app1"), reason: "no monitor runs on another machine",
 			cause: "the witness has no effect with only one monitor",
 		},
 		"both monitors on one machine": {
 			change:  func(c *wire.Cluster) { c.Monitors[1].Address = "10.0.0.1:8078" },
-			summary: needs("app1"), why: "no monitor runs on another machine",
+			summary: needsText("app1"), reason: "no monitor runs on another machine",
 			cause: "app1 and m1, m2 are on the same machine",
 		},
 		"monitors on dedicated machines": {
@@ -92,10 +92,10 @@ func TestStatus_SummaryWithWitness(t *testing.T) {
 		v := NewStatus("m1", c, AllPermissions())
 		require.Equal(t, test.summary, v.Summary, name)
 		require.Equal(t, test.cause, v.Cause, name)
-		if err := diagnose.CheckMachineLoss(c.Monitors, c.Nodes[0].Address); test.why == "" {
+		if err := diagnose.CheckMachineLoss(c.Monitors, c.Nodes[0].Address); test.reason == "" {
 			require.NoError(t, err, name)
 		} else {
-			require.EqualError(t, err, test.why, name)
+			require.EqualError(t, err, test.reason, name)
 		}
 	}
 }
@@ -104,7 +104,7 @@ func TestStatus_SummaryWithWitness(t *testing.T) {
 func TestStatus_DoesNotListWitnessAsMonitor(t *testing.T) {
 	v := NewStatus("m1", twoMachines(), AllPermissions())
 	require.Len(t, v.Monitors, 2)
-	require.Equal(t, &webui.Bucket{Name: "vote", Reachable: true, InSync: []string{"m1", "m2"}}, v.Bucket)
+	require.Equal(t, &webui.Witness{Name: "vote", Reachable: true, InSync: []string{"m1", "m2"}}, v.Witness)
 }
 
 func TestStatus_ShowsLimitedFailoverToMapUser(t *testing.T) {
@@ -114,5 +114,5 @@ func TestStatus_ShowsLimitedFailoverToMapUser(t *testing.T) {
 	v := NewStatus("m1", c, Permissions{Map: func(protocol.MapID) bool { return true }})
 	require.Equal(t, "app1 serves map default, but requests would wait if the machine of a primary failed.", v.Summary)
 	require.Equal(t, []string{"map default: failover is limited: not if its machine fails"}, v.Problems)
-	require.Nil(t, v.Bucket)
+	require.Nil(t, v.Witness)
 }

@@ -112,7 +112,7 @@ func StartWithEtcd(ln net.Listener, newEtcd endpoint.NewEtcd, grpcConn func(cont
 		Metrics:         prometheus.NewRegistry(),
 		ConfigureClient: c.configureRerouter,
 		LocalReplica:    c.replica,
-		MapNamed:        c.mapID,
+		ResolveMap:      c.mapID,
 		NewEtcd:         newEtcd,
 		Size:            c.defaultMapSize,
 		Cluster:         func() string { return c.id },
@@ -287,7 +287,7 @@ func (c *Cluster) configureRerouter(o *reroute.Options) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	m, err := c.mapByID(o.Map)
-	o.Local = replica{Cluster: c, id: o.Map, servesStale: true}
+	o.Local = replica{Cluster: c, id: o.Map, allowStale: true}
 	o.Route = func() (reroute.Route, <-chan struct{}) {
 		c.mu.Lock()
 		defer c.mu.Unlock()

@@ -74,13 +74,13 @@ func TestTTL_NeverExpiresEarly(t *testing.T) {
 			time.Sleep(33 * time.Millisecond) // vary the phase relative to the clock's ticks
 			revision, err := c.Put(t.Context(), "a", nil, understudy.TTL(time.Second))
 			require.NoError(t, err)
-			began := time.Now()
+			start := time.Now()
 			for event, err := range c.Watch(t.Context(), "a", understudy.Since(revision)) {
 				require.NoError(t, err)
 				require.True(t, event.Changes[0].Deleted)
 				break
 			}
-			require.WithinRange(t, time.Now(), began.Add(time.Second), began.Add(1500*time.Millisecond))
+			require.WithinRange(t, time.Now(), start.Add(time.Second), start.Add(1500*time.Millisecond))
 		}
 	})
 }
@@ -140,22 +140,22 @@ func TestCreateMap_EnforcesLimit(t *testing.T) {
 func TestClose_DoesNotBlock(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		cluster := understudytest.NewCluster(t)
-		own, err := understudy.Open(cluster.Options())
+		client, err := understudy.Open(cluster.Options())
 		require.NoError(t, err)
-		defer own.Close()
-		_, err = own.Put(t.Context(), "a", nil)
+		defer client.Close()
+		_, err = client.Put(t.Context(), "a", nil)
 		require.NoError(t, err)
 		cluster.Hang()
-		ended := make(chan error)
+		done := make(chan error)
 		go func() {
 			_, err := cluster.Client().Get(t.Context(), "a")
-			ended <- err
+			done <- err
 		}()
 		time.Sleep(time.Second)
-		began := time.Now()
+		start := time.Now()
 		cluster.Close()
-		require.Less(t, time.Since(began), 100*time.Millisecond)
-		require.ErrorIs(t, <-ended, understudy.ErrClosed)
+		require.Less(t, time.Since(start), 100*time.Millisecond)
+		require.ErrorIs(t, <-done, understudy.ErrClosed)
 	})
 }
 
@@ -247,10 +247,10 @@ func TestTTL_LateResponse(t *testing.T) {
 				synctest.Test(t, func(t *testing.T) {
 					cluster := understudytest.NewCluster(t)
 					o, reachable := cluster.Options(), make(chan struct{})
-					dial, cut := o.Dial, make(chan struct{})
+					dial, partitioned := o.Dial, make(chan struct{})
 					o.RequestTimeout, o.Dial = time.Minute, func(ctx context.Context, network, address string) (net.Conn, error) {
 						select {
-						case <-cut:
+						case <-partitioned:
 							select {
 							case <-reachable:
 							case <-ctx.Done():
@@ -263,7 +263,7 @@ func TestTTL_LateResponse(t *testing.T) {
 					require.NoError(t, err)
 					defer c.Close()
 					require.ErrorIs(t, c.Delete(t.Context(), "k"), understudy.ErrNotFound) // establishes the connection
-					close(cut)
+					close(partitioned)
 
 					var id understudy.WriteOption
 					if key != "" {

@@ -14,7 +14,7 @@ const failoverDelay = 100 * time.Millisecond
 // faults holds the faults injected by a test. It is guarded by Cluster.mu.
 type faults struct {
 	failoverUntil  time.Time // when the latest failover completes
-	hanging        bool
+	hung           bool
 	loseResponse   bool // applies to the next write
 	hangAfterWrite bool // applies to the next write
 }
@@ -39,7 +39,7 @@ func (c *Cluster) Failover() {
 //
 // Stale and session reads over HTTP are still served, as they would be by a standby. The same reads from the Go client
 // block, because it queries only the primary.
-func (c *Cluster) Hang() { c.setFaults(func(f *faults) { f.hanging = true }) }
+func (c *Cluster) Hang() { c.setFaults(func(f *faults) { f.hung = true }) }
 
 // LoseResponse makes the cluster apply the next write and then close the connection without responding. The Go client
 // retries the write and receives the deduplicated response. HTTP and etcd clients see a broken connection.
@@ -63,7 +63,7 @@ func (c *Cluster) setFaults(change func(*faults)) {
 // check returns the error that requests should currently fail with, or nil if the cluster is available.
 func (f *faults) check() error {
 	switch {
-	case f.hanging:
+	case f.hung:
 		return problem.RetryLater(problem.NoPrimary, "in-memory cluster is simulating a hang")
 	case time.Now().Before(f.failoverUntil):
 		return problem.RetryLater(problem.NotPrimary, "in-memory cluster is failing over")
@@ -81,7 +81,7 @@ func (c *Cluster) afterWrite(ctx context.Context) error {
 	if f.loseResponse {
 		c.breakConnection(ctx)
 	}
-	f.hanging = f.hangAfterWrite
+	f.hung = f.hangAfterWrite
 	f.loseResponse, f.hangAfterWrite = false, false
 	return problem.Errorf(problem.OutcomeUnknown, "in-memory cluster is simulating a lost response")
 }

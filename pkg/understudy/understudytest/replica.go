@@ -15,9 +15,9 @@ import (
 type replica struct {
 	*Cluster
 	id protocol.MapID
-	// servesStale is set for HTTP and etcd clients, whose stale reads a real cluster serves from a standby while there
+	// allowStale is set for HTTP and etcd clients, whose stale reads a real cluster serves from a standby while there
 	// is no primary. The Go client queries only the primary.
-	servesStale bool
+	allowStale bool
 }
 
 func (c *Cluster) replica(id protocol.MapID) reroute.LocalReplica { return replica{Cluster: c, id: id} }
@@ -66,7 +66,7 @@ func (r replica) Txn(ctx context.Context, t *kv.Txn) (*kv.TxnResult, error) {
 // Range implements [kv.Service].
 func (r replica) Range(ctx context.Context, q *kv.RangeRequest) (*kv.RangeResult, error) {
 	m, err := r.servingMap()
-	needsPrimary := !r.servesStale || (q.Consistency != kv.Stale && q.Consistency != kv.Session)
+	needsPrimary := !r.allowStale || (q.Consistency != kv.Stale && q.Consistency != kv.Session)
 	if m == nil || (err != nil && needsPrimary) {
 		return nil, err
 	}
@@ -107,8 +107,8 @@ type watcher struct {
 }
 
 // Next implements [kv.Watcher].
-func (w watcher) Next(ctx context.Context, quiet time.Duration) (kv.Event, error) {
-	e, err := w.Watcher.Next(ctx, min(quiet, time.Second)) // A real replica also checks once a second.
+func (w watcher) Next(ctx context.Context, idleTimeout time.Duration) (kv.Event, error) {
+	e, err := w.Watcher.Next(ctx, min(idleTimeout, time.Second)) // A real replica also checks once a second.
 	if err == nil && len(e.Entries) == 0 {
 		err = w.replica.Serves(ctx)
 	}

@@ -21,19 +21,19 @@ func main() {
 	host, _ := os.Hostname() // informational only
 	monitors := flag.String("monitors", "127.0.0.1:8080,127.0.0.1:8081,127.0.0.1:8082", "all monitors and nodes")
 	name := flag.String("name", host, "name of this process")
-	every := flag.Duration("every", 5*time.Second, "interval between checks")
+	interval := flag.Duration("every", 5*time.Second, "interval between checks")
 	flag.Parse()
 	c, err := u.Open(u.Options{Monitors: strings.Split(*monitors, ",")})
-	if err != nil || flag.NArg() != 1 || *every <= 0 {
+	if err != nil || flag.NArg() != 1 || *interval <= 0 {
 		fmt.Fprintln(os.Stderr, "usage: leader [-monitors HOST:PORT,...] [-name NAME] [-every 5s] URL")
 		os.Exit(2)
 	}
 	defer c.Close()
-	stopping, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
+	stopCtx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
 
-	for stopping.Err() == nil {
-		if err := lead(stopping, c, *name, flag.Arg(0), *every); err != nil && stopping.Err() == nil {
+	for stopCtx.Err() == nil {
+		if err := lead(stopCtx, c, *name, flag.Arg(0), *interval); err != nil && stopCtx.Err() == nil {
 			fmt.Fprintln(os.Stderr, err)
 			time.Sleep(time.Second)
 		}
@@ -41,8 +41,8 @@ func main() {
 }
 
 // lead blocks until this process becomes the leader, then runs checks until it is stopped or loses the lock.
-func lead(stopping context.Context, c *u.Client, name, site string, every time.Duration) error {
-	lock, err := c.Lock(stopping, "leaders/"+url.PathEscape(site), u.LockHolder(name), u.LockTTL(5*time.Second))
+func lead(stopCtx context.Context, c *u.Client, name, site string, interval time.Duration) error {
+	lock, err := c.Lock(stopCtx, "leaders/"+url.PathEscape(site), u.LockHolder(name), u.LockTTL(5*time.Second))
 	if err != nil {
 		return err
 	}
@@ -57,11 +57,11 @@ func lead(stopping context.Context, c *u.Client, name, site string, every time.D
 		}
 		fmt.Println(result)
 		select {
-		case <-stopping.Done():
+		case <-stopCtx.Done():
 			return nil
 		case <-ctx.Done():
 			return context.Cause(ctx)
-		case <-time.After(every):
+		case <-time.After(interval):
 		}
 	}
 }

@@ -72,17 +72,17 @@ func (w worker) tryAll(ctx context.Context) error {
 // worker crashes, another worker runs the job once the claim expires.
 func (w worker) try(ctx context.Context, job u.Entry) error {
 	id := strings.TrimPrefix(job.Key, "jobs/")
-	claim, waiting := "busy/"+id, u.Unchanged(job.Key, job.Revision)
-	running, cancel := context.WithTimeout(ctx, w.limit) // starts before the claim, so it expires first
+	claim, stillQueued := "busy/"+id, u.Unchanged(job.Key, job.Revision)
+	jobCtx, cancel := context.WithTimeout(ctx, w.limit) // starts before the claim, so it expires first
 	defer cancel()
-	claimed, err := w.store.Txn(ctx, u.If(waiting, u.Absent(claim)).Then(u.PutFor(claim, nil, w.limit)))
+	claimed, err := w.store.Txn(ctx, u.If(stillQueued, u.Absent(claim)).Then(u.PutFor(claim, nil, w.limit)))
 	if err != nil || !claimed.Succeeded {
 		return err
 	}
-	if deadline, _ := running.Deadline(); time.Until(deadline) < w.limit*9/10 { // a slow claim must not fail the job
+	if deadline, _ := jobCtx.Deadline(); time.Until(deadline) < w.limit*9/10 { // a slow claim must not fail the job
 		return w.store.Delete(ctx, claim, u.IfRevision(claimed.Revision))
 	}
-	cmd := exec.CommandContext(running, w.command[0], w.command[1:]...)
+	cmd := exec.CommandContext(jobCtx, w.command[0], w.command[1:]...)
 	result, output := "done/"+id, limitedBuffer{}
 	cmd.Stdin, cmd.Stdout, cmd.Stderr, cmd.WaitDelay = bytes.NewReader(job.Value), &output, os.Stderr, time.Second
 	if err := cmd.Run(); err != nil {
@@ -90,7 +90,7 @@ func (w worker) try(ctx context.Context, job u.Entry) error {
 		result, output = "fail/"+id, job.Value
 	}
 	// Store the result only if the claim is still held, so that each job has exactly one result.
-	stored, err := w.store.Txn(ctx, u.If(waiting, u.Unchanged(claim, claimed.Revision)).
+	stored, err := w.store.Txn(ctx, u.If(stillQueued, u.Unchanged(claim, claimed.Revision)).
 		Then(u.Delete(job.Key), u.Delete(claim), u.PutFor(result, output, resultTTL)))
 	if err == nil && stored.Succeeded {
 		fmt.Println(result)
