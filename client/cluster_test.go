@@ -58,9 +58,9 @@ func TestMap_ListsCreatesAndDeletes(t *testing.T) {
 
 	f = newFakeMonitor(t)
 	f.on("POST /v1/maps", wire.MapChanged{Name: "users", Primary: "app1", Members: []string{"app1", "app2"}, Serving: true})
-	require.Equal(t, result{problem.ExitDone, "created map users on app1, app2, with app1 as primary\n", ""}, f.run(t, "map", "create", "users"))
+	require.Equal(t, result{problem.ExitOK, "created map users on app1, app2, with app1 as primary\n", ""}, f.run(t, "map", "create", "users"))
 	f.on("DELETE /v1/maps/users", wire.MapChanged{Name: "users"})
-	require.Equal(t, result{problem.ExitDone, "deleted map users and all its data\n", ""}, f.run(t, "map", "delete", "users", "--yes", "users"))
+	require.Equal(t, result{problem.ExitOK, "deleted map users and all its data\n", ""}, f.run(t, "map", "delete", "users", "--yes", "users"))
 	require.Equal(t, []string{`POST /v1/maps {"name":"users"}`, "DELETE /v1/maps/users?yes=users"}, f.requests())
 }
 
@@ -73,7 +73,7 @@ func TestEvents_IncludeMapName(t *testing.T) {
 		event(t, "7", wire.EventPrimary, second), event(t, "7", wire.EventPrimary, dropped),
 		event(t, "8", wire.EventHistory, registry.HistoryEvent{ID: 8, Kind: "promoted", Map: ordersID, MapName: "orders", Epoch: 4, Detail: "app1 is down"}))
 	lines, code := f.runUntilLines(t, 4, "cluster", "events", "-f")
-	require.Equal(t, problem.ExitDone, code)
+	require.Equal(t, problem.ExitOK, code)
 	require.Contains(t, lines[0], "  primary is app1 at ")
 	require.Contains(t, lines[1], "  map orders: primary is app2 at ")
 	require.Contains(t, lines[2], "  map orders: deleted")
@@ -91,13 +91,13 @@ func TestEvents_PrintTextAndJSON(t *testing.T) {
 		event(t, "8", wire.EventPrimary, wire.PrimaryEvent{Cluster: "c1", MapName: "default", Name: "app1", Address: f.address, Epoch: 3, Version: 10, Serving: true}),
 		event(t, "8", wire.EventPrimary, wire.PrimaryEvent{MapName: "default", Epoch: 3}))
 	lines, code := f.runUntilLines(t, 3, "cluster", "events", "-f")
-	require.Equal(t, problem.ExitDone, code)
+	require.Equal(t, problem.ExitOK, code)
 	require.Regexp(t, `^\d{4}-\d\d-\d\d \d\d:\d\d:\d\d\.\d{3}Z  primary is app1 at `+f.address+`, epoch 3$`, lines[0])
 	require.Equal(t, "2026-03-04 05:06:07.089Z  promoted: app1 is down (epoch 4); steps since the last heartbeat: suspected 30 ms, serving 180 ms", lines[1])
 	require.Contains(t, lines[2], "no primary")
 
 	lines, code = f.runUntilLines(t, 2, "cluster", "events", "-f", "-o", "json")
-	require.Equal(t, problem.ExitDone, code)
+	require.Equal(t, problem.ExitOK, code)
 	require.JSONEq(t, `{"primary":{"cluster":"c1","map":0,"map_name":"default","name":"app1","address":"`+f.address+`","epoch":3,"version":9,"serving":true}}`, lines[0])
 	require.Contains(t, lines[1], `{"history":{"id":8,`)
 }
@@ -119,7 +119,7 @@ func TestEvents_ResumeFromLastID(t *testing.T) {
 		<-r.Context().Done()
 	}
 	lines, code := f.runUntilLines(t, 3, "cluster", "events", "-f")
-	require.Equal(t, problem.ExitDone, code)
+	require.Equal(t, problem.ExitOK, code)
 	require.Contains(t, lines[0], "primary is app1")
 	require.Contains(t, lines[1], "promoted: ")
 	require.Contains(t, lines[2], "restarted: ")
@@ -338,7 +338,7 @@ func TestSwitchover_ToServingPrimarySucceeds(t *testing.T) {
 	f := newFakeMonitor(t)
 	f.on("POST /v1/switchover", problem.Errorf(problem.StaleVersion, "not now"))
 	f.on("GET /v1/maps/default", wire.MapStatus{Name: "default", Primary: "app1", Serving: true})
-	require.Equal(t, result{problem.ExitDone, "app1 is already the primary\n", ""}, f.run(t, "switchover", "--to", "app1"))
+	require.Equal(t, result{problem.ExitOK, "app1 is already the primary\n", ""}, f.run(t, "switchover", "--to", "app1"))
 	require.Equal(t, problem.ExitRejected, f.run(t, "switchover", "--to", "app2").code)
 	f.on("GET /v1/maps/default", wire.MapStatus{Name: "default", Primary: "app1"})
 	require.Equal(t, problem.ExitRejected, f.run(t, "switchover", "--to", "app1").code, "app1 is not serving")

@@ -16,14 +16,14 @@ import (
 func TestKeys_PutGetAndDelete(t *testing.T) {
 	f := newFakeMonitor(t)
 	missing := result{problem.ExitFailed, "", "client: key \"other\" not found\n"}
-	require.Equal(t, result{problem.ExitDone, "set \"a/b\" at revision 2, replicas: 2\n", ""}, f.run(t, "put", "a/b", "x=y"))
-	require.Equal(t, result{problem.ExitDone, "x=y\n", ""}, f.run(t, "get", "a/b"))
+	require.Equal(t, result{problem.ExitOK, "set \"a/b\" at revision 2, replicas: 2\n", ""}, f.run(t, "put", "a/b", "x=y"))
+	require.Equal(t, result{problem.ExitOK, "x=y\n", ""}, f.run(t, "get", "a/b"))
 	require.JSONEq(t, `{"key":"a/b","value":"x=y","etag":"\"2\""}`, f.run(t, "get", "a/b", "-o", "json").stdout)
 	require.JSONEq(t, `{"key":"false","revision":"3","copies":2}`, f.run(t, "put", "false", "", "-o", "json").stdout)
 	f.write(t, kv.Op{Kind: kv.OpPut, Key: "false", Value: "\xff\x00"})
-	require.Equal(t, result{problem.ExitDone, "\xff\x00\n", ""}, f.run(t, "get", "false"), "a key may be called false")
+	require.Equal(t, result{problem.ExitOK, "\xff\x00\n", ""}, f.run(t, "get", "false"), "a key may be called false")
 	require.JSONEq(t, `{"key":"false","base64":"/wA=","etag":"\"4\""}`, f.run(t, "get", "false", "-o", "json").stdout)
-	require.Equal(t, result{problem.ExitDone, "deleted \"a/b\" at revision 5, replicas: 2\n", ""}, f.run(t, "delete", "a/b"))
+	require.Equal(t, result{problem.ExitOK, "deleted \"a/b\" at revision 5, replicas: 2\n", ""}, f.run(t, "delete", "a/b"))
 	require.Equal(t, missing, f.run(t, "get", "other"))
 	require.Equal(t, missing, f.run(t, "delete", "other"))
 }
@@ -66,7 +66,7 @@ func TestWatch_PrintsSnapshotAndChanges(t *testing.T) {
 				}
 			}
 			lines, code := f.runUntilLines(t, len(want), "watch", "p/", "-o", form)
-			require.Equal(t, problem.ExitDone, code)
+			require.Equal(t, problem.ExitOK, code)
 			require.Equal(t, want, lines)
 		})
 	}
@@ -91,14 +91,14 @@ func TestWatch_ReportsStartupErrors(t *testing.T) {
 func TestMapFlag_SelectsMap(t *testing.T) {
 	f := newFakeMonitor(t)
 	f.write(t, kv.Op{Kind: kv.OpPut, Key: "k", Value: "of default"})
-	require.Equal(t, result{problem.ExitDone, "set \"k\" at revision 2, replicas: 2\n", ""}, f.run(t, "--map", "orders", "put", "k", "of orders"))
+	require.Equal(t, result{problem.ExitOK, "set \"k\" at revision 2, replicas: 2\n", ""}, f.run(t, "--map", "orders", "put", "k", "of orders"))
 	require.Equal(t, "of orders\n", f.run(t, "--map", "orders", "get", "k").stdout)
 	require.Equal(t, "of default\n", f.run(t, "--map", "default", "get", "k").stdout)
 	require.Equal(t, "of default\n", f.run(t, "get", "k").stdout)
 	f.setReplicas("/v1/maps/orders", 2, 2, `{"k":"of orders"}`)
 	require.JSONEq(t, `{"k":"of orders"}`, f.run(t, "--map", "orders", "-get-state", "app2").stdout)
 	lines, code := f.runUntilLines(t, 1, "--map", "orders", "watch")
-	require.Equal(t, problem.ExitDone, code)
+	require.Equal(t, problem.ExitOK, code)
 	require.Equal(t, "2          is      k = of orders", lines[0])
 
 	for _, subcommand := range [][]string{{"put", "k", "v"}, {"watch"}} {

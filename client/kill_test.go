@@ -19,7 +19,7 @@ import (
 func TestNodeKill_ReportsResult(t *testing.T) {
 	f := newFakeMonitor(t)
 	f.on("POST /v1/nodes/app2/kill", wire.Killed{Node: "app2"})
-	require.Equal(t, result{problem.ExitDone, "killed app2\n", ""}, f.run(t, "node", "kill", "app2"))
+	require.Equal(t, result{problem.ExitOK, "killed app2\n", ""}, f.run(t, "node", "kill", "app2"))
 	f.on("POST /v1/nodes/app1/kill", problem.Errorf(problem.Forbidden, "app1 runs without --allow-kill"))
 	require.Equal(t, result{problem.ExitRejected, "", "client: app1 runs without --allow-kill\n"}, f.run(t, "node", "kill", "app1"))
 }
@@ -67,7 +67,7 @@ func TestKillPrimary_ReportsClientWait(t *testing.T) {
 		f := newFakeMonitor(t)
 		f.onKill(wire.MapStatus{Name: "default", Epoch: 3, Primary: "app1", Serving: true}, wire.MapStatus{Name: "default", Epoch: 4, Primary: "app2", Serving: true})
 		f.reportChange(change)
-		require.Equal(t, result{problem.ExitDone, "killed app1\napp2 took over in epoch 4 (failover)" + end + "\n", ""}, f.run(t, "-kill-primary"))
+		require.Equal(t, result{problem.ExitOK, "killed app1\napp2 took over in epoch 4 (failover)" + end + "\n", ""}, f.run(t, "-kill-primary"))
 	}
 }
 
@@ -76,7 +76,7 @@ func TestKillPrimary_OmitsUnknownDuration(t *testing.T) {
 	f.onKill(wire.MapStatus{Name: "default", Epoch: 3, Primary: "app1", Serving: true}, wire.MapStatus{Name: "default", Epoch: 4, Primary: "app2", Serving: true})
 	f.on("GET /v1/history", registry.History{})
 	got := f.run(t, "-kill-primary", "--timeout", "1s")
-	require.Equal(t, problem.ExitDone, got.code, got.stderr)
+	require.Equal(t, problem.ExitOK, got.code, got.stderr)
 	require.Equal(t, "killed app1\napp2 took over in epoch 4 (failover)\n", got.stdout)
 }
 
@@ -215,6 +215,6 @@ func TestSwitchover_SucceedsIfHistoryIsUnavailable(t *testing.T) {
 	f.mu.Lock()
 	f.handlers["GET /v1/history"] = func(http.ResponseWriter, *http.Request) { panic(http.ErrAbortHandler) }
 	f.mu.Unlock()
-	want := result{problem.ExitDone, "app2 took over from app1 in epoch 4 (switchover)\n", ""}
+	want := result{problem.ExitOK, "app2 took over from app1 in epoch 4 (switchover)\n", ""}
 	require.Equal(t, want, f.run(t, "switchover", "--timeout", "1s"))
 }

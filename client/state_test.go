@@ -94,7 +94,7 @@ func TestGetState_PrintsStandbyState(t *testing.T) {
 		f := newFakeMonitor(t)
 		f.setReplicas("/v1", 7, 7, `{"b":"2","a":{"base64":"/w=="}}`)
 		got := f.run(t, flag, "standby")
-		require.Equal(t, result{problem.ExitDone, "{\n  \"a\": {\n    \"base64\": \"/w==\"\n  },\n  \"b\": \"2\"\n}\n", ""}, got)
+		require.Equal(t, result{problem.ExitOK, "{\n  \"a\": {\n    \"base64\": \"/w==\"\n  },\n  \"b\": \"2\"\n}\n", ""}, got)
 		require.Equal(t, []string{"GET /v1/kv?limit=1", "GET /v1/state?from=standby"}, f.requests())
 	}
 }

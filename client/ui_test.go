@@ -17,7 +17,7 @@ func TestUI_PrintsFreshLoopbackURL(t *testing.T) {
 	f := newFakeMonitor(t)
 	f.on(http.MethodGet+" "+webui.PathView, webui.View{})
 	first, code := f.runUntilLines(t, 1, "cluster", "ui")
-	require.Equal(t, problem.ExitDone, code)
+	require.Equal(t, problem.ExitOK, code)
 	require.Regexp(t, `^http://127\.0\.0\.1:\d+/[A-Z2-7]{26,}/$`, first[0])
 	second, _ := f.runUntilLines(t, 3, "cluster", "ui", "-o", "json")
 	require.Contains(t, second[1], `"url": "http://127.0.0.1:`)

@@ -20,9 +20,9 @@ func TestUpdate_AppliesFileAndPrintsState(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "changes")
 	require.NoError(t, os.WriteFile(file, []byte("# a person\nname=Ada\ncolor=<red>\n"), 0o600))
 	got := f.run(t, "-update", "-file", file)
-	require.Equal(t, result{problem.ExitDone, "{\n  \"color\": \"<red>\",\n  \"name\": \"Ada\"\n}\n", ""}, got)
+	require.Equal(t, result{problem.ExitOK, "{\n  \"color\": \"<red>\",\n  \"name\": \"Ada\"\n}\n", ""}, got)
 	got = run(t, "id=1\n", "--monitor", f.address, "-update", "-file", "-")
-	require.Equal(t, result{problem.ExitDone, "{\n  \"color\": \"<red>\",\n  \"id\": \"1\",\n  \"name\": \"Ada\"\n}\n", ""}, got)
+	require.Equal(t, result{problem.ExitOK, "{\n  \"color\": \"<red>\",\n  \"id\": \"1\",\n  \"name\": \"Ada\"\n}\n", ""}, got)
 }
 
 func TestUpdate_SendsNothingForInvalidFile(t *testing.T) {
@@ -84,7 +84,7 @@ func TestUpdate_ReportsDroppedFields(t *testing.T) {
 	f := newFakeMonitor(t)
 	got := run(t, `[{"key": "a", "flags": 7, "value": "MQ=="}]`, "--monitor", f.address, "-update", "-file", "-")
 	note := "client: imported values without their Consul flags: 1 key, \"a\"\n"
-	require.Equal(t, result{problem.ExitDone, "{\n  \"a\": \"1\"\n}\n", note}, got)
+	require.Equal(t, result{problem.ExitOK, "{\n  \"a\": \"1\"\n}\n", note}, got)
 }
 
 func TestInput_RecognizesEtcdSnapshot(t *testing.T) {

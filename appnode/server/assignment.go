@@ -75,8 +75,8 @@ func (n *node) applyAssignment(a *wire.Assignment, fromLeader bool) error {
 		return nil
 	}
 	// Until the registry has registered this incarnation, its configurations may assume the data of an earlier one.
-	me, _ := n.registry.node(n.dir.UUID())
-	n.replicas.Assign(a, fromLeader && me.Incarnation == n.dir.Incarnation())
+	self, _ := n.registry.node(n.dir.UUID())
+	n.replicas.Assign(a, fromLeader && self.Incarnation == n.dir.Incarnation())
 	return nil
 }
 
@@ -108,7 +108,7 @@ func (n *node) cacheAssignment(a *wire.Assignment) bool {
 	}
 	n.registry.Store(a)
 	n.recordPromotion()
-	defer n.routeChanged.Send()
+	defer n.routeChanged.Broadcast()
 	n.monitors.setListed(a.Monitors, time.Duration(a.Settings.HeartbeatInterval))
 	if a.Users.Version > n.users.List().Version {
 		n.users.Set(a.Users)
@@ -119,8 +119,8 @@ func (n *node) cacheAssignment(a *wire.Assignment) bool {
 		n.generation.Store(new(registry.Generations(a.Generations).GenerationToStore(old)))
 		n.diskProbe.WriteNow() // the probe's write persists the generation
 	}
-	if uint32(a.FeatureLevel) > n.usedLevel.Load() {
-		n.usedLevel.Store(uint32(a.FeatureLevel))
+	if uint32(a.FeatureLevel) > n.featureLevel.Load() {
+		n.featureLevel.Store(uint32(a.FeatureLevel))
 		n.monitors.changed.Notify() // sendHeartbeats persists the level
 	}
 	n.endpoint.Maps.SetRequestTimeout(time.Duration(a.Settings.Hold))
@@ -141,17 +141,17 @@ func (n *node) cacheAssignment(a *wire.Assignment) bool {
 // been deposed.
 func (n *node) pushToMembers(ctx context.Context) error {
 	for {
-		serving := n.servingChanged
+		servingC := n.servingChanged
 		if a := n.registry.Load(); a != nil && a.HasManyMaps() {
 			// Hundreds of maps may start serving in quick succession, and each message contains all maps, so push only
 			// on the interval.
-			serving = nil
+			servingC = nil
 		}
 		select {
 		case <-ctx.Done():
 			return nil
 		case <-time.After(wake.Until(pushInterval)):
-		case <-serving:
+		case <-servingC:
 		}
 		n.pushToMembersOnce(ctx)
 		_ = wake.Sleep(ctx, pushInterval/2) // rate-limit pushes when the status changes often
@@ -164,20 +164,20 @@ func (n *node) pushToMembersOnce(ctx context.Context) {
 	if assignment == nil {
 		return
 	}
-	behind := map[protocol.UUID]bool{}
+	disconnected := map[protocol.UUID]bool{}
 	for _, r := range n.replicas.Replicas() {
-		r.AddDisconnected(behind)
+		r.AddDisconnected(disconnected)
 	}
-	for u := range behind {
-		address, ok := n.registry.addressOf(u)
+	for u := range disconnected {
+		address, ok := n.registry.nodeAddress(u)
 		if !ok || u == n.dir.UUID() {
 			continue
 		}
-		attempt, cancel := context.WithTimeout(ctx, pushTimeout)
-		err := web.Call(attempt, n.client, http.MethodPost, address, wire.PathAssign, assignment, new(wire.Heartbeat))
+		attemptCtx, cancel := context.WithTimeout(ctx, pushTimeout)
+		err := web.Call(attemptCtx, n.client, http.MethodPost, address, wire.PathAssign, assignment, new(wire.Heartbeat))
 		cancel()
 		if err != nil {
-			n.log.Debug().Err(err).Str("member", n.registry.nameOf(u)).Msg("failed to push assignment to member")
+			n.log.Debug().Err(err).Str("member", n.registry.nodeName(u)).Msg("failed to push assignment to member")
 		}
 	}
 }
@@ -192,16 +192,16 @@ type registryCache struct {
 // config returns a map's configuration, or the zero value if the map is unknown.
 func (c *registryCache) config(id protocol.MapID) protocol.MapConfig {
 	if a := c.Load(); a != nil {
-		return configOf(a, id)
+		return findConfig(a, id)
 	}
 	return protocol.MapConfig{}
 }
 
-// configOf returns a map's configuration in a, or the zero value.
+// findConfig returns a map's configuration in a, or the zero value.
 //
 // This is a hot path: it runs for every request, and for every waiting client after each registry change. Monitors send
 // maps sorted by ID, so it tries a binary search first, and falls back to a linear scan to tolerate any other order.
-func configOf(a *wire.Assignment, id protocol.MapID) protocol.MapConfig {
+func findConfig(a *wire.Assignment, id protocol.MapID) protocol.MapConfig {
 	i := sort.Search(len(a.Maps), func(i int) bool { return a.Maps[i].Map >= id })
 	if i == len(a.Maps) || a.Maps[i].Map != id {
 		i = slices.IndexFunc(a.Maps, func(config protocol.MapConfig) bool { return config.Map == id })
@@ -224,7 +224,7 @@ func (c *registryCache) nodes() []wire.NodeInfo {
 // old address.
 func (c *registryCache) nodesWithSelf() []wire.NodeInfo {
 	nodes := c.nodes()
-	isSelf := func(i wire.NodeInfo) bool { return i.UUID == c.self.UUID }
+	isSelf := func(info wire.NodeInfo) bool { return info.UUID == c.self.UUID }
 	if i := slices.IndexFunc(nodes, isSelf); i >= 0 && nodes[i].Address == c.self.Address {
 		return nodes
 	}
@@ -232,26 +232,26 @@ func (c *registryCache) nodesWithSelf() []wire.NodeInfo {
 }
 
 func (c *registryCache) node(u protocol.UUID) (wire.NodeInfo, bool) {
-	for _, i := range c.nodes() {
-		if i.UUID == u {
-			return i, true
+	for _, info := range c.nodes() {
+		if info.UUID == u {
+			return info, true
 		}
 	}
 	return wire.NodeInfo{}, false
 }
 
-func (c *registryCache) addressOf(u protocol.UUID) (string, bool) {
-	i, ok := c.node(u)
-	return i.Address, ok
+func (c *registryCache) nodeAddress(u protocol.UUID) (string, bool) {
+	info, ok := c.node(u)
+	return info.Address, ok
 }
 
-// nameOf returns a node's name, or its UUID if the node is unknown.
-func (c *registryCache) nameOf(u protocol.UUID) string {
+// nodeName returns a node's name, or its UUID if the node is unknown.
+func (c *registryCache) nodeName(u protocol.UUID) string {
 	if u == c.self.UUID {
 		return c.self.Name
 	}
-	i, _ := c.node(u)
-	return cmp.Or(i.Name, string(u))
+	info, _ := c.node(u)
+	return cmp.Or(info.Name, string(u))
 }
 
 // mapName returns a map's name, or its decimal ID if the map is unknown.
@@ -259,9 +259,9 @@ func (c *registryCache) mapName(id protocol.MapID) string {
 	return cmp.Or(c.config(id).Name, strconv.FormatUint(uint64(id), 10))
 }
 
-// mapNamed returns the ID of the named map. It returns an error if the map does not exist or is still hidden from
+// lookupMap returns the ID of the named map. It returns an error if the map does not exist or is still hidden from
 // clients by a restore.
-func (c *registryCache) mapNamed(name string) (protocol.MapID, error) {
+func (c *registryCache) lookupMap(name string) (protocol.MapID, error) {
 	a := c.Load()
 	if a == nil {
 		return 0, c.unknownMapError()
@@ -286,8 +286,8 @@ func (c *registryCache) checkMap(id protocol.MapID) error {
 	return nil
 }
 
-// mayAwaitRestore reports whether a cluster restore is in progress and id is not its progress map.
-func (c *registryCache) mayAwaitRestore(id protocol.MapID) bool {
+// isRestorePending reports whether a cluster restore is in progress and id is not its progress map.
+func (c *registryCache) isRestorePending(id protocol.MapID) bool {
 	a := c.Load()
 	return a != nil && slices.ContainsFunc(a.Maps, func(config protocol.MapConfig) bool {
 		return config.Name == wire.ProgressMap && config.Map != id
@@ -354,9 +354,9 @@ func (f *registryFiles) save(monitors []string, users protocol.Users, level prot
 }
 
 // checkStored reports whether a write succeeded, and logs err if not.
-func (f *registryFiles) checkStored(what string, err error) bool {
+func (f *registryFiles) checkStored(file string, err error) bool {
 	if err != nil {
-		f.log.Warn().Err(err).Str("what", what).Msg("failed to persist registry state")
+		f.log.Warn().Err(err).Str("what", file).Msg("failed to persist registry state")
 	}
 	return err == nil
 }

@@ -52,18 +52,18 @@ func TestApplyAssignment_RejectsImplausibleCounters(t *testing.T) {
 	}
 }
 
-func TestConfigOf_HandlesUnsortedMaps(t *testing.T) {
+func TestFindConfig_HandlesUnsortedMaps(t *testing.T) {
 	for _, ids := range [][]protocol.MapID{{0, 3, 5, 9}, {9, 5, 3, 0}, {5, 0, 9, 3}} {
 		a := &wire.Assignment{}
 		for _, id := range ids {
 			a.Maps = append(a.Maps, protocol.MapConfig{Map: id, Version: protocol.Version(id + 1)})
 		}
 		for _, id := range ids {
-			require.Equal(t, protocol.Version(id+1), configOf(a, id).Version, "%d in %v", id, ids)
+			require.Equal(t, protocol.Version(id+1), findConfig(a, id).Version, "%d in %v", id, ids)
 		}
 		for _, id := range []protocol.MapID{1, 10} {
-			require.Zero(t, configOf(a, id), "%d in %v", id, ids)
+			require.Zero(t, findConfig(a, id), "%d in %v", id, ids)
 		}
 	}
-	require.Zero(t, configOf(&wire.Assignment{}, 0))
+	require.Zero(t, findConfig(&wire.Assignment{}, 0))
 }

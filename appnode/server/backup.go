@@ -21,7 +21,7 @@ import (
 // It prefers the monitors' inventory, but does not simply proxy the request, because a responsive monitor may have no
 // inventory if it is new or has lost quorum. A backup matters most just before such a fault is repaired.
 func (a nodeAPI) serveInventory(w http.ResponseWriter, r *http.Request) {
-	out, err := a.monitorsInventory(r)
+	out, err := a.fetchInventory(r)
 	code := problem.CodeOf(err)
 	rejected := code != "" && code != problem.RegistryBehind && !code.Meaning().Retryable
 	if err == nil || rejected {
@@ -40,8 +40,8 @@ func (a nodeAPI) serveInventory(w http.ResponseWriter, r *http.Request) {
 	a.endpoint.RespondOrFail(w, r, out, err)
 }
 
-// monitorsInventory sends the request to one responsive monitor, which forwards it to the leader.
-func (n *node) monitorsInventory(r *http.Request) (out wire.Inventory, err error) {
+// fetchInventory sends the request to one responsive monitor, which forwards it to the leader.
+func (n *node) fetchInventory(r *http.Request) (out wire.Inventory, err error) {
 	monitors := n.monitors.byPreference()
 	if n.responsiveMonitors.Load() == 0 || len(monitors) == 0 {
 		return out, problem.Errorf(problem.NoLeader, "%s cannot reach any monitor", n.opts.Name)
@@ -66,12 +66,12 @@ func (n *node) localInventory() (wire.Inventory, error) {
 		for _, config := range assignment.Maps {
 			reg.Maps[config.Map] = config
 		}
-		for _, i := range assignment.Nodes {
-			reg.Nodes[i.Name] = registry.NodeEntry{Name: i.Name, UUID: i.UUID, Address: i.Address}
+		for _, info := range assignment.Nodes {
+			reg.Nodes[info.Name] = registry.NodeEntry{Name: info.Name, UUID: info.UUID, Address: info.Address}
 		}
 	} else {
-		for _, c := range n.replicas.All() {
-			reg.Maps[c.ID] = protocol.MapConfig{Name: c.Name}
+		for _, lr := range n.replicas.All() {
+			reg.Maps[lr.ID] = protocol.MapConfig{Name: lr.Name}
 		}
 	}
 	out := endpoint.BuildInventory(reg)

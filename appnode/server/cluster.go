@@ -18,13 +18,13 @@ import (
 func (n *node) statusWithoutMonitor() wire.Cluster {
 	status := wire.Cluster{ByNode: n.opts.Name, Maps: []wire.MapStatus{}}
 	addresses, _ := n.monitors.all()
-	own := n.Status()
+	self := n.Status()
 	assignment := n.registry.Load()
 	if assignment == nil {
 		status.Unknown = "cluster state is unknown: " + n.opts.Name + " has not reached a monitor since it started"
 		assignment = &wire.Assignment{
 			Monitors: addresses,
-			Nodes:    []wire.NodeInfo{{Name: own.Name, UUID: own.UUID, Incarnation: own.Incarnation, Address: own.Address}},
+			Nodes:    []wire.NodeInfo{{Name: self.Name, UUID: self.UUID, Incarnation: self.Incarnation, Address: self.Address}},
 		}
 	}
 	status.Cluster, status.Settings, status.FeatureLevel = assignment.Cluster, assignment.Settings, assignment.FeatureLevel
@@ -33,37 +33,37 @@ func (n *node) statusWithoutMonitor() wire.Cluster {
 	}
 
 	heartbeats := n.peers.recentHeartbeats(n.endpoint.Stopping, assignment.Nodes)
-	heartbeats[own.UUID] = own
+	heartbeats[self.UUID] = self
 	isUnresponsive := func(u protocol.UUID) bool {
 		_, seen := heartbeats[u]
 		return !seen
 	}
-	ends := map[protocol.MapID]protocol.Seq{}
+	lastSeqs := map[protocol.MapID]protocol.Seq{}
 	for _, config := range assignment.Maps {
 		m := n.mapStatus(config, heartbeats[config.Primary.UUID])
 		// Only a monitor can remove an unresponsive standby, and until then the primary cannot commit writes.
 		m.Serving = m.Serving && !slices.ContainsFunc(config.InSync, isUnresponsive)
 		m.Failover.Reason = "failover requires a monitor, and none is reachable from " + n.opts.Name
 		status.Maps = append(status.Maps, m)
-		ends[m.Map] = m.Size.Writes
+		lastSeqs[m.Map] = m.Size.Writes
 	}
 	protocol.SortMaps(status.Maps, func(m wire.MapStatus) string { return m.Name })
 
 	for _, info := range assignment.Nodes {
-		v := wire.NodeStatus{State: protocol.StateUnreachable, HeartbeatAgeMS: -1}
+		ns := wire.NodeStatus{State: protocol.StateUnreachable, HeartbeatAgeMS: -1}
 		if !isUnresponsive(info.UUID) {
-			v = nodeStatus(heartbeats[info.UUID], ends)
+			ns = nodeStatus(heartbeats[info.UUID], lastSeqs)
 		}
-		v.Name, v.UUID, v.Incarnation, v.Address = info.Name, info.UUID, info.Incarnation, info.Address
-		status.Nodes = append(status.Nodes, v)
+		ns.Name, ns.UUID, ns.Incarnation, ns.Address = info.Name, info.UUID, info.Incarnation, info.Address
+		status.Nodes = append(status.Nodes, ns)
 	}
 	slices.SortFunc(status.Nodes, func(x, y wire.NodeStatus) int { return strings.Compare(x.Name, y.Name) })
 	return status
 }
 
-// nodeStatus converts a fresh heartbeat to a node status. ends holds the last seq on each map's primary.
-func nodeStatus(hb wire.Heartbeat, ends map[protocol.MapID]protocol.Seq) wire.NodeStatus {
-	v := wire.NodeStatus{
+// nodeStatus converts a fresh heartbeat to a node status. lastSeqs holds the last seq on each map's primary.
+func nodeStatus(hb wire.Heartbeat, lastSeqs map[protocol.MapID]protocol.Seq) wire.NodeStatus {
+	ns := wire.NodeStatus{
 		Program:    hb.Program,
 		State:      hb.State,
 		Async:      hb.Async,
@@ -74,13 +74,13 @@ func nodeStatus(hb wire.Heartbeat, ends map[protocol.MapID]protocol.Seq) wire.No
 		VIP:        hb.VIP,
 	}
 	for _, m := range hb.Maps {
-		v.Maps = append(v.Maps, wire.NodeMapStatus{
+		ns.Maps = append(ns.Maps, wire.NodeMapStatus{
 			Map: m.Map, Name: m.Name, Role: m.Role, State: m.State, Position: m.Position, Fault: m.Fault,
-			LagRecords: max(0, int64(ends[m.Map])-int64(m.Position.Seq)),
+			LagRecords: max(0, int64(lastSeqs[m.Map])-int64(m.Position.Seq)),
 		})
 	}
-	protocol.SortMaps(v.Maps, func(m wire.NodeMapStatus) string { return m.Name })
-	return v
+	protocol.SortMaps(ns.Maps, func(m wire.NodeMapStatus) string { return m.Name })
+	return ns
 }
 
 // mapStatus returns a map's status. primary is its primary's heartbeat, or the zero value if unavailable.
@@ -92,12 +92,12 @@ func (n *node) mapStatus(config protocol.MapConfig, primary wire.Heartbeat) wire
 		Hidden:  config.Hidden,
 		Epoch:   config.Epoch,
 		Version: config.Version,
-		Primary: n.registry.nameOf(config.Primary.UUID),
+		Primary: n.registry.nodeName(config.Primary.UUID),
 		Serving: report.Serving,
 		Size:    wire.MapSize{Keys: report.Keys, Bytes: report.Bytes, Writes: report.Position.Seq},
 	}
 	for _, u := range config.InSync {
-		m.InSync = append(m.InSync, n.registry.nameOf(u))
+		m.InSync = append(m.InSync, n.registry.nodeName(u))
 	}
 	slices.Sort(m.InSync)
 	return m

@@ -32,7 +32,7 @@ func newTestNode(t *testing.T) *node {
 	dir, err := datadir.Open(fs, "/node", rand.Reader)
 	require.NoError(t, err)
 	n := newNode(Options{Options: daemon.Options{Name: "app1", Listen: "app1:8081", Log: zerolog.Nop()}, Files: fs}, dir)
-	n.replicas, err = openReplicas(replicaManagerOptions{Dir: dir, Files: fs, Changed: func() {}, Log: zerolog.Nop()})
+	n.replicas, err = openReplicas(replicaManagerOptions{Dir: dir, Files: fs, OnChange: func() {}, Log: zerolog.Nop()})
 	require.NoError(t, err)
 	n.createEndpoint(prometheus.NewRegistry())
 	return n
@@ -64,11 +64,11 @@ func (n *fakeNode) PrimaryAddress() string { return "10.0.0.2:8081" }
 // Rejection implements [statusSource].
 func (n *fakeNode) Rejection() problem.Error { return n.rejection }
 
-// Copy implements [statusSource].
-func (n *fakeNode) Copy(protocol.MapID) kv.Service { return n.replica }
+// LocalService implements [statusSource].
+func (n *fakeNode) LocalService(protocol.MapID) kv.Service { return n.replica }
 
-// Alive implements [statusSource].
-func (n *fakeNode) Alive() error { return n.aliveErr }
+// CheckAlive implements [statusSource].
+func (n *fakeNode) CheckAlive() error { return n.aliveErr }
 
 // Kill implements [statusSource].
 func (n *fakeNode) Kill() { n.kill() }
@@ -94,9 +94,9 @@ func (n *fakeNode) handler() http.Handler {
 	return r
 }
 
-// echoHandler responds with word and the request URI.
-func echoHandler(word string) http.Handler {
-	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { _, _ = w.Write([]byte(word + " " + r.RequestURI)) })
+// echoHandler responds with label and the request URI.
+func echoHandler(label string) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { _, _ = w.Write([]byte(label + " " + r.RequestURI)) })
 }
 
 func (n *fakeNode) do(method, target, body string) *httptest.ResponseRecorder {

@@ -36,13 +36,13 @@ const (
 	// keepAliveInterval is the maximum idle time on a [nodeAPI.serveLocalEvents] stream. Clients switch to another
 	// process after one idle second.
 	keepAliveInterval = 300 * time.Millisecond
-	// sentCost is the memory in bytes that such a stream uses to track one map's primary.
-	sentCost = 200
+	// sentEntryBytes is the memory in bytes that such a stream uses to track one map's primary.
+	sentEntryBytes = 200
 )
 
-// headerThroughNode lists the UUID of each node that has forwarded a request, for loop detection. If --monitors
+// headerViaNode lists the UUID of each node that has forwarded a request, for loop detection. If --monitors
 // mistakenly lists a node, a request could otherwise circulate forever, using another connection on each pass.
-const headerThroughNode = "Understudy-Through-Node"
+const headerViaNode = "Understudy-Through-Node"
 
 // nodeAPI implements a node's HTTP handlers, except for the status and health handlers in handlers_status.go. Package
 // endpoint provides the routes common to all processes, and package access authorizes the caller before any handler
@@ -105,7 +105,7 @@ func (a nodeAPI) withReplica(handle func(*replica.Replica, http.ResponseWriter, 
 			a.endpoint.Fail(w, r, problem.Errorf(problem.BadRequest, "invalid map ID %q", param))
 			return
 		}
-		local, err := a.replicaOf(protocol.MapID(id))
+		local, err := a.lookupReplica(protocol.MapID(id))
 		if err != nil {
 			a.endpoint.Fail(w, r, err)
 			return
@@ -117,32 +117,32 @@ func (a nodeAPI) withReplica(handle func(*replica.Replica, http.ResponseWriter, 
 // serveQuiesce makes a primary buffer new requests for a switchover, and responds with the position up to which
 // everything is committed.
 func (a nodeAPI) serveQuiesce(w http.ResponseWriter, r *http.Request) {
-	var o wire.QuiesceRequest
-	err := readMessage(w, r, &o)
+	var req wire.QuiesceRequest
+	err := readMessage(w, r, &req)
 	if err == nil {
-		err = a.checkQuiesce(o)
+		err = a.checkQuiesce(req)
 	}
 	var primary *replica.Replica
 	if err == nil {
-		primary, err = a.replicaOf(o.Map)
+		primary, err = a.lookupReplica(req.Map)
 	}
 	response := wire.QuiesceResponse{V: wire.Format}
 	if err == nil {
 		ctx, cancel := context.WithTimeout(r.Context(), quiesceTimeout)
 		defer cancel()
-		response.Position, err = primary.Quiesce(ctx, o.Epoch, o.To)
+		response.Position, err = primary.Quiesce(ctx, req.Epoch, req.To)
 	}
 	a.endpoint.RespondOrFail(w, r, response, err)
 }
 
 // checkQuiesce rejects a request with an unknown format or from another cluster.
-func (a nodeAPI) checkQuiesce(o wire.QuiesceRequest) error {
-	if err := wire.CheckFormat(o.V); err != nil {
+func (a nodeAPI) checkQuiesce(req wire.QuiesceRequest) error {
+	if err := wire.CheckFormat(req.V); err != nil {
 		return err
 	}
-	if o.Cluster != a.dir.Cluster() {
+	if req.Cluster != a.dir.Cluster() {
 		return problem.Errorf(problem.WrongCluster, "%s belongs to cluster %s, but the request is for cluster %s",
-			a.opts.Name, a.dir.Cluster(), o.Cluster)
+			a.opts.Name, a.dir.Cluster(), req.Cluster)
 	}
 	return nil
 }
@@ -166,12 +166,12 @@ func readMessage(w http.ResponseWriter, r *http.Request, message any) error {
 // have received is not retried; [web.Forward] responds that its outcome is unknown.
 func (a nodeAPI) forwardToMonitor(w http.ResponseWriter, r *http.Request) {
 	self := string(a.dir.UUID())
-	if slices.Contains(r.Header.Values(headerThroughNode), self) {
+	if slices.Contains(r.Header.Values(headerViaNode), self) {
 		a.respondWithoutMonitor(w, r, errors.New("its --monitors flag lists a node, but must list only monitors"))
 		return
 	}
 	r = r.Clone(r.Context())
-	r.Header.Add(headerThroughNode, self)
+	r.Header.Add(headerViaNode, self)
 
 	ctx, cancel := context.WithCancel(r.Context())
 	defer cancel()
@@ -218,9 +218,9 @@ func (a nodeAPI) respondWithoutMonitor(w http.ResponseWriter, r *http.Request, e
 	case r.URL.Path == wire.PathCluster:
 		a.endpoint.Respond(w, r, http.StatusOK, a.statusWithoutMonitor())
 	case r.URL.Path == webui.PathView && a.registry.Load() != nil:
-		may := uiserver.UserPermissions(r.Context(), a.users)
-		may.Admin = false // admin requests require a monitor
-		a.endpoint.Respond(w, r, http.StatusOK, uiserver.NewStatus(a.opts.Name, a.statusWithoutMonitor(), may))
+		perms := uiserver.UserPermissions(r.Context(), a.users)
+		perms.Admin = false // admin requests require a monitor
+		a.endpoint.Respond(w, r, http.StatusOK, uiserver.NewStatus(a.opts.Name, a.statusWithoutMonitor(), perms))
 	default:
 		a.endpoint.Fail(w, r, problem.Errorf(problem.NoLeader, "%s cannot reach any monitor: %v", a.opts.Name, err))
 	}
@@ -267,7 +267,7 @@ func (a nodeAPI) serveLocalEvents(w http.ResponseWriter, r *http.Request) {
 	for first := true; first || a.responsiveMonitors.Load() == 0; first = false {
 		changed := a.routeChanged.Next() // subscribe before reading the state, so that no change is missed
 		events := a.appendPrimaries(r.Context(), web.AppendComment(nil, "no monitor is reachable from "+a.opts.Name), sent)
-		if web.ChargeOf(r.Context()).Hold(r.Context(), int64(cap(events)+sentCost*len(sent))) != nil {
+		if web.ChargeOf(r.Context()).Hold(r.Context(), int64(cap(events)+sentEntryBytes*len(sent))) != nil {
 			return // The client will reconnect.
 		}
 		if _, err := out.Write(events); err != nil || http.NewResponseController(w).Flush() != nil {
@@ -287,9 +287,9 @@ func (a nodeAPI) serveLocalEvents(w http.ResponseWriter, r *http.Request) {
 // appendPrimaries appends an event for each map whose primary differs from the one in sent, and updates sent. It omits
 // maps that the user in ctx is not authorized to read.
 func (a nodeAPI) appendPrimaries(ctx context.Context, dst []byte, sent map[protocol.MapID]wire.PrimaryEvent) []byte {
-	all := slices.Clone(a.registry.Load().Maps)
-	protocol.SortMaps(all, func(m protocol.MapConfig) string { return m.Name })
-	for _, m := range all {
+	configs := slices.Clone(a.registry.Load().Maps)
+	protocol.SortMaps(configs, func(m protocol.MapConfig) string { return m.Name })
+	for _, m := range configs {
 		route, _ := a.route(m.Map)
 		e := route.Primary
 		if e == sent[m.Map] || a.users.MayRead(ctx, m.Map) != nil {

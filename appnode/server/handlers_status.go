@@ -34,10 +34,10 @@ type statusSource interface {
 	PrimaryAddress() string
 	// Rejection returns why the monitors reject this node, or the zero value.
 	Rejection() problem.Error
-	// Copy returns a service for reading the local replica of a map. If there is no replica, every read fails.
-	Copy(id protocol.MapID) kv.Service
-	// Alive returns an error if any of the node's replicas is stuck.
-	Alive() error
+	// LocalService returns a service for reading the local replica of a map. If there is no replica, every read fails.
+	LocalService(id protocol.MapID) kv.Service
+	// CheckAlive returns an error if any of the node's replicas is stuck.
+	CheckAlive() error
 	// Kill terminates the process immediately, simulating a crash.
 	Kill()
 }
@@ -80,7 +80,7 @@ type statusResponse struct {
 // serveStatus serves GET /status, indented for human readers.
 func (a *statusAPI) serveStatus(w http.ResponseWriter, r *http.Request) {
 	hb := a.node.Status()
-	protocol.SortMaps(hb.Maps, func(m protocol.MapReport) string { return m.Name })
+	protocol.SortMaps(hb.Maps, func(report protocol.MapReport) string { return report.Name })
 	text, err := json.MarshalIndent(statusResponse{hb, a.node.PrimaryAddress(), a.node.Peers()}, "", "  ")
 	if err != nil {
 		a.Fail(w, r, err)
@@ -95,7 +95,7 @@ func (a *statusAPI) serveHeartbeat(w http.ResponseWriter, r *http.Request) {
 	switch only := r.URL.Query().Get("only"); only {
 	case "":
 	case protocol.DefaultMapName:
-		hb.Maps = slices.DeleteFunc(hb.Maps, func(m protocol.MapReport) bool { return m.Map != protocol.DefaultMap })
+		hb.Maps = slices.DeleteFunc(hb.Maps, func(report protocol.MapReport) bool { return report.Map != protocol.DefaultMap })
 	default:
 		web.WriteError(w, problem.Errorf(problem.BadRequest,
 			"invalid only=%q: use only=default or omit the parameter", only))
@@ -141,33 +141,33 @@ func (a *statusAPI) roleCheck(hasRole func(protocol.MapReport) bool) http.Handle
 	return func(w http.ResponseWriter, r *http.Request) {
 		name := cmp.Or(r.URL.Query().Get("map"), protocol.DefaultMapName)
 		hb := a.node.Status()
-		m := reportOf(hb, name)
-		denied := a.users.MayCheck(r.Context(), m.Map)
-		if denied != nil && name != protocol.DefaultMapName {
-			if problem.CodeOf(denied) == problem.Unauthenticated {
-				a.Fail(w, r, denied)
+		report := findReport(hb, name)
+		authErr := a.users.MayCheck(r.Context(), report.Map)
+		if authErr != nil && name != protocol.DefaultMapName {
+			if problem.CodeOf(authErr) == problem.Unauthenticated {
+				a.Fail(w, r, authErr)
 				return
 			}
-			m = reportOf(wire.Heartbeat{}, name)
+			report = findReport(wire.Heartbeat{}, name)
 		}
 		status, reason := http.StatusServiceUnavailable, a.rejection()
-		if hasRole(m) {
-			if err := a.checks.of(a.node, m.Map, hb.Maps).Err(); err != nil {
+		if hasRole(report) {
+			if err := a.checks.get(a.node, report.Map, hb.Maps).Err(); err != nil {
 				reason = err.Error()
 			} else {
 				status = http.StatusOK
 			}
 		}
-		if status == http.StatusOK && denied == nil {
-			w.Header().Set(wire.HeaderEpoch, strconv.FormatUint(uint64(m.Epoch), 10))
+		if status == http.StatusOK && authErr == nil {
+			w.Header().Set(wire.HeaderEpoch, strconv.FormatUint(uint64(report.Epoch), 10))
 		}
 		a.Respond(w, r, status, roleCheckResponse{
 			Name:     a.Process.Name,
 			Map:      name,
-			State:    m.State,
-			Role:     m.Role,
-			Serving:  m.Serving,
-			Position: m.Position,
+			State:    report.State,
+			Role:     report.Role,
+			Serving:  report.Serving,
+			Position: report.Position,
 			Reason:   reason,
 		})
 	}
@@ -181,24 +181,26 @@ func (a *statusAPI) rejection() string {
 	return ""
 }
 
-// reportOf returns the named map's report in hb. If there is no replica, the report has no role.
-func reportOf(hb wire.Heartbeat, name string) protocol.MapReport {
-	for _, m := range hb.Maps {
-		if m.Name == name {
-			return m
+// findReport returns the named map's report in hb. If there is no replica, the report has no role.
+func findReport(hb wire.Heartbeat, name string) protocol.MapReport {
+	for _, report := range hb.Maps {
+		if report.Name == name {
+			return report
 		}
 	}
 	return protocol.MapReport{Role: protocol.RoleNone}
 }
 
-func isPrimary(m protocol.MapReport) bool { return m.Role == protocol.RolePrimary && m.Serving }
-
-// isStandby reports whether a replica is an in-sync standby, as opposed to one that is catching up.
-func isStandby(m protocol.MapReport) bool {
-	return m.Role == protocol.RoleStandby && m.State == protocol.StateStandby
+func isPrimary(report protocol.MapReport) bool {
+	return report.Role == protocol.RolePrimary && report.Serving
 }
 
-func isServing(m protocol.MapReport) bool { return isPrimary(m) || isStandby(m) }
+// isStandby reports whether a replica is an in-sync standby, as opposed to one that is catching up.
+func isStandby(report protocol.MapReport) bool {
+	return report.Role == protocol.RoleStandby && report.State == protocol.StateStandby
+}
+
+func isServing(report protocol.MapReport) bool { return isPrimary(report) || isStandby(report) }
 
 // healthChecks holds an [endpoint.Health] for each replica that a load balancer has checked. All requests for a replica
 // share it, so at most one read is in flight per replica.
@@ -207,19 +209,19 @@ type healthChecks struct {
 	byID map[protocol.MapID]*endpoint.Health
 }
 
-// of returns the check for a map, creating it if necessary. Creating one also evicts the checks of maps not listed in
-// all, which bounds their number.
-func (h *healthChecks) of(n statusSource, id protocol.MapID, all []protocol.MapReport) *endpoint.Health {
+// get returns the check for a map, creating it if necessary. Creating one also evicts the checks of maps not listed in
+// reports, which bounds their number.
+func (h *healthChecks) get(n statusSource, id protocol.MapID, reports []protocol.MapReport) *endpoint.Health {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if h.byID[id] == nil {
-		kept := map[protocol.MapID]*endpoint.Health{id: endpoint.NewMapHealth(n.Copy(id), id)}
-		for _, m := range all {
-			if check := h.byID[m.Map]; check != nil {
-				kept[m.Map] = check
+		checks := map[protocol.MapID]*endpoint.Health{id: endpoint.NewMapHealth(n.LocalService(id), id)}
+		for _, report := range reports {
+			if check := h.byID[report.Map]; check != nil {
+				checks[report.Map] = check
 			}
 		}
-		h.byID = kept
+		h.byID = checks
 	}
 	return h.byID[id]
 }
@@ -237,12 +239,12 @@ type readiness struct {
 // node. A node rejected by the monitors remains ready while a map uses it.
 func (a *statusAPI) serveReadyz(w http.ResponseWriter, r *http.Request) {
 	hb := a.node.Status()
-	rejection, unready := a.rejection(), checkReady(hb)
+	rejection, readyErr := a.rejection(), checkReady(hb)
 	status := http.StatusOK
-	if unready != nil || (rejection != "" && hb.State == protocol.StateSpare) {
+	if readyErr != nil || (rejection != "" && hb.State == protocol.StateSpare) {
 		status = http.StatusServiceUnavailable
 	}
-	a.Respond(w, r, status, readiness{a.Process.Name, hb.State, cmp.Or(rejection, problem.Text(unready)), a.node.Rejection().Code})
+	a.Respond(w, r, status, readiness{a.Process.Name, hb.State, cmp.Or(rejection, problem.Text(readyErr)), a.node.Rejection().Code})
 }
 
 // checkReady returns an error if a node is not ready. Stray replicas and those of an asynchronous standby do not
@@ -251,9 +253,9 @@ func checkReady(hb wire.Heartbeat) error {
 	if err := hb.Disk.Check(hb.Name); err != nil {
 		return err
 	}
-	for _, m := range hb.Maps {
-		if !isServing(m) && m.State != protocol.StateSpare && m.State != protocol.StateAsync {
-			return fmt.Errorf("the replica of map %s is not in sync: its state is %s", m.Name, m.State)
+	for _, report := range hb.Maps {
+		if !isServing(report) && report.State != protocol.StateSpare && report.State != protocol.StateAsync {
+			return fmt.Errorf("the replica of map %s is not in sync: its state is %s", report.Name, report.State)
 		}
 	}
 	if hb.State == protocol.StateStarting {
@@ -265,7 +267,7 @@ func checkReady(hb wire.Heartbeat) error {
 // serveLivez responds with 200 unless a replica is stuck, in which case a supervisor restarts the process.
 func (a *statusAPI) serveLivez(w http.ResponseWriter, r *http.Request) {
 	status, response := http.StatusOK, map[string]string{"name": a.Process.Name}
-	if err := a.node.Alive(); err != nil {
+	if err := a.node.CheckAlive(); err != nil {
 		status = http.StatusServiceUnavailable
 		response["reason"] = err.Error()
 	}
@@ -289,11 +291,11 @@ func (n *node) Rejection() problem.Error {
 	return problem.Error{}
 }
 
-// Copy implements [statusSource].
-func (n *node) Copy(id protocol.MapID) kv.Service { return localService{n, id} }
+// LocalService implements [statusSource].
+func (n *node) LocalService(id protocol.MapID) kv.Service { return localService{n, id} }
 
-// Alive implements [statusSource].
-func (n *node) Alive() error { return n.replicas.Alive() }
+// CheckAlive implements [statusSource].
+func (n *node) CheckAlive() error { return n.replicas.CheckAlive() }
 
 // Kill implements [statusSource].
 func (n *node) Kill() { n.opts.Kill() }

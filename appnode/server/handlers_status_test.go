@@ -33,8 +33,8 @@ func TestStatus_ReportsHeartbeatAndPeers(t *testing.T) {
 // The response must reach the client before the process exits.
 func TestKill_RespondsBeforeExit(t *testing.T) {
 	n := newFakeNode(t)
-	ended, release := make(chan struct{}), make(chan struct{})
-	n.kill = func() { close(ended); <-release }
+	killed, release := make(chan struct{}), make(chan struct{})
+	n.kill = func() { close(killed); <-release }
 	srv := httptest.NewServer(n.handler())
 	defer srv.Close()
 	defer close(release)
@@ -44,7 +44,7 @@ func TestKill_RespondsBeforeExit(t *testing.T) {
 	require.NoError(t, err)
 	defer response.Body.Close()
 	require.Equal(t, http.StatusAccepted, response.StatusCode)
-	<-ended
+	<-killed
 	body, err := io.ReadAll(response.Body) // Kill has not returned yet.
 	require.NoError(t, err)
 	require.JSONEq(t, `{"node": "app1"}`, string(body))
@@ -82,7 +82,7 @@ func TestProbe_FiltersDefaultMap(t *testing.T) {
 
 // Load balancers route requests to the nodes that respond with 200.
 func TestRoleChecks_ReflectReplicaState(t *testing.T) {
-	all := []string{"/primary", "/replica", "/standby", "/read-only"}
+	paths := []string{"/primary", "/replica", "/standby", "/read-only"}
 	primary := []string{"/primary", "/read-only"}
 	standby := []string{"/replica", "/standby", "/read-only"}
 	for name, c := range map[string]struct {
@@ -99,14 +99,14 @@ func TestRoleChecks_ReflectReplicaState(t *testing.T) {
 		"no replica":      {protocol.MapReport{Role: protocol.RoleNone}, nil},
 	} {
 		t.Run(name, func(t *testing.T) {
-			for query, of := range map[string]string{"": "default", "?map=default": "default", "?map=orders": "orders"} {
+			for query, mapName := range map[string]string{"": "default", "?map=default": "default", "?map=orders": "orders"} {
 				n := newFakeNode(t)
 				n.status.Maps = []protocol.MapReport{{Name: "users", Role: protocol.RolePrimary, State: protocol.StatePrimary, Serving: true}}
 				if c.replica.State != "" {
-					c.replica.Name = of
+					c.replica.Name = mapName
 					n.status.Maps = append(n.status.Maps, c.replica)
 				}
-				for _, path := range all {
+				for _, path := range paths {
 					want := http.StatusServiceUnavailable
 					if slices.Contains(c.ok, path) {
 						want = http.StatusOK
@@ -117,7 +117,7 @@ func TestRoleChecks_ReflectReplicaState(t *testing.T) {
 					require.Equal(t, want, w.Code, path)
 					var body struct{ Name, Map, State, Role string }
 					require.NoError(t, json.Unmarshal(w.Body.Bytes(), &body))
-					require.Equal(t, []string{"app1", of, string(c.replica.State), string(c.replica.Role)}, []string{body.Name, body.Map, body.State, body.Role})
+					require.Equal(t, []string{"app1", mapName, string(c.replica.State), string(c.replica.Role)}, []string{body.Name, body.Map, body.State, body.Role})
 				}
 			}
 		})
@@ -128,17 +128,17 @@ func TestRoleChecks_ReflectReplicaState(t *testing.T) {
 func TestRoleChecks_FailWhenReadsFail(t *testing.T) {
 	n := newFakeNode(t)
 	n.status.Maps = []protocol.MapReport{{Name: "default", Role: protocol.RoleStandby, State: protocol.StateStandby}}
-	n.replica = kv.Rejecting{Err: problem.Errorf(problem.NoPrimary, "the primary does not answer")}
+	n.replica = kv.ErrorService{Err: problem.Errorf(problem.NoPrimary, "the primary is unreachable")}
 	w := n.do("GET", "/read-only", "")
 	require.Equal(t, http.StatusServiceUnavailable, w.Code)
-	require.Contains(t, w.Body.String(), `"reason":"the primary does not answer"`)
+	require.Contains(t, w.Body.String(), `"reason":"the primary is unreachable"`)
 }
 
 // A rolling restart proceeds to the next node once this one responds with 200.
 func TestReadyz_RequiresReplicasInSync(t *testing.T) {
 	primary := protocol.MapReport{Name: "default", Role: protocol.RolePrimary, State: protocol.StatePrimary, Serving: true}
 	standby := protocol.MapReport{Name: "orders", Role: protocol.RoleStandby, State: protocol.StateStandby}
-	late := protocol.MapReport{Name: "users", Role: protocol.RoleStandby, State: protocol.StateCatchingUp}
+	lagging := protocol.MapReport{Name: "users", Role: protocol.RoleStandby, State: protocol.StateCatchingUp}
 	unused := protocol.MapReport{Name: "carts", Role: protocol.RoleStandby, State: protocol.StateSpare}
 	for name, c := range map[string]struct {
 		state     protocol.State
@@ -148,7 +148,7 @@ func TestReadyz_RequiresReplicasInSync(t *testing.T) {
 		reason    string
 	}{
 		"all replicas in sync": {protocol.StatePrimary, []protocol.MapReport{primary, standby, unused}, "", http.StatusOK, ""},
-		"one is catching up":   {protocol.StatePrimary, []protocol.MapReport{primary, standby, late}, "", http.StatusServiceUnavailable, "the replica of map users is not in sync: its state is catching-up"},
+		"one is catching up":   {protocol.StatePrimary, []protocol.MapReport{primary, standby, lagging}, "", http.StatusServiceUnavailable, "the replica of map users is not in sync: its state is catching-up"},
 		"no replica":           {protocol.StateSpare, nil, "", http.StatusOK, ""},
 		"no cluster yet":       {protocol.StateStarting, nil, "", http.StatusServiceUnavailable, "this node has not received the cluster state yet"},
 		"removed":              {protocol.StateSpare, []protocol.MapReport{unused}, "it was removed", http.StatusServiceUnavailable, "the monitors reject this node: it was removed"},
@@ -173,8 +173,8 @@ func TestReadyz_RequiresReplicasInSync(t *testing.T) {
 func TestLivez_ReportsStalledLoop(t *testing.T) {
 	n := newFakeNode(t)
 	require.Equal(t, http.StatusOK, n.do("GET", "/livez", "").Code)
-	n.aliveErr = errors.New("the write loop has not turned for 5s")
+	n.aliveErr = errors.New("the write loop has been stuck for 5s")
 	w := n.do("GET", "/livez", "")
 	require.Equal(t, http.StatusServiceUnavailable, w.Code)
-	require.JSONEq(t, `{"name": "app1", "reason": "the write loop has not turned for 5s"}`, w.Body.String())
+	require.JSONEq(t, `{"name": "app1", "reason": "the write loop has been stuck for 5s"}`, w.Body.String())
 }

@@ -79,11 +79,11 @@ func TestRoutes_EnforceAccess(t *testing.T) {
 		accesstest.Monitors: {"/internal/ring", "/internal/seal", "/internal/test-disk"},
 		accesstest.Nodes:    {"/internal/stream", "/internal/snapshot"},
 	}
-	accesstest.Check(t, routesOf(t, newTestNode(t).endpoint), paths)
+	accesstest.Check(t, listRoutes(t, newTestNode(t).endpoint), paths)
 }
 
-// routesOf lists the routes of a router as "METHOD /path".
-func routesOf(t *testing.T, router chi.Routes) (routes []string) {
+// listRoutes lists the routes of a router as "METHOD /path".
+func listRoutes(t *testing.T, router chi.Routes) (routes []string) {
 	t.Helper()
 	require.NoError(t, chi.Walk(router, func(method, route string, _ http.Handler, _ ...func(http.Handler) http.Handler) error {
 		routes = append(routes, method+" "+route)
@@ -139,13 +139,13 @@ func fakeMonitor(t *testing.T, name string, got chan<- string) (address string) 
 // another.
 func TestForwardToMonitor_RetriesOnlyWhenSafe(t *testing.T) {
 	got := make(chan string, 9)
-	all := func() (paths []string) {
+	drainPaths := func() (paths []string) {
 		for len(got) > 0 {
 			paths = append(paths, <-got)
 		}
 		return paths
 	}
-	response := func(method, path string, monitors ...string) *httptest.ResponseRecorder {
+	forward := func(method, path string, monitors ...string) *httptest.ResponseRecorder {
 		n := newTestNode(t)
 		n.monitors, n.client = newMonitorList(monitors, nil), &http.Client{Transport: access.Transport(new(http.Transport))}
 		n.responsiveMonitors.Add(1)
@@ -160,14 +160,14 @@ func TestForwardToMonitor_RetriesOnlyWhenSafe(t *testing.T) {
 	}
 	const unreachable = "127.0.0.1:1"
 	aborting, healthy := fakeMonitor(t, "", got), fakeMonitor(t, "m2", got)
-	require.Equal(t, "m2", response("GET", webui.PathView, unreachable, aborting, healthy).Body.String())
-	require.Equal(t, []string{webui.PathView, "m2" + webui.PathView}, all())
-	require.Equal(t, "m2", response("POST", "/v1/switchover", unreachable, healthy).Body.String())
-	require.Equal(t, []string{"m2/v1/switchover"}, all())
-	require.Contains(t, response("POST", "/v1/switchover", unreachable, aborting, healthy).Body.String(), problem.OutcomeUnknown)
-	require.Equal(t, []string{"/v1/switchover"}, all())
-	require.Equal(t, http.StatusServiceUnavailable, response("POST", "/v1/switchover", unreachable).Code)
-	require.Equal(t, http.StatusServiceUnavailable, response("GET", webui.PathView).Code)
+	require.Equal(t, "m2", forward("GET", webui.PathView, unreachable, aborting, healthy).Body.String())
+	require.Equal(t, []string{webui.PathView, "m2" + webui.PathView}, drainPaths())
+	require.Equal(t, "m2", forward("POST", "/v1/switchover", unreachable, healthy).Body.String())
+	require.Equal(t, []string{"m2/v1/switchover"}, drainPaths())
+	require.Contains(t, forward("POST", "/v1/switchover", unreachable, aborting, healthy).Body.String(), problem.OutcomeUnknown)
+	require.Equal(t, []string{"/v1/switchover"}, drainPaths())
+	require.Equal(t, http.StatusServiceUnavailable, forward("POST", "/v1/switchover", unreachable).Code)
+	require.Equal(t, http.StatusServiceUnavailable, forward("GET", webui.PathView).Code)
 }
 
 // With many maps, a poll returns only the default map. A peer's other maps must not appear unavailable.

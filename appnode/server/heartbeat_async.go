@@ -25,9 +25,9 @@ import (
 //
 // See section 13 of pkg/protocol/DESIGN.md.
 
-// maySkipHeartbeat reports whether a periodic heartbeat can be suppressed. last is the previous exchange with the
+// canSkipHeartbeat reports whether a periodic heartbeat can be suppressed. last is the previous exchange with the
 // monitor, or nil if it failed or was rejected.
-func (n *node) maySkipHeartbeat(last *exchange) bool {
+func (n *node) canSkipHeartbeat(last *exchange) bool {
 	if !n.opts.Async || last == nil || time.Since(last.sentAt) >= protocol.AsyncHeartbeatInterval {
 		return false
 	}

@@ -18,7 +18,7 @@ const FromMemory int64 = math.MinInt64
 
 // memoryLimits returns the node's limits, using its memory budgets for those not set explicitly.
 func (o Options) memoryLimits() wire.MemoryLimits {
-	budgets := quota.BudgetsOf(o.UsableMemory())
+	budgets := quota.BudgetsFor(o.UsableMemory())
 	limits := wire.MemoryLimits{
 		Total:   o.UsableMemory(),
 		Maps:    max(budgets.Maps, o.MaxBytes), // A default must not reject what a flag allows.
@@ -36,17 +36,17 @@ func (o Options) memoryLimits() wire.MemoryLimits {
 
 // loadMemoryLimits logs this node's limits, and passes the peer limits persisted by the previous run to the replicas.
 func (n *node) loadMemoryLimits() map[protocol.UUID]wire.MemoryLimits {
-	own, allMaps := n.siblings.Memory(), "no limit"
-	if own.Maps > 0 {
-		allMaps = protocol.Size(own.Maps)
+	self, allMaps := n.shared.Memory(), "no limit"
+	if self.Maps > 0 {
+		allMaps = protocol.Size(self.Maps)
 	}
-	n.log.Info().Str("all_maps", allMaps).Str("history", protocol.Size(own.History)).Msg("configured map memory limits")
+	n.log.Info().Str("all_maps", allMaps).Str("history", protocol.Size(self.History)).Msg("configured map memory limits")
 	stored, err := n.dir.MemoryLimits()
 	if err != nil {
 		n.log.Warn().Err(err).Msg("failed to read stored peer memory limits: each applies again once the peer responds")
 	}
 	for u, limits := range stored {
-		n.siblings.SetLimits(u, limits)
+		n.shared.SetLimits(u, limits)
 	}
 	return stored
 }
@@ -67,10 +67,10 @@ func (n *node) trackMemoryLimits(ctx context.Context, stored map[protocol.UUID]w
 		}
 		for _, peer := range n.peers.snapshot(nil) {
 			if hb := peer.heartbeat; hb != nil && peer.failure == "" && hb.Incarnation == incarnations[hb.UUID] {
-				n.siblings.SetLimits(hb.UUID, hb.Memory.MemoryLimits)
+				n.shared.SetLimits(hb.UUID, hb.Memory.MemoryLimits)
 			}
 		}
-		limits := n.siblings.RetainLimits(func(u protocol.UUID) bool {
+		limits := n.shared.RetainLimits(func(u protocol.UUID) bool {
 			_, registered := incarnations[u]
 			return registered || len(incarnations) == 0 // Before the first assignment, no node is known to be removed.
 		})

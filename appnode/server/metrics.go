@@ -107,7 +107,7 @@ func (c *statusCollector) Collect(out chan<- prometheus.Metric) {
 		s.gauge("epoch", float64(report.Epoch), report.Name)
 		s.gauge("journal_seq", float64(report.Position.Seq), report.Name)
 		s.gauge("commit_seq", float64(report.Commit.Seq), report.Name)
-		if local, err := c.n.replicaOf(report.Map); err == nil {
+		if local, err := c.n.lookupReplica(report.Map); err == nil {
 			s.gauge("in_sync_replicas", float64(local.InSyncCount()), report.Name)
 			s.addReplica(report.Name, report.Role, local.Stats())
 		}
@@ -136,10 +136,10 @@ func (s scrape) addNode(hb wire.Heartbeat) {
 	if hb.Memory.Maps > 0 {
 		s.gauge("all_maps_limit_bytes", float64(hb.Memory.Maps))
 	}
-	s.gauge("monitors", float64(s.n.monitors.countUsed()))
+	s.gauge("monitors", float64(s.n.monitors.countActive()))
 	s.gauge("monitors_answering", float64(s.n.responsiveMonitors.Load()))
-	for name, sees := range hb.Sees {
-		s.gauge("peer_up", boolValue(sees == wire.SeesUp), name)
+	for name, state := range hb.Sees {
+		s.gauge("peer_up", boolValue(state == wire.SeesUp), name)
 	}
 	for name, ms := range hb.SeenMS {
 		s.gauge("peer_heard_age_seconds", float64(ms)/1000, name)
@@ -147,19 +147,19 @@ func (s scrape) addNode(hb wire.Heartbeat) {
 }
 
 // addReplica emits the metrics of the named map's replica.
-func (s scrape) addReplica(name string, role protocol.Role, m replica.Stats) {
+func (s scrape) addReplica(name string, role protocol.Role, stats replica.Stats) {
 	switch role {
 	case protocol.RolePrimary:
-		s.gauge("view_replicas", float64(m.MaximalSetSize), name)
+		s.gauge("view_replicas", float64(stats.MaximalSetSize), name)
 	case protocol.RoleStandby:
-		s.gauge("upstream_connected", boolValue(m.Connected), name)
-		if m.ContactAge >= 0 {
-			s.gauge("upstream_heard_age_seconds", m.ContactAge.Seconds(), name)
+		s.gauge("upstream_connected", boolValue(stats.Connected), name)
+		if stats.ContactAge >= 0 {
+			s.gauge("upstream_heard_age_seconds", stats.ContactAge.Seconds(), name)
 		}
 	case protocol.RoleNone:
 	}
-	for _, l := range m.Lags {
-		standby := s.n.registry.nameOf(l.UUID)
+	for _, l := range stats.Lags {
+		standby := s.n.registry.nodeName(l.UUID)
 		s.gauge("stream_connected", boolValue(l.Connected), name, standby)
 		s.gauge("replication_lag_records", float64(l.Records), name, standby)
 		s.gauge("replication_lag_bytes", float64(l.Bytes), name, standby)
@@ -167,23 +167,23 @@ func (s scrape) addReplica(name string, role protocol.Role, m replica.Stats) {
 			s.gauge("replication_lag_seconds", l.Age.Seconds(), name, standby)
 		}
 	}
-	if !m.Scrubbed.IsZero() {
-		s.gauge("scrub_completed_timestamp_seconds", float64(m.Scrubbed.Unix()), name)
+	if !stats.LastScrub.IsZero() {
+		s.gauge("scrub_completed_timestamp_seconds", float64(stats.LastScrub.Unix()), name)
 	}
-	s.gauge("watchers", float64(m.Watchers), name)
-	s.gauge("state_keys", float64(m.Keys), name)
-	s.gauge("state_bytes", float64(m.StateBytes), name)
-	if m.StateLimit > 0 {
-		s.gauge("state_limit_bytes", float64(m.StateLimit), name)
+	s.gauge("watchers", float64(stats.Watchers), name)
+	s.gauge("state_keys", float64(stats.Keys), name)
+	s.gauge("state_bytes", float64(stats.StateBytes), name)
+	if stats.StateLimit > 0 {
+		s.gauge("state_limit_bytes", float64(stats.StateLimit), name)
 	}
-	s.gauge("remembered_requests", float64(m.Sessions), name, "session")
+	s.gauge("remembered_requests", float64(stats.Sessions), name, "session")
 	s.gauge("remembered_requests_limit", store.MaxSessions, name, "session")
-	s.gauge("remembered_requests", float64(m.RequestKeys), name, "key")
-	s.gauge("remembered_requests_limit", float64(m.DedupLimit/store.MinDedupEntryCost), name, "key")
-	s.gauge("remembered_requests", float64(m.DedupBytes), name, "bytes")
-	s.gauge("remembered_requests_limit", float64(m.DedupLimit), name, "bytes")
+	s.gauge("remembered_requests", float64(stats.RequestKeys), name, "key")
+	s.gauge("remembered_requests_limit", float64(stats.DedupLimit/store.MinDedupEntryCost), name, "key")
+	s.gauge("remembered_requests", float64(stats.DedupBytes), name, "bytes")
+	s.gauge("remembered_requests_limit", float64(stats.DedupLimit), name, "bytes")
 	s.out <- prometheus.MustNewConstMetric(s.desc[journalBytesMetric], prometheus.CounterValue,
-		float64(m.JournalBytes), name)
+		float64(stats.JournalBytes), name)
 }
 
 func boolValue(b bool) float64 {

@@ -23,7 +23,7 @@ const (
 // from --monitors receive them only while no leader responds at a listed address, as on first start or when the
 // monitors have moved while this node was down.
 type monitorList struct {
-	fromFlag []string
+	seeds []string
 	// changed wakes [node.sendHeartbeats] when the registry's monitors, users or feature level change.
 	changed wake.Notifier
 
@@ -36,15 +36,15 @@ type monitorList struct {
 
 // monitorResponse records when a monitor responded to a heartbeat, and whether it was the leader.
 type monitorResponse struct {
-	at    time.Time
-	leads bool
+	at       time.Time
+	isLeader bool
 }
 
 // newMonitorList returns a list of the addresses from --monitors and those that the registry listed in the previous
 // run.
-func newMonitorList(fromFlag, listed []string) *monitorList {
+func newMonitorList(seeds, listed []string) *monitorList {
 	return &monitorList{
-		fromFlag:  fromFlag,
+		seeds:     seeds,
 		listed:    listed,
 		changed:   wake.NewNotifier(),
 		responses: map[string]monitorResponse{},
@@ -73,7 +73,7 @@ func (m *monitorList) all() (all, listed []string) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	all = slices.Clone(m.listed)
-	for _, a := range m.fromFlag {
+	for _, a := range m.seeds {
 		if !slices.Contains(all, a) {
 			all = append(all, a)
 		}
@@ -81,28 +81,28 @@ func (m *monitorList) all() (all, listed []string) {
 	return all, m.listed
 }
 
-// isUsed reports whether address should currently receive heartbeats.
-func (m *monitorList) isUsed(address string) bool {
+// isActive reports whether address should currently receive heartbeats.
+func (m *monitorList) isActive(address string) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	leadsNow := func(listed string) bool {
+	isCurrentLeader := func(listed string) bool {
 		response := m.responses[listed]
-		return response.leads && time.Since(response.at) < electionTimeout+m.interval
+		return response.isLeader && time.Since(response.at) < electionTimeout+m.interval
 	}
-	return slices.Contains(m.listed, address) || !slices.ContainsFunc(m.listed, leadsNow)
+	return slices.Contains(m.listed, address) || !slices.ContainsFunc(m.listed, isCurrentLeader)
 }
 
-// countUsed returns the number of addresses that currently receive heartbeats.
-func (m *monitorList) countUsed() int {
+// countActive returns the number of addresses that currently receive heartbeats.
+func (m *monitorList) countActive() int {
 	all, _ := m.all()
-	return len(slices.DeleteFunc(all, func(a string) bool { return !m.isUsed(a) }))
+	return len(slices.DeleteFunc(all, func(a string) bool { return !m.isActive(a) }))
 }
 
 // recordResponse records that a monitor has just responded to a heartbeat, and whether it is the leader.
-func (m *monitorList) recordResponse(address string, leads bool) {
+func (m *monitorList) recordResponse(address string, isLeader bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.responses[address] = monitorResponse{time.Now(), leads}
+	m.responses[address] = monitorResponse{time.Now(), isLeader}
 }
 
 // byPreference returns all addresses in the order that a request should try them: the leader, other responsive
@@ -115,7 +115,7 @@ func (m *monitorList) byPreference() []string {
 		switch response := m.responses[address]; {
 		case time.Since(response.at) > maxResponseAge:
 			return 2
-		case response.leads:
+		case response.isLeader:
 			return 0
 		}
 		return 1

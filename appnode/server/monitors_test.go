@@ -25,34 +25,34 @@ func TestMonitorList_PrefersLeader(t *testing.T) {
 	})
 }
 
-// inUse returns the addresses that receive heartbeats.
-func inUse(m *monitorList) []string {
+// activeAddrs returns the addresses that receive heartbeats.
+func activeAddrs(m *monitorList) []string {
 	all, _ := m.all()
-	return slices.DeleteFunc(all, func(a string) bool { return !m.isUsed(a) })
+	return slices.DeleteFunc(all, func(a string) bool { return !m.isActive(a) })
 }
 
 // A node uses the monitors from its command line initially, and again whenever it finds no leader.
 func TestMonitorList_FollowsRegistry(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m := newMonitorList([]string{"old", "m1"}, nil)
-		require.Equal(t, []string{"old", "m1"}, inUse(m))
+		require.Equal(t, []string{"old", "m1"}, activeAddrs(m))
 		m.recordResponse("m1", true)
 		m.setListed([]string{"m3", "m1", "m2", "m1"}, 2*time.Second)
 		<-m.changed
-		require.Equal(t, []string{"m1", "m2", "m3"}, inUse(m))
+		require.Equal(t, []string{"m1", "m2", "m3"}, activeAddrs(m))
 		m.setListed(nil, 2*time.Second) // An old configuration lists no monitors.
 		m.setListed([]string{"m1", "m2", "m3"}, 2*time.Second)
 		require.Empty(t, m.changed)
 
 		time.Sleep(2 * time.Second)
-		require.Equal(t, []string{"m1", "m2", "m3"}, inUse(m), "the next heartbeat is not due yet")
+		require.Equal(t, []string{"m1", "m2", "m3"}, activeAddrs(m), "the next heartbeat is not due yet")
 		time.Sleep(electionTimeout)
 		m.recordResponse("m2", false)
 		m.recordResponse("old", true)
-		require.Equal(t, []string{"m1", "m2", "m3", "old"}, inUse(m), "the leader is known by another address")
-		require.Equal(t, 4, m.countUsed())
+		require.Equal(t, []string{"m1", "m2", "m3", "old"}, activeAddrs(m), "the leader is known by another address")
+		require.Equal(t, 4, m.countActive())
 		m.recordResponse("m2", true)
-		require.Equal(t, []string{"m1", "m2", "m3"}, inUse(m))
+		require.Equal(t, []string{"m1", "m2", "m3"}, activeAddrs(m))
 	})
 }
 

@@ -130,17 +130,17 @@ func (p *peerWatcher) resolveNames() {
 // pollAll runs one round of requests and waits for the results.
 func (p *peerWatcher) pollAll(ctx context.Context) {
 	nodes := p.registry.nodes()
-	var requests sync.WaitGroup
+	var wg sync.WaitGroup
 	polled := map[protocol.UUID]bool{}
 	var unpolled []wire.NodeInfo
 	for _, info := range nodes {
 		switch {
 		case info.UUID == p.registry.self.UUID:
-		case p.skipsPolls(info.UUID):
+		case p.isPollSuspended(info.UUID):
 			unpolled = append(unpolled, info)
 		default:
 			polled[info.UUID] = true
-			requests.Go(func() { p.poll(ctx, info) })
+			wg.Go(func() { p.poll(ctx, info) })
 		}
 	}
 	p.setUnpolled(ctx, unpolled)
@@ -148,14 +148,14 @@ func (p *peerWatcher) pollAll(ctx context.Context) {
 	targets := dialTargets(active, p.registry.self.UUID)
 	p.retainDialFailures(targets)
 	for _, info := range targets {
-		requests.Go(func() {
-			responded := p.network.CanReach(ctx, info.Address)
+		wg.Go(func() {
+			reachable := p.network.CanReach(ctx, info.Address)
 			if ctx.Err() == nil {
-				p.recordDial(info.UUID, responded)
+				p.recordDial(info.UUID, reachable)
 			}
 		})
 	}
-	requests.Wait()
+	wg.Wait()
 	p.retainStates(polled)
 }
 
@@ -211,26 +211,26 @@ func (p *peerWatcher) recentHeartbeats(ctx context.Context, nodes []wire.NodeInf
 // in time.
 func (p *peerWatcher) fetchAll(ctx context.Context, nodes []wire.NodeInfo) map[protocol.UUID]wire.Heartbeat {
 	responses := make([]*wire.Heartbeat, len(nodes))
-	var requests sync.WaitGroup
+	var wg sync.WaitGroup
 	for i, info := range nodes {
 		if info.UUID == p.registry.self.UUID {
 			continue
 		}
-		requests.Go(func() {
+		wg.Go(func() {
 			hb, err := p.fetch(ctx, info.Address, wire.PathProbe, p.fetchTimeout(info.UUID))
 			if err == nil && hb.UUID == info.UUID {
 				responses[i] = hb
 			}
 		})
 	}
-	requests.Wait()
-	all := map[protocol.UUID]wire.Heartbeat{}
+	wg.Wait()
+	heartbeats := map[protocol.UUID]wire.Heartbeat{}
 	for _, hb := range responses {
 		if hb != nil {
-			all[hb.UUID] = *hb
+			heartbeats[hb.UUID] = *hb
 		}
 	}
-	return all
+	return heartbeats
 }
 
 // fetch requests a heartbeat from path on the node at address.
@@ -272,15 +272,15 @@ func (p *peerWatcher) retainStates(polled map[protocol.UUID]bool) {
 	}
 }
 
-// dialTargets returns the peers that me probes over new connections: its successors on a ring ordered by UUID. The
+// dialTargets returns the peers that self probes over new connections: its successors on a ring ordered by UUID. The
 // targets are thus stable across rounds, and every node is probed by the same number of peers.
-func dialTargets(all []wire.NodeInfo, me protocol.UUID) []wire.NodeInfo {
-	all = slices.SortedFunc(slices.Values(all), func(a, b wire.NodeInfo) int { return cmp.Compare(a.UUID, b.UUID) })
-	i := slices.IndexFunc(all, func(n wire.NodeInfo) bool { return n.UUID == me })
+func dialTargets(nodes []wire.NodeInfo, self protocol.UUID) []wire.NodeInfo {
+	nodes = slices.SortedFunc(slices.Values(nodes), func(a, b wire.NodeInfo) int { return cmp.Compare(a.UUID, b.UUID) })
+	i := slices.IndexFunc(nodes, func(n wire.NodeInfo) bool { return n.UUID == self })
 	if i < 0 {
 		return nil // this node is not registered yet, or is a passive asynchronous standby
 	}
-	others := slices.Concat(all[i+1:], all[:i])
+	others := slices.Concat(nodes[i+1:], nodes[:i])
 	return others[:min(maxDialTargets, len(others))]
 }
 
@@ -295,10 +295,10 @@ func (p *peerWatcher) retainDialFailures(targets []wire.NodeInfo) {
 }
 
 // recordDial records the result of a probe over a new connection.
-func (p *peerWatcher) recordDial(u protocol.UUID, responded bool) {
+func (p *peerWatcher) recordDial(u protocol.UUID, reachable bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if responded {
+	if reachable {
 		delete(p.dialFailures, u)
 	} else {
 		p.dialFailures[u]++
@@ -310,7 +310,7 @@ func (p *peerWatcher) unreachableNames() (names []string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for u, failures := range p.dialFailures {
-		if s, known := p.states[u]; known && failures >= protocol.UnreachableAfter {
+		if s, ok := p.states[u]; ok && failures >= protocol.UnreachableAfter {
 			names = append(names, s.info.Name)
 		}
 	}
@@ -318,11 +318,11 @@ func (p *peerWatcher) unreachableNames() (names []string) {
 	return names
 }
 
-// anySeenSince reports whether any node in among, other than this one, has responded to a poll after then.
-func (p *peerWatcher) anySeenSince(then time.Time, among []protocol.UUID) bool {
+// anySeenSince reports whether any node in uuids, other than this one, has responded to a poll after since.
+func (p *peerWatcher) anySeenSince(since time.Time, uuids []protocol.UUID) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return slices.ContainsFunc(among, func(u protocol.UUID) bool { return p.states[u].lastSeen.After(then) })
+	return slices.ContainsFunc(uuids, func(u protocol.UUID) bool { return p.states[u].lastSeen.After(since) })
 }
 
 // incarnationAt queries the node at address for its UUID and incarnation.
@@ -363,8 +363,8 @@ func (p *peerWatcher) snapshot(replicas []*replica.Replica) []peerState {
 	out := slices.Collect(maps.Values(p.states))
 	p.mu.Unlock()
 	for _, r := range replicas {
-		if primary, seen := r.PrimaryLastContact(); !seen.IsZero() {
-			out = withStream(out, primary, seen, p.registry.node)
+		if primary, lastSeen := r.PrimaryLastContact(); !lastSeen.IsZero() {
+			out = withStream(out, primary, lastSeen, p.registry.node)
 		}
 	}
 	out = p.withAsyncStandbys(out, replicas)
@@ -373,13 +373,13 @@ func (p *peerWatcher) snapshot(replicas []*replica.Replica) []peerState {
 }
 
 // withStream updates a primary's state with the time of the last message on its stream. If the primary has not been
-// polled yet, it is added to states, provided that infoOf finds it.
+// polled yet, it is added to states, provided that lookupNode finds it.
 func withStream(
-	states []peerState, primary protocol.UUID, seen time.Time, infoOf func(protocol.UUID) (wire.NodeInfo, bool),
+	states []peerState, primary protocol.UUID, lastSeen time.Time, lookupNode func(protocol.UUID) (wire.NodeInfo, bool),
 ) []peerState {
 	i := slices.IndexFunc(states, func(s peerState) bool { return s.info.UUID == primary })
 	if i < 0 {
-		info, ok := infoOf(primary)
+		info, ok := lookupNode(primary)
 		if !ok {
 			return states
 		}
@@ -387,10 +387,10 @@ func withStream(
 		states = append(states, peerState{info: info, failure: "not polled yet"})
 	}
 	s := &states[i]
-	if seen.After(s.lastSeen) {
-		s.lastSeen = seen
+	if lastSeen.After(s.lastSeen) {
+		s.lastSeen = lastSeen
 	}
-	if time.Since(seen) < streamLivenessTimeout {
+	if time.Since(lastSeen) < streamLivenessTimeout {
 		s.failure = ""
 	}
 	return states
@@ -445,10 +445,10 @@ func (p peerState) toWire(latest map[protocol.MapID]protocol.Position) wire.Peer
 
 // Peers implements [statusSource].
 func (n *node) Peers() []wire.Peer {
-	seen := n.peers.snapshot(n.replicas.Replicas())
-	latest := latestPositions(n.Status().Maps, seen)
-	out := make([]wire.Peer, 0, len(seen))
-	for _, s := range seen {
+	states := n.peers.snapshot(n.replicas.Replicas())
+	latest := latestPositions(n.Status().Maps, states)
+	out := make([]wire.Peer, 0, len(states))
+	for _, s := range states {
 		out = append(out, s.toWire(latest))
 	}
 	return out
@@ -456,8 +456,8 @@ func (n *node) Peers() []wire.Peer {
 
 // latestPositions returns each map's highest position across this node's and its peers' reports. Positions in different
 // maps are not comparable, because each map has its own journal.
-func latestPositions(own []protocol.MapReport, peers []peerState) map[protocol.MapID]protocol.Position {
-	reports := slices.Clone(own)
+func latestPositions(self []protocol.MapReport, peers []peerState) map[protocol.MapID]protocol.Position {
+	reports := slices.Clone(self)
 	for _, s := range peers {
 		if s.heartbeat != nil {
 			reports = append(reports, s.heartbeat.Maps...)

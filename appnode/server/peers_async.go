@@ -32,14 +32,14 @@ const (
 // isPassive reports whether the latest assignment lists node u as a passive asynchronous standby.
 func (p *peerWatcher) isPassive(u protocol.UUID) bool { return p.registry.Load().IsPassive(u) }
 
-// skipsPolls reports whether polling of node u is currently suspended.
-func (p *peerWatcher) skipsPolls(u protocol.UUID) bool {
+// isPollSuspended reports whether polling of node u is currently suspended.
+func (p *peerWatcher) isPollSuspended(u protocol.UUID) bool {
 	return (p.isPassive(u) || p.isPassive(p.registry.self.UUID)) && p.responsiveMonitors.Load() > 0
 }
 
 // fetchTimeout returns how long a status request waits for node u's heartbeat.
 func (p *peerWatcher) fetchTimeout(u protocol.UUID) time.Duration {
-	if p.skipsPolls(u) {
+	if p.isPollSuspended(u) {
 		return unpolledTimeout
 	}
 	return peerTimeout
@@ -81,18 +81,18 @@ func (p *peerWatcher) withAsyncStandbys(states []peerState, replicas []*replica.
 	if a == nil {
 		return states
 	}
-	config := configOf(a, protocol.DefaultMap) // All maps list the same asynchronous standbys.
+	config := findConfig(a, protocol.DefaultMap) // All maps list the same asynchronous standbys.
 	if len(config.AsyncStandbys) == 0 {
 		return states
 	}
 	for _, r := range replicas {
-		for u, seen := range r.AsyncLastContacts() {
-			states = withStream(states, u, seen, p.registry.node)
+		for u, lastSeen := range r.AsyncLastContacts() {
+			states = withStream(states, u, lastSeen, p.registry.node)
 		}
 	}
 	for i := range states {
 		s := &states[i]
-		unpolled := p.skipsPolls(s.info.UUID)
+		unpolled := p.isPollSuspended(s.info.UUID)
 		switch {
 		case (unpolled || config.IsAsync(s.info.UUID)) && time.Since(s.lastSeen) <= protocol.AsyncStandbyTimeout:
 			s.failure = ""

@@ -21,7 +21,7 @@ func nodeInfo(name string) wire.NodeInfo {
 	return wire.NodeInfo{Name: name, UUID: protocol.UUID("u-" + name), Address: name + ":8081"}
 }
 
-func heartbeatOf(name string, seq protocol.Seq) *wire.Heartbeat {
+func newHeartbeat(name string, seq protocol.Seq) *wire.Heartbeat {
 	return &wire.Heartbeat{NodeReport: protocol.NodeReport{
 		Name: name, State: protocol.StateStandby,
 		Maps: []protocol.MapReport{{Role: protocol.RoleStandby, Epoch: 3, Position: protocol.Position{Epoch: 3, Seq: seq}}},
@@ -31,24 +31,24 @@ func heartbeatOf(name string, seq protocol.Seq) *wire.Heartbeat {
 func TestPeerWatcher_TracksReachability(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := &peerWatcher{states: map[protocol.UUID]peerState{}}
-		p.recordPoll(nodeInfo("app2"), heartbeatOf("app2", 40), nil)
+		p.recordPoll(nodeInfo("app2"), newHeartbeat("app2", 40), nil)
 		p.recordPoll(nodeInfo("app3"), nil, errors.New("connection refused"))
 		time.Sleep(1500 * time.Millisecond)
 		latest := func(seq protocol.Seq) map[protocol.MapID]protocol.Position {
-			return latestPositions(heartbeatOf("app1", seq).Maps, nil)
+			return latestPositions(newHeartbeat("app1", seq).Maps, nil)
 		}
-		two, three := p.states["u-app2"], p.states["u-app3"]
+		app2, app3 := p.states["u-app2"], p.states["u-app3"]
 		require.Equal(t, wire.Peer{
 			Name: "app2", UUID: "u-app2", Address: "app2:8081", Sees: wire.SeesUp, AgeMS: 1500, State: protocol.StateStandby,
 			Role: protocol.RoleStandby, Epoch: 3, At: protocol.Position{Epoch: 3, Seq: 40}, LagRecords: 2,
-		}, two.toWire(latest(42)))
-		require.Zero(t, two.toWire(latest(39)).LagRecords, "a peer that is ahead has no lag")
+		}, app2.toWire(latest(42)))
+		require.Zero(t, app2.toWire(latest(39)).LagRecords, "a peer that is ahead has no lag")
 		require.Equal(t, wire.Peer{Name: "app3", UUID: "u-app3", Address: "app3:8081", Sees: wire.SeesDown, AgeMS: -1, Why: "connection refused"},
-			three.toWire(nil))
+			app3.toWire(nil))
 
 		p.recordPoll(nodeInfo("app2"), nil, errors.New("timeout"))
 		require.Equal(t, wire.SeesDown, p.states["u-app2"].reachability())
-		require.Equal(t, two.lastSeen, p.states["u-app2"].lastSeen, "the last heartbeat must be retained")
+		require.Equal(t, app2.lastSeen, p.states["u-app2"].lastSeen, "the last heartbeat must be retained")
 		p.retainStates(map[protocol.UUID]bool{"u-app2": true})
 		require.Len(t, p.states, 1)
 	})
@@ -66,19 +66,19 @@ func TestPeerState_ComputesLagPerMap(t *testing.T) {
 		peers = append(peers, peerState{heartbeat: &wire.Heartbeat{NodeReport: protocol.NodeReport{Maps: reports}}})
 	}
 	latest := latestPositions(at(900, 3), peers)
-	var shown []any
+	var got []any
 	for _, p := range peers {
 		peer := p.toWire(latest)
-		shown = append(shown, peer.MapName, int(peer.LagRecords))
+		got = append(got, peer.MapName, int(peer.LagRecords))
 	}
-	require.Equal(t, []any{"default", 0, "default", 3, "orders", 4}, shown)
+	require.Equal(t, []any{"default", 0, "default", 3, "orders", 4}, got)
 }
 
 // A new node displaces one of the dial targets, whose dial failures must then be discarded.
 func TestPeerWatcher_ReportsOnlyDialTargetsUnreachable(t *testing.T) {
 	nodes := []wire.NodeInfo{nodeInfo("a"), nodeInfo("b"), nodeInfo("d"), nodeInfo("e"), nodeInfo("f")}
 	p := &peerWatcher{states: map[protocol.UUID]peerState{}, dialFailures: map[protocol.UUID]int{}}
-	p.recordPoll(nodeInfo("e"), heartbeatOf("e", 1), nil)
+	p.recordPoll(nodeInfo("e"), newHeartbeat("e", 1), nil)
 	p.retainDialFailures(dialTargets(nodes, "u-a"))
 	for range protocol.UnreachableAfter {
 		p.recordDial("u-e", false)
@@ -92,18 +92,18 @@ func TestPeerWatcher_ReportsOnlyDialTargetsUnreachable(t *testing.T) {
 // The replication stream shows the primary's liveness at a finer granularity than the once-per-second poll.
 func TestWithStream_OverridesPollResult(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		known := func(u protocol.UUID) (wire.NodeInfo, bool) { return nodeInfo("app1"), u == "u-app1" }
+		lookupNode := func(u protocol.UUID) (wire.NodeInfo, bool) { return nodeInfo("app1"), u == "u-app1" }
 		start := time.Now()
 		time.Sleep(time.Second)
 		peers := []peerState{{info: nodeInfo("app1"), lastSeen: start, failure: "timeout"}}
-		fresh := withStream(peers, "u-app1", time.Now(), known)
+		fresh := withStream(peers, "u-app1", time.Now(), lookupNode)
 		require.Equal(t, wire.SeesUp, fresh[0].reachability())
 		require.Equal(t, time.Now(), fresh[0].lastSeen)
-		old := withStream([]peerState{{info: nodeInfo("app1"), lastSeen: start, failure: "timeout"}}, "u-app1", start.Add(time.Millisecond), known)
+		old := withStream([]peerState{{info: nodeInfo("app1"), lastSeen: start, failure: "timeout"}}, "u-app1", start.Add(time.Millisecond), lookupNode)
 		require.Equal(t, wire.SeesDown, old[0].reachability())
 		require.Equal(t, start.Add(time.Millisecond), old[0].lastSeen)
-		require.Len(t, withStream(nil, "u-app1", time.Now(), known), 1, "the primary must be listed before its first poll")
-		require.Empty(t, withStream(nil, "u-app9", time.Now(), known))
+		require.Len(t, withStream(nil, "u-app1", time.Now(), lookupNode), 1, "the primary must be listed before its first poll")
+		require.Empty(t, withStream(nil, "u-app9", time.Now(), lookupNode))
 	})
 }
 

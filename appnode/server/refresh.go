@@ -22,9 +22,9 @@ func (n *node) refreshAssignment(ctx context.Context) error {
 	if n.responsiveMonitors.Load() > 0 {
 		ctx, cancel := context.WithTimeout(ctx, n.settings().ProbeTimeout(refreshTimeout))
 		defer cancel()
-		number := n.refreshes.request()
+		seq := n.refreshes.request()
 		n.monitors.heartbeatNow()
-		if n.refreshes.await(ctx, number) {
+		if n.refreshes.await(ctx, seq) {
 			return nil
 		}
 	}
@@ -32,9 +32,9 @@ func (n *node) refreshAssignment(ctx context.Context) error {
 		"map is not known to %s, which cannot reach the monitor leader to check whether it exists", n.opts.Name)
 }
 
-// refreshes assigns sequence numbers to [node.refreshAssignment] calls. A heartbeat satisfies the calls that started
-// before it was sent. It is safe for concurrent use.
-type refreshes struct {
+// refreshTracker assigns sequence numbers to [node.refreshAssignment] calls. A heartbeat satisfies the calls that
+// started before it was sent. It is safe for concurrent use.
+type refreshTracker struct {
 	progress wake.Signal // signaled when served increases
 
 	mu                sync.Mutex // guards the fields below
@@ -42,7 +42,7 @@ type refreshes struct {
 }
 
 // request returns the sequence number for a new call.
-func (r *refreshes) request() uint64 {
+func (r *refreshTracker) request() uint64 {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.requested++
@@ -50,27 +50,27 @@ func (r *refreshes) request() uint64 {
 }
 
 // latest returns the highest requested and served sequence numbers.
-func (r *refreshes) latest() (requested, served uint64) {
+func (r *refreshTracker) latest() (requested, served uint64) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return r.requested, r.served
 }
 
-// serve unblocks all calls up to and including number.
-func (r *refreshes) serve(number uint64) {
+// serve unblocks all calls up to and including seq.
+func (r *refreshTracker) serve(seq uint64) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if number > r.served {
-		r.served = number
-		r.progress.Send()
+	if seq > r.served {
+		r.served = seq
+		r.progress.Broadcast()
 	}
 }
 
-// await reports whether call number is served before ctx is done.
-func (r *refreshes) await(ctx context.Context, number uint64) bool {
+// await reports whether call seq is served before ctx is done.
+func (r *refreshTracker) await(ctx context.Context, seq uint64) bool {
 	for {
 		progress := r.progress.Next() // subscribe before reading the state, so that no change is missed
-		if _, served := r.latest(); served >= number {
+		if _, served := r.latest(); served >= seq {
 			return true
 		}
 		select {

@@ -59,60 +59,61 @@ func (n *node) confirmStrays(ctx context.Context) error {
 		a := m.assignment() // non-nil: Assign stores it when it notifies
 		byPrimary := map[protocol.UUID][]*localReplica{}
 		for _, config := range a.Maps {
-			if c := m.Get(config.Map); c != nil && c.Replica != nil && m.isStray(config, a) {
-				byPrimary[config.Primary.UUID] = append(byPrimary[config.Primary.UUID], c)
+			if lr := m.Get(config.Map); lr != nil && lr.Replica != nil && m.isStray(config, a) {
+				byPrimary[config.Primary.UUID] = append(byPrimary[config.Primary.UUID], lr)
 			}
 		}
 		var wg sync.WaitGroup
 		for primary, strays := range byPrimary {
-			wg.Go(func() { n.confirmAt(ctx, primary, strays, a) })
+			wg.Go(func() { n.confirmWithPrimary(ctx, primary, strays, a) })
 		}
 		wg.Wait()
 		_ = wake.Sleep(ctx, confirmInterval)
 	}
 }
 
-// confirmAt asks primary to confirm the stray replicas of the maps that it leads in a. It fetches the primary's report
-// once, after all reads, because the report covers all of that node's maps.
-func (n *node) confirmAt(ctx context.Context, primary protocol.UUID, strays []*localReplica, a *wire.Assignment) {
-	address, _ := n.registry.addressOf(primary) // without an address the reads fail
-	errs := n.readAt(ctx, address, strays)
-	report := sync.OnceValues(func() (*wire.Heartbeat, error) { return n.reportAt(ctx, address) })
-	for i, c := range strays {
+// confirmWithPrimary asks primary to confirm the stray replicas of the maps that it leads in a. It fetches the
+// primary's report once, after all reads, because the report covers all of that node's maps.
+func (n *node) confirmWithPrimary(ctx context.Context, primary protocol.UUID, strays []*localReplica, a *wire.Assignment) {
+	address, _ := n.registry.nodeAddress(primary) // without an address the reads fail
+	errs := n.readFromPrimary(ctx, address, strays)
+	report := sync.OnceValues(func() (*wire.Heartbeat, error) { return n.fetchReport(ctx, address) })
+	for i, lr := range strays {
 		err := errs[i]
 		var hb *wire.Heartbeat
 		if err == nil {
 			hb, err = report()
 		}
 		if err == nil {
-			err = n.replicas.acceptConfirmation(c, a, hb)
+			err = n.replicas.acceptConfirmation(lr, a, hb)
 		}
-		if err != nil && ctx.Err() == nil && !c.loggedKept {
-			c.loggedKept = true
-			n.log.Info().Str("map", c.Name).Str("primary", n.registry.nameOf(primary)).Str("reason", err.Error()).
+		if err != nil && ctx.Err() == nil && !lr.retentionLogged {
+			lr.retentionLogged = true
+			n.log.Info().Str("map", lr.Name).Str("primary", n.registry.nodeName(primary)).Str("reason", err.Error()).
 				Msg("keeping stray replica until the primary confirms the other replicas")
 		}
 	}
 }
 
-// readAt performs a linearizable read (an empty transaction) of each map at address, and returns the errors in the
-// order of strays. The reads run concurrently, so that one map's stalled read-index round does not block the others.
-func (n *node) readAt(ctx context.Context, address string, strays []*localReplica) []error {
+// readFromPrimary performs a linearizable read (an empty transaction) of each map at address, and returns the errors in
+// the order of strays. The reads run concurrently, so that one map's stalled read-index round does not block the
+// others.
+func (n *node) readFromPrimary(ctx context.Context, address string, strays []*localReplica) []error {
 	ctx, cancel := context.WithTimeout(access.WithPeer(ctx, access.Peer{}), confirmTimeout)
 	defer cancel()
 	client := rpc.NewClient(rpc.ClientOptions{Dial: n.opts.Network.Dial, Address: address, Conns: 1})
 	defer client.Close()
 	errs := make([]error, len(strays))
-	var reading sync.WaitGroup
-	for i, c := range strays {
-		reading.Go(func() { _, errs[i] = client.Txn(ctx, &kv.Txn{Map: c.ID}) })
+	var wg sync.WaitGroup
+	for i, lr := range strays {
+		wg.Go(func() { _, errs[i] = client.Txn(ctx, &kv.Txn{Map: lr.ID}) })
 	}
-	reading.Wait()
+	wg.Wait()
 	return errs
 }
 
-// reportAt fetches the current report of the node at address.
-func (n *node) reportAt(ctx context.Context, address string) (*wire.Heartbeat, error) {
+// fetchReport fetches the current report of the node at address.
+func (n *node) fetchReport(ctx context.Context, address string) (*wire.Heartbeat, error) {
 	ctx, cancel := context.WithTimeout(ctx, confirmTimeout)
 	defer cancel()
 	hb := new(wire.Heartbeat)
@@ -128,67 +129,67 @@ func (n *node) reportAt(ctx context.Context, address string) (*wire.Heartbeat, e
 // configurations, and reloading its replicas could take hours.
 func (m *replicaManager) isStray(config protocol.MapConfig, a *wire.Assignment) bool {
 	o := m.opts.Replica
-	return !o.Async && !needsReplica(config, o.Me.UUID) && len(config.InSync) >= a.Settings.ReplicationFactor
+	return !o.Async && !needsReplica(config, o.Self.UUID) && len(config.InSync) >= a.Settings.ReplicationFactor
 }
 
-// strayOf returns the input to the release rules for c.
-func (m *replicaManager) strayOf(c *localReplica, a *wire.Assignment) replication.StrayReplica {
+// describeStray returns the input to the release rules for lr.
+func (m *replicaManager) describeStray(lr *localReplica, a *wire.Assignment) replication.StrayReplica {
 	return replication.StrayReplica{
-		UUID:              m.opts.Replica.Me.UUID,
-		Report:            c.Replica.Status(),
-		Config:            configOf(a, c.ID),
+		UUID:              m.opts.Replica.Self.UUID,
+		Report:            lr.Replica.Status(),
+		Config:            findConfig(a, lr.ID),
 		ReplicationFactor: a.Settings.ReplicationFactor,
 	}
 }
 
-// acceptConfirmation asks Run to release c, or returns the reason it must be kept. The order of the evidence matters:
+// acceptConfirmation asks Run to release lr, or returns the reason it must be kept. The order of the evidence matters:
 // the caller must have obtained a before starting the read, and fetched the primary's report after the read completed.
-func (m *replicaManager) acceptConfirmation(c *localReplica, a *wire.Assignment, primary *wire.Heartbeat) error {
-	s := m.strayOf(c, a)
+func (m *replicaManager) acceptConfirmation(lr *localReplica, a *wire.Assignment, primary *wire.Heartbeat) error {
+	stray := m.describeStray(lr, a)
 	confirmation := replication.Confirmation{
-		VersionBeforeRead: s.Config.Version,
+		VersionBeforeRead: stray.Config.Version,
 		By:                protocol.ReplicaIncarnation{UUID: primary.UUID, Incarnation: primary.Incarnation},
 		Disk:              primary.Disk,
-		Report:            primary.Map(c.ID),
+		Report:            primary.Map(lr.ID),
 	}
-	if err := s.CheckRelease(confirmation); err != nil {
+	if err := stray.CheckRelease(confirmation); err != nil {
 		return err
 	}
-	c.confirmation.Store(&confirmation)
+	lr.confirmation.Store(&confirmation)
 	m.reconcileNeeded.Notify()
 	return nil
 }
 
-// release deletes c if it has a confirmation that is still valid. If c may hold acknowledged writes that the other
+// release deletes lr if it has a confirmation that is still valid. If lr may hold acknowledged writes that the other
 // replicas lack, it is quarantined for the operator instead. It is called only by Run.
-func (m *replicaManager) release(c *localReplica) error {
-	confirmation := c.confirmation.Swap(nil)
+func (m *replicaManager) release(lr *localReplica) error {
+	confirmation := lr.confirmation.Swap(nil)
 	if confirmation == nil {
 		return nil
 	}
-	if _, ok := m.recheck(c, *confirmation); !ok {
+	if _, ok := m.recheck(lr, *confirmation); !ok {
 		return nil
 	}
-	if err := m.stopAndClose(c); err != nil {
+	if err := m.stopAndClose(lr); err != nil {
 		return err
 	}
 	// Until it stopped, the replica could have accepted a newer configuration and rejoined the in-sync set.
-	s, ok := m.recheck(c, *confirmation)
+	stray, ok := m.recheck(lr, *confirmation)
 	if !ok {
 		return nil // reconcile reopens the replica
 	}
-	if reason := s.Loss(*confirmation); reason != "" {
-		m.opts.Log.Warn().Str("map", c.Name).Str("reason", reason).
+	if reason := stray.Loss(*confirmation); reason != "" {
+		m.opts.Log.Warn().Str("map", lr.Name).Str("reason", reason).
 			Msg("map is fully replicated elsewhere, quarantining stray replica")
-		return m.opts.Dir.Quarantine(c.ID, reason, s.Config.Epoch)
+		return m.opts.Dir.Quarantine(lr.ID, reason, stray.Config.Epoch)
 	}
-	m.opts.Log.Info().Str("map", c.Name).Msg("map is fully replicated elsewhere, deleting stray replica")
-	return m.opts.Dir.Release(c.ID, s.Config.Epoch)
+	m.opts.Log.Info().Str("map", lr.Name).Msg("map is fully replicated elsewhere, deleting stray replica")
+	return m.opts.Dir.Release(lr.ID, stray.Config.Epoch)
 }
 
 // recheck reports whether a confirmation is still valid under the latest assignment.
-func (m *replicaManager) recheck(c *localReplica, confirmation replication.Confirmation) (replication.StrayReplica, bool) {
+func (m *replicaManager) recheck(lr *localReplica, confirmation replication.Confirmation) (replication.StrayReplica, bool) {
 	a := m.assignment()
-	s := m.strayOf(c, a)
-	return s, s.CheckRelease(confirmation) == nil
+	stray := m.describeStray(lr, a)
+	return stray, stray.CheckRelease(confirmation) == nil
 }

@@ -38,26 +38,26 @@ func TestRelease_ConfirmationAppliesToOneConfig(t *testing.T) {
 			assign(true)
 			require.NoError(t, m.reconcile(t.Context()))
 			assign(false)
-			h := m.Get(protocol.DefaultMap)
+			lr := m.Get(protocol.DefaultMap)
 			require.NoError(t, m.reconcile(t.Context()))
-			require.Same(t, h, m.Get(h.ID), "the registry alone must not cause a deletion")
+			require.Same(t, lr, m.Get(lr.ID), "the registry alone must not cause a deletion")
 
 			primary := &wire.Heartbeat{NodeReport: protocol.NodeReport{
 				UUID: "A", Maps: []protocol.MapReport{{Serving: true, Version: a.Maps[0].Version}},
 			}}
-			require.NoError(t, m.acceptConfirmation(h, a, primary))
+			require.NoError(t, m.acceptConfirmation(lr, a, primary))
 			for _, member := range c.member {
 				assign(member)
 			}
 			require.NoError(t, m.reconcile(t.Context()))
-			require.Equal(t, c.kept, m.Get(h.ID) == h, name)
+			require.Equal(t, c.kept, m.Get(lr.ID) == lr, name)
 			require.Equal(t, c.kept, len(m.opts.Dir.Maps()) == 1, name)
 		})
 	}
 }
 
 // nextAssignment returns the successor of a, with primary A and a replication factor of 1.
-func nextAssignment(a *wire.Assignment, member bool, me protocol.UUID) *wire.Assignment {
+func nextAssignment(a *wire.Assignment, member bool, self protocol.UUID) *wire.Assignment {
 	next := &wire.Assignment{Event: 1, Settings: protocol.DefaultSettings()}
 	if a != nil {
 		next.Event += a.Event
@@ -68,7 +68,7 @@ func nextAssignment(a *wire.Assignment, member bool, me protocol.UUID) *wire.Ass
 		Primary: protocol.ReplicaIncarnation{UUID: "A"}, InSync: []protocol.UUID{"A"}, Members: []protocol.UUID{"A"},
 	}
 	if member {
-		config.Members = append(config.Members, me)
+		config.Members = append(config.Members, self)
 	}
 	next.Maps = []protocol.MapConfig{config}
 	return next
@@ -86,8 +86,8 @@ func newTestReplicaManager(t *testing.T) *replicaManager {
 	n := newNode(o, dir)
 	require.NoError(t, n.open())
 	t.Cleanup(func() {
-		for _, h := range n.replicas.All() {
-			require.NoError(t, n.replicas.stopAndClose(h))
+		for _, lr := range n.replicas.All() {
+			require.NoError(t, n.replicas.stopAndClose(lr))
 		}
 	})
 	return n.replicas

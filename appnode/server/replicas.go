@@ -35,9 +35,9 @@ type replicaManagerOptions struct {
 	Replica replica.Options
 	// Profile is used if the default map is created on this node.
 	Profile []byte
-	// Changed is called when replicas may have been opened or stopped. It must not block.
-	Changed func()
-	Log     zerolog.Logger
+	// OnChange is called when replicas may have been opened or stopped. It must not block.
+	OnChange func()
+	Log      zerolog.Logger
 }
 
 // localReplica is this node's replica of one map: its journal and the [replica.Replica] running on it. Both are nil if
@@ -45,9 +45,9 @@ type replicaManagerOptions struct {
 type localReplica struct {
 	ID   protocol.MapID
 	Name string
-	// Replica is nil if the journal is unusable, in which case Corrupt gives the reason.
-	Replica *replica.Replica
-	Corrupt string
+	// Replica is nil if the journal is unusable, in which case CorruptReason gives the reason.
+	Replica       *replica.Replica
+	CorruptReason string
 
 	journal *journal.Journal
 	stop    context.CancelFunc // stops the replica; used only by [replicaManager.Run]
@@ -61,9 +61,9 @@ type localReplica struct {
 	// confirmation is the primary's evidence that the map is replicated on other nodes. It is stored by
 	// [node.confirmStrays] and consumed by [replicaManager.release].
 	confirmation atomic.Pointer[replication.Confirmation]
-	// loggedKept is set once the reason for keeping a stray replica has been logged. It is used only by
-	// [node.confirmAt].
-	loggedKept bool
+	// retentionLogged is set once the reason for keeping a stray replica has been logged. It is used only by
+	// [node.confirmWithPrimary].
+	retentionLogged bool
 }
 
 func (r *localReplica) close() error {
@@ -120,9 +120,9 @@ func openReplicas(o replicaManagerOptions) (*replicaManager, error) {
 	opened, err := openEach(ids, func(id protocol.MapID) (*localReplica, error) {
 		return m.open(id, o.Dir.Maps()[id], true)
 	})
-	for _, c := range opened {
-		if c != nil {
-			m.put(c)
+	for _, lr := range opened {
+		if lr != nil {
+			m.put(lr)
 		}
 	}
 	if err != nil {
@@ -134,17 +134,17 @@ func openReplicas(o replicaManagerOptions) (*replicaManager, error) {
 // openEach calls open concurrently for each item and returns the results in order, with nil for items that failed. The
 // caller must close the non-nil results even on error.
 func openEach[T any](items []T, open func(T) (*localReplica, error)) ([]*localReplica, error) {
-	var running sync.WaitGroup
+	var wg sync.WaitGroup
 	slots := make(chan struct{}, maxConcurrentOpens)
 	opened, errs := make([]*localReplica, len(items)), make([]error, len(items))
 	for i, item := range items {
 		slots <- struct{}{}
-		running.Go(func() {
+		wg.Go(func() {
 			defer func() { <-slots }()
 			opened[i], errs[i] = open(item)
 		})
 	}
-	running.Wait()
+	wg.Wait()
 	return opened, errors.Join(errs...)
 }
 
@@ -152,68 +152,68 @@ func openEach[T any](items []T, open func(T) (*localReplica, error)) ([]*localRe
 // lists the map, so the journal must exist. A corrupt journal is not an error, but yields a result with a nil Replica.
 func (m *replicaManager) open(id protocol.MapID, name string, existing bool) (*localReplica, error) {
 	o, log := m.opts, m.opts.Log.With().Str("map", name).Logger()
-	c := &localReplica{ID: id, Name: name, done: make(chan struct{})}
-	failed, _ := o.Dir.Failed(id)
-	j, opened, err := journal.Open(journal.Options{
-		FS:           o.Files,
-		Dir:          o.Dir.MapDir(id),
-		Map:          id,
-		NoSync:       o.NoSync,
-		SegmentBytes: o.SegmentBytes,
-		Existing:     existing,
-		Failed:       failed,
-		Reserve:      o.Dir.Reserve(),
-		OnSync:       o.Replica.Metrics.ObserveSync,
-		Log:          log,
+	lr := &localReplica{ID: id, Name: name, done: make(chan struct{})}
+	failure, _ := o.Dir.FailureReason(id)
+	j, recovery, err := journal.Open(journal.Options{
+		FS:            o.Files,
+		Dir:           o.Dir.MapDir(id),
+		Map:           id,
+		NoSync:        o.NoSync,
+		SegmentBytes:  o.SegmentBytes,
+		Existing:      existing,
+		FailureReason: failure,
+		Reserve:       o.Dir.Reserve(),
+		OnSync:        o.Replica.Metrics.ObserveSync,
+		Log:           log,
 	})
 	// An unreadable journal is not marked as failed, so the next start retries it unless it was quarantined. A new
 	// journal has no data to corrupt, so in that case the same errors indicate a failed disk.
 	if existing && disk.IsCorrupt(err) {
-		return m.markCorrupt(c, err.Error()), nil
+		return m.markCorrupt(lr, err.Error()), nil
 	}
 	if err != nil {
 		return nil, fmt.Errorf("open map %s: %w", name, err)
 	}
-	if opened.Corrupt != "" {
-		return m.markCorrupt(c, opened.Corrupt), nil
+	if recovery.CorruptReason != "" {
+		return m.markCorrupt(lr, recovery.CorruptReason), nil
 	}
-	if opened.Torn.File != "" {
-		log.Warn().Str("file", opened.Torn.File).Int64("bytes", opened.Torn.Bytes).Msg("quarantined torn batch")
+	if recovery.Torn.File != "" {
+		log.Warn().Str("file", recovery.Torn.File).Int64("bytes", recovery.Torn.Bytes).Msg("quarantined torn batch")
 	}
 	err = o.Dir.SetMap(id, name)
 	if err == nil {
 		r := o.Replica
-		r.Map, r.Journal, r.Commit = id, j, opened.Commit
+		r.Map, r.Journal, r.Commit = id, j, recovery.Commit
 		r.Log = r.Log.With().Str("map", name).Logger()
 		if id == protocol.DefaultMap {
 			r.Profile = o.Profile
 		}
-		c.Replica, err = replica.New(r)
+		lr.Replica, err = replica.New(r)
 		if existing && (disk.IsCorrupt(err) || journal.IsCorrupt(err)) {
-			return m.markCorrupt(c, errors.Join(err, j.Close()).Error()), nil
+			return m.markCorrupt(lr, errors.Join(err, j.Close()).Error()), nil
 		}
 	}
 	if err != nil {
 		return nil, errors.Join(fmt.Errorf("open map %s: %w", name, err), j.Close())
 	}
-	c.journal = j
-	return c, nil
+	lr.journal = j
+	return lr, nil
 }
 
-// markCorrupt records why the journal of c could not be opened, and returns c.
-func (m *replicaManager) markCorrupt(c *localReplica, reason string) *localReplica {
-	m.opts.Log.Error().Str("map", c.Name).Str("reason", reason).
+// markCorrupt records why the journal of lr could not be opened, and returns lr.
+func (m *replicaManager) markCorrupt(lr *localReplica, reason string) *localReplica {
+	m.opts.Log.Error().Str("map", lr.Name).Str("reason", reason).
 		Msg("journal is corrupt, waiting for removal from the in-sync set")
 	m.opts.Replica.Metrics.CountCorruption()
-	c.Corrupt = reason
-	return c
+	lr.CorruptReason = reason
+	return lr
 }
 
 // Close closes all journals. It must not be called while Run is running.
 func (m *replicaManager) Close() error {
 	var err error
-	for _, c := range m.All() {
-		err = errors.Join(err, c.close())
+	for _, lr := range m.All() {
+		err = errors.Join(err, lr.close())
 	}
 	return err
 }
@@ -228,30 +228,30 @@ func (m *replicaManager) All() []*localReplica {
 
 // Replicas returns the running replicas in unspecified order, omitting corrupt ones.
 func (m *replicaManager) Replicas() (all []*replica.Replica) {
-	for _, c := range *m.byID.Load() {
-		if c.Replica != nil {
-			all = append(all, c.Replica)
+	for _, lr := range *m.byID.Load() {
+		if lr.Replica != nil {
+			all = append(all, lr.Replica)
 		}
 	}
 	return all
 }
 
-// Alive returns an error if any replica's control loop is stuck.
-func (m *replicaManager) Alive() error {
-	for _, c := range m.All() {
-		if c.Replica == nil {
+// CheckAlive returns an error if any replica's control loop is stuck.
+func (m *replicaManager) CheckAlive() error {
+	for _, lr := range m.All() {
+		if lr.Replica == nil {
 			continue // a corrupt replica has no goroutine
 		}
-		if err := c.Replica.Alive(); err != nil {
-			return fmt.Errorf("map %s: %w", c.Name, err)
+		if err := lr.Replica.CheckAlive(); err != nil {
+			return fmt.Errorf("map %s: %w", lr.Name, err)
 		}
 	}
 	return nil
 }
 
-// MayExit reports whether all replicas have finished handing off their roles.
-func (m *replicaManager) MayExit() bool {
-	return !slices.ContainsFunc(m.Replicas(), func(r *replica.Replica) bool { return !r.MayExit() })
+// CanExit reports whether all replicas have finished handing off their roles.
+func (m *replicaManager) CanExit() bool {
+	return !slices.ContainsFunc(m.Replicas(), func(r *replica.Replica) bool { return !r.CanExit() })
 }
 
 // CheckDataExists returns an error wrapping [disk.ErrGone] if the data directory or any journal would be missing after
@@ -272,18 +272,18 @@ func (m *replicaManager) CheckDataExists() error {
 // authoritative indicates that a came from the monitor leader, which has registered this incarnation. Only such an
 // assignment can exclude a corrupt replica or trigger the confirmation of stray replicas.
 func (m *replicaManager) Assign(a *wire.Assignment, authoritative bool) {
-	me, all := m.opts.Replica.Me.UUID, *m.byID.Load()
+	self, all := m.opts.Replica.Self.UUID, *m.byID.Load()
 	missing, stray := false, false
 	for _, config := range a.Maps {
-		c := all[config.Map]
+		lr := all[config.Map]
 		switch {
-		case c == nil:
-			missing = missing || needsReplica(config, me)
-		case c.Replica != nil:
-			c.Replica.Assign(config)
+		case lr == nil:
+			missing = missing || needsReplica(config, self)
+		case lr.Replica != nil:
+			lr.Replica.Assign(config)
 			stray = stray || m.isStray(config, a)
-		case authoritative && m.checkExcluded(c, config):
-			c.excluded.Store(true)
+		case authoritative && m.checkExcluded(lr, config):
+			lr.excluded.Store(true)
 			missing = true // it may need to be replaced by an empty replica
 		}
 	}
@@ -313,19 +313,19 @@ func needsReplica(config protocol.MapConfig, u protocol.UUID) bool {
 	return config.WantsReplica(u) || config.Primary.UUID == u
 }
 
-// checkExcluded reports whether config's in-sync set excludes the corrupt replica c. If so, its data can be
+// checkExcluded reports whether config's in-sync set excludes the corrupt replica lr. If so, its data can be
 // quarantined, because no primary can add it back on an older version or while it is disconnected.
 //
 // It records config's version, and returns false if config is older than a recorded version or the accepted epoch,
 // because the replica may have been in sync since.
-func (m *replicaManager) checkExcluded(c *localReplica, config protocol.MapConfig) bool {
+func (m *replicaManager) checkExcluded(lr *localReplica, config protocol.MapConfig) bool {
 	for {
-		seen := c.latestVersion.Load()
-		if uint64(config.Version) < seen || config.Epoch < m.opts.Dir.AcceptedEpoch(c.ID) {
+		latest := lr.latestVersion.Load()
+		if uint64(config.Version) < latest || config.Epoch < m.opts.Dir.AcceptedEpoch(lr.ID) {
 			return false
 		}
-		if c.latestVersion.CompareAndSwap(seen, uint64(config.Version)) {
-			return !config.IsInSync(m.opts.Replica.Me.UUID)
+		if lr.latestVersion.CompareAndSwap(latest, uint64(config.Version)) {
+			return !config.IsInSync(m.opts.Replica.Self.UUID)
 		}
 	}
 }
@@ -333,10 +333,10 @@ func (m *replicaManager) checkExcluded(c *localReplica, config protocol.MapConfi
 // Run runs the replicas and reconciles them with incoming assignments until ctx is done or a fatal error occurs. All
 // replicas have stopped by the time it returns. It must be called only once.
 func (m *replicaManager) Run(ctx context.Context) error {
-	running, stop := context.WithCancel(ctx)
+	runCtx, stop := context.WithCancel(ctx)
 	defer stop()
-	for _, c := range m.All() {
-		m.start(running, c)
+	for _, lr := range m.All() {
+		m.start(runCtx, lr)
 	}
 	var err error
 	for err == nil && ctx.Err() == nil {
@@ -344,41 +344,41 @@ func (m *replicaManager) Run(ctx context.Context) error {
 		case <-ctx.Done():
 		case err = <-m.fatal:
 		case <-m.reconcileNeeded:
-			err = m.reconcile(running)
+			err = m.reconcile(runCtx)
 		}
 	}
 	stop()
-	for _, c := range m.All() {
-		<-c.done
+	for _, lr := range m.All() {
+		<-lr.done
 	}
 	// A replica may have failed during shutdown.
 	select {
-	case late := <-m.fatal:
-		err = cmp.Or(err, late)
+	case fatalErr := <-m.fatal:
+		err = cmp.Or(err, fatalErr)
 	default:
 	}
 	return err
 }
 
-// start runs c's replica in a new goroutine. A replica error stops the node, unless the replica has lost its history,
+// start runs lr's replica in a new goroutine. A replica error stops the node, unless the replica has lost its history,
 // in which case only that replica is marked as failed and left to [replicaManager.handleCorruption].
-func (m *replicaManager) start(ctx context.Context, c *localReplica) {
-	ctx, c.stop = context.WithCancel(ctx)
-	if c.Replica == nil {
-		close(c.done)
+func (m *replicaManager) start(ctx context.Context, lr *localReplica) {
+	ctx, lr.stop = context.WithCancel(ctx)
+	if lr.Replica == nil {
+		close(lr.done)
 		return
 	}
 	go func() {
-		defer close(c.done)
-		err := c.Replica.Run(ctx)
+		defer close(lr.done)
+		err := lr.Replica.Run(ctx)
 		if errors.Is(err, replication.ErrHistoryLost) {
-			m.opts.Log.Warn().Err(err).Str("map", c.Name).Msg("a forced failover discarded this replica's history")
-			err = m.opts.Dir.MarkFailed(c.ID, err.Error())
+			m.opts.Log.Warn().Err(err).Str("map", lr.Name).Msg("a forced failover discarded this replica's history")
+			err = m.opts.Dir.MarkFailed(lr.ID, err.Error())
 			m.reconcileNeeded.Notify()
 		}
 		if err != nil {
 			select {
-			case m.fatal <- fmt.Errorf("map %s: %w", c.Name, err):
+			case m.fatal <- fmt.Errorf("map %s: %w", lr.Name, err):
 			default: // the node is already stopping
 			}
 		}
@@ -392,26 +392,26 @@ func (m *replicaManager) reconcile(ctx context.Context) error {
 	if a == nil {
 		return nil
 	}
-	defer m.opts.Changed()
+	defer m.opts.OnChange()
 
 	// Persist the IDs before deleting any data, so that a crash in between cannot resurrect a map.
 	if err := m.opts.Dir.SetDropped(a.Dropped); err != nil {
 		return err
 	}
 	for _, config := range a.Maps {
-		if c := m.Get(config.Map); c != nil && c.Replica != nil {
+		if lr := m.Get(config.Map); lr != nil && lr.Replica != nil {
 			// Assign missed this replica if it was still being opened when the assignment arrived.
-			applyClusterState(c.Replica, a)
-			c.Replica.Assign(config)
-			if err := m.release(c); err != nil {
+			applyClusterState(lr.Replica, a)
+			lr.Replica.Assign(config)
+			if err := m.release(lr); err != nil {
 				return err
 			}
 		}
 	}
 	for _, id := range a.Dropped {
-		if c := m.Get(id); c != nil {
-			m.opts.Log.Info().Str("map", c.Name).Msg("map was deleted, removing its data")
-			if err := errors.Join(m.stopAndClose(c), m.opts.Dir.Drop(id)); err != nil {
+		if lr := m.Get(id); lr != nil {
+			m.opts.Log.Info().Str("map", lr.Name).Msg("map was deleted, removing its data")
+			if err := errors.Join(m.stopAndClose(lr), m.opts.Dir.Drop(id)); err != nil {
 				return err
 			}
 		}
@@ -424,7 +424,7 @@ func (m *replicaManager) reconcile(ctx context.Context) error {
 		}
 		// Also reopen a replica that release closed but kept, or it would not appear in any status.
 		_, onDisk := m.opts.Dir.Maps()[config.Map]
-		wanted := onDisk || needsReplica(config, m.opts.Replica.Me.UUID)
+		wanted := onDisk || needsReplica(config, m.opts.Replica.Self.UUID)
 		if m.Get(config.Map) == nil && wanted && !slices.Contains(m.opts.Dir.Dropped(), config.Map) {
 			missing = append(missing, config)
 		}
@@ -433,16 +433,16 @@ func (m *replicaManager) reconcile(ctx context.Context) error {
 		_, existing := m.opts.Dir.Maps()[config.Map]
 		return m.open(config.Map, config.Name, existing)
 	})
-	for i, c := range opened {
-		if c == nil {
+	for i, lr := range opened {
+		if lr == nil {
 			continue
 		}
-		if c.Replica != nil {
-			applyClusterState(c.Replica, a)
-			c.Replica.Assign(missing[i])
+		if lr.Replica != nil {
+			applyClusterState(lr.Replica, a)
+			lr.Replica.Assign(missing[i])
 		}
-		m.put(c)
-		m.start(ctx, c)
+		m.put(lr)
+		m.start(ctx, lr)
 	}
 
 	// The new replicas may have missed an assignment that arrived in the meantime.
@@ -458,39 +458,39 @@ func (m *replicaManager) reconcile(ctx context.Context) error {
 // corrupt placeholder, as if it had been found corrupt at startup. Once the placeholder has left the in-sync set, it is
 // removed and its data is quarantined.
 func (m *replicaManager) handleCorruption(ctx context.Context, config protocol.MapConfig) error {
-	c := m.Get(config.Map)
-	reason, failed := m.opts.Dir.Failed(config.Map)
-	if failed && c != nil && c.Replica != nil {
-		if err := m.stopAndClose(c); err != nil {
+	lr := m.Get(config.Map)
+	reason, failed := m.opts.Dir.FailureReason(config.Map)
+	if failed && lr != nil && lr.Replica != nil {
+		if err := m.stopAndClose(lr); err != nil {
 			return err
 		}
-		c = &localReplica{ID: c.ID, Name: c.Name, Corrupt: reason, done: make(chan struct{})}
-		m.start(ctx, c)
-		m.put(c)
+		lr = &localReplica{ID: lr.ID, Name: lr.Name, CorruptReason: reason, done: make(chan struct{})}
+		m.start(ctx, lr)
+		m.put(lr)
 	}
-	if c != nil && c.excluded.Load() {
-		m.opts.Log.Warn().Str("map", c.Name).Msg("replica was removed from the in-sync set, quarantining its data")
-		if err := errors.Join(m.stopAndClose(c), m.opts.Dir.Quarantine(c.ID, c.Corrupt, config.Epoch)); err != nil {
+	if lr != nil && lr.excluded.Load() {
+		m.opts.Log.Warn().Str("map", lr.Name).Msg("replica was removed from the in-sync set, quarantining its data")
+		if err := errors.Join(m.stopAndClose(lr), m.opts.Dir.Quarantine(lr.ID, lr.CorruptReason, config.Epoch)); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// stopAndClose stops c, waits for it to exit, removes it from the set, and closes its journal. The data remains on
+// stopAndClose stops lr, waits for it to exit, removes it from the set, and closes its journal. The data remains on
 // disk.
-func (m *replicaManager) stopAndClose(c *localReplica) error {
-	c.stop()
-	<-c.done
-	m.remove(c.ID)
-	return c.close()
+func (m *replicaManager) stopAndClose(lr *localReplica) error {
+	lr.stop()
+	<-lr.done
+	m.remove(lr.ID)
+	return lr.close()
 }
 
-// put adds c to the set, replacing any entry for the same map. Like remove, it must not be called concurrently; only
+// put adds lr to the set, replacing any entry for the same map. Like remove, it must not be called concurrently; only
 // openReplicas and Run modify the set.
-func (m *replicaManager) put(c *localReplica) {
+func (m *replicaManager) put(lr *localReplica) {
 	next := maps.Clone(*m.byID.Load())
-	next[c.ID] = c
+	next[lr.ID] = lr
 	m.byID.Store(&next)
 }
 

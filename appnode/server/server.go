@@ -16,7 +16,7 @@
 //   - handlers.go and handlers_status.go add node-specific HTTP routes to those of package endpoint.
 //   - cluster.go and backup.go serve status and backup requests, even when no monitor is available.
 //   - refresh.go refreshes the assignment before the node reports that a map does not exist.
-//   - handover.go hands off the node's roles on shutdown.
+//   - handoff.go hands off the node's roles on shutdown.
 //   - vip.go connects the node to package vip.
 package server
 
@@ -51,8 +51,8 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// dataGoneInterval is how often a node that has lost its data directory checks whether it may exit.
-const dataGoneInterval = 100 * time.Millisecond
+// dataDirLostInterval is how often a node that has lost its data directory checks whether it may exit.
+const dataDirLostInterval = 100 * time.Millisecond
 
 // node is a running node with one data directory.
 //
@@ -70,7 +70,7 @@ const dataGoneInterval = 100 * time.Millisecond
 //	disk probe       node.probeDisk          detects a stalled or failed disk, or a deleted data directory
 //	scrubber         node.scrubFiles         verifies and repairs the metadata files
 //	virtual address  vip.Holder.Run          acquires and releases the VIP, if configured
-//	end              node.stopAfterHandOver  hands off roles, then stops the others
+//	end              node.stopAfterHandOff  hands off roles, then stops the others
 //
 // A single event loop would be simpler, but any of these tasks can block on a disk or a dead machine, and a heartbeat
 // queued behind it would make the monitors replace a healthy node. For the same reason there is no node-wide lock.
@@ -85,7 +85,7 @@ const dataGoneInterval = 100 * time.Millisecond
 type node struct {
 	opts      Options
 	log       zerolog.Logger
-	started   time.Time
+	startedAt time.Time
 	dir       *datadir.Dir
 	diskProbe *disk.Probe
 	endpoint  *endpoint.Endpoint // serves clients, monitors and other nodes
@@ -96,24 +96,24 @@ type node struct {
 	statusClient *http.Client
 
 	replicas  *replicaManager
-	siblings  *replica.Siblings // state shared by all local replicas
+	shared    *replica.Shared // state shared by all local replicas
 	monitors  *monitorList
 	peers     *peerWatcher
 	proposals proposalQueue
 	vip       *vip.Holder // nil if no VIP is configured
 
 	// registryMu serializes [node.cacheAssignment], which updates the next five fields. Readers do not acquire it.
-	registryMu sync.Mutex
-	registry   registryCache
-	users      *access.Users
-	generation atomic.Pointer[protocol.Generation] // latest registry generation seen
-	usedLevel  atomic.Uint32                       // highest feature level seen in an assignment
-	promotion  atomic.Pointer[protocol.MapConfig]  // see [node.recordPromotion]
+	registryMu   sync.Mutex
+	registry     registryCache
+	users        *access.Users
+	generation   atomic.Pointer[protocol.Generation] // latest registry generation seen
+	featureLevel atomic.Uint32                       // highest feature level seen in an assignment
+	promotion    atomic.Pointer[protocol.MapConfig]  // see [node.recordPromotion]
 	// registryFiles is owned by the [node.sendHeartbeats] goroutine.
 	registryFiles *registryFiles
 
 	heartbeatCache heartbeatCache
-	refreshes      refreshes
+	refreshes      refreshTracker
 	// responsiveMonitors counts the monitors that responded to the last heartbeat.
 	responsiveMonitors atomic.Int32
 	// notifiedMonitors counts the monitors that have acknowledged this node's shutdown.
@@ -123,8 +123,8 @@ type node struct {
 
 	// stopping is set while this node hands off its roles before exiting.
 	stopping atomic.Bool
-	// dataGone is set once the data directory is found to be deleted, renamed or replaced.
-	dataGone atomic.Bool
+	// dataDirLost is set once the data directory is found to be deleted, renamed or replaced.
+	dataDirLost atomic.Bool
 	// corruptFile is the cause of the metadata file repair in progress, or nil.
 	corruptFile atomic.Pointer[error]
 
@@ -133,8 +133,8 @@ type node struct {
 	// servingChanged wakes [node.pushToMembers] when this node may have become a serving primary.
 	servingChanged wake.Notifier
 
-	latencies latencyHistogram // of requests served by local replicas
-	waits     *tally.Counter   // failed and slow requests
+	latencies    latencyHistogram // of requests served by local replicas
+	requestStats *tally.Counter   // failed and slow requests
 }
 
 // Run runs a node until ctx is done or the node cannot start or continue. When ctx is done, the node first spends up to
@@ -178,7 +178,7 @@ func Run(ctx context.Context, o Options) (err error) {
 
 	// The goroutines must outlive ctx, because the handoff depends on them.
 	g := daemon.NewGroup(context.WithoutCancel(ctx), log)
-	g.Go("end", n.stopAfterHandOver(ctx, g))
+	g.Go("end", n.stopAfterHandOff(ctx, g))
 	n.endpoint.Start(g, ln)
 	g.Go("replicas", n.replicas.Run)
 	g.Go("spares", n.confirmStrays)
@@ -202,10 +202,10 @@ func Run(ctx context.Context, o Options) (err error) {
 // replicas and endpoint.
 func newNode(o Options, dir *datadir.Dir) *node {
 	n := &node{
-		opts:    o,
-		log:     o.Log,
-		started: time.Now(),
-		dir:     dir,
+		opts:      o,
+		log:       o.Log,
+		startedAt: time.Now(),
+		dir:       dir,
 		client: &http.Client{Transport: access.Transport(&http.Transport{
 			DialContext:           o.Network.Dial,
 			DisableCompression:    true,
@@ -218,11 +218,11 @@ func newNode(o Options, dir *datadir.Dir) *node {
 			DisableCompression: true,
 			DisableKeepAlives:  true,
 		})},
-		siblings:       replica.NewSiblings(o.memoryLimits()),
+		shared:         replica.NewShared(o.memoryLimits()),
 		proposals:      newProposalQueue(),
 		users:          new(access.Users),
 		servingChanged: wake.NewNotifier(),
-		waits:          tally.NewCounter(),
+		requestStats:   tally.NewCounter(),
 	}
 	n.registry.self = wire.NodeInfo{Name: o.Name, UUID: dir.UUID(), Address: o.Address()}
 	var users protocol.Users
@@ -230,7 +230,7 @@ func newNode(o Options, dir *datadir.Dir) *node {
 	n.monitors = newMonitorList(o.Monitors, n.registryFiles.monitors)
 	n.users.Set(users)
 	n.openDiskProbe()
-	n.usedLevel.Store(uint32(n.registryFiles.level))
+	n.featureLevel.Store(uint32(n.registryFiles.level))
 	n.peers = newPeerWatcher(&n.registry, n.monitors, o.Network, n.client, &n.responsiveMonitors)
 	return n
 }
@@ -248,12 +248,12 @@ func (n *node) open() error {
 		NoSync:       !n.opts.Fsync,
 		SegmentBytes: n.opts.SegmentBytes,
 		Profile:      n.opts.Profile,
-		Changed:      n.statusChanged,
+		OnChange:     n.statusChanged,
 		Log:          n.log,
 		Replica: replica.Options{
 			Name:          n.opts.Name,
 			Cluster:       n.dir.Cluster,
-			Me:            protocol.ReplicaIncarnation{UUID: n.dir.UUID(), Incarnation: n.dir.Incarnation()},
+			Self:          protocol.ReplicaIncarnation{UUID: n.dir.UUID(), Incarnation: n.dir.Incarnation()},
 			Epochs:        n.dir,
 			Config:        n.opts.Protocol,
 			MaxBytes:      n.opts.MaxBytes,
@@ -261,12 +261,12 @@ func (n *node) open() error {
 			ScrubInterval: n.opts.ScrubInterval,
 			Async:         n.opts.Async,
 			Dial:          n.opts.Network.Dial,
-			Address:       n.registry.addressOf,
+			Address:       n.registry.nodeAddress,
 			IncarnationAt: n.peers.incarnationAt,
-			NameOf:        n.registry.nameOf,
+			NodeName:      n.registry.nodeName,
 			Propose:       n.proposals.add,
-			Changed:       n.statusChanged,
-			Siblings:      n.siblings,
+			OnChange:      n.statusChanged,
+			Shared:        n.shared,
 			Metrics:       replicaMetrics,
 			Log:           n.log.With().Str("component", "replica").Logger(),
 		},
@@ -285,11 +285,11 @@ func (n *node) createEndpoint(metrics *prometheus.Registry) {
 		Options:         n.opts.Options,
 		Users:           n.users,
 		Metrics:         metrics,
-		RequestStats:    n.waits,
+		RequestStats:    n.requestStats,
 		ConfigureClient: n.configureReroute,
 		LocalReplica:    func(id protocol.MapID) reroute.LocalReplica { return localService{n, id} },
 		NewEtcd:         etcdapi.ForEndpoint,
-		ResolveMap:      n.mapNamed,
+		ResolveMap:      n.lookupMap,
 		MapName:         n.registry.mapName,
 		RefreshMap:      func(ctx context.Context, _ string) error { return n.refreshAssignment(ctx) },
 		Size:            n.defaultMapSize,
@@ -303,21 +303,21 @@ func (n *node) createEndpoint(metrics *prometheus.Registry) {
 // that a failover does not have to wait for their next interval.
 func (n *node) statusChanged() {
 	n.heartbeatNow()
-	n.routeChanged.Send()
+	n.routeChanged.Broadcast()
 	n.servingChanged.Notify()
 }
 
-// replicaOf returns the local replica of a map. If there is none or its journal is corrupt, the error has code
+// lookupReplica returns the local replica of a map. If there is none or its journal is corrupt, the error has code
 // [problem.NotPrimary].
-func (n *node) replicaOf(id protocol.MapID) (*replica.Replica, error) {
-	switch c := n.replicas.Get(id); {
-	case c == nil:
+func (n *node) lookupReplica(id protocol.MapID) (*replica.Replica, error) {
+	switch lr := n.replicas.Get(id); {
+	case lr == nil:
 		return nil, problem.Errorf(problem.NotPrimary, "%s has no replica of map %s", n.opts.Name, n.registry.mapName(id))
-	case c.Replica == nil:
+	case lr.Replica == nil:
 		return nil, problem.Errorf(problem.NotPrimary, "the journal of %s for map %s is corrupt: %s",
-			n.opts.Name, c.Name, c.Corrupt)
+			n.opts.Name, lr.Name, lr.CorruptReason)
 	default:
-		return c.Replica, nil
+		return lr.Replica, nil
 	}
 }
 
@@ -329,22 +329,22 @@ func (n *node) replicaOf(id protocol.MapID) (*replica.Replica, error) {
 // stops the node. After a restart, it resyncs the maps from its peers.
 func (n *node) stopAfterDataLoss(ctx context.Context, err error) error {
 	n.log.Error().Err(err).Msg("data directory is gone: rejecting writes, and stopping once other nodes have the data")
-	n.dataGone.Store(true)
+	n.dataDirLost.Store(true)
 	n.stopping.Store(true)
 	n.heartbeatNow()
 	for {
-		needed := false
+		inSync := false
 		for _, r := range n.replicas.Replicas() {
-			r.MarkGone()
-			needed = needed || r.MapConfig().IsInSync(n.dir.UUID())
+			r.MarkDataDirLost()
+			inSync = inSync || r.MapConfig().IsInSync(n.dir.UUID())
 		}
-		if !needed {
+		if !inSync {
 			return err
 		}
 		select {
 		case <-ctx.Done():
 			return nil
-		case <-time.After(wake.Until(dataGoneInterval)):
+		case <-time.After(wake.Until(dataDirLostInterval)):
 		}
 	}
 }

@@ -46,15 +46,15 @@ type vipNode struct{ *node }
 // Epoch implements [vip.Node].
 func (v vipNode) Epoch() (protocol.Epoch, <-chan struct{}) {
 	changed := v.routeChanged.Next() // subscribe before reading the state, so that no change is missed
-	if c := v.replicas.Get(protocol.DefaultMap); c != nil && c.Replica != nil {
-		return c.Replica.PrimaryEpoch(), changed
+	if lr := v.replicas.Get(protocol.DefaultMap); lr != nil && lr.Replica != nil {
+		return lr.Replica.PrimaryEpoch(), changed
 	}
 	return 0, changed
 }
 
 // Confirm implements [vip.Node].
 func (v vipNode) Confirm(ctx context.Context) error {
-	r, err := v.replicaOf(protocol.DefaultMap)
+	r, err := v.lookupReplica(protocol.DefaultMap)
 	if err != nil {
 		return err
 	}
@@ -65,7 +65,7 @@ func (v vipNode) Confirm(ctx context.Context) error {
 // promotion. Nodes that were down are skipped, so that a failover does not wait for the failed node.
 func (v vipNode) QueryPeers(ctx context.Context) vip.Claim {
 	config := v.registry.config(protocol.DefaultMap)
-	if r, err := v.replicaOf(protocol.DefaultMap); err == nil && r.MapConfig().Version > config.Version {
+	if r, err := v.lookupReplica(protocol.DefaultMap); err == nil && r.MapConfig().Version > config.Version {
 		config = r.MapConfig()
 	}
 	nodes := v.registry.nodes()
@@ -88,16 +88,16 @@ func (v vipNode) queryPeer(ctx context.Context, address string, inSync bool) vip
 	switch hb, err := v.peers.fetchHeartbeat(ctx, address, peerTimeout); {
 	case err != nil && inSync:
 		return vip.ClaimUnknown
-	case err != nil, !v.claimsAddress(hb):
+	case err != nil, !v.hasClaim(hb):
 		return vip.ClaimNone
 	case hb.VIP.State == protocol.AddressHeld:
-		return vip.ClaimHeld
+		return vip.ClaimOwned
 	}
-	return vip.ClaimMoving
+	return vip.ClaimPending
 }
 
-// claimsAddress reports whether hb's sender is awaiting, holding or releasing the same VIP as this node.
-func (v vipNode) claimsAddress(hb *wire.Heartbeat) bool {
+// hasClaim reports whether hb's sender is awaiting, holding or releasing the same VIP as this node.
+func (v vipNode) hasClaim(hb *wire.Heartbeat) bool {
 	return hb.VIP.Address == v.vip.Status().Address && hb.VIP.State != protocol.AddressAbsent
 }
 
@@ -105,10 +105,10 @@ func (v vipNode) claimsAddress(hb *wire.Heartbeat) bool {
 // queries the primary.
 func (v vipNode) PeerHasAddress() bool {
 	if hb := v.peers.fetchUnpolled(v.registry.config(protocol.DefaultMap).Primary.UUID); hb != nil {
-		return v.claimsAddress(hb)
+		return v.hasClaim(hb)
 	}
 	return slices.ContainsFunc(v.peers.snapshot(nil), func(s peerState) bool {
-		return s.failure == "" && s.heartbeat != nil && v.claimsAddress(s.heartbeat)
+		return s.failure == "" && s.heartbeat != nil && v.hasClaim(s.heartbeat)
 	})
 }
 

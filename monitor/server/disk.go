@@ -43,7 +43,7 @@ type diskProbe struct {
 	usesReserve bool // the disk is full, but the reserve suffices for a failover; owned by Run
 }
 
-// newDiskProbe returns a probe for a log that has not been opened yet. Only NoteWrite may be called before watch.
+// newDiskProbe returns a probe for a log that has not been opened yet. Only RecordWrite may be called before watch.
 func newDiskProbe(files disk.FS, dir string, reserve *disk.Reserve) *diskProbe {
 	d := &diskProbe{files: files, logFile: filepath.Join(dir, consensus.LogFile), reserve: reserve}
 	d.Probe = disk.NewProbe(disk.ProbeOptions{
@@ -101,7 +101,7 @@ func (d *diskProbe) prepare() error {
 
 // Err returns an error if the disk is not writable.
 func (d *diskProbe) Err() error {
-	if waiting := max(d.Waiting(), d.log.Waited()); waiting > probeTimeout {
+	if waiting := max(d.StallDuration(), d.log.Waited()); waiting > probeTimeout {
 		return fmt.Errorf("%s: write stalled for %s", d.logFile, waiting.Round(time.Second))
 	}
 	return cmp.Or(d.Failure(), d.Result())

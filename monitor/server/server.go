@@ -189,7 +189,7 @@ func open(ctx context.Context, o Options, buckets consensus.BucketClient) (*moni
 		Dir:           o.Data,
 		Reserve:       reserve,
 		BeforeWrite:   o.BeforeLogWrite,
-		AfterWrite:    m.disk.NoteWrite,
+		AfterWrite:    m.disk.RecordWrite,
 		Peers:         o.Peers,
 		Settings:      o.Settings,
 		Program:       o.Program,

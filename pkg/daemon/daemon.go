@@ -52,7 +52,7 @@ func Main[O Settings](args []string, stderr io.Writer, name string,
 
 	o, err := options(args, out)
 	if errors.Is(err, flag.ErrHelp) {
-		return problem.ExitDone
+		return problem.ExitOK
 	}
 	if err == nil {
 		err = o.Validate()
@@ -67,7 +67,7 @@ func Main[O Settings](args []string, stderr io.Writer, name string,
 		_, _ = fmt.Fprintf(out, "%s: %v\n", name, err)
 		return problem.ExitFailed
 	}
-	return problem.ExitDone
+	return problem.ExitOK
 }
 
 // catchSignals prevents SIGPIPE and SIGHUP from terminating the process until stop is called. SIGPIPE is raised by a

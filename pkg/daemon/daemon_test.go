@@ -32,8 +32,8 @@ func TestMain_ReturnsExitCode(t *testing.T) {
 		code    int
 		stderr  string
 	}{
-		{"runs", nil, fakeOptions{}, nil, problem.ExitDone, ""},
-		{"help", flag.ErrHelp, fakeOptions{}, errInjected, problem.ExitDone, ""},
+		{"runs", nil, fakeOptions{}, nil, problem.ExitOK, ""},
+		{"help", flag.ErrHelp, fakeOptions{}, errInjected, problem.ExitOK, ""},
 		{"invalid flag", errInjected, fakeOptions{}, nil, problem.ExitUsage, "role: injected error\n"},
 		{"invalid value", nil, fakeOptions{errInjected}, nil, problem.ExitUsage, "role: injected error\n"},
 		{"run fails", nil, fakeOptions{}, errInjected, problem.ExitFailed, "role: injected error\n"},

@@ -29,7 +29,7 @@ const (
 // memoryFlag is the memorySource for an operator-supplied limit.
 const memoryFlag = "--memory"
 
-// UsableMemory returns the process's memory limit in bytes, which [quota.BudgetsOf] divides.
+// UsableMemory returns the process's memory limit in bytes, which [quota.BudgetsFor] divides.
 func (o Options) UsableMemory() int64 { return cmp.Or(o.Memory, assumedMemory) }
 
 // detectMemory sets o.Memory from the machine and cgroup, unless the flag has set it.
@@ -80,7 +80,7 @@ func (o Options) LimitHeap() {
 	if o.memorySource == "" {
 		return
 	}
-	budgets := quota.BudgetsOf(o.Memory)
+	budgets := quota.BudgetsFor(o.Memory)
 	heap := "GOMEMLIMIT"
 	if os.Getenv(heap) == "" {
 		debug.SetMemoryLimit(budgets.Heap)

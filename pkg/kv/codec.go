@@ -95,8 +95,8 @@ func (d *Decoder) admit(n uint64, memory uintptr, cost int64) bool {
 	return d.err == nil
 }
 
-// Number reads a uvarint.
-func (d *Decoder) Number() uint64 {
+// Uvarint reads a uvarint.
+func (d *Decoder) Uvarint() uint64 {
 	var n uint64
 	for i := range min(len(d.rest), binary.MaxVarintLen64) {
 		b := d.rest[i]
@@ -113,8 +113,8 @@ func (d *Decoder) Number() uint64 {
 	return 0
 }
 
-// Fixed reads a little-endian uint64.
-func (d *Decoder) Fixed() uint64 {
+// Uint64 reads a little-endian uint64.
+func (d *Decoder) Uint64() uint64 {
 	if len(d.rest) < 8 {
 		d.fail("truncated 64-bit integer")
 		return 0
@@ -139,10 +139,10 @@ func (d *Decoder) Byte() byte {
 }
 
 // Bytes reads n bytes.
-func (d *Decoder) Bytes(n int) string { return d.take(uint64(n)) }
+func (d *Decoder) Bytes(n int) string { return d.next(uint64(n)) }
 
 // Rest reads the remaining input.
-func (d *Decoder) Rest() string { return d.take(uint64(len(d.rest))) }
+func (d *Decoder) Rest() string { return d.next(uint64(len(d.rest))) }
 
 // AppendText appends a length-prefixed string.
 func AppendText(b []byte, text string) []byte {
@@ -150,9 +150,9 @@ func AppendText(b []byte, text string) []byte {
 }
 
 // Text reads a length-prefixed string.
-func (d *Decoder) Text() string { return d.take(d.Number()) }
+func (d *Decoder) Text() string { return d.next(d.Uvarint()) }
 
-func (d *Decoder) take(n uint64) string {
+func (d *Decoder) next(n uint64) string {
 	if n > uint64(len(d.rest)) {
 		d.fail("truncated string")
 		return ""
@@ -163,11 +163,11 @@ func (d *Decoder) take(n uint64) string {
 }
 
 // MapID reads a map ID.
-func (d *Decoder) MapID() protocol.MapID { return protocol.MapID(d.Number()) }
+func (d *Decoder) MapID() protocol.MapID { return protocol.MapID(d.Uvarint()) }
 
 // seconds reads a duration in seconds, which must not exceed MaxTTL.
 func (d *Decoder) seconds() time.Duration {
-	n := d.Number()
+	n := d.Uvarint()
 	if n > uint64(MaxTTL/time.Second) {
 		d.fail("TTL of %d seconds out of range", n)
 		return 0
@@ -177,11 +177,11 @@ func (d *Decoder) seconds() time.Duration {
 
 // duration reads a duration in nanoseconds and clamps it to MaxTTL, so that callers can add a few seconds without
 // overflow.
-func (d *Decoder) duration() time.Duration { return time.Duration(min(d.Number(), uint64(MaxTTL))) }
+func (d *Decoder) duration() time.Duration { return time.Duration(min(d.Uvarint(), uint64(MaxTTL))) }
 
 // limit reads a count or limit, which must not exceed maxLimit.
 func (d *Decoder) limit() int {
-	n := d.Number()
+	n := d.Uvarint()
 	if n > maxLimit {
 		d.fail("limit %d out of range", n)
 		return 0
@@ -189,23 +189,23 @@ func (d *Decoder) limit() int {
 	return int(min(n, math.MaxInt)) // maxLimit overflows a 32-bit int by one; no map is that large
 }
 
-// item describes a list's element type for size checks.
-type item struct {
+// elemInfo describes a list's element type for size checks.
+type elemInfo struct {
 	minSize int     // minimum encoded size
 	pointee uintptr // size of the pointed-to value, if the element is a pointer
 	cost    int64   // minimum contribution to [Txn.Size]
 }
 
-// listOf reads a count-prefixed list. With a meter, it allocates the whole list once the meter admits it. Otherwise it
-// grows the list as items are decoded, so that a bogus count cannot force a large allocation, even in nested
+// decodeList reads a count-prefixed list. With a meter, it allocates the whole list once the meter admits it. Otherwise
+// it grows the list as items are decoded, so that a bogus count cannot force a large allocation, even in nested
 // transactions.
-func listOf[T any](d *Decoder, each item, read func() T) []T {
-	n := d.Number()
-	if n > uint64(len(d.rest)/each.minSize) {
+func decodeList[T any](d *Decoder, elem elemInfo, read func() T) []T {
+	n := d.Uvarint()
+	if n > uint64(len(d.rest)/elem.minSize) {
 		d.fail("list of %d items does not fit in %d bytes", n, len(d.rest))
 	}
 	var zero T
-	if n == 0 || !d.admit(n, unsafe.Sizeof(zero)+each.pointee, each.cost) {
+	if n == 0 || !d.admit(n, unsafe.Sizeof(zero)+elem.pointee, elem.cost) {
 		return nil
 	}
 	if d.skimming {
@@ -219,9 +219,9 @@ func listOf[T any](d *Decoder, each item, read func() T) []T {
 		capacity = min(n, 64)
 	}
 	list := make([]T, 0, capacity)
-	for left := n; left > 0; left-- {
+	for remaining := n; remaining > 0; remaining-- {
 		if len(list) == cap(list) { // double; append's 25% growth copies long lists too often
-			list = slices.Grow(list, int(min(left, uint64(len(list)))))
+			list = slices.Grow(list, int(min(remaining, uint64(len(list)))))
 		}
 		list = append(list, read())
 		if d.err != nil {
@@ -231,8 +231,8 @@ func listOf[T any](d *Decoder, each item, read func() T) []T {
 	return list
 }
 
-// bit returns b if set is true and 0 otherwise.
-func bit(set bool, b byte) byte {
+// bitIf returns b if set is true and 0 otherwise.
+func bitIf(set bool, b byte) byte {
 	if set {
 		return b
 	}
@@ -283,7 +283,7 @@ func (d *Decoder) Branches() *Txn {
 }
 
 func (d *Decoder) branches(t *Txn, depth int) {
-	t.If = listOf(d, item{minSize: 4, cost: itemCost}, d.cond)
+	t.If = decodeList(d, elemInfo{minSize: 4, cost: itemCost}, d.cond)
 	t.Then, t.Else = d.ops(depth), d.ops(depth)
 }
 
@@ -305,7 +305,7 @@ func (d *Decoder) cond() Cond {
 		c.Value = d.Text()
 		return c
 	}
-	c.Numbers = listOf(d, item{minSize: 1, cost: binary.MaxVarintLen64}, d.Number)
+	c.Numbers = decodeList(d, elemInfo{minSize: 1, cost: binary.MaxVarintLen64}, d.Uvarint)
 	return c
 }
 
@@ -326,7 +326,7 @@ func (d *Decoder) ops(depth int) []Op {
 		d.fail("transactions nested too deeply")
 		return nil
 	}
-	return listOf(d, item{minSize: 2, cost: itemCost}, func() Op { return d.op(depth) })
+	return decodeList(d, elemInfo{minSize: 2, cost: itemCost}, func() Op { return d.op(depth) })
 }
 
 // Flags in an operation's first byte. If opExtra is set, the range is followed by a byte holding the second group of
@@ -343,23 +343,23 @@ const (
 )
 
 func appendOp(b []byte, op *Op) []byte {
-	head := byte(op.Kind)
+	header := byte(op.Kind)
 	if op.Prev {
-		head |= opPrev
+		header |= opPrev
 	}
 	if op.End != "" {
-		head |= opEnd
+		header |= opEnd
 	}
-	keep := bit(op.KeepValue, keepValue) | bit(op.KeepLease, keepLease) | bit(op.TTL != 0, hasTTL)
-	if op.Lease != 0 || keep != 0 {
-		head |= opExtra
+	extra := bitIf(op.KeepValue, keepValue) | bitIf(op.KeepLease, keepLease) | bitIf(op.TTL != 0, hasTTL)
+	if op.Lease != 0 || extra != 0 {
+		header |= opExtra
 	}
-	b = AppendText(append(b, head), op.Key)
+	b = AppendText(append(b, header), op.Key)
 	if op.End != "" {
 		b = AppendText(b, op.End)
 	}
-	if head&opExtra != 0 {
-		b = binary.AppendUvarint(append(b, keep), uint64(op.Lease))
+	if header&opExtra != 0 {
+		b = binary.AppendUvarint(append(b, extra), uint64(op.Lease))
 		if op.TTL != 0 {
 			b = binary.AppendUvarint(b, uint64(op.TTL/time.Second))
 		}
@@ -373,22 +373,22 @@ func appendOp(b []byte, op *Op) []byte {
 		b = AppendBranches(b, op.Txn)
 	case OpCompact:
 		b = binary.AppendUvarint(binary.AppendUvarint(b, uint64(op.At)), uint64(op.Limit))
-		b = append(b, bit(op.Auto, 1))
+		b = append(b, bitIf(op.Auto, 1))
 	case OpDelete, OpGrant, OpRevoke:
 	}
 	return b
 }
 
 func (d *Decoder) op(depth int) Op {
-	head := d.Byte()
-	op := Op{Kind: OpKind(head & opKind), Prev: head&opPrev != 0, Key: d.Text()}
-	if head&opEnd != 0 {
+	header := d.Byte()
+	op := Op{Kind: OpKind(header & opKind), Prev: header&opPrev != 0, Key: d.Text()}
+	if header&opEnd != 0 {
 		op.End = d.Text()
 	}
-	if head&opExtra != 0 {
-		keep := d.Byte()
-		op.KeepValue, op.KeepLease, op.Lease = keep&keepValue != 0, keep&keepLease != 0, LeaseID(d.Number())
-		if keep&hasTTL != 0 {
+	if header&opExtra != 0 {
+		extra := d.Byte()
+		op.KeepValue, op.KeepLease, op.Lease = extra&keepValue != 0, extra&keepLease != 0, LeaseID(d.Uvarint())
+		if extra&hasTTL != 0 {
 			op.TTL = d.seconds()
 		}
 	}
@@ -400,14 +400,14 @@ func (d *Decoder) op(depth int) Op {
 	case OpPut, OpRestore:
 		op.Value = d.Text()
 	case OpRange:
-		op.Limit, op.At = d.limit(), Revision(d.Number())
+		op.Limit, op.At = d.limit(), Revision(d.Uvarint())
 	case OpTxn:
 		if d.admit(1, unsafe.Sizeof(Txn{}), itemCost) {
 			op.Txn = new(Txn)
 			d.branches(op.Txn, depth+1)
 		}
 	case OpCompact:
-		op.At, op.Limit, op.Auto = Revision(d.Number()), d.limit(), d.Byte() == 1
+		op.At, op.Limit, op.Auto = Revision(d.Uvarint()), d.limit(), d.Byte() == 1
 	case OpDelete, OpGrant, OpRevoke:
 	default:
 		d.fail("unknown operation %d", op.Kind)
@@ -421,7 +421,7 @@ func (d *Decoder) skimOp(kind OpKind, depth int) {
 	case d.err != nil:
 	case kind == OpRange:
 		d.limit()
-		d.Number()
+		d.Uvarint()
 	case kind != OpTxn: // all other kinds are writes
 		d.err, d.rest = errWrite, ""
 	case d.admit(1, 0, itemCost):
@@ -440,7 +440,7 @@ const (
 // AppendID appends a request ID.
 func AppendID(b []byte, id ID) []byte {
 	switch {
-	case id.OfSession():
+	case id.HasSession():
 		b = append(append(b, idSession), id.Session[:]...)
 		b = binary.AppendUvarint(b, uint64(id.StartSeq))
 		return binary.AppendUvarint(binary.AppendUvarint(b, id.Serial), id.Lowest)
@@ -455,13 +455,13 @@ func (d *Decoder) ID() (id ID) {
 	switch kind := d.Byte(); kind {
 	case idNone:
 	case idSession:
-		copy(id.Session[:], d.take(uint64(len(id.Session))))
-		id.StartSeq, id.Serial, id.Lowest = protocol.Seq(d.Number()), d.Number(), d.Number()
-		if !id.OfSession() || id.Serial == 0 || id.Lowest > id.Serial {
+		copy(id.Session[:], d.next(uint64(len(id.Session))))
+		id.StartSeq, id.Serial, id.Lowest = protocol.Seq(d.Uvarint()), d.Uvarint(), d.Uvarint()
+		if !id.HasSession() || id.Serial == 0 || id.Lowest > id.Serial {
 			d.fail("invalid request ID: serial %d, lowest %d, session %x", id.Serial, id.Lowest, id.Session)
 		}
 	case idKey:
-		id.Key, id.Client = d.Text(), uint32(d.Number())
+		id.Key, id.Client = d.Text(), uint32(d.Uvarint())
 		if err := CheckIDKey(id.Key); err != nil {
 			d.fail("%v", err)
 		}
@@ -487,8 +487,8 @@ func (d *Decoder) Range() *RangeRequest {
 		Limit:       d.limit(),
 		Consistency: Consistency(d.Byte()),
 		Source:      Source(d.Byte()),
-		MinRevision: Revision(d.Number()),
-		At:          Revision(d.Number()),
+		MinRevision: Revision(d.Uvarint()),
+		At:          Revision(d.Uvarint()),
 		Node:        d.Text(),
 	}
 }
@@ -505,7 +505,7 @@ const (
 func AppendWatch(b []byte, w *WatchRequest) []byte {
 	b = AppendText(AppendText(binary.AppendUvarint(b, uint64(w.Map)), w.Key), w.End)
 	b = binary.AppendUvarint(binary.AppendUvarint(b, uint64(w.After)), uint64(w.Delivered))
-	return append(b, bit(w.Before, watchBefore)|bit(w.Resumed, watchResumed))
+	return append(b, bitIf(w.Before, watchBefore)|bitIf(w.Resumed, watchResumed))
 }
 
 // Watch reads a watch request.
@@ -515,7 +515,7 @@ func (d *Decoder) Watch() *WatchRequest {
 }
 
 func (d *Decoder) watch() (w *WatchRequest, bits byte) {
-	w = &WatchRequest{Map: d.MapID(), Key: d.Text(), End: d.Text(), After: Revision(d.Number()), Delivered: d.limit()}
+	w = &WatchRequest{Map: d.MapID(), Key: d.Text(), End: d.Text(), After: Revision(d.Uvarint()), Delivered: d.limit()}
 	bits = d.Byte()
 	w.Before, w.Resumed = bits&watchBefore != 0, bits&watchResumed != 0
 	return w, bits
@@ -526,7 +526,7 @@ func (d *Decoder) watch() (w *WatchRequest, bits byte) {
 func AppendPoll(b []byte, w *WatchRequest, interval time.Duration) []byte {
 	b = AppendWatch(b, w)
 	b[len(b)-1] |= byte(interval/time.Second) << watchIntervalShift
-	return append(b, bit(interval > 0, 1))
+	return append(b, bitIf(interval > 0, 1))
 }
 
 // Poll reads a request written by [AppendPoll]. A blocking poll from version 0.2.0 has an interval of one second.
@@ -541,12 +541,12 @@ func (d *Decoder) Poll() (w *WatchRequest, interval time.Duration) {
 // AppendLeaseRequest appends a lease request.
 func AppendLeaseRequest(b []byte, r *LeaseRequest) []byte {
 	b = binary.AppendUvarint(binary.AppendUvarint(b, uint64(r.Map)), uint64(r.ID))
-	return append(b, bit(r.Renew, 1)|bit(r.Keys, 2))
+	return append(b, bitIf(r.Renew, 1)|bitIf(r.Keys, 2))
 }
 
 // LeaseRequest reads a lease request.
 func (d *Decoder) LeaseRequest() *LeaseRequest {
-	r := &LeaseRequest{Map: d.MapID(), ID: LeaseID(d.Number())}
+	r := &LeaseRequest{Map: d.MapID(), ID: LeaseID(d.Uvarint())}
 	bits := d.Byte()
 	r.Renew, r.Keys = bits&1 != 0, bits&2 != 0
 	return r
@@ -572,7 +572,7 @@ func AppendHeader(b []byte, h *Header) []byte {
 
 // Header reads a response header.
 func (d *Decoder) Header() Header {
-	return Header{Node: d.Text(), Revision: Revision(d.Number()), Seq: protocol.Seq(d.Number())}
+	return Header{Node: d.Text(), Revision: Revision(d.Uvarint()), Seq: protocol.Seq(d.Uvarint())}
 }
 
 // minEntrySize is the minimum encoded size of an entry.
@@ -591,10 +591,10 @@ func (d *Decoder) Entry() *Entry { return new(d.entry()) }
 
 func (d *Decoder) entry() Entry {
 	return Entry{
-		Mod:     Revision(d.Number()),
-		Create:  Revision(d.Number()),
-		Version: d.Number(),
-		Lease:   LeaseID(d.Number()),
+		Mod:     Revision(d.Uvarint()),
+		Create:  Revision(d.Uvarint()),
+		Version: d.Uvarint(),
+		Lease:   LeaseID(d.Uvarint()),
 		Key:     d.Text(),
 		Value:   d.Text(),
 	}
@@ -613,13 +613,13 @@ func AppendEntries(b []byte, entries []*Entry) []byte {
 func (d *Decoder) Entries() []*Entry { return d.entries(d.Entry) }
 
 func (d *Decoder) entries(read func() *Entry) []*Entry {
-	return listOf(d, item{minSize: minEntrySize, pointee: unsafe.Sizeof(Entry{})}, read)
+	return decodeList(d, elemInfo{minSize: minEntrySize, pointee: unsafe.Sizeof(Entry{})}, read)
 }
 
 // AppendPage appends one page of a range response.
 func AppendPage(b []byte, r *RangeResult) []byte {
 	b = binary.AppendUvarint(AppendHeader(b, &r.Header), uint64(r.Count))
-	b = append(b, bit(r.More, bitMore)|bit(r.Details != nil, bitDetails))
+	b = append(b, bitIf(r.More, bitMore)|bitIf(r.Details != nil, bitDetails))
 	return appendDetails(AppendEntries(b, r.Entries), r.Details)
 }
 
@@ -659,11 +659,11 @@ func (d *Decoder) details(entries int) *Details {
 
 // AppendStage appends a stage descriptor.
 func AppendStage(b []byte, s Stage) []byte {
-	return append(binary.AppendUvarint(binary.AppendUvarint(b, s.ID), uint64(s.Revision)), bit(s.Swapped, 1))
+	return append(binary.AppendUvarint(binary.AppendUvarint(b, s.ID), uint64(s.Revision)), bitIf(s.Swapped, 1))
 }
 
 // Stage reads a stage descriptor.
-func (d *Decoder) Stage() Stage { return Stage{d.Number(), Revision(d.Number()), d.Byte() == 1} }
+func (d *Decoder) Stage() Stage { return Stage{d.Uvarint(), Revision(d.Uvarint()), d.Byte() == 1} }
 
 // AppendBackupEntry appends a backup entry.
 func AppendBackupEntry(b []byte, s *BackupEntry) []byte {
@@ -675,11 +675,11 @@ func (d *Decoder) BackupEntry() BackupEntry { return BackupEntry{d.entry(), d.se
 
 // AppendOutcome appends an outcome.
 func AppendOutcome(b []byte, o *Outcome) []byte {
-	b = append(b, bit(o.Succeeded, bitSucceeded)|bit(o.Truncated, bitTruncated))
+	b = append(b, bitIf(o.Succeeded, bitSucceeded)|bitIf(o.Truncated, bitTruncated))
 	b = binary.AppendUvarint(b, uint64(len(o.Ops)))
 	for i := range o.Ops {
 		r := &o.Ops[i]
-		b = append(b, bit(r.More, bitMore)|bit(r.Txn != nil, bitTxn)|bit(r.Lease.ID != 0, bitLease))
+		b = append(b, bitIf(r.More, bitMore)|bitIf(r.Txn != nil, bitTxn)|bitIf(r.Lease.ID != 0, bitLease))
 		b = AppendEntries(binary.AppendUvarint(b, uint64(r.Count)), r.Entries)
 		if r.Txn != nil {
 			b = AppendOutcome(b, r.Txn)
@@ -701,7 +701,7 @@ func (d *Decoder) outcome(depth int) (o Outcome) {
 	}
 	bits := d.Byte()
 	o.Succeeded, o.Truncated = bits&bitSucceeded != 0, bits&bitTruncated != 0
-	o.Ops = listOf(d, item{minSize: 3}, func() OpResult {
+	o.Ops = decodeList(d, elemInfo{minSize: 3}, func() OpResult {
 		bits := d.Byte()
 		r := OpResult{More: bits&bitMore != 0, Count: d.limit(), Entries: d.Entries()}
 		if bits&bitTxn != 0 && d.admit(1, unsafe.Sizeof(o), 0) {
@@ -717,7 +717,7 @@ func (d *Decoder) outcome(depth int) (o Outcome) {
 
 // AppendResult appends a transaction response.
 func AppendResult(b []byte, r *TxnResult) []byte {
-	b = append(AppendHeader(b, &r.Header), bit(r.Duplicate, bitDuplicate))
+	b = append(AppendHeader(b, &r.Header), bitIf(r.Duplicate, bitDuplicate))
 	return AppendOutcome(binary.AppendUvarint(b, uint64(r.Replicas)), &r.Outcome)
 }
 
@@ -731,7 +731,7 @@ func (d *Decoder) Result() *TxnResult {
 // AppendEvent appends a watch event.
 func AppendEvent(b []byte, e *Event) []byte {
 	b = binary.AppendUvarint(binary.AppendUvarint(b, uint64(e.Revision)), uint64(e.Offset))
-	b = append(b, bit(e.Partial, bitMore)|bit(e.Before != nil, bitBefore))
+	b = append(b, bitIf(e.Partial, bitMore)|bitIf(e.Before != nil, bitBefore))
 	if e.Before != nil {
 		b = binary.AppendUvarint(b, uint64(len(e.Before)))
 		for _, before := range e.Before {
@@ -746,7 +746,7 @@ func AppendEvent(b []byte, e *Event) []byte {
 
 // Event reads a watch event.
 func (d *Decoder) Event() Event {
-	e := Event{Revision: Revision(d.Number()), Offset: d.limit()}
+	e := Event{Revision: Revision(d.Uvarint()), Offset: d.limit()}
 	bits := d.Byte()
 	e.Partial = bits&bitMore != 0
 	if bits&bitBefore != 0 {
@@ -789,7 +789,7 @@ func appendLease(b []byte, l *Lease) []byte {
 }
 
 func (d *Decoder) lease() Lease {
-	return Lease{ID: LeaseID(d.Number()), TTL: d.seconds(), Remaining: d.duration(), Keys: listOf(d, item{minSize: 1}, d.Text)}
+	return Lease{ID: LeaseID(d.Uvarint()), TTL: d.seconds(), Remaining: d.duration(), Keys: decodeList(d, elemInfo{minSize: 1}, d.Text)}
 }
 
 // AppendLeases appends a lease response.
@@ -803,12 +803,12 @@ func AppendLeases(b []byte, r *LeaseResult) []byte {
 
 // Leases reads a lease response.
 func (d *Decoder) Leases() *LeaseResult {
-	return &LeaseResult{Header: d.Header(), Leases: listOf(d, item{minSize: 4}, d.lease)}
+	return &LeaseResult{Header: d.Header(), Leases: decodeList(d, elemInfo{minSize: 4}, d.lease)}
 }
 
 // AppendError appends an error, truncating its detail to [problem.MaxDetail].
 func AppendError(b []byte, e *problem.Error) []byte {
-	b = AppendText(AppendText(AppendText(b, string(e.Code)), problem.Head(e.Detail, problem.MaxDetail)), e.Key)
+	b = AppendText(AppendText(AppendText(b, string(e.Code)), problem.Truncate(e.Detail, problem.MaxDetail)), e.Key)
 	return binary.AppendUvarint(binary.AppendUvarint(b, uint64(max(0, e.RetryAfter))), e.Seq)
 }
 
@@ -819,6 +819,6 @@ func (d *Decoder) Error() *problem.Error {
 		Detail:     d.Text(),
 		Key:        d.Text(),
 		RetryAfter: d.duration(),
-		Seq:        d.Number(),
+		Seq:        d.Uvarint(),
 	}
 }

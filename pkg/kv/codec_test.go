@@ -17,14 +17,14 @@ import (
 
 // codec pairs an Append function with the corresponding Decoder method.
 type codec struct {
-	make   func(g gen) any
-	append func(b []byte, v any) []byte
-	read   func(d *Decoder) any
+	generate func(g gen) any
+	append   func(b []byte, v any) []byte
+	read     func(d *Decoder) any
 }
 
-func newCodec[T any](some func(gen) T, write func([]byte, T) []byte, read func(*Decoder) T) codec {
+func newCodec[T any](generate func(gen) T, write func([]byte, T) []byte, read func(*Decoder) T) codec {
 	return codec{
-		func(g gen) any { return some(g) },
+		func(g gen) any { return generate(g) },
 		func(b []byte, v any) []byte { return write(b, v.(T)) },
 		func(d *Decoder) any { return read(d) },
 	}
@@ -37,13 +37,13 @@ func byValue[T any](write func([]byte, *T) []byte) func([]byte, T) []byte {
 
 var codecs = map[string]codec{
 	"text":     newCodec(gen.text, AppendText, (*Decoder).Text),
-	"number":   newCodec(gen.number, binary.AppendUvarint, (*Decoder).Number),
-	"fixed":    newCodec(gen.number, binary.LittleEndian.AppendUint64, (*Decoder).Fixed),
+	"number":   newCodec(gen.number, binary.AppendUvarint, (*Decoder).Uvarint),
+	"fixed":    newCodec(gen.number, binary.LittleEndian.AppendUint64, (*Decoder).Uint64),
 	"ops":      newCodec(func(g gen) []Op { return g.txn(maxDepth).Then }, AppendOps, (*Decoder).Ops),
 	"branches": newCodec(func(g gen) *Txn { return g.txn(maxDepth) }, AppendBranches, (*Decoder).Branches),
 	"id":       newCodec(gen.id, AppendID, (*Decoder).ID),
 	"txn":      newCodec(gen.txnWithID, AppendTxn, (*Decoder).Txn),
-	"range":    newCodec(gen.read, AppendRange, (*Decoder).Range),
+	"range":    newCodec(gen.rangeRequest, AppendRange, (*Decoder).Range),
 	"watch":    newCodec(gen.watch, AppendWatch, (*Decoder).Watch),
 	"entry":    newCodec(gen.entry, AppendEntry, (*Decoder).Entry),
 	"entries":  newCodec(gen.entries, AppendEntries, (*Decoder).Entries),
@@ -74,9 +74,9 @@ func (g gen) text() string {
 }
 
 // list returns a few items, or nil instead of an empty list.
-func list[T any](g gen, one func() T) (all []T) {
+func list[T any](g gen, generate func() T) (all []T) {
 	for range g.IntN(3) {
-		all = append(all, one())
+		all = append(all, generate())
 	}
 	return all
 }
@@ -135,7 +135,7 @@ func (g gen) txnWithID() *Txn {
 	return t
 }
 
-func (g gen) read() *RangeRequest {
+func (g gen) rangeRequest() *RangeRequest {
 	return &RangeRequest{Map: 1, Key: g.text(), End: g.text(), Limit: g.limit(), Consistency: Stale, MinRevision: Revision(g.number()), At: Revision(g.number())}
 }
 
@@ -205,7 +205,7 @@ func (g gen) problem() *problem.Error {
 func TestCodec_RoundTrips(t *testing.T) {
 	for name, c := range codecs {
 		for seed := range uint64(200) {
-			v := c.make(gen{rand.New(rand.NewPCG(seed, 0))})
+			v := c.generate(gen{rand.New(rand.NewPCG(seed, 0))})
 			b := c.append([]byte("before"), v)
 			text, found := strings.CutPrefix(string(b), "before")
 			require.True(t, found, name)
@@ -231,7 +231,7 @@ func TestCodec_RoundTrips(t *testing.T) {
 func FuzzDecoder(f *testing.F) {
 	for _, c := range codecs {
 		for seed := range uint64(3) {
-			f.Add(c.append(nil, c.make(gen{rand.New(rand.NewPCG(seed, 1))})))
+			f.Add(c.append(nil, c.generate(gen{rand.New(rand.NewPCG(seed, 1))})))
 		}
 	}
 	f.Fuzz(func(t *testing.T, b []byte) {
@@ -243,9 +243,9 @@ func FuzzDecoder(f *testing.F) {
 				require.False(t, d.More())
 				continue
 			}
-			again := NewDecoder(string(c.append(nil, v)))
-			require.Equal(t, v, c.read(again), name)
-			require.NoError(t, again.End(), name)
+			redecoder := NewDecoder(string(c.append(nil, v)))
+			require.Equal(t, v, c.read(redecoder), name)
+			require.NoError(t, redecoder.End(), name)
 		}
 	})
 }
@@ -260,9 +260,9 @@ func nested(depth int) *Txn {
 }
 
 func TestCodec_LimitsDepth(t *testing.T) {
-	for depth, possible := range map[int]bool{1: true, maxDepth: true, maxDepth + 1: false, 100_000: false} {
+	for depth, valid := range map[int]bool{1: true, maxDepth: true, maxDepth + 1: false, 100_000: false} {
 		txn := nested(depth)
-		require.Equal(t, possible, txn.Check() == nil, depth)
+		require.Equal(t, valid, txn.Check() == nil, depth)
 		d := NewDecoder(string(AppendTxn(nil, txn)))
 		got := d.Txn()
 		if depth <= maxDepth+1 { // Check reports the error
@@ -286,17 +286,17 @@ func TestCodec_LimitsDepth(t *testing.T) {
 // the input allows.
 func TestDecoder_BoundsAllocations(t *testing.T) {
 	const size = 1 << 20
-	claim := func(b []byte, least int) []byte { return binary.AppendUvarint(b, uint64((size-len(b)-8)/least)) }
+	appendCount := func(b []byte, minSize int) []byte { return binary.AppendUvarint(b, uint64((size-len(b)-8)/minSize)) }
 	var ops, outcome []byte
 	for range maxDepth + 1 {
-		ops = append(claim(append(ops, 0), 2), byte(OpTxn), 0)
-		outcome = append(claim(append(outcome, 0), 3), bitTxn, 0, 0)
+		ops = append(appendCount(append(ops, 0), 2), byte(OpTxn), 0)
+		outcome = append(appendCount(append(outcome, 0), 3), bitTxn, 0, 0)
 	}
 	for name, b := range map[string][]byte{
 		"branches": ops,
 		"outcome":  outcome,
-		"entries":  claim(nil, minEntrySize),
-		"event":    claim([]byte{0, 0}, minEntrySize),
+		"entries":  appendCount(nil, minEntrySize),
+		"event":    appendCount([]byte{0, 0}, minEntrySize),
 	} {
 		text := string(append(b, make([]byte, size-len(b))...))
 		var before, after runtime.MemStats
@@ -304,8 +304,8 @@ func TestDecoder_BoundsAllocations(t *testing.T) {
 		d := NewDecoder(text)
 		codecs[name].read(d)
 		runtime.ReadMemStats(&after)
-		taken := (after.TotalAlloc - before.TotalAlloc) / size
-		require.Less(t, taken, uint64(100), "%s: %d times the bytes", name, taken)
+		ratio := (after.TotalAlloc - before.TotalAlloc) / size
+		require.Less(t, ratio, uint64(100), "%s: %d times the bytes", name, ratio)
 	}
 }
 
@@ -328,7 +328,7 @@ func TestDecoder_RejectsMalformedInput(t *testing.T) {
 		read    func(d *Decoder)
 		wantErr string
 	}{
-		"long number":      {[]byte("\xff\xff\xff\xff\xff\xff\xff\xff\xff\x02"), func(d *Decoder) { d.Number() }, "overlong"},
+		"long number":      {[]byte("\xff\xff\xff\xff\xff\xff\xff\xff\xff\x02"), func(d *Decoder) { d.Uvarint() }, "overlong"},
 		"unknown op":       {[]byte{1, 9, 0}, func(d *Decoder) { d.Ops() }, "unknown operation 9"},
 		"large limit":      {AppendRange(nil, &RangeRequest{Limit: aboveMaxLimit()}), func(d *Decoder) { d.Range() }, fmt.Sprint("limit ", uint64(aboveMaxLimit()))},
 		"unknown id":       {[]byte{3}, func(d *Decoder) { d.ID() }, "unknown request ID kind 3"},

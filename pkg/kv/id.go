@@ -36,8 +36,8 @@ type ID struct {
 	Client uint32
 }
 
-// ChosenBy returns id with Client set to the hash of client. It returns id unchanged if client or id.Key is empty.
-func (id ID) ChosenBy(client string) ID {
+// WithClient returns id with Client set to the hash of client. It returns id unchanged if client or id.Key is empty.
+func (id ID) WithClient(client string) ID {
 	if id.Key != "" && client != "" {
 		id.Client = max(1, uint32(xxhash.Sum64String(client)))
 	}
@@ -50,8 +50,8 @@ const MaxIDKey = 64
 // IsZero reports whether id is unset.
 func (id ID) IsZero() bool { return id == ID{} }
 
-// OfSession reports whether id is a serial number within a session.
-func (id ID) OfSession() bool { return id.Session != SessionID{} }
+// HasSession reports whether id is a serial number within a session.
+func (id ID) HasSession() bool { return id.Session != SessionID{} }
 
 // sessionKeyPrefix marks the text form of a session-based ID. Client-chosen keys must not start with it.
 const sessionKeyPrefix = "us1."
@@ -62,7 +62,7 @@ var sessionEncoding = base64.RawURLEncoding.Strict()
 // AsKey returns the idempotency key with which a client can retry the transaction: either the client's own key or
 // us1.SESSION.STARTSEQ.SERIAL. It returns "" for the zero ID.
 func (id ID) AsKey() string {
-	if !id.OfSession() {
+	if !id.HasSession() {
 		return id.Key
 	}
 	b := sessionEncoding.AppendEncode(append(make([]byte, 0, 96), sessionKeyPrefix...), id.Session[:])
@@ -112,11 +112,11 @@ func parseSession(text string) (id ID, ok bool) {
 	if len(parts) != 3 || len(parts[0]) != sessionEncoding.EncodedLen(len(id.Session)) {
 		return ID{}, false
 	}
-	if _, err := sessionEncoding.Decode(id.Session[:], []byte(parts[0])); err != nil || !id.OfSession() {
+	if _, err := sessionEncoding.Decode(id.Session[:], []byte(parts[0])); err != nil || !id.HasSession() {
 		return ID{}, false
 	}
-	startSeq, ok1 := parseNumber(parts[1])
-	serial, ok2 := parseNumber(parts[2])
+	startSeq, ok1 := parseUint(parts[1])
+	serial, ok2 := parseUint(parts[2])
 	id.StartSeq, id.Serial = protocol.Seq(startSeq), serial
 	if !ok1 || !ok2 || serial == 0 {
 		return ID{}, false
@@ -124,8 +124,8 @@ func parseSession(text string) (id ID, ok bool) {
 	return id, true
 }
 
-// parseNumber parses an unsigned decimal number without leading zeros.
-func parseNumber(text string) (uint64, bool) {
+// parseUint parses an unsigned decimal number without leading zeros.
+func parseUint(text string) (uint64, bool) {
 	if len(text) > 1 && text[0] == '0' {
 		return 0, false
 	}

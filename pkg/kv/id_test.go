@@ -29,7 +29,7 @@ func TestID_AsKey(t *testing.T) {
 	require.Empty(t, ID{}.AsKey())
 	require.True(t, ID{}.IsZero())
 	require.False(t, testID.IsZero())
-	require.False(t, ID{Key: "mine"}.OfSession())
+	require.False(t, ID{Key: "mine"}.HasSession())
 }
 
 func TestParseKey(t *testing.T) {

@@ -52,28 +52,28 @@ func PrefixEnd(prefix string) string {
 // After returns the smallest key that sorts after key. Use it to continue a range after its last entry.
 func After(key string) string { return key + "\x00" }
 
-// Covers reports whether key is in the half-open range [begin, end). An empty end selects only begin, and [NoEnd]
-// selects all keys greater than or equal to begin.
-func Covers(begin, end, key string) bool {
+// Covers reports whether key is in the half-open range [start, end). An empty end selects only start, and [NoEnd]
+// selects all keys greater than or equal to start.
+func Covers(start, end, key string) bool {
 	switch end {
 	case "":
-		return key == begin
+		return key == start
 	case NoEnd:
-		return key >= begin
+		return key >= start
 	}
-	return key >= begin && key < end
+	return key >= start && key < end
 }
 
-// maxQuoted is the maximum number of key bytes included in an error message.
-const maxQuoted = 64
+// maxQuotedBytes is the maximum number of key bytes included in an error message.
+const maxQuotedBytes = 64
 
 // Quote quotes key for use in an error message, truncating it if it is long.
 func Quote(key string) string {
-	if len(key) <= maxQuoted {
+	if len(key) <= maxQuotedBytes {
 		return strconv.Quote(key)
 	}
-	cut := maxQuoted
-	for cut > maxQuoted-utf8.UTFMax && !utf8.RuneStart(key[cut]) {
+	cut := maxQuotedBytes
+	for cut > maxQuotedBytes-utf8.UTFMax && !utf8.RuneStart(key[cut]) {
 		cut--
 	}
 	return strconv.Quote(key[:cut]) + "…"

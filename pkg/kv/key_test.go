@@ -16,9 +16,9 @@ func TestKeyText_RoundTrips(t *testing.T) {
 		require.NotContains(t, text, "=", "key=value files use it as the separator")
 		require.False(t, seen[text], text)
 		seen[text] = true
-		again, err := ParseKeyText(text)
+		parsed, err := ParseKeyText(text)
 		require.NoError(t, err)
-		require.Equal(t, key, again)
+		require.Equal(t, key, parsed)
 	}
 	for _, text := range []string{"", "base64:", "base64:/w==", "base64:_"} {
 		_, err := ParseKeyText(text)
@@ -45,7 +45,7 @@ func TestPrefixEnd(t *testing.T) {
 
 func TestCovers(t *testing.T) {
 	for _, tc := range []struct {
-		begin, end string
+		start, end string
 		covered    string // subset of a, b, bb, c
 	}{
 		{"b", "", "b"},
@@ -58,11 +58,11 @@ func TestCovers(t *testing.T) {
 	} {
 		var covered []string
 		for _, key := range []string{"a", "b", "bb", "c"} {
-			if Covers(tc.begin, tc.end, key) {
+			if Covers(tc.start, tc.end, key) {
 				covered = append(covered, key)
 			}
 		}
-		require.Equal(t, tc.covered, strings.Join(covered, " "), "from %q to %q", tc.begin, tc.end)
+		require.Equal(t, tc.covered, strings.Join(covered, " "), "from %q to %q", tc.start, tc.end)
 	}
 }
 

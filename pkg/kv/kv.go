@@ -21,9 +21,9 @@
 // Everything else is exported only for Understudy's servers, command-line client and Go client. Applications should not
 // use it:
 //   - The binary codec: [Decoder], [Meter], [ErrMalformed], [TxnWrites] and all Append functions.
-//   - The interface between cluster components: [Service], [ByMap] and [Rejecting], with [RangeRequest], [RangeResult],
+//   - The interface between cluster components: [Service], [ByMap] and [ErrorService], with [RangeRequest], [RangeResult],
 //     [Read], [Consistency], [Uncounted], [WatchRequest], [Watcher], [Event], [LeaseRequest], [LeaseResult],
-//     [MemoryQuota], [ReadWithQuota] and [NoLease].
+//     [MemoryQuota], [ReadWithQuota] and [LeaseNotFound].
 //   - Request IDs, which the Go client assigns automatically: [ID], [SessionID], [ParseKey], [CheckIDKey] and
 //     [Txn.Hash].
 //   - Backup and restore: [Restore], [ParseRestore], [Step], [BackupEntry], [Stage], [Source], [Details],
@@ -146,17 +146,17 @@ func (m ByMap) Watch(ctx context.Context, w *WatchRequest) (Watcher, error) {
 	return s.Watch(ctx, w)
 }
 
-// Rejecting is a [Service] that fails every request with Err. It is used by processes that have no replica.
-type Rejecting struct{ Err error }
+// ErrorService is a [Service] that fails every request with Err. It is used by processes that have no replica.
+type ErrorService struct{ Err error }
 
 // Range implements [Service].
-func (r Rejecting) Range(context.Context, *RangeRequest) (*RangeResult, error) { return nil, r.Err }
+func (r ErrorService) Range(context.Context, *RangeRequest) (*RangeResult, error) { return nil, r.Err }
 
 // Txn implements [Service].
-func (r Rejecting) Txn(context.Context, *Txn) (*TxnResult, error) { return nil, r.Err }
+func (r ErrorService) Txn(context.Context, *Txn) (*TxnResult, error) { return nil, r.Err }
 
 // Watch implements [Service].
-func (r Rejecting) Watch(context.Context, *WatchRequest) (Watcher, error) { return nil, r.Err }
+func (r ErrorService) Watch(context.Context, *WatchRequest) (Watcher, error) { return nil, r.Err }
 
 // Lease implements [Service].
-func (r Rejecting) Lease(context.Context, *LeaseRequest) (*LeaseResult, error) { return nil, r.Err }
+func (r ErrorService) Lease(context.Context, *LeaseRequest) (*LeaseResult, error) { return nil, r.Err }

@@ -24,9 +24,9 @@ func TestRevision_TextEncoding(t *testing.T) {
 	}
 }
 
-func TestRejecting_ReturnsError(t *testing.T) {
+func TestErrorService_ReturnsError(t *testing.T) {
 	wantErr := errors.New("no replica")
-	var s Service = Rejecting{wantErr}
+	var s Service = ErrorService{wantErr}
 	_, err := s.Range(context.Background(), nil)
 	require.Equal(t, wantErr, err)
 	_, err = s.Txn(context.Background(), nil)

@@ -53,7 +53,7 @@ type Lease struct {
 	Keys      []string      // attached keys, if requested
 }
 
-// NoLease returns the error for a lease that does not exist.
-func NoLease(id LeaseID) error {
+// LeaseNotFound returns the error for a lease that does not exist.
+func LeaseNotFound(id LeaseID) error {
 	return problem.Errorf(problem.LeaseNotFound, "lease %d not found: expired, revoked or never granted", id)
 }

@@ -42,13 +42,13 @@ func CheckUTF8(text []byte) error {
 	if utf8.Valid(text) {
 		return nil
 	}
-	at := 0
+	offset := 0
 	for {
-		r, size := utf8.DecodeRune(text[at:])
+		r, size := utf8.DecodeRune(text[offset:])
 		if r == utf8.RuneError && size == 1 {
-			return invalidPatch("invalid UTF-8 at byte %d", at)
+			return invalidPatch("invalid UTF-8 at byte %d", offset)
 		}
-		at += size
+		offset += size
 	}
 }
 
@@ -68,13 +68,13 @@ func (p *patchParser) parse() (map[string]*string, error) {
 		return nil, err
 	}
 	p.skipSpace()
-	if !p.take('{') {
+	if !p.consume('{') {
 		return nil, invalidPatch("found %s, expected an object such as {\"name\": \"Ada\"}", p.describeNext())
 	}
 	out := map[string]*string{}
 	p.skipSpace()
-	for first := true; !p.take('}'); first = false {
-		if !first && !p.take(',') {
+	for first := true; !p.consume('}'); first = false {
+		if !first && !p.consume(',') {
 			return nil, p.expected("a comma or the closing brace")
 		}
 		if err := p.member(out); err != nil {
@@ -103,7 +103,7 @@ func (p *patchParser) member(out map[string]*string) error {
 		return invalidPatch("duplicate key %s", Quote(key))
 	}
 	p.skipSpace()
-	if !p.take(':') {
+	if !p.consume(':') {
 		return p.expected("a colon after key " + Quote(key))
 	}
 	p.skipSpace()
@@ -139,7 +139,7 @@ func (p *patchParser) value(key string) (*string, error) {
 func (p *patchParser) base64Value(key string) (*string, error) {
 	next := func(c byte) bool {
 		p.skipSpace()
-		return p.take(c)
+		return p.consume(c)
 	}
 	text := func() (string, bool) {
 		p.skipSpace()
@@ -149,7 +149,7 @@ func (p *patchParser) base64Value(key string) (*string, error) {
 		s, err := p.str()
 		return s, err == nil
 	}
-	p.take('{')
+	p.consume('{')
 	if name, _ := text(); name == "base64" && next(':') {
 		encoded, ok := text()
 		if value, err := base64.StdEncoding.DecodeString(encoded); ok && err == nil && next('}') {
@@ -162,20 +162,20 @@ func (p *patchParser) base64Value(key string) (*string, error) {
 
 // str parses a string.
 func (p *patchParser) str() (string, error) {
-	begin := p.pos + 1
-	n := bytes.IndexByte(p.text[begin:], '"')
+	start := p.pos + 1
+	n := bytes.IndexByte(p.text[start:], '"')
 	if n < 0 {
 		return "", invalidPatch("unterminated string at byte %d", p.pos)
 	}
-	plain := p.text[begin : begin+n]
+	plain := p.text[start : start+n]
 	if bytes.IndexByte(plain, '\\') < 0 {
 		for i, c := range plain {
 			if c < ' ' {
 				return "", invalidPatch("control character in string at byte %d: escape it as \\u%04x",
-					begin+i, c)
+					start+i, c)
 			}
 		}
-		p.pos = begin + n + 1
+		p.pos = start + n + 1
 		return string(plain), nil
 	}
 	return p.escapedStr()
@@ -183,7 +183,7 @@ func (p *patchParser) str() (string, error) {
 
 // escapedStr is the slow path of str for strings that contain escape sequences.
 func (p *patchParser) escapedStr() (string, error) {
-	begin := p.pos
+	start := p.pos
 	p.pos++
 	var out []byte
 	for p.pos < len(p.text) {
@@ -206,7 +206,7 @@ func (p *patchParser) escapedStr() (string, error) {
 			p.pos++
 		}
 	}
-	return "", invalidPatch("unterminated string at byte %d", begin)
+	return "", invalidPatch("unterminated string at byte %d", start)
 }
 
 // patchEscapes maps two-character escape sequences to the runes they denote.
@@ -216,7 +216,7 @@ var patchEscapes = map[byte]rune{
 
 // escape parses one escape sequence, or two if they form a surrogate pair.
 func (p *patchParser) escape() (rune, error) {
-	begin := p.pos
+	start := p.pos
 	if p.pos+1 < len(p.text) {
 		if r, ok := patchEscapes[p.text[p.pos+1]]; ok {
 			p.pos += 2
@@ -225,7 +225,7 @@ func (p *patchParser) escape() (rune, error) {
 	}
 	r, ok := p.unicodeEscape()
 	if !ok {
-		return 0, invalidPatch("invalid escape sequence at byte %d", begin)
+		return 0, invalidPatch("invalid escape sequence at byte %d", start)
 	}
 	if !utf16.IsSurrogate(r) {
 		return r, nil
@@ -234,7 +234,7 @@ func (p *patchParser) escape() (rune, error) {
 	if pair := utf16.DecodeRune(r, low); ok && pair != utf8.RuneError {
 		return pair, nil
 	}
-	return 0, invalidPatch("unpaired surrogate at byte %d", begin)
+	return 0, invalidPatch("unpaired surrogate at byte %d", start)
 }
 
 // unicodeEscape parses \uXXXX.
@@ -276,8 +276,8 @@ func (p *patchParser) peek() byte {
 	return p.text[p.pos]
 }
 
-// take consumes the next byte if it is c, and reports whether it did.
-func (p *patchParser) take(c byte) bool {
+// consume consumes the next byte if it is c, and reports whether it did.
+func (p *patchParser) consume(c byte) bool {
 	if p.peek() != c {
 		return false
 	}

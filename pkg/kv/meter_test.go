@@ -17,13 +17,13 @@ import (
 var errBudgetExceeded = errors.New("budget exceeded")
 
 // fixedMeter is a [Meter] with a fixed byte budget.
-type fixedMeter struct{ left int64 }
+type fixedMeter struct{ remaining int64 }
 
 func (m *fixedMeter) Allocate(bytes int64) error {
-	if bytes > m.left {
+	if bytes > m.remaining {
 		return errBudgetExceeded
 	}
-	m.left -= bytes
+	m.remaining -= bytes
 	return nil
 }
 
@@ -91,7 +91,7 @@ func TestMeteredDecoder_ChargesAllocations(t *testing.T) {
 		tc.read(d)
 		runtime.ReadMemStats(&after)
 		require.NoError(t, d.End(), name)
-		charged := 1<<30 - meter.left
+		charged := 1<<30 - meter.remaining
 		require.Less(t, int64(after.TotalAlloc-before.TotalAlloc), 2*charged, name)
 
 		d = NewMeteredDecoder(string(tc.text), &fixedMeter{charged - 1})

@@ -48,8 +48,8 @@ func TestRangeResult_Paginates(t *testing.T) {
 		{9, 9, 9, 3, false},
 		{4, 10, 4, 2, false},
 	} {
-		a := &fakePages{keys: tc.keys}
-		res, err := a.read(t.Context(), &RangeRequest{End: NoEnd, Limit: tc.limit})
+		pages := &fakePages{keys: tc.keys}
+		res, err := pages.read(t.Context(), &RangeRequest{End: NoEnd, Limit: tc.limit})
 		require.NoError(t, err)
 		got := 0
 		for {
@@ -69,9 +69,9 @@ func TestRangeResult_Paginates(t *testing.T) {
 		res.Close()
 		require.Equal(t, tc.got, got, "%+v", tc)
 		require.Equal(t, tc.more, res.More, "%+v", tc)
-		require.Len(t, a.requests, tc.pages, "%+v", tc)
-		require.Equal(t, tc.pages, a.freed, "%+v", tc)
-		for _, r := range a.requests[1:] {
+		require.Len(t, pages.requests, tc.pages, "%+v", tc)
+		require.Equal(t, tc.pages, pages.freed, "%+v", tc)
+		for _, r := range pages.requests[1:] {
 			require.Equal(t, RangeRequest{Key: r.Key, End: NoEnd, Limit: r.Limit, Consistency: Session, MinRevision: 7, At: 7, Node: "app1"}, r)
 		}
 	}

@@ -65,7 +65,7 @@ func (e *BackupEntry) Check(at Revision) error {
 
 // Op encodes the step as an operation.
 func (r *Restore) Op() Op {
-	b := binary.AppendUvarint([]byte{byte(r.Step), bit(r.Replace, 1)}, r.ID)
+	b := binary.AppendUvarint([]byte{byte(r.Step), bitIf(r.Replace, 1)}, r.ID)
 	b = binary.AppendUvarint(binary.AppendUvarint(b, uint64(r.Revision)), uint64(len(r.Entries)))
 	for i := range r.Entries {
 		b = AppendBackupEntry(b, &r.Entries[i])
@@ -79,9 +79,9 @@ func ParseRestore(value string) (*Restore, error) {
 	r := &Restore{
 		Step:     Step(d.Byte()),
 		Replace:  d.Byte() == 1,
-		ID:       d.Number(),
-		Revision: Revision(d.Number()),
-		Entries:  listOf(d, item{minSize: minEntrySize}, d.BackupEntry),
+		ID:       d.Uvarint(),
+		Revision: Revision(d.Uvarint()),
+		Entries:  decodeList(d, elemInfo{minSize: minEntrySize}, d.BackupEntry),
 	}
 	if r.Step < StepBegin || r.Step > StepRelease || r.ID == 0 {
 		d.fail("step %d, restore ID %d", r.Step, r.ID)

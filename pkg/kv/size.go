@@ -8,7 +8,7 @@ func (r *TxnResult) Size() int { return itemCost + len(r.Node) + r.Outcome.Size(
 
 // Size returns an upper bound on the current page's encoded size.
 func (r *RangeResult) Size() int {
-	return 2*itemCost + len(r.Node) + sizeOfEntries(r.Entries) + r.Details.size()
+	return 2*itemCost + len(r.Node) + entriesSize(r.Entries) + r.Details.size()
 }
 
 func (d *Details) size() int {
@@ -32,7 +32,7 @@ func (r *LeaseResult) Size() int {
 
 // Size returns an upper bound on the event's encoded size.
 func (e *Event) Size() int {
-	n := itemCost + sizeOfEntries(e.Entries)
+	n := itemCost + entriesSize(e.Entries)
 	for _, before := range e.Before {
 		if before == nil {
 			n += minEntrySize

@@ -39,9 +39,9 @@ type Txn struct {
 }
 
 // Writes reports whether t contains a write. A transaction without writes is handled as a read.
-func (t *Txn) Writes() bool { return writes(t.Then) || writes(t.Else) }
+func (t *Txn) Writes() bool { return hasWrites(t.Then) || hasWrites(t.Else) }
 
-func writes(ops []Op) bool {
+func hasWrites(ops []Op) bool {
 	return slices.ContainsFunc(ops, func(op Op) bool {
 		return op.Kind != OpRange && (op.Kind != OpTxn || op.Txn.Writes())
 	})
@@ -49,15 +49,15 @@ func writes(ops []Op) bool {
 
 // Conditional reports whether t or any nested transaction has a condition.
 func (t *Txn) Conditional() bool {
-	return len(t.If) > 0 || slices.ContainsFunc(t.Then, conditional) || slices.ContainsFunc(t.Else, conditional)
+	return len(t.If) > 0 || slices.ContainsFunc(t.Then, isConditional) || slices.ContainsFunc(t.Else, isConditional)
 }
 
-func conditional(op Op) bool { return op.Kind == OpTxn && op.Txn.Conditional() }
+func isConditional(op Op) bool { return op.Kind == OpTxn && op.Txn.Conditional() }
 
-// Restores reports whether t contains a top-level restore step. [Txn.Check] rejects nested steps.
-func (t *Txn) Restores() bool {
-	is := func(op Op) bool { return op.Kind == OpRestore }
-	return slices.ContainsFunc(t.Then, is) || slices.ContainsFunc(t.Else, is)
+// HasRestore reports whether t contains a top-level restore step. [Txn.Check] rejects nested steps.
+func (t *Txn) HasRestore() bool {
+	isRestore := func(op Op) bool { return op.Kind == OpRestore }
+	return slices.ContainsFunc(t.Then, isRestore) || slices.ContainsFunc(t.Else, isRestore)
 }
 
 // itemCost is an upper bound on the encoded size of an operation, condition or result, excluding its strings and its
@@ -72,10 +72,10 @@ func (t *Txn) Size() int {
 		c := &t.If[i]
 		n += itemCost + len(c.Key) + len(c.End) + len(c.Value) + binary.MaxVarintLen64*len(c.Numbers)
 	}
-	return n + sizeOf(t.Then) + sizeOf(t.Else)
+	return n + opsSize(t.Then) + opsSize(t.Else)
 }
 
-func sizeOf(ops []Op) (n int) {
+func opsSize(ops []Op) (n int) {
 	for i := range ops {
 		n += itemCost + len(ops[i].Key) + len(ops[i].End) + len(ops[i].Value)
 		if ops[i].Kind == OpTxn {
@@ -118,7 +118,7 @@ func (t *Txn) check(depth int) error {
 				return err
 			}
 		}
-		if err := checkAlone(ops, depth); err != nil {
+		if err := checkExclusiveOps(ops, depth); err != nil {
 			return err
 		}
 	}
@@ -145,10 +145,10 @@ func checkDuplicateWrites(ops []Op) error {
 	return nil
 }
 
-// checkAlone rejects a grant, revoke, compaction or restore step that is nested or combined with other operations. The
-// map validates all operations against the state before the transaction, and these four kinds would invalidate those
-// checks.
-func checkAlone(ops []Op, depth int) error {
+// checkExclusiveOps rejects a grant, revoke, compaction or restore step that is nested or combined with other
+// operations. The map validates all operations against the state before the transaction, and these four kinds would
+// invalidate those checks.
+func checkExclusiveOps(ops []Op, depth int) error {
 	for i := range ops {
 		if k := ops[i].Kind; (k == OpGrant || k == OpRevoke || k == OpCompact || k == OpRestore) && (len(ops) > 1 || depth > 1) {
 			return problem.Errorf(problem.BadRequest,
@@ -209,8 +209,8 @@ func (o *Op) check(depth int) error {
 			return problem.Errorf(problem.BadRequest,
 				"put of key %s must not have a range end", Quote(o.Key))
 		}
-		keepsAndSets := (o.KeepValue && o.Value != "") || (o.KeepLease && (o.Lease != 0 || o.TTL != 0))
-		if keepsAndSets || o.Lease > MaxLeaseID {
+		conflicting := (o.KeepValue && o.Value != "") || (o.KeepLease && (o.Lease != 0 || o.TTL != 0))
+		if conflicting || o.Lease > MaxLeaseID {
 			return problem.Errorf(problem.BadRequest,
 				"put of key %s cannot both keep and set its value or lease", Quote(o.Key))
 		}
@@ -319,7 +319,7 @@ func Absent(key string) Cond {
 // Holds reports whether the condition holds for e. A nil e denotes a missing key.
 func (c *Cond) Holds(e *Entry) bool {
 	if c.Target == TargetValue {
-		return e != nil && c.holdsValue(e.Value)
+		return e != nil && c.matchValue(e.Value)
 	}
 	var n uint64
 	if e != nil {
@@ -343,7 +343,7 @@ func (c *Cond) Holds(e *Entry) bool {
 	return false
 }
 
-func (c *Cond) holdsValue(value string) bool {
+func (c *Cond) matchValue(value string) bool {
 	switch c.Is {
 	case Equal:
 		return value == c.Value
@@ -419,7 +419,7 @@ func (o *Outcome) Size() int {
 	n := itemCost
 	for i := range o.Ops {
 		r := &o.Ops[i]
-		n += itemCost + sizeOfEntries(r.Entries)
+		n += itemCost + entriesSize(r.Entries)
 		if r.Txn != nil {
 			n += r.Txn.Size()
 		}
@@ -430,7 +430,7 @@ func (o *Outcome) Size() int {
 	return n
 }
 
-func sizeOfEntries(entries []*Entry) (n int) {
+func entriesSize(entries []*Entry) (n int) {
 	for _, e := range entries {
 		n += e.Size()
 	}
@@ -492,7 +492,7 @@ func (h *hasher) cond(c *Cond) {
 }
 
 func (h *hasher) op(op *Op) {
-	h.numbers(uint64(op.Kind), uint64(bit(op.Prev, 1)|bit(op.KeepValue, 2)|bit(op.KeepLease, 4)), uint64(op.Lease))
+	h.numbers(uint64(op.Kind), uint64(bitIf(op.Prev, 1)|bitIf(op.KeepValue, 2)|bitIf(op.KeepLease, 4)), uint64(op.Lease))
 	h.text(op.Key)
 	h.text(op.End)
 	if op.TTL != 0 {
@@ -506,7 +506,7 @@ func (h *hasher) op(op *Op) {
 	case OpTxn:
 		h.txn(op.Txn)
 	case OpCompact:
-		h.numbers(uint64(op.At), uint64(op.Limit), uint64(bit(op.Auto, 1)))
+		h.numbers(uint64(op.At), uint64(op.Limit), uint64(bitIf(op.Auto, 1)))
 	case OpDelete, OpGrant, OpRevoke:
 	}
 }

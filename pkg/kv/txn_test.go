@@ -124,9 +124,9 @@ func TestTxn_SizeAndHashMatchEncoding(t *testing.T) {
 
 func TestTxn_Writes(t *testing.T) {
 	read, put, remove := Op{Kind: OpRange}, Op{Kind: OpPut}, Op{Kind: OpDelete}
-	within := func(op Op) Op { return Op{Kind: OpTxn, Txn: &Txn{Else: []Op{read, op}}} }
-	require.False(t, (&Txn{Then: []Op{read}, Else: []Op{within(read)}}).Writes())
-	for _, op := range []Op{put, remove, within(put), within(within(remove))} {
+	nest := func(op Op) Op { return Op{Kind: OpTxn, Txn: &Txn{Else: []Op{read, op}}} }
+	require.False(t, (&Txn{Then: []Op{read}, Else: []Op{nest(read)}}).Writes())
+	for _, op := range []Op{put, remove, nest(put), nest(nest(remove))} {
 		require.True(t, (&Txn{Then: []Op{read, op}}).Writes())
 		require.True(t, (&Txn{Else: []Op{op}}).Writes())
 	}

@@ -78,7 +78,7 @@ func (p *txnParser) condition() error {
 	case fields["exists"] == "false":
 		c = Absent(key)
 	default:
-		c.Value, err = valueOf(key, fields)
+		c.Value, err = decodeValue(key, fields)
 	}
 	p.txn.If = append(p.txn.If, c)
 	return err
@@ -108,14 +108,14 @@ func (p *txnParser) change() error {
 	case fields["delete"] == "true":
 		op.Kind = OpDelete
 	default:
-		op.Value, err = valueOf(key, fields)
+		op.Value, err = decodeValue(key, fields)
 	}
 	p.txn.Then = append(p.txn.Then, op)
 	return err
 }
 
-// valueOf returns the value held in an item's "value" or "base64" field.
-func valueOf(key string, fields map[string]string) (string, error) {
+// decodeValue returns the value held in an item's "value" or "base64" field.
+func decodeValue(key string, fields map[string]string) (string, error) {
 	encoded, isEncoded := fields["base64"]
 	if !isEncoded {
 		return fields["value"], nil
@@ -164,7 +164,7 @@ func (p *txnParser) boolean() (string, error) {
 func (p *txnParser) object(names []string, value func(name string) error) error {
 	seen := make([]bool, len(names))
 	return p.sequence('{', '}', "an object", func() error {
-		begin := p.pos
+		start := p.pos
 		if p.peek() != '"' {
 			return p.expected("a field name in double quotes")
 		}
@@ -176,13 +176,13 @@ func (p *txnParser) object(names []string, value func(name string) error) error 
 		switch {
 		case i < 0:
 			return invalidPatch("unknown field %s at byte %d: valid fields are %s",
-				Quote(name), begin, strings.Join(names, ", "))
+				Quote(name), start, strings.Join(names, ", "))
 		case seen[i]:
-			return invalidPatch("duplicate field %s at byte %d", Quote(name), begin)
+			return invalidPatch("duplicate field %s at byte %d", Quote(name), start)
 		}
 		seen[i] = true
 		p.skipSpace()
-		if !p.take(':') {
+		if !p.consume(':') {
 			return p.expected("a colon")
 		}
 		p.skipSpace()
@@ -194,17 +194,17 @@ func (p *txnParser) array(element func() error) error {
 	return p.sequence('[', ']', "an array", element)
 }
 
-// sequence parses comma-separated elements between the delimiters begin and end. what describes the sequence in error
-// messages.
-func (p *txnParser) sequence(begin, end byte, what string, element func() error) error {
+// sequence parses comma-separated elements between the opening and closing delimiters. what describes the sequence in
+// error messages.
+func (p *txnParser) sequence(opening, closing byte, what string, element func() error) error {
 	p.skipSpace()
-	if !p.take(begin) {
+	if !p.consume(opening) {
 		return p.expected(what)
 	}
 	p.skipSpace()
-	for first := true; !p.take(end); first = false {
-		if !first && !p.take(',') {
-			return p.expected("a comma or " + string(rune(end)))
+	for first := true; !p.consume(closing); first = false {
+		if !first && !p.consume(',') {
+			return p.expected("a comma or " + string(rune(closing)))
 		}
 		p.skipSpace()
 		if err := element(); err != nil {

@@ -34,8 +34,8 @@ func (w *WatchRequest) Advance(e *Event) bool {
 	if e.Revision == w.After+1 {
 		delivered = w.Delivered
 	}
-	if repeated := min(delivered-e.Offset, len(e.Entries)); repeated > 0 {
-		*e = e.skip(repeated)
+	if duplicates := min(delivered-e.Offset, len(e.Entries)); duplicates > 0 {
+		*e = e.skip(duplicates)
 	}
 	if e.Partial {
 		w.After, w.Delivered = e.Revision-1, max(delivered, e.Offset+len(e.Entries))
@@ -47,10 +47,11 @@ func (w *WatchRequest) Advance(e *Event) bool {
 
 // Watcher reads the events of a watch. It is not safe for concurrent use.
 type Watcher interface {
-	// Next blocks until the next event. If nothing changes for the duration quiet, it returns a progress event: an
+	// Next blocks until the next event. If nothing changes for progressInterval, it returns a progress event: an
 	// event without entries, indicating that all changes up to its revision have been delivered. Progress may also be
-	// reported earlier. An idle watcher incurs work each time quiet elapses, so pass the longest acceptable duration.
-	Next(ctx context.Context, quiet time.Duration) (Event, error)
+	// reported earlier. An idle watcher incurs work each time the interval elapses, so pass the longest acceptable
+	// duration.
+	Next(ctx context.Context, progressInterval time.Duration) (Event, error)
 	// Close cancels the watch and releases its resources.
 	Close()
 }

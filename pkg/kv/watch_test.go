@@ -19,19 +19,19 @@ func TestEvent_SplitAndReassemble(t *testing.T) {
 		require.False(t, w.Advance(&Event{Revision: 7}), "nothing new")
 		require.True(t, w.Advance(&Event{Revision: 8}), "progress")
 		var got Event
-		for left := whole; len(left.Entries) > 0; {
-			part, rest := left.Split(quota)
+		for remaining := whole; len(remaining.Entries) > 0; {
+			part, rest := remaining.Split(quota)
 			require.Equal(t, len(rest.Entries) > 0, part.Partial)
-			again := part
+			duplicate := part
 			require.True(t, w.Advance(&part))
-			require.False(t, w.Advance(&again), "nothing new")
+			require.False(t, w.Advance(&duplicate), "nothing new")
 			got.Entries, got.Before = append(got.Entries, part.Entries...), append(got.Before, part.Before...)
-			all := whole // as if resent by another replica
-			if part.Partial && w.Advance(&all) {
-				got.Entries, got.Before = append(got.Entries, all.Entries...), append(got.Before, all.Before...)
+			resent := whole // as if resent by another replica
+			if part.Partial && w.Advance(&resent) {
+				got.Entries, got.Before = append(got.Entries, resent.Entries...), append(got.Before, resent.Before...)
 				break
 			}
-			left = rest
+			remaining = rest
 		}
 		require.Equal(t, WatchRequest{After: 9}, w)
 		require.Equal(t, whole.Entries, got.Entries)

@@ -12,7 +12,7 @@
 //
 // [Code.Meaning] reports whether a request is safe to retry. Always compare codes, because messages may change.
 //
-// [Errorf], [RetryLater], [Head], [MaxDetail] and the exit codes are for Understudy's internal use.
+// [Errorf], [RetryLater], [Truncate], [MaxDetail] and the exit codes are for Understudy's internal use.
 package problem
 
 import (
@@ -77,7 +77,7 @@ const (
 
 // Exit codes of the command-line client.
 const (
-	ExitDone        = 0 // success
+	ExitOK          = 0 // success
 	ExitFailed      = 1 // any failure not listed here
 	ExitUsage       = 2 // invalid command line
 	ExitUnavailable = 3 // the cluster is unavailable
@@ -176,9 +176,9 @@ func Text(err error) string {
 // would lose the code of an oversized error.
 const MaxDetail = 8 << 10
 
-// Head truncates text, such as long client input, for use in an error message. It returns at most limit bytes, followed
-// by "…" if text was truncated.
-func Head(text string, limit int) string {
+// Truncate truncates text, such as long client input, for use in an error message. It returns at most limit bytes,
+// followed by "…" if text was truncated.
+func Truncate(text string, limit int) string {
 	if len(text) <= limit {
 		return text
 	}

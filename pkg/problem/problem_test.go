@@ -56,9 +56,9 @@ func TestMeaning_OutcomeUnknownIsNotRetryable(t *testing.T) {
 	require.False(t, OutcomeUnknown.Meaning().Retryable)
 }
 
-func TestHead(t *testing.T) {
+func TestTruncate(t *testing.T) {
 	for text, want := range map[string]string{"": "", "abcd": "abcd", "abcde": "abcd…", "abcä": "abc…", "äöü": "äö…"} {
-		require.Equal(t, want, Head(text, 4))
+		require.Equal(t, want, Truncate(text, 4))
 	}
 }
 

@@ -27,9 +27,9 @@ type txnRecord struct {
 	sender uint32
 }
 
-// clientOf returns the client that is charged for the cached response to id.
-func clientOf(id kv.ID, sender uint32) uint32 {
-	if id.OfSession() {
+// chargedClient returns the client that is charged for the cached response to id.
+func chargedClient(id kv.ID, sender uint32) uint32 {
+	if id.HasSession() {
 		return sender
 	}
 	return id.Client
@@ -45,8 +45,8 @@ func appendTxnRecord(b []byte, r *txnRecord) []byte {
 func parseTxnRecord(payload []byte) (*txnRecord, error) {
 	d := kv.NewDecoder(string(payload))
 	r := &txnRecord{
-		time:     int64(d.Fixed()),
-		hash:     d.Fixed(),
+		time:     int64(d.Uint64()),
+		hash:     d.Uint64(),
 		id:       d.ID(),
 		rejected: readRejection(d),
 		txn:      d.Branches(),
@@ -82,8 +82,8 @@ var rejections = [...]struct {
 	{problem.BadRequest, "it could not be executed"}, // catch-all; must be last
 }
 
-// rejectionOf returns the rejection to persist for err, or 0 if err is nil.
-func rejectionOf(err error) rejection {
+// toRejection returns the rejection to persist for err, or 0 if err is nil.
+func toRejection(err error) rejection {
 	if err == nil {
 		return 0
 	}
@@ -111,7 +111,7 @@ type Applied struct {
 	Steps   int64 // cost of applying the record, in [Meter] steps
 	Swapped bool  // a restore replaced all keys and leases
 	Granted []kv.Lease
-	Ended   []kv.LeaseID
+	Revoked []kv.LeaseID
 	Locks   []kv.LeaseID // leases of conditionally written keys, which may be locks
 
 	maintenance bool // the record is a compaction or restore step
@@ -168,23 +168,23 @@ func (m *Map) apply(pos protocol.Position, record *txnRecord, meter *Meter) (kv.
 	m.finish(&exec)
 	m.position, m.time = pos, max(m.time, record.time)
 	if !record.id.IsZero() {
-		m.dedup.add(record.id, clientOf(record.id, record.sender), newDedupEntry(record, m, out), m.time)
+		m.dedup.add(record.id, chargedClient(record.id, record.sender), newDedupEntry(record, m, out), m.time)
 	}
 	m.dedup.expire(pos.Seq, m.time)
 	return out, Applied{
 		Changed: len(exec.changes) > 0 || exec.swapped,
 		Swapped: exec.swapped,
 		Granted: exec.granted,
-		Ended:   exec.ended,
+		Revoked: exec.revoked,
 	}, nil
 }
 
-var errOrder = errors.New("record out of order")
+var errOutOfOrder = errors.New("record out of order")
 
 // checkNext returns an error unless pos immediately follows the map's position.
 func (m *Map) checkNext(pos protocol.Position) error {
 	if pos.Seq != m.position.Seq+1 || pos.Epoch < m.position.Epoch {
-		return fmt.Errorf("record %s does not follow %s: %w", pos, m.position, errOrder)
+		return fmt.Errorf("record %s does not follow %s: %w", pos, m.position, errOutOfOrder)
 	}
 	return nil
 }
@@ -206,7 +206,7 @@ func (m *Map) finish(exec *executor) {
 	// Revoke leases only after tracking all changes, because a later change may attach another key.
 	for _, id := range exec.vacated {
 		if m.leases.revokeIfUnused(id) {
-			exec.ended = append(exec.ended, id)
+			exec.revoked = append(exec.revoked, id)
 		}
 	}
 	if len(exec.changes) > 0 {
@@ -245,7 +245,7 @@ type executor struct {
 	changes   []change
 	granted   []kv.Lease
 	vacated   []kv.LeaseID // leases from which a key was detached
-	ended     []kv.LeaseID
+	revoked   []kv.LeaseID
 	readBytes int  // size of the returned entries, checked against MaxRead
 	swapped   bool // a restore replaced all keys and leases
 }
@@ -305,7 +305,7 @@ func (e *executor) op(op *kv.Op) (res kv.OpResult) {
 		e.removeAll(removed)
 		res.Count = len(removed)
 		e.leases.remove(op.Lease)
-		e.ended = append(e.ended, op.Lease)
+		e.revoked = append(e.revoked, op.Lease)
 	case kv.OpCompact:
 		if e.meter != nil {
 			e.meter.Pace(e.history.compactionSteps(op.At))
@@ -319,7 +319,7 @@ func (e *executor) op(op *kv.Op) (res kv.OpResult) {
 
 // deleteRange executes a delete. It builds the result first so that a dry run aborts early if the result is too large.
 func (e *executor) deleteRange(op *kv.Op) (res kv.OpResult) {
-	e.meter.Pace(e.countSteps(op.Key, op.End)) // already spent by [state.forecast]
+	e.meter.Pace(e.countSteps(op.Key, op.End)) // already spent by [state.estimateSteps]
 	var removed []*packed
 	if op.End != "" {
 		removed = make([]*packed, 0, count(e.tree, op.Key, op.End))
@@ -352,7 +352,7 @@ func (e *executor) removeAll(removed []*packed) {
 			return
 		}
 		e.remove(p, &hint)
-		e.changes = append(e.changes, change{pack(&kv.Entry{Key: p.key(), Mod: e.next}), p, e.leases.ttlOf(p)})
+		e.changes = append(e.changes, change{pack(&kv.Entry{Key: p.key(), Mod: e.next}), p, e.leases.entryTTL(p)})
 	}
 }
 
@@ -361,7 +361,7 @@ func (e *executor) appendResult(entries []*kv.Entry, p *packed) []*kv.Entry {
 	entry := p.entry()
 	e.readBytes += entry.Size()
 	if e.meter != nil {
-		e.meter.returned = e.readBytes
+		e.meter.returnedBytes = e.readBytes
 	}
 	e.meter.spend(itemSteps)
 	if e.readBytes > MaxRead {

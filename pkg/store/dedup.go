@@ -105,19 +105,19 @@ func (d *dedupCache) clone() dedupCache {
 }
 
 // session returns the named session, or nil if it is unknown.
-func (d *dedupCache) session(name kv.SessionID) *session {
+func (d *dedupCache) session(id kv.SessionID) *session {
 	if d.sessions == nil {
 		return nil
 	}
-	s, _ := d.sessions.Get(string(name[:]))
+	s, _ := d.sessions.Get(string(id[:]))
 	return s
 }
 
-func (d *dedupCache) putSession(name kv.SessionID, s *session) {
+func (d *dedupCache) putSession(id kv.SessionID, s *session) {
 	if d.sessions == nil {
 		d.sessions = btree.NewMap[string, *session](degree)
 	}
-	d.sessions.Set(string(name[:]), s)
+	d.sessions.Set(string(id[:]), s)
 }
 
 func (d *dedupCache) sessionCount() int {
@@ -129,8 +129,8 @@ func (d *dedupCache) sessionCount() int {
 
 // lookup returns the cached response for id, if any. last is the seq of the latest record. An error means that the
 // response may have been evicted, so the request must not be executed.
-func (d *dedupCache) lookup(id kv.ID, last protocol.Seq) (a dedupEntry, found bool, err error) {
-	if !id.OfSession() {
+func (d *dedupCache) lookup(id kv.ID, last protocol.Seq) (entry dedupEntry, found bool, err error) {
+	if !id.HasSession() {
 		if k := d.keys.get(id.Key); k != nil {
 			return k.response, true, nil
 		}
@@ -167,22 +167,22 @@ var errCorruptID = errors.New("corrupt request ID in record")
 
 // checkRecord returns an error if no primary could have created the record at pos with this ID.
 func (d *dedupCache) checkRecord(id kv.ID, pos protocol.Position) error {
-	first, found, err := d.lookup(id, pos.Seq-1)
+	cached, found, err := d.lookup(id, pos.Seq-1)
 	switch {
 	case err != nil:
 		return fmt.Errorf("%w: %w", errCorruptID, err)
 	case found:
-		return fmt.Errorf("%w: already used by record %d", errCorruptID, first.seq)
+		return fmt.Errorf("%w: already used by record %d", errCorruptID, cached.seq)
 	}
 	return nil
 }
 
 // add caches the response for a new ID, which lookup must have neither found nor rejected. now is the map time.
-func (d *dedupCache) add(id kv.ID, client uint32, a dedupEntry, now int64) {
-	d.bytes += a.size()
-	d.costs.add(client, a.cost())
-	if !id.OfSession() {
-		d.keys.add(&keyEntry{key: strings.Clone(id.Key), client: client, response: a, time: now})
+func (d *dedupCache) add(id kv.ID, client uint32, entry dedupEntry, now int64) {
+	d.bytes += entry.size()
+	d.costs.add(client, entry.cost())
+	if !id.HasSession() {
+		d.keys.add(&keyEntry{key: strings.Clone(id.Key), client: client, response: entry, time: now})
 		return
 	}
 	old := d.session(id.Session)
@@ -201,22 +201,22 @@ func (d *dedupCache) add(id kv.ID, client uint32, a dedupEntry, now int64) {
 	}
 	if id.Lowest > s.lowest {
 		s.lowest = id.Lowest
-		for a := range s.responses {
-			if a.serial >= s.lowest {
+		for entry := range s.responses {
+			if entry.serial >= s.lowest {
 				break
 			}
-			d.subtract(a.client, &a.dedupEntry)
+			d.subtract(entry.client, &entry.dedupEntry)
 		}
 		s.dropBelow(s.lowest)
 	}
 	s.lastUsed = now
-	s.add(sessionEntry{id.Serial, client, a})
+	s.add(sessionEntry{id.Serial, client, entry})
 }
 
 // subtract removes a discarded response from the size and cost totals.
-func (d *dedupCache) subtract(client uint32, a *dedupEntry) {
-	d.bytes -= a.size()
-	d.costs.add(client, -a.cost())
+func (d *dedupCache) subtract(client uint32, entry *dedupEntry) {
+	d.bytes -= entry.size()
+	d.costs.add(client, -entry.cost())
 }
 
 // expire evicts expired keys and idle sessions while applying the record at seq, whose map time is now. It must be
@@ -274,8 +274,8 @@ func (d *dedupCache) evictOldest(now int64) {
 // dropSession removes a session and advances the horizon so that its later requests are rejected.
 func (d *dedupCache) dropSession(name string) {
 	s, _ := d.sessions.Delete(name)
-	for a := range s.responses {
-		d.subtract(a.client, &a.dedupEntry)
+	for entry := range s.responses {
+		d.subtract(entry.client, &entry.dedupEntry)
 	}
 	d.costs.add(s.client, -sessionCost)
 	d.horizon = max(d.horizon, s.startSeq)
@@ -303,20 +303,20 @@ var plainSuccess = &kv.Outcome{Succeeded: true}
 
 // newDedupEntry returns the response to cache for the record that m has just applied.
 func newDedupEntry(record *txnRecord, m *Map, outcome kv.Outcome) dedupEntry {
-	a := dedupEntry{hash: record.hash, seq: m.position.Seq, revision: m.revision, rejected: record.rejected, outcome: plainSuccess}
+	entry := dedupEntry{hash: record.hash, seq: m.position.Seq, revision: m.revision, rejected: record.rejected, outcome: plainSuccess}
 	if outcome.Succeeded && outcome.Ops == nil {
-		return a
+		return entry
 	}
 	capacity := min(maxResponseBytes, MaxTotalDedupBytes-m.dedup.bytes)
 	out := outcome // copy here so that the common case above does not allocate
-	if !record.id.OfSession() || int64(out.Size()) > capacity {
+	if !record.id.HasSession() || int64(out.Size()) > capacity {
 		out = withoutEntries(out)
 	}
 	if out.Ops != nil && int64(out.Size()) > capacity {
 		out = kv.Outcome{Succeeded: out.Succeeded, Truncated: true}
 	}
-	a.outcome = &out
-	return a
+	entry.outcome = &out
+	return entry
 }
 
 // size returns the number of bytes charged against [MaxTotalDedupBytes].
@@ -402,15 +402,15 @@ func (s *session) get(serial uint64) *sessionEntry {
 	if len(s.chunks) == 0 {
 		return nil
 	}
-	c := s.chunks[s.chunkOf(serial)]
+	c := s.chunks[s.chunkIndex(serial)]
 	if i, ok := c.find(serial); ok {
 		return &c.responses[i]
 	}
 	return nil
 }
 
-// chunkOf returns the index of the chunk that covers serial. The session must have at least one chunk.
-func (s *session) chunkOf(serial uint64) int {
+// chunkIndex returns the index of the chunk that covers serial. The session must have at least one chunk.
+func (s *session) chunkIndex(serial uint64) int {
 	if last := len(s.chunks) - 1; s.chunks[last].responses[0].serial <= serial {
 		return last
 	}
@@ -420,38 +420,38 @@ func (s *session) chunkOf(serial uint64) int {
 
 // find returns the index of serial, or its insertion point, and reports whether it was found.
 func (c *chunk) find(serial uint64) (int, bool) {
-	return slices.BinarySearchFunc(c.responses, serial, func(a sessionEntry, serial uint64) int {
-		return cmp.Compare(a.serial, serial)
+	return slices.BinarySearchFunc(c.responses, serial, func(entry sessionEntry, serial uint64) int {
+		return cmp.Compare(entry.serial, serial)
 	})
 }
 
 // add caches the response for a new serial. Serials may arrive out of order. s must have been returned by
 // [session.mutable].
-func (s *session) add(a sessionEntry) {
+func (s *session) add(entry sessionEntry) {
 	s.count++
 	if len(s.chunks) == 0 {
-		s.chunks = append(s.chunks, newChunk(s.owner, a))
+		s.chunks = append(s.chunks, newChunk(s.owner, entry))
 		return
 	}
-	i := s.chunkOf(a.serial)
+	i := s.chunkIndex(entry.serial)
 	c := s.mutableChunk(i)
-	at, _ := c.find(a.serial)
+	at, _ := c.find(entry.serial)
 	if len(c.responses) < chunkLen {
-		c.responses = slices.Insert(c.responses, at, a)
+		c.responses = slices.Insert(c.responses, at, entry)
 		return
 	}
 	if at == chunkLen && i == len(s.chunks)-1 {
-		s.chunks = slices.Insert(s.chunks, i+1, newChunk(s.owner, a))
+		s.chunks = slices.Insert(s.chunks, i+1, newChunk(s.owner, entry))
 		return
 	}
 	// Split the full chunk. Starting a new chunk instead would give each serial in a descending sequence its own chunk.
-	half := newChunk(s.owner, c.responses[chunkLen/2:]...)
+	right := newChunk(s.owner, c.responses[chunkLen/2:]...)
 	c.responses = slices.Clip(c.responses[:chunkLen/2])
-	s.chunks = slices.Insert(s.chunks, i+1, half)
+	s.chunks = slices.Insert(s.chunks, i+1, right)
 	if at > chunkLen/2 {
-		c, at = half, at-chunkLen/2
+		c, at = right, at-chunkLen/2
 	}
-	c.responses = slices.Insert(c.responses, at, a)
+	c.responses = slices.Insert(c.responses, at, entry)
 }
 
 func newChunk(o *owner, responses ...sessionEntry) *chunk {
@@ -472,7 +472,7 @@ func (s *session) dropBelow(lowest uint64) {
 			s.chunks = s.chunks[1:]
 			continue
 		}
-		hasOutcome := slices.ContainsFunc(c.responses[:n], func(a sessionEntry) bool { return a.outcome != plainSuccess })
+		hasOutcome := slices.ContainsFunc(c.responses[:n], func(entry sessionEntry) bool { return entry.outcome != plainSuccess })
 		c = s.mutableChunk(0)
 		c.responses = c.responses[n:]
 		if hasOutcome {
@@ -541,14 +541,14 @@ func (t *keyTable) get(key string) *keyEntry {
 	if t.byHash == nil {
 		return nil
 	}
-	k, _ := t.byHash.Get(hashOf(key))
+	k, _ := t.byHash.Get(keyHash(key))
 	for k != nil && k.key != key {
 		k = k.next
 	}
 	return k
 }
 
-func hashOf(key string) uint32 { return uint32(xxhash.Sum64String(key)) }
+func keyHash(key string) uint32 { return uint32(xxhash.Sum64String(key)) }
 
 func (t *keyTable) len() int {
 	if t.bySeq == nil {
@@ -563,11 +563,11 @@ func (t *keyTable) add(k *keyEntry) {
 		t.byHash = btree.NewMap[uint32, *keyEntry](degree)
 		t.bySeq = btree.NewMap[uint64, *keyEntry](degree)
 	}
-	if same, collides := t.byHash.Set(hashOf(k.key), k); collides {
+	if head, collides := t.byHash.Set(keyHash(k.key), k); collides {
 		linked := *k
-		linked.next = same
+		linked.next = head
 		k = &linked
-		t.byHash.Set(hashOf(k.key), k)
+		t.byHash.Set(keyHash(k.key), k)
 	}
 	t.bySeq.Set(uint64(k.response.seq), k)
 }
@@ -607,7 +607,7 @@ func (t *keyTable) expire(now int64) *keyEntry {
 
 // drop removes key from its collision chain. It copies the chain, which other tables may share.
 func (t *keyTable) drop(key string) {
-	hash := hashOf(key)
+	hash := keyHash(key)
 	first, _ := t.byHash.Get(hash)
 	if rest := first.without(key); rest != nil {
 		t.byHash.Set(hash, rest)

@@ -63,7 +63,7 @@ type dedupCosts struct {
 	byClient *btree.Map[uint32, int64] // keyed by [kv.ID.Client]; omits clients with no responses
 }
 
-func (c *dedupCosts) of(client uint32) int64 {
+func (c *dedupCosts) forClient(client uint32) int64 {
 	n, _ := c.byClient.Get(client)
 	return n
 }
@@ -71,8 +71,8 @@ func (c *dedupCosts) of(client uint32) int64 {
 // add charges n bytes to client. A negative n is a refund.
 func (c *dedupCosts) add(client uint32, n int64) {
 	c.total += n
-	if own := c.of(client) + n; own != 0 {
-		c.byClient.Set(client, own)
+	if clientUsed := c.forClient(client) + n; clientUsed != 0 {
+		c.byClient.Set(client, clientUsed)
 	} else {
 		c.byClient.Delete(client)
 	}
@@ -82,8 +82,8 @@ func (c *dedupCosts) add(client uint32, n int64) {
 type DedupBudget struct {
 	Bytes     int64
 	OtherMaps int64 // bytes charged by other maps
-	// OtherMapsOf returns one client's portion of OtherMaps. It may be nil if OtherMaps is 0.
-	OtherMapsOf func(client uint32) int64
+	// OtherMapsByClient returns one client's portion of OtherMaps. It may be nil if OtherMaps is 0.
+	OtherMapsByClient func(client uint32) int64
 }
 
 // Remaining returns the budget not used by other maps. The result may be negative.
@@ -96,8 +96,8 @@ func (m *Map) LimitDedupCache(b DedupBudget) { m.dedupBudget = b }
 // DedupBytes returns the number of bytes charged against the deduplication cache budget.
 func (s *state) DedupBytes() int64 { return s.dedup.costs.total }
 
-// DedupBytesOf returns one client's portion of [state.DedupBytes].
-func (s *state) DedupBytesOf(client uint32) int64 { return s.dedup.costs.of(client) }
+// ClientDedupBytes returns one client's portion of [state.DedupBytes].
+func (s *state) ClientDedupBytes(client uint32) int64 { return s.dedup.costs.forClient(client) }
 
 // checkCapacity rejects a new ID if the client lacks the capacity to cache its response. need is the expected cost of
 // the response, or 0 if it is small or unknown. Only the primary calls it.
@@ -109,51 +109,51 @@ func (s *state) DedupBytesOf(client uint32) int64 { return s.dedup.costs.of(clie
 //   - The responses it acknowledges are not counted, because its record will discard them.
 //   - If it is the session's oldest outstanding write and later writes have completed, the limit is seven eighths.
 func (m *Map) checkCapacity(id kv.ID, client uint32, need int64, meter *Meter) error {
-	t := &m.dedup
-	s := t.session(id.Session)
-	if s != nil && s.count >= t.limits.responses && s.countFrom(id.Lowest) >= t.limits.responses {
+	cache := &m.dedup
+	s := cache.session(id.Session)
+	if s != nil && s.count >= cache.limits.responses && s.countFrom(id.Lowest) >= cache.limits.responses {
 		return problem.RetryLater(problem.Overloaded,
 			"deduplication cache is full: session has %d cached responses, starting at request %d",
-			t.limits.responses, max(s.lowest, id.Lowest))
+			cache.limits.responses, max(s.lowest, id.Lowest))
 	}
-	budget, all := cmp.Or(m.dedupBudget.Bytes, t.limits.bytes), t.costs.total+m.dedupBudget.OtherMaps
-	if all+need < budget*3/5 {
+	budget, totalUsed := cmp.Or(m.dedupBudget.Bytes, cache.limits.bytes), cache.costs.total+m.dedupBudget.OtherMaps
+	if totalUsed+need < budget*3/5 {
 		return nil // It fits even if all usage is this client's.
 	}
-	own := t.costs.of(client)
+	clientUsed := cache.costs.forClient(client)
 	if m.dedupBudget.OtherMaps > 0 {
-		own += min(m.dedupBudget.OtherMaps, m.dedupBudget.OtherMapsOf(client))
+		clientUsed += min(m.dedupBudget.OtherMaps, m.dedupBudget.OtherMapsByClient(client))
 	}
-	available := budget - (all - own)
+	available := budget - (totalUsed - clientUsed)
 	if id.Lowest > 0 {
 		available = max(available, budget/reserveDivisor)
 	}
-	if own+need >= available*3/5 && s != nil {
+	if clientUsed+need >= available*3/5 && s != nil {
 		// Only a record can discard the responses that this ID acknowledges, so they must not prevent that record from
 		// being written.
-		for a := range s.responses {
-			if a.serial >= id.Lowest {
+		for entry := range s.responses {
+			if entry.serial >= id.Lowest {
 				break
 			}
-			meter.Pace(a.cost() / MinDedupEntryCost)
-			if a.client == client {
-				own -= a.cost()
+			meter.Pace(entry.cost() / MinDedupEntryCost)
+			if entry.client == client {
+				clientUsed -= entry.cost()
 			} else {
-				available += a.cost()
+				available += entry.cost()
 			}
 		}
 		// The sender cannot acknowledge later responses until it receives this one, so allow extra headroom.
-		if id.Serial == id.Lowest && s.count > 0 && id.Serial < s.latest() && own+need < available*7/8 {
+		if id.Serial == id.Lowest && s.count > 0 && id.Serial < s.latest() && clientUsed+need < available*7/8 {
 			return nil
 		}
 	}
-	if own+need < available*3/5 {
+	if clientUsed+need < available*3/5 {
 		return nil
 	}
 	return problem.RetryLater(problem.Overloaded,
 		"deduplication cache is full: responses to this client's writes in the last %s use %d bytes, "+
 			"limit %d; use fewer idempotency keys, or return less data from writes",
-		DedupRetention, own+need, max(0, available*3/5))
+		DedupRetention, clientUsed+need, max(0, available*3/5))
 }
 
 // hasExpired reports whether further records at map time now would evict any response.
@@ -177,13 +177,13 @@ func (d *dedupCache) hasExpired(now int64, meter *Meter) (found bool) {
 // ID instead would let its client claim all the capacity freed by the expired responses.
 func (m *Map) ExpireDedupEntries(meter *Meter, next NextRecord, buf []byte) (Evaluation, []byte, error) {
 	meter.commit()
-	v := Evaluation{Revision: m.revision}
+	eval := Evaluation{Revision: m.revision}
 	if !m.dedup.hasExpired(max(m.time, next.Time), meter) {
-		return v, buf, nil
+		return eval, buf, nil
 	}
 	record := &txnRecord{time: next.Time, txn: &kv.Txn{}}
-	v.Recorded, v.Retry, v.Steps = true, true, expirationsPerRecord*changeSteps
-	meter.Pace(v.Steps)
+	eval.Recorded, eval.Retry, eval.Steps = true, true, expirationsPerRecord*changeSteps
+	meter.Pace(eval.Steps)
 	_, _, err := m.apply(next.Position, record, meter)
-	return v, appendTxnRecord(buf, record), err
+	return eval, appendTxnRecord(buf, record), err
 }

@@ -37,13 +37,13 @@ func (f *budgetFixture) send(client uint32, id kv.ID) Evaluation {
 	}
 	for {
 		next := NextRecord{at(1, f.m.position.Seq+1), f.now, client}
-		v, payload, err := f.m.ExecuteMetered(new(Meter), withID(id, f.txn), next, nil)
+		eval, payload, err := f.m.ExecuteMetered(new(Meter), withID(id, f.txn), next, nil)
 		require.NoError(f, err)
-		if v.Recorded {
+		if eval.Recorded {
 			require.NoError(f, f.standby.ApplyTxn(next.Position, payload))
 		}
-		if !v.Retry {
-			return v
+		if !eval.Retry {
+			return eval
 		}
 	}
 }
@@ -51,9 +51,9 @@ func (f *budgetFixture) send(client uint32, id kv.ID) Evaluation {
 // fill sends IDs until one is rejected, and returns the number accepted.
 func (f *budgetFixture) fill(client uint32, id func(n int) kv.ID) int {
 	for n := range 1000 {
-		if v := f.send(client, id(n)); v.Err != nil {
-			require.Equal(f, problem.Overloaded, problem.CodeOf(v.Err))
-			require.ErrorContains(f, v.Err, "responses to this client's writes in the last 10m0s use")
+		if eval := f.send(client, id(n)); eval.Err != nil {
+			require.Equal(f, problem.Overloaded, problem.CodeOf(eval.Err))
+			require.ErrorContains(f, eval.Err, "responses to this client's writes in the last 10m0s use")
 			return n
 		}
 	}
@@ -61,21 +61,21 @@ func (f *budgetFixture) fill(client uint32, id func(n int) kv.ID) int {
 	return 0
 }
 
-func ownKeys(prefix string) func(int) kv.ID {
+func keyIDs(prefix string) func(int) kv.ID {
 	return func(n int) kv.ID { return kv.ID{Key: fmt.Sprint(prefix, n)} }
 }
 
-func unconfirmed(n int) kv.ID { return serial(uint64(n+1), 0) }
+func unackedID(n int) kv.ID { return serial(uint64(n+1), 0) }
 
 func TestDedupBudget_SharedByAllIDsOfClient(t *testing.T) {
 	sessions := func(n int) kv.ID { return kv.ID{Session: kv.SessionID{1, byte(n)}, StartSeq: 1, Serial: 1} }
-	for want, id := range map[int]func(int) kv.ID{60: ownKeys("a"), 56: unconfirmed, 12: sessions} {
+	for want, id := range map[int]func(int) kv.ID{60: keyIDs("a"), 56: unackedID, 12: sessions} {
 		f := newBudgetFixture(t)
 		require.Equal(t, want, f.fill(1, id))
-		require.Zero(t, f.fill(1, ownKeys("other")))
+		require.Zero(t, f.fill(1, keyIDs("other")))
 		require.True(t, f.send(1, id(0)).Duplicate)
-		require.Equal(t, 24, f.fill(2, ownKeys("b")), "three fifths of the rest")
-		require.Equal(t, 10, f.fill(0, ownKeys("c")), "the unknown client has no more")
+		require.Equal(t, 24, f.fill(2, keyIDs("b")), "three fifths of the rest")
+		require.Equal(t, 10, f.fill(0, keyIDs("c")), "the unknown client has no more")
 		requireSame(t, f.m.ReadView(), f.standby.ReadView())
 		require.Equal(t, f.m.DedupBytes(), f.standby.DedupBytes())
 		require.Equal(t, f.m.DedupBytes(), reload(t, f.m).DedupBytes())
@@ -84,7 +84,7 @@ func TestDedupBudget_SharedByAllIDsOfClient(t *testing.T) {
 		require.True(t, next.send(1, id(want-1)).Duplicate, "even on a new primary that is over budget")
 
 		f.now += int64(DedupRetention) + 1
-		require.Equal(t, 60, f.fill(1, ownKeys("later")), "expired responses are freed, although all writes were rejected")
+		require.Equal(t, 60, f.fill(1, keyIDs("later")), "expired responses are freed, although all writes were rejected")
 		require.EqualValues(t, 60*MinDedupEntryCost, f.m.DedupBytes())
 		requireSame(t, f.m.ReadView(), f.standby.ReadView())
 	}
@@ -94,15 +94,15 @@ func TestDedupBudget_ExpiryDoesNotExceedShare(t *testing.T) {
 	f := newBudgetFixture(t)
 	for n := range 30 {
 		f.now++
-		require.NoError(t, f.send(2, ownKeys("b")(n)).Err)
+		require.NoError(t, f.send(2, keyIDs("b")(n)).Err)
 	}
 	f.now = int64(DedupRetention)
-	held := f.fill(1, ownKeys("a"))
+	accepted := f.fill(1, keyIDs("a"))
 	for n := range 40 {
 		f.now++
-		held += f.fill(1, ownKeys(fmt.Sprint(n, "-")))
+		accepted += f.fill(1, keyIDs(fmt.Sprint(n, "-")))
 	}
-	require.Equal(t, 60, held)
+	require.Equal(t, 60, accepted)
 }
 
 func TestDedupBudget_FullSessionCanAcknowledge(t *testing.T) {
@@ -118,17 +118,17 @@ func TestDedupBudget_FullSessionCanAcknowledge(t *testing.T) {
 
 func TestDedupBudget_SharedAcrossMaps(t *testing.T) {
 	first, second := newBudgetFixture(t), newBudgetFixture(t)
-	require.Equal(t, 60, first.fill(1, ownKeys("a")))
-	second.m.LimitDedupCache(DedupBudget{testBudget, first.m.DedupBytes(), first.m.DedupBytesOf})
-	require.Zero(t, second.fill(1, ownKeys("a")))
-	require.Equal(t, 24, second.fill(2, ownKeys("b")))
+	require.Equal(t, 60, first.fill(1, keyIDs("a")))
+	second.m.LimitDedupCache(DedupBudget{testBudget, first.m.DedupBytes(), first.m.ClientDedupBytes})
+	require.Zero(t, second.fill(1, keyIDs("a")))
+	require.Equal(t, 24, second.fill(2, keyIDs("b")))
 }
 
 func TestDedupBudget_ReservesCapacityForOrdinaryWrites(t *testing.T) {
 	f := newBudgetFixture(t)
 	f.m.LimitDedupCache(DedupBudget{MinDedupBytes, 2 * MinDedupBytes, func(uint32) int64 { return 0 }})
-	require.Zero(t, f.fill(1, ownKeys("a")))
-	require.Zero(t, f.fill(1, unconfirmed))
+	require.Zero(t, f.fill(1, keyIDs("a")))
+	require.Zero(t, f.fill(1, unackedID))
 	for n := range uint64(2048) { // the maximum number of in-flight calls on a small node
 		require.NoError(t, f.send(1, serial(n+1, 1)).Err)
 	}
@@ -166,19 +166,19 @@ func TestReadView_SharesNoMutableState(t *testing.T) {
 	m.forks = make([]fork, 1, 2)
 	view := m.ReadView()
 	trees := 0
-	var compare func(path string, ofView, ofMap reflect.Value, mayAppend bool)
-	compare = func(path string, ofView, ofMap reflect.Value, mayAppend bool) {
-		switch kind := ofView.Kind(); {
+	var compare func(path string, viewValue, mapValue reflect.Value, canAppend bool)
+	compare = func(path string, viewValue, mapValue reflect.Value, canAppend bool) {
+		switch kind := viewValue.Kind(); {
 		case kind == reflect.Struct:
-			for i := range ofView.NumField() {
-				compare(path+"."+ofView.Type().Field(i).Name, ofView.Field(i), ofMap.Field(i), mayAppend)
+			for i := range viewValue.NumField() {
+				compare(path+"."+viewValue.Type().Field(i).Name, viewValue.Field(i), mapValue.Field(i), canAppend)
 			}
-		case kind == reflect.Slice && !mayAppend:
-			require.Equal(t, ofMap.Len(), ofMap.Cap(), path)
+		case kind == reflect.Slice && !canAppend:
+			require.Equal(t, mapValue.Len(), mapValue.Cap(), path)
 		case kind == reflect.Map:
 			require.Fail(t, "a Go map cannot be shared", path)
-		case kind == reflect.Pointer && strings.HasSuffix(ofView.Type().Elem().PkgPath(), "btree") && !ofView.IsNil():
-			require.NotEqual(t, ofView.Pointer(), ofMap.Pointer(), path)
+		case kind == reflect.Pointer && strings.HasSuffix(viewValue.Type().Elem().PkgPath(), "btree") && !viewValue.IsNil():
+			require.NotEqual(t, viewValue.Pointer(), mapValue.Pointer(), path)
 			trees++
 		}
 	}

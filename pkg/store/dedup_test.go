@@ -34,17 +34,17 @@ func withID(id kv.ID, t *kv.Txn) *kv.Txn {
 // rejected.
 func TestDedup_ExecutesExactlyOnce(t *testing.T) {
 	for name, tc := range map[string]struct {
-		txn   *kv.Txn
-		out   kv.Outcome
-		code  problem.Code
-		again string
+		txn          *kv.Txn
+		out          kv.Outcome
+		code         problem.Code
+		wantRetryErr string
 	}{
 		"put":            {txn: newTxn(put("a", "2")), out: kv.Outcome{Succeeded: true}},
 		"delete":         {txn: newTxn(del("gone")), out: kv.Outcome{Succeeded: true, Ops: []kv.OpResult{{Count: 1}}}},
 		"delete nothing": {txn: newTxn(del("absent")), out: kv.Outcome{Succeeded: true}},
 		"condition":      {txn: &kv.Txn{If: []kv.Cond{kv.Absent("a")}, Then: []kv.Op{put("a", "2")}}},
-		"profile":        {txn: newTxn(put("id", "2")), code: problem.NotUpdatable, again: "was read-only"},
-		"map full":       {txn: newTxn(put("large", strings.Repeat("v", 4000))), code: problem.OutOfMemory, again: "the map was full"},
+		"profile":        {txn: newTxn(put("id", "2")), code: problem.NotUpdatable, wantRetryErr: "was read-only"},
+		"map full":       {txn: newTxn(put("large", strings.Repeat("v", 4000))), code: problem.OutOfMemory, wantRetryErr: "the map was full"},
 	} {
 		for _, id := range []kv.ID{serial(1, 1), {Key: "mine"}} {
 			t.Run(name+"/"+id.Key, func(t *testing.T) {
@@ -65,15 +65,15 @@ func TestDedup_ExecutesExactlyOnce(t *testing.T) {
 				m.LimitBytes(0)
 
 				before := m.ReadView()
-				again := execute(t, m, withID(id, tc.txn))
-				require.True(t, again.Duplicate)
-				require.False(t, again.Recorded)
-				require.Equal(t, seq, again.Seq)
-				require.Equal(t, first.Revision, again.Revision)
-				require.Equal(t, first.Outcome, again.Outcome)
-				require.Equal(t, tc.code, problem.CodeOf(again.Err))
-				if tc.again != "" {
-					require.ErrorContains(t, again.Err, tc.again)
+				retry := execute(t, m, withID(id, tc.txn))
+				require.True(t, retry.Duplicate)
+				require.False(t, retry.Recorded)
+				require.Equal(t, seq, retry.Seq)
+				require.Equal(t, first.Revision, retry.Revision)
+				require.Equal(t, first.Outcome, retry.Outcome)
+				require.Equal(t, tc.code, problem.CodeOf(retry.Err))
+				if tc.wantRetryErr != "" {
+					require.ErrorContains(t, retry.Err, tc.wantRetryErr)
 				}
 				other := execute(t, m, withID(id, newTxn(put("b", "other"))))
 				require.Equal(t, problem.IDReused, problem.CodeOf(other.Err))
@@ -97,9 +97,9 @@ func TestDedup_CachesReadResults(t *testing.T) {
 	require.Len(t, execute(t, m, withID(kv.ID{Key: "k"}, read("a"))).Outcome.Ops[0].Entries, 1)
 
 	require.Equal(t, small.Outcome, execute(t, m, withID(serial(1, 1), read("a"))).Outcome)
-	without := kv.Outcome{Succeeded: true, Truncated: true, Ops: []kv.OpResult{{Count: 1}, {}}}
-	require.Equal(t, without, execute(t, m, withID(serial(2, 1), read("big"))).Outcome)
-	require.Equal(t, without, execute(t, m, withID(kv.ID{Key: "k"}, read("a"))).Outcome)
+	truncated := kv.Outcome{Succeeded: true, Truncated: true, Ops: []kv.OpResult{{Count: 1}, {}}}
+	require.Equal(t, truncated, execute(t, m, withID(serial(2, 1), read("big"))).Outcome)
+	require.Equal(t, truncated, execute(t, m, withID(kv.ID{Key: "k"}, read("a"))).Outcome)
 }
 
 // No primary can produce these records, so they must be reported as corrupt.
@@ -143,14 +143,14 @@ func TestDedup_ExplainsExpiredSession(t *testing.T) {
 	m := NewMap()
 	write(t, m, put("a", "1"))
 	execute(t, m, withID(serial(7, 5), newTxn(put("a", "2"))))
-	v := execute(t, m, withID(serial(4, 1), newTxn(put("a", "2"))))
-	require.Equal(t, problem.SessionExpired, problem.CodeOf(v.Err))
-	require.ErrorContains(t, v.Err, "response to request 4 was discarded")
-	v = execute(t, m, withID(kv.ID{Session: kv.SessionID{9}, Serial: 1}, newTxn(put("a", "2"))))
-	require.Equal(t, problem.SessionExpired, problem.CodeOf(v.Err))
-	require.ErrorContains(t, v.Err, "unknown session started at seq 0")
+	eval := execute(t, m, withID(serial(4, 1), newTxn(put("a", "2"))))
+	require.Equal(t, problem.SessionExpired, problem.CodeOf(eval.Err))
+	require.ErrorContains(t, eval.Err, "response to request 4 was discarded")
+	eval = execute(t, m, withID(kv.ID{Session: kv.SessionID{9}, Serial: 1}, newTxn(put("a", "2"))))
+	require.Equal(t, problem.SessionExpired, problem.CodeOf(eval.Err))
+	require.ErrorContains(t, eval.Err, "unknown session started at seq 0")
 	var p *problem.Error
-	require.ErrorAs(t, v.Err, &p)
+	require.ErrorAs(t, eval.Err, &p)
 	require.Equal(t, uint64(2), p.Seq, "the start seq for a new session")
 }
 
@@ -160,17 +160,17 @@ func TestDedup_EnforcesLimits(t *testing.T) {
 	write(t, m, put("a", "1"))
 	txn, now := newTxn(put("a", "2")), int64(2)
 	execute := func(id kv.ID) Evaluation {
-		v, _, err := m.Execute(withID(id, txn), at(1, m.position.Seq+1), now, nil)
+		eval, _, err := m.Execute(withID(id, txn), at(1, m.position.Seq+1), now, nil)
 		require.NoError(t, err)
-		return v
+		return eval
 	}
 	for n := range uint64(MaxSessionDedupEntries) {
 		execute(serial(n+1, 1))
 	}
-	v := execute(serial(MaxSessionDedupEntries+1, 1))
-	require.Equal(t, problem.Overloaded, problem.CodeOf(v.Err))
-	require.ErrorContains(t, v.Err, "20000 cached responses, starting at request 1")
-	require.False(t, v.Recorded)
+	eval := execute(serial(MaxSessionDedupEntries+1, 1))
+	require.Equal(t, problem.Overloaded, problem.CodeOf(eval.Err))
+	require.ErrorContains(t, eval.Err, "20000 cached responses, starting at request 1")
+	require.False(t, eval.Recorded)
 	require.True(t, execute(serial(MaxSessionDedupEntries, 1)).Duplicate)
 
 	session := func(n int) kv.ID {
@@ -198,11 +198,11 @@ func TestDedup_EnforcesLimits(t *testing.T) {
 	const dropped = MaxSessions / evictDivisor
 	require.Equal(t, MaxSessions-dropped+1, sessions())
 	for n, id := range append(ids, fresh) {
-		if v := execute(id); n < dropped {
-			require.Equal(t, problem.SessionExpired, problem.CodeOf(v.Err))
-			require.False(t, v.Recorded)
+		if eval := execute(id); n < dropped {
+			require.Equal(t, problem.SessionExpired, problem.CodeOf(eval.Err))
+			require.False(t, eval.Recorded)
 		} else {
-			require.True(t, v.Duplicate)
+			require.True(t, eval.Duplicate)
 		}
 	}
 }
@@ -211,7 +211,7 @@ func TestDedup_EnforcesLimits(t *testing.T) {
 // to it.
 func TestDedup_DerivedMapHasSeparateCosts(t *testing.T) {
 	send := func(m *Map, key string) {
-		txn := withID(kv.ID{Key: key}.ChosenBy("ann"), newTxn(put(key, "v")))
+		txn := withID(kv.ID{Key: key}.WithClient("ann"), newTxn(put(key, "v")))
 		_, _, err := m.Execute(txn, at(1, m.position.Seq+1), 1, nil)
 		require.NoError(t, err)
 	}
@@ -220,8 +220,8 @@ func TestDedup_DerivedMapHasSeparateCosts(t *testing.T) {
 	view, ann := m.ReadView(), m.dedup.keys.oldest().client
 	next := view.Map(0)
 	send(next, "dropped")
-	require.EqualValues(t, 2*MinDedupEntryCost, next.dedup.costs.of(ann))
-	require.EqualValues(t, MinDedupEntryCost, view.dedup.costs.of(ann))
+	require.EqualValues(t, 2*MinDedupEntryCost, next.dedup.costs.forClient(ann))
+	require.EqualValues(t, MinDedupEntryCost, view.dedup.costs.forClient(ann))
 }
 
 // collidingKeys returns two keys with the same hash.
@@ -229,40 +229,40 @@ func collidingKeys(t *testing.T) (string, string) {
 	seen := map[uint32]string{}
 	for i := range 1_000_000 {
 		key := strconv.Itoa(i)
-		if other, ok := seen[hashOf(key)]; ok {
+		if other, ok := seen[keyHash(key)]; ok {
 			return other, key
 		}
-		seen[hashOf(key)] = key
+		seen[keyHash(key)] = key
 	}
 	require.Fail(t, "no two keys of the same hash")
 	return "", ""
 }
 
 func TestKeyTable_HandlesHashCollisions(t *testing.T) {
-	one, two := collidingKeys(t)
+	key1, key2 := collidingKeys(t)
 	response := func(seq protocol.Seq) dedupEntry {
 		return dedupEntry{hash: uint64(seq), seq: seq, outcome: plainSuccess}
 	}
 	var table keyTable
-	table.add(&keyEntry{key: one, response: response(1), time: 1})
-	require.Nil(t, table.get(two))
+	table.add(&keyEntry{key: key1, response: response(1), time: 1})
+	require.Nil(t, table.get(key2))
 	before := table.clone()
-	table.add(&keyEntry{key: two, response: response(2), time: 2})
-	require.Equal(t, response(1), table.get(one).response)
-	require.Equal(t, response(2), table.get(two).response)
+	table.add(&keyEntry{key: key2, response: response(2), time: 2})
+	require.Equal(t, response(1), table.get(key1).response)
+	require.Equal(t, response(2), table.get(key2).response)
 	require.Equal(t, 2, table.len())
-	require.Nil(t, before.get(two), "a clone is unaffected")
+	require.Nil(t, before.get(key2), "a clone is unaffected")
 
 	both := table.clone()
 	table.expire(1 + int64(DedupRetention) + 1)
-	require.Nil(t, table.get(one))
-	require.Equal(t, response(2), table.get(two).response)
+	require.Nil(t, table.get(key1))
+	require.Equal(t, response(2), table.get(key2).response)
 	table.expire(2 + int64(DedupRetention) + 1)
-	require.Nil(t, table.get(two))
+	require.Nil(t, table.get(key2))
 	require.Zero(t, table.len())
 	require.Zero(t, table.byHash.Len())
-	require.Equal(t, response(1), both.get(one).response)
-	require.Equal(t, response(2), both.get(two).response)
+	require.Equal(t, response(1), both.get(key1).response)
+	require.Equal(t, response(2), both.get(key2).response)
 }
 
 // dedupModel is a reference model of the deduplication cache.
@@ -275,7 +275,7 @@ type dedupModel struct {
 type sessionModel struct {
 	startSeq  protocol.Seq
 	lowest    uint64
-	used      int64
+	lastUsed  int64
 	responses map[uint64]dedupEntry
 }
 
@@ -288,20 +288,20 @@ type keyModel struct {
 
 func (m *dedupModel) find(id kv.ID) (dedupEntry, bool) {
 	if s := m.sessions[id.Session]; s != nil {
-		a, ok := s.responses[id.Serial]
-		return a, ok
+		entry, ok := s.responses[id.Serial]
+		return entry, ok
 	}
 	i := slices.IndexFunc(m.keys, func(k keyModel) bool { return k.key == id.Key })
-	if id.OfSession() || i < 0 {
+	if id.HasSession() || i < 0 {
 		return dedupEntry{}, false
 	}
 	return m.keys[i].response, true
 }
 
-func (m *dedupModel) forgotten(id kv.ID, last protocol.Seq) bool {
+func (m *dedupModel) isEvicted(id kv.ID, last protocol.Seq) bool {
 	s := m.sessions[id.Session]
 	switch {
-	case !id.OfSession():
+	case !id.HasSession():
 		return false
 	case s != nil:
 		return id.Serial < s.lowest
@@ -309,18 +309,18 @@ func (m *dedupModel) forgotten(id kv.ID, last protocol.Seq) bool {
 	return id.StartSeq <= m.horizon || id.StartSeq > last
 }
 
-func (m *dedupModel) full(id kv.ID, l dedupLimits) bool {
-	unconfirmed, isGap := 0, false
+func (m *dedupModel) isFull(id kv.ID, l dedupLimits) bool {
+	unacked, isGap := 0, false
 	costs, available := map[uint32]int64{}, l.bytes
 	for name, s := range m.sessions {
 		costs[0] += sessionCost
-		for serial, a := range s.responses {
+		for serial, entry := range s.responses {
 			if name == id.Session && serial < id.Lowest {
 				continue
 			}
-			costs[0] += a.cost()
+			costs[0] += entry.cost()
 			if name == id.Session {
-				unconfirmed++
+				unacked++
 				isGap = id.Serial == id.Lowest
 			}
 		}
@@ -333,21 +333,21 @@ func (m *dedupModel) full(id kv.ID, l dedupLimits) bool {
 			available -= n
 		}
 	}
-	return unconfirmed >= l.responses || costs[id.Client] >= available*4/5 || (!isGap && costs[id.Client] >= available*3/5)
+	return unacked >= l.responses || costs[id.Client] >= available*4/5 || (!isGap && costs[id.Client] >= available*3/5)
 }
 
 func (m *dedupModel) hasExpired(now int64) bool {
 	for _, s := range m.sessions {
-		if expired(s.used, now) {
+		if expired(s.lastUsed, now) {
 			return true
 		}
 	}
 	return len(m.keys) > 0 && expired(m.keys[0].time, now)
 }
 
-func (m *dedupModel) add(id kv.ID, a dedupEntry, now int64, l dedupLimits) {
-	if !id.OfSession() {
-		m.keys = append(m.keys, keyModel{id.Key, id.Client, a, now})
+func (m *dedupModel) add(id kv.ID, entry dedupEntry, now int64, l dedupLimits) {
+	if !id.HasSession() {
+		m.keys = append(m.keys, keyModel{id.Key, id.Client, entry, now})
 		return
 	}
 	s := m.sessions[id.Session]
@@ -358,8 +358,8 @@ func (m *dedupModel) add(id kv.ID, a dedupEntry, now int64, l dedupLimits) {
 		s = &sessionModel{startSeq: id.StartSeq, responses: map[uint64]dedupEntry{}}
 		m.sessions[id.Session] = s
 	}
-	s.used, s.lowest = now, max(s.lowest, id.Lowest)
-	s.responses[id.Serial] = a
+	s.lastUsed, s.lowest = now, max(s.lowest, id.Lowest)
+	s.responses[id.Serial] = entry
 	for serial := range s.responses {
 		if serial < s.lowest {
 			delete(s.responses, serial)
@@ -369,7 +369,7 @@ func (m *dedupModel) add(id kv.ID, a dedupEntry, now int64, l dedupLimits) {
 
 func (m *dedupModel) sweep(now int64) {
 	for name, s := range m.sessions {
-		if expired(s.used, now) {
+		if expired(s.lastUsed, now) {
 			m.horizon = max(m.horizon, s.startSeq)
 			delete(m.sessions, name)
 		}
@@ -385,7 +385,7 @@ func (m *dedupModel) evict(now int64, l dedupLimits) {
 	var oldest kv.SessionID
 	for name, s := range m.sessions {
 		o := m.sessions[oldest]
-		if o == nil || s.used < o.used || (s.used == o.used && bytes.Compare(name[:], oldest[:]) < 0) {
+		if o == nil || s.lastUsed < o.lastUsed || (s.lastUsed == o.lastUsed && bytes.Compare(name[:], oldest[:]) < 0) {
 			oldest = name
 		}
 	}
@@ -403,15 +403,15 @@ func (m *dedupModel) expire(seq protocol.Seq, now int64) {
 	}
 }
 
-// modelOf converts a deduplication cache to its model.
-func modelOf(t *dedupCache) *dedupModel {
-	m := &dedupModel{horizon: t.horizon, sessions: map[kv.SessionID]*sessionModel{}}
-	if t.sessions != nil {
-		t.sessions.Scan(func(name string, s *session) bool {
+// toModel converts a deduplication cache to its model.
+func toModel(cache *dedupCache) *dedupModel {
+	m := &dedupModel{horizon: cache.horizon, sessions: map[kv.SessionID]*sessionModel{}}
+	if cache.sessions != nil {
+		cache.sessions.Scan(func(name string, s *session) bool {
 			c := &sessionModel{s.startSeq, s.lowest, s.lastUsed, map[uint64]dedupEntry{}}
 			for _, r := range s.chunks {
-				for _, a := range r.responses {
-					c.responses[a.serial] = a.dedupEntry
+				for _, entry := range r.responses {
+					c.responses[entry.serial] = entry.dedupEntry
 				}
 			}
 			if len(c.responses) != s.count {
@@ -421,8 +421,8 @@ func modelOf(t *dedupCache) *dedupModel {
 			return true
 		})
 	}
-	if t.keys.bySeq != nil {
-		t.keys.bySeq.Scan(func(_ uint64, k *keyEntry) bool {
+	if cache.keys.bySeq != nil {
+		cache.keys.bySeq.Scan(func(_ uint64, k *keyEntry) bool {
 			m.keys = append(m.keys, keyModel{k.key, k.client, k.response, k.time})
 			return true
 		})
@@ -447,32 +447,32 @@ type dedupFixture struct {
 func TestDedup_MatchesReferenceModel(t *testing.T) {
 	for seed := range uint64(6) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
-			w := &dedupFixture{
+			f := &dedupFixture{
 				t: t, rng: rand.New(rand.NewPCG(seed, 7)), m: NewMap(), now: 1,
 				model: &dedupModel{sessions: map[kv.SessionID]*sessionModel{}}, limits: dedupLimits{6, 150, 60 << 10}, busy: seed%3 == 0,
 			}
-			if w.busy {
-				w.limits.bytes = DefaultDedupBytes
+			if f.busy {
+				f.limits.bytes = DefaultDedupBytes
 			}
-			w.m.dedup.limits = w.limits
-			err := w.m.ApplyProfile(at(1, 1), []byte(`{"initial": {"there": "1"}, "read_only": ["locked"]}`))
+			f.m.dedup.limits = f.limits
+			err := f.m.ApplyProfile(at(1, 1), []byte(`{"initial": {"there": "1"}, "read_only": ["locked"]}`))
 			require.NoError(t, err)
-			w.model.expire(1, w.m.time)
+			f.model.expire(1, f.m.time)
 			for i := range 3000 {
-				w.step()
+				f.step()
 				if i%97 == 0 {
-					w.requireMatchesModel(&w.m.dedup)
-					w.restart()
+					f.requireMatchesModel(&f.m.dedup)
+					f.restart()
 				}
 			}
-			w.requireMatchesModel(&w.m.dedup)
+			f.requireMatchesModel(&f.m.dedup)
 		})
 	}
 }
 
-func (f *dedupFixture) requireMatchesModel(t *dedupCache) {
+func (f *dedupFixture) requireMatchesModel(cache *dedupCache) {
 	f.t.Helper()
-	got := modelOf(t)
+	got := toModel(cache)
 	require.Equal(f.t, f.model.horizon, got.horizon)
 	require.Equal(f.t, f.model.sessions, got.sessions)
 	require.Len(f.t, got.keys, len(f.model.keys))
@@ -571,44 +571,44 @@ func (f *dedupFixture) request(id kv.ID) *kv.Txn {
 
 func (f *dedupFixture) send(txn *kv.Txn) {
 	id, last := txn.ID, f.m.position.Seq
-	v, _, err := f.m.Execute(txn, at(1, last+1), f.now, nil)
+	eval, _, err := f.m.Execute(txn, at(1, last+1), f.now, nil)
 	require.NoError(f.t, err)
-	first, found := f.model.find(id)
+	cached, found := f.model.find(id)
 	switch {
 	case id.IsZero():
-	case f.model.forgotten(id, last):
-		f.requireRejected(v, problem.SessionExpired)
+	case f.model.isEvicted(id, last):
+		f.requireRejected(eval, problem.SessionExpired)
 		return
-	case found && first.hash != txn.Hash():
-		f.requireRejected(v, problem.IDReused)
+	case found && cached.hash != txn.Hash():
+		f.requireRejected(eval, problem.IDReused)
 		return
 	case found:
-		require.Equal(f.t, Evaluation{Duplicate: true, Seq: first.seq, Revision: first.revision, Outcome: *first.outcome, Err: v.Err}, v)
-		require.Equal(f.t, first.rejected, rejectionOf(v.Err))
+		require.Equal(f.t, Evaluation{Duplicate: true, Seq: cached.seq, Revision: cached.revision, Outcome: *cached.outcome, Err: eval.Err}, eval)
+		require.Equal(f.t, cached.rejected, toRejection(eval.Err))
 		return
-	case f.model.full(id, f.limits):
-		require.Equal(f.t, f.model.hasExpired(f.now), v.Retry)
-		if v.Retry {
-			require.True(f.t, v.Recorded)
+	case f.model.isFull(id, f.limits):
+		require.Equal(f.t, f.model.hasExpired(f.now), eval.Retry)
+		if eval.Retry {
+			require.True(f.t, eval.Recorded)
 			f.model.expire(last+1, f.m.time)
-			v.Recorded = false
+			eval.Recorded = false
 		}
-		f.requireRejected(v, problem.Overloaded)
+		f.requireRejected(eval, problem.Overloaded)
 		return
 	}
-	require.False(f.t, v.Duplicate)
-	require.Equal(f.t, !id.IsZero() || v.Wrote(), v.Recorded)
-	if !v.Recorded {
+	require.False(f.t, eval.Duplicate)
+	require.Equal(f.t, !id.IsZero() || eval.Wrote(), eval.Recorded)
+	if !eval.Recorded {
 		return
 	}
 	if !id.IsZero() {
-		f.model.add(id, dedupEntry{txn.Hash(), last + 1, v.Revision, rejectionOf(v.Err), &v.Outcome}, f.m.time, f.limits)
+		f.model.add(id, dedupEntry{txn.Hash(), last + 1, eval.Revision, toRejection(eval.Err), &eval.Outcome}, f.m.time, f.limits)
 	}
 	f.model.expire(last+1, f.m.time)
 }
 
-func (f *dedupFixture) requireRejected(v Evaluation, code problem.Code) {
+func (f *dedupFixture) requireRejected(eval Evaluation, code problem.Code) {
 	f.t.Helper()
-	require.Equal(f.t, code, problem.CodeOf(v.Err))
-	require.False(f.t, v.Recorded || v.Duplicate)
+	require.Equal(f.t, code, problem.CodeOf(eval.Err))
+	require.False(f.t, eval.Recorded || eval.Duplicate)
 }

@@ -21,11 +21,11 @@ import (
 //	bytes     key
 //	uvarints  Mod, Mod - Create, Version, Lease
 //	bytes     value
-type packed struct{ head [packedHead]byte }
+type packed struct{ header [packedHeaderSize]byte }
 
 const (
-	packedHead   = 6       // size of the two length fields
-	tombstoneBit = 1 << 15 // flag in the key length field
+	packedHeaderSize = 6       // size of the two length fields
+	tombstoneBit     = 1 << 15 // flag in the key length field
 )
 
 // pack copies an entry into a new allocation.
@@ -33,7 +33,7 @@ func pack(e *kv.Entry) *packed {
 	var numbers [4 * binary.MaxVarintLen64]byte
 	n := appendNumbers(numbers[:0], uint64(e.Mod), uint64(e.Mod-e.Create), e.Version, uint64(e.Lease))
 	size := len(e.Key) + len(n) + len(e.Value)
-	b := make([]byte, packedHead, packedHead+size)
+	b := make([]byte, packedHeaderSize, packedHeaderSize+size)
 	binary.LittleEndian.PutUint32(b, uint32(size))
 	binary.LittleEndian.PutUint16(b[4:], uint16(len(e.Key)))
 	if e.Deleted() {
@@ -45,10 +45,10 @@ func pack(e *kv.Entry) *packed {
 
 // packedKey returns a key-only entry for tree lookups. It must not be unpacked.
 func packedKey(key string) *packed {
-	b := make([]byte, packedHead+len(key))
+	b := make([]byte, packedHeaderSize+len(key))
 	binary.LittleEndian.PutUint32(b, uint32(len(key)))
 	binary.LittleEndian.PutUint16(b[4:], uint16(len(key)))
-	copy(b[packedHead:], key)
+	copy(b[packedHeaderSize:], key)
 	return (*packed)(unsafe.Pointer(unsafe.SliceData(b)))
 }
 
@@ -56,13 +56,13 @@ func packedKey(key string) *packed {
 func (p *packed) unpack() kv.Entry {
 	text, n := p.text(), p.keySize()
 	d := kv.NewDecoder(text[n:])
-	mod := kv.Revision(d.Number())
+	mod := kv.Revision(d.Uvarint())
 	return kv.Entry{
 		Key:     text[:n],
 		Mod:     mod,
-		Create:  mod - kv.Revision(d.Number()),
-		Version: d.Number(),
-		Lease:   kv.LeaseID(d.Number()),
+		Create:  mod - kv.Revision(d.Uvarint()),
+		Version: d.Uvarint(),
+		Lease:   kv.LeaseID(d.Uvarint()),
 		Value:   d.Rest(),
 	}
 }
@@ -76,25 +76,25 @@ func (p *packed) entry() *kv.Entry {
 }
 
 func (p *packed) key() string {
-	return unsafe.String((*byte)(unsafe.Pointer(p)), packedHead+p.keySize())[packedHead:]
+	return unsafe.String((*byte)(unsafe.Pointer(p)), packedHeaderSize+p.keySize())[packedHeaderSize:]
 }
 
 // mod returns the revision of the last write.
 func (p *packed) mod() kv.Revision {
-	return kv.Revision(kv.NewDecoder(p.text()[p.keySize():]).Number())
+	return kv.Revision(kv.NewDecoder(p.text()[p.keySize():]).Uvarint())
 }
 
-func (p *packed) deleted() bool { return binary.LittleEndian.Uint16(p.head[4:])&tombstoneBit != 0 }
+func (p *packed) deleted() bool { return binary.LittleEndian.Uint16(p.header[4:])&tombstoneBit != 0 }
 
 // text returns the bytes after the header, aliasing p's memory.
 func (p *packed) text() string {
-	return unsafe.String((*byte)(unsafe.Pointer(p)), packedHead+p.size())[packedHead:]
+	return unsafe.String((*byte)(unsafe.Pointer(p)), packedHeaderSize+p.size())[packedHeaderSize:]
 }
 
 // size returns len(p.text()).
-func (p *packed) size() int { return int(binary.LittleEndian.Uint32(p.head[:4])) }
+func (p *packed) size() int { return int(binary.LittleEndian.Uint32(p.header[:4])) }
 
-func (p *packed) keySize() int { return int(binary.LittleEndian.Uint16(p.head[4:]) &^ tombstoneBit) }
+func (p *packed) keySize() int { return int(binary.LittleEndian.Uint16(p.header[4:]) &^ tombstoneBit) }
 
 // entryOverhead is the per-entry memory overhead in bytes, excluding the key and value. It was measured at 26 to 30
 // bytes with 200,000 entries.
@@ -102,7 +102,7 @@ const entryOverhead = 32
 
 func entrySize(key, value int) int64 { return int64(key + value + entryOverhead) }
 
-func sizeOf(e *kv.Entry) int64 { return entrySize(len(e.Key), len(e.Value)) }
+func entryBytes(e *kv.Entry) int64 { return entrySize(len(e.Key), len(e.Value)) }
 
 // entries is a copy-on-write B-tree of entries ordered by key.
 type entries = btree.BTreeG[*packed]

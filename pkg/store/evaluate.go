@@ -33,7 +33,7 @@ type Evaluation struct {
 // Wrote reports whether the transaction changed the map's keys, leases, history or stage. It also returns true for any
 // duplicate that was not rejected.
 func (e *Evaluation) Wrote() bool {
-	return e.Err == nil && (e.Duplicate || e.Changed || e.maintenance || len(e.Granted)+len(e.Ended) > 0)
+	return e.Err == nil && (e.Duplicate || e.Changed || e.maintenance || len(e.Granted)+len(e.Revoked) > 0)
 }
 
 // NextRecord describes the record to create if the transaction needs one.
@@ -70,28 +70,28 @@ func (m *Map) ExecuteMetered(meter *Meter, t *kv.Txn, next NextRecord, buf []byt
 	hash := uint64(0)
 	if !t.ID.IsZero() {
 		hash = t.Hash()
-		first, found, err := m.dedup.lookup(t.ID, m.position.Seq)
+		cached, found, err := m.dedup.lookup(t.ID, m.position.Seq)
 		if err != nil {
 			return Evaluation{Err: err, Revision: m.revision}, buf, nil
 		}
 		if found {
-			first.revision = m.translate(first.revision)
-			return cachedEvaluation(t.ID, hash, first), buf, nil
+			cached.revision = m.translate(cached.revision)
+			return cachedEvaluation(t.ID, hash, cached), buf, nil
 		}
-		if rejection := m.checkCapacity(t.ID, clientOf(t.ID, next.Sender), 0, meter); rejection != nil {
-			v, buf, err := m.ExpireDedupEntries(meter, next, buf)
-			v.Err = rejection
-			return v, buf, err
+		if rejection := m.checkCapacity(t.ID, chargedClient(t.ID, next.Sender), 0, meter); rejection != nil {
+			eval, buf, err := m.ExpireDedupEntries(meter, next, buf)
+			eval.Err = rejection
+			return eval, buf, err
 		}
 	}
 
 	record := txnRecord{id: t.ID, hash: hash, time: next.Time, sender: next.Sender}
-	err := m.decide(&record, t, meter)
-	if err == nil && t.ID.OfSession() && meter.returned > largeResponseBytes && meter.returned <= maxResponseBytes {
+	err := m.plan(&record, t, meter)
+	if err == nil && t.ID.HasSession() && meter.returnedBytes > largeResponseBytes && meter.returnedBytes <= maxResponseBytes {
 		// Large responses have a separate budget, so charge them to a pseudo-client, the bitwise complement of the
 		// sender. Responses above maxResponseBytes are exempt because they are cached without their entries.
 		record.sender = ^record.sender
-		need := outcomeFactor * int64(meter.returned)
+		need := outcomeFactor * int64(meter.returnedBytes)
 		if rejection := m.checkCapacity(t.ID, record.sender, need, meter); rejection != nil {
 			return Evaluation{Err: rejection, Revision: m.revision}, buf, nil
 		}
@@ -100,38 +100,38 @@ func (m *Map) ExecuteMetered(meter *Meter, t *kv.Txn, next NextRecord, buf []byt
 		return Evaluation{Err: meter.err, Interrupted: true}, buf, nil
 	}
 	meter.commit()
-	record.rejected = rejectionOf(err)
+	record.rejected = toRejection(err)
 	if err != nil {
 		record.txn = &kv.Txn{}
 	}
 
-	v := Evaluation{Err: err, Recorded: !t.ID.IsZero() || (err == nil && m.modifies(record.txn))}
-	if !v.Recorded {
-		v.Outcome = (&executor{state: &m.state, meter: meter}).txn(record.txn)
-		v.Revision = m.revision
-		return v, buf, nil
+	eval := Evaluation{Err: err, Recorded: !t.ID.IsZero() || (err == nil && m.wouldModify(record.txn))}
+	if !eval.Recorded {
+		eval.Outcome = (&executor{state: &m.state, meter: meter}).txn(record.txn)
+		eval.Revision = m.revision
+		return eval, buf, nil
 	}
 	buf = appendTxnRecord(buf, &record)
 	before := meter.steps
-	v.Outcome, v.Applied, err = m.apply(next.Position, &record, meter)
-	v.Steps = meter.steps - before + sizeSteps(len(buf))
-	v.Locks = m.lockLeases(t, record.txn)
+	eval.Outcome, eval.Applied, err = m.apply(next.Position, &record, meter)
+	eval.Steps = meter.steps - before + sizeSteps(len(buf))
+	eval.Locks = m.lockLeases(t, record.txn)
 	kind := soleKind(record.txn)
-	v.maintenance = kind == kv.OpCompact || kind == kv.OpRestore
-	v.Revision = m.revision
-	return v, buf, err
+	eval.maintenance = kind == kv.OpCompact || kind == kv.OpRestore
+	eval.Revision = m.revision
+	return eval, buf, err
 }
 
-// decide performs steps 2 to 4 of [Map.ExecuteMetered] and fills in the record's operations. An error is a rejection
+// plan performs steps 2 to 4 of [Map.ExecuteMetered] and fills in the record's operations. An error is a rejection
 // unless the meter was interrupted.
-func (m *Map) decide(record *txnRecord, t *kv.Txn, meter *Meter) (err error) {
+func (m *Map) plan(record *txnRecord, t *kv.Txn, meter *Meter) (err error) {
 	if record.txn, err = m.resolve(t, meter); err != nil {
 		return err
 	}
 	if record.txn, err = m.complete(record.txn, meter); err != nil {
 		return err
 	}
-	if !meter.expect(m.forecast(record.txn, meter)) {
+	if !meter.expect(m.estimateSteps(record.txn, meter)) {
 		return meter.err
 	}
 	if soleKind(record.txn) == kv.OpRestore {
@@ -145,23 +145,23 @@ func (m *Map) decide(record *txnRecord, t *kv.Txn, meter *Meter) (err error) {
 
 // cachedEvaluation returns the cached response if it belongs to the same transaction, and otherwise rejects the reused
 // ID.
-func cachedEvaluation(id kv.ID, hash uint64, first dedupEntry) Evaluation {
-	if first.hash != hash {
+func cachedEvaluation(id kv.ID, hash uint64, cached dedupEntry) Evaluation {
+	if cached.hash != hash {
 		return Evaluation{Err: problem.Errorf(problem.IDReused,
 			"request ID %s was already used for a different request: reuse an ID only for retries",
 			kv.Quote(id.AsKey()))}
 	}
-	v := Evaluation{Outcome: *first.outcome, Revision: first.revision, Duplicate: true, Seq: first.seq}
-	if r := rejections[first.rejected]; first.rejected > 0 {
-		v.Err = problem.Errorf(r.code,
+	eval := Evaluation{Outcome: *cached.outcome, Revision: cached.revision, Duplicate: true, Seq: cached.seq}
+	if r := rejections[cached.rejected]; cached.rejected > 0 {
+		eval.Err = problem.Errorf(r.code,
 			"request was already rejected at revision %s: %s (cached response; nothing was applied)",
-			first.revision, r.reason)
+			cached.revision, r.reason)
 	}
-	return v
+	return eval
 }
 
-// modifies reports whether a resolved transaction would change anything. Deleting missing keys is a no-op.
-func (m *Map) modifies(t *kv.Txn) bool {
+// wouldModify reports whether a resolved transaction would change anything. Deleting missing keys is a no-op.
+func (m *Map) wouldModify(t *kv.Txn) bool {
 	ops, _ := takenBranch(t)
 	for i := range ops {
 		if k := ops[i].Kind; k == kv.OpGrant || k == kv.OpRevoke || k == kv.OpCompact || k == kv.OpRestore {
@@ -203,7 +203,7 @@ var alwaysFalse = []kv.Cond{{Key: "-", Target: kv.TargetVersion, Is: kv.Equal}}
 // takes the same branches on any state. A resolved transaction has either only Then, or [alwaysFalse] and only Else.
 // resolve does not modify t but may return it.
 func (s *state) resolve(t *kv.Txn, meter *Meter) (*kv.Txn, error) {
-	meter.bound(s)
+	meter.setLimit(s)
 	r := resolver{s, meter}
 	resolved := r.txn(t)
 	return resolved, meter.err
@@ -216,16 +216,16 @@ type resolver struct {
 }
 
 func (r *resolver) txn(t *kv.Txn) *kv.Txn {
-	holds := !slices.ContainsFunc(t.If, func(c kv.Cond) bool { return !r.holds(&c) })
+	matched := !slices.ContainsFunc(t.If, func(c kv.Cond) bool { return !r.matches(&c) })
 	ops := t.Then
-	if !holds {
+	if !matched {
 		ops = t.Else
 	}
 	if !r.meter.Pace(itemSteps * int64(len(ops))) {
 		return t
 	}
 	nested := slices.ContainsFunc(ops, func(op kv.Op) bool { return op.Kind == kv.OpTxn })
-	if !nested && holds && len(t.If)+len(t.Else) == 0 {
+	if !nested && matched && len(t.If)+len(t.Else) == 0 {
 		return t
 	}
 	if nested {
@@ -236,30 +236,30 @@ func (r *resolver) txn(t *kv.Txn) *kv.Txn {
 			}
 		}
 	}
-	if holds {
+	if matched {
 		return &kv.Txn{Then: ops}
 	}
 	return &kv.Txn{If: alwaysFalse, Else: ops}
 }
 
-// holds reports whether c holds for every key in its range. The result is undefined if the meter has aborted.
-func (r *resolver) holds(c *kv.Cond) bool {
+// matches reports whether c holds for every key in its range. The result is undefined if the meter has aborted.
+func (r *resolver) matches(c *kv.Cond) bool {
 	listSteps := int64(len(c.Numbers) / numbersPerStep)
 	if !r.meter.spend(r.searchSteps(c.Key) + listSteps) {
 		return false
 	}
-	found, holds := false, true
+	found, matched := false, true
 	r.ascend(c.Key, c.End, func(p *packed) bool {
 		e := p.unpack()
 		compared := len(e.Key) + min(len(e.Value), len(c.Value))
 		found = true
-		holds = r.meter.spend(1+listSteps+sizeSteps(compared)) && c.Holds(&e)
-		return holds
+		matched = r.meter.spend(1+listSteps+sizeSteps(compared)) && c.Holds(&e)
+		return matched
 	})
 	if !found {
 		return c.Holds(nil)
 	}
-	return holds
+	return matched
 }
 
 // complete fills in the primary's decisions in a resolved transaction: new lease IDs, the values and leases that puts
@@ -307,7 +307,7 @@ func (c *completer) txn(t *kv.Txn) (*kv.Txn, error) {
 			err = c.grant(op)
 		case kv.OpRevoke:
 			if _, ok := c.leases.get(op.Lease); !ok {
-				err = kv.NoLease(op.Lease)
+				err = kv.LeaseNotFound(op.Lease)
 			}
 		case kv.OpCompact:
 			op.Limit = c.maxTombstoneBytes
@@ -332,7 +332,7 @@ func (c *completer) txn(t *kv.Txn) (*kv.Txn, error) {
 
 func (c *completer) put(op *kv.Op) error {
 	if _, ok := c.leases.get(op.Lease); !ok && op.Lease != 0 {
-		return kv.NoLease(op.Lease)
+		return kv.LeaseNotFound(op.Lease)
 	}
 	if op.TTL != 0 && op.Lease != 0 {
 		return problem.Errorf(problem.BadRequest,
@@ -363,7 +363,7 @@ func (c *completer) put(op *kv.Op) error {
 func (c *completer) grant(op *kv.Op) error {
 	for op.Lease == 0 {
 		op.Lease = kv.LeaseID(rand.Uint64()) & kv.MaxLeaseID
-		if _, taken := c.leases.get(op.Lease); taken {
+		if _, exists := c.leases.get(op.Lease); exists {
 			op.Lease = 0
 		}
 	}
@@ -378,7 +378,7 @@ func (m *Map) checkCompaction(at kv.Revision) error {
 	case at > m.revision:
 		return problem.Errorf(problem.FutureRevision, "revision %s is in the future: the current revision is %s", at, m.revision)
 	case at <= m.history.from:
-		return Compacted(m.history.from)
+		return CompactedError(m.history.from)
 	}
 	return nil
 }
@@ -426,8 +426,8 @@ func maxAddedLeases(t *kv.Txn) (added int) {
 	return added
 }
 
-// try applies a resolved transaction to a clone of the map and returns the clone. Any error comes from the meter.
-func (m *Map) try(t *kv.Txn, meter *Meter) (*Map, error) {
+// dryRun applies a resolved transaction to a clone of the map and returns the clone. Any error comes from the meter.
+func (m *Map) dryRun(t *kv.Txn, meter *Meter) (*Map, error) {
 	after := &Map{state: m.clone()}
 	trial := executor{state: &after.state, meter: meter, next: after.revision + 1}
 	trial.txn(t)
@@ -442,7 +442,7 @@ func (m *Map) checkLeases(t *kv.Txn, meter *Meter) error {
 		return nil
 	}
 	// The transaction may also revoke leases by overwriting their only keys. A dry run gives the exact count.
-	after, err := m.try(t, meter)
+	after, err := m.dryRun(t, meter)
 	if err != nil {
 		return err
 	}

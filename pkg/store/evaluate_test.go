@@ -26,12 +26,12 @@ func TestTxn_ConditionsSeeInitialState(t *testing.T) {
 			If: []kv.Cond{c}, Then: []kv.Op{put("then", "x"), get("b")}, Else: []kv.Op{put("else", "x"), get("a")},
 		}}
 	}
-	v := execute(t, m, &kv.Txn{
+	eval := execute(t, m, &kv.Txn{
 		If:   []kv.Cond{kv.Absent("b")},
 		Then: []kv.Op{put("b", "2"), get("b"), nested(kv.Absent("b")), del("a"), nested(kv.Absent("a"))},
 		Else: []kv.Op{put("wrong", "")},
 	})
-	require.NoError(t, v.Err)
+	require.NoError(t, eval.Err)
 	b := []*kv.Entry{{Key: "b", Value: "2", Create: 3, Mod: 3, Version: 1}}
 	require.Equal(t, kv.Outcome{Succeeded: true, Ops: []kv.OpResult{
 		{},
@@ -39,8 +39,8 @@ func TestTxn_ConditionsSeeInitialState(t *testing.T) {
 		{Txn: &kv.Outcome{Succeeded: true, Ops: []kv.OpResult{{}, {Count: 1, Entries: b}}}},
 		{Count: 1},
 		{Txn: &kv.Outcome{}}, // a existed before the transaction, and is now deleted
-	}}, v.Outcome)
-	require.Equal(t, kv.Revision(3), v.Revision, "one revision for all of it")
+	}}, eval.Outcome)
+	require.Equal(t, kv.Revision(3), eval.Revision, "one revision for all of it")
 	var keys []string
 	for _, e := range contents(&m.state) {
 		keys = append(keys, e.Key)
@@ -66,8 +66,8 @@ func TestTxn_HistoricalReads(t *testing.T) {
 			if code != "" {
 				require.Equal(t, code, problem.CodeOf(execute(t, m, newTxn(ops...)).Err))
 			}
-			v := execute(t, m, &kv.Txn{If: []kv.Cond{kv.Exists("x")}, Then: ops})
-			require.NoError(t, v.Err, "the read is not executed")
+			eval := execute(t, m, &kv.Txn{If: []kv.Cond{kv.Exists("x")}, Then: ops})
+			require.NoError(t, eval.Err, "the read is not executed")
 		}
 	}
 	require.Equal(t, kv.Revision(3), m.Revision())
@@ -101,15 +101,15 @@ func TestProfile_RejectsReadOnlyKeys(t *testing.T) {
 			err := m.ApplyProfile(at(1, 1), []byte(tc.profile))
 			require.NoError(t, err)
 			before := contents(&m.state)
-			v := execute(t, m, newTxn(tc.ops...))
+			eval := execute(t, m, newTxn(tc.ops...))
 			if tc.rejected == nil {
-				require.NoError(t, v.Err)
-				require.True(t, v.Recorded)
+				require.NoError(t, eval.Err)
+				require.True(t, eval.Recorded)
 				return
 			}
-			require.Equal(t, problem.NotUpdatable, problem.CodeOf(v.Err))
+			require.Equal(t, problem.NotUpdatable, problem.CodeOf(eval.Err))
 			for _, part := range tc.rejected {
-				require.ErrorContains(t, v.Err, part)
+				require.ErrorContains(t, eval.Err, part)
 			}
 			require.Equal(t, before, contents(&m.state), "all keys or none")
 			require.Equal(t, at(1, 1), m.Position())
@@ -138,13 +138,13 @@ func TestLimitBytes(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			m := m.ReadView().Map(m.maxBytes)
 			before := contents(&m.state)
-			v := execute(t, m, newTxn(tc.ops...))
+			eval := execute(t, m, newTxn(tc.ops...))
 			if tc.ok {
-				require.NoError(t, v.Err)
+				require.NoError(t, eval.Err)
 				return
 			}
-			require.Equal(t, problem.OutOfMemory, problem.CodeOf(v.Err))
-			require.ErrorContains(t, v.Err, "delete keys or raise --max-bytes")
+			require.Equal(t, problem.OutOfMemory, problem.CodeOf(eval.Err))
+			require.ErrorContains(t, eval.Err, "delete keys or raise --max-bytes")
 			require.Equal(t, before, contents(&m.state))
 		})
 	}
@@ -180,18 +180,18 @@ func TestTxn_BoundsResultSize(t *testing.T) {
 			before, revision := m.Len(), m.Revision()
 			txn := newTxn(tc.ops...)
 			txn.ID = kv.ID{Key: "mine"}
-			v := execute(t, m, txn)
+			eval := execute(t, m, txn)
 			if tc.ok {
-				require.NoError(t, v.Err)
+				require.NoError(t, eval.Err)
 				return
 			}
-			require.Equal(t, problem.TooLarge, problem.CodeOf(v.Err))
-			require.ErrorContains(t, v.Err, "result exceeds 8388608 bytes")
+			require.Equal(t, problem.TooLarge, problem.CodeOf(eval.Err))
+			require.ErrorContains(t, eval.Err, "result exceeds 8388608 bytes")
 			require.Equal(t, before, m.Len())
 			require.Equal(t, revision, m.Revision())
-			v = execute(t, m, txn)
-			require.True(t, v.Duplicate)
-			require.Equal(t, problem.TooLarge, problem.CodeOf(v.Err), "a retry is rejected as well")
+			eval = execute(t, m, txn)
+			require.True(t, eval.Duplicate)
+			require.Equal(t, problem.TooLarge, problem.CodeOf(eval.Err), "a retry is rejected as well")
 		})
 	}
 	_, err := m.ReadView().Read(newTxn(all, get("1"), get("2")))
@@ -264,7 +264,7 @@ type mapModel struct {
 	revision kv.Revision
 }
 
-func within(entries map[string]kv.Entry, key, end string) (found []*kv.Entry) {
+func entriesInRange(entries map[string]kv.Entry, key, end string) (found []*kv.Entry) {
 	for _, k := range slices.Sorted(maps.Keys(entries)) {
 		if kv.Covers(key, end, k) {
 			found = append(found, new(entries[k]))
@@ -286,7 +286,7 @@ func (m *mapModel) execute(t *kv.Txn) (out kv.Outcome, changed []*kv.Entry) {
 func (m *mapModel) branch(t *kv.Txn, before map[string]kv.Entry, changed *[]*kv.Entry) kv.Outcome {
 	out, ops := kv.Outcome{Succeeded: true}, t.Then
 	for _, c := range t.If {
-		found := within(before, c.Key, c.End)
+		found := entriesInRange(before, c.Key, c.End)
 		if len(found) == 0 {
 			found = []*kv.Entry{nil}
 		}
@@ -309,7 +309,7 @@ func (m *mapModel) branch(t *kv.Txn, before map[string]kv.Entry, changed *[]*kv.
 }
 
 func (m *mapModel) op(op *kv.Op, before map[string]kv.Entry, changed *[]*kv.Entry) (r kv.OpResult) {
-	found := within(m.entries, op.Key, op.End)
+	found := entriesInRange(m.entries, op.Key, op.End)
 	switch op.Kind {
 	case kv.OpPut:
 		e := kv.Entry{Key: op.Key, Value: op.Value, Create: m.revision + 1, Mod: m.revision + 1, Version: 1}
@@ -405,52 +405,52 @@ func (g txnGenerator) ops(depth int) (ops []kv.Op) {
 // TestTxn_MatchesReferenceModel executes random transactions and compares every response and state with the model. A
 // second map applies the records and is periodically reloaded from its snapshot. Its state must remain identical.
 func TestTxn_MatchesReferenceModel(t *testing.T) {
-	type responded struct {
+	type exchange struct {
 		txn *kv.Txn
 		v   Evaluation
 	}
 	for seed := range uint64(5) {
-		r, m, other := txnGenerator{rand.New(rand.NewPCG(seed, 3)), kv.Empty}, NewMap(), NewMap()
+		gen, m, standby := txnGenerator{rand.New(rand.NewPCG(seed, 3)), kv.Empty}, NewMap(), NewMap()
 		model := &mapModel{entries: map[string]kv.Entry{}, revision: kv.Empty}
 		write(t, m, del("absent")) // produces no record
-		for _, m := range []*Map{m, other} {
+		for _, m := range []*Map{m, standby} {
 			err := m.ApplyEpochStart(at(1, 1), nil)
 			require.NoError(t, err)
 		}
-		var responses []responded
+		var responses []exchange
 		for n := range uint64(1500) {
-			txn := r.txn(1)
+			txn := gen.txn(1)
 			txn.ID = serial(n+1, 1)
 			if txn.Check() != nil {
 				continue
 			}
 			pos := at(1, m.position.Seq+1)
-			v, payload, err := m.Execute(txn, pos, int64(n), nil)
+			eval, payload, err := m.Execute(txn, pos, int64(n), nil)
 			require.NoError(t, err)
 			require.LessOrEqual(t, len(payload), txn.Size()+128, "must fit the journal's size bound")
 			before := model.revision
 			out, changed := model.execute(txn)
-			require.Equal(t, out, v.Outcome)
+			require.Equal(t, out, eval.Outcome)
 			require.Equal(t, changed, changedAfter(m, before))
-			require.Equal(t, model.revision, v.Revision)
+			require.Equal(t, model.revision, eval.Revision)
 
-			require.NoError(t, other.ApplyTxn(pos, payload))
-			require.Equal(t, changed, changedAfter(other, before), "a watch sees the same at every replica")
-			responses = append(responses, responded{txn, v})
-			r.revision = model.revision
+			require.NoError(t, standby.ApplyTxn(pos, payload))
+			require.Equal(t, changed, changedAfter(standby, before), "a watch sees the same at every replica")
+			responses = append(responses, exchange{txn, eval})
+			gen.revision = model.revision
 			if n%50 == 0 {
-				require.Equal(t, within(model.entries, "", kv.NoEnd), within(byKey(&m.state), "", kv.NoEnd))
+				require.Equal(t, entriesInRange(model.entries, "", kv.NoEnd), entriesInRange(byKey(&m.state), "", kv.NoEnd))
 				text := encode(t, m.ReadView())
-				require.Equal(t, text, encode(t, other.ReadView()))
-				other, err = DecodeMap(bytes.NewReader(text))
+				require.Equal(t, text, encode(t, standby.ReadView()))
+				standby, err = DecodeMap(bytes.NewReader(text))
 				require.NoError(t, err)
 			}
-			a := responses[r.IntN(len(responses))]
-			again, _, err := other.Execute(a.txn, pos, int64(n), nil)
+			a := responses[gen.IntN(len(responses))]
+			retry, _, err := standby.Execute(a.txn, pos, int64(n), nil)
 			require.NoError(t, err)
-			require.True(t, again.Duplicate)
-			require.Equal(t, a.v.Outcome, again.Outcome)
-			require.Equal(t, a.v.Revision, again.Revision)
+			require.True(t, retry.Duplicate)
+			require.Equal(t, a.v.Outcome, retry.Outcome)
+			require.Equal(t, a.v.Revision, retry.Revision)
 		}
 	}
 }
@@ -490,7 +490,7 @@ func TestEvaluation_Wrote(t *testing.T) {
 		{kv.Op{Kind: kv.OpCompact, At: 2}, true},
 		{kv.Op{Kind: kv.OpCompact, At: 2}, false},
 	} {
-		v := execute(t, m, newTxn(tc.op))
-		require.Equal(t, tc.wrote, v.Wrote(), "%+v", tc.op)
+		eval := execute(t, m, newTxn(tc.op))
+		require.Equal(t, tc.wrote, eval.Wrote(), "%+v", tc.op)
 	}
 }

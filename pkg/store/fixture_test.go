@@ -32,9 +32,9 @@ func execute(t testing.TB, m *Map, txn *kv.Txn) Evaluation {
 	t.Helper()
 	require.NoError(t, txn.Check())
 	pos := at(max(1, m.position.Epoch), m.position.Seq+1)
-	v, _, err := m.Execute(txn, pos, int64(pos.Seq), nil)
+	eval, _, err := m.Execute(txn, pos, int64(pos.Seq), nil)
 	require.NoError(t, err)
-	return v
+	return eval
 }
 
 // write executes ops and requires success.

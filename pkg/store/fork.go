@@ -22,17 +22,19 @@ const maxForks = 8
 
 // fork describes a forced failover or forced registry rebuild that may have lost acknowledged writes.
 //
-// The lost primary may have assigned the revisions after known to other states, which clients may have observed. If the
-// map simply continued, a compare-and-swap on such a revision could succeed against a value that the client never read.
-// The map therefore skips the revisions between known and resume, and renumbers those it has already used to follow
-// resume. Renumbering preserves their order, because lock queues are ordered by key revision. See section 1 of
+// The lost primary may have assigned the revisions after lastSafe to other states, which clients may have observed. If
+// the map simply continued, a compare-and-swap on such a revision could succeed against a value that the client never
+// read. The map therefore skips the revisions between lastSafe and resume, and renumbers those it has already used to
+// follow resume. Renumbering preserves their order, because lock queues are ordered by key revision. See section 1 of
 // pkg/kv/DESIGN.md.
-type fork struct{ known, resume kv.Revision }
+type fork struct{ lastSafe, resume kv.Revision }
 
-// AppendFork appends the payload of an epoch-start record for use when acknowledged writes may have been lost. known is
-// the last revision guaranteed not to have diverged. Keys modified after it are renumbered, because clients may have
+// AppendFork appends the payload of an epoch-start record for use when acknowledged writes may have been lost. lastSafe
+// is the last revision guaranteed not to have diverged. Keys modified after it are renumbered, because clients may have
 // seen different values at their old revisions.
-func AppendFork(b []byte, known kv.Revision) []byte { return binary.AppendUvarint(b, uint64(known)) }
+func AppendFork(b []byte, lastSafe kv.Revision) []byte {
+	return binary.AppendUvarint(b, uint64(lastSafe))
+}
 
 // ApplyEpochStart applies an epoch-start record. An empty payload only advances the position. A payload from
 // [AppendFork] also bumps the revision, discards the history and makes all existing leases non-renewable. On error, the
@@ -46,15 +48,15 @@ func (m *Map) ApplyEpochStart(pos protocol.Position, payload []byte) error {
 		return nil
 	}
 	d := kv.NewDecoder(string(payload))
-	known := kv.Revision(d.Number())
+	lastSafe := kv.Revision(d.Uvarint())
 	if err := d.End(); err != nil {
 		return fmt.Errorf("apply record %s: %w", pos, err)
 	}
 	// Revisions up to the last restore cannot have diverged, and renumbering them would apply the restore's bump twice.
-	known = min(max(known, m.restored), m.revision)
-	f := fork{known, max(m.revision+RevisionBump, epochRevision(pos.Epoch))}
+	lastSafe = min(max(lastSafe, m.restoredRev), m.revision)
+	f := fork{lastSafe, max(m.revision+RevisionBump, epochRevision(pos.Epoch))}
 	m.position = pos
-	m.revision += f.resume - known
+	m.revision += f.resume - lastSafe
 	m.history.reset(m.revision) // earlier revisions may have identified other states
 	m.leases.disableRenewals()
 	m.clock.starts = nil // renewal records may be lost, so restart all leases at the next checkpoint
@@ -68,16 +70,16 @@ func epochRevision(e protocol.Epoch) kv.Revision {
 	return kv.Revision(min(e, maxBumpEpoch)) * RevisionBump
 }
 
-// renumber assigns new revisions to all keys modified after f.known.
+// renumber assigns new revisions to all keys modified after f.lastSafe.
 func (m *Map) renumber(f fork) {
-	var newer []kv.Entry
+	var diverged []kv.Entry
 	m.tree.Scan(func(p *packed) bool {
-		if p.mod() > f.known {
-			newer = append(newer, p.unpack())
+		if p.mod() > f.lastSafe {
+			diverged = append(diverged, p.unpack())
 		}
 		return true
 	})
-	for _, e := range newer {
+	for _, e := range diverged {
 		e.Mod, e.Create = f.translate(e.Mod), f.translate(e.Create)
 		m.tree.Set(pack(&e))
 	}
@@ -85,8 +87,8 @@ func (m *Map) renumber(f fork) {
 
 // translate maps a pre-fork revision to its post-fork equivalent.
 func (f fork) translate(r kv.Revision) kv.Revision {
-	if r > f.known && r < f.resume {
-		return f.resume + r - f.known
+	if r > f.lastSafe && r < f.resume {
+		return f.resume + r - f.lastSafe
 	}
 	return r
 }

@@ -45,12 +45,12 @@ const HistoryRetention = 10 * time.Minute
 // A watch may resume from before the start of the history if nothing in its range has changed. [tombstones] retains the
 // information needed to prove this. See section 5 of pkg/kv/DESIGN.md.
 type history struct {
-	from     kv.Revision                   // oldest readable revision
-	runs     *btree.Map[kv.Revision, *Run] // keyed by first revision; allocated lazily
-	tail     []change                      // changes after the last run
-	tailSize footprint
-	bytes    int64 // memory used by all changes, in both runs and tail
-	latest   int64 // portion of bytes used by the latest revision
+	from        kv.Revision                   // oldest readable revision
+	runs        *btree.Map[kv.Revision, *Run] // keyed by first revision; allocated lazily
+	tail        []change                      // changes after the last run
+	tailSize    footprint
+	bytes       int64 // memory used by all changes, in both runs and tail
+	latestBytes int64 // portion of bytes used by the latest revision
 
 	// clientFrom is the revision of the last client-requested compaction. As in etcd, a new watch cannot start before
 	// it, even if its range is unchanged.
@@ -117,7 +117,7 @@ type footprint struct {
 	deletedKeys int64 // portion of total that [tombstones] retains after compaction
 }
 
-func footprintOf(changes []change) (size footprint) {
+func changesFootprint(changes []change) (size footprint) {
 	for _, c := range changes {
 		after, before := c.unpack()
 		size.add(&after, &before)
@@ -130,11 +130,11 @@ func footprintOf(changes []change) (size footprint) {
 func (f *footprint) add(after, before *kv.Entry) int64 {
 	n := int64(changeCost)
 	if before.Key != "" {
-		n += sizeOf(before)
+		n += entryBytes(before)
 	}
 	if after.Deleted() {
-		n += sizeOf(after)
-		f.deletedKeys += sizeOf(after)
+		n += entryBytes(after)
+		f.deletedKeys += entryBytes(after)
 	}
 	f.total += n
 	return n
@@ -158,11 +158,11 @@ func (h *history) clone() history {
 // reserve prepares the tail for n changes at revision at. If the tail is large enough and ends at an earlier revision,
 // it is first sealed into a run.
 func (h *history) reserve(at kv.Revision, n int) {
-	begins := len(h.tail) > 0 && h.tail[len(h.tail)-1].revision() < at
-	if begins {
-		h.latest = 0
+	newRevision := len(h.tail) > 0 && h.tail[len(h.tail)-1].revision() < at
+	if newRevision {
+		h.latestBytes = 0
 	}
-	if begins && (len(h.tail) >= runChanges || h.tailSize.total >= runBytes) {
+	if newRevision && (len(h.tail) >= runChanges || h.tailSize.total >= runBytes) {
 		if h.runs == nil {
 			h.runs = btree.NewMap[kv.Revision, *Run](degree)
 		}
@@ -181,7 +181,7 @@ func (h *history) add(c change, after, before *kv.Entry) {
 	h.tail = append(h.tail, c)
 	n := h.tailSize.add(after, before)
 	h.bytes += n
-	h.latest += n
+	h.latestBytes += n
 }
 
 // compact discards the changes before revision op.At. The state at op.At remains readable, and a watch can start with
@@ -215,14 +215,14 @@ func (h *history) compact(op *kv.Op) {
 			continue
 		}
 		trimmed := r.changes[:len(r.changes)-len(kept)]
-		size := footprintOf(trimmed)
+		size := changesFootprint(trimmed)
 		drop(trimmed, size)
 		h.runs.Set(kept[0].revision(), &Run{changes: slices.Clone(kept), size: r.size.minus(size)})
 	}
 	if allDropped {
 		kept := changesAfter(h.tail, at-1)
 		trimmed := h.tail[:len(h.tail)-len(kept)]
-		size := footprintOf(trimmed)
+		size := changesFootprint(trimmed)
 		drop(trimmed, size)
 		h.tail, h.tailSize = append([]change(nil), kept...), h.tailSize.minus(size)
 	}
@@ -311,9 +311,9 @@ func (h *history) beforeFirstChange(revision kv.Revision) kv.Revision {
 // History returns the oldest readable revision and the memory used by the history, in bytes.
 func (s *state) History() (from kv.Revision, bytes int64) { return s.history.from, s.history.bytes }
 
-// LatestChanges returns the memory used by the latest revision's changes, in bytes. Compaction cannot free it until the
-// revision advances.
-func (s *state) LatestChanges() int64 { return s.history.latest }
+// LatestChangeBytes returns the memory used by the latest revision's changes, in bytes. Compaction cannot free it until
+// the revision advances.
+func (s *state) LatestChangeBytes() int64 { return s.history.latestBytes }
 
 // RevisionToFree returns the revision to compact to in order to free the given number of bytes. It considers only whole
 // runs and ignores the tail, so the compaction frees less if the runs total less than bytes.
@@ -358,11 +358,11 @@ type undoReader struct {
 	meter *Meter // meter of the current request
 	at    kv.Revision
 
-	// The current window is [begin, until). undo holds the first change after at for each key in the window, sorted by
+	// The current window is [start, end). undo holds the first change after at for each key in the window, sorted by
 	// key.
 	undo   []change
-	begin  string
-	until  string
+	start  string
+	end    string
 	window int // number of current keys in the next window
 
 	// earlierTTLs holds the TTL at revision at of each lease that has had a key modified since. It is built on the
@@ -376,13 +376,13 @@ func (s *state) checkRevision(at kv.Revision) error {
 	case at > s.revision:
 		return problem.Errorf(problem.FutureRevision, "revision %s is in the future: the current revision is %s", at, s.revision)
 	case at < s.history.from:
-		return Compacted(s.history.from)
+		return CompactedError(s.history.from)
 	}
 	return nil
 }
 
-// Compacted returns the error for a compacted revision. from is the oldest readable revision.
-func Compacted(from kv.Revision) error {
+// CompactedError returns the error for a compacted revision. from is the oldest readable revision.
+func CompactedError(from kv.Revision) error {
 	err := problem.Errorf(problem.Compacted,
 		"revisions before %s have been compacted: read the current state and watch from its revision", from)
 	err.Seq = uint64(from)
@@ -401,15 +401,15 @@ func (v MeteredReadView) readAt(at kv.Revision, key, end string, limit int) (rea
 
 // collect moves the window to start at key and collects its changes. It returns the whole range's key count at u.at
 // minus its current key count, which may be negative.
-func (u *undoReader) collect(key, end string) (extra int) {
-	u.until = end
+func (u *undoReader) collect(key, end string) (delta int) {
+	u.end = end
 	if u.window < u.view.Len() && end != "" {
 		if last, ok := u.view.tree.GetAt(rank(u.view.tree, key) + u.window); ok && kv.Covers(key, end, last.key()) {
-			u.until = last.key()
+			u.end = last.key()
 		}
 		u.window *= 4
 	}
-	u.begin, u.undo = key, nil
+	u.start, u.undo = key, nil
 	u.view.history.descend(u.at, func(c change) bool {
 		changed := c.after.key()
 		more := u.meter.Pace(1 + sizeSteps(len(changed)))
@@ -417,12 +417,12 @@ func (u *undoReader) collect(key, end string) (extra int) {
 			return more
 		}
 		if c.before != nil {
-			extra++
+			delta++
 		}
 		if !c.after.deleted() {
-			extra--
+			delta--
 		}
-		if kv.Covers(key, u.until, changed) && (c.before == nil || c.before.mod() <= u.at) {
+		if kv.Covers(key, u.end, changed) && (c.before == nil || c.before.mod() <= u.at) {
 			u.undo = append(u.undo, c)
 		}
 		return more
@@ -436,17 +436,17 @@ func (u *undoReader) collect(key, end string) (extra int) {
 		return cmp.Compare(a.after.key(), b.after.key())
 	})
 	u.undo = slices.CompactFunc(u.undo, func(a, b change) bool { return a.after.key() == b.after.key() })
-	return extra
+	return delta
 }
 
 // ascend implements [ascender]. The window only moves forward, so each call must resume where the previous call
 // stopped.
 func (u *undoReader) ascend(key, end string, fn func(*packed) bool) {
 	if end != "" {
-		key = max(key, u.begin) // earlier calls returned all entries before the window
+		key = max(key, u.start) // earlier calls returned all entries before the window
 	}
-	for u.merge(key, fn) && u.until != end && u.meter.Err() == nil {
-		key = u.until
+	for u.merge(key, fn) && u.end != end && u.meter.Err() == nil {
+		key = u.end
 		u.collect(key, end)
 	}
 }
@@ -459,7 +459,7 @@ func (u *undoReader) merge(key string, fn func(*packed) bool) (more bool) {
 		more = u.meter.Pace(1) && (p == nil || fn(p)) // nil: the key did not exist yet
 		return more
 	}
-	u.view.ascend(key, u.until, func(p *packed) bool {
+	u.view.ascend(key, u.end, func(p *packed) bool {
 		for len(undo) > 0 && undo[0].after.key() <= p.key() {
 			c := undo[0]
 			undo = undo[1:]
@@ -585,7 +585,7 @@ func (s *tombstoneSet) add(p *packed) {
 	if s.keys == nil {
 		s.keys = newEntries()
 	}
-	if _, again := s.keys.Set(p); !again {
+	if _, replaced := s.keys.Set(p); !replaced {
 		s.bytes += entrySize(p.keySize(), 0)
 	}
 	s.last = max(s.last, p.mod())

@@ -35,11 +35,11 @@ func TestCompact_ReducesHistorySize(t *testing.T) {
 	_, bytes := m.History()
 	require.InDelta(t, 1000*(entryOverhead+28), bytes, 5000)
 	write(t, m, kv.Op{Kind: kv.OpCompact, At: m.RevisionToFree(bytes / 2)})
-	_, left := m.History()
-	require.InDelta(t, bytes/2, left, 10_000)
+	_, remaining := m.History()
+	require.InDelta(t, bytes/2, remaining, 10_000)
 	write(t, m, kv.Op{Kind: kv.OpCompact, At: m.Revision()})
-	_, left = m.History()
-	require.Less(t, left, int64(2*(entryOverhead+20)))
+	_, remaining = m.History()
+	require.Less(t, remaining, int64(2*(entryOverhead+20)))
 }
 
 // Compaction also frees memory when a few large changes account for all of it.
@@ -51,8 +51,8 @@ func TestCompact_ReducesHistoryOfLargeValues(t *testing.T) {
 	_, bytes := m.History()
 	require.Greater(t, bytes, int64(18*kv.MaxValue))
 	write(t, m, kv.Op{Kind: kv.OpCompact, At: m.RevisionToFree(bytes)})
-	_, left := m.History()
-	require.Less(t, left, int64(3*kv.MaxValue))
+	_, remaining := m.History()
+	require.Less(t, remaining, int64(3*kv.MaxValue))
 }
 
 // Compacted values are garbage collected, wherever in a run of changes the compaction ends.

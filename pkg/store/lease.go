@@ -17,17 +17,17 @@ const MaxLeases = 200_000
 // LeaseLifetime returns how long a lease actually lasts without renewal. If one of its keys may be a lock, this exceeds
 // the TTL known to the holder by a safety margin. The holder's clock may run slow, the holder measures from a response
 // that may have taken a second to arrive, and etcd's Go client checks for expiry only once a second.
-func LeaseLifetime(ttl time.Duration, lock bool) time.Duration {
-	if !lock {
+func LeaseLifetime(ttl time.Duration, mayHoldLock bool) time.Duration {
+	if !mayHoldLock {
 		return ttl
 	}
 	return ttl + ttl/100 + 2*time.Second
 }
 
 type lease struct {
-	ttl    time.Duration
-	perKey bool // granted for a single key; revoked when no key is attached
-	final  bool // can no longer be renewed
+	ttl          time.Duration
+	perKey       bool // granted for a single key; revoked when no key is attached
+	nonRenewable bool // can no longer be renewed
 	// grantSeq is the seq of the record that granted an unrenewed lease. It is 0 for a lease whose TTL restarts in each
 	// epoch.
 	grantSeq protocol.Seq
@@ -58,7 +58,7 @@ func (l *leases) len() int {
 	return l.byID.Len()
 }
 
-func (l *leases) get(id kv.LeaseID) (found lease, ok bool) {
+func (l *leases) get(id kv.LeaseID) (entry lease, ok bool) {
 	if l.byID == nil {
 		return lease{}, false
 	}
@@ -66,12 +66,12 @@ func (l *leases) get(id kv.LeaseID) (found lease, ok bool) {
 }
 
 // set adds or replaces a lease.
-func (l *leases) set(id kv.LeaseID, to lease) {
+func (l *leases) set(id kv.LeaseID, next lease) {
 	l.allocate()
-	if old, _ := l.byID.Set(id, to); old.isUnrenewed() {
+	if old, _ := l.byID.Set(id, next); old.isUnrenewed() {
 		l.unrenewed--
 	}
-	if to.isUnrenewed() {
+	if next.isUnrenewed() {
 		l.unrenewed++
 	}
 }
@@ -90,15 +90,15 @@ func (l *leases) scan(fn func(kv.LeaseID, lease) bool) {
 	}
 }
 
-// changeAll applies change to every lease.
-func (l *leases) changeAll(change func(*lease)) {
+// updateAll applies change to every lease.
+func (l *leases) updateAll(change func(*lease)) {
 	if l.byID == nil {
 		return
 	}
-	ids, all := l.byID.KeyValues()
+	ids, values := l.byID.KeyValues()
 	for i, id := range ids {
-		change(&all[i])
-		l.set(id, all[i])
+		change(&values[i])
+		l.set(id, values[i])
 	}
 }
 
@@ -129,8 +129,8 @@ func (l *leases) move(key string, from, to kv.LeaseID) {
 }
 
 // revokeIfUnused revokes a per-key lease that has no attached keys, and reports whether it did so.
-func (l *leases) revokeIfUnused(id kv.LeaseID) (ended bool) {
-	if found, ok := l.get(id); !ok || !found.perKey {
+func (l *leases) revokeIfUnused(id kv.LeaseID) (revoked bool) {
+	if entry, ok := l.get(id); !ok || !entry.perKey {
 		return false
 	}
 	inUse := false
@@ -159,16 +159,16 @@ func (l *leases) ascendKeys(id kv.LeaseID, fn func(key string) bool) {
 // disableRenewals makes all leases non-renewable. If acknowledged writes may have been lost, a lock's actual holder may
 // differ from the one in the map. Failing renewals forces every holder to give up before another client can acquire the
 // lock.
-func (l *leases) disableRenewals() { l.changeAll(func(found *lease) { found.final = true }) }
+func (l *leases) disableRenewals() { l.updateAll(func(entry *lease) { entry.nonRenewable = true }) }
 
 // ttl returns a lease's granted TTL, or 0 if it does not exist.
 func (l *leases) ttl(id kv.LeaseID) time.Duration {
-	found, _ := l.get(id)
-	return found.ttl
+	entry, _ := l.get(id)
+	return entry.ttl
 }
 
-// ttlOf returns the granted TTL of p's lease, or 0 if p is nil or has no lease.
-func (l *leases) ttlOf(p *packed) time.Duration {
+// entryTTL returns the granted TTL of p's lease, or 0 if p is nil or has no lease.
+func (l *leases) entryTTL(p *packed) time.Duration {
 	if p == nil || l.len() == 0 {
 		return 0
 	}
@@ -177,18 +177,18 @@ func (l *leases) ttlOf(p *packed) time.Duration {
 
 // ttls returns the granted TTL of each entry's lease, or 0 for entries without a lease.
 func (l *leases) ttls(entries []*kv.Entry) []time.Duration {
-	all := make([]time.Duration, len(entries))
+	ttls := make([]time.Duration, len(entries))
 	for i, e := range entries {
-		all[i] = l.ttl(e.Lease)
+		ttls[i] = l.ttl(e.Lease)
 	}
-	return all
+	return ttls
 }
 
 // Lease returns a lease and reports whether it exists. If keys is true, the result includes the attached keys. Left is
 // not set, because only the primary tracks it.
 func (s *state) Lease(id kv.LeaseID, keys bool) (l kv.Lease, ok bool) {
-	found, ok := s.leases.get(id)
-	l.ID, l.TTL = id, found.ttl
+	entry, ok := s.leases.get(id)
+	l.ID, l.TTL = id, entry.ttl
 	if ok && keys {
 		s.leases.ascendKeys(id, func(key string) bool {
 			l.Keys = append(l.Keys, key)
@@ -221,8 +221,8 @@ func (s *state) LeaseCount() int { return s.leases.len() }
 
 // LeaseTime is the replicated timing state of a lease.
 type LeaseTime struct {
-	TTL   time.Duration // granted TTL
-	Final bool          // can no longer be renewed
+	TTL          time.Duration // granted TTL
+	NonRenewable bool          // can no longer be renewed
 	// Unrenewed is set if the lease was granted after the first lease checkpoint and has no renewal record. The primary
 	// must commit a renewal record before it responds to a renewal.
 	Unrenewed bool
@@ -232,19 +232,19 @@ type LeaseTime struct {
 	Start   time.Duration
 }
 
-func (s *state) timeOf(l lease) LeaseTime {
-	t := LeaseTime{TTL: l.ttl, Final: l.final, Unrenewed: l.isUnrenewed()}
-	t.Start, t.Started = s.clock.startOf(l)
+func (s *state) leaseTime(l lease) LeaseTime {
+	t := LeaseTime{TTL: l.ttl, NonRenewable: l.nonRenewable, Unrenewed: l.isUnrenewed()}
+	t.Start, t.Started = s.clock.startTime(l)
 	return t
 }
 
 // LeaseTime returns a lease's timing state, or the zero value if the lease does not exist.
 func (s *state) LeaseTime(id kv.LeaseID) LeaseTime {
 	l, _ := s.leases.get(id)
-	return s.timeOf(l)
+	return s.leaseTime(l)
 }
 
 // Leases calls fn for each lease in ID order, until fn returns false.
 func (s *state) Leases(fn func(kv.LeaseID, LeaseTime) bool) {
-	s.leases.scan(func(id kv.LeaseID, l lease) bool { return fn(id, s.timeOf(l)) })
+	s.leases.scan(func(id kv.LeaseID, l lease) bool { return fn(id, s.leaseTime(l)) })
 }

@@ -66,8 +66,8 @@ func TestLease_LimitCountsReattachedLeases(t *testing.T) {
 		newTxn(putWithTTL("0-0"), putWithTTL("0-1"), kv.Op{Kind: kv.OpPut, Key: "0-2", Lease: b.Lease}, kv.Op{Kind: kv.OpPut, Key: "0-3", Lease: a.Lease}, putWithTTL("new")),
 		newTxn(kv.Op{Kind: kv.OpTxn, Txn: newTxn(kv.Op{Kind: kv.OpPut, Key: "other", Lease: a.Lease})}, putWithTTL("0-0")),
 	} {
-		v := execute(t, m, txn)
-		require.LessOrEqual(t, m.LeaseCount(), MaxLeases, "%v", v.Err)
+		eval := execute(t, m, txn)
+		require.LessOrEqual(t, m.LeaseCount(), MaxLeases, "%v", eval.Err)
 	}
 }
 
@@ -75,11 +75,11 @@ func TestLease_RevokeDeletesKeys(t *testing.T) {
 	m := NewMap()
 	leased := func(key string, id kv.LeaseID) kv.Op { return kv.Op{Kind: kv.OpPut, Key: key, Value: "v", Lease: id} }
 	write(t, m, grant(7))
-	v := execute(t, m, newTxn(kv.Op{Kind: kv.OpPut, Key: "chosen", TTL: time.Minute}))
-	chosen := v.Outcome.Op(0).Lease.ID
-	require.NotZero(t, chosen)
-	write(t, m, leased("a", 7), leased("b", 7), leased("c", chosen), put("free", ""))
-	write(t, m, leased("b", chosen)) // moves b to the other lease
+	eval := execute(t, m, newTxn(kv.Op{Kind: kv.OpPut, Key: "chosen", TTL: time.Minute}))
+	generatedID := eval.Outcome.Op(0).Lease.ID
+	require.NotZero(t, generatedID)
+	write(t, m, leased("a", 7), leased("b", 7), leased("c", generatedID), put("free", ""))
+	write(t, m, leased("b", generatedID)) // moves b to the other lease
 	write(t, m, kv.Op{Kind: kv.OpPut, Key: "a", Value: "new", KeepLease: true})
 	write(t, m, kv.Op{Kind: kv.OpPut, Key: "free", KeepValue: true, Lease: 7})
 
@@ -90,8 +90,8 @@ func TestLease_RevokeDeletesKeys(t *testing.T) {
 		e, _ := m.ReadView().Get("a")
 		require.Equal(t, "new", e.Value)
 		before := m.Revision()
-		v := execute(t, m, newTxn(kv.Op{Kind: kv.OpRevoke, Lease: 7}))
-		require.Equal(t, 2, v.Outcome.Op(0).Count)
+		eval := execute(t, m, newTxn(kv.Op{Kind: kv.OpRevoke, Lease: 7}))
+		require.Equal(t, 2, eval.Outcome.Op(0).Count)
 		require.Equal(t, before+1, m.Revision())
 		_, exists := m.ReadView().Get("a")
 		require.False(t, exists)
@@ -110,8 +110,8 @@ func TestLease_RevokeDeletesKeys(t *testing.T) {
 	} {
 		txn := withID(kv.ID{Key: string(code)}, newTxn(op))
 		require.Equal(t, code, problem.CodeOf(execute(t, m, txn).Err))
-		again := execute(t, m, txn)
-		require.True(t, again.Duplicate)
-		require.Equal(t, code, problem.CodeOf(again.Err))
+		retry := execute(t, m, txn)
+		require.True(t, retry.Duplicate)
+		require.Equal(t, code, problem.CodeOf(retry.Err))
 	}
 }

@@ -35,8 +35,8 @@ import (
 // LeaseCheckpointInterval is the interval between lease checkpoints while a map has an unrenewed lease.
 const LeaseCheckpointInterval = time.Minute
 
-// maxClock, about 146 years, caps decoded lease clock values so that sums cannot overflow.
-const maxClock = math.MaxInt64 / 2
+// maxClockValue, about 146 years, caps decoded lease clock values so that sums cannot overflow.
+const maxClockValue = math.MaxInt64 / 2
 
 // LeaseCheckpoint is the payload of a lease checkpoint record.
 type LeaseCheckpoint struct {
@@ -45,8 +45,8 @@ type LeaseCheckpoint struct {
 	// Start is the lease clock value assigned to a lease that starts now. It exceeds Elapsed by the time that has
 	// passed but may still be counted.
 	Start time.Duration
-	// Responded is the seq up to which all grants had been responded to before the checkpoint was taken.
-	Responded protocol.Seq
+	// AckedSeq is the seq up to which all grants had been responded to before the checkpoint was taken.
+	AckedSeq protocol.Seq
 }
 
 // recordedClock is the state that a map derives from its lease checkpoints.
@@ -62,9 +62,9 @@ type leaseStart struct {
 	at  time.Duration
 }
 
-// startOf returns the start time of an unrenewed lease. ok is false if the lease has not started yet or is not
+// startTime returns the start time of an unrenewed lease. ok is false if the lease has not started yet or is not
 // unrenewed.
-func (c *recordedClock) startOf(l lease) (at time.Duration, ok bool) {
+func (c *recordedClock) startTime(l lease) (at time.Duration, ok bool) {
 	if !l.isUnrenewed() {
 		return 0, false
 	}
@@ -85,13 +85,13 @@ func (c *recordedClock) sortStarts() {
 
 // AppendLeaseClock appends the payload of a lease checkpoint record.
 func AppendLeaseClock(b []byte, r LeaseCheckpoint) []byte {
-	return appendNumbers(b, uint64(r.Elapsed), uint64(r.Start), uint64(r.Responded))
+	return appendNumbers(b, uint64(r.Elapsed), uint64(r.Start), uint64(r.AckedSeq))
 }
 
 // readClock decodes a lease clock value from a record or snapshot.
 func readClock(d *kv.Decoder) time.Duration {
-	n := d.Number()
-	if n > maxClock {
+	n := d.Uvarint()
+	if n > maxClockValue {
 		d.Fail("lease clock value %d out of range", n)
 	}
 	return time.Duration(n)
@@ -104,9 +104,9 @@ func (m *Map) ApplyLeaseClock(pos protocol.Position, payload []byte) error {
 		return err
 	}
 	d := kv.NewDecoder(string(payload))
-	r := LeaseCheckpoint{Elapsed: readClock(d), Start: readClock(d), Responded: protocol.Seq(d.Number())}
-	if r.Responded >= pos.Seq {
-		d.Fail("checkpoint acknowledges future record %d", r.Responded)
+	r := LeaseCheckpoint{Elapsed: readClock(d), Start: readClock(d), AckedSeq: protocol.Seq(d.Uvarint())}
+	if r.AckedSeq >= pos.Seq {
+		d.Fail("checkpoint acknowledges future record %d", r.AckedSeq)
 	}
 	if err := d.End(); err != nil {
 		return fmt.Errorf("apply record %s: %w", pos, err)
@@ -116,8 +116,8 @@ func (m *Map) ApplyLeaseClock(pos protocol.Position, payload []byte) error {
 	if len(c.starts) > 2*m.leases.len() { // amortizes a scan of n leases over about n checkpoints
 		m.dropUnusedStarts()
 	}
-	if n := len(c.starts); n == 0 || c.starts[n-1].seq < r.Responded {
-		c.starts = append(c.starts, leaseStart{r.Responded, r.Start})
+	if n := len(c.starts); n == 0 || c.starts[n-1].seq < r.AckedSeq {
+		c.starts = append(c.starts, leaseStart{r.AckedSeq, r.Start})
 	}
 	return nil
 }
@@ -126,7 +126,7 @@ func (m *Map) ApplyLeaseClock(pos protocol.Position, payload []byte) error {
 func (m *Map) dropUnusedStarts() {
 	var used []leaseStart
 	m.leases.scan(func(_ kv.LeaseID, l lease) bool {
-		if at, ok := m.clock.startOf(l); ok {
+		if at, ok := m.clock.startTime(l); ok {
 			used = append(used, leaseStart{l.grantSeq, at})
 		}
 		return true
@@ -144,7 +144,7 @@ func (m *Map) ApplyRenewal(pos protocol.Position, payload []byte) error {
 		return err
 	}
 	d := kv.NewDecoder(string(payload))
-	id := kv.LeaseID(d.Number())
+	id := kv.LeaseID(d.Uvarint())
 	if err := d.End(); err != nil {
 		return fmt.Errorf("apply record %s: %w", pos, err)
 	}
@@ -183,7 +183,7 @@ func (s *state) NeedsFirstCheckpoint(t *kv.Txn) bool {
 	if s.clock.running {
 		return false
 	}
-	return mayGrant(t) || (s.stage != nil && s.stage.leases.len() > 0 && t.Restores())
+	return mayGrant(t) || (s.stage != nil && s.stage.leases.len() > 0 && t.HasRestore())
 }
 
 // mayGrant reports whether any branch of t grants a lease.

@@ -18,29 +18,29 @@ type leaseTimeModel struct {
 	starts map[kv.LeaseID]time.Duration
 }
 
-// granted records the leases granted by m's last transaction.
-func (ltm *leaseTimeModel) granted(m *Map, a *Applied) {
+// recordGrants records the leases granted by m's last transaction.
+func (ltm *leaseTimeModel) recordGrants(m *Map, a *Applied) {
 	if ltm.grants == nil {
 		return
 	}
-	note := func(id kv.LeaseID, _ LeaseTime) bool {
+	record := func(id kv.LeaseID, _ LeaseTime) bool {
 		ltm.grants[id] = m.position.Seq
 		delete(ltm.starts, id)
 		return true
 	}
 	if a.Swapped {
-		m.Leases(note)
+		m.Leases(record)
 	}
 	for _, l := range a.Granted {
-		note(l.ID, LeaseTime{})
+		record(l.ID, LeaseTime{})
 	}
 }
 
-func (ltm *leaseTimeModel) require(t require.TestingT, s *state) {
+func (ltm *leaseTimeModel) requireMatches(t require.TestingT, s *state) {
 	unrenewed := 0
 	s.Leases(func(id kv.LeaseID, l LeaseTime) bool {
 		start, started := ltm.starts[id]
-		require.Equal(t, LeaseTime{l.TTL, l.Final, ltm.grants[id] != 0, started, start}, l, "lease %d", id)
+		require.Equal(t, LeaseTime{l.TTL, l.NonRenewable, ltm.grants[id] != 0, started, start}, l, "lease %d", id)
 		if l.Unrenewed {
 			unrenewed++
 		}
@@ -51,29 +51,29 @@ func (ltm *leaseTimeModel) require(t require.TestingT, s *state) {
 
 // leaseRecord applies a lease checkpoint or a renewal to both replicas.
 func (f *historyFixture) leaseRecord(pos protocol.Position) {
-	n, revision := &f.times, f.m.revision
+	model, revision := &f.leaseModel, f.m.revision
 	apply, payload := (*Map).ApplyRenewal, []byte(nil)
 	if id := f.lease(); f.IntN(3) == 0 {
 		payload = AppendRenewal(nil, id)
-		delete(n.grants, id)
-		delete(n.starts, id)
+		delete(model.grants, id)
+		delete(model.starts, id)
 	} else {
 		r := LeaseCheckpoint{Elapsed: time.Duration(f.now), Start: time.Duration(f.now + f.Int64N(1e9))}
-		r.Responded = pos.Seq - min(pos.Seq, protocol.Seq(1+f.IntN(20)))
+		r.AckedSeq = pos.Seq - min(pos.Seq, protocol.Seq(1+f.IntN(20)))
 		apply, payload = (*Map).ApplyLeaseClock, AppendLeaseClock(nil, r)
-		if n.grants == nil {
-			n.grants, n.starts = map[kv.LeaseID]protocol.Seq{}, map[kv.LeaseID]time.Duration{}
+		if model.grants == nil {
+			model.grants, model.starts = map[kv.LeaseID]protocol.Seq{}, map[kv.LeaseID]time.Duration{}
 		}
-		for id, seq := range n.grants {
-			if _, started := n.starts[id]; !started && seq <= r.Responded {
-				n.starts[id] = r.Start
+		for id, seq := range model.grants {
+			if _, started := model.starts[id]; !started && seq <= r.AckedSeq {
+				model.starts[id] = r.Start
 			}
 		}
 	}
-	for _, m := range []*Map{f.m, f.other} {
+	for _, m := range []*Map{f.m, f.standby} {
 		require.NoError(f, apply(m, pos, payload))
 		require.Equal(f, revision, m.revision)
-		n.require(f, &m.state)
+		model.requireMatches(f, &m.state)
 	}
 }
 
@@ -97,9 +97,9 @@ func TestLeaseCheckpoint_UpgradesSnapshotFormat(t *testing.T) {
 
 func TestLeaseCheckpoint_WhenNeeded(t *testing.T) {
 	m := NewMap()
-	ends := kv.Op{Kind: kv.OpPut, Key: "k", TTL: time.Hour}
+	expiring := kv.Op{Kind: kv.OpPut, Key: "k", TTL: time.Hour}
 	require.False(t, m.NeedsFirstCheckpoint(newTxn(put("k", "v"))))
-	for _, txn := range []*kv.Txn{newTxn(grant(1)), newTxn(ends), {Else: []kv.Op{{Kind: kv.OpTxn, Txn: newTxn(ends)}}}} {
+	for _, txn := range []*kv.Txn{newTxn(grant(1)), newTxn(expiring), {Else: []kv.Op{{Kind: kv.OpTxn, Txn: newTxn(expiring)}}}} {
 		require.True(t, m.NeedsFirstCheckpoint(txn))
 	}
 
@@ -107,12 +107,12 @@ func TestLeaseCheckpoint_WhenNeeded(t *testing.T) {
 	require.NoError(t, m.ApplyEpochStart(at(1, 1), nil))
 	require.NoError(t, execute(t, m, step(kv.Restore{Step: kv.StepBegin})).Err)
 	require.False(t, m.NeedsFirstCheckpoint(step(kv.Restore{Step: kv.StepSwap})))
-	saved := kv.BackupEntry{Entry: kv.Entry{Key: "k", Create: 1, Mod: 1, Version: 1, Lease: 7}, TTL: time.Hour}
-	require.NoError(t, execute(t, m, step(kv.Restore{Step: kv.StepAdd, Entries: []kv.BackupEntry{saved}})).Err)
+	entry := kv.BackupEntry{Entry: kv.Entry{Key: "k", Create: 1, Mod: 1, Version: 1, Lease: 7}, TTL: time.Hour}
+	require.NoError(t, execute(t, m, step(kv.Restore{Step: kv.StepAdd, Entries: []kv.BackupEntry{entry}})).Err)
 	require.True(t, m.NeedsFirstCheckpoint(step(kv.Restore{Step: kv.StepSwap})))
 
 	applyCheckpoint(t, m, time.Hour)
-	require.False(t, m.NeedsFirstCheckpoint(newTxn(ends)))
+	require.False(t, m.NeedsFirstCheckpoint(newTxn(expiring)))
 	require.False(t, m.IsCheckpointDue(2*time.Hour))
 	require.NoError(t, execute(t, m, step(kv.Restore{Step: kv.StepSwap})).Err)
 	require.Equal(t, LeaseTime{TTL: time.Hour, Unrenewed: true}, m.LeaseTime(7), "the lease has its full TTL")
@@ -144,10 +144,10 @@ func TestLeaseCheckpoint_RejectsCorruptRecords(t *testing.T) {
 	m := NewMap()
 	write(t, m, grant(1))
 	before := encode(t, m.ReadView())
-	good := AppendLeaseClock(nil, LeaseCheckpoint{maxClock, maxClock, 1})
+	good := AppendLeaseClock(nil, LeaseCheckpoint{maxClockValue, maxClockValue, 1})
 	for _, payload := range [][]byte{
-		nil, good[:len(good)-1], append(bytes.Clone(good), 0), AppendLeaseClock(nil, LeaseCheckpoint{Responded: 2}),
-		AppendLeaseClock(nil, LeaseCheckpoint{Elapsed: maxClock + 1}), AppendLeaseClock(nil, LeaseCheckpoint{Start: -1}),
+		nil, good[:len(good)-1], append(bytes.Clone(good), 0), AppendLeaseClock(nil, LeaseCheckpoint{AckedSeq: 2}),
+		AppendLeaseClock(nil, LeaseCheckpoint{Elapsed: maxClockValue + 1}), AppendLeaseClock(nil, LeaseCheckpoint{Start: -1}),
 	} {
 		require.Error(t, m.ApplyLeaseClock(at(1, 2), payload))
 	}

@@ -43,16 +43,16 @@ type Map struct {
 // state is embedded in both [Map] and [ReadView], so its exported methods are available on both.
 type state struct {
 	content
-	stage    *stage // nil unless a restore is in progress
-	revision kv.Revision
-	restored kv.Revision // revision immediately after the last restore
-	forks    []fork      // recent forced failovers, oldest first
-	position protocol.Position
-	time     int64 // see [state.MapTime]
-	profile  *Profile
-	dedup    dedupCache
-	history  history
-	clock    recordedClock
+	stage       *stage // nil unless a restore is in progress
+	revision    kv.Revision
+	restoredRev kv.Revision // revision immediately after the last restore
+	forks       []fork      // recent forced failovers, oldest first
+	position    protocol.Position
+	time        int64 // see [state.MapTime]
+	profile     *Profile
+	dedup       dedupCache
+	history     history
+	clock       recordedClock
 
 	// The fields below support paginated reads. They are process-local and excluded from snapshots.
 
@@ -121,22 +121,22 @@ func (s *state) put(op *kv.Op, at kv.Revision) change {
 	if exists {
 		old := before.unpack()
 		e.Create, e.Version = old.Create, old.Version+1
-		s.bytes -= sizeOf(&old)
-		s.replacedBytes += sizeOf(&old)
+		s.bytes -= entryBytes(&old)
+		s.replacedBytes += entryBytes(&old)
 	}
 	s.replacedBytes += nodeSize
 	after := pack(&e)
 	s.tree.SetHint(after, &hint)
-	s.bytes += sizeOf(&e)
-	return change{after, before, s.leases.ttlOf(before)}
+	s.bytes += entryBytes(&e)
+	return change{after, before, s.leases.entryTTL(before)}
 }
 
 // remove deletes an existing entry from the tree. Reusing hint for adjacent keys speeds up the searches.
 func (s *state) remove(p *packed, hint *btree.PathHint) {
 	s.tree.DeleteHint(p, hint)
 	e := p.unpack()
-	s.bytes -= sizeOf(&e)
-	s.replacedBytes += sizeOf(&e) + nodeSize
+	s.bytes -= entryBytes(&e)
+	s.replacedBytes += entryBytes(&e) + nodeSize
 }
 
 // get looks up the entry for key.

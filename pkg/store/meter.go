@@ -9,11 +9,11 @@ import (
 
 // Costs of work, in steps. One step is a visit to a single key in a range, and takes about 25 ns.
 const (
-	bytesPerStep    = 256 // key and value bytes compared, copied or hashed
-	numbersPerStep  = 32  // numbers in a condition's list
-	itemSteps       = 4   // unpacking an entry or change for a response, or handling an operation
-	changeSteps     = 32  // writing or deleting an entry, including its history
-	searchesToCount = 6   // counting a range costs this many searches
+	bytesPerStep     = 256 // key and value bytes compared, copied or hashed
+	numbersPerStep   = 32  // numbers in a condition's list
+	itemSteps        = 4   // unpacking an entry or change for a response, or handling an operation
+	changeSteps      = 32  // writing or deleting an entry, including its history
+	searchesPerCount = 6   // counting a range costs this many searches
 )
 
 // maxSteps limits a transaction's work, in addition to one visit to each entry in the map.
@@ -46,12 +46,12 @@ type Pacer interface {
 // Only the node serving a request meters it. A replica must apply every record that any primary has accepted, so it
 // uses a nil Meter, which counts nothing and never stops. See section 7 of pkg/kv/DESIGN.md.
 type Meter struct {
-	pacer    Pacer
-	steps    int64 // total work so far
-	nextPace int64 // value of steps at which to call the pacer next
-	spent    int64
-	maxSpent int64
-	returned int // size of the entries returned by the transaction so far
+	pacer         Pacer
+	steps         int64 // total work so far
+	nextPace      int64 // value of steps at which to call the pacer next
+	spent         int64
+	maxSpent      int64
+	returnedBytes int // size of the entries returned by the transaction so far
 
 	err         error // reason the work must stop
 	interrupted bool  // err came from the pacer, so the request is not at fault
@@ -99,8 +99,8 @@ func (m *Meter) callPacer() {
 	}
 }
 
-// bound sets the work limit for a transaction on s.
-func (m *Meter) bound(s *state) { m.maxSpent = maxSteps + int64(s.Len()) + s.bytes/bytesPerStep }
+// setLimit sets the work limit for a transaction on s.
+func (m *Meter) setLimit(s *state) { m.maxSpent = maxSteps + int64(s.Len()) + s.bytes/bytesPerStep }
 
 // spend charges n steps against the work limit and reports whether the work may continue.
 func (m *Meter) spend(n int64) bool {
@@ -140,7 +140,7 @@ func (s *state) countSteps(key, end string) int64 {
 	if end == "" {
 		return s.searchSteps(key)
 	}
-	return searchesToCount / 2 * (s.searchSteps(key) + s.searchSteps(end))
+	return searchesPerCount / 2 * (s.searchSteps(key) + s.searchSteps(end))
 }
 
 // putSteps returns the cost of a put.
@@ -148,10 +148,10 @@ func (s *state) putSteps(op *kv.Op) int64 {
 	return s.searchSteps(op.Key) + changeSteps + sizeSteps(len(op.Value))
 }
 
-// forecast estimates the steps needed to apply a resolved transaction's changes. They cannot be aborted, so the pacer
-// must admit them in advance. It also charges the searches for deletions, which every replica repeats, against the work
-// limit.
-func (s *state) forecast(t *kv.Txn, meter *Meter) (steps int64) {
+// estimateSteps estimates the steps needed to apply a resolved transaction's changes. They cannot be aborted, so the
+// pacer must admit them in advance. It also charges the searches for deletions, which every replica repeats, against
+// the work limit.
+func (s *state) estimateSteps(t *kv.Txn, meter *Meter) (steps int64) {
 	ops, _ := takenBranch(t)
 	for i := 0; i < len(ops) && meter.Err() == nil; i++ {
 		switch op := &ops[i]; op.Kind {
@@ -164,7 +164,7 @@ func (s *state) forecast(t *kv.Txn, meter *Meter) (steps int64) {
 				steps += s.countSteps(op.Key, op.End) + changeSteps*int64(count(s.tree, op.Key, op.End))
 			}
 		case kv.OpTxn:
-			steps += s.forecast(op.Txn, meter)
+			steps += s.estimateSteps(op.Txn, meter)
 		case kv.OpRevoke:
 			s.leases.ascendKeys(op.Lease, func(key string) bool {
 				steps += s.searchSteps(key) + changeSteps

@@ -17,11 +17,11 @@ import (
 var errStop = errors.New("stop")
 
 // failingPacer is a pacer that fails after a fixed number of calls.
-type failingPacer struct{ left int }
+type failingPacer struct{ remaining int }
 
 func (p *failingPacer) Pace() error {
-	p.left--
-	if p.left < 0 {
+	p.remaining--
+	if p.remaining < 0 {
 		return errStop
 	}
 	return nil
@@ -45,7 +45,7 @@ func TestMeter_EnforcesWorkLimit(t *testing.T) {
 	m := NewMap()
 	write(t, m, put("a", strings.Repeat("v", 2*bytesPerStep)))
 	var meter Meter
-	meter.bound(&m.state)
+	meter.setLimit(&m.state)
 	require.True(t, meter.Pace(10*maxSteps), "paced work is not rejected")
 	require.True(t, meter.spend(maxSteps+2))
 	require.True(t, meter.spend(1), "one key, and two steps for its value")
@@ -80,9 +80,9 @@ func TestMeter_RejectsExpensiveTransactions(t *testing.T) {
 		txn.Then = append(txn.Then, put("new", ""))
 		before := m.Revision()
 		require.ErrorContains(t, execute(t, m, txn).Err, "work limit", name)
-		again := execute(t, m, txn)
-		require.True(t, again.Duplicate)
-		require.Equal(t, problem.TooLarge, problem.CodeOf(again.Err))
+		retry := execute(t, m, txn)
+		require.True(t, retry.Duplicate)
+		require.Equal(t, problem.TooLarge, problem.CodeOf(retry.Err))
 		require.Equal(t, before, m.Revision())
 	}
 }
@@ -111,29 +111,29 @@ func TestMeter_InterruptedWriteChangesNothing(t *testing.T) {
 	write(t, base, leased...)
 	write(t, base, put("last", ""))
 	before := base.ReadView()
-	returning := allKeys(kv.OpDelete)
-	returning.Prev = true
+	deleteWithPrev := allKeys(kv.OpDelete)
+	deleteWithPrev.Prev = true
 	for name, txn := range map[string]*kv.Txn{
 		"conditions": {If: []kv.Cond{noVersionIn(500)}, Then: []kv.Op{put("a", "")}},
 		"puts":       newTxn(putMany(500, "new")...),
 		"deletion":   newTxn(allKeys(kv.OpDelete)),
-		"trial":      newTxn(returning),
+		"trial":      newTxn(deleteWithPrev),
 		"revocation": newTxn(kv.Op{Kind: kv.OpRevoke, Lease: 7}),
 		"compaction": newTxn(kv.Op{Kind: kv.OpCompact, At: base.Revision()}),
 	} {
 		txn = withID(kv.ID{Key: "mine"}, txn)
-		whole := before.Map(0)
-		want := execute(t, whole, txn)
-		next := NextRecord{Position: whole.position, Time: whole.time}
-		for paces, stopped := 0, true; stopped; paces++ {
-			m, meter := before.Map(0), NewMeter(5000, &failingPacer{paces})
+		uninterrupted := before.Map(0)
+		want := execute(t, uninterrupted, txn)
+		next := NextRecord{Position: uninterrupted.position, Time: uninterrupted.time}
+		for calls, stopped := 0, true; stopped; calls++ {
+			m, meter := before.Map(0), NewMeter(5000, &failingPacer{calls})
 			got, record, err := m.ExecuteMetered(&meter, txn, next, nil)
 			require.NoError(t, err)
 			stopped = got.Interrupted
 			if !stopped {
-				require.Positive(t, paces, "%s: the pacer is called before any change", name)
+				require.Positive(t, calls, "%s: the pacer is called before any change", name)
 				require.Equal(t, want, got, name)
-				require.Equal(t, encode(t, whole.ReadView()), encode(t, m.ReadView()), name)
+				require.Equal(t, encode(t, uninterrupted.ReadView()), encode(t, m.ReadView()), name)
 				continue
 			}
 			require.ErrorIs(t, got.Err, errStop)
@@ -153,7 +153,7 @@ func TestMeter_InterruptsEveryKindOfRead(t *testing.T) {
 		ops[i].Lease = 7
 	}
 	write(t, m, ops...)
-	quiet := m.Revision()
+	idleRev := m.Revision()
 	write(t, m, put("x", ""))
 	write(t, m, put("x", ""))
 	old := m.Revision()
@@ -171,7 +171,7 @@ func TestMeter_InterruptsEveryKindOfRead(t *testing.T) {
 	watch := func(w kv.WatchRequest) func(MeteredReadView) (any, error) {
 		return func(v MeteredReadView) (any, error) {
 			events, err := v.Watch(&w, 256, new([]*Run))
-			return []any{events.Found, events.Seen}, err
+			return []any{events.Items, events.ScannedRev}, err
 		}
 	}
 	for name, read := range map[string]func(MeteredReadView) (any, error){
@@ -182,15 +182,15 @@ func TestMeter_InterruptsEveryKindOfRead(t *testing.T) {
 		"earlier key":        page(kv.RangeRequest{Key: "x", At: old}),
 		"earlier backup":     page(kv.RangeRequest{End: kv.NoEnd, At: old, Source: kv.ForBackup}),
 		"watch":              watch(kv.WatchRequest{End: kv.NoEnd, After: old}),
-		"before the history": watch(kv.WatchRequest{Key: "k", End: "l", After: quiet}),
+		"before the history": watch(kv.WatchRequest{Key: "k", End: "l", After: idleRev}),
 	} {
 		var got any
-		err, paces := errStop, 0
-		for ; errors.Is(err, errStop); paces++ {
-			got, err = read(m.ReadView().Metered(new(NewMeter(500, &failingPacer{paces}))))
+		err, calls := errStop, 0
+		for ; errors.Is(err, errStop); calls++ {
+			got, err = read(m.ReadView().Metered(new(NewMeter(500, &failingPacer{calls}))))
 		}
 		require.NoError(t, err, name)
-		require.Greater(t, paces, 1, name)
+		require.Greater(t, calls, 1, name)
 		want, err := read(m.ReadView().Metered(new(Meter)))
 		require.NoError(t, err, name)
 		require.Equal(t, want, got, name)

@@ -29,9 +29,9 @@ type Profile struct {
 	initial     map[string]string
 	readOnly    map[string]bool
 	onlyInitial bool // other_keys is "refuse"
-	// updatable caches the result of describeUpdatable, which sorts all keys and is too expensive to call for every
+	// updatableHint caches the result of describeUpdatable, which sorts all keys and is too expensive to call for every
 	// rejection.
-	updatable string
+	updatableHint string
 }
 
 // profileDocument is the JSON form of a profile.
@@ -76,7 +76,7 @@ func ParseProfile(text []byte) (*Profile, error) {
 		return nil, fmt.Errorf("invalid profile: other_keys is %q, expected %q or %q",
 			doc.OtherKeys, allowOthers, rejectOthers)
 	}
-	p.updatable = p.describeUpdatable()
+	p.updatableHint = p.describeUpdatable()
 	return p, nil
 }
 
@@ -207,7 +207,7 @@ func (p *Profile) check(s *state, t *kv.Txn, meter *Meter) error {
 		noun = "keys "
 	}
 	return problem.Errorf(problem.NotUpdatable,
-		"%s%s cannot be updated, so nothing was changed: %s", noun, quoteAll(rejected), p.updatable)
+		"%s%s cannot be updated, so nothing was changed: %s", noun, quoteAll(rejected), p.updatableHint)
 }
 
 // describeUpdatable describes the updatable keys for use in an error message.
@@ -232,14 +232,14 @@ func (p *Profile) describeUpdatable() string {
 	return "the updatable keys are " + quoteAll(keys)
 }
 
-// maxListed is the maximum number of keys listed in an error message.
-const maxListed = 20
+// maxListedKeys is the maximum number of keys listed in an error message.
+const maxListedKeys = 20
 
-// quoteAll formats the first maxListed keys for an error message, followed by a count of the rest.
+// quoteAll formats the first maxListedKeys keys for an error message, followed by a count of the rest.
 func quoteAll(keys []string) string {
 	var b strings.Builder
 	for i, k := range keys {
-		if i == maxListed {
+		if i == maxListedKeys {
 			b.WriteString(" and " + strconv.Itoa(len(keys)-i) + " more")
 			break
 		}

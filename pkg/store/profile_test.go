@@ -48,8 +48,8 @@ func FuzzParseProfile(f *testing.F) {
 		m := NewMap()
 		err = m.ApplyProfile(at(1, 1), text)
 		require.NoError(t, err)
-		read, err := DecodeMap(bytes.NewReader(encode(t, m.ReadView())))
+		decoded, err := DecodeMap(bytes.NewReader(encode(t, m.ReadView())))
 		require.NoError(t, err)
-		require.Equal(t, p, read.Profile())
+		require.Equal(t, p, decoded.Profile())
 	})
 }

@@ -15,9 +15,9 @@ type Quota struct {
 	Reject func(before, after int64) error
 }
 
-// SetQuota makes [Map.Execute] reject transactions that would grow the map beyond r. The quota does not apply to
+// SetQuota makes [Map.Execute] reject transactions that would grow the map beyond q. The quota does not apply to
 // existing records.
-func (m *Map) SetQuota(r Quota) { m.quota = r }
+func (m *Map) SetQuota(q Quota) { m.quota = q }
 
 // Footprint returns the bytes of entries and leases charged against the quota shared by all maps. During a restore, it
 // is the larger of the current size and the size after the swap, so that concurrent restores cannot overcommit the
@@ -36,12 +36,12 @@ func (q Quota) fits(size int64) bool { return q.Reject == nil || size <= q.Bytes
 
 // checkQuota rejects a resolved transaction that would grow the map beyond its quota.
 func (m *Map) checkQuota(t *kv.Txn, meter *Meter) error {
-	before, most := m.footprint(), maxAddedBytes(t)+leaseCost*int64(maxAddedLeases(t))
-	if most == 0 || m.quota.fits(before+most) {
+	before, maxGrowth := m.footprint(), maxAddedBytes(t)+leaseCost*int64(maxAddedLeases(t))
+	if maxGrowth == 0 || m.quota.fits(before+maxGrowth) {
 		return nil
 	}
 	// The transaction may also free space by replacing or deleting keys and revoking their leases.
-	trial, err := m.try(t, meter)
+	trial, err := m.dryRun(t, meter)
 	if err != nil {
 		return err
 	}
@@ -62,7 +62,7 @@ func (m *Map) checkRestoreQuota(r *kv.Restore) error {
 		granted := map[kv.LeaseID]bool{}
 		for i := range r.Entries {
 			e := &r.Entries[i].Entry
-			after += sizeOf(e)
+			after += entryBytes(e)
 			if _, exists := m.stage.leases.get(e.Lease); !exists && e.Lease != 0 {
 				granted[e.Lease] = true
 			}

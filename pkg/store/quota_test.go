@@ -10,27 +10,27 @@ import (
 	"understudy.example/pkg/problem"
 )
 
-func quotaOf(bytes int64) Quota {
+func testQuota(bytes int64) Quota {
 	return Quota{Bytes: bytes, Reject: func(_, _ int64) error { return problem.Errorf(problem.OutOfMemory, "quota exceeded") }}
 }
 
 func TestQuota_RejectsOnlyGrowth(t *testing.T) {
 	m := NewMap()
-	rejects := func(ops ...kv.Op) {
+	requireRejected := func(ops ...kv.Op) {
 		t.Helper()
 		require.ErrorContains(t, execute(t, m, newTxn(ops...)).Err, "quota exceeded")
 	}
 	expiring := put("e", "")
 	expiring.TTL = time.Minute
 	write(t, m, expiring)
-	m.SetQuota(quotaOf(m.Footprint() + entrySize(1, 100)))
-	rejects(put("a", string(make([]byte, 101))))
+	m.SetQuota(testQuota(m.Footprint() + entrySize(1, 100)))
+	requireRejected(put("a", string(make([]byte, 101))))
 	write(t, m, put("a", string(make([]byte, 99))))
 	write(t, m, put("a", string(make([]byte, 100))))
-	rejects(grant(7))
+	requireRejected(grant(7))
 
-	m.SetQuota(quotaOf(-1))
-	rejects(put("b", ""))
+	m.SetQuota(testQuota(-1))
+	requireRejected(put("b", ""))
 	write(t, m, expiring)
 	write(t, m, put("a", string(make([]byte, 100))))
 	write(t, m, del("a"), put("b", ""))
@@ -42,13 +42,13 @@ func TestQuota_RejectsRestoreBeforeSwap(t *testing.T) {
 	m, size := NewMap(), entrySize(1, len("saved"))
 	write(t, m, put("f", "saved"))
 	write(t, m, restoreStep(kv.StepBegin))
-	m.SetQuota(quotaOf(2 * size))
-	write(t, m, restoreStep(kv.StepAdd, savedKey("a", 0), savedKey("b", 0)))
+	m.SetQuota(testQuota(2 * size))
+	write(t, m, restoreStep(kv.StepAdd, backupEntry("a", 0), backupEntry("b", 0)))
 	require.Equal(t, 2*size, m.Footprint())
-	require.ErrorContains(t, execute(t, m, newTxn(restoreStep(kv.StepAdd, savedKey("c", 0)))).Err, "quota exceeded")
-	m.SetQuota(quotaOf(3*size - 1))
+	require.ErrorContains(t, execute(t, m, newTxn(restoreStep(kv.StepAdd, backupEntry("c", 0)))).Err, "quota exceeded")
+	m.SetQuota(testQuota(3*size - 1))
 	require.ErrorContains(t, execute(t, m, newTxn(restoreStep(kv.StepSwap))).Err, "quota exceeded", "the previous keys need quota too")
-	m.SetQuota(quotaOf(3 * size))
+	m.SetQuota(testQuota(3 * size))
 	write(t, m, restoreStep(kv.StepSwap))
 	require.Equal(t, 2*size, m.Footprint(), "the previous keys are charged to the map that receives them")
 }

@@ -30,30 +30,30 @@ func TestReplicas_AgreeOnRandomHistories(t *testing.T) {
 	require.NoError(t, err)
 	for seed := range seeds {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
-			h := &historyFixture{T: t, Rand: rand.New(rand.NewPCG(seed, 77)), m: NewMap(), other: NewMap(), epoch: 1}
-			h.m.dedup.limits.sessions, h.other.dedup.limits.sessions = fewSessions, fewSessions
-			h.states = []pastState{{revision: kv.Empty}}
-			h.keys = 5 + h.IntN(60)
-			steps := 100 + h.IntN(900)
+			f := &historyFixture{T: t, Rand: rand.New(rand.NewPCG(seed, 77)), m: NewMap(), standby: NewMap(), epoch: 1}
+			f.m.dedup.limits.sessions, f.standby.dedup.limits.sessions = testMaxSessions, testMaxSessions
+			f.states = []pastState{{revision: kv.Empty}}
+			f.keys = 5 + f.IntN(60)
+			steps := 100 + f.IntN(900)
 			switch seed % 8 {
 			case 3:
-				h.size = 65 << 10
+				f.size = 65 << 10
 			case 5:
-				h.keys = manyKeys
+				f.keys = manyKeys
 			case 7:
-				h.size, h.keys, steps = kv.MaxValue, 12, 60
+				f.size, f.keys, steps = kv.MaxValue, 12, 60
 			}
 			switch seed % 5 {
 			case 2:
-				h.m.LimitBytes(int64(1000 + h.IntN(h.keys*(h.size+60))))
+				f.m.LimitBytes(int64(1000 + f.IntN(f.keys*(f.size+60))))
 			case 4:
-				h.profile = []byte(profiles[h.IntN(len(profiles))])
+				f.profile = []byte(profiles[f.IntN(len(profiles))])
 			}
-			h.restores = seed%3 == 0
+			f.restores = seed%3 == 0
 			for range steps {
-				h.step()
+				f.step()
 			}
-			h.replicate()
+			f.replicate()
 		})
 	}
 }
@@ -63,8 +63,8 @@ var profiles = []string{
 	`{"initial": {"k000": "a", "k001": "b", "k004": "c"}, "read_only": ["k001"], "other_keys": "refuse"}`,
 }
 
-// fewSessions is a session limit low enough to cause evictions.
-const fewSessions = 3
+// testMaxSessions is a session limit low enough to cause evictions.
+const testMaxSessions = 3
 
 // manyKeys is a key space large enough that most deleted keys are not recreated.
 const manyKeys = 400
@@ -73,17 +73,17 @@ const manyKeys = 400
 type historyFixture struct {
 	*testing.T
 	*rand.Rand
-	m, other *Map
-	epoch    protocol.Epoch
-	now      int64
-	startSeq protocol.Seq // start seq of the latest session
-	serial   uint64       // latest serial in that session
-	keys     int          // size of the key space
-	size     int          // typical value size
-	leases   []kv.LeaseID
-	profile  []byte // nil if there is no profile
-	restores bool
-	times    leaseTimeModel
+	m, standby *Map
+	epoch      protocol.Epoch
+	now        int64
+	startSeq   protocol.Seq // start seq of the latest session
+	serial     uint64       // latest serial in that session
+	keys       int          // size of the key space
+	size       int          // typical value size
+	leases     []kv.LeaseID
+	profile    []byte // nil if there is no profile
+	restores   bool
+	leaseModel leaseTimeModel
 
 	states      []pastState // the state after each change
 	log         []change    // every change
@@ -263,7 +263,7 @@ func (f *historyFixture) step() {
 	}
 	if pos.Seq == 2 && f.profile != nil {
 		require.NoError(f, f.m.ApplyProfile(pos, f.profile))
-		require.NoError(f, f.other.ApplyProfile(pos, f.profile))
+		require.NoError(f, f.standby.ApplyProfile(pos, f.profile))
 		f.recordChanges()
 		return
 	}
@@ -276,36 +276,36 @@ func (f *historyFixture) step() {
 		return
 	}
 	from, bytes := f.m.history.from, f.m.bytes
-	v, payload, err := f.m.Execute(txn, pos, f.now, nil)
+	eval, payload, err := f.m.Execute(txn, pos, f.now, nil)
 	require.NoError(f, err)
 	require.LessOrEqual(f, len(payload), kv.MaxTxn+256, "must fit in a record")
 	if limit := f.m.maxBytes; limit > 0 {
 		require.LessOrEqual(f, f.m.bytes, max(limit, bytes))
 	}
-	f.checkEncoding(&v)
-	if v.Recorded {
-		require.NoError(f, f.other.ApplyTxn(pos, payload))
+	f.checkEncoding(&eval)
+	if eval.Recorded {
+		require.NoError(f, f.standby.ApplyTxn(pos, payload))
 	} else {
 		require.Empty(f, payload)
 	}
-	for _, l := range v.Granted {
+	for _, l := range eval.Granted {
 		f.leases = append(f.leases, l.ID)
 	}
-	f.times.granted(f.m, &v.Applied)
-	if v.Swapped {
+	f.leaseModel.recordGrants(f.m, &eval.Applied)
+	if eval.Swapped {
 		f.checkSwap()
 	} else if f.m.history.from > from && !txn.Then[0].Auto {
 		f.compacted = f.m.history.from
 	}
 	f.recordChanges()
-	if !txn.ID.IsZero() && v.Recorded {
-		again, _, err := f.other.Execute(txn, pos, f.now, nil)
+	if !txn.ID.IsZero() && eval.Recorded {
+		retry, _, err := f.standby.Execute(txn, pos, f.now, nil)
 		require.NoError(f, err)
-		require.True(f, again.Duplicate)
-		require.Equal(f, problem.CodeOf(v.Err), problem.CodeOf(again.Err))
-		require.Equal(f, v.Revision, again.Revision)
-		if !again.Outcome.Truncated {
-			require.Equal(f, v.Outcome, again.Outcome)
+		require.True(f, retry.Duplicate)
+		require.Equal(f, problem.CodeOf(eval.Err), problem.CodeOf(retry.Err))
+		require.Equal(f, eval.Revision, retry.Revision)
+		if !retry.Outcome.Truncated {
+			require.Equal(f, eval.Outcome, retry.Outcome)
 		}
 	}
 	for range 3 {
@@ -318,12 +318,12 @@ func (f *historyFixture) step() {
 }
 
 // checkEncoding checks that the outcome round-trips through the codec and does not exceed its reported size.
-func (f *historyFixture) checkEncoding(v *Evaluation) {
-	text := kv.AppendOutcome(nil, &v.Outcome)
-	require.LessOrEqual(f, len(text), v.Outcome.Size())
+func (f *historyFixture) checkEncoding(eval *Evaluation) {
+	text := kv.AppendOutcome(nil, &eval.Outcome)
+	require.LessOrEqual(f, len(text), eval.Outcome.Size())
 	require.Less(f, len(text), 2*MaxRead, "must fit in a response")
 	d := kv.NewDecoder(string(text))
-	require.Equal(f, v.Outcome, d.Outcome())
+	require.Equal(f, eval.Outcome, d.Outcome())
 	require.NoError(f, d.End())
 }
 
@@ -336,9 +336,9 @@ func (f *historyFixture) startEpoch(pos protocol.Position) {
 		payload = AppendFork(nil, f.m.revision-min(f.m.revision-1, kv.Revision(f.IntN(5))))
 	}
 	require.NoError(f, f.m.ApplyEpochStart(pos, payload))
-	require.NoError(f, f.other.ApplyEpochStart(pos, payload))
+	require.NoError(f, f.standby.ApplyEpochStart(pos, payload))
 	if payload != nil {
-		clear(f.times.starts)
+		clear(f.leaseModel.starts)
 		f.states, f.log, f.invalidated = []pastState{{f.m.revision, contents(&f.m.state)}}, nil, f.m.revision
 	}
 }
@@ -365,21 +365,21 @@ func (f *historyFixture) replicate() {
 	f.pinned = f.m.ReadView()
 	text := encode(f, f.pinned)
 	f.pinnedBytes = text
-	require.True(f, bytes.Equal(text, encode(f, f.other.ReadView())), "the other replica differs")
-	third, err := DecodeMap(bytes.NewReader(text))
+	require.True(f, bytes.Equal(text, encode(f, f.standby.ReadView())), "the other replica differs")
+	decoded, err := DecodeMap(bytes.NewReader(text))
 	require.NoError(f, err)
-	requireSame(f, f.m.ReadView(), third.ReadView())
-	require.Equal(f, f.leasesOf(&f.m.state), f.leasesOf(&third.state))
-	f.times.require(f, &third.state)
-	third.dedup.limits = f.m.dedup.limits
-	f.other = third
+	requireSame(f, f.m.ReadView(), decoded.ReadView())
+	require.Equal(f, f.formatLeases(&f.m.state), f.formatLeases(&decoded.state))
+	f.leaseModel.requireMatches(f, &decoded.state)
+	decoded.dedup.limits = f.m.dedup.limits
+	f.standby = decoded
 	if f.IntN(3) == 0 {
 		f.m = f.m.ReadView().Map(f.m.maxBytes)
 	}
 }
 
-// leasesOf formats the leases of s and their keys.
-func (f *historyFixture) leasesOf(s *state) string {
+// formatLeases formats the leases of s and their keys.
+func (f *historyFixture) formatLeases(s *state) string {
 	var b strings.Builder
 	keys := map[string]kv.LeaseID{}
 	s.Leases(func(id kv.LeaseID, t LeaseTime) bool {
@@ -402,21 +402,21 @@ func (f *historyFixture) leasesOf(s *state) string {
 
 // read compares a historical range read with the model.
 func (f *historyFixture) read() {
-	was := f.states[f.IntN(len(f.states))]
-	r := &kv.RangeRequest{At: was.revision, Limit: f.IntN(4) * f.IntN(30)}
+	past := f.states[f.IntN(len(f.states))]
+	r := &kv.RangeRequest{At: past.revision, Limit: f.IntN(4) * f.IntN(30)}
 	r.Key, r.End = f.span()
 	if r.Check() != nil {
 		return
 	}
 	res, err := f.m.ReadView().Range(r)
-	if was.revision < f.m.history.from {
+	if past.revision < f.m.history.from {
 		require.Equal(f, problem.Compacted, problem.CodeOf(err))
 		return
 	}
 	require.NoError(f, err)
 	var want []kv.Entry
 	count := 0
-	for _, e := range was.entries {
+	for _, e := range past.entries {
 		if kv.Covers(r.Key, r.End, e.Key) {
 			count++
 			if r.Limit == 0 || count <= r.Limit {
@@ -457,7 +457,7 @@ func (f *historyFixture) watch() {
 		e.Before = append(e.Before, before)
 	}
 	v := f.m.ReadView()
-	begin, err := v.Metered(nil).Resume(w, w.After)
+	start, err := v.Metered(nil).Resume(w, w.After)
 	if missed || w.After+1 < f.invalidated || (w.After+1 < f.compacted && !w.Resumed) {
 		require.Equal(f, problem.Compacted, problem.CodeOf(err), "from %s, lost %s, history from %s", w.After, f.invalidated, f.m.history.from)
 		return
@@ -467,7 +467,7 @@ func (f *historyFixture) watch() {
 		return
 	}
 	from := *w
-	from.After = begin
+	from.After = start
 	got := collectEvents(f, v, from, 1+f.IntN(3))
 	require.Equal(f, slices.Clip(want), slices.Clip(got))
 }
@@ -476,10 +476,10 @@ func (f *historyFixture) watch() {
 func (f *historyFixture) restore() *kv.Txn {
 	r := kv.Restore{Step: kv.StepBegin, ID: 1 + f.Uint64N(2), Replace: f.IntN(8) > 0}
 	r.Revision = []kv.Revision{9, f.m.revision, epochRevision(f.epoch), math.MaxUint64}[f.IntN(4)]
-	if g := f.m.stage; g != nil && f.IntN(10) > 0 {
-		r.ID, r.Entries = g.ID, f.savedKeys(g)
+	if staged := f.m.stage; staged != nil && f.IntN(10) > 0 {
+		r.ID, r.Entries = staged.ID, f.backupEntries(staged)
 		r.Step = []kv.Step{kv.StepAdd, kv.StepAdd, kv.StepSwap, kv.Step(f.IntN(7))}[f.IntN(4)]
-		if g.Swapped && f.IntN(3) == 0 {
+		if staged.Swapped && f.IntN(3) == 0 {
 			r.Step = kv.StepRelease
 		}
 	}
@@ -495,15 +495,15 @@ func (f *historyFixture) restore() *kv.Txn {
 	return newTxn(op)
 }
 
-func (f *historyFixture) savedKeys(g *stage) (all []kv.BackupEntry) {
+func (f *historyFixture) backupEntries(staged *stage) (all []kv.BackupEntry) {
 	for range f.IntN(f.keys) {
 		e := kv.BackupEntry{Entry: kv.Entry{Key: f.key(), Value: f.value(), Version: []uint64{1, 2, math.MaxInt64}[f.IntN(3)]}}
-		e.Mod = max(1, g.backupRevision>>(f.IntN(3)*f.IntN(30)))
+		e.Mod = max(1, staged.backupRevision>>(f.IntN(3)*f.IntN(30)))
 		e.Create = max(1, e.Mod>>f.IntN(3))
 		if f.IntN(3) == 0 {
 			e.Lease, e.TTL = f.lease(), []time.Duration{kv.MinTTL, kv.MaxTTL}[f.IntN(2)]
 		}
-		if e.Key > g.lastKey() {
+		if e.Key > staged.lastKey() {
 			all = append(all, e)
 		}
 	}
@@ -513,16 +513,16 @@ func (f *historyFixture) savedKeys(g *stage) (all []kv.BackupEntry) {
 
 // checkSwap verifies a swap and resets the model.
 func (f *historyFixture) checkSwap() {
-	before, now := f.states[len(f.states)-1], pastState{f.m.revision, contents(&f.m.state)}
-	require.Greater(f, now.revision, before.revision)
-	require.Less(f, now.revision, epochRevision(f.epoch+1), "a forced failover continues above this revision")
-	for _, e := range now.entries {
+	before, current := f.states[len(f.states)-1], pastState{f.m.revision, contents(&f.m.state)}
+	require.Greater(f, current.revision, before.revision)
+	require.Less(f, current.revision, epochRevision(f.epoch+1), "a forced failover continues above this revision")
+	for _, e := range current.entries {
 		require.Greater(f, e.Mod, before.revision)
-		require.Less(f, e.Mod, now.revision, "a watch can begin with this revision, and would miss the key")
+		require.Less(f, e.Mod, current.revision, "a watch can begin with this revision, and would miss the key")
 	}
-	if g := f.m.stage; g != nil {
-		require.Equal(f, before.entries, contents(&state{content: g.content}))
+	if staged := f.m.stage; staged != nil {
+		require.Equal(f, before.entries, contents(&state{content: staged.content}))
 	}
-	f.states, f.log, f.invalidated = []pastState{before, now}, nil, now.revision
+	f.states, f.log, f.invalidated = []pastState{before, current}, nil, current.revision
 	f.replicate()
 }

@@ -35,25 +35,25 @@ import (
 // omitted. The input may come from a corrupt disk or another process, so the decoder validates sizes, ordering and
 // revisions. The format is stable; see "Compatibility" in CONTRIBUTING.md.
 const (
-	blockState   = 1  // format version, scalar state, forks and profile; exactly once
-	blockLeases  = 2  // leases with their granted TTLs and flags
-	blockOlder   = 3  // older half of the tombstones that predate the history, in key order
-	blockNewer   = 4  // newer half of those tombstones
-	blockEntries = 5  // entries as of the start of the history, in key order
-	blockChanges = 6  // new entry of each change in the history
-	blockSession = 7  // a session and its responses; large sessions span several blocks
-	blockKeys    = 8  // responses for idempotency keys, oldest first
-	blockStage   = 9  // stage metadata, if there is a stage
-	blockStaged  = 10 // staged entries, in key order
-	blockEnd     = 11
+	blockState         = 1  // format version, scalar state, forks and profile; exactly once
+	blockLeases        = 2  // leases with their granted TTLs and flags
+	blockOldTombstones = 3  // older half of the tombstones that predate the history, in key order
+	blockNewTombstones = 4  // newer half of those tombstones
+	blockEntries       = 5  // entries as of the start of the history, in key order
+	blockChanges       = 6  // new entry of each change in the history
+	blockSession       = 7  // a session and its responses; large sessions span several blocks
+	blockKeys          = 8  // responses for idempotency keys, oldest first
+	blockStage         = 9  // stage metadata, if there is a stage
+	blockStaged        = 10 // staged entries, in key order
+	blockEnd           = 11
 )
 
 // Lease flags.
 const (
-	leasePerKey    = 1
-	leaseFinal     = 2
-	leaseUnrenewed = 4 // followed by the grant seq
-	leaseStarted   = 8 // followed by the start time
+	leasePerKey       = 1
+	leaseNonRenewable = 2
+	leaseUnrenewed    = 4 // followed by the grant seq
+	leaseStarted      = 8 // followed by the start time
 )
 
 // Snapshot format versions.
@@ -67,8 +67,8 @@ const (
 const (
 	// blockSize is the target block size. A block's last item may overshoot it.
 	blockSize = 64 << 10
-	// maxBlock is the largest block the decoder accepts. It accommodates the largest profile, entry or response.
-	maxBlock = MaxProfile + 2*blockSize + maxResponseBytes*2
+	// maxBlockBytes is the largest block the decoder accepts. It accommodates the largest profile, entry or response.
+	maxBlockBytes = MaxProfile + 2*blockSize + maxResponseBytes*2
 )
 
 // EncodeTo writes the state to w in the format read by [DecodeMap]. The encoding is deterministic. It includes no
@@ -80,8 +80,8 @@ func (v *ReadView) EncodeTo(w io.Writer) error {
 	e := &encoder{out: bufio.NewWriterSize(w, blockSize)}
 	e.state(&v.state)
 	e.leases(&v.state)
-	e.tombstones(&v.history.tombstones.older, blockOlder)
-	e.tombstones(&v.history.tombstones.newer, blockNewer)
+	e.tombstones(&v.history.tombstones.older, blockOldTombstones)
+	e.tombstones(&v.history.tombstones.newer, blockNewTombstones)
 	e.flush(blockEntries)
 	base.ascend("", kv.NoEnd, func(p *packed) bool { return e.entry(p, blockEntries) })
 	e.flush(blockChanges)
@@ -128,10 +128,10 @@ func (e *encoder) state(s *state) {
 	e.buf = appendNumbers(e.buf, uint64(s.position.Epoch), uint64(s.position.Seq))
 	e.buf = appendNumbers(e.buf, uint64(s.revision), uint64(s.time), uint64(s.dedup.horizon))
 	for _, f := range append(slices.Clip(s.forks), fork{}) { // a zero fork terminates the list
-		e.buf = appendNumbers(e.buf, uint64(f.known), uint64(f.resume))
+		e.buf = appendNumbers(e.buf, uint64(f.lastSafe), uint64(f.resume))
 	}
 	h := &s.history
-	e.buf = appendNumbers(e.buf, uint64(h.from), uint64(h.clientFrom), uint64(h.tombstones.completeFrom), uint64(s.restored))
+	e.buf = appendNumbers(e.buf, uint64(h.from), uint64(h.clientFrom), uint64(h.tombstones.completeFrom), uint64(s.restoredRev))
 	if s.profile != nil {
 		e.buf = append(e.buf, s.profile.text...)
 	}
@@ -142,8 +142,8 @@ func (e *encoder) state(s *state) {
 func (e *encoder) leases(s *state) {
 	e.flush(blockLeases)
 	s.leases.scan(func(id kv.LeaseID, l lease) bool {
-		start, started := s.clock.startOf(l)
-		flags := flagIf(l.perKey, leasePerKey) | flagIf(l.final, leaseFinal) |
+		start, started := s.clock.startTime(l)
+		flags := flagIf(l.perKey, leasePerKey) | flagIf(l.nonRenewable, leaseNonRenewable) |
 			flagIf(l.isUnrenewed(), leaseUnrenewed) | flagIf(started, leaseStarted)
 		e.buf = appendNumbers(e.buf, uint64(id), uint64(l.ttl/time.Second), flags)
 		if l.isUnrenewed() {
@@ -188,15 +188,15 @@ func (e *encoder) entry(p *packed, kind byte) bool {
 func (d *dedupCache) encode(e *encoder) {
 	if d.sessions != nil {
 		d.sessions.Scan(func(name string, s *session) bool {
-			begin := func() {
+			startBlock := func() {
 				e.flush(blockSession)
 				e.buf = appendNumbers(append(e.buf, name...), uint64(s.startSeq), s.lowest, uint64(s.lastUsed))
 			}
-			begin()
+			startBlock()
 			for _, c := range s.chunks {
 				for i := range c.responses {
 					if len(e.buf) >= blockSize {
-						begin()
+						startBlock()
 					}
 					e.buf = appendDedupEntry(binary.AppendUvarint(e.buf, c.responses[i].serial), &c.responses[i].dedupEntry)
 				}
@@ -218,10 +218,10 @@ func (d *dedupCache) encode(e *encoder) {
 	})
 }
 
-func appendDedupEntry(b []byte, a *dedupEntry) []byte {
-	b = binary.LittleEndian.AppendUint64(b, a.hash)
-	b = append(appendNumbers(b, uint64(a.seq), uint64(a.revision)), byte(a.rejected))
-	return kv.AppendOutcome(b, a.outcome)
+func appendDedupEntry(b []byte, entry *dedupEntry) []byte {
+	b = binary.LittleEndian.AppendUint64(b, entry.hash)
+	b = append(appendNumbers(b, uint64(entry.seq), uint64(entry.revision)), byte(entry.rejected))
+	return kv.AppendOutcome(b, entry.outcome)
 }
 
 // encode writes the stage blocks. s may be nil.
@@ -285,7 +285,7 @@ func (d *decoder) readBlocks() error {
 		if err != nil {
 			return err
 		}
-		if size < 2 || size > maxBlock {
+		if size < 2 || size > maxBlockBytes {
 			return fmt.Errorf("%w: invalid block size %d", errCorrupt, size)
 		}
 		text, err := readText(d.in, int(size))
@@ -316,10 +316,10 @@ func (d *decoder) readBlocks() error {
 func readText(in io.Reader, n int) (string, error) {
 	buf := make([]byte, 0, min(n, 1<<20))
 	for len(buf) < n {
-		part := min(n-len(buf), 1<<20)
-		at := len(buf)
-		buf = append(buf, make([]byte, part)...)
-		if _, err := io.ReadFull(in, buf[at:]); err != nil {
+		size := min(n-len(buf), 1<<20)
+		offset := len(buf)
+		buf = append(buf, make([]byte, size)...)
+		if _, err := io.ReadFull(in, buf[offset:]); err != nil {
 			return "", err
 		}
 	}
@@ -332,9 +332,9 @@ func (d *decoder) block(text string) error {
 		return d.state(text)
 	case blockLeases:
 		return d.leases(text)
-	case blockOlder:
+	case blockOldTombstones:
 		return d.tombstones(text, &d.m.history.tombstones.older)
-	case blockNewer:
+	case blockNewTombstones:
 		return d.tombstones(text, &d.m.history.tombstones.newer)
 	case blockEntries:
 		return d.entries(text)
@@ -364,19 +364,19 @@ func (d *decoder) state(text string) error {
 	if text[0] == clockFormat {
 		m.clock = recordedClock{running: true, elapsed: readClock(in)}
 	}
-	m.position = protocol.Position{Epoch: protocol.Epoch(in.Number()), Seq: protocol.Seq(in.Number())}
-	m.revision, m.time, m.dedup.horizon = kv.Revision(in.Number()), int64(in.Number()), protocol.Seq(in.Number())
+	m.position = protocol.Position{Epoch: protocol.Epoch(in.Uvarint()), Seq: protocol.Seq(in.Uvarint())}
+	m.revision, m.time, m.dedup.horizon = kv.Revision(in.Uvarint()), int64(in.Uvarint()), protocol.Seq(in.Uvarint())
 	for {
-		f := fork{known: kv.Revision(in.Number()), resume: kv.Revision(in.Number())}
+		f := fork{lastSafe: kv.Revision(in.Uvarint()), resume: kv.Revision(in.Uvarint())}
 		if f == (fork{}) { // end of the list, or a decoding error
 			break
 		}
 		m.forks = append(m.forks, f)
 	}
-	m.history.from = kv.Revision(in.Number())
-	m.history.clientFrom = kv.Revision(in.Number())
-	m.history.tombstones.completeFrom = kv.Revision(in.Number())
-	m.restored = kv.Revision(in.Number())
+	m.history.from = kv.Revision(in.Uvarint())
+	m.history.clientFrom = kv.Revision(in.Uvarint())
+	m.history.tombstones.completeFrom = kv.Revision(in.Uvarint())
+	m.restoredRev = kv.Revision(in.Uvarint())
 	profile := in.Rest()
 	if err := in.End(); err != nil || profile == "" {
 		return err
@@ -389,12 +389,12 @@ func (d *decoder) state(text string) error {
 func (d *decoder) leases(text string) error {
 	in := kv.NewDecoder(text)
 	for in.More() {
-		id, seconds, flags := kv.LeaseID(in.Number()), in.Number(), in.Number()
+		id, seconds, flags := kv.LeaseID(in.Uvarint()), in.Uvarint(), in.Uvarint()
 		_, exists := d.m.leases.get(id)
 		if in.Err() == nil && (exists || id == 0 || id > kv.MaxLeaseID || seconds > uint64(kv.MaxTTL/time.Second)) {
 			return fmt.Errorf("%w: invalid lease %d with a TTL of %d seconds", errCorrupt, id, seconds)
 		}
-		l := lease{ttl: time.Duration(seconds) * time.Second, perKey: flags&leasePerKey != 0, final: flags&leaseFinal != 0}
+		l := lease{ttl: time.Duration(seconds) * time.Second, perKey: flags&leasePerKey != 0, nonRenewable: flags&leaseNonRenewable != 0}
 		if flags&leaseUnrenewed != 0 {
 			l.grantSeq = d.unrenewed(in, flags&leaseStarted != 0)
 		}
@@ -406,7 +406,7 @@ func (d *decoder) leases(text string) error {
 // unrenewed decodes the remaining fields of an unrenewed lease, records its start time if it has started, and returns
 // its grant seq.
 func (d *decoder) unrenewed(in *kv.Decoder, started bool) protocol.Seq {
-	c, seq := &d.m.clock, protocol.Seq(in.Number())
+	c, seq := &d.m.clock, protocol.Seq(in.Uvarint())
 	if !c.running || seq == 0 || seq > d.m.position.Seq {
 		in.Fail("unexpected unrenewed lease from record %d in state at %s", seq, d.m.position)
 	}
@@ -459,7 +459,7 @@ func (d *decoder) entries(text string) error {
 func (m *Map) load(e *kv.Entry) {
 	m.tree.Load(pack(e))
 	m.leases.move(e.Key, 0, e.Lease)
-	m.bytes += sizeOf(e)
+	m.bytes += entryBytes(e)
 }
 
 // changes replays a block of history, verifying that each change is a valid successor to the entry it replaces.
@@ -480,13 +480,13 @@ func (d *decoder) changes(text string) error {
 		if exists {
 			before = c.before.unpack()
 		}
-		follows := exists
+		isSuccessor := exists
 		if e.Version == 1 {
-			follows = !exists && e.Create == e.Mod
+			isSuccessor = !exists && e.Create == e.Mod
 		} else if exists && !e.Deleted() {
-			follows = e.Version == before.Version+1 && e.Create == before.Create
+			isSuccessor = e.Version == before.Version+1 && e.Create == before.Create
 		}
-		if !follows || e.Mod < d.prevChange || (exists && e.Mod < before.Mod) || e.Mod > d.m.revision {
+		if !isSuccessor || e.Mod < d.prevChange || (exists && e.Mod < before.Mod) || e.Mod > d.m.revision {
 			return fmt.Errorf("%w: change to key %s at revision %s is out of sequence",
 				errCorrupt, kv.Quote(e.Key), e.Mod)
 		}
@@ -505,11 +505,11 @@ func (m *Map) redo(e *kv.Entry) change {
 		c.before, _ = m.tree.Delete(c.after)
 	} else {
 		c.before, _ = m.tree.Set(c.after)
-		m.bytes += sizeOf(e)
+		m.bytes += entryBytes(e)
 	}
 	if c.before != nil {
 		before := c.before.unpack()
-		m.bytes -= sizeOf(&before)
+		m.bytes -= entryBytes(&before)
 	}
 	return c
 }
@@ -518,7 +518,7 @@ func (m *Map) redo(e *kv.Entry) change {
 func (d *decoder) session(text string) error {
 	in := kv.NewDecoder(text)
 	name := in.Bytes(len(kv.SessionID{}))
-	s := &session{owner: d.m.dedup.owner, startSeq: protocol.Seq(in.Number()), lowest: in.Number(), lastUsed: int64(in.Number())}
+	s := &session{owner: d.m.dedup.owner, startSeq: protocol.Seq(in.Uvarint()), lowest: in.Uvarint(), lastUsed: int64(in.Uvarint())}
 	switch {
 	case in.Err() != nil:
 		return in.Err()
@@ -536,12 +536,12 @@ func (d *decoder) session(text string) error {
 		d.m.dedup.costs.add(0, sessionCost)
 	}
 	for in.More() {
-		a := sessionEntry{serial: in.Number(), dedupEntry: d.dedupEntry(in)}
-		if in.Err() == nil && (a.serial < max(s.lowest, 1) || (s.count > 0 && a.serial <= s.latest())) {
-			return fmt.Errorf("%w: response %d of session %x is out of order", errCorrupt, a.serial, name)
+		entry := sessionEntry{serial: in.Uvarint(), dedupEntry: d.dedupEntry(in)}
+		if in.Err() == nil && (entry.serial < max(s.lowest, 1) || (s.count > 0 && entry.serial <= s.latest())) {
+			return fmt.Errorf("%w: response %d of session %x is out of order", errCorrupt, entry.serial, name)
 		}
-		s.add(a)
-		d.m.dedup.costs.add(0, a.cost())
+		s.add(entry)
+		d.m.dedup.costs.add(0, entry.cost())
 	}
 	return in.End()
 }
@@ -549,7 +549,7 @@ func (d *decoder) session(text string) error {
 func (d *decoder) keys(text string) error {
 	in, t := kv.NewDecoder(text), &d.m.dedup.keys
 	for in.More() {
-		k := &keyEntry{key: in.Text(), client: uint32(in.Number()), time: int64(in.Number())}
+		k := &keyEntry{key: in.Text(), client: uint32(in.Uvarint()), time: int64(in.Uvarint())}
 		k.response = d.dedupEntry(in)
 		if in.Err() != nil {
 			break
@@ -570,26 +570,26 @@ func (d *decoder) keys(text string) error {
 }
 
 func (d *decoder) dedupEntry(in *kv.Decoder) dedupEntry {
-	a := dedupEntry{
-		hash:     in.Fixed(),
-		seq:      protocol.Seq(in.Number()),
-		revision: kv.Revision(in.Number()),
+	entry := dedupEntry{
+		hash:     in.Uint64(),
+		seq:      protocol.Seq(in.Uvarint()),
+		revision: kv.Revision(in.Uvarint()),
 		rejected: readRejection(in),
 		outcome:  plainSuccess,
 	}
 	if out := in.Outcome(); !out.Succeeded || out.Ops != nil || out.Truncated {
-		a.outcome = &out
-		d.m.dedup.bytes += a.size()
+		entry.outcome = &out
+		d.m.dedup.bytes += entry.size()
 	}
-	if in.Err() == nil && a.seq > d.m.position.Seq {
-		in.Fail("cached response at seq %d is ahead of state at %s", a.seq, d.m.position)
+	if in.Err() == nil && entry.seq > d.m.position.Seq {
+		in.Fail("cached response at seq %d is ahead of state at %s", entry.seq, d.m.position)
 	}
-	return a
+	return entry
 }
 
 func (d *decoder) stage(text string) error {
 	in := kv.NewDecoder(text)
-	d.m.stage = &stage{in.Stage(), content{tree: newEntries()}, kv.Revision(in.Number()), int64(in.Number())}
+	d.m.stage = &stage{in.Stage(), content{tree: newEntries()}, kv.Revision(in.Uvarint()), int64(in.Uvarint())}
 	return in.End()
 }
 

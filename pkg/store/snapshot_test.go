@@ -38,8 +38,8 @@ func populatedMap(t testing.TB) *Map {
 func requireSame(t testing.TB, want, got *ReadView) {
 	t.Helper()
 	require.Equal(t, contents(&want.state), contents(&got.state))
-	require.Equal(t, modelOf(&want.dedup), modelOf(&got.dedup))
-	require.Equal(t, historyOf(want), historyOf(got))
+	require.Equal(t, toModel(&want.dedup), toModel(&got.dedup))
+	require.Equal(t, dumpHistory(want), dumpHistory(got))
 	require.Equal(t, want.Profile(), got.Profile())
 	require.Equal(t, []any{want.Revision(), want.forks, want.Position(), want.MapTime(), want.Bytes()},
 		[]any{got.Revision(), got.forks, got.Position(), got.MapTime(), got.Bytes()})
@@ -83,22 +83,22 @@ func TestDecodeMap_RejectsCorruption(t *testing.T) {
 		body := append([]byte{kind}, bytes.Join(parts, nil)...)
 		return append(binary.AppendUvarint(nil, uint64(len(body))), body...)
 	}
-	begin := block(blockState, []byte{stateFormat, 1, 5, 9, 0, 0, 0, 0, 1, 0, 1, 0}) // position 1.5, revision 9, time, horizon, fork, history, restore
-	clocked := block(blockState, []byte{clockFormat, 0, 1, 5, 9, 0, 0, 0, 0, 1, 0, 1, 0})
+	stateBlock := block(blockState, []byte{stateFormat, 1, 5, 9, 0, 0, 0, 0, 1, 0, 1, 0}) // position 1.5, revision 9, time, horizon, fork, history, restore
+	clockBlock := block(blockState, []byte{clockFormat, 0, 1, 5, 9, 0, 0, 0, 0, 1, 0, 1, 0})
 	entry := func(key string, create, mod kv.Revision) []byte {
 		return kv.AppendEntry(nil, &kv.Entry{Key: key, Create: create, Mod: mod, Version: 1})
 	}
-	by := func(seq protocol.Seq, reason rejection) []byte {
+	response := func(seq protocol.Seq, reason rejection) []byte {
 		return appendDedupEntry(nil, &dedupEntry{seq: seq, rejected: reason, outcome: plainSuccess})
 	}
 	session := func(name, lowest byte, serials ...byte) []byte {
 		b := append(append([]byte{name}, make([]byte, 15)...), 1, lowest, 0)
 		for _, n := range serials {
-			b = append(append(b, n), by(1, 0)...)
+			b = append(append(b, n), response(1, 0)...)
 		}
 		return block(blockSession, b)
 	}
-	keyed := func(key string, time byte, response []byte) []byte {
+	keyRecord := func(key string, time byte, response []byte) []byte {
 		return append(append(kv.AppendText(nil, key), 3, time), response...) // from client 3
 	}
 	for name, tc := range map[string]struct {
@@ -106,32 +106,32 @@ func TestDecodeMap_RejectsCorruption(t *testing.T) {
 		wantErr string
 	}{
 		"format":                {[][]byte{block(blockState, []byte{11, 0, 0, 0, 0, 0})}, "unsupported format 11 (this release reads formats 9 and 10)"},
-		"no lease clock":        {[][]byte{begin, block(blockLeases, []byte{7, 1, leaseUnrenewed, 1})}, "unexpected unrenewed lease from record 1"},
-		"future grant":          {[][]byte{clocked, block(blockLeases, []byte{7, 1, leaseUnrenewed, 6})}, "unexpected unrenewed lease from record 6"},
-		"no grant":              {[][]byte{clocked, block(blockLeases, []byte{7, 1, leaseUnrenewed, 0})}, "unexpected unrenewed lease from record 0"},
+		"no lease clock":        {[][]byte{stateBlock, block(blockLeases, []byte{7, 1, leaseUnrenewed, 1})}, "unexpected unrenewed lease from record 1"},
+		"future grant":          {[][]byte{clockBlock, block(blockLeases, []byte{7, 1, leaseUnrenewed, 6})}, "unexpected unrenewed lease from record 6"},
+		"no grant":              {[][]byte{clockBlock, block(blockLeases, []byte{7, 1, leaseUnrenewed, 0})}, "unexpected unrenewed lease from record 0"},
 		"missing state block":   {[][]byte{block(blockEntries, entry("a", 1, 1))}, "block 5 comes after block 0"},
-		"duplicate state block": {[][]byte{begin, begin}, "block 1 comes after block 1"},
-		"order of blocks":       {[][]byte{begin, session(2, 1, 1), block(blockEntries, entry("a", 1, 1))}, "block 5 comes after block 7"},
-		"unknown block":         {[][]byte{begin, block(12, []byte{1})}, "unknown block type 12"},
+		"duplicate state block": {[][]byte{stateBlock, stateBlock}, "block 1 comes after block 1"},
+		"order of blocks":       {[][]byte{stateBlock, session(2, 1, 1), block(blockEntries, entry("a", 1, 1))}, "block 5 comes after block 7"},
+		"unknown block":         {[][]byte{stateBlock, block(12, []byte{1})}, "unknown block type 12"},
 		"huge block":            {[][]byte{binary.AppendUvarint(nil, 1<<50)}, "invalid block size 1125899906842624"},
 		"profile":               {[][]byte{block(blockState, []byte{stateFormat, 1, 5, 9, 0, 0, 0, 0, 1, 0, 1, 0}, []byte("[]"))}, "invalid profile"},
-		"empty key":             {[][]byte{begin, block(blockEntries, entry("", 1, 1))}, "key size 0"},
-		"key twice":             {[][]byte{begin, block(blockEntries, entry("a", 1, 1)), block(blockEntries, entry("a", 1, 1))}, `key "a" comes after key "a"`},
-		"key order":             {[][]byte{begin, block(blockEntries, entry("b", 1, 1), entry("a", 1, 1))}, `key "a" comes after key "b"`},
-		"future revision":       {[][]byte{begin, block(blockEntries, entry("a", 1, 10))}, `key "a" has invalid revisions 1 and 10 for a map at 9`},
-		"revision order":        {[][]byte{begin, block(blockEntries, entry("a", 3, 2))}, `key "a" has invalid revisions 3 and 2`},
-		"session order":         {[][]byte{begin, session(3, 1), session(2, 1)}, "comes after session 03"},
-		"no session":            {[][]byte{begin, session(0, 1)}, "session 00000000000000000000000000000000 comes after"},
-		"duplicate response":    {[][]byte{begin, session(2, 1, 5, 5)}, "response 5 of session 02"},
-		"response order":        {[][]byte{begin, session(2, 1, 6), session(2, 1, 5)}, "response 5 of session 02"},
-		"response below lowest": {[][]byte{begin, session(2, 6, 5)}, "response 5 of session 02"},
-		"response 0":            {[][]byte{begin, session(2, 0, 0)}, "response 0 of session 02"},
-		"future response":       {[][]byte{begin, block(blockKeys, keyed("a", 1, by(6, 0)))}, "cached response at seq 6"},
-		"unknown rejection":     {[][]byte{begin, block(blockKeys, keyed("a", 1, by(1, rejection(len(rejections)))))}, "unknown rejection code 11"},
-		"id twice":              {[][]byte{begin, block(blockKeys, keyed("a", 1, by(1, 0)), keyed("a", 1, by(2, 0)))}, "or duplicated"},
-		"seq order":             {[][]byte{begin, block(blockKeys, keyed("a", 1, by(2, 0)), keyed("b", 1, by(2, 0)))}, "out of order"},
-		"time order":            {[][]byte{begin, block(blockKeys, keyed("a", 2, by(1, 0)), keyed("b", 1, by(2, 0)))}, "out of order"},
-		"invalid key":           {[][]byte{begin, block(blockKeys, keyed("\n", 1, by(1, 0)))}, "printable ASCII"},
+		"empty key":             {[][]byte{stateBlock, block(blockEntries, entry("", 1, 1))}, "key size 0"},
+		"key twice":             {[][]byte{stateBlock, block(blockEntries, entry("a", 1, 1)), block(blockEntries, entry("a", 1, 1))}, `key "a" comes after key "a"`},
+		"key order":             {[][]byte{stateBlock, block(blockEntries, entry("b", 1, 1), entry("a", 1, 1))}, `key "a" comes after key "b"`},
+		"future revision":       {[][]byte{stateBlock, block(blockEntries, entry("a", 1, 10))}, `key "a" has invalid revisions 1 and 10 for a map at 9`},
+		"revision order":        {[][]byte{stateBlock, block(blockEntries, entry("a", 3, 2))}, `key "a" has invalid revisions 3 and 2`},
+		"session order":         {[][]byte{stateBlock, session(3, 1), session(2, 1)}, "comes after session 03"},
+		"no session":            {[][]byte{stateBlock, session(0, 1)}, "session 00000000000000000000000000000000 comes after"},
+		"duplicate response":    {[][]byte{stateBlock, session(2, 1, 5, 5)}, "response 5 of session 02"},
+		"response order":        {[][]byte{stateBlock, session(2, 1, 6), session(2, 1, 5)}, "response 5 of session 02"},
+		"response below lowest": {[][]byte{stateBlock, session(2, 6, 5)}, "response 5 of session 02"},
+		"response 0":            {[][]byte{stateBlock, session(2, 0, 0)}, "response 0 of session 02"},
+		"future response":       {[][]byte{stateBlock, block(blockKeys, keyRecord("a", 1, response(6, 0)))}, "cached response at seq 6"},
+		"unknown rejection":     {[][]byte{stateBlock, block(blockKeys, keyRecord("a", 1, response(1, rejection(len(rejections)))))}, "unknown rejection code 11"},
+		"id twice":              {[][]byte{stateBlock, block(blockKeys, keyRecord("a", 1, response(1, 0)), keyRecord("a", 1, response(2, 0)))}, "or duplicated"},
+		"seq order":             {[][]byte{stateBlock, block(blockKeys, keyRecord("a", 1, response(2, 0)), keyRecord("b", 1, response(2, 0)))}, "out of order"},
+		"time order":            {[][]byte{stateBlock, block(blockKeys, keyRecord("a", 2, response(1, 0)), keyRecord("b", 1, response(2, 0)))}, "out of order"},
+		"invalid key":           {[][]byte{stateBlock, block(blockKeys, keyRecord("\n", 1, response(1, 0)))}, "printable ASCII"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			_, err := DecodeMap(bytes.NewReader(bytes.Join(tc.text, nil)))
@@ -141,13 +141,13 @@ func TestDecodeMap_RejectsCorruption(t *testing.T) {
 }
 
 // failingWriter fails after a fixed number of writes.
-type failingWriter struct{ left int }
+type failingWriter struct{ remaining int }
 
 var errBroken = errors.New("broken")
 
 func (f *failingWriter) Write(b []byte) (int, error) {
-	f.left--
-	if f.left < 0 {
+	f.remaining--
+	if f.remaining < 0 {
 		return 0, errBroken
 	}
 	return len(b), nil
@@ -172,26 +172,26 @@ func TestSnapshot_PropagatesIOErrors(t *testing.T) {
 func FuzzDecodeMap(f *testing.F) {
 	f.Add(encode(f, populatedMap(f).ReadView()))
 	f.Add(encode(f, NewMap().ReadView()))
-	clocked := NewMap()
+	checkpointed := NewMap()
 	for id := range kv.LeaseID(3) {
-		applyCheckpoint(f, clocked, 5)
-		write(f, clocked, grant(1+id))
+		applyCheckpoint(f, checkpointed, 5)
+		write(f, checkpointed, grant(1+id))
 	}
-	f.Add(encode(f, clocked.ReadView()))
+	f.Add(encode(f, checkpointed.ReadView()))
 	f.Fuzz(func(t *testing.T, text []byte) {
 		m, err := DecodeMap(bytes.NewReader(text))
 		if err != nil {
 			return
 		}
-		again, err := DecodeMap(bytes.NewReader(encode(t, m.ReadView())))
+		decoded, err := DecodeMap(bytes.NewReader(encode(t, m.ReadView())))
 		require.NoError(t, err)
-		requireSame(t, m.ReadView(), again.ReadView())
+		requireSame(t, m.ReadView(), decoded.ReadView())
 	})
 }
 
-// historyOf returns the history of v in a comparable form.
-func historyOf(v *ReadView) (all []any) {
-	all = append(all, v.history.from, v.history.bytes, v.history.latest, v.leases.len())
+// dumpHistory returns the history of v in a comparable form.
+func dumpHistory(v *ReadView) (all []any) {
+	all = append(all, v.history.from, v.history.bytes, v.history.latestBytes, v.leases.len())
 	v.history.ascend(func(c change) bool {
 		all = append(all, c.after.unpack(), c.before.entry())
 		return true

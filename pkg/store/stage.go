@@ -62,10 +62,10 @@ func checkRestore(s *state, r *kv.Restore, limit int64) error {
 	return nil
 }
 
-// checkSwap returns an error unless the map's keys may be replaced by keys with revisions above floor. Revisions must
-// never decrease, and client-written keys are replaced only if the step explicitly requests it.
-func checkSwap(s *state, r *kv.Restore, floor kv.Revision) error {
-	if latest := max(s.revision, r.Revision); latest > floor {
+// checkSwap returns an error unless the map's keys may be replaced by keys with revisions above minRevision. Revisions
+// must never decrease, and client-written keys are replaced only if the step explicitly requests it.
+func checkSwap(s *state, r *kv.Restore, minRevision kv.Revision) error {
+	if latest := max(s.revision, r.Revision); latest > minRevision {
 		return problem.Errorf(problem.StaleVersion,
 			"restore cannot continue above revision %s because of a forced failover or another restore: rerun it",
 			latest)
@@ -93,10 +93,10 @@ func (s *state) IsBlank() bool {
 }
 
 // checkAdd verifies that the entries are valid, sorted after the staged entries, and within the limits.
-func (s *stage) checkAdd(all []kv.BackupEntry, limit int64) error {
+func (s *stage) checkAdd(entries []kv.BackupEntry, limit int64) error {
 	last, bytes, granted := s.lastKey(), s.bytes, map[kv.LeaseID]bool{}
-	for i := range all {
-		e := &all[i]
+	for i := range entries {
+		e := &entries[i]
 		if err := e.Check(s.backupRevision); err != nil {
 			return err
 		}
@@ -111,7 +111,7 @@ func (s *stage) checkAdd(all []kv.BackupEntry, limit int64) error {
 		if _, exists := s.leases.get(e.Lease); !exists && e.Lease != 0 {
 			granted[e.Lease] = true
 		}
-		last, bytes = e.Key, bytes+sizeOf(&e.Entry)
+		last, bytes = e.Key, bytes+entryBytes(&e.Entry)
 	}
 	switch {
 	case limit > 0 && bytes > limit:
@@ -135,7 +135,7 @@ func (s *stage) lastKey() string {
 // add appends an entry whose key must be greater than all staged keys. The stage must not be shared yet.
 func (s *stage) add(entry *kv.BackupEntry) {
 	s.tree.Load(pack(&entry.Entry))
-	s.bytes += sizeOf(&entry.Entry)
+	s.bytes += entryBytes(&entry.Entry)
 	if _, exists := s.leases.get(entry.Lease); !exists && entry.Lease != 0 {
 		s.leases.set(entry.Lease, lease{ttl: entry.TTL, perKey: true})
 	}
@@ -176,7 +176,7 @@ func (e *executor) restore(step *kv.Restore) {
 		e.content, e.revision = e.stage.copy(), e.stage.Revision
 		if seq := e.grantSeq(); seq != 0 { // The swap counts as the grant of the restored leases.
 			e.meter.Pace(changeSteps * int64(e.leases.len()))
-			e.leases.changeAll(func(l *lease) { l.grantSeq = seq })
+			e.leases.updateAll(func(l *lease) { l.grantSeq = seq })
 		}
 		e.stage = nil
 		if step.Replace {
@@ -184,7 +184,7 @@ func (e *executor) restore(step *kv.Restore) {
 		}
 		e.replacedBytes += previous.bytes
 		e.history.reset(e.revision)
-		e.restored, e.swapped = e.revision, true
+		e.restoredRev, e.swapped = e.revision, true
 	case kv.StepAbort, kv.StepRelease:
 		e.stage = nil
 	}

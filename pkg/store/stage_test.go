@@ -15,11 +15,11 @@ func restoreStep(step kv.Step, entries ...kv.BackupEntry) kv.Op {
 	return (&kv.Restore{Step: step, ID: 1, Replace: true, Revision: 9, Entries: entries}).Op()
 }
 
-func savedKey(key string, id kv.LeaseID) kv.BackupEntry {
+func backupEntry(key string, id kv.LeaseID) kv.BackupEntry {
 	return kv.BackupEntry{Entry: kv.Entry{Key: key, Value: "saved", Create: 3, Mod: 8, Version: 2, Lease: id}, TTL: time.Duration(id) * time.Second}
 }
 
-func staged(t *testing.T, v *ReadView) *kv.RangeResult {
+func readStage(t *testing.T, v *ReadView) *kv.RangeResult {
 	t.Helper()
 	page, err := v.Range(&kv.RangeRequest{End: kv.NoEnd, Source: kv.FromStage})
 	require.NoError(t, err)
@@ -35,7 +35,7 @@ func TestRestore_ReplicatesEveryStep(t *testing.T) {
 	write(t, m, kv.Op{Kind: kv.OpPut, Key: "former", TTL: time.Minute})
 	require.ErrorContains(t, execute(t, m, newTxn((&kv.Restore{Step: kv.StepSwap, ID: 2}).Op())).Err, "map is not empty")
 	for _, op := range []kv.Op{
-		restoreStep(kv.StepBegin), restoreStep(kv.StepAdd, savedKey("a", 0), savedKey("b", 5)), restoreStep(kv.StepAdd, savedKey("c", 5)),
+		restoreStep(kv.StepBegin), restoreStep(kv.StepAdd, backupEntry("a", 0), backupEntry("b", 5)), restoreStep(kv.StepAdd, backupEntry("c", 5)),
 		restoreStep(kv.StepSwap), put("later", ""),
 		{Kind: kv.OpRevoke, Lease: 5},
 		restoreStep(kv.StepRelease),
@@ -44,12 +44,12 @@ func TestRestore_ReplicatesEveryStep(t *testing.T) {
 		snapshot := encode(t, before)
 		standby, err := DecodeMap(bytes.NewReader(snapshot))
 		require.NoError(t, err)
-		v, record, err := m.Execute(newTxn(op), pos, int64(pos.Seq), nil)
+		eval, record, err := m.Execute(newTxn(op), pos, int64(pos.Seq), nil)
 		require.NoError(t, err)
-		require.True(t, v.Wrote(), v.Err)
+		require.True(t, eval.Wrote(), eval.Err)
 		require.NoError(t, standby.ApplyTxn(pos, record))
 		require.Equal(t, encode(t, m.ReadView()), encode(t, standby.ReadView()))
-		require.Equal(t, staged(t, m.ReadView()), staged(t, standby.ReadView()))
+		require.Equal(t, readStage(t, m.ReadView()), readStage(t, standby.ReadView()))
 		require.Equal(t, snapshot, encode(t, before))
 	}
 	require.Equal(t, []kv.Entry{
@@ -66,33 +66,33 @@ func TestRestore_ReplicatesEveryStep(t *testing.T) {
 func TestRestore_RejectsInvalidSteps(t *testing.T) {
 	m := NewMap()
 	write(t, m, put("former", ""))
-	rejects := func(reason string, op kv.Op) {
+	requireRejected := func(reason string, op kv.Op) {
 		t.Helper()
 		require.ErrorContains(t, execute(t, m, newTxn(op)).Err, reason)
 	}
-	rejects("invalid restore step", kv.Op{Kind: kv.OpRestore})
-	rejects("were discarded", restoreStep(kv.StepSwap))
-	rejects("cannot continue above", (&kv.Restore{Step: kv.StepBegin, ID: 1, Revision: RevisionBump + 1}).Op())
+	requireRejected("invalid restore step", kv.Op{Kind: kv.OpRestore})
+	requireRejected("were discarded", restoreStep(kv.StepSwap))
+	requireRejected("cannot continue above", (&kv.Restore{Step: kv.StepBegin, ID: 1, Revision: RevisionBump + 1}).Op())
 	write(t, m, restoreStep(kv.StepBegin))
-	rejects("were discarded", (&kv.Restore{Step: kv.StepAbort, ID: 2}).Op())
+	requireRejected("were discarded", (&kv.Restore{Step: kv.StepAbort, ID: 2}).Op())
 	m.LimitBytes(entrySize(1, len("saved")))
-	write(t, m, restoreStep(kv.StepAdd, savedKey("b", 0)))
-	rejects("must be sorted", restoreStep(kv.StepAdd, savedKey("b", 0)))
-	rejects("-max-bytes", restoreStep(kv.StepAdd, savedKey("c", 0)))
+	write(t, m, restoreStep(kv.StepAdd, backupEntry("b", 0)))
+	requireRejected("must be sorted", restoreStep(kv.StepAdd, backupEntry("b", 0)))
+	requireRejected("-max-bytes", restoreStep(kv.StepAdd, backupEntry("c", 0)))
 	m.LimitBytes(0)
 	many := make([]kv.BackupEntry, MaxLeases)
 	for i := range many {
-		many[i] = savedKey(fmt.Sprintf("c%06d", i), kv.LeaseID(i+1))
+		many[i] = backupEntry(fmt.Sprintf("c%06d", i), kv.LeaseID(i+1))
 	}
 	write(t, m, restoreStep(kv.StepAdd, many...))
-	rejects("leases", restoreStep(kv.StepAdd, savedKey("d", MaxLeases+1)))
+	requireRejected("leases", restoreStep(kv.StepAdd, backupEntry("d", MaxLeases+1)))
 
 	require.NoError(t, m.ApplyEpochStart(at(2, m.position.Seq+1), AppendFork(nil, 2)))
-	rejects("forced failover", restoreStep(kv.StepSwap))
+	requireRejected("forced failover", restoreStep(kv.StepSwap))
 	require.NoError(t, m.ApplyEpochStart(at(3, m.position.Seq+1), nil))
 	write(t, m, restoreStep(kv.StepBegin))
 	write(t, m, restoreStep(kv.StepSwap))
 	for _, step := range []kv.Step{kv.StepBegin, kv.StepAdd, kv.StepSwap, kv.StepAbort} {
-		rejects("has not saved the previous", restoreStep(step))
+		requireRejected("has not saved the previous", restoreStep(step))
 	}
 }

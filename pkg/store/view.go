@@ -32,7 +32,7 @@ import (
 // its own mutex, which only readers acquire.
 //
 // A B-tree's Copy method also writes to the original to mark its nodes as shared. This is safe in [Map.ReadView], which
-// is called by the Map's owner, but would be a data race in [ReadView.Map], which uses [copyOf] instead.
+// is called by the Map's owner, but would be a data race in [ReadView.Map], which uses [cloneTree] instead.
 //
 // A view retains every entry replaced since it was created, so do not hold it longer than necessary.
 type ReadView struct {
@@ -42,10 +42,10 @@ type ReadView struct {
 
 // ReadView returns an immutable view of the current state.
 func (m *Map) ReadView() *ReadView {
-	return viewOf(m.clone())
+	return newReadView(m.clone())
 }
 
-func viewOf(s state) *ReadView {
+func newReadView(s state) *ReadView {
 	v := &ReadView{state: s}
 	v.tail.changes = s.history.tail
 	return v
@@ -65,12 +65,12 @@ func (v *ReadView) Map(limit int64) *Map {
 	s := v.state
 	s.content = s.copy()
 	s.dedup.owner = new(owner)
-	s.dedup.sessions = copyOf(s.dedup.sessions)
-	s.dedup.keys.byHash = copyOf(s.dedup.keys.byHash)
-	s.dedup.keys.bySeq = copyOf(s.dedup.keys.bySeq)
-	s.dedup.costs.byClient = copyOf(s.dedup.costs.byClient)
-	s.history.runs = copyOf(s.history.runs)
-	s.history.tombstones = s.history.tombstones.copyWith(copyOfEntries)
+	s.dedup.sessions = cloneTree(s.dedup.sessions)
+	s.dedup.keys.byHash = cloneTree(s.dedup.keys.byHash)
+	s.dedup.keys.bySeq = cloneTree(s.dedup.keys.bySeq)
+	s.dedup.costs.byClient = cloneTree(s.dedup.costs.byClient)
+	s.history.runs = cloneTree(s.history.runs)
+	s.history.tombstones = s.history.tombstones.copyWith(cloneEntries)
 	s.history.tail = slices.Clip(s.history.tail)
 	s.clock.starts, s.forks = slices.Clip(s.clock.starts), slices.Clip(s.forks)
 	return &Map{state: s, maxBytes: limit}
@@ -78,18 +78,18 @@ func (v *ReadView) Map(limit int64) *Map {
 
 // copy returns a mutable copy of c. The original must never be modified again.
 func (c content) copy() content {
-	return content{copyOfEntries(c.tree), c.bytes, leases{copyOf(c.leases.byID), copyOf(c.leases.keys), c.leases.unrenewed}}
+	return content{cloneEntries(c.tree), c.bytes, leases{cloneTree(c.leases.byID), cloneTree(c.leases.keys), c.leases.unrenewed}}
 }
 
-// copyOfEntries is like [copyOf], for a non-nil tree of entries.
-func copyOfEntries(tree *entries) *entries {
+// cloneEntries is like [cloneTree], for a non-nil tree of entries.
+func cloneEntries(tree *entries) *entries {
 	shared := *tree
 	return shared.Copy()
 }
 
-// copyOf returns a mutable copy of an immutable tree, or nil if tree is nil. Unlike the tree's Copy method, it does not
-// write to the original, which other goroutines may be reading.
-func copyOf[K cmp.Ordered, V any](tree *btree.Map[K, V]) *btree.Map[K, V] {
+// cloneTree returns a mutable copy of an immutable tree, or nil if tree is nil. Unlike the tree's Copy method, it does
+// not write to the original, which other goroutines may be reading.
+func cloneTree[K cmp.Ordered, V any](tree *btree.Map[K, V]) *btree.Map[K, V] {
 	if tree == nil {
 		return nil
 	}
@@ -149,7 +149,7 @@ func (v MeteredReadView) Range(r *kv.RangeRequest) (*kv.RangeResult, error) {
 		replacedBytes: v.replacedBytes,
 	}
 	if r.At != 0 && r.At != v.revision {
-		source = v.sources.take(r)
+		source = v.sources.acquire(r)
 		if source == nil {
 			if err := v.checkRevision(r.At); err != nil {
 				return nil, err
@@ -176,7 +176,7 @@ func (v MeteredReadView) Range(r *kv.RangeRequest) (*kv.RangeResult, error) {
 		out.Count = count(p.tree, r.Key, r.End)
 	}
 	if full {
-		v.sources.keep(source, kv.After(out.Entries[len(out.Entries)-1].Key), r.End)
+		v.sources.put(source, kv.After(out.Entries[len(out.Entries)-1].Key), r.End)
 	}
 	view := v.ReadView // The meter applies only to this page.
 	out.SetPageReader(r, func(_ context.Context, next *kv.RangeRequest) (*kv.RangeResult, error) { return view.Range(next) })
@@ -185,9 +185,9 @@ func (v MeteredReadView) Range(r *kv.RangeRequest) (*kv.RangeResult, error) {
 
 // fillPage sets out.Entries and out.More. It reports whether the page size limit was reached, in which case the client
 // will request another page.
-func fillPage(out *kv.RangeResult, r *kv.RangeRequest, from ascender, meter *Meter) (full bool) {
+func fillPage(out *kv.RangeResult, r *kv.RangeRequest, src ascender, meter *Meter) (full bool) {
 	size := 0
-	from.ascend(r.Key, r.End, func(p *packed) bool {
+	src.ascend(r.Key, r.End, func(p *packed) bool {
 		e := p.entry()
 		size += e.Size()
 		full = len(out.Entries) > 0 && size > kv.PageBytes
@@ -259,19 +259,19 @@ func (p *pageSource) ttls(entries []*kv.Entry) ([]time.Duration, error) {
 	if u, ok := p.entries.(*undoReader); ok {
 		ttl = u.ttl
 	}
-	all := make([]time.Duration, len(entries))
+	ttls := make([]time.Duration, len(entries))
 	for i, e := range entries {
 		if e.Lease == 0 {
 			continue
 		}
-		all[i] = ttl(e.Lease)
-		if all[i] == 0 {
+		ttls[i] = ttl(e.Lease)
+		if ttls[i] == 0 {
 			return nil, problem.Errorf(problem.Compacted,
 				"TTL of key %s at revision %s is unavailable on this replica: retry the backup",
 				kv.Quote(e.Key), p.revision)
 		}
 	}
-	return all, nil
+	return ttls, nil
 }
 
 // pageSources caches the states that paginated reads are in progress on.
@@ -292,9 +292,9 @@ type pageSources struct {
 // MiB. It applies to all of the map's views.
 func (v *ReadView) LimitSourceBytes(n int64) { v.sources.reduction.Store(max(0, minSourceBytes-n)) }
 
-// take returns the cached source for a continuation page, or nil. An exclusive source is removed from the list so that
-// no other goroutine can use it.
-func (p *pageSources) take(r *kv.RangeRequest) *pageSource {
+// acquire returns the cached source for a continuation page, or nil. An exclusive source is removed from the list so
+// that no other goroutine can use it.
+func (p *pageSources) acquire(r *kv.RangeRequest) *pageSource {
 	if r.Node == "" {
 		return nil // a first page must fail on a compacted revision, even if it is still cached
 	}
@@ -313,8 +313,8 @@ func (p *pageSources) take(r *kv.RangeRequest) *pageSource {
 	return source
 }
 
-// keep caches a source that has just served a page. The next page will request the range [next, end).
-func (p *pageSources) keep(source *pageSource, next, end string) {
+// put caches a source that has just served a page. The next page will request the range [next, end).
+func (p *pageSources) put(source *pageSource, next, end string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.list = slices.DeleteFunc(p.list, func(old *pageSource) bool {
@@ -338,13 +338,13 @@ func (p *pageSources) keep(source *pageSource, next, end string) {
 // trim evicts the oldest sources until the rest fit within the memory and count limits. The caller must hold mu.
 func (p *pageSources) trim() {
 	latest := p.list[len(p.list)-1]
-	kept, newer := latest.bytes+latest.undoBytes, latest.replacedBytes
+	retained, newer := latest.bytes+latest.undoBytes, latest.replacedBytes
 	for i := len(p.list) - 2; i >= 0; i-- {
 		old := p.list[i]
 		// Adjacent states share all entries except those replaced between them.
-		kept += min(old.bytes, newer-old.replacedBytes) + old.undoBytes
+		retained += min(old.bytes, newer-old.replacedBytes) + old.undoBytes
 		newer = old.replacedBytes
-		if kept > max(minSourceBytes-p.reduction.Load(), 2*latest.bytes) || len(p.list)-i > maxSources {
+		if retained > max(minSourceBytes-p.reduction.Load(), 2*latest.bytes) || len(p.list)-i > maxSources {
 			p.list = slices.Delete(p.list, 0, i+1)
 			return
 		}

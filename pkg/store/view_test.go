@@ -64,24 +64,24 @@ func TestReadView_SafeForConcurrentReaders(t *testing.T) {
 
 // A read view is immutable, regardless of later writes.
 func TestReadView_IsImmutable(t *testing.T) {
-	r, m := txnGenerator{rand.New(rand.NewPCG(1, 2)), kv.Empty}, NewMap()
+	gen, m := txnGenerator{rand.New(rand.NewPCG(1, 2)), kv.Empty}, NewMap()
 	var views []*ReadView
-	var was [][]kv.Entry
+	var want [][]kv.Entry
 	for range 300 {
-		if txn := r.txn(1); txn.Check() == nil {
+		if txn := gen.txn(1); txn.Check() == nil {
 			execute(t, m, txn)
 		}
-		views, was = append(views, m.ReadView()), append(was, contents(&m.state))
-		if r.IntN(50) == 0 {
+		views, want = append(views, m.ReadView()), append(want, contents(&m.state))
+		if gen.IntN(50) == 0 {
 			m = m.ReadView().Map(m.maxBytes)
 		}
 	}
 	for i, v := range views {
-		require.Equal(t, was[i], contents(&v.state))
-		require.Equal(t, len(was[i]), v.Len())
+		require.Equal(t, want[i], contents(&v.state))
+		require.Equal(t, len(want[i]), v.Len())
 		var bytes int64
-		for _, e := range was[i] {
-			bytes += sizeOf(&e)
+		for _, e := range want[i] {
+			bytes += entryBytes(&e)
 		}
 		require.Equal(t, bytes, v.Bytes())
 	}
@@ -128,15 +128,15 @@ func TestRange_Paginates(t *testing.T) {
 			}
 		}
 		tc.r.At = v.Revision()
-		was, err := m.ReadView().Range(&tc.r)
+		historical, err := m.ReadView().Range(&tc.r)
 		require.NoError(t, err)
-		require.Equal(t, res.Count, was.Count)
-		var again []string
-		for _, e := range read(t, was) {
-			again = append(again, e.Key)
+		require.Equal(t, res.Count, historical.Count)
+		var historicalKeys []string
+		for _, e := range read(t, historical) {
+			historicalKeys = append(historicalKeys, e.Key)
 		}
-		require.Equal(t, keys, again)
-		require.Equal(t, res.More, was.More)
+		require.Equal(t, keys, historicalKeys)
+		require.Equal(t, res.More, historical.More)
 		require.Len(t, keys, tc.n)
 		require.IsIncreasing(t, append([]string{""}, keys...))
 		require.Equal(t, tc.more, res.More, "%+v", tc.r)
@@ -298,8 +298,8 @@ func TestRange_BoundsHistoricalReaderMemory(t *testing.T) {
 			require.NoError(t, err)
 		}
 		size := 0
-		for _, f := range v.sources.list {
-			size += cap(f.entries.(*undoReader).undo) * changeCost
+		for _, source := range v.sources.list {
+			size += cap(source.entries.(*undoReader).undo) * changeCost
 		}
 		require.Greater(t, size, minSourceBytes/2)
 		require.LessOrEqual(t, size, minSourceBytes)
@@ -320,13 +320,13 @@ func TestBackup_BoundsHistoricalReaderMemory(t *testing.T) {
 		at := m.Revision()
 		write(t, m, ops...)
 		v := m.ReadView()
-		const leastBytes = 16 // an ID and a TTL
+		const minEntryBytes = 16 // an ID and a TTL
 		for range 120 {
 			_, err := v.Range(&kv.RangeRequest{End: "c", At: at, Source: kv.ForBackup})
 			require.NoError(t, err)
 		}
 		require.NotEmpty(t, v.sources.list)
-		require.LessOrEqual(t, len(v.sources.list)*len(ops)*leastBytes, minSourceBytes)
+		require.LessOrEqual(t, len(v.sources.list)*len(ops)*minEntryBytes, minSourceBytes)
 	})
 }
 

@@ -12,9 +12,9 @@ import (
 
 // Events is the result of [MeteredReadView.Watch].
 type Events struct {
-	Found  []kv.Event
-	Seen   kv.Revision // the watch has no further events up to this revision
-	Pinned *Changes    // retain while using Found, so that other watchers share the unpacked entries
+	Items      []kv.Event
+	ScannedRev kv.Revision // the watch has no further events up to this revision
+	Pinned     *Changes    // retain while using Items, so that other watchers share the unpacked entries
 }
 
 // Watch returns a watch's next events, or none if the searched runs contain none. It searches at most limit runs, using
@@ -32,7 +32,7 @@ func (v MeteredReadView) Watch(w *kv.WatchRequest, limit int, buf *[]*Run) (out 
 	if err != nil {
 		return out, err
 	}
-	*buf, out.Seen, err = v.Changes(at, limit, *buf)
+	*buf, out.ScannedRev, err = v.Changes(at, limit, *buf)
 	defer clear(*buf)
 	for i, r := range *buf {
 		parts := r.split()
@@ -53,21 +53,21 @@ func (v MeteredReadView) Watch(w *kv.WatchRequest, limit int, buf *[]*Run) (out 
 				return Events{}, v.meter.Err()
 			}
 			unpacked := p.unpack()
-			out.Found = unpacked.eventsFor(w, at)
-			if len(out.Found) == 0 {
+			out.Items = unpacked.eventsFor(w, at)
+			if len(out.Items) == 0 {
 				continue
 			}
 			out.Pinned = unpacked
 			if !isLast {
-				out.Seen = p.last()
+				out.ScannedRev = p.last()
 			}
 			if p.isPiece {
-				e := &out.Found[0]
+				e := &out.Items[0]
 				e.Offset = offset
-				concerned := func(p *part) bool { return p.countIn(w.Key, w.End, v.meter) > 0 }
-				e.Partial = slices.ContainsFunc(parts[k+1:], concerned)
+				hasMatch := func(p *part) bool { return p.countIn(w.Key, w.End, v.meter) > 0 }
+				e.Partial = slices.ContainsFunc(parts[k+1:], hasMatch)
 				if e.Partial {
-					out.Seen = e.Revision - 1
+					out.ScannedRev = e.Revision - 1
 				}
 			}
 			return out, v.meter.Err()
@@ -77,13 +77,14 @@ func (v MeteredReadView) Watch(w *kv.WatchRequest, limit int, buf *[]*Run) (out 
 }
 
 // Changes returns up to limit runs containing changes after revision at, reusing buf's storage. The runs include every
-// change up to revision seen, and the first may also include earlier changes. The only possible error is [Compacted].
-func (v *ReadView) Changes(at kv.Revision, limit int, buf []*Run) (runs []*Run, seen kv.Revision, err error) {
+// change up to revision scanned, and the first may also include earlier changes. The only possible error is
+// [CompactedError].
+func (v *ReadView) Changes(at kv.Revision, limit int, buf []*Run) (runs []*Run, scanned kv.Revision, err error) {
 	if at >= v.revision {
 		return buf[:0], at, nil // the watcher may have come from a replica that is ahead of this one
 	}
 	if at+1 < v.history.from { // [ReadView.Resume] may still find a later starting revision
-		return nil, at, Compacted(v.history.from)
+		return nil, at, CompactedError(v.history.from)
 	}
 	runs, tail := v.history.runsAfter(at, limit, buf)
 	if len(runs) == limit {
@@ -97,8 +98,8 @@ func (v *ReadView) Changes(at kv.Revision, limit int, buf []*Run) (runs []*Run, 
 
 // Resume returns the revision after which a watch must read the history, given that it has seen everything up to at.
 // This is usually at itself. If at precedes the history, Resume returns the revision just before the history, provided
-// that nothing in the watched range changed in between, and a [Compacted] error otherwise. A new watch also fails with
-// that error if it starts before a client-requested compaction.
+// that nothing in the watched range changed in between, and a [CompactedError] error otherwise. A new watch also fails
+// with that error if it starts before a client-requested compaction.
 func (v MeteredReadView) Resume(w *kv.WatchRequest, at kv.Revision) (kv.Revision, error) {
 	from := v.history.from
 	if at+1 >= from {
@@ -110,7 +111,7 @@ func (v MeteredReadView) Resume(w *kv.WatchRequest, at kv.Revision) (kv.Revision
 		at+1 < v.history.tombstones.completeFrom, // a tombstone may have been discarded
 		v.history.tombstones.anyAfter(w.Key, w.End, at, v.meter),
 		v.changedBefore(from, w.Key, w.End, at):
-		return at, Compacted(from)
+		return at, CompactedError(from)
 	}
 	return from - 1, v.meter.Err()
 }
@@ -231,18 +232,18 @@ func (r *Run) ChangedKeys(at kv.Revision) iter.Seq2[string, string] {
 func (r *Run) priorEntries() *priorEntries {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if o := r.prior.Value(); o != nil {
-		return o
+	if cached := r.prior.Value(); cached != nil {
+		return cached
 	}
-	all := make(priorEntries, len(r.changes))
+	prior := make(priorEntries, len(r.changes))
 	for _, c := range r.changes {
-		at := changeKey{c.revision(), c.after.key()}
-		if _, again := all[at]; !again {
-			all[at] = c.before
+		key := changeKey{c.revision(), c.after.key()}
+		if _, exists := prior[key]; !exists {
+			prior[key] = c.before
 		}
 	}
-	r.prior = weak.Make(&all)
-	return &all
+	r.prior = weak.Make(&prior)
+	return &prior
 }
 
 // priorEntries maps each revision and key in a run to the entry that preceded that revision. A transaction can modify a
@@ -287,13 +288,13 @@ func (p *part) unpack() *Changes {
 	p.unpacked = weak.Make(unpacked)
 	entries := make([]*kv.Entry, 2*len(p.changes))
 	after, before := entries[:len(p.changes):len(p.changes)], entries[len(p.changes):]
-	begin := 0
+	start := 0
 	for i, c := range p.changes {
 		after[i], before[i] = c.after.entry(), c.before.entry()
 		unpacked.keys[i] = after[i].Key
-		if after[i].Mod != after[begin].Mod {
-			unpacked.events = append(unpacked.events, eventOf(after[begin:i:i], before[begin:i:i]))
-			begin = i
+		if after[i].Mod != after[start].Mod {
+			unpacked.events = append(unpacked.events, newEvent(after[start:i:i], before[start:i:i]))
+			start = i
 		}
 		if before[i] != nil && before[i].Mod == after[i].Mod { // already modified by this transaction
 			if unpacked.prior == nil {
@@ -302,12 +303,12 @@ func (p *part) unpack() *Changes {
 			before[i] = (*unpacked.prior)[changeKey{after[i].Mod, after[i].Key}].entry()
 		}
 	}
-	unpacked.events = append(unpacked.events, eventOf(after[begin:], before[begin:]))
+	unpacked.events = append(unpacked.events, newEvent(after[start:], before[start:]))
 	slices.Sort(unpacked.keys)
 	return unpacked
 }
 
-func eventOf(after, before []*kv.Entry) kv.Event {
+func newEvent(after, before []*kv.Entry) kv.Event {
 	return kv.Event{Revision: after[0].Mod, Entries: after, Before: before}
 }
 
@@ -321,7 +322,7 @@ type Changes struct {
 
 // eventsFor returns the events after revision at, filtered for w.
 func (c *Changes) eventsFor(w *kv.WatchRequest, at kv.Revision) (events []kv.Event) {
-	if !touches(c.keys, w.Key, w.End) {
+	if !anyInRange(c.keys, w.Key, w.End) {
 		return nil
 	}
 	for _, e := range c.events {
@@ -358,8 +359,8 @@ func filterEvent(e kv.Event, key, end string) kv.Event {
 	return filtered
 }
 
-// touches reports whether any of the sorted keys is in the range [key, end).
-func touches(keys []string, key, end string) bool {
+// anyInRange reports whether any of the sorted keys is in the range [key, end).
+func anyInRange(keys []string, key, end string) bool {
 	i, _ := slices.BinarySearch(keys, key)
 	return i < len(keys) && kv.Covers(key, end, keys[i])
 }

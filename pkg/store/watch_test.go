@@ -20,7 +20,7 @@ func collectEvents(t require.TestingT, v *ReadView, w kv.WatchRequest, limit int
 		before := w
 		events, err := v.Watch(&w, limit, &buf)
 		require.NoError(t, err)
-		for _, e := range events.Found {
+		for _, e := range events.Items {
 			require.Equal(t, w.Delivered, e.Offset)
 			require.True(t, w.Advance(&e))
 			if e.Offset > 0 {
@@ -36,7 +36,7 @@ func collectEvents(t require.TestingT, v *ReadView, w kv.WatchRequest, limit int
 			all = append(all, e)
 		}
 		if w.Delivered == 0 {
-			w.After = max(w.After, events.Seen)
+			w.After = max(w.After, events.ScannedRev)
 		}
 		require.NotEqual(t, before, w, "the watch must advance")
 	}
@@ -98,8 +98,8 @@ func TestWatch_PartUsesLittleMemory(t *testing.T) {
 	before := heapInUse()
 	events, err := v.Watch(&kv.WatchRequest{End: kv.NoEnd, After: 2, Delivered: 50_000, Before: true}, 256, new([]*Run))
 	require.NoError(t, err)
-	require.Len(t, events.Found, 1)
-	require.LessOrEqual(t, len(events.Found[0].Entries), partChanges)
+	require.Len(t, events.Items, 1)
+	require.LessOrEqual(t, len(events.Items[0].Entries), partChanges)
 	require.Less(t, heapInUse()-before, int64(1<<20))
 	runtime.KeepAlive(events)
 }
@@ -118,21 +118,21 @@ func TestWatch_ScansHistoryIncrementally(t *testing.T) {
 		var want []kv.Event
 		values := map[string]*kv.Entry{}
 		m.history.ascend(func(c change) bool {
-			now := c.after.entry()
-			if !kv.Covers(w.Key, w.End, now.Key) {
+			entry := c.after.entry()
+			if !kv.Covers(w.Key, w.End, entry.Key) {
 				return true
 			}
-			if len(want) == 0 || want[len(want)-1].Revision != now.Mod {
-				want = append(want, kv.Event{Revision: now.Mod})
+			if len(want) == 0 || want[len(want)-1].Revision != entry.Mod {
+				want = append(want, kv.Event{Revision: entry.Mod})
 			}
 			e := &want[len(want)-1]
-			e.Entries = append(e.Entries, now)
+			e.Entries = append(e.Entries, entry)
 			if w.Before {
-				e.Before = append(e.Before, values[now.Key])
+				e.Before = append(e.Before, values[entry.Key])
 			}
-			values[now.Key] = now
-			if now.Deleted() {
-				delete(values, now.Key)
+			values[entry.Key] = entry
+			if entry.Deleted() {
+				delete(values, entry.Key)
 			}
 			return true
 		})
@@ -167,7 +167,7 @@ func TestResume_DoesNotScanWholeHistory(t *testing.T) {
 	for part := range 100 {
 		change(part)
 	}
-	began := time.Now()
+	start := time.Now()
 	v := m.ReadView()
 	for i := range 10_000 {
 		if i%100 == 0 { // the history keeps growing
@@ -179,5 +179,5 @@ func TestResume_DoesNotScanWholeHistory(t *testing.T) {
 		_, err = v.Metered(nil).Resume(&kv.WatchRequest{Key: fmt.Sprint("key-7-", i%len(ops)), Resumed: true}, at)
 		require.Equal(t, problem.Compacted, problem.CodeOf(err))
 	}
-	require.Less(t, time.Since(began), 20*time.Second, "a search for each takes minutes")
+	require.Less(t, time.Since(start), 20*time.Second, "a search for each takes minutes")
 }

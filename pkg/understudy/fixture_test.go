@@ -344,7 +344,7 @@ func (f *fakeMonitor) start(host *memnet.Host) (h http.Handler, stop func()) {
 	var running sync.WaitGroup
 	running.Go(func() { _ = router.Run(ctx) }) // never returns an error
 	calls := rpc.NewServer(rpc.Services{
-		Local: kv.Rejecting{Err: problem.Errorf(problem.NotPrimary, "a monitor has no replica")}, Any: countingService{router.Forwarder(), &f.forwarded},
+		Local: kv.ErrorService{Err: problem.Errorf(problem.NotPrimary, "a monitor has no replica")}, Any: countingService{router.Forwarder(), &f.forwarded},
 		Serves: func(context.Context, protocol.MapID, bool) error { return router.CheckDirectRoute() },
 	}, nil, zerolog.Nop())
 	mux := http.NewServeMux()

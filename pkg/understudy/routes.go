@@ -112,7 +112,7 @@ func (t *routeTable) markDeleted(id protocol.MapID) {
 	defer t.mu.Unlock()
 	if old := t.primaries[id]; !old.Dropped {
 		t.primaries[id] = wire.PrimaryEvent{Cluster: old.Cluster, Map: id, MapName: old.MapName, Dropped: true}
-		t.changed.Send()
+		t.changed.Broadcast()
 	}
 }
 
@@ -228,7 +228,7 @@ func (t *routeTable) update(monitor string, e wire.PrimaryEvent) (changed bool, 
 		return false, nil
 	}
 	t.primaries[e.Map] = e
-	t.changed.Send()
+	t.changed.Broadcast()
 	return true, nil
 }
 
@@ -246,6 +246,6 @@ func (t *routeTable) setMonitorError(err error) {
 	before := problem.CodeOf(t.monitorErr)
 	t.monitorErr = err
 	if problem.CodeOf(err) != before {
-		t.changed.Send()
+		t.changed.Broadcast()
 	}
 }

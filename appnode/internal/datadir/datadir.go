@@ -46,8 +46,8 @@ const (
 	quarantineName = "aside"
 )
 
-// ErrOtherCluster indicates that the data directory belongs to a different cluster.
-var ErrOtherCluster = errors.New("data directory belongs to another cluster")
+// ErrClusterMismatch indicates that the data directory belongs to a different cluster.
+var ErrClusterMismatch = errors.New("data directory belongs to another cluster")
 
 // identity is the content of identity.json. It identifies the replicas stored in this directory.
 //
@@ -147,7 +147,7 @@ func (d *Dir) load() (err error) {
 	if d.lockInfo, err = d.fs.Stat(op, filepath.Join(d.dir, lockName)); err != nil {
 		return err
 	}
-	if err := d.checkRelease(); err != nil {
+	if err := d.checkWriterVersion(); err != nil {
 		return err
 	}
 	if err := d.checkFormats(); err != nil {
@@ -199,11 +199,11 @@ func (d *Dir) readIdentity() error {
 
 // newIdentity initializes d.identity with a random UUID. It fails if the directory shows signs of previous use.
 func (d *Dir) newIdentity() error {
-	names, err := d.fs.ReadDir(op, d.dir)
+	entries, err := d.fs.ReadDir(op, d.dir)
 	if err != nil {
 		return err
 	}
-	for _, n := range names {
+	for _, n := range entries {
 		if n.Name() == mapsName || n.Name() == acceptedName || n.Name() == quarantineName {
 			return fmt.Errorf("%s is missing, but the directory contains %s: "+
 				"restore it, or start the node on an empty directory", identityName, n.Name())
@@ -245,14 +245,14 @@ func (d *Dir) Cluster() string {
 }
 
 // SetCluster persists the cluster ID. If the directory belongs to another cluster and contains map data, the error
-// wraps ErrOtherCluster.
+// wraps ErrClusterMismatch.
 func (d *Dir) SetCluster(id string) error {
 	defer d.lockWrites()()
 	switch stored := d.identity.Cluster; {
 	case stored == id:
 		return nil
 	case stored != "" && len(d.identity.Maps) > 0:
-		return fmt.Errorf("%w: %s, expected %s", ErrOtherCluster, d.identity.Cluster, id)
+		return fmt.Errorf("%w: %s, expected %s", ErrClusterMismatch, d.identity.Cluster, id)
 	}
 	next := d.identity
 	next.Cluster = id

@@ -125,7 +125,7 @@ func TestOpen_DetectsFlippedBitInIdentity(t *testing.T) {
 }
 
 func TestOpen_NeverReplacesInvalidIdentity(t *testing.T) {
-	good := func(t *testing.T) *memdisk.Disk {
+	newDisk := func(t *testing.T) *memdisk.Disk {
 		fs := memdisk.New()
 		require.NoError(t, open(t, fs).Close())
 		return fs
@@ -136,7 +136,7 @@ func TestOpen_NeverReplacesInvalidIdentity(t *testing.T) {
 		"unsupported format 2":        `{"format": 2, "uuid": "00112233445566778899aabbccddeeff"}`,
 		"checksum mismatch":           `{"format": 1, "uuid": "00112233445566778899aabbccddeeff", "boots": 3}`,
 	} {
-		fs := good(t)
+		fs := newDisk(t)
 		require.NoError(t, disk.WriteFile(fs, "write", "/node/identity.json", []byte(text)))
 		_, err := datadir.Open(fs, "/node", rand.Reader)
 		require.ErrorContains(t, err, name)
@@ -144,13 +144,13 @@ func TestOpen_NeverReplacesInvalidIdentity(t *testing.T) {
 		require.NoError(t, err)
 		require.Equal(t, text, string(got), "the file must be unmodified")
 	}
-	fs := good(t)
+	fs := newDisk(t)
 	require.NoError(t, fs.Remove("rm", "/node/identity.json"))
 	_, err := datadir.Open(fs, "/node", rand.Reader)
 	require.ErrorContains(t, err, "identity.json is missing")
 
-	_, err = datadir.Open(memdisk.New(), "/node", iotest.ErrReader(errors.New("no randomness")))
-	require.ErrorContains(t, err, "no randomness")
+	_, err = datadir.Open(memdisk.New(), "/node", iotest.ErrReader(errors.New("entropy source failed")))
+	require.ErrorContains(t, err, "entropy source failed")
 }
 
 func TestSetCluster_IsPermanentOnceDataExists(t *testing.T) {
@@ -160,7 +160,7 @@ func TestSetCluster_IsPermanentOnceDataExists(t *testing.T) {
 	require.NoError(t, d.SetCluster("c1"))
 	require.NoError(t, d.SetCluster("c2"), "there is no data yet")
 	require.NoError(t, d.SetMap(0, "default"))
-	require.ErrorIs(t, d.SetCluster("c1"), datadir.ErrOtherCluster)
+	require.ErrorIs(t, d.SetCluster("c1"), datadir.ErrClusterMismatch)
 	require.Equal(t, "c2", d.Cluster())
 	d = open(t, fs.PowerLoss(mathrand.New(mathrand.NewPCG(1, 1))))
 	require.Equal(t, "c2", d.Cluster())
@@ -188,7 +188,7 @@ func TestSetAcceptedEpoch_IsMonotonic(t *testing.T) {
 }
 
 func TestOpen_FailsMapsWithCorruptEpochs(t *testing.T) {
-	for name, corruption := range map[string]func(fs *memdisk.Disk){
+	for name, corrupt := range map[string]func(fs *memdisk.Disk){
 		"changed": func(fs *memdisk.Disk) {
 			b, err := disk.ReadFile(fs, "read", "/node/accepted.json")
 			require.NoError(t, err)
@@ -204,18 +204,18 @@ func TestOpen_FailsMapsWithCorruptEpochs(t *testing.T) {
 			require.NoError(t, d.SetMap(3, "orders"))
 			require.NoError(t, d.Close())
 			d = open(t, fs)
-			_, ok := d.Failed(3)
+			_, ok := d.FailureReason(3)
 			require.False(t, ok, "no epoch was accepted yet")
 			require.NoError(t, d.SetAcceptedEpoch(3, 5))
 			require.NoError(t, d.Close())
-			corruption(fs)
+			corrupt(fs)
 			d = open(t, fs)
-			reason, ok := d.Failed(3)
+			reason, ok := d.FailureReason(3)
 			require.True(t, ok)
 			require.Contains(t, reason, "accepted.json")
 			require.NoError(t, d.SetAcceptedEpoch(3, 9), "a corrupt replica still accepts map configurations")
 			d = open(t, fs.PowerLoss(mathrand.New(mathrand.NewPCG(1, 1))))
-			_, ok = d.Failed(3)
+			_, ok = d.FailureReason(3)
 			require.True(t, ok, "the map stays failed until it is quarantined")
 		})
 	}
@@ -224,20 +224,20 @@ func TestOpen_FailsMapsWithCorruptEpochs(t *testing.T) {
 func TestMarkFailed_PersistsUntilQuarantine(t *testing.T) {
 	fs := memdisk.New()
 	d := open(t, fs)
-	_, ok := d.Failed(0)
+	_, ok := d.FailureReason(0)
 	require.False(t, ok)
 	require.NoError(t, d.MarkFailed(0, "sync records from 9: input/output error"))
 	for range 2 {
-		reason, ok := d.Failed(0)
+		reason, ok := d.FailureReason(0)
 		require.True(t, ok)
 		require.Equal(t, "sync records from 9: input/output error", reason)
-		_, ok = d.Failed(1)
+		_, ok = d.FailureReason(1)
 		require.False(t, ok)
 		fs = fs.PowerLoss(mathrand.New(mathrand.NewPCG(4, 4)))
 		d = open(t, fs)
 	}
 	require.NoError(t, d.Quarantine(0, "corrupt", 0))
-	_, ok = d.Failed(0)
+	_, ok = d.FailureReason(0)
 	require.False(t, ok)
 }
 
@@ -246,9 +246,9 @@ func TestMarkFailed_SurvivesPartialWrite(t *testing.T) {
 	f := memdisk.NewFaulty(mem)
 	d := open(t, f)
 	f.FailAlways("datadir write", syscall.EIO)
-	require.ErrorIs(t, d.MarkFailed(0, "the disk is dying"), syscall.EIO)
+	require.ErrorIs(t, d.MarkFailed(0, "disk failure"), syscall.EIO)
 	d = open(t, mem.PowerLoss(mathrand.New(mathrand.NewPCG(1, 2))))
-	reason, ok := d.Failed(0)
+	reason, ok := d.FailureReason(0)
 	require.True(t, ok)
 	require.Contains(t, reason, "reason not recorded")
 }
@@ -260,7 +260,7 @@ func populate(t *testing.T, fs disk.FS, d *datadir.Dir) {
 		require.NoError(t, d.SetMap(id, name))
 		require.NoError(t, d.SetAcceptedEpoch(id, 5))
 		require.NoError(t, disk.MakeDir(fs, "mkdir", d.MapDir(id)))
-		require.NoError(t, disk.WriteFile(fs, "write", filepath.Join(d.MapDir(id), "data"), []byte("precious")))
+		require.NoError(t, disk.WriteFile(fs, "write", filepath.Join(d.MapDir(id), "data"), []byte("payload")))
 	}
 }
 
@@ -269,19 +269,19 @@ func TestQuarantine_MovesOnlyOneMap(t *testing.T) {
 	d := open(t, fs)
 	populate(t, fs, d)
 	for i := range 2 {
-		require.NoError(t, d.Quarantine(0, "record 7 is damaged", 0))
+		require.NoError(t, d.Quarantine(0, "record 7 is corrupt", 0))
 		require.EqualValues(t, 5, d.AcceptedEpoch(0), "the accepted epoch must not regress")
 		require.Equal(t, map[protocol.MapID]string{7: "orders"}, d.Maps())
 		_, err := fs.Stat("stat", d.MapDir(0))
 		require.ErrorIs(t, err, os.ErrNotExist)
-		for name, text := range map[string]string{"data": "precious", "reason": "record 7 is damaged\n"} {
+		for name, text := range map[string]string{"data": "payload", "reason": "record 7 is corrupt\n"} {
 			b, err := disk.ReadFile(fs, "read", fmt.Sprintf("/node/aside/map-0-%d/%s", i+1, name))
 			require.NoError(t, err)
 			require.Equal(t, text, string(b))
 		}
 		b, err := disk.ReadFile(fs, "read", filepath.Join(d.MapDir(7), "data"))
 		require.NoError(t, err)
-		require.Equal(t, "precious", string(b), "other maps must be unaffected")
+		require.Equal(t, "payload", string(b), "other maps must be unaffected")
 		populate(t, fs, d)
 	}
 }
@@ -294,25 +294,25 @@ func TestQuarantine_IsCrashSafe(t *testing.T) {
 		d := open(t, fs)
 		populate(t, fs, d)
 		fs.StopAfter(n)
-		err := d.Quarantine(0, "why", 0)
+		err := d.Quarantine(0, "test", 0)
 		for seed := range uint64(8) {
-			after := fs.PowerLoss(mathrand.New(mathrand.NewPCG(seed, uint64(n))))
-			reopened := open(t, after)
-			_, failed := reopened.Failed(0)
+			recovered := fs.PowerLoss(mathrand.New(mathrand.NewPCG(seed, uint64(n))))
+			reopened := open(t, recovered)
+			_, failed := reopened.FailureReason(0)
 			_, exists := reopened.Maps()[0]
 			outcomes[failed]++
 			if failed || exists {
 				if !failed { // The quarantine had not started.
 					require.Error(t, err)
 				}
-				require.NoError(t, reopened.Quarantine(0, "why", 0))
+				require.NoError(t, reopened.Quarantine(0, "test", 0))
 			}
 			_, exists = reopened.Maps()[0]
 			require.False(t, exists)
 			require.EqualValues(t, 5, reopened.AcceptedEpoch(0))
-			b, rerr := disk.ReadFile(after, "read", "/node/aside/map-0-1/data")
+			b, rerr := disk.ReadFile(recovered, "read", "/node/aside/map-0-1/data")
 			require.NoError(t, rerr, "after %d steps", n)
-			require.Equal(t, "precious", string(b))
+			require.Equal(t, "payload", string(b))
 		}
 		if err == nil {
 			break
@@ -329,8 +329,8 @@ func TestDrop_CompletesAfterCrash(t *testing.T) {
 		populate(t, fs, d)
 		fs.StopAfter(n)
 		err := cmp.Or(d.SetDropped([]protocol.MapID{7}), d.Drop(7))
-		after := fs.PowerLoss(mathrand.New(mathrand.NewPCG(1, uint64(n))))
-		reopened := open(t, after)
+		recovered := fs.PowerLoss(mathrand.New(mathrand.NewPCG(1, uint64(n))))
+		reopened := open(t, recovered)
 		if len(reopened.Dropped()) == 0 {
 			require.Error(t, err)
 			require.NoError(t, reopened.SetDropped([]protocol.MapID{7}))
@@ -339,11 +339,11 @@ func TestDrop_CompletesAfterCrash(t *testing.T) {
 		require.Equal(t, []protocol.MapID{7}, reopened.Dropped())
 		require.Equal(t, map[protocol.MapID]string{0: "default"}, reopened.Maps())
 		require.Zero(t, reopened.AcceptedEpoch(7))
-		_, serr := after.Stat("stat", reopened.MapDir(7))
+		_, serr := recovered.Stat("stat", reopened.MapDir(7))
 		require.ErrorIs(t, serr, os.ErrNotExist)
-		b, rerr := disk.ReadFile(after, "read", filepath.Join(reopened.MapDir(0), "data"))
+		b, rerr := disk.ReadFile(recovered, "read", filepath.Join(reopened.MapDir(0), "data"))
 		require.NoError(t, rerr)
-		require.Equal(t, "precious", string(b))
+		require.Equal(t, "payload", string(b))
 		if err == nil {
 			return
 		}
@@ -390,10 +390,10 @@ func TestDir_PersistsStateOnFullDisk(t *testing.T) {
 				require.Equal(t, e, d.AcceptedEpoch(0))
 			}
 			require.EqualValues(t, 5, d.Incarnation().Count)
-			require.NoError(t, d.MarkFailed(0, "its sync failed"))
+			require.NoError(t, d.MarkFailed(0, "fsync failed"))
 			d = open(t, fs.Kill())
-			reason, _ := d.Failed(0)
-			require.Equal(t, "its sync failed", reason)
+			reason, _ := d.FailureReason(0)
+			require.Equal(t, "fsync failed", reason)
 			require.NoError(t, d.Quarantine(0, reason, 0))
 			require.Empty(t, d.Maps())
 		})
@@ -422,9 +422,9 @@ func TestMonitors_SurviveReopen(t *testing.T) {
 func TestUsers_SurviveReopen(t *testing.T) {
 	fs := memdisk.New()
 	d := open(t, fs)
-	none, err := d.Users()
+	initial, err := d.Users()
 	require.NoError(t, err)
-	require.Empty(t, none)
+	require.Empty(t, initial)
 	users := protocol.Users{Version: 3, List: []protocol.User{{Name: "ann", Can: protocol.MayRead, Map: new(protocol.MapID(7)), Passwords: [][]byte{{1, 2}}}}}
 	require.NoError(t, d.SetUsers(users))
 	require.NoError(t, d.Close())
@@ -446,14 +446,14 @@ func TestQuarantine_RestoresEpochFromConfig(t *testing.T) {
 	populate(t, fs, d)
 	require.NoError(t, d.SetAcceptedEpoch(0, 5))
 	require.NoError(t, d.Close())
-	require.NoError(t, disk.WriteFile(fs, "damage", "/node/accepted.json", []byte("junk")))
+	require.NoError(t, disk.WriteFile(fs, "write", "/node/accepted.json", []byte("junk")))
 	d = open(t, fs)
-	_, failed := d.Failed(0)
+	_, failed := d.FailureReason(0)
 	require.True(t, failed)
-	require.NoError(t, d.Quarantine(0, "damaged", 6))
+	require.NoError(t, d.Quarantine(0, "corrupt", 6))
 	require.NoError(t, d.Close())
 	d = open(t, fs)
-	_, failed = d.Failed(0)
+	_, failed = d.FailureReason(0)
 	require.False(t, failed)
 	require.EqualValues(t, 6, d.AcceptedEpoch(0))
 }
@@ -466,17 +466,17 @@ func TestRelease_LeavesNoData(t *testing.T) {
 		populate(t, fs, d)
 		fs.StopAfter(n)
 		err := d.Release(7, 3)
-		after := fs.PowerLoss(mathrand.New(mathrand.NewPCG(1, uint64(n))))
-		reopened := open(t, after)
-		_, known := reopened.Maps()[7]
-		_, failed := reopened.Failed(7)
-		_, serr := after.Stat("stat", reopened.MapDir(7))
-		require.True(t, known || errors.Is(serr, os.ErrNotExist))
+		recovered := fs.PowerLoss(mathrand.New(mathrand.NewPCG(1, uint64(n))))
+		reopened := open(t, recovered)
+		_, listed := reopened.Maps()[7]
+		_, failed := reopened.FailureReason(7)
+		_, serr := recovered.Stat("stat", reopened.MapDir(7))
+		require.True(t, listed || errors.Is(serr, os.ErrNotExist))
 		require.EqualValues(t, 5, reopened.AcceptedEpoch(7))
 		if err == nil {
-			require.False(t, known)
+			require.False(t, listed)
 			require.False(t, failed)
-			names, rerr := after.ReadDir("read", "/node/aside")
+			names, rerr := recovered.ReadDir("read", "/node/aside")
 			require.NoError(t, rerr)
 			require.Empty(t, names)
 			return
@@ -559,14 +559,14 @@ func TestOpen_ReadsLargestFiles(t *testing.T) {
 	require.NoError(t, d.SetCluster(reg.Cluster))
 	names := map[protocol.MapID]string{}
 	var wg sync.WaitGroup // Concurrent updates share a file write.
-	failed := make(chan error, len(reg.Maps))
+	errs := make(chan error, len(reg.Maps))
 	for id, r := range reg.Maps {
 		names[id] = r.Name
-		wg.Go(func() { failed <- errors.Join(d.SetMap(id, r.Name), d.SetAcceptedEpoch(id, r.Epoch)) })
+		wg.Go(func() { errs <- errors.Join(d.SetMap(id, r.Name), d.SetAcceptedEpoch(id, r.Epoch)) })
 	}
 	wg.Wait()
 	for range reg.Maps {
-		require.NoError(t, <-failed)
+		require.NoError(t, <-errs)
 	}
 	require.NoError(t, d.SetDropped(reg.Dropped))
 	require.NoError(t, d.SetUsers(reg.Users))

@@ -204,8 +204,8 @@ func (d *Dir) replaceFile(name string, b []byte) error {
 	return d.reserve.Do(func() error { return disk.WriteFile(d.fs, op, name, b) })
 }
 
-// makeDir creates a directory, using the reserve if the disk is full.
-func (d *Dir) makeDir(name string) error {
+// mkdir creates a directory, using the reserve if the disk is full.
+func (d *Dir) mkdir(name string) error {
 	return d.reserve.Do(func() error { return disk.MakeDir(d.fs, op, name) })
 }
 
@@ -268,21 +268,21 @@ func encode(v jsonFile) ([]byte, error) {
 // the checksum also covers those fields, it is computed from b rather than from v.
 func decode(b []byte, v jsonFile) error {
 	var header fileHeader
-	var text bytes.Buffer
-	if err := cmp.Or(json.Compact(&text, b), json.Unmarshal(b, &header)); err != nil {
+	var compact bytes.Buffer
+	if err := cmp.Or(json.Compact(&compact, b), json.Unmarshal(b, &header)); err != nil {
 		return fmt.Errorf("invalid JSON: %w", err)
 	}
-	summed := bytes.Replace(text.Bytes(), []byte(`"checksum":"`+header.Checksum+`"`), []byte(`"checksum":""`), 1)
+	checksummed := bytes.Replace(compact.Bytes(), []byte(`"checksum":"`+header.Checksum+`"`), []byte(`"checksum":""`), 1)
 	// A bit flip can make the format look newer, so compute the checksum with our own format substituted. If it then
 	// matches, a different format number indicates corruption rather than a newer version.
 	storedFormat := fmt.Appendf(nil, `"format":%d`, header.Format)
-	ourFormat := fmt.Appendf(nil, `"format":%d`, format)
-	summed = bytes.Replace(summed, storedFormat, ourFormat, 1)
-	matches := checksum(summed) == header.Checksum
+	currentFormat := fmt.Appendf(nil, `"format":%d`, format)
+	checksummed = bytes.Replace(checksummed, storedFormat, currentFormat, 1)
+	checksumOK := checksum(checksummed) == header.Checksum
 	switch {
-	case header.Format > format && !matches:
+	case header.Format > format && !checksumOK:
 		return formatError(header.Format)
-	case header.Format != format || !matches:
+	case header.Format != format || !checksumOK:
 		return errCorrupt
 	}
 	if err := json.Unmarshal(b, v); err != nil {

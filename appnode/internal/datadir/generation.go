@@ -36,7 +36,7 @@ const (
 type generationFile struct {
 	fileHeader
 	Generation protocol.Generation `json:"stamp"`
-	Write      uint64              `json:"write,omitempty"` // write number across both files, starting at 1
+	WriteSeq   uint64              `json:"write,omitempty"` // write number across both files, starting at 1
 }
 
 // GenerationStore persists the latest registry generation. It is not safe for concurrent use.
@@ -54,27 +54,27 @@ func (d *Dir) OpenGenerations() (*GenerationStore, error) {
 	if d.readOptional(secondGenerationName, &second) != nil {
 		second = generationFile{}
 	}
-	s := &GenerationStore{dir: d, writes: second.Write, next: generationName}
+	s := &GenerationStore{dir: d, writes: second.WriteSeq, next: generationName}
 	switch {
-	case firstErr != nil && second.Write == 0: // Neither file is usable.
+	case firstErr != nil && second.WriteSeq == 0: // Neither file is usable.
 		return s, firstErr
-	case firstErr != nil || (first.Write > 0 && second.Write > first.Write): // The first file is torn or older.
+	case firstErr != nil || (first.WriteSeq > 0 && second.WriteSeq > first.WriteSeq): // The first file is torn or older.
 		s.stored = second.Generation
-	case first.Write == 0: // The first file is missing.
+	case first.WriteSeq == 0: // The first file is missing.
 		return s, nil
 	default: // The first file is newer.
-		s.stored, s.writes, s.next = first.Generation, first.Write, secondGenerationName
+		s.stored, s.writes, s.next = first.Generation, first.WriteSeq, secondGenerationName
 	}
 	// The previous process may have been killed before its sync. If this sync fails, the next write reports the error.
 	_ = s.overwrite(otherGenerationName(s.next), nil)
 	return s, nil
 }
 
-// checkRelease rejects a directory last used by version 0.1.0, the only version that writes an intact generation file
-// without a write number. A missing or corrupt file is inconclusive and is left to [Dir.OpenGenerations].
-func (d *Dir) checkRelease() error {
+// checkWriterVersion rejects a directory last used by version 0.1.0, the only version that writes an intact generation
+// file without a write number. A missing or corrupt file is inconclusive and is left to [Dir.OpenGenerations].
+func (d *Dir) checkWriterVersion() error {
 	var f generationFile
-	if d.readOptional(generationName, &f) == nil && f.Format != 0 && f.Write == 0 {
+	if d.readOptional(generationName, &f) == nil && f.Format != 0 && f.WriteSeq == 0 {
 		return problem.Errorf(problem.UnsupportedVersion,
 			"written by version 0.1.0, which is no longer supported: upgrade the cluster to 0.2.0 first")
 	}
@@ -96,20 +96,20 @@ func (s *GenerationStore) Generation() protocol.Generation { return s.stored }
 // A full copy-on-write file system may fail to overwrite a file. Set then uses the reserve if the generation has
 // changed, and returns the disk-full error even if that succeeds.
 func (s *GenerationStore) Set(generation protocol.Generation) error {
-	b, err := encode(&generationFile{Generation: generation, Write: s.writes + 1})
+	b, err := encode(&generationFile{Generation: generation, WriteSeq: s.writes + 1})
 	if err != nil {
 		return err
 	}
 	b = append(b, bytes.Repeat([]byte{' '}, generationBytes-len(b)%generationBytes)...)
 	d, name := s.dir, filepath.Join(s.dir.dir, s.next)
-	var full error
+	var fullErr error
 	// Replace an unreadable file too, because a partial overwrite of a bad block would fail every time.
 	if old, readErr := disk.ReadFile(d.fs, "stamp check", name); readErr != nil || len(old) != len(b) {
 		err = d.writeFile(name, b)
 	} else {
 		err = s.overwrite(s.next, b)
 		if disk.IsFull(err) && generation != s.stored {
-			full = err
+			fullErr = err
 			err = d.reserve.Do(func() error { return s.overwrite(s.next, b) })
 		}
 	}
@@ -117,7 +117,7 @@ func (s *GenerationStore) Set(generation protocol.Generation) error {
 		return fmt.Errorf("write %s: %w", s.next, err)
 	}
 	s.stored, s.writes, s.next = generation, s.writes+1, otherGenerationName(s.next)
-	return full
+	return fullErr
 }
 
 // overwrite writes b at the start of an existing file and syncs it. Like [Dir.replaceFile], it is a no-op if the data

@@ -31,7 +31,7 @@ func openGenerations(t *testing.T, d *datadir.Dir) *datadir.GenerationStore {
 	return s
 }
 
-func contents(t *testing.T, fs disk.FS, name string) []byte {
+func readFile(t *testing.T, fs disk.FS, name string) []byte {
 	t.Helper()
 	b, err := disk.ReadFile(fs, "test", name)
 	require.NoError(t, err)
@@ -73,13 +73,13 @@ func TestGenerationStore_ToleratesTornWrite(t *testing.T) {
 	require.NoError(t, s.Set(generation(97)))
 	require.NoError(t, s.Set(generation(98)))
 	for i, name := range []string{generationPath, secondGenerationPath} {
-		before, old := s.Generation(), contents(t, fs, name)
+		before, old := s.Generation(), readFile(t, fs, name)
 		require.NoError(t, s.Set(generation(99+uint64(i))))
-		whole := contents(t, fs, name)
-		require.NotEqual(t, old, whole)
+		complete := readFile(t, fs, name)
+		require.NotEqual(t, old, complete)
 		for _, rest := range [][]byte{make([]byte, len(old)), old} {
 			for n := range 160 {
-				require.NoError(t, disk.WriteFile(fs, "test", name, append(whole[:n:n], rest[n:]...)))
+				require.NoError(t, disk.WriteFile(fs, "test", name, append(complete[:n:n], rest[n:]...)))
 				require.Contains(t, []protocol.Generation{before, s.Generation()}, openGenerations(t, d).Generation())
 			}
 		}
@@ -116,13 +116,13 @@ func TestGenerationStore_PersistsAndReportsFullDisk(t *testing.T) {
 }
 
 func TestOpen_RejectsOnlyDirectoryOfFirstRelease(t *testing.T) {
-	for version, number := range map[string]string{"0.1.0": "", "0.2.0": `,"write":1`} {
+	for version, writeField := range map[string]string{"0.1.0": "", "0.2.0": `,"write":1`} {
 		t.Run(version, func(t *testing.T) {
 			fs := memdisk.New()
 			require.NoError(t, open(t, fs).Close()) // Neither directory has a feature level.
 			const text = `{"format":1,"checksum":"%s","stamp":{"id":"91c2f07a","count":2}%s}`
-			sum := crc32.Checksum(fmt.Appendf(nil, text, "", number), crc32.MakeTable(crc32.Castagnoli))
-			require.NoError(t, disk.WriteFile(fs, "test", generationPath, fmt.Appendf(nil, text, fmt.Sprintf("%08x", sum), number)))
+			sum := crc32.Checksum(fmt.Appendf(nil, text, "", writeField), crc32.MakeTable(crc32.Castagnoli))
+			require.NoError(t, disk.WriteFile(fs, "test", generationPath, fmt.Appendf(nil, text, fmt.Sprintf("%08x", sum), writeField)))
 			if version == "0.2.0" {
 				require.Equal(t, generation(2), openGenerations(t, open(t, fs)).Generation())
 				return

@@ -15,10 +15,10 @@ import (
 )
 
 const (
-	mapsName     = "maps"
-	acceptedName = "accepted.json"
-	failedSuffix = ".failed"
-	maxReason    = 4 << 10
+	mapsName       = "maps"
+	acceptedName   = "accepted.json"
+	failedSuffix   = ".failed"
+	maxReasonBytes = 4 << 10
 )
 
 // maxDropped is the maximum number of deleted map IDs that a node retains.
@@ -38,7 +38,7 @@ func (d *Dir) loadMaps() error {
 	d.pendingEpochs = map[protocol.MapID]protocol.Epoch{}
 	d.pendingNames = map[protocol.MapID]string{}
 	dir := filepath.Join(d.dir, mapsName)
-	if err := d.makeDir(dir); err != nil {
+	if err := d.mkdir(dir); err != nil {
 		return err
 	}
 	// A previous process may have crashed between a rename and the directory sync. Sync now, or a power loss could undo
@@ -46,11 +46,11 @@ func (d *Dir) loadMaps() error {
 	if err := errors.Join(d.fs.SyncDir(op, dir), d.fs.SyncDir(op, d.dir)); err != nil {
 		return err
 	}
-	names, err := d.fs.ReadDir(op, dir)
+	entries, err := d.fs.ReadDir(op, dir)
 	if err != nil {
 		return err
 	}
-	for _, n := range names {
+	for _, n := range entries {
 		var id protocol.MapID
 		_, err := fmt.Sscanf(n.Name(), "%d", &id)
 		if err != nil || n.Name() != fmt.Sprintf("%d%s", id, failedSuffix) {
@@ -60,7 +60,7 @@ func (d *Dir) loadMaps() error {
 		if err != nil && !disk.IsCorrupt(err) { // The marker is valid even without its text.
 			return err
 		}
-		d.failed[id] = cleanReason(string(b))
+		d.failed[id] = sanitizeReason(string(b))
 	}
 	return d.loadAccepted()
 }
@@ -79,8 +79,8 @@ func (d *Dir) loadAccepted() error {
 	if err == nil {
 		err = decode(b, &file)
 	}
-	if newer, ok := errors.AsType[formatError](err); ok {
-		return fmt.Errorf("%s: %w", acceptedName, newer)
+	if formatErr, ok := errors.AsType[formatError](err); ok {
+		return fmt.Errorf("%s: %w", acceptedName, formatErr)
 	}
 	if err != nil {
 		// Without its accepted epoch, a replica could acknowledge records from a deposed primary, so no replica may be
@@ -103,7 +103,7 @@ func (d *Dir) loadAccepted() error {
 // flushMarkers persists the failure markers of the maps in d.pendingMarkers. The caller must hold writeLock.
 func (d *Dir) flushMarkers() error {
 	for _, id := range d.pendingMarkers {
-		if reason, failed := d.Failed(id); failed {
+		if reason, failed := d.FailureReason(id); failed {
 			if err := d.markFailed(id, reason); err != nil {
 				return err
 			}
@@ -210,8 +210,8 @@ func (d *Dir) writeAccepted(action string) error {
 	return nil
 }
 
-// Failed reports whether the map's data is marked as failed, and why.
-func (d *Dir) Failed(id protocol.MapID) (reason string, ok bool) {
+// FailureReason reports whether the map's data is marked as failed, and why.
+func (d *Dir) FailureReason(id protocol.MapID) (reason string, ok bool) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	reason, ok = d.failed[id]
@@ -228,7 +228,7 @@ func (d *Dir) MarkFailed(id protocol.MapID, reason string) error {
 
 // markFailed is MarkFailed for callers that hold writeLock.
 func (d *Dir) markFailed(id protocol.MapID, reason string) error {
-	reason = cleanReason(reason)
+	reason = sanitizeReason(reason)
 	d.mu.Lock()
 	d.failed[id] = reason
 	d.mu.Unlock()
@@ -250,14 +250,14 @@ func (d *Dir) writeFailureMarker(id protocol.MapID, reason string) error {
 	return errors.Join(err, werr, f.Sync(op), f.Close())
 }
 
-// cleanReason trims and truncates a failure reason. It never returns "", even though a crash can leave a marker file
+// sanitizeReason trims and truncates a failure reason. It never returns "", even though a crash can leave a marker file
 // empty.
-func cleanReason(s string) string {
+func sanitizeReason(s string) string {
 	s = strings.Trim(s, "\x00\n ")
 	if s == "" {
 		return "marked as failed by a previous process, reason not recorded"
 	}
-	return s[:min(len(s), maxReason)]
+	return s[:min(len(s), maxReasonBytes)]
 }
 
 // Quarantine moves a map's data to aside/, along with a file containing reason. The caller must have closed the map's
@@ -307,34 +307,34 @@ func (d *Dir) quarantine(id protocol.MapID, reason string, epoch protocol.Epoch)
 	if err := d.writeAccepted(fmt.Sprintf("quarantine map %d", id)); err != nil {
 		return "", err
 	}
-	return quarantined, d.forget(id)
+	return quarantined, d.unregister(id)
 }
 
 // moveToQuarantine durably renames the map's directory to an unused name under aside/ and returns the new path.
-func (d *Dir) moveToQuarantine(id protocol.MapID) (to string, err error) {
+func (d *Dir) moveToQuarantine(id protocol.MapID) (dest string, err error) {
 	quarantined := filepath.Join(d.dir, quarantineName)
-	if err := d.makeDir(quarantined); err != nil {
+	if err := d.mkdir(quarantined); err != nil {
 		return "", err
 	}
 	for i := 1; ; i++ {
-		to = filepath.Join(quarantined, fmt.Sprintf("map-%d-%d", id, i))
-		_, err := d.fs.Stat(op, to)
+		dest = filepath.Join(quarantined, fmt.Sprintf("map-%d-%d", id, i))
+		_, err := d.fs.Stat(op, dest)
 		if err == nil {
 			continue
 		}
 		if !errors.Is(err, fs.ErrNotExist) {
 			return "", err
 		}
-		if err := d.fs.Rename(op, d.MapDir(id), to); err != nil {
+		if err := d.fs.Rename(op, d.MapDir(id), dest); err != nil {
 			return "", err
 		}
-		return to, errors.Join(d.fs.SyncDir(op, quarantined), d.fs.SyncDir(op, filepath.Join(d.dir, mapsName)))
+		return dest, errors.Join(d.fs.SyncDir(op, quarantined), d.fs.SyncDir(op, filepath.Join(d.dir, mapsName)))
 	}
 }
 
-// forget removes a map that no longer has data from the identity and deletes its failure marker. It retains the
+// unregister removes a map that no longer has data from the identity and deletes its failure marker. It retains the
 // accepted epoch. The caller must hold writeLock.
-func (d *Dir) forget(id protocol.MapID) error {
+func (d *Dir) unregister(id protocol.MapID) error {
 	next := d.identity
 	next.Maps = maps.Clone(next.Maps)
 	delete(next.Maps, id)
@@ -384,7 +384,7 @@ func (d *Dir) Drop(id protocol.MapID) error {
 	if err := d.removeAll(d.MapDir(id)); err != nil {
 		return fmt.Errorf("delete map %d: %w", id, err)
 	}
-	if err := d.forget(id); err != nil {
+	if err := d.unregister(id); err != nil {
 		return err
 	}
 	d.mu.Lock()

@@ -24,8 +24,8 @@ type scrubbedFile struct {
 }
 
 // Scrub compares the metadata files on the device with their cached contents, and rewrites any that are corrupt, stale
-// or missing. It calls found with the cause before each rewrite, and never writes to a healthy disk.
-func (d *Dir) Scrub(ctx context.Context, found func(cause error)) error {
+// or missing. It calls onCorrupt with the cause before each rewrite, and never writes to a healthy disk.
+func (d *Dir) Scrub(ctx context.Context, onCorrupt func(cause error)) error {
 	if d.CheckPath() != nil {
 		return nil // The node is stopping, and the path may belong to another directory.
 	}
@@ -34,29 +34,29 @@ func (d *Dir) Scrub(ctx context.Context, found func(cause error)) error {
 		path := filepath.Join(d.dir, name)
 		// The first read takes no lock, so that it cannot delay a failover. It may race with a write.
 		if d.verifyFile(ctx, path) != nil {
-			errs = append(errs, d.repairFile(ctx, path, found))
+			errs = append(errs, d.repairFile(ctx, path, onCorrupt))
 		}
 	}
 	return errors.Join(errs...)
 }
 
 // repairFile verifies a file again under its lock, and rewrites it if it is corrupt.
-func (d *Dir) repairFile(ctx context.Context, path string, found func(cause error)) error {
+func (d *Dir) repairFile(ctx context.Context, path string, onCorrupt func(cause error)) error {
 	f := d.scrubbed[path]
 	f.lock <- struct{}{}
 	defer func() { <-f.lock }()
 	err := d.verifyFile(ctx, path)
-	if !errors.Is(err, errChanged) && !errors.Is(err, fs.ErrNotExist) && !disk.IsCorrupt(err) {
+	if !errors.Is(err, errContentMismatch) && !errors.Is(err, fs.ErrNotExist) && !disk.IsCorrupt(err) {
 		return err
 	}
-	found(fmt.Errorf("%s: %w", filepath.Base(path), err))
+	onCorrupt(fmt.Errorf("%s: %w", filepath.Base(path), err))
 	if err := d.replaceFile(path, *f.content.Load()); err != nil {
 		return err
 	}
 	return d.verifyFile(ctx, path)
 }
 
-var errChanged = errors.New("content differs from what was written")
+var errContentMismatch = errors.New("content differs from what was written")
 
 func (d *Dir) verifyFile(ctx context.Context, path string) error {
 	want := d.scrubbed[path].content.Load()
@@ -69,7 +69,7 @@ func (d *Dir) verifyFile(ctx context.Context, path string) error {
 	}
 	got, err := io.ReadAll(io.LimitReader(r, int64(len(*want))+1))
 	if err == nil && !bytes.Equal(got, *want) {
-		err = errChanged
+		err = errContentMismatch
 	}
 	return errors.Join(err, r.Close())
 }

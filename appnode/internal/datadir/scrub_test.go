@@ -14,8 +14,9 @@ import (
 	"understudy.example/pkg/testkit/memdisk"
 )
 
-// withAllFiles returns a disk with a closed data directory, "/data", that contains every metadata file and two maps.
-func withAllFiles(t *testing.T) *memdisk.Disk {
+// newPopulatedDisk returns a disk with a closed data directory, "/data", that contains every metadata file and two
+// maps.
+func newPopulatedDisk(t *testing.T) *memdisk.Disk {
 	mem := memdisk.New()
 	d, err := Open(mem, "/data", rand.Reader)
 	require.NoError(t, err)
@@ -31,7 +32,7 @@ func withAllFiles(t *testing.T) *memdisk.Disk {
 
 func TestScrub_RewritesEachFile(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		mem := withAllFiles(t)
+		mem := newPopulatedDisk(t)
 		d, err := Open(mem, "/data", rand.Reader)
 		require.NoError(t, err)
 		require.NoError(t, d.SetAcceptedEpoch(0, 4))
@@ -40,9 +41,9 @@ func TestScrub_RewritesEachFile(t *testing.T) {
 			want, err := disk.ReadFile(mem, "test", path)
 			require.NoError(t, err)
 			require.NoError(t, mem.Corrupt(path, func(b []byte) []byte { return append(b, 'x') }))
-			found := 0
-			require.NoError(t, d.Scrub(t.Context(), func(error) { found++ }))
-			require.Equal(t, 1, found, name)
+			corruptions := 0
+			require.NoError(t, d.Scrub(t.Context(), func(error) { corruptions++ }))
+			require.Equal(t, 1, corruptions, name)
 			got, err := disk.ReadFile(mem, "test", path)
 			require.NoError(t, err)
 			require.Equal(t, want, got, name)
@@ -53,14 +54,14 @@ func TestScrub_RewritesEachFile(t *testing.T) {
 // The maps are usable again after a transient error, unless accepted.json was replaced without their epochs.
 func TestOpen_RetriesUnreadableEpochs(t *testing.T) {
 	for _, replaced := range []bool{false, true} {
-		mem := withAllFiles(t)
+		mem := newPopulatedDisk(t)
 		path := filepath.Join("/data", acceptedName)
 		content, err := disk.ReadFile(mem, "test", path)
 		require.NoError(t, err)
 		require.NoError(t, mem.BreakSector(path, 0))
 		d, err := Open(mem, "/data", rand.Reader)
 		require.NoError(t, err)
-		_, failed := d.Failed(0)
+		_, failed := d.FailureReason(0)
 		require.True(t, failed)
 		if replaced {
 			require.NoError(t, d.Quarantine(1, "test", 1))
@@ -69,13 +70,13 @@ func TestOpen_RetriesUnreadableEpochs(t *testing.T) {
 		}
 		d, err = Open(mem.Kill(), "/data", rand.Reader)
 		require.NoError(t, err)
-		_, failed = d.Failed(0)
+		_, failed = d.FailureReason(0)
 		require.Equal(t, replaced, failed)
 	}
 }
 
 func TestGenerationStore_ReplacesUnreadableFile(t *testing.T) {
-	mem := withAllFiles(t)
+	mem := newPopulatedDisk(t)
 	fsys := memdisk.NewFaulty(mem)
 	d, err := Open(fsys, "/data", rand.Reader)
 	require.NoError(t, err)

@@ -20,8 +20,8 @@ import (
 type modelState struct {
 	epochs   []protocol.Epoch // epoch of each record, starting at seq 1
 	snapshot protocol.Seq
-	// keep is the lowest seq that must be readable.
-	keep protocol.Seq
+	// firstReadable is the lowest seq that must be readable.
+	firstReadable protocol.Seq
 }
 
 func (s modelState) at(seq protocol.Seq) protocol.Position {
@@ -43,8 +43,8 @@ func (s modelState) boundaries() (list []protocol.Boundary) {
 // step is a journal operation and its expected effect.
 type step struct {
 	name  string
-	do    func(j *Journal, before modelState) error
-	after func(before modelState) modelState
+	run   func(j *Journal, before modelState) error
+	apply func(before modelState) modelState
 	// partial is set if a crash may leave any prefix of the step's records.
 	partial bool
 }
@@ -52,8 +52,8 @@ type step struct {
 func writeStep(epochs ...protocol.Epoch) step {
 	return step{
 		fmt.Sprint("write ", epochs),
-		func(j *Journal, e modelState) error {
-			batch := batchOf(protocol.Seq(len(e.epochs)+1), epochs...)
+		func(j *Journal, state modelState) error {
+			batch := encodeBatch(protocol.Seq(len(state.epochs)+1), epochs...)
 			if epochs[0] < epochStartBase {
 				if err := j.EnsureSpace(len(batch) - BatchHeaderSize); err != nil {
 					return err
@@ -61,9 +61,9 @@ func writeStep(epochs ...protocol.Epoch) step {
 			}
 			return j.Write(batch, nil)
 		},
-		func(e modelState) modelState {
-			e.epochs = append(slices.Clip(e.epochs), epochs...)
-			return e
+		func(state modelState) modelState {
+			state.epochs = append(slices.Clip(state.epochs), epochs...)
+			return state
 		},
 		true,
 	}
@@ -73,9 +73,9 @@ func truncateStep(after protocol.Seq) step {
 	return step{
 		fmt.Sprint("truncate after ", after),
 		func(j *Journal, _ modelState) error { _, err := j.Truncate(after); return err },
-		func(e modelState) modelState {
-			e.epochs = slices.Clip(e.epochs[:after])
-			return e
+		func(state modelState) modelState {
+			state.epochs = slices.Clip(state.epochs[:after])
+			return state
 		},
 		false,
 	}
@@ -84,12 +84,12 @@ func truncateStep(after protocol.Seq) step {
 func snapshotStep(seq protocol.Seq) step {
 	return step{
 		fmt.Sprint("snapshot at ", seq),
-		func(j *Journal, e modelState) error {
-			return j.WriteSnapshot(meta(e.at(seq)), writeState(e.at(seq)))
+		func(j *Journal, state modelState) error {
+			return j.WriteSnapshot(meta(state.at(seq)), writeState(state.at(seq)))
 		},
-		func(e modelState) modelState {
-			e.snapshot = seq
-			return e
+		func(state modelState) modelState {
+			state.snapshot = seq
+			return state
 		},
 		false,
 	}
@@ -99,9 +99,9 @@ func trimStep(keep protocol.Seq) step {
 	return step{
 		fmt.Sprint("trim below ", keep),
 		func(j *Journal, _ modelState) error { return j.Trim(keep) },
-		func(e modelState) modelState {
-			e.keep = max(e.keep, min(keep, e.snapshot+1))
-			return e
+		func(state modelState) modelState {
+			state.firstReadable = max(state.firstReadable, min(keep, state.snapshot+1))
+			return state
 		},
 		false,
 	}
@@ -111,26 +111,26 @@ func rotateStep() step {
 	return step{
 		"rotate",
 		func(j *Journal, _ modelState) error { _, err := j.Rotate(); return err },
-		func(e modelState) modelState { return e },
+		func(state modelState) modelState { return state },
 		false,
 	}
 }
 
 func installStep(epochs ...protocol.Epoch) step {
-	to := modelState{epochs: epochs, snapshot: protocol.Seq(len(epochs)), keep: protocol.Seq(len(epochs) + 1)}
+	installed := modelState{epochs: epochs, snapshot: protocol.Seq(len(epochs)), firstReadable: protocol.Seq(len(epochs) + 1)}
 	return step{
 		fmt.Sprint("install at ", len(epochs)),
 		func(j *Journal, _ modelState) error {
 			var b bytes.Buffer
-			m := meta(to.at(to.snapshot))
-			m.Boundaries = to.boundaries()
+			m := meta(installed.at(installed.snapshot))
+			m.Boundaries = installed.boundaries()
 			if err := encodeSnapshot(&b, 0, m, writeState(m.Position)); err != nil {
 				return err
 			}
 			_, err := j.InstallSnapshot(&b, acceptSnapshot)
 			return err
 		},
-		func(modelState) modelState { return to },
+		func(modelState) modelState { return installed },
 		false,
 	}
 }
@@ -150,7 +150,7 @@ func scenario() []step {
 func checkState(t *testing.T, j *Journal, before, after modelState, partial bool) modelState {
 	t.Helper()
 	actual := before
-	snapshot := snapshotOf(t, j).Seq
+	snapshot := readSnapshot(t, j).Seq
 	switch last := j.Last().Seq; {
 	case partial:
 		require.GreaterOrEqual(t, last, protocol.Seq(len(before.epochs)), "acknowledged records were lost")
@@ -164,7 +164,7 @@ func checkState(t *testing.T, j *Journal, before, after modelState, partial bool
 	require.Len(t, actual.epochs, int(j.Last().Seq))
 	require.Equal(t, actual.at(j.Last().Seq), j.Last())
 	first := j.First()
-	require.LessOrEqual(t, first, max(1, actual.keep, before.keep))
+	require.LessOrEqual(t, first, max(1, actual.firstReadable, before.firstReadable))
 	require.LessOrEqual(t, first, actual.snapshot+1)
 	require.Equal(t, actual.epochs[first-1:], append([]protocol.Epoch{}, readEpochs(t, j, 300)...))
 	require.Equal(t, append([]protocol.Boundary{}, actual.boundaries()...), append([]protocol.Boundary{}, j.Boundaries()...))
@@ -176,9 +176,9 @@ func restart(t *testing.T, fs *memdisk.Disk, rng *rand.Rand) (*Journal, *memdisk
 	t.Helper()
 	for range 2 {
 		fs.StopAfter(1 + rng.IntN(30))
-		j, opened, err := Open(options(fs))
+		j, result, err := Open(options(fs))
 		if err == nil {
-			require.Empty(t, opened.Corrupt)
+			require.Empty(t, result.CorruptReason)
 			_ = j.Close()
 		}
 		fs = crash(fs, rng)
@@ -205,12 +205,12 @@ func TestJournal_SurvivesCrashAtEveryFileOperation(t *testing.T) {
 		fs.StopAfter(n)
 		state, failed := modelState{}, -1
 		for i, s := range steps {
-			if err := s.do(j, state); err != nil {
+			if err := s.run(j, state); err != nil {
 				require.True(t, fs.Off(), "%s: %v", s.name, err)
 				failed = i
 				break
 			}
-			state = s.after(state)
+			state = s.apply(state)
 		}
 		_ = j.Close()
 		if failed < 0 {
@@ -233,16 +233,16 @@ func checkRecovery(t *testing.T, steps []step, failed int, state modelState, fs 
 	}()
 	s := steps[failed]
 	j, fs := restart(t, fs, rng)
-	actual := checkState(t, j, state, s.after(state), s.partial)
+	actual := checkState(t, j, state, s.apply(state), s.partial)
 	// The journal accepts new records, and no remnant of the interrupted step reappears.
 	last := protocol.Epoch(1)
 	if n := len(actual.epochs); n > 0 {
 		last = actual.epochs[n-1]
 	}
 	for range 3 {
-		more := writeStep(last+1, last+1)
-		require.NoError(t, more.do(j, actual))
-		actual = more.after(actual)
+		extra := writeStep(last+1, last+1)
+		require.NoError(t, extra.run(j, actual))
+		actual = extra.apply(actual)
 	}
 	_ = j.Close()
 	j, _ = restart(t, crash(fs, rng), rng)
@@ -252,7 +252,7 @@ func checkRecovery(t *testing.T, steps []step, failed int, state modelState, fs 
 
 // A snapshot's directory entry may exist only in the page cache. Open must make it durable.
 func TestOpen_SyncsSnapshotName(t *testing.T) {
-	found := 0
+	recovered := 0
 	for n := 1; n < 20; n++ {
 		fs := memdisk.New()
 		j, _ := reopen(t, fs)
@@ -264,14 +264,14 @@ func TestOpen_SyncsSnapshotName(t *testing.T) {
 		j, _ = reopen(t, fs)
 		snapshot := j.snapshot
 		if snapshot.Seq > 0 {
-			found++
+			recovered++
 		}
 		for seed := range uint64(4) {
 			j, _ = reopen(t, fs.PowerLoss(testRand(seed)))
 			require.Equal(t, snapshot, j.snapshot, "operation %d", n)
 		}
 	}
-	require.Positive(t, found)
+	require.Positive(t, recovered)
 }
 
 // A killed process may leave data only in the page cache. Callers rely on whatever Open recovers, so a later power loss
@@ -285,11 +285,11 @@ func TestOpen_MakesRecoveredStateDurable(t *testing.T) {
 		state := modelState{}
 		done := true
 		for _, s := range steps {
-			done = s.do(j, state) == nil
+			done = s.run(j, state) == nil
 			if !done {
 				break
 			}
-			state = s.after(state)
+			state = s.apply(state)
 		}
 		_ = j.Close()
 		if done {
@@ -297,12 +297,12 @@ func TestOpen_MakesRecoveredStateDurable(t *testing.T) {
 		}
 		fs = fs.Kill()
 		j, _ = reopen(t, fs)
-		found, first, snapshot := readEpochs(t, j, 1000), j.First(), j.snapshot
+		epochs, first, snapshot := readEpochs(t, j, 1000), j.First(), j.snapshot
 		<-j.preparer.next.done
 		for seed := range uint64(3) {
 			j, _ = reopen(t, fs.PowerLoss(testRand(seed)))
 			require.Equal(t, first, j.First(), "operation %d", n)
-			require.Equal(t, found, readEpochs(t, j, 1000), "operation %d", n)
+			require.Equal(t, epochs, readEpochs(t, j, 1000), "operation %d", n)
 			require.Equal(t, snapshot, j.snapshot, "operation %d", n)
 			require.NoError(t, j.Close())
 		}
@@ -331,14 +331,14 @@ func TestJournal_SurvivesErrorAtEveryFileOperation(t *testing.T) {
 					fail(fs, op, n, syscall.EIO)
 					state := modelState{}
 					for _, s := range steps {
-						for want := s.after(state); ; {
-							err := s.do(j, state)
+						for want := s.apply(state); ; {
+							err := s.run(j, state)
 							if err == nil {
 								state = want
 								break
 							}
 							require.ErrorIs(t, err, syscall.EIO, "%s %d, %s", op, n, s.name)
-							if errors.Is(j.Err(), ErrAtRisk) {
+							if errors.Is(j.Err(), ErrSyncFailed) {
 								return
 							}
 							if j.Err() != nil {

@@ -45,8 +45,8 @@ func openWithReserve(t testing.TB, fs *memdisk.Disk) (*Journal, error) {
 	}
 	o := options(fs)
 	o.Reserve = reserve
-	j, opened, err := Open(o)
-	require.Empty(t, opened.Corrupt)
+	j, result, err := Open(o)
+	require.Empty(t, result.CorruptReason)
 	return j, err
 }
 
@@ -60,7 +60,7 @@ func TestFullDisk_RejectsWritesUntilSpaceIsFreed(t *testing.T) {
 			defer func() { require.NoError(t, j.Close()) }()
 			n := 0
 			for ; err == nil; n++ {
-				batch := batchOf(j.Last().Seq+1, 1)
+				batch := encodeBatch(j.Last().Seq+1, 1)
 				if err = j.EnsureSpace(len(batch) - BatchHeaderSize); err == nil {
 					err = j.Write(batch, nil)
 				}
@@ -92,11 +92,11 @@ func TestFullDisk_BacksOffBetweenWrites(t *testing.T) {
 		synctest.Wait()
 		write(t, j, 1, 1)
 		fs.SetCapacity(1)
-		require.True(t, disk.IsFull(j.Write(batchOf(2, 1), nil)))
-		tried := faulty.Calls("journal segment write")
+		require.True(t, disk.IsFull(j.Write(encodeBatch(2, 1), nil)))
+		attempts := faulty.Calls("journal segment write")
 		fs.SetCapacity(0)
 		require.True(t, disk.IsFull(j.EnsureSpace(10)))
-		require.Equal(t, tried, faulty.Calls("journal segment write"))
+		require.Equal(t, attempts, faulty.Calls("journal segment write"))
 		time.Sleep(fullRetryDelay)
 		require.NoError(t, j.EnsureSpace(10))
 		write(t, j, 1, 1)
@@ -111,7 +111,7 @@ func TestFullDisk_LeavesSpaceForEpochStart(t *testing.T) {
 		synctest.Wait()
 		fs.SetCapacity(fs.Used())
 		for err := error(nil); err == nil; {
-			batch := batchOf(j.Last().Seq+1, 1)
+			batch := encodeBatch(j.Last().Seq+1, 1)
 			if err = j.EnsureSpace(len(batch) - BatchHeaderSize); err == nil {
 				require.NoError(t, j.Write(batch, nil), "a write must fit in the space reserved for it")
 			}
@@ -148,7 +148,7 @@ func TestFullDisk_RecoversLargeTornTail(t *testing.T) {
 			j, err := openWithReserve(t, fs)
 			require.NoError(t, err)
 			write(t, j, 1, 3)
-			batch := batchOf(4, slices.Repeat([]protocol.Epoch{1}, 400)...)
+			batch := encodeBatch(4, slices.Repeat([]protocol.Epoch{1}, 400)...)
 			require.Greater(t, len(batch), 20<<10)
 			require.NoError(t, j.Write(batch, nil))
 			synctest.Wait()
@@ -156,7 +156,7 @@ func TestFullDisk_RecoversLargeTornTail(t *testing.T) {
 			require.NoError(t, j.Close())
 			f, err := fs.OpenFile("test", name, os.O_RDWR, 0)
 			require.NoError(t, err)
-			_, err = f.WriteAt([]byte("torn"), segmentHeaderSize+BatchHeaderSize+RecordHeader)
+			_, err = f.WriteAt([]byte("torn"), segmentHeaderSize+BatchHeaderSize+RecordHeaderSize)
 			require.NoError(t, err)
 			fs.SetCapacity(fs.Used())
 			j, err = openWithReserve(t, fs)
@@ -199,11 +199,11 @@ func TestWrite_DropsBatchOnCallbackError(t *testing.T) {
 	fs := memdisk.New()
 	j, _ := reopen(t, fs)
 	write(t, j, 1, 2)
-	require.ErrorIs(t, j.Write(batchOf(3, 1, 1, 1), func() error { return errInjected }), errInjected)
+	require.ErrorIs(t, j.Write(encodeBatch(3, 1, 1, 1), func() error { return errInjected }), errInjected)
 	require.NoError(t, j.Err())
 	j, _ = reopen(t, fs.PowerLoss(testRand(1)))
 	require.EqualValues(t, 2, j.Last().Seq)
-	require.Error(t, j.Write(batchOf(3, 2, 2, 2), func() error { return errInjected }))
+	require.Error(t, j.Write(encodeBatch(3, 2, 2, 2), func() error { return errInjected }))
 	write(t, j, 2, 1)
 	require.Len(t, readEpochs(t, j, 100), 3)
 }
@@ -221,24 +221,24 @@ func TestFullDisk_AtEveryFileOperation(t *testing.T) {
 				require.NoError(t, err)
 				synctest.Wait()
 				fs.FillAfter(n)
-				state, at := modelState{}, 0
-				for ; at < len(steps); at++ {
-					if err := steps[at].do(j, state); err != nil {
-						require.True(t, disk.IsFull(err), "%s: %v", steps[at].name, err)
+				state, stepIndex := modelState{}, 0
+				for ; stepIndex < len(steps); stepIndex++ {
+					if err := steps[stepIndex].run(j, state); err != nil {
+						require.True(t, disk.IsFull(err), "%s: %v", steps[stepIndex].name, err)
 						require.NoError(t, j.Err())
 						break
 					}
-					state = steps[at].after(state)
+					state = steps[stepIndex].apply(state)
 				}
 				checkState(t, j, state, state, false)
 				synctest.Wait()
-				desc := fmt.Sprintf("operation %d, step %d", n, at)
+				desc := fmt.Sprintf("operation %d, step %d", n, stepIndex)
 				stillFull, freed := fs.PowerLoss(testRand(uint64(n))), fs.PowerLoss(testRand(uint64(n)))
 				_ = j.Close()
 				checkEpochsStart(t, stillFull, state, desc)
 				freed.SetCapacity(0)
-				checkRemainingSteps(t, freed, state, steps[at:], desc)
-				if at < len(steps) {
+				checkRemainingSteps(t, freed, state, steps[stepIndex:], desc)
+				if stepIndex < len(steps) {
 					rejected++
 				}
 			})
@@ -255,9 +255,9 @@ func checkEpochsStart(t *testing.T, fs *memdisk.Disk, state modelState, desc str
 		j, err := openWithReserve(t, fs)
 		require.NoError(t, err, desc)
 		checkState(t, j, state, state, false)
-		begin := writeStep(epoch)
-		require.NoError(t, begin.do(j, state), desc)
-		state = begin.after(state)
+		epochStart := writeStep(epoch)
+		require.NoError(t, epochStart.run(j, state), desc)
+		state = epochStart.apply(state)
 		checkState(t, j, state, state, false)
 		synctest.Wait()
 		_ = j.Close()
@@ -270,8 +270,8 @@ func checkRemainingSteps(t *testing.T, fs *memdisk.Disk, state modelState, steps
 	j, err := openWithReserve(t, fs)
 	require.NoError(t, err, desc)
 	for _, s := range steps {
-		require.NoError(t, s.do(j, state), "%s: %s", desc, s.name)
-		state = s.after(state)
+		require.NoError(t, s.run(j, state), "%s: %s", desc, s.name)
+		state = s.apply(state)
 	}
 	checkState(t, j, state, state, false)
 	synctest.Wait()
@@ -283,26 +283,26 @@ func TestFullDisk_SurvivesCrash(t *testing.T) {
 	forEachDiskKind(t, func(t *testing.T, newDisk func() *memdisk.Disk) {
 		steps := scenario()
 		for n, finished := 1, false; !finished; n += 5 {
-			for more := range 4 {
+			for crashDelay := range 4 {
 				synctest.Test(t, func(t *testing.T) {
-					fs, rng := newDisk(), testRand(uint64(n*10+more))
+					fs, rng := newDisk(), testRand(uint64(n*10+crashDelay))
 					j, err := openWithReserve(t, fs)
 					require.NoError(t, err)
 					synctest.Wait()
 					fs.FillAfter(n)
-					fs.StopAfter(n + more)
-					state, at := modelState{}, 0
-					for at < len(steps) && !fs.Off() {
-						if err := steps[at].do(j, state); err == nil {
-							state = steps[at].after(state)
-							at++
+					fs.StopAfter(n + crashDelay)
+					state, stepIndex := modelState{}, 0
+					for stepIndex < len(steps) && !fs.Off() {
+						if err := steps[stepIndex].run(j, state); err == nil {
+							state = steps[stepIndex].apply(state)
+							stepIndex++
 						} else if !fs.Off() {
-							require.True(t, disk.IsFull(err), "%s: %v", steps[at].name, err)
+							require.True(t, disk.IsFull(err), "%s: %v", steps[stepIndex].name, err)
 							time.Sleep(fullRetryDelay)
 						}
 					}
 					_ = j.Close()
-					finished = at == len(steps)
+					finished = stepIndex == len(steps)
 					if finished {
 						return
 					}
@@ -314,17 +314,17 @@ func TestFullDisk_SurvivesCrash(t *testing.T) {
 							synctest.Wait()
 							_ = j.Close()
 						} else {
-							require.True(t, fs.Off(), "operation %d+%d, %s: %v", n, more, steps[at].name, err)
+							require.True(t, fs.Off(), "operation %d+%d, %s: %v", n, crashDelay, steps[stepIndex].name, err)
 						}
 					}
 					fs = crash(fs, rng)
 					fs.SetCapacity(max(1, fs.Used()))
 					j, err = openWithReserve(t, fs)
-					require.NoError(t, err, "operation %d+%d, %s", n, more, steps[at].name)
-					actual := checkState(t, j, state, steps[at].after(state), steps[at].partial)
+					require.NoError(t, err, "operation %d+%d, %s", n, crashDelay, steps[stepIndex].name)
+					actual := checkState(t, j, state, steps[stepIndex].apply(state), steps[stepIndex].partial)
 					synctest.Wait()
 					_ = j.Close()
-					checkEpochsStart(t, fs.PowerLoss(rng), actual, steps[at].name)
+					checkEpochsStart(t, fs.PowerLoss(rng), actual, steps[stepIndex].name)
 				})
 			}
 		}
@@ -342,7 +342,7 @@ func TestFullDisk_RejectedRecordsNeverReappear(t *testing.T) {
 		for free := range int64(12) {
 			fs.SetCapacity(fs.Used() + free*100)
 			last := j.Last()
-			batch := batchOf(last.Seq+1, 1, 1, 1, 1, 1, 1, 1)
+			batch := encodeBatch(last.Seq+1, 1, 1, 1, 1, 1, 1, 1)
 			if err := j.Write(batch, nil); err != nil {
 				require.True(t, disk.IsFull(err), "%v", err)
 				require.Equal(t, last, j.Last())

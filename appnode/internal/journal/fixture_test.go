@@ -37,8 +37,8 @@ func recordAt(p protocol.Position) Record {
 	return r
 }
 
-// batchOf encodes one record for each of epochs, starting at seq.
-func batchOf(seq protocol.Seq, epochs ...protocol.Epoch) []byte {
+// encodeBatch encodes one record for each of epochs, starting at seq.
+func encodeBatch(seq protocol.Seq, epochs ...protocol.Epoch) []byte {
 	b := make([]byte, BatchHeaderSize)
 	for i, e := range epochs {
 		r := recordAt(protocol.Position{Epoch: e, Seq: seq + protocol.Seq(i)})
@@ -53,13 +53,13 @@ func options(fs disk.FS) Options {
 }
 
 // reopen opens a journal that must not be corrupt, and closes it when the test ends.
-func reopen(t testing.TB, fs disk.FS) (*Journal, Opened) {
+func reopen(t testing.TB, fs disk.FS) (*Journal, RecoveryResult) {
 	t.Helper()
-	j, opened, err := Open(options(fs))
+	j, result, err := Open(options(fs))
 	require.NoError(t, err)
-	require.Empty(t, opened.Corrupt)
+	require.Empty(t, result.CorruptReason)
 	t.Cleanup(func() { _ = j.Close() })
-	return j, opened
+	return j, result
 }
 
 // write appends batches of the given sizes in one epoch.
@@ -70,7 +70,7 @@ func write(t testing.TB, j *Journal, epoch protocol.Epoch, sizes ...int) {
 		for i := range epochs {
 			epochs[i] = epoch
 		}
-		require.NoError(t, j.Write(batchOf(j.Last().Seq+1, epochs...), nil))
+		require.NoError(t, j.Write(encodeBatch(j.Last().Seq+1, epochs...), nil))
 	}
 }
 
@@ -85,9 +85,9 @@ func readEpochs(t testing.TB, j *Journal, limit int) []protocol.Epoch {
 		b, last, err := j.Read(next, buf, limit)
 		require.NoError(t, err)
 		require.NoError(t, EachRecord(b, func(r Record, raw []byte) error {
-			same := recordAt(r.Position())
-			same.Commit = r.Commit
-			want = AppendRecord(want[:0], &same)
+			expected := recordAt(r.Position())
+			expected.Commit = r.Commit
+			want = AppendRecord(want[:0], &expected)
 			if r.Seq != next || !bytes.Equal(want, raw) {
 				return fmt.Errorf("seq %d: record %s differs from what was written", next, r.Position())
 			}
@@ -117,8 +117,8 @@ func meta(p protocol.Position) Meta {
 	return Meta{Cluster: "c1", Position: p, MapTime: 17}
 }
 
-// snapshotOf verifies the snapshot's content and returns its position.
-func snapshotOf(t testing.TB, j *Journal) protocol.Position {
+// readSnapshot verifies the snapshot's content and returns its position.
+func readSnapshot(t testing.TB, j *Journal) protocol.Position {
 	t.Helper()
 	m, r, err := j.OpenSnapshot()
 	if err != nil {
@@ -139,28 +139,28 @@ func readFiles(t testing.TB, fs disk.FS) map[string][]byte {
 	t.Helper()
 	list, err := fs.ReadDir("test", testDir)
 	require.NoError(t, err)
-	all := map[string][]byte{}
+	files := map[string][]byte{}
 	for _, e := range list {
 		if !e.IsDir() {
-			all[e.Name()], err = disk.ReadFile(fs, "test", filepath.Join(testDir, e.Name()))
+			files[e.Name()], err = disk.ReadFile(fs, "test", filepath.Join(testDir, e.Name()))
 			require.NoError(t, err)
 		}
 	}
-	return all
+	return files
 }
 
 // diskWithFiles returns a disk that contains the given journal files.
-func diskWithFiles(t testing.TB, all map[string][]byte) *memdisk.Disk {
+func diskWithFiles(t testing.TB, files map[string][]byte) *memdisk.Disk {
 	t.Helper()
 	fs := memdisk.New()
 	require.NoError(t, disk.MakeDir(fs, "test", testDir))
-	for name, b := range all {
+	for name, b := range files {
 		require.NoError(t, disk.WriteFile(fs, "test", filepath.Join(testDir, name), b))
 	}
 	return fs
 }
 
-// putChecksum stores the checksum of b in to.
-func putChecksum(b, to []byte) { binary.LittleEndian.PutUint32(to, crc32.Checksum(b, castagnoli)) }
+// putChecksum stores the checksum of b in dst.
+func putChecksum(b, dst []byte) { binary.LittleEndian.PutUint32(dst, crc32.Checksum(b, castagnoli)) }
 
 func testRand(seed uint64) *rand.Rand { return rand.New(rand.NewPCG(seed, 7)) }

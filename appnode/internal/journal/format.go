@@ -15,18 +15,18 @@ const format = 2
 // castagnoli is the CRC table for file headers and records.
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
-// corruption is the error type for corrupt journal files. Open reports it as Opened.Corrupt.
-type corruption struct{ reason string }
+// corruptionError is the error type for corrupt journal files. Open reports it as RecoveryResult.CorruptReason.
+type corruptionError struct{ reason string }
 
-func (c *corruption) Error() string { return c.reason }
+func (c *corruptionError) Error() string { return c.reason }
 
 func corrupt(format string, args ...any) error {
-	return &corruption{fmt.Sprintf(format, args...)}
+	return &corruptionError{fmt.Sprintf(format, args...)}
 }
 
-// corruptionReason reports whether err wraps a *corruption, and returns its reason.
+// corruptionReason reports whether err wraps a *corruptionError, and returns its reason.
 func corruptionReason(err error) (string, bool) {
-	c, ok := errors.AsType[*corruption](err)
+	c, ok := errors.AsType[*corruptionError](err)
 	if !ok {
 		return "", false
 	}
@@ -107,34 +107,35 @@ type batchHeader struct {
 	count  uint32       // number of records
 }
 
-// encode writes the header to the start of b, for offset at in the segment with the given seed. The layout is magic
-// u32, checksum u32, first u64, length u32, count u32.
-func (h batchHeader) encode(b []byte, seed uint32, at int64) {
+// encode writes the header to the start of b, for the given offset in the segment with the given seed. The layout is
+// magic u32, checksum u32, first u64, length u32, count u32.
+func (h batchHeader) encode(b []byte, seed uint32, offset int64) {
 	binary.LittleEndian.PutUint32(b, batchMagic)
 	binary.LittleEndian.PutUint64(b[8:], uint64(h.first))
 	binary.LittleEndian.PutUint32(b[16:], h.length)
 	binary.LittleEndian.PutUint32(b[20:], h.count)
-	binary.LittleEndian.PutUint32(b[4:], batchHeaderChecksum(b, seed, at))
+	binary.LittleEndian.PutUint32(b[4:], batchHeaderChecksum(b, seed, offset))
 }
 
-// parseBatchHeader decodes the header at the start of b and reports whether it is valid. at is the segment offset of b.
-func parseBatchHeader(b []byte, seed uint32, at int64) (m batchHeader, ok bool) {
+// parseBatchHeader decodes the header at the start of b and reports whether it is valid. b starts at offset in the
+// segment.
+func parseBatchHeader(b []byte, seed uint32, offset int64) (hdr batchHeader, ok bool) {
 	if len(b) < BatchHeaderSize || binary.LittleEndian.Uint32(b) != batchMagic {
-		return m, false
+		return hdr, false
 	}
-	if binary.LittleEndian.Uint32(b[4:]) != batchHeaderChecksum(b, seed, at) {
-		return m, false
+	if binary.LittleEndian.Uint32(b[4:]) != batchHeaderChecksum(b, seed, offset) {
+		return hdr, false
 	}
-	m.first = protocol.Seq(binary.LittleEndian.Uint64(b[8:]))
-	m.length = binary.LittleEndian.Uint32(b[16:])
-	m.count = binary.LittleEndian.Uint32(b[20:])
-	return m, m.first > 0 && m.count > 0
+	hdr.first = protocol.Seq(binary.LittleEndian.Uint64(b[8:]))
+	hdr.length = binary.LittleEndian.Uint32(b[16:])
+	hdr.count = binary.LittleEndian.Uint32(b[20:])
+	return hdr, hdr.first > 0 && hdr.count > 0
 }
 
-// batchHeaderChecksum returns the checksum of the encoded header in b, covering seed, the offset at, and the header's
+// batchHeaderChecksum returns the checksum of the encoded header in b, covering seed, offset, and the header's
 // fields.
-func batchHeaderChecksum(b []byte, seed uint32, at int64) uint32 {
-	var offset [8]byte
-	binary.LittleEndian.PutUint64(offset[:], uint64(at))
-	return crc32.Update(crc32.Update(seed, castagnoli, offset[:]), castagnoli, b[8:BatchHeaderSize])
+func batchHeaderChecksum(b []byte, seed uint32, offset int64) uint32 {
+	var buf [8]byte
+	binary.LittleEndian.PutUint64(buf[:], uint64(offset))
+	return crc32.Update(crc32.Update(seed, castagnoli, buf[:]), castagnoli, b[8:BatchHeaderSize])
 }

@@ -52,10 +52,10 @@ const firstSegmentBytes = 64 << 10
 // minSegmentBytes is the minimum Options.SegmentBytes, enough for a header and a few records.
 const minSegmentBytes = 1 << 10
 
-// ErrAtRisk indicates that an fsync of records failed, so their state on disk is unknown. A restarted process could
+// ErrSyncFailed indicates that an fsync of records failed, so their state on disk is unknown. A restarted process could
 // still read them from the page cache, and must not treat them as durable. The caller must therefore persist the
-// failure and pass it to the next Open in Options.Failed.
-var ErrAtRisk = errors.New("disk may have lost records")
+// failure and pass it to the next Open in Options.FailureReason.
+var ErrSyncFailed = errors.New("disk may have lost records")
 
 // ErrClosed is returned by operations on a closed journal.
 var ErrClosed = errors.New("journal is closed")
@@ -80,8 +80,8 @@ type Options struct {
 	// Existing indicates that the journal has been opened here before, so an empty directory is treated as corrupt
 	// rather than new.
 	Existing bool
-	// Failed, if non-empty, is the reason a previous process marked this journal as corrupt.
-	Failed string
+	// FailureReason, if non-empty, is the reason a previous process marked this journal as corrupt.
+	FailureReason string
 	// Reserve, if set, provides space for essential writes on a full disk: epoch-start records, truncation, and opening
 	// the journal.
 	Reserve *disk.Reserve
@@ -141,17 +141,17 @@ type Journal struct {
 	// writeStart is the start time of the write in progress, as nanoseconds since openedAt plus 1, or 0 if there is
 	// none.
 	writeStart atomic.Int64
-	// snapshotAwaited is set while Close or InstallSnapshot is waiting for snapshotLock. It disables throttling in
+	// skipThrottle is set while Close or InstallSnapshot is waiting for snapshotLock. It disables throttling in
 	// WriteSnapshot.
-	snapshotAwaited atomic.Bool
+	skipThrottle atomic.Bool
 
-	snapshotLock chan struct{} // guards undeleted
-	undeleted    []string      // trimmed segment files that Trim failed to delete
+	snapshotLock   chan struct{} // guards pendingDeletes
+	pendingDeletes []string      // trimmed segment files that Trim failed to delete
 
-	writeLock chan struct{} // guards the three fields below
-	preparer  preparer
-	fullErr   error     // disk-full error from writing the active segment; cleared by a successful write
-	fullAt    time.Time // when fullErr was set
+	writeLock   chan struct{} // guards the three fields below
+	preparer    preparer
+	fullErr     error     // disk-full error from writing the active segment; cleared by a successful write
+	fullErrTime time.Time // when fullErr was set
 
 	// mu guards the fields below, as well as each segment's first, last, end and index. Modifying generation, segments,
 	// last or boundaries also requires writeLock, so the holder of writeLock may read them without mu.
@@ -168,13 +168,13 @@ type Journal struct {
 	err             error               // see Err
 }
 
-// Opened describes the outcome of recovery.
-type Opened struct {
-	// Corrupt, if non-empty, is the reason the journal is unusable, in which case Open returns no Journal. The files
+// RecoveryResult describes the outcome of recovery.
+type RecoveryResult struct {
+	// CorruptReason, if non-empty, is the reason the journal is unusable, in which case Open returns no Journal. The files
 	// are unmodified, except that an interrupted truncation may have been completed.
-	Corrupt string
+	CorruptReason string
 	// Torn describes the quarantined copy of a partially written batch.
-	Torn Quarantined
+	Torn QuarantineFile
 	// Commit is the highest commit seq in any record or in the snapshot.
 	Commit protocol.Seq
 }
@@ -183,23 +183,23 @@ type Opened struct {
 // truncation and by quarantining and truncating a torn final batch. All records in the returned journal are durable.
 // See recovery.go for details.
 //
-// If the files are corrupt, Open returns a nil journal and a nil error, and sets Opened.Corrupt. An error means that
-// the files could not be read or repaired, or that they belong to another map or format version.
-func Open(o Options) (*Journal, Opened, error) {
+// If the files are corrupt, Open returns a nil journal and a nil error, and sets RecoveryResult.CorruptReason. An error
+// means that the files could not be read or repaired, or that they belong to another map or format version.
+func Open(o Options) (*Journal, RecoveryResult, error) {
 	if err := o.validate(); err != nil {
-		return nil, Opened{}, err
+		return nil, RecoveryResult{}, err
 	}
-	if o.Failed != "" {
-		return nil, Opened{Corrupt: o.Failed}, nil
+	if o.FailureReason != "" {
+		return nil, RecoveryResult{CorruptReason: o.FailureReason}, nil
 	}
-	j, opened, err := directory{&o}.recoverJournal()
+	j, result, err := directory{&o}.recoverJournal()
 	if reason, ok := corruptionReason(err); ok {
-		return nil, Opened{Corrupt: reason}, nil
+		return nil, RecoveryResult{CorruptReason: reason}, nil
 	}
 	if err != nil {
-		return nil, Opened{}, fmt.Errorf("open journal %s: %w", o.Dir, err)
+		return nil, RecoveryResult{}, fmt.Errorf("open journal %s: %w", o.Dir, err)
 	}
-	return j, opened, nil
+	return j, result, nil
 }
 
 // Last returns the position of the last durable record, or that of the snapshot if no record follows it.
@@ -272,9 +272,9 @@ func (j *Journal) BytesAfter(seq protocol.Seq) int64 {
 	return n
 }
 
-// Unsynced returns how long the current Write or [Journal.EnsureSpace] has been blocked on the disk, or 0 if none is in
-// progress. It is lock-free, so it can report a stalled disk.
-func (j *Journal) Unsynced(now time.Time) time.Duration {
+// StallDuration returns how long the current Write or [Journal.EnsureSpace] has been blocked on the disk, or 0 if none
+// is in progress. It is lock-free, so it can report a stalled disk.
+func (j *Journal) StallDuration(now time.Time) time.Duration {
 	start := j.writeStart.Load()
 	if start == 0 {
 		return 0
@@ -328,7 +328,7 @@ func (j *Journal) fail(err error) error {
 // Close stops background work and closes the files without syncing them. It waits for modifications in progress, so it
 // may block on the disk or on the source of a snapshot being installed. Close is idempotent.
 func (j *Journal) Close() error {
-	j.snapshotAwaited.Store(true)
+	j.skipThrottle.Store(true)
 	j.snapshotLock <- struct{}{}
 	defer func() { <-j.snapshotLock }()
 	j.writeLock <- struct{}{}

@@ -17,8 +17,8 @@ import (
 )
 
 func TestOpen_CreatesEmptyJournal(t *testing.T) {
-	j, opened := reopen(t, memdisk.New())
-	require.Equal(t, Opened{}, opened)
+	j, result := reopen(t, memdisk.New())
+	require.Equal(t, RecoveryResult{}, result)
 	require.Zero(t, j.Last())
 	require.EqualValues(t, 1, j.First())
 	require.Empty(t, j.Boundaries())
@@ -43,10 +43,10 @@ func TestJournal_SurvivesReopen(t *testing.T) {
 			o.Dir = filepath.Join(t.TempDir(), "j")
 			var want []protocol.Epoch
 			for epoch := protocol.Epoch(1); epoch < 5; epoch++ {
-				j, opened, err := Open(o)
+				j, result, err := Open(o)
 				require.NoError(t, err)
-				require.Empty(t, opened.Corrupt)
-				require.Zero(t, opened.Torn)
+				require.Empty(t, result.CorruptReason)
+				require.Zero(t, result.Torn)
 				require.Len(t, want, int(j.Last().Seq))
 				for _, n := range []int{1, 3, 1, 7} {
 					write(t, j, epoch, n)
@@ -59,13 +59,13 @@ func TestJournal_SurvivesReopen(t *testing.T) {
 				}
 				require.NoError(t, j.Close())
 				require.NoError(t, j.Close(), "Close must be idempotent")
-				require.ErrorIs(t, j.Write(batchOf(j.Last().Seq+1, epoch), nil), ErrClosed)
+				require.ErrorIs(t, j.Write(encodeBatch(j.Last().Seq+1, epoch), nil), ErrClosed)
 				require.ErrorIs(t, j.EnsureSpace(1), ErrClosed)
 			}
-			j, opened, err := Open(o)
+			j, result, err := Open(o)
 			require.NoError(t, err)
 			require.Equal(t, []protocol.Boundary{{Epoch: 1, First: 1}, {Epoch: 2, First: 13}, {Epoch: 3, First: 25}, {Epoch: 4, First: 37}}, j.Boundaries())
-			require.EqualValues(t, 41, opened.Commit, "the commit seq comes from the last batch of seven records")
+			require.EqualValues(t, 41, result.Commit, "the commit seq comes from the last batch of seven records")
 			for seq := protocol.Seq(1); seq <= 48; seq++ {
 				e, ok := j.EpochAt(seq)
 				require.True(t, ok)
@@ -80,16 +80,16 @@ func TestWrite_RejectsInvalidBatch(t *testing.T) {
 	j, _ := reopen(t, memdisk.New())
 	write(t, j, 3, 2)
 	foreign := AppendRecord(make([]byte, BatchHeaderSize), &Record{Map: 1, Epoch: 3, Seq: 3, Kind: Txn})
-	corrupt := batchOf(3, 3)
+	corrupt := encodeBatch(3, 3)
 	corrupt[len(corrupt)-1] ^= 1
 	for wantErr, b := range map[string][]byte{
-		"cannot follow 3.2":   batchOf(4, 3),
-		"record 3.2 cannot":   batchOf(2, 3),
-		"record 2.3 cannot":   batchOf(3, 2),
-		"3.4":                 batchOf(3, 4, 3),
+		"cannot follow 3.2":   encodeBatch(4, 3),
+		"record 3.2 cannot":   encodeBatch(2, 3),
+		"record 2.3 cannot":   encodeBatch(3, 2),
+		"3.4":                 encodeBatch(3, 4, 3),
 		"belongs to map 1":    foreign,
 		"is corrupt":          corrupt,
-		"is truncated":        batchOf(3, 3)[:BatchHeaderSize+10],
+		"is truncated":        encodeBatch(3, 3)[:BatchHeaderSize+10],
 		"contains no records": make([]byte, BatchHeaderSize),
 	} {
 		require.ErrorContains(t, j.Write(b, nil), wantErr)
@@ -107,10 +107,10 @@ func TestWrite_IOErrorFailsJournalPermanently(t *testing.T) {
 			j, _ := reopen(t, fs)
 			write(t, j, 1, 1)
 			fs.Fail(op, 1, syscall.EIO)
-			require.ErrorIs(t, j.Write(batchOf(2, 1), nil), syscall.EIO)
+			require.ErrorIs(t, j.Write(encodeBatch(2, 1), nil), syscall.EIO)
 			syncs := fs.Calls("journal sync")
 			for range 3 {
-				require.ErrorIs(t, j.Write(batchOf(2, 1), nil), syscall.EIO)
+				require.ErrorIs(t, j.Write(encodeBatch(2, 1), nil), syscall.EIO)
 			}
 			_, err := j.Truncate(0)
 			require.ErrorIs(t, err, syscall.EIO)
@@ -122,7 +122,7 @@ func TestWrite_IOErrorFailsJournalPermanently(t *testing.T) {
 			require.ErrorIs(t, err, syscall.EIO)
 			require.Equal(t, syncs, fs.Calls("journal sync"), "a failed fsync must not be retried")
 			require.Len(t, readEpochs(t, j, 1000), 1, "reads must continue and return only durable records")
-			require.Equal(t, op == "journal sync", errors.Is(j.Err(), ErrAtRisk), "records that were never synced are a torn tail")
+			require.Equal(t, op == "journal sync", errors.Is(j.Err(), ErrSyncFailed), "records that were never synced are a torn tail")
 		})
 	}
 }
@@ -134,11 +134,11 @@ func TestOpen_ReportsMarkedFailureAsCorruption(t *testing.T) {
 	require.NoError(t, j.Close())
 	before := readFiles(t, fs)
 	o := options(fs)
-	o.Failed = "a sync failed"
-	j, opened, err := Open(o)
+	o.FailureReason = "a sync failed"
+	j, result, err := Open(o)
 	require.NoError(t, err)
 	require.Nil(t, j)
-	require.Equal(t, Opened{Corrupt: "a sync failed"}, opened)
+	require.Equal(t, RecoveryResult{CorruptReason: "a sync failed"}, result)
 	require.Equal(t, before, readFiles(t, fs))
 }
 
@@ -149,7 +149,7 @@ func TestWrite_PreallocationErrorFailsJournal(t *testing.T) {
 	var err error
 	for n := protocol.Seq(1); err == nil; n++ {
 		require.Less(t, n, protocol.Seq(100))
-		err = j.Write(batchOf(n, 1), nil)
+		err = j.Write(encodeBatch(n, 1), nil)
 	}
 	require.ErrorIs(t, err, syscall.EIO)
 	fs.Heal("journal prepare")
@@ -163,7 +163,7 @@ func TestWrite_RetriesEarlierPreallocationError(t *testing.T) {
 	fs.Fail("journal prepare", 1, syscall.EMFILE)
 	j, _ := reopen(t, fs)
 	for n := protocol.Seq(1); n < 100; n++ {
-		require.NoError(t, j.Write(batchOf(n, 1), nil))
+		require.NoError(t, j.Write(encodeBatch(n, 1), nil))
 	}
 	require.Greater(t, len(j.segments), 2)
 }
@@ -181,24 +181,24 @@ func TestWrite_ReportsSyncDurationAndStalls(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		fs := memdisk.NewFaulty(memdisk.New())
 		o := options(fs)
-		var took []time.Duration
-		o.OnSync = func(d time.Duration) { took = append(took, d) }
+		var durations []time.Duration
+		o.OnSync = func(d time.Duration) { durations = append(durations, d) }
 		j, _, err := Open(o)
 		require.NoError(t, err)
-		require.Zero(t, j.Unsynced(time.Now()))
+		require.Zero(t, j.StallDuration(time.Now()))
 		release := fs.Stall("journal sync")
 		go func() {
-			if err := j.Write(batchOf(1, 1), nil); err != nil {
+			if err := j.Write(encodeBatch(1, 1), nil); err != nil {
 				t.Error(err)
 			}
 		}()
 		time.Sleep(3 * time.Second)
-		require.Equal(t, 3*time.Second, j.Unsynced(time.Now()))
+		require.Equal(t, 3*time.Second, j.StallDuration(time.Now()))
 		require.Zero(t, j.Last(), "a record must not be visible before it is durable")
 		release()
 		synctest.Wait()
-		require.Zero(t, j.Unsynced(time.Now()))
-		require.Equal(t, []time.Duration{3 * time.Second}, took)
+		require.Zero(t, j.StallDuration(time.Now()))
+		require.Equal(t, []time.Duration{3 * time.Second}, durations)
 		require.EqualValues(t, 1, j.Last().Seq)
 		require.NoError(t, j.Close())
 	})
@@ -238,10 +238,10 @@ func TestTrim_RetainsRecordsAfterSnapshot(t *testing.T) {
 	_, err = j.Truncate(31)
 	require.NoError(t, err)
 
-	j, opened := reopen(t, fs.Kill())
+	j, result := reopen(t, fs.Kill())
 	require.Equal(t, first, j.First())
 	require.Equal(t, p, j.Last())
-	require.EqualValues(t, 31, opened.Commit)
+	require.EqualValues(t, 31, result.Commit)
 	require.Equal(t, []protocol.Boundary{{Epoch: 1, First: 1}, {Epoch: 2, First: 21}}, j.Boundaries())
 	e, ok := j.EpochAt(5)
 	require.True(t, ok)
@@ -254,7 +254,7 @@ func TestTruncate_QuarantinesTail(t *testing.T) {
 		j, _ := reopen(t, fs)
 		write(t, j, 1, 4, 6, 1)
 		write(t, j, 2, 1, 9, 9)
-		all := readEpochs(t, j, 1000)
+		epochs := readEpochs(t, j, 1000)
 		quarantined, err := j.Truncate(after)
 		require.NoError(t, err)
 		require.Equal(t, 30-int(after), quarantined.Records)
@@ -263,19 +263,19 @@ func TestTruncate_QuarantinesTail(t *testing.T) {
 		require.Len(t, b, int(quarantined.Bytes))
 		next := after + 1
 		require.NoError(t, EachRecord(b, func(r Record, _ []byte) error {
-			require.Equal(t, protocol.Position{Epoch: all[next-1], Seq: next}, r.Position())
+			require.Equal(t, protocol.Position{Epoch: epochs[next-1], Seq: next}, r.Position())
 			next++
 			return nil
 		}))
 		require.EqualValues(t, 31, next)
-		require.Equal(t, all[:after:after], append([]protocol.Epoch{}, readEpochs(t, j, 1000)...))
+		require.Equal(t, epochs[:after:after], append([]protocol.Epoch{}, readEpochs(t, j, 1000)...))
 
 		write(t, j, 3, 2, 7)
-		want := append(all[:after:after], 3, 3, 3, 3, 3, 3, 3, 3, 3)
+		want := append(epochs[:after:after], 3, 3, 3, 3, 3, 3, 3, 3, 3)
 		require.Equal(t, want, readEpochs(t, j, 1000))
-		again, err := j.Truncate(after)
+		second, err := j.Truncate(after)
 		require.NoError(t, err)
-		require.NotEqual(t, quarantined.File, again.File, "a quarantine file must not be overwritten")
+		require.NotEqual(t, quarantined.File, second.File, "a quarantine file must not be overwritten")
 		write(t, j, 3, 9)
 		boundaries := j.Boundaries()
 		j, _ = reopen(t, fs.Kill())
@@ -313,11 +313,11 @@ func TestOpen_RejectsOtherMapOrFormat(t *testing.T) {
 	_, _, err = Open(o)
 	require.ErrorContains(t, err, "belongs to map 4294967296, not to map 0")
 
-	all := readFiles(t, fs)
-	h := all[segmentName(1, 0)]
+	files := readFiles(t, fs)
+	h := files[segmentName(1, 0)]
 	h[8] = 9
 	putChecksum(h[:60], h[60:])
-	_, _, err = Open(options(diskWithFiles(t, all)))
+	_, _, err = Open(options(diskWithFiles(t, files)))
 	require.ErrorContains(t, err, "unsupported format 9 (this binary reads format 2)")
 }
 
@@ -328,9 +328,9 @@ func TestOpen_ReturnsPermissionErrors(t *testing.T) {
 	require.NoError(t, j.Close())
 	for _, op := range []string{"journal open", "journal open read", "journal segment"} {
 		fs.FailAlways(op, syscall.EACCES)
-		_, opened, err := Open(options(fs))
+		_, result, err := Open(options(fs))
 		require.ErrorIs(t, err, syscall.EACCES, op)
-		require.Empty(t, opened.Corrupt)
+		require.Empty(t, result.CorruptReason)
 		fs.Heal(op)
 	}
 }
@@ -338,24 +338,24 @@ func TestOpen_ReturnsPermissionErrors(t *testing.T) {
 // Without space for the quarantined records or the intent file, Truncate has no effect, and neither does recovery in a
 // later process. Once space is freed, Truncate succeeds.
 func TestTruncate_HasNoEffectOnFullDisk(t *testing.T) {
-	full := func(t *testing.T, fs *memdisk.Disk, faulty disk.FS, crash bool, refill func()) {
+	run := func(t *testing.T, fs *memdisk.Disk, faulty disk.FS, crash bool, fillDisk func()) {
 		j, _ := reopen(t, faulty)
 		write(t, j, 1, 4, 6, 1)
 		write(t, j, 2, 1, 9, 9)
-		all, boundaries := readEpochs(t, j, 1000), j.Boundaries()
-		refill()
+		epochs, boundaries := readEpochs(t, j, 1000), j.Boundaries()
+		fillDisk()
 		_, err := j.Truncate(7)
 		require.True(t, disk.IsFull(err), "%v", err)
 		require.NoError(t, j.Err())
-		require.Equal(t, all, readEpochs(t, j, 1000))
+		require.Equal(t, epochs, readEpochs(t, j, 1000))
 		require.Equal(t, boundaries, j.Boundaries())
-		if left, err := fs.ReadDir("test", filepath.Join(testDir, quarantineDir)); err == nil {
-			require.Empty(t, left)
+		if entries, err := fs.ReadDir("test", filepath.Join(testDir, quarantineDir)); err == nil {
+			require.Empty(t, entries)
 		}
 		fs.SetCapacity(0)
 		if crash {
 			j, _ = reopen(t, fs.Kill())
-			require.Equal(t, all, readEpochs(t, j, 1000))
+			require.Equal(t, epochs, readEpochs(t, j, 1000))
 			return
 		}
 		quarantined, err := j.Truncate(7)
@@ -372,13 +372,13 @@ func TestTruncate_HasNoEffectOnFullDisk(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				fs := memdisk.New()
 				faulty := memdisk.NewFaulty(fs)
-				full(t, fs, faulty, crash, func() { faulty.Fail("journal cut", nth, syscall.ENOSPC) })
+				run(t, fs, faulty, crash, func() { faulty.Fail("journal cut", nth, syscall.ENOSPC) })
 			})
 		}
 		for _, free := range []int64{0, 100, 500} {
 			synctest.Test(t, func(t *testing.T) {
 				fs := memdisk.New()
-				full(t, fs, fs, crash, func() {
+				run(t, fs, fs, crash, func() {
 					synctest.Wait() // Wait until the next segment is preallocated.
 					fs.SetCapacity(fs.Used() + free)
 				})
@@ -412,18 +412,18 @@ func TestBytesAfter_EstimatesTailSize(t *testing.T) {
 	last := j.Last().Seq
 	require.Zero(t, j.BytesAfter(last))
 	require.Zero(t, j.BytesAfter(last+10))
-	var all int64
+	var total int64
 	for _, s := range j.segments {
 		if s.first > 0 {
-			all += s.end - segmentHeaderSize
+			total += s.end - segmentHeaderSize
 		}
 	}
-	require.Equal(t, all, j.BytesAfter(0))
-	before := all
+	require.Equal(t, total, j.BytesAfter(0))
+	before := total
 	for seq := protocol.Seq(1); seq <= last; seq++ {
 		n := j.BytesAfter(seq)
 		require.LessOrEqual(t, n, before, "after %d", seq)
-		data, end, err := j.Read(seq+1, nil, int(all))
+		data, end, err := j.Read(seq+1, nil, int(total))
 		require.NoError(t, err)
 		if end == last {
 			require.InDelta(t, len(data), n, indexStride+50*200, "after %d", seq)
@@ -453,17 +453,17 @@ func TestSegments_GrowWithJournal(t *testing.T) {
 func TestCheckPath_DetectsRemovedFile(t *testing.T) {
 	fs := memdisk.New()
 	j, _ := reopen(t, fs)
-	stop, checked := make(chan struct{}), make(chan error)
+	stop, errC := make(chan struct{}), make(chan error)
 	go func() {
 		for {
 			select {
 			case <-stop:
-				checked <- nil
+				errC <- nil
 				return
 			default:
 			}
 			if err := j.CheckPath(); err != nil {
-				checked <- err
+				errC <- err
 				return
 			}
 		}
@@ -474,7 +474,7 @@ func TestCheckPath_DetectsRemovedFile(t *testing.T) {
 		require.NoError(t, j.Trim(j.Last().Seq))
 	}
 	close(stop)
-	require.NoError(t, <-checked)
+	require.NoError(t, <-errC)
 
 	s := j.loadActive()
 	require.NoError(t, fs.Remove("", filepath.Join(testDir, segmentName(s.header.generation, s.header.index))))

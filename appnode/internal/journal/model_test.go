@@ -13,31 +13,31 @@ import (
 	"understudy.example/pkg/testkit/memdisk"
 )
 
-// randomStep returns a random step that is valid in state e.
-func randomStep(rng *rand.Rand, e modelState) step {
-	last := protocol.Seq(len(e.epochs))
+// randomStep returns a random step that is valid in state.
+func randomStep(rng *rand.Rand, state modelState) step {
+	last := protocol.Seq(len(state.epochs))
 	epoch := protocol.Epoch(1)
 	if last > 0 {
-		epoch = e.epochs[last-1] + protocol.Epoch(rng.IntN(5)/4)
+		epoch = state.epochs[last-1] + protocol.Epoch(rng.IntN(5)/4)
 	}
 	between := func(low, high protocol.Seq) protocol.Seq {
 		return low + protocol.Seq(rng.Uint64N(uint64(high-low+1)))
 	}
 	switch choice := rng.IntN(20); {
 	case choice < 3 && last > 0:
-		return truncateStep(between(max(e.snapshot, 0), last))
+		return truncateStep(between(max(state.snapshot, 0), last))
 	case choice < 5 && last > 0:
-		return snapshotStep(between(max(1, e.snapshot), last))
-	case choice < 8 && e.snapshot > 0:
+		return snapshotStep(between(max(1, state.snapshot), last))
+	case choice < 8 && state.snapshot > 0:
 		return trimStep(between(1, last+2))
 	case choice < 9 && last > 0:
-		return installStep(slices.Concat(e.epochs, []protocol.Epoch{epoch, epoch + 1})[:between(1, last+2)]...)
+		return installStep(slices.Concat(state.epochs, []protocol.Epoch{epoch, epoch + 1})[:between(1, last+2)]...)
 	}
-	list := make([]protocol.Epoch, 1+rng.IntN(12))
-	for i := range list {
-		list[i] = epoch
+	epochs := make([]protocol.Epoch, 1+rng.IntN(12))
+	for i := range epochs {
+		epochs[i] = epoch
 	}
-	return writeStep(list...)
+	return writeStep(epochs...)
 }
 
 func TestJournal_MatchesModel(t *testing.T) {
@@ -48,15 +48,15 @@ func TestJournal_MatchesModel(t *testing.T) {
 		state := modelState{}
 		for range 60 {
 			s := randomStep(rng, state)
-			require.NoError(t, s.do(j, state), s.name)
-			state = s.after(state)
+			require.NoError(t, s.run(j, state), s.name)
+			state = s.apply(state)
 			if rng.IntN(8) == 0 {
 				_ = j.Close()
 				fs = crash(fs, rng)
 				j, _ = reopen(t, fs)
 			}
 			checkState(t, j, state, state, false)
-			require.LessOrEqual(t, j.First(), max(1, state.keep))
+			require.LessOrEqual(t, j.First(), max(1, state.firstReadable))
 			if len(state.epochs) == 0 {
 				continue
 			}
@@ -94,8 +94,8 @@ func TestRead_ConcurrentWithWrites(t *testing.T) {
 	rng := testRand(1)
 	for range 250 {
 		s := randomStep(rng, state)
-		require.NoError(t, s.do(j, state), s.name)
-		state = s.after(state)
+		require.NoError(t, s.run(j, state), s.name)
+		state = s.apply(state)
 	}
 	close(stop)
 	readers.Wait()
@@ -134,7 +134,7 @@ func TestRead_DetectsBitRot(t *testing.T) {
 	j, _ := reopen(t, fs)
 	write(t, j, 1, 3, 3)
 	s := j.active()
-	for _, at := range []int64{segmentHeaderSize + 2, segmentHeaderSize + BatchHeaderSize + RecordHeader + 1, segmentHeaderSize + BatchHeaderSize + 6} {
+	for _, at := range []int64{segmentHeaderSize + 2, segmentHeaderSize + BatchHeaderSize + RecordHeaderSize + 1, segmentHeaderSize + BatchHeaderSize + 6} {
 		b := []byte{0}
 		_, err := s.file.ReadAt(b, at)
 		require.NoError(t, err)

@@ -41,9 +41,9 @@ func (j *Journal) Read(from protocol.Seq, buf []byte, limit int) ([]byte, protoc
 // extent is the range of a segment that contains a requested record. It spans from a batch at or before the record to
 // the end of the durable batches.
 type extent struct {
-	segment  *segment
-	at, end  int64  // file offsets
-	removals uint64 // Journal.removals when the extent was located
+	segment    *segment
+	start, end int64  // file offsets
+	removals   uint64 // Journal.removals when the extent was located
 }
 
 // locate returns the extent containing the record at from. Its segment is nil if from is past the end.
@@ -55,7 +55,7 @@ func (j *Journal) locate(from protocol.Seq) (extent, error) {
 	}
 	for _, s := range slices.Backward(j.segments) {
 		if s.first > 0 && s.first <= from && from <= s.last {
-			return extent{segment: s, at: s.seek(from), end: s.end, removals: j.removals}, nil
+			return extent{segment: s, start: s.seek(from), end: s.end, removals: j.removals}, nil
 		}
 	}
 	return extent{}, nil
@@ -71,14 +71,14 @@ func (j *Journal) removedSince(ext extent) bool {
 // read implements Read for one extent. It initially reads limit plus indexStride bytes, which usually suffices, and
 // doubles the amount until it includes the first requested record.
 func (e extent) read(from protocol.Seq, buf []byte, limit int) ([]byte, protocol.Seq, error) {
-	size := int(e.end - e.at)
-	wanted := min(max(limit, 0), size)
-	for n := min(size, wanted+indexStride); ; n = min(size, 2*n) {
+	size := int(e.end - e.start)
+	wantBytes := min(max(limit, 0), size)
+	for n := min(size, wantBytes+indexStride); ; n = min(size, 2*n) {
 		buf = slices.Grow(buf[:0], n)[:n]
-		if _, err := e.segment.file.ReadAt(buf, e.at); err != nil {
+		if _, err := e.segment.file.ReadAt(buf, e.start); err != nil {
 			return nil, 0, err
 		}
-		out, last, err := extractRecords(buf, e.segment.seed, e.at, from, limit)
+		out, last, err := extractRecords(buf, e.segment.seed, e.start, from, limit)
 		if err != nil || len(out) > 0 {
 			return out, last, err
 		}
@@ -89,24 +89,24 @@ func (e extent) read(from protocol.Seq, buf []byte, limit int) ([]byte, protocol
 }
 
 // extractRecords compacts the records starting at seq from to the front of b, stripping the batch headers, and returns
-// them with the seq of the last one. b holds segment data starting with the batch header at offset at, and may end
+// them with the seq of the last one. b holds segment data starting with the batch header at offset, and may end
 // mid-batch. The result is empty if b does not contain the entire first record.
-func extractRecords(b []byte, seed uint32, at int64, from protocol.Seq, limit int) ([]byte, protocol.Seq, error) {
+func extractRecords(b []byte, seed uint32, offset int64, from protocol.Seq, limit int) ([]byte, protocol.Seq, error) {
 	out, last := b[:0], from-1
 	for pos := 0; len(b)-pos >= BatchHeaderSize; {
-		m, ok := parseBatchHeader(b[pos:], seed, at+int64(pos))
+		hdr, ok := parseBatchHeader(b[pos:], seed, offset+int64(pos))
 		if !ok {
-			return nil, 0, fmt.Errorf("%w: no batch header at segment offset %d", ErrCorrupt, at+int64(pos))
+			return nil, 0, fmt.Errorf("%w: no batch header at segment offset %d", ErrCorrupt, offset+int64(pos))
 		}
 		pos += BatchHeaderSize
-		end := pos + int(m.length)
-		if m.first+protocol.Seq(m.count) <= from {
+		end := pos + int(hdr.length)
+		if hdr.first+protocol.Seq(hdr.count) <= from {
 			pos = end
 			continue
 		}
 		for pos < end {
 			rec, n, err := ParseRecord(b[pos:min(end, len(b))])
-			if errors.Is(err, ErrShort) {
+			if errors.Is(err, ErrShortRecord) {
 				return out, last, nil
 			}
 			if err != nil {

@@ -11,8 +11,8 @@ import (
 
 // The record header size and the maximum payload size, in bytes.
 const (
-	RecordHeader = 44
-	MaxPayload   = 9 << 20
+	RecordHeaderSize = 44
+	MaxPayload       = 9 << 20
 )
 
 // recordVersion is the record format version. It is independent of the file format, because records are also sent over
@@ -33,8 +33,8 @@ const (
 	offCommit  = 36
 )
 
-// ErrShort is returned by ParseRecord if the input ends mid-record.
-var ErrShort = errors.New("record is truncated")
+// ErrShortRecord is returned by ParseRecord if the input ends mid-record.
+var ErrShortRecord = errors.New("record is truncated")
 
 // ErrCorrupt is wrapped by the errors that ParseRecord returns for an invalid record.
 var ErrCorrupt = errors.New("record is corrupt")
@@ -115,10 +115,10 @@ func AppendRecord(dst []byte, r *Record) []byte {
 	if err := r.check(); err != nil {
 		panic(fmt.Sprintf("record: append %s: %v", r.Position(), err))
 	}
-	at := len(dst)
-	dst = append(dst, make([]byte, RecordHeader)...)
+	offset := len(dst)
+	dst = append(dst, make([]byte, RecordHeaderSize)...)
 	dst = append(dst, r.Payload...)
-	b := dst[at:]
+	b := dst[offset:]
 	binary.LittleEndian.PutUint32(b[offLength:], uint32(len(r.Payload)))
 	b[offVersion], b[offKind] = recordVersion, byte(r.Kind)
 	binary.LittleEndian.PutUint64(b[offMap:], uint64(r.Map))
@@ -130,14 +130,14 @@ func AppendRecord(dst []byte, r *Record) []byte {
 }
 
 // ParseRecord decodes the record at the start of b and returns it with its encoded length. The Payload aliases b. The
-// error is ErrShort if b ends mid-record, and wraps ErrCorrupt if the record is invalid.
+// error is ErrShortRecord if b ends mid-record, and wraps ErrCorrupt if the record is invalid.
 func ParseRecord(b []byte) (Record, int, error) {
 	size, err := PeekRecord(b)
 	if err != nil {
 		return Record{}, 0, err
 	}
 	if len(b) < size {
-		return Record{}, 0, ErrShort
+		return Record{}, 0, ErrShortRecord
 	}
 	b = b[:size:size]
 	if sum := crc32.Checksum(b[offLength:], castagnoli); sum != binary.LittleEndian.Uint32(b[offCRC:]) {
@@ -152,7 +152,7 @@ func ParseRecord(b []byte) (Record, int, error) {
 		Seq:     protocol.Seq(binary.LittleEndian.Uint64(b[offSeq:])),
 		Commit:  protocol.Seq(binary.LittleEndian.Uint64(b[offCommit:])),
 		Kind:    Kind(b[offKind]),
-		Payload: b[RecordHeader:],
+		Payload: b[RecordHeaderSize:],
 	}
 	if err := r.check(); err != nil {
 		return Record{}, 0, fmt.Errorf("%w: %w", ErrCorrupt, err)
@@ -163,27 +163,27 @@ func ParseRecord(b []byte) (Record, int, error) {
 // PeekRecord returns the encoded length of the record at the start of b, which need only contain the header. It checks
 // the length limit but not the checksum. Errors are as for ParseRecord.
 func PeekRecord(b []byte) (int, error) {
-	if len(b) < RecordHeader {
-		return 0, ErrShort
+	if len(b) < RecordHeaderSize {
+		return 0, ErrShortRecord
 	}
 	length := binary.LittleEndian.Uint32(b[offLength:])
 	if length > MaxPayload {
 		return 0, fmt.Errorf("%w: invalid payload length %d", ErrCorrupt, length)
 	}
-	return RecordHeader + int(length), nil
+	return RecordHeaderSize + int(length), nil
 }
 
 // EachRecord calls fn with each record in b and its encoding. It stops at the first error from fn or from ParseRecord.
 func EachRecord(b []byte, fn func(r Record, raw []byte) error) error {
-	for at := 0; at < len(b); {
-		r, n, err := ParseRecord(b[at:])
+	for offset := 0; offset < len(b); {
+		r, n, err := ParseRecord(b[offset:])
 		if err != nil {
-			return fmt.Errorf("record at byte %d: %w", at, err)
+			return fmt.Errorf("record at byte %d: %w", offset, err)
 		}
-		if err := fn(r, b[at:at+n:at+n]); err != nil {
+		if err := fn(r, b[offset:offset+n:offset+n]); err != nil {
 			return err
 		}
-		at += n
+		offset += n
 	}
 	return nil
 }
@@ -192,23 +192,23 @@ func EachRecord(b []byte, fn func(r Record, raw []byte) error) error {
 // validates only the lengths and that the seqs are consecutive; the journal that stores the records validates the rest.
 // Errors are as for ParseRecord.
 func SeqRange(b []byte) (first, last protocol.Seq, err error) {
-	for at := 0; at < len(b); {
-		n, err := PeekRecord(b[at:])
-		if err == nil && len(b)-at < n {
-			err = ErrShort
+	for offset := 0; offset < len(b); {
+		n, err := PeekRecord(b[offset:])
+		if err == nil && len(b)-offset < n {
+			err = ErrShortRecord
 		}
 		if err != nil {
-			return 0, 0, fmt.Errorf("record at byte %d: %w", at, err)
+			return 0, 0, fmt.Errorf("record at byte %d: %w", offset, err)
 		}
-		seq := protocol.Seq(binary.LittleEndian.Uint64(b[at+offSeq:]))
+		seq := protocol.Seq(binary.LittleEndian.Uint64(b[offset+offSeq:]))
 		if first == 0 {
 			first = seq
 		}
-		if seq == 0 || (at > 0 && seq != last+1) {
-			return 0, 0, fmt.Errorf("%w: seq %d at byte %d does not follow %d", ErrCorrupt, seq, at, last)
+		if seq == 0 || (offset > 0 && seq != last+1) {
+			return 0, 0, fmt.Errorf("%w: seq %d at byte %d does not follow %d", ErrCorrupt, seq, offset, last)
 		}
 		last = seq
-		at += n
+		offset += n
 	}
 	return first, last, nil
 }

@@ -36,7 +36,7 @@ func TestParseRecord_RoundTrips(t *testing.T) {
 			b := journal.AppendRecord([]byte("before"), r)
 			require.True(t, bytes.HasPrefix(b, []byte("before")))
 			b = b[len("before"):]
-			require.Len(t, b, journal.RecordHeader+len(r.Payload))
+			require.Len(t, b, journal.RecordHeaderSize+len(r.Payload))
 			got, n, err := journal.ParseRecord(append(b, "after"...))
 			require.NoError(t, err)
 			require.Equal(t, len(b), n)
@@ -52,7 +52,7 @@ func TestParseRecord_ReportsShortInput(t *testing.T) {
 	b := journal.AppendRecord(nil, sampleRecord())
 	for n := range b {
 		_, _, err := journal.ParseRecord(b[:n])
-		require.ErrorIs(t, err, journal.ErrShort, "%d bytes", n)
+		require.ErrorIs(t, err, journal.ErrShortRecord, "%d bytes", n)
 	}
 }
 
@@ -66,8 +66,8 @@ func TestParseRecord_DetectsEveryFlippedBit(t *testing.T) {
 	}
 }
 
-// forge encodes a valid record, applies change and recomputes the checksum.
-func forge(change func(b []byte)) []byte {
+// tamperedRecord encodes a valid record, applies change and recomputes the checksum.
+func tamperedRecord(change func(b []byte)) []byte {
 	b := journal.AppendRecord(nil, sampleRecord())
 	change(b)
 	binary.LittleEndian.PutUint32(b, crc32.Checksum(b[4:], crc32.MakeTable(crc32.Castagnoli)))
@@ -76,13 +76,13 @@ func forge(change func(b []byte)) []byte {
 
 func TestParseRecord_RejectsInvalidFields(t *testing.T) {
 	for wantErr, b := range map[string][]byte{
-		"with format 1,":      forge(func(b []byte) { b[8] = 1 }),
-		"kind 0":              forge(func(b []byte) { b[9] = 0 }),
-		"kind 7":              forge(func(b []byte) { b[9] = 7 }),
-		"with format 3,":      forge(func(b []byte) { b[11] = 1 }), // must be zero
-		"start at 1":          forge(func(b []byte) { binary.LittleEndian.PutUint64(b[20:], 0) }),
-		"must be below":       forge(func(b []byte) { binary.LittleEndian.PutUint64(b[36:], 1042) }),
-		"payload length 9437": forge(func(b []byte) { binary.LittleEndian.PutUint32(b[4:], journal.MaxPayload+1) }),
+		"with format 1,":      tamperedRecord(func(b []byte) { b[8] = 1 }),
+		"kind 0":              tamperedRecord(func(b []byte) { b[9] = 0 }),
+		"kind 7":              tamperedRecord(func(b []byte) { b[9] = 7 }),
+		"with format 3,":      tamperedRecord(func(b []byte) { b[11] = 1 }), // must be zero
+		"start at 1":          tamperedRecord(func(b []byte) { binary.LittleEndian.PutUint64(b[20:], 0) }),
+		"must be below":       tamperedRecord(func(b []byte) { binary.LittleEndian.PutUint64(b[36:], 1042) }),
+		"payload length 9437": tamperedRecord(func(b []byte) { binary.LittleEndian.PutUint32(b[4:], journal.MaxPayload+1) }),
 	} {
 		_, _, err := journal.ParseRecord(b)
 		require.ErrorIs(t, err, journal.ErrCorrupt, wantErr)
@@ -124,7 +124,7 @@ func TestEachRecord_VisitsInOrderAndStopsOnError(t *testing.T) {
 
 	calls := 0
 	count := func(journal.Record, []byte) error { calls++; return nil }
-	require.ErrorIs(t, journal.EachRecord(b[:len(b)-1], count), journal.ErrShort)
+	require.ErrorIs(t, journal.EachRecord(b[:len(b)-1], count), journal.ErrShortRecord)
 	require.Equal(t, 4, calls)
 	b[len(b)-1] ^= 1
 	require.ErrorIs(t, journal.EachRecord(b, count), journal.ErrCorrupt)
@@ -159,7 +159,7 @@ func FuzzParseRecord(f *testing.F) {
 	f.Fuzz(func(t *testing.T, b []byte) {
 		r, n, err := journal.ParseRecord(b)
 		if err != nil {
-			require.True(t, errors.Is(err, journal.ErrShort) || errors.Is(err, journal.ErrCorrupt), "%v", err)
+			require.True(t, errors.Is(err, journal.ErrShortRecord) || errors.Is(err, journal.ErrCorrupt), "%v", err)
 			return
 		}
 		require.Equal(t, b[:n], journal.AppendRecord(nil, &r), "a parsed record must encode to the same bytes")

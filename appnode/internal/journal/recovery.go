@@ -29,7 +29,7 @@ import (
 //   - If only zeros follow, the journal ends cleanly.
 //   - If non-zero bytes follow but no further valid header, the last write was torn. The batch is quarantined and
 //     truncated at its first invalid record (scan.repair).
-//   - If another valid header follows, the journal is corrupt. Open repairs nothing and reports Opened.Corrupt
+//   - If another valid header follows, the journal is corrupt. Open repairs nothing and reports RecoveryResult.CorruptReason
 //     (scan.readSegments).
 //
 // A client's value cannot be mistaken for a batch header, because the header's checksum covers its offset and the
@@ -43,31 +43,31 @@ import (
 // crash-safe: scanning is read-only, and the repair is an ordinary truncation (truncate.go). See "Recovery" in
 // DESIGN.md.
 
-// recoverJournal implements Open. If the files are corrupt, the error is a *corruption.
-func (d directory) recoverJournal() (*Journal, Opened, error) {
+// recoverJournal implements Open. If the files are corrupt, the error is a *corruptionError.
+func (d directory) recoverJournal() (*Journal, RecoveryResult, error) {
 	if err := d.Reserve.Do(func() error { return disk.MakeDir(d.FS, "journal open", d.Dir) }); err != nil {
-		return nil, Opened{}, err
+		return nil, RecoveryResult{}, err
 	}
 	// Directory entries created by a previous process may not be durable yet. Sync them before relying on them.
 	if err := d.FS.SyncDir("journal open", d.Dir); err != nil {
-		return nil, Opened{}, err
+		return nil, RecoveryResult{}, err
 	}
 	if err := d.finishTruncation(); err != nil {
-		return nil, Opened{}, err
+		return nil, RecoveryResult{}, err
 	}
 	s, err := scanDir(d)
 	if err != nil {
-		return nil, Opened{}, err
+		return nil, RecoveryResult{}, err
 	}
-	opened := Opened{Commit: s.history.commit}
+	result := RecoveryResult{Commit: s.history.commit}
 	if s.torn {
-		opened.Torn, s, err = s.repair()
+		result.Torn, s, err = s.repair()
 		if err != nil {
-			return nil, Opened{}, err
+			return nil, RecoveryResult{}, err
 		}
 	}
 	j, err := s.newJournal()
-	return j, opened, err
+	return j, result, err
 }
 
 // scan is the result of reading all of a journal's files.
@@ -77,7 +77,7 @@ type scan struct {
 	snapshot   *Meta            // nil if there is none
 	segments   []scannedSegment // valid segments, oldest first
 	lastUsed   int              // index of the last segment that contains a batch; 0 if none does
-	leftovers  []string         // names of obsolete files
+	obsolete   []string         // names of obsolete files
 	history    history
 	torn       bool // non-zero bytes follow the last complete batch
 }
@@ -91,7 +91,7 @@ type scannedSegment struct {
 }
 
 // scanDir reads and verifies the snapshot and segments without modifying them. If the files are corrupt, the error is a
-// *corruption.
+// *corruptionError.
 func scanDir(d directory) (*scan, error) {
 	s := &scan{dir: d, generation: 1}
 	meta, generation, err := d.verifySnapshot()
@@ -132,27 +132,27 @@ func (d directory) verifySnapshot() (Meta, uint64, error) {
 }
 
 // listSegments returns the sorted indexes of the valid segments: the last contiguous run in the snapshot's generation.
-// Other segments and temporary files are remnants of interrupted operations, and are added to s.leftovers.
+// Other segments and temporary files are remnants of interrupted operations, and are added to s.obsolete.
 func (s *scan) listSegments() (indexes []uint64, err error) {
 	files, err := s.dir.FS.ReadDir("journal open", s.dir.Dir)
 	if err != nil {
 		return nil, err
 	}
-	otherGeneration := false
+	hasOtherGeneration := false
 	for _, file := range files {
 		generation, i, ok := parseSegmentName(file.Name())
 		switch {
 		case ok && generation == s.generation:
 			indexes = append(indexes, i)
 		case ok || strings.HasSuffix(file.Name(), disk.TempSuffix):
-			otherGeneration = otherGeneration || ok
-			s.leftovers = append(s.leftovers, file.Name())
+			hasOtherGeneration = hasOtherGeneration || ok
+			s.obsolete = append(s.obsolete, file.Name())
 		}
 	}
 	if len(indexes) == 0 && s.dir.Existing && s.snapshot == nil {
 		return nil, corrupt("all segments of an existing journal are missing")
 	}
-	if len(indexes) == 0 && (otherGeneration || s.snapshot != nil) {
+	if len(indexes) == 0 && (hasOtherGeneration || s.snapshot != nil) {
 		return nil, corrupt("missing segments for snapshot generation %d", s.generation)
 	}
 	slices.Sort(indexes)
@@ -161,7 +161,7 @@ func (s *scan) listSegments() (indexes []uint64, err error) {
 	for i := len(indexes) - 1; i > 0; i-- {
 		if indexes[i-1] != indexes[i]-1 {
 			for _, old := range indexes[:i] {
-				s.leftovers = append(s.leftovers, segmentName(s.generation, old))
+				s.obsolete = append(s.obsolete, segmentName(s.generation, old))
 			}
 			return indexes[i:], nil
 		}
@@ -169,8 +169,8 @@ func (s *scan) listSegments() (indexes []uint64, err error) {
 	return indexes, nil
 }
 
-// readSegments reads the segments in order and adds their records to s.history. It returns a *corruption if a valid
-// batch header follows invalid bytes, in the same segment or a later one.
+// readSegments reads the segments in order and adds their records to s.history. It returns a *corruptionError if a
+// valid batch header follows invalid bytes, in the same segment or a later one.
 func (s *scan) readSegments(indexes []uint64) error {
 	tailSeen := false // an earlier segment has invalid bytes after its last complete batch
 	for _, index := range indexes {
@@ -189,13 +189,13 @@ func (s *scan) readSegments(indexes []uint64) error {
 			return fmt.Errorf("%s belongs to map %d, not to map %d", seg.name, seg.header.mapID, s.dir.Map)
 		}
 		seg.size = int64(len(b))
-		before := s.history.last
+		prev := s.history.last
 		seg.content = parseSegment(b, seg.header.seed(), &s.history)
 		if seg.content.versionErr != nil {
 			return fmt.Errorf("%s, after %s: %w", seg.name, s.history.last, seg.content.versionErr)
 		}
 		if tailSeen && seg.content.hasBatch() {
-			return corrupt("corrupt records after %s, followed by later writes in %s", before, seg.name)
+			return corrupt("corrupt records after %s, followed by later writes in %s", prev, seg.name)
 		}
 		if seg.content.hasLaterHeader {
 			return corrupt("corrupt records after %s, followed by a valid batch in %s", s.history.last, seg.name)
@@ -209,8 +209,9 @@ func (s *scan) readSegments(indexes []uint64) error {
 	return nil
 }
 
-// verify returns a *corruption if required records are missing, either between the snapshot and the first record or up
-// to a seq known to be committed. It also sets s.torn, and sets the end of an empty journal to the snapshot's position.
+// verify returns a *corruptionError if required records are missing, either between the snapshot and the first record
+// or up to a seq known to be committed. It also sets s.torn, and sets the end of an empty journal to the snapshot's
+// position.
 func (s *scan) verify() error {
 	var first protocol.Seq // seq of the oldest record; 0 if none
 	var tornCommit protocol.Seq
@@ -249,9 +250,9 @@ type segmentContent struct {
 	// hasLaterHeader is set if a valid batch header follows the point where parsing stopped. That header was written
 	// after everything before it had been synced, so the tail is corrupt rather than torn.
 	hasLaterHeader bool
-	// kept describes the valid prefix of an incomplete batch, if the tail starts with a valid header. Otherwise it is
-	// zero.
-	kept batchHeader
+	// validPrefix describes the valid prefix of an incomplete batch, if the tail starts with a valid header. Otherwise
+	// it is zero.
+	validPrefix batchHeader
 	// tornCommit is the highest commit seq among that batch's records after the first invalid one.
 	tornCommit protocol.Seq
 	// versionErr is set if parsing stopped at an intact record that this version does not support.
@@ -266,7 +267,7 @@ func (s *segmentContent) first() protocol.Seq {
 	if len(s.batches) > 0 {
 		return s.batches[0].header.first
 	}
-	return s.kept.first
+	return s.validPrefix.first
 }
 
 // parseSegment adds the batches of segment b to h for as long as they are complete and contiguous with h, and then
@@ -274,20 +275,20 @@ func (s *segmentContent) first() protocol.Seq {
 func parseSegment(b []byte, seed uint32, h *history) segmentContent {
 	content := segmentContent{end: segmentHeaderSize}
 	for {
-		m, ok := parseBatchHeader(b[content.end:], seed, content.end)
-		if !ok || !h.expects(m.first) {
+		hdr, ok := parseBatchHeader(b[content.end:], seed, content.end)
+		if !ok || !h.isNextSeq(hdr.first) {
 			// The log ends here. A valid header with an unexpected seq counts as a later header.
 			content.hasTail = !isZero(b[content.end:])
 			content.hasLaterHeader = hasBatchHeader(b, seed, content.end)
 			return content
 		}
 		start := content.end + BatchHeaderSize
-		stop := min(start+int64(m.length), int64(len(b)))
-		kept, complete := h.addBatch(b[start:stop], m)
+		stop := min(start+int64(hdr.length), int64(len(b)))
+		prefix, complete := h.addBatch(b[start:stop], hdr)
 		if !complete {
 			// The header is valid but a record is not, so search for a later header starting past this one.
-			content.hasTail, content.kept = true, kept
-			rest := b[start+int64(kept.length) : stop]
+			content.hasTail, content.validPrefix = true, prefix
+			rest := b[start+int64(prefix.length) : stop]
 			if _, _, err := ParseRecord(rest); errors.As(err, new(recordVersionError)) {
 				content.versionErr = err
 			}
@@ -295,7 +296,7 @@ func parseSegment(b []byte, seed uint32, h *history) segmentContent {
 			content.hasLaterHeader = hasBatchHeader(b, seed, content.end+1)
 			return content
 		}
-		content.batches = append(content.batches, batch{m, content.end})
+		content.batches = append(content.batches, batch{hdr, content.end})
 		content.end = stop
 	}
 }
@@ -364,27 +365,27 @@ type history struct {
 	snapshot protocol.Position
 }
 
-// expects reports whether the next batch may start at seq.
-func (h *history) expects(seq protocol.Seq) bool {
+// isNextSeq reports whether the next batch may start at seq.
+func (h *history) isNextSeq(seq protocol.Seq) bool {
 	return h.last == protocol.Position{} || seq == h.last.Seq+1
 }
 
-// addBatch adds the records in b, the body of the batch with header m, stopping at the first invalid one. It returns a
-// header for the added records, and whether they form the complete batch.
-func (h *history) addBatch(b []byte, m batchHeader) (kept batchHeader, complete bool) {
+// addBatch adds the records in b, the body of the batch with header hdr, stopping at the first invalid one. It returns
+// a header for the added records, and whether they form the complete batch.
+func (h *history) addBatch(b []byte, hdr batchHeader) (prefix batchHeader, complete bool) {
 	if h.last == (protocol.Position{}) {
-		h.startAt(m.first)
+		h.startAt(hdr.first)
 	}
-	kept.first = m.first
-	for kept.count < m.count {
-		r, n, err := ParseRecord(b[kept.length:])
+	prefix.first = hdr.first
+	for prefix.count < hdr.count {
+		r, n, err := ParseRecord(b[prefix.length:])
 		if err != nil || !h.addRecord(&r) {
-			return kept, false
+			return prefix, false
 		}
-		kept.length += uint32(n)
-		kept.count++
+		prefix.length += uint32(n)
+		prefix.count++
 	}
-	return kept, kept.length == m.length
+	return prefix, prefix.length == hdr.length
 }
 
 // startAt positions h just before first, the seq of the oldest record in the segments.
@@ -395,7 +396,7 @@ func (h *history) startAt(first protocol.Seq) {
 
 // addRecord adds r if it is a valid successor, and reports whether it did.
 func (h *history) addRecord(r *Record) bool {
-	if checkFollows(r, h.mapID, h.last) != nil {
+	if checkSuccessor(r, h.mapID, h.last) != nil {
 		return false
 	}
 	if r.Seq <= h.snapshot.Seq {
@@ -419,22 +420,22 @@ func (h *history) lastEpoch() protocol.Epoch {
 
 // repair quarantines the torn batch and truncates it after its last valid record. It returns the quarantine file and a
 // fresh scan of the repaired journal.
-func (s *scan) repair() (Quarantined, *scan, error) {
+func (s *scan) repair() (QuarantineFile, *scan, error) {
 	quarantined, err := s.quarantineTornBatch()
 	if disk.IsFull(err) {
 		// The node must be able to start on a full disk, so discard the batch without a copy. A torn batch was never
 		// acknowledged, and if it is actually corrupt, other replicas have its records.
 		s.dir.Log.Error().Err(err).Stringer("after", s.history.last).
 			Msg("discarding torn batch: insufficient disk space to quarantine it")
-		quarantined, err = Quarantined{}, nil
+		quarantined, err = QuarantineFile{}, nil
 	}
 	if err != nil {
 		return quarantined, nil, err
 	}
 	seg := s.segments[s.lastUsed]
 	intent := truncateIntent{generation: s.generation, index: seg.header.index, offset: seg.content.end}
-	if kept := seg.content.kept; kept.count > 0 {
-		intent.keepPrefix(kept, seg.header.seed(), seg.content.end)
+	if prefix := seg.content.validPrefix; prefix.count > 0 {
+		intent.keepPrefix(prefix, seg.header.seed(), seg.content.end)
 	}
 	if err := s.dir.truncateDuringRecovery(intent); err != nil {
 		return quarantined, nil, err
@@ -452,22 +453,22 @@ func (s *scan) repair() (Quarantined, *scan, error) {
 
 // quarantineTornBatch copies the bytes after the last complete batch to a new quarantine file, omitting each segment's
 // trailing zeros.
-func (s *scan) quarantineTornBatch() (Quarantined, error) {
-	var a Quarantined
+func (s *scan) quarantineTornBatch() (QuarantineFile, error) {
+	var file QuarantineFile
 	var tail []byte
 	for _, seg := range s.segments[s.lastUsed:] {
 		b, err := disk.ReadFile(s.dir.FS, "journal open", s.dir.path(seg.name))
 		if err != nil {
-			return a, err
+			return file, err
 		}
 		tail = append(tail, trimZeros(b[seg.content.end:])...)
 	}
 	name := fmt.Sprintf("torn-after-%s", s.history.last)
-	err := s.dir.writeQuarantine(&a, name, int64(len(tail)), func(w io.Writer) error {
+	err := s.dir.writeQuarantine(&file, name, int64(len(tail)), func(w io.Writer) error {
 		_, err := w.Write(tail)
 		return err
 	})
-	return a, err
+	return file, err
 }
 
 // trimZeros returns b without its trailing zeros.
@@ -508,12 +509,12 @@ func (s *scan) newJournal() (*Journal, error) {
 	return j, nil
 }
 
-// openSegments opens j's segments and removes the leftovers. The first empty segment after the records becomes the
+// openSegments opens j's segments and removes obsolete files. The first empty segment after the records becomes the
 // preallocated segment. For a new journal, it creates the first segment.
 func (s *scan) openSegments(j *Journal) error {
 	for i, scanned := range s.segments {
 		if i > s.lastUsed+1 {
-			s.leftovers = append(s.leftovers, scanned.name)
+			s.obsolete = append(s.obsolete, scanned.name)
 			continue
 		}
 		seg, err := j.dir.openSegment(scanned.header, scanned.size)
@@ -526,7 +527,7 @@ func (s *scan) openSegments(j *Journal) error {
 		}
 		j.segments = append(j.segments, seg)
 		for _, b := range scanned.content.batches {
-			seg.addBatch(b.header, b.at)
+			seg.addBatch(b.header, b.offset)
 		}
 		// The previous process may have crashed between a write and its sync, leaving records only in the page cache.
 		// Sync them before reporting them as durable.
@@ -534,7 +535,7 @@ func (s *scan) openSegments(j *Journal) error {
 			return fmt.Errorf("sync %s: %w", scanned.name, err)
 		}
 	}
-	if err := s.dir.removeFiles("journal open", s.leftovers); err != nil {
+	if err := s.dir.removeFiles("journal open", s.obsolete); err != nil {
 		return err
 	}
 	if len(j.segments) > 0 {

@@ -15,7 +15,7 @@ import (
 
 // smallJournal writes several batches across two segments. It returns the files, the records' epochs, and the end
 // offsets of the records and batches in the last segment.
-func smallJournal(t *testing.T) (all map[string][]byte, want []protocol.Epoch, ends, batches []int64) {
+func smallJournal(t *testing.T) (files map[string][]byte, want []protocol.Epoch, ends, batches []int64) {
 	fs := memdisk.New()
 	j, _ := reopen(t, fs)
 	write(t, j, 1, 3, 4, 1)
@@ -24,15 +24,15 @@ func smallJournal(t *testing.T) (all map[string][]byte, want []protocol.Epoch, e
 	s := j.segments[1]
 	<-j.preparer.next.done
 	require.NoError(t, j.Close())
-	all = readFiles(t, fs)
-	b := all[segmentName(1, 1)]
+	files = readFiles(t, fs)
+	b := files[segmentName(1, 1)]
 	for at := int64(segmentHeaderSize); ; {
-		m, ok := parseBatchHeader(b[at:], s.seed, at)
+		hdr, ok := parseBatchHeader(b[at:], s.seed, at)
 		if !ok {
 			break
 		}
 		at += BatchHeaderSize
-		require.NoError(t, EachRecord(b[at:at+int64(m.length)], func(r Record, raw []byte) error {
+		require.NoError(t, EachRecord(b[at:at+int64(hdr.length)], func(r Record, raw []byte) error {
 			at += int64(len(raw))
 			ends = append(ends, at)
 			return nil
@@ -40,23 +40,23 @@ func smallJournal(t *testing.T) (all map[string][]byte, want []protocol.Epoch, e
 		batches = append(batches, at)
 	}
 	require.Len(t, ends, int(s.last-s.first+1))
-	return all, []protocol.Epoch{1, 1, 1, 1, 1, 1, 1, 1, 2, 2, 2, 2, 2, 2, 2}, ends, batches
+	return files, []protocol.Epoch{1, 1, 1, 1, 1, 1, 1, 1, 2, 2, 2, 2, 2, 2, 2}, ends, batches
 }
 
-func cloneFiles(all map[string][]byte) map[string][]byte {
+func cloneFiles(files map[string][]byte) map[string][]byte {
 	c := map[string][]byte{}
-	for name, b := range all {
+	for name, b := range files {
 		c[name] = bytes.Clone(b)
 	}
 	return c
 }
 
 func TestRecovery_StopsAtLastCompleteRecord(t *testing.T) {
-	all, want, ends, batches := smallJournal(t)
+	files, want, ends, batches := smallJournal(t)
 	last, prepared := segmentName(1, 1), segmentName(1, 2)
 	before := len(want) - len(ends)
-	for k := range len(all[last]) {
-		if isZero(all[last][k:]) && k%32 != 0 {
+	for k := range len(files[last]) {
+		if isZero(files[last][k:]) && k%32 != 0 {
 			continue // Only zeros remain.
 		}
 		complete := before
@@ -65,35 +65,35 @@ func TestRecovery_StopsAtLastCompleteRecord(t *testing.T) {
 				complete++
 			}
 		}
-		zeroed, shorter := cloneFiles(all), cloneFiles(all)
+		zeroed, truncated := cloneFiles(files), cloneFiles(files)
 		clear(zeroed[last][k:])
-		shorter[last] = shorter[last][:k]
+		truncated[last] = truncated[last][:k]
 		if k%2 == 0 {
-			delete(shorter, prepared)
+			delete(truncated, prepared)
 		}
-		for how, corrupt := range map[string]map[string][]byte{"zeroed": zeroed, "shorter": shorter} {
+		for mode, corrupt := range map[string]map[string][]byte{"zeroed": zeroed, "shorter": truncated} {
 			fs := diskWithFiles(t, corrupt)
-			j, opened, err := Open(options(fs))
+			j, result, err := Open(options(fs))
 			require.NoError(t, err)
 			// A checksum may end in zeros, in which case the truncation is invisible.
-			if header := corrupt[last][:min(segmentHeaderSize, len(corrupt[last]))]; !bytes.Equal(header, all[last][:segmentHeaderSize]) {
-				require.NotEmpty(t, opened.Corrupt, "%s at %d", how, k)
+			if header := corrupt[last][:min(segmentHeaderSize, len(corrupt[last]))]; !bytes.Equal(header, files[last][:segmentHeaderSize]) {
+				require.NotEmpty(t, result.CorruptReason, "%s at %d", mode, k)
 				require.Equal(t, corrupt, readFiles(t, fs), "the files must be unmodified")
 				continue
 			}
-			require.Empty(t, opened.Corrupt, "%s at %d", how, k)
-			require.Equal(t, want[:complete], readEpochs(t, j, 1000), "%s at %d", how, k)
+			require.Empty(t, result.CorruptReason, "%s at %d", mode, k)
+			require.Equal(t, want[:complete], readEpochs(t, j, 1000), "%s at %d", mode, k)
 			torn := !isZero(corrupt[last][tornStart(batches, k):])
-			require.Equal(t, torn, opened.Torn.Bytes > 0 && opened.Torn.File != "", "%s at %d", how, k)
+			require.Equal(t, torn, result.Torn.Bytes > 0 && result.Torn.File != "", "%s at %d", mode, k)
 			if k%3 != 0 {
 				require.NoError(t, j.Close())
 				continue
 			}
 			write(t, j, 3, 2, 1)
 			require.NoError(t, j.Close())
-			j, opened = reopen(t, fs)
-			require.Zero(t, opened.Torn)
-			require.Equal(t, append(want[:complete:complete], 3, 3, 3), readEpochs(t, j, 1000), "%s at %d", how, k)
+			j, result = reopen(t, fs)
+			require.Zero(t, result.Torn)
+			require.Equal(t, append(want[:complete:complete], 3, 3, 3), readEpochs(t, j, 1000), "%s at %d", mode, k)
 			require.NoError(t, j.Close())
 		}
 	}
@@ -112,17 +112,17 @@ func tornStart(batches []int64, k int) int64 {
 
 // A flipped bit must be harmless, truncate the last batch, or be reported as corruption.
 func TestRecovery_NeverLosesSyncedBatchSilently(t *testing.T) {
-	all, want, _, _ := smallJournal(t)
+	files, want, _, _ := smallJournal(t)
 	synced := len(want) - 4 // The last batch may not have been synced.
 	outcomes := map[string]int{}
-	for _, name := range slices.Sorted(maps.Keys(all)) {
-		for i := range all[name] {
-			if isZero(all[name][i:]) && i%16 != 0 {
+	for _, name := range slices.Sorted(maps.Keys(files)) {
+		for i := range files[name] {
+			if isZero(files[name][i:]) && i%16 != 0 {
 				continue // Unwritten bytes are all equivalent.
 			}
-			all[name][i] ^= 1 << (i % 8)
-			outcomes[openCorrupt(t, all, want, synced)]++
-			all[name][i] ^= 1 << (i % 8)
+			files[name][i] ^= 1 << (i % 8)
+			outcomes[openCorrupt(t, files, want, synced)]++
+			files[name][i] ^= 1 << (i % 8)
 		}
 	}
 	require.Greater(t, outcomes["corrupt"], 500)
@@ -130,12 +130,12 @@ func TestRecovery_NeverLosesSyncedBatchSilently(t *testing.T) {
 	require.Greater(t, outcomes["same"], 50)
 }
 
-func openCorrupt(t *testing.T, all map[string][]byte, want []protocol.Epoch, synced int) string {
-	fs := diskWithFiles(t, all)
-	j, opened, err := Open(options(fs))
+func openCorrupt(t *testing.T, files map[string][]byte, want []protocol.Epoch, synced int) string {
+	fs := diskWithFiles(t, files)
+	j, result, err := Open(options(fs))
 	require.NoError(t, err)
-	if opened.Corrupt != "" {
-		require.Equal(t, all, readFiles(t, fs), "the files must be unmodified")
+	if result.CorruptReason != "" {
+		require.Equal(t, files, readFiles(t, fs), "the files must be unmodified")
 		return "corrupt"
 	}
 	defer func() { require.NoError(t, j.Close()) }()
@@ -145,12 +145,12 @@ func openCorrupt(t *testing.T, all map[string][]byte, want []protocol.Epoch, syn
 	if len(got) == len(want) {
 		return "same"
 	}
-	require.NotZero(t, opened.Torn)
+	require.NotZero(t, result.Torn)
 	return "cut"
 }
 
 func TestRecovery_ReportsMissingRecordsAsCorruption(t *testing.T) {
-	all, _, _, _ := smallJournal(t)
+	files, _, _, _ := smallJournal(t)
 	first, last := segmentName(1, 0), segmentName(1, 1)
 	for name, corruption := range map[string]func(c map[string][]byte){
 		"no first segment":          func(c map[string][]byte) { delete(c, first) },
@@ -159,17 +159,17 @@ func TestRecovery_ReportsMissingRecordsAsCorruption(t *testing.T) {
 		"segments exchanged":        func(c map[string][]byte) { c[first], c[last] = c[last], c[first] },
 		"other generation":          func(c map[string][]byte) { c[segmentName(2, 0)] = c[first]; delete(c, first); delete(c, last) },
 		"corrupt truncation intent": func(c map[string][]byte) { c["cut"] = make([]byte, intentSize) },
-		"truncated snapshot":        func(c map[string][]byte) { c["snapshot"] = encodeHead(1) },
+		"truncated snapshot":        func(c map[string][]byte) { c["snapshot"] = encodeSnapshotHeader(1) },
 	} {
 		if name == "other generation" {
-			all = cloneFiles(all)
-			delete(all, segmentName(1, 2))
+			files = cloneFiles(files)
+			delete(files, segmentName(1, 2))
 		}
-		c := cloneFiles(all)
+		c := cloneFiles(files)
 		corruption(c)
-		_, opened, err := Open(options(diskWithFiles(t, c)))
+		_, result, err := Open(options(diskWithFiles(t, c)))
 		require.NoError(t, err, name)
-		require.NotEmpty(t, opened.Corrupt, name)
+		require.NotEmpty(t, result.CorruptReason, name)
 	}
 }
 
@@ -184,8 +184,8 @@ func TestRecovery_IgnoresBatchHeadersInPayload(t *testing.T) {
 	for seq := protocol.Seq(2); seq < 10; seq++ {
 		b := make([]byte, BatchHeaderSize)
 		for _, seed := range []uint32{0, segmentHeader{}.seed(), s.seed + 1} {
-			here := s.end + BatchHeaderSize + RecordHeader + int64(len(payload))
-			batchHeader{first: seq, length: 50, count: 1}.encode(b, seed, here)
+			offset := s.end + BatchHeaderSize + RecordHeaderSize + int64(len(payload))
+			batchHeader{first: seq, length: 50, count: 1}.encode(b, seed, offset)
 			payload = append(payload, b...)
 		}
 		batchHeader{first: seq, length: 50, count: 1}.encode(b, s.seed, 7)
@@ -194,10 +194,10 @@ func TestRecovery_IgnoresBatchHeadersInPayload(t *testing.T) {
 	at := s.end
 	require.NoError(t, j.Write(AppendRecord(make([]byte, BatchHeaderSize), &Record{Epoch: 1, Seq: 2, Kind: Txn, Payload: payload}), nil))
 	require.NoError(t, j.Close())
-	all := readFiles(t, fs)
-	all[segmentName(1, 0)][at+BatchHeaderSize+4]++ // Corrupt the record, but not its payload.
-	j, opened := reopen(t, diskWithFiles(t, all))
-	require.NotZero(t, opened.Torn)
+	files := readFiles(t, fs)
+	files[segmentName(1, 0)][at+BatchHeaderSize+4]++ // Corrupt the record, but not its payload.
+	j, result := reopen(t, diskWithFiles(t, files))
+	require.NotZero(t, result.Torn)
 	require.EqualValues(t, 1, j.Last().Seq)
 }
 
@@ -214,11 +214,11 @@ func TestRecovery_ReportsTornCommittedBatchAsCorruption(t *testing.T) {
 	}
 	require.NoError(t, j.Write(b, nil))
 	require.NoError(t, j.Close())
-	all := readFiles(t, fs)
-	all[segmentName(1, 0)][at+RecordHeader] ^= 1
-	_, opened, err := Open(options(diskWithFiles(t, all)))
+	files := readFiles(t, fs)
+	files[segmentName(1, 0)][at+RecordHeaderSize] ^= 1
+	_, result, err := Open(options(diskWithFiles(t, files)))
 	require.NoError(t, err)
-	require.Contains(t, opened.Corrupt, "shows that 4 was committed")
+	require.Contains(t, result.CorruptReason, "shows that 4 was committed")
 }
 
 // A snapshot contains only committed records, so a journal that ends before its snapshot has lost committed records,
@@ -232,11 +232,11 @@ func TestRecovery_ReportsEndBeforeSnapshotAsCorruption(t *testing.T) {
 	require.NoError(t, j.WriteSnapshot(meta(j.Last()), writeState(j.Last())))
 	<-j.preparer.next.done
 	require.NoError(t, j.Close())
-	all := readFiles(t, fs)
-	clear(all[segmentName(1, 0)][end:])
-	_, opened, err := Open(options(diskWithFiles(t, all)))
+	files := readFiles(t, fs)
+	clear(files[segmentName(1, 0)][end:])
+	_, result, err := Open(options(diskWithFiles(t, files)))
 	require.NoError(t, err)
-	require.Contains(t, opened.Corrupt, "ends at record 5, but the snapshot shows that 10 was committed")
+	require.Contains(t, result.CorruptReason, "ends at record 5, but the snapshot shows that 10 was committed")
 }
 
 func TestRecovery_KeepsCompleteRecordsOfTornBatch(t *testing.T) {
@@ -245,15 +245,15 @@ func TestRecovery_KeepsCompleteRecordsOfTornBatch(t *testing.T) {
 	write(t, j, 1, 1, 5)
 	end := j.active().end
 	require.NoError(t, j.Close())
-	all := readFiles(t, fs)
-	all[segmentName(1, 0)][end-1] ^= 1
-	fs = diskWithFiles(t, all)
-	j, opened := reopen(t, fs)
+	files := readFiles(t, fs)
+	files[segmentName(1, 0)][end-1] ^= 1
+	fs = diskWithFiles(t, files)
+	j, result := reopen(t, fs)
 	require.Len(t, readEpochs(t, j, 1000), 5)
-	b, err := disk.ReadFile(fs, "test", opened.Torn.File)
+	b, err := disk.ReadFile(fs, "test", result.Torn.File)
 	require.NoError(t, err)
-	require.Equal(t, all[segmentName(1, 0)][end-int64(len(b)):end], b, "the whole batch must be quarantined")
-	require.EqualValues(t, len(b), opened.Torn.Bytes)
+	require.Equal(t, files[segmentName(1, 0)][end-int64(len(b)):end], b, "the whole batch must be quarantined")
+	require.EqualValues(t, len(b), result.Torn.Bytes)
 }
 
 func FuzzParseSegment(f *testing.F) {
@@ -281,27 +281,27 @@ func FuzzParseSegment(f *testing.F) {
 			return
 		}
 		hist := history{}
-		found := parseSegment(b, h.seed(), &hist)
-		require.LessOrEqual(t, found.end, int64(len(b)))
+		content := parseSegment(b, h.seed(), &hist)
+		require.LessOrEqual(t, content.end, int64(len(b)))
 		var count protocol.Seq
-		for _, f := range found.batches {
+		for _, f := range content.batches {
 			count += protocol.Seq(f.header.count)
 		}
-		count += protocol.Seq(found.kept.count)
-		if first := found.first(); first > 0 {
+		count += protocol.Seq(content.validPrefix.count)
+		if first := content.first(); first > 0 {
 			require.Equal(t, first+count-1, hist.last.Seq)
 		}
 	})
 }
 
 func FuzzParseTruncateIntent(f *testing.F) {
-	f.Add(truncateIntent{generation: 1, index: 2, offset: 300, headerAt: 64}.encode())
+	f.Add(truncateIntent{generation: 1, index: 2, offset: 300, headerOffset: 64}.encode())
 	f.Add(truncateIntent{}.encode())
 	f.Fuzz(func(t *testing.T, b []byte) {
-		if c, err := parseTruncateIntent("fuzzed", b); err == nil {
-			again, err := parseTruncateIntent("fuzzed", c.encode())
+		if intent, err := parseTruncateIntent("fuzzed", b); err == nil {
+			decoded, err := parseTruncateIntent("fuzzed", intent.encode())
 			require.NoError(t, err)
-			require.Equal(t, c, again)
+			require.Equal(t, intent, decoded)
 		}
 	})
 }
@@ -315,15 +315,15 @@ func TestRecovery_LeavesNewerRecordFormatUntouched(t *testing.T) {
 	require.NoError(t, j.Close())
 	for _, seq := range []protocol.Seq{1, 2} {
 		for field, value := range map[int]byte{offVersion: recordVersion + 1, offKind: byte(lastKind + 1), offZero: 1} {
-			all, record := readFiles(t, fs), batchOf(seq, 1)[BatchHeaderSize:]
-			segment := all[segmentName(1, 0)]
+			files, record := readFiles(t, fs), encodeBatch(seq, 1)[BatchHeaderSize:]
+			segment := files[segmentName(1, 0)]
 			b := segment[bytes.Index(segment, record):][:len(record)]
 			b[field] = value
 			putChecksum(b[offLength:], b)
-			later := diskWithFiles(t, all)
-			_, _, err := Open(options(later))
+			newerDisk := diskWithFiles(t, files)
+			_, _, err := Open(options(newerDisk))
 			require.ErrorContains(t, err, "use the version that wrote it")
-			require.Equal(t, all, readFiles(t, later))
+			require.Equal(t, files, readFiles(t, newerDisk))
 		}
 	}
 }

@@ -59,14 +59,14 @@ type segment struct {
 
 // indexEntry maps a batch's first seq to its offset.
 type indexEntry struct {
-	first protocol.Seq
-	at    int64
+	first  protocol.Seq
+	offset int64
 }
 
 // batch is a batch header and its offset in a segment.
 type batch struct {
 	header batchHeader
-	at     int64
+	offset int64
 }
 
 // segmentName returns a segment's file name. Names sort by generation, then by index.
@@ -110,11 +110,11 @@ func writeZeros(w io.Writer, n int64, stop <-chan struct{}) error {
 			return ErrClosed
 		default:
 		}
-		part := min(n, int64(len(zeros)))
-		if _, err := w.Write(zeros[:part]); err != nil {
+		chunk := min(n, int64(len(zeros)))
+		if _, err := w.Write(zeros[:chunk]); err != nil {
 			return err
 		}
-		n -= part
+		n -= chunk
 	}
 	return nil
 }
@@ -141,15 +141,15 @@ func (d directory) openSegment(h segmentHeader, size int64) (*segment, error) {
 // free returns the number of record bytes that fit in one more batch. It is negative if not even a batch header fits.
 func (s *segment) free() int64 { return s.size - s.end - BatchHeaderSize }
 
-// addBatch adds the durable batch at offset at to the segment's in-memory state.
-func (s *segment) addBatch(m batchHeader, at int64) {
+// addBatch adds the durable batch at offset to the segment's in-memory state.
+func (s *segment) addBatch(hdr batchHeader, offset int64) {
 	if s.first == 0 {
-		s.first = m.first
+		s.first = hdr.first
 	}
-	s.last = m.first + protocol.Seq(m.count) - 1
-	s.end = at + BatchHeaderSize + int64(m.length)
-	if n := len(s.index); n == 0 || at-s.index[n-1].at >= indexStride {
-		s.index = append(s.index, indexEntry{m.first, at})
+	s.last = hdr.first + protocol.Seq(hdr.count) - 1
+	s.end = offset + BatchHeaderSize + int64(hdr.length)
+	if n := len(s.index); n == 0 || offset-s.index[n-1].offset >= indexStride {
+		s.index = append(s.index, indexEntry{hdr.first, offset})
 	}
 }
 
@@ -164,7 +164,7 @@ func (s *segment) seek(seq protocol.Seq) int64 {
 	if i < 0 {
 		return segmentHeaderSize
 	}
-	return s.index[i].at
+	return s.index[i].offset
 }
 
 // eraseBatch durably zeroes the n bytes of a rejected batch at s.end, so that the next Open cannot recover it. On
@@ -193,14 +193,14 @@ func (s *segment) releaseTail(reserve *disk.Reserve) error {
 // another segment.
 func (s *segment) syncTail() error {
 	if err := s.file.Datasync("journal sync"); err != nil {
-		return fmt.Errorf("sync segment tail: %w: %w", ErrAtRisk, err)
+		return fmt.Errorf("sync segment tail: %w: %w", ErrSyncFailed, err)
 	}
 	return nil
 }
 
-// punchHole deallocates f from offset at onward, then restores its length to size.
-func punchHole(f disk.File, at, size int64) error {
-	if err := f.Truncate(at); err != nil {
+// punchHole deallocates f from offset onward, then restores its length to size.
+func punchHole(f disk.File, offset, size int64) error {
+	if err := f.Truncate(offset); err != nil {
 		return err
 	}
 	return f.Truncate(size)
@@ -230,10 +230,10 @@ func closeSegments(segments []*segment) error {
 // It is guarded by the Journal's writeLock and runs at most one goroutine at a time. That goroutine takes no Journal
 // locks and writes only to its own preparation, so the holder of writeLock can safely wait for it.
 type preparer struct {
-	dir     directory
-	stop    <-chan struct{} // closed to abort a preparation
-	running sync.WaitGroup
-	next    *preparation // in progress or finished; nil if none
+	dir  directory
+	stop <-chan struct{} // closed to abort a preparation
+	wg   sync.WaitGroup
+	next *preparation // in progress or finished; nil if none
 }
 
 // preparation is one attempt to preallocate the next segment. Its other fields may be read once done is closed.
@@ -257,7 +257,7 @@ func (p *preparer) start(last *segment, n int64) {
 	p.next = next
 	size := max(min(4*last.size, p.dir.SegmentBytes), segmentHeaderSize+BatchHeaderSize+n)
 	generation, index := last.header.generation, last.header.index+1
-	p.running.Go(func() {
+	p.wg.Go(func() {
 		defer close(next.done)
 		// Refill the reserve first, because essential writes take priority over client records.
 		next.err = p.dir.Reserve.Fill()
@@ -334,7 +334,7 @@ func (p *preparer) dropNext() error {
 
 // close waits for the preparation and closes its file, leaving it on disk for the next Open.
 func (p *preparer) close() error {
-	p.running.Wait()
+	p.wg.Wait()
 	next := p.next
 	p.next = nil
 	return next.close()

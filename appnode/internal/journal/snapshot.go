@@ -60,7 +60,7 @@ func (j *Journal) WriteSnapshot(m Meta, write func(io.Writer) error) error {
 	}
 	defer j.endSnapshot()
 	temp := j.dir.path(snapshotName) + disk.TempSuffix
-	err = j.dir.writeTemp("journal snapshot", temp, &j.snapshotAwaited, func(w io.Writer) error {
+	err = j.dir.writeTemp("journal snapshot", temp, &j.skipThrottle, func(w io.Writer) error {
 		return encodeSnapshot(w, j.generation, m, write)
 	})
 	if err == nil {
@@ -84,12 +84,12 @@ func (j *Journal) withBoundaries(m Meta) (Meta, error) {
 	if m.Map != j.opts.Map {
 		return m, fmt.Errorf("snapshot belongs to map %d, not to map %d", m.Map, j.opts.Map)
 	}
-	all := j.Boundaries()
-	n := slices.IndexFunc(all, func(b protocol.Boundary) bool { return b.First > m.Position.Seq })
+	boundaries := j.Boundaries()
+	n := slices.IndexFunc(boundaries, func(b protocol.Boundary) bool { return b.First > m.Position.Seq })
 	if n < 0 {
-		n = len(all)
+		n = len(boundaries)
 	}
-	m.Boundaries = all[:n:n]
+	m.Boundaries = boundaries[:n:n]
 	return m, nil
 }
 
@@ -122,16 +122,16 @@ func (j *Journal) Trim(keep protocol.Seq) error {
 	j.snapshotLock <- struct{}{}
 	defer func() { <-j.snapshotLock }()
 	old, err := j.detachBelow(keep)
-	if err != nil || len(old)+len(j.undeleted) == 0 {
+	if err != nil || len(old)+len(j.pendingDeletes) == 0 {
 		return err
 	}
 	j.opts.Log.Debug().Int("segments", len(old)).Uint64("first", uint64(j.First())).Msg("trimmed journal")
 	for _, s := range old {
-		j.undeleted = append(j.undeleted, s.header.fileName())
+		j.pendingDeletes = append(j.pendingDeletes, s.header.fileName())
 	}
 	// Continue past a failed deletion, or the disk would fill up. Open tolerates the gap.
 	errs := []error{closeSegments(old)}
-	j.undeleted = slices.DeleteFunc(j.undeleted, func(name string) bool {
+	j.pendingDeletes = slices.DeleteFunc(j.pendingDeletes, func(name string) bool {
 		err := j.dir.removeFiles("journal trim", []string{name})
 		errs = append(errs, err)
 		return err == nil
@@ -191,7 +191,7 @@ func openSnapshotFile(d directory, op string) (*snapshotFile, error) {
 		return nil, fmt.Errorf("open snapshot: %w", err)
 	}
 	f := &snapshotFile{decoder: decoder{r: file}, file: file}
-	err = f.readHead()
+	err = f.readHeader()
 	if err == nil && f.meta.Map != d.Map {
 		// The file is either corrupt or belongs to another map. Only the trailing checksum can distinguish the two.
 		_, err = io.Copy(io.Discard, f)
@@ -247,9 +247,9 @@ func (s *skipWriter) Write(p []byte) (int, error) {
 // so a crash leaves either the old data or the new. On error, the journal is unchanged unless Err also returns an
 // error.
 func (j *Journal) InstallSnapshot(r io.Reader, read func(Meta, io.Reader) error) (Meta, error) {
-	j.snapshotAwaited.Store(true)
+	j.skipThrottle.Store(true)
 	j.snapshotLock <- struct{}{}
-	j.snapshotAwaited.Store(false)
+	j.skipThrottle.Store(false)
 	defer func() { <-j.snapshotLock }()
 	if err := j.Err(); err != nil {
 		return Meta{}, err
@@ -267,17 +267,17 @@ func (j *Journal) InstallSnapshot(r io.Reader, read func(Meta, io.Reader) error)
 	return m, nil
 }
 
-// receiveSnapshot copies the snapshot from r to the file temp, verifies it, and syncs it. It rewrites the head to
+// receiveSnapshot copies the snapshot from r to the file temp, verifies it, and syncs it. It rewrites the header to
 // specify generation. read observes the state as it is copied.
 func (d directory) receiveSnapshot(
 	temp string, generation uint64, r io.Reader, read func(Meta, io.Reader) error,
 ) (m Meta, err error) {
 	err = d.writeTemp("journal install", temp, nil, func(w io.Writer) error {
-		if _, err := w.Write(encodeHead(generation)); err != nil {
+		if _, err := w.Write(encodeSnapshotHeader(generation)); err != nil {
 			return err
 		}
-		dec := &decoder{r: io.TeeReader(r, &skipWriter{w: w, skip: headSize})}
-		if err := dec.readHead(); err != nil {
+		dec := &decoder{r: io.TeeReader(r, &skipWriter{w: w, skip: snapshotHeaderSize})}
+		if err := dec.readHeader(); err != nil {
 			return err
 		}
 		m = dec.meta
@@ -337,15 +337,15 @@ func (j *Journal) switchGeneration(temp string, generation uint64, m Meta) error
 	return nil
 }
 
-// writeTemp writes and syncs a snapshot's temporary file through a pacedWriter. It throttles until awaited is set, and
-// not at all if awaited is nil.
-func (d directory) writeTemp(op, temp string, awaited *atomic.Bool, fill func(io.Writer) error) (err error) {
+// writeTemp writes and syncs a snapshot's temporary file through a pacedWriter. It throttles until skipThrottle is set,
+// and not at all if skipThrottle is nil.
+func (d directory) writeTemp(op, temp string, skipThrottle *atomic.Bool, fill func(io.Writer) error) (err error) {
 	f, err := d.FS.OpenFile(op, temp, os.O_CREATE|os.O_TRUNC|os.O_WRONLY, 0o600)
 	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, f.Close()) }()
-	if err := fill(&pacedWriter{file: f, op: op, awaited: awaited}); err != nil {
+	if err := fill(&pacedWriter{file: f, op: op, skipThrottle: skipThrottle}); err != nil {
 		return err
 	}
 	return f.Sync(op)
@@ -365,11 +365,11 @@ const (
 // throttle, pausing after each sync for as long as that portion took to write, clamped to [minSyncPause, maxSyncPause].
 // This leaves other writes at least half of the disk's time unless the disk is overloaded.
 type pacedWriter struct {
-	file     disk.File
-	op       string
-	awaited  *atomic.Bool // throttling is disabled if nil or set
-	unsynced int          // bytes written since the last sync
-	start    time.Time    // time of the first write since the last sync
+	file         disk.File
+	op           string
+	skipThrottle *atomic.Bool // throttling is disabled if nil or set
+	unsynced     int          // bytes written since the last sync
+	start        time.Time    // time of the first write since the last sync
 }
 
 func (p *pacedWriter) Write(b []byte) (int, error) {
@@ -385,7 +385,7 @@ func (p *pacedWriter) Write(b []byte) (int, error) {
 	if err := p.file.Datasync(p.op); err != nil {
 		return n, fmt.Errorf("sync partial snapshot: %w", err)
 	}
-	if p.awaited != nil && !p.awaited.Load() {
+	if p.skipThrottle != nil && !p.skipThrottle.Load() {
 		time.Sleep(min(max(time.Since(p.start), minSyncPause), maxSyncPause))
 	}
 	return n, nil

@@ -13,18 +13,18 @@ import (
 
 // The snapshot format is self-delimiting, and is the same on disk and on the wire. Integers are little-endian:
 //
-//	head     magic, format u32, generation u64, checksum u32 of the head
+//	header   magic, format u32, generation u64, checksum u32 of the header
 //	meta     length u32, then a Meta as JSON
 //	state    chunks, each a length u32 and that many bytes, terminated by an empty chunk
-//	trailer  state length u64, checksum u32 of everything after the head
+//	trailer  state length u64, checksum u32 of everything after the header
 //
-// The generation is meaningful only on the local disk, and is 0 on the wire. The trailer's checksum excludes the head,
-// so a receiver can replace the head and copy the rest verbatim.
+// The generation is meaningful only on the local disk, and is 0 on the wire. The trailer's checksum excludes the
+// header, so a receiver can replace the header and copy the rest verbatim.
 const (
-	snapshotMagic = "UNDERSNP"
-	headSize      = 24
-	chunkSize     = 64 << 10
-	maxMeta       = 16 << 20
+	snapshotMagic      = "UNDERSNP"
+	snapshotHeaderSize = 24
+	chunkSize          = 64 << 10
+	maxMetaBytes       = 16 << 20
 )
 
 // Meta is a snapshot's metadata.
@@ -43,23 +43,23 @@ func (m *Meta) check() error {
 	if len(m.Boundaries) == 0 || m.Boundaries[0].First != 1 {
 		return fmt.Errorf("epoch boundaries of snapshot at %s do not start at record 1", m.Position)
 	}
-	var before protocol.Boundary
+	var prev protocol.Boundary
 	for _, b := range m.Boundaries {
-		if b.Epoch <= before.Epoch || b.First <= before.First {
+		if b.Epoch <= prev.Epoch || b.First <= prev.First {
 			return fmt.Errorf("epoch %d of the snapshot at %s does not follow epoch %d",
-				b.Epoch, m.Position, before.Epoch)
+				b.Epoch, m.Position, prev.Epoch)
 		}
-		before = b
+		prev = b
 	}
-	if before.Epoch != m.Position.Epoch || before.First > m.Position.Seq {
+	if prev.Epoch != m.Position.Epoch || prev.First > m.Position.Seq {
 		return fmt.Errorf("snapshot position %s does not match its last epoch %d, which starts at record %d",
-			m.Position, before.Epoch, before.First)
+			m.Position, prev.Epoch, prev.First)
 	}
 	return nil
 }
 
-func encodeHead(generation uint64) []byte {
-	b := make([]byte, headSize)
+func encodeSnapshotHeader(generation uint64) []byte {
+	b := make([]byte, snapshotHeaderSize)
 	copy(b, snapshotMagic)
 	binary.LittleEndian.PutUint32(b[8:], format)
 	binary.LittleEndian.PutUint64(b[12:], generation)
@@ -67,7 +67,7 @@ func encodeHead(generation uint64) []byte {
 	return b
 }
 
-func parseHead(b []byte) (generation uint64, err error) {
+func parseSnapshotHeader(b []byte) (generation uint64, err error) {
 	sum := binary.LittleEndian.Uint32(b[20:])
 	if string(b[:8]) != snapshotMagic || crc32.Checksum(b[:20], castagnoli) != sum {
 		return 0, corrupt("snapshot header is corrupt")
@@ -87,11 +87,11 @@ func encodeSnapshot(w io.Writer, generation uint64, m Meta, state func(io.Writer
 	if err != nil {
 		return fmt.Errorf("encode snapshot meta: %w", err)
 	}
-	if len(meta) > maxMeta {
+	if len(meta) > maxMetaBytes {
 		return fmt.Errorf("snapshot metadata of %d bytes "+
-			"exceeds the limit of %d: too many epochs", len(meta), maxMeta)
+			"exceeds the limit of %d: too many epochs", len(meta), maxMetaBytes)
 	}
-	if _, err := w.Write(encodeHead(generation)); err != nil {
+	if _, err := w.Write(encodeSnapshotHeader(generation)); err != nil {
 		return err
 	}
 	c := &chunkWriter{w: w, buf: make([]byte, 4, 4+chunkSize)}
@@ -116,9 +116,9 @@ type chunkWriter struct {
 func (c *chunkWriter) Write(p []byte) (int, error) {
 	n := len(p)
 	for len(p) > 0 {
-		part := min(len(p), cap(c.buf)-len(c.buf))
-		c.buf = append(c.buf, p[:part]...)
-		p = p[part:]
+		size := min(len(p), cap(c.buf)-len(c.buf))
+		c.buf = append(c.buf, p[:size]...)
+		p = p[size:]
 		if len(c.buf) == cap(c.buf) {
 			if err := c.flush(); err != nil {
 				return 0, err
@@ -161,7 +161,7 @@ func (c *chunkWriter) finish() error {
 	return err
 }
 
-// decoder reads a snapshot's state and verifies the trailing checksum. It never reads past the trailer. readHead must
+// decoder reads a snapshot's state and verifies the trailing checksum. It never reads past the trailer. readHeader must
 // be called before the first Read.
 type decoder struct {
 	r          io.Reader
@@ -173,14 +173,14 @@ type decoder struct {
 	err        error  // sticky Read error; io.EOF after a valid trailer
 }
 
-// readHead reads the head and metadata into d.generation and d.meta.
-func (d *decoder) readHead() error {
-	head := make([]byte, headSize)
-	if _, err := io.ReadFull(d.r, head); err != nil {
+// readHeader reads the header and metadata into d.generation and d.meta.
+func (d *decoder) readHeader() error {
+	header := make([]byte, snapshotHeaderSize)
+	if _, err := io.ReadFull(d.r, header); err != nil {
 		return eofAsCorruption(err)
 	}
 	var err error
-	if d.generation, err = parseHead(head); err != nil {
+	if d.generation, err = parseSnapshotHeader(header); err != nil {
 		return err
 	}
 	var size [4]byte
@@ -188,8 +188,8 @@ func (d *decoder) readHead() error {
 		return err
 	}
 	n := binary.LittleEndian.Uint32(size[:])
-	if n > maxMeta {
-		return corrupt("snapshot metadata length %d exceeds the limit of %d", n, maxMeta)
+	if n > maxMetaBytes {
+		return corrupt("snapshot metadata length %d exceeds the limit of %d", n, maxMetaBytes)
 	}
 	meta := make([]byte, n)
 	if err := d.readFull(meta); err != nil {
@@ -263,8 +263,8 @@ func (d *decoder) readFull(b []byte) error {
 	return nil
 }
 
-// eofAsCorruption converts EOF to a *corruption, since a complete snapshot is self-delimiting. It returns other errors
-// unchanged.
+// eofAsCorruption converts EOF to a *corruptionError, since a complete snapshot is self-delimiting. It returns other
+// errors unchanged.
 func eofAsCorruption(err error) error {
 	if errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) {
 		return corrupt("snapshot is truncated")

@@ -42,7 +42,7 @@ func TestWriteSnapshot_ReplacesPrevious(t *testing.T) {
 	write(t, j, 2, 5)
 	for _, p := range []protocol.Position{{Epoch: 1, Seq: 3}, {Epoch: 1, Seq: 3}, {Epoch: 2, Seq: 10}} {
 		require.NoError(t, j.WriteSnapshot(meta(p), writeState(p)))
-		require.Equal(t, p, snapshotOf(t, j))
+		require.Equal(t, p, readSnapshot(t, j))
 	}
 	m, r, err := j.OpenSnapshot()
 	require.NoError(t, err)
@@ -54,7 +54,7 @@ func TestWriteSnapshot_ReplacesPrevious(t *testing.T) {
 	require.Equal(t, stateAt(m.Position), b, "an open snapshot must stay readable")
 	require.NoError(t, r.Close())
 	j, _ = reopen(t, fs.Kill())
-	require.Equal(t, protocol.Position{Epoch: 2, Seq: 11}, snapshotOf(t, j))
+	require.Equal(t, protocol.Position{Epoch: 2, Seq: 11}, readSnapshot(t, j))
 	require.Len(t, readEpochs(t, j, 100), 11)
 }
 
@@ -72,7 +72,7 @@ func TestWriteSnapshot_RejectsMismatchedMeta(t *testing.T) {
 	require.ErrorContains(t, j.WriteSnapshot(m, writeState(p)), "belongs to map 1")
 	require.ErrorContains(t, j.StreamSnapshot(io.Discard, 0, m, writeState(p)), "belongs to map 1")
 	require.Error(t, j.StreamSnapshot(io.Discard, 0, meta(protocol.Position{}), writeState(p)))
-	require.Equal(t, p, snapshotOf(t, j))
+	require.Equal(t, p, readSnapshot(t, j))
 }
 
 func TestWriteSnapshot_KeepsPreviousOnFailure(t *testing.T) {
@@ -94,7 +94,7 @@ func TestWriteSnapshot_KeepsPreviousOnFailure(t *testing.T) {
 		require.ErrorIs(t, err, syscall.EIO, "call %d", n)
 		if n < 4 {
 			require.NoError(t, j.Err())
-			require.Equal(t, p, snapshotOf(t, j))
+			require.Equal(t, p, readSnapshot(t, j))
 		}
 		require.NotContains(t, slices.Collect(maps.Keys(readFiles(t, fs))), "snapshot.tmp")
 	}
@@ -124,11 +124,11 @@ func TestInstallSnapshot_ReplacesJournal(t *testing.T) {
 		if before > 0 {
 			write(t, j, 1, before)
 		}
-		var seen Meta
+		var gotMeta Meta
 		r := strings.NewReader(string(b) + "what follows")
-		m, err := j.InstallSnapshot(r, func(m Meta, _ io.Reader) error { seen = m; return nil })
+		m, err := j.InstallSnapshot(r, func(m Meta, _ io.Reader) error { gotMeta = m; return nil })
 		require.NoError(t, err)
-		require.Equal(t, m, seen)
+		require.Equal(t, m, gotMeta)
 		rest, err := io.ReadAll(r)
 		require.NoError(t, err)
 		require.Equal(t, "what follows", string(rest), "no input after the snapshot may be consumed")
@@ -138,7 +138,7 @@ func TestInstallSnapshot_ReplacesJournal(t *testing.T) {
 			require.Equal(t, at, j.Last())
 			require.EqualValues(t, 8, j.First())
 			require.Equal(t, []protocol.Boundary{{Epoch: 1, First: 1}, {Epoch: 2, First: 6}}, j.Boundaries())
-			require.Equal(t, at, snapshotOf(t, j))
+			require.Equal(t, at, readSnapshot(t, j))
 			_, _, err = j.Read(7, nil, 100)
 			require.ErrorIs(t, err, ErrTrimmed)
 			j, _ = reopen(t, fs.PowerLoss(testRand(1)))
@@ -156,7 +156,7 @@ func TestInstallSnapshot_IncompleteHasNoEffect(t *testing.T) {
 	j, _ := reopen(t, fs)
 	write(t, j, 1, 3)
 	<-j.preparer.next.done
-	unchanged := func() {
+	requireUnchanged := func() {
 		require.NoError(t, j.Err())
 		require.Equal(t, []protocol.Epoch{1, 1, 1}, readEpochs(t, j, 1000))
 		_, _, err := j.OpenSnapshot()
@@ -171,7 +171,7 @@ func TestInstallSnapshot_IncompleteHasNoEffect(t *testing.T) {
 		_, err = j.InstallSnapshot(bytes.NewReader(bad), acceptSnapshot)
 		require.Error(t, err, "byte %d", n)
 	}
-	unchanged()
+	requireUnchanged()
 	errInjected := errors.New("oops")
 	_, err := j.InstallSnapshot(bytes.NewReader(good), func(Meta, io.Reader) error { return errInjected })
 	require.ErrorIs(t, err, errInjected)
@@ -181,7 +181,7 @@ func TestInstallSnapshot_IncompleteHasNoEffect(t *testing.T) {
 	_, err = j.InstallSnapshot(bytes.NewReader(good), acceptSnapshot)
 	require.True(t, disk.IsFull(err), "%v", err)
 	fs.SetCapacity(0)
-	unchanged()
+	requireUnchanged()
 	write(t, j, 1, 1)
 	_, err = j.InstallSnapshot(bytes.NewReader(good), acceptSnapshot)
 	require.NoError(t, err)
@@ -206,9 +206,9 @@ func TestInstallSnapshot_LosesNothingOnError(t *testing.T) {
 				require.ErrorIs(t, err, syscall.EIO)
 			}
 			last := j.Last()
-			again, _ := reopen(t, mem.Kill())
-			if j.Err() == nil || again.snapshot.Seq == 0 {
-				require.Equal(t, last, again.Last(), "operation %d", n)
+			reopened, _ := reopen(t, mem.Kill())
+			if j.Err() == nil || reopened.snapshot.Seq == 0 {
+				require.Equal(t, last, reopened.Last(), "operation %d", n)
 			}
 		}
 	}
@@ -221,30 +221,30 @@ func TestOpen_ReportsCorruptSnapshot(t *testing.T) {
 	require.NoError(t, j.WriteSnapshot(meta(j.Last()), writeState(j.Last())))
 	<-j.preparer.next.done
 	require.NoError(t, j.Close())
-	all := readFiles(t, fs)
-	b := all["snapshot"]
+	files := readFiles(t, fs)
+	b := files["snapshot"]
 	for n := range b {
 		b[n] ^= 1 << (n % 8)
-		_, opened, err := Open(options(diskWithFiles(t, all)))
+		_, result, err := Open(options(diskWithFiles(t, files)))
 		require.NoError(t, err)
-		require.NotEmpty(t, opened.Corrupt, "byte %d", n)
+		require.NotEmpty(t, result.CorruptReason, "byte %d", n)
 		b[n] ^= 1 << (n % 8)
 	}
 	b[8] = 9
 	putChecksum(b[:20], b[20:])
-	_, _, err := Open(options(diskWithFiles(t, all)))
+	_, _, err := Open(options(diskWithFiles(t, files)))
 	require.ErrorContains(t, err, "snapshot has unsupported format 9")
 	b[8] = format
 	putChecksum(b[:20], b[20:])
 
-	delete(all, segmentName(1, 0))
-	_, opened, err := Open(options(diskWithFiles(t, all)))
+	delete(files, segmentName(1, 0))
+	_, result, err := Open(options(diskWithFiles(t, files)))
 	require.NoError(t, err)
-	require.Empty(t, opened.Corrupt, "the preallocated segment exists, so no record beyond the snapshot is known")
-	delete(all, segmentName(1, 1))
-	_, opened, err = Open(options(diskWithFiles(t, all)))
+	require.Empty(t, result.CorruptReason, "the preallocated segment exists, so no record beyond the snapshot is known")
+	delete(files, segmentName(1, 1))
+	_, result, err = Open(options(diskWithFiles(t, files)))
 	require.NoError(t, err)
-	require.Contains(t, opened.Corrupt, "missing segments for snapshot generation 1")
+	require.Contains(t, result.CorruptReason, "missing segments for snapshot generation 1")
 }
 
 func TestEncodeSnapshot_RejectsInvalidBoundaries(t *testing.T) {
@@ -278,7 +278,7 @@ func TestEncodeSnapshot_RoundTripsLargeState(t *testing.T) {
 		return nil
 	}))
 	d := &decoder{r: iotest.HalfReader(&b)}
-	require.NoError(t, d.readHead())
+	require.NoError(t, d.readHeader())
 	require.EqualValues(t, 3, d.generation)
 	got, err := io.ReadAll(d)
 	require.NoError(t, err)
@@ -289,10 +289,10 @@ func FuzzSnapshotDecoder(f *testing.F) {
 	good := streamedSnapshot(f)
 	f.Add(good)
 	f.Add(good[:100])
-	f.Add(encodeHead(0))
+	f.Add(encodeSnapshotHeader(0))
 	f.Fuzz(func(t *testing.T, b []byte) {
 		d := &decoder{r: bytes.NewReader(b)}
-		if err := d.readHead(); err != nil {
+		if err := d.readHeader(); err != nil {
 			return
 		}
 		if n, err := io.Copy(io.Discard, d); err == nil {
@@ -352,8 +352,8 @@ func zeroStateWriter(n int) func(io.Writer) error {
 
 const largeStateBytes = 24 << 20
 
-// slack is the number of bytes that buffers may add to the limit.
-const slack = 256 << 10
+// bufferSlack is the number of bytes that buffers may add to the limit.
+const bufferSlack = 256 << 10
 
 func TestSnapshot_BoundsUnsyncedBytesAndMemory(t *testing.T) {
 	d := &slowDisk{FS: memdisk.New()}
@@ -375,7 +375,7 @@ func TestSnapshot_BoundsUnsyncedBytesAndMemory(t *testing.T) {
 		runtime.ReadMemStats(&before)
 		require.NoError(t, run(), name)
 		runtime.ReadMemStats(&after)
-		require.LessOrEqual(t, d.maxUnsynced, bytesPerSync+slack, name)
+		require.LessOrEqual(t, d.maxUnsynced, bytesPerSync+bufferSlack, name)
 		require.GreaterOrEqual(t, d.syncs, 7, name)
 		require.Less(t, after.TotalAlloc-before.TotalAlloc, uint64(4<<20), "%s: the snapshot must be streamed", name)
 	}
@@ -399,7 +399,7 @@ func TestWriteSnapshot_ThrottlesToHalfDiskTime(t *testing.T) {
 	})
 }
 
-func TestWriteSnapshot_StopsThrottlingWhenAwaited(t *testing.T) {
+func TestWriteSnapshot_StopsThrottlingForWaiter(t *testing.T) {
 	for name, wait := range map[string]func(j *Journal) error{
 		"closing": (*Journal).Close,
 		"installing": func(j *Journal) error {
@@ -415,12 +415,12 @@ func TestWriteSnapshot_StopsThrottlingWhenAwaited(t *testing.T) {
 				j, _ := reopen(t, &slowDisk{FS: memdisk.New()})
 				write(t, j, 1, 5)
 				p := j.Last()
-				written := make(chan error, 1)
-				go func() { written <- j.WriteSnapshot(meta(p), zeroStateWriter(pieces<<20)) }()
+				writeErr := make(chan error, 1)
+				go func() { writeErr <- j.WriteSnapshot(meta(p), zeroStateWriter(pieces<<20)) }()
 				time.Sleep(pieces / 4 * minSyncPause)
 				start := time.Now()
 				require.NoError(t, wait(j))
-				require.NoError(t, <-written)
+				require.NoError(t, <-writeErr)
 				require.LessOrEqual(t, time.Since(start), 2*minSyncPause)
 			})
 		})
@@ -435,7 +435,7 @@ func TestWriteSnapshot_SyncErrorDoesNotFailJournal(t *testing.T) {
 	errInjected := errors.New("oops")
 	fs.Fail("journal snapshot", 3, errInjected) // The calls are open, write and sync.
 	require.ErrorIs(t, j.WriteSnapshot(meta(p), zeroStateWriter(3<<20)), errInjected)
-	require.Equal(t, protocol.Position{}, snapshotOf(t, j))
+	require.Equal(t, protocol.Position{}, readSnapshot(t, j))
 	require.NoError(t, j.Err(), "the journal must stay usable")
 	write(t, j, 1, 5)
 }
@@ -451,22 +451,22 @@ func TestTrim_DoesNotBlockWrites(t *testing.T) {
 		p := j.Last()
 		require.NoError(t, j.WriteSnapshot(meta(p), writeState(p)))
 		release := fs.Stall("journal trim")
-		trimmed := make(chan error, 1)
-		go func() { trimmed <- j.Trim(p.Seq) }()
+		trimErr := make(chan error, 1)
+		go func() { trimErr <- j.Trim(p.Seq) }()
 		synctest.Wait()
 		require.Equal(t, 1, fs.Calls("journal trim"), "Trim must be in progress")
-		wrote := make(chan error, 1)
-		go func() { wrote <- j.Write(batchOf(p.Seq+1, 1), nil) }()
+		writeErr := make(chan error, 1)
+		go func() { writeErr <- j.Write(encodeBatch(p.Seq+1, 1), nil) }()
 		synctest.Wait()
 		select {
-		case err := <-wrote:
+		case err := <-writeErr:
 			require.NoError(t, err)
 		default:
 			require.Fail(t, "the write is blocked")
 		}
 		require.Greater(t, j.First(), protocol.Seq(1))
 		release()
-		require.NoError(t, <-trimmed)
+		require.NoError(t, <-trimErr)
 		require.Len(t, readEpochs(t, j, 100), int(j.Last().Seq-j.First())+1)
 	})
 }

@@ -58,31 +58,31 @@ const quarantineDir = "aside"
 //
 // If the disk is too full to start the truncation, the records remain and the error satisfies disk.IsFull. They also
 // remain if the error satisfies IsCorrupt. Any other error may leave the journal unusable; see Err.
-func (j *Journal) Truncate(after protocol.Seq) (Quarantined, error) {
+func (j *Journal) Truncate(after protocol.Seq) (QuarantineFile, error) {
 	j.writeLock <- struct{}{}
 	defer func() { <-j.writeLock }()
 	if err := j.Err(); err != nil {
-		return Quarantined{}, err
+		return QuarantineFile{}, err
 	}
 	last := j.Last()
 	if after >= last.Seq {
-		return Quarantined{}, nil
+		return QuarantineFile{}, nil
 	}
 	j.mu.RLock()
-	floor := max(j.snapshot.Seq, j.pendingSnapshot)
+	minSeq := max(j.snapshot.Seq, j.pendingSnapshot)
 	j.mu.RUnlock()
-	if after < floor || after+1 < j.First() {
-		return Quarantined{}, fmt.Errorf("cannot truncate after record %d: snapshot includes records up to %d",
-			after, floor)
+	if after < minSeq || after+1 < j.First() {
+		return QuarantineFile{}, fmt.Errorf("cannot truncate after record %d: snapshot includes records up to %d",
+			after, minSeq)
 	}
 	quarantined, err := j.quarantineRecords(after+1, last.Seq)
 	if err != nil {
-		return Quarantined{}, fmt.Errorf("quarantine records from %d: %w", after+1, err)
+		return QuarantineFile{}, fmt.Errorf("quarantine records from %d: %w", after+1, err)
 	}
 	committed, err := j.truncateAt(after)
 	if !committed && (disk.IsFull(err) || IsCorrupt(err)) {
 		// Remove the copy, because the caller's retry will quarantine the same records again.
-		return Quarantined{}, errors.Join(err, j.opts.FS.Remove("journal aside", quarantined.File))
+		return QuarantineFile{}, errors.Join(err, j.opts.FS.Remove("journal aside", quarantined.File))
 	}
 	if err != nil {
 		return quarantined, j.fail(fmt.Errorf("truncate after record %d: %w", after, err))
@@ -99,9 +99,9 @@ func (j *Journal) truncateAt(after protocol.Seq) (committed bool, err error) {
 	if err != nil {
 		return false, classifyRead(s.header.fileName(), err)
 	}
-	intent := truncateIntent{generation: j.generation, index: s.header.index, offset: prefix.at}
+	intent := truncateIntent{generation: j.generation, index: s.header.index, offset: prefix.offset}
 	if prefix.header.count > 0 {
-		intent.keepPrefix(prefix.header, s.seed, prefix.at)
+		intent.keepPrefix(prefix.header, s.seed, prefix.offset)
 	}
 	// The preallocated segment must be deleted like all later segments. Doing so first frees space for the intent.
 	if err := j.preparer.dropNext(); err != nil {
@@ -126,25 +126,25 @@ func (s *segment) batchPrefixBefore(seq protocol.Seq) (batch, error) {
 	if _, err := s.file.ReadAt(b, base); err != nil {
 		return batch{}, err
 	}
-	for at := base; ; {
-		m, ok := parseBatchHeader(b[at-base:], s.seed, at)
+	for offset := base; ; {
+		hdr, ok := parseBatchHeader(b[offset-base:], s.seed, offset)
 		if !ok {
-			return batch{}, fmt.Errorf("%w: no batch header at segment offset %d", ErrCorrupt, at)
+			return batch{}, fmt.Errorf("%w: no batch header at segment offset %d", ErrCorrupt, offset)
 		}
-		next := at + BatchHeaderSize + int64(m.length)
-		if m.first+protocol.Seq(m.count) <= seq {
-			at = next
+		next := offset + BatchHeaderSize + int64(hdr.length)
+		if hdr.first+protocol.Seq(hdr.count) <= seq {
+			offset = next
 			continue
 		}
-		kept := batchHeader{first: m.first}
-		err := EachRecord(b[at-base+BatchHeaderSize:next-base], func(r Record, raw []byte) error {
+		prefix := batchHeader{first: hdr.first}
+		err := EachRecord(b[offset-base+BatchHeaderSize:next-base], func(r Record, raw []byte) error {
 			if r.Seq < seq {
-				kept.count++
-				kept.length += uint32(len(raw))
+				prefix.count++
+				prefix.length += uint32(len(raw))
 			}
 			return nil
 		})
-		return batch{kept, at}, err
+		return batch{prefix, offset}, err
 	}
 }
 
@@ -183,23 +183,23 @@ const (
 // truncateIntent is the content of the file "cut". It refers to byte offsets rather than records, so it can be replayed
 // without parsing the segments, whatever state a crash left them in.
 type truncateIntent struct {
-	generation uint64
-	index      uint64                // segment that becomes the last
-	offset     int64                 // start of the range to zero
-	headerAt   int64                 // offset of the shortened batch; 0 when truncating at a batch boundary
-	header     [BatchHeaderSize]byte // new header of the shortened batch
+	generation   uint64
+	index        uint64                // segment that becomes the last
+	offset       int64                 // start of the range to zero
+	headerOffset int64                 // offset of the shortened batch; 0 when truncating at a batch boundary
+	header       [BatchHeaderSize]byte // new header of the shortened batch
 }
 
-// keepPrefix makes the truncation retain a prefix of the batch at offset at. m describes the retained records and
+// keepPrefix makes the truncation retain a prefix of the batch at offset. hdr describes the retained records and
 // becomes the batch's new header.
-func (i *truncateIntent) keepPrefix(m batchHeader, seed uint32, at int64) {
-	m.encode(i.header[:], seed, at)
-	i.headerAt = at
-	i.offset = at + BatchHeaderSize + int64(m.length)
+func (i *truncateIntent) keepPrefix(hdr batchHeader, seed uint32, offset int64) {
+	hdr.encode(i.header[:], seed, offset)
+	i.headerOffset = offset
+	i.offset = offset + BatchHeaderSize + int64(hdr.length)
 }
 
-// encode returns the file contents: magic, format u32, checksum u32, generation u64, index u64, offset u64, headerAt
-// u64, header. The checksum is computed with its own field zeroed.
+// encode returns the file contents: magic, format u32, checksum u32, generation u64, index u64, offset u64,
+// headerOffset u64, header. The checksum is computed with its own field zeroed.
 func (i truncateIntent) encode() []byte {
 	b := make([]byte, intentSize)
 	copy(b, intentMagic)
@@ -207,32 +207,32 @@ func (i truncateIntent) encode() []byte {
 	binary.LittleEndian.PutUint64(b[16:], i.generation)
 	binary.LittleEndian.PutUint64(b[24:], i.index)
 	binary.LittleEndian.PutUint64(b[32:], uint64(i.offset))
-	binary.LittleEndian.PutUint64(b[40:], uint64(i.headerAt))
+	binary.LittleEndian.PutUint64(b[40:], uint64(i.headerOffset))
 	copy(b[48:], i.header[:])
 	binary.LittleEndian.PutUint32(b[12:], crc32.Checksum(b, castagnoli))
 	return b
 }
 
 // parseTruncateIntent is the inverse of encode. name is used in errors.
-func parseTruncateIntent(name string, b []byte) (c truncateIntent, err error) {
+func parseTruncateIntent(name string, b []byte) (intent truncateIntent, err error) {
 	if len(b) != intentSize || string(b[:8]) != intentMagic {
-		return c, corrupt("%s is not a truncation intent", name)
+		return intent, corrupt("%s is not a truncation intent", name)
 	}
 	sum := binary.LittleEndian.Uint32(b[12:])
 	b = append([]byte(nil), b...)
 	binary.LittleEndian.PutUint32(b[12:], 0)
 	if crc32.Checksum(b, castagnoli) != sum {
-		return c, corrupt("%s is corrupt", name)
+		return intent, corrupt("%s is corrupt", name)
 	}
 	if v := binary.LittleEndian.Uint32(b[8:]); v != format {
-		return c, formatError(name, v)
+		return intent, formatError(name, v)
 	}
-	c.generation = binary.LittleEndian.Uint64(b[16:])
-	c.index = binary.LittleEndian.Uint64(b[24:])
-	c.offset = int64(binary.LittleEndian.Uint64(b[32:]))
-	c.headerAt = int64(binary.LittleEndian.Uint64(b[40:]))
-	copy(c.header[:], b[48:])
-	return c, nil
+	intent.generation = binary.LittleEndian.Uint64(b[16:])
+	intent.index = binary.LittleEndian.Uint64(b[24:])
+	intent.offset = int64(binary.LittleEndian.Uint64(b[32:]))
+	intent.headerOffset = int64(binary.LittleEndian.Uint64(b[40:]))
+	copy(intent.header[:], b[48:])
+	return intent, nil
 }
 
 // truncateDuringRecovery performs steps 2, 4 and 5 of a truncation. Recovery has no in-memory Journal to update.
@@ -286,14 +286,14 @@ func (d directory) applyIntent(intent truncateIntent) error {
 	if err != nil {
 		return err
 	}
-	var later []string
+	var laterSegments []string
 	for _, file := range slices.Backward(files) {
 		generation, index, ok := parseSegmentName(file.Name())
 		if ok && generation == intent.generation && index > intent.index {
-			later = append(later, file.Name())
+			laterSegments = append(laterSegments, file.Name())
 		}
 	}
-	if err := d.removeFiles("journal cut", later); err != nil {
+	if err := d.removeFiles("journal cut", laterSegments); err != nil {
 		return err
 	}
 	// Remove the intent last, and durably, or the next Open would truncate newer records.
@@ -316,8 +316,8 @@ func (d directory) zeroTail(intent truncateIntent) (err error) {
 	if err != nil {
 		return err
 	}
-	if intent.headerAt > 0 {
-		if _, err := f.WriteAt(intent.header[:], intent.headerAt); err != nil {
+	if intent.headerOffset > 0 {
+		if _, err := f.WriteAt(intent.header[:], intent.headerOffset); err != nil {
 			return err
 		}
 	}
@@ -327,46 +327,46 @@ func (d directory) zeroTail(intent truncateIntent) (err error) {
 	return f.Sync("journal cut")
 }
 
-// zeroFrom zeroes f from offset at up to size, skipping chunks that are already zero. If the disk is too full to
+// zeroFrom zeroes f from offset up to size, skipping chunks that are already zero. If the disk is too full to
 // overwrite them, it punches a hole instead.
-func zeroFrom(f disk.File, at, size int64) error {
+func zeroFrom(f disk.File, offset, size int64) error {
 	b := make([]byte, 64<<10)
-	for at < size {
-		b = b[:min(int64(len(b)), size-at)]
-		_, readErr := f.ReadAt(b, at)
+	for offset < size {
+		b = b[:min(int64(len(b)), size-offset)]
+		_, readErr := f.ReadAt(b, offset)
 		if readErr != nil && !disk.IsCorrupt(readErr) {
 			return readErr
 		}
 		if readErr != nil || !isZero(b) {
 			clear(b)
-			_, err := f.WriteAt(b, at)
+			_, err := f.WriteAt(b, offset)
 			if disk.IsFull(err) {
-				return punchHole(f, at, size)
+				return punchHole(f, offset, size)
 			}
 			if err != nil {
 				return err
 			}
 		}
-		at += int64(len(b))
+		offset += int64(len(b))
 	}
 	return nil
 }
 
-// Quarantined describes data copied to the quarantine directory before its removal. The zero value means that nothing
-// was copied.
-type Quarantined struct {
+// QuarantineFile describes data copied to the quarantine directory before its removal. The zero value means that
+// nothing was copied.
+type QuarantineFile struct {
 	File    string // path of the copy
 	Bytes   int64
 	Records int // number of records copied; 0 for a torn batch
 }
 
 // quarantineRecords durably copies the records with seqs in [from, to] to a new quarantine file.
-func (j *Journal) quarantineRecords(from, to protocol.Seq) (Quarantined, error) {
+func (j *Journal) quarantineRecords(from, to protocol.Seq) (QuarantineFile, error) {
 	epoch, _ := j.EpochAt(from - 1)
 	after := protocol.Position{Epoch: epoch, Seq: from - 1}
-	a := Quarantined{Records: int(to - from + 1)}
+	file := QuarantineFile{Records: int(to - from + 1)}
 	name := fmt.Sprintf("cut-after-%s", after)
-	err := j.dir.writeQuarantine(&a, name, j.BytesAfter(from-1), func(w io.Writer) error {
+	err := j.dir.writeQuarantine(&file, name, j.BytesAfter(from-1), func(w io.Writer) error {
 		var buf []byte
 		for seq := from; seq <= to; {
 			b, last, err := j.Read(seq, buf, 1<<20)
@@ -380,25 +380,25 @@ func (j *Journal) quarantineRecords(from, to protocol.Seq) (Quarantined, error) 
 		}
 		return nil
 	})
-	return a, err
+	return file, err
 }
 
-// writeQuarantine creates a quarantine file with the contents written by fill, and sets a.File and a.Bytes. size is the
-// estimated length. Because the file outlives the truncation, it may use only part of the disk reserve.
-func (d directory) writeQuarantine(a *Quarantined, name string, size int64, fill func(io.Writer) error) error {
-	return d.Reserve.DoPermanent(size, func() error { return d.createQuarantineFile(a, name, fill) })
+// writeQuarantine creates a quarantine file with the contents written by fill, and sets file.File and file.Bytes. size
+// is the estimated length. Because the file outlives the truncation, it may use only part of the disk reserve.
+func (d directory) writeQuarantine(file *QuarantineFile, name string, size int64, fill func(io.Writer) error) error {
+	return d.Reserve.DoPermanent(size, func() error { return d.createQuarantineFile(file, name, fill) })
 }
 
 // createQuarantineFile makes one attempt for writeQuarantine. It appends the first unused number to name, so it never
 // overwrites an earlier file.
-func (d directory) createQuarantineFile(a *Quarantined, name string, fill func(io.Writer) error) error {
+func (d directory) createQuarantineFile(file *QuarantineFile, name string, fill func(io.Writer) error) error {
 	dir := d.path(quarantineDir)
 	if err := disk.MakeDir(d.FS, "journal aside", dir); err != nil {
 		return err
 	}
-	for number := 1; ; number++ {
-		a.File = filepath.Join(dir, fmt.Sprintf("%s-%d", name, number))
-		_, err := d.FS.Stat("journal aside", a.File)
+	for n := 1; ; n++ {
+		file.File = filepath.Join(dir, fmt.Sprintf("%s-%d", name, n))
+		_, err := d.FS.Stat("journal aside", file.File)
 		if errors.Is(err, fs.ErrNotExist) {
 			break
 		}
@@ -406,12 +406,12 @@ func (d directory) createQuarantineFile(a *Quarantined, name string, fill func(i
 			return err
 		}
 	}
-	count := &countingWriter{}
-	err := disk.Replace(d.FS, "journal aside", a.File, func(w io.Writer) error {
-		count.w = w
-		return fill(count)
+	counter := &countingWriter{}
+	err := disk.Replace(d.FS, "journal aside", file.File, func(w io.Writer) error {
+		counter.w = w
+		return fill(counter)
 	})
-	a.Bytes = count.n
+	file.Bytes = counter.n
 	return err
 }
 

@@ -83,7 +83,7 @@ func (j *Journal) Verify(ctx context.Context) error {
 	for _, f := range j.expectedFiles() {
 		err := j.dir.verifyFile(ctx, f)
 		if IsCorrupt(err) {
-			err = j.verifyAgain(ctx, f.name)
+			err = j.reverify(ctx, f.name)
 		}
 		if err != nil {
 			return err
@@ -92,9 +92,9 @@ func (j *Journal) Verify(ctx context.Context) error {
 	return nil
 }
 
-// verifyAgain verifies the named file until a read does not overlap a removal. It returns nil if the file is no
+// reverify verifies the named file until a read does not overlap a removal. It returns nil if the file is no
 // longer part of the journal.
-func (j *Journal) verifyAgain(ctx context.Context, name string) error {
+func (j *Journal) reverify(ctx context.Context, name string) error {
 	var previous expectedFile
 	var err error
 	for ctx.Err() == nil {
@@ -131,7 +131,7 @@ func (d directory) verifyFile(ctx context.Context, f expectedFile) error {
 // replaced the file.
 func (f expectedFile) checkSnapshot(r io.Reader) error {
 	dec := &decoder{r: r}
-	if err := dec.readHead(); err != nil {
+	if err := dec.readHeader(); err != nil {
 		return err
 	}
 	if _, err := io.Copy(io.Discard, dec); err != nil {

@@ -12,8 +12,8 @@ import (
 	"understudy.example/pkg/testkit/testsize"
 )
 
-// withFiles runs test on a journal with a snapshot and three segments: sealed, active and preallocated.
-func withFiles(t *testing.T, test func(t *testing.T, j *Journal, mem *memdisk.Disk, fs *memdisk.Faulty)) {
+// withPopulatedJournal runs test on a journal with a snapshot and three segments: sealed, active and preallocated.
+func withPopulatedJournal(t *testing.T, test func(t *testing.T, j *Journal, mem *memdisk.Disk, fs *memdisk.Faulty)) {
 	synctest.Test(t, func(t *testing.T) {
 		mem := memdisk.New()
 		fs := memdisk.NewFaulty(mem)
@@ -28,7 +28,7 @@ func withFiles(t *testing.T, test func(t *testing.T, j *Journal, mem *memdisk.Di
 }
 
 func TestVerify_DetectsEveryFlippedBit(t *testing.T) {
-	withFiles(t, func(t *testing.T, j *Journal, mem *memdisk.Disk, _ *memdisk.Faulty) {
+	withPopulatedJournal(t, func(t *testing.T, j *Journal, mem *memdisk.Disk, _ *memdisk.Faulty) {
 		contents := readFiles(t, mem)
 		for _, f := range j.expectedFiles() {
 			for at := 0; at < len(contents[f.name]); at += testsize.Choose(23, 3) {
@@ -45,7 +45,7 @@ func TestVerify_DetectsEveryFlippedBit(t *testing.T) {
 }
 
 func TestVerify_ClassifiesReadErrors(t *testing.T) {
-	withFiles(t, func(t *testing.T, j *Journal, _ *memdisk.Disk, fs *memdisk.Faulty) {
+	withPopulatedJournal(t, func(t *testing.T, j *Journal, _ *memdisk.Disk, fs *memdisk.Faulty) {
 		fs.Fail("journal scrub read", 1, syscall.EIO)
 		require.NoError(t, j.Verify(t.Context()), "a second read must confirm the error")
 		for errno, want := range map[syscall.Errno]bool{
@@ -71,7 +71,7 @@ func TestVerify_IgnoresConcurrentRemovals(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			withFiles(t, func(t *testing.T, j *Journal, _ *memdisk.Disk, fs *memdisk.Faulty) {
+			withPopulatedJournal(t, func(t *testing.T, j *Journal, _ *memdisk.Disk, fs *memdisk.Faulty) {
 				release, result := fs.Stall("journal scrub"), make(chan error)
 				go func() { result <- j.Verify(t.Context()) }()
 				synctest.Wait()
@@ -85,7 +85,7 @@ func TestVerify_IgnoresConcurrentRemovals(t *testing.T) {
 
 // Every file is corrupt, and the first Trim fails to delete anything.
 func TestRotate_LetsTrimDeleteEverySegment(t *testing.T) {
-	withFiles(t, func(t *testing.T, j *Journal, mem *memdisk.Disk, fs *memdisk.Faulty) {
+	withPopulatedJournal(t, func(t *testing.T, j *Journal, mem *memdisk.Disk, fs *memdisk.Faulty) {
 		for _, f := range j.expectedFiles() {
 			require.NoError(t, mem.BreakSector(filepath.Join(testDir, f.name), 0))
 		}
@@ -108,7 +108,7 @@ func TestRotate_LetsTrimDeleteEverySegment(t *testing.T) {
 
 // A file system may be unable to delete a corrupt file. If that retained all later segments, the disk would fill up.
 func TestTrim_ContinuesAfterUndeletableFile(t *testing.T) {
-	withFiles(t, func(t *testing.T, j *Journal, mem *memdisk.Disk, fs *memdisk.Faulty) {
+	withPopulatedJournal(t, func(t *testing.T, j *Journal, mem *memdisk.Disk, fs *memdisk.Faulty) {
 		for range 3 {
 			write(t, j, 2, 4, 4, 4)
 			require.NoError(t, j.WriteSnapshot(meta(j.Last()), writeState(j.Last())))

@@ -33,14 +33,14 @@ import (
 // Write durably appends a batch. The first BatchHeaderSize bytes of batch are overwritten with the header, and must be
 // followed by records whose seqs continue from Last. If Write returns nil, the entire batch is durable.
 //
-// If written is non-nil, it is called between the write and the sync. At that point a full disk can no longer reject
-// the batch, so a primary can replicate it in parallel with its own sync. If written returns an error, Write erases the
-// batch and returns that error. written must not modify the journal.
+// If onWritten is non-nil, it is called between the write and the sync. At that point a full disk can no longer reject
+// the batch, so a primary can replicate it in parallel with its own sync. If onWritten returns an error, Write erases
+// the batch and returns that error. onWritten must not modify the journal.
 //
 // An invalid batch is rejected without side effects. So is a batch that does not fit on the disk, with an error that
 // satisfies disk.IsFull. If Err returns an error afterwards, the journal is unusable and the batch may or may not be on
 // disk.
-func (j *Journal) Write(batch []byte, written func() error) error {
+func (j *Journal) Write(batch []byte, onWritten func() error) error {
 	j.writeLock <- struct{}{}
 	defer func() { <-j.writeLock }()
 	if err := j.Err(); err != nil {
@@ -54,7 +54,7 @@ func (j *Journal) Write(batch []byte, written func() error) error {
 		return err
 	}
 	defer j.trackWrite()()
-	if err := j.ensureSegment(int64(checked.header.length), checked.epochStart); err != nil {
+	if err := j.ensureSegment(int64(checked.header.length), checked.epochStartOnly); err != nil {
 		return err
 	}
 	if j.active().free() < int64(checked.header.length) {
@@ -62,11 +62,11 @@ func (j *Journal) Write(batch []byte, written func() error) error {
 	}
 	s := j.active()
 	checked.header.encode(batch, s.seed, s.end)
-	if err := j.writeAtEnd(batch, checked.epochStart); err != nil {
+	if err := j.writeAtEnd(batch, checked.epochStartOnly); err != nil {
 		return fmt.Errorf("write records from %d: %w", checked.header.first, err)
 	}
-	if written != nil {
-		if err := written(); err != nil {
+	if onWritten != nil {
+		if err := onWritten(); err != nil {
 			if undoErr := s.eraseBatch(len(batch), j.opts.Reserve); undoErr != nil {
 				return errors.Join(err, j.fail(undoErr))
 			}
@@ -78,10 +78,10 @@ func (j *Journal) Write(batch []byte, written func() error) error {
 
 // checkedBatch describes a validated batch that is not yet durable.
 type checkedBatch struct {
-	header     batchHeader
-	last       protocol.Position
-	boundaries []protocol.Boundary // epochs that start in the batch
-	epochStart bool                // the batch contains only epoch-start records
+	header         batchHeader
+	last           protocol.Position
+	boundaries     []protocol.Boundary // epochs that start in the batch
+	epochStartOnly bool                // the batch contains only epoch-start records
 }
 
 // checkBatch verifies that records continue the journal. It parses every record, so that nothing unreadable is ever
@@ -91,12 +91,12 @@ func (j *Journal) checkBatch(records []byte) (checkedBatch, error) {
 	last := j.last
 	j.mu.RUnlock()
 	checked := checkedBatch{
-		header:     batchHeader{first: last.Seq + 1, length: uint32(len(records))},
-		last:       last,
-		epochStart: true,
+		header:         batchHeader{first: last.Seq + 1, length: uint32(len(records))},
+		last:           last,
+		epochStartOnly: true,
 	}
 	err := EachRecord(records, func(r Record, _ []byte) error {
-		if err := checkFollows(&r, j.opts.Map, checked.last); err != nil {
+		if err := checkSuccessor(&r, j.opts.Map, checked.last); err != nil {
 			return err
 		}
 		if r.Epoch > checked.last.Epoch {
@@ -104,7 +104,7 @@ func (j *Journal) checkBatch(records []byte) (checkedBatch, error) {
 		}
 		checked.last = r.Position()
 		checked.header.count++
-		checked.epochStart = checked.epochStart && r.Kind == EpochStart
+		checked.epochStartOnly = checked.epochStartOnly && r.Kind == EpochStart
 		return nil
 	})
 	if err != nil {
@@ -113,8 +113,8 @@ func (j *Journal) checkBatch(records []byte) (checkedBatch, error) {
 	return checked, nil
 }
 
-// checkFollows returns an error if r is not a valid successor of last in the journal of mapID.
-func checkFollows(r *Record, mapID protocol.MapID, last protocol.Position) error {
+// checkSuccessor returns an error if r is not a valid successor of last in the journal of mapID.
+func checkSuccessor(r *Record, mapID protocol.MapID, last protocol.Position) error {
 	switch {
 	case r.Map != mapID:
 		return fmt.Errorf("record %s belongs to map %d, not to map %d", r.Position(), r.Map, mapID)
@@ -124,7 +124,7 @@ func checkFollows(r *Record, mapID protocol.MapID, last protocol.Position) error
 	return nil
 }
 
-// trackWrite starts the timer reported by Unsynced and returns a function that stops it.
+// trackWrite starts the timer reported by StallDuration and returns a function that stops it.
 func (j *Journal) trackWrite() (end func()) {
 	j.writeStart.Store(int64(time.Since(j.openedAt)) + 1)
 	return func() { j.writeStart.Store(0) }
@@ -141,7 +141,7 @@ func (j *Journal) rollOver() {
 }
 
 // writeAtEnd writes b after the active segment's last batch, without syncing. If the disk is full, no part of b remains
-// and the journal stays usable; any other error makes it unusable. If epochStart is set, the write may use the disk
+// and the journal stays usable; any other error makes it unusable. If epochStartOnly is set, the write may use the disk
 // reserve.
 //
 // Because the segment is zero-filled in advance, only a copy-on-write file system can run out of space here. The zeros
@@ -179,7 +179,7 @@ func (j *Journal) writeAtEnd(b []byte, epochStart bool) error {
 	if err := s.releaseTail(j.opts.Reserve); err != nil {
 		return j.fail(err)
 	}
-	j.fullErr, j.fullAt = err, time.Now()
+	j.fullErr, j.fullErrTime = err, time.Now()
 	return err
 }
 
@@ -189,7 +189,7 @@ func (j *Journal) syncBatch(checked checkedBatch) error {
 	if !j.opts.NoSync {
 		start := time.Now()
 		if err := s.file.Datasync("journal sync"); err != nil {
-			return j.fail(fmt.Errorf("sync records from %d: %w: %w", checked.header.first, ErrAtRisk, err))
+			return j.fail(fmt.Errorf("sync records from %d: %w: %w", checked.header.first, ErrSyncFailed, err))
 		}
 		if j.opts.OnSync != nil {
 			j.opts.OnSync(time.Since(start))
@@ -229,7 +229,7 @@ func (j *Journal) probeFullDisk(n int) error {
 	switch {
 	case j.fullErr == nil:
 		return nil
-	case time.Since(j.fullAt) < fullRetryDelay:
+	case time.Since(j.fullErrTime) < fullRetryDelay:
 		return j.fullErr
 	}
 	zeros := make([]byte, BatchHeaderSize+min(int64(n), j.active().free()))

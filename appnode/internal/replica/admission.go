@@ -47,8 +47,8 @@ const maxSlotCooldown = 200 * time.Millisecond
 // readSlots returns the number of expensive reads that may run concurrently.
 func readSlots() int { return max(1, runtime.GOMAXPROCS(0)/2) }
 
-// readWork meters one read. It implements [store.Pacer].
-type readWork struct {
+// meteredRead meters one read. It implements [store.Pacer].
+type meteredRead struct {
 	meter   store.Meter
 	ctx     context.Context
 	slots   *quota.CPUSlots
@@ -57,14 +57,14 @@ type readWork struct {
 }
 
 // beginRead starts metering a read. The caller must call end before blocking on anything other than the core lock.
-func (s *Siblings) beginRead(ctx context.Context, timeout time.Duration) *readWork {
-	w := &readWork{ctx: ctx, slots: s.readSlots, timeout: timeout}
+func (s *Shared) beginRead(ctx context.Context, timeout time.Duration) *meteredRead {
+	w := &meteredRead{ctx: ctx, slots: s.readSlots, timeout: timeout}
 	w.meter = store.NewMeter(freeReadSteps, w)
 	return w
 }
 
 // Pace implements [store.Pacer].
-func (w *readWork) Pace() (err error) {
+func (w *meteredRead) Pace() (err error) {
 	if w.slot != nil {
 		return w.slot.Yield(w.ctx, w.timeout)
 	}
@@ -72,23 +72,25 @@ func (w *readWork) Pace() (err error) {
 	return err
 }
 
-// on returns a read view whose reads are charged to w.
-func (w *readWork) on(view *store.ReadView) store.MeteredReadView { return view.Metered(&w.meter) }
+// withView returns a read view whose reads are charged to w.
+func (w *meteredRead) withView(view *store.ReadView) store.MeteredReadView {
+	return view.Metered(&w.meter)
+}
 
-func (w *readWork) end() { w.slot.Release() }
+func (w *meteredRead) end() { w.slot.Release() }
 
 // errNeedsSlot indicates that a write was interrupted because it is expensive. It is never returned to a client.
 var errNeedsSlot = errors.New("expensive write requires the CPU slot")
 
-// writeWork meters the write being evaluated. It implements [store.Pacer].
-type writeWork struct {
+// meteredWrite meters the write being evaluated. It implements [store.Pacer].
+type meteredWrite struct {
 	meter     store.Meter
 	write     *write
 	busySince *timestamp
 }
 
 // Pace implements [store.Pacer].
-func (w *writeWork) Pace() error {
+func (w *meteredWrite) Pace() error {
 	w.busySince.setNow() // A writer making progress is not stalled, and a standby would take just as long.
 	if !w.write.internal && !w.write.holdsSlot() {
 		return errNeedsSlot
@@ -97,7 +99,7 @@ func (w *writeWork) Pace() error {
 }
 
 // holdsSlot reports whether the write's caller holds the CPU slot for expensive writes.
-func (w *write) holdsSlot() bool { return w.evaluated != nil }
+func (w *write) holdsSlot() bool { return w.evalTimeC != nil }
 
 // checkCaller returns an error if the write's caller has canceled. Such a write can be dropped as long as it has not
 // modified the map: it leaves no record, so a retry with the same ID is treated as a new request.
@@ -110,11 +112,11 @@ func (w *write) checkCaller() error {
 
 // writeWithSlot acquires the CPU slot for expensive writes and requeues an interrupted write.
 func (p *primary) writeWithSlot(ctx context.Context, w *write) (*kv.TxnResult, error) {
-	slot, err := p.opts.Siblings.writeSlot.Acquire(ctx, w.caller, max(0, p.settings.requestTimeout()-time.Since(w.queuedAt)))
+	slot, err := p.opts.Shared.writeSlot.Acquire(ctx, w.caller, max(0, p.settings.requestTimeout()-time.Since(w.queuedAt)))
 	if err != nil {
 		return nil, err
 	}
-	w.evaluated = make(chan time.Duration, 1)
+	w.evalTimeC = make(chan time.Duration, 1)
 	if err := p.enqueue(w); err != nil {
 		slot.Release()
 		return nil, err
@@ -122,8 +124,8 @@ func (p *primary) writeWithSlot(ctx context.Context, w *write) (*kv.TxnResult, e
 	// Do not hold the slot until commit, or one map's slow standby would block the expensive writes of all other maps.
 	var res writeResult
 	select {
-	case took := <-w.evaluated:
-		time.AfterFunc(min(took, maxSlotCooldown), slot.Release)
+	case elapsed := <-w.evalTimeC:
+		time.AfterFunc(min(elapsed, maxSlotCooldown), slot.Release)
 		res = <-w.done
 	case res = <-w.done:
 		slot.Release()
@@ -132,7 +134,7 @@ func (p *primary) writeWithSlot(ctx context.Context, w *write) (*kv.TxnResult, e
 }
 
 // execute evaluates w's transaction against the latest state, like [store.Map.Execute], and meters its work.
-func (e *primaryEpoch) execute(w *write, next store.NextRecord, buf []byte) (v store.Evaluation, _ []byte, err error) {
+func (e *primaryEpoch) execute(w *write, next store.NextRecord, buf []byte) (eval store.Evaluation, _ []byte, err error) {
 	if err := w.checkCaller(); err != nil {
 		return store.Evaluation{Err: err, Interrupted: true}, buf, nil
 	}
@@ -140,19 +142,19 @@ func (e *primaryEpoch) execute(w *write, next store.NextRecord, buf []byte) (v s
 	if w.holdsSlot() {
 		start = time.Now()
 	}
-	work := &e.work
-	*work = writeWork{meter: store.NewMeter(freeWriteSteps, work), write: w, busySince: e.busySince}
+	metered := &e.metered
+	*metered = meteredWrite{meter: store.NewMeter(freeWriteSteps, metered), write: w, busySince: e.busySince}
 	if w.txn == expireDedupTxn {
-		v, buf, err = e.latest.ExpireDedupEntries(&work.meter, next, buf)
+		eval, buf, err = e.latest.ExpireDedupEntries(&metered.meter, next, buf)
 	} else {
-		v, buf, err = e.latest.ExecuteMetered(&work.meter, w.txn, next, buf)
+		eval, buf, err = e.latest.ExecuteMetered(&metered.meter, w.txn, next, buf)
 	}
-	w.steps += work.meter.Steps()
-	work.write = nil // Don't pin the request until the next write.
-	if w.holdsSlot() && !v.Retry {
-		w.evaluated <- time.Since(start)
+	w.steps += metered.meter.Steps()
+	metered.write = nil // Don't pin the request until the next write.
+	if w.holdsSlot() && !eval.Retry {
+		w.evalTimeC <- time.Since(start)
 	}
-	return v, buf, err
+	return eval, buf, err
 }
 
 // isLarge reports whether a record that takes the given number of steps to apply must be marked as a large transaction,

@@ -17,16 +17,16 @@ import (
 
 // acquireAll acquires every CPU slot and returns a function that releases them.
 func acquireAll(t *testing.T, slots *quota.CPUSlots) (release func()) {
-	var held []*quota.CPUSlot
+	var acquired []*quota.CPUSlot
 	for {
 		slot, err := slots.Acquire(t.Context(), quota.Caller{}, 0)
 		if err != nil {
 			break
 		}
-		held = append(held, slot)
+		acquired = append(acquired, slot)
 	}
 	return func() {
-		for _, slot := range held {
+		for _, slot := range acquired {
 			slot.Release()
 		}
 	}
@@ -77,7 +77,7 @@ func TestAdmission_ExpensiveReadsWaitForCPUSlot(t *testing.T) {
 				return err
 			},
 		} {
-			release := acquireAll(t, r.opts.Siblings.readSlots)
+			release := acquireAll(t, r.opts.Shared.readSlots)
 			ctx, cancel := context.WithCancel(t.Context())
 			canceled, waiting := make(chan error, 1), make(chan error, 1)
 			go func() { canceled <- read(ctx) }()
@@ -100,25 +100,25 @@ func TestAdmission_ExpensiveReadsWaitForCPUSlot(t *testing.T) {
 func TestAdmission_ExpensiveWriteWaitsOutsideWriter(t *testing.T) {
 	withPair(t, func(t *testing.T, f *fixture, a, b *member) {
 		a.seedKeys()
-		costly := func(key string) *kv.Txn { return withID(kv.ID{Key: key}, withCost(2*freeWriteSteps, put(key, "v"))) }
-		release := acquireAll(t, a.replica.opts.Siblings.writeSlot)
-		late := <-a.sendAsync(costly("late"))
-		require.Equal(t, problem.Overloaded, late.code())
-		require.Equal(t, 10*time.Second, late.took)
+		expensiveTxn := func(key string) *kv.Txn { return withID(kv.ID{Key: key}, withCost(2*freeWriteSteps, put(key, "v"))) }
+		release := acquireAll(t, a.replica.opts.Shared.writeSlot)
+		timedOut := <-a.sendAsync(expensiveTxn("late"))
+		require.Equal(t, problem.Overloaded, timedOut.code())
+		require.Equal(t, 10*time.Second, timedOut.latency)
 
 		ctx, cancel := context.WithCancel(t.Context())
-		canceled, waiting := a.sendAsyncAs(ctx, "ann", costly("gone")), a.sendAsync(costly("stays"))
+		canceled, waiting := a.sendAsyncAs(ctx, "ann", expensiveTxn("canceled")), a.sendAsync(expensiveTxn("waiting"))
 		a.write("small", "v")
 		require.Empty(t, waiting)
 		cancel()
 		require.Equal(t, problem.Overloaded, (<-canceled).code())
 		release()
 		require.NoError(t, (<-waiting).err)
-		require.Empty(t, a.appliedValue("gone")+a.appliedValue("late"))
+		require.Empty(t, a.appliedValue("canceled")+a.appliedValue("late"))
 
-		again := <-a.sendAsync(costly("gone"))
-		require.NoError(t, again.err, "the slot must have been released")
-		require.False(t, again.Duplicate)
+		retry := <-a.sendAsync(expensiveTxn("canceled"))
+		require.NoError(t, retry.err, "the slot must have been released")
+		require.False(t, retry.Duplicate)
 		f.requireSameState(a, b)
 	})
 }
@@ -142,15 +142,15 @@ func TestWriteQueue_IsFairAcrossCallers(t *testing.T) {
 		a.seedKeys()
 		release := a.disk.Stall("journal sync")
 		first := a.sendAsync(put("first", "v"))
-		var many []<-chan outcome
+		var results []<-chan outcome
 		for range 30 {
-			many = append(many, a.sendAsyncAs(t.Context(), "ann", withCost(batchSteps/8, put("ann", "v"))))
+			results = append(results, a.sendAsyncAs(t.Context(), "ann", withCost(batchSteps/8, put("ann", "v"))))
 		}
 		small := a.sendAsyncAs(t.Context(), "ben", put("ben", "v"))
 		release()
 		last := (<-first).Revision
 		require.LessOrEqual(t, (<-small).Revision, last+8+1, "the write must wait for at most one batch")
-		for _, done := range many {
+		for _, done := range results {
 			out := <-done
 			require.NoError(t, out.err)
 			require.Greater(t, out.Revision, last)

@@ -113,16 +113,16 @@ func (l *lockedCore) notServingError() error {
 	switch {
 	case l.State() == protocol.StateFenced:
 		return problem.RetryLater(problem.Fenced, "%s has been deposed by epoch %d", o.Name, config.Epoch)
-	case config.Primary == o.Me:
+	case config.Primary == o.Self:
 		return problem.RetryLater(problem.NoPrimary, "%s is being promoted and is not serving yet", o.Name)
 	case config.Epoch == 0:
 		return problem.RetryLater(problem.NoPrimary, "the map has no primary yet")
-	case config.Primary.UUID == o.Me.UUID:
+	case config.Primary.UUID == o.Self.UUID:
 		return problem.RetryLater(problem.NoPrimary,
 			"former primary %s has restarted and is waiting for the monitors to choose a new primary",
 			o.Name)
 	}
-	return problem.RetryLater(problem.NotPrimary, "%s is not the primary, %s is", o.Name, o.NameOf(config.Primary.UUID))
+	return problem.RetryLater(problem.NotPrimary, "%s is not the primary, %s is", o.Name, o.NodeName(config.Primary.UUID))
 }
 
 // An idle replica aligns its ticks to wall-clock multiples of tickAlignment, as all nodes do their heartbeats, so that
@@ -193,10 +193,10 @@ func (c *control) untilTick() time.Duration {
 		// A timeout is imminent, so skip alignment. When a node fails, however, hundreds of replicas reach this point
 		// at the same time, so enforce a minimum tick spacing that grows with the replica count. Measure it from the
 		// last tick, or every event would postpone the next one.
-		pause := time.Duration(c.opts.Siblings.replicas.Load()/20) * time.Millisecond
+		pause := time.Duration(c.opts.Shared.replicas.Load()/20) * time.Millisecond
 		return max(wait, time.Until(c.lastTick.Add(pause)))
 	}
-	return wake.Within(wait, tickAlignment, tickSlack)
+	return wake.Align(wait, tickAlignment, tickSlack)
 }
 
 func (c *control) tick(now time.Time) {
@@ -229,40 +229,40 @@ func (c *control) runEffects(ctx context.Context) error {
 // nextEffects delivers any pending configuration to the state machine and returns the queued effects.
 func (c *control) nextEffects() []replication.Effect {
 	core := c.core.lock()
-	before, taken := core.MapConfig(), false
+	prev, applied := core.MapConfig(), false
 	if pending := core.pendingConfig; pending != nil {
 		core.pendingConfig = nil
-		taken = core.TakeConfig(*pending, time.Now())
-		if taken {
+		applied = core.TakeConfig(*pending, time.Now())
+		if applied {
 			c.primary.publish(core) // A smaller in-sync set may have committed records.
 		}
 	}
 	config := core.MapConfig()
 	effects := append([]replication.Effect(nil), core.Effects()...) // The state machine reuses its slice.
-	if taken || len(effects) > 0 {
-		c.opts.Siblings.changes.Add(1)
+	if applied || len(effects) > 0 {
+		c.opts.Shared.changes.Add(1)
 	}
 	c.core.serving.Store(core.Serving())
 	c.primary.completeRounds(core)
 	core.unlock()
-	if taken {
-		c.logConfig(before, config)
+	if applied {
+		c.logConfig(prev, config)
 	}
 	return effects
 }
 
 // logConfig logs a new configuration and the standbys it removes, and triggers a reevaluation of the chain.
-func (c *control) logConfig(before, config protocol.MapConfig) {
-	for _, u := range c.opts.Metrics.countRemovals(c.smallestProposal, before, config) {
+func (c *control) logConfig(prev, config protocol.MapConfig) {
+	for _, u := range c.opts.Metrics.countRemovals(c.smallestProposal, prev, config) {
 		// This may be the only warning, because the standby can recover before its fault triggers another.
 		if replication.IsFault(c.smallestProposal.Reason) {
-			c.opts.Log.Warn().Str("standby", c.opts.NameOf(u)).Str("reason", c.smallestProposal.Reason).
+			c.opts.Log.Warn().Str("standby", c.opts.NodeName(u)).Str("reason", c.smallestProposal.Reason).
 				Msg("standby removed from the in-sync set")
 		}
 	}
 	c.standby.routeChanged.Notify()
 	c.opts.Log.Info().Uint64("version", uint64(config.Version)).Uint64("epoch", uint64(config.Epoch)).
-		Str("primary", c.opts.NameOf(config.Primary.UUID)).Int("in_sync", len(config.InSync)).Msg("applied map configuration")
+		Str("primary", c.opts.NodeName(config.Primary.UUID)).Int("in_sync", len(config.InSync)).Msg("applied map configuration")
 }
 
 // execute performs one effect. Any error is fatal to the replica.
@@ -282,16 +282,16 @@ func (c *control) execute(ctx context.Context, e replication.Effect) error {
 		core.Settled(c.opts.Epochs.AcceptedEpoch(c.opts.Map), time.Now())
 		core.unlock()
 	case replication.EffectBeginPrimary:
-		work, err := c.primary.begin(e.Epoch)
+		run, err := c.primary.begin(e.Epoch)
 		if err != nil {
 			return err
 		}
-		c.startRole(ctx, work)
+		c.startRole(ctx, run)
 	case replication.EffectBeginStandby:
 		c.startRole(ctx, c.standby.begin(e.Peer))
 	case replication.EffectServe:
 		c.opts.Log.Info().Uint64("epoch", uint64(e.Epoch)).Msg("serving as primary")
-		c.opts.Changed()
+		c.opts.OnChange()
 	case replication.EffectPropose:
 		c.propose(e.Change)
 	case replication.EffectDropPeer:
@@ -301,7 +301,7 @@ func (c *control) execute(ctx context.Context, e replication.Effect) error {
 	case replication.EffectReopen:
 		c.primary.reopen()
 	case replication.EffectLog:
-		c.opts.Log.Info().Str("standby", c.opts.NameOf(e.Peer)).Msg(e.Text)
+		c.opts.Log.Info().Str("standby", c.opts.NodeName(e.Peer)).Msg(e.Text)
 	}
 	return nil
 }
@@ -342,9 +342,9 @@ func (c *control) persistEpoch(ctx context.Context, epoch protocol.Epoch) error 
 }
 
 // startRole runs a role's goroutine until endRole is called.
-func (c *control) startRole(ctx context.Context, work func(context.Context)) {
+func (c *control) startRole(ctx context.Context, run func(context.Context)) {
 	ctx, c.cancelRole = context.WithCancel(ctx)
-	c.roleGroup.Go(func() { work(ctx) })
+	c.roleGroup.Go(func() { run(ctx) })
 }
 
 // endRole ends the current role and waits for its goroutine to exit. On return, no goroutine is appending to or
@@ -359,7 +359,7 @@ func (c *control) endRole() {
 	core.unlock()
 	if wasPrimary {
 		// The node must release its VIP now, even if no monitor is reachable.
-		c.opts.Changed()
+		c.opts.OnChange()
 	}
 	if upstream != nil {
 		upstream.leave(config)

@@ -38,7 +38,7 @@ func TestControl_NewLeasesDoNotDelayTicks(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			withPair(t, func(t *testing.T, f *fixture, a, _ *member) {
-				a.replica.opts.Siblings.replicas.Store(protocol.MaxMaps)
+				a.replica.opts.Shared.replicas.Store(protocol.MaxMaps)
 				var writers sync.WaitGroup
 				defer writers.Wait()
 				ctx, cancel := context.WithCancel(t.Context())
@@ -91,12 +91,12 @@ func TestSyncBatch_DropsRecordsOfEarlierEpoch(t *testing.T) {
 		f.registry.promote("a")
 		f.registry.waitInSync("a", "b")
 		last := b.journal.Last()
-		late := journal.AppendRecord(make([]byte, journal.BatchHeaderSize), &journal.Record{Epoch: 1, Seq: last.Seq + 1, Kind: journal.EpochStart})
-		require.Error(t, inGoroutine(func() error { return b.replica.standby.syncBatch(stream, late) }))
+		staleBatch := journal.AppendRecord(make([]byte, journal.BatchHeaderSize), &journal.Record{Epoch: 1, Seq: last.Seq + 1, Kind: journal.EpochStart})
+		require.Error(t, inGoroutine(func() error { return b.replica.standby.syncBatch(stream, staleBatch) }))
 		at := protocol.Position{Epoch: last.Epoch, Seq: last.Seq + 1}
-		late = journal.AppendRecord(make([]byte, journal.BatchHeaderSize), &journal.Record{Epoch: at.Epoch, Seq: at.Seq, Kind: journal.EpochStart})
+		staleBatch = journal.AppendRecord(make([]byte, journal.BatchHeaderSize), &journal.Record{Epoch: at.Epoch, Seq: at.Seq, Kind: journal.EpochStart})
 		stream.epoch = at.Epoch // as if it had learned of the epoch on the old connection
-		require.Error(t, inGoroutine(func() error { return b.replica.standby.syncBatch(stream, late) }))
+		require.Error(t, inGoroutine(func() error { return b.replica.standby.syncBatch(stream, staleBatch) }))
 		require.Equal(t, last, b.journal.Last())
 		require.Equal(t, last, b.replica.Status().Position)
 	})

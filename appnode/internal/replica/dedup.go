@@ -31,30 +31,30 @@ func (a *memoryAccount) dedupBudget() store.DedupBudget {
 	cluster := a.opts.Cluster()
 	a.table.mu.Lock()
 	defer a.table.mu.Unlock()
-	least := store.DedupBudget{Bytes: a.opts.DedupBytes}
+	smallest := store.DedupBudget{Bytes: a.opts.DedupBytes}
 	for _, h := range a.hosts {
-		share := quota.BudgetsOf(h.limits.Total).Dedup
-		if share == 0 || !h.limitsWrites || !h.limits.Enforced(cluster) {
+		share := quota.BudgetsFor(h.limits.Total).Dedup
+		if share == 0 || !h.constrainsWrites || !h.limits.Enforced(cluster) {
 			continue
 		}
-		b := store.DedupBudget{Bytes: max(share, store.MinDedupBytes), OtherMaps: h.total().Answers - a.used.Answers}
-		if b.Remaining() < least.Remaining() {
-			least = b
+		b := store.DedupBudget{Bytes: max(share, store.MinDedupBytes), OtherMaps: h.total().Dedup - a.used.Dedup}
+		if b.Remaining() < smallest.Remaining() {
+			smallest = b
 		}
 	}
-	if least.OtherMaps > 0 {
-		least.OtherMapsOf = a.dedupBytesElsewhere
+	if smallest.OtherMaps > 0 {
+		smallest.OtherMapsByClient = a.otherMapsDedupBytes
 	}
-	return least
+	return smallest
 }
 
-// dedupBytesElsewhere returns the cache bytes charged to client in this node's other maps.
-func (a *memoryAccount) dedupBytesElsewhere(client uint32) (bytes int64) {
+// otherMapsDedupBytes returns the cache bytes charged to client in this node's other maps.
+func (a *memoryAccount) otherMapsDedupBytes(client uint32) (bytes int64) {
 	a.table.mu.Lock()
 	defer a.table.mu.Unlock()
 	for _, other := range a.table.accounts {
 		if view := other.latestView(); other != a && view != nil {
-			bytes += view.DedupBytesOf(client)
+			bytes += view.ClientDedupBytes(client)
 		}
 	}
 	return bytes
@@ -75,8 +75,8 @@ func (p *primary) queueExpiry(core *lockedCore) {
 	if e == nil || !core.Serving() || time.Since(e.expiryQueuedAt) < expiryInterval {
 		return
 	}
-	own, budget := p.published.view.Load().DedupBytes(), p.published.memory.dedupBudget()
-	if own == 0 || own+budget.OtherMaps <= budget.Bytes/4 {
+	usedBytes, budget := p.published.view.Load().DedupBytes(), p.published.memory.dedupBudget()
+	if usedBytes == 0 || usedBytes+budget.OtherMaps <= budget.Bytes/4 {
 		return
 	}
 	w := newWrite(expireDedupTxn)

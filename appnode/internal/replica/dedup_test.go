@@ -52,11 +52,11 @@ func viewWithKeys(t *testing.T, n int) *store.ReadView {
 }
 
 func TestDedup_MapsShareSmallestMemberBudget(t *testing.T) {
-	s := NewSiblings(wire.MemoryLimits{Total: 8 << 30, Maps: 1})
+	s := NewShared(wire.MemoryLimits{Total: 8 << 30, Maps: 1})
 	s.SetLimits("b", wire.MemoryLimits{Total: 1 << 30, Maps: 1})
 	s.SetLimits("c", wire.MemoryLimits{Total: 256 << 20, Maps: 1})
 	account := func(members ...protocol.UUID) *memoryAccount {
-		a := accountOf(s, protocol.MapConfig{Members: members, AsyncStandbys: []protocol.UUID{"c"}})
+		a := newTestAccount(s, protocol.MapConfig{Members: members, AsyncStandbys: []protocol.UUID{"c"}})
 		a.opts.DedupBytes = store.DefaultDedupBytes
 		return a
 	}
@@ -68,11 +68,11 @@ func TestDedup_MapsShareSmallestMemberBudget(t *testing.T) {
 	require.EqualValues(t, 32<<20, first.dedupBudget().Remaining())
 	budget := second.dedupBudget()
 	require.EqualValues(t, 16<<20-3*store.MinDedupEntryCost, budget.Remaining())
-	require.EqualValues(t, 3*store.MinDedupEntryCost, budget.OtherMapsOf(1))
-	require.Zero(t, budget.OtherMapsOf(2))
+	require.EqualValues(t, 3*store.MinDedupEntryCost, budget.OtherMapsByClient(1))
+	require.Zero(t, budget.OtherMapsByClient(2))
 	first.close()
 	require.EqualValues(t, 16<<20, second.dedupBudget().Remaining())
-	require.Zero(t, budget.OtherMapsOf(1))
+	require.Zero(t, budget.OtherMapsByClient(1))
 
 	second.opts.Cluster = func() string { return "upgraded" }
 	require.EqualValues(t, store.DefaultDedupBytes, second.dedupBudget().Remaining())
@@ -84,7 +84,7 @@ func TestDedup_IdleMapReleasesExpiredEntries(t *testing.T) {
 		session := kv.ID{Session: kv.SessionID{1}, StartSeq: 1, Serial: 1, Lowest: 1}
 		require.NoError(t, (<-a.sendAsync(withID(kv.ID{Key: "key"}, put("k", "v")))).err)
 		b.setLimits(wire.MemoryLimits{Total: 256 << 20, Maps: 1 << 20, History: testSnapshot, Explicit: true})
-		a.replica.published.memory.setReported(b.dir.UUID(), usage{Answers: 16 << 20})
+		a.replica.published.memory.setReported(b.dir.UUID(), usage{Dedup: 16 << 20})
 		require.Equal(t, problem.Overloaded, (<-a.sendAsync(withID(kv.ID{Key: "more"}, put("k", "v")))).code())
 		require.NoError(t, (<-a.sendAsync(withID(session, put("k", "v")))).err)
 

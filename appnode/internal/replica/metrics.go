@@ -30,27 +30,27 @@ const faultReasonLabel = "trouble"
 // Metrics holds a replica's counters and histograms. It is safe for concurrent use. The server derives the gauges that
 // mirror replica state from [Stats].
 type Metrics struct {
-	syncs    prometheus.Histogram
-	repeats  prometheus.Counter
-	removals *prometheus.CounterVec
-	streamed prometheus.Counter
-	relayed  prometheus.Counter
-	corrupt  prometheus.Counter
+	syncDuration  prometheus.Histogram
+	duplicates    prometheus.Counter
+	removals      *prometheus.CounterVec
+	streamedBytes prometheus.Counter
+	relayedBytes  prometheus.Counter
+	corruptions   prometheus.Counter
 
 	// Snapshots written to the local disk.
-	written *prometheus.CounterVec
-	writing prometheus.Histogram
+	snapshotWrites        *prometheus.CounterVec
+	snapshotWriteDuration prometheus.Histogram
 
 	// Snapshots fetched from the primary.
-	fetched    *prometheus.CounterVec
-	fetching   prometheus.Gauge
-	fetchTime  prometheus.Histogram
-	fetchBytes prometheus.Counter
+	fetches         *prometheus.CounterVec
+	fetchesInFlight prometheus.Gauge
+	fetchDuration   prometheus.Histogram
+	fetchBytes      prometheus.Counter
 
 	// Snapshots sent to standbys.
-	sent      *prometheus.CounterVec
-	sending   prometheus.Gauge
-	sentBytes prometheus.Counter
+	sends         *prometheus.CounterVec
+	sendsInFlight prometheus.Gauge
+	sentBytes     prometheus.Counter
 
 	collectors []prometheus.Collector // all of the above, for NewMetrics to register
 }
@@ -58,40 +58,40 @@ type Metrics struct {
 // NewMetrics creates a replica's metrics and registers them with reg.
 func NewMetrics(reg prometheus.Registerer) (*Metrics, error) {
 	m := &Metrics{}
-	m.syncs = m.histogram("journal_sync_duration_seconds",
+	m.syncDuration = m.histogram("journal_sync_duration_seconds",
 		"Latency of writing and fsyncing a batch of journal records.",
 		prometheus.ExponentialBuckets(50e-6, 2, 18)) // 50 µs to 6.5 s
-	m.repeats = m.counter("repeated_requests_total",
+	m.duplicates = m.counter("repeated_requests_total",
 		"Total number of retried writes served from the deduplication cache.")
-	m.removals = m.counters("standby_removals_total",
+	m.removals = m.counterVec("standby_removals_total",
 		"Total number of standbys removed from the in-sync set at this primary's request, by reason.",
 		"reason", append(slices.Collect(maps.Values(replication.RemovalLabels)), faultReasonLabel)...)
-	m.corrupt = m.counter("corruptions_total",
+	m.corruptions = m.counter("corruptions_total",
 		"Total number of corrupt journals and state files detected on this node.")
-	m.written = m.counters("snapshots_written_total",
+	m.snapshotWrites = m.counterVec("snapshots_written_total",
 		"Total number of snapshots written to the local disk, by result.",
 		"result", resultOK, resultFailed)
-	m.writing = m.histogram("snapshot_write_duration_seconds",
+	m.snapshotWriteDuration = m.histogram("snapshot_write_duration_seconds",
 		"Latency of writing a snapshot to the local disk.",
 		transferBuckets)
-	m.fetched = m.counters("resyncs_total",
+	m.fetches = m.counterVec("resyncs_total",
 		"Total number of resyncs from a snapshot of the primary, by result.",
 		"result", resultOK, resultFailed)
-	m.fetching = m.gauge("resync_in_progress",
+	m.fetchesInFlight = m.gauge("resync_in_progress",
 		"Whether this replica is resyncing from a snapshot of the primary (1) or not (0).")
-	m.fetchTime = m.histogram("resync_duration_seconds",
+	m.fetchDuration = m.histogram("resync_duration_seconds",
 		"Duration of fetching and installing a snapshot of the primary, including failed attempts.",
 		transferBuckets)
 	m.fetchBytes = m.counter("resync_received_bytes_total",
 		"Total number of snapshot bytes received from the primary.")
-	m.sent = m.counters("snapshot_sends_total",
+	m.sends = m.counterVec("snapshot_sends_total",
 		"Total number of snapshots sent to standbys, by result.",
 		"result", resultOK, resultFailed)
-	m.streamed = m.counter("stream_sent_bytes_total",
+	m.streamedBytes = m.counter("stream_sent_bytes_total",
 		"Total number of bytes that this node has streamed to standbys as primary.")
-	m.relayed = m.counter("stream_relayed_bytes_total",
+	m.relayedBytes = m.counter("stream_relayed_bytes_total",
 		"Total number of record bytes relayed to the next standby in a chain.")
-	m.sending = m.gauge("snapshot_sends_in_progress",
+	m.sendsInFlight = m.gauge("snapshot_sends_in_progress",
 		"Number of snapshots currently being sent to standbys.")
 	m.sentBytes = m.counter("snapshot_sent_bytes_total",
 		"Total number of snapshot bytes sent to standbys.")
@@ -115,9 +115,9 @@ func (m *Metrics) histogram(name, help string, buckets []float64) prometheus.His
 	return addCollector(m, prometheus.NewHistogram(opts))
 }
 
-// counters creates a counter vector and initializes it for every label value, so that the first event appears as an
+// counterVec creates a counter vector and initializes it for every label value, so that the first event appears as an
 // increase from 0.
-func (m *Metrics) counters(name, help, label string, values ...string) *prometheus.CounterVec {
+func (m *Metrics) counterVec(name, help, label string, values ...string) *prometheus.CounterVec {
 	vec := prometheus.NewCounterVec(prometheus.CounterOpts{Name: "understudy_" + name, Help: help}, []string{label})
 	for _, v := range values {
 		vec.WithLabelValues(v)
@@ -131,56 +131,56 @@ func addCollector[C prometheus.Collector](m *Metrics, c C) C {
 }
 
 // ObserveSync records the duration of one journal sync.
-func (m *Metrics) ObserveSync(d time.Duration) { m.syncs.Observe(d.Seconds()) }
+func (m *Metrics) ObserveSync(d time.Duration) { m.syncDuration.Observe(d.Seconds()) }
 
 // CountCorruption counts one corrupt journal or state file.
-func (m *Metrics) CountCorruption() { m.corrupt.Inc() }
+func (m *Metrics) CountCorruption() { m.corruptions.Inc() }
 
 // observeSnapshotWrite records the outcome of a local snapshot write.
 func (m *Metrics) observeSnapshotWrite(start time.Time, err error) {
-	m.written.WithLabelValues(resultOf(err)).Inc()
+	m.snapshotWrites.WithLabelValues(resultLabel(err)).Inc()
 	if err == nil {
-		m.writing.Observe(time.Since(start).Seconds())
+		m.snapshotWriteDuration.Observe(time.Since(start).Seconds())
 	}
 }
 
 // beginFetch records the start of a snapshot fetch. The caller must pass the outcome to the returned function.
 func (m *Metrics) beginFetch() func(error) {
 	start := time.Now()
-	m.fetching.Inc()
+	m.fetchesInFlight.Inc()
 	return func(err error) {
-		m.fetching.Dec()
-		m.fetched.WithLabelValues(resultOf(err)).Inc()
-		m.fetchTime.Observe(time.Since(start).Seconds())
+		m.fetchesInFlight.Dec()
+		m.fetches.WithLabelValues(resultLabel(err)).Inc()
+		m.fetchDuration.Observe(time.Since(start).Seconds())
 	}
 }
 
 // beginSend records the start of a snapshot send. The caller must pass the outcome to the returned function.
 func (m *Metrics) beginSend() func(error) {
-	m.sending.Inc()
+	m.sendsInFlight.Inc()
 	return func(err error) {
-		m.sending.Dec()
-		m.sent.WithLabelValues(resultOf(err)).Inc()
+		m.sendsInFlight.Dec()
+		m.sends.WithLabelValues(resultLabel(err)).Inc()
 	}
 }
 
-func resultOf(err error) string {
+func resultLabel(err error) string {
 	if err != nil {
 		return resultFailed
 	}
 	return resultOK
 }
 
-// countRemovals counts and returns the standbys that are in sync in before but not in config. It returns nil unless
+// countRemovals counts and returns the standbys that are in sync in prev but not in config. It returns nil unless
 // config immediately follows the version on which this primary based its proposal.
 func (m *Metrics) countRemovals(
-	proposal protocol.ChangeInSync, before, config protocol.MapConfig,
+	proposal protocol.ChangeInSync, prev, config protocol.MapConfig,
 ) (standbys []protocol.UUID) {
-	if proposal.Version != before.Version || config.Version != before.Version+1 || config.Epoch != proposal.Epoch {
+	if proposal.Version != prev.Version || config.Version != prev.Version+1 || config.Epoch != proposal.Epoch {
 		return nil
 	}
 	reason := cmp.Or(replication.RemovalLabels[proposal.Reason], faultReasonLabel)
-	for _, u := range before.InSync {
+	for _, u := range prev.InSync {
 		if !config.IsInSync(u) {
 			m.removals.WithLabelValues(reason).Inc()
 			standbys = append(standbys, u)
@@ -221,7 +221,7 @@ type Stats struct {
 	Lags           []Lag         // one per standby; set only on a primary
 	Connected      bool          // whether this standby has a stream from its primary
 	ContactAge     time.Duration // time since the primary's last frame; -1 if there was none
-	Scrubbed       time.Time     // last scrub that found the journal intact; zero if none since startup
+	LastScrub      time.Time     // last scrub that found the journal intact; zero if none since startup
 
 	Watchers               int
 	Keys                   int
@@ -244,28 +244,28 @@ type Lag struct {
 // Stats returns the replica's current statistics. It never blocks on disk I/O.
 func (r *Replica) Stats() Stats {
 	view := r.published.view.Load()
-	m := Stats{
+	stats := Stats{
 		ContactAge: -1, Connected: r.standby.connected.Load(), Watchers: int(r.published.notifier.watchers.Load()),
 		Keys: view.Len(), StateBytes: view.Bytes(), StateLimit: r.opts.MaxBytes,
-		JournalBytes: r.records.writtenBytes.Load(), Scrubbed: r.scrubber.completed.load(),
+		JournalBytes: r.records.writtenBytes.Load(), LastScrub: r.scrubber.lastScrub.load(),
 	}
-	m.Sessions, m.RequestKeys = view.RequestIDCounts()
-	m.DedupBytes, m.DedupLimit = view.DedupBytes(), max(store.MinDedupEntryCost, r.published.memory.dedupBudget().Remaining())
+	stats.Sessions, stats.RequestKeys = view.RequestIDCounts()
+	stats.DedupBytes, stats.DedupLimit = view.DedupBytes(), max(store.MinDedupEntryCost, r.published.memory.dedupBudget().Remaining())
 	now := time.Now()
 	if _, at := r.PrimaryLastContact(); !at.IsZero() {
-		m.ContactAge = now.Sub(at)
+		stats.ContactAge = now.Sub(at)
 	}
 	core := r.core.lock()
 	last, peers := core.Last().Seq, core.Primary().Peers(now)
 	if core.Role() == protocol.RolePrimary {
-		m.MaximalSetSize = core.Primary().Replicas()
+		stats.MaximalSetSize = core.Primary().Replicas()
 	}
 	core.unlock()
 	for _, p := range peers {
-		m.Lags = append(m.Lags, Lag{
+		stats.Lags = append(stats.Lags, Lag{
 			UUID: p.UUID, Connected: p.Connected, InMaximalSet: p.InMaximalSet, Records: uint64(last - min(p.Durable, last)),
 			Bytes: r.opts.Journal.BytesAfter(p.Durable), Age: p.Behind,
 		})
 	}
-	return m
+	return stats
 }

@@ -29,31 +29,31 @@ func requireMetric(t *testing.T, want float64, c prometheus.Collector) {
 func TestMetrics_CountSnapshotTransfers(t *testing.T) {
 	m := newTestMetrics(t)
 	done := m.beginFetch()
-	requireMetric(t, 1, m.fetching)
+	requireMetric(t, 1, m.fetchesInFlight)
 	_, err := io.Copy(io.Discard, countingReader{strings.NewReader("snapshot"), m.fetchBytes})
 	require.NoError(t, err)
 	done(nil)
 	m.beginFetch()(errors.New("cut"))
-	requireMetric(t, 0, m.fetching)
+	requireMetric(t, 0, m.fetchesInFlight)
 	requireMetric(t, 8, m.fetchBytes)
-	requireMetric(t, 1, m.fetched.WithLabelValues(resultOK))
-	requireMetric(t, 1, m.fetched.WithLabelValues(resultFailed))
+	requireMetric(t, 1, m.fetches.WithLabelValues(resultOK))
+	requireMetric(t, 1, m.fetches.WithLabelValues(resultFailed))
 
 	sent := m.beginSend()
-	requireMetric(t, 1, m.sending)
+	requireMetric(t, 1, m.sendsInFlight)
 	_, err = io.WriteString(countingWriter{io.Discard, m.sentBytes}, "snap")
 	require.NoError(t, err)
 	sent(nil)
 	m.beginSend()(errors.New("cut"))
-	requireMetric(t, 0, m.sending)
+	requireMetric(t, 0, m.sendsInFlight)
 	requireMetric(t, 4, m.sentBytes)
-	requireMetric(t, 1, m.sent.WithLabelValues(resultOK))
-	requireMetric(t, 1, m.sent.WithLabelValues(resultFailed))
+	requireMetric(t, 1, m.sends.WithLabelValues(resultOK))
+	requireMetric(t, 1, m.sends.WithLabelValues(resultFailed))
 
 	m.observeSnapshotWrite(time.Now(), nil)
 	m.observeSnapshotWrite(time.Now(), errors.New("full"))
-	requireMetric(t, 1, m.written.WithLabelValues(resultOK))
-	requireMetric(t, 1, m.written.WithLabelValues(resultFailed))
+	requireMetric(t, 1, m.snapshotWrites.WithLabelValues(resultOK))
+	requireMetric(t, 1, m.snapshotWrites.WithLabelValues(resultFailed))
 	require.Error(t, func() error { _, err := NewMetrics(registryWithMetrics(t)); return err }())
 }
 
@@ -71,22 +71,22 @@ func TestMetrics_CountRemovalsByReason(t *testing.T) {
 	after := protocol.MapConfig{Version: 8, Epoch: 3, InSync: []protocol.UUID{"a", "c"}}
 	proposal := protocol.ChangeInSync{Version: 7, Epoch: 3, Reason: "its acknowledgment timed out"}
 	for name, test := range map[string]struct {
-		change func(proposal *protocol.ChangeInSync, rec *protocol.MapConfig)
+		change func(proposal *protocol.ChangeInSync, config *protocol.MapConfig)
 		reason string
 		count  float64
 	}{
 		"reason from the core":        {func(*protocol.ChangeInSync, *protocol.MapConfig) {}, "overdue", 1},
-		"reason from the standby":     {func(a *protocol.ChangeInSync, _ *protocol.MapConfig) { a.Reason = "its disk has failed" }, faultReasonLabel, 1},
-		"two at once":                 {func(_ *protocol.ChangeInSync, r *protocol.MapConfig) { r.InSync = r.InSync[:1] }, "overdue", 2},
-		"an addition":                 {func(_ *protocol.ChangeInSync, r *protocol.MapConfig) { r.InSync = append(before.InSync, "d") }, "overdue", 0},
-		"proposed on another version": {func(a *protocol.ChangeInSync, _ *protocol.MapConfig) { a.Version = 6 }, "overdue", 0},
-		"unrelated later change":      {func(_ *protocol.ChangeInSync, r *protocol.MapConfig) { r.Version = 9 }, "overdue", 0},
-		"a promotion":                 {func(_ *protocol.ChangeInSync, r *protocol.MapConfig) { r.Epoch = 4 }, "overdue", 0},
+		"reason from the standby":     {func(p *protocol.ChangeInSync, _ *protocol.MapConfig) { p.Reason = "its disk has failed" }, faultReasonLabel, 1},
+		"two at once":                 {func(_ *protocol.ChangeInSync, config *protocol.MapConfig) { config.InSync = config.InSync[:1] }, "overdue", 2},
+		"an addition":                 {func(_ *protocol.ChangeInSync, config *protocol.MapConfig) { config.InSync = append(before.InSync, "d") }, "overdue", 0},
+		"proposed on another version": {func(p *protocol.ChangeInSync, _ *protocol.MapConfig) { p.Version = 6 }, "overdue", 0},
+		"unrelated later change":      {func(_ *protocol.ChangeInSync, config *protocol.MapConfig) { config.Version = 9 }, "overdue", 0},
+		"a promotion":                 {func(_ *protocol.ChangeInSync, config *protocol.MapConfig) { config.Epoch = 4 }, "overdue", 0},
 	} {
 		t.Run(name, func(t *testing.T) {
-			m, a, r := newTestMetrics(t), proposal, after
-			test.change(&a, &r)
-			m.countRemovals(a, before, r)
+			m, p, config := newTestMetrics(t), proposal, after
+			test.change(&p, &config)
+			m.countRemovals(p, before, config)
 			requireMetric(t, test.count, m.removals.WithLabelValues(test.reason))
 		})
 	}

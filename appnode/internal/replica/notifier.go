@@ -31,9 +31,9 @@ const (
 // notifier wakes idle watchers whose keys have changed. Publishing a state only signals the notifier goroutine, which
 // looks up each changed key in an index of idle watchers, so a write incurs no cost for watchers it does not affect.
 //
-// Invariant: no change up to scanned affects an idle watcher. An idle watcher can therefore report progress up to
-// scanned without reading anything, however long it has slept. To maintain the invariant, a watcher may become idle
-// only after reading at least up to scanned. Otherwise the notifier could pass a change while the watcher was still
+// Invariant: no change up to scannedRev affects an idle watcher. An idle watcher can therefore report progress up to
+// scannedRev without reading anything, however long it has slept. To maintain the invariant, a watcher may become idle
+// only after reading at least up to scannedRev. Otherwise the notifier could pass a change while the watcher was still
 // processing an older state, and would never wake it for that change.
 //
 // A client, however, resumes from the last revision reported to it. Notifying every client every second would cost more
@@ -46,13 +46,13 @@ type notifier struct {
 	joined   wake.Notifier          // signaled when the first watcher joins, to start the sweeps
 	watchers atomic.Int32           // mirrors len(waiters), so that notify needs no lock
 
-	// mu guards the fields below, as well as each waiter's seen and idle. It is never held while blocking.
+	// mu guards the fields below, as well as each waiter's readRev and idle. It is never held while blocking.
 	mu      sync.Mutex
 	waiters waiterSet
 	// index maps each range watched by an idle watcher to the waiterSet for that range.
-	index   adt.IntervalTree
-	scanned kv.Revision // no change up to this revision affects an idle watcher
-	closed  bool
+	index      adt.IntervalTree
+	scannedRev kv.Revision // no change up to this revision affects an idle watcher
+	closed     bool
 }
 
 // waiterSet is a set of watchers.
@@ -60,20 +60,20 @@ type waiterSet map[*waiter]struct{}
 
 // waiter is the notifier's entry for one watcher.
 type waiter struct {
-	keys adt.Interval  // the watched range
-	wake wake.Notifier // signaled when the range may have changed, progress is due, or the replica has stopped
-	seen kv.Revision   // the watcher has read all changes up to this revision
-	idle bool          // the watcher is in the index and reads nothing until woken
+	keys    adt.Interval  // the watched range
+	wake    wake.Notifier // signaled when the range may have changed, progress is due, or the replica has stopped
+	readRev kv.Revision   // the watcher has read all changes up to this revision
+	idle    bool          // the watcher is in the index and reads nothing until woken
 
-	reported    atomic.Uint64 // the revision from which the watcher's caller would resume
+	reportedRev atomic.Uint64 // the revision from which the watcher's caller would resume
 	progressDue atomic.Bool   // the watcher should report progress without waiting for its timer
 }
 
-func (w *waiter) setReported(at kv.Revision) { w.reported.Store(uint64(at)) }
+func (w *waiter) setReported(at kv.Revision) { w.reportedRev.Store(uint64(at)) }
 
-// intervalOf converts a key range, as defined by [kv.Covers], to an interval. Package adt sorts the empty string after
+// keyInterval converts a key range, as defined by [kv.Covers], to an interval. Package adt sorts the empty string after
 // all keys.
-func intervalOf(key, end string) adt.Interval {
+func keyInterval(key, end string) adt.Interval {
 	switch end {
 	case "":
 		end = kv.After(key)
@@ -106,35 +106,35 @@ func (n *notifier) run(ctx context.Context, isDetached func() bool) {
 		if sweepDue == nil && n.watchers.Load() > 0 {
 			sweepDue = time.After(sweepInterval)
 		}
-		var found []*waiter
+		var toWake []*waiter
 		select {
 		case <-ctx.Done():
 			return
 		case <-n.joined:
 			continue
 		case <-sweepDue:
-			found, sweepDue = n.sweep(isDetached(), progressPerSweep), nil
+			toWake, sweepDue = n.sweep(isDetached(), progressPerSweep), nil
 		case <-n.dirty:
 			// Read the history bound first, so that the scan reaches at least that revision.
 			from, _ := n.view().History()
-			found = n.findAffected()
+			toWake = n.findAffected()
 			if from != oldest { // Until a watcher reports progress, its client may be unable to resume.
-				found, oldest = append(found, n.sweep(false, 0)...), from
+				toWake, oldest = append(toWake, n.sweep(false, 0)...), from
 			}
 		}
-		for i, w := range found {
+		for i, w := range toWake {
 			w.wake.Notify()
 			if i%wakeGroupSize == wakeGroupSize-1 {
 				runtime.Gosched()
 			}
 		}
-		_ = wake.Sleep(ctx, minNotifyDelay+time.Duration(len(found))*notifyDelayPerWatcher)
+		_ = wake.Sleep(ctx, minNotifyDelay+time.Duration(len(toWake))*notifyDelayPerWatcher)
 	}
 }
 
 // findAffected scans the changes up to the published state. It returns the idle watchers that may be affected and marks
 // them as active.
-func (n *notifier) findAffected() (found []*waiter) {
+func (n *notifier) findAffected() (toWake []*waiter) {
 	view := n.view()
 	changed := changedKeys(view, n.advance(view.Revision()))
 
@@ -150,18 +150,18 @@ func (n *notifier) findAffected() (found []*waiter) {
 		})
 		for _, match := range matches {
 			n.index.Delete(match.Ivl)
-			for w := range waitersOf(&match) {
-				w.seen, w.idle = max(w.seen, n.scanned), false
-				found = append(found, w)
+			for w := range entryWaiters(&match) {
+				w.readRev, w.idle = max(w.readRev, n.scannedRev), false
+				toWake = append(toWake, w)
 			}
 		}
 	}
-	n.scanned = max(n.scanned, view.Revision())
-	return found
+	n.scannedRev = max(n.scannedRev, view.Revision())
+	return toWake
 }
 
-// waitersOf returns the watchers stored in an index entry.
-func waitersOf(entry *adt.IntervalValue) waiterSet {
+// entryWaiters returns the watchers stored in an index entry.
+func entryWaiters(entry *adt.IntervalValue) waiterSet {
 	waiters, _ := entry.Val.(waiterSet)
 	return waiters
 }
@@ -169,28 +169,28 @@ func waitersOf(entry *adt.IntervalValue) waiterSet {
 // changedKeys returns ranges covering every key that changed in view after revision at.
 func changedKeys(view *store.ReadView, at kv.Revision) (changed []adt.Interval) {
 	for at < view.Revision() {
-		runs, seen, err := view.Changes(at, maxRunsPerScan, nil)
+		runs, scanned, err := view.Changes(at, maxRunsPerScan, nil)
 		if err != nil { // Compacted. Each watcher must check whether it missed a change.
-			return []adt.Interval{intervalOf("", kv.NoEnd)}
+			return []adt.Interval{keyInterval("", kv.NoEnd)}
 		}
 		for _, r := range runs {
 			for first, last := range r.ChangedKeys(at) {
-				changed = append(changed, intervalOf(first, kv.After(last)))
+				changed = append(changed, keyInterval(first, kv.After(last)))
 			}
 		}
-		at = seen
+		at = scanned
 	}
 	return changed
 }
 
-// advance returns the revision after which the scan must start. If no watcher is idle, it skips ahead to now.
-func (n *notifier) advance(now kv.Revision) kv.Revision {
+// advance returns the revision after which the scan must start. If no watcher is idle, it skips ahead to current.
+func (n *notifier) advance(current kv.Revision) kv.Revision {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if n.index.Len() == 0 {
-		n.scanned = max(n.scanned, now)
+		n.scannedRev = max(n.scannedRev, current)
 	}
-	return n.scanned
+	return n.scannedRev
 }
 
 // sweep marks and returns the idle watchers that should report progress now:
@@ -199,26 +199,26 @@ func (n *notifier) advance(now kv.Revision) kv.Revision {
 //   - those whose reported revision has been compacted, because a client resuming from it could get a compacted error
 //     despite having missed nothing;
 //   - up to budget others that are behind, so that a small number of watchers stay current at a fixed cost.
-func (n *notifier) sweep(detached bool, budget int) (found []*waiter) {
+func (n *notifier) sweep(detached bool, budget int) (toWake []*waiter) {
 	from, _ := n.view().History()
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	for w := range n.waiters {
-		reported := kv.Revision(w.reported.Load())
-		isBehind := reported < max(w.seen, n.scanned)
+		reported := kv.Revision(w.reportedRev.Load())
+		lagging := reported < max(w.readRev, n.scannedRev)
 		switch {
 		case !w.idle:
 			continue
-		case detached, isBehind && reported+1 < from:
-		case isBehind && budget > 0:
+		case detached, lagging && reported+1 < from:
+		case lagging && budget > 0:
 			budget--
 		default:
 			continue
 		}
 		w.progressDue.Store(true)
-		found = append(found, w)
+		toWake = append(toWake, w)
 	}
-	return found
+	return toWake
 }
 
 // join registers a watcher for a key range that has read all changes up to at. The watcher is initially active.
@@ -228,7 +228,7 @@ func (n *notifier) join(key, end string, at kv.Revision) (*waiter, error) {
 	if n.closed {
 		return nil, errClosed
 	}
-	w := &waiter{keys: intervalOf(key, end), seen: at, wake: wake.NewNotifier()}
+	w := &waiter{keys: keyInterval(key, end), readRev: at, wake: wake.NewNotifier()}
 	n.waiters[w] = struct{}{}
 	if n.watchers.Add(1) == 1 {
 		n.joined.Notify()
@@ -252,9 +252,9 @@ func (n *notifier) progress(w *waiter) (at kv.Revision, idle bool, err error) {
 		return 0, false, errClosed
 	}
 	if w.idle {
-		return max(w.seen, n.scanned), true, nil
+		return max(w.readRev, n.scannedRev), true, nil
 	}
-	return w.seen, false, nil
+	return w.readRev, false, nil
 }
 
 // setProgress records that w has read all changes up to at. w becomes idle if it reached the end of its read view
@@ -262,10 +262,10 @@ func (n *notifier) progress(w *waiter) (at kv.Revision, idle bool, err error) {
 func (n *notifier) setProgress(w *waiter, at kv.Revision, upToDate bool) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	w.seen = at
-	idle := upToDate && at >= n.scanned && !n.closed
+	w.readRev = at
+	idle := upToDate && at >= n.scannedRev && !n.closed
 	if idle && n.index.Len() == 0 { // Skip earlier changes: they affect no one and may be numerous.
-		n.scanned = max(n.scanned, min(at, n.view().Revision()))
+		n.scannedRev = max(n.scannedRev, min(at, n.view().Revision()))
 	}
 	n.setIdle(w, idle)
 }
@@ -280,11 +280,11 @@ func (n *notifier) setIdle(w *waiter, idle bool) {
 	case entry == nil:
 		n.index.Insert(w.keys, waiterSet{w: {}})
 	case idle:
-		waitersOf(entry)[w] = struct{}{}
-	case len(waitersOf(entry)) == 1:
+		entryWaiters(entry)[w] = struct{}{}
+	case len(entryWaiters(entry)) == 1:
 		n.index.Delete(w.keys)
 	default:
-		delete(waitersOf(entry), w)
+		delete(entryWaiters(entry), w)
 	}
 }
 

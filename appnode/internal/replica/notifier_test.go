@@ -28,10 +28,10 @@ type notifierFixture struct {
 }
 
 func newNotifierFixture() *notifierFixture {
-	c := &notifierFixture{m: store.NewMap()}
-	c.state.Store(c.m.ReadView())
-	c.notifier = newNotifier(c.state.Load)
-	return c
+	f := &notifierFixture{m: store.NewMap()}
+	f.state.Store(f.m.ReadView())
+	f.notifier = newNotifier(f.state.Load)
+	return f
 }
 
 func (f *notifierFixture) write(t *testing.T, key string) { f.execute(t, put(key, "v")) }
@@ -46,30 +46,30 @@ func (f *notifierFixture) execute(t *testing.T, txn *kv.Txn) {
 
 // Watchers use only a fraction of the CPU, whatever the write rate.
 func TestNotifier_ThrottlesWakeups(t *testing.T) {
-	for watchers, most := range map[int]int{1: 996, 1000: 167, 10_000: 20} {
+	for watchers, maxWakeups := range map[int]int{1: 996, 1000: 167, 10_000: 20} {
 		synctest.Test(t, func(t *testing.T) {
 			n := newNotifierFixture()
-			var all []*waiter
+			var waiters []*waiter
 			for range watchers {
 				w, err := n.join("k", "", kv.Empty)
 				require.NoError(t, err)
 				n.setProgress(w, kv.Empty, true)
-				all = append(all, w)
+				waiters = append(waiters, w)
 			}
 			ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 			defer cancel()
-			var wait sync.WaitGroup
-			wait.Go(func() { n.run(ctx, func() bool { return false }) })
-			wakes := 0
-			wait.Go(func() {
+			var wg sync.WaitGroup
+			wg.Go(func() { n.run(ctx, func() bool { return false }) })
+			wakeups := 0
+			wg.Go(func() {
 				for {
 					select {
-					case <-all[watchers-1].wake:
-						wakes++
+					case <-waiters[watchers-1].wake:
+						wakeups++
 					case <-ctx.Done():
 						return
 					}
-					for _, w := range all {
+					for _, w := range waiters {
 						n.setProgress(w, n.state.Load().Revision(), true)
 					}
 				}
@@ -78,9 +78,9 @@ func TestNotifier_ThrottlesWakeups(t *testing.T) {
 				n.write(t, "k")
 				time.Sleep(500 * time.Microsecond)
 			}
-			wait.Wait()
-			require.LessOrEqual(t, wakes, most)
-			require.Greater(t, wakes, most/2)
+			wg.Wait()
+			require.LessOrEqual(t, wakeups, maxWakeups)
+			require.Greater(t, wakeups, maxWakeups/2)
 		})
 	}
 }
@@ -90,33 +90,33 @@ func TestNotifier_WakesOnlyAffectedWatchers(t *testing.T) {
 	n := newNotifierFixture()
 	a, err := n.join("a", "", kv.Empty)
 	require.NoError(t, err)
-	all, err := n.join("", kv.NoEnd, kv.Empty)
+	allKeys, err := n.join("", kv.NoEnd, kv.Empty)
 	require.NoError(t, err)
-	idle := func(w *waiter, want bool, at kv.Revision) {
+	requireProgress := func(w *waiter, want bool, at kv.Revision) {
 		t.Helper()
 		seen, idle, err := n.progress(w)
 		require.NoError(t, err)
 		require.Equal(t, want, idle)
 		require.Equal(t, at, seen)
 	}
-	idle(a, false, 1)
+	requireProgress(a, false, 1)
 	n.setProgress(a, 1, true)
-	n.setProgress(all, 1, true)
+	n.setProgress(allKeys, 1, true)
 	n.write(t, "b")
-	idle(a, true, 1)
-	found := n.findAffected()
-	require.Equal(t, []*waiter{all}, found)
-	idle(a, true, 2)
-	idle(all, false, 1)
+	requireProgress(a, true, 1)
+	woken := n.findAffected()
+	require.Equal(t, []*waiter{allKeys}, woken)
+	requireProgress(a, true, 2)
+	requireProgress(allKeys, false, 1)
 
 	n.write(t, "a")
-	found = n.findAffected()
-	require.Equal(t, []*waiter{a}, found, "the other watcher is already awake")
-	idle(a, false, 2)
+	woken = n.findAffected()
+	require.Equal(t, []*waiter{a}, woken, "the other watcher is already awake")
+	requireProgress(a, false, 2)
 	n.setProgress(a, 2, true)
-	idle(a, false, 2) // A newer revision already exists.
+	requireProgress(a, false, 2) // A newer revision already exists.
 	n.setProgress(a, 3, true)
-	idle(a, true, 3)
+	requireProgress(a, true, 3)
 }
 
 // Changes made before the first watcher joined are not scanned.
@@ -125,14 +125,14 @@ func TestNotifier_SkipsChangesBeforeFirstWatcher(t *testing.T) {
 	for range 1000 {
 		n.write(t, "a")
 	}
-	now := n.state.Load().Revision()
-	w, err := n.join("a", "", now)
+	rev := n.state.Load().Revision()
+	w, err := n.join("a", "", rev)
 	require.NoError(t, err)
-	n.setProgress(w, now, true)
+	n.setProgress(w, rev, true)
 	n.write(t, "a")
 	index := n.countLookups()
-	found := n.findAffected()
-	require.Equal(t, []*waiter{w}, found)
+	woken := n.findAffected()
+	require.Equal(t, []*waiter{w}, woken)
 	require.Equal(t, 1, index.lookups)
 }
 
@@ -150,13 +150,13 @@ func TestNotifier_SignalsOnlyWithWatchers(t *testing.T) {
 	require.ErrorIs(t, err, errClosed)
 }
 
-// idle adds an idle watcher whose caller knows the current revision.
-func (f *notifierFixture) idle(t *testing.T, key, end string) *waiter {
-	now := f.view().Revision()
-	w, err := f.join(key, end, now)
+// addIdle adds an idle watcher whose caller knows the current revision.
+func (f *notifierFixture) addIdle(t *testing.T, key, end string) *waiter {
+	rev := f.view().Revision()
+	w, err := f.join(key, end, rev)
 	require.NoError(t, err)
-	w.setReported(now)
-	f.setProgress(w, now, true)
+	w.setReported(rev)
+	f.setProgress(w, rev, true)
 	return w
 }
 
@@ -186,8 +186,8 @@ func TestNotifier_WriteCostsOneLookup(t *testing.T) {
 	n.write(t, "flag")
 	for i := range 1000 {
 		prefix := fmt.Sprintf("idle/%d/", i)
-		n.idle(t, "flag", "")
-		n.idle(t, prefix, kv.PrefixEnd(prefix))
+		n.addIdle(t, "flag", "")
+		n.addIdle(t, prefix, kv.PrefixEnd(prefix))
 	}
 	index := n.countLookups()
 	const writes = 100
@@ -210,10 +210,10 @@ func TestNotifier_LargeRevisionWakesOnlyItsRange(t *testing.T) {
 	for i := range 3000 {
 		n.write(t, fmt.Sprintf("m/%04d", i))
 	}
-	n.idle(t, "a", "")
-	n.idle(t, "z", kv.NoEnd)
-	want := []*waiter{n.idle(t, "m/0000", ""), n.idle(t, "m/2999", "")}
-	txn := deletion("m/")
+	n.addIdle(t, "a", "")
+	n.addIdle(t, "z", kv.NoEnd)
+	want := []*waiter{n.addIdle(t, "m/0000", ""), n.addIdle(t, "m/2999", "")}
+	txn := del("m/")
 	txn.Then[0].End = kv.PrefixEnd("m/")
 	n.execute(t, txn)
 	require.Equal(t, want, n.findAffected())
@@ -229,22 +229,22 @@ func TestNotifier_IndexMatchesCovers(t *testing.T) {
 		key, end string
 	}
 	n := newNotifierFixture()
-	var all []watched
+	var watchers []watched
 	for range 1000 {
-		for len(all) < 40 {
+		for len(watchers) < 40 {
 			r := kv.WatchRequest{Key: pick(""), End: pick("", "", "")}
 			if r.Check() == nil {
-				all = append(all, watched{n.idle(t, r.Key, r.End), r.Key, r.End})
+				watchers = append(watchers, watched{n.addIdle(t, r.Key, r.End), r.Key, r.End})
 			}
 		}
-		i := random.IntN(len(all))
-		n.leave(all[i].waiter)
-		all = slices.Delete(all, i, i+1)
+		i := random.IntN(len(watchers))
+		n.leave(watchers[i].waiter)
+		watchers = slices.Delete(watchers, i, i+1)
 		key := pick()
 		n.write(t, key)
-		found := n.findAffected()
-		for _, w := range all {
-			if kv.Covers(w.key, w.end, key) != slices.Contains(found, w.waiter) {
+		woken := n.findAffected()
+		for _, w := range watchers {
+			if kv.Covers(w.key, w.end, key) != slices.Contains(woken, w.waiter) {
 				t.Fatalf("wrong result for key %q and range %q to %q", key, w.key, w.end)
 			}
 			n.setProgress(w.waiter, n.view().Revision(), true)
@@ -258,7 +258,7 @@ func TestNotifier_SweepSelectsWatchers(t *testing.T) {
 	const watchers = 3 * progressPerSweep
 	n := newNotifierFixture()
 	for range watchers {
-		n.idle(t, "quiet", "")
+		n.addIdle(t, "quiet", "")
 	}
 	require.Empty(t, n.sweep(false, progressPerSweep), "nobody is behind")
 	require.Len(t, n.sweep(true, progressPerSweep), watchers, "the replica is detached")
@@ -279,20 +279,20 @@ func TestNotifier_SweepSelectsWatchers(t *testing.T) {
 func TestNotifier_CompactionRefreshesWatchersImmediately(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := newNotifierFixture()
-		stale := n.idle(t, "quiet", "")
+		stale := n.addIdle(t, "quiet", "")
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
 		go n.run(ctx, func() bool { return false })
 		for range 3 {
 			n.write(t, "other")
 		}
-		recent := n.idle(t, "quiet", "")
+		recent := n.addIdle(t, "quiet", "")
 		n.write(t, "other")
 		time.Sleep(sweepInterval / 10)
 		require.False(t, stale.progressDue.Load())
 
 		n.execute(t, &kv.Txn{Then: []kv.Op{{Kind: kv.OpCompact, At: n.view().Revision()}}})
-		_, err := n.view().Metered(nil).Resume(&kv.WatchRequest{Key: "quiet"}, kv.Revision(stale.reported.Load()))
+		_, err := n.view().Metered(nil).Resume(&kv.WatchRequest{Key: "quiet"}, kv.Revision(stale.reportedRev.Load()))
 		require.Equal(t, problem.Compacted, problem.CodeOf(err))
 		time.Sleep(sweepInterval / 10)
 		require.True(t, stale.progressDue.Load())

@@ -24,11 +24,11 @@ type primary struct {
 	published *published
 	streams   *streams
 
-	// alone is set while this primary is serving and its maximal in-sync set contains no standby, in which case reads
-	// need neither a read-index round nor the lock. It is cleared before a standby's addition is proposed, and
+	// soleReplica is set while this primary is serving and its maximal in-sync set contains no standby, in which case
+	// reads need neither a read-index round nor the lock. It is cleared before a standby's addition is proposed, and
 	// therefore before that standby can be promoted.
-	alone     atomic.Bool
-	busySince *timestamp // start of the current batch or the writer's last progress; unset between batches
+	soleReplica atomic.Bool
+	busySince   *timestamp // start of the current batch or the writer's last progress; unset between batches
 	// roundTimer wakes the control loop when an overlapping round is due. roundTimerSet is guarded by the core lock.
 	roundTimer    *time.Timer
 	roundTimerSet bool
@@ -49,7 +49,7 @@ type primaryEpoch struct {
 	inFlight         *batch          // batch being written but not yet in the tail, or nil
 	uncommittedBytes int             // size of the records in the tail
 	quiesce          *quiesceRequest // pending quiesce request, or nil
-	unquiesced       chan struct{}   // closed when the current quiesce ends; nil if not quiesced
+	resumeC          chan struct{}   // closed when the current quiesce ends; nil if not quiesced
 	// rounds lists, in order, the read-index rounds that have waiters: those in flight, then the next one.
 	rounds          []*readIndexRound
 	lastRoundShared bool // the last round had multiple waiters
@@ -59,7 +59,7 @@ type primaryEpoch struct {
 	latest          *store.Map      // state after all evaluated requests, committed or not
 	lastAppended    *store.ReadView // state after the last journaled batch; latest rolls back to it
 	lastBatchShared bool            // the last batch contained multiple requests
-	work            writeWork       // meters the current write; stored here to avoid an allocation per write
+	metered         meteredWrite    // meters the current write; stored here to avoid an allocation per write
 	stepsSinceLarge int64           // cost of applying the records since the last large transaction
 	revisionSamples []revisionSample
 	compactTo       kv.Revision // history before this revision is too old, or too large for some node
@@ -71,7 +71,7 @@ type primaryEpoch struct {
 func (e *primaryEpoch) hasEnded(_ *lockedCore) bool { return e.current != e }
 
 // begin starts an epoch and returns the function that runs its writer.
-func (p *primary) begin(epoch protocol.Epoch) (work func(context.Context), err error) {
+func (p *primary) begin(epoch protocol.Epoch) (run func(context.Context), err error) {
 	latest, err := p.records.evaluateTail()
 	if err != nil {
 		return nil, err
@@ -98,11 +98,11 @@ func (p *primary) end(core *lockedCore) {
 	}
 	e.unquiesce(core, core.notServingError())
 	p.current = nil
-	p.alone.Store(false)
-	deposed := problem.RetryLater(problem.NotPrimary, "the primary was deposed before the request was applied")
-	rejectAll(e.queue.writes, deposed)
+	p.soleReplica.Store(false)
+	deposedErr := problem.RetryLater(problem.NotPrimary, "the primary was deposed before the request was applied")
+	rejectAll(e.queue.writes, deposedErr)
 	for _, b := range e.uncommitted(core) {
-		b.fail(deposed)
+		b.fail(deposedErr)
 	}
 	p.records.dropTailStates(core)
 	e.failRounds(core)
@@ -128,19 +128,19 @@ func (p *primary) tick(core *lockedCore, now time.Time) {
 // canIdle reports whether other maps send the keepalives to all of this map's standbys. It claims the keepalives that
 // no other map sends.
 func (p *primary) canIdle(_ *lockedCore, now time.Time) bool {
-	rest := true
+	idle := true
 	for _, c := range p.streams.conns {
-		if p.opts.Siblings.claimKeepalive(c.uuid, p.opts.Map, now) {
-			rest = false
+		if p.opts.Shared.claimKeepalive(c.uuid, p.opts.Map, now) {
+			idle = false
 		}
 	}
-	return rest
+	return idle
 }
 
 // afterProgress is called after any event that may have committed records, completed a read-index round or produced
-// effects. before is the commit seq prior to the event.
-func (p *primary) afterProgress(core *lockedCore, before protocol.Seq) {
-	if core.Commit() > before {
+// effects. prevCommit is the commit seq prior to the event.
+func (p *primary) afterProgress(core *lockedCore, prevCommit protocol.Seq) {
+	if core.Commit() > prevCommit {
 		p.publish(core)
 	}
 	p.completeRounds(core)
@@ -153,12 +153,12 @@ func (p *primary) afterProgress(core *lockedCore, before protocol.Seq) {
 // publish publishes the committed records. On a serving primary, it also arranges for the new commit seq to be sent to
 // the standbys.
 func (p *primary) publish(core *lockedCore) {
-	before := p.records.applied.Position()
+	prevPos := p.records.applied.Position()
 	p.records.publish(core)
-	if !core.Serving() || p.records.applied.Position() == before {
+	if !core.Serving() || p.records.applied.Position() == prevPos {
 		return
 	}
-	if before.Epoch < p.streams.epoch {
+	if prevPos.Epoch < p.streams.epoch {
 		// Send this commit without delay, because a standby sends no queries until it has applied the epoch-start.
 		p.streams.wakeSenders(core)
 	} else {
@@ -211,7 +211,7 @@ func (p *primary) sendResults(core *lockedCore, b *batch) {
 			continue
 		}
 		h.Revision = ew.revision
-		res := &kv.TxnResult{Header: h, Outcome: ew.outcome, Replicas: replicas, Duplicate: ew.repeated}
+		res := &kv.TxnResult{Header: h, Outcome: ew.outcome, Replicas: replicas, Duplicate: ew.duplicate}
 		ew.request.done <- writeResult{txn: res}
 	}
 	b.writes = nil
@@ -220,16 +220,16 @@ func (p *primary) sendResults(core *lockedCore, b *batch) {
 // expireWrites fails requests that have exceeded the request timeout while queued or awaiting commit. The records of
 // the latter remain in the tail and may still commit.
 func (e *primaryEpoch) expireWrites(core *lockedCore, now time.Time, timeout time.Duration) {
-	if late := e.queue.remove(func(w *write) bool { return now.Sub(w.queuedAt) >= timeout }); len(late) > 0 {
-		rejectAll(late, problem.RetryLater(problem.Overloaded, "request timed out after %s in the write queue", timeout))
+	if expired := e.queue.remove(func(w *write) bool { return now.Sub(w.queuedAt) >= timeout }); len(expired) > 0 {
+		rejectAll(expired, problem.RetryLater(problem.Overloaded, "request timed out after %s in the write queue", timeout))
 	}
 	for _, b := range e.uncommitted(core) {
 		if now.Sub(b.registeredAt) < timeout {
 			return
 		}
-		notApplied := problem.RetryLater(problem.Overloaded,
+		notAppliedErr := problem.RetryLater(problem.Overloaded,
 			"request had no effect: timed out after %s waiting for earlier writes to commit", timeout)
-		b.abandon(notApplied, "write timed out after "+timeout.String()+" waiting for all in-sync replicas")
+		b.abandon(notAppliedErr, "write timed out after "+timeout.String()+" waiting for all in-sync replicas")
 	}
 }
 
@@ -242,18 +242,18 @@ func (e *primaryEpoch) uncommitted(_ *lockedCore) []*batch {
 }
 
 // fail abandons a batch because its primary was deposed.
-func (b *batch) fail(notApplied error) {
-	b.abandon(notApplied, "the primary was deposed before the write was committed")
+func (b *batch) fail(notAppliedErr error) {
+	b.abandon(notAppliedErr, "the primary was deposed before the write was committed")
 }
 
 // abandon fails the requests of a batch without waiting for it to commit. A request that definitely had no effect
-// receives notApplied. A request whose change may be in the journal, from this or an earlier attempt, receives
+// receives notAppliedErr. A request whose change may be in the journal, from this or an earlier attempt, receives
 // outcome_unknown with unknownReason, because this primary or its successor may still commit it.
-func (b *batch) abandon(notApplied error, unknownReason string) {
+func (b *batch) abandon(notAppliedErr error, unknownReason string) {
 	appended := b.registeredAt != (time.Time{})
 	for _, ew := range b.writes {
-		err := notApplied
-		if ew.wrote && (appended || ew.repeated) {
+		err := notAppliedErr
+		if ew.wrote && (appended || ew.duplicate) {
 			err = ew.request.outcomeUnknown(unknownReason)
 		}
 		ew.request.done <- writeResult{err: err}
@@ -291,7 +291,7 @@ type readIndexRound struct {
 
 // read waits for a read-index round and returns the state for a linearizable read.
 func (p *primary) read(ctx context.Context) (*store.ReadView, error) {
-	if p.alone.Load() {
+	if p.soleReplica.Load() {
 		// Load the state after the flag. A state loaded earlier could predate this epoch and lack acknowledged writes.
 		return p.published.view.Load(), nil
 	}
@@ -309,12 +309,12 @@ func (p *primary) read(ctx context.Context) (*store.ReadView, error) {
 	round, started := p.current.enterRound(core)
 	// When idle, send the confirm from this goroutine to avoid waking the senders. Under load, leave it to the senders,
 	// which yield first so that other reads have a chance to join a round.
-	lone := started && !p.current.lastRoundShared
-	if started && !lone {
+	sendInline := started && !p.current.lastRoundShared
+	if started && !sendInline {
 		p.streams.wakeSenders(core)
 	}
 	core.unlock()
-	if lone {
+	if sendInline {
 		p.streams.push()
 	}
 	// The request timeout bounds the round. Selecting on ctx as well would cost more than the wait.
@@ -334,12 +334,12 @@ func (e *primaryEpoch) joinRound(core *lockedCore) *readIndexRound {
 // enterRound is like joinRound but does not wake the senders. If started is true, the caller must ensure that the
 // confirm is sent.
 func (e *primaryEpoch) enterRound(core *lockedCore) (_ *readIndexRound, started bool) {
-	now, before := time.Now(), core.Primary().LatestRound()
+	now, prevRound := time.Now(), core.Primary().LatestRound()
 	if core.Primary().MarkActive(now) {
 		e.core.wake.Notify()
 	}
 	n := core.Primary().JoinRound(now)
-	started = core.Primary().LatestRound() > before
+	started = core.Primary().LatestRound() > prevRound
 	e.scheduleRound(core)
 	if k := len(e.rounds); k > 0 && e.rounds[k-1].number == n {
 		e.rounds[k-1].shared = true
@@ -373,9 +373,9 @@ func (p *primary) handleRoundTimer() {
 // completeRounds finishes the rounds acknowledged by the entire maximal in-sync set and starts the next one if it is
 // due. It must be called after every response and every change to that set.
 func (p *primary) completeRounds(core *lockedCore) {
-	before := core.Primary().LatestRound()
+	prevRound := core.Primary().LatestRound()
 	confirmed := core.Primary().EndRound(time.Now())
-	if core.Primary().LatestRound() > before {
+	if core.Primary().LatestRound() > prevRound {
 		p.streams.wakeSenders(core)
 	}
 	p.scheduleRound(core)
@@ -386,7 +386,7 @@ func (p *primary) completeRounds(core *lockedCore) {
 		}
 		e.advanceLeaseClock(core, confirmed)
 	}
-	p.alone.Store(core.Primary().Alone())
+	p.soleReplica.Store(core.Primary().Alone())
 }
 
 // endRound releases the waiters of a confirmed round.
@@ -432,7 +432,7 @@ func (r *readIndexRound) fail(err error) {
 // New requests block until the epoch ends or the primary reopens.
 type quiesceRequest struct {
 	epoch               protocol.Epoch
-	to                  protocol.UUID
+	target              protocol.UUID
 	submitted           bool               // submitted to the state machine
 	checkpointAttempted bool               // the writer has attempted a lease checkpoint, or none is needed
 	done                chan quiesceResult // buffered, so that responding never blocks
@@ -444,8 +444,8 @@ type quiesceResult struct {
 }
 
 // quiesceFor implements [Replica.Quiesce].
-func (p *primary) quiesceFor(ctx context.Context, epoch protocol.Epoch, to protocol.UUID) (protocol.Position, error) {
-	req := &quiesceRequest{epoch: epoch, to: to, done: make(chan quiesceResult, 1)}
+func (p *primary) quiesceFor(ctx context.Context, epoch protocol.Epoch, target protocol.UUID) (protocol.Position, error) {
+	req := &quiesceRequest{epoch: epoch, target: target, done: make(chan quiesceResult, 1)}
 	if err := p.requestQuiesce(req); err != nil {
 		return protocol.Position{}, err
 	}
@@ -492,10 +492,10 @@ func (e *primaryEpoch) tryQuiesce(core *lockedCore) (quiesced bool) {
 		return core.Primary().Quiesced()
 	}
 	req.submitted = true
-	if err := core.Primary().Quiesce(req.epoch, req.to, time.Now()); err != nil {
+	if err := core.Primary().Quiesce(req.epoch, req.target, time.Now()); err != nil {
 		e.completeQuiesce(quiesceResult{err: err})
-	} else if e.unquiesced == nil {
-		e.unquiesced = make(chan struct{})
+	} else if e.resumeC == nil {
+		e.resumeC = make(chan struct{})
 	}
 	e.core.wake.Notify()
 	return core.Primary().Quiesced()
@@ -521,12 +521,12 @@ func (p *primary) reopen() {
 	}
 }
 
-// unquiesce fails any pending quiesce request with why and releases the requests blocked by the quiesce.
-func (e *primaryEpoch) unquiesce(_ *lockedCore, why error) {
-	e.completeQuiesce(quiesceResult{err: why})
-	if e.unquiesced != nil {
-		close(e.unquiesced)
-		e.unquiesced = nil
+// unquiesce fails any pending quiesce request with cause and releases the requests blocked by the quiesce.
+func (e *primaryEpoch) unquiesce(_ *lockedCore, cause error) {
+	e.completeQuiesce(quiesceResult{err: cause})
+	if e.resumeC != nil {
+		close(e.resumeC)
+		e.resumeC = nil
 		e.leaseClock.skipTo(time.Now()) // No lease could be renewed while quiesced.
 	}
 }
@@ -543,13 +543,13 @@ func (e *primaryEpoch) completeQuiesce(res quiesceResult) {
 func (p *primary) lockUnquiesced(ctx context.Context) *lockedCore {
 	for {
 		core := p.core.lock()
-		if p.current == nil || p.current.unquiesced == nil || ctx.Err() != nil {
+		if p.current == nil || p.current.resumeC == nil || ctx.Err() != nil {
 			return core
 		}
-		opened := p.current.unquiesced
+		resumeC := p.current.resumeC
 		core.unlock()
 		select {
-		case <-opened:
+		case <-resumeC:
 		case <-ctx.Done():
 		}
 	}

@@ -76,10 +76,10 @@ type leaseRound struct {
 
 // leaseTimer tracks the expiry of one lease.
 type leaseTimer struct {
-	ttl       time.Duration
-	startedAt time.Duration // the clock's upper bound when the timer was last started
-	grantSeq  protocol.Seq  // the record that granted the lease, or a later one
-	final     bool          // the lease predates a forced failover and cannot be renewed
+	ttl          time.Duration
+	startedAt    time.Duration // the clock's upper bound when the timer was last started
+	grantSeq     protocol.Seq  // the record that granted the lease, or a later one
+	nonRenewable bool          // the lease predates a forced failover and cannot be renewed
 	// mayHoldLock is set if a lock may depend on the lease. Such a lease lasts slightly longer than its TTL, because
 	// the holder's clock may run slow.
 	mayHoldLock bool
@@ -97,21 +97,21 @@ func (c *leaseClock) restartAll(m *store.Map, now time.Time) {
 // reconcile makes the clock track exactly the leases in m, for example after a batch is rolled back. A lease whose
 // grant is in m keeps its existing timer, if any. All others start with their full TTL.
 func (c *leaseClock) reconcile(m *store.Map, now time.Time) {
-	old, at := c.leases, m.Position().Seq
-	c.leases, c.nextExpiry, c.lastEndSeq = make(map[kv.LeaseID]leaseTimer, m.LeaseCount()), 0, at
+	old, seq := c.leases, m.Position().Seq
+	c.leases, c.nextExpiry, c.lastEndSeq = make(map[kv.LeaseID]leaseTimer, m.LeaseCount()), 0, seq
 	m.Leases(func(id kv.LeaseID, l store.LeaseTime) bool {
-		t, known := old[id]
-		if !known || t.grantSeq > at {
-			t = c.fullTimer(l, at, now)
+		t, ok := old[id]
+		if !ok || t.grantSeq > seq {
+			t = c.fullTimer(l, seq, now)
 		}
 		c.leases[id] = t
 		return true
 	})
 }
 
-// fullTimer returns a timer with the full TTL plus the lock margin, for a lease that exists in the state at seq at.
-func (c *leaseClock) fullTimer(l store.LeaseTime, at protocol.Seq, now time.Time) leaseTimer {
-	return leaseTimer{ttl: l.TTL, startedAt: c.upperBound(now), grantSeq: at, final: l.Final, mayHoldLock: true}
+// fullTimer returns a timer with the full TTL plus the lock margin, for a lease that exists in the state at seq.
+func (c *leaseClock) fullTimer(l store.LeaseTime, seq protocol.Seq, now time.Time) leaseTimer {
+	return leaseTimer{ttl: l.TTL, startedAt: c.upperBound(now), grantSeq: seq, nonRenewable: l.NonRenewable, mayHoldLock: true}
 }
 
 // start starts or restarts a lease with its full TTL.
@@ -158,11 +158,11 @@ func (c *leaseClock) dropStalledRound(confirmed uint64) {
 func (c *leaseClock) advance(confirmed uint64, commit protocol.Seq, now time.Time) {
 	for len(c.rounds) > 0 {
 		r := c.rounds[0]
-		late := now.Sub(r.startedAt) > leaseRoundTimeout
-		if !late && (r.number > confirmed || r.lastSeq > commit) {
+		timedOut := now.Sub(r.startedAt) > leaseRoundTimeout
+		if !timedOut && (r.number > confirmed || r.lastSeq > commit) {
 			return
 		}
-		if !late {
+		if !timedOut {
 			c.elapsed += min(r.startedAt.Sub(c.countedUntil), maxLeaseStep)
 		}
 		c.countedUntil, c.rounds = r.startedAt, c.rounds[1:]
@@ -200,23 +200,23 @@ func (e *primaryEpoch) beginLeaseRound(core *lockedCore) {
 	switch {
 	case len(e.leaseClock.leases) == 0:
 		return
-	case !core.Serving() || e.unquiesced != nil:
+	case !core.Serving() || e.resumeC != nil:
 		e.leaseClock.skipTo(now)
 		return
 	}
-	written := core.Last().Seq
+	lastSeq := core.Last().Seq
 	if e.inFlight != nil {
-		written = e.inFlight.chunk.last
+		lastSeq = e.inFlight.chunk.last
 	}
 	e.leaseClock.dropStalledRound(core.Primary().AckedRound())
-	e.leaseClock.addRound(leaseRound{e.joinRound(core).number, now, written})
+	e.leaseClock.addRound(leaseRound{e.joinRound(core).number, now, lastSeq})
 }
 
 // advanceLeaseClock counts completed rounds and wakes the writer if a lease may have expired or a lease checkpoint is
 // due.
 func (e *primaryEpoch) advanceLeaseClock(core *lockedCore, confirmed uint64) {
 	c := &e.leaseClock
-	if len(c.rounds) == 0 || e.unquiesced != nil {
+	if len(c.rounds) == 0 || e.resumeC != nil {
 		return
 	}
 	c.advance(confirmed, core.Commit(), time.Now())
@@ -225,9 +225,9 @@ func (e *primaryEpoch) advanceLeaseClock(core *lockedCore, confirmed uint64) {
 	}
 }
 
-// claimExpired removes the timer of an expired lease that the record at seq at is about to revoke. It returns false if
+// claimExpired removes the timer of an expired lease that the record at seq is about to revoke. It returns false if
 // the lease has been renewed or revoked in the meantime, in which case the writer must not revoke it.
-func (e *primaryEpoch) claimExpired(id kv.LeaseID, at protocol.Seq) bool {
+func (e *primaryEpoch) claimExpired(id kv.LeaseID, seq protocol.Seq) bool {
 	core := e.core.lock()
 	defer core.unlock()
 	t, ok := e.leaseClock.leases[id]
@@ -235,14 +235,14 @@ func (e *primaryEpoch) claimExpired(id kv.LeaseID, at protocol.Seq) bool {
 		return false
 	}
 	delete(e.leaseClock.leases, id)
-	e.leaseClock.lastEndSeq = at
+	e.leaseClock.lastEndSeq = seq
 	return true
 }
 
 // trackLeases updates the clock with the leases that a transaction granted, used for a lock or revoked. The writer
 // calls it after each transaction, passing the seq of its record.
-func (e *primaryEpoch) trackLeases(a *store.Applied, at protocol.Seq) {
-	if len(a.Granted)+len(a.Ended)+len(a.Locks) == 0 && !a.Swapped {
+func (e *primaryEpoch) trackLeases(a *store.Applied, seq protocol.Seq) {
+	if len(a.Granted)+len(a.Revoked)+len(a.Locks) == 0 && !a.Swapped {
 		return
 	}
 	core := e.core.lock()
@@ -253,7 +253,7 @@ func (e *primaryEpoch) trackLeases(a *store.Applied, at protocol.Seq) {
 		e.core.wake.Notify()
 	}
 	for _, l := range a.Granted {
-		e.leaseClock.start(l.ID, leaseTimer{ttl: l.TTL, grantSeq: at}, now)
+		e.leaseClock.start(l.ID, leaseTimer{ttl: l.TTL, grantSeq: seq}, now)
 		e.core.wake.Notify() // The control loop must start ticking to drive the clock.
 	}
 	for _, id := range a.Locks {
@@ -262,9 +262,9 @@ func (e *primaryEpoch) trackLeases(a *store.Applied, at protocol.Seq) {
 			e.leaseClock.leases[id] = t
 		}
 	}
-	for _, id := range a.Ended {
+	for _, id := range a.Revoked {
 		delete(e.leaseClock.leases, id)
-		e.leaseClock.lastEndSeq = at
+		e.leaseClock.lastEndSeq = seq
 	}
 }
 
@@ -282,56 +282,56 @@ func (e *primaryEpoch) restartGranted(_ *lockedCore, granted []kv.Lease) {
 
 // lease renews or describes one lease, or lists all leases if r.ID is 0. Because the clock reflects uncommitted grants
 // and revocations, the response waits for the record it depends on to commit and, if there are standbys, for a
-// read-index round. A lease's first renewal also waits for its own record. Only a rejected renewal of a final lease
-// returns immediately, since such a lease never becomes renewable.
+// read-index round. A lease's first renewal also waits for its own record. Only a rejected renewal of a non-renewable
+// lease returns immediately, since such a lease never becomes renewable.
 func (p *primary) lease(ctx context.Context, r *kv.LeaseRequest) (*kv.LeaseResult, error) {
-	v, err := p.evaluateLease(ctx, r)
+	eval, err := p.evaluateLease(ctx, r)
 	if err == nil {
-		err = p.awaitLease(ctx, &v)
+		err = p.awaitLease(ctx, &eval)
 	}
 	if err != nil {
 		return nil, err
 	}
 	view := p.published.view.Load()
 	res := &kv.LeaseResult{Header: p.published.header(view)}
-	work := p.opts.Siblings.beginRead(ctx, p.settings.requestTimeout())
-	defer work.end()
+	read := p.opts.Shared.beginRead(ctx, p.settings.requestTimeout())
+	defer read.end()
 	if r.ID == 0 {
-		if res.Leases, err = v.epoch.listLeases(view, v.clock, &work.meter); err != nil {
+		if res.Leases, err = eval.epoch.listLeases(view, eval.clock, &read.meter); err != nil {
 			return nil, err
 		}
 		return res, nil
 	}
-	found, ok := view.Lease(r.ID, false)
+	lease, ok := view.Lease(r.ID, false)
 	if !ok {
-		return nil, kv.NoLease(r.ID)
+		return nil, kv.LeaseNotFound(r.ID)
 	}
 	if r.Keys {
-		if found.Keys, err = work.on(view).LeaseKeys(r.ID); err != nil {
+		if lease.Keys, err = read.withView(view).LeaseKeys(r.ID); err != nil {
 			return nil, err
 		}
 	}
-	if !v.hasTimer { // The lease exists, but its timer was claimed for a revocation that is not in the state.
+	if !eval.hasTimer { // The lease exists, but its timer was claimed for a revocation that is not in the state.
 		return nil, problem.RetryLater(problem.Overloaded, "failed to write the lease revocation")
 	}
 	l := view.LeaseTime(r.ID)
 	if r.Renew && l.Unrenewed { // The lease was granted again with the same ID in the meantime.
 		return nil, problem.RetryLater(problem.Overloaded, "lease renewal has not been written yet")
 	}
-	found.Remaining = min(v.left, remainingInAnyEpoch(l, v.clock))
-	res.Leases = []kv.Lease{found}
+	lease.Remaining = min(eval.remaining, remainingInAnyEpoch(l, eval.clock))
+	res.Leases = []kv.Lease{lease}
 	return res, nil
 }
 
 // leaseEvaluation holds the result of a lease request and the events that the response must wait for.
 type leaseEvaluation struct {
-	epoch    *primaryEpoch
-	hasTimer bool            // the requested lease has a timer
-	left     time.Duration   // remaining time according to that timer
-	clock    time.Duration   // the clock's upper bound at evaluation
-	seq      protocol.Seq    // must be committed before responding
-	round    *readIndexRound // nil if the primary is alone
-	renewal  *write          // nil if no renewal record is needed
+	epoch     *primaryEpoch
+	hasTimer  bool            // the requested lease has a timer
+	remaining time.Duration   // remaining time according to that timer
+	clock     time.Duration   // the clock's upper bound at evaluation
+	seq       protocol.Seq    // must be committed before responding
+	round     *readIndexRound // nil if the primary is alone
+	renewal   *write          // nil if no renewal record is needed
 }
 
 const (
@@ -347,20 +347,20 @@ const (
 // after the read-index round. A renewal that arrived after the evaluation is unconfirmed, so it is counted only from
 // the time of the evaluation.
 func (e *primaryEpoch) listLeases(view *store.ReadView, clock time.Duration, meter *store.Meter) ([]kv.Lease, error) {
-	var all []kv.Lease
+	var leases []kv.Lease
 	view.Leases(func(id kv.LeaseID, l store.LeaseTime) bool {
-		all = append(all, kv.Lease{ID: id, TTL: l.TTL, Remaining: remainingInAnyEpoch(l, clock)})
+		leases = append(leases, kv.Lease{ID: id, TTL: l.TTL, Remaining: remainingInAnyEpoch(l, clock)})
 		return meter.Pace(leaseSteps)
 	})
-	for part := range slices.Chunk(all, leasesPerLock) {
-		if !meter.Pace(leaseSteps * int64(len(part))) {
+	for chunk := range slices.Chunk(leases, leasesPerLock) {
+		if !meter.Pace(leaseSteps * int64(len(chunk))) {
 			return nil, meter.Err()
 		}
-		if err := e.limitByTimers(part, clock); err != nil {
+		if err := e.limitByTimers(chunk, clock); err != nil {
 			return nil, err
 		}
 	}
-	return all, nil
+	return leases, nil
 }
 
 // limitByTimers caps each lease's remaining TTL at that of its timer, or at 0 if it has no timer.
@@ -380,65 +380,65 @@ func (e *primaryEpoch) limitByTimers(leases []kv.Lease, clock time.Duration) err
 }
 
 // awaitLease blocks until it is safe to respond to an evaluated request.
-func (p *primary) awaitLease(ctx context.Context, v *leaseEvaluation) error {
-	if v.round != nil {
+func (p *primary) awaitLease(ctx context.Context, eval *leaseEvaluation) error {
+	if eval.round != nil {
 		select {
-		case <-v.round.done:
+		case <-eval.round.done:
 		case <-ctx.Done():
 			return problem.RetryLater(problem.NoPrimary,
 				"request canceled before %s confirmed that it is still the primary", p.opts.Name)
 		}
-		if v.round.err != nil {
-			return v.round.err
+		if eval.round.err != nil {
+			return eval.round.err
 		}
 	}
-	if err := awaitRenewalRecord(ctx, v.renewal); err != nil {
+	if err := awaitRenewalRecord(ctx, eval.renewal); err != nil {
 		return err
 	}
-	if !p.published.awaitSeq(ctx, v.seq, p.settings.requestTimeout()) {
+	if !p.published.awaitSeq(ctx, eval.seq, p.settings.requestTimeout()) {
 		return problem.RetryLater(problem.Overloaded, "the lease depends on writes that are not committed yet")
 	}
 	return nil
 }
 
 // evaluateLease performs the part of lease that requires the lock, renewing the lease if r.Renew is set.
-func (p *primary) evaluateLease(ctx context.Context, r *kv.LeaseRequest) (v leaseEvaluation, err error) {
+func (p *primary) evaluateLease(ctx context.Context, r *kv.LeaseRequest) (eval leaseEvaluation, err error) {
 	core := p.lockUnquiesced(ctx)
 	defer core.unlock()
 	e := p.current
 	if e == nil || !core.Serving() {
-		return v, core.notServingError()
+		return eval, core.notServingError()
 	}
 	if !core.Primary().Alone() {
-		v.round = e.joinRound(core)
+		eval.round = e.joinRound(core)
 	}
 	c, now := &e.leaseClock, time.Now()
-	v.epoch, v.clock = e, c.upperBound(now)
+	eval.epoch, eval.clock = e, c.upperBound(now)
 	if r.ID == 0 {
-		return v, nil
+		return eval, nil
 	}
 	t, ok := c.leases[r.ID]
-	v.hasTimer = ok
+	eval.hasTimer = ok
 	switch {
 	case !ok:
-		v.seq = c.lastEndSeq
-		return v, nil
+		eval.seq = c.lastEndSeq
+		return eval, nil
 	case !r.Renew:
-		v.left, v.seq = c.remaining(t, now), t.grantSeq
-		return v, nil
-	case t.final:
-		return v, kv.NoLease(r.ID)
+		eval.remaining, eval.seq = c.remaining(t, now), t.grantSeq
+		return eval, nil
+	case t.nonRenewable:
+		return eval, kv.LeaseNotFound(r.ID)
 	}
 	t.mayHoldLock = true
 	c.start(r.ID, t, now)
-	v.left, v.seq = t.ttl, t.grantSeq
+	eval.remaining, eval.seq = t.ttl, t.grantSeq
 	// Until the grant is published, the read view cannot show whether the lease is unrenewed. Queue a renewal record
 	// anyway; leaseRecord omits it if it turns out to be unnecessary.
 	if t.grantSeq > p.records.publishedSeq(core) || p.published.view.Load().LeaseTime(r.ID).Unrenewed {
-		v.renewal = newLeaseWrite(r.ID)
-		err = e.addToQueue(core, v.renewal)
+		eval.renewal = newLeaseWrite(r.ID)
+		err = e.addToQueue(core, eval.renewal)
 	}
-	return v, err
+	return eval, err
 }
 
 const (
@@ -476,9 +476,9 @@ func (e *primaryEpoch) housekeeping() (writes []*write) {
 	}
 	if e.latest.LeaseCount() > 0 {
 		core := e.core.lock()
-		ended := e.leaseClock.expired()
+		expired := e.leaseClock.expired()
 		core.unlock()
-		for _, id := range ended {
+		for _, id := range expired {
 			add(kv.Op{Kind: kv.OpRevoke, Lease: id})
 		}
 	}
@@ -520,22 +520,22 @@ func (e *primaryEpoch) compactionTarget(now time.Time) kv.Revision {
 	for now.Sub(e.revisionSamples[0].at) > store.HistoryRetention {
 		e.compactTo, e.revisionSamples = e.revisionSamples[0].revision, e.revisionSamples[1:]
 	}
-	to := e.compactTo
+	target := e.compactTo
 	// The node's total shrinks only when a compaction is published, and must not trigger another one before then.
 	publishedFrom, _ := e.published.view.Load().History()
-	if ofNode, ofMap := e.published.memory.excessHistory(bytes); publishedFrom == from && ofNode > 0 {
-		if ofMap > bytes/4 { // A node with less memory has joined. Compact in back-to-back steps.
-			e.compactTo = max(e.compactTo, e.latest.RevisionToFree(ofMap))
+	if nodeExcess, mapExcess := e.published.memory.excessHistory(bytes); publishedFrom == from && nodeExcess > 0 {
+		if mapExcess > bytes/4 { // A node with less memory has joined. Compact in back-to-back steps.
+			e.compactTo = max(e.compactTo, e.latest.RevisionToFree(mapExcess))
 		}
-		to = max(e.compactTo, e.latest.RevisionToFree(bytes/4))
-		if to <= from && ofNode > maxTailExcess {
-			to = e.latest.Revision() - (e.latest.Revision()-from)/2
+		target = max(e.compactTo, e.latest.RevisionToFree(bytes/4))
+		if target <= from && nodeExcess > maxTailExcess {
+			target = e.latest.Revision() - (e.latest.Revision()-from)/2
 		}
 	}
-	if to <= from {
+	if target <= from {
 		return 0
 	}
-	return e.latest.NextCompaction(to)
+	return e.latest.NextCompaction(target)
 }
 
 // mapClock supplies the timestamps for an epoch's records. It continues from the last record's timestamp using the

@@ -28,12 +28,12 @@ import (
 // This is safe because only a replica with all committed records is promoted, except in a forced failover, after which
 // all leases restart with their full TTL. See pkg/kv/DESIGN.md, section 4.
 
-// maxLeaseRecord is an upper bound on the payload size of a lease checkpoint or renewal record.
-const maxLeaseRecord = 32
+// maxLeaseRecordBytes is an upper bound on the payload size of a lease checkpoint or renewal record.
+const maxLeaseRecordBytes = 32
 
-// newLeaseWrite returns a write for a lease's renewal record, or for a lease checkpoint if renews is 0.
-func newLeaseWrite(renews kv.LeaseID) *write {
-	return &write{renews: renews, size: maxLeaseRecord, queuedAt: time.Now(), done: make(chan writeResult, 1)}
+// newLeaseWrite returns a write for a lease's renewal record, or for a lease checkpoint if lease is 0.
+func newLeaseWrite(lease kv.LeaseID) *write {
+	return &write{renewedLease: lease, size: maxLeaseRecordBytes, queuedAt: time.Now(), done: make(chan writeResult, 1)}
 }
 
 // resume initializes a new epoch's clock from the last checkpoint in m. Unrenewed leases that are anchored to a
@@ -54,10 +54,10 @@ func (c *leaseClock) resume(m *store.Map, now time.Time) {
 	})
 }
 
-// reading returns the contents of a lease checkpoint. All grants up to responded must already have been acknowledged to
-// their clients.
-func (c *leaseClock) reading(responded protocol.Seq, now time.Time) store.LeaseCheckpoint {
-	return store.LeaseCheckpoint{Elapsed: c.elapsed, Start: c.upperBound(now), Responded: responded}
+// checkpoint returns the contents of a lease checkpoint. All grants up to ackedSeq must already have been acknowledged
+// to their clients.
+func (c *leaseClock) checkpoint(ackedSeq protocol.Seq, now time.Time) store.LeaseCheckpoint {
+	return store.LeaseCheckpoint{Elapsed: c.elapsed, Start: c.upperBound(now), AckedSeq: ackedSeq}
 }
 
 // remainingInAnyEpoch returns the remaining TTL that is guaranteed even if the epoch ends, given that the clock's upper
@@ -83,11 +83,11 @@ func (e *primaryEpoch) needsQuiesceCheckpoint(core *lockedCore) bool {
 // leaseRecord returns the lease record for w, or a record of Kind 0 if none is needed. If w has a transaction, the
 // record is the map's first lease checkpoint, which must precede its first grant. Only the writer calls it.
 func (e *primaryEpoch) leaseRecord(w *write) journal.Record {
-	if w.renews != 0 {
-		if !e.latest.LeaseTime(w.renews).Unrenewed {
+	if w.renewedLease != 0 {
+		if !e.latest.LeaseTime(w.renewedLease).Unrenewed {
 			return journal.Record{} // The lease has ended, or another request already marked it renewed.
 		}
-		return journal.Record{Kind: journal.LeaseRenewal, Payload: store.AppendRenewal(nil, w.renews)}
+		return journal.Record{Kind: journal.LeaseRenewal, Payload: store.AppendRenewal(nil, w.renewedLease)}
 	}
 	if w.txn != nil && !e.latest.NeedsFirstCheckpoint(w.txn) {
 		return journal.Record{}
@@ -95,8 +95,8 @@ func (e *primaryEpoch) leaseRecord(w *write) journal.Record {
 	core := e.core.lock()
 	defer core.unlock()
 	// A batch is published and completed in one critical section, so all published grants have been acknowledged.
-	reading := e.leaseClock.reading(e.records.publishedSeq(core), time.Now())
-	return journal.Record{Kind: journal.LeaseClock, Payload: store.AppendLeaseClock(nil, reading)}
+	checkpoint := e.leaseClock.checkpoint(e.records.publishedSeq(core), time.Now())
+	return journal.Record{Kind: journal.LeaseClock, Payload: store.AppendLeaseClock(nil, checkpoint)}
 }
 
 // awaitRenewalRecord waits until the renewal record is committed or rejected. w may be nil.

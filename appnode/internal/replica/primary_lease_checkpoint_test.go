@@ -31,15 +31,15 @@ func (f *fixture) switchOver(from, to *member) {
 func (m *member) remaining(id kv.LeaseID) time.Duration {
 	t := m.fixture.t
 	t.Helper()
-	one, err := m.replica.Lease(t.Context(), &kv.LeaseRequest{ID: id})
+	single, err := m.replica.Lease(t.Context(), &kv.LeaseRequest{ID: id})
 	require.NoError(t, err)
 	all, err := m.replica.Lease(t.Context(), &kv.LeaseRequest{})
 	require.NoError(t, err)
-	require.Contains(t, all.Leases, one.Leases[0])
-	return one.Leases[0].Remaining
+	require.Contains(t, all.Leases, single.Leases[0])
+	return single.Leases[0].Remaining
 }
 
-func requireAbout(t *testing.T, want, got time.Duration) {
+func requireApprox(t *testing.T, want, got time.Duration) {
 	t.Helper()
 	require.InDelta(t, want.Seconds(), got.Seconds(), expiryTolerance.Seconds())
 }
@@ -73,13 +73,13 @@ func (m *member) fillDisk() {
 func TestLeaseCheckpoint_SurvivesSwitchover(t *testing.T) {
 	withPair(t, func(t *testing.T, f *fixture, a, b *member) {
 		id := f.checkpointedLock(a, b)
-		requireAbout(t, ttl-4*time.Second, a.remaining(id))
+		requireApprox(t, ttl-4*time.Second, a.remaining(id))
 		require.Equal(t, []string{"2 k="}, a.history(), "lease records must be invisible to watchers")
 		require.EqualValues(t, 2, a.state().Revision())
 		f.requireSameState(a, b)
-		took := 4*time.Second + a.waitExpired("k")
-		require.Greater(t, took, store.LeaseLifetime(ttl, true))
-		require.Less(t, took, maxLockLifetime+expiryTolerance)
+		elapsed := 4*time.Second + a.waitExpired("k")
+		require.Greater(t, elapsed, store.LeaseLifetime(ttl, true))
+		require.Less(t, elapsed, maxLockLifetime+expiryTolerance)
 	})
 }
 
@@ -98,7 +98,7 @@ func TestLeaseCheckpoint_SurvivesCrash(t *testing.T) {
 		a.start()
 		f.registry.promote("a")
 		f.registry.waitInSync("a")
-		requireAbout(t, 58*time.Minute, a.remaining(id))
+		requireApprox(t, 58*time.Minute, a.remaining(id))
 
 		before = a.seq()
 		for range 2 {
@@ -126,7 +126,7 @@ func TestLeaseCheckpoint_RenewalRestartsLease(t *testing.T) {
 		time.Sleep(time.Second)
 		f.switchOver(a, b)
 		require.Equal(t, before+2, b.seq(), "expected one renewal record, no checkpoint and the epoch-start")
-		requireAbout(t, ttl, b.remaining(id))
+		requireApprox(t, ttl, b.remaining(id))
 	})
 }
 
@@ -154,12 +154,12 @@ func TestLeaseCheckpoint_ForcedFailoverRestartsLease(t *testing.T) {
 		f.registry.forceFailover("b")
 		a.start()
 		f.registry.waitInSync("a", "b")
-		requireAbout(t, ttl, b.remaining(id))
+		requireApprox(t, ttl, b.remaining(id))
 		f.switchOver(b, a)
-		requireAbout(t, ttl, a.remaining(id))
+		requireApprox(t, ttl, a.remaining(id))
 		time.Sleep(4 * time.Second)
 		f.switchOver(a, b)
-		requireAbout(t, ttl-4*time.Second, b.remaining(id))
+		requireApprox(t, ttl-4*time.Second, b.remaining(id))
 	})
 }
 
@@ -167,19 +167,19 @@ func TestLeaseCheckpoint_ForcedFailoverRestartsLease(t *testing.T) {
 // expiry was rejected in the meantime expires in the next epoch.
 func TestLeaseRecords_IgnoreMinReplicas(t *testing.T) {
 	withPair(t, func(t *testing.T, f *fixture, a, b *member) {
-		held := f.checkpointedLock(a, b)
+		lockID := f.checkpointedLock(a, b)
 		a.putWithTTL("short", time.Second)
 		f.switchOver(a, b)
 		strict := protocol.DefaultSettings()
 		strict.MinReplicas = 3
 		b.replica.SetSettings(strict)
 		require.Equal(t, problem.TooFewReplicas, (<-b.sendAsync(put("l", "v"))).code())
-		require.NoError(t, b.renew(held))
+		require.NoError(t, b.renew(lockID))
 		time.Sleep(4 * time.Second)
 		require.Equal(t, 2, b.state().LeaseCount())
 		f.switchOver(b, a)
 		require.Less(t, a.waitExpired("short"), expiryTolerance)
-		requireAbout(t, ttl, a.remaining(held))
+		requireApprox(t, ttl, a.remaining(lockID))
 	})
 }
 
@@ -202,7 +202,7 @@ func TestLeaseRecords_OnFullDisk(t *testing.T) {
 		a.fillDisk()
 		require.NoError(t, a.renew(renewed))
 		require.Equal(t, problem.DiskFull, problem.CodeOf(a.renew(id)))
-		requireAbout(t, ttl-4*time.Second, a.remaining(id))
+		requireApprox(t, ttl-4*time.Second, a.remaining(id))
 
 		a.replica.space.full.Store(false) // Let the checkpoint itself hit the full disk.
 		start := time.Now()
@@ -210,7 +210,7 @@ func TestLeaseRecords_OnFullDisk(t *testing.T) {
 		require.NoError(t, err)
 		require.Equal(t, a.state().Position(), at)
 		require.Zero(t, time.Since(start))
-		require.True(t, a.replica.Full())
+		require.True(t, a.replica.IsDiskFull())
 	})
 }
 
@@ -220,7 +220,7 @@ func TestQuiesce_DoesNotWaitForFullStandby(t *testing.T) {
 	withTrio(t, func(t *testing.T, f *fixture, a, b, c *member) {
 		a.lock("k")
 		f.requireSameState(a, b, c)
-		c.replica.MarkGone()
+		c.replica.MarkDataDirLost()
 		start := time.Now()
 		_, err := a.replica.Quiesce(t.Context(), 1, b.dir.UUID())
 		require.ErrorContains(t, err, "has resumed serving")

@@ -32,7 +32,7 @@ const (
 	// annHoldTime is Ann's TTL, plus one second for the response in flight and one second until she checks her clock.
 	annHoldTime = lockTTL*101/100 + 2*time.Second
 
-	annsLease kv.LeaseID = 1
+	annLease kv.LeaseID = 1
 	// maxStates bounds the read views and the rounds in a lockState.
 	maxStates = 10
 )
@@ -41,28 +41,28 @@ const (
 type lockRule string
 
 const (
-	ruleResponded      lockRule = "a lease counts from a checkpoint after its grant was acknowledged"
-	ruleBound          lockRule = "a lease counts from the upper bound of the clock"
+	ruleAfterAck       lockRule = "a lease counts from a checkpoint after its grant was acknowledged"
+	ruleUpperBound     lockRule = "a lease counts from the upper bound of the clock"
 	ruleMargin         lockRule = "a lease of an earlier epoch has the margin"
-	ruleMarked         lockRule = "a renewal waits for its record"
-	ruleCommitted      lockRule = "a renewal waits for the commit of its record"
+	ruleRenewalRecord  lockRule = "a renewal waits for its record"
+	ruleRenewalCommit  lockRule = "a renewal waits for the commit of its record"
 	ruleOwnEpoch       lockRule = "a renewal record is written by the epoch that restarted the timer"
-	ruleUndone         lockRule = "a lease does not revert to its recorded start after a rejected batch"
+	ruleRollback       lockRule = "a lease does not revert to its recorded start after a rejected batch"
 	ruleLevel          lockRule = "a lease from level 0 restarts"
-	ruleState          lockRule = "a primary that does not know the level marks renewals"
+	ruleUnknownLevel   lockRule = "a primary that does not know the level marks renewals"
 	ruleForcedFailover lockRule = "a lease runs its full TTL after a forced failover"
-	ruleRepeated       lockRule = "a retried grant is renewed before its response is forwarded"
+	ruleRetriedGrant   lockRule = "a retried grant is renewed before its response is forwarded"
 )
 
 // lockBounds limits the remaining occurrences of each kind of event.
 type lockBounds struct{ waits, checkpoints, renewals, epochs, faults int8 }
 
-// lockFacts is the comparable part of a lockState.
-type lockFacts struct {
-	left  lockBounds
-	now   time.Duration
-	level protocol.FeatureLevel // as known to the primary
-	epoch protocol.Epoch
+// lockVars is the comparable part of a lockState.
+type lockVars struct {
+	budget lockBounds
+	now    time.Duration
+	level  protocol.FeatureLevel // as known to the primary
+	epoch  protocol.Epoch
 
 	grantSent, responseLost bool          // Ann has sent her grant; its response was lost
 	grantSeq                protocol.Seq  // seq of her grant
@@ -70,19 +70,19 @@ type lockFacts struct {
 	renewing                bool          // her renewal is evaluated but not acknowledged
 	renewedAt               time.Duration // when it was evaluated
 	recordQueued            bool          // its record is queued for the writer
-	annUntil                time.Duration // how long she relies on the lock
-	bobHolds                bool
+	annDeadline             time.Duration // how long she relies on the lock
+	bobHasLock              bool
 }
 
 // lockState is one state of the exploration.
 type lockState struct {
-	lockFacts
-	t       *testing.T
-	without lockRule
-	clock   leaseClock
+	lockVars
+	t            *testing.T
+	disabledRule lockRule
+	clock        leaseClock
 	// states holds the map state after each record: the last two committed ones, then the uncommitted ones.
 	states []*store.ReadView
-	from   *lockState
+	parent *lockState
 	event  string
 }
 
@@ -106,7 +106,7 @@ func (l *lockState) write(apply func(*store.Map, protocol.Position) error) *stor
 }
 
 func (l *lockState) execute(t *kv.Txn) {
-	if l.latest().NeedsFirstCheckpoint(t) && (l.level >= leaseClockLevel || l.without == ruleLevel) {
+	if l.latest().NeedsFirstCheckpoint(t) && (l.level >= leaseClockLevel || l.disabledRule == ruleLevel) {
 		l.checkpoint()
 	}
 	l.write(func(m *store.Map, pos protocol.Position) error {
@@ -117,11 +117,11 @@ func (l *lockState) execute(t *kv.Txn) {
 }
 
 func (l *lockState) checkpoint() {
-	r := l.clock.reading(l.committed().Position().Seq, l.time())
-	if l.without == ruleResponded {
-		r.Responded = l.latest().Position().Seq
+	r := l.clock.checkpoint(l.committed().Position().Seq, l.time())
+	if l.disabledRule == ruleAfterAck {
+		r.AckedSeq = l.latest().Position().Seq
 	}
-	if l.without == ruleBound {
+	if l.disabledRule == ruleUpperBound {
 		r.Start = r.Elapsed
 	}
 	l.write(func(m *store.Map, pos protocol.Position) error {
@@ -135,10 +135,10 @@ func (l *lockState) grant(id kv.LeaseID) {
 	l.clock.start(id, leaseTimer{ttl: lockTTL, grantSeq: l.latest().Position().Seq, mayHoldLock: true}, l.time())
 }
 
-func annHas(v *store.ReadView) bool { return v.LeaseTime(annsLease).TTL != 0 }
+func hasAnnLease(v *store.ReadView) bool { return v.LeaseTime(annLease).TTL != 0 }
 
-// pass starts a round, confirms it immediately and advances time by d.
-func (l *lockState) pass(d time.Duration) {
+// tick starts a round, confirms it immediately and advances time by d.
+func (l *lockState) tick(d time.Duration) {
 	l.clock.addRound(leaseRound{uint64(l.now), l.time(), l.latest().Position().Seq})
 	l.advance()
 	l.now += d
@@ -151,10 +151,10 @@ func (l *lockState) commit() {
 	l.states = l.states[1:]
 	if l.grantPending && l.committed().Position().Seq >= l.grantSeq {
 		l.grantPending = false
-		if t, ok := l.clock.leases[annsLease]; ok {
-			l.clock.start(annsLease, t, l.time())
+		if t, ok := l.clock.leases[annLease]; ok {
+			l.clock.start(annLease, t, l.time())
 			if !l.responseLost {
-				l.annUntil = l.now + annHoldTime
+				l.annDeadline = l.now + annHoldTime
 			}
 		}
 	}
@@ -171,130 +171,130 @@ func (l *lockState) commitAll() {
 func (l *lockState) beginEpoch(states []*store.ReadView, fork []byte) {
 	l.states, l.epoch = states, l.epoch+1
 	l.responseLost, l.grantPending = l.responseLost || l.grantPending, false
-	l.recordQueued = l.recordQueued && l.without == ruleOwnEpoch
+	l.recordQueued = l.recordQueued && l.disabledRule == ruleOwnEpoch
 	l.clock.resume(l.latest().Map(0), l.time())
 	m := l.write(func(m *store.Map, pos protocol.Position) error { return m.ApplyEpochStart(pos, fork) })
 	if fork != nil {
 		l.clock.restartAll(m, l.time())
 	}
-	if t, ok := l.clock.leases[annsLease]; ok && l.without == ruleMargin {
+	if t, ok := l.clock.leases[annLease]; ok && l.disabledRule == ruleMargin {
 		t.mayHoldLock = false
-		l.clock.leases[annsLease] = t
+		l.clock.leases[annLease] = t
 	}
 	l.commitAll()
 }
 
-// skipsRecord reports whether the disabled rule allows a renewal without a record.
-func (l *lockState) skipsRecord() bool {
-	return l.without == ruleMarked || (l.level == 0 && (l.without == ruleLevel || l.without == ruleState))
+// canSkipRecord reports whether the disabled rule allows a renewal without a record.
+func (l *lockState) canSkipRecord() bool {
+	return l.disabledRule == ruleRenewalRecord || (l.level == 0 && (l.disabledRule == ruleLevel || l.disabledRule == ruleUnknownLevel))
 }
 
 // spend decrements a bound and reports whether any budget was left.
-func spend(left *int8) bool {
-	*left--
-	return *left >= 0
+func spend(budget *int8) bool {
+	*budget--
+	return *budget >= 0
 }
 
-// lockEvent is a state transition. apply returns false if the event is not enabled in w.
+// lockEvent is a state transition. apply returns false if the event is not enabled in s.
 type lockEvent struct {
 	name  string
-	apply func(w *lockState) bool
+	apply func(s *lockState) bool
 }
 
-// when returns an event that is enabled if ok returns true.
-func when(name string, ok func(w *lockState) bool, do func(w *lockState)) lockEvent {
-	return lockEvent{name, func(w *lockState) bool {
-		if !ok(w) {
+// newLockEvent returns an event that is enabled if the predicate holds.
+func newLockEvent(name string, enabled func(s *lockState) bool, do func(s *lockState)) lockEvent {
+	return lockEvent{name, func(s *lockState) bool {
+		if !enabled(s) {
 			return false
 		}
-		do(w)
+		do(s)
 		return true
 	}}
 }
 
 func clientEvents() []lockEvent {
 	return []lockEvent{
-		when("Ann requests the lock", func(w *lockState) bool { return !w.grantSent }, func(w *lockState) {
-			w.grant(annsLease)
-			w.grantSent, w.grantPending, w.grantSeq = true, true, w.latest().Position().Seq
+		newLockEvent("Ann requests the lock", func(s *lockState) bool { return !s.grantSent }, func(s *lockState) {
+			s.grant(annLease)
+			s.grantSent, s.grantPending, s.grantSeq = true, true, s.latest().Position().Seq
 		}),
-		when("her response will be lost", func(w *lockState) bool {
-			return w.grantPending && !w.responseLost && spend(&w.left.faults)
-		}, func(w *lockState) { w.responseLost = true }),
+		newLockEvent("her response will be lost", func(s *lockState) bool {
+			return s.grantPending && !s.responseLost && spend(&s.budget.faults)
+		}, func(s *lockState) { s.responseLost = true }),
 		// With the rule enabled, she receives the cached response only after a renewal, which is the next event.
-		when("she receives the cached response", func(w *lockState) bool {
-			return w.without == ruleRepeated && w.responseLost && annHas(w.committed())
-		}, func(w *lockState) { w.responseLost, w.annUntil = false, w.now+annHoldTime }),
-		when("she renews", func(w *lockState) bool {
-			t, ok := w.clock.leases[annsLease]
-			return ok && !t.final && spend(&w.left.renewals)
-		}, func(w *lockState) {
-			t := w.clock.leases[annsLease]
-			w.clock.start(annsLease, t, w.time())
-			w.renewing, w.renewedAt = true, w.now
-			needed := t.grantSeq > w.committed().Position().Seq || w.committed().LeaseTime(annsLease).Unrenewed
-			w.recordQueued = needed && !w.skipsRecord()
+		newLockEvent("she receives the cached response", func(s *lockState) bool {
+			return s.disabledRule == ruleRetriedGrant && s.responseLost && hasAnnLease(s.committed())
+		}, func(s *lockState) { s.responseLost, s.annDeadline = false, s.now+annHoldTime }),
+		newLockEvent("she renews", func(s *lockState) bool {
+			t, ok := s.clock.leases[annLease]
+			return ok && !t.nonRenewable && spend(&s.budget.renewals)
+		}, func(s *lockState) {
+			t := s.clock.leases[annLease]
+			s.clock.start(annLease, t, s.time())
+			s.renewing, s.renewedAt = true, s.now
+			needed := t.grantSeq > s.committed().Position().Seq || s.committed().LeaseTime(annLease).Unrenewed
+			s.recordQueued = needed && !s.canSkipRecord()
 		}),
 		// The response depends only on the published state, even if the record was rejected or the epoch has ended.
-		when("the renewal is acknowledged", func(w *lockState) bool {
-			state := w.committed()
-			if w.without == ruleCommitted {
-				state = w.latest()
+		newLockEvent("the renewal is acknowledged", func(s *lockState) bool {
+			state := s.committed()
+			if s.disabledRule == ruleRenewalCommit {
+				state = s.latest()
 			}
-			return w.renewing && annHas(w.committed()) && annHas(state) &&
-				(!state.LeaseTime(annsLease).Unrenewed || w.skipsRecord())
-		}, func(w *lockState) {
-			w.annUntil = max(w.annUntil, w.renewedAt+annHoldTime)
-			w.renewing, w.renewedAt = false, 0
+			return s.renewing && hasAnnLease(s.committed()) && hasAnnLease(state) &&
+				(!state.LeaseTime(annLease).Unrenewed || s.canSkipRecord())
+		}, func(s *lockState) {
+			s.annDeadline = max(s.annDeadline, s.renewedAt+annHoldTime)
+			s.renewing, s.renewedAt = false, 0
 		}),
 	}
 }
 
 func primaryEvents() []lockEvent {
 	return []lockEvent{
-		when("600 ms pass", func(w *lockState) bool { return w.grantSent && spend(&w.left.waits) }, func(w *lockState) {
+		newLockEvent("600 ms pass", func(s *lockState) bool { return s.grantSent && spend(&s.budget.waits) }, func(s *lockState) {
 			for range 3 {
-				w.pass(maxLeaseStep)
+				s.tick(maxLeaseStep)
 			}
 		}),
-		when("a record is committed", func(w *lockState) bool { return !w.allCommitted() }, (*lockState).commit),
-		when("a checkpoint is written", func(w *lockState) bool {
-			return w.latest().HasUnrenewedLease() && spend(&w.left.checkpoints)
+		newLockEvent("a record is committed", func(s *lockState) bool { return !s.allCommitted() }, (*lockState).commit),
+		newLockEvent("a checkpoint is written", func(s *lockState) bool {
+			return s.latest().HasUnrenewedLease() && spend(&s.budget.checkpoints)
 		}, (*lockState).checkpoint),
-		when("the renewal is recorded", func(w *lockState) bool { return w.recordQueued }, func(w *lockState) {
-			w.recordQueued = false
-			if w.latest().LeaseTime(annsLease).Unrenewed {
-				w.write(func(m *store.Map, pos protocol.Position) error {
-					return m.ApplyRenewal(pos, store.AppendRenewal(nil, annsLease))
+		newLockEvent("the renewal is recorded", func(s *lockState) bool { return s.recordQueued }, func(s *lockState) {
+			s.recordQueued = false
+			if s.latest().LeaseTime(annLease).Unrenewed {
+				s.write(func(m *store.Map, pos protocol.Position) error {
+					return m.ApplyRenewal(pos, store.AppendRenewal(nil, annLease))
 				})
 			}
 		}),
-		when("the renewal record is rejected", func(w *lockState) bool {
-			return w.recordQueued && spend(&w.left.faults)
-		}, func(w *lockState) { w.recordQueued = false }),
-		when("a batch that expires her lease is rejected", func(w *lockState) bool {
-			return annHas(w.latest()) && spend(&w.left.faults)
-		}, func(w *lockState) {
-			delete(w.clock.leases, annsLease)
-			w.clock.reconcile(w.latest().Map(0), w.time())
-			if l, t := w.latest().LeaseTime(annsLease), w.clock.leases[annsLease]; l.Started && w.without == ruleUndone {
+		newLockEvent("the renewal record is rejected", func(s *lockState) bool {
+			return s.recordQueued && spend(&s.budget.faults)
+		}, func(s *lockState) { s.recordQueued = false }),
+		newLockEvent("a batch that expires her lease is rejected", func(s *lockState) bool {
+			return hasAnnLease(s.latest()) && spend(&s.budget.faults)
+		}, func(s *lockState) {
+			delete(s.clock.leases, annLease)
+			s.clock.reconcile(s.latest().Map(0), s.time())
+			if l, t := s.latest().LeaseTime(annLease), s.clock.leases[annLease]; l.Started && s.disabledRule == ruleRollback {
 				t.startedAt = l.Start
-				w.clock.leases[annsLease] = t
+				s.clock.leases[annLease] = t
 			}
 		}),
-		when("the primary learns of another level", func(w *lockState) bool {
-			return spend(&w.left.faults)
-		}, func(w *lockState) { w.level = leaseClockLevel - w.level }),
-		when("her lease expires, and Bob acquires the lock", func(w *lockState) bool {
-			return w.allCommitted() && annHas(w.latest())
-		}, func(w *lockState) {
-			for t := w.clock.leases[annsLease]; ; w.now += min(maxLeaseStep, t.lifetime()-(w.clock.elapsed-t.startedAt)) {
-				w.pass(0)
-				if len(w.clock.expired()) > 0 {
+		newLockEvent("the primary learns of another level", func(s *lockState) bool {
+			return spend(&s.budget.faults)
+		}, func(s *lockState) { s.level = leaseClockLevel - s.level }),
+		newLockEvent("her lease expires, and Bob acquires the lock", func(s *lockState) bool {
+			return s.allCommitted() && hasAnnLease(s.latest())
+		}, func(s *lockState) {
+			for t := s.clock.leases[annLease]; ; s.now += min(maxLeaseStep, t.lifetime()-(s.clock.elapsed-t.startedAt)) {
+				s.tick(0)
+				if len(s.clock.expired()) > 0 {
 					break
 				}
 			}
-			w.bobHolds = true
+			s.bobHasLock = true
 		}),
 	}
 }
@@ -302,41 +302,41 @@ func primaryEvents() []lockEvent {
 func epochEvents() []lockEvent {
 	events := []lockEvent{
 		// A quiesce whose checkpoint is rejected is equivalent to a failover with everything committed.
-		when("a switchover", func(w *lockState) bool {
-			return w.latest().HasUnrenewedLease() && spend(&w.left.epochs)
-		}, func(w *lockState) {
-			w.checkpoint()
-			w.commitAll()
-			w.beginEpoch(w.states, nil)
+		newLockEvent("a switchover", func(s *lockState) bool {
+			return s.latest().HasUnrenewedLease() && spend(&s.budget.epochs)
+		}, func(s *lockState) {
+			s.checkpoint()
+			s.commitAll()
+			s.beginEpoch(s.states, nil)
 		}),
 		// If a forced failover loses the grant itself, nothing protects Ann. A deposed primary acknowledges no renewal.
-		when("a forced failover that loses a record", func(w *lockState) bool {
-			return annHas(w.states[0]) && spend(&w.left.epochs)
-		}, func(w *lockState) {
+		newLockEvent("a forced failover that loses a record", func(s *lockState) bool {
+			return hasAnnLease(s.states[0]) && spend(&s.budget.epochs)
+		}, func(s *lockState) {
 			fork := store.AppendFork(nil, kv.Empty)
-			if w.without == ruleForcedFailover {
+			if s.disabledRule == ruleForcedFailover {
 				fork = nil
 			}
-			w.renewing, w.renewedAt = false, 0
-			w.beginEpoch([]*store.ReadView{w.states[0], w.states[0]}, fork)
-			w.states = []*store.ReadView{w.latest(), w.latest()} // The next one needs its own fork.
+			s.renewing, s.renewedAt = false, 0
+			s.beginEpoch([]*store.ReadView{s.states[0], s.states[0]}, fork)
+			s.states = []*store.ReadView{s.latest(), s.latest()} // The next one needs its own fork.
 		}),
 	}
 	for kept := range maxStates {
-		events = append(events, when(fmt.Sprintf("a failover that keeps %d more records", kept), func(w *lockState) bool {
-			return w.grantSent && 2+kept <= len(w.states) && spend(&w.left.epochs)
-		}, func(w *lockState) { w.beginEpoch(w.states[:2+kept], nil) }))
+		events = append(events, newLockEvent(fmt.Sprintf("a failover that keeps %d more records", kept), func(s *lockState) bool {
+			return s.grantSent && 2+kept <= len(s.states) && spend(&s.budget.epochs)
+		}, func(s *lockState) { s.beginEpoch(s.states[:2+kept], nil) }))
 	}
 	return events
 }
 
 // lockKey is the part of a lockState that later events depend on.
 type lockKey struct {
-	lockFacts
-	elapsed time.Duration
-	counted time.Time
-	timer   leaseTimer
-	rounds  [maxStates]struct {
+	lockVars
+	elapsed      time.Duration
+	countedUntil time.Time
+	timer        leaseTimer
+	rounds       [maxStates]struct {
 		at  time.Duration
 		seq protocol.Seq
 	}
@@ -349,21 +349,21 @@ type lockKey struct {
 
 func (l *lockState) key() lockKey {
 	k := lockKey{
-		lockFacts: l.lockFacts, elapsed: l.clock.elapsed, counted: l.clock.countedUntil, timer: l.clock.leases[annsLease],
+		lockVars: l.lockVars, elapsed: l.clock.elapsed, countedUntil: l.clock.countedUntil, timer: l.clock.leases[annLease],
 		committed: l.committed().Position().Seq, last: l.latest().Position().Seq,
 	}
 	for i, r := range l.clock.rounds {
 		k.rounds[i].at, k.rounds[i].seq = time.Duration(r.number), r.lastSeq
 	}
 	for i, s := range l.states {
-		k.states[i].lease, k.states[i].elapsed = s.LeaseTime(annsLease), s.LeaseClock()
+		k.states[i].lease, k.states[i].elapsed = s.LeaseTime(annLease), s.LeaseClock()
 	}
 	return k
 }
 
 func (l *lockState) trace() string {
 	var events []string
-	for ; l.from != nil; l = l.from {
+	for ; l.parent != nil; l = l.parent {
 		events = append(events, l.event)
 	}
 	slices.Reverse(events)
@@ -372,42 +372,42 @@ func (l *lockState) trace() string {
 
 // exploreLock returns the shortest trace that leads to two holders, or "" if there is none. It also counts all states,
 // and those in which Bob acquires the lock sooner than if the last epoch had restarted Ann's lease.
-func exploreLock(t *testing.T, bounds lockBounds, without lockRule) (trace string, states, sooner int) {
+func exploreLock(t *testing.T, bounds lockBounds, disabledRule lockRule) (trace string, states, earlyExpiries int) {
 	events := slices.Concat(clientEvents(), primaryEvents(), epochEvents())
 	empty := store.NewMap().ReadView()
 	var queue []*lockState
 	for level := range leaseClockLevel + 1 {
-		w := &lockState{lockFacts: lockFacts{left: bounds, level: level}, t: t, without: without}
-		w.beginEpoch([]*store.ReadView{empty, empty}, nil)
-		queue = append(queue, w)
+		s := &lockState{lockVars: lockVars{budget: bounds, level: level}, t: t, disabledRule: disabledRule}
+		s.beginEpoch([]*store.ReadView{empty, empty}, nil)
+		queue = append(queue, s)
 	}
 	seen := map[lockKey]bool{}
 	for ; len(queue) > 0; queue = queue[1:] {
 		from := queue[0]
-		var w *lockState
+		var s *lockState
 		for _, e := range events {
-			if w == nil {
-				w = new(*from)
-				w.from, w.clock.leases, w.clock.rounds = from, maps.Clone(from.clock.leases), slices.Clone(from.clock.rounds)
+			if s == nil {
+				s = new(*from)
+				s.parent, s.clock.leases, s.clock.rounds = from, maps.Clone(from.clock.leases), slices.Clone(from.clock.rounds)
 			}
-			w.event, w.left = e.name, from.left
-			if !e.apply(w) {
+			s.event, s.budget = e.name, from.budget
+			if !e.apply(s) {
 				continue
 			}
-			switch k := w.key(); {
-			case w.bobHolds && w.now < w.annUntil:
-				return w.trace(), len(seen), sooner
-			case w.bobHolds && from.epoch > from.from.epoch && w.now < from.now+annHoldTime:
-				sooner++
-			case !w.bobHolds && !seen[k]:
+			switch k := s.key(); {
+			case s.bobHasLock && s.now < s.annDeadline:
+				return s.trace(), len(seen), earlyExpiries
+			case s.bobHasLock && from.epoch > from.parent.epoch && s.now < from.now+annHoldTime:
+				earlyExpiries++
+			case !s.bobHasLock && !seen[k]:
 				seen[k] = true
-				queue = append(queue, w)
+				queue = append(queue, s)
 			}
-			w = nil
+			s = nil
 		}
 		from.states, from.clock = nil, leaseClock{} // A trace needs only the events.
 	}
-	return "", len(seen), sooner
+	return "", len(seen), earlyExpiries
 }
 
 // UNDERSTUDY_LOCK_BOUNDS overrides the bounds, for example "2 2 2 2 1", in the field order of lockBounds.
@@ -420,23 +420,23 @@ func TestLock_NeverHasTwoHolders(t *testing.T) {
 		_, err := fmt.Sscan(text, &b.waits, &b.checkpoints, &b.renewals, &b.epochs, &b.faults)
 		require.NoError(t, err)
 	}
-	trace, states, sooner := exploreLock(t, bounds, "")
+	trace, states, earlyExpiries := exploreLock(t, bounds, "")
 	require.Empty(t, trace)
-	require.Positive(t, sooner, "leases must carry over into the next epoch")
+	require.Positive(t, earlyExpiries, "leases must carry over into the next epoch")
 	t.Log(states, "states")
 }
 
 func TestLock_NeedsEveryRule(t *testing.T) {
 	testsize.FullOnly(t)
 	for _, rule := range []lockRule{
-		ruleResponded, ruleBound, ruleMargin, ruleMarked, ruleCommitted, ruleOwnEpoch, ruleUndone, ruleLevel, ruleState,
-		ruleForcedFailover, ruleRepeated,
+		ruleAfterAck, ruleUpperBound, ruleMargin, ruleRenewalRecord, ruleRenewalCommit, ruleOwnEpoch, ruleRollback, ruleLevel, ruleUnknownLevel,
+		ruleForcedFailover, ruleRetriedGrant,
 	} {
 		bounds := lockBounds{waits: 1, checkpoints: 2, renewals: 1, epochs: 1}
-		if rule == ruleUndone || rule == ruleState || rule == ruleRepeated {
+		if rule == ruleRollback || rule == ruleUnknownLevel || rule == ruleRetriedGrant {
 			bounds.faults = 1
 		}
-		if rule == ruleBound {
+		if rule == ruleUpperBound {
 			bounds.waits = 2
 		}
 		trace, states, _ := exploreLock(t, bounds, rule)

@@ -25,53 +25,53 @@ import (
 // leaseClockFixture drives a lease clock with periodic rounds in simulated time.
 type leaseClockFixture struct {
 	leaseClock
-	at    time.Time
+	now   time.Time
 	round uint64
 }
 
 func newLeaseClockFixture() *leaseClockFixture {
-	d := &leaseClockFixture{at: time.Now()}
-	d.leases = map[kv.LeaseID]leaseTimer{}
-	return d
+	f := &leaseClockFixture{now: time.Now()}
+	f.leases = map[kv.LeaseID]leaseTimer{}
+	return f
 }
 
-func (f *leaseClockFixture) start(id kv.LeaseID, t leaseTimer) { f.leaseClock.start(id, t, f.at) }
+func (f *leaseClockFixture) start(id kv.LeaseID, t leaseTimer) { f.leaseClock.start(id, t, f.now) }
 
-// pass advances time by step and starts a round. Writes commit after a delay of wait.
-func (f *leaseClockFixture) pass(step, wait time.Duration) {
-	f.at = f.at.Add(step)
+// tick advances time by step and starts a round. Writes commit after commitLatency.
+func (f *leaseClockFixture) tick(step, commitLatency time.Duration) {
+	f.now = f.now.Add(step)
 	f.round++
-	f.addRound(leaseRound{f.round, f.at, protocol.Seq(f.round)})
-	behind := uint64(wait / step)
-	f.advance(f.round, protocol.Seq(max(behind, f.round)-behind), f.at)
+	f.addRound(leaseRound{f.round, f.now, protocol.Seq(f.round)})
+	lagRounds := uint64(commitLatency / step)
+	f.advance(f.round, protocol.Seq(max(lagRounds, f.round)-lagRounds), f.now)
 }
 
 // untilExpired advances time until a lease expires and returns the elapsed time.
-func (f *leaseClockFixture) untilExpired(t *testing.T, step, wait time.Duration) time.Duration {
+func (f *leaseClockFixture) untilExpired(t *testing.T, step, commitLatency time.Duration) time.Duration {
 	t.Helper()
-	start := f.at
+	start := f.now
 	for len(f.expired()) == 0 {
-		require.Less(t, f.at.Sub(start), time.Hour, "the lease never expires")
-		f.pass(step, wait)
+		require.Less(t, f.now.Sub(start), time.Hour, "the lease never expires")
+		f.tick(step, commitLatency)
 	}
-	return f.at.Sub(start)
+	return f.now.Sub(start)
 }
 
 // No lease expires early, and one without a lock expires only slightly late, whatever the commit latency.
 func TestLeaseClock_ExpiresOnTime(t *testing.T) {
 	for _, step := range []time.Duration{time.Millisecond, 30 * time.Millisecond, leaseTickInterval, 130 * time.Millisecond, maxLeaseStep} {
-		for _, wait := range []time.Duration{0, 50 * time.Millisecond, 200 * time.Millisecond, 700 * time.Millisecond} {
+		for _, commitLatency := range []time.Duration{0, 50 * time.Millisecond, 200 * time.Millisecond, 700 * time.Millisecond} {
 			for _, ttl := range []time.Duration{time.Second, 5 * time.Second, time.Minute} {
-				d := newLeaseClockFixture()
-				d.start(1, leaseTimer{ttl: time.Hour}) // keeps the clock running
+				f := newLeaseClockFixture()
+				f.start(1, leaseTimer{ttl: time.Hour}) // keeps the clock running
 				for range 20 {
-					d.pass(step, wait)
+					f.tick(step, commitLatency)
 				}
-				d.at = d.at.Add(step / 2) // between two rounds
-				d.start(2, leaseTimer{ttl: ttl})
-				took := d.untilExpired(t, step, wait)
-				require.GreaterOrEqual(t, took, ttl)
-				require.LessOrEqual(t, took, ttl+wait+2*step)
+				f.now = f.now.Add(step / 2) // between two rounds
+				f.start(2, leaseTimer{ttl: ttl})
+				elapsed := f.untilExpired(t, step, commitLatency)
+				require.GreaterOrEqual(t, elapsed, ttl)
+				require.LessOrEqual(t, elapsed, ttl+commitLatency+2*step)
 			}
 		}
 	}
@@ -79,27 +79,27 @@ func TestLeaseClock_ExpiresOnTime(t *testing.T) {
 
 // A round that waits more than a second for a commit does not count.
 func TestLeaseClock_IgnoresSlowRounds(t *testing.T) {
-	d := newLeaseClockFixture()
-	d.start(1, leaseTimer{ttl: 10 * time.Second})
+	f := newLeaseClockFixture()
+	f.start(1, leaseTimer{ttl: 10 * time.Second})
 	for range 1000 {
-		d.pass(leaseTickInterval, leaseRoundTimeout+2*leaseTickInterval)
+		f.tick(leaseTickInterval, leaseRoundTimeout+2*leaseTickInterval)
 	}
-	require.Zero(t, d.elapsed)
-	require.LessOrEqual(t, len(d.rounds), int(leaseRoundTimeout/leaseTickInterval)+1, "older rounds must be discarded")
-	require.Greater(t, d.untilExpired(t, leaseTickInterval, 0), 10*time.Second-leaseRoundTimeout-maxLeaseStep)
+	require.Zero(t, f.elapsed)
+	require.LessOrEqual(t, len(f.rounds), int(leaseRoundTimeout/leaseTickInterval)+1, "older rounds must be discarded")
+	require.Greater(t, f.untilExpired(t, leaseTickInterval, 0), 10*time.Second-leaseRoundTimeout-maxLeaseStep)
 }
 
 // A machine pause advances the clock by only one step.
 func TestLeaseClock_CountsPauseAsOneStep(t *testing.T) {
-	d := newLeaseClockFixture()
-	d.start(1, leaseTimer{ttl: 10 * time.Second})
-	d.pass(time.Minute, 0)
-	require.Equal(t, maxLeaseStep, d.elapsed)
-	d.at = d.at.Add(time.Minute)
-	d.start(2, leaseTimer{ttl: time.Second})
-	took := d.untilExpired(t, leaseTickInterval, 0)
-	require.GreaterOrEqual(t, took, time.Second)
-	require.LessOrEqual(t, took, time.Second+2*leaseTickInterval)
+	f := newLeaseClockFixture()
+	f.start(1, leaseTimer{ttl: 10 * time.Second})
+	f.tick(time.Minute, 0)
+	require.Equal(t, maxLeaseStep, f.elapsed)
+	f.now = f.now.Add(time.Minute)
+	f.start(2, leaseTimer{ttl: time.Second})
+	elapsed := f.untilExpired(t, leaseTickInterval, 0)
+	require.GreaterOrEqual(t, elapsed, time.Second)
+	require.LessOrEqual(t, elapsed, time.Second+2*leaseTickInterval)
 }
 
 // The longest TTLs are computed correctly, even after the clock has run for years.
@@ -107,16 +107,16 @@ func TestLeaseClock_HandlesMaxTTL(t *testing.T) {
 	for _, age := range []time.Duration{0, 100 * 365 * 24 * time.Hour} {
 		for _, ttl := range []time.Duration{kv.MinTTL, kv.MaxTTL - time.Second, kv.MaxTTL} {
 			for _, lock := range []bool{false, true} {
-				d := newLeaseClockFixture()
-				d.elapsed = age
-				d.start(1, leaseTimer{ttl: ttl, mayHoldLock: lock})
-				require.Equal(t, ttl, d.remaining(d.leases[1], d.at))
-				d.elapsed += ttl / 2
-				require.Equal(t, ttl-ttl/2, d.remaining(d.leases[1], d.at))
-				require.Empty(t, d.expired())
-				d.nextExpiry = 0 // as after an hour
-				require.Empty(t, d.expired())
-				require.Greater(t, d.nextExpiry, d.elapsed)
+				f := newLeaseClockFixture()
+				f.elapsed = age
+				f.start(1, leaseTimer{ttl: ttl, mayHoldLock: lock})
+				require.Equal(t, ttl, f.remaining(f.leases[1], f.now))
+				f.elapsed += ttl / 2
+				require.Equal(t, ttl-ttl/2, f.remaining(f.leases[1], f.now))
+				require.Empty(t, f.expired())
+				f.nextExpiry = 0 // as after an hour
+				require.Empty(t, f.expired())
+				require.Greater(t, f.nextExpiry, f.elapsed)
 			}
 		}
 	}
@@ -186,9 +186,9 @@ func TestLease_KeysExpireOnTimeUnderLoad(t *testing.T) {
 			}
 			for _, ttl := range []time.Duration{time.Second, 5 * time.Second, 20 * time.Second} {
 				a.putWithTTL("k", ttl)
-				took := a.waitExpired("k")
-				require.GreaterOrEqual(t, took, ttl)
-				require.LessOrEqual(t, took, ttl+expiryTolerance, delay)
+				elapsed := a.waitExpired("k")
+				require.GreaterOrEqual(t, elapsed, ttl)
+				require.LessOrEqual(t, elapsed, ttl+expiryTolerance, delay)
 			}
 			require.Len(t, f.registry.inSync(), 2)
 		})
@@ -199,7 +199,7 @@ func TestLease_KeysExpireOnTimeUnderLoad(t *testing.T) {
 func TestLeaseClock_WithOverlappingRounds(t *testing.T) {
 	withPair(t, func(t *testing.T, f *fixture, a, _ *member) {
 		a.putWithTTL("k", time.Hour)
-		counted := func(d time.Duration) time.Duration {
+		clockAdvance := func(d time.Duration) time.Duration {
 			elapsed := func() time.Duration {
 				core := a.replica.core.lock()
 				defer core.unlock()
@@ -209,39 +209,39 @@ func TestLeaseClock_WithOverlappingRounds(t *testing.T) {
 			time.Sleep(d)
 			return elapsed() - before
 		}
-		f.registry.mute("a", true) // The standby cannot be removed.
+		f.registry.setPartitioned("a", true) // The standby cannot be removed.
 		for _, stall := range []time.Duration{850 * time.Millisecond, 1500 * time.Millisecond} {
 			time.Sleep(time.Second)
 			f.net.Cut("b", "a")
 			time.AfterFunc(stall, func() { f.net.Heal("b", "a") })
-			require.InDelta(t, time.Second+maxLeaseStep, counted(stall+time.Second), float64(leaseTickInterval), stall)
+			require.InDelta(t, time.Second+maxLeaseStep, clockAdvance(stall+time.Second), float64(leaseTickInterval), stall)
 		}
 
-		f.registry.mute("a", false)
+		f.registry.setPartitioned("a", false)
 		time.Sleep(time.Second)
 		f.registry.waitInSync("a", "b")
 		f.net.SetLink("b", "a", memnet.Link{Delay: 400 * time.Millisecond})
 		time.Sleep(2 * time.Second)
-		require.InDelta(t, 5*time.Second, counted(5*time.Second), float64(2*maxLeaseStep))
+		require.InDelta(t, 5*time.Second, clockAdvance(5*time.Second), float64(2*maxLeaseStep))
 	})
 }
 
 // A lease gets the safety margin as soon as a lock may depend on it.
 func TestLease_LocksGetSafetyMargin(t *testing.T) {
-	held := func(op kv.Op) *kv.Txn { return &kv.Txn{If: []kv.Cond{kv.Absent("lock")}, Then: []kv.Op{op}} }
-	nested := func(op kv.Op) *kv.Txn { return &kv.Txn{Then: []kv.Op{{Kind: kv.OpTxn, Txn: held(op)}}} }
+	conditional := func(op kv.Op) *kv.Txn { return &kv.Txn{If: []kv.Cond{kv.Absent("lock")}, Then: []kv.Op{op}} }
+	nested := func(op kv.Op) *kv.Txn { return &kv.Txn{Then: []kv.Op{{Kind: kv.OpTxn, Txn: conditional(op)}}} }
 	failed := func(op kv.Op) *kv.Txn { return &kv.Txn{If: []kv.Cond{kv.Exists("lock")}, Else: []kv.Op{op}} }
 	for name, tc := range map[string]struct {
 		lock bool
 		txn  func(kv.LeaseID) *kv.Txn
 	}{
-		"a condition":            {true, func(id kv.LeaseID) *kv.Txn { return held(kv.Op{Kind: kv.OpPut, Key: "lock", Lease: id}) }},
+		"a condition":            {true, func(id kv.LeaseID) *kv.Txn { return conditional(kv.Op{Kind: kv.OpPut, Key: "lock", Lease: id}) }},
 		"nested":                 {true, func(id kv.LeaseID) *kv.Txn { return nested(kv.Op{Kind: kv.OpPut, Key: "lock", Lease: id}) }},
 		"a failed condition":     {true, func(id kv.LeaseID) *kv.Txn { return failed(kv.Op{Kind: kv.OpPut, Key: "lock", Lease: id}) }},
-		"a kept lease":           {true, func(kv.LeaseID) *kv.Txn { return held(kv.Op{Kind: kv.OpPut, Key: "k", KeepLease: true}) }},
+		"a kept lease":           {true, func(kv.LeaseID) *kv.Txn { return conditional(kv.Op{Kind: kv.OpPut, Key: "k", KeepLease: true}) }},
 		"no condition":           {false, func(id kv.LeaseID) *kv.Txn { return &kv.Txn{Then: []kv.Op{{Kind: kv.OpPut, Key: "lock", Lease: id}}} }},
 		"kept, but no condition": {false, func(kv.LeaseID) *kv.Txn { return &kv.Txn{Then: []kv.Op{{Kind: kv.OpPut, Key: "k", KeepLease: true}}} }},
-		"another key":            {false, func(kv.LeaseID) *kv.Txn { return held(kv.Op{Kind: kv.OpPut, Key: "lock"}) }},
+		"another key":            {false, func(kv.LeaseID) *kv.Txn { return conditional(kv.Op{Kind: kv.OpPut, Key: "lock"}) }},
 		"another branch": {false, func(id kv.LeaseID) *kv.Txn {
 			return &kv.Txn{If: []kv.Cond{kv.Absent("lock")}, Else: []kv.Op{{Kind: kv.OpPut, Key: "lock", Lease: id}}}
 		}},
@@ -254,13 +254,13 @@ func TestLease_LocksGetSafetyMargin(t *testing.T) {
 				require.NoError(t, (<-a.sendAsync(&kv.Txn{Then: []kv.Op{{Kind: kv.OpPut, Key: "k", Lease: id}}})).err)
 				time.Sleep(ttl - 50*time.Millisecond)
 				require.NoError(t, (<-a.sendAsync(tc.txn(id))).err)
-				took := ttl - 50*time.Millisecond + a.waitExpired("k")
+				elapsed := ttl - 50*time.Millisecond + a.waitExpired("k")
 				if tc.lock {
-					require.GreaterOrEqual(t, took, ttl+2*time.Second)
-					require.Less(t, took, maxLockLifetime)
+					require.GreaterOrEqual(t, elapsed, ttl+2*time.Second)
+					require.Less(t, elapsed, maxLockLifetime)
 				} else {
-					require.GreaterOrEqual(t, took, ttl)
-					require.LessOrEqual(t, took, ttl+expiryTolerance)
+					require.GreaterOrEqual(t, elapsed, ttl)
+					require.LessOrEqual(t, elapsed, ttl+expiryTolerance)
 				}
 			})
 		})
@@ -274,10 +274,10 @@ func TestLease_InheritedLeasesGetSafetyMargin(t *testing.T) {
 		f.registry.promote("b")
 		f.registry.waitInSync("a", "b")
 		b.putWithTTL("new", ttl)
-		took := b.waitExpired("new")
-		require.GreaterOrEqual(t, took, ttl)
-		require.LessOrEqual(t, took, ttl+expiryTolerance)
-		require.Greater(t, took+b.waitExpired("k"), ttl+2*time.Second)
+		elapsed := b.waitExpired("new")
+		require.GreaterOrEqual(t, elapsed, ttl)
+		require.LessOrEqual(t, elapsed, ttl+expiryTolerance)
+		require.Greater(t, elapsed+b.waitExpired("k"), ttl+2*time.Second)
 	})
 }
 
@@ -292,9 +292,9 @@ func TestLease_ExpiresUnlessRenewed(t *testing.T) {
 			time.Sleep(ttl - time.Second)
 			require.NoError(t, a.renew(id))
 		}
-		took := a.waitExpired("k")
-		require.Greater(t, took, ttl+time.Second)
-		require.Less(t, took, maxLockLifetime)
+		elapsed := a.waitExpired("k")
+		require.Greater(t, elapsed, ttl+time.Second)
+		require.Less(t, elapsed, maxLockLifetime)
 		require.Equal(t, problem.LeaseNotFound, problem.CodeOf(a.renew(id)))
 		f.requireSameState(a, b)
 		require.Equal(t, problem.NotPrimary, problem.CodeOf(b.renew(id)), "standbys have no clock")
@@ -313,9 +313,9 @@ func TestLease_ExpiresWithoutStandbys(t *testing.T) {
 		f.registry.waitInSync("a")
 		time.Sleep(time.Minute) // Let the primary go idle.
 		a.lock("k")
-		took := a.waitExpired("k")
-		require.Greater(t, took, ttl+time.Second)
-		require.Less(t, took, maxLockLifetime)
+		elapsed := a.waitExpired("k")
+		require.Greater(t, elapsed, ttl+time.Second)
+		require.Less(t, elapsed, maxLockLifetime)
 	})
 }
 
@@ -340,14 +340,14 @@ func TestLease_RestartsWithoutCheckpoint(t *testing.T) {
 func TestLeaseClock_StopsWhilePartitioned(t *testing.T) {
 	withPair(t, func(t *testing.T, f *fixture, a, b *member) {
 		id := a.lock("k")
-		f.registry.mute("a", true) // b stays in the in-sync set.
+		f.registry.setPartitioned("a", true) // b stays in the in-sync set.
 		f.net.CutBoth("a", "b")
 		time.Sleep(10 * ttl)
 		require.Error(t, a.renew(id))
 		_, exists := a.state().Get("k")
 		require.True(t, exists)
 		f.net.HealAll()
-		f.registry.mute("a", false)
+		f.registry.setPartitioned("a", false)
 		f.registry.waitInSync("a", "b")
 		require.NoError(t, a.renew(id))
 		require.Greater(t, a.waitExpired("k"), ttl+time.Second)
@@ -445,7 +445,7 @@ func TestLease_OutcomeCanBeUnknown(t *testing.T) {
 	withPair(t, func(t *testing.T, f *fixture, a, b *member) {
 		id := a.putWithTTL("k", ttl)
 		a.write("l", "v")
-		f.registry.mute("a", true)
+		f.registry.setPartitioned("a", true)
 		f.net.CutBoth("a", "b")
 		var pending []<-chan outcome
 		for _, op := range []kv.Op{{Kind: kv.OpGrant, TTL: ttl}, {Kind: kv.OpRevoke, Lease: id}, {Kind: kv.OpCompact, At: 2}} {
@@ -465,7 +465,7 @@ func TestLeaseClock_StopsWhileQuiesced(t *testing.T) {
 		for range 5 {
 			_, err := a.replica.Quiesce(t.Context(), 1, b.dir.UUID())
 			require.NoError(t, err)
-			quiesced += a.write("l", "v").took // blocks until the quiesce times out
+			quiesced += a.write("l", "v").latency // blocks until the quiesce times out
 			time.Sleep(30 * time.Millisecond)
 		}
 		require.Greater(t, quiesced, time.Second)
@@ -499,7 +499,7 @@ func TestHousekeeping_NotStarvedByLargeWrites(t *testing.T) {
 		time.Sleep(time.Second + expiryTolerance)
 		require.Empty(t, a.state().LeaseCount())
 		_, bytes := a.state().History()
-		require.Less(t, bytes, int64(16<<20), "the node may keep %d", a.replica.opts.Siblings.Memory().History)
+		require.Less(t, bytes, int64(16<<20), "the node may keep %d", a.replica.opts.Shared.Memory().History)
 	})
 }
 
@@ -542,31 +542,31 @@ func TestHistory_IsCompactedWhenIdle(t *testing.T) {
 
 // The queue does not retain dequeued requests, even if it never becomes empty.
 func TestWriteQueue_ReleasesDequeuedRequests(t *testing.T) {
-	g := &primaryEpoch{primary: &primary{core: newCore(nil), records: &records{}}}
-	g.current = g
-	var gone []weak.Pointer[kv.Txn]
+	e := &primaryEpoch{primary: &primary{core: newCore(nil), records: &records{}}}
+	e.current = e
+	var refs []weak.Pointer[kv.Txn]
 	for range 9 {
 		w := &write{txn: put("k", strings.Repeat("x", 1000)), done: make(chan writeResult, 1)}
-		gone = append(gone, weak.Make(w.txn))
-		require.NoError(t, g.queue.add(w))
+		refs = append(refs, weak.Make(w.txn))
+		require.NoError(t, e.queue.add(w))
 	}
-	require.NoError(t, g.queue.add(&write{queuedAt: time.Now()}))
-	taken, _ := g.dequeue(journal.BatchHeaderSize + 5*journal.RecordHeader)
-	require.Len(t, taken, 5)
-	core := g.core.lock()
-	g.expireWrites(core, time.Now(), time.Minute) // The remaining four have timed out.
+	require.NoError(t, e.queue.add(&write{queuedAt: time.Now()}))
+	dequeued, _ := e.dequeue(journal.BatchHeaderSize + 5*journal.RecordHeaderSize)
+	require.Len(t, dequeued, 5)
+	core := e.core.lock()
+	e.expireWrites(core, time.Now(), time.Minute) // The remaining four have timed out.
 	core.unlock()
-	require.Len(t, g.queue.writes, 1)
+	require.Len(t, e.queue.writes, 1)
 	runtime.GC()
-	for i, txn := range gone {
+	for i, txn := range refs {
 		require.Nil(t, txn.Value(), i)
 	}
-	runtime.KeepAlive(g)
+	runtime.KeepAlive(e)
 }
 
 // The keys of an abandoned restore are discarded, but a map's previous keys never are.
 func TestRestore_ExpiresWhenAbandoned(t *testing.T) {
-	for last, ends := range map[kv.Step]bool{kv.StepAdd: true, kv.StepSwap: false} {
+	for last, wantExpired := range map[kv.Step]bool{kv.StepAdd: true, kv.StepSwap: false} {
 		withPair(t, func(t *testing.T, _ *fixture, a, _ *member) {
 			for _, step := range []kv.Step{kv.StepBegin, last} {
 				_, err := a.replica.Txn(t.Context(), &kv.Txn{Then: []kv.Op{(&kv.Restore{Step: step, ID: 1, Replace: true}).Op()}})
@@ -574,7 +574,7 @@ func TestRestore_ExpiresWhenAbandoned(t *testing.T) {
 			}
 			m := a.state().Map(0)
 			require.Zero(t, abandonedRestore(m, &mapClock{m.MapTime(), time.Now().Add(-restoreTimeout)}))
-			require.Equal(t, ends, abandonedRestore(m, &mapClock{m.MapTime() + 1, time.Now().Add(-restoreTimeout)}) == 1)
+			require.Equal(t, wantExpired, abandonedRestore(m, &mapClock{m.MapTime() + 1, time.Now().Add(-restoreTimeout)}) == 1)
 		})
 	}
 }

@@ -22,26 +22,26 @@ type writeQueue struct {
 // queueUsage is the count and total size of a set of writes.
 type queueUsage struct{ writes, bytes int }
 
-// count adds w to the usage totals, or subtracts it if sign is -1.
-func (q *writeQueue) count(w *write, sign int) {
-	own := q.byCaller[w.caller]
-	own = queueUsage{own.writes + sign, own.bytes + sign*w.size}
+// updateUsage adds w to the usage totals, or subtracts it if sign is -1.
+func (q *writeQueue) updateUsage(w *write, sign int) {
+	used := q.byCaller[w.caller]
+	used = queueUsage{used.writes + sign, used.bytes + sign*w.size}
 	q.total = queueUsage{q.total.writes + sign, q.total.bytes + sign*w.size}
-	if own.writes == 0 {
+	if used.writes == 0 {
 		delete(q.byCaller, w.caller)
 		return
 	}
 	if q.byCaller == nil {
 		q.byCaller = map[quota.Caller]queueUsage{}
 	}
-	q.byCaller[w.caller] = own
+	q.byCaller[w.caller] = used
 }
 
 // add queues w unless its caller has exhausted its quota. As in a [quota.Ledger], the quota is half of what other
 // callers leave free.
 func (q *writeQueue) add(w *write) error {
-	own := q.byCaller[w.caller]
-	if own.writes+q.total.writes >= 2*maxQueuedWrites || own.bytes+q.total.bytes >= 2*maxQueuedBytes {
+	used := q.byCaller[w.caller]
+	if used.writes+q.total.writes >= 2*maxQueuedWrites || used.bytes+q.total.bytes >= 2*maxQueuedBytes {
 		return problem.RetryLater(problem.Overloaded, "write queue is full: %d requests pending", len(q.writes))
 	}
 	if w.holdsSlot() { // Expensive writes of all maps are blocked until this one is evaluated.
@@ -49,7 +49,7 @@ func (q *writeQueue) add(w *write) error {
 		return nil
 	}
 	q.writes = append(q.writes, w)
-	q.count(w, +1)
+	q.updateUsage(w, +1)
 	return nil
 }
 
@@ -57,41 +57,41 @@ func (q *writeQueue) add(w *write) error {
 func (q *writeQueue) pushFront(writes []*write) {
 	q.writes = slices.Concat(writes, q.writes)
 	for _, w := range writes {
-		q.count(w, +1)
+		q.updateUsage(w, +1)
 	}
 }
 
 // popFront removes and returns the first n writes.
 func (q *writeQueue) popFront(n int) []*write {
-	taken := slices.Clone(q.writes[:n])
+	dequeued := slices.Clone(q.writes[:n])
 	clear(q.writes[:n]) // Don't let the backing array pin the requests.
-	for _, w := range taken {
-		q.count(w, -1)
+	for _, w := range dequeued {
+		q.updateUsage(w, -1)
 	}
 	q.writes = q.writes[n:]
 	if len(q.writes) == 0 {
 		q.writes = nil
 	}
-	return taken
+	return dequeued
 }
 
 // extract removes and returns the matching writes without updating the usage totals.
-func (q *writeQueue) extract(match func(*write) bool) (found []*write) {
+func (q *writeQueue) extract(match func(*write) bool) (matched []*write) {
 	q.writes = slices.DeleteFunc(q.writes, func(w *write) bool {
 		if !match(w) {
 			return false
 		}
-		found = append(found, w)
+		matched = append(matched, w)
 		return true
 	})
-	return found
+	return matched
 }
 
 // remove removes and returns the matching writes.
 func (q *writeQueue) remove(match func(*write) bool) []*write {
 	removed := q.extract(match)
 	for _, w := range removed {
-		q.count(w, -1)
+		q.updateUsage(w, -1)
 	}
 	return removed
 }

@@ -77,7 +77,7 @@ func (s *streams) runSender(c *standbyConn) {
 			var err error
 			buf, err = s.readJournal(c, out.journalFrom, buf)
 			if err != nil {
-				s.opts.Log.Warn().Err(err).Str("standby", s.opts.NameOf(c.uuid)).
+				s.opts.Log.Warn().Err(err).Str("standby", s.opts.NodeName(c.uuid)).
 					Msg("failed to read journal for stream")
 				return
 			}
@@ -115,7 +115,7 @@ func (s *streams) gather(core *lockedCore, c *standbyConn) outgoing {
 	}
 	var out outgoing
 	if c.next <= core.Last().Seq && c.unackedBytes < c.window {
-		switch chunks := s.recent.from(c.next); {
+		switch chunks := s.recent.chunksFrom(c.next); {
 		case c.chained:
 			// The records are only announced, but count against the window as if they had been sent.
 			for _, ch := range chunks {
@@ -126,7 +126,7 @@ func (s *streams) gather(core *lockedCore, c *standbyConn) outgoing {
 		case chunks == nil:
 			out.journalFrom = c.next
 		default:
-			out.records = upToBytes(chunks, c.limits.frameBytes)
+			out.records = limitChunks(chunks, c.limits.frameBytes)
 			for _, ch := range out.records {
 				c.markSent(core, ch.last, len(ch.data))
 			}
@@ -172,8 +172,8 @@ func (c *standbyConn) markSent(_ *lockedCore, last protocol.Seq, bytes int) {
 	c.unacked = append(c.unacked, inflightRange{last, int64(bytes)})
 }
 
-// upToBytes returns the longest prefix of chunks that fits in limit bytes, but at least one chunk.
-func upToBytes(chunks []chunk, limit int) []chunk {
+// limitChunks returns the longest prefix of chunks that fits in limit bytes, but at least one chunk.
+func limitChunks(chunks []chunk, limit int) []chunk {
 	n, size := 1, len(chunks[0].data)
 	for n < len(chunks) && size+len(chunks[n].data) <= limit {
 		size += len(chunks[n].data)
@@ -204,9 +204,9 @@ func (s *streams) readJournal(c *standbyConn, from protocol.Seq, buf []byte) ([]
 
 // write writes out to the connection. The caller must not hold the core lock.
 func (s *streams) write(c *standbyConn, out outgoing) error {
-	pieces := append(recordsFrame(c.epoch, out.records), out.trailer)
-	n, err := s.opts.Siblings.write(chunkedDeadlineWriter{c.conn, c.limits.writeTimeout}, pieces)
-	s.opts.Metrics.streamed.Add(float64(n))
+	bufs := append(recordsFrame(c.epoch, out.records), out.trailer)
+	n, err := s.opts.Shared.write(chunkedDeadlineWriter{c.conn, c.limits.writeTimeout}, bufs)
+	s.opts.Metrics.streamedBytes.Add(float64(n))
 	return err
 }
 
@@ -215,13 +215,13 @@ func recordsFrame(epoch protocol.Epoch, chunks []chunk) [][]byte {
 	if len(chunks) == 0 {
 		return nil
 	}
-	pieces, size := make([][]byte, 1, len(chunks)+2), 0
+	bufs, size := make([][]byte, 1, len(chunks)+2), 0
 	for _, c := range chunks {
-		pieces = append(pieces, c.data)
+		bufs = append(bufs, c.data)
 		size += len(c.data)
 	}
-	pieces[0] = frame.AppendHeader(make([]byte, 0, frame.HeaderSize), frameRecords, epoch, size)
-	return pieces
+	bufs[0] = frame.AppendHeader(make([]byte, 0, frame.HeaderSize), frameRecords, epoch, size)
+	return bufs
 }
 
 // chunkedDeadlineWriter splits writes into parts and gives each part its own deadline. On a slow link, a single
@@ -237,9 +237,9 @@ func (w chunkedDeadlineWriter) Write(b []byte) (n int, err error) {
 		if err != nil {
 			break
 		}
-		var part int
-		part, err = w.Conn.Write(b[:min(len(b), frame.Part)])
-		n, b = n+part, b[part:]
+		var written int
+		written, err = w.Conn.Write(b[:min(len(b), frame.Part)])
+		n, b = n+written, b[written:]
 	}
 	return n, err
 }
@@ -305,7 +305,7 @@ func (s *streams) canPush(core *lockedCore, c *standbyConn) bool {
 	if c.next > core.Last().Seq {
 		return true
 	}
-	chunks := s.recent.from(c.next)
+	chunks := s.recent.chunksFrom(c.next)
 	return len(chunks) == 1 && len(chunks[0].data) <= frame.NoWait
 }
 
@@ -332,9 +332,9 @@ type recordPool struct {
 	bytes    atomic.Int64
 }
 
-// isOverQuota reports whether the pool is full and a map that caches kept bytes exceeds its fair share.
-func (p *recordPool) isOverQuota(kept int64) bool {
-	return p != nil && p.limit > 0 && p.bytes.Load() > p.limit && kept*p.replicas.Load() > p.limit
+// isOverQuota reports whether the pool is full and a map that caches cachedBytes exceeds its fair share.
+func (p *recordPool) isOverQuota(cachedBytes int64) bool {
+	return p != nil && p.limit > 0 && p.bytes.Load() > p.limit && cachedBytes*p.replicas.Load() > p.limit
 }
 
 // recentRecords caches about recentBytes of the latest records, so that a standby that keeps up causes no journal
@@ -349,7 +349,7 @@ type recentRecords struct {
 
 func (r *recentRecords) add(c chunk) {
 	r.totalBytes += int64(len(c.data))
-	r.count(int64(len(c.data)))
+	r.addBytes(int64(len(c.data)))
 	r.chunks = append(r.chunks, c)
 	r.ends = append(r.ends, r.totalBytes)
 	r.trim(1)
@@ -361,7 +361,7 @@ func (r *recentRecords) shrink() { r.trim(0) }
 // trim evicts the oldest chunks while the cache is over its limit, but retains at least keep chunks.
 func (r *recentRecords) trim(keep int) {
 	for len(r.chunks) > keep && ((r.retainedBytes > recentBytes && len(r.chunks) > 1) || r.pool.isOverQuota(r.retainedBytes)) {
-		r.count(-int64(len(r.chunks[0].data)))
+		r.addBytes(-int64(len(r.chunks[0].data)))
 		r.chunks[0] = chunk{}
 		r.chunks, r.ends = r.chunks[1:], r.ends[1:]
 	}
@@ -369,20 +369,20 @@ func (r *recentRecords) trim(keep int) {
 
 // clear evicts all chunks.
 func (r *recentRecords) clear() {
-	r.count(-r.retainedBytes)
+	r.addBytes(-r.retainedBytes)
 	*r = recentRecords{pool: r.pool}
 }
 
-func (r *recentRecords) count(bytes int64) {
+func (r *recentRecords) addBytes(bytes int64) {
 	r.retainedBytes += bytes
 	if r.pool != nil && bytes != 0 {
 		r.pool.bytes.Add(bytes)
 	}
 }
 
-// from returns the chunks starting at record next, or nil if that record is not cached. If next lies inside a chunk, it
-// returns only the remainder of that chunk.
-func (r *recentRecords) from(next protocol.Seq) []chunk {
+// chunksFrom returns the chunks starting at record next, or nil if that record is not cached. If next lies inside a
+// chunk, it returns only the remainder of that chunk.
+func (r *recentRecords) chunksFrom(next protocol.Seq) []chunk {
 	i := sort.Search(len(r.chunks), func(i int) bool { return r.chunks[i].last >= next })
 	if i == len(r.chunks) || r.chunks[i].first > next {
 		return nil

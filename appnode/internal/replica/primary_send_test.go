@@ -133,7 +133,7 @@ func TestCanPush_RequiresIdleStream(t *testing.T) {
 // The standby expects the welcome first, which is written without holding the lock.
 func TestCanPush_WaitsForWelcome(t *testing.T) {
 	withPair(t, func(t *testing.T, f *fixture, a, b *member) {
-		hello := helloOf(b)
+		hello := newHello(b)
 		f.net.Freeze("b")
 		defer f.net.Unfreeze("b")
 		conn := f.dialStream(a)
@@ -206,15 +206,15 @@ func TestCommitDelay_BoundsStandbyLag(t *testing.T) {
 	for _, pause := range []time.Duration{commitDelay / 5, commitDelay - 1, commitDelay, commitDelay + 1} {
 		withPair(t, func(t *testing.T, _ *fixture, a, b *member) {
 			var committed []protocol.Seq
-			var at []time.Time
+			var commitTimes []time.Time
 			for i := range 20 {
 				a.write("k", fmt.Sprint(i))
-				committed, at = append(committed, a.state().Position().Seq), append(at, time.Now())
+				committed, commitTimes = append(committed, a.state().Position().Seq), append(commitTimes, time.Now())
 				require.NotEqual(t, fmt.Sprint(i), b.appliedValue("k"), "the commit seq waits for the next records")
 				time.Sleep(pause)
 				synctest.Wait()
 				for k, seq := range committed {
-					if time.Since(at[k]) >= commitDelay {
+					if time.Since(commitTimes[k]) >= commitDelay {
 						require.GreaterOrEqual(t, b.state().Position().Seq, seq)
 					}
 				}
@@ -226,14 +226,14 @@ func TestCommitDelay_BoundsStandbyLag(t *testing.T) {
 // Acknowledgements arrive one by one, and no further records follow on which the commit seq could piggyback.
 func TestCommitDelay_IsNotExtendedByLaterCommits(t *testing.T) {
 	withPair(t, func(t *testing.T, f *fixture, a, b *member) {
-		const link = 20 * time.Millisecond
-		f.net.SetLink("b", "a", memnet.Link{Delay: link})
+		const linkDelay = 20 * time.Millisecond
+		f.net.SetLink("b", "a", memnet.Link{Delay: linkDelay})
 		start := time.Now()
 		for i := range 15 {
 			go a.send(context.Background(), put(fmt.Sprint(i), "v"))
 			time.Sleep(time.Millisecond)
 		}
-		time.Sleep(time.Until(start.Add(link + commitDelay)))
+		time.Sleep(time.Until(start.Add(linkDelay + commitDelay)))
 		synctest.Wait()
 		require.Equal(t, "v", b.appliedValue("0"))
 	})

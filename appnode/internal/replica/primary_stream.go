@@ -32,7 +32,7 @@ const (
 	incarnationQueryTimeout = 500 * time.Millisecond
 	// streamIdleTimeout is how long either side of a stream waits for a frame. Even an idle primary sends a confirm
 	// every second. A passive asynchronous standby receives fewer, and its stream has a longer timeout (see
-	// [linkLimitsOf]).
+	// [linkLimitsFor]).
 	streamIdleTimeout = 2 * time.Second
 	// sendTimeout bounds a single write to a stream. It exceeds the timeout for removing a standby from the in-sync
 	// set.
@@ -49,8 +49,8 @@ type streams struct {
 	core    *core
 	records *records
 	// onProgress is called after every standby event that may have committed records or completed a read-index round.
-	// before is the commit seq prior to the event.
-	onProgress func(core *lockedCore, before protocol.Seq)
+	// prevCommit is the commit seq prior to the event.
+	onProgress func(core *lockedCore, prevCommit protocol.Seq)
 	// onHello is called after a standby is accepted, since its memory limits may have changed.
 	onHello func(*lockedCore)
 
@@ -136,10 +136,10 @@ type linkLimits struct {
 	confirmInterval time.Duration
 }
 
-// linkLimitsOf returns the limits for standby u. If either end is an asynchronous standby, the link may be slow, so it
+// linkLimitsFor returns the limits for standby u. If either end is an asynchronous standby, the link may be slow, so it
 // gets longer timeouts and smaller frames, because a disconnect discards the partial frame. Longer timeouts also
 // require fewer confirms.
-func linkLimitsOf(config protocol.MapConfig, u protocol.UUID) linkLimits {
+func linkLimitsFor(config protocol.MapConfig, u protocol.UUID) linkLimits {
 	if config.IsAsync(u) || config.IsAsync(config.Primary.UUID) {
 		return linkLimits{protocol.AsyncStandbyTimeout, protocol.AsyncStandbyTimeout, 64 << 10, protocol.AsyncHeartbeatInterval}
 	}
@@ -183,8 +183,9 @@ func (s *streams) drop(id replication.ConnID) {
 	}
 }
 
-// sampled starts a rate-limited log event, for messages that another process can trigger at will. The limit is per map.
-func (o *Options) sampled(level zerolog.Level) *zerolog.Event {
+// sampledLog starts a rate-limited log event, for messages that another process can trigger at will. The limit is per
+// map.
+func (o *Options) sampledLog(level zerolog.Level) *zerolog.Event {
 	return o.Log.WithLevel(level).Func(logs.Sampled("map_id", uint64(o.Map)))
 }
 
@@ -192,7 +193,7 @@ func (o *Options) sampled(level zerolog.Level) *zerolog.Event {
 func (s *streams) serve(w http.ResponseWriter, req *http.Request) {
 	conn, in, err := frame.AcceptSized(w, req, StreamProtocol, 0) // A standby's frames are small.
 	if frame.IsRejection(err) {
-		s.opts.sampled(zerolog.WarnLevel).Err(err).Msg("failed to open stream")
+		s.opts.sampledLog(zerolog.WarnLevel).Err(err).Msg("failed to open stream")
 	}
 	if err != nil {
 		return
@@ -205,7 +206,7 @@ func (s *streams) serve(w http.ResponseWriter, req *http.Request) {
 	}
 	hello, err := s.opts.parseHello(h, payload)
 	if err != nil {
-		s.opts.sampled(zerolog.WarnLevel).Err(err).Str("standby", hello.Name).Msg("rejected standby")
+		s.opts.sampledLog(zerolog.WarnLevel).Err(err).Str("standby", hello.Name).Msg("rejected standby")
 		rejection := rejectMessage{V: wire.Format, Code: problem.CodeOf(err), Detail: err.Error()}
 		_, _ = conn.Write(encodeJSON(frameReject, 0, rejection))
 		return
@@ -222,14 +223,14 @@ func (s *streams) serve(w http.ResponseWriter, req *http.Request) {
 	if _, err := conn.Write(response); err != nil {
 		return
 	}
-	s.opts.sampled(zerolog.InfoLevel).Str("standby", hello.Name).Uint64("from", uint64(c.next)).
+	s.opts.sampledLog(zerolog.InfoLevel).Str("standby", hello.Name).Uint64("from", uint64(c.next)).
 		Msg("standby connected")
 	var sender sync.WaitGroup
 	sender.Go(func() { s.runSender(c) })
 	err = s.readFrames(c, in)
 	c.close()
 	sender.Wait()
-	s.opts.sampled(zerolog.InfoLevel).Err(err).Str("standby", hello.Name).Msg("standby disconnected")
+	s.opts.sampledLog(zerolog.InfoLevel).Err(err).Str("standby", hello.Name).Msg("standby disconnected")
 }
 
 // handshake processes a standby's hello. It returns the connection, or nil if the standby is rejected, and the response
@@ -253,7 +254,7 @@ func (s *streams) handshake(
 	defer cancel()
 	incarnation, err := s.opts.IncarnationAt(ctx, verifyAddr)
 	if err != nil || incarnation != (protocol.ReplicaIncarnation{UUID: m.UUID, Incarnation: m.Incarnation}) {
-		s.opts.sampled(zerolog.WarnLevel).Err(err).Str("standby", m.Name).Stringer("boot", m.Incarnation).
+		s.opts.sampledLog(zerolog.WarnLevel).Err(err).Str("standby", m.Name).Stringer("boot", m.Incarnation).
 			Str("address", verifyAddr).Msg("rejected standby: a clone of its data directory is in sync")
 		return nil, response
 	}
@@ -275,22 +276,22 @@ func (s *streams) handleHello(
 		response = core.Primary().Hello(id, h, time.Now())
 	}
 	if response.Rejected != "" {
-		text := response.Why
-		if text == "" {
-			text = fmt.Sprintf("%s accepted epoch %d and %s is in epoch %d as %s",
+		reason := response.Why
+		if reason == "" {
+			reason = fmt.Sprintf("%s accepted epoch %d and %s is in epoch %d as %s",
 				m.Name, h.Epoch, s.opts.Name, core.Accepted(), core.State())
 		}
 		return nil, encodeJSON(frameReject, core.Accepted(), rejectMessage{
-			V: wire.Format, Code: response.Rejected, Detail: text, Config: &config,
+			V: wire.Format, Code: response.Rejected, Detail: reason, Config: &config,
 		}), response.AddressToVerify
 	}
 	c = &standbyConn{
-		id: id, epoch: response.Epoch, uuid: m.UUID, conn: conn, limits: linkLimitsOf(config, m.UUID),
+		id: id, epoch: response.Epoch, uuid: m.UUID, conn: conn, limits: linkLimitsFor(config, m.UUID),
 		wake: wake.NewNotifier(), done: make(chan struct{}), next: response.CommonEnd + 1, acked: response.CommonEnd,
 		commitTimer: time.NewTimer(commitDelay),
 		sending:     true, // Block pushes until the welcome has been written.
 	}
-	s.opts.Siblings.SetLimits(m.UUID, m.Memory)
+	s.opts.Shared.SetLimits(m.UUID, m.Memory)
 	s.records.published.memory.setConfig(config)
 	s.onHello(core)
 	c.window = s.records.published.memory.window(m.UUID)
@@ -300,7 +301,7 @@ func (s *streams) handleHello(
 	c.wake.Notify() // The standby needs the commit seq and the in-flight confirm.
 	s.core.wake.Notify()
 	welcome := welcomeMessage{V: wire.Format, CommonEnd: response.CommonEnd, Snapshot: c.needsSnapshot}
-	welcome.Memory = s.opts.Siblings.Memory().MemoryLimits
+	welcome.Memory = s.opts.Shared.Memory().MemoryLimits
 	return c, encodeJSON(frameWelcome, response.Epoch, welcome), ""
 }
 
@@ -335,9 +336,9 @@ func (s *streams) remove(c *standbyConn) {
 	core := s.core.lock()
 	defer core.unlock()
 	delete(s.conns, c.id)
-	before := core.Commit()
+	prevCommit := core.Commit()
 	core.Primary().PeerGone(c.id, time.Now())
-	s.onProgress(core, before)
+	s.onProgress(core, prevCommit)
 }
 
 // readFrames handles a standby's frames until the connection is closed.
@@ -408,10 +409,10 @@ func (s *streams) handleAck(c *standbyConn, epoch protocol.Epoch, seq protocol.S
 		return nil
 	}
 	s.updateLastSeen(core, c, now)
-	before := core.Commit()
-	behind := s.recent.bytesAfter(seq, core.Last().Seq, s.opts.Config.EnterBytes+1)
-	core.Primary().Acked(c.id, epoch, replication.Ack{Seq: seq, Behind: behind}, now)
-	s.onProgress(core, before)
+	prevCommit := core.Commit()
+	lagBytes := s.recent.bytesAfter(seq, core.Last().Seq, s.opts.Config.EnterBytes+1)
+	core.Primary().Acked(c.id, epoch, replication.Ack{Seq: seq, Behind: lagBytes}, now)
+	s.onProgress(core, prevCommit)
 	if c.next <= core.Last().Seq {
 		c.wake.Notify() // The sender may have paused on a full window.
 	}
@@ -436,14 +437,14 @@ func (s *streams) updateLastSeen(core *lockedCore, c *standbyConn, now time.Time
 }
 
 // handleFault handles a standby's report that its disk is full or has failed.
-func (s *streams) handleFault(c *standbyConn, epoch protocol.Epoch, text string) {
-	s.opts.sampled(zerolog.WarnLevel).Str("standby", s.opts.NameOf(c.uuid)).Str("trouble", text).
+func (s *streams) handleFault(c *standbyConn, epoch protocol.Epoch, reason string) {
+	s.opts.sampledLog(zerolog.WarnLevel).Str("standby", s.opts.NodeName(c.uuid)).Str("trouble", reason).
 		Msg("standby cannot store records")
 	core := s.core.lock()
 	defer core.unlock()
-	before := core.Commit()
-	core.Primary().Fault(c.id, epoch, text, time.Now())
-	s.onProgress(core, before)
+	prevCommit := core.Commit()
+	core.Primary().Fault(c.id, epoch, reason, time.Now())
+	s.onProgress(core, prevCommit)
 }
 
 // handleFrom handles a standby's choice of record source: the primary, starting at seq from, or the chain if from is 0.
@@ -548,14 +549,14 @@ func (s *streams) neededSeqs(now time.Time) []protocol.Seq {
 	s.expireRetentions(now)
 	core := s.core.lock()
 	defer core.unlock()
-	var all []protocol.Seq
+	var seqs []protocol.Seq
 	for _, r := range s.retentions {
-		all = append(all, r.seq+1)
+		seqs = append(seqs, r.seq+1)
 	}
 	for _, c := range s.conns {
 		if !c.needsSnapshot {
-			all = append(all, c.acked+1)
+			seqs = append(seqs, c.acked+1)
 		}
 	}
-	return all
+	return seqs
 }

@@ -68,14 +68,14 @@ func (p *fakePeer) requireClosed() {
 	require.NoError(p.t, p.conn.SetReadDeadline(time.Now().Add(5*time.Second)))
 	for {
 		if _, _, err := frame.Read(p.in, nil); err != nil {
-			var late net.Error
-			require.NotErrorAs(p.t, err, &late, "the peer must close the connection")
+			var netErr net.Error
+			require.NotErrorAs(p.t, err, &netErr, "the peer must close the connection")
 			return
 		}
 	}
 }
 
-func helloOf(m *member) helloMessage {
+func newHello(m *member) helloMessage {
 	return helloMessage{V: wire.Format, Cluster: testCluster, UUID: m.dir.UUID(), Incarnation: m.dir.Incarnation(), Name: m.name}
 }
 
@@ -96,11 +96,11 @@ func TestHandshake_RejectsInvalidHello(t *testing.T) {
 		t.Run(test.name, func(t *testing.T) {
 			withPair(t, func(t *testing.T, f *fixture, a, b *member) {
 				b.crash()
-				s := openStream(t, f, a)
-				h := helloOf(b)
+				peer := openStream(t, f, a)
+				h := newHello(b)
 				test.change(&h)
-				s.send(encodeJSON(frameHello, test.epoch, h))
-				s.requireRejected(test.code)
+				peer.send(encodeJSON(frameHello, test.epoch, h))
+				peer.requireRejected(test.code)
 				require.True(t, a.replica.Status().Serving)
 			})
 		})
@@ -111,16 +111,16 @@ func TestHandshake_RejectsInvalidHello(t *testing.T) {
 func TestHandshake_NewerConfigDeposesPrimary(t *testing.T) {
 	withPair(t, func(t *testing.T, f *fixture, a, b *member) {
 		b.crash()
-		f.registry.mute("a", true)
-		rec := a.replica.MapConfig()
-		rec.Version, rec.Epoch, rec.Primary = rec.Version+1, rec.Epoch+1, b.incarnation()
-		h := helloOf(b)
-		h.Config = &rec
-		s := openStream(t, f, a)
-		s.send(encodeJSON(frameHello, rec.Epoch, h))
-		s.requireClosed()
+		f.registry.setPartitioned("a", true)
+		config := a.replica.MapConfig()
+		config.Version, config.Epoch, config.Primary = config.Version+1, config.Epoch+1, b.incarnation()
+		h := newHello(b)
+		h.Config = &config
+		peer := openStream(t, f, a)
+		peer.send(encodeJSON(frameHello, config.Epoch, h))
+		peer.requireClosed()
 		f.eventually("it is deposed", func() bool { return a.replica.Status().Role == protocol.RoleStandby })
-		require.Equal(t, rec.Epoch, a.replica.Status().Epoch)
+		require.Equal(t, config.Epoch, a.replica.Status().Epoch)
 	})
 }
 
@@ -142,12 +142,12 @@ func TestStream_ClosesOnProtocolViolation(t *testing.T) {
 			withPair(t, func(t *testing.T, f *fixture, a, b *member) {
 				b.crash()
 				f.registry.waitInSync("a")
-				s := openStream(t, f, a)
-				s.send(encodeJSON(frameHello, 1, helloOf(b)))
-				h, _ := s.next()
+				peer := openStream(t, f, a)
+				peer.send(encodeJSON(frameHello, 1, newHello(b)))
+				h, _ := peer.next()
 				require.Equal(t, frameWelcome, h.Type)
-				s.send(test.frame)
-				s.requireClosed()
+				peer.send(test.frame)
+				peer.requireClosed()
 				a.write("k", "v")
 			})
 		})
@@ -164,11 +164,11 @@ func TestHandshake_RejectsInvalidBoundaries(t *testing.T) {
 		withPair(t, func(t *testing.T, f *fixture, a, b *member) {
 			b.crash()
 			f.registry.waitInSync("a")
-			s := openStream(t, f, a)
-			h := helloOf(b)
+			peer := openStream(t, f, a)
+			h := newHello(b)
 			h.Last, h.Boundaries = 1<<60, bounds
-			s.send(encodeJSON(frameHello, 1, h))
-			s.requireRejected(problem.BadRequest)
+			peer.send(encodeJSON(frameHello, 1, h))
+			peer.requireRejected(problem.BadRequest)
 			a.write("k", "v")
 		})
 	}
@@ -177,15 +177,15 @@ func TestHandshake_RejectsInvalidBoundaries(t *testing.T) {
 // A connection that sends nothing is closed.
 func TestHandshake_TimesOutWithoutHello(t *testing.T) {
 	withPair(t, func(t *testing.T, f *fixture, a, b *member) {
-		s := openStream(t, f, a)
+		peer := openStream(t, f, a)
 		start := time.Now()
-		s.requireClosed()
+		peer.requireClosed()
 		require.Equal(t, helloTimeout, time.Since(start))
 	})
 }
 
 // fakePrimary returns a function that serves a standby in place of its primary.
-func fakePrimary(t *testing.T, response func(s *fakePeer)) func(f *fixture, b *member) {
+func fakePrimary(t *testing.T, handle func(peer *fakePeer)) func(f *fixture, b *member) {
 	return func(f *fixture, b *member) {
 		host := f.net.Host("a")
 		ln, err := host.Listen(t.Context(), "a:1")
@@ -200,10 +200,10 @@ func fakePrimary(t *testing.T, response func(s *fakePeer)) func(f *fixture, b *m
 				}
 				in := bufio.NewReader(conn)
 				if _, err := http.ReadRequest(in); err == nil {
-					s := &fakePeer{t, conn, in}
+					peer := &fakePeer{t, conn, in}
 					_, _ = conn.Write([]byte("HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: " + StreamProtocol + "\r\n\r\n"))
 					if _, _, err := frame.Read(in, nil); err == nil { // the standby's hello
-						response(s)
+						handle(peer)
 					}
 				}
 				_ = conn.Close()
@@ -215,8 +215,8 @@ func fakePrimary(t *testing.T, response func(s *fakePeer)) func(f *fixture, b *m
 
 // The worst that a misbehaving primary can cause is that the standby does not follow it.
 func TestStandby_RejectsMisbehavingPrimary(t *testing.T) {
-	welcome := func(part protocol.Seq) []byte {
-		return encodeJSON(frameWelcome, 1, welcomeMessage{V: wire.Format, CommonEnd: part})
+	welcome := func(commonEnd protocol.Seq) []byte {
+		return encodeJSON(frameWelcome, 1, welcomeMessage{V: wire.Format, CommonEnd: commonEnd})
 	}
 	for _, test := range []struct {
 		name   string
@@ -255,13 +255,13 @@ func TestStandby_RejectsMisbehavingPrimary(t *testing.T) {
 				before := b.replica.Status()
 				a.crash()
 				calls := 0
-				fakePrimary(t, func(s *fakePeer) {
+				fakePrimary(t, func(peer *fakePeer) {
 					calls++
 					for _, data := range test.frames(before.Position.Seq) {
-						_, _ = s.conn.Write(data)
+						_, _ = peer.conn.Write(data)
 					}
 					for {
-						h, _, err := frame.Read(s.in, nil)
+						h, _, err := frame.Read(peer.in, nil)
 						if err != nil {
 							return // The standby closed the connection.
 						}
@@ -276,7 +276,7 @@ func TestStandby_RejectsMisbehavingPrimary(t *testing.T) {
 				after := b.replica.Status()
 				require.Equal(t, before.Position, after.Position)
 				require.Equal(t, before.Commit, after.Commit)
-				require.NoError(t, b.replica.Alive())
+				require.NoError(t, b.replica.CheckAlive())
 				f.net.Crash("a")
 			})
 		})

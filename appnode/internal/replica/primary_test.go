@@ -51,34 +51,34 @@ func TestFailedCondition_WaitsForCommitOfItsInput(t *testing.T) {
 		}
 		t.Run(name, func(t *testing.T) {
 			withPair(t, func(t *testing.T, f *fixture, a, b *member) {
-				f.registry.mute("a", true)
+				f.registry.setPartitioned("a", true)
 				f.net.Cut("b", "a") // b receives the record, but its acknowledgement is lost.
 				write := a.sendAsync(put("k", "v"))
 				rejection := a.sendAsync(create("k", "other"))
-				nothing := a.sendAsync(deletion("not there"))
+				noop := a.sendAsync(del("not there"))
 				time.Sleep(300 * time.Millisecond)
 				require.Empty(t, write)
 				require.Empty(t, rejection)
-				require.Empty(t, nothing)
+				require.Empty(t, noop)
 				if !deposed {
 					f.net.HealAll()
 					require.NoError(t, (<-write).err)
-					require.Equal(t, failed, summary(<-rejection))
-					require.Equal(t, "succeeded", summary(<-nothing))
+					require.Equal(t, summaryFailed, summary(<-rejection))
+					require.Equal(t, "succeeded", summary(<-noop))
 					return
 				}
 				f.registry.promote("b", "a")
-				f.registry.mute("a", false)
+				f.registry.setPartitioned("a", false)
 				require.Equal(t, problem.OutcomeUnknown, (<-write).code())
 				require.Equal(t, problem.NotPrimary, (<-rejection).code())
-				require.Equal(t, problem.NotPrimary, (<-nothing).code())
+				require.Equal(t, problem.NotPrimary, (<-noop).code())
 			})
 		})
 	}
 }
 
-// failed is the summary of a transaction whose conditions did not hold.
-const failed = "failed"
+// summaryFailed is the summary of a transaction whose conditions did not hold.
+const summaryFailed = "failed"
 
 // summary returns a transaction's error code, or the branch it took.
 func summary(o outcome) string {
@@ -88,30 +88,30 @@ func summary(o outcome) string {
 	case o.Succeeded:
 		return "succeeded"
 	}
-	return failed
+	return summaryFailed
 }
 
 // A write that exceeds the request timeout fails with an unknown outcome.
 func TestWrite_TimesOutWithUnknownOutcome(t *testing.T) {
 	withPair(t, func(t *testing.T, f *fixture, a, b *member) {
 		f.registry.settings.Hold = protocol.Duration(300 * time.Millisecond)
-		f.registry.mute("a", true)
-		f.registry.mute("a", false) // Deliver the settings.
-		f.registry.mute("a", true)
+		f.registry.setPartitioned("a", true)
+		f.registry.setPartitioned("a", false) // Deliver the settings.
+		f.registry.setPartitioned("a", true)
 		f.net.CutBoth("a", "b")
 		out := <-a.sendAsync(put("late", "v"))
 		require.Equal(t, problem.OutcomeUnknown, out.code())
-		require.InDelta(t, 0.3, out.took.Seconds(), 0.02)
+		require.InDelta(t, 0.3, out.latency.Seconds(), 0.02)
 
 		release := a.disk.Stall("journal sync")
 		started := a.sendAsync(put("begun", "v"))
 		queued := <-a.sendAsync(put("queued", "v"))
 		require.Equal(t, problem.Overloaded, queued.code())
-		require.InDelta(t, 0.3, queued.took.Seconds(), 0.02)
+		require.InDelta(t, 0.3, queued.latency.Seconds(), 0.02)
 		require.Equal(t, problem.OutcomeUnknown, (<-started).code())
 		release()
 
-		f.registry.mute("a", false)
+		f.registry.setPartitioned("a", false)
 		f.net.HealAll()
 		f.registry.waitInSync("a", "b")
 		f.eventually("the timed-out writes are committed", func() bool { return b.appliedValue("late") == "v" && b.appliedValue("begun") == "v" })
@@ -128,14 +128,14 @@ func TestWrite_OutlivesCallerUntilTimeout(t *testing.T) {
 		f.registry.settings.Hold = protocol.Duration(300 * time.Millisecond)
 		f.registry.broadcast()
 		synctest.Wait()
-		f.registry.mute("a", true)
+		f.registry.setPartitioned("a", true)
 		f.net.CutBoth("a", "b")
 		start := time.Now()
 		time.AfterFunc(time.Millisecond, cancel)
 		_, err := a.replica.Txn(ctx, put("k", "v"))
 		require.Equal(t, problem.OutcomeUnknown, problem.CodeOf(err))
 		require.InDelta(t, 0.3, time.Since(start).Seconds(), 0.02)
-		f.registry.mute("a", false)
+		f.registry.setPartitioned("a", false)
 		f.net.HealAll()
 	})
 }
@@ -148,7 +148,7 @@ func TestWrite_RequiresMinReplicas(t *testing.T) {
 		f.registry.waitInSync("a")
 		out := <-a.sendAsync(put("one", "v"))
 		require.Equal(t, problem.TooFewReplicas, out.code())
-		require.Zero(t, out.took, "the write must be rejected immediately")
+		require.Zero(t, out.latency, "the write must be rejected immediately")
 		got, err := a.read("two")
 		require.NoError(t, err)
 		require.Equal(t, "v", got)
@@ -176,18 +176,18 @@ func TestStalePrimary_ServesNothing(t *testing.T) {
 		f.registry.settings.Hold = protocol.Duration(time.Second)
 		f.registry.broadcast()
 		f.net.CutBoth("a", "b") // Otherwise the standby would inform it.
-		f.registry.mute("a", true)
+		f.registry.setPartitioned("a", true)
 		f.registry.promote("b", "a")
 		f.registry.waitInSync("b")
 		b.write("new", "v")
 		_, err := a.read("new")
 		require.Equal(t, problem.NoPrimary, problem.CodeOf(err), "no standby confirms that it is still the primary")
-		rejection := <-a.sendAsync(deletion("not there"))
+		rejection := <-a.sendAsync(del("not there"))
 		require.Equal(t, problem.NoPrimary, rejection.code(), "a response without effect is confirmed like a read")
 		require.Equal(t, problem.OutcomeUnknown, (<-a.sendAsync(put("old", "v"))).code())
 		require.Equal(t, problem.Overloaded, (<-a.sendAsync(create("old", "w"))).code(), "it was evaluated against state that may be lost")
 		f.net.HealBoth("a", "b")
-		f.registry.mute("a", false)
+		f.registry.setPartitioned("a", false)
 		f.registry.waitInSync("a", "b")
 		f.requireSameState(a, b)
 		require.Empty(t, a.appliedValue("old"))
@@ -197,7 +197,7 @@ func TestStalePrimary_ServesNothing(t *testing.T) {
 // A primary partitioned from the monitors learns from a standby that it has been deposed.
 func TestStalePrimary_IsDeposedByStandby(t *testing.T) {
 	withPair(t, func(t *testing.T, f *fixture, a, b *member) {
-		f.registry.mute("a", true)
+		f.registry.setPartitioned("a", true)
 		f.registry.promote("b", "a")
 		f.eventually("the old primary follows the new one", func() bool {
 			return a.replica.Status().Role == protocol.RoleStandby && b.replica.Status().Serving
@@ -210,7 +210,7 @@ func TestStalePrimary_IsDeposedByStandby(t *testing.T) {
 // Stopping a replica unblocks its writers and readers, whatever they are waiting for.
 func TestStop_FailsPendingWrites(t *testing.T) {
 	withPair(t, func(t *testing.T, f *fixture, a, b *member) {
-		f.registry.mute("a", true)
+		f.registry.setPartitioned("a", true)
 		f.net.CutBoth("a", "b")
 		write := a.sendAsync(put("k", "v"))
 		rejection := a.sendAsync(create("k", "w"))
@@ -309,7 +309,7 @@ func sessionID(startSeq protocol.Seq) kv.ID {
 // same queue.
 func TestRetry_WhileOriginalIsInFlight(t *testing.T) {
 	withPair(t, func(t *testing.T, f *fixture, a, b *member) {
-		end := a.seq()
+		lastSeq := a.seq()
 		release := a.disk.Stall("journal sync")
 		busy := a.sendAsync(put("busy", "v")) // The following writes form one batch.
 		attempts := []<-chan outcome{a.sendAsync(withID(keyID("1"), create("k", "v"))), a.sendAsync(withID(keyID("1"), create("k", "v")))}
@@ -320,26 +320,26 @@ func TestRetry_WhileOriginalIsInFlight(t *testing.T) {
 		require.Equal(t, "succeeded", summary(second), "the retry must not conflict with the original")
 		require.Equal(t, first.Revision, second.Revision)
 		require.Equal(t, []bool{false, true}, []bool{first.Duplicate, second.Duplicate})
-		require.Equal(t, end+2, a.seq())
+		require.Equal(t, lastSeq+2, a.seq())
 
-		f.registry.mute("a", true)
+		f.registry.setPartitioned("a", true)
 		f.net.Cut("b", "a") // b receives the record, but its acknowledgement is lost.
 		original := a.sendAsync(withID(keyID("2"), create("l", "v")))
-		again := a.sendAsync(withID(keyID("2"), create("l", "v")))
+		retry := a.sendAsync(withID(keyID("2"), create("l", "v")))
 		reused := a.sendAsync(withID(keyID("2"), create("l", "other")))
 		time.Sleep(300 * time.Millisecond)
 		require.Empty(t, original)
-		require.Empty(t, again, "no response may depend on uncommitted state")
+		require.Empty(t, retry, "no response may depend on uncommitted state")
 		require.Empty(t, reused)
 		f.net.HealAll()
-		first, second = <-original, <-again
+		first, second = <-original, <-retry
 		require.NoError(t, first.err)
 		require.NoError(t, second.err)
 		require.Equal(t, first.Revision, second.Revision)
 		require.True(t, second.Duplicate)
 		require.Equal(t, 2, second.Replicas)
 		require.Equal(t, problem.IDReused, (<-reused).code())
-		require.Equal(t, end+3, a.seq())
+		require.Equal(t, lastSeq+3, a.seq())
 	})
 }
 
@@ -351,23 +351,23 @@ func TestRetry_IsConfirmedLikeRead(t *testing.T) {
 		f.registry.broadcast()
 		first := <-a.sendAsync(withID(keyID("1"), put("k", "v")))
 		require.NoError(t, first.err)
-		f.registry.mute("a", true)
+		f.registry.setPartitioned("a", true)
 		f.net.CutBoth("a", "b")
 		f.registry.promote("b", "a")
 		f.registry.waitInSync("b")
-		again := a.sendAsync(withID(keyID("1"), put("k", "v")))
+		retry := a.sendAsync(withID(keyID("1"), put("k", "v")))
 		reused := a.sendAsync(withID(keyID("1"), put("k", "w")))
 		time.Sleep(300 * time.Millisecond)
-		require.Empty(t, again, "a has been deposed and does not know it")
+		require.Empty(t, retry, "a has been deposed and does not know it")
 		require.Empty(t, reused)
-		out := <-again
+		out := <-retry
 		require.Equal(t, problem.OutcomeUnknown, out.code(), "this primary cannot know whether the write is applied")
-		require.Equal(t, "1", keyOf(t, out.err))
+		require.Equal(t, "1", idempotencyKey(t, out.err))
 		require.Equal(t, problem.NoPrimary, (<-reused).code(), "it was certainly not applied")
 	})
 }
 
-func keyOf(t *testing.T, err error) string {
+func idempotencyKey(t *testing.T, err error) string {
 	t.Helper()
 	var p *problem.Error
 	require.ErrorAs(t, err, &p)
@@ -381,7 +381,7 @@ func TestRetry_AcrossFailover(t *testing.T) {
 			withPair(t, func(t *testing.T, f *fixture, a, b *member) {
 				a.write("k", "before")
 				id := sessionID(a.seq())
-				f.registry.mute("a", true)
+				f.registry.setPartitioned("a", true)
 				if replicated {
 					f.net.Cut("b", "a")
 				} else {
@@ -390,29 +390,29 @@ func TestRetry_AcrossFailover(t *testing.T) {
 				first := a.sendAsync(withID(id, put("k", "v")))
 				plain := a.sendAsync(put("other", "v"))
 				f.registry.promote("b", "a")
-				f.registry.mute("a", false)
+				f.registry.setPartitioned("a", false)
 				lost := <-first
 				f.registry.waitInSync("b") // Records still in flight from a arrive too late.
 				f.net.HealAll()
 				require.Equal(t, problem.OutcomeUnknown, lost.code())
 				require.ErrorContains(t, lost.err, id.AsKey())
-				require.Empty(t, keyOf(t, (<-plain).err), "the request has no ID to retry with")
+				require.Empty(t, idempotencyKey(t, (<-plain).err), "the request has no ID to retry with")
 				f.registry.waitInSync("a", "b")
 
-				asked, err := kv.ParseKey(keyOf(t, lost.err))
+				retryID, err := kv.ParseKey(idempotencyKey(t, lost.err))
 				require.NoError(t, err)
-				end := b.seq()
-				again := <-b.sendAsync(withID(asked, put("k", "v")))
-				require.NoError(t, again.err)
-				require.Equal(t, replicated, again.Duplicate)
+				lastSeq := b.seq()
+				retry := <-b.sendAsync(withID(retryID, put("k", "v")))
+				require.NoError(t, retry.err)
+				require.Equal(t, replicated, retry.Duplicate)
 				if replicated {
-					require.Equal(t, end, b.seq())
+					require.Equal(t, lastSeq, b.seq())
 				} else {
-					require.Equal(t, end+1, b.seq(), "the original was quarantined, so the retry is evaluated")
+					require.Equal(t, lastSeq+1, b.seq(), "the original was quarantined, so the retry is evaluated")
 				}
 				third := <-b.sendAsync(withID(id, put("k", "v")))
 				require.True(t, third.Duplicate)
-				require.Equal(t, again.Revision, third.Revision)
+				require.Equal(t, retry.Revision, third.Revision)
 				f.requireSameState(a, b)
 			})
 		})
@@ -424,23 +424,23 @@ func TestRetry_AcrossFailover(t *testing.T) {
 func TestRetry_ReplaysNoOpResult(t *testing.T) {
 	withPair(t, func(t *testing.T, f *fixture, a, b *member) {
 		a.write("k", "1")
-		end := a.seq()
-		require.Equal(t, failed, summary(<-a.sendAsync(withID(keyID("create"), create("k", "2")))))
-		require.NoError(t, (<-a.sendAsync(withID(keyID("delete"), deletion("absent")))).err)
-		require.Equal(t, end+2, a.seq(), "both are recorded")
-		require.NoError(t, (<-a.sendAsync(deletion("k"))).err)
+		lastSeq := a.seq()
+		require.Equal(t, summaryFailed, summary(<-a.sendAsync(withID(keyID("create"), create("k", "2")))))
+		require.NoError(t, (<-a.sendAsync(withID(keyID("delete"), del("absent")))).err)
+		require.Equal(t, lastSeq+2, a.seq(), "both are recorded")
+		require.NoError(t, (<-a.sendAsync(del("k"))).err)
 		a.write("absent", "here now")
 
 		a.crash()
 		f.registry.promote("b", "a")
 		f.registry.waitInSync("b")
-		late := <-b.sendAsync(withID(keyID("create"), create("k", "2")))
-		require.Equal(t, failed, summary(late))
-		require.True(t, late.Duplicate)
+		duplicate := <-b.sendAsync(withID(keyID("create"), create("k", "2")))
+		require.Equal(t, summaryFailed, summary(duplicate))
+		require.True(t, duplicate.Duplicate)
 		require.Empty(t, b.appliedValue("k"))
-		late = <-b.sendAsync(withID(keyID("delete"), deletion("absent")))
-		require.NoError(t, late.err)
-		require.True(t, late.Duplicate)
+		duplicate = <-b.sendAsync(withID(keyID("delete"), del("absent")))
+		require.NoError(t, duplicate.err)
+		require.True(t, duplicate.Duplicate)
 		require.Equal(t, "here now", b.appliedValue("absent"))
 		require.Equal(t, "succeeded", summary(<-b.sendAsync(withID(keyID("other"), create("k", "2")))), "a different request is evaluated")
 	})
@@ -462,10 +462,10 @@ func TestRetry_UsesCacheFromSnapshot(t *testing.T) {
 		b.start()
 		f.registry.promote("b", "a")
 		f.registry.waitInSync("b")
-		again := <-b.sendAsync(withID(keyID("1"), put("k", "v")))
-		require.NoError(t, again.err)
-		require.True(t, again.Duplicate)
-		require.Equal(t, first.Revision, again.Revision)
+		retry := <-b.sendAsync(withID(keyID("1"), put("k", "v")))
+		require.NoError(t, retry.err)
+		require.True(t, retry.Duplicate)
+		require.Equal(t, first.Revision, retry.Revision)
 	})
 }
 
@@ -473,30 +473,30 @@ func TestRetry_UsesCacheFromSnapshot(t *testing.T) {
 // its last use.
 func TestRetry_CacheEntriesExpire(t *testing.T) {
 	withPair(t, func(t *testing.T, f *fixture, a, b *member) {
-		id, mine := sessionID(a.seq()), withID(keyID("1"), put("k", "1"))
+		id, keyed := sessionID(a.seq()), withID(keyID("1"), put("k", "1"))
 		require.NoError(t, (<-a.sendAsync(withID(id, put("s", "1")))).err)
-		require.NoError(t, (<-a.sendAsync(mine)).err)
+		require.NoError(t, (<-a.sendAsync(keyed)).err)
 		time.Sleep(5 * time.Minute)
 		a.write("any", "u") // The next primary resumes from the time of the last record.
 		f.registry.promote("b")
 		f.registry.waitInSync("a", "b")
 		time.Sleep(5*time.Minute - time.Second)
 		b.write("any", "v")
-		require.True(t, (<-b.sendAsync(mine)).Duplicate)
+		require.True(t, (<-b.sendAsync(keyed)).Duplicate)
 		time.Sleep(2 * time.Second)
-		require.True(t, (<-b.sendAsync(mine)).Duplicate, "map time advances only with records")
+		require.True(t, (<-b.sendAsync(keyed)).Duplicate, "map time advances only with records")
 		b.write("any", "w")
-		again := <-b.sendAsync(mine)
-		require.NoError(t, again.err)
-		require.False(t, again.Duplicate, "the cache entry has expired")
+		retry := <-b.sendAsync(keyed)
+		require.NoError(t, retry.err)
+		require.False(t, retry.Duplicate, "the cache entry has expired")
 
 		for range 1024 {
 			b.write("any", "x")
 		}
-		gone := <-b.sendAsync(withID(id, put("s", "1")))
-		require.Equal(t, problem.SessionExpired, gone.code())
+		expired := <-b.sendAsync(withID(id, put("s", "1")))
+		require.Equal(t, problem.SessionExpired, expired.code())
 		var p *problem.Error
-		require.ErrorAs(t, gone.err, &p)
+		require.ErrorAs(t, expired.err, &p)
 		require.NoError(t, (<-b.sendAsync(withID(sessionID(protocol.Seq(p.Seq)), put("s", "2")))).err, "a new session can start at that seq")
 		require.Equal(t, "2", b.appliedValue("s"))
 	})
@@ -507,31 +507,31 @@ func TestRetry_RequiresMinReplicas(t *testing.T) {
 	withPair(t, func(t *testing.T, f *fixture, a, b *member) {
 		f.registry.settings.MinReplicas = 2
 		f.registry.broadcast()
-		f.registry.mute("a", true)
+		f.registry.setPartitioned("a", true)
 		f.net.CutBoth("a", "b")
 		txn := withID(keyID("1"), put("k", "v"))
 		first := a.sendAsync(txn)
-		f.registry.mute("a", false)
+		f.registry.setPartitioned("a", false)
 		f.registry.waitInSync("a")
 		require.Equal(t, problem.OutcomeUnknown, (<-first).code())
 		require.Equal(t, problem.TooFewReplicas, (<-a.sendAsync(txn)).code())
 		f.net.HealAll()
 		f.registry.waitInSync("a", "b")
-		again := <-a.sendAsync(txn)
-		require.NoError(t, again.err)
-		require.True(t, again.Duplicate)
-		require.Equal(t, 2, again.Replicas)
+		retry := <-a.sendAsync(txn)
+		require.NoError(t, retry.err)
+		require.True(t, retry.Duplicate)
+		require.Equal(t, 2, retry.Replicas)
 	})
 }
 
 // The epoch ends after a batch is evaluated but before it is appended. Its new writes are definitely not applied, but
 // the original of a retry may be.
 func TestRetry_InFailedBatchHasUnknownOutcome(t *testing.T) {
-	fresh, again := &write{txn: &kv.Txn{}, done: make(chan writeResult, 1)}, &write{txn: &kv.Txn{}, done: make(chan writeResult, 1)}
-	b := &batch{writes: []evaluatedWrite{{request: fresh, wrote: true}, {request: again, wrote: true, repeated: true}}}
+	fresh, retry := &write{txn: &kv.Txn{}, done: make(chan writeResult, 1)}, &write{txn: &kv.Txn{}, done: make(chan writeResult, 1)}
+	b := &batch{writes: []evaluatedWrite{{request: fresh, wrote: true}, {request: retry, wrote: true, duplicate: true}}}
 	b.fail(problem.Errorf(problem.NotPrimary, "the epoch is over"))
 	require.Equal(t, problem.NotPrimary, problem.CodeOf((<-fresh.done).err))
-	require.Equal(t, problem.OutcomeUnknown, problem.CodeOf((<-again.done).err))
+	require.Equal(t, problem.OutcomeUnknown, problem.CodeOf((<-retry.done).err))
 }
 
 // counter is a client that increments keys by compare-and-swap. It sends every request at least twice, to members that
@@ -540,7 +540,7 @@ type counter struct {
 	fixture  *fixture
 	rng      *rand.Rand
 	id       kv.ID // of the latest request
-	done     int   // acknowledged increments
+	acked    int   // acknowledged increments
 	attempts sync.WaitGroup
 }
 
@@ -555,10 +555,10 @@ func TestRetry_KeepsCountersExact(t *testing.T) {
 		var counters []*counter
 		var clients sync.WaitGroup
 		for i := range 8 {
-			k := &counter{fixture: f, rng: rand.New(rand.NewPCG(uint64(i), 3)), id: kv.ID{Session: kv.SessionID{1, byte(i)}, StartSeq: a.seq()}}
-			counters = append(counters, k)
+			client := &counter{fixture: f, rng: rand.New(rand.NewPCG(uint64(i), 3)), id: kv.ID{Session: kv.SessionID{1, byte(i)}, StartSeq: a.seq()}}
+			counters = append(counters, client)
 			clients.Go(func() {
-				for ctx.Err() == nil && k.increment(fmt.Sprintf("counter-%d", i%4)) {
+				for ctx.Err() == nil && client.increment(fmt.Sprintf("counter-%d", i%4)) {
 				}
 			})
 		}
@@ -575,8 +575,8 @@ func TestRetry_KeepsCountersExact(t *testing.T) {
 		time.Sleep(200 * time.Millisecond)
 		cancel()
 		clients.Wait()
-		for _, k := range counters {
-			k.attempts.Wait()
+		for _, client := range counters {
+			client.attempts.Wait()
 		}
 		require.False(t, t.Failed())
 		f.requireSameState(a, b, c)
@@ -586,8 +586,8 @@ func TestRetry_KeepsCountersExact(t *testing.T) {
 			require.NoError(t, err)
 			total += n
 		}
-		for _, k := range counters {
-			done += k.done
+		for _, client := range counters {
+			done += client.acked
 		}
 		require.Equal(t, done, total)
 		require.Greater(t, done, 200)
@@ -615,7 +615,7 @@ func (c *counter) increment(key string) bool {
 		return false
 	}
 	if out.Succeeded {
-		c.done++
+		c.acked++
 	}
 	return true
 }
@@ -641,9 +641,9 @@ func (c *counter) send(txn *kv.Txn) (outcome, bool) {
 			if c.rng.IntN(10) == 0 {
 				m = c.fixture.members[c.rng.IntN(3)]
 			}
-			late := time.Duration(c.rng.IntN(20)) * time.Millisecond
+			delay := time.Duration(c.rng.IntN(20)) * time.Millisecond
 			c.attempts.Go(func() {
-				time.Sleep(late)
+				time.Sleep(delay)
 				out := m.send(context.Background(), txn)
 				// Errors are ignored, because the other attempt succeeds or the loop retries.
 				if out.err == nil {

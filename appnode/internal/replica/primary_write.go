@@ -69,20 +69,20 @@ var errDeposed = errors.New("the primary was deposed")
 // write is a pending transaction or lease record. It is completed at most once, by the goroutine that removes it from
 // the queue or from its batch.
 type write struct {
-	txn      *kv.Txn    // nil for a lease record
-	renews   kv.LeaseID // lease that a renewal record marks as renewed; 0 for a lease checkpoint
-	size     int        // estimated record size, excluding the header
-	queuedAt time.Time
-	done     chan writeResult // buffered, so that responding never blocks
-	internal bool             // issued by housekeeping; has no caller
+	txn          *kv.Txn    // nil for a lease record
+	renewedLease kv.LeaseID // lease that a renewal record marks as renewed; 0 for a lease checkpoint
+	size         int        // estimated record size, excluding the header
+	queuedAt     time.Time
+	done         chan writeResult // buffered, so that responding never blocks
+	internal     bool             // issued by housekeeping; has no caller
 
 	ctx    context.Context // the caller's context; nil for a write that must not be dropped
 	caller quota.Caller
 	sender uint32 // see [store.NextRecord]
 	steps  int64  // evaluation cost
-	// evaluated receives the duration of the evaluation. It has capacity 1 and is nil unless the write holds the CPU
+	// evalTimeC receives the duration of the evaluation. It has capacity 1 and is nil unless the write holds the CPU
 	// slot.
-	evaluated chan time.Duration
+	evalTimeC chan time.Duration
 }
 
 func newWrite(t *kv.Txn) *write {
@@ -96,15 +96,15 @@ type writeResult struct {
 
 // outcomeUnknown returns the error for a write that may or may not have been applied. The message tells the client how
 // to find out.
-func (w *write) outcomeUnknown(why string) error {
+func (w *write) outcomeUnknown(reason string) error {
 	key := w.txn.ID.AsKey()
 	if key == "" {
 		return problem.Errorf(problem.OutcomeUnknown,
-			"%s: it may or may not have been applied; check with a read before retrying", why)
+			"%s: it may or may not have been applied; check with a read before retrying", reason)
 	}
 	err := problem.Errorf(problem.OutcomeUnknown,
 		"%s: it may or may not have been applied; to find out, retry the same request with the idempotency key %s",
-		why, key)
+		reason, key)
 	err.Key = key
 	return err
 }
@@ -119,7 +119,7 @@ func rejectAll(writes []*write, err error) {
 // journalSize returns the journal space, in bytes, to reserve for writes.
 func journalSize(writes []*write) (n int) {
 	for _, w := range writes {
-		n += w.size + journal.RecordHeader
+		n += w.size + journal.RecordHeaderSize
 	}
 	return n
 }
@@ -129,33 +129,33 @@ func journalSize(writes []*write) (n int) {
 func (p *primary) write(ctx context.Context, t *kv.Txn) (*kv.TxnResult, error) {
 	w := newWrite(t)
 	w.ctx, w.caller = ctx, access.CallerOf(ctx)
-	w.sender = senderOf(ctx, w)
+	w.sender = dedupClient(ctx, w)
 	if err := p.enqueue(w); err != nil {
 		return nil, err
 	}
 	res := <-w.done
 	if errors.Is(res.err, errNeedsSlot) {
-		again := *w // The writer may still read w.
-		return p.writeWithSlot(ctx, &again)
+		retry := *w // The writer may still read w.
+		return p.writeWithSlot(ctx, &retry)
 	}
 	return res.txn, res.err
 }
 
-// senderOf returns the client whose deduplication quota is charged for w, provided that its request ID belongs to a
+// dedupClient returns the client whose deduplication quota is charged for w, provided that its request ID belongs to a
 // session.
 //
 // Root clients behind the same process are indistinguishable here. If one of them could fill their common quota with
 // idempotency keys, writes from all of them would be rejected. Process-generated IDs, which acknowledge earlier
 // responses, therefore have a separate quota.
-func senderOf(ctx context.Context, w *write) uint32 {
-	if !w.txn.ID.OfSession() {
+func dedupClient(ctx context.Context, w *write) uint32 {
+	if !w.txn.ID.HasSession() {
 		return 0
 	}
 	client := access.ClientOf(ctx)
 	if w.caller.Kind != quota.User && w.txn.ID.Lowest > 0 {
 		client = "the processes of root"
 	}
-	return kv.ID{Key: "any"}.ChosenBy(client).Client // ChosenBy hashes the name only if the ID has a key.
+	return kv.ID{Key: "any"}.WithClient(client).Client // WithClient hashes the name only if the ID has a key.
 }
 
 // enqueue queues w and wakes the writer, or returns the reason for rejecting it.
@@ -240,19 +240,19 @@ func (e *primaryEpoch) planBatch(internal []*write) (_ []*write, size int) {
 	if e.hasEnded(core) {
 		return nil, 0 // primary.end has already failed the queued writes.
 	}
-	behind := len(e.records.tail) >= maxUncommittedBatches ||
+	backpressure := len(e.records.tail) >= maxUncommittedBatches ||
 		(e.uncommittedBytes >= minBufferBytes && e.uncommittedBytes >= e.published.memory.uncommittedLimit())
-	quiesceFollows := !behind && e.needsQuiesceCheckpoint(core)
+	checkpointFirst := !backpressure && e.needsQuiesceCheckpoint(core)
 	switch {
-	case !quiesceFollows && e.tryQuiesce(core):
+	case !checkpointFirst && e.tryQuiesce(core):
 		return nil, 0 // Quiesced. If no standby takes over, primary.reopen wakes the writer.
-	case behind:
+	case backpressure:
 		return nil, 0 // Backpressure from lagging standbys. primary.completeBatch wakes the writer on the next commit.
 	case !e.hasMinReplicas(core):
 		e.rejectTxns(core, e.tooFewReplicasError(core))
 		internal = nil
 	}
-	if quiesceFollows || (e.latest.IsCheckpointDue(e.leaseClock.elapsed) && !e.space.full.Load()) {
+	if checkpointFirst || (e.latest.IsCheckpointDue(e.leaseClock.elapsed) && !e.space.full.Load()) {
 		internal = append(internal, newLeaseWrite(0))
 	}
 	_, size = e.measureBatch(math.MaxInt)
@@ -272,12 +272,12 @@ func (e *primaryEpoch) rejectTxns(_ *lockedCore, err error) {
 func (e *primaryEpoch) measureBatch(limit int) (n, size int) {
 	requestBytes := 0
 	for _, w := range e.queue.writes {
-		grown := max(size, journal.BatchHeaderSize) + w.size + journal.RecordHeader
+		nextSize := max(size, journal.BatchHeaderSize) + w.size + journal.RecordHeaderSize
 		requestBytes += w.size
-		if (n > 0 && requestBytes > maxBatchBytes) || grown > limit {
+		if (n > 0 && requestBytes > maxBatchBytes) || nextSize > limit {
 			break
 		}
-		n, size = n+1, grown
+		n, size = n+1, nextSize
 	}
 	return n, size
 }
@@ -288,8 +288,8 @@ func (e *primaryEpoch) writeBatch(size int, internal []*write) bool {
 	err := e.space.reserve(size)
 	// Internal writes go first, or clients that fill every batch would starve them. Their records are small, so they
 	// are never requeued.
-	taken, moreQueued := e.dequeue(size - journalSize(internal))
-	writes := append(internal, taken...)
+	dequeued, moreQueued := e.dequeue(size - journalSize(internal))
+	writes := append(internal, dequeued...)
 	if err != nil {
 		rejection := e.space.writeError()
 		if !disk.IsFull(err) {
@@ -311,8 +311,8 @@ func (e *primaryEpoch) writeBatch(size int, internal []*write) bool {
 	if moreQueued || len(rest) > 0 {
 		e.requeue(rest, costliestCaller(writes))
 	}
-	for _, stopped := range b.interrupted {
-		stopped.request.done <- writeResult{err: stopped.err}
+	for _, ew := range b.interrupted {
+		ew.request.done <- writeResult{err: ew.err}
 	}
 	b.interrupted = nil
 	state := b.state // Other goroutines may modify the batch once append is called.
@@ -332,15 +332,15 @@ func (e *primaryEpoch) writeBatch(size int, internal []*write) bool {
 }
 
 // dequeue removes the next batch of requests from the queue, up to limit journal bytes, and reports whether any remain.
-func (e *primaryEpoch) dequeue(limit int) (taken []*write, moreQueued bool) {
+func (e *primaryEpoch) dequeue(limit int) (dequeued []*write, moreQueued bool) {
 	core := e.core.lock()
 	defer core.unlock()
 	if e.hasEnded(core) {
 		return nil, false
 	}
 	n, _ := e.measureBatch(limit)
-	taken = e.queue.popFront(n)
-	return taken, len(e.queue.writes) > 0
+	dequeued = e.queue.popFront(n)
+	return dequeued, len(e.queue.writes) > 0
 }
 
 // requeue rearranges the queue after a batch that could not hold all writes. It puts rest back at the front and moves
@@ -361,12 +361,12 @@ func (e *primaryEpoch) requeue(rest []*write, costliest quota.Caller) {
 
 // evaluatedWrite is a request and its result, which is withheld until the batch commits.
 type evaluatedWrite struct {
-	request  *write
-	err      error // non-nil if the transaction was rejected
-	outcome  kv.Outcome
-	revision kv.Revision
-	wrote    bool // this or an earlier attempt modified the map
-	repeated bool // the response came from the deduplication cache
+	request   *write
+	err       error // non-nil if the transaction was rejected
+	outcome   kv.Outcome
+	revision  kv.Revision
+	wrote     bool // this or an earlier attempt modified the map
+	duplicate bool // the response came from the deduplication cache
 }
 
 // evaluate executes the writes in order against the latest state and returns the resulting batch. Records are appended
@@ -407,41 +407,41 @@ func (e *primaryEpoch) evaluate(writes []*write, buf []byte) (b *batch, rest []*
 		if w.internal && w.txn.Then[0].Kind == kv.OpRevoke && !e.claimExpired(w.txn.Then[0].Lease, next.Seq) {
 			continue // The lease was renewed or revoked after housekeeping selected it.
 		}
-		var v store.Evaluation
+		var eval store.Evaluation
 		var err error
-		before := w.steps
-		v, payload, err = e.execute(w, store.NextRecord{Position: next, Time: now, Sender: w.sender}, payload[:0])
+		prevSteps := w.steps
+		eval, payload, err = e.execute(w, store.NextRecord{Position: next, Time: now, Sender: w.sender}, payload[:0])
 		if err != nil {
 			return nil, nil, fmt.Errorf("execute accepted transaction: %w", err)
 		}
 		if !w.internal { // Otherwise mass lease expiry would starve clients.
-			steps += w.steps - before
+			steps += w.steps - prevSteps
 		}
-		if v.Interrupted { // The response reveals no state, so it need not wait for a commit.
-			b.interrupted = append(b.interrupted, evaluatedWrite{request: w, err: v.Err})
+		if eval.Interrupted { // The response reveals no state, so it need not wait for a commit.
+			b.interrupted = append(b.interrupted, evaluatedWrite{request: w, err: eval.Err})
 			continue
 		}
-		if v.Recorded {
+		if eval.Recorded {
 			pos = next
 			kind := journal.Txn
-			if e.isLarge(v.Steps) {
+			if e.isLarge(eval.Steps) {
 				kind = journal.LargeTxn
 			}
 			buf = journal.AppendRecord(buf, &journal.Record{
 				Map: e.opts.Map, Epoch: pos.Epoch, Seq: pos.Seq, Commit: commit, Kind: kind, Payload: payload,
 			})
 		}
-		if v.Retry { // The record only evicted expired cache entries; evaluate the same write again.
+		if eval.Retry { // The record only evicted expired cache entries; evaluate the same write again.
 			i--
 			continue
 		}
-		e.trackLeases(&v.Applied, next.Seq)
-		b.granted = append(b.granted, v.Granted...)
-		if v.Duplicate {
-			e.opts.Metrics.repeats.Inc()
+		e.trackLeases(&eval.Applied, next.Seq)
+		b.granted = append(b.granted, eval.Granted...)
+		if eval.Duplicate {
+			e.opts.Metrics.duplicates.Inc()
 		}
 		b.writes = append(b.writes, evaluatedWrite{
-			request: w, err: v.Err, outcome: v.Outcome, revision: v.Revision, wrote: v.Wrote(), repeated: v.Duplicate,
+			request: w, err: eval.Err, outcome: eval.Outcome, revision: eval.Revision, wrote: eval.Wrote(), duplicate: eval.Duplicate,
 		})
 	}
 	b.chunk.last = pos.Seq
@@ -480,9 +480,9 @@ func (e *primaryEpoch) append(b *batch) error {
 		b.abandon(e.space.writeError(), "the disk filled up before the write was committed")
 		return err
 	}
-	before := core.Commit()
+	prevCommit := core.Commit()
 	core.Synced(b.chunk.last, time.Now())
-	e.afterProgress(core, before)
+	e.afterProgress(core, prevCommit)
 	if e.hasEnded(core) {
 		return errDeposed
 	}
@@ -521,7 +521,7 @@ func (e *primaryEpoch) releaseToStandbys(core *lockedCore, b *batch) error {
 	if core.Primary().MarkActive(now) {
 		e.core.wake.Notify()
 	}
-	e.opts.Siblings.changes.Add(1)
+	e.opts.Shared.changes.Add(1)
 	core.AppendedTo(protocol.Position{Epoch: e.epoch, Seq: b.chunk.last}, now)
 	e.streams.add(core, b.chunk)
 	return nil
@@ -539,7 +539,7 @@ func (e *primaryEpoch) writeEpochStart(ctx context.Context) bool {
 	err := e.latest.ApplyEpochStart(pos, start.Payload)
 	if len(fork) > 0 {
 		core := e.core.lock()
-		// The forced failover made all leases final. Each gets one more full TTL, so that its holder notices in time.
+		// The forced failover made all leases non-renewable. Each gets one more full TTL, so that its holder notices in time.
 		e.leaseClock.restartAll(e.latest, time.Now())
 		core.unlock()
 	}

@@ -29,18 +29,18 @@ func TestFullDisk_PrimaryRejectsWrites(t *testing.T) {
 	withPair(t, func(t *testing.T, f *fixture, a, b *member) {
 		a.write("before", "v")
 		fillDisk(f, a)
-		require.True(t, a.replica.Full())
+		require.True(t, a.replica.IsDiskFull())
 		got, err := a.read("before")
 		require.NoError(t, err)
 		require.Equal(t, "v", got)
 		require.Equal(t, []string{"a", "b"}, f.registry.inSync())
 
 		a.replica.CheckDiskSpace()
-		require.True(t, a.replica.Full(), "no space was freed yet")
+		require.True(t, a.replica.IsDiskFull(), "no space was freed yet")
 		a.disk.Heal("journal prepare")
 		time.Sleep(2 * time.Second)
 		a.replica.CheckDiskSpace()
-		require.False(t, a.replica.Full())
+		require.False(t, a.replica.IsDiskFull())
 		a.write("after", "v")
 		f.requireSameState(a, b)
 	})
@@ -142,7 +142,7 @@ func writeUntilFull(f *fixture, m *member) {
 			out = <-m.sendAsync(put(fmt.Sprint(i%3), strings.Repeat("v", size)))
 		}
 		require.Equal(f.t, problem.DiskFull, out.code())
-		require.True(f.t, m.replica.Full())
+		require.True(f.t, m.replica.IsDiskFull())
 	}
 }
 
@@ -164,23 +164,23 @@ func TestStalledPreallocation_BoundsRequestWait(t *testing.T) {
 		var blocked <-chan outcome
 		for i := 0; blocked == nil; i++ {
 			require.Less(t, i, 20, "preallocation never blocks a write")
-			start := a.sendAsync(put(string(rune('a'+i)), string(make([]byte, testSegment/2))))
+			done := a.sendAsync(put(string(rune('a'+i)), string(make([]byte, testSegment/2))))
 			select {
-			case out := <-start:
+			case out := <-done:
 				require.NoError(t, out.err)
 			case <-time.After(time.Second):
-				blocked = start
+				blocked = done
 			}
 		}
 		time.Sleep(time.Second)
 		later := a.sendAsync(put("later", "v"))
 		out := <-blocked
 		require.Equal(t, problem.Overloaded, out.code())
-		require.InDelta(t, (10 * time.Second).Seconds(), out.took.Seconds(), 0.2)
+		require.InDelta(t, (10 * time.Second).Seconds(), out.latency.Seconds(), 0.2)
 		f.registry.promote("b", "a")
 		out = <-later
 		require.Equal(t, problem.NotPrimary, out.code())
-		require.Less(t, out.took, 9*time.Second)
+		require.Less(t, out.latency, 9*time.Second)
 		release()
 		f.registry.waitInSync("a", "b")
 		f.requireSameState(a, b)
@@ -195,7 +195,7 @@ func TestFullDisk_StandbyLeavesInSyncSet(t *testing.T) {
 		for i := range 6 {
 			out := <-a.sendAsync(put(string(rune('a'+i)), string(make([]byte, testSegment/2))))
 			require.NoError(t, out.err)
-			require.Less(t, out.took, 50*time.Millisecond)
+			require.Less(t, out.latency, 50*time.Millisecond)
 		}
 		require.Equal(t, []string{"a"}, f.registry.inSync())
 		require.Contains(t, f.registry.reasons(), string(problem.DiskFull))
@@ -238,7 +238,7 @@ func TestSyncError_StopsPrimary(t *testing.T) {
 		require.ErrorIs(t, <-a.exited, syscall.EIO)
 		require.Equal(t, calls+1, a.disk.Calls("journal sync"))
 		a.markExited()
-		require.NotEmpty(t, a.open().Corrupt)
+		require.NotEmpty(t, a.open().CorruptReason)
 		require.NoError(t, a.dir.Close())
 		f.registry.promote("b", "a")
 		f.registry.waitInSync("b")
@@ -251,11 +251,11 @@ func TestSyncError_RemovesStandby(t *testing.T) {
 		b.disk.Fail("journal sync", 1, syscall.EIO)
 		out := <-a.sendAsync(put("k", "v"))
 		require.NoError(t, out.err)
-		require.Less(t, out.took, 50*time.Millisecond, "the standby must be removed immediately")
+		require.Less(t, out.latency, 50*time.Millisecond, "the standby must be removed immediately")
 		require.Contains(t, f.registry.reasons(), "its disk has failed")
 		require.ErrorIs(t, <-b.exited, syscall.EIO)
 		b.markExited()
-		require.NotEmpty(t, b.open().Corrupt)
+		require.NotEmpty(t, b.open().CorruptReason)
 		require.NoError(t, b.dir.Close())
 	})
 }
@@ -264,15 +264,15 @@ func TestSyncError_RemovesStandby(t *testing.T) {
 // standby either gets back in sync automatically, or exits and does so after a restart.
 func TestSnapshotInstall_RecoversFromErrorAtEveryOperation(t *testing.T) {
 	testsize.FullOnly(t)
-	for _, late := range []bool{false, true} {
+	for _, failAfterOp := range []bool{false, true} {
 		for n, injected := 1, true; injected; n++ {
-			t.Run(fmt.Sprintf("operation %d, late %v", n, late), func(t *testing.T) {
+			t.Run(fmt.Sprintf("operation %d, late %v", n, failAfterOp), func(t *testing.T) {
 				withPair(t, func(t *testing.T, f *fixture, a, b *member) {
 					b.crash()
 					f.registry.waitInSync("a")
 					writeUntilTrimmed(f, a)
 					faulty := b.disk
-					if late {
+					if failAfterOp {
 						b.disk.FailLate("journal install", n, syscall.EIO)
 					} else {
 						b.disk.Fail("journal install", n, syscall.EIO)
@@ -306,16 +306,16 @@ func TestStalledDisk_PrimaryServesReads(t *testing.T) {
 		stuck := a.sendAsync(put("stuck", "v"))
 		time.Sleep(3 * time.Second)
 		require.Empty(t, stuck)
-		require.GreaterOrEqual(t, a.replica.Unsynced(), 3*time.Second)
+		require.GreaterOrEqual(t, a.replica.StallDuration(), 3*time.Second)
 		require.True(t, a.replica.Status().Serving)
-		require.NoError(t, a.replica.Alive())
+		require.NoError(t, a.replica.CheckAlive())
 		got, err := a.read("before")
 		require.NoError(t, err)
 		require.Equal(t, "v", got)
 		require.Empty(t, a.appliedValue("stuck"))
 		release()
 		require.NoError(t, (<-stuck).err)
-		require.Zero(t, a.replica.Unsynced())
+		require.Zero(t, a.replica.StallDuration())
 	})
 }
 
@@ -334,9 +334,9 @@ func TestStalledDisk_StandbyConfirmsReads(t *testing.T) {
 		require.Equal(t, []string{"a", "b"}, f.registry.inSync())
 		out := <-write
 		require.NoError(t, out.err)
-		require.InDelta(t, 0.5, out.took.Seconds(), 0.03)
+		require.InDelta(t, 0.5, out.latency.Seconds(), 0.03)
 		require.Contains(t, f.registry.reasons(), "its acknowledgment timed out")
-		require.NoError(t, b.replica.Alive())
+		require.NoError(t, b.replica.CheckAlive())
 		release()
 		f.registry.waitInSync("a", "b")
 		f.requireSameState(a, b)

@@ -104,7 +104,7 @@ func (r *records) openSnapshot() (*store.Map, error) {
 func (r *records) reset(core *lockedCore, m *store.Map) {
 	m.LimitBytes(r.opts.MaxBytes)
 	r.applied, r.tail, r.replay, r.large = m.ReadView(), nil, m, nil
-	r.snapshotSize.Store(sizeOfSnapshot(r.applied))
+	r.snapshotSize.Store(estimateSnapshotSize(r.applied))
 	r.published.set(core, r.applied)
 }
 
@@ -115,18 +115,18 @@ var errJournalFailed = errors.New("write the journal")
 //
 // Both callbacks run between the write and the fsync, when the batch can no longer fail for lack of space. accept is
 // called first, with the core lock held, and either reports the records to the state machine or rejects them with an
-// error. If it succeeds, accepted is called without the lock.
+// error. If it succeeds, onAccepted is called without the lock.
 //
 // After errJournalFailed, the batch may or may not be in the journal. After any other error it is not: either accept
 // rejected it or the disk is full.
-func (r *records) append(b *batch, accept func(*lockedCore) error, accepted func()) error {
+func (r *records) append(b *batch, accept func(*lockedCore) error, onAccepted func()) error {
 	rejected := false
 	err := r.opts.Journal.Write(b.buf, func() error {
 		if err := r.addToTail(b, accept); err != nil {
 			rejected = true
 			return err
 		}
-		accepted()
+		onAccepted()
 		return nil
 	})
 	switch {
@@ -203,7 +203,7 @@ func (r *records) apply(core *lockedCore, commit protocol.Seq) error {
 	}
 	r.tail = slices.Delete(r.tail, 0, n)
 	if largeBatch != nil {
-		r.beginLarge(core, largeBatch)
+		r.beginLargeTxn(core, largeBatch)
 	}
 	return nil
 }
@@ -233,11 +233,11 @@ var errLargeTxn = errors.New("next record is a large transaction")
 // primary nor the monitors, and would be declared dead.
 type largeTxn struct {
 	batch *batch     // its first record is the transaction
-	state *store.Map // state before the transaction; owned by runLargeApplier until endLarge
+	state *store.Map // state before the transaction; owned by runLargeApplier until endLargeTxn
 }
 
-// beginLarge hands the first record of b and the replay map to runLargeApplier.
-func (r *records) beginLarge(_ *lockedCore, b *batch) {
+// beginLargeTxn hands the first record of b and the replay map to runLargeApplier.
+func (r *records) beginLargeTxn(_ *lockedCore, b *batch) {
 	r.large = &largeTxn{b, r.replay}
 	r.replay = nil
 	r.largeReady.Notify()
@@ -252,29 +252,29 @@ func (r *records) runLargeApplier(ctx context.Context) {
 		case <-r.largeReady:
 		}
 		core := r.core.lock()
-		l := r.large
+		txn := r.large
 		var data []byte
-		if l != nil {
-			data = l.batch.chunk.data
+		if txn != nil {
+			data = txn.batch.chunk.data
 		}
 		core.unlock()
-		if l == nil {
+		if txn == nil {
 			continue
 		}
 		rec, _, err := journal.ParseRecord(data)
 		if err == nil {
-			err = applyRecord(l.state, rec)
+			err = applyRecord(txn.state, rec)
 		}
 		core = r.core.lock()
-		r.endLarge(core, l, rec, err)
+		r.endLargeTxn(core, txn, rec, err)
 		core.unlock()
 	}
 }
 
-// endLarge publishes the result of a large transaction and resumes applying the tail. It discards the result if a
+// endLargeTxn publishes the result of a large transaction and resumes applying the tail. It discards the result if a
 // snapshot was installed or the role changed in the meantime.
-func (r *records) endLarge(core *lockedCore, l *largeTxn, rec journal.Record, err error) {
-	if r.large != l {
+func (r *records) endLargeTxn(core *lockedCore, txn *largeTxn, rec journal.Record, err error) {
+	if r.large != txn {
 		return
 	}
 	r.large = nil
@@ -282,13 +282,13 @@ func (r *records) endLarge(core *lockedCore, l *largeTxn, rec journal.Record, er
 		return // The transaction is still in the tail and will be reapplied.
 	}
 	if err == nil {
-		l.batch.chunk, err = l.batch.chunk.after(rec.Seq)
+		txn.batch.chunk, err = txn.batch.chunk.after(rec.Seq)
 	}
 	if err != nil {
 		r.core.fail(fmt.Errorf("apply large transaction %s: %w", rec.Position(), err))
 		return
 	}
-	r.replay = l.state
+	r.replay = txn.state
 	r.publish(core)
 }
 
@@ -463,8 +463,8 @@ func (c chunk) apply(m *store.Map, upTo protocol.Seq, allowLarge bool) (rest chu
 		if err != nil {
 			return c, fmt.Errorf("record %d: %w", c.first, err)
 		}
-		if have := m.Position().Seq; rec.Seq != have+1 {
-			return c, fmt.Errorf("out-of-order record %d after %d", rec.Seq, have)
+		if lastSeq := m.Position().Seq; rec.Seq != lastSeq+1 {
+			return c, fmt.Errorf("out-of-order record %d after %d", rec.Seq, lastSeq)
 		}
 		if rec.Kind == journal.LargeTxn && !allowLarge {
 			return c, errLargeTxn
@@ -502,11 +502,11 @@ type published struct {
 	notifier *notifier
 	memory   *memoryAccount
 
-	started      time.Time
+	startedAt    time.Time
 	recoveredSeq protocol.Seq // end of the journal at startup
 
 	// The fields below are guarded by the core lock.
-	waiting []stateWaiter
+	waiters []stateWaiter
 }
 
 // stateWaiter is a reader waiting for the published state to satisfy ready, which is called with the core lock held.
@@ -517,7 +517,7 @@ type stateWaiter struct {
 
 // set publishes view and wakes the readers and watchers waiting for it.
 func (p *published) set(core *lockedCore, view *store.ReadView) {
-	p.opts.Siblings.changes.Add(1)
+	p.opts.Shared.changes.Add(1)
 	p.view.Store(view)
 	p.notifier.notify()
 	p.memory.setPublished(view)
@@ -525,11 +525,11 @@ func (p *published) set(core *lockedCore, view *store.ReadView) {
 }
 
 func (p *published) wakeReaders(_ *lockedCore) {
-	if len(p.waiting) == 0 {
+	if len(p.waiters) == 0 {
 		return
 	}
 	view := p.view.Load()
-	p.waiting = slices.DeleteFunc(p.waiting, func(w stateWaiter) bool {
+	p.waiters = slices.DeleteFunc(p.waiters, func(w stateWaiter) bool {
 		if !w.ready(view) {
 			return false
 		}
@@ -545,9 +545,9 @@ func (p *published) header(view *store.ReadView) kv.Header {
 	return h
 }
 
-// await waits until the published state satisfies ready and reports whether it does. It gives up after limit, when ctx
-// is done or when the replica stops.
-func (p *published) await(ctx context.Context, limit time.Duration, ready func(*store.ReadView) bool) bool {
+// await waits until the published state satisfies ready and reports whether it does. It gives up after timeout, when
+// ctx is done or when the replica stops.
+func (p *published) await(ctx context.Context, timeout time.Duration, ready func(*store.ReadView) bool) bool {
 	if ready(p.view.Load()) {
 		return true
 	}
@@ -557,9 +557,9 @@ func (p *published) await(ctx context.Context, limit time.Duration, ready func(*
 		core.unlock()
 		return ready(p.view.Load())
 	}
-	p.waiting = append(p.waiting, w)
+	p.waiters = append(p.waiters, w)
 	core.unlock()
-	timer := time.NewTimer(limit)
+	timer := time.NewTimer(timeout)
 	defer timer.Stop()
 	select {
 	case <-w.done:
@@ -569,32 +569,32 @@ func (p *published) await(ctx context.Context, limit time.Duration, ready func(*
 	}
 	core = p.core.lock()
 	defer core.unlock()
-	p.waiting = slices.DeleteFunc(p.waiting, func(o stateWaiter) bool { return o.done == w.done })
+	p.waiters = slices.DeleteFunc(p.waiters, func(o stateWaiter) bool { return o.done == w.done })
 	return false
 }
 
 // awaitSeq waits until the record at seq is published and reports whether it was.
-func (p *published) awaitSeq(ctx context.Context, seq protocol.Seq, limit time.Duration) bool {
-	return p.await(ctx, limit, func(v *store.ReadView) bool { return v.Position().Seq >= seq })
+func (p *published) awaitSeq(ctx context.Context, seq protocol.Seq, timeout time.Duration) bool {
+	return p.await(ctx, timeout, func(v *store.ReadView) bool { return v.Position().Seq >= seq })
 }
 
 // awaitRecovery waits until the records that were in the journal at startup are published, but no later than
 // recoveryTimeout after startup. Only the primary knows which of them are committed, so without this wait a stale read
 // could observe an older state than before the restart.
 func (p *published) awaitRecovery(ctx context.Context) {
-	if left := recoveryTimeout - time.Since(p.started); left > 0 {
-		p.awaitSeq(ctx, p.recoveredSeq, left)
+	if remaining := recoveryTimeout - time.Since(p.startedAt); remaining > 0 {
+		p.awaitSeq(ctx, p.recoveredSeq, remaining)
 	}
 }
 
 // close releases waiting readers and removes the replica from the node-wide accounting.
 func (p *published) close(_ *lockedCore) {
-	for _, w := range p.waiting {
+	for _, w := range p.waiters {
 		close(w.done)
 	}
-	p.waiting = nil
+	p.waiters = nil
 	p.memory.close()
-	p.opts.Siblings.replicas.Add(-1)
+	p.opts.Shared.replicas.Add(-1)
 }
 
 // diskSpace tracks whether the disk is full. It is safe for concurrent use.
@@ -606,19 +606,19 @@ type diskSpace struct {
 	// smallFileBlocked is set while there is no space for a prerequisite file: the accepted epoch or the quarantined
 	// records. It keeps full set even if the journal has space.
 	smallFileBlocked atomic.Bool
-	// gone is set if the data directory was deleted, renamed or replaced, which is treated as a permanently full disk.
-	// Reads are still served, because the in-memory state may be the last surviving replica.
-	gone atomic.Bool
+	// dataDirLost is set if the data directory was deleted, renamed or replaced, which is treated as a permanently full
+	// disk. Reads are still served, because the in-memory state may be the last surviving replica.
+	dataDirLost atomic.Bool
 }
 
-// errGone wraps ENOSPC so that every write path treats it as a full disk.
-var errGone = fmt.Errorf("the journal was deleted, renamed or replaced: %w", syscall.ENOSPC)
+// errDataDirLost wraps ENOSPC so that every write path treats it as a full disk.
+var errDataDirLost = fmt.Errorf("the journal was deleted, renamed or replaced: %w", syscall.ENOSPC)
 
 // reserve ensures that the journal has space for n bytes and updates full. It may block on the disk. Any error other
 // than a full disk is fatal to the replica.
 func (d *diskSpace) reserve(n int) error {
-	if d.gone.Load() {
-		return errGone
+	if d.dataDirLost.Load() {
+		return errDataDirLost
 	}
 	err := d.opts.Journal.EnsureSpace(n)
 	switch {
@@ -647,14 +647,14 @@ func (d *diskSpace) markIfFull(err error) bool {
 func (d *diskSpace) markFull(err error) {
 	if !d.full.Swap(true) {
 		d.opts.Log.Error().Err(err).Msg("disk full, rejecting writes")
-		d.opts.Changed()
+		d.opts.OnChange()
 	}
 }
 
 // writeError returns the error for a write while the disk is full. If the data directory is gone, the error code allows
 // the write to wait for the next primary.
 func (d *diskSpace) writeError() error {
-	if d.gone.Load() {
+	if d.dataDirLost.Load() {
 		return problem.RetryLater(problem.NoPrimary,
 			"the data directory of %s was deleted, renamed or replaced: writes are rejected, but reads are still served",
 			d.opts.Name)

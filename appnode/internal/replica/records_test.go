@@ -19,8 +19,8 @@ import (
 	"understudy.example/pkg/testkit/testsize"
 )
 
-// chunkOf returns a chunk with the records from..last of epoch 1.
-func chunkOf(from, last protocol.Seq) chunk {
+// newTestChunk returns a chunk with the records from..last of epoch 1.
+func newTestChunk(from, last protocol.Seq) chunk {
 	c := chunk{first: from, last: last}
 	for seq := from; seq <= last; seq++ {
 		c.data = journal.AppendRecord(c.data, &journal.Record{Epoch: 1, Seq: seq, Kind: journal.Txn, Payload: make([]byte, seq)})
@@ -31,7 +31,7 @@ func chunkOf(from, last protocol.Seq) chunk {
 // Truncated records are never applied, regardless of batch boundaries.
 func TestTruncateTail_DropsPendingRecords(t *testing.T) {
 	for after := protocol.Seq(2); after <= 10; after++ {
-		tail, err := truncateTail([]*batch{{chunk: chunkOf(3, 5)}, {chunk: chunkOf(6, 9)}}, after)
+		tail, err := truncateTail([]*batch{{chunk: newTestChunk(3, 5)}, {chunk: newTestChunk(6, 9)}}, after)
 		require.NoError(t, err)
 		next := protocol.Seq(3)
 		for _, b := range tail {
@@ -53,14 +53,14 @@ func TestTruncateTail_DropsPendingRecords(t *testing.T) {
 func TestBatch_StaysWithinStandbyLimit(t *testing.T) {
 	testsize.FullOnly(t)
 	withPair(t, func(t *testing.T, f *fixture, a, b *member) {
-		var all []<-chan outcome
+		var results []<-chan outcome
 		for i := range 30 {
 			a.write(fmt.Sprint(i), strings.Repeat("v", kv.MaxValue))
 		}
 		for i := range 30 {
-			all = append(all, a.sendAsync(&kv.Txn{Then: []kv.Op{{Kind: kv.OpPut, Key: fmt.Sprint(i), KeepValue: true}}}))
+			results = append(results, a.sendAsync(&kv.Txn{Then: []kv.Op{{Kind: kv.OpPut, Key: fmt.Sprint(i), KeepValue: true}}}))
 		}
-		for _, done := range all {
+		for _, done := range results {
 			require.NoError(t, (<-done).err)
 		}
 		require.Equal(t, []string{"a", "b"}, f.registry.inSync())
@@ -104,11 +104,11 @@ func TestLargeTxn_AppliesInOrderOnStandby(t *testing.T) {
 
 // The roles change while a large transaction is being applied.
 func TestLargeTxn_SurvivesRoleChange(t *testing.T) {
-	for _, after := range []time.Duration{0, 2 * time.Millisecond, 3 * time.Millisecond} {
+	for _, delay := range []time.Duration{0, 2 * time.Millisecond, 3 * time.Millisecond} {
 		withPair(t, func(t *testing.T, f *fixture, a, b *member) {
 			f.net.SetLink("a", "b", memnet.Link{Delay: time.Millisecond})
 			done := a.sendAsync(fillAll("v"))
-			time.Sleep(after)
+			time.Sleep(delay)
 			f.registry.promote("b")
 			first := <-done
 			f.registry.waitInSync("a", "b")
@@ -173,14 +173,14 @@ func TestLargeTxn_BoundsPendingRecords(t *testing.T) {
 			a.write(fmt.Sprint("k", i%8), value)
 		}
 		core = b.replica.core.lock()
-		kept := 0
+		pendingBytes := 0
 		for _, b := range records.tail {
-			kept += len(b.chunk.data)
+			pendingBytes += len(b.chunk.data)
 		}
 		records.large = nil
 		records.publish(core)
 		core.unlock()
-		require.Less(t, kept, maxUncommittedBytes+2*maxBatchBytes)
+		require.Less(t, pendingBytes, maxUncommittedBytes+2*maxBatchBytes)
 		require.Equal(t, []string{"a"}, f.registry.inSync())
 		f.registry.waitInSync("a", "b")
 		f.requireSameState(a, b)
@@ -201,12 +201,12 @@ func TestStandby_NeverPublishesAheadOfPrimary(t *testing.T) {
 		defer func() { release() }()
 		value := strings.Repeat("v", 90<<10)
 		for i := range 32 {
-			synced := a.disk.Stall("journal sync")
+			releaseSync := a.disk.Stall("journal sync")
 			for k := range 8 { // in batches of one and seven
 				go a.send(context.Background(), put(fmt.Sprint(i, "/", k), value))
 			}
 			synctest.Wait()
-			synced()
+			releaseSync()
 			synctest.Wait()
 		}
 		for range 100 {
@@ -226,39 +226,39 @@ func TestStandby_NeverPublishesAheadOfPrimary(t *testing.T) {
 // After a forced failover, a revision must never identify a different state than before, even until the epoch-start
 // record is durable.
 func TestForcedFailover_NeverReusesRevision(t *testing.T) {
-	for name, again := range map[string]bool{"once": false, "repeated before the first record": true} {
+	for name, repeat := range map[string]bool{"once": false, "repeated before the first record": true} {
 		t.Run(name, func(t *testing.T) {
 			withTrio(t, func(t *testing.T, f *fixture, a, b, c *member) {
 				a.write("k", "1")
 				f.requireSameState(a, b, c)
-				f.registry.mute("a", true)
+				f.registry.setPartitioned("a", true)
 				f.net.CutBoth("a", "b")
 				f.net.CutBoth("a", "c")
 				_ = a.sendAsync(put("k", "never acknowledged"))
 				f.registry.promote("b", "a")
 				f.registry.waitInSync("b", "c")
-				seen := b.write("k", "acknowledged")
+				acked := b.write("k", "acknowledged")
 				b.crash()
 				c.crash()
 				f.net.HealAll()
 				release := stall(t, a, "journal sync")
-				f.registry.mute("a", false)
+				f.registry.setPartitioned("a", false)
 				f.registry.forceFailover("a")
 				f.addMember("d")
 				time.Sleep(300 * time.Millisecond)
-				if again {
+				if repeat {
 					f.registry.forceFailover("a")
 					time.Sleep(300 * time.Millisecond)
 				}
-				early, err := a.entry(t.Context(), "k", kv.Stale, 0)
+				before, err := a.entry(t.Context(), "k", kv.Stale, 0)
 				require.NoError(t, err)
 				release()
 				f.eventually("a serves", func() bool { return a.replica.Status().Serving })
-				late, err := a.entry(t.Context(), "k", kv.Linearizable, 0)
+				after, err := a.entry(t.Context(), "k", kv.Linearizable, 0)
 				require.NoError(t, err)
-				require.NotEqual(t, seen.Revision, early.Mod)
-				require.NotEqual(t, seen.Revision, late.Mod)
-				require.Equal(t, "never acknowledged", late.Value)
+				require.NotEqual(t, acked.Revision, before.Mod)
+				require.NotEqual(t, acked.Revision, after.Mod)
+				require.Equal(t, "never acknowledged", after.Value)
 			})
 		})
 	}

@@ -64,19 +64,19 @@ func TestConcurrentReads_OverlapRounds(t *testing.T) {
 			for m, trips := range map[*member]time.Duration{a: 1, b: 2} {
 				const reads = 200
 				before := latestRound()
-				took := make(chan time.Duration, reads)
+				elapsed := make(chan time.Duration, reads)
 				for range reads {
 					go func() {
 						start := time.Now()
 						if got, err := m.read("k"); err != nil || got != "v" {
 							t.Errorf("read at %s: %q, %v", m.name, got, err)
 						}
-						took <- time.Since(start)
+						elapsed <- time.Since(start)
 					}()
 					time.Sleep(roundTrip / reads)
 				}
 				for range reads {
-					require.InDelta(t, 1.075, float64(<-took)/float64(trips*roundTrip), 0.076, m.name)
+					require.InDelta(t, 1.075, float64(<-elapsed)/float64(trips*roundTrip), 0.076, m.name)
 				}
 				require.Less(t, latestRound()-before, uint64(reads/4), m.name)
 			}
@@ -95,29 +95,29 @@ func TestSessionRead_WaitsForRevision(t *testing.T) {
 		require.NoError(t, err)
 		require.Equal(t, &kv.Entry{Key: "k", Value: "v", Create: out.Revision, Mod: out.Revision, Version: 1}, e)
 
-		never := out.Revision + 100
+		futureRev := out.Revision + 100
 		start := time.Now()
-		_, err = b.entry(t.Context(), "k", kv.Session, never)
+		_, err = b.entry(t.Context(), "k", kv.Session, futureRev)
 		require.Equal(t, problem.Overloaded, problem.CodeOf(err))
 		require.Equal(t, 500*time.Millisecond, time.Since(start))
 
 		ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
 		defer cancel()
-		_, err = b.entry(ctx, "k", kv.Session, never)
+		_, err = b.entry(ctx, "k", kv.Session, futureRev)
 		require.Error(t, err)
 		start = time.Now()
-		_, err = b.entry(t.Context(), "k", kv.Stale, never)
+		_, err = b.entry(t.Context(), "k", kv.Stale, futureRev)
 		require.NoError(t, err)
 		require.Equal(t, staleReadTimeout, time.Since(start))
 
-		waits := make(chan error, 1)
+		errC := make(chan error, 1)
 		go func() {
-			_, err := b.entry(context.Background(), "k", kv.Session, never)
-			waits <- err
+			_, err := b.entry(context.Background(), "k", kv.Session, futureRev)
+			errC <- err
 		}()
 		synctest.Wait()
 		b.stop()
-		require.Error(t, <-waits, "stopping the replica must unblock the read")
+		require.Error(t, <-errC, "stopping the replica must unblock the read")
 	})
 }
 
@@ -275,7 +275,7 @@ func TestStandbyRead_FailsOnDeposedPrimary(t *testing.T) {
 		f.registry.settings.Hold = protocol.Duration(300 * time.Millisecond)
 		f.registry.broadcast()
 		for _, name := range []string{"a", "b"} {
-			f.registry.mute(name, true)
+			f.registry.setPartitioned(name, true)
 			f.net.CutBoth(name, "c")
 		}
 		f.registry.promote("c", "a", "b")
@@ -290,23 +290,23 @@ func TestStandbyRead_FailsOnDeposedPrimary(t *testing.T) {
 // recordingConn records each Write call.
 type recordingConn struct {
 	net.Conn
-	all [][]byte
+	writes [][]byte
 }
 
 func (c *recordingConn) Write(b []byte) (int, error) {
-	c.all = append(c.all, bytes.Clone(b))
+	c.writes = append(c.writes, bytes.Clone(b))
 	return len(b), nil
 }
 
 func TestSiblingsWrite_CoalescesSmallBuffers(t *testing.T) {
-	s, conn := NewSiblings(wire.MemoryLimits{}), new(recordingConn)
+	s, conn := NewShared(wire.MemoryLimits{}), new(recordingConn)
 	n, err := s.write(conn, [][]byte{nil, []byte("head"), []byte("records"), []byte("numbers")})
 	require.NoError(t, err)
 	require.EqualValues(t, 18, n)
-	require.Equal(t, [][]byte{[]byte("headrecordsnumbers")}, conn.all)
+	require.Equal(t, [][]byte{[]byte("headrecordsnumbers")}, conn.writes)
 	_, err = s.write(conn, [][]byte{make([]byte, 10*writeBufferBytes)})
 	require.NoError(t, err)
-	require.Len(t, conn.all, 2, "a large piece is not copied")
+	require.Len(t, conn.writes, 2, "a large piece is not copied")
 }
 
 // BenchmarkWrite measures the full write path to two replicas. The in-memory network and disks are cheaper than real
@@ -336,12 +336,12 @@ func benchWrite(b *testing.B, writers, watchers int, hasID bool) {
 	f.registry.waitInSync("a", "b")
 	a := f.member("a")
 	ctx, cancel := context.WithCancel(context.Background())
-	var watching sync.WaitGroup
-	defer watching.Wait()
+	var watchWG sync.WaitGroup
+	defer watchWG.Wait()
 	defer cancel()
 	for range watchers {
 		w := a.watch(1, "quiet/")
-		watching.Go(func() {
+		watchWG.Go(func() {
 			defer w.Close()
 			for ctx.Err() == nil {
 				if _, err := w.Next(ctx, time.Second); err != nil {
@@ -352,9 +352,9 @@ func benchWrite(b *testing.B, writers, watchers int, hasID bool) {
 	}
 	b.ReportAllocs()
 	b.ResetTimer()
-	var all sync.WaitGroup
+	var wg sync.WaitGroup
 	for w := range writers {
-		all.Go(func() {
+		wg.Go(func() {
 			for i := w; i < b.N; i += writers {
 				txn := put(fmt.Sprintf("user/%06d/name", i*7919%10_000), "a value of thirty-two bytes, yes")
 				if hasID {
@@ -364,6 +364,6 @@ func benchWrite(b *testing.B, writers, watchers int, hasID bool) {
 			}
 		})
 	}
-	all.Wait()
+	wg.Wait()
 	b.StopTimer()
 }

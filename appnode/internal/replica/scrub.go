@@ -29,12 +29,12 @@ const (
 // journal and verifies the result. The replica keeps its role and stays in sync throughout, because its memory may hold
 // the last intact state.
 type scrubber struct {
-	opts      *Options
-	snapshots *snapshots
-	found     wake.Notifier // wakes run when corruption is set
+	opts         *Options
+	snapshots    *snapshots
+	repairNeeded wake.Notifier // wakes run when corruption is set
 
 	corruption atomic.Pointer[error] // cause of the repair in progress, or nil
-	completed  *timestamp            // when the journal was last found intact
+	lastScrub  *timestamp            // when the journal was last found intact
 }
 
 // report reports whether err indicates journal corruption and, if so, starts a repair. It never blocks.
@@ -45,31 +45,31 @@ func (s *scrubber) report(err error) bool {
 	if s.corruption.CompareAndSwap(nil, &err) {
 		s.opts.Log.Error().Err(err).Msg("journal is corrupt, repairing it from memory")
 		s.opts.Metrics.CountCorruption()
-		s.opts.Changed()
-		s.found.Notify()
+		s.opts.OnChange()
+		s.repairNeeded.Notify()
 	}
 	return true
 }
 
 // run scrubs and repairs until ctx is done.
 func (s *scrubber) run(ctx context.Context) {
-	var due <-chan time.Time // nil if scrubbing is disabled
+	var scrubC <-chan time.Time // nil if scrubbing is disabled
 	if s.opts.ScrubInterval > 0 {
-		due = time.After(min(s.opts.ScrubInterval, FirstScrubDelay))
+		scrubC = time.After(min(s.opts.ScrubInterval, FirstScrubDelay))
 	}
 	for {
 		select {
 		case <-ctx.Done():
 			return
-		case <-s.found:
+		case <-s.repairNeeded:
 			s.repair(ctx)
-		case <-due:
-			due = time.After(s.opts.ScrubInterval)
+		case <-scrubC:
+			scrubC = time.After(s.opts.ScrubInterval)
 			err := s.verify(ctx)
 			// A data directory that was deleted or replaced is reported elsewhere.
 			if err != nil && ctx.Err() == nil && s.opts.Journal.CheckPath() == nil && !s.report(err) {
 				s.opts.Log.Warn().Err(err).Msg("failed to scrub journal")
-				due = time.After(min(s.opts.ScrubInterval, FirstScrubDelay))
+				scrubC = time.After(min(s.opts.ScrubInterval, FirstScrubDelay))
 			}
 		}
 	}
@@ -78,15 +78,15 @@ func (s *scrubber) run(ctx context.Context) {
 // verify verifies the journal. A node's replicas verify one at a time, so the rate limit applies to the whole node.
 func (s *scrubber) verify(ctx context.Context) error {
 	select {
-	case s.opts.Siblings.scrubSlot <- struct{}{}:
-		defer func() { <-s.opts.Siblings.scrubSlot }()
+	case s.opts.Shared.scrubSlot <- struct{}{}:
+		defer func() { <-s.opts.Shared.scrubSlot }()
 	case <-ctx.Done():
 		return ctx.Err()
 	}
 	if err := s.opts.Journal.Verify(ctx); err != nil {
 		return err
 	}
-	s.completed.setNow()
+	s.lastScrub.setNow()
 	return nil
 }
 
@@ -119,7 +119,7 @@ func (s *scrubber) repair(ctx context.Context) {
 	}
 	s.corruption.Store(nil)
 	s.opts.Log.Info().Msg("journal repaired")
-	s.opts.Changed()
+	s.opts.OnChange()
 }
 
 // replaceUpTo replaces the snapshot and the segments up to end with a new snapshot. A standby that still needs the

@@ -143,7 +143,7 @@ func (s *snapshots) write(ctx context.Context) (protocol.Seq, error) {
 	if err != nil {
 		return 0, fmt.Errorf("write a snapshot at %s: %w", view.Position(), err)
 	}
-	s.records.snapshotSize.Store(sizeOfSnapshot(view))
+	s.records.snapshotSize.Store(estimateSnapshotSize(view))
 	s.opts.Log.Info().Stringer("position", view.Position()).Int("keys", view.Len()).Dur("took_ms", time.Since(start)).
 		Msg("snapshot written")
 	return view.Position().Seq, nil
@@ -179,8 +179,8 @@ func (s *snapshots) retainFrom(seq protocol.Seq) protocol.Seq {
 	return keep
 }
 
-// sizeOfSnapshot estimates the size in bytes of a snapshot of view.
-func sizeOfSnapshot(view *store.ReadView) int64 {
+// estimateSnapshotSize estimates the size in bytes of a snapshot of view.
+func estimateSnapshotSize(view *store.ReadView) int64 {
 	_, history := view.History()
 	_, staged, _ := view.Stage()
 	return view.Bytes() + history + staged
@@ -234,7 +234,7 @@ func (s *snapshots) send(w http.ResponseWriter, req *http.Request) {
 	done(err)
 	if err != nil {
 		// The standby will see a truncated snapshot and retry.
-		s.opts.sampled(zerolog.WarnLevel).Err(err).Msg("failed to send snapshot")
+		s.opts.sampledLog(zerolog.WarnLevel).Err(err).Msg("failed to send snapshot")
 	}
 }
 
@@ -373,7 +373,7 @@ type download struct {
 // open requests the bytes that have not been received yet.
 func (d *download) open() error {
 	o := d.standby.opts
-	query := url.Values{"map": {strconv.FormatUint(uint64(o.Map), 10)}, paramStandby: {string(o.Me.UUID)}}
+	query := url.Values{"map": {strconv.FormatUint(uint64(o.Map), 10)}, paramStandby: {string(o.Self.UUID)}}
 	if d.id != "" {
 		query.Set(paramTransfer, d.id)
 		query.Set(paramOffset, strconv.FormatInt(d.offset, 10))

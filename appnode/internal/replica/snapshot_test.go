@@ -49,9 +49,9 @@ func TestRetention_CoversSnapshotInstall(t *testing.T) {
 		release := stall(t, b, "journal install")
 		b.start()
 		f.eventually("the snapshot is sent", func() bool { return retentionCount(a) == 1 })
-		needs := a.journal.Last().Seq + 1 // The snapshot covers the whole journal.
+		neededSeq := a.journal.Last().Seq + 1 // The snapshot covers the whole journal.
 		forceSnapshots(f, a, 7)
-		require.LessOrEqual(t, a.journal.First(), needs, "records that the standby needs must be retained")
+		require.LessOrEqual(t, a.journal.First(), neededSeq, "records that the standby needs must be retained")
 		release()
 		f.registry.waitInSync("a", "b")
 		f.requireSameState(a, b)
@@ -59,7 +59,7 @@ func TestRetention_CoversSnapshotInstall(t *testing.T) {
 		forceSnapshots(f, a, 3)
 		time.Sleep(installTimeout)
 		forceSnapshots(f, a, 3)
-		require.Greater(t, a.journal.First(), needs, "the retention must expire")
+		require.Greater(t, a.journal.First(), neededSeq, "the retention must expire")
 		require.Zero(t, retentionCount(a))
 	})
 }
@@ -87,9 +87,9 @@ func TestRetention_CoversLaggingStandby(t *testing.T) {
 }
 
 // retainJournal starts a transfer that the standby cannot resume.
-func retainJournal(m *member, seq protocol.Seq) (sent func()) {
-	h := m.replica.streams.beginTransfer(seq, "", nil)
-	return func() { m.replica.streams.finishSending(h) }
+func retainJournal(m *member, seq protocol.Seq) (finish func()) {
+	r := m.replica.streams.beginTransfer(seq, "", nil)
+	return func() { m.replica.streams.finishSending(r) }
 }
 
 func TestRetention_IsBounded(t *testing.T) {
@@ -99,14 +99,14 @@ func TestRetention_IsBounded(t *testing.T) {
 		f.registry.waitInSync("a")
 		a.fill("fill-0", 2*testSnapshot)
 		last := a.journal.Last().Seq
-		sent := retainJournal(a, 5)
+		finish := retainJournal(a, 5)
 		require.EqualValues(t, 6, a.replica.snapshots.retainFrom(last))
 		require.EqualValues(t, 3, a.replica.snapshots.retainFrom(3), "a retention must not cause more trimming")
 		a.replica.space.full.Store(true)
 		require.Equal(t, last, a.replica.snapshots.retainFrom(last), "a full disk overrides retention")
 		a.replica.space.full.Store(false)
 
-		sent()
+		finish()
 		require.EqualValues(t, 6, a.replica.snapshots.retainFrom(last))
 		time.Sleep(installTimeout)
 		require.Equal(t, last, a.replica.snapshots.retainFrom(last), "the standby never connected")
@@ -131,12 +131,12 @@ func TestRetention_YieldsToFullDisk(t *testing.T) {
 		stall(t, b, "journal install")
 		b.start()
 		f.eventually("the snapshot is sent", func() bool { return retentionCount(a) == 1 })
-		needs := a.journal.Last().Seq + 1
+		neededSeq := a.journal.Last().Seq + 1
 		forceSnapshots(f, a, 7)
-		require.LessOrEqual(t, a.journal.First(), needs)
+		require.LessOrEqual(t, a.journal.First(), neededSeq)
 		fillDisk(f, a)
 		time.Sleep(2 * snapshotCheckInterval)
-		require.Greater(t, a.journal.First(), needs)
+		require.Greater(t, a.journal.First(), neededSeq)
 		a.disk.Heal("journal prepare")
 		a.replica.CheckDiskSpace()
 		a.write("after", "v")
@@ -210,16 +210,16 @@ func TestSnapshot_IntervalScalesWithMapSize(t *testing.T) {
 		view := a.replica.published.view.Load()
 		require.Greater(t, view.Bytes(), int64(8*testSnapshot))
 		time.Sleep(2 * snapshotCheckInterval)
-		at, wrote := a.replica.records.writtenAtSnapshot.Load(), int64(0)
+		at, written := a.replica.records.writtenAtSnapshot.Load(), int64(0)
 		for n := range 3 {
 			for start := a.replica.records.writtenBytes.Load(); a.replica.records.writtenAtSnapshot.Load() == at; time.Sleep(2 * snapshotCheckInterval) {
 				a.fill("part-0", testSnapshot/2)
-				wrote = a.replica.records.writtenBytes.Load() - start
-				require.Less(t, wrote, 4*view.Bytes())
+				written = a.replica.records.writtenBytes.Load() - start
+				require.Less(t, written, 4*view.Bytes())
 			}
 			at = a.replica.records.writtenAtSnapshot.Load()
 			if n > 0 {
-				require.GreaterOrEqual(t, wrote, view.Bytes()/2)
+				require.GreaterOrEqual(t, written, view.Bytes()/2)
 			}
 		}
 	})
@@ -249,8 +249,8 @@ func TestSnapshot_CountsWritesBeforeRestart(t *testing.T) {
 func retainedViews(m *member) (n int) {
 	core := m.replica.core.lock()
 	defer core.unlock()
-	for _, h := range m.replica.streams.retentions {
-		if h.state != nil {
+	for _, r := range m.replica.streams.retentions {
+		if r.state != nil {
 			n++
 		}
 	}
@@ -262,7 +262,7 @@ func startSlowTransfer(f *fixture, a, b *member) {
 	b.crash()
 	f.registry.waitInSync("a")
 	writeUntilTrimmed(f, a)
-	f.net.SetLink("a", "b", memnet.Link{Rate: int(sizeOfSnapshot(a.replica.published.view.Load()) / 20)})
+	f.net.SetLink("a", "b", memnet.Link{Rate: int(estimateSnapshotSize(a.replica.published.view.Load()) / 20)})
 	b.start()
 	f.eventually("the transfer is in progress", func() bool { return retainedViews(a) == 1 })
 }
@@ -286,17 +286,17 @@ func TestTransfer_ResumesAfterDisconnect(t *testing.T) {
 
 func TestTransfer_ResumesOnlyWithinTimeout(t *testing.T) {
 	for _, c := range []struct {
-		lasts   time.Duration
+		outage  time.Duration
 		resumed bool
 	}{{resumeTimeout - 10*time.Second, true}, {resumeTimeout + snapshotStallTimeout + 10*time.Second, false}} {
-		t.Run(c.lasts.String(), func(t *testing.T) {
+		t.Run(c.outage.String(), func(t *testing.T) {
 			withPair(t, func(t *testing.T, f *fixture, a, b *member) {
 				startSlowTransfer(f, a, b)
 				time.Sleep(5 * time.Second)
 				first := a.replica.streams.neededSeqs(time.Now())
 				f.net.CutBoth("a", "b")
 				a.write("meanwhile", "v")
-				time.Sleep(c.lasts)
+				time.Sleep(c.outage)
 				require.NotEmpty(t, b.replica.Status().Fault)
 				require.Equal(t, c.resumed, retainedViews(a) == 1)
 				f.net.HealAll()

@@ -64,8 +64,8 @@ type predecessor struct {
 	conn net.Conn
 }
 
-// expect aborts the connection unless the announced records up to seq reach the inbox within chainTimeout.
-func (p *predecessor) expect(seq protocol.Seq, in *inbox) {
+// armDeadline aborts the connection unless the announced records up to seq reach the inbox within chainTimeout.
+func (p *predecessor) armDeadline(seq protocol.Seq, in *inbox) {
 	if in.last() >= seq {
 		return
 	}
@@ -78,8 +78,8 @@ func (p *predecessor) expect(seq protocol.Seq, in *inbox) {
 
 // upstream returns the replica from which records are currently received.
 func (s *incomingStream) upstream() protocol.UUID {
-	if n := s.predecessor.Load(); n != nil {
-		return n.uuid
+	if pred := s.predecessor.Load(); pred != nil {
+		return pred.uuid
 	}
 	return s.primary
 }
@@ -95,9 +95,9 @@ func (s *standby) followChain(ctx context.Context, stream *incomingStream) {
 	for ctx.Err() == nil {
 		from := s.desiredPredecessor()
 		pullCtx, cancel := context.WithCancel(ctx)
-		var puller sync.WaitGroup
+		var wg sync.WaitGroup
 		if from != "" {
-			puller.Go(func() { s.pullFrom(pullCtx, stream, from) })
+			wg.Go(func() { s.pullFrom(pullCtx, stream, from) })
 		}
 		for ctx.Err() == nil && s.desiredPredecessor() == from {
 			select {
@@ -106,7 +106,7 @@ func (s *standby) followChain(ctx context.Context, stream *incomingStream) {
 			}
 		}
 		cancel()
-		puller.Wait()
+		wg.Wait()
 	}
 }
 
@@ -119,7 +119,7 @@ func (s *standby) desiredPredecessor() protocol.UUID {
 	core := s.core.lock()
 	defer core.unlock()
 	config := core.MapConfig()
-	if u := config.Upstream(s.opts.Me.UUID); u != config.Primary.UUID {
+	if u := config.Upstream(s.opts.Self.UUID); u != config.Primary.UUID {
 		return u
 	}
 	return ""
@@ -137,7 +137,7 @@ func (s *standby) pullFrom(ctx context.Context, stream *incomingStream, from pro
 		}
 		if text := fmt.Sprint(err); ctx.Err() == nil && text != lastLogged {
 			lastLogged = text
-			s.opts.Log.Warn().Err(err).Str("standby", s.opts.NameOf(from)).
+			s.opts.Log.Warn().Err(err).Str("standby", s.opts.NodeName(from)).
 				Msg("chain replication failed, falling back to the primary")
 		}
 	}
@@ -158,7 +158,7 @@ func (s *standby) pullOnce(ctx context.Context, stream *incomingStream, from pro
 	stream.predecessor.Store(&predecessor{from, conn})
 	err = stream.sendNumber(frameFrom, 0)
 	if err == nil {
-		s.opts.Log.Info().Str("standby", s.opts.NameOf(from)).Msg("receiving records from chain predecessor")
+		s.opts.Log.Info().Str("standby", s.opts.NodeName(from)).Msg("receiving records from chain predecessor")
 		err = s.readRecords(stream, in)
 	}
 	stream.predecessor.Store(nil)
@@ -200,42 +200,42 @@ func (s *standby) serveRelay(w http.ResponseWriter, req *http.Request) {
 	}
 	conn, in, err := frame.AcceptSized(w, req, StreamProtocol, 0) // The peer sends no frames.
 	if frame.IsRejection(err) {
-		s.opts.sampled(zerolog.WarnLevel).Err(err).Msg("failed to open relay connection")
+		s.opts.sampledLog(zerolog.WarnLevel).Err(err).Msg("failed to open relay connection")
 	}
 	if err != nil {
 		return
 	}
 	defer stream.inbox.addRelay()()
-	gone := make(chan struct{})
+	disconnected := make(chan struct{})
 	go func() {
-		defer close(gone)
+		defer close(disconnected)
 		_, _ = in.ReadByte() // Returns when the connection is closed.
 	}()
-	err = s.relayRecords(conn, gone, stream, protocol.Seq(next))
+	err = s.relayRecords(conn, disconnected, stream, protocol.Seq(next))
 	_ = conn.Close()
-	<-gone
-	s.opts.sampled(zerolog.InfoLevel).Err(err).Str("to", conn.RemoteAddr().String()).
+	<-disconnected
+	s.opts.sampledLog(zerolog.InfoLevel).Err(err).Str("to", conn.RemoteAddr().String()).
 		Msg("stopped relaying records")
 }
 
-// relayRecords sends a stream's records to another standby, starting at next. It returns when gone is closed, the
-// stream ends or the records are no longer in memory.
-func (s *standby) relayRecords(conn net.Conn, gone <-chan struct{}, stream *incomingStream, next protocol.Seq) error {
+// relayRecords sends a stream's records to another standby, starting at next. It returns when disconnected is closed,
+// the stream ends or the records are no longer in memory.
+func (s *standby) relayRecords(conn net.Conn, disconnected <-chan struct{}, stream *incomingStream, next protocol.Seq) error {
 	for {
-		chunks, grown, err := stream.inbox.from(next)
+		chunks, appended, err := stream.inbox.chunksFrom(next)
 		if err != nil {
 			return err
 		}
-		if grown != nil {
+		if appended != nil {
 			select {
-			case <-grown:
-			case <-gone:
+			case <-appended:
+			case <-disconnected:
 				return nil
 			}
 			continue
 		}
-		n, err := s.opts.Siblings.write(chunkedDeadlineWriter{conn, sendTimeout}, recordsFrame(stream.epoch, chunks))
-		s.opts.Metrics.relayed.Add(float64(n))
+		n, err := s.opts.Shared.write(chunkedDeadlineWriter{conn, sendTimeout}, recordsFrame(stream.epoch, chunks))
+		s.opts.Metrics.relayedBytes.Add(float64(n))
 		if err != nil {
 			return err
 		}

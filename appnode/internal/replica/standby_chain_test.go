@@ -53,12 +53,12 @@ func (f *fixture) chainOrder() []*member {
 func (f *fixture) waitChained(chain ...*member) {
 	f.t.Helper()
 	f.eventually("the chain has formed", func() bool {
-		up := f.registry.config().Primary.UUID
+		upstream := f.registry.config().Primary.UUID
 		for _, m := range chain {
-			if m.replica.Status().Upstream != up {
+			if m.replica.Status().Upstream != upstream {
 				return false
 			}
-			up = m.dir.UUID()
+			upstream = m.dir.UUID()
 		}
 		return true
 	})
@@ -68,22 +68,22 @@ func TestChain_RelaysRecords(t *testing.T) {
 	for _, standbys := range []int{2, 4, 8} {
 		t.Run(fmt.Sprint(standbys), func(t *testing.T) {
 			withChain(t, standbys, func(t *testing.T, f *fixture, a *member, chain []*member) {
-				before, proposed := testutil.ToFloat64(a.replica.opts.Metrics.streamed), len(f.registry.proposals)
+				before, proposalCount := testutil.ToFloat64(a.replica.opts.Metrics.streamedBytes), len(f.registry.proposals)
 				value := strings.Repeat("v", 10<<10)
 				for i := range 20 {
 					out := a.write(fmt.Sprintf("k-%d", i), value)
 					require.Equal(t, standbys+1, out.Replicas, "each replica acknowledges directly")
 				}
-				sent := testutil.ToFloat64(a.replica.opts.Metrics.streamed) - before
+				sent := testutil.ToFloat64(a.replica.opts.Metrics.streamedBytes) - before
 				require.Less(t, sent, 20*1.2*float64(len(value)), "the primary sends each record once")
 				for _, m := range chain[:standbys-1] {
-					require.Greater(t, testutil.ToFloat64(m.replica.opts.Metrics.relayed), 20.*float64(len(value)), m.name)
+					require.Greater(t, testutil.ToFloat64(m.replica.opts.Metrics.relayedBytes), 20.*float64(len(value)), m.name)
 				}
 				f.requireSameState(append(chain, a)...)
 				last := chain[standbys-1]
 				a.write("k", "new")
 				require.Equal(t, readResult{value: "new"}, <-last.readAsync("k"), "the last standby must serve reads")
-				require.Len(t, f.registry.proposals, proposed, "no standby was removed as slow")
+				require.Len(t, f.registry.proposals, proposalCount, "no standby was removed as slow")
 			})
 		})
 	}
@@ -94,7 +94,7 @@ func TestChain_TopologyChangeKeepsStandbysInSync(t *testing.T) {
 	withFixture(t, []string{"a", "b", "c", "d"}, func(t *testing.T, f *fixture) {
 		f.registry.promote("a")
 		f.registry.waitInSync("a", "b", "c", "d")
-		a, proposed := f.member("a"), len(f.registry.proposals)
+		a, proposalCount := f.member("a"), len(f.registry.proposals)
 		for _, topology := range []string{protocol.Chain, protocol.Star, protocol.Chain} {
 			f.registry.settings.Topology = topology
 			f.registry.broadcast()
@@ -110,7 +110,7 @@ func TestChain_TopologyChangeKeepsStandbysInSync(t *testing.T) {
 				}
 			}
 		}
-		require.Len(t, f.registry.proposals, proposed)
+		require.Len(t, f.registry.proposals, proposalCount)
 		f.requireSameState(f.members...)
 	})
 }
@@ -123,7 +123,7 @@ func TestChain_SwitchWaitsForSlowDisk(t *testing.T) {
 		f.registry.waitInSync("a", "b", "c")
 		f.registry.settings.Topology = protocol.Chain
 		f.registry.broadcast()
-		a, chain, proposed := f.member("a"), f.chainOrder(), len(f.registry.proposals)
+		a, chain, proposalCount := f.member("a"), f.chainOrder(), len(f.registry.proposals)
 		time.Sleep(minChainDelay - 20*time.Millisecond)
 		release := stall(t, chain[1], "journal sync")
 		done := a.sendAsync(put("k", "v"))
@@ -131,7 +131,7 @@ func TestChain_SwitchWaitsForSlowDisk(t *testing.T) {
 		release()
 		require.NoError(t, (<-done).err)
 		f.waitChained(chain...)
-		require.Len(t, f.registry.proposals, proposed, "it stays in sync")
+		require.Len(t, f.registry.proposals, proposalCount, "it stays in sync")
 		f.requireSameState(f.members...)
 	})
 }
@@ -142,7 +142,7 @@ func TestChain_SwitchWaitsForDistantUpstream(t *testing.T) {
 	withFixture(t, []string{"a", "b", "c"}, func(t *testing.T, f *fixture) {
 		f.registry.promote("a")
 		f.registry.waitInSync("a", "b", "c")
-		chain, proposed := f.chainOrder(), len(f.registry.proposals)
+		chain, proposalCount := f.chainOrder(), len(f.registry.proposals)
 		f.net.SetLink(chain[1].name, chain[0].name, memnet.Link{Delay: 2 * replication.DefaultLimits().ReconnectTimeout})
 		f.registry.settings.Topology = protocol.Chain
 		f.registry.broadcast()
@@ -150,7 +150,7 @@ func TestChain_SwitchWaitsForDistantUpstream(t *testing.T) {
 		f.net.HealAll()
 		f.member("a").write("k", "v")
 		time.Sleep(time.Second)
-		require.Len(t, f.registry.proposals, proposed, "it stays in sync")
+		require.Len(t, f.registry.proposals, proposalCount, "it stays in sync")
 	})
 }
 
@@ -163,7 +163,7 @@ func TestChain_RelaysAfterLocalSwitchToStar(t *testing.T) {
 		for range 3 {
 			out := <-a.sendAsync(put("k", "v"))
 			require.NoError(t, out.err)
-			require.Less(t, out.took, 50*time.Millisecond)
+			require.Less(t, out.latency, 50*time.Millisecond)
 		}
 		require.Equal(t, chain[0].dir.UUID(), chain[1].replica.Status().Upstream)
 	})
@@ -171,13 +171,13 @@ func TestChain_RelaysAfterLocalSwitchToStar(t *testing.T) {
 
 func TestChain_SurvivesRelayCrash(t *testing.T) {
 	withChain(t, 3, func(t *testing.T, f *fixture, a *member, chain []*member) {
-		proposed := len(f.registry.proposals)
+		proposalCount := len(f.registry.proposals)
 		chain[0].crash()
 		out := <-a.sendAsync(put("k", "v"))
 		require.NoError(t, out.err)
-		require.Less(t, out.took, 150*time.Millisecond)
+		require.Less(t, out.latency, 150*time.Millisecond)
 		f.registry.waitInSync("a", chain[1].name, chain[2].name)
-		for _, c := range f.registry.proposals[proposed:] {
+		for _, c := range f.registry.proposals[proposalCount:] {
 			require.Contains(t, c.InSync, chain[1].dir.UUID(), "the downstream standby must reconnect to the primary in time")
 		}
 		chain[0].start()
@@ -189,13 +189,13 @@ func TestChain_SurvivesRelayCrash(t *testing.T) {
 
 func TestChain_RemovesOnlyFrozenRelay(t *testing.T) {
 	withChain(t, 3, func(t *testing.T, f *fixture, a *member, chain []*member) {
-		proposed := len(f.registry.proposals)
+		proposalCount := len(f.registry.proposals)
 		f.net.Freeze(chain[0].name)
 		out := <-a.sendAsync(put("k", "v"))
 		require.NoError(t, out.err)
-		require.Less(t, out.took, 700*time.Millisecond)
+		require.Less(t, out.latency, 700*time.Millisecond)
 		f.registry.waitInSync("a", chain[1].name, chain[2].name)
-		for _, c := range f.registry.proposals[proposed:] {
+		for _, c := range f.registry.proposals[proposalCount:] {
 			require.Contains(t, c.InSync, chain[1].dir.UUID())
 			require.Contains(t, c.InSync, chain[2].dir.UUID())
 		}
@@ -209,13 +209,13 @@ func TestChain_RemovesOnlyFrozenRelay(t *testing.T) {
 // A relay that receives records slowly, without ever becoming unresponsive, is the only standby removed.
 func TestChain_RemovesOnlySlowRelay(t *testing.T) {
 	withChain(t, 3, func(t *testing.T, f *fixture, a *member, chain []*member) {
-		proposed := len(f.registry.proposals)
+		proposalCount := len(f.registry.proposals)
 		f.net.SetLink("a", chain[0].name, memnet.Link{Rate: 500 << 10})
 		value := strings.Repeat("v", 10<<10)
 		for end := time.Now().Add(5 * time.Second); time.Now().Before(end); time.Sleep(10 * time.Millisecond) {
 			a.sendAsync(put("k", value))
 		}
-		for _, c := range f.registry.proposals[proposed:] {
+		for _, c := range f.registry.proposals[proposalCount:] {
 			require.Contains(t, c.InSync, chain[1].dir.UUID(), c.Reason)
 			require.Contains(t, c.InSync, chain[2].dir.UUID(), c.Reason)
 		}
@@ -230,7 +230,7 @@ func TestChain_RemovesOnlySlowRelay(t *testing.T) {
 // A large record may take a long time between two standbys. Nothing else waits for it.
 func TestChain_SlowLinkDoesNotDelayReads(t *testing.T) {
 	withChain(t, 2, func(t *testing.T, f *fixture, a *member, chain []*member) {
-		proposed := len(f.registry.proposals)
+		proposalCount := len(f.registry.proposals)
 		f.net.SetLink(chain[0].name, chain[1].name, memnet.Link{Rate: 100 << 10})
 		done := a.sendAsync(put("k", strings.Repeat("v", 100<<10)))
 		time.Sleep(chainTimeout / 2)
@@ -240,8 +240,8 @@ func TestChain_SlowLinkDoesNotDelayReads(t *testing.T) {
 		require.Less(t, time.Since(start), 10*time.Millisecond, "all standbys have confirmed it")
 		out := <-done
 		require.NoError(t, out.err)
-		require.Less(t, out.took, chainTimeout+50*time.Millisecond, "then the primary sends it")
-		require.Len(t, f.registry.proposals, proposed)
+		require.Less(t, out.latency, chainTimeout+50*time.Millisecond, "then the primary sends it")
+		require.Len(t, f.registry.proposals, proposalCount)
 	})
 }
 
@@ -257,7 +257,7 @@ func TestChain_RequiresDirectPathToPrimary(t *testing.T) {
 		})
 		out := <-a.sendAsync(put("k", "more"))
 		require.NoError(t, out.err)
-		require.Less(t, out.took, 50*time.Millisecond, "nothing waits for it")
+		require.Less(t, out.latency, 50*time.Millisecond, "nothing waits for it")
 		f.net.HealAll()
 		f.registry.waitInSync("a", "b", "c")
 		f.waitChained(chain...)
@@ -294,7 +294,7 @@ func TestChain_RelaysDespiteStalledDisk(t *testing.T) {
 		defer release()
 		out := <-a.sendAsync(put("k", "v"))
 		require.NoError(t, out.err)
-		require.Less(t, out.took, 700*time.Millisecond)
+		require.Less(t, out.latency, 700*time.Millisecond)
 		f.registry.waitInSync("a", chain[1].name)
 	})
 }
@@ -306,9 +306,9 @@ func TestChain_ReformsAfterFailover(t *testing.T) {
 			a.write(fmt.Sprintf("k-%d", i), "v")
 			p := f.byUUID(f.registry.config().Primary.UUID)
 			next := f.chainOrder()[0]
-			open := p.sendAsync(put("open", fmt.Sprint(i)))
+			pending := p.sendAsync(put("open", fmt.Sprint(i)))
 			p.crash()
-			<-open
+			<-pending
 			f.registry.promote(next.name, p.name)
 			p.start()
 			f.registry.waitInSync("a", "b", "c", "d")
@@ -340,17 +340,17 @@ func TestChain_BacksOffFromFailingUpstream(t *testing.T) {
 		f.net.CutBoth(chain[0].name, chain[1].name)
 		out := <-a.sendAsync(put("k", "v"))
 		require.NoError(t, out.err)
-		require.Less(t, out.took, chainTimeout+50*time.Millisecond)
+		require.Less(t, out.latency, chainTimeout+50*time.Millisecond)
 		f.eventually("the standby streams from the primary", func() bool {
 			return chain[1].replica.Status().Upstream == a.dir.UUID()
 		})
-		proposed, dialled := len(f.registry.proposals), chain[1].dialled.Load()
+		proposalCount, dials := len(f.registry.proposals), chain[1].dials.Load()
 		for range 60 {
 			require.NoError(t, (<-a.sendAsync(put("k", "v"))).err)
 			time.Sleep(time.Second)
 		}
-		require.Len(t, f.registry.proposals, proposed, "it stays in sync")
-		require.LessOrEqual(t, chain[1].dialled.Load()-dialled, int64(7))
+		require.Len(t, f.registry.proposals, proposalCount, "it stays in sync")
+		require.LessOrEqual(t, chain[1].dials.Load()-dials, int64(7))
 		f.net.HealAll()
 		f.eventually("the standby streams from its upstream", func() bool {
 			return chain[1].replica.Status().Upstream == chain[0].dir.UUID()
@@ -361,13 +361,13 @@ func TestChain_BacksOffFromFailingUpstream(t *testing.T) {
 // A leaving standby relays nothing. Its downstream standbys switch before it leaves.
 func TestChain_BypassesLeavingStandby(t *testing.T) {
 	withChain(t, 2, func(t *testing.T, f *fixture, a *member, chain []*member) {
-		proposed := len(f.registry.proposals)
+		proposalCount := len(f.registry.proposals)
 		f.registry.apply(registry.Command{SetMaintenance: &registry.SetMaintenance{Node: chain[0].name, On: true}})
 		f.registry.waitInSync("a", chain[1].name)
 		f.eventually("the standby streams from the primary", func() bool {
 			return chain[1].replica.Status().Upstream == a.dir.UUID()
 		})
-		for _, c := range f.registry.proposals[proposed:] {
+		for _, c := range f.registry.proposals[proposalCount:] {
 			require.Contains(t, c.InSync, chain[1].dir.UUID())
 		}
 		v, err := chain[1].read("k")
@@ -381,7 +381,7 @@ func fakeStandby(t *testing.T, f *fixture, a, b *member) *fakePeer {
 	b.crash()
 	f.registry.waitInSync("a")
 	s := openStream(t, f, a)
-	s.send(encodeJSON(frameHello, 1, helloOf(b)))
+	s.send(encodeJSON(frameHello, 1, newHello(b)))
 	h, _ := s.next()
 	require.Equal(t, frameWelcome, h.Type)
 	return s
@@ -404,18 +404,18 @@ func (p *fakePeer) readUntil(seq protocol.Seq) protocol.Seq {
 
 // Records from the primary may still be in flight when a standby switches to its upstream and back.
 func TestChain_SwitchesBackWithRecordsInFlight(t *testing.T) {
-	for name, late := range map[string]bool{"acknowledged before": false, "acknowledged afterwards": true} {
+	for name, ackLast := range map[string]bool{"acknowledged before": false, "acknowledged afterwards": true} {
 		t.Run(name, func(t *testing.T) {
 			withPair(t, func(t *testing.T, f *fixture, a, b *member) {
 				a.fill("k", 40<<10)
 				s := fakeStandby(t, f, a, b)
 				last := s.readUntil(a.seq())
 				s.send(frame.AppendNumber(nil, frameFrom, 1, 0))
-				ack, back := frame.AppendNumber(nil, frameAck, 1, uint64(last)), frame.AppendNumber(nil, frameFrom, 1, 2)
-				if late {
-					ack, back = back, ack
+				ack, switchBack := frame.AppendNumber(nil, frameAck, 1, uint64(last)), frame.AppendNumber(nil, frameFrom, 1, 2)
+				if ackLast {
+					ack, switchBack = switchBack, ack
 				}
-				s.send(append(ack, back...))
+				s.send(append(ack, switchBack...))
 				a.sendAsync(put("k", "v"))
 				s.readUntil(last + 1)
 			})

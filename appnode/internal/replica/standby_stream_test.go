@@ -36,9 +36,9 @@ func joinChunks(chunks []chunk) (b []byte) {
 func TestInbox_AcceptsLargestRecordBeyondWindow(t *testing.T) {
 	i, seq := newInbox(0), protocol.Seq(0)
 	for range 2 {
-		for _, size := range []int{windowBytes - 1, journal.RecordHeader + journal.MaxPayload} {
+		for _, size := range []int{windowBytes - 1, journal.RecordHeaderSize + journal.MaxPayload} {
 			seq++
-			require.NoError(t, i.put(encodeRecord(seq, size-journal.RecordHeader), false))
+			require.NoError(t, i.put(encodeRecord(seq, size-journal.RecordHeaderSize), false))
 		}
 	}
 	for range 3 {
@@ -54,44 +54,44 @@ func TestInbox_AcceptsLargestRecordBeyondWindow(t *testing.T) {
 func TestInbox_DeliversEachRecordOnceInOrder(t *testing.T) {
 	rng := rand.New(rand.NewPCG(1, 1))
 	for range 200 {
-		have := protocol.Seq(rng.IntN(5))
-		i, end := newInbox(have), have
+		lastSeq := protocol.Seq(rng.IntN(5))
+		i, end := newInbox(lastSeq), lastSeq
 		for range 1 + rng.IntN(6) {
-			first := end + 1 - min(protocol.Seq(rng.IntN(4)), end-have)
+			first := end + 1 - min(protocol.Seq(rng.IntN(4)), end-lastSeq)
 			last := first + protocol.Seq(rng.IntN(4))
 			require.NoError(t, i.put(encodeRecords(first, last), true))
 			end = max(end, last)
 		}
 		require.Equal(t, end, i.last())
-		for first := have + 1; first <= end; first++ {
-			chunks, grown, err := i.from(first)
+		for first := lastSeq + 1; first <= end; first++ {
+			chunks, appended, err := i.chunksFrom(first)
 			require.NoError(t, err)
-			require.Nil(t, grown)
+			require.Nil(t, appended)
 			last := chunks[len(chunks)-1].last
 			require.Equal(t, encodeRecords(first, last), joinChunks(chunks))
 		}
-		require.Equal(t, encodeRecords(have+1, end), i.take(0))
-		_, _, err := i.from(have)
+		require.Equal(t, encodeRecords(lastSeq+1, end), i.dequeue(0))
+		_, _, err := i.chunksFrom(lastSeq)
 		require.ErrorIs(t, err, errNotBuffered)
 	}
 }
 
 func TestInbox_SignalsNewRecords(t *testing.T) {
 	i := newInbox(2)
-	_, grown, err := i.from(3)
+	_, appended, err := i.chunksFrom(3)
 	require.NoError(t, err)
 	require.NoError(t, i.put(encodeRecords(3, 4), true))
-	<-grown
-	chunks, _, err := i.from(3)
+	<-appended
+	chunks, _, err := i.chunksFrom(3)
 	require.NoError(t, err)
 	require.Equal(t, encodeRecords(3, 4), joinChunks(chunks))
-	_, grown, err = i.from(5)
+	_, appended, err = i.chunksFrom(5)
 	require.NoError(t, err)
 	i.close()
-	<-grown
-	_, _, err = i.from(5)
+	<-appended
+	_, _, err = i.chunksFrom(5)
 	require.ErrorIs(t, err, errInboxClosed)
-	require.Nil(t, i.take(0))
+	require.Nil(t, i.dequeue(0))
 }
 
 func TestInbox_RejectsGap(t *testing.T) {
@@ -108,15 +108,15 @@ func TestInbox_BuffersOnlyForRelay(t *testing.T) {
 	require.NoError(t, i.put(encodeRecords(3, 4), false))
 	require.NoError(t, i.put(encodeRecords(5, 6), true))
 	for seq := protocol.Seq(1); seq < 5; seq++ {
-		_, _, err := i.from(seq)
+		_, _, err := i.chunksFrom(seq)
 		require.ErrorIs(t, err, errNotBuffered)
 	}
-	leave := i.addRelay()
+	remove := i.addRelay()
 	require.NoError(t, i.put(encodeRecords(7, 7), false))
-	chunks, _, err := i.from(5)
+	chunks, _, err := i.chunksFrom(5)
 	require.NoError(t, err)
 	require.Equal(t, encodeRecords(5, 7), joinChunks(chunks))
-	leave()
+	remove()
 	require.NoError(t, i.put(encodeRecords(8, 8), false))
 	require.Zero(t, i.recent.retainedBytes)
 }
@@ -126,15 +126,15 @@ func TestInbox_EvictsOldestRecords(t *testing.T) {
 	for seq := protocol.Seq(1); seq <= 4; seq++ {
 		require.NoError(t, i.put(encodeRecord(seq, recentBytes/2), true))
 	}
-	_, _, err := i.from(1)
+	_, _, err := i.chunksFrom(1)
 	require.ErrorIs(t, err, errNotBuffered)
 	require.LessOrEqual(t, i.recent.retainedBytes, int64(recentBytes))
 }
 
 func TestInbox_RejectsMalformedRecords(t *testing.T) {
 	i := newInbox(0)
-	whole := encodeRecords(1, 3)
-	require.ErrorIs(t, i.put(whole[:len(whole)-1], true), journal.ErrShort)
+	records := encodeRecords(1, 3)
+	require.ErrorIs(t, i.put(records[:len(records)-1], true), journal.ErrShortRecord)
 	require.ErrorContains(t, i.put(nil, true), "no records")
 	require.Zero(t, i.last())
 }
@@ -152,7 +152,7 @@ func TestInbox_AppliesBackpressure(t *testing.T) {
 			require.FailNow(t, "awaitCapacity returned on a full inbox")
 		default:
 		}
-		i.take(0)
+		i.dequeue(0)
 		<-ready
 		require.NoError(t, i.put(encodeRecord(2, windowBytes), true))
 		i.close()
@@ -172,7 +172,7 @@ func FuzzInboxPut(f *testing.F) {
 		i := newInbox(first - 1)
 		require.NoError(t, i.put(b, true))
 		require.Equal(t, last, i.last())
-		chunks, _, err := i.from(first)
+		chunks, _, err := i.chunksFrom(first)
 		require.NoError(t, err)
 		require.Equal(t, b, joinChunks(chunks))
 	})

@@ -203,11 +203,11 @@ func TestTransfer_TimesOutOnDeadConnection(t *testing.T) {
 		b.start()
 		time.Sleep(time.Second)
 		f.net.CutBoth("a", "b") // The connection stays open but delivers nothing.
-		dialled := b.dialled.Load()
+		dials := b.dials.Load()
 		time.Sleep(streamIdleTimeout - 100*time.Millisecond)
-		require.Equal(t, dialled, b.dialled.Load())
+		require.Equal(t, dials, b.dials.Load())
 		time.Sleep(200*time.Millisecond + minRefetchDelay)
-		require.Greater(t, b.dialled.Load(), dialled)
+		require.Greater(t, b.dials.Load(), dials)
 		f.net.HealAll()
 		f.registry.waitInSync("a", "b")
 		f.requireSameState(a, b)
@@ -218,13 +218,13 @@ func TestTransfer_TimesOutOnDeadConnection(t *testing.T) {
 // stall during the transfer.
 func TestDeadlineConn_AllowsSlowFirstByte(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		here, there := net.Pipe()
-		defer here.Close()
-		defer there.Close()
-		conn := &deadlineConn{Conn: here, timeout: streamIdleTimeout}
+		client, server := net.Pipe()
+		defer client.Close()
+		defer server.Close()
+		conn := &deadlineConn{Conn: client, timeout: streamIdleTimeout}
 		go func() {
 			time.Sleep(snapshotStallTimeout - time.Second)
-			_, _ = there.Write([]byte("begun"))
+			_, _ = server.Write([]byte("begun"))
 		}()
 		buf := make([]byte, 10)
 		n, err := conn.Read(buf)
@@ -243,7 +243,7 @@ func TestStandby_QuarantinesDivergentTail(t *testing.T) {
 		t.Run(fmt.Sprintf("restarted %v", restarted), func(t *testing.T) {
 			withPair(t, func(t *testing.T, f *fixture, a, b *member) {
 				a.write("both", "v")
-				f.registry.mute("a", true)
+				f.registry.setPartitioned("a", true)
 				f.net.CutBoth("a", "b")
 				lost := a.sendAsync(put("tail", "v"))
 				time.Sleep(100 * time.Millisecond)
@@ -257,7 +257,7 @@ func TestStandby_QuarantinesDivergentTail(t *testing.T) {
 				if restarted {
 					a.start()
 				}
-				f.registry.mute("a", false)
+				f.registry.setPartitioned("a", false)
 				out := <-lost
 				require.Error(t, out.err)
 				f.registry.waitInSync("a", "b")
@@ -276,28 +276,28 @@ func TestStandby_QuarantinesDivergentTail(t *testing.T) {
 func TestStandby_BacksOffWithoutQuarantineSpace(t *testing.T) {
 	withPair(t, func(t *testing.T, f *fixture, a, b *member) {
 		a.write("both", "v")
-		f.registry.mute("a", true)
+		f.registry.setPartitioned("a", true)
 		f.net.CutBoth("a", "b")
 		lost := a.sendAsync(put("tail", "v"))
 		f.registry.promote("b", "a")
 		f.registry.waitInSync("b")
 		a.disk.FailAlways("journal aside", syscall.ENOSPC)
 		f.net.HealAll()
-		f.registry.mute("a", false)
+		f.registry.setPartitioned("a", false)
 		require.Error(t, (<-lost).err)
 		time.Sleep(2 * time.Second)
 		for range 10 {
-			dialled := a.dialled.Load()
+			dials := a.dials.Load()
 			time.Sleep(spaceCheckInterval + 100*time.Millisecond)
-			require.LessOrEqual(t, a.dialled.Load()-dialled, int64(2))
+			require.LessOrEqual(t, a.dials.Load()-dials, int64(2))
 			a.replica.CheckDiskSpace()
-			require.True(t, a.replica.Full(), "there is space only for records")
+			require.True(t, a.replica.IsDiskFull(), "there is space only for records")
 		}
 		a.disk.Heal("journal aside")
 		f.registry.waitInSync("a", "b")
 		f.requireSameState(a, b)
 		a.replica.CheckDiskSpace()
-		require.False(t, a.replica.Full())
+		require.False(t, a.replica.IsDiskFull())
 	})
 }
 
@@ -308,7 +308,7 @@ func TestPromotion_CommitsUncommittedTail(t *testing.T) {
 		tail := a.sendAsync(put("tail", "v")) // on a and b, but not acknowledged by c
 		require.Equal(t, a.replica.Status().Position.Seq, b.replica.Status().Durable)
 		require.Empty(t, b.appliedValue("tail"), "uncommitted records must not be visible")
-		f.registry.mute("a", true)
+		f.registry.setPartitioned("a", true)
 		a.crash()
 		require.Equal(t, "outcome_unknown", string((<-tail).code()))
 		f.registry.promote("b", "a")
@@ -324,7 +324,7 @@ func TestStandbyRead_ChecksRevisionOfCommit(t *testing.T) {
 	withPair(t, func(t *testing.T, _ *fixture, a, b *member) {
 		a.write("k", "v")
 		time.Sleep(time.Second) // Wait until the standby learns of the commit.
-		shown := b.replica.published.view.Load()
+		published := b.replica.published.view.Load()
 		// read serves a linearizable read on b as if the primary had responded with commit.
 		read := func(commit kv.Header) error {
 			q := &commitQuery{done: make(chan struct{}), commit: commit}
@@ -333,12 +333,12 @@ func TestStandbyRead_ChecksRevisionOfCommit(t *testing.T) {
 			b.replica.standby.query = q
 			core.unlock()
 			_, err := b.replica.standby.readConfirmed(t.Context())
-			b.replica.standby.takeQuery()
+			b.replica.standby.popQuery()
 			return err
 		}
-		same := kv.Header{Seq: shown.Position().Seq, Revision: shown.Revision()}
-		require.NoError(t, read(same))
-		same.Revision++
-		require.Equal(t, problem.Overloaded, problem.CodeOf(read(same)))
+		header := kv.Header{Seq: published.Position().Seq, Revision: published.Revision()}
+		require.NoError(t, read(header))
+		header.Revision++
+		require.Equal(t, problem.Overloaded, problem.CodeOf(read(header)))
 	})
 }

@@ -55,15 +55,15 @@ func (r *Replica) Watch(ctx context.Context, w *kv.WatchRequest) (kv.Watcher, er
 		if err != nil {
 			return nil, err
 		}
-		if now := view.Revision(); w.After > now {
+		if current := view.Revision(); w.After > current {
 			return nil, problem.Errorf(problem.FutureRevision,
-				"revision %s is in the future: the map is at %s", w.After, now)
+				"revision %s is in the future: the map is at %s", w.After, current)
 		}
 	}
 	after := max(w.After, kv.Empty) // No revision precedes the empty map.
-	work := r.beginRead(ctx)
-	after, err := work.on(r.published.view.Load()).Resume(w, after)
-	work.end()
+	read := r.beginRead(ctx)
+	after, err := read.withView(r.published.view.Load()).Resume(w, after)
+	read.end()
 	if err != nil {
 		return nil, err
 	}
@@ -93,8 +93,8 @@ func (r *Replica) watchError(err error) error {
 func (r *Replica) isDetached() bool { return !r.core.serving.Load() && !r.standby.connected.Load() }
 
 // Next implements [kv.Watcher]. Each event contains at most one page of changes and pins no others in memory.
-func (w *watcher) Next(ctx context.Context, quiet time.Duration) (kv.Event, error) {
-	w.timer.Reset(quiet)
+func (w *watcher) Next(ctx context.Context, progressInterval time.Duration) (kv.Event, error) {
+	w.timer.Reset(progressInterval)
 	defer w.timer.Stop()
 	var events store.Events
 	if unread := w.unread.Value(); unread != nil {
@@ -103,7 +103,7 @@ func (w *watcher) Next(ctx context.Context, quiet time.Duration) (kv.Event, erro
 		w.r.published.notifier.setProgress(w.waiter, w.request.After, false)
 	}
 	for timedOut := false; ; {
-		if next, ok := w.take(&events); ok {
+		if next, ok := w.nextPage(&events); ok {
 			w.waiter.setReported(w.request.After)
 			return next, nil
 		}
@@ -136,17 +136,17 @@ func (w *watcher) Next(ctx context.Context, quiet time.Duration) (kv.Event, erro
 	}
 }
 
-// take returns the first page of events that the caller has not seen, if any, and leaves the rest in unread.
-func (w *watcher) take(events *store.Events) (next kv.Event, ok bool) {
-	for !ok && len(events.Found) > 0 {
-		next, events.Found[0] = events.Found[0].Split(kv.PageBytes)
-		if len(events.Found[0].Entries) == 0 {
-			events.Found = events.Found[1:]
+// nextPage returns the first page of events that the caller has not seen, if any, and leaves the rest in unread.
+func (w *watcher) nextPage(events *store.Events) (next kv.Event, ok bool) {
+	for !ok && len(events.Items) > 0 {
+		next, events.Items[0] = events.Items[0].Split(kv.PageBytes)
+		if len(events.Items[0].Entries) == 0 {
+			events.Items = events.Items[1:]
 		}
 		ok = w.request.Advance(&next)
 	}
 	switch unread := w.unread.Value(); {
-	case len(events.Found) == 0:
+	case len(events.Items) == 0:
 		w.unread = weak.Pointer[store.Events]{}
 	case unread != nil:
 		*unread = *events
@@ -164,13 +164,13 @@ func (w *watcher) collect(ctx context.Context, at kv.Revision) (store.Events, er
 		w.request.After, w.request.Delivered = at, 0
 	}
 	view := w.r.published.view.Load()
-	work := w.r.beginRead(ctx)
-	defer work.end()
-	events, err := work.on(view).Watch(&w.request, maxRunsPerScan, &w.runs)
+	read := w.r.beginRead(ctx)
+	defer read.end()
+	events, err := read.withView(view).Watch(&w.request, maxRunsPerScan, &w.runs)
 	if err != nil {
 		return store.Events{}, cmp.Or(ctx.Err(), err)
 	}
-	w.r.published.notifier.setProgress(w.waiter, events.Seen, events.Seen >= view.Revision())
+	w.r.published.notifier.setProgress(w.waiter, events.ScannedRev, events.ScannedRev >= view.Revision())
 	return events, nil
 }
 

@@ -27,32 +27,32 @@ func TestWatch_DeliversEveryChangeOnce(t *testing.T) {
 			watches = append(watches, m.watch(2, ""), m.watch(0, ""), m.watch(2, "x/"))
 		}
 		a.write("y", "b")
-		require.NoError(t, (<-a.sendAsync(deletion("x/1"))).err)
-		require.NoError(t, (<-a.sendAsync(deletion("x/1"))).err) // changes nothing
-		several := put("x/2", "c")
-		several.Then = append(several.Then, put("x/1", "d").Then[0], deletion("z").Then[0], deletion("y").Then[0])
-		require.NoError(t, (<-a.sendAsync(several)).err)
+		require.NoError(t, (<-a.sendAsync(del("x/1"))).err)
+		require.NoError(t, (<-a.sendAsync(del("x/1"))).err) // changes nothing
+		multi := put("x/2", "c")
+		multi.Then = append(multi.Then, put("x/1", "d").Then[0], del("z").Then[0], del("y").Then[0])
+		require.NoError(t, (<-a.sendAsync(multi)).err)
 		for i, w := range watches {
 			w.readUntil(5)
-			later := []string{"3 y=b", "4 -x/1", "5 x/2=c", "5 x/1=d", "5 -y"}
+			want := []string{"3 y=b", "4 -x/1", "5 x/2=c", "5 x/1=d", "5 -y"}
 			switch i % 3 {
 			case 0:
-				require.Equal(t, later, w.seen)
+				require.Equal(t, want, w.events)
 			case 1:
-				require.Equal(t, append([]string{"2 x/1=a"}, later...), w.seen)
+				require.Equal(t, append([]string{"2 x/1=a"}, want...), w.events)
 			case 2:
-				require.Equal(t, []string{"4 -x/1", "5 x/2=c", "5 x/1=d"}, w.seen)
+				require.Equal(t, []string{"4 -x/1", "5 x/2=c", "5 x/1=d"}, w.events)
 			}
 			require.True(t, w.poll(time.Second))
-			require.Equal(t, kv.Revision(5), w.at, "nothing more came")
+			require.Equal(t, kv.Revision(5), w.revision, "nothing more came")
 			w.Close()
 		}
 	})
 }
 
-// An idle watch returns after the quiet time, or immediately when its context is done. Writes to other keys advance its
-// progress.
-func TestWatch_WaitsForQuietTime(t *testing.T) {
+// An idle watch returns after the progress interval, or immediately when its context is done. Writes to other keys
+// advance its progress.
+func TestWatch_WaitsForProgressInterval(t *testing.T) {
 	withPair(t, func(t *testing.T, _ *fixture, a, _ *member) {
 		w := a.watch(1, "k")
 		defer w.Close()
@@ -66,15 +66,15 @@ func TestWatch_WaitsForQuietTime(t *testing.T) {
 
 		a.write("other", "v")
 		require.True(t, w.poll(time.Second))
-		require.Equal(t, kv.Revision(2), w.at)
-		require.Empty(t, w.seen)
+		require.Equal(t, kv.Revision(2), w.revision)
+		require.Empty(t, w.events)
 		go func() {
 			time.Sleep(time.Second)
 			a.write("k", "v")
 		}()
 		start = time.Now()
 		require.True(t, w.poll(time.Minute))
-		require.Equal(t, []string{"3 k=v"}, w.seen)
+		require.Equal(t, []string{"3 k=v"}, w.events)
 		require.Less(t, time.Since(start), 1100*time.Millisecond)
 	})
 }
@@ -85,22 +85,22 @@ func TestWatch_DeliversOnlyCommittedChanges(t *testing.T) {
 		a.write("k", "1")
 		w := a.watch(2, "")
 		defer w.Close()
-		f.registry.mute("a", true)
+		f.registry.setPartitioned("a", true)
 		f.net.CutBoth("a", "b")
 		lost := a.sendAsync(put("lost", "v"))
 		for range 3 {
 			require.True(t, w.poll(100*time.Millisecond))
 		}
 		require.Equal(t, []string{"2 k=1"}, a.history())
-		require.Empty(t, w.seen)
+		require.Empty(t, w.events)
 		f.registry.promote("b", "a")
 		f.eventually("b serves", func() bool { return b.replica.Status().Serving })
 		b.write("k", "2")
 		f.net.HealAll()
-		f.registry.mute("a", false)
+		f.registry.setPartitioned("a", false)
 		require.Equal(t, problem.OutcomeUnknown, (<-lost).code())
 		w.readUntil(3)
-		require.Equal(t, []string{"3 k=2"}, w.seen, "the watch must survive the role change")
+		require.Equal(t, []string{"3 k=2"}, w.events, "the watch must survive the role change")
 	})
 }
 
@@ -109,7 +109,7 @@ func TestWatch_ReplaysJournalAfterRestart(t *testing.T) {
 	withPair(t, func(t *testing.T, f *fixture, a, b *member) {
 		a.fill("k", 40<<10)
 		all := a.history()
-		f.registry.mute("a", true)
+		f.registry.setPartitioned("a", true)
 		f.net.CutBoth("a", "b")
 		_ = a.sendAsync(put("uncommitted", "v"))
 		a.crash()
@@ -138,7 +138,7 @@ func TestWatch_StartsWithinBatch(t *testing.T) {
 			w := m.watch(4, "")
 			w.readUntil(6)
 			w.Close()
-			require.Equal(t, []string{"5 k3=v", "6 k4=v"}, w.seen)
+			require.Equal(t, []string{"5 k3=v", "6 k4=v"}, w.events)
 		}
 	})
 }
@@ -153,17 +153,17 @@ func TestWatch_ResumesAfterFailover(t *testing.T) {
 			defer mu.Unlock()
 			return primary
 		}
-		stay := c.watch(1, "") // remains a standby
-		defer stay.Close()
-		next := b.watch(1, "") // will be promoted
-		defer next.Close()
+		standbyWatch := c.watch(1, "") // remains a standby
+		defer standbyWatch.Close()
+		promotedWatch := b.watch(1, "") // will be promoted
+		defer promotedWatch.Close()
 		stops := []func() []string{f.startWriter("p", target), f.startWriter("q", target), f.startWriter("p", target)}
 
 		w := a.watch(1, "p/")
 		for range 50 {
 			require.True(t, w.poll(time.Second))
 		}
-		seen, at := w.seen, w.at
+		seen, at := w.events, w.revision
 		w.Close()
 		require.NotEmpty(t, seen)
 		time.Sleep(7 * time.Millisecond) // Writes on a continue without a watcher.
@@ -180,19 +180,19 @@ func TestWatch_ResumesAfterFailover(t *testing.T) {
 		for _, stop := range stops {
 			acked = append(acked, stop()...)
 		}
-		for _, x := range []*watch{w, next, stay} {
+		for _, x := range []*watch{w, promotedWatch, standbyWatch} {
 			x.readUntil(b.state().Revision())
 		}
 		all := b.history()
-		require.Equal(t, all, next.seen)
-		require.Equal(t, all, stay.seen)
-		var under []string
+		require.Equal(t, all, promotedWatch.events)
+		require.Equal(t, all, standbyWatch.events)
+		var prefixed []string
 		for _, s := range all {
 			if strings.Contains(s, " p/") {
-				under = append(under, s)
+				prefixed = append(prefixed, s)
 			}
 		}
-		require.Equal(t, under, append(seen, w.seen...))
+		require.Equal(t, prefixed, append(seen, w.events...))
 		require.NotEmpty(t, acked)
 		require.Subset(t, all, acked, "acknowledged writes must be present")
 	})
@@ -212,7 +212,7 @@ func TestWatch_SurvivesDemotion(t *testing.T) {
 		f.registry.waitInSync("a", "b")
 		a.write("last", "v")
 		w.readUntil(4)
-		require.Equal(t, []string{"2 first=v", "3 later=v", "4 last=v"}, w.seen)
+		require.Equal(t, []string{"2 first=v", "3 later=v", "4 last=v"}, w.events)
 	})
 }
 
@@ -235,16 +235,16 @@ func TestWatch_IncludesProfileKeys(t *testing.T) {
 // Many watchers, some of them slow, see the same changes under concurrent writes.
 func TestWatch_ManyWatchersAgree(t *testing.T) {
 	withPair(t, func(t *testing.T, f *fixture, a, b *member) {
-		var wait sync.WaitGroup
+		var wg sync.WaitGroup
 		const watchers, writes = 200, 60
 		var watches []*watch
 		for i := range watchers {
 			m := []*member{a, b}[i%2]
 			w := m.watch(1, []string{"", "k/1", "none"}[i%3])
 			watches = append(watches, w)
-			wait.Go(func() {
+			wg.Go(func() {
 				defer w.Close()
-				for w.at < 1+2*writes && w.poll(10*time.Second) {
+				for w.revision < 1+2*writes && w.poll(10*time.Second) {
 					if i%10 == 0 {
 						time.Sleep(50 * time.Millisecond)
 					}
@@ -252,24 +252,24 @@ func TestWatch_ManyWatchersAgree(t *testing.T) {
 			})
 		}
 		for n := range 2 {
-			wait.Go(func() {
+			wg.Go(func() {
 				for i := range writes {
 					require.NoError(t, a.send(context.Background(), put(fmt.Sprintf("k/%d/%d", n, i), "v")).err)
 				}
 			})
 		}
-		wait.Wait()
+		wg.Wait()
 		all := a.history()
 		require.Len(t, all, 2*writes)
 		for i, w := range watches {
 			require.NoError(t, w.err)
 			switch i % 3 {
 			case 0:
-				require.Equal(t, all, w.seen)
+				require.Equal(t, all, w.events)
 			case 1:
-				require.Len(t, w.seen, writes)
+				require.Len(t, w.events, writes)
 			case 2:
-				require.Empty(t, w.seen)
+				require.Empty(t, w.events)
 			}
 		}
 	})
@@ -290,7 +290,7 @@ func TestWatch_IncludesHistoryFromSnapshot(t *testing.T) {
 		for _, m := range []*member{a, b} {
 			w := m.watch(1, "")
 			w.readUntil(a.state().Revision())
-			require.Equal(t, "2 k=1", w.seen[0])
+			require.Equal(t, "2 k=1", w.events[0])
 			require.Contains(t, w.keys(), "after=v")
 			w.Close()
 		}
@@ -318,7 +318,7 @@ func TestWatch_WaitsForLagButRejectsFutureRevision(t *testing.T) {
 		w := b.watch(2, "")
 		defer w.Close()
 		w.readUntil(3)
-		require.Equal(t, []string{"3 k=2"}, w.seen)
+		require.Equal(t, []string{"3 k=2"}, w.events)
 		for _, m := range []*member{a, b} {
 			_, err := m.replica.Watch(t.Context(), &kv.WatchRequest{End: kv.NoEnd, After: 4})
 			require.Equal(t, problem.FutureRevision, problem.CodeOf(err))
@@ -332,15 +332,15 @@ func TestWatch_EndsWhenReplicaStops(t *testing.T) {
 		w := a.watch(1, "")
 		defer w.Close()
 		replica := a.replica
-		ended := make(chan error)
+		errC := make(chan error)
 		go func() {
 			for w.poll(time.Hour) {
 			}
-			ended <- w.err
+			errC <- w.err
 		}()
 		synctest.Wait()
 		a.stop()
-		require.Equal(t, problem.NoPrimary, problem.CodeOf(<-ended))
+		require.Equal(t, problem.NoPrimary, problem.CodeOf(<-errC))
 		_, err := replica.Watch(t.Context(), &kv.WatchRequest{End: kv.NoEnd, After: 1})
 		require.Equal(t, problem.NoPrimary, problem.CodeOf(err))
 	})
@@ -387,11 +387,11 @@ func TestWatch_CatchesUpFromOldRevision(t *testing.T) {
 		for i := range 600 { // few per run
 			a.write(fmt.Sprint("k", i), "")
 		}
-		now := a.state().Revision()
+		rev := a.state().Revision()
 		w := a.watch(1, "k")
 		defer w.Close()
-		for w.at < now {
-			require.True(t, w.poll(time.Second), "it stops at %s of %s", w.at, now)
+		for w.revision < rev {
+			require.True(t, w.poll(time.Second), "it stops at %s of %s", w.revision, rev)
 		}
 	})
 }
@@ -426,8 +426,8 @@ func TestWatch_ResumesUnchangedKeyAfterCompaction(t *testing.T) {
 	})
 }
 
-// Idle watchers with a long quiet time must still learn of a revision from which they can resume at another replica,
-// and must not stay at a replica that has lost its primary.
+// Idle watchers with a long progress interval must still learn of a revision from which they can resume at another
+// replica, and must not stay at a replica that has lost its primary.
 func TestIdleWatchers_ReportProgressAfterCompaction(t *testing.T) {
 	withPair(t, func(t *testing.T, f *fixture, a, b *member) {
 		var watches []*watch
@@ -441,13 +441,13 @@ func TestIdleWatchers_ReportProgressAfterCompaction(t *testing.T) {
 			a.write("other", "v")
 			time.Sleep(20 * time.Millisecond)
 		}
-		now := a.state().Revision()
-		require.NoError(t, (<-a.sendAsync(&kv.Txn{Then: []kv.Op{{Kind: kv.OpCompact, At: now}}})).err)
+		rev := a.state().Revision()
+		require.NoError(t, (<-a.sendAsync(&kv.Txn{Then: []kv.Op{{Kind: kv.OpCompact, At: rev}}})).err)
 		f.requireSameState(a, b)
 		start := time.Now()
 		for _, w := range watches {
 			require.True(t, w.poll(time.Hour))
-			require.Equal(t, now, w.at)
+			require.Equal(t, rev, w.revision)
 		}
 		require.LessOrEqual(t, time.Since(start), sweepInterval)
 
@@ -509,6 +509,6 @@ func TestWatch_RetainsNoUnreadEvents(t *testing.T) {
 			require.Nil(t, w.Watcher.(*watcher).unread.Value())
 		}
 		w.readUntil(a.state().Revision())
-		require.Len(t, w.seen, changes)
+		require.Len(t, w.events, changes)
 	})
 }

@@ -19,7 +19,7 @@ type Address struct {
 // Parse parses "IP" or "IP@INTERFACE", accepting only global unicast addresses. Its errors mention the flag and are
 // intended for operators.
 func Parse(text string) (Address, error) {
-	host, name, named := strings.Cut(text, "@")
+	host, name, hasInterface := strings.Cut(text, "@")
 	ip, err := netip.ParseAddr(host)
 	switch {
 	case err != nil || ip.Zone() != "":
@@ -28,7 +28,7 @@ func Parse(text string) (Address, error) {
 	case !ip.IsGlobalUnicast():
 		return Address{}, fmt.Errorf("--vip %s is a loopback, link-local or multicast address: "+
 			"choose an unused address in the nodes' subnet", ip)
-	case named && (name == "" || len(name) > maxInterfaceName):
+	case hasInterface && (name == "" || len(name) > maxInterfaceName):
 		return Address{}, fmt.Errorf("--vip %q requires an interface name "+
 			"of 1 to %d bytes after the @, such as eth0", text, maxInterfaceName)
 	}

@@ -8,17 +8,17 @@ import (
 )
 
 func TestAddress_ChoosesInterface(t *testing.T) {
-	in := func(networks ...string) (all []netip.Prefix) {
+	prefixes := func(networks ...string) (all []netip.Prefix) {
 		for _, n := range networks {
 			all = append(all, netip.MustParsePrefix(n))
 		}
 		return all
 	}
 	interfaces := []netInterface{
-		{"lo", false, in("127.0.0.1/8")},
-		{"eth0", true, in("10.0.0.1/24", "10.0.0.2/24", "fd00::1/64", "10.1.0.1/24")},
-		{"eth1", true, in("10.1.0.2/24", "10.2.0.1/31")},
-		{"wg0", false, in("10.9.0.1/24")},
+		{"lo", false, prefixes("127.0.0.1/8")},
+		{"eth0", true, prefixes("10.0.0.1/24", "10.0.0.2/24", "fd00::1/64", "10.1.0.1/24")},
+		{"eth1", true, prefixes("10.1.0.2/24", "10.2.0.1/31")},
+		{"wg0", false, prefixes("10.9.0.1/24")},
 	}
 	for text, want := range map[string]string{
 		"10.0.0.254": "=eth0", "fd00::100": "=eth0", "::ffff:10.0.0.100": "=eth0", "10.2.0.0": "=eth1", "10.1.0.9@eth1": "=eth1", "192.0.2.1@eth0": "=eth0",

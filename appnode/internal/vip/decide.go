@@ -25,8 +25,8 @@ const (
 	drainTimeout = 2 * time.Second
 	// minDrainDelay is the minimum drain duration. It gives a connection in mid-handshake time to become visible.
 	minDrainDelay = 20 * time.Millisecond
-	// awaitTimeout bounds the wait for the previous holder. It exceeds that holder's drain timeout.
-	awaitTimeout = drainTimeout + time.Second
+	// handoffTimeout bounds the wait for the previous holder. It exceeds that holder's drain timeout.
+	handoffTimeout = drainTimeout + time.Second
 )
 
 // Claim is a peer's reported interest in the VIP. When several peers report, the highest claim applies.
@@ -35,13 +35,13 @@ type Claim uint8
 // The claims, in ascending order.
 const (
 	ClaimNone    Claim = iota // the peer neither holds nor awaits the VIP
-	ClaimMoving               // the peer is awaiting or releasing the VIP
+	ClaimPending              // the peer is awaiting or releasing the VIP
 	ClaimUnknown              // the peer may hold the VIP but is unresponsive
-	ClaimHeld                 // the peer holds the VIP
+	ClaimOwned                // the peer holds the VIP
 )
 
-// facts is the input to [state.step].
-type facts struct {
+// inputs holds the observations passed to [state.step].
+type inputs struct {
 	// epoch is the epoch in which this node is the primary, or 0 if it is not the primary or is leaving.
 	epoch protocol.Epoch
 	// confirmedEpoch and confirmedAt are the epoch and start time of the latest successful read-index round.
@@ -55,8 +55,8 @@ type facts struct {
 }
 
 // isConfirmed reports whether a recent read-index round confirmed this node as the primary of its current epoch.
-func (f facts) isConfirmed(now time.Time) bool {
-	return f.epoch != 0 && f.confirmedEpoch == f.epoch && now.Sub(f.confirmedAt) < maxResponseAge
+func (in inputs) isConfirmed(now time.Time) bool {
+	return in.epoch != 0 && in.confirmedEpoch == in.epoch && now.Sub(in.confirmedAt) < maxResponseAge
 }
 
 // effects is the output of [state.step]. The effects are applied in field order.
@@ -82,7 +82,7 @@ type effects struct {
 // The phases form a cycle:
 //
 //	absent    -> awaited    this node is the primary and a read-index round succeeded
-//	awaited   -> held       no peer claims the VIP, or awaitTimeout has elapsed
+//	awaited   -> held       no peer claims the VIP, or handoffTimeout has elapsed
 //	held      -> releasing  the epoch has ended; new connections are now ignored
 //	releasing -> absent     connections have drained, drainTimeout has elapsed, or a peer holds the VIP
 //
@@ -99,37 +99,37 @@ type state struct {
 	// since is when the phase started. In the held phase, it is when the VIP was last added, as opposed to renewed.
 	since       time.Time
 	setAt       time.Time // start of the current lifetime; zero if never set or setting failed
-	usedRound   time.Time // facts.confirmedAt of the round behind the last renewal
+	lastRoundAt time.Time // inputs.confirmedAt of the round behind the last renewal
 	announcedAt time.Time
 }
 
 // step advances the state machine and returns the effects to apply.
-func (s *state) step(f facts, now time.Time) effects {
+func (s *state) step(in inputs, now time.Time) effects {
 	switch s.phase {
 	case protocol.AddressAbsent:
-		if f.isConfirmed(now) {
-			*s = state{phase: protocol.AddressAwaited, epoch: f.epoch, since: now}
+		if in.isConfirmed(now) {
+			*s = state{phase: protocol.AddressAwaited, epoch: in.epoch, since: now}
 		}
 	case protocol.AddressAwaited:
-		return s.await(f, now)
+		return s.await(in, now)
 	case protocol.AddressHeld:
-		return s.hold(f, now)
+		return s.hold(in, now)
 	case protocol.AddressReleasing:
-		return s.release(f, now)
+		return s.release(in, now)
 	}
 	return effects{}
 }
 
 // await acquires the VIP once no peer claims it. Only a query sent after the read-index round is valid: by then the
 // peers have left their old epochs, so they cannot acquire the VIP after responding.
-func (s *state) await(f facts, now time.Time) effects {
-	free := f.claim == ClaimNone && !f.queriedAt.Before(s.since)
+func (s *state) await(in inputs, now time.Time) effects {
+	unclaimed := in.claim == ClaimNone && !in.queriedAt.Before(s.since)
 	switch {
-	case f.epoch != s.epoch:
+	case in.epoch != s.epoch:
 		*s = state{}
-	case f.isConfirmed(now) && (free || now.Sub(s.since) >= awaitTimeout):
+	case in.isConfirmed(now) && (unclaimed || now.Sub(s.since) >= handoffTimeout):
 		s.phase = protocol.AddressHeld
-		e := s.hold(f, now)
+		e := s.hold(in, now)
 		e.admit = true
 		return e
 	}
@@ -138,18 +138,18 @@ func (s *state) await(f facts, now time.Time) effects {
 
 // hold renews the VIP once per read-index round. If the VIP expires, the phase and the connections are preserved, so
 // the connections resume once rounds succeed again.
-func (s *state) hold(f facts, now time.Time) effects {
-	if f.epoch != s.epoch {
+func (s *state) hold(in inputs, now time.Time) effects {
+	if in.epoch != s.epoch {
 		s.phase, s.since = protocol.AddressReleasing, now
 		return effects{reject: true}
 	}
-	if !f.isConfirmed(now) || !f.confirmedAt.After(s.usedRound) {
+	if !in.isConfirmed(now) || !in.confirmedAt.After(s.lastRoundAt) {
 		return effects{}
 	}
 	if !s.isLive(now) {
 		s.since = now // the VIP is new or has expired, so restart the announcement window
 	}
-	s.setAt, s.usedRound = now, f.confirmedAt
+	s.setAt, s.lastRoundAt = now, in.confirmedAt
 	announce := now.Sub(s.since) <= announceWindow || now.Sub(s.announcedAt) >= announceInterval
 	if announce {
 		s.announcedAt = now
@@ -159,17 +159,17 @@ func (s *state) hold(f facts, now time.Time) effects {
 
 // release retains the VIP while in-flight requests finish, and then removes it. Because this node can no longer
 // complete a read-index round, it renews the VIP only while a recent response shows that no peer has acquired it.
-func (s *state) release(f facts, now time.Time) effects {
+func (s *state) release(in inputs, now time.Time) effects {
 	elapsed := now.Sub(s.since)
-	responded := !f.queriedAt.Before(s.since) // a response from before the release reveals nothing about the next holder
-	drainEnded := (f.drained && elapsed >= minDrainDelay) || elapsed >= drainTimeout
-	takenOver := responded && f.claim == ClaimHeld
-	stillFree := responded && f.claim < ClaimUnknown && now.Sub(f.queriedAt) < maxResponseAge
+	responded := !in.queriedAt.Before(s.since) // a response from before the release reveals nothing about the next holder
+	drainEnded := (in.drained && elapsed >= minDrainDelay) || elapsed >= drainTimeout
+	takenOver := responded && in.claim == ClaimOwned
+	unclaimed := responded && in.claim < ClaimUnknown && now.Sub(in.queriedAt) < maxResponseAge
 	switch {
 	case drainEnded, takenOver, !s.isLive(now):
 		*s = state{}
 		return effects{remove: true}
-	case stillFree && now.Sub(s.setAt) >= renewInterval:
+	case unclaimed && now.Sub(s.setAt) >= renewInterval:
 		s.setAt = now
 		return effects{set: true}
 	}
@@ -179,8 +179,8 @@ func (s *state) release(f facts, now time.Time) effects {
 // isLive reports whether the VIP has been set and has not expired.
 func (s *state) isLive(now time.Time) bool { return now.Sub(s.setAt) < lifetime }
 
-// isMoving reports whether the next step depends on the peers' claims.
-func (s *state) isMoving() bool {
+// inTransition reports whether the next step depends on the peers' claims.
+func (s *state) inTransition() bool {
 	return s.phase == protocol.AddressAwaited || s.phase == protocol.AddressReleasing
 }
 

@@ -12,12 +12,12 @@ import (
 // fixture drives the state machine of a primary, initially in epoch 1, with a fake clock.
 type fixture struct {
 	state
-	facts
+	inputs
 	now time.Time
 }
 
 func newAwaiting(t *testing.T) *fixture {
-	f := &fixture{facts: facts{epoch: 1}, now: time.Unix(1000, 0)}
+	f := &fixture{inputs: inputs{epoch: 1}, now: time.Unix(1000, 0)}
 	require.Zero(t, f.stepAfter(0), "no round has been confirmed")
 	require.Equal(t, protocol.AddressAbsent, f.phase)
 	require.Zero(t, f.confirm().stepAfter(0))
@@ -33,18 +33,18 @@ func newHolding(t *testing.T) *fixture {
 
 func newReleasing(t *testing.T) *fixture {
 	f := newHolding(t)
-	f.facts.epoch = 0
+	f.inputs.epoch = 0
 	require.Equal(t, effects{reject: true}, f.stepAfter(1))
 	return f
 }
 
 func (f *fixture) confirm() *fixture {
-	f.confirmedEpoch, f.confirmedAt = f.facts.epoch, f.now
+	f.confirmedEpoch, f.confirmedAt = f.inputs.epoch, f.now
 	return f
 }
 
-func (f *fixture) receiveClaim(o Claim) *fixture {
-	f.claim, f.queriedAt = o, f.now
+func (f *fixture) receiveClaim(claim Claim) *fixture {
+	f.claim, f.queriedAt = claim, f.now
 	return f
 }
 
@@ -53,19 +53,19 @@ func (f *fixture) advance(d time.Duration) *fixture {
 	return f
 }
 
-func (f *fixture) stepAfter(d time.Duration) effects { return f.step(f.facts, f.advance(d).now) }
+func (f *fixture) stepAfter(d time.Duration) effects { return f.step(f.inputs, f.advance(d).now) }
 
 func TestStep_WaitsForPreviousHolder(t *testing.T) {
-	for _, o := range []Claim{ClaimMoving, ClaimUnknown, ClaimHeld} {
+	for _, claim := range []Claim{ClaimPending, ClaimUnknown, ClaimOwned} {
 		f := newAwaiting(t)
-		require.Zero(t, f.advance(awaitTimeout-1).confirm().receiveClaim(o).stepAfter(0))
+		require.Zero(t, f.advance(handoffTimeout-1).confirm().receiveClaim(claim).stepAfter(0))
 		require.True(t, f.stepAfter(1).admit, "the wait must be bounded")
 	}
 	f := newAwaiting(t)
 	f.queriedAt = f.now.Add(-1)
 	require.Zero(t, f.stepAfter(0), "the response predates the wait")
 	require.Zero(t, f.receiveClaim(ClaimNone).stepAfter(maxResponseAge), "the round is stale")
-	f.facts.epoch = 2
+	f.inputs.epoch = 2
 	require.Zero(t, f.stepAfter(0))
 	require.Zero(t, f.state)
 }
@@ -99,10 +99,10 @@ func TestStep_CompletesRelease(t *testing.T) {
 	require.Zero(t, f.state)
 
 	f = newReleasing(t)
-	require.Equal(t, effects{set: true}, f.advance(renewInterval).receiveClaim(ClaimMoving).stepAfter(0))
+	require.Equal(t, effects{set: true}, f.advance(renewInterval).receiveClaim(ClaimPending).stepAfter(0))
 	require.Zero(t, f.receiveClaim(ClaimUnknown).stepAfter(drainTimeout-renewInterval-1), "the next primary may hold the address")
 	require.Equal(t, effects{remove: true}, f.stepAfter(1))
 
-	require.Equal(t, effects{remove: true}, newReleasing(t).receiveClaim(ClaimHeld).stepAfter(0))
-	require.Zero(t, newReleasing(t).receiveClaim(ClaimMoving).stepAfter(maxResponseAge), "the response is stale")
+	require.Equal(t, effects{remove: true}, newReleasing(t).receiveClaim(ClaimOwned).stepAfter(0))
+	require.Zero(t, newReleasing(t).receiveClaim(ClaimPending).stepAfter(maxResponseAge), "the response is stale")
 }

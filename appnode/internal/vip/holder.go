@@ -96,7 +96,7 @@ type Machine interface {
 //
 // It uses four goroutines. The one calling [Holder.Run] owns the [state], makes the decisions, and is the only one to
 // modify the machine and the status. Because it must release the VIP promptly, it never waits for peers: confirmLoop
-// runs read-index rounds, and queryLoop collects the peers' claims. Both store their results in facts under the mutex
+// runs read-index rounds, and queryLoop collects the peers' claims. Both store their results in inputs under the mutex
 // and wake the first goroutine. reachabilityLoop only feeds the status.
 //
 // Each result is timestamped when its request was sent, not when the response arrived, or a response delayed in a
@@ -116,29 +116,29 @@ type Holder struct {
 	changeErr error // result of the last change to the machine
 	nextCheck time.Time
 
-	leaving context.Context // canceled by Leave
-	leave   context.CancelFunc
-	left    chan struct{} // closed once Run has permanently released the VIP
+	leaveCtx    context.Context // canceled by Leave
+	cancelLeave context.CancelFunc
+	stopped     chan struct{} // closed once Run has permanently released the VIP
 
-	factsChanged wake.Notifier // wakes decideLoop
-	queryNeeded  wake.Notifier // wakes queryLoop
+	inputsChanged wake.Notifier // wakes decideLoop
+	queryNeeded   wake.Notifier // wakes queryLoop
 
-	mu    sync.Mutex // guards facts
-	facts facts
+	mu     sync.Mutex // guards inputs
+	inputs inputs
 }
 
 // New returns a Holder. The caller must open a listener through [Holder.Listen] and then call [Holder.Run].
 func New(a Address, m Machine, log zerolog.Logger) *Holder {
 	h := &Holder{
-		address:      a,
-		machine:      m,
-		conns:        httpd.NewVIPConns(a.IP),
-		log:          log.With().Stringer("virtual_address", a.IP).Logger(),
-		left:         make(chan struct{}),
-		factsChanged: wake.NewNotifier(),
-		queryNeeded:  wake.NewNotifier(),
+		address:       a,
+		machine:       m,
+		conns:         httpd.NewVIPConns(a.IP),
+		log:           log.With().Stringer("virtual_address", a.IP).Logger(),
+		stopped:       make(chan struct{}),
+		inputsChanged: wake.NewNotifier(),
+		queryNeeded:   wake.NewNotifier(),
 	}
-	h.leaving, h.leave = context.WithCancel(context.Background())
+	h.leaveCtx, h.cancelLeave = context.WithCancel(context.Background())
 	h.status.Store(&protocol.VIP{Address: a.IP.String()})
 	return h
 }
@@ -157,24 +157,24 @@ func (h *Holder) Status() protocol.VIP {
 // Run must be running or about to start. Leave is a no-op if h is nil.
 func (h *Holder) Leave() {
 	if h != nil {
-		h.leave()
-		<-h.left
+		h.cancelLeave()
+		<-h.stopped
 	}
 }
 
 // Run manages the VIP until ctx is done or Leave is called. The listener must be open. Run always returns nil: the node
 // remains useful at its own address, so faults are reported only in the status and the log.
 func (h *Holder) Run(ctx context.Context, n Node) error {
-	var loops sync.WaitGroup
-	defer loops.Wait()
-	defer close(h.left) // runs before the wait, because a read-index round may block until the replica stops
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	defer close(h.stopped) // runs before the wait, because a read-index round may block until the replica stops
 	defer h.conns.Close()
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	if h.prepare(ctx, n) {
-		loops.Go(func() { h.confirmLoop(ctx, n) })
-		loops.Go(func() { h.queryLoop(ctx, n) })
-		loops.Go(func() { h.reachabilityLoop(ctx, n) })
+		wg.Go(func() { h.confirmLoop(ctx, n) })
+		wg.Go(func() { h.queryLoop(ctx, n) })
+		wg.Go(func() { h.reachabilityLoop(ctx, n) })
 		h.decideLoop(ctx, n)
 	}
 	return nil
@@ -184,7 +184,7 @@ func (h *Holder) Run(ctx context.Context, n Node) error {
 func (h *Holder) prepare(ctx context.Context, n Node) bool {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	defer context.AfterFunc(h.leaving, cancel)()
+	defer context.AfterFunc(h.leaveCtx, cancel)()
 	start := time.Now()
 	for {
 		owner, err := h.checkMachine(ctx, n)
@@ -232,22 +232,22 @@ func (h *Holder) checkMachine(ctx context.Context, n Node) (string, error) {
 	return "", nil
 }
 
-// decideLoop steps the state machine whenever the facts may have changed, and applies the effects. After Leave, it acts
-// as if the node were not the primary and returns once the VIP is released. When ctx is done, it removes the VIP
+// decideLoop steps the state machine whenever the inputs may have changed, and applies the effects. After Leave, it
+// acts as if the node were not the primary and returns once the VIP is released. When ctx is done, it removes the VIP
 // without draining.
 func (h *Holder) decideLoop(ctx context.Context, n Node) {
 	var s state
-	leaving := h.leaving.Done() // nil once the loop has observed Leave
-	for leaving != nil || s.phase != protocol.AddressAbsent {
+	leaveC := h.leaveCtx.Done() // nil once the loop has observed Leave
+	for leaveC != nil || s.phase != protocol.AddressAbsent {
 		// Each call to Drain also closes connections that have become idle.
 		drained := s.phase == protocol.AddressReleasing && h.conns.Drain() && !h.machine.Busy()
 		epoch, changed := n.Epoch()
-		if leaving == nil {
+		if leaveC == nil {
 			epoch = 0
 		}
-		f := h.updateFacts(func(f *facts) { f.epoch, f.drained = epoch, drained })
+		in := h.updateInputs(func(in *inputs) { in.epoch, in.drained = epoch, drained })
 		previous := s.phase
-		h.apply(&s, s.step(f, time.Now()))
+		h.apply(&s, s.step(in, time.Now()))
 		if !time.Now().Before(h.nextCheck) {
 			h.check(s.phase)
 		}
@@ -255,8 +255,8 @@ func (h *Holder) decideLoop(ctx context.Context, n Node) {
 		wait := time.Until(h.nextCheck)
 		switch {
 		case s.phase != previous:
-			continue // the same facts may allow another transition
-		case s.isMoving():
+			continue // the same inputs may allow another transition
+		case s.inTransition():
 			h.queryNeeded.Notify()
 			wait = pollInterval
 		case s.isLive(time.Now()):
@@ -266,10 +266,10 @@ func (h *Holder) decideLoop(ctx context.Context, n Node) {
 		case <-ctx.Done():
 			h.apply(new(state), effects{remove: true})
 			return
-		case <-leaving:
-			leaving = nil
+		case <-leaveC:
+			leaveC = nil
 		case <-changed:
-		case <-h.factsChanged:
+		case <-h.inputsChanged:
 		case <-time.After(wait):
 		}
 	}
@@ -328,14 +328,14 @@ func (h *Holder) apply(s *state, e effects) {
 // publishState updates the state in the status, and logs the transitions that matter to operators.
 func (h *Holder) publishState(next protocol.AddressState) {
 	status := h.Status()
-	switch was := status.State; {
-	case next == was:
+	switch prev := status.State; {
+	case next == prev:
 		return
 	case next == protocol.AddressHeld:
 		h.log.Info().Msg("acquired virtual IP")
-	case was == protocol.AddressHeld && next == protocol.AddressAwaited:
+	case prev == protocol.AddressHeld && next == protocol.AddressAwaited:
 		h.log.Warn().Msg("lost virtual IP: failed to renew it")
-	case was == protocol.AddressReleasing:
+	case prev == protocol.AddressReleasing:
 		h.log.Info().Msg("released virtual IP")
 	}
 	status.State = next
@@ -347,7 +347,7 @@ func (h *Holder) publishState(next protocol.AddressState) {
 func (h *Holder) publishFault(err error) {
 	status, text := h.Status(), ""
 	if err != nil {
-		text = problem.Head(err.Error(), protocol.MaxFaultLength)
+		text = problem.Truncate(err.Error(), protocol.MaxFaultLength)
 	}
 	if text != status.Fault && err != nil {
 		h.log.Error().Err(err).Msg("virtual IP is unusable, retrying")
@@ -359,12 +359,12 @@ func (h *Holder) publishFault(err error) {
 	h.status.Store(&status)
 }
 
-// updateFacts calls change under the mutex and returns a copy of the updated facts.
-func (h *Holder) updateFacts(change func(*facts)) facts {
+// updateInputs calls change under the mutex and returns a copy of the updated inputs.
+func (h *Holder) updateInputs(change func(*inputs)) inputs {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	change(&h.facts)
-	return h.facts
+	change(&h.inputs)
+	return h.inputs
 }
 
 // confirmLoop starts a read-index round every renewInterval while the node is the primary, even if no client needs one.
@@ -378,8 +378,8 @@ func (h *Holder) confirmLoop(ctx context.Context, n Node) {
 			confirmedEpoch, start = 0, time.Now()
 			if n.Confirm(ctx) == nil {
 				confirmedEpoch = epoch
-				h.updateFacts(func(f *facts) { f.confirmedEpoch, f.confirmedAt = epoch, start })
-				h.factsChanged.Notify()
+				h.updateInputs(func(in *inputs) { in.confirmedEpoch, in.confirmedAt = epoch, start })
+				h.inputsChanged.Notify()
 			}
 		}
 		var timer <-chan time.Time
@@ -404,8 +404,8 @@ func (h *Holder) queryLoop(ctx context.Context, n Node) {
 		}
 		sentAt := time.Now()
 		claim := n.QueryPeers(ctx)
-		h.updateFacts(func(f *facts) { f.claim, f.queriedAt = claim, sentAt })
-		h.factsChanged.Notify()
+		h.updateInputs(func(in *inputs) { in.claim, in.queriedAt = claim, sentAt })
+		h.inputsChanged.Notify()
 		_ = wake.Sleep(ctx, pollInterval) // the select above handles cancellation
 	}
 }

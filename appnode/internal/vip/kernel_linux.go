@@ -104,7 +104,7 @@ func (k *kernel) lookupLink() (netlink.Link, error) {
 		}
 		for _, a := range addresses {
 			if a.LinkIndex == l.Attrs().Index && !k.isSetByNode(a) {
-				interfaces[i].addresses = append(interfaces[i].addresses, prefixOf(a))
+				interfaces[i].addresses = append(interfaces[i].addresses, addrPrefix(a))
 			}
 		}
 	}
@@ -115,7 +115,7 @@ func (k *kernel) lookupLink() (netlink.Link, error) {
 	return links[i], nil
 }
 
-func prefixOf(a netlink.Addr) netip.Prefix {
+func addrPrefix(a netlink.Addr) netip.Prefix {
 	ip, _ := netip.AddrFromSlice(a.IP)
 	bits, _ := a.Mask.Size()
 	return netip.PrefixFrom(ip.Unmap(), bits)
@@ -123,7 +123,7 @@ func prefixOf(a netlink.Addr) netip.Prefix {
 
 // isSetByNode reports whether a is the VIP as a node assigns it: with a full-length prefix and a short lifetime.
 func (k *kernel) isSetByNode(a netlink.Addr) bool {
-	return prefixOf(a) == netip.PrefixFrom(k.IP, k.IP.BitLen()) && a.ValidLft >= 0 && a.ValidLft <= int(lifetime.Seconds())
+	return addrPrefix(a) == netip.PrefixFrom(k.IP, k.IP.BitLen()) && a.ValidLft >= 0 && a.ValidLft <= int(lifetime.Seconds())
 }
 
 // isForeign reports whether something other than a node has assigned the VIP to the interface. Set would shorten the
@@ -131,7 +131,7 @@ func (k *kernel) isSetByNode(a netlink.Addr) bool {
 func (k *kernel) isForeign() bool {
 	// Ignore the error, because an interrupted dump must not prevent a renewal.
 	addresses, _ := netlink.AddrList(k.link, netlink.FAMILY_ALL)
-	return slices.ContainsFunc(addresses, func(a netlink.Addr) bool { return prefixOf(a).Addr() == k.IP && !k.isSetByNode(a) })
+	return slices.ContainsFunc(addresses, func(a netlink.Addr) bool { return addrPrefix(a).Addr() == k.IP && !k.isSetByNode(a) })
 }
 
 // netlinkAddr returns the VIP with a full-length prefix, so that adding it does not affect routing.
@@ -189,9 +189,9 @@ func (k *kernel) Busy() bool {
 		family, port = unix.AF_INET6, a.Port
 	}
 	sockets, _ := netlink.SocketDiagTCP(family)
-	done := []uint8{netlink.TCP_LISTEN, netlink.TCP_FIN_WAIT2, netlink.TCP_TIME_WAIT, netlink.TCP_CLOSE}
+	closedStates := []uint8{netlink.TCP_LISTEN, netlink.TCP_FIN_WAIT2, netlink.TCP_TIME_WAIT, netlink.TCP_CLOSE}
 	return slices.ContainsFunc(sockets, func(s *netlink.Socket) bool {
-		return int(s.ID.SourcePort) == port && s.ID.Source.Equal(k.IP.AsSlice()) && !slices.Contains(done, s.State)
+		return int(s.ID.SourcePort) == port && s.ID.Source.Equal(k.IP.AsSlice()) && !slices.Contains(closedStates, s.State)
 	})
 }
 
@@ -306,7 +306,7 @@ func (k *kernel) Probe(ctx context.Context) (string, error) {
 			if err != nil {
 				return "", wrapError("read on "+k.link.Attrs().Name, err)
 			}
-			if owner := ownerOf(k.IP, received[:n]); owner != nil {
+			if owner := parseOwner(k.IP, received[:n]); owner != nil {
 				return owner.String(), nil
 			}
 		}

@@ -13,7 +13,7 @@ import (
 )
 
 // An operator or another process assigns the address after the node has started.
-func TestKernel_LeavesForeignAddressAlone(t *testing.T) {
+func TestKernel_PreservesForeignAddress(t *testing.T) {
 	runtime.LockOSThread() // Never unlocked, so the thread exits with the test.
 	if err := unix.Unshare(unix.CLONE_NEWNET); err != nil {
 		t.Skipf("cannot create a network namespace: %v", err)
@@ -23,7 +23,7 @@ func TestKernel_LeavesForeignAddressAlone(t *testing.T) {
 	for _, text := range []string{"10.0.0.100/32", "10.0.0.100/24", "fd00::100/128", "fd00::100/64"} {
 		static, err := netlink.ParseAddr(text)
 		require.NoError(t, err)
-		found := func() []netlink.Addr {
+		listAddrs := func() []netlink.Addr {
 			all, err := netlink.AddrList(link, netlink.FAMILY_ALL)
 			require.NoError(t, err)
 			return slices.DeleteFunc(all, func(a netlink.Addr) bool { return !a.IP.Equal(static.IP) })
@@ -33,14 +33,14 @@ func TestKernel_LeavesForeignAddressAlone(t *testing.T) {
 		require.NoError(t, k.Set(lifetime))
 		require.NoError(t, k.Set(lifetime))
 		require.NoError(t, k.Remove())
-		require.Empty(t, found())
+		require.Empty(t, listAddrs())
 
 		require.NoError(t, netlink.AddrAdd(link, static))
-		before := found()
+		before := listAddrs()
 		require.NoError(t, k.Remove())
-		require.Equal(t, before, found(), text)
+		require.Equal(t, before, listAddrs(), text)
 		require.ErrorContains(t, k.Set(lifetime), "already assigned to eth0", text)
-		require.Equal(t, before, found(), text)
+		require.Equal(t, before, listAddrs(), text)
 
 		require.NoError(t, netlink.AddrDel(link, static))
 		require.NoError(t, k.Set(lifetime))

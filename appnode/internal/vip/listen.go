@@ -20,11 +20,11 @@ type Listen = func(ctx context.Context, hostPort string) (net.Listener, error)
 func (h *Holder) Listen(listen Listen) Listen {
 	return func(ctx context.Context, hostPort string) (net.Listener, error) {
 		if host, _, _ := net.SplitHostPort(hostPort); host == "" || net.ParseIP(host).IsUnspecified() {
-			all, err := h.machine.Listen(ctx, hostPort)
+			ln, err := h.machine.Listen(ctx, hostPort)
 			if err != nil {
 				return nil, err
 			}
-			return newMultiListener(h.conns, all), nil
+			return newMultiListener(h.conns, ln), nil
 		}
 		first, err := listen(ctx, hostPort)
 		if err != nil {
@@ -46,7 +46,7 @@ type multiListener struct {
 	accepted  chan acceptResult
 	ctx       context.Context // canceled by Close
 	cancel    context.CancelFunc
-	accepting sync.WaitGroup
+	wg        sync.WaitGroup
 }
 
 type acceptResult struct {
@@ -58,7 +58,7 @@ func newMultiListener(conns *httpd.VIPConns, listeners ...net.Listener) *multiLi
 	l := &multiListener{listeners: listeners, accepted: make(chan acceptResult)}
 	l.ctx, l.cancel = context.WithCancel(context.Background())
 	for _, ln := range listeners {
-		l.accepting.Go(func() { l.accept(ln, conns) })
+		l.wg.Go(func() { l.accept(ln, conns) })
 	}
 	return l
 }
@@ -97,7 +97,7 @@ func (l *multiListener) Close() (err error) {
 	for _, ln := range l.listeners {
 		err = errors.Join(err, ln.Close())
 	}
-	l.accepting.Wait()
+	l.wg.Wait()
 	return err
 }
 

@@ -77,16 +77,16 @@ func discovery(from, group netip.Addr, message []byte) packet {
 	}
 	binary.BigEndian.PutUint16(message[2:], ^uint16(sum))
 	// The header contains the version, length, protocol, and the hop limit required by neighbor discovery.
-	head := []byte{6 << 4, 0, 0, 0, 0, byte(len(message)), protocolICMPv6, 255}
+	header := []byte{6 << 4, 0, 0, 0, 0, byte(len(message)), protocolICMPv6, 255}
 	return packet{
 		to:   slices.Concat([]byte{0x33, 0x33}, group.AsSlice()[12:]), // the group's Ethernet multicast address
-		data: slices.Concat(head, addresses, message),
+		data: slices.Concat(header, addresses, message),
 	}
 }
 
-// ownerOf returns the MAC address that the received packet p advertises for ip, or nil. p is untrusted, because any
+// parseOwner returns the MAC address that the received packet p advertises for ip, or nil. p is untrusted, because any
 // machine on the network can send it. The result aliases p.
-func ownerOf(ip netip.Addr, p []byte) net.HardwareAddr {
+func parseOwner(ip netip.Addr, p []byte) net.HardwareAddr {
 	switch {
 	case ip.Is4() && len(p) >= 28 && string(p[:6]) == arpHeader && bytes.Equal(p[14:18], ip.AsSlice()):
 		return p[8:14] // sender hardware address, which precedes the sender IP address

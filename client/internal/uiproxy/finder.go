@@ -106,7 +106,7 @@ func (f *finder) run(ctx context.Context) {
 
 // update runs one search and makes its result the current source.
 func (f *finder) update(ctx context.Context) {
-	defer f.searched.Send()
+	defer f.searched.Broadcast()
 	old := f.current()
 	best := f.search(ctx, old)
 	if best.rank > rankIsolated || (best.rank == rankIsolated && len(f.discovered) == 0) {

@@ -39,7 +39,7 @@ func run(ctx context.Context, args []string, out io.Writer) (int, error) {
 	maps := fs.String("maps", "", "`names` of additional maps to create, for example orders,users")
 	switch err := daemon.ParseFlags(fs, args); {
 	case errors.Is(err, flag.ErrHelp):
-		return problem.ExitDone, nil
+		return problem.ExitOK, nil
 	case err != nil:
 		return problem.ExitUsage, err
 	case !*memory:
@@ -64,5 +64,5 @@ The data is in memory only; Ctrl-C stops. Try, from another terminal:
   curl -m 15 -X POST http://%[1]s/v1/faults/failover   # or hang, lose-answer, hang-after-write, resume
 `, ln.Addr())
 	<-ctx.Done()
-	return problem.ExitDone, nil
+	return problem.ExitOK, nil
 }

@@ -35,7 +35,7 @@ func (m *Membership) recordDiskFault(who wire.MonitorSelf) {
 	for _, o := range others {
 		faults[o.name] = m.diskFaults[o.name]
 		if o.name == who.Name {
-			faults[o.name] = problem.Head(who.DiskFault, maxDiskFault)
+			faults[o.name] = problem.Truncate(who.DiskFault, maxDiskFault)
 		}
 	}
 	m.diskFaults = faults

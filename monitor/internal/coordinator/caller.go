@@ -81,7 +81,7 @@ func (c *caller) testDisk(ctx context.Context, address string) string {
 	if web.Call(ctx, c.client, http.MethodPost, address, wire.PathTestDisk, nil, &response) != nil {
 		return ""
 	}
-	return problem.Head(response.Fault, 2*protocol.MaxFaultLength)
+	return problem.Truncate(response.Fault, 2*protocol.MaxFaultLength)
 }
 
 // callForHeartbeat sends a request to which the node responds with a heartbeat.

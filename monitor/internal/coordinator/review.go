@@ -66,6 +66,6 @@ func (c *Coordinator) reach(ctx context.Context, name, address string, countFail
 		c.submitOrDrop(func(now time.Time) { c.rules.Reached(name, responded, now) })
 	}
 	if responded {
-		c.reachResponded.Send()
+		c.reachResponded.Broadcast()
 	}
 }

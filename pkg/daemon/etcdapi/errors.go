@@ -74,7 +74,7 @@ func streamError(err error) error {
 // many clients accept only 8 KiB of headers.
 const maxErrorBytes = 2 << 10
 
-func errorText(err error) string { return problem.Head(err.Error(), maxErrorBytes) }
+func errorText(err error) string { return problem.Truncate(err.Error(), maxErrorBytes) }
 
 // invalidArgument returns an InvalidArgument error, for cases that package rpctypes does not cover.
 func invalidArgument(format string, args ...any) error {
@@ -89,5 +89,5 @@ func explainUnimplemented(call string, err error) error {
 	}
 	return status.Errorf(codes.Unimplemented,
 		"Understudy does not implement etcd method %s: see understudy --help for cluster and user management",
-		problem.Head(call, maxErrorBytes))
+		problem.Truncate(call, maxErrorBytes))
 }

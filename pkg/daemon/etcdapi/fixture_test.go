@@ -122,7 +122,7 @@ func (f *fixture) occupy(a quota.Account, r quota.Resource, free int64) (release
 	for n := int64(1 << 30); n > 0; n /= 2 {
 		_ = c.TryAdd(r, n) // The amounts that fit add up to the remaining quota.
 	}
-	c.ShrinkTo(r, c.Held(r)-free)
+	c.ShrinkTo(r, c.Amount(r)-free)
 	release = sync.OnceFunc(c.Release) // A timer may call it.
 	f.t.Cleanup(release)
 	return release

@@ -135,9 +135,9 @@ func (c *call) readBody(ctx context.Context, w http.ResponseWriter, r *http.Requ
 	body, err := web.ReadBody(w, r, limit, func(bytes int64) error {
 		defer web.ResetBodyDeadline(w) // Waiting for memory must not count against the client.
 		switch {
-		case bytes == r.ContentLength && c.memory.Held(quota.Bytes) == 0:
+		case bytes == r.ContentLength && c.memory.Amount(quota.Bytes) == 0:
 			return c.chargeRequest(ctx, bytes, 1)
-		case c.memory.Held(quota.Bytes) == 0:
+		case c.memory.Amount(quota.Bytes) == 0:
 			return growTo(ctx, &c.memory, bytes)
 		}
 		return c.chargeRequest(ctx, max(bytes, r.ContentLength), expectedParts)

@@ -587,7 +587,9 @@ func (s *watchStream) bufferEvents(w *watch, e *kv.Event) error {
 // An empty buffer is never sent, and a small revision is split only if the client requested fragmentation; in those two
 // cases a full account yields [errMustWait].
 func (s *watchStream) reserveBuffer(w *watch, part *kv.Event, size int, cost int64) error {
-	reserve := func() bool { return w.memory.TryAdd(quota.Bytes, w.neededBytes+cost-w.memory.Held(quota.Bytes)) == nil }
+	reserve := func() bool {
+		return w.memory.TryAdd(quota.Bytes, w.neededBytes+cost-w.memory.Amount(quota.Bytes)) == nil
+	}
 	total := w.bufferedBytes + size
 	mayFragment := len(w.buffered) > 0 && (w.fragment || w.midRevision || total > fragmentSize)
 	if mayFragment && (total > w.maxMessageSize() || !reserve()) {

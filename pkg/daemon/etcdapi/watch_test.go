@@ -284,7 +284,7 @@ func TestWatch_ProgressNotify(t *testing.T) {
 // A watch can be created during an outage. If the process then stops, the client resumes on another endpoint.
 func TestWatch_CreatedDuringOutage(t *testing.T) {
 	withFixture(t, func(t *testing.T, s *fixture) {
-		s.api.opts.Service = kv.Rejecting{Err: problem.Errorf(problem.NoPrimary, "there is no primary now")}
+		s.api.opts.Service = kv.ErrorService{Err: problem.Errorf(problem.NoPrimary, "there is no primary now")}
 		w := s.watch()
 		w.create(watchKey("a"))
 		time.Sleep(time.Minute)

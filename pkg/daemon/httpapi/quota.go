@@ -29,7 +29,7 @@ func (p *pageQuota) Charge(page *kv.RangeResult) (shortfall int64) {
 		}
 	}
 	p.charge.ShrinkTo(quota.Bytes, needed)
-	if p.charge.TryAdd(quota.Bytes, needed-p.charge.Held(quota.Bytes)) != nil {
+	if p.charge.TryAdd(quota.Bytes, needed-p.charge.Amount(quota.Bytes)) != nil {
 		return needed
 	}
 	return 0

@@ -146,7 +146,7 @@ func (c *changeReader) next(ctx context.Context, timeout time.Duration, out *jso
 		}
 		needed := int64(e.Size() - smallEventBytes)
 		c.memory.ShrinkTo(quota.Bytes, max(0, needed))
-		if c.memory.TryAdd(quota.Bytes, needed-c.memory.Held(quota.Bytes)) == nil {
+		if c.memory.TryAdd(quota.Bytes, needed-c.memory.Amount(quota.Bytes)) == nil {
 			if c.request.Advance(&e) || len(e.Entries) == 0 {
 				return e, nil
 			}

@@ -37,14 +37,14 @@ const (
 //
 // See "Disk probe" in pkg/protocol/DESIGN.md.
 type Probe struct {
-	opts      ProbeOptions
-	demanded  wake.Notifier // triggers an immediate write round
-	wanted    atomic.Bool   // the next periodic round must write
-	roundDone wake.Signal   // sent after each round
+	opts           ProbeOptions
+	writeNow       wake.Notifier // triggers an immediate write round
+	writeRequested atomic.Bool   // the next periodic round must write
+	roundDone      wake.Signal   // sent after each round
 
 	mu         sync.Mutex // guards the fields below; never held during I/O
-	wroteAt    time.Time  // time of the process's last successful write
-	testedAt   time.Time  // start of the last round that wrote or failed
+	lastWrite  time.Time  // time of the process's last successful write
+	lastTest   time.Time  // start of the last round that wrote or failed
 	roundStart time.Time  // start of the current round; zero if none is running
 	result     error      // result of the last round
 	failure    error      // returned by Failure
@@ -61,47 +61,48 @@ type ProbeOptions struct {
 }
 
 // NewProbe returns a Probe. Call [Probe.Run] to start it.
-func NewProbe(o ProbeOptions) *Probe { return &Probe{opts: o, demanded: wake.NewNotifier()} }
+func NewProbe(o ProbeOptions) *Probe { return &Probe{opts: o, writeNow: wake.NewNotifier()} }
 
-// Run performs rounds and passes each result to after, until ctx is done or after returns an error, which Run returns.
-func (p *Probe) Run(ctx context.Context, after func(result error) error) error {
+// Run performs rounds and passes each result to onResult, until ctx is done or onResult returns an error, which Run
+// returns.
+func (p *Probe) Run(ctx context.Context, onResult func(result error) error) error {
 	for {
-		wanted := true
+		forceWrite := true
 		select {
 		case <-ctx.Done():
 			return nil
-		case <-p.demanded:
+		case <-p.writeNow:
 		case <-time.After(wake.Until(CheckInterval)):
-			wanted = p.wanted.Swap(false)
+			forceWrite = p.writeRequested.Swap(false)
 		}
-		if err := after(p.runRound(wanted)); err != nil {
+		if err := onResult(p.runRound(forceWrite)); err != nil {
 			return err
 		}
 	}
 }
 
-func (p *Probe) runRound(wanted bool) error {
+func (p *Probe) runRound(forceWrite bool) error {
 	p.mu.Lock()
 	p.roundStart = time.Now()
-	writes := wanted || p.result != nil || time.Since(p.wroteAt) >= MaxIdle
+	shouldWrite := forceWrite || p.result != nil || time.Since(p.lastWrite) >= MaxIdle
 	p.mu.Unlock()
 
 	err := p.opts.Ready()
 	if err == nil {
 		err = p.check()
 	}
-	if err == nil && writes {
+	if err == nil && shouldWrite {
 		err = p.opts.Write()
 	}
 
-	defer p.roundDone.Send()
+	defer p.roundDone.Broadcast()
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if writes || err != nil {
-		p.testedAt = p.roundStart
+	if shouldWrite || err != nil {
+		p.lastTest = p.roundStart
 	}
-	if writes && err == nil {
-		p.wroteAt = p.roundStart
+	if shouldWrite && err == nil {
+		p.lastWrite = p.roundStart
 	}
 	if !IsFull(err) && !IsOutOfDescriptors(err) && !errors.Is(err, ErrGone) {
 		p.failure = err
@@ -127,19 +128,19 @@ func (p *Probe) check() error {
 }
 
 // WriteSoon makes the next periodic round, within [CheckInterval], perform a write.
-func (p *Probe) WriteSoon() { p.wanted.Store(true) }
+func (p *Probe) WriteSoon() { p.writeRequested.Store(true) }
 
 // WriteNow triggers a write round without waiting for it.
-func (p *Probe) WriteNow() { p.demanded.Notify() }
+func (p *Probe) WriteNow() { p.writeNow.Notify() }
 
 // Test blocks until a write round has completed, so that Failure is up to date. It returns ctx.Err() if ctx is done
 // first.
 func (p *Probe) Test(ctx context.Context) error {
 	since := time.Now().Add(-resultTTL)
 	for first := true; ; first = false {
-		ended := p.roundDone.Next()
+		roundDone := p.roundDone.Next()
 		p.mu.Lock()
-		tested := p.testedAt.After(since)
+		tested := p.lastTest.After(since)
 		p.mu.Unlock()
 		if tested {
 			return nil
@@ -150,26 +151,26 @@ func (p *Probe) Test(ctx context.Context) error {
 		select {
 		case <-ctx.Done():
 			return ctx.Err()
-		case <-ended:
+		case <-roundDone:
 		}
 	}
 }
 
-// NoteWrite records the result of one of the process's own fsynced writes. A success lets the probe skip its own write,
-// and a failure triggers one immediately.
-func (p *Probe) NoteWrite(err error) {
+// RecordWrite records the result of one of the process's own fsynced writes. A success lets the probe skip its own
+// write, and a failure triggers one immediately.
+func (p *Probe) RecordWrite(err error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	switch {
 	case err == nil:
-		p.wroteAt = time.Now()
+		p.lastWrite = time.Now()
 	case p.result == nil: // Otherwise every round already writes, and a retrying caller must not add more.
 		p.WriteNow()
 	}
 }
 
-// Waiting returns how long the current round has been blocked on the disk, or 0 if none is running.
-func (p *Probe) Waiting() time.Duration {
+// StallDuration returns how long the current round has been blocked on the disk, or 0 if none is running.
+func (p *Probe) StallDuration() time.Duration {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.roundStart.IsZero() {

@@ -45,7 +45,7 @@ func (p probeFixture) writesAfter(d time.Duration) int {
 
 func TestProbe_OnlyDiskFaultsAreFailures(t *testing.T) {
 	withProbe(t, func(t *testing.T, p probeFixture) {
-		after := func(err error) error {
+		failureAfter := func(err error) error {
 			if err != nil {
 				p.files.Fail("write", 1, err)
 			}
@@ -54,12 +54,12 @@ func TestProbe_OnlyDiskFaultsAreFailures(t *testing.T) {
 			require.ErrorIs(t, p.Result(), err)
 			return p.Failure()
 		}
-		for _, other := range []error{syscall.ENOSPC, syscall.EDQUOT, syscall.EMFILE, syscall.ENFILE, disk.ErrGone} {
-			require.NoError(t, after(other))
+		for _, nonFault := range []error{syscall.ENOSPC, syscall.EDQUOT, syscall.EMFILE, syscall.ENFILE, disk.ErrGone} {
+			require.NoError(t, failureAfter(nonFault))
 			for _, fault := range []error{syscall.EROFS, syscall.EIO, syscall.EACCES} {
-				require.ErrorIs(t, after(fault), fault)
-				require.ErrorIs(t, after(other), fault, "only a successful probe clears the failure")
-				require.NoError(t, after(nil))
+				require.ErrorIs(t, failureAfter(fault), fault)
+				require.ErrorIs(t, failureAfter(nonFault), fault, "only a successful probe clears the failure")
+				require.NoError(t, failureAfter(nil))
 			}
 		}
 	})
@@ -70,7 +70,7 @@ func TestProbe_WritesOnlyWhenIdle(t *testing.T) {
 		require.Equal(t, 1, p.writesAfter(disk.MaxIdle-disk.CheckInterval))
 		require.Equal(t, 2, p.writesAfter(disk.CheckInterval))
 		require.Equal(t, 2, p.writesAfter(disk.CheckInterval))
-		p.NoteWrite(nil)
+		p.RecordWrite(nil)
 		require.Equal(t, 2, p.writesAfter(disk.MaxIdle-disk.CheckInterval))
 		require.Equal(t, 3, p.writesAfter(disk.CheckInterval))
 		p.WriteSoon()
@@ -94,7 +94,7 @@ func TestProbe_FailedWriteTriggersOneRound(t *testing.T) {
 	withProbe(t, func(t *testing.T, p probeFixture) {
 		p.files.FailAlways("write", syscall.EIO)
 		for range 3 {
-			p.NoteWrite(syscall.EIO)
+			p.RecordWrite(syscall.EIO)
 			require.Equal(t, 2, p.writesAfter(0))
 			require.ErrorIs(t, p.Failure(), syscall.EIO)
 		}
@@ -113,6 +113,6 @@ func TestProbe_TestWaitsForWrite(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
 		require.ErrorIs(t, p.Test(ctx), context.DeadlineExceeded)
-		require.Equal(t, time.Second, p.Waiting())
+		require.Equal(t, time.Second, p.StallDuration())
 	})
 }

@@ -66,7 +66,7 @@ func (r *Reserve) Size() int64 {
 // Do calls write and returns its last error. While the disk is full, it frees a piece of the reserve and retries until
 // none is left, so write must be idempotent. It should replace files rather than grow them, or the reserve can never be
 // refilled.
-func (r *Reserve) Do(write func() error) error { return r.spend(0, write) }
+func (r *Reserve) Do(write func() error) error { return r.retryWithReserve(0, write) }
 
 // DoPermanent is [Reserve.Do] for a write that permanently adds up to n bytes. It uses the reserve only if half remains
 // for essential writes.
@@ -74,11 +74,11 @@ func (r *Reserve) DoPermanent(n int64, write func() error) error {
 	if r == nil || r.size.Load()-n < r.fullSize/2 {
 		return write()
 	}
-	return r.spend(r.fullSize/2, write)
+	return r.retryWithReserve(r.fullSize/2, write)
 }
 
-// spend calls write. While the disk is full, it shrinks the reserve, down to minSize bytes, and retries.
-func (r *Reserve) spend(minSize int64, write func() error) error {
+// retryWithReserve calls write. While the disk is full, it shrinks the reserve, down to minSize bytes, and retries.
+func (r *Reserve) retryWithReserve(minSize int64, write func() error) error {
 	err := write()
 	if r == nil || !IsFull(err) {
 		return err

@@ -18,10 +18,10 @@ const (
 
 // withFullDisks runs test on disks that are full except for the reserve.
 func withFullDisks(t *testing.T, test func(t *testing.T, m *memdisk.Disk, r *disk.Reserve)) {
-	for name, copying := range map[string]bool{"in place": false, "copy on write": true} {
+	for name, copyOnWrite := range map[string]bool{"in place": false, "copy on write": true} {
 		t.Run(name, func(t *testing.T) {
 			m := memdisk.New()
-			if copying {
+			if copyOnWrite {
 				m.CopyOnWrite()
 			}
 			require.NoError(t, disk.WriteFile(m, "others", "/others", make([]byte, otherFilesSize)))
@@ -35,7 +35,7 @@ func withFullDisks(t *testing.T, test func(t *testing.T, m *memdisk.Disk, r *dis
 	}
 }
 
-func sizeOf(t *testing.T, m disk.FS, name string) int64 {
+func fileSize(t *testing.T, m disk.FS, name string) int64 {
 	t.Helper()
 	info, err := m.Stat("stat", name)
 	require.NoError(t, err)
@@ -49,7 +49,7 @@ func TestReserve_AllowsSmallWriteOnFullDisk(t *testing.T) {
 		for range 100 {
 			require.NoError(t, r.Do(write))
 		}
-		require.GreaterOrEqual(t, sizeOf(t, m, "/reserve"), int64(reserveSize-1024), "the reserve is refilled")
+		require.GreaterOrEqual(t, fileSize(t, m, "/reserve"), int64(reserveSize-1024), "the reserve is refilled")
 		require.True(t, disk.IsFull(write()))
 
 		r, err := disk.OpenReserve(m.Kill(), "/reserve", reserveSize)
@@ -68,7 +68,7 @@ func TestReserve_PermanentWritesLeaveHalf(t *testing.T) {
 			err = r.DoPermanent(50<<10, func() error { return disk.WriteFile(m, "keep", name, make([]byte, 50<<10)) })
 		}
 		require.Greater(t, written, 5)
-		require.GreaterOrEqual(t, sizeOf(t, m, "/reserve"), int64(reserveSize/2))
+		require.GreaterOrEqual(t, fileSize(t, m, "/reserve"), int64(reserveSize/2))
 		require.NoError(t, r.Do(func() error { return disk.WriteFile(m, "write", "/small", []byte("new")) }))
 	})
 }
@@ -78,11 +78,11 @@ func TestReserve_RefillsWhenSpaceIsFreed(t *testing.T) {
 		err := r.Do(func() error { return disk.WriteFile(m, "write", "/large", make([]byte, reserveSize-100)) })
 		require.NoError(t, err)
 		require.True(t, disk.IsFull(r.Fill()))
-		require.Less(t, sizeOf(t, m, "/reserve"), int64(1024))
+		require.Less(t, fileSize(t, m, "/reserve"), int64(1024))
 		require.True(t, disk.IsFull(r.Do(func() error { return disk.WriteFile(m, "write", "/more", make([]byte, 2048)) })))
 		m.SetCapacity(0)
 		require.NoError(t, r.Fill())
-		require.EqualValues(t, reserveSize, sizeOf(t, m, "/reserve"))
+		require.EqualValues(t, reserveSize, fileSize(t, m, "/reserve"))
 	})
 }
 
@@ -99,7 +99,7 @@ func TestReserve_ReleasesInode(t *testing.T) {
 		return nil
 	}
 	require.NoError(t, r.Do(write))
-	require.EqualValues(t, reserveSize, sizeOf(t, m, "/reserve"))
+	require.EqualValues(t, reserveSize, fileSize(t, m, "/reserve"))
 }
 
 // An operator may delete the reserve to free disk space.
@@ -110,7 +110,7 @@ func TestReserve_RecreatedAfterDeletion(t *testing.T) {
 	require.NoError(t, r.Fill())
 	require.NoError(t, m.Remove("remove", "/reserve"))
 	require.ErrorIs(t, r.Do(func() error { return syscall.ENOSPC }), syscall.ENOSPC)
-	require.EqualValues(t, reserveSize, sizeOf(t, m, "/reserve"))
+	require.EqualValues(t, reserveSize, fileSize(t, m, "/reserve"))
 }
 
 func TestReserve_UsedOnlyWhenDiskIsFull(t *testing.T) {
@@ -118,13 +118,13 @@ func TestReserve_UsedOnlyWhenDiskIsFull(t *testing.T) {
 	r, err := disk.OpenReserve(f, "/reserve", reserveSize)
 	require.NoError(t, err)
 	require.NoError(t, r.Fill())
-	tries := 0
-	require.ErrorIs(t, r.Do(func() error { tries++; return syscall.EIO }), syscall.EIO)
-	require.Equal(t, 1, tries)
+	attempts := 0
+	require.ErrorIs(t, r.Do(func() error { attempts++; return syscall.EIO }), syscall.EIO)
+	require.Equal(t, 1, attempts)
 	f.FailAlways("disk reserve truncate", syscall.EIO)
 	require.ErrorIs(t, r.Do(func() error { return syscall.ENOSPC }), syscall.EIO)
-	var none *disk.Reserve
-	require.NoError(t, none.Fill())
-	require.ErrorIs(t, none.Do(func() error { return syscall.ENOSPC }), syscall.ENOSPC)
-	require.ErrorIs(t, none.DoPermanent(1, func() error { return os.ErrExist }), os.ErrExist)
+	var nilReserve *disk.Reserve
+	require.NoError(t, nilReserve.Fill())
+	require.ErrorIs(t, nilReserve.Do(func() error { return syscall.ENOSPC }), syscall.ENOSPC)
+	require.ErrorIs(t, nilReserve.DoPermanent(1, func() error { return os.ErrExist }), os.ErrExist)
 }

@@ -8,9 +8,9 @@ import (
 	"strings"
 )
 
-// SizeVar defines a byte size flag that accepts values such as 1048576 or 256MiB. If the flag is not set, *to is
+// SizeVar defines a byte size flag that accepts values such as 1048576 or 256MiB. If the flag is not set, *p is
 // unchanged. The help shows no default.
-func SizeVar(fs *flag.FlagSet, to *int64, name, usage string) {
+func SizeVar(fs *flag.FlagSet, p *int64, name, usage string) {
 	fs.Func(name, usage, func(text string) error {
 		digits, shift := text, 0
 		for i, unit := range []string{"KiB", "MiB", "GiB", "TiB"} {
@@ -22,7 +22,7 @@ func SizeVar(fs *flag.FlagSet, to *int64, name, usage string) {
 		if err != nil || n < 0 || n > math.MaxInt64>>shift {
 			return fmt.Errorf("%q is not a whole number of bytes, KiB, MiB, GiB or TiB, such as 256MiB", text)
 		}
-		*to = n << shift
+		*p = n << shift
 		return nil
 	})
 }

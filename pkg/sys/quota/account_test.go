@@ -8,10 +8,10 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestAhead_BypassesQueuedRequests(t *testing.T) {
+func TestWithPriority_BypassesQueuedRequests(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		account := NewLedger(Limits{Clients: Amounts{Bytes: 16 << 20}}, nil).Account(Caller{Kind: User})
-		request, next, step := account.Charge(), account.Charge(), account.Ahead().Charge()
+		request, next, step := account.Charge(), account.Charge(), account.WithPriority().Charge()
 		require.NoError(t, request.TryAdd(Bytes, 7<<20))
 		granted := make(chan error)
 		go func() { granted <- next.Add(t.Context(), Bytes, 2<<20) }()

@@ -37,21 +37,21 @@ type Budgets struct {
 	Maps int64
 }
 
-// BudgetsOf divides a process's memory limit, given in bytes.
-func BudgetsOf(memory int64) Budgets {
+// BudgetsFor divides a process's memory limit, given in bytes.
+func BudgetsFor(memory int64) Budgets {
 	const bufferKinds = 5
 	scaled := min(memory, LargeMemory)
-	s := Budgets{
+	b := Budgets{
 		Heap:     max(memory-memory/16-(32<<20), memory/2),
 		Requests: LimitsFor(memory, 0).Clients[Bytes],
 		History:  scaled / 16,
 		Dedup:    scaled / 32,
 		Buffers:  scaled / 64,
 	}
-	rest := s.Heap - s.Requests - 2*s.History - s.Dedup - bufferKinds*s.Buffers
-	s.Maps = max(rest/3, memory/16)
+	rest := b.Heap - b.Requests - 2*b.History - b.Dedup - bufferKinds*b.Buffers
+	b.Maps = max(rest/3, memory/16)
 	if memory >= LargeMemory {
-		s.Dedup, s.Buffers = 0, 0
+		b.Dedup, b.Buffers = 0, 0
 	}
-	return s
+	return b
 }

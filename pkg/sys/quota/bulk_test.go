@@ -11,5 +11,5 @@ func TestForBulk_LeavesCapacityForOtherCharges(t *testing.T) {
 	bulk := l.Account(caller).ForBulk().Charge()
 	require.NoError(t, bulk.TryAdd(Watches, 7))
 	require.Error(t, bulk.TryAdd(Watches, 1))
-	require.EqualValues(t, 1, fill(l, caller, Watches).Held(Watches))
+	require.EqualValues(t, 1, fill(l, caller, Watches).Amount(Watches))
 }

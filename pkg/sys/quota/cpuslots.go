@@ -34,7 +34,7 @@ type CPUSlots struct {
 // slotQueue holds one caller's waiting requests. It is never empty.
 type slotQueue struct {
 	caller  Caller
-	waiting []chan struct{} // each is closed to grant its request a slot
+	waiters []chan struct{} // each is closed to grant its request a slot
 	used    time.Duration   // since the queue last moved to the back of the ring
 }
 
@@ -43,9 +43,9 @@ func NewCPUSlots(n int) *CPUSlots { return &CPUSlots{free: n, queues: map[Caller
 
 // CPUSlot is one request's permit to use a CPU. It is not safe for concurrent use.
 type CPUSlot struct {
-	slots  *CPUSlots
-	caller Caller
-	since  time.Time // when the slot was granted; zero while not held
+	slots     *CPUSlots
+	caller    Caller
+	grantedAt time.Time // when the slot was granted; zero while not held
 }
 
 // Acquire blocks until it gets a slot, which the caller must release. If ctx is done or timeout expires first, it
@@ -53,8 +53,8 @@ type CPUSlot struct {
 func (s *CPUSlots) Acquire(ctx context.Context, caller Caller, timeout time.Duration) (*CPUSlot, error) {
 	slot, granted := &CPUSlot{slots: s, caller: caller}, make(chan struct{})
 	s.mu.Lock()
-	l := s.queueOf(caller)
-	l.waiting = append(l.waiting, granted)
+	q := s.queueFor(caller)
+	q.waiters = append(q.waiters, granted)
 	s.grant()
 	s.mu.Unlock()
 	if err := slot.await(ctx, granted, timeout); err != nil {
@@ -69,13 +69,13 @@ func (s *CPUSlot) Yield(ctx context.Context, timeout time.Duration) error {
 	if ctx.Err() != nil {
 		return canceledError()
 	}
-	if time.Since(s.since) < timeSlice {
+	if time.Since(s.grantedAt) < timeSlice {
 		return nil
 	}
 	granted := make(chan struct{})
 	s.slots.mu.Lock()
-	l := s.slots.queueOf(s.caller)
-	l.waiting = slices.Insert(l.waiting, 0, granted)
+	q := s.slots.queueFor(s.caller)
+	q.waiters = slices.Insert(q.waiters, 0, granted)
 	s.releaseLocked()
 	s.slots.mu.Unlock()
 	return s.await(ctx, granted, timeout)
@@ -83,7 +83,7 @@ func (s *CPUSlot) Yield(ctx context.Context, timeout time.Duration) error {
 
 // Release frees the slot. It is a no-op if s is nil or the slot was already released or lost.
 func (s *CPUSlot) Release() {
-	if s == nil || s.since.IsZero() {
+	if s == nil || s.grantedAt.IsZero() {
 		return
 	}
 	s.slots.mu.Lock()
@@ -93,18 +93,18 @@ func (s *CPUSlot) Release() {
 
 // releaseLocked charges the slot time to the caller and hands the slot to the next request. mu must be held.
 func (s *CPUSlot) releaseLocked() {
-	all := s.slots
-	if l := all.queues[s.caller]; l != nil {
-		l.used += time.Since(s.since)
-		if l.used >= timeSlice {
-			all.leaveRing(l)
-			all.ring = append(all.ring, l)
-			l.used = 0
+	slots := s.slots
+	if q := slots.queues[s.caller]; q != nil {
+		q.used += time.Since(s.grantedAt)
+		if q.used >= timeSlice {
+			slots.removeFromRing(q)
+			slots.ring = append(slots.ring, q)
+			q.used = 0
 		}
 	}
-	s.since = time.Time{}
-	all.free++
-	all.grant()
+	s.grantedAt = time.Time{}
+	slots.free++
+	slots.grant()
 }
 
 // await blocks until granted is closed. On error, the request holds no slot and is no longer queued.
@@ -128,7 +128,7 @@ func (s *CPUSlot) await(ctx context.Context, granted chan struct{}, timeout time
 		s.slots.withdraw(s.caller, granted)
 		return canceledError()
 	}
-	s.since = time.Now()
+	s.grantedAt = time.Now()
 	return nil
 }
 
@@ -145,42 +145,42 @@ func (s *CPUSlots) withdraw(caller Caller, granted chan struct{}) {
 		s.free++
 		s.grant()
 	default:
-		l := s.queues[caller]
-		s.remove(l, slices.Index(l.waiting, granted))
+		q := s.queues[caller]
+		s.remove(q, slices.Index(q.waiters, granted))
 	}
 }
 
-// queueOf returns caller's queue, creating it at the back of the ring if needed. mu must be held, and a request must be
-// enqueued immediately.
-func (s *CPUSlots) queueOf(caller Caller) *slotQueue {
-	l := s.queues[caller]
-	if l == nil {
-		l = &slotQueue{caller: caller}
-		s.queues[caller] = l
-		s.ring = append(s.ring, l)
+// queueFor returns caller's queue, creating it at the back of the ring if needed. mu must be held, and a request must
+// be enqueued immediately.
+func (s *CPUSlots) queueFor(caller Caller) *slotQueue {
+	q := s.queues[caller]
+	if q == nil {
+		q = &slotQueue{caller: caller}
+		s.queues[caller] = q
+		s.ring = append(s.ring, q)
 	}
-	return l
+	return q
 }
 
 // grant assigns free slots to waiting requests. mu must be held.
 func (s *CPUSlots) grant() {
 	for s.free > 0 && len(s.ring) > 0 {
 		s.free--
-		close(s.ring[0].waiting[0])
+		close(s.ring[0].waiters[0])
 		s.remove(s.ring[0], 0)
 	}
 }
 
-// remove deletes request i from l, and drops l if it becomes empty. mu must be held.
-func (s *CPUSlots) remove(l *slotQueue, i int) {
-	l.waiting = slices.Delete(l.waiting, i, i+1)
-	if len(l.waiting) == 0 {
-		delete(s.queues, l.caller)
-		s.leaveRing(l)
+// remove deletes request i from q, and drops q if it becomes empty. mu must be held.
+func (s *CPUSlots) remove(q *slotQueue, i int) {
+	q.waiters = slices.Delete(q.waiters, i, i+1)
+	if len(q.waiters) == 0 {
+		delete(s.queues, q.caller)
+		s.removeFromRing(q)
 	}
 }
 
-func (s *CPUSlots) leaveRing(l *slotQueue) {
-	i := slices.Index(s.ring, l)
+func (s *CPUSlots) removeFromRing(q *slotQueue) {
+	i := slices.Index(s.ring, q)
 	s.ring = slices.Delete(s.ring, i, i+1)
 }

@@ -16,21 +16,21 @@ import (
 // slotsFixture runs requests on a single CPU slot, and records their execution order.
 type slotsFixture struct {
 	*CPUSlots
-	t       *testing.T
-	running sync.WaitGroup
-	order   []string // guarded by the slot
+	t     *testing.T
+	wg    sync.WaitGroup
+	order []string // guarded by the slot
 }
 
 // start runs a request that performs the given number of work steps, each of duration d. The first letter of name
 // identifies the caller.
-func (f *slotsFixture) start(name string, times int, d time.Duration) {
-	f.running.Go(func() {
+func (f *slotsFixture) start(name string, steps int, d time.Duration) {
+	f.wg.Go(func() {
 		slot, err := f.Acquire(f.t.Context(), Caller{User, name[:1]}, time.Minute)
 		defer slot.Release()
-		for i := 0; i < times && err == nil; i++ {
+		for i := 0; i < steps && err == nil; i++ {
 			f.order = append(f.order, name)
 			time.Sleep(d)
-			if i < times-1 {
+			if i < steps-1 {
 				err = slot.Yield(f.t.Context(), time.Minute)
 			}
 		}
@@ -57,7 +57,7 @@ func TestCPUSlots_ShareTimeFairly(t *testing.T) {
 			f.start("b", 1, timeSlice/2)
 		}
 		f.start("c", 1, timeSlice)
-		f.running.Wait()
+		f.wg.Wait()
 		require.Equal(t, "a1 b b c a1 b b a1 a2 a2", strings.Join(f.order, " "))
 		requireIdleSlots(t, f.CPUSlots, 1)
 	})

@@ -13,12 +13,12 @@ func TestLedger_GroupsWaitersIntoQueues(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := testLedger()
 		ctx, cancel := context.WithCancel(t.Context())
-		all := l.Charge(ctx)
-		all.Overdraw(Bytes, 8<<20)
+		full := l.Charge(ctx)
+		full.Overdraw(Bytes, 8<<20)
 		for i := range 1000 {
 			go func() {
 				c := l.Charge(ctx)
-				_ = c.Add(ctx, Bytes, largeRequest+int64(i%2))
+				_ = c.Add(ctx, Bytes, largeRequestBytes+int64(i%2))
 			}()
 		}
 		synctest.Wait()

@@ -14,22 +14,22 @@ import (
 func TestWriter_DropsLinesAboveLimit(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		read, write := io.Pipe()
-		o := New(write)
+		w := New(write)
 		send := func(n int) {
-			_, err := o.Write([]byte(strings.Repeat("x", n-1) + "\n"))
+			_, err := w.Write([]byte(strings.Repeat("x", n-1) + "\n"))
 			require.NoError(t, err)
 		}
 		send(10)
 		synctest.Wait() // the first line is now in flight
 		send(MaxPending - 2)
 		send(2)
-		require.Zero(t, o.Dropped())
+		require.Zero(t, w.Dropped())
 		send(1)
-		require.Equal(t, 1, o.Dropped())
+		require.Equal(t, 1, w.Dropped())
 
-		began := time.Now()
-		o.Close()
-		require.Equal(t, closeTimeout, time.Since(began), "Close times out")
+		start := time.Now()
+		w.Close()
+		require.Equal(t, closeTimeout, time.Since(start), "Close times out")
 		require.NoError(t, read.Close())
 		synctest.Wait()
 	})
@@ -38,10 +38,10 @@ func TestWriter_DropsLinesAboveLimit(t *testing.T) {
 func TestWriter_DropsLinesAfterReaderCloses(t *testing.T) {
 	read, write := io.Pipe()
 	require.NoError(t, read.Close())
-	o := New(write)
-	_, err := o.Write([]byte("one\ntwo\n"))
+	w := New(write)
+	_, err := w.Write([]byte("one\ntwo\n"))
 	require.NoError(t, err)
-	o.Close()
-	require.Equal(t, 2, o.Dropped())
-	o.Close()
+	w.Close()
+	require.Equal(t, 2, w.Dropped())
+	w.Close()
 }

@@ -1,5 +1,5 @@
 // Package wake provides goroutine notification and timer helpers. A [Notifier] wakes one worker, and a [Signal] wakes
-// all waiters. [Sleep] is a cancelable sleep. [Until] and [Within] align timers so that an idle process wakes less
+// all waiters. [Sleep] is a cancelable sleep. [Until] and [Align] align timers so that an idle process wakes less
 // often.
 package wake
 
@@ -31,8 +31,8 @@ type Signal struct {
 	next chan struct{}
 }
 
-// Next returns a channel that is closed by the next Send. Call it before reading the state that the signal covers, or a
-// change in between will be missed.
+// Next returns a channel that is closed by the next Broadcast. Call it before reading the state that the signal covers,
+// or a change in between will be missed.
 func (s *Signal) Next() <-chan struct{} {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -42,8 +42,8 @@ func (s *Signal) Next() <-chan struct{} {
 	return s.next
 }
 
-// Send wakes all current waiters. Unlike [Notifier.Notify], it has no effect on later ones.
-func (s *Signal) Send() {
+// Broadcast wakes all current waiters. Unlike [Notifier.Notify], it has no effect on later ones.
+func (s *Signal) Broadcast() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.next != nil {
@@ -67,29 +67,29 @@ func Sleep(ctx context.Context, d time.Duration) error {
 	}
 }
 
-// Until returns the time until the wall clock reaches the next multiple of every. The result is positive and at most
-// every.
+// Until returns the time until the wall clock reaches the next multiple of interval. The result is positive and at most
+// interval.
 //
 // Wakeups are the main cost of an idle process. Timers set with Until fire together, across all processes, so one
 // wakeup serves several tasks. Correctness does not depend on the clock: if it jumps or is skewed between machines,
-// only the phase changes, and no wait exceeds every.
-func Until(every time.Duration) time.Duration { return until(time.Now(), every) }
+// only the phase changes, and no wait exceeds interval.
+func Until(interval time.Duration) time.Duration { return until(time.Now(), interval) }
 
-func until(now time.Time, every time.Duration) time.Duration {
-	return every - time.Duration(now.UnixNano()%int64(every))
+func until(now time.Time, interval time.Duration) time.Duration {
+	return interval - time.Duration(now.UnixNano()%int64(interval))
 }
 
-// Within aligns the timer of a task that should run after wait, but may run earlier, or up to slack later. It
-// returns the time until the last multiple of every on the wall clock within wait+slack. If there is none, it
+// Align aligns the timer of a task that should run after wait, but may run earlier, or up to slack later. It
+// returns the time until the last multiple of interval on the wall clock within wait+slack. If there is none, it
 // returns wait, or 0 if wait is negative.
-func Within(wait, every, slack time.Duration) time.Duration {
-	return within(time.Now(), wait, every, slack)
+func Align(wait, interval, slack time.Duration) time.Duration {
+	return align(time.Now(), wait, interval, slack)
 }
 
-func within(now time.Time, wait, every, slack time.Duration) time.Duration {
-	first := until(now, every)
+func align(now time.Time, wait, interval, slack time.Duration) time.Duration {
+	first := until(now, interval)
 	if last := wait + slack; first <= last {
-		return first + (last-first)/every*every
+		return first + (last-first)/interval*interval
 	}
 	return max(0, wait)
 }

@@ -23,35 +23,35 @@ func TestNotifier_Coalesces(t *testing.T) {
 
 func TestSleep(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		began := time.Now()
+		start := time.Now()
 		require.NoError(t, Sleep(t.Context(), time.Second))
-		require.Equal(t, time.Second, time.Since(began))
+		require.Equal(t, time.Second, time.Since(start))
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
 		require.NoError(t, Sleep(ctx, -1))
 		require.ErrorIs(t, Sleep(ctx, time.Hour), context.DeadlineExceeded)
 		require.ErrorIs(t, Sleep(ctx, 0), context.DeadlineExceeded)
-		require.Equal(t, 2*time.Second, time.Since(began))
+		require.Equal(t, 2*time.Second, time.Since(start))
 	})
 }
 
 func TestSignal(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var s Signal
-		s.Send() // no waiters
+		s.Broadcast() // no waiters
 		woken := make(chan struct{})
 		for range 3 {
 			next := s.Next()
 			go func() { <-next; woken <- struct{}{} }()
 		}
 		synctest.Wait()
-		s.Send()
+		s.Broadcast()
 		for range 3 {
 			<-woken
 		}
 		select {
 		case <-s.Next():
-			require.Fail(t, "signaled before the next Send")
+			require.Fail(t, "signaled before the next Broadcast")
 		default:
 		}
 	})
@@ -68,7 +68,7 @@ func TestUntil(t *testing.T) {
 	require.LessOrEqual(t, got, time.Second)
 }
 
-func TestWithin(t *testing.T) {
+func TestAlign(t *testing.T) {
 	for _, c := range []struct{ at, wait, want time.Duration }{
 		{30, 100, 70},
 		{30, 58, 70}, // slightly late
@@ -83,26 +83,26 @@ func TestWithin(t *testing.T) {
 		{95, 0, 5},
 		{95, -30, 0},
 	} {
-		require.Equal(t, c.want*ms, within(time.Unix(7, int64(c.at*ms)), c.wait*ms, 100*ms, 12*ms), "%+v", c)
+		require.Equal(t, c.want*ms, align(time.Unix(7, int64(c.at*ms)), c.wait*ms, 100*ms, 12*ms), "%+v", c)
 	}
 }
 
 // The wait never grows by more than the slack, and a periodic caller converges on multiples of the interval.
-func TestWithin_BoundsDelayAndConverges(t *testing.T) {
+func TestAlign_BoundsDelayAndConverges(t *testing.T) {
 	rng := rand.New(rand.NewPCG(1, 1))
 	for range 1000 {
 		now := time.Unix(rng.Int64N(1e9), rng.Int64N(1e9))
-		wait, every, slack := time.Duration(rng.Int64N(1e9)), 1+time.Duration(rng.Int64N(1e9)), time.Duration(rng.Int64N(1e8))
-		got := within(now, wait, every, slack)
+		wait, interval, slack := time.Duration(rng.Int64N(1e9)), 1+time.Duration(rng.Int64N(1e9)), time.Duration(rng.Int64N(1e8))
+		got := align(now, wait, interval, slack)
 		require.LessOrEqual(t, got, wait+slack)
 		if got != wait {
-			require.Zero(t, now.Add(got).UnixNano()%int64(every))
+			require.Zero(t, now.Add(got).UnixNano()%int64(interval))
 			require.Positive(t, got)
 		}
 	}
 	now, due := time.Unix(7, int64(40*ms)), time.Duration(0)
 	for range 20 { // due 90 ms after the previous run
-		wait := within(now, due, 100*ms, 12*ms)
+		wait := align(now, due, 100*ms, 12*ms)
 		now, due = now.Add(wait), due-wait
 		if due <= 12*ms {
 			due = 90 * ms

@@ -92,7 +92,7 @@ func (m *Map) End(err error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.watchErr = err
-	m.changed.Send()
+	m.changed.Broadcast()
 }
 
 // State returns the current read view and the primary's name.
@@ -133,7 +133,7 @@ func (m *Map) Txn(_ context.Context, t *kv.Txn) (*kv.TxnResult, error) {
 	defer m.mu.Unlock()
 	// A new client sends its first write without a StartSeq, only to learn one from the rejection. Hide that attempt
 	// from Fail.
-	noStartSeq := t.ID.OfSession() && t.ID.StartSeq == 0
+	noStartSeq := t.ID.HasSession() && t.ID.StartSeq == 0
 	if m.Fail != nil && !noStartSeq {
 		if err := m.Fail(t); err != nil {
 			return nil, err
@@ -159,7 +159,7 @@ func (m *Map) write(t *kv.Txn) (*kv.TxnResult, error) {
 		return nil, fmt.Errorf("execute transaction: %w", err)
 	}
 	m.view = m.data.ReadView()
-	m.changed.Send()
+	m.changed.Broadcast()
 	m.updateLeases(&result.Applied)
 	if result.Err != nil {
 		return nil, result.Err
@@ -178,7 +178,7 @@ func (m *Map) next() protocol.Position {
 // checkpointLeases applies a lease checkpoint. The caller must hold mu.
 func (m *Map) checkpointLeases() {
 	elapsed := m.now - m.unrecorded
-	reading := store.LeaseCheckpoint{Elapsed: elapsed, Start: elapsed + MaxStep, Responded: m.data.Position().Seq}
+	reading := store.LeaseCheckpoint{Elapsed: elapsed, Start: elapsed + MaxStep, AckedSeq: m.data.Position().Seq}
 	_ = m.data.ApplyLeaseClock(m.next(), store.AppendLeaseClock(nil, reading)) // Fails only after 146 years.
 	m.view = m.data.ReadView()
 }
@@ -267,7 +267,7 @@ func (m *Map) updateLeases(a *store.Applied) {
 			m.leases[id] = l
 		}
 	}
-	for _, id := range a.Ended {
+	for _, id := range a.Revoked {
 		delete(m.leases, id)
 	}
 }
@@ -287,7 +287,7 @@ func (m *Map) Lease(_ context.Context, r *kv.LeaseRequest) (*kv.LeaseResult, err
 	for _, id := range ids {
 		found, ok := m.view.Lease(id, r.Keys)
 		if !ok {
-			return nil, kv.NoLease(id)
+			return nil, kv.LeaseNotFound(id)
 		}
 		if r.Renew {
 			m.renew(found)
@@ -375,7 +375,7 @@ func (w *watcher) fetch(view *store.ReadView) error {
 	}
 	events, err := view.Watch(&w.request, runsPerFetch, &w.runs)
 	if err == nil {
-		w.pending, w.seen = events.Found, events.Seen
+		w.pending, w.seen = events.Items, events.ScannedRev
 	}
 	return err
 }

@@ -36,7 +36,7 @@ func (u *Users) Audit(ctx context.Context, kind AuditKind, action, object string
 	o := originOf(ctx)
 	name := cmp.Or(o.claimed, o.user.name)
 	e := u.Log.Warn().Str("audit", string(kind)).Str("user", name).Str("address", cmp.Or(o.client, o.remote)).
-		Str("action", problem.Head(action, maxAuditObject)).Str("object", problem.Head(object, maxAuditObject))
+		Str("action", problem.Truncate(action, maxAuditObject)).Str("object", problem.Truncate(object, maxAuditObject))
 	if o.client != "" {
 		e.Str("via", o.remote)
 	}
@@ -55,7 +55,7 @@ func (u *Users) AuditDenial(ctx context.Context, action, object string, err erro
 	} else if code != problem.Forbidden {
 		return
 	}
-	u.Audit(ctx, kind, action, object).Str("reason", problem.Head(err.Error(), maxAuditObject)).Msg(message)
+	u.Audit(ctx, kind, action, object).Str("reason", problem.Truncate(err.Error(), maxAuditObject)).Msg(message)
 }
 
 // AuditMap formats a map as the object of an audit entry.

@@ -88,7 +88,7 @@ func (c *Client) Txn(ctx context.Context, t *kv.Txn) (*kv.TxnResult, error) {
 	}
 	r := request{client: c, txn: t, isWrite: t.Writes(), start: time.Now()}
 	// A caller can only obtain a session ID from an outcome_unknown error, so an earlier request may have been applied.
-	r.maybeApplied = r.isWrite && t.ID.OfSession()
+	r.maybeApplied = r.isWrite && t.ID.HasSession()
 	if r.isWrite && t.ID.IsZero() {
 		r.ticket = c.ids.newTicket(access.UserOf(ctx))
 	}

@@ -33,7 +33,7 @@ type response struct {
 // newResponse returns an empty response for a call.
 func newResponse(ctx context.Context, ledger *quota.Ledger, spec *callSpec) *response {
 	a := &response{charge: ledger.Charge(ctx), assured: smallResponse}
-	a.charge = a.charge.Account().Ahead().Charge()
+	a.charge = a.charge.Account().WithPriority().Charge()
 	if spec.method != methodWatch { // A watch's request is not charged for the duration of the watch.
 		a.assured += int64(spec.size)
 	}
@@ -61,7 +61,7 @@ func (r *response) Allocate(bytes int64) error {
 // add charges additional bytes. As long as the response totals at most assured bytes, it overdraws the account and
 // cannot fail.
 func (r *response) add(bytes, assured int64) error {
-	switch lack := r.used + bytes - r.charge.Held(quota.Bytes); {
+	switch lack := r.used + bytes - r.charge.Amount(quota.Bytes); {
 	case lack <= 0:
 	case r.used+bytes <= assured:
 		r.charge.Overdraw(quota.Bytes, lack+chargeAhead)

@@ -158,7 +158,7 @@ func TestObserved_ClassifiesFailures(t *testing.T) {
 			calls := 0
 			s := Observed(kv.ByMap(func(protocol.MapID) (kv.Service, error) {
 				time.Sleep(c.took)
-				return kv.Rejecting{Err: c.err}, nil
+				return kv.ErrorService{Err: c.err}, nil
 			}), func(failed uint64, took time.Duration) {
 				calls++
 				require.Equal(t, c.failed, failed, c.err)

@@ -78,7 +78,7 @@ func DiskFault(monitor string, err error) string {
 	if disk.IsFull(err) {
 		what = "cannot write to its disk: free up disk space"
 	}
-	return fmt.Sprintf("monitor %s %s (%s)", monitor, what, problem.Head(err.Error(), protocol.MaxFaultLength))
+	return fmt.Sprintf("monitor %s %s (%s)", monitor, what, problem.Truncate(err.Error(), protocol.MaxFaultLength))
 }
 
 // LogProgress is a monitor's Raft term and commit index. Neither decreases unless the monitor has lost part of its log.

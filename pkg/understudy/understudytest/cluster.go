@@ -220,7 +220,7 @@ func (c *Cluster) addMap(name string) {
 		m.id += c.lastID
 	}
 	c.maps[m.id] = m
-	c.changed.Send()
+	c.changed.Broadcast()
 }
 
 // DeleteMap deletes a map and all its keys. Requests and watches on the map then fail with [understudy.ErrNoSuchMap].
@@ -248,7 +248,7 @@ func (c *Cluster) removeMap(name string) (protocol.MapID, error) {
 	}
 	delete(c.maps, m.id)
 	m.End(protocol.MapDropped())
-	c.changed.Send()
+	c.changed.Broadcast()
 	return m.id, nil
 }
 

@@ -30,7 +30,7 @@ func (c *Cluster) Failover() {
 	for _, m := range c.maps {
 		m.TakeOver(c.primary())
 	}
-	c.changed.Send()
+	c.changed.Broadcast()
 }
 
 // Hang leaves the cluster without a primary until [Cluster.Resume] is called. In the meantime, no writes are applied

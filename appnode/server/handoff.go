@@ -17,10 +17,10 @@ import (
 // which is reported in its heartbeats. The monitor then switches its primaries over to standbys and has it removed from
 // the in-sync sets, and the node waits until its replicas' configurations reflect this. Because the heartbeats,
 // replicas and endpoint must keep running throughout, the node's goroutines do not use the context passed to [Run].
-// Only [node.stopAfterHandOver] watches that context, and it then:
+// Only [node.stopAfterHandOff] watches that context, and it then:
 //
 //  1. Announces the shutdown, and waits briefly for the monitors to acknowledge it.
-//  2. Waits up to [Options.HandOff] until the node may exit ([node.mayExit]).
+//  2. Waits up to [Options.HandOff] until the node may exit ([node.canExit]).
 //  3. Releases the VIP, whose in-flight requests still depend on the rest of the node.
 //  4. Stops all other goroutines.
 //
@@ -31,8 +31,8 @@ import (
 // See "Switchover" and "Removing a standby" in pkg/protocol/DESIGN.md.
 
 const (
-	// handOverPollInterval is how often a stopping node checks whether it may exit.
-	handOverPollInterval = 2 * time.Millisecond
+	// handOffPollInterval is how often a stopping node checks whether it may exit.
+	handOffPollInterval = 2 * time.Millisecond
 	// announceTimeout bounds the wait for the monitors to acknowledge the shutdown. That can take two round trips,
 	// because an earlier heartbeat may be in flight.
 	announceTimeout = 100 * time.Millisecond
@@ -40,14 +40,14 @@ const (
 	asyncStandbyAnnounceTimeout = time.Second
 )
 
-// stopAfterHandOver returns a function that waits until ctx is done, hands off this node's roles, and then stops g. If
+// stopAfterHandOff returns a function that waits until ctx is done, hands off this node's roles, and then stops g. If
 // g fails first, there is no handoff.
-func (n *node) stopAfterHandOver(ctx context.Context, g *daemon.Group) func(context.Context) error {
+func (n *node) stopAfterHandOff(ctx context.Context, g *daemon.Group) func(context.Context) error {
 	return func(groupCtx context.Context) error {
 		select {
 		case <-groupCtx.Done():
 		case <-ctx.Done():
-			n.handOverRoles(groupCtx)
+			n.handOffRoles(groupCtx)
 			n.vip.Leave()
 			g.Stop()
 		}
@@ -55,14 +55,14 @@ func (n *node) stopAfterHandOver(ctx context.Context, g *daemon.Group) func(cont
 	}
 }
 
-// handOverRoles notifies the monitors that this node is stopping and waits until it may exit. It gives up after
+// handOffRoles notifies the monitors that this node is stopping and waits until it may exit. It gives up after
 // [Options.HandOff], or if no monitor responds.
-func (n *node) handOverRoles(ctx context.Context) {
+func (n *node) handOffRoles(ctx context.Context) {
 	start := time.Now()
 	if n.opts.HandOff == 0 {
 		return
 	}
-	needed := !n.mayExit(start)
+	hasRoles := !n.canExit(start)
 	n.stopping.Store(true)
 	n.heartbeatNow()
 	timeout := n.settings().ProbeTimeout(announceTimeout)
@@ -71,24 +71,24 @@ func (n *node) handOverRoles(ctx context.Context) {
 	}
 	// Wait even if the node has no roles, or a monitor would report the shutdown as a crash.
 	for n.notifiedMonitors.Load() < n.responsiveMonitors.Load() && time.Since(start) < timeout && ctx.Err() == nil {
-		time.Sleep(handOverPollInterval)
+		time.Sleep(handOffPollInterval)
 	}
-	if !needed && n.mayExit(start) {
+	if !hasRoles && n.canExit(start) {
 		return
 	}
 	n.log.Info().Msg("handing off roles before shutdown")
-	ticker := time.NewTicker(handOverPollInterval)
+	ticker := time.NewTicker(handOffPollInterval)
 	defer ticker.Stop()
-	for !n.mayExit(start) {
-		switch waited := time.Since(start); {
+	for !n.canExit(start) {
+		switch elapsed := time.Since(start); {
 		case n.responsiveMonitors.Load() == 0:
 			n.log.Info().Msg("stopping without handoff: no monitor is reachable")
 			return
-		case waited >= n.opts.HandOff && !n.hasInSyncPeer():
-			n.log.Info().Dur("waited_ms", waited).Msg("stopping without handoff: no other node is in sync")
+		case elapsed >= n.opts.HandOff && !n.hasInSyncPeer():
+			n.log.Info().Dur("waited_ms", elapsed).Msg("stopping without handoff: no other node is in sync")
 			return
-		case waited >= n.opts.HandOff:
-			n.log.Warn().Dur("waited_ms", waited).Msg("stopping without handoff: timed out")
+		case elapsed >= n.opts.HandOff:
+			n.log.Warn().Dur("waited_ms", elapsed).Msg("stopping without handoff: timed out")
 			return
 		}
 		select {
@@ -100,18 +100,18 @@ func (n *node) handOverRoles(ctx context.Context) {
 	n.log.Info().Dur("took_ms", time.Since(start)).Msg("handoff complete")
 }
 
-// mayExit reports whether this node, whose shutdown began at start, can exit without stalling clients.
+// canExit reports whether this node, whose shutdown began at start, can exit without stalling clients.
 //
 // The node must have left every in-sync set that has other replicas. It also waits while it is a map's only in-sync
 // replica and another member was up recently, because that member is probably restarting and can take over soon. As a
 // result, two nodes restarted simultaneously stop one after the other.
-func (n *node) mayExit(start time.Time) bool {
-	awaitsMember := func(r *replica.Replica) bool {
+func (n *node) canExit(start time.Time) bool {
+	expectsMember := func(r *replica.Replica) bool {
 		config := r.MapConfig()
-		isAlone := config.Primary.UUID == n.dir.UUID() && len(config.InSync) == 1
-		return isAlone && n.peers.anySeenSince(start.Add(-n.opts.HandOff), config.Members)
+		isSoleReplica := config.Primary.UUID == n.dir.UUID() && len(config.InSync) == 1
+		return isSoleReplica && n.peers.anySeenSince(start.Add(-n.opts.HandOff), config.Members)
 	}
-	return n.replicas.MayExit() && !slices.ContainsFunc(n.replicas.Replicas(), awaitsMember)
+	return n.replicas.CanExit() && !slices.ContainsFunc(n.replicas.Replicas(), expectsMember)
 }
 
 // hasInSyncPeer reports whether any map has both this node and another node in sync. If not, as for the last node of a
