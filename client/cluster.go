@@ -381,7 +381,7 @@ func describeMonitors(current wire.Monitors) string {
 		return text
 	}
 	text += "; witness: " + witness.Name + " at " + witness.Address
-	switch redundant := diagnose.Check(c, time.Now()).With(diagnose.WitnessRedundant); {
+	switch redundant := diagnose.Check(c, time.Now()).WithCode(diagnose.WitnessRedundant); {
 	case len(redundant) > 0:
 		return text + "\n" + redundant[0].Message
 	case len(witness.InSync) < len(names):

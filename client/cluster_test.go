@@ -159,7 +159,7 @@ func TestAdminCommands_SendRequestAndPrintResult(t *testing.T) {
 	f.on("PUT /v1/nodes/app2/maintenance", wire.Maintenance{Node: "app2", On: true})
 	f.on("PUT /v1/nodes/app1/maintenance", wire.Maintenance{Node: "app1", On: true, Needed: "app1 holds the only copy"})
 	settings := protocol.DefaultSettings()
-	settings.Paused, settings.ReplicationFactor, settings.Hold = true, 3, protocol.Duration(time.Second)
+	settings.Paused, settings.ReplicationFactor, settings.RequestTimeout = true, 3, protocol.Duration(time.Second)
 	f.on("PATCH /v1/config", wire.Configured{Settings: settings, Warning: "start more nodes"})
 	f.on("POST /v1/nodes/app2/freeze", wire.Freeze{Node: "app2", For: protocol.Duration(2 * time.Second)})
 	f.on("DELETE /v1/nodes/app3", wire.Removed{Node: "app3", Why: "app4 takes its place"})

@@ -57,10 +57,10 @@ func TestHealth_ReportsCodeAndSummary(t *testing.T) {
 		c.Maps, c.Nodes = []wire.MapStatus{{Name: "default"}}, nil
 		c.Rejected = []wire.NodeEvidence{{Name: "app1", Cluster: "lost", Maps: []protocol.MapReport{{Epoch: 3}}}}
 	}
-	heldVIP := protocol.VIP{Address: "10.0.0.100", State: protocol.AddressHeld, Usable: true}
+	heldVIP := protocol.VIP{Address: "10.0.0.100", State: protocol.VIPHeld, Usable: true}
 	usableVIP := protocol.VIP{Address: "10.0.0.100", Usable: true}
 	noCarrierVIP := protocol.VIP{Address: "10.0.0.100", Fault: "eth1 has no carrier"}
-	filtered := protocol.VIP{Address: "10.0.0.100", Usable: true, Unanswered: true}
+	filtered := protocol.VIP{Address: "10.0.0.100", Usable: true, ProbeFailed: true}
 	addresses := func(all ...protocol.VIP) func(*wire.Cluster) {
 		return func(c *wire.Cluster) {
 			for i, v := range all {
@@ -119,7 +119,7 @@ func TestHealth_ReportsCodeAndSummary(t *testing.T) {
 			func(c *wire.Cluster) { c.Nodes[0].Disk.Full = true }, nil, 3, "app1 cannot store writes",
 		},
 		"the primary's disk has failed": {
-			func(c *wire.Cluster) { c.Nodes[0].Disk.Failed = "read-only" }, nil, 3, "unavailable: app1 has a failed disk",
+			func(c *wire.Cluster) { c.Nodes[0].Disk.Failure = "read-only" }, nil, 3, "unavailable: app1 has a failed disk",
 		},
 		"one certificate expired": {
 			func(c *wire.Cluster) { c.Nodes[1].Encryption = expired }, nil, 1, "--tls-cert of app2 has expired",

@@ -95,7 +95,7 @@ func (r runner) mapToKill(ctx context.Context) (m wire.MapStatus, needsStandby b
 	name := cmp.Or(r.args.mapName, protocol.DefaultMapName)
 	i := slices.IndexFunc(cluster.Maps, func(m wire.MapStatus) bool { return m.Name == name })
 	if i < 0 {
-		return m, false, protocol.NoMap(name)
+		return m, false, protocol.NoSuchMapError(name)
 	}
 	m = cluster.Maps[i]
 	if m.Primary == "" {

@@ -84,14 +84,14 @@ func (n *node) applyAssignment(a *wire.Assignment, fromLeader bool) error {
 // assignment would supersede all others permanently.
 func checkPlausible(a *wire.Assignment, now time.Time) error {
 	for _, config := range a.Maps {
-		if err := config.CheckPossible(now); err != nil {
+		if err := config.CheckPlausible(now); err != nil {
 			return problem.Errorf(problem.BadRequest, "%s", err)
 		}
 	}
-	if s := registry.Generations(a.Generations).Latest().Count; !protocol.IsPossible(s, now) {
+	if s := registry.Generations(a.Generations).Latest().Count; !protocol.IsPlausible(s, now) {
 		return problem.Errorf(problem.BadRequest, "assignment has implausibly high registry generation %d", s)
 	}
-	if !protocol.IsPossible(a.Event, now) {
+	if !protocol.IsPlausible(a.Event, now) {
 		return problem.Errorf(problem.BadRequest, "assignment has implausibly high event number %d", a.Event)
 	}
 	return nil
@@ -123,7 +123,7 @@ func (n *node) cacheAssignment(a *wire.Assignment) bool {
 		n.featureLevel.Store(uint32(a.FeatureLevel))
 		n.monitors.changed.Notify() // sendHeartbeats persists the level
 	}
-	n.endpoint.Maps.SetRequestTimeout(time.Duration(a.Settings.Hold))
+	n.endpoint.Maps.SetRequestTimeout(time.Duration(a.Settings.RequestTimeout))
 	n.endpoint.Maps.Retain(func(id protocol.MapID) bool { return !slices.Contains(a.Dropped, id) })
 	// Every new incarnation and settings change is an event, so there is nothing to do if the event number is
 	// unchanged.
@@ -271,14 +271,14 @@ func (c *registryCache) lookupMap(name string) (protocol.MapID, error) {
 			return config.Map, config.CheckVisible()
 		}
 	}
-	return 0, protocol.NoMap(name)
+	return 0, protocol.NoSuchMapError(name)
 }
 
 // checkMap returns nil if the map is known to this node, and otherwise the error to return to clients. The default map
 // always exists.
 func (c *registryCache) checkMap(id protocol.MapID) error {
 	if a := c.Load(); a != nil && slices.Contains(a.Dropped, id) {
-		return protocol.MapDropped()
+		return protocol.MapDroppedError()
 	}
 	if id != protocol.DefaultMap && c.config(id).Name == "" {
 		return c.unknownMapError()

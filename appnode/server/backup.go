@@ -46,7 +46,7 @@ func (n *node) fetchInventory(r *http.Request) (out wire.Inventory, err error) {
 	if n.responsiveMonitors.Load() == 0 || len(monitors) == 0 {
 		return out, problem.Errorf(problem.NoLeader, "%s cannot reach any monitor", n.opts.Name)
 	}
-	ctx, cancel := context.WithTimeout(r.Context(), n.settings().RequestTimeout(totalStatusTimeout))
+	ctx, cancel := context.WithTimeout(r.Context(), n.settings().RPCTimeout(totalStatusTimeout))
 	defer cancel()
 	err = web.Call(ctx, n.client, http.MethodGet, monitors[0], r.URL.EscapedPath(), nil, &out)
 	return out, err

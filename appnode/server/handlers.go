@@ -177,7 +177,7 @@ func (a nodeAPI) forwardToMonitor(w http.ResponseWriter, r *http.Request) {
 	defer cancel()
 	defer context.AfterFunc(a.endpoint.Stopping, cancel)()
 	if isStatusRequest(r) {
-		timeout := a.settings().RequestTimeout(totalStatusTimeout)
+		timeout := a.settings().RPCTimeout(totalStatusTimeout)
 		if a.responsiveMonitors.Load() == 0 {
 			timeout = noMonitorStatusTimeout
 		}
@@ -206,7 +206,7 @@ func (a nodeAPI) forwardTo(ctx context.Context, w http.ResponseWriter, r *http.R
 		ctx, cancel = context.WithTimeout(ctx, a.settings().ProbeTimeout(statusTimeout))
 		defer cancel()
 	}
-	return web.Forward(client, w, r.WithContext(ctx), address, a.settings().RequestTimeout(web.ClockTimeout))
+	return web.Forward(client, w, r.WithContext(ctx), address, a.settings().RPCTimeout(web.ClockTimeout))
 }
 
 // respondWithoutMonitor handles a request that could not be forwarded to any monitor. Status requests get whatever this
@@ -240,7 +240,7 @@ func (a nodeAPI) serveMap(w http.ResponseWriter, r *http.Request) {
 	}
 	config := a.registry.config(id)
 	if config.Name == "" {
-		a.endpoint.Fail(w, r, protocol.MapDropped())
+		a.endpoint.Fail(w, r, protocol.MapDroppedError())
 		return
 	}
 	a.endpoint.Respond(w, r, http.StatusOK, a.mapStatus(config, a.primaryHeartbeat(config)))

@@ -38,9 +38,9 @@ func (o Options) memoryLimits() wire.MemoryLimits {
 func (n *node) loadMemoryLimits() map[protocol.UUID]wire.MemoryLimits {
 	self, allMaps := n.shared.Memory(), "no limit"
 	if self.Maps > 0 {
-		allMaps = protocol.Size(self.Maps)
+		allMaps = protocol.FormatSize(self.Maps)
 	}
-	n.log.Info().Str("all_maps", allMaps).Str("history", protocol.Size(self.History)).Msg("configured map memory limits")
+	n.log.Info().Str("all_maps", allMaps).Str("history", protocol.FormatSize(self.History)).Msg("configured map memory limits")
 	stored, err := n.dir.MemoryLimits()
 	if err != nil {
 		n.log.Warn().Err(err).Msg("failed to read stored peer memory limits: each applies again once the peer responds")

@@ -141,7 +141,7 @@ func (s scrape) addNode(hb wire.Heartbeat) {
 	for name, state := range hb.Sees {
 		s.gauge("peer_up", boolValue(state == wire.SeesUp), name)
 	}
-	for name, ms := range hb.SeenMS {
+	for name, ms := range hb.LastContactMS {
 		s.gauge("peer_heard_age_seconds", float64(ms)/1000, name)
 	}
 }

@@ -337,21 +337,21 @@ func (p *peerWatcher) incarnationAt(ctx context.Context, address string) (protoc
 // addTo adds the known peers and their reachability to hb.
 func (p *peerWatcher) addTo(hb *wire.Heartbeat, replicas []*replica.Replica) {
 	if nodes := p.registry.nodes(); nodes != nil {
-		hb.Knows = make(map[string]protocol.UUID, len(nodes))
+		hb.KnownPeers = make(map[string]protocol.UUID, len(nodes))
 		for _, info := range nodes {
 			if info.UUID != hb.UUID {
-				hb.Knows[info.Name] = info.UUID
+				hb.KnownPeers[info.Name] = info.UUID
 			}
 		}
 	}
-	hb.Closed = p.unreachableNames()
+	hb.UnreachablePeers = p.unreachableNames()
 	for _, s := range p.snapshot(replicas) {
 		if hb.Sees == nil {
-			hb.Sees, hb.SeenMS = map[string]string{}, map[string]int64{}
+			hb.Sees, hb.LastContactMS = map[string]string{}, map[string]int64{}
 		}
 		hb.Sees[s.info.Name] = s.reachability()
 		if !s.lastSeen.IsZero() {
-			hb.SeenMS[s.info.Name] = time.Since(s.lastSeen).Milliseconds()
+			hb.LastContactMS[s.info.Name] = time.Since(s.lastSeen).Milliseconds()
 		}
 	}
 }

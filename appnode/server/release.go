@@ -148,7 +148,7 @@ func (m *replicaManager) acceptConfirmation(lr *localReplica, a *wire.Assignment
 	stray := m.describeStray(lr, a)
 	confirmation := replication.Confirmation{
 		VersionBeforeRead: stray.Config.Version,
-		By:                protocol.ReplicaIncarnation{UUID: primary.UUID, Incarnation: primary.Incarnation},
+		Sender:            protocol.ReplicaIncarnation{UUID: primary.UUID, Incarnation: primary.Incarnation},
 		Disk:              primary.Disk,
 		Report:            primary.Map(lr.ID),
 	}
@@ -178,7 +178,7 @@ func (m *replicaManager) release(lr *localReplica) error {
 	if !ok {
 		return nil // reconcile reopens the replica
 	}
-	if reason := stray.Loss(*confirmation); reason != "" {
+	if reason := stray.DescribeLoss(*confirmation); reason != "" {
 		m.opts.Log.Warn().Str("map", lr.Name).Str("reason", reason).
 			Msg("map is fully replicated elsewhere, quarantining stray replica")
 		return m.opts.Dir.Quarantine(lr.ID, reason, stray.Config.Epoch)

@@ -90,7 +90,7 @@ func (v vipNode) queryPeer(ctx context.Context, address string, inSync bool) vip
 		return vip.ClaimUnknown
 	case err != nil, !v.hasClaim(hb):
 		return vip.ClaimNone
-	case hb.VIP.State == protocol.AddressHeld:
+	case hb.VIP.State == protocol.VIPHeld:
 		return vip.ClaimOwned
 	}
 	return vip.ClaimPending
@@ -98,7 +98,7 @@ func (v vipNode) queryPeer(ctx context.Context, address string, inSync bool) vip
 
 // hasClaim reports whether hb's sender is awaiting, holding or releasing the same VIP as this node.
 func (v vipNode) hasClaim(hb *wire.Heartbeat) bool {
-	return hb.VIP.Address == v.vip.Status().Address && hb.VIP.State != protocol.AddressAbsent
+	return hb.VIP.Address == v.vip.Status().Address && hb.VIP.State != protocol.VIPAbsent
 }
 
 // PeerHasAddress implements [vip.Node] using the latest polls. A passive asynchronous standby does not poll, so it
@@ -119,7 +119,7 @@ func (v vipNode) HolderUnreachable(ctx context.Context) bool {
 		return false
 	}
 	address, primary := v.vip.Status().Address, v.primaryHeartbeat(config).VIP
-	if primary.Address != address || primary.State != protocol.AddressHeld || !primary.Usable {
+	if primary.Address != address || primary.State != protocol.VIPHeld || !primary.Usable {
 		return false
 	}
 	_, port, _ := net.SplitHostPort(v.opts.Listen) // Already validated. All nodes use the same port.

@@ -61,7 +61,7 @@ type Result struct {
 }
 
 // newResult returns a result with no maps. s holds the settings and users, or is nil if they were omitted.
-func newResult(s *protocol.Saved) Result {
+func newResult(s *protocol.BackupMetadata) Result {
 	if s == nil {
 		return Result{}
 	}

@@ -66,9 +66,9 @@ func golden(t testing.TB) []byte {
 }
 
 func TestFormat_MatchesGoldenFile(t *testing.T) {
-	h := header{typeHeader, 1, "0.1.0", time.Date(2026, 3, 14, 15, 9, 26, 0, time.UTC), []string{"default", "empty", "orders"}, &protocol.Saved{
+	h := header{typeHeader, 1, "0.1.0", time.Date(2026, 3, 14, 15, 9, 26, 0, time.UTC), []string{"default", "empty", "orders"}, &protocol.BackupMetadata{
 		Settings: protocol.DefaultSettings(),
-		Users:    []protocol.SavedUser{{Name: "ann", Can: protocol.MayWrite, Map: "orders", Passwords: [][]byte{make([]byte, 32)}}},
+		Users:    []protocol.BackupUser{{Name: "ann", Permission: protocol.PermWrite, Map: "orders", Passwords: [][]byte{make([]byte, 32)}}},
 	}, "", false, false}
 	lock := backupEntry("lock", "")
 	lock.Lease, lock.TTL = kv.MaxLeaseID, 30*time.Second
@@ -118,11 +118,11 @@ func TestCheck_DescribesInvalidBackups(t *testing.T) {
 }
 
 func TestFormat_RoundTripsAtSizeLimits(t *testing.T) {
-	h := header{Cluster: &protocol.Saved{Settings: protocol.DefaultSettings()}}
+	h := header{Cluster: &protocol.BackupMetadata{Settings: protocol.DefaultSettings()}}
 	for i := range protocol.MaxMaps {
 		name := fmt.Sprintf("%063d", i)
 		h.Maps = append(h.Maps, name)
-		h.Cluster.Users = append(h.Cluster.Users, protocol.SavedUser{Name: name, Can: protocol.MayWrite, Map: name, Passwords: [][]byte{make([]byte, 33), make([]byte, 32)}})
+		h.Cluster.Users = append(h.Cluster.Users, protocol.BackupUser{Name: name, Permission: protocol.PermWrite, Map: name, Passwords: [][]byte{make([]byte, 33), make([]byte, 32)}})
 	}
 	e := backupEntry(strings.Repeat("\x00", kv.MaxKey), strings.Repeat("\x00", kv.MaxValue))
 	e.Lease, e.TTL = kv.MaxLeaseID, kv.MaxTTL

@@ -40,7 +40,7 @@ type Missing struct {
 const maxReasonBytes = 500
 
 func newMissing(name, reason string) Missing {
-	return Missing{Map: name, Reason: protocol.Line(reason, maxReasonBytes)}
+	return Missing{Map: name, Reason: protocol.SanitizeLine(reason, maxReasonBytes)}
 }
 
 // check returns an error wrapping [ErrIncomplete] if the backup is incomplete. A stale replica is not an error when no
@@ -81,7 +81,7 @@ func (r *restore) acceptGaps() error {
 		if r.metadata == nil {
 			continue
 		}
-		r.metadata.Users = slices.DeleteFunc(r.metadata.Users, func(u protocol.SavedUser) bool {
+		r.metadata.Users = slices.DeleteFunc(r.metadata.Users, func(u protocol.BackupUser) bool {
 			if u.Map == m.Map {
 				m.Users = append(m.Users, u.Name)
 			}

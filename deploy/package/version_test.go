@@ -31,7 +31,7 @@ func TestSourceVersion_ReleaseRequiresCleanTaggedCommit(t *testing.T) {
 		version, err := o.sourceVersion(t.Context())
 		require.NoError(t, err)
 		require.Regexp(t, "^"+pattern+"$", version)
-		require.LessOrEqual(t, len(version), protocol.MaxRelease)
+		require.LessOrEqual(t, len(version), protocol.MaxReleaseLength)
 		run(t, "", "dpkg", "--compare-versions", previous, "lt", version)
 		previous = version
 	}

@@ -17,7 +17,7 @@ func TestLogIgnoredFlags_ReportsOnlyGivenFlags(t *testing.T) {
 	var text strings.Builder
 	o := DefaultOptions()
 	cluster := o.Settings
-	cluster.MinReplicas, cluster.Retries, cluster.Hold = 2, 5, protocol.Duration(time.Second)
+	cluster.MinReplicas, cluster.Retries, cluster.RequestTimeout = 2, 5, protocol.Duration(time.Second)
 	o.GivenFlags = []string{"name", "min-replicas", "request-timeout", "replication-factor"}
 	o.logIgnoredFlags(cluster, zerolog.New(&text))
 	require.Equal(t, 2, strings.Count(text.String(), "ignoring flag"))

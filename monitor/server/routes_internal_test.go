@@ -122,7 +122,7 @@ func benchmarkHeartbeat(b *testing.B, monitor string, maps int, changed bool) {
 		V: wire.Format, Sees: map[string]string{"app2": wire.SeesUp, "app3": wire.SeesUp},
 		NodeReport: protocol.NodeReport{
 			Name: "app1", UUID: "0123456789abcdef0123456789abcdef", Incarnation: protocol.Incarnation{Count: 1, Nonce: "00c0ffee"},
-			Address: "127.0.0.1:9", Priority: 50, SeenMS: map[string]int64{"app2": 12, "app3": 345},
+			Address: "127.0.0.1:9", Priority: 50, LastContactMS: map[string]int64{"app2": 12, "app3": 345},
 		},
 	}
 	held := protocol.NodeReport{State: protocol.StateStandby}

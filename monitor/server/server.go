@@ -296,7 +296,7 @@ func (m *monitor) applySettings(s protocol.Settings) {
 		_, exists := m.coordinator.MapName(id)
 		return exists
 	})
-	m.endpoint.Maps.SetRequestTimeout(time.Duration(s.Hold))
+	m.endpoint.Maps.SetRequestTimeout(time.Duration(s.RequestTimeout))
 	m.endpoint.Maps.SetSpread(s.Reads == protocol.ReadsSpread)
 	m.requests.heartbeatInterval.Store(int64(s.HeartbeatInterval))
 }
@@ -378,5 +378,5 @@ func needsAttention(c wire.Cluster) bool {
 	unexpected := diagnose.Check(c, time.Now()).Filter(func(f diagnose.Finding) bool {
 		return f.Code != diagnose.FailoverUnavailable || c.Settings.ReplicationFactor > 1
 	})
-	return unexpected.Worst() > diagnose.Info
+	return unexpected.MaxSeverity() > diagnose.Info
 }

@@ -84,11 +84,11 @@ func (o Options) LimitHeap() {
 	heap := "GOMEMLIMIT"
 	if os.Getenv(heap) == "" {
 		debug.SetMemoryLimit(budgets.Heap)
-		heap = protocol.Size(budgets.Heap)
+		heap = protocol.FormatSize(budgets.Heap)
 	}
-	o.Log.Info().Str("memory", protocol.Size(o.Memory)).Str("from", o.memorySource).Str("heap", heap).
-		Str("requests", protocol.Size(budgets.Requests)).Msg("memory limits set")
+	o.Log.Info().Str("memory", protocol.FormatSize(o.Memory)).Str("from", o.memorySource).Str("heap", heap).
+		Str("requests", protocol.FormatSize(budgets.Requests)).Msg("memory limits set")
 	if o.Memory < minMemory {
-		o.Log.Warn().Str("needed", protocol.Size(minMemory)).Msg("insufficient memory: large requests may crash this process")
+		o.Log.Warn().Str("needed", protocol.FormatSize(minMemory)).Msg("insufficient memory: large requests may crash this process")
 	}
 }

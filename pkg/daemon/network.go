@@ -70,7 +70,7 @@ func (n Network) CanReach(ctx context.Context, address string) bool {
 // CanReachNode is [Network.CanReach] for a monitor, which may be far from the nodes. Its timeout grows with the heartbeat
 // expiry.
 func (n Network) CanReachNode(ctx context.Context, address string, settings protocol.Settings) bool {
-	return n.probe(ctx, address, "/livez", settings.RequestTimeout(probeTimeout))
+	return n.probe(ctx, address, "/livez", settings.RPCTimeout(probeTimeout))
 }
 
 // probe requests path on a new connection and reports whether any response arrived within timeout.

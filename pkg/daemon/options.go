@@ -45,7 +45,7 @@ type Options struct {
 
 	// The remaining fields are dependencies that tests replace.
 
-	Program protocol.Program
+	Program protocol.BuildInfo
 	Network Network
 	// Freeze suspends this process for the given duration, starting shortly after the call returns.
 	Freeze     func(time.Duration) error
@@ -61,7 +61,7 @@ type Options struct {
 func DefaultOptions() Options {
 	release, _ := version.Info()
 	return Options{
-		Program: protocol.Program{Release: release, FeatureLevel: protocol.KnownLevel},
+		Program: protocol.BuildInfo{Release: release, FeatureLevel: protocol.MaxSupportedLevel},
 		Network: TCP(), Log: zerolog.Nop(),
 		Freeze: func(time.Duration) error { return errors.New("this process cannot be frozen") },
 	}

@@ -14,35 +14,35 @@ import (
 // maxBackupAge allows a daily backup to be several hours late.
 const maxBackupAge = 48 * time.Hour
 
-var cluster = Subject{Kind: KindCluster}
+var clusterSubject = Subject{Kind: KindCluster}
 
 func (c *checker) checkCluster() {
-	switch withData := c.NodesForRebuild(); {
+	switch nodesWithData := c.NodesForRebuild(); {
 	case c.Cluster.Cluster == "":
 		c.add(Finding{
-			Code: ClusterUnknown, Subject: cluster, Title: "the state of the cluster is unknown",
+			Code: ClusterUnknown, Subject: clusterSubject, Title: "the state of the cluster is unknown",
 			Message: cmp.Or(c.Unknown, wire.NotKnown),
 		})
-	case len(withData) > 0:
-		c.suggest(RegistryLost, cluster,
-			"this monitor is new, and does not know the cluster whose data is on "+strings.Join(withData, ", "),
+	case len(nodesWithData) > 0:
+		c.suggest(RegistryLost, clusterSubject,
+			"this monitor is new, and does not know the cluster whose data is on "+strings.Join(nodesWithData, ", "),
 			"check its data disk and the nodes' --monitors. If nodes are lost too, see docs/disaster-recovery.md. "+
 				"If it replaces a lost monitor, start all nodes and run", "understudy cluster recover --reason 'monitor replaced'")
 	case len(c.Nodes) == 0:
-		c.suggest(NoNodes, cluster, "no node has joined yet", "add two with", "understudy join")
+		c.suggest(NoNodes, clusterSubject, "no node has joined yet", "add two with", "understudy join")
 	case len(c.Maps) == 0:
-		c.report(NoNodes, cluster, nil, "there is no map yet", "wait until the monitors have created it")
+		c.report(NoNodes, clusterSubject, nil, "there is no map yet", "wait until the monitors have created it")
 	}
 	if c.ByNode != "" {
-		c.report(MonitorsUnreachable, cluster, nil, c.ByNode+" cannot reach any monitor",
+		c.report(MonitorsUnreachable, clusterSubject, nil, c.ByNode+" cannot reach any monitor",
 			"this status is its local view. Check that the monitors are running and connected")
 	}
 	if c.Settings.Paused {
-		c.suggest(FailoverPaused, cluster, "automatic failover is paused", "resume it with", "understudy config set paused=false")
+		c.suggest(FailoverPaused, clusterSubject, "automatic failover is paused", "resume it with", "understudy config set paused=false")
 	}
 	// A cluster that has never been backed up may be new, or used only for testing.
 	if !c.LastBackup.IsZero() && c.now.Sub(c.LastBackup) > maxBackupAge {
-		c.suggest(BackupOverdue, cluster, "there was no complete backup for more than two days",
+		c.suggest(BackupOverdue, clusterSubject, "there was no complete backup for more than two days",
 			"check the backup job, or run", "understudy backup save FILE")
 	}
 }
@@ -55,7 +55,7 @@ func (c *checker) checkMaps() {
 		replicas, detail := len(m.InSync), m.Failover.Reason
 		if m.Name == wire.ProgressMap {
 			c.add(Finding{
-				Code: RestoreIncomplete, Subject: cluster, Title: "the restore of the cluster is not finished",
+				Code: RestoreIncomplete, Subject: clusterSubject, Title: "the restore of the cluster is not finished",
 				Message: wire.RestoreUnfinished,
 			})
 		} else if m.Hidden {
@@ -116,7 +116,7 @@ func (c *checker) mapCause(m wire.MapStatus, monitorFault *Ref) *Ref {
 }
 
 func (c *checker) checkCertificates() {
-	var found Findings
+	var findings Findings
 	expired, running := 0, 0
 	for name, e := range c.Encryptions {
 		f := Finding{
@@ -132,14 +132,14 @@ func (c *checker) checkCertificates() {
 			expired++
 		}
 		if f.Message != "" {
-			found = append(found, f)
+			findings = append(findings, f)
 		}
 	}
 	if expired > 0 && expired == running {
-		c.report(CertsAllExpired, cluster, nil, "the --tls-cert of every process has expired",
+		c.report(CertsAllExpired, clusterSubject, nil, "the --tls-cert of every process has expired",
 			"clients without the secret cannot connect. Renew the files")
 	}
-	for _, f := range found {
+	for _, f := range findings {
 		f.Cause = c.clusterCause(CertsAllExpired)
 		c.add(f)
 	}
@@ -160,9 +160,9 @@ func (c *checker) checkUpgrade() {
 	const pending = "the upgrade is not finalized"
 	switch err := c.CheckLevelKnown(level); {
 	case err != nil:
-		c.add(Finding{Code: VersionSkew, Subject: cluster, Title: "some processes run an older version", Message: err.Error()})
+		c.add(Finding{Code: VersionSkew, Subject: clusterSubject, Title: "some processes run an older version", Message: err.Error()})
 	case len(unknown) > 0:
-		c.report(UpgradePending, cluster, nil, pending,
+		c.report(UpgradePending, clusterSubject, nil, pending,
 			fmt.Sprintf("the features of level %d stay disabled while the version of %s is unknown", level, strings.Join(unknown, ", ")))
 	case c.LevelDelayMS > 0: // Otherwise the cluster is new or rebuilt, or the level is being raised.
 		hours, minutes := c.LevelDelayMS/time.Hour.Milliseconds(), c.LevelDelayMS/time.Minute.Milliseconds()
@@ -170,7 +170,7 @@ func (c *checker) checkUpgrade() {
 		if hours >= 24 {
 			delay = fmt.Sprintf("%dd%dh", hours/24, hours%24)
 		}
-		c.suggest(UpgradePending, cluster, pending,
+		c.suggest(UpgradePending, clusterSubject, pending,
 			fmt.Sprintf("rollback is still possible. Feature level %d activates in %s, or when you run", level, delay),
 			"understudy cluster finish-upgrade")
 	}
@@ -189,7 +189,7 @@ func (c *checker) checkVIP() {
 	if address == "" {
 		return
 	}
-	var unanswered *Ref
+	var probeFailure *Ref
 	for _, n := range c.Nodes {
 		switch v, s := n.VIP, (Subject{KindNode, n.Name}); {
 		case n.State == protocol.StateUnreachable || n.Removed:
@@ -198,33 +198,33 @@ func (c *checker) checkVIP() {
 		case v.Address != address && (v.Address != "" || slices.Contains(inSync, n.Name)):
 			c.report(VIPUnusable, s, nil, n.Name+" would not take the virtual IP "+address+" of "+owner.Name,
 				"start it with the same --vip")
-		case v.Unanswered && n.Name != primary.Name && primary.VIP.State == protocol.AddressHeld &&
+		case v.ProbeFailed && n.Name != primary.Name && primary.VIP.State == protocol.VIPHeld &&
 			primary.VIP.Usable && primary.Closed == "":
 			c.suggest(VIPUnusable, s, n.Name+" gets no response at the virtual IP "+address+" on "+primary.Name,
 				"either may be at fault, so the address stays. Check the firewalls and the network of both. "+
 					"If clients get no response either, run", "understudy switchover")
-			unanswered = &Ref{VIPUnusable, s}
+			probeFailure = &Ref{VIPUnusable, s}
 		}
 	}
-	lacks := func(n wire.NodeStatus) bool {
+	lacksVIP := func(n wire.NodeStatus) bool {
 		return n.Name != "" && (n.VIP.Address != address || n.VIP.Fault != "")
 	}
-	f := Finding{Code: VIPAtRisk, Subject: cluster, Cause: c.cause(KindNode, []string{primary.Name, next.Name}, VIPUnusable)}
+	f := Finding{Code: VIPAtRisk, Subject: clusterSubject, Cause: c.cause(KindNode, []string{primary.Name, next.Name}, VIPUnusable)}
 	switch {
 	case primary.VIP.Fault != "":
 		f.Code, f.Title = VIPDown, "clients cannot reach the virtual IP "+address
 		// A candidate of last resort takes over only from a failed primary.
-		lastChoice := next.Disk.Full || next.Maintenance || next.Removed
-		if next.VIP.Usable && !lacks(next) && !lastChoice {
+		lastResort := next.Disk.Full || next.Maintenance || next.Removed
+		if next.VIP.Usable && !lacksVIP(next) && !lastResort {
 			f.Command = "understudy switchover"
 			f.Message = f.Title + ": " + next.Name + " could hold it. It takes over after 3 s, unless a fault " +
 				"caused a switchover in the last ten minutes. To skip that wait, run " + f.Command
 		}
-	case lacks(primary):
+	case lacksVIP(primary):
 		f.Title = "the primary " + primary.Name + " does not have the virtual IP " + address
-	case unanswered != nil:
-		f.Title, f.Cause = "it is unknown whether clients can reach the virtual IP "+address, unanswered
-	case lacks(next):
+	case probeFailure != nil:
+		f.Title, f.Cause = "it is unknown whether clients can reach the virtual IP "+address, probeFailure
+	case lacksVIP(next):
 		f.Title = fmt.Sprintf("if %s failed now, %s would take over without the virtual IP %s",
 			primary.Name, next.Name, address)
 	default:

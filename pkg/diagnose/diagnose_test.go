@@ -74,7 +74,7 @@ func TestCheck_ListsConsequencesUnderCause(t *testing.T) {
 		}},
 		{"DISK_FAILED > FAILOVER_UNAVAILABLE > NODE_DOWN", "app2 has a failed disk", func(c *wire.Cluster) {
 			loseStandby(c)
-			c.Nodes[1].Disk.Failed = "EIO"
+			c.Nodes[1].Disk.Failure = "EIO"
 		}},
 		{"NODE_DATA_MISSING > FAILOVER_UNAVAILABLE", "app2 is running with an empty data directory", func(c *wire.Cluster) {
 			loseStandby(c)
@@ -128,7 +128,7 @@ func TestCheck_MemoryNearLimit(t *testing.T) {
 	c.Nodes[0].Memory.MemoryLimits = wire.MemoryLimits{Total: 1 << 30, Maps: 100 << 20}
 	problem := func(size int64) string {
 		c.Maps[0].Size.Bytes = size
-		return strings.Join(Check(c, now).With(MemoryNearLimit).Problems(), "")
+		return strings.Join(Check(c, now).WithCode(MemoryNearLimit).Problems(), "")
 	}
 	require.Empty(t, problem(85<<20))
 	require.Contains(t, problem(85<<20+1), "Writes that would exceed the limit are rejected")
@@ -143,9 +143,9 @@ func TestCheck_PredictsNoVIPHandoverToLastChoice(t *testing.T) {
 	c := healthy()
 	c.Nodes[0].VIP = protocol.VIP{Address: "10.0.0.100", Fault: "no carrier"}
 	c.Nodes[1].VIP = protocol.VIP{Address: "10.0.0.100", Usable: true}
-	require.Equal(t, "understudy switchover", Check(c, now).With(VIPDown)[0].Command)
+	require.Equal(t, "understudy switchover", Check(c, now).WithCode(VIPDown)[0].Command)
 	c.Nodes[1].Disk.Full = true
-	require.Empty(t, Check(c, now).With(VIPDown)[0].Command)
+	require.Empty(t, Check(c, now).WithCode(VIPDown)[0].Command)
 }
 
 func TestRedact_RemovesDestructiveAdvice(t *testing.T) {
@@ -167,5 +167,5 @@ func TestRedact_RemovesDestructiveAdvice(t *testing.T) {
 func TestCheck_PauseHidesNoOtherReason(t *testing.T) {
 	c := healthy()
 	c.Settings.Paused, c.Maps[0].Failover = true, wire.FailoverStatus{Reason: "the registry is an old copy"}
-	require.Contains(t, Check(c, now).With(FailoverUnavailable)[0].Message, "the registry is an old copy")
+	require.Contains(t, Check(c, now).WithCode(FailoverUnavailable)[0].Message, "the registry is an old copy")
 }

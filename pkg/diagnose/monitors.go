@@ -40,12 +40,12 @@ func (c *checker) checkMonitors() {
 	witness, hasWitness := c.Bucket()
 	if witness.WitnessFault != "" {
 		c.add(Finding{
-			Code: WitnessUnusable, Subject: cluster, Title: "the remaining monitor cannot use the bucket",
+			Code: WitnessUnusable, Subject: clusterSubject, Title: "the remaining monitor cannot use the bucket",
 			Message: witness.WitnessFault + ": it continues alone only until it restarts or stalls",
 		})
 	}
 	if hasWitness && len(processes) == 1 {
-		c.suggest(WitnessRedundant, cluster, "the witness has no effect with only one monitor",
+		c.suggest(WitnessRedundant, clusterSubject, "the witness has no effect with only one monitor",
 			"remove it with understudy monitor remove "+witness.Name+", or add a second monitor with", "understudy monitor add")
 	} else if c.ByNode == "" { // A node does not know whether there is a witness.
 		c.checkColocation(hasWitness)
@@ -72,11 +72,11 @@ func (c *checker) checkColocation(hasWitness bool) {
 		advice = "Run the two monitors on different machines"
 	}
 	for _, n := range c.Nodes {
-		lost, _, loopback := splitMonitors(c.Cluster, n.Address)
-		if n.Removed || loopback || len(lost) == 0 || len(c.Monitors)-len(lost) > len(c.Monitors)/2 {
+		colocated, _, loopback := splitMonitors(c.Cluster, n.Address)
+		if n.Removed || loopback || len(colocated) == 0 || len(c.Monitors)-len(colocated) > len(c.Monitors)/2 {
 			continue
 		}
-		c.report(MonitorColocated, cluster, nil, n.Name+" and "+strings.Join(lost, ", ")+" are on the same machine",
+		c.report(MonitorColocated, clusterSubject, nil, n.Name+" and "+strings.Join(colocated, ", ")+" are on the same machine",
 			"if it fails, no other node takes over. "+advice)
 		return
 	}
@@ -98,12 +98,12 @@ func (c *checker) checkMachines() {
 	}
 	if len(critical) > 0 {
 		c.add(Finding{
-			Code: MachineCritical, Subject: cluster, Cause: c.monitorFault(),
+			Code: MachineCritical, Subject: clusterSubject, Cause: c.monitorFault(),
 			Title: "requests would wait if the machine of " + strings.Join(critical, " or ") + " failed",
 		})
 	}
 	if len(mismatched) > 0 {
-		c.suggest(MonitorListMismatch, cluster,
+		c.suggest(MonitorListMismatch, clusterSubject,
 			"the --monitors of "+strings.Join(mismatched, ", ")+" list monitors that do not belong to this cluster",
 			"correct them, or add the monitors with", "understudy monitor add")
 	}
@@ -114,36 +114,36 @@ func (c *checker) checkMachines() {
 // processes can fail.
 func CheckMachineLoss(monitors []wire.MonitorStatus, address string) error {
 	c := wire.Cluster{Monitors: monitors}
-	lost, left, loopback := splitMonitors(c, address)
+	colocated, remaining, loopback := splitMonitors(c, address)
 	switch _, hasWitness := c.Bucket(); {
-	case !hasWitness, len(lost) == 0, len(left) == 0 && loopback:
-	case len(left) == 0:
+	case !hasWitness, len(colocated) == 0, len(remaining) == 0 && loopback:
+	case len(remaining) == 0:
 		return errors.New("no monitor runs on another machine")
-	case !left[0].Reachable:
-		return fmt.Errorf("monitor %s is unreachable", left[0].Name)
-	case left[0].StalledMS > 0, left[0].DiskFault != "":
-		return fmt.Errorf("monitor %s cannot write to its disk", left[0].Name)
-	case left[0].WitnessFault != "":
-		return fmt.Errorf("monitor %s cannot use the bucket", left[0].Name)
+	case !remaining[0].Reachable:
+		return fmt.Errorf("monitor %s is unreachable", remaining[0].Name)
+	case remaining[0].StalledMS > 0, remaining[0].DiskFault != "":
+		return fmt.Errorf("monitor %s cannot write to its disk", remaining[0].Name)
+	case remaining[0].WitnessFault != "":
+		return fmt.Errorf("monitor %s cannot use the bucket", remaining[0].Name)
 	}
 	return nil
 }
 
 // splitMonitors returns the names of the monitors on the machine at address, the other monitors, and whether address is
 // a loopback address. Processes are considered colocated if their addresses have the same host.
-func splitMonitors(c wire.Cluster, address string) (there []string, others []wire.MonitorStatus, loopback bool) {
-	host := hostOf(address)
+func splitMonitors(c wire.Cluster, address string) (colocated []string, others []wire.MonitorStatus, loopback bool) {
+	host := hostname(address)
 	for _, m := range c.MonitorProcesses() {
-		if hostOf(m.Address) == host {
-			there = append(there, m.Name)
+		if hostname(m.Address) == host {
+			colocated = append(colocated, m.Name)
 		} else {
 			others = append(others, m)
 		}
 	}
-	return there, others, host == "localhost" || host == "" || net.ParseIP(host).IsLoopback()
+	return colocated, others, host == "localhost" || host == "" || net.ParseIP(host).IsLoopback()
 }
 
-func hostOf(address string) string {
+func hostname(address string) string {
 	host, _, err := net.SplitHostPort(address)
 	if err != nil {
 		return address

@@ -18,8 +18,8 @@ const (
 	maxMemoryUse = 0.85 // fraction of the limit for all maps
 )
 
-// transitions describes the states in which a running node is not ready.
-var transitions = map[protocol.State]string{
+// transitionalStates describes the states in which a running node is not ready.
+var transitionalStates = map[protocol.State]string{
 	protocol.StateStarting:   "is starting",
 	protocol.StateCatchingUp: "is catching up",
 	protocol.StateDraining:   "is handing over",
@@ -42,11 +42,11 @@ func (c *checker) checkNodes() {
 	for _, n := range c.Nodes {
 		c.checkReplicas(n)
 	}
-	inRegistryLost := c.NodesForRebuild()
+	rebuildNodes := c.NodesForRebuild()
 	for _, w := range c.Rejected {
 		cause := c.cause(KindNode, []string{w.Name}, NodeDataMissing, NodeDown)
 		isRegisteredAddress := slices.ContainsFunc(down, func(n wire.NodeStatus) bool { return n.Address == w.Address })
-		if slices.Contains(inRegistryLost, w.Name) || (cause != nil && cause.Code == NodeDataMissing && isRegisteredAddress) {
+		if slices.Contains(rebuildNodes, w.Name) || (cause != nil && cause.Code == NodeDataMissing && isRegisteredAddress) {
 			continue
 		}
 		c.add(Finding{
@@ -62,29 +62,29 @@ func (c *checker) checkNodes() {
 	}
 	if c.Unanswered != "" {
 		c.add(Finding{
-			Code: PartialPartition, Subject: cluster, Title: "this monitor cannot connect to every node", Message: c.Unanswered,
+			Code: PartialPartition, Subject: clusterSubject, Title: "this monitor cannot connect to every node", Message: c.Unanswered,
 		})
 	}
 }
 
-// DescribeUnanswered returns [wire.Cluster.Unanswered] for a monitor that receives heartbeats from nodes, but whose
+// DescribeConnectTimeouts returns [wire.Cluster.Unanswered] for a monitor that receives heartbeats from nodes, but whose
 // connections to them time out. It returns "" if there are no such nodes.
-func DescribeUnanswered(monitor string, nodes []string, timeout time.Duration) string {
+func DescribeConnectTimeouts(monitor string, nodes []string, timeout time.Duration) string {
 	if len(nodes) == 0 {
 		return ""
 	}
-	which := nodes[0]
+	subject := nodes[0]
 	if len(nodes) > 1 {
-		which = fmt.Sprintf("%d nodes, such as %s", len(nodes), which)
+		subject = fmt.Sprintf("%d nodes, such as %s", len(nodes), subject)
 	}
 	return fmt.Sprintf("monitor %s receives heartbeats from %s, but new connections time out after %s: requests through "+
 		"this monitor can fail. Check the firewalls and whether the network loses large packets, "+
-		"or raise heartbeat-expiry if it is slow", monitor, which, timeout)
+		"or raise heartbeat-expiry if it is slow", monitor, subject, timeout)
 }
 
 // checkUnreachable reports a node whose registered process sends no heartbeats. reached is true if another node can
 // still connect to it.
-func (c *checker) checkUnreachable(n wire.NodeStatus, reached bool) {
+func (c *checker) checkUnreachable(n wire.NodeStatus, reachableByPeer bool) {
 	s := Subject{KindNode, n.Name}
 	for _, w := range c.Rejected {
 		hasData := slices.ContainsFunc(w.Maps, func(m protocol.MapReport) bool { return m.Epoch > 0 })
@@ -96,7 +96,7 @@ func (c *checker) checkUnreachable(n wire.NodeStatus, reached bool) {
 		}
 	}
 	title, advice := n.Name+" is down", "start it"
-	if reached || n.HeartbeatAgeMS < 0 {
+	if reachableByPeer || n.HeartbeatAgeMS < 0 {
 		title, advice = n.Name+" is unresponsive", "check it and its network"
 	}
 	// A failed disk in the node's last report is probably why it exited.
@@ -105,7 +105,7 @@ func (c *checker) checkUnreachable(n wire.NodeStatus, reached bool) {
 }
 
 func (c *checker) checkDiskFailed(n wire.NodeStatus) *Ref {
-	if n.Disk.Failed == "" {
+	if n.Disk.Failure == "" {
 		return nil
 	}
 	return c.add(Finding{
@@ -119,12 +119,12 @@ func (c *checker) checkRunning(n wire.NodeStatus) {
 	s := Subject{KindNode, n.Name}
 	diskFault := c.checkDiskFailed(n)
 	switch {
-	case n.Disk.Gone:
+	case n.Disk.DirMissing:
 		diskFault = c.report(DataDirMissing, s, nil, "the data directory of "+n.Name+" was deleted or replaced",
 			"the node exits once another node has its data, so start one")
 	case n.Disk.Full:
 		diskFault = c.report(DiskFull, s, nil, n.Name+" has a full disk", "it cannot store writes until you free space")
-	case diskFault == nil && n.Disk.Unsynced() > maxDiskWait:
+	case diskFault == nil && n.Disk.UnsyncedAge() > maxDiskWait:
 		c.report(DiskSlow, s, nil, "the disk of "+n.Name+" is stalled or very slow",
 			fmt.Sprintf("a write has waited for %d s", n.Disk.OldestUnsyncedMS/1000))
 	}
@@ -168,7 +168,7 @@ func (c *checker) checkReplicas(n wire.NodeStatus) {
 	var failing, stray, slow []string
 	var fault string
 	var delayMS int64
-	var furthest wire.NodeMapStatus
+	var mostLagging wire.NodeMapStatus
 	for _, m := range n.Maps {
 		if m.Fault != "" {
 			failing, fault = append(failing, m.Name), cmp.Or(fault, m.Fault)
@@ -179,20 +179,20 @@ func (c *checker) checkReplicas(n wire.NodeStatus) {
 		if m.WriteDelayMS > 0 {
 			slow, delayMS = append(slow, m.Name), max(delayMS, m.WriteDelayMS)
 		}
-		if m.ReplicaLagMS > furthest.ReplicaLagMS {
-			furthest = m
+		if m.ReplicaLagMS > mostLagging.ReplicaLagMS {
+			mostLagging = m
 		}
 	}
 	ownFault, cause := c.cause(KindNode, []string{n.Name}, nodeFaults...), c.replicationCause(n)
 	if len(failing) > 0 {
 		cause = c.report(ReplicationFailing, s, cause, n.Name+" cannot replicate "+mapNames(failing), fault)
 	}
-	if state, ok := transitions[n.State]; ok && ownFault == nil {
+	if state, ok := transitionalStates[n.State]; ok && ownFault == nil {
 		c.add(Finding{Code: NodeNotReady, Subject: s, Cause: cause, Title: n.Name + " " + state})
 	}
-	if n.Async && furthest.ReplicaLagMS >= maxAsyncLag.Milliseconds() {
+	if n.Async && mostLagging.ReplicaLagMS >= maxAsyncLag.Milliseconds() {
 		c.report(AsyncStandbyLagging, s, cause,
-			"the asynchronous standby "+n.Name+" is behind in map "+furthest.Name, furthest.Behind())
+			"the asynchronous standby "+n.Name+" is behind in map "+mostLagging.Name, mostLagging.Behind())
 	}
 	if len(stray) > 0 {
 		c.report(StrayReplica, s, cause, n.Name+" is a spare, but keeps its replica of "+mapNames(stray),
@@ -250,7 +250,7 @@ func (c *checker) checkMemory() {
 		c.add(Finding{
 			Code: MemoryNearLimit, Subject: Subject{KindNode, n.Name}, Title: n.Name + " is low on memory",
 			Message: fmt.Sprintf("the maps of %s take %s, and its limit is %s. %s: %s",
-				n.Name, protocol.Size(size), protocol.Size(n.Memory.Maps), impact, n.Memory.Advice(n.Name)),
+				n.Name, protocol.FormatSize(size), protocol.FormatSize(n.Memory.Maps), impact, n.Memory.Advice(n.Name)),
 		})
 	}
 }

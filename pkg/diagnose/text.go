@@ -9,8 +9,8 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// destructive matches the flags and commands that can lose acknowledged writes. Version 0.2.0 spells flags with one dash.
-var destructive = regexp.MustCompile(
+// destructivePattern matches the flags and commands that can lose acknowledged writes. Version 0.2.0 spells flags with one dash.
+var destructivePattern = regexp.MustCompile(
 	`\B--?(force|discard|confirm-stopped|replace|moved|primary-is-stopped)($|[^\w-])|understudy node admit`)
 
 // Redact removes advice that can lose data from a monitor's explanation, starting with the clause that contains it.
@@ -19,7 +19,7 @@ var destructive = regexp.MustCompile(
 func Redact(text string) string {
 	// Without the flag, join is safe and explains what must be confirmed.
 	text = strings.ReplaceAll(text, "understudy join --confirm-stopped", "understudy join")
-	match := destructive.FindStringIndex(text)
+	match := destructivePattern.FindStringIndex(text)
 	if match == nil {
 		return text
 	}
@@ -76,17 +76,17 @@ func (f Findings) Problems() []string {
 // Headline returns the cause of the most severe finding, such as "app1 is down". It returns "" if there is no problem,
 // or if no process or setting explains it.
 func (f Findings) Headline() string {
-	if f.Worst() <= Info || f[0].Subject.Kind == KindMap {
+	if f.MaxSeverity() <= Info || f[0].Subject.Kind == KindMap {
 		return ""
 	}
-	same := f.Filter(func(x Finding) bool { return x.Code == f[0].Code && x.Cause == nil && x.Title != f[0].Title })
-	switch len(same) {
+	similar := f.Filter(func(x Finding) bool { return x.Code == f[0].Code && x.Cause == nil && x.Title != f[0].Title })
+	switch len(similar) {
 	case 0:
 		return f[0].Title
 	case 1:
-		return f[0].Title + " and " + same[0].Title
+		return f[0].Title + " and " + similar[0].Title
 	}
-	return fmt.Sprintf("%s (and %d more)", f[0].Title, len(same))
+	return fmt.Sprintf("%s (and %d more)", f[0].Title, len(similar))
 }
 
 // Verdict returns the headline followed by the summary.
@@ -100,11 +100,11 @@ func (f Findings) Verdict(maps []wire.MapStatus) string {
 
 // Summary describes the impact on clients: whether maps are served, and what a failure of a primary would do.
 func (f Findings) Summary(maps []wire.MapStatus) string {
-	count := func(code Code) int { return len(f.With(code)) }
-	if blocking := f.With(ClusterUnknown, RegistryLost, NoNodes, RestoreIncomplete); len(blocking) > 0 {
+	count := func(code Code) int { return len(f.WithCode(code)) }
+	if blocking := f.WithCode(ClusterUnknown, RegistryLost, NoNodes, RestoreIncomplete); len(blocking) > 0 {
 		return Sentence(blocking[0].Title)
 	}
-	switch failing := f.With(CertsAllExpired, PrimaryDiskUnwritable); {
+	switch failing := f.WithCode(CertsAllExpired, PrimaryDiskUnwritable); {
 	case len(maps) == 0:
 		return "There is no map that you may see."
 	case f.Has(MapUnavailable):
@@ -129,19 +129,19 @@ func (f Findings) risk(maps []wire.MapStatus) string {
 	noCandidate := len(slices.DeleteFunc(slices.Clone(maps), func(m wire.MapStatus) bool { return m.Failover.Candidate != "" }))
 	switch {
 	case f.Has(VIPDown):
-		return f.With(VIPDown)[0].Title
+		return f.WithCode(VIPDown)[0].Title
 	case f.Has(MonitorsUnreachable):
 		return "it is unknown whether a failover is possible"
 	case noCandidate > 0:
 		return "no failover is possible for " + objectPhrase(maps, noCandidate, "any") + " now"
 	case f.Has(MachineCritical):
-		return f.With(MachineCritical)[0].Title
+		return f.WithCode(MachineCritical)[0].Title
 	case f.Has(FailoverUnavailable):
 		return "requests would wait if the machine of a primary failed"
 	case f.Has(VIPAtRisk):
-		return f.With(VIPAtRisk)[0].Title
+		return f.WithCode(VIPAtRisk)[0].Title
 	case f.Has(MapDegraded):
-		return "replicas are missing for " + objectPhrase(maps, len(f.With(MapDegraded)), "all")
+		return "replicas are missing for " + objectPhrase(maps, len(f.WithCode(MapDegraded)), "all")
 	}
 	return ""
 }
@@ -190,9 +190,9 @@ const maxNamedMaps = 5
 
 // mapNames lists the names of one or more maps, up to [maxNamedMaps].
 func mapNames(names []string) string {
-	switch more := len(names) - maxNamedMaps; {
-	case more > 0:
-		return fmt.Sprintf("%d maps (%s and %d more)", len(names), strings.Join(names[:maxNamedMaps], ", "), more)
+	switch extra := len(names) - maxNamedMaps; {
+	case extra > 0:
+		return fmt.Sprintf("%d maps (%s and %d more)", len(names), strings.Join(names[:maxNamedMaps], ", "), extra)
 	case len(names) > 1:
 		return "maps " + strings.Join(names, ", ")
 	}

@@ -20,12 +20,12 @@ func asyncStandbyMutants() []mutant.Mutant {
 		mutant.One("writes do not wait for an async standby", "mapconfig.go", "return c.IsMember(u) && !c.IsLeaving(u)", "return c.WantsReplica(u) && !c.IsLeaving(u)"),
 		mutant.One("an async standby is not a spare", "failover/members.go", " && !w.report.Stopping && !w.isAsync()", " && !w.report.Stopping"),
 		mutant.One("an async standby does not prove monitor connectivity", "failover/internal/detector/detector.go", "if !n.remote {", "if true {"),
-		mutant.One("an async standby does not count toward a total loss of contact", "failover/internal/detector/detector.go", "silence > 0 && !n.remote", "silence > 0"),
+		mutant.One("an async standby does not count toward a total loss of contact", "failover/internal/detector/detector.go", "outage > 0 && !n.remote", "outage > 0"),
 		mutant.One("an async standby with the only replica is promoted again", "failover/promote.go", "w.entry.Priority == 0 && !w.entry.Async {", "w.entry.Priority == 0 {"),
 		mutant.One("an async standby is replaced as the last member", "failover/members.go", "w.entry.Removed || w.entry.Async || ", "w.entry.Removed || "),
 		mutant.One("an async standby counts as running between heartbeats", "failover/internal/admission/rejected.go", "if report.Async {", "if false {"),
 		mutant.One("an in-sync async standby is not passive", "mapconfig.go", "c.IsAsync(u) && !c.IsInSync(u)", "c.IsAsync(u)"),
-		mutant.One("a rebuild prefers synchronous nodes", "failover/internal/rebuild/rebuild.go", "\t\tcmp.Compare(oneIf(other.Async), oneIf(n.Async)),\n", ""),
+		mutant.One("a rebuild prefers synchronous nodes", "failover/internal/rebuild/rebuild.go", "\t\tcmp.Compare(boolToInt(other.Async), boolToInt(n.Async)),\n", ""),
 		mutant.One("a rebuild does not make an async standby a member", "failover/internal/rebuild/rebuild.go", "entry.Maintenance) || n.Async", "entry.Maintenance)"),
 	}
 }

@@ -5,26 +5,26 @@ import (
 	"slices"
 )
 
-// maxListed limits the length of a [Mirror]'s list. A node may hold more than MaxMaps replicas, because it can still
+// maxElements limits the length of a [DeltaCodec]'s list. A node may hold more than MaxMaps replicas, because it can still
 // have replicas of maps that were deleted or that the registry has lost.
-const maxListed = 4 * MaxMaps
+const maxElements = 4 * MaxMaps
 
-// Listed constrains a pointer to an element of a [Mirror]'s list. The list is sorted by map ID and contains at most one
+// Element constrains a pointer to an element of a [DeltaCodec]'s list. The list is sorted by map ID and contains at most one
 // element per map.
-type Listed[T any] interface {
+type Element[T any] interface {
 	*T
 	id() MapID
 	equal(*T) bool
 }
 
-// Changes is the delta between two consecutive lists of a [Mirror]. Set and Gone are sorted by map ID.
-type Changes[T any] struct {
-	After uint64  `json:"after"`          // number of Changes previously sent on the connection
-	Set   []T     `json:"set,omitempty"`  // added or modified elements
-	Gone  []MapID `json:"gone,omitempty"` // IDs of removed elements
+// Delta is the delta between two consecutive lists of a [DeltaCodec]. Set and Gone are sorted by map ID.
+type Delta[T any] struct {
+	Seq     uint64  `json:"after"`          // number of Changes previously sent on the connection
+	Set     []T     `json:"set,omitempty"`  // added or modified elements
+	Removed []MapID `json:"gone,omitempty"` // IDs of removed elements
 }
 
-// Mirror delta-encodes a list over a connection. With many maps, sending the full list would inflate every heartbeat
+// DeltaCodec delta-encodes a list over a connection. With many maps, sending the full list would inflate every heartbeat
 // and response even though few elements change.
 //
 // Each endpoint keeps one Mirror per direction, holding the list last transmitted. The sender calls Diff and the
@@ -34,36 +34,36 @@ type Changes[T any] struct {
 // A Mirror is scoped to its connection, so no process depends on state its peer held before a restart or a lost
 // message. Elements are compared by content rather than by version, because a rebuilt or restored registry can reuse a
 // version for a different configuration. See DESIGN.md, section 12.
-type Mirror[T any, P Listed[T]] struct {
+type DeltaCodec[T any, P Element[T]] struct {
 	list  []T
 	count uint64 // number of Changes so far
 }
 
-// ReportMirror mirrors a node's map reports.
-type ReportMirror = Mirror[MapReport, *MapReport]
+// ReportCodec mirrors a node's map reports.
+type ReportCodec = DeltaCodec[MapReport, *MapReport]
 
-// ConfigMirror mirrors the registry's map configurations.
-type ConfigMirror = Mirror[MapConfig, *MapConfig]
+// ConfigCodec mirrors the registry's map configurations.
+type ConfigCodec = DeltaCodec[MapConfig, *MapConfig]
 
 // Diff returns the delta from the previous list to next. It retains next, so the caller must not modify it afterwards.
-func (m *Mirror[T, P]) Diff(next []T) Changes[T] {
-	c, before := Changes[T]{After: m.count}, m.list
+func (m *DeltaCodec[T, P]) Diff(next []T) Delta[T] {
+	c, prev := Delta[T]{Seq: m.count}, m.list
 	for i := range next {
 		element := P(&next[i])
-		for len(before) > 0 && P(&before[0]).id() < element.id() {
-			c.Gone = append(c.Gone, P(&before[0]).id())
-			before = before[1:]
+		for len(prev) > 0 && P(&prev[0]).id() < element.id() {
+			c.Removed = append(c.Removed, P(&prev[0]).id())
+			prev = prev[1:]
 		}
-		known := len(before) > 0 && P(&before[0]).id() == element.id()
-		if !known || !element.equal(&before[0]) {
+		known := len(prev) > 0 && P(&prev[0]).id() == element.id()
+		if !known || !element.equal(&prev[0]) {
 			c.Set = append(c.Set, next[i])
 		}
 		if known {
-			before = before[1:]
+			prev = prev[1:]
 		}
 	}
-	for i := range before {
-		c.Gone = append(c.Gone, P(&before[i]).id())
+	for i := range prev {
+		c.Removed = append(c.Removed, P(&prev[i]).id())
 	}
 	m.list = next
 	m.count++
@@ -73,11 +73,11 @@ func (m *Mirror[T, P]) Diff(next []T) Changes[T] {
 // Merge applies c and returns the sender's full list, which the caller must not modify. Previously returned lists are
 // unaffected. It returns false if c is malformed or not based on the previous list, in which case the caller must close
 // the connection.
-func (m *Mirror[T, P]) Merge(c Changes[T]) ([]T, bool) {
-	if c.After != m.count {
+func (m *DeltaCodec[T, P]) Merge(c Delta[T]) ([]T, bool) {
+	if c.Seq != m.count {
 		return nil, false
 	}
-	list, set, gone := make([]T, 0, len(m.list)), c.Set, c.Gone
+	list, set, removed := make([]T, 0, len(m.list)), c.Set, c.Removed
 	for i := range m.list {
 		id := P(&m.list[i]).id()
 		for len(set) > 0 && P(&set[0]).id() < id {
@@ -88,14 +88,14 @@ func (m *Mirror[T, P]) Merge(c Changes[T]) ([]T, bool) {
 		case len(set) > 0 && P(&set[0]).id() == id:
 			list = append(list, set[0])
 			set = set[1:]
-		case len(gone) > 0 && gone[0] == id:
-			gone = gone[1:]
+		case len(removed) > 0 && removed[0] == id:
+			removed = removed[1:]
 		default:
 			list = append(list, m.list[i])
 		}
 	}
 	list = append(list, set...)
-	if len(gone) > 0 || len(list) > maxListed || !isInOrder[T, P](list) {
+	if len(removed) > 0 || len(list) > maxElements || !isSortedByID[T, P](list) {
 		return nil, false
 	}
 	m.list = list
@@ -103,7 +103,7 @@ func (m *Mirror[T, P]) Merge(c Changes[T]) ([]T, bool) {
 	return list, true
 }
 
-func isInOrder[T any, P Listed[T]](list []T) bool {
+func isSortedByID[T any, P Element[T]](list []T) bool {
 	for i := 1; i < len(list); i++ {
 		if P(&list[i-1]).id() >= P(&list[i]).id() {
 			return false
@@ -125,7 +125,7 @@ func (r *MapReport) equal(o *MapReport) bool {
 	return r.Map == o.Map && r.Name == o.Name && r.Role == o.Role && r.State == o.State &&
 		r.Epoch == o.Epoch && r.Version == o.Version && r.Serving == o.Serving && r.Unverified == o.Unverified &&
 		r.Position == o.Position && r.Durable == o.Durable && r.Commit == o.Commit &&
-		r.Keys == o.Keys && r.Bytes == o.Bytes && r.Written == o.Written && r.BusyMS == o.BusyMS &&
+		r.Keys == o.Keys && r.Bytes == o.Bytes && r.BytesWritten == o.BytesWritten && r.BusyMS == o.BusyMS &&
 		r.Upstream == o.Upstream && r.Fault == o.Fault && slices.Equal(r.Peers, o.Peers)
 }
 
@@ -137,6 +137,6 @@ func (c *MapConfig) equal(o *MapConfig) bool {
 		c.Primary == o.Primary && slices.Equal(c.InSync, o.InSync) && maps.Equal(c.Addresses, o.Addresses) &&
 		slices.Equal(c.Leaving, o.Leaving) && slices.Equal(c.Down, o.Down) && slices.Equal(c.InMaintenance, o.InMaintenance) &&
 		slices.Equal(c.Members, o.Members) && slices.Equal(c.AsyncStandbys, o.AsyncStandbys) &&
-		c.ForcedEpoch == o.ForcedEpoch && c.Hidden == o.Hidden && c.Placed == o.Placed &&
-		c.Relieved.Equal(o.Relieved)
+		c.ForcedEpoch == o.ForcedEpoch && c.Hidden == o.Hidden && c.Pinned == o.Pinned &&
+		c.DegradedFailoverAt.Equal(o.DegradedFailoverAt)
 }

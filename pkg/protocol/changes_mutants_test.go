@@ -7,21 +7,21 @@ import (
 	"understudy.example/pkg/testkit/mutant/mutanttest"
 )
 
-// mirrorMutants returns the delta encoding mutants that the simulation must kill.
-func mirrorMutants() []mutant.Mutant {
+// deltaSimulationMutants returns the delta encoding mutants that the simulation must kill.
+func deltaSimulationMutants() []mutant.Mutant {
 	return []mutant.Mutant{
-		mutant.One("a delta applies only to its base list", "changes.go", "c.After != m.count", "false"),
+		mutant.One("a delta applies only to its base list", "changes.go", "c.Seq != m.count", "false"),
 		mutant.One("a report can change within a version", "changes.go", "r.Position == o.Position && ", ""),
 	}
 }
 
-// changesMutants returns the delta encoding mutants that surface only with several maps, or with an element that
+// deltaCodecMutants returns the delta encoding mutants that surface only with several maps, or with an element that
 // reverts to an earlier value.
-func changesMutants() []mutant.Mutant {
+func deltaCodecMutants() []mutant.Mutant {
 	return []mutant.Mutant{
 		mutant.One("a delta is based on the previous list", "changes.go", "\tm.list = next\n", "\tif m.count == 0 {\n\t\tm.list = next\n\t}\n"),
-		mutant.One("a delta includes trailing deletions", "changes.go", "c.Gone = append(c.Gone, P(&before[i]).id())", "_ = i"),
-		mutant.One("a delta preserves map order", "changes.go", " || !isInOrder[T, P](list)", ""),
+		mutant.One("a delta includes trailing deletions", "changes.go", "c.Removed = append(c.Removed, P(&prev[i]).id())", "_ = i"),
+		mutant.One("a delta preserves map order", "changes.go", " || !isSortedByID[T, P](list)", ""),
 		mutant.One("a delta compares more than the version", "changes.go", "c.Primary == o.Primary && ", ""),
 	}
 }
@@ -35,8 +35,8 @@ func batchMutants() []mutant.Mutant {
 	}
 }
 
-func TestChangesMutants(t *testing.T) {
-	mutanttest.Run(t, changesMutants(), mutant.Trial{Package: ".", Tests: "^TestMirror_"}, nil)
+func TestDeltaCodecMutants(t *testing.T) {
+	mutanttest.Run(t, deltaCodecMutants(), mutant.Trial{Package: ".", Tests: "^TestMirror_"}, nil)
 }
 
 func TestBatchMutants(t *testing.T) {

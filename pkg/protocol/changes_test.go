@@ -11,8 +11,8 @@ import (
 	"understudy.example/pkg/protocol"
 )
 
-// listOf decodes digits as four base-3 map versions. Version 0 omits the map.
-func listOf(digits int) []protocol.MapConfig {
+// configList decodes digits as four base-3 map versions. Version 0 omits the map.
+func configList(digits int) []protocol.MapConfig {
 	list := []protocol.MapConfig{}
 	for id := range protocol.MapID(4) {
 		if v := protocol.Version(digits % 3); v > 0 {
@@ -25,8 +25,8 @@ func listOf(digits int) []protocol.MapConfig {
 
 func TestMirror_ConvergesBetweenAnyTwoLists(t *testing.T) {
 	for i := range 81 * 81 {
-		before, now := listOf(i/81), listOf(i%81)
-		var sender, receiver protocol.ConfigMirror
+		before, now := configList(i/81), configList(i%81)
+		var sender, receiver protocol.ConfigCodec
 		first, _ := receiver.Merge(sender.Diff(before))
 		changes := sender.Diff(now)
 		second, ok := receiver.Merge(changes)
@@ -42,21 +42,21 @@ func TestMirror_ConvergesBetweenAnyTwoLists(t *testing.T) {
 }
 
 func TestMirror_RejectsInconsistentChanges(t *testing.T) {
-	type changes = protocol.Changes[protocol.MapConfig]
-	many := make([]protocol.MapConfig, 4*protocol.MaxMaps+1)
-	for i := range many {
-		many[i].Map = protocol.MapID(i)
+	type changes = protocol.Delta[protocol.MapConfig]
+	oversized := make([]protocol.MapConfig, 4*protocol.MaxMaps+1)
+	for i := range oversized {
+		oversized[i].Map = protocol.MapID(i)
 	}
 	for name, c := range map[string]changes{
-		"repeated":           {After: 0},
-		"after a lost delta": {After: 2},
-		"an unknown map":     {After: 1, Gone: []protocol.MapID{9}},
-		"out of order":       {After: 1, Set: []protocol.MapConfig{{Map: 9}, {Map: 8}}},
-		"a map twice":        {After: 1, Set: []protocol.MapConfig{{Map: 0}, {Map: 0}}},
-		"too many":           {After: 1, Set: many},
+		"repeated":           {Seq: 0},
+		"after a lost delta": {Seq: 2},
+		"an unknown map":     {Seq: 1, Removed: []protocol.MapID{9}},
+		"out of order":       {Seq: 1, Set: []protocol.MapConfig{{Map: 9}, {Map: 8}}},
+		"a map twice":        {Seq: 1, Set: []protocol.MapConfig{{Map: 0}, {Map: 0}}},
+		"too many":           {Seq: 1, Set: oversized},
 	} {
-		var receiver protocol.ConfigMirror
-		_, ok := receiver.Merge(changes{Set: listOf(1)})
+		var receiver protocol.ConfigCodec
+		_, ok := receiver.Merge(changes{Set: configList(1)})
 		require.True(t, ok)
 		_, ok = receiver.Merge(c)
 		require.False(t, ok, name)
@@ -69,13 +69,13 @@ func TestMirror_DiffCoversEveryField(t *testing.T) {
 	requireEveryField[protocol.MapReport](t)
 }
 
-func requireEveryField[T any, P protocol.Listed[T]](t *testing.T) {
+func requireEveryField[T any, P protocol.Element[T]](t *testing.T) {
 	t.Helper()
 	for _, field := range reflect.VisibleFields(reflect.TypeFor[T]()) {
 		before := make([]T, 1)
 		now := slices.Clone(before)
 		setNonZero(t, reflect.ValueOf(&now[0]).Elem().FieldByIndex(field.Index))
-		var sender protocol.Mirror[T, P]
+		var sender protocol.DeltaCodec[T, P]
 		sender.Diff(before)
 		require.Equal(t, now, sender.Diff(now).Set, field.Name)
 	}

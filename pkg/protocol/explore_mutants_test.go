@@ -14,14 +14,14 @@ import (
 // mutantStates is the number of states per scope within which a mutant must be killed.
 const mutantStates = "100000"
 
-var foundIn = regexp.MustCompile(`Messages: +\t(.*): found in (\d+) steps: (.*)`)
+var counterexamplePattern = regexp.MustCompile(`Messages: +\t(.*): found in (\d+) steps: (.*)`)
 
-// TestMutantsAreExplored checks that the exploration kills every mutant, and logs the shortest counterexample.
-func TestMutantsAreExplored(t *testing.T) {
+// TestExplorationMutants checks that the exploration kills every mutant, and logs the shortest counterexample.
+func TestExplorationMutants(t *testing.T) {
 	trial := mutant.Trial{Package: "./replication", Tests: "^TestExploration$", Env: []string{"UNDERSTUDY_EXPLORE=" + mutantStates}}
 	mutanttest.Run(t, mutants(), trial, func(t *testing.T, r mutant.Result) {
 		shortest, scope, finding := 1<<30, "", ""
-		for _, f := range foundIn.FindAllStringSubmatch(r.Output, -1) {
+		for _, f := range counterexamplePattern.FindAllStringSubmatch(r.Output, -1) {
 			if n, err := strconv.Atoi(f[2]); err == nil && n < shortest {
 				shortest, scope, finding = n, f[1], f[3]
 			}

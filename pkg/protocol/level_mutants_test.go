@@ -10,27 +10,27 @@ import (
 // levelMutants returns the mutants for feature levels.
 func levelMutants() []mutant.Mutant {
 	return []mutant.Mutant{
-		mutant.One("all nodes must support the level", "registry/level.go", "known = min(known, n.Program.FeatureLevel)", "_ = n"),
+		mutant.One("all nodes must support the level", "registry/level.go", "known = min(known, n.Build.FeatureLevel)", "_ = n"),
 		mutant.One("the level never decreases", "registry/level.go", "max(r.FeatureLevel, known)", "known"),
 		mutant.One("an older binary is rejected", "level.go", "p.FeatureLevel >= cluster", "true"),
 	}
 }
 
 func TestLevelMutants(t *testing.T) {
-	mutanttest.Run(t, levelMutants(), mutant.Trial{Package: "./registry", Tests: "Level"}, nil)
+	mutanttest.Run(t, levelMutants(), mutant.Trial{Package: "./checkConfigChange", Tests: "Level"}, nil)
 }
 
 // levelWaitMutants returns the mutants for the delay before the feature level is raised automatically.
 func levelWaitMutants() []mutant.Mutant {
 	const wait, stored = "failover/level.go", "registry/level.go"
 	return []mutant.Mutant{
-		mutant.One("the level rises only after the delay", wait, "case l.waited >= m.cfg.LevelDelay:", "case l.waited >= 0:"),
+		mutant.One("the level rises only after the delay", wait, "case l.elapsed >= m.cfg.LevelDelay:", "case l.elapsed >= 0:"),
 		mutant.One("a clock jump does not count", wait, "min(max(gap, 0), suspensionTimeout)", "gap"),
-		mutant.One("an older binary resets the delay", wait, "l.waited = 0", ""),
-		mutant.One("a reset is persisted immediately", wait, "return m.level.waited < m.reg.WaitedForLevel()", "return false"),
-		mutant.One("an unresponsive monitor pauses the delay", wait, "case !l.allRespond:", ""),
-		mutant.One("each level has its own delay", wait, " || l.at != reg.FeatureLevel", ""),
-		mutant.One("a rebuilt cluster is not new", wait, " || l.rebuilt != reg.Rebuilt", ""),
+		mutant.One("an older binary resets the delay", wait, "l.elapsed = 0", ""),
+		mutant.One("a reset is persisted immediately", wait, "return m.level.elapsed < m.reg.LevelWaitElapsed()", "return false"),
+		mutant.One("an unresponsive monitor pauses the delay", wait, "case !l.allResponding:", ""),
+		mutant.One("each level has its own delay", wait, " || l.level != reg.FeatureLevel", ""),
+		mutant.One("a rebuilt cluster is not new", wait, " || l.rebuildEpoch != reg.RebuildEpoch", ""),
 		mutant.One("only a previously used level is restored immediately", wait, "min(next, m.UsedLevel())", "next"),
 		mutant.One("a rebuild rejects older nodes", "failover/internal/rebuild/rebuild.go", "used = max(used, n.Level)", "_ = n"),
 		mutant.One("an older node cannot join a rebuilt cluster", "failover/node.go", "FeatureLevel: m.UsedLevel(), Liveness", "FeatureLevel: m.reg.FeatureLevel, Liveness"),

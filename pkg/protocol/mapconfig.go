@@ -39,12 +39,12 @@ type MapConfig struct {
 	AsyncStandbys []UUID `json:"followers,omitempty"`
 	// Hidden is set while the restore that created the map is unfinished. Clients cannot look up a hidden map by name.
 	Hidden bool `json:"hidden,omitempty"`
-	// Placed is set if an operator chose the primary, which exempts it from rebalancing.
-	Placed bool `json:"placed,omitempty"`
-	// Relieved is when a degraded primary was last replaced: one that was running but did not respond on new
+	// Pinned is set if an operator chose the primary, which exempts it from rebalancing.
+	Pinned bool `json:"placed,omitempty"`
+	// DegradedFailoverAt is when a degraded primary was last replaced: one that was running but did not respond on new
 	// connections, had a full or failed disk, or could not use the virtual IP. It is taken from the deciding monitor's
 	// clock.
-	Relieved time.Time `json:"relieved,omitzero"`
+	DegradedFailoverAt time.Time `json:"relieved,omitzero"`
 }
 
 // IsInSync reports whether u is in the in-sync set.
@@ -72,8 +72,8 @@ func (c MapConfig) IsPassive(u UUID) bool { return c.IsAsync(u) && !c.IsInSync(u
 // WantsReplica reports whether u should hold a replica of the map.
 func (c MapConfig) WantsReplica(u UUID) bool { return c.IsMember(u) || c.IsInSync(u) || c.IsAsync(u) }
 
-// MayAdd reports whether u may be added to the in-sync set.
-func (c MapConfig) MayAdd(u UUID) bool {
+// CanAdd reports whether u may be added to the in-sync set.
+func (c MapConfig) CanAdd(u UUID) bool {
 	return c.IsMember(u) && !c.IsLeaving(u) && !c.IsInMaintenance(u)
 }
 
@@ -105,9 +105,9 @@ func (c MapConfig) CheckVisible() error {
 	return nil
 }
 
-// CheckPossible returns an error if the epoch or version is out of range. See [IsPossible].
-func (c MapConfig) CheckPossible(now time.Time) error {
-	if IsPossible(c.Epoch, now) && IsPossible(c.Version, now) {
+// CheckPlausible returns an error if the epoch or version is out of range. See [IsPlausible].
+func (c MapConfig) CheckPlausible(now time.Time) error {
+	if IsPlausible(c.Epoch, now) && IsPlausible(c.Version, now) {
 		return nil
 	}
 	return problem.Errorf(problem.BadRequest,

@@ -9,13 +9,13 @@ import (
 )
 
 func TestUpstream_FollowsSortedInSyncSet(t *testing.T) {
-	rec := MapConfig{Primary: ReplicaIncarnation{UUID: "c"}, InSync: []UUID{"e", "c", "a", "d"}, Members: []UUID{"a", "b", "c", "d", "e"}}
+	cfg := MapConfig{Primary: ReplicaIncarnation{UUID: "c"}, InSync: []UUID{"e", "c", "a", "d"}, Members: []UUID{"a", "b", "c", "d", "e"}}
 	for me, want := range map[UUID]UUID{"a": "c", "d": "a", "e": "d", "b": "c", "x": "c"} {
-		require.Equal(t, want, rec.Upstream(me), "of %s", me)
+		require.Equal(t, want, cfg.Upstream(me), "of %s", me)
 	}
-	rec.Leaving = []UUID{"d"}
-	require.Equal(t, UUID("c"), rec.Upstream("d"), "a leaving standby receives from the primary")
-	require.Equal(t, UUID("a"), rec.Upstream("e"), "and no standby receives from it")
+	cfg.Leaving = []UUID{"d"}
+	require.Equal(t, UUID("c"), cfg.Upstream("d"), "a leaving standby receives from the primary")
+	require.Equal(t, UUID("a"), cfg.Upstream("e"), "and no standby receives from it")
 }
 
 // Following upstreams from any standby must reach the primary without a cycle, and a standby may feed at most one other
@@ -23,35 +23,35 @@ func TestUpstream_FollowsSortedInSyncSet(t *testing.T) {
 func TestUpstream_FormsChainToPrimary(t *testing.T) {
 	for seed := range uint64(500) {
 		rng := rand.New(rand.NewPCG(seed, 1))
-		rec := MapConfig{Primary: ReplicaIncarnation{UUID: UUID(fmt.Sprint(rng.IntN(9)))}}
+		cfg := MapConfig{Primary: ReplicaIncarnation{UUID: UUID(fmt.Sprint(rng.IntN(9)))}}
 		for i := range 9 {
 			u := UUID(fmt.Sprint(i))
-			rec.Members = append(rec.Members, u)
-			if u == rec.Primary.UUID || rng.IntN(3) > 0 {
-				rec.InSync = append(rec.InSync, u)
+			cfg.Members = append(cfg.Members, u)
+			if u == cfg.Primary.UUID || rng.IntN(3) > 0 {
+				cfg.InSync = append(cfg.InSync, u)
 			}
 			if rng.IntN(6) == 0 {
-				rec.Leaving = append(rec.Leaving, u)
+				cfg.Leaving = append(cfg.Leaving, u)
 			}
 		}
-		rng.Shuffle(len(rec.InSync), func(i, j int) { rec.InSync[i], rec.InSync[j] = rec.InSync[j], rec.InSync[i] })
-		behind := map[UUID]int{}
-		for _, me := range rec.Members {
-			if me == rec.Primary.UUID {
+		rng.Shuffle(len(cfg.InSync), func(i, j int) { cfg.InSync[i], cfg.InSync[j] = cfg.InSync[j], cfg.InSync[i] })
+		downstreams := map[UUID]int{}
+		for _, me := range cfg.Members {
+			if me == cfg.Primary.UUID {
 				continue
 			}
-			if up := rec.Upstream(me); up != rec.Primary.UUID {
-				behind[up]++
-				require.Equal(t, 1, behind[up], "seed %d: %+v", seed, rec)
+			if up := cfg.Upstream(me); up != cfg.Primary.UUID {
+				downstreams[up]++
+				require.Equal(t, 1, downstreams[up], "seed %d: %+v", seed, cfg)
 			}
 			at := me
-			for range len(rec.Members) {
-				at = rec.Upstream(at)
-				if at == rec.Primary.UUID {
+			for range len(cfg.Members) {
+				at = cfg.Upstream(at)
+				if at == cfg.Primary.UUID {
 					break
 				}
 			}
-			require.Equal(t, rec.Primary.UUID, at, "seed %d: %+v", seed, rec)
+			require.Equal(t, cfg.Primary.UUID, at, "seed %d: %+v", seed, cfg)
 		}
 	}
 }

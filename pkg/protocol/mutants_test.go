@@ -18,9 +18,9 @@ const mutantSeeds = "5000"
 
 // mutants returns one mutant per core safety rule. Both the simulation and the exploration must kill each of them.
 func mutants() []mutant.Mutant {
-	const versionOfChange = "func (r Registry) changeInSync(c protocol.ChangeInSync, at time.Time) (Registry, error) {\n\tconfig, err := r.checkVersion(c.Map, c.Version)"
-	const versionOfPromote = "func (p Promote) apply(reg Registry, at time.Time) (Registry, error) {\n\tconfig, err := reg.checkVersion(p.Map, p.Version)"
-	const outside = "case !bootstrap && !config.IsInSync(p.Primary.UUID):"
+	const changeVersionCheck = "func (r Registry) changeInSync(c protocol.ChangeInSync, at time.Time) (Registry, error) {\n\tconfig, err := r.checkVersion(c.Map, c.Version)"
+	const promoteVersionCheck = "func (p Promote) apply(reg Registry, at time.Time) (Registry, error) {\n\tconfig, err := reg.checkVersion(p.Map, p.Version)"
+	const notInSyncCase = "case !bootstrap && !config.IsInSync(p.Primary.UUID):"
 	// Only in-sync replicas have a recorded address, so the address check would mask these mutants.
 	anyAddress := mutant.Edit{
 		File: "registry/promote.go",
@@ -37,16 +37,16 @@ func mutants() []mutant.Mutant {
 			"return p.isAddRequested(u)", "return false"),
 		mutant.One("an abandoned addition stays in the maximal set until a newer version", "replication/insync.go",
 			"\tif !outstanding {\n\t\tp.request = changeRequest{version: p.config.Version, added: map[protocol.UUID]string{}}\n\t}", "\tp.request = changeRequest{version: p.config.Version, added: map[protocol.UUID]string{}}"),
-		mutant.One("ChangeInSync is conditional on the version", "registry/insync.go", versionOfChange,
-			strings.Replace(versionOfChange, "r.checkVersion(c.Map, c.Version)", "r.checkVersion(c.Map, r.Maps[c.Map].Version)", 1)),
+		mutant.One("ChangeInSync is conditional on the version", "registry/insync.go", changeVersionCheck,
+			strings.Replace(changeVersionCheck, "r.checkVersion(c.Map, c.Version)", "r.checkVersion(c.Map, r.Maps[c.Map].Version)", 1)),
 		{Rule: "Promote accepts only an in-sync replica", Edits: []mutant.Edit{
-			{File: "registry/promote.go", Old: outside, New: "case !bootstrap && !config.IsMember(p.Primary.UUID):"},
+			{File: "registry/promote.go", Old: notInSyncCase, New: "case !bootstrap && !config.IsMember(p.Primary.UUID):"},
 			anyAddress,
 			{File: "failover/promote.go", Old: "for _, u := range f.config.InSync {\n\t\tw := f.m.byUUID[u]\n\t\tisExcluded", New: "for _, u := range f.config.Members {\n\t\tw := f.m.byUUID[u]\n\t\tisExcluded"},
 		}},
 		{Rule: "Promote is validated against the current set", Edits: []mutant.Edit{
-			{File: "registry/promote.go", Old: versionOfPromote, New: strings.Replace(versionOfPromote, "reg.checkVersion(p.Map, p.Version)", "reg.checkVersion(p.Map, reg.Maps[p.Map].Version)", 1)},
-			{File: "registry/promote.go", Old: outside, New: "case false:"},
+			{File: "registry/promote.go", Old: promoteVersionCheck, New: strings.Replace(promoteVersionCheck, "reg.checkVersion(p.Map, p.Version)", "reg.checkVersion(p.Map, reg.Maps[p.Map].Version)", 1)},
+			{File: "registry/promote.go", Old: notInSyncCase, New: "case false:"},
 			anyAddress,
 		}},
 		mutant.One("Promote preserves the in-sync set", "registry/promote.go",
@@ -57,12 +57,12 @@ func mutants() []mutant.Mutant {
 			"standby.durable = 0", "standby.durable = min(h.Last, p.last.Seq)"),
 		mutant.One("an older configuration is ignored", "replication/replica.go", "config.Version <= r.config.Version || config.Epoch < r.accepted", "config.Version == r.config.Version"),
 		mutant.One("an epoch belongs to one incarnation", "replication/replica.go",
-			"case r.config.Primary == r.me && r.last.Epoch < r.config.Epoch:", "case r.config.Primary.UUID == r.me.UUID:"),
+			"case r.config.Primary == r.self && r.last.Epoch < r.config.Epoch:", "case r.config.Primary.UUID == r.self.UUID:"),
 		mutant.One("a replica is a data directory, not a name", "registry/node.go",
 			"\t\t\tconfig.Members[i] = replacement\n\t\t}\n", "\t\t\tconfig.Members[i] = replacement\n\t\t}\n\t\tif j := slices.Index(config.InSync, old); i >= 0 && j >= 0 {\n\t\t\tconfig.InSync[j] = replacement\n\t\t}\n"),
 		mutant.One("a handshake response belongs to its connection", "replication/standby.go",
-			"func (r *Replica) Welcomed(conn ConnID, epoch protocol.Epoch, commonEnd protocol.Seq) error {\n\tif err := r.checkConn(conn, epoch); err != nil {",
-			"func (r *Replica) Welcomed(conn ConnID, epoch protocol.Epoch, commonEnd protocol.Seq) error {\n\tif err := r.checkConn(conn, epoch); err != nil && r.phase != phaseStandby {"),
+			"func (r *Replica) HandleHelloResponse(conn ConnID, epoch protocol.Epoch, commonEnd protocol.Seq) error {\n\tif err := r.checkConn(conn, epoch); err != nil {",
+			"func (r *Replica) HandleHelloResponse(conn ConnID, epoch protocol.Epoch, commonEnd protocol.Seq) error {\n\tif err := r.checkConn(conn, epoch); err != nil && r.phase != phaseStandby {"),
 		mutant.One("journals are compared by epochs", "replication/standby.go",
 			"func CommonEnd(a []protocol.Boundary, aLast protocol.Seq, b []protocol.Boundary, bLast protocol.Seq) protocol.Seq {", "func CommonEnd(a []protocol.Boundary, aLast protocol.Seq, b []protocol.Boundary, bLast protocol.Seq) protocol.Seq {\n\tif len(a) > 0 {\n\t\treturn min(aLast, bLast)\n\t}"),
 		mutant.One("a standby has all committed records before it is added", "replication/insync.go",
@@ -85,10 +85,10 @@ func mutants() []mutant.Mutant {
 		mutant.One("a read at a primary with standbys waits for a round", "replication/primary.go",
 			"next := p.latestRound + 1", "if p.rounds.inFlight == 0 {\n\t\treturn 0\n\t}\n\tnext := p.latestRound + 1"),
 		mutant.One("a standby that is being added must confirm", "replication/primary.go", "if p.InMaximalSet(u) {\n\t\t\tlowest = min(lowest, standby.ackedRound)", "if p.config.IsInSync(u) {\n\t\t\tlowest = min(lowest, standby.ackedRound)"),
-		mutant.One("a primary is alone only if no standby is being added", "replication/primary.go", "p.Replicas() == 1", "len(p.config.InSync) == 1"),
+		mutant.One("a primary is alone only if no standby is being added", "replication/primary.go", "p.MaximalSetSize() == 1", "len(p.config.InSync) == 1"),
 		mutant.One("a round is confirmed only in the accepted epoch", "replication/standby.go",
-			"func (r *Replica) Accepts(conn ConnID, epoch protocol.Epoch) error {\n\tif err := r.checkConn(conn, epoch); err != nil {",
-			"func (r *Replica) Accepts(conn ConnID, epoch protocol.Epoch) error {\n\tif r.phase == phasePrimary {\n\t\treturn nil\n\t}\n\tif err := r.checkConn(conn, epoch); err != nil {"),
+			"func (r *Replica) CheckStream(conn ConnID, epoch protocol.Epoch) error {\n\tif err := r.checkConn(conn, epoch); err != nil {",
+			"func (r *Replica) CheckStream(conn ConnID, epoch protocol.Epoch) error {\n\tif r.phase == phasePrimary {\n\t\treturn nil\n\t}\n\tif err := r.checkConn(conn, epoch); err != nil {"),
 		mutant.One("every configuration change bumps the version", "registry/registry.go",
 			"config.Version = r.Maps[id].Version + 1", "config.Version = max(1, r.Maps[id].Version)"),
 	}
@@ -110,18 +110,18 @@ func cloneMutants() []mutant.Mutant {
 }
 
 var (
-	caughtBy    = regexp.MustCompile(`seed (\d+): (.*) \(reproduce with`)
-	caughtAfter = regexp.MustCompile(`caught after world (\d+), after (\d+) steps`)
+	violationPattern = regexp.MustCompile(`seed (\d+): (.*) \(reproduce with`)
+	stepsPattern     = regexp.MustCompile(`caught after world (\d+), after (\d+) steps`)
 )
 
 // TestMutants checks that the simulation kills every mutant.
 func TestMutants(t *testing.T) {
 	trial := mutant.Trial{Package: ".", Tests: "^TestSimulation$", Env: []string{envSeeds + "=" + mutantSeeds}}
 	trial.Limit = time.Hour // Some mutants need hundreds of seeds, which can take minutes.
-	mutanttest.Run(t, slices.Concat(mutants(), cloneMutants(), mirrorMutants()), trial, func(t *testing.T, r mutant.Result) {
-		found := caughtBy.FindStringSubmatch(r.Output)
+	mutanttest.Run(t, slices.Concat(mutants(), cloneMutants(), deltaSimulationMutants()), trial, func(t *testing.T, r mutant.Result) {
+		found := violationPattern.FindStringSubmatch(r.Output)
 		require.NotNil(t, found, "the mutant failed without a violation:\n%s", r.Tail())
-		if steps := caughtAfter.FindString(r.Output); steps != "" {
+		if steps := stepsPattern.FindString(r.Output); steps != "" {
 			t.Logf("%s: %s", steps, found[2])
 		}
 	})

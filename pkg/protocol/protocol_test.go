@@ -16,9 +16,9 @@ func TestPosition_RoundTrips(t *testing.T) {
 	b, err := json.Marshal(map[string]Position{"at": p})
 	require.NoError(t, err)
 	require.JSONEq(t, `{"at":"3.1042"}`, string(b))
-	var back map[string]Position
-	require.NoError(t, json.Unmarshal(b, &back))
-	require.Equal(t, p, back["at"])
+	var decoded map[string]Position
+	require.NoError(t, json.Unmarshal(b, &decoded))
+	require.Equal(t, p, decoded["at"])
 }
 
 func TestParsePosition_RejectsInvalidInput(t *testing.T) {
@@ -47,9 +47,9 @@ func FuzzParsePosition(f *testing.F) {
 			require.Zero(t, p)
 			return
 		}
-		again, err := ParsePosition(p.String())
+		reparsed, err := ParsePosition(p.String())
 		require.NoError(t, err)
-		require.Equal(t, p, again)
+		require.Equal(t, p, reparsed)
 	})
 }
 
@@ -58,9 +58,9 @@ func TestIncarnation_RoundTrips(t *testing.T) {
 		got, err := b.MarshalText()
 		require.NoError(t, err)
 		require.Equal(t, text, string(got))
-		back := Incarnation{9, "old"}
-		require.NoError(t, back.UnmarshalText([]byte(text)))
-		require.Equal(t, b, back)
+		decoded := Incarnation{9, "old"}
+		require.NoError(t, decoded.UnmarshalText([]byte(text)))
+		require.Equal(t, b, decoded)
 	}
 	for _, text := range []string{"4", "4-", "-x", "x-4", "-1-x", "18446744073709551616-x"} {
 		var b Incarnation
@@ -73,14 +73,14 @@ func FuzzIncarnation(f *testing.F) {
 		f.Add(s)
 	}
 	f.Fuzz(func(t *testing.T, s string) {
-		var b, again Incarnation
+		var b, reparsed Incarnation
 		if b.UnmarshalText([]byte(s)) != nil {
 			return
 		}
 		text, err := b.MarshalText()
 		require.NoError(t, err)
-		require.NoError(t, again.UnmarshalText(text))
-		require.Equal(t, b, again)
+		require.NoError(t, reparsed.UnmarshalText(text))
+		require.Equal(t, b, reparsed)
 	})
 }
 
@@ -93,13 +93,13 @@ func TestStates_AreUnique(t *testing.T) {
 
 func TestIsPossible_BoundsNumbersByClock(t *testing.T) {
 	for _, now := range []time.Time{{}, time.Unix(0, 0), testTime, time.Unix(math.MaxInt32, 0)} {
-		require.True(t, IsPossible(Epoch(0), now))
-		require.True(t, IsPossible(Version(unreachableNumber), now), "a bad clock must not lock out a cluster")
-		require.False(t, IsPossible(Epoch(math.MaxUint64), now))
-		require.False(t, IsPossible(Epoch(1<<43), now))
-		top := Epoch(highestPossible(now))
-		require.True(t, IsPossible(top, now))
-		require.False(t, IsPossible(top+1, now))
+		require.True(t, IsPlausible(Epoch(0), now))
+		require.True(t, IsPlausible(Version(basePlausibleLimit), now), "a bad clock must not lock out a cluster")
+		require.False(t, IsPlausible(Epoch(math.MaxUint64), now))
+		require.False(t, IsPlausible(Epoch(1<<43), now))
+		limit := Epoch(maxPlausible(now))
+		require.True(t, IsPlausible(limit, now))
+		require.False(t, IsPlausible(limit+1, now))
 	}
 }
 

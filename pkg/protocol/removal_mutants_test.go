@@ -15,8 +15,8 @@ func removalMutants() []mutant.Mutant {
 		mutant.One("a deferral times out", file, " || now.Sub(deferral.since) >= timeout", ""),
 		mutant.One("a deferral outlasts lost requests", file, "r.version == change.Version || ", ""),
 		mutant.One("a deferral outlasts a version", file, " || now.Sub(r.requestedAt) < deferralGap", ""),
-		mutant.One("a deferral outlasts a suspicion", file, "(!w.isSuspect() || isRepeat)", "!w.isSuspect()"),
-		mutant.One("a crashed standby's removal is not deferred", file, " && (!w.isSuspect() || isRepeat)", ""),
+		mutant.One("a deferral outlasts a suspicion", file, "(!w.isSuspect() || isRetry)", "!w.isSuspect()"),
+		mutant.One("a crashed standby's removal is not deferred", file, " && (!w.isSuspect() || isRetry)", ""),
 	}
 }
 

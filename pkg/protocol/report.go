@@ -32,21 +32,21 @@ type NodeReport struct {
 	Stopping    bool        `json:"stopping,omitempty"` // the node is handing over its roles before exiting
 	Async       bool        `json:"follower,omitempty"` // started as an asynchronous standby; implies priority 0
 	Disk        Disk        `json:"disk"`
-	// Program identifies the node's binary. It is constant within an incarnation.
-	Program Program `json:"program,omitzero"`
+	// Build identifies the node's binary. It is constant within an incarnation.
+	Build BuildInfo `json:"program,omitzero"`
 	// Level is the highest cluster feature level that the node has observed. A rebuilt registry recovers its level from
 	// it.
 	Level FeatureLevel `json:"level,omitempty"`
 	// Maps contains a report for each of the node's replicas, sorted by map ID.
 	Maps    []MapReport `json:"maps"`
 	Dropped []MapID     `json:"dropped,omitempty"` // maps that the node knows were deleted
-	// Closed lists the nodes that did not respond to this node's last [UnreachableAfter] probes on new connections.
-	Closed []string `json:"closed,omitempty"`
-	// SeenMS holds the time since last contact with each node that this node has heard from.
-	SeenMS map[string]int64 `json:"seen_ms,omitempty"`
-	// Knows maps the other nodes' names to their data directory UUIDs, as last received from the registry. A registry
+	// UnreachablePeers lists the nodes that did not respond to this node's last [UnreachableAfter] probes on new connections.
+	UnreachablePeers []string `json:"closed,omitempty"`
+	// LastContactMS holds the time since last contact with each node that this node has heard from.
+	LastContactMS map[string]int64 `json:"seen_ms,omitempty"`
+	// KnownPeers maps the other nodes' names to their data directory UUIDs, as last received from the registry. A registry
 	// rebuild uses it to discover which nodes belonged to the lost registry.
-	Knows map[string]UUID `json:"knows,omitempty"`
+	KnownPeers map[string]UUID `json:"knows,omitempty"`
 	// Monitors is the number of monitors listed in the node's --monitors flag.
 	Monitors int `json:"monitors"`
 	// StrayMonitors is how many of those monitors do not belong to this registry. It is set by the receiving monitor,
@@ -72,8 +72,8 @@ func (n *NodeReport) Map(id MapID) MapReport {
 	return MapReport{Map: id}
 }
 
-// Holds reports whether the node has a replica of map id.
-func (n NodeReport) Holds(id MapID) bool {
+// HasReplica reports whether the node has a replica of map id.
+func (n NodeReport) HasReplica(id MapID) bool {
 	return slices.ContainsFunc(n.Maps, func(r MapReport) bool { return r.Map == id })
 }
 
@@ -115,25 +115,25 @@ func (n NodeReport) IsUnusable() bool {
 	return len(n.Maps) > 0 && !slices.ContainsFunc(n.Maps, func(r MapReport) bool { return !r.IsCorrupt() })
 }
 
-// LongestBusy returns the age of the node's oldest in-progress write or batch across all maps.
-func (n NodeReport) LongestBusy() time.Duration {
-	d := n.Disk.Unsynced()
+// MaxBusyTime returns the age of the node's oldest in-progress write or batch across all maps.
+func (n NodeReport) MaxBusyTime() time.Duration {
+	d := n.Disk.UnsyncedAge()
 	for _, replica := range n.Maps {
-		d = max(d, replica.Busy())
+		d = max(d, replica.BusyTime())
 	}
 	return d
 }
 
-// CheckPossible returns an error if the report's generation, epochs or versions are out of range. See [IsPossible].
-func (n NodeReport) CheckPossible(now time.Time) error {
-	if !IsPossible(n.Generation.Count, now) {
+// CheckPlausible returns an error if the report's generation, epochs or versions are out of range. See [IsPlausible].
+func (n NodeReport) CheckPlausible(now time.Time) error {
+	if !IsPlausible(n.Generation.Count, now) {
 		return problem.Errorf(problem.BadRequest,
 			"%s reports registry generation %d, which is out of range: stop it, remove stamp.json from its data directory, and start it again",
 			n.Name, n.Generation.Count)
 	}
 	for _, replica := range n.Maps {
-		if !IsPossible(replica.Epoch, now) || !IsPossible(replica.Version, now) ||
-			!IsPossible(replica.Position.Epoch, now) || !IsPossible(replica.Commit.Epoch, now) {
+		if !IsPlausible(replica.Epoch, now) || !IsPlausible(replica.Version, now) ||
+			!IsPlausible(replica.Position.Epoch, now) || !IsPlausible(replica.Commit.Epoch, now) {
 			return problem.Errorf(problem.BadRequest,
 				"%s reports epoch %d, version %d and position %s of map %d, which are out of range: restart it, and if that does not help, use an empty data directory",
 				n.Name, replica.Epoch, replica.Version, replica.Position, replica.Map)
@@ -147,11 +147,11 @@ type Disk struct {
 	// OldestUnsyncedMS is the age of the oldest outstanding write or disk probe.
 	OldestUnsyncedMS int64 `json:"oldest_unsynced_ms"`
 	Full             bool  `json:"full,omitempty"`
-	// Gone is set if the data directory was deleted, renamed or replaced while the node was running. It implies Full.
-	Gone bool `json:"gone,omitempty"`
-	// Failed is the disk probe's error, truncated to about [MaxFaultLength] bytes, and is cleared when a probe
+	// DirMissing is set if the data directory was deleted, renamed or replaced while the node was running. It implies Full.
+	DirMissing bool `json:"gone,omitempty"`
+	// Failure is the disk probe's error, truncated to about [MaxFaultLength] bytes, and is cleared when a probe
 	// succeeds. Running out of space or file descriptors does not count as a failure.
-	Failed string `json:"failed,omitempty"`
+	Failure string `json:"failed,omitempty"`
 	// Repairing describes corruption that the node is repairing from memory, truncated to about [MaxFaultLength] bytes.
 	// It is cleared when the repair succeeds and does not affect failover decisions.
 	Repairing string `json:"repairing,omitempty"`
@@ -168,14 +168,16 @@ func (d Disk) DescribeRepair(name string) string {
 
 // Check returns an error if the named node's disk has failed.
 func (d Disk) Check(name string) error {
-	if d.Failed == "" {
+	if d.Failure == "" {
 		return nil
 	}
-	return fmt.Errorf("%s has a failed disk: repair or replace it (%s)", name, d.Failed)
+	return fmt.Errorf("%s has a failed disk: repair or replace it (%s)", name, d.Failure)
 }
 
-// Unsynced returns OldestUnsyncedMS as a duration.
-func (d Disk) Unsynced() time.Duration { return time.Duration(d.OldestUnsyncedMS) * time.Millisecond }
+// UnsyncedAge returns OldestUnsyncedMS as a duration.
+func (d Disk) UnsyncedAge() time.Duration {
+	return time.Duration(d.OldestUnsyncedMS) * time.Millisecond
+}
 
 // MapReport is a replica's self-reported state.
 type MapReport struct {
@@ -195,8 +197,8 @@ type MapReport struct {
 	// Unverified is set from startup until the replica has been primary or has caught up with a primary. Until then,
 	// nothing has verified that its disk still contains every record it acknowledged. Version 0.2.0 omits this field.
 	Unverified bool `json:"unverified,omitempty"`
-	// Written counts the bytes written to a primary's journal. Only differences within an incarnation are meaningful.
-	Written int64 `json:"written,omitempty"`
+	// BytesWritten counts the bytes written to a primary's journal. Only differences within an incarnation are meaningful.
+	BytesWritten int64 `json:"written,omitempty"`
 	// BusyMS is how long a primary has been processing its current batch, excluding waits for other processes.
 	BusyMS int64 `json:"busy_ms,omitempty"`
 	// Upstream is the replica that a standby replicates from: the primary or, in a chain, another standby. It is empty
@@ -211,8 +213,8 @@ type MapReport struct {
 // IsCorrupt reports whether the journal is unusable.
 func (r MapReport) IsCorrupt() bool { return r.State == StateCorrupt }
 
-// Busy returns BusyMS as a duration.
-func (r MapReport) Busy() time.Duration { return time.Duration(r.BusyMS) * time.Millisecond }
+// BusyTime returns BusyMS as a duration.
+func (r MapReport) BusyTime() time.Duration { return time.Duration(r.BusyMS) * time.Millisecond }
 
 // PeerReport is a standby's status as observed by its primary.
 type PeerReport struct {
@@ -220,7 +222,7 @@ type PeerReport struct {
 	Connected    bool  `json:"connected"`
 	InMaximalSet bool  `json:"in_view"`
 	Durable      Seq   `json:"durable"`
-	BehindMS     int64 `json:"behind_ms"` // age of the oldest unacknowledged record
+	LagMS        int64 `json:"behind_ms"` // age of the oldest unacknowledged record
 	// WriteDelayMS is the write latency added by the standby. It is 0 unless the standby is persistently slow.
 	WriteDelayMS int64 `json:"write_delay_ms,omitempty"`
 }

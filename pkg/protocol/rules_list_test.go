@@ -18,7 +18,7 @@ func TestRules_AreListedInDesignDoc(t *testing.T) {
 	require.NoError(t, err)
 	// Match the full header, because other tables precede this one.
 	const begin = "| rule | when | then |\n|---|---|---|\n"
-	head, rest, ok := strings.Cut(string(text), begin)
+	prefix, rest, ok := strings.Cut(string(text), begin)
 	require.True(t, ok)
 	_, tail, ok := strings.Cut(rest, "<!-- end of rules -->")
 	require.True(t, ok)
@@ -27,7 +27,7 @@ func TestRules_AreListedInDesignDoc(t *testing.T) {
 	for _, r := range failover.Rules() {
 		fmt.Fprintf(&table, "| `%s` | %s | %s |\n", r.Name, r.When, r.Do)
 	}
-	want := head + begin + table.String() + "<!-- end of rules -->" + tail
+	want := prefix + begin + table.String() + "<!-- end of rules -->" + tail
 	if os.Getenv("UPDATE_RULES") != "" {
 		require.NoError(t, os.WriteFile(path, []byte(want), 0o644))
 		return

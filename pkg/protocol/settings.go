@@ -42,7 +42,7 @@ type Settings struct {
 	RetryInterval     Duration `json:"retry_interval"`
 	ReplicationFactor int      `json:"want_copies"`
 	MinReplicas       int      `json:"min_copies"`
-	Hold              Duration `json:"hold"`
+	RequestTimeout    Duration `json:"hold"`
 	// Reads selects the replicas that serve linearizable reads routed through a monitor: ReadsPrimary or ReadsSpread.
 	// Older registries leave it empty, which means ReadsPrimary.
 	Reads string `json:"reads,omitempty"`
@@ -63,7 +63,7 @@ func DefaultSettings() Settings {
 		RetryInterval:     Duration(50 * time.Millisecond),
 		ReplicationFactor: 2,
 		MinReplicas:       1,
-		Hold:              Duration(10 * time.Second),
+		RequestTimeout:    Duration(10 * time.Second),
 		Reads:             ReadsPrimary,
 		ReplaceAfter:      Duration(30 * time.Second),
 		Topology:          Star,
@@ -89,8 +89,8 @@ func (s Settings) Validate() error {
 	case s.MinReplicas < 1 || s.MinReplicas > s.ReplicationFactor:
 		return fmt.Errorf("min-replicas %d is out of range: 1 to replication-factor (%d)",
 			s.MinReplicas, s.ReplicationFactor)
-	case s.Hold < Duration(100*time.Millisecond) || s.Hold > Duration(5*time.Minute):
-		return fmt.Errorf("request-timeout %s is out of range: 100ms to 5m", s.Hold)
+	case s.RequestTimeout < Duration(100*time.Millisecond) || s.RequestTimeout > Duration(5*time.Minute):
+		return fmt.Errorf("request-timeout %s is out of range: 100ms to 5m", s.RequestTimeout)
 	case s.ReplaceAfter < 0,
 		s.ReplaceAfter > 0 && (s.ReplaceAfter < Duration(time.Second) || s.ReplaceAfter/2 < s.HeartbeatExpiry):
 		return fmt.Errorf("replace-after %s is too short: at least 1s and twice the heartbeat-expiry (%s), or 0s for never",
@@ -105,27 +105,27 @@ func (s Settings) Validate() error {
 	return nil
 }
 
-// maxRequestTimeout caps the timeouts derived from the heartbeat expiry. It equals the TLS handshake timeout.
-const maxRequestTimeout = 5 * time.Second
+// maxRPCTimeout caps the timeouts derived from the heartbeat expiry. It equals the TLS handshake timeout.
+const maxRPCTimeout = 5 * time.Second
 
-// RequestTimeout returns the timeout for requests between a monitor and a node: the heartbeat expiry, capped at 5s but
+// RPCTimeout returns the timeout for requests between a monitor and a node: the heartbeat expiry, capped at 5s but
 // no less than minimum. Operators raise the expiry on slow networks, so deriving the timeout from it lets one setting
 // cover all such requests. A request on a new TLS connection takes four round trips.
-func (s Settings) RequestTimeout(minimum time.Duration) time.Duration {
-	return max(minimum, min(time.Duration(s.HeartbeatExpiry), maxRequestTimeout))
+func (s Settings) RPCTimeout(minimum time.Duration) time.Duration {
+	return max(minimum, min(time.Duration(s.HeartbeatExpiry), maxRPCTimeout))
 }
 
-// ProbeTimeout is like [Settings.RequestTimeout], but uses a third of the expiry. It applies to requests whose timeout
+// ProbeTimeout is like [Settings.RPCTimeout], but uses a third of the expiry. It applies to requests whose timeout
 // adds to the failover time.
 func (s Settings) ProbeTimeout(minimum time.Duration) time.Duration {
-	return max(minimum, min(time.Duration(s.HeartbeatExpiry)/3, maxRequestTimeout))
+	return max(minimum, min(time.Duration(s.HeartbeatExpiry)/3, maxRPCTimeout))
 }
 
 // Setting is a single setting formatted for display.
 type Setting struct {
-	Name    string `json:"name"` // monitor flag name; see StoredName for the JSON key in Settings
-	Value   string `json:"value"`
-	Meaning string `json:"meaning"`
+	Name        string `json:"name"` // monitor flag name; see StoredName for the JSON key in Settings
+	Value       string `json:"value"`
+	Description string `json:"meaning"`
 }
 
 // StoredName returns the name under which a setting appears in the event history and, with underscores instead of
@@ -148,7 +148,7 @@ func (s Settings) List() []Setting {
 	return []Setting{
 		{"replication-factor", strconv.Itoa(s.ReplicationFactor), "replicas per map"},
 		{"min-replicas", strconv.Itoa(s.MinReplicas), "in-sync replicas that a write needs"},
-		{"request-timeout", s.Hold.String(), "how long a request waits for a primary"},
+		{"request-timeout", s.RequestTimeout.String(), "how long a request waits for a primary"},
 		{"replace-after", s.ReplaceAfter.String(), "how long a member may be down before a spare replaces it, 0s for never"},
 		{"reads", cmp.Or(s.Reads, ReadsPrimary), "which replicas serve reads: primary, or spread over all in-sync replicas"},
 		{"topology", cmp.Or(s.Topology, Star), "how records reach the standbys: star or chain"},

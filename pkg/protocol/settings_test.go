@@ -43,8 +43,8 @@ func TestSettings_RejectsInvalidValues(t *testing.T) {
 		}, "twice the heartbeat-expiry"},
 		"invalid read routing":   {func(s *Settings) { s.Reads = "standby" }, "primary or spread"},
 		"negative replace-after": {func(s *Settings) { s.ReplaceAfter = -1 }, "0s for never"},
-		"timeout too short":      {func(s *Settings) { s.Hold = Duration(99 * time.Millisecond) }, "100ms to 5m"},
-		"timeout too long":       {func(s *Settings) { s.Hold = Duration(5*time.Minute + 1) }, "100ms to 5m"},
+		"timeout too short":      {func(s *Settings) { s.RequestTimeout = Duration(99 * time.Millisecond) }, "100ms to 5m"},
+		"timeout too long":       {func(s *Settings) { s.RequestTimeout = Duration(5*time.Minute + 1) }, "100ms to 5m"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := DefaultSettings()
@@ -59,14 +59,14 @@ func TestSettings_MatchDocumentedRanges(t *testing.T) {
 	const ms = int64(time.Millisecond)
 	const hour = int64(time.Hour)
 	for name, c := range map[string]struct {
-		set         func(s *Settings, v int64)
-		least, most int64
-		step        int64
-		low, high   string // expected errors
+		set          func(s *Settings, v int64)
+		lower, upper int64
+		step         int64
+		low, high    string // expected errors
 	}{
 		"replication-factor": {func(s *Settings, v int64) { s.ReplicationFactor = int(v) }, 1, 9, 1, "1 to 9", "1 to 9"},
 		"min-replicas":       {func(s *Settings, v int64) { s.MinReplicas = int(v) }, 1, 2, 1, "1 to replication-factor (2)", "1 to replication-factor (2)"},
-		"request-timeout":    {func(s *Settings, v int64) { s.Hold = Duration(v) }, 100 * ms, 300_000 * ms, ms, "100ms to 5m", "100ms to 5m"},
+		"request-timeout":    {func(s *Settings, v int64) { s.RequestTimeout = Duration(v) }, 100 * ms, 300_000 * ms, ms, "100ms to 5m", "100ms to 5m"},
 		"replace-after":      {func(s *Settings, v int64) { s.ReplaceAfter = Duration(v) }, 1000 * ms, 365 * 24 * hour, ms, "at least 1s", "at most 8760h"},
 		"heartbeat-interval": {func(s *Settings, v int64) { s.HeartbeatInterval = Duration(v) }, 10 * ms, 150 * ms, ms, "at least 10ms", "must be at least twice"},
 		"heartbeat-expiry": {
@@ -77,16 +77,16 @@ func TestSettings_MatchDocumentedRanges(t *testing.T) {
 		"retry-interval": {func(s *Settings, v int64) { s.RetryInterval = Duration(v) }, 5 * ms, 3000 * ms, ms, "5ms to ten times", "5ms to ten times"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			with := func(v int64) error {
+			validateWith := func(v int64) error {
 				s := DefaultSettings()
 				c.set(&s, v)
 				return s.Validate()
 			}
-			require.NoError(t, with(c.least))
-			require.NoError(t, with(c.most))
-			require.ErrorContains(t, with(c.least-c.step), c.low)
-			require.ErrorContains(t, with(c.most+c.step), c.high)
-			require.ErrorContains(t, with(c.most+c.step), name)
+			require.NoError(t, validateWith(c.lower))
+			require.NoError(t, validateWith(c.upper))
+			require.ErrorContains(t, validateWith(c.lower-c.step), c.low)
+			require.ErrorContains(t, validateWith(c.upper+c.step), c.high)
+			require.ErrorContains(t, validateWith(c.upper+c.step), name)
 		})
 	}
 }
@@ -112,7 +112,7 @@ func TestSettings_TimeoutsFollowExpiry(t *testing.T) {
 		{time.Hour, 5 * time.Second, 5 * time.Second},
 	} {
 		s := Settings{HeartbeatExpiry: Duration(c.expiry)}
-		require.Equal(t, c.request, s.RequestTimeout(minimum), c.expiry)
+		require.Equal(t, c.request, s.RPCTimeout(minimum), c.expiry)
 		require.Equal(t, c.probe, s.ProbeTimeout(minimum), c.expiry)
 	}
 }

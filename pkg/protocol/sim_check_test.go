@@ -43,7 +43,7 @@ type checker struct {
 	clientsOnly bool
 
 	acks, failovers, serves, reads int
-	switchovers, handOffs          int
+	switchovers, gracefulStops     int
 	restores                       int
 	replacements, rebuilds         int
 	degradedFailovers              int
@@ -58,45 +58,45 @@ func newChecker() checker {
 	return checker{byPosition: map[protocol.Position]seenRecord{}, starts: map[protocol.Epoch]protocol.ReplicaIncarnation{}, maxAckedByEpoch: map[protocol.Epoch]protocol.Position{}, clients: newClients(), requests: newRequestCheck()}
 }
 
-func (c *checker) fail(w *simulation, format string, args ...any) {
+func (c *checker) fail(sim *simulation, format string, args ...any) {
 	if c.violation == "" && !c.clientsOnly {
 		c.violation = fmt.Sprintf(format, args...)
-		w.tracef("VIOLATION: %s", c.violation)
+		sim.tracef("VIOLATION: %s", c.violation)
 	}
 }
 
-// appended checks log matching, and that each epoch belongs to one incarnation. It must be called before e is added to
+// checkAppend checks log matching, and that each epoch belongs to one incarnation. It must be called before e is added to
 // the directory.
-func (c *checker) appended(w *simulation, p *process, e entry) {
+func (c *checker) checkAppend(sim *simulation, p *process, e entry) {
 	k := seenRecord{e.id, p.dir.last()}
-	if have, ok := c.byPosition[e.at]; ok && have != k {
-		c.fail(w, "%s appends record %d at %s after %s, but record %d was appended there after %s", p.n.name, e.id, e.at, k.before, have.id, have.before)
+	if existing, ok := c.byPosition[e.at]; ok && existing != k {
+		c.fail(sim, "%s appends record %d at %s after %s, but record %d was appended there after %s", p.n.name, e.id, e.at, k.before, existing.id, existing.before)
 	}
 	c.byPosition[e.at] = k
-	if p.lead != nil && e.by != p.me {
+	if p.primary != nil && e.startedBy != p.self {
 		c.clients.write(e)
 	}
-	if p.lead == nil || e.by != p.me {
+	if p.primary == nil || e.startedBy != p.self {
 		return
 	}
 	if by, ok := c.starts[e.at.Epoch]; ok {
-		c.fail(w, "both %s and %s start epoch %d", by, p.me, e.at.Epoch)
+		c.fail(sim, "both %s and %s start epoch %d", by, p.self, e.at.Epoch)
 	}
-	c.starts[e.at.Epoch] = p.me
-	if top := c.maxAckedBefore(e.at.Epoch); !hasPosition(p.dir, top, len(p.dir.records)) {
-		c.fail(w, "%s becomes primary of epoch %d with %s, but %s was acknowledged", p.n.name, e.at.Epoch, p.dir.last(), top)
+	c.starts[e.at.Epoch] = p.self
+	if highest := c.maxAckedBefore(e.at.Epoch); !hasPosition(p.dir, highest, len(p.dir.records)) {
+		c.fail(sim, "%s becomes primary of epoch %d with %s, but %s was acknowledged", p.n.name, e.at.Epoch, p.dir.last(), highest)
 	}
 }
 
 // maxAckedBefore returns the highest position acknowledged in an epoch before e. Later epochs are ignored: if one
 // exists, the primary of e cannot acknowledge anything.
-func (c *checker) maxAckedBefore(e protocol.Epoch) (top protocol.Position) {
+func (c *checker) maxAckedBefore(e protocol.Epoch) (highest protocol.Position) {
 	for epoch, at := range c.maxAckedByEpoch {
-		if epoch < e && at.Compare(top) > 0 {
-			top = at
+		if epoch < e && at.Compare(highest) > 0 {
+			highest = at
 		}
 	}
-	return top
+	return highest
 }
 
 // hasPosition reports whether the first n records of d include at.
@@ -104,42 +104,42 @@ func hasPosition(d *directory, at protocol.Position, n int) bool {
 	return at.Seq == 0 || (int(at.Seq) <= n && d.records[at.Seq-1].at == at)
 }
 
-// committed checks that all replicas commit the same records.
-func (c *checker) committed(w *simulation, p *process, from, to protocol.Seq) {
+// checkCommit checks that all replicas commit the same records.
+func (c *checker) checkCommit(sim *simulation, p *process, from, to protocol.Seq) {
 	if to < from {
-		c.fail(w, "%s: commit seq regresses from %d to %d", p.n.name, from, to)
+		c.fail(sim, "%s: commit seq regresses from %d to %d", p.n.name, from, to)
 		return
 	}
 	if int(to) > p.dir.durable {
-		c.fail(w, "%s commits %d but has synced only %d", p.n.name, to, p.dir.durable)
+		c.fail(sim, "%s commits %d but has synced only %d", p.n.name, to, p.dir.durable)
 		return
 	}
 	if p.core.Role() == protocol.RolePrimary {
 		c.maxCommit = max(c.maxCommit, to)
 	}
 	if to > c.maxCommit {
-		c.fail(w, "%s commits %d, but no primary committed past %d", p.n.name, to, c.maxCommit)
+		c.fail(sim, "%s commits %d, but no primary committed past %d", p.n.name, to, c.maxCommit)
 	}
 	for seq := from + 1; seq <= to; seq++ {
 		at := p.dir.records[seq-1].at
 		if int(seq) <= len(c.history) {
 			if c.history[seq-1] != at {
-				c.fail(w, "%s applies %s, but %s was applied elsewhere", p.n.name, at, c.history[seq-1])
+				c.fail(sim, "%s applies %s, but %s was applied elsewhere", p.n.name, at, c.history[seq-1])
 			}
 			continue
 		}
 		c.history = append(c.history, at)
-		c.commitRequest(w, p.dir.records[seq-1])
+		c.checkRequestCommit(sim, p.dir.records[seq-1])
 	}
 }
 
-// acknowledged checks a write that is being acknowledged to a client.
-func (c *checker) acknowledged(w *simulation, p *process, e entry) {
+// checkAck checks a write that is being acknowledged to a client.
+func (c *checker) checkAck(sim *simulation, p *process, e entry) {
 	c.acks++
 	c.clients.acknowledge(e)
-	for _, u := range w.reg.Maps[0].InSync {
-		if d := w.directory(u); d != nil && !w.isRegistryStale() && !hasPosition(d, e.at, d.durable) {
-			c.fail(w, "%s acknowledges %s, but in-sync replica %s has %s (%d durable)", p.n.name, e.at, u, d.last(), d.durable)
+	for _, u := range sim.reg.Maps[0].InSync {
+		if d := sim.directory(u); d != nil && !sim.isRegistryStale() && !hasPosition(d, e.at, d.durable) {
+			c.fail(sim, "%s acknowledges %s, but in-sync replica %s has %s (%d durable)", p.n.name, e.at, u, d.last(), d.durable)
 		}
 	}
 	if e.at.Compare(c.maxAcked) > 0 {
@@ -148,56 +148,56 @@ func (c *checker) acknowledged(w *simulation, p *process, e entry) {
 	c.maxAckedByEpoch[e.at.Epoch] = e.at
 }
 
-func (c *checker) accepts(w *simulation, d *directory, e protocol.Epoch) {
+func (c *checker) checkAcceptedEpoch(sim *simulation, d *directory, e protocol.Epoch) {
 	if e < d.accepted {
-		c.fail(w, "%s accepts epoch %d after %d", d.uuid, e, d.accepted)
+		c.fail(sim, "%s accepts epoch %d after %d", d.uuid, e, d.accepted)
 	}
 }
 
-func (c *checker) registry(w *simulation, before, now protocol.MapConfig) {
+func (c *checker) checkConfigChange(sim *simulation, before, now protocol.MapConfig) {
 	if now.Version < before.Version || now.Epoch < before.Epoch {
-		c.fail(w, "configuration regresses from v%d epoch %d to v%d epoch %d", before.Version, before.Epoch, now.Version, now.Epoch)
+		c.fail(sim, "configuration regresses from v%d epoch %d to v%d epoch %d", before.Version, before.Epoch, now.Version, now.Epoch)
 	}
-	if now.Epoch > before.Epoch && before.Epoch > 0 && !slices.Equal(now.InSync, before.InSync) && !w.isRegistryStale() {
-		c.fail(w, "a promotion changes the in-sync set from %v to %v", before.InSync, now.InSync)
+	if now.Epoch > before.Epoch && before.Epoch > 0 && !slices.Equal(now.InSync, before.InSync) && !sim.isRegistryStale() {
+		c.fail(sim, "a promotion changes the in-sync set from %v to %v", before.InSync, now.InSync)
 	}
 	if now.Epoch == before.Epoch && now.Primary != before.Primary {
-		c.fail(w, "epoch %d goes from %s to %s", now.Epoch, before.Primary, now.Primary)
+		c.fail(sim, "epoch %d goes from %s to %s", now.Epoch, before.Primary, now.Primary)
 	}
 }
 
-func (c *checker) prediction(w *simulation, p failover.Prediction) {
+func (c *checker) checkPrediction(sim *simulation, p failover.Prediction) {
 	if (p.Candidate == "") == (p.Reason == "") {
-		c.fail(w, "prediction has candidate %q and reason %q", p.Candidate, p.Reason)
+		c.fail(sim, "prediction has candidate %q and reason %q", p.Candidate, p.Reason)
 	}
 }
 
-// invariants checks the conditions that must hold after every event.
-func (c *checker) invariants(w *simulation) {
-	rec := w.reg.Maps[0]
-	for _, u := range rec.InSync {
-		if d := w.directory(u); d != nil && !w.isRegistryStale() && !hasPosition(d, c.maxAcked, d.durable) {
-			c.fail(w, "%s was acknowledged, but %s of in-sync set %v has %s (%d durable)", c.maxAcked, u, rec.InSync, d.last(), d.durable)
+// checkInvariants checks the conditions that must hold after every event.
+func (c *checker) checkInvariants(sim *simulation) {
+	cfg := sim.reg.Maps[0]
+	for _, u := range cfg.InSync {
+		if d := sim.directory(u); d != nil && !sim.isRegistryStale() && !hasPosition(d, c.maxAcked, d.durable) {
+			c.fail(sim, "%s was acknowledged, but %s of in-sync set %v has %s (%d durable)", c.maxAcked, u, cfg.InSync, d.last(), d.durable)
 		}
 	}
-	for _, n := range w.nodes {
+	for _, n := range sim.nodes {
 		p := n.process
 		if p == nil || p.dead {
 			continue
 		}
 		if p.core.Serving() {
 			c.serves++
-			if start := c.starts[p.core.Accepted()]; start != p.me {
-				c.fail(w, "%s serves epoch %d of %s", p.n.name, p.core.Accepted(), start)
+			if start := c.starts[p.core.AcceptedEpoch()]; start != p.self {
+				c.fail(sim, "%s serves epoch %d of %s", p.n.name, p.core.AcceptedEpoch(), start)
 			}
-			if at := p.dir.records[p.core.Commit()-1].at; at.Epoch != p.core.Accepted() {
-				c.fail(w, "%s serves epoch %d before its start is committed: %s is", p.n.name, p.core.Accepted(), at)
+			if at := p.dir.records[p.core.Commit()-1].at; at.Epoch != p.core.AcceptedEpoch() {
+				c.fail(sim, "%s serves epoch %d before its start is committed: %s is", p.n.name, p.core.AcceptedEpoch(), at)
 			}
 		}
-		if view := p.core.Primary().MaximalSet(); view != nil && rec.Primary == p.me && rec.Epoch == p.core.Accepted() && !w.isRegistryStale() {
-			for _, u := range rec.InSync {
-				if !slices.Contains(view, u) {
-					c.fail(w, "maximal set of %s %v lacks %s of the in-sync set %v", p.n.name, view, u, rec.InSync)
+		if maximalSet := p.core.Primary().MaximalSet(); maximalSet != nil && cfg.Primary == p.self && cfg.Epoch == p.core.AcceptedEpoch() && !sim.isRegistryStale() {
+			for _, u := range cfg.InSync {
+				if !slices.Contains(maximalSet, u) {
+					c.fail(sim, "maximal set of %s %v lacks %s of the in-sync set %v", p.n.name, maximalSet, u, cfg.InSync)
 				}
 			}
 		}
@@ -225,20 +225,20 @@ func newClients() clients {
 	return clients{history: history.New(nil), writes: map[int]*history.Call{}}
 }
 
-func keyOf(n int) string { return "k" + strconv.Itoa(n%simKeys) }
+func simKey(n int) string { return "k" + strconv.Itoa(n%simKeys) }
 
 // write records the invocation of the write that produced e.
 func (c *clients) write(e entry) {
 	if e.request != 0 {
 		return // requestCheck covers writes with a request ID
 	}
-	c.writes[e.id] = c.history.Begin(history.Operation{Kind: history.Write, Key: keyOf(e.id), Value: strconv.Itoa(e.id)})
+	c.writes[e.id] = c.history.Begin(history.Operation{Kind: history.Write, Key: simKey(e.id), Value: strconv.Itoa(e.id)})
 }
 
 // acknowledge records the completion of the write that produced e.
 func (c *clients) acknowledge(e entry) {
-	if w := c.writes[e.id]; w != nil { // an epoch-start has no client
-		w.Done()
+	if call := c.writes[e.id]; call != nil { // an epoch-start has no client
+		call.Done()
 	}
 }
 
@@ -250,16 +250,16 @@ type clientRead struct {
 
 func (c *clients) read() clientRead {
 	c.reads++
-	r := clientRead{key: keyOf(c.reads)}
+	r := clientRead{key: simKey(c.reads)}
 	r.call = c.history.Begin(history.Operation{Kind: history.Read, Key: r.key})
 	return r
 }
 
-// respond completes the read with the key's value as of record upTo.
+// respond completes the read with the key's value as of record randDuration.
 func (r *clientRead) respond(d *directory, upTo protocol.Seq) {
 	value := ""
 	for _, e := range slices.Backward(d.records[:min(int(upTo), len(d.records))]) {
-		if e.by == (protocol.ReplicaIncarnation{}) && e.request == 0 && keyOf(e.id) == r.key {
+		if e.startedBy == (protocol.ReplicaIncarnation{}) && e.request == 0 && simKey(e.id) == r.key {
 			value = strconv.Itoa(e.id)
 			break
 		}
@@ -267,9 +267,9 @@ func (r *clientRead) respond(d *directory, upTo protocol.Seq) {
 	r.call.Returned(value)
 }
 
-// acknowledgeable returns the highest seq that may be acknowledged to clients.
-func (p *process) acknowledgeable() protocol.Seq {
-	if p.w.ackLocally {
+// ackLimit returns the highest seq that may be acknowledged to clients.
+func (p *process) ackLimit() protocol.Seq {
+	if p.sim.ackLocally {
 		return protocol.Seq(p.dir.durable)
 	}
 	return p.commit
@@ -291,26 +291,26 @@ func (s *simulation) checkHistory() {
 // The client history alone must reveal a stale read and a lost write.
 func TestSimulation_HistoryCheckDetectsInjectedBugs(t *testing.T) {
 	testsize.FullOnly(t)
-	for name, breakRule := range map[string]func(*simulation){
-		"reads without a read-index round": func(w *simulation) { w.skipReadIndex = true },
-		"acknowledged by the primary only": func(w *simulation) { w.ackLocally = true },
+	for name, injectBug := range map[string]func(*simulation){
+		"reads without a read-index round": func(sim *simulation) { sim.skipReadIndex = true },
+		"acknowledged by the primary only": func(sim *simulation) { sim.ackLocally = true },
 	} {
-		t.Run(name, func(t *testing.T) { requireDetected(t, breakRule, "not linearizable") })
+		t.Run(name, func(t *testing.T) { requireDetected(t, injectBug, "not linearizable") })
 	}
 }
 
-// requireDetected injects a bug with breakRule and disables the checks of internal state. Within 200 seeds, the client
+// requireDetected injects a bug with injectBug and disables the checks of internal state. Within 200 seeds, the client
 // checks must report a violation that contains words.
-func requireDetected(t *testing.T, breakRule func(*simulation), words string) {
+func requireDetected(t *testing.T, injectBug func(*simulation), wantText string) {
 	t.Helper()
 	for seed := range uint64(200) {
-		w := newSimulation(seed, false, nil)
-		w.check.clientsOnly = true
-		breakRule(w)
-		w.run()
-		if w.check.violation != "" {
-			require.Contains(t, w.check.violation, words)
-			t.Logf("run %d: %s", seed+1, w.check.violation)
+		sim := newSimulation(seed, false, nil)
+		sim.check.clientsOnly = true
+		injectBug(sim)
+		sim.run()
+		if sim.check.violation != "" {
+			require.Contains(t, sim.check.violation, wantText)
+			t.Logf("run %d: %s", seed+1, sim.check.violation)
 			return
 		}
 	}
@@ -352,16 +352,16 @@ func newRequestCheck() requestCheck {
 
 // proxy retries requests on behalf of a client, like a monitor's proxy or the client library.
 type proxy struct {
-	w   *simulation
-	rng *rand.Rand // separate, so that it does not perturb a seed's other events
-	ids int
+	sim    *simulation
+	rng    *rand.Rand // separate, so that it does not perturb a seed's other events
+	lastID int
 }
 
 func (s *simulation) startProxy(seed uint64) {
-	h := &proxy{w: s, rng: rand.New(rand.NewPCG(seed, 2))}
+	prx := &proxy{sim: s, rng: rand.New(rand.NewPCG(seed, 2))}
 	s.every(requestInterval, func() bool {
-		h.ids++
-		h.send(&request{id: h.ids, until: s.now.Add(requestTimeout)})
+		prx.lastID++
+		prx.send(&request{id: prx.lastID, until: s.now.Add(requestTimeout)})
 		return !s.faultFree
 	})
 }
@@ -371,7 +371,7 @@ func (p *proxy) send(r *request) {
 	if r.done {
 		return
 	}
-	if !p.w.now.Before(r.until) {
+	if !p.sim.now.Before(r.until) {
 		p.giveUp(r)
 		return
 	}
@@ -379,7 +379,7 @@ func (p *proxy) send(r *request) {
 	attempt := r.attempt
 	to := p.target()
 	p.transmit(func() { to.handleRequest(p, r, attempt) })
-	p.w.after(30*time.Millisecond+time.Duration(p.rng.Int64N(int64(200*time.Millisecond))), func() {
+	p.sim.after(30*time.Millisecond+time.Duration(p.rng.Int64N(int64(200*time.Millisecond))), func() {
 		if !r.done && r.attempt == attempt {
 			r.uncertain = true
 			p.send(r)
@@ -389,38 +389,38 @@ func (p *proxy) send(r *request) {
 
 // target returns the serving node, or occasionally a random one.
 func (p *proxy) target() *node {
-	for _, n := range p.w.nodes {
+	for _, n := range p.sim.nodes {
 		if proc := n.process; proc != nil && !proc.dead && proc.core.Serving() && p.rng.IntN(8) > 0 {
 			return n
 		}
 	}
-	return p.w.nodes[p.rng.IntN(len(p.w.nodes))]
+	return p.sim.nodes[p.rng.IntN(len(p.sim.nodes))]
 }
 
 // transmit delivers a request or a response, with random loss and delay.
 func (p *proxy) transmit(arrive func()) {
-	late := time.Duration(0)
+	delay := time.Duration(0)
 	switch p.rng.IntN(24) {
 	case 0:
 		return
 	case 1, 2:
-		late = time.Duration(p.rng.Int64N(int64(3 * time.Second)))
+		delay = time.Duration(p.rng.Int64N(int64(3 * time.Second)))
 	}
-	p.w.after(200*time.Microsecond+late, arrive)
+	p.sim.after(200*time.Microsecond+delay, arrive)
 }
 
 // giveUp fails r after requestTimeout. Unless an attempt is unaccounted for, it reports r as not applied.
 func (p *proxy) giveUp(r *request) {
 	r.done = true
 	if !r.uncertain {
-		p.w.check.reportedNotApplied(p.w, r.id)
+		p.sim.check.checkNotApplied(p.sim, r.id)
 	}
 }
 
-// rejectedBy retries after a node that is not the primary has rejected an attempt without applying it.
-func (p *proxy) rejectedBy(r *request, attempt int) {
+// handleRejection retries after a node that is not the primary has rejected an attempt without applying it.
+func (p *proxy) handleRejection(r *request, attempt int) {
 	if !r.done && r.attempt == attempt {
-		p.w.after(10*time.Millisecond, func() {
+		p.sim.after(10*time.Millisecond, func() {
 			if r.attempt == attempt {
 				p.send(r)
 			}
@@ -429,21 +429,21 @@ func (p *proxy) rejectedBy(r *request, attempt int) {
 }
 
 // handleRequest handles the arrival of an attempt at n.
-func (n *node) handleRequest(h *proxy, r *request, attempt int) {
+func (n *node) handleRequest(prx *proxy, r *request, attempt int) {
 	p := n.process
 	if p == nil || p.dead {
 		return
 	}
 	p.event(func() {
-		if p.lead == nil || !p.core.Serving() {
-			h.transmit(func() { h.rejectedBy(r, attempt) })
+		if p.primary == nil || !p.core.Serving() {
+			prx.transmit(func() { prx.handleRejection(r, attempt) })
 			return
 		}
-		p.lead.requests = append(p.lead.requests, queuedRequest{r.id, func(o outcome) {
-			h.w.check.respondedRequest(h.w, r.id, o)
-			h.transmit(func() { r.done = true })
+		p.primary.requests = append(p.primary.requests, queuedRequest{r.id, func(o outcome) {
+			prx.sim.check.checkResponse(prx.sim, r.id, o)
+			prx.transmit(func() { r.done = true })
 		}})
-		p.next()
+		p.startDiskWork()
 	})
 }
 
@@ -455,27 +455,27 @@ type queuedRequest struct {
 
 // evaluateRequests evaluates the queued requests against the latest state, including uncommitted records.
 func (p *process) evaluateRequests() {
-	for _, c := range p.lead.requests {
+	for _, c := range p.primary.requests {
 		if e, found := p.dedupLookup(c.id); found {
-			p.w.check.requests.dedupHits++
+			p.sim.check.requests.dedupHits++
 			p.respondAfterCommit(c, outcome{e.at, e.rejected})
 			continue
 		}
-		rejected := p.w.writes%4 == 0 // depends on earlier writes
-		if rejected && p.w.skipDedupOfRejections {
+		rejected := p.sim.writes%4 == 0 // depends on earlier writes
+		if rejected && p.sim.skipDedupOfRejections {
 			p.respondAfterCommit(c, outcome{rejected: true})
 			continue
 		}
 		e := p.appendOne(protocol.ReplicaIncarnation{}, c.id, rejected)
 		p.respondAfterCommit(c, outcome{e.at, rejected})
 	}
-	p.lead.requests = nil
+	p.primary.requests = nil
 }
 
 // dedupLookup models the deduplication cache by searching the journal for a request ID.
 func (p *process) dedupLookup(id int) (entry, bool) {
 	state := p.dir.records
-	if p.w.dedupAppliedOnly {
+	if p.sim.dedupAppliedOnly {
 		state = state[:p.commit]
 	}
 	for _, e := range slices.Backward(state) {
@@ -489,22 +489,22 @@ func (p *process) dedupLookup(id int) (entry, bool) {
 // respondAfterCommit responds once the state that the request was evaluated against is committed and confirmed by a
 // read-index round.
 func (p *process) respondAfterCommit(c queuedRequest, o outcome) {
-	p.lead.evaluated = append(p.lead.evaluated, evaluatedRequest{p.dir.last().Seq, func() {
-		p.join(&pendingRead{done: func() { c.respond(o) }})
+	p.primary.evaluated = append(p.primary.evaluated, evaluatedRequest{p.dir.last().Seq, func() {
+		p.joinRound(&pendingRead{done: func() { c.respond(o) }})
 	}})
 }
 
 // evaluatedRequest is a request whose response awaits a commit.
 type evaluatedRequest struct {
-	on      protocol.Seq
+	seq     protocol.Seq
 	respond func()
 }
 
 // respondCommitted releases the responses whose state is now committed. A deposed primary cannot complete a read-index
 // round, so its clients must retry.
 func (p *process) respondCommitted() {
-	l := p.lead
-	for p.core.Serving() && len(l.evaluated) > 0 && l.evaluated[0].on <= p.commit {
+	l := p.primary
+	for p.core.Serving() && len(l.evaluated) > 0 && l.evaluated[0].seq <= p.commit {
 		first := l.evaluated[0]
 		l.evaluated = l.evaluated[1:]
 		first.respond()
@@ -512,56 +512,56 @@ func (p *process) respondCommitted() {
 }
 
 // failRequest reports a deduplication violation, even if clientsOnly is set.
-func (c *checker) failRequest(w *simulation, format string, args ...any) {
-	blind := c.clientsOnly
+func (c *checker) failRequest(sim *simulation, format string, args ...any) {
+	clientsOnly := c.clientsOnly
 	c.clientsOnly = false
-	c.fail(w, "request "+format, args...)
-	c.clientsOnly = blind
+	c.fail(sim, "request "+format, args...)
+	c.clientsOnly = clientsOnly
 }
 
-// commitRequest checks that a request is applied at most once, and consistently with its responses.
-func (c *checker) commitRequest(w *simulation, e entry) {
+// checkRequestCommit checks that a request is applied at most once, and consistently with its responses.
+func (c *checker) checkRequestCommit(sim *simulation, e entry) {
 	if e.request == 0 {
 		return
 	}
 	now := outcome{e.at, e.rejected}
-	if before, twice := c.requests.committed[e.request]; twice {
-		c.failRequest(w, "%d is in the history at %s, and again at %s", e.request, before.at, e.at)
+	if before, duplicate := c.requests.committed[e.request]; duplicate {
+		c.failRequest(sim, "%d is in the history at %s, and again at %s", e.request, before.at, e.at)
 	}
 	c.requests.committed[e.request] = now
-	if told, responded := c.requests.responses[e.request]; responded && told != now {
-		c.failRequest(w, "%d returned %+v, but is in the history as %+v", e.request, told, now)
+	if response, responded := c.requests.responses[e.request]; responded && response != now {
+		c.failRequest(sim, "%d returned %+v, but is in the history as %+v", e.request, response, now)
 	}
 	if c.requests.notApplied[e.request] && !e.rejected {
-		c.failRequest(w, "%d was reported as not applied, but is at %s", e.request, e.at)
+		c.failRequest(sim, "%d was reported as not applied, but is at %s", e.request, e.at)
 	}
 }
 
-// respondedRequest checks that all responses to a request are identical.
-func (c *checker) respondedRequest(w *simulation, id int, o outcome) {
-	if before, again := c.requests.responses[id]; again && before != o {
-		c.failRequest(w, "%d returned %+v, and then %+v", id, before, o)
+// checkResponse checks that all responses to a request are identical.
+func (c *checker) checkResponse(sim *simulation, id int, o outcome) {
+	if before, seen := c.requests.responses[id]; seen && before != o {
+		c.failRequest(sim, "%d returned %+v, and then %+v", id, before, o)
 	}
 	c.requests.responses[id] = o
-	if at, there := c.requests.committed[id]; o.at.Seq > 0 && (!there || at != o) {
-		c.failRequest(w, "%d returns %+v, but the history has %+v", id, o, at)
+	if at, committed := c.requests.committed[id]; o.at.Seq > 0 && (!committed || at != o) {
+		c.failRequest(sim, "%d returns %+v, but the history has %+v", id, o, at)
 	}
 }
 
-// reportedNotApplied checks that a write reported as not applied is never applied.
-func (c *checker) reportedNotApplied(w *simulation, id int) {
+// checkNotApplied checks that a write reported as not applied is never applied.
+func (c *checker) checkNotApplied(sim *simulation, id int) {
 	c.requests.notApplied[id] = true
-	if o, there := c.requests.committed[id]; there && !o.rejected {
-		c.failRequest(w, "%d was reported as not applied, but is at %s", id, o.at)
+	if o, committed := c.requests.committed[id]; committed && !o.rejected {
+		c.failRequest(sim, "%d was reported as not applied, but is at %s", id, o.at)
 	}
 }
 
 // The request checks alone must reveal two bugs: deduplicating against applied state only, and not caching rejections.
 func TestSimulation_RequestCheckDetectsInjectedBugs(t *testing.T) {
-	for name, breakRule := range map[string]func(*simulation){
-		"dedup against applied state only": func(w *simulation) { w.dedupAppliedOnly = true },
-		"rejections not cached":            func(w *simulation) { w.skipDedupOfRejections = true },
+	for name, injectBug := range map[string]func(*simulation){
+		"dedup against applied state only": func(sim *simulation) { sim.dedupAppliedOnly = true },
+		"rejections not cached":            func(sim *simulation) { sim.skipDedupOfRejections = true },
 	} {
-		t.Run(name, func(t *testing.T) { requireDetected(t, breakRule, "request ") })
+		t.Run(name, func(t *testing.T) { requireDetected(t, injectBug, "request ") })
 	}
 }

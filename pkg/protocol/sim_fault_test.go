@@ -15,25 +15,25 @@ import (
 // faultMix selects the kinds and the frequency of faults. Each seed enables a different subset (swarm testing), because
 // some violations need a long run without the other kinds.
 type faultMix struct {
-	slowNet, lossy, duplicates, slowDisk, fault bool
+	slowNet, lossy, duplicates, slowDisk, standbyFaults bool
 
-	kinds []func(*simulation)
-	every time.Duration
+	kinds    []func(*simulation)
+	interval time.Duration
 }
 
 func (s *simulation) drawFaults() faultMix {
-	some := func() bool { return s.rng.IntN(2) == 0 }
+	coinFlip := func() bool { return s.rng.IntN(2) == 0 }
 	f := faultMix{
-		slowNet: some(), lossy: some(), duplicates: some(), slowDisk: some(), fault: some(),
-		every: 100*time.Millisecond + s.upTo(900*time.Millisecond),
+		slowNet: coinFlip(), lossy: coinFlip(), duplicates: coinFlip(), slowDisk: coinFlip(), standbyFaults: coinFlip(),
+		interval: 100*time.Millisecond + s.randDuration(900*time.Millisecond),
 	}
 	for _, kind := range []func(*simulation){
-		(*simulation).crash, (*simulation).loseDisk, (*simulation).freeze, (*simulation).cutLink, (*simulation).isolate,
-		(*simulation).breakStream, (*simulation).killMonitor, (*simulation).freezeMonitor, (*simulation).transferLeadership, (*simulation).operate, (*simulation).powerLoss,
-		(*simulation).switchOver, (*simulation).failOver, (*simulation).pauseAwhile, (*simulation).handOff, (*simulation).removeNode,
-		(*simulation).cloneDirectory, (*simulation).moveNode, (*simulation).restoreBackup, (*simulation).hangMonitorDisks,
+		(*simulation).crash, (*simulation).loseDisk, (*simulation).freeze, (*simulation).partitionLink, (*simulation).isolate,
+		(*simulation).breakStream, (*simulation).killMonitor, (*simulation).freezeMonitor, (*simulation).transferLeadership, (*simulation).runAdminCommand, (*simulation).powerLoss,
+		(*simulation).switchOver, (*simulation).failOver, (*simulation).pauseTemporarily, (*simulation).restartGracefully, (*simulation).removeNode,
+		(*simulation).cloneDirectory, (*simulation).moveNode, (*simulation).restoreBackup, (*simulation).stallMonitorDisks,
 	} {
-		if some() {
+		if coinFlip() {
 			f.kinds = append(f.kinds, kind)
 		}
 	}
@@ -42,11 +42,11 @@ func (s *simulation) drawFaults() faultMix {
 
 // injectFaults injects faults at random intervals until the cluster is healed.
 func (s *simulation) injectFaults() {
-	s.after(s.upTo(2*s.faults.every), func() {
+	s.after(s.randDuration(2*s.faults.interval), func() {
 		if s.faultFree || len(s.faults.kinds) == 0 {
 			return
 		}
-		if s.awaitsRebuild() && s.loss.rng.IntN(4) > 0 {
+		if s.needsRebuild() && s.loss.rng.IntN(4) > 0 {
 			s.injectFaults() // let the nodes learn about each other first
 			return
 		}
@@ -62,22 +62,22 @@ func (s *simulation) injectFaults() {
 func (s *simulation) anyNode() *node { return s.nodes[s.rng.IntN(len(s.nodes))] }
 
 // stop kills n's process, if it is running, and restarts it after away.
-func (s *simulation) stop(n *node, away time.Duration) {
-	if s.endProcess(n) {
-		s.after(away, func() { s.startProcess(n) })
+func (s *simulation) stop(n *node, downtime time.Duration) {
+	if s.killProcess(n) {
+		s.after(downtime, func() { s.startProcess(n) })
 	}
 }
 
-func (s *simulation) endProcess(n *node) bool {
+func (s *simulation) killProcess(n *node) bool {
 	p := n.process
 	if p == nil || p.dead {
 		return false
 	}
-	p.die()
+	p.crash()
 	if s.rng.IntN(2) == 0 { // the monitors notice the closed connection
 		for _, m := range s.monitors {
 			s.send(n.address, m.name, func() {
-				m.event(func() { m.core.ConnClosed(n.name, p.me.Incarnation, s.now) })
+				m.event(func() { m.core.HandleConnClosed(n.name, p.self.Incarnation, s.now) })
 			})
 		}
 	}
@@ -86,9 +86,9 @@ func (s *simulation) endProcess(n *node) bool {
 
 func (s *simulation) downtime() time.Duration {
 	if s.rng.IntN(2) == 0 {
-		return s.upTo(100 * time.Millisecond)
+		return s.randDuration(100 * time.Millisecond)
 	}
-	return s.upTo(3 * time.Second)
+	return s.randDuration(3 * time.Second)
 }
 
 func (s *simulation) crash() { s.stop(s.anyNode(), s.downtime()) }
@@ -105,7 +105,7 @@ func (s *simulation) loseDisk() {
 	if n.dir == nil || n.process == nil || n.process.dead {
 		return
 	}
-	if s.hasOther(n.dir.uuid) {
+	if s.hasOtherReplica(n.dir.uuid) {
 		s.stop(n, s.downtime())
 		s.tracef("%s loses %s", n.name, n.dir.uuid)
 		n.dir.lost = true
@@ -116,47 +116,47 @@ func (s *simulation) loseDisk() {
 func (s *simulation) freeze() {
 	if p := s.anyNode().process; p != nil {
 		s.tracef("%s is frozen", p.n.name)
-		p.frozen = s.now.Add(s.downtime())
+		p.frozenUntil = s.now.Add(s.downtime())
 	}
 }
 
-func (s *simulation) cut(a, b string, d time.Duration) {
+func (s *simulation) partition(a, b string, d time.Duration) {
 	s.tracef("%s to %s is partitioned for %s", a, b, d)
-	s.cuts[[2]string{a, b}] = s.now.Add(d)
+	s.partitions[[2]string{a, b}] = s.now.Add(d)
 }
 
-func (s *simulation) cutLink() {
-	var ends []string
+func (s *simulation) partitionLink() {
+	var endpoints []string
 	for _, m := range s.monitors {
-		ends = append(ends, m.name)
+		endpoints = append(endpoints, m.name)
 	}
 	for _, n := range s.nodes {
-		ends = append(ends, n.address)
+		endpoints = append(endpoints, n.address)
 	}
-	a, b := ends[s.rng.IntN(len(ends))], ends[s.rng.IntN(len(ends))]
+	a, b := endpoints[s.rng.IntN(len(endpoints))], endpoints[s.rng.IntN(len(endpoints))]
 	d := s.downtime()
-	s.cut(a, b, d)
+	s.partition(a, b, d)
 	if s.rng.IntN(3) > 0 {
-		s.cut(b, a, d)
+		s.partition(b, a, d)
 	}
 }
 
 func (s *simulation) isolate() {
 	n, d := s.anyNode(), s.downtime()
 	for _, m := range s.monitors {
-		s.cut(n.address, m.name, d)
-		s.cut(m.name, n.address, d)
+		s.partition(n.address, m.name, d)
+		s.partition(m.name, n.address, d)
 	}
 	for _, o := range s.nodes {
-		s.cut(n.address, o.address, d)
-		s.cut(o.address, n.address, d)
+		s.partition(n.address, o.address, d)
+		s.partition(o.address, n.address, d)
 	}
 }
 
 func (s *simulation) breakStream() {
-	if p := s.anyNode().process; p != nil && !p.dead && p.in != nil {
+	if p := s.anyNode().process; p != nil && !p.dead && p.upstream != nil {
 		s.tracef("the stream of %s breaks", p.n.name)
-		p.in.disconnect()
+		p.upstream.disconnect()
 	}
 }
 
@@ -177,24 +177,24 @@ func (s *simulation) killMonitor() {
 func (s *simulation) freezeMonitor() {
 	m := s.monitors[s.rng.IntN(len(s.monitors))]
 	s.tracef("%s is frozen", m.name)
-	m.frozen = s.now.Add(s.downtime())
+	m.frozenUntil = s.now.Add(s.downtime())
 }
 
-// operate applies a random operator command: a maintenance toggle or a membership change.
-func (s *simulation) operate() {
+// runAdminCommand applies a random operator command: a maintenance toggle or a membership change.
+func (s *simulation) runAdminCommand() {
 	if s.rng.IntN(2) == 0 {
 		s.apply(registry.Command{SetMaintenance: &registry.SetMaintenance{Node: s.anyNode().name, On: s.rng.IntN(2) == 0}})
 		return
 	}
-	rec := s.reg.Maps[0]
+	cfg := s.reg.Maps[0]
 	var members []protocol.UUID
 	for _, i := range s.rng.Perm(len(s.nodes))[:s.reg.Settings.ReplicationFactor] {
 		if n, ok := s.reg.Nodes[s.nodes[i].name]; ok {
 			members = append(members, n.UUID)
 		}
 	}
-	if rec.Epoch > 0 && len(members) > 0 {
-		s.apply(registry.Command{SetMembers: &registry.SetMembers{Version: rec.Version, Members: members}})
+	if cfg.Epoch > 0 && len(members) > 0 {
+		s.apply(registry.Command{SetMembers: &registry.SetMembers{Version: cfg.Version, Members: members}})
 	}
 }
 
@@ -202,9 +202,9 @@ func (s *simulation) operate() {
 func (s *simulation) heal() {
 	s.tracef("all faults healed")
 	s.faultFree = true
-	s.cuts = map[[2]string]time.Time{}
+	s.partitions = map[[2]string]time.Time{}
 	for i, m := range s.monitors {
-		m.frozen, m.disk = s.now, monitorDisk{}
+		m.frozenUntil, m.disk = s.now, monitorDisk{}
 		if m.dead {
 			s.startMonitor(i)
 		}
@@ -218,7 +218,7 @@ func (s *simulation) heal() {
 	for _, n := range s.nodes {
 		n.degradation = degradation{}
 		if n.process != nil {
-			n.process.frozen = s.now
+			n.process.frozenUntil = s.now
 		}
 		if _, ok := s.reg.Nodes[n.name]; ok {
 			s.apply(registry.Command{SetMaintenance: &registry.SetMaintenance{Node: n.name}})
@@ -230,8 +230,8 @@ func (s *simulation) heal() {
 
 func newNode(name string) *node { return &node{name: name, address: name + ":1"} }
 
-// cloneOf returns a clone of d that includes a random prefix of the unsynced records.
-func (s *simulation) cloneOf(d *directory) *directory {
+// copyDirectory returns a clone of d that includes a random prefix of the unsynced records.
+func (s *simulation) copyDirectory(d *directory) *directory {
 	c := *d
 	c.records = slices.Clone(d.records[:d.durable+s.rng.IntN(len(d.records)-d.durable+1)])
 	c.durable = len(c.records)
@@ -246,8 +246,8 @@ func (s *simulation) newAddress(n *node) string {
 
 // cloneDirectory starts a second process on a clone of a random node's directory.
 func (s *simulation) cloneDirectory() {
-	if n := s.anyNode(); n.dir != nil && !s.awaitsRebuild() {
-		s.startClone(&node{name: n.name, address: s.newAddress(n), dir: s.cloneOf(n.dir)})
+	if n := s.anyNode(); n.dir != nil && !s.needsRebuild() {
+		s.startClone(&node{name: n.name, address: s.newAddress(n), dir: s.copyDirectory(n.dir)})
 	}
 }
 
@@ -260,7 +260,7 @@ func (s *simulation) startClone(clone *node) {
 			s.startProcess(clone)
 		}
 	})
-	s.after(2*time.Second+s.upTo(4*time.Second), func() { s.retire(clone) })
+	s.after(2*time.Second+s.randDuration(4*time.Second), func() { s.retire(clone) })
 }
 
 // retire stops and wipes whichever of clone and its original the cluster does not need.
@@ -271,7 +271,7 @@ func (s *simulation) retire(clone *node) {
 	}
 	s.clones = slices.Delete(s.clones, i, i+1)
 	n := s.nodes[slices.IndexFunc(s.nodes, func(n *node) bool { return n.name == clone.name })]
-	if s.prefers(clone, n) {
+	if s.shouldKeepClone(clone, n) {
 		*n, *clone = *clone, *n
 		n.directories = max(n.directories, clone.directories)
 		for _, m := range []*node{n, clone} {
@@ -282,7 +282,7 @@ func (s *simulation) retire(clone *node) {
 	}
 	s.tracef("%s at %s is retired", clone.name, clone.address)
 	if clone.process != nil && !clone.process.dead {
-		clone.process.die()
+		clone.process.crash()
 	}
 	if clone.dir != nil {
 		clone.dir.lost = true
@@ -290,15 +290,15 @@ func (s *simulation) retire(clone *node) {
 	s.startProcess(n)
 }
 
-// prefers reports whether the cluster needs clone rather than n. The in-sync directory wins, or else the registered one. If
+// shouldKeepClone reports whether the cluster needs clone rather than n. The in-sync directory wins, or else the registered one. If
 // n has lost the directory, clone is needed only as the last in-sync replica.
-func (s *simulation) prefers(clone, n *node) bool {
-	home, inSync := s.reg.Maps[0].Addresses[clone.dir.uuid]
+func (s *simulation) shouldKeepClone(clone, n *node) bool {
+	inSyncAddress, inSync := s.reg.Maps[0].Addresses[clone.dir.uuid]
 	switch {
 	case n.dir == nil || n.dir.uuid != clone.dir.uuid:
-		return inSync && home == clone.address && !s.hasOther(clone.dir.uuid)
+		return inSync && inSyncAddress == clone.address && !s.hasOtherReplica(clone.dir.uuid)
 	case inSync:
-		return home == clone.address
+		return inSyncAddress == clone.address
 	}
 	return s.reg.Nodes[n.name].Address == clone.address
 }
@@ -314,8 +314,8 @@ func (s *simulation) moveNode() {
 	old := n.address
 	n.address = s.newAddress(n)
 	s.tracef("%s moves from %s to %s", n.name, old, n.address)
-	if s.rng.IntN(2) == 0 && !s.awaitsRebuild() {
-		s.startClone(&node{name: n.name, address: old, dir: s.cloneOf(n.dir)})
+	if s.rng.IntN(2) == 0 && !s.needsRebuild() {
+		s.startClone(&node{name: n.name, address: old, dir: s.copyDirectory(n.dir)})
 	}
 }
 
@@ -325,8 +325,8 @@ func (s *simulation) restoreBackup() {
 	if n.dir == nil {
 		return
 	}
-	uuid, backup := n.dir.uuid, s.cloneOf(n.dir)
-	s.after(s.upTo(3*time.Second), func() {
+	uuid, backup := n.dir.uuid, s.copyDirectory(n.dir)
+	s.after(s.randDuration(3*time.Second), func() {
 		if !s.faultFree && n.dir != nil && n.dir.uuid == uuid && n.process != nil && !n.process.dead {
 			s.stopUntil(n, func() bool { return s.tryRestore(n, backup) })
 		}
@@ -335,7 +335,7 @@ func (s *simulation) restoreBackup() {
 
 // stopUntil kills n's process and restarts it once ready returns true, or after 3s.
 func (s *simulation) stopUntil(n *node, ready func() bool) {
-	s.endProcess(n)
+	s.killProcess(n)
 	until := s.now.Add(3 * time.Second)
 	s.every(50*time.Millisecond, func() bool {
 		if !n.process.dead {
@@ -349,8 +349,8 @@ func (s *simulation) stopUntil(n *node, ready func() bool) {
 	})
 }
 
-// hasOther reports whether an in-sync replica other than u still has its directory.
-func (s *simulation) hasOther(u protocol.UUID) bool {
+// hasOtherReplica reports whether an in-sync replica other than u still has its directory.
+func (s *simulation) hasOtherReplica(u protocol.UUID) bool {
 	return slices.ContainsFunc(s.reg.Maps[0].InSync, func(other protocol.UUID) bool {
 		return other != u && s.directory(other) != nil
 	})
@@ -361,24 +361,24 @@ func (s *simulation) hasOther(u protocol.UUID) bool {
 // another replica must exist, and no old primary that is partitioned or still counts the dead process may accept the
 // node.
 func (s *simulation) tryRestore(n *node, backup *directory) bool {
-	rec := s.reg.Maps[0]
+	cfg := s.reg.Maps[0]
 	if n.dir == nil || n.dir.uuid != backup.uuid {
 		return true // the directory was replaced in the meantime
 	}
-	if s.awaitsRebuild() {
+	if s.needsRebuild() {
 		return false // the commit positions were lost with the registry
 	}
-	counts := rec.IsInSync(backup.uuid) || s.adding[backup.uuid] == rec.Version
+	promotable := cfg.IsInSync(backup.uuid) || s.pendingAdds[backup.uuid] == cfg.Version
 	for _, m := range s.machines() {
-		if p := m.process; p != nil && !p.dead && p.lead != nil {
+		if p := m.process; p != nil && !p.dead && p.primary != nil {
 			// A primary that has just resumed has not yet read the dead process's messages.
-			if frozen := s.now.Before(p.frozen.Add(5 * time.Millisecond)); frozen || p.me != rec.Primary || s.acknowledgesFor(p, backup.uuid) {
+			if frozen := s.now.Before(p.frozenUntil.Add(5 * time.Millisecond)); frozen || p.self != cfg.Primary || s.canAckOnBehalf(p, backup.uuid) {
 				return false
 			}
-			counts = counts || slices.Contains(p.core.Primary().MaximalSet(), backup.uuid) // or is being added
+			promotable = promotable || slices.Contains(p.core.Primary().MaximalSet(), backup.uuid) // or is being added
 		}
 	}
-	if counts && (s.reg.Committed[0].Compare(s.check.maxAcked) < 0 || !s.hasOther(backup.uuid)) {
+	if promotable && (s.reg.Committed[0].Compare(s.check.maxAcked) < 0 || !s.hasOtherReplica(backup.uuid)) {
 		return false
 	}
 	s.tracef("%s returns with a backup of %s that ends at %s", n.name, backup.uuid, backup.last())
@@ -387,9 +387,9 @@ func (s *simulation) tryRestore(n *node, backup *directory) bool {
 	return true
 }
 
-// acknowledgesFor reports whether primary could acknowledge writes based on what u's dead process had synced, because
+// canAckOnBehalf reports whether primary could acknowledge writes based on what u's dead process had synced, because
 // it has not noticed the disconnect or is waiting only for another replica.
-func (s *simulation) acknowledgesFor(primary *process, u protocol.UUID) bool {
+func (s *simulation) canAckOnBehalf(primary *process, u protocol.UUID) bool {
 	return slices.ContainsFunc(primary.core.Primary().Peers(s.now), func(p replication.PeerStatus) bool {
 		return p.UUID == u && (p.Connected || (p.InMaximalSet && p.Durable > s.check.maxAcked.Seq))
 	})
@@ -399,8 +399,8 @@ func (s *simulation) acknowledgesFor(primary *process, u protocol.UUID) bool {
 // message instructs operators to.
 func (s *simulation) restartSuperseded() {
 	for _, n := range s.nodes {
-		stray := slices.ContainsFunc(s.clones, func(c *node) bool { return c.name == n.name })
-		if p := n.process; !stray && p != nil && !p.dead && slices.Contains(s.reg.Nodes[n.name].Replaced, p.me) {
+		hasClone := slices.ContainsFunc(s.clones, func(c *node) bool { return c.name == n.name })
+		if p := n.process; !hasClone && p != nil && !p.dead && slices.Contains(s.reg.Nodes[n.name].Replaced, p.self) {
 			s.stop(n, s.downtime())
 		}
 	}
@@ -408,9 +408,9 @@ func (s *simulation) restartSuperseded() {
 
 // confirmMoves has an operator confirm the move of each in-sync replica that has no clone.
 func (s *simulation) confirmMoves() {
-	rec := s.reg.Maps[0]
+	cfg := s.reg.Maps[0]
 	for _, n := range s.nodes {
-		if n.dir == nil || !rec.IsInSync(n.dir.uuid) || rec.Addresses[n.dir.uuid] == n.address ||
+		if n.dir == nil || !cfg.IsInSync(n.dir.uuid) || cfg.Addresses[n.dir.uuid] == n.address ||
 			slices.ContainsFunc(s.clones, func(c *node) bool { return c.dir.uuid == n.dir.uuid }) {
 			continue
 		}
@@ -427,28 +427,28 @@ func (s *simulation) confirmMoves() {
 
 // degradation describes faults that keep a node from serving although it sends heartbeats.
 type degradation struct {
-	unreachable bool      // ignores new connections but keeps existing ones
-	drops       bool      // unreachable, and also drops inbound connections
-	full        bool      // disk is full
-	failed      bool      // disk probe fails
-	slow        time.Time // when the disk stalled, or zero
+	unreachable  bool      // ignores new connections but keeps existing ones
+	dropsInbound bool      // unreachable, and also drops inbound connections
+	full         bool      // disk is full
+	failed       bool      // disk probe fails
+	stalledSince time.Time // when the disk stalled, or zero
 }
 
 // drawDegradation returns a random degradation. Disks fill up for even seeds and fail for odd ones.
 func (s *simulation) drawDegradation(rng *rand.Rand) degradation {
-	return []degradation{{unreachable: true}, {full: s.seed%2 == 0, failed: s.seed%2 == 1}, {slow: s.now}, {unreachable: true, drops: true}}[rng.IntN(4)]
+	return []degradation{{unreachable: true}, {full: s.seed%2 == 0, failed: s.seed%2 == 1}, {stalledSince: s.now}, {unreachable: true, dropsInbound: true}}[rng.IntN(4)]
 }
 
 // planDegradations degrades random nodes in one of three runs. It uses a separate RNG so as not to perturb a seed's
 // other events.
 func (s *simulation) planDegradations() {
 	s.degradeRNG = rand.New(rand.NewPCG(s.seed, 3))
-	s.runReachChecks()
+	s.runReachabilityChecks()
 	if s.degradeRNG.IntN(3) > 0 {
 		return
 	}
-	var again func()
-	again = func() {
+	var degradeNext func()
+	degradeNext = func() {
 		if s.faultFree {
 			return
 		}
@@ -460,59 +460,59 @@ func (s *simulation) planDegradations() {
 				n.degradation = degradation{}
 			}
 		})
-		s.after(time.Duration(s.degradeRNG.Int64N(int64(4*time.Second))), again)
+		s.after(time.Duration(s.degradeRNG.Int64N(int64(4*time.Second))), degradeNext)
 	}
-	s.after(2*time.Second, again)
+	s.after(2*time.Second, degradeNext)
 }
 
-// runReachChecks has the leader and every node check each node's reachability once per second.
-func (s *simulation) runReachChecks() {
+// runReachabilityChecks has the leader and every node check each node's reachability once per second.
+func (s *simulation) runReachabilityChecks() {
 	for _, n := range s.nodes {
 		if m := s.monitor; m != nil && m.isHealthy() {
-			m.event(func() { m.core.Reached(n.name, s.responds(m.name, n), s.now) })
+			m.event(func() { m.core.HandleReachabilityResult(n.name, s.acceptsConnection(m.name, n), s.now) })
 		}
 		for _, o := range s.nodes {
-			if p := o.process; p != nil && !p.dead && n != o && !s.now.Before(p.frozen) {
-				if p.reachFailures == nil {
-					p.reachFailures = map[string]int{}
+			if p := o.process; p != nil && !p.dead && n != o && !s.now.Before(p.frozenUntil) {
+				if p.reachabilityFailures == nil {
+					p.reachabilityFailures = map[string]int{}
 				}
-				p.reachFailures[n.name]++
-				if s.responds(o.address, n) {
-					p.reachFailures[n.name] = 0
+				p.reachabilityFailures[n.name]++
+				if s.acceptsConnection(o.address, n) {
+					p.reachabilityFailures[n.name] = 0
 				}
 			}
 		}
 	}
-	s.after(failover.ReachInterval, s.runReachChecks)
+	s.after(failover.ReachabilityInterval, s.runReachabilityChecks)
 }
 
-// responds reports whether n responds on a new connection from the given address.
-func (s *simulation) responds(from string, n *node) bool {
+// acceptsConnection reports whether n responds on a new connection from the given address.
+func (s *simulation) acceptsConnection(from string, n *node) bool {
 	p := n.process
-	return p != nil && !p.dead && !s.now.Before(p.frozen) && !n.degradation.unreachable && !s.isCut(from, n.address) && !s.isCut(n.address, from)
+	return p != nil && !p.dead && !s.now.Before(p.frozenUntil) && !n.degradation.unreachable && !s.isPartitioned(from, n.address) && !s.isPartitioned(n.address, from)
 }
 
 // addDegradation adds the node's disk faults and its unreachable peers to r.
 func (p *process) addDegradation(r *protocol.NodeReport) {
 	r.Disk.Full = p.n.degradation.full
 	if p.n.degradation.failed {
-		r.Disk.Failed = "read-only file system"
+		r.Disk.Failure = "read-only file system"
 	}
-	if since := p.n.degradation.slow; !since.IsZero() {
-		r.Disk.OldestUnsyncedMS = p.w.now.Sub(since).Milliseconds()
+	if since := p.n.degradation.stalledSince; !since.IsZero() {
+		r.Disk.OldestUnsyncedMS = p.sim.now.Sub(since).Milliseconds()
 	}
-	for _, n := range p.w.nodes {
-		if p.reachFailures[n.name] >= protocol.UnreachableAfter {
-			r.Closed = append(r.Closed, n.name)
+	for _, n := range p.sim.nodes {
+		if p.reachabilityFailures[n.name] >= protocol.UnreachableAfter {
+			r.UnreachablePeers = append(r.UnreachablePeers, n.name)
 		}
 	}
 }
 
-// degradedFailover checks that replacing degraded primaries does not cause flapping.
-func (c *checker) degradedFailover(w *simulation, before protocol.MapConfig) {
-	p := w.running(before.Primary.UUID)
-	if !before.Relieved.IsZero() && p != nil && p.core.Serving() {
-		c.fail(w, "degraded primary %s is replaced only %s after the previous one", p.n.name, w.now.Sub(before.Relieved))
+// checkDegradedFailover checks that replacing degraded primaries does not cause flapping.
+func (c *checker) checkDegradedFailover(sim *simulation, before protocol.MapConfig) {
+	p := sim.runningProcess(before.Primary.UUID)
+	if !before.DegradedFailoverAt.IsZero() && p != nil && p.core.Serving() {
+		c.fail(sim, "degraded primary %s is replaced only %s after the previous one", p.n.name, sim.now.Sub(before.DegradedFailoverAt))
 	}
 	c.degradedFailovers++
 }
@@ -529,26 +529,26 @@ func (s *simulation) degradePrimary() {
 	}
 	before, all, kind := s.reg.Maps[0], s.degradeRNG.IntN(3) == 0, s.drawDegradation(s.degradeRNG)
 	for _, n := range s.nodes {
-		if all || n.is(before.Primary.UUID) {
+		if all || n.hasDirectory(before.Primary.UUID) {
 			n.degradation = kind
 		}
 	}
 	s.tracef("primary is degraded: %+v, all nodes: %v", kind, all)
-	better := !all && s.monitor.core.Prediction(0, s.now).Candidate != "" && (before.Relieved.IsZero() || !kind.slow.IsZero())
+	wantFailover := !all && s.monitor.core.Prediction(0, s.now).Candidate != "" && (before.DegradedFailoverAt.IsZero() || !kind.stalledSince.IsZero())
 	end := s.now.Add(10 * time.Second)
-	if better {
+	if wantFailover {
 		end = s.now.Add(time.Minute) // an earlier fault may still count against the standby's disk
 	}
-	for s.now.Before(end) && s.check.violation == "" && (!better || s.reg.Maps[0].Epoch == before.Epoch) {
+	for s.now.Before(end) && s.check.violation == "" && (!wantFailover || s.reg.Maps[0].Epoch == before.Epoch) {
 		s.runUntil(s.now.Add(200 * time.Millisecond))
 	}
-	if changed := s.reg.Maps[0].Epoch != before.Epoch; changed != better {
+	if changed := s.reg.Maps[0].Epoch != before.Epoch; changed != wantFailover {
 		s.check.fail(s, "primary is degraded (%+v, all nodes: %v), unexpected failover=%v: %+v", kind, all, changed, s.monitor.core.Prediction(0, s.now))
 	}
-	if inSync := s.reg.Maps[0].InSync; kind.drops && !better && len(inSync) > 1 {
+	if inSync := s.reg.Maps[0].InSync; kind.dropsInbound && !wantFailover && len(inSync) > 1 {
 		s.check.fail(s, "no standby takes over, and the primary still waits for %v", inSync)
 	}
-	s.checkNoFlapping(kind, better)
+	s.checkNoFlapping(kind, wantFailover)
 	for _, n := range s.nodes {
 		n.degradation = degradation{}
 	}
@@ -557,14 +557,14 @@ func (s *simulation) degradePrimary() {
 
 // checkNoFlapping moves the fault to the new primary, and checks that the map does not fail back.
 func (s *simulation) checkNoFlapping(kind degradation, moved bool) {
-	if !moved || !kind.slow.IsZero() {
+	if !moved || !kind.stalledSince.IsZero() {
 		return
 	}
 	s.runUntil(s.now.Add(5 * time.Second))
 	epoch := s.reg.Maps[0].Epoch
 	for _, n := range s.nodes {
 		n.degradation = degradation{}
-		if n.is(s.reg.Maps[0].Primary.UUID) {
+		if n.hasDirectory(s.reg.Maps[0].Primary.UUID) {
 			n.degradation = kind
 		}
 	}
@@ -576,21 +576,21 @@ func (s *simulation) checkNoFlapping(kind degradation, moved bool) {
 
 // rejectsWrites reports whether n's disk keeps it from accepting writes.
 func (n *node) rejectsWrites() bool {
-	return n.degradation.full || n.degradation.failed || !n.degradation.slow.IsZero()
+	return n.degradation.full || n.degradation.failed || !n.degradation.stalledSince.IsZero()
 }
 
-// reaches reports whether from can open a new stream to to.
-func (s *simulation) reaches(from, to *node) bool {
-	return !to.degradation.unreachable && !s.isCut(from.address, to.address) && !s.isCut(to.address, from.address)
+// canConnect reports whether from can open a new stream to to.
+func (s *simulation) canConnect(from, to *node) bool {
+	return !to.degradation.unreachable && !s.isPartitioned(from.address, to.address) && !s.isPartitioned(to.address, from.address)
 }
 
-// open returns the process listening at address, or nil. silent reports that the node there ignores new connections.
-func (s *simulation) open(address string) (p *process, silent bool) {
-	silent = slices.ContainsFunc(s.nodes, func(n *node) bool { return n.address == address && n.degradation.unreachable })
-	return s.listening(address), silent
+// connect returns the process listening at address, or nil. silent reports that the node there ignores new connections.
+func (s *simulation) connect(address string) (p *process, dropped bool) {
+	dropped = slices.ContainsFunc(s.nodes, func(n *node) bool { return n.address == address && n.degradation.unreachable })
+	return s.processAt(address), dropped
 }
 
-func (n *node) is(u protocol.UUID) bool { return n.dir != nil && n.dir.uuid == u }
+func (n *node) hasDirectory(u protocol.UUID) bool { return n.dir != nil && n.dir.uuid == u }
 
 // removeNode removes a random node. Once its data is no longer needed, it rejoins with an empty directory.
 func (s *simulation) removeNode() {
@@ -618,14 +618,14 @@ func (s *simulation) removeNode() {
 
 // reprovision wipes a removed node's directory once it is no longer needed, and reports whether it is done.
 func (s *simulation) reprovision(n *node, old protocol.UUID) bool {
-	rec := s.reg.Maps[0]
+	cfg := s.reg.Maps[0]
 	switch {
 	case n.dir == nil:
 		return true
 	case slices.Contains(s.reg.Removed, n.dir.uuid):
 	case n.dir.uuid != old:
 		return s.reg.Nodes[n.name].UUID == n.dir.uuid // otherwise an earlier directory may have been restored
-	case rec.IsMember(old) || rec.IsInSync(old) || rec.Primary.UUID == old:
+	case cfg.IsMember(old) || cfg.IsInSync(old) || cfg.Primary.UUID == old:
 		return false
 	}
 	s.tracef("%s gets an empty directory", n.name)
@@ -634,21 +634,21 @@ func (s *simulation) reprovision(n *node, old protocol.UUID) bool {
 	return true
 }
 
-// replaced checks that spares replace one member at a time, and never the last in-sync replica.
-func (c *checker) replaced(w *simulation, before, now protocol.MapConfig) {
+// checkReplacement checks that spares replace one member at a time, and never the last in-sync replica.
+func (c *checker) checkReplacement(sim *simulation, before, now protocol.MapConfig) {
 	c.replacements++
-	gone, come := without(before.Members, now.Members), without(now.Members, before.Members)
-	if len(gone) > 1 || len(come) > 1 || len(now.Members) > w.reg.Settings.ReplicationFactor+1 {
-		c.fail(w, "the members go from %v to %v, with replication factor %d", before.Members, now.Members, w.reg.Settings.ReplicationFactor)
+	removed, added := without(before.Members, now.Members), without(now.Members, before.Members)
+	if len(removed) > 1 || len(added) > 1 || len(now.Members) > sim.reg.Settings.ReplicationFactor+1 {
+		c.fail(sim, "the members go from %v to %v, with replication factor %d", before.Members, now.Members, sim.reg.Settings.ReplicationFactor)
 	}
-	staying := slices.DeleteFunc(slices.Clone(before.InSync), func(u protocol.UUID) bool { return slices.Contains(gone, u) })
-	if len(staying) == 0 && (!slices.Contains(gone, before.Primary.UUID) || len(now.Members) == 0) {
-		c.fail(w, "%v leave, and no other replica of %v has every record", gone, before.InSync)
+	remaining := slices.DeleteFunc(slices.Clone(before.InSync), func(u protocol.UUID) bool { return slices.Contains(removed, u) })
+	if len(remaining) == 0 && (!slices.Contains(removed, before.Primary.UUID) || len(now.Members) == 0) {
+		c.fail(sim, "%v leave, and no other replica of %v has every record", removed, before.InSync)
 	}
 }
 
-func without(us, others []protocol.UUID) []protocol.UUID {
-	return slices.DeleteFunc(slices.Clone(us), func(u protocol.UUID) bool { return slices.Contains(others, u) })
+func without(uuids, others []protocol.UUID) []protocol.UUID {
+	return slices.DeleteFunc(slices.Clone(uuids), func(u protocol.UUID) bool { return slices.Contains(others, u) })
 }
 
 // registryLoss is the state of a fault that wipes all monitors' disks in one of four runs. It uses a separate RNG so as
@@ -665,14 +665,14 @@ type registryLoss struct {
 func (s *simulation) planRegistryLoss() {
 	s.loss.rng = rand.New(rand.NewPCG(s.seed, 2))
 	if s.loss.rng.IntN(4) == 0 {
-		s.after(1500*time.Millisecond+time.Duration(s.loss.rng.Int64N(int64(simFault))), s.loseRegistry)
+		s.after(1500*time.Millisecond+time.Duration(s.loss.rng.Int64N(int64(simFaultDuration))), s.loseRegistry)
 		return
 	}
 	s.planStaleRegistry()
 }
 
-// awaitsRebuild reports whether the registry was lost and has not been rebuilt yet.
-func (s *simulation) awaitsRebuild() bool { return s.loss.cluster != "" && !s.loss.rebuilt }
+// needsRebuild reports whether the registry was lost and has not been rebuilt yet.
+func (s *simulation) needsRebuild() bool { return s.loss.cluster != "" && !s.loss.rebuilt }
 
 // loseRegistry restarts all monitors with empty disks. It first waits for every node to register, because an empty node
 // could join the new cluster.
@@ -687,7 +687,7 @@ func (s *simulation) loseRegistry() {
 	settings, cluster := s.reg.Settings, s.reg.Cluster
 	s.tracef("every monitor loses its disk")
 	s.loss.cluster = cluster
-	empty, _ := registry.Registry{}.Apply(registry.Command{Found: &registry.Found{
+	empty, _ := registry.Registry{}.Apply(registry.Command{Init: &registry.Init{
 		Cluster: fmt.Sprintf("%s-%d", cluster, s.loss.count+1), Settings: settings,
 	}})
 	s.restartMonitors(empty)
@@ -704,7 +704,7 @@ func (s *simulation) restartMonitors(reg registry.Registry) {
 	s.monitor = s.monitors[0]
 	s.every(100*time.Millisecond, func() bool {
 		s.rebuild()
-		return s.awaitsRebuild()
+		return s.needsRebuild()
 	})
 }
 
@@ -740,7 +740,7 @@ func (s *simulation) canLoseRegistry() bool {
 func (s *simulation) rebuild() {
 	name := s.nodes[s.loss.rng.IntN(len(s.nodes))].name
 	s.monitor.event(func() {
-		if !s.monitor.isHealthy() || !s.awaitsRebuild() {
+		if !s.monitor.isHealthy() || !s.needsRebuild() {
 			return
 		}
 		c, err := s.monitor.core.Rebuild(failover.RebuildRequest{Node: name, Reason: "disks lost", By: "somebody"}, s.now)
@@ -764,47 +764,47 @@ func (s *simulation) planStaleRegistry() {
 	if s.loss.rng.IntN(4) > 0 {
 		return
 	}
-	s.after(time.Second+time.Duration(s.loss.rng.Int64N(int64(simFault/2))), func() {
-		copied := s.reg
-		s.after(generationInterval+time.Duration(s.loss.rng.Int64N(int64(simFault/4))), func() { s.restoreRegistry(copied) })
+	s.after(time.Second+time.Duration(s.loss.rng.Int64N(int64(simFaultDuration/2))), func() {
+		snapshot := s.reg
+		s.after(generationInterval+time.Duration(s.loss.rng.Int64N(int64(simFaultDuration/4))), func() { s.restoreRegistry(snapshot) })
 	})
 }
 
 // restoreRegistry restarts all monitors with copied, as soon as its staleness is detectable.
-func (s *simulation) restoreRegistry(copied registry.Registry) {
+func (s *simulation) restoreRegistry(snapshot registry.Registry) {
 	if s.faultFree {
 		return
 	}
-	if copied.Cluster != s.reg.Cluster || !s.canLoseRegistry() || !s.isDetectablyStale(copied) {
-		s.after(100*time.Millisecond, func() { s.restoreRegistry(copied) })
+	if snapshot.Cluster != s.reg.Cluster || !s.canLoseRegistry() || !s.isDetectablyStale(snapshot) {
+		s.after(100*time.Millisecond, func() { s.restoreRegistry(snapshot) })
 		return
 	}
-	s.tracef("the monitors return with the registry of v%d, generation %v", copied.Maps[0].Version, copied.Generations.Latest())
+	s.tracef("the monitors return with the registry of v%d, generation %v", snapshot.Maps[0].Version, snapshot.Generations.Latest())
 	s.loss.cluster, s.loss.stale = s.reg.Cluster, true
-	s.restartMonitors(copied)
+	s.restartMonitors(snapshot)
 }
 
 // isDetectablyStale reports whether every replica that copied lists as in sync has stored a newer generation. Otherwise
 // the restore may be indistinguishable from a cluster-wide power loss (DESIGN.md, section 6).
-func (s *simulation) isDetectablyStale(copied registry.Registry) bool {
+func (s *simulation) isDetectablyStale(snapshot registry.Registry) bool {
 	for _, n := range s.machines() {
-		if d := n.dir; d != nil && copied.Maps[0].IsInSync(d.uuid) && copied.Generations.Knows(d.generation) {
+		if d := n.dir; d != nil && snapshot.Maps[0].IsInSync(d.uuid) && snapshot.Generations.Contains(d.generation) {
 			return false
 		}
 	}
-	return copied.Maps[0].Epoch > 0
+	return snapshot.Maps[0].Epoch > 0
 }
 
 // isRegistryStale reports whether the registry is a stale backup, whose in-sync set cannot be trusted.
-func (s *simulation) isRegistryStale() bool { return s.loss.stale && s.awaitsRebuild() }
+func (s *simulation) isRegistryStale() bool { return s.loss.stale && s.needsRebuild() }
 
-// staleFlag checks that only a stale registry is flagged, and that only a rebuild clears the flag.
-func (c *checker) staleFlag(w *simulation, command registry.Command, next registry.Registry) {
-	was, is := w.reg.Generations.StaleFlag() != "", next.Generations.StaleFlag() != ""
-	if is && !w.isRegistryStale() {
-		c.fail(w, "a current registry is flagged as stale")
+// checkStaleMarker checks that only a stale registry is flagged, and that only a rebuild clears the flag.
+func (c *checker) checkStaleMarker(sim *simulation, command registry.Command, next registry.Registry) {
+	wasStale, isStale := sim.reg.Generations.StaleMarker() != "", next.Generations.StaleMarker() != ""
+	if isStale && !sim.isRegistryStale() {
+		c.fail(sim, "a current registry is flagged as stale")
 	}
-	if was && is == (command.Rebuild != nil) {
-		c.fail(w, "the registry was flagged as stale, and after %+v the flag is %v", command, is)
+	if wasStale && isStale == (command.Rebuild != nil) {
+		c.fail(sim, "the registry was flagged as stale, and after %+v the flag is %v", command, isStale)
 	}
 }

@@ -18,33 +18,33 @@ const simLevelDelay = 2 * time.Second
 // upgrade is the state of a rolling upgrade from feature level 0. Processes are upgraded when they restart, and some
 // are rolled back.
 type upgrade struct {
-	olderAt time.Time // the last generation change while an old binary was running
-	raised  bool      // some registry of this cluster has reached level 1
+	oldVersionSeenAt time.Time // the last generation change while an old binary was running
+	raised           bool      // some registry of this cluster has reached level 1
 }
 
 // The feature level must never rise early under random faults, and must rise once the faults stop.
 func TestSimulation_RollingUpgrade(t *testing.T) {
 	for seed := range testsize.Choose[uint64](3, 30) {
-		w := newSimulation(seed, false, nil)
-		w.upgrade = &upgrade{olderAt: w.start}
-		w.run()
-		require.Empty(t, w.check.violation, "seed %d", seed)
-		if w.isLost() || w.awaitsRebuild() {
+		sim := newSimulation(seed, false, nil)
+		sim.upgrade = &upgrade{oldVersionSeenAt: sim.start}
+		sim.run()
+		require.Empty(t, sim.check.violation, "seed %d", seed)
+		if sim.isLost() || sim.needsRebuild() {
 			continue
 		}
-		for _, m := range w.monitors {
+		for _, m := range sim.monitors {
 			m.level = 1
 		}
-		for _, n := range w.machines() {
+		for _, n := range sim.machines() {
 			if p := n.process; p != nil && !p.dead && p.level == 0 {
-				w.stop(n, time.Millisecond)
+				sim.stop(n, time.Millisecond)
 			}
 		}
-		for end := w.now.Add(simHealing); w.reg.FeatureLevel == 0 && w.now.Before(end); {
-			w.runUntil(w.now.Add(generationInterval))
+		for end := sim.now.Add(simRecoveryTimeout); sim.reg.FeatureLevel == 0 && sim.now.Before(end); {
+			sim.runUntil(sim.now.Add(generationInterval))
 		}
-		require.Empty(t, w.check.violation, "seed %d", seed)
-		require.EqualValues(t, 1, w.reg.FeatureLevel, "seed %d", seed)
+		require.Empty(t, sim.check.violation, "seed %d", seed)
+		require.EqualValues(t, 1, sim.reg.FeatureLevel, "seed %d", seed)
 	}
 }
 
@@ -62,38 +62,38 @@ func (s *simulation) installedLevel() protocol.FeatureLevel {
 }
 
 // monitorLevel returns the lowest level supported by the responsive monitors, and whether all of them respond.
-func (m *monitorProcess) monitorLevel() (level protocol.FeatureLevel, allRespond bool) {
-	level, allRespond = m.level, true
-	for _, other := range m.w.monitors {
+func (m *monitorProcess) monitorLevel() (level protocol.FeatureLevel, allResponding bool) {
+	level, allResponding = m.level, true
+	for _, other := range m.sim.monitors {
 		if other != nil && other.isHealthy() {
 			level = min(level, other.level)
 		} else {
-			allRespond = false
+			allResponding = false
 		}
 	}
-	return level, allRespond
+	return level, allResponding
 }
 
-func (m *monitorProcess) noteLevels() {
-	if m.w.upgrade != nil {
+func (m *monitorProcess) updateMonitorLevel() {
+	if m.sim.upgrade != nil {
 		m.core.SetMonitorLevel(m.monitorLevel())
 	}
 }
 
-// asItsVersion returns c as the monitor's binary would propose it. The old binary does not track the level delay.
-func (m *monitorProcess) asItsVersion(c registry.Command) registry.Command {
-	if m.w.upgrade == nil || c.Observe == nil || m.level > 0 {
+// downgradeCommand returns c as the monitor's binary would propose it. The old binary does not track the level delay.
+func (m *monitorProcess) downgradeCommand(c registry.Command) registry.Command {
+	if m.sim.upgrade == nil || c.AdvanceGeneration == nil || m.level > 0 {
 		return c
 	}
-	committed := maps.Clone(c.Observe.Committed)
+	committed := maps.Clone(c.AdvanceGeneration.Committed)
 	delete(committed, protocol.NoMapID)
-	c.Observe = &registry.Observe{Committed: committed, Generation: c.Observe.Generation}
+	c.AdvanceGeneration = &registry.AdvanceGeneration{Committed: committed, Generation: c.AdvanceGeneration.Generation}
 	return c
 }
 
 func (m *monitorProcess) raiseLevel(to protocol.FeatureLevel) {
-	if level, allRespond := m.monitorLevel(); allRespond && level >= to && m == m.w.monitor {
-		m.w.apply(registry.Command{RaiseLevel: to})
+	if level, allResponding := m.monitorLevel(); allResponding && level >= to && m == m.sim.monitor {
+		m.sim.apply(registry.Command{RaiseLevel: to})
 	}
 }
 
@@ -103,14 +103,14 @@ func (s *simulation) checkLevel(c registry.Command) {
 	if u == nil || u.raised {
 		return
 	}
-	if level, _ := s.monitor.monitorLevel(); c.Observe != nil && s.reg.CommonLevel(level) == 0 {
-		u.olderAt = s.now
+	if level, _ := s.monitor.monitorLevel(); c.AdvanceGeneration != nil && s.reg.CommonLevel(level) == 0 {
+		u.oldVersionSeenAt = s.now
 	}
 	if c.RaiseLevel == 0 {
 		return
 	}
 	u.raised = true
-	if waited := s.now.Sub(u.olderAt); waited < simLevelDelay {
-		s.check.fail(s, "the level rises %s after an older binary was seen", waited)
+	if elapsed := s.now.Sub(u.oldVersionSeenAt); elapsed < simLevelDelay {
+		s.check.fail(s, "the level rises %s after an older binary was seen", elapsed)
 	}
 }

@@ -15,16 +15,16 @@ import (
 // monitorProcess is one incarnation of a monitor. The registry is replicated on all monitors' disks and survives
 // restarts.
 type monitorProcess struct {
-	w      *simulation
-	number int
-	name   string
-	core   *failover.Monitor
-	known  registry.Registry // applied state, which may lag on a follower
-	dead   bool
-	frozen time.Time
-	disk   monitorDisk
-	led    bool // has been the leader since it started
-	level  protocol.FeatureLevel
+	sim           *simulation
+	number        int
+	name          string
+	core          *failover.Monitor
+	applied       registry.Registry // applied state, which may lag on a follower
+	dead          bool
+	frozenUntil   time.Time
+	disk          monitorDisk
+	hasBeenLeader bool // has been the leader since it started
+	level         protocol.FeatureLevel
 }
 
 // startMonitors starts one or three monitors and elects a leader.
@@ -34,12 +34,12 @@ func (s *simulation) startMonitors() {
 		s.startMonitor(i)
 	}
 	s.monitor = s.monitors[0]
-	s.after(s.upTo(300*time.Millisecond), s.elect)
+	s.after(s.randDuration(300*time.Millisecond), s.elect)
 	s.every(50*time.Millisecond, func() bool {
 		s.watchLeaderDisk()
 		if !s.monitor.isHealthy() {
-			s.after(s.upTo(400*time.Millisecond), s.elect)
-		} else if f := s.monitor.frozen; !s.monitor.led && !f.IsZero() && s.now.Sub(f) > 400*time.Millisecond {
+			s.after(s.randDuration(400*time.Millisecond), s.elect)
+		} else if f := s.monitor.frozenUntil; !s.monitor.hasBeenLeader && !f.IsZero() && s.now.Sub(f) > 400*time.Millisecond {
 			s.elect() // it was frozen during every election
 		}
 		return true
@@ -50,18 +50,18 @@ func (s *simulation) startMonitor(number int) {
 	s.starts++
 	cfg := failover.DefaultConfig()
 	cfg.Generation, cfg.GenerationInterval = strconv.Itoa(s.starts), generationInterval
-	cfg.LevelDelay, cfg.ForcedFailoverDelay = simLevelDelay, simNameDelay
+	cfg.LevelDelay, cfg.ForcedFailoverDelay = simLevelDelay, simReplaceDelay
 	m := &monitorProcess{
-		w: s, number: number, name: "m" + string(rune('1'+number)), known: s.reg,
+		sim: s, number: number, name: "m" + string(rune('1'+number)), applied: s.reg,
 		core:  failover.New(cfg, s.reg, s.now),
 		level: s.installedLevel(),
 	}
-	again := s.monitor == s.monitors[number] && s.monitor != nil
+	wasLeader := s.monitor == s.monitors[number] && s.monitor != nil
 	s.monitors[number] = m
 	s.tracef("%s starts", m.name)
-	if again {
+	if wasLeader {
 		s.monitor = m // no other election took place
-		s.after(s.upTo(300*time.Millisecond), s.elect)
+		s.after(s.randDuration(300*time.Millisecond), s.elect)
 	}
 	s.every(10*time.Millisecond, func() bool {
 		m.event(func() { m.core.Tick(s.now) })
@@ -71,30 +71,30 @@ func (s *simulation) startMonitor(number int) {
 
 // isHealthy reports whether m participates in Raft.
 func (m *monitorProcess) isHealthy() bool {
-	return !m.dead && !m.w.now.Before(m.frozen) && (!m.disk.isolated || !m.hangs())
+	return !m.dead && !m.sim.now.Before(m.frozenUntil) && (!m.disk.isolated || !m.isDiskStalled())
 }
 
 // elect elects a healthy monitor, preferring the current leader.
 func (s *simulation) elect() {
 	if s.monitor.isHealthy() {
-		s.lead(s.monitor)
+		s.setLeader(s.monitor)
 		return
 	}
-	if able := s.electable(); len(able)*2 > len(s.monitors) {
-		s.lead(able[s.rng.IntN(len(able))])
+	if candidates := s.electable(); len(candidates)*2 > len(s.monitors) {
+		s.setLeader(candidates[s.rng.IntN(len(candidates))])
 	}
 }
 
-// lead makes m the leader. A frozen former leader finds out only when it resumes.
-func (s *simulation) lead(m *monitorProcess) {
+// setLeader makes m the leader. A frozen former leader finds out only when it resumes.
+func (s *simulation) setLeader(m *monitorProcess) {
 	if old := s.monitor; old != m {
 		s.tracef("%s leads the registry", m.name)
 		s.monitor = m
 		old.event(func() { old.core.SetLeader(s.monitor == old, s.now) }) // it may have been re-elected
 	}
-	m.led = true
+	m.hasBeenLeader = true
 	m.event(func() {
-		m.learn()
+		m.applyRegistry()
 		m.core.SetLeader(s.monitor == m, s.now)
 	})
 }
@@ -102,26 +102,26 @@ func (s *simulation) lead(m *monitorProcess) {
 // transferLeadership transfers leadership to a random monitor, if it is healthy.
 func (s *simulation) transferLeadership() {
 	if m := s.monitors[s.rng.IntN(len(s.monitors))]; m.isHealthy() {
-		s.lead(m)
+		s.setLeader(m)
 	}
 }
 
-func (m *monitorProcess) learn() {
-	m.known = m.w.reg
-	m.core.SetRegistry(m.known, m.w.now)
+func (m *monitorProcess) applyRegistry() {
+	m.applied = m.sim.reg
+	m.core.SetRegistry(m.applied, m.sim.now)
 }
 
 func (m *monitorProcess) event(do func()) {
 	switch {
 	case m.dead:
-	case m.w.now.Before(m.frozen):
-		m.w.after(m.frozen.Sub(m.w.now), func() { m.event(do) })
+	case m.sim.now.Before(m.frozenUntil):
+		m.sim.after(m.frozenUntil.Sub(m.sim.now), func() { m.event(do) })
 	default:
-		m.noteLevels()
-		m.core.Awake(m.w.now)
+		m.updateMonitorLevel()
+		m.core.DetectPause(m.sim.now)
 		do()
 		m.runEffects()
-		m.w.check.prediction(m.w, m.core.Prediction(0, m.w.now))
+		m.sim.check.checkPrediction(m.sim, m.core.Prediction(0, m.sim.now))
 	}
 }
 
@@ -132,28 +132,28 @@ func (m *monitorProcess) runEffects() {
 			m.probe(e)
 		case failover.EffectPropose:
 			m.checkDisplaced(e.Command.Register)
-			m.propose(m.asItsVersion(e.Command))
+			m.propose(m.downgradeCommand(e.Command))
 		case failover.EffectRaiseLevel:
 			m.raiseLevel(e.FeatureLevel)
 		case failover.EffectLog:
-			m.w.tracef("%s: %s %s %s", m.name, e.Node, e.Text, e.Detail)
+			m.sim.tracef("%s: %s %s %s", m.name, e.Node, e.Text, e.Detail)
 		case failover.EffectFailover:
-			m.w.check.completed(m.w, e.Report)
-		case failover.EffectResponded: // also recorded in the history
+			m.sim.check.recordFailover(m.sim, e.Report)
+		case failover.EffectFirstResponse: // also recorded in the history
 		case failover.EffectQuiesce:
 			m.quiesce(e)
 		case failover.EffectRequestDone:
-			m.w.tracef("%s: admin request %d done: %s", m.name, e.Request, e.Text)
+			m.sim.tracef("%s: admin request %d done: %s", m.name, e.Request, e.Text)
 		case failover.EffectQueryPeers:
 			m.queryPeers(e.Node)
 		case failover.EffectTestDisk: // simulated nodes detect disk faults immediately
-		case failover.EffectReach:
-			m.reach(e)
-		case failover.EffectTransferLead:
+		case failover.EffectCheckReachability:
+			m.checkReachability(e)
+		case failover.EffectTransferLeadership:
 			m.propose(e.Command)
-			for _, other := range m.w.monitors {
-				if other.name == e.Peer && other.isHealthy() && m == m.w.monitor {
-					m.w.lead(other)
+			for _, other := range m.sim.monitors {
+				if other.name == e.Peer && other.isHealthy() && m == m.sim.monitor {
+					m.sim.setLeader(other)
 				}
 			}
 		}
@@ -162,34 +162,34 @@ func (m *monitorProcess) runEffects() {
 
 // propose submits c to the registry if m is the leader. The command may be applied after leadership has changed.
 func (m *monitorProcess) propose(c registry.Command) {
-	if m != m.w.monitor || (m.w.faults.lossy && m.w.chance(20)) {
+	if m != m.sim.monitor || (m.sim.faults.lossy && m.sim.chance(20)) {
 		return
 	}
-	if m.hangs() {
-		m.w.after(100*time.Millisecond, func() { m.event(func() { m.propose(c) }) })
+	if m.isDiskStalled() {
+		m.sim.after(100*time.Millisecond, func() { m.event(func() { m.propose(c) }) })
 		return
 	}
-	registry := m.w.loss.count
-	m.w.after(m.w.delay(), func() {
-		if m.w.loss.count == registry {
-			m.w.apply(c)
+	lossCount := m.sim.loss.count
+	m.sim.after(m.sim.delay(), func() {
+		if m.sim.loss.count == lossCount {
+			m.sim.apply(c)
 		}
 	})
 }
 
 // queryPeers queries the other monitors for their last contact with node.
 func (m *monitorProcess) queryPeers(node string) {
-	for _, other := range m.w.monitors {
+	for _, other := range m.sim.monitors {
 		if other == m {
 			continue
 		}
-		m.w.send(m.name, other.name, func() {
+		m.sim.send(m.name, other.name, func() {
 			other.event(func() {
 				for _, n := range other.core.Nodes() {
-					if n.Entry.Name == node && !n.Heard.IsZero() {
-						ago := m.w.now.Sub(n.Heard)
-						m.w.send(other.name, m.name, func() {
-							m.event(func() { m.core.PeerContact(other.name, node, ago, m.w.now) })
+					if n.Entry.Name == node && !n.LastContact.IsZero() {
+						ago := m.sim.now.Sub(n.LastContact)
+						m.sim.send(other.name, m.name, func() {
+							m.event(func() { m.core.HandlePeerContact(other.name, node, ago, m.sim.now) })
 						})
 					}
 				}
@@ -200,38 +200,38 @@ func (m *monitorProcess) queryPeers(node string) {
 
 // probe requests a node's report, subject to the probe's timeout.
 func (m *monitorProcess) probe(e failover.Effect) {
-	open := true
+	pending := true
 	done := func(outcome failover.ProbeOutcome, r protocol.NodeReport) {
 		m.event(func() {
-			if open {
-				open = false
-				m.core.ProbeDone(e.Node, e.Probe, outcome, r, m.w.now)
+			if pending {
+				pending = false
+				m.core.HandleProbeResult(e.Node, e.Probe, outcome, r, m.sim.now)
 			}
 		})
 	}
-	m.w.after(e.Timeout, func() { done(failover.ProbeSilent, protocol.NodeReport{}) })
-	m.w.send(m.name, e.Address, func() {
-		p, silent := m.w.open(e.Address)
-		if silent {
+	m.sim.after(e.Timeout, func() { done(failover.ProbeTimedOut, protocol.NodeReport{}) })
+	m.sim.send(m.name, e.Address, func() {
+		p, dropped := m.sim.connect(e.Address)
+		if dropped {
 			return
 		}
 		if p == nil {
-			m.w.send(e.Address, m.name, func() { done(failover.ProbeRefused, protocol.NodeReport{}) })
+			m.sim.send(e.Address, m.name, func() { done(failover.ProbeRefused, protocol.NodeReport{}) })
 			return
 		}
 		p.event(func() {
 			r := p.report()
-			m.w.send(e.Address, m.name, func() { done(failover.ProbeResponded, r) })
+			m.sim.send(e.Address, m.name, func() { done(failover.ProbeResponded, r) })
 		})
 	})
 }
 
-// reach runs a reachability check and reports only success.
-func (m *monitorProcess) reach(e failover.Effect) {
-	m.w.send(m.name, e.Address, func() {
-		if p, silent := m.w.open(e.Address); p != nil && !silent {
+// checkReachability runs a reachability check and reports only success.
+func (m *monitorProcess) checkReachability(e failover.Effect) {
+	m.sim.send(m.name, e.Address, func() {
+		if p, dropped := m.sim.connect(e.Address); p != nil && !dropped {
 			p.event(func() {
-				m.w.send(e.Address, m.name, func() { m.event(func() { m.core.Reached(e.Node, true, m.w.now) }) })
+				m.sim.send(e.Address, m.name, func() { m.event(func() { m.core.HandleReachabilityResult(e.Node, true, m.sim.now) }) })
 			})
 		}
 	})
@@ -245,60 +245,60 @@ func (s *simulation) apply(c registry.Command) (protocol.MapConfig, bool) {
 		s.tracef("registry rejects: %s", err)
 		return protocol.MapConfig{}, false
 	}
-	before, rec := s.reg.Maps[0], next.Maps[0]
-	s.check.registry(s, before, rec)
-	if c.Promote != nil && c.Promote.Relieves {
-		s.check.degradedFailover(s, before)
+	before, cfg := s.reg.Maps[0], next.Maps[0]
+	s.check.checkConfigChange(s, before, cfg)
+	if c.Promote != nil && c.Promote.PrimaryDegraded {
+		s.check.checkDegradedFailover(s, before)
 	}
 	if set := c.SetMembers; set != nil && set.Kind == registry.KindReplaced {
-		s.check.replaced(s, before, rec)
+		s.check.checkReplacement(s, before, cfg)
 	}
-	s.check.staleFlag(s, c, next)
+	s.check.checkStaleMarker(s, c, next)
 	s.checkLevel(c)
 	s.reg = next
-	for _, u := range without(rec.InSync, before.InSync) {
-		if p := s.running(u); p != nil {
+	for _, u := range without(cfg.InSync, before.InSync) {
+		if p := s.runningProcess(u); p != nil {
 			p.dir.restored = false
 		}
 	}
 	for _, m := range s.monitors {
-		late := 2 * time.Millisecond
+		maxDelay := 2 * time.Millisecond
 		if m != s.monitor {
-			late = 60 * time.Millisecond
+			maxDelay = 60 * time.Millisecond
 		}
-		s.after(s.upTo(late), func() { m.event(m.learn) })
+		s.after(s.randDuration(maxDelay), func() { m.event(m.applyRegistry) })
 	}
-	if rec.Version == before.Version {
-		return rec, true
+	if cfg.Version == before.Version {
+		return cfg, true
 	}
-	s.tracef("registry v%d: epoch %d of %s, in sync %v, leaving %v, down %v, in maintenance %v, members %v", rec.Version, rec.Epoch, rec.Primary, rec.InSync, rec.Leaving, rec.Down, rec.InMaintenance, rec.Members)
+	s.tracef("registry v%d: epoch %d of %s, in sync %v, leaving %v, down %v, in maintenance %v, members %v", cfg.Version, cfg.Epoch, cfg.Primary, cfg.InSync, cfg.Leaving, cfg.Down, cfg.InMaintenance, cfg.Members)
 	for _, n := range s.machines() {
 		s.send(s.monitor.name, n.address, func() {
 			if p := n.process; p != nil {
-				p.event(func() { p.learn(next, rec) })
+				p.event(func() { p.applyRegistry(next, cfg) })
 			}
 		})
 	}
-	return rec, true
+	return cfg, true
 }
 
 func registeredAddresses(reg registry.Registry) map[protocol.UUID]protocol.IncarnationAddress {
-	places := map[protocol.UUID]protocol.IncarnationAddress{}
+	addrs := map[protocol.UUID]protocol.IncarnationAddress{}
 	for _, e := range reg.Nodes {
-		places[e.UUID] = protocol.IncarnationAddress{Incarnation: e.Incarnation, Address: e.Address}
+		addrs[e.UUID] = protocol.IncarnationAddress{Incarnation: e.Incarnation, Address: e.Address}
 	}
-	return places
+	return addrs
 }
 
 func (p *process) report() protocol.NodeReport {
 	r := protocol.NodeReport{
-		Cluster: p.dir.cluster, Name: p.n.name, UUID: p.me.UUID, Incarnation: p.me.Incarnation, Address: p.n.address,
+		Cluster: p.dir.cluster, Name: p.n.name, UUID: p.self.UUID, Incarnation: p.self.Incarnation, Address: p.n.address,
 		Priority: protocol.DefaultPriority, State: p.core.State(), Stopping: p.stopping,
-		Maps:  []protocol.MapReport{{Epoch: p.core.Accepted(), Version: p.core.MapConfig().Version, Position: p.core.Last(), Commit: p.core.Committed(), Serving: p.core.Serving(), Unverified: p.core.Unverified()}},
-		Knows: p.knows, Generation: p.dir.generation,
+		Maps:       []protocol.MapReport{{Epoch: p.core.AcceptedEpoch(), Version: p.core.MapConfig().Version, Position: p.core.Last(), Commit: p.core.Committed(), Serving: p.core.Serving(), Unverified: p.core.Unverified()}},
+		KnownPeers: p.knownPeers, Generation: p.dir.generation,
 
-		VIP:     p.w.vips[p.n.name],
-		Program: protocol.Program{FeatureLevel: p.level}, Level: p.dir.level,
+		VIP:   p.sim.vips[p.n.name],
+		Build: protocol.BuildInfo{FeatureLevel: p.level}, Level: p.dir.level,
 	}
 	p.addDegradation(&r)
 	return r
@@ -306,31 +306,31 @@ func (p *process) report() protocol.NodeReport {
 
 // heartbeat sends the node's report to every monitor and applies the configurations in the responses.
 func (p *process) heartbeat() {
-	for _, m := range p.w.monitors {
+	for _, m := range p.sim.monitors {
 		p.heartbeatTo(m)
 	}
 }
 
 func (p *process) heartbeatTo(m *monitorProcess) {
-	w, r, conn := p.w, p.report(), p.connTo(m)
-	reports := conn.reports.transmit(w, conn, r.Maps)
-	w.send(p.n.address, m.name, func() {
+	sim, r, conn := p.sim, p.report(), p.connTo(m)
+	reports := conn.reports.transmit(sim, conn, r.Maps)
+	sim.send(p.n.address, m.name, func() {
 		m.event(func() {
 			r.Maps = reports()
-			if err := m.core.Heard(r, w.now); err != nil {
-				w.tracef("%s rejects %s %s: %s", m.name, r.Name, r.Incarnation, err)
+			if err := m.core.HandleHeartbeat(r, sim.now); err != nil {
+				sim.tracef("%s rejects %s %s: %s", m.name, r.Name, r.Incarnation, err)
 				return
 			}
-			known := m.known
-			records := conn.configs.transmit(w, conn, []protocol.MapConfig{known.Maps[0]})
-			w.send(m.name, p.n.address, func() { p.event(func() { p.learn(known, records()[0]) }) })
+			applied := m.applied
+			configs := conn.configs.transmit(sim, conn, []protocol.MapConfig{applied.Maps[0]})
+			sim.send(m.name, p.n.address, func() { p.event(func() { p.applyRegistry(applied, configs()[0]) }) })
 		})
 	})
 }
 
-// learn applies registry state received from a monitor, unless it belongs to another cluster.
-func (p *process) learn(reg registry.Registry, rec protocol.MapConfig) {
-	if p.dir.cluster != "" && p.dir.cluster != reg.Cluster && (p.dir.cluster != reg.Former || p.core.Last().Seq > 0) {
+// applyRegistry applies registry state received from a monitor, unless it belongs to another cluster.
+func (p *process) applyRegistry(reg registry.Registry, cfg protocol.MapConfig) {
+	if p.dir.cluster != "" && p.dir.cluster != reg.Cluster && (p.dir.cluster != reg.FormerCluster || p.core.Last().Seq > 0) {
 		return
 	}
 	if p.dir.cluster != reg.Cluster {
@@ -338,49 +338,49 @@ func (p *process) learn(reg registry.Registry, rec protocol.MapConfig) {
 	}
 	p.dir.generation = reg.Generations.GenerationToStore(p.dir.generation)
 	p.dir.level = max(p.dir.level, reg.FeatureLevel)
-	p.dir.cluster, p.knows = reg.Cluster, map[string]protocol.UUID{}
+	p.dir.cluster, p.knownPeers = reg.Cluster, map[string]protocol.UUID{}
 	for name, e := range reg.Nodes {
-		if e.UUID != p.me.UUID {
-			p.knows[name] = e.UUID
+		if e.UUID != p.self.UUID {
+			p.knownPeers[name] = e.UUID
 		}
 	}
 	p.core.SetRegistered(registeredAddresses(reg))
-	p.takeConfig(rec)
+	p.applyConfig(cfg)
 }
 
 // propose submits a primary's in-sync change through a random monitor.
 func (p *process) propose(c protocol.ChangeInSync) {
-	w := p.w
-	w.tracef("%s proposes on v%d: %v: %s", p.n.name, c.Version, c.InSync, c.Reason)
+	sim := p.sim
+	sim.tracef("%s proposes on v%d: %v: %s", p.n.name, c.Version, c.InSync, c.Reason)
 	for _, added := range c.Added {
-		w.adding[added.UUID] = c.Version
+		sim.pendingAdds[added.UUID] = c.Version
 	}
 	c.Generation = p.dir.generation
-	via := w.monitors[w.rng.IntN(len(w.monitors))]
-	w.send(p.n.address, via.name, func() {
+	via := sim.monitors[sim.rng.IntN(len(sim.monitors))]
+	sim.send(p.n.address, via.name, func() {
 		via.event(func() {
-			if via == w.monitor {
-				p.reviewAt(via, c)
+			if via == sim.monitor {
+				p.validateAndApply(via, c)
 				return
 			}
-			leader := w.monitor
-			w.send(via.name, leader.name, func() { leader.event(func() { p.reviewAt(leader, c) }) })
+			leader := sim.monitor
+			sim.send(via.name, leader.name, func() { leader.event(func() { p.validateAndApply(leader, c) }) })
 		})
 	})
 }
 
-// reviewAt reviews and applies c at m, if m is the leader.
-func (p *process) reviewAt(m *monitorProcess, c protocol.ChangeInSync) {
-	w := p.w
-	if m != w.monitor {
+// validateAndApply reviews and applies c at m, if m is the leader.
+func (p *process) validateAndApply(m *monitorProcess, c protocol.ChangeInSync) {
+	sim := p.sim
+	if m != sim.monitor {
 		return
 	}
-	if _, err := m.core.ReviewChange(c, w.now); err != nil {
-		w.tracef("%s does not propose it: %s", m.name, err)
+	if _, err := m.core.ValidateChange(c, sim.now); err != nil {
+		sim.tracef("%s does not propose it: %s", m.name, err)
 		return
 	}
-	if rec, ok := w.apply(registry.Command{ChangeInSync: &c}); ok {
-		w.send(m.name, p.n.address, func() { p.event(func() { p.takeConfig(rec) }) })
+	if cfg, ok := sim.apply(registry.Command{ChangeInSync: &c}); ok {
+		sim.send(m.name, p.n.address, func() { p.event(func() { p.applyConfig(cfg) }) })
 	}
 }
 
@@ -394,7 +394,7 @@ type heartbeatConn struct {
 }
 
 // direction holds the sending and the receiving mirror for one direction of a connection.
-type direction[T any, P protocol.Listed[T]] struct{ sender, receiver protocol.Mirror[T, P] }
+type direction[T any, P protocol.Element[T]] struct{ sender, receiver protocol.DeltaCodec[T, P] }
 
 // connTo returns the node's connection to m, opening one if necessary.
 func (p *process) connTo(m *monitorProcess) *heartbeatConn {
@@ -409,7 +409,7 @@ func (p *process) connTo(m *monitorProcess) *heartbeatConn {
 // transmit sends list as a delta. On arrival, the receiver calls the returned function to obtain the full list, which
 // must equal the sender's (invariant 11). If the delta does not apply, the connection closes and a new one immediately
 // delivers the full list.
-func (d *direction[T, P]) transmit(w *simulation, c *heartbeatConn, list []T) func() []T {
+func (d *direction[T, P]) transmit(sim *simulation, c *heartbeatConn, list []T) func() []T {
 	changes := d.sender.Diff(list)
 	return func() []T {
 		got, ok := d.receiver.Merge(changes)
@@ -419,7 +419,7 @@ func (d *direction[T, P]) transmit(w *simulation, c *heartbeatConn, list []T) fu
 			got, _ = fresh.receiver.Merge(fresh.sender.Diff(list))
 		}
 		if !reflect.DeepEqual(got, list) {
-			w.check.fail(w, "heartbeat mirror diverged: got %+v, want %+v", got, list)
+			sim.check.fail(sim, "heartbeat mirror diverged: got %+v, want %+v", got, list)
 		}
 		return got
 	}
@@ -434,16 +434,16 @@ type quiescing struct {
 
 // quiesce sends a quiesce request to the primary. The response may be lost.
 func (m *monitorProcess) quiesce(e failover.Effect) {
-	m.w.send(m.name, e.Address, func() {
-		p, silent := m.w.open(e.Address)
-		if p == nil || silent {
+	m.sim.send(m.name, e.Address, func() {
+		p, dropped := m.sim.connect(e.Address)
+		if p == nil || dropped {
 			return
 		}
 		p.event(func() {
 			p.quiesce(e, func(at protocol.Position, err string) {
-				m.w.send(e.Address, m.name, func() {
+				m.sim.send(e.Address, m.name, func() {
 					m.event(func() {
-						m.core.QuiesceResponded(failover.QuiesceResponse{Request: e.Request, Position: at, Err: err}, m.w.now)
+						m.core.HandleQuiesceResponse(failover.QuiesceResponse{Request: e.Request, Position: at, Err: err}, m.sim.now)
 					})
 				})
 			})
@@ -452,24 +452,24 @@ func (m *monitorProcess) quiesce(e failover.Effect) {
 }
 
 func (p *process) quiesce(e failover.Effect, response func(protocol.Position, string)) {
-	before := p.core.Primary().Quiesced()
-	if err := p.core.Primary().Quiesce(e.Epoch, e.To, p.w.now); err != nil {
-		p.w.tracef("%s fails to quiesce: %s", p.n.name, err)
+	before := p.core.Primary().IsQuiesced()
+	if err := p.core.Primary().Quiesce(e.Epoch, e.To, p.sim.now); err != nil {
+		p.sim.tracef("%s fails to quiesce: %s", p.n.name, err)
 		response(protocol.Position{}, err.Error())
 		return
 	}
-	if !before { // an earlier EffectReopen may still be pending
-		p.quiescing = quiescing{since: p.w.now}
+	if !before { // an earlier EffectResume may still be pending
+		p.quiescing = quiescing{since: p.sim.now}
 	}
 	p.quiescing.respond = response
 }
 
-// quiesced tells the monitor that the successor has every record.
-func (p *process) quiesced(e replication.Effect) {
-	if !p.core.Primary().Quiesced() {
+// onQuiesced tells the monitor that the successor has every record.
+func (p *process) onQuiesced(e replication.Effect) {
+	if !p.core.Primary().IsQuiesced() {
 		return // reopened in the meantime
 	}
-	p.w.check.quiesced(p.w, p, e)
+	p.sim.check.checkQuiesced(p.sim, p, e)
 	p.quiescing.at = e.Position
 	if p.quiescing.respond != nil {
 		p.quiescing.respond(e.Position, "")
@@ -477,68 +477,68 @@ func (p *process) quiesced(e replication.Effect) {
 	}
 }
 
-func (p *process) reopened(why string) {
+func (p *process) onResumed(reason string) {
 	if p.quiescing.respond != nil {
-		p.quiescing.respond(protocol.Position{}, why)
+		p.quiescing.respond(protocol.Position{}, reason)
 	}
 	p.quiescing = quiescing{}
-	p.next()
+	p.startDiskWork()
 }
 
-// quiesced checks that the successor has all of the primary's records.
-func (c *checker) quiesced(w *simulation, p *process, e replication.Effect) {
-	w.tracef("%s is quiesced at %s for %s", p.n.name, e.Position, e.Peer)
-	if d := w.directory(e.Peer); d != nil && (e.Position != p.dir.last() || !hasPosition(d, e.Position, d.durable)) {
-		c.fail(w, "%s is quiesced at %s with %s, but %s has %s (%d durable)", p.n.name, e.Position, p.dir.last(), e.Peer, d.last(), d.durable)
+// checkQuiesced checks that the successor has all of the primary's records.
+func (c *checker) checkQuiesced(sim *simulation, p *process, e replication.Effect) {
+	sim.tracef("%s is quiesced at %s for %s", p.n.name, e.Position, e.Peer)
+	if d := sim.directory(e.Peer); d != nil && (e.Position != p.dir.last() || !hasPosition(d, e.Position, d.durable)) {
+		c.fail(sim, "%s is quiesced at %s with %s, but %s has %s (%d durable)", p.n.name, e.Position, p.dir.last(), e.Peer, d.last(), d.durable)
 	}
 }
 
-// quiescedFor checks that a quiesced primary appends nothing and reopens on time.
-func (c *checker) quiescedFor(w *simulation, p *process) {
-	if !p.core.Primary().Quiesced() {
+// checkQuiesceDuration checks that a quiesced primary appends nothing and reopens on time.
+func (c *checker) checkQuiesceDuration(sim *simulation, p *process) {
+	if !p.core.Primary().IsQuiesced() {
 		return
 	}
-	if s := p.quiescing; !s.since.IsZero() && w.now.Sub(s.since) > simConfig().QuiesceTimeout {
-		c.fail(w, "%s has been quiesced since %s", p.n.name, s.since.Sub(w.start))
+	if s := p.quiescing; !s.since.IsZero() && sim.now.Sub(s.since) > simConfig().QuiesceTimeout {
+		c.fail(sim, "%s has been quiesced since %s", p.n.name, s.since.Sub(sim.start))
 	}
 	if at := p.quiescing.at; at.Seq > 0 && at != p.dir.last() {
-		c.fail(w, "%s was quiesced at %s but appended up to %s", p.n.name, at, p.dir.last())
+		c.fail(sim, "%s was quiesced at %s but appended up to %s", p.n.name, at, p.dir.last())
 	}
 }
 
-// completed counts a completed failover or switchover.
-func (c *checker) completed(w *simulation, f failover.Failover) {
+// recordFailover counts a completed failover or switchover.
+func (c *checker) recordFailover(sim *simulation, f failover.Failover) {
 	c.failovers++
 	if f.Kind == registry.KindSwitchover {
 		c.switchovers++
 	}
-	w.tracef("monitor: %s complete: %v", f.Kind, f.Timeline())
+	sim.tracef("monitor: %s complete: %v", f.Kind, f.Timeline())
 }
 
 // switchOver requests a switchover to a random node.
 func (s *simulation) switchOver() {
-	o := failover.AdminRequest{By: "somebody", Reason: "a change"}
+	req := failover.AdminRequest{By: "somebody", Reason: "a change"}
 	if s.rng.IntN(2) == 0 {
-		o.To = s.anyNode().name
+		req.To = s.anyNode().name
 	}
-	s.monitor.event(func() { s.traceAdminRequest(s.monitor.core.Switchover(o, s.now)) })
+	s.monitor.event(func() { s.traceAdminRequest(s.monitor.core.Switchover(req, s.now)) })
 }
 
 // failOver requests a manual failover, regardless of the primary's state.
 func (s *simulation) failOver() {
-	o := failover.AdminRequest{By: "somebody", Reason: "a change"}
+	req := failover.AdminRequest{By: "somebody", Reason: "a change"}
 	if s.rng.IntN(2) == 0 {
-		o.To = s.anyNode().name
+		req.To = s.anyNode().name
 	}
-	s.monitor.event(func() { s.traceAdminRequest(s.monitor.core.FailOver(o, s.now)) })
+	s.monitor.event(func() { s.traceAdminRequest(s.monitor.core.FailOver(req, s.now)) })
 }
 
-func (s *simulation) traceAdminRequest(order uint64, err error) {
+func (s *simulation) traceAdminRequest(requestID uint64, err error) {
 	if err != nil {
 		s.tracef("monitor rejects an admin request: %s", err)
 		return
 	}
-	s.tracef("monitor accepts admin request %d", order)
+	s.tracef("monitor accepts admin request %d", requestID)
 }
 
 // planRestores occasionally raises the epoch, as a restore does, in one of four runs. It uses a separate RNG so as not
@@ -550,9 +550,9 @@ func (s *simulation) planRestores() {
 	}
 	s.every(70*time.Millisecond, func() bool {
 		if m := s.monitor; !s.faultFree && rng.IntN(10) == 0 {
-			least := s.reg.Maps[0].Epoch + protocol.Epoch(rng.IntN(2)*rng.IntN(300)) // less than a rebuild skips
+			minEpoch := s.reg.Maps[0].Epoch + protocol.Epoch(rng.IntN(2)*rng.IntN(300)) // less than a rebuild skips
 			m.event(func() {
-				if c, err := m.core.RaiseEpoch(protocol.DefaultMapName, "somebody", least, s.now); err == nil {
+				if c, err := m.core.RaiseEpoch(protocol.DefaultMapName, "somebody", minEpoch, s.now); err == nil {
 					s.tracef("%s raises the epoch for a restore", m.name)
 					s.check.restores++
 					m.propose(registry.Command{RaiseEpoch: c})
@@ -563,8 +563,8 @@ func (s *simulation) planRestores() {
 	})
 }
 
-// pauseAwhile pauses automatic failover for a random duration.
-func (s *simulation) pauseAwhile() {
+// pauseTemporarily pauses automatic failover for a random duration.
+func (s *simulation) pauseTemporarily() {
 	s.pause(true)
 	s.after(s.downtime(), func() { s.pause(false) })
 }
@@ -577,8 +577,8 @@ func (s *simulation) pause(on bool) {
 	}
 }
 
-// handOff gracefully restarts a random node. The node exits once it has handed over its role, or after 5s.
-func (s *simulation) handOff() {
+// restartGracefully gracefully restarts a random node. The node exits once it has handed over its role, or after 5s.
+func (s *simulation) restartGracefully() {
 	p := s.anyNode().process
 	if p == nil || p.dead || p.stopping {
 		return
@@ -590,12 +590,12 @@ func (s *simulation) handOff() {
 	s.every(10*time.Millisecond, func() bool {
 		p.event(func() {
 			switch {
-			case p.core.MayExit():
-				s.check.handOffs++
+			case p.core.CanExit():
+				s.check.gracefulStops++
 			case s.now.Before(until):
 				return
 			}
-			s.tracef("%s has stopped, handover complete: %v", p.n.name, p.core.MayExit())
+			s.tracef("%s has stopped, handover complete: %v", p.n.name, p.core.CanExit())
 			s.stop(p.n, s.downtime())
 		})
 		return !p.dead

@@ -24,10 +24,10 @@ import (
 // Simulation sizes, and the environment variables that extend a run or replay one seed.
 const (
 	simSeeds            = 44               // fixed seeds at the full size
-	simShort            = 12               // fixed seeds at the short size
+	simShortSeeds       = 12               // fixed seeds at the short size
 	minSeedsForCoverage = 600              // with fewer seeds, rare events may not occur
-	simFault            = 12 * time.Second // virtual time during which faults are injected
-	simHealing          = 40 * time.Second // deadline for recovery
+	simFaultDuration    = 12 * time.Second // virtual time during which faults are injected
+	simRecoveryTimeout  = 40 * time.Second // deadline for recovery
 
 	envSeeds = "UNDERSTUDY_SIM_SEEDS" // number of additional, time-based seeds
 	envSeed  = "UNDERSTUDY_SIM_SEED"  // a single seed to run
@@ -38,53 +38,53 @@ const (
 // after every step. On a violation it prints the seed and the end of the trace.
 func TestSimulation(t *testing.T) {
 	seeds := make([]uint64, 0, simSeeds+1)
-	fresh := 0
+	extraSeeds := 0
 	if n, err := strconv.Atoi(os.Getenv(envSeeds)); err == nil {
-		fresh = n
+		extraSeeds = n
 	}
-	if one, err := strconv.ParseUint(os.Getenv(envSeed), 10, 64); err == nil {
-		seeds, fresh = append(seeds, one), 0
+	if seed, err := strconv.ParseUint(os.Getenv(envSeed), 10, 64); err == nil {
+		seeds, extraSeeds = append(seeds, seed), 0
 	} else {
-		for s := range testsize.Choose[uint64](simShort, simSeeds) {
+		for s := range testsize.Choose[uint64](simShortSeeds, simSeeds) {
 			seeds = append(seeds, s)
 		}
 	}
 	skipped := parseNumbers(os.Getenv(envSkip))
 	base := uint64(time.Now().UnixNano())
-	for i := range uint64(fresh) {
+	for i := range uint64(extraSeeds) {
 		seeds = append(seeds, base+i)
 	}
-	if fresh > 0 {
+	if extraSeeds > 0 {
 		t.Logf("fresh seeds from %d", base)
 	}
 	var total checker
 	steps := 0
 	for i, seed := range seeds {
-		w := simulate(seed, false, skipped)
-		if w.check.violation != "" {
-			t.Fatal(describeViolation(w, seed, i+1, steps+w.steps))
+		sim := simulate(seed, false, skipped)
+		if sim.check.violation != "" {
+			t.Fatal(describeViolation(sim, seed, i+1, steps+sim.steps))
 		}
-		steps += w.steps
-		total.acks += w.check.acks
-		total.failovers += w.check.failovers
-		total.switchovers += w.check.switchovers
-		total.handOffs += w.check.handOffs
-		total.replacements += w.check.replacements
-		total.rebuilds += w.check.rebuilds
-		total.degradedFailovers += w.check.degradedFailovers
-		total.restores += w.check.restores
-		total.serves += w.check.serves
-		total.reads += w.check.reads
-		total.requests.dedupHits += w.check.requests.dedupHits
-		total.clients.undecided += w.check.clients.undecided
+		steps += sim.steps
+		total.acks += sim.check.acks
+		total.failovers += sim.check.failovers
+		total.switchovers += sim.check.switchovers
+		total.gracefulStops += sim.check.gracefulStops
+		total.replacements += sim.check.replacements
+		total.rebuilds += sim.check.rebuilds
+		total.degradedFailovers += sim.check.degradedFailovers
+		total.restores += sim.check.restores
+		total.serves += sim.check.serves
+		total.reads += sim.check.reads
+		total.requests.dedupHits += sim.check.requests.dedupHits
+		total.clients.undecided += sim.check.clients.undecided
 	}
-	t.Logf("%d seeds, %d writes acknowledged, %d reads served, %d primary changes, %d of them switchovers, %d hand-offs, %d replacements, %d rebuilds, %d degraded failovers, %d restores, %d deduplicated requests, %d steps, %d history checks timed out", len(seeds), total.acks, total.reads, total.failovers, total.switchovers, total.handOffs, total.replacements, total.rebuilds, total.degradedFailovers, total.restores, total.requests.dedupHits, steps, total.clients.undecided)
+	t.Logf("%d seeds, %d writes acknowledged, %d reads served, %d primary changes, %d of them switchovers, %d hand-offs, %d replacements, %d rebuilds, %d degraded failovers, %d restores, %d deduplicated requests, %d steps, %d history checks timed out", len(seeds), total.acks, total.reads, total.failovers, total.switchovers, total.gracefulStops, total.replacements, total.rebuilds, total.degradedFailovers, total.restores, total.requests.dedupHits, steps, total.clients.undecided)
 	if len(seeds) >= minSeedsForCoverage {
 		require.Greater(t, total.acks, 20*len(seeds), "too little progress for a meaningful test")
 		require.Greater(t, total.reads, 20*len(seeds), "too little progress for a meaningful test")
 		require.Greater(t, total.failovers, len(seeds), "insufficient coverage")
 		require.Greater(t, total.switchovers, len(seeds)/5, "insufficient coverage")
-		require.Greater(t, total.handOffs, len(seeds)/4, "insufficient coverage")
+		require.Greater(t, total.gracefulStops, len(seeds)/4, "insufficient coverage")
 		require.Greater(t, total.requests.dedupHits, len(seeds), "insufficient coverage")
 		require.Greater(t, total.replacements, len(seeds)/4, "insufficient coverage")
 		require.Greater(t, total.rebuilds, len(seeds)/20, "insufficient coverage")
@@ -95,19 +95,19 @@ func TestSimulation(t *testing.T) {
 
 // simulate runs one seed and returns the final state.
 func simulate(seed uint64, tracing bool, skip []int) *simulation {
-	w := newSimulation(seed, tracing, skip)
-	w.run()
-	return w
+	sim := newSimulation(seed, tracing, skip)
+	sim.run()
+	return sim
 }
 
 // newSimulation returns a simulation in which no event has run yet.
 func newSimulation(seed uint64, tracing bool, skip []int) *simulation {
-	w := &simulation{
+	sim := &simulation{
 		rng: rand.New(rand.NewPCG(seed, 1)), now: time.Unix(1_000_000, 0),
-		cuts: map[[2]string]time.Time{}, adding: map[protocol.UUID]protocol.Version{}, check: newChecker(), seed: seed, tracing: tracing, skip: skip,
+		partitions: map[[2]string]time.Time{}, pendingAdds: map[protocol.UUID]protocol.Version{}, check: newChecker(), seed: seed, tracing: tracing, skip: skip,
 	}
-	w.start = w.now
-	return w
+	sim.start = sim.now
+	return sim
 }
 
 // run starts the cluster, injects faults, and waits for recovery.
@@ -115,14 +115,14 @@ func (s *simulation) run() {
 	size := 2 + s.rng.IntN(3)
 	settings := protocol.DefaultSettings()
 	settings.ReplicationFactor = 2 + s.rng.IntN(min(2, size-1))
-	settings.ReplaceAfter = protocol.Duration(time.Second + s.upTo(2*time.Second))
-	s.reg, _ = s.reg.Apply(registry.Command{Found: &registry.Found{Cluster: "c", Settings: settings}})
+	settings.ReplaceAfter = protocol.Duration(time.Second + s.randDuration(2*time.Second))
+	s.reg, _ = s.reg.Apply(registry.Command{Init: &registry.Init{Cluster: "c", Settings: settings}})
 	s.faults = s.drawFaults()
 	s.startMonitors()
 	for i := range size {
 		n := newNode(string(rune('a' + i)))
 		s.nodes = append(s.nodes, n)
-		s.after(s.upTo(500*time.Millisecond), func() { s.startProcess(n) })
+		s.after(s.randDuration(500*time.Millisecond), func() { s.startProcess(n) })
 	}
 	s.every(300*time.Millisecond, func() bool {
 		s.confirmMoves()
@@ -135,7 +135,7 @@ func (s *simulation) run() {
 	s.planDegradations()
 	s.planRestores()
 	s.after(time.Second, s.injectFaults)
-	s.runUntil(s.start.Add(simFault))
+	s.runUntil(s.start.Add(simFaultDuration))
 	if s.check.violation != "" {
 		return
 	}
@@ -145,59 +145,59 @@ func (s *simulation) run() {
 	s.checkHistory()
 }
 
-// recover checks liveness: without faults, the cluster must become healthy within simHealing.
+// recover checks liveness: without faults, the cluster must become healthy within simRecoveryTimeout.
 func (s *simulation) recover() {
-	end := s.now.Add(simHealing)
+	end := s.now.Add(simRecoveryTimeout)
 	for s.now.Before(end) && s.check.violation == "" {
 		s.runUntil(s.now.Add(200 * time.Millisecond))
 		if s.isLost() || s.healthProblem() == "" {
 			return
 		}
 	}
-	if s.check.violation == "" && !s.awaitsRebuild() { // the rebuild may require force
-		s.check.fail(s, "not healthy after %s: %s", simHealing, s.healthProblem())
+	if s.check.violation == "" && !s.needsRebuild() { // the rebuild may require force
+		s.check.fail(s, "not healthy after %s: %s", simRecoveryTimeout, s.healthProblem())
 	}
 }
 
 // isLost reports whether every in-sync directory is lost, in which case no failover may ever happen.
 func (s *simulation) isLost() bool {
-	rec := s.reg.Maps[0]
+	cfg := s.reg.Maps[0]
 	for _, n := range s.machines() {
-		if n.dir != nil && !n.dir.restored && rec.IsInSync(n.dir.uuid) {
+		if n.dir != nil && !n.dir.restored && cfg.IsInSync(n.dir.uuid) {
 			return false
 		}
 	}
-	return rec.Epoch > 0
+	return cfg.Epoch > 0
 }
 
 // healthProblem returns the reason why the cluster is not fully healthy, or "" if it is.
 func (s *simulation) healthProblem() string {
-	rec := s.reg.Maps[0]
-	primary := s.running(rec.Primary.UUID)
+	cfg := s.reg.Maps[0]
+	primary := s.runningProcess(cfg.Primary.UUID)
 	switch {
-	case rec.Epoch == 0:
+	case cfg.Epoch == 0:
 		return "there is no primary"
-	case primary == nil || primary.me != rec.Primary:
+	case primary == nil || primary.self != cfg.Primary:
 		return "the configured primary is not running"
 	case !primary.core.Serving():
 		return "the primary does not serve"
-	case len(rec.Members) < s.reg.Settings.ReplicationFactor:
+	case len(cfg.Members) < s.reg.Settings.ReplicationFactor:
 		return "there are too few members"
-	case len(rec.Members) > s.reg.Settings.ReplicationFactor:
+	case len(cfg.Members) > s.reg.Settings.ReplicationFactor:
 		return "there are too many members"
 	case s.monitor.core.Prediction(0, s.now).Planned != "":
 		return "a planned change is pending: " + s.monitor.core.Prediction(0, s.now).Planned
-	case primary.core.Primary().Quiesced():
+	case primary.core.Primary().IsQuiesced():
 		return "the primary is quiesced"
 	}
-	for _, u := range rec.Members {
-		p := s.running(u)
+	for _, u := range cfg.Members {
+		p := s.runningProcess(u)
 		switch {
 		case p == nil:
 			return string(u) + " is not running"
 		case p.stopping:
 			return string(u) + " is stopping"
-		case !rec.IsInSync(u):
+		case !cfg.IsInSync(u):
 			return string(u) + " is not in sync"
 		case p != primary && p.core.State() != protocol.StateStandby:
 			return string(u) + " is " + string(p.core.State())
@@ -257,26 +257,26 @@ func (l *longRun) work(length time.Duration) {
 		l.mu.Lock()
 		seed := l.next
 		l.next++
-		over := l.failed != nil || time.Since(l.start) >= length
+		done := l.failed != nil || time.Since(l.start) >= length
 		l.mu.Unlock()
-		if over {
+		if done {
 			return
 		}
 		l.add(simulate(seed, false, nil), seed)
 	}
 }
 
-func (l *longRun) add(w *simulation, seed uint64) {
+func (l *longRun) add(sim *simulation, seed uint64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.runs++
-	l.steps += w.steps
-	l.acks += w.check.acks
-	l.reads += w.check.reads
-	l.failovers += w.check.failovers
-	l.undecided += w.check.clients.undecided
-	if w.check.violation != "" && l.failed == nil {
-		l.failed, l.seed = w, seed
+	l.steps += sim.steps
+	l.acks += sim.check.acks
+	l.reads += sim.check.reads
+	l.failovers += sim.check.failovers
+	l.undecided += sim.check.clients.undecided
+	if sim.check.violation != "" && l.failed == nil {
+		l.failed, l.seed = sim, seed
 	}
 	if time.Since(l.reportedAt) >= progressInterval {
 		l.report()
@@ -295,17 +295,17 @@ const shrinkTries = 300
 // shrink minimizes a failure by omitting faults one at a time as long as a violation remains, and returns the numbers
 // of the omitted faults. Omitting a fault shifts the random sequence, so the remaining violation may be a different
 // one.
-func shrink(broken *simulation, seed uint64) []int {
-	skip := slices.Clone(broken.skip)
-	for tries, i := 0, broken.faultCount; i > 0 && tries < shrinkTries; i-- {
+func shrink(failed *simulation, seed uint64) []int {
+	skip := slices.Clone(failed.skip)
+	for tries, i := 0, failed.faultCount; i > 0 && tries < shrinkTries; i-- {
 		if slices.Contains(skip, i) {
 			continue
 		}
 		tries++
 		smaller := append(slices.Clone(skip), i)
-		if w := simulate(seed, false, smaller); w.check.violation != "" {
+		if sim := simulate(seed, false, smaller); sim.check.violation != "" {
 			skip = smaller
-			i = min(i, w.faultCount+1) // the run may have ended earlier
+			i = min(i, sim.faultCount+1) // the run may have ended earlier
 		}
 	}
 	slices.Sort(skip)
@@ -313,22 +313,22 @@ func shrink(broken *simulation, seed uint64) []int {
 }
 
 // describeViolation returns the trace of the minimized failure, and instructions for reproducing it.
-func describeViolation(broken *simulation, seed uint64, runs, steps int) string {
+func describeViolation(failed *simulation, seed uint64, runs, steps int) string {
 	const last = 400
-	skip := shrink(broken, seed)
-	w := simulate(seed, true, skip)
-	left := 0
-	for i := range w.faultCount {
+	skip := shrink(failed, seed)
+	sim := simulate(seed, true, skip)
+	remaining := 0
+	for i := range sim.faultCount {
 		if !slices.Contains(skip, i+1) {
-			left++
+			remaining++
 		}
 	}
-	trace := strings.Join(w.trace[max(0, len(w.trace)-last):], "\n")
+	trace := strings.Join(sim.trace[max(0, len(sim.trace)-last):], "\n")
 	return fmt.Sprintf("%s\nseed %d: %s (reproduce with %s=%d %s=%s; %d faults remain; caught in run %d, after %d steps)",
-		trace, seed, w.check.violation, envSeed, seed, envSkip, numbers(skip), left, runs, steps)
+		trace, seed, sim.check.violation, envSeed, seed, envSkip, formatNumbers(skip), remaining, runs, steps)
 }
 
-func numbers(list []int) string {
+func formatNumbers(list []int) string {
 	var out []string
 	for _, n := range list {
 		out = append(out, strconv.Itoa(n))
@@ -359,21 +359,21 @@ type simulation struct {
 	nodes []*node
 	// clones are machines with a clone of a node's directory. Their processes report as that node.
 	clones []*node
-	// adding maps each replica whose addition was requested to the request's version. The registry may accept the
+	// pendingAdds maps each replica whose addition was requested to the request's version. The registry may accept the
 	// request until that version is superseded.
-	adding map[protocol.UUID]protocol.Version
+	pendingAdds map[protocol.UUID]protocol.Version
 	// monitors holds each monitor's latest incarnation. monitor is the leader, the only one whose commands the registry
 	// accepts.
-	monitors  []*monitorProcess
-	starts    int // monitor starts so far
-	monitor   *monitorProcess
-	reg       registry.Registry
-	cuts      map[[2]string]time.Time // one-way partitions and when they heal
-	faults    faultMix
-	faultFree bool // no faults are injected and no messages are lost
-	writes    int
-	addresses int // number of addresses used so far
-	steps     int
+	monitors   []*monitorProcess
+	starts     int // monitor starts so far
+	monitor    *monitorProcess
+	reg        registry.Registry
+	partitions map[[2]string]time.Time // one-way partitions and when they heal
+	faults     faultMix
+	faultFree  bool // no faults are injected and no messages are lost
+	writes     int
+	addresses  int // number of addresses used so far
+	steps      int
 	// faultCount is the number of faults so far. skip lists the numbers of the faults to omit.
 	faultCount int
 	skip       []int
@@ -431,8 +431,8 @@ func (s *simulation) after(d time.Duration, do func()) {
 }
 
 // every runs do periodically, with jitter, until it returns false.
-func (s *simulation) every(d time.Duration, do func() (again bool)) {
-	s.after(d+s.upTo(d/20), func() {
+func (s *simulation) every(d time.Duration, do func() (repeat bool)) {
+	s.after(d+s.randDuration(d/20), func() {
 		if do() {
 			s.every(d, do)
 		}
@@ -445,14 +445,14 @@ func (s *simulation) runUntil(t time.Time) {
 		e := heap.Pop(&s.queue).(event)
 		s.now = e.at
 		s.steps++
-		s.safely(e.do)
-		s.safely(func() { s.check.invariants(s) })
+		s.runRecovering(e.do)
+		s.runRecovering(func() { s.check.checkInvariants(s) })
 	}
 	s.now = t
 }
 
-// safely reports a panic, such as a failed assertion, as a violation.
-func (s *simulation) safely(do func()) {
+// runRecovering reports a panic, such as a failed assertion, as a violation.
+func (s *simulation) runRecovering(do func()) {
 	defer func() {
 		if p := recover(); p != nil {
 			s.check.fail(s, "panic: %v", p)
@@ -467,8 +467,8 @@ func (s *simulation) tracef(format string, args ...any) {
 	}
 }
 
-// upTo returns a random duration in [0, d).
-func (s *simulation) upTo(d time.Duration) time.Duration {
+// randDuration returns a random duration in [0, d).
+func (s *simulation) randDuration(d time.Duration) time.Duration {
 	if d <= 0 {
 		return 0
 	}
@@ -480,27 +480,29 @@ func (s *simulation) chance(n int) bool { return !s.faultFree && s.rng.IntN(n) =
 
 // delay returns a random network latency with a long tail.
 func (s *simulation) delay() time.Duration {
-	d := 100*time.Microsecond + s.upTo(time.Millisecond)
+	d := 100*time.Microsecond + s.randDuration(time.Millisecond)
 	if s.faults.slowNet && s.chance(20) {
-		d += s.upTo(200 * time.Millisecond)
+		d += s.randDuration(200 * time.Millisecond)
 	}
 	return d
 }
 
-func (s *simulation) isCut(from, to string) bool { return s.now.Before(s.cuts[[2]string{from, to}]) }
+func (s *simulation) isPartitioned(from, to string) bool {
+	return s.now.Before(s.partitions[[2]string{from, to}])
+}
 
 // send delivers a message outside any stream. It may be lost, delayed, or duplicated much later.
 func (s *simulation) send(from, to string, arrive func()) {
-	if s.isCut(from, to) || (s.faults.lossy && s.chance(15)) {
+	if s.isPartitioned(from, to) || (s.faults.lossy && s.chance(15)) {
 		return
 	}
 	s.after(s.delay(), func() {
-		if !s.isCut(from, to) {
+		if !s.isPartitioned(from, to) {
 			arrive()
 		}
 	})
 	if s.faults.duplicates && s.chance(10) {
-		s.after(s.upTo(3*time.Second), arrive)
+		s.after(s.randDuration(3*time.Second), arrive)
 	}
 }
 
@@ -530,10 +532,10 @@ type directory struct {
 
 // entry is a journal record. id distinguishes different records at the same position.
 type entry struct {
-	at     protocol.Position
-	id     int
-	commit protocol.Seq
-	by     protocol.ReplicaIncarnation // set only for an epoch-start
+	at        protocol.Position
+	id        int
+	commit    protocol.Seq
+	startedBy protocol.ReplicaIncarnation // set only for an epoch-start
 	// request is the request ID, or 0 for none. rejected reports whether the request was rejected.
 	request  int
 	rejected bool
@@ -546,9 +548,9 @@ func (d *directory) last() protocol.Position {
 	return d.records[len(d.records)-1].at
 }
 
-// saved returns the state that a starting process recovers from d.
-func (d *directory) saved() replication.Saved {
-	s := replication.Saved{Accepted: d.accepted, Last: d.last()}
+// persistentState returns the state that a starting process recovers from d.
+func (d *directory) persistentState() replication.PersistentState {
+	s := replication.PersistentState{Accepted: d.accepted, Last: d.last()}
 	for _, r := range d.records {
 		s.Commit = max(s.Commit, r.commit)
 		if n := len(s.Boundaries); n == 0 || s.Boundaries[n-1].Epoch != r.at.Epoch {
@@ -561,8 +563,8 @@ func (d *directory) saved() replication.Saved {
 // machines returns the nodes and their clones.
 func (s *simulation) machines() []*node { return append(slices.Clip(s.nodes), s.clones...) }
 
-// listening returns the process at an address, or nil.
-func (s *simulation) listening(address string) *process {
+// processAt returns the process at an address, or nil.
+func (s *simulation) processAt(address string) *process {
 	for _, n := range s.machines() {
 		if n.address == address && n.process != nil && !n.process.dead {
 			return n.process
@@ -571,10 +573,10 @@ func (s *simulation) listening(address string) *process {
 	return nil
 }
 
-// running returns the process of replica u at its registered address, or nil.
-func (s *simulation) running(u protocol.UUID) *process {
-	e, _ := s.reg.NodeOf(u)
-	if p := s.listening(e.Address); p != nil && p.me.UUID == u {
+// runningProcess returns the process of replica u at its registered address, or nil.
+func (s *simulation) runningProcess(u protocol.UUID) *process {
+	e, _ := s.reg.NodeByUUID(u)
+	if p := s.processAt(e.Address); p != nil && p.self.UUID == u {
 		return p
 	}
 	return nil

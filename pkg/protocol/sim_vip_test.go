@@ -18,17 +18,17 @@ func TestSimulation_VIPHandover(t *testing.T) {
 	testsize.FullOnly(t)
 	handovers := 0
 	for seed := range uint64(8) {
-		w := newSimulation(seed, false, nil)
+		sim := newSimulation(seed, false, nil)
 		rng := rand.New(rand.NewPCG(seed, 40))
-		w.planCables(rng)
-		w.run()
-		handovers += w.unplugPrimary(rng)
-		require.Empty(t, w.check.violation, "seed %d", seed)
+		sim.planLinkFaults(rng)
+		sim.run()
+		handovers += sim.unplugPrimary(rng)
+		require.Empty(t, sim.check.violation, "seed %d", seed)
 	}
 	require.Positive(t, handovers, "insufficient coverage")
 }
 
-func (s *simulation) plug(n *node, in bool) {
+func (s *simulation) setLink(n *node, in bool) {
 	v := protocol.VIP{Address: "10.0.0.100", Usable: in}
 	if !in {
 		v.Fault = "no carrier"
@@ -36,13 +36,13 @@ func (s *simulation) plug(n *node, in bool) {
 	s.vips[n.name] = v
 }
 
-// planCables takes links down and up at random until faults are disabled.
-func (s *simulation) planCables(rng *rand.Rand) {
+// planLinkFaults takes links down and up at random until faults are disabled.
+func (s *simulation) planLinkFaults(rng *rand.Rand) {
 	s.vips = map[string]protocol.VIP{}
 	s.every(time.Second, func() bool {
 		for _, n := range s.nodes {
 			if _, known := s.vips[n.name]; s.faultFree || !known || rng.IntN(4) == 0 {
-				s.plug(n, s.faultFree || rng.IntN(2) == 0)
+				s.setLink(n, s.faultFree || rng.IntN(2) == 0)
 			}
 		}
 		return !s.faultFree
@@ -58,20 +58,20 @@ func (s *simulation) unplugPrimary(rng *rand.Rand) int {
 	}
 	before := s.reg.Maps[0]
 	for _, n := range s.nodes {
-		s.plug(n, !n.is(before.Primary.UUID) && rng.IntN(4) > 0)
+		s.setLink(n, !n.hasDirectory(before.Primary.UUID) && rng.IntN(4) > 0)
 	}
-	canHold := func(u protocol.UUID) bool { return s.vips[s.reg.NameOf(u)].Usable }
-	better := before.Relieved.IsZero() && slices.ContainsFunc(before.InSync, canHold)
+	canHold := func(u protocol.UUID) bool { return s.vips[s.reg.NodeName(u)].Usable }
+	wantFailover := before.DegradedFailoverAt.IsZero() && slices.ContainsFunc(before.InSync, canHold)
 	s.runUntil(s.now.Add(7 * time.Second)) // A late restore raises the epoch, which restarts the 3s delay.
 	after := s.reg.Maps[0]
-	if canHold(after.Primary.UUID) != better || (!better && after.Primary != before.Primary) {
-		s.check.fail(s, "a standby can hold the VIP: %v, but: %+v", better, s.monitor.core.Prediction(0, s.now))
+	if canHold(after.Primary.UUID) != wantFailover || (!wantFailover && after.Primary != before.Primary) {
+		s.check.fail(s, "a standby can hold the VIP: %v, but: %+v", wantFailover, s.monitor.core.Prediction(0, s.now))
 	}
-	if !better {
+	if !wantFailover {
 		return 0
 	}
 	for _, n := range s.nodes {
-		s.plug(n, !n.is(after.Primary.UUID))
+		s.setLink(n, !n.hasDirectory(after.Primary.UUID))
 	}
 	s.runUntil(s.now.Add(4 * time.Second))
 	if s.reg.Maps[0].Primary != after.Primary {

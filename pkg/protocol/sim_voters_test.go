@@ -12,34 +12,34 @@ type monitorDisk struct {
 	isolated    bool      // the monitor has isolated itself until the disk recovers
 }
 
-// hangMonitorDisks stalls the leader's disk, and sometimes those of other monitors.
-func (s *simulation) hangMonitorDisks() {
+// stallMonitorDisks stalls the leader's disk, and sometimes those of other monitors.
+func (s *simulation) stallMonitorDisks() {
 	for _, m := range s.monitors {
-		if !m.hangs() && (m == s.monitor || s.rng.IntN(4) == 0) {
+		if !m.isDiskStalled() && (m == s.monitor || s.rng.IntN(4) == 0) {
 			s.tracef("the disk of %s hangs", m.name)
 			m.disk = monitorDisk{from: s.now, until: s.now.Add(failover.LogStallTimeout/2 + s.downtime())}
 		}
 	}
 }
 
-func (m *monitorProcess) hangs() bool { return m.w.now.Before(m.disk.until) }
+func (m *monitorProcess) isDiskStalled() bool { return m.sim.now.Before(m.disk.until) }
 
 // watchLeaderDisk lets a leader with a stalled disk isolate itself, which it must do if and only if the others can
 // elect a successor.
 func (s *simulation) watchLeaderDisk() {
 	leader := s.monitor
-	if !leader.hangs() || !leader.isHealthy() {
+	if !leader.isDiskStalled() || !leader.isHealthy() {
 		return
 	}
 	var voters failover.Voters
 	for _, m := range s.monitors {
-		v := failover.Voter{Name: m.name, Responding: m.isHealthy(), Fast: m.isHealthy() && !m.hangs()}
-		if m.isHealthy() && m.hangs() {
-			v.Waited = s.now.Sub(m.disk.from)
+		v := failover.Voter{Name: m.name, Responding: m.isHealthy(), FastDisk: m.isHealthy() && !m.isDiskStalled()}
+		if m.isHealthy() && m.isDiskStalled() {
+			v.OldestWriteAge = s.now.Sub(m.disk.from)
 		}
 		for _, other := range s.monitors {
 			if other != m && other.isHealthy() {
-				v.Reaches = append(v.Reaches, other.name)
+				v.ReachablePeers = append(v.ReachablePeers, other.name)
 			}
 		}
 		voters = append(voters, v)
@@ -49,17 +49,17 @@ func (s *simulation) watchLeaderDisk() {
 	if leader.disk.isolated != (stalled && len(s.electable())*2 > len(s.monitors)) {
 		s.check.fail(s, "the leader's disk is stalled, unexpected isolated=%v: %+v", leader.disk.isolated, voters)
 	}
-	if stalled && voters.CheckCanStore(leader.name) == nil {
+	if stalled && voters.CheckCanCommit(leader.name) == nil {
 		s.check.fail(s, "the status does not report the leader's stalled disk: %+v", voters)
 	}
 }
 
 // electable returns the monitors that can take part in an election.
-func (s *simulation) electable() (able []*monitorProcess) {
+func (s *simulation) electable() (candidates []*monitorProcess) {
 	for _, m := range s.monitors {
-		if m.isHealthy() && !m.hangs() {
-			able = append(able, m)
+		if m.isHealthy() && !m.isDiskStalled() {
+			candidates = append(candidates, m)
 		}
 	}
-	return able
+	return candidates
 }

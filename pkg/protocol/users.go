@@ -16,18 +16,18 @@ type Permission string
 
 // Permissions. Each implies the preceding ones.
 const (
-	MayRead  Permission = "read"
-	MayWrite Permission = "write"
-	MayAdmin Permission = "admin" // admin requests and everything else
+	PermRead  Permission = "read"
+	PermWrite Permission = "write"
+	PermAdmin Permission = "admin" // admin requests and everything else
 )
 
 // permissions is ordered from least to most privileged.
-var permissions = []Permission{MayRead, MayWrite, MayAdmin}
+var permissions = []Permission{PermRead, PermWrite, PermAdmin}
 
 // User is an account for an application or a person.
 type User struct {
-	Name string     `json:"name"`
-	Can  Permission `json:"can"`
+	Name       string     `json:"name"`
+	Permission Permission `json:"can"`
 	// Map restricts the user to one map, or is nil for all maps. It is an ID rather than a name so that the permission
 	// does not carry over to a new map that reuses a deleted map's name. Only a restore transfers it.
 	Map *MapID `json:"map,omitempty"`
@@ -36,11 +36,11 @@ type User struct {
 	Passwords [][]byte `json:"passwords"`
 }
 
-// May reports whether u has the given permission on a map. If on is nil, the permission must cover all maps.
-func (u User) May(permission Permission, on *MapID) bool {
+// HasPermission reports whether u has the given permission on a map. If on is nil, the permission must cover all maps.
+func (u User) HasPermission(permission Permission, mapID *MapID) bool {
 	need := slices.Index(permissions, permission)
-	granted := need >= 0 && slices.Index(permissions, u.Can) >= need
-	return granted && (u.Map == nil || (on != nil && *on == *u.Map))
+	granted := need >= 0 && slices.Index(permissions, u.Permission) >= need
+	return granted && (u.Map == nil || (mapID != nil && *mapID == *u.Map))
 }
 
 // Users is the immutable user list, sorted by name. Every change increments Version, which determines the newer of two
@@ -57,33 +57,33 @@ func (u Users) Find(name string) (index int, found bool) {
 	})
 }
 
-// CheckUser validates a user's name and permission. oneMap indicates that the permission is restricted to a single map.
-func CheckUser(name string, can Permission, oneMap bool) error {
+// CheckUser validates a user's name and permission. singleMap indicates that the permission is restricted to a single map.
+func CheckUser(name string, permission Permission, singleMap bool) error {
 	if err := CheckName("user", name); err != nil {
 		return err
 	}
 	switch {
 	case name == RootUser:
 		return problem.Errorf(problem.BadRequest, "%s is reserved for the cluster secret: choose another name", name)
-	case !slices.Contains(permissions, can):
-		return problem.Errorf(problem.BadRequest, "%q is not a valid permission: use read, write or admin", can)
-	case can == MayAdmin && oneMap:
+	case !slices.Contains(permissions, permission):
+		return problem.Errorf(problem.BadRequest, "%q is not a valid permission: use read, write or admin", permission)
+	case permission == PermAdmin && singleMap:
 		return problem.Errorf(problem.BadRequest,
 			"the admin permission applies to the whole cluster: omit the map, or use write")
 	}
 	return nil
 }
 
-// Saved is the cluster state that a backup contains in addition to the maps.
-type Saved struct {
-	Settings Settings    `json:"settings"`
-	Users    []SavedUser `json:"users"` // sorted by name
+// BackupMetadata is the cluster state that a backup contains in addition to the maps.
+type BackupMetadata struct {
+	Settings Settings     `json:"settings"`
+	Users    []BackupUser `json:"users"` // sorted by name
 }
 
-// SavedUser is a [User] in a backup. It refers to its map by name, because a restored map is assigned a new ID.
-type SavedUser struct {
-	Name      string     `json:"name"`
-	Can       Permission `json:"can"`
-	Map       string     `json:"map,omitempty"` // empty for all maps
-	Passwords [][]byte   `json:"passwords"`
+// BackupUser is a [User] in a backup. It refers to its map by name, because a restored map is assigned a new ID.
+type BackupUser struct {
+	Name       string     `json:"name"`
+	Permission Permission `json:"can"`
+	Map        string     `json:"map,omitempty"` // empty for all maps
+	Passwords  [][]byte   `json:"passwords"`
 }

@@ -9,24 +9,24 @@ import (
 func TestUser_PermissionsIncludeWeakerOnes(t *testing.T) {
 	one, other := new(MapID(1)), new(MapID(2))
 	for _, test := range []struct {
-		can   Permission
-		on    *MapID
-		do    Permission
-		where *MapID
-		may   bool
+		permission Permission
+		on         *MapID
+		do         Permission
+		mapID      *MapID
+		allowed    bool
 	}{
-		{MayRead, nil, MayRead, nil, true},
-		{MayRead, nil, MayRead, one, true},
-		{MayRead, nil, MayWrite, one, false},
-		{MayWrite, nil, MayRead, nil, true},
-		{MayWrite, nil, MayAdmin, nil, false},
-		{MayAdmin, nil, MayWrite, one, true},
-		{MayWrite, one, MayWrite, one, true},
-		{MayWrite, one, MayRead, other, false},
-		{MayWrite, one, MayRead, nil, false},
-		{"", nil, MayRead, nil, false},
-		{MayAdmin, nil, "", nil, false},
+		{PermRead, nil, PermRead, nil, true},
+		{PermRead, nil, PermRead, one, true},
+		{PermRead, nil, PermWrite, one, false},
+		{PermWrite, nil, PermRead, nil, true},
+		{PermWrite, nil, PermAdmin, nil, false},
+		{PermAdmin, nil, PermWrite, one, true},
+		{PermWrite, one, PermWrite, one, true},
+		{PermWrite, one, PermRead, other, false},
+		{PermWrite, one, PermRead, nil, false},
+		{"", nil, PermRead, nil, false},
+		{PermAdmin, nil, "", nil, false},
 	} {
-		require.Equal(t, test.may, User{Can: test.can, Map: test.on}.May(test.do, test.where), "%+v", test)
+		require.Equal(t, test.allowed, User{Permission: test.permission, Map: test.on}.HasPermission(test.do, test.mapID), "%+v", test)
 	}
 }

@@ -19,7 +19,7 @@ func vipMutants() []mutant.Mutant {
 		mutant.One("two links may recover together", file, "&& recovered &&", "&& (recovered || true) &&"),
 		mutant.One("a full standby does not get the VIP", file, " && w.checkPreferred(f.config) == nil", ""),
 		mutant.One("a different VIP does not count", file, "return f.primary == nil ||", "return true ||"),
-		mutant.One("a failover prefers a node that can hold the VIP", "failover/promote.go", "oneIf(!f.canHoldVIP(w)),", "0,"),
+		mutant.One("a failover prefers a node that can hold the VIP", "failover/promote.go", "boolToInt(!f.canHoldVIP(w)),", "0,"),
 		mutant.One("rebalancing preserves the VIP", "failover/internal/placement/placement.go", "if to.LacksVIP {", "if false {"),
 	}
 }

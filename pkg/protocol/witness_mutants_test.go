@@ -17,16 +17,16 @@ func TestWitnessRulesMutants(t *testing.T) {
 	mutanttest.Run(t, []mutant.Mutant{
 		mutant.One("each write has a nonce", witnessRules, "o.Nonce = r.current.nonce", ""),
 		mutant.One("acquire requires this monitor to be listed", witnessRules, "slices.Contains(o.InSync, r.self) && ", ""),
-		mutant.One("acquire removes the other monitor", witnessRules, "InSync: []string{r.self}, Entry", "InSync: o.InSync, Entry"),
+		mutant.One("acquire removes the other monitor", witnessRules, "InSync: []string{r.self}, Index", "InSync: o.InSync, Entry"),
 		mutant.One("acquire always writes", witnessRules, "\tcase raft.Term != r.current.acquireTerm",
-			"\tcase len(o.InSync) == 1:\n r.Written()\n return Step{}\n\tcase raft.Term != r.current.acquireTerm"),
+			"\tcase len(o.InSync) == 1:\n r.HandleWrite()\n return Step{}\n\tcase raft.Term != r.current.acquireTerm"),
 		mutant.One("acquire holds only after the response", witnessRules, "	return r.write(Object{InSync: []string{r.self}",
-			"	r.Written()\n	return r.write(Object{InSync: []string{r.self}"),
-		mutant.One("a hold lasts one term", witnessRules, " && r.held == term", ""),
-		mutant.One("an uncommitted entry requires the hold", witnessRules, "!r.Holds(term) && entry > committed", "false"),
+			"\tr.HandleWrite()\n\treturn r.write(Object{InSync: []string{r.self}"),
+		mutant.One("a hold lasts one term", witnessRules, " && r.heldTerm == term", ""),
+		mutant.One("an uncommitted entry requires the hold", witnessRules, "!r.IsHeld(term) && entry > committed", "false"),
 		mutant.One("a new object lists no monitor", witnessRules, "InSync: []string{}}", "InSync: raft.Monitors}"),
 		mutant.One("release queries the peer after its read", witnessRules, "return Step{Action: QueryPeer}",
-			"r.held = 0\n return r.write(Object{InSync: raft.Monitors, Entry: r.acknowledged.Entry})"),
+			"r.heldTerm = 0\n return r.write(Object{InSync: raft.Monitors, Entry: r.acknowledged.Entry})"),
 		mutant.One("release requires an entry of this term", witnessRules, "r.acknowledged.Term != raft.Term", "false"),
 		mutant.One("release requires the peer in this term", witnessRules, "a.Term != raft.Term || ", ""),
 		mutant.One("release requires the peer at the latest entry", witnessRules, " || a.Entry < r.acknowledged.Entry", ""),
@@ -40,7 +40,7 @@ func TestWitnessRulesMutants(t *testing.T) {
 // TestWitnessCloneMutants checks that, without this rule, a cloned cluster overwrites the original's witness object.
 func TestWitnessCloneMutants(t *testing.T) {
 	mutanttest.Run(t, []mutant.Mutant{
-		mutant.One("release never lowers the entry", witnessRules, "raft.LastEntry < o.Entry", "false"),
+		mutant.One("release never lowers the entry", witnessRules, "raft.LastIndex < o.Index", "false"),
 	}, mutant.Trial{Package: "./witness", Tests: "^TestClone_"}, func(t *testing.T, r mutant.Result) {
 		require.Contains(t, r.Output, "the original's object is overwritten")
 	})
@@ -50,20 +50,20 @@ func TestWitnessCloneMutants(t *testing.T) {
 // changes.
 func TestWitnessVoterMutants(t *testing.T) {
 	mutanttest.Run(t, []mutant.Mutant{
-		mutant.One("acquire writes to the log first", witnessRules, "return Step{Action: WriteLog}", "return Step{Action: Read}"),
-		mutant.One("acquire requires a log that reaches the entry", witnessRules, " && raft.LastEntry >= o.Entry", ""),
+		mutant.One("acquire writes to the log first", witnessRules, "return Step{Action: WriteLog}", "return Step{Action: HandleRead}"),
+		mutant.One("acquire requires a log that reaches the entry", witnessRules, " && raft.LastIndex >= o.Index", ""),
 		mutant.One("acquire ends with its term", witnessRules, "raft.Term != r.current.acquireTerm || ", ""),
 		mutant.One("a follower does not acquire", witnessRules, " || raft.Role == Follower", ""),
-		mutant.One("acquire preserves the entry", witnessRules, ", Entry: o.Entry}", "}"),
+		mutant.One("acquire preserves the entry", witnessRules, ", Index: o.Index}", "}"),
 		mutant.One("an earlier term lowers nothing", witnessRules, "term > a.Term || ", "term != a.Term || "),
-		mutant.One("a sole monitor releases only while it holds", witnessRules, "return r.Holds(raft.Term)", "return true"),
+		mutant.One("a sole monitor releases only while it holds", witnessRules, "return r.IsHeld(raft.Term)", "return true"),
 		mutant.One("a sole monitor keeps holding", witnessRules, "if len(raft.Monitors) > 1 {", "if true {"),
-		mutant.One("a shorter log starts no release", witnessVoter, "case raft.LastEntry < v.object.Entry:", "case false:"),
+		mutant.One("a shorter log starts no release", witnessVoter, "case raft.LastIndex < v.object.Entry:", "case false:"),
 		mutant.One("a stale object ends the hold", witnessVoter, "v.rules.Observe(o)", ""),
-		mutant.One("a rejected write grants no hold", witnessVoter, "if !isWritten {", "if false {"),
-		mutant.One("release requires a store that passed the test", witnessVoter, "v.verdict != passed || ", ""),
-		mutant.One("a store that failed the test grants no vote", witnessVoter, "		if v.verdict == failed {", "		if false {"),
+		mutant.One("a rejected write grants no hold", witnessVoter, "if !written {", "if false {"),
+		mutant.One("release requires a store that passed the test", witnessVoter, "v.conformance != passed || ", ""),
+		mutant.One("a store that failed the test grants no vote", witnessVoter, "\t\tif v.conformance == failed {", "		if false {"),
 		mutant.One("an unneeded acquire is abandoned", witnessVoter, " && !v.needsAcquire(now, raft) {", " && false {"),
-		mutant.One("a leader without a vote steps down", witnessVoter, "return now.Before(v.supportedAt.Add(acquireGracePeriod))", "return true"),
+		mutant.One("a leader without a vote steps down", witnessVoter, "return now.Before(v.lastQuorumAt.Add(acquireGracePeriod))", "return true"),
 	}, mutant.Trial{Package: "./witness", Env: []string{"UNDERSTUDY_ALL="}}, nil)
 }

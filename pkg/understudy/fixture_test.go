@@ -380,7 +380,7 @@ func (f *fakeMonitor) find(w http.ResponseWriter, r *http.Request) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if name := r.PathValue("name"); name != f.other.MapName {
-		web.WriteError(w, protocol.NoMap(name))
+		web.WriteError(w, protocol.NoSuchMapError(name))
 		return
 	}
 	_ = json.NewEncoder(w).Encode(wire.MapStatus{Map: f.other.Map, Name: f.other.MapName})

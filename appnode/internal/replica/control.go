@@ -232,7 +232,7 @@ func (c *control) nextEffects() []replication.Effect {
 	prev, applied := core.MapConfig(), false
 	if pending := core.pendingConfig; pending != nil {
 		core.pendingConfig = nil
-		applied = core.TakeConfig(*pending, time.Now())
+		applied = core.ApplyConfig(*pending, time.Now())
 		if applied {
 			c.primary.publish(core) // A smaller in-sync set may have committed records.
 		}
@@ -277,9 +277,9 @@ func (c *control) execute(ctx context.Context, e replication.Effect) error {
 		}
 	case replication.EffectPersistEpoch:
 		return c.persistEpoch(ctx, e.Epoch)
-	case replication.EffectSettle:
+	case replication.EffectCompleteRoleChange:
 		core := c.core.lock()
-		core.Settled(c.opts.Epochs.AcceptedEpoch(c.opts.Map), time.Now())
+		core.CompleteRoleChange(c.opts.Epochs.AcceptedEpoch(c.opts.Map), time.Now())
 		core.unlock()
 	case replication.EffectBeginPrimary:
 		run, err := c.primary.begin(e.Epoch)
@@ -298,7 +298,7 @@ func (c *control) execute(ctx context.Context, e replication.Effect) error {
 		c.streams.drop(e.Conn)
 	case replication.EffectQuiesced:
 		c.primary.reportQuiesced(e.Position)
-	case replication.EffectReopen:
+	case replication.EffectResume:
 		c.primary.reopen()
 	case replication.EffectLog:
 		c.opts.Log.Info().Str("standby", c.opts.NodeName(e.Peer)).Msg(e.Text)
@@ -332,7 +332,7 @@ func (c *control) persistEpoch(ctx context.Context, epoch protocol.Epoch) error 
 		case !disk.IsFull(err):
 			return fmt.Errorf("persist epoch %d: %w", epoch, err)
 		case ctx.Err() != nil:
-			return nil // EffectSettle will read back the old epoch.
+			return nil // EffectCompleteRoleChange will read back the old epoch.
 		}
 		c.space.smallFileBlocked.Store(true)
 		c.space.markFull(err)

@@ -258,13 +258,13 @@ func (r *Replica) Stats() Stats {
 	core := r.core.lock()
 	last, peers := core.Last().Seq, core.Primary().Peers(now)
 	if core.Role() == protocol.RolePrimary {
-		stats.MaximalSetSize = core.Primary().Replicas()
+		stats.MaximalSetSize = core.Primary().MaximalSetSize()
 	}
 	core.unlock()
 	for _, p := range peers {
 		stats.Lags = append(stats.Lags, Lag{
 			UUID: p.UUID, Connected: p.Connected, InMaximalSet: p.InMaximalSet, Records: uint64(last - min(p.Durable, last)),
-			Bytes: r.opts.Journal.BytesAfter(p.Durable), Age: p.Behind,
+			Bytes: r.opts.Journal.BytesAfter(p.Durable), Age: p.Lag,
 		})
 	}
 	return stats

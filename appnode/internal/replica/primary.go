@@ -118,7 +118,7 @@ func (p *primary) tick(core *lockedCore, now time.Time) {
 	p.current.expireRounds(core, now, p.settings.requestTimeout())
 	core.Primary().AllowIdle(len(p.current.leaseClock.leases) == 0 && p.canIdle(core, now))
 	p.current.beginLeaseRound(core)
-	if core.Primary().ConfirmDue(now) {
+	if core.Primary().KeepaliveDue(now) {
 		core.Primary().BeginRound(now)
 		p.streams.wakeSenders(core)
 	}
@@ -144,7 +144,7 @@ func (p *primary) afterProgress(core *lockedCore, prevCommit protocol.Seq) {
 		p.publish(core)
 	}
 	p.completeRounds(core)
-	if core.Pending() {
+	if core.HasEffects() {
 		p.core.serving.Store(core.Serving())
 		p.core.wake.Notify()
 	}
@@ -187,7 +187,7 @@ func (p *primary) completeBatch(core *lockedCore, b *batch) {
 	case len(b.writes) == 0:
 	case !wrote && !core.Serving(): // The control loop is about to end the epoch.
 		b.fail(problem.RetryLater(problem.NotPrimary, "%s was deposed before the response was confirmed", p.opts.Name))
-	case !wrote && !core.Primary().Alone():
+	case !wrote && !core.Primary().IsAlone():
 		round := e.joinRound(core)
 		round.batches = append(round.batches, b)
 	default:
@@ -199,7 +199,7 @@ func (p *primary) completeBatch(core *lockedCore, b *batch) {
 // number of replicas, the writes are committed but must not be reported as successful.
 func (p *primary) sendResults(core *lockedCore, b *batch) {
 	h := p.published.header(p.published.view.Load())
-	replicas, required := core.Primary().Replicas(), p.settings.minReplicas()
+	replicas, required := core.Primary().MaximalSetSize(), p.settings.minReplicas()
 	for _, ew := range b.writes {
 		if ew.wrote && replicas < required {
 			err := ew.request.outcomeUnknown("the write reached fewer replicas than required")
@@ -302,7 +302,7 @@ func (p *primary) read(ctx context.Context) (*store.ReadView, error) {
 		return nil, err
 	}
 	view := p.published.view.Load()
-	if core.Primary().Alone() {
+	if core.Primary().IsAlone() {
 		core.unlock()
 		return view, nil
 	}
@@ -386,7 +386,7 @@ func (p *primary) completeRounds(core *lockedCore) {
 		}
 		e.advanceLeaseClock(core, confirmed)
 	}
-	p.soleReplica.Store(core.Primary().Alone())
+	p.soleReplica.Store(core.Primary().IsAlone())
 }
 
 // endRound releases the waiters of a confirmed round.
@@ -489,7 +489,7 @@ func (p *primary) cancelQuiesce(req *quiesceRequest) {
 func (e *primaryEpoch) tryQuiesce(core *lockedCore) (quiesced bool) {
 	req := e.quiesce
 	if req == nil || req.submitted {
-		return core.Primary().Quiesced()
+		return core.Primary().IsQuiesced()
 	}
 	req.submitted = true
 	if err := core.Primary().Quiesce(req.epoch, req.target, time.Now()); err != nil {
@@ -498,7 +498,7 @@ func (e *primaryEpoch) tryQuiesce(core *lockedCore) (quiesced bool) {
 		e.resumeC = make(chan struct{})
 	}
 	e.core.wake.Notify()
-	return core.Primary().Quiesced()
+	return core.Primary().IsQuiesced()
 }
 
 // reportQuiesced completes the quiesce request once all records up to at are committed.

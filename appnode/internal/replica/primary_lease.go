@@ -409,7 +409,7 @@ func (p *primary) evaluateLease(ctx context.Context, r *kv.LeaseRequest) (eval l
 	if e == nil || !core.Serving() {
 		return eval, core.notServingError()
 	}
-	if !core.Primary().Alone() {
+	if !core.Primary().IsAlone() {
 		eval.round = e.joinRound(core)
 	}
 	c, now := &e.leaseClock, time.Now()

@@ -73,7 +73,7 @@ func remainingInAnyEpoch(l store.LeaseTime, clock time.Duration) time.Duration {
 // needsQuiesceCheckpoint reports whether the clock must be checkpointed before the primary quiesces. It returns true at
 // most once per request, so a rejected checkpoint does not delay the quiesce again. Only the writer calls it.
 func (e *primaryEpoch) needsQuiesceCheckpoint(core *lockedCore) bool {
-	if e.quiesce == nil || e.quiesce.checkpointAttempted || core.Primary().Quiesced() {
+	if e.quiesce == nil || e.quiesce.checkpointAttempted || core.Primary().IsQuiesced() {
 		return false
 	}
 	e.quiesce.checkpointAttempted = true

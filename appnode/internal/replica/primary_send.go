@@ -154,7 +154,7 @@ func (s *streams) gather(core *lockedCore, c *standbyConn) outgoing {
 // For a passive asynchronous standby, confirms serve only as keepalives, so most are skipped. Records and the commit
 // seq are never delayed by this.
 func (c *standbyConn) shouldSendConfirm(core *lockedCore) bool {
-	if !core.Primary().MaySkipRounds(c.uuid) {
+	if !core.Primary().CanSkipRounds(c.uuid) {
 		return true
 	}
 	now := time.Now()

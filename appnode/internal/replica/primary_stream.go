@@ -273,15 +273,15 @@ func (s *streams) handleHello(
 	config := core.MapConfig()
 	response := replication.HelloResponse{Rejected: problem.NotPrimary}
 	if !core.closed {
-		response = core.Primary().Hello(id, h, time.Now())
+		response = core.Primary().HandleHello(id, h, time.Now())
 	}
 	if response.Rejected != "" {
 		reason := response.Why
 		if reason == "" {
 			reason = fmt.Sprintf("%s accepted epoch %d and %s is in epoch %d as %s",
-				m.Name, h.Epoch, s.opts.Name, core.Accepted(), core.State())
+				m.Name, h.Epoch, s.opts.Name, core.AcceptedEpoch(), core.State())
 		}
-		return nil, encodeJSON(frameReject, core.Accepted(), rejectMessage{
+		return nil, encodeJSON(frameReject, core.AcceptedEpoch(), rejectMessage{
 			V: wire.Format, Code: response.Rejected, Detail: reason, Config: &config,
 		}), response.AddressToVerify
 	}
@@ -337,7 +337,7 @@ func (s *streams) remove(c *standbyConn) {
 	defer core.unlock()
 	delete(s.conns, c.id)
 	prevCommit := core.Commit()
-	core.Primary().PeerGone(c.id, time.Now())
+	core.Primary().HandleDisconnect(c.id, time.Now())
 	s.onProgress(core, prevCommit)
 }
 
@@ -410,8 +410,8 @@ func (s *streams) handleAck(c *standbyConn, epoch protocol.Epoch, seq protocol.S
 	}
 	s.updateLastSeen(core, c, now)
 	prevCommit := core.Commit()
-	lagBytes := s.recent.bytesAfter(seq, core.Last().Seq, s.opts.Config.EnterBytes+1)
-	core.Primary().Acked(c.id, epoch, replication.Ack{Seq: seq, Behind: lagBytes}, now)
+	lagBytes := s.recent.bytesAfter(seq, core.Last().Seq, s.opts.Config.MaxEnterLagBytes+1)
+	core.Primary().HandleAck(c.id, epoch, replication.Ack{Seq: seq, LagBytes: lagBytes}, now)
 	s.onProgress(core, prevCommit)
 	if c.next <= core.Last().Seq {
 		c.wake.Notify() // The sender may have paused on a full window.
@@ -425,7 +425,7 @@ func (s *streams) handleConfirmed(c *standbyConn, epoch protocol.Epoch, number u
 	defer core.unlock()
 	c.ackedConfirm = max(c.ackedConfirm, number)
 	s.updateLastSeen(core, c, time.Now())
-	core.Primary().Confirmed(c.id, epoch, number)
+	core.Primary().HandleRoundAck(c.id, epoch, number)
 	s.onProgress(core, core.Commit())
 }
 
@@ -443,7 +443,7 @@ func (s *streams) handleFault(c *standbyConn, epoch protocol.Epoch, reason strin
 	core := s.core.lock()
 	defer core.unlock()
 	prevCommit := core.Commit()
-	core.Primary().Fault(c.id, epoch, reason, time.Now())
+	core.Primary().HandleFault(c.id, epoch, reason, time.Now())
 	s.onProgress(core, prevCommit)
 }
 

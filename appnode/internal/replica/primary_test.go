@@ -94,7 +94,7 @@ func summary(o outcome) string {
 // A write that exceeds the request timeout fails with an unknown outcome.
 func TestWrite_TimesOutWithUnknownOutcome(t *testing.T) {
 	withPair(t, func(t *testing.T, f *fixture, a, b *member) {
-		f.registry.settings.Hold = protocol.Duration(300 * time.Millisecond)
+		f.registry.settings.RequestTimeout = protocol.Duration(300 * time.Millisecond)
 		f.registry.setPartitioned("a", true)
 		f.registry.setPartitioned("a", false) // Deliver the settings.
 		f.registry.setPartitioned("a", true)
@@ -125,7 +125,7 @@ func TestWrite_OutlivesCallerUntilTimeout(t *testing.T) {
 	withPair(t, func(t *testing.T, f *fixture, a, b *member) {
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
-		f.registry.settings.Hold = protocol.Duration(300 * time.Millisecond)
+		f.registry.settings.RequestTimeout = protocol.Duration(300 * time.Millisecond)
 		f.registry.broadcast()
 		synctest.Wait()
 		f.registry.setPartitioned("a", true)
@@ -173,7 +173,7 @@ func TestRestartedPrimary_ReportsNoPrimary(t *testing.T) {
 // A primary that the other members have replaced neither acknowledges writes nor serves reads.
 func TestStalePrimary_ServesNothing(t *testing.T) {
 	withPair(t, func(t *testing.T, f *fixture, a, b *member) {
-		f.registry.settings.Hold = protocol.Duration(time.Second)
+		f.registry.settings.RequestTimeout = protocol.Duration(time.Second)
 		f.registry.broadcast()
 		f.net.CutBoth("a", "b") // Otherwise the standby would inform it.
 		f.registry.setPartitioned("a", true)
@@ -347,7 +347,7 @@ func TestRetry_WhileOriginalIsInFlight(t *testing.T) {
 // outcome and the key to retry with.
 func TestRetry_IsConfirmedLikeRead(t *testing.T) {
 	withPair(t, func(t *testing.T, f *fixture, a, b *member) {
-		f.registry.settings.Hold = protocol.Duration(time.Second)
+		f.registry.settings.RequestTimeout = protocol.Duration(time.Second)
 		f.registry.broadcast()
 		first := <-a.sendAsync(withID(keyID("1"), put("k", "v")))
 		require.NoError(t, first.err)
@@ -548,7 +548,7 @@ type counter struct {
 // delayed and duplicated, each counter equals the number of acknowledged increments.
 func TestRetry_KeepsCountersExact(t *testing.T) {
 	withTrio(t, func(t *testing.T, f *fixture, a, b, c *member) {
-		f.registry.settings.Hold = protocol.Duration(500 * time.Millisecond)
+		f.registry.settings.RequestTimeout = protocol.Duration(500 * time.Millisecond)
 		f.registry.broadcast()
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()

@@ -481,7 +481,7 @@ func (e *primaryEpoch) append(b *batch) error {
 		return err
 	}
 	prevCommit := core.Commit()
-	core.Synced(b.chunk.last, time.Now())
+	core.OnSync(b.chunk.last, time.Now())
 	e.afterProgress(core, prevCommit)
 	if e.hasEnded(core) {
 		return errDeposed
@@ -522,7 +522,7 @@ func (e *primaryEpoch) releaseToStandbys(core *lockedCore, b *batch) error {
 		e.core.wake.Notify()
 	}
 	e.opts.Shared.changes.Add(1)
-	core.AppendedTo(protocol.Position{Epoch: e.epoch, Seq: b.chunk.last}, now)
+	core.OnAppendBatch(protocol.Position{Epoch: e.epoch, Seq: b.chunk.last}, now)
 	e.streams.add(core, b.chunk)
 	return nil
 }

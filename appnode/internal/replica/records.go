@@ -390,7 +390,7 @@ func (r *records) install(body io.Reader) error {
 		return fmt.Errorf("install the snapshot: %w", err)
 	}
 	core := r.core.lock()
-	core.Installed(meta.Position, meta.Boundaries)
+	core.OnSnapshotInstalled(meta.Position, meta.Boundaries)
 	r.writtenAtSnapshot.Store(r.writtenBytes.Load())
 	r.reset(core, m)
 	core.unlock()

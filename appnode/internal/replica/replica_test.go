@@ -36,7 +36,7 @@ func TestStandbyRead_RequiresPrimaryConfirmation(t *testing.T) {
 		require.Equal(t, kv.Outcome{Succeeded: true, Ops: []kv.OpResult{{Count: 1, Entries: []*kv.Entry{e}}}}, out.Outcome)
 		require.Equal(t, problem.NotPrimary, (<-b.sendAsync(put("k", "v3"))).code())
 
-		f.registry.settings.Hold = protocol.Duration(500 * time.Millisecond)
+		f.registry.settings.RequestTimeout = protocol.Duration(500 * time.Millisecond)
 		f.registry.broadcast()
 		synctest.Wait()
 		f.net.CutBoth("a", "b")
@@ -87,7 +87,7 @@ func TestConcurrentReads_OverlapRounds(t *testing.T) {
 // A session read waits for its minimum revision. A stale read waits only briefly.
 func TestSessionRead_WaitsForRevision(t *testing.T) {
 	withPair(t, func(t *testing.T, f *fixture, a, b *member) {
-		f.registry.settings.Hold = protocol.Duration(500 * time.Millisecond)
+		f.registry.settings.RequestTimeout = protocol.Duration(500 * time.Millisecond)
 		f.registry.broadcast()
 		f.net.SetLink("a", "b", memnet.Link{Delay: 30 * time.Millisecond})
 		out := a.write("k", "v")
@@ -258,7 +258,7 @@ func TestStandbyRead_IgnoresLateResponse(t *testing.T) {
 	withPair(t, func(t *testing.T, f *fixture, a, b *member) {
 		a.write("k", "old")
 		removeFromInSync(f, b)
-		f.registry.settings.Hold = protocol.Duration(500 * time.Millisecond)
+		f.registry.settings.RequestTimeout = protocol.Duration(500 * time.Millisecond)
 		f.registry.broadcast()
 		f.net.SetLink("a", "b", memnet.Link{Delay: 800 * time.Millisecond})
 		require.Error(t, (<-b.readAsync("k")).err)
@@ -272,7 +272,7 @@ func TestStandbyRead_IgnoresLateResponse(t *testing.T) {
 func TestStandbyRead_FailsOnDeposedPrimary(t *testing.T) {
 	withTrio(t, func(t *testing.T, f *fixture, a, b, c *member) {
 		a.write("k", "old")
-		f.registry.settings.Hold = protocol.Duration(300 * time.Millisecond)
+		f.registry.settings.RequestTimeout = protocol.Duration(300 * time.Millisecond)
 		f.registry.broadcast()
 		for _, name := range []string{"a", "b"} {
 			f.registry.setPartitioned(name, true)

@@ -406,7 +406,7 @@ func (d *download) open() error {
 func (d *download) progressContext() context.Context {
 	var conn *deadlineConn
 	fault := fmt.Errorf("the snapshot was interrupted after %s, and the primary is preparing the rest",
-		protocol.Size(d.offset))
+		protocol.FormatSize(d.offset))
 	return httptrace.WithClientTrace(d.ctx, &httptrace.ClientTrace{
 		GotConn: func(info httptrace.GotConnInfo) { conn, _ = info.Conn.(*deadlineConn) },
 		Got1xxResponse: func(int, textproto.MIMEHeader) error {
@@ -448,7 +448,7 @@ func (d *download) resume(cause error) error {
 		d.standby.opts.Log.Warn().Err(cause).Int64("bytes", d.offset).Msg("snapshot transfer interrupted, resuming")
 	}
 	for problem.CodeOf(cause) == "" && time.Since(d.interruptedAt) < resumeTimeout {
-		fault := fmt.Errorf("the snapshot was interrupted after %s: %w", protocol.Size(d.offset), cause)
+		fault := fmt.Errorf("the snapshot was interrupted after %s: %w", protocol.FormatSize(d.offset), cause)
 		d.standby.fault.Store(&fault)
 		if err := wake.Sleep(d.ctx, min(minRefetchDelay+time.Since(d.interruptedAt), streamIdleTimeout)); err != nil {
 			return err

@@ -94,7 +94,7 @@ type effects struct {
 // The state machine uses no clock, network or lock. [Holder] calls step from a single goroutine and applies the
 // effects. See "Reads on the primary" in pkg/protocol/DESIGN.md for read-index rounds.
 type state struct {
-	phase protocol.AddressState
+	phase protocol.VIPState
 	epoch protocol.Epoch // epoch in which the VIP is awaited or held
 	// since is when the phase started. In the held phase, it is when the VIP was last added, as opposed to renewed.
 	since       time.Time
@@ -106,15 +106,15 @@ type state struct {
 // step advances the state machine and returns the effects to apply.
 func (s *state) step(in inputs, now time.Time) effects {
 	switch s.phase {
-	case protocol.AddressAbsent:
+	case protocol.VIPAbsent:
 		if in.isConfirmed(now) {
-			*s = state{phase: protocol.AddressAwaited, epoch: in.epoch, since: now}
+			*s = state{phase: protocol.VIPPending, epoch: in.epoch, since: now}
 		}
-	case protocol.AddressAwaited:
+	case protocol.VIPPending:
 		return s.await(in, now)
-	case protocol.AddressHeld:
+	case protocol.VIPHeld:
 		return s.hold(in, now)
-	case protocol.AddressReleasing:
+	case protocol.VIPReleasing:
 		return s.release(in, now)
 	}
 	return effects{}
@@ -128,7 +128,7 @@ func (s *state) await(in inputs, now time.Time) effects {
 	case in.epoch != s.epoch:
 		*s = state{}
 	case in.isConfirmed(now) && (unclaimed || now.Sub(s.since) >= handoffTimeout):
-		s.phase = protocol.AddressHeld
+		s.phase = protocol.VIPHeld
 		e := s.hold(in, now)
 		e.admit = true
 		return e
@@ -140,7 +140,7 @@ func (s *state) await(in inputs, now time.Time) effects {
 // the connections resume once rounds succeed again.
 func (s *state) hold(in inputs, now time.Time) effects {
 	if in.epoch != s.epoch {
-		s.phase, s.since = protocol.AddressReleasing, now
+		s.phase, s.since = protocol.VIPReleasing, now
 		return effects{reject: true}
 	}
 	if !in.isConfirmed(now) || !in.confirmedAt.After(s.lastRoundAt) {
@@ -181,14 +181,14 @@ func (s *state) isLive(now time.Time) bool { return now.Sub(s.setAt) < lifetime 
 
 // inTransition reports whether the next step depends on the peers' claims.
 func (s *state) inTransition() bool {
-	return s.phase == protocol.AddressAwaited || s.phase == protocol.AddressReleasing
+	return s.phase == protocol.VIPPending || s.phase == protocol.VIPReleasing
 }
 
 // reportedPhase returns the phase exposed to peers and operators. A held VIP that has expired is reported as awaited,
 // because it is no longer assigned to the machine.
-func (s *state) reportedPhase(now time.Time) protocol.AddressState {
-	if s.phase == protocol.AddressHeld && !s.isLive(now) {
-		return protocol.AddressAwaited
+func (s *state) reportedPhase(now time.Time) protocol.VIPState {
+	if s.phase == protocol.VIPHeld && !s.isLive(now) {
+		return protocol.VIPPending
 	}
 	return s.phase
 }

@@ -19,9 +19,9 @@ type fixture struct {
 func newAwaiting(t *testing.T) *fixture {
 	f := &fixture{inputs: inputs{epoch: 1}, now: time.Unix(1000, 0)}
 	require.Zero(t, f.stepAfter(0), "no round has been confirmed")
-	require.Equal(t, protocol.AddressAbsent, f.phase)
+	require.Equal(t, protocol.VIPAbsent, f.phase)
 	require.Zero(t, f.confirm().stepAfter(0))
-	require.Equal(t, protocol.AddressAwaited, f.phase)
+	require.Equal(t, protocol.VIPPending, f.phase)
 	return f
 }
 
@@ -75,8 +75,8 @@ func TestStep_RenewsOncePerRound(t *testing.T) {
 	require.Zero(t, f.stepAfter(renewInterval))
 	require.True(t, f.confirm().stepAfter(maxResponseAge-1).set)
 	require.Zero(t, f.confirm().stepAfter(maxResponseAge), "the process was frozen after the round")
-	require.Equal(t, protocol.AddressHeld, f.reportedPhase(f.setAt.Add(lifetime-1)))
-	require.Equal(t, protocol.AddressAwaited, f.reportedPhase(f.setAt.Add(lifetime)))
+	require.Equal(t, protocol.VIPHeld, f.reportedPhase(f.setAt.Add(lifetime-1)))
+	require.Equal(t, protocol.VIPPending, f.reportedPhase(f.setAt.Add(lifetime)))
 }
 
 func TestStep_AnnouncesOnSchedule(t *testing.T) {

@@ -149,7 +149,7 @@ func (h *Holder) Status() protocol.VIP {
 		return protocol.VIP{}
 	}
 	status := *h.status.Load()
-	status.Unanswered = h.unreachable.Load()
+	status.ProbeFailed = h.unreachable.Load()
 	return status
 }
 
@@ -238,9 +238,9 @@ func (h *Holder) checkMachine(ctx context.Context, n Node) (string, error) {
 func (h *Holder) decideLoop(ctx context.Context, n Node) {
 	var s state
 	leaveC := h.leaveCtx.Done() // nil once the loop has observed Leave
-	for leaveC != nil || s.phase != protocol.AddressAbsent {
+	for leaveC != nil || s.phase != protocol.VIPAbsent {
 		// Each call to Drain also closes connections that have become idle.
-		drained := s.phase == protocol.AddressReleasing && h.conns.Drain() && !h.machine.Busy()
+		drained := s.phase == protocol.VIPReleasing && h.conns.Drain() && !h.machine.Busy()
 		epoch, changed := n.Epoch()
 		if leaveC == nil {
 			epoch = 0
@@ -277,14 +277,14 @@ func (h *Holder) decideLoop(ctx context.Context, n Node) {
 
 // check publishes whether the machine could currently hold the VIP, and schedules the next check. Standbys check too,
 // so that the monitor knows which nodes could take over the VIP.
-func (h *Holder) check(phase protocol.AddressState) {
-	if h.changeErr != nil && phase == protocol.AddressAbsent {
+func (h *Holder) check(phase protocol.VIPState) {
+	if h.changeErr != nil && phase == protocol.VIPAbsent {
 		h.changeErr = h.machine.Prepare() // No renewal will follow to clear the error.
 	}
 	h.checkErr = h.machine.Check()
 	h.publishFault(cmp.Or(h.checkErr, h.changeErr))
 	h.nextCheck = time.Now().Add(checkInterval)
-	if h.checkErr != nil && phase == protocol.AddressHeld {
+	if h.checkErr != nil && phase == protocol.VIPHeld {
 		h.nextCheck = time.Now().Add(recheckInterval)
 	}
 }
@@ -326,16 +326,16 @@ func (h *Holder) apply(s *state, e effects) {
 }
 
 // publishState updates the state in the status, and logs the transitions that matter to operators.
-func (h *Holder) publishState(next protocol.AddressState) {
+func (h *Holder) publishState(next protocol.VIPState) {
 	status := h.Status()
 	switch prev := status.State; {
 	case next == prev:
 		return
-	case next == protocol.AddressHeld:
+	case next == protocol.VIPHeld:
 		h.log.Info().Msg("acquired virtual IP")
-	case prev == protocol.AddressHeld && next == protocol.AddressAwaited:
+	case prev == protocol.VIPHeld && next == protocol.VIPPending:
 		h.log.Warn().Msg("lost virtual IP: failed to renew it")
-	case prev == protocol.AddressReleasing:
+	case prev == protocol.VIPReleasing:
 		h.log.Info().Msg("released virtual IP")
 	}
 	status.State = next

@@ -46,8 +46,8 @@ func waitClause(c webui.Change) string {
 // formatTimeline formats the steps of a primary change and the number of buffered requests. It returns "" for other events.
 func formatTimeline(e registry.HistoryEvent) string {
 	text := formatSteps(e.Kind, e.TimelineMS)
-	if e.Held > 0 {
-		text += fmt.Sprintf(", %d requests buffered", e.Held)
+	if e.BufferedRequests > 0 {
+		text += fmt.Sprintf(", %d requests buffered", e.BufferedRequests)
 	}
 	return text
 }

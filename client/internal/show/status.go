@@ -142,8 +142,8 @@ func writeMonitorsWithWitness(w io.Writer, processes []wire.MonitorStatus, witne
 
 // writeVersions prints one row per running release and feature level, listing its processes.
 func writeVersions(w io.Writer, c wire.Cluster) error {
-	var order []protocol.Program
-	names := map[protocol.Program][]string{}
+	var order []protocol.BuildInfo
+	names := map[protocol.BuildInfo][]string{}
 	for name, p := range c.Programs {
 		if names[p] == nil {
 			order = append(order, p)

@@ -31,7 +31,7 @@ const (
 func ShortStatus(w io.Writer, c wire.Cluster) error {
 	findings := diagnose.Check(c, time.Now())
 	verdict := findings.Verdict(c.Maps)
-	if findings.Worst() > diagnose.Info {
+	if findings.MaxSeverity() > diagnose.Info {
 		return writeFaultStatus(w, verdict, findings)
 	}
 	if !fitsShortStatus(c) {

@@ -15,7 +15,7 @@ import (
 // healthyCluster returns a cluster with encryption, a VIP and a backup. Node names start with prefix. With three
 // monitors, the nodes share machines with them.
 func healthyCluster(prefix string, monitorCount int) wire.Cluster {
-	program, secret := protocol.Program{Release: "0.2.0", FeatureLevel: 1}, &wire.Encryption{Lines: []string{"a1"}}
+	program, secret := protocol.BuildInfo{Release: "0.2.0", FeatureLevel: 1}, &wire.Encryption{Lines: []string{"a1"}}
 	c := wire.Cluster{
 		Cluster: "0123456789abcdef0123456789abcdef", Leader: "m1", Term: 2, FeatureLevel: 1, LastBackup: time.Now(),
 		Settings: protocol.Settings{ReplicationFactor: 2, MinReplicas: 1},
@@ -38,7 +38,7 @@ func healthyCluster(prefix string, monitorCount int) wire.Cluster {
 			VIP: protocol.VIP{Address: "10.0.0.100", Usable: true},
 		})
 	}
-	c.Nodes[0].VIP.State = protocol.AddressHeld
+	c.Nodes[0].VIP.State = protocol.VIPHeld
 	return c
 }
 

@@ -27,7 +27,7 @@ func Maps(w io.Writer, before, current []wire.MapStatus, elapsed time.Duration) 
 			m.Name += " (restore unfinished)"
 		}
 		t.row(m.Name, orNone(m.Primary), strings.Join(m.InSync, ", "),
-			fmt.Sprint(m.Size.Keys), protocol.Size(m.Size.Bytes), fmt.Sprintf("%.0f", rate))
+			fmt.Sprint(m.Size.Keys), protocol.FormatSize(m.Size.Bytes), fmt.Sprintf("%.0f", rate))
 	}
 	return t.flush()
 }
@@ -36,7 +36,7 @@ func Maps(w io.Writer, before, current []wire.MapStatus, elapsed time.Duration) 
 func Settings(w io.Writer, all []protocol.Setting) error {
 	t := newTable(w, "SETTING", "VALUE", "MEANING")
 	for _, s := range all {
-		t.row(s.Name, s.Value, s.Meaning)
+		t.row(s.Name, s.Value, s.Description)
 	}
 	return t.flush()
 }

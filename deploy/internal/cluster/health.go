@@ -80,7 +80,7 @@ func diagnoseNode(n wire.NodeStatus, replicas int) string {
 	switch {
 	case !slices.Contains(healthy, n.State):
 		return fmt.Sprintf("%s is %s", n.Name, n.State)
-	case n.Disk.Failed != "":
+	case n.Disk.Failure != "":
 		return n.Disk.Check(n.Name).Error()
 	case n.Disk.Repairing != "":
 		return n.Disk.DescribeRepair(n.Name)

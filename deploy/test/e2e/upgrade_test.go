@@ -119,7 +119,7 @@ func beginUpgrade(t *testing.T, previous cluster.Binaries, shape func(*fixture, 
 	})
 	view, err := u.View(t.Context())
 	require.NoError(t, err)
-	u.raisesLevel = maps.Collect(view.Programs)["m1"].FeatureLevel < protocol.KnownLevel
+	u.raisesLevel = maps.Collect(view.Programs)["m1"].FeatureLevel < protocol.MaxSupportedLevel
 	u.checkCommands = u.startLongRunningCommands()
 	return u
 }
@@ -295,7 +295,7 @@ func (u *upgrade) finish() {
 	require.Contains(u.t, u.mustRun(binaries.Client, "cluster", "finish-upgrade"), "no upgrade to finish")
 	u.await("all features are on", func() bool {
 		view, err := u.View(u.t.Context())
-		return err == nil && view.FeatureLevel == protocol.KnownLevel
+		return err == nil && view.FeatureLevel == protocol.MaxSupportedLevel
 	})
 	u.checkCommands()
 	all := u.past[0]

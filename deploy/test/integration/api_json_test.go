@@ -30,7 +30,7 @@ func requireExact(t *testing.T, what string, text []byte) {
 	require.Contains(t, string(text), "{", what)
 	for _, found := range jsonWhole.FindAll(jsonString.ReplaceAll(text, nil), -1) {
 		n, err := strconv.ParseUint(string(found[1:]), 10, 64)
-		require.True(t, err == nil && n <= protocol.MaxExact, "%s contains the inexact number %s", what, found[1:])
+		require.True(t, err == nil && n <= protocol.MaxSafeInteger, "%s contains the inexact number %s", what, found[1:])
 	}
 }
 

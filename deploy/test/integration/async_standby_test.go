@@ -308,5 +308,5 @@ func TestAsyncStandby_WaitsForFeatureLevel(t *testing.T) {
 
 // findings returns the current findings that match any of codes.
 func (c *cluster) findings(codes ...diagnose.Code) diagnose.Findings {
-	return diagnose.Check(c.http.cluster(), time.Now()).With(codes...)
+	return diagnose.Check(c.http.cluster(), time.Now()).WithCode(codes...)
 }

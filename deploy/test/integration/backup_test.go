@@ -171,7 +171,7 @@ func TestRestore_IntoNewCluster(t *testing.T) {
 		require.NotEqual(t, kv.LeaseID(7), queue[0].Lease)
 		time.Sleep(3 * time.Second)
 		require.Empty(t, a.state("locks"))
-		require.Equal(t, protocol.Duration(7*time.Second), c.http.cluster().Settings.Hold)
+		require.Equal(t, protocol.Duration(7*time.Second), c.http.cluster().Settings.RequestTimeout)
 
 		c.loseRegistry()
 		c.mustRebuild("", false)

@@ -149,7 +149,7 @@ func (c *chaos) waitReplacementsKnown() {
 		for _, name := range c.names() {
 			hb, err := c.http.heartbeat(name)
 			isOutdated := func(n wire.NodeStatus) bool {
-				u, knows := hb.Knows[n.Name]
+				u, knows := hb.KnownPeers[n.Name]
 				return (knows && u != n.UUID) || (n.Name == name && hb.UUID != n.UUID)
 			}
 			if err != nil || slices.ContainsFunc(known.Nodes, isOutdated) {

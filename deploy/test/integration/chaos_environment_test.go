@@ -332,7 +332,7 @@ func (c *chaos) sendLateAdminRequest() {
 // checkNoLateAdminRequest asserts that no admin request took effect after its sender timed out.
 func (c *chaos) checkNoLateAdminRequest() {
 	c.t.Helper()
-	if hold := c.http.cluster().Settings.Hold; slices.Contains(c.abandonedTimeouts, hold) {
+	if hold := c.http.cluster().Settings.RequestTimeout; slices.Contains(c.abandonedTimeouts, hold) {
 		c.fail("abandoned admin request took effect: request timeout %s", time.Duration(hold))
 	}
 }

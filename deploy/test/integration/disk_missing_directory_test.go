@@ -67,7 +67,7 @@ func TestRenamedDirectory_AllNodesKeepData(t *testing.T) {
 		require.Equal(t, problem.NoPrimary, c.put(c.via, "lost", "v"))
 		require.Equal(t, "v", string(c.http.get(c.via, "before").body))
 		for _, n := range c.http.cluster().Nodes {
-			require.True(t, n.Disk.Gone, n.Name)
+			require.True(t, n.Disk.DirMissing, n.Name)
 		}
 		c.awaitExitAndRestart(first)
 		c.awaitExitAndRestart(last)

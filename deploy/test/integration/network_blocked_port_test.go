@@ -30,7 +30,7 @@ func (c *chaos) closePrimaryPort() {
 		c.background.Go(func() {
 			time.Sleep(lasts)
 			open()
-			time.Sleep(2 * failover.ReachInterval) // The next reachability check clears the problem from the status.
+			time.Sleep(2 * failover.ReachabilityInterval) // The next reachability check clears the problem from the status.
 		})
 	}
 }

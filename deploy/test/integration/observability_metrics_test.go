@@ -131,7 +131,7 @@ func (c *cluster) startWorkload() (end func()) {
 func recordCluster(t *testing.T) (p *scraper) {
 	o := clusterOptions{
 		nodes: 3, monitors: 3,
-		settings: func(s *protocol.Settings) { s.Hold = protocol.Duration(time.Second); s.ReplaceAfter = 0 },
+		settings: func(s *protocol.Settings) { s.RequestTimeout = protocol.Duration(time.Second); s.ReplaceAfter = 0 },
 		monitor:  func(o *monitor.Options) { o.Hook.URL = "http://hook:80/" }, // nothing listens there
 		node:     func(_ string, o *appnode.Options) { o.MaxBytes = 64 << 20 },
 	}

@@ -47,7 +47,7 @@ func (c *cluster) checkPrintedStatus(p prediction) {
 	text, verdict := strings.Join(strings.Fields(p.printed), " "), p.findings.Verdict(p.status.Maps)
 	require.Contains(c.t, text, verdict)
 	require.NotRegexp(c.t, riskyAdvice, text, "%s suggests a command that can lose data", p.address)
-	if p.findings.Worst() <= diagnose.Info {
+	if p.findings.MaxSeverity() <= diagnose.Info {
 		return
 	}
 	require.True(c.t, strings.HasPrefix(text, verdict), "%s prints:\n%s", p.address, p.printed)
@@ -67,7 +67,7 @@ func (c *cluster) checkPrintedStatus(p prediction) {
 // checkVerdicts compares health and the web UI with the findings. Only the health check's own requests may change its
 // exit code: a successful read can lower it, and a failed read or readiness check can raise it.
 func (c *cluster) checkVerdicts(p prediction) {
-	worst := p.findings.Worst()
+	worst := p.findings.MaxSeverity()
 	color := map[diagnose.Severity]webui.Health{
 		diagnose.OK: webui.Healthy, diagnose.Info: webui.Healthy,
 		diagnose.Warning: webui.Warning, diagnose.AtRisk: webui.Warning, diagnose.Critical: webui.Failure,
@@ -75,11 +75,11 @@ func (c *cluster) checkVerdicts(p prediction) {
 	require.Equal(c.t, color[worst], p.view.Health, "%v", p)
 	require.Equal(c.t, p.findings.Headline(), p.view.Cause, "%v", p)
 	require.Equal(c.t, p.health.Problems, p.view.Problems)
-	switch own := p.health.Findings.With(diagnose.ReadFailed, diagnose.ProcessNotReady); {
+	switch own := p.health.Findings.WithCode(diagnose.ReadFailed, diagnose.ProcessNotReady); {
 	case worst == diagnose.Critical && p.health.Code == health.AtRisk:
 		require.True(c.t, p.readable, "%v", p)
-	case own.Worst() > worst:
-		require.Equal(c.t, own.Worst().ExitCode(), p.health.Code, "%v", p)
+	case own.MaxSeverity() > worst:
+		require.Equal(c.t, own.MaxSeverity().ExitCode(), p.health.Code, "%v", p)
 		return
 	default:
 		require.Equal(c.t, worst.ExitCode(), p.health.Code, "%v", p)
@@ -162,7 +162,7 @@ func (c *cluster) checkHeadline(all []prediction, want headline, subject string)
 		all = leaders
 	}
 	matches := func(p prediction) bool {
-		if p.findings.Worst() <= diagnose.Info {
+		if p.findings.MaxSeverity() <= diagnose.Info {
 			return want.code == "" || want.optional
 		}
 		first := p.findings[0]

@@ -73,7 +73,7 @@ func TestIdempotencyKey_AppliesOnceAcrossFailover(t *testing.T) {
 func TestRequestTimeout_ReportsOutcomeAccurately(t *testing.T) {
 	t.Parallel()
 	o := twoNodes()
-	o.settings = func(s *protocol.Settings) { s.Hold = protocol.Duration(time.Second) }
+	o.settings = func(s *protocol.Settings) { s.RequestTimeout = protocol.Duration(time.Second) }
 	withCluster(t, o, func(t *testing.T, c *cluster) {
 		c.lanLinks()
 		primary, standby := c.roles()

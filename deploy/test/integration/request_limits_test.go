@@ -79,8 +79,8 @@ func (c *cluster) attackSetup() attack.Setup {
 	}
 	return attack.Setup{
 		Target: address(primary), Other: monitorAddress, Keys: 1000, VirtualTime: true,
-		Reader: password("reader", protocol.MayRead), Writer: password("writer", protocol.MayWrite),
-		Neighbour: password("neighbour", protocol.MayWrite), Limits: quota.LimitsFor(attackedMemory, attackedFiles),
+		Reader: password("reader", protocol.PermRead), Writer: password("writer", protocol.PermWrite),
+		Neighbour: password("neighbour", protocol.PermWrite), Limits: quota.LimitsFor(attackedMemory, attackedFiles),
 		Timeout: 100 * time.Millisecond, // far below the timeouts that abort a slow attacker's calls
 		From: func(host int) attack.Dial {
 			// Small buffers keep the data in the process, where it is measured.

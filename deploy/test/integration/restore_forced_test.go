@@ -81,7 +81,7 @@ func TestForcedRestore_AfterLosingBothNodes(t *testing.T) {
 
 		c.mustAdmin(http.MethodDelete, wire.PathMaps+"/later?yes=later&primary_is_stopped=true", "")
 		c.waitMaps("all replicas", fullyReplicated)
-		require.EqualValues(t, 7*time.Second, c.http.cluster().Settings.Hold)
+		require.EqualValues(t, 7*time.Second, c.http.cluster().Settings.RequestTimeout)
 		_, saved := a.save("")
 		require.Equal(t, 1, saved.Users)
 	})

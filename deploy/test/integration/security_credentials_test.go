@@ -29,7 +29,7 @@ func TestLibrary_ReloadsCredentialFiles(t *testing.T) {
 		c.lanLinks()
 		write := func(file, text string) { require.NoError(t, os.WriteFile(file, []byte(text), 0o600)) }
 		password, ca := filepath.Join(c.dir, "password"), c.caFile()
-		write(password, c.addUser(wire.UserRequest{Name: "shop", Can: protocol.MayWrite}).password)
+		write(password, c.addUser(wire.UserRequest{Name: "shop", Can: protocol.PermWrite}).password)
 		user, err := understudy.Open(understudy.Options{
 			Monitors: []string{monitorAddress}, Dial: c.net.Host("shop").Dial, User: "shop", PasswordFile: password, CAFile: ca,
 		})
@@ -97,9 +97,9 @@ func TestLibrary_WatchFailsAfterRevocation(t *testing.T) {
 				c.admin(http.MethodPost, path+wire.PathPassword, "")
 				c.admin(http.MethodDelete, path+wire.PathPassword, "")
 			}, []problem.Code{problem.Unauthenticated}},
-			"moved": {func(string) { c.addUser(wire.UserRequest{Name: "moved", Can: protocol.MayRead, Map: "other"}) }, []problem.Code{problem.Forbidden}},
+			"moved": {func(string) { c.addUser(wire.UserRequest{Name: "moved", Can: protocol.PermRead, Map: "other"}) }, []problem.Code{problem.Forbidden}},
 		} {
-			password := c.addUser(wire.UserRequest{Name: user, Can: protocol.MayRead, Map: "orders"}).password
+			password := c.addUser(wire.UserRequest{Name: user, Can: protocol.PermRead, Map: "orders"}).password
 			lib, err := understudy.Open(understudy.Options{
 				Monitors: []string{monitorAddress}, Dial: c.net.Host(user).Dial, User: user, Password: password, CAFile: c.caFile(),
 			})

@@ -35,7 +35,7 @@ func TestRevocation_ClosesConnections(t *testing.T) {
 	withCluster(t, clusterOptions{nodes: 2, secret: true}, func(t *testing.T, c *cluster) {
 		c.lanLinks()
 		const user = wire.PathUsers + "/ann"
-		oldPassword := c.addUser(wire.UserRequest{Name: "ann", Can: protocol.MayRead}).password
+		oldPassword := c.addUser(wire.UserRequest{Name: "ann", Can: protocol.PermRead}).password
 		var changed wire.UserChanged
 		require.NoError(t, json.Unmarshal(c.admin(http.MethodPost, user+wire.PathPassword, "").body, &changed))
 		var readers sync.WaitGroup

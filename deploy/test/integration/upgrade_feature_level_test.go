@@ -23,11 +23,11 @@ import (
 // 0, so level 0 is simulated by reporting no version, which keeps the cluster at that level.
 type levels map[string]protocol.FeatureLevel
 
-func (l levels) program(name string) protocol.Program {
+func (l levels) program(name string) protocol.BuildInfo {
 	if l[name] == 0 {
-		return protocol.Program{}
+		return protocol.BuildInfo{}
 	}
-	return protocol.Program{Release: fmt.Sprintf("0.%d.0", l[name]+1), FeatureLevel: l[name]}
+	return protocol.BuildInfo{Release: fmt.Sprintf("0.%d.0", l[name]+1), FeatureLevel: l[name]}
 }
 
 func (l levels) options() clusterOptions {

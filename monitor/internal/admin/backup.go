@@ -21,7 +21,7 @@ import (
 // an admin request so that the audit log records who has read the password hashes.
 func inventory(_ context.Context, o *request) (any, error) {
 	var rejection error
-	err := o.Coordinator.RunEvent(func(m *failover.Monitor, now time.Time) { rejection = m.CheckCurrent(now) })
+	err := o.Coordinator.RunEvent(func(m *failover.Monitor, now time.Time) { rejection = m.CheckRegistryCurrent(now) })
 	if err != nil {
 		return nil, err
 	}
@@ -60,7 +60,7 @@ func recordBackup(ctx context.Context, o *request, msg wire.BackupMade) (any, er
 
 // restoreState returns the state that a restore needs in addition to the maps in reg.
 func (r *request) restoreState(reg registry.Registry) (wire.RestoreState, error) {
-	state := wire.RestoreState{Orphans: reg.Orphans(), Overridden: map[string]protocol.Epoch{}}
+	state := wire.RestoreState{Orphans: reg.OrphanedUsers(), Overridden: map[string]protocol.Epoch{}}
 	var rejection error
 	err := r.Coordinator.RunEvent(func(m *failover.Monitor, now time.Time) {
 		if r.queryFlag("force") {
@@ -103,7 +103,7 @@ func forceLostMap(ctx context.Context, o *request, msg wire.ForceLostMap) (any, 
 	}
 	change.Map = msg.Maps[0]
 	_, err = o.Coordinator.ChangePrimary(ctx, func(m *failover.Monitor, now time.Time) (uint64, error) {
-		return m.ForceLostMap(change, msg.PrimaryIsStopped, now)
+		return m.ForceFailoverForRestore(change, msg.PrimaryIsStopped, now)
 	})
 	if err == nil {
 		o.replaceLostMembers(ctx, change.Map)
@@ -119,7 +119,7 @@ const memberAttempts = 3
 func (r *request) replaceLostMembers(ctx context.Context, id protocol.MapID) {
 	for range memberAttempts {
 		var change *registry.SetMembers
-		_ = r.Coordinator.RunEvent(func(m *failover.Monitor, now time.Time) { change = m.WithoutLostMembers(id, now) })
+		_ = r.Coordinator.RunEvent(func(m *failover.Monitor, now time.Time) { change = m.RemoveLostMembers(id, now) })
 		if change == nil {
 			break
 		}
@@ -141,13 +141,13 @@ func beginRestore(ctx context.Context, o *request, msg wire.BeginRestore) (any, 
 	}
 	if msg.Create {
 		// First delete any hidden map of this name that an interrupted restore left behind.
-		if leftover, _ := o.Store.State().MapNamed(msg.Name); isTemporary(leftover) {
+		if leftover, _ := o.Store.State().MapByName(msg.Name); isTemporary(leftover) {
 			abort := wire.EndRestore{Maps: []protocol.MapID{leftover.Map}, Abort: true}
 			if _, err := endRestore(ctx, o, abort); err != nil {
 				return nil, err
 			}
 			o.await(ctx, func(m *failover.Monitor, _ time.Time) bool {
-				return !m.Holds(leftover.Map, leftover.Primary.UUID)
+				return !m.HasReplica(leftover.Map, leftover.Primary.UUID)
 			})
 		}
 		return o.createAndAwaitMap(ctx, msg.Name, max(msg.Epoch, 1))
@@ -159,7 +159,7 @@ func beginRestore(ctx context.Context, o *request, msg wire.BeginRestore) (any, 
 	if err != nil {
 		return nil, err
 	}
-	cfg, _ := reg.MapNamed(msg.Name)
+	cfg, _ := reg.MapByName(msg.Name)
 	if !o.await(ctx, func(*failover.Monitor, time.Time) bool { return o.serves(cfg.Map, cfg.Epoch) }) {
 		return nil, problem.Errorf(problem.NoPrimary,
 			"map %s has no primary in epoch %d yet: retry shortly", msg.Name, cfg.Epoch)
@@ -181,21 +181,21 @@ func endRestore(ctx context.Context, o *request, msg wire.EndRestore) (any, erro
 		return nil, err
 	}
 	// The command deletes only hidden maps, and a registry rebuild may have made the progress map visible.
-	progress, err := o.Store.State().MapNamed(wire.ProgressMap)
+	progress, err := o.Store.State().MapByName(wire.ProgressMap)
 	if err == nil && !progress.Hidden && msg.Abort && slices.Contains(msg.Maps, progress.Map) {
 		drop := &registry.DropMap{Map: progress.Map, Name: progress.Name, By: o.operator}
 		if _, err := o.apply(ctx, registry.Command{DropMap: drop}); err != nil {
 			return nil, err
 		}
 	}
-	end := &registry.EndRestore{Maps: msg.Maps, Saved: msg.Saved, Abort: msg.Abort, By: o.operator}
+	end := &registry.EndRestore{Maps: msg.Maps, Metadata: msg.Saved, Abort: msg.Abort, By: o.operator}
 	reg, err := o.apply(ctx, registry.Command{EndRestore: end})
 	if err != nil {
 		return nil, err
 	}
 	behind := func(n failover.NodeState) bool {
 		return !n.Down && slices.ContainsFunc(msg.Maps, func(id protocol.MapID) bool {
-			return n.Report.Holds(id) && n.Report.Map(id).Version < reg.Maps[id].Version
+			return n.Report.HasReplica(id) && n.Report.Map(id).Version < reg.Maps[id].Version
 		})
 	}
 	o.await(ctx, func(m *failover.Monitor, _ time.Time) bool {
@@ -210,15 +210,15 @@ func endRestore(ctx context.Context, o *request, msg wire.EndRestore) (any, erro
 func (r *request) transferPermissions(ctx context.Context, permissions map[string]protocol.MapID) error {
 	for _, name := range slices.Sorted(maps.Keys(permissions)) {
 		reg := r.Store.State()
-		if _, ok := reg.Orphans()[name]; !ok {
+		if _, ok := reg.OrphanedUsers()[name]; !ok {
 			continue
 		}
 		i, _ := reg.Users.Find(name)
 		// An existing user keeps its password. If a concurrent request removes the user, this command recreates it with
 		// an all-zero hash, which no password matches.
 		change := &registry.ChangeUser{
-			Do: registry.UserSet, Name: name, By: r.operator,
-			Can: reg.Users.List[i].Can, Map: new(permissions[name]), Password: make([]byte, sha256.Size),
+			Op: registry.UserSet, Name: name, By: r.operator,
+			Permission: reg.Users.List[i].Permission, Map: new(permissions[name]), Password: make([]byte, sha256.Size),
 		}
 		if _, err := r.apply(ctx, registry.Command{ChangeUser: change}); err != nil {
 			return err

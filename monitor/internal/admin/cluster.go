@@ -32,7 +32,7 @@ func configure(ctx context.Context, o *request) (any, error) {
 		return nil, err
 	}
 	// DecidedOn makes this a compare-and-swap, which fails if another request has changed the settings in the meantime.
-	set := &registry.SetSettings{Settings: next, DecidedOn: &old, Force: o.queryFlag("force")}
+	set := &registry.SetSettings{Settings: next, Expected: &old, Force: o.queryFlag("force")}
 	reg, err := o.apply(ctx, registry.Command{SetSettings: set})
 	out := wire.Configured{Settings: next}
 	want, have := next.ReplicationFactor, len(reg.Nodes)-len(reg.Maps[protocol.DefaultMap].AsyncStandbys)

@@ -48,7 +48,7 @@ func newFixture(t *testing.T) *fixture {
 	c := &fixture{t: t, now: time.Now()}
 	settings := protocol.DefaultSettings()
 	settings.ReplicationFactor = 2
-	c.mustApply(registry.Command{Found: &registry.Found{Cluster: "c1", Settings: settings}})
+	c.mustApply(registry.Command{Init: &registry.Init{Cluster: "c1", Settings: settings}})
 	c.rules = failover.New(failover.DefaultConfig(), c.reg, c.now)
 	c.rules.SetLeader(true, c.now)
 	for _, name := range []string{"app1", "app2", "app3"} {
@@ -80,7 +80,7 @@ func (f *fixture) follow() {
 		cfg := f.reg.Maps[id]
 		change := protocol.ChangeInSync{Map: id, Version: cfg.Version, Epoch: cfg.Epoch, Primary: cfg.Primary}
 		for _, n := range f.reg.Nodes {
-			if n.UUID == cfg.Primary.UUID || cfg.MayAdd(n.UUID) {
+			if n.UUID == cfg.Primary.UUID || cfg.CanAdd(n.UUID) {
 				change.InSync = append(change.InSync, n.UUID)
 				if !cfg.IsInSync(n.UUID) {
 					change.Added = append(change.Added, protocol.ReplicaIncarnation{UUID: n.UUID, Incarnation: n.Incarnation})
@@ -99,7 +99,7 @@ func (f *fixture) follow() {
 				report.Maps = append(report.Maps, protocol.MapReport{Map: id, Name: cfg.Name, Epoch: cfg.Epoch, Version: cfg.Version, Position: at, Serving: cfg.Primary.UUID == n.UUID})
 			}
 		}
-		require.NoError(f.t, f.rules.Heard(report, f.now))
+		require.NoError(f.t, f.rules.HandleHeartbeat(report, f.now))
 	}
 }
 
@@ -111,13 +111,13 @@ func (f *fixture) settle() (done failover.Effect) {
 			case failover.EffectPropose:
 				_, _ = f.Apply(f.t.Context(), e.Command) // Later effects reflect a rejection.
 			case failover.EffectQuiesce:
-				f.rules.QuiesceResponded(failover.QuiesceResponse{Map: e.Map, Request: e.Request, Position: protocol.Position{Epoch: f.reg.Maps[e.Map].Epoch, Seq: 10}}, f.now)
+				f.rules.HandleQuiesceResponse(failover.QuiesceResponse{Map: e.Map, Request: e.Request, Position: protocol.Position{Epoch: f.reg.Maps[e.Map].Epoch, Seq: 10}}, f.now)
 			case failover.EffectRequestDone:
 				done = e
-			case failover.EffectProbe, failover.EffectLog, failover.EffectFailover, failover.EffectResponded, failover.EffectQueryPeers, failover.EffectTransferLead: // not awaited
+			case failover.EffectProbe, failover.EffectLog, failover.EffectFailover, failover.EffectFirstResponse, failover.EffectQueryPeers, failover.EffectTransferLeadership: // not awaited
 			case failover.EffectRaiseLevel: // All binaries are at feature level 0.
 			case failover.EffectTestDisk: // No disk fails.
-			case failover.EffectReach: // No primary proposes a removal.
+			case failover.EffectCheckReachability: // No primary proposes a removal.
 			}
 		}
 		f.rules.Tick(f.now)

@@ -57,7 +57,7 @@ func failOver(ctx context.Context, o *request, msg wire.PrimaryChangeRequest) (a
 
 // changeOf converts msg to the form used by the rules. It returns an error if the map is unknown.
 func (r *request) changeOf(msg wire.PrimaryChangeRequest) (failover.AdminRequest, error) {
-	cfg, err := r.Store.State().MapNamed(cmp.Or(msg.Map, protocol.DefaultMapName))
+	cfg, err := r.Store.State().MapByName(cmp.Or(msg.Map, protocol.DefaultMapName))
 	return failover.AdminRequest{Map: cfg.Map, To: msg.To, Reason: msg.Reason, By: r.operator, Discard: msg.Discard}, err
 }
 
@@ -100,9 +100,9 @@ func createMap(ctx context.Context, o *request, msg wire.MapRequest) (any, error
 func (r *request) createAndAwaitMap(ctx context.Context, name string, restore protocol.Epoch) (any, error) {
 	var id protocol.MapID
 	reg, err := r.propose(ctx, func(m *failover.Monitor, now time.Time) (registry.Command, error) {
-		cmd, err := m.CreateMap(name, r.operator, protocol.MapID(1+rand.Uint64N(protocol.MaxExact)), now)
+		cmd, err := m.CreateMap(name, r.operator, protocol.MapID(1+rand.Uint64N(protocol.MaxSafeInteger)), now)
 		if err == nil {
-			id, cmd.Restore = cmd.Map, restore
+			id, cmd.RestoreEpoch = cmd.Map, restore
 		}
 		return registry.Command{CreateMap: cmd}, err
 	})
@@ -110,9 +110,9 @@ func (r *request) createAndAwaitMap(ctx context.Context, name string, restore pr
 		return nil, err
 	}
 	cfg := reg.Maps[id]
-	out := wire.MapChanged{Name: name, Map: id, Primary: reg.NameOf(cfg.Primary.UUID)}
+	out := wire.MapChanged{Name: name, Map: id, Primary: reg.NodeName(cfg.Primary.UUID)}
 	for _, u := range cfg.Members {
-		out.Members = append(out.Members, reg.NameOf(u))
+		out.Members = append(out.Members, reg.NodeName(u))
 	}
 	r.await(ctx, func(*failover.Monitor, time.Time) bool {
 		out.Serving = r.serves(id, cfg.Epoch)
@@ -142,9 +142,9 @@ func dropMap(ctx context.Context, o *request) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	gone := o.await(ctx, func(m *failover.Monitor, _ time.Time) bool { return !m.Holds(out.Map, primary) })
+	gone := o.await(ctx, func(m *failover.Monitor, _ time.Time) bool { return !m.HasReplica(out.Map, primary) })
 	if !gone && !stopped {
-		out.Unconfirmed = reg.NameOf(primary)
+		out.Unconfirmed = reg.NodeName(primary)
 	}
 	return out, nil
 }

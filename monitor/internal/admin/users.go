@@ -25,9 +25,9 @@ func setUser(ctx context.Context, o *request, msg wire.NewUser) (any, error) {
 			"user %s already exists: to add a certificate, use understudy user rotate %s --cert DIR",
 			msg.Name, msg.Name)
 	}
-	change := registry.ChangeUser{Do: registry.UserSet, Name: msg.Name, Can: msg.Can, Password: msg.Key}
+	change := registry.ChangeUser{Op: registry.UserSet, Name: msg.Name, Permission: msg.Can, Password: msg.Key}
 	if msg.Map != "" {
-		cfg, err := reg.MapNamed(msg.Map)
+		cfg, err := reg.MapByName(msg.Map)
 		if err != nil {
 			return nil, err
 		}
@@ -37,9 +37,9 @@ func setUser(ctx context.Context, o *request, msg wire.NewUser) (any, error) {
 }
 
 // userAction returns a handler that applies the given change to the user named in the path.
-func userAction(do registry.UserChange) func(context.Context, *request, wire.Login) (any, error) {
+func userAction(do registry.UserOp) func(context.Context, *request, wire.Login) (any, error) {
 	return func(ctx context.Context, o *request, login wire.Login) (any, error) {
-		return o.changeUser(ctx, registry.ChangeUser{Do: do, Name: o.name, Password: login.Key})
+		return o.changeUser(ctx, registry.ChangeUser{Op: do, Name: o.name, Password: login.Key})
 	}
 }
 
@@ -52,7 +52,7 @@ func (r *request) changeUser(ctx context.Context, change registry.ChangeUser) (a
 	if change.Password != nil && !access.IsKey(change.Password) {
 		return nil, problem.Errorf(problem.BadRequest, "invalid certificate key: use understudy user add --cert")
 	}
-	if change.Password == nil && (change.Do == registry.UserSet || change.Do == registry.UserNewPassword) {
+	if change.Password == nil && (change.Op == registry.UserSet || change.Op == registry.UserNewPassword) {
 		password, change.Password = access.NewPassword(change.Name)
 	}
 	reg, err := r.apply(ctx, registry.Command{ChangeUser: &change})

@@ -73,5 +73,5 @@ func (k key) sanitize(text string, limit int) string {
 			pairs = append(pairs, part, "(key)")
 		}
 	}
-	return protocol.Line(strings.NewReplacer(pairs...).Replace(text), limit)
+	return protocol.SanitizeLine(strings.NewReplacer(pairs...).Replace(text), limit)
 }

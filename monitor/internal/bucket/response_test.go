@@ -20,7 +20,7 @@ import (
 func requireAdvice(t *testing.T, err error, want string) {
 	t.Helper()
 	require.ErrorContains(t, err, want)
-	require.Equal(t, protocol.Line(err.Error(), witness.MaxFaultLength), err.Error())
+	require.Equal(t, protocol.SanitizeLine(err.Error(), witness.MaxFaultLength), err.Error())
 	require.NotRegexp(t, "FAKEKEY|fakesecret", err.Error())
 }
 

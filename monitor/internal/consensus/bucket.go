@@ -78,7 +78,7 @@ func (s *Store) raftState() witness.Raft {
 	case state == raft.Candidate:
 		r.Role = witness.Candidate
 	}
-	r.LastEntry, r.Committed = s.raft.LastIndex(), s.raft.CommitIndex()
+	r.LastIndex, r.CommitIndex = s.raft.LastIndex(), s.raft.CommitIndex()
 	for _, m := range s.members() {
 		if m.Voter {
 			r.Monitors = append(r.Monitors, m.ID)

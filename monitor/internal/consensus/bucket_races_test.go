@@ -222,7 +222,7 @@ func TestWitness_ObjectAheadOfLogsBlocksElection(t *testing.T) {
 		time.Sleep(witness.ReadInterval + time.Second) // Wait for the release that raises the entry.
 		f.raiseEntry(m1)
 		time.Sleep(witness.ReadInterval + time.Second)
-		require.True(t, m1.localWitnessStatus().LogIsOld, "the leader does not lower the entry")
+		require.True(t, m1.localWitnessStatus().LogStale, "the leader does not lower the entry")
 		f.powerOff("m1")
 		f.stop("m2")
 		m2 := f.startWithWitness("m2")

@@ -41,7 +41,7 @@ func encodeCommand(c registry.Command) ([]byte, error) {
 
 // decodeCommand decodes a log entry. It also fails if the command raises the feature level beyond what program
 // supports.
-func decodeCommand(data []byte, program protocol.Program) (c registry.Command, err error) {
+func decodeCommand(data []byte, program protocol.BuildInfo) (c registry.Command, err error) {
 	if len(data) < entryHeader {
 		return c, fmt.Errorf("command too short: %d bytes, minimum %d", len(data), entryHeader)
 	}
@@ -75,7 +75,7 @@ func encodeSnapshot(w io.Writer, state registry.Registry) error {
 
 // decodeSnapshot decodes a snapshot. If it was written by a newer version, the error has code
 // [problem.UnsupportedVersion].
-func decodeSnapshot(r io.Reader, program protocol.Program) (registry.Registry, error) {
+func decodeSnapshot(r io.Reader, program protocol.BuildInfo) (registry.Registry, error) {
 	data, err := io.ReadAll(r)
 	if err != nil {
 		return registry.Registry{}, fmt.Errorf("read registry snapshot: %w", err)

@@ -21,12 +21,12 @@ func TestCommand_RoundTripsAndDetectsCorruption(t *testing.T) {
 	c.At = time.Date(2026, 1, 2, 3, 4, 5, 6, time.UTC)
 	data, err := encodeCommand(c)
 	require.NoError(t, err)
-	got, err := decodeCommand(data, protocol.Program{})
+	got, err := decodeCommand(data, protocol.BuildInfo{})
 	require.NoError(t, err)
 	require.Equal(t, c, got)
 	for i := range data { // Corruption of any byte is detected.
 		data[i] ^= 1
-		_, err := decodeCommand(data, protocol.Program{})
+		_, err := decodeCommand(data, protocol.BuildInfo{})
 		require.Error(t, err, "byte %d", i)
 		data[i] ^= 1
 	}
@@ -39,11 +39,11 @@ func FuzzDecodeCommand(f *testing.F) {
 	f.Add(good, []byte(`{"promote":{"map":0,"version":1,"primary":{"uuid":"u","boot":"1-a"}}}`))
 	f.Add([]byte{format}, []byte(`{"set_members":{"members":["u"]}}`))
 	f.Add([]byte("\x01\x00\x00\x00\x00{}"), good[entryHeader:])
-	bootstrapped, err := registry.Registry{}.Apply(registry.Command{Found: &registry.Found{Cluster: "c", Settings: protocol.DefaultSettings()}})
+	bootstrapped, err := registry.Registry{}.Apply(registry.Command{Init: &registry.Init{Cluster: "c", Settings: protocol.DefaultSettings()}})
 	require.NoError(f, err)
 	f.Fuzz(func(t *testing.T, raw, body []byte) {
 		for _, data := range [][]byte{raw, entry(t, format, string(body))} {
-			c, err := decodeCommand(data, protocol.Program{})
+			c, err := decodeCommand(data, protocol.BuildInfo{})
 			if err != nil {
 				continue
 			}
@@ -57,13 +57,13 @@ func FuzzDecodeSnapshot(f *testing.F) {
 	f.Add([]byte(`{"format":1,"registry":{"cluster":"c","maps":{"0":{"epoch":3}}}}`))
 	f.Add([]byte(`{"format":2}`))
 	f.Fuzz(func(t *testing.T, data []byte) {
-		state, err := decodeSnapshot(bytes.NewReader(data), protocol.Program{})
+		state, err := decodeSnapshot(bytes.NewReader(data), protocol.BuildInfo{})
 		if err != nil {
 			return
 		}
 		var out bytes.Buffer
 		require.NoError(t, encodeSnapshot(&out, state))
-		again, err := decodeSnapshot(&out, protocol.Program{})
+		again, err := decodeSnapshot(&out, protocol.BuildInfo{})
 		require.NoError(t, err)
 		require.Len(t, again.Maps, len(state.Maps))
 	})

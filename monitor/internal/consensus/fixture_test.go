@@ -53,7 +53,7 @@ func openLeader(tb testing.TB, o Options) *Store {
 
 // note returns a command that is always accepted and adds an event to the history.
 func note(n int) registry.Command {
-	return registry.Command{Note: &registry.HistoryEvent{Kind: "test", Detail: fmt.Sprint(n)}}
+	return registry.Command{RecordEvent: &registry.HistoryEvent{Kind: "test", Detail: fmt.Sprint(n)}}
 }
 
 func register(name string) registry.Command {

@@ -57,7 +57,7 @@ func (m *Membership) AtLeader(next http.Handler) http.Handler {
 			}
 		}
 		if forwardedFor != "" {
-			r.RemoteAddr = protocol.Line(forwardedFor, maxSenderBytes) // Attribute the request to its original sender.
+			r.RemoteAddr = protocol.SanitizeLine(forwardedFor, maxSenderBytes) // Attribute the request to its original sender.
 		}
 		next.ServeHTTP(w, r)
 	})

@@ -16,7 +16,7 @@ import (
 // fsm is the replicated state machine. Raft calls ApplyBatch, Snapshot and Restore from a single goroutine, in log
 // order. Other goroutines read only the atomic fields.
 type fsm struct {
-	program  protocol.Program
+	program  protocol.BuildInfo
 	state    atomic.Pointer[registry.Registry] // copy-on-write
 	applied  atomic.Uint64                     // log index of the last command applied by ApplyBatch
 	onChange func(registry.Registry)
@@ -31,7 +31,7 @@ type outcome struct {
 	err       error             // why the state machine failed; the command was not applied
 }
 
-func newFSM(program protocol.Program, onChange func(registry.Registry)) *fsm {
+func newFSM(program protocol.BuildInfo, onChange func(registry.Registry)) *fsm {
 	f := &fsm{program: program, onChange: onChange, failed: make(chan struct{})}
 	f.state.Store(&registry.Registry{})
 	return f

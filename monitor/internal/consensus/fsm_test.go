@@ -17,9 +17,9 @@ func TestApplyBatch_StopsAtUnreadableCommand(t *testing.T) {
 		require.NoError(t, err)
 		return &raft.Log{Index: index, Data: data}
 	}
-	note := registry.Command{Note: &registry.HistoryEvent{Kind: "note"}}
+	note := registry.Command{RecordEvent: &registry.HistoryEvent{Kind: "note"}}
 	changes := 0
-	m := newFSM(protocol.Program{}, func(registry.Registry) { changes++ })
+	m := newFSM(protocol.BuildInfo{}, func(registry.Registry) { changes++ })
 	got := m.ApplyBatch([]*raft.Log{
 		entry(1, note),
 		{Index: 2, Type: raft.LogConfiguration, Data: []byte("members")},
@@ -48,7 +48,7 @@ func TestApplyBatch_ReturnsStateAfterEachCommand(t *testing.T) {
 	primary := protocol.ReplicaIncarnation{UUID: node.UUID, Incarnation: node.Incarnation}
 	change := protocol.ChangeInSync{Map: 7, Version: 2, Epoch: 2, Primary: primary, InSync: []protocol.UUID{node.UUID}}
 	commands := []registry.Command{
-		{Found: &registry.Found{Cluster: "c1", Settings: protocol.DefaultSettings()}},
+		{Init: &registry.Init{Cluster: "c1", Settings: protocol.DefaultSettings()}},
 		{Register: &registry.Register{Node: node, Empty: true}},
 		{CreateMap: &registry.CreateMap{Map: 7, Name: "shop", Nodes: []protocol.ReplicaIncarnation{primary}}},
 		{RaiseEpoch: &registry.RaiseEpoch{Map: 7, Version: 1}},
@@ -62,7 +62,7 @@ func TestApplyBatch_ReturnsStateAfterEachCommand(t *testing.T) {
 		logs = append(logs, &raft.Log{Index: uint64(i + 1), Data: data})
 	}
 	var versions []protocol.Version
-	for _, got := range newFSM(protocol.Program{}, func(registry.Registry) {}).ApplyBatch(logs) {
+	for _, got := range newFSM(protocol.BuildInfo{}, func(registry.Registry) {}).ApplyBatch(logs) {
 		require.NoError(t, got.(outcome).rejection)
 		versions = append(versions, got.(outcome).state.Maps[7].Version)
 	}

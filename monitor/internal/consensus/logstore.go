@@ -286,7 +286,7 @@ func catchCorruption(f func() error) (err error) {
 // checkLog reads every log entry, so that corruption is detected on startup rather than during a failover. Entries up
 // to the latest snapshot may be missing, because Raft keeps its old entries when it installs a snapshot from the
 // leader, leaving a gap.
-func checkLog(logs raft.LogStore, snapshots raft.SnapshotStore, program protocol.Program) error {
+func checkLog(logs raft.LogStore, snapshots raft.SnapshotStore, program protocol.BuildInfo) error {
 	first, errFirst := logs.FirstIndex()
 	last, errLast := logs.LastIndex()
 	list, errList := snapshots.List()

@@ -170,10 +170,10 @@ func openCorrupt(t *testing.T, dir, desc string, want int) (rejected bool) {
 	}
 	defer func() { _ = store.Close() }() // Unread parts may be corrupt.
 	snapshots := raft.NewInmemSnapshotStore()
-	if err := catchCorruption(func() error { return checkLog(store, snapshots, protocol.Program{}) }); err != nil {
+	if err := catchCorruption(func() error { return checkLog(store, snapshots, protocol.BuildInfo{}) }); err != nil {
 		return true
 	}
-	m := newFSM(protocol.Program{}, func(registry.Registry) {})
+	m := newFSM(protocol.BuildInfo{}, func(registry.Registry) {})
 	first, err := store.FirstIndex()
 	require.NoError(t, err, desc)
 	last, err := store.LastIndex()

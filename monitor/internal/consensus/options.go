@@ -63,8 +63,8 @@ type Options struct {
 	// DiskErr returns an error if this monitor's disk is not writable. It may be nil, and must not block.
 	DiskErr func() error
 
-	Program  protocol.Program  // this monitor's version and feature level
-	Settings protocol.Settings // initial settings; ignored by an existing registry
+	Program  protocol.BuildInfo // this monitor's version and feature level
+	Settings protocol.Settings  // initial settings; ignored by an existing registry
 	Log      zerolog.Logger
 	Rand     io.Reader // entropy for the cluster ID and the log's UUID; nil means crypto/rand
 

@@ -128,12 +128,12 @@ func (m *Membership) describeVoters() failover.Voters {
 	if b == nil {
 		return voters
 	}
-	third := failover.Voter{Name: b.Name, Fast: true}
+	third := failover.Voter{Name: b.Name, FastDisk: true}
 	for _, member := range m.Store.members() {
 		i := slices.IndexFunc(voters, func(v failover.Voter) bool { return v.Name == member.Name })
 		if i >= 0 && voters[i].CheckDisk() == nil && m.checkAlone(member.Name, member.ID) == nil {
-			third.Responding, third.Reaches = true, append(third.Reaches, member.Name)
-			voters[i].Reaches = append(slices.Clone(voters[i].Reaches), b.Name)
+			third.Responding, third.ReachablePeers = true, append(third.ReachablePeers, member.Name)
+			voters[i].ReachablePeers = append(slices.Clone(voters[i].ReachablePeers), b.Name)
 		}
 	}
 	return append(voters, third)
@@ -148,11 +148,11 @@ func (m *Membership) describeMonitors() failover.Voters {
 		v := failover.Voter{Name: member.Name}
 		switch a := responses[member.Name]; {
 		case member.ID == m.Store.id():
-			v.Responding, v.Waited = true, m.Store.logs.waited()
-			v.Entry, v.Fault = m.Store.progress().Entry, wire.DiskFault(m.Name, m.DiskErr())
+			v.Responding, v.OldestWriteAge = true, m.Store.logs.waited()
+			v.CommitIndex, v.Fault = m.Store.progress().Entry, wire.DiskFault(m.Name, m.DiskErr())
 		case a.isFrom(member.ID):
-			v.Responding, v.Waited = true, time.Duration(a.self.StalledMS)*time.Millisecond
-			v.Entry, v.Fast, v.Reaches = a.self.Held.Entry, a.self.FastDisk, a.self.Reaches
+			v.Responding, v.OldestWriteAge = true, time.Duration(a.self.StalledMS)*time.Millisecond
+			v.CommitIndex, v.FastDisk, v.ReachablePeers = a.self.Held.Entry, a.self.FastDisk, a.self.Reaches
 			v.Fault = m.diskFaultOf(member.Name)
 		}
 		out = append(out, v)
@@ -163,7 +163,7 @@ func (m *Membership) describeMonitors() failover.Voters {
 // CheckCanStore returns an error if a disk prevents the registry from committing, or if the witness cannot stand in for
 // a monitor that is down. leader is the leader's name.
 func (m *Membership) CheckCanStore(leader string) error {
-	if err := m.describeVoters().CheckCanStore(leader); err != nil {
+	if err := m.describeVoters().CheckCanCommit(leader); err != nil {
 		return err
 	}
 	return m.checkElectable()

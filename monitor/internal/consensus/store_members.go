@@ -219,7 +219,7 @@ func (s *Store) CheckCommits(ctx context.Context) error {
 
 // addHistory adds an event to the cluster's history.
 func (s *Store) addHistory(ctx context.Context, kind, detail string) error {
-	_, err := s.Apply(ctx, registry.Command{Note: &registry.HistoryEvent{Kind: kind, Detail: detail}})
+	_, err := s.Apply(ctx, registry.Command{RecordEvent: &registry.HistoryEvent{Kind: kind, Detail: detail}})
 	return err
 }
 

@@ -63,7 +63,7 @@ func TestApply_ReturnsRejection(t *testing.T) {
 		require.Equal(t, problem.StaleVersion, rejection.Code)
 		require.Equal(t, before, after)
 
-		_, err = r.Apply(t.Context(), registry.Command{Found: &registry.Found{Cluster: "other", Settings: protocol.DefaultSettings()}})
+		_, err = r.Apply(t.Context(), registry.Command{Init: &registry.Init{Cluster: "other", Settings: protocol.DefaultSettings()}})
 		require.ErrorAs(t, err, &rejection)
 		require.Equal(t, problem.WrongCluster, rejection.Code)
 	})
@@ -407,7 +407,7 @@ func TestOpen_FallsBackToOlderSnapshot(t *testing.T) {
 }
 
 func TestRestore_RejectsOtherFormat(t *testing.T) {
-	m := newFSM(protocol.Program{}, func(registry.Registry) {})
+	m := newFSM(protocol.BuildInfo{}, func(registry.Registry) {})
 	require.ErrorContains(t, m.Restore(fileOf(t, `{"format":1}`)), "format 1")
 	require.ErrorContains(t, m.Restore(fileOf(t, `{"form`)), "not valid")
 	require.NoError(t, m.Restore(fileOf(t, `{"format":1,"registry":{"cluster":"c"}}`)))
@@ -430,7 +430,7 @@ func fileOf(t *testing.T, text string) *os.File {
 func TestCodec_RoundTripsLargestRegistry(t *testing.T) {
 	testsize.FullOnly(t)
 	reg := largest.Registry(t)
-	rebuild := &registry.Rebuild{Cluster: reg.Cluster, Reason: largest.Text(protocol.MaxReason), Heard: largest.Text(protocol.MaxDetail / 2), Loss: largest.Text(protocol.MaxDetail / 4)}
+	rebuild := &registry.Rebuild{Cluster: reg.Cluster, Reason: largest.Text(protocol.MaxReason), Evidence: largest.Text(protocol.MaxDetail / 2), Loss: largest.Text(protocol.MaxDetail / 4)}
 	for _, n := range reg.Nodes {
 		rebuild.Nodes = append(rebuild.Nodes, n)
 	}
@@ -439,19 +439,19 @@ func TestCodec_RoundTripsLargestRegistry(t *testing.T) {
 	}
 	for _, c := range []registry.Command{
 		{Rebuild: rebuild},
-		{TakeUsers: &reg.Users},
+		{ImportUsers: &reg.Users},
 		{Register: &registry.Register{Node: reg.Nodes[largest.Name(0)], Committed: reg.Committed}},
 	} {
 		data, err := encodeCommand(c)
 		require.NoError(t, err)
-		got, err := decodeCommand(data, protocol.Program{FeatureLevel: math.MaxUint32})
+		got, err := decodeCommand(data, protocol.BuildInfo{FeatureLevel: math.MaxUint32})
 		require.NoError(t, err)
 		require.Equal(t, c, got)
 	}
 
 	var file bytes.Buffer
 	require.NoError(t, encodeSnapshot(&file, reg))
-	got, err := decodeSnapshot(&file, protocol.Program{FeatureLevel: math.MaxUint32})
+	got, err := decodeSnapshot(&file, protocol.BuildInfo{FeatureLevel: math.MaxUint32})
 	require.NoError(t, err)
 	require.Len(t, got.History, registry.MaxHistory)
 	require.Equal(t, reg.History[0], got.History[0])
@@ -460,14 +460,14 @@ func TestCodec_RoundTripsLargestRegistry(t *testing.T) {
 }
 
 func TestEncodeCommand_EnforcesSizeLimit(t *testing.T) {
-	empty, err := encodeCommand(registry.Command{Note: &registry.HistoryEvent{}})
+	empty, err := encodeCommand(registry.Command{RecordEvent: &registry.HistoryEvent{}})
 	require.NoError(t, err)
 	capacity := maxCommandBytes - (len(empty) - entryHeader)
 	for _, n := range []int{capacity - 1, capacity} {
-		_, err := encodeCommand(registry.Command{Note: &registry.HistoryEvent{Detail: strings.Repeat("a", n)}})
+		_, err := encodeCommand(registry.Command{RecordEvent: &registry.HistoryEvent{Detail: strings.Repeat("a", n)}})
 		require.NoError(t, err)
 	}
-	_, err = encodeCommand(registry.Command{Note: &registry.HistoryEvent{Detail: strings.Repeat("a", capacity+1)}})
+	_, err = encodeCommand(registry.Command{RecordEvent: &registry.HistoryEvent{Detail: strings.Repeat("a", capacity+1)}})
 	require.ErrorContains(t, err, "command too large: 4194305 bytes, limit 4194304")
 }
 

@@ -217,7 +217,7 @@ func (c *Coordinator) Run(ctx context.Context) error {
 	defer c.stop()
 	c.start(ctx)
 	defer c.timer.Stop()
-	check := time.NewTimer(wake.Until(failover.ReachInterval))
+	check := time.NewTimer(wake.Until(failover.ReachabilityInterval))
 	defer check.Stop()
 	for {
 		select {
@@ -232,7 +232,7 @@ func (c *Coordinator) Run(ctx context.Context) error {
 		case <-check.C:
 			c.step(c.checkNodes)
 			c.step(func(time.Time) { c.updateMonitorLevel() })
-			check.Reset(wake.Until(failover.ReachInterval))
+			check.Reset(wake.Until(failover.ReachabilityInterval))
 		}
 	}
 }
@@ -308,7 +308,7 @@ func (c *Coordinator) step(event func(now time.Time)) bool {
 		return false
 	}
 	now := time.Now()
-	c.rules.Awake(now)
+	c.rules.DetectPause(now)
 	// Refresh before the event, because a heartbeat may refer to a configuration that the rules have not seen. This
 	// cannot be left to Run, which may still be waiting for the mutex. A heartbeat can still overtake the registry
 	// while refreshes are rate limited, in which case the rules wait for the configuration that the node reports.
@@ -317,7 +317,7 @@ func (c *Coordinator) step(event func(now time.Time)) bool {
 	}
 	for range len(c.reopenings) {
 		r := <-c.reopenings
-		c.rules.Responded(r.id, r.Target.Epoch, r.First, r.Held, now)
+		c.rules.RecordFirstResponse(r.id, r.Target.Epoch, r.First, r.Held, now)
 	}
 	event(now)
 	due := c.rules.TickDue()

@@ -51,11 +51,11 @@ func (c *Coordinator) runEffects(ctx context.Context) {
 		case failover.EffectFailover:
 			logFailover(c.log, c.reg.MapName(e.Report.Map), e.Report)
 			c.opts.Metrics.countFailover(e.Report)
-		case failover.EffectResponded:
+		case failover.EffectFirstResponse:
 			logFirstResponse(c.log, c.reg.MapName(e.Report.Map), e.Report)
 			c.opts.Metrics.observeFirstResponse(e.Report)
 		case failover.EffectQuiesce:
-			cluster, successor := c.reg.Cluster, c.reg.Nodes[c.reg.NameOf(e.To)].Address
+			cluster, successor := c.reg.Cluster, c.reg.Nodes[c.reg.NodeName(e.To)].Address
 			c.workers.Go(func() { c.quiesce(ctx, e, cluster, successor) })
 		case failover.EffectTestDisk:
 			c.workers.Go(func() { c.caller.testDisk(ctx, e.Address) }) // The result arrives in the node's heartbeats.
@@ -66,9 +66,9 @@ func (c *Coordinator) runEffects(ctx context.Context) {
 			c.adminRequestDone(e)
 		case failover.EffectQueryPeers:
 			c.workers.Go(func() { c.queryPeers(ctx, e.Node) })
-		case failover.EffectTransferLead:
+		case failover.EffectTransferLeadership:
 			c.workers.Go(func() { c.yield(ctx, e) })
-		case failover.EffectReach:
+		case failover.EffectCheckReachability:
 			// The rules expect one failed check per second, which checkNodes normally provides. In a large cluster it
 			// visits each node less often, so an unreachable primary would not be detected until its removals were no
 			// longer deferred.
@@ -106,17 +106,17 @@ func (c *Coordinator) probe(ctx context.Context, e failover.Effect, brief bool) 
 	case errors.Is(err, syscall.ECONNREFUSED):
 		outcome = failover.ProbeRefused
 	default:
-		outcome = failover.ProbeSilent
+		outcome = failover.ProbeTimedOut
 	}
 	if err == nil && hb.Name != e.Node {
 		outcome = failover.ProbeRefused // The address now belongs to another node.
 	}
 	c.submitOrDrop(func(now time.Time) {
-		c.rules.ProbeDone(e.Node, e.Probe, outcome, report, now)
+		c.rules.HandleProbeResult(e.Node, e.Probe, outcome, report, now)
 		if outcome == failover.ProbeResponded {
 			c.storeHeartbeat(hb)
 			_, registered := c.reg.Nodes[e.Node]
-			if brief && registered && c.leading && !c.rules.GetsHeartbeats(e.Node, now) {
+			if brief && registered && c.leading && !c.rules.IsReceivingHeartbeats(e.Node, now) {
 				c.pushTo(e.Node)
 			}
 		}
@@ -141,9 +141,9 @@ func (c *Coordinator) quiesce(ctx context.Context, e failover.Effect, cluster, s
 	awaited := false // A failed test aborts the switchover, which may also have ended for another reason.
 	c.submitOrDrop(func(now time.Time) {
 		if a.Err != "" {
-			c.rules.QuiesceResponded(a, now)
+			c.rules.HandleQuiesceResponse(a, now)
 		}
-		awaited = c.rules.AwaitsQuiesce(e.Map, e.Request)
+		awaited = c.rules.IsQuiescePending(e.Map, e.Request)
 	})
 	if !awaited {
 		return
@@ -157,7 +157,7 @@ func (c *Coordinator) quiesce(ctx context.Context, e failover.Effect, cluster, s
 	if err != nil {
 		a.Err = err.Error()
 	}
-	c.submitOrDrop(func(now time.Time) { c.rules.QuiesceResponded(a, now) })
+	c.submitOrDrop(func(now time.Time) { c.rules.HandleQuiesceResponse(a, now) })
 }
 
 // queryPeers asks the other monitors when they last received a heartbeat from a suspect node, and passes their
@@ -167,7 +167,7 @@ func (c *Coordinator) queryPeers(ctx context.Context, node string) {
 	defer cancel()
 	c.opts.Membership.QueryHeartbeatAges(ctx, func(peer string, ago map[string]time.Duration) {
 		if evidence, ok := ago[node]; ok {
-			c.submitOrDrop(func(now time.Time) { c.rules.PeerContact(peer, node, evidence, now) })
+			c.submitOrDrop(func(now time.Time) { c.rules.HandlePeerContact(peer, node, evidence, now) })
 		}
 	})
 }
@@ -248,6 +248,6 @@ func logFailover(log zerolog.Logger, mapName string, f failover.Failover) {
 
 func logFirstResponse(log zerolog.Logger, mapName string, f failover.Failover) {
 	log.Info().Str("map", mapName).Uint64("epoch", uint64(f.Epoch)).Str("primary", f.To).
-		Float64("first_answer_ms", f.Timeline()["first_answer"]).Int("held", f.Held).
+		Float64("first_answer_ms", f.Timeline()["first_answer"]).Int("held", f.BufferedRequests).
 		Msg("new primary served its first request")
 }

@@ -131,7 +131,7 @@ func TestPush_PrefersNotifyWithManyMaps(t *testing.T) {
 				c.mu.Lock()
 				if tc.beats {
 					report := protocol.NodeReport{Cluster: "c", Name: node.Name, UUID: node.UUID, Incarnation: node.Incarnation, Address: node.Address}
-					require.NoError(t, c.rules.Heard(report, time.Now()))
+					require.NoError(t, c.rules.HandleHeartbeat(report, time.Now()))
 				}
 				c.pushTo(node.Name)
 				c.mu.Unlock()

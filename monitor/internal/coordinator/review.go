@@ -30,7 +30,7 @@ func (c *Coordinator) review(ctx context.Context, changes []protocol.ChangeInSyn
 		err := c.submit(func(now time.Time) {
 			for _, i := range waiting {
 				var retryUntil time.Time
-				retryUntil, rejections[i] = c.rules.ReviewChange(changes[i], now)
+				retryUntil, rejections[i] = c.rules.ValidateChange(changes[i], now)
 				if rejections[i] != nil && retryUntil.After(now) && ctx.Err() == nil {
 					deferred = append(deferred, i)
 					wait = retryUntil.Sub(now)
@@ -63,7 +63,7 @@ func (c *Coordinator) review(ctx context.Context, changes []protocol.ChangeInSyn
 func (c *Coordinator) reach(ctx context.Context, name, address string, countFailure bool) {
 	responded := c.opts.Reaches == nil || c.opts.Reaches(ctx, address, c.assignment.Load().Settings)
 	if responded || countFailure {
-		c.submitOrDrop(func(now time.Time) { c.rules.Reached(name, responded, now) })
+		c.submitOrDrop(func(now time.Time) { c.rules.HandleReachabilityResult(name, responded, now) })
 	}
 	if responded {
 		c.reachResponded.Broadcast()

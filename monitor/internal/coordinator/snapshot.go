@@ -167,7 +167,7 @@ func (s *snapshot) routeOf(cfg protocol.MapConfig, nodes []failover.NodeState) *
 		case n.Entry.UUID == cfg.Primary.UUID:
 			v.Primary.Serving = serves(cfg, n)
 			continue
-		case n.Down || n.Heard.IsZero():
+		case n.Down || n.LastContact.IsZero():
 			continue
 		case !cfg.IsInSync(n.Entry.UUID) && (!cfg.IsMember(n.Entry.UUID) || report.Position.Seq == 0):
 			continue // Spares and new members have no replica, and a removed node's replica is stale.
@@ -184,7 +184,7 @@ func (s *snapshot) routeOf(cfg protocol.MapConfig, nodes []failover.NodeState) *
 // serves reports whether the primary of cfg, which runs on n, is known to be serving.
 func serves(cfg protocol.MapConfig, n *failover.NodeState) bool {
 	report := n.Report.Map(cfg.Map)
-	return n.Entry.Incarnation == cfg.Primary.Incarnation && report.Serving && report.Epoch == cfg.Epoch && !n.Down && n.Closed == ""
+	return n.Entry.Incarnation == cfg.Primary.Incarnation && report.Serving && report.Epoch == cfg.Epoch && !n.Down && n.UnreachableReason == ""
 }
 
 // isBetterStandby reports whether a is preferable to b for reads. In-sync standbys rank first, and ties go to the

@@ -134,7 +134,7 @@ func TestRoute_ListsReadableStandbys(t *testing.T) {
 	c.reg = reg
 	c.rules = failover.New(c.opts.Config, reg, now)
 	for name, seq := range map[string]protocol.Seq{"app1": 9, "app2": 4, "app3": 8, "app4": 5, "app6": 0} { // not app5
-		require.NoError(t, c.rules.Heard(protocol.NodeReport{
+		require.NoError(t, c.rules.HandleHeartbeat(protocol.NodeReport{
 			Cluster: "c", Name: name, UUID: protocol.UUID(name), Incarnation: incarnation, Address: name + ":1",
 			Maps: []protocol.MapReport{{Position: protocol.Position{Epoch: 3, Seq: seq}}},
 		}, now))

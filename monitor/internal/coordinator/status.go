@@ -28,7 +28,7 @@ func missingMapError(reg registry.Registry, name string) error {
 		return problem.Errorf(problem.NoLeader,
 			"no map has had a primary under this monitor: no nodes have joined yet, or its registry was lost")
 	}
-	return protocol.NoMap(name)
+	return protocol.NoSuchMapError(name)
 }
 
 // Cluster returns the cluster status. Until this monitor has applied all earlier commands, the status reports no
@@ -88,7 +88,7 @@ func (c *Coordinator) limitFailover(m *wire.MapStatus, monitors []wire.MonitorSt
 func (c *Coordinator) MapStatus(name string) (status wire.MapStatus, err error) {
 	var rejection error
 	err = c.submitFresh(func(now time.Time) {
-		switch cfg, missing := c.reg.MapNamed(name); {
+		switch cfg, missing := c.reg.MapByName(name); {
 		case missing == nil:
 			status = c.status(now).mapStatus(cfg.Map)
 		case c.catchingUp || c.reg.Cluster == "":
@@ -118,7 +118,7 @@ func evidenceOf(evidence []failover.NodeEvidence) []wire.NodeEvidence {
 	for _, h := range evidence {
 		w := wire.NodeEvidence{
 			Name: h.Name, UUID: h.UUID, Address: h.Address, Cluster: h.Cluster, State: h.State,
-			AgoMS: h.Ago.Milliseconds(), Running: h.Running, Why: h.Rejection, Maps: append([]protocol.MapReport{}, h.Maps...),
+			AgoMS: h.Age.Milliseconds(), Running: h.Running, Why: h.Rejection, Maps: append([]protocol.MapReport{}, h.Maps...),
 		}
 		protocol.SortMaps(w.Maps, func(m protocol.MapReport) string { return m.Name })
 		out = append(out, w)
@@ -154,12 +154,12 @@ func explanation(cfg protocol.MapConfig, x failover.Explanation) wire.Explanatio
 		Map: cfg.Map, Name: cfg.Name, Primary: x.Primary, Rule: x.Rule, When: x.When, Does: x.Do,
 		IfPrimaryDied: wire.IfPrimaryDied{
 			Candidate: x.Candidate, Reason: x.Reason, Loss: x.Loss,
-			CrashedMS: x.Crashed.Milliseconds(), SilentMS: x.Silent.Milliseconds(),
+			CrashedMS: x.CrashFailoverTime.Milliseconds(), SilentMS: x.TimeoutFailoverTime.Milliseconds(),
 		},
 		Nodes: []wire.NodePrediction{},
 	}
 	for _, n := range x.Nodes {
-		out.Nodes = append(out.Nodes, wire.NodePrediction{Name: n.Name, InSync: n.InSync, CanBePromoted: n.Promotable, Why: n.Why})
+		out.Nodes = append(out.Nodes, wire.NodePrediction{Name: n.Name, InSync: n.InSync, CanBePromoted: n.Promotable, Why: n.Reason})
 	}
 	return out
 }
@@ -181,14 +181,14 @@ func (c *Coordinator) HeartbeatAges() map[string]int64 {
 // Unreached returns the incarnations that this monitor considers down or unreachable, keyed by node name. The result is
 // empty once the coordinator has stopped.
 func (c *Coordinator) Unreached() (incarnations map[string]protocol.Incarnation) {
-	_ = c.submitFresh(func(time.Time) { incarnations = c.rules.Unreached() })
+	_ = c.submitFresh(func(time.Time) { incarnations = c.rules.UnreachableNodes() })
 	return incarnations
 }
 
 // preparePredictions gives the rules the monitor state that failover prediction depends on. c.mu must be held.
 func (c *Coordinator) preparePredictions(leader string) {
-	c.rules.SetRegistryStuck(c.checkCanCommit(leader))
-	c.rules.SetUnreachedByLeader(c.opts.Membership.UnreachedBy(leader))
+	c.rules.SetRegistryError(c.checkCanCommit(leader))
+	c.rules.SetUnreachableFromLeader(c.opts.Membership.UnreachedBy(leader))
 }
 
 // Ready returns an error if this monitor is not ready. It backs /readyz.
@@ -200,7 +200,7 @@ func (c *Coordinator) Ready() error {
 		if text := wire.DiskFault(c.opts.Name, c.opts.DiskErr()); text != "" {
 			diskErr = errors.New(text)
 		}
-		notReady = cmp.Or(c.checkCanCommit(leader), diskErr, c.rules.CheckGraceOver(now))
+		notReady = cmp.Or(c.checkCanCommit(leader), diskErr, c.rules.CheckGracePeriod(now))
 	})
 	switch {
 	case err != nil:
@@ -234,14 +234,14 @@ func (c *Coordinator) checkCanCommit(leader string) error {
 // MapNamed returns the ID of the named map, or an error if the map is unknown or hidden by a restore. It reads the
 // store without acquiring the coordinator's mutex, so it is suitable for the client request path.
 func (c *Coordinator) MapNamed(name string) (protocol.MapID, error) {
-	if cfg, err := c.opts.Store.State().MapNamed(name); err == nil {
+	if cfg, err := c.opts.Store.State().MapByName(name); err == nil {
 		return cfg.Map, cfg.CheckVisible()
 	}
 	if !c.storeIsCurrent() {
 		return 0, problem.Errorf(problem.NoLeader, "%s", clusterUnknown)
 	}
 	reg := c.opts.Store.State() // The store may have caught up since the first lookup.
-	cfg, err := reg.MapNamed(name)
+	cfg, err := reg.MapByName(name)
 	if err != nil {
 		return 0, missingMapError(reg, name)
 	}
@@ -262,7 +262,7 @@ func (c *Coordinator) MapName(id protocol.MapID) (string, bool) {
 // deleted, this monitor may be lagging, so the error is retryable.
 func (c *Coordinator) UnknownMapError(id protocol.MapID) error {
 	if slices.Contains(c.opts.Store.State().Dropped, id) {
-		return protocol.MapDropped()
+		return protocol.MapDroppedError()
 	}
 	return problem.RetryLater(problem.NoPrimary, "map is not known to %s yet: retry shortly", c.opts.Name)
 }
@@ -275,7 +275,7 @@ func (c *Coordinator) Users() wire.Users {
 	reg := c.opts.Store.State()
 	out := wire.Users{Users: []wire.UserStatus{}}
 	for _, u := range reg.Users.List {
-		status := wire.UserStatus{UserRequest: wire.UserRequest{Name: u.Name, Can: u.Can}, Passwords: len(u.Passwords)}
+		status := wire.UserStatus{UserRequest: wire.UserRequest{Name: u.Name, Can: u.Permission}, Passwords: len(u.Passwords)}
 		if u.Map != nil {
 			status.Map = reg.Maps[*u.Map].Name
 			if status.Map == "" {
@@ -306,7 +306,7 @@ func (s status) mapStatus(id protocol.MapID) wire.MapStatus {
 	names := func(us []protocol.UUID) []string {
 		out := make([]string, 0, len(us))
 		for _, u := range us {
-			out = append(out, s.reg.NameOf(u))
+			out = append(out, s.reg.NodeName(u))
 		}
 		slices.Sort(out)
 		return out
@@ -317,13 +317,13 @@ func (s status) mapStatus(id protocol.MapID) wire.MapStatus {
 		InSync: names(cfg.InSync), Leaving: names(cfg.Leaving), Members: names(cfg.Members), Spares: s.spares(id),
 		Failover: wire.FailoverStatus{
 			Possible: prediction.Candidate != "", Candidate: prediction.Candidate, Reason: prediction.Reason, Loss: prediction.Loss,
-			CrashedMS: prediction.Crashed.Milliseconds(), SilentMS: prediction.Silent.Milliseconds(),
+			CrashedMS: prediction.CrashFailoverTime.Milliseconds(), SilentMS: prediction.TimeoutFailoverTime.Milliseconds(),
 		},
 	}
 	if cfg.Epoch == 0 { // The map has never had a primary.
 		return v
 	}
-	v.Primary = s.reg.NameOf(cfg.Primary.UUID)
+	v.Primary = s.reg.NodeName(cfg.Primary.UUID)
 	v.Serving = s.isServed(cfg)
 	if hb := s.heartbeats[v.Primary]; hb != nil {
 		report := hb.message.Map(id)
@@ -342,11 +342,11 @@ func (s status) isServed(cfg protocol.MapConfig) bool {
 func (s status) unanswered(monitor string) string {
 	var nodes []string
 	for _, n := range s.nodes {
-		if n.Unanswered {
+		if n.ConnectFailed {
 			nodes = append(nodes, n.Entry.Name+" at "+n.Entry.Address)
 		}
 	}
-	return diagnose.DescribeUnanswered(monitor, nodes, s.reg.Settings.RequestTimeout(failover.ReachInterval))
+	return diagnose.DescribeConnectTimeouts(monitor, nodes, s.reg.Settings.RPCTimeout(failover.ReachabilityInterval))
 }
 
 // spares returns a map's spares. The slice is never nil, so that it does not encode as JSON null.
@@ -363,11 +363,11 @@ func (s status) nodeStatus(n failover.NodeState) wire.NodeStatus {
 		UUID:           n.Entry.UUID,
 		Incarnation:    n.Entry.Incarnation,
 		Address:        n.Entry.Address,
-		Program:        n.Entry.Program,
+		Program:        n.Entry.Build,
 		State:          n.Report.State,
 		Maintenance:    n.Entry.Maintenance,
 		Removed:        n.Entry.Removed,
-		Closed:         n.Closed,
+		Closed:         n.UnreachableReason,
 		HeartbeatAgeMS: -1,
 		Maps:           []wire.NodeMapStatus{},
 		Sees:           map[string]string{},
@@ -378,11 +378,11 @@ func (s status) nodeStatus(n failover.NodeState) wire.NodeStatus {
 			v.NotFollowing = err.Error()
 		}
 	}
-	if n.Down || n.Heard.IsZero() {
+	if n.Down || n.LastContact.IsZero() {
 		v.State = protocol.StateUnreachable
 	}
-	if !n.Heard.IsZero() {
-		v.HeartbeatAgeMS = s.now.Sub(n.Heard).Milliseconds()
+	if !n.LastContact.IsZero() {
+		v.HeartbeatAgeMS = s.now.Sub(n.LastContact).Milliseconds()
 	}
 	hb := s.heartbeats[n.Entry.Name]
 	if hb == nil || hb.message.Incarnation != n.Entry.Incarnation {
@@ -393,7 +393,7 @@ func (s status) nodeStatus(n failover.NodeState) wire.NodeStatus {
 	v.Heartbeats, v.Requests = hb.count, hb.message.Requests
 	v.VIP, v.Memory = hb.message.VIP, hb.message.Memory
 	if v.State == protocol.StateUnreachable {
-		v.VIP.State = protocol.AddressAbsent // The node's last report is stale.
+		v.VIP.State = protocol.VIPAbsent // The node's last report is stale.
 	}
 	if hb.message.Sees != nil {
 		v.Sees = hb.message.Sees
@@ -420,7 +420,7 @@ func (s status) nodeMapStatus(n failover.NodeState, report protocol.MapReport) w
 	case n.Down:
 		v.Role, v.State, v.Fault = protocol.RoleNone, protocol.StateUnreachable, "" // The report is stale.
 	case report.Upstream != "":
-		v.Upstream = s.reg.NameOf(report.Upstream)
+		v.Upstream = s.reg.NodeName(report.Upstream)
 	}
 	cfg := s.reg.Maps[report.Map]
 	if cfg.WantsReplica(n.Entry.UUID) && !cfg.IsInSync(n.Entry.UUID) {
@@ -428,7 +428,7 @@ func (s status) nodeMapStatus(n failover.NodeState, report protocol.MapReport) w
 		v.LagRecords, v.LagBytes, v.ReplicaLagMS = lag.Records, lag.Bytes, lag.Age.Milliseconds()
 		return v
 	}
-	primary := s.heartbeats[s.reg.NameOf(cfg.Primary.UUID)]
+	primary := s.heartbeats[s.reg.NodeName(cfg.Primary.UUID)]
 	if primary == nil || n.Entry.UUID == cfg.Primary.UUID {
 		return v
 	}
@@ -438,7 +438,7 @@ func (s status) nodeMapStatus(n failover.NodeState, report protocol.MapReport) w
 		if p.UUID != n.Entry.UUID {
 			continue
 		}
-		v.ReplicaLagMS = p.BehindMS
+		v.ReplicaLagMS = p.LagMS
 		// Ignore a failed primary's last report, which could lead an operator to put its successor into maintenance.
 		if p.WriteDelayMS > 0 && s.isServed(cfg) {
 			v.WriteDelayMS = p.WriteDelayMS
@@ -450,7 +450,7 @@ func (s status) nodeMapStatus(n failover.NodeState, report protocol.MapReport) w
 // rejected returns the nodes that send heartbeats but do not belong to the cluster or run too old a version.
 func (s status) rejected() []wire.NodeEvidence {
 	return evidenceOf(slices.DeleteFunc(s.rules.Evidence(s.now), func(w failover.NodeEvidence) bool {
-		_, registered := s.reg.NodeOf(w.UUID)
-		return (registered && w.Program.CheckSupported(w.Name, s.rules.UsedLevel()) == nil) || !w.Running
+		_, registered := s.reg.NodeByUUID(w.UUID)
+		return (registered && w.Build.CheckSupported(w.Name, s.rules.UsedLevel()) == nil) || !w.Running
 	}))
 }

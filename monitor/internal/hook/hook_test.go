@@ -174,7 +174,7 @@ func TestCommand_ReceivesEvent(t *testing.T) {
 // The kernel rejects a command whose environment contains a NUL byte or an oversized value.
 func TestCommand_AcceptsAnyDetail(t *testing.T) {
 	for _, text := range []string{strings.Repeat("<", 1<<20), "a\x00b", "a\xffb\nc"} {
-		reg, err := registry.Registry{}.Apply(registry.Command{Note: &registry.HistoryEvent{Kind: registry.KindForcedFailover, Detail: text}})
+		reg, err := registry.Registry{}.Apply(registry.Command{RecordEvent: &registry.HistoryEvent{Kind: registry.KindForcedFailover, Detail: text}})
 		require.NoError(t, err)
 		e := eventOf("c", reg.History[0])
 		h := New(Options{Command: `cat > /dev/null && test -n "$UNDERSTUDY_DETAIL"`})

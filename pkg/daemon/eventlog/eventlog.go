@@ -122,7 +122,7 @@ func rewrite(pattern, template string) rewording {
 // command, so they must be identical in every release and can be reworded only for display.
 var rewordings = map[string][]rewording{
 	"birth-held": {
-		rewrite(`^(\S+) of cluster (\S+) has data, .*`, registry.Hold{Node: "${1}", Cluster: "${2}"}.Advice()),
+		rewrite(`^(\S+) of cluster (\S+) has data, .*`, registry.BootstrapHold{Node: "${1}", Cluster: "${2}"}.Advice()),
 	},
 	"founded": {rewrite(` founded$`, " initialized")},
 	"leaving": {rewrite(` and leaves the in-sync set$`, " and leaving the in-sync set")},

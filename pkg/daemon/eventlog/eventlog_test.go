@@ -53,7 +53,7 @@ func TestDescribe_RewordsStoredEvents(t *testing.T) {
 		},
 		{
 			"birth-held", "app2 of cluster c1 has data, and this registry may have taken the place of its own", false,
-			"bootstrap deferred: " + registry.Hold{Node: "app2", Cluster: "c1"}.Advice(),
+			"bootstrap deferred: " + registry.BootstrapHold{Node: "app2", Cluster: "c1"}.Advice(),
 		},
 		{
 			"level", "all monitors and nodes know feature level 1: its features are on", false,

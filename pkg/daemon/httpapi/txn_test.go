@@ -91,7 +91,7 @@ func TestMultiKeyWrite_ChecksPermissionBeforeReadingBody(t *testing.T) {
 	s := newFixture(t, "a", "1")
 	password, hash := access.NewPassword("eve")
 	s.api.Users = new(access.Users)
-	s.api.Users.Set(protocol.Users{Version: 1, List: []protocol.User{{Name: "eve", Can: protocol.MayRead, Passwords: [][]byte{hash}}}})
+	s.api.Users.Set(protocol.Users{Version: 1, List: []protocol.User{{Name: "eve", Permission: protocol.PermRead, Passwords: [][]byte{hash}}}})
 	ctx, err := s.api.Users.Login(access.WithPeer(t.Context(), access.Peer{Encrypted: true}), access.Authorization("eve", password))
 	require.NoError(t, err)
 	for method, target := range map[string]string{"POST": "/v1/txn", "DELETE": "/v1/kv?prefix=a&yes=a"} {

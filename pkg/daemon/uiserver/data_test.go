@@ -24,7 +24,7 @@ func resolveTestMap(name string) (protocol.MapID, error) {
 	if id, ok := map[string]protocol.MapID{"default": protocol.DefaultMap, "orders": 7}[name]; ok {
 		return id, nil
 	}
-	return 0, protocol.NoMap(name)
+	return 0, protocol.NoSuchMapError(name)
 }
 
 func requestData(ctx context.Context, h http.Handler, query string) *httptest.ResponseRecorder {
@@ -142,12 +142,12 @@ func TestData_OnlyRemainingTTLNeedsPrimary(t *testing.T) {
 }
 
 func TestData_RequiresMapPermission(t *testing.T) {
-	for _, permission := range []protocol.Permission{protocol.MayRead, protocol.MayWrite} {
+	for _, permission := range []protocol.Permission{protocol.PermRead, protocol.PermWrite} {
 		password, hash := access.NewPassword("ann")
 		guard := access.NewGuard()
-		guard.Users.Set(protocol.Users{Version: 1, List: []protocol.User{{Name: "ann", Can: permission, Map: new(protocol.MapID(7)), Passwords: [][]byte{hash}}}})
+		guard.Users.Set(protocol.Users{Version: 1, List: []protocol.User{{Name: "ann", Permission: permission, Map: new(protocol.MapID(7)), Passwords: [][]byte{hash}}}})
 		h := guard.Handler(NewDataReader(fakemap.New("app1"), resolveTestMap, guard.Users))
-		for name, want := range map[string]string{"orders": fmt.Sprintf(`"may_write":%t`, permission == protocol.MayWrite), "default": "forbidden", "none": "forbidden"} {
+		for name, want := range map[string]string{"orders": fmt.Sprintf(`"may_write":%t`, permission == protocol.PermWrite), "default": "forbidden", "none": "forbidden"} {
 			r := httptest.NewRequestWithContext(access.WithPeer(t.Context(), access.Peer{Encrypted: true}), http.MethodGet, "https://127.0.0.1"+webui.PathData+"?map="+name, http.NoBody)
 			r.Header.Set("Authorization", access.Authorization("ann", password))
 			w := httptest.NewRecorder()

@@ -49,12 +49,12 @@ func NewStatus(reporter string, c wire.Cluster, perms Permissions) webui.View {
 			v.FailoverTime = fmt.Sprintf("within %d ms after a crash, within %d ms after a hang",
 				m.Failover.CrashedMS, m.Failover.SilentMS)
 		}
-		byName[m.Name] = newMap(m, findings.About(diagnose.Subject{Kind: diagnose.KindMap, Name: m.Name}))
+		byName[m.Name] = newMap(m, findings.ForSubject(diagnose.Subject{Kind: diagnose.KindMap, Name: m.Name}))
 		v.Maps = append(v.Maps, byName[m.Name])
 	}
 	if perms.All {
 		for _, n := range c.Nodes {
-			node := newNode(n, findings.About(diagnose.Subject{Kind: diagnose.KindNode, Name: n.Name}), maps)
+			node := newNode(n, findings.ForSubject(diagnose.Subject{Kind: diagnose.KindNode, Name: n.Name}), maps)
 			node.Sources = upstreamNodes(n, byName)
 			v.Nodes = append(v.Nodes, node)
 		}
@@ -67,7 +67,7 @@ func NewStatus(reporter string, c wire.Cluster, perms Permissions) webui.View {
 			v.Witness = &webui.Witness{Name: witness.Name, Reachable: witness.Reachable, InSync: witness.InSync}
 		}
 		v.Cause, v.Backup = findings.Headline(), diagnose.Sentence(c.BackupAge(time.Now()))
-		for _, f := range findings.With(diagnose.UpgradePending) {
+		for _, f := range findings.WithCode(diagnose.UpgradePending) {
 			v.Upgrade = diagnose.Sentence(f.Message)
 		}
 	} else {
@@ -93,7 +93,7 @@ var publicCodes = []diagnose.Code{
 
 // worstHealth returns the display health for the most severe finding.
 func worstHealth(findings diagnose.Findings) webui.Health {
-	switch worst := findings.Worst(); {
+	switch worst := findings.MaxSeverity(); {
 	case worst == diagnose.Critical:
 		return webui.Failure
 	case worst >= diagnose.Warning:

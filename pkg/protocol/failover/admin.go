@@ -30,17 +30,17 @@ type AdminRequest struct {
 
 // Switchover starts a graceful primary change, which requires the current primary to be serving. It returns the request
 // ID under which [EffectRequestDone] reports the outcome.
-func (m *Monitor) Switchover(o AdminRequest, now time.Time) (uint64, error) {
-	f := m.facts(o.Map, now)
-	if err := f.checkAdminRequest(o); err != nil {
+func (m *Monitor) Switchover(req AdminRequest, now time.Time) (uint64, error) {
+	f := m.facts(req.Map, now)
+	if err := f.checkAdminRequest(req); err != nil {
 		return 0, err
 	}
-	if !f.isSettled() {
+	if !f.isStable() {
 		return 0, problem.Errorf(problem.StaleVersion,
 			"%s is not serving, and a switchover requires the old primary: use understudy failover instead",
 			f.primaryName())
 	}
-	to, err := f.requestedNode(o.To)
+	to, err := f.requestedNode(req.To)
 	if err != nil {
 		return 0, err
 	}
@@ -52,17 +52,17 @@ func (m *Monitor) Switchover(o AdminRequest, now time.Time) (uint64, error) {
 	} else if err := to.checkPreferred(f.config); err != nil {
 		return 0, problem.Errorf(problem.StaleVersion, "%v", err)
 	}
-	return m.startAdminRequest(f, o, plan{kind: registry.KindSwitchover}, to), nil
+	return m.startAdminRequest(f, req, plan{kind: registry.KindSwitchover}, to), nil
 }
 
 // FailOver promotes an in-sync replica immediately, without the primary's cooperation and even while failover is
 // paused. No acknowledged write is lost. Its results are as for [Monitor.Switchover].
-func (m *Monitor) FailOver(o AdminRequest, now time.Time) (uint64, error) {
-	f := m.facts(o.Map, now)
-	if err := f.checkAdminRequest(o); err != nil {
+func (m *Monitor) FailOver(req AdminRequest, now time.Time) (uint64, error) {
+	f := m.facts(req.Map, now)
+	if err := f.checkAdminRequest(req); err != nil {
 		return 0, err
 	}
-	to, err := f.requestedNode(o.To)
+	to, err := f.requestedNode(req.To)
 	switch {
 	case err != nil:
 		return 0, err
@@ -77,12 +77,12 @@ func (m *Monitor) FailOver(o AdminRequest, now time.Time) (uint64, error) {
 	}
 	// The registry rejects a leaving replica if there is an alternative. Fail now instead of when the plan expires.
 	promotion := registry.Promote{Primary: to.incarnation()}
-	promotion.Down, promotion.Unfit = f.downAndUnfit()
-	if f.config.IsLeaving(to.entry.UUID) && promotion.HasOther(f.config) {
+	promotion.Down, promotion.Ineligible = f.downAndIneligible()
+	if f.config.IsLeaving(to.entry.UUID) && promotion.HasAlternative(f.config) {
 		return 0, problem.Errorf(problem.StaleVersion,
 			"%s, and another replica holds every acknowledged write as well", to.checkPreferred(f.config))
 	}
-	return m.startAdminRequest(f, o, plan{kind: registry.KindFailover}, to), nil
+	return m.startAdminRequest(f, req, plan{kind: registry.KindFailover}, to), nil
 }
 
 // ForcedFailover starts the promotion of a replica that may lack acknowledged writes. It returns the request ID and a
@@ -90,32 +90,32 @@ func (m *Monitor) FailOver(o AdminRequest, now time.Time) (uint64, error) {
 //   - an in-sync replica can take over;
 //   - the old primary may still be running, unless stopped confirms otherwise; or
 //   - a running node that is not listed in o.Discard has more records.
-func (m *Monitor) ForcedFailover(o AdminRequest, stopped bool, now time.Time) (requestID uint64, loss string, err error) {
-	f := m.facts(o.Map, now)
-	if err := f.checkAdminRequest(o); err != nil {
+func (m *Monitor) ForcedFailover(req AdminRequest, stopped bool, now time.Time) (requestID uint64, loss string, err error) {
+	f := m.facts(req.Map, now)
+	if err := f.checkAdminRequest(req); err != nil {
 		return 0, "", err
 	}
-	to := m.registeredNode(o.To)
-	if err := f.checkForcedFailover(o, to, stopped); err != nil {
+	to := m.registeredNode(req.To)
+	if err := f.checkForcedFailover(req, to, stopped); err != nil {
 		return 0, "", err
 	}
 	p := plan{kind: registry.KindForcedFailover, loss: f.describeForcedLoss(to)}
-	p.lastHeard, _ = f.primaryHeardAt()
-	return m.startAdminRequest(f, o, p, to), p.loss, nil
+	p.lastContact, _ = f.primaryLastContact()
+	return m.startAdminRequest(f, req, p, to), p.loss, nil
 }
 
 // startAdminRequest starts the plan for a validated request, applies the rules, and returns the request ID.
-func (m *Monitor) startAdminRequest(f *facts, o AdminRequest, p plan, to *watchedNode) uint64 {
-	p.cause, p.reason, p.by = causeOperator, o.Reason, o.By
+func (m *Monitor) startAdminRequest(f *facts, req AdminRequest, p plan, to *watchedNode) uint64 {
+	p.cause, p.reason, p.by = causeOperator, req.Reason, req.By
 	d := &decision{facts: f}
-	requestID := d.beginPlan(p, to)
+	requestID := d.startPlan(p, to)
 	m.decide(f.now)
 	return requestID
 }
 
 // checkAdminRequest performs the validation common to all primary changes.
-func (f *facts) checkAdminRequest(o AdminRequest) error {
-	if err := protocol.CheckReason(o.Reason); err != nil {
+func (f *facts) checkAdminRequest(req AdminRequest) error {
+	if err := protocol.CheckReason(req.Reason); err != nil {
 		return err
 	}
 	switch {
@@ -124,12 +124,12 @@ func (f *facts) checkAdminRequest(o AdminRequest) error {
 	case f.config.Epoch == 0:
 		return problem.Errorf(problem.StaleVersion, "map %s has no primary yet", f.m.reg.MapName(f.id))
 	case f.m.inGracePeriod(f.now):
-		return problem.Errorf(problem.NoLeader, "%v", f.m.CheckGraceOver(f.now))
+		return problem.Errorf(problem.NoLeader, "%v", f.m.CheckGracePeriod(f.now))
 	case f.checkRegistryCurrent() != nil:
 		return problem.Errorf(problem.RegistryBehind, "%v", f.checkRegistryCurrent())
 	case f.watched.plan != nil:
 		return problem.Errorf(problem.StaleVersion, "another change is in progress: %s", f.describePlan())
-	case f.isOutcomeAwaited():
+	case f.isProposalPending():
 		return problem.Errorf(problem.StaleVersion,
 			"another change of map %s is pending: retry shortly", f.m.reg.MapName(f.id))
 	}
@@ -159,14 +159,14 @@ func (f *facts) requestedNode(name string) (*watchedNode, error) {
 
 // checkForcedFailover rejects a forced failover that is impossible or unnecessary, or that risks split brain. to is the
 // requested node, or nil.
-func (f *facts) checkForcedFailover(o AdminRequest, to *watchedNode, stopped bool) error {
+func (f *facts) checkForcedFailover(req AdminRequest, to *watchedNode, stopped bool) error {
 	switch {
-	case strings.TrimSpace(o.Reason) == "":
+	case strings.TrimSpace(req.Reason) == "":
 		return problem.Errorf(problem.BadRequest, "a forced failover requires a reason")
-	case o.To == "":
+	case req.To == "":
 		return problem.Errorf(problem.BadRequest, "a forced failover requires a target node")
 	case to == nil:
-		return problem.Errorf(problem.NotFound, "no node is named %q", o.To)
+		return problem.Errorf(problem.NotFound, "no node is named %q", req.To)
 	case f.checkUsable(to.entry.UUID, to) != nil:
 		return problem.Errorf(problem.StaleVersion, "%v", f.checkUsable(to.entry.UUID, to))
 	case f.config.IsInSync(to.entry.UUID) && to.checkSameReplica(f.config) == nil:
@@ -181,22 +181,22 @@ func (f *facts) checkForcedFailover(o AdminRequest, to *watchedNode, stopped boo
 		return problem.Errorf(problem.WouldLoseData,
 			"%s holds every acknowledged write and can take over: a failover to it loses nothing", f.candidate.name)
 	}
-	if err := f.m.checkDiscard(o.Discard); err != nil {
+	if err := f.m.checkDiscard(req.Discard); err != nil {
 		return err
 	}
 	end := to.report.Map(f.id).Position
-	if longer := f.longerReplicas(end, o.Discard); len(longer) > 0 {
+	if longer := f.longerReplicas(end, req.Discard); len(longer) > 0 {
 		best := longer[0]
 		return problem.Errorf(problem.WouldLoseData,
 			"%s is running and is ahead in map %s: its journal ends at %s, and that of %s at %s. Use --to %s; "+
 				"or, to discard those writes too, add %s",
 			f.m.describeProcess(best), f.config.Name, best.Map(f.id).Position, to.name, end, best.Name,
-			discardFlag(o.Discard, longer))
+			discardFlag(req.Discard, longer))
 	}
 	if err := f.checkOldPrimaryStopped(stopped); err != nil {
 		return problem.Errorf(problem.WouldLoseData, "%v", err)
 	}
-	if to.isStandIn() && !stopped {
+	if to.isPendingReplacement() && !stopped {
 		return problem.Errorf(problem.WouldLoseData,
 			"%s has a new data directory, and the old one may still be running on another machine: "+
 				"make sure that it is stopped, and add --confirm-stopped", to.name)
@@ -209,17 +209,17 @@ func (f *facts) checkForcedFailover(o AdminRequest, to *watchedNode, stopped boo
 // failover or a map deletion does not. stopped is the operator's confirmation that the primary is not running.
 func (f *facts) checkOldPrimaryStopped(stopped bool) error {
 	const advice = "and may still be serving clients: make sure that it is stopped, and add --confirm-stopped"
-	heardAt, known := f.primaryHeardAt()
-	ago := f.now.Sub(heardAt)
+	lastContact, known := f.primaryLastContact()
+	age := f.now.Sub(lastContact)
 	switch {
-	case stopped || f.cause == causeRestarted || (known && ago >= f.m.cfg.ForcedFailoverDelay):
+	case stopped || f.cause == causeRestarted || (known && age >= f.m.cfg.ForcedFailoverDelay):
 		return nil
 	case f.cause == causeReplaced:
 		return errors.New(f.primaryName() + " may still be running on another machine, " + advice)
 	case !known:
 		return errors.New(f.primaryName() + " has sent no heartbeat since this monitor started, " + advice)
 	}
-	return fmt.Errorf("%s was last seen %s ago, %s", f.primaryName(), ago.Round(time.Millisecond), advice)
+	return fmt.Errorf("%s was last seen %s ago, %s", f.primaryName(), age.Round(time.Millisecond), advice)
 }
 
 // describeForcedLoss describes what a forced failover to the given node would lose, based on the last reported
@@ -228,11 +228,11 @@ func (f *facts) describeForcedLoss(to *watchedNode) string {
 	end := to.report.Map(f.id).Position
 	positions := []string{fmt.Sprintf("%s ends at %s", to.name, end)}
 	var lost protocol.Seq
-	var unheard []string
+	var unreported []string
 	for _, u := range f.config.InSync {
 		w := f.m.byUUID[u]
-		if w == nil || w.live().HeardAt.IsZero() {
-			unheard = append(unheard, f.m.reg.NameOf(u))
+		if w == nil || w.liveness().LastContact.IsZero() {
+			unreported = append(unreported, f.m.reg.NodeName(u))
 			continue
 		}
 		at := w.report.Map(f.id).Position
@@ -257,14 +257,14 @@ func (f *facts) describeForcedLoss(to *watchedNode) string {
 		lost = max(lost, at.Seq-end.Seq)
 	}
 	text := strings.Join(positions, ", ")
-	if len(unheard) > 0 {
-		text += "; no report from " + strings.Join(unheard, ", ")
+	if len(unreported) > 0 {
+		text += "; no report from " + strings.Join(unreported, ", ")
 	}
 	// Stored format: package eventlog decodes this text. Do not reword it.
 	text += fmt.Sprintf(": at least %d records are lost", lost)
 	if lag := f.watched.growth.lag(end.Seq, f.now); lag.Bytes > 0 {
 		since := f.now.Add(-lag.Age).UTC().Format(time.RFC3339)
-		text += fmt.Sprintf(" (about %s, written since %s)", protocol.Size(lag.Bytes), since)
+		text += fmt.Sprintf(" (about %s, written since %s)", protocol.FormatSize(lag.Bytes), since)
 	}
 	return text + ", plus any acknowledged later"
 }
@@ -275,7 +275,7 @@ func (m *Monitor) checkReady(now time.Time) error {
 	case !m.leader || m.reg.Cluster == "":
 		return problem.Errorf(problem.NoLeader, "this monitor is not the leader: send the request to the leader")
 	case m.inGracePeriod(now):
-		return problem.Errorf(problem.NoLeader, "%v", m.CheckGraceOver(now))
+		return problem.Errorf(problem.NoLeader, "%v", m.CheckGracePeriod(now))
 	}
 	return nil
 }
@@ -290,8 +290,8 @@ func (m *Monitor) ConfirmMove(node, by string, now time.Time) (*registry.Move, e
 	if w == nil {
 		return nil, problem.Errorf(problem.NotFound, "no node is named %q", node)
 	}
-	claim, moved := w.mayHaveMoved()
-	if !moved && (w.isDead() || w.live().HeardAt.IsZero()) {
+	claim, moved := w.pendingMove()
+	if !moved && (w.isDead() || w.liveness().LastContact.IsZero()) {
 		return nil, problem.Errorf(problem.StaleVersion, "%s is not sending heartbeats: start it where its data directory is now", node)
 	}
 	// A serving primary removes and re-adds the replica without relying on any confirmation, so reject the request if
@@ -344,8 +344,8 @@ func (m *Monitor) CheckRemove(name string, now time.Time) error {
 func (m *Monitor) CheckStandbys(name string, now time.Time) error {
 	need := min(m.reg.Settings.ReplicationFactor, max(2, m.reg.Settings.MinReplicas))
 	for _, id := range sortedKeys(m.reg.Maps) {
-		staying := m.facts(id, now).placement().Eligible()
-		if slices.Contains(staying, name) && len(staying) <= need && len(m.reg.Maps[id].InSync) >= need {
+		eligible := m.facts(id, now).placement().Eligible()
+		if slices.Contains(eligible, name) && len(eligible) <= need && len(m.reg.Maps[id].InSync) >= need {
 			return problem.Errorf(problem.WouldLoseData,
 				"without %s, map %s would have no in-sync standby, or fewer replicas than min-replicas: "+
 					"join another node first, or add --force (HTTP: ?force=true)", name, m.reg.MapName(id))
@@ -369,15 +369,15 @@ func (m *Monitor) CheckCanStop(node string, now time.Time) (temporary bool, err 
 			}
 			continue
 		}
-		_, noTarget := f.switchoverTarget()
+		_, targetErr := f.switchoverTarget()
 		switch {
 		case len(f.config.InSync) == 1:
 			return false, errors.New(node + " is the only replica with every acknowledged write: " +
 				"wait until understudy status shows another node in sync")
 		case w != f.primary && f.cause != "":
 			return false, fmt.Errorf("%s cannot serve, and %s may have to take over: bring %[1]s back first", f.primaryName(), node)
-		case w == f.primary && noTarget != nil:
-			return false, fmt.Errorf("%s is the primary, and no other node can take over: %w", node, noTarget)
+		case w == f.primary && targetErr != nil:
+			return false, fmt.Errorf("%s is the primary, and no other node can take over: %w", node, targetErr)
 		}
 		temporary, err = true, errors.New(node+" is still in sync: check understudy status until it has left the in-sync set")
 	}
@@ -395,10 +395,10 @@ func (m *Monitor) CreateMap(name, by string, id protocol.MapID, now time.Time) (
 	}
 	// Creating the default map resumes a deferred bootstrap, once no rejected node with data is running. See
 	// checkBootstrap.
-	if _, found := m.admission.RejectedWithData(now); name == protocol.DefaultMapName && m.reg.Held != nil && !found {
+	if _, found := m.admission.RejectedWithData(now); name == protocol.DefaultMapName && m.reg.BootstrapHold != nil && !found {
 		return &registry.CreateMap{Map: protocol.DefaultMap, Name: name, By: by}, nil
 	}
-	if _, err := m.reg.MapNamed(name); err == nil {
+	if _, err := m.reg.MapByName(name); err == nil {
 		return nil, problem.Errorf(problem.StaleVersion, "map %s already exists", name)
 	}
 	for lostID, lost := range m.housekeeping.lostMaps {
@@ -423,7 +423,7 @@ func (m *Monitor) DropMap(name, by string, stopped bool, now time.Time) (*regist
 	if err := m.checkReady(now); err != nil {
 		return nil, err
 	}
-	config, err := m.reg.MapNamed(name)
+	config, err := m.reg.MapByName(name)
 	if err != nil {
 		return nil, err
 	}
@@ -439,8 +439,8 @@ func (m *Monitor) DropMap(name, by string, stopped bool, now time.Time) (*regist
 	return &registry.DropMap{Map: config.Map, Name: name, By: by}, nil
 }
 
-// CheckCurrent rejects a backup or restore while the registry may be missing maps or users.
-func (m *Monitor) CheckCurrent(now time.Time) error {
+// CheckRegistryCurrent rejects a backup or restore while the registry may be missing maps or users.
+func (m *Monitor) CheckRegistryCurrent(now time.Time) error {
 	if err := m.checkReady(now); err != nil {
 		return err
 	}
@@ -460,11 +460,11 @@ func (m *Monitor) RaiseEpoch(name, by string, minEpoch protocol.Epoch, now time.
 	if err := m.checkReady(now); err != nil {
 		return nil, err
 	}
-	config, err := m.reg.MapNamed(name)
+	config, err := m.reg.MapByName(name)
 	if err != nil {
 		return nil, err
 	}
-	if f := m.facts(config.Map, now); !f.isSettled() || f.watched.plan != nil || f.isOutcomeAwaited() {
+	if f := m.facts(config.Map, now); !f.isStable() || f.watched.plan != nil || f.isProposalPending() {
 		return nil, problem.Errorf(problem.NoPrimary, "map %s has no primary, or a primary change is in progress: see understudy status", name)
 	}
 	return &registry.RaiseEpoch{Map: config.Map, Version: config.Version, Epoch: minEpoch, By: by}, nil

@@ -40,7 +40,7 @@ func TestManualFailover_RejectsInvalidTarget(t *testing.T) {
 	f = newReadyFixture(t, registrytest.Bootstrapped(t, "A", "B").Reg)
 	require.NoError(t, f.apply(registrytest.Maintenance("B", true)))
 	require.Contains(t, f.requireRejected(problem.StaleVersion)(f.m.FailOver(AdminRequest{}, f.now)), "understudy node maintenance B off", "A is healthy and stays")
-	f.silent["A"] = true
+	f.unresponsive["A"] = true
 	f.advance(time.Second)
 	f.requirePromoted("B", "primary-down")
 }
@@ -199,12 +199,12 @@ func TestForcedFailover_RequiresConfirmationAfterMonitorRestart(t *testing.T) {
 // An operator may wipe a node that is in maintenance, so CheckCanStop must report whether its replica is still needed.
 func TestCheckCanStop_ReportsWhetherReplicaIsNeeded(t *testing.T) {
 	for _, c := range []struct {
-		name    string
-		nodes   []protocol.UUID
-		arrange func(f *fixture)
-		node    string
-		why     string
-		passing bool
+		name      string
+		nodes     []protocol.UUID
+		arrange   func(f *fixture)
+		node      string
+		why       string
+		temporary bool
 	}{
 		{"the only replica", []protocol.UUID{"A"}, func(*fixture) {}, "A", "A is the only replica with every acknowledged write", false},
 		{"the primary, before the switchover", []protocol.UUID{"A", "B"}, func(*fixture) {}, "A", "A is still in sync", true},
@@ -231,13 +231,13 @@ func TestCheckCanStop_ReportsWhetherReplicaIsNeeded(t *testing.T) {
 			_, err := f.m.CheckCanStop(c.node, f.now)
 			require.NoError(t, err, "it is not in maintenance")
 			require.NoError(t, f.apply(registrytest.Maintenance(c.node, true)))
-			passing, err := f.m.CheckCanStop(c.node, f.now)
-			why := message(err)
-			require.Equal(t, c.passing, passing)
+			temporary, err := f.m.CheckCanStop(c.node, f.now)
+			reason := errorText(err)
+			require.Equal(t, c.temporary, temporary)
 			if c.why == "" {
-				require.Empty(t, why)
+				require.Empty(t, reason)
 			}
-			require.Contains(t, why, c.why)
+			require.Contains(t, reason, c.why)
 		})
 	}
 }

@@ -14,7 +14,7 @@ func TestAsyncStandby_CountsAsRunningInRebuild(t *testing.T) {
 	f.nodes["A"].Maps[0].Serving = false
 	f.nodes["B"].Maps[0].Position.Seq++
 	f.makeAsync("B")
-	f.silent["B"] = true
+	f.unresponsive["B"] = true
 	isRunning := func(after time.Duration) bool { return f.m.Evidence(f.now.Add(after))[1].Running }
 	require.True(t, isRunning(protocol.AsyncStandbyTimeout-1))
 	require.True(t, isRunning(protocol.AsyncStandbyTimeout))
@@ -34,6 +34,6 @@ func TestAsyncStandby_IsNotProbedBetweenHeartbeats(t *testing.T) {
 		f.probeOnly["F"] = false
 		f.advance(100 * ms)
 	}
-	require.Empty(t, f.probed)
+	require.Empty(t, f.sentProbes)
 	require.Empty(t, f.logs)
 }

@@ -23,7 +23,7 @@ func (m *Monitor) checkDiscard(names []string) error {
 		}
 	}
 	for _, w := range m.registered {
-		if w.live().HeardAt.IsZero() && !w.isDead() && !slices.Contains(names, w.name) {
+		if w.liveness().LastContact.IsZero() && !w.isDead() && !slices.Contains(names, w.name) {
 			return problem.Errorf(problem.StaleVersion,
 				"%s has not sent a heartbeat yet and may have more writes: retry shortly", w.name)
 		}
@@ -40,7 +40,7 @@ func (f *facts) longerReplicas(end protocol.Position, discard []string) (longer 
 		if w.isRegistered() && !w.isDead() {
 			longer = append(longer, w.report)
 		}
-		if c, ok := f.m.admission.Claim(name); ok && f.now.Sub(c.HeardAt) <= protocol.AsyncStandbyTimeout {
+		if c, ok := f.m.admission.Claim(name); ok && f.now.Sub(c.LastContact) <= protocol.AsyncStandbyTimeout {
 			longer = append(longer, c.Report)
 		}
 		waiting, _ := f.m.admission.Replacements(f.m.cluster(), name, f.now)

@@ -31,20 +31,20 @@ func (f *fixture) requireForceRejected(o AdminRequest, code problem.Code) string
 func inEpoch1(seq protocol.Seq) protocol.Position { return protocol.Position{Epoch: 1, Seq: seq} }
 
 func TestForcedFailover_RequiresDiscardOfLongerJournal(t *testing.T) {
-	toC := AdminRequest{To: "C", Reason: "burnt"}
-	withoutPrimary(t, inEpoch1(6), inEpoch1(7)).forceFailover(toC, true)
-	withoutPrimary(t, inEpoch1(7), inEpoch1(7)).forceFailover(toC, true)
+	req := AdminRequest{To: "C", Reason: "burnt"}
+	withoutPrimary(t, inEpoch1(6), inEpoch1(7)).forceFailover(req, true)
+	withoutPrimary(t, inEpoch1(7), inEpoch1(7)).forceFailover(req, true)
 
 	f := withoutPrimary(t, inEpoch1(8), inEpoch1(7))
-	require.Contains(t, f.requireForceRejected(toC, problem.WouldLoseData), "B is running and is ahead in map default: "+
+	require.Contains(t, f.requireForceRejected(req, problem.WouldLoseData), "B is running and is ahead in map default: "+
 		"its journal ends at 1.8, and that of C at 1.7. Use --to B; or, to discard those writes too, add --discard B")
-	toC.Discard = []string{"A"}
-	require.Contains(t, f.requireForceRejected(toC, problem.WouldLoseData), "add --discard A,B")
-	toC.Discard = []string{"B", "X"}
-	require.Contains(t, f.requireForceRejected(toC, problem.NotFound), `no node is named "X"`)
+	req.Discard = []string{"A"}
+	require.Contains(t, f.requireForceRejected(req, problem.WouldLoseData), "add --discard A,B")
+	req.Discard = []string{"B", "X"}
+	require.Contains(t, f.requireForceRejected(req, problem.NotFound), `no node is named "X"`)
 	require.Zero(t, f.reg.Maps[0].ForcedEpoch)
-	toC.Discard = []string{"B"}
-	_, loss := f.forceFailover(toC, true)
+	req.Discard = []string{"B"}
+	_, loss := f.forceFailover(req, true)
 	require.Contains(t, loss, "B has more, up to 1.8, and will give it up")
 }
 
@@ -62,16 +62,16 @@ func TestForcedFailover_RejectedByUnregisteredLongerJournal(t *testing.T) {
 	old := *f.nodes["A"]
 	f.restartEmpty("A", replicaID("A2", 1))
 	f.advance(2 * time.Second)
-	toC := AdminRequest{To: "C", Reason: "burnt"}
-	_, _, err := f.m.ForcedFailover(toC, false, f.now)
+	req := AdminRequest{To: "C", Reason: "burnt"}
+	_, _, err := f.m.ForcedFailover(req, false, f.now)
 	require.ErrorContains(t, err, "A (a replaced data directory) may still be running on another machine")
 
 	old.Incarnation, old.Address = incarnation(2), "elsewhere:1"
-	require.Error(t, f.m.Heard(old, f.now))
+	require.Error(t, f.m.HandleHeartbeat(old, f.now))
 	f.runEffects()
-	require.Contains(t, f.requireForceRejected(toC, problem.WouldLoseData), "the unregistered A at elsewhere:1 is running")
+	require.Contains(t, f.requireForceRejected(req, problem.WouldLoseData), "the unregistered A at elsewhere:1 is running")
 	f.advance(protocol.AsyncStandbyTimeout + 10*ms)
-	f.forceFailover(toC, true)
+	f.forceFailover(req, true)
 }
 
 // The primary's own data directory starts elsewhere and is not registered yet.
@@ -79,7 +79,7 @@ func TestForcedFailover_RejectedByClaimWithLongerJournal(t *testing.T) {
 	f := withoutPrimary(t, protocol.Position{}, protocol.Position{})
 	moved := *f.nodes["A"]
 	moved.Incarnation, moved.Address = incarnation(2), "elsewhere:1"
-	require.NoError(t, f.m.Heard(moved, f.now))
+	require.NoError(t, f.m.HandleHeartbeat(moved, f.now))
 	rejection := f.requireForceRejected(AdminRequest{To: "C", Reason: "burnt"}, problem.WouldLoseData)
 	require.Contains(t, rejection, "the unregistered A at elsewhere:1 is running")
 }
@@ -90,10 +90,10 @@ func TestForcedFailover_WaitsForAsyncStandby(t *testing.T) {
 	asyncStandby.Async = true
 	reg.Nodes["B"] = asyncStandby
 	f := newFixture(t, reg)
-	f.refusing["A"], f.silent["B"] = true, true
+	f.refusing["A"], f.unresponsive["B"] = true, true
 	f.advance(2 * time.Second)
-	toC := AdminRequest{To: "C", Reason: "burnt"}
-	require.Contains(t, f.requireForceRejected(toC, problem.StaleVersion), "B has not sent a heartbeat yet")
+	req := AdminRequest{To: "C", Reason: "burnt"}
+	require.Contains(t, f.requireForceRejected(req, problem.StaleVersion), "B has not sent a heartbeat yet")
 	f.advance(2 * protocol.AsyncStandbyTimeout)
-	f.forceFailover(toC, true)
+	f.forceFailover(req, true)
 }

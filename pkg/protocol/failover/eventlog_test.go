@@ -28,24 +28,24 @@ func (f *fixture) firstEvent(kind string) registry.HistoryEvent {
 }
 
 func TestEventlog_DecodesFailover(t *testing.T) {
-	for remark, stillInContact := range map[string]bool{
+	for wantStatus, stillInContact := range map[string]bool{
 		", confirmed by B": false,
 		"; B was in contact with it 500ms longer than the monitor": true,
 	} {
 		f := newReadyFixture(t, registrytest.Bootstrapped(t, "A", "B").Reg)
 		f.advance(100 * ms)
-		silentSince := f.now
-		f.silent["A"] = true
+		lastContact := f.now
+		f.unresponsive["A"] = true
 		for range 10 {
-			f.nodes["B"].SeenMS = map[string]int64{"A": f.now.Add(100 * ms).Sub(silentSince).Milliseconds()}
+			f.nodes["B"].LastContactMS = map[string]int64{"A": f.now.Add(100 * ms).Sub(lastContact).Milliseconds()}
 			if stillInContact {
-				f.nodes["B"].SeenMS["A"] = 0
+				f.nodes["B"].LastContactMS["A"] = 0
 			}
 			f.advance(100 * ms)
 		}
 		f.reportServing("B")
 		f.advance(2 * time.Second)
-		cause := " (A was down" + remark + ")"
+		cause := " (A was down" + wantStatus + ")"
 		require.Equal(t, "B took over from A"+cause, eventlog.Describe(f.firstEvent(eventlog.KindPromoted)).Message)
 		require.Equal(t, "failover from A to B complete"+cause, eventlog.Describe(f.firstEvent(registry.KindFailover)).Message)
 	}
@@ -72,8 +72,8 @@ func TestEventlog_DecodesForcedFailover(t *testing.T) {
 	f.crash("B")
 	f.advance(time.Second)
 	f.forceFailover(AdminRequest{To: "C", Reason: misleadingReason}, true)
-	lost, possible := eventlog.Loss(f.firstEvent(registry.KindForcedFailover))
-	require.True(t, possible)
+	lost, lossPossible := eventlog.Loss(f.firstEvent(registry.KindForcedFailover))
+	require.True(t, lossPossible)
 	require.EqualValues(t, 3, lost)
 }
 

@@ -16,20 +16,20 @@ import (
 // UnreachableAfter failures.
 func (f *fixture) setUnreachable(names ...string) { f.unreachable, f.unreachableSince = names, f.now }
 
-// runReachChecks advances time by t while the monitor and all nodes check every node's reachability.
-func (f *fixture) runReachChecks(t time.Duration) {
+// runReachabilityChecks advances time by t while the monitor and all nodes check every node's reachability.
+func (f *fixture) runReachabilityChecks(t time.Duration) {
 	f.t.Helper()
 	for range t / time.Second {
 		for _, name := range sortedKeys(f.nodes) {
-			f.m.Reached(name, !slices.Contains(f.unreachable, name) && !f.silent[name] && !f.refusing[name], f.now)
+			f.m.HandleReachabilityResult(name, !slices.Contains(f.unreachable, name) && !f.unresponsive[name] && !f.refusing[name], f.now)
 			f.runEffects()
-			f.nodes[name].Closed = nil
+			f.nodes[name].UnreachablePeers = nil
 			if f.now.Sub(f.unreachableSince) >= protocol.UnreachableAfter*time.Second {
-				f.nodes[name].Closed = slices.DeleteFunc(slices.Clone(f.unreachable), func(o string) bool { return o == name })
+				f.nodes[name].UnreachablePeers = slices.DeleteFunc(slices.Clone(f.unreachable), func(o string) bool { return o == name })
 			}
 		}
 		f.advance(time.Second)
-		if at := f.reg.Maps[0].Primary.UUID; !f.silent[string(at)] {
+		if at := f.reg.Maps[0].Primary.UUID; !f.unresponsive[string(at)] {
 			f.reportServing(string(at))
 		}
 	}
@@ -38,46 +38,46 @@ func (f *fixture) runReachChecks(t time.Duration) {
 func TestUnreachablePrimary_IsReplacedOncePerCooldown(t *testing.T) {
 	f := newReadyFixture(t, registrytest.Bootstrapped(t, "A", "B").Reg)
 	f.setUnreachable("A")
-	f.runReachChecks(2 * time.Second)
+	f.runReachabilityChecks(2 * time.Second)
 	require.Empty(t, f.promotions(), "two failed checks are insufficient")
-	f.runReachChecks(3 * time.Second)
+	f.runReachabilityChecks(3 * time.Second)
 	p := f.requirePromoted("B", "primary-closed")
 	require.Empty(t, p.Down, "A is alive and becomes a standby")
 	require.Empty(t, f.quiesces, "quiescing needs a new connection")
 	f.resetEffects()
 
 	f.setUnreachable("B")
-	f.runReachChecks(9 * time.Minute)
+	f.runReachabilityChecks(9 * time.Minute)
 	require.Empty(t, f.promotions(), "overload that follows the primary must not cause flapping")
-	f.runReachChecks(time.Minute)
+	f.runReachabilityChecks(time.Minute)
 	f.requirePromoted("A", "primary-closed")
 }
 
 func TestUnreachablePrimary_RequiresTwoObservers(t *testing.T) {
 	f := newReadyFixture(t, registrytest.Bootstrapped(t, "A", "B").Reg)
 	for range 10 { // only this monitor cannot reach it
-		f.m.Reached("A", false, f.now)
-		f.m.Reached("B", true, f.now)
+		f.m.HandleReachabilityResult("A", false, f.now)
+		f.m.HandleReachabilityResult("B", true, f.now)
 		f.advance(time.Second)
 	}
 	require.Empty(t, f.promotions())
 	f = newReadyFixture(t, registrytest.Bootstrapped(t, "A", "B").Reg)
-	f.nodes["B"].Closed = []string{"A"}
-	f.passReachChecks(10)
+	f.nodes["B"].UnreachablePeers = []string{"A"}
+	f.passReachabilityChecks(10)
 	require.Empty(t, f.promotions(), "only the other node does not reach it")
 	for range 10 {
 		for _, responded := range []bool{false, false, true} {
-			f.m.Reached("A", responded, f.now)
+			f.m.HandleReachabilityResult("A", responded, f.now)
 			f.advance(time.Second)
 		}
 	}
 	require.Empty(t, f.promotions(), "this monitor reaches it intermittently")
 }
 
-func (f *fixture) passReachChecks(n int) {
+func (f *fixture) passReachabilityChecks(n int) {
 	for range n {
 		for _, name := range sortedKeys(f.nodes) {
-			f.m.Reached(name, true, f.now)
+			f.m.HandleReachabilityResult(name, true, f.now)
 		}
 		f.advance(time.Second)
 	}
@@ -86,13 +86,13 @@ func (f *fixture) passReachChecks(n int) {
 // A dead node's last report may describe an earlier fault.
 func TestUnreachablePrimary_IgnoresStaleReports(t *testing.T) {
 	f := newReadyFixture(t, registrytest.Bootstrapped(t, "A", "B", "C").Reg)
-	f.nodes["C"].Closed = []string{"A"}
+	f.nodes["C"].UnreachablePeers = []string{"A"}
 	f.advance(time.Second)
-	f.silent["C"] = true
+	f.unresponsive["C"] = true
 	f.advance(time.Second)
 	for range 5 {
-		f.m.Reached("A", false, f.now)
-		f.m.Reached("B", true, f.now)
+		f.m.HandleReachabilityResult("A", false, f.now)
+		f.m.HandleReachabilityResult("B", true, f.now)
 		f.advance(time.Second)
 	}
 	require.Empty(t, f.promotions())
@@ -101,27 +101,27 @@ func TestUnreachablePrimary_IgnoresStaleReports(t *testing.T) {
 func TestUnreachableStandby_IsNotPromoted(t *testing.T) {
 	f := newReadyFixture(t, registrytest.Bootstrapped(t, "A", "B").Reg)
 	f.setUnreachable("B")
-	f.runReachChecks(5 * time.Second)
+	f.runReachabilityChecks(5 * time.Second)
 	f.crash("A")
-	f.runReachChecks(time.Second)
+	f.runReachabilityChecks(time.Second)
 	require.Empty(t, f.promotions())
 	f.requireBlocked("B sends heartbeats, but does not respond on new connections at B:1", "firewall")
 	f.setUnreachable()
-	f.runReachChecks(time.Second)
+	f.runReachabilityChecks(time.Second)
 	f.requirePromoted("B", "primary-down")
 }
 
 func TestUnreachablePrimary_StaysIfStandbyIsUnreachable(t *testing.T) {
 	f := newReadyFixture(t, registrytest.Bootstrapped(t, "A", "B").Reg)
 	f.setUnreachable("A", "B")
-	f.runReachChecks(time.Minute)
+	f.runReachabilityChecks(time.Minute)
 	require.Empty(t, f.promotions())
 	require.Len(t, f.logged("primary unreachable"), 1)
-	require.Contains(t, f.m.Nodes()[0].Closed, "neither the monitor nor B or C can reach it")
+	require.Contains(t, f.m.Nodes()[0].UnreachableReason, "neither the monitor nor B or C can reach it")
 	f.unreachable = []string{"A"}
-	f.runReachChecks(time.Second)
+	f.runReachabilityChecks(time.Second)
 	require.Empty(t, f.promotions(), "the same repair may make A reachable")
-	f.runReachChecks(time.Second)
+	f.runReachabilityChecks(time.Second)
 	f.requirePromoted("B", "primary-closed")
 }
 
@@ -129,32 +129,32 @@ func TestUnreachablePrimary_StaysIfStandbyIsUnreachable(t *testing.T) {
 // returns.
 func TestUnreachablePrimary_IgnoresEarlierDowntime(t *testing.T) {
 	f := newReadyFixture(t, registrytest.Bootstrapped(t, "A").Reg)
-	f.silent["A"] = true
-	f.nodes["B"].Closed = []string{"A"}
+	f.unresponsive["A"] = true
+	f.nodes["B"].UnreachablePeers = []string{"A"}
 	for range 5 {
 		f.advance(time.Second)
-		f.m.Reached("A", false, f.now)
+		f.m.HandleReachabilityResult("A", false, f.now)
 	}
-	delete(f.silent, "A")
+	delete(f.unresponsive, "A")
 	f.advance(300 * ms)
-	require.Empty(t, f.m.Nodes()[0].Closed)
+	require.Empty(t, f.m.Nodes()[0].UnreachableReason)
 }
 
 func TestFullDisk_ReplacesPrimaryOncePerCooldown(t *testing.T) {
 	f := newReadyFixture(t, registrytest.Bootstrapped(t, "A", "B").Reg)
 	f.nodes["A"].Disk.Full, f.nodes["B"].Disk.Full = true, true
-	f.runReachChecks(5 * time.Second)
+	f.runReachabilityChecks(5 * time.Second)
 	require.Empty(t, f.promotions(), "no other disk is better")
 	f.nodes["B"].Disk.Full = false
-	f.runReachChecks(2 * time.Second)
+	f.runReachabilityChecks(2 * time.Second)
 	require.Empty(t, f.promotions(), "the same repair may have freed space on A")
-	f.runReachChecks(time.Second)
+	f.runReachabilityChecks(time.Second)
 	f.requirePromoted("B", "primary-full")
 	f.resetEffects()
 	f.nodes["A"].Disk.Full, f.nodes["B"].Disk.Full = false, true
-	f.runReachChecks(9 * time.Minute)
+	f.runReachabilityChecks(9 * time.Minute)
 	require.Empty(t, f.promotions())
-	f.runReachChecks(time.Minute)
+	f.runReachabilityChecks(time.Minute)
 	f.requirePromoted("A", "primary-full")
 }
 
@@ -188,20 +188,20 @@ func TestFullDisk_KeepsNonServingPrimaryIfStandbyIsFull(t *testing.T) {
 
 func TestDegradedPrimary_RequiresReachableStandby(t *testing.T) {
 	f := newReadyFixture(t, registrytest.Bootstrapped(t, "A", "B").Reg)
-	f.m.Reached("B", false, f.now)
+	f.m.HandleReachabilityResult("B", false, f.now)
 	f.nodes["A"].Disk.OldestUnsyncedMS = 5000
 	f.advance(time.Second)
 	require.Empty(t, f.promotions())
-	f.m.Reached("B", true, f.now)
+	f.m.HandleReachabilityResult("B", true, f.now)
 	f.runEffects()
 	f.requirePromoted("B", "primary-disk")
 }
 
 func TestDegradedPrimary_YieldsToFasterStandby(t *testing.T) {
 	for _, c := range []struct {
-		name        string
-		busy, slow  time.Duration
-		disk, moves bool
+		name               string
+		busy, slow         time.Duration
+		disk, wantFailover bool
 	}{
 		{"its batch takes 2 s", 2 * time.Second, 0, false, true},
 		{"its disk takes 2 s", 2 * time.Second, 0, true, true},
@@ -222,7 +222,7 @@ func TestDegradedPrimary_YieldsToFasterStandby(t *testing.T) {
 				f.nodes["A"].Maps[0].BusyMS = c.busy.Milliseconds()
 			}
 			f.advance(10 * time.Second)
-			require.Equal(t, c.moves, len(f.promotions()) > 0)
+			require.Equal(t, c.wantFailover, len(f.promotions()) > 0)
 			f.advance(40 * time.Second)
 			require.Equal(t, c.busy >= 2*time.Second, len(f.promotions()) > 0, "a slow write is eventually forgotten")
 		})
@@ -234,7 +234,7 @@ func TestDegradedPrimary_CooldownBlocksRebalance(t *testing.T) {
 	f := newMultiMapFixture(t, 2, "a", "b")
 	f.runCluster(time.Minute)
 	for id, config := range f.reg.Maps {
-		require.NoError(t, f.apply(registry.Command{Promote: &registry.Promote{Map: id, Version: config.Version, Primary: replicaID("ub", 1), Relieves: true, Reason: "closed"}}))
+		require.NoError(t, f.apply(registry.Command{Promote: &registry.Promote{Map: id, Version: config.Version, Primary: replicaID("ub", 1), PrimaryDegraded: true, Reason: "closed"}}))
 	}
 	f.runCluster(20 * time.Second)
 	f.resetEffects()
@@ -248,19 +248,19 @@ func TestDegradedPrimary_CooldownBlocksRebalance(t *testing.T) {
 // a worse primary.
 func TestUnreachablePrimary_StaysIfPeersCannotReachStandby(t *testing.T) {
 	f := newReadyFixture(t, registrytest.Bootstrapped(t, "A", "B", "C").Reg)
-	f.nodes["A"].Closed, f.nodes["B"].Closed, f.nodes["C"].Closed = []string{"B"}, []string{"A", "C"}, []string{"B"}
-	checkReach := func(n int) {
+	f.nodes["A"].UnreachablePeers, f.nodes["B"].UnreachablePeers, f.nodes["C"].UnreachablePeers = []string{"B"}, []string{"A", "C"}, []string{"B"}
+	checkReachability := func(n int) {
 		for range n {
 			for _, name := range []string{"A", "B", "C"} {
-				f.m.Reached(name, name == "B", f.now)
+				f.m.HandleReachabilityResult(name, name == "B", f.now)
 			}
 			f.advance(time.Second)
 		}
 	}
-	checkReach(10)
+	checkReachability(10)
 	require.Empty(t, f.promotions())
-	f.nodes["C"].Closed = []string{"A", "B"} // C reaches nobody, so this says nothing about B
-	checkReach(2)
+	f.nodes["C"].UnreachablePeers = []string{"A", "B"} // C reaches nobody, so this says nothing about B
+	checkReachability(2)
 	f.requirePromoted("B", "primary-closed")
 }
 
@@ -269,15 +269,15 @@ func TestUnreachablePrimary_StaysIfPeersCannotReachStandby(t *testing.T) {
 func TestUnreachablePrimary_StaysUntilStandbyResponds(t *testing.T) {
 	f := newReadyFixture(t, registrytest.Bootstrapped(t, "A", "B").Reg)
 	f.setUnreachable("A", "B")
-	f.runReachChecks(10 * time.Second)
-	f.silent["B"] = true
+	f.runReachabilityChecks(10 * time.Second)
+	f.unresponsive["B"] = true
 	f.advance(400 * ms)
-	f.m.Reached("B", false, f.now)
-	delete(f.silent, "B")
+	f.m.HandleReachabilityResult("B", false, f.now)
+	delete(f.unresponsive, "B")
 	f.advance(3 * time.Second)
 	require.Empty(t, f.promotions())
 	f.setUnreachable("A")
-	f.runReachChecks(5 * time.Second)
+	f.runReachabilityChecks(5 * time.Second)
 	f.requirePromoted("B", "primary-closed")
 }
 
@@ -289,34 +289,34 @@ func TestUnreachablePrimary_HandlesLongHeartbeatInterval(t *testing.T) {
 	for _, name := range []string{"A", "B", "C"} {
 		f.probeOnly[name] = true
 	}
-	beat := func(name string, closed ...string) {
+	heartbeat := func(name string, closed ...string) {
 		r := *f.nodes[name]
-		r.Closed = closed
-		require.NoError(t, f.m.Heard(r, f.now))
+		r.UnreachablePeers = closed
+		require.NoError(t, f.m.HandleHeartbeat(r, f.now))
 		f.runEffects()
 	}
-	checkReach := func(n int) {
+	checkReachability := func(n int) {
 		for range n {
 			for _, name := range []string{"A", "B", "C"} {
-				f.m.Reached(name, name == "B", f.now)
+				f.m.HandleReachabilityResult(name, name == "B", f.now)
 			}
 			f.advance(time.Second)
 		}
 	}
 	for range 3 { // outlast the grace period
-		beat("A")
-		beat("B", "A")
-		beat("C", "B")
+		heartbeat("A")
+		heartbeat("B", "A")
+		heartbeat("C", "B")
 		f.advance(10 * time.Second)
 	}
-	beat("A")
-	beat("C", "B")
-	checkReach(4)
-	beat("B", "A")
-	checkReach(1)
+	heartbeat("A")
+	heartbeat("C", "B")
+	checkReachability(4)
+	heartbeat("B", "A")
+	checkReachability(1)
 	require.Empty(t, f.promotions(), "C does not reach B")
-	beat("C")
-	checkReach(1)
+	heartbeat("C")
+	checkReachability(1)
 	f.requirePromoted("B", "primary-closed")
 }
 
@@ -330,9 +330,9 @@ func TestDegradedPrimary_IsNotReplacedByStoppingNode(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			f := newReadyFixture(t, registrytest.Bootstrapped(t, "A", "B").Reg)
 			f.nodes["B"].Stopping = true
-			f.runReachChecks(time.Second)
+			f.runReachabilityChecks(time.Second)
 			degrade(f)
-			f.runReachChecks(5 * time.Second)
+			f.runReachabilityChecks(5 * time.Second)
 			require.Empty(t, f.promotions())
 		})
 	}

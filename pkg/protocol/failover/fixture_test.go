@@ -21,29 +21,29 @@ type fixture struct {
 	now time.Time
 	// nodes holds each node's report. Probes of silent nodes time out, and probes of refusing nodes fail with
 	// connection refused.
-	nodes            map[string]*protocol.NodeReport
-	silent, refusing map[string]bool
-	probeOnly        map[string]bool      // nodes that respond to probes but send no heartbeats
-	elsewhere        *protocol.NodeReport // a second process that reports under a node's name
-	refusingAt       string               // an address that a node has moved away from
-	holdProposals    bool                 // record proposals without applying them
-	unreachable      []string             // nodes that ignore new connections
-	unreachableSince time.Time
+	nodes                  map[string]*protocol.NodeReport
+	unresponsive, refusing map[string]bool
+	probeOnly              map[string]bool      // nodes that respond to probes but send no heartbeats
+	secondProcess          *protocol.NodeReport // a second process that reports under a node's name
+	refusingAddress        string               // an address that a node has moved away from
+	holdProposals          bool                 // record proposals without applying them
+	unreachable            []string             // nodes that ignore new connections
+	unreachableSince       time.Time
 
-	probed        []sentProbe
-	probes        []Effect    // outstanding probes of silent nodes
-	sent          []time.Time // send time of each outstanding probe
-	proposed      []registry.Command
-	logs          []Effect
-	finished      []Failover
-	quiesces      []Effect
-	ended         []Effect // completed admin requests
-	peerQueries   []string // nodes that the other monitors were queried about
-	leadTransfers []Effect
-	rules         map[string]bool
+	sentProbes        []sentProbe
+	pendingProbes     []Effect    // outstanding probes of silent nodes
+	probeSentAt       []time.Time // send time of each outstanding probe
+	proposed          []registry.Command
+	logs              []Effect
+	finished          []Failover
+	quiesces          []Effect
+	completedRequests []Effect // completed admin requests
+	peerQueries       []string // nodes that the other monitors were queried about
+	leaderTransfers   []Effect
+	rules             map[string]bool
 
-	reachChecks []string // nodes checked because of a deferred removal
-	diskTests   []string // nodes told to probe their disks
+	reachabilityChecks []string // nodes checked because of a deferred removal
+	diskTests          []string // nodes told to probe their disks
 }
 
 type sentProbe struct {
@@ -62,7 +62,7 @@ func newReadyFixture(t *testing.T, reg registry.Registry) *fixture {
 
 func newFixture(t *testing.T, reg registry.Registry) *fixture {
 	t.Helper()
-	f := &fixture{t: t, reg: reg, now: testTime, nodes: map[string]*protocol.NodeReport{}, silent: map[string]bool{}, refusing: map[string]bool{}, probeOnly: map[string]bool{}, rules: map[string]bool{}}
+	f := &fixture{t: t, reg: reg, now: testTime, nodes: map[string]*protocol.NodeReport{}, unresponsive: map[string]bool{}, refusing: map[string]bool{}, probeOnly: map[string]bool{}, rules: map[string]bool{}}
 	for _, n := range reg.Nodes {
 		r := reg.Maps[0]
 		f.nodes[n.Name] = &protocol.NodeReport{
@@ -77,20 +77,20 @@ func newFixture(t *testing.T, reg registry.Registry) *fixture {
 }
 
 func (f *fixture) resetEffects() {
-	f.probed, f.proposed, f.logs, f.finished, f.quiesces, f.ended = nil, nil, nil, nil, nil, nil
-	f.peerQueries, f.leadTransfers = nil, nil
+	f.sentProbes, f.proposed, f.logs, f.finished, f.quiesces, f.completedRequests = nil, nil, nil, nil, nil, nil
+	f.peerQueries, f.leaderTransfers = nil, nil
 }
 
 func (f *fixture) runEffects() {
 	f.t.Helper()
-	turns := 0
+	iterations := 0
 	for effects := f.m.Effects(); len(effects) > 0; effects = f.m.Effects() {
-		turns++
-		require.Less(f.t, turns, 100, "effects do not terminate")
+		iterations++
+		require.Less(f.t, iterations, 100, "effects do not terminate")
 		for _, e := range effects {
 			switch e.Kind {
 			case EffectProbe:
-				f.probed = append(f.probed, sentProbe{e.Node, f.now})
+				f.sentProbes = append(f.sentProbes, sentProbe{e.Node, f.now})
 				f.respond(e)
 			case EffectPropose:
 				f.proposed = append(f.proposed, e.Command)
@@ -99,21 +99,21 @@ func (f *fixture) runEffects() {
 				}
 			case EffectLog:
 				f.logs = append(f.logs, e)
-			case EffectResponded: // also recorded in the history
+			case EffectFirstResponse: // also recorded in the history
 			case EffectFailover:
 				f.finished = append(f.finished, e.Report)
 			case EffectQuiesce:
 				f.quiesces = append(f.quiesces, e)
 			case EffectRequestDone:
-				f.ended = append(f.ended, e)
+				f.completedRequests = append(f.completedRequests, e)
 			case EffectQueryPeers:
 				f.peerQueries = append(f.peerQueries, e.Node)
-			case EffectTransferLead:
-				f.leadTransfers = append(f.leadTransfers, e)
+			case EffectTransferLeadership:
+				f.leaderTransfers = append(f.leaderTransfers, e)
 			case EffectTestDisk:
 				f.diskTests = append(f.diskTests, e.Node)
-			case EffectReach:
-				f.reachChecks = append(f.reachChecks, e.Node)
+			case EffectCheckReachability:
+				f.reachabilityChecks = append(f.reachabilityChecks, e.Node)
 			case EffectRaiseLevel:
 				_ = f.apply(registry.Command{RaiseLevel: e.FeatureLevel})
 			}
@@ -137,14 +137,14 @@ func (f *fixture) apply(c registry.Command) error {
 
 func (f *fixture) respond(e Effect) {
 	switch {
-	case f.elsewhere != nil && e.Address == f.elsewhere.Address:
-		f.m.ProbeDone(e.Node, e.Probe, ProbeResponded, *f.elsewhere, f.now)
-	case f.refusing[e.Node] || e.Address == f.refusingAt:
-		f.m.ProbeDone(e.Node, e.Probe, ProbeRefused, protocol.NodeReport{}, f.now)
-	case f.silent[e.Node] || f.nodes[e.Node] == nil:
-		f.probes, f.sent = append(f.probes, e), append(f.sent, f.now)
+	case f.secondProcess != nil && e.Address == f.secondProcess.Address:
+		f.m.HandleProbeResult(e.Node, e.Probe, ProbeResponded, *f.secondProcess, f.now)
+	case f.refusing[e.Node] || e.Address == f.refusingAddress:
+		f.m.HandleProbeResult(e.Node, e.Probe, ProbeRefused, protocol.NodeReport{}, f.now)
+	case f.unresponsive[e.Node] || f.nodes[e.Node] == nil:
+		f.pendingProbes, f.probeSentAt = append(f.pendingProbes, e), append(f.probeSentAt, f.now)
 	default:
-		f.m.ProbeDone(e.Node, e.Probe, ProbeResponded, *f.nodes[e.Node], f.now)
+		f.m.HandleProbeResult(e.Node, e.Probe, ProbeResponded, *f.nodes[e.Node], f.now)
 	}
 }
 
@@ -153,11 +153,11 @@ func (f *fixture) advance(t time.Duration) {
 	f.t.Helper()
 	for range t / (10 * ms) {
 		f.now = f.now.Add(10 * ms)
-		for i := 0; i < len(f.probes); i++ {
-			if e := f.probes[i]; f.now.Sub(f.sent[i]) >= e.Timeout {
-				f.probes, f.sent = slices.Delete(f.probes, i, i+1), slices.Delete(f.sent, i, i+1)
+		for i := 0; i < len(f.pendingProbes); i++ {
+			if e := f.pendingProbes[i]; f.now.Sub(f.probeSentAt[i]) >= e.Timeout {
+				f.pendingProbes, f.probeSentAt = slices.Delete(f.pendingProbes, i, i+1), slices.Delete(f.probeSentAt, i, i+1)
 				i--
-				f.m.ProbeDone(e.Node, e.Probe, ProbeSilent, protocol.NodeReport{}, f.now)
+				f.m.HandleProbeResult(e.Node, e.Probe, ProbeTimedOut, protocol.NodeReport{}, f.now)
 			}
 		}
 		if f.now.Sub(testTime)%(100*ms) == 0 {
@@ -175,8 +175,8 @@ func (f *fixture) advance(t time.Duration) {
 // heartbeat sends a node's heartbeat, unless a fault prevents it.
 func (f *fixture) heartbeat(name string) {
 	f.t.Helper()
-	if !f.silent[name] && !f.refusing[name] && !f.probeOnly[name] {
-		_ = f.m.Heard(*f.nodes[name], f.now) // a rejection surfaces in later effects
+	if !f.unresponsive[name] && !f.refusing[name] && !f.probeOnly[name] {
+		_ = f.m.HandleHeartbeat(*f.nodes[name], f.now) // a rejection surfaces in later effects
 		f.runEffects()
 	}
 }
@@ -185,7 +185,7 @@ func (f *fixture) heartbeat(name string) {
 func (f *fixture) crash(name string) {
 	f.t.Helper()
 	f.refusing[name] = true
-	f.m.ConnClosed(name, f.nodes[name].Incarnation, f.now)
+	f.m.HandleConnClosed(name, f.nodes[name].Incarnation, f.now)
 	f.runEffects()
 }
 
@@ -199,7 +199,7 @@ func (f *fixture) restartAs(name string, as protocol.ReplicaIncarnation) {
 	for i := range n.Maps {
 		n.Maps[i].Serving = false
 	}
-	delete(f.silent, name)
+	delete(f.unresponsive, name)
 	delete(f.refusing, name)
 }
 

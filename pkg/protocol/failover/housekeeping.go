@@ -18,13 +18,13 @@ import (
 // Commands that change the registry are retried every ProposalTimeout until they take effect. History notes are
 // proposed only once.
 type housekeeping struct {
-	generationAt    time.Time // when the registry generation last changed
-	storeWanted     bool      // a node is stopping or dead, so persist the committed positions soon
-	wantedStaleFlag string    // stale flag to write to the registry; see stale_registry.go
-	lostMaps        map[protocol.MapID]*lostMap
+	generationAt       time.Time // when the registry generation last changed
+	persistNeeded      bool      // a node is stopping or dead, so persist the committed positions soon
+	pendingStaleMarker string    // stale flag to write to the registry; see stale_registry.go
+	lostMaps           map[protocol.MapID]*lostMap
 
 	// When each kind of command was last proposed.
-	storeProposedAt, dropProposedAt, usersProposedAt, noteProposedAt time.Time
+	persistProposedAt, dropProposedAt, usersProposedAt, eventProposedAt time.Time
 }
 
 // runHousekeeping proposes any commands that are due. It runs after each evaluation of the rules.
@@ -34,27 +34,27 @@ func (m *Monitor) runHousekeeping(now time.Time) {
 	}
 	if !m.inGracePeriod(now) {
 		m.forgetRemoved(now)
-		m.compareMaps(now)
-		m.compareUsers(now)
+		m.reconcileMaps(now)
+		m.reconcileUsers(now)
 	}
-	m.storeCommitted(now)
+	m.persistCommitted(now)
 }
 
 // addHousekeepingDeadlines adds the times at which runHousekeeping may have work to do.
 func (m *Monitor) addHousekeepingDeadlines(d *deadlines) {
 	cfg := &m.cfg
 	d.addAfter(m.housekeeping.generationAt, cfg.GenerationInterval)
-	d.addAfter(m.housekeeping.storeProposedAt, cfg.ProposalTimeout)
+	d.addAfter(m.housekeeping.persistProposedAt, cfg.ProposalTimeout)
 	d.addAfter(m.housekeeping.dropProposedAt, cfg.ProposalTimeout)
 	d.addAfter(m.housekeeping.usersProposedAt, cfg.ProposalTimeout)
-	d.addAfter(m.housekeeping.noteProposedAt, cfg.ProposalTimeout)
+	d.addAfter(m.housekeeping.eventProposedAt, cfg.ProposalTimeout)
 	for _, lost := range m.housekeeping.lostMaps {
 		d.addAfter(lost.since, cfg.ProposalTimeout)
 	}
 }
 
-// notePositions records a node's committed positions and the journal growth of its primaries.
-func (m *Monitor) notePositions(report protocol.NodeReport, now time.Time) {
+// recordPositions records a node's committed positions and the journal growth of its primaries.
+func (m *Monitor) recordPositions(report protocol.NodeReport, now time.Time) {
 	incarnation := protocol.ReplicaIncarnation{UUID: report.UUID, Incarnation: report.Incarnation}
 	for _, replica := range report.Maps {
 		config, ok := m.reg.Maps[replica.Map]
@@ -69,7 +69,7 @@ func (m *Monitor) notePositions(report protocol.NodeReport, now time.Time) {
 			watched.committed = replica.Commit
 		}
 		if report.Stopping {
-			m.housekeeping.storeWanted = true
+			m.housekeeping.persistNeeded = true
 		}
 	}
 }
@@ -85,33 +85,33 @@ func (m *Monitor) highestCommitted() map[protocol.MapID]protocol.Position {
 	return registry.MaxPositions(m.reg.Committed, reported)
 }
 
-// storeCommitted proposes a new registry generation together with the committed positions. It does so when this monitor
+// persistCommitted proposes a new registry generation together with the committed positions. It does so when this monitor
 // becomes the leader, when a node stops or dies, and otherwise once per GenerationInterval.
 //
 // The positions let even a freshly started monitor detect a node that returns with stale data. The generations detect a
 // stale registry. See ../DESIGN.md, sections 6 and 7.
-func (m *Monitor) storeCommitted(now time.Time) {
+func (m *Monitor) persistCommitted(now time.Time) {
 	needsGeneration := m.reg.Generations.Latest().ID != m.generationID() || now.Sub(m.housekeeping.generationAt) >= m.cfg.GenerationInterval
-	needsGeneration = needsGeneration || m.hasLevelWaitReset()
-	if (!needsGeneration && !m.housekeeping.storeWanted) || now.Sub(m.housekeeping.storeProposedAt) < m.cfg.ProposalTimeout {
+	needsGeneration = needsGeneration || m.isLevelWaitReset()
+	if (!needsGeneration && !m.housekeeping.persistNeeded) || now.Sub(m.housekeeping.persistProposedAt) < m.cfg.ProposalTimeout {
 		return
 	}
 	committed := m.highestCommitted()
 	if maps.Equal(committed, m.reg.Committed) {
-		m.housekeeping.storeWanted = false // Cleared only now, so that a lost command is retried.
+		m.housekeeping.persistNeeded = false // Cleared only now, so that a lost command is retried.
 		if !needsGeneration {
 			return
 		}
 	}
-	m.housekeeping.storeProposedAt = now
-	committed = m.reg.WithWaitedForLevel(committed, m.level.waited)
-	m.propose("", registry.Command{Observe: &registry.Observe{Committed: committed, Generation: m.generationID()}})
+	m.housekeeping.persistProposedAt = now
+	committed = m.reg.WithLevelWaitElapsed(committed, m.level.elapsed)
+	m.propose("", registry.Command{AdvanceGeneration: &registry.AdvanceGeneration{Committed: committed, Generation: m.generationID()}})
 }
 
 // forgetRemoved proposes deleting the entries of removed nodes that are dead and belong to no map.
 func (m *Monitor) forgetRemoved(now time.Time) {
 	for _, w := range m.registered {
-		if !w.entry.Removed || !w.isDead() || m.reg.IsUsed(w.entry.UUID) ||
+		if !w.entry.Removed || !w.isDead() || m.reg.IsReferenced(w.entry.UUID) ||
 			now.Sub(w.forgetProposedAt) < m.cfg.ProposalTimeout {
 			continue
 		}
@@ -120,9 +120,9 @@ func (m *Monitor) forgetRemoved(now time.Time) {
 	}
 }
 
-// compareUsers proposes importing a newer user list from a node. This lets a rebuilt or stale registry recover its
+// reconcileUsers proposes importing a newer user list from a node. This lets a rebuilt or stale registry recover its
 // users, and ensures that removed users stay removed.
-func (m *Monitor) compareUsers(now time.Time) {
+func (m *Monitor) reconcileUsers(now time.Time) {
 	if now.Sub(m.housekeeping.usersProposedAt) < m.cfg.ProposalTimeout {
 		return
 	}
@@ -134,14 +134,14 @@ func (m *Monitor) compareUsers(now time.Time) {
 	}
 	if from != "" {
 		m.housekeeping.usersProposedAt = now
-		m.propose(from, registry.Command{TakeUsers: &latest})
+		m.propose(from, registry.Command{ImportUsers: &latest})
 	}
 }
 
-// compareMaps reconciles the registry's maps with the nodes' maps. Maps that a stale registry lacks, because they were
+// reconcileMaps reconciles the registry's maps with the nodes' maps. Maps that a stale registry lacks, because they were
 // created after it was copied, are logged and noted in the history. Maps that were deleted since then are deleted
 // again.
-func (m *Monitor) compareMaps(now time.Time) {
+func (m *Monitor) reconcileMaps(now time.Time) {
 	lostMaps := map[protocol.MapID]*lostMap{}
 	for _, w := range m.registered {
 		for _, replica := range w.report.Maps {
@@ -170,8 +170,8 @@ func (m *Monitor) compareMaps(now time.Time) {
 		if lost := lostMaps[id]; !lost.logged && now.Sub(lost.since) >= m.cfg.ProposalTimeout {
 			lost.logged = true
 			m.log(LogError, lost.node, "map missing from registry", lost.describe(id))
-			note := &registry.HistoryEvent{Kind: "registry-behind", Node: lost.node, Detail: lost.describe(id)}
-			m.propose(lost.node, registry.Command{Note: note})
+			event := &registry.HistoryEvent{Kind: "registry-behind", Node: lost.node, Detail: lost.describe(id)}
+			m.propose(lost.node, registry.Command{RecordEvent: event})
 		}
 	}
 }
@@ -196,7 +196,7 @@ func (m *Monitor) requestSpares(now time.Time) {
 			w.spareRequested = true
 			detail := fmt.Sprintf("%s has been unresponsive for %s, and no spare can replace it: start another node",
 				w.name, time.Duration(m.reg.Settings.ReplaceAfter))
-			m.emit(Effect{Kind: EffectPropose, Map: id, Node: w.name, Command: registry.Command{Note: &registry.HistoryEvent{
+			m.emit(Effect{Kind: EffectPropose, Map: id, Node: w.name, Command: registry.Command{RecordEvent: &registry.HistoryEvent{
 				Kind: registry.KindNoSpare, Map: id, Epoch: f.config.Epoch, Version: f.config.Version,
 				Node: w.name, Detail: detail,
 			}}})

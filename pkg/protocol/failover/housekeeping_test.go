@@ -108,7 +108,7 @@ func TestGeneration_FreshBackupIsUsable(t *testing.T) {
 func TestStaleRegistry_IsRebuiltOnUnknownGeneration(t *testing.T) {
 	f := staleByGeneration(t)
 	for name, n := range f.nodes {
-		n.Knows = peersOf(name, "A", "B", "C")
+		n.KnownPeers = knownPeers(name, "A", "B", "C")
 		n.Maps = []protocol.MapReport{{Epoch: 1, Version: f.reg.Maps[0].Version, Position: protocol.Position{Epoch: 1, Seq: 10}}}
 	}
 	f.advance(2 * time.Second)
@@ -123,8 +123,8 @@ func TestStaleRegistry_IsRebuiltOnUnknownGeneration(t *testing.T) {
 	require.NoError(t, err)
 	require.NoError(t, f.apply(registry.Command{Rebuild: c}))
 	require.Equal(t, protocol.UUID("A"), f.reg.Maps[0].Primary.UUID)
-	require.True(t, f.reg.Generations.Knows(f.nodes["A"].Generation))
-	require.True(t, f.reg.Generations.Knows(protocol.Generation{ID: "m1", Count: 1_000_000}), "the generation of an offline node")
+	require.True(t, f.reg.Generations.Contains(f.nodes["A"].Generation))
+	require.True(t, f.reg.Generations.Contains(protocol.Generation{ID: "m1", Count: 1_000_000}), "the generation of an offline node")
 	f.pushConfig()
 	f.advance(time.Second)
 	f.storeGeneration("A", "B")
@@ -137,7 +137,7 @@ func TestStaleRegistry_RebuildAcceptsServingPrimary(t *testing.T) {
 	f := staleByGeneration(t)
 	delete(f.refusing, "A")
 	for name, n := range f.nodes {
-		n.Knows = peersOf(name, "A", "B", "C")
+		n.KnownPeers = knownPeers(name, "A", "B", "C")
 		n.Maps = []protocol.MapReport{{Epoch: 1, Version: f.reg.Maps[0].Version, Position: protocol.Position{Epoch: 1, Seq: 70}, Serving: name == "A"}}
 	}
 	f.advance(2 * time.Second)
@@ -165,18 +165,18 @@ func TestGeneration_RejectsOutOfRangeCount(t *testing.T) {
 	f := newReadyFixture(t, registrytest.Bootstrapped(t, "A", "B").Reg)
 	n := *f.nodes["A"]
 	n.Generation = protocol.Generation{ID: "m1", Count: 1 << 60}
-	require.Equal(t, problem.BadRequest, problem.CodeOf(f.m.Heard(n, f.now)))
+	require.Equal(t, problem.BadRequest, problem.CodeOf(f.m.HandleHeartbeat(n, f.now)))
 }
 
 // The latest user list wins wherever it is stored, so that a stale registry cannot resurrect a removed user.
-func TestUsers_LatestListWins(t *testing.T) {
+func TestUsers_ImportsLatestList(t *testing.T) {
 	f := newMultiMapFixture(t, 0, "a", "b")
-	require.NoError(t, f.apply(registry.Command{ChangeUser: &registry.ChangeUser{Do: registry.UserSet, Name: "ann", Can: protocol.MayRead, Password: []byte("p")}}))
+	require.NoError(t, f.apply(registry.Command{ChangeUser: &registry.ChangeUser{Op: registry.UserSet, Name: "ann", Permission: protocol.PermRead, Password: []byte("p")}}))
 	f.nodes["a"].Users = &protocol.Users{Version: 1}
 	f.runCluster(3 * time.Second)
 	require.Len(t, f.reg.Users.List, 1, "it is not newer")
 
-	f.nodes["a"].Users = &protocol.Users{Version: 7, List: []protocol.User{{Name: "bob", Can: protocol.MayRead}}}
+	f.nodes["a"].Users = &protocol.Users{Version: 7, List: []protocol.User{{Name: "bob", Permission: protocol.PermRead}}}
 	f.nodes["b"].Users = &protocol.Users{Version: 8}
 	before := f.reg.LastEventID
 	f.runCluster(3 * time.Second)
@@ -184,7 +184,7 @@ func TestUsers_LatestListWins(t *testing.T) {
 	require.Equal(t, before+1, f.reg.LastEventID, "the list is applied once")
 
 	for _, version := range []protocol.Version{3, 8, 1 << 63} { // the last would block all later updates
-		next, err := f.reg.Apply(registry.Command{TakeUsers: &protocol.Users{Version: version, List: []protocol.User{{Name: "ann"}}}})
+		next, err := f.reg.Apply(registry.Command{ImportUsers: &protocol.Users{Version: version, List: []protocol.User{{Name: "ann"}}}})
 		require.NoError(t, err)
 		require.Equal(t, protocol.Users{Version: 8}, next.Users)
 	}

@@ -14,28 +14,28 @@ import (
 //
 // The wait must never be cut short, as it would be with a stored deadline if a clock were set forward or the next
 // leader's clock were ahead. Instead, the leader accumulates its own running time and persists the total with each
-// registry generation (see Registry.WaitedForLevel), and the next leader resumes from there. A restart can lose up to
+// registry generation (see Registry.LevelWaitElapsed), and the next leader resumes from there. A restart can lose up to
 // one GenerationInterval but never gains time.
 //
 // The total is reset when an older version is seen, and is paused while any monitor is unresponsive, because its
 // version is then unknown. See "Feature levels" in ../DESIGN.md.
 type levelWait struct {
 	// See SetMonitorLevel.
-	monitors   protocol.FeatureLevel
-	allRespond bool
+	monitorLevel  protocol.FeatureLevel
+	allResponding bool
 
-	waited   time.Duration         // accumulated time; up to date only on the leader
-	at       protocol.FeatureLevel // the cluster's level during that time
-	rebuilt  protocol.Epoch        // epoch of the last registry rebuild; a rebuilt registry is not a new cluster
-	counting bool                  // time is currently being accumulated
-	raisedAt time.Time             // when EffectRaiseLevel was last emitted
+	elapsed      time.Duration         // accumulated time; up to date only on the leader
+	level        protocol.FeatureLevel // the cluster's level during that time
+	rebuildEpoch protocol.Epoch        // epoch of the last registry rebuild; a rebuilt registry is not a new cluster
+	counting     bool                  // time is currently being accumulated
+	raisedAt     time.Time             // when EffectRaiseLevel was last emitted
 }
 
 // SetMonitorLevel sets the highest feature level that all responding monitors support, and whether all monitors are
 // responding. It must be called before this monitor becomes the leader.
-func (m *Monitor) SetMonitorLevel(level protocol.FeatureLevel, allRespond bool) {
-	if l := &m.level; level != l.monitors || allRespond != l.allRespond {
-		l.monitors, l.allRespond = level, allRespond
+func (m *Monitor) SetMonitorLevel(level protocol.FeatureLevel, allResponding bool) {
+	if l := &m.level; level != l.monitorLevel || allResponding != l.allResponding {
+		l.monitorLevel, l.allResponding = level, allResponding
 		m.tickDue = true
 	}
 }
@@ -43,10 +43,10 @@ func (m *Monitor) SetMonitorLevel(level protocol.FeatureLevel, allRespond bool) 
 // LevelDelay returns the time remaining until the feature level is raised automatically. It returns 0 if the monitors
 // and nodes do not all support a higher level, or if the cluster skips the wait.
 func (m *Monitor) LevelDelay() time.Duration {
-	if m.reg.NextLevel(m.level.monitors) == m.reg.FeatureLevel || m.UsedLevel() > m.reg.FeatureLevel {
+	if m.reg.NextLevel(m.level.monitorLevel) == m.reg.FeatureLevel || m.UsedLevel() > m.reg.FeatureLevel {
 		return 0
 	}
-	return max(0, m.cfg.LevelDelay-m.reg.WaitedForLevel())
+	return max(0, m.cfg.LevelDelay-m.reg.LevelWaitElapsed())
 }
 
 // UsedLevel returns the highest feature level that the cluster has used, which every node must support. It exceeds the
@@ -59,11 +59,11 @@ func (m *Monitor) UsedLevel() protocol.FeatureLevel {
 	return level
 }
 
-// count adds the time since the monitor's previous event. Events are at most SuspensionTimeout apart, so any excess is
+// accumulate adds the time since the monitor's previous event. Events are at most SuspensionTimeout apart, so any excess is
 // a suspension or a clock jump and is ignored.
-func (l *levelWait) count(gap, suspensionTimeout time.Duration) {
+func (l *levelWait) accumulate(gap, suspensionTimeout time.Duration) {
 	if l.counting {
-		l.waited += min(max(gap, 0), suspensionTimeout)
+		l.elapsed += min(max(gap, 0), suspensionTimeout)
 	}
 }
 
@@ -74,16 +74,16 @@ func (m *Monitor) runLevelWait(now time.Time) {
 	if !m.leader {
 		return
 	}
-	if reg.Generations.Latest().ID != m.cfg.Generation || l.at != reg.FeatureLevel || l.rebuilt != reg.Rebuilt {
-		l.waited, l.at, l.rebuilt = reg.WaitedForLevel(), reg.FeatureLevel, reg.Rebuilt
+	if reg.Generations.Latest().ID != m.cfg.Generation || l.level != reg.FeatureLevel || l.rebuildEpoch != reg.RebuildEpoch {
+		l.elapsed, l.level, l.rebuildEpoch = reg.LevelWaitElapsed(), reg.FeatureLevel, reg.RebuildEpoch
 	}
-	switch next := reg.CommonLevel(l.monitors); {
+	switch next := reg.CommonLevel(l.monitorLevel); {
 	case next == reg.FeatureLevel:
-		l.waited = 0
-	case !l.allRespond:
+		l.elapsed = 0
+	case !l.allResponding:
 	case !reg.InUse():
-		l.waited = m.cfg.LevelDelay // Raise the level as soon as there is a primary.
-	case l.waited >= m.cfg.LevelDelay:
+		l.elapsed = m.cfg.LevelDelay // Raise the level as soon as there is a primary.
+	case l.elapsed >= m.cfg.LevelDelay:
 		m.raiseLevel(next, now)
 	case m.UsedLevel() > reg.FeatureLevel:
 		m.raiseLevel(min(next, m.UsedLevel()), now)
@@ -100,6 +100,6 @@ func (m *Monitor) raiseLevel(to protocol.FeatureLevel, now time.Time) {
 	}
 }
 
-// hasLevelWaitReset reports whether the registry still holds a total from before an older version was seen. A new
+// isLevelWaitReset reports whether the registry still holds a total from before an older version was seen. A new
 // generation must then overwrite it immediately, or the next leader could resume from it.
-func (m *Monitor) hasLevelWaitReset() bool { return m.level.waited < m.reg.WaitedForLevel() }
+func (m *Monitor) isLevelWaitReset() bool { return m.level.elapsed < m.reg.LevelWaitElapsed() }

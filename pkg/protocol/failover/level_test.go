@@ -32,7 +32,7 @@ func newUpgradedFixture(t *testing.T, reg registry.Registry) *fixture {
 // install re-registers a node with a binary that supports level.
 func (f *fixture) install(name string, level protocol.FeatureLevel) {
 	entry := f.reg.Nodes[name]
-	entry.Program.FeatureLevel, f.nodes[name].Program.FeatureLevel = level, level
+	entry.Build.FeatureLevel, f.nodes[name].Build.FeatureLevel = level, level
 	require.NoError(f.t, f.apply(registry.Command{Register: &registry.Register{Node: entry, Empty: true}}))
 }
 
@@ -60,8 +60,8 @@ func (f *fixture) requireLevelRisesAfter(d time.Duration) {
 func TestFeatureLevel_RisesAfterDelay(t *testing.T) {
 	const half = testLevelDelay / 2
 	for name, c := range map[string]struct {
-		halfway func(f *fixture)
-		left    time.Duration
+		halfway   func(f *fixture)
+		remaining time.Duration
 	}{
 		"undisturbed": {func(f *fixture) { require.InDelta(f.t, half, f.m.LevelDelay(), float64(time.Second)) }, half},
 		"many restarts": {func(f *fixture) {
@@ -96,8 +96,8 @@ func TestFeatureLevel_RisesAfterDelay(t *testing.T) {
 			f.startNewLeader(1)
 		}, testLevelDelay},
 		"a 0.1.0 monitor was the leader": {func(f *fixture) {
-			generation := &registry.Observe{Committed: f.reg.Committed, Generation: "old"}
-			require.NoError(f.t, f.apply(registry.Command{Observe: generation}))
+			generation := &registry.AdvanceGeneration{Committed: f.reg.Committed, Generation: "old"}
+			require.NoError(f.t, f.apply(registry.Command{AdvanceGeneration: generation}))
 			f.startNewLeader(1)
 		}, testLevelDelay},
 		"the next upgrade follows": {func(f *fixture) {
@@ -112,7 +112,7 @@ func TestFeatureLevel_RisesAfterDelay(t *testing.T) {
 			f := newUpgradedFixture(t, registrytest.Bootstrapped(t, "A", "B").Reg)
 			f.advance(half)
 			c.halfway(f)
-			f.requireLevelRisesAfter(c.left)
+			f.requireLevelRisesAfter(c.remaining)
 			require.Zero(t, f.m.LevelDelay())
 		})
 	}
@@ -120,7 +120,7 @@ func TestFeatureLevel_RisesAfterDelay(t *testing.T) {
 
 func TestFeatureLevel_RisesWithFirstPrimaryOfNewCluster(t *testing.T) {
 	for _, monitors := range []protocol.FeatureLevel{0, 1} {
-		f := newUpgradedFixture(t, registrytest.Founded(t).Reg)
+		f := newUpgradedFixture(t, registrytest.Initialized(t).Reg)
 		f.m.SetMonitorLevel(monitors, true)
 		for i := 0; !f.reg.InUse(); i++ {
 			require.Less(t, i, 500)
@@ -138,12 +138,12 @@ func TestFeatureLevel_RisesWithFirstPrimaryOfNewCluster(t *testing.T) {
 // The monitor may observe a rebuild together with a generation that it proposed before the rebuild.
 func TestFeatureLevel_WaitsAfterRebuild(t *testing.T) {
 	f := newUpgradedFixture(t, registry.Registry{Cluster: "new", Settings: protocol.DefaultSettings()})
-	require.Equal(t, testLevelDelay, f.reg.WaitedForLevel())
+	require.Equal(t, testLevelDelay, f.reg.LevelWaitElapsed())
 	rebuilt := newUpgradedFixture(t, registrytest.Bootstrapped(t, "A", "B").Reg)
-	rebuilt.reg.Rebuilt, rebuilt.reg.Generations = 1, registry.Generations{AcceptedUpTo: rebuild.GenerationLeap}
-	late := &registry.Observe{Committed: f.reg.Committed, Generation: f.m.cfg.Generation}
+	rebuilt.reg.RebuildEpoch, rebuilt.reg.Generations = 1, registry.Generations{AcceptedUpTo: rebuild.GenerationBump}
+	delayed := &registry.AdvanceGeneration{Committed: f.reg.Committed, Generation: f.m.cfg.Generation}
 	f.reg, f.nodes = rebuilt.reg, rebuilt.nodes
-	require.NoError(t, f.apply(registry.Command{Observe: late}))
+	require.NoError(t, f.apply(registry.Command{AdvanceGeneration: delayed}))
 	f.requireLevelRisesAfter(testLevelDelay)
 }
 
@@ -163,7 +163,7 @@ func lostAtLevel1(t *testing.T) *fixture {
 	t.Helper()
 	f := lostRegistry(t, "A", "B")
 	for _, n := range f.nodes {
-		n.Program.FeatureLevel, n.Level = 1, 1
+		n.Build.FeatureLevel, n.Level = 1, 1
 	}
 	f.advance(200 * ms)
 	return f
@@ -171,7 +171,7 @@ func lostAtLevel1(t *testing.T) *fixture {
 
 func TestFeatureLevel_RebuildRejectsOlderNode(t *testing.T) {
 	f := lostAtLevel1(t)
-	f.nodes["B"].Program.FeatureLevel, f.nodes["B"].Level = 0, 0
+	f.nodes["B"].Build.FeatureLevel, f.nodes["B"].Level = 0, 0
 	f.advance(200 * ms)
 	request := rebuildA()
 	request.Force = true
@@ -190,12 +190,12 @@ func TestFeatureLevel_RejectsOlderNodeUntilRestored(t *testing.T) {
 	f.m.SetMonitorLevel(1, false)
 	f.mustRebuild(rebuildA())
 	older := protocol.NodeReport{Name: "C", UUID: "C", Incarnation: incarnation(1), Address: "C:1"}
-	require.ErrorContains(t, f.m.Heard(older, f.now), "the cluster uses feature level 1, and C runs")
+	require.ErrorContains(t, f.m.HandleHeartbeat(older, f.now), "the cluster uses feature level 1, and C runs")
 	f.runEffects()
 
 	older = *f.nodes["B"]
-	older.Incarnation, older.Program.FeatureLevel, older.Level = incarnation(5), 0, 0
-	require.ErrorContains(t, f.m.Heard(older, f.now), "the cluster uses feature level 1, and B runs")
+	older.Incarnation, older.Build.FeatureLevel, older.Level = incarnation(5), 0, 0
+	require.ErrorContains(t, f.m.HandleHeartbeat(older, f.now), "the cluster uses feature level 1, and B runs")
 	require.Len(t, f.m.Evidence(f.now), 4, "the status lists both")
 
 	require.Zero(t, f.reg.FeatureLevel)

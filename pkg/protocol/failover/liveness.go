@@ -18,8 +18,8 @@ const (
 	// partitionTimeout is how long a node may respond to probes without sending heartbeats before it is considered
 	// unable to reach this monitor.
 	partitionTimeout = 2 * time.Second
-	// leadTransferTimeout bounds a leadership transfer. After it expires, this monitor makes the decision itself.
-	leadTransferTimeout = 500 * time.Millisecond
+	// leaderTransferTimeout bounds a leadership transfer. After it expires, this monitor makes the decision itself.
+	leaderTransferTimeout = 500 * time.Millisecond
 )
 
 func detectorConfig(cfg Config, s protocol.Settings) detector.Config {
@@ -34,20 +34,20 @@ func detectorConfig(cfg Config, s protocol.Settings) detector.Config {
 	}
 }
 
-// live returns the failure detector's status of the node.
-func (w *watchedNode) live() detector.Status {
-	if w.isStandIn() {
-		return detector.Status{HeardAt: w.standInHeardAt}
+// liveness returns the failure detector's status of the node.
+func (w *watchedNode) liveness() detector.Status {
+	if w.isPendingReplacement() {
+		return detector.Status{LastContact: w.replacementContact}
 	}
 	return w.m.detector.Status(w.name)
 }
 
-func (w *watchedNode) isDead() bool    { return w.live().State == detector.Dead }
-func (w *watchedNode) isSuspect() bool { return w.live().State == detector.Suspect }
+func (w *watchedNode) isDead() bool    { return w.liveness().State == detector.Dead }
+func (w *watchedNode) isSuspect() bool { return w.liveness().State == detector.Suspect }
 
-// ConnClosed handles the closing of a node's heartbeat connection. The node becomes suspect immediately, but is
+// HandleConnClosed handles the closing of a node's heartbeat connection. The node becomes suspect immediately, but is
 // declared dead only after failed probes.
-func (m *Monitor) ConnClosed(name string, incarnation protocol.Incarnation, now time.Time) {
+func (m *Monitor) HandleConnClosed(name string, incarnation protocol.Incarnation, now time.Time) {
 	w := m.nodes[name]
 	if w != nil && w.isRegistered() && w.entry.Incarnation == incarnation && m.detector.ConnClosed(name, now) {
 		w.tick(now)
@@ -62,58 +62,58 @@ type ProbeOutcome uint8
 const (
 	ProbeResponded ProbeOutcome = iota // a process responded; its report identifies the incarnation
 	ProbeRefused                       // the connection was refused
-	ProbeSilent                        // the probe timed out
+	ProbeTimedOut                      // the probe timed out
 )
 
-// ProbeDone handles the outcome of an [EffectProbe]. report is used only if outcome is [ProbeResponded].
-func (m *Monitor) ProbeDone(name string, number uint64, outcome ProbeOutcome, report protocol.NodeReport, now time.Time) {
+// HandleProbeResult handles the outcome of an [EffectProbe]. report is used only if outcome is [ProbeResponded].
+func (m *Monitor) HandleProbeResult(name string, probeID uint64, outcome ProbeOutcome, report protocol.NodeReport, now time.Time) {
 	w := m.nodes[name]
 	if w == nil {
 		return
 	}
 	m.tickDue = true
-	if m.admission.OwnsProbe(name, number) {
+	if m.admission.OwnsProbe(name, probeID) {
 		var response *protocol.NodeReport
 		if outcome == ProbeResponded {
 			response = &report
 		}
-		m.takeStep(name, m.admission.ProbeDone(m.cluster(), name, response, outcome == ProbeRefused, now), now)
+		m.runAdmissionStep(name, m.admission.HandleProbeResult(m.cluster(), name, response, outcome == ProbeRefused, now), now)
 		return
 	}
 	if outcome == ProbeResponded {
 		// A response from the registered incarnation clears the suspicion here. One from another incarnation is a
 		// claim, and counts as a failed probe below. A waiting replacement node responds to every poll, so it is logged
 		// only once, as a rejected node.
-		err := m.HeardResponse(report, number, now)
+		err := m.HandleProbeResponse(report, probeID, now)
 		if err != nil && !m.admission.IsReplacement(m.cluster(), name, report) {
 			m.log(LogWarn, name, "unexpected process responded to probe", err.Error())
 		}
 	}
 	failure := detector.NoResponse
 	switch {
-	case outcome == ProbeResponded && w.isStaleResponse(report, number):
+	case outcome == ProbeResponded && w.isStaleResponse(report, probeID):
 		failure = detector.Stale
 	case outcome == ProbeRefused:
 		failure = detector.Refused
 	}
-	if m.detector.ProbeFailed(name, number, failure, now) {
+	if m.detector.ProbeFailed(name, probeID, failure, now) {
 		w.tick(now)
 		m.decide(now)
 	}
 }
 
-// NextProbeNumber allocates a probe ID. The caller obtains one before sending its own request to a node, and passes it
-// to [Monitor.HeardResponse] with the response.
-func (m *Monitor) NextProbeNumber() uint64 { return m.detector.NextProbeID() }
+// NextProbeID allocates a probe ID. The caller obtains one before sending its own request to a node, and passes it
+// to [Monitor.HandleProbeResponse] with the response.
+func (m *Monitor) NextProbeID() uint64 { return m.detector.NextProbeID() }
 
-// GetsHeartbeats reports whether the named node has sent this monitor a heartbeat within three expiries, on a
+// IsReceivingHeartbeats reports whether the named node has sent this monitor a heartbeat within three expiries, on a
 // connection that is still open. Probe responses do not count.
 //
 // The caller pushes all map configurations to a node that sends no heartbeats. A threshold of one expiry would be too
 // short, because those messages would further delay the heartbeats of an overloaded node.
-func (m *Monitor) GetsHeartbeats(name string, now time.Time) bool {
+func (m *Monitor) IsReceivingHeartbeats(name string, now time.Time) bool {
 	w := m.nodes[name]
-	return w != nil && !w.live().Disconnected && now.Sub(w.live().HeartbeatAt) <= 3*w.expiry()
+	return w != nil && !w.liveness().Disconnected && now.Sub(w.liveness().LastHeartbeat) <= 3*w.expiry()
 }
 
 // tick runs the failure detector for the node and performs the resulting action.
@@ -123,7 +123,7 @@ func (w *watchedNode) tick(now time.Time) {
 	}
 	timeout := w.m.reg.Settings.ProbeTimeout(w.probeTimeout())
 	switch action := w.m.detector.Check(w.name, timeout, now); {
-	case action.Died:
+	case action.DeclaredDead:
 		w.declareDown(now)
 	case action.Attempt > 0:
 		w.probeSuspect(action, timeout, now)
@@ -136,18 +136,18 @@ func (w *watchedNode) tick(now time.Time) {
 // probeSuspect logs and sends a probe to a suspect. On the first attempt it also prepares for a failover.
 func (w *watchedNode) probeSuspect(action detector.Action, timeout time.Duration, now time.Time) {
 	text := "heartbeat expired, retrying"
-	if w.live().PortClosed {
+	if w.liveness().PortClosed {
 		text = "heartbeat connection lost, retrying"
 	}
 	w.m.emit(Effect{
-		Kind: EffectLog, Level: w.absenceLevel(LogWarn), Node: w.name, Text: text,
-		Detail: w.describeSilence(now), Retry: action.Attempt, Retries: w.m.reg.Settings.Retries,
+		Kind: EffectLog, Level: w.absenceLogLevel(LogWarn), Node: w.name, Text: text,
+		Detail: w.describeLastContact(now), Retry: action.Attempt, Retries: w.m.reg.Settings.Retries,
 	})
 	w.sendRetry(action.Probe, timeout)
 	if action.Attempt == 1 {
 		w.probeCandidates()
 		w.testStandbyDisks()
-		w.heardByPeer = peerContact{}
+		w.peerContact = peerContact{}
 	}
 	w.queryPeers()
 }
@@ -161,7 +161,7 @@ func (w *watchedNode) sendRetry(id uint64, timeout time.Duration) {
 // if the node is declared dead. One probe per node covers all of its maps.
 func (w *watchedNode) probeCandidates() {
 	for _, other := range w.standbyNodes() {
-		other.probe(w.m.NextProbeNumber(), other.entry.Address)
+		other.probe(w.m.NextProbeID(), other.entry.Address)
 	}
 }
 
@@ -197,14 +197,14 @@ func (w *watchedNode) standbyNodes() (nodes []*watchedNode) {
 
 // probe emits a probe that is not on the failover path, and therefore has a longer timeout than sendRetry.
 func (w *watchedNode) probe(id uint64, address string) {
-	timeout := w.m.reg.Settings.RequestTimeout(w.probeTimeout())
+	timeout := w.m.reg.Settings.RPCTimeout(w.probeTimeout())
 	w.m.emit(Effect{Kind: EffectProbe, Node: w.name, Address: address, Probe: id, Timeout: timeout})
 }
 
 // declareDown handles a node's death by starting a failover report for each of its primaries. The rules perform and log
 // the failover itself.
 func (w *watchedNode) declareDown(now time.Time) {
-	w.m.housekeeping.storeWanted = true
+	w.m.housekeeping.persistNeeded = true
 	isPrimary := false
 	for id, config := range w.m.reg.Maps {
 		if config.Primary.UUID != w.entry.UUID || config.Epoch == 0 {
@@ -214,12 +214,12 @@ func (w *watchedNode) declareDown(now time.Time) {
 		if watched := w.m.watchMap(id); watched.plan == nil { // A plan already has a report.
 			watched.report = &Failover{
 				Map: id, Kind: registry.KindFailover, From: w.name, Cause: causeDown,
-				LastHeard: later(w.live().HeardAt, w.m.detector.ListeningSince()), Suspected: w.live().SuspectedAt, Declared: now,
+				LastContact: maxTime(w.liveness().LastContact, w.m.detector.TimersStart()), SuspectedAt: w.liveness().SuspectedAt, DeclaredDeadAt: now,
 			}
 		}
 	}
 	if !isPrimary {
-		w.m.log(w.absenceLevel(LogWarn), w.name, "node down", w.describeSilence(now))
+		w.m.log(w.absenceLogLevel(LogWarn), w.name, "node down", w.describeLastContact(now))
 	}
 }
 
@@ -246,27 +246,27 @@ func (w *watchedNode) probeTimeoutWith(claim protocol.NodeReport) time.Duration 
 	return minProbeTimeout
 }
 
-// absenceLevel returns the log level for a message about the node's absence. It returns LogInfo instead of level if the
+// absenceLogLevel returns the log level for a message about the node's absence. It returns LogInfo instead of level if the
 // absence is expected: the node has never reported, as during cluster startup, or has announced its shutdown. w may be
 // nil.
-func (w *watchedNode) absenceLevel(level LogLevel) LogLevel {
-	if w != nil && (w.live().HeardAt.IsZero() || w.report.Stopping) {
+func (w *watchedNode) absenceLogLevel(level LogLevel) LogLevel {
+	if w != nil && (w.liveness().LastContact.IsZero() || w.report.Stopping) {
 		return LogInfo
 	}
 	return level
 }
 
-func (w *watchedNode) describeSilence(now time.Time) string {
-	if w.live().HeardAt.IsZero() {
+func (w *watchedNode) describeLastContact(now time.Time) string {
+	if w.liveness().LastContact.IsZero() {
 		return "no heartbeat since this monitor started"
 	}
-	return "last seen " + now.Sub(w.live().HeardAt).Round(time.Millisecond).String() + " ago"
+	return "last seen " + now.Sub(w.liveness().LastContact).Round(time.Millisecond).String() + " ago"
 }
 
 // partitionedAt returns the time at which the node will be considered unable to reach this monitor, unless a heartbeat
 // arrives first.
 func (w *watchedNode) partitionedAt() time.Time {
-	since := later(w.live().HeartbeatAt, w.m.detector.GraceStart())
+	since := maxTime(w.liveness().LastHeartbeat, w.m.detector.GraceStart())
 	if w.isAsync() {
 		return since.Add(protocol.AsyncStandbyTimeout)
 	}
@@ -275,8 +275,8 @@ func (w *watchedNode) partitionedAt() time.Time {
 
 // peerContact is another monitor's last contact with a node, by this monitor's clock.
 type peerContact struct {
-	peer    string
-	heardAt time.Time
+	peer        string
+	lastContact time.Time
 }
 
 // queryPeers makes the leader query the other monitors for their last contact with the node, if it hosts a primary.
@@ -290,15 +290,15 @@ func (w *watchedNode) queryPeers() {
 	}
 }
 
-// PeerContact handles a response to [EffectQueryPeers]. ago is the time since monitor peer last had contact with the
+// HandlePeerContact handles a response to [EffectQueryPeers]. ago is the time since monitor peer last had contact with the
 // node.
-func (m *Monitor) PeerContact(peer, node string, ago time.Duration, now time.Time) {
+func (m *Monitor) HandlePeerContact(peer, node string, age time.Duration, now time.Time) {
 	w := m.nodes[node]
 	if w == nil {
 		return
 	}
-	if heardAt := now.Add(-ago); heardAt.After(w.heardByPeer.heardAt) {
-		w.heardByPeer = peerContact{peer, heardAt}
+	if lastContact := now.Add(-age); lastContact.After(w.peerContact.lastContact) {
+		w.peerContact = peerContact{peer, lastContact}
 		m.decide(now)
 	}
 }
@@ -307,44 +307,44 @@ func (m *Monitor) PeerContact(peer, node string, ago time.Duration, now time.Tim
 // is then probably local, and a leadership transfer avoids a failover. It also returns "" if this monitor is still the
 // leader after a recent transfer, so that the failover is not delayed again.
 func (f *facts) betterLeader() string {
-	if at := f.m.leadTransferAt; !at.IsZero() {
-		if ago := f.now.Sub(at); ago >= leadTransferTimeout && ago < f.m.cfg.LeadTransferInterval {
+	if at := f.m.leaderTransferAt; !at.IsZero() {
+		if age := f.now.Sub(at); age >= leaderTransferTimeout && age < f.m.cfg.LeaderTransferInterval {
 			return ""
 		}
 	}
-	var heardHere time.Time
+	var localContact time.Time
 	switch p := f.primary; {
-	case f.cause == causeDown && !p.live().HeardAt.IsZero():
-		heardHere = p.live().HeardAt
+	case f.cause == causeDown && !p.liveness().LastContact.IsZero():
+		localContact = p.liveness().LastContact
 	case f.cause == "" && p != nil && !f.now.Before(p.partitionedAt()):
-		heardHere = later(p.live().HeartbeatAt, f.m.detector.GraceStart())
+		localContact = maxTime(p.liveness().LastHeartbeat, f.m.detector.GraceStart())
 	default:
 		return ""
 	}
-	if contact := f.primary.heardByPeer; contact.peer != "" && f.isClearlyLater(contact.heardAt, heardHere) {
+	if contact := f.primary.peerContact; contact.peer != "" && f.isSignificantlyLater(contact.lastContact, localContact) {
 		return contact.peer
 	}
 	return ""
 }
 
-// isClearlyLater reports whether another process had contact with the primary significantly later than this monitor.
+// isSignificantlyLater reports whether another process had contact with the primary significantly later than this monitor.
 // Nodes send heartbeats to the monitors in turn, so a small difference proves nothing.
-func (f *facts) isClearlyLater(heardThere, heardHere time.Time) bool {
-	return heardThere.Sub(heardHere) > 2*time.Duration(f.m.reg.Settings.HeartbeatInterval)
+func (f *facts) isSignificantlyLater(remoteContact, localContact time.Time) bool {
+	return remoteContact.Sub(localContact) > 2*time.Duration(f.m.reg.Settings.HeartbeatInterval)
 }
 
-// transferLead transfers leadership to the monitor that is in contact with the primary.
-func (d *decision) transferLead() {
+// transferLeadership transfers leadership to the monitor that is in contact with the primary.
+func (d *decision) transferLeadership() {
 	f := d.facts
-	if !d.m.leadTransferAt.IsZero() && f.now.Sub(d.m.leadTransferAt) < leadTransferTimeout {
+	if !d.m.leaderTransferAt.IsZero() && f.now.Sub(d.m.leaderTransferAt) < leaderTransferTimeout {
 		return // A transfer is in progress.
 	}
 	to := f.betterLeader()
-	d.m.leadTransferAt = f.now
+	d.m.leaderTransferAt = f.now
 	name := f.primary.name
-	why := fmt.Sprintf("this monitor receives no heartbeats from %s, but monitor %s does: "+
+	reason := fmt.Sprintf("this monitor receives no heartbeats from %s, but monitor %s does: "+
 		"transferring leadership instead of failing over", name, to)
-	d.log(LogWarn, name, "transferring leadership", why)
-	note := &registry.HistoryEvent{Kind: "leader-deaf", Map: f.id, Epoch: f.config.Epoch, Node: name, Detail: why}
-	d.m.emit(Effect{Kind: EffectTransferLead, Map: f.id, Peer: to, Command: registry.Command{Note: note}})
+	d.log(LogWarn, name, "transferring leadership", reason)
+	event := &registry.HistoryEvent{Kind: "leader-deaf", Map: f.id, Epoch: f.config.Epoch, Node: name, Detail: reason}
+	d.m.emit(Effect{Kind: EffectTransferLeadership, Map: f.id, Peer: to, Command: registry.Command{RecordEvent: event}})
 }

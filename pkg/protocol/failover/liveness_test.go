@@ -13,7 +13,7 @@ import (
 // probeIntervals returns the intervals between the probes sent to a node.
 func (f *fixture) probeIntervals(name string) (out []time.Duration) {
 	var last time.Time
-	for _, p := range f.probed {
+	for _, p := range f.sentProbes {
 		if p.node != name {
 			continue
 		}
@@ -28,7 +28,7 @@ func (f *fixture) probeIntervals(name string) (out []time.Duration) {
 func TestLiveness_DeclaresNodeDeadAfterExpiryAndRetries(t *testing.T) {
 	f := newReadyFixture(t, registrytest.Bootstrapped(t, "A", "B").Reg)
 	last := f.now
-	f.silent["A"] = true
+	f.unresponsive["A"] = true
 	f.advance(300 * ms)
 	require.False(t, f.isSuspect("A"), "the expiry is exclusive")
 	f.advance(10 * ms)
@@ -55,19 +55,19 @@ func TestLiveness_DeclaresNodeDeadAfterExpiryAndRetries(t *testing.T) {
 }
 
 func TestLiveness_AnyContactClearsSuspicion(t *testing.T) {
-	for name, sign := range map[string]func(f *fixture){
-		"a heartbeat": func(f *fixture) { delete(f.silent, "A"); f.heartbeat("A"); f.silent["A"] = true },
+	for name, contact := range map[string]func(f *fixture){
+		"a heartbeat": func(f *fixture) { delete(f.unresponsive, "A"); f.heartbeat("A"); f.unresponsive["A"] = true },
 		"a late response to the first probe": func(f *fixture) {
-			e := f.probes[0]
-			f.probes, f.sent = f.probes[1:], f.sent[1:]
-			f.m.ProbeDone(e.Node, e.Probe, ProbeResponded, *f.nodes["A"], f.now)
+			e := f.pendingProbes[0]
+			f.pendingProbes, f.probeSentAt = f.pendingProbes[1:], f.probeSentAt[1:]
+			f.m.HandleProbeResult(e.Node, e.Probe, ProbeResponded, *f.nodes["A"], f.now)
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			f := newReadyFixture(t, registrytest.Bootstrapped(t, "A", "B").Reg)
-			f.silent["A"] = true
+			f.unresponsive["A"] = true
 			f.advance(420 * ms) // two probes have failed and the last is in flight
-			sign(f)
+			contact(f)
 			require.False(t, f.isSuspect("A"))
 			f.advance(300 * ms)
 			require.False(t, f.isSuspect("A"), "the expiry restarts")
@@ -91,7 +91,7 @@ func TestLiveness_RefusedOrClosedConnectionSpeedsUpProbes(t *testing.T) {
 
 	// The connection closed, but the node responds, so it merely reconnected.
 	f = newReadyFixture(t, registrytest.Bootstrapped(t, "A", "B").Reg)
-	f.m.ConnClosed("A", incarnation(1), f.now)
+	f.m.HandleConnClosed("A", incarnation(1), f.now)
 	f.runEffects()
 	require.False(t, f.isSuspect("A"))
 	f.advance(time.Second)
@@ -99,7 +99,7 @@ func TestLiveness_RefusedOrClosedConnectionSpeedsUpProbes(t *testing.T) {
 
 	// Probes time out at first and are then refused, which shortens the retry interval.
 	f = newReadyFixture(t, registrytest.Bootstrapped(t, "A", "B").Reg)
-	f.silent["A"] = true
+	f.unresponsive["A"] = true
 	f.advance(320 * ms)
 	f.refusing["A"] = true
 	f.advance(60 * ms)
@@ -110,40 +110,40 @@ func TestLiveness_RefusedOrClosedConnectionSpeedsUpProbes(t *testing.T) {
 // it can arrive after the close.
 func TestLiveness_IgnoresResponseFromBeforeConnClosed(t *testing.T) {
 	f := newReadyFixture(t, registrytest.Bootstrapped(t, "A", "B").Reg)
-	pushed := f.m.NextProbeNumber()
+	probeID := f.m.NextProbeID()
 	f.crash("A")
-	require.NoError(t, f.m.HeardResponse(*f.nodes["A"], pushed, f.now))
+	require.NoError(t, f.m.HandleProbeResponse(*f.nodes["A"], probeID, f.now))
 	require.True(t, f.isSuspect("A"))
 	f.advance(40 * ms)
 	require.True(t, f.isDown("A"), "the stale response is ignored")
-	require.NoError(t, f.m.HeardResponse(*f.nodes["A"], pushed, f.now))
+	require.NoError(t, f.m.HandleProbeResponse(*f.nodes["A"], probeID, f.now))
 	require.True(t, f.isDown("A"))
 
 	// The process is still running and responds to the next probe.
 	f = newReadyFixture(t, registrytest.Bootstrapped(t, "A", "B").Reg)
-	f.silent["A"] = true
-	f.m.ConnClosed("A", incarnation(1), f.now)
+	f.unresponsive["A"] = true
+	f.m.HandleConnClosed("A", incarnation(1), f.now)
 	f.runEffects()
-	require.NoError(t, f.m.HeardResponse(*f.nodes["A"], f.m.NextProbeNumber(), f.now))
+	require.NoError(t, f.m.HandleProbeResponse(*f.nodes["A"], f.m.NextProbeID(), f.now))
 	require.False(t, f.isSuspect("A"))
-	require.NoError(t, f.m.HeardResponse(*f.nodes["A"], pushed, f.now), "responses count again once the node is alive")
+	require.NoError(t, f.m.HandleProbeResponse(*f.nodes["A"], probeID, f.now), "responses count again once the node is alive")
 }
 
 func TestLiveness_StaleResponseDoesNotClearDiskFailure(t *testing.T) {
 	f := newReadyFixture(t, registrytest.Bootstrapped(t, "A", "B").Reg)
 	healthy, failed := *f.nodes["B"], *f.nodes["B"]
-	failed.Disk.Failed = "input/output error"
-	probe := f.m.NextProbeNumber()
-	require.NoError(t, f.m.Heard(failed, f.now))
-	require.NoError(t, f.m.HeardResponse(healthy, probe, f.now))
+	failed.Disk.Failure = "input/output error"
+	probe := f.m.NextProbeID()
+	require.NoError(t, f.m.HandleHeartbeat(failed, f.now))
+	require.NoError(t, f.m.HandleProbeResponse(healthy, probe, f.now))
 	require.Contains(t, f.m.Prediction(0, f.now).Reason, "has a failed disk")
-	require.NoError(t, f.m.Heard(healthy, f.now))
+	require.NoError(t, f.m.HandleHeartbeat(healthy, f.now))
 	require.Equal(t, "B", f.m.Prediction(0, f.now).Candidate)
 
-	require.NoError(t, f.m.Heard(failed, f.now))
+	require.NoError(t, f.m.HandleHeartbeat(failed, f.now))
 	later := f.now.Add(time.Second)
-	require.NoError(t, f.m.HeardResponse(healthy, f.m.NextProbeNumber(), later))
-	require.Empty(t, f.m.nodes["B"].report.Disk.Failed, "no heartbeats arrive, so the response counts")
+	require.NoError(t, f.m.HandleProbeResponse(healthy, f.m.NextProbeID(), later))
+	require.Empty(t, f.m.nodes["B"].report.Disk.Failure, "no heartbeats arrive, so the response counts")
 }
 
 // A response to a probe sent before the connection closed is inconclusive, so the probe is resent.
@@ -153,15 +153,15 @@ func TestLiveness_ResendsProbeFromBeforeConnClosed(t *testing.T) {
 			reg := registrytest.Bootstrapped(t, "A", "B").Reg
 			reg.Settings.Retries = 1
 			f := newReadyFixture(t, reg)
-			f.silent["A"] = true
+			f.unresponsive["A"] = true
 			f.advance(310 * ms)
 			require.True(t, f.isSuspect("A"))
-			e := f.probes[0]
-			f.probes, f.sent = nil, nil
-			f.silent["A"] = false
+			e := f.pendingProbes[0]
+			f.pendingProbes, f.probeSentAt = nil, nil
+			f.unresponsive["A"] = false
 			f.crash("A")
 			f.refusing["A"] = !alive
-			f.m.ProbeDone(e.Node, e.Probe, ProbeResponded, *f.nodes["A"], f.now)
+			f.m.HandleProbeResult(e.Node, e.Probe, ProbeResponded, *f.nodes["A"], f.now)
 			f.runEffects()
 			f.advance(20 * ms)
 			require.Equal(t, !alive, f.isDown("A"))
@@ -172,19 +172,19 @@ func TestLiveness_ResendsProbeFromBeforeConnClosed(t *testing.T) {
 
 func TestLiveness_IgnoresIrrelevantConnClosed(t *testing.T) {
 	f := newReadyFixture(t, registrytest.Bootstrapped(t, "A", "B").Reg)
-	f.m.ConnClosed("nobody", incarnation(1), f.now)
-	f.m.ConnClosed("A", incarnation(0), f.now) // an earlier incarnation
+	f.m.HandleConnClosed("nobody", incarnation(1), f.now)
+	f.m.HandleConnClosed("A", incarnation(0), f.now) // an earlier incarnation
 	require.False(t, f.isSuspect("A"))
 	require.Empty(t, f.m.Effects())
 	f.crash("A")
 	f.advance(time.Second)
 	f.resetEffects()
-	f.m.ConnClosed("A", incarnation(1), f.now)
+	f.m.HandleConnClosed("A", incarnation(1), f.now)
 	f.runEffects()
-	require.Empty(t, f.probed, "already down")
+	require.Empty(t, f.sentProbes, "already down")
 
 	f = newFixture(t, registrytest.Bootstrapped(t, "A", "B").Reg)
-	f.m.ConnClosed("A", incarnation(1), f.now)
+	f.m.HandleConnClosed("A", incarnation(1), f.now)
 	require.False(t, f.isSuspect("A"), "no heartbeat yet")
 }
 
@@ -192,22 +192,22 @@ func TestLiveness_IgnoresIrrelevantConnClosed(t *testing.T) {
 // its promotion.
 func TestPolling_ResponseIsNotHeartbeat(t *testing.T) {
 	f := newReadyFixture(t, registrytest.Bootstrapped(t, "A", "B").Reg)
-	require.True(t, f.m.GetsHeartbeats("B", f.now))
-	f.m.ConnClosed("B", incarnation(1), f.now)
+	require.True(t, f.m.IsReceivingHeartbeats("B", f.now))
+	f.m.HandleConnClosed("B", incarnation(1), f.now)
 	f.runEffects()
 	require.False(t, f.isSuspect("B"), "B responded to the probe")
-	require.False(t, f.m.GetsHeartbeats("B", f.now))
-	require.NoError(t, f.m.Heard(*f.nodes["B"], f.now))
-	require.True(t, f.m.GetsHeartbeats("B", f.now))
+	require.False(t, f.m.IsReceivingHeartbeats("B", f.now))
+	require.NoError(t, f.m.HandleHeartbeat(*f.nodes["B"], f.now))
+	require.True(t, f.m.IsReceivingHeartbeats("B", f.now))
 }
 
 func TestLiveness_WaitsForGracePeriod(t *testing.T) {
 	f := newFixture(t, registrytest.Bootstrapped(t, "A", "B").Reg)
-	f.silent["A"] = true
+	f.unresponsive["A"] = true
 	f.advance(300 * ms)
 	require.True(t, f.m.inGracePeriod(testTime.Add(299*ms)))
 	require.False(t, f.m.inGracePeriod(testTime.Add(300*ms)))
-	require.Empty(t, f.probed)
+	require.Empty(t, f.sentProbes)
 	require.Empty(t, f.promotions())
 	f.advance(200 * ms)
 	require.Empty(t, f.promotions())
@@ -218,10 +218,10 @@ func TestLiveness_WaitsForGracePeriod(t *testing.T) {
 
 func TestLiveness_SuspensionStartsGracePeriod(t *testing.T) {
 	f := newReadyFixture(t, registrytest.Bootstrapped(t, "A", "B").Reg)
-	f.silent["A"], f.silent["B"] = true, true
+	f.unresponsive["A"], f.unresponsive["B"] = true, true
 	f.advance(320 * ms)
 	require.True(t, f.isSuspect("A"))
-	f.probes, f.sent = nil, nil
+	f.pendingProbes, f.probeSentAt = nil, nil
 	f.now = f.now.Add(10 * time.Second)
 	f.m.Tick(f.now)
 	f.runEffects()
@@ -230,7 +230,7 @@ func TestLiveness_SuspensionStartsGracePeriod(t *testing.T) {
 	require.Len(t, f.logged("monitor was suspended, starting grace period"), 1)
 	f.advance(100 * ms)
 	require.False(t, f.isDown("A"), "the probes in flight are resent")
-	f.silent["A"], f.silent["B"] = false, false
+	f.unresponsive["A"], f.unresponsive["B"] = false, false
 	f.advance(2 * time.Second)
 	require.Empty(t, f.promotions())
 	require.False(t, f.isDown("A"))
@@ -269,8 +269,8 @@ func TestPolling_DetectsFailureWithoutHeartbeats(t *testing.T) {
 
 	f.resetEffects()
 	f.advance(time.Second)
-	require.Len(t, f.probed, 20, "nodes are polled at the heartbeat interval")
-	f.silent["A"] = true
+	require.Len(t, f.sentProbes, 20, "nodes are polled at the heartbeat interval")
+	f.unresponsive["A"] = true
 	f.advance(700 * ms)
 	f.requirePromoted("B", "primary-down")
 }
@@ -283,7 +283,7 @@ func TestPolling_ProbesDeadNode(t *testing.T) {
 	require.True(t, f.isDown("B"))
 	f.resetEffects()
 	f.advance(3 * time.Second)
-	require.Len(t, f.probed, 3)
+	require.Len(t, f.sentProbes, 3)
 	delete(f.refusing, "B")
 	f.probeOnly["B"] = true
 	f.advance(time.Second)
@@ -297,7 +297,7 @@ func TestPolling_SkipsNodesThatSendHeartbeats(t *testing.T) {
 	f.advance(150 * ms)
 	delete(f.probeOnly, "A")
 	f.advance(time.Second)
-	require.Empty(t, f.probed)
+	require.Empty(t, f.sentProbes)
 }
 
 // The primary responds to this monitor's probes, but its heartbeats reach only another monitor, which must become the
@@ -309,35 +309,35 @@ func TestPolling_UnreachableMonitorTransfersLeadership(t *testing.T) {
 	f.resetEffects()
 	f.advance(200 * ms)
 	require.Contains(t, f.peerQueries, "A", "peers are queried too")
-	f.m.PeerContact("m2", "A", 20*ms, f.now)
+	f.m.HandlePeerContact("m2", "A", 20*ms, f.now)
 	f.advance(500 * ms)
-	require.Empty(t, f.leadTransfers, "A may only just have learned this monitor's address")
+	require.Empty(t, f.leaderTransfers, "A may only just have learned this monitor's address")
 	f.advance(time.Second)
-	f.m.PeerContact("m2", "A", 20*ms, f.now)
+	f.m.HandlePeerContact("m2", "A", 20*ms, f.now)
 	f.advance(10 * ms)
-	require.Len(t, f.leadTransfers, 1)
-	require.Equal(t, "m2", f.leadTransfers[0].Peer)
+	require.Len(t, f.leaderTransfers, 1)
+	require.Equal(t, "m2", f.leaderTransfers[0].Peer)
 	require.Empty(t, f.promotions())
 
 	f = newReadyFixture(t, registrytest.Bootstrapped(t, "A", "B").Reg)
 	f.probeOnly["A"] = true
 	f.advance(5 * time.Second)
-	require.Empty(t, f.leadTransfers, "no peer receives its heartbeats either")
+	require.Empty(t, f.leaderTransfers, "no peer receives its heartbeats either")
 }
 
 // The leader has lost contact with the primary, but another monitor has not. The leader must transfer leadership
 // instead of failing over.
-func TestLeadTransfer_ReplacesFailoverIfPeerSeesPrimary(t *testing.T) {
+func TestLeaderTransfer_ReplacesFailoverIfPeerReachesPrimary(t *testing.T) {
 	f := newReadyFixture(t, registrytest.Bootstrapped(t, "A", "B").Reg)
-	f.silent["A"] = true
+	f.unresponsive["A"] = true
 	f.advance(320 * ms)
 	require.Equal(t, "A", f.peerQueries[0], "peers are queried during the retries")
-	f.m.PeerContact("m2", "A", 20*ms, f.now)
+	f.m.HandlePeerContact("m2", "A", 20*ms, f.now)
 	f.advance(300 * ms)
-	require.Len(t, f.leadTransfers, 1)
-	require.Equal(t, "m2", f.leadTransfers[0].Peer)
-	require.Equal(t, "leader-deaf", f.leadTransfers[0].Command.Note.Kind)
-	require.Contains(t, f.leadTransfers[0].Command.Note.Detail, "monitor m2 does: that monitor leads")
+	require.Len(t, f.leaderTransfers, 1)
+	require.Equal(t, "m2", f.leaderTransfers[0].Peer)
+	require.Equal(t, "leader-deaf", f.leaderTransfers[0].Command.RecordEvent.Kind)
+	require.Contains(t, f.leaderTransfers[0].Command.RecordEvent.Detail, "monitor m2 does: that monitor leads")
 	require.Empty(t, f.promotions())
 	f.m.SetLeader(false, f.now)
 	f.advance(10 * time.Second)
@@ -345,54 +345,54 @@ func TestLeadTransfer_ReplacesFailoverIfPeerSeesPrimary(t *testing.T) {
 }
 
 // If the leadership transfer fails, the failover must follow promptly, without another transfer attempt.
-func TestLeadTransfer_TimesOutIntoFailover(t *testing.T) {
+func TestLeaderTransfer_TimesOutIntoFailover(t *testing.T) {
 	f := newReadyFixture(t, registrytest.Bootstrapped(t, "A", "B").Reg)
-	f.silent["A"] = true
+	f.unresponsive["A"] = true
 	f.advance(320 * ms)
-	f.m.PeerContact("m2", "A", 20*ms, f.now)
+	f.m.HandlePeerContact("m2", "A", 20*ms, f.now)
 	f.advance(200 * ms)
-	require.Len(t, f.leadTransfers, 1)
-	f.advance(leadTransferTimeout)
+	require.Len(t, f.leaderTransfers, 1)
+	f.advance(leaderTransferTimeout)
 	f.requirePromoted("B", "primary-down")
-	require.Len(t, f.leadTransfers, 1)
+	require.Len(t, f.leaderTransfers, 1)
 }
 
 // If another monitor lost contact at about the same time, the primary is dead. Late responses and responses about other
 // nodes must not change that.
-func TestLeadTransfer_SkippedIfPrimaryIsDead(t *testing.T) {
-	for name, tell := range map[string]func(f *fixture){
+func TestLeaderTransfer_SkippedIfPrimaryIsDead(t *testing.T) {
+	for name, reportContact := range map[string]func(f *fixture){
 		"no response":              func(*fixture) {},
-		"seen slightly later":      func(f *fixture) { f.m.PeerContact("m2", "A", 320*ms-150*ms, f.now) },
-		"another node was seen":    func(f *fixture) { f.m.PeerContact("m2", "B", 0, f.now) },
-		"an unknown node was seen": func(f *fixture) { f.m.PeerContact("m2", "X", 0, f.now) },
+		"seen slightly later":      func(f *fixture) { f.m.HandlePeerContact("m2", "A", 320*ms-150*ms, f.now) },
+		"another node was seen":    func(f *fixture) { f.m.HandlePeerContact("m2", "B", 0, f.now) },
+		"an unknown node was seen": func(f *fixture) { f.m.HandlePeerContact("m2", "X", 0, f.now) },
 	} {
 		t.Run(name, func(t *testing.T) {
 			f := newReadyFixture(t, registrytest.Bootstrapped(t, "A", "B").Reg)
-			f.silent["A"] = true
+			f.unresponsive["A"] = true
 			f.advance(320 * ms)
-			tell(f)
+			reportContact(f)
 			f.advance(400 * ms)
 			f.requirePromoted("B", "primary-down")
-			require.Empty(t, f.leadTransfers)
+			require.Empty(t, f.leaderTransfers)
 		})
 	}
 }
 
 func TestQueryPeers_OnlyByLeaderForPrimary(t *testing.T) {
 	f := newReadyFixture(t, registrytest.Bootstrapped(t, "A", "B").Reg)
-	f.silent["B"] = true
+	f.unresponsive["B"] = true
 	f.advance(time.Second)
 	require.Empty(t, f.peerQueries, "B is not a primary")
 	f.m.SetLeader(false, f.now)
-	f.silent["A"] = true
+	f.unresponsive["A"] = true
 	f.advance(time.Second)
 	require.Empty(t, f.peerQueries)
 }
 
 func TestPromotion_ReportsStandbyContactWithOldPrimary(t *testing.T) {
 	for name, c := range map[string]struct {
-		seen func(silence time.Duration) map[string]int64
-		want string
+		lastContactMS func(idle time.Duration) map[string]int64
+		want          string
 	}{
 		"nothing is known":      {func(time.Duration) map[string]int64 { return nil }, "(primary-down)"},
 		"another node seen":     {func(time.Duration) map[string]int64 { return map[string]int64{"C": 0} }, "(primary-down)"},
@@ -403,10 +403,10 @@ func TestPromotion_ReportsStandbyContactWithOldPrimary(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			f := newReadyFixture(t, registrytest.Bootstrapped(t, "A", "B").Reg)
 			f.advance(100 * ms)
-			silent := f.now
-			f.silent["A"] = true
+			failedAt := f.now
+			f.unresponsive["A"] = true
 			for range 10 {
-				f.nodes["B"].SeenMS = c.seen(f.now.Add(100 * ms).Sub(silent))
+				f.nodes["B"].LastContactMS = c.lastContactMS(f.now.Add(100 * ms).Sub(failedAt))
 				f.advance(100 * ms)
 			}
 			require.Contains(t, f.promotion().Reason, c.want)

@@ -46,7 +46,7 @@ func (f *fixture) runCluster(t time.Duration) {
 			f.reconcileInSync(f.reg.Maps[id])
 		}
 		for _, e := range f.quiesces {
-			f.m.QuiesceResponded(QuiesceResponse{Map: e.Map, Request: e.Request, Position: protocol.Position{Epoch: e.Epoch, Seq: 10}}, f.now)
+			f.m.HandleQuiesceResponse(QuiesceResponse{Map: e.Map, Request: e.Request, Position: protocol.Position{Epoch: e.Epoch, Seq: 10}}, f.now)
 		}
 		f.quiesces = nil
 		f.runEffects()
@@ -67,14 +67,14 @@ func (f *fixture) applyConfigs(n *protocol.NodeReport) {
 }
 
 func (f *fixture) reconcileInSync(r protocol.MapConfig) {
-	if r.Epoch == 0 || f.refusing[f.reg.NameOf(r.Primary.UUID)] {
+	if r.Epoch == 0 || f.refusing[f.reg.NodeName(r.Primary.UUID)] {
 		return
 	}
 	var set []protocol.UUID
 	var added []protocol.ReplicaIncarnation
 	for _, u := range r.Members {
-		n, _ := f.reg.NodeOf(u)
-		if !f.refusing[n.Name] && (r.IsInSync(u) || r.MayAdd(u)) {
+		n, _ := f.reg.NodeByUUID(u)
+		if !f.refusing[n.Name] && (r.IsInSync(u) || r.CanAdd(u)) {
 			set, added = append(set, u), append(added, protocol.ReplicaIncarnation{UUID: u, Incarnation: n.Incarnation})
 		}
 	}
@@ -90,7 +90,7 @@ func sorted(us []protocol.UUID) []protocol.UUID { return slices.Sorted(slices.Va
 func (f *fixture) load() map[string]registry.NodeLoad {
 	out := map[string]registry.NodeLoad{}
 	for u, l := range f.reg.Load() {
-		out[f.reg.NameOf(u)] = l
+		out[f.reg.NodeName(u)] = l
 	}
 	return out
 }
@@ -125,9 +125,9 @@ func TestRebalance_RedistributesMapsOfDeadNode(t *testing.T) {
 	}
 	require.Less(t, f.reg.LastEventID-before, uint64(100), "no map moves back and forth")
 
-	quiet := f.reg.LastEventID
+	lastEventID := f.reg.LastEventID
 	f.runCluster(time.Minute)
-	require.Equal(t, quiet, f.reg.LastEventID, "rebalancing converges")
+	require.Equal(t, lastEventID, f.reg.LastEventID, "rebalancing converges")
 }
 
 func TestRebalance_KeepsManualPlacement(t *testing.T) {
@@ -135,7 +135,7 @@ func TestRebalance_KeepsManualPlacement(t *testing.T) {
 	require.Equal(t, map[string]registry.NodeLoad{"a": {Replicas: 4, Primaries: 2}, "b": {Replicas: 4, Primaries: 2}}, f.load())
 	var placed []protocol.MapID
 	for _, id := range sortedKeys(f.reg.Maps) {
-		if f.reg.NameOf(f.reg.Maps[id].Primary.UUID) == "a" {
+		if f.reg.NodeName(f.reg.Maps[id].Primary.UUID) == "a" {
 			placed = append(placed, id)
 			_, err := f.m.Switchover(AdminRequest{Map: id, To: "b", By: "ann"}, f.now)
 			require.NoError(t, err)
@@ -158,7 +158,7 @@ func TestMaps_CreateAndDrop(t *testing.T) {
 		_, err = f.m.CreateMap(name, "", 7, f.now)
 		require.Equal(t, problem.BadRequest, problem.CodeOf(err), "%q", name)
 	}
-	first, _ := f.reg.MapNamed("m00")
+	first, _ := f.reg.MapByName("m00")
 	drop := func(id protocol.MapID, name string) error {
 		return f.apply(registry.Command{DropMap: &registry.DropMap{Map: id, Name: name}})
 	}
@@ -169,9 +169,9 @@ func TestMaps_CreateAndDrop(t *testing.T) {
 	require.Len(t, f.reg.Maps, 1)
 	require.Equal(t, []protocol.MapID{first.Map}, f.reg.Dropped)
 
-	again := f.createMap("m00")
-	require.NotEqual(t, first.Map, again)
-	r := f.reg.Maps[again]
+	reevaluate := f.createMap("m00")
+	require.NotEqual(t, first.Map, reevaluate)
+	r := f.reg.Maps[reevaluate]
 	require.Greater(t, r.Epoch, first.Epoch, "the epoch must exceed the dropped map's")
 	require.Equal(t, r.Epoch, r.ForcedEpoch, "revisions must not be reused either")
 	require.Equal(t, problem.NoSuchMap, problem.CodeOf(drop(first.Map, "m00")), "decided before it was created again")
@@ -191,7 +191,7 @@ func TestRebuild_ChoosesPrimaryPerMap(t *testing.T) {
 		}
 	}
 	for _, n := range []string{"A", "B"} {
-		f.nodes[n] = &protocol.NodeReport{Cluster: "c-0", Name: n, UUID: protocol.UUID(n), Incarnation: incarnation(4), Address: n + ":1", Priority: 50, Knows: peersOf(n, "A", "B")}
+		f.nodes[n] = &protocol.NodeReport{Cluster: "c-0", Name: n, UUID: protocol.UUID(n), Incarnation: incarnation(4), Address: n + ":1", Priority: 50, KnownPeers: knownPeers(n, "A", "B")}
 	}
 	f.nodes["A"].Maps, f.nodes["B"].Maps, f.nodes["B"].Dropped = report(100, 70), report(90, 80), []protocol.MapID{7}
 	f.advance(time.Second)
@@ -209,8 +209,8 @@ func TestRebuild_ChoosesPrimaryPerMap(t *testing.T) {
 // Each of two nodes has a corrupt journal for one map and a healthy journal for the other.
 func TestFailover_CorruptJournalAffectsOnlyItsMap(t *testing.T) {
 	f := newMultiMapFixture(t, 1, "a", "b")
-	other, _ := f.reg.MapNamed("m00")
-	a, b := f.reg.NameOf(f.reg.Maps[0].Primary.UUID), f.reg.NameOf(other.Primary.UUID)
+	other, _ := f.reg.MapByName("m00")
+	a, b := f.reg.NodeName(f.reg.Maps[0].Primary.UUID), f.reg.NodeName(other.Primary.UUID)
 	require.NotEqual(t, a, b)
 	for name, id := range map[string]protocol.MapID{a: 0, b: other.Map} {
 		n := f.nodes[name]
@@ -232,9 +232,9 @@ func newRestoredFixture(t *testing.T, maps int, change func(n *protocol.NodeRepo
 	t.Helper()
 	f := newMultiMapFixture(t, maps, "a", "b")
 	for _, n := range f.nodes {
-		n.Knows, n.Maps = peersOf(n.Name, "a", "b"), slices.Clone(n.Maps)
-		for other := range n.Knows {
-			n.Knows[other] = f.nodes[other].UUID
+		n.KnownPeers, n.Maps = knownPeers(n.Name, "a", "b"), slices.Clone(n.Maps)
+		for other := range n.KnownPeers {
+			n.KnownPeers[other] = f.nodes[other].UUID
 		}
 		change(n)
 	}
@@ -249,13 +249,13 @@ func TestDropMap_RepeatedAfterRegistryRestore(t *testing.T) {
 			n.Dropped = append(n.Dropped, 1, 2) // unknown to this registry
 		}
 	})
-	old, err := f.reg.MapNamed("m00")
+	old, err := f.reg.MapByName("m00")
 	require.NoError(t, err)
 	f.nodes["b"].Dropped = append(f.nodes["b"].Dropped, old.Map)
 	f.advance(time.Second)
-	_, err = f.reg.MapNamed("m00")
+	_, err = f.reg.MapByName("m00")
 	require.Error(t, err)
-	_, err = f.reg.MapNamed("m01")
+	_, err = f.reg.MapByName("m01")
 	require.NoError(t, err)
 }
 
@@ -276,7 +276,7 @@ func TestRebuild_RecoversMapUnknownToRegistry(t *testing.T) {
 	require.Equal(t, "orders", f.reg.Maps[77].Name)
 
 	f = newRestoredFixture(t, 0, func(*protocol.NodeReport) {})
-	again := f.createMap("orders")
+	reevaluate := f.createMap("orders")
 	f.runCluster(time.Second)
 	for _, n := range f.nodes {
 		n.Maps = slices.Clone(n.Maps)
@@ -285,19 +285,19 @@ func TestRebuild_RecoversMapUnknownToRegistry(t *testing.T) {
 	f.advance(time.Second)
 	f.mustRebuild(RebuildRequest{Reason: "old copy"})
 	require.Equal(t, "orders", f.reg.Maps[77].Name, "the one with the higher epoch")
-	require.Equal(t, fmt.Sprint("orders-", again), f.reg.Maps[again].Name)
+	require.Equal(t, fmt.Sprint("orders-", reevaluate), f.reg.Maps[reevaluate].Name)
 }
 
 func TestDropMap_WaitsForUnresponsivePrimary(t *testing.T) {
 	f := newMultiMapFixture(t, 1, "a", "b")
-	r, _ := f.reg.MapNamed("m00")
-	primary, standby := f.reg.NameOf(r.Primary.UUID), "a"
+	r, _ := f.reg.MapByName("m00")
+	primary, standby := f.reg.NodeName(r.Primary.UUID), "a"
 	if primary == "a" {
 		standby = "b"
 	}
 	f.crash(standby)
 	f.runCluster(time.Second)
-	f.silent[primary] = true
+	f.unresponsive[primary] = true
 	f.advance(2 * time.Second)
 	_, err := f.m.DropMap("m00", "ann", false, f.now)
 	require.Equal(t, problem.WouldLoseData, problem.CodeOf(err))
@@ -305,7 +305,7 @@ func TestDropMap_WaitsForUnresponsivePrimary(t *testing.T) {
 	c, err := f.m.DropMap("m00", "ann", true, f.now)
 	require.NoError(t, err)
 	require.Equal(t, r.Map, c.Map)
-	f.silent[primary] = false
+	f.unresponsive[primary] = false
 	f.runCluster(time.Second)
 	_, err = f.m.DropMap("m00", "ann", false, f.now)
 	require.NoError(t, err)
@@ -338,7 +338,7 @@ func TestRebalance_BacksOffAfterFailure(t *testing.T) {
 		}
 		for _, e := range f.quiesces {
 			quiesces++
-			f.m.QuiesceResponded(QuiesceResponse{Map: e.Map, Request: e.Request, Err: "not everything was committed in time"}, f.now)
+			f.m.HandleQuiesceResponse(QuiesceResponse{Map: e.Map, Request: e.Request, Err: "not everything was committed in time"}, f.now)
 		}
 		f.quiesces = nil
 		f.runEffects()
@@ -353,7 +353,7 @@ func TestRebalance_KeepsForcedPrimary(t *testing.T) {
 	var placed []protocol.MapID
 	for _, id := range sortedKeys(f.reg.Maps) {
 		r := f.reg.Maps[id]
-		if f.reg.NameOf(r.Primary.UUID) == "a" {
+		if f.reg.NodeName(r.Primary.UUID) == "a" {
 			placed = append(placed, id)
 			require.NoError(t, f.apply(registry.Command{ForcedFailover: &registry.ForcedFailover{Map: id, Version: r.Version, Primary: replicaID("ub", 1), Reason: "x", By: "ann"}}))
 			f.runCluster(time.Second)
@@ -426,9 +426,9 @@ func newLeader(reg registry.Registry, nodes []protocol.NodeReport) (*Monitor, ti
 	m.SetLeader(true, now)
 	for range 5 {
 		now = now.Add(100 * ms)
-		m.Awake(now)
+		m.DetectPause(now)
 		for _, n := range nodes {
-			_ = m.Heard(n, now)
+			_ = m.HandleHeartbeat(n, now)
 		}
 		m.Tick(now)
 	}
@@ -469,7 +469,7 @@ func TestFailover_SpreadsMapsOverStandbys(t *testing.T) {
 // A single probe establishes a node's liveness for all of its maps.
 func TestFailover_ProbesCandidateOnceForAllMaps(t *testing.T) {
 	m, now := newLeader(registryWithMaps(protocol.MaxMaps))
-	m.ConnClosed("a", incarnation(1), now)
+	m.HandleConnClosed("a", incarnation(1), now)
 	probes := map[string]int{}
 	for _, e := range m.Effects() {
 		if e.Kind == EffectProbe {
@@ -502,9 +502,9 @@ func TestSuspension_IsLoggedOnceForAllMaps(t *testing.T) {
 		if now.Equal(testTime.Add(600 * ms)) {
 			now = now.Add(time.Second)
 		}
-		m.Awake(now)
+		m.DetectPause(now)
 		for _, n := range nodes {
-			_ = m.Heard(n, now)
+			_ = m.HandleHeartbeat(n, now)
 		}
 		m.Tick(now)
 	}
@@ -531,7 +531,7 @@ func BenchmarkTick(b *testing.B) {
 func BenchmarkPromote(b *testing.B) {
 	reg, _ := registryWithMaps(protocol.MaxMaps)
 	for range registry.MaxHistory {
-		reg, _ = reg.Apply(registry.Command{At: testTime, Note: &registry.HistoryEvent{Kind: "test", Detail: "a full history"}})
+		reg, _ = reg.Apply(registry.Command{At: testTime, RecordEvent: &registry.HistoryEvent{Kind: "test", Detail: "a full history"}})
 	}
 	for b.Loop() {
 		_, err := reg.Apply(registry.Command{At: testTime, Promote: &registry.Promote{Map: 0, Version: 3, Primary: protocol.ReplicaIncarnation{UUID: "b", Incarnation: incarnation(1)}, Down: []protocol.UUID{"a"}}})
@@ -548,18 +548,18 @@ func BenchmarkTakeover(b *testing.B) {
 			for b.Loop() {
 				reg := start
 				m, now := newLeader(reg, nodes)
-				m.ConnClosed("a", incarnation(1), now)
+				m.HandleConnClosed("a", incarnation(1), now)
 				applied := 0
-				for again := true; again; {
-					again = false
+				for reevaluate := true; reevaluate; {
+					reevaluate = false
 					for _, e := range m.Effects() {
 						switch {
 						case e.Kind == EffectProbe && e.Node == "a":
-							m.ProbeDone("a", e.Probe, ProbeRefused, protocol.NodeReport{}, now)
-							now, again = now.Add(5*ms), true
+							m.HandleProbeResult("a", e.Probe, ProbeRefused, protocol.NodeReport{}, now)
+							now, reevaluate = now.Add(5*ms), true
 							m.Tick(now)
 						case e.Kind == EffectProbe:
-							m.ProbeDone(e.Node, e.Probe, ProbeResponded, nodes[e.Node[0]-'a'], now)
+							m.HandleProbeResult(e.Node, e.Probe, ProbeResponded, nodes[e.Node[0]-'a'], now)
 						case e.Kind == EffectPropose && e.Command.Promote != nil:
 							next, err := reg.Apply(e.Command)
 							require.NoError(b, err)

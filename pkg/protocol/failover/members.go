@@ -20,10 +20,10 @@ func (f *facts) checkBootstrap() error {
 	}
 	node, found := f.m.admission.RejectedWithData(f.now)
 	switch {
-	case !found && f.m.reg.Held == nil:
+	case !found && f.m.reg.BootstrapHold == nil:
 		return nil
 	case !found:
-		return errors.New(f.m.reg.Held.Advice())
+		return errors.New(f.m.reg.BootstrapHold.Advice())
 	case node.Cluster == f.m.reg.Cluster:
 		return admission.UnknownJournalError(node.Name)
 	}
@@ -34,8 +34,8 @@ func (f *facts) checkBootstrap() error {
 // effect if the rejected node goes down.
 func (d *decision) deferBootstrap() {
 	d.reject(LogError, d.facts.checkBootstrap())
-	if node, found := d.m.admission.RejectedWithData(d.facts.now); found && d.m.reg.Held == nil {
-		d.propose(registry.Command{Hold: &registry.Hold{Node: node.Name, Cluster: node.Cluster}})
+	if node, found := d.m.admission.RejectedWithData(d.facts.now); found && d.m.reg.BootstrapHold == nil {
+		d.propose(registry.Command{HoldBootstrap: &registry.BootstrapHold{Node: node.Name, Cluster: node.Cluster}})
 	}
 }
 
@@ -46,7 +46,7 @@ func (f *facts) firstMembers() []*watchedNode {
 		return nil
 	}
 	nodes, want := f.availableNodes(), f.m.reg.Settings.ReplicationFactor
-	if len(nodes) < want && f.now.Sub(f.m.firstHeardAt) < f.m.cfg.BootstrapTimeout {
+	if len(nodes) < want && f.now.Sub(f.m.firstContact) < f.m.cfg.BootstrapTimeout {
 		return nil
 	}
 	slices.SortStableFunc(nodes, f.byReplicaCount)
@@ -72,7 +72,7 @@ func (d *decision) promoteFirst() {
 	})
 	if len(usable) > 0 {
 		w := slices.MinFunc(usable, func(a, b *watchedNode) int {
-			return cmp.Or(zeroPriorityLast(a, b), cmp.Compare(oneIf(f.hasVIPFault(a)), oneIf(f.hasVIPFault(b))))
+			return cmp.Or(zeroPriorityLast(a, b), cmp.Compare(boolToInt(f.hasVIPFault(a)), boolToInt(f.hasVIPFault(b))))
 		})
 		d.propose(registry.Command{Promote: &registry.Promote{
 			Map: f.id, Version: f.config.Version, Primary: w.incarnation(), Reason: w.name + " is the first primary",
@@ -86,7 +86,7 @@ func (f *facts) availableNodes() []*watchedNode {
 }
 
 func (w *watchedNode) isAvailable() bool {
-	isUp := !w.live().HeardAt.IsZero() && !w.isDead()
+	isUp := !w.liveness().LastContact.IsZero() && !w.isDead()
 	return isUp && !w.entry.Maintenance && !w.entry.Removed && !w.report.Stopping && !w.isAsync()
 }
 
@@ -105,7 +105,7 @@ func (f *facts) neededMemberChange() (placement.Kind, *registry.SetMembers) {
 	if len(f.config.Members) == f.m.reg.Settings.ReplicationFactor && !f.hasMemberToReplace() {
 		return placement.None, nil // Fast path: the common case needs no snapshot.
 	}
-	return f.placement().Next(f.isSettled())
+	return f.placement().Next(f.isStable())
 }
 
 // hasMemberToReplace reports whether any member's node is removed, missing or an asynchronous standby.

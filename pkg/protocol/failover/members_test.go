@@ -128,7 +128,7 @@ func TestMembers_ReplaceMissingPrimaryAfterFailover(t *testing.T) {
 // is in sync.
 func TestMembers_KeepMissingInSyncNodeUntilSpareSyncs(t *testing.T) {
 	f := threeAndSpares(t, "A", "B", "C")
-	f.silent["B"] = true
+	f.unresponsive["B"] = true
 	f.advance(replaceAfter + time.Second)
 	require.Equal(t, []protocol.UUID{"A", "B", "C", "uD"}, f.members())
 	require.Empty(t, f.reg.Maps[0].Leaving)
@@ -142,10 +142,10 @@ func TestMembers_KeepMissingInSyncNodeUntilSpareSyncs(t *testing.T) {
 // If the member returns before the spare is in sync, the spare is dropped.
 func TestMembers_KeepReturningNode(t *testing.T) {
 	f := threeAndSpares(t, "A", "B", "C")
-	f.silent["B"] = true
+	f.unresponsive["B"] = true
 	f.advance(replaceAfter + time.Second)
 	require.Equal(t, []protocol.UUID{"A", "B", "C", "uD"}, f.members())
-	delete(f.silent, "B")
+	delete(f.unresponsive, "B")
 	f.advance(200 * ms)
 	require.Equal(t, []protocol.UUID{"A", "B", "C"}, f.members())
 }
@@ -245,7 +245,7 @@ func TestRemove_NodeRejoinsOnlyWithNewDirectory(t *testing.T) {
 	f.advance(100 * ms)
 	require.NotContains(t, f.reg.Nodes, "B")
 	f.restartAs("B", replicaID("B", 2))
-	err := f.m.Heard(*f.nodes["B"], f.now)
+	err := f.m.HandleHeartbeat(*f.nodes["B"], f.now)
 	require.Error(t, err)
 	require.Equal(t, problem.Forbidden, problem.CodeOf(err))
 	require.ErrorContains(t, err, "start it with an empty one")
@@ -304,29 +304,29 @@ func TestMembers_RequestSpareOnce(t *testing.T) {
 		f.crash(name)
 		f.advance(100 * ms)
 	}
-	asked := func() (of []string) {
+	spareRequests := func() (names []string) {
 		for _, e := range f.reg.History {
 			if e.Kind == registry.KindNoSpare {
-				of = append(of, e.Node)
+				names = append(names, e.Node)
 			}
 		}
-		return of
+		return names
 	}
 	f.advance(replaceAfter - 500*ms)
-	require.Empty(t, asked())
+	require.Empty(t, spareRequests())
 	f.advance(3 * replaceAfter)
-	require.Equal(t, []string{"B"}, asked())
+	require.Equal(t, []string{"B"}, spareRequests())
 	require.Contains(t, f.reg.History[len(f.reg.History)-1].Detail, "start another node")
 	delete(f.refusing, "B")
 	f.advance(time.Second)
 	f.crash("B")
 	f.advance(replaceAfter + time.Second)
-	require.Equal(t, []string{"B", "B"}, asked(), "B recovered in between")
+	require.Equal(t, []string{"B", "B"}, spareRequests(), "B recovered in between")
 
 	f = threeAndSpares(t, "A", "B", "C")
 	f.crash("B")
 	f.advance(2 * replaceAfter)
-	require.Empty(t, asked(), "a spare is available")
+	require.Empty(t, spareRequests(), "a spare is available")
 }
 
 // A monitor that is suspended repeatedly must keep accumulating a member's downtime, excluding the suspensions.
@@ -334,20 +334,20 @@ func TestMembers_ReplaceTimerSurvivesSuspensions(t *testing.T) {
 	f := threeAndSpares(t, "A", "C")
 	f.crash("B")
 	f.advance(100 * ms)
-	const stall, each = 300 * ms, 3 * time.Second
-	for range replaceAfter/each - 1 {
-		f.advance(each)
+	const stall, interval = 300 * ms, 3 * time.Second
+	for range replaceAfter/interval - 1 {
+		f.advance(interval)
 		f.now = f.now.Add(stall).Truncate(100 * ms)
 	}
 	require.Equal(t, []protocol.UUID{"A", "B", "C"}, f.members())
-	f.advance(each + 500*ms)
+	f.advance(interval + 500*ms)
 	require.Equal(t, []protocol.UUID{"A", "C", "uD"}, f.members())
 }
 
 func newEmptyCluster(t *testing.T, names ...string) *fixture {
 	t.Helper()
 	c := &registrytest.Cluster{T: t}
-	c.MustApply(registry.Command{Found: &registry.Found{Cluster: "c-1", Settings: protocol.DefaultSettings()}})
+	c.MustApply(registry.Command{Init: &registry.Init{Cluster: "c-1", Settings: protocol.DefaultSettings()}})
 	f := newFixture(t, c.Reg)
 	f.advance(time.Second)
 	for _, n := range names {
@@ -385,7 +385,7 @@ func TestBootstrap_ProceedsAloneAfterOneSecond(t *testing.T) {
 // more nodes.
 func TestBootstrap_WaitRestartsWithMonitor(t *testing.T) {
 	c := &registrytest.Cluster{T: t}
-	c.MustApply(registry.Command{Found: &registry.Found{Cluster: "c-1", Settings: protocol.DefaultSettings()}})
+	c.MustApply(registry.Command{Init: &registry.Init{Cluster: "c-1", Settings: protocol.DefaultSettings()}})
 	c.MustApply(registrytest.Register("B", 1))
 	f := newFixture(t, c.Reg)
 	f.nodes["B"].Maps = nil
@@ -406,16 +406,16 @@ func TestBootstrap_SkipsCorruptNode(t *testing.T) {
 // the same nodes.
 func TestBootstrap_RejectsNodeWithStrayMonitors(t *testing.T) {
 	c := &registrytest.Cluster{T: t}
-	c.MustApply(registry.Command{Found: &registry.Found{Cluster: "c-1", Settings: protocol.DefaultSettings()}})
+	c.MustApply(registry.Command{Init: &registry.Init{Cluster: "c-1", Settings: protocol.DefaultSettings()}})
 	f := newFixture(t, c.Reg)
 	f.nodes["A"] = &protocol.NodeReport{Name: "A", UUID: "A", Incarnation: incarnation(1), Address: "A:1", StrayMonitors: 2}
 	f.advance(3 * time.Second)
 	require.Empty(t, f.proposed)
-	err := f.m.Heard(*f.nodes["A"], f.now)
+	err := f.m.HandleHeartbeat(*f.nodes["A"], f.now)
 	require.Equal(t, problem.WrongCluster, problem.CodeOf(err))
-	heard := f.m.Evidence(f.now)
-	require.Len(t, heard, 1)
-	require.Contains(t, heard[0].Rejection, "start all monitors with the same --peers")
+	evidence := f.m.Evidence(f.now)
+	require.Len(t, evidence, 1)
+	require.Contains(t, evidence[0].Rejection, "start all monitors with the same --peers")
 	f.nodes["A"].StrayMonitors = 0
 	f.advance(3 * time.Second)
 	require.Equal(t, protocol.UUID("A"), f.reg.Maps[0].Primary.UUID)

@@ -25,7 +25,7 @@ type monitorPair struct {
 	now                    time.Time
 	nodes                  map[string]*protocol.NodeReport
 	unresponsive, refusing map[string]bool
-	mute                   map[string]bool // nodes that respond to probes but send no heartbeats
+	probeOnly              map[string]bool // nodes that respond to probes but send no heartbeats
 	queue                  []scheduledEvent
 	ticks                  int // ticks of the lazy monitor
 	effects                int
@@ -43,7 +43,7 @@ func newMonitorPair(t *testing.T, seed uint64) *monitorPair {
 	reg := registrytest.Bootstrapped(t, "A", "B").Reg
 	p := &monitorPair{
 		t: t, rng: rand.New(rand.NewPCG(seed, 0)), now: testTime, nodes: map[string]*protocol.NodeReport{},
-		unresponsive: map[string]bool{}, refusing: map[string]bool{}, mute: map[string]bool{},
+		unresponsive: map[string]bool{}, refusing: map[string]bool{}, probeOnly: map[string]bool{},
 	}
 	reg.Settings.ReplicationFactor = 1 + p.rng.IntN(3)
 	reg.Settings.ReplaceAfter = []protocol.Duration{0, protocol.Duration(700 * ms), protocol.Duration(2 * time.Second)}[p.rng.IntN(3)]
@@ -72,15 +72,15 @@ func (p *monitorPair) after(d time.Duration, do func()) {
 // deliver passes an event to both monitors.
 func (p *monitorPair) deliver(event func(m *Monitor)) {
 	for _, m := range []*Monitor{p.eager, p.lazy} {
-		m.Awake(p.now)
+		m.DetectPause(p.now)
 		event(m)
 	}
 	p.runEffects()
 }
 
 // advance advances the clock, running the events and ticks that become due.
-func (p *monitorPair) advance(long time.Duration) {
-	for end := p.now.Add(long); p.now.Before(end); {
+func (p *monitorPair) advance(duration time.Duration) {
+	for end := p.now.Add(duration); p.now.Before(end); {
 		tick := p.now.Truncate(ms).Add(ms)
 		for len(p.queue) > 0 && p.queue[0].at.Before(tick) {
 			h := p.queue[0]
@@ -103,11 +103,11 @@ func (p *monitorPair) advance(long time.Duration) {
 
 // runEffects checks that both monitors produced the same effects, and executes them.
 func (p *monitorPair) runEffects() {
-	often, seldom := p.eager.Effects(), p.lazy.Effects()
-	require.Equal(p.t, summarize(often), summarize(seldom), "at %s", p.now.Sub(testTime))
-	require.Equal(p.t, often, seldom, "at %s", p.now.Sub(testTime))
-	p.effects += len(often)
-	for _, e := range often {
+	eagerEffects, lazyEffects := p.eager.Effects(), p.lazy.Effects()
+	require.Equal(p.t, summarize(eagerEffects), summarize(lazyEffects), "at %s", p.now.Sub(testTime))
+	require.Equal(p.t, eagerEffects, lazyEffects, "at %s", p.now.Sub(testTime))
+	p.effects += len(eagerEffects)
+	for _, e := range eagerEffects {
 		switch e.Kind {
 		case EffectProbe:
 			p.after(p.upTo(100), func() { p.respond(e) })
@@ -120,20 +120,20 @@ func (p *monitorPair) runEffects() {
 			if p.rng.IntN(3) == 0 {
 				a.Err = "rejected"
 			}
-			p.after(p.upTo(200), func() { p.deliver(func(m *Monitor) { m.QuiesceResponded(a, p.now) }) })
+			p.after(p.upTo(200), func() { p.deliver(func(m *Monitor) { m.HandleQuiesceResponse(a, p.now) }) })
 		case EffectQueryPeers:
 			if p.rng.IntN(3) == 0 {
-				p.after(p.upTo(50), func() { p.deliver(func(m *Monitor) { m.PeerContact("m2", e.Node, 10*ms, p.now) }) })
+				p.after(p.upTo(50), func() { p.deliver(func(m *Monitor) { m.HandlePeerContact("m2", e.Node, 10*ms, p.now) }) })
 			}
 		case EffectFailover:
 			p.promoted++
 			if p.rng.IntN(2) == 0 {
 				p.after(p.upTo(100), func() {
-					p.deliver(func(m *Monitor) { m.Responded(0, e.Report.Epoch, p.now, 1, p.now) })
+					p.deliver(func(m *Monitor) { m.RecordFirstResponse(0, e.Report.Epoch, p.now, 1, p.now) })
 				})
 			}
 		case EffectTestDisk: // node reports change at random anyway
-		case EffectLog, EffectResponded, EffectRequestDone, EffectTransferLead, EffectRaiseLevel, EffectReach:
+		case EffectLog, EffectFirstResponse, EffectRequestDone, EffectTransferLeadership, EffectRaiseLevel, EffectCheckReachability:
 		}
 	}
 }
@@ -147,14 +147,14 @@ func summarize(effects []Effect) (out []string) {
 }
 
 func (p *monitorPair) respond(e Effect) {
-	outcome, report := ProbeSilent, protocol.NodeReport{}
+	outcome, report := ProbeTimedOut, protocol.NodeReport{}
 	switch {
 	case p.refusing[e.Node] || p.nodes[e.Node] == nil:
 		outcome = ProbeRefused
 	case !p.unresponsive[e.Node]:
 		outcome, report = ProbeResponded, p.report(e.Node)
 	}
-	p.deliver(func(m *Monitor) { m.ProbeDone(e.Node, e.Probe, outcome, report, p.now) })
+	p.deliver(func(m *Monitor) { m.HandleProbeResult(e.Node, e.Probe, outcome, report, p.now) })
 }
 
 func (p *monitorPair) apply(c registry.Command) {
@@ -201,9 +201,9 @@ func (p *monitorPair) reconcileInSync(n *protocol.NodeReport) {
 
 func (p *monitorPair) startHeartbeats(name string) {
 	p.after(99*ms+p.upTo(2), func() {
-		if !p.unresponsive[name] && !p.refusing[name] && !p.mute[name] {
+		if !p.unresponsive[name] && !p.refusing[name] && !p.probeOnly[name] {
 			report := p.report(name)
-			p.deliver(func(m *Monitor) { _ = m.Heard(report, p.now) })
+			p.deliver(func(m *Monitor) { _ = m.HandleHeartbeat(report, p.now) })
 		}
 		p.startHeartbeats(name)
 	})
@@ -215,7 +215,7 @@ func (p *monitorPair) heal(name string) {
 	if p.refusing[name] && p.rng.IntN(2) > 0 {
 		n.Incarnation.Count++
 	}
-	p.unresponsive[name], p.refusing[name], p.mute[name] = false, false, false
+	p.unresponsive[name], p.refusing[name], p.probeOnly[name] = false, false, false
 	n.Disk.OldestUnsyncedMS, n.Disk.Full, n.Stopping, n.State = 0, false, false, protocol.StateStandby
 	p.apply(registry.Command{SetMaintenance: &registry.SetMaintenance{Node: name}})
 	p.deliver(func(m *Monitor) { m.SetLeader(true, p.now) })
@@ -234,7 +234,7 @@ func (p *monitorPair) injectFault() {
 	case 2, 3:
 		p.refusing[name] = !p.refusing[name]
 		if p.refusing[name] {
-			p.deliver(func(m *Monitor) { m.ConnClosed(name, n.Incarnation, p.now) })
+			p.deliver(func(m *Monitor) { m.HandleConnClosed(name, n.Incarnation, p.now) })
 		}
 	case 4:
 		n.Disk.OldestUnsyncedMS = []int64{0, 30, 3000}[p.rng.IntN(3)]
@@ -247,14 +247,14 @@ func (p *monitorPair) injectFault() {
 	case 8:
 		s := p.reg.Settings
 		s.Paused = !s.Paused
-		p.apply(registry.Command{SetSettings: &registry.SetSettings{Settings: s, DecidedOn: &p.reg.Settings}})
+		p.apply(registry.Command{SetSettings: &registry.SetSettings{Settings: s, Expected: &p.reg.Settings}})
 	case 9:
 		p.deliver(func(m *Monitor) { _, _ = m.Switchover(AdminRequest{To: name}, p.now) })
 	case 10:
 		p.deliver(func(m *Monitor) { _, _ = m.FailOver(AdminRequest{}, p.now) })
 	case 11:
-		leads := p.rng.IntN(3) > 0
-		p.deliver(func(m *Monitor) { m.SetLeader(leads, p.now) })
+		isLeader := p.rng.IntN(3) > 0
+		p.deliver(func(m *Monitor) { m.SetLeader(isLeader, p.now) })
 	case 12:
 		// A pause is measured from the last event, so give both monitors the same one.
 		p.deliver(func(*Monitor) {})
@@ -274,7 +274,7 @@ func (p *monitorPair) injectFault() {
 		}
 	case 15:
 		for _, name := range names {
-			p.mute[name] = p.rng.IntN(2) == 0
+			p.probeOnly[name] = p.rng.IntN(2) == 0
 		}
 	}
 }
@@ -282,17 +282,17 @@ func (p *monitorPair) injectFault() {
 func TestNextTick_MatchesContinuousTicking(t *testing.T) {
 	testsize.FullOnly(t)
 	ticks, effects, promoted := 0, 0, 0
-	const seeds, each = 24, 10 * time.Second
+	const seeds, runTime = 24, 10 * time.Second
 	for seed := range uint64(seeds) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			p := newMonitorPair(t, seed)
-			p.advance(each)
+			p.advance(runTime)
 			ticks, effects, promoted = ticks+p.ticks, effects+p.effects, promoted+p.promoted
 		})
 	}
 	require.Greater(t, promoted, seeds, "insufficient coverage")
-	require.Less(t, ticks, seeds*int(each/ms)/10, "deadlines save too few ticks")
-	t.Logf("%d effects, %d promotions, %d of %d ticks", effects, promoted, ticks, seeds*int(each/ms))
+	require.Less(t, ticks, seeds*int(runTime/ms)/10, "deadlines save too few ticks")
+	t.Logf("%d effects, %d promotions, %d of %d ticks", effects, promoted, ticks, seeds*int(runTime/ms))
 }
 
 func TestNextTick_IsRareWhenIdle(t *testing.T) {
@@ -310,7 +310,7 @@ func TestMonitor_AcceptsBoundarySettings(t *testing.T) {
 		"interval": func(s *protocol.Settings) { s.HeartbeatInterval = s.HeartbeatExpiry / 2 },
 		"retry":    func(s *protocol.Settings) { s.RetryInterval = 10 * s.HeartbeatExpiry },
 		"copies":   func(s *protocol.Settings) { s.ReplicationFactor, s.MinReplicas = 9, 9 },
-		"hold":     func(s *protocol.Settings) { s.Hold = protocol.Duration(5 * time.Minute) },
+		"hold":     func(s *protocol.Settings) { s.RequestTimeout = protocol.Duration(5 * time.Minute) },
 		"expiry": func(s *protocol.Settings) {
 			s.HeartbeatExpiry, s.ReplaceAfter = protocol.Duration(time.Hour), protocol.Duration(365*24*time.Hour)
 		},
@@ -324,8 +324,8 @@ func TestMonitor_AcceptsBoundarySettings(t *testing.T) {
 			s := protocol.DefaultSettings()
 			change(&s)
 			require.NoError(t, s.Validate())
-			silent := New(DefaultConfig(), registry.Registry{Settings: s}, testTime).Prediction(0, testTime).Silent
-			require.Greater(t, silent, time.Duration(s.HeartbeatExpiry), "the sum of the timeouts must not overflow")
+			failoverTime := New(DefaultConfig(), registry.Registry{Settings: s}, testTime).Prediction(0, testTime).TimeoutFailoverTime
+			require.Greater(t, failoverTime, time.Duration(s.HeartbeatExpiry), "the sum of the timeouts must not overflow")
 		})
 	}
 }

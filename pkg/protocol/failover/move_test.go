@@ -19,10 +19,10 @@ func TestMove_FromUnresponsiveAddress(t *testing.T) {
 			f := newReadyFixture(t, reg)
 			moved := *f.nodes["B"]
 			moved.Incarnation, moved.Address = incarnation(2), "elsewhere:1"
-			f.silent["B"], f.elsewhere = true, &moved
+			f.unresponsive["B"], f.secondProcess = true, &moved
 			isRegisteredAfter := func(d time.Duration) bool {
 				for range d / (100 * ms) {
-					_ = f.m.Heard(moved, f.now)
+					_ = f.m.HandleHeartbeat(moved, f.now)
 					f.runEffects()
 					f.advance(100 * ms)
 				}

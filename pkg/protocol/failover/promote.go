@@ -56,7 +56,7 @@ func (f *facts) candidates(includePrimary bool) (candidates []*watchedNode, err 
 			continue // Mention the primary only if it is dead, in which case its return would help.
 		}
 		if err := f.checkPromotable(u, w); err != nil || isExcluded {
-			reasons = append(reasons, message(err))
+			reasons = append(reasons, errorText(err))
 			continue
 		}
 		candidates = append(candidates, w)
@@ -64,9 +64,9 @@ func (f *facts) candidates(includePrimary bool) (candidates []*watchedNode, err 
 	switch {
 	case len(candidates) > 0:
 		slices.SortFunc(candidates, func(a, b *watchedNode) int {
-			againstA, againstB := f.penalties(a), f.penalties(b)
+			keyA, keyB := f.rankKey(a), f.rankKey(b)
 			return cmp.Or(
-				slices.Compare(againstA[:], againstB[:]),
+				slices.Compare(keyA[:], keyB[:]),
 				-a.report.Map(f.id).Position.Compare(b.report.Map(f.id).Position),
 				strings.Compare(a.name, b.name),
 			)
@@ -84,22 +84,22 @@ type noCandidateError string
 
 func (e noCandidateError) Error() string { return string(e) }
 
-// penalties returns a candidate's ranking key, most significant element first. Lower is better.
-func (f *facts) penalties(w *watchedNode) [7]int {
+// rankKey returns a candidate's ranking key, most significant element first. Lower is better.
+func (f *facts) rankKey(w *watchedNode) [7]int {
 	p := f.primary
 	leaving := f.config.IsLeaving(w.entry.UUID) || w.entry.Maintenance || w.entry.Removed
-	silentSincePrimaryFailed := p != nil && p.isDead() && w.live().HeardAt.Before(p.live().SuspectedAt.Add(-reportSkew))
+	noContactSinceFailure := p != nil && p.isDead() && w.liveness().LastContact.Before(p.liveness().SuspectedAt.Add(-reportSkew))
 	return [...]int{
 		// With a full disk it can serve only reads.
-		oneIf(w.report.Disk.Full),
+		boolToInt(w.report.Disk.Full),
 		// Leaving is worse than stopping, because the registry accepts a leaving replica only as a last resort.
-		max(2*oneIf(leaving), oneIf(w.report.Stopping)),
+		max(2*boolToInt(leaving), boolToInt(w.report.Stopping)),
 		// An unverified replica depends on its disk, whereas a running standby has the map in memory.
-		oneIf(w.isUnverified(f.id)) + 2*oneIf(w == p),
+		boolToInt(w.isUnverified(f.id)) + 2*boolToInt(w == p),
 		// It may have failed together with the primary.
-		oneIf(silentSincePrimaryFailed),
+		boolToInt(noContactSinceFailure),
 		// Clients of the virtual IP would get no response. This is a tie in other maps, or without a virtual IP.
-		oneIf(!f.canHoldVIP(w)),
+		boolToInt(!f.canHoldVIP(w)),
 		-w.entry.Priority,
 		f.m.load[w.entry.UUID].Primaries,
 	}
@@ -121,10 +121,10 @@ func (f *facts) checkPromotable(u protocol.UUID, w *watchedNode) error {
 // this.
 func (f *facts) checkUsable(u protocol.UUID, w *watchedNode) error {
 	if w == nil {
-		return errors.New(f.m.reg.NameOf(u) +
+		return errors.New(f.m.reg.NodeName(u) +
 			" has an empty data directory in place of the one that was in sync: restore the old one")
 	}
-	if err := cmp.Or(w.checkHealthy(f.id, f.now), w.checkReachedByLeader()); err != nil {
+	if err := cmp.Or(w.checkHealthy(f.id, f.now), w.checkReachableFromLeader()); err != nil {
 		return err
 	}
 	// An asynchronous standby also has priority 0, but after a forced failover it may hold the only replica until a
@@ -135,9 +135,9 @@ func (f *facts) checkUsable(u protocol.UUID, w *watchedNode) error {
 	return nil
 }
 
-// checkReachedByLeader returns an error if the leader is another monitor and cannot reach this incarnation of the node.
-func (w *watchedNode) checkReachedByLeader() error {
-	if incarnation, ok := w.m.unreachedByLeader[w.name]; !ok || incarnation != w.entry.Incarnation || w.m.leader {
+// checkReachableFromLeader returns an error if the leader is another monitor and cannot reach this incarnation of the node.
+func (w *watchedNode) checkReachableFromLeader() error {
+	if incarnation, ok := w.m.unreachableFromLeader[w.name]; !ok || incarnation != w.entry.Incarnation || w.m.leader {
 		return nil
 	}
 	return errors.New("the leader cannot reach " + w.name + ": check the network and the firewall between them")
@@ -150,19 +150,19 @@ func (d *decision) failOver() {
 	report.CandidateStatus = f.describeCandidateStatus()
 	report.Kind, report.Cause = registry.KindFailover, f.cause
 	report.Epoch, report.To = f.config.Epoch+1, f.candidate.name
-	level := f.primary.absenceLevel(LogWarn)
+	level := f.primary.absenceLogLevel(LogWarn)
 	if f.cause == causeRestarted {
 		level = LogInfo // This happens on every cluster start, and a crash has already been logged as a warning.
 	}
 	d.log(level, report.From, "primary down, failing over",
 		fmt.Sprintf("%s; %s takes over in epoch %d", report.Cause, report.To, report.Epoch))
 	f.watched.rejection = nil
-	down, unfit := f.downAndUnfit()
-	d.promote(f.candidate.incarnation(), down, unfit)
+	down, ineligible := f.downAndIneligible()
+	d.promote(f.candidate.incarnation(), down, ineligible)
 }
 
 // promote proposes the next primary. The map's failover report, which supplies the reason, must have been started.
-func (d *decision) promote(to protocol.ReplicaIncarnation, down, unfit []protocol.UUID) {
+func (d *decision) promote(to protocol.ReplicaIncarnation, down, ineligible []protocol.UUID) {
 	f := d.facts
 	report := f.watched.report
 	// Count the promotion immediately, or all maps of a failed node would choose the same successor.
@@ -171,29 +171,29 @@ func (d *decision) promote(to protocol.ReplicaIncarnation, down, unfit []protoco
 	d.m.load[to.UUID] = load
 	d.m.changedAt = f.now
 	d.propose(registry.Command{Promote: &registry.Promote{
-		Map:      f.id,
-		Version:  f.config.Version,
-		Primary:  to,
-		Down:     down,
-		Unfit:    unfit,
-		Placed:   report.Cause == causeOperator,
-		Relieves: slices.Contains([]string{causeUnreachable, causeFull, causeFailed, causeVIP}, report.Cause),
+		Map:             f.id,
+		Version:         f.config.Version,
+		Primary:         to,
+		Down:            down,
+		Ineligible:      ineligible,
+		Pinned:          report.Cause == causeOperator,
+		PrimaryDegraded: slices.Contains([]string{causeUnreachable, causeFull, causeFailed, causeVIP}, report.Cause),
 		// Stored format: package eventlog decodes this text. Do not reword it.
 		Reason: fmt.Sprintf("%s took over from %s (%s)", report.To, report.From, report.describeCause()),
 	}})
 }
 
-// downAndUnfit classifies the in-sync replicas for a promotion. The new primary does not wait for those in down, which
+// downAndIneligible classifies the in-sync replicas for a promotion. The new primary does not wait for those in down, which
 // are dead, corrupt, or the old primary with a stalled disk. Those in unfit are up but have a full disk or cannot be
 // promoted; the registry does not count them as alternatives to a leaving candidate.
-func (f *facts) downAndUnfit() (down, unfit []protocol.UUID) {
+func (f *facts) downAndIneligible() (down, ineligible []protocol.UUID) {
 	for _, u := range f.config.InSync {
 		switch w := f.m.byUUID[u]; {
 		case w == nil || w.isDead() || w.report.Map(f.id).IsCorrupt() || (w == f.primary && f.cause == causeDisk):
 			down = append(down, u)
 		case w.report.Disk.Full || f.checkPromotable(u, w) != nil:
-			unfit = append(unfit, u)
+			ineligible = append(ineligible, u)
 		}
 	}
-	return down, unfit
+	return down, ineligible
 }

@@ -15,11 +15,11 @@ import (
 type RebuildRequest = rebuild.Request
 
 // Rebuild validates a registry rebuild request and returns the command that performs it.
-func (m *Monitor) Rebuild(o RebuildRequest, now time.Time) (*registry.Rebuild, error) {
+func (m *Monitor) Rebuild(req RebuildRequest, now time.Time) (*registry.Rebuild, error) {
 	if err := m.checkReady(now); err != nil {
 		return nil, err
 	}
-	return rebuild.Plan(m.reg, m.Evidence(now), o)
+	return rebuild.Plan(m.reg, m.Evidence(now), req)
 }
 
 // NodeEvidence is a process that has reported to this monitor, with its last report.
@@ -28,16 +28,16 @@ type NodeEvidence = rebuild.NodeEvidence
 // Evidence returns the processes that have reported to this monitor, sorted by name. Names may repeat.
 func (m *Monitor) Evidence(now time.Time) []NodeEvidence {
 	var evidence []NodeEvidence
-	add := func(report protocol.NodeReport, heardAt time.Time, down bool, rejection string) {
-		ago := now.Sub(heardAt)
+	add := func(report protocol.NodeReport, lastContact time.Time, down bool, rejection string) {
+		age := now.Sub(lastContact)
 		evidence = append(evidence, NodeEvidence{
-			NodeReport: report, Ago: ago, Running: !down && ago <= admission.RunningTimeout(report), Rejection: rejection,
+			NodeReport: report, Age: age, Running: !down && age <= admission.RunningTimeout(report), Rejection: rejection,
 		})
 	}
 	for _, name := range sortedKeys(m.nodes) {
 		w := m.nodes[name]
-		if w.isRegistered() && !w.live().HeardAt.IsZero() {
-			add(w.report, w.live().HeardAt, w.isDead(), "")
+		if w.isRegistered() && !w.liveness().LastContact.IsZero() {
+			add(w.report, w.liveness().LastContact, w.isDead(), "")
 		}
 		c, ok := m.admission.Claim(name)
 		if !ok {
@@ -45,13 +45,13 @@ func (m *Monitor) Evidence(now time.Time) []NodeEvidence {
 		}
 		// Omit a plain restart of the registered node, unless its version is too old to be registered.
 		isRestart := admission.Location(c.Report) == admission.Location(w.report) &&
-			c.Report.Program.CheckSupported(name, m.UsedLevel()) == nil
+			c.Report.Build.CheckSupported(name, m.UsedLevel()) == nil
 		if !isRestart && !m.admission.IsRejected(c.Report) {
-			add(c.Report, c.HeardAt, false, c.Rejection)
+			add(c.Report, c.LastContact, false, c.Rejection)
 		}
 	}
 	for node := range m.admission.Rejected() {
-		add(node.Report, node.HeardAt, false, node.Rejection)
+		add(node.Report, node.LastContact, false, node.Rejection)
 	}
 	slices.SortStableFunc(evidence, func(a, b NodeEvidence) int { return strings.Compare(a.Name, b.Name) })
 	return evidence

@@ -22,16 +22,16 @@ func lostRegistry(t *testing.T, names ...string) *fixture {
 	for i, n := range names {
 		f.nodes[n] = &protocol.NodeReport{
 			Cluster: "c-0", Name: n, UUID: protocol.UUID(n), Incarnation: incarnation(4), Address: n + ":1", Priority: 50,
-			Maps:  []protocol.MapReport{{Epoch: 3, Version: 12, Position: protocol.Position{Epoch: 3, Seq: 100}, Serving: i == 0}},
-			Knows: peersOf(n, names...),
+			Maps:       []protocol.MapReport{{Epoch: 3, Version: 12, Position: protocol.Position{Epoch: 3, Seq: 100}, Serving: i == 0}},
+			KnownPeers: knownPeers(n, names...),
 		}
 	}
 	f.advance(time.Second)
 	return f
 }
 
-// peersOf returns the Knows field for node me in a cluster of the named nodes.
-func peersOf(me string, names ...string) map[string]protocol.UUID {
+// knownPeers returns the Knows field for node me in a cluster of the named nodes.
+func knownPeers(me string, names ...string) map[string]protocol.UUID {
 	out := map[string]protocol.UUID{}
 	for _, n := range names {
 		if n != me {
@@ -53,13 +53,13 @@ func (f *fixture) mustRebuild(o RebuildRequest) registry.Rebuild {
 	return *c
 }
 
-func (f *fixture) requireRebuildRejected(o RebuildRequest, code problem.Code, why string) string {
+func (f *fixture) requireRebuildRejected(o RebuildRequest, code problem.Code, reason string) string {
 	f.t.Helper()
 	c, err := f.m.Rebuild(o, f.now)
 	require.Error(f.t, err, "unexpectedly accepted")
 	require.Nil(f.t, c)
 	require.Equal(f.t, code, problem.CodeOf(err), err.Error())
-	require.ErrorContains(f.t, err, why)
+	require.ErrorContains(f.t, err, reason)
 	return err.Error()
 }
 
@@ -82,7 +82,7 @@ func (f *fixture) pushConfig() {
 func TestRebuild_RecoversLostRegistry(t *testing.T) {
 	f := lostRegistry(t, "A", "B", "C")
 	for _, n := range []string{"A", "B", "C"} {
-		err := f.m.Heard(*f.nodes[n], f.now)
+		err := f.m.HandleHeartbeat(*f.nodes[n], f.now)
 		require.Equal(t, problem.WrongCluster, problem.CodeOf(err))
 		require.ErrorContains(t, err, "understudy cluster recover")
 	}
@@ -91,17 +91,17 @@ func TestRebuild_RecoversLostRegistry(t *testing.T) {
 	require.Empty(t, c.Loss)
 	require.Equal(t, "c-0", f.reg.Cluster, "the registry assumes the nodes' cluster ID")
 	require.Equal(t, protocol.MapConfig{
-		Name: protocol.DefaultMapName, Version: 13 + rebuild.Leap, Epoch: 4 + rebuild.Leap, Primary: replicaID("A", 4), InSync: []protocol.UUID{"A"},
+		Name: protocol.DefaultMapName, Version: 13 + rebuild.EpochBump, Epoch: 4 + rebuild.EpochBump, Primary: replicaID("A", 4), InSync: []protocol.UUID{"A"},
 		Addresses: map[protocol.UUID]string{"A": "A:1"}, Members: []protocol.UUID{"A", "B"},
 	}, f.reg.Maps[0])
 	require.Len(t, f.reg.Nodes, 3)
-	note := f.reg.History[len(f.reg.History)-1]
-	require.Equal(t, registry.KindRebuilt, note.Kind)
-	require.Equal(t, "A", note.Node)
+	event := f.reg.History[len(f.reg.History)-1]
+	require.Equal(t, registry.KindRebuilt, event.Kind)
+	require.Equal(t, "A", event.Node)
 	require.Equal(t, "the registry was rebuilt from the nodes by ann, with A as primary (disk lost); heard: A at 3.100 of epoch 3, version 12, "+
-		"B at 3.100 of epoch 3, version 12, C at 3.100 of epoch 3, version 12; nothing acknowledged is lost", note.Detail)
+		"B at 3.100 of epoch 3, version 12, C at 3.100 of epoch 3, version 12; nothing acknowledged is lost", event.Detail)
 	for _, n := range f.m.Nodes() {
-		require.False(t, n.Heard.IsZero(), "the report from before the rebuild counts")
+		require.False(t, n.LastContact.IsZero(), "the report from before the rebuild counts")
 	}
 	f.pushConfig()
 	f.resetEffects()
@@ -123,7 +123,7 @@ func TestRebuild_AcceptsServingPrimaryUnderLoad(t *testing.T) {
 // A restarted empty node knows no peers, but peers with data may exist.
 func TestRebuild_RequiresForceForRestartedEmptyNode(t *testing.T) {
 	f := lostRegistry(t, "A")
-	f.nodes["A"].Maps, f.nodes["A"].Knows = []protocol.MapReport{{Epoch: 3}}, nil
+	f.nodes["A"].Maps, f.nodes["A"].KnownPeers = []protocol.MapReport{{Epoch: 3}}, nil
 	f.advance(100 * ms)
 	f.requireRebuildRejected(rebuildA(), problem.WouldLoseData, "A has restarted and does not know")
 }
@@ -131,10 +131,10 @@ func TestRebuild_RequiresForceForRestartedEmptyNode(t *testing.T) {
 // A node that never stored a record holds no acknowledged writes. If it is missing, starting it unblocks the rebuild.
 func TestRebuild_AcceptsRestartedEmptyPeer(t *testing.T) {
 	f := lostRegistry(t, "A", "B", "C")
-	f.silent["C"] = true
+	f.unresponsive["C"] = true
 	f.advance(2 * time.Second)
 	f.requireRebuildRejected(rebuildA(), problem.WouldLoseData, "C was last heard 2s ago")
-	delete(f.silent, "C")
+	delete(f.unresponsive, "C")
 	f.nodes["C"] = &protocol.NodeReport{Cluster: "c-0", Name: "C", UUID: "C", Incarnation: incarnation(5), Address: "C:1", Maps: []protocol.MapReport{{}}}
 	f.advance(100 * ms)
 	require.Empty(t, f.mustRebuild(rebuildA()).Loss)
@@ -169,10 +169,10 @@ func TestRebuild_RequiresForceOnPossibleLoss(t *testing.T) {
 		{"another serves", func(f *fixture) {
 			f.nodes["A"].Maps[0].Serving, f.nodes["B"].Maps[0].Serving = false, true
 		}, "B is the serving primary"},
-		{"another is unresponsive", func(f *fixture) { f.silent["B"] = true; f.advance(5 * time.Second) }, "B was last heard 5s ago"},
-		{"another was never seen", func(f *fixture) { f.nodes["A"].Knows = peersOf("A", "B", "C", "D") }, "D, which A knows, has not been heard"},
-		{"another directory has its name", func(f *fixture) { f.nodes["A"].Knows["B"] = "B-before" }, "B, which A knows, has not been heard"},
-		{"only another knows it", func(f *fixture) { f.nodes["B"].Knows = peersOf("B", "A", "D") }, "D, which B knows, has not been heard"},
+		{"another is unresponsive", func(f *fixture) { f.unresponsive["B"] = true; f.advance(5 * time.Second) }, "B was last heard 5s ago"},
+		{"another was never seen", func(f *fixture) { f.nodes["A"].KnownPeers = knownPeers("A", "B", "C", "D") }, "D, which A knows, has not been heard"},
+		{"another directory has its name", func(f *fixture) { f.nodes["A"].KnownPeers["B"] = "B-before" }, "B, which A knows, has not been heard"},
+		{"only another knows it", func(f *fixture) { f.nodes["B"].KnownPeers = knownPeers("B", "A", "D") }, "D, which B knows, has not been heard"},
 		{"it has restarted", func(f *fixture) { f.nodes["A"].Maps[0].Version = 0 }, "A has restarted and does not know"},
 		{"another has restarted", func(f *fixture) { f.nodes["B"].Maps[0].Version = 0 }, "B has restarted and does not know"},
 		{"another is corrupt", func(f *fixture) {
@@ -188,8 +188,8 @@ func TestRebuild_RequiresForceOnPossibleLoss(t *testing.T) {
 		}, "B was last heard 2s ago"},
 		{"another was replaced and is unknown to its peers", func(f *fixture) {
 			f.nodes["B"] = &protocol.NodeReport{Cluster: "c-0", Name: "B", UUID: "B2", Incarnation: incarnation(1), Address: "B:1", Maps: []protocol.MapReport{{Version: 12}}}
-			delete(f.nodes["A"].Knows, "B")
-			delete(f.nodes["C"].Knows, "B")
+			delete(f.nodes["A"].KnownPeers, "B")
+			delete(f.nodes["C"].KnownPeers, "B")
 			f.advance(2 * time.Second)
 		}, "B was last heard 2s ago"},
 	} {
@@ -197,9 +197,9 @@ func TestRebuild_RequiresForceOnPossibleLoss(t *testing.T) {
 			f := lostRegistry(t, "A", "B", "C")
 			c.arrange(f)
 			f.advance(100 * ms)
-			why := f.requireRebuildRejected(rebuildA(), problem.WouldLoseData, c.why)
-			require.Contains(t, why, "A at 3.100 of epoch 3", "all positions are listed")
-			require.Contains(t, why, "-force")
+			reason := f.requireRebuildRejected(rebuildA(), problem.WouldLoseData, c.why)
+			require.Contains(t, reason, "A at 3.100 of epoch 3", "all positions are listed")
+			require.Contains(t, reason, "-force")
 			o := rebuildA()
 			o.Force = true
 			got := f.mustRebuild(o)
@@ -208,8 +208,8 @@ func TestRebuild_RequiresForceOnPossibleLoss(t *testing.T) {
 			require.Equal(t, r.Epoch, r.ForcedEpoch, "other replicas' history may be discarded")
 			require.Equal(t, replicaID("A", 4), r.Primary)
 			require.Equal(t, []protocol.UUID{"A"}, r.InSync)
-			require.Greater(t, r.Epoch, protocol.Epoch(rebuild.Leap), "no epoch is used twice")
-			require.Greater(t, r.Version, protocol.Version(rebuild.Leap), "offline nodes must accept the configuration")
+			require.Greater(t, r.Epoch, protocol.Epoch(rebuild.EpochBump), "no epoch is used twice")
+			require.Greater(t, r.Version, protocol.Version(rebuild.EpochBump), "offline nodes must accept the configuration")
 			for _, n := range f.nodes {
 				for _, g := range n.Maps {
 					require.Greater(t, r.Epoch, g.Epoch)
@@ -230,7 +230,7 @@ func TestRebuild_RejectsInvalidRequestsDespiteForce(t *testing.T) {
 		why     string
 	}{
 		{"no such node", func(*fixture) {}, RebuildRequest{Node: "X", Reason: "r"}, problem.NotFound, "nodes seen: A, B"},
-		{"unresponsive node", func(f *fixture) { f.silent["A"] = true; f.advance(2 * time.Second) }, rebuildA(), problem.NotFound, `no node named "A" is sending heartbeats`},
+		{"unresponsive node", func(f *fixture) { f.unresponsive["A"] = true; f.advance(2 * time.Second) }, rebuildA(), problem.NotFound, `no node named "A" is sending heartbeats`},
 		{"no reason", func(*fixture) {}, RebuildRequest{Node: "A", Reason: " "}, problem.BadRequest, "requires a reason"},
 		{"a follower", func(f *fixture) { f.m.SetLeader(false, f.now) }, rebuildA(), problem.NoLeader, "not the leader"},
 		{"grace period", func(f *fixture) { f.now = f.now.Add(time.Second); f.m.Tick(f.now) }, rebuildA(), problem.NoLeader, "retry shortly"},
@@ -271,7 +271,7 @@ func TestRebuild_RejectsRegistryInUse(t *testing.T) {
 	f.requireRebuildRejected(RebuildRequest{Node: "B", Reason: "r", Force: true}, problem.StaleVersion, "the registry is up to date")
 	f.nodes["S"] = &protocol.NodeReport{Cluster: "c-0", Name: "S", UUID: "S", Incarnation: incarnation(1), Address: "S:1", Maps: []protocol.MapReport{{Epoch: 9, Version: 99, Position: protocol.Position{Epoch: 9, Seq: 900}}}}
 	f.advance(200 * ms)
-	err := f.m.Heard(*f.nodes["S"], f.now)
+	err := f.m.HandleHeartbeat(*f.nodes["S"], f.now)
 	require.Equal(t, problem.WrongCluster, problem.CodeOf(err))
 	require.NotContains(t, err.Error(), "cluster recover", "it is a node of another cluster")
 	f.requireRebuildRejected(RebuildRequest{Node: "S", Reason: "r", Force: true}, problem.StaleVersion, "this registry is in use, with A as the primary")
@@ -284,7 +284,7 @@ func staleByEpoch(t *testing.T) *fixture {
 	f := newReadyFixture(t, registrytest.Bootstrapped(t, "A", "B").Reg)
 	for name, n := range f.nodes {
 		n.Maps = []protocol.MapReport{{Epoch: 5, Version: 40, Position: protocol.Position{Epoch: 5, Seq: 70}, Serving: name == "B"}}
-		n.Knows = peersOf(name, "A", "B", "C")
+		n.KnownPeers = knownPeers(name, "A", "B", "C")
 	}
 	f.advance(time.Second)
 	require.True(t, f.rules["registry-behind"])
@@ -299,8 +299,8 @@ func TestRebuild_RecoversStaleRegistry(t *testing.T) {
 	c := f.mustRebuild(RebuildRequest{Node: "B", Reason: "restored from a backup"})
 	require.Empty(t, c.Loss)
 	r := f.reg.Maps[0]
-	require.Equal(t, protocol.Epoch(6+rebuild.Leap), r.Epoch)
-	require.Equal(t, protocol.Version(41+rebuild.Leap), r.Version)
+	require.Equal(t, protocol.Epoch(6+rebuild.EpochBump), r.Epoch)
+	require.Equal(t, protocol.Version(41+rebuild.EpochBump), r.Version)
 	require.Equal(t, []protocol.UUID{"B"}, r.InSync)
 	require.Equal(t, []protocol.UUID{"B", "A"}, r.Members, "a node in maintenance is not assigned a replica")
 	require.Equal(t, "c-1", f.reg.Cluster)
@@ -316,11 +316,11 @@ func TestRebuild_RecoversStaleRegistry(t *testing.T) {
 func TestRebuild_AddsNodesUnknownToStaleRegistry(t *testing.T) {
 	f := staleByEpoch(t)
 	f.nodes["D"] = &protocol.NodeReport{
-		Cluster: "c-1", Name: "D", UUID: "D", Incarnation: incarnation(1), Address: "D:1", Priority: 50, Knows: peersOf("D", "A", "B", "C"),
+		Cluster: "c-1", Name: "D", UUID: "D", Incarnation: incarnation(1), Address: "D:1", Priority: 50, KnownPeers: knownPeers("D", "A", "B", "C"),
 		Maps: []protocol.MapReport{{Epoch: 5, Version: 40, Position: protocol.Position{Epoch: 5, Seq: 70}}},
 	}
 	f.advance(200 * ms)
-	require.Equal(t, problem.RegistryBehind, problem.CodeOf(f.m.Heard(*f.nodes["D"], f.now)))
+	require.Equal(t, problem.RegistryBehind, problem.CodeOf(f.m.HandleHeartbeat(*f.nodes["D"], f.now)))
 	require.NotContains(t, f.reg.Nodes, "D")
 	f.mustRebuild(RebuildRequest{Node: "B", Reason: "restored"})
 	require.Contains(t, f.reg.Nodes, "D")
@@ -330,7 +330,7 @@ func TestRebuild_AddsNodesUnknownToStaleRegistry(t *testing.T) {
 // An unresponsive registered node may have a longer journal.
 func TestRebuild_WaitsForNodesOfStaleRegistry(t *testing.T) {
 	f := newFixture(t, registrytest.Bootstrapped(t, "A", "B").Reg)
-	f.silent["C"] = true // since before the monitor started
+	f.unresponsive["C"] = true // since before the monitor started
 	for _, n := range []string{"A", "B"} {
 		f.nodes[n].Maps = []protocol.MapReport{{Epoch: 5, Version: 40, Position: protocol.Position{Epoch: 5, Seq: 70}}}
 	}
@@ -341,29 +341,29 @@ func TestRebuild_WaitsForNodesOfStaleRegistry(t *testing.T) {
 // A node that was offline during the rebuild can join later, because its journal ends before the rebuild's epoch. An
 // empty registry accepts only empty journals.
 func TestRebuild_AdmitsMissedNodeLater(t *testing.T) {
-	late := protocol.NodeReport{
+	missedNode := protocol.NodeReport{
 		Cluster: "c-0", Name: "C", UUID: "C", Incarnation: incarnation(9), Address: "C:1", Priority: 50,
 		Maps: []protocol.MapReport{{Epoch: 3, Position: protocol.Position{Epoch: 3, Seq: 80}}},
 	}
 	f := newEmptyCluster(t)
-	stray := late
+	stray := missedNode
 	stray.Cluster = "c-1"
-	require.Equal(t, problem.RegistryBehind, problem.CodeOf(f.m.Heard(stray, f.now)), "an empty registry accepts only empty journals")
+	require.Equal(t, problem.RegistryBehind, problem.CodeOf(f.m.HandleHeartbeat(stray, f.now)), "an empty registry accepts only empty journals")
 	f.runEffects()
 	require.Empty(t, f.proposed)
 
 	f = lostRegistry(t, "A", "B")
 	f.mustRebuild(rebuildA())
 	f.pushConfig()
-	f.nodes["C"] = &late
+	f.nodes["C"] = &missedNode
 	f.advance(300 * ms)
 	require.Contains(t, f.reg.Nodes, "C")
-	alien := late
-	alien.Name, alien.UUID, alien.Cluster = "X", "X", "c-7"
-	require.Equal(t, problem.WrongCluster, problem.CodeOf(f.m.Heard(alien, f.now)))
-	newer := late
-	newer.Name, newer.UUID, newer.Maps = "Y", "Y", []protocol.MapReport{{Epoch: f.reg.Rebuilt, Position: protocol.Position{Epoch: f.reg.Rebuilt, Seq: 200}}}
-	require.Equal(t, problem.RegistryBehind, problem.CodeOf(f.m.Heard(newer, f.now)), "the old registry does not know this node")
+	foreign := missedNode
+	foreign.Name, foreign.UUID, foreign.Cluster = "X", "X", "c-7"
+	require.Equal(t, problem.WrongCluster, problem.CodeOf(f.m.HandleHeartbeat(foreign, f.now)))
+	newer := missedNode
+	newer.Name, newer.UUID, newer.Maps = "Y", "Y", []protocol.MapReport{{Epoch: f.reg.RebuildEpoch, Position: protocol.Position{Epoch: f.reg.RebuildEpoch, Seq: 200}}}
+	require.Equal(t, problem.RegistryBehind, problem.CodeOf(f.m.HandleHeartbeat(newer, f.now)), "the old registry does not know this node")
 }
 
 // A new, empty cluster must not bootstrap its map while a node with another cluster's journal is running. The rebuild
@@ -390,7 +390,7 @@ func TestBootstrap_DeferredForLostRegistry(t *testing.T) {
 	f.advance(time.Second)
 	_, err := f.m.CreateMap(protocol.DefaultMapName, "ann", 1, f.now)
 	require.Equal(t, problem.StaleVersion, problem.CodeOf(err), "its data may be needed")
-	f.silent["A"] = true
+	f.unresponsive["A"] = true
 	f.advance(time.Hour)
 	require.Zero(t, f.reg.Maps[0].Version, "it may return")
 	f.requireBlocked("A of cluster c-0 has data")
@@ -453,15 +453,15 @@ func TestBootstrap_DeferredAfterMembersAreChosen(t *testing.T) {
 // A node that joined the interim registry may stay after the rebuild if it is empty, but not if it has data.
 func TestRebuild_KeepsEmptyNodeOfInterimRegistry(t *testing.T) {
 	f := newEmptyCluster(t)
-	f.nodes["A"] = &protocol.NodeReport{Cluster: "c-0", Name: "A", UUID: "A", Incarnation: incarnation(4), Address: "A:1", Knows: peersOf("A"), Maps: []protocol.MapReport{{Epoch: 3, Version: 12, Position: protocol.Position{Epoch: 3, Seq: 100}}}}
+	f.nodes["A"] = &protocol.NodeReport{Cluster: "c-0", Name: "A", UUID: "A", Incarnation: incarnation(4), Address: "A:1", KnownPeers: knownPeers("A"), Maps: []protocol.MapReport{{Epoch: 3, Version: 12, Position: protocol.Position{Epoch: 3, Seq: 100}}}}
 	f.nodes["B"] = &protocol.NodeReport{Cluster: f.reg.Cluster, Name: "B", UUID: "B", Incarnation: incarnation(1), Address: "B:1"}
 	f.advance(2 * time.Second)
 	former := f.reg.Cluster
 	f.mustRebuild(rebuildA())
 	require.Equal(t, "c-0", f.reg.Cluster)
-	require.Equal(t, former, f.reg.Former)
+	require.Equal(t, former, f.reg.FormerCluster)
 	f.advance(2 * time.Second)
 	require.Contains(t, f.reg.Nodes, "B")
 	f.nodes["C"] = &protocol.NodeReport{Cluster: former, Name: "C", UUID: "C", Incarnation: incarnation(1), Address: "C:1", Maps: []protocol.MapReport{{Position: protocol.Position{Epoch: 1, Seq: 1}}}}
-	require.Equal(t, problem.WrongCluster, problem.CodeOf(f.m.Heard(*f.nodes["C"], f.now)))
+	require.Equal(t, problem.WrongCluster, problem.CodeOf(f.m.HandleHeartbeat(*f.nodes["C"], f.now)))
 }

@@ -34,10 +34,10 @@ func TestRegression_RestartedPrimaryGetsNewEpoch(t *testing.T) {
 // if it lacks writes, or every command would carry a lower epoch than the nodes have accepted.
 func TestRegression_LostRegistryPromotesNothing(t *testing.T) {
 	c := &registrytest.Cluster{T: t}
-	c.MustApply(registry.Command{Found: &registry.Found{Cluster: "c-2", Settings: protocol.DefaultSettings()}})
+	c.MustApply(registry.Command{Init: &registry.Init{Cluster: "c-2", Settings: protocol.DefaultSettings()}})
 	f := newFixture(t, c.Reg)
 	for _, cluster := range []string{"", "c-1", "c-2"} {
-		err := f.m.Heard(protocol.NodeReport{
+		err := f.m.HandleHeartbeat(protocol.NodeReport{
 			Cluster: cluster, Name: "C", UUID: "C", Incarnation: incarnation(9), Address: "C:1",
 			Maps: []protocol.MapReport{{Epoch: 5, Position: protocol.Position{Epoch: 4, Seq: 7}}},
 		}, f.now)
@@ -45,7 +45,7 @@ func TestRegression_LostRegistryPromotesNothing(t *testing.T) {
 	}
 	f.advance(3 * time.Second)
 	for _, c := range f.proposed {
-		require.NotNil(t, c.Hold, "only the existence of data may be recorded")
+		require.NotNil(t, c.HoldBootstrap, "only the existence of data may be recorded")
 	}
 
 	// A registry restored from a stale backup knows the nodes but has a lower epoch.
@@ -62,7 +62,7 @@ func TestRegression_PromotionCarriesVersion(t *testing.T) {
 	c := registrytest.Bootstrapped(t, "A", "B")
 	f := newReadyFixture(t, c.Reg)
 	f.holdProposals = true
-	f.silent["A"] = true // only from the monitor's perspective
+	f.unresponsive["A"] = true // only from the monitor's perspective
 	f.advance(600 * ms)
 	promotion := f.promotion()
 	require.Equal(t, protocol.UUID("B"), promotion.Primary.UUID)

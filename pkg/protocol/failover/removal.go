@@ -59,11 +59,11 @@ type deferralChecks struct {
 	firstAt, lastAt time.Time
 }
 
-// ReviewChange vets a primary's request to change the in-sync set. If err is nil, the caller proposes the request to
-// the registry. Otherwise the caller waits until retryUntil, which may be in the past, and calls ReviewChange again if
+// ValidateChange vets a primary's request to change the in-sync set. If err is nil, the caller proposes the request to
+// the registry. Otherwise the caller waits until retryUntil, which may be in the past, and calls ValidateChange again if
 // a reachability check succeeds in the meantime. If none does, it rejects the request with err.
-func (m *Monitor) ReviewChange(change protocol.ChangeInSync, now time.Time) (retryUntil time.Time, err error) {
-	if m.staleFlag != "" { // The registry rejects only unknown generations, but any primary may have been replaced.
+func (m *Monitor) ValidateChange(change protocol.ChangeInSync, now time.Time) (retryUntil time.Time, err error) {
+	if m.staleMarker != "" { // The registry rejects only unknown generations, but any primary may have been replaced.
 		return time.Time{}, problem.Errorf(problem.RegistryBehind, "%v", errStaleRegistry)
 	}
 	config, primary := m.reg.Maps[change.Map], m.byUUID[change.Primary.UUID]
@@ -73,11 +73,11 @@ func (m *Monitor) ReviewChange(change protocol.ChangeInSync, now time.Time) (ret
 		return time.Time{}, nil
 	}
 	deferral := &m.watchMap(change.Map).removal
-	isRepeat := deferral.covers(change, now)
-	if !m.removesLiveStandby(change, isRepeat) {
+	isRetry := deferral.covers(change, now)
+	if !m.removesLiveStandby(change, isRetry) {
 		return time.Time{}, nil
 	}
-	if !isRepeat {
+	if !isRetry {
 		*deferral = deferredRemoval{since: now, responses: primary.deferralChecks.responses}
 	}
 	deferral.epoch, deferral.version, deferral.requestedAt = change.Epoch, change.Version, now
@@ -93,12 +93,12 @@ func (m *Monitor) ReviewChange(change protocol.ChangeInSync, now time.Time) (ret
 
 // removesLiveStandby reports whether change removes a standby that is up and that the monitor has not itself marked for
 // removal. Removals after a crash are therefore not delayed. Suspicion alone does not end a deferral in progress.
-func (m *Monitor) removesLiveStandby(change protocol.ChangeInSync, isRepeat bool) bool {
+func (m *Monitor) removesLiveStandby(change protocol.ChangeInSync, isRetry bool) bool {
 	config := m.reg.Maps[change.Map]
 	return slices.ContainsFunc(config.InSync, func(u protocol.UUID) bool {
 		w := m.byUUID[u]
-		isHeard := w != nil && !w.isDead() && (!w.isSuspect() || isRepeat)
-		return isHeard && !slices.Contains(change.InSync, u) && !config.IsLeaving(u) && !config.IsDown(u)
+		alive := w != nil && !w.isDead() && (!w.isSuspect() || isRetry)
+		return alive && !slices.Contains(change.InSync, u) && !config.IsLeaving(u) && !config.IsDown(u)
 	})
 }
 
@@ -108,11 +108,11 @@ func (w *watchedNode) checkForDeferral(now time.Time) {
 	switch {
 	case checks.firstAt.IsZero():
 		checks.firstAt = now
-	case now.Sub(checks.lastAt) < ReachInterval:
+	case now.Sub(checks.lastAt) < ReachabilityInterval:
 		return
 	default:
 		w.m.log(LogWarn, w.name, "standby removal deferred", "the primary is not responding on new connections")
 	}
 	checks.lastAt = now
-	w.m.emit(Effect{Kind: EffectReach, Node: w.name, Address: w.entry.Address})
+	w.m.emit(Effect{Kind: EffectCheckReachability, Node: w.name, Address: w.entry.Address})
 }

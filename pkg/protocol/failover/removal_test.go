@@ -14,7 +14,7 @@ import (
 // removalDeferred has A propose an in-sync set of only itself, and reports whether the monitor defers the change.
 func (f *fixture) removalDeferred() bool {
 	config := f.reg.Maps[0]
-	_, err := f.m.ReviewChange(*registrytest.Change(config.Version, config.Epoch, replicaID("A", 1), "A").ChangeInSync, f.now)
+	_, err := f.m.ValidateChange(*registrytest.Change(config.Version, config.Epoch, replicaID("A", 1), "A").ChangeInSync, f.now)
 	f.runEffects()
 	return err != nil
 }
@@ -30,19 +30,19 @@ func (f *fixture) requireDeferredFor(t time.Duration) {
 
 func TestDeferral_EndsOnLaterResponse(t *testing.T) {
 	f := newReadyFixture(t, registrytest.Bootstrapped(t, "A", "B").Reg)
-	f.m.Reached("A", true, f.now)
+	f.m.HandleReachabilityResult("A", true, f.now)
 	require.True(t, f.removalDeferred(), "an earlier response does not count")
-	require.Equal(t, []string{"A"}, f.reachChecks)
-	f.m.Reached("B", true, f.now)
-	f.m.Reached("A", false, f.now)
+	require.Equal(t, []string{"A"}, f.reachabilityChecks)
+	f.m.HandleReachabilityResult("B", true, f.now)
+	f.m.HandleReachabilityResult("A", false, f.now)
 	require.True(t, f.removalDeferred())
-	f.m.Reached("A", true, f.now)
+	f.m.HandleReachabilityResult("A", true, f.now)
 	require.False(t, f.removalDeferred())
 
 	require.NoError(t, f.apply(registrytest.Change(f.reg.Maps[0].Version, 1, replicaID("A", 1), "A", "B")))
 	f.advance(deferralGap)
 	require.True(t, f.removalDeferred(), "a new request starts a new deferral")
-	require.Len(t, f.reachChecks, 2)
+	require.Len(t, f.reachabilityChecks, 2)
 }
 
 func TestDeferral_TimesOut(t *testing.T) {
@@ -72,7 +72,7 @@ func TestDeferral_TimesOut(t *testing.T) {
 				f.advance(10 * ms)
 				require.False(t, f.removalDeferred())
 			}
-			require.LessOrEqual(t, len(f.reachChecks), 5, "one check a second")
+			require.LessOrEqual(t, len(f.reachabilityChecks), 5, "one check a second")
 		})
 	}
 }
@@ -82,7 +82,7 @@ func TestDeferral_KeepsSuccessorOfUnreachablePrimary(t *testing.T) {
 	f.setUnreachable("A")
 	for range 4 {
 		require.True(t, f.removalDeferred())
-		f.runReachChecks(time.Second)
+		f.runReachabilityChecks(time.Second)
 	}
 	f.requirePromoted("B", "primary-closed")
 }
@@ -91,14 +91,14 @@ func TestDeferral_RequiresLiveStandby(t *testing.T) {
 	for name, fault := range map[string]func(*fixture){
 		"it has just crashed": func(f *fixture) { f.crash("B") },
 		"it is down":          func(f *fixture) { f.crash("B"); f.advance(time.Second) },
-		"it is unresponsive":  func(f *fixture) { f.silent["B"] = true; f.advance(400 * ms) },
+		"it is unresponsive":  func(f *fixture) { f.unresponsive["B"] = true; f.advance(400 * ms) },
 		"it is stopping":      func(f *fixture) { f.nodes["B"].Stopping = true; f.advance(200 * ms) },
 	} {
 		t.Run(name, func(t *testing.T) {
 			f := newReadyFixture(t, registrytest.Bootstrapped(t, "A", "B").Reg)
 			fault(f)
 			require.False(t, f.removalDeferred())
-			require.Empty(t, f.reachChecks)
+			require.Empty(t, f.reachabilityChecks)
 		})
 	}
 }
@@ -112,23 +112,23 @@ func TestDeferral_OutlastsSuspicion(t *testing.T) {
 	require.False(t, f.removalDeferred(), "it is down")
 }
 
-func TestDeferral_SharesReachCheckAcrossMaps(t *testing.T) {
+func TestDeferral_SharesReachabilityCheckAcrossMaps(t *testing.T) {
 	f := newMultiMapFixture(t, 9, "a", "b")
-	removeAll := func() (held int) {
+	removeAll := func() (deferred int) {
 		for id, config := range f.reg.Maps {
 			change := protocol.ChangeInSync{
 				Map: id, Version: config.Version, Epoch: config.Epoch, Primary: config.Primary,
 				InSync: []protocol.UUID{config.Primary.UUID},
 			}
-			_, err := f.m.ReviewChange(change, f.now)
-			held += oneIf(err != nil)
+			_, err := f.m.ValidateChange(change, f.now)
+			deferred += boolToInt(err != nil)
 		}
 		f.runEffects()
-		return held
+		return deferred
 	}
 	require.Equal(t, len(f.reg.Maps), removeAll())
-	require.ElementsMatch(t, []string{"a", "b"}, f.reachChecks)
-	f.m.Reached("a", true, f.now)
-	f.m.Reached("b", true, f.now)
+	require.ElementsMatch(t, []string{"a", "b"}, f.reachabilityChecks)
+	f.m.HandleReachabilityResult("a", true, f.now)
+	f.m.HandleReachabilityResult("b", true, f.now)
 	require.Zero(t, removeAll())
 }

@@ -11,11 +11,11 @@ import (
 	"understudy.example/pkg/protocol/registry"
 )
 
-// standIn returns a stand-in: the node as it would be if its replacement were registered. This allows an admin request
+// pendingReplacement returns a stand-in: the node as it would be if its replacement were registered. This allows an admin request
 // to be validated before it changes anything. It returns an error if an operator's confirmation cannot admit a
 // replacement.
-func (w *watchedNode) standIn(now time.Time) (*watchedNode, error) {
-	waiting, incumbentRuns := w.m.admission.Replacements(w.m.cluster(), w.name, now)
+func (w *watchedNode) pendingReplacement(now time.Time) (*watchedNode, error) {
+	waiting, oldNodeRunning := w.m.admission.Replacements(w.m.cluster(), w.name, now)
 	switch {
 	case len(waiting) == 0:
 		return nil, problem.Errorf(problem.StaleVersion,
@@ -23,26 +23,26 @@ func (w *watchedNode) standIn(now time.Time) (*watchedNode, error) {
 				"For a data directory that was moved, omit --confirm-stopped", w.name)
 	case len(waiting) > 1:
 		return nil, rebuild.DuplicateNameError(waiting[0].Report, waiting[1].Report)
-	case !w.isDead() || incumbentRuns:
+	case !w.isDead() || oldNodeRunning:
 		return nil, problem.Errorf(problem.WouldLoseData,
 			"the old %s at %s is not down: stop it and retry", w.name, w.entry.Address)
 	}
-	entry := registry.EntryOf(waiting[0].Report)
+	entry := registry.NewNodeEntry(waiting[0].Report)
 	entry.Maintenance = w.entry.Maintenance && !w.entry.Removed
-	return &watchedNode{m: w.m, name: w.name, entry: entry, report: waiting[0].Report, standInHeardAt: waiting[0].HeardAt}, nil
+	return &watchedNode{m: w.m, name: w.name, entry: entry, report: waiting[0].Report, replacementContact: waiting[0].LastContact}, nil
 }
 
-// isStandIn reports whether w was returned by standIn, rather than being a registered node.
-func (w *watchedNode) isStandIn() bool { return !w.standInHeardAt.IsZero() }
+// isPendingReplacement reports whether w was returned by pendingReplacement, rather than being a registered node.
+func (w *watchedNode) isPendingReplacement() bool { return !w.replacementContact.IsZero() }
 
-// standIns returns the stand-ins for the map's in-sync replicas. A forced failover abandons only those replicas, so its
+// pendingReplacements returns the stand-ins for the map's in-sync replicas. A forced failover abandons only those replicas, so its
 // confirmation does not cover other nodes.
-func (f *facts) standIns() (nodes []*watchedNode) {
+func (f *facts) pendingReplacements() (nodes []*watchedNode) {
 	for _, w := range f.m.registered {
 		if !f.config.IsInSync(w.entry.UUID) {
 			continue
 		}
-		if next, err := w.standIn(f.now); err == nil {
+		if next, err := w.pendingReplacement(f.now); err == nil {
 			nodes = append(nodes, next)
 		}
 	}
@@ -59,7 +59,7 @@ func (m *Monitor) AdmitReplacement(node string, now time.Time) (*registry.Regist
 	if w == nil {
 		return nil, problem.Errorf(problem.NotFound, "no node is named %q", node)
 	}
-	next, err := w.standIn(now)
+	next, err := w.pendingReplacement(now)
 	if err != nil {
 		return nil, err
 	}
@@ -70,28 +70,28 @@ func (m *Monitor) AdmitReplacement(node string, now time.Time) (*registry.Regist
 // they register the replacements waiting for the names of the map's lost nodes, so that those can host the map. If
 // there are replacements, it returns any error that the forced failover would then return, so that a rejected request
 // has no side effects.
-func (m *Monitor) AdmitForForcedFailover(o AdminRequest, stopped bool, now time.Time) ([]*registry.Register, error) {
-	f := m.facts(o.Map, now)
-	standIns := f.standIns()
-	if len(standIns) == 0 {
+func (m *Monitor) AdmitForForcedFailover(req AdminRequest, stopped bool, now time.Time) ([]*registry.Register, error) {
+	f := m.facts(req.Map, now)
+	replacements := f.pendingReplacements()
+	if len(replacements) == 0 {
 		return nil, nil
 	}
-	to := m.registeredNode(o.To)
-	if i := slices.IndexFunc(standIns, func(w *watchedNode) bool { return w.name == o.To }); i >= 0 {
-		to = standIns[i]
+	to := m.registeredNode(req.To)
+	if i := slices.IndexFunc(replacements, func(w *watchedNode) bool { return w.name == req.To }); i >= 0 {
+		to = replacements[i]
 	}
-	if err := cmp.Or(f.checkAdminRequest(o), f.checkForcedFailover(o, to, stopped)); err != nil {
+	if err := cmp.Or(f.checkAdminRequest(req), f.checkForcedFailover(req, to, stopped)); err != nil {
 		return nil, err
 	}
-	return m.admissions(map[protocol.MapID]string{o.Map: o.To}, stopped, now), nil
+	return m.admissions(map[protocol.MapID]string{req.Map: req.To}, stopped, now), nil
 }
 
 // AdmitForRestore is like [Monitor.AdmitForForcedFailover] for the lost maps of a restore. It always returns any error
-// from [Monitor.CheckForceLostMap].
+// from [Monitor.ValidateForcedRestore].
 func (m *Monitor) AdmitForRestore(
-	ids []protocol.MapID, o AdminRequest, stopped bool, now time.Time,
+	ids []protocol.MapID, req AdminRequest, stopped bool, now time.Time,
 ) ([]*registry.Register, error) {
-	if err := m.CheckForceLostMap(ids, o, stopped, now); err != nil {
+	if err := m.ValidateForcedRestore(ids, req, stopped, now); err != nil {
 		return nil, err
 	}
 	targets := map[protocol.MapID]string{}
@@ -122,7 +122,7 @@ func (m *Monitor) admissions(targets map[protocol.MapID]string, stopped bool, no
 	}
 	var commands []*registry.Register
 	for _, id := range sortedKeys(targets) {
-		for _, next := range m.facts(id, now).standIns() {
+		for _, next := range m.facts(id, now).pendingReplacements() {
 			if !skipped[next.name] {
 				skipped[next.name] = true
 				commands = append(commands, m.nodes[next.name].registration(next.report))

@@ -11,14 +11,14 @@ import (
 	"understudy.example/pkg/protocol/registry/registrytest"
 )
 
-// nameDelay shortens the one-minute ForcedFailoverDelay.
-const nameDelay = 5 * time.Second
+// replaceDelay shortens the one-minute ForcedFailoverDelay.
+const replaceDelay = 5 * time.Second
 
-// withNameDelay returns a cluster of A, B and C with the given in-sync set, using nameDelay.
-func withNameDelay(t *testing.T, inSync ...protocol.UUID) *fixture {
+// withReplaceDelay returns a cluster of A, B and C with the given in-sync set, using replaceDelay.
+func withReplaceDelay(t *testing.T, inSync ...protocol.UUID) *fixture {
 	t.Helper()
 	f := newReadyFixture(t, registrytest.Bootstrapped(t, inSync...).Reg)
-	f.m.cfg.ForcedFailoverDelay = nameDelay
+	f.m.cfg.ForcedFailoverDelay = replaceDelay
 	return f
 }
 
@@ -26,10 +26,10 @@ func withNameDelay(t *testing.T, inSync ...protocol.UUID) *fixture {
 // returns the last heartbeat's error.
 func (f *fixture) runReplacement(name, address string, d time.Duration) (err error) {
 	f.t.Helper()
-	f.elsewhere = &protocol.NodeReport{Name: name, UUID: protocol.UUID(name + "2"), Incarnation: incarnation(1), Address: address, Priority: 50}
+	f.secondProcess = &protocol.NodeReport{Name: name, UUID: protocol.UUID(name + "2"), Incarnation: incarnation(1), Address: address, Priority: 50}
 	for range d / (100 * ms) {
 		f.advance(100 * ms)
-		err = f.m.Heard(*f.elsewhere, f.now)
+		err = f.m.HandleHeartbeat(*f.secondProcess, f.now)
 		f.runEffects()
 	}
 	return err
@@ -69,9 +69,9 @@ func (f *fixture) requireDirectory(name string, u protocol.UUID) {
 
 func TestReplacement_NeverDisplacesLastReplicaAutomatically(t *testing.T) {
 	for _, address := range []string{"A:1", "elsewhere:1"} {
-		f := withNameDelay(t, "A")
+		f := withReplaceDelay(t, "A")
 		f.crash("A")
-		require.ErrorContains(t, f.runReplacement("A", address, 2*nameDelay), "understudy node admit A --confirm-stopped")
+		require.ErrorContains(t, f.runReplacement("A", address, 2*replaceDelay), "understudy node admit A --confirm-stopped")
 		f.requireDirectory("A", "A")
 		require.Len(t, f.logged("node rejected"), 1)
 		require.Empty(t, f.logged("unexpected process responded to probe"))
@@ -83,12 +83,12 @@ func TestReplacement_NeverDisplacesLastReplicaAutomatically(t *testing.T) {
 
 // The two processes send heartbeats alternately, faster than a probe completes.
 func TestReplacement_DoesNotBlockIncumbentRestart(t *testing.T) {
-	f := withNameDelay(t, "A")
+	f := withReplaceDelay(t, "A")
 	f.crash("A")
 	require.Error(t, f.runReplacement("A", "elsewhere:1", time.Second))
 	f.restartAs("A", replicaID("A", 2))
-	require.NoError(t, f.m.Heard(*f.nodes["A"], f.now))
-	require.ErrorContains(t, f.m.Heard(*f.elsewhere, f.now), "another process named A is running")
+	require.NoError(t, f.m.HandleHeartbeat(*f.nodes["A"], f.now))
+	require.ErrorContains(t, f.m.HandleHeartbeat(*f.secondProcess, f.now), "another process named A is running")
 	_, err := f.m.AdmitReplacement("A", f.now)
 	require.ErrorContains(t, err, "is not down")
 	f.runEffects()
@@ -96,46 +96,46 @@ func TestReplacement_DoesNotBlockIncumbentRestart(t *testing.T) {
 }
 
 func TestReplacement_WaitDependsOnFault(t *testing.T) {
-	freeze := func(f *fixture) { f.silent["B"] = true }
+	freeze := func(f *fixture) { f.unresponsive["B"] = true }
 	crash := func(f *fixture) { f.crash("B") }
 	for name, c := range map[string]struct {
-		fault   func(f *fixture)
-		address string
-		waits   bool
+		fault    func(f *fixture)
+		address  string
+		wantWait bool
 	}{
 		"wiped":                    {crash, "B:1", false},
 		"crashed":                  {crash, "elsewhere:1", true},
 		"frozen":                   {freeze, "elsewhere:1", true},
 		"frozen, with one address": {freeze, "B:1", true},
 		"frozen after a reconnection": {func(f *fixture) {
-			f.m.ConnClosed("B", incarnation(1), f.now)
+			f.m.HandleConnClosed("B", incarnation(1), f.now)
 			f.heartbeat("B")
 			freeze(f)
 		}, "B:1", true},
 		"frozen after a firewall has closed its connection": {func(f *fixture) {
 			f.probeOnly["B"] = true
-			f.m.ConnClosed("B", incarnation(1), f.now)
+			f.m.HandleConnClosed("B", incarnation(1), f.now)
 			f.advance(time.Second)
-			require.NoError(f.t, f.m.HeardResponse(*f.nodes["B"], f.m.NextProbeNumber(), f.now))
+			require.NoError(f.t, f.m.HandleProbeResponse(*f.nodes["B"], f.m.NextProbeID(), f.now))
 			freeze(f)
 		}, "B:1", true},
 		"frozen, and the connection times out": {func(f *fixture) {
 			freeze(f)
 			f.advance(time.Second)
-			f.m.ConnClosed("B", incarnation(1), f.now)
+			f.m.HandleConnClosed("B", incarnation(1), f.now)
 		}, "B:1", true},
 		"the monitor restarts": {func(f *fixture) {
 			crash(f)
-			f.advance(nameDelay)
+			f.advance(replaceDelay)
 			f.m = New(f.m.cfg, f.reg, f.now)
 			f.m.SetLeader(true, f.now)
 		}, "B:1", true},
 		"the old directory reports a new incarnation": {func(f *fixture) {
 			freeze(f)
-			f.advance(nameDelay)
+			f.advance(replaceDelay)
 			restarted := *f.nodes["B"]
 			restarted.Incarnation = incarnation(2)
-			require.NoError(f.t, f.m.Heard(restarted, f.now))
+			require.NoError(f.t, f.m.HandleHeartbeat(restarted, f.now))
 		}, "elsewhere:1", true},
 		"removed": {func(f *fixture) {
 			require.NoError(f.t, f.apply(registry.Command{Remove: &registry.Remove{Node: "B"}}))
@@ -143,10 +143,10 @@ func TestReplacement_WaitDependsOnFault(t *testing.T) {
 		}, "elsewhere:1", false},
 	} {
 		t.Run(name, func(t *testing.T) {
-			f := withNameDelay(t, "A")
+			f := withReplaceDelay(t, "A")
 			c.fault(f)
-			if c.waits {
-				wait := nameDelay - 100*ms
+			if c.wantWait {
+				wait := replaceDelay - 100*ms
 				if name == "frozen, and the connection times out" {
 					wait -= time.Second // already elapsed during the fault
 				}
@@ -162,59 +162,59 @@ func TestReplacement_WaitDependsOnFault(t *testing.T) {
 }
 
 func TestReplacement_WaitsWhileIncumbentIsSuspect(t *testing.T) {
-	f := withNameDelay(t, "A")
-	f.m.ConnClosed("B", incarnation(1), f.now)
-	require.Error(t, f.m.Heard(protocol.NodeReport{Name: "B", UUID: "B2", Incarnation: incarnation(1), Address: "B:1"}, f.now))
+	f := withReplaceDelay(t, "A")
+	f.m.HandleConnClosed("B", incarnation(1), f.now)
+	require.Error(t, f.m.HandleHeartbeat(protocol.NodeReport{Name: "B", UUID: "B2", Incarnation: incarnation(1), Address: "B:1"}, f.now))
 }
 
 func TestReplacement_WaitExcludesMonitorSuspension(t *testing.T) {
-	f := withNameDelay(t, "A")
-	f.silent["B"] = true
+	f := withReplaceDelay(t, "A")
+	f.unresponsive["B"] = true
 	require.Error(t, f.runReplacement("B", "elsewhere:1", time.Second))
 	f.now = f.now.Add(time.Hour)
-	f.m.Awake(f.now)
+	f.m.DetectPause(f.now)
 	require.Error(t, f.runReplacement("B", "elsewhere:1", time.Second))
 }
 
 func TestReplacement_AbortsIfIncumbentReturnsDuringProbe(t *testing.T) {
-	f := withNameDelay(t, "A")
-	f.silent["B"] = true
-	require.Error(t, f.runReplacement("B", "elsewhere:1", nameDelay-100*ms))
+	f := withReplaceDelay(t, "A")
+	f.unresponsive["B"] = true
+	require.Error(t, f.runReplacement("B", "elsewhere:1", replaceDelay-100*ms))
 	f.advance(100 * ms)
-	require.NoError(t, f.m.Heard(*f.elsewhere, f.now))
-	require.NoError(t, f.m.Heard(*f.nodes["B"], f.now))
+	require.NoError(t, f.m.HandleHeartbeat(*f.secondProcess, f.now))
+	require.NoError(t, f.m.HandleHeartbeat(*f.nodes["B"], f.now))
 	f.runEffects()
 	f.requireDirectory("B", "B")
 }
 
 func TestReplacement_InSyncDirectoryReturnsImmediately(t *testing.T) {
-	f := withNameDelay(t, "A")
+	f := withReplaceDelay(t, "A")
 	old := *f.nodes["A"]
 	old.Incarnation, old.Maps[0].Serving = incarnation(2), false
 	f.crash("A")
 	require.Error(t, f.runReplacement("A", "elsewhere:1", time.Second))
 	f.admit("A")
-	f.nodes["A"] = f.elsewhere
+	f.nodes["A"] = f.secondProcess
 	delete(f.refusing, "A")
-	require.ErrorContains(t, f.m.Heard(old, f.now), "another process named A is running")
+	require.ErrorContains(t, f.m.HandleHeartbeat(old, f.now), "another process named A is running")
 	_, _, err := f.m.ForcedFailover(AdminRequest{To: "A", Reason: "lost"}, true, f.now)
 	require.ErrorContains(t, err, "the unregistered A at A:1 is running")
 
-	f.elsewhere = &old
+	f.secondProcess = &old
 	f.crash("A")
 	f.advance(100 * ms)
-	require.NoError(t, f.m.Heard(old, f.now))
+	require.NoError(t, f.m.HandleHeartbeat(old, f.now))
 	f.runEffects()
 	require.Equal(t, replicaID("A", 2), f.reg.Maps[0].Primary)
 }
 
 func TestReplacement_IsAdmittedByAdminRequests(t *testing.T) {
-	f := withNameDelay(t, "A")
+	f := withReplaceDelay(t, "A")
 	f.nodes["B"].Maps, f.nodes["C"].Maps = nil, nil
 	f.crash("A")
 	_, err := f.m.AdmitReplacement("A", f.now)
 	require.ErrorContains(t, err, "start the new node first")
-	require.Error(t, f.runReplacement("A", "elsewhere:1", nameDelay+time.Second))
+	require.Error(t, f.runReplacement("A", "elsewhere:1", replaceDelay+time.Second))
 	admitted := func(commands []*registry.Register, err error) int {
 		require.NoError(t, err)
 		return len(commands)
@@ -229,7 +229,7 @@ func TestReplacement_IsAdmittedByAdminRequests(t *testing.T) {
 	require.Equal(t, 0, admitted(f.m.AdmitForRestore([]protocol.MapID{0, 0}, AdminRequest{Reason: "lost"}, false, f.now)))
 	require.Equal(t, 1, admitted(f.m.AdmitForRestore([]protocol.MapID{0, 0}, AdminRequest{Reason: "lost"}, true, f.now)))
 
-	require.Error(t, f.m.Heard(protocol.NodeReport{Name: "A", UUID: "A3", Incarnation: incarnation(1), Address: "third:1"}, f.now))
+	require.Error(t, f.m.HandleHeartbeat(protocol.NodeReport{Name: "A", UUID: "A3", Incarnation: incarnation(1), Address: "third:1"}, f.now))
 	_, err = f.m.AdmitReplacement("A", f.now)
 	require.ErrorContains(t, err, "two processes named A")
 }
@@ -238,9 +238,9 @@ func TestReplacement_IsAdmittedByAdminRequests(t *testing.T) {
 // name.
 func TestReplacement_ForcedFailoverAdmitsOnlyDiscardedNodes(t *testing.T) {
 	t.Run("it is not in sync", func(t *testing.T) {
-		f := withNameDelay(t, "A")
+		f := withReplaceDelay(t, "A")
 		f.crash("A")
-		f.silent["B"] = true
+		f.unresponsive["B"] = true
 		require.Error(t, f.runReplacement("B", "elsewhere:1", time.Second))
 		for _, to := range []string{"B", "C"} {
 			commands, _ := f.m.AdmitForForcedFailover(AdminRequest{To: to, Reason: "lost"}, true, f.now)
@@ -248,12 +248,12 @@ func TestReplacement_ForcedFailoverAdmitsOnlyDiscardedNodes(t *testing.T) {
 		}
 	})
 	t.Run("it is the primary of another map", func(t *testing.T) {
-		f := withNameDelay(t, "A", "B")
+		f := withReplaceDelay(t, "A", "B")
 		require.NoError(t, f.apply(registry.Command{CreateMap: &registry.CreateMap{
 			Map: 7, Name: "orders", Nodes: []protocol.ReplicaIncarnation{replicaID("B", 1)},
 		}}))
 		f.nodes["C"].Maps = nil
-		f.silent["B"] = true
+		f.unresponsive["B"] = true
 		f.advance(time.Second)
 		f.crash("A")
 		require.Error(t, f.runReplacement("B", "elsewhere:1", time.Second))
@@ -278,7 +278,7 @@ func TestReplacement_ForcedFailoverAdmitsOnlyDiscardedNodes(t *testing.T) {
 
 // While failover is paused, a lost primary stays in the in-sync set along with its standby.
 func TestReplacement_WaitsForFailover(t *testing.T) {
-	f := withNameDelay(t, "A", "B")
+	f := withReplaceDelay(t, "A", "B")
 	f.reg.Settings.Paused = true
 	f.m.SetRegistry(f.reg, f.now)
 	f.crash("A")

@@ -20,18 +20,18 @@ const firstResponseTimeout = time.Second
 // no decision, because a primary that no monitor can reach cannot serve clients through the monitors.
 func (f *facts) describeCandidateStatus() string {
 	c := f.candidate
-	heardHere, known := f.primaryHeardAt()
+	localContact, known := f.primaryLastContact()
 	if !known || c == f.primary {
 		return ""
 	}
-	agoMS, ok := c.report.SeenMS[f.primary.name]
+	agoMS, ok := c.report.LastContactMS[f.primary.name]
 	if !ok {
 		return ""
 	}
-	heardThere := c.live().HeardAt.Add(-time.Duration(agoMS) * time.Millisecond)
-	if f.isClearlyLater(heardThere, heardHere) {
+	remoteContact := c.liveness().LastContact.Add(-time.Duration(agoMS) * time.Millisecond)
+	if f.isSignificantlyLater(remoteContact, localContact) {
 		return fmt.Sprintf("%s was in contact with it %s longer than the monitor",
-			c.name, heardThere.Sub(heardHere).Round(time.Millisecond))
+			c.name, remoteContact.Sub(localContact).Round(time.Millisecond))
 	}
 	return "confirmed by " + c.name // Stored format: package eventlog decodes this text.
 }
@@ -43,9 +43,9 @@ func (d *decision) startReport() *Failover {
 	if report := f.watched.report; report != nil && !report.isCommitted() {
 		return report
 	}
-	report := &Failover{Map: f.id, From: f.primaryName(), Suspected: f.now, Declared: f.now, LastHeard: f.now}
-	if heardAt, known := f.primaryHeardAt(); known {
-		report.LastHeard = heardAt
+	report := &Failover{Map: f.id, From: f.primaryName(), SuspectedAt: f.now, DeclaredDeadAt: f.now, LastContact: f.now}
+	if lastContact, known := f.primaryLastContact(); known {
+		report.LastContact = lastContact
 	}
 	f.watched.report = report
 	return report
@@ -70,7 +70,7 @@ func (w *watchedMap) updateReport(reg registry.Registry, old, config protocol.Ma
 		w.report = nil // This monitor never saw the report's epoch.
 	default:
 		// The registry may have accepted an earlier promotion of a different replica on the same version.
-		report.Committed, report.To = now, reg.NameOf(config.Primary.UUID)
+		report.CommittedAt, report.To = now, reg.NodeName(config.Primary.UUID)
 	}
 }
 
@@ -78,13 +78,13 @@ func (w *watchedMap) updateReport(reg registry.Registry, old, config protocol.Ma
 func (d *decision) finishFailover() {
 	f, watched := d.facts, d.facts.watched
 	report := watched.report
-	report.Serving = f.now
+	report.ServingAt = f.now
 	watched.report, watched.rejection = nil, nil
-	d.again = true
+	d.reevaluate = true
 	d.m.emit(Effect{Kind: EffectFailover, Map: f.id, Node: report.To, Report: *report})
 	if earlier := watched.finished; earlier != nil {
 		// Flush the earlier report, as if it had timed out, before overwriting it.
-		watched.writeHistory(d.m, earlier.Serving.Add(firstResponseTimeout))
+		watched.writeHistory(d.m, earlier.ServingAt.Add(firstResponseTimeout))
 	}
 	watched.finished, watched.finishedVersion = report, f.config.Version
 	watched.writeHistory(d.m, f.now)
@@ -104,13 +104,13 @@ func (d *decision) dropFinishedReport() {
 	}
 }
 
-// Responded adds to the failover report when the primary of a new epoch first served a request through this monitor,
+// RecordFirstResponse adds to the failover report when the primary of a new epoch first served a request through this monitor,
 // and how many requests had been buffered for it.
-func (m *Monitor) Responded(id protocol.MapID, epoch protocol.Epoch, first time.Time, held int, now time.Time) {
+func (m *Monitor) RecordFirstResponse(id protocol.MapID, epoch protocol.Epoch, first time.Time, buffered int, now time.Time) {
 	watched := m.watchMap(id)
 	for _, report := range []*Failover{watched.report, watched.finished} {
-		if report.isCommitted() && report.Epoch == epoch && report.FirstResponse.IsZero() {
-			report.FirstResponse, report.Held = first, held
+		if report.isCommitted() && report.Epoch == epoch && report.FirstResponseAt.IsZero() {
+			report.FirstResponseAt, report.BufferedRequests = first, buffered
 		}
 	}
 	watched.writeHistory(m, now)
@@ -121,26 +121,26 @@ func (m *Monitor) Responded(id protocol.MapID, epoch protocol.Epoch, first time.
 // recorded or firstResponseTimeout has expired.
 func (w *watchedMap) writeHistory(m *Monitor, now time.Time) {
 	report := w.finished
-	if report == nil || (report.FirstResponse.IsZero() && now.Sub(report.Serving) < firstResponseTimeout) {
+	if report == nil || (report.FirstResponseAt.IsZero() && now.Sub(report.ServingAt) < firstResponseTimeout) {
 		return
 	}
 	w.finished = nil
 	if slices.ContainsFunc(m.reg.History, report.isRecordedAs) {
 		return // A previous leader has already recorded it.
 	}
-	if !report.FirstResponse.IsZero() {
-		m.emit(Effect{Kind: EffectResponded, Map: report.Map, Node: report.To, Report: *report})
+	if !report.FirstResponseAt.IsZero() {
+		m.emit(Effect{Kind: EffectFirstResponse, Map: report.Map, Node: report.To, Report: *report})
 	}
 	// Stored format: package eventlog decodes the detail. Do not reword it.
-	m.emit(Effect{Kind: EffectPropose, Map: report.Map, Command: registry.Command{Note: &registry.HistoryEvent{
-		Kind:       report.Kind,
-		Map:        report.Map,
-		Epoch:      report.Epoch,
-		Version:    w.finishedVersion,
-		Node:       report.To,
-		Held:       report.Held,
-		Detail:     fmt.Sprintf("%s from %s to %s complete (%s)", report.Kind, report.From, report.To, report.describeCause()),
-		TimelineMS: report.Timeline(),
+	m.emit(Effect{Kind: EffectPropose, Map: report.Map, Command: registry.Command{RecordEvent: &registry.HistoryEvent{
+		Kind:             report.Kind,
+		Map:              report.Map,
+		Epoch:            report.Epoch,
+		Version:          w.finishedVersion,
+		Node:             report.To,
+		BufferedRequests: report.BufferedRequests,
+		Detail:           fmt.Sprintf("%s from %s to %s complete (%s)", report.Kind, report.From, report.To, report.describeCause()),
+		TimelineMS:       report.Timeline(),
 	}}})
 }
 
@@ -156,22 +156,22 @@ type Failover struct {
 	// CandidateStatus describes whether the new primary was still in contact with the old one. It may be empty.
 	CandidateStatus string
 
-	LastHeard time.Time // last contact with the old primary
-	Suspected time.Time // when the old primary became suspect
-	Declared  time.Time // when the old primary was declared dead
-	Asked     time.Time // when a planned change was requested
-	Quiesced  time.Time // when the new primary had every record
-	Committed time.Time // when the promotion appeared in the registry
-	Accepted  time.Time // when the new primary first reported its epoch
-	Serving   time.Time // when it reported that it was serving
-	// FirstResponse is when the new primary first served a request through the monitor. Held is the number of requests
+	LastContact    time.Time // last contact with the old primary
+	SuspectedAt    time.Time // when the old primary became suspect
+	DeclaredDeadAt time.Time // when the old primary was declared dead
+	RequestedAt    time.Time // when a planned change was requested
+	QuiescedAt     time.Time // when the new primary had every record
+	CommittedAt    time.Time // when the promotion appeared in the registry
+	AcceptedAt     time.Time // when the new primary first reported its epoch
+	ServingAt      time.Time // when it reported that it was serving
+	// FirstResponseAt is when the new primary first served a request through the monitor. Held is the number of requests
 	// that the monitor had buffered for it.
-	FirstResponse time.Time
-	Held          int
+	FirstResponseAt  time.Time
+	BufferedRequests int
 }
 
 // isCommitted reports whether the registry has accepted the promotion. f may be nil.
-func (f *Failover) isCommitted() bool { return f != nil && !f.Committed.IsZero() }
+func (f *Failover) isCommitted() bool { return f != nil && !f.CommittedAt.IsZero() }
 
 // Timeline returns the offset of each observed step in milliseconds, measured from the last contact with the old
 // primary or, for a switchover, from the request.
@@ -180,17 +180,17 @@ func (f Failover) Timeline() map[string]float64 {
 		name string
 		at   time.Time
 	}
-	start := f.LastHeard
-	steps := []step{{"suspected", f.Suspected}, {"declared", f.Declared}, {"asked", f.Asked}}
+	start := f.LastContact
+	steps := []step{{"suspected", f.SuspectedAt}, {"declared", f.DeclaredDeadAt}, {"asked", f.RequestedAt}}
 	if f.Kind == registry.KindSwitchover {
-		start = f.Asked
-		steps = []step{{"asked", f.Asked}, {"sealed", f.Quiesced}}
+		start = f.RequestedAt
+		steps = []step{{"asked", f.RequestedAt}, {"sealed", f.QuiescedAt}}
 	}
 	steps = append(steps,
-		step{"committed", f.Committed},
-		step{"accepted", f.Accepted},
-		step{"serving", f.Serving},
-		step{"first_answer", f.FirstResponse},
+		step{"committed", f.CommittedAt},
+		step{"accepted", f.AcceptedAt},
+		step{"serving", f.ServingAt},
+		step{"first_answer", f.FirstResponseAt},
 	)
 	timeline := map[string]float64{}
 	for _, s := range steps {
@@ -209,9 +209,9 @@ func (f Failover) Summary() string {
 	if f.To == f.From {
 		outcome = f.To + " is the primary again"
 	}
-	start := f.LastHeard
+	start := f.LastContact
 	if f.Kind == registry.KindSwitchover {
-		start = f.Asked
+		start = f.RequestedAt
 	}
 	var text strings.Builder
 	fmt.Fprintf(&text, "%s in %d ms (%s): began at %s",

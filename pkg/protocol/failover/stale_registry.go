@@ -13,7 +13,7 @@ import (
 // A node that is ahead of the registry proves that the registry is stale, but this evidence is transient. The node may
 // stop or lose its disk, it forgets versions on restart, and after [registry.MaxGenerations] further monitor starts the
 // registry accepts its generation. A stale standby could then be promoted. The leader therefore persists the finding as
-// a stale flag, which only a registry rebuild clears; see [registry.Generations.StaleFlag].
+// a stale flag, which only a registry rebuild clears; see [registry.Generations.StaleMarker].
 //
 // A false positive would block all failovers in a healthy cluster. A node is also ahead of a monitor that lags in
 // applying its log, and no timeout can distinguish the two cases. The leader therefore proceeds in two steps:
@@ -36,17 +36,17 @@ func (d *decision) rejectStaleRegistry() {
 	if m.generationID() != m.cfg.Generation {
 		return // The flag is already set, or about to be.
 	}
-	report, replica := f.ahead.report, f.ahead.report.Map(f.id)
-	detail := protocol.Line(fmt.Sprintf("%s is ahead of the registry: it has epoch %d, version %d, and generation %d (%s)",
-		f.ahead.name, replica.Epoch, replica.Version, report.Generation.Count, report.Generation.ID), protocol.MaxDetail/2)
-	isNote := func(e registry.HistoryEvent) bool { return e.Map == f.id && e.Detail == detail }
+	report, replica := f.aheadNode.report, f.aheadNode.report.Map(f.id)
+	detail := protocol.SanitizeLine(fmt.Sprintf("%s is ahead of the registry: it has epoch %d, version %d, and generation %d (%s)",
+		f.aheadNode.name, replica.Epoch, replica.Version, report.Generation.Count, report.Generation.ID), protocol.MaxDetail/2)
+	isEvent := func(e registry.HistoryEvent) bool { return e.Map == f.id && e.Detail == detail }
 	switch {
-	case slices.ContainsFunc(m.reg.History, isNote):
-		m.housekeeping.wantedStaleFlag = m.reg.Generations.NewStaleFlag(rebuild.GenerationLeap / 2)
-	case f.now.Sub(m.housekeeping.noteProposedAt) >= m.cfg.ProposalTimeout:
-		m.housekeeping.noteProposedAt = f.now
-		note := &registry.HistoryEvent{Kind: "registry-behind", Map: f.id, Node: f.ahead.name, Detail: detail}
-		m.propose(f.ahead.name, registry.Command{Note: note})
+	case slices.ContainsFunc(m.reg.History, isEvent):
+		m.housekeeping.pendingStaleMarker = m.reg.Generations.NewStaleMarker(rebuild.GenerationBump / 2)
+	case f.now.Sub(m.housekeeping.eventProposedAt) >= m.cfg.ProposalTimeout:
+		m.housekeeping.eventProposedAt = f.now
+		event := &registry.HistoryEvent{Kind: "registry-behind", Map: f.id, Node: f.aheadNode.name, Detail: detail}
+		m.propose(f.aheadNode.name, registry.Command{RecordEvent: event})
 	}
 }
 
@@ -54,10 +54,10 @@ func (d *decision) rejectStaleRegistry() {
 // monitor's own ID.
 func (m *Monitor) generationID() string {
 	switch {
-	case m.staleFlag != "":
-		return m.staleFlag
-	case m.reg.Generations.IsStaleFlag(m.housekeeping.wantedStaleFlag):
-		return m.housekeeping.wantedStaleFlag
+	case m.staleMarker != "":
+		return m.staleMarker
+	case m.reg.Generations.IsStaleMarker(m.housekeeping.pendingStaleMarker):
+		return m.housekeeping.pendingStaleMarker
 	}
 	return m.cfg.Generation
 }

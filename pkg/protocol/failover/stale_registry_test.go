@@ -25,7 +25,7 @@ func TestStaleRegistry_FlagSurvivesRestarts(t *testing.T) {
 		f.requireBlocked("registry is stale", "understudy cluster recover")
 	}
 	require.Empty(t, f.promotions())
-	require.False(t, f.reg.Generations.Knows(f.nodes["B"].Generation))
+	require.False(t, f.reg.Generations.Contains(f.nodes["B"].Generation))
 	f.advance(3 * time.Minute)
 	require.Equal(t, before+3, f.reg.Generations.Latest().Count, "the generation still advances every minute")
 }
@@ -48,7 +48,7 @@ func TestStaleRegistry_FlagOutlivesReportingNode(t *testing.T) {
 	require.Empty(t, f.promotions())
 	f.requireBlocked("registry is stale", "understudy cluster recover")
 	require.False(t, f.m.Explain(0, f.now).Nodes[1].Promotable)
-	_, err := f.m.ReviewChange(*registrytest.Change(f.reg.Maps[0].Version, 1, replicaID("A", 1), "A", "B").ChangeInSync, f.now)
+	_, err := f.m.ValidateChange(*registrytest.Change(f.reg.Maps[0].Version, 1, replicaID("A", 1), "A", "B").ChangeInSync, f.now)
 	require.Equal(t, problem.RegistryBehind, problem.CodeOf(err))
 	f.m.SetLeader(false, f.now)
 	f.requireBlocked("registry is stale", "understudy cluster recover")
@@ -56,17 +56,17 @@ func TestStaleRegistry_FlagOutlivesReportingNode(t *testing.T) {
 
 func TestStaleRegistry_RebuildClearsFlag(t *testing.T) {
 	f := staleByVersion(t)
-	mark := f.reg.Generations.StaleFlag()
+	marker := f.reg.Generations.StaleMarker()
 	f.nodes["B"].Maps[0].Version = f.reg.Maps[0].Version
 	f.advance(time.Second)
 	f.requireRebuildRejected(RebuildRequest{Reason: "r"}, problem.WouldLoseData, "B may know the other nodes only from this old copy")
 	c, err := f.m.Rebuild(RebuildRequest{Reason: "r", Force: true}, f.now)
 	require.NoError(t, err)
 	require.NoError(t, f.apply(registry.Command{Rebuild: c}))
-	require.NoError(t, f.apply(registry.Command{Observe: &registry.Observe{Generation: mark}}), "a late command")
+	require.NoError(t, f.apply(registry.Command{AdvanceGeneration: &registry.AdvanceGeneration{Generation: marker}}), "a late command")
 	f.pushConfig()
 	f.advance(time.Second)
-	require.Empty(t, f.reg.Generations.StaleFlag())
+	require.Empty(t, f.reg.Generations.StaleMarker())
 	require.Equal(t, "m2", f.reg.Generations.Latest().ID)
 }
 
@@ -76,7 +76,7 @@ func TestStaleRegistry_RebuildPrecedesStoredFlag(t *testing.T) {
 	f.holdProposals = true
 	f.nodes["A"].Generation = protocol.Generation{ID: "m2", Count: 2}
 	f.advance(time.Second)
-	require.Empty(t, f.reg.Generations.StaleFlag())
+	require.Empty(t, f.reg.Generations.StaleMarker())
 	_, err := f.m.Rebuild(RebuildRequest{Reason: "r", Force: true}, f.now)
 	require.NoError(t, err)
 }
@@ -90,13 +90,13 @@ func TestStaleRegistry_NotFlaggedByLaggingLeader(t *testing.T) {
 	f.nodes["A"].Generation = protocol.Generation{ID: "m2", Count: 2}
 	f.advance(5 * time.Second)
 	f.holdProposals = false
-	late := f.proposed
-	require.NoError(t, f.apply(registry.Command{Observe: &registry.Observe{Generation: "m2"}}))
-	for _, c := range late {
+	delayed := f.proposed
+	require.NoError(t, f.apply(registry.Command{AdvanceGeneration: &registry.AdvanceGeneration{Generation: "m2"}}))
+	for _, c := range delayed {
 		require.NoError(t, f.apply(c))
 	}
 	f.advance(time.Second)
-	require.Empty(t, f.reg.Generations.StaleFlag())
+	require.Empty(t, f.reg.Generations.StaleMarker())
 	require.Equal(t, "B", f.m.Prediction(0, f.now).Candidate)
 }
 
@@ -110,7 +110,7 @@ func TestStaleRegistry_NotFlaggedByForeignGeneration(t *testing.T) {
 	f.crash("c")
 	f.advance(2 * time.Second)
 	require.Contains(t, f.reg.Nodes, "c")
-	require.Empty(t, f.reg.Generations.StaleFlag())
+	require.Empty(t, f.reg.Generations.StaleMarker())
 	require.Equal(t, "B", f.m.Prediction(0, f.now).Candidate)
 }
 

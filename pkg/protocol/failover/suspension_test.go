@@ -13,11 +13,11 @@ import (
 // suspend suspends the monitor for d. Probes in flight time out in the meantime.
 func (f *fixture) suspend(d time.Duration) {
 	f.now = f.now.Add(d)
-	f.m.Awake(f.now)
+	f.m.DetectPause(f.now)
 	f.runEffects()
 }
 
-func TestSuspension_StopsSilenceClock(t *testing.T) {
+func TestSuspension_PausesExpiryTimer(t *testing.T) {
 	cluster := func(t *testing.T) *fixture { return newReadyFixture(t, registrytest.Bootstrapped(t, "A", "B").Reg) }
 	throttle := func(f *fixture) {
 		for range 50 {
@@ -47,15 +47,15 @@ func TestSuspension_StopsSilenceClock(t *testing.T) {
 	})
 	t.Run("an unresponsive primary is replaced", func(t *testing.T) {
 		f := cluster(t)
-		f.silent["A"] = true
+		f.unresponsive["A"] = true
 		throttle(f)
 		f.requirePromoted("B", "primary-down")
 	})
 	t.Run("probes that time out during a pause do not count", func(t *testing.T) {
 		f := cluster(t)
-		f.silent["A"] = true
-		for len(f.probes) < 3 && !f.isDown("A") {
-			f.m.ConnClosed("A", f.nodes["A"].Incarnation, f.now)
+		f.unresponsive["A"] = true
+		for len(f.pendingProbes) < 3 && !f.isDown("A") {
+			f.m.HandleConnClosed("A", f.nodes["A"].Incarnation, f.now)
 			f.runEffects()
 			f.advance(10 * ms)
 		}
@@ -74,10 +74,10 @@ func TestSuspension_StopsSilenceClock(t *testing.T) {
 		for phase := range time.Duration(10) {
 			f := cluster(t)
 			f.advance(phase * 10 * ms)
-			f.silent["A"] = true
+			f.unresponsive["A"] = true
 			f.suspend(time.Hour)
 			f.advance(300 * ms)
-			f.silent["A"] = false
+			f.unresponsive["A"] = false
 			f.heartbeat("A")
 			f.advance(time.Second)
 			require.Empty(t, f.promotions())
@@ -112,7 +112,7 @@ func TestSuspension_ProbesKeepRemainingTime(t *testing.T) {
 	reg.Settings.HeartbeatExpiry = protocol.Duration(3 * time.Second)
 	f := newReadyFixture(t, reg)
 	f.advance(3 * time.Second)
-	f.silent["A"] = true
+	f.unresponsive["A"] = true
 	var longest time.Duration
 	for range 25 {
 		f.suspend(300 * ms)
@@ -120,7 +120,7 @@ func TestSuspension_ProbesKeepRemainingTime(t *testing.T) {
 		if f.isDown("A") {
 			break
 		}
-		for _, probe := range f.probes {
+		for _, probe := range f.pendingProbes {
 			longest = max(longest, probe.Timeout)
 		}
 	}

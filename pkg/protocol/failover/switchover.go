@@ -38,23 +38,23 @@ type plan struct {
 	reason, by   string
 	quiesceError string // why the primary failed to quiesce
 
-	// loss and lastHeard are recorded in the history event of a forced failover.
-	loss      string
-	lastHeard time.Time
+	// loss and lastContact are recorded in the history event of a forced failover.
+	loss        string
+	lastContact time.Time
 }
 
 // planPhase is the progress of a plan.
 type planPhase uint8
 
 const (
-	planBegun     planPhase = iota // nothing has been requested yet
+	planStarted   planPhase = iota // nothing has been requested yet
 	planQuiescing                  // the primary has been asked to quiesce
 	planQuiesced                   // the new primary has every record
 	planPromoting                  // the promotion has been proposed
 )
 
-// beginPlan stores a plan to promote the given node and returns its ID. The rules then execute it.
-func (d *decision) beginPlan(p plan, to *watchedNode) uint64 {
+// startPlan stores a plan to promote the given node and returns its ID. The rules then execute it.
+func (d *decision) startPlan(p plan, to *watchedNode) uint64 {
 	f := d.facts
 	d.m.lastRequestID++
 	p.requestID = d.m.lastRequestID
@@ -63,7 +63,7 @@ func (d *decision) beginPlan(p plan, to *watchedNode) uint64 {
 	p.to, p.toName = to.incarnation(), to.name
 	f.watched.plan = &p
 	f.watched.loggedWait, f.watched.rejection = "", nil
-	d.again = true
+	d.reevaluate = true
 
 	if p.kind == registry.KindSwitchover {
 		f.watched.report = nil // The primary is serving, so any earlier failure report is obsolete.
@@ -71,7 +71,7 @@ func (d *decision) beginPlan(p plan, to *watchedNode) uint64 {
 	report := d.startReport()
 	report.Kind, report.Cause = p.kind, p.cause
 	report.Epoch, report.To = f.config.Epoch+1, p.toName
-	report.Reason, report.By, report.Asked = p.reason, p.by, f.now
+	report.Reason, report.By, report.RequestedAt = p.reason, p.by, f.now
 	d.log(LogInfo, report.From, p.kind+" started",
 		fmt.Sprintf("from %s to %s (%s)", report.From, report.To, report.describeCause()))
 	return p.requestID
@@ -103,15 +103,15 @@ type QuiesceResponse struct {
 	Err      string            // why the primary failed to quiesce; empty on success
 }
 
-// AwaitsQuiesce reports whether the given plan is still waiting for the response to its [EffectQuiesce].
-func (m *Monitor) AwaitsQuiesce(id protocol.MapID, requestID uint64) bool {
+// IsQuiescePending reports whether the given plan is still waiting for the response to its [EffectQuiesce].
+func (m *Monitor) IsQuiescePending(id protocol.MapID, requestID uint64) bool {
 	p := m.watchMap(id).plan
 	return p != nil && p.requestID == requestID && p.phase == planQuiescing
 }
 
-// QuiesceResponded handles the response to [EffectQuiesce]. It ignores responses for earlier plans.
-func (m *Monitor) QuiesceResponded(response QuiesceResponse, now time.Time) {
-	if !m.AwaitsQuiesce(response.Map, response.Request) {
+// HandleQuiesceResponse handles the response to [EffectQuiesce]. It ignores responses for earlier plans.
+func (m *Monitor) HandleQuiesceResponse(response QuiesceResponse, now time.Time) {
+	if !m.IsQuiescePending(response.Map, response.Request) {
 		return
 	}
 	watched := m.watchMap(response.Map)
@@ -120,7 +120,7 @@ func (m *Monitor) QuiesceResponded(response QuiesceResponse, now time.Time) {
 		p.quiesceError = response.Err
 	} else {
 		p.phase = planQuiesced
-		watched.report.Quiesced = now
+		watched.report.QuiescedAt = now
 		m.emit(Effect{
 			Kind: EffectLog, Map: response.Map, Node: p.toName, Text: "primary quiesced",
 			Detail: "everything up to " + response.Position.String() + " is in sync",
@@ -141,8 +141,8 @@ func (d *decision) promoteQuiesced() {
 func (d *decision) promoteRequested() {
 	p := d.facts.watched.plan
 	p.phase = planPromoting
-	down, unfit := d.facts.downAndUnfit()
-	d.promote(p.to, down, unfit)
+	down, ineligible := d.facts.downAndIneligible()
+	d.promote(p.to, down, ineligible)
 }
 
 // promoteForced promotes a replica that is not in sync.
@@ -152,7 +152,7 @@ func (d *decision) promoteForced() {
 	p.phase = planPromoting
 	d.propose(registry.Command{ForcedFailover: &registry.ForcedFailover{
 		Map: f.id, Version: f.config.Version, Primary: p.to, Reason: p.reason, By: p.by,
-		LossExpected: p.loss, LastHeard: p.lastHeard,
+		ExpectedLoss: p.loss, LastContact: p.lastContact,
 	}})
 }
 
@@ -162,34 +162,34 @@ func (f *facts) checkPlan() error {
 	if p == nil {
 		return nil
 	}
-	late := !f.now.Before(p.deadline)
+	expired := !f.now.Before(p.deadline)
 	switch {
 	case !f.m.leader:
 		return errors.New("this monitor is no longer the leader")
 	case f.config.Epoch == p.epoch:
-		return f.checkPlanTarget(late)
+		return f.checkPlanTarget(expired)
 	case f.config.Epoch != p.epoch+1 || f.config.Primary != p.to:
 		return fmt.Errorf("%s has become the primary of epoch %d in the meantime", f.primaryName(), f.config.Epoch)
 	case f.cause != "":
 		return fmt.Errorf("%s took over in epoch %d and cannot serve (%s)", p.toName, f.config.Epoch, f.cause)
-	case late:
+	case expired:
 		return fmt.Errorf("%s took over in epoch %d but is not serving yet: check its standbys", p.toName, f.config.Epoch)
 	}
 	return nil
 }
 
 // checkPlanTarget returns an error if the plan's target can no longer be promoted.
-func (f *facts) checkPlanTarget(late bool) error {
+func (f *facts) checkPlanTarget(expired bool) error {
 	p := f.watched.plan
 	to := f.m.byUUID[p.to.UUID]
 	switch {
-	case p.phase == planPromoting && f.isOutcomeAwaited():
+	case p.phase == planPromoting && f.isProposalPending():
 		return nil // The proposal cannot be withdrawn, so wait for its outcome.
 	case p.kind == registry.KindSwitchover && f.cause != "":
 		return fmt.Errorf("the primary failed (%s): failing over instead", f.cause)
 	case p.quiesceError != "":
 		return errors.New("failed to quiesce the primary: " + p.quiesceError)
-	case late:
+	case expired:
 		return errors.New("timed out after " + (f.m.cfg.SwitchoverTimeout + f.m.networkSlack()).String())
 	case to == nil || to.entry.Incarnation != p.to.Incarnation:
 		return errors.New(p.toName + " has restarted in the meantime")
@@ -208,18 +208,18 @@ func (f *facts) checkPlanTarget(late bool) error {
 // abortPlan aborts the plan and reports the reason.
 func (d *decision) abortPlan() {
 	f := d.facts
-	why := f.checkPlan().Error()
+	reason := f.checkPlan().Error()
 	p := f.watched.plan
 	f.watched.plan = nil
-	d.again = true
-	if report := f.watched.report; report != nil && !report.Asked.IsZero() && f.config.Primary != p.to {
+	d.reevaluate = true
+	if report := f.watched.report; report != nil && !report.RequestedAt.IsZero() && f.config.Primary != p.to {
 		f.watched.report = nil // The report belongs to the plan. A subsequent failover starts a new one.
 	}
 	if p.cause != causeOperator {
 		d.backOff(p.cause)
 	}
-	d.log(LogWarn, p.toName, p.kind+" aborted", why)
-	d.m.emit(Effect{Kind: EffectRequestDone, Map: f.id, Node: p.toName, Request: p.requestID, Text: why})
+	d.log(LogWarn, p.toName, p.kind+" aborted", reason)
+	d.m.emit(Effect{Kind: EffectRequestDone, Map: f.id, Node: p.toName, Request: p.requestID, Text: reason})
 }
 
 // backoff delays the retry of a failed automatic switchover, so that the monitor does not quiesce the primary
@@ -251,7 +251,7 @@ func (f *facts) isBackingOff(cause string) bool {
 // neededSwitchover returns the plan and target for a healthy primary that must hand over its role, or an error if no
 // standby can take over. All results are zero if no switchover is needed.
 func (f *facts) neededSwitchover() (p plan, to *watchedNode, err error) {
-	if !f.isSettled() {
+	if !f.isStable() {
 		return plan{}, nil, nil
 	}
 	p.kind = registry.KindSwitchover
@@ -300,7 +300,7 @@ func (f *facts) checkSwitchover() error {
 // switchOver starts the switchover returned by neededSwitchover.
 func (d *decision) switchOver() {
 	p, to, _ := d.facts.neededSwitchover()
-	d.beginPlan(p, to)
+	d.startPlan(p, to)
 }
 
 // rebalanceTarget returns the standby to promote in order to spread load, or nil. Its node must be the primary of at
@@ -312,7 +312,7 @@ func (f *facts) rebalanceTarget() *watchedNode {
 		return nil
 	}
 	// Leave a primary in place if an operator chose it, or if it has just replaced a degraded one.
-	if f.config.Placed || f.inDegradedCooldown() || !f.canRebalance() || f.isBackingOff(causeBalance) {
+	if f.config.Pinned || f.inDegradedCooldown() || !f.canRebalance() || f.isBackingOff(causeBalance) {
 		return nil
 	}
 	to, _ := f.switchoverTarget()
@@ -335,7 +335,7 @@ func (d *decision) rebalancePrimary() {
 	d.m.changedAt = f.now
 	reason := fmt.Sprintf("%s is the primary of %d maps, and %s of %d",
 		from.name, d.m.load[from.entry.UUID].Primaries, to.name, d.m.load[to.entry.UUID].Primaries)
-	d.beginPlan(plan{kind: registry.KindSwitchover, cause: causeBalance, reason: reason}, to)
+	d.startPlan(plan{kind: registry.KindSwitchover, cause: causeBalance, reason: reason}, to)
 }
 
 // stoppingStandby returns an in-sync standby that is stopping but not yet marked as leaving, or nil.

@@ -51,10 +51,10 @@ func (f *facts) isAhead(a, b *watchedNode) bool {
 	return a.report.Map(f.id).Position.Compare(b.report.Map(f.id).Position) > 0
 }
 
-// awaitedReplicas returns the names of the in-sync replicas for which the candidate's promotion waits: those without a
+// uncomparedReplicas returns the names of the in-sync replicas for which the candidate's promotion waits: those without a
 // recent report, and those that are ahead but cannot be promoted. It returns nil if the promotion need not wait. While
 // the primary is healthy, the result is a prediction that assumes its failure.
-func (f *facts) awaitedReplicas() (names []string) {
+func (f *facts) uncomparedReplicas() (names []string) {
 	c := f.candidate
 	if c == nil || !c.isUnverified(f.id) || f.comparisonTimeLeft() <= 0 {
 		return nil
@@ -65,7 +65,7 @@ func (f *facts) awaitedReplicas() (names []string) {
 		case w == c:
 		case w == nil: // Its data directory was replaced, so that was the faulty disk.
 			compared = true
-		case w.isDead() || w.isSuspect() || f.now.Sub(w.live().HeardAt) > w.expiry() || (w == f.primary && f.cause == ""):
+		case w.isDead() || w.isSuspect() || f.now.Sub(w.liveness().LastContact) > w.expiry() || (w == f.primary && f.cause == ""):
 			names = append(names, w.name)
 		case f.isAhead(w, c):
 			names, behind = append(names, w.name), true
@@ -81,21 +81,21 @@ func (f *facts) awaitedReplicas() (names []string) {
 
 // comparisonTimeLeft returns how much longer the promotion of an unverified candidate may wait.
 func (f *facts) comparisonTimeLeft() time.Duration {
-	return f.m.cfg.ForcedFailoverDelay - f.now.Sub(f.candidate.live().FirstHeardAt)
+	return f.m.cfg.ForcedFailoverDelay - f.now.Sub(f.candidate.liveness().FirstContact)
 }
 
-// describeComparison returns the status line of a promotion that waits for awaitedReplicas.
+// describeComparison returns the status line of a promotion that waits for uncomparedReplicas.
 func (f *facts) describeComparison() string {
 	return fmt.Sprintf("%s has restarted, and its promotion waits up to %s more for %s, which may have a longer journal",
 		f.candidate.name, (f.comparisonTimeLeft() + time.Second - 1).Truncate(time.Second),
-		strings.Join(f.awaitedReplicas(), " or "))
+		strings.Join(f.uncomparedReplicas(), " or "))
 }
 
-// describeComparisonRisk names the command that ends the wait for awaitedReplicas, and what it can lose.
+// describeComparisonRisk names the command that ends the wait for uncomparedReplicas, and what it can lose.
 func (f *facts) describeComparisonRisk() string {
 	return fmt.Sprintf("nothing if %s returns in time. To promote %s now, run understudy failover --map %s: "+
 		"that loses acknowledged writes if the disk of %[2]s is corrupt or was rolled back",
-		strings.Join(f.awaitedReplicas(), " or "), f.candidate.name, f.m.reg.MapName(f.id))
+		strings.Join(f.uncomparedReplicas(), " or "), f.candidate.name, f.m.reg.MapName(f.id))
 }
 
 // awaitComparison logs the wait. The message omits the time left, so that it is logged only once.

@@ -55,7 +55,7 @@ func TestUnverified_IsComparedBeforePromotion(t *testing.T) {
 	})
 	t.Run("a report from before the monitor's pause is no comparison", func(t *testing.T) {
 		f := newReadyFixture(t, registrytest.Bootstrapped(t, "A", "B").Reg)
-		f.silent["B"] = true
+		f.unresponsive["B"] = true
 		f.suspend(time.Minute)
 		f.restartWithJournal("A", seq(f, 15))
 		f.advance(time.Second)

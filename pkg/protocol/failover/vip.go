@@ -27,8 +27,8 @@ import (
 // switch restarts, both nodes lose carrier, but they notice the loss and the recovery at different times.
 const vipDelay = 3 * time.Second
 
-// noteVIP records the virtual IP state from the node's latest report.
-func (w *watchedNode) noteVIP(now time.Time) {
+// recordVIPState records the virtual IP state from the node's latest report.
+func (w *watchedNode) recordVIPState(now time.Time) {
 	if v := w.report.VIP; v.Address != "" && !v.Usable {
 		w.vipUnusableAt = now
 	}

@@ -63,8 +63,8 @@ func TestVIP_MovesOncePerCooldown(t *testing.T) {
 	f.unplug("A")
 	f.advance(3100 * ms)
 	f.requireVIPHandover("A", "B")
-	require.NotZero(t, f.reg.Maps[0].Relieved)
-	next := f.reg.Maps[0].Relieved.Add(10 * time.Minute)
+	require.NotZero(t, f.reg.Maps[0].DegradedFailoverAt)
+	next := f.reg.Maps[0].DegradedFailoverAt.Add(10 * time.Minute)
 
 	f.m = New(DefaultConfig(), f.reg, f.now) // a new leader
 	f.m.SetLeader(true, f.now)
@@ -90,7 +90,7 @@ func TestVIP_StaysWithoutBetterStandby(t *testing.T) {
 		},
 		"the VIP is merely filtered": func(f *fixture, b *protocol.NodeReport) {
 			f.plug("A")
-			b.VIP.Unanswered = true
+			b.VIP.ProbeFailed = true
 		},
 		"failover is paused": func(f *fixture, _ *protocol.NodeReport) {
 			s := f.reg.Settings
@@ -106,7 +106,7 @@ func TestVIP_StaysWithoutBetterStandby(t *testing.T) {
 			f.advance(5 * time.Second)
 			require.Empty(t, f.quiesces)
 			require.Empty(t, f.promotions())
-			require.Empty(t, f.ended, "no switchover is started and aborted")
+			require.Empty(t, f.completedRequests, "no switchover is started and aborted")
 		})
 	}
 }
@@ -148,7 +148,7 @@ func TestVIP_BootstrapPrefersCapableNode(t *testing.T) {
 	f := newEmptyCluster(t, "a", "b")
 	f.unplug("a")
 	f.runCluster(2 * time.Second)
-	require.Equal(t, "b", f.reg.NameOf(f.reg.Maps[0].Primary.UUID))
+	require.Equal(t, "b", f.reg.NodeName(f.reg.Maps[0].Primary.UUID))
 }
 
 func TestVIP_MovesOnlyDefaultMap(t *testing.T) {

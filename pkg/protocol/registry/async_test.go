@@ -21,7 +21,7 @@ func asAsyncStandby(u protocol.UUID, incarnation uint64) registry.Command {
 // readyForAsyncStandbys returns a cluster at AsyncStandbyLevel with A and B in sync. The nodes keep their incarnations.
 func readyForAsyncStandbys(t *testing.T) *registrytest.Cluster {
 	c := registrytest.Bootstrapped(t, "A", "B")
-	c.Rejects(problem.UnsupportedVersion, asAsyncStandby("F", 1))
+	c.RequireRejected(problem.UnsupportedVersion, asAsyncStandby("F", 1))
 	for _, n := range c.Reg.Nodes {
 		c.MustApply(withLevel(n.UUID, 1, protocol.AsyncStandbyLevel))
 	}
@@ -36,8 +36,8 @@ func TestAsyncStandby_NeverJoinsInSyncSet(t *testing.T) {
 	c.MustApply(registrytest.Members(c.Version(), "A", "B", "F")) // decided before F was known to be async
 	r := c.Config()
 	require.False(t, r.IsMember("F"))
-	c.Rejects(problem.BadRequest, registrytest.Change(r.Version, r.Epoch, r.Primary, "A", "B", "F"))
-	c.Rejects(problem.WouldLoseData, registrytest.Promote(r.Version, protocol.ReplicaIncarnation{UUID: "F", Incarnation: c.Reg.Nodes["F"].Incarnation}))
+	c.RequireRejected(problem.BadRequest, registrytest.Change(r.Version, r.Epoch, r.Primary, "A", "B", "F"))
+	c.RequireRejected(problem.WouldLoseData, registrytest.Promote(r.Version, protocol.ReplicaIncarnation{UUID: "F", Incarnation: c.Reg.Nodes["F"].Incarnation}))
 
 	c.MustApply(asAsyncStandby("F", 2))
 	require.Equal(t, r.Version, c.Version(), "its restart must not invalidate pending requests")
@@ -47,7 +47,7 @@ func TestAsyncStandby_CannotHostNewMap(t *testing.T) {
 	c := readyForAsyncStandbys(t)
 	c.MustApply(asAsyncStandby("F", 1))
 	f := protocol.ReplicaIncarnation{UUID: "F", Incarnation: c.Reg.Nodes["F"].Incarnation}
-	c.Rejects(problem.TooFewReplicas, registry.Command{CreateMap: &registry.CreateMap{Map: 7, Name: "orders", Nodes: []protocol.ReplicaIncarnation{f}}})
+	c.RequireRejected(problem.TooFewReplicas, registry.Command{CreateMap: &registry.CreateMap{Map: 7, Name: "orders", Nodes: []protocol.ReplicaIncarnation{f}}})
 }
 
 func TestAsyncStandby_LeavesMembers(t *testing.T) {
@@ -66,7 +66,7 @@ func TestAsyncStandby_CountIsLimited(t *testing.T) {
 		c.MustApply(asAsyncStandby(protocol.UUID(fmt.Sprint("F", i)), 1))
 	}
 	c.MustApply(asAsyncStandby("F0", 2))
-	c.Rejects(problem.Forbidden, asAsyncStandby("G", 1))
+	c.RequireRejected(problem.Forbidden, asAsyncStandby("G", 1))
 	c.MustApply(registry.Command{Remove: &registry.Remove{Node: "F0"}})
 	require.False(t, c.Config().IsAsync("F0"))
 	c.MustApply(asAsyncStandby("G", 1))

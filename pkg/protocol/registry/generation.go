@@ -41,8 +41,8 @@ func (g Generations) Latest() protocol.Generation {
 	return g.List[len(g.List)-1]
 }
 
-// Knows reports whether generation is in this registry's past or is too old to verify.
-func (g Generations) Knows(generation protocol.Generation) bool {
+// Contains reports whether generation is in this registry's past or is too old to verify.
+func (g Generations) Contains(generation protocol.Generation) bool {
 	if generation.Count <= g.AcceptedUpTo {
 		return true
 	}
@@ -58,38 +58,38 @@ func (g Generations) Knows(generation protocol.Generation) bool {
 // unless stored is unknown to this registry, which prevents a stale registry from erasing the only evidence of a newer
 // one.
 func (g Generations) GenerationToStore(stored protocol.Generation) protocol.Generation {
-	if next := g.Latest(); next.Count > stored.Count && g.Knows(stored) {
+	if next := g.Latest(); next.Count > stored.Count && g.Contains(stored) {
 		return next
 	}
 	return stored
 }
 
-// staleFlagPrefix is the ID prefix of a stale flag. Random IDs never start with it.
-const staleFlagPrefix = "old:"
+// staleMarkerPrefix is the ID prefix of a stale flag. Random IDs never start with it.
+const staleMarkerPrefix = "old:"
 
-// StaleFlag returns the generation ID that flags the registry as stale, or "" if there is none.
+// StaleMarker returns the generation ID that flags the registry as stale, or "" if there is none.
 //
 // Encoding the flag as a generation ID avoids the need for a feature level, because an older monitor stores it like any
 // other ID. While the flag is set, every leader uses it in place of its own ID, so the list stops growing and neither
 // the flag nor any other generation is evicted. A registry rebuild clears the list.
-func (g Generations) StaleFlag() string {
+func (g Generations) StaleMarker() string {
 	for _, last := range slices.Backward(g.List) {
-		if g.IsStaleFlag(last.ID) {
+		if g.IsStaleMarker(last.ID) {
 			return last.ID
 		}
 	}
 	return ""
 }
 
-// NewStaleFlag returns a stale flag that remains in effect until AcceptedUpTo reaches the latest count plus lead. A
+// NewStaleMarker returns a stale flag that remains in effect until AcceptedUpTo reaches the latest count plus lead. A
 // registry rebuild must skip more than lead counts, or a delayed command could flag the rebuilt registry.
-func (g Generations) NewStaleFlag(lead uint64) string {
-	return staleFlagPrefix + strconv.FormatUint(g.Latest().Count+lead, 10)
+func (g Generations) NewStaleMarker(margin uint64) string {
+	return staleMarkerPrefix + strconv.FormatUint(g.Latest().Count+margin, 10)
 }
 
-// IsStaleFlag reports whether id is a stale flag that has not been cleared by a registry rebuild.
-func (g Generations) IsStaleFlag(id string) bool {
-	count, ok := strings.CutPrefix(id, staleFlagPrefix)
+// IsStaleMarker reports whether id is a stale flag that has not been cleared by a registry rebuild.
+func (g Generations) IsStaleMarker(id string) bool {
+	count, ok := strings.CutPrefix(id, staleMarkerPrefix)
 	if !ok {
 		return false
 	}
@@ -110,14 +110,14 @@ func (g Generations) withGeneration(id string) Generations {
 	return g
 }
 
-// Observe starts a new generation and records each map's highest known commit position. It changes no map version, so
+// AdvanceGeneration starts a new generation and records each map's highest known commit position. It changes no map version, so
 // it never invalidates another command.
-type Observe struct {
+type AdvanceGeneration struct {
 	Committed  map[protocol.MapID]protocol.Position `json:"committed"`
 	Generation string                               `json:"stamp"` // random ID of the proposing process, or a stale flag
 }
 
-func (o Observe) apply(reg Registry) Registry {
+func (o AdvanceGeneration) apply(reg Registry) Registry {
 	reg.Committed = MaxPositions(reg.Committed, o.Committed)
 	reg.Generations = reg.Generations.withGeneration(o.Generation)
 	return reg

@@ -16,12 +16,12 @@ func leave(node string, n uint64) registry.Command {
 }
 
 func forcedFailover(v protocol.Version, p protocol.ReplicaIncarnation) registry.Command {
-	return registry.Command{ForcedFailover: &registry.ForcedFailover{Version: v, Primary: p, Reason: "the room burnt", By: "ann", LossExpected: "5 records", LastHeard: testTime}}
+	return registry.Command{ForcedFailover: &registry.ForcedFailover{Version: v, Primary: p, Reason: "the room burnt", By: "ann", ExpectedLoss: "5 records", LastContact: testTime}}
 }
 
 func TestMaintenance_KeepsReplicaOutOfSync(t *testing.T) {
 	c := registrytest.Bootstrapped(t, "A", "B")
-	c.Rejects(problem.NotFound, registrytest.Maintenance("nobody", true))
+	c.RequireRejected(problem.NotFound, registrytest.Maintenance("nobody", true))
 	v := c.Version()
 	c.MustApply(registrytest.Maintenance("B", true))
 	require.True(t, c.Reg.Nodes["B"].Maintenance)
@@ -37,7 +37,7 @@ func TestMaintenance_KeepsReplicaOutOfSync(t *testing.T) {
 	require.Equal(t, []protocol.UUID{"B"}, c.Config().Leaving, "a restart does not end maintenance")
 	c.MustApply(registrytest.Change(c.Version(), 1, replicaID("A", 1), "A"))
 	require.Equal(t, []protocol.UUID{"B"}, c.Config().InMaintenance)
-	c.Rejects(problem.BadRequest, registrytest.Change(c.Version(), 1, replicaID("A", 1), "A", "B"))
+	c.RequireRejected(problem.BadRequest, registrytest.Change(c.Version(), 1, replicaID("A", 1), "A", "B"))
 	c.MustApply(registrytest.Change(c.Version(), 1, replicaID("A", 1), "A"))
 	c.MustApply(registrytest.Maintenance("B", false))
 	require.Empty(t, c.Config().InMaintenance)
@@ -57,7 +57,7 @@ func TestMaintenance_RejectsRemovedNode(t *testing.T) {
 	c := registrytest.Bootstrapped(t, "A", "B")
 	c.MustApply(registry.Command{Remove: &registry.Remove{Node: "C"}})
 	for _, on := range []bool{true, false} {
-		require.Contains(t, c.Rejects(problem.StaleVersion, registrytest.Maintenance("C", on)), "C was removed from the cluster")
+		require.Contains(t, c.RequireRejected(problem.StaleVersion, registrytest.Maintenance("C", on)), "C was removed from the cluster")
 	}
 }
 
@@ -80,7 +80,7 @@ func TestMaintenance_FollowsNewDirectory(t *testing.T) {
 	require.Equal(t, []protocol.UUID{"A", "B2", "C"}, c.Config().Members)
 	require.Equal(t, []protocol.UUID{"B"}, c.Config().Leaving)
 	c.MustApply(registrytest.Change(c.Version(), 1, replicaID("A", 1), "A"))
-	c.Rejects(problem.BadRequest, registrytest.Change(c.Version(), 1, replicaID("A", 1), "A", "B2"))
+	c.RequireRejected(problem.BadRequest, registrytest.Change(c.Version(), 1, replicaID("A", 1), "A", "B2"))
 }
 
 func TestMaintenance_TracksMemberChanges(t *testing.T) {
@@ -103,8 +103,8 @@ func TestMaintenance_TracksMemberChanges(t *testing.T) {
 
 func TestLeave_MarksOnlyInSyncStandby(t *testing.T) {
 	c := registrytest.Bootstrapped(t, "A", "B")
-	c.Rejects(problem.StaleVersion, leave("nobody", 1))
-	c.Rejects(problem.StaleVersion, leave("B", 2))
+	c.RequireRejected(problem.StaleVersion, leave("nobody", 1))
+	c.RequireRejected(problem.StaleVersion, leave("B", 2))
 	v := c.Version()
 	c.MustApply(leave("A", 1))
 	c.MustApply(leave("C", 1))
@@ -117,14 +117,14 @@ func TestLeave_MarksOnlyInSyncStandby(t *testing.T) {
 	require.Equal(t, v+1, c.Version(), "leaving is idempotent")
 	c.MustApply(registrytest.Register("B", 2))
 	require.Empty(t, c.Config().Leaving)
-	c.Rejects(problem.StaleVersion, leave("B", 1))
+	c.RequireRejected(problem.StaleVersion, leave("B", 1))
 }
 
 func TestSetMembers_MarksFormerMemberLeaving(t *testing.T) {
 	c := registrytest.Bootstrapped(t, "A", "B")
-	c.Rejects(problem.BadRequest, registrytest.Members(c.Version()))
-	c.Rejects(problem.BadRequest, registrytest.Members(c.Version(), "A", "nobody"))
-	c.Rejects(problem.BadRequest, registrytest.Members(c.Version(), "A", "A"))
+	c.RequireRejected(problem.BadRequest, registrytest.Members(c.Version()))
+	c.RequireRejected(problem.BadRequest, registrytest.Members(c.Version(), "A", "nobody"))
+	c.RequireRejected(problem.BadRequest, registrytest.Members(c.Version(), "A", "A"))
 	c.MustApply(registrytest.Members(c.Version(), "A", "C"))
 	require.Equal(t, []protocol.UUID{"A", "C"}, c.Config().Members)
 	require.Equal(t, []protocol.UUID{"A", "B"}, c.Config().InSync, "only the primary removes")
@@ -167,7 +167,7 @@ func TestChangeInSync_AddsOnlyRegisteredIncarnation(t *testing.T) {
 	c.MustApply(registerAt("B", 2, "elsewhere:1"))
 	add := registrytest.Change(c.Version(), 1, replicaID("A", 1), "A", "B")
 	add.ChangeInSync.Added = []protocol.ReplicaIncarnation{replicaID("B", 1)}
-	c.Rejects(problem.StaleVersion, add)
+	c.RequireRejected(problem.StaleVersion, add)
 	add.ChangeInSync.Added = []protocol.ReplicaIncarnation{replicaID("B", 2)}
 	c.MustApply(add)
 	require.Equal(t, map[protocol.UUID]string{"A": "A:1", "B": "elsewhere:1"}, c.Config().Addresses)
@@ -179,5 +179,5 @@ func TestApply_RejectsChangeOfDroppedMap(t *testing.T) {
 	c := registrytest.Bootstrapped(t, "A", "B")
 	change := registrytest.Change(c.Version(), 1, replicaID("A", 1), "A")
 	change.ChangeInSync.Map = 7
-	c.Rejects(problem.NoSuchMap, change)
+	c.RequireRejected(problem.NoSuchMap, change)
 }

@@ -22,7 +22,7 @@ func (r Registry) NextLevel(monitors protocol.FeatureLevel) protocol.FeatureLeve
 func (r Registry) CommonLevel(monitors protocol.FeatureLevel) protocol.FeatureLevel {
 	known := monitors
 	for _, n := range r.Nodes {
-		known = min(known, n.Program.FeatureLevel)
+		known = min(known, n.Build.FeatureLevel)
 	}
 	return max(r.FeatureLevel, known)
 }
@@ -39,7 +39,7 @@ func (r Registry) raiseLevel(to protocol.FeatureLevel, at time.Time) (Registry, 
 	return r.withEvent(HistoryEvent{Kind: "level", Detail: detail}, at), nil
 }
 
-// WaitedForLevel returns how long all monitors and nodes have supported a level above the cluster's, as of the latest
+// LevelWaitElapsed returns how long all monitors and nodes have supported a level above the cluster's, as of the latest
 // generation.
 //
 // This duration must survive restarts and leader changes, so it belongs in the registry. Until the level is raised,
@@ -54,8 +54,8 @@ func (r Registry) raiseLevel(to protocol.FeatureLevel, at time.Time) (Registry, 
 // The entry is valid only if it was written by the monitor that started the latest generation. Each new leader carries
 // it over in its first generation. A leader running an older release does not, nor does a registry rebuild, so in those
 // cases the duration resets.
-func (r Registry) WaitedForLevel() time.Duration {
-	entry, runs := r.Committed[r.waitedID()], r.Generations.List
+func (r Registry) LevelWaitElapsed() time.Duration {
+	entry, runs := r.Committed[r.levelWaitKey()], r.Generations.List
 	before := r.Generations.AcceptedUpTo // All later generations are from the latest monitor.
 	if len(runs) > 1 {
 		before = runs[len(runs)-2].Count
@@ -66,18 +66,20 @@ func (r Registry) WaitedForLevel() time.Duration {
 	return time.Duration(entry.Seq) * time.Millisecond
 }
 
-// WithWaitedForLevel returns committed plus the entry that makes [Registry.WaitedForLevel] return waited, for use in
-// the next [Observe]. It does not modify committed.
-func (r Registry) WithWaitedForLevel(
-	committed map[protocol.MapID]protocol.Position, waited time.Duration,
+// WithLevelWaitElapsed returns committed plus the entry that makes [Registry.LevelWaitElapsed] return waited, for use in
+// the next [AdvanceGeneration]. It does not modify committed.
+func (r Registry) WithLevelWaitElapsed(
+	committed map[protocol.MapID]protocol.Position, elapsed time.Duration,
 ) map[protocol.MapID]protocol.Position {
-	if waited == 0 && r.WaitedForLevel() == 0 {
+	if elapsed == 0 && r.LevelWaitElapsed() == 0 {
 		return committed
 	}
-	entry := protocol.Position{Epoch: protocol.Epoch(r.Generations.Latest().Count + 1), Seq: protocol.Seq(waited.Milliseconds())}
-	return MaxPositions(committed, map[protocol.MapID]protocol.Position{r.waitedID(): entry})
+	entry := protocol.Position{Epoch: protocol.Epoch(r.Generations.Latest().Count + 1), Seq: protocol.Seq(elapsed.Milliseconds())}
+	return MaxPositions(committed, map[protocol.MapID]protocol.Position{r.levelWaitKey(): entry})
 }
 
-// waitedID returns the ID under which the duration is stored. Each level has its own ID, so the next upgrade starts
+// levelWaitKey returns the ID under which the duration is stored. Each level has its own ID, so the next upgrade starts
 // from zero.
-func (r Registry) waitedID() protocol.MapID { return protocol.NoMapID - protocol.MapID(r.FeatureLevel) }
+func (r Registry) levelWaitKey() protocol.MapID {
+	return protocol.NoMapID - protocol.MapID(r.FeatureLevel)
+}

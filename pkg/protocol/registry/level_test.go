@@ -13,7 +13,7 @@ import (
 
 func withLevel(u protocol.UUID, incarnation uint64, level protocol.FeatureLevel) registry.Command {
 	c := registrytest.Register(u, incarnation)
-	c.Register.Node.Program.FeatureLevel = level
+	c.Register.Node.Build.FeatureLevel = level
 	return c
 }
 
@@ -21,7 +21,7 @@ func TestFeatureLevel_RisesToCommonLevel(t *testing.T) {
 	c := registrytest.Bootstrapped(t, "A")
 	var last protocol.UUID
 	for _, n := range c.Reg.Nodes {
-		c.Rejects(problem.StaleVersion, registry.Command{RaiseLevel: 1})
+		c.RequireRejected(problem.StaleVersion, registry.Command{RaiseLevel: 1})
 		c.MustApply(withLevel(n.UUID, 2, 2))
 		last = n.UUID
 	}
@@ -29,11 +29,11 @@ func TestFeatureLevel_RisesToCommonLevel(t *testing.T) {
 	require.EqualValues(t, 2, c.Reg.NextLevel(3))
 	c.MustApply(registry.Command{RaiseLevel: 2})
 	for _, to := range []protocol.FeatureLevel{1, 2, 3} {
-		c.Rejects(problem.StaleVersion, registry.Command{RaiseLevel: to})
+		c.RequireRejected(problem.StaleVersion, registry.Command{RaiseLevel: to})
 	}
 	older := withLevel(last, 3, 1)
-	c.Rejects(problem.UnsupportedVersion, older)
-	c.Rejects(problem.UnsupportedVersion, registry.Command{Rebuild: &registry.Rebuild{Nodes: []registry.NodeEntry{older.Register.Node}}})
+	c.RequireRejected(problem.UnsupportedVersion, older)
+	c.RequireRejected(problem.UnsupportedVersion, registry.Command{Rebuild: &registry.Rebuild{Nodes: []registry.NodeEntry{older.Register.Node}}})
 	c.MustApply(withLevel(last, 3, 2))
 	c.MustApply(withLevel(last, 4, 3))
 }

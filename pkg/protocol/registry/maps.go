@@ -16,15 +16,15 @@ func (r Registry) MapName(id protocol.MapID) string {
 	return cmp.Or(r.Maps[id].Name, fmt.Sprint(uint64(id)))
 }
 
-// MapNamed returns the configuration of the named map, even if it is hidden. Map names are unique. If there is no such
+// MapByName returns the configuration of the named map, even if it is hidden. Map names are unique. If there is no such
 // map, it returns [protocol.NoMap].
-func (r Registry) MapNamed(name string) (protocol.MapConfig, error) {
+func (r Registry) MapByName(name string) (protocol.MapConfig, error) {
 	for _, config := range r.Maps {
 		if config.Name == name {
 			return config, nil
 		}
 	}
-	return protocol.MapConfig{}, protocol.NoMap(name)
+	return protocol.MapConfig{}, protocol.NoSuchMapError(name)
 }
 
 // NodeLoad counts a node's map memberships and primary roles.
@@ -56,9 +56,9 @@ type CreateMap struct {
 	// Nodes lists the placement candidates.
 	Nodes []protocol.ReplicaIncarnation `json:"nodes"`
 	By    string                        `json:"by,omitempty"` // operator, recorded in the history
-	// Restore is 0 for an ordinary map. Otherwise the map is created hidden, as the target of a restore, and its first
+	// RestoreEpoch is 0 for an ordinary map. Otherwise the map is created hidden, as the target of a restore, and its first
 	// epoch is at least Restore.
-	Restore protocol.Epoch `json:"restore,omitempty"`
+	RestoreEpoch protocol.Epoch `json:"restore,omitempty"`
 }
 
 func (c CreateMap) apply(reg Registry, at time.Time) (Registry, error) {
@@ -66,13 +66,13 @@ func (c CreateMap) apply(reg Registry, at time.Time) (Registry, error) {
 		return reg, err
 	}
 	_, idTaken := reg.Maps[c.Map]
-	_, err := reg.MapNamed(c.Name)
+	_, err := reg.MapByName(c.Name)
 	nameTaken := err == nil
 	switch {
 	case reg.Cluster == "":
 		return reg, problem.Errorf(problem.WrongCluster, "the registry is not initialized yet")
-	case c.Map == protocol.DefaultMap && reg.Held != nil:
-		reg.Held = nil
+	case c.Map == protocol.DefaultMap && reg.BootstrapHold != nil:
+		reg.BootstrapHold = nil
 		return reg.withEvent(HistoryEvent{
 			Kind: "map-created", Detail: "the map " + c.Name + " begins empty" + byOperator(c.By),
 		}, at), nil
@@ -84,16 +84,16 @@ func (c CreateMap) apply(reg Registry, at time.Time) (Registry, error) {
 		return reg, problem.Errorf(problem.StaleVersion, "the limit of %d maps is reached: delete one first",
 			len(reg.Maps))
 	}
-	nodes := slices.DeleteFunc(slices.Clone(c.Nodes), func(b protocol.ReplicaIncarnation) bool {
-		n, ok := reg.NodeOf(b.UUID)
-		return !ok || n.Incarnation != b.Incarnation || n.Maintenance || n.Removed || n.Async
+	nodes := slices.DeleteFunc(slices.Clone(c.Nodes), func(inc protocol.ReplicaIncarnation) bool {
+		n, ok := reg.NodeByUUID(inc.UUID)
+		return !ok || n.Incarnation != inc.Incarnation || n.Maintenance || n.Removed || n.Async
 	})
 	if len(nodes) == 0 {
 		return reg, problem.Errorf(problem.TooFewReplicas, "no node is available for map %s: start one and retry", c.Name)
 	}
 	config := reg.placeReplicas(nodes)
-	config.Name, config.Hidden = c.Name, c.Restore > 0
-	config.Epoch = max(reg.DroppedEpoch+1, c.Restore)
+	config.Name, config.Hidden = c.Name, c.RestoreEpoch > 0
+	config.Epoch = max(reg.DroppedEpoch+1, c.RestoreEpoch)
 	if reg.DroppedEpoch > 0 {
 		// Clients may still hold revisions from a deleted map with the same name. Marking the epoch as forced makes the
 		// new map start above all of them.
@@ -102,7 +102,7 @@ func (c CreateMap) apply(reg Registry, at time.Time) (Registry, error) {
 	reg = reg.withMap(c.Map, config)
 	return reg.withEvent(HistoryEvent{
 		Kind: "map-created", Map: c.Map, Epoch: config.Epoch, Version: reg.Maps[c.Map].Version,
-		Node: reg.NameOf(config.Primary.UUID), Detail: "map " + c.Name + " was created" + byOperator(c.By),
+		Node: reg.NodeName(config.Primary.UUID), Detail: "map " + c.Name + " was created" + byOperator(c.By),
 	}, at), nil
 }
 
@@ -110,18 +110,18 @@ func (c CreateMap) apply(reg Registry, at time.Time) (Registry, error) {
 // the fewest primary roles becomes the primary, and those with the fewest replicas become standbys. Ties go to the
 // standby that shares the fewest maps with the primary, so that the primary's maps fail over to different nodes.
 func (r Registry) placeReplicas(nodes []protocol.ReplicaIncarnation) protocol.MapConfig {
-	// takeBest removes and returns the lowest-ranked node, breaking ties by name.
-	takeBest := func(rank func(u protocol.UUID) [3]int) protocol.ReplicaIncarnation {
-		slices.SortFunc(nodes, func(a, b protocol.ReplicaIncarnation) int {
-			x, y := rank(a.UUID), rank(b.UUID)
-			return cmp.Or(slices.Compare(x[:], y[:]), cmp.Compare(r.NameOf(a.UUID), r.NameOf(b.UUID)))
+	// popBest removes and returns the lowest-ranked node, breaking ties by name.
+	popBest := func(rank func(u protocol.UUID) [3]int) protocol.ReplicaIncarnation {
+		slices.SortFunc(nodes, func(a, inc protocol.ReplicaIncarnation) int {
+			x, y := rank(a.UUID), rank(inc.UUID)
+			return cmp.Or(slices.Compare(x[:], y[:]), cmp.Compare(r.NodeName(a.UUID), r.NodeName(inc.UUID)))
 		})
 		best := nodes[0]
 		nodes = nodes[1:]
 		return best
 	}
 	load := r.Load()
-	primary := takeBest(func(u protocol.UUID) [3]int {
+	primary := popBest(func(u protocol.UUID) [3]int {
 		return [3]int{r.priorityRank(u), load[u].Primaries, load[u].Replicas}
 	})
 	sharedMaps := map[protocol.UUID]int{}
@@ -132,7 +132,7 @@ func (r Registry) placeReplicas(nodes []protocol.ReplicaIncarnation) protocol.Ma
 			}
 		}
 	}
-	node, _ := r.NodeOf(primary.UUID)
+	node, _ := r.NodeByUUID(primary.UUID)
 	config := protocol.MapConfig{
 		Primary:   primary,
 		Members:   []protocol.UUID{primary.UUID},
@@ -140,7 +140,7 @@ func (r Registry) placeReplicas(nodes []protocol.ReplicaIncarnation) protocol.Ma
 		Addresses: map[protocol.UUID]string{primary.UUID: node.Address},
 	}
 	for len(nodes) > 0 && len(config.Members) < r.Settings.ReplicationFactor {
-		standby := takeBest(func(u protocol.UUID) [3]int {
+		standby := popBest(func(u protocol.UUID) [3]int {
 			return [3]int{r.priorityRank(u), load[u].Replicas, sharedMaps[u]}
 		})
 		config.Members = append(config.Members, standby.UUID)
@@ -150,7 +150,7 @@ func (r Registry) placeReplicas(nodes []protocol.ReplicaIncarnation) protocol.Ma
 
 // priorityRank returns 1 for a node with priority 0 and 0 otherwise, so that such nodes are chosen last.
 func (r Registry) priorityRank(u protocol.UUID) int {
-	if n, _ := r.NodeOf(u); n.Priority == 0 {
+	if n, _ := r.NodeByUUID(u); n.Priority == 0 {
 		return 1
 	}
 	return 0

@@ -21,14 +21,14 @@ type Promote struct {
 	Version protocol.Version            `json:"version"` // expected configuration version
 	Primary protocol.ReplicaIncarnation `json:"primary"`
 	Down    []protocol.UUID             `json:"down,omitempty"` // replicas that the monitor has declared down
-	// Unfit lists the replicas that are up but ineligible for promotion. A leaving replica can be promoted only if all
+	// Ineligible lists the replicas that are up but ineligible for promotion. A leaving replica can be promoted only if all
 	// others are down, leaving or unfit.
-	Unfit  []protocol.UUID `json:"unfit,omitempty"`
-	Placed bool            `json:"placed,omitempty"` // an operator chose the new primary
-	// Relieves is set if the old primary is running but degraded: it is unreachable, its disk is full or failed, or it
+	Ineligible []protocol.UUID `json:"unfit,omitempty"`
+	Pinned     bool            `json:"placed,omitempty"` // an operator chose the new primary
+	// PrimaryDegraded is set if the old primary is running but degraded: it is unreachable, its disk is full or failed, or it
 	// cannot use the virtual IP.
-	Relieves bool   `json:"relieves,omitempty"`
-	Reason   string `json:"reason"`
+	PrimaryDegraded bool   `json:"relieves,omitempty"`
+	Reason          string `json:"reason"`
 }
 
 func (p Promote) apply(reg Registry, at time.Time) (Registry, error) {
@@ -37,7 +37,7 @@ func (p Promote) apply(reg Registry, at time.Time) (Registry, error) {
 		return reg, err
 	}
 	bootstrap := config.Epoch == 0 && len(config.InSync) == 0
-	node, ok := reg.NodeOf(p.Primary.UUID)
+	node, ok := reg.NodeByUUID(p.Primary.UUID)
 	switch {
 	case !ok || node.Incarnation != p.Primary.Incarnation:
 		return reg, problem.Errorf(problem.DuplicateNode, "incarnation %s of %s is not registered",
@@ -51,17 +51,17 @@ func (p Promote) apply(reg Registry, at time.Time) (Registry, error) {
 			"%s is not in the in-sync set of map %s: acknowledged writes may be missing from it",
 			node.Name, reg.MapName(p.Map))
 	case !bootstrap && config.Addresses[p.Primary.UUID] != node.Address:
-		return reg, problem.Errorf(problem.WouldLoseData, "%s", node.ExplainMisplaced(config))
-	case config.IsLeaving(p.Primary.UUID) && p.HasOther(config):
+		return reg, problem.Errorf(problem.WouldLoseData, "%s", node.ExplainAddressMismatch(config))
+	case config.IsLeaving(p.Primary.UUID) && p.HasAlternative(config):
 		return reg, problem.Errorf(problem.StaleVersion, "%s is leaving map %s and another replica is in sync",
 			node.Name, reg.MapName(p.Map))
 	}
 
 	config = config.Clone()
 	config.Epoch++
-	config.Placed = p.Placed
-	if p.Relieves {
-		config.Relieved = at
+	config.Pinned = p.Pinned
+	if p.PrimaryDegraded {
+		config.DegradedFailoverAt = at
 	}
 	config.Primary = p.Primary
 	config.Down = slices.Clone(p.Down)
@@ -80,10 +80,10 @@ func (p Promote) apply(reg Registry, at time.Time) (Registry, error) {
 	}, at), nil
 }
 
-// HasOther reports whether another in-sync replica is eligible for promotion, that is, not leaving, down or unfit.
-func (p Promote) HasOther(config protocol.MapConfig) bool {
+// HasAlternative reports whether another in-sync replica is eligible for promotion, that is, not leaving, down or unfit.
+func (p Promote) HasAlternative(config protocol.MapConfig) bool {
 	return slices.ContainsFunc(config.InSync, func(u protocol.UUID) bool {
-		return u != p.Primary.UUID && !config.IsLeaving(u) && !slices.Contains(p.Down, u) && !slices.Contains(p.Unfit, u)
+		return u != p.Primary.UUID && !config.IsLeaving(u) && !slices.Contains(p.Down, u) && !slices.Contains(p.Ineligible, u)
 	})
 }
 
@@ -96,10 +96,10 @@ type ForcedFailover struct {
 	Primary protocol.ReplicaIncarnation `json:"primary"`
 	Reason  string                      `json:"reason"`
 	By      string                      `json:"by"` // operator, recorded in the history
-	// LossExpected describes the data loss, as far as it is known. LastHeard is the proposing monitor's last contact
+	// ExpectedLoss describes the data loss, as far as it is known. LastContact is the proposing monitor's last contact
 	// with the old primary, or zero if there was none. Both are used only for the history.
-	LossExpected string    `json:"loss_expected"`
-	LastHeard    time.Time `json:"last_heard,omitzero"`
+	ExpectedLoss string    `json:"loss_expected"`
+	LastContact  time.Time `json:"last_heard,omitzero"`
 }
 
 func (f ForcedFailover) apply(reg Registry, at time.Time) (Registry, error) {
@@ -108,7 +108,7 @@ func (f ForcedFailover) apply(reg Registry, at time.Time) (Registry, error) {
 		return reg, err
 	}
 	u := f.Primary.UUID
-	node, ok := reg.NodeOf(u)
+	node, ok := reg.NodeByUUID(u)
 	switch {
 	case config.Epoch == 0:
 		return reg, problem.Errorf(problem.BadRequest, "map %s has no primary yet: a failover cannot be forced",
@@ -121,7 +121,7 @@ func (f ForcedFailover) apply(reg Registry, at time.Time) (Registry, error) {
 	}
 	config = config.Clone()
 	config.Epoch++
-	config.ForcedEpoch, config.Placed = config.Epoch, true
+	config.ForcedEpoch, config.Pinned = config.Epoch, true
 	config.Primary = f.Primary
 	config.InSync = []protocol.UUID{u}
 	config.Leaving, config.Down = nil, nil
@@ -138,11 +138,11 @@ func (f ForcedFailover) apply(reg Registry, at time.Time) (Registry, error) {
 
 // describe formats the forced failover for the history.
 func (f ForcedFailover) describe(name string) string {
-	heard := "never heard by the deciding monitor"
-	if !f.LastHeard.IsZero() {
-		heard = "last heard at " + f.LastHeard.UTC().Format(time.RFC3339)
+	lastContact := "never heard by the deciding monitor"
+	if !f.LastContact.IsZero() {
+		lastContact = "last heard at " + f.LastContact.UTC().Format(time.RFC3339)
 	}
 	by := cmp.Or(f.By, "an operator")
 	return name + " made primary by " + by + " though it is not in sync (" + f.Reason +
-		"); the old primary was " + heard + "; " + f.LossExpected
+		"); the old primary was " + lastContact + "; " + f.ExpectedLoss
 }

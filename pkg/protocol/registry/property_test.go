@@ -51,16 +51,16 @@ func (g *generator) fresh(reg registry.Registry) registry.Command {
 		return registry.Command{Leave: &registry.Leave{Node: n.Name, UUID: n.UUID, Incarnation: n.Incarnation}}
 	case 14, 15, 16:
 		u := g.pick(r.Members)
-		n, _ := reg.NodeOf(u)
+		n, _ := reg.NodeByUUID(u)
 		return forcedFailover(v, protocol.ReplicaIncarnation{UUID: u, Incarnation: n.Incarnation})
 	case 0, 1, 2:
 		return g.register(reg)
 	case 3, 4:
 		u := g.pick(append(slices.Clone(r.InSync), r.Members...))
-		n, _ := reg.NodeOf(u)
-		return registrytest.Promote(v, protocol.ReplicaIncarnation{UUID: u, Incarnation: n.Incarnation}, g.some(r.InSync)...)
+		n, _ := reg.NodeByUUID(u)
+		return registrytest.Promote(v, protocol.ReplicaIncarnation{UUID: u, Incarnation: n.Incarnation}, g.subset(r.InSync)...)
 	case 5, 6, 7, 8:
-		set := g.some(append(slices.Clone(r.InSync), r.Members...))
+		set := g.subset(append(slices.Clone(r.InSync), r.Members...))
 		set = slices.DeleteFunc(set, func(u protocol.UUID) bool { return u == r.Primary.UUID && g.rng.IntN(12) > 0 })
 		by, e := r.Primary, r.Epoch
 		switch g.rng.IntN(12) {
@@ -77,7 +77,7 @@ func (g *generator) fresh(reg registry.Registry) registry.Command {
 		for _, name := range sortedNames(reg) {
 			known = append(known, reg.Nodes[name].UUID)
 		}
-		return registrytest.Members(v, g.some(known)...)
+		return registrytest.Members(v, g.subset(known)...)
 	case 10:
 		return registrytest.Maintenance(g.name(), g.rng.IntN(2) == 0)
 	}
@@ -96,7 +96,7 @@ func (g *generator) register(reg registry.Registry) registry.Command {
 	}
 	c := registrytest.RegisterAs(name, u, b.Count)
 	c.Register.Empty = g.rng.IntN(3) > 0
-	c.Register.Node.Program.FeatureLevel, c.Register.Node.Async = protocol.AsyncStandbyLevel, g.rng.IntN(4) == 0
+	c.Register.Node.Build.FeatureLevel, c.Register.Node.Async = protocol.AsyncStandbyLevel, g.rng.IntN(4) == 0
 	return c
 }
 
@@ -109,8 +109,8 @@ func (g *generator) pick(from []protocol.UUID) protocol.UUID {
 	return from[g.rng.IntN(len(from))]
 }
 
-// some returns a random subset in random order.
-func (g *generator) some(from []protocol.UUID) []protocol.UUID {
+// subset returns a random subset in random order.
+func (g *generator) subset(from []protocol.UUID) []protocol.UUID {
 	var out []protocol.UUID
 	for _, i := range g.rng.Perm(len(from)) {
 		if g.rng.IntN(3) > 0 && !slices.Contains(out, from[i]) {
@@ -134,33 +134,33 @@ func TestApply_RandomCommandsKeepInvariants(t *testing.T) {
 	for seed := range uint64(15) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			g := &generator{rng: rand.New(rand.NewPCG(seed, 0))}
-			var reg, twin registry.Registry // twin receives everything as JSON, like another monitor
-			reg, _ = reg.Apply(registry.Command{At: testTime, Found: &registry.Found{Cluster: "c-1", Settings: protocol.DefaultSettings()}})
-			twin = throughJSON(t, reg)
+			var reg, shadow registry.Registry // twin receives everything as JSON, like another monitor
+			reg, _ = reg.Apply(registry.Command{At: testTime, Init: &registry.Init{Cluster: "c-1", Settings: protocol.DefaultSettings()}})
+			shadow = jsonRoundTrip(t, reg)
 			var snapshots []registry.Registry
 			var texts []string
 			for i := range 200 {
 				c := g.next(reg)
 				next, err := reg.Apply(c)
-				twinNext, twinErr := twin.Apply(throughJSON(t, c))
-				require.Equal(t, err, twinErr)
+				shadowNext, shadowErr := shadow.Apply(jsonRoundTrip(t, c))
+				require.Equal(t, err, shadowErr)
 				if err != nil {
 					rejected[problem.CodeOf(err)]++
 					require.Contains(t, problem.Codes(), problem.CodeOf(err))
 					require.True(t, reflect.DeepEqual(reg, next), "a rejected command changed the registry")
 					continue
 				}
-				accepted[kindOf(c)]++
+				accepted[commandKind(c)]++
 				requireStep(t, reg, next, c)
-				reg, twin = next, twinNext
-				require.Equal(t, toJSON(t, reg.Maps), toJSON(t, twin.Maps), "two monitors differ")
+				reg, shadow = next, shadowNext
+				require.Equal(t, toJSON(t, reg.Maps), toJSON(t, shadow.Maps), "two monitors differ")
 				if i%20 == 0 {
 					snapshots, texts = append(snapshots, reg), append(texts, toJSON(t, reg))
-					require.Equal(t, texts[len(texts)-1], toJSON(t, twin), "two monitors differ")
-					twin = throughJSON(t, twin) // restored from a snapshot
+					require.Equal(t, texts[len(texts)-1], toJSON(t, shadow), "two monitors differ")
+					shadow = jsonRoundTrip(t, shadow) // restored from a snapshot
 				}
 			}
-			require.Equal(t, toJSON(t, reg), toJSON(t, twin), "two monitors differ")
+			require.Equal(t, toJSON(t, reg), toJSON(t, shadow), "two monitors differ")
 			for i, old := range snapshots {
 				require.Equal(t, texts[i], toJSON(t, old), "a registry changed after it was published")
 			}
@@ -174,14 +174,14 @@ func TestApply_RandomCommandsKeepInvariants(t *testing.T) {
 	}
 }
 
-func throughJSON[T any](t *testing.T, v T) T {
+func jsonRoundTrip[T any](t *testing.T, v T) T {
 	t.Helper()
-	var back T
-	require.NoError(t, json.Unmarshal([]byte(toJSON(t, v)), &back))
-	return back
+	var decoded T
+	require.NoError(t, json.Unmarshal([]byte(toJSON(t, v)), &decoded))
+	return decoded
 }
 
-func kindOf(c registry.Command) string {
+func commandKind(c registry.Command) string {
 	switch {
 	case c.Register != nil:
 		return "register"
@@ -211,7 +211,7 @@ func kindOf(c registry.Command) string {
 func requireStep(t *testing.T, old, now registry.Registry, c registry.Command) {
 	t.Helper()
 	a, b := old.Maps[0], now.Maps[0]
-	kind := kindOf(c)
+	kind := commandKind(c)
 	require.GreaterOrEqual(t, b.Version, a.Version)
 	require.GreaterOrEqual(t, b.Epoch, a.Epoch)
 	require.GreaterOrEqual(t, now.LastEventID, old.LastEventID)
@@ -241,7 +241,7 @@ func requireStep(t *testing.T, old, now registry.Registry, c registry.Command) {
 	}
 	requireValidConfig(t, b)
 	for _, u := range slices.Concat(b.Members, b.InSync) {
-		n, ok := now.NodeOf(u)
+		n, ok := now.NodeByUUID(u)
 		require.Equal(t, ok && n.Maintenance, b.IsInMaintenance(u), "InMaintenance must match the nodes' flags")
 	}
 	for _, n := range now.Nodes {
@@ -291,7 +291,7 @@ func FuzzApply(f *testing.F) {
 		registrytest.RegisterAs("A", "A2", 1), registrytest.Maintenance("B", true),
 		leave("B", 1), forcedFailover(5, replicaID("C", 1)),
 		{},
-		{Note: &registry.HistoryEvent{Kind: "note"}},
+		{RecordEvent: &registry.HistoryEvent{Kind: "note"}},
 	} {
 		b, err := json.Marshal(c)
 		require.NoError(f, err)

@@ -19,16 +19,16 @@ import (
 // Rebuild is the only command that can change the cluster ID or skip versions. Epochs and versions remain monotonic
 // even here, because replicas would otherwise ignore the configuration. See "Registry rebuild" in DESIGN.md.
 type Rebuild struct {
-	DecidedOn string      `json:"over"`    // expected cluster ID of the registry
-	Cluster   string      `json:"cluster"` // the nodes' cluster ID, which the registry assumes
-	Nodes     []NodeEntry `json:"nodes"`   // nodes that reported
+	ExpectedCluster string      `json:"over"`    // expected cluster ID of the registry
+	Cluster         string      `json:"cluster"` // the nodes' cluster ID, which the registry assumes
+	Nodes           []NodeEntry `json:"nodes"`   // nodes that reported
 	// Maps lists all of the cluster's maps, sorted by ID. Dropped lists the deleted maps.
-	Maps        []RebuildMap     `json:"maps"`
-	Dropped     []protocol.MapID `json:"dropped,omitempty"`
-	Generations uint64           `json:"stamps"` // count up to which generations are accepted afterwards
-	Reason      string           `json:"reason"`
-	By          string           `json:"by,omitempty"` // operator, recorded in the history
-	Heard       string           `json:"heard"`        // node reports, recorded in the history
+	Maps            []RebuildMap     `json:"maps"`
+	Dropped         []protocol.MapID `json:"dropped,omitempty"`
+	GenerationFloor uint64           `json:"stamps"` // count up to which generations are accepted afterwards
+	Reason          string           `json:"reason"`
+	By              string           `json:"by,omitempty"` // operator, recorded in the history
+	Evidence        string           `json:"heard"`        // node reports, recorded in the history
 	// Loss explains why acknowledged writes may be lost, and is empty if none can be. If it is set, each map's new
 	// epoch is treated as a forced failover.
 	Loss string `json:"loss,omitempty"`
@@ -36,13 +36,13 @@ type Rebuild struct {
 
 // RebuildMap is a map's new configuration in a registry rebuild.
 type RebuildMap struct {
-	Map       protocol.MapID              `json:"map"`
-	Name      string                      `json:"name"`
-	DecidedOn protocol.Version            `json:"over"` // expected configuration version
-	Epoch     protocol.Epoch              `json:"epoch"`
-	Version   protocol.Version            `json:"version"`
-	Primary   protocol.ReplicaIncarnation `json:"primary"`
-	Members   []protocol.UUID             `json:"members"`
+	Map             protocol.MapID              `json:"map"`
+	Name            string                      `json:"name"`
+	ExpectedVersion protocol.Version            `json:"over"` // expected configuration version
+	Epoch           protocol.Epoch              `json:"epoch"`
+	Version         protocol.Version            `json:"version"`
+	Primary         protocol.ReplicaIncarnation `json:"primary"`
+	Members         []protocol.UUID             `json:"members"`
 }
 
 func (r Rebuild) apply(reg Registry, at time.Time) (Registry, error) {
@@ -52,7 +52,7 @@ func (r Rebuild) apply(reg Registry, at time.Time) (Registry, error) {
 	if r.Cluster != reg.Cluster {
 		// This registry was initialized as a replacement for the lost one. Nodes that joined it will register again,
 		// and the user list is also recovered from the nodes.
-		reg.Former, reg.Cluster = reg.Cluster, r.Cluster
+		reg.FormerCluster, reg.Cluster = reg.Cluster, r.Cluster
 		reg.Nodes, reg.Maps, reg.Removed, reg.Committed = nil, nil, nil, nil
 		reg.Users = protocol.Users{}
 	}
@@ -60,7 +60,7 @@ func (r Rebuild) apply(reg Registry, at time.Time) (Registry, error) {
 	reg.Dropped = r.Dropped[max(0, len(r.Dropped)-protocol.MaxDropped):]
 	configs := map[protocol.MapID]protocol.MapConfig{}
 	for _, m := range r.Maps {
-		node, _ := reg.NodeOf(m.Primary.UUID)
+		node, _ := reg.NodeByUUID(m.Primary.UUID)
 		config := protocol.MapConfig{
 			Map:         m.Map,
 			Name:        m.Name,
@@ -76,14 +76,14 @@ func (r Rebuild) apply(reg Registry, at time.Time) (Registry, error) {
 			config.ForcedEpoch = config.Epoch
 		}
 		configs[m.Map] = reg.withMaintenance(withAsyncStandbys(config, reg.asyncStandbys()))
-		reg.Rebuilt = max(reg.Rebuilt, m.Epoch)
+		reg.RebuildEpoch = max(reg.RebuildEpoch, m.Epoch)
 	}
 	reg.Maps = configs
-	reg.Held = nil
-	reg.DroppedEpoch = max(reg.DroppedEpoch, reg.Rebuilt) // The lost registry may have deleted more maps.
-	reg.Generations = Generations{AcceptedUpTo: max(r.Generations, reg.Generations.Latest().Count)}
+	reg.BootstrapHold = nil
+	reg.DroppedEpoch = max(reg.DroppedEpoch, reg.RebuildEpoch) // The lost registry may have deleted more maps.
+	reg.Generations = Generations{AcceptedUpTo: max(r.GenerationFloor, reg.Generations.Latest().Count)}
 	first := r.Maps[0]
-	node, _ := reg.NodeOf(first.Primary.UUID)
+	node, _ := reg.NodeByUUID(first.Primary.UUID)
 	return reg.withEventIDsFrom(at).withEvent(HistoryEvent{
 		Kind: KindRebuilt, Map: first.Map, Epoch: first.Epoch, Version: first.Version,
 		Node: node.Name, Detail: r.describe(node.Name),
@@ -106,10 +106,10 @@ func (r Rebuild) check(reg Registry, at time.Time) error {
 				m.Map, m.Name)
 		case protocol.CheckName("map", m.Name) != nil:
 			return protocol.CheckName("map", m.Name)
-		case config.Version != m.DecidedOn:
+		case config.Version != m.ExpectedVersion:
 			return problem.Errorf(problem.StaleVersion,
 				"map %s is at version %d, but the rebuild was based on version %d",
-				reg.MapName(m.Map), config.Version, m.DecidedOn)
+				reg.MapName(m.Map), config.Version, m.ExpectedVersion)
 		case r.Cluster != reg.Cluster && config.Epoch > 0:
 			return problem.Errorf(problem.WouldLoseData,
 				"map %s of this registry has a primary: the registry can no longer be rebuilt for another cluster",
@@ -117,7 +117,7 @@ func (r Rebuild) check(reg Registry, at time.Time) error {
 		case m.Epoch <= config.Epoch || m.Version <= config.Version:
 			return problem.Errorf(problem.BadRequest, "a registry rebuild must increase the epoch and version: map %s is at epoch %d, version %d",
 				reg.MapName(m.Map), config.Epoch, config.Version)
-		case !protocol.IsPossible(m.Epoch, at) || !protocol.IsPossible(m.Version, at):
+		case !protocol.IsPlausible(m.Epoch, at) || !protocol.IsPlausible(m.Version, at):
 			return problem.Errorf(problem.BadRequest,
 				"the rebuild would use epoch %d and version %d of map %s, which is currently out of range: retry in two seconds",
 				m.Epoch, m.Version, reg.MapName(m.Map))
@@ -127,7 +127,7 @@ func (r Rebuild) check(reg Registry, at time.Time) error {
 		}
 	}
 	for _, n := range r.Nodes {
-		if err := n.Program.CheckLevel(n.Name, reg.FeatureLevel); err != nil {
+		if err := n.Build.CheckLevel(n.Name, reg.FeatureLevel); err != nil {
 			return err
 		}
 	}
@@ -138,9 +138,9 @@ func (r Rebuild) check(reg Registry, at time.Time) error {
 		}
 	}
 	switch {
-	case r.DecidedOn != reg.Cluster:
+	case r.ExpectedCluster != reg.Cluster:
 		return problem.Errorf(problem.StaleVersion,
-			"the registry belongs to cluster %s, but the rebuild was based on cluster %q", reg.Cluster, r.DecidedOn)
+			"the registry belongs to cluster %s, but the rebuild was based on cluster %q", reg.Cluster, r.ExpectedCluster)
 	case r.Cluster == "" || len(r.Maps) == 0:
 		return problem.Errorf(problem.BadRequest, "a registry rebuild requires a cluster ID and at least one map")
 	case strings.TrimSpace(r.Reason) == "":
@@ -159,9 +159,9 @@ func (r Registry) withRebuildNodes(nodes []NodeEntry) Registry {
 		// node was removed.
 		n.Maintenance = old.Maintenance && !old.Removed
 		n.Replaced = slices.Clip(old.Replaced)
-		was := protocol.ReplicaIncarnation{UUID: old.UUID, Incarnation: old.Incarnation}
-		if known && was != (protocol.ReplicaIncarnation{UUID: n.UUID, Incarnation: n.Incarnation}) {
-			n.Replaced = append(n.Replaced, was)
+		previous := protocol.ReplicaIncarnation{UUID: old.UUID, Incarnation: old.Incarnation}
+		if known && previous != (protocol.ReplicaIncarnation{UUID: n.UUID, Incarnation: n.Incarnation}) {
+			n.Replaced = append(n.Replaced, previous)
 			n.Replaced = n.Replaced[max(0, len(n.Replaced)-MaxReplaced):]
 		}
 		entries[n.Name] = n
@@ -182,7 +182,7 @@ func (r Registry) withEventIDsFrom(at time.Time) Registry {
 // describe formats the rebuild for the history.
 func (r Rebuild) describe(name string) string {
 	text := "the registry was rebuilt from the nodes by " + cmp.Or(r.By, "an operator") +
-		", with " + name + " as primary (" + r.Reason + "); heard: " + r.Heard
+		", with " + name + " as primary (" + r.Reason + "); heard: " + r.Evidence
 	if r.Loss != "" {
 		return text + "; what may be lost: " + r.Loss
 	}
@@ -190,31 +190,31 @@ func (r Rebuild) describe(name string) string {
 	return text + "; nothing acknowledged is lost"
 }
 
-// Hold defers bootstrapping the default map of an unused registry. It identifies a rejected node that has participated
+// BootstrapHold defers bootstrapping the default map of an unused registry. It identifies a rejected node that has participated
 // in an epoch, which suggests that an earlier registry was lost. The hold is persisted because clients could otherwise
 // be served an empty map as soon as that node goes down. [Rebuild] and [CreateMap] clear it.
-type Hold struct {
+type BootstrapHold struct {
 	Node    string `json:"node"`
 	Cluster string `json:"cluster"`
 }
 
-func (h Hold) apply(reg Registry, at time.Time) (Registry, error) {
-	if reg.InUse() || reg.Held != nil {
+func (h BootstrapHold) apply(reg Registry, at time.Time) (Registry, error) {
+	if reg.InUse() || reg.BootstrapHold != nil {
 		return reg, nil
 	}
-	reg.Held = &h
+	reg.BootstrapHold = &h
 	return reg.withEvent(HistoryEvent{Kind: "birth-held", Node: h.Node, Detail: h.describe()}, at), nil
 }
 
 // Advice returns an operator-facing explanation of the hold and the two ways to clear it.
-func (h Hold) Advice() string {
+func (h BootstrapHold) Advice() string {
 	return fmt.Sprintf("%s has data of cluster %s, whose registry may have been lost: rebuild it from the nodes with "+
 		"understudy cluster recover, or start with an empty map with understudy map create %s",
 		h.Node, h.Cluster, protocol.DefaultMapName)
 }
 
 // describe formats the hold for the history.
-func (h Hold) describe() string {
+func (h BootstrapHold) describe() string {
 	return fmt.Sprintf("%s of cluster %s has data, and this registry may have taken the place of its own: have it rebuilt from the nodes with understudy cluster recover, or begin with an empty map with understudy map create %s",
 		h.Node, h.Cluster, protocol.DefaultMapName)
 }

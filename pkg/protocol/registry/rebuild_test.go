@@ -16,7 +16,7 @@ import (
 // rebuildCommand returns a rebuild command that is valid for a new registry.
 func rebuildCommand() registry.Rebuild {
 	return registry.Rebuild{
-		DecidedOn: "c-1", Cluster: "c-0", Reason: "r", Heard: "A",
+		ExpectedCluster: "c-1", Cluster: "c-0", Reason: "r", Evidence: "A",
 		Nodes: []registry.NodeEntry{{Name: "A", UUID: "A", Incarnation: incarnation(1), Address: "A:1"}},
 		Maps:  []registry.RebuildMap{{Name: protocol.DefaultMapName, Epoch: 4, Version: 13, Primary: replicaID("A", 1), Members: []protocol.UUID{"A"}}},
 	}
@@ -24,13 +24,13 @@ func rebuildCommand() registry.Rebuild {
 
 func TestRebuild_ValidatesCommand(t *testing.T) {
 	c := &registrytest.Cluster{T: t}
-	c.MustApply(registry.Command{Found: &registry.Found{Cluster: "c-1", Settings: protocol.DefaultSettings()}})
+	c.MustApply(registry.Command{Init: &registry.Init{Cluster: "c-1", Settings: protocol.DefaultSettings()}})
 	for name, test := range map[string]struct {
 		change func(a *registry.Rebuild)
 		code   problem.Code
 	}{
-		"decided on another registry": {func(a *registry.Rebuild) { a.DecidedOn = "c-9" }, problem.StaleVersion},
-		"decided on another version":  {func(a *registry.Rebuild) { a.Maps[0].DecidedOn = 1 }, problem.StaleVersion},
+		"decided on another registry": {func(a *registry.Rebuild) { a.ExpectedCluster = "c-9" }, problem.StaleVersion},
+		"decided on another version":  {func(a *registry.Rebuild) { a.Maps[0].ExpectedVersion = 1 }, problem.StaleVersion},
 		"no cluster":                  {func(a *registry.Rebuild) { a.Cluster = "" }, problem.BadRequest},
 		"no maps":                     {func(a *registry.Rebuild) { a.Maps = nil }, problem.BadRequest},
 		"primary not among the nodes": {func(a *registry.Rebuild) { a.Maps[0].Primary = replicaID("A", 2) }, problem.BadRequest},
@@ -44,32 +44,32 @@ func TestRebuild_ValidatesCommand(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			a := rebuildCommand()
 			test.change(&a)
-			c.Rejects(test.code, registry.Command{Rebuild: &a})
+			c.RequireRejected(test.code, registry.Command{Rebuild: &a})
 		})
 	}
 	a := rebuildCommand()
-	seen := testTime.Add(time.Hour)
-	reg, err := c.Reg.Apply(registry.Command{At: seen, Rebuild: &a})
+	lastContact := testTime.Add(time.Hour)
+	reg, err := c.Reg.Apply(registry.Command{At: lastContact, Rebuild: &a})
 	require.NoError(t, err)
 	c.Reg = reg
-	require.Equal(t, protocol.Epoch(4), c.Reg.Rebuilt)
-	require.Greater(t, c.LastEvent().ID, uint64(seen.UnixMilli()), "event IDs must exceed those of the lost registry")
-	c.Rejects(problem.StaleVersion, registry.Command{Rebuild: &a}) // a delayed duplicate
+	require.Equal(t, protocol.Epoch(4), c.Reg.RebuildEpoch)
+	require.Greater(t, c.LastEvent().ID, uint64(lastContact.UnixMilli()), "event IDs must exceed those of the lost registry")
+	c.RequireRejected(problem.StaleVersion, registry.Command{Rebuild: &a}) // a delayed duplicate
 
-	former := registry.Register{Node: registry.NodeEntry{Name: "B", UUID: "B", Incarnation: incarnation(1), Address: "B:1"}, Cluster: "c-0", Journal: 3}
+	former := registry.Register{Node: registry.NodeEntry{Name: "B", UUID: "B", Incarnation: incarnation(1), Address: "B:1"}, Cluster: "c-0", JournalEpoch: 3}
 	for _, wrong := range []registry.Register{
-		{Node: former.Node, Cluster: "c-1", Journal: 3}, {Node: former.Node, Journal: 3}, {Node: former.Node, Cluster: "c-0", Journal: 4}, {Node: former.Node, Cluster: "c-0"},
+		{Node: former.Node, Cluster: "c-1", JournalEpoch: 3}, {Node: former.Node, JournalEpoch: 3}, {Node: former.Node, Cluster: "c-0", JournalEpoch: 4}, {Node: former.Node, Cluster: "c-0"},
 	} {
-		c.Rejects(problem.RegistryBehind, registry.Command{Register: &wrong})
+		c.RequireRejected(problem.RegistryBehind, registry.Command{Register: &wrong})
 	}
 	c.MustApply(registry.Command{Register: &former})
 
 	used := registrytest.Bootstrapped(t, "A", "B")
 	a = rebuildCommand()
-	a.Maps[0].DecidedOn, a.Maps[0].Version = used.Version(), 99
-	require.Contains(t, used.Rejects(problem.WouldLoseData, registry.Command{Rebuild: &a}), "has a primary")
+	a.Maps[0].ExpectedVersion, a.Maps[0].Version = used.Version(), 99
+	require.Contains(t, used.RequireRejected(problem.WouldLoseData, registry.Command{Rebuild: &a}), "has a primary")
 	a.Cluster, a.Maps[0].Epoch = "c-1", 1
-	used.Rejects(problem.BadRequest, registry.Command{Rebuild: &a})
+	used.RequireRejected(problem.BadRequest, registry.Command{Rebuild: &a})
 	a.Maps[0].Epoch = 2
 	a.Nodes[0].Incarnation, a.Maps[0].Primary = incarnation(2), replicaID("A", 2)
 	used.MustApply(registry.Command{Rebuild: &a})
@@ -84,7 +84,7 @@ func TestRebuild_ClearsMaintenanceOfRemovedNode(t *testing.T) {
 		"b": {Name: "b", Removed: true, Maintenance: true}, "c": {Name: "c", Maintenance: true},
 	}}
 	g, err := g.Apply(registry.Command{Rebuild: &registry.Rebuild{
-		DecidedOn: "c-1", Cluster: "c-1", Reason: "fire", Nodes: []registry.NodeEntry{{Name: "b", UUID: "B"}, {Name: "c"}},
+		ExpectedCluster: "c-1", Cluster: "c-1", Reason: "fire", Nodes: []registry.NodeEntry{{Name: "b", UUID: "B"}, {Name: "c"}},
 		Maps: []registry.RebuildMap{{Name: protocol.DefaultMapName, Epoch: 1, Version: 1, Primary: protocol.ReplicaIncarnation{UUID: "B"}, Members: []protocol.UUID{"B"}}},
 	}})
 	require.NoError(t, err)
@@ -96,11 +96,11 @@ func TestRebuild_ClearsMaintenanceOfRemovedNode(t *testing.T) {
 func TestRebuild_EventlogDecodesLoss(t *testing.T) {
 	for _, loss := range []string{"", "B is unreachable"} {
 		c := &registrytest.Cluster{T: t}
-		c.MustApply(registry.Command{Found: &registry.Found{Cluster: "c-1", Settings: protocol.DefaultSettings()}})
+		c.MustApply(registry.Command{Init: &registry.Init{Cluster: "c-1", Settings: protocol.DefaultSettings()}})
 		a := rebuildCommand()
 		a.Loss, a.Reason = loss, "disk lost; nothing acknowledged is lost"
 		c.MustApply(registry.Command{Rebuild: &a})
-		_, possible := eventlog.Loss(c.Reg.History[len(c.Reg.History)-1])
-		require.Equal(t, loss != "", possible)
+		_, lossPossible := eventlog.Loss(c.Reg.History[len(c.Reg.History)-1])
+		require.Equal(t, loss != "", lossPossible)
 	}
 }

@@ -34,32 +34,32 @@ func TestFound_ValidatesCommand(t *testing.T) {
 	c := &registrytest.Cluster{T: t}
 	bad := protocol.DefaultSettings()
 	bad.Retries = 0
-	c.Rejects(problem.BadRequest, registry.Command{Found: &registry.Found{Settings: protocol.DefaultSettings()}})
-	c.Rejects(problem.BadRequest, registry.Command{Found: &registry.Found{Cluster: "c-1", Settings: bad}})
-	c.Rejects(problem.WrongCluster, registrytest.Register("A", 1))
-	c.MustApply(registry.Command{Found: &registry.Found{Cluster: "c-1", Settings: protocol.DefaultSettings()}})
+	c.RequireRejected(problem.BadRequest, registry.Command{Init: &registry.Init{Settings: protocol.DefaultSettings()}})
+	c.RequireRejected(problem.BadRequest, registry.Command{Init: &registry.Init{Cluster: "c-1", Settings: bad}})
+	c.RequireRejected(problem.WrongCluster, registrytest.Register("A", 1))
+	c.MustApply(registry.Command{Init: &registry.Init{Cluster: "c-1", Settings: protocol.DefaultSettings()}})
 	require.Equal(t, "c-1", c.Reg.Cluster)
 	require.Equal(t, protocol.DefaultSettings(), c.Reg.Settings)
-	c.Rejects(problem.WrongCluster, registry.Command{Found: &registry.Found{Cluster: "c-2", Settings: protocol.DefaultSettings()}})
-	c.Rejects(problem.BadRequest, registry.Command{})
+	c.RequireRejected(problem.WrongCluster, registry.Command{Init: &registry.Init{Cluster: "c-2", Settings: protocol.DefaultSettings()}})
+	c.RequireRejected(problem.BadRequest, registry.Command{})
 }
 
 func TestSetSettings_ValidatesSettings(t *testing.T) {
-	c := registrytest.Founded(t)
+	c := registrytest.Initialized(t)
 	s := protocol.DefaultSettings()
 	s.Paused = true
 	c.MustApply(registry.Command{SetSettings: &registry.SetSettings{Settings: s}})
 	require.True(t, c.Reg.Settings.Paused)
 	s.MinReplicas = 5
-	why := c.Rejects(problem.BadRequest, registry.Command{SetSettings: &registry.SetSettings{Settings: s}})
-	require.Contains(t, why, "min-replicas")
+	wantErr := c.RequireRejected(problem.BadRequest, registry.Command{SetSettings: &registry.SetSettings{Settings: s}})
+	require.Contains(t, wantErr, "min-replicas")
 }
 
 // Monitors of all versions must store the same text for the same command.
 func TestSetSettings_HistoryUsesStoredNames(t *testing.T) {
-	c := registrytest.Founded(t)
+	c := registrytest.Initialized(t)
 	s := protocol.DefaultSettings()
-	s.ReplicationFactor, s.MinReplicas, s.Hold = 4, 2, s.Hold*2
+	s.ReplicationFactor, s.MinReplicas, s.RequestTimeout = 4, 2, s.RequestTimeout*2
 	c.MustApply(registry.Command{SetSettings: &registry.SetSettings{Settings: s}})
 	require.Equal(t, "settings changed: want-copies is 4 (was 3), min-copies is 2 (was 1), hold is 20s (was 10s)",
 		c.Reg.History[len(c.Reg.History)-1].Detail)
@@ -72,8 +72,8 @@ func TestSetSettings_RejectsUnsatisfiableMinReplicas(t *testing.T) {
 	s.ReplicationFactor = 9
 	c.MustApply(registry.Command{SetSettings: &registry.SetSettings{Settings: s}}) // does not change min-replicas
 	s.MinReplicas = 3
-	why := c.Rejects(problem.BadRequest, registry.Command{SetSettings: &registry.SetSettings{Settings: s}})
-	require.Contains(t, why, "all writes would be rejected (in-sync replicas: 2). Bring more in sync first, or retry with --force (HTTP: ?force=true)")
+	wantErr := c.RequireRejected(problem.BadRequest, registry.Command{SetSettings: &registry.SetSettings{Settings: s}})
+	require.Contains(t, wantErr, "all writes would be rejected (in-sync replicas: 2). Bring more in sync first, or retry with --force (HTTP: ?force=true)")
 	s.MinReplicas = 2
 	c.MustApply(registry.Command{SetSettings: &registry.SetSettings{Settings: s}})
 	s.MinReplicas = 3
@@ -96,7 +96,7 @@ func TestHistory_IsOrderedAndBounded(t *testing.T) {
 	require.Equal(t, "unchanged; test", c.LastEvent().Detail)
 
 	for i := range registry.MaxHistory + 5 {
-		c.Reg, _ = c.Reg.Apply(registry.Command{At: testTime, Note: &registry.HistoryEvent{Kind: "note", Detail: fmt.Sprint(i)}})
+		c.Reg, _ = c.Reg.Apply(registry.Command{At: testTime, RecordEvent: &registry.HistoryEvent{Kind: "note", Detail: fmt.Sprint(i)}})
 	}
 	require.Len(t, c.Reg.History, registry.MaxHistory)
 	require.Equal(t, fmt.Sprint(registry.MaxHistory+4), c.LastEvent().Detail)
@@ -106,10 +106,10 @@ func TestHistory_IsOrderedAndBounded(t *testing.T) {
 
 // Two registries derived from the same parent must not overwrite each other's history.
 func TestHistory_IsNotShared(t *testing.T) {
-	c := registrytest.Founded(t)
+	c := registrytest.Initialized(t)
 	for range 5 { // the history's array now has spare capacity
-		one, _ := c.Reg.Apply(registry.Command{Note: &registry.HistoryEvent{Detail: "one"}})
-		two, _ := c.Reg.Apply(registry.Command{Note: &registry.HistoryEvent{Detail: "two"}})
+		one, _ := c.Reg.Apply(registry.Command{RecordEvent: &registry.HistoryEvent{Detail: "one"}})
+		two, _ := c.Reg.Apply(registry.Command{RecordEvent: &registry.HistoryEvent{Detail: "two"}})
 		require.Equal(t, "one", one.History[len(one.History)-1].Detail)
 		require.Equal(t, "two", two.History[len(two.History)-1].Detail)
 		c.Reg = two
@@ -120,11 +120,11 @@ func TestHistory_IsNotShared(t *testing.T) {
 func TestApplyAll_EqualsSequentialApply(t *testing.T) {
 	for seed := range uint64(6) {
 		g := &generator{rng: rand.New(rand.NewPCG(seed, 1))}
-		found := &registry.Found{Cluster: "c-1", Settings: protocol.DefaultSettings()}
-		reg, _ := registry.Registry{}.Apply(registry.Command{At: testTime, Found: found})
+		found := &registry.Init{Cluster: "c-1", Settings: protocol.DefaultSettings()}
+		reg, _ := registry.Registry{}.Apply(registry.Command{At: testTime, Init: found})
 		for range 20 {
 			reg.History = slices.Grow(reg.History, 100) // an append that fails to copy would write here
-			room := reg.History[len(reg.History):cap(reg.History)]
+			spareCapacity := reg.History[len(reg.History):cap(reg.History)]
 			before, single := toJSON(t, reg), reg
 			var commands []registry.Command
 			var want []any
@@ -143,7 +143,7 @@ func TestApplyAll_EqualsSequentialApply(t *testing.T) {
 			}
 			require.Equal(t, single, batch)
 			require.Equal(t, before, toJSON(t, reg), "the older registry has changed")
-			require.Zero(t, room[0], "the older registry's history was written to")
+			require.Zero(t, spareCapacity[0], "the older registry's history was written to")
 			reg = batch
 		}
 	}
@@ -169,9 +169,9 @@ func TestHistory_ListsChangedSettings(t *testing.T) {
 	before, now := protocol.DefaultSettings(), protocol.DefaultSettings()
 	before.Reads, before.Topology = "", "" // as in older registries
 	reg := registry.Registry{Settings: before}
-	same, err := reg.Apply(registry.Command{SetSettings: &registry.SetSettings{Settings: now}})
+	unchanged, err := reg.Apply(registry.Command{SetSettings: &registry.SetSettings{Settings: now}})
 	require.NoError(t, err)
-	require.Empty(t, same.History, "no setting changed")
+	require.Empty(t, unchanged.History, "no setting changed")
 	now.Paused, now.ReplaceAfter = true, 0
 	reg, err = reg.Apply(registry.Command{SetSettings: &registry.SetSettings{Settings: now}})
 	require.NoError(t, err)
@@ -192,7 +192,7 @@ func TestHistory_SanitizesDetail(t *testing.T) {
 		"a\xffb":                                       "a\uFFFDb",
 		strings.Repeat("\xff\x01", protocol.MaxDetail): strings.Repeat("\uFFFD ", protocol.MaxDetail/4-1) + "…",
 	} {
-		g, err := registry.Registry{}.Apply(registry.Command{Note: &registry.HistoryEvent{Detail: text}})
+		g, err := registry.Registry{}.Apply(registry.Command{RecordEvent: &registry.HistoryEvent{Detail: text}})
 		require.NoError(t, err)
 		got := g.History[0].Detail
 		require.True(t, utf8.ValidString(got))
@@ -202,7 +202,7 @@ func TestHistory_SanitizesDetail(t *testing.T) {
 }
 
 func TestCreateMap_LimitsMapCount(t *testing.T) {
-	c := registrytest.Founded(t)
+	c := registrytest.Initialized(t)
 	create := func(i int) registry.Command {
 		return registry.Command{CreateMap: &registry.CreateMap{Map: protocol.MapID(i), Name: "m" + strconv.Itoa(i), Nodes: []protocol.ReplicaIncarnation{{UUID: "A", Incarnation: c.Reg.Nodes["A"].Incarnation}}}}
 	}
@@ -217,7 +217,7 @@ func TestCreateMap_LimitsMapCount(t *testing.T) {
 	}
 	c.MustApply(create(protocol.MaxMaps - 1))
 	require.Len(t, c.Reg.Maps, 1000, "including the default map")
-	require.Contains(t, c.Rejects(problem.StaleVersion, create(protocol.MaxMaps)), "the limit of 1000 maps is reached: delete one first")
+	require.Contains(t, c.RequireRejected(problem.StaleVersion, create(protocol.MaxMaps)), "the limit of 1000 maps is reached: delete one first")
 	c.MustApply(drop(7))
 	c.MustApply(create(protocol.MaxMaps))
 

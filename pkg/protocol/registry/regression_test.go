@@ -20,7 +20,7 @@ func TestChangeInSync_RejectsDelayedAddition(t *testing.T) {
 	add := registrytest.Change(c.Version(), 1, replicaID("A", 1), "A", "B")
 	c.MustApply(add)
 	c.MustApply(registrytest.Change(c.Version(), 1, replicaID("A", 1), "A"))
-	c.Rejects(problem.StaleVersion, add)
+	c.RequireRejected(problem.StaleVersion, add)
 	require.Equal(t, []protocol.UUID{"A"}, c.Config().InSync)
 }
 
@@ -29,7 +29,7 @@ func TestPromote_RejectsStaleVersion(t *testing.T) {
 	c := registrytest.Bootstrapped(t, "A", "B")
 	promotion := registrytest.Promote(c.Version(), replicaID("B", 1))
 	c.MustApply(registrytest.Change(c.Version(), 1, replicaID("A", 1), "A"))
-	c.Rejects(problem.StaleVersion, promotion)
+	c.RequireRejected(problem.StaleVersion, promotion)
 	require.Equal(t, protocol.Epoch(1), c.Config().Epoch)
 }
 
@@ -42,9 +42,9 @@ func TestApply_RequiresCurrentVersion(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			c := &registrytest.Cluster{T: t, Reg: c.Reg}
-			c.Rejects(problem.StaleVersion, cmd(c.Version()-1))
-			c.Rejects(problem.StaleVersion, cmd(c.Version()+1))
-			c.Rejects(problem.StaleVersion, cmd(0))
+			c.RequireRejected(problem.StaleVersion, cmd(c.Version()-1))
+			c.RequireRejected(problem.StaleVersion, cmd(c.Version()+1))
+			c.RequireRejected(problem.StaleVersion, cmd(0))
 			v := c.Version()
 			c.MustApply(cmd(v))
 			require.Equal(t, v+1, c.Version())
@@ -58,10 +58,10 @@ func TestChangeInSync_UnchangedSetFencesPendingRequests(t *testing.T) {
 	c := registrytest.Bootstrapped(t, "A")
 	add := registrytest.Change(c.Version(), 1, replicaID("A", 1), "A", "B")
 	c.MustApply(registrytest.Change(c.Version(), 1, replicaID("A", 1), "A"))
-	c.Rejects(problem.StaleVersion, add)
+	c.RequireRejected(problem.StaleVersion, add)
 	c.MustApply(registrytest.Members(c.Version(), c.Config().Members...))
 	c.MustApply(registrytest.Promote(c.Version(), replicaID("A", 1)))
-	c.Rejects(problem.StaleVersion, registrytest.Change(c.Version()-1, 2, replicaID("A", 1), "A", "B"))
+	c.RequireRejected(problem.StaleVersion, registrytest.Change(c.Version()-1, 2, replicaID("A", 1), "A", "B"))
 }
 
 // Of two additions requested on the same version, only one may be accepted.
@@ -69,7 +69,7 @@ func TestChangeInSync_CommitsOneAdditionPerVersion(t *testing.T) {
 	c := registrytest.Bootstrapped(t, "A")
 	v := c.Version()
 	c.MustApply(registrytest.Change(v, 1, replicaID("A", 1), "A", "B"))
-	c.Rejects(problem.StaleVersion, registrytest.Change(v, 1, replicaID("A", 1), "A", "C"))
+	c.RequireRejected(problem.StaleVersion, registrytest.Change(v, 1, replicaID("A", 1), "A", "C"))
 	require.Equal(t, []protocol.UUID{"A", "B"}, c.Config().InSync)
 }
 
@@ -82,8 +82,8 @@ func TestRegister_EmptyDirectoryIsNotInSync(t *testing.T) {
 	require.Equal(t, []protocol.UUID{"A", "B2", "C"}, c.Config().Members, "the new one takes its place as a member")
 	require.Equal(t, v+1, c.Version())
 	require.Equal(t, "replaced", c.LastEvent().Kind)
-	c.Rejects(problem.WouldLoseData, registrytest.Promote(c.Version(), replicaID("B2", 1)))
-	c.Rejects(problem.DuplicateNode, registrytest.Promote(c.Version(), replicaID("B", 1)))
+	c.RequireRejected(problem.WouldLoseData, registrytest.Promote(c.Version(), replicaID("B2", 1)))
+	c.RequireRejected(problem.DuplicateNode, registrytest.Promote(c.Version(), replicaID("B", 1)))
 
 	c.MustApply(registrytest.Change(c.Version(), 1, replicaID("A", 1), "A", "B2"))
 	c.MustApply(registrytest.Promote(c.Version(), replicaID("B2", 1)))
@@ -94,12 +94,12 @@ func TestEpoch_BelongsToOneIncarnation(t *testing.T) {
 	c := registrytest.Bootstrapped(t, "A", "B")
 	c.MustApply(registrytest.Register("A", 2))
 	require.Equal(t, replicaID("A", 1), c.Config().Primary)
-	c.Rejects(problem.NotPrimary, registrytest.Change(c.Version(), 1, replicaID("A", 2), "A"))
-	c.Rejects(problem.DuplicateNode, registrytest.Promote(c.Version(), replicaID("A", 1)))
+	c.RequireRejected(problem.NotPrimary, registrytest.Change(c.Version(), 1, replicaID("A", 2), "A"))
+	c.RequireRejected(problem.DuplicateNode, registrytest.Promote(c.Version(), replicaID("A", 1)))
 	c.MustApply(registrytest.Promote(c.Version(), replicaID("A", 2)))
 	require.Equal(t, protocol.Epoch(2), c.Config().Epoch)
 	require.Equal(t, replicaID("A", 2), c.Config().Primary)
-	c.Rejects(problem.NotPrimary, registrytest.Change(c.Version(), 2, replicaID("A", 1), "A"))
+	c.RequireRejected(problem.NotPrimary, registrytest.Change(c.Version(), 2, replicaID("A", 1), "A"))
 }
 
 func TestChangeInSync_RequiresCurrentPrimary(t *testing.T) {
@@ -112,7 +112,7 @@ func TestChangeInSync_RequiresCurrentPrimary(t *testing.T) {
 		"no replica":          registrytest.Change(c.Version(), 1, protocol.ReplicaIncarnation{}, "A"),
 	} {
 		t.Run(name, func(t *testing.T) {
-			(&registrytest.Cluster{T: t, Reg: c.Reg}).Rejects(problem.NotPrimary, cmd)
+			(&registrytest.Cluster{T: t, Reg: c.Reg}).RequireRejected(problem.NotPrimary, cmd)
 		})
 	}
 	for name, cmd := range map[string]registry.Command{
@@ -122,16 +122,16 @@ func TestChangeInSync_RequiresCurrentPrimary(t *testing.T) {
 		"with a duplicate replica": registrytest.Change(c.Version(), 1, replicaID("A", 1), "A", "B", "B"),
 	} {
 		t.Run(name, func(t *testing.T) {
-			(&registrytest.Cluster{T: t, Reg: c.Reg}).Rejects(problem.BadRequest, cmd)
+			(&registrytest.Cluster{T: t, Reg: c.Reg}).RequireRejected(problem.BadRequest, cmd)
 		})
 	}
 }
 
 func TestChangeInSync_RejectedBeforeBootstrap(t *testing.T) {
-	c := registrytest.Founded(t)
-	c.Rejects(problem.BadRequest, registrytest.Change(c.Version(), 0, protocol.ReplicaIncarnation{}))
-	c.Rejects(problem.BadRequest, registrytest.Change(c.Version(), 0, protocol.ReplicaIncarnation{}, ""))
-	c.Rejects(problem.NotPrimary, registrytest.Change(c.Version(), 0, replicaID("A", 1), "A"))
+	c := registrytest.Initialized(t)
+	c.RequireRejected(problem.BadRequest, registrytest.Change(c.Version(), 0, protocol.ReplicaIncarnation{}))
+	c.RequireRejected(problem.BadRequest, registrytest.Change(c.Version(), 0, protocol.ReplicaIncarnation{}, ""))
+	c.RequireRejected(problem.NotPrimary, registrytest.Change(c.Version(), 0, replicaID("A", 1), "A"))
 }
 
 func TestChangeInSync_RejectsFormerMember(t *testing.T) {
@@ -139,7 +139,7 @@ func TestChangeInSync_RejectsFormerMember(t *testing.T) {
 	c.MustApply(registrytest.Members(c.Version(), "A", "C"))
 	c.MustApply(registrytest.Change(c.Version(), 1, replicaID("A", 1), "A", "B", "C")) // still leaving; it may stay for now
 	c.MustApply(registrytest.Change(c.Version(), 1, replicaID("A", 1), "A", "C"))
-	c.Rejects(problem.BadRequest, registrytest.Change(c.Version(), 1, replicaID("A", 1), "A", "C", "B"))
+	c.RequireRejected(problem.BadRequest, registrytest.Change(c.Version(), 1, replicaID("A", 1), "A", "C", "B"))
 }
 
 // If the new primary fails before serving, the old one must still be a candidate, so it stays in the set until the new
@@ -163,21 +163,21 @@ func TestChangeInSync_AllowsRemovalBeforeServing(t *testing.T) {
 	c.MustApply(registrytest.Change(c.Version(), 2, replicaID("B", 1), "B", "C"))
 	require.Equal(t, []protocol.UUID{"B", "C"}, c.Config().InSync)
 	require.Empty(t, c.Config().Down)
-	c.Rejects(problem.WouldLoseData, registrytest.Promote(c.Version(), replicaID("A", 1)))
+	c.RequireRejected(problem.WouldLoseData, registrytest.Promote(c.Version(), replicaID("A", 1)))
 }
 
 func TestPromote_RejectsOutOfSyncReplica(t *testing.T) {
 	c := registrytest.Bootstrapped(t, "A", "B")
-	c.Rejects(problem.WouldLoseData, registrytest.Promote(c.Version(), replicaID("C", 1)))
-	c.Rejects(problem.DuplicateNode, registrytest.Promote(c.Version(), replicaID("X", 1)))
-	c.Rejects(problem.DuplicateNode, registrytest.Promote(c.Version(), replicaID("B", 2)))
-	c.Rejects(problem.BadRequest, registrytest.Promote(c.Version(), replicaID("B", 1), "A", "B"))
+	c.RequireRejected(problem.WouldLoseData, registrytest.Promote(c.Version(), replicaID("C", 1)))
+	c.RequireRejected(problem.DuplicateNode, registrytest.Promote(c.Version(), replicaID("X", 1)))
+	c.RequireRejected(problem.DuplicateNode, registrytest.Promote(c.Version(), replicaID("B", 2)))
+	c.RequireRejected(problem.BadRequest, registrytest.Promote(c.Version(), replicaID("B", 1), "A", "B"))
 }
 
 func TestPromote_ReplicaInMaintenanceIsLastResort(t *testing.T) {
 	c := registrytest.Bootstrapped(t, "A", "B", "C")
 	c.MustApply(registrytest.Maintenance("B", true))
-	c.Rejects(problem.StaleVersion, registrytest.Promote(c.Version(), replicaID("B", 1), "A"))
+	c.RequireRejected(problem.StaleVersion, registrytest.Promote(c.Version(), replicaID("B", 1), "A"))
 	c.MustApply(registrytest.Promote(c.Version(), replicaID("B", 1), "A", "C")) // the others are down
 	c = registrytest.Bootstrapped(t, "A", "B")
 	c.MustApply(registrytest.Maintenance("A", true))
@@ -190,26 +190,26 @@ func TestPromote_ReplicaInMaintenanceIsLastResort(t *testing.T) {
 func TestRegister_RejectsReplacedIncarnation(t *testing.T) {
 	c := registrytest.Bootstrapped(t, "A", "B")
 	c.MustApply(registrytest.Register("A", 3))
-	c.Rejects(problem.DuplicateNode, registrytest.Register("A", 1))
+	c.RequireRejected(problem.DuplicateNode, registrytest.Register("A", 1))
 	c.MustApply(registrytest.RegisterAs("A", "A2", 1))
-	c.Rejects(problem.DuplicateNode, registrytest.Register("A", 3))
-	c.Rejects(problem.DuplicateNode, registrytest.Register("A", 1))
+	c.RequireRejected(problem.DuplicateNode, registrytest.Register("A", 3))
+	c.RequireRejected(problem.DuplicateNode, registrytest.Register("A", 1))
 	require.Equal(t, protocol.UUID("A2"), c.Reg.Nodes["A"].UUID)
 }
 
 // A registry that was lost or restored from a stale backup must reject unknown nodes that have a journal.
 func TestRegister_RejectsUnknownJournal(t *testing.T) {
 	c := &registrytest.Cluster{T: t}
-	c.MustApply(registry.Command{Found: &registry.Found{Cluster: "c-1", Settings: protocol.DefaultSettings()}})
+	c.MustApply(registry.Command{Init: &registry.Init{Cluster: "c-1", Settings: protocol.DefaultSettings()}})
 	lagging := registrytest.Register("C", 9)
 	lagging.Register.Empty = false
-	c.Rejects(problem.RegistryBehind, lagging)
+	c.RequireRejected(problem.RegistryBehind, lagging)
 	require.Empty(t, c.Reg.Nodes)
 
 	c = registrytest.Bootstrapped(t, "A", "B")
-	back := registrytest.Register("B", 2)
-	back.Register.Empty = false
-	c.MustApply(back)
+	restart := registrytest.Register("B", 2)
+	restart.Register.Empty = false
+	c.MustApply(restart)
 }
 
 // After a power loss, all nodes return with new directories. The old directories remain the only candidates, and one
@@ -219,18 +219,18 @@ func TestPromote_AcceptsRestoredDirectory(t *testing.T) {
 	c.MustApply(registrytest.RegisterAs("A", "A2", 1))
 	c.MustApply(registrytest.RegisterAs("B", "B2", 1))
 	require.Equal(t, []protocol.UUID{"A", "B"}, c.Config().InSync)
-	c.Rejects(problem.WouldLoseData, registrytest.Promote(c.Version(), replicaID("A2", 1)))
-	back := registrytest.Register("B", 2)
-	back.Register.Empty = false
-	c.MustApply(back)
+	c.RequireRejected(problem.WouldLoseData, registrytest.Promote(c.Version(), replicaID("A2", 1)))
+	restart := registrytest.Register("B", 2)
+	restart.Register.Empty = false
+	c.MustApply(restart)
 	c.MustApply(registrytest.Promote(c.Version(), replicaID("B", 2)))
 }
 
 func TestPromote_BootstrapsAnyMember(t *testing.T) {
-	c := registrytest.Founded(t)
+	c := registrytest.Initialized(t)
 	c.MustApply(registrytest.RegisterAs("D", "D", 1))
-	c.Rejects(problem.WouldLoseData, registrytest.Promote(c.Version(), replicaID("D", 1))) // not a member
-	c.Rejects(problem.DuplicateNode, registrytest.Promote(c.Version(), replicaID("X", 1))) // not registered
+	c.RequireRejected(problem.WouldLoseData, registrytest.Promote(c.Version(), replicaID("D", 1))) // not a member
+	c.RequireRejected(problem.DuplicateNode, registrytest.Promote(c.Version(), replicaID("X", 1))) // not registered
 	c.MustApply(registrytest.Promote(c.Version(), replicaID("B", 1)))
 	require.Equal(t, protocol.MapConfig{
 		Name: protocol.DefaultMapName, Version: 2, Epoch: 1, Primary: replicaID("B", 1), InSync: []protocol.UUID{"B"},
@@ -238,5 +238,5 @@ func TestPromote_BootstrapsAnyMember(t *testing.T) {
 	}, c.Config())
 	require.Equal(t, "born", c.LastEvent().Kind)
 	// Only the first promotion may choose any member. Later ones are restricted to the in-sync set.
-	c.Rejects(problem.WouldLoseData, registrytest.Promote(c.Version(), replicaID("A", 1)))
+	c.RequireRejected(problem.WouldLoseData, registrytest.Promote(c.Version(), replicaID("A", 1)))
 }

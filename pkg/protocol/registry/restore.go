@@ -22,7 +22,7 @@ type RaiseEpoch struct {
 
 func (r RaiseEpoch) apply(reg Registry, at time.Time) (Registry, error) {
 	config, err := reg.checkVersion(r.Map, r.Version)
-	node, ok := reg.NodeOf(config.Primary.UUID)
+	node, ok := reg.NodeByUUID(config.Primary.UUID)
 	if err != nil || !ok || node.Incarnation != config.Primary.Incarnation {
 		return reg, problem.Errorf(problem.NoPrimary, "map %s is being reconfigured: retry shortly", reg.MapName(r.Map))
 	}
@@ -39,8 +39,8 @@ func (r RaiseEpoch) apply(reg Registry, at time.Time) (Registry, error) {
 
 // EndRestore atomically makes a restore's hidden maps visible and installs the users and settings.
 type EndRestore struct {
-	Maps  []protocol.MapID `json:"maps"`
-	Saved *protocol.Saved  `json:"saved,omitempty"` // if nil, users and settings are unchanged
+	Maps     []protocol.MapID         `json:"maps"`
+	Metadata *protocol.BackupMetadata `json:"saved,omitempty"` // if nil, users and settings are unchanged
 	// Abort deletes the listed maps that are still hidden, and changes nothing else.
 	Abort bool   `json:"abort,omitempty"`
 	By    string `json:"by,omitempty"`
@@ -66,25 +66,25 @@ func (e EndRestore) apply(before Registry, at time.Time) (Registry, error) {
 			}, at)
 		}
 	}
-	if e.Saved == nil || e.Abort {
+	if e.Metadata == nil || e.Abort {
 		return reg, nil
 	}
 	ids := map[string]*protocol.MapID{}
 	for id, config := range reg.Maps {
 		ids[config.Name] = &id
 	}
-	if err := CheckSaved(e.Saved, func(name string) bool { return ids[name] != nil }); err != nil {
+	if err := CheckBackupMetadata(e.Metadata, func(name string) bool { return ids[name] != nil }); err != nil {
 		return before, err
 	}
 	if len(reg.Users.List) > 0 {
 		return before, problem.Errorf(problem.StaleVersion,
 			"users were added during the restore: remove them first")
 	}
-	reg.Settings = e.Saved.Settings
+	reg.Settings = e.Metadata.Settings
 	reg.Settings.Paused = before.Settings.Paused // A backup taken during maintenance must not disable failover.
 	reg.Users = protocol.Users{Version: reg.Users.Version + 1}
-	for _, u := range e.Saved.Users {
-		user := protocol.User{Name: u.Name, Can: u.Can, Map: ids[u.Map], Passwords: u.Passwords}
+	for _, u := range e.Metadata.Users {
+		user := protocol.User{Name: u.Name, Permission: u.Permission, Map: ids[u.Map], Passwords: u.Passwords}
 		reg.Users.List = append(reg.Users.List, user)
 	}
 	return reg.withEvent(HistoryEvent{
@@ -93,12 +93,12 @@ func (e EndRestore) apply(before Registry, at time.Time) (Registry, error) {
 	}, at), nil
 }
 
-// SavedOf returns the users and settings to include in a backup. It omits users restricted to deleted or hidden maps,
+// BackupMetadata returns the users and settings to include in a backup. It omits users restricted to deleted or hidden maps,
 // which the backup does not contain.
-func SavedOf(reg Registry) protocol.Saved {
-	s := protocol.Saved{Settings: reg.Settings, Users: []protocol.SavedUser{}}
+func BackupMetadata(reg Registry) protocol.BackupMetadata {
+	s := protocol.BackupMetadata{Settings: reg.Settings, Users: []protocol.BackupUser{}}
 	for _, u := range reg.Users.List {
-		saved := protocol.SavedUser{Name: u.Name, Can: u.Can, Passwords: u.Passwords}
+		saved := protocol.BackupUser{Name: u.Name, Permission: u.Permission, Passwords: u.Passwords}
 		if u.Map != nil {
 			config, ok := reg.Maps[*u.Map]
 			if !ok || config.Hidden {
@@ -111,9 +111,9 @@ func SavedOf(reg Registry) protocol.Saved {
 	return s
 }
 
-// Orphans returns the users restricted to a deleted or hidden map, each with that map's name. A deleted map's name
+// OrphanedUsers returns the users restricted to a deleted or hidden map, each with that map's name. A deleted map's name
 // survives only in the history, so it is empty once the event has been evicted.
-func (r Registry) Orphans() map[string]string {
+func (r Registry) OrphanedUsers() map[string]string {
 	names := map[protocol.MapID]string{}
 	for _, event := range r.History {
 		names[event.Map] = event.MapName
@@ -133,9 +133,9 @@ func (r Registry) Orphans() map[string]string {
 	return orphans
 }
 
-// CheckSaved validates the users and settings from a backup. isMap reports whether the named map will exist after the
+// CheckBackupMetadata validates the users and settings from a backup. mapExists reports whether the named map will exist after the
 // restore.
-func CheckSaved(s *protocol.Saved, isMap func(name string) bool) error {
+func CheckBackupMetadata(s *protocol.BackupMetadata, mapExists func(name string) bool) error {
 	if err := s.Settings.Validate(); err != nil {
 		return problem.Errorf(problem.BadRequest, "%v", err)
 	}
@@ -143,17 +143,17 @@ func CheckSaved(s *protocol.Saved, isMap func(name string) bool) error {
 		return problem.Errorf(problem.BadRequest, "too many users: %d, limit %d", len(s.Users), MaxUsers)
 	}
 	// A public key hash carries an additional marker byte.
-	isNoHash := func(p []byte) bool { return len(p) != sha256.Size && len(p) != sha256.Size+1 }
+	isInvalidHash := func(p []byte) bool { return len(p) != sha256.Size && len(p) != sha256.Size+1 }
 	for i, u := range s.Users {
-		switch err := protocol.CheckUser(u.Name, u.Can, u.Map != ""); {
+		switch err := protocol.CheckUser(u.Name, u.Permission, u.Map != ""); {
 		case err != nil:
 			return err
 		case i > 0 && u.Name <= s.Users[i-1].Name:
 			return problem.Errorf(problem.BadRequest, "user %s comes after user %s: users must be sorted by name",
 				u.Name, s.Users[i-1].Name)
-		case u.Map != "" && !isMap(u.Map):
+		case u.Map != "" && !mapExists(u.Map):
 			return problem.Errorf(problem.BadRequest, "the map %.70q of user %s is missing", u.Map, u.Name)
-		case len(u.Passwords) == 0 || len(u.Passwords) > maxPasswords || slices.ContainsFunc(u.Passwords, isNoHash):
+		case len(u.Passwords) == 0 || len(u.Passwords) > maxPasswords || slices.ContainsFunc(u.Passwords, isInvalidHash):
 			return problem.Errorf(problem.BadRequest, "user %s needs the hashes of 1 to %d passwords",
 				u.Name, maxPasswords)
 		}

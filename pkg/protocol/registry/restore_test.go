@@ -18,36 +18,36 @@ func TestRaiseEpoch_RequiresRunningPrimary(t *testing.T) {
 	}
 	first, want := raise(), c.Config()
 	c.MustApply(first)
-	c.Rejects(problem.NoPrimary, first)
+	c.RequireRejected(problem.NoPrimary, first)
 	c.MustApply(raise())
 	want.Epoch, want.Version = 41, want.Version+2
 	require.Equal(t, want, c.Config())
 	c.MustApply(registrytest.Register("A", 2))
-	c.Rejects(problem.NoPrimary, raise())
+	c.RequireRejected(problem.NoPrimary, raise())
 }
 
 func TestEndRestore_IsAtomic(t *testing.T) {
 	c := registrytest.Bootstrapped(t, "A", "B")
 	for id, name := range map[protocol.MapID]string{7: "orders", 8: "left"} {
-		c.MustApply(registry.Command{CreateMap: &registry.CreateMap{Map: id, Name: name, Nodes: []protocol.ReplicaIncarnation{c.Config().Primary}, Restore: 30}})
+		c.MustApply(registry.Command{CreateMap: &registry.CreateMap{Map: id, Name: name, Nodes: []protocol.ReplicaIncarnation{c.Config().Primary}, RestoreEpoch: 30}})
 	}
-	end := func(users []protocol.SavedUser, ids ...protocol.MapID) registry.Command {
-		return registry.Command{EndRestore: &registry.EndRestore{Maps: ids, Saved: &protocol.Saved{Settings: c.Reg.Settings, Users: users}}}
+	end := func(users []protocol.BackupUser, ids ...protocol.MapID) registry.Command {
+		return registry.Command{EndRestore: &registry.EndRestore{Maps: ids, Metadata: &protocol.BackupMetadata{Settings: c.Reg.Settings, Users: users}}}
 	}
-	ann := protocol.SavedUser{Name: "ann", Can: protocol.MayRead, Map: "orders", Passwords: [][]byte{make([]byte, 32)}}
-	for _, bad := range [][]protocol.SavedUser{
+	ann := protocol.BackupUser{Name: "ann", Permission: protocol.PermRead, Map: "orders", Passwords: [][]byte{make([]byte, 32)}}
+	for _, bad := range [][]protocol.BackupUser{
 		{ann, ann},
-		{{Name: "bob", Can: protocol.MayRead}},
-		{{Name: "bob", Can: protocol.MayRead, Map: "other", Passwords: ann.Passwords}},
-		make([]protocol.SavedUser, registry.MaxUsers+1),
+		{{Name: "bob", Permission: protocol.PermRead}},
+		{{Name: "bob", Permission: protocol.PermRead, Map: "other", Passwords: ann.Passwords}},
+		make([]protocol.BackupUser, registry.MaxUsers+1),
 	} {
-		c.Rejects(problem.BadRequest, end(bad, 7))
+		c.RequireRejected(problem.BadRequest, end(bad, 7))
 	}
-	c.Rejects(problem.StaleVersion, end(nil, 7, 9))
+	c.RequireRejected(problem.StaleVersion, end(nil, 7, 9))
 	require.True(t, c.Reg.Maps[7].Hidden)
-	c.MustApply(end([]protocol.SavedUser{ann}, 7))
-	require.Equal(t, []protocol.SavedUser{ann}, registry.SavedOf(c.Reg).Users)
-	c.Rejects(problem.StaleVersion, end(nil, 8))
+	c.MustApply(end([]protocol.BackupUser{ann}, 7))
+	require.Equal(t, []protocol.BackupUser{ann}, registry.BackupMetadata(c.Reg).Users)
+	c.RequireRejected(problem.StaleVersion, end(nil, 8))
 	c.MustApply(registry.Command{EndRestore: &registry.EndRestore{Maps: []protocol.MapID{0, 7, 8, 9}, Abort: true}})
 	require.Equal(t, []protocol.MapID{8}, c.Reg.Dropped)
 }
@@ -64,9 +64,9 @@ func TestRaiseEpoch_ClearsDownMarks(t *testing.T) {
 func TestEndRestore_KeepsPausedSetting(t *testing.T) {
 	for _, paused := range []bool{false, true} {
 		c := registrytest.Bootstrapped(t, "A", "B")
-		saved := registry.SavedOf(c.Reg)
+		saved := registry.BackupMetadata(c.Reg)
 		c.Reg.Settings.Paused, saved.Settings.Paused = paused, !paused
-		c.MustApply(registry.Command{EndRestore: &registry.EndRestore{Saved: &saved}})
+		c.MustApply(registry.Command{EndRestore: &registry.EndRestore{Metadata: &saved}})
 		require.Equal(t, paused, c.Reg.Settings.Paused)
 	}
 }
@@ -76,16 +76,16 @@ func TestOrphans_ListUsersOfDroppedMaps(t *testing.T) {
 	for id, name := range map[protocol.MapID]string{7: "dropped", 8: "hidden", 9: "visible"} {
 		create := &registry.CreateMap{Map: id, Name: name, Nodes: []protocol.ReplicaIncarnation{c.Config().Primary}}
 		if name == "hidden" {
-			create.Restore = 1
+			create.RestoreEpoch = 1
 		}
 		c.MustApply(registry.Command{CreateMap: create})
-		c.MustApply(registry.Command{ChangeUser: &registry.ChangeUser{Do: registry.UserSet, Name: "of-" + name, Can: protocol.MayRead, Map: &id}})
+		c.MustApply(registry.Command{ChangeUser: &registry.ChangeUser{Op: registry.UserSet, Name: "of-" + name, Permission: protocol.PermRead, Map: &id}})
 	}
 	c.MustApply(registry.Command{DropMap: &registry.DropMap{Map: 7, Name: "dropped"}})
 	for range registry.MaxHistory - 1 {
-		c.Reg, _ = c.Reg.Apply(registry.Command{Note: &registry.HistoryEvent{}})
+		c.Reg, _ = c.Reg.Apply(registry.Command{RecordEvent: &registry.HistoryEvent{}})
 	}
-	require.Equal(t, map[string]string{"of-dropped": "dropped", "of-hidden": "hidden"}, c.Reg.Orphans())
-	c.MustApply(registry.Command{Note: &registry.HistoryEvent{}})
-	require.Equal(t, map[string]string{"of-dropped": "", "of-hidden": "hidden"}, c.Reg.Orphans())
+	require.Equal(t, map[string]string{"of-dropped": "dropped", "of-hidden": "hidden"}, c.Reg.OrphanedUsers())
+	c.MustApply(registry.Command{RecordEvent: &registry.HistoryEvent{}})
+	require.Equal(t, map[string]string{"of-dropped": "", "of-hidden": "hidden"}, c.Reg.OrphanedUsers())
 }

@@ -11,17 +11,17 @@ import (
 
 func TestAsyncStandby_DoesNotDelayReadRounds(t *testing.T) {
 	f := servingPrimary(t, "A")
-	config := configOf(2, 1, replicaID("A", 1), "A")
+	config := newConfig(2, 1, replicaID("A", 1), "A")
 	config.AsyncStandbys = []protocol.UUID{"F"}
-	f.takeConfig(config)
-	f.connect(connOf("F"), "F")
+	f.applyConfig(config)
+	f.connect(connID("F"), "F")
 	p := f.r.Primary()
-	require.True(t, p.MaySkipRounds("F"))
-	require.False(t, p.MaySkipRounds("B"))
+	require.True(t, p.CanSkipRounds("F"))
+	require.False(t, p.CanSkipRounds("B"))
 
 	sent := p.BeginRound(f.now)
 	p.BeginRound(f.now)
-	p.Confirmed(connOf("F"), 1, sent)
+	p.HandleRoundAck(connID("F"), 1, sent)
 	latest := p.BeginRound(f.now.Add(time.Second))
 	require.Equal(t, latest, p.AckedRound())
 	require.True(t, p.isRoundAcked())

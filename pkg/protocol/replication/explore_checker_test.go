@@ -22,7 +22,7 @@ type checker struct {
 
 // epochRecords describes the records of one epoch. Positions are never reused, so they identify records.
 type epochRecords struct {
-	by          protocol.ReplicaIncarnation
+	primary     protocol.ReplicaIncarnation
 	before      protocol.Position // the last record of earlier epochs
 	first, last protocol.Seq
 	acked       protocol.Seq // highest acknowledged seq, or 0
@@ -34,44 +34,44 @@ func (c *checker) fail(format string, args ...any) {
 	}
 }
 
-// epochStarted checks that an epoch belongs to one incarnation, and that its primary has every acknowledged record
+// checkEpochStart checks that an epoch belongs to one incarnation, and that its primary has every acknowledged record
 // (leader completeness).
-func (c *checker) epochStarted(m *machine) {
-	prim := &c.epochs[m.lead]
-	if prim.first != 0 {
-		c.fail("both %s and %s start epoch %d", prim.by, m.me, m.lead)
+func (c *checker) checkEpochStart(m *machine) {
+	epoch := &c.epochs[m.primaryEpoch]
+	if epoch.first != 0 {
+		c.fail("both %s and %s start epoch %d", epoch.primary, m.self, m.primaryEpoch)
 	}
-	*prim = epochRecords{by: m.me, before: m.last(), first: m.last().Seq + 1, last: m.last().Seq}
+	*epoch = epochRecords{primary: m.self, before: m.last(), first: m.last().Seq + 1, last: m.last().Seq}
 	// A delayed configuration can still start the primary of a superseded epoch. That primary may lack later records,
 	// but cannot commit anything.
-	for e := m.lead - 1; e > 0; e-- {
-		if told := (protocol.Position{Epoch: e, Seq: c.epochs[e].acked}); told.Seq > 0 {
-			if !hasPosition(m, told, len(m.journal)) {
-				c.fail("%s becomes primary of epoch %d with %s, but %s was acknowledged", m.me, m.lead, m.last(), told)
+	for e := m.primaryEpoch - 1; e > 0; e-- {
+		if acked := (protocol.Position{Epoch: e, Seq: c.epochs[e].acked}); acked.Seq > 0 {
+			if !hasPosition(m, acked, len(m.journal)) {
+				c.fail("%s becomes primary of epoch %d with %s, but %s was acknowledged", m.self, m.primaryEpoch, m.last(), acked)
 			}
 			return
 		}
 	}
 }
 
-// appended checks that a primary appends at an unused position.
-func (c *checker) appended(m *machine, at protocol.Position) {
-	prim := &c.epochs[at.Epoch]
-	if prim.by != m.me || at.Seq != prim.last+1 {
-		c.fail("%s appends %s, but %s appended up to %d", m.me, at, prim.by, prim.last)
+// checkAppend checks that a primary appends at an unused position.
+func (c *checker) checkAppend(m *machine, at protocol.Position) {
+	epoch := &c.epochs[at.Epoch]
+	if epoch.primary != m.self || at.Seq != epoch.last+1 {
+		c.fail("%s appends %s, but %s appended up to %d", m.self, at, epoch.primary, epoch.last)
 	}
-	prim.last = at.Seq
+	epoch.last = at.Seq
 }
 
-// replicated checks Raft's log matching property. It must be called before the record is added to the journal.
-func (c *checker) replicated(m *machine, at protocol.Position) {
-	prim := &c.epochs[at.Epoch]
+// checkReplicated checks Raft's log matching property. It must be called before the record is added to the journal.
+func (c *checker) checkReplicated(m *machine, at protocol.Position) {
+	epoch := &c.epochs[at.Epoch]
 	before := protocol.Position{Epoch: at.Epoch, Seq: at.Seq - 1}
-	if at.Seq == prim.first {
-		before = prim.before
+	if at.Seq == epoch.first {
+		before = epoch.before
 	}
 	if m.last() != before {
-		c.fail("%s appends %s after %s, but it was created after %s", m.me, at, m.last(), before)
+		c.fail("%s appends %s after %s, but it was created after %s", m.self, at, m.last(), before)
 	}
 }
 
@@ -80,40 +80,40 @@ func hasPosition(m *machine, at protocol.Position, n int) bool {
 	return at.Seq == 0 || (int(at.Seq) <= n && m.journal[at.Seq-1].at == at)
 }
 
-// committed checks that all replicas commit the same records.
-func (c *checker) committed(m *machine, from, to protocol.Seq) {
+// checkCommit checks that all replicas commit the same records.
+func (c *checker) checkCommit(m *machine, from, to protocol.Seq) {
 	switch {
 	case to < from:
-		c.fail("%s: commit seq regresses from %d to %d", m.me, from, to)
+		c.fail("%s: commit seq regresses from %d to %d", m.self, from, to)
 		return
 	case int(to) > m.durable:
-		c.fail("%s commits %d but has synced only %d", m.me, to, m.durable)
+		c.fail("%s commits %d but has synced only %d", m.self, to, m.durable)
 		return
 	}
 	if m.core.Role() == protocol.RolePrimary {
 		c.maxCommit = max(c.maxCommit, to)
 	}
 	if to > c.maxCommit {
-		c.fail("%s commits %d, but no primary committed past %d", m.me, to, c.maxCommit)
+		c.fail("%s commits %d, but no primary committed past %d", m.self, to, c.maxCommit)
 	}
 	for seq := from + 1; seq <= to; seq++ {
 		at := m.journal[seq-1].at
 		if int(seq) > len(c.history) {
 			c.history = append(c.history, at)
 		} else if c.history[seq-1] != at {
-			c.fail("%s applies %s, but %s was applied elsewhere", m.me, at, c.history[seq-1])
+			c.fail("%s applies %s, but %s was applied elsewhere", m.self, at, c.history[seq-1])
 		}
 	}
 }
 
-func (c *checker) acknowledged(at protocol.Position) {
+func (c *checker) recordAck(at protocol.Position) {
 	c.epochs[at.Epoch].acked = at.Seq
 	if at.Compare(c.maxAcked) > 0 {
 		c.maxAcked = at
 	}
 }
 
-func (c *checker) registry(before, now protocol.MapConfig) {
+func (c *checker) checkConfigChange(before, now protocol.MapConfig) {
 	if (now.Version <= before.Version && (now.Epoch != before.Epoch || !slices.Equal(now.InSync, before.InSync))) || now.Version < before.Version || now.Epoch < before.Epoch {
 		c.fail("configuration changes from v%d epoch %d to v%d epoch %d", before.Version, before.Epoch, now.Version, now.Epoch)
 	}
@@ -128,39 +128,39 @@ func (c *checker) registry(before, now protocol.MapConfig) {
 // readFloor returns the lowest seq that a read starting now may observe.
 func (c *checker) readFloor() protocol.Seq { return max(c.maxAcked.Seq, c.maxRead) }
 
-func (c *checker) responded(m *machine, r pendingRead) {
+func (c *checker) checkRead(m *machine, r pendingRead) {
 	if r.readSeq < r.floor {
-		c.fail("%s serves a read at %d, but %d was acknowledged or read before it started", m.me, r.readSeq, r.floor)
+		c.fail("%s serves a read at %d, but %d was acknowledged or read before it started", m.self, r.readSeq, r.floor)
 	}
 	if int(r.readSeq) > len(c.history) {
-		c.fail("%s serves a read at %d, but only %d are committed", m.me, r.readSeq, len(c.history))
+		c.fail("%s serves a read at %d, but only %d are committed", m.self, r.readSeq, len(c.history))
 	}
 	c.maxRead = max(c.maxRead, r.readSeq)
 }
 
 // checkInvariants checks the conditions that must hold after every step.
 func (s *clusterState) checkInvariants() {
-	l, rec := &s.checker, s.config()
-	for _, u := range rec.InSync {
-		if m := s.directory(u); m != nil && !hasPosition(m, l.maxAcked, m.durable) {
-			l.fail("%s was acknowledged, but %s of in-sync set %v has %s (%d durable)", l.maxAcked, u, rec.InSync, m.last(), m.durable)
+	check, cfg := &s.checker, s.config()
+	for _, u := range cfg.InSync {
+		if m := s.directory(u); m != nil && !hasPosition(m, check.maxAcked, m.durable) {
+			check.fail("%s was acknowledged, but %s of in-sync set %v has %s (%d durable)", check.maxAcked, u, cfg.InSync, m.last(), m.durable)
 		}
 	}
 	for _, m := range s.machines[:s.b.nodes] {
 		if m.core.Serving() {
-			if by := l.epochs[m.core.Accepted()].by; by != m.me {
-				l.fail("%s serves epoch %d of %s", m.me, m.core.Accepted(), by)
+			if by := check.epochs[m.core.AcceptedEpoch()].primary; by != m.self {
+				check.fail("%s serves epoch %d of %s", m.self, m.core.AcceptedEpoch(), by)
 			}
-			if c := m.core.Commit(); c == 0 || m.journal[c-1].at.Epoch != m.core.Accepted() {
-				l.fail("%s serves epoch %d before its start is committed: %d is", m.me, m.core.Accepted(), c)
+			if c := m.core.Commit(); c == 0 || m.journal[c-1].at.Epoch != m.core.AcceptedEpoch() {
+				check.fail("%s serves epoch %d before its start is committed: %d is", m.self, m.core.AcceptedEpoch(), c)
 			}
 		}
-		if m.core.primary == nil || rec.Primary != m.me || rec.Epoch != m.core.Accepted() {
+		if m.core.primary == nil || cfg.Primary != m.self || cfg.Epoch != m.core.AcceptedEpoch() {
 			continue
 		}
-		for _, u := range rec.InSync {
-			if u != m.me.UUID && !m.core.Primary().InMaximalSet(u) {
-				l.fail("maximal set of %s %v lacks %s of the in-sync set %v", m.me, m.core.Primary().MaximalSet(), u, rec.InSync)
+		for _, u := range cfg.InSync {
+			if u != m.self.UUID && !m.core.Primary().InMaximalSet(u) {
+				check.fail("maximal set of %s %v lacks %s of the in-sync set %v", m.self, m.core.Primary().MaximalSet(), u, cfg.InSync)
 			}
 		}
 	}

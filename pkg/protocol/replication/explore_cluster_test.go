@@ -15,16 +15,16 @@ import (
 // bounds limits an exploration, which tries every interleaving of events within them.
 type bounds struct {
 	nodes int
-	// fine makes every step a separate event. Otherwise steps whose order cannot matter are merged; see
+	// fineGrained makes every step a separate event. Otherwise steps whose order cannot matter are merged; see
 	// TestExploration.
-	fine bool
+	fineGrained bool
 
 	epochs                                 protocol.Epoch
 	writes, reads, crashes, losses, breaks int
 	versions                               protocol.Version // number of new configuration versions
-	// late is the number of recent versions that may still be in flight, as a configuration or as the basis of a
+	// maxStale is the number of recent versions that may still be in flight, as a configuration or as the basis of a
 	// request.
-	late int
+	maxStale int
 	// conns is the number of connections per standby that may still deliver messages.
 	conns int
 	// slowTruncation makes journal truncation a separate step from the handshake that requires it.
@@ -47,11 +47,11 @@ type clusterState struct {
 	requests []protocol.ChangeInSync // primaries' requests; each may be applied at any time
 	machines [maxNodes]*machine
 	conns    []*connection
-	own      [maxNodes]bool // machines already copied in this step
+	copied   [maxNodes]bool // machines already copied in this step
 	checker  checker
 
 	writes, reads, crashes, losses, breaks int // events so far
-	last                                   protocol.Version
+	maxVersion                             protocol.Version
 }
 
 // machine is a node's directory and process. A crashed process restarts immediately, but is idle until it receives a
@@ -63,15 +63,15 @@ type machine struct {
 	durable     int           // journal[:durable] is synced
 	truncateTo  *protocol.Seq // pending truncation after this seq
 
-	me    protocol.ReplicaIncarnation
-	core  *Replica
-	work  []Effect // pending effects of a role change
-	conns ConnID
-	seen  protocol.Seq // the commit seq at the last check
+	self           protocol.ReplicaIncarnation
+	core           *Replica
+	pendingEffects []Effect // pending effects of a role change
+	conns          ConnID
+	checkedCommit  protocol.Seq // the commit seq at the last check
 
-	lead  protocol.Epoch // the epoch that this process leads, or 0
-	acked protocol.Seq   // highest seq acknowledged in that epoch
-	reads []pendingRead
+	primaryEpoch protocol.Epoch // the epoch that this process leads, or 0
+	acked        protocol.Seq   // highest seq acknowledged in that epoch
+	reads        []pendingRead
 }
 
 type journalEntry struct {
@@ -103,9 +103,9 @@ type connection struct {
 
 // message is a union of all message kinds, distinguished by which fields are set.
 type message struct {
-	hello     *Hello
-	welcome   bool
-	commonEnd protocol.Seq
+	hello         *Hello
+	helloResponse bool
+	commonEnd     protocol.Seq
 
 	epoch   protocol.Epoch
 	records []journalEntry
@@ -122,8 +122,8 @@ func (m *machine) last() protocol.Position {
 	return m.journal[len(m.journal)-1].at
 }
 
-func (m *machine) saved() Saved {
-	s := Saved{Accepted: m.accepted, Last: m.last()}
+func (m *machine) saved() PersistentState {
+	s := PersistentState{Accepted: m.accepted, Last: m.last()}
 	for _, r := range m.journal {
 		s.Commit = max(s.Commit, r.commit)
 		if n := len(s.Boundaries); n == 0 || s.Boundaries[n-1].Epoch != r.at.Epoch {
@@ -133,18 +133,18 @@ func (m *machine) saved() Saved {
 	return s
 }
 
-// uuidOf returns the UUID of a node's first or second directory, such as A1 or A2.
-func uuidOf(i, life int) protocol.UUID {
+// directoryUUID returns the UUID of a node's first or second directory, such as A1 or A2.
+func directoryUUID(i, dirIndex int) protocol.UUID {
 	const all = "A1A2B1B2C1C2"
-	return protocol.UUID(all[4*i+2*life-2:][:2])
+	return protocol.UUID(all[4*i+2*dirIndex-2:][:2])
 }
 
-// nodeOf is the inverse of uuidOf.
-func nodeOf(u protocol.UUID) (i, life int) { return int(u[0] - 'A'), int(u[1] - '0') }
+// parseUUID is the inverse of directoryUUID.
+func parseUUID(u protocol.UUID) (i, dirIndex int) { return int(u[0] - 'A'), int(u[1] - '0') }
 
-func nameOf(i int) string { return "ABC"[i:][:1] }
+func nodeName(i int) string { return "ABC"[i:][:1] }
 
-func addressOf(i int) string { return nameOf(i) + ":1" }
+func nodeAddress(i int) string { return nodeName(i) + ":1" }
 
 // copy returns a mutable copy of s. Machines and connections stay shared until mutableMachine or mutableConn copies
 // them.
@@ -154,35 +154,35 @@ func (s *clusterState) copy() *clusterState {
 	c.requests = slices.Clip(s.requests)
 	c.conns = slices.Clone(s.conns)
 	c.checker.history = slices.Clip(s.checker.history)
-	c.own = [maxNodes]bool{}
+	c.copied = [maxNodes]bool{}
 	return &c
 }
 
 // mutableMachine returns node i, copying it on first use.
 func (s *clusterState) mutableMachine(i int) *machine {
-	if !s.own[i] {
+	if !s.copied[i] {
 		m := *s.machines[i]
 		m.journal = slices.Clip(m.journal)
-		m.work = slices.Clone(m.work)
+		m.pendingEffects = slices.Clone(m.pendingEffects)
 		m.reads = slices.Clone(m.reads)
 		m.core = m.core.clone()
-		s.machines[i], s.own[i] = &m, true
+		s.machines[i], s.copied[i] = &m, true
 	}
 	return s.machines[i]
 }
 
 // mutableConn replaces connection i with a copy and returns the copy.
 func (s *clusterState) mutableConn(i int) *connection {
-	w := *s.conns[i]
-	w.up, w.down = slices.Clip(w.up), slices.Clip(w.down)
-	s.conns[i] = &w
-	return &w
+	conn := *s.conns[i]
+	conn.up, conn.down = slices.Clip(conn.up), slices.Clip(conn.down)
+	s.conns[i] = &conn
+	return &conn
 }
 
 // directory returns the node whose current directory is u, or nil.
 func (s *clusterState) directory(u protocol.UUID) *machine {
-	i, life := nodeOf(u)
-	if m := s.machines[i]; m.directories == life {
+	i, dirIndex := parseUUID(u)
+	if m := s.machines[i]; m.directories == dirIndex {
 		return m
 	}
 	return nil
@@ -190,8 +190,8 @@ func (s *clusterState) directory(u protocol.UUID) *machine {
 
 // current returns the index of node i's latest connection, or -1 if it is broken or missing.
 func (s *clusterState) current(i int) int {
-	return slices.IndexFunc(s.conns, func(w *connection) bool {
-		return w.from == i && !w.broken && w.sid == s.machines[i].core.standby.conn
+	return slices.IndexFunc(s.conns, func(conn *connection) bool {
+		return conn.from == i && !conn.broken && conn.sid == s.machines[i].core.standby.conn
 	})
 }
 
@@ -207,18 +207,18 @@ func (s *clusterState) apply(c registry.Command) bool {
 	s.reg = reg
 	s.reg.History, s.reg.LastEventID = nil, 0
 	now := s.config()
-	s.checker.registry(before, now)
+	s.checker.checkConfigChange(before, now)
 	if c.Register == nil || now.Version != before.Version {
 		s.configs = append(s.configs, now)
-		s.prune(s.b.late)
+		s.prune(s.b.maxStale)
 	}
 	return true
 }
 
 // prune drops configurations and requests that are more than late versions old.
-func (s *clusterState) prune(late int) {
-	if n := len(s.configs); n > late {
-		s.configs = s.configs[n-late:]
+func (s *clusterState) prune(maxStale int) {
+	if n := len(s.configs); n > maxStale {
+		s.configs = s.configs[n-maxStale:]
 	}
 	oldest := s.configs[0].Version
 	if slices.ContainsFunc(s.requests, func(c protocol.ChangeInSync) bool { return c.Version < oldest }) {
@@ -241,23 +241,23 @@ func (s *clusterState) addRequest(c protocol.ChangeInSync) {
 type move struct{ kind, a, b, c uint8 }
 
 const (
-	moveDown     uint8 = iota // the standby receives a message
-	moveUp                    // the primary receives a message
-	moveDial                  // a standby connects
-	moveConfig                // a node receives a configuration
-	moveApply                 // the registry receives a primary's request
-	movePromote               // the registry receives a promotion
-	moveWrite                 // a client writes
-	moveRead                  // a client reads
-	moveSync                  // a sync completes
-	moveWork                  // the next effect of a role change runs
-	moveTick                  // a primary checks its standbys
-	moveRegister              // a node registers
-	moveBreak                 // a connection breaks
-	moveGone                  // the primary notices a broken connection
-	moveFault                 // a standby reports that it cannot store records
-	moveCrash                 // a node crashes and restarts
-	moveLose                  // a node loses its disk
+	moveDown        uint8 = iota // the standby receives a message
+	moveUp                       // the primary receives a message
+	moveDial                     // a standby connects
+	moveConfig                   // a node receives a configuration
+	moveApply                    // the registry receives a primary's request
+	movePromote                  // the registry receives a promotion
+	moveWrite                    // a client writes
+	moveRead                     // a client reads
+	moveSync                     // a sync completes
+	moveWork                     // the next effect of a role change runs
+	moveTick                     // a primary checks its standbys
+	moveRegister                 // a node registers
+	moveBreak                    // a connection breaks
+	moveNoticeBreak              // the primary notices a broken connection
+	moveFault                    // a standby reports that it cannot store records
+	moveCrash                    // a node crashes and restarts
+	moveLoseDisk                 // a node loses its disk
 )
 
 // The choices for which replicas a promotion marks as down.
@@ -271,55 +271,55 @@ const (
 // moves appends the possible next events to out. Some of them may be no-ops.
 func (s *clusterState) moves(out []move) []move {
 	b := s.b
-	add := func(can bool, kind uint8, abc ...int) {
-		if can {
+	add := func(enabled bool, kind uint8, args ...int) {
+		if enabled {
 			m := move{kind: kind}
-			for i, v := range abc {
+			for i, v := range args {
 				*[]*uint8{&m.a, &m.b, &m.c}[i] = uint8(v)
 			}
 			out = append(out, m)
 		}
 	}
-	for k, w := range s.conns {
-		add(len(w.down) > 0, moveDown, k)
-		add(len(w.up) > 0 && !w.primaryClosed, moveUp, k)
-		add(!w.broken && s.breaks < b.breaks, moveBreak, k)
-		add(w.broken && !w.primaryClosed && w.pid != 0, moveGone, k)
-		add(b.fine && !w.broken && !w.primaryClosed && w.pid != 0 && s.breaks < b.breaks, moveFault, k)
+	for k, conn := range s.conns {
+		add(len(conn.down) > 0, moveDown, k)
+		add(len(conn.up) > 0 && !conn.primaryClosed, moveUp, k)
+		add(!conn.broken && s.breaks < b.breaks, moveBreak, k)
+		add(conn.broken && !conn.primaryClosed && conn.pid != 0, moveNoticeBreak, k)
+		add(b.fineGrained && !conn.broken && !conn.primaryClosed && conn.pid != 0 && s.breaks < b.breaks, moveFault, k)
 	}
-	rec := s.config()
+	cfg := s.config()
 	for i, m := range s.machines[:b.nodes] {
-		add(m.core.phase == phaseStandby && len(m.work) == 0 && m.durable == len(m.journal) && m.truncateTo == nil && s.current(i) < 0 &&
+		add(m.core.phase == phaseStandby && len(m.pendingEffects) == 0 && m.durable == len(m.journal) && m.truncateTo == nil && s.current(i) < 0 &&
 			s.directory(m.core.config.Primary.UUID) != nil, moveDial, i)
 		for k, r := range s.configs {
 			add(r.Version != m.core.config.Version, moveConfig, i, k)
 		}
-		leads := m.lead != 0 && m.core.primary != nil && len(m.work) == 0
-		add(leads && m.core.Serving() && s.writes < b.writes, moveWrite, i)
-		add(leads && m.core.Serving() && s.reads < b.reads, moveRead, i)
-		add((b.fine && m.durable < len(m.journal)) || m.truncateTo != nil, moveSync, i)
-		add(len(m.work) > 0, moveWork, i)
-		add(b.fine && m.core.primary != nil, moveTick, i)
-		add(b.fine, moveRegister, i)
+		isPrimary := m.primaryEpoch != 0 && m.core.primary != nil && len(m.pendingEffects) == 0
+		add(isPrimary && m.core.Serving() && s.writes < b.writes, moveWrite, i)
+		add(isPrimary && m.core.Serving() && s.reads < b.reads, moveRead, i)
+		add((b.fineGrained && m.durable < len(m.journal)) || m.truncateTo != nil, moveSync, i)
+		add(len(m.pendingEffects) > 0, moveWork, i)
+		add(b.fineGrained && m.core.primary != nil, moveTick, i)
+		add(b.fineGrained, moveRegister, i)
 		add(s.crashes < b.crashes, moveCrash, i, 1)
 		add(s.crashes < b.crashes && m.durable < len(m.journal), moveCrash, i, 0)
-		add(s.losses < b.losses && m.directories == 1 && len(m.journal) > 0 && s.survives(i), moveLose, i)
+		add(s.losses < b.losses && m.directories == 1 && len(m.journal) > 0 && s.canLoseDisk(i), moveLoseDisk, i)
 		for k := range s.configs {
 			for down := range int(downChoices) {
-				add(rec.Epoch < b.epochs && rec.Version < s.last, movePromote, i, k, down)
+				add(cfg.Epoch < b.epochs && cfg.Version < s.maxVersion, movePromote, i, k, down)
 			}
 		}
 	}
 	for k := range s.requests {
-		add(rec.Version < s.last, moveApply, k)
+		add(cfg.Version < s.maxVersion, moveApply, k)
 	}
 	return out
 }
 
-// survives reports whether an in-sync replica would remain if node i lost its disk. Otherwise data loss is expected.
-func (s *clusterState) survives(i int) bool {
+// canLoseDisk reports whether an in-sync replica would remain if node i lost its disk. Otherwise data loss is expected.
+func (s *clusterState) canLoseDisk(i int) bool {
 	return slices.ContainsFunc(s.config().InSync, func(u protocol.UUID) bool {
-		n, _ := nodeOf(u)
+		n, _ := parseUUID(u)
 		return n != i && s.directory(u) != nil
 	})
 }
@@ -350,7 +350,7 @@ func (s *clusterState) applyMove(mv move) bool {
 		s.dial(a)
 		s.advance(a)
 	case moveConfig:
-		if !s.mutableMachine(a).core.TakeConfig(s.configs[mv.b], testTime) {
+		if !s.mutableMachine(a).core.ApplyConfig(s.configs[mv.b], testTime) {
 			return false
 		}
 		s.advance(a)
@@ -381,20 +381,20 @@ func (s *clusterState) applyMove(mv move) bool {
 	case moveBreak:
 		s.breaks++
 		s.mutableConn(a).broken = true
-	case moveGone:
-		w := s.mutableConn(a)
-		w.primaryClosed, w.up = true, nil
-		s.mutableMachine(w.to).core.Primary().PeerGone(w.pid, testTime)
-		s.advance(w.to)
+	case moveNoticeBreak:
+		conn := s.mutableConn(a)
+		conn.primaryClosed, conn.up = true, nil
+		s.mutableMachine(conn.to).core.Primary().HandleDisconnect(conn.pid, testTime)
+		s.advance(conn.to)
 	case moveFault:
-		w := s.conns[a]
+		conn := s.conns[a]
 		s.breaks++
-		s.mutableMachine(w.to).core.Primary().Fault(w.pid, w.epoch, "disk_full", testTime)
-		s.advance(w.to)
-	case moveCrash, moveLose:
+		s.mutableMachine(conn.to).core.Primary().HandleFault(conn.pid, conn.epoch, "disk_full", testTime)
+		s.advance(conn.to)
+	case moveCrash, moveLoseDisk:
 		s.crashes++
 		s.kill(a, mv.b == 1)
-		if m := s.mutableMachine(a); mv.kind == moveLose {
+		if m := s.mutableMachine(a); mv.kind == moveLoseDisk {
 			s.crashes--
 			s.losses++
 			m.directories, m.accepted, m.journal, m.durable = m.directories+1, 0, nil, 0
@@ -406,15 +406,15 @@ func (s *clusterState) applyMove(mv move) bool {
 
 // promote proposes node i's registered incarnation as the primary, based on the configuration on. The registry may
 // reject it.
-func (s *clusterState) promote(i int, on protocol.MapConfig, down uint8) bool {
-	e := s.reg.Nodes[nameOf(i)]
-	p := registry.Promote{Version: on.Version, Primary: protocol.ReplicaIncarnation{UUID: e.UUID, Incarnation: e.Incarnation}}
-	for _, u := range on.InSync {
-		if u != e.UUID && (down == downOthers || (down == downOld && u == on.Primary.UUID)) {
+func (s *clusterState) promote(i int, base protocol.MapConfig, down uint8) bool {
+	e := s.reg.Nodes[nodeName(i)]
+	p := registry.Promote{Version: base.Version, Primary: protocol.ReplicaIncarnation{UUID: e.UUID, Incarnation: e.Incarnation}}
+	for _, u := range base.InSync {
+		if u != e.UUID && (down == downOthers || (down == downOld && u == base.Primary.UUID)) {
 			p.Down = append(p.Down, u)
 		}
 	}
-	if (down != downNone && len(p.Down) == 0) || (down == downOld && len(p.Down) == len(on.InSync)-1) {
+	if (down != downNone && len(p.Down) == 0) || (down == downOld && len(p.Down) == len(base.InSync)-1) {
 		return false // equivalent to another choice
 	}
 	return s.apply(registry.Command{Promote: &p})
@@ -424,8 +424,8 @@ func (s *clusterState) promote(i int, on protocol.MapConfig, down uint8) bool {
 func (s *clusterState) startRead(i int) {
 	m := s.mutableMachine(i)
 	r := pendingRead{floor: s.checker.readFloor(), readSeq: m.core.Commit()}
-	if m.core.Primary().Alone() {
-		s.checker.responded(m, r)
+	if m.core.Primary().IsAlone() {
+		s.checker.checkRead(m, r)
 		return
 	}
 	r.round = m.core.Primary().JoinRound(testTime)
@@ -434,22 +434,22 @@ func (s *clusterState) startRead(i int) {
 
 // describe formats mv for a trace.
 func (s *clusterState) describe(mv move) string {
-	who := func() string { return nameOf(int(mv.a)) }
-	wire := func() string {
-		w := s.conns[mv.a]
-		return fmt.Sprintf("%s-%s", nameOf(w.from), nameOf(w.to))
+	who := func() string { return nodeName(int(mv.a)) }
+	connName := func() string {
+		conn := s.conns[mv.a]
+		return fmt.Sprintf("%s-%s", nodeName(conn.from), nodeName(conn.to))
 	}
 	switch mv.kind {
 	case moveDown, moveUp:
-		w := s.conns[mv.a]
-		to, queue := nameOf(w.to), w.up
+		conn := s.conns[mv.a]
+		to, queue := nodeName(conn.to), conn.up
 		if mv.kind == moveDown {
-			to, queue = nameOf(w.from), w.down
+			to, queue = nodeName(conn.from), conn.down
 		}
-		if s.b.fine {
+		if s.b.fineGrained {
 			queue = queue[:1]
 		}
-		return fmt.Sprintf("%s receives from %s: %s", to, strings.Trim(strings.Replace(wire(), to, "", 1), "-"), formatMessages(queue))
+		return fmt.Sprintf("%s receives from %s: %s", to, strings.Trim(strings.Replace(connName(), to, "", 1), "-"), formatMessages(queue))
 	case moveDial:
 		return who() + " dials " + string(s.machines[mv.a].core.config.Primary.UUID)
 	case moveConfig:
@@ -462,15 +462,15 @@ func (s *clusterState) describe(mv move) string {
 	case moveCrash:
 		return fmt.Sprintf("%s crashes and restarts, unsynced tail %s", who(), [...]string{"lost", "kept"}[mv.b])
 	case moveBreak:
-		return "the connection " + wire() + " breaks"
-	case moveGone:
-		return "the primary learns that " + wire() + " is broken"
+		return "the connection " + connName() + " breaks"
+	case moveNoticeBreak:
+		return "the primary learns that " + connName() + " is broken"
 	case moveFault:
-		return "the standby of " + wire() + " reports a full disk"
+		return "the standby of " + connName() + " reports a full disk"
 	}
 	return who() + map[uint8]string{
 		moveWrite: " writes", moveRead: " starts a read", moveSync: " completes a sync", moveWork: " continues its role change",
-		moveTick: " checks its standbys", moveRegister: " registers", moveLose: " loses its disk and starts empty",
+		moveTick: " checks its standbys", moveRegister: " registers", moveLoseDisk: " loses its disk and starts empty",
 	}[mv.kind]
 }
 
@@ -478,13 +478,13 @@ func formatConfig(r protocol.MapConfig) string {
 	return fmt.Sprintf("v%d: epoch %d of %s, in sync %v, down %v", r.Version, r.Epoch, r.Primary, r.InSync, r.Down)
 }
 
-func formatMessages(ps []message) string {
+func formatMessages(messages []message) string {
 	var out []string
-	for _, p := range ps {
+	for _, p := range messages {
 		switch {
 		case p.hello != nil:
 			out = append(out, fmt.Sprintf("hello, epoch %d, %d records", p.hello.Epoch, p.hello.Last))
-		case p.welcome:
+		case p.helloResponse:
 			out = append(out, fmt.Sprintf("welcome to epoch %d after %d", p.epoch, p.commonEnd))
 		}
 		for _, r := range p.records {
@@ -507,9 +507,9 @@ func formatMessages(ps []message) string {
 func (s *clusterState) summary() string {
 	out := fmt.Sprintf("registry %s", formatConfig(s.config()))
 	for i, m := range s.machines[:s.b.nodes] {
-		out += fmt.Sprintf("; %s %s", nameOf(i), m.core.Role())
+		out += fmt.Sprintf("; %s %s", nodeName(i), m.core.Role())
 		if m.core.Role() == protocol.RolePrimary {
-			out += fmt.Sprintf(" of %d maximal set %v", m.core.Accepted(), m.core.Primary().MaximalSet())
+			out += fmt.Sprintf(" of %d maximal set %v", m.core.AcceptedEpoch(), m.core.Primary().MaximalSet())
 		}
 		out += fmt.Sprintf(" v%d %s durable %d commit %d", m.core.config.Version, m.last(), m.durable, m.core.Commit())
 	}
@@ -522,9 +522,9 @@ func timelessLimits(b *bounds) Limits {
 	const never = 10000 * time.Hour
 	c := DefaultLimits()
 	c.AckTimeout, c.BackoffResetDelay = never, never
-	c.RequestInterval, c.SuspendThreshold, c.ConfirmInterval = never, never, never
+	c.RequestInterval, c.SuspendThreshold, c.KeepaliveInterval = never, never, never
 	c.ReconnectTimeout, c.MinBackoff, c.MaxBackoff = 0, 0, 0
-	c.EnterBytes = 1 << 40
+	c.MaxEnterLagBytes = 1 << 40
 	c.OverlapDelay, c.MaxRounds = 0, 1+b.overlaps
 	return c
 }
@@ -532,16 +532,16 @@ func timelessLimits(b *bounds) Limits {
 // start starts node i's process from the data in its directory.
 func (s *clusterState) start(i int) {
 	m := s.mutableMachine(i)
-	count := m.me.Incarnation.Count + 1
-	if m.me.UUID != uuidOf(i, m.directories) {
+	count := m.self.Incarnation.Count + 1
+	if m.self.UUID != directoryUUID(i, m.directories) {
 		count = 1
 	}
-	m.me = protocol.ReplicaIncarnation{UUID: uuidOf(i, m.directories), Incarnation: protocol.Incarnation{Count: count, Nonce: "n"}}
+	m.self = protocol.ReplicaIncarnation{UUID: directoryUUID(i, m.directories), Incarnation: protocol.Incarnation{Count: count, Nonce: "n"}}
 	m.durable = len(m.journal)
-	m.core = New(timelessLimits(s.b), 0, m.me, m.saved())
-	m.work, m.lead, m.acked, m.reads, m.conns, m.truncateTo = nil, 0, 0, nil, 0, nil
-	m.seen = m.core.Commit()
-	if !s.b.fine {
+	m.core = New(timelessLimits(s.b), 0, m.self, m.saved())
+	m.pendingEffects, m.primaryEpoch, m.acked, m.reads, m.conns, m.truncateTo = nil, 0, 0, nil, 0, nil
+	m.checkedCommit = m.core.Commit()
+	if !s.b.fineGrained {
 		s.register(i)
 	}
 }
@@ -549,11 +549,11 @@ func (s *clusterState) start(i int) {
 // register registers node i's current incarnation.
 func (s *clusterState) register(i int) bool {
 	m := s.machines[i]
-	if e, ok := s.reg.Nodes[nameOf(i)]; ok && e.UUID == m.me.UUID && e.Incarnation == m.me.Incarnation {
+	if e, ok := s.reg.Nodes[nodeName(i)]; ok && e.UUID == m.self.UUID && e.Incarnation == m.self.Incarnation {
 		return false
 	}
 	return s.apply(registry.Command{Register: &registry.Register{
-		Node:  registry.NodeEntry{Name: nameOf(i), UUID: m.me.UUID, Incarnation: m.me.Incarnation, Address: addressOf(i), Priority: protocol.DefaultPriority},
+		Node:  registry.NodeEntry{Name: nodeName(i), UUID: m.self.UUID, Incarnation: m.self.Incarnation, Address: nodeAddress(i), Priority: protocol.DefaultPriority},
 		Epoch: m.accepted, Empty: len(m.journal) == 0,
 	}})
 }
@@ -564,14 +564,14 @@ func (s *clusterState) kill(i int, keep bool) {
 	if !keep {
 		m.journal = slices.Clip(m.journal[:m.durable])
 	}
-	for k, w := range s.conns {
-		if w.from == i {
-			w = s.mutableConn(k)
-			w.broken, w.down, w.sid = true, nil, 0
+	for k, conn := range s.conns {
+		if conn.from == i {
+			conn = s.mutableConn(k)
+			conn.broken, conn.down, conn.sid = true, nil, 0
 		}
-		if w.to == i {
-			w = s.mutableConn(k)
-			w.broken, w.primaryClosed, w.up = true, true, nil
+		if conn.to == i {
+			conn = s.mutableConn(k)
+			conn.broken, conn.primaryClosed, conn.up = true, true, nil
 		}
 	}
 }
@@ -579,18 +579,18 @@ func (s *clusterState) kill(i int, keep bool) {
 // advance performs the work that the last event at node i has unblocked.
 func (s *clusterState) advance(i int) {
 	m := s.mutableMachine(i)
-	if !s.b.fine && m.core.primary != nil {
+	if !s.b.fineGrained && m.core.primary != nil {
 		m.core.Tick(testTime)
 	}
-	for again := true; again; {
+	for progress := true; progress; {
 		s.checkProgress(i)
-		again = m.core.Pending()
+		progress = m.core.HasEffects()
 		for _, e := range slices.Clone(m.core.Effects()) {
 			s.handleEffect(i, e)
 		}
-		for !s.b.fine && len(m.work) > 0 {
+		for !s.b.fineGrained && len(m.pendingEffects) > 0 {
 			s.runRoleEffect(i)
-			again = true
+			progress = true
 		}
 	}
 	s.replicate(i)
@@ -599,23 +599,23 @@ func (s *clusterState) advance(i int) {
 // checkProgress checks the replica's newly committed records and confirmed reads.
 func (s *clusterState) checkProgress(i int) {
 	m := s.mutableMachine(i)
-	if c := m.core.Commit(); c != m.seen {
-		s.checker.committed(m, m.seen, c)
-		m.seen = c
+	if c := m.core.Commit(); c != m.checkedCommit {
+		s.checker.checkCommit(m, m.checkedCommit, c)
+		m.checkedCommit = c
 	}
-	if m.lead == 0 || m.core.primary == nil {
+	if m.primaryEpoch == 0 || m.core.primary == nil {
 		return
 	}
-	if done := min(m.seen, m.last().Seq); done > m.acked && s.checker.violation == "" {
+	if done := min(m.checkedCommit, m.last().Seq); done > m.acked && s.checker.violation == "" {
 		m.acked = done
-		s.checker.acknowledged(m.journal[done-1].at)
+		s.checker.recordAck(m.journal[done-1].at)
 	}
 	done := m.core.Primary().EndRound(testTime)
 	m.reads = slices.DeleteFunc(m.reads, func(r pendingRead) bool {
 		if !m.core.Serving() || r.round > done {
 			return false
 		}
-		s.checker.responded(m, r)
+		s.checker.checkRead(m, r)
 		return true
 	})
 }
@@ -626,51 +626,51 @@ func (s *clusterState) handleEffect(i int, e Effect) {
 	case EffectPropose:
 		s.addRequest(e.Change)
 	case EffectDropPeer:
-		for k, w := range s.conns {
-			if w.to == i && w.pid == e.Conn && !w.primaryClosed {
-				w = s.mutableConn(k)
-				w.broken, w.primaryClosed, w.up = true, true, nil
+		for k, conn := range s.conns {
+			if conn.to == i && conn.pid == e.Conn && !conn.primaryClosed {
+				conn = s.mutableConn(k)
+				conn.broken, conn.primaryClosed, conn.up = true, true, nil
 			}
 		}
-	case EffectLog, EffectServe, EffectQuiesced, EffectReopen:
-	case EffectEndRole, EffectPersistEpoch, EffectSettle, EffectBeginPrimary, EffectBeginStandby:
-		s.mutableMachine(i).work = append(s.mutableMachine(i).work, e)
+	case EffectLog, EffectServe, EffectQuiesced, EffectResume:
+	case EffectEndRole, EffectPersistEpoch, EffectCompleteRoleChange, EffectBeginPrimary, EffectBeginStandby:
+		s.mutableMachine(i).pendingEffects = append(s.mutableMachine(i).pendingEffects, e)
 	}
 }
 
 // runRoleEffect executes the next effect of a role change.
 func (s *clusterState) runRoleEffect(i int) {
 	m := s.mutableMachine(i)
-	e := m.work[0]
-	m.work = m.work[1:]
+	e := m.pendingEffects[0]
+	m.pendingEffects = m.pendingEffects[1:]
 	switch e.Kind {
 	case EffectEndRole:
 		s.endRole(i)
 	case EffectPersistEpoch:
 		if e.Epoch < m.accepted {
-			s.checker.fail("%s accepts epoch %d after %d", m.me, e.Epoch, m.accepted)
+			s.checker.fail("%s accepts epoch %d after %d", m.self, e.Epoch, m.accepted)
 		}
 		m.accepted = e.Epoch
-	case EffectSettle:
-		m.core.Settled(m.accepted, testTime)
+	case EffectCompleteRoleChange:
+		m.core.CompleteRoleChange(m.accepted, testTime)
 	case EffectBeginPrimary:
-		m.lead, m.acked = e.Epoch, m.last().Seq
-		s.checker.epochStarted(m)
+		m.primaryEpoch, m.acked = e.Epoch, m.last().Seq
+		s.checker.checkEpochStart(m)
 		s.appendRecord(i)
-	case EffectBeginStandby, EffectServe, EffectPropose, EffectDropPeer, EffectLog, EffectQuiesced, EffectReopen:
+	case EffectBeginStandby, EffectServe, EffectPropose, EffectDropPeer, EffectLog, EffectQuiesced, EffectResume:
 	}
 }
 
 // endRole closes node i's connections and waits for its disk.
 func (s *clusterState) endRole(i int) {
 	m := s.mutableMachine(i)
-	m.lead, m.acked, m.reads = 0, 0, nil
-	for k, w := range s.conns {
+	m.primaryEpoch, m.acked, m.reads = 0, 0, nil
+	for k, conn := range s.conns {
 		switch {
-		case w.to == i && !w.primaryClosed:
-			w = s.mutableConn(k)
-			w.broken, w.primaryClosed, w.up = true, true, nil
-		case w.from == i && !w.broken:
+		case conn.to == i && !conn.primaryClosed:
+			conn = s.mutableConn(k)
+			conn.broken, conn.primaryClosed, conn.up = true, true, nil
+		case conn.from == i && !conn.broken:
 			s.mutableConn(k).broken = true
 		}
 	}
@@ -680,11 +680,11 @@ func (s *clusterState) endRole(i int) {
 // appendRecord appends a record at a primary.
 func (s *clusterState) appendRecord(i int) {
 	m := s.mutableMachine(i)
-	at := protocol.Position{Epoch: m.lead, Seq: m.last().Seq + 1}
-	s.checker.appended(m, at)
+	at := protocol.Position{Epoch: m.primaryEpoch, Seq: m.last().Seq + 1}
+	s.checker.checkAppend(m, at)
 	m.journal = append(m.journal, journalEntry{at, m.core.Commit()})
-	m.core.Appended(at, testTime)
-	if !s.b.fine {
+	m.core.OnAppend(at, testTime)
+	if !s.b.fineGrained {
 		s.sync(i)
 	}
 }
@@ -701,7 +701,7 @@ func (s *clusterState) sync(i int) {
 	}
 	before := m.durable
 	m.durable = len(m.journal)
-	m.core.Synced(protocol.Seq(m.durable), testTime)
+	m.core.OnSync(protocol.Seq(m.durable), testTime)
 	k := s.current(i)
 	if k < 0 || m.core.Role() != protocol.RoleStandby {
 		return
@@ -710,34 +710,34 @@ func (s *clusterState) sync(i int) {
 	for _, r := range m.journal[before:] {
 		commit = max(commit, r.commit)
 	}
-	w := s.conns[k]
-	_ = m.core.LearnCommit(w.sid, w.epoch, commit) // fails if the epoch has changed
+	conn := s.conns[k]
+	_ = m.core.HandleCommit(conn.sid, conn.epoch, commit) // fails if the epoch has changed
 	s.ack(k)
 }
 
 // dial opens a connection to the primary, dropping the oldest one if the bound is exceeded.
 func (s *clusterState) dial(i int) {
 	m := s.mutableMachine(i)
-	to, _ := nodeOf(m.core.config.Primary.UUID)
+	to, _ := parseUUID(m.core.config.Primary.UUID)
 	m.conns++
-	h, err := m.core.Dialled(m.conns)
+	h, err := m.core.StartHandshake(m.conns)
 	if err != nil {
 		m.conns--
 		return
 	}
-	mine := 0
+	ownConns := 0
 	for k, v := range slices.Backward(s.conns) {
 		if v.from != i {
 			continue
 		}
-		mine++
-		if mine >= s.b.conns {
-			w := s.mutableConn(k)
-			w.broken, w.up, w.down = true, nil, nil
+		ownConns++
+		if ownConns >= s.b.conns {
+			conn := s.mutableConn(k)
+			conn.broken, conn.up, conn.down = true, nil, nil
 		}
 	}
 	s.conns = append(s.conns, &connection{from: i, to: to, sid: m.conns, up: []message{{hello: &h}}})
-	if !s.b.fine {
+	if !s.b.fineGrained {
 		s.deliver(len(s.conns)-1, false)
 	}
 }
@@ -745,7 +745,7 @@ func (s *clusterState) dial(i int) {
 // enqueue appends p to queue. In coarse scopes it merges p into the last queued message.
 func (s *clusterState) enqueue(queue []message, p message) []message {
 	n := len(queue)
-	if s.b.fine || n == 0 || queue[n-1].hello != nil || queue[n-1].welcome || queue[n-1].epoch != p.epoch || p.welcome {
+	if s.b.fineGrained || n == 0 || queue[n-1].hello != nil || queue[n-1].helloResponse || queue[n-1].epoch != p.epoch || p.helloResponse {
 		return append(queue, p)
 	}
 	q := queue[n-1]
@@ -758,27 +758,27 @@ func (s *clusterState) enqueue(queue []message, p message) []message {
 // replicate sends each of a primary's standbys any new records, commit seq and read-index round.
 func (s *clusterState) replicate(i int) {
 	m := s.machines[i]
-	if m.lead == 0 || m.core.primary == nil {
+	if m.primaryEpoch == 0 || m.core.primary == nil {
 		return
 	}
-	for k, w := range s.conns {
-		if w.to != i || w.broken || w.primaryClosed || w.pid == 0 || w.epoch != m.lead {
+	for k, conn := range s.conns {
+		if conn.to != i || conn.broken || conn.primaryClosed || conn.pid == 0 || conn.epoch != m.primaryEpoch {
 			continue
 		}
-		for w.next <= m.last().Seq {
-			w = s.mutableConn(k)
-			w.down = s.enqueue(w.down, message{epoch: w.epoch, records: []journalEntry{m.journal[w.next-1]}})
-			w.next++
+		for conn.next <= m.last().Seq {
+			conn = s.mutableConn(k)
+			conn.down = s.enqueue(conn.down, message{epoch: conn.epoch, records: []journalEntry{m.journal[conn.next-1]}})
+			conn.next++
 		}
-		if c := m.core.Commit(); c > w.committed {
-			w = s.mutableConn(k)
-			w.committed = c
-			w.down = s.enqueue(w.down, message{epoch: w.epoch, commit: c})
+		if c := m.core.Commit(); c > conn.committed {
+			conn = s.mutableConn(k)
+			conn.committed = c
+			conn.down = s.enqueue(conn.down, message{epoch: conn.epoch, commit: c})
 		}
-		if n := m.core.Primary().LatestRound(); n > w.confirm {
-			w = s.mutableConn(k)
-			w.confirm = n
-			w.down = s.enqueue(w.down, message{epoch: w.epoch, confirm: n})
+		if n := m.core.Primary().LatestRound(); n > conn.confirm {
+			conn = s.mutableConn(k)
+			conn.confirm = n
+			conn.down = s.enqueue(conn.down, message{epoch: conn.epoch, confirm: n})
 		}
 	}
 }
@@ -787,35 +787,35 @@ func (s *clusterState) replicate(i int) {
 // separate step, because its acknowledgement may be the last message to arrive.
 func (s *clusterState) deliver(k int, down bool) {
 	for {
-		w := s.mutableConn(k)
-		queue := &w.up
+		conn := s.mutableConn(k)
+		queue := &conn.up
 		if down {
-			queue = &w.down
+			queue = &conn.down
 		}
 		if len(*queue) == 0 || s.checker.violation != "" {
 			return
 		}
 		p := (*queue)[0]
-		if down && s.machines[w.from].truncateTo != nil && p.commit+protocol.Seq(p.confirm) == 0 && !p.welcome {
+		if down && s.machines[conn.from].truncateTo != nil && p.commit+protocol.Seq(p.confirm) == 0 && !p.helloResponse {
 			return // the disk is busy
 		}
 		*queue = (*queue)[1:]
 		switch {
 		case p.hello != nil:
 			s.handshake(k, p)
-		case p.welcome:
-			s.welcomed(k, p)
+		case p.helloResponse:
+			s.handleHelloResponse(k, p)
 		case down:
 			s.handleAtStandby(k, p)
 		default:
 			s.handleAtPrimary(k, p)
 		}
 		if down {
-			s.advance(w.from)
+			s.advance(conn.from)
 		} else {
-			s.advance(w.to)
+			s.advance(conn.to)
 		}
-		if s.b.fine || p.welcome {
+		if s.b.fineGrained || p.helloResponse {
 			return
 		}
 	}
@@ -823,35 +823,35 @@ func (s *clusterState) deliver(k int, down bool) {
 
 // handshake delivers a standby's handshake to the primary.
 func (s *clusterState) handshake(k int, p message) {
-	w := s.mutableConn(k)
-	m := s.mutableMachine(w.to)
+	conn := s.mutableConn(k)
+	m := s.mutableMachine(conn.to)
 	m.conns++
 	// Clones are not modeled, so every process runs at its node's address.
-	places := maps.Clone(m.core.registered)
-	if places == nil {
-		places = map[protocol.UUID]protocol.IncarnationAddress{}
+	registered := maps.Clone(m.core.registered)
+	if registered == nil {
+		registered = map[protocol.UUID]protocol.IncarnationAddress{}
 	}
-	places[p.hello.UUID] = protocol.IncarnationAddress{Incarnation: p.hello.Incarnation, Address: addressOf(w.from)}
-	m.core.registered = places
-	a := m.core.Primary().Hello(m.conns, *p.hello, testTime)
+	registered[p.hello.UUID] = protocol.IncarnationAddress{Incarnation: p.hello.Incarnation, Address: nodeAddress(conn.from)}
+	m.core.registered = registered
+	a := m.core.Primary().HandleHello(m.conns, *p.hello, testTime)
 	if a.Rejected != "" {
-		w.broken, w.primaryClosed = true, true
+		conn.broken, conn.primaryClosed = true, true
 		return
 	}
-	w.pid, w.epoch, w.next = m.conns, a.Epoch, a.CommonEnd+1
-	if !w.broken {
-		w.down = s.enqueue(w.down, message{welcome: true, epoch: a.Epoch, commonEnd: a.CommonEnd})
+	conn.pid, conn.epoch, conn.next = m.conns, a.Epoch, a.CommonEnd+1
+	if !conn.broken {
+		conn.down = s.enqueue(conn.down, message{helloResponse: true, epoch: a.Epoch, commonEnd: a.CommonEnd})
 	}
 }
 
-// welcomed truncates the journal to the prefix shared with the primary, and acknowledges that prefix.
-func (s *clusterState) welcomed(k int, p message) {
-	w := s.conns[k]
-	m := s.mutableMachine(w.from)
-	err := m.core.Welcomed(w.sid, p.epoch, p.commonEnd)
+// handleHelloResponse truncates the journal to the prefix shared with the primary, and acknowledges that prefix.
+func (s *clusterState) handleHelloResponse(k int, p message) {
+	conn := s.conns[k]
+	m := s.mutableMachine(conn.from)
+	err := m.core.HandleHelloResponse(conn.sid, p.epoch, p.commonEnd)
 	switch {
-	case errors.Is(err, ErrWouldUndo):
-		s.checker.fail("%s: %v", m.me, err)
+	case errors.Is(err, ErrCommitConflict):
+		s.checker.fail("%s: %v", m.self, err)
 		return
 	case err != nil:
 		return
@@ -862,7 +862,7 @@ func (s *clusterState) welcomed(k int, p message) {
 	}
 	m.truncateTo = &p.commonEnd
 	if !s.b.slowTruncation {
-		s.truncate(w.from)
+		s.truncate(conn.from)
 	}
 }
 
@@ -879,66 +879,66 @@ func (s *clusterState) truncate(i int) {
 }
 
 func (s *clusterState) ack(k int) {
-	w := s.mutableConn(k)
-	m := s.machines[w.from]
-	if m.core.Accepts(w.sid, w.epoch) == nil && !w.broken && !w.primaryClosed {
-		w.up = s.enqueue(w.up, message{epoch: w.epoch, ack: true, durable: m.core.Durable()})
+	conn := s.mutableConn(k)
+	m := s.machines[conn.from]
+	if m.core.CheckStream(conn.sid, conn.epoch) == nil && !conn.broken && !conn.primaryClosed {
+		conn.up = s.enqueue(conn.up, message{epoch: conn.epoch, ack: true, durable: m.core.Durable()})
 	}
 }
 
 // handleAtStandby handles a message from the primary after the handshake.
 func (s *clusterState) handleAtStandby(k int, p message) {
-	w := s.mutableConn(k)
-	m := s.mutableMachine(w.from)
-	if m.core.Accepts(w.sid, p.epoch) != nil {
+	conn := s.mutableConn(k)
+	m := s.mutableMachine(conn.from)
+	if m.core.CheckStream(conn.sid, p.epoch) != nil {
 		return
 	}
 	if m.truncateTo != nil { // only records wait for the disk
-		w.down = append([]message{{epoch: p.epoch, records: p.records}}, w.down...)
+		conn.down = append([]message{{epoch: p.epoch, records: p.records}}, conn.down...)
 		p.records = nil
 	}
 	for _, r := range p.records {
 		if r.at.Seq != m.last().Seq+1 || r.at.Epoch < m.last().Epoch {
-			s.checker.fail("%s: record %s comes after %s", m.me, r.at, m.last())
+			s.checker.fail("%s: record %s comes after %s", m.self, r.at, m.last())
 			return
 		}
-		s.checker.replicated(m, r.at)
+		s.checker.checkReplicated(m, r.at)
 		m.journal = append(m.journal, r)
-		m.core.AppendedTo(r.at, testTime)
+		m.core.OnAppendBatch(r.at, testTime)
 	}
 	if p.commit > 0 {
-		_ = m.core.LearnCommit(w.sid, p.epoch, p.commit)
+		_ = m.core.HandleCommit(conn.sid, p.epoch, p.commit)
 	}
-	if p.confirm > 0 && !w.broken && !w.primaryClosed && m.core.Accepts(w.sid, p.epoch) == nil {
-		w.up = s.enqueue(w.up, message{epoch: p.epoch, confirm: p.confirm})
+	if p.confirm > 0 && !conn.broken && !conn.primaryClosed && m.core.CheckStream(conn.sid, p.epoch) == nil {
+		conn.up = s.enqueue(conn.up, message{epoch: p.epoch, confirm: p.confirm})
 	}
-	if !s.b.fine {
-		s.sync(w.from)
+	if !s.b.fineGrained {
+		s.sync(conn.from)
 	}
 }
 
 // handleAtPrimary handles a message from a standby.
 func (s *clusterState) handleAtPrimary(k int, p message) {
-	w := s.conns[k]
-	m := s.mutableMachine(w.to)
-	if w.primaryClosed {
+	conn := s.conns[k]
+	m := s.mutableMachine(conn.to)
+	if conn.primaryClosed {
 		return
 	}
 	if p.ack {
-		if p.durable >= w.next {
-			s.checker.fail("%s acknowledges %d before it was sent", nameOf(w.from), p.durable)
+		if p.durable >= conn.next {
+			s.checker.fail("%s acknowledges %d before it was sent", nodeName(conn.from), p.durable)
 			return
 		}
-		m.core.Primary().Acked(w.pid, p.epoch, Ack{Seq: p.durable, Behind: int64(m.last().Seq - p.durable)}, testTime)
+		m.core.Primary().HandleAck(conn.pid, p.epoch, Ack{Seq: p.durable, LagBytes: int64(m.last().Seq - p.durable)}, testTime)
 	}
 	if p.confirm > 0 {
-		m.core.Primary().Confirmed(w.pid, p.epoch, p.confirm)
+		m.core.Primary().HandleRoundAck(conn.pid, p.epoch, p.confirm)
 	}
 }
 
 // dropDeadConns drops the connections that have nothing left to deliver.
 func (s *clusterState) dropDeadConns() {
-	s.conns = slices.DeleteFunc(s.conns, func(w *connection) bool {
-		return w.broken && len(w.up)+len(w.down) == 0 && (w.primaryClosed || w.pid == 0)
+	s.conns = slices.DeleteFunc(s.conns, func(conn *connection) bool {
+		return conn.broken && len(conn.up)+len(conn.down) == 0 && (conn.primaryClosed || conn.pid == 0)
 	})
 }

@@ -28,15 +28,15 @@ const (
 
 // exploration is a breadth-first search, so the first counterexample it finds is a shortest one.
 type exploration struct {
-	print      fingerprinter
-	seen       map[uint64]struct{}
-	trail      []edge
-	roots      []*clusterState
-	limit      int
-	depth      int
-	exhaustive bool // all states within the bounds were reached
-	finding    string
-	steps      int // length of the counterexample
+	hasher         fingerprinter
+	seen           map[uint64]struct{}
+	trail          []edge
+	roots          []*clusterState
+	limit          int
+	depth          int
+	exhaustive     bool // all states within the bounds were reached
+	counterexample string
+	steps          int // length of the counterexample
 }
 
 // edge records how a state was first reached: by a move from an earlier state. A root points to itself.
@@ -45,38 +45,38 @@ type edge struct {
 	by   move
 }
 
-type reached struct {
+type visitedState struct {
 	s  *clusterState
 	id uint32
 }
 
 func explore(limit int, roots ...*clusterState) *exploration {
 	x := &exploration{
-		print: fingerprinter{seed: maphash.MakeSeed()}, seen: make(map[uint64]struct{}, limit),
+		hasher: fingerprinter{seed: maphash.MakeSeed()}, seen: make(map[uint64]struct{}, limit),
 		limit: limit, roots: roots,
 	}
-	var layer []reached
+	var layer []visitedState
 	for i, s := range roots {
-		x.seen[x.print.fingerprint(s)] = struct{}{}
+		x.seen[x.hasher.fingerprint(s)] = struct{}{}
 		x.trail = append(x.trail, edge{from: uint32(i)})
-		layer = append(layer, reached{s, uint32(i)})
+		layer = append(layer, visitedState{s, uint32(i)})
 		if s.checker.violation != "" {
-			x.finding = s.checker.violation + " (in the root)"
+			x.counterexample = s.checker.violation + " (in the root)"
 			return x
 		}
 	}
-	for len(layer) > 0 && x.finding == "" {
+	for len(layer) > 0 && x.counterexample == "" {
 		layer = x.next(layer)
 		if len(layer) > 0 {
 			x.depth++
 		}
 	}
-	x.exhaustive = x.finding == "" && len(x.trail) < x.limit
+	x.exhaustive = x.counterexample == "" && len(x.trail) < x.limit
 	return x
 }
 
 // next returns the unseen successors of layer.
-func (e *exploration) next(layer []reached) (out []reached) {
+func (e *exploration) next(layer []visitedState) (out []visitedState) {
 	var moves []move
 	for i, at := range layer {
 		layer[i].s = nil // allow garbage collection
@@ -87,10 +87,10 @@ func (e *exploration) next(layer []reached) (out []reached) {
 				continue
 			}
 			if n.checker.violation != "" {
-				e.found(at, mv, n)
+				e.recordViolation(at, mv, n)
 				return nil
 			}
-			sum := e.print.fingerprint(n)
+			sum := e.hasher.fingerprint(n)
 			if _, ok := e.seen[sum]; ok {
 				continue
 			}
@@ -98,15 +98,15 @@ func (e *exploration) next(layer []reached) (out []reached) {
 			if len(e.trail) >= e.limit {
 				return nil
 			}
-			out = append(out, reached{n, uint32(len(e.trail))})
+			out = append(out, visitedState{n, uint32(len(e.trail))})
 			e.trail = append(e.trail, edge{at.id, mv})
 		}
 	}
 	return out
 }
 
-// found replays the path from the root to a violation, and formats it as a trace.
-func (e *exploration) found(at reached, mv move, end *clusterState) {
+// recordViolation replays the path from the root to a violation, and formats it as a trace.
+func (e *exploration) recordViolation(at visitedState, mv move, end *clusterState) {
 	moves := []move{mv}
 	id := at.id
 	for e.trail[id].from != id {
@@ -123,7 +123,7 @@ func (e *exploration) found(at reached, mv move, end *clusterState) {
 		}
 	}
 	e.steps = len(moves)
-	e.finding = fmt.Sprintf("%s\n%s", end.checker.violation, strings.Join(lines, "\n"))
+	e.counterexample = fmt.Sprintf("%s\n%s", end.checker.violation, strings.Join(lines, "\n"))
 }
 
 // TestExploration is a bounded model check of real replicas and a real registry. It tries every interleaving of events
@@ -168,15 +168,15 @@ func (s scope) explore(t *testing.T) {
 			defer debug.SetGCPercent(debug.SetGCPercent(400)) // the search produces little garbage
 			start := time.Now()
 			x := explore(limit, root.build(&s.bounds))
-			took := time.Since(start)
-			t.Logf("%d states, depth %d, all: %v, %.0f states/s", len(x.trail), x.depth, x.exhaustive, float64(len(x.trail))/took.Seconds())
-			require.Empty(t, x.finding, "%s, %s: found in %d steps: %s", s.name, root.name, x.steps, x.finding)
+			elapsed := time.Since(start)
+			t.Logf("%d states, depth %d, all: %v, %.0f states/s", len(x.trail), x.depth, x.exhaustive, float64(len(x.trail))/elapsed.Seconds())
+			require.Empty(t, x.counterexample, "%s, %s: found in %d steps: %s", s.name, root.name, x.steps, x.counterexample)
 		})
 	}
 }
 
 func TestExploration_RootsAreQuiescent(t *testing.T) {
-	behind := behindState(&bounds{nodes: 3, late: 1, conns: 1})
+	behind := behindState(&bounds{nodes: 3, maxStale: 1, conns: 1})
 	require.Empty(t, behind.checker.violation)
 	require.Equal(t, protocol.Position{Epoch: 1, Seq: 2}, behind.checker.maxAcked, behind.summary())
 	require.Len(t, behind.config().InSync, 2, behind.summary())
@@ -184,12 +184,12 @@ func TestExploration_RootsAreQuiescent(t *testing.T) {
 	for _, c := range scopes() {
 		bootstrapped, joined := bootstrappedState(&c.bounds), joinedState(&c.bounds)
 		require.Empty(t, bootstrapped.checker.violation+joined.checker.violation)
-		require.True(t, bootstrapped.machines[0].core.Primary().Alone())
+		require.True(t, bootstrapped.machines[0].core.Primary().IsAlone())
 		require.Len(t, joined.config().InSync, c.bounds.nodes, joined.summary())
-		require.Equal(t, c.bounds.nodes, joined.machines[0].core.Primary().Replicas())
+		require.Equal(t, c.bounds.nodes, joined.machines[0].core.Primary().MaximalSetSize())
 		require.Equal(t, joined.config().Version, joined.machines[0].core.config.Version, joined.summary())
-		for _, w := range joined.conns {
-			require.Empty(t, append(w.up, w.down...))
+		for _, conn := range joined.conns {
+			require.Empty(t, append(conn.up, conn.down...))
 		}
 	}
 }
@@ -197,21 +197,21 @@ func TestExploration_RootsAreQuiescent(t *testing.T) {
 // bootstrappedState returns a state in which A is serving alone as the primary of epoch 1, and the other nodes have
 // just started.
 func bootstrappedState(b *bounds) *clusterState {
-	s := &clusterState{b: b, last: ^protocol.Version(0)}
+	s := &clusterState{b: b, maxVersion: ^protocol.Version(0)}
 	coarse := *b
-	coarse.fine = false
+	coarse.fineGrained = false
 	s.b = &coarse
-	s.apply(registry.Command{Found: &registry.Found{Cluster: "c", Settings: protocol.DefaultSettings()}})
+	s.apply(registry.Command{Init: &registry.Init{Cluster: "c", Settings: protocol.DefaultSettings()}})
 	var all []protocol.UUID
 	for i := range maxNodes {
-		s.machines[i], s.own[i] = &machine{directories: 1}, true
+		s.machines[i], s.copied[i] = &machine{directories: 1}, true
 		if i < b.nodes {
 			s.start(i)
-			all = append(all, uuidOf(i, 1))
+			all = append(all, directoryUUID(i, 1))
 		}
 	}
 	s.apply(registry.Command{SetMembers: &registry.SetMembers{Members: all}})
-	s.apply(registry.Command{Promote: &registry.Promote{Version: s.config().Version, Primary: s.machines[0].me}})
+	s.apply(registry.Command{Promote: &registry.Promote{Version: s.config().Version, Primary: s.machines[0].self}})
 	s.applyMove(move{kind: moveConfig, a: 0, b: uint8(len(s.configs) - 1)})
 	return s.asRoot(b)
 }
@@ -231,22 +231,22 @@ func behindState(b *bounds) *clusterState {
 		s.applyMove(move{kind: moveDial, a: 2})
 		s.deliver(s.current(2), true)
 		s.applyMove(move{kind: moveBreak, a: uint8(s.current(2))})
-		s.applyMove(move{kind: moveGone})
+		s.applyMove(move{kind: moveNoticeBreak})
 		s.dropDeadConns()
 		s.join(2)
 		s.applyMove(move{kind: moveWrite})
 		s.deliver(s.current(1), true)
 		s.deliver(s.current(1), false)
-		w := s.mutableConn(s.current(1))
-		w.down, w.broken, w.primaryClosed = nil, true, true
+		conn := s.mutableConn(s.current(1))
+		conn.down, conn.broken, conn.primaryClosed = nil, true, true
 		s.dropDeadConns()
 	})
 }
 
 func (s *clusterState) inCoarseSteps(b *bounds, do func()) *clusterState {
 	coarse := *b
-	coarse.fine = false
-	s.b, s.last = &coarse, ^protocol.Version(0)
+	coarse.fineGrained = false
+	s.b, s.maxVersion = &coarse, ^protocol.Version(0)
 	do()
 	return s.asRoot(b)
 }
@@ -277,8 +277,8 @@ func (s *clusterState) asRoot(b *bounds) *clusterState {
 	s.b = b
 	s.prune(1)
 	s.requests = nil
-	s.own = [maxNodes]bool{}
-	s.last = s.config().Version + b.versions
+	s.copied = [maxNodes]bool{}
+	s.maxVersion = s.config().Version + b.versions
 	s.checkInvariants()
 	return s
 }
@@ -298,15 +298,15 @@ type root struct {
 func scopes() []scope {
 	both := []root{{"bootstrapped", bootstrappedState}, {"joined", joinedState}}
 	return []scope{
-		{"two nodes, every step", bounds{nodes: 2, fine: true, epochs: 2, writes: 1, crashes: 1, versions: 3, late: 2, conns: 1}, both},
-		{"two nodes", bounds{nodes: 2, epochs: 3, writes: 1, crashes: 1, breaks: 1, versions: 4, late: 2, conns: 1}, both},
-		{"two nodes, late", bounds{nodes: 2, epochs: 2, writes: 1, breaks: 2, versions: 4, late: 3, conns: 2}, both},
-		{"two nodes, reads", bounds{nodes: 2, epochs: 2, writes: 1, reads: 2, breaks: 1, versions: 4, late: 2, conns: 1}, both},
-		{"two nodes, overlapping reads", bounds{nodes: 2, epochs: 2, writes: 1, reads: 3, overlaps: 1, versions: 2, late: 2, conns: 1}, both[1:]},
-		{"two nodes, lost disk", bounds{nodes: 2, epochs: 2, writes: 1, losses: 1, versions: 5, late: 2, conns: 1}, both},
-		{"two nodes, slow truncation", bounds{nodes: 2, epochs: 2, writes: 1, versions: 2, late: 2, conns: 1, slowTruncation: true}, both[1:]},
-		{"three nodes, one behind", bounds{nodes: 3, epochs: 3, versions: 3, late: 1, conns: 1}, []root{{"behind", behindState}}},
-		{"three nodes", bounds{nodes: 3, epochs: 2, writes: 1, breaks: 1, versions: 4, late: 2, conns: 1}, both},
+		{"two nodes, every step", bounds{nodes: 2, fineGrained: true, epochs: 2, writes: 1, crashes: 1, versions: 3, maxStale: 2, conns: 1}, both},
+		{"two nodes", bounds{nodes: 2, epochs: 3, writes: 1, crashes: 1, breaks: 1, versions: 4, maxStale: 2, conns: 1}, both},
+		{"two nodes, late", bounds{nodes: 2, epochs: 2, writes: 1, breaks: 2, versions: 4, maxStale: 3, conns: 2}, both},
+		{"two nodes, reads", bounds{nodes: 2, epochs: 2, writes: 1, reads: 2, breaks: 1, versions: 4, maxStale: 2, conns: 1}, both},
+		{"two nodes, overlapping reads", bounds{nodes: 2, epochs: 2, writes: 1, reads: 3, overlaps: 1, versions: 2, maxStale: 2, conns: 1}, both[1:]},
+		{"two nodes, lost disk", bounds{nodes: 2, epochs: 2, writes: 1, losses: 1, versions: 5, maxStale: 2, conns: 1}, both},
+		{"two nodes, slow truncation", bounds{nodes: 2, epochs: 2, writes: 1, versions: 2, maxStale: 2, conns: 1, slowTruncation: true}, both[1:]},
+		{"three nodes, one behind", bounds{nodes: 3, epochs: 3, versions: 3, maxStale: 1, conns: 1}, []root{{"behind", behindState}}},
+		{"three nodes", bounds{nodes: 3, epochs: 2, writes: 1, breaks: 1, versions: 4, maxStale: 2, conns: 1}, both},
 	}
 }
 
@@ -333,7 +333,7 @@ func (f *fingerprinter) sum(s *clusterState) uint64 {
 	f.put(s.writes, s.reads, s.crashes, s.losses, s.breaks)
 	for i := range s.b.nodes {
 		i = f.index(i)
-		n := s.reg.Nodes[nameOf(i)]
+		n := s.reg.Nodes[nodeName(i)]
 		f.incarnation(protocol.ReplicaIncarnation{UUID: n.UUID, Incarnation: n.Incarnation})
 	}
 	for _, r := range s.configs {
@@ -344,10 +344,10 @@ func (f *fingerprinter) sum(s *clusterState) uint64 {
 		c := s.requests[i]
 		f.put(int(c.Version), int(c.Epoch), f.set(c.InSync))
 		f.incarnation(c.Primary)
-		for life := 1; life <= 2; life++ {
+		for dirIndex := 1; dirIndex <= 2; dirIndex++ {
 			for i := range maxNodes {
 				for _, b := range c.Added {
-					if b.UUID == uuidOf(f.index(i), life) {
+					if b.UUID == directoryUUID(f.index(i), dirIndex) {
 						f.incarnation(b)
 					}
 				}
@@ -391,8 +391,8 @@ func (f *fingerprinter) uuid(u protocol.UUID) int {
 	if u == "" {
 		return 0
 	}
-	i, life := nodeOf(u)
-	return f.index(i)*2 + life
+	i, dirIndex := parseUUID(u)
+	return f.index(i)*2 + dirIndex
 }
 
 func (f *fingerprinter) set(us []protocol.UUID) int {
@@ -442,14 +442,14 @@ func (f *fingerprinter) entries(rs []journalEntry) {
 }
 
 func (f *fingerprinter) machine(m *machine) {
-	f.incarnation(m.me)
-	f.put(int(m.accepted), m.durable, int(m.lead), int(m.acked), int(m.seen), len(m.work), len(m.reads))
+	f.incarnation(m.self)
+	f.put(int(m.accepted), m.durable, int(m.primaryEpoch), int(m.acked), int(m.checkedCommit), len(m.pendingEffects), len(m.reads))
 	f.entries(m.journal)
 	f.flag(m.truncateTo != nil)
 	if m.truncateTo != nil {
 		f.put(int(*m.truncateTo))
 	}
-	for _, e := range m.work {
+	for _, e := range m.pendingEffects {
 		f.put(int(e.Kind), int(e.Epoch))
 	}
 	for _, r := range m.reads {
@@ -458,19 +458,19 @@ func (f *fingerprinter) machine(m *machine) {
 	r := m.core
 	f.put(int(r.accepted), int(r.config.Version), int(r.config.Epoch), int(r.phase), int(r.last.Epoch), int(r.last.Seq), int(r.durable), int(r.commit))
 	f.put(f.set(r.config.InSync), len(r.boundaries))
-	f.flag(r.standby.conn != 0, r.standby.welcomed, r.primary != nil, r.lastTick.IsZero())
+	f.flag(r.standby.conn != 0, r.standby.handshakeDone, r.primary != nil, r.lastTick.IsZero())
 	f.put(int(r.standby.matched), int(r.standby.primaryCommit))
 	prim := r.primary
 	if prim == nil {
 		return
 	}
-	f.flag(prim.serving, prim.rounds.nextWanted)
+	f.flag(prim.serving, prim.rounds.nextRequested)
 	f.put(int(prim.epoch), int(prim.epochStart), int(prim.latestRound), int(prim.rounds.latest), prim.rounds.inFlight)
 	f.put(int(prim.request.version), f.set(prim.request.set), f.set(slices.Sorted(maps.Keys(prim.request.added))))
-	for life := 1; life <= 2; life++ {
+	for dirIndex := 1; dirIndex <= 2; dirIndex++ {
 		for i := range maxNodes {
-			if q := prim.peers[uuidOf(f.index(i), life)]; q != nil {
-				f.put(i*2+life, int(q.durable), int(q.ackedRound), int(q.incarnation.Count))
+			if q := prim.peers[directoryUUID(f.index(i), dirIndex)]; q != nil {
+				f.put(i*2+dirIndex, int(q.durable), int(q.ackedRound), int(q.incarnation.Count))
 				f.flag(q.conn != 0, q.everConnected, q.fault != "", q.entering, q.lostRecords)
 			}
 		}
@@ -478,19 +478,19 @@ func (f *fingerprinter) machine(m *machine) {
 }
 
 // conn encodes a connection, including which of its ends are still open.
-func (f *fingerprinter) conn(s *clusterState, w *connection) {
-	from, to := s.machines[w.from], s.machines[w.to]
+func (f *fingerprinter) conn(s *clusterState, conn *connection) {
+	from, to := s.machines[conn.from], s.machines[conn.to]
 	known := false
-	if prim := to.core.primary; prim != nil && w.pid != 0 && !w.primaryClosed {
-		known = prim.peerOnConn(w.pid) != nil
+	if prim := to.core.primary; prim != nil && conn.pid != 0 && !conn.primaryClosed {
+		known = prim.peerOnConn(conn.pid) != nil
 	}
-	f.put(f.index(w.from), f.index(w.to))
-	f.flag(w.broken, w.primaryClosed, w.sid != 0 && w.sid == from.core.standby.conn, w.pid != 0, known)
-	f.put(int(w.epoch), int(w.next), int(w.committed), int(w.confirm), len(w.up))
-	for _, q := range [2][]message{w.up, w.down} {
+	f.put(f.index(conn.from), f.index(conn.to))
+	f.flag(conn.broken, conn.primaryClosed, conn.sid != 0 && conn.sid == from.core.standby.conn, conn.pid != 0, known)
+	f.put(int(conn.epoch), int(conn.next), int(conn.committed), int(conn.confirm), len(conn.up))
+	for _, q := range [2][]message{conn.up, conn.down} {
 		f.put(len(q))
 		for _, c := range q {
-			f.flag(c.hello != nil, c.welcome, c.ack)
+			f.flag(c.hello != nil, c.helloResponse, c.ack)
 			f.put(int(c.commonEnd), int(c.epoch), int(c.commit), int(c.confirm), int(c.durable))
 			f.entries(c.records)
 			if c.hello != nil {
@@ -504,17 +504,17 @@ func (f *fingerprinter) conn(s *clusterState, w *connection) {
 	}
 }
 
-func (f *fingerprinter) checker(l *checker) {
-	for _, prim := range l.epochs {
-		f.incarnation(prim.by)
+func (f *fingerprinter) checker(check *checker) {
+	for _, prim := range check.epochs {
+		f.incarnation(prim.primary)
 		f.at(prim.before)
 		f.put(int(prim.first), int(prim.last), int(prim.acked))
 	}
-	f.put(len(l.history), int(l.maxCommit), int(l.maxRead))
-	for _, at := range l.history {
+	f.put(len(check.history), int(check.maxCommit), int(check.maxRead))
+	for _, at := range check.history {
 		f.at(at)
 	}
-	f.at(l.maxAcked)
+	f.at(check.maxAcked)
 }
 
 // clone returns a deep copy of r.
@@ -542,8 +542,8 @@ func (r *Replica) clone() *Replica {
 // if it is shared, and that the fingerprint includes it if it affects behavior.
 func TestExploration_CoversEveryField(t *testing.T) {
 	for _, c := range []struct {
-		replicaID any
-		fields    int
+		value  any
+		fields int
 	}{
 		{Replica{}, 6}, // verified is only reported
 		{state{}, 12},
@@ -551,12 +551,12 @@ func TestExploration_CoversEveryField(t *testing.T) {
 		{peer{}, 20}, // writeDelay is only reported
 		{changeRequest{}, 4},
 		{standbyState{}, 4},
-		{rounds{}, 4}, // fastAt stays zero here
+		{rounds{}, 4}, // lastFastRoundAt stays zero here
 		{appendTimes{}, 1},
 		{protocol.MapConfig{}, 16}, // replicas ignore Hidden; AsyncStandbys stays empty here
 		{registry.NodeEntry{}, 11}, // Program and Async stay empty here
 		{registry.Registry{}, 17},  // fields from Rebuilt onward stay empty here
 	} {
-		require.Equal(t, c.fields, reflect.TypeOf(c.replicaID).NumField(), "%T has fields that the exploration does not cover", c.replicaID)
+		require.Equal(t, c.fields, reflect.TypeOf(c.value).NumField(), "%T has fields that the exploration does not cover", c.value)
 	}
 }

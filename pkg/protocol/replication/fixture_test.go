@@ -18,24 +18,24 @@ type fixture struct {
 	r           *Replica
 	now         time.Time
 	accepted    protocol.Epoch // on disk
-	done        []Effect
+	executed    []Effect
 	holdEffects bool // leave effects pending until runEffects
 }
 
 // newFixture starts a replica from the persistent state s.
-func newFixture(t *testing.T, me protocol.ReplicaIncarnation, s Saved) *fixture {
-	return &fixture{t: t, r: New(DefaultLimits(), 0, me, s), now: testTime, accepted: s.Accepted}
+func newFixture(t *testing.T, self protocol.ReplicaIncarnation, s PersistentState) *fixture {
+	return &fixture{t: t, r: New(DefaultLimits(), 0, self, s), now: testTime, accepted: s.Accepted}
 }
 
-// configOf returns a configuration of map 0 with the members A, B and C.
-func configOf(v protocol.Version, e protocol.Epoch, primary protocol.ReplicaIncarnation, inSync ...protocol.UUID) protocol.MapConfig {
-	return protocol.MapConfig{Version: v, Epoch: e, Primary: primary, InSync: inSync, Addresses: addressesOf(inSync), Members: []protocol.UUID{"A", "B", "C"}}
+// newConfig returns a configuration of map 0 with the members A, B and C.
+func newConfig(v protocol.Version, e protocol.Epoch, primary protocol.ReplicaIncarnation, inSync ...protocol.UUID) protocol.MapConfig {
+	return protocol.MapConfig{Version: v, Epoch: e, Primary: primary, InSync: inSync, Addresses: testAddresses(inSync), Members: []protocol.UUID{"A", "B", "C"}}
 }
 
-// addressesOf returns the test address of each replica.
-func addressesOf(us []protocol.UUID) map[protocol.UUID]string {
+// testAddresses returns the test address of each replica.
+func testAddresses(uuids []protocol.UUID) map[protocol.UUID]string {
 	out := map[protocol.UUID]string{}
-	for _, u := range us {
+	for _, u := range uuids {
 		out[u] = string(u) + ":1"
 	}
 	return out
@@ -45,32 +45,32 @@ func addressesOf(us []protocol.UUID) map[protocol.UUID]string {
 // replicas are connected: B on connection 1, and C on connection 2.
 func servingPrimary(t *testing.T, inSync ...protocol.UUID) *fixture {
 	t.Helper()
-	s := newFixture(t, replicaID("A", 1), Saved{})
-	s.takeConfig(configOf(1, 1, replicaID("A", 1), inSync...))
+	s := newFixture(t, replicaID("A", 1), PersistentState{})
+	s.applyConfig(newConfig(1, 1, replicaID("A", 1), inSync...))
 	s.write(1)
 	for _, u := range inSync[1:] {
-		s.connect(connOf(u), u)
-		s.ack(connOf(u), 1)
+		s.connect(connID(u), u)
+		s.ack(connID(u), 1)
 	}
 	require.True(t, s.r.Serving())
-	s.done = nil
+	s.executed = nil
 	return s
 }
 
-func connOf(u protocol.UUID) ConnID { return ConnID(u[0] - 'A') }
+func connID(u protocol.UUID) ConnID { return ConnID(u[0] - 'A') }
 
 // runEffects executes effects until none are pending.
 func (f *fixture) runEffects() {
 	f.t.Helper()
-	for f.r.Pending() {
+	for f.r.HasEffects() {
 		for _, e := range slices.Clone(f.r.Effects()) {
-			f.done = append(f.done, e)
+			f.executed = append(f.executed, e)
 			switch e.Kind {
 			case EffectPersistEpoch:
 				f.accepted = e.Epoch
-			case EffectSettle:
-				f.r.Settled(f.accepted, f.now)
-			case EffectEndRole, EffectBeginPrimary, EffectBeginStandby, EffectServe, EffectPropose, EffectDropPeer, EffectLog, EffectQuiesced, EffectReopen:
+			case EffectCompleteRoleChange:
+				f.r.CompleteRoleChange(f.accepted, f.now)
+			case EffectEndRole, EffectBeginPrimary, EffectBeginStandby, EffectServe, EffectPropose, EffectDropPeer, EffectLog, EffectQuiesced, EffectResume:
 			}
 		}
 	}
@@ -83,32 +83,32 @@ func (f *fixture) maybeRunEffects() {
 	}
 }
 
-func (f *fixture) takeConfig(rec protocol.MapConfig) {
+func (f *fixture) applyConfig(cfg protocol.MapConfig) {
 	f.t.Helper()
-	require.True(f.t, f.r.TakeConfig(rec, f.now), "v%d of epoch %d was ignored", rec.Version, rec.Epoch)
+	require.True(f.t, f.r.ApplyConfig(cfg, f.now), "v%d of epoch %d was ignored", cfg.Version, cfg.Epoch)
 	f.maybeRunEffects()
 }
 
-func (f *fixture) requireIgnored(rec protocol.MapConfig) {
+func (f *fixture) requireIgnored(cfg protocol.MapConfig) {
 	f.t.Helper()
 	before := f.r.MapConfig()
-	require.False(f.t, f.r.TakeConfig(rec, f.now), "v%d of epoch %d was not ignored", rec.Version, rec.Epoch)
+	require.False(f.t, f.r.ApplyConfig(cfg, f.now), "v%d of epoch %d was not ignored", cfg.Version, cfg.Epoch)
 	require.Equal(f.t, before, f.r.MapConfig())
-	require.False(f.t, f.r.Pending())
+	require.False(f.t, f.r.HasEffects())
 }
 
 // appendRecords appends n records in the accepted epoch, without syncing.
 func (f *fixture) appendRecords(n int) {
 	f.t.Helper()
 	for range n {
-		f.r.Appended(protocol.Position{Epoch: f.r.Accepted(), Seq: f.r.Last().Seq + 1}, f.now)
+		f.r.OnAppend(protocol.Position{Epoch: f.r.AcceptedEpoch(), Seq: f.r.Last().Seq + 1}, f.now)
 	}
 	f.maybeRunEffects()
 }
 
 func (f *fixture) sync() {
 	f.t.Helper()
-	f.r.Synced(f.r.Last().Seq, f.now)
+	f.r.OnSync(f.r.Last().Seq, f.now)
 	f.maybeRunEffects()
 }
 
@@ -121,7 +121,7 @@ func (f *fixture) write(n int) {
 // connect completes a standby's handshake. An in-sync standby has all committed records, and any other has none.
 func (f *fixture) connect(c ConnID, u protocol.UUID) {
 	f.t.Helper()
-	h := Hello{UUID: u, Incarnation: incarnation(1), Epoch: f.r.Accepted()}
+	h := Hello{UUID: u, Incarnation: incarnation(1), Epoch: f.r.AcceptedEpoch()}
 	if f.r.MapConfig().IsInSync(u) {
 		h.Last = f.r.Commit()
 		h.Boundaries = slices.DeleteFunc(f.r.Boundaries(), func(b protocol.Boundary) bool { return b.First > h.Last })
@@ -131,26 +131,26 @@ func (f *fixture) connect(c ConnID, u protocol.UUID) {
 
 func (f *fixture) hello(c ConnID, h Hello) HelloResponse {
 	f.t.Helper()
-	places := maps.Clone(f.r.registered)
-	if places == nil {
-		places = map[protocol.UUID]protocol.IncarnationAddress{}
+	registered := maps.Clone(f.r.registered)
+	if registered == nil {
+		registered = map[protocol.UUID]protocol.IncarnationAddress{}
 	}
-	places[h.UUID] = protocol.IncarnationAddress{Incarnation: h.Incarnation, Address: string(h.UUID) + ":1"}
-	f.r.SetRegistered(places)
-	a := f.r.Primary().Hello(c, h, f.now)
+	registered[h.UUID] = protocol.IncarnationAddress{Incarnation: h.Incarnation, Address: string(h.UUID) + ":1"}
+	f.r.SetRegistered(registered)
+	a := f.r.Primary().HandleHello(c, h, f.now)
 	f.maybeRunEffects()
 	return a
 }
 
 func (f *fixture) ack(c ConnID, seq protocol.Seq) {
 	f.t.Helper()
-	f.r.Primary().Acked(c, f.r.Accepted(), Ack{Seq: seq}, f.now)
+	f.r.Primary().HandleAck(c, f.r.AcceptedEpoch(), Ack{Seq: seq}, f.now)
 	f.maybeRunEffects()
 }
 
 func (f *fixture) disconnect(c ConnID) {
 	f.t.Helper()
-	f.r.Primary().PeerGone(c, f.now)
+	f.r.Primary().HandleDisconnect(c, f.now)
 	f.maybeRunEffects()
 }
 
@@ -175,24 +175,24 @@ func (f *fixture) suspend(d time.Duration) {
 // proposals returns the proposed in-sync changes, and clears the recorded effects.
 func (f *fixture) proposals() []protocol.ChangeInSync {
 	var out []protocol.ChangeInSync
-	for _, e := range f.done {
+	for _, e := range f.executed {
 		if e.Kind == EffectPropose {
 			out = append(out, e.Change)
 		}
 	}
-	f.done = nil
+	f.executed = nil
 	return out
 }
 
 // requireProposed checks that all new proposals are for set, and returns the last one.
 func (f *fixture) requireProposed(set ...protocol.UUID) protocol.ChangeInSync {
 	f.t.Helper()
-	asked := f.proposals()
-	require.NotEmpty(f.t, asked, "no change was proposed")
-	for _, c := range asked {
+	proposals := f.proposals()
+	require.NotEmpty(f.t, proposals, "no change was proposed")
+	for _, c := range proposals {
 		require.ElementsMatch(f.t, set, c.InSync)
 	}
-	return asked[len(asked)-1]
+	return proposals[len(proposals)-1]
 }
 
 func (f *fixture) requireNoProposal() {
@@ -201,31 +201,31 @@ func (f *fixture) requireNoProposal() {
 }
 
 // requireRemovedAfter checks that the set left is proposed after exactly wait, with the reason why.
-func (f *fixture) requireRemovedAfter(wait time.Duration, why string, left ...protocol.UUID) {
+func (f *fixture) requireRemovedAfter(wait time.Duration, reason string, remaining ...protocol.UUID) {
 	f.t.Helper()
 	f.advance(wait - 10*time.Millisecond)
 	f.requireNoProposal()
 	f.advance(20 * time.Millisecond)
-	require.Equal(f.t, why, f.requireProposed(left...).Reason)
+	require.Equal(f.t, reason, f.requireProposed(remaining...).Reason)
 }
 
 // kinds returns the kinds of the recorded effects other than EffectLog, and clears them.
 func (f *fixture) kinds() []EffectKind {
 	var out []EffectKind
-	for _, e := range f.done {
+	for _, e := range f.executed {
 		if e.Kind != EffectLog {
 			out = append(out, e.Kind)
 		}
 	}
-	f.done = nil
+	f.executed = nil
 	return out
 }
 
 // catchUp connects an out-of-sync standby, lets it catch up, and returns the proposal to add it.
 func (f *fixture) catchUp(u protocol.UUID) protocol.ChangeInSync {
 	f.t.Helper()
-	f.connect(connOf(u), u)
-	f.ack(connOf(u), f.r.Last().Seq)
+	f.connect(connID(u), u)
+	f.ack(connID(u), f.r.Last().Seq)
 	return f.requireProposed(append(slices.Clone(f.r.MapConfig().InSync), u)...)
 }
 

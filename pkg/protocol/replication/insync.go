@@ -42,15 +42,15 @@ type changeRequest struct {
 	added   map[protocol.UUID]string // replicas added by any of the requests, and their addresses
 }
 
-// reviewInSync computes the desired in-sync set and requests it if necessary, moving standbys into and out of the
+// reconcileInSync computes the desired in-sync set and requests it if necessary, moving standbys into and out of the
 // maximal set as it goes. It runs on every tick and after any event that could change the result.
-func (p *Primary) reviewInSync(now time.Time) {
+func (p *Primary) reconcileInSync(now time.Time) {
 	// Detect a process suspension here, because another event may arrive before the first tick after resuming.
 	if !p.lastTick.IsZero() && now.Sub(p.lastTick) > p.limits.SuspendThreshold {
 		p.resumedAt = now
 	}
-	want := []protocol.UUID{p.me.UUID}
-	for _, u := range p.peerIDs(make([]protocol.UUID, 0, usualPeers)) {
+	want := []protocol.UUID{p.self.UUID}
+	for _, u := range p.peerIDs(make([]protocol.UUID, 0, typicalPeerCount)) {
 		standby := p.peers[u]
 		switch {
 		case p.config.IsInSync(u):
@@ -70,7 +70,7 @@ func (p *Primary) reviewInSync(now time.Time) {
 		}
 	}
 	for _, u := range p.config.InSync {
-		if p.peers[u] == nil && u != p.me.UUID {
+		if p.peers[u] == nil && u != p.self.UUID {
 			p.peer(u).inSyncSince = now // In the set, but has not connected in this epoch.
 			want = append(want, u)
 		}
@@ -84,15 +84,15 @@ func (p *Primary) tryEnter(standby *peer, now time.Time) bool {
 	switch {
 	case !p.serving:
 		return false // The commit seq does not yet cover writes from earlier epochs.
-	case p.Quiesced():
+	case p.IsQuiesced():
 		return false // The resulting configuration would cancel the quiesce.
 	case standby.conn == 0 || standby.fault != "" || !p.isRegistered(standby):
 		return false
-	case standby.durable == 0 || standby.behindBytes > p.limits.EnterBytes:
+	case standby.durable == 0 || standby.lagBytes > p.limits.MaxEnterLagBytes:
 		return false // Writes would stall too long while it catches up.
-	case !p.config.MayAdd(standby.uuid) || p.isAddRequested(standby.uuid) || now.Before(standby.keepOutUntil):
+	case !p.config.CanAdd(standby.uuid) || p.isAddRequested(standby.uuid) || now.Before(standby.excludedUntil):
 		return false
-	case !standby.awaitedSince.IsZero() && now.Sub(later(standby.awaitedSince, p.resumedAt)) >= p.limits.AckTimeout:
+	case !standby.pendingSince.IsZero() && now.Sub(later(standby.pendingSince, p.resumedAt)) >= p.limits.AckTimeout:
 		return false // A frozen process keeps its connection open, and would stall writes again.
 	}
 	standby.entering, standby.enteredAt = true, now
@@ -167,21 +167,21 @@ func (p *Primary) removalReason(standby *peer, now time.Time) string {
 	case standby.conn == 0 && standby.everConnected &&
 		now.Sub(later(standby.closedAt, p.resumedAt)) >= p.limits.ReconnectTimeout:
 		return reasonDisconnected
-	case p.waitedFor(standby, now) >= p.limits.AckTimeout:
+	case p.ackWaitTime(standby, now) >= p.limits.AckTimeout:
 		return reasonAckTimeout
 	}
 	return ""
 }
 
-// waitedFor returns how long the primary has been waiting for the standby's oldest outstanding record or read-index
+// ackWaitTime returns how long the primary has been waiting for the standby's oldest outstanding record or read-index
 // acknowledgement, or 0 if none is outstanding.
-func (p *Primary) waitedFor(standby *peer, now time.Time) time.Duration {
+func (p *Primary) ackWaitTime(standby *peer, now time.Time) time.Duration {
 	since := now
 	if at, ok := p.appends.oldestAfter(standby.durable); ok {
 		since = at
 	}
-	if !standby.awaitedSince.IsZero() && standby.awaitedSince.Before(since) {
-		since = standby.awaitedSince
+	if !standby.pendingSince.IsZero() && standby.pendingSince.Before(since) {
+		since = standby.pendingSince
 	}
 	return now.Sub(later(p.resumedAt, since))
 }
@@ -217,7 +217,7 @@ func (p *Primary) requestSet(want []protocol.UUID, now time.Time) {
 		Map:     p.mapID,
 		Version: p.config.Version,
 		Epoch:   p.epoch,
-		Primary: p.me,
+		Primary: p.self,
 		InSync:  slices.Clone(want),
 		Added:   added,
 		Reason:  p.requestReason(want, now),
@@ -248,14 +248,14 @@ func (p *Primary) isAddRequested(u protocol.UUID) bool {
 	return added && p.hasRequest()
 }
 
-// reconfigured handles a newer configuration with the same primary and epoch. This resolves all outstanding requests,
+// onConfigChange handles a newer configuration with the same primary and epoch. This resolves all outstanding requests,
 // because the registry has either accepted one or will reject them as stale.
-func (p *Primary) reconfigured(before protocol.MapConfig, now time.Time) {
+func (p *Primary) onConfigChange(before protocol.MapConfig, now time.Time) {
 	if p.request.version < p.config.Version {
 		p.request = changeRequest{}
 	}
 	for _, u := range p.config.InSync {
-		if u == p.me.UUID {
+		if u == p.self.UUID {
 			continue
 		}
 		standby := p.peer(u)
@@ -272,20 +272,20 @@ func (p *Primary) reconfigured(before protocol.MapConfig, now time.Time) {
 	}
 	for _, u := range before.InSync {
 		if !p.config.IsInSync(u) {
-			p.standbyRemoved(p.peer(u), now)
+			p.onStandbyRemoved(p.peer(u), now)
 		}
 	}
 	for u, standby := range p.peers {
-		standby.entering = standby.entering && p.config.MayAdd(u)
+		standby.entering = standby.entering && p.config.CanAdd(u)
 		standby.lostRecords = standby.lostRecords && p.config.IsInSync(u)
 	}
-	p.reopen("the map configuration has changed")
+	p.resume("the map configuration has changed")
 	p.advanceCommit(now)
-	p.reviewInSync(now)
+	p.reconcileInSync(now)
 }
 
-// standbyRemoved handles a standby that the latest configuration has removed from the in-sync set.
-func (p *Primary) standbyRemoved(standby *peer, now time.Time) {
+// onStandbyRemoved handles a standby that the latest configuration has removed from the in-sync set.
+func (p *Primary) onStandbyRemoved(standby *peer, now time.Time) {
 	if !standby.inSyncSince.IsZero() && now.Sub(standby.inSyncSince) >= p.limits.BackoffResetDelay {
 		standby.backoff = 0
 	}
@@ -299,7 +299,7 @@ func (p *Primary) standbyRemoved(standby *peer, now time.Time) {
 // writes repeatedly.
 func (p *Primary) backOff(standby *peer, now time.Time) {
 	standby.backoff = min(max(2*standby.backoff, p.limits.MinBackoff), p.limits.MaxBackoff)
-	standby.keepOutUntil = now.Add(standby.backoff)
+	standby.excludedUntil = now.Add(standby.backoff)
 }
 
 // sameSet reports whether a and b contain the same elements in any order. Neither may contain duplicates.

@@ -18,7 +18,7 @@ func (f *fixture) respondFor(c ConnID, d time.Duration) {
 	for range d / (10 * ms) {
 		f.advance(10 * ms)
 		f.ack(c, f.r.Last().Seq)
-		f.r.Primary().Confirmed(c, f.r.Accepted(), f.r.Primary().LatestRound())
+		f.r.Primary().HandleRoundAck(c, f.r.AcceptedEpoch(), f.r.Primary().LatestRound())
 	}
 }
 
@@ -28,7 +28,7 @@ func TestAddition_RequestedOnceCaughtUp(t *testing.T) {
 	s.connect(1, "B")
 	s.requireNoProposal()
 	require.Equal(t, []protocol.UUID{"A"}, s.r.Primary().MaximalSet(), "B has not acknowledged anything")
-	s.r.Primary().Acked(1, 1, Ack{Seq: 2, Behind: 1<<20 + 1}, s.now)
+	s.r.Primary().HandleAck(1, 1, Ack{Seq: 2, LagBytes: 1<<20 + 1}, s.now)
 	s.maybeRunEffects()
 	require.Equal(t, []protocol.UUID{"A"}, s.r.Primary().MaximalSet(), "B is far behind")
 	s.ack(1, 3)
@@ -40,7 +40,7 @@ func TestAddition_RequestedOnceCaughtUp(t *testing.T) {
 	c := s.requireProposed("A", "B")
 	require.Equal(t, protocol.ChangeInSync{Version: 1, Epoch: 1, Primary: replicaID("A", 1), InSync: []protocol.UUID{"A", "B"}, Added: []protocol.ReplicaIncarnation{replicaID("B", 1)}, Reason: "it has caught up"}, c)
 	require.Equal(t, protocol.Seq(4), s.r.Commit())
-	s.takeConfig(configOf(2, 1, replicaID("A", 1), "A", "B"))
+	s.applyConfig(newConfig(2, 1, replicaID("A", 1), "A", "B"))
 	s.ack(1, 5)
 	require.Equal(t, protocol.Seq(5), s.r.Commit())
 	s.requireNoProposal()
@@ -49,16 +49,16 @@ func TestAddition_RequestedOnceCaughtUp(t *testing.T) {
 func TestAddition_SkipsIneligibleStandbys(t *testing.T) {
 	for name, disqualify := range map[string]func(s *fixture){
 		"a replica that is leaving": func(s *fixture) {
-			r := configOf(2, 1, replicaID("A", 1), "A")
+			r := newConfig(2, 1, replicaID("A", 1), "A")
 			r.Leaving = []protocol.UUID{"B"}
-			s.takeConfig(r)
+			s.applyConfig(r)
 		},
 		"a former member": func(s *fixture) {
-			r := configOf(2, 1, replicaID("A", 1), "A")
+			r := newConfig(2, 1, replicaID("A", 1), "A")
 			r.Members = []protocol.UUID{"A", "C"}
-			s.takeConfig(r)
+			s.applyConfig(r)
 		},
-		"a faulty standby":       func(s *fixture) { s.r.Primary().Fault(1, 1, "disk_full", s.now) },
+		"a faulty standby":       func(s *fixture) { s.r.Primary().HandleFault(1, 1, "disk_full", s.now) },
 		"a disconnected standby": func(s *fixture) { s.disconnect(1) },
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -78,22 +78,22 @@ func TestAddition_SkipsIneligibleStandbys(t *testing.T) {
 func TestAddition_SkipsFrozenStandby(t *testing.T) {
 	s := servingPrimary(t, "A")
 	s.catchUp("B")
-	s.takeConfig(configOf(2, 1, replicaID("A", 1), "A", "B"))
+	s.applyConfig(newConfig(2, 1, replicaID("A", 1), "A", "B"))
 	s.r.Primary().BeginRound(s.now)
 	s.advance(500 * ms)
 	require.Equal(t, "its acknowledgment timed out", s.requireProposed("A").Reason)
-	s.takeConfig(configOf(3, 1, replicaID("A", 1), "A"))
+	s.applyConfig(newConfig(3, 1, replicaID("A", 1), "A"))
 	s.advance(2 * time.Second)
 	s.requireNoProposal()
 	require.Equal(t, []protocol.UUID{"A"}, s.r.Primary().MaximalSet())
-	s.r.Primary().Confirmed(1, 1, s.r.Primary().LatestRound())
+	s.r.Primary().HandleRoundAck(1, 1, s.r.Primary().LatestRound())
 	s.advance(10 * ms)
 	s.requireProposed("A", "B")
 }
 
 func TestAddition_WaitsUntilPrimaryServes(t *testing.T) {
-	s := newFixture(t, replicaID("A", 2), Saved{Accepted: 1, Last: protocol.Position{Epoch: 1, Seq: 5}, Boundaries: []protocol.Boundary{{Epoch: 1, First: 1}}})
-	s.takeConfig(configOf(4, 2, replicaID("A", 2), "A", "B"))
+	s := newFixture(t, replicaID("A", 2), PersistentState{Accepted: 1, Last: protocol.Position{Epoch: 1, Seq: 5}, Boundaries: []protocol.Boundary{{Epoch: 1, First: 1}}})
+	s.applyConfig(newConfig(4, 2, replicaID("A", 2), "A", "B"))
 	s.write(1)
 	s.connect(2, "C")
 	s.ack(2, 6)
@@ -117,9 +117,9 @@ func TestAddition_KeepsOneRequestOutstanding(t *testing.T) {
 	s.ack(2, 1)
 	c := s.requireProposed("A", "B", "C")
 	require.Equal(t, protocol.Version(1), c.Version)
-	s.takeConfig(configOf(2, 1, replicaID("A", 1), "A", "B"))
+	s.applyConfig(newConfig(2, 1, replicaID("A", 1), "A", "B"))
 	require.Equal(t, protocol.Version(2), s.requireProposed("A", "B", "C").Version)
-	s.takeConfig(configOf(3, 1, replicaID("A", 1), "A", "B", "C"))
+	s.applyConfig(newConfig(3, 1, replicaID("A", 1), "A", "B", "C"))
 	s.requireNoProposal()
 }
 
@@ -158,10 +158,10 @@ func TestEntering_TimeoutStopsAfterRequest(t *testing.T) {
 }
 
 func TestMaximalSet_DropsStandbyDisconnectedBeforeRequest(t *testing.T) {
-	for name, cut := range map[string]func(s *fixture){
+	for name, disconnect := range map[string]func(s *fixture){
 		"the connection closes":       func(s *fixture) { s.disconnect(1) },
 		"the connection is replaced":  func(s *fixture) { s.connect(7, "B") },
-		"the standby reports a fault": func(s *fixture) { s.r.Primary().Fault(1, 1, "disk_full", s.now); s.maybeRunEffects() },
+		"the standby reports a fault": func(s *fixture) { s.r.Primary().HandleFault(1, 1, "disk_full", s.now); s.maybeRunEffects() },
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := servingPrimary(t, "A")
@@ -171,7 +171,7 @@ func TestMaximalSet_DropsStandbyDisconnectedBeforeRequest(t *testing.T) {
 			s.write(1)
 			require.Equal(t, []protocol.UUID{"A", "B"}, s.r.Primary().MaximalSet())
 			require.Equal(t, protocol.Seq(4), s.r.Commit())
-			cut(s)
+			disconnect(s)
 			require.Equal(t, []protocol.UUID{"A"}, s.r.Primary().MaximalSet())
 			require.Equal(t, protocol.Seq(5), s.r.Commit(), "the commit seq no longer waits for B")
 			s.requireNoProposal()
@@ -191,7 +191,7 @@ func TestMaximalSet_KeepsStandbyDisconnectedAfterRequest(t *testing.T) {
 	require.Equal(t, []protocol.UUID{"A", "B"}, s.r.Primary().MaximalSet())
 	require.Equal(t, protocol.Seq(1), s.r.Commit())
 	require.Equal(t, protocol.Version(1), s.requireProposed("A").Version, "abandoning must use the same version")
-	s.takeConfig(configOf(2, 1, replicaID("A", 1), "A"))
+	s.applyConfig(newConfig(2, 1, replicaID("A", 1), "A"))
 	require.Equal(t, []protocol.UUID{"A"}, s.r.Primary().MaximalSet())
 	require.Equal(t, protocol.Seq(2), s.r.Commit())
 	s.requireNoProposal()
@@ -203,11 +203,11 @@ func TestAddition_CommitsAfterBeingAbandoned(t *testing.T) {
 	s.disconnect(1)
 	s.write(1)
 	s.requireProposed("A")
-	s.takeConfig(configOf(2, 1, replicaID("A", 1), "A", "B"))
+	s.applyConfig(newConfig(2, 1, replicaID("A", 1), "A", "B"))
 	require.Equal(t, protocol.Seq(1), s.r.Commit())
 	s.advance(60 * ms)
 	require.Equal(t, protocol.Version(2), s.requireProposed("A").Version)
-	s.takeConfig(configOf(3, 1, replicaID("A", 1), "A"))
+	s.applyConfig(newConfig(3, 1, replicaID("A", 1), "A"))
 	require.Equal(t, protocol.Seq(2), s.r.Commit())
 }
 
@@ -219,7 +219,7 @@ func TestRemoval_Triggers(t *testing.T) {
 		s.write(1)
 		s.requireRemovedAfter(500*ms, "its acknowledgment timed out", "A")
 		require.Equal(t, protocol.Seq(1), s.r.Commit(), "commits wait until the removal is committed")
-		s.takeConfig(configOf(2, 1, replicaID("A", 1), "A"))
+		s.applyConfig(newConfig(2, 1, replicaID("A", 1), "A"))
 		require.Equal(t, protocol.Seq(2), s.r.Commit())
 	})
 	t.Run("each ack timeout starts at its append", func(t *testing.T) {
@@ -239,7 +239,7 @@ func TestRemoval_Triggers(t *testing.T) {
 	t.Run("a confirmed round does not time out", func(t *testing.T) {
 		s := servingPrimary(t, "A", "B")
 		s.r.Primary().BeginRound(s.now)
-		s.r.Primary().Confirmed(1, 1, 1)
+		s.r.Primary().HandleRoundAck(1, 1, 1)
 		s.advance(2 * time.Second)
 		s.requireNoProposal()
 	})
@@ -254,7 +254,7 @@ func TestRemoval_Triggers(t *testing.T) {
 		s := servingPrimary(t, "A", "B")
 		s.write(1)
 		s.r.Primary().BeginRound(s.now)
-		s.r.Primary().Confirmed(1, 1, 1)
+		s.r.Primary().HandleRoundAck(1, 1, 1)
 		s.requireRemovedAfter(500*ms, "its acknowledgment timed out", "A")
 	})
 	t.Run("disconnected for 50ms", func(t *testing.T) {
@@ -282,32 +282,32 @@ func TestRemoval_Triggers(t *testing.T) {
 	})
 	t.Run("fault", func(t *testing.T) {
 		s := servingPrimary(t, "A", "B")
-		s.r.Primary().Fault(1, 0, "disk_full", s.now)
-		s.r.Primary().Fault(9, 1, "disk_full", s.now)
-		require.False(t, s.r.Pending())
-		s.r.Primary().Fault(1, 1, "disk_full", s.now)
+		s.r.Primary().HandleFault(1, 0, "disk_full", s.now)
+		s.r.Primary().HandleFault(9, 1, "disk_full", s.now)
+		require.False(t, s.r.HasEffects())
+		s.r.Primary().HandleFault(1, 1, "disk_full", s.now)
 		s.maybeRunEffects()
 		require.Equal(t, "disk_full", s.requireProposed("A").Reason)
 	})
 	t.Run("leaving", func(t *testing.T) {
 		s := servingPrimary(t, "A", "B")
-		r := configOf(2, 1, replicaID("A", 1), "A", "B")
+		r := newConfig(2, 1, replicaID("A", 1), "A", "B")
 		r.Leaving = []protocol.UUID{"B"}
-		s.takeConfig(r)
+		s.applyConfig(r)
 		require.Equal(t, "it is leaving", s.requireProposed("A").Reason)
 	})
 	t.Run("not a member", func(t *testing.T) {
 		s := servingPrimary(t, "A", "B")
-		r := configOf(2, 1, replicaID("A", 1), "A", "B")
+		r := newConfig(2, 1, replicaID("A", 1), "A", "B")
 		r.Members = []protocol.UUID{"A", "C"}
-		s.takeConfig(r)
+		s.applyConfig(r)
 		require.Equal(t, "it is no longer a member", s.requireProposed("A").Reason)
 	})
 	t.Run("a down mark is ignored for a connected standby", func(t *testing.T) {
 		s := servingPrimary(t, "A", "B")
-		r := configOf(2, 1, replicaID("A", 1), "A", "B")
+		r := newConfig(2, 1, replicaID("A", 1), "A", "B")
 		r.Down = []protocol.UUID{"B"}
-		s.takeConfig(r)
+		s.applyConfig(r)
 		s.requireNoProposal()
 	})
 }
@@ -315,16 +315,16 @@ func TestRemoval_Triggers(t *testing.T) {
 // After a promotion, the new primary removes replicas marked as down immediately and unresponsive ones after 500ms, and
 // then serves.
 func TestNewPrimary_RemovesAbsentStandbys(t *testing.T) {
-	r := configOf(4, 2, replicaID("B", 1), "A", "B", "C")
+	r := newConfig(4, 2, replicaID("B", 1), "A", "B", "C")
 	r.Down = []protocol.UUID{"A"}
-	s := newFixture(t, replicaID("B", 1), Saved{Accepted: 1, Last: protocol.Position{Epoch: 1, Seq: 5}, Boundaries: []protocol.Boundary{{Epoch: 1, First: 1}}})
-	s.takeConfig(r)
+	s := newFixture(t, replicaID("B", 1), PersistentState{Accepted: 1, Last: protocol.Position{Epoch: 1, Seq: 5}, Boundaries: []protocol.Boundary{{Epoch: 1, First: 1}}})
+	s.applyConfig(r)
 	require.Equal(t, "the monitor declared it down", s.requireProposed("B", "C").Reason)
-	s.takeConfig(configOf(5, 2, replicaID("B", 1), "B", "C"))
+	s.applyConfig(newConfig(5, 2, replicaID("B", 1), "B", "C"))
 	s.write(1)
 	s.requireRemovedAfter(500*ms, "its acknowledgment timed out", "B")
 	require.False(t, s.r.Serving())
-	s.takeConfig(configOf(6, 2, replicaID("B", 1), "B"))
+	s.applyConfig(newConfig(6, 2, replicaID("B", 1), "B"))
 	require.True(t, s.r.Serving())
 }
 
@@ -333,7 +333,7 @@ func TestAddition_BacksOffExponentially(t *testing.T) {
 	v := protocol.Version(1)
 	record := func(set ...protocol.UUID) {
 		v++
-		s.takeConfig(configOf(v, 1, replicaID("A", 1), set...))
+		s.applyConfig(newConfig(v, 1, replicaID("A", 1), set...))
 	}
 	c := ConnID(1)
 	remove := func() {
@@ -351,7 +351,7 @@ func TestAddition_BacksOffExponentially(t *testing.T) {
 		s.respondFor(c, 100*ms)
 		s.requireProposed("A", "B")
 		record("A", "B")
-		s.done = nil
+		s.executed = nil
 	}
 	for _, want := range []time.Duration{1, 2, 4, 8, 16, 32, 60, 60} {
 		remove()
@@ -378,7 +378,7 @@ func TestSuspension_RestartsTimeouts(t *testing.T) {
 	s.requireNoProposal()
 	s.advance(20 * ms)
 	s.requireProposed("A", "B") // C had 50ms to reconnect
-	s.takeConfig(configOf(2, 1, replicaID("A", 1), "A", "B"))
+	s.applyConfig(newConfig(2, 1, replicaID("A", 1), "A", "B"))
 	s.advance(420 * ms)
 	s.requireNoProposal()
 	s.advance(30 * ms)
@@ -389,8 +389,8 @@ func TestSuspension_RestartsTimeouts(t *testing.T) {
 func TestSuspension_RestartsTimeoutsBeforeFirstTick(t *testing.T) {
 	for name, first := range map[string]func(s *fixture){
 		"a connection closes":         func(s *fixture) { s.disconnect(2) },
-		"a standby reports a fault":   func(s *fixture) { s.r.Primary().Fault(2, 1, "disk_full", s.now); s.maybeRunEffects() },
-		"a configuration arrives":     func(s *fixture) { s.takeConfig(configOf(2, 1, replicaID("A", 1), "A", "B", "C")) },
+		"a standby reports a fault":   func(s *fixture) { s.r.Primary().HandleFault(2, 1, "disk_full", s.now); s.maybeRunEffects() },
+		"a configuration arrives":     func(s *fixture) { s.applyConfig(newConfig(2, 1, replicaID("A", 1), "A", "B", "C")) },
 		"an out-of-sync standby acks": func(s *fixture) { s.ack(3, 1) },
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -400,7 +400,7 @@ func TestSuspension_RestartsTimeoutsBeforeFirstTick(t *testing.T) {
 			s.advance(100 * ms)
 			s.write(1)
 			s.r.Primary().BeginRound(s.now)
-			s.done = nil
+			s.executed = nil
 			s.now = s.now.Add(time.Minute)
 			first(s)
 			for _, c := range s.proposals() {
@@ -427,7 +427,7 @@ func TestAppendTimes_AreBounded(t *testing.T) {
 	at, ok := a.oldestAfter(3*maxAppendTimes - 1)
 	require.True(t, ok)
 	require.False(t, at.After(testTime.Add(time.Duration(3*maxAppendTimes))), "a record may look older, never younger")
-	a.forget(3 * maxAppendTimes)
+	a.discardUpTo(3 * maxAppendTimes)
 	require.Empty(t, a.entries)
 	_, ok = a.oldestAfter(0)
 	require.False(t, ok)
@@ -435,20 +435,20 @@ func TestAppendTimes_AreBounded(t *testing.T) {
 
 // maintenanceConfig returns a configuration with A as the primary of epoch 1 and C in maintenance.
 func maintenanceConfig(v protocol.Version, inSync ...protocol.UUID) protocol.MapConfig {
-	r := configOf(v, 1, replicaID("A", 1), inSync...)
+	r := newConfig(v, 1, replicaID("A", 1), inSync...)
 	r.InMaintenance = []protocol.UUID{"C"}
 	return r
 }
 
 func TestMaintenance_RemovesStandbyAndBlocksAddition(t *testing.T) {
 	s := servingPrimary(t, "A", "C")
-	s.takeConfig(maintenanceConfig(2, "A", "C"))
+	s.applyConfig(maintenanceConfig(2, "A", "C"))
 	require.Equal(t, "it is in maintenance", s.requireProposed("A").Reason)
-	s.takeConfig(maintenanceConfig(3, "A"))
+	s.applyConfig(maintenanceConfig(3, "A"))
 	s.respondFor(2, 5*time.Second)
 	s.requireNoProposal()
 	require.Equal(t, []protocol.UUID{"A"}, s.r.Primary().MaximalSet(), "C replicates but does not count")
-	s.takeConfig(configOf(4, 1, replicaID("A", 1), "A"))
+	s.applyConfig(newConfig(4, 1, replicaID("A", 1), "A"))
 	s.respondFor(2, 100*ms)
 	s.requireProposed("A", "C")
 }
@@ -456,10 +456,10 @@ func TestMaintenance_RemovesStandbyAndBlocksAddition(t *testing.T) {
 // A standby that is put into maintenance while entering the maximal in-sync set must leave it immediately. Otherwise
 // the primary would propose its addition and wait for it forever.
 func TestMaintenance_DropsEnteringStandby(t *testing.T) {
-	for name, without := range map[string]func(v protocol.Version) protocol.MapConfig{
+	for name, excludingConfig := range map[string]func(v protocol.Version) protocol.MapConfig{
 		"in maintenance": func(v protocol.Version) protocol.MapConfig { return maintenanceConfig(v, "A") },
 		"no longer a member": func(v protocol.Version) protocol.MapConfig {
-			r := configOf(v, 1, replicaID("A", 1), "A")
+			r := newConfig(v, 1, replicaID("A", 1), "A")
 			r.Members = []protocol.UUID{"A", "B"}
 			return r
 		},
@@ -471,7 +471,7 @@ func TestMaintenance_DropsEnteringStandby(t *testing.T) {
 			s.connect(2, "C")
 			s.ack(2, 1)
 			require.Equal(t, []protocol.UUID{"A", "C"}, s.r.Primary().MaximalSet(), "C is behind and entering")
-			s.takeConfig(without(2))
+			s.applyConfig(excludingConfig(2))
 			require.Equal(t, []protocol.UUID{"A"}, s.r.Primary().MaximalSet())
 			s.ack(2, 4)
 			s.advance(time.Second)
@@ -486,34 +486,34 @@ func TestMaintenance_DropsEnteringStandby(t *testing.T) {
 // must abandon it.
 func TestMaintenance_AbandonsPendingAddition(t *testing.T) {
 	c := registrytest.Bootstrapped(t, "A")
-	a := primaryOf(c, 1)
+	a := newPrimary(c, 1)
 	add := a.catchUp("C")
 	c.MustApply(registrytest.Maintenance("C", true))
-	c.Rejects(problem.StaleVersion, registry.Command{ChangeInSync: &add})
-	a.takeConfig(c.Config())
+	c.RequireRejected(problem.StaleVersion, registry.Command{ChangeInSync: &add})
+	a.applyConfig(c.Config())
 	a.respondFor(2, 5*time.Second)
 	a.requireNoProposal()
 	a.write(1)
 	require.Equal(t, a.r.Last().Seq, a.r.Commit())
 	c.MustApply(registrytest.Maintenance("C", false))
-	a.takeConfig(c.Config())
+	a.applyConfig(c.Config())
 	a.ack(2, a.r.Last().Seq)
 	a.respondFor(2, 100*ms)
 	commitChange(c, a, a.requireProposed("A", "C"))
 }
 
 func TestMaintenance_IsReportedInState(t *testing.T) {
-	s := newFixture(t, replicaID("C", 1), Saved{})
-	s.takeConfig(maintenanceConfig(2, "A", "C"))
+	s := newFixture(t, replicaID("C", 1), PersistentState{})
+	s.applyConfig(maintenanceConfig(2, "A", "C"))
 	require.Equal(t, protocol.StateMaintenance, s.r.State())
 	require.Equal(t, protocol.RoleStandby, s.r.Role(), "it keeps replicating")
-	s.takeConfig(maintenanceConfig(3, "A"))
+	s.applyConfig(maintenanceConfig(3, "A"))
 	require.Equal(t, protocol.StateMaintenance, s.r.State())
-	s.takeConfig(configOf(4, 1, replicaID("A", 1), "A"))
+	s.applyConfig(newConfig(4, 1, replicaID("A", 1), "A"))
 	require.Equal(t, protocol.StateCatchingUp, s.r.State())
 	p := servingPrimary(t, "A", "B")
-	r := configOf(2, 1, replicaID("A", 1), "A", "B")
+	r := newConfig(2, 1, replicaID("A", 1), "A", "B")
 	r.InMaintenance = []protocol.UUID{"A"}
-	p.takeConfig(r)
+	p.applyConfig(r)
 	require.Equal(t, protocol.StatePrimary, p.r.State(), "a primary serves until it is replaced")
 }

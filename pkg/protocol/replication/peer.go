@@ -20,7 +20,7 @@ type peer struct {
 	address     string
 
 	durable     protocol.Seq // highest seq acknowledged since the last handshake
-	behindBytes int64        // unacknowledged journal bytes
+	lagBytes    int64        // unacknowledged journal bytes
 	lostRecords bool         // reconnected without committed records but is still promotable
 	fault       string       // reported reason it cannot store records, or ""
 
@@ -28,14 +28,14 @@ type peer struct {
 	enteredAt time.Time
 
 	ackedRound   uint64    // latest read-index round acknowledged
-	awaitedRound uint64    // outstanding round whose wait is being timed
-	awaitedSince time.Time // start of that wait; zero if nothing is outstanding
+	pendingRound uint64    // outstanding round whose wait is being timed
+	pendingSince time.Time // start of that wait; zero if nothing is outstanding
 
 	writeDelay writeDelay
 
-	inSyncSince  time.Time     // zero while not in the in-sync set
-	keepOutUntil time.Time     // excluded from the maximal set until this time
-	backoff      time.Duration // duration of the last exclusion
+	inSyncSince   time.Time     // zero while not in the in-sync set
+	excludedUntil time.Time     // excluded from the maximal set until this time
+	backoff       time.Duration // duration of the last exclusion
 }
 
 // maxAppendTimes limits the size of appendTimes. Beyond the limit, new records are merged into the last entry, which
@@ -71,7 +71,7 @@ func (a *appendTimes) oldestAfter(seq protocol.Seq) (time.Time, bool) {
 	return a.entries[i].at, true
 }
 
-func (a *appendTimes) forget(upTo protocol.Seq) {
+func (a *appendTimes) discardUpTo(upTo protocol.Seq) {
 	i := sort.Search(len(a.entries), func(i int) bool { return a.entries[i].seq > upTo })
 	if i > 0 {
 		a.entries = a.entries[:copy(a.entries, a.entries[i:])]

@@ -92,9 +92,9 @@ func TestWriteDelay_ClearsWithHysteresis(t *testing.T) {
 	})
 	t.Run("outside the in-sync set", func(t *testing.T) {
 		s := slow()
-		config := configOf(2, 1, replicaID("A", 1), "A")
+		config := newConfig(2, 1, replicaID("A", 1), "A")
 		config.InMaintenance = append(config.InMaintenance, "B")
-		s.takeConfig(config)
+		s.applyConfig(config)
 		require.Equal(t, []time.Duration{0}, s.writeDelays(10*time.Second, func() { s.timedWrite(0, 60*ms) }))
 	})
 }

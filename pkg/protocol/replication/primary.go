@@ -56,14 +56,14 @@ type Primary struct {
 	// unread until then, so standby timeouts are never measured from an earlier time.
 	resumedAt time.Time
 
-	// latestRound is the number of the latest read-index round, which started at roundBeganAt.
-	latestRound  uint64
-	roundBeganAt time.Time
-	rounds       rounds
+	// latestRound is the number of the latest read-index round, which started at roundStartedAt.
+	latestRound    uint64
+	roundStartedAt time.Time
+	rounds         rounds
 
-	// activeAt is when the latest read or write started. See idleDelay for activeAt and mayIdle.
-	activeAt time.Time
-	mayIdle  bool
+	// activeAt is when the latest read or write started. See idleDelay for activeAt and idleAllowed.
+	activeAt    time.Time
+	idleAllowed bool
 }
 
 // beginPrimary enters the primary role in the latest configuration's epoch.
@@ -79,12 +79,12 @@ func (r *Replica) beginPrimary(now time.Time) {
 		activeAt:   now,
 	}
 	for _, u := range r.config.InSync {
-		if u != r.me.UUID {
+		if u != r.self.UUID {
 			r.primary.peer(u).inSyncSince = now
 		}
 	}
 	r.emit(Effect{Kind: EffectBeginPrimary, Epoch: r.primary.epoch})
-	r.primary.reviewInSync(now)
+	r.primary.reconcileInSync(now)
 }
 
 // InMaximalSet reports whether u is in the maximal in-sync set, that is, in the latest configuration's in-sync set or
@@ -105,7 +105,7 @@ func (p *Primary) MaximalSet() []protocol.UUID {
 		return nil
 	}
 	set := slices.Clone(p.config.InSync)
-	for _, u := range p.peerIDs(make([]protocol.UUID, 0, usualPeers)) {
+	for _, u := range p.peerIDs(make([]protocol.UUID, 0, typicalPeerCount)) {
 		if p.InMaximalSet(u) && !slices.Contains(set, u) {
 			set = append(set, u)
 		}
@@ -113,8 +113,8 @@ func (p *Primary) MaximalSet() []protocol.UUID {
 	return set
 }
 
-// Replicas returns the size of the maximal set. Unlike [Primary.MaximalSet], it does not allocate.
-func (p *Primary) Replicas() int {
+// MaximalSetSize returns the size of the maximal set. Unlike [Primary.MaximalSet], it does not allocate.
+func (p *Primary) MaximalSetSize() int {
 	if p == nil {
 		return 0
 	}
@@ -127,14 +127,14 @@ func (p *Primary) Replicas() int {
 	return n
 }
 
-// appended records the append time of the last record, for timing its acknowledgements.
-func (p *Primary) appended(now time.Time) {
+// onAppend records the append time of the last record, for timing its acknowledgements.
+func (p *Primary) onAppend(now time.Time) {
 	assert(p.last.Epoch == p.epoch, "appended %s as the primary of epoch %d", p.last, p.epoch)
 	p.appends.add(p.last.Seq, now)
 }
 
-// synced records the local fsync latency. It must be called before p.durable is advanced.
-func (p *Primary) synced(now time.Time) {
+// onSync records the local fsync latency. It must be called before p.durable is advanced.
+func (p *Primary) onSync(now time.Time) {
 	if at, ok := p.appends.oldestAfter(p.durable); ok {
 		for _, standby := range p.peers {
 			standby.writeDelay.addSync(now.Sub(at), now)
@@ -144,14 +144,14 @@ func (p *Primary) synced(now time.Time) {
 
 // Ack is a standby's acknowledgement of records.
 type Ack struct {
-	Seq    protocol.Seq // all records up to Seq are durable on the standby
-	Behind int64        // journal bytes not yet acknowledged
+	Seq      protocol.Seq // all records up to Seq are durable on the standby
+	LagBytes int64        // journal bytes not yet acknowledged
 }
 
-// Acked handles an acknowledgement, which may advance the commit seq. It is ignored unless it arrives on the
+// HandleAck handles an acknowledgement, which may advance the commit seq. It is ignored unless it arrives on the
 // connection of the standby's latest handshake in this epoch, because on any other connection the sequence number could
 // refer to a divergent history.
-func (p *Primary) Acked(conn ConnID, epoch protocol.Epoch, ack Ack, now time.Time) {
+func (p *Primary) HandleAck(conn ConnID, epoch protocol.Epoch, ack Ack, now time.Time) {
 	if p == nil || epoch != p.epoch {
 		return
 	}
@@ -165,10 +165,10 @@ func (p *Primary) Acked(conn ConnID, epoch protocol.Epoch, ack Ack, now time.Tim
 		standby.writeDelay.addAck(now.Sub(later(at, p.resumedAt)), now)
 	}
 	standby.durable = max(standby.durable, ack.Seq)
-	standby.behindBytes = ack.Behind
+	standby.lagBytes = ack.LagBytes
 	p.advanceCommit(now)
 	if !inSync {
-		p.reviewInSync(now) // The standby may have caught up.
+		p.reconcileInSync(now) // The standby may have caught up.
 	}
 }
 
@@ -182,7 +182,7 @@ func (p *Primary) advanceCommit(now time.Time) {
 		}
 	}
 	for _, u := range p.config.InSync {
-		if u != p.me.UUID && p.peers[u] == nil {
+		if u != p.self.UUID && p.peers[u] == nil {
 			return // An untracked standby has acknowledged nothing in this epoch.
 		}
 	}
@@ -190,25 +190,25 @@ func (p *Primary) advanceCommit(now time.Time) {
 	if !p.serving && p.commit >= p.epochStart {
 		p.serving = true
 		p.emit(Effect{Kind: EffectServe, Epoch: p.epoch})
-		p.reviewInSync(now)
+		p.reconcileInSync(now)
 	}
 	p.reportQuiesced()
 }
 
-// Hello responds to a standby's handshake. If the handshake is accepted, conn supersedes the replica's previous
+// HandleHello responds to a standby's handshake. If the handshake is accepted, conn supersedes the replica's previous
 // connection, and the standby is assumed to have no records until it acknowledges on conn.
-func (p *Primary) Hello(conn ConnID, h Hello, now time.Time) HelloResponse {
+func (p *Primary) HandleHello(conn ConnID, h Hello, now time.Time) HelloResponse {
 	switch {
 	case p == nil || h.Epoch > p.accepted:
 		return HelloResponse{Rejected: problem.NotPrimary}
 	case h.Epoch < p.epoch:
 		return HelloResponse{Rejected: problem.StaleVersion}
-	case h.UUID == p.me.UUID:
+	case h.UUID == p.self.UUID:
 		return HelloResponse{Rejected: problem.DuplicateNode}
 	case !p.config.WantsReplica(h.UUID):
 		return HelloResponse{Rejected: problem.NotPrimary}
 	}
-	address, rejection := p.locate(h)
+	address, rejection := p.verifyAddress(h)
 	if rejection != nil {
 		return *rejection
 	}
@@ -227,21 +227,21 @@ func (p *Primary) Hello(conn ConnID, h Hello, now time.Time) HelloResponse {
 	standby.everConnected = true
 	standby.fault = ""
 	standby.durable = 0
-	standby.behindBytes = p.limits.EnterBytes + 1 // Keep it out of the maximal set until it acknowledges.
+	standby.lagBytes = p.limits.MaxEnterLagBytes + 1 // Keep it out of the maximal set until it acknowledges.
 	standby.lostRecords = promotable && commonEnd < p.commit
-	standby.ackedRound, standby.awaitedRound, standby.awaitedSince = 0, 0, time.Time{}
+	standby.ackedRound, standby.pendingRound, standby.pendingSince = 0, 0, time.Time{}
 	if p.latestRound > 0 { // The caller resends the latest read-index round on this connection.
-		standby.awaitedRound, standby.awaitedSince = p.latestRound, now
+		standby.pendingRound, standby.pendingSince = p.latestRound, now
 	}
 
 	p.advanceCommit(now) // An entering standby left the maximal set along with its old connection.
 	if standby.lostRecords {
-		p.reviewInSync(now)
+		p.reconcileInSync(now)
 	}
 	return HelloResponse{Epoch: p.epoch, CommonEnd: commonEnd}
 }
 
-// locate returns the address of the process that sent h, or a response that rejects it.
+// verifyAddress returns the address of the process that sent h, or a response that rejects it.
 //
 // Clones of a data directory share a UUID, but only the one at the configured address can be promoted, and
 // acknowledgements from another clone prove nothing about it. If the replica may be in the in-sync set, the process
@@ -249,7 +249,7 @@ func (p *Primary) Hello(conn ConnID, h Hello, now time.Time) HelloResponse {
 // verified that it is there. The latter allows a standby to restart while all monitors are down.
 //
 // For any other replica, only the registered incarnation is accepted. See DESIGN.md, section 7.
-func (p *Primary) locate(h Hello) (address string, rejection *HelloResponse) {
+func (p *Primary) verifyAddress(h Hello) (address string, rejection *HelloResponse) {
 	entry := p.registered[h.UUID]
 	isRegistered := entry.Incarnation == h.Incarnation
 	required, promotable := p.inSyncAddress(h.UUID)
@@ -259,16 +259,16 @@ func (p *Primary) locate(h Hello) (address string, rejection *HelloResponse) {
 	case promotable && h.VerifiedAddress != "" && h.VerifiedAddress == required:
 		return required, nil
 	case isRegistered:
-		why := fmt.Sprintf("this process runs at %s, but the in-sync replica with its UUID is at %s",
+		reason := fmt.Sprintf("this process runs at %s, but the in-sync replica with its UUID is at %s",
 			entry.Address, required)
-		return "", &HelloResponse{Rejected: problem.DuplicateNode, Why: why}
+		return "", &HelloResponse{Rejected: problem.DuplicateNode, Why: reason}
 	case promotable:
-		why := fmt.Sprintf("the in-sync replica with this UUID is at %s, where this process does not respond",
+		reason := fmt.Sprintf("the in-sync replica with this UUID is at %s, where this process does not respond",
 			required)
-		return "", &HelloResponse{Rejected: problem.DuplicateNode, AddressToVerify: required, Why: why}
+		return "", &HelloResponse{Rejected: problem.DuplicateNode, AddressToVerify: required, Why: reason}
 	}
-	why := fmt.Sprintf("this process is not registered: the registered incarnation is %s", entry.Incarnation)
-	return "", &HelloResponse{Rejected: problem.DuplicateNode, Why: why}
+	reason := fmt.Sprintf("this process is not registered: the registered incarnation is %s", entry.Incarnation)
+	return "", &HelloResponse{Rejected: problem.DuplicateNode, Why: reason}
 }
 
 // inSyncAddress returns the address under which u is in the in-sync set or its addition was requested. If neither
@@ -283,8 +283,8 @@ func (p *Primary) inSyncAddress(u protocol.UUID) (address string, ok bool) {
 	return "", false
 }
 
-// Fault handles a standby's report that it cannot store records. text is used as the removal reason.
-func (p *Primary) Fault(conn ConnID, epoch protocol.Epoch, text string, now time.Time) {
+// HandleFault handles a standby's report that it cannot store records. text is used as the removal reason.
+func (p *Primary) HandleFault(conn ConnID, epoch protocol.Epoch, text string, now time.Time) {
 	if p == nil || epoch != p.epoch {
 		return
 	}
@@ -292,19 +292,19 @@ func (p *Primary) Fault(conn ConnID, epoch protocol.Epoch, text string, now time
 		standby.fault = text
 		standby.entering = false
 		p.advanceCommit(now)
-		p.reviewInSync(now)
+		p.reconcileInSync(now)
 	}
 }
 
-// PeerGone handles the closing of a standby's connection.
-func (p *Primary) PeerGone(conn ConnID, now time.Time) {
+// HandleDisconnect handles the closing of a standby's connection.
+func (p *Primary) HandleDisconnect(conn ConnID, now time.Time) {
 	if p == nil {
 		return
 	}
 	if standby := p.peerOnConn(conn); standby != nil {
 		p.disconnect(standby, now)
 		p.advanceCommit(now)
-		p.reviewInSync(now)
+		p.reconcileInSync(now)
 	}
 }
 
@@ -315,7 +315,7 @@ func (p *Primary) disconnect(standby *peer, now time.Time) {
 	p.emit(Effect{Kind: EffectDropPeer, Conn: standby.conn, Peer: standby.uuid})
 	standby.conn, standby.closedAt = 0, now
 	standby.entering = false
-	standby.awaitedSince = time.Time{}
+	standby.pendingSince = time.Time{}
 }
 
 // rounds tracks the read-index rounds that reads wait for.
@@ -325,11 +325,11 @@ func (p *Primary) disconnect(standby *peer, now time.Time) {
 // starts when no round is in flight or at [Limits.NextRound], whichever comes first. On a fast link the former
 // happens first, and rounds do not overlap.
 type rounds struct {
-	latest     uint64 // latest round started for a read
-	inFlight   int    // number of unconfirmed rounds started for reads
-	nextWanted bool   // a read is waiting for a round that has not started
+	latest        uint64 // latest round started for a read
+	inFlight      int    // number of unconfirmed rounds started for reads
+	nextRequested bool   // a read is waiting for a round that has not started
 
-	fastAt time.Time // when such a round last completed within OverlapDelay
+	lastFastRoundAt time.Time // when such a round last completed within OverlapDelay
 }
 
 // JoinRound returns the number of the round that a read must wait for, and starts that round if it is due. Otherwise
@@ -340,7 +340,7 @@ type rounds struct {
 // acknowledged a write before the read arrived.
 func (p *Primary) JoinRound(now time.Time) uint64 {
 	next := p.latestRound + 1
-	p.rounds.nextWanted = true
+	p.rounds.nextRequested = true
 	p.startDueRound(now)
 	return next
 }
@@ -351,25 +351,25 @@ func (p *Primary) EndRound(now time.Time) uint64 {
 	if p == nil {
 		return 0
 	}
-	responded := p.AckedRound()
-	if p.rounds.inFlight > 0 && responded == p.latestRound && now.Sub(p.roundBeganAt) < p.limits.OverlapDelay {
-		p.rounds.fastAt = now
+	acked := p.AckedRound()
+	if p.rounds.inFlight > 0 && acked == p.latestRound && now.Sub(p.roundStartedAt) < p.limits.OverlapDelay {
+		p.rounds.lastFastRoundAt = now
 	}
-	unconfirmed := p.rounds.latest - min(responded, p.rounds.latest)
+	unconfirmed := p.rounds.latest - min(acked, p.rounds.latest)
 	p.rounds.inFlight = int(min(uint64(p.rounds.inFlight), unconfirmed))
-	if p.startDueRound(now) && p.Replicas() < 2 {
+	if p.startDueRound(now) && p.MaximalSetSize() < 2 {
 		return p.EndRound(now) // No standby remains whose response would complete the new round.
 	}
-	return responded
+	return acked
 }
 
 // NextRoundAt returns when the round that reads are waiting for is due. It returns false if no read is waiting or an
 // in-flight round must complete first.
 func (p *Primary) NextRoundAt() (time.Time, bool) {
-	if p == nil || !p.rounds.nextWanted {
+	if p == nil || !p.rounds.nextRequested {
 		return time.Time{}, false
 	}
-	return p.limits.NextRound(p.rounds.inFlight, p.roundBeganAt, p.rounds.fastAt)
+	return p.limits.NextRound(p.rounds.inFlight, p.roundStartedAt, p.rounds.lastFastRoundAt)
 }
 
 // startDueRound starts the round that reads are waiting for if it is due, and reports whether it did.
@@ -378,7 +378,7 @@ func (p *Primary) startDueRound(now time.Time) bool {
 	if !ok || now.Before(at) {
 		return false
 	}
-	p.rounds = rounds{latest: p.BeginRound(now), inFlight: p.rounds.inFlight + 1, fastAt: p.rounds.fastAt}
+	p.rounds = rounds{latest: p.BeginRound(now), inFlight: p.rounds.inFlight + 1, lastFastRoundAt: p.rounds.lastFastRoundAt}
 	return true
 }
 
@@ -386,33 +386,33 @@ func (p *Primary) startDueRound(now time.Time) bool {
 // numbers increase monotonically within the epoch.
 func (p *Primary) BeginRound(now time.Time) uint64 {
 	p.latestRound++
-	p.roundBeganAt = now
+	p.roundStartedAt = now
 	for _, standby := range p.peers {
-		if standby.conn != 0 && standby.awaitedSince.IsZero() && !p.MaySkipRounds(standby.uuid) {
-			standby.awaitedRound, standby.awaitedSince = p.latestRound, now
+		if standby.conn != 0 && standby.pendingSince.IsZero() && !p.CanSkipRounds(standby.uuid) {
+			standby.pendingRound, standby.pendingSince = p.latestRound, now
 		}
 	}
 	return p.latestRound
 }
 
-// MaySkipRounds reports whether the caller may omit read-index messages to standby u because no round waits for it. The
+// CanSkipRounds reports whether the caller may omit read-index messages to standby u because no round waits for it. The
 // primary does not time such a standby's responses, or it would already be overdue on entering the maximal set.
-func (p *Primary) MaySkipRounds(u protocol.UUID) bool {
+func (p *Primary) CanSkipRounds(u protocol.UUID) bool {
 	return p != nil && p.config.IsPassive(u) && !p.InMaximalSet(u)
 }
 
-// Confirmed handles a standby's acknowledgement of a read-index round, which also covers all earlier rounds.
-func (p *Primary) Confirmed(conn ConnID, epoch protocol.Epoch, number uint64) {
+// HandleRoundAck handles a standby's acknowledgement of a read-index round, which also covers all earlier rounds.
+func (p *Primary) HandleRoundAck(conn ConnID, epoch protocol.Epoch, number uint64) {
 	if p == nil || epoch != p.epoch {
 		return
 	}
 	if standby := p.peerOnConn(conn); standby != nil {
 		standby.ackedRound = max(standby.ackedRound, number)
 		switch {
-		case standby.ackedRound >= p.latestRound || p.MaySkipRounds(standby.uuid):
-			standby.awaitedSince = time.Time{}
-		case standby.ackedRound >= standby.awaitedRound:
-			standby.awaitedRound, standby.awaitedSince = p.latestRound, p.roundBeganAt
+		case standby.ackedRound >= p.latestRound || p.CanSkipRounds(standby.uuid):
+			standby.pendingSince = time.Time{}
+		case standby.ackedRound >= standby.pendingRound:
+			standby.pendingRound, standby.pendingSince = p.latestRound, p.roundStartedAt
 		}
 	}
 }
@@ -431,7 +431,7 @@ func (p *Primary) AckedRound() uint64 {
 		}
 	}
 	for _, u := range p.config.InSync {
-		if u != p.me.UUID && p.peers[u] == nil {
+		if u != p.self.UUID && p.peers[u] == nil {
 			return 0 // An untracked standby has acknowledged nothing in this epoch.
 		}
 	}
@@ -446,30 +446,30 @@ func (p *Primary) LatestRound() uint64 {
 	return p.latestRound
 }
 
-// Alone reports whether the primary is serving with no standby in its maximal set. In that case no other replica can be
+// IsAlone reports whether the primary is serving with no standby in its maximal set. In that case no other replica can be
 // promoted, so reads need no read-index round.
-func (p *Primary) Alone() bool { return p != nil && p.serving && p.Replicas() == 1 }
+func (p *Primary) IsAlone() bool { return p != nil && p.serving && p.MaximalSetSize() == 1 }
 
-// ConfirmDue reports whether the caller should start a read-index round even though no read is waiting. These rounds
+// KeepaliveDue reports whether the caller should start a read-index round even though no read is waiting. These rounds
 // act as keepalives: they show the standbys that the primary is alive, and detect a dead standby before a write has to
 // wait for it.
-func (p *Primary) ConfirmDue(now time.Time) bool {
+func (p *Primary) KeepaliveDue(now time.Time) bool {
 	if p == nil {
 		return false
 	}
-	interval := p.limits.ConfirmInterval
+	interval := p.limits.KeepaliveInterval
 	if p.isIdle(now) {
-		interval = idleInterval - p.limits.ConfirmInterval
+		interval = idleInterval - p.limits.KeepaliveInterval
 	}
-	elapsed := now.Sub(p.roundBeganAt)
+	elapsed := now.Sub(p.roundStartedAt)
 	if elapsed < interval {
 		return false
 	}
 	// An outstanding response delays the next round, but only for a limited time, because the other standbys need
 	// keepalives too.
 	for u, standby := range p.peers {
-		isAwaited := p.InMaximalSet(u) && standby.conn != 0 && !standby.awaitedSince.IsZero()
-		if isAwaited && elapsed < 5*p.limits.ConfirmInterval {
+		ackPending := p.InMaximalSet(u) && standby.conn != 0 && !standby.pendingSince.IsZero()
+		if ackPending && elapsed < 5*p.limits.KeepaliveInterval {
 			return false
 		}
 	}
@@ -479,7 +479,7 @@ func (p *Primary) ConfirmDue(now time.Time) bool {
 // isRoundAcked reports whether every connected standby has acknowledged the latest read-index round.
 func (p *Primary) isRoundAcked() bool {
 	for _, standby := range p.peers {
-		if !standby.awaitedSince.IsZero() {
+		if !standby.pendingSince.IsZero() {
 			return false
 		}
 	}
@@ -500,7 +500,7 @@ const (
 // act as keepalives for every standby.
 func (p *Primary) AllowIdle(allowed bool) {
 	if p != nil {
-		p.mayIdle = allowed
+		p.idleAllowed = allowed
 	}
 }
 
@@ -516,7 +516,7 @@ func (p *Primary) MarkActive(now time.Time) bool {
 }
 
 func (p *Primary) isIdle(now time.Time) bool {
-	return p.mayIdle && now.Sub(p.activeAt) >= idleDelay
+	return p.idleAllowed && now.Sub(p.activeAt) >= idleDelay
 }
 
 // tick handles expired timeouts and discards the append times of records that are durable on the entire maximal set.
@@ -527,22 +527,22 @@ func (p *Primary) tick(now time.Time) {
 			lowest = min(lowest, standby.durable)
 		}
 	}
-	p.appends.forget(lowest)
+	p.appends.discardUpTo(lowest)
 	p.expireQuiesce(now)
-	p.reviewInSync(now)
+	p.reconcileInSync(now)
 }
 
 // isWaiting reports whether a timeout may expire soon, in which case the primary needs frequent ticks.
 func (p *Primary) isWaiting() bool {
-	if !p.serving || p.Quiesced() || p.hasRequest() {
+	if !p.serving || p.IsQuiesced() || p.hasRequest() {
 		return true
 	}
 	for u, standby := range p.peers {
 		if p.config.IsInSync(u) {
-			if standby.conn == 0 || standby.fault != "" || p.waitedFor(standby, p.lastTick) >= p.limits.AckTimeout/2 {
+			if standby.conn == 0 || standby.fault != "" || p.ackWaitTime(standby, p.lastTick) >= p.limits.AckTimeout/2 {
 				return true
 			}
-		} else if standby.entering || (standby.conn != 0 && p.config.MayAdd(u)) {
+		} else if standby.entering || (standby.conn != 0 && p.config.CanAdd(u)) {
 			return true
 		}
 	}
@@ -555,7 +555,7 @@ type PeerStatus struct {
 	Connected    bool
 	InMaximalSet bool
 	Durable      protocol.Seq  // highest acknowledged seq
-	Behind       time.Duration // age of the oldest unacknowledged record
+	Lag          time.Duration // age of the oldest unacknowledged record
 	// WriteDelay is the write latency added by the standby. It is 0 unless the standby is persistently slow.
 	WriteDelay time.Duration
 }
@@ -566,14 +566,14 @@ func (p *Primary) Peers(now time.Time) []PeerStatus {
 		return nil
 	}
 	statuses := make([]PeerStatus, 0, len(p.peers))
-	for _, u := range p.peerIDs(make([]protocol.UUID, 0, usualPeers)) {
+	for _, u := range p.peerIDs(make([]protocol.UUID, 0, typicalPeerCount)) {
 		standby := p.peers[u]
 		if !p.config.WantsReplica(u) && !p.InMaximalSet(u) {
 			continue
 		}
 		status := PeerStatus{UUID: u, Connected: standby.conn != 0, InMaximalSet: p.InMaximalSet(u), Durable: standby.durable}
 		if at, ok := p.appends.oldestAfter(standby.durable); ok {
-			status.Behind = now.Sub(at)
+			status.Lag = now.Sub(at)
 		}
 		status.WriteDelay = standby.writeDelay.current(now)
 		statuses = append(statuses, status)
@@ -601,8 +601,8 @@ func (p *Primary) peerOnConn(conn ConnID) *peer {
 	return nil
 }
 
-// usualPeers is a slice capacity sufficient for most maps. A constant capacity allows stack allocation.
-const usualPeers = 8
+// typicalPeerCount is a slice capacity sufficient for most maps. A constant capacity allows stack allocation.
+const typicalPeerCount = 8
 
 // peerIDs appends all peer UUIDs to the empty slice ids and sorts them. It runs for every map on every tick and report,
 // so it avoids allocating if ids has enough capacity.

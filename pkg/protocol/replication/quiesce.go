@@ -20,7 +20,7 @@ type quiesce struct {
 
 // Quiesce pauses the primary of the given epoch so that successor can take over. Writes that have already been
 // evaluated proceed, and [EffectQuiesced] is emitted once all of them are committed. The caller must not call Quiesce
-// between evaluating a write and calling [Replica.Appended] for it.
+// between evaluating a write and calling [Replica.OnAppend] for it.
 //
 // Calling it again for the same successor re-emits the effect but does not extend the timeout. It returns a
 // [problem.Error] if this replica is not the epoch's serving primary or the successor cannot take over.
@@ -28,7 +28,7 @@ func (p *Primary) Quiesce(epoch protocol.Epoch, successor protocol.UUID, now tim
 	if err := p.checkQuiesce(epoch, successor); err != nil {
 		return err
 	}
-	if !p.Quiesced() {
+	if !p.IsQuiesced() {
 		p.quiesce.successor, p.quiesce.since = successor, now
 		p.log(successor, "quiesced for switchover")
 	}
@@ -45,9 +45,9 @@ func (p *Primary) checkQuiesce(epoch protocol.Epoch, successor protocol.UUID) er
 	}
 	standby := p.peers[successor]
 	switch {
-	case successor == p.me.UUID:
+	case successor == p.self.UUID:
 		return problem.Errorf(problem.BadRequest, "the primary cannot hand over to itself")
-	case p.Quiesced() && p.quiesce.successor != successor:
+	case p.IsQuiesced() && p.quiesce.successor != successor:
 		return problem.Errorf(problem.StaleVersion,
 			"the primary is handing over to another replica: wait until that is done")
 	case !p.config.IsInSync(successor):
@@ -63,13 +63,13 @@ func (p *Primary) checkQuiesce(epoch protocol.Epoch, successor protocol.UUID) er
 	return nil
 }
 
-// Quiesced reports whether the primary is quiesced. If so, new reads and writes must wait for [EffectReopen] or the end
+// IsQuiesced reports whether the primary is quiesced. If so, new reads and writes must wait for [EffectResume] or the end
 // of the role.
-func (p *Primary) Quiesced() bool { return p != nil && p.quiesce.successor != "" }
+func (p *Primary) IsQuiesced() bool { return p != nil && p.quiesce.successor != "" }
 
 // reportQuiesced emits EffectQuiesced once, as soon as a quiesced primary has committed its entire journal.
 func (p *Primary) reportQuiesced() {
-	if p.Quiesced() && !p.quiesce.reported && p.last.Seq == p.commit {
+	if p.IsQuiesced() && !p.quiesce.reported && p.last.Seq == p.commit {
 		p.quiesce.reported = true
 		p.emit(Effect{Kind: EffectQuiesced, Epoch: p.epoch, Peer: p.quiesce.successor, Position: p.last})
 	}
@@ -77,18 +77,18 @@ func (p *Primary) reportQuiesced() {
 
 // expireQuiesce resumes the primary if no successor has taken over in time, for example because the monitor failed.
 func (p *Primary) expireQuiesce(now time.Time) {
-	if p.Quiesced() && now.Sub(p.quiesce.since) >= p.limits.QuiesceTimeout {
-		p.reopen("no standby took over within " + p.limits.QuiesceTimeout.String())
+	if p.IsQuiesced() && now.Sub(p.quiesce.since) >= p.limits.QuiesceTimeout {
+		p.resume("no standby took over within " + p.limits.QuiesceTimeout.String())
 	}
 }
 
-// reopen resumes a quiesced primary in its current epoch. It is a no-op if the primary is not quiesced.
-func (p *Primary) reopen(reason string) {
-	if !p.Quiesced() {
+// resume resumes a quiesced primary in its current epoch. It is a no-op if the primary is not quiesced.
+func (p *Primary) resume(reason string) {
+	if !p.IsQuiesced() {
 		return
 	}
 	successor := p.quiesce.successor
 	p.quiesce = quiesce{}
 	p.log(successor, "reopened: "+reason)
-	p.emit(Effect{Kind: EffectReopen, Epoch: p.epoch, Peer: successor, Text: reason})
+	p.emit(Effect{Kind: EffectResume, Epoch: p.epoch, Peer: successor, Text: reason})
 }

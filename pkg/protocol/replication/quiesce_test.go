@@ -13,19 +13,19 @@ import (
 // mustQuiesce quiesces the primary for a switchover to the given standby.
 func (f *fixture) mustQuiesce(to protocol.UUID) {
 	f.t.Helper()
-	require.NoError(f.t, f.r.Primary().Quiesce(f.r.Accepted(), to, f.now))
+	require.NoError(f.t, f.r.Primary().Quiesce(f.r.AcceptedEpoch(), to, f.now))
 	f.maybeRunEffects()
 }
 
 // effects returns the recorded effects of one kind, and clears all recorded effects.
 func (f *fixture) effects(kind EffectKind) []Effect {
 	var out []Effect
-	for _, e := range f.done {
+	for _, e := range f.executed {
 		if e.Kind == kind {
 			out = append(out, e)
 		}
 	}
-	f.done = nil
+	f.executed = nil
 	return out
 }
 
@@ -33,7 +33,7 @@ func TestQuiesce_ReportsOnceAllIsCommitted(t *testing.T) {
 	s := servingPrimary(t, "A", "B", "C")
 	s.appendRecords(2)
 	s.mustQuiesce("B")
-	require.True(t, s.r.Primary().Quiesced())
+	require.True(t, s.r.Primary().IsQuiesced())
 	require.Equal(t, protocol.StateDraining, s.r.State())
 	require.True(t, s.r.Serving(), "requests in flight continue")
 	s.sync()
@@ -53,7 +53,7 @@ func TestQuiesce_ReportsImmediatelyWhenIdle(t *testing.T) {
 	s.mustQuiesce("B")
 	require.Len(t, s.effects(EffectQuiesced), 1, "a retry gets another response")
 	s.advance(500 * ms)
-	require.False(t, s.r.Primary().Quiesced(), "a retry does not extend the timeout")
+	require.False(t, s.r.Primary().IsQuiesced(), "a retry does not extend the timeout")
 }
 
 func TestQuiesce_RejectsInvalidRequests(t *testing.T) {
@@ -67,8 +67,8 @@ func TestQuiesce_RejectsInvalidRequests(t *testing.T) {
 		{"a standby", problem.NotPrimary, "A", 2, laggingStandby},
 		{"a primary that is not serving yet", problem.NotPrimary, "B", 1, func(t *testing.T) *fixture {
 			t.Helper()
-			s := newFixture(t, replicaID("A", 1), Saved{})
-			s.takeConfig(configOf(1, 1, replicaID("A", 1), "A", "B"))
+			s := newFixture(t, replicaID("A", 1), PersistentState{})
+			s.applyConfig(newConfig(1, 1, replicaID("A", 1), "A", "B"))
 			return s
 		}},
 		{"for another epoch", problem.NotPrimary, "B", 2, func(t *testing.T) *fixture { t.Helper(); return servingPrimary(t, "A", "B") }},
@@ -83,23 +83,23 @@ func TestQuiesce_RejectsInvalidRequests(t *testing.T) {
 		{"to a faulty standby", problem.StaleVersion, "B", 1, func(t *testing.T) *fixture {
 			t.Helper()
 			s := servingPrimary(t, "A", "B")
-			s.r.Primary().Fault(1, 1, "disk_full", s.now)
+			s.r.Primary().HandleFault(1, 1, "disk_full", s.now)
 			return s
 		}},
 		{"to a leaving standby", problem.StaleVersion, "B", 1, func(t *testing.T) *fixture {
 			t.Helper()
 			s := servingPrimary(t, "A", "B")
-			r := configOf(2, 1, replicaID("A", 1), "A", "B")
+			r := newConfig(2, 1, replicaID("A", 1), "A", "B")
 			r.Leaving = []protocol.UUID{"B"}
-			s.takeConfig(r)
+			s.applyConfig(r)
 			return s
 		}},
 		{"to a standby in maintenance", problem.StaleVersion, "B", 1, func(t *testing.T) *fixture {
 			t.Helper()
 			s := servingPrimary(t, "A", "B")
-			r := configOf(2, 1, replicaID("A", 1), "A", "B")
+			r := newConfig(2, 1, replicaID("A", 1), "A", "B")
 			r.InMaintenance = []protocol.UUID{"B"}
-			s.takeConfig(r)
+			s.applyConfig(r)
 			return s
 		}},
 		{"while quiesced for another standby", problem.StaleVersion, "C", 1, func(t *testing.T) *fixture {
@@ -111,12 +111,12 @@ func TestQuiesce_RejectsInvalidRequests(t *testing.T) {
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			s := c.at(t)
-			quiesced := s.r.Primary().Quiesced()
+			quiesced := s.r.Primary().IsQuiesced()
 			err := s.r.Primary().Quiesce(c.epoch, c.to, s.now)
 			require.Error(t, err)
 			require.Equal(t, c.code, problem.CodeOf(err))
 			require.NotEmpty(t, err.Error())
-			require.Equal(t, quiesced, s.r.Primary().Quiesced())
+			require.Equal(t, quiesced, s.r.Primary().IsQuiesced())
 		})
 	}
 }
@@ -126,47 +126,47 @@ func TestQuiesce_Reopens(t *testing.T) {
 		s := servingPrimary(t, "A", "B")
 		s.mustQuiesce("B")
 		s.advance(1990 * ms)
-		require.True(t, s.r.Primary().Quiesced())
-		s.done = nil
+		require.True(t, s.r.Primary().IsQuiesced())
+		s.executed = nil
 		s.advance(10 * ms)
-		require.False(t, s.r.Primary().Quiesced())
-		require.Equal(t, []EffectKind{EffectReopen}, s.kinds())
+		require.False(t, s.r.Primary().IsQuiesced())
+		require.Equal(t, []EffectKind{EffectResume}, s.kinds())
 		require.Equal(t, protocol.StatePrimary, s.r.State())
 	})
 	t.Run("after a suspension", func(t *testing.T) {
 		s := servingPrimary(t, "A", "B")
 		s.mustQuiesce("B")
 		s.suspend(time.Minute)
-		require.Len(t, s.effects(EffectReopen), 1)
+		require.Len(t, s.effects(EffectResume), 1)
 	})
 	t.Run("on a newer configuration of its epoch", func(t *testing.T) {
 		s := servingPrimary(t, "A", "B")
 		s.mustQuiesce("B")
-		s.takeConfig(configOf(2, 1, replicaID("A", 1), "A", "B"))
-		require.False(t, s.r.Primary().Quiesced())
-		require.Len(t, s.effects(EffectReopen), 1)
+		s.applyConfig(newConfig(2, 1, replicaID("A", 1), "A", "B"))
+		require.False(t, s.r.Primary().IsQuiesced())
+		require.Len(t, s.effects(EffectResume), 1)
 		s.advance(3 * time.Second)
-		require.Empty(t, s.effects(EffectReopen), "once")
+		require.Empty(t, s.effects(EffectResume), "once")
 	})
 	t.Run("with a log message", func(t *testing.T) {
 		s := servingPrimary(t, "A", "B")
 		s.mustQuiesce("B")
 		s.advance(2 * time.Second)
-		var told []string
+		var reasons []string
 		for _, e := range s.effects(EffectLog) {
-			told = append(told, e.Text)
+			reasons = append(reasons, e.Text)
 		}
-		require.Equal(t, []string{"quiesced for switchover", "reopened: no standby took over within 2s"}, told)
+		require.Equal(t, []string{"quiesced for switchover", "reopened: no standby took over within 2s"}, reasons)
 	})
 	t.Run("not when it is deposed", func(t *testing.T) {
 		s := servingPrimary(t, "A", "B")
 		s.mustQuiesce("B")
-		s.done = nil
-		s.takeConfig(configOf(2, 2, replicaID("B", 1), "A", "B"))
-		require.False(t, s.r.Primary().Quiesced())
-		require.NotContains(t, s.kinds(), EffectReopen)
+		s.executed = nil
+		s.applyConfig(newConfig(2, 2, replicaID("B", 1), "A", "B"))
+		require.False(t, s.r.Primary().IsQuiesced())
+		require.NotContains(t, s.kinds(), EffectResume)
 		s.advance(3 * time.Second)
-		require.NotContains(t, s.kinds(), EffectReopen)
+		require.NotContains(t, s.kinds(), EffectResume)
 	})
 }
 

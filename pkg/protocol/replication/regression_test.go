@@ -15,14 +15,14 @@ import (
 // Each test in this file replays a sequence of events in which a draft of the protocol lost an acknowledged write,
 // forked the history, or blocked forever. The tests use real replicas and a real registry.
 
-// primaryOf returns the replica of c's current primary, with records up to seq and no connections.
-func primaryOf(c *registrytest.Cluster, seq protocol.Seq) *fixture {
+// newPrimary returns the replica of c's current primary, with records up to seq and no connections.
+func newPrimary(c *registrytest.Cluster, seq protocol.Seq) *fixture {
 	c.T.Helper()
-	rec := c.Config()
-	s := newFixture(c.T, rec.Primary, Saved{})
-	s.takeConfig(rec)
+	cfg := c.Config()
+	s := newFixture(c.T, cfg.Primary, PersistentState{})
+	s.applyConfig(cfg)
 	s.write(int(seq))
-	s.done = nil
+	s.executed = nil
 	return s
 }
 
@@ -30,14 +30,14 @@ func primaryOf(c *registrytest.Cluster, seq protocol.Seq) *fixture {
 func commitChange(c *registrytest.Cluster, s *fixture, ch protocol.ChangeInSync) {
 	c.T.Helper()
 	c.MustApply(registry.Command{ChangeInSync: &ch})
-	s.takeConfig(c.Config())
+	s.applyConfig(c.Config())
 }
 
 // A adds B, removes it again, and acknowledges a write alone. If a delayed duplicate of the addition were accepted, B
 // could be promoted without the write.
 func TestRegression_DelayedAddition(t *testing.T) {
 	c := registrytest.Bootstrapped(t, "A")
-	a := primaryOf(c, 1)
+	a := newPrimary(c, 1)
 	add := a.catchUp("B")
 	commitChange(c, a, add)
 	a.disconnect(1)
@@ -45,15 +45,15 @@ func TestRegression_DelayedAddition(t *testing.T) {
 	commitChange(c, a, a.requireProposed("A"))
 	a.write(1)
 	require.Equal(t, protocol.Seq(2), a.r.Commit())
-	c.Rejects(problem.StaleVersion, registry.Command{ChangeInSync: &add})
-	c.Rejects(problem.WouldLoseData, registrytest.Promote(c.Version(), replicaID("B", 1)))
+	c.RequireRejected(problem.StaleVersion, registry.Command{ChangeInSync: &add})
+	c.RequireRejected(problem.WouldLoseData, registrytest.Promote(c.Version(), replicaID("B", 1)))
 }
 
 // The monitor decides to promote B. Before the promotion arrives, A removes B and acknowledges a write alone.
 func TestRegression_StalePromotion(t *testing.T) {
 	c := registrytest.Bootstrapped(t, "A", "B")
 	promotion := registrytest.Promote(c.Version(), replicaID("B", 1), "A")
-	a := primaryOf(c, 1)
+	a := newPrimary(c, 1)
 	a.connect(1, "B")
 	a.ack(1, 1)
 	a.disconnect(1)
@@ -61,14 +61,14 @@ func TestRegression_StalePromotion(t *testing.T) {
 	commitChange(c, a, a.requireProposed("A"))
 	a.write(1)
 	require.Equal(t, protocol.Seq(2), a.r.Commit())
-	c.Rejects(problem.StaleVersion, promotion)
+	c.RequireRejected(problem.StaleVersion, promotion)
 }
 
 // A proposes adding B, gets no response, and drops B from its maximal in-sync set. The registry's set lacks B, so there
 // appears to be nothing to remove. A acknowledges a write, and then the addition is accepted.
 func TestRegression_ForgottenPendingAddition(t *testing.T) {
 	c := registrytest.Bootstrapped(t, "A")
-	a := primaryOf(c, 1)
+	a := newPrimary(c, 1)
 	add := a.catchUp("B")
 	a.disconnect(1)
 	a.write(1)
@@ -81,7 +81,7 @@ func TestRegression_ForgottenPendingAddition(t *testing.T) {
 
 // B is added although it lacks committed records.
 func TestRegression_AdditionBelowCommitSeq(t *testing.T) {
-	a := primaryOf(registrytest.Bootstrapped(t, "A"), 5)
+	a := newPrimary(registrytest.Bootstrapped(t, "A"), 5)
 	require.Equal(t, protocol.Seq(5), a.r.Commit())
 	a.connect(1, "B")
 	for seq := protocol.Seq(1); seq < 5; seq++ {
@@ -98,8 +98,8 @@ func TestRegression_AdditionBeforeEpochStartCommits(t *testing.T) {
 	c := registrytest.Bootstrapped(t, "A", "B")
 	c.MustApply(registrytest.Register("A", 2))
 	c.MustApply(registrytest.Promote(c.Version(), replicaID("A", 2)))
-	a := newFixture(t, replicaID("A", 2), Saved{Accepted: 1, Last: protocol.Position{Epoch: 1, Seq: 5}, Boundaries: []protocol.Boundary{{Epoch: 1, First: 1}}})
-	a.takeConfig(c.Config())
+	a := newFixture(t, replicaID("A", 2), PersistentState{Accepted: 1, Last: protocol.Position{Epoch: 1, Seq: 5}, Boundaries: []protocol.Boundary{{Epoch: 1, First: 1}}})
+	a.applyConfig(c.Config())
 	require.Zero(t, a.r.Commit())
 	a.write(1) // 2.6
 	a.connect(2, "C")
@@ -121,27 +121,27 @@ func TestRegression_AdditionBeforeEpochStartCommits(t *testing.T) {
 func TestRegression_InSyncSetKeyedByName(t *testing.T) {
 	c := registrytest.Bootstrapped(t, "A", "B")
 	c.MustApply(registrytest.RegisterAs("B", "B2", 1))
-	a := primaryOf(c, 2)
+	a := newPrimary(c, 2)
 	a.connect(5, "B2")
 	a.ack(5, 2)
 	require.Zero(t, a.r.Commit(), "B is in the set and has acknowledged nothing")
-	b := newFixture(t, replicaID("B2", 1), Saved{})
-	b.takeConfig(c.Config())
+	b := newFixture(t, replicaID("B2", 1), PersistentState{})
+	b.applyConfig(c.Config())
 	require.Equal(t, protocol.StateCatchingUp, b.r.State())
-	c.Rejects(problem.WouldLoseData, registrytest.Promote(c.Version(), replicaID("B2", 1)))
+	c.RequireRejected(problem.WouldLoseData, registrytest.Promote(c.Version(), replicaID("B2", 1)))
 }
 
 // A sends w1 at 1.2 to B and crashes before syncing it. After the restart, A sees that it is the primary of epoch 1 and
 // writes w2 at 1.2.
 func TestRegression_EpochReusedAfterRestart(t *testing.T) {
 	c := registrytest.Bootstrapped(t, "A", "B")
-	for name, saved := range map[string]Saved{
+	for name, saved := range map[string]PersistentState{
 		"with its epoch-start":    {Accepted: 1, Last: protocol.Position{Epoch: 1, Seq: 1}, Boundaries: []protocol.Boundary{{Epoch: 1, First: 1}}},
 		"without its epoch-start": {Accepted: 1},
 	} {
 		t.Run(name, func(t *testing.T) {
 			a := newFixture(t, replicaID("A", 2), saved)
-			a.takeConfig(c.Config())
+			a.applyConfig(c.Config())
 			require.Equal(t, protocol.RoleNone, a.r.Role())
 			require.NotContains(t, a.kinds(), EffectBeginPrimary)
 			require.Equal(t, problem.NotPrimary, a.hello(1, Hello{UUID: "B", Epoch: 1}).Rejected)
@@ -153,7 +153,7 @@ func TestRegression_EpochReusedAfterRestart(t *testing.T) {
 // promoted.
 func TestRegression_DelayedOlderConfig(t *testing.T) {
 	c := registrytest.Bootstrapped(t, "A")
-	a := primaryOf(c, 1)
+	a := newPrimary(c, 1)
 	old := c.Config()
 	commitChange(c, a, a.catchUp("B"))
 	a.write(1)
@@ -169,12 +169,12 @@ func TestRegression_DelayedOlderConfig(t *testing.T) {
 func TestRegression_AckFromDivergentHistory(t *testing.T) {
 	c := registrytest.Bootstrapped(t, "A", "B")
 	c.MustApply(registrytest.Promote(c.Version(), replicaID("B", 1)))
-	b := newFixture(t, replicaID("B", 1), Saved{Accepted: 1, Last: protocol.Position{Epoch: 1, Seq: 1}, Boundaries: []protocol.Boundary{{Epoch: 1, First: 1}}})
-	b.takeConfig(c.Config())
+	b := newFixture(t, replicaID("B", 1), PersistentState{Accepted: 1, Last: protocol.Position{Epoch: 1, Seq: 1}, Boundaries: []protocol.Boundary{{Epoch: 1, First: 1}}})
+	b.applyConfig(c.Config())
 	b.write(1) // 2.2; A has 1.2
 	response := b.hello(1, Hello{UUID: "A", Incarnation: incarnation(1), Epoch: 2, Last: 2, Boundaries: []protocol.Boundary{{Epoch: 1, First: 1}}})
 	require.Equal(t, HelloResponse{Epoch: 2, CommonEnd: 1}, response)
-	b.r.Primary().Acked(1, 1, Ack{Seq: 2}, b.now) // a delayed acknowledgement from epoch 1
+	b.r.Primary().HandleAck(1, 1, Ack{Seq: 2}, b.now) // a delayed acknowledgement from epoch 1
 	require.Zero(t, b.r.Commit())
 	b.ack(1, 1)
 	require.False(t, b.r.Serving())
@@ -186,40 +186,40 @@ func TestRegression_AckFromDivergentHistory(t *testing.T) {
 // without the record.
 func TestRegression_HandshakeBeforeSync(t *testing.T) {
 	c := registrytest.Bootstrapped(t, "A", "B")
-	a := primaryOf(c, 1)
+	a := newPrimary(c, 1)
 	a.appendRecords(1)
 	c.MustApply(registrytest.Promote(c.Version(), replicaID("B", 1)))
 	a.holdEffects = true
-	a.takeConfig(c.Config())
-	require.Panics(t, func() { a.r.Settled(2, a.now) }, "the journal must be synced before a role ends")
+	a.applyConfig(c.Config())
+	require.Panics(t, func() { a.r.CompleteRoleChange(2, a.now) }, "the journal must be synced before a role ends")
 	a.sync()
 	a.runEffects()
-	hello, err := a.r.Dialled(1)
+	hello, err := a.r.StartHandshake(1)
 	require.NoError(t, err)
 	require.Equal(t, protocol.Seq(2), hello.Last)
 
 	// On a stream, records are acknowledged only after the sync.
-	require.NoError(t, a.r.Welcomed(1, 2, 2))
-	a.r.Appended(protocol.Position{Epoch: 2, Seq: 3}, a.now)
-	hello, err = a.r.Dialled(2)
+	require.NoError(t, a.r.HandleHelloResponse(1, 2, 2))
+	a.r.OnAppend(protocol.Position{Epoch: 2, Seq: 3}, a.now)
+	hello, err = a.r.StartHandshake(2)
 	require.NoError(t, err)
 	require.Equal(t, protocol.Seq(2), hello.Last)
 }
 
 // A replica must ignore configurations with a lower epoch, such as those from a registry that replaced a lost one.
 func TestRegression_ConfigFromLostRegistry(t *testing.T) {
-	n := newFixture(t, replicaID("B", 1), Saved{Accepted: 3})
-	n.requireIgnored(configOf(99, 1, replicaID("A", 1), "A"))
+	n := newFixture(t, replicaID("B", 1), PersistentState{Accepted: 3})
+	n.requireIgnored(newConfig(99, 1, replicaID("A", 1), "A"))
 }
 
 // A proposes adding B at v1, gets no response, and proposes adding C at v1. If the maximal in-sync set then contained
 // only C, A would acknowledge a write that B lacks, and the first proposal could still be accepted.
 func TestRegression_TwoAdditionsOnOneVersion(t *testing.T) {
 	c := registrytest.Bootstrapped(t, "A")
-	a := primaryOf(c, 1)
+	a := newPrimary(c, 1)
 	addB := a.catchUp("B")
 	a.disconnect(1)
-	a.done = nil
+	a.executed = nil
 	a.connect(2, "C")
 	a.ack(2, 1)
 	addC := a.requireProposed("A", "C")
@@ -229,28 +229,28 @@ func TestRegression_TwoAdditionsOnOneVersion(t *testing.T) {
 	require.ElementsMatch(t, []protocol.UUID{"A", "B", "C"}, a.r.Primary().MaximalSet())
 	require.Equal(t, protocol.Seq(1), a.r.Commit(), "B may be in the set by now, without the write")
 	c.MustApply(registry.Command{ChangeInSync: &addB})
-	c.Rejects(problem.StaleVersion, registry.Command{ChangeInSync: &addC})
-	a.takeConfig(c.Config())
+	c.RequireRejected(problem.StaleVersion, registry.Command{ChangeInSync: &addC})
+	a.applyConfig(c.Config())
 	require.Equal(t, protocol.Seq(1), a.r.Commit())
 }
 
 // A handshake response, "truncate to 3", is delayed. In the meantime the standby has acknowledged 4 and 5 on a newer
 // connection, and they are committed.
 func TestRegression_DelayedHandshakeResponse(t *testing.T) {
-	s := newFixture(t, replicaID("A", 1), Saved{Accepted: 1, Last: protocol.Position{Epoch: 1, Seq: 5}, Boundaries: []protocol.Boundary{{Epoch: 1, First: 1}}})
-	s.takeConfig(configOf(5, 2, replicaID("B", 1), "A", "B"))
-	_, err := s.r.Dialled(1)
+	s := newFixture(t, replicaID("A", 1), PersistentState{Accepted: 1, Last: protocol.Position{Epoch: 1, Seq: 5}, Boundaries: []protocol.Boundary{{Epoch: 1, First: 1}}})
+	s.applyConfig(newConfig(5, 2, replicaID("B", 1), "A", "B"))
+	_, err := s.r.StartHandshake(1)
 	require.NoError(t, err)
-	_, err = s.r.Dialled(2)
+	_, err = s.r.StartHandshake(2)
 	require.NoError(t, err)
-	require.NoError(t, s.r.Welcomed(2, 2, 3))
+	require.NoError(t, s.r.HandleHelloResponse(2, 2, 3))
 	s.r.TruncateTo(3)
-	s.r.AppendedTo(protocol.Position{Epoch: 2, Seq: 5}, s.now)
+	s.r.OnAppendBatch(protocol.Position{Epoch: 2, Seq: 5}, s.now)
 	s.sync()
-	require.ErrorIs(t, s.r.Welcomed(1, 2, 3), ErrOldConnection)
-	require.ErrorIs(t, s.r.Accepts(1, 2), ErrOldConnection)
-	require.ErrorIs(t, s.r.LearnCommit(1, 2, 5), ErrOldConnection)
-	require.NoError(t, s.r.Accepts(2, 2))
+	require.ErrorIs(t, s.r.HandleHelloResponse(1, 2, 3), ErrStaleConnection)
+	require.ErrorIs(t, s.r.CheckStream(1, 2), ErrStaleConnection)
+	require.ErrorIs(t, s.r.HandleCommit(1, 2, 5), ErrStaleConnection)
+	require.NoError(t, s.r.CheckStream(2, 2))
 }
 
 // A client waits for write w at 1.2 on A. B is promoted without w, and its epoch-start is 2.2. As a standby, A learns
@@ -259,19 +259,19 @@ func TestRegression_WriterOutlivesLeadership(t *testing.T) {
 	a := servingPrimary(t, "A", "B")
 	a.write(1)
 	a.holdEffects = true
-	a.takeConfig(configOf(2, 2, replicaID("B", 1), "A", "B"))
+	a.applyConfig(newConfig(2, 2, replicaID("B", 1), "A", "B"))
 	require.False(t, a.r.Serving(), "serving must stop as soon as epoch 2 is known")
-	a.r.Primary().Acked(1, 1, Ack{Seq: 2}, a.now)
+	a.r.Primary().HandleAck(1, 1, Ack{Seq: 2}, a.now)
 	require.Equal(t, protocol.Seq(1), a.r.Commit())
 	a.runEffects()
-	require.Equal(t, EffectEndRole, a.done[0].Kind, "pending writes must fail before A becomes a standby")
-	_, err := a.r.Dialled(3)
+	require.Equal(t, EffectEndRole, a.executed[0].Kind, "pending writes must fail before A becomes a standby")
+	_, err := a.r.StartHandshake(3)
 	require.NoError(t, err)
-	require.NoError(t, a.r.Welcomed(3, 2, 1))
-	require.NoError(t, a.r.LearnCommit(3, 2, 2))
+	require.NoError(t, a.r.HandleHelloResponse(3, 2, 1))
+	require.NoError(t, a.r.HandleCommit(3, 2, 2))
 	require.Equal(t, protocol.Seq(1), a.r.Commit(), "1.2 is not the committed record")
 	a.r.TruncateTo(1)
-	a.r.Appended(protocol.Position{Epoch: 2, Seq: 2}, a.now)
+	a.r.OnAppend(protocol.Position{Epoch: 2, Seq: 2}, a.now)
 	a.sync()
 	require.Equal(t, protocol.Seq(2), a.r.Commit())
 	require.Equal(t, protocol.Position{Epoch: 2, Seq: 2}, a.r.Last())
@@ -290,32 +290,32 @@ func TestRegression_RoundLostWithConnection(t *testing.T) {
 	s.ack(7, 1)
 	s.advance(490 * ms)
 	s.requireNoProposal()
-	s.r.Primary().Confirmed(7, 1, n)
+	s.r.Primary().HandleRoundAck(7, 1, n)
 	s.advance(time.Second)
 	s.requireNoProposal()
-	require.True(t, s.r.Primary().ConfirmDue(s.now))
+	require.True(t, s.r.Primary().KeepaliveDue(s.now))
 }
 
 // A mark that is never cleared would keep a replica out of the set forever.
 func TestRegression_MarksNeverCleared(t *testing.T) {
 	c := registrytest.Bootstrapped(t, "A", "B")
-	a := primaryOf(c, 1)
+	a := newPrimary(c, 1)
 	a.connect(1, "B")
 	a.ack(1, 1)
 	c.MustApply(registrytest.Maintenance("B", true))
-	a.takeConfig(c.Config())
+	a.applyConfig(c.Config())
 	commitChange(c, a, a.requireProposed("A"))
 	require.Empty(t, c.Config().Leaving, "removal clears the mark")
 	c.MustApply(registrytest.Maintenance("B", false))
-	a.takeConfig(c.Config())
+	a.applyConfig(c.Config())
 	a.respondFor(1, 1100*ms)
 	commitChange(c, a, a.requireProposed("A", "B"))
 
 	// A was marked down by a promotion, and returns.
 	c.MustApply(registrytest.Register("A", 2))
 	c.MustApply(registrytest.Promote(c.Version(), replicaID("A", 2), "B"))
-	a = newFixture(t, replicaID("A", 2), Saved{Accepted: 1, Last: protocol.Position{Epoch: 1, Seq: 1}, Boundaries: []protocol.Boundary{{Epoch: 1, First: 1}}})
-	a.takeConfig(c.Config())
+	a = newFixture(t, replicaID("A", 2), PersistentState{Accepted: 1, Last: protocol.Position{Epoch: 1, Seq: 1}, Boundaries: []protocol.Boundary{{Epoch: 1, First: 1}}})
+	a.applyConfig(c.Config())
 	commitChange(c, a, a.requireProposed("A"))
 	require.Empty(t, c.Config().Down, "removal clears the mark")
 	a.write(1)
@@ -330,7 +330,7 @@ func TestRegression_MarksNeverCleared(t *testing.T) {
 // acknowledges a write alone, and the addition is accepted.
 func TestRegression_EnteringTimeoutAfterRequest(t *testing.T) {
 	c := registrytest.Bootstrapped(t, "A")
-	a := primaryOf(c, 1)
+	a := newPrimary(c, 1)
 	add := a.catchUp("B")
 	a.write(1)
 	a.advance(450 * ms)

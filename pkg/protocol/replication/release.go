@@ -15,8 +15,8 @@ import (
 type Confirmation struct {
 	// VersionBeforeRead is the spare's configuration version before it issued the read.
 	VersionBeforeRead protocol.Version
-	// By is the process that sent Disk and Report.
-	By     protocol.ReplicaIncarnation
+	// Sender is the process that sent Disk and Report.
+	Sender protocol.ReplicaIncarnation
 	Disk   protocol.Disk
 	Report protocol.MapReport
 }
@@ -40,7 +40,7 @@ func (s StrayReplica) CheckRelease(c Confirmation) error {
 		return fmt.Errorf("the replica has version %d of the configuration, and the registry has %d", s.Report.Version, version)
 	case c.VersionBeforeRead != version:
 		return fmt.Errorf("the read began before version %d of the configuration arrived", version)
-	case c.By != s.Config.Primary || !c.Report.Serving:
+	case c.Sender != s.Config.Primary || !c.Report.Serving:
 		return fmt.Errorf("the process at the primary's address does not serve epoch %d", s.Config.Epoch)
 	case c.Report.Version != version:
 		return fmt.Errorf("the primary has version %d of the configuration, and the registry has %d",
@@ -56,7 +56,7 @@ func (s StrayReplica) CheckRelease(c Confirmation) error {
 // stale registry that reissued the same version.
 func (s StrayReplica) confirmedReplicas(c Confirmation) int {
 	n := 0
-	if !c.Disk.Gone {
+	if !c.Disk.DirMissing {
 		n++ // the primary itself
 	}
 	for _, p := range c.Report.Peers {
@@ -67,9 +67,9 @@ func (s StrayReplica) confirmedReplicas(c Confirmation) int {
 	return n
 }
 
-// Loss explains why the replica may hold acknowledged writes that the primary lacks, or returns "" if it cannot. The
+// DescribeLoss explains why the replica may hold acknowledged writes that the primary lacks, or returns "" if it cannot. The
 // caller must quarantine such a replica instead of deleting it.
-func (s StrayReplica) Loss(c Confirmation) string {
+func (s StrayReplica) DescribeLoss(c Confirmation) string {
 	switch {
 	case s.Config.ForcedEpoch > s.Report.Position.Epoch:
 		return "the map continued without this replica after a forced failover"

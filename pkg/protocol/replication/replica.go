@@ -32,8 +32,8 @@ type Limits struct {
 	// ReconnectTimeout is how long a standby may take to reconnect before its removal is requested.
 	ReconnectTimeout time.Duration
 
-	// EnterBytes is the maximum replication lag, in bytes, at which a standby may enter the maximal set.
-	EnterBytes int64
+	// MaxEnterLagBytes is the maximum replication lag, in bytes, at which a standby may enter the maximal set.
+	MaxEnterLagBytes int64
 
 	// MinBackoff is how long a removed standby is initially excluded from the maximal set. The backoff doubles with
 	// each removal, up to MaxBackoff, and resets once the standby has stayed in sync for BackoffResetDelay.
@@ -41,8 +41,8 @@ type Limits struct {
 
 	// RequestInterval is the retry interval for an in-sync set change. Retries stop when a newer configuration arrives.
 	RequestInterval time.Duration
-	// ConfirmInterval is the interval between read-index rounds in the absence of reads.
-	ConfirmInterval time.Duration
+	// KeepaliveInterval is the interval between read-index rounds in the absence of reads.
+	KeepaliveInterval time.Duration
 	// OverlapDelay and MaxRounds limit how read-index rounds overlap. See [Limits.NextRound].
 	OverlapDelay time.Duration
 	MaxRounds    int
@@ -58,12 +58,12 @@ func DefaultLimits() Limits {
 	return Limits{
 		AckTimeout:        500 * time.Millisecond,
 		ReconnectTimeout:  50 * time.Millisecond,
-		EnterBytes:        1 << 20,
+		MaxEnterLagBytes:  1 << 20,
 		MinBackoff:        time.Second,
 		MaxBackoff:        time.Minute,
 		BackoffResetDelay: 5 * time.Minute,
 		RequestInterval:   100 * time.Millisecond,
-		ConfirmInterval:   90 * time.Millisecond,
+		KeepaliveInterval: 90 * time.Millisecond,
 		OverlapDelay:      2 * time.Millisecond,
 		MaxRounds:         64,
 		SuspendThreshold:  200 * time.Millisecond,
@@ -75,7 +75,7 @@ func DefaultLimits() Limits {
 const fastLinkExpiry = time.Second
 
 // NextRound returns when the next read-index round may start, given inFlight unconfirmed rounds. It returns false if
-// one of them must complete first. startedAt is when the latest round started, and fastAt is when a round last
+// one of them must complete first. startedAt is when the latest round started, and lastFastRoundAt is when a round last
 // completed within OverlapDelay.
 //
 // A recent fast round indicates that slow rounds are CPU-bound rather than network-bound, so more rounds would only add
@@ -89,8 +89,8 @@ func (l Limits) NextRound(inFlight int, startedAt, fastAt time.Time) (time.Time,
 	return later(startedAt.Add(delay), fastAt.Add(fastLinkExpiry)), inFlight < l.MaxRounds
 }
 
-// Saved is the persistent state that a replica recovers at startup.
-type Saved struct {
+// PersistentState is the persistent state that a replica recovers at startup.
+type PersistentState struct {
 	Accepted   protocol.Epoch      // latest epoch in which it was primary or standby
 	Last       protocol.Position   // end of the journal, all of which is durable
 	Commit     protocol.Seq        // highest seq known to be committed
@@ -107,8 +107,8 @@ const (
 	EffectEndRole EffectKind = iota + 1
 	// EffectPersistEpoch persists Effect.Epoch as the accepted epoch.
 	EffectPersistEpoch
-	// EffectSettle calls [Replica.Settled] once the preceding effects have completed.
-	EffectSettle
+	// EffectCompleteRoleChange calls [Replica.CompleteRoleChange] once the preceding effects have completed.
+	EffectCompleteRoleChange
 	// EffectBeginPrimary starts the primary role. The first record appended must be the epoch-start record for
 	// Effect.Epoch.
 	EffectBeginPrimary
@@ -125,8 +125,8 @@ const (
 	// EffectQuiesced signals that everything up to Effect.Position is committed, and hence durable on the successor,
 	// Effect.Peer. The caller can now respond to the monitor's quiesce request.
 	EffectQuiesced
-	// EffectReopen signals that the primary has resumed without handing over. Requests are evaluated and served again.
-	EffectReopen
+	// EffectResume signals that the primary has resumed without handing over. Requests are evaluated and served again.
+	EffectResume
 )
 
 // Effect is an action for the caller to perform. Kind determines which other fields are set. Effects must be executed
@@ -160,10 +160,10 @@ const (
 // Invariant: a replica acts in one epoch at a time and never returns to an earlier epoch, even after a crash. This
 // fences a deposed primary, which needs its successor's acknowledgement for every read and write, while the successor
 // has left that epoch permanently. A role change therefore takes three steps:
-//  1. [Replica.TakeConfig] applies a configuration that assigns a different role or epoch. The state machine leaves the
+//  1. [Replica.ApplyConfig] applies a configuration that assigns a different role or epoch. The state machine leaves the
 //     old role immediately and rejects messages from all connections.
 //  2. The caller stops the old role's goroutines, syncs the journal and persists the new epoch.
-//  3. The caller calls [Replica.Settled], which starts the role assigned by the latest configuration at that time.
+//  3. The caller calls [Replica.CompleteRoleChange], which starts the role assigned by the latest configuration at that time.
 //
 // A single-step change would be unsafe. A goroutine of the old role could append a record after the new role had read
 // the end of the journal. A standby's handshake could advertise records that a power loss then destroys. And after a
@@ -187,7 +187,7 @@ type Replica struct {
 type state struct {
 	limits Limits
 	mapID  protocol.MapID
-	me     protocol.ReplicaIncarnation
+	self   protocol.ReplicaIncarnation
 
 	accepted protocol.Epoch     // accepted epoch, as persisted
 	config   protocol.MapConfig // latest applied configuration
@@ -205,11 +205,11 @@ type state struct {
 }
 
 // New returns the state machine for a newly started replica, which has no role until it applies a configuration.
-func New(limits Limits, mapID protocol.MapID, me protocol.ReplicaIncarnation, saved Saved) *Replica {
+func New(limits Limits, mapID protocol.MapID, self protocol.ReplicaIncarnation, saved PersistentState) *Replica {
 	return &Replica{state: state{
 		limits:     limits,
 		mapID:      mapID,
-		me:         me,
+		self:       self,
 		accepted:   saved.Accepted,
 		last:       saved.Last,
 		durable:    saved.Last.Seq,
@@ -218,12 +218,12 @@ func New(limits Limits, mapID protocol.MapID, me protocol.ReplicaIncarnation, sa
 	}}
 }
 
-// TakeConfig applies a configuration received from a monitor or another node, and reports whether it was accepted. Its
+// ApplyConfig applies a configuration received from a monitor or another node, and reports whether it was accepted. Its
 // version must exceed the current version and its epoch must be at least the accepted epoch, so a delayed older
 // configuration has no effect. Out-of-range epochs and versions are also rejected.
-func (r *Replica) TakeConfig(config protocol.MapConfig, now time.Time) (taken bool) {
-	isOld := config.Version <= r.config.Version || config.Epoch < r.accepted
-	if config.Map != r.mapID || isOld || config.CheckPossible(now) != nil {
+func (r *Replica) ApplyConfig(config protocol.MapConfig, now time.Time) (applied bool) {
+	isStale := config.Version <= r.config.Version || config.Epoch < r.accepted
+	if config.Map != r.mapID || isStale || config.CheckPlausible(now) != nil {
 		return false
 	}
 	before := r.config
@@ -231,22 +231,22 @@ func (r *Replica) TakeConfig(config protocol.MapConfig, now time.Time) (taken bo
 	switch {
 	case r.phase == phaseChanging:
 		// Settled will use the latest configuration.
-	case r.primary != nil && config.Epoch == r.primary.epoch && config.Primary == r.me:
-		r.primary.reconfigured(before, now)
-	case r.phase == phaseStandby && config.Epoch == r.accepted && config.Primary == before.Primary && r.isWanted():
+	case r.primary != nil && config.Epoch == r.primary.epoch && config.Primary == r.self:
+		r.primary.onConfigChange(before, now)
+	case r.phase == phaseStandby && config.Epoch == r.accepted && config.Primary == before.Primary && r.isAssigned():
 		// Keep following the same primary.
 	default:
-		r.beginChange()
+		r.beginRoleChange()
 	}
 	return true
 }
 
-// isWanted reports whether the configuration needs this replica.
-func (r *Replica) isWanted() bool { return r.config.WantsReplica(r.me.UUID) }
+// isAssigned reports whether the configuration needs this replica.
+func (r *Replica) isAssigned() bool { return r.config.WantsReplica(r.self.UUID) }
 
-// beginChange leaves the current role. Messages from all connections are rejected until Settled, so the old role cannot
+// beginRoleChange leaves the current role. Messages from all connections are rejected until Settled, so the old role cannot
 // affect the new one.
-func (r *Replica) beginChange() {
+func (r *Replica) beginRoleChange() {
 	if r.primary != nil {
 		r.deposed = true
 	}
@@ -254,20 +254,20 @@ func (r *Replica) beginChange() {
 	r.standby = standbyState{}
 	r.phase = phaseChanging
 	r.emit(Effect{Kind: EffectEndRole})
-	r.requestSettle()
+	r.requestRoleCompletion()
 }
 
-// requestSettle tells the caller to persist the configuration's epoch, if it is new, and then call Settled.
-func (r *Replica) requestSettle() {
+// requestRoleCompletion tells the caller to persist the configuration's epoch, if it is new, and then call Settled.
+func (r *Replica) requestRoleCompletion() {
 	if r.config.Epoch > r.accepted {
 		r.emit(Effect{Kind: EffectPersistEpoch, Epoch: r.config.Epoch})
 	}
-	r.emit(Effect{Kind: EffectSettle})
+	r.emit(Effect{Kind: EffectCompleteRoleChange})
 }
 
-// Settled completes [EffectSettle] by entering the role that the latest configuration assigns. The old role must have
+// CompleteRoleChange completes [EffectCompleteRoleChange] by entering the role that the latest configuration assigns. The old role must have
 // stopped, and accepted is the persisted epoch.
-func (r *Replica) Settled(accepted protocol.Epoch, now time.Time) {
+func (r *Replica) CompleteRoleChange(accepted protocol.Epoch, now time.Time) {
 	assert(r.phase == phaseChanging, "Settled called outside a role change")
 	assert(accepted >= r.accepted, "the accepted epoch decreased")
 	assert(r.durable == r.last.Seq, "a role ended with an unsynced tail")
@@ -275,12 +275,12 @@ func (r *Replica) Settled(accepted protocol.Epoch, now time.Time) {
 	switch {
 	case accepted < r.config.Epoch:
 		// A newer configuration arrived in the meantime, or persisting the epoch failed.
-		r.requestSettle()
-	case r.config.Primary == r.me && r.last.Epoch < r.config.Epoch:
+		r.requestRoleCompletion()
+	case r.config.Primary == r.self && r.last.Epoch < r.config.Epoch:
 		// Only the promoted incarnation may start the epoch, and only once. After a crash the journal may lack records
 		// that standbys have, and a later incarnation would write different records at the same positions.
 		r.beginPrimary(now)
-	case r.config.Primary.UUID != r.me.UUID && r.config.Epoch > 0 && r.isWanted():
+	case r.config.Primary.UUID != r.self.UUID && r.config.Epoch > 0 && r.isAssigned():
 		r.phase = phaseStandby
 		r.emit(Effect{Kind: EffectBeginStandby, Peer: r.config.Primary.UUID})
 	default:
@@ -294,8 +294,8 @@ func (r *Replica) SetRegistered(incarnations map[protocol.UUID]protocol.Incarnat
 	r.registered = incarnations
 }
 
-// Appended records that the next record was written to the journal at p. It need not be durable yet.
-func (r *Replica) Appended(p protocol.Position, now time.Time) {
+// OnAppend records that the next record was written to the journal at p. It need not be durable yet.
+func (r *Replica) OnAppend(p protocol.Position, now time.Time) {
 	assert(p.Seq == r.last.Seq+1, "appended %s after %s", p, r.last)
 	assert(p.Epoch >= r.last.Epoch, "appended %s after %s", p, r.last)
 	if p.Epoch > r.last.Epoch {
@@ -303,19 +303,19 @@ func (r *Replica) Appended(p protocol.Position, now time.Time) {
 	}
 	r.extendTo(p)
 	if r.primary != nil {
-		r.primary.appended(now)
+		r.primary.onAppend(now)
 	}
 }
 
-// AppendedTo is like [Replica.Appended] for a batch of records from one epoch, ending at p.
-func (r *Replica) AppendedTo(p protocol.Position, now time.Time) {
+// OnAppendBatch is like [Replica.OnAppend] for a batch of records from one epoch, ending at p.
+func (r *Replica) OnAppendBatch(p protocol.Position, now time.Time) {
 	if p.Seq > r.last.Seq+1 {
 		if p.Epoch > r.last.Epoch {
-			r.Appended(protocol.Position{Epoch: p.Epoch, Seq: r.last.Seq + 1}, now)
+			r.OnAppend(protocol.Position{Epoch: p.Epoch, Seq: r.last.Seq + 1}, now)
 		}
 		r.extendTo(protocol.Position{Epoch: p.Epoch, Seq: p.Seq - 1})
 	}
-	r.Appended(p, now)
+	r.OnAppend(p, now)
 }
 
 // extendTo advances the end of the journal to p. A standby may append only if its entire journal matches the primary's.
@@ -327,18 +327,18 @@ func (r *Replica) extendTo(p protocol.Position) {
 	r.last = p
 }
 
-// Synced records that the journal is durable up to seq, which may advance the commit seq.
-func (r *Replica) Synced(seq protocol.Seq, now time.Time) {
+// OnSync records that the journal is durable up to seq, which may advance the commit seq.
+func (r *Replica) OnSync(seq protocol.Seq, now time.Time) {
 	assert(seq <= r.last.Seq, "synced %d beyond the end %s", seq, r.last)
 	if r.primary != nil && seq > r.durable {
-		r.primary.synced(now)
+		r.primary.onSync(now)
 	}
 	r.durable = max(r.durable, seq)
 	if r.primary != nil {
 		r.primary.advanceCommit(now)
 		return
 	}
-	r.raiseStandbyCommit()
+	r.advanceStandbyCommit()
 }
 
 // Tick handles expired timeouts. The caller must call it at [Replica.NextTick].
@@ -355,7 +355,7 @@ const waitTickInterval = 10 * time.Millisecond
 // NextTick returns when [Replica.Tick] must next be called, assuming that no effects are pending.
 //
 // In steady state a primary ticks only when the next read-index round is due. A wait that starts between ticks is
-// therefore noticed within about ConfirmInterval, well before AckTimeout.
+// therefore noticed within about KeepaliveInterval, well before AckTimeout.
 func (r *Replica) NextTick() time.Time {
 	switch p := r.primary; {
 	case p == nil:
@@ -366,7 +366,7 @@ func (r *Replica) NextTick() time.Time {
 		return r.lastTick.Add(idleInterval)
 	default:
 		latest := r.lastTick.Add(r.limits.SuspendThreshold / 2) // A longer gap could look like a suspension.
-		nextRound := p.roundBeganAt.Add(r.limits.ConfirmInterval)
+		nextRound := p.roundStartedAt.Add(r.limits.KeepaliveInterval)
 		if nextRound.After(r.lastTick) && nextRound.Before(latest) {
 			return nextRound
 		}
@@ -381,8 +381,8 @@ func (r *Replica) Effects() []Effect {
 	return pending
 }
 
-// Pending reports whether [Replica.Effects] would return anything.
-func (r *Replica) Pending() bool { return len(r.effects) > 0 }
+// HasEffects reports whether [Replica.Effects] would return anything.
+func (r *Replica) HasEffects() bool { return len(r.effects) > 0 }
 
 func (s *state) emit(e Effect) { s.effects = append(s.effects, e) }
 
@@ -391,7 +391,7 @@ func (s *state) log(u protocol.UUID, text string) {
 }
 
 // Primary returns the primary role, or nil if the replica is not the primary. The caller must not retain the result,
-// because [Replica.TakeConfig] can end the role.
+// because [Replica.ApplyConfig] can end the role.
 func (r *Replica) Primary() *Primary { return r.primary }
 
 // Commit returns the commit seq, which never decreases.
@@ -408,8 +408,8 @@ func (r *Replica) Last() protocol.Position { return r.last }
 // Durable returns the highest sequence number that is durable on this replica.
 func (r *Replica) Durable() protocol.Seq { return r.durable }
 
-// Accepted returns the accepted epoch, which is the latest epoch that the replica has persisted.
-func (r *Replica) Accepted() protocol.Epoch { return r.accepted }
+// AcceptedEpoch returns the accepted epoch, which is the latest epoch that the replica has persisted.
+func (r *Replica) AcceptedEpoch() protocol.Epoch { return r.accepted }
 
 // MapConfig returns the latest applied configuration.
 func (r *Replica) MapConfig() protocol.MapConfig { return r.config }
@@ -437,32 +437,32 @@ func (r *Replica) State() protocol.State {
 	switch {
 	case r.primary != nil && !r.primary.serving:
 		return protocol.StateStarting
-	case r.primary.Quiesced():
+	case r.primary.IsQuiesced():
 		return protocol.StateDraining
 	case r.primary != nil && len(r.config.InSync) == 1:
 		return protocol.StatePrimaryAlone
 	case r.primary != nil:
 		return protocol.StatePrimary
-	case r.deposed && r.isWanted():
+	case r.deposed && r.isAssigned():
 		return protocol.StateFenced
-	case r.config.Version == 0 || r.config.Primary.UUID == r.me.UUID:
+	case r.config.Version == 0 || r.config.Primary.UUID == r.self.UUID:
 		return protocol.StateStarting
-	case r.config.IsAsync(r.me.UUID) && !r.config.IsInSync(r.me.UUID):
+	case r.config.IsAsync(r.self.UUID) && !r.config.IsInSync(r.self.UUID):
 		return protocol.StateAsync
-	case r.config.IsInMaintenance(r.me.UUID):
+	case r.config.IsInMaintenance(r.self.UUID):
 		return protocol.StateMaintenance
-	case r.config.IsInSync(r.me.UUID):
+	case r.config.IsInSync(r.self.UUID):
 		return protocol.StateStandby
-	case r.config.IsMember(r.me.UUID):
+	case r.config.IsMember(r.self.UUID):
 		return protocol.StateCatchingUp
 	}
 	return protocol.StateSpare
 }
 
-// MayExit reports whether a stopping node has nothing left to hand over for this map, which is the case if the replica
+// CanExit reports whether a stopping node has nothing left to hand over for this map, which is the case if the replica
 // is not in sync or is the only in-sync replica.
-func (r *Replica) MayExit() bool {
-	return !r.config.IsInSync(r.me.UUID) || len(r.config.InSync) == 1
+func (r *Replica) CanExit() bool {
+	return !r.config.IsInSync(r.self.UUID) || len(r.config.InSync) == 1
 }
 
 // assert panics if an invariant is violated, because continuing could lose data.

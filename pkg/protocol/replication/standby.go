@@ -9,13 +9,13 @@ import (
 	"understudy.example/pkg/protocol"
 )
 
-// ErrOldConnection is returned for a message on a connection that has been superseded by a newer connection, epoch or
+// ErrStaleConnection is returned for a message on a connection that has been superseded by a newer connection, epoch or
 // role. The message is ignored.
-var ErrOldConnection = errors.New("the connection has been replaced")
+var ErrStaleConnection = errors.New("the connection has been replaced")
 
-// ErrWouldUndo is returned if the primary's journal lacks records that this replica knows to be committed. The standby
+// ErrCommitConflict is returned if the primary's journal lacks records that this replica knows to be committed. The standby
 // keeps its records and does not replicate, and an operator must investigate.
-var ErrWouldUndo = errors.New("the primary's history would undo committed records")
+var ErrCommitConflict = errors.New("the primary's history would undo committed records")
 
 // ErrHistoryLost is returned if a forced failover discarded records that this replica knows to be committed. The caller
 // must quarantine the replica's data unmodified and restart the replica empty.
@@ -53,8 +53,8 @@ type HelloResponse struct {
 // handshake response on an older connection is rejected, because it could truncate records acknowledged since. See
 // "Rejoining" in DESIGN.md.
 type standbyState struct {
-	conn     ConnID // latest connection, or 0
-	welcomed bool   // the primary accepted the handshake on conn
+	conn          ConnID // latest connection, or 0
+	handshakeDone bool   // the primary accepted the handshake on conn
 	// matched is the sequence number up to which the journal is known to match the primary's. Later records must be
 	// truncated and are never considered committed.
 	matched protocol.Seq
@@ -62,25 +62,25 @@ type standbyState struct {
 	primaryCommit protocol.Seq
 }
 
-// Dialled registers a new connection to the primary and returns the handshake to send on it. Messages from earlier
-// connections are ignored from then on. It returns [ErrOldConnection] if the replica is no longer a standby.
-func (r *Replica) Dialled(conn ConnID) (Hello, error) {
+// StartHandshake registers a new connection to the primary and returns the handshake to send on it. Messages from earlier
+// connections are ignored from then on. It returns [ErrStaleConnection] if the replica is no longer a standby.
+func (r *Replica) StartHandshake(conn ConnID) (Hello, error) {
 	if r.phase != phaseStandby {
-		return Hello{}, ErrOldConnection
+		return Hello{}, ErrStaleConnection
 	}
 	r.standby = standbyState{conn: conn}
 	return Hello{
-		UUID: r.me.UUID, Incarnation: r.me.Incarnation, Epoch: r.accepted,
+		UUID: r.self.UUID, Incarnation: r.self.Incarnation, Epoch: r.accepted,
 		Last: r.durable, Boundaries: slices.Clone(r.boundaries),
 	}, nil
 }
 
-// Welcomed handles an accepted handshake, which established that the journals match up to commonEnd. If the local
+// HandleHelloResponse handles an accepted handshake, which established that the journals match up to commonEnd. If the local
 // journal is longer, the caller must save the excess records to a file, truncate them and call [Replica.TruncateTo]
 // before acknowledging commonEnd.
 //
-// The caller must not use the connection after an error. See [ErrOldConnection], [ErrWouldUndo] and [ErrHistoryLost].
-func (r *Replica) Welcomed(conn ConnID, epoch protocol.Epoch, commonEnd protocol.Seq) error {
+// The caller must not use the connection after an error. See [ErrStaleConnection], [ErrCommitConflict] and [ErrHistoryLost].
+func (r *Replica) HandleHelloResponse(conn ConnID, epoch protocol.Epoch, commonEnd protocol.Seq) error {
 	if err := r.checkConn(conn, epoch); err != nil {
 		return err
 	}
@@ -89,12 +89,12 @@ func (r *Replica) Welcomed(conn ConnID, epoch protocol.Epoch, commonEnd protocol
 			commonEnd, r.commit, r.config.ForcedEpoch, ErrHistoryLost)
 	}
 	if commonEnd < r.commit {
-		return fmt.Errorf("histories diverge after %d, but %d is committed: %w", commonEnd, r.commit, ErrWouldUndo)
+		return fmt.Errorf("histories diverge after %d, but %d is committed: %w", commonEnd, r.commit, ErrCommitConflict)
 	}
 	if commonEnd > r.last.Seq {
 		return fmt.Errorf("the primary reports common end %d, but the journal ends at %s", commonEnd, r.last)
 	}
-	r.standby.welcomed, r.standby.matched = true, commonEnd
+	r.standby.handshakeDone, r.standby.matched = true, commonEnd
 	r.deposed = false
 	return nil
 }
@@ -102,7 +102,7 @@ func (r *Replica) Welcomed(conn ConnID, epoch protocol.Epoch, commonEnd protocol
 // predatesForcedFailover reports whether a forced failover may have discarded committed records in this journal, which
 // is the case if the journal ends before the forced failover and the replica is not in sync.
 func (r *Replica) predatesForcedFailover() bool {
-	return r.config.ForcedEpoch > r.last.Epoch && !r.config.IsInSync(r.me.UUID)
+	return r.config.ForcedEpoch > r.last.Epoch && !r.config.IsInSync(r.self.UUID)
 }
 
 // TruncateTo records that the journal was durably truncated after seq.
@@ -114,23 +114,23 @@ func (r *Replica) TruncateTo(seq protocol.Seq) {
 	r.durable = seq
 }
 
-// Installed records that a snapshot from the primary has replaced the entire journal. The snapshot ends at p and
+// OnSnapshotInstalled records that a snapshot from the primary has replaced the entire journal. The snapshot ends at p and
 // contains only committed records.
-func (r *Replica) Installed(p protocol.Position, boundaries []protocol.Boundary) {
+func (r *Replica) OnSnapshotInstalled(p protocol.Position, boundaries []protocol.Boundary) {
 	assert(p.Seq >= r.commit, "installed %s below the commit seq %d", p, r.commit)
 	r.boundaries = slices.Clone(boundaries)
 	r.last, r.durable, r.standby.matched = p, p.Seq, p.Seq
 	r.commit = p.Seq
 }
 
-// Accepts returns [ErrOldConnection] unless conn is the latest connection, its handshake is complete and epoch is the
+// CheckStream returns [ErrStaleConnection] unless conn is the latest connection, its handshake is complete and epoch is the
 // accepted epoch. The caller must call it before appending records or acknowledging a read-index round.
-func (r *Replica) Accepts(conn ConnID, epoch protocol.Epoch) error {
+func (r *Replica) CheckStream(conn ConnID, epoch protocol.Epoch) error {
 	if err := r.checkConn(conn, epoch); err != nil {
 		return err
 	}
-	if !r.standby.welcomed {
-		return ErrOldConnection
+	if !r.standby.handshakeDone {
+		return ErrStaleConnection
 	}
 	return nil
 }
@@ -138,18 +138,18 @@ func (r *Replica) Accepts(conn ConnID, epoch protocol.Epoch) error {
 // checkConn is like Accepts, but does not require a completed handshake.
 func (r *Replica) checkConn(conn ConnID, epoch protocol.Epoch) error {
 	if r.phase != phaseStandby || conn != r.standby.conn || epoch != r.accepted {
-		return ErrOldConnection
+		return ErrStaleConnection
 	}
 	return nil
 }
 
-// LearnCommit handles a commit seq received from the primary. It returns the same errors as [Replica.Accepts].
-func (r *Replica) LearnCommit(conn ConnID, epoch protocol.Epoch, commit protocol.Seq) error {
-	if err := r.Accepts(conn, epoch); err != nil {
+// HandleCommit handles a commit seq received from the primary. It returns the same errors as [Replica.CheckStream].
+func (r *Replica) HandleCommit(conn ConnID, epoch protocol.Epoch, commit protocol.Seq) error {
+	if err := r.CheckStream(conn, epoch); err != nil {
 		return err
 	}
 	r.standby.primaryCommit = max(r.standby.primaryCommit, commit)
-	r.raiseStandbyCommit()
+	r.advanceStandbyCommit()
 	// A commit in the current epoch covers all earlier epochs. The handshake alone is insufficient, because a standby
 	// with a rolled-back journal stays in the in-sync set while it catches up, and the primary can fail during that
 	// time.
@@ -159,9 +159,9 @@ func (r *Replica) LearnCommit(conn ConnID, epoch protocol.Epoch, commit protocol
 	return nil
 }
 
-// raiseStandbyCommit advances a standby's commit seq toward the primary's, but only over records that are durable
+// advanceStandbyCommit advances a standby's commit seq toward the primary's, but only over records that are durable
 // locally and known to match the primary's.
-func (r *Replica) raiseStandbyCommit() {
+func (r *Replica) advanceStandbyCommit() {
 	r.commit = max(r.commit, min(r.standby.primaryCommit, r.durable, r.standby.matched))
 }
 

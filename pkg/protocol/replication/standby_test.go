@@ -12,25 +12,25 @@ import (
 // committed.
 func laggingStandby(t *testing.T) *fixture {
 	t.Helper()
-	s := newFixture(t, replicaID("B", 1), Saved{Accepted: 1, Last: protocol.Position{Epoch: 1, Seq: 5}, Commit: 3, Boundaries: []protocol.Boundary{{Epoch: 1, First: 1}}})
-	s.takeConfig(configOf(2, 2, replicaID("A", 1), "A", "B"))
+	s := newFixture(t, replicaID("B", 1), PersistentState{Accepted: 1, Last: protocol.Position{Epoch: 1, Seq: 5}, Commit: 3, Boundaries: []protocol.Boundary{{Epoch: 1, First: 1}}})
+	s.applyConfig(newConfig(2, 2, replicaID("A", 1), "A", "B"))
 	return s
 }
 
 func TestStandby_HandshakeTruncatesDivergentTail(t *testing.T) {
 	s := laggingStandby(t)
-	h, err := s.r.Dialled(1)
+	h, err := s.r.StartHandshake(1)
 	require.NoError(t, err)
 	require.Equal(t, Hello{UUID: "B", Incarnation: incarnation(1), Epoch: 2, Last: 5, Boundaries: []protocol.Boundary{{Epoch: 1, First: 1}}}, h)
-	require.ErrorIs(t, s.r.Accepts(1, 2), ErrOldConnection, "not welcomed yet")
-	require.ErrorIs(t, s.r.LearnCommit(1, 2, 5), ErrOldConnection)
-	require.NoError(t, s.r.Welcomed(1, 2, 4))
-	require.NoError(t, s.r.LearnCommit(1, 2, 5))
+	require.ErrorIs(t, s.r.CheckStream(1, 2), ErrStaleConnection, "not welcomed yet")
+	require.ErrorIs(t, s.r.HandleCommit(1, 2, 5), ErrStaleConnection)
+	require.NoError(t, s.r.HandleHelloResponse(1, 2, 4))
+	require.NoError(t, s.r.HandleCommit(1, 2, 5))
 	require.Equal(t, protocol.Seq(4), s.r.Commit(), "records pending truncation are not committed")
 	s.r.TruncateTo(4)
 	require.Equal(t, protocol.Position{Epoch: 1, Seq: 4}, s.r.Last())
 	require.Equal(t, protocol.Seq(4), s.r.Durable())
-	s.r.Appended(protocol.Position{Epoch: 2, Seq: 5}, s.now)
+	s.r.OnAppend(protocol.Position{Epoch: 2, Seq: 5}, s.now)
 	require.Equal(t, protocol.Seq(4), s.r.Commit(), "not synced")
 	s.sync()
 	require.Equal(t, protocol.Seq(5), s.r.Commit())
@@ -39,91 +39,91 @@ func TestStandby_HandshakeTruncatesDivergentTail(t *testing.T) {
 
 func TestDialled_RequiresStandbyRole(t *testing.T) {
 	for name, s := range map[string]*fixture{
-		"before any configuration": newFixture(t, replicaID("A", 1), Saved{}),
+		"before any configuration": newFixture(t, replicaID("A", 1), PersistentState{}),
 		"a primary":                servingPrimary(t, "A"),
 	} {
-		_, err := s.r.Dialled(1)
-		require.ErrorIs(t, err, ErrOldConnection, name)
+		_, err := s.r.StartHandshake(1)
+		require.ErrorIs(t, err, ErrStaleConnection, name)
 	}
 	s := laggingStandby(t)
 	s.holdEffects = true
-	s.takeConfig(configOf(3, 3, replicaID("A", 2), "A", "B"))
-	_, err := s.r.Dialled(1)
-	require.ErrorIs(t, err, ErrOldConnection, "while the role changes")
+	s.applyConfig(newConfig(3, 3, replicaID("A", 2), "A", "B"))
+	_, err := s.r.StartHandshake(1)
+	require.ErrorIs(t, err, ErrStaleConnection, "while the role changes")
 }
 
 func TestStandby_IgnoresOldConnection(t *testing.T) {
 	for name, replace := range map[string]func(s *fixture){
-		"a newer connection": func(s *fixture) { _, _ = s.r.Dialled(2) },
-		"a newer epoch":      func(s *fixture) { s.takeConfig(configOf(3, 3, replicaID("C", 1), "A", "B")) },
+		"a newer connection": func(s *fixture) { _, _ = s.r.StartHandshake(2) },
+		"a newer epoch":      func(s *fixture) { s.applyConfig(newConfig(3, 3, replicaID("C", 1), "A", "B")) },
 		"a newer epoch that is being persisted": func(s *fixture) {
 			s.holdEffects = true
-			s.takeConfig(configOf(3, 3, replicaID("C", 1), "A", "B"))
+			s.applyConfig(newConfig(3, 3, replicaID("C", 1), "A", "B"))
 		},
-		"another role": func(s *fixture) { s.takeConfig(configOf(3, 3, replicaID("B", 1), "A", "B")) },
+		"another role": func(s *fixture) { s.applyConfig(newConfig(3, 3, replicaID("B", 1), "A", "B")) },
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := laggingStandby(t)
-			_, err := s.r.Dialled(1)
+			_, err := s.r.StartHandshake(1)
 			require.NoError(t, err)
-			require.NoError(t, s.r.Welcomed(1, 2, 5))
-			require.NoError(t, s.r.Accepts(1, 2))
+			require.NoError(t, s.r.HandleHelloResponse(1, 2, 5))
+			require.NoError(t, s.r.CheckStream(1, 2))
 			replace(s)
-			require.ErrorIs(t, s.r.Accepts(1, 2), ErrOldConnection)
-			require.ErrorIs(t, s.r.Welcomed(1, 2, 3), ErrOldConnection)
-			require.ErrorIs(t, s.r.LearnCommit(1, 2, 5), ErrOldConnection)
+			require.ErrorIs(t, s.r.CheckStream(1, 2), ErrStaleConnection)
+			require.ErrorIs(t, s.r.HandleHelloResponse(1, 2, 3), ErrStaleConnection)
+			require.ErrorIs(t, s.r.HandleCommit(1, 2, 5), ErrStaleConnection)
 			require.Equal(t, protocol.Seq(3), s.r.Commit())
 		})
 	}
 	s := laggingStandby(t)
-	_, err := s.r.Dialled(1)
+	_, err := s.r.StartHandshake(1)
 	require.NoError(t, err)
 	for _, e := range []protocol.Epoch{1, 3} {
-		require.ErrorIs(t, s.r.Welcomed(1, e, 5), ErrOldConnection, "epoch %d", e)
+		require.ErrorIs(t, s.r.HandleHelloResponse(1, e, 5), ErrStaleConnection, "epoch %d", e)
 	}
 }
 
 func TestStandby_RejectsTruncationBelowCommit(t *testing.T) {
 	s := laggingStandby(t)
-	_, err := s.r.Dialled(1)
+	_, err := s.r.StartHandshake(1)
 	require.NoError(t, err)
-	require.ErrorIs(t, s.r.Welcomed(1, 2, 2), ErrWouldUndo)
-	require.ErrorIs(t, s.r.Accepts(1, 2), ErrOldConnection, "it was not welcomed")
+	require.ErrorIs(t, s.r.HandleHelloResponse(1, 2, 2), ErrCommitConflict)
+	require.ErrorIs(t, s.r.CheckStream(1, 2), ErrStaleConnection, "it was not welcomed")
 	require.Panics(t, func() { s.r.TruncateTo(2) })
 	require.Panics(t, func() { s.r.TruncateTo(6) })
-	require.ErrorContains(t, s.r.Welcomed(1, 2, 6), "the journal ends at", "welcomed beyond its end")
-	require.NoError(t, s.r.Welcomed(1, 2, 3))
-	require.Panics(t, func() { s.r.Appended(protocol.Position{Epoch: 2, Seq: 6}, s.now) }, "append before truncation")
+	require.ErrorContains(t, s.r.HandleHelloResponse(1, 2, 6), "the journal ends at", "welcomed beyond its end")
+	require.NoError(t, s.r.HandleHelloResponse(1, 2, 3))
+	require.Panics(t, func() { s.r.OnAppend(protocol.Position{Epoch: 2, Seq: 6}, s.now) }, "append before truncation")
 }
 
 func TestStandby_CommitIsMonotonic(t *testing.T) {
 	s := laggingStandby(t)
-	_, err := s.r.Dialled(1)
+	_, err := s.r.StartHandshake(1)
 	require.NoError(t, err)
-	require.NoError(t, s.r.Welcomed(1, 2, 5))
+	require.NoError(t, s.r.HandleHelloResponse(1, 2, 5))
 	for _, c := range []struct{ say, have protocol.Seq }{{2, 3}, {4, 4}, {3, 4}, {9, 5}} {
-		require.NoError(t, s.r.LearnCommit(1, 2, c.say))
+		require.NoError(t, s.r.HandleCommit(1, 2, c.say))
 		require.Equal(t, c.have, s.r.Commit())
 	}
-	s.r.Appended(protocol.Position{Epoch: 2, Seq: 6}, s.now)
+	s.r.OnAppend(protocol.Position{Epoch: 2, Seq: 6}, s.now)
 	s.sync()
 	require.Equal(t, protocol.Seq(6), s.r.Commit(), "the commit seq arrived before the record")
-	_, err = s.r.Dialled(2)
+	_, err = s.r.StartHandshake(2)
 	require.NoError(t, err)
 	require.Equal(t, protocol.Seq(6), s.r.Commit())
 }
 
 func TestInstalled_ReplacesHistory(t *testing.T) {
 	s := laggingStandby(t)
-	_, err := s.r.Dialled(1)
+	_, err := s.r.StartHandshake(1)
 	require.NoError(t, err)
-	require.NoError(t, s.r.Welcomed(1, 2, 3))
-	require.Panics(t, func() { s.r.Installed(protocol.Position{Epoch: 2, Seq: 2}, nil) }, "below what is committed")
-	s.r.Installed(protocol.Position{Epoch: 2, Seq: 40}, []protocol.Boundary{{Epoch: 1, First: 1}, {Epoch: 2, First: 30}})
+	require.NoError(t, s.r.HandleHelloResponse(1, 2, 3))
+	require.Panics(t, func() { s.r.OnSnapshotInstalled(protocol.Position{Epoch: 2, Seq: 2}, nil) }, "below what is committed")
+	s.r.OnSnapshotInstalled(protocol.Position{Epoch: 2, Seq: 40}, []protocol.Boundary{{Epoch: 1, First: 1}, {Epoch: 2, First: 30}})
 	require.Equal(t, protocol.Position{Epoch: 2, Seq: 40}, s.r.Last())
 	require.Equal(t, protocol.Seq(40), s.r.Durable())
 	require.Equal(t, protocol.Seq(40), s.r.Commit())
-	h, err := s.r.Dialled(2)
+	h, err := s.r.StartHandshake(2)
 	require.NoError(t, err)
 	require.Equal(t, protocol.Seq(40), h.Last)
 	require.Equal(t, []protocol.Boundary{{Epoch: 1, First: 1}, {Epoch: 2, First: 30}}, h.Boundaries)
@@ -170,28 +170,28 @@ func TestCommonEnd_FindsDivergence(t *testing.T) {
 
 // A forced failover promoted B, which lacks records that A had committed.
 func TestForcedFailover_ReportsLostHistory(t *testing.T) {
-	returns := func(change func(r *protocol.MapConfig)) error {
-		s := newFixture(t, replicaID("A", 2), Saved{Accepted: 1, Last: protocol.Position{Epoch: 1, Seq: 5}, Commit: 4, Boundaries: []protocol.Boundary{{Epoch: 1, First: 1}}})
-		r := configOf(7, 3, replicaID("B", 1), "B")
+	rejoin := func(change func(r *protocol.MapConfig)) error {
+		s := newFixture(t, replicaID("A", 2), PersistentState{Accepted: 1, Last: protocol.Position{Epoch: 1, Seq: 5}, Commit: 4, Boundaries: []protocol.Boundary{{Epoch: 1, First: 1}}})
+		r := newConfig(7, 3, replicaID("B", 1), "B")
 		r.ForcedEpoch = 2
 		change(&r)
-		s.takeConfig(r)
-		_, err := s.r.Dialled(1)
+		s.applyConfig(r)
+		_, err := s.r.StartHandshake(1)
 		require.NoError(t, err)
-		err = s.r.Welcomed(1, 3, 3)
+		err = s.r.HandleHelloResponse(1, 3, 3)
 		require.Equal(t, protocol.Seq(4), s.r.Commit(), "nothing is truncated")
 		require.Equal(t, protocol.Position{Epoch: 1, Seq: 5}, s.r.Last())
-		require.ErrorIs(t, s.r.Accepts(1, 3), ErrOldConnection)
+		require.ErrorIs(t, s.r.CheckStream(1, 3), ErrStaleConnection)
 		return err
 	}
-	require.ErrorIs(t, returns(func(*protocol.MapConfig) {}), ErrHistoryLost)
+	require.ErrorIs(t, rejoin(func(*protocol.MapConfig) {}), ErrHistoryLost)
 	for name, change := range map[string]func(r *protocol.MapConfig){
 		"without a forced failover":    func(r *protocol.MapConfig) { r.ForcedEpoch = 0 },
 		"an earlier forced failover":   func(r *protocol.MapConfig) { r.ForcedEpoch = 1 },
 		"a replica of the in-sync set": func(r *protocol.MapConfig) { r.InSync = []protocol.UUID{"A", "B"} },
 	} {
-		err := returns(change)
-		require.ErrorIs(t, err, ErrWouldUndo, name)
+		err := rejoin(change)
+		require.ErrorIs(t, err, ErrCommitConflict, name)
 		require.NotErrorIs(t, err, ErrHistoryLost, name)
 	}
 }
@@ -199,31 +199,31 @@ func TestForcedFailover_ReportsLostHistory(t *testing.T) {
 // After the forced failover, A's divergent records are all beyond its commit seq. They are quarantined and truncated as
 // usual.
 func TestForcedFailover_TruncatesUncommittedTail(t *testing.T) {
-	s := newFixture(t, replicaID("A", 2), Saved{Accepted: 1, Last: protocol.Position{Epoch: 1, Seq: 5}, Commit: 3, Boundaries: []protocol.Boundary{{Epoch: 1, First: 1}}})
-	r := configOf(7, 2, replicaID("B", 1), "B")
+	s := newFixture(t, replicaID("A", 2), PersistentState{Accepted: 1, Last: protocol.Position{Epoch: 1, Seq: 5}, Commit: 3, Boundaries: []protocol.Boundary{{Epoch: 1, First: 1}}})
+	r := newConfig(7, 2, replicaID("B", 1), "B")
 	r.ForcedEpoch = 2
-	s.takeConfig(r)
-	_, err := s.r.Dialled(1)
+	s.applyConfig(r)
+	_, err := s.r.StartHandshake(1)
 	require.NoError(t, err)
-	require.NoError(t, s.r.Welcomed(1, 2, 3))
+	require.NoError(t, s.r.HandleHelloResponse(1, 2, 3))
 }
 
 func TestUnverified_UntilCaughtUpInCurrentEpoch(t *testing.T) {
 	s := laggingStandby(t)
-	_, err := s.r.Dialled(1)
+	_, err := s.r.StartHandshake(1)
 	require.NoError(t, err)
-	require.NoError(t, s.r.Welcomed(1, 2, 5))
-	require.NoError(t, s.r.LearnCommit(1, 2, 5))
+	require.NoError(t, s.r.HandleHelloResponse(1, 2, 5))
+	require.NoError(t, s.r.HandleCommit(1, 2, 5))
 	require.True(t, s.r.Unverified(), "a new primary's commit seq can be too low until its epoch-start is committed")
 
-	s.r.Appended(protocol.Position{Epoch: 2, Seq: 6}, s.now)
+	s.r.OnAppend(protocol.Position{Epoch: 2, Seq: 6}, s.now)
 	s.sync()
-	require.NoError(t, s.r.LearnCommit(1, 2, 7))
+	require.NoError(t, s.r.HandleCommit(1, 2, 7))
 	require.True(t, s.r.Unverified(), "a committed record is missing")
 
-	s.r.Appended(protocol.Position{Epoch: 2, Seq: 7}, s.now)
+	s.r.OnAppend(protocol.Position{Epoch: 2, Seq: 7}, s.now)
 	s.sync()
-	require.NoError(t, s.r.LearnCommit(1, 2, 0))
+	require.NoError(t, s.r.HandleCommit(1, 2, 0))
 	require.False(t, s.r.Unverified())
 	require.False(t, servingPrimary(t, "A").r.Unverified())
 }

@@ -15,7 +15,7 @@ import (
 // Object is the witness state stored in the bucket. It records which monitors are in sync.
 type Object struct {
 	InSync []string `json:"in_sync"` // Raft IDs of the monitors that have every committed entry
-	Entry  uint64   `json:"entry"`   // lower bound on their last log index; used to detect a stale log
+	Index  uint64   `json:"entry"`   // lower bound on their last log index; used to detect a stale log
 	// Nonce is unique to each write. Without it, rewriting the same contents would yield the same ETag, and a delayed
 	// conditional write could still succeed (the ABA problem).
 	Nonce string `json:"nonce"`
@@ -35,8 +35,8 @@ const (
 type Raft struct {
 	Term         uint64
 	Role         Role
-	LastEntry    uint64        // index of the last log entry
-	Committed    uint64        // commit index
+	LastIndex    uint64        // index of the last log entry
+	CommitIndex  uint64        // commit index
 	Monitors     []string      // IDs of the voting monitors, including this one
 	SinceContact time.Duration // time since a peer last responded to a Raft RPC
 }
@@ -51,9 +51,9 @@ type Action uint8
 const (
 	Done      Action = iota // nothing remains to be done
 	Reject                  // the rules rejected the operation
-	WriteLog                // write to the local Raft log, then call LogWritten
+	WriteLog                // write to the local Raft log, then call HandleLogWrite
 	Read                    // read the object, then call Read
-	QueryPeer               // query the peer's term and commit index, then call PeersQueried
+	QueryPeer               // query the peer's term and commit index, then call HandlePeerResponses
 	Write                   // write the object conditionally, then call Written
 )
 
@@ -92,11 +92,11 @@ type Step struct {
 //
 // The caller runs one operation at a time, step by step. After an error it must abandon the operation and must not
 // retry the request. [Rules.Acknowledge] may be called between any two steps. Rules is not safe for concurrent use: a
-// single mutex must guard all calls, so that no acknowledgement can occur between the moment [Rules.PeersQueried]
+// single mutex must guard all calls, so that no acknowledgement can occur between the moment [Rules.HandlePeerResponses]
 // checks the peer's progress and the moment it gives up the witness.
 type Rules struct {
 	self         string   // this monitor's Raft ID
-	held         uint64   // term in which this monitor holds the witness, or 0
+	heldTerm     uint64   // term in which this monitor holds the witness, or 0
 	acknowledged Progress // latest term in which the witness acknowledged entries, and the highest such index
 	current      operation
 }
@@ -111,14 +111,14 @@ type operation struct {
 // NewRules returns the initial Rules for the monitor whose Raft ID is self.
 func NewRules(self string) Rules { return Rules{self: self} }
 
-// Holds reports whether this monitor holds the witness in the given term.
-func (r *Rules) Holds(term uint64) bool { return r.held != 0 && r.held == term }
+// IsHeld reports whether this monitor holds the witness in the given term.
+func (r *Rules) IsHeld(term uint64) bool { return r.heldTerm != 0 && r.heldTerm == term }
 
 // Acknowledge reports whether the witness acknowledges the log up to index entry for the leader of term, and if so
 // records the acknowledgement. If entry is greater than the commit index committed, this monitor must hold the witness
 // in that term.
 func (r *Rules) Acknowledge(term, entry, committed uint64) bool {
-	if !r.Holds(term) && entry > committed {
+	if !r.IsHeld(term) && entry > committed {
 		return false
 	}
 	if a := r.acknowledged; term > a.Term || (term == a.Term && entry > a.Entry) {
@@ -134,8 +134,8 @@ func (r *Rules) Acquire(term uint64, nonce string) Step {
 	return Step{Action: WriteLog}
 }
 
-// LogWritten continues an acquire after the log write has succeeded.
-func (r *Rules) LogWritten() Step { return Step{Action: Read} }
+// HandleLogWrite continues an acquire after the log write has succeeded.
+func (r *Rules) HandleLogWrite() Step { return Step{Action: Read} }
 
 // Release starts a release. The nonce must be unique. The leader also runs a release when it does not hold the witness,
 // to create a missing object or to update [Object.Entry].
@@ -147,19 +147,19 @@ func (r *Rules) Release(nonce string) Step {
 // CanAcquire reports whether this monitor is eligible to acquire the witness: o must list it, and its log must reach
 // o.Entry.
 func (r *Rules) CanAcquire(o Object, raft Raft) bool {
-	return slices.Contains(o.InSync, r.self) && raft.LastEntry >= o.Entry
+	return slices.Contains(o.InSync, r.self) && raft.LastIndex >= o.Index
 }
 
-// Read continues the current operation with the result of reading the object. An empty etag means that the object does
+// HandleRead continues the current operation with the result of reading the object. An empty etag means that the object does
 // not exist. The caller must sample raft after the read has completed.
-func (r *Rules) Read(o Object, etag string, raft Raft) Step {
+func (r *Rules) HandleRead(o Object, etag string, raft Raft) Step {
 	r.current.etag = etag
 	switch {
 	case r.current.acquireTerm == 0 && etag == "":
 		// Create an empty object and let the next release add the monitors. A create-if-absent write cannot detect that
 		// an object was created, acquired and deleted since the read.
 		return r.write(Object{InSync: []string{}})
-	case r.current.acquireTerm == 0 && raft.LastEntry < o.Entry:
+	case r.current.acquireTerm == 0 && raft.LastIndex < o.Index:
 		// This cluster may be a clone of a cluster that still uses the object. A write would undo the original's
 		// acquire.
 		return Step{Action: Reject}
@@ -170,7 +170,7 @@ func (r *Rules) Read(o Object, etag string, raft Raft) Step {
 	case raft.Term != r.current.acquireTerm || raft.Role == Follower:
 		return Step{Action: Reject}
 	}
-	return r.write(Object{InSync: []string{r.self}, Entry: o.Entry})
+	return r.write(Object{InSync: []string{r.self}, Index: o.Index})
 }
 
 // CanRelease reports whether every peer is known to have all committed entries. responses contains each peer's term and
@@ -183,7 +183,7 @@ func (r *Rules) CanRelease(responses map[string]Progress, raft Raft) bool {
 	if len(raft.Monitors) == 1 {
 		// No peer can confirm that this monitor is still the leader. The peer's removal may not have committed, and the
 		// peer may have acquired the witness.
-		return r.Holds(raft.Term)
+		return r.IsHeld(raft.Term)
 	}
 	for _, id := range raft.Monitors {
 		if a := responses[id]; id != r.self && (a.Term != raft.Term || a.Entry < r.acknowledged.Entry) {
@@ -193,16 +193,16 @@ func (r *Rules) CanRelease(responses map[string]Progress, raft Raft) bool {
 	return true
 }
 
-// PeersQueried continues a release with the peers' responses. The peers must have been queried after the object was
+// HandlePeerResponses continues a release with the peers' responses. The peers must have been queried after the object was
 // read.
-func (r *Rules) PeersQueried(responses map[string]Progress, raft Raft) Step {
+func (r *Rules) HandlePeerResponses(responses map[string]Progress, raft Raft) Step {
 	if !r.CanRelease(responses, raft) {
 		return Step{Action: Reject}
 	}
 	if len(raft.Monitors) > 1 { // A sole monitor keeps the witness: if its write failed, it could never reacquire it.
-		r.held = 0
+		r.heldTerm = 0
 	}
-	return r.write(Object{InSync: raft.Monitors, Entry: r.acknowledged.Entry})
+	return r.write(Object{InSync: raft.Monitors, Index: r.acknowledged.Entry})
 }
 
 // write returns the step for the current operation's single conditional write.
@@ -211,10 +211,10 @@ func (r *Rules) write(o Object) Step {
 	return Step{Action: Write, Object: o, ETag: r.current.etag}
 }
 
-// Written completes the current operation. It must be called only after the store has confirmed the write.
-func (r *Rules) Written() {
+// HandleWrite completes the current operation. It must be called only after the store has confirmed the write.
+func (r *Rules) HandleWrite() {
 	if r.current.acquireTerm != 0 {
-		r.held = r.current.acquireTerm
+		r.heldTerm = r.current.acquireTerm
 	}
 }
 
@@ -223,6 +223,6 @@ func (r *Rules) Written() {
 // repairs the object, provided that the peer does not acquire the witness first.
 func (r *Rules) Observe(o Object) {
 	if slices.ContainsFunc(o.InSync, func(id string) bool { return id != r.self }) {
-		r.held = 0
+		r.heldTerm = 0
 	}
 }

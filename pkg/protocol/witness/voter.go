@@ -35,35 +35,35 @@ const (
 
 // Status is what one monitor knows about the witness. Monitors exchange it for status reporting.
 type Status struct {
-	Read    bool     `json:"read,omitzero"`     // a read has finished since startup, successfully or not
-	Failure string   `json:"failure,omitempty"` // why the last read failed
-	InSync  []string `json:"in_sync,omitempty"` // from the last object read or written
-	Test    string   `json:"test,omitempty"`    // why the last conformance test did not pass
-	Holds   bool     `json:"holds,omitzero"`    // the monitor holds the witness
-	// LogIsOld is set if the monitor's log ends before [Object.Entry], which prevents it from writing the object.
-	LogIsOld bool `json:"log_is_old,omitzero"`
+	ReadDone         bool     `json:"read,omitzero"`     // a read has finished since startup, successfully or not
+	ReadError        string   `json:"failure,omitempty"` // why the last read failed
+	InSync           []string `json:"in_sync,omitempty"` // from the last object read or written
+	ConformanceError string   `json:"test,omitempty"`    // why the last conformance test did not pass
+	Acquired         bool     `json:"holds,omitzero"`    // the monitor holds the witness
+	// LogStale is set if the monitor's log ends before [Object.Entry], which prevents it from writing the object.
+	LogStale bool `json:"log_is_old,omitzero"`
 }
 
 // MaxFaultLength limits Status.Failure and Status.Test, in bytes.
 const MaxFaultLength = 400
 
-// Reaches reports whether the last read succeeded.
-func (s Status) Reaches() bool { return s.Read && s.Failure == "" }
+// IsReachable reports whether the last read succeeded.
+func (s Status) IsReachable() bool { return s.ReadDone && s.ReadError == "" }
 
-// CheckAlone returns an error if the monitor that reported s could not continue without its peer.
-func (s Status) CheckAlone(name, id string) error {
+// CheckCanRunWithoutPeer returns an error if the monitor that reported s could not continue without its peer.
+func (s Status) CheckCanRunWithoutPeer(name, id string) error {
 	switch {
-	case s.Holds:
+	case s.Acquired:
 		return nil
-	case !s.Read:
+	case !s.ReadDone:
 		return fmt.Errorf("monitor %s has not read the bucket yet", name)
-	case s.Failure != "":
-		return fmt.Errorf("monitor %s cannot reach the bucket (%s)", name, protocol.Line(s.Failure, MaxFaultLength))
-	case s.Test != "":
-		return fmt.Errorf("bucket test did not pass on monitor %s (%s)", name, protocol.Line(s.Test, MaxFaultLength))
+	case s.ReadError != "":
+		return fmt.Errorf("monitor %s cannot reach the bucket (%s)", name, protocol.SanitizeLine(s.ReadError, MaxFaultLength))
+	case s.ConformanceError != "":
+		return fmt.Errorf("bucket test did not pass on monitor %s (%s)", name, protocol.SanitizeLine(s.ConformanceError, MaxFaultLength))
 	case !slices.Contains(s.InSync, id):
 		return fmt.Errorf("the witness does not list monitor %s as in sync, so it may be missing changes", name)
-	case s.LogIsOld:
+	case s.LogStale:
 		return fmt.Errorf("the log of monitor %s is behind the witness "+
 			"(either a clone of this cluster uses the bucket, or the monitors were restored from a backup: stop any clone, "+
 			"then remove the bucket with understudy monitor remove and add it again with understudy monitor add)", name)
@@ -81,11 +81,11 @@ const (
 	releasing
 )
 
-// verdict is the result of the last conclusive conformance test.
-type verdict uint8
+// conformance is the result of the last conclusive conformance test.
+type conformance uint8
 
 const (
-	untested verdict = iota
+	untested conformance = iota
 	passed
 	failed
 )
@@ -97,27 +97,27 @@ const (
 // call Next again at NextRead and after every Raft message. Voter is not safe for concurrent use: a single mutex must
 // guard all calls.
 type Voter struct {
-	rules   Rules
-	status  Status
-	object  Object // last object read or written
-	verdict verdict
-	task    task
-	step    Step // step in progress
+	rules       Rules
+	status      Status
+	object      Object // last object read or written
+	conformance conformance
+	task        task
+	step        Step // step in progress
 
 	// These four fields describe what Raft is waiting for.
 	preVoteUntil time.Time // a pre-vote is waiting for a read
 	election     deadline  // a candidate is waiting for the vote in this term
-	waiting      Progress  // an entry is waiting to be acknowledged
-	waitingSince time.Time
+	pending      Progress  // an entry is waiting to be acknowledged
+	pendingSince time.Time
 
 	// These two fields let a release complete under continuous load; see Acknowledge.
-	goal       Progress // what had been acknowledged when the leader started polling the peer
-	peerAtGoal bool     // the peer has reached goal
+	releaseTarget Progress // what had been acknowledged when the leader started polling the peer
+	peerAtTarget  bool     // the peer has reached goal
 
-	supportedAt  time.Time // last heartbeat at which the leader had its peer or the witness
+	lastQuorumAt time.Time // last heartbeat at which the leader had its peer or the witness
 	writeInDoubt bool      // a write failed but may still take effect
 	readStarted  time.Time
-	writtenAt    time.Time
+	lastWrite    time.Time
 	// Earliest start times for each kind of operation.
 	acquireAt, releaseAt, readAt time.Time
 }
@@ -134,8 +134,8 @@ func NewVoter(self string) *Voter { return &Voter{rules: NewRules(self)} }
 // Status returns what this monitor knows about the witness. The InSync slice must not be modified.
 func (v *Voter) Status(raft Raft) Status {
 	s := v.status
-	s.InSync, s.Holds = v.object.InSync, raft.Role == Leader && v.rules.Holds(raft.Term)
-	s.LogIsOld = raft.LastEntry < v.object.Entry
+	s.InSync, s.Acquired = v.object.InSync, raft.Role == Leader && v.rules.IsHeld(raft.Term)
+	s.LogStale = raft.LastIndex < v.object.Index
 	return s
 }
 
@@ -148,7 +148,7 @@ func (v *Voter) PreVote(now time.Time, raft Raft) (granted, decided bool) {
 	if !v.preVoteUntil.IsZero() {
 		return false, !now.Before(v.preVoteUntil)
 	}
-	return raft.Role == Candidate && v.verdict != failed && v.rules.CanAcquire(v.object, raft), true
+	return raft.Role == Candidate && v.conformance != failed && v.rules.CanAcquire(v.object, raft), true
 }
 
 // RequestVote requests the witness's vote in term, which requires an acquire.
@@ -158,7 +158,7 @@ func (v *Voter) RequestVote(now time.Time, term uint64) {
 
 // Vote returns the result of RequestVote once it is decided.
 func (v *Voter) Vote(now time.Time, term uint64) (granted, decided bool) {
-	if v.rules.Holds(term) {
+	if v.rules.IsHeld(term) {
 		return true, true
 	}
 	return false, v.election.term != term || !now.Before(v.election.until)
@@ -171,84 +171,84 @@ func (v *Voter) Vote(now time.Time, term uint64) (granted, decided bool) {
 // therefore stops acknowledging new entries and leaves them to the two monitors, which freezes the index that the
 // release depends on. This lasts until the release completes or an entry has waited too long.
 func (v *Voter) Acknowledge(now time.Time, term, entry uint64, raft Raft) bool {
-	if v.goal.Term != term || v.isOverdue(now, raft) {
-		v.dropGoal()
+	if v.releaseTarget.Term != term || v.isOverdue(now, raft) {
+		v.clearReleaseTarget()
 	}
-	if v.peerAtGoal && entry <= raft.Committed {
+	if v.peerAtTarget && entry <= raft.CommitIndex {
 		return true // This commits nothing. Bypass the rules, which would record the entry and make the release wait for it.
 	}
-	if !v.peerAtGoal && v.rules.Acknowledge(term, entry, raft.Committed) {
+	if !v.peerAtTarget && v.rules.Acknowledge(term, entry, raft.CommitIndex) {
 		return true
 	}
-	if p := (Progress{term, entry}); v.waiting != p {
-		v.waiting, v.waitingSince = p, now
+	if p := (Progress{term, entry}); v.pending != p {
+		v.pending, v.pendingSince = p, now
 	}
 	return false
 }
 
 // isOverdue reports whether an entry has waited too long for the peer.
 func (v *Voter) isOverdue(now time.Time, raft Raft) bool {
-	return v.waiting.Term == raft.Term && v.waiting.Entry > raft.Committed && now.Sub(v.waitingSince) >= PeerTimeout
+	return v.pending.Term == raft.Term && v.pending.Entry > raft.CommitIndex && now.Sub(v.pendingSince) >= PeerTimeout
 }
 
-// compareWithGoal updates peerAtGoal, which is true if the peer's response would permit a release had nothing been
+// updatePeerAtTarget updates peerAtTarget, which is true if the peer's response would permit a release had nothing been
 // acknowledged since goal. The first response sets goal.
-func (v *Voter) compareWithGoal(responses map[string]Progress, raft Raft) {
-	if v.goal.Term != raft.Term {
-		v.goal = v.rules.acknowledged
+func (v *Voter) updatePeerAtTarget(responses map[string]Progress, raft Raft) {
+	if v.releaseTarget.Term != raft.Term {
+		v.releaseTarget = v.rules.acknowledged
 	}
-	earlier := Rules{self: v.rules.self, acknowledged: v.goal}
-	v.peerAtGoal = earlier.CanRelease(responses, raft)
+	earlier := Rules{self: v.rules.self, acknowledged: v.releaseTarget}
+	v.peerAtTarget = earlier.CanRelease(responses, raft)
 }
 
-// dropGoal stops making new entries wait for the peer.
-func (v *Voter) dropGoal() { v.goal, v.peerAtGoal = Progress{}, false }
+// clearReleaseTarget stops making new entries wait for the peer.
+func (v *Voter) clearReleaseTarget() { v.releaseTarget, v.peerAtTarget = Progress{}, false }
 
 // Heartbeat reports whether the witness responds to this leader's heartbeat. It does so while the leader is in contact
 // with its peer, holds the witness, or may still acquire it. Otherwise Raft makes the leader step down.
 func (v *Voter) Heartbeat(now time.Time, raft Raft) bool {
-	if v.rules.Holds(raft.Term) || raft.SinceContact < PeerTimeout {
-		v.supportedAt = now
+	if v.rules.IsHeld(raft.Term) || raft.SinceContact < PeerTimeout {
+		v.lastQuorumAt = now
 	}
-	return now.Before(v.supportedAt.Add(acquireGracePeriod))
+	return now.Before(v.lastQuorumAt.Add(acquireGracePeriod))
 }
 
-// Compare compares the peer's status with this monitor's, and schedules an early read if they saw different objects.
-func (v *Voter) Compare(other Status) {
-	if other.Reaches() && v.status.Reaches() && !slices.Equal(other.InSync, v.object.InSync) {
-		v.readBy(v.readStarted.Add(retryDelay))
+// ComparePeerStatus compares the peer's status with this monitor's, and schedules an early read if they saw different objects.
+func (v *Voter) ComparePeerStatus(other Status) {
+	if other.IsReachable() && v.status.IsReachable() && !slices.Equal(other.InSync, v.object.InSync) {
+		v.scheduleRead(v.readStarted.Add(retryDelay))
 	}
 }
 
-// Tested records the result of a conformance test. flaw describes a violation of conditional write semantics, and err
+// SetConformance records the result of a conformance test. flaw describes a violation of conditional write semantics, and err
 // an inconclusive test. A release requires a passed test, but an acquire does not wait for the first test.
-func (v *Voter) Tested(flaw string, err error) {
+func (v *Voter) SetConformance(violation string, err error) {
 	switch {
-	case err != nil && v.verdict == failed: // Keep the flaw, which is more informative.
+	case err != nil && v.conformance == failed: // Keep the flaw, which is more informative.
 	case err != nil:
-		v.status.Test = protocol.Line(err.Error(), MaxFaultLength)
-	case flaw != "":
-		v.verdict, v.status.Test = failed, protocol.Line(flaw, MaxFaultLength)
+		v.status.ConformanceError = protocol.SanitizeLine(err.Error(), MaxFaultLength)
+	case violation != "":
+		v.conformance, v.status.ConformanceError = failed, protocol.SanitizeLine(violation, MaxFaultLength)
 	default:
-		v.verdict, v.status.Test = passed, ""
+		v.conformance, v.status.ConformanceError = passed, ""
 	}
 }
 
 // NextRead returns the time at which Next will start a read, unless something else happens first.
 func (v *Voter) NextRead() time.Time { return v.readAt }
 
-// WrittenAt returns when this monitor last wrote the object successfully, or the zero time.
-func (v *Voter) WrittenAt() time.Time { return v.writtenAt }
+// LastWrite returns when this monitor last wrote the object successfully, or the zero time.
+func (v *Voter) LastWrite() time.Time { return v.lastWrite }
 
 // Next returns the first step of the operation that is due, or Done. nonce must return unique values.
 func (v *Voter) Next(now time.Time, raft Raft, nonce func() string) Step {
 	if !v.needsRelease(now, raft) {
-		v.dropGoal()
+		v.clearReleaseTarget()
 	}
 	switch {
 	case v.needsAcquire(now, raft) && !now.Before(v.acquireAt):
 		v.task = acquiring
-		if v.verdict == failed {
+		if v.conformance == failed {
 			return v.begin(now, Step{Action: Reject})
 		}
 		return v.begin(now, v.rules.Acquire(raft.Term, nonce()))
@@ -265,7 +265,7 @@ func (v *Voter) Next(now time.Time, raft Raft, nonce func() string) Step {
 // needsAcquire reports whether Raft needs the witness in order to make progress.
 func (v *Voter) needsAcquire(now time.Time, raft Raft) bool {
 	switch {
-	case v.rules.Holds(raft.Term):
+	case v.rules.IsHeld(raft.Term):
 		return false
 	case raft.Role == Candidate:
 		return v.election.term == raft.Term && now.Before(v.election.until)
@@ -276,16 +276,16 @@ func (v *Voter) needsAcquire(now time.Time, raft Raft) bool {
 // needsRelease reports whether the leader should try to list all monitors in the object.
 func (v *Voter) needsRelease(now time.Time, raft Raft) bool {
 	switch {
-	case raft.Role != Leader || v.verdict != passed || !v.status.Reaches():
+	case raft.Role != Leader || v.conformance != passed || !v.status.IsReachable():
 		return false
-	case raft.LastEntry < v.object.Entry: // The rules would reject every attempt, at the cost of a read.
+	case raft.LastIndex < v.object.Index: // The rules would reject every attempt, at the cost of a read.
 		return false
 	case len(raft.Monitors) == 1: // The peer was removed, so a release is needed only if the object was deleted.
 		return !slices.Contains(v.object.InSync, v.rules.self)
 	case raft.SinceContact >= PeerTimeout:
 		return false
 	}
-	isBehind := v.object.Entry < v.rules.acknowledged.Entry && now.Sub(v.writtenAt) >= ReadInterval
+	isBehind := v.object.Index < v.rules.acknowledged.Entry && now.Sub(v.lastWrite) >= ReadInterval
 	return isBehind || v.writeInDoubt || !slices.Equal(v.object.InSync, raft.Monitors)
 }
 
@@ -296,41 +296,41 @@ func (v *Voter) begin(now time.Time, step Step) Step {
 	case step.Action == Read:
 		v.readStarted, v.readAt = now, now.Add(ReadInterval)
 	case step.Action == Reject && v.task == acquiring:
-		v.acquireAt, v.election, v.supportedAt = now.Add(rejectionDelay), deadline{}, time.Time{}
+		v.acquireAt, v.election, v.lastQuorumAt = now.Add(rejectionDelay), deadline{}, time.Time{}
 	case step.Action == Reject:
 		v.releaseAt = now.Add(retryDelay)
 	}
 	return step
 }
 
-// LogWritten reports that a WriteLog step succeeded.
-func (v *Voter) LogWritten(now time.Time) Step { return v.begin(now, v.rules.LogWritten()) }
+// HandleLogWrite reports that a WriteLog step succeeded.
+func (v *Voter) HandleLogWrite(now time.Time) Step { return v.begin(now, v.rules.HandleLogWrite()) }
 
-// Read reports the result of a Read step. An empty etag means that the object does not exist.
-func (v *Voter) Read(now time.Time, o Object, etag string, raft Raft) Step {
+// HandleRead reports the result of a Read step. An empty etag means that the object does not exist.
+func (v *Voter) HandleRead(now time.Time, o Object, etag string, raft Raft) Step {
 	v.rules.Observe(o)
 	v.object, v.preVoteUntil = o, time.Time{}
-	v.status.Read, v.status.Failure = true, ""
-	if took := now.Sub(v.readStarted); took > Timeout/2 {
+	v.status.ReadDone, v.status.ReadError = true, ""
+	if elapsed := now.Sub(v.readStarted); elapsed > Timeout/2 {
 		v.recordFailure(now, fmt.Sprintf("a read took %s, but two requests must complete within %s",
-			took.Round(100*time.Millisecond), Timeout))
+			elapsed.Round(100*time.Millisecond), Timeout))
 	}
 	if v.task == reading {
 		return Step{}
 	}
-	step := v.rules.Read(o, etag, raft)
+	step := v.rules.HandleRead(o, etag, raft)
 	if v.task == acquiring && step.Action == Write && !v.needsAcquire(now, raft) {
 		return Step{} // The peer has responded in the meantime. An acquire would lock it out until the next release.
 	}
 	return v.begin(now, step)
 }
 
-// PeersQueried reports the result of a QueryPeer step, keyed by Raft ID. nonce must return unique values.
-func (v *Voter) PeersQueried(now time.Time, responses map[string]Progress, raft Raft, nonce func() string) Step {
-	v.compareWithGoal(responses, raft)
+// HandlePeerResponses reports the result of a QueryPeer step, keyed by Raft ID. nonce must return unique values.
+func (v *Voter) HandlePeerResponses(now time.Time, responses map[string]Progress, raft Raft, nonce func() string) Step {
+	v.updatePeerAtTarget(responses, raft)
 	switch {
 	case v.task == releasing:
-		return v.begin(now, v.rules.PeersQueried(responses, raft))
+		return v.begin(now, v.rules.HandlePeerResponses(responses, raft))
 	case !v.rules.CanRelease(responses, raft):
 		return v.begin(now, Step{Action: Reject})
 	}
@@ -338,39 +338,39 @@ func (v *Voter) PeersQueried(now time.Time, responses map[string]Progress, raft 
 	return v.begin(now, v.rules.Release(nonce()))
 }
 
-// Written reports the result of a Write step. isWritten is false if the precondition failed.
-func (v *Voter) Written(now time.Time, isWritten bool) Step {
-	if !isWritten {
-		v.pause(now, retryDelay)
-		v.readBy(now.Add(retryDelay))
+// HandleWrite reports the result of a Write step. written is false if the precondition failed.
+func (v *Voter) HandleWrite(now time.Time, written bool) Step {
+	if !written {
+		v.backOff(now, retryDelay)
+		v.scheduleRead(now.Add(retryDelay))
 		return Step{}
 	}
-	v.rules.Written()
-	v.object, v.writtenAt, v.writeInDoubt = v.step.Object, now, false
+	v.rules.HandleWrite()
+	v.object, v.lastWrite, v.writeInDoubt = v.step.Object, now, false
 	return Step{}
 }
 
-// Failed reports that a step failed, which aborts the acquire, release or read.
-func (v *Voter) Failed(now time.Time, err error) Step {
+// HandleError reports that a step failed, which aborts the acquire, release or read.
+func (v *Voter) HandleError(now time.Time, err error) Step {
 	if v.step.Action == Read {
 		v.recordFailure(now, err.Error())
 	}
 	if v.step.Action == Write {
 		v.writeInDoubt = true
-		v.readBy(now.Add(retryDelay))
+		v.scheduleRead(now.Add(retryDelay))
 	}
-	v.pause(now, recoveryDelay)
+	v.backOff(now, recoveryDelay)
 	return Step{}
 }
 
 // recordFailure records that a read failed, or was too slow to allow an acquire.
-func (v *Voter) recordFailure(now time.Time, why string) {
-	v.status.Read, v.status.Failure = true, protocol.Line(why, MaxFaultLength)
-	v.readBy(now.Add(recoveryDelay))
+func (v *Voter) recordFailure(now time.Time, reason string) {
+	v.status.ReadDone, v.status.ReadError = true, protocol.SanitizeLine(reason, MaxFaultLength)
+	v.scheduleRead(now.Add(recoveryDelay))
 }
 
-// pause delays the next attempt at the current task, by retryDelay for an acquire and by releaseDelay for a release.
-func (v *Voter) pause(now time.Time, releaseDelay time.Duration) {
+// backOff delays the next attempt at the current task, by retryDelay for an acquire and by releaseDelay for a release.
+func (v *Voter) backOff(now time.Time, releaseDelay time.Duration) {
 	if v.task == acquiring {
 		v.acquireAt = now.Add(retryDelay)
 	}
@@ -379,8 +379,8 @@ func (v *Voter) pause(now time.Time, releaseDelay time.Duration) {
 	}
 }
 
-// readBy schedules the next read for no later than t.
-func (v *Voter) readBy(t time.Time) {
+// scheduleRead schedules the next read for no later than t.
+func (v *Voter) scheduleRead(t time.Time) {
 	if t.Before(v.readAt) {
 		v.readAt = t
 	}

@@ -25,12 +25,12 @@ type fixture struct {
 // newFixture returns a leader whose store has passed the conformance test, and whose object lists both monitors.
 func newFixture(t *testing.T) *fixture {
 	f := &fixture{Voter: NewVoter("a"), now: time.Unix(1000, 0), other: Progress{2, 5}}
-	f.raft = Raft{Term: 2, Role: Leader, LastEntry: 9, Committed: 5, Monitors: ids}
+	f.raft = Raft{Term: 2, Role: Leader, LastIndex: 9, CommitIndex: 5, Monitors: ids}
 	require.True(t, f.Acknowledge(f.now, 2, 5, f.raft))
 	require.Equal(t, "read", f.run(), "no release starts before the store passes the test")
-	f.Tested("", nil)
+	f.SetConformance("", nil)
 	require.Equal(t, "query read write, query read query write", f.run(), "the first write creates an empty object")
-	require.Equal(t, Object{InSync: ids, Entry: 5, Nonce: "2"}, f.object)
+	require.Equal(t, Object{InSync: ids, Index: 5, Nonce: "2"}, f.object)
 	require.True(t, f.Heartbeat(f.now, f.raft))
 	return f
 }
@@ -58,22 +58,22 @@ func (f *fixture) run() string {
 func (f *fixture) execute(step Step) Step {
 	if f.before != nil && step.Action != Reject {
 		if err := f.before(step.Action); err != nil {
-			return f.Failed(f.now, err)
+			return f.HandleError(f.now, err)
 		}
 	}
 	switch step.Action {
 	case WriteLog:
-		return f.LogWritten(f.now)
+		return f.HandleLogWrite(f.now)
 	case Read:
-		return f.Read(f.now, f.object, f.object.Nonce, f.raft)
+		return f.HandleRead(f.now, f.object, f.object.Nonce, f.raft)
 	case QueryPeer:
-		return f.PeersQueried(f.now, map[string]Progress{"b": f.other}, f.raft, f.nonce)
+		return f.HandlePeerResponses(f.now, map[string]Progress{"b": f.other}, f.raft, f.nonce)
 	case Write:
-		isWritten := step.ETag == f.object.Nonce
-		if isWritten {
+		written := step.ETag == f.object.Nonce
+		if written {
 			f.object = step.Object
 		}
-		return f.Written(f.now, isWritten)
+		return f.HandleWrite(f.now, written)
 	case Done, Reject:
 	}
 	return Step{}
@@ -97,7 +97,9 @@ func (f *fixture) beforeAction(action Action, fn func() error) {
 
 func fail() error { return errors.New("no response") }
 
-func (f *fixture) checkAlone() error { return f.Status(f.raft).CheckAlone("a", "a") }
+func (f *fixture) checkCanRunWithoutPeer() error {
+	return f.Status(f.raft).CheckCanRunWithoutPeer("a", "a")
+}
 
 // campaign makes the monitor a candidate that requests the witness's vote.
 func (f *fixture) campaign() {
@@ -123,14 +125,14 @@ func TestAcquire_StartsWhenPeerIsUnresponsive(t *testing.T) {
 	require.Empty(t, f.run())
 	f.raft.SinceContact = PeerTimeout
 	require.Equal(t, "log read write", f.run())
-	require.Equal(t, Object{InSync: []string{"a"}, Entry: 5, Nonce: "3"}, f.object)
+	require.Equal(t, Object{InSync: []string{"a"}, Index: 5, Nonce: "3"}, f.object)
 	require.True(t, f.Acknowledge(f.now, 2, 6, f.raft))
 	require.False(t, f.Acknowledge(f.now, 3, 6, f.raft), "a hold lasts one term")
 
 	f.beforeAction(Read, fail)
 	require.Equal(t, "read", f.after(time.Hour))
 	require.True(t, f.Heartbeat(f.now, f.raft), "the holder does not need the object store")
-	require.NoError(t, f.checkAlone())
+	require.NoError(t, f.checkCanRunWithoutPeer())
 }
 
 func TestAcquire_StartsForPendingEntry(t *testing.T) {
@@ -144,7 +146,7 @@ func TestAcquire_StartsForPendingEntry(t *testing.T) {
 
 	f = newFixture(t)
 	require.False(t, f.Acknowledge(f.now, 2, 6, f.raft))
-	f.raft.Committed = 6
+	f.raft.CommitIndex = 6
 	require.Empty(t, f.after(PeerTimeout), "the other monitor has stored it")
 }
 
@@ -152,7 +154,7 @@ func TestAcquire_IsRejected(t *testing.T) {
 	for name, change := range map[string]func(*fixture){
 		"the object lacks this monitor": func(f *fixture) { f.object.InSync = []string{"b"} },
 		"there is no object":            func(f *fixture) { f.object = Object{} },
-		"the log is stale":              func(f *fixture) { f.raft.LastEntry = 4 },
+		"the log is stale":              func(f *fixture) { f.raft.LastIndex = 4 },
 		"the term is over":              func(f *fixture) { f.raft.Term++ },
 		"another monitor has won":       func(f *fixture) { f.raft.Role = Follower },
 	} {
@@ -248,16 +250,16 @@ func TestRelease_WaitsForPeerToCatchUp(t *testing.T) {
 		return nil
 	})
 	require.Equal(t, "query read query reject", f.after(retryDelay))
-	require.True(t, f.Status(f.raft).Holds)
-	f.raft.Committed = 8
+	require.True(t, f.Status(f.raft).Acquired)
+	f.raft.CommitIndex = 8
 
 	f.other = Progress{2, 8}
 	f.beforeAction(Write, fail)
 	require.Equal(t, "query read query write", f.after(retryDelay))
 	require.False(t, f.Acknowledge(f.now, 2, 9, f.raft), "the write may still arrive")
-	f.before, f.raft.Committed = nil, 9
+	f.before, f.raft.CommitIndex = nil, 9
 	require.Equal(t, "query read query write", f.after(recoveryDelay))
-	require.Equal(t, Object{InSync: ids, Entry: 8, Nonce: "6"}, f.object)
+	require.Equal(t, Object{InSync: ids, Index: 8, Nonce: "6"}, f.object)
 }
 
 func TestRelease_FencesInFlightWrite(t *testing.T) {
@@ -271,18 +273,18 @@ func TestRelease_FencesInFlightWrite(t *testing.T) {
 
 func TestIdleLeader_ReadsAndRaisesEntry(t *testing.T) {
 	f := newFixture(t)
-	f.raft.Committed, f.other.Entry = 6, 6
+	f.raft.CommitIndex, f.other.Entry = 6, 6
 	require.True(t, f.Acknowledge(f.now, 2, 6, f.raft))
 	require.Empty(t, f.after(ReadInterval-1))
 	require.Equal(t, "query read query write", f.after(1))
-	require.EqualValues(t, 6, f.object.Entry)
+	require.EqualValues(t, 6, f.object.Index)
 	require.Equal(t, f.now.Add(ReadInterval), f.NextRead())
 	require.Equal(t, "read", f.after(ReadInterval))
 
-	f.Compare(Status{Read: true, InSync: ids})
-	f.Compare(Status{Read: true, Failure: "no response"})
+	f.ComparePeerStatus(Status{ReadDone: true, InSync: ids})
+	f.ComparePeerStatus(Status{ReadDone: true, ReadError: "no response"})
 	require.Empty(t, f.after(retryDelay))
-	f.Compare(Status{Read: true, InSync: []string{"b"}})
+	f.ComparePeerStatus(Status{ReadDone: true, InSync: []string{"b"}})
 	require.Equal(t, "read", f.run())
 }
 
@@ -298,11 +300,11 @@ func TestHolder_RepairsStaleObject(t *testing.T) {
 
 func TestVoter_DeniesVoteOnNonconformingStore(t *testing.T) {
 	f := newFixture(t)
-	f.Tested("", fail())
-	require.EqualError(t, f.checkAlone(), "bucket test did not pass on monitor a (no response)")
-	f.Tested("it lies", nil)
-	f.Tested("", fail())
-	require.EqualError(t, f.checkAlone(), "bucket test did not pass on monitor a (it lies)")
+	f.SetConformance("", fail())
+	require.EqualError(t, f.checkCanRunWithoutPeer(), "bucket test did not pass on monitor a (no response)")
+	f.SetConformance("it lies", nil)
+	f.SetConformance("", fail())
+	require.EqualError(t, f.checkCanRunWithoutPeer(), "bucket test did not pass on monitor a (it lies)")
 	f.campaign()
 	require.Equal(t, "reject", f.run())
 	require.Equal(t, no, f.preVote())
@@ -313,22 +315,22 @@ func TestVoter_DeniesVoteOnNonconformingStore(t *testing.T) {
 }
 
 func TestCheckAlone_ReportsReason(t *testing.T) {
-	require.EqualError(t, Status{}.CheckAlone("a", "a"), "monitor a has not read the bucket yet")
+	require.EqualError(t, Status{}.CheckCanRunWithoutPeer("a", "a"), "monitor a has not read the bucket yet")
 	f := newFixture(t)
-	require.NoError(t, f.checkAlone())
+	require.NoError(t, f.checkCanRunWithoutPeer())
 	f.raft.Role = Follower
 	f.beforeAction(Read, fail)
 	f.after(ReadInterval)
-	require.EqualError(t, f.checkAlone(), "monitor a cannot reach the bucket (no response)")
+	require.EqualError(t, f.checkCanRunWithoutPeer(), "monitor a cannot reach the bucket (no response)")
 	f.beforeAction(Read, func() error { f.now = f.now.Add(Timeout / 2); return nil })
 	f.after(recoveryDelay)
-	require.NoError(t, f.checkAlone())
+	require.NoError(t, f.checkCanRunWithoutPeer())
 	f.beforeAction(Read, func() error { f.now = f.now.Add(Timeout/2 + 1); return nil })
 	f.after(ReadInterval)
-	require.ErrorContains(t, f.checkAlone(), "a read took 1s, but two requests must complete within 2s")
+	require.ErrorContains(t, f.checkCanRunWithoutPeer(), "a read took 1s, but two requests must complete within 2s")
 	f.before, f.object.InSync = nil, []string{"b"}
 	f.after(recoveryDelay)
-	require.EqualError(t, f.checkAlone(), "the witness does not list monitor a as in sync, so it may be missing changes")
+	require.EqualError(t, f.checkCanRunWithoutPeer(), "the witness does not list monitor a as in sync, so it may be missing changes")
 }
 
 func TestRelease_SoleMonitorRequiresHold(t *testing.T) {
@@ -342,11 +344,11 @@ func TestRelease_SoleMonitorRequiresHold(t *testing.T) {
 	f.object = Object{Nonce: "empty"}
 	f.beforeAction(Write, fail)
 	require.Equal(t, "read, query read query write", f.after(ReadInterval))
-	require.True(t, f.Status(f.raft).Holds, "it could never reacquire")
+	require.True(t, f.Status(f.raft).Acquired, "it could never reacquire")
 }
 
 func TestRelease_NeverLowersEntry(t *testing.T) {
-	original := Object{InSync: []string{"b"}, Entry: 10, Nonce: "original"}
+	original := Object{InSync: []string{"b"}, Index: 10, Nonce: "original"}
 	for _, monitors := range [][]string{ids, {"a"}} {
 		f := newFixture(t)
 		f.raft.Monitors, f.object = monitors, original
@@ -356,14 +358,14 @@ func TestRelease_NeverLowersEntry(t *testing.T) {
 
 	// The object changes after the release has started.
 	f := newFixture(t)
-	f.raft.Committed, f.other.Entry = 6, 6
+	f.raft.CommitIndex, f.other.Entry = 6, 6
 	require.True(t, f.Acknowledge(f.now, 2, 6, f.raft))
-	f.beforeAction(Read, func() error { f.object.Entry = 10; return nil })
+	f.beforeAction(Read, func() error { f.object.Index = 10; return nil })
 	require.Equal(t, "query read reject", f.after(ReadInterval))
-	require.Regexp(t, "a clone of this cluster.*restored.*understudy monitor remove.*understudy monitor add", f.checkAlone().Error())
+	require.Regexp(t, "a clone of this cluster.*restored.*understudy monitor remove.*understudy monitor add", f.checkCanRunWithoutPeer().Error())
 
-	f.raft.LastEntry, f.raft.Committed, f.other.Entry = 11, 11, 11
+	f.raft.LastIndex, f.raft.CommitIndex, f.other.Entry = 11, 11, 11
 	require.True(t, f.Acknowledge(f.now, 2, 11, f.raft))
 	require.Equal(t, "query read query write", f.after(retryDelay), "the log has passed the entry")
-	require.NoError(t, f.checkAlone())
+	require.NoError(t, f.checkCanRunWithoutPeer())
 }

@@ -44,8 +44,8 @@ func mapID(i int) protocol.MapID { return protocol.MapID(math.MaxUint64 - 1 - ui
 // Text returns an n-byte string with the longest possible JSON encoding.
 func Text(n int) string { return strings.Repeat("<", n) }
 
-func program() protocol.Program {
-	return protocol.Program{Release: Text(protocol.MaxRelease), FeatureLevel: math.MaxUint32}
+func program() protocol.BuildInfo {
+	return protocol.BuildInfo{Release: Text(protocol.MaxReleaseLength), FeatureLevel: math.MaxUint32}
 }
 
 // builder applies commands to a registry.
@@ -71,11 +71,11 @@ func Registry(t testing.TB) registry.Registry {
 	settings := protocol.DefaultSettings()
 	settings.ReplicationFactor = maxReplicas
 	b := &builder{t: t}
-	b.apply(registry.Command{Found: &registry.Found{Cluster: strings.Repeat("f", 32), Settings: settings}})
+	b.apply(registry.Command{Init: &registry.Init{Cluster: strings.Repeat("f", 32), Settings: settings}})
 	for i := range registry.MaxNodes {
 		r := replicaIncarnation(i)
 		node := registry.NodeEntry{
-			Name: Name(i), UUID: r.UUID, Incarnation: r.Incarnation, Address: Address(i), Priority: 100, Program: program(),
+			Name: Name(i), UUID: r.UUID, Incarnation: r.Incarnation, Address: Address(i), Priority: 100, Build: program(),
 		}
 		b.apply(registry.Command{Register: &registry.Register{Empty: true, Node: node}})
 	}
@@ -95,25 +95,25 @@ func Registry(t testing.TB) registry.Registry {
 		committed[mapID(i)] = protocol.Position{Epoch: math.MaxUint64, Seq: math.MaxUint64}
 	}
 	delete(b.reg.Maps, protocol.DefaultMap) // Its configuration is smaller than the others.
-	committed = b.reg.WithWaitedForLevel(committed, math.MaxInt64)
+	committed = b.reg.WithLevelWaitElapsed(committed, math.MaxInt64)
 	for i := range registry.MaxGenerations {
-		b.apply(registry.Command{Observe: &registry.Observe{Committed: committed, Generation: generationID(i)}})
+		b.apply(registry.Command{AdvanceGeneration: &registry.AdvanceGeneration{Committed: committed, Generation: generationID(i)}})
 	}
 	b.reg.Generations.AcceptedUpTo = math.MaxUint64
 	b.reg.LastBackup = time.Date(9999, 12, 31, 23, 59, 59, 0, time.UTC)
 	for i := range registry.MaxUsers {
 		user := registry.ChangeUser{
-			Do: registry.UserSet, Name: Name(i), Can: protocol.MayWrite, Map: new(mapID(0)), Password: make([]byte, 33),
+			Op: registry.UserSet, Name: Name(i), Permission: protocol.PermWrite, Map: new(mapID(0)), Password: make([]byte, 33),
 		}
 		b.apply(registry.Command{ChangeUser: &user})
 		b.apply(registry.Command{ChangeUser: &registry.ChangeUser{
-			Do: registry.UserNewPassword, Name: user.Name, Password: user.Password,
+			Op: registry.UserNewPassword, Name: user.Name, Password: user.Password,
 		}})
 	}
 	for i := range protocol.MaxDropped {
 		b.reg.Dropped = append(b.reg.Dropped, mapID(protocol.MaxMaps+i))
 	}
-	b.apply(registry.Command{Note: &registry.HistoryEvent{
+	b.apply(registry.Command{RecordEvent: &registry.HistoryEvent{
 		Kind: registry.KindFailover, Map: mapID(0), Node: Name(0), Detail: Text(1 << 20),
 	}})
 	b.reg.History = slices.Repeat(b.reg.History, registry.MaxHistory)
@@ -159,29 +159,29 @@ func Heartbeat(reg registry.Registry) *wire.Heartbeat {
 		Encryption: &wire.Encryption{Expires: time.Date(9999, 12, 31, 23, 59, 59, 0, time.UTC)},
 		NodeReport: protocol.NodeReport{
 			Cluster: reg.Cluster, Name: Name(0), UUID: r.UUID, Incarnation: r.Incarnation, Address: Address(0),
-			State: protocol.StatePrimaryAlone, Async: true, Program: program(), Level: program().FeatureLevel,
+			State: protocol.StatePrimaryAlone, Async: true, Build: program(), Level: program().FeatureLevel,
 			Dropped: reg.Dropped, Users: &reg.Users, UsersVersion: math.MaxUint64,
 			Generation: protocol.Generation{ID: generationID(0), Count: math.MaxUint64},
 			Disk: protocol.Disk{
-				Failed: strings.Repeat("\x01", protocol.MaxFaultLength), Repairing: strings.Repeat("\x01", protocol.MaxFaultLength),
+				Failure: strings.Repeat("\x01", protocol.MaxFaultLength), Repairing: strings.Repeat("\x01", protocol.MaxFaultLength),
 			},
-			SeenMS: map[string]int64{}, Knows: map[string]protocol.UUID{},
+			LastContactMS: map[string]int64{}, KnownPeers: map[string]protocol.UUID{},
 			VIP: protocol.VIP{
-				Address: strings.Repeat("ffff:", 7) + "ffff", State: protocol.AddressReleasing,
-				Usable: true, Fault: strings.Repeat("<", protocol.MaxFaultLength), Unanswered: true,
+				Address: strings.Repeat("ffff:", 7) + "ffff", State: protocol.VIPReleasing,
+				Usable: true, Fault: strings.Repeat("<", protocol.MaxFaultLength), ProbeFailed: true,
 			},
 		},
 	}
 	for name, n := range reg.Nodes {
-		hb.Sees[name], hb.SeenMS[name], hb.Knows[name] = wire.SeesDown, math.MaxInt64, n.UUID
-		if len(hb.Closed) < 3 {
-			hb.Closed = append(hb.Closed, name)
+		hb.Sees[name], hb.LastContactMS[name], hb.KnownPeers[name] = wire.SeesDown, math.MaxInt64, n.UUID
+		if len(hb.UnreachablePeers) < 3 {
+			hb.UnreachablePeers = append(hb.UnreachablePeers, name)
 		}
 	}
 	var peers []protocol.PeerReport
 	for i := range maxReplicas + protocol.MaxAsyncStandbys {
 		peers = append(peers, protocol.PeerReport{
-			UUID: replicaIncarnation(i).UUID, Durable: math.MaxUint64, BehindMS: math.MaxInt64, WriteDelayMS: math.MaxInt64,
+			UUID: replicaIncarnation(i).UUID, Durable: math.MaxUint64, LagMS: math.MaxInt64, WriteDelayMS: math.MaxInt64,
 		})
 	}
 	for _, id := range slices.Sorted(maps.Keys(reg.Maps)) {
@@ -189,7 +189,7 @@ func Heartbeat(reg registry.Registry) *wire.Heartbeat {
 			Map: id, Name: reg.Maps[id].Name, Role: protocol.RolePrimary, State: protocol.StatePrimaryAlone,
 			Epoch: math.MaxUint64, Version: math.MaxUint64,
 			Position: at, Durable: math.MaxUint64, Commit: at, Unverified: true,
-			Keys: math.MaxInt, Bytes: math.MaxInt64, Written: math.MaxInt64, BusyMS: math.MaxInt64,
+			Keys: math.MaxInt, Bytes: math.MaxInt64, BytesWritten: math.MaxInt64, BusyMS: math.MaxInt64,
 			Upstream: r.UUID, Fault: strings.Repeat("\x01", protocol.MaxFaultLength), Peers: peers,
 		})
 	}

@@ -138,10 +138,10 @@ func (p *permission) requirement() requirement {
 	case anyUser:
 		return requirement{}
 	case readers:
-		return requirement{permission: protocol.MayRead}
+		return requirement{permission: protocol.PermRead}
 	case statusPublic, public, publicCheck, admins, membersOnly:
 	}
-	return requirement{permission: protocol.MayAdmin}
+	return requirement{permission: protocol.PermAdmin}
 }
 
 // covers reports whether path is the row's path or lies below it.

@@ -28,13 +28,13 @@ func enterAs(t *testing.T, u *Users, name string, id protocol.MapID, write bool)
 }
 
 func TestUsers_CancelRequestsWhenPermissionIsRevoked(t *testing.T) {
-	ann := protocol.User{Name: "ann", Can: protocol.MayWrite}
-	bob := protocol.User{Name: "bob", Can: protocol.MayRead, Map: new(protocol.MapID(7))}
+	ann := protocol.User{Name: "ann", Permission: protocol.PermWrite}
+	bob := protocol.User{Name: "bob", Permission: protocol.PermRead, Map: new(protocol.MapID(7))}
 	u := new(Users)
 	u.Set(protocol.Users{Version: 1, List: []protocol.User{ann, bob}})
 	reads, writes, other := enterAs(t, u, "ann", 7, false), enterAs(t, u, "ann", 7, true), enterAs(t, u, "bob", 7, false)
 
-	ann.Can = protocol.MayRead
+	ann.Permission = protocol.PermRead
 	u.Set(protocol.Users{Version: 2, List: []protocol.User{ann, bob}})
 	require.Error(t, writes.Err())
 	require.NoError(t, reads.Err())
@@ -51,7 +51,7 @@ func TestUsers_CancelRequestsWhenPasswordIsRemoved(t *testing.T) {
 	first, a := NewPassword("ann")
 	second, b := NewPassword("ann")
 	u := new(Users)
-	u.Set(protocol.Users{Version: 1, List: []protocol.User{{Name: "ann", Can: protocol.MayRead, Passwords: [][]byte{a, b}}}})
+	u.Set(protocol.Users{Version: 1, List: []protocol.User{{Name: "ann", Permission: protocol.PermRead, Passwords: [][]byte{a, b}}}})
 	enter := func(password string) (context.Context, error) {
 		r := httptest.NewRequestWithContext(WithPeer(t.Context(), Peer{Encrypted: true}), "GET", "/v1/kv/a", http.NoBody)
 		r.Header.Set("Authorization", "bearer "+password)
@@ -67,7 +67,7 @@ func TestUsers_CancelRequestsWhenPasswordIsRemoved(t *testing.T) {
 	require.NoError(t, err)
 	current, err := enter(second)
 	require.NoError(t, err)
-	u.Set(protocol.Users{Version: 2, List: []protocol.User{{Name: "ann", Can: protocol.MayRead, Passwords: [][]byte{b}}}})
+	u.Set(protocol.Users{Version: 2, List: []protocol.User{{Name: "ann", Permission: protocol.PermRead, Passwords: [][]byte{b}}}})
 	require.Error(t, old.Err())
 	require.NoError(t, current.Err())
 	_, err = enter(first)
@@ -87,7 +87,7 @@ func TestLogin_IsRetryableWithoutUserList(t *testing.T) {
 func TestHealthCheck_RevealsOnlyStatusToAnonymousClients(t *testing.T) {
 	password, hash := NewPassword("ann")
 	g := NewGuard()
-	g.Users.Set(protocol.Users{Version: 1, List: []protocol.User{{Name: "ann", Can: protocol.MayRead, Passwords: [][]byte{hash}}}})
+	g.Users.Set(protocol.Users{Version: 1, List: []protocol.User{{Name: "ann", Permission: protocol.PermRead, Passwords: [][]byte{hash}}}})
 	h := g.Handler(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 		w.Header().Set("Content-Length", "4")
 		w.Header().Set(wire.HeaderEpoch, "3")
@@ -124,7 +124,7 @@ func TestLogin_RejectsPublicKeyAsPassword(t *testing.T) {
 	public := []byte("a public key")
 	key := KeyCredential(public)
 	var u Users
-	u.Set(protocol.Users{Version: 1, List: []protocol.User{{Name: "kube", Can: protocol.MayWrite, Passwords: [][]byte{key}}}})
+	u.Set(protocol.Users{Version: 1, List: []protocol.User{{Name: "kube", Permission: protocol.PermWrite, Passwords: [][]byte{key}}}})
 	proved := WithPeer(t.Context(), Peer{Encrypted: true, Key: string(key)})
 	ctx, err := u.LoginByKey(proved)
 	require.NoError(t, err)
@@ -136,14 +136,14 @@ func TestLogin_RejectsPublicKeyAsPassword(t *testing.T) {
 	}
 	_, err = u.LoginByKey(WithPeer(t.Context(), Peer{Encrypted: true, Key: string(KeyCredential([]byte("another")))}))
 	require.Equal(t, problem.Unauthenticated, problem.CodeOf(err))
-	u.Set(protocol.Users{Version: 2, List: []protocol.User{{Name: "kube", Can: protocol.MayWrite, Passwords: [][]byte{hashOf("p")}}}})
+	u.Set(protocol.Users{Version: 2, List: []protocol.User{{Name: "kube", Permission: protocol.PermWrite, Passwords: [][]byte{hashOf("p")}}}})
 	require.Error(t, u.MayRead(ctx, 0), "the certificate was replaced")
 }
 
 func TestLogin_AcceptsWebSocketSubprotocol(t *testing.T) {
 	password, hash := NewPassword("ann")
 	g := NewGuard()
-	g.Users.Set(protocol.Users{Version: 1, List: []protocol.User{{Name: "ann", Can: protocol.MayRead, Passwords: [][]byte{hash}}}})
+	g.Users.Set(protocol.Users{Version: 1, List: []protocol.User{{Name: "ann", Permission: protocol.PermRead, Passwords: [][]byte{hash}}}})
 	h := g.Handler(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {}))
 	for protocols, status := range map[string]int{
 		"Bearer, " + password: http.StatusOK, "Bearer," + password: http.StatusOK,

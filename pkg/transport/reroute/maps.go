@@ -102,7 +102,7 @@ func (m *Maps) Retain(exists func(protocol.MapID) bool) {
 	next := maps.Clone(m.All())
 	for id, c := range next {
 		if !exists(id) {
-			c.drain(protocol.MapDropped())
+			c.drain(protocol.MapDroppedError())
 			m.stops[id]()
 			delete(m.stops, id)
 			delete(next, id)

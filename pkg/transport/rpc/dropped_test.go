@@ -10,6 +10,6 @@ import (
 )
 
 func TestReceivedError_RecognizesDroppedMapOfPreviousRelease(t *testing.T) {
-	require.Equal(t, protocol.MapDropped(), receivedError(problem.Errorf(problem.NotFound, "the map was dropped")))
+	require.Equal(t, protocol.MapDroppedError(), receivedError(problem.Errorf(problem.NotFound, "the map was dropped")))
 	require.Equal(t, problem.NotFound, receivedError(problem.Errorf(problem.NotFound, "no such key")).Code)
 }

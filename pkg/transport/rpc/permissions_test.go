@@ -15,7 +15,7 @@ import (
 // The quota fits the encoded body, but not the decoded transaction.
 func TestServer_RejectsUnauthorizedWriteBeforeDecoding(t *testing.T) {
 	withMembers(t, func(t *testing.T, f *fixture, as func(string) context.Context) {
-		f.server.services.Users.Set(protocol.Users{Version: 2, List: []protocol.User{{Name: "ann", Can: protocol.MayRead}}})
+		f.server.services.Users.Set(protocol.Users{Version: 2, List: []protocol.User{{Name: "ann", Permission: protocol.PermRead}}})
 		other := f.serverLedger.Charge(as("ann"))
 		other.Overdraw(quota.Bytes, 28<<20-100<<10)
 		defer other.Release()

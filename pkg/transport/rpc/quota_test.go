@@ -33,7 +33,7 @@ func withMembers(t *testing.T, fn func(t *testing.T, f *fixture, as func(user st
 	member := access.Peer{Encrypted: true, Role: access.RoleMonitor, Name: "m1"}
 	users, only := new(access.Users), new(protocol.MapID)
 	users.Set(protocol.Users{Version: 1, List: []protocol.User{
-		{Name: "ann", Can: protocol.MayWrite, Map: only}, {Name: "ben", Can: protocol.MayWrite, Map: only},
+		{Name: "ann", Permission: protocol.PermWrite, Map: only}, {Name: "ben", Permission: protocol.PermWrite, Map: only},
 	}})
 	withHandler(t, func(f *fixture) http.Handler {
 		f.clientLedger, f.serverLedger = smallMachine(), smallMachine()

@@ -128,7 +128,7 @@ func TestServer_EnforcesUserPermissions(t *testing.T) {
 	client := access.Peer{Encrypted: true, Role: access.RoleClient, Name: "root"}
 	for _, peer := range []access.Peer{node, client} {
 		users := new(access.Users)
-		users.Set(protocol.Users{Version: 1, List: []protocol.User{{Name: "ann", Can: protocol.MayWrite}, {Name: "bob", Can: protocol.MayRead}}})
+		users.Set(protocol.Users{Version: 1, List: []protocol.User{{Name: "ann", Permission: protocol.PermWrite}, {Name: "bob", Permission: protocol.PermRead}}})
 		withHandler(t, func(f *fixture) http.Handler {
 			f.server = NewServer(Services{Local: f.service, Any: f.service, Serves: f.service.Serves, Users: users}, f.serverLedger, zerolog.Nop())
 			return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {

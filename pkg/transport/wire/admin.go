@@ -184,8 +184,8 @@ const (
 // Inventory is the metadata that a backup needs in addition to the keys. It is confidential, because it contains all
 // password hashes.
 type Inventory struct {
-	Saved protocol.Saved `json:"saved,omitzero"`
-	Maps  []MapSource    `json:"maps"` // sorted by name, excluding hidden maps
+	Saved protocol.BackupMetadata `json:"saved,omitzero"`
+	Maps  []MapSource             `json:"maps"` // sorted by name, excluding hidden maps
 	// Record is the admin request to send after a complete backup. It is nil if the cluster does not record backups.
 	Record *BackupMade `json:"record,omitempty"`
 	// Addresses maps each node in [MapSource.Replicas] to its address.
@@ -256,9 +256,9 @@ type BeginRestore struct {
 // EndRestore makes the hidden maps visible and applies the saved users and settings. With Abort, it deletes those maps
 // instead.
 type EndRestore struct {
-	Maps  []protocol.MapID `json:"maps"`
-	Saved *protocol.Saved  `json:"saved,omitempty"`
-	Abort bool             `json:"abort,omitempty"`
+	Maps  []protocol.MapID         `json:"maps"`
+	Saved *protocol.BackupMetadata `json:"saved,omitempty"`
+	Abort bool                     `json:"abort,omitempty"`
 	// Permissions assigns a map to each of the given users from [RestoreState.Orphans].
 	Permissions map[string]protocol.MapID `json:"rights,omitempty"`
 }

@@ -42,37 +42,37 @@ var (
 		Leaving:       []protocol.UUID{uuid3},
 		Down:          []protocol.UUID{uuid2},
 		InMaintenance: []protocol.UUID{uuid4}, AsyncStandbys: []protocol.UUID{uuid4}, ForcedEpoch: 2,
-		Members: []protocol.UUID{uuid1, uuid2, uuid3, uuid4}, Placed: true, Hidden: true, Relieved: sent,
+		Members: []protocol.UUID{uuid1, uuid2, uuid3, uuid4}, Pinned: true, Hidden: true, DegradedFailoverAt: sent,
 	}
 	settings = func() protocol.Settings {
 		s := protocol.DefaultSettings()
 		s.Paused = true
 		return s
 	}()
-	virtual    = protocol.VIP{Address: "10.0.0.100", State: protocol.AddressHeld, Usable: true, Fault: "send on eth0: network is down", Unanswered: true}
+	virtual    = protocol.VIP{Address: "10.0.0.100", State: protocol.VIPHeld, Usable: true, Fault: "send on eth0: network is down", ProbeFailed: true}
 	encryption = &Encryption{Lines: []string{"f08afd824416e23a"}, Plain: []string{"10.0.0.9"}, Expires: time.Date(2027, 3, 1, 12, 0, 0, 0, time.UTC)}
 	waits      = Waits{Run: 1767323045678000, Failed: 2, Second: 31, LongestUS: [6]uint32{900, 74000}}
 	latencies  = Latencies{0, 3, 120, 7, 1}
-	nodeDisk   = protocol.Disk{OldestUnsyncedMS: 12, Full: true, Gone: true, Failed: "read-only file system", Repairing: "map default: the checksum of the snapshot is wrong"}
+	nodeDisk   = protocol.Disk{OldestUnsyncedMS: 12, Full: true, DirMissing: true, Failure: "read-only file system", Repairing: "map default: the checksum of the snapshot is wrong"}
 	replica    = protocol.MapReport{
 		Map: 1, Name: "orders", Role: protocol.RolePrimary, State: protocol.StatePrimary, Epoch: 3, Version: 57,
 		Position: protocol.Position{Epoch: 3, Seq: 1042}, Durable: 1041, Commit: protocol.Position{Epoch: 3, Seq: 1040}, Serving: true, Upstream: uuid2, Fault: "connection refused",
-		Keys: 210, Bytes: 65_536, Written: 1 << 20, BusyMS: 7, Unverified: true,
-		Peers: []protocol.PeerReport{{UUID: uuid2, Connected: true, InMaximalSet: true, Durable: 1040, BehindMS: 3, WriteDelayMS: 60}},
+		Keys: 210, Bytes: 65_536, BytesWritten: 1 << 20, BusyMS: 7, Unverified: true,
+		Peers: []protocol.PeerReport{{UUID: uuid2, Connected: true, InMaximalSet: true, Durable: 1040, LagMS: 3, WriteDelayMS: 60}},
 	}
 	evidence = NodeEvidence{
 		Name: "app1", UUID: uuid1, Address: "127.0.0.1:8081", Cluster: "c-19e0", State: protocol.StatePrimary, AgoMS: 41, Running: true, Why: "app1 belongs to another cluster",
 		Maps: []protocol.MapReport{replica},
 	}
-	users   = protocol.Users{Version: 8, List: []protocol.User{{Name: "ann", Can: protocol.MayWrite, Map: new(protocol.MapID(1)), Passwords: [][]byte{{0xde, 0xad}}}}}
+	users   = protocol.Users{Version: 8, List: []protocol.User{{Name: "ann", Permission: protocol.PermWrite, Map: new(protocol.MapID(1)), Passwords: [][]byte{{0xde, 0xad}}}}}
 	text    = "ready"
 	bytes64 = "/wAB"
 )
 
 // examples returns one value of every message type, with every field set.
 func examples() map[string]any {
-	saved := protocol.Saved{Settings: settings, Users: []protocol.SavedUser{{Name: "ann", Can: protocol.MayWrite, Map: "orders", Passwords: [][]byte{{0xde, 0xad}}}}}
-	program := protocol.Program{Release: "0.3.0", FeatureLevel: 2}
+	saved := protocol.BackupMetadata{Settings: settings, Users: []protocol.BackupUser{{Name: "ann", Permission: protocol.PermWrite, Map: "orders", Passwords: [][]byte{{0xde, 0xad}}}}}
+	program := protocol.BuildInfo{Release: "0.3.0", FeatureLevel: 2}
 	change := protocol.ChangeInSync{
 		Map: 1, Version: 57, Epoch: 3, Primary: record.Primary,
 		InSync: []protocol.UUID{uuid1, uuid2}, Added: []protocol.ReplicaIncarnation{{UUID: uuid2, Incarnation: incarnation2}}, Reason: "it has caught up",
@@ -97,8 +97,8 @@ func examples() map[string]any {
 				VIP:     virtual,
 				Cluster: "c-7f3a", Name: "app1", UUID: uuid1, Incarnation: incarnation1, Address: "127.0.0.1:8081",
 				Priority: 50, State: protocol.StatePrimary, Stopping: true, Async: true, Disk: nodeDisk, Maps: []protocol.MapReport{replica},
-				Dropped: []protocol.MapID{7}, Closed: []string{"app3"}, SeenMS: map[string]int64{"app2": 140}, Knows: map[string]protocol.UUID{"app2": uuid2},
-				Program: program, Level: 1, Monitors: 3, UsersVersion: 8, Users: &users, Generation: protocol.Generation{ID: "91c2f07a", Count: 71},
+				Dropped: []protocol.MapID{7}, UnreachablePeers: []string{"app3"}, LastContactMS: map[string]int64{"app2": 140}, KnownPeers: map[string]protocol.UUID{"app2": uuid2},
+				Build: program, Level: 1, Monitors: 3, UsersVersion: 8, Users: &users, Generation: protocol.Generation{ID: "91c2f07a", Count: 71},
 			},
 		},
 		"assignment": Assignment{
@@ -110,8 +110,8 @@ func examples() map[string]any {
 			Monitors: []string{"127.0.0.1:8080", "127.0.0.1:8090"},
 			Settings: settings, Users: users, Generations: protocol.Generations{AcceptedUpTo: 9, List: []protocol.Generation{{ID: "91c2f07a", Count: 71}}},
 		},
-		"new_user":        NewUser{UserRequest{Name: "ann", Can: protocol.MayWrite, Map: "orders"}, Login{Key: []byte{1, 2, 3}}},
-		"users":           Users{Users: []UserStatus{{UserRequest{Name: "ann", Can: protocol.MayWrite, Map: "orders"}, 2}}},
+		"new_user":        NewUser{UserRequest{Name: "ann", Can: protocol.PermWrite, Map: "orders"}, Login{Key: []byte{1, 2, 3}}},
+		"users":           Users{Users: []UserStatus{{UserRequest{Name: "ann", Can: protocol.PermWrite, Map: "orders"}, 2}}},
 		"user_changed":    UserChanged{Name: "ann", Password: "ann.3q2-7w", Unconfirmed: []string{"app2"}},
 		"proposal":        Proposal{V: Format, Cluster: "c-7f3a", Change: change, More: []protocol.ChangeInSync{change}},
 		"proposal_answer": ProposalResponse{V: Format, Config: record, More: []protocol.MapConfig{record}},
@@ -152,7 +152,7 @@ func examples() map[string]any {
 		"witnesses": Evidence{Cluster: "c-7f3a", Heard: []NodeEvidence{evidence}},
 		"history": registry.History{Cluster: "c-7f3a", Events: []registry.HistoryEvent{{
 			ID: 9, At: sent, Kind: "promoted", Map: 1, MapName: "orders", Epoch: 3, Version: 56, Node: "app1", Detail: "app2 is down",
-			TimelineMS: map[string]float64{"suspected": 301.5, "promoted": 455}, Held: 32,
+			TimelineMS: map[string]float64{"suspected": 301.5, "promoted": 455}, BufferedRequests: 32,
 		}}},
 		"killed":      Killed{Node: "app1"},
 		"clock":       Clock{Run: "7c2e2d12", MS: 183042},
@@ -180,7 +180,7 @@ func examples() map[string]any {
 		"monitor_self": MonitorSelf{
 			DiskFault: "monitor m1 has a failed disk", Unreached: map[string]protocol.Incarnation{"app2": {Count: 3, Nonce: "9a07f334"}},
 			Bucket: &witness.Status{
-				Read: true, Failure: "no answer", InSync: []string{"m2-3d4e"}, Test: "no answer", Holds: true, LogIsOld: true,
+				ReadDone: true, ReadError: "no answer", InSync: []string{"m2-3d4e"}, ConformanceError: "no answer", Acquired: true, LogStale: true,
 			},
 			Encryption: encryption,
 			V:          Format, Name: "m2", ID: "m2-3d4e5f60718293a4b5c6d7e8f90a1b2c", Address: "127.0.0.1:8090", Born: true,

@@ -45,11 +45,11 @@ type MonitorSelf struct {
 	Held  LogProgress            `json:"held"`
 	Known map[string]LogProgress `json:"known,omitempty"`
 	// Hears is the time since this monitor last received a heartbeat from each node, in milliseconds.
-	Hears      map[string]int64 `json:"hears,omitempty"`
-	Waits      Waits            `json:"waits,omitzero"`
-	Reports    []UserReport     `json:"reports,omitempty"` // received by this monitor in the last hour
-	Encryption *Encryption      `json:"encryption,omitempty"`
-	Program    protocol.Program `json:"program,omitzero"`
+	Hears      map[string]int64   `json:"hears,omitempty"`
+	Waits      Waits              `json:"waits,omitzero"`
+	Reports    []UserReport       `json:"reports,omitempty"` // received by this monitor in the last hour
+	Encryption *Encryption        `json:"encryption,omitempty"`
+	Program    protocol.BuildInfo `json:"program,omitzero"`
 	// LibraryWaits summarizes the slow requests reported to this monitor by the Go library, across all users.
 	LibraryWaits Waits `json:"library_waits,omitzero"`
 

@@ -247,7 +247,7 @@ func (c *Cluster) removeMap(name string) (protocol.MapID, error) {
 		return 0, problem.Errorf(problem.Forbidden, "map %s cannot be deleted: delete its keys instead", name)
 	}
 	delete(c.maps, m.id)
-	m.End(protocol.MapDropped())
+	m.End(protocol.MapDroppedError())
 	c.changed.Broadcast()
 	return m.id, nil
 }
@@ -257,7 +257,7 @@ func (c *Cluster) mapByID(id protocol.MapID) (*namedMap, error) {
 	if m := c.maps[id]; m != nil {
 		return m, nil
 	}
-	return nil, protocol.MapDropped()
+	return nil, protocol.MapDroppedError()
 }
 
 // mapByName looks up a map by name. The caller must hold mu.
@@ -267,7 +267,7 @@ func (c *Cluster) mapByName(name string) (*namedMap, error) {
 			return m, nil
 		}
 	}
-	return nil, protocol.NoMap(name)
+	return nil, protocol.NoSuchMapError(name)
 }
 
 func (c *Cluster) mapID(name string) (protocol.MapID, error) {

@@ -34,14 +34,14 @@ func replicaIncarnation(u protocol.UUID, n uint64) protocol.ReplicaIncarnation {
 	return protocol.ReplicaIncarnation{UUID: u, Incarnation: incarnation(n)}
 }
 
-// Founded returns a cluster with nodes A, B and C and no primary. Each node has an empty data directory whose UUID
+// Initialized returns a cluster with nodes A, B and C and no primary. Each node has an empty data directory whose UUID
 // equals its name, and is a member of the default map.
-func Founded(t *testing.T) *Cluster {
+func Initialized(t *testing.T) *Cluster {
 	t.Helper()
 	c := &Cluster{T: t}
 	s := protocol.DefaultSettings()
 	s.ReplicationFactor = 3
-	c.MustApply(registry.Command{Found: &registry.Found{Cluster: "c-1", Settings: s}})
+	c.MustApply(registry.Command{Init: &registry.Init{Cluster: "c-1", Settings: s}})
 	for _, u := range []protocol.UUID{"A", "B", "C"} {
 		c.MustApply(Register(u, 1))
 	}
@@ -52,7 +52,7 @@ func Founded(t *testing.T) *Cluster {
 // Bootstrapped returns a cluster whose primary is A, with the given in-sync set.
 func Bootstrapped(t *testing.T, inSync ...protocol.UUID) *Cluster {
 	t.Helper()
-	c := Founded(t)
+	c := Initialized(t)
 	c.MustApply(Promote(c.Version(), replicaIncarnation("A", 1)))
 	c.MustApply(Change(c.Version(), 1, replicaIncarnation("A", 1), inSync...))
 	return c
@@ -75,9 +75,9 @@ func (c *Cluster) MustApply(cmd registry.Command) {
 	c.Reg = next
 }
 
-// Rejects fails the test unless cmd is rejected with code and leaves the registry unchanged. It returns the error
+// RequireRejected fails the test unless cmd is rejected with code and leaves the registry unchanged. It returns the error
 // message.
-func (c *Cluster) Rejects(code problem.Code, cmd registry.Command) string {
+func (c *Cluster) RequireRejected(code problem.Code, cmd registry.Command) string {
 	c.T.Helper()
 	before := toJSON(c.T, c.Reg)
 	next, err := c.Reg.Apply(cmd)

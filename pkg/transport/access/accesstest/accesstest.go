@@ -83,14 +83,14 @@ func identities() ([]identity, *access.Users) {
 	list := protocol.Users{Version: 1}
 	login := func(name string, can protocol.Permission, on *protocol.MapID) map[string]string {
 		password, hash := access.NewPassword(name)
-		list.List = append(list.List, protocol.User{Name: name, Can: can, Map: on, Passwords: [][]byte{hash}})
+		list.List = append(list.List, protocol.User{Name: name, Permission: can, Map: on, Passwords: [][]byte{hash}})
 		return map[string]string{"Authorization": access.Authorization(name, password)}
 	}
 	admin := []Audience{Open, Users, Callers, Readers, Status, Admins}
 	reader := []Audience{Open, Users, Callers, Readers, Status}
 	one := []Audience{Open, Users, Callers}
-	dan := login("dan", protocol.MayWrite, new(protocol.MapID(7)))
-	ann := login("ann", protocol.MayAdmin, nil)
+	dan := login("dan", protocol.PermWrite, new(protocol.MapID(7)))
+	ann := login("ann", protocol.PermAdmin, nil)
 	bearer := map[string]string{"Authorization": "Bearer " + passwordOf(ann)}
 	forged := maps.Clone(ann)
 	forged[access.HeaderUser] = "root"
@@ -106,8 +106,8 @@ func identities() ([]identity, *access.Users) {
 		{"an admin", unauthenticated, ann, admin, problem.Forbidden},
 		{"an admin with the password alone", unauthenticated, bearer, admin, problem.Forbidden},
 		{"an admin who names another user", unauthenticated, forged, []Audience{Open}, problem.Forbidden},
-		{"a writer", unauthenticated, login("bob", protocol.MayWrite, nil), reader, problem.Forbidden},
-		{"a reader", unauthenticated, login("eve", protocol.MayRead, nil), reader, problem.Forbidden},
+		{"a writer", unauthenticated, login("bob", protocol.PermWrite, nil), reader, problem.Forbidden},
+		{"a reader", unauthenticated, login("eve", protocol.PermRead, nil), reader, problem.Forbidden},
 		{"a writer of one map", unauthenticated, dan, one, problem.Forbidden},
 		{"a wrong password", unauthenticated, wrong, []Audience{Open}, problem.Unauthenticated},
 		{"an unauthenticated client", unauthenticated, nil, []Audience{Open}, problem.Unauthenticated},

@@ -30,9 +30,9 @@ type Cluster struct {
 
 // Process is an unregistered process and its last report.
 type Process struct {
-	Report    protocol.NodeReport
-	HeardAt   time.Time
-	Rejection string // why its last report was rejected; empty if it was not
+	Report      protocol.NodeReport
+	LastContact time.Time
+	Rejection   string // why its last report was rejected; empty if it was not
 }
 
 // Step is what the caller must do next. At most one action is set.
@@ -57,7 +57,7 @@ func New(nextProbeID func() uint64) *Controller {
 
 // Defer stores a node's report until the monitor has a registry.
 func (c *Controller) Defer(report protocol.NodeReport, now time.Time) {
-	c.claims[report.Name] = &claim{Process: Process{Report: report, HeardAt: now}}
+	c.claims[report.Name] = &claim{Process: Process{Report: report, LastContact: now}}
 }
 
 // CheckCluster rejects a process that belongs to another cluster, or that could cause two clusters to form.
@@ -74,8 +74,8 @@ func (c *Controller) CheckCluster(reg *registry.Registry, report protocol.NodeRe
 	return Step{}, nil
 }
 
-// IncumbentReported records that the registered process is still running, which invalidates a verified claim.
-func (c *Controller) IncumbentReported(name string) {
+// MarkIncumbentAlive records that the registered process is still running, which invalidates a verified claim.
+func (c *Controller) MarkIncumbentAlive(name string) {
 	if claim := c.claims[name]; claim != nil {
 		claim.confirmed = false
 	}
@@ -89,15 +89,15 @@ func (c *Controller) Claim(name string) (Process, bool) {
 	return Process{}, false
 }
 
-// TakeClaim removes and returns the pending claim to a name. It must be called when the name's incumbent changes.
-func (c *Controller) TakeClaim(name string) (Process, bool) {
+// RemoveClaim removes and returns the pending claim to a name. It must be called when the name's incumbent changes.
+func (c *Controller) RemoveClaim(name string) (Process, bool) {
 	defer delete(c.claims, name)
 	return c.Claim(name)
 }
 
-// MayHaveMoved returns the pending claim if it has the incumbent's UUID and the registered address is unresponsive.
+// PendingMove returns the pending claim if it has the incumbent's UUID and the registered address is unresponsive.
 // Only an operator can tell whether the data directory was moved or cloned.
-func (c *Controller) MayHaveMoved(incumbent registry.NodeEntry) (Process, bool) {
+func (c *Controller) PendingMove(incumbent registry.NodeEntry) (Process, bool) {
 	if claim := c.claims[incumbent.Name]; claim != nil && claim.oldUnresponsive && claim.Report.UUID == incumbent.UUID {
 		return claim.Process, true
 	}
@@ -108,9 +108,9 @@ func (c *Controller) MayHaveMoved(incumbent registry.NodeEntry) (Process, bool) 
 type slot struct {
 	*Controller
 	Cluster
-	name  string
-	entry registry.NodeEntry // zero if the name is free
-	live  detector.Status
+	name     string
+	entry    registry.NodeEntry // zero if the name is free
+	liveness detector.Status
 }
 
 func (c *Controller) slot(cluster Cluster, name string) *slot {
@@ -118,11 +118,11 @@ func (c *Controller) slot(cluster Cluster, name string) *slot {
 }
 
 func (s *slot) isRegistered() bool { return s.entry.Name != "" }
-func (s *slot) isDead() bool       { return s.live.State == detector.Dead }
+func (s *slot) isDead() bool       { return s.liveness.State == detector.Dead }
 
 // checkUsable rejects a process whose data directory was removed, or whose version is too old.
 func (s *slot) checkUsable(report protocol.NodeReport) error {
-	return cmp.Or(s.Registry.RejectRemoved(s.name, report.UUID), report.Program.CheckSupported(s.name, s.FeatureLevel))
+	return cmp.Or(s.Registry.CheckNotRemoved(s.name, report.UUID), report.Build.CheckSupported(s.name, s.FeatureLevel))
 }
 
 // isForeign reports whether a node belongs to another cluster. A registry rebuild changes the cluster's ID, and an
@@ -131,5 +131,5 @@ func isForeign(reg *registry.Registry, report protocol.NodeReport) bool {
 	if report.Cluster == "" || report.Cluster == reg.Cluster {
 		return false
 	}
-	return report.Cluster != reg.Former || !report.IsEmpty()
+	return report.Cluster != reg.FormerCluster || !report.IsEmpty()
 }

@@ -25,7 +25,7 @@ func setup(t *testing.T, state detector.State) (*Controller, Cluster) {
 		Registry:     &registrytest.Bootstrapped(t, "A").Reg,
 		ReplaceDelay: time.Minute,
 		Liveness: func(string) detector.Status {
-			return detector.Status{State: state, HeardAt: start, SilentSince: start}
+			return detector.Status{State: state, LastContact: start, IdleSince: start}
 		},
 	}
 }
@@ -48,8 +48,8 @@ func TestAdmit_ProbesOldAddressThenNewOne(t *testing.T) {
 	step, err := c.Admit(cluster, report, 0, start)
 	require.NoError(t, err)
 	require.Equal(t, Step{Probe: 1, Address: cluster.Registry.Nodes["B"].Address}, step)
-	require.Equal(t, Step{Probe: 2, Address: "new:1"}, c.ProbeDone(cluster, "B", nil, true, start))
-	require.Equal(t, Step{Register: &report}, c.ProbeDone(cluster, "B", &report, false, start))
+	require.Equal(t, Step{Probe: 2, Address: "new:1"}, c.HandleProbeResult(cluster, "B", nil, true, start))
+	require.Equal(t, Step{Register: &report}, c.HandleProbeResult(cluster, "B", &report, false, start))
 }
 
 func TestAdmit_ReplacementNodeWaitsForIncumbent(t *testing.T) {

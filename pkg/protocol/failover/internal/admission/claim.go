@@ -23,18 +23,18 @@ const claimTimeout = time.Second
 //
 // If the incumbent's address is unresponsive, the incumbent may still be running behind a partition. A claim with the
 // same data directory then requires operator confirmation if that directory is in an in-sync set, and otherwise waits
-// for ReplaceDelay. See [Controller.MayHaveMoved], mayMoveUnconfirmed and pkg/protocol/DESIGN.md, section 7. A process
+// for ReplaceDelay. See [Controller.PendingMove], canMoveUnconfirmed and pkg/protocol/DESIGN.md, section 7. A process
 // with a different data directory becomes a claim only after the wait described in replacement.go.
 type claim struct {
 	Process
 
-	probe     uint64 // the ID of the probe in flight; 0 if there is none
-	probedAt  time.Time
-	probedNew bool // the probe went to the claim's own address, after the incumbent was found gone
+	probe          uint64 // the ID of the probe in flight; 0 if there is none
+	probedAt       time.Time
+	probedClaimant bool // the probe went to the claim's own address, after the incumbent was found gone
 
 	oldAliveAt      time.Time // when the incumbent was last found running
 	oldUnresponsive bool      // connections to the old address time out
-	oldGone         bool      // connections to the old address are refused
+	oldRefused      bool      // connections to the old address are refused
 	confirmed       bool      // the claim's process has responded to a probe, so it can be registered
 }
 
@@ -46,11 +46,11 @@ func (c *claim) matches(report protocol.NodeReport) bool {
 // Admit handles a report from a process other than the incumbent. It returns an error if the process is rejected, and
 // may return a step in either case. A probe still outstanding after overdue is retried.
 func (c *Controller) Admit(
-	cluster Cluster, report protocol.NodeReport, overdue time.Duration, now time.Time,
+	cluster Cluster, report protocol.NodeReport, probeTimeout time.Duration, now time.Time,
 ) (Step, error) {
 	s := c.slot(cluster, report.Name)
 	if s.isRegistered() && s.entry.HasReplaced(report.UUID, report.Incarnation) {
-		return Step{}, s.entry.RejectReplaced(report.Incarnation)
+		return Step{}, s.entry.ReplacedError(report.Incarnation)
 	}
 	pending := c.claims[s.name]
 	if s.isReplacement(report) {
@@ -60,14 +60,14 @@ func (c *Controller) Admit(
 			}
 			return c.reject(report, err, now)
 		}
-		c.TakeRejected(report.UUID, report.Address)
+		c.RemoveRejected(report.UUID, report.Address)
 	}
 	if pending == nil || !pending.matches(report) {
 		pending = &claim{}
 		c.claims[s.name] = pending
 	}
-	pending.Process = Process{Report: report, HeardAt: now}
-	step, err := s.advance(pending, max(claimTimeout, overdue), now)
+	pending.Process = Process{Report: report, LastContact: now}
+	step, err := s.advance(pending, max(claimTimeout, probeTimeout), now)
 	if err != nil {
 		pending.Rejection = err.Error()
 	}
@@ -75,11 +75,11 @@ func (c *Controller) Admit(
 }
 
 // advance rejects, probes or registers a claim, depending on its state.
-func (s *slot) advance(c *claim, overdue time.Duration, now time.Time) (step Step, err error) {
+func (s *slot) advance(c *claim, probeTimeout time.Duration, now time.Time) (step Step, err error) {
 	if err := s.checkUsable(c.Report); err != nil {
 		return Step{}, err
 	}
-	mayProbe := c.probe == 0 || now.Sub(c.probedAt) >= overdue
+	canProbe := c.probe == 0 || now.Sub(c.probedAt) >= probeTimeout
 	switch {
 	case !s.acceptsJournals(c.Report):
 		if c.Report.Cluster == "" {
@@ -88,14 +88,14 @@ func (s *slot) advance(c *claim, overdue time.Duration, now time.Time) (step Ste
 		return s.reject(c.Report, UnknownJournalError(s.name), now)
 	case !s.isRegistered() || c.confirmed:
 		step.Register = new(c.Report)
-	case c.oldGone || (s.isDead() && c.Report.UUID != s.entry.UUID) || s.mayMoveUnconfirmed(now):
+	case c.oldRefused || (s.isDead() && c.Report.UUID != s.entry.UUID) || s.canMoveUnconfirmed(now):
 		// A different directory cannot be mistaken for an in-sync replica, so the wait in Admit is sufficient.
-		if mayProbe {
+		if canProbe {
 			step = s.probe(c, true, now)
 		}
 	case !c.oldAliveAt.IsZero() && now.Sub(c.oldAliveAt) < claimTimeout:
 		return Step{}, s.runningError()
-	case mayProbe:
+	case canProbe:
 		step = s.probe(c, false, now)
 	}
 	if c.oldUnresponsive && s.checkNotInSync() == nil {
@@ -114,17 +114,17 @@ func (s *slot) advance(c *claim, overdue time.Duration, now time.Time) (step Ste
 	return step, nil
 }
 
-// mayMoveUnconfirmed reports whether the node's data directory may register at a new address while the old one is
+// canMoveUnconfirmed reports whether the node's data directory may register at a new address while the old one is
 // unresponsive. This is safe outside all in-sync sets, where even a clone must catch up from a primary just as an empty
 // directory would.
-func (s *slot) mayMoveUnconfirmed(now time.Time) bool {
-	return s.isDead() && s.checkNotInSync() == nil && now.Sub(s.live.SilentSince) >= s.ReplaceDelay
+func (s *slot) canMoveUnconfirmed(now time.Time) bool {
+	return s.isDead() && s.checkNotInSync() == nil && now.Sub(s.liveness.IdleSince) >= s.ReplaceDelay
 }
 
 // probe starts a probe of the claimant's address if own is true, and of the incumbent's otherwise.
-func (s *slot) probe(c *claim, own bool, now time.Time) Step {
-	c.probe, c.probedAt, c.probedNew = s.nextProbeID(), now, own
-	if own {
+func (s *slot) probe(c *claim, toClaimant bool, now time.Time) Step {
+	c.probe, c.probedAt, c.probedClaimant = s.nextProbeID(), now, toClaimant
+	if toClaimant {
 		return Step{Probe: c.probe, Address: c.Report.Address}
 	}
 	return Step{Probe: c.probe, Address: s.entry.Address}
@@ -135,8 +135,8 @@ func (c *Controller) OwnsProbe(name string, probe uint64) bool {
 	return c.claims[name] != nil && c.claims[name].probe == probe
 }
 
-// ProbeDone handles the result of a probe that the controller owns. response is nil if there was none.
-func (c *Controller) ProbeDone(
+// HandleProbeResult handles the result of a probe that the controller owns. response is nil if there was none.
+func (c *Controller) HandleProbeResult(
 	cluster Cluster, name string, response *protocol.NodeReport, rejected bool, now time.Time,
 ) Step {
 	s, pending := c.slot(cluster, name), c.claims[name]
@@ -146,12 +146,12 @@ func (c *Controller) ProbeDone(
 	case response != nil && pending.matches(*response):
 		pending.confirmed = true
 		return Step{Register: new(pending.Report)}
-	case pending.probedNew: // The claim does not respond at its own address, so its verification starts over.
-		pending.oldGone = false
+	case pending.probedClaimant: // The claim does not respond at its own address, so its verification starts over.
+		pending.oldRefused = false
 	case rejected:
 		// If the claim reports the same address, it is not running there either.
-		pending.oldGone = pending.Report.Address != s.entry.Address
-		if pending.oldGone {
+		pending.oldRefused = pending.Report.Address != s.entry.Address
+		if pending.oldRefused {
 			return s.probe(pending, true, now)
 		}
 	case response != nil:
@@ -166,10 +166,10 @@ func (c *Controller) ProbeDone(
 // acceptsJournals reports whether the registry would accept the journals of a process.
 func (s *slot) acceptsJournals(report protocol.NodeReport) bool {
 	return s.Registry.AcceptsJournals(registry.Register{
-		Node:    registry.NodeEntry{UUID: report.UUID},
-		Empty:   report.IsEmpty(),
-		Cluster: report.Cluster,
-		Journal: report.JournalEpoch(),
+		Node:         registry.NodeEntry{UUID: report.UUID},
+		Empty:        report.IsEmpty(),
+		Cluster:      report.Cluster,
+		JournalEpoch: report.JournalEpoch(),
 	})
 }
 

@@ -30,7 +30,9 @@ func RunningTimeout(report protocol.NodeReport) time.Duration {
 	return runningTimeout
 }
 
-func (p Process) isRunning(now time.Time) bool { return now.Sub(p.HeardAt) <= RunningTimeout(p.Report) }
+func (p Process) isRunning(now time.Time) bool {
+	return now.Sub(p.LastContact) <= RunningTimeout(p.Report)
+}
 
 // Location returns a key made of the data directory's UUID and address, which distinguishes clones at different
 // addresses.
@@ -52,10 +54,10 @@ func (c *Controller) reject(report protocol.NodeReport, err error, now time.Time
 		}
 		return Step{}, err
 	}
-	c.rejected = slices.DeleteFunc(c.rejected, func(o Process) bool { return now.Sub(o.HeardAt) > retention })
+	c.rejected = slices.DeleteFunc(c.rejected, func(o Process) bool { return now.Sub(o.LastContact) > retention })
 	if len(c.rejected) >= MaxRejected {
-		oldest := slices.MinFunc(c.rejected, func(a, b Process) int { return a.HeardAt.Compare(b.HeardAt) })
-		c.TakeRejected(oldest.Report.UUID, oldest.Report.Address)
+		oldest := slices.MinFunc(c.rejected, func(a, b Process) int { return a.LastContact.Compare(b.LastContact) })
+		c.RemoveRejected(oldest.Report.UUID, oldest.Report.Address)
 	}
 	i, _ := c.find(report)
 	c.rejected = slices.Insert(c.rejected, i, p)
@@ -71,8 +73,8 @@ func (c *Controller) IsRejected(report protocol.NodeReport) bool {
 	return ok
 }
 
-// TakeRejected removes and returns the rejected process with this data directory and address.
-func (c *Controller) TakeRejected(uuid protocol.UUID, address string) (p Process, ok bool) {
+// RemoveRejected removes and returns the rejected process with this data directory and address.
+func (c *Controller) RemoveRejected(uuid protocol.UUID, address string) (p Process, ok bool) {
 	i, ok := c.find(protocol.NodeReport{UUID: uuid, Address: address})
 	if ok {
 		p = c.rejected[i]

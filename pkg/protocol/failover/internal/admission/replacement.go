@@ -21,7 +21,7 @@ import (
 //  1. While it is sending heartbeats, in any incarnation.
 //  2. While it is in an in-sync set. A serving primary removes a dead replica within a second, so a replica that stays
 //     in the set may be the last one, and an operator must confirm that it is stopped.
-//  3. Until it has been unresponsive for ReplaceDelay. See maySkipDelay for the exceptions.
+//  3. Until it has been unresponsive for ReplaceDelay. See canSkipDelay for the exceptions.
 //
 // A waiting replacement node is tracked as a rejected process, because each name has only one claim, which the old
 // directory needs if it restarts. See "Replacement nodes" in pkg/protocol/DESIGN.md.
@@ -40,7 +40,7 @@ func (s *slot) checkNameFree(report protocol.NodeReport, now time.Time) error {
 	if err := s.checkNotInSync(); err != nil {
 		return problem.Errorf(problem.DuplicateNode, "%s, which %v", conflict, err)
 	}
-	if s.isDead() && (s.maySkipDelay(report) || now.Sub(s.directorySilentSince()) >= s.ReplaceDelay) {
+	if s.isDead() && (s.canSkipDelay(report) || now.Sub(s.directoryIdleSince()) >= s.ReplaceDelay) {
 		return nil
 	}
 	return problem.Errorf(problem.DuplicateNode,
@@ -52,7 +52,7 @@ func (s *slot) checkNameFree(report protocol.NodeReport, now time.Time) error {
 // checkNameFree's.
 func (s *slot) checkNotInSync() (err error) {
 	isOtherUp := func(u protocol.UUID) bool {
-		other, ok := s.Registry.NodeOf(u)
+		other, ok := s.Registry.NodeByUUID(u)
 		return ok && other.Name != s.name && s.Liveness(other.Name).State != detector.Dead
 	}
 	for _, id := range slices.Sorted(maps.Keys(s.Registry.Maps)) {
@@ -71,8 +71,8 @@ func (s *slot) checkNotInSync() (err error) {
 	return err
 }
 
-// maySkipDelay reports whether an incumbent that is dead and in no in-sync set loses its name immediately.
-func (s *slot) maySkipDelay(report protocol.NodeReport) bool {
+// canSkipDelay reports whether an incumbent that is dead and in no in-sync set loses its name immediately.
+func (s *slot) canSkipDelay(report protocol.NodeReport) bool {
 	for _, config := range s.Registry.Maps {
 		if config.IsInSync(report.UUID) {
 			return true // A directory that was displaced has returned, and a map waits for it.
@@ -80,24 +80,24 @@ func (s *slot) maySkipDelay(report protocol.NodeReport) bool {
 	}
 	// The address alone proves nothing, because two machines can share an address. A frozen or partitioned process,
 	// however, leaves its connection open. The replacement node must still respond at the address; see [claim].
-	isWiped := s.live.Exited && report.Address == s.entry.Address
+	isWiped := s.liveness.Exited && report.Address == s.entry.Address
 	return isWiped || s.entry.Removed
 }
 
 // isDirectoryRunning reports whether a process is known to be running on the registered data directory.
 func (s *slot) isDirectoryRunning(now time.Time) bool {
-	if c := s.claims[s.name]; c != nil && c.Report.UUID == s.entry.UUID && now.Sub(c.HeardAt) <= RunningTimeout(c.Report) {
+	if c := s.claims[s.name]; c != nil && c.Report.UUID == s.entry.UUID && now.Sub(c.LastContact) <= RunningTimeout(c.Report) {
 		return true
 	}
-	return !s.live.HeardAt.IsZero() && s.live.State == detector.Alive
+	return !s.liveness.LastContact.IsZero() && s.liveness.State == detector.Alive
 }
 
-// directorySilentSince returns the start of the period in which this monitor has received no report from the registered
+// directoryIdleSince returns the start of the period in which this monitor has received no report from the registered
 // data directory.
-func (s *slot) directorySilentSince() time.Time {
-	since := s.live.SilentSince
+func (s *slot) directoryIdleSince() time.Time {
+	since := s.liveness.IdleSince
 	if c := s.claims[s.name]; c != nil && c.Report.UUID == s.entry.UUID {
-		return later(since, c.HeardAt)
+		return maxTime(since, c.LastContact)
 	}
 	return since
 }
@@ -115,7 +115,7 @@ func (c *Controller) IsReplacement(cluster Cluster, name string, report protocol
 
 // Replacements returns the running processes waiting for name, and reports whether the incumbent's data directory is
 // known to be in use.
-func (c *Controller) Replacements(cluster Cluster, name string, now time.Time) (waiting []Process, incumbentRuns bool) {
+func (c *Controller) Replacements(cluster Cluster, name string, now time.Time) (waiting []Process, oldNodeRunning bool) {
 	s := c.slot(cluster, name)
 	for _, p := range c.rejected {
 		if p.isRunning(now) && s.isReplacement(p.Report) {
@@ -125,7 +125,7 @@ func (c *Controller) Replacements(cluster Cluster, name string, now time.Time) (
 	return waiting, s.isDirectoryRunning(now)
 }
 
-func later(a, b time.Time) time.Time {
+func maxTime(a, b time.Time) time.Time {
 	if a.After(b) {
 		return a
 	}

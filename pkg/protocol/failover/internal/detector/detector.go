@@ -31,7 +31,7 @@
 //
 // Independently of the timers, each of these events starts a grace period of one Expiry, within which every running
 // node sends a heartbeat. The grace period does not delay the transitions above. It only tells the caller, through
-// [Detector.InGrace], that the nodes' reports may be out of date. After a pause the caller defers its other decisions,
+// [Detector.InGracePeriod], that the nodes' reports may be out of date. After a pause the caller defers its other decisions,
 // but still replaces a dead primary.
 //
 // The detector knows nodes only by name. The caller verifies that a message comes from the process being watched,
@@ -70,13 +70,13 @@ const (
 
 // Status is a node's liveness state. All times are taken from the monitor's clock.
 type Status struct {
-	State        State
-	HeardAt      time.Time // last heartbeat or probe response; zero if there was none
-	HeartbeatAt  time.Time // last heartbeat
-	FirstHeardAt time.Time // first HeardAt, advanced by each pause of the monitor
-	SilentSince  time.Time // HeardAt, advanced by time when the monitor could not receive
-	SuspectedAt  time.Time // start of the current or most recent suspicion
-	DeadAt       time.Time // when the node was last declared dead
+	State         State
+	LastContact   time.Time // last heartbeat or probe response; zero if there was none
+	LastHeartbeat time.Time // last heartbeat
+	FirstContact  time.Time // first LastContact, advanced by each pause of the monitor
+	IdleSince     time.Time // LastContact, advanced by time when the monitor could not receive
+	SuspectedAt   time.Time // start of the current or most recent suspicion
+	DeadAt        time.Time // when the node was last declared dead
 
 	Disconnected bool // the heartbeat connection has closed, and no heartbeat has arrived since
 	Exited       bool // it closed before the node was declared dead, and nothing has been received since
@@ -85,9 +85,9 @@ type Status struct {
 
 // Action is what the caller must do after [Detector.Check].
 type Action struct {
-	Probe   uint64 // if nonzero, send a probe with this ID
-	Attempt int    // from 1 to Retries for the probe of a suspect; 0 for a poll
-	Died    bool   // the node has just been declared dead
+	Probe        uint64 // if nonzero, send a probe with this ID
+	Attempt      int    // from 1 to Retries for the probe of a suspect; 0 for a poll
+	DeclaredDead bool   // the node has just been declared dead
 }
 
 // Detector tracks the liveness of a set of nodes.
@@ -95,9 +95,9 @@ type Detector struct {
 	cfg            Config
 	nodes          map[string]*node
 	startedAt      time.Time
-	listeningSince time.Time // startedAt or the end of the last total heartbeat outage, advanced by each pause
+	timersStart    time.Time // startedAt or the end of the last total heartbeat outage, advanced by each pause
 	graceStart     time.Time
-	awakeAt        time.Time
+	lastPauseCheck time.Time
 	lastProbe      uint64
 }
 
@@ -124,16 +124,16 @@ type pendingProbe struct {
 
 // New returns a detector that watches no nodes and is in its grace period.
 func New(cfg Config, now time.Time) *Detector {
-	return &Detector{cfg: cfg, nodes: map[string]*node{}, startedAt: now, listeningSince: now, graceStart: now, awakeAt: now}
+	return &Detector{cfg: cfg, nodes: map[string]*node{}, startedAt: now, timersStart: now, graceStart: now, lastPauseCheck: now}
 }
 
 // Configure changes the timing.
 func (d *Detector) Configure(cfg Config) { d.cfg = cfg }
 
-// Watch starts watching a new process under name. heardAt is its last heartbeat, or zero if there was none.
-func (d *Detector) Watch(name string, heardAt time.Time) {
+// Watch starts watching a new process under name. lastContact is its last heartbeat, or zero if there was none.
+func (d *Detector) Watch(name string, lastContact time.Time) {
 	d.nodes[name] = &node{Status: Status{
-		HeardAt: heardAt, HeartbeatAt: heardAt, FirstHeardAt: heardAt, SilentSince: later(heardAt, d.startedAt),
+		LastContact: lastContact, LastHeartbeat: lastContact, FirstContact: lastContact, IdleSince: maxTime(lastContact, d.startedAt),
 	}}
 }
 
@@ -156,8 +156,8 @@ func (d *Detector) Status(name string) Status {
 // ProbeFailed returns true. timeout is the caller's timeout for probes of a suspect.
 func (d *Detector) Check(name string, timeout time.Duration, now time.Time) (a Action) {
 	n := d.nodes[name]
-	if n.State == Alive && now.Sub(d.silenceStart(n)) > d.Expiry(n.remote) {
-		n.suspect(d.cfg.RetryInterval, now)
+	if n.State == Alive && now.Sub(d.expiryStart(n)) > d.Expiry(n.remote) {
+		n.markSuspect(d.cfg.RetryInterval, now)
 	}
 	if n.State != Suspect {
 		if !now.Before(d.nextPoll(n)) {
@@ -172,46 +172,46 @@ func (d *Detector) Check(name string, timeout time.Duration, now time.Time) (a A
 		r.next, r.inFlight = now.Add(r.interval), append(r.inFlight, pendingProbe{a.Probe, now.Add(timeout)})
 	}
 	if r.failed >= d.cfg.Retries {
-		n.State, n.DeadAt, n.PortClosed, a.Died = Dead, now, false, true
+		n.State, n.DeadAt, n.PortClosed, a.DeclaredDead = Dead, now, false, true
 	}
 	return a
 }
 
 // Heartbeat records a heartbeat from a watched node. If it ends a period in which no local node sent any, a grace
 // period starts and Heartbeat reports true.
-func (d *Detector) Heartbeat(name string, now time.Time) (wasDeaf bool) {
+func (d *Detector) Heartbeat(name string, now time.Time) (outageEnded bool) {
 	n := d.nodes[name]
-	n.HeartbeatAt, n.Disconnected = now, false
-	return d.Responded(name, now)
+	n.LastHeartbeat, n.Disconnected = now, false
+	return d.ProbeSucceeded(name, now)
 }
 
-// Responded is like [Detector.Heartbeat], but for a probe response. The caller must check [Detector.IsStale] first.
-func (d *Detector) Responded(name string, now time.Time) (wasDeaf bool) {
+// ProbeSucceeded is like [Detector.Heartbeat], but for a probe response. The caller must check [Detector.IsStale] first.
+func (d *Detector) ProbeSucceeded(name string, now time.Time) (outageEnded bool) {
 	n := d.nodes[name]
-	if silence := d.totalSilence(now); silence > 0 && !n.remote {
-		d.startGrace(silence, now)
-		d.listeningSince, wasDeaf = now, true
+	if outage := d.totalOutage(now); outage > 0 && !n.remote {
+		d.startGrace(outage, now)
+		d.timersStart, outageEnded = now, true
 	}
-	if n.HeardAt.IsZero() {
-		n.FirstHeardAt = now
+	if n.LastContact.IsZero() {
+		n.FirstContact = now
 	}
-	n.State, n.HeardAt, n.SilentSince = Alive, now, now
+	n.State, n.LastContact, n.IdleSince = Alive, now, now
 	n.Exited, n.PortClosed, n.staleUpTo = false, false, 0
-	return wasDeaf
+	return outageEnded
 }
 
 // ConnClosed records that a watched node's heartbeat connection closed, and reports whether the node is now suspect.
 func (d *Detector) ConnClosed(name string, now time.Time) bool {
 	n := d.nodes[name]
 	n.staleUpTo, n.Disconnected = d.lastProbe, true
-	if n.HeardAt.IsZero() || n.State == Dead {
+	if n.LastContact.IsZero() || n.State == Dead {
 		return false
 	}
 	if n.State == Alive {
-		n.suspect(d.cfg.FastRetryInterval, now)
+		n.markSuspect(d.cfg.FastRetryInterval, now)
 	}
 	n.Exited = true
-	n.speedUp(d.cfg.FastRetryInterval, now)
+	n.accelerateRetries(d.cfg.FastRetryInterval, now)
 	return true
 }
 
@@ -241,16 +241,16 @@ const (
 // ProbeFailed records a failed probe, and reports whether it belongs to a current suspicion.
 func (d *Detector) ProbeFailed(name string, probe uint64, failure Failure, now time.Time) bool {
 	n := d.nodes[name]
-	isDone := func(p pendingProbe) bool { return p.id == probe }
-	if n == nil || n.State != Suspect || !slices.ContainsFunc(n.retry.inFlight, isDone) {
+	isThisProbe := func(p pendingProbe) bool { return p.id == probe }
+	if n == nil || n.State != Suspect || !slices.ContainsFunc(n.retry.inFlight, isThisProbe) {
 		return false
 	}
-	n.retry.inFlight = slices.DeleteFunc(n.retry.inFlight, isDone)
+	n.retry.inFlight = slices.DeleteFunc(n.retry.inFlight, isThisProbe)
 	switch failure {
 	case Stale:
 		n.retry.sent--
 	case Refused:
-		n.speedUp(d.cfg.FastRetryInterval, now)
+		n.accelerateRetries(d.cfg.FastRetryInterval, now)
 		n.retry.failed++
 	case NoResponse:
 		n.retry.failed++
@@ -267,10 +267,10 @@ func (d *Detector) NextCheck(last time.Time) (next time.Time) {
 		}
 	}
 	add(d.graceStart.Add(d.cfg.Expiry))
-	add(d.listeningSince.Add(d.cfg.Expiry))
+	add(d.timersStart.Add(d.cfg.Expiry))
 	for _, n := range d.nodes {
-		add(n.HeardAt.Add(d.Expiry(n.remote) + 1)) // The expiry must be exceeded.
-		add(d.silenceStart(n).Add(d.Expiry(n.remote) + 1))
+		add(n.LastContact.Add(d.Expiry(n.remote) + 1)) // The expiry must be exceeded.
+		add(d.expiryStart(n).Add(d.Expiry(n.remote) + 1))
 		if n.State != Suspect {
 			add(d.nextPoll(n))
 		} else if n.retry.sent < d.cfg.Retries {
@@ -280,19 +280,19 @@ func (d *Detector) NextCheck(last time.Time) (next time.Time) {
 	return next
 }
 
-// Awake records that this process is running and returns the time since the previous call. It must be called before
+// DetectPause records that this process is running and returns the time since the previous call. It must be called before
 // every event. A gap above PauseThreshold is a pause, which does not count toward node expiry; the caller must then
 // call [Detector.Resend] for each node.
-func (d *Detector) Awake(now time.Time) (gap time.Duration, paused bool) {
-	gap, d.awakeAt = now.Sub(d.awakeAt), now
+func (d *Detector) DetectPause(now time.Time) (gap time.Duration, paused bool) {
+	gap, d.lastPauseCheck = now.Sub(d.lastPauseCheck), now
 	if gap <= d.cfg.PauseThreshold {
 		return gap, false
 	}
 	d.startGrace(gap, now)
-	d.listeningSince = d.listeningSince.Add(gap)
+	d.timersStart = d.timersStart.Add(gap)
 	for _, n := range d.nodes {
-		if !n.FirstHeardAt.IsZero() {
-			n.FirstHeardAt = n.FirstHeardAt.Add(gap)
+		if !n.FirstContact.IsZero() {
+			n.FirstContact = n.FirstContact.Add(gap)
 		}
 	}
 	return gap, true
@@ -307,48 +307,50 @@ func (d *Detector) Resend(name string, pause time.Duration, now time.Time, send 
 		return
 	}
 	for i, p := range n.retry.inFlight {
-		p = pendingProbe{d.NextProbeID(), later(p.deadline.Add(pause), now.Add(d.cfg.FastRetryInterval))}
+		p = pendingProbe{d.NextProbeID(), maxTime(p.deadline.Add(pause), now.Add(d.cfg.FastRetryInterval))}
 		n.retry.inFlight[i] = p
 		send(p.id, p.deadline.Sub(now))
 	}
 }
 
-// NextAwake returns when an idle caller must call [Detector.Awake] so that it does not appear paused.
-func (d *Detector) NextAwake() time.Time { return d.awakeAt.Add(d.cfg.PauseThreshold * 3 / 5) }
+// NextPauseCheck returns when an idle caller must call [Detector.DetectPause] so that it does not appear paused.
+func (d *Detector) NextPauseCheck() time.Time {
+	return d.lastPauseCheck.Add(d.cfg.PauseThreshold * 3 / 5)
+}
 
-// HasListened reports whether the monitor has been running and able to receive heartbeats for a full Expiry.
-func (d *Detector) HasListened(now time.Time) bool { return now.Sub(d.listeningSince) >= d.cfg.Expiry }
+// IsWarmedUp reports whether the monitor has been running and able to receive heartbeats for a full Expiry.
+func (d *Detector) IsWarmedUp(now time.Time) bool { return now.Sub(d.timersStart) >= d.cfg.Expiry }
 
-// InGrace reports whether the grace period is running, during which a healthy node may appear unresponsive.
-func (d *Detector) InGrace(now time.Time) bool { return now.Sub(d.graceStart) < d.cfg.Expiry }
+// InGracePeriod reports whether the grace period is running, during which a healthy node may appear unresponsive.
+func (d *Detector) InGracePeriod(now time.Time) bool { return now.Sub(d.graceStart) < d.cfg.Expiry }
 
-// ListeningSince returns the earliest time from which expiry timers are measured.
-func (d *Detector) ListeningSince() time.Time { return d.listeningSince }
+// TimersStart returns the earliest time from which expiry timers are measured.
+func (d *Detector) TimersStart() time.Time { return d.timersStart }
 
 // GraceStart returns the start of the most recent grace period.
 func (d *Detector) GraceStart() time.Time { return d.graceStart }
 
-func (d *Detector) startGrace(deafFor time.Duration, now time.Time) {
+func (d *Detector) startGrace(outage time.Duration, now time.Time) {
 	d.graceStart = now
 	for _, n := range d.nodes {
-		n.SilentSince = n.SilentSince.Add(deafFor)
-		if n.SilentSince.After(now) { // A remote node can send heartbeats while all local nodes are unresponsive.
-			n.SilentSince = now
+		n.IdleSince = n.IdleSince.Add(outage)
+		if n.IdleSince.After(now) { // A remote node can send heartbeats while all local nodes are unresponsive.
+			n.IdleSince = now
 		}
 	}
 }
 
-// totalSilence returns how long all local nodes have been unresponsive, if that suggests a fault in the monitor's own
+// totalOutage returns how long all local nodes have been unresponsive, if that suggests a fault in the monitor's own
 // network. Otherwise it returns 0.
-func (d *Detector) totalSilence(now time.Time) time.Duration {
+func (d *Detector) totalOutage(now time.Time) time.Duration {
 	last, local := d.startedAt, 0
 	for _, n := range d.nodes {
 		if !n.remote {
-			last = later(last, n.SilentSince)
+			last = maxTime(last, n.IdleSince)
 			local++
 		}
 	}
-	if local < 2 || !d.HasListened(now) || now.Sub(last) < d.cfg.Expiry {
+	if local < 2 || !d.IsWarmedUp(now) || now.Sub(last) < d.cfg.Expiry {
 		return 0
 	}
 	return now.Sub(last)
@@ -362,32 +364,32 @@ func (d *Detector) Expiry(remote bool) time.Duration {
 	return d.cfg.Expiry
 }
 
-// silenceStart returns the start of the node's expiry timer, which excludes time when the monitor could not receive
+// expiryStart returns the start of the node's expiry timer, which excludes time when the monitor could not receive
 // heartbeats.
-func (d *Detector) silenceStart(n *node) time.Time { return later(n.SilentSince, d.listeningSince) }
+func (d *Detector) expiryStart(n *node) time.Time { return maxTime(n.IdleSince, d.timersStart) }
 
 // nextPoll returns when to probe a node that is not suspect but is sending no heartbeats, perhaps because it does not
 // know this monitor's address yet. A live node is polled at the heartbeat rate, so that its failure is detected just as
 // quickly.
 func (d *Detector) nextPoll(n *node) time.Time {
 	if n.State == Dead {
-		return later(n.polledAt, n.DeadAt).Add(deadPollInterval)
+		return maxTime(n.polledAt, n.DeadAt).Add(deadPollInterval)
 	}
-	since := later(n.HeartbeatAt, d.startedAt)
+	since := maxTime(n.LastHeartbeat, d.startedAt)
 	// A node that only responds to probes is polled during the grace period too. Otherwise a monitor that receives no
 	// heartbeats at all would go from one grace period to the next.
-	if n.HeardAt.Sub(since) <= d.Expiry(n.remote) {
-		since = later(since, d.graceStart)
+	if n.LastContact.Sub(since) <= d.Expiry(n.remote) {
+		since = maxTime(since, d.graceStart)
 	}
-	return later(since.Add(d.Expiry(n.remote)+1), later(n.polledAt, n.HeardAt).Add(d.cfg.HeartbeatInterval))
+	return maxTime(since.Add(d.Expiry(n.remote)+1), maxTime(n.polledAt, n.LastContact).Add(d.cfg.HeartbeatInterval))
 }
 
-func (n *node) suspect(interval time.Duration, now time.Time) {
+func (n *node) markSuspect(interval time.Duration, now time.Time) {
 	n.State, n.SuspectedAt, n.retry = Suspect, now, retry{interval: interval, next: now}
 }
 
-// speedUp shortens the time between probes after a connection was closed or refused.
-func (n *node) speedUp(interval time.Duration, now time.Time) {
+// accelerateRetries shortens the time between probes after a connection was closed or refused.
+func (n *node) accelerateRetries(interval time.Duration, now time.Time) {
 	r := &n.retry
 	n.PortClosed, r.interval = true, min(r.interval, interval)
 	if next := now.Add(r.interval); next.Before(r.next) {
@@ -395,7 +397,7 @@ func (n *node) speedUp(interval time.Duration, now time.Time) {
 	}
 }
 
-func later(a, b time.Time) time.Time {
+func maxTime(a, b time.Time) time.Time {
 	if a.After(b) {
 		return a
 	}

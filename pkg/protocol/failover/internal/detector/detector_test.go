@@ -25,7 +25,7 @@ func newDetector() *Detector {
 func failProbes(d *Detector, failure Failure, now time.Time) time.Duration {
 	for {
 		action := d.Check("a", 100*ms, now)
-		if action.Died {
+		if action.DeclaredDead {
 			return now.Sub(start)
 		}
 		if !d.ProbeFailed("a", action.Probe, failure, now) {
@@ -34,7 +34,7 @@ func failProbes(d *Detector, failure Failure, now time.Time) time.Duration {
 	}
 }
 
-func TestDetector_SilentNodeDiesAfterExpiryAndRetries(t *testing.T) {
+func TestDetector_DeclaresNodeDeadAfterExpiryAndRetries(t *testing.T) {
 	require.Equal(t, 400*ms+1, failProbes(newDetector(), NoResponse, start))
 }
 
@@ -47,13 +47,13 @@ func TestDetector_ClosedConnectionSkipsExpiry(t *testing.T) {
 func TestDetector_ResponseClearsSuspicion(t *testing.T) {
 	d, now := newDetector(), start.Add(301*ms)
 	require.Equal(t, 1, d.Check("a", 100*ms, now).Attempt)
-	d.Responded("a", now)
+	d.ProbeSucceeded("a", now)
 	require.Equal(t, Alive, d.Status("a").State)
 }
 
-func TestDetector_OwnPauseIsNotSilence(t *testing.T) {
+func TestDetector_OwnPauseDoesNotCountTowardExpiry(t *testing.T) {
 	d, now := newDetector(), start.Add(time.Hour)
-	_, paused := d.Awake(now)
+	_, paused := d.DetectPause(now)
 	require.True(t, paused)
 	require.Equal(t, time.Hour+400*ms+1, failProbes(d, NoResponse, now))
 }
@@ -78,9 +78,9 @@ func TestDetector_PauseResendsProbeWithRemainingTime(t *testing.T) {
 	d, now := newDetector(), start.Add(30*ms)
 	d.ConnClosed("a", start)
 	first := d.Check("a", 100*ms, start).Probe
-	d.Awake(now)
+	d.DetectPause(now)
 	now = now.Add(time.Second)
-	pause, _ := d.Awake(now)
+	pause, _ := d.DetectPause(now)
 	var timeouts []time.Duration
 	d.Resend("a", pause, now, func(_ uint64, timeout time.Duration) { timeouts = append(timeouts, timeout) })
 	require.Equal(t, []time.Duration{70 * ms}, timeouts)
@@ -88,7 +88,7 @@ func TestDetector_PauseResendsProbeWithRemainingTime(t *testing.T) {
 }
 
 // If both nodes were unresponsive and one returns, the fault was probably in the monitor's network.
-func TestDetector_TotalSilenceRestartsExpiry(t *testing.T) {
+func TestDetector_TotalOutageRestartsExpiry(t *testing.T) {
 	d, now := newDetector(), start.Add(time.Second)
 	d.Watch("b", start)
 	require.True(t, d.Heartbeat("b", now))

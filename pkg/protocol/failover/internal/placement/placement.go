@@ -33,16 +33,16 @@ type Node struct {
 
 // Plan is an immutable snapshot of one map and its nodes.
 type Plan struct {
-	config       protocol.MapConfig
-	want         int
-	replaceAfter time.Duration
-	members      []*Node // in removal order
-	spares       []*Node // best candidate first
+	config            protocol.MapConfig
+	replicationFactor int
+	replaceAfter      time.Duration
+	members           []*Node // in removal order
+	spares            []*Node // best candidate first
 }
 
 // New returns the plan for a map. nodes must be sorted by name, and must not be modified afterwards.
 func New(config protocol.MapConfig, settings protocol.Settings, nodes []Node) *Plan {
-	p := &Plan{config: config, want: settings.ReplicationFactor, replaceAfter: time.Duration(settings.ReplaceAfter)}
+	p := &Plan{config: config, replicationFactor: settings.ReplicationFactor, replaceAfter: time.Duration(settings.ReplaceAfter)}
 	for i := range nodes {
 		if n := &nodes[i]; config.IsMember(n.Entry.UUID) {
 			p.members = append(p.members, n)
@@ -53,12 +53,12 @@ func New(config protocol.MapConfig, settings protocol.Settings, nodes []Node) *P
 	// Members that are not in sync leave first, then those of lower priority, then the last by name.
 	slices.SortFunc(p.members, func(a, b *Node) int {
 		return cmp.Or(
-			cmp.Compare(oneIf(p.isInSync(a)), oneIf(p.isInSync(b))),
+			cmp.Compare(boolToInt(p.isInSync(a)), boolToInt(p.isInSync(b))),
 			cmp.Compare(a.Entry.Priority, b.Entry.Priority),
 			-strings.Compare(a.Entry.Name, b.Entry.Name),
 		)
 	})
-	slices.SortStableFunc(p.spares, func(a, b *Node) int { return cmp.Or(zeroPriorityLast(a, b), byFitness(a, b)) })
+	slices.SortStableFunc(p.spares, func(a, b *Node) int { return cmp.Or(zeroPriorityLast(a, b), compareFitness(a, b)) })
 	return p
 }
 
@@ -75,15 +75,15 @@ type Kind uint8
 
 // Membership change kinds.
 const (
-	None   Kind = iota
-	Grow        // the map has too few members
-	StepIn      // a spare joins alongside a member whose replica is still needed
-	Leave       // a member leaves, and a spare replaces it if one is needed
+	None     Kind = iota
+	Grow          // the map has too few members
+	AddExtra      // a spare joins alongside a member whose replica is still needed
+	Leave         // a member leaves, and a spare replaces it if one is needed
 )
 
 // Next returns the next membership change. settled means that the primary is serving and can stay.
 func (p *Plan) Next(settled bool) (Kind, *registry.SetMembers) {
-	if len(p.config.Members) < p.want && len(p.spares) > 0 {
+	if len(p.config.Members) < p.replicationFactor && len(p.spares) > 0 {
 		return Grow, p.change("", p.spares[0].Entry.Name+" becomes a member", p.spares[0], nil)
 	}
 	d := p.nextDeparture()
@@ -92,7 +92,7 @@ func (p *Plan) Next(settled bool) (Kind, *registry.SetMembers) {
 		return None, nil
 	case d.mustWait:
 		reason := d.reason + ": " + spare.Entry.Name + " is added as an extra member"
-		return StepIn, p.change(registry.KindReplaced, reason, spare, nil)
+		return AddExtra, p.change(registry.KindReplaced, reason, spare, nil)
 	case spare == nil:
 		return Leave, p.change(registry.KindReplaced, d.reason+": removed from the map", nil, d.node)
 	default:
@@ -141,9 +141,9 @@ type departure struct {
 
 // nextDeparture returns the member that leaves next, or nil.
 func (p *Plan) nextDeparture() *departure {
-	for _, departs := range []func(*Node) *departure{p.ifRemoved, p.ifMissing, p.ifSurplus} {
+	for _, check := range []func(*Node) *departure{p.removedDeparture, p.missingDeparture, p.surplusDeparture} {
 		for _, n := range p.members {
-			if d := departs(n); d != nil {
+			if d := check(n); d != nil {
 				return d
 			}
 		}
@@ -151,8 +151,8 @@ func (p *Plan) nextDeparture() *departure {
 	return nil
 }
 
-// ifRemoved returns the departure of a member whose node was removed or has become an asynchronous standby, or nil.
-func (p *Plan) ifRemoved(n *Node) *departure {
+// removedDeparture returns the departure of a member whose node was removed or has become an asynchronous standby, or nil.
+func (p *Plan) removedDeparture(n *Node) *departure {
 	mustWait := p.isNeeded(n) && (p.replacement() != nil || p.hasSurplus())
 	switch {
 	case !n.Entry.Removed && !n.Entry.Async:
@@ -167,9 +167,9 @@ func (p *Plan) ifRemoved(n *Node) *departure {
 	return &departure{n, n.Entry.Name + " is removed from the cluster", mustWait}
 }
 
-// ifMissing returns the departure of a member whose node is missing, or nil. The member is kept while no other node can
+// missingDeparture returns the departure of a member whose node is missing, or nil. The member is kept while no other node can
 // replace it, since it may still return.
-func (p *Plan) ifMissing(n *Node) *departure {
+func (p *Plan) missingDeparture(n *Node) *departure {
 	if p.isPrimary(n) || !n.Missing || (p.replacement() == nil && !p.hasSurplus()) {
 		return nil
 	}
@@ -177,14 +177,14 @@ func (p *Plan) ifMissing(n *Node) *departure {
 	return &departure{n, fmt.Sprintf("%s has been unresponsive for %s", n.Entry.Name, p.replaceAfter), p.isNeeded(n)}
 }
 
-// ifSurplus returns the departure of a member in excess of the replication factor, or nil. It selects a member that
+// surplusDeparture returns the departure of a member in excess of the replication factor, or nil. It selects a member that
 // cannot catch up, or the standby whose node has the most replicas.
-func (p *Plan) ifSurplus(n *Node) *departure {
+func (p *Plan) surplusDeparture(n *Node) *departure {
 	cannotCatchUp := !p.isInSync(n) && !n.Healthy
 	if !p.hasSurplus() || !p.hasEnoughWithout(n) || (n != p.mostLoadedStandby() && !cannotCatchUp) {
 		return nil
 	}
-	return &departure{node: n, reason: fmt.Sprintf("the replication factor is %d", p.want)}
+	return &departure{node: n, reason: fmt.Sprintf("the replication factor is %d", p.replicationFactor)}
 }
 
 // replacement returns the spare that would replace a leaving member, or nil if there is no spare or the map already has
@@ -201,7 +201,7 @@ func (p *Plan) replacement() *Node {
 // imbalance. See pkg/protocol/DESIGN.md, section 12.
 func (p *Plan) rebalanceTarget() *Node {
 	from, to := p.mostLoadedStandby(), p.replacement()
-	if len(p.config.Members) != p.want || len(p.config.InSync) < p.want || from == nil || to == nil {
+	if len(p.config.Members) != p.replicationFactor || len(p.config.InSync) < p.replicationFactor || from == nil || to == nil {
 		return nil
 	}
 	if to.LacksVIP {
@@ -213,17 +213,17 @@ func (p *Plan) rebalanceTarget() *Node {
 	return to
 }
 
-// mostLoadedStandby returns the last member by byFitness other than the primary, or nil.
+// mostLoadedStandby returns the last member by compareFitness other than the primary, or nil.
 func (p *Plan) mostLoadedStandby() (standby *Node) {
 	for _, n := range p.members {
-		if !p.isPrimary(n) && (standby == nil || byFitness(n, standby) > 0) {
+		if !p.isPrimary(n) && (standby == nil || compareFitness(n, standby) > 0) {
 			standby = n
 		}
 	}
 	return standby
 }
 
-func (p *Plan) hasSurplus() bool { return len(p.config.Members) > p.want }
+func (p *Plan) hasSurplus() bool { return len(p.config.Members) > p.replicationFactor }
 
 func (p *Plan) isInSync(n *Node) bool { return p.config.IsInSync(n.Entry.UUID) }
 
@@ -238,7 +238,7 @@ func (p *Plan) isNeeded(n *Node) bool { return p.isInSync(n) && !p.hasEnoughWith
 
 // hasEnoughWithout reports whether the replication factor is met without this member.
 func (p *Plan) hasEnoughWithout(n *Node) bool {
-	return len(p.config.InSync)-oneIf(p.isInSync(n)) >= p.want
+	return len(p.config.InSync)-boolToInt(p.isInSync(n)) >= p.replicationFactor
 }
 
 func (p *Plan) isPrimary(n *Node) bool { return n.Entry.UUID == p.config.Primary.UUID }
@@ -247,12 +247,12 @@ func zeroPriorityLast(a, b *Node) int {
 	return cmp.Compare(min(b.Entry.Priority, 1), min(a.Entry.Priority, 1))
 }
 
-// byFitness orders nodes that can hold the virtual IP first, and then those with fewer replicas.
-func byFitness(a, b *Node) int {
-	return cmp.Or(cmp.Compare(oneIf(b.CanHoldVIP), oneIf(a.CanHoldVIP)), cmp.Compare(a.Replicas, b.Replicas))
+// compareFitness orders nodes that can hold the virtual IP first, and then those with fewer replicas.
+func compareFitness(a, b *Node) int {
+	return cmp.Or(cmp.Compare(boolToInt(b.CanHoldVIP), boolToInt(a.CanHoldVIP)), cmp.Compare(a.Replicas, b.Replicas))
 }
 
-func oneIf(condition bool) int {
+func boolToInt(condition bool) int {
 	if condition {
 		return 1
 	}

@@ -41,7 +41,7 @@ func TestPlan_NextMemberChange(t *testing.T) {
 		"priority 0 joins last":         {"a", "a", func(n []Node) { n[1].Entry.Priority = 0 }, Grow, "ac"},
 		"unhealthy node is not a spare": {"a", "a", func(n []Node) { n[1].Healthy = false }, Grow, "ac"},
 		"missing member is swapped":     {"ab", "a", func(n []Node) { n[1].Missing = true }, Leave, "ac"},
-		"needed member stays":           {"ab", "ab", removeB, StepIn, "abc"},
+		"needed member stays":           {"ab", "ab", removeB, AddExtra, "abc"},
 		"spare is still catching up":    {"abc", "ab", removeB, None, ""},
 		"spare has caught up":           {"abc", "abc", removeB, Leave, "ac"},
 		"most loaded surplus leaves":    {"abc", "abc", func(n []Node) { n[0].Replicas, n[1].Replicas = 9, 5 }, Leave, "ac"},

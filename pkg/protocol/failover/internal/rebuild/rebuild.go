@@ -37,12 +37,12 @@ import (
 )
 
 const (
-	// Leap is how many epochs and versions a rebuild skips. The lost registry may have issued numbers that no node
+	// EpochBump is how many epochs and versions a rebuild skips. The lost registry may have issued numbers that no node
 	// reports, and an epoch must never be used twice.
-	Leap = 1000
-	// GenerationLeap is how many registry generations a rebuild skips: one per minute for 31 years. Every generation of
+	EpochBump = 1000
+	// GenerationBump is how many registry generations a rebuild skips: one per minute for 31 years. Every generation of
 	// the lost registry is therefore accepted, even if no running node has the latest one.
-	GenerationLeap = 1 << 24
+	GenerationBump = 1 << 24
 	// maxDescribedMaps is the maximum number of maps that describeEvidence lists per node.
 	maxDescribedMaps = 10
 )
@@ -58,7 +58,7 @@ type Request struct {
 // NodeEvidence is the last report of a process, whether it is registered or rejected.
 type NodeEvidence struct {
 	protocol.NodeReport
-	Ago       time.Duration // the age of the report
+	Age       time.Duration // the age of the report
 	Running   bool          // the report is recent, and the process has not been declared dead
 	Rejection string        // why the monitor rejects the process; empty if it does not
 }
@@ -83,7 +83,7 @@ func Plan(reg registry.Registry, evidence []NodeEvidence, req Request) (*registr
 	if err := p.checkNodes(); err != nil {
 		return nil, err
 	}
-	if err := p.checkPrograms(); err != nil {
+	if err := p.checkFeatureLevels(); err != nil {
 		return nil, err
 	}
 	p.findRisks()
@@ -102,7 +102,7 @@ func (n NodeEvidence) isBetterThan(other NodeEvidence, id protocol.MapID, reques
 	return cmp.Or(
 		cmp.Compare(n.rank(id, requested), other.rank(id, requested)),
 		n.Map(id).Position.Compare(other.Map(id).Position),
-		cmp.Compare(oneIf(other.Async), oneIf(n.Async)),
+		cmp.Compare(boolToInt(other.Async), boolToInt(n.Async)),
 		strings.Compare(other.Name, n.Name),
 	) > 0
 }
@@ -110,13 +110,13 @@ func (n NodeEvidence) isBetterThan(other NodeEvidence, id protocol.MapID, reques
 // rank returns how suitable n is as the primary of a map, apart from the length of its journal. Higher is better.
 func (n NodeEvidence) rank(id protocol.MapID, requested string) int {
 	switch {
-	case n.Holds(id) && n.Name == requested:
+	case n.HasReplica(id) && n.Name == requested:
 		return 4
 	case n.Map(id).IsCorrupt() || n.Stopping:
 		return 0
 	case n.Map(id).Serving:
 		return 3
-	case n.Holds(id):
+	case n.HasReplica(id):
 		return 2
 	}
 	return 1
@@ -173,9 +173,9 @@ func (p *planner) findCluster(name string, all []NodeEvidence) error {
 
 // notRunningError reports that the named node is not running, or that no node is if name is empty.
 func notRunningError(name string, all []NodeEvidence) error {
-	named := ""
+	nameClause := ""
 	if name != "" {
-		named = " named " + strconv.Quote(name)
+		nameClause = " named " + strconv.Quote(name)
 	}
 	var names []string
 	for _, n := range all {
@@ -185,7 +185,7 @@ func notRunningError(name string, all []NodeEvidence) error {
 		names = []string{"none"}
 	}
 	return problem.Errorf(problem.NotFound,
-		"no node%s is sending heartbeats; nodes seen: %s", named, strings.Join(slices.Compact(names), ", "))
+		"no node%s is sending heartbeats; nodes seen: %s", nameClause, strings.Join(slices.Compact(names), ", "))
 }
 
 // DuplicateNameError reports that two running processes have the same name.
@@ -234,16 +234,16 @@ func (p *planner) checkNeeded() error {
 				return problem.Errorf(problem.StaleVersion,
 					"this registry is in use, with %s as the primary of map %s, and %s belongs to another cluster: "+
 						"to rebuild that one, start a monitor with an empty data directory",
-					p.reg.NameOf(config.Primary.UUID), p.reg.MapName(id), p.evidence[0].Name)
+					p.reg.NodeName(config.Primary.UUID), p.reg.MapName(id), p.evidence[0].Name)
 			}
 		}
 		return nil
 	}
-	if p.reg.Generations.StaleFlag() != "" {
+	if p.reg.Generations.StaleMarker() != "" {
 		return nil
 	}
 	for _, n := range p.evidence {
-		if !p.reg.Generations.Knows(n.Generation) {
+		if !p.reg.Generations.Contains(n.Generation) {
 			return nil
 		}
 		for _, replica := range n.Maps {
@@ -264,7 +264,7 @@ func (p *planner) checkNodes() error {
 		if !n.Running {
 			continue
 		}
-		if other, twice := running[n.Name]; twice {
+		if other, duplicate := running[n.Name]; duplicate {
 			return DuplicateNameError(other.NodeReport, n.NodeReport)
 		}
 		running[n.Name] = n
@@ -286,15 +286,15 @@ func (p *planner) checkNodes() error {
 	return nil
 }
 
-// checkPrograms returns an error if a running node does not support the feature level that the cluster has used. That
+// checkFeatureLevels returns an error if a running node does not support the feature level that the cluster has used. That
 // node could not read the data, and would keep the rebuilt registry from reaching the level again.
-func (p *planner) checkPrograms() error {
+func (p *planner) checkFeatureLevels() error {
 	var used protocol.FeatureLevel
 	for _, n := range p.evidence {
 		used = max(used, n.Level)
 	}
 	for _, n := range p.evidence {
-		if err := n.Program.CheckLevel(n.Name, used); err != nil && n.Running {
+		if err := n.Build.CheckLevel(n.Name, used); err != nil && n.Running {
 			return err
 		}
 	}
@@ -315,7 +315,7 @@ func (p *planner) findRisks() {
 		if !n.IsUnusable() && n.Version() == 0 && (p.isNextPrimary(n.UUID) || !n.IsEmpty()) {
 			p.risks = append(p.risks, n.Name+" has restarted and does not know the other nodes of the cluster")
 		}
-		if p.knowsOnlyStaleRegistry(n) {
+		if p.hasOnlyStalePeers(n) {
 			p.risks = append(p.risks, n.Name+" may know the other nodes only from this stale registry")
 		}
 	}
@@ -337,13 +337,13 @@ func (p *planner) missingNodes() map[string]string {
 	missing := map[string]string{}
 	for _, n := range p.evidence {
 		if !n.Running {
-			missing[n.Name] = fmt.Sprintf("%s was last seen %s ago", n.Name, n.Ago.Round(time.Second))
+			missing[n.Name] = fmt.Sprintf("%s was last seen %s ago", n.Name, n.Age.Round(time.Second))
 			if !n.IsEmpty() {
 				delete(present, n.Name) // Another directory under this name does not have its records.
 			}
 			continue
 		}
-		for name, u := range n.Knows {
+		for name, u := range n.KnownPeers {
 			if runningDirs[u] {
 				continue
 			}
@@ -384,11 +384,11 @@ func (p *planner) checkNotAhead(n NodeEvidence) error {
 	return nil
 }
 
-// knowsOnlyStaleRegistry reports whether n is a next primary that may know the other nodes only from this stale
+// hasOnlyStalePeers reports whether n is a next primary that may know the other nodes only from this stale
 // registry, although more may have joined since. A primary that is serving, or has a newer configuration, learned of
 // them from the newer registry.
-func (p *planner) knowsOnlyStaleRegistry(n NodeEvidence) bool {
-	if p.cluster != p.reg.Cluster || (p.reg.Generations.Knows(n.Generation) && p.reg.Generations.StaleFlag() == "") {
+func (p *planner) hasOnlyStalePeers(n NodeEvidence) bool {
+	if p.cluster != p.reg.Cluster || (p.reg.Generations.Contains(n.Generation) && p.reg.Generations.StaleMarker() == "") {
 		return false
 	}
 	for id, next := range p.primaries {
@@ -437,7 +437,7 @@ func (p *planner) describeEvidence() string {
 			parts = append(parts, text)
 		}
 		if !n.Running {
-			parts = append(parts, fmt.Sprintf("(%s ago)", n.Ago.Round(time.Second)))
+			parts = append(parts, fmt.Sprintf("(%s ago)", n.Age.Round(time.Second)))
 		}
 		nodes = append(nodes, strings.Join(parts, " "))
 	}
@@ -447,22 +447,22 @@ func (p *planner) describeEvidence() string {
 // command returns the command that rebuilds the registry.
 func (p *planner) command(req Request) *registry.Rebuild {
 	command := &registry.Rebuild{
-		DecidedOn:   p.reg.Cluster,
-		Cluster:     p.cluster,
-		Dropped:     p.dropped,
-		Generations: p.reg.Generations.Latest().Count,
-		Reason:      req.Reason,
-		By:          req.By,
-		Heard:       protocol.Line(p.describeEvidence(), protocol.MaxDetail/2),
-		Loss:        protocol.Line(strings.Join(p.risks, "; "), protocol.MaxDetail/4),
+		ExpectedCluster: p.reg.Cluster,
+		Cluster:         p.cluster,
+		Dropped:         p.dropped,
+		GenerationFloor: p.reg.Generations.Latest().Count,
+		Reason:          req.Reason,
+		By:              req.By,
+		Evidence:        protocol.SanitizeLine(p.describeEvidence(), protocol.MaxDetail/2),
+		Loss:            protocol.SanitizeLine(strings.Join(p.risks, "; "), protocol.MaxDetail/4),
 	}
 	for _, n := range p.evidence {
-		command.Generations = max(command.Generations, n.Generation.Count)
+		command.GenerationFloor = max(command.GenerationFloor, n.Generation.Count)
 		if n.Running {
-			command.Nodes = append(command.Nodes, registry.EntryOf(n.NodeReport))
+			command.Nodes = append(command.Nodes, registry.NewNodeEntry(n.NodeReport))
 		}
 	}
-	command.Generations += GenerationLeap
+	command.GenerationFloor += GenerationBump
 	for _, id := range sortedKeys(p.primaries) {
 		command.Maps = append(command.Maps, p.rebuildMap(id))
 	}
@@ -475,24 +475,24 @@ func (p *planner) command(req Request) *registry.Rebuild {
 func (p *planner) rebuildMap(id protocol.MapID) registry.RebuildMap {
 	old, primary := p.reg.Maps[id], p.primaries[id]
 	rebuilt := registry.RebuildMap{
-		Map:       id,
-		Name:      old.Name,
-		DecidedOn: old.Version,
-		Primary:   protocol.ReplicaIncarnation{UUID: primary.UUID, Incarnation: primary.Incarnation},
-		Epoch:     max(old.Epoch, p.reg.Rebuilt),
-		Version:   old.Version,
-		Members:   []protocol.UUID{primary.UUID},
+		Map:             id,
+		Name:            old.Name,
+		ExpectedVersion: old.Version,
+		Primary:         protocol.ReplicaIncarnation{UUID: primary.UUID, Incarnation: primary.Incarnation},
+		Epoch:           max(old.Epoch, p.reg.RebuildEpoch),
+		Version:         old.Version,
+		Members:         []protocol.UUID{primary.UUID},
 	}
-	holdersFirst := slices.Clone(p.evidence)
-	slices.SortStableFunc(holdersFirst, func(v, n NodeEvidence) int { return oneIf(n.Holds(id)) - oneIf(v.Holds(id)) })
-	for _, n := range holdersFirst {
+	candidates := slices.Clone(p.evidence)
+	slices.SortStableFunc(candidates, func(v, n NodeEvidence) int { return boolToInt(n.HasReplica(id)) - boolToInt(v.HasReplica(id)) })
+	for _, n := range candidates {
 		replica := n.Map(id)
 		rebuilt.Name = cmp.Or(rebuilt.Name, replica.Name)
 		rebuilt.Epoch = max(rebuilt.Epoch, replica.Epoch, replica.Position.Epoch)
 		rebuilt.Version = max(rebuilt.Version, replica.Version)
 		entry := p.reg.Nodes[n.Name]
-		staysOut := (entry.UUID == n.UUID && entry.Maintenance) || n.Async
-		if n.Running && n.UUID != primary.UUID && !staysOut && len(rebuilt.Members) < p.reg.Settings.ReplicationFactor {
+		excluded := (entry.UUID == n.UUID && entry.Maintenance) || n.Async
+		if n.Running && n.UUID != primary.UUID && !excluded && len(rebuilt.Members) < p.reg.Settings.ReplicationFactor {
 			rebuilt.Members = append(rebuilt.Members, n.UUID)
 		}
 	}
@@ -500,8 +500,8 @@ func (p *planner) rebuildMap(id protocol.MapID) registry.RebuildMap {
 	if id == protocol.DefaultMap {
 		rebuilt.Name = protocol.DefaultMapName
 	}
-	rebuilt.Epoch += 1 + Leap
-	rebuilt.Version += 1 + Leap
+	rebuilt.Epoch += 1 + EpochBump
+	rebuilt.Version += 1 + EpochBump
 	return rebuilt
 }
 
@@ -525,7 +525,7 @@ func makeNamesUnique(rebuilt []registry.RebuildMap) {
 
 func sortedKeys[K cmp.Ordered, V any](m map[K]V) []K { return slices.Sorted(maps.Keys(m)) }
 
-func oneIf(condition bool) int {
+func boolToInt(condition bool) int {
 	if condition {
 		return 1
 	}

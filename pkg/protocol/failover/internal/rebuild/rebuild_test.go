@@ -15,8 +15,8 @@ func survivors() []NodeEvidence {
 	node := func(name, other string, seq protocol.Seq) NodeEvidence {
 		return NodeEvidence{Running: true, NodeReport: protocol.NodeReport{
 			Cluster: "lost", Name: name, UUID: protocol.UUID(name), Address: name + ":1",
-			Knows: map[string]protocol.UUID{other: protocol.UUID(other)},
-			Maps:  []protocol.MapReport{{Epoch: 3, Version: 12, Position: protocol.Position{Epoch: 3, Seq: seq}}},
+			KnownPeers: map[string]protocol.UUID{other: protocol.UUID(other)},
+			Maps:       []protocol.MapReport{{Epoch: 3, Version: 12, Position: protocol.Position{Epoch: 3, Seq: seq}}},
 		}}
 	}
 	return []NodeEvidence{node("a", "b", 100), node("b", "a", 101)}
@@ -33,7 +33,7 @@ func TestRebuild_PromotesLongestJournalAboveKnownEpochs(t *testing.T) {
 	require.Empty(t, command.Loss)
 	require.Equal(t, []registry.RebuildMap{{
 		Name: protocol.DefaultMapName, Primary: protocol.ReplicaIncarnation{UUID: "b"},
-		Epoch: 4 + Leap, Version: 13 + Leap, Members: []protocol.UUID{"b", "a"},
+		Epoch: 4 + EpochBump, Version: 13 + EpochBump, Members: []protocol.UUID{"b", "a"},
 	}}, command.Maps)
 }
 
