@@ -150,7 +150,7 @@ func checkRestore(args *arguments) error {
 		return errors.New("--map is empty: specify a map, or omit the flag to restore the whole cluster")
 	case change.Force && change.Reason == "":
 		return errors.New("--force loses all writes since the backup: it requires --reason TEXT for the event history")
-	case !change.Force && (change.Reason != "" || change.PrimaryIsStopped || len(change.Discard) > 0):
+	case !change.Force && (change.Reason != "" || change.ConfirmStopped || len(change.Discard) > 0):
 		return errors.New("--reason, --confirm-stopped and --discard require --force")
 	}
 	return checkBackup(args)
@@ -184,7 +184,7 @@ func (r runner) restore(ctx context.Context) error {
 		target := backup.Target{Map: r.args.mapName, From: r.args.sourceMap, Replace: r.args.replace}
 		if change := r.args.change; change.Force {
 			target.Force = &backup.Force{
-				Reason: change.Reason, ConfirmStopped: change.PrimaryIsStopped, Discard: change.Discard, Missing: contents.Missing,
+				Reason: change.Reason, ConfirmStopped: change.ConfirmStopped, Discard: change.Discard, Missing: contents.Missing,
 			}
 		}
 		result, err := c.Restore(ctx, &interruptibleReader{ctx: ctx, src: src}, target)

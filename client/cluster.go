@@ -54,7 +54,7 @@ func checkMapName(args *arguments) error { return protocol.CheckName("map", args
 
 func (r runner) createMap(ctx context.Context) error {
 	req := wire.MapRequest{Name: r.args.operand}
-	return sendRequest(ctx, r, http.MethodPost, wire.PathMaps, req, func(created wire.MapChanged) string {
+	return sendRequest(ctx, r, http.MethodPost, wire.PathMaps, req, func(created wire.MapResponse) string {
 		text := "created map " + created.Name + " on " + strings.Join(created.Members, ", ") +
 			", with " + created.Primary + " as primary"
 		if !created.Serving {
@@ -77,11 +77,11 @@ func checkDeleteMap(args *arguments) error {
 
 func (r runner) deleteMap(ctx context.Context) error {
 	query := url.Values{"yes": {r.args.operand}}
-	if r.args.change.PrimaryIsStopped {
+	if r.args.change.ConfirmStopped {
 		query.Set("primary_is_stopped", "true")
 	}
 	path := r.operandPath(wire.PathMaps) + "?" + query.Encode()
-	return sendRequest(ctx, r, http.MethodDelete, path, nil, func(deleted wire.MapChanged) string {
+	return sendRequest(ctx, r, http.MethodDelete, path, nil, func(deleted wire.MapResponse) string {
 		text := "deleted map " + deleted.Name + " and all its data"
 		if deleted.Unconfirmed != "" {
 			text += "; " + deleted.Unconfirmed + " has not confirmed the deletion and may still serve clients"
@@ -140,7 +140,7 @@ func (r runner) changeSettings(ctx context.Context) error {
 	if r.args.change.Force {
 		path += "?force=true"
 	}
-	return sendRequest(ctx, r, http.MethodPatch, path, changes, func(current wire.Configured) string {
+	return sendRequest(ctx, r, http.MethodPatch, path, changes, func(current wire.ConfigResponse) string {
 		var changed []string
 		for _, s := range current.List() {
 			if _, ok := changes[jsonName(s.Name)]; ok {
@@ -209,12 +209,12 @@ func jsonName(name string) string {
 // checkFailover validates the failover flags. A forced failover requires a target and a reason.
 func checkFailover(args *arguments) error {
 	switch req := args.change; {
-	case args.dryRun && (req.Force || req.PrimaryIsStopped || len(req.Discard) > 0 || cmp.Or(req.To, req.Map, req.Reason) != ""):
+	case args.dryRun && (req.Force || req.ConfirmStopped || len(req.Discard) > 0 || cmp.Or(req.To, req.Map, req.Reason) != ""):
 		return errors.New("--dry-run reports on all maps and nodes, and cannot be combined with other flags")
 	case req.Force && (req.To == "" || req.Reason == ""):
 		return errors.New("--force may lose acknowledged writes: " +
 			"it requires --to NAME, and --reason TEXT for the event history")
-	case req.PrimaryIsStopped && !req.Force:
+	case req.ConfirmStopped && !req.Force:
 		return errors.New("--confirm-stopped requires --to NAME --force --reason TEXT")
 	case len(req.Discard) > 0 && !req.Force:
 		return errors.New("--discard requires --to NAME --force --reason TEXT")
@@ -245,18 +245,18 @@ func (r runner) switchover(ctx context.Context) error { return r.changePrimary(c
 // changePrimary requests a switchover or failover. kind is the last element of the request path.
 func (r runner) changePrimary(ctx context.Context, kind string) error {
 	to := r.args.change.To
-	send := func(c *admin.Client, ctx context.Context) (wire.PrimaryChanged, error) {
-		changed, err := admin.Send[wire.PrimaryChanged](ctx, c, http.MethodPost, "/v1/"+kind, r.args.change)
+	send := func(c *admin.Client, ctx context.Context) (wire.PrimaryChangeResponse, error) {
+		changed, err := admin.Send[wire.PrimaryChangeResponse](ctx, c, http.MethodPost, "/v1/"+kind, r.args.change)
 		if kind == "switchover" && to != "" && problem.CodeOf(err) == problem.StaleVersion {
 			// The monitors reject a switchover to the current primary. Report success instead, so that a timer can run
 			// "switchover --to NAME" periodically to pin the primary to a preferred node.
 			if m, readErr := c.Map(ctx, r.args.mapName); readErr == nil && m.Primary == to && m.Serving {
-				return wire.PrimaryChanged{Map: m.Name, From: to, To: to, Epoch: m.Epoch}, nil
+				return wire.PrimaryChangeResponse{Map: m.Name, From: to, To: to, Epoch: m.Epoch}, nil
 			}
 		}
 		return changed, err
 	}
-	return printResult(send, func(w io.Writer, changed wire.PrimaryChanged) error {
+	return printResult(send, func(w io.Writer, changed wire.PrimaryChangeResponse) error {
 		var change webui.Change
 		if changed.Kind != "" {
 			_, change = r.awaitChange(ctx, changed.Map, changed.Epoch)
@@ -277,8 +277,8 @@ func (r runner) setMaintenance(ctx context.Context) error {
 	path := pathNodes + "/" + url.PathEscape(name) + "/maintenance" + r.forceQuery()
 	return sendRequest(ctx, r, http.MethodPut, path, wire.Maintenance{On: on}, func(status wire.Maintenance) string {
 		switch {
-		case status.Needed != "":
-			return status.Node + " is in maintenance, but do not stop it or remove its data yet: " + status.Needed
+		case status.NeededReason != "":
+			return status.Node + " is in maintenance, but do not stop it or remove its data yet: " + status.NeededReason
 		case status.On:
 			return status.Node + " is in maintenance and no map depends on it; end it with understudy node maintenance " + status.Node + " off"
 		}
@@ -289,13 +289,13 @@ func (r runner) setMaintenance(ctx context.Context) error {
 // admitNode implements node admit, which reports that a node's data directory has moved to another machine or, with
 // --confirm-stopped, has been replaced by a new one there.
 func (r runner) admitNode(ctx context.Context) error {
-	if r.args.change.PrimaryIsStopped {
-		send := func(c *admin.Client, ctx context.Context) (wire.Moved, error) {
+	if r.args.change.ConfirmStopped {
+		send := func(c *admin.Client, ctx context.Context) (wire.MoveResponse, error) {
 			return c.AdmitReplacement(ctx, r.args.operand)
 		}
 		return printResult(send, show.Admitted)(r, ctx)
 	}
-	return sendRequest(ctx, r, http.MethodPost, r.operandPath(pathNodes)+"/moved", nil, func(m wire.Moved) string {
+	return sendRequest(ctx, r, http.MethodPost, r.operandPath(pathNodes)+"/moved", nil, func(m wire.MoveResponse) string {
 		return fmt.Sprintf("the in-sync replica of %s is now at %s (previously %s)", m.Node, m.Address, m.From)
 	})
 }
@@ -310,8 +310,8 @@ func (r runner) forceQuery() string {
 
 func (r runner) removeNode(ctx context.Context) error {
 	path := r.operandPath(pathNodes) + r.forceQuery()
-	return sendRequest(ctx, r, http.MethodDelete, path, nil, func(removed wire.Removed) string {
-		return removed.Node + " was removed: " + removed.Why
+	return sendRequest(ctx, r, http.MethodDelete, path, nil, func(removed wire.RemoveResponse) string {
+		return removed.Node + " was removed: " + removed.NextSteps
 	})
 }
 
@@ -329,11 +329,11 @@ func checkRecover(args *arguments) error {
 // because the operator needs them to choose another node.
 func (r runner) rebuild(ctx context.Context) error {
 	req := wire.RebuildRequest{Node: r.args.operand, Reason: r.args.change.Reason, Force: r.args.change.Force}
-	rebuilt, err := admin.Send[wire.Rebuilt](ctx, r.monitors, http.MethodPost, wire.PathRebuild, req)
+	rebuilt, err := admin.Send[wire.RebuildResponse](ctx, r.monitors, http.MethodPost, wire.PathRebuild, req)
 	switch {
 	case problem.CodeOf(err) == problem.WouldLoseData || problem.CodeOf(err) == problem.NotFound:
 		if evidence, readErr := r.monitors.Evidence(ctx); readErr == nil {
-			_ = show.Evidence(r.Stderr, evidence.Heard) // the rejection is the error to report
+			_ = show.Evidence(r.Stderr, evidence.Reports) // the rejection is the error to report
 		}
 		return err
 	case err != nil:
@@ -347,9 +347,9 @@ func (r runner) rebuild(ctx context.Context) error {
 func checkNewMonitor(args *arguments) error {
 	name, address := args.operands[0], args.operands[1]
 	switch {
-	case name == "" || wire.IsBucket(name): // do not echo the URL, which may contain an access key
+	case name == "" || wire.IsWitnessAddress(name): // do not echo the URL, which may contain an access key
 		return errors.New("expected a name followed by an address")
-	case wire.IsBucket(address):
+	case wire.IsWitnessAddress(address):
 		return wire.CheckBucketURL(address)
 	}
 	if host, port, err := net.SplitHostPort(address); err != nil || host == "" || port == "" {
@@ -376,7 +376,7 @@ func describeMonitors(current wire.Monitors) string {
 		names = append(names, m.Name)
 	}
 	text := "monitors: " + strings.Join(names, ", ")
-	witness, ok := c.Bucket()
+	witness, ok := c.Witness()
 	if !ok {
 		return text
 	}
@@ -392,7 +392,7 @@ func describeMonitors(current wire.Monitors) string {
 
 // finishUpgrade raises the cluster's feature level.
 func (r runner) finishUpgrade(ctx context.Context) error {
-	return sendRequest(ctx, r, http.MethodPost, wire.PathFinishUpgrade, nil, func(f wire.UpgradeFinished) string {
+	return sendRequest(ctx, r, http.MethodPost, wire.PathFinishUpgrade, nil, func(f wire.UpgradeResponse) string {
 		if !f.Raised {
 			return fmt.Sprintf("the cluster is already at feature level %d: no upgrade to finish", f.FeatureLevel)
 		}
@@ -412,7 +412,7 @@ func (r runner) status(ctx context.Context) error {
 			c.Maps[i].Failover.Reason = diagnose.Redact(m.Failover.Reason)
 		}
 		for i, n := range c.Rejected {
-			c.Rejected[i].Why = diagnose.Redact(n.Why)
+			c.Rejected[i].Rejection = diagnose.Redact(n.Rejection)
 		}
 		return diagnosedStatus{c, diagnose.Check(c, time.Now())}, err
 	}

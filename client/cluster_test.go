@@ -57,9 +57,9 @@ func TestMap_ListsCreatesAndDeletes(t *testing.T) {
 	require.Equal(t, "orders", all[1].Name)
 
 	f = newFakeMonitor(t)
-	f.on("POST /v1/maps", wire.MapChanged{Name: "users", Primary: "app1", Members: []string{"app1", "app2"}, Serving: true})
+	f.on("POST /v1/maps", wire.MapResponse{Name: "users", Primary: "app1", Members: []string{"app1", "app2"}, Serving: true})
 	require.Equal(t, result{problem.ExitOK, "created map users on app1, app2, with app1 as primary\n", ""}, f.run(t, "map", "create", "users"))
-	f.on("DELETE /v1/maps/users", wire.MapChanged{Name: "users"})
+	f.on("DELETE /v1/maps/users", wire.MapResponse{Name: "users"})
 	require.Equal(t, result{problem.ExitOK, "deleted map users and all its data\n", ""}, f.run(t, "map", "delete", "users", "--yes", "users"))
 	require.Equal(t, []string{`POST /v1/maps {"name":"users"}`, "DELETE /v1/maps/users?yes=users"}, f.requests())
 }
@@ -152,17 +152,17 @@ func TestEvents_ReportStreamFailures(t *testing.T) {
 
 func TestAdminCommands_SendRequestAndPrintResult(t *testing.T) {
 	f := newFakeMonitor(t)
-	changed := wire.PrimaryChanged{Map: "default", Kind: "switchover", From: "app1", To: "app2", Epoch: 4, TimelineMS: map[string]float64{"sealed": 2, "serving": 12.4}}
+	changed := wire.PrimaryChangeResponse{Map: "default", Kind: "switchover", From: "app1", To: "app2", Epoch: 4, TimelineMS: map[string]float64{"sealed": 2, "serving": 12.4}}
 	f.on("POST /v1/switchover", changed)
 	f.reportChange(webui.Change{Wait: "clients waited at most 14 ms", WaitMS: 14})
-	f.on("POST /v1/failover", wire.PrimaryChanged{Map: "default", Kind: "override", From: "app1", To: "app2", Epoch: 4, Loss: "at least 2 records"})
+	f.on("POST /v1/failover", wire.PrimaryChangeResponse{Map: "default", Kind: "override", From: "app1", To: "app2", Epoch: 4, Loss: "at least 2 records"})
 	f.on("PUT /v1/nodes/app2/maintenance", wire.Maintenance{Node: "app2", On: true})
-	f.on("PUT /v1/nodes/app1/maintenance", wire.Maintenance{Node: "app1", On: true, Needed: "app1 holds the only copy"})
+	f.on("PUT /v1/nodes/app1/maintenance", wire.Maintenance{Node: "app1", On: true, NeededReason: "app1 holds the only copy"})
 	settings := protocol.DefaultSettings()
 	settings.Paused, settings.ReplicationFactor, settings.RequestTimeout = true, 3, protocol.Duration(time.Second)
-	f.on("PATCH /v1/config", wire.Configured{Settings: settings, Warning: "start more nodes"})
-	f.on("POST /v1/nodes/app2/freeze", wire.Freeze{Node: "app2", For: protocol.Duration(2 * time.Second)})
-	f.on("DELETE /v1/nodes/app3", wire.Removed{Node: "app3", Why: "app4 takes its place"})
+	f.on("PATCH /v1/config", wire.ConfigResponse{Settings: settings, Warning: "start more nodes"})
+	f.on("POST /v1/nodes/app2/freeze", wire.Freeze{Node: "app2", Duration: protocol.Duration(2 * time.Second)})
+	f.on("DELETE /v1/nodes/app3", wire.RemoveResponse{Node: "app3", NextSteps: "app4 takes its place"})
 	monitors := wire.Monitors{Monitors: []wire.MonitorStatus{{Name: "m1"}, {Name: "m4"}}}
 	f.on("POST /v1/monitors", monitors)
 	f.on("DELETE /v1/monitors/m2", monitors)
@@ -275,10 +275,10 @@ func TestAdminCommands_ValidateArguments(t *testing.T) {
 func nodeEvidence() []wire.NodeEvidence {
 	return []wire.NodeEvidence{
 		{
-			Name: "app1", UUID: "u1", Address: "127.0.0.1:8081", Cluster: "c-0", State: protocol.StatePrimary, AgoMS: 41, Running: true,
+			Name: "app1", UUID: "u1", Address: "127.0.0.1:8081", Cluster: "c-0", State: protocol.StatePrimary, AgeMS: 41, Running: true,
 			Maps: []protocol.MapReport{{Name: "default", Epoch: 3, Version: 12, Position: protocol.Position{Epoch: 3, Seq: 100}, Serving: true}},
 		},
-		{Name: "app2", UUID: "u2", Address: "127.0.0.1:8082", Cluster: "c-0", State: protocol.StateStandby, AgoMS: 61234},
+		{Name: "app2", UUID: "u2", Address: "127.0.0.1:8082", Cluster: "c-0", State: protocol.StateStandby, AgeMS: 61234},
 	}
 }
 
@@ -290,8 +290,8 @@ app2  down     -        -      -        -         -        1m1s       c-0      1
 
 func TestClusterRecover_PrintsOutcome(t *testing.T) {
 	f := newFakeMonitor(t)
-	rebuilt := wire.Rebuilt{
-		Node: "app1", Cluster: "c-0", Serving: true, Heard: nodeEvidence(),
+	rebuilt := wire.RebuildResponse{
+		Node: "app1", Cluster: "c-0", Serving: true, Reports: nodeEvidence(),
 		Maps: []protocol.MapConfig{{Name: "default", Epoch: 4, Version: 13, Primary: protocol.ReplicaIncarnation{UUID: "u1"}}},
 	}
 	f.on("POST /v1/adopt", rebuilt)
@@ -317,7 +317,7 @@ func TestClusterRecover_PrintsOutcome(t *testing.T) {
 func TestClusterRecover_PrintsEvidenceOnRejection(t *testing.T) {
 	f := newFakeMonitor(t)
 	f.on("POST /v1/adopt", problem.Errorf(problem.WouldLoseData, "app2 was last heard 1m0s ago"))
-	f.on("GET /v1/adopt", wire.Evidence{Heard: nodeEvidence()})
+	f.on("GET /v1/adopt", wire.Evidence{Reports: nodeEvidence()})
 	r := f.run(t, "cluster", "recover", "--to", "app1", "--reason", "disk lost")
 	require.Equal(t, problem.ExitRejected, r.code)
 	require.Empty(t, r.stdout)
@@ -327,7 +327,7 @@ func TestClusterRecover_PrintsEvidenceOnRejection(t *testing.T) {
 func TestStatus_ListsRejectedNodes(t *testing.T) {
 	f := newFakeMonitor(t)
 	rejected := nodeEvidence()[:1]
-	rejected[0].Why = "app1 belongs to another cluster"
+	rejected[0].Rejection = "app1 belongs to another cluster"
 	f.on("GET /v1/cluster", wire.Cluster{Cluster: "c-1", Rejected: rejected})
 	r := f.run(t, "status", "-o", "table")
 	require.Contains(t, r.stdout, "\n- app1 belongs to another cluster [NODE_REJECTED]\n")
@@ -348,7 +348,7 @@ func TestStatus_SuggestsNoDestructiveCommand(t *testing.T) {
 	f, c := newFakeMonitor(t), healthyCluster()
 	c.Maps[0].Serving = false
 	c.Maps[0].Failover = wire.FailoverStatus{Reason: "app1 is lost. Continue with understudy failover --to app3 --force"}
-	c.Rejected = []wire.NodeEvidence{{Name: "app4", Why: "app4 has moved: run understudy join --confirm-stopped"}}
+	c.Rejected = []wire.NodeEvidence{{Name: "app4", Rejection: "app4 has moved: run understudy join --confirm-stopped"}}
 	f.on("GET /v1/cluster", c)
 	for _, args := range [][]string{{"status"}, {"status", "-o", "table"}, {"status", "-o", "json"}} {
 		out := f.run(t, args...).stdout

@@ -91,7 +91,7 @@ func TestHealth_ReportsCodeAndSummary(t *testing.T) {
 		},
 		"no monitor": {
 			func(c *wire.Cluster) {
-				c.ByNode, c.Maps[0].Failover, c.Maps[1].Failover = "app3", wire.FailoverStatus{}, wire.FailoverStatus{}
+				c.SourceNode, c.Maps[0].Failover, c.Maps[1].Failover = "app3", wire.FailoverStatus{}, wire.FailoverStatus{}
 			}, atApp3, 1, "at risk: app3 cannot reach any monitor",
 		},
 		"a restore has just created a map": {

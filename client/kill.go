@@ -29,7 +29,7 @@ func (r runner) kill(ctx context.Context) error { return r.killNode(ctx, r.args.
 
 func (r runner) killNode(ctx context.Context, name string) error {
 	path := pathNodes + "/" + url.PathEscape(name) + "/kill"
-	killed, err := admin.Send[wire.Killed](ctx, r.monitors, http.MethodPost, path, nil)
+	killed, err := admin.Send[wire.KillResponse](ctx, r.monitors, http.MethodPost, path, nil)
 	if err == nil {
 		_, err = fmt.Fprintln(r.Stdout, "killed "+killed.Node)
 	}
@@ -188,8 +188,8 @@ func checkFreeze(args *arguments) error {
 
 // freeze suspends a node or monitor process for the duration given by --for.
 func (r runner) freeze(ctx context.Context) error {
-	req := wire.Freeze{For: protocol.Duration(r.args.freezeDuration)}
+	req := wire.Freeze{Duration: protocol.Duration(r.args.freezeDuration)}
 	return sendRequest(ctx, r, http.MethodPost, r.operandPath(pathNodes)+"/freeze", req, func(f wire.Freeze) string {
-		return fmt.Sprintf("%s is frozen for %s", f.Node, time.Duration(f.For))
+		return fmt.Sprintf("%s is frozen for %s", f.Node, time.Duration(f.Duration))
 	})
 }

@@ -18,7 +18,7 @@ import (
 
 func TestNodeKill_ReportsResult(t *testing.T) {
 	f := newFakeMonitor(t)
-	f.on("POST /v1/nodes/app2/kill", wire.Killed{Node: "app2"})
+	f.on("POST /v1/nodes/app2/kill", wire.KillResponse{Node: "app2"})
 	require.Equal(t, result{problem.ExitOK, "killed app2\n", ""}, f.run(t, "node", "kill", "app2"))
 	f.on("POST /v1/nodes/app1/kill", problem.Errorf(problem.Forbidden, "app1 runs without --allow-kill"))
 	require.Equal(t, result{problem.ExitRejected, "", "client: app1 runs without --allow-kill\n"}, f.run(t, "node", "kill", "app1"))
@@ -35,7 +35,7 @@ func (f *fakeMonitor) onKill(before, after wire.MapStatus) {
 	defer f.mu.Unlock()
 	f.handlers["POST /v1/nodes/"+before.Primary+"/kill"] = func(w http.ResponseWriter, _ *http.Request) {
 		f.on("GET /v1/cluster", cluster(after))
-		_ = json.NewEncoder(w).Encode(wire.Killed{Node: before.Primary})
+		_ = json.NewEncoder(w).Encode(wire.KillResponse{Node: before.Primary})
 	}
 }
 
@@ -211,7 +211,7 @@ func TestKillPrimary_FailsWithoutPrimary(t *testing.T) {
 // The switchover has already completed, and a retry notice would suggest that it is being resent.
 func TestSwitchover_SucceedsIfHistoryIsUnavailable(t *testing.T) {
 	f := newFakeMonitor(t)
-	f.on("POST /v1/switchover", wire.PrimaryChanged{Map: "default", Kind: "switchover", From: "app1", To: "app2", Epoch: 4})
+	f.on("POST /v1/switchover", wire.PrimaryChangeResponse{Map: "default", Kind: "switchover", From: "app1", To: "app2", Epoch: 4})
 	f.mu.Lock()
 	f.handlers["GET /v1/history"] = func(http.ResponseWriter, *http.Request) { panic(http.ErrAbortHandler) }
 	f.mu.Unlock()

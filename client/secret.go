@@ -37,7 +37,7 @@ func makePrivate(stdout io.Writer) error {
 
 // newSecret prints a new line for a secret file.
 func (r runner) newSecret(context.Context) error {
-	_, err := fmt.Fprintln(r.Stdout, secure.NewLine())
+	_, err := fmt.Fprintln(r.Stdout, secure.GenerateSecret())
 	return err
 }
 

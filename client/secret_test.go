@@ -59,7 +59,7 @@ func TestSecretFile_AuthenticatesCommands(t *testing.T) {
 	dir := t.TempDir()
 	file, other := filepath.Join(dir, "secret"), filepath.Join(dir, "other")
 	for _, name := range []string{file, other} {
-		require.NoError(t, os.WriteFile(name, []byte(secure.NewLine()), 0o600))
+		require.NoError(t, os.WriteFile(name, []byte(secure.GenerateSecret()), 0o600))
 	}
 	keys, err := secure.Open(secure.Options{SecretFile: file, Self: access.Peer{Role: access.RoleMonitor, Name: "m1"}, Log: zerolog.Nop()})
 	require.NoError(t, err)

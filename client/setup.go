@@ -42,7 +42,7 @@ func checkSetup(args *arguments) error {
 	if hasBucket && args.setup.BucketURL == "" && args.setup.BucketKeyFile == "" {
 		return errors.New("empty flag value: specify --bucket https://HOST/BUCKET/PREFIX and --bucket-key-file FILE")
 	}
-	args.setup.Replace, args.setup.ConfirmStopped = args.replace, args.change.PrimaryIsStopped
+	args.setup.Replace, args.setup.ConfirmStopped = args.replace, args.change.ConfirmStopped
 	return args.setup.Check()
 }
 

@@ -54,7 +54,7 @@ func TestSetup_ChecksOptions(t *testing.T) {
 }
 
 func TestSetup_RequiresTokenRootAndPackage(t *testing.T) {
-	token := setup.Token{Secret: []string{secure.NewLine()}, Monitors: []string{"10.0.0.3:8080"}}.Text() + "\n"
+	token := setup.Token{Secret: []string{secure.GenerateSecret()}, Monitors: []string{"10.0.0.3:8080"}}.Text() + "\n"
 	m := newFakeMachine(t, map[string]string{"run/systemd/system/x": ""})
 	for _, tt := range []struct {
 		line, stdin string

@@ -18,7 +18,7 @@ import (
 )
 
 func TestToken_NeverEchoedInErrors(t *testing.T) {
-	token := setup.Token{Secret: []string{secure.NewLine()}, Monitors: []string{"10.0.0.3:8080"}}.Text()
+	token := setup.Token{Secret: []string{secure.GenerateSecret()}, Monitors: []string{"10.0.0.3:8080"}}.Text()
 	for _, line := range []string{
 		"T", "jion T", "token T", "cluster token T", "cluster T", "-T", "join -T", "join --async=T", "join --timeout T", "status -o T",
 		"backup verify T", "join --token=T", "join T T", "-join=T", "join --name T", "init --listen T", "help T",
@@ -34,7 +34,7 @@ func TestToken_NeverEchoedInErrors(t *testing.T) {
 }
 
 func newTestToken() setup.Token {
-	return setup.Token{Secret: []string{secure.NewLine()}, Monitors: []string{"10.0.0.3:8080"}}
+	return setup.Token{Secret: []string{secure.GenerateSecret()}, Monitors: []string{"10.0.0.3:8080"}}
 }
 
 // The argument need not look like a token, because it may be a truncated one.

@@ -39,8 +39,8 @@ func checkRotation(args *arguments) error {
 }
 
 func (r runner) addUser(ctx context.Context) error {
-	user := wire.UserRequest{Name: r.args.operand, Can: r.args.permission, Map: r.args.mapName}
-	return r.changeUser(ctx, http.MethodPost, wire.PathUsers, "now has "+string(user.Can)+" permission",
+	user := wire.UserRequest{Name: r.args.operand, Permission: r.args.permission, Map: r.args.mapName}
+	return r.changeUser(ctx, http.MethodPost, wire.PathUsers, "now has "+string(user.Permission)+" permission",
 		func(login wire.Login) any { return wire.NewUser{UserRequest: user, Login: login} })
 }
 
@@ -73,7 +73,7 @@ func (r runner) changeUser(ctx context.Context, method, path, outcome string, bo
 	if body != nil {
 		req = body(login)
 	}
-	changed, err := admin.Send[wire.UserChanged](ctx, r.monitors, method, path, req)
+	changed, err := admin.Send[wire.UserResponse](ctx, r.monitors, method, path, req)
 	if err != nil {
 		undo()
 		return err

@@ -60,7 +60,7 @@ func (n *node) applyAssignment(a *wire.Assignment, fromLeader bool) error {
 	}
 	switch cluster := n.dir.Cluster(); cluster {
 	case a.Cluster:
-	case "", a.Former:
+	case "", a.FormerCluster:
 		if err := n.dir.SetCluster(a.Cluster); err != nil {
 			return err
 		}
@@ -91,8 +91,8 @@ func checkPlausible(a *wire.Assignment, now time.Time) error {
 	if s := registry.Generations(a.Generations).Latest().Count; !protocol.IsPlausible(s, now) {
 		return problem.Errorf(problem.BadRequest, "assignment has implausibly high registry generation %d", s)
 	}
-	if !protocol.IsPlausible(a.Event, now) {
-		return problem.Errorf(problem.BadRequest, "assignment has implausibly high event number %d", a.Event)
+	if !protocol.IsPlausible(a.LastEventID, now) {
+		return problem.Errorf(problem.BadRequest, "assignment has implausibly high event number %d", a.LastEventID)
 	}
 	return nil
 }
@@ -103,7 +103,7 @@ func (n *node) cacheAssignment(a *wire.Assignment) bool {
 	n.registryMu.Lock()
 	defer n.registryMu.Unlock()
 	previous := n.registry.Load()
-	if previous != nil && a.Event < previous.Event {
+	if previous != nil && a.LastEventID < previous.LastEventID {
 		return false
 	}
 	n.registry.Store(a)
@@ -127,7 +127,7 @@ func (n *node) cacheAssignment(a *wire.Assignment) bool {
 	n.endpoint.Maps.Retain(func(id protocol.MapID) bool { return !slices.Contains(a.Dropped, id) })
 	// Every new incarnation and settings change is an event, so there is nothing to do if the event number is
 	// unchanged.
-	if previous == nil || previous.Event != a.Event {
+	if previous == nil || previous.LastEventID != a.LastEventID {
 		n.diskProbe.WriteSoon() // The role may have changed. Writing immediately would delay persisting the new epoch.
 		for _, r := range n.replicas.Replicas() {
 			applyClusterState(r, a)

@@ -14,7 +14,7 @@ import (
 // A delayed assignment has no effect, whether a map configuration or only the settings have changed since.
 func TestCacheAssignment_IgnoresStaleAssignment(t *testing.T) {
 	assignment := func(version protocol.Version, event uint64) *wire.Assignment {
-		return &wire.Assignment{Event: event, Maps: []protocol.MapConfig{{Version: version}}}
+		return &wire.Assignment{LastEventID: event, Maps: []protocol.MapConfig{{Version: version}}}
 	}
 	latest := assignment(7, 20)
 	for _, c := range []struct {
@@ -41,7 +41,7 @@ func TestApplyAssignment_RejectsImplausibleCounters(t *testing.T) {
 	for name, a := range map[string]*wire.Assignment{
 		"epoch":   {Maps: configs(1, math.MaxUint64)},
 		"version": {Maps: configs(math.MaxUint64, 1)},
-		"event":   {Maps: configs(1, 1), Event: math.MaxUint64},
+		"event":   {Maps: configs(1, 1), LastEventID: math.MaxUint64},
 	} {
 		a.V, a.Cluster = wire.Format, "c-1"
 		n := newTestNode(t)

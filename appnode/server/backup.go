@@ -30,8 +30,8 @@ func (a nodeAPI) serveInventory(w http.ResponseWriter, r *http.Request) {
 	}
 	out, err = a.localInventory()
 	if err == nil && r.URL.Path != wire.PathBackup {
-		out, err = out.Only(chi.URLParam(r, "name"), func(id protocol.MapID) error {
-			return a.users.MayRead(r.Context(), id)
+		out, err = out.ForMap(chi.URLParam(r, "name"), func(id protocol.MapID) error {
+			return a.users.CheckRead(r.Context(), id)
 		})
 	}
 	if err == nil {
@@ -78,7 +78,7 @@ func (n *node) localInventory() (wire.Inventory, error) {
 	if len(out.Maps) == 0 {
 		return out, problem.Errorf(problem.NoLeader, "%s cannot reach any monitor and has no maps: try another node", n.opts.Name)
 	}
-	out.ByNode, out.Restarted = n.opts.Name, assignment == nil
+	out.SourceNode, out.Restarted = n.opts.Name, assignment == nil
 	out.Addresses[n.opts.Name] = n.registry.self.Address
 	for i, m := range out.Maps {
 		// A spare may hold a map's last replica.

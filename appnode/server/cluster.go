@@ -16,12 +16,12 @@ import (
 // cluster with many maps. It uses the node's own credentials, because a web UI user is not authorized to read
 // heartbeats.
 func (n *node) statusWithoutMonitor() wire.Cluster {
-	status := wire.Cluster{ByNode: n.opts.Name, Maps: []wire.MapStatus{}}
+	status := wire.Cluster{SourceNode: n.opts.Name, Maps: []wire.MapStatus{}}
 	addresses, _ := n.monitors.all()
 	self := n.Status()
 	assignment := n.registry.Load()
 	if assignment == nil {
-		status.Unknown = "cluster state is unknown: " + n.opts.Name + " has not reached a monitor since it started"
+		status.NotJoinedReason = "cluster state is unknown: " + n.opts.Name + " has not reached a monitor since it started"
 		assignment = &wire.Assignment{
 			Monitors: addresses,
 			Nodes:    []wire.NodeInfo{{Name: self.Name, UUID: self.UUID, Incarnation: self.Incarnation, Address: self.Address}},

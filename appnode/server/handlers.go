@@ -66,7 +66,7 @@ func (a nodeAPI) addRoutes() {
 	r.Get(wire.PathCluster, a.forwardToMonitor)
 	r.Get(webui.PathView, a.forwardToMonitor)
 	r.Get(wire.PathBackup, a.serveInventory)
-	r.Get(wire.PathBackupOfMap+"/{name}", a.serveInventory)
+	r.Get(wire.PathMapBackup+"/{name}", a.serveInventory)
 
 	// Admin requests carry a deadline. The first is sent by the monitor, and the others are forwarded to a monitor.
 	r.AddAdminRoutes(func(r chi.Router) {
@@ -234,7 +234,7 @@ func (a nodeAPI) serveMap(w http.ResponseWriter, r *http.Request) {
 	}
 	id, err := a.endpoint.Clients.FindMap(r.Context(), chi.URLParam(r, "map"))
 	// A user authorized for one map must not learn which others exist.
-	if err := cmp.Or(a.users.MayRead(r.Context(), id), err); err != nil {
+	if err := cmp.Or(a.users.CheckRead(r.Context(), id), err); err != nil {
 		a.endpoint.Fail(w, r, err)
 		return
 	}
@@ -267,7 +267,7 @@ func (a nodeAPI) serveLocalEvents(w http.ResponseWriter, r *http.Request) {
 	for first := true; first || a.responsiveMonitors.Load() == 0; first = false {
 		changed := a.routeChanged.Next() // subscribe before reading the state, so that no change is missed
 		events := a.appendPrimaries(r.Context(), web.AppendComment(nil, "no monitor is reachable from "+a.opts.Name), sent)
-		if web.ChargeOf(r.Context()).Hold(r.Context(), int64(cap(events)+sentEntryBytes*len(sent))) != nil {
+		if web.ChargeFromContext(r.Context()).Resize(r.Context(), int64(cap(events)+sentEntryBytes*len(sent))) != nil {
 			return // The client will reconnect.
 		}
 		if _, err := out.Write(events); err != nil || http.NewResponseController(w).Flush() != nil {
@@ -292,7 +292,7 @@ func (a nodeAPI) appendPrimaries(ctx context.Context, dst []byte, sent map[proto
 	for _, m := range configs {
 		route, _ := a.route(m.Map)
 		e := route.Primary
-		if e == sent[m.Map] || a.users.MayRead(ctx, m.Map) != nil {
+		if e == sent[m.Map] || a.users.CheckRead(ctx, m.Map) != nil {
 			continue
 		}
 		sent[m.Map] = e

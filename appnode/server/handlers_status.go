@@ -110,7 +110,7 @@ func (a *statusAPI) serveKill(w http.ResponseWriter, r *http.Request) {
 		a.Fail(w, r, err)
 		return
 	}
-	a.Respond(w, r, http.StatusAccepted, wire.Killed{Node: a.Process.Name})
+	a.Respond(w, r, http.StatusAccepted, wire.KillResponse{Node: a.Process.Name})
 	if err := http.NewResponseController(w).Flush(); err != nil {
 		a.Process.Log.Debug().Err(err).Msg("client disconnected")
 	}
@@ -142,7 +142,7 @@ func (a *statusAPI) roleCheck(hasRole func(protocol.MapReport) bool) http.Handle
 		name := cmp.Or(r.URL.Query().Get("map"), protocol.DefaultMapName)
 		hb := a.node.Status()
 		report := findReport(hb, name)
-		authErr := a.users.MayCheck(r.Context(), report.Map)
+		authErr := a.users.CheckHealthAccess(r.Context(), report.Map)
 		if authErr != nil && name != protocol.DefaultMapName {
 			if problem.CodeOf(authErr) == problem.Unauthenticated {
 				a.Fail(w, r, authErr)

@@ -19,7 +19,7 @@ import (
 
 func TestStatus_ReportsHeartbeatAndPeers(t *testing.T) {
 	n := newFakeNode(t)
-	n.peers = []wire.Peer{{Name: "app2", Sees: wire.SeesUp, AgeMS: 40}}
+	n.peers = []wire.Peer{{Name: "app2", Status: wire.PeerUp, AgeMS: 40}}
 	var heartbeat wire.Heartbeat
 	require.NoError(t, json.Unmarshal(n.do("GET", wire.PathProbe, "").Body.Bytes(), &heartbeat))
 	require.Equal(t, n.status, heartbeat)

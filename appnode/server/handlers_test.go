@@ -54,7 +54,7 @@ func TestHandlers_ValidateInternalRequests(t *testing.T) {
 		require.Equal(t, c.code, e.Code)
 		require.ErrorContains(t, e, c.detail)
 	}
-	require.EqualValues(t, 7, n.registry.Load().Event)
+	require.EqualValues(t, 7, n.registry.Load().LastEventID)
 }
 
 func TestNotify_TriggersHeartbeat(t *testing.T) {

@@ -138,8 +138,8 @@ func (s scrape) addNode(hb wire.Heartbeat) {
 	}
 	s.gauge("monitors", float64(s.n.monitors.countActive()))
 	s.gauge("monitors_answering", float64(s.n.responsiveMonitors.Load()))
-	for name, state := range hb.Sees {
-		s.gauge("peer_up", boolValue(state == wire.SeesUp), name)
+	for name, state := range hb.PeerStatus {
+		s.gauge("peer_up", boolValue(state == wire.PeerUp), name)
 	}
 	for name, ms := range hb.LastContactMS {
 		s.gauge("peer_heard_age_seconds", float64(ms)/1000, name)

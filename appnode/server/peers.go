@@ -346,10 +346,10 @@ func (p *peerWatcher) addTo(hb *wire.Heartbeat, replicas []*replica.Replica) {
 	}
 	hb.UnreachablePeers = p.unreachableNames()
 	for _, s := range p.snapshot(replicas) {
-		if hb.Sees == nil {
-			hb.Sees, hb.LastContactMS = map[string]string{}, map[string]int64{}
+		if hb.PeerStatus == nil {
+			hb.PeerStatus, hb.LastContactMS = map[string]string{}, map[string]int64{}
 		}
-		hb.Sees[s.info.Name] = s.reachability()
+		hb.PeerStatus[s.info.Name] = s.reachability()
 		if !s.lastSeen.IsZero() {
 			hb.LastContactMS[s.info.Name] = time.Since(s.lastSeen).Milliseconds()
 		}
@@ -407,12 +407,12 @@ type peerState struct {
 	fullHeartbeat func() (*wire.Heartbeat, error)
 }
 
-// reachability returns [wire.SeesUp] or [wire.SeesDown].
+// reachability returns [wire.PeerUp] or [wire.PeerDown].
 func (p peerState) reachability() string {
 	if p.failure == "" {
-		return wire.SeesUp
+		return wire.PeerUp
 	}
-	return wire.SeesDown
+	return wire.PeerDown
 }
 
 // toWire converts the state for GET /status. It measures each map's lag relative to latest, and reports the peer's
@@ -422,9 +422,9 @@ func (p peerState) toWire(latest map[protocol.MapID]protocol.Position) wire.Peer
 		Name:    p.info.Name,
 		UUID:    p.info.UUID,
 		Address: p.info.Address,
-		Sees:    p.reachability(),
+		Status:  p.reachability(),
 		AgeMS:   -1,
-		Why:     p.failure,
+		Reason:  p.failure,
 	}
 	if !p.lastSeen.IsZero() {
 		out.AgeMS = time.Since(p.lastSeen).Milliseconds()
@@ -437,7 +437,7 @@ func (p peerState) toWire(latest map[protocol.MapID]protocol.Position) wire.Peer
 		lag := max(0, int64(latest[report.Map].Seq)-int64(report.Position.Seq))
 		if i == 0 || lag > out.LagRecords {
 			out.MapName, out.Role, out.Epoch = report.Name, report.Role, report.Epoch
-			out.At, out.LagRecords = report.Position, lag
+			out.Position, out.LagRecords = report.Position, lag
 		}
 	}
 	return out

@@ -39,15 +39,15 @@ func TestPeerWatcher_TracksReachability(t *testing.T) {
 		}
 		app2, app3 := p.states["u-app2"], p.states["u-app3"]
 		require.Equal(t, wire.Peer{
-			Name: "app2", UUID: "u-app2", Address: "app2:8081", Sees: wire.SeesUp, AgeMS: 1500, State: protocol.StateStandby,
-			Role: protocol.RoleStandby, Epoch: 3, At: protocol.Position{Epoch: 3, Seq: 40}, LagRecords: 2,
+			Name: "app2", UUID: "u-app2", Address: "app2:8081", Status: wire.PeerUp, AgeMS: 1500, State: protocol.StateStandby,
+			Role: protocol.RoleStandby, Epoch: 3, Position: protocol.Position{Epoch: 3, Seq: 40}, LagRecords: 2,
 		}, app2.toWire(latest(42)))
 		require.Zero(t, app2.toWire(latest(39)).LagRecords, "a peer that is ahead has no lag")
-		require.Equal(t, wire.Peer{Name: "app3", UUID: "u-app3", Address: "app3:8081", Sees: wire.SeesDown, AgeMS: -1, Why: "connection refused"},
+		require.Equal(t, wire.Peer{Name: "app3", UUID: "u-app3", Address: "app3:8081", Status: wire.PeerDown, AgeMS: -1, Reason: "connection refused"},
 			app3.toWire(nil))
 
 		p.recordPoll(nodeInfo("app2"), nil, errors.New("timeout"))
-		require.Equal(t, wire.SeesDown, p.states["u-app2"].reachability())
+		require.Equal(t, wire.PeerDown, p.states["u-app2"].reachability())
 		require.Equal(t, app2.lastSeen, p.states["u-app2"].lastSeen, "the last heartbeat must be retained")
 		p.retainStates(map[protocol.UUID]bool{"u-app2": true})
 		require.Len(t, p.states, 1)
@@ -97,10 +97,10 @@ func TestWithStream_OverridesPollResult(t *testing.T) {
 		time.Sleep(time.Second)
 		peers := []peerState{{info: nodeInfo("app1"), lastSeen: start, failure: "timeout"}}
 		fresh := withStream(peers, "u-app1", time.Now(), lookupNode)
-		require.Equal(t, wire.SeesUp, fresh[0].reachability())
+		require.Equal(t, wire.PeerUp, fresh[0].reachability())
 		require.Equal(t, time.Now(), fresh[0].lastSeen)
 		old := withStream([]peerState{{info: nodeInfo("app1"), lastSeen: start, failure: "timeout"}}, "u-app1", start.Add(time.Millisecond), lookupNode)
-		require.Equal(t, wire.SeesDown, old[0].reachability())
+		require.Equal(t, wire.PeerDown, old[0].reachability())
 		require.Equal(t, start.Add(time.Millisecond), old[0].lastSeen)
 		require.Len(t, withStream(nil, "u-app1", time.Now(), lookupNode), 1, "the primary must be listed before its first poll")
 		require.Empty(t, withStream(nil, "u-app9", time.Now(), lookupNode))

@@ -58,13 +58,13 @@ func TestRelease_ConfirmationAppliesToOneConfig(t *testing.T) {
 
 // nextAssignment returns the successor of a, with primary A and a replication factor of 1.
 func nextAssignment(a *wire.Assignment, member bool, self protocol.UUID) *wire.Assignment {
-	next := &wire.Assignment{Event: 1, Settings: protocol.DefaultSettings()}
+	next := &wire.Assignment{LastEventID: 1, Settings: protocol.DefaultSettings()}
 	if a != nil {
-		next.Event += a.Event
+		next.LastEventID += a.LastEventID
 	}
 	next.Settings.ReplicationFactor = 1
 	config := protocol.MapConfig{
-		Name: protocol.DefaultMapName, Version: protocol.Version(next.Event), Epoch: 1,
+		Name: protocol.DefaultMapName, Version: protocol.Version(next.LastEventID), Epoch: 1,
 		Primary: protocol.ReplicaIncarnation{UUID: "A"}, InSync: []protocol.UUID{"A"}, Members: []protocol.UUID{"A"},
 	}
 	if member {

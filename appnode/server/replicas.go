@@ -289,7 +289,7 @@ func (m *replicaManager) Assign(a *wire.Assignment, authoritative bool) {
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if m.latest != nil && m.latest.Event > a.Event {
+	if m.latest != nil && m.latest.LastEventID > a.LastEventID {
 		return
 	}
 	if missing || m.latest == nil || !slices.Equal(a.Dropped, m.latest.Dropped) {

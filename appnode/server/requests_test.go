@@ -28,7 +28,7 @@ func TestRoute_FollowsLatestAssignment(t *testing.T) {
 	}
 	nodes := []wire.NodeInfo{{Name: "app2", UUID: "u2", Address: "app2:8081"}, {Name: "app3", UUID: "u3", Address: "app3:8081"}}
 	applyConfig := func() {
-		n.cacheAssignment(&wire.Assignment{Event: uint64(config.Version), Maps: []protocol.MapConfig{config}, Nodes: nodes})
+		n.cacheAssignment(&wire.Assignment{LastEventID: uint64(config.Version), Maps: []protocol.MapConfig{config}, Nodes: nodes})
 	}
 	applyConfig()
 	<-changed
@@ -61,8 +61,8 @@ func TestMapLookup_DistinguishesUnknownFromMissing(t *testing.T) {
 	n := newTestNode(t)
 	requireCode := func(code problem.Code, id protocol.MapID, detail string) {
 		t.Helper()
-		_, endpointErr := n.endpoint.Maps.Of(id)
-		for _, err := range []error{endpointErr, localService{n, id}.Serves(t.Context())} {
+		_, endpointErr := n.endpoint.Maps.Client(id)
+		for _, err := range []error{endpointErr, localService{n, id}.CheckServing(t.Context())} {
 			require.Equal(t, code, problem.CodeOf(err))
 			require.ErrorContains(t, err, detail)
 		}
@@ -77,7 +77,7 @@ func TestMapLookup_DistinguishesUnknownFromMissing(t *testing.T) {
 	id, err := n.registry.lookupMap("orders")
 	require.NoError(t, err)
 	require.EqualValues(t, 7, id)
-	require.Equal(t, problem.NotPrimary, problem.CodeOf(localService{n, 7}.Serves(t.Context())))
+	require.Equal(t, problem.NotPrimary, problem.CodeOf(localService{n, 7}.CheckServing(t.Context())))
 	_, err = n.registry.lookupMap("users")
 	require.Equal(t, problem.NoSuchMap, problem.CodeOf(err))
 	requireCode(problem.NoSuchMap, 8, "the map was dropped")

@@ -57,7 +57,7 @@ type Result struct {
 	Notes []string `json:"notes,omitempty"`
 	Gaps
 
-	record *wire.BackupMade // set by Save: the request for [Cluster.Record]; nil if there is nothing to record
+	record *wire.BackupRecord // set by Save: the request for [Cluster.Record]; nil if there is nothing to record
 }
 
 // newResult returns a result with no maps. s holds the settings and users, or is nil if they were omitted.
@@ -81,10 +81,10 @@ func (c Cluster) Save(ctx context.Context, dst io.Writer, name string) (Result, 
 	if err != nil {
 		return Result{}, err
 	}
-	h := header{CreatedAt: time.Now().UTC().Truncate(time.Second), SourceNode: inventory.ByNode, NodeRestarted: inventory.Restarted}
+	h := header{CreatedAt: time.Now().UTC().Truncate(time.Second), SourceNode: inventory.SourceNode, NodeRestarted: inventory.Restarted}
 	h.Release, _ = version.Info()
 	if name == "" {
-		h.Cluster, h.Restoring = &inventory.Saved, inventory.Restoring
+		h.Cluster, h.Restoring = &inventory.Metadata, inventory.Restoring
 	}
 	for _, m := range inventory.Maps {
 		h.Maps = append(h.Maps, m.Name)
@@ -129,7 +129,7 @@ func (c Cluster) Save(ctx context.Context, dst io.Writer, name string) (Result, 
 func (c Cluster) inventory(ctx context.Context, name string) (out wire.Inventory, err error) {
 	path := wire.PathBackup
 	if name != "" {
-		path = wire.PathBackupOfMap + "/" + url.PathEscape(name)
+		path = wire.PathMapBackup + "/" + url.PathEscape(name)
 	}
 	err = c.Request(ctx, http.MethodGet, path, nil, &out)
 	if name == "" && problem.CodeOf(err) == problem.Forbidden {

@@ -26,7 +26,7 @@ func TestBeginProgress_LeavesMapSlotsForRestore(t *testing.T) {
 			r.file.Maps = append(r.file.Maps, fmt.Sprint("m", i))
 		}
 		r.Request = func(_ context.Context, _, _ string, _, response any) error {
-			*response.(*wire.MapChanged) = wire.MapChanged{Map: 7}
+			*response.(*wire.MapResponse) = wire.MapResponse{Map: 7}
 			return nil
 		}
 		require.NoError(t, r.beginProgress(t.Context()))

@@ -80,10 +80,10 @@ func (s *sources) primaryReader(m wire.MapSource) (_ kv.Read, release func()) {
 		case r.At != 0: // not the first page
 		case s.inventory.Restarted:
 			return nil, problem.Errorf(problem.NoPrimary, "%s knows of no primary, and its own replica is unreadable",
-				s.inventory.ByNode)
+				s.inventory.SourceNode)
 		case s.failedPrimaries[m.Primary]:
 			timeout = failedPrimaryTimeout
-		case s.inventory.ByNode != "":
+		case s.inventory.SourceNode != "":
 			timeout = standbyTimeout
 		}
 		if timeout > 0 {

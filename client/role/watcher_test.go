@@ -15,7 +15,7 @@ import (
 func TestCheckNames_TrustsOnlyMonitorOnUnknownNode(t *testing.T) {
 	for byNode, isFinal := range map[string]bool{"": true, "app1": false} {
 		server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
-			_ = json.NewEncoder(w).Encode(wire.Cluster{ByNode: byNode, Cluster: "c1", Nodes: []wire.NodeStatus{{Name: "app1"}}})
+			_ = json.NewEncoder(w).Encode(wire.Cluster{SourceNode: byNode, Cluster: "c1", Nodes: []wire.NodeStatus{{Name: "app1"}}})
 		}))
 		t.Cleanup(server.Close)
 		w := watcher{Options: Options{

@@ -72,7 +72,7 @@ func readBucket(o Options) (Bucket, error) {
 // currentBucket returns the machine's bucket, unless status shows that the cluster no longer uses it. Until the second
 // machine joins, the bucket is recorded only in this machine's files.
 func (s state) currentBucket(status wire.Cluster) Bucket {
-	witness, hasWitness := status.Bucket()
+	witness, hasWitness := status.Witness()
 	monitors := monitorAddresses(status)
 	hasOtherMonitors := status.Leader != "" && (len(monitors) > 2 || !slices.Contains(monitors, s.monitor.address()))
 	b := Bucket{URL: cmp.Or(witness.Address, s.bucket.URL), Key: s.bucket.Key}

@@ -132,7 +132,7 @@ func (j *joinSession) addVoters(ctx context.Context) error {
 	if !p.isMember {
 		j.printf("added monitor %s at %s", p.name, p.address)
 	}
-	witness, _ := j.facts.status.Bucket()
+	witness, _ := j.facts.status.Witness()
 	if err := j.addVoter(ctx, cmp.Or(witness.Name, witnessName), p.bucket.URL); err != nil {
 		return fmt.Errorf("add the witness: %w", err)
 	}

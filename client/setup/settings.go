@@ -151,7 +151,7 @@ func (s settings) peers() (self string, others []string) {
 		name, address, _ := strings.Cut(peer, "=")
 		if name == cmp.Or(s.get(keyName), defaultMonitorName) {
 			self = address
-		} else if !wire.IsBucket(address) && peer != unknownPeer {
+		} else if !wire.IsWitnessAddress(address) && peer != unknownPeer {
 			others = append(others, address)
 		}
 	}

@@ -19,7 +19,7 @@ func TestToken_RoundTripsAtMaximumSize(t *testing.T) {
 		Bucket: Bucket{URL: "https://s/" + strings.Repeat("b", 245), Key: "id\n" + strings.Repeat("k", maxBucketKeyBytes-3)},
 	}
 	for range 8 {
-		token.Secret = append(token.Secret, secure.NewLine())
+		token.Secret = append(token.Secret, secure.GenerateSecret())
 	}
 	text := token.Text()
 	text = text[:80] + "\r\n" + text[80:]
@@ -30,7 +30,7 @@ func TestToken_RoundTripsAtMaximumSize(t *testing.T) {
 }
 
 func TestParseToken_RejectsInvalidTokens(t *testing.T) {
-	secret := []string{secure.NewLine()}
+	secret := []string{secure.GenerateSecret()}
 	monitors := []string{"10.0.0.3:8080"}
 	good := Token{Secret: secret, Monitors: monitors}.Text()
 	for text, want := range map[string]string{

@@ -24,7 +24,7 @@ const (
 // probedLog is the part of the Raft log used by the probe. Implementations must be safe for concurrent use.
 type probedLog interface {
 	TestWrite() error
-	Waited() time.Duration
+	OldestWriteAge() time.Duration
 }
 
 // diskProbe detects an unwritable registry disk before a failover depends on it. It observes the result of every log
@@ -40,7 +40,7 @@ type diskProbe struct {
 	log     probedLog
 	logInfo fs.FileInfo // logFile at the time it was opened
 
-	usesReserve bool // the disk is full, but the reserve suffices for a failover; owned by Run
+	usingReserve bool // the disk is full, but the reserve suffices for a failover; owned by Run
 }
 
 // newDiskProbe returns a probe for a log that has not been opened yet. Only RecordWrite may be called before watch.
@@ -63,20 +63,20 @@ func (d *diskProbe) watch(log probedLog) (err error) {
 }
 
 // Run probes the disk until ctx is done. It calls failed after each round that leaves Err non-nil.
-func (d *diskProbe) Run(ctx context.Context, log zerolog.Logger, failed func()) error {
+func (d *diskProbe) Run(ctx context.Context, log zerolog.Logger, onFailure func()) error {
 	logged := "" // last state logged, to suppress duplicates
 	return d.Probe.Run(ctx, func(err error) error {
-		state := fmt.Sprint(err, d.usesReserve)
+		state := fmt.Sprint(err, d.usingReserve)
 		switch {
 		case state == logged:
 		case err != nil:
 			log.Error().Err(err).Msg("disk is not writable: this monitor cannot participate in failovers")
-		case d.usesReserve:
+		case d.usingReserve:
 			log.Error().Msg("disk is full except for the registry's reserve: free up disk space")
 		}
 		logged = state
 		if err != nil {
-			failed()
+			onFailure()
 		}
 		return nil
 	})
@@ -92,8 +92,8 @@ func (d *diskProbe) prepare() error {
 		return err
 	}
 	err := d.reserve.Fill()
-	d.usesReserve = disk.IsFull(err) && d.reserve.Size() >= failoverBytes
-	if d.usesReserve || disk.IsOutOfDescriptors(err) {
+	d.usingReserve = disk.IsFull(err) && d.reserve.Size() >= failoverBytes
+	if d.usingReserve || disk.IsOutOfDescriptors(err) {
 		return nil
 	}
 	return err
@@ -101,8 +101,8 @@ func (d *diskProbe) prepare() error {
 
 // Err returns an error if the disk is not writable.
 func (d *diskProbe) Err() error {
-	if waiting := max(d.StallDuration(), d.log.Waited()); waiting > probeTimeout {
-		return fmt.Errorf("%s: write stalled for %s", d.logFile, waiting.Round(time.Second))
+	if stall := max(d.StallDuration(), d.log.OldestWriteAge()); stall > probeTimeout {
+		return fmt.Errorf("%s: write stalled for %s", d.logFile, stall.Round(time.Second))
 	}
 	return cmp.Or(d.Failure(), d.Result())
 }

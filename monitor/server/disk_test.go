@@ -24,8 +24,8 @@ type probedDisk struct {
 	failures atomic.Int32
 }
 
-func (p *probedDisk) TestWrite() error      { return p.files.SyncDir("log", "/") }
-func (p *probedDisk) Waited() time.Duration { return 0 }
+func (p *probedDisk) TestWrite() error              { return p.files.SyncDir("log", "/") }
+func (p *probedDisk) OldestWriteAge() time.Duration { return 0 }
 
 // errAfter sleeps for d and returns the probe's error.
 func (p *probedDisk) errAfter(d time.Duration) error {

@@ -40,9 +40,9 @@ type subscription struct {
 	keepAlive time.Duration
 }
 
-// subscriptionOf parses the parameters of an event stream request. Last-Event-ID takes precedence over since, because
+// parseSubscription parses the parameters of an event stream request. Last-Event-ID takes precedence over since, because
 // browsers send that header when they reconnect to the same URL.
-func subscriptionOf(r *http.Request) (subscription, error) {
+func parseSubscription(r *http.Request) (subscription, error) {
 	s := subscription{keepAlive: maxKeepAlive}
 	query, err := url.ParseQuery(r.URL.RawQuery)
 	if err != nil {
@@ -79,14 +79,14 @@ func subscriptionOf(r *http.Request) (subscription, error) {
 // events serves GET /v1/events as server-sent events. It sends the current primary of each map, followed by every
 // primary change and new history event.
 func (a *api) events(w http.ResponseWriter, r *http.Request) {
-	sub, err := subscriptionOf(r)
+	sub, err := parseSubscription(r)
 	if err != nil {
 		a.Fail(w, r, err)
 		return
 	}
 	state := latestState(a.coordinator)
 	if len(state.primaries) == 0 {
-		a.Fail(w, r, problem.Errorf(problem.NoLeader, "%s", cmp.Or(a.coordinator.Cluster().Unknown, wire.NotKnown)))
+		a.Fail(w, r, problem.Errorf(problem.NoLeader, "%s", cmp.Or(a.coordinator.Cluster().NotJoinedReason, wire.NoClusterState)))
 		return
 	}
 	h := w.Header()
@@ -99,13 +99,13 @@ func (a *api) events(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	writer := eventWriter{
-		out:          w,
-		controller:   http.NewResponseController(w),
-		lastID:       sub.since,
-		primaries:    map[protocol.MapID]uint64{},
-		seed:         maphash.MakeSeed(),
-		showsHistory: a.users.MayReadAll(r.Context()) == nil,
-		showsMap:     func(id protocol.MapID) bool { return a.users.MayRead(r.Context(), id) == nil },
+		out:            w,
+		controller:     http.NewResponseController(w),
+		lastID:         sub.since,
+		primaries:      map[protocol.MapID]uint64{},
+		seed:           maphash.MakeSeed(),
+		canReadHistory: a.users.CheckReadAll(r.Context()) == nil,
+		canReadMap:     func(id protocol.MapID) bool { return a.users.CheckRead(r.Context(), id) == nil },
 	}
 	if err := writer.run(r.Context(), a.coordinator, state, sub); err != nil {
 		a.Process.Log.Debug().Func(logs.Sampled()).Err(err).Str("subscriber", r.RemoteAddr).Msg("subscriber disconnected")
@@ -117,14 +117,14 @@ func (a *api) events(w http.ResponseWriter, r *http.Request) {
 // anything else. Such a subscriber may miss intermediate primary states, but never an event that is still in the
 // history.
 type eventWriter struct {
-	out          http.ResponseWriter
-	controller   *http.ResponseController
-	showsHistory bool                      // whether the subscriber may read the history
-	showsMap     func(protocol.MapID) bool // reports whether the subscriber may read a map
-	primaries    map[protocol.MapID]uint64 // hash of the last event sent per map; far smaller than a copy
-	seed         maphash.Seed              // seed for those hashes
-	lastID       uint64                    // ID of the last history event sent or skipped
-	buf          []byte                    // unflushed events
+	out            http.ResponseWriter
+	controller     *http.ResponseController
+	canReadHistory bool                      // whether the subscriber may read the history
+	canReadMap     func(protocol.MapID) bool // reports whether the subscriber may read a map
+	primaries      map[protocol.MapID]uint64 // hash of the last event sent per map; far smaller than a copy
+	seed           maphash.Seed              // seed for those hashes
+	lastID         uint64                    // ID of the last history event sent or skipped
+	buf            []byte                    // unflushed events
 }
 
 // clusterState holds the results of [apiCoordinator].Latest.
@@ -134,9 +134,9 @@ type clusterState struct {
 	changed   <-chan struct{}
 }
 
-func latestState(c apiCoordinator) (n clusterState) {
-	n.primaries, n.history, n.changed = c.Latest()
-	return n
+func latestState(c apiCoordinator) (state clusterState) {
+	state.primaries, state.history, state.changed = c.Latest()
+	return state
 }
 
 // run sends events until the subscriber disconnects or the monitor stops.
@@ -175,12 +175,12 @@ func (w *eventWriter) send(primaries []wire.PrimaryEvent, history []registry.His
 	})
 	for _, e := range history[from:] {
 		w.lastID = e.ID
-		if w.showsHistory {
+		if w.canReadHistory {
 			if err := w.add(wire.EventHistory, eventlog.Describe(e)); err != nil {
 				return err
 			}
 		}
-		if e.Kind != "map-dropped" || !w.showsMap(e.Map) {
+		if e.Kind != "map-dropped" || !w.canReadMap(e.Map) {
 			continue
 		}
 		delete(w.primaries, e.Map)
@@ -201,7 +201,7 @@ func (w *eventWriter) send(primaries []wire.PrimaryEvent, history []registry.His
 func (w *eventWriter) sendPrimaries(primaries []wire.PrimaryEvent) error {
 	for _, p := range primaries {
 		hash := maphash.Comparable(w.seed, p)
-		if hash == w.primaries[p.Map] || !w.showsMap(p.Map) {
+		if hash == w.primaries[p.Map] || !w.canReadMap(p.Map) {
 			continue
 		}
 		w.primaries[p.Map] = hash

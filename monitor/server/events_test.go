@@ -70,16 +70,16 @@ func setPrimary(name string, epoch protocol.Epoch) func(*fakeEvents) {
 
 // fixture is a server under synctest whose coordinator reports app1 as the primary and has events 1 to 3.
 type fixture struct {
-	t      *testing.T
-	net    *memnet.Net
-	fake   *fakeCoordinator
-	served chan error
-	stop   context.CancelFunc
+	t        *testing.T
+	net      *memnet.Net
+	fake     *fakeCoordinator
+	serveErr chan error
+	stop     context.CancelFunc
 }
 
 func withFixture(t *testing.T, fn func(t *testing.T, n *fixture)) {
 	synctest.Test(t, func(t *testing.T) {
-		n := &fixture{t: t, net: memnet.New(1), fake: new(fakeCoordinator), served: make(chan error, 1)}
+		n := &fixture{t: t, net: memnet.New(1), fake: new(fakeCoordinator), serveErr: make(chan error, 1)}
 		n.fake.update(setPrimary("app1", 1))
 		n.fake.update(appendEvents(1, 2, 3))
 		ln, err := n.net.Host("m1").Listen(t.Context(), "m1:8080")
@@ -87,12 +87,12 @@ func withFixture(t *testing.T, fn func(t *testing.T, n *fixture)) {
 		ctx, cancel := context.WithCancel(t.Context())
 		n.stop = cancel
 		go func() {
-			n.served <- httpd.Serve(ctx, ln, httpd.Options{Handler: newAPI(n.fake), HostNames: []string{"m1"}, Log: zerolog.Nop(), GracePeriod: time.Second})
+			n.serveErr <- httpd.Serve(ctx, ln, httpd.Options{Handler: newAPI(n.fake), HostNames: []string{"m1"}, Log: zerolog.Nop(), GracePeriod: time.Second})
 		}()
 		defer func() {
 			n.fake.update(func(n *fakeEvents) { n.changed = nil })
 			cancel()
-			require.NoError(t, <-n.served)
+			require.NoError(t, <-n.serveErr)
 			n.net.Close()
 		}()
 		fn(t, n)
@@ -153,8 +153,8 @@ func TestEvents_SendCurrentStateThenChanges(t *testing.T) {
 // A subscriber first receives every map's primary, and then only those that change.
 func TestEvents_CoverAllMaps(t *testing.T) {
 	withFixture(t, func(t *testing.T, n *fixture) {
-		setOtherMaps := func(others ...wire.PrimaryEvent) func(*fakeEvents) {
-			return func(n *fakeEvents) { n.primaries = append(n.primaries[:1:1], others...) }
+		setOtherMaps := func(peerReports ...wire.PrimaryEvent) func(*fakeEvents) {
+			return func(n *fakeEvents) { n.primaries = append(n.primaries[:1:1], peerReports...) }
 		}
 		orders, users := wire.PrimaryEvent{Cluster: "c1", Map: 7, MapName: "orders", Name: "app2", Epoch: 1}, wire.PrimaryEvent{Cluster: "c1", Map: 8, MapName: "users", Name: "app1", Epoch: 1}
 		n.fake.update(setOtherMaps(orders))
@@ -200,13 +200,13 @@ func TestEvents_ResumeFromID(t *testing.T) {
 
 func TestEvents_SendKeepalives(t *testing.T) {
 	withFixture(t, func(t *testing.T, n *fixture) {
-		for query, every := range map[string]time.Duration{"": 10 * time.Second, "?keepalive=500ms": 500 * time.Millisecond} {
+		for query, interval := range map[string]time.Duration{"": 10 * time.Second, "?keepalive=500ms": 500 * time.Millisecond} {
 			s := n.subscribe(query)
 			s.next()
 			for range 3 {
 				start := time.Now()
 				require.Empty(t, s.next())
-				require.Equal(t, every, time.Since(start))
+				require.Equal(t, interval, time.Since(start))
 			}
 			require.NoError(t, s.conn.Close())
 		}

@@ -56,15 +56,15 @@ func (c *fakeCoordinator) History() registry.History {
 }
 
 func (c *fakeCoordinator) Explain() (wire.Explain, error) {
-	return wire.Explain{Cluster: "c1", Leads: true, Maps: []wire.Explanation{}}, nil
+	return wire.Explain{Cluster: "c1", IsLeader: true, Maps: []wire.Explanation{}}, nil
 }
 
 func (c *fakeCoordinator) Evidence() (wire.Evidence, error) {
-	return wire.Evidence{Cluster: "c1", Heard: []wire.NodeEvidence{{Name: "app1"}}}, c.err
+	return wire.Evidence{Cluster: "c1", Reports: []wire.NodeEvidence{{Name: "app1"}}}, c.err
 }
 
 func (c *fakeCoordinator) Users() wire.Users {
-	return wire.Users{Users: []wire.UserStatus{{UserRequest: wire.UserRequest{Name: "ann", Can: protocol.PermRead}, Passwords: 1}}}
+	return wire.Users{Users: []wire.UserStatus{{UserRequest: wire.UserRequest{Name: "ann", Permission: protocol.PermRead}, Passwords: 1}}}
 }
 
 func (c *fakeCoordinator) MapStatus(name string) (wire.MapStatus, error) {
@@ -86,7 +86,7 @@ func newAPI(c *fakeCoordinator) *endpoint.Router {
 
 func route(process daemon.Options, o apiOptions) *endpoint.Router {
 	r := endpoint.NewRouter(process, endpoint.Handlers{Clients: echoHandler("clients"), RPC: echoHandler("calls"), Health: echoHandler("health"), Metrics: echoHandler("metrics"), Data: echoHandler("data")})
-	o.Admin, o.Requests = admin.Index(), newRequestTally(func() []wire.MonitorSelf { return nil })
+	o.Admin, o.Requests = admin.Index(), newRequestTally(func() []wire.MonitorReport { return nil })
 	addRoutes(r, o)
 	admin.Route(r, admin.Options{Membership: new(localLeader)}) // The tests never call these routes.
 	return r

@@ -13,13 +13,13 @@ import (
 
 // clientMetrics instruments the client requests served by this monitor. It is safe for concurrent use.
 type clientMetrics struct {
-	requests  *prometheus.CounterVec
-	duration  *prometheus.HistogramVec
-	reads     *prometheus.CounterVec
-	fallbacks *prometheus.CounterVec
-	nodes     func() []string // returns the names of the cluster's nodes
-	series    sync.Map        // cache of *requestSeries; see seriesOf
-	counted   sync.Map        // set of node names that have a series in reads or fallbacks
+	requests     *prometheus.CounterVec
+	duration     *prometheus.HistogramVec
+	reads        *prometheus.CounterVec
+	fallbacks    *prometheus.CounterVec
+	nodes        func() []string // returns the names of the cluster's nodes
+	series       sync.Map        // cache of *requestSeries; see lookupSeries
+	trackedNodes sync.Map        // set of node names that have a series in reads or fallbacks
 }
 
 func newClientMetrics(reg prometheus.Registerer, nodes func() []string) *clientMetrics {
@@ -48,13 +48,13 @@ func newClientMetrics(reg prometheus.Registerer, nodes func() []string) *clientM
 }
 
 // observe records a completed request.
-func (m *clientMetrics) observe(op string, status int, node string, took time.Duration) {
-	series := m.seriesOf(op, status)
+func (m *clientMetrics) observe(op string, status int, node string, latency time.Duration) {
+	series := m.lookupSeries(op, status)
 	series.requests.Inc()
-	series.duration.Observe(took.Seconds())
+	series.duration.Observe(latency.Seconds())
 	if node != "" && (op == "get" || op == "list" || op == "state") {
 		m.reads.WithLabelValues(node).Inc()
-		m.markCounted(node)
+		m.trackNode(node)
 	}
 }
 
@@ -64,9 +64,9 @@ type requestSeries struct {
 	duration prometheus.Observer
 }
 
-// seriesOf returns the cached series for op and status. A lookup by label would cost about 1% of the time spent on a
+// lookupSeries returns the cached series for op and status. A lookup by label would cost about 1% of the time spent on a
 // small request.
-func (m *clientMetrics) seriesOf(op string, status int) *requestSeries {
+func (m *clientMetrics) lookupSeries(op string, status int) *requestSeries {
 	type key struct {
 		op     string
 		status int
@@ -79,17 +79,17 @@ func (m *clientMetrics) seriesOf(op string, status int) *requestSeries {
 	return series
 }
 
-// resent counts a read that was retried on the primary after a standby timed out.
-func (m *clientMetrics) resent(standby string) {
+// countFallback counts a read that was retried on the primary after a standby timed out.
+func (m *clientMetrics) countFallback(standby string) {
 	m.fallbacks.WithLabelValues(standby).Inc()
-	m.markCounted(standby)
+	m.trackNode(standby)
 }
 
-// markCounted records that node has a series, so that Collect can delete it once the node is removed. It must be called
+// trackNode records that node has a series, so that Collect can delete it once the node is removed. It must be called
 // after the counter is incremented. Otherwise a concurrent Collect could forget the node and leak the series.
-func (m *clientMetrics) markCounted(node string) {
-	if _, known := m.counted.Load(node); !known {
-		m.counted.Store(node, nil)
+func (m *clientMetrics) trackNode(node string) {
+	if _, known := m.trackedNodes.Load(node); !known {
+		m.trackedNodes.Store(node, nil)
 	}
 }
 
@@ -105,9 +105,9 @@ func (m *clientMetrics) Collect(out chan<- prometheus.Metric) {
 	for _, name := range m.nodes() {
 		exists[name] = true
 	}
-	m.counted.Range(func(name, _ any) bool {
+	m.trackedNodes.Range(func(name, _ any) bool {
 		if !exists[name.(string)] {
-			m.counted.Delete(name)
+			m.trackedNodes.Delete(name)
 			m.reads.DeleteLabelValues(name.(string))
 			m.fallbacks.DeleteLabelValues(name.(string))
 		}
@@ -118,19 +118,19 @@ func (m *clientMetrics) Collect(out chan<- prometheus.Metric) {
 }
 
 // registerGauges registers the gauges that are computed on each scrape.
-func (m *clientMetrics) registerGauges(reg prometheus.Registerer, port *endpoint.Endpoint) {
+func (m *clientMetrics) registerGauges(reg prometheus.Registerer, ep *endpoint.Endpoint) {
 	gauge := func(name, help string, value func() float64) {
 		reg.MustRegister(prometheus.NewGaugeFunc(prometheus.GaugeOpts{Name: "understudy_proxy_" + name, Help: help}, value))
 	}
 	gauge("held_requests", "Requests buffered on this monitor while waiting for a primary.", func() float64 {
-		held := 0
-		for _, c := range port.Maps.All() {
-			held += c.Buffered()
+		buffered := 0
+		for _, c := range ep.Maps.All() {
+			buffered += c.Buffered()
 		}
-		return float64(held)
+		return float64(buffered)
 	})
 	gauge("body_bytes", "Memory used by pending requests on this monitor, in bytes.", func() float64 {
-		return float64(port.Ledger.Used(quota.Bytes))
+		return float64(ep.Ledger.Used(quota.Bytes))
 	})
-	gauge("watchers", "Open watches on this monitor.", func() float64 { return float64(port.Clients.Watches()) })
+	gauge("watchers", "Open watches on this monitor.", func() float64 { return float64(ep.Clients.Watches()) })
 }

@@ -53,11 +53,11 @@ type apiMembership interface {
 	AtLeader(next http.Handler) http.Handler
 	// RefreshMap waits until this monitor and the leader agree on which map, if any, name refers to.
 	RefreshMap(ctx context.Context, name string) error
-	// Self returns this monitor's status. QueryPeer returns it in exchange for a peer's.
-	Self() wire.MonitorSelf
-	QueryPeer(who wire.MonitorSelf) wire.MonitorSelf
+	// LocalReport returns this monitor's status. QueryPeer returns it in exchange for a peer's.
+	LocalReport() wire.MonitorReport
+	QueryPeer(report wire.MonitorReport) wire.MonitorReport
 	// Join admits a monitor at its own request. It succeeds only on the leader.
-	Join(ctx context.Context, who wire.MonitorSelf) error
+	Join(ctx context.Context, report wire.MonitorReport) error
 	// TestBucket returns an error unless the bucket is reachable from this monitor and passes the conformance test.
 	TestBucket(ctx context.Context, url string) error
 }
@@ -92,10 +92,10 @@ func addRoutes(r *endpoint.Router, o apiOptions) {
 	r.Get(wire.PathCluster, serveValue(a, a.coordinator.Cluster))
 	r.Get("/v1/history", serveValue(a, a.coordinator.History))
 	r.Get(wire.PathMaps, a.reply(a.maps))
-	r.Get(wire.PathMaps+"/{name}", a.reply(a.oneMap))
+	r.Get(wire.PathMaps+"/{name}", a.reply(a.mapStatus))
 	r.Get(wire.PathUsers, serveValue(a, a.coordinator.Users))
 	r.Get(wire.PathEvents, a.events)
-	r.Post(wire.PathWaited, a.reply(a.waited))
+	r.Post(wire.PathClientReport, a.reply(a.clientReport))
 	r.Post(wire.PathQueryPeer, a.reply(a.queryPeer))
 	r.Post(wire.PathTestBucket, a.reply(a.testBucket))
 	r.Method(http.MethodGet, wire.PathRaft, o.Raft)
@@ -107,12 +107,12 @@ func addRoutes(r *endpoint.Router, o apiOptions) {
 		r.Get(wire.PathRebuild, serveResult(a, a.coordinator.Evidence))
 	})
 
-	r.AddCheck("/livez", live)
+	r.AddCheck("/livez", serveLiveness)
 	r.AddCheck("/readyz", a.ready)
 	for _, path := range []string{"/primary", "/replica", "/standby", "/read-only"} {
 		r.AddCheck(path, a.noReplica)
 	}
-	r.Options("/", live)
+	r.Options("/", serveLiveness)
 	r.Get(uiserver.Path, uiserver.Index(a.users, index(o.Admin)))
 	r.Get(webui.PathView, a.uiStatus)
 }
@@ -138,19 +138,19 @@ func serveResult[A any](a *api, get func() (A, error)) http.HandlerFunc {
 // maps lists the maps that the user may read.
 func (a *api) maps(_ http.ResponseWriter, r *http.Request) (any, error) {
 	return slices.DeleteFunc(a.coordinator.Cluster().Maps, func(m wire.MapStatus) bool {
-		return a.users.MayRead(r.Context(), m.Map) != nil
+		return a.users.CheckRead(r.Context(), m.Map) != nil
 	}), nil
 }
 
-// oneMap returns the status of one map. A user restricted to a single map gets the same error for every other name,
+// mapStatus returns the status of one map. A user restricted to a single map gets the same error for every other name,
 // whether or not that map exists, so that map names cannot be enumerated.
-func (a *api) oneMap(_ http.ResponseWriter, r *http.Request) (any, error) {
+func (a *api) mapStatus(_ http.ResponseWriter, r *http.Request) (any, error) {
 	name, err := endpoint.PathName(r)
 	if err != nil {
 		return nil, err
 	}
 	status, err := a.visibleMap(name)
-	if problem.CodeOf(err) == problem.NoSuchMap && a.users.MayRead(r.Context(), protocol.NoMapID) == nil {
+	if problem.CodeOf(err) == problem.NoSuchMap && a.users.CheckRead(r.Context(), protocol.NoMapID) == nil {
 		if err = a.membership.RefreshMap(r.Context(), name); err == nil {
 			status, err = a.visibleMap(name)
 		}
@@ -159,7 +159,7 @@ func (a *api) oneMap(_ http.ResponseWriter, r *http.Request) (any, error) {
 	if code := problem.CodeOf(err); code == problem.NoSuchMap || code == problem.NoLeader {
 		id = protocol.NoMapID
 	}
-	if rejection := a.users.MayRead(r.Context(), id); rejection != nil && (err == nil || id == protocol.NoMapID) {
+	if rejection := a.users.CheckRead(r.Context(), id); rejection != nil && (err == nil || id == protocol.NoMapID) {
 		return nil, rejection
 	}
 	return status, err
@@ -182,17 +182,17 @@ func (a *api) uiStatus(w http.ResponseWriter, r *http.Request) {
 		a.membership.AtLeader(http.HandlerFunc(a.uiStatus)).ServeHTTP(w, r)
 		return
 	}
-	may := uiserver.UserPermissions(r.Context(), a.users)
-	v := uiserver.NewStatus(a.Process.Name, status, may)
-	if may.All { // The tally covers requests to all maps.
+	perms := uiserver.UserPermissions(r.Context(), a.users)
+	v := uiserver.NewStatus(a.Process.Name, status, perms)
+	if perms.All { // The tally covers requests to all maps.
 		v.LastHour = a.requests.summary()
 		v.Changes = a.requests.changes.Update(a.coordinator.History(), a.requests)
 	}
 	a.Respond(w, r, http.StatusOK, v)
 }
 
-// live is the liveness check. It always succeeds.
-func live(w http.ResponseWriter, _ *http.Request) { writeText(w, http.StatusOK, "alive") }
+// serveLiveness is the liveness check. It always succeeds.
+func serveLiveness(w http.ResponseWriter, _ *http.Request) { writeText(w, http.StatusOK, "alive") }
 
 // ready is the readiness check.
 func (a *api) ready(w http.ResponseWriter, _ *http.Request) {
@@ -215,17 +215,17 @@ func writeText(w http.ResponseWriter, status int, text string) {
 	_, _ = fmt.Fprintln(w, text) // An error means that the client disconnected.
 }
 
-// waited accepts the Go library's report of failed and slow requests.
-func (a *api) waited(w http.ResponseWriter, r *http.Request) (any, error) {
-	seen, err := endpoint.ReadAdminRequest[wire.Waited](w, r)
+// clientReport accepts the Go library's report of failed and slow requests.
+func (a *api) clientReport(w http.ResponseWriter, r *http.Request) (any, error) {
+	report, err := endpoint.ReadAdminRequest[wire.ClientReport](w, r)
 	if err == nil {
-		err = seen.Check()
+		err = report.Check()
 	}
 	if err != nil {
 		return nil, err
 	}
-	a.requests.addLibraryReport(access.UserOf(r.Context()), seen)
-	return seen, nil
+	a.requests.addLibraryReport(access.UserFromContext(r.Context()), report)
+	return report, nil
 }
 
 // indexEntry is one line of the route index served at GET /.
@@ -260,7 +260,7 @@ func indexEntries() []indexEntry {
 		{"GET", webui.PathView, "status data for the web UI, which is served at /"},
 		{"GET", webui.PathData, "keys for the web UI"},
 		{"GET", webui.Files, "scripts and styles for the web UI"},
-		{"POST", wire.PathWaited, "for the Go library: report failed and slow requests for the web UI"},
+		{"POST", wire.PathClientReport, "for the Go library: report failed and slow requests for the web UI"},
 		{"GET", "/metrics", "metrics for Prometheus"},
 		{"GET", wire.PathHeartbeat, "for nodes: heartbeats, on an upgraded connection"},
 		{"POST", wire.PathProposal, "for nodes: a proposal to change an in-sync set"},

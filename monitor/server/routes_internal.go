@@ -18,7 +18,7 @@ type connID struct{ _ byte }
 // heartbeats receives a node's heartbeats over one connection. The failover rules treat a closed connection as an early
 // sign of failure.
 func (a *api) heartbeats(w http.ResponseWriter, r *http.Request) {
-	conn, peer := new(connID), access.PeerOf(r.Context())
+	conn, peer := new(connID), access.PeerFromContext(r.Context())
 	upgraded := a.receiver.Serve(w, r, func(beat []byte, maps *protocol.NodeReport) (*wire.Assignment, error) {
 		hb, err := decodeHeartbeat(beat)
 		if err != nil {
@@ -58,9 +58,9 @@ func (a *api) propose(w http.ResponseWriter, r *http.Request) (any, error) {
 	if err := readMessage(w, r, p, &p.V); err != nil {
 		return nil, err
 	}
-	peer := access.PeerOf(r.Context())
+	peer := access.PeerFromContext(r.Context())
 	for _, change := range p.Changes() {
-		if by := change.Primary; peer.Role == access.RoleNode && (peer.UUID != by.UUID || peer.Incarnation != by.Incarnation) {
+		if primary := change.Primary; peer.Role == access.RoleNode && (peer.UUID != primary.UUID || peer.Incarnation != primary.Incarnation) {
 			return nil, problem.Errorf(problem.Forbidden, "proposal for another node was sent by %s", peer.Name)
 		}
 	}
@@ -69,26 +69,26 @@ func (a *api) propose(w http.ResponseWriter, r *http.Request) (any, error) {
 
 // queryPeer exchanges status with another monitor.
 func (a *api) queryPeer(w http.ResponseWriter, r *http.Request) (any, error) {
-	var who wire.MonitorSelf
-	if err := readMessage(w, r, &who, &who.V); err != nil {
+	var report wire.MonitorReport
+	if err := readMessage(w, r, &report, &report.V); err != nil {
 		return nil, err
 	}
-	self := a.membership.QueryPeer(who)
-	self.Waits, self.Reports = a.requests.local.Read(), a.requests.reports.Read()
-	self.LibraryWaits = a.requests.library.Read()
+	self := a.membership.QueryPeer(report)
+	self.RequestStats, self.Reports = a.requests.local.Read(), a.requests.reports.Read()
+	self.LibraryStats = a.requests.library.Read()
 	return self, nil
 }
 
 // join handles a monitor's request to join the registry.
 func (a *api) join(w http.ResponseWriter, r *http.Request) (any, error) {
-	var who wire.MonitorSelf
-	if err := readMessage(w, r, &who, &who.V); err != nil {
+	var report wire.MonitorReport
+	if err := readMessage(w, r, &report, &report.V); err != nil {
 		return nil, err
 	}
-	if err := a.membership.Join(r.Context(), who); err != nil {
+	if err := a.membership.Join(r.Context(), report); err != nil {
 		return nil, err
 	}
-	return a.membership.Self(), nil
+	return a.membership.LocalReport(), nil
 }
 
 // testBucket tests a bucket that the leader is about to add.

@@ -22,30 +22,32 @@ import (
 
 // fakeMembership is a fake [apiMembership] that records the requests routed to the leader.
 type fakeMembership struct {
-	err      error
-	atLeader []string
-	queried  []wire.MonitorSelf
-	joined   []wire.MonitorSelf
+	err            error
+	leaderRequests []string
+	queried        []wire.MonitorReport
+	joined         []wire.MonitorReport
 }
 
 func (f *fakeMembership) AtLeader(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		f.atLeader = append(f.atLeader, r.Method+" "+r.URL.Path)
+		f.leaderRequests = append(f.leaderRequests, r.Method+" "+r.URL.Path)
 		next.ServeHTTP(w, r)
 	})
 }
 
 func (f *fakeMembership) RefreshMap(context.Context, string) error { return nil }
 
-func (f *fakeMembership) Self() wire.MonitorSelf { return wire.MonitorSelf{V: wire.Format, Name: "m1"} }
-
-func (f *fakeMembership) QueryPeer(who wire.MonitorSelf) wire.MonitorSelf {
-	f.queried = append(f.queried, who)
-	return f.Self()
+func (f *fakeMembership) LocalReport() wire.MonitorReport {
+	return wire.MonitorReport{V: wire.Format, Name: "m1"}
 }
 
-func (f *fakeMembership) Join(_ context.Context, who wire.MonitorSelf) error {
-	f.joined = append(f.joined, who)
+func (f *fakeMembership) QueryPeer(report wire.MonitorReport) wire.MonitorReport {
+	f.queried = append(f.queried, report)
+	return f.LocalReport()
+}
+
+func (f *fakeMembership) Join(_ context.Context, report wire.MonitorReport) error {
+	f.joined = append(f.joined, report)
 	return f.err
 }
 
@@ -57,11 +59,11 @@ func TestRoutes_ForwardOnlyLeaderRequests(t *testing.T) {
 		{"POST", wire.PathProposal},
 		{"POST", wire.PathJoin},
 	} {
-		p.atLeader = nil
+		p.leaderRequests = nil
 		do(t, a, call[0], call[1], "{}")
-		require.Equal(t, []string{call[0] + " " + call[1]}, p.atLeader)
+		require.Equal(t, []string{call[0] + " " + call[1]}, p.leaderRequests)
 	}
-	p.atLeader = nil
+	p.leaderRequests = nil
 	for _, call := range [][2]string{
 		{"GET", "/v1/cluster"},
 		{"GET", "/v1/history"},
@@ -73,7 +75,7 @@ func TestRoutes_ForwardOnlyLeaderRequests(t *testing.T) {
 	} {
 		do(t, a, call[0], call[1], "{}")
 	}
-	require.Empty(t, p.atLeader, "these requests must be handled locally")
+	require.Empty(t, p.leaderRequests, "these requests must be handled locally")
 }
 
 func TestRoutes_ServeQueryPeerAndJoin(t *testing.T) {
@@ -102,9 +104,9 @@ func BenchmarkHeartbeat(b *testing.B) {
 	o.Settings.ReplicationFactor = 1
 	require.NoError(b, l.Close())
 	ctx, stop := context.WithCancel(b.Context())
-	ended := make(chan error, 1)
-	go func() { ended <- Run(ctx, o) }()
-	defer func() { stop(); require.NoError(b, <-ended) }()
+	errC := make(chan error, 1)
+	go func() { errC <- Run(ctx, o) }()
+	defer func() { stop(); require.NoError(b, <-errC) }()
 
 	for _, c := range []struct {
 		name    string
@@ -119,19 +121,19 @@ func benchmarkHeartbeat(b *testing.B, monitor string, maps int, changed bool) {
 	s := &heartbeat.Sender{Dial: new(net.Dialer).DialContext, Monitor: monitor, Timeout: 10 * time.Second}
 	defer s.Close()
 	hb := wire.Heartbeat{
-		V: wire.Format, Sees: map[string]string{"app2": wire.SeesUp, "app3": wire.SeesUp},
+		V: wire.Format, PeerStatus: map[string]string{"app2": wire.PeerUp, "app3": wire.PeerUp},
 		NodeReport: protocol.NodeReport{
 			Name: "app1", UUID: "0123456789abcdef0123456789abcdef", Incarnation: protocol.Incarnation{Count: 1, Nonce: "00c0ffee"},
 			Address: "127.0.0.1:9", Priority: 50, LastContactMS: map[string]int64{"app2": 12, "app3": 345},
 		},
 	}
-	held := protocol.NodeReport{State: protocol.StateStandby}
+	buffered := protocol.NodeReport{State: protocol.StateStandby}
 	var m heartbeat.Message
 	stale, round := true, 0
 	beat := func() (*wire.Assignment, error) {
 		var err error
 		if stale || changed {
-			m.Maps = &protocol.NodeReport{State: held.State, Maps: slices.Clone(held.Maps)}
+			m.Maps = &protocol.NodeReport{State: buffered.State, Maps: slices.Clone(buffered.Maps)}
 			round++
 			for i := range m.Maps.Maps {
 				m.Maps.Maps[i].Keys += round
@@ -149,7 +151,7 @@ func benchmarkHeartbeat(b *testing.B, monitor string, maps int, changed bool) {
 	}, 10*time.Second, 10*time.Millisecond)
 	at := protocol.Position{Epoch: 3, Seq: 1042}
 	for i := range maps {
-		held.Maps = append(held.Maps, protocol.MapReport{Map: protocol.MapID(i), Name: fmt.Sprint("map", i), Role: protocol.RoleStandby, State: protocol.StateStandby, Epoch: 3, Version: 57, Position: at, Durable: 1042, Commit: at, Keys: 210, Bytes: 65536})
+		buffered.Maps = append(buffered.Maps, protocol.MapReport{Map: protocol.MapID(i), Name: fmt.Sprint("map", i), Role: protocol.RoleStandby, State: protocol.StateStandby, Epoch: 3, Version: 57, Position: at, Durable: 1042, Commit: at, Keys: 210, Bytes: 65536})
 	}
 	stale = true
 	b.ReportAllocs()

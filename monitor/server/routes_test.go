@@ -83,8 +83,8 @@ func TestRoutes_RejectInvalidMessages(t *testing.T) {
 	for part, detail := range map[string]string{
 		"app1": "is not a valid node name", "u1": "invalid data directory", "1-aa": "invalid data directory", "127.0.0.1:8081": "is not a valid address",
 	} {
-		for _, wrong := range []string{"", strings.Repeat("1-a", 100), `1-\u0000`} {
-			body := strings.Replace(beat, part, wrong, 1)
+		for _, invalid := range []string{"", strings.Repeat("1-a", 100), `1-\u0000`} {
+			body := strings.Replace(beat, part, invalid, 1)
 			_, err := newSender(t, newAPI(c)).Send(t.Context(), heartbeat.Message{Beat: []byte(body)})
 			require.Equal(t, problem.BadRequest, problem.CodeOf(err))
 			require.ErrorContains(t, err, detail)
@@ -211,11 +211,11 @@ func TestRoutes_EnforceAccess(t *testing.T) {
 		accesstest.Monitors: {"/internal/raft", "/internal/monitor/meet", "/internal/monitor/join", wire.PathTestBucket},
 		accesstest.Nodes:    {"/internal/heartbeat"},
 	}
-	accesstest.Check(t, routesOf(t, newAPI(new(fakeCoordinator))), paths)
+	accesstest.Check(t, listRoutes(t, newAPI(new(fakeCoordinator))), paths)
 }
 
-// routesOf lists the routes of a router as "METHOD /path".
-func routesOf(t *testing.T, router chi.Routes) (routes []string) {
+// listRoutes lists the routes of a router as "METHOD /path".
+func listRoutes(t *testing.T, router chi.Routes) (routes []string) {
 	t.Helper()
 	require.NoError(t, chi.Walk(router, func(method, route string, _ http.Handler, _ ...func(http.Handler) http.Handler) error {
 		routes = append(routes, method+" "+route)

@@ -102,9 +102,9 @@ func runOnce(ctx context.Context, o Options, externalDial secure.Dial) (err erro
 	if err != nil {
 		return err
 	}
-	buckets := o.newBucketClient(externalDial)
-	defer buckets.Close()
-	m, err := open(ctx, o, buckets)
+	bucketClient := o.newBucketClient(externalDial)
+	defer bucketClient.Close()
+	m, err := open(ctx, o, bucketClient)
 	if err != nil {
 		return errors.Join(err, ln.Close())
 	}
@@ -160,7 +160,7 @@ type monitor struct {
 }
 
 // open opens the store and wires up the other components. The caller must start them, and must close m.store.
-func open(ctx context.Context, o Options, buckets consensus.BucketClient) (*monitor, error) {
+func open(ctx context.Context, o Options, bucketClient consensus.BucketClient) (*monitor, error) {
 	log := o.Log
 	metrics, err := o.Metrics("monitor")
 	coordinatorMetrics, coordinatorErr := coordinator.NewMetrics(metrics)
@@ -183,25 +183,25 @@ func open(ctx context.Context, o Options, buckets consensus.BucketClient) (*moni
 		}
 	}
 	m.store, err = consensus.Open(ctx, consensus.Options{
-		Name:          o.Name,
-		Address:       o.Address(),
-		MovedFrom:     o.MovedFrom,
-		Dir:           o.Data,
-		Reserve:       reserve,
-		BeforeWrite:   o.BeforeLogWrite,
-		AfterWrite:    m.disk.RecordWrite,
-		Peers:         o.Peers,
-		Settings:      o.Settings,
-		Program:       o.Program,
-		Dial:          o.Network.Dial,
-		Bucket:        buckets,
-		Encryption:    o.EncryptionStatus,
-		DiskErr:       m.disk.Err,
-		HeartbeatAges: func() map[string]int64 { return m.coordinator.HeartbeatAges() },
-		Unreached:     func() map[string]protocol.Incarnation { return m.coordinator.Unreached() },
-		OnChange:      func(registry.Registry) { changed() },
-		OnLeader:      func(bool) { changed() },
-		Log:           log.With().Str("component", "registry").Logger(),
+		Name:             o.Name,
+		Address:          o.Address(),
+		MovedFrom:        o.MovedFrom,
+		Dir:              o.Data,
+		Reserve:          reserve,
+		BeforeWrite:      o.BeforeLogWrite,
+		AfterWrite:       m.disk.RecordWrite,
+		Peers:            o.Peers,
+		Settings:         o.Settings,
+		Program:          o.Program,
+		Dial:             o.Network.Dial,
+		Bucket:           bucketClient,
+		Encryption:       o.EncryptionStatus,
+		DiskErr:          m.disk.Err,
+		HeartbeatAges:    func() map[string]int64 { return m.coordinator.HeartbeatAges() },
+		UnreachableNodes: func() map[string]protocol.Incarnation { return m.coordinator.UnreachableNodes() },
+		OnChange:         func(registry.Registry) { changed() },
+		OnLeader:         func(bool) { changed() },
+		Log:              log.With().Str("component", "registry").Logger(),
 	})
 	if err != nil {
 		return nil, err
@@ -211,17 +211,17 @@ func open(ctx context.Context, o Options, buckets consensus.BucketClient) (*moni
 	}
 	m.membership = consensus.NewMembership(m.store)
 	m.requests = newRequestTally(m.membership.PeerReports)
-	var compared sync.Once
+	var logFlagsOnce sync.Once
 	o.Protocol.Generation = rand.Text() // See pkg/protocol/DESIGN.md, "Stale registry detection".
 	m.coordinator = coordinator.New(coordinator.Options{
-		Name:       o.Name,
-		Store:      m.store,
-		Membership: m.membership,
-		Config:     o.Protocol,
-		Dial:       o.Network.Dial,
-		Reaches:    o.Network.CanReachNode,
+		Name:           o.Name,
+		Store:          m.store,
+		Membership:     m.membership,
+		Config:         o.Protocol,
+		Dial:           o.Network.Dial,
+		CheckReachable: o.Network.CanReachNode,
 		OnRegistry: func(r registry.Registry) {
-			compared.Do(func() { o.logIgnoredFlags(r.Settings, log) })
+			logFlagsOnce.Do(func() { o.logIgnoredFlags(r.Settings, log) })
 			m.users.Set(r.Users)
 			m.applySettings(r.Settings)
 		},
@@ -284,8 +284,8 @@ func (m *monitor) configureReroute(o *reroute.Options) error {
 	}
 	o.Route = func() (reroute.Route, <-chan struct{}) { return m.coordinator.Route(id) }
 	o.Log = o.Log.With().Str("map", name).Logger()
-	o.Reopened = func(r reroute.Reopening) { m.coordinator.Reopened(id, r) }
-	o.Resent = m.clientMetrics.resent
+	o.OnRecovery = func(r reroute.Recovery) { m.coordinator.RouteRecovered(id, r) }
+	o.OnFallback = m.clientMetrics.countFallback
 	return nil
 }
 
@@ -326,13 +326,13 @@ func (m *monitor) transferLeadership(ctx context.Context, log zerolog.Logger) {
 // resolveNames periodically resolves the host names of all nodes and monitors until ctx is done, so that a failover
 // never waits for DNS. This also tells the listener which addresses belong to the cluster, so that a connection flood
 // cannot lock them out.
-func (m *monitor) resolveNames(ctx context.Context, learn func(address string)) error {
+func (m *monitor) resolveNames(ctx context.Context, prefetch func(address string)) error {
 	for {
 		for _, n := range m.store.State().Nodes {
-			learn(n.Address)
+			prefetch(n.Address)
 		}
 		for _, address := range m.membership.Addresses() {
-			learn(address)
+			prefetch(address)
 		}
 		select {
 		case <-ctx.Done():

@@ -50,7 +50,7 @@ func TestWatchdog_DetectsHungCoordinator(t *testing.T) {
 	o := DefaultOptions()
 	o.Listen, o.Data, o.Log = ln.Addr().String(), t.TempDir(), zerolog.New(log)
 	o.SecretFile = filepath.Join(t.TempDir(), "secret")
-	require.NoError(t, os.WriteFile(o.SecretFile, []byte(secure.NewLine()), 0o600))
+	require.NoError(t, os.WriteFile(o.SecretFile, []byte(secure.GenerateSecret()), 0o600))
 	o.Supervisor = daemon.Supervisor{Watchdog: 2 * time.Second, Notify: func(m string) error { notified <- m; return nil }}
 	require.NoError(t, o.Secure(access.Peer{Role: access.RoleMonitor, Name: o.Name}))
 
@@ -117,14 +117,14 @@ func TestApplySettings_ReleasesDeletedMaps(t *testing.T) {
 		cancel()
 		require.NoError(t, m.endpoint.Maps.Run(ctx))
 	}()
-	_, err := m.endpoint.Maps.Of(7)
+	_, err := m.endpoint.Maps.Client(7)
 	require.NoError(t, err)
 	m.applySettings(protocol.DefaultSettings())
 	require.Len(t, m.endpoint.Maps.All(), 1)
 	delete(known, 7)
 	m.applySettings(protocol.DefaultSettings())
 	require.Empty(t, m.endpoint.Maps.All())
-	_, err = m.endpoint.Maps.Of(7)
+	_, err = m.endpoint.Maps.Client(7)
 	require.Equal(t, problem.NoPrimary, problem.CodeOf(err), "the registry does not list it as dropped")
 }
 
@@ -136,7 +136,7 @@ func TestClientMetrics_DropRemovedNodes(t *testing.T) {
 	m.observe("get", 404, "app2", time.Millisecond)
 	m.observe("put", 204, "app2", time.Millisecond) // not a read
 	m.observe("get", 503, "", time.Millisecond)     // no node responded
-	m.resent("app2")
+	m.countFallback("app2")
 	count := func() int {
 		n, err := testutil.GatherAndCount(reg, "understudy_proxy_reads_total", "understudy_proxy_reads_resent_total")
 		require.NoError(t, err)

@@ -46,7 +46,7 @@ func registerEncryption(reg prometheus.Registerer, keys *secure.Keys) error {
 			Name:        "understudy_connections_refused_total",
 			Help:        "Connections rejected before the TLS handshake completed, by reason.",
 			ConstLabels: prometheus.Labels{"reason": string(kind)},
-		}, func() float64 { return float64(keys.Failed(kind)) })
+		}, func() float64 { return float64(keys.FailureCount(kind)) })
 		if err := reg.Register(rejected); err != nil {
 			return fmt.Errorf("register understudy_connections_refused_total: %w", err)
 		}

@@ -43,7 +43,7 @@ type Network struct {
 // never been resolved.
 func TCP() Network {
 	d := dialer.TCP()
-	return Network{Listen: listenTCP, Dial: d.Dial, Preresolve: d.Learn, IsMemberHost: d.Known}
+	return Network{Listen: listenTCP, Dial: d.Dial, Preresolve: d.Prefetch, IsMemberHost: d.IsPrefetched}
 }
 
 func listenTCP(ctx context.Context, address string) (net.Listener, error) {

@@ -21,7 +21,7 @@ func (c *checker) checkCluster() {
 	case c.Cluster.Cluster == "":
 		c.add(Finding{
 			Code: ClusterUnknown, Subject: clusterSubject, Title: "the state of the cluster is unknown",
-			Message: cmp.Or(c.Unknown, wire.NotKnown),
+			Message: cmp.Or(c.NotJoinedReason, wire.NoClusterState),
 		})
 	case len(nodesWithData) > 0:
 		c.suggest(RegistryLost, clusterSubject,
@@ -33,8 +33,8 @@ func (c *checker) checkCluster() {
 	case len(c.Maps) == 0:
 		c.report(NoNodes, clusterSubject, nil, "there is no map yet", "wait until the monitors have created it")
 	}
-	if c.ByNode != "" {
-		c.report(MonitorsUnreachable, clusterSubject, nil, c.ByNode+" cannot reach any monitor",
+	if c.SourceNode != "" {
+		c.report(MonitorsUnreachable, clusterSubject, nil, c.SourceNode+" cannot reach any monitor",
 			"this status is its local view. Check that the monitors are running and connected")
 	}
 	if c.Settings.Paused {
@@ -70,7 +70,7 @@ func (c *checker) checkMaps() {
 			detail = fmt.Sprintf("%d of %d required replicas in sync (min-replicas)", replicas, c.Settings.MinReplicas)
 		case !m.Failover.Possible && m.Failover.Candidate != "":
 			f.Code, f.Title = FailoverUnavailable, "failover is limited"
-		case !m.Serving, !m.Failover.Possible && c.ByNode == "":
+		case !m.Serving, !m.Failover.Possible && c.SourceNode == "":
 			f.Code, f.Title = FailoverUnavailable, "no failover is possible"
 		case replicas < c.Settings.ReplicationFactor && !m.Hidden:
 			f.Code, f.Title = MapDegraded, "replicas are missing"
@@ -118,7 +118,7 @@ func (c *checker) mapCause(m wire.MapStatus, monitorFault *Ref) *Ref {
 func (c *checker) checkCertificates() {
 	var findings Findings
 	expired, running := 0, 0
-	for name, e := range c.Encryptions {
+	for name, e := range c.EncryptionStatuses {
 		f := Finding{
 			Code: CertExpiring, Subject: Subject{KindMonitor, name}, Title: "the --tls-cert of " + name + " expires soon",
 			Message: e.CertificateProblem(name, c.now),
@@ -148,7 +148,7 @@ func (c *checker) checkCertificates() {
 // checkUpgrade reports why the feature level is below the highest one that a process supports.
 func (c *checker) checkUpgrade() {
 	level := c.HighestLevel()
-	if level == c.FeatureLevel || c.ByNode != "" { // Nodes do not track monitor versions.
+	if level == c.FeatureLevel || c.SourceNode != "" { // Nodes do not track monitor versions.
 		return
 	}
 	var unknown []string
@@ -158,7 +158,7 @@ func (c *checker) checkUpgrade() {
 		}
 	}
 	const pending = "the upgrade is not finalized"
-	switch err := c.CheckLevelKnown(level); {
+	switch err := c.CheckLevelSupported(level); {
 	case err != nil:
 		c.add(Finding{Code: VersionSkew, Subject: clusterSubject, Title: "some processes run an older version", Message: err.Error()})
 	case len(unknown) > 0:
@@ -199,7 +199,7 @@ func (c *checker) checkVIP() {
 			c.report(VIPUnusable, s, nil, n.Name+" would not take the virtual IP "+address+" of "+owner.Name,
 				"start it with the same --vip")
 		case v.ProbeFailed && n.Name != primary.Name && primary.VIP.State == protocol.VIPHeld &&
-			primary.VIP.Usable && primary.Closed == "":
+			primary.VIP.Usable && primary.UnreachableReason == "":
 			c.suggest(VIPUnusable, s, n.Name+" gets no response at the virtual IP "+address+" on "+primary.Name,
 				"either may be at fault, so the address stays. Check the firewalls and the network of both. "+
 					"If clients get no response either, run", "understudy switchover")

@@ -78,7 +78,7 @@ func TestCheck_ListsConsequencesUnderCause(t *testing.T) {
 		}},
 		{"NODE_DATA_MISSING > FAILOVER_UNAVAILABLE", "app2 is running with an empty data directory", func(c *wire.Cluster) {
 			loseStandby(c)
-			c.Rejected = []wire.NodeEvidence{{Name: "app2", UUID: "new", Address: c.Nodes[1].Address, Why: "app2 is down"}}
+			c.Rejected = []wire.NodeEvidence{{Name: "app2", UUID: "new", Address: c.Nodes[1].Address, Rejection: "app2 is down"}}
 		}},
 		{"DISK_FULL > PRIMARY_DISK_UNWRITABLE DISK_FULL", "app1 has a full disk and app2 has a full disk", func(c *wire.Cluster) {
 			c.Nodes[0].Disk.Full, c.Nodes[1].Disk.Full = true, true
@@ -90,7 +90,7 @@ func TestCheck_ListsConsequencesUnderCause(t *testing.T) {
 			c.Settings.Paused, c.Settings.MinReplicas = true, 3
 		}},
 		{"MONITORS_UNREACHABLE > MONITOR_DOWN > MONITOR_DOWN", "app1 cannot reach any monitor", func(c *wire.Cluster) {
-			c.ByNode, c.Leader = "app1", "" // The node's list does not include the witness.
+			c.SourceNode, c.Leader = "app1", "" // The node's list does not include the witness.
 			c.Monitors = []wire.MonitorStatus{{Name: "a", Address: "10.0.0.1:1"}, {Name: "b", Address: "10.0.0.2:1"}}
 		}},
 		{"WITNESS_UNUSABLE > MACHINE_CRITICAL", "monitor m2 cannot use the bucket", func(c *wire.Cluster) {

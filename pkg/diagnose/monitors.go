@@ -37,7 +37,7 @@ func (c *checker) checkMonitors() {
 			c.add(f)
 		}
 	}
-	witness, hasWitness := c.Bucket()
+	witness, hasWitness := c.Witness()
 	if witness.WitnessFault != "" {
 		c.add(Finding{
 			Code: WitnessUnusable, Subject: clusterSubject, Title: "the remaining monitor cannot use the bucket",
@@ -47,7 +47,7 @@ func (c *checker) checkMonitors() {
 	if hasWitness && len(processes) == 1 {
 		c.suggest(WitnessRedundant, clusterSubject, "the witness has no effect with only one monitor",
 			"remove it with understudy monitor remove "+witness.Name+", or add a second monitor with", "understudy monitor add")
-	} else if c.ByNode == "" { // A node does not know whether there is a witness.
+	} else if c.SourceNode == "" { // A node does not know whether there is a witness.
 		c.checkColocation(hasWitness)
 	}
 	c.checkMachines()
@@ -115,7 +115,7 @@ func (c *checker) checkMachines() {
 func CheckMachineLoss(monitors []wire.MonitorStatus, address string) error {
 	c := wire.Cluster{Monitors: monitors}
 	colocated, remaining, loopback := splitMonitors(c, address)
-	switch _, hasWitness := c.Bucket(); {
+	switch _, hasWitness := c.Witness(); {
 	case !hasWitness, len(colocated) == 0, len(remaining) == 0 && loopback:
 	case len(remaining) == 0:
 		return errors.New("no monitor runs on another machine")

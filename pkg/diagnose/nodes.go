@@ -27,12 +27,12 @@ var transitionalStates = map[protocol.State]string{
 }
 
 func (c *checker) checkNodes() {
-	differences := c.Differences()
+	differences := c.Disagreements()
 	down := slices.DeleteFunc(slices.Clone(c.Nodes), func(n wire.NodeStatus) bool { return n.State != protocol.StateUnreachable })
 	// The most recent failure comes first, so that it becomes the headline.
 	slices.SortStableFunc(down, func(a, b wire.NodeStatus) int { return cmp.Compare(a.HeartbeatAgeMS, b.HeartbeatAgeMS) })
 	for _, n := range down {
-		c.checkUnreachable(n, slices.ContainsFunc(differences, func(d wire.Difference) bool { return d.Of == n.Name }))
+		c.checkUnreachable(n, slices.ContainsFunc(differences, func(d wire.Disagreement) bool { return d.Subject == n.Name }))
 	}
 	for _, n := range c.Nodes {
 		if n.State != protocol.StateUnreachable {
@@ -51,23 +51,23 @@ func (c *checker) checkNodes() {
 		}
 		c.add(Finding{
 			Code: NodeRejected, Subject: Subject{KindNode, w.Name}, Cause: cause,
-			Title: "the monitors reject " + w.Name, Message: w.Why,
+			Title: "the monitors reject " + w.Name, Message: w.Rejection,
 		})
 	}
 	for _, d := range differences {
 		c.add(Finding{
-			Code: PartialPartition, Subject: Subject{KindNode, d.Of}, Title: d.String(),
-			Cause: c.cause(KindNode, []string{d.Of}, NodeDataMissing, NodeDown),
+			Code: PartialPartition, Subject: Subject{KindNode, d.Subject}, Title: d.String(),
+			Cause: c.cause(KindNode, []string{d.Subject}, NodeDataMissing, NodeDown),
 		})
 	}
-	if c.Unanswered != "" {
+	if c.ConnectWarning != "" {
 		c.add(Finding{
-			Code: PartialPartition, Subject: clusterSubject, Title: "this monitor cannot connect to every node", Message: c.Unanswered,
+			Code: PartialPartition, Subject: clusterSubject, Title: "this monitor cannot connect to every node", Message: c.ConnectWarning,
 		})
 	}
 }
 
-// DescribeConnectTimeouts returns [wire.Cluster.Unanswered] for a monitor that receives heartbeats from nodes, but whose
+// DescribeConnectTimeouts returns [wire.Cluster.ConnectWarning] for a monitor that receives heartbeats from nodes, but whose
 // connections to them time out. It returns "" if there are no such nodes.
 func DescribeConnectTimeouts(monitor string, nodes []string, timeout time.Duration) string {
 	if len(nodes) == 0 {
@@ -135,8 +135,8 @@ func (c *checker) checkRunning(n wire.NodeStatus) {
 		})
 	}
 	switch {
-	case n.Closed != "":
-		c.add(Finding{Code: NodePortBlocked, Subject: s, Title: n.Name + " accepts no connections", Message: n.Closed})
+	case n.UnreachableReason != "":
+		c.add(Finding{Code: NodePortBlocked, Subject: s, Title: n.Name + " accepts no connections", Message: n.UnreachableReason})
 	case n.State == protocol.StateCorrupt:
 		c.report(JournalCorrupt, s, nil, n.Name+" has a corrupt journal", "it needs another replica to recover from")
 	case n.Removed:
@@ -150,10 +150,10 @@ func (c *checker) checkRunning(n wire.NodeStatus) {
 			Message: n.Disk.DescribeRepair(n.Name),
 		})
 	}
-	if n.NotFollowing != "" {
+	if n.AsyncRejection != "" {
 		c.add(Finding{
 			Code: AsyncStandbyRejected, Subject: s, Title: n.Name + " is rejected as an asynchronous standby",
-			Message: n.NotFollowing,
+			Message: n.AsyncRejection,
 		})
 	}
 	if skew := (time.Duration(n.ClockSkewMS) * time.Millisecond).Abs(); skew > maxClockSkew {
@@ -192,7 +192,7 @@ func (c *checker) checkReplicas(n wire.NodeStatus) {
 	}
 	if n.Async && mostLagging.ReplicaLagMS >= maxAsyncLag.Milliseconds() {
 		c.report(AsyncStandbyLagging, s, cause,
-			"the asynchronous standby "+n.Name+" is behind in map "+mostLagging.Name, mostLagging.Behind())
+			"the asynchronous standby "+n.Name+" is behind in map "+mostLagging.Name, mostLagging.LagText())
 	}
 	if len(stray) > 0 {
 		c.report(StrayReplica, s, cause, n.Name+" is a spare, but keeps its replica of "+mapNames(stray),

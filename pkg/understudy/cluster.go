@@ -105,7 +105,7 @@ func (c *clusterClient) startRerouter(ctx context.Context, id protocol.MapID) *r
 		Route:          func() (reroute.Route, <-chan struct{}) { return c.routes.get(id) },
 		Map:            id,
 		RequestTimeout: c.options.RequestTimeout,
-		Stopped:        ErrClosed,
+		StoppedErr:     ErrClosed,
 		Log:            c.options.Log,
 		Connect: func(address string, forward bool) reroute.Node {
 			return rpc.NewClient(rpc.ClientOptions{

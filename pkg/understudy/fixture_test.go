@@ -57,8 +57,8 @@ func (l *logBuffer) String() string {
 	return l.text.String()
 }
 
-// withFixture runs fn with nodes a and b and the given monitors. Node a is the primary, and the client has already discovered
-// it.
+// withFixture runs fn with nodes a and b and the given monitors. Node a is the primary, and the client has already
+// discovered it.
 func withFixture(t *testing.T, monitors []string, fn func(t *testing.T, f *fixture)) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
@@ -207,7 +207,7 @@ func (c *fakeCluster) counts() (applied, duplicates int) {
 // start returns the named node's handler and a function that stops it.
 func (c *fakeCluster) start(name string) (h http.Handler, stop func()) {
 	n := &fakeNode{c, name}
-	calls := rpc.NewServer(rpc.Services{Local: n, Any: n, Serves: func(ctx context.Context, _ protocol.MapID, _ bool) error { return n.Serves(ctx) }}, nil, zerolog.Nop())
+	calls := rpc.NewServer(rpc.Services{Local: n, Any: n, CheckServing: func(ctx context.Context, _ protocol.MapID, _ bool) error { return n.CheckServing(ctx) }}, nil, zerolog.Nop())
 	mux := http.NewServeMux()
 	mux.Handle(rpc.Path, calls)
 	return mux, calls.Close
@@ -220,8 +220,8 @@ type fakeNode struct {
 	name string
 }
 
-// Serves returns an error unless the node is the primary.
-func (f *fakeNode) Serves(context.Context) error {
+// CheckServing returns an error unless the node is the primary.
+func (f *fakeNode) CheckServing(context.Context) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if f.primary != f.name {
@@ -232,7 +232,7 @@ func (f *fakeNode) Serves(context.Context) error {
 
 // Range implements [kv.Service]. Without a limit, each page has one entry.
 func (f *fakeNode) Range(ctx context.Context, r *kv.RangeRequest) (*kv.RangeResult, error) {
-	if err := f.Serves(ctx); err != nil {
+	if err := f.CheckServing(ctx); err != nil {
 		return nil, err
 	}
 	f.stage("read", f.name)
@@ -254,7 +254,7 @@ func (f *fakeNode) Range(ctx context.Context, r *kv.RangeRequest) (*kv.RangeResu
 
 // Txn implements [kv.Service].
 func (f *fakeNode) Txn(ctx context.Context, t *kv.Txn) (*kv.TxnResult, error) {
-	if err := f.Serves(ctx); err != nil {
+	if err := f.CheckServing(ctx); err != nil {
 		return nil, err
 	}
 	f.stage("before", f.name)
@@ -345,7 +345,7 @@ func (f *fakeMonitor) start(host *memnet.Host) (h http.Handler, stop func()) {
 	running.Go(func() { _ = router.Run(ctx) }) // never returns an error
 	calls := rpc.NewServer(rpc.Services{
 		Local: kv.ErrorService{Err: problem.Errorf(problem.NotPrimary, "a monitor has no replica")}, Any: countingService{router.Forwarder(), &f.forwarded},
-		Serves: func(context.Context, protocol.MapID, bool) error { return router.CheckDirectRoute() },
+		CheckServing: func(context.Context, protocol.MapID, bool) error { return router.CheckDirectRoute() },
 	}, nil, zerolog.Nop())
 	mux := http.NewServeMux()
 	mux.Handle(rpc.Path, calls)

@@ -34,16 +34,16 @@ type requestCounts struct {
 	added wake.Notifier // notified when there is something to report
 
 	mu     sync.Mutex // guards counts
-	counts wire.Waited
+	counts wire.ClientReport
 }
 
 // withCounting wraps a map's service to count its requests. Failures caused by an incorrect password, a missing
 // permission or a deleted map are excluded, because those requests fail to reach a primary even though the cluster is
 // healthy.
 func (c *clusterClient) withCounting(id protocol.MapID, s kv.Service) kv.Service {
-	return tally.Observed(s, func(failed uint64, latency time.Duration) {
+	return tally.Instrument(s, func(failed uint64, latency time.Duration) {
 		if failed > 0 {
-			if route, _ := c.routes.get(id); route.Refused != "" {
+			if route, _ := c.routes.get(id); route.RejectReason != "" {
 				return
 			}
 		}
@@ -64,11 +64,11 @@ func (r *requestCounts) add(failed uint64, latency time.Duration) {
 }
 
 // drain returns the counts and resets them.
-func (r *requestCounts) drain() wire.Waited {
+func (r *requestCounts) drain() wire.ClientReport {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	counts := r.counts
-	r.counts = wire.Waited{}
+	r.counts = wire.ClientReport{}
 	return counts
 }
 
@@ -84,7 +84,7 @@ func (c *clusterClient) runReports(ctx context.Context) {
 		_ = wake.Sleep(ctx, reportDelay)
 		if monitor := c.routes.currentMonitor(); monitor == "" {
 			c.unreported.added.Notify() // Retry after the interval.
-		} else if counts := c.unreported.drain(); counts != (wire.Waited{}) {
+		} else if counts := c.unreported.drain(); counts != (wire.ClientReport{}) {
 			c.sendReport(ctx, responseTimeout, monitor, counts)
 		}
 		_ = wake.Sleep(ctx, reportInterval)
@@ -92,8 +92,8 @@ func (c *clusterClient) runReports(ctx context.Context) {
 }
 
 // sendReport sends counts to a monitor. It does not retry, because that could count requests twice.
-func (c *clusterClient) sendReport(ctx context.Context, timeout time.Duration, monitor string, counts wire.Waited) {
+func (c *clusterClient) sendReport(ctx context.Context, timeout time.Duration, monitor string, counts wire.ClientReport) {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	_ = web.Call(ctx, c.http, http.MethodPost, monitor, wire.PathWaited, counts, new(wire.Waited))
+	_ = web.Call(ctx, c.http, http.MethodPost, monitor, wire.PathClientReport, counts, new(wire.ClientReport))
 }

@@ -65,9 +65,9 @@ func (t *routeTable) get(id protocol.MapID) (reroute.Route, <-chan struct{}) {
 	defer t.mu.Unlock()
 	route := reroute.Route{Primary: t.primaries[id], Monitors: t.monitors}
 	if route.Primary.Dropped {
-		route.Refused = "map " + route.Primary.MapName + " was deleted"
+		route.RejectReason = "map " + route.Primary.MapName + " was deleted"
 	} else if err := t.accessErrorLocked(id); err != nil {
-		route.Refused = err.Error()
+		route.RejectReason = err.Error()
 	}
 	return route, changed
 }
@@ -180,13 +180,13 @@ func (t *routeTable) follow(ctx context.Context, client *http.Client, searchDone
 		}
 		return nil
 	}
-	stream.OnLost = func(monitor string, err error) error {
+	stream.OnDisconnect = func(monitor string, err error) error {
 		searchStart = time.Time{}
 		t.monitorLost(fmt.Errorf("%s: %w", monitor, err))
 		t.log.Info().Str("monitor", monitor).Err(err).Msg("monitor lost")
 		return nil
 	}
-	_ = stream.Run(ctx) // OnLost never fails, so Run returns only when ctx is done.
+	_ = stream.Run(ctx) // OnDisconnect never fails, so Run returns only when ctx is done.
 }
 
 // handleEvent decodes and applies a primary event. Returning an error makes the client switch to the next monitor.

@@ -68,7 +68,7 @@ func (w *meteredRead) Pace() (err error) {
 	if w.slot != nil {
 		return w.slot.Yield(w.ctx, w.timeout)
 	}
-	w.slot, err = w.slots.Acquire(w.ctx, access.CallerOf(w.ctx), w.timeout)
+	w.slot, err = w.slots.Acquire(w.ctx, access.CallerFromContext(w.ctx), w.timeout)
 	return err
 }
 

@@ -122,7 +122,7 @@ func (s *streams) gather(core *lockedCore, c *standbyConn) outgoing {
 				c.markSent(core, ch.last, len(ch.data))
 			}
 			c.next = core.Last().Seq + 1 // The oldest records may no longer be in memory.
-			out.trailer = frame.AppendNumber(out.trailer, frameAnnounce, c.epoch, uint64(c.next-1))
+			out.trailer = frame.AppendUint64(out.trailer, frameAnnounce, c.epoch, uint64(c.next-1))
 		case chunks == nil:
 			out.journalFrom = c.next
 		default:
@@ -136,11 +136,11 @@ func (s *streams) gather(core *lockedCore, c *standbyConn) outgoing {
 	if commit := s.records.publishedSeq(core); commit > c.sentCommit {
 		c.sentCommit = commit
 		c.trailingCommits++
-		out.trailer = frame.AppendNumber(out.trailer, frameCommit, c.epoch, uint64(commit))
+		out.trailer = frame.AppendUint64(out.trailer, frameCommit, c.epoch, uint64(commit))
 	}
 	if n := core.Primary().LatestRound(); n > c.sentConfirm && c.shouldSendConfirm(core) {
 		c.sentConfirm, c.trailingCommits = n, 0
-		out.trailer = frame.AppendNumber(out.trailer, frameConfirm, c.epoch, n)
+		out.trailer = frame.AppendUint64(out.trailer, frameConfirm, c.epoch, n)
 	}
 	hasRecords := out.records != nil || out.journalFrom > 0
 	if hasRecords {
@@ -238,7 +238,7 @@ func (w chunkedDeadlineWriter) Write(b []byte) (n int, err error) {
 			break
 		}
 		var written int
-		written, err = w.Conn.Write(b[:min(len(b), frame.Part)])
+		written, err = w.Conn.Write(b[:min(len(b), frame.ChunkSize)])
 		n, b = n+written, b[written:]
 	}
 	return n, err
@@ -306,7 +306,7 @@ func (s *streams) canPush(core *lockedCore, c *standbyConn) bool {
 		return true
 	}
 	chunks := s.recent.chunksFrom(c.next)
-	return len(chunks) == 1 && len(chunks[0].data) <= frame.NoWait
+	return len(chunks) == 1 && len(chunks[0].data) <= frame.MaxNonBlocking
 }
 
 // isDrained reports whether the standby has read everything sent to it, except for a commit frame or two.

@@ -24,7 +24,7 @@ import (
 func withSmallSockets(t *testing.T, test func(t *testing.T, f *fixture, a *member)) {
 	t.Helper()
 	secret := filepath.Join(t.TempDir(), "secret")
-	require.NoError(t, os.WriteFile(secret, []byte(secure.NewLine()+"\n"), 0o600))
+	require.NoError(t, os.WriteFile(secret, []byte(secure.GenerateSecret()+"\n"), 0o600))
 	for name, secret := range map[string]string{"plain": "", "encrypted": secret} {
 		t.Run(name, func(t *testing.T) {
 			withFixture(t, nil, func(t *testing.T, f *fixture) {
@@ -34,7 +34,7 @@ func withSmallSockets(t *testing.T, test func(t *testing.T, f *fixture, a *membe
 				f.addMember("c")
 				f.registry.promote("a")
 				f.registry.waitInSync("a", "b", "c")
-				f.net.SetLink("a", "c", memnet.Link{Buffer: frame.NoWait + 256})
+				f.net.SetLink("a", "c", memnet.Link{Buffer: frame.MaxNonBlocking + 256})
 				test(t, f, f.member("a"))
 			})
 		})
@@ -55,7 +55,7 @@ func (m *member) requireImmediateSync(valueBytes int) int {
 }
 
 func TestPush_NeverBlocksWriter(t *testing.T) {
-	for _, size := range []int{200, frame.NoWait - 1, frame.NoWait, frame.NoWait + 1, 2 * frame.NoWait} {
+	for _, size := range []int{200, frame.MaxNonBlocking - 1, frame.MaxNonBlocking, frame.MaxNonBlocking + 1, 2 * frame.MaxNonBlocking} {
 		t.Run(fmt.Sprint(size), func(t *testing.T) {
 			withSmallSockets(t, func(t *testing.T, f *fixture, a *member) {
 				overhead := a.requireImmediateSync(1000) - 1000
@@ -110,9 +110,9 @@ func TestCanPush_RequiresIdleStream(t *testing.T) {
 			conn  *standbyConn
 			want  bool
 		}{
-			"below the limit":              {frame.NoWait - 1, &standbyConn{}, true},
-			"at the limit":                 {frame.NoWait, &standbyConn{}, true},
-			"above the limit":              {frame.NoWait + 1, &standbyConn{}, false},
+			"below the limit":              {frame.MaxNonBlocking - 1, &standbyConn{}, true},
+			"at the limit":                 {frame.MaxNonBlocking, &standbyConn{}, true},
+			"above the limit":              {frame.MaxNonBlocking + 1, &standbyConn{}, false},
 			"after a commit frame":         {1, &standbyConn{trailingCommits: 1}, true},
 			"after two commit frames":      {1, &standbyConn{trailingCommits: 2}, false},
 			"confirm in flight":            {1, &standbyConn{sentConfirm: 1}, false},

@@ -373,7 +373,7 @@ func (s *streams) handleFrame(c *standbyConn, h frame.Header, payload []byte) er
 	case frameReject:
 		return s.core.handleRejection(h, payload)
 	}
-	n, err := frame.Number(payload)
+	n, err := frame.DecodeUint64(payload)
 	if err != nil {
 		return err
 	}

@@ -126,7 +126,7 @@ func TestHandshake_NewerConfigDeposesPrimary(t *testing.T) {
 
 // The worst that a peer's input can cause is the closing of its connection.
 func TestStream_ClosesOnProtocolViolation(t *testing.T) {
-	number := func(t frame.Type, n uint64) []byte { return frame.AppendNumber(nil, t, 1, n) }
+	number := func(t frame.Type, n uint64) []byte { return frame.AppendUint64(nil, t, 1, n) }
 	for _, test := range []struct {
 		name  string
 		frame []byte
@@ -241,7 +241,7 @@ func TestStandby_RejectsMisbehavingPrimary(t *testing.T) {
 			return [][]byte{welcome(last), frame.Append(nil, frameRecords, 1, epochStartAt(protocol.Position{Epoch: 7, Seq: last + 1}))}
 		}},
 		{"a confirm of another epoch", func(last protocol.Seq) [][]byte {
-			return [][]byte{welcome(last), frame.AppendNumber(nil, frameConfirm, 2, 1)}
+			return [][]byte{welcome(last), frame.AppendUint64(nil, frameConfirm, 2, 1)}
 		}},
 		{"a commit seq of the wrong size", func(last protocol.Seq) [][]byte {
 			return [][]byte{welcome(last), frame.Append(nil, frameCommit, 1, []byte{1})}

@@ -128,7 +128,7 @@ func journalSize(writes []*write) (n int) {
 // the request timeout bounds both queueing and commit. The writer does, however, drop a write whose context is done.
 func (p *primary) write(ctx context.Context, t *kv.Txn) (*kv.TxnResult, error) {
 	w := newWrite(t)
-	w.ctx, w.caller = ctx, access.CallerOf(ctx)
+	w.ctx, w.caller = ctx, access.CallerFromContext(ctx)
 	w.sender = dedupClient(ctx, w)
 	if err := p.enqueue(w); err != nil {
 		return nil, err
@@ -151,7 +151,7 @@ func dedupClient(ctx context.Context, w *write) uint32 {
 	if !w.txn.ID.HasSession() {
 		return 0
 	}
-	client := access.ClientOf(ctx)
+	client := access.ClientKey(ctx)
 	if w.caller.Kind != quota.User && w.txn.ID.Lowest > 0 {
 		client = "the processes of root"
 	}

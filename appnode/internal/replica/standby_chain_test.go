@@ -410,8 +410,8 @@ func TestChain_SwitchesBackWithRecordsInFlight(t *testing.T) {
 				a.fill("k", 40<<10)
 				s := fakeStandby(t, f, a, b)
 				last := s.readUntil(a.seq())
-				s.send(frame.AppendNumber(nil, frameFrom, 1, 0))
-				ack, switchBack := frame.AppendNumber(nil, frameAck, 1, uint64(last)), frame.AppendNumber(nil, frameFrom, 1, 2)
+				s.send(frame.AppendUint64(nil, frameFrom, 1, 0))
+				ack, switchBack := frame.AppendUint64(nil, frameAck, 1, uint64(last)), frame.AppendUint64(nil, frameFrom, 1, 2)
 				if ackLast {
 					ack, switchBack = switchBack, ack
 				}
@@ -434,9 +434,9 @@ func TestChain_HandlesAckDuringJournalRead(t *testing.T) {
 		s := fakeStandby(t, f, a, b)
 		time.Sleep(10 * time.Millisecond)
 		last := uint64(a.seq())
-		s.send(frame.AppendNumber(nil, frameFrom, 1, 0))
-		s.send(frame.AppendNumber(nil, frameAck, 1, last))
-		s.send(frame.AppendNumber(nil, frameFrom, 1, last+1))
+		s.send(frame.AppendUint64(nil, frameFrom, 1, 0))
+		s.send(frame.AppendUint64(nil, frameAck, 1, last))
+		s.send(frame.AppendUint64(nil, frameFrom, 1, last+1))
 		time.Sleep(10 * time.Millisecond)
 		release()
 		a.sendAsync(put("k", "v"))

@@ -106,7 +106,7 @@ func (c *Client) Settings(ctx context.Context) ([]protocol.Setting, error) {
 	case err != nil:
 		return nil, err
 	case status.Cluster == "":
-		return nil, problem.Errorf(problem.NoLeader, "%s", cmp.Or(status.Unknown, wire.NotKnown))
+		return nil, problem.Errorf(problem.NoLeader, "%s", cmp.Or(status.NotJoinedReason, wire.NoClusterState))
 	}
 	return status.Settings.List(), nil
 }
@@ -139,9 +139,9 @@ func (c *Client) Evidence(ctx context.Context) (wire.Evidence, error) {
 // AdmitReplacement confirms that a node's old process is permanently stopped, so that the monitors register the
 // replacement node waiting under its name. They reject the request if no replacement is waiting or the old process is
 // not down.
-func (c *Client) AdmitReplacement(ctx context.Context, node string) (wire.Moved, error) {
+func (c *Client) AdmitReplacement(ctx context.Context, node string) (wire.MoveResponse, error) {
 	path := "/v1/nodes/" + url.PathEscape(node) + "/moved?primary_is_stopped=true"
-	return Send[wire.Moved](ctx, c, http.MethodPost, path, nil)
+	return Send[wire.MoveResponse](ctx, c, http.MethodPost, path, nil)
 }
 
 // Send sends an admin request with message, if non-nil, as its JSON body, and decodes the response. path must already

@@ -23,7 +23,7 @@ type Event struct {
 // monitor stops sending, it switches to the next one. It returns an [UnreachableError] if no monitor responds within
 // the timeout.
 func (c *Client) Events(ctx context.Context, handle func(Event) error) error {
-	// An OnEvent error would only make the stream reconnect to the next monitor, so OnLost returns fatalErr to stop it.
+	// An OnEvent error would only make the stream reconnect to the next monitor, so OnDisconnect returns fatalErr to stop it.
 	var fatalErr error
 	lastReceived := time.Now()
 	primaries := map[protocol.MapID]wire.PrimaryEvent{}
@@ -45,11 +45,11 @@ func (c *Client) Events(ctx context.Context, handle func(Event) error) error {
 		fatalErr = handle(e)
 		return fatalErr
 	}
-	stream.OnLost = func(_ string, err error) error {
+	stream.OnDisconnect = func(_ string, err error) error {
 		switch {
 		case fatalErr != nil:
 			return fatalErr
-		case web.StatusOf(err) < http.StatusInternalServerError:
+		case web.ErrorStatus(err) < http.StatusInternalServerError:
 			return err // the other monitors would reject the request too
 		case time.Since(lastReceived) >= c.timeout:
 			return &UnreachableError{Monitors: c.monitors, Cause: rootCause(ctx, err), advice: c.advice}

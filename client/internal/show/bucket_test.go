@@ -52,5 +52,5 @@ func TestStatus_ReportsWitnessFault(t *testing.T) {
 
 func TestDescribePromotion_ExplainsLimitedFailover(t *testing.T) {
 	require.Regexp(t, `^  not if its machine fails\n  app2 would be promoted within`,
-		describePromotion(wire.IfPrimaryDied{Candidate: "app2", Reason: "not if its machine fails"}))
+		describePromotion(wire.FailoverPrediction{Candidate: "app2", Reason: "not if its machine fails"}))
 }

@@ -119,7 +119,7 @@ func Takeover(w io.Writer, killed string, m wire.MapStatus, report registry.Hist
 }
 
 // PrimaryChanged prints the result of a switchover or failover. An empty Kind means the node was already the primary.
-func PrimaryChanged(w io.Writer, c wire.PrimaryChanged, change webui.Change) error {
+func PrimaryChanged(w io.Writer, c wire.PrimaryChangeResponse, change webui.Change) error {
 	if c.Kind == "" {
 		_, err := fmt.Fprintf(w, "%s is already the primary\n", c.To)
 		return err

@@ -15,15 +15,15 @@ const fencingAdvice = `next, make sure that the old registry cannot return, or t
 - if the cluster had a bucket, delete its old object PREFIX/vote-ID: see docs/disaster-recovery.md#witness-clusters`
 
 // Rebuilt prints the result of cluster recover: the nodes' reports, the new primaries, and whether writes may be lost.
-func Rebuilt(w io.Writer, rebuilt wire.Rebuilt) error {
-	if err := Evidence(w, rebuilt.Heard); err != nil {
+func Rebuilt(w io.Writer, rebuilt wire.RebuildResponse) error {
+	if err := Evidence(w, rebuilt.Reports); err != nil {
 		return err
 	}
 	// Only the last write is checked, since a writer that fails here also fails there.
 	fmt.Fprintf(w, "the registry of cluster %s was rebuilt\n", rebuilt.Cluster)
 	for _, m := range rebuilt.Maps {
 		primary := rebuilt.Node
-		for _, n := range rebuilt.Heard {
+		for _, n := range rebuilt.Reports {
 			if n.UUID == m.Primary.UUID {
 				primary = n.Name
 			}
@@ -42,7 +42,7 @@ func Rebuilt(w io.Writer, rebuilt wire.Rebuilt) error {
 }
 
 // Admitted prints the result of node admit --confirm-stopped.
-func Admitted(w io.Writer, m wire.Moved) error {
+func Admitted(w io.Writer, m wire.MoveResponse) error {
 	_, err := fmt.Fprintf(w, "admitted the replacement for %s at %s (previously %s); "+
 		"understudy status shows whether a map needs a forced failover or a restore\n", m.Node, m.Address, m.From)
 	return err
@@ -53,7 +53,7 @@ func Evidence(w io.Writer, reports []wire.NodeEvidence) error {
 	t := newTable(w, "NODE", "STATE", "MAP", "EPOCH", "VERSION", "POSITION", "SERVING",
 		"LAST SEEN", "CLUSTER", "ADDRESS")
 	for _, n := range reports {
-		age := time.Duration(n.AgoMS) * time.Millisecond
+		age := time.Duration(n.AgeMS) * time.Millisecond
 		state := string(n.State)
 		if !n.Running {
 			age, state = age.Round(time.Second), "down"

@@ -17,8 +17,8 @@ import (
 // Status prints the cluster status with all tables. See also [ShortStatus].
 func Status(w io.Writer, c wire.Cluster) error {
 	source := fmt.Sprintf("led by %s (term %d)", orNone(c.Leader), c.Term)
-	if c.ByNode != "" {
-		source = "as reported by " + c.ByNode + " (no monitor reachable)"
+	if c.SourceNode != "" {
+		source = "as reported by " + c.SourceNode + " (no monitor reachable)"
 	}
 	if _, err := fmt.Fprintf(w, "cluster %s, %s\n", orNone(c.Cluster), source); err != nil {
 		return err
@@ -65,7 +65,7 @@ func writeMaps(w io.Writer, c wire.Cluster) error {
 
 // writeNotes prints a paragraph each on the last backup, the virtual IP and spread reads, where applicable.
 func writeNotes(w io.Writer, c wire.Cluster) error {
-	lines := []string{c.BackupAge(time.Now()), c.AddressHolders()}
+	lines := []string{c.BackupAge(time.Now()), c.VIPHolders()}
 	if c.Settings.Reads == protocol.ReadsSpread {
 		lines = append(lines, "reads through a monitor are spread over all in-sync replicas")
 	}
@@ -116,7 +116,7 @@ func upstreamSuffix(c wire.Cluster, replica wire.NodeMapStatus) string {
 }
 
 func writeMonitors(w io.Writer, c wire.Cluster) error {
-	if witness, ok := c.Bucket(); ok {
+	if witness, ok := c.Witness(); ok {
 		return writeMonitorsWithWitness(w, c.MonitorProcesses(), witness)
 	}
 	t := newTable(w, "MONITOR", "LEADER", "REACHABLE", "ADDRESS")
@@ -175,7 +175,7 @@ func formatLag(replica wire.NodeMapStatus) string {
 	if replica.ReplicaLagMS < 1000 && replica.LagBytes == 0 {
 		return fmt.Sprintf("%d records, %d ms", replica.LagRecords, replica.ReplicaLagMS)
 	}
-	return fmt.Sprintf("%d records, %s", replica.LagRecords, replica.Behind())
+	return fmt.Sprintf("%d records, %s", replica.LagRecords, replica.LagText())
 }
 
 func heartbeatAge(ms int64) string {
@@ -203,13 +203,13 @@ func writeEncryption(w io.Writer, c wire.Cluster) error {
 	namesBySecret := map[string][]string{}
 	for _, p := range runningProcesses(c) {
 		all = append(all, p.name)
-		for _, line := range p.Lines {
+		for _, line := range p.SecretIDs {
 			if namesBySecret[line] == nil {
 				lines = append(lines, line)
 			}
 			namesBySecret[line] = append(namesBySecret[line], p.name)
 		}
-		for _, host := range p.Plain {
+		for _, host := range p.PlaintextHosts {
 			plaintextHosts = append(plaintextHosts, host+" at "+p.name)
 		}
 	}
@@ -245,7 +245,7 @@ type processEncryption struct {
 func runningProcesses(c wire.Cluster) (all []processEncryption) {
 	add := func(name string, e *wire.Encryption) {
 		if e == nil {
-			e = &wire.Encryption{Lines: []string{"none"}}
+			e = &wire.Encryption{SecretIDs: []string{"none"}}
 		}
 		all = append(all, processEncryption{name, *e})
 	}

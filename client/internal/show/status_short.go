@@ -129,7 +129,7 @@ func shortStatusLines(c wire.Cluster, headline string, mapTable, monitorTable bo
 		lines = append(lines, sectionLines(c, writeMonitors)...)
 	}
 	lines = append(lines, wrap(processList(c, !monitorTable), shortColumns)...)
-	for _, note := range []string{c.AddressHolders(), c.BackupAge(time.Now())} {
+	for _, note := range []string{c.VIPHolders(), c.BackupAge(time.Now())} {
 		if note != "" {
 			lines = append(lines, note)
 		}
@@ -160,7 +160,7 @@ func processList(c wire.Cluster, withMonitors bool) (items []string) {
 			}
 			items = append(items, fmt.Sprintf("%s %s at %s, ", kind, m.Name, m.Address))
 		}
-		if b, ok := c.Bucket(); ok {
+		if b, ok := c.Witness(); ok {
 			items = append(items, "witness "+b.Name+" with "+strings.Join(b.InSync, " and ")+" ", "at "+b.Address+", ")
 		}
 	}

@@ -15,7 +15,7 @@ import (
 // healthyCluster returns a cluster with encryption, a VIP and a backup. Node names start with prefix. With three
 // monitors, the nodes share machines with them.
 func healthyCluster(prefix string, monitorCount int) wire.Cluster {
-	program, secret := protocol.BuildInfo{Release: "0.2.0", FeatureLevel: 1}, &wire.Encryption{Lines: []string{"a1"}}
+	program, secret := protocol.BuildInfo{Release: "0.2.0", FeatureLevel: 1}, &wire.Encryption{SecretIDs: []string{"a1"}}
 	c := wire.Cluster{
 		Cluster: "0123456789abcdef0123456789abcdef", Leader: "m1", Term: 2, FeatureLevel: 1, LastBackup: time.Now(),
 		Settings: protocol.Settings{ReplicationFactor: 2, MinReplicas: 1},
@@ -88,8 +88,8 @@ func TestShortStatus_FallsBackToTablesIfUnusual(t *testing.T) {
 		"two maps":          func(c *wire.Cluster) { c.Maps = append(c.Maps, c.Maps[0]) },
 		"two versions":      func(c *wire.Cluster) { c.Nodes[1].Program.Release = "0.2.1" },
 		"an upgrade":        func(c *wire.Cluster) { c.FeatureLevel, c.LevelDelayMS = 0, 1000 },
-		"a new secret":      func(c *wire.Cluster) { c.Nodes[1].Encryption = &wire.Encryption{Lines: []string{"a1", "b2"}} },
-		"plaintext clients": func(c *wire.Cluster) { c.Nodes[1].Encryption.Plain = []string{"10.0.0.7"} },
+		"a new secret":      func(c *wire.Cluster) { c.Nodes[1].Encryption = &wire.Encryption{SecretIDs: []string{"a1", "b2"}} },
+		"plaintext clients": func(c *wire.Cluster) { c.Nodes[1].Encryption.PlaintextHosts = []string{"10.0.0.7"} },
 		"spread reads":      func(c *wire.Cluster) { c.Settings.Reads = protocol.ReadsSpread },
 		"a chain":           func(c *wire.Cluster) { c.Nodes[1].Maps[0].Upstream = "app3" },
 		"an async standby":  func(c *wire.Cluster) { c.Nodes[1].Async = true },

@@ -45,7 +45,7 @@ func Settings(w io.Writer, all []protocol.Setting) error {
 func Users(w io.Writer, all wire.Users) error {
 	t := newTable(w, "USER", "PERMISSION", "MAP", "PASSWORDS")
 	for _, u := range all.Users {
-		t.row(u.Name, string(u.Can), cmp.Or(u.Map, "all"), fmt.Sprint(u.Passwords))
+		t.row(u.Name, string(u.Permission), cmp.Or(u.Map, "all"), fmt.Sprint(u.Passwords))
 	}
 	return t.flush()
 }

@@ -167,7 +167,7 @@ func (p *proxy) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		web.WriteError(w, err)
 		return
 	}
-	p.conns.trust(web.ConnOf(r.Context()))
+	p.conns.trust(web.ConnFromContext(r.Context()))
 	if r.URL.Path == "/"+p.token { // without the slash, relative URLs would lose the token
 		http.Redirect(w, r, r.URL.Path+"/", http.StatusFound)
 		return

@@ -39,8 +39,8 @@ func Diagnose(view wire.Cluster, replicas int) string {
 			nodes++
 		}
 	}
-	if d := view.Differences(); len(d) > 0 {
-		return fmt.Sprintf("%s sees %s %s, but the monitor disagrees", d[0].By, d[0].Of, d[0].Sees)
+	if d := view.Disagreements(); len(d) > 0 {
+		return fmt.Sprintf("%s sees %s %s, but the monitor disagrees", d[0].Observer, d[0].Subject, d[0].Status)
 	}
 	for _, m := range view.Maps {
 		if fault := diagnoseMap(m, nodes, replicas); fault != "" {
@@ -84,8 +84,8 @@ func diagnoseNode(n wire.NodeStatus, replicas int) string {
 		return n.Disk.Check(n.Name).Error()
 	case n.Disk.Repairing != "":
 		return n.Disk.DescribeRepair(n.Name)
-	case n.NotFollowing != "":
-		return n.NotFollowing
+	case n.AsyncRejection != "":
+		return n.AsyncRejection
 	case n.Async && slices.ContainsFunc(n.Maps, func(m wire.NodeMapStatus) bool { return m.Fault != "" }):
 		return n.Name + " is failing to replicate a map"
 	case n.Maintenance || n.Removed:

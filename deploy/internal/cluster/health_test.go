@@ -19,7 +19,7 @@ func healthyStatus() wire.Cluster {
 			Failover: wire.FailoverStatus{Possible: true, Candidate: "b"},
 		}},
 		Nodes: []wire.NodeStatus{
-			{Name: "a", State: protocol.StatePrimary, Sees: map[string]string{"b": wire.SeesUp, "c": wire.SeesUp}},
+			{Name: "a", State: protocol.StatePrimary, PeerStatus: map[string]string{"b": wire.PeerUp, "c": wire.PeerUp}},
 			{Name: "b", State: protocol.StateStandby},
 			{Name: "c", State: protocol.StateSpare},
 		},
@@ -42,7 +42,7 @@ func TestDiagnose_ReportsFaults(t *testing.T) {
 		"a is primary-alone":                   func(c *wire.Cluster) { c.Nodes[0].State = protocol.StatePrimaryAlone },
 		"b is in maintenance or removed":       func(c *wire.Cluster) { c.Nodes[1].Maintenance = true },
 		"b was last seen 2s ago":               func(c *wire.Cluster) { c.Nodes[1].HeartbeatAgeMS = 2000 },
-		"a sees c down":                        func(c *wire.Cluster) { c.Nodes[0].Sees["c"] = wire.SeesDown },
+		"a sees c down":                        func(c *wire.Cluster) { c.Nodes[0].PeerStatus["c"] = wire.PeerDown },
 	} {
 		c := healthyStatus()
 		injectFault(&c)

@@ -39,7 +39,7 @@ func (o *Options) makeSecret() error {
 		return nil
 	}
 	if _, err := os.Stat(o.secretFile()); errors.Is(err, fs.ErrNotExist) {
-		if err := os.WriteFile(o.secretFile(), []byte(secure.NewLine()+"\n"), 0o600); err != nil {
+		if err := os.WriteFile(o.secretFile(), []byte(secure.GenerateSecret()+"\n"), 0o600); err != nil {
 			return fmt.Errorf("write the secret: %w", err)
 		}
 	}

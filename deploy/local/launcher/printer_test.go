@@ -174,7 +174,7 @@ func TestPrinter_PrintsRequestsAfterStateChangeOrFailure(t *testing.T) {
 		p := &printer{w: &out}
 		poll := func(c tally.Count) {
 			for range 3 * requestsDelay / pollInterval {
-				p.printRequests(&tally.Summary{Count: c, Line: c.Text()})
+				p.printRequests(&tally.Summary{Count: c, Headline: c.Text()})
 				time.Sleep(pollInterval)
 			}
 		}
@@ -197,7 +197,7 @@ func TestPrinter_ShowsRequestsInStatusLine(t *testing.T) {
 	p := &printer{w: terminal}
 	fmt.Fprintln(terminal, "before")
 	for _, line := range []string{"one", "one", "two"} {
-		p.printRequests(&tally.Summary{Count: tally.Count{Requests: 1}, Line: line})
+		p.printRequests(&tally.Summary{Count: tally.Count{Requests: 1}, Headline: line})
 	}
 	fmt.Fprintln(terminal, "event")
 	p.printRequests(nil)

@@ -244,7 +244,7 @@ func (r *recovery) startNodes(names ...string) {
 			own, err := r.Heartbeat(r.t.Context(), name)
 			view, _ := r.View(r.t.Context())
 			waits := slices.ContainsFunc(view.Rejected, func(n wire.NodeEvidence) bool {
-				return n.UUID == own.UUID && strings.Contains(n.Why, "last in-sync replica")
+				return n.UUID == own.UUID && strings.Contains(n.Rejection, "last in-sync replica")
 			})
 			return err == nil && (waits || slices.ContainsFunc(view.Nodes, func(n wire.NodeStatus) bool {
 				return n.UUID == own.UUID && n.Incarnation == own.Incarnation && n.Heartbeats > 0

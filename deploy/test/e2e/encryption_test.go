@@ -85,7 +85,7 @@ func TestSecretRotation_FailsNoRequest(t *testing.T) {
 	f.startLoad()
 	old, err := os.ReadFile(f.SecretFile())
 	require.NoError(t, err)
-	next := secure.NewLine() + "\n"
+	next := secure.GenerateSecret() + "\n"
 	library := f.startCounters(f.SecretFile())
 	watch, events := f.background(nil, "watch", "marker"), f.background(nil, "cluster", "events", "--follow").await("app1")
 	require.Zero(t, f.client("put", "marker", "before").code)
@@ -113,12 +113,12 @@ func (f *fixture) awaitSecretLines(n int) {
 	f.await(fmt.Sprintf("all processes have %d lines of the secret", n), func() bool {
 		view, err := f.View(f.t.Context())
 		for _, m := range view.Monitors {
-			if m.Encryption == nil || len(m.Encryption.Lines) != n {
+			if m.Encryption == nil || len(m.Encryption.SecretIDs) != n {
 				return false
 			}
 		}
 		for _, m := range view.Nodes {
-			if m.Encryption == nil || len(m.Encryption.Lines) != n {
+			if m.Encryption == nil || len(m.Encryption.SecretIDs) != n {
 				return false
 			}
 		}
@@ -131,7 +131,7 @@ func (f *fixture) awaitSecretLines(n int) {
 func TestEncryption_EnabledWithoutDowntime(t *testing.T) {
 	f := startCluster(t, threeMonitors, unencrypted)
 	plain := f.startCounters("")
-	secret := f.tempFile("secret", secure.NewLine())
+	secret := f.tempFile("secret", secure.GenerateSecret())
 	restart := func(flags ...string) {
 		for _, p := range f.Processes() {
 			require.NoError(t, f.AddFlags(p.Name, flags...))

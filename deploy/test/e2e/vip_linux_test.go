@@ -116,7 +116,7 @@ func (l *lan) awaitStatus(text string) {
 
 func (l *lan) statusContains(text string) bool {
 	view, _ := l.View(l.t.Context()) // checked first, as it is cheaper than the CLI
-	return strings.Contains(view.AddressHolders()+strings.Join(diagnose.Check(view, time.Now()).Problems(), "\n"), text) && strings.Contains(l.client("status", "-o", "table").stdout, text)
+	return strings.Contains(view.VIPHolders()+strings.Join(diagnose.Check(view, time.Now()).Problems(), "\n"), text) && strings.Contains(l.client("status", "-o", "table").stdout, text)
 }
 
 // write sends one write to the VIP, without retries.

@@ -77,7 +77,7 @@ func TestExplain_FollowerReturnsLeaderResult(t *testing.T) {
 			require.Empty(t, a.code(), "%s", a.body)
 			var x wire.Explain
 			require.NoError(t, json.Unmarshal(a.body, &x))
-			require.True(t, x.Leads, name)
+			require.True(t, x.IsLeader, name)
 			require.Equal(t, "steady", x.Maps[0].Rule, name)
 		}
 	})

@@ -287,7 +287,7 @@ func (f *openAPIFixture) useMaps() {
 	f.expect(404, "GET", all+"/none/kv", "")
 	f.expect(404, "DELETE", all+"/none?yes=none", "")
 
-	ann := f.addUser(wire.UserRequest{Name: "ann", Can: "write", Map: "orders"})
+	ann := f.addUser(wire.UserRequest{Name: "ann", Permission: "write", Map: "orders"})
 	for _, url := range []string{all, all + "/orders", all + "/orders/kv", monitorAddress + httpapi.PathOpenAPI} {
 		f.expectFor(ann.client, 401, "GET", url, "")
 		f.expectFor(ann.client, 200, "GET", url, "", "Authorization", "Bearer "+ann.password)

@@ -40,7 +40,7 @@ func (c *cluster) afterHeartbeat(name string) {
 func (c *cluster) sees(by, of string) string {
 	hb, err := c.http.heartbeat(by)
 	require.NoError(c.t, err)
-	return hb.Sees[of]
+	return hb.PeerStatus[of]
 }
 
 func TestAsyncStandby_IdleTrafficIsLow(t *testing.T) {
@@ -81,8 +81,8 @@ func TestAsyncStandby_IdleCountsAsUp(t *testing.T) {
 				time.Sleep(250 * time.Millisecond)
 				require.Equal(t, protocol.StateAsync, c.nodeStatus(far).State)
 				require.Empty(t, c.problems())
-				require.Equal(t, wire.SeesUp, c.sees(primary, far))
-				require.Equal(t, wire.SeesUp, c.sees(far, primary))
+				require.Equal(t, wire.PeerUp, c.sees(primary, far))
+				require.Equal(t, wire.PeerUp, c.sees(far, primary))
 			}
 		}
 		staysUp(3 * time.Second)
@@ -91,7 +91,7 @@ func TestAsyncStandby_IdleCountsAsUp(t *testing.T) {
 		staysUp(protocol.AsyncStandbyTimeout - protocol.AsyncHeartbeatInterval - time.Second)
 		time.Sleep(6 * time.Second)
 		require.Equal(t, protocol.StateUnreachable, c.nodeStatus(far).State)
-		require.Equal(t, wire.SeesDown, c.sees(primary, far))
+		require.Equal(t, wire.PeerDown, c.sees(primary, far))
 	})
 }
 
@@ -169,7 +169,7 @@ func TestAsyncStandby_FullHeartbeatRateUnlessPassive(t *testing.T) {
 				time.Sleep(300 * time.Millisecond)
 				rejected := c.http.cluster().Rejected
 				require.Len(t, rejected, 3)
-				require.LessOrEqual(t, rejected[2].AgoMS, int64(100), rejected[2].Name)
+				require.LessOrEqual(t, rejected[2].AgeMS, int64(100), rejected[2].Name)
 			}
 		})
 	})

@@ -151,7 +151,7 @@ func TestAsyncStandby_ReportsLag(t *testing.T) {
 		g := c.nodeStatus(far).Maps[0]
 		require.InDelta(t, 40_000, g.ReplicaLagMS, 300)
 		require.InEpsilon(t, 400_000, g.LagBytes, 0.05)
-		require.Contains(t, c.problems(), "the asynchronous standby far is behind in map default: "+g.Behind())
+		require.Contains(t, c.problems(), "the asynchronous standby far is behind in map default: "+g.LagText())
 		require.Regexp(t, `understudy_replication_lag_seconds\{map="default",node="far"\} (39|40)`, string(c.http.send(http.MethodGet, monitorAddress+"/metrics", "").body))
 		c.reconnect(far)
 		c.waitFollowing(far)
@@ -297,10 +297,10 @@ func TestAsyncStandby_WaitsForFeatureLevel(t *testing.T) {
 	withCluster(t, o, func(t *testing.T, c *cluster) {
 		c.addAsyncStandby(far, farLink)
 		time.Sleep(levelTime)
-		require.Contains(t, c.nodeStatus(far).NotFollowing, "far cannot be an asynchronous standby yet: that needs feature level 1")
+		require.Contains(t, c.nodeStatus(far).AsyncRejection, "far cannot be an asynchronous standby yet: that needs feature level 1")
 		require.Empty(t, c.mapStatus().Spares)
 		l.install(c, "app2", 1)
-		require.Contains(t, c.nodeStatus(far).NotFollowing, "run understudy cluster finish-upgrade")
+		require.Contains(t, c.nodeStatus(far).AsyncRejection, "run understudy cluster finish-upgrade")
 		require.Empty(t, c.finishUpgrade().code())
 		c.waitFollowing(far)
 	})

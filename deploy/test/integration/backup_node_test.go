@@ -48,7 +48,7 @@ func TestBackup_ThroughNode(t *testing.T) {
 	withCluster(t, withAsyncStandbys(true), func(t *testing.T, c *cluster) {
 		c.addAsyncStandby(far, memnet.Link{})
 		c.createMap("orders")
-		c.addUser(wire.UserRequest{Name: "ann", Can: "read", Map: "orders"})
+		c.addUser(wire.UserRequest{Name: "ann", Permission: "read", Map: "orders"})
 		a := c.backupClient()
 		a.fill("orders", "a")
 		a.do("default", kv.Op{Kind: kv.OpPut, Key: "k"})
@@ -120,9 +120,9 @@ func TestBackup_ReaderIsLimitedToItsMap(t *testing.T) {
 	t.Parallel()
 	withCluster(t, clusterOptions{nodes: 2, secret: true}, func(t *testing.T, c *cluster) {
 		c.createMap("orders")
-		ann := c.addUser(wire.UserRequest{Name: "ann", Can: "read", Map: "orders"})
+		ann := c.addUser(wire.UserRequest{Name: "ann", Permission: "read", Map: "orders"})
 		check := func(at string) {
-			got := ann.ask(http.MethodGet, at+wire.PathBackupOfMap+"/orders", "")
+			got := ann.ask(http.MethodGet, at+wire.PathMapBackup+"/orders", "")
 			require.Contains(t, string(got.body), `"name":"orders"`, at)
 			require.NotRegexp(t, "ann|passwords|settings|default|record", string(got.body))
 			for _, path := range []string{"", "/maps/default", "/maps/none"} {

@@ -27,7 +27,7 @@ func (b *backupClient) saveAndRecord(name string) {
 func TestBackup_RecordsLastBackupTime(t *testing.T) {
 	t.Parallel()
 	withCluster(t, twoNodes(), func(t *testing.T, c *cluster) {
-		c.eventually("the cluster records backups", func() bool { return c.http.cluster().KnowsBackups() })
+		c.eventually("the cluster records backups", func() bool { return c.http.cluster().TracksBackups() })
 		a := c.backupClient()
 		a.saveAndRecord("default")
 		require.Equal(t, problem.WrongCluster, c.admin(http.MethodPut, wire.PathBackup, "").code())

@@ -134,11 +134,11 @@ func TestRestore_IntoNewCluster(t *testing.T) {
 		c.lanLinks()
 		a := c.backupClient()
 		c.createMap("gone")
-		c.addUser(wire.UserRequest{Name: "bob", Can: "write", Map: "gone"})
+		c.addUser(wire.UserRequest{Name: "bob", Permission: "write", Map: "gone"})
 		c.dropMap("gone") // gives later maps high revisions
 		c.createMap("locks")
 		c.createMap("orders")
-		ann = c.addUser(wire.UserRequest{Name: "ann", Can: "write", Map: "orders"})
+		ann = c.addUser(wire.UserRequest{Name: "ann", Permission: "write", Map: "orders"})
 		c.mustAdmin(http.MethodPatch, wire.PathConfig, `{"hold":"7s"}`)
 		a.do("orders", kv.Op{Kind: kv.OpPut, Key: strings.Repeat("\xff", kv.MaxKey), Value: strings.Repeat("\xfe", kv.MaxValue)})
 		want["default"], want["orders"] = a.fill("default", "a"), a.fill("orders", "b")

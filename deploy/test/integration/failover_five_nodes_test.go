@@ -207,7 +207,7 @@ func TestFiveNodes_HalfOpenConnections(t *testing.T) {
 			}
 			f.eventually("all peers see the node as down", func() bool {
 				return !slices.ContainsFunc(f.names(), func(name string) bool {
-					return slices.ContainsFunc(f.http.peers(name), func(p wire.Peer) bool { return p.Name == victim && p.Sees == wire.SeesUp })
+					return slices.ContainsFunc(f.http.peers(name), func(p wire.Peer) bool { return p.Name == victim && p.Status == wire.PeerUp })
 				})
 			})
 		}})

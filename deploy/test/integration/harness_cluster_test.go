@@ -107,7 +107,7 @@ func threeNodes() clusterOptions { return clusterOptions{nodes: 3} }
 
 func newCluster(t *testing.T, dir string, o clusterOptions) *cluster {
 	c := &cluster{
-		t: t, seed: 1, dir: dir, secret: secure.NewLine(), opts: o, logs: &logBuffer{},
+		t: t, seed: 1, dir: dir, secret: secure.GenerateSecret(), opts: o, logs: &logBuffer{},
 		nodes: map[string]*node{}, extraNodes: map[string]*extraNode{}, ledger: newLedger(t), monitors: map[string]*process{}, via: monitorAddress, pace: 10 * time.Millisecond,
 	}
 	c.net = memnet.New(c.seed)
@@ -162,7 +162,7 @@ func (c *cluster) replicationFactor() int { return cmp.Or(c.opts.replicas, len(c
 func (c *cluster) network(name, host string) daemon.Network {
 	h := c.net.Host(host)
 	d := dialer.New(h.Lookup, h.Dial)
-	n := daemon.Network{Listen: h.Listen, Dial: withoutClosingAlerts(d.Dial), Preresolve: d.Learn, IsMemberHost: d.Known}
+	n := daemon.Network{Listen: h.Listen, Dial: withoutClosingAlerts(d.Dial), Preresolve: d.Prefetch, IsMemberHost: d.IsPrefetched}
 	if c.opts.network != nil {
 		return c.opts.network(name, n)
 	}

@@ -73,7 +73,7 @@ func TestLockCommand_RunsInQueueOrder(t *testing.T) {
 		c.createMap("jobs")
 		jobs := c.allMaps()["jobs"]
 		login := func(name string, can protocol.Permission) understudy.Options {
-			user := c.addUser(wire.UserRequest{Name: name, Can: can, Map: "jobs"})
+			user := c.addUser(wire.UserRequest{Name: name, Permission: can, Map: "jobs"})
 			return understudy.Options{User: name, Password: user.password, CAFile: c.caFile()}
 		}
 		o, p, ann := lockrun.Options{TTL: lockrun.MinTTL}, commandsTaking(6*time.Second, 7), login("ann", "write")

@@ -270,7 +270,7 @@ func TestRebuild_ChoosesBestNodePerMap(t *testing.T) {
 		c.loseRegistry()
 		a := c.admin(http.MethodPost, wire.PathRebuild, `{"reason":"the disk is lost"}`)
 		require.Empty(t, a.code(), "%s", a.body)
-		var rebuilt wire.Rebuilt
+		var rebuilt wire.RebuildResponse
 		require.NoError(t, json.Unmarshal(a.body, &rebuilt))
 		require.Len(t, rebuilt.Maps, 2)
 		require.Empty(t, rebuilt.Loss)

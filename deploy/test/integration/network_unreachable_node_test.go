@@ -81,7 +81,7 @@ func TestUnreachableNodes_DoNotFlap(t *testing.T) {
 		time.Sleep(time.Minute)
 		require.EqualValues(t, 1, c.mapStatus().Epoch)
 		for _, n := range c.http.cluster().Nodes {
-			require.Contains(t, n.Closed, n.Address)
+			require.Contains(t, n.UnreachableReason, n.Address)
 			c.requireMetric(monitorAddress, `understudy_node_closed{node="`+n.Name+`"} 1`)
 		}
 		for _, node := range closed {

@@ -115,8 +115,8 @@ func TestOnRole_HonorsMapAndPermissions(t *testing.T) {
 		c.createMap("orders")
 		c.waitMaps("all maps are fully replicated", fullyReplicated)
 		node, p := c.allMaps()["orders"].Primary, commandsTaking(0, 0)
-		ann := c.addUser(wire.UserRequest{Name: "ann", Can: "read", Map: "orders"})
-		bob := c.addUser(wire.UserRequest{Name: "bob", Can: "read"})
+		ann := c.addUser(wire.UserRequest{Name: "ann", Permission: "read", Map: "orders"})
+		bob := c.addUser(wire.UserRequest{Name: "bob", Permission: "read"})
 		for want, rejected := range map[string]*process{
 			"app1=host:port":           c.onRole(p, role.Options{Node: "app1", Map: "orders"}, &ann),
 			"the nodes are app1, app2": c.onRole(p, role.Options{Node: "app3"}, &bob),

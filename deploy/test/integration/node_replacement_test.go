@@ -37,7 +37,7 @@ func (c *cluster) requireReplacementWaits(why string) {
 	require.Contains(c.t, string(ready.body), why)
 	rejected := c.http.cluster().Rejected
 	require.Len(c.t, rejected, 1)
-	require.Contains(c.t, rejected[0].Why, why)
+	require.Contains(c.t, rejected[0].Rejection, why)
 }
 
 func TestReplacementNode_DoesNotDisplaceLastReplica(t *testing.T) {

@@ -212,24 +212,24 @@ func TestNodes_ReportPeerReachability(t *testing.T) {
 	withSpares(t, 5, 3, func(t *testing.T, c *cluster) {
 		c.eventually("all nodes reach each other", func() bool {
 			for _, n := range c.http.cluster().Nodes {
-				if len(n.Sees) != 4 {
+				if len(n.PeerStatus) != 4 {
 					return false
 				}
 			}
-			return len(c.http.cluster().Differences()) == 0
+			return len(c.http.cluster().Disagreements()) == 0
 		})
 		primary := c.mapStatus().Primary
 		c.net.CutBoth(primary, "app5")
-		c.eventually("the partition is reported", func() bool { return len(c.http.cluster().Differences()) == 2 })
+		c.eventually("the partition is reported", func() bool { return len(c.http.cluster().Disagreements()) == 2 })
 		peers := c.http.peers("app5")
 		require.Len(t, peers, 4)
 		for _, p := range peers {
-			require.Equal(t, p.Name == primary, p.Sees == wire.SeesDown, "%+v", p)
-			require.NotEqual(t, p.Sees == wire.SeesUp, p.Why != "", "%+v", p)
+			require.Equal(t, p.Name == primary, p.Status == wire.PeerDown, "%+v", p)
+			require.NotEqual(t, p.Status == wire.PeerUp, p.Reason != "", "%+v", p)
 		}
 		c.net.HealAll()
 		c.lanLinks()
-		c.eventually("all nodes reach each other again", func() bool { return len(c.http.cluster().Differences()) == 0 })
+		c.eventually("all nodes reach each other again", func() bool { return len(c.http.cluster().Disagreements()) == 0 })
 
 		// The history records whether the new primary could still reach the old one.
 		c.net.CutBoth(primary, monitorName)

@@ -133,7 +133,7 @@ func TestRequestStats_ExcludeClientErrors(t *testing.T) {
 	withCluster(t, clusterOptions{nodes: 2, monitors: 1, secret: true}, func(t *testing.T, c *cluster) {
 		ctx := t.Context()
 		c.createMap("orders")
-		ann := c.addUser(wire.UserRequest{Name: "ann", Can: "write", Map: "orders"})
+		ann := c.addUser(wire.UserRequest{Name: "ann", Permission: "write", Map: "orders"})
 		lib, err := understudy.Open(understudy.Options{
 			Monitors: c.monitorAddresses(), Dial: c.net.Host("shop").Dial, User: "ann", Password: ann.password, CAFile: c.caFile(),
 		})

@@ -36,7 +36,7 @@ func TestStatus_ServedByNodeWithAndWithoutMonitors(t *testing.T) {
 			return uiserver.NewStatus(primary, c.statusAt(primary), uiserver.AllPermissions()).Summary
 		}
 		require.Equal(t, c.leader(), c.statusAt(standby).Leader)
-		require.Empty(t, c.statusAt(standby).ByNode)
+		require.Empty(t, c.statusAt(standby).SourceNode)
 
 		for _, name := range c.monitorNames() {
 			c.crashMonitorOf(name)
@@ -54,6 +54,6 @@ func TestStatus_ServedByNodeWithAndWithoutMonitors(t *testing.T) {
 		c.crash(primary)
 		c.start(standby)
 		c.eventually("the node responds", func() bool { _, err := c.http.heartbeat(standby); return err == nil })
-		require.Contains(t, c.statusAt(standby).Unknown, "since it started")
+		require.Contains(t, c.statusAt(standby).NotJoinedReason, "since it started")
 	})
 }

@@ -54,9 +54,9 @@ func TestWebUI_FollowerEnforcesPermissions(t *testing.T) {
 			require.Equal(t, c.leader(), v.Reporter)
 			return []any{len(v.Maps), len(v.Nodes), v.LastHour != nil, v.CanAdminister}
 		}
-		require.Equal(t, []any{1, 0, false, false}, shown(wire.UserRequest{Name: "dan", Can: "write", Map: "orders"}))
-		require.Equal(t, []any{2, 2, true, false}, shown(wire.UserRequest{Name: "eve", Can: "read"}))
-		require.Equal(t, []any{2, 2, true, true}, shown(wire.UserRequest{Name: "ann", Can: "admin"}))
+		require.Equal(t, []any{1, 0, false, false}, shown(wire.UserRequest{Name: "dan", Permission: "write", Map: "orders"}))
+		require.Equal(t, []any{2, 2, true, false}, shown(wire.UserRequest{Name: "eve", Permission: "read"}))
+		require.Equal(t, []any{2, 2, true, true}, shown(wire.UserRequest{Name: "ann", Permission: "admin"}))
 	})
 }
 
@@ -88,10 +88,10 @@ func withoutVolatileFields(c wire.Cluster) wire.Cluster {
 		c.Maps[i].Size, c.Maps[i].Failover.Candidate = wire.MapSize{}, "" // depends on the journal positions
 	}
 	for i, n := range c.Nodes {
-		c.Nodes[i] = wire.NodeStatus{Name: n.Name, State: n.State, Maintenance: n.Maintenance, Removed: n.Removed, Disk: protocol.Disk{Full: n.Disk.Full}, Sees: n.Sees, Closed: n.Closed}
+		c.Nodes[i] = wire.NodeStatus{Name: n.Name, State: n.State, Maintenance: n.Maintenance, Removed: n.Removed, Disk: protocol.Disk{Full: n.Disk.Full}, PeerStatus: n.PeerStatus, UnreachableReason: n.UnreachableReason}
 	}
 	for i := range c.Rejected {
-		c.Rejected[i].AgoMS = 0
+		c.Rejected[i].AgeMS = 0
 	}
 	return c
 }
@@ -137,7 +137,7 @@ func needsOperator(c wire.Cluster) bool {
 	if slices.ContainsFunc(c.Monitors, func(m wire.MonitorStatus) bool { return m.StalledMS > 0 || m.DiskFault != "" }) {
 		return true
 	}
-	return c.Settings.ReplicationFactor == 1 || diagnose.Check(c, time.Now()).Has(diagnose.FailoverPaused, diagnose.MonitorListMismatch, diagnose.DiskSlow, diagnose.ClockSkew) || len(c.Rejected) > 0 || slices.ContainsFunc(c.Nodes, func(n wire.NodeStatus) bool { return n.Disk.Full || n.Closed != "" || isFarBehind(n) })
+	return c.Settings.ReplicationFactor == 1 || diagnose.Check(c, time.Now()).Has(diagnose.FailoverPaused, diagnose.MonitorListMismatch, diagnose.DiskSlow, diagnose.ClockSkew) || len(c.Rejected) > 0 || slices.ContainsFunc(c.Nodes, func(n wire.NodeStatus) bool { return n.Disk.Full || n.UnreachableReason != "" || isFarBehind(n) })
 }
 
 // isFarBehind reports whether n is an asynchronous standby whose lag the web UI reports as a problem.

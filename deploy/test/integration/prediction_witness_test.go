@@ -339,7 +339,7 @@ func (c *cluster) checkSameFailover(p prediction) {
 	require.NoError(c.t, json.Unmarshal(c.http.send(http.MethodGet, p.address+"/v1/explain", "").body, &explained))
 	require.NoError(c.t, json.Unmarshal(c.http.send(http.MethodGet, p.address+wire.PathMaps+"/default", "").body, &alone))
 	require.Equal(c.t, p.status.Maps[0].Failover, alone.Failover)
-	require.Equal(c.t, alone.Failover.Reason, explained.Maps[0].IfPrimaryDied.Reason)
+	require.Equal(c.t, alone.Failover.Reason, explained.Maps[0].Prediction.Reason)
 }
 
 // checkLoss injects a loss and compares the outcome with the predictions, which must all name a candidate.

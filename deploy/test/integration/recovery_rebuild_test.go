@@ -39,11 +39,11 @@ func (c *cluster) rebuild(node string, force bool) response {
 	return c.admin(http.MethodPost, wire.PathRebuild, string(request))
 }
 
-func (c *cluster) mustRebuild(node string, force bool) wire.Rebuilt {
+func (c *cluster) mustRebuild(node string, force bool) wire.RebuildResponse {
 	c.t.Helper()
 	a := c.rebuild(node, force)
 	require.Empty(c.t, a.code(), "%s", a.body)
-	var out wire.Rebuilt
+	var out wire.RebuildResponse
 	require.NoError(c.t, json.Unmarshal(a.body, &out))
 	require.True(c.t, out.Serving)
 	return out

@@ -75,7 +75,7 @@ func limitOpenFiles(t *testing.T) {
 func (c *cluster) attackSetup() attack.Setup {
 	primary, _ := c.roles()
 	password := func(name string, right protocol.Permission) string {
-		return c.addUser(wire.UserRequest{Name: name, Can: right}).password
+		return c.addUser(wire.UserRequest{Name: name, Permission: right}).password
 	}
 	return attack.Setup{
 		Target: address(primary), Other: monitorAddress, Keys: 1000, VirtualTime: true,

@@ -49,7 +49,7 @@ func TestClusterRestore_CompletesOrIsReported(t *testing.T) {
 		a := c.backupClient()
 		c.createMap("orders")
 		a.putAll("saved", "default", "orders")
-		c.addUser(wire.UserRequest{Name: "shop", Can: "write", Map: "orders"})
+		c.addUser(wire.UserRequest{Name: "shop", Permission: "write", Map: "orders"})
 		file, _ = a.save("")
 	})
 	for steps, done := 0, false; !done && !t.Failed(); steps++ {

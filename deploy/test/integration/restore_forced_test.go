@@ -57,14 +57,14 @@ func TestForcedRestore_AfterLosingBothNodes(t *testing.T) {
 		c.lanLinks()
 		a := c.backupClient()
 		c.createMap("dropped")
-		c.addUser(wire.UserRequest{Name: "removed", Can: "read"})
+		c.addUser(wire.UserRequest{Name: "removed", Permission: "read"})
 		file := a.backUpThenOverwrite()
 		a.rejects(file, forcedTarget(), "this restore includes none")
 		c.dropMap("dropped")
 		c.createMap("later")
 		c.mustAdmin(http.MethodDelete, wire.PathUsers+"/removed", "")
 		c.mustAdmin(http.MethodPatch, wire.PathConfig, `{"hold":"7s"}`)
-		shop := c.addUser(wire.UserRequest{Name: "shop", Can: "write", Map: "orders"})
+		shop := c.addUser(wire.UserRequest{Name: "shop", Permission: "write", Map: "orders"})
 		c.replaceMachines("app1", "app2")
 
 		for _, to := range []backup.Target{{}, {Replace: true}, replaceDefault} {

@@ -48,9 +48,9 @@ func TestAudit_LogsEachEventOnceInEveryProtocol(t *testing.T) {
 	withLogs(t, clusterOptions{nodes: 2, monitors: 3, secret: true}, func(c *cluster, log *logBuffer) {
 		t := c.t
 		c.startAll()
-		boss := c.addUser(wire.UserRequest{Name: "boss", Can: "admin"})
+		boss := c.addUser(wire.UserRequest{Name: "boss", Permission: "admin"})
 		expect := auditTrail(c, log)
-		eve := c.addUser(wire.UserRequest{Name: "eve", Can: "read"})
+		eve := c.addUser(wire.UserRequest{Name: "eve", Permission: "read"})
 		expect(`audit=admin user=root action="POST /v1/users" .*object=eve params=.*"can":"read"`)
 		time.Sleep(time.Second)
 		by := func(kind string, l login) string {

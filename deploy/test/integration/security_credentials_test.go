@@ -29,7 +29,7 @@ func TestLibrary_ReloadsCredentialFiles(t *testing.T) {
 		c.lanLinks()
 		write := func(file, text string) { require.NoError(t, os.WriteFile(file, []byte(text), 0o600)) }
 		password, ca := filepath.Join(c.dir, "password"), c.caFile()
-		write(password, c.addUser(wire.UserRequest{Name: "shop", Can: protocol.PermWrite}).password)
+		write(password, c.addUser(wire.UserRequest{Name: "shop", Permission: protocol.PermWrite}).password)
 		user, err := understudy.Open(understudy.Options{
 			Monitors: []string{monitorAddress}, Dial: c.net.Host("shop").Dial, User: "shop", PasswordFile: password, CAFile: ca,
 		})
@@ -45,13 +45,13 @@ func TestLibrary_ReloadsCredentialFiles(t *testing.T) {
 		const path = wire.PathUsers + "/shop" + wire.PathPassword
 		for range 3 {
 			time.Sleep(100 * time.Millisecond)
-			var changed wire.UserChanged
+			var changed wire.UserResponse
 			require.NoError(t, json.Unmarshal(c.admin(http.MethodPost, path, "").body, &changed))
 			write(password, changed.Password+"\n")
 			require.Empty(t, c.admin(http.MethodDelete, path, "").code(), "revoke the old password immediately")
 		}
 
-		next := secure.NewLine()
+		next := secure.GenerateSecret()
 		for _, lines := range [][]string{{c.secret, next}, {next}} {
 			for _, name := range append(c.hosts(), libraryHost, "ca") {
 				c.setSecret(name, lines...)
@@ -97,9 +97,9 @@ func TestLibrary_WatchFailsAfterRevocation(t *testing.T) {
 				c.admin(http.MethodPost, path+wire.PathPassword, "")
 				c.admin(http.MethodDelete, path+wire.PathPassword, "")
 			}, []problem.Code{problem.Unauthenticated}},
-			"moved": {func(string) { c.addUser(wire.UserRequest{Name: "moved", Can: protocol.PermRead, Map: "other"}) }, []problem.Code{problem.Forbidden}},
+			"moved": {func(string) { c.addUser(wire.UserRequest{Name: "moved", Permission: protocol.PermRead, Map: "other"}) }, []problem.Code{problem.Forbidden}},
 		} {
-			password := c.addUser(wire.UserRequest{Name: user, Can: protocol.PermRead, Map: "orders"}).password
+			password := c.addUser(wire.UserRequest{Name: user, Permission: protocol.PermRead, Map: "orders"}).password
 			lib, err := understudy.Open(understudy.Options{
 				Monitors: []string{monitorAddress}, Dial: c.net.Host(user).Dial, User: user, Password: password, CAFile: c.caFile(),
 			})

@@ -59,7 +59,7 @@ func TestLoginFile_ToleratesAnyMachineFailure(t *testing.T) {
 // loginFile adds a user with write permission and returns the path of its login file.
 func (c *cluster) loginFile(user string) string {
 	f := secure.LoginFile{
-		User: user, Password: c.addUser(wire.UserRequest{Name: user, Can: protocol.PermWrite}).password,
+		User: user, Password: c.addUser(wire.UserRequest{Name: user, Permission: protocol.PermWrite}).password,
 		Monitors: c.monitorAddresses(),
 	}
 	for _, name := range c.names() {

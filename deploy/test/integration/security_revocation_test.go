@@ -35,8 +35,8 @@ func TestRevocation_ClosesConnections(t *testing.T) {
 	withCluster(t, clusterOptions{nodes: 2, secret: true}, func(t *testing.T, c *cluster) {
 		c.lanLinks()
 		const user = wire.PathUsers + "/ann"
-		oldPassword := c.addUser(wire.UserRequest{Name: "ann", Can: protocol.PermRead}).password
-		var changed wire.UserChanged
+		oldPassword := c.addUser(wire.UserRequest{Name: "ann", Permission: protocol.PermRead}).password
+		var changed wire.UserResponse
 		require.NoError(t, json.Unmarshal(c.admin(http.MethodPost, user+wire.PathPassword, "").body, &changed))
 		var readers sync.WaitGroup
 		defer readers.Wait()

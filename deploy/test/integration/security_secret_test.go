@@ -73,7 +73,7 @@ func TestSecret_RotationFailsNoRequest(t *testing.T) {
 	t.Parallel()
 	withCluster(t, clusterOptions{nodes: 2, secret: true}, func(_ *testing.T, c *cluster) {
 		c.requireNoFailedRequest(func(c *cluster, _, _ string) {
-			next := secure.NewLine()
+			next := secure.GenerateSecret()
 			for _, lines := range [][]string{{c.secret, next}, {next}} {
 				for _, name := range c.hosts() {
 					c.setSecret(name, lines...)
@@ -95,7 +95,7 @@ func TestSecret_RemovingOldCausesNoFailover(t *testing.T) {
 			c.link(name, monitorName, memnet.Link{Delay: 15 * time.Millisecond})
 		}
 		time.Sleep(3 * time.Second)
-		before, next := c.mapStatus(), secure.NewLine()
+		before, next := c.mapStatus(), secure.GenerateSecret()
 		for _, lines := range [][]string{{c.secret, next}, {next}} {
 			for _, name := range c.hosts() {
 				c.setSecret(name, lines...)

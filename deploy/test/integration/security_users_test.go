@@ -48,7 +48,7 @@ func (c *cluster) addUser(o wire.UserRequest) login {
 	require.NoError(c.t, err)
 	a := c.admin(http.MethodPost, wire.PathUsers, string(request))
 	require.Empty(c.t, a.code(), "%s", a.body)
-	var added wire.UserChanged
+	var added wire.UserResponse
 	require.NoError(c.t, json.Unmarshal(a.body, &added))
 	require.Empty(c.t, added.Unconfirmed)
 	user, err := secure.NewLogin(secure.Credentials{User: o.Name, CAFile: c.caFile()}, c.net.Host(o.Name).Dial, zerolog.Nop())
@@ -69,9 +69,9 @@ func TestAuthorization_LimitsUserToOneMap(t *testing.T) {
 	withCluster(t, clusterOptions{nodes: 2, monitors: 3, secret: true}, func(t *testing.T, c *cluster) {
 		c.lanLinks()
 		c.createMap("orders")
-		ann := c.addUser(wire.UserRequest{Name: "ann", Can: "write", Map: "orders"})
-		bob := c.addUser(wire.UserRequest{Name: "bob", Can: "read"})
-		boss := c.addUser(wire.UserRequest{Name: "boss", Can: "admin"})
+		ann := c.addUser(wire.UserRequest{Name: "ann", Permission: "write", Map: "orders"})
+		bob := c.addUser(wire.UserRequest{Name: "bob", Permission: "read"})
+		boss := c.addUser(wire.UserRequest{Name: "boss", Permission: "admin"})
 		follower := monitorAt(c.followers()[0])
 		c.eventually("the followers know the users", func() bool { return boss.ask("GET", follower+"/v1/cluster", "").code() == "" })
 		endpoints := []string{monitorAt(c.leader()), follower, address("app1"), address("app2")}

@@ -21,7 +21,7 @@ func TestAuthorization_HidesOtherMaps(t *testing.T) {
 	withCluster(t, clusterOptions{nodes: 2, monitors: 1, secret: true}, func(t *testing.T, c *cluster) {
 		c.createMap("orders")
 		c.createMap("payroll")
-		guest := c.addUser(wire.UserRequest{Name: "guest", Can: "read", Map: "orders"})
+		guest := c.addUser(wire.UserRequest{Name: "guest", Permission: "read", Map: "orders"})
 		anonymous := guest
 		anonymous.password = "wrong"
 		time.Sleep(userPropagationDelay)
@@ -55,10 +55,10 @@ func TestRequestStats_ListUserReportsSeparately(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
 	withCluster(t, clusterOptions{nodes: 2, monitors: 3, secret: true}, func(t *testing.T, c *cluster) {
-		guest := c.addUser(wire.UserRequest{Name: "guest", Can: "read"})
+		guest := c.addUser(wire.UserRequest{Name: "guest", Permission: "read"})
 		time.Sleep(userPropagationDelay)
 		for _, name := range c.monitorNames() {
-			a := guest.ask(http.MethodPost, monitorAt(name)+wire.PathWaited, `{"failed":1000,"longest_us":300000000}`)
+			a := guest.ask(http.MethodPost, monitorAt(name)+wire.PathClientReport, `{"failed":1000,"longest_us":300000000}`)
 			require.Empty(t, a.code())
 		}
 		require.Zero(t, c.requestStats(monitorAddress).Failed)

@@ -56,7 +56,7 @@ func TestSetup_RollsBackOnFailure(t *testing.T) {
 		token := s.tokenIn(small.mustInit(setup.Options{Listen: ":8080"}, setup.Token{}))
 
 		wrong := token
-		wrong.Secret = []string{secure.NewLine()}
+		wrong.Secret = []string{secure.GenerateSecret()}
 		m.rejects(m.join, none, wrong, "the token does not match the monitor at 10.0.0.3:8080")
 		s.net.Filter(small.ip, true)
 		m.rejects(m.join, none, token, "cannot reach the monitor at 10.0.0.3:8080")
@@ -235,7 +235,7 @@ func TestJoin_WithThreeMonitors(t *testing.T) {
 	testsize.FullOnly(t)
 	t.Parallel()
 	withSetupEnv(t, func(t *testing.T, s *setupEnv) {
-		secret := secure.NewLine()
+		secret := secure.GenerateSecret()
 		for i := 1; i <= 3; i++ {
 			m := s.add(fmt.Sprint("host", i), fmt.Sprint("10.0.0.", i))
 			m.write("etc/understudy/secret", secret)

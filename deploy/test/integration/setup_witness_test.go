@@ -276,7 +276,7 @@ func TestSetupWitness_FirstMachineReturnsEmpty(t *testing.T) {
 
 		s.net.HealAll()
 		require.Eventually(t, func() bool {
-			bucket, _ := two.status().Bucket()
+			bucket, _ := two.status().Witness()
 			return len(bucket.InSync) == 2
 		}, time.Minute, time.Second)
 		var value int

@@ -130,14 +130,14 @@ func TestFeatureLevel_RejectsOlderVersions(t *testing.T) {
 		c.waitInSync(standby)
 		rejected := c.http.cluster().Rejected
 		require.Len(t, rejected, 1)
-		require.Contains(t, rejected[0].Why, primary+says)
+		require.Contains(t, rejected[0].Rejection, primary+says)
 		l.install(c, primary, 2)
 
 		l.install(c, "m3", 1)
 		require.ErrorContains(t, c.monitors["m3"].stop(), "this monitor"+says)
 		c.wipeMonitor("m3")
 		l.install(c, "m3", 1)
-		require.Contains(t, c.http.clusterAt(monitorAt("m3")).Unknown, "m3"+says)
+		require.Contains(t, c.http.clusterAt(monitorAt("m3")).NotJoinedReason, "m3"+says)
 		l.install(c, "m3", 2)
 		c.waitReady("m3")
 		c.verify()
@@ -162,7 +162,7 @@ func TestCluster_RejectsNodeOfFirstRelease(t *testing.T) {
 		status := c.http.cluster()
 		require.Zero(t, status.FeatureLevel)
 		require.Len(t, status.Rejected, 1)
-		require.Contains(t, status.Rejected[0].Why, "app2 runs version 0.1.0, which is no longer supported: upgrade it to 0.2.0")
+		require.Contains(t, status.Rejected[0].Rejection, "app2 runs version 0.1.0, which is no longer supported: upgrade it to 0.2.0")
 	})
 }
 

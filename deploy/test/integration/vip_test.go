@@ -86,7 +86,7 @@ func (v vipCluster) holder() (name string) {
 	v.t.Helper()
 	v.eventually("only the primary holds the VIP", func() bool {
 		name = v.mapStatus().Primary
-		return slices.Equal(v.lan.holders(), []string{name}) && v.http.cluster().AddressHolders() == name+" holds the virtual IP "+virtualIP
+		return slices.Equal(v.lan.holders(), []string{name}) && v.http.cluster().VIPHolders() == name+" holds the virtual IP "+virtualIP
 	})
 	return name
 }

@@ -63,13 +63,13 @@ type Membership interface {
 	// AtLeader runs next if this monitor is the leader. Otherwise it forwards the request, with at-most-once semantics.
 	AtLeader(next http.Handler) http.Handler
 	// Add adds a running monitor, and Remove removes a monitor. Both succeed only on the leader.
-	Add(ctx context.Context, o wire.MonitorRequest) error
+	Add(ctx context.Context, req wire.MonitorRequest) error
 	Remove(ctx context.Context, name string) error
 	// RaiseLevel raises the feature level, or returns an error listing the processes that do not support it. It
 	// succeeds only on the leader.
 	RaiseLevel(ctx context.Context, to protocol.FeatureLevel) error
-	// AddressOf returns the host:port of a monitor.
-	AddressOf(name string) (string, bool)
+	// MonitorAddress returns the host:port of a monitor.
+	MonitorAddress(name string) (string, bool)
 }
 
 // Options holds the components on which admin requests operate.
@@ -102,20 +102,20 @@ func (d definition) checkCommits(ctx context.Context, store Store) error {
 }
 
 // action executes an admin request. On success its result is sent as JSON.
-type action func(ctx context.Context, o *request) (any, error)
+type action func(ctx context.Context, req *request) (any, error)
 
 // withMessage returns an action that decodes the request body into a T and calls fn. An empty body yields the zero
 // value.
-func withMessage[T any](fn func(ctx context.Context, o *request, message T) (any, error)) action {
-	return func(ctx context.Context, o *request) (any, error) {
-		message, err := endpoint.ReadAdminRequest[T](o.w, o.r)
+func withMessage[T any](fn func(ctx context.Context, req *request, message T) (any, error)) action {
+	return func(ctx context.Context, req *request) (any, error) {
+		message, err := endpoint.ReadAdminRequest[T](req.w, req.r)
 		if err != nil {
 			return nil, err
 		}
 		if text, err := json.Marshal(message); err == nil {
-			_ = json.Unmarshal(text, &o.params) // Fields of a different type are omitted.
+			_ = json.Unmarshal(text, &req.params) // Fields of a different type are omitted.
 		}
-		return fn(ctx, o, message)
+		return fn(ctx, req, message)
 	}
 }
 
@@ -131,7 +131,7 @@ const (
 var table = []definition{
 	{"POST", "/v1/switchover", atLeader, withMessage(switchover), "change the primary gracefully: {to}"},
 	{
-		"POST", "/v1/failover", atLeader, withMessage(failOver),
+		"POST", "/v1/failover", atLeader, withMessage(manualFailover),
 		"change the primary without its cooperation: {to}; {to, force, reason, primary_is_stopped, discard}",
 	},
 	{"PATCH", "/v1/config", atLeader, configure, "change settings, for example {\"paused\": true}"},
@@ -141,12 +141,12 @@ var table = []definition{
 	},
 	{"POST", wire.PathFinishUpgrade, atLeader, finishUpgrade, "raise the feature level: older versions are then rejected"},
 	{"POST", wire.PathMaps, atLeader, withMessage(createMap), "create a map: {name}"},
-	{"DELETE", wire.PathMaps + "/{name}", atLeader, dropMap, "delete a map and all its data: ?yes=NAME"},
+	{"DELETE", wire.PathMaps + "/{name}", atLeader, deleteMap, "delete a map and all its data: ?yes=NAME"},
 	{
 		"GET", wire.PathBackup, atLeader, inventory,
 		"for understudy backup save: maps, settings, and users with their password hashes",
 	},
-	{"GET", wire.PathBackupOfMap + "/{name}", atLeader, inventory, "for understudy backup save --map: replica locations"},
+	{"GET", wire.PathMapBackup + "/{name}", atLeader, inventory, "for understudy backup save --map: replica locations"},
 	{"PUT", wire.PathBackup, atLeader, withMessage(recordBackup), "for understudy backup save: record a completed backup"},
 	{"POST", wire.PathRestore, atLeader, withMessage(beginRestore), "for understudy backup restore: prepare a map"},
 	{
@@ -196,15 +196,15 @@ func Index() string {
 }
 
 // Route registers all admin routes on r.
-func Route(r *endpoint.Router, o Options) {
-	r.AddAdminRoutes(func(here chi.Router) {
-		leader := here.With(o.Membership.AtLeader)
+func Route(r *endpoint.Router, opts Options) {
+	r.AddAdminRoutes(func(local chi.Router) {
+		leader := local.With(opts.Membership.AtLeader)
 		for _, def := range table {
-			to := here
+			to := local
 			if def.location == atLeader {
 				to = leader
 			}
-			to.Method(def.method, def.path, handler(r, o, def))
+			to.Method(def.method, def.path, handler(r, opts, def))
 		}
 	})
 }
@@ -215,14 +215,14 @@ func handler(router *endpoint.Router, opts Options, def definition) http.Handler
 	return func(w http.ResponseWriter, r *http.Request) {
 		var response any
 		name, err := endpoint.PathName(r)
-		o := &request{Options: opts, w: w, r: r, name: name, operator: access.Sender(r), serial: &serial}
+		req := &request{Options: opts, w: w, r: r, name: name, operator: access.Sender(r), mu: &serial}
 		if err == nil {
 			err = def.checkCommits(r.Context(), opts.Store)
 		}
 		if err == nil {
-			response, err = def.run(r.Context(), o)
+			response, err = def.run(r.Context(), req)
 		}
-		o.audit(err)
+		req.audit(err)
 		router.RespondOrFail(w, r, response, err)
 	}
 }

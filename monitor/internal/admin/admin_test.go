@@ -15,74 +15,74 @@ import (
 )
 
 func TestPrimaryChange_SwitchesOverAndFailsOver(t *testing.T) {
-	c := newFixture(t)
-	changed := responseOf[wire.PrimaryChanged](c, "POST", "/v1/switchover", "")
+	f := newFixture(t)
+	changed := mustDo[wire.PrimaryChangeResponse](f, "POST", "/v1/switchover", "")
 	require.Equal(t, []string{"default", "switchover", "app1", "app2"}, []string{changed.Map, changed.Kind, changed.From, changed.To})
 	require.EqualValues(t, 2, changed.Epoch)
-	changed = responseOf[wire.PrimaryChanged](c, "POST", "/v1/failover", `{"to":"app1"}`)
+	changed = mustDo[wire.PrimaryChangeResponse](f, "POST", "/v1/failover", `{"to":"app1"}`)
 	require.Equal(t, []string{"failover", "app1"}, []string{changed.Kind, changed.To})
-	c.requireRejected(problem.WouldLoseData, "app3 is not in the in-sync set", "POST", "/v1/switchover", `{"to":"app3"}`)
-	c.requireRejected(problem.WouldLoseData, "app1 is the primary and not down", "POST", "/v1/failover", `{"to":"app3","force":true,"reason":"r"}`)
-	c.requireRejected(problem.NoSuchMap, `there is no map "orders"`, "POST", "/v1/failover", `{"map":"orders"}`)
+	f.requireRejected(problem.WouldLoseData, "app3 is not in the in-sync set", "POST", "/v1/switchover", `{"to":"app3"}`)
+	f.requireRejected(problem.WouldLoseData, "app1 is the primary and not down", "POST", "/v1/failover", `{"to":"app3","force":true,"reason":"r"}`)
+	f.requireRejected(problem.NoSuchMap, `there is no map "orders"`, "POST", "/v1/failover", `{"map":"orders"}`)
 }
 
 func TestMaps_CreateAndDelete(t *testing.T) {
-	c := newFixture(t)
-	created := responseOf[wire.MapChanged](c, "POST", "/v1/maps", `{"name":"orders"}`)
+	f := newFixture(t)
+	created := mustDo[wire.MapResponse](f, "POST", "/v1/maps", `{"name":"orders"}`)
 	require.Equal(t, "orders", created.Name)
 	require.True(t, created.Serving)
 	require.Len(t, created.Members, 2)
 	require.Contains(t, created.Members, created.Primary)
-	require.Equal(t, "orders", c.reg.Maps[created.Map].Name)
-	c.requireRejected(problem.StaleVersion, "map orders already exists", "POST", "/v1/maps", `{"name":"orders"}`)
+	require.Equal(t, "orders", f.reg.Maps[created.Map].Name)
+	f.requireRejected(problem.StaleVersion, "map orders already exists", "POST", "/v1/maps", `{"name":"orders"}`)
 
-	c.requireRejected(problem.BadRequest, "destroys all its data: confirm with", "DELETE", "/v1/maps/orders", "")
-	c.requireRejected(problem.BadRequest, "destroys all its data: confirm with", "DELETE", "/v1/maps/orders?yes=order", "")
-	require.Equal(t, wire.MapChanged{Name: "orders", Map: created.Map}, responseOf[wire.MapChanged](c, "DELETE", "/v1/maps/orders?yes=orders", ""))
-	require.Len(t, c.reg.Maps, 1)
-	c.requireRejected(problem.NoSuchMap, `there is no map "orders": create it with`, "DELETE", "/v1/maps/orders?yes=orders", "")
+	f.requireRejected(problem.BadRequest, "destroys all its data: confirm with", "DELETE", "/v1/maps/orders", "")
+	f.requireRejected(problem.BadRequest, "destroys all its data: confirm with", "DELETE", "/v1/maps/orders?yes=order", "")
+	require.Equal(t, wire.MapResponse{Name: "orders", Map: created.Map}, mustDo[wire.MapResponse](f, "DELETE", "/v1/maps/orders?yes=orders", ""))
+	require.Len(t, f.reg.Maps, 1)
+	f.requireRejected(problem.NoSuchMap, `there is no map "orders": create it with`, "DELETE", "/v1/maps/orders?yes=orders", "")
 }
 
 func TestCreateMap_BoundsWaitForNodes(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c, start := newFixture(t), time.Now()
-		c.lag = true
-		require.False(t, responseOf[wire.MapChanged](c, "POST", "/v1/maps", `{"name":"late"}`).Serving)
+		f, start := newFixture(t), time.Now()
+		f.nodesStalled = true
+		require.False(t, mustDo[wire.MapResponse](f, "POST", "/v1/maps", `{"name":"late"}`).Serving)
 		require.Equal(t, nodesTimeout, time.Since(start))
 	})
 }
 
 func TestNodes_MaintenanceAndRemoval(t *testing.T) {
-	c := newFixture(t)
-	require.Equal(t, wire.Maintenance{Node: "app3", On: true}, responseOf[wire.Maintenance](c, "PUT", "/v1/nodes/app3/maintenance", `{"on":true}`))
-	require.True(t, c.reg.Nodes["app3"].Maintenance)
-	responseOf[wire.Maintenance](c, "PUT", "/v1/nodes/app3/maintenance", `{"on":false}`)
-	require.False(t, c.reg.Nodes["app3"].Maintenance)
-	c.requireRejected(problem.StaleVersion, "app1 is the serving primary", "POST", "/v1/nodes/app2/moved", "")
-	require.Contains(t, responseOf[wire.Removed](c, "DELETE", "/v1/nodes/app2", "").Why, "a spare replaces it in each of its maps")
-	require.True(t, c.reg.Nodes["app2"].Removed)
+	f := newFixture(t)
+	require.Equal(t, wire.Maintenance{Node: "app3", On: true}, mustDo[wire.Maintenance](f, "PUT", "/v1/nodes/app3/maintenance", `{"on":true}`))
+	require.True(t, f.reg.Nodes["app3"].Maintenance)
+	mustDo[wire.Maintenance](f, "PUT", "/v1/nodes/app3/maintenance", `{"on":false}`)
+	require.False(t, f.reg.Nodes["app3"].Maintenance)
+	f.requireRejected(problem.StaleVersion, "app1 is the serving primary", "POST", "/v1/nodes/app2/moved", "")
+	require.Contains(t, mustDo[wire.RemoveResponse](f, "DELETE", "/v1/nodes/app2", "").NextSteps, "a spare replaces it in each of its maps")
+	require.True(t, f.reg.Nodes["app2"].Removed)
 	for _, req := range [][2]string{
 		{"PUT", "/v1/nodes/app%204/maintenance"}, {"POST", "/v1/nodes/app%204/moved"}, {"DELETE", "/v1/nodes/app%204"}, {"POST", "/v1/nodes/app%204/kill"},
 	} {
-		c.requireRejected(problem.NotFound, `"app 4"`, req[0], req[1], "")
+		f.requireRejected(problem.NotFound, `"app 4"`, req[0], req[1], "")
 	}
 }
 
 // A request that would stop all writes requires force.
-func TestRequests_NeedForceToStopAllWrites(t *testing.T) {
-	c := newFixture(t)
-	responseOf[protocol.Settings](c, "PATCH", "/v1/config", `{"min_copies":2}`)
-	c.requireRejected(problem.BadRequest, "without app2, all writes to map default would be rejected", "PUT", "/v1/nodes/app2/maintenance", `{"on":true}`)
-	responseOf[wire.Maintenance](c, "PUT", "/v1/nodes/app2/maintenance?force=true", `{"on":true}`)
-	c.requireRejected(problem.BadRequest, "min-replicas", "PATCH", "/v1/config", `{"want_copies":3,"min_copies":3}`)
-	responseOf[protocol.Settings](c, "PATCH", "/v1/config?force=true", `{"want_copies":3,"min_copies":3}`)
+func TestRequests_RequireForceToBlockWrites(t *testing.T) {
+	f := newFixture(t)
+	mustDo[protocol.Settings](f, "PATCH", "/v1/config", `{"min_copies":2}`)
+	f.requireRejected(problem.BadRequest, "without app2, all writes to map default would be rejected", "PUT", "/v1/nodes/app2/maintenance", `{"on":true}`)
+	mustDo[wire.Maintenance](f, "PUT", "/v1/nodes/app2/maintenance?force=true", `{"on":true}`)
+	f.requireRejected(problem.BadRequest, "min-replicas", "PATCH", "/v1/config", `{"want_copies":3,"min_copies":3}`)
+	mustDo[protocol.Settings](f, "PATCH", "/v1/config?force=true", `{"want_copies":3,"min_copies":3}`)
 }
 
 func TestSettings_PatchAndValidate(t *testing.T) {
-	c := newFixture(t)
-	require.True(t, responseOf[protocol.Settings](c, "PATCH", "/v1/config", `{"paused":true}`).Paused)
-	require.True(t, c.reg.Settings.Paused)
-	require.Equal(t, "replication-factor is 5, but the node count is 3: start more nodes", responseOf[wire.Configured](c, "PATCH", "/v1/config", `{"want_copies":5}`).Warning)
+	f := newFixture(t)
+	require.True(t, mustDo[protocol.Settings](f, "PATCH", "/v1/config", `{"paused":true}`).Paused)
+	require.True(t, f.reg.Settings.Paused)
+	require.Equal(t, "replication-factor is 5, but the node count is 3: start more nodes", mustDo[wire.ConfigResponse](f, "PATCH", "/v1/config", `{"want_copies":5}`).Warning)
 	// The error identifies the invalid setting.
 	for patch, want := range map[string]string{
 		"":                      "empty request body",
@@ -93,61 +93,61 @@ func TestSettings_PatchAndValidate(t *testing.T) {
 		`{"hold":"10s"} {}`:     "unexpected data after the JSON object",
 		`{"hold":"10 seconds"}`: "is not of the form 300ms or 10s",
 	} {
-		c.requireRejected(problem.BadRequest, want, "PATCH", "/v1/config", patch)
+		f.requireRejected(problem.BadRequest, want, "PATCH", "/v1/config", patch)
 	}
 }
 
 func TestRebuild_RejectsCurrentRegistry(t *testing.T) {
-	c := newFixture(t)
-	c.requireRejected(problem.StaleVersion, "the registry is up to date", "POST", "/v1/adopt", `{"reason":"lost","force":true}`)
+	f := newFixture(t)
+	f.requireRejected(problem.StaleVersion, "the registry is up to date", "POST", "/v1/adopt", `{"reason":"lost","force":true}`)
 }
 
 func TestUsers_Lifecycle(t *testing.T) {
-	c := newFixture(t)
-	first := responseOf[wire.UserChanged](c, "POST", wire.PathUsers, `{"name":"ann","can":"read","map":"default"}`)
+	f := newFixture(t)
+	first := mustDo[wire.UserResponse](f, "POST", wire.PathUsers, `{"name":"ann","can":"read","map":"default"}`)
 	require.NotEmpty(t, first.Password)
 	require.Empty(t, first.Unconfirmed)
-	require.Empty(t, responseOf[wire.UserChanged](c, "POST", wire.PathUsers, `{"name":"ann","can":"write"}`).Password, "an existing user keeps their password")
-	require.NotEmpty(t, responseOf[wire.UserChanged](c, "POST", wire.PathUsers+"/ann/password", "").Password)
-	require.Len(t, c.reg.Users.List[0].Passwords, 2)
-	responseOf[wire.UserChanged](c, "DELETE", wire.PathUsers+"/ann/password", "")
-	require.Len(t, c.reg.Users.List[0].Passwords, 1)
-	responseOf[wire.UserChanged](c, "DELETE", wire.PathUsers+"/ann", "")
-	require.Empty(t, c.reg.Users.List)
-	c.requireRejected(problem.BadRequest, "maps", "POST", wire.PathUsers, `{"name":"ann","can":"read","maps":"orders"}`)
-	c.requireRejected(problem.NoSuchMap, `there is no map "orders"`, "POST", wire.PathUsers, `{"name":"ann","can":"read","map":"orders"}`)
-	history := c.reg.History[len(c.reg.History)-1]
+	require.Empty(t, mustDo[wire.UserResponse](f, "POST", wire.PathUsers, `{"name":"ann","can":"write"}`).Password, "an existing user keeps their password")
+	require.NotEmpty(t, mustDo[wire.UserResponse](f, "POST", wire.PathUsers+"/ann/password", "").Password)
+	require.Len(t, f.reg.Users.List[0].Passwords, 2)
+	mustDo[wire.UserResponse](f, "DELETE", wire.PathUsers+"/ann/password", "")
+	require.Len(t, f.reg.Users.List[0].Passwords, 1)
+	mustDo[wire.UserResponse](f, "DELETE", wire.PathUsers+"/ann", "")
+	require.Empty(t, f.reg.Users.List)
+	f.requireRejected(problem.BadRequest, "maps", "POST", wire.PathUsers, `{"name":"ann","can":"read","maps":"orders"}`)
+	f.requireRejected(problem.NoSuchMap, `there is no map "orders"`, "POST", wire.PathUsers, `{"name":"ann","can":"read","map":"orders"}`)
+	history := f.reg.History[len(f.reg.History)-1]
 	require.Contains(t, history.Detail, "root")
 }
 
 func TestProcesses_KillAndFreeze(t *testing.T) {
-	c := newFixture(t)
-	require.Equal(t, wire.Killed{Node: "app1"}, responseOf[wire.Killed](c, "POST", "/v1/nodes/app1/kill", ""))
+	f := newFixture(t)
+	require.Equal(t, wire.KillResponse{Node: "app1"}, mustDo[wire.KillResponse](f, "POST", "/v1/nodes/app1/kill", ""))
 	for _, name := range []string{"app2", "m2"} {
-		require.Equal(t, protocol.Duration(5*time.Second), responseOf[wire.Freeze](c, "POST", "/v1/nodes/"+name+"/freeze", `{"for":"5s"}`).For)
+		require.Equal(t, protocol.Duration(5*time.Second), mustDo[wire.Freeze](f, "POST", "/v1/nodes/"+name+"/freeze", `{"for":"5s"}`).Duration)
 	}
-	require.Equal(t, []string{"app1:1/v1/kill", "app2:1/v1/freeze", "m2:1/v1/freeze"}, c.calls)
-	require.Empty(t, c.atLeader, "these requests must be handled locally")
-	c.requireRejected(problem.NotFound, "not found", "POST", "/v1/nodes/m2/kill", "")
-	c.requireRejected(problem.BadRequest, "at most 1m0s", "POST", "/v1/nodes/app1/freeze", `{"for":"2m"}`)
-	c.err = problem.Errorf(problem.Forbidden, "app1 was started without --allow-kill")
-	c.requireRejected(problem.Forbidden, "-allow-kill", "POST", "/v1/nodes/app1/kill", "")
+	require.Equal(t, []string{"app1:1/v1/kill", "app2:1/v1/freeze", "m2:1/v1/freeze"}, f.calls)
+	require.Empty(t, f.leaderRequests, "these requests must be handled locally")
+	f.requireRejected(problem.NotFound, "not found", "POST", "/v1/nodes/m2/kill", "")
+	f.requireRejected(problem.BadRequest, "at most 1m0s", "POST", "/v1/nodes/app1/freeze", `{"for":"2m"}`)
+	f.err = problem.Errorf(problem.Forbidden, "app1 was started without --allow-kill")
+	f.requireRejected(problem.Forbidden, "-allow-kill", "POST", "/v1/nodes/app1/kill", "")
 }
 
 func TestMonitors_AddAndRemove(t *testing.T) {
-	c := newFixture(t)
-	responseOf[wire.Monitors](c, "POST", wire.PathMonitors, `{"name":"m4","address":"h:1"}`)
-	left := responseOf[wire.Monitors](c, "DELETE", wire.PathMonitors+"/m2", "")
-	require.Equal(t, []string{"add m4 h:1", "remove m2"}, c.monitors)
-	require.Equal(t, []wire.MonitorStatus{{Name: "m1"}}, left.Monitors, "the response must reflect the removal before this monitor applies it")
-	c.requireRejected(problem.BadRequest, "names", "POST", wire.PathMonitors, `{"names":"m4"}`)
-	c.err = problem.Errorf(problem.DuplicateNode, "another monitor named m4")
-	c.requireRejected(problem.DuplicateNode, "m4", "POST", wire.PathMonitors, `{"name":"m4","address":"h:1"}`)
-	c.requireRejected(problem.DuplicateNode, "m4", "DELETE", wire.PathMonitors+"/m2", "")
+	f := newFixture(t)
+	mustDo[wire.Monitors](f, "POST", wire.PathMonitors, `{"name":"m4","address":"h:1"}`)
+	remaining := mustDo[wire.Monitors](f, "DELETE", wire.PathMonitors+"/m2", "")
+	require.Equal(t, []string{"add m4 h:1", "remove m2"}, f.monitors)
+	require.Equal(t, []wire.MonitorStatus{{Name: "m1"}}, remaining.Monitors, "the response must reflect the removal before this monitor applies it")
+	f.requireRejected(problem.BadRequest, "names", "POST", wire.PathMonitors, `{"names":"m4"}`)
+	f.err = problem.Errorf(problem.DuplicateNode, "another monitor named m4")
+	f.requireRejected(problem.DuplicateNode, "m4", "POST", wire.PathMonitors, `{"name":"m4","address":"h:1"}`)
+	f.requireRejected(problem.DuplicateNode, "m4", "DELETE", wire.PathMonitors+"/m2", "")
 }
 
 func TestRequests_RejectInvalidBody(t *testing.T) {
-	for _, o := range []struct{ method, path, body, why string }{
+	for _, tc := range []struct{ method, path, body, wantText string }{
 		{"POST", "/v1/switchover", `{"two":"app2"}`, "two"},
 		{"POST", "/v1/switchover", `{"to":"app2"} x`, "invalid"},
 		{"POST", "/v1/switchover", `{"force":true}`, "cannot be forced"},
@@ -164,24 +164,24 @@ func TestRequests_RejectInvalidBody(t *testing.T) {
 		{"POST", "/v1/adopt", `{"node":"app1","reason":"r","primary_is_stopped":true}`, "primary_is_stopped"},
 		{"POST", "/v1/nodes/app2/freeze", `{"for":"long"}`, "300ms"},
 	} {
-		c := newFixture(t)
-		before := c.reg.LastEventID
-		c.requireRejected(problem.BadRequest, o.why, o.method, o.path, o.body)
-		require.Equal(t, before, c.reg.LastEventID)
-		require.Empty(t, c.calls)
+		f := newFixture(t)
+		before := f.reg.LastEventID
+		f.requireRejected(problem.BadRequest, tc.wantText, tc.method, tc.path, tc.body)
+		require.Equal(t, before, f.reg.LastEventID)
+		require.Empty(t, f.calls)
 	}
 }
 
 func TestRequests_AreForwardedToLeader(t *testing.T) {
-	c := newFixture(t)
+	f := newFixture(t)
 	for _, row := range table {
-		c.atLeader = nil
+		f.leaderRequests = nil
 		path := strings.ReplaceAll(row.path, "{name}", "none")
-		c.do(row.method, path, "{}")
+		f.do(row.method, path, "{}")
 		if row.location == atLeader {
-			require.Equal(t, []string{row.method + " " + path}, c.atLeader)
+			require.Equal(t, []string{row.method + " " + path}, f.leaderRequests)
 		} else {
-			require.Empty(t, c.atLeader)
+			require.Empty(t, f.leaderRequests)
 		}
 	}
 }
@@ -191,14 +191,14 @@ func TestRequests_PreserveRegistryErrorCode(t *testing.T) {
 	for _, err := range []error{
 		problem.Errorf(problem.OutcomeUnknown, "a reason"), problem.Errorf(problem.NoLeader, "a reason"),
 	} {
-		c := newFixture(t)
-		c.err = err
-		c.requireRejected(problem.CodeOf(err), "a reason", "PATCH", "/v1/config", `{"paused":true}`)
+		f := newFixture(t)
+		f.err = err
+		f.requireRejected(problem.CodeOf(err), "a reason", "PATCH", "/v1/config", `{"paused":true}`)
 	}
 	for code := range problem.Codes() {
-		c := newFixture(t)
-		c.err = &problem.Error{Code: code, Detail: "a reason"}
-		c.requireRejected(code, "a reason", "PATCH", "/v1/config", `{"paused":true}`)
+		f := newFixture(t)
+		f.err = &problem.Error{Code: code, Detail: "a reason"}
+		f.requireRejected(code, "a reason", "PATCH", "/v1/config", `{"paused":true}`)
 		require.NotZero(t, web.Status(code))
 	}
 }

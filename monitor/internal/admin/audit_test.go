@@ -23,7 +23,7 @@ func TestAudit_DoesNotSamplePossibleChanges(t *testing.T) {
 		f.Mux = chi.NewRouter()
 		Route(f.Router, Options{Store: f, Coordinator: f, Membership: f, Users: &access.Users{Log: zerolog.New(&out)}})
 
-		f.lag = true
+		f.nodesStalled = true
 		f.requireRejected(problem.NoPrimary, "no primary in epoch", "POST", wire.PathRestore, `{"name":"default","epoch":9}`)
 		require.EqualValues(t, 9, f.reg.Maps[0].Epoch)
 		require.Regexp(t, `"audit":"admin",.*outcome unknown`, out.String())
@@ -44,9 +44,9 @@ func TestAudit_DoesNotSamplePossibleChanges(t *testing.T) {
 func TestAudit_SamplesFailedBackup(t *testing.T) {
 	for _, method := range []string{"GET", "HEAD"} {
 		var out strings.Builder
-		o := &request{r: httptest.NewRequestWithContext(t.Context(), method, wire.PathBackupOfMap+"/default", nil)}
-		o.Users = &access.Users{Log: zerolog.New(&out)}
-		o.audit(errors.New("the monitor is stopping"))
+		req := &request{r: httptest.NewRequestWithContext(t.Context(), method, wire.PathMapBackup+"/default", nil)}
+		req.Users = &access.Users{Log: zerolog.New(&out)}
+		req.audit(errors.New("the monitor is stopping"))
 		require.Contains(t, out.String(), `"audit":"admin_failed"`)
 	}
 }

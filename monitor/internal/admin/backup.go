@@ -19,19 +19,19 @@ import (
 
 // inventory lists what belongs in a backup of the cluster, or of the map named in the path. Although read-only, it is
 // an admin request so that the audit log records who has read the password hashes.
-func inventory(_ context.Context, o *request) (any, error) {
+func inventory(_ context.Context, req *request) (any, error) {
 	var rejection error
-	err := o.Coordinator.RunEvent(func(m *failover.Monitor, now time.Time) { rejection = m.CheckRegistryCurrent(now) })
+	err := req.Coordinator.RunEvent(func(m *failover.Monitor, now time.Time) { rejection = m.CheckRegistryCurrent(now) })
 	if err != nil {
 		return nil, err
 	}
 	if rejection != nil {
 		return nil, rejection
 	}
-	reg := o.Store.State()
+	reg := req.Store.State()
 	out := endpoint.BuildInventory(reg)
-	if o.queryFlag("restore") {
-		out.Restore, err = o.restoreState(reg)
+	if req.queryFlag("restore") {
+		out.Restore, err = req.restoreState(reg)
 		if err != nil {
 			return nil, err
 		}
@@ -39,28 +39,28 @@ func inventory(_ context.Context, o *request) (any, error) {
 		// The backup would appear complete, and backup rotation could then delete the file being restored.
 		return nil, problem.Errorf(problem.StaleVersion, "%s", wire.RestoreUnfinished)
 	}
-	if o.r.URL.Path != wire.PathBackup {
-		return out.Only(o.name, func(id protocol.MapID) error { return o.Users.MayRead(o.r.Context(), id) })
+	if req.r.URL.Path != wire.PathBackup {
+		return out.ForMap(req.name, func(id protocol.MapID) error { return req.Users.CheckRead(req.r.Context(), id) })
 	}
 	if reg.FeatureLevel >= protocol.BackupLevel {
-		out.Record = &wire.BackupMade{Cluster: reg.Cluster}
+		out.Record = &wire.BackupRecord{Cluster: reg.Cluster}
 	}
 	return out, nil
 }
 
 // recordBackup records the time of a completed backup for status reporting.
-func recordBackup(ctx context.Context, o *request, msg wire.BackupMade) (any, error) {
+func recordBackup(ctx context.Context, req *request, msg wire.BackupRecord) (any, error) {
 	record := registry.RecordBackup{Cluster: msg.Cluster}
-	if err := record.Check(o.Store.State()); err != nil {
+	if err := record.Check(req.Store.State()); err != nil {
 		return nil, err
 	}
-	_, err := o.apply(ctx, registry.Command{RecordBackup: &record})
+	_, err := req.apply(ctx, registry.Command{RecordBackup: &record})
 	return struct{}{}, err
 }
 
 // restoreState returns the state that a restore needs in addition to the maps in reg.
 func (r *request) restoreState(reg registry.Registry) (wire.RestoreState, error) {
-	state := wire.RestoreState{Orphans: reg.OrphanedUsers(), Overridden: map[string]protocol.Epoch{}}
+	state := wire.RestoreState{Orphans: reg.OrphanedUsers(), ForcedEpochs: map[string]protocol.Epoch{}}
 	var rejection error
 	err := r.Coordinator.RunEvent(func(m *failover.Monitor, now time.Time) {
 		if r.queryFlag("force") {
@@ -74,7 +74,7 @@ func (r *request) restoreState(reg registry.Registry) (wire.RestoreState, error)
 				state.Progress = id
 			}
 			if cfg.ForcedEpoch > 0 {
-				state.Overridden[cfg.Name] = cfg.ForcedEpoch
+				state.ForcedEpochs[cfg.Name] = cfg.ForcedEpoch
 			}
 		}
 	})
@@ -87,37 +87,37 @@ func isTemporary(cfg protocol.MapConfig) bool { return cfg.Hidden || cfg.Name ==
 
 // forceLostMap assigns a primary to a lost map so that it can be restored. With msg.Check it only validates the
 // request, and accepts multiple maps.
-func forceLostMap(ctx context.Context, o *request, msg wire.ForceLostMap) (any, error) {
+func forceLostMap(ctx context.Context, req *request, msg wire.ForceLostMap) (any, error) {
 	if len(msg.Maps) > protocol.MaxMaps || (len(msg.Maps) != 1 && !msg.Check) {
 		return nil, problem.Errorf(problem.BadRequest,
 			"request lists %d maps: specify exactly one, or at most %d with check", len(msg.Maps), protocol.MaxMaps)
 	}
-	change := failover.AdminRequest{Reason: msg.Reason, By: o.operator, Discard: msg.Discard}
+	change := failover.AdminRequest{Reason: msg.Reason, By: req.operator, Discard: msg.Discard}
 	// A check also admits replacement nodes, because the restore needs a node for its progress map before the first
 	// forced failover.
-	err := o.admitReplacements(ctx, func(m *failover.Monitor, now time.Time) ([]*registry.Register, error) {
-		return m.AdmitForRestore(msg.Maps, change, msg.PrimaryIsStopped, now)
+	err := req.admitReplacements(ctx, func(m *failover.Monitor, now time.Time) ([]*registry.Register, error) {
+		return m.AdmitForRestore(msg.Maps, change, msg.ConfirmStopped, now)
 	})
 	if err != nil || msg.Check {
 		return struct{}{}, err
 	}
 	change.Map = msg.Maps[0]
-	_, err = o.Coordinator.ChangePrimary(ctx, func(m *failover.Monitor, now time.Time) (uint64, error) {
-		return m.ForceFailoverForRestore(change, msg.PrimaryIsStopped, now)
+	_, err = req.Coordinator.ChangePrimary(ctx, func(m *failover.Monitor, now time.Time) (uint64, error) {
+		return m.ForceFailoverForRestore(change, msg.ConfirmStopped, now)
 	})
 	if err == nil {
-		o.replaceLostMembers(ctx, change.Map)
+		req.replaceLostMembers(ctx, change.Map)
 	}
 	return struct{}{}, err
 }
 
-// memberAttempts limits how often a map's member change is proposed when it conflicts with concurrent changes.
-const memberAttempts = 3
+// maxMemberAttempts limits how often a map's member change is proposed when it conflicts with concurrent changes.
+const maxMemberAttempts = 3
 
 // replaceLostMembers assigns new members to a map after a forced failover, and waits briefly for them to catch up. It
 // is best effort, because the rules do the same after Settings.ReplaceAfter.
 func (r *request) replaceLostMembers(ctx context.Context, id protocol.MapID) {
-	for range memberAttempts {
+	for range maxMemberAttempts {
 		var change *registry.SetMembers
 		_ = r.Coordinator.RunEvent(func(m *failover.Monitor, now time.Time) { change = m.RemoveLostMembers(id, now) })
 		if change == nil {
@@ -134,73 +134,73 @@ func (r *request) replaceLostMembers(ctx context.Context, id protocol.MapID) {
 
 // beginRestore prepares a map to receive a backup, by creating a hidden map or starting a new epoch in an existing map
 // (pkg/protocol/DESIGN.md, "Restores").
-func beginRestore(ctx context.Context, o *request, msg wire.BeginRestore) (any, error) {
+func beginRestore(ctx context.Context, req *request, msg wire.BeginRestore) (any, error) {
 	if highest := kv.EpochAbove(kv.MaxRestored); msg.Epoch > highest {
 		return nil, problem.Errorf(problem.BadRequest,
 			"cannot restore into epoch %d: the maximum is %d", msg.Epoch, highest)
 	}
 	if msg.Create {
 		// First delete any hidden map of this name that an interrupted restore left behind.
-		if leftover, _ := o.Store.State().MapByName(msg.Name); isTemporary(leftover) {
-			abort := wire.EndRestore{Maps: []protocol.MapID{leftover.Map}, Abort: true}
-			if _, err := endRestore(ctx, o, abort); err != nil {
+		if stale, _ := req.Store.State().MapByName(msg.Name); isTemporary(stale) {
+			abort := wire.EndRestore{Maps: []protocol.MapID{stale.Map}, Abort: true}
+			if _, err := endRestore(ctx, req, abort); err != nil {
 				return nil, err
 			}
-			o.await(ctx, func(m *failover.Monitor, _ time.Time) bool {
-				return !m.HasReplica(leftover.Map, leftover.Primary.UUID)
+			req.await(ctx, func(m *failover.Monitor, _ time.Time) bool {
+				return !m.HasReplica(stale.Map, stale.Primary.UUID)
 			})
 		}
-		return o.createAndAwaitMap(ctx, msg.Name, max(msg.Epoch, 1))
+		return req.createAndAwaitMap(ctx, msg.Name, max(msg.Epoch, 1))
 	}
-	reg, err := o.propose(ctx, func(m *failover.Monitor, now time.Time) (registry.Command, error) {
-		cmd, err := m.RaiseEpoch(msg.Name, o.operator, msg.Epoch, now)
+	reg, err := req.propose(ctx, func(m *failover.Monitor, now time.Time) (registry.Command, error) {
+		cmd, err := m.RaiseEpoch(msg.Name, req.operator, msg.Epoch, now)
 		return registry.Command{RaiseEpoch: cmd}, err
 	})
 	if err != nil {
 		return nil, err
 	}
 	cfg, _ := reg.MapByName(msg.Name)
-	if !o.await(ctx, func(*failover.Monitor, time.Time) bool { return o.serves(cfg.Map, cfg.Epoch) }) {
+	if !req.await(ctx, func(*failover.Monitor, time.Time) bool { return req.isServing(cfg.Map, cfg.Epoch) }) {
 		return nil, problem.Errorf(problem.NoPrimary,
 			"map %s has no primary in epoch %d yet: retry shortly", msg.Name, cfg.Epoch)
 	}
-	return wire.MapChanged{Name: msg.Name, Map: cfg.Map, Serving: true}, nil
+	return wire.MapResponse{Name: msg.Name, Map: cfg.Map, Serving: true}, nil
 }
 
 // endRestore makes the restored maps visible and applies the saved users and settings, or deletes the hidden maps if
 // the restore is aborted. It waits for the maps and users to reach the nodes, which reject requests for them until
 // then.
-func endRestore(ctx context.Context, o *request, msg wire.EndRestore) (any, error) {
+func endRestore(ctx context.Context, req *request, msg wire.EndRestore) (any, error) {
 	if len(msg.Maps) > protocol.MaxMaps {
 		return nil, problem.Errorf(problem.BadRequest,
 			"request lists %d maps: the maximum is %d", len(msg.Maps), protocol.MaxMaps)
 	}
 	// Transfer permissions first. If the request then fails, they refer to maps that are still hidden, so the next
 	// restore finds these users in [wire.RestoreState.Orphans] again.
-	if err := o.transferPermissions(ctx, msg.Permissions); err != nil {
+	if err := req.transferPermissions(ctx, msg.Permissions); err != nil {
 		return nil, err
 	}
 	// The command deletes only hidden maps, and a registry rebuild may have made the progress map visible.
-	progress, err := o.Store.State().MapByName(wire.ProgressMap)
+	progress, err := req.Store.State().MapByName(wire.ProgressMap)
 	if err == nil && !progress.Hidden && msg.Abort && slices.Contains(msg.Maps, progress.Map) {
-		drop := &registry.DropMap{Map: progress.Map, Name: progress.Name, By: o.operator}
-		if _, err := o.apply(ctx, registry.Command{DropMap: drop}); err != nil {
+		drop := &registry.DropMap{Map: progress.Map, Name: progress.Name, By: req.operator}
+		if _, err := req.apply(ctx, registry.Command{DropMap: drop}); err != nil {
 			return nil, err
 		}
 	}
-	end := &registry.EndRestore{Maps: msg.Maps, Metadata: msg.Saved, Abort: msg.Abort, By: o.operator}
-	reg, err := o.apply(ctx, registry.Command{EndRestore: end})
+	end := &registry.EndRestore{Maps: msg.Maps, Metadata: msg.Metadata, Abort: msg.Abort, By: req.operator}
+	reg, err := req.apply(ctx, registry.Command{EndRestore: end})
 	if err != nil {
 		return nil, err
 	}
-	behind := func(n failover.NodeState) bool {
+	lagging := func(n failover.NodeState) bool {
 		return !n.Down && slices.ContainsFunc(msg.Maps, func(id protocol.MapID) bool {
 			return n.Report.HasReplica(id) && n.Report.Map(id).Version < reg.Maps[id].Version
 		})
 	}
-	o.await(ctx, func(m *failover.Monitor, _ time.Time) bool {
-		_, known := nodesWithOldUsers(m.Nodes(), reg.Users.Version)
-		return known && !slices.ContainsFunc(m.Nodes(), behind)
+	req.await(ctx, func(m *failover.Monitor, _ time.Time) bool {
+		_, settled := nodesWithOldUsers(m.Nodes(), reg.Users.Version)
+		return settled && !slices.ContainsFunc(m.Nodes(), lagging)
 	})
 	return struct{}{}, nil
 }

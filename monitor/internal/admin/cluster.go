@@ -20,24 +20,24 @@ import (
 )
 
 // configure applies a JSON merge patch to the settings. Settings that would block all writes require ?force=true.
-func configure(ctx context.Context, o *request) (any, error) {
-	patch, err := web.ReadJSON(o.w, o.r, wire.MaxAdminRequest)
+func configure(ctx context.Context, req *request) (any, error) {
+	patch, err := web.ReadJSON(req.w, req.r, wire.MaxAdminRequest)
 	if err != nil {
 		return nil, err
 	}
-	o.params.Patch = string(patch)
-	old := o.Store.State().Settings
+	req.params.Patch = string(patch)
+	old := req.Store.State().Settings
 	next, err := applyPatch(old, patch)
 	if err != nil {
 		return nil, err
 	}
 	// DecidedOn makes this a compare-and-swap, which fails if another request has changed the settings in the meantime.
-	set := &registry.SetSettings{Settings: next, Expected: &old, Force: o.queryFlag("force")}
-	reg, err := o.apply(ctx, registry.Command{SetSettings: set})
-	out := wire.Configured{Settings: next}
-	want, have := next.ReplicationFactor, len(reg.Nodes)-len(reg.Maps[protocol.DefaultMap].AsyncStandbys)
-	if want > have {
-		out.Warning = fmt.Sprintf("replication-factor is %d, but the node count is %d: start more nodes", want, have)
+	set := &registry.SetSettings{Settings: next, Expected: &old, Force: req.queryFlag("force")}
+	reg, err := req.apply(ctx, registry.Command{SetSettings: set})
+	out := wire.ConfigResponse{Settings: next}
+	want, actual := next.ReplicationFactor, len(reg.Nodes)-len(reg.Maps[protocol.DefaultMap].AsyncStandbys)
+	if want > actual {
+		out.Warning = fmt.Sprintf("replication-factor is %d, but the node count is %d: start more nodes", want, actual)
 	}
 	return out, err
 }
@@ -48,13 +48,13 @@ func applyPatch(s protocol.Settings, patch []byte) (protocol.Settings, error) {
 	dec := json.NewDecoder(bytes.NewReader(patch))
 	dec.DisallowUnknownFields()
 	err := dec.Decode(&s)
-	typeErr, mistyped := errors.AsType[*json.UnmarshalTypeError](err)
+	typeErr, isTypeErr := errors.AsType[*json.UnmarshalTypeError](err)
 	switch {
 	case err == nil && dec.More():
 		err = errors.New("unexpected data after the JSON object")
 	case errors.Is(err, io.EOF):
 		err = errors.New("empty request body")
-	case mistyped:
+	case isTypeErr:
 		err = fmt.Errorf("%s cannot be a JSON %s", cmp.Or(typeErr.Field, "the request body"), typeErr.Value)
 	}
 	if err != nil {
@@ -65,35 +65,35 @@ func applyPatch(s protocol.Settings, patch []byte) (protocol.Settings, error) {
 
 // rebuild rebuilds a lost or stale registry from the nodes' reports, and waits until all maps are serving
 // (pkg/protocol/DESIGN.md, "Registry rebuild").
-func rebuild(ctx context.Context, o *request, msg wire.RebuildRequest) (any, error) {
+func rebuild(ctx context.Context, req *request, msg wire.RebuildRequest) (any, error) {
 	var cmd *registry.Rebuild
-	evidence, err := o.Coordinator.Evidence()
+	evidence, err := req.Coordinator.Evidence()
 	if err != nil {
 		return nil, err
 	}
-	reg, err := o.propose(ctx, func(m *failover.Monitor, now time.Time) (registry.Command, error) {
+	reg, err := req.propose(ctx, func(m *failover.Monitor, now time.Time) (registry.Command, error) {
 		var err error
-		request := failover.RebuildRequest{Node: msg.Node, Reason: msg.Reason, By: o.operator, Force: msg.Force}
+		request := failover.RebuildRequest{Node: msg.Node, Reason: msg.Reason, By: req.operator, Force: msg.Force}
 		cmd, err = m.Rebuild(request, now)
 		return registry.Command{Rebuild: cmd}, err
 	})
 	if err != nil {
 		return nil, err
 	}
-	out := wire.Rebuilt{
+	out := wire.RebuildResponse{
 		Node:    msg.Node,
 		Cluster: cmd.Cluster,
 		Loss:    cmd.Loss,
-		Heard:   evidence.Heard,
+		Reports: evidence.Reports,
 		Maps:    []protocol.MapConfig{},
 	}
 	for _, rebuilt := range cmd.Maps {
 		out.Maps = append(out.Maps, reg.Maps[rebuilt.Map])
 	}
 	protocol.SortMaps(out.Maps, func(m protocol.MapConfig) string { return m.Name })
-	out.Serving = o.await(ctx, func(*failover.Monitor, time.Time) bool {
+	out.Serving = req.await(ctx, func(*failover.Monitor, time.Time) bool {
 		for _, rebuilt := range cmd.Maps {
-			if !o.serves(rebuilt.Map, rebuilt.Epoch) {
+			if !req.isServing(rebuilt.Map, rebuilt.Epoch) {
 				return false
 			}
 		}
@@ -103,14 +103,14 @@ func rebuild(ctx context.Context, o *request, msg wire.RebuildRequest) (any, err
 }
 
 // addMonitor adds a running monitor.
-func addMonitor(ctx context.Context, o *request, msg wire.MonitorRequest) (any, error) {
-	err := o.Membership.Add(ctx, msg)
-	return wire.Monitors{Monitors: o.Coordinator.Cluster().Monitors}, err
+func addMonitor(ctx context.Context, req *request, msg wire.MonitorRequest) (any, error) {
+	err := req.Membership.Add(ctx, msg)
+	return wire.Monitors{Monitors: req.Coordinator.Cluster().Monitors}, err
 }
 
 // removeMonitor removes a monitor. The response omits it even if this monitor has not yet observed the change.
-func removeMonitor(ctx context.Context, o *request) (any, error) {
-	err := o.Membership.Remove(ctx, o.name)
-	left := slices.DeleteFunc(o.Coordinator.Cluster().Monitors, func(m wire.MonitorStatus) bool { return m.Name == o.name })
-	return wire.Monitors{Monitors: left}, err
+func removeMonitor(ctx context.Context, req *request) (any, error) {
+	err := req.Membership.Remove(ctx, req.name)
+	remaining := slices.DeleteFunc(req.Coordinator.Cluster().Monitors, func(m wire.MonitorStatus) bool { return m.Name == req.name })
+	return wire.Monitors{Monitors: remaining}, err
 }

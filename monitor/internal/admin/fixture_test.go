@@ -29,42 +29,42 @@ import (
 // nodes follow each change immediately.
 type fixture struct {
 	*endpoint.Router
-	t     *testing.T
-	rules *failover.Monitor
-	reg   registry.Registry
-	now   time.Time
-	lag   bool  // if set, nodes do not follow changes
-	err   error // returned by the registry and by calls
+	t            *testing.T
+	rules        *failover.Monitor
+	reg          registry.Registry
+	now          time.Time
+	nodesStalled bool  // if set, nodes do not follow changes
+	err          error // returned by the registry and by calls
 
-	atLeader []string // requests that a follower would forward
-	calls    []string // calls to other processes
-	monitors []string // membership changes
+	leaderRequests []string // requests that a follower would forward
+	calls          []string // calls to other processes
+	monitors       []string // membership changes
 }
 
 // newFixture returns a three-node cluster in which app1 is the default map's primary, app2 its standby and app3 a
 // spare.
 func newFixture(t *testing.T) *fixture {
 	t.Helper()
-	c := &fixture{t: t, now: time.Now()}
+	f := &fixture{t: t, now: time.Now()}
 	settings := protocol.DefaultSettings()
 	settings.ReplicationFactor = 2
-	c.mustApply(registry.Command{Init: &registry.Init{Cluster: "c1", Settings: settings}})
-	c.rules = failover.New(failover.DefaultConfig(), c.reg, c.now)
-	c.rules.SetLeader(true, c.now)
+	f.mustApply(registry.Command{Init: &registry.Init{Cluster: "c1", Settings: settings}})
+	f.rules = failover.New(failover.DefaultConfig(), f.reg, f.now)
+	f.rules.SetLeader(true, f.now)
 	for _, name := range []string{"app1", "app2", "app3"} {
 		incarnation := protocol.Incarnation{Count: 1, Nonce: name}
-		c.mustApply(registry.Command{Register: &registry.Register{Node: registry.NodeEntry{Name: name, UUID: protocol.UUID(name), Incarnation: incarnation, Address: name + ":1", Priority: 50}, Empty: true}})
+		f.mustApply(registry.Command{Register: &registry.Register{Node: registry.NodeEntry{Name: name, UUID: protocol.UUID(name), Incarnation: incarnation, Address: name + ":1", Priority: 50}, Empty: true}})
 	}
 	for range 20 { // until the map has its members
-		c.now = c.now.Add(100 * time.Millisecond)
-		c.follow()
-		c.rules.Tick(c.now)
-		c.settle()
+		f.now = f.now.Add(100 * time.Millisecond)
+		f.syncNodes()
+		f.rules.Tick(f.now)
+		f.runEffects()
 	}
-	require.Len(t, c.reg.Maps[0].InSync, 2)
-	c.Router = endpoint.NewRouter(daemon.Options{Log: zerolog.Nop()}, endpoint.Handlers{Clients: http.NotFoundHandler(), RPC: http.NotFoundHandler(), Health: http.NotFoundHandler(), Metrics: http.NotFoundHandler(), Data: http.NotFoundHandler()})
-	Route(c.Router, Options{Store: c, Coordinator: c, Membership: c})
-	return c
+	require.Len(t, f.reg.Maps[0].InSync, 2)
+	f.Router = endpoint.NewRouter(daemon.Options{Log: zerolog.Nop()}, endpoint.Handlers{Clients: http.NotFoundHandler(), RPC: http.NotFoundHandler(), Health: http.NotFoundHandler(), Metrics: http.NotFoundHandler(), Data: http.NotFoundHandler()})
+	Route(f.Router, Options{Store: f, Coordinator: f, Membership: f})
+	return f
 }
 
 func (f *fixture) mustApply(cmd registry.Command) {
@@ -73,9 +73,9 @@ func (f *fixture) mustApply(cmd registry.Command) {
 	require.NoError(f.t, err)
 }
 
-// follow simulates the nodes adopting the latest configuration, and the primaries adding every eligible member to the
+// syncNodes simulates the nodes adopting the latest configuration, and the primaries adding every eligible member to the
 // in-sync set.
-func (f *fixture) follow() {
+func (f *fixture) syncNodes() {
 	for _, id := range slices.Sorted(maps.Keys(f.reg.Maps)) {
 		cfg := f.reg.Maps[id]
 		change := protocol.ChangeInSync{Map: id, Version: cfg.Version, Epoch: cfg.Epoch, Primary: cfg.Primary}
@@ -87,7 +87,7 @@ func (f *fixture) follow() {
 				}
 			}
 		}
-		if !f.lag && cfg.Epoch > 0 && (change.Added != nil || len(change.InSync) != len(cfg.InSync)) {
+		if !f.nodesStalled && cfg.Epoch > 0 && (change.Added != nil || len(change.InSync) != len(cfg.InSync)) {
 			f.mustApply(registry.Command{ChangeInSync: &change})
 		}
 	}
@@ -103,8 +103,8 @@ func (f *fixture) follow() {
 	}
 }
 
-// settle executes the rules' effects. It returns the effect that completes a primary change, if any.
-func (f *fixture) settle() (done failover.Effect) {
+// runEffects executes the rules' effects. It returns the effect that completes a primary change, if any.
+func (f *fixture) runEffects() (done failover.Effect) {
 	for effects := f.rules.Effects(); len(effects) > 0; effects = f.rules.Effects() {
 		for _, e := range effects {
 			switch e.Kind {
@@ -141,7 +141,7 @@ func (f *fixture) Apply(_ context.Context, cmd registry.Command) (registry.Regis
 	f.reg = next
 	if f.rules != nil {
 		f.rules.SetRegistry(f.reg, f.now)
-		f.follow()
+		f.syncNodes()
 	}
 	return f.reg, nil
 }
@@ -156,7 +156,7 @@ func (f *fixture) ChangePrimary(_ context.Context, begin func(*failover.Monitor,
 	if err != nil {
 		return failover.Failover{}, err
 	}
-	done := f.settle()
+	done := f.runEffects()
 	require.Equal(f.t, n, done.Request)
 	require.Empty(f.t, done.Text)
 	return done.Report, nil
@@ -164,7 +164,7 @@ func (f *fixture) ChangePrimary(_ context.Context, begin func(*failover.Monitor,
 
 func (f *fixture) Latest() (out []wire.PrimaryEvent, _ []registry.HistoryEvent, _ <-chan struct{}) {
 	for id, cfg := range f.reg.Maps {
-		out = append(out, wire.PrimaryEvent{Map: id, Epoch: cfg.Epoch, Serving: !f.lag})
+		out = append(out, wire.PrimaryEvent{Map: id, Epoch: cfg.Epoch, Serving: !f.nodesStalled})
 	}
 	return out, nil, nil // Nothing changes while a request waits.
 }
@@ -174,7 +174,7 @@ func (f *fixture) Cluster() wire.Cluster {
 }
 
 func (f *fixture) Evidence() (wire.Evidence, error) {
-	return wire.Evidence{Cluster: "c1", Heard: []wire.NodeEvidence{{Name: "app1"}}}, nil
+	return wire.Evidence{Cluster: "c1", Reports: []wire.NodeEvidence{{Name: "app1"}}}, nil
 }
 
 func (f *fixture) Call(_ context.Context, limit time.Duration, address, path string, message, response any) error {
@@ -190,13 +190,13 @@ func (f *fixture) Call(_ context.Context, limit time.Duration, address, path str
 
 func (f *fixture) AtLeader(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		f.atLeader = append(f.atLeader, r.Method+" "+r.URL.Path)
+		f.leaderRequests = append(f.leaderRequests, r.Method+" "+r.URL.Path)
 		next.ServeHTTP(w, r)
 	})
 }
 
-func (f *fixture) Add(_ context.Context, o wire.MonitorRequest) error {
-	f.monitors = append(f.monitors, "add "+o.Name+" "+o.Address)
+func (f *fixture) Add(_ context.Context, req wire.MonitorRequest) error {
+	f.monitors = append(f.monitors, "add "+req.Name+" "+req.Address)
 	return f.err
 }
 
@@ -207,7 +207,7 @@ func (f *fixture) Remove(_ context.Context, name string) error {
 
 func (f *fixture) RaiseLevel(context.Context, protocol.FeatureLevel) error { return f.err }
 
-func (f *fixture) AddressOf(name string) (string, bool) { return name + ":1", name == "m2" }
+func (f *fixture) MonitorAddress(name string) (string, bool) { return name + ":1", name == "m2" }
 
 // do sends an admin request as root.
 func (f *fixture) do(method, path, body string) *httptest.ResponseRecorder {
@@ -218,11 +218,11 @@ func (f *fixture) do(method, path, body string) *httptest.ResponseRecorder {
 	return w
 }
 
-func responseOf[T any](c *fixture, method, path, body string) (v T) {
-	c.t.Helper()
-	w := c.do(method, path, body)
-	require.Equal(c.t, http.StatusOK, w.Code, w.Body)
-	require.NoError(c.t, json.Unmarshal(w.Body.Bytes(), &v))
+func mustDo[T any](f *fixture, method, path, body string) (v T) {
+	f.t.Helper()
+	w := f.do(method, path, body)
+	require.Equal(f.t, http.StatusOK, w.Code, w.Body)
+	require.NoError(f.t, json.Unmarshal(w.Body.Bytes(), &v))
 	return v
 }
 

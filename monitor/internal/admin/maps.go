@@ -14,49 +14,49 @@ import (
 )
 
 // switchover changes the primary with the old primary's cooperation.
-func switchover(ctx context.Context, o *request, msg wire.PrimaryChangeRequest) (any, error) {
-	if msg.Force || msg.PrimaryIsStopped || len(msg.Discard) > 0 {
+func switchover(ctx context.Context, req *request, msg wire.PrimaryChangeRequest) (any, error) {
+	if msg.Force || msg.ConfirmStopped || len(msg.Discard) > 0 {
 		return nil, problem.Errorf(problem.BadRequest,
 			"a switchover requires the primary's cooperation and cannot be forced: use /v1/failover")
 	}
-	return o.changePrimary(ctx, msg, (*failover.Monitor).Switchover)
+	return req.changePrimary(ctx, msg, (*failover.Monitor).Switchover)
 }
 
-// failOver changes the primary without the old primary's cooperation. A forced failover may lose acknowledged writes.
-func failOver(ctx context.Context, o *request, msg wire.PrimaryChangeRequest) (any, error) {
+// manualFailover changes the primary without the old primary's cooperation. A forced failover may lose acknowledged writes.
+func manualFailover(ctx context.Context, req *request, msg wire.PrimaryChangeRequest) (any, error) {
 	switch {
 	case msg.Force && (msg.To == "" || msg.Reason == ""):
 		return nil, problem.Errorf(problem.BadRequest,
 			"a forced failover requires a target node (to) and a reason")
-	case msg.PrimaryIsStopped && !msg.Force:
+	case msg.ConfirmStopped && !msg.Force:
 		return nil, problem.Errorf(problem.BadRequest, "primary_is_stopped requires force")
 	case len(msg.Discard) > 0 && !msg.Force:
 		return nil, problem.Errorf(problem.BadRequest, "discard requires force")
 	case !msg.Force:
-		return o.changePrimary(ctx, msg, (*failover.Monitor).FailOver)
+		return req.changePrimary(ctx, msg, (*failover.Monitor).FailOver)
 	}
-	err := o.admitReplacements(ctx, func(m *failover.Monitor, now time.Time) ([]*registry.Register, error) {
-		change, err := o.changeOf(msg)
+	err := req.admitReplacements(ctx, func(m *failover.Monitor, now time.Time) ([]*registry.Register, error) {
+		change, err := req.toAdminRequest(msg)
 		if err != nil {
 			return nil, err
 		}
-		return m.AdmitForForcedFailover(change, msg.PrimaryIsStopped, now)
+		return m.AdmitForForcedFailover(change, msg.ConfirmStopped, now)
 	})
 	if err != nil {
 		return nil, err
 	}
 	var loss string
-	force := func(m *failover.Monitor, change failover.AdminRequest, now time.Time) (number uint64, err error) {
-		number, loss, err = m.ForcedFailover(change, msg.PrimaryIsStopped, now)
-		return number, err
+	force := func(m *failover.Monitor, change failover.AdminRequest, now time.Time) (requestID uint64, err error) {
+		requestID, loss, err = m.ForcedFailover(change, msg.ConfirmStopped, now)
+		return requestID, err
 	}
-	changed, err := o.changePrimary(ctx, msg, force)
+	changed, err := req.changePrimary(ctx, msg, force)
 	changed.Loss = loss
 	return changed, err
 }
 
-// changeOf converts msg to the form used by the rules. It returns an error if the map is unknown.
-func (r *request) changeOf(msg wire.PrimaryChangeRequest) (failover.AdminRequest, error) {
+// toAdminRequest converts msg to the form used by the rules. It returns an error if the map is unknown.
+func (r *request) toAdminRequest(msg wire.PrimaryChangeRequest) (failover.AdminRequest, error) {
 	cfg, err := r.Store.State().MapByName(cmp.Or(msg.Map, protocol.DefaultMapName))
 	return failover.AdminRequest{Map: cfg.Map, To: msg.To, Reason: msg.Reason, By: r.operator, Discard: msg.Discard}, err
 }
@@ -64,19 +64,19 @@ func (r *request) changeOf(msg wire.PrimaryChangeRequest) (failover.AdminRequest
 // changePrimary submits the request to the rules by calling begin, and waits for it to complete.
 func (r *request) changePrimary(
 	ctx context.Context, msg wire.PrimaryChangeRequest, begin func(*failover.Monitor, failover.AdminRequest, time.Time) (uint64, error),
-) (wire.PrimaryChanged, error) {
+) (wire.PrimaryChangeResponse, error) {
 	r.params.Map = cmp.Or(msg.Map, protocol.DefaultMapName)
 	f, err := r.Coordinator.ChangePrimary(ctx, func(m *failover.Monitor, now time.Time) (uint64, error) {
-		change, err := r.changeOf(msg)
+		change, err := r.toAdminRequest(msg)
 		if err != nil {
 			return 0, err
 		}
 		return begin(m, change, now)
 	})
 	if err != nil {
-		return wire.PrimaryChanged{}, err
+		return wire.PrimaryChangeResponse{}, err
 	}
-	return wire.PrimaryChanged{
+	return wire.PrimaryChangeResponse{
 		Map:        r.Store.State().MapName(f.Map),
 		Kind:       f.Kind,
 		From:       f.From,
@@ -87,11 +87,11 @@ func (r *request) changePrimary(
 }
 
 // createMap creates an empty map.
-func createMap(ctx context.Context, o *request, msg wire.MapRequest) (any, error) {
+func createMap(ctx context.Context, req *request, msg wire.MapRequest) (any, error) {
 	if msg.Name == wire.ProgressMap {
-		return nil, wire.ReservedName()
+		return nil, wire.ReservedNameError()
 	}
-	return o.createAndAwaitMap(ctx, msg.Name, 0)
+	return req.createAndAwaitMap(ctx, msg.Name, 0)
 }
 
 // createAndAwaitMap creates a map with a random ID on the nodes with the fewest replicas. It waits until the map is
@@ -110,40 +110,40 @@ func (r *request) createAndAwaitMap(ctx context.Context, name string, restore pr
 		return nil, err
 	}
 	cfg := reg.Maps[id]
-	out := wire.MapChanged{Name: name, Map: id, Primary: reg.NodeName(cfg.Primary.UUID)}
+	out := wire.MapResponse{Name: name, Map: id, Primary: reg.NodeName(cfg.Primary.UUID)}
 	for _, u := range cfg.Members {
 		out.Members = append(out.Members, reg.NodeName(u))
 	}
 	r.await(ctx, func(*failover.Monitor, time.Time) bool {
-		out.Serving = r.serves(id, cfg.Epoch)
+		out.Serving = r.isServing(id, cfg.Epoch)
 		current := r.Store.State().Maps[id]
 		return out.Serving && len(current.InSync) >= len(current.Members)
 	})
 	return out, nil
 }
 
-// dropMap deletes a map and all its data. It waits for the map's primary to confirm the deletion, because the primary
+// deleteMap deletes a map and all its data. It waits for the map's primary to confirm the deletion, because the primary
 // may acknowledge writes until then. If there is no confirmation, the response identifies that node.
-func dropMap(ctx context.Context, o *request) (any, error) {
-	if o.r.URL.Query().Get("yes") != o.name {
+func deleteMap(ctx context.Context, req *request) (any, error) {
+	if req.r.URL.Query().Get("yes") != req.name {
 		return nil, problem.Errorf(problem.BadRequest,
 			"deleting map %[1]s destroys all its data: confirm with understudy map delete %[1]s --yes %[1]s or ?yes=%[1]s",
-			o.name)
+			req.name)
 	}
-	stopped, out := o.queryFlag("primary_is_stopped"), wire.MapChanged{Name: o.name}
+	stopped, out := req.queryFlag("primary_is_stopped"), wire.MapResponse{Name: req.name}
 	var primary protocol.UUID
-	reg, err := o.propose(ctx, func(m *failover.Monitor, now time.Time) (registry.Command, error) {
-		cmd, err := m.DropMap(o.name, o.operator, stopped, now)
+	reg, err := req.propose(ctx, func(m *failover.Monitor, now time.Time) (registry.Command, error) {
+		cmd, err := m.DropMap(req.name, req.operator, stopped, now)
 		if err == nil {
-			out.Map, primary = cmd.Map, o.Store.State().Maps[cmd.Map].Primary.UUID
+			out.Map, primary = cmd.Map, req.Store.State().Maps[cmd.Map].Primary.UUID
 		}
 		return registry.Command{DropMap: cmd}, err
 	})
 	if err != nil {
 		return nil, err
 	}
-	gone := o.await(ctx, func(m *failover.Monitor, _ time.Time) bool { return !m.HasReplica(out.Map, primary) })
-	if !gone && !stopped {
+	confirmed := req.await(ctx, func(m *failover.Monitor, _ time.Time) bool { return !m.HasReplica(out.Map, primary) })
+	if !confirmed && !stopped {
 		out.Unconfirmed = reg.NodeName(primary)
 	}
 	return out, nil

@@ -18,21 +18,21 @@ const callTimeout = time.Second
 
 // setMaintenance turns a node's maintenance mode on or off. When turning it on, it waits until the node's replicas are
 // no longer needed, or reports why they still are. Maintenance that would block writes to a map requires ?force=true.
-func setMaintenance(ctx context.Context, o *request, msg wire.Maintenance) (any, error) {
-	if err := checkMinReplicas(o.Store.State(), o.name); err != nil && msg.On && !o.queryFlag("force") {
+func setMaintenance(ctx context.Context, req *request, msg wire.Maintenance) (any, error) {
+	if err := checkMinReplicas(req.Store.State(), req.name); err != nil && msg.On && !req.queryFlag("force") {
 		return nil, err
 	}
-	cmd := registry.Command{SetMaintenance: &registry.SetMaintenance{Node: o.name, On: msg.On}}
-	if _, err := o.apply(ctx, cmd); err != nil {
+	cmd := registry.Command{SetMaintenance: &registry.SetMaintenance{Node: req.name, On: msg.On}}
+	if _, err := req.apply(ctx, cmd); err != nil {
 		return nil, err
 	}
-	set := wire.Maintenance{Node: o.name, On: msg.On}
+	set := wire.Maintenance{Node: req.name, On: msg.On}
 	if msg.On {
-		o.await(ctx, func(m *failover.Monitor, now time.Time) bool {
-			temporary, err := m.CheckCanStop(o.name, now)
-			set.Needed = ""
+		req.await(ctx, func(m *failover.Monitor, now time.Time) bool {
+			temporary, err := m.CheckCanStop(req.name, now)
+			set.NeededReason = ""
 			if err != nil {
-				set.Needed = err.Error()
+				set.NeededReason = err.Error()
 			}
 			return !temporary
 		})
@@ -62,18 +62,18 @@ func checkMinReplicas(reg registry.Registry, node string) error {
 
 // recordMove records that a node's data directory was moved to the node's current address. The monitor cannot
 // distinguish a moved directory from a clone, so an operator must confirm the move (pkg/protocol/DESIGN.md, section 7).
-func recordMove(ctx context.Context, o *request) (any, error) {
-	if o.queryFlag("primary_is_stopped") {
-		return admitReplacement(ctx, o)
+func recordMove(ctx context.Context, req *request) (any, error) {
+	if req.queryFlag("primary_is_stopped") {
+		return admitReplacement(ctx, req)
 	}
-	out := wire.Moved{Node: o.name}
-	_, err := o.propose(ctx, func(m *failover.Monitor, now time.Time) (registry.Command, error) {
-		move, err := m.ConfirmMove(o.name, o.operator, now)
+	out := wire.MoveResponse{Node: req.name}
+	_, err := req.propose(ctx, func(m *failover.Monitor, now time.Time) (registry.Command, error) {
+		move, err := m.ConfirmMove(req.name, req.operator, now)
 		if err != nil {
 			return registry.Command{}, err
 		}
-		reg := o.Store.State()
-		out.Address = reg.Nodes[o.name].Address
+		reg := req.Store.State()
+		out.Address = reg.Nodes[req.name].Address
 		if move.Register != nil {
 			out.From, out.Address = out.Address, move.Register.Node.Address
 		}
@@ -89,12 +89,12 @@ func recordMove(ctx context.Context, o *request) (any, error) {
 
 // admitReplacement registers the replacement node that is waiting to take over a node's name with a different data
 // directory. The operator has confirmed that the old process is stopped.
-func admitReplacement(ctx context.Context, o *request) (any, error) {
-	out := wire.Moved{Node: o.name}
-	_, err := o.propose(ctx, func(m *failover.Monitor, now time.Time) (registry.Command, error) {
-		register, err := m.AdmitReplacement(o.name, now)
+func admitReplacement(ctx context.Context, req *request) (any, error) {
+	out := wire.MoveResponse{Node: req.name}
+	_, err := req.propose(ctx, func(m *failover.Monitor, now time.Time) (registry.Command, error) {
+		register, err := m.AdmitReplacement(req.name, now)
 		if err == nil {
-			out.From, out.Address = o.Store.State().Nodes[o.name].Address, register.Node.Address
+			out.From, out.Address = req.Store.State().Nodes[req.name].Address, register.Node.Address
 		}
 		return registry.Command{Register: register}, err
 	})
@@ -122,27 +122,27 @@ func (r *request) admitReplacements(
 
 // removeNode removes a node from the cluster. The rules replace it with a spare in each of its maps, if possible, and
 // delete its entry once it has stopped. Removing a map's last in-sync standby requires ?force=true.
-func removeNode(ctx context.Context, o *request) (any, error) {
+func removeNode(ctx context.Context, req *request) (any, error) {
 	// Otherwise two concurrent removals could each pass the check by relying on the other's node.
-	o.serial.Lock()
-	defer o.serial.Unlock()
+	req.mu.Lock()
+	defer req.mu.Unlock()
 	var withoutSpare []string // maps in which no spare can replace the node
-	member := false
-	_, err := o.propose(ctx, func(m *failover.Monitor, now time.Time) (registry.Command, error) {
-		reg := o.Store.State()
+	isMember := false
+	_, err := req.propose(ctx, func(m *failover.Monitor, now time.Time) (registry.Command, error) {
+		reg := req.Store.State()
 		for id, cfg := range reg.Maps {
-			if cfg.IsMember(reg.Nodes[o.name].UUID) {
-				member = true
+			if cfg.IsMember(reg.Nodes[req.name].UUID) {
+				isMember = true
 				if len(m.Spares(id, now)) == 0 {
 					withoutSpare = append(withoutSpare, cfg.Name)
 				}
 			}
 		}
-		err := m.CheckRemove(o.name, now)
-		if err == nil && !o.queryFlag("force") {
-			err = m.CheckStandbys(o.name, now)
+		err := m.CheckRemove(req.name, now)
+		if err == nil && !req.queryFlag("force") {
+			err = m.CheckStandbys(req.name, now)
 		}
-		return registry.Command{Remove: &registry.Remove{Node: o.name, By: o.operator}}, err
+		return registry.Command{Remove: &registry.Remove{Node: req.name, By: req.operator}}, err
 	})
 	if err != nil {
 		return nil, err
@@ -152,36 +152,36 @@ func removeNode(ctx context.Context, o *request) (any, error) {
 	case len(withoutSpare) > 0:
 		slices.Sort(withoutSpare)
 		next = "no spare can replace it in map " + strings.Join(withoutSpare, ", map ") + "; " + next
-	case member:
-		next = "a spare replaces it in each of its maps, and " + o.name +
+	case isMember:
+		next = "a spare replaces it in each of its maps, and " + req.name +
 			" leaves as soon as the new replicas are in sync; " + next
 	}
-	return wire.Removed{Node: o.name, Why: next}, nil
+	return wire.RemoveResponse{Node: req.name, NextSteps: next}, nil
 }
 
 // kill terminates a node's process immediately, to simulate a crash.
-func kill(ctx context.Context, o *request) (any, error) {
-	n, ok := o.Store.State().Nodes[o.name]
+func kill(ctx context.Context, req *request) (any, error) {
+	n, ok := req.Store.State().Nodes[req.name]
 	if !ok {
-		return nil, unknownNode(o.name)
+		return nil, unknownNode(req.name)
 	}
 	// The process exits while responding, so only the status code is read.
-	return wire.Killed{Node: o.name}, o.Coordinator.Call(ctx, callTimeout, n.Address, "/v1/kill", nil, nil)
+	return wire.KillResponse{Node: req.name}, req.Coordinator.Call(ctx, callTimeout, n.Address, "/v1/kill", nil, nil)
 }
 
 // freeze temporarily suspends a node or monitor process, to simulate a hang.
-func freeze(ctx context.Context, o *request, msg wire.Freeze) (any, error) {
-	n, ok := o.Store.State().Nodes[o.name]
+func freeze(ctx context.Context, req *request, msg wire.Freeze) (any, error) {
+	n, ok := req.Store.State().Nodes[req.name]
 	address := n.Address
 	if !ok {
-		address, ok = o.Membership.AddressOf(o.name)
+		address, ok = req.Membership.MonitorAddress(req.name)
 	}
 	if !ok {
-		return nil, unknownNode(o.name)
+		return nil, unknownNode(req.name)
 	}
 	if err := msg.Check(); err != nil {
 		return nil, err
 	}
 	var frozen wire.Freeze
-	return &frozen, o.Coordinator.Call(ctx, callTimeout, address, "/v1/freeze", wire.Freeze{For: msg.For}, &frozen)
+	return &frozen, req.Coordinator.Call(ctx, callTimeout, address, "/v1/freeze", wire.Freeze{Duration: msg.Duration}, &frozen)
 }

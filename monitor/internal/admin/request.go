@@ -30,34 +30,34 @@ type request struct {
 	name     string // node, map, monitor or user named in the path
 	operator string // the sender, for the log and the history
 	params   auditParams
-	serial   *sync.Mutex // shared by all requests to this path, for actions that must be serialized
+	mu       *sync.Mutex // shared by all requests to this path, for actions that must be serialized
 }
 
 // auditParams is the allowlist of request body fields for the audit log. Other fields may contain credentials.
 type auditParams struct {
-	Name   string `json:"name,omitempty"`
-	Node   string `json:"node,omitempty"`
-	Map    string `json:"map,omitempty"`
-	To     string `json:"to,omitempty"`
-	Can    string `json:"can,omitempty"`
-	Reason string `json:"reason,omitempty"`
-	On     *bool  `json:"on,omitempty"`
-	Force  bool   `json:"force,omitempty"`
-	Patch  string `json:"patch,omitempty"` // body of a settings change
+	Name       string `json:"name,omitempty"`
+	Node       string `json:"node,omitempty"`
+	Map        string `json:"map,omitempty"`
+	To         string `json:"to,omitempty"`
+	Permission string `json:"can,omitempty"`
+	Reason     string `json:"reason,omitempty"`
+	On         *bool  `json:"on,omitempty"`
+	Force      bool   `json:"force,omitempty"`
+	Patch      string `json:"patch,omitempty"` // body of a settings change
 }
 
 // audit logs the request and its outcome. A request that may have taken effect is never sampled. That includes
 // retryable errors, which are also returned when a commit or a subsequent wait is interrupted.
 func (r *request) audit(err error) {
 	kind, result := access.AuditAdmin, "admin request succeeded"
-	switch code, reads := problem.CodeOf(err), r.r.Method == http.MethodGet || r.r.Method == http.MethodHead; {
+	switch code, isRead := problem.CodeOf(err), r.r.Method == http.MethodGet || r.r.Method == http.MethodHead; {
 	case code == problem.Forbidden:
 		return // The router logs it as a denial.
-	case err != nil && !reads && (code == "" || code == problem.OutcomeUnknown || code.Meaning().Retryable):
+	case err != nil && !isRead && (code == "" || code == problem.OutcomeUnknown || code.Meaning().Retryable):
 		result = "admin request outcome unknown"
 	case err != nil:
 		kind, result = access.AuditAdminFailed, "admin request failed"
-	case reads:
+	case isRead:
 		kind = access.AuditBackup
 	}
 	object := cmp.Or(r.name, r.params.Name, r.params.Node, r.params.Map, "cluster")
@@ -119,8 +119,8 @@ func (r *request) await(ctx context.Context, done func(m *failover.Monitor, now 
 	}
 }
 
-// serves reports whether a map has a serving primary in the given epoch or later.
-func (r *request) serves(id protocol.MapID, epoch protocol.Epoch) bool {
+// isServing reports whether a map has a serving primary in the given epoch or later.
+func (r *request) isServing(id protocol.MapID, epoch protocol.Epoch) bool {
 	primaries, _, _ := r.Coordinator.Latest()
 	for _, p := range primaries {
 		if p.Map == id {

@@ -14,18 +14,18 @@ import (
 )
 
 // setUser adds a user or changes an existing user's permissions.
-func setUser(ctx context.Context, o *request, msg wire.NewUser) (any, error) {
-	if err := protocol.CheckUser(msg.Name, msg.Can, msg.Map != ""); err != nil {
+func setUser(ctx context.Context, req *request, msg wire.NewUser) (any, error) {
+	if err := protocol.CheckUser(msg.Name, msg.Permission, msg.Map != ""); err != nil {
 		return nil, err
 	}
-	reg := o.Store.State()
+	reg := req.Store.State()
 	exists := slices.ContainsFunc(reg.Users.List, func(u protocol.User) bool { return u.Name == msg.Name })
 	if exists && msg.Key != nil {
 		return nil, problem.Errorf(problem.StaleVersion,
 			"user %s already exists: to add a certificate, use understudy user rotate %s --cert DIR",
 			msg.Name, msg.Name)
 	}
-	change := registry.ChangeUser{Op: registry.UserSet, Name: msg.Name, Permission: msg.Can, Password: msg.Key}
+	change := registry.ChangeUser{Op: registry.UserSet, Name: msg.Name, Permission: msg.Permission, Password: msg.Key}
 	if msg.Map != "" {
 		cfg, err := reg.MapByName(msg.Map)
 		if err != nil {
@@ -33,13 +33,13 @@ func setUser(ctx context.Context, o *request, msg wire.NewUser) (any, error) {
 		}
 		change.Map = &cfg.Map
 	}
-	return o.changeUser(ctx, change)
+	return req.changeUser(ctx, change)
 }
 
 // userAction returns a handler that applies the given change to the user named in the path.
 func userAction(do registry.UserOp) func(context.Context, *request, wire.Login) (any, error) {
-	return func(ctx context.Context, o *request, login wire.Login) (any, error) {
-		return o.changeUser(ctx, registry.ChangeUser{Op: do, Name: o.name, Password: login.Key})
+	return func(ctx context.Context, req *request, login wire.Login) (any, error) {
+		return req.changeUser(ctx, registry.ChangeUser{Op: do, Name: req.name, Password: login.Key})
 	}
 }
 
@@ -59,7 +59,7 @@ func (r *request) changeUser(ctx context.Context, change registry.ChangeUser) (a
 	if err != nil {
 		return nil, err
 	}
-	out := wire.UserChanged{Name: change.Name}
+	out := wire.UserResponse{Name: change.Name}
 	// A permissions change keeps the existing password, in which case the generated password is not returned.
 	isNew := func(hash []byte) bool { return string(hash) == string(change.Password) }
 	for _, u := range reg.Users.List {
@@ -67,22 +67,22 @@ func (r *request) changeUser(ctx context.Context, change registry.ChangeUser) (a
 			out.Password = password
 		}
 	}
-	r.await(ctx, func(m *failover.Monitor, _ time.Time) (known bool) {
-		out.Unconfirmed, known = nodesWithOldUsers(m.Nodes(), reg.Users.Version)
-		return known
+	r.await(ctx, func(m *failover.Monitor, _ time.Time) (settled bool) {
+		out.Unconfirmed, settled = nodesWithOldUsers(m.Nodes(), reg.Users.Version)
+		return settled
 	})
 	return out, nil
 }
 
 // nodesWithOldUsers returns the nodes that have not yet received this version of the user list. known reports whether
 // all of them are down, meaning that there is nothing to wait for.
-func nodesWithOldUsers(nodes []failover.NodeState, version protocol.Version) (behind []string, known bool) {
-	known = true
+func nodesWithOldUsers(nodes []failover.NodeState, version protocol.Version) (lagging []string, settled bool) {
+	settled = true
 	for _, n := range nodes {
 		if !n.Entry.Removed && n.Report.UsersVersion < version {
-			behind = append(behind, n.Entry.Name)
-			known = known && n.Down
+			lagging = append(lagging, n.Entry.Name)
+			settled = settled && n.Down
 		}
 	}
-	return behind, known
+	return lagging, settled
 }

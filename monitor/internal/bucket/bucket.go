@@ -76,29 +76,29 @@ func (c *Client) Close() { c.transport.CloseIdleConnections() }
 
 // Read returns an object and its ETag. The ETag is "" if the object does not exist. Objects are truncated to 64 KiB.
 func (c *Client) Read(ctx context.Context, url string) (data []byte, etag string, err error) {
-	a, err := c.do(ctx, request{method: http.MethodGet, url: url})
+	resp, err := c.do(ctx, request{method: http.MethodGet, url: url})
 	switch {
 	case err != nil:
 		return nil, "", err
-	case a.isMissing():
+	case resp.isMissing():
 		return nil, "", nil
-	case !a.isSuccess():
-		return nil, "", a.err()
+	case !resp.isSuccess():
+		return nil, "", resp.err()
 	}
-	return a.body, a.etag(), nil
+	return resp.body, resp.etag(), nil
 }
 
 // Write replaces the object if its ETag matches etag or, if etag is "", creates the object if it does not exist. It
 // never retries. A write that returns an error may still take effect.
-func (c *Client) Write(ctx context.Context, url, etag string, data []byte) (isWritten bool, err error) {
-	a, err := c.do(ctx, request{method: http.MethodPut, url: url, etag: etag, data: data})
+func (c *Client) Write(ctx context.Context, url, etag string, data []byte) (written bool, err error) {
+	resp, err := c.do(ctx, request{method: http.MethodPut, url: url, etag: etag, data: data})
 	switch {
 	case err != nil:
 		return false, err
-	case a.isRejection():
+	case resp.isRejection():
 		return false, nil
-	case !a.isSuccess():
-		return false, a.err()
+	case !resp.isSuccess():
+		return false, resp.err()
 	}
 	return true, nil
 }
@@ -179,9 +179,9 @@ type delayedBody struct {
 
 // Read implements [io.Reader].
 func (b *delayedBody) Read(p []byte) (int, error) {
-	if hold := b.wait; hold != nil {
+	if wait := b.wait; wait != nil {
 		b.wait = nil
-		if err := hold(); err != nil {
+		if err := wait(); err != nil {
 			return 0, err
 		}
 	}

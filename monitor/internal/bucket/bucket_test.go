@@ -18,9 +18,9 @@ import (
 func TestClient_ReadsAndWritesConditionally(t *testing.T) {
 	run(t, "a write needs the current ETag", func(t *testing.T, f *fixture) {
 		write := func(etag, data string) bool {
-			isWritten, err := f.client.Write(t.Context(), tlsURL, etag, []byte(data))
+			written, err := f.client.Write(t.Context(), tlsURL, etag, []byte(data))
 			require.NoError(t, err)
-			return isWritten
+			return written
 		}
 		read := func(want string) string {
 			data, etag, err := f.client.Read(t.Context(), tlsURL)
@@ -40,9 +40,9 @@ func TestClient_ReadsAndWritesConditionally(t *testing.T) {
 	})
 	run(t, "409 is a failed precondition", func(t *testing.T, f *fixture) {
 		f.handler = func(w http.ResponseWriter, _ *http.Request) { reject(w, 409, "ConditionalRequestConflict", "") }
-		isWritten, err := f.client.Write(t.Context(), plainURL, "", []byte("a"))
+		written, err := f.client.Write(t.Context(), plainURL, "", []byte("a"))
 		require.NoError(t, err)
-		require.False(t, isWritten)
+		require.False(t, written)
 	})
 	run(t, "a large object is truncated", func(t *testing.T, f *fixture) {
 		for _, size := range []int{maxResponse - 1, maxResponse, maxResponse + 1} {

@@ -66,8 +66,8 @@ type conformanceTest struct {
 	etag        string        // ETag of the last successful write
 	flaw        string        // last flaw found; each step is more specific than its predecessors
 	isThrottled bool          // the store has throttled a request
-	wroteAt     time.Time     // when the last write, or part of it, was sent
-	took        time.Duration // latency of the last write outside the race
+	lastWriteAt time.Time     // when the last write, or part of it, was sent
+	latency     time.Duration // latency of the last write outside the race
 }
 
 // run performs the test. It uses few requests, because a slow store must pass within an admin request's timeout.
@@ -77,7 +77,7 @@ func (t *conformanceTest) run(ctx context.Context) error {
 		return err
 	}
 	err = t.withEitherQuoting(func() error {
-		if isWritten, err := t.write(ctx, before); !isWritten {
+		if written, err := t.write(ctx, before); !written {
 			return cmp.Or(err, errRejected)
 		}
 		return nil
@@ -93,7 +93,7 @@ func (t *conformanceTest) run(ctx context.Context) error {
 		return err
 	}
 	// A monitor takes its ETags from reads, whereas this test takes them from write responses. The two must agree.
-	if now, err := t.read(ctx); t.flaw == "" && now != t.etag {
+	if current, err := t.read(ctx); t.flaw == "" && current != t.etag {
 		return cmp.Or(err, errStale)
 	}
 	return t.expectRejection(ctx, old, "the store ignores If-Match")
@@ -115,7 +115,7 @@ func (t *conformanceTest) withEitherQuoting(step func() error) error {
 // any precondition.
 func (t *conformanceTest) expectRejection(ctx context.Context, etag, flaw string) error {
 	for range 2 {
-		if isWritten, err := t.write(ctx, etag); !isWritten {
+		if written, err := t.write(ctx, etag); !written {
 			return err
 		}
 	}
@@ -126,14 +126,14 @@ func (t *conformanceTest) expectRejection(ctx context.Context, etag, flaw string
 // read returns the object's ETag, or "" if it does not exist. It retries when throttled.
 func (t *conformanceTest) read(ctx context.Context) (etag string, err error) {
 	for {
-		a, err := t.client.do(ctx, request{method: http.MethodGet, url: t.url})
+		resp, err := t.client.do(ctx, request{method: http.MethodGet, url: t.url})
 		switch {
-		case err != nil || a.isMissing():
+		case err != nil || resp.isMissing():
 			return "", err
-		case a.isSuccess():
-			return a.etag(), nil
-		case !a.isThrottled() || wake.Sleep(ctx, writeInterval) != nil:
-			return "", a.err()
+		case resp.isSuccess():
+			return resp.etag(), nil
+		case !resp.isThrottled() || wake.Sleep(ctx, writeInterval) != nil:
+			return "", resp.err()
 		}
 	}
 }
@@ -146,33 +146,33 @@ func (t *conformanceTest) newWrite(etag string) request {
 // pace waits until the next write is due. If ctx is done first, that write reports the error.
 func (t *conformanceTest) pace(ctx context.Context) {
 	if t.isThrottled {
-		_ = wake.Sleep(ctx, time.Until(t.wroteAt.Add(writeInterval)))
+		_ = wake.Sleep(ctx, time.Until(t.lastWriteAt.Add(writeInterval)))
 	}
-	t.wroteAt = time.Now()
+	t.lastWriteAt = time.Now()
 }
 
 // write performs a conditional write, retrying until the store evaluates the precondition.
-func (t *conformanceTest) write(ctx context.Context, etag string) (isWritten bool, err error) {
-	var busy error
+func (t *conformanceTest) write(ctx context.Context, etag string) (written bool, err error) {
+	var throttleErr error
 	for {
 		t.pace(ctx)
-		a, err := t.client.do(ctx, t.newWrite(etag))
-		t.took = time.Since(t.wroteAt)
-		if !a.isSuccess() {
+		resp, err := t.client.do(ctx, t.newWrite(etag))
+		t.latency = time.Since(t.lastWriteAt)
+		if !resp.isSuccess() {
 			t.dropConnection()
 		}
 		switch {
 		case err != nil:
-			return false, cmp.Or(busy, err)
-		case a.isSuccess():
-			t.etag = a.etag()
+			return false, cmp.Or(throttleErr, err)
+		case resp.isSuccess():
+			t.etag = resp.etag()
 			return true, nil
-		case a.isThrottled(), a.status == http.StatusConflict:
-			t.isThrottled, busy = true, a.err()
-		case a.isRejection():
+		case resp.isThrottled(), resp.status == http.StatusConflict:
+			t.isThrottled, throttleErr = true, resp.err()
+		case resp.isRejection():
 			return false, nil
 		default:
-			return false, a.err()
+			return false, resp.err()
 		}
 	}
 }
@@ -183,11 +183,11 @@ func (t *conformanceTest) dropConnection() { t.client.Close() }
 
 // raceUntilDecided repeats the race until the result is conclusive.
 func (t *conformanceTest) raceUntilDecided(ctx context.Context) error {
-	var busy error
+	var throttleErr error
 	for {
 		slow, fast, err := t.race(ctx)
 		if err != nil {
-			return cmp.Or(busy, err)
+			return cmp.Or(throttleErr, err)
 		}
 		winner, loser := slow, fast
 		if fast.isSuccess() {
@@ -205,9 +205,9 @@ func (t *conformanceTest) raceUntilDecided(ctx context.Context) error {
 		case t.isThrottled && slow.isSuccess() && fast.status == http.StatusTooManyRequests:
 			return nil // The writes were far enough apart, so the store must allow only one at a time.
 		case loser.isThrottled(), loser.status == http.StatusConflict:
-			t.isThrottled, busy = true, loser.err()
+			t.isThrottled, throttleErr = true, loser.err()
 		case winner.isThrottled(), winner.status == http.StatusConflict:
-			t.isThrottled, busy = true, winner.err()
+			t.isThrottled, throttleErr = true, winner.err()
 		case !loser.isRejection():
 			return loser.err()
 		case !winner.isRejection():
@@ -229,12 +229,12 @@ func (t *conformanceTest) race(ctx context.Context) (slow, fast response, err er
 	var writes sync.WaitGroup
 	ctx, cancel := context.WithCancel(ctx) // The store may respond to the slow write while its body is still blocked.
 	defer cancel()
-	headSent, fastSent, fastEnded, release := wake.NewNotifier(), wake.NewNotifier(), wake.NewNotifier(), wake.NewNotifier()
+	headerSent, fastSent, fastDone, release := wake.NewNotifier(), wake.NewNotifier(), wake.NewNotifier(), wake.NewNotifier()
 
 	var slowErr, fastErr error
-	held := t.newWrite(t.etag)
-	held.beforeBody = func() error {
-		headSent.Notify()
+	slowReq := t.newWrite(t.etag)
+	slowReq.beforeBody = func() error {
+		headerSent.Notify()
 		select {
 		case <-release:
 			return nil
@@ -244,25 +244,25 @@ func (t *conformanceTest) race(ctx context.Context) (slow, fast response, err er
 	}
 	t.pace(ctx)
 	writes.Go(func() {
-		defer headSent.Notify()
-		slow, slowErr = t.client.do(ctx, held)
+		defer headerSent.Notify()
+		slow, slowErr = t.client.do(ctx, slowReq)
 	})
-	<-headSent
-	t.wroteAt = time.Now()
-	_ = wake.Sleep(ctx, max(headStart, t.took/2)) // The fast write reports cancellation.
+	<-headerSent
+	t.lastWriteAt = time.Now()
+	_ = wake.Sleep(ctx, max(headStart, t.latency/2)) // The fast write reports cancellation.
 
 	t.pace(ctx)
 	writes.Go(func() {
-		defer fastEnded.Notify()
+		defer fastDone.Notify()
 		defer fastSent.Notify()
 		trace := &httptrace.ClientTrace{WroteRequest: func(httptrace.WroteRequestInfo) { fastSent.Notify() }}
-		fast, fastErr = t.client.do(httptrace.WithClientTrace(ctx, trace), t.newWrite(held.etag))
+		fast, fastErr = t.client.do(httptrace.WithClientTrace(ctx, trace), t.newWrite(slowReq.etag))
 	})
 	<-fastSent
-	t.wroteAt = time.Now()
+	t.lastWriteAt = time.Now()
 	select {
-	case <-fastEnded:
-	case <-time.After(max(lockDelay, t.took)):
+	case <-fastDone:
+	case <-time.After(max(lockDelay, t.latency)):
 	}
 
 	t.pace(ctx)

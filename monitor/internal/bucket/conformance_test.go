@@ -125,13 +125,13 @@ func TestConformance_AcceptsCloseAfterRejection(t *testing.T) {
 func TestConformance_NeverMisjudgesDisruptedWrite(t *testing.T) {
 	for n := int32(1); n <= 5; n++ {
 		run(t, fmt.Sprint("lost response ", n), func(t *testing.T, f *fixture) {
-			for _, isBad := range []bool{false, true} {
-				f.store.SetFaults(fakebucket.Faults{ChecksBeforeBody: isBad})
+			for _, flawed := range []bool{false, true} {
+				f.store.SetFaults(fakebucket.Faults{ChecksBeforeBody: flawed})
 				f.interceptWrite(n, func(_ http.ResponseWriter, r *http.Request) {
 					f.store.ServeHTTP(httptest.NewRecorder(), r)
 					<-r.Context().Done()
 				})
-				if isBad && n == 5 {
+				if flawed && n == 5 {
 					f.requireFlaw(plainURL, bothSucceed)
 				} else {
 					f.requireInconclusive("timed out")
@@ -217,10 +217,10 @@ func TestConformance_HasNoSideEffects(t *testing.T) {
 		require.Empty(t, f.store.Objects())
 	})
 	run(t, "reads keep their connection", func(t *testing.T, f *fixture) {
-		var from sync.Map
+		var remoteAddrs sync.Map
 		f.handler = func(w http.ResponseWriter, r *http.Request) {
 			if r.URL.Path == "/votes/vote" {
-				from.Store(r.RemoteAddr, true)
+				remoteAddrs.Store(r.RemoteAddr, true)
 			}
 			f.store.ServeHTTP(w, r)
 		}
@@ -233,7 +233,7 @@ func TestConformance_HasNoSideEffects(t *testing.T) {
 		}
 		tests.Wait()
 		connections := 0
-		for range from.Range {
+		for range remoteAddrs.Range {
 			connections++
 		}
 		require.Equal(t, 1, connections)
@@ -248,9 +248,9 @@ func (f *fixture) requireCompareAndSwap() {
 	_, etag, err := f.client.Read(f.t.Context(), plainURL)
 	require.NoError(f.t, err)
 	for _, want := range []bool{true, false} {
-		isWritten, err := f.client.Write(f.t.Context(), plainURL, etag, []byte("new"))
+		written, err := f.client.Write(f.t.Context(), plainURL, etag, []byte("new"))
 		require.NoError(f.t, err)
-		require.Equal(f.t, want, isWritten)
+		require.Equal(f.t, want, written)
 	}
 }
 

@@ -110,17 +110,17 @@ func (f *fixture) serve(ln net.Listener, h http.Handler) {
 func (f *fixture) useProxy() *atomic.Int32 {
 	var tunnels atomic.Int32
 	f.serve(f.listen("proxy", "80"), http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		far, err := f.net.Host("proxy").Dial(r.Context(), "tcp", r.Host)
+		upstream, err := f.net.Host("proxy").Dial(r.Context(), "tcp", r.Host)
 		if err != nil {
 			return
 		}
-		defer far.Close()
-		near, _, _ := http.NewResponseController(w).Hijack()
-		defer near.Close()
+		defer upstream.Close()
+		downstream, _, _ := http.NewResponseController(w).Hijack()
+		defer downstream.Close()
 		tunnels.Add(1)
-		_, _ = io.WriteString(near, "HTTP/1.1 200 OK\r\n\r\n")
-		go func() { _, _ = io.Copy(near, far) }()
-		_, _ = io.Copy(far, near)
+		_, _ = io.WriteString(downstream, "HTTP/1.1 200 OK\r\n\r\n")
+		go func() { _, _ = io.Copy(downstream, upstream) }()
+		_, _ = io.Copy(upstream, downstream)
 	}))
 	f.opts.Proxy = http.ProxyURL(&url.URL{Scheme: "http", Host: "proxy:80"})
 	f.client = New(f.opts)
@@ -135,7 +135,7 @@ func (f *fixture) timeoutContext() context.Context {
 }
 
 // reject responds with an S3 error. more holds additional XML elements.
-func reject(w http.ResponseWriter, status int, code, more string) {
+func reject(w http.ResponseWriter, status int, code, extraXML string) {
 	w.WriteHeader(status)
-	_, _ = io.WriteString(w, `<?xml version="1.0" encoding="UTF-8"?><Error><Code>`+code+"</Code>"+more+"</Error>")
+	_, _ = io.WriteString(w, `<?xml version="1.0" encoding="UTF-8"?><Error><Code>`+code+"</Code>"+extraXML+"</Error>")
 }

@@ -15,8 +15,8 @@ import (
 )
 
 const (
-	// maxWord limits an error code or region quoted in an error, and maxText any other untrusted text, in bytes.
-	maxWord, maxText = 40, 140
+	// maxCodeLen limits an error code or region quoted in an error, and maxTextLen any other untrusted text, in bytes.
+	maxCodeLen, maxTextLen = 40, 140
 	// maxSkew is the clock skew that Amazon S3 tolerates in a signature.
 	maxSkew = 15 * time.Minute
 )
@@ -26,19 +26,19 @@ type response struct {
 	method, host string // of the request
 	key          key    // credentials that signed the request
 
-	status int
-	header http.Header
-	body   []byte
-	fault  struct{ Code, Message, Region string } // S3 error from the body, if any
+	status  int
+	header  http.Header
+	body    []byte
+	s3Error struct{ Code, Message, Region string } // S3 error from the body, if any
 }
 
 // newResponse decodes a response whose body has already been read.
 func newResponse(req *http.Request, k key, res *http.Response, body []byte) response {
-	a := response{method: req.Method, host: req.URL.Host, key: k, status: res.StatusCode, header: res.Header, body: body}
-	if a.status != http.StatusOK {
-		_ = xml.Unmarshal(body, &a.fault) // Any other body leaves the code empty.
+	resp := response{method: req.Method, host: req.URL.Host, key: k, status: res.StatusCode, header: res.Header, body: body}
+	if resp.status != http.StatusOK {
+		_ = xml.Unmarshal(body, &resp.s3Error) // Any other body leaves the code empty.
 	}
-	return a
+	return resp
 }
 
 func (r response) etag() string { return r.header.Get("ETag") }
@@ -51,7 +51,7 @@ func (r response) isSuccess() bool {
 
 // isMissing reports whether the bucket exists but the object does not.
 func (r response) isMissing() bool {
-	return r.status == http.StatusNotFound && r.fault.Code == "NoSuchKey"
+	return r.status == http.StatusNotFound && r.s3Error.Code == "NoSuchKey"
 }
 
 // isRejection reports whether a write lost to another modification of the object, and therefore had no effect. Status
@@ -64,20 +64,20 @@ func (r response) isRejection() bool {
 // precondition.
 func (r response) isThrottled() bool {
 	return r.status == http.StatusTooManyRequests ||
-		(r.status == http.StatusServiceUnavailable && strings.HasPrefix(r.fault.Code, "SlowDown"))
+		(r.status == http.StatusServiceUnavailable && strings.HasPrefix(r.s3Error.Code, "SlowDown"))
 }
 
 // err returns the error for an unexpected response.
 func (r response) err() error {
-	return fmt.Errorf("%s (%s)", r.explain(), strings.TrimSpace(fmt.Sprint(r.status, " ", r.key.sanitize(r.fault.Code, maxWord))))
+	return fmt.Errorf("%s (%s)", r.explain(), strings.TrimSpace(fmt.Sprint(r.status, " ", r.key.sanitize(r.s3Error.Code, maxCodeLen))))
 }
 
 // explain returns the cause of an unexpected response and its remedy.
 func (r response) explain() string {
 	const urlForm = "write the URL as https://HOST/BUCKET/PREFIX, with the host and port of the S3 API"
-	region := r.key.sanitize(cmp.Or(r.fault.Region, r.header.Get("X-Amz-Bucket-Region")), maxWord)
+	region := r.key.sanitize(cmp.Or(r.s3Error.Region, r.header.Get("X-Amz-Bucket-Region")), maxCodeLen)
 	isDenied := r.status == http.StatusUnauthorized || r.status == http.StatusForbidden
-	switch code := r.fault.Code; {
+	switch code := r.s3Error.Code; {
 	case r.status == http.StatusOK && strings.Trim(r.etag(), `"`) == "":
 		return r.host + " responded without an ETag, so it is not an S3 store: " + urlForm
 	case r.status == http.StatusOK:
@@ -100,30 +100,30 @@ func (r response) explain() string {
 	case code == "AuthorizationHeaderMalformed" && region != "" && region != r.key.region:
 		return fmt.Sprintf("the bucket is in region %s: put the region on the third line of the key file", region)
 	case code == "AuthorizationHeaderMalformed", code == "InvalidRegion", code == "InvalidRegionName":
-		return "the store rejected the region: put the bucket's region on the third line of the key file" + r.quote()
+		return "the store rejected the region: put the bucket's region on the third line of the key file" + r.messageSuffix()
 	case isDenied && code != "" && r.method == http.MethodGet:
 		return "the access key is invalid or lacks read permission: grant s3:GetObject, and s3:ListBucket to detect missing objects" +
-			r.quote()
+			r.messageSuffix()
 	case isDenied && code != "":
-		return "the access key lacks write permission: grant s3:PutObject" + r.quote()
+		return "the access key lacks write permission: grant s3:PutObject" + r.messageSuffix()
 	case r.status == http.StatusNotImplemented && r.method == http.MethodPut:
 		return "the store does not support conditional writes: use another store"
 	case r.isThrottled():
 		return "the store is throttling requests: try again later"
 	case r.status/100 == 5:
-		return "the store returned a server error: try again later" + r.quote()
+		return "the store returned a server error: try again later" + r.messageSuffix()
 	case code == "":
-		return r.host + " does not appear to be an S3 store: " + urlForm + r.quote()
+		return r.host + " does not appear to be an S3 store: " + urlForm + r.messageSuffix()
 	}
-	return "the store rejected the request" + r.quote()
+	return "the store rejected the request" + r.messageSuffix()
 }
 
-// quote returns the store's error message formatted as a suffix, or "".
-func (r response) quote() string {
-	if r.fault.Message == "" {
+// messageSuffix returns the store's error message formatted as a suffix, or "".
+func (r response) messageSuffix() string {
+	if r.s3Error.Message == "" {
 		return ""
 	}
-	return `; server message: "` + r.key.sanitize(r.fault.Message, maxText) + `"`
+	return `; server message: "` + r.key.sanitize(r.s3Error.Message, maxTextLen) + `"`
 }
 
 // skew returns the clock skew between the store and this machine, or 0 if the response has no Date header.
@@ -137,11 +137,11 @@ func (r response) skew() time.Duration {
 
 // explainClockSkew explains a signature whose timestamp is out of range.
 func (r response) explainClockSkew() string {
-	by := ""
+	skewText := ""
 	if skew := r.skew(); skew > 0 {
-		by = " by " + strings.TrimSuffix(skew.String(), "0s")
+		skewText = " by " + strings.TrimSuffix(skew.String(), "0s")
 	}
-	return "this machine's clock differs from the store's" + by + ": set the clock, for example with NTP"
+	return "this machine's clock differs from the store's" + skewText + ": set the clock, for example with NTP"
 }
 
 // explainNoResponse returns the error for a request that got no complete response. It does not wrap err, whose text may
@@ -157,7 +157,7 @@ func explainNoResponse(host string, k key, err error) error {
 	switch {
 	case errors.As(err, &name):
 		return fmt.Errorf("cannot resolve %s (%s): check the URL and this machine's resolver",
-			host, k.sanitize(name.Err, maxText))
+			host, k.sanitize(name.Err, maxTextLen))
 	case errors.Is(err, context.DeadlineExceeded):
 		return fmt.Errorf("request to %s timed out", host)
 	case errors.As(err, new(x509.UnknownAuthorityError)):
@@ -173,5 +173,5 @@ func explainNoResponse(host string, k key, err error) error {
 	for op := new(net.OpError); errors.As(err, &op); {
 		err = op.Err // Strip the ephemeral port, so that the same fault always has the same text.
 	}
-	return fmt.Errorf("connection to %s failed: %s", host, k.sanitize(err.Error(), maxText))
+	return fmt.Errorf("connection to %s failed: %s", host, k.sanitize(err.Error(), maxTextLen))
 }

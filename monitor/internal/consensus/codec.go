@@ -99,31 +99,31 @@ func decodeSnapshot(r io.Reader, program protocol.BuildInfo) (registry.Registry,
 
 // decodeStrict decodes JSON and rejects unknown fields. A monitor that ignored a field would diverge from its peers and
 // omit the field from its next snapshot. what describes the data in errors.
-func decodeStrict(what string, data []byte, v any) error {
+func decodeStrict(desc string, data []byte, v any) error {
 	if !json.Valid(data) {
-		return fmt.Errorf("%s is not valid JSON", what)
+		return fmt.Errorf("%s is not valid JSON", desc)
 	}
 	dec := json.NewDecoder(bytes.NewReader(data))
 	dec.DisallowUnknownFields()
 	if err := dec.Decode(v); err != nil {
 		return problem.Errorf(problem.UnsupportedVersion,
-			"%s was written by a newer version (%v): install the version that wrote it", what, err)
+			"%s was written by a newer version (%v): install the version that wrote it", desc, err)
 	}
 	return nil
 }
 
 // checkFormat rejects JSON that declares a different format, regardless of its other fields.
-func checkFormat(what string, data []byte) error {
-	head := struct {
+func checkFormat(desc string, data []byte) error {
+	header := struct {
 		Format int `json:"format"`
 	}{format}
-	if json.Unmarshal(data, &head) == nil && head.Format != format {
-		return formatError(what, head.Format)
+	if json.Unmarshal(data, &header) == nil && header.Format != format {
+		return formatError(desc, header.Format)
 	}
 	return nil
 }
 
-func formatError(what string, has int) error {
+func formatError(desc string, actual int) error {
 	return problem.Errorf(problem.UnsupportedVersion,
-		"%s has format %d, but this release reads format %d: install the version that wrote it", what, has, format)
+		"%s has format %d, but this release reads format %d: install the version that wrote it", desc, actual, format)
 }

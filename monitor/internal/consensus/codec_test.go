@@ -63,9 +63,9 @@ func FuzzDecodeSnapshot(f *testing.F) {
 		}
 		var out bytes.Buffer
 		require.NoError(t, encodeSnapshot(&out, state))
-		again, err := decodeSnapshot(&out, protocol.BuildInfo{})
+		reloaded, err := decodeSnapshot(&out, protocol.BuildInfo{})
 		require.NoError(t, err)
-		require.Len(t, again.Maps, len(state.Maps))
+		require.Len(t, reloaded.Maps, len(state.Maps))
 	})
 }
 

@@ -32,27 +32,27 @@ func testOptions(dir string) Options {
 // openLeader opens a store and waits until it is the leader. The caller must close it.
 func openLeader(tb testing.TB, o Options) *Store {
 	tb.Helper()
-	leads := make(chan bool, 16)
+	isLeader := make(chan bool, 16)
 	onLeader := o.OnLeader
 	o.OnLeader = func(l bool) {
-		leads <- l
+		isLeader <- l
 		if onLeader != nil {
 			onLeader(l)
 		}
 	}
-	r, err := Open(tb.Context(), o)
+	store, err := Open(tb.Context(), o)
 	require.NoError(tb, err)
 	select {
-	case l := <-leads:
+	case l := <-isLeader:
 		require.True(tb, l)
 	case <-time.After(5 * time.Second):
 		require.Fail(tb, "the store did not become the leader")
 	}
-	return r
+	return store
 }
 
-// note returns a command that is always accepted and adds an event to the history.
-func note(n int) registry.Command {
+// eventCommand returns a command that is always accepted and adds an event to the history.
+func eventCommand(n int) registry.Command {
 	return registry.Command{RecordEvent: &registry.HistoryEvent{Kind: "test", Detail: fmt.Sprint(n)}}
 }
 
@@ -62,9 +62,9 @@ func register(name string) registry.Command {
 	}}}
 }
 
-// notes returns the details of all test events in the history.
-func notes(s registry.Registry) (out []string) {
-	for _, e := range s.History {
+// eventDetails returns the details of all test events in the history.
+func eventDetails(f registry.Registry) (out []string) {
+	for _, e := range f.History {
 		if e.Kind == "test" {
 			out = append(out, e.Detail)
 		}
@@ -72,7 +72,7 @@ func notes(s registry.Registry) (out []string) {
 	return out
 }
 
-func upTo(n int) (out []string) {
+func sequence(n int) (out []string) {
 	for i := range n {
 		out = append(out, fmt.Sprint(i))
 	}
@@ -100,17 +100,17 @@ type process struct {
 	stalled *atomic.Bool       // blocks log writes while true
 }
 
-func withFixture(t *testing.T, fn func(t *testing.T, s *fixture)) {
+func withFixture(t *testing.T, fn func(t *testing.T, f *fixture)) {
 	synctest.Test(t, func(t *testing.T) {
-		s := &fixture{t: t, net: memnet.New(1), dirs: map[string]string{}, running: map[string]*process{}}
-		s.bucket = &memoryBucket{objects: map[string]string{}}
-		defer s.net.Close()
+		f := &fixture{t: t, net: memnet.New(1), dirs: map[string]string{}, running: map[string]*process{}}
+		f.bucket = &memoryBucket{objects: map[string]string{}}
+		defer f.net.Close()
 		defer func() {
-			for host := range s.running {
-				s.stop(host)
+			for host := range f.running {
+				f.stop(host)
 			}
 		}()
-		fn(t, s)
+		fn(t, f)
 	})
 }
 
@@ -142,16 +142,16 @@ func (f *fixture) openWith(host, name string, peers []Peer) *process {
 	o.Encryption = func() *wire.Encryption { return nil }
 	o.HeartbeatAges = func() map[string]int64 { return map[string]int64{"app1": 20} }
 	o.Peers, o.Bucket, o.MovedFrom = peers, f.bucket, f.movedFrom[name]+":80"
-	hangs := new(atomic.Bool)
+	stalled := new(atomic.Bool)
 	o.BeforeWrite = func() error {
-		for hangs.Load() {
+		for stalled.Load() {
 			time.Sleep(heartbeatInterval)
 		}
 		return nil
 	}
-	r, err := Open(f.t.Context(), o)
+	store, err := Open(f.t.Context(), o)
 	require.NoError(f.t, err)
-	p := &process{Membership: NewMembership(r), stop: func() {}, exited: make(chan error, 1), stalled: hangs}
+	p := &process{Membership: NewMembership(store), stop: func() {}, exited: make(chan error, 1), stalled: stalled}
 	ln, err := h.Listen(f.t.Context(), host+":80")
 	require.NoError(f.t, err)
 	p.server = &http.Server{Handler: p.handler(host), ReadHeaderTimeout: time.Second}
@@ -177,26 +177,26 @@ func (p *process) handler(host string) http.Handler {
 		_ = json.NewEncoder(w).Encode(v)
 	}
 	mux.Handle("GET "+wire.PathRaft, p.Store.Link())
-	mux.HandleFunc("POST "+wire.PathQueryPeer, func(w http.ResponseWriter, r *http.Request) {
-		var who wire.MonitorSelf
-		_ = json.NewDecoder(r.Body).Decode(&who)
-		response(w, p.QueryPeer(who), nil)
+	mux.HandleFunc("POST "+wire.PathQueryPeer, func(w http.ResponseWriter, store *http.Request) {
+		var report wire.MonitorReport
+		_ = json.NewDecoder(store.Body).Decode(&report)
+		response(w, p.QueryPeer(report), nil)
 	})
-	mux.HandleFunc("POST "+wire.PathTestBucket, func(w http.ResponseWriter, r *http.Request) {
+	mux.HandleFunc("POST "+wire.PathTestBucket, func(w http.ResponseWriter, store *http.Request) {
 		var test wire.BucketTest
-		_ = json.NewDecoder(r.Body).Decode(&test)
-		response(w, test, p.TestBucket(r.Context(), test.URL))
+		_ = json.NewDecoder(store.Body).Decode(&test)
+		response(w, test, p.TestBucket(store.Context(), test.URL))
 	})
-	mux.Handle("POST "+wire.PathJoin, p.AtLeader(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		var who wire.MonitorSelf
-		_ = json.NewDecoder(r.Body).Decode(&who)
-		response(w, p.Self(), p.Join(r.Context(), who))
+	mux.Handle("POST "+wire.PathJoin, p.AtLeader(http.HandlerFunc(func(w http.ResponseWriter, store *http.Request) {
+		var report wire.MonitorReport
+		_ = json.NewDecoder(store.Body).Decode(&report)
+		response(w, p.LocalReport(), p.Join(store.Context(), report))
 	})))
-	mux.Handle("DELETE "+wire.PathMonitors+"/{name}", p.AtLeader(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		response(w, wire.Monitors{}, p.Remove(r.Context(), r.PathValue("name")))
+	mux.Handle("DELETE "+wire.PathMonitors+"/{name}", p.AtLeader(http.HandlerFunc(func(w http.ResponseWriter, store *http.Request) {
+		response(w, wire.Monitors{}, p.Remove(store.Context(), store.PathValue("name")))
 	})))
-	mux.Handle("/", access.NewGuard(host).Handler(p.AtLeader(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		_, _ = w.Write([]byte(p.Name + " was asked by " + r.RemoteAddr))
+	mux.Handle("/", access.NewGuard(host).Handler(p.AtLeader(http.HandlerFunc(func(w http.ResponseWriter, store *http.Request) {
+		_, _ = w.Write([]byte(p.Name + " was asked by " + store.RemoteAddr))
 	}))))
 	return mux
 }
@@ -213,9 +213,9 @@ func (f *fixture) stop(host string) {
 
 // stallLog blocks all log writes on host until repair is called.
 func (f *fixture) stallLog(host string) (repair func()) {
-	hangs := f.running[host].stalled
-	hangs.Store(true)
-	return func() { hangs.Store(false) }
+	stalled := f.running[host].stalled
+	stalled.Store(true)
+	return func() { stalled.Store(false) }
 }
 
 // wipe discards host's data directory.
@@ -223,8 +223,8 @@ func (f *fixture) wipe(host string) { f.dirs[host] = "" }
 
 // startThree bootstraps m1 to m3 with m1 as the leader. It returns midway between two rounds, because rounds run at
 // fixed clock times and a test acting at such a time would race with them.
-func startThree(s *fixture) (m1, m2, m3 *process) {
-	return s.startCluster("m1", "m2", "m3")["m1"], s.running["m2"], s.running["m3"]
+func startThree(f *fixture) (m1, m2, m3 *process) {
+	return f.startCluster("m1", "m2", "m3")["m1"], f.running["m2"], f.running["m3"]
 }
 
 func (f *fixture) startCluster(names ...string) map[string]*process {

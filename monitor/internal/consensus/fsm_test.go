@@ -17,16 +17,16 @@ func TestApplyBatch_StopsAtUnreadableCommand(t *testing.T) {
 		require.NoError(t, err)
 		return &raft.Log{Index: index, Data: data}
 	}
-	note := registry.Command{RecordEvent: &registry.HistoryEvent{Kind: "note"}}
+	event := registry.Command{RecordEvent: &registry.HistoryEvent{Kind: "note"}}
 	changes := 0
 	m := newFSM(protocol.BuildInfo{}, func(registry.Registry) { changes++ })
 	got := m.ApplyBatch([]*raft.Log{
-		entry(1, note),
+		entry(1, event),
 		{Index: 2, Type: raft.LogConfiguration, Data: []byte("members")},
 		entry(3, registry.Command{}),
-		entry(4, note),
+		entry(4, event),
 		{Index: 5, Data: []byte("damaged")},
-		entry(6, note),
+		entry(6, event),
 	})
 	state := *m.state.Load()
 	require.Len(t, state.History, 2)

@@ -59,31 +59,31 @@ var errLinkIsolated = errors.New("this monitor has suspended Raft traffic becaus
 // [Membership.watchStalls].
 //
 // Recording a new address requires a leader, which cannot be elected if all monitors have moved. Dial therefore prefers
-// the addresses discovered by Membership (setMoved) to those in the Raft configuration.
+// the addresses discovered by Membership (setMovedAddrs) to those in the Raft configuration.
 //
 // Raft's goroutines call Dial and Accept. HTTP server goroutines call ServeHTTP, which hands each connection to Accept
 // through incoming. mu is not held across a dial or an upgrade, so track rechecks the link's state under mu to ensure
 // that no connection escapes setEnabled or Close.
 type link struct {
-	dial     func(ctx context.Context, network, address string) (net.Conn, error)
-	self     raft.ServerID
-	address  string // host:port at which peers reach this monitor
-	incoming chan net.Conn
-	ctx      context.Context // canceled by Close
-	cancel   context.CancelFunc
-	stalled  func() bool // reports whether this monitor's disk is stalled
-	isolated atomic.Bool // written only under mu; read without it
+	dial      func(ctx context.Context, network, address string) (net.Conn, error)
+	self      raft.ServerID
+	address   string // host:port at which peers reach this monitor
+	incoming  chan net.Conn
+	ctx       context.Context // canceled by Close
+	cancel    context.CancelFunc
+	isStalled func() bool // reports whether this monitor's disk is stalled
+	isolated  atomic.Bool // written only under mu; read without it
 
-	mu      sync.Mutex // guards the fields below
-	enabled bool
-	moved   map[raft.ServerID]string // current host:port of voters that have moved
-	conns   map[*conn]struct{}       // all open connections
+	mu         sync.Mutex // guards the fields below
+	enabled    bool
+	movedAddrs map[raft.ServerID]string // current host:port of voters that have moved
+	conns      map[*conn]struct{}       // all open connections
 }
 
 // newLink returns a link that is initially disabled.
 func newLink(o Options, self raft.ServerID, stalled func() bool) *link {
 	l := &link{
-		dial: o.Dial, self: self, address: o.Address, stalled: stalled,
+		dial: o.Dial, self: self, address: o.Address, isStalled: stalled,
 		incoming: make(chan net.Conn), conns: map[*conn]struct{}{},
 	}
 	l.ctx, l.cancel = context.WithCancel(context.Background())
@@ -127,11 +127,11 @@ func (l *link) isOpen() bool {
 	return l.enabled && !l.isolated.Load() && l.ctx.Err() == nil
 }
 
-// setMoved sets the current host:port of voters that have moved, by ID. The caller must not modify the map afterwards.
-func (l *link) setMoved(moved map[raft.ServerID]string) {
+// setMovedAddrs sets the current host:port of voters that have moved, by ID. The caller must not modify the map afterwards.
+func (l *link) setMovedAddrs(moved map[raft.ServerID]string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.moved = moved
+	l.movedAddrs = moved
 }
 
 // Dial implements [raft.StreamLayer].
@@ -141,7 +141,7 @@ func (l *link) Dial(address raft.ServerAddress, timeout time.Duration) (net.Conn
 		return nil, fmt.Errorf("voter address %q is not of the form ID@host:port", address)
 	}
 	l.mu.Lock()
-	enabled, target := l.enabled, cmp.Or(l.moved[raft.ServerID(id)], hostPort(address))
+	enabled, target := l.enabled, cmp.Or(l.movedAddrs[raft.ServerID(id)], hostPort(address))
 	l.mu.Unlock()
 	if !enabled {
 		return nil, errLinkDisabled
@@ -171,7 +171,7 @@ func (l *link) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	case l.isolated.Load():
 		web.WriteError(w, problem.Errorf(problem.NoLeader, "%v", errLinkIsolated))
 		return
-	case open >= maxStalledConns && l.stalled():
+	case open >= maxStalledConns && l.isStalled():
 		web.WriteError(w, problem.Errorf(problem.Overloaded, "too many Raft RPCs are waiting for this monitor's stalled disk"))
 		return
 	case to != string(l.self):

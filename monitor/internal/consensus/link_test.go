@@ -136,7 +136,7 @@ func TestLink_FollowsMovedVoter(t *testing.T) {
 		go b.grant(ctx)
 		_, err := requestVote(a, "m2-b", raftAddress("m2-b", "c:80"), 1)
 		require.Equal(t, problem.WrongCluster, problem.CodeOf(err))
-		a.link.setMoved(map[raft.ServerID]string{"m2-b": "b:80"})
+		a.link.setMovedAddrs(map[raft.ServerID]string{"m2-b": "b:80"})
 		_, err = requestVote(a, "m2-b", raftAddress("m2-b", "c:80"), 1)
 		require.NoError(t, err)
 	})
@@ -177,16 +177,16 @@ func TestTransport_SplitsLargeBacklog(t *testing.T) {
 }
 
 func TestLimitBatch_BoundsBytes(t *testing.T) {
-	of := func(sizes ...int) (out []*raft.Log) {
+	entries := func(sizes ...int) (out []*raft.Log) {
 		for _, n := range sizes {
 			out = append(out, &raft.Log{Data: make([]byte, n)})
 		}
 		return out
 	}
 	require.Empty(t, limitBatch(nil))
-	require.Len(t, limitBatch(of(maxBatchBytes-1, 1)), 2)
-	require.Len(t, limitBatch(of(maxBatchBytes, 1)), 1)
-	require.Len(t, limitBatch(of(maxBatchBytes+1, 1)), 1, "an entry cannot be divided")
+	require.Len(t, limitBatch(entries(maxBatchBytes-1, 1)), 2)
+	require.Len(t, limitBatch(entries(maxBatchBytes, 1)), 1)
+	require.Len(t, limitBatch(entries(maxBatchBytes+1, 1)), 1, "an entry cannot be divided")
 }
 
 func TestLink_CloseInterruptsConnections(t *testing.T) {

@@ -49,21 +49,21 @@ const lockTimeout = time.Second
 // reserve, so that standbys can still be promoted while the monitors' disks are full.
 type logStore struct {
 	boltStore
-	reserve       *disk.Reserve
-	beforeWrite   func() error  // may be nil
-	afterWrite    func(error)   // may be nil
-	writesChanged wake.Notifier // notified when a write starts or finishes
-	failed        atomic.Bool   // the last write failed
-	unstoredTerm  atomic.Uint64 // see [raftStableStore]; 0 if there is none
+	reserve         *disk.Reserve
+	beforeWrite     func() error  // may be nil
+	afterWrite      func(error)   // may be nil
+	writesChanged   wake.Notifier // notified when a write starts or finishes
+	failed          atomic.Bool   // the last write failed
+	unpersistedTerm atomic.Uint64 // see [raftStableStore]; 0 if there is none
 
-	termMu sync.Mutex // held while unstoredTerm is being persisted
+	termMu sync.Mutex // held while unpersistedTerm is being persisted
 
 	mu     sync.Mutex  // guards writes
 	writes []time.Time // start times of in-flight writes, oldest first
 
 	// The remaining fields are owned by Raft's main goroutine.
-	pause     func() time.Duration // returns the minimum time between entry writes; may be nil
-	lastWrite time.Time            // when the last entry write finished
+	writeDelay func() time.Duration // returns the minimum time between entry writes; may be nil
+	lastWrite  time.Time            // when the last entry write finished
 }
 
 // openCompleteLog opens the log in the data directory. If part of the log is missing, it quarantines the remainder and
@@ -73,22 +73,22 @@ func openCompleteLog(ctx context.Context, o Options) (*logStore, error) {
 	if err != nil {
 		return nil, err
 	}
-	var lost string
+	var gap string
 	err = catchCorruption(func() error {
 		snapshots, err := openSnapshots(o)
 		if err == nil {
-			lost, err = describeGap(store, snapshots)
-			err = classifyLoad(err)
+			gap, err = describeGap(store, snapshots)
+			err = classifyLoadError(err)
 		}
 		return err
 	})
-	if err == nil && lost == "" {
+	if err == nil && gap == "" {
 		return store, nil
 	}
 	if err := errors.Join(err, store.Close()); err != nil {
 		return nil, err
 	}
-	o.Log.Warn().Str("because", lost).Msg("Raft log is incomplete, continuing as a new monitor")
+	o.Log.Warn().Str("because", gap).Msg("Raft log is incomplete, continuing as a new monitor")
 	if err := Quarantine(o.Dir); err != nil {
 		return nil, err
 	}
@@ -106,7 +106,7 @@ func openLog(ctx context.Context, o Options) (*logStore, error) {
 	store := &logStore{reserve: o.Reserve, beforeWrite: o.BeforeWrite, afterWrite: o.AfterWrite, writesChanged: wake.NewNotifier()}
 	err := catchCorruption(func() (err error) {
 		if err := checkFile(path, *options); err != nil {
-			return classifyLoad(err)
+			return classifyLoadError(err)
 		}
 		return o.Reserve.Do(func() error {
 			store.boltStore, err = openBoltStore(path, options)
@@ -260,9 +260,9 @@ func (e corruptError) Error() string {
 
 func (e corruptError) Unwrap() error { return e.cause }
 
-// classifyLoad wraps an error from loading the registry in a corruptError, unless it has another known cause: a lock, a
+// classifyLoadError wraps an error from loading the registry in a corruptError, unless it has another known cause: a lock, a
 // newer version, permissions or resource exhaustion.
-func classifyLoad(err error) error {
+func classifyLoadError(err error) error {
 	_, isSystem := errors.AsType[syscall.Errno](err)
 	if err == nil || (isSystem && !disk.IsCorrupt(err)) || errors.Is(err, bolterrors.ErrTimeout) ||
 		problem.CodeOf(err) == problem.UnsupportedVersion {
@@ -307,8 +307,8 @@ func checkLog(logs raft.LogStore, snapshots raft.SnapshotStore, program protocol
 	return nil
 }
 
-// bootstrapAlone bootstraps a single-voter Raft cluster in an empty directory. It is a no-op for an existing cluster.
-func bootstrapAlone(conf *raft.Config, store *logStore, snapshots raft.SnapshotStore, transport raft.Transport) error {
+// bootstrapSingleVoter bootstraps a single-voter Raft cluster in an empty directory. It is a no-op for an existing cluster.
+func bootstrapSingleVoter(conf *raft.Config, store *logStore, snapshots raft.SnapshotStore, transport raft.Transport) error {
 	voter := raft.Server{ID: conf.LocalID, Address: transport.LocalAddr()}
 	voters := raft.Configuration{Servers: []raft.Server{voter}}
 	err := raft.BootstrapCluster(conf, store, termlessStore{store}, snapshots, transport, voters)
@@ -355,7 +355,7 @@ func readUint64(store *logStore, key string) (uint64, error) {
 
 // raftStableStore is the stable store passed to Raft. Raft panics if it cannot persist a new term, so a monitor with a
 // read-only disk would crash at the next election. This wrapper suppresses that error and keeps the term in
-// unstoredTerm.
+// unpersistedTerm.
 //
 // A term must be durable before any vote or entry of that term, so every later write first persists the term, and fails
 // if it cannot. Until then the monitor neither votes nor acknowledges new entries. If it restarts in the older term, it
@@ -366,28 +366,28 @@ type raftStableStore struct{ *logStore }
 func (s raftStableStore) SetUint64(key []byte, value uint64) error {
 	err := s.logStore.SetUint64(key, value)
 	if err != nil && string(key) == keyTerm {
-		s.unstoredTerm.Store(value)
+		s.unpersistedTerm.Store(value)
 		return nil // Raft's next write will fail and be logged.
 	}
 	return err
 }
 
-// storeTerm persists unstoredTerm, if it is set.
-func (s *logStore) storeTerm() error {
+// persistTerm persists unpersistedTerm, if it is set.
+func (s *logStore) persistTerm() error {
 	s.termMu.Lock()
 	defer s.termMu.Unlock()
-	term := s.unstoredTerm.Load()
+	term := s.unpersistedTerm.Load()
 	if term == 0 {
 		return nil
 	}
 	if err := s.set([]byte(keyTerm), bigEndian(term)); err != nil {
 		return fmt.Errorf("store term %d: %w", term, err)
 	}
-	s.unstoredTerm.CompareAndSwap(term, 0)
+	s.unpersistedTerm.CompareAndSwap(term, 0)
 	return nil
 }
 
-// write runs do and tracks it as an in-flight write. It first persists unstoredTerm, and does not call do if that
+// write runs do and tracks it as an in-flight write. It first persists unpersistedTerm, and does not call do if that
 // fails; see [raftStableStore].
 func (s *logStore) write(do func() error) (err error) {
 	s.mu.Lock()
@@ -413,15 +413,15 @@ func (s *logStore) write(do func() error) (err error) {
 	}
 	// Some corruption, for example in the free list, makes bbolt panic only on write.
 	return catchCorruption(func() error {
-		if err := s.reserve.Do(s.storeTerm); err != nil {
+		if err := s.reserve.Do(s.persistTerm); err != nil {
 			return err
 		}
 		return s.reserve.Do(do)
 	})
 }
 
-// waited returns the age of the oldest in-flight write, or 0 if there is none.
-func (s *logStore) waited() time.Duration {
+// oldestWriteAge returns the age of the oldest in-flight write, or 0 if there is none.
+func (s *logStore) oldestWriteAge() time.Duration {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if len(s.writes) == 0 {
@@ -432,8 +432,8 @@ func (s *logStore) waited() time.Duration {
 
 // stalledMS returns waited in milliseconds if the disk is considered stalled, and 0 otherwise.
 func (s *logStore) stalledMS() int64 {
-	if waited := s.waited(); waited >= failover.LogStallTimeout {
-		return waited.Milliseconds()
+	if writeAge := s.oldestWriteAge(); writeAge >= failover.LogStallTimeout {
+		return writeAge.Milliseconds()
 	}
 	return 0
 }
@@ -447,8 +447,8 @@ func (s *logStore) StoreLog(entry *raft.Log) error { return s.StoreLogs([]*raft.
 // StoreLogs implements [raft.LogStore]. It first waits out the pause since the last write, so that commands arriving in
 // the meantime are batched into the next write.
 func (s *logStore) StoreLogs(entries []*raft.Log) error {
-	if s.pause != nil {
-		time.Sleep(time.Until(s.lastWrite.Add(s.pause())))
+	if s.writeDelay != nil {
+		time.Sleep(time.Until(s.lastWrite.Add(s.writeDelay())))
 	}
 	defer func() { s.lastWrite = time.Now() }()
 	return s.write(func() error { return s.putLogs(entries) })

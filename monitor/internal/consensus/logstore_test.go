@@ -20,9 +20,9 @@ import (
 	"understudy.example/pkg/protocol/registry"
 )
 
-func TestWritePause_ScalesWithMaps(t *testing.T) {
+func TestMinWriteInterval_ScalesWithMaps(t *testing.T) {
 	for maps, want := range map[int]time.Duration{1: 0, 49: 0, 50: time.Millisecond, 1000: 20 * time.Millisecond} {
-		require.Equal(t, want, writePause(maps), "%d maps", maps)
+		require.Equal(t, want, minWriteInterval(maps), "%d maps", maps)
 	}
 }
 
@@ -31,7 +31,7 @@ func TestLogStore_PacesOnlyConsecutiveWrites(t *testing.T) {
 		store, err := openLog(t.Context(), testOptions(t.TempDir()).withDefaults())
 		require.NoError(t, err)
 		defer store.Close()
-		store.pause = func() time.Duration { return 20 * time.Millisecond }
+		store.writeDelay = func() time.Duration { return 20 * time.Millisecond }
 		write := func(index uint64) time.Duration {
 			start := time.Now()
 			require.NoError(t, store.StoreLog(&raft.Log{Index: index}))
@@ -45,23 +45,23 @@ func TestLogStore_PacesOnlyConsecutiveWrites(t *testing.T) {
 	})
 }
 
-// dirWithNotes returns a closed data directory that contains n notes.
-func dirWithNotes(t *testing.T, n int) string {
+// dirWithEvents returns a closed data directory that contains n notes.
+func dirWithEvents(t *testing.T, n int) string {
 	t.Helper()
 	dir := t.TempDir()
 	synctest.Test(t, func(t *testing.T) {
-		r := openLeader(t, testOptions(dir))
+		store := openLeader(t, testOptions(dir))
 		for i := range n {
-			_, err := r.Apply(t.Context(), note(i))
+			_, err := store.Apply(t.Context(), eventCommand(i))
 			require.NoError(t, err)
 		}
-		require.NoError(t, r.Close())
+		require.NoError(t, store.Close())
 	})
 	return dir
 }
 
 func TestOpen_RejectsCorruptIdentity(t *testing.T) {
-	dir := dirWithNotes(t, 1)
+	dir := dirWithEvents(t, 1)
 	for name, c := range map[string]struct{ text, want string }{
 		"truncated":      {`{"format":1,"na`, "is corrupt"},
 		"without uuid":   {`{"format":1,"name":"m1"}`, "missing name or UUID"},
@@ -90,27 +90,27 @@ func TestOpen_RejectsLogWithoutIdentity(t *testing.T) {
 }
 
 func TestOpenLog_DetectsTruncation(t *testing.T) {
-	dir := dirWithNotes(t, 3)
+	dir := dirWithEvents(t, 3)
 	path := filepath.Join(dir, LogFile)
-	whole, err := os.ReadFile(path)
+	original, err := os.ReadFile(path)
 	require.NoError(t, err)
-	for size := 1; size < len(whole); size += 4096 - 7 {
-		require.NoError(t, os.WriteFile(path, whole[:size], 0o600))
+	for size := 1; size < len(original); size += 4096 - 7 {
+		require.NoError(t, os.WriteFile(path, original[:size], 0o600))
 		openCorrupt(t, dir, fmt.Sprintf("cut at %d", size), 3)
 	}
 }
 
 func TestOpenLog_DetectsOverwrittenBytes(t *testing.T) {
-	dir := dirWithNotes(t, 3)
+	dir := dirWithEvents(t, 3)
 	path := filepath.Join(dir, LogFile)
-	whole, err := os.ReadFile(path)
+	original, err := os.ReadFile(path)
 	require.NoError(t, err)
 	rejected := 0
 	random := rand.New(rand.NewPCG(1, 2))
 	for range 60 {
-		garbled := append([]byte(nil), whole...)
-		at := random.IntN(len(whole))
-		for i := at; i < min(at+1+random.IntN(64), len(whole)); i++ {
+		garbled := append([]byte(nil), original...)
+		at := random.IntN(len(original))
+		for i := at; i < min(at+1+random.IntN(64), len(original)); i++ {
 			garbled[i] = byte(random.Uint32())
 		}
 		require.NoError(t, os.WriteFile(path, garbled, 0o600))
@@ -122,16 +122,16 @@ func TestOpenLog_DetectsOverwrittenBytes(t *testing.T) {
 }
 
 func TestOpen_CorruptLogNamesRecoveryCommand(t *testing.T) {
-	whole, err := os.ReadFile(filepath.Join(dirWithNotes(t, 3), LogFile))
+	original, err := os.ReadFile(filepath.Join(dirWithEvents(t, 3), LogFile))
 	require.NoError(t, err)
-	pages := whole[2*os.Getpagesize():] // all but the two meta pages
+	pages := original[2*os.Getpagesize():] // all but the two meta pages
 	for name, content := range map[string][]byte{
-		"no database":  bytes.Repeat([]byte{'x'}, len(whole)),
-		"truncated":    whole[:len(whole)-len(pages)],
-		"zeroed pages": slices.Concat(whole[:len(whole)-len(pages)], make([]byte, len(pages))),
-		"changed text": bytes.ReplaceAll(whole, []byte(`":{"`), []byte(`":{#`)),
-		"no log":       bytes.ReplaceAll(whole, []byte("logs"), []byte("logr")),
-		"no identity":  bytes.ReplaceAll(whole, []byte("conf"), []byte("cong")),
+		"no database":  bytes.Repeat([]byte{'x'}, len(original)),
+		"truncated":    original[:len(original)-len(pages)],
+		"zeroed pages": slices.Concat(original[:len(original)-len(pages)], make([]byte, len(pages))),
+		"changed text": bytes.ReplaceAll(original, []byte(`":{"`), []byte(`":{#`)),
+		"no log":       bytes.ReplaceAll(original, []byte("logs"), []byte("logr")),
+		"no identity":  bytes.ReplaceAll(original, []byte("conf"), []byte("cong")),
 	} {
 		dir := t.TempDir()
 		require.NoError(t, os.WriteFile(filepath.Join(dir, LogFile), content, 0o600))
@@ -151,11 +151,11 @@ func TestOpenLog_AcceptsEmptyDatabase(t *testing.T) {
 	require.NoError(t, store.Close())
 }
 
-func TestClassifyLoad_KeepsOtherCauses(t *testing.T) {
+func TestClassifyLoadError_KeepsOtherCauses(t *testing.T) {
 	for _, err := range []error{nil, syscall.EACCES, syscall.ENOSPC, syscall.EMFILE, formatError("the command", 2)} {
-		require.Equal(t, err, classifyLoad(err))
+		require.Equal(t, err, classifyLoadError(err))
 	}
-	require.ErrorAs(t, classifyLoad(syscall.EIO), new(corruptError))
+	require.ErrorAs(t, classifyLoadError(syscall.EIO), new(corruptError))
 }
 
 // openCorrupt opens a corrupt directory and asserts that either it is rejected with a reason or its log contains every
@@ -186,36 +186,36 @@ func openCorrupt(t *testing.T, dir, desc string, want int) (rejected bool) {
 		}
 	}
 	require.NoError(t, m.err(), desc)
-	require.Equal(t, upTo(want), notes(*m.state.Load()), desc)
+	require.Equal(t, sequence(want), eventDetails(*m.state.Load()), desc)
 	return false
 }
 
 // A monitor that catches up from the leader's snapshot has a gap between its old entries and that snapshot.
 func TestOpen_AcceptsGapOnlyBeforeSnapshot(t *testing.T) {
-	for name, beyond := range map[string]uint64{"covered": 0, "one entry more": 1} {
+	for name, extra := range map[string]uint64{"covered": 0, "one entry more": 1} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				o := testOptions(t.TempDir())
-				r := openLeader(t, o)
+				store := openLeader(t, o)
 				var snapshot uint64
 				for i := range 5 {
-					_, err := r.Apply(t.Context(), note(i))
+					_, err := store.Apply(t.Context(), eventCommand(i))
 					require.NoError(t, err)
 					if i == 2 {
-						require.NoError(t, r.raft.Snapshot().Error())
-						snapshot = r.raft.LastIndex()
+						require.NoError(t, store.raft.Snapshot().Error())
+						snapshot = store.raft.LastIndex()
 					}
 				}
-				require.NoError(t, r.logs.DeleteRange(2, snapshot+beyond))
-				require.NoError(t, r.Close())
-				if beyond > 0 {
+				require.NoError(t, store.logs.DeleteRange(2, snapshot+extra))
+				require.NoError(t, store.Close())
+				if extra > 0 {
 					_, err := Open(t.Context(), o)
 					require.ErrorIs(t, err, raft.ErrLogNotFound)
 					return
 				}
-				r = openLeader(t, o)
-				defer func() { require.NoError(t, r.Close()) }()
-				require.Equal(t, upTo(5), notes(r.State()))
+				store = openLeader(t, o)
+				defer func() { require.NoError(t, store.Close()) }()
+				require.Equal(t, sequence(5), eventDetails(store.State()))
 			})
 		})
 	}
@@ -234,21 +234,21 @@ func TestApply_UnreadableEntryIsFatal(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				r := openLeader(t, testOptions(t.TempDir()))
-				before, err := r.Apply(t.Context(), note(0))
+				store := openLeader(t, testOptions(t.TempDir()))
+				before, err := store.Apply(t.Context(), eventCommand(0))
 				require.NoError(t, err)
-				require.NoError(t, r.raft.Apply(data, 0).Error())
-				<-r.Failed()
-				require.ErrorContains(t, r.Err(), "log entry")
+				require.NoError(t, store.raft.Apply(data, 0).Error())
+				<-store.Failed()
+				require.ErrorContains(t, store.Err(), "log entry")
 
-				_, err = r.Apply(t.Context(), note(1))
-				require.ErrorIs(t, err, r.Err())
-				require.Equal(t, before, r.State(), "nothing is applied beyond the entry")
-				require.Error(t, r.raft.Snapshot().Error(), "the log with the entry is kept")
-				require.NoError(t, r.Close())
-				require.False(t, r.IsLeader())
+				_, err = store.Apply(t.Context(), eventCommand(1))
+				require.ErrorIs(t, err, store.Err())
+				require.Equal(t, before, store.State(), "nothing is applied beyond the entry")
+				require.Error(t, store.raft.Snapshot().Error(), "the log with the entry is kept")
+				require.NoError(t, store.Close())
+				require.False(t, store.IsLeader())
 
-				_, err = Open(t.Context(), r.opts)
+				_, err = Open(t.Context(), store.opts)
 				require.ErrorContains(t, err, "read log entry")
 			})
 		})
@@ -282,15 +282,15 @@ func TestOpen_CreatesNewIdentityAfterLogLoss(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				dir := t.TempDir()
-				r := openLeader(t, testOptions(dir))
-				id, cluster := r.id(), r.State().Cluster
-				_, err := r.Apply(t.Context(), note(1))
+				store := openLeader(t, testOptions(dir))
+				id, cluster := store.id(), store.State().Cluster
+				_, err := store.Apply(t.Context(), eventCommand(1))
 				require.NoError(t, err)
 				if len(c.lost) == 0 || c.lost[0] != "none" {
-					require.NoError(t, r.raft.Snapshot().Error())
-					require.NoError(t, r.logs.DeleteRange(1, 3)) // as after log compaction
+					require.NoError(t, store.raft.Snapshot().Error())
+					require.NoError(t, store.logs.DeleteRange(1, 3)) // as after log compaction
 				}
-				require.NoError(t, r.Close())
+				require.NoError(t, store.Close())
 				for _, file := range c.lost {
 					if file == "newest" {
 						require.NoError(t, os.RemoveAll(filepath.Join(dir, snapshotDir)))
@@ -298,10 +298,10 @@ func TestOpen_CreatesNewIdentityAfterLogLoss(t *testing.T) {
 					}
 					require.NoError(t, os.RemoveAll(filepath.Join(dir, file)))
 				}
-				r = openLeader(t, testOptions(dir))
-				defer func() { require.NoError(t, r.Close()) }()
-				require.Equal(t, c.isNew, id != r.id())
-				require.Equal(t, c.isNew, cluster != r.State().Cluster)
+				store = openLeader(t, testOptions(dir))
+				defer func() { require.NoError(t, store.Close()) }()
+				require.Equal(t, c.isNew, id != store.id())
+				require.Equal(t, c.isNew, cluster != store.State().Cluster)
 			})
 		})
 	}
@@ -312,17 +312,17 @@ func TestQuarantine_KeepsEarlierData(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		dir := t.TempDir()
 		for range 2 {
-			r := openLeader(t, testOptions(dir))
-			require.NoError(t, r.Close())
+			store := openLeader(t, testOptions(dir))
+			require.NoError(t, store.Close())
 			require.NoError(t, Quarantine(dir))
 			time.Sleep(time.Millisecond)
 		}
 		logs, err := filepath.Glob(filepath.Join(dir, quarantineDir, "*", LogFile))
 		require.NoError(t, err)
 		require.Len(t, logs, 2)
-		left, err := os.ReadDir(dir)
+		entries, err := os.ReadDir(dir)
 		require.NoError(t, err)
-		require.Len(t, left, 1)
+		require.Len(t, entries, 1)
 	})
 }
 
@@ -332,7 +332,7 @@ func TestOpen_RejectsNewerSnapshot(t *testing.T) {
 		`{"format":1,"registry":{"shards":[]}}`: `unknown field "shards"): install`,
 		`{"format":1,"registry":{"level":1}}`:   "the cluster uses feature level 1",
 	} {
-		o := testOptions(dirWithNotes(t, 1))
+		o := testOptions(dirWithEvents(t, 1))
 		snapshots, err := openSnapshots(o)
 		require.NoError(t, err)
 		for i, text := range []string{`{"format":1,"registry":{}}`, newer} {
@@ -344,14 +344,14 @@ func TestOpen_RejectsNewerSnapshot(t *testing.T) {
 		}
 		_, err = Open(t.Context(), o)
 		require.ErrorContains(t, err, wantErr)
-		kept, err := os.ReadDir(filepath.Join(o.Dir, snapshotDir))
+		snapshotFiles, err := os.ReadDir(filepath.Join(o.Dir, snapshotDir))
 		require.NoError(t, err)
-		require.Len(t, kept, 2)
+		require.Len(t, snapshotFiles, 2)
 	}
 }
 
 func TestOpen_DoesNotQuarantineNewerLog(t *testing.T) {
-	o := testOptions(dirWithNotes(t, 1))
+	o := testOptions(dirWithEvents(t, 1))
 	store, err := openLog(t.Context(), o)
 	require.NoError(t, err)
 	require.NoError(t, store.Set([]byte(keyIdentity), []byte(`{"format":2,"name":{}}`)))

@@ -56,8 +56,8 @@ type Options struct {
 	Bucket    BucketClient // used only if a witness is configured or being added
 	// HeartbeatAges returns the age of each node's last heartbeat to this monitor, in milliseconds, by node name.
 	HeartbeatAges func() map[string]int64
-	// Unreached returns [wire.MonitorSelf.Unreached]. It may be nil.
-	Unreached func() map[string]protocol.Incarnation
+	// UnreachableNodes returns [wire.MonitorReport.UnreachableNodes]. It may be nil.
+	UnreachableNodes func() map[string]protocol.Incarnation
 	// Encryption returns this monitor's encryption status.
 	Encryption func() *wire.Encryption
 	// DiskErr returns an error if this monitor's disk is not writable. It may be nil, and must not block.
@@ -78,7 +78,7 @@ type Options struct {
 	// result of [Store.IsLeader] changes. Both may be nil, and may be called before Open returns. They must not block
 	// or call Apply or Close. Neither is called concurrently with itself.
 	OnChange func(registry.Registry)
-	OnLeader func(leads bool)
+	OnLeader func(isLeader bool)
 }
 
 func (o Options) withDefaults() Options {

@@ -40,18 +40,18 @@ const (
 func (m *Membership) watchStalls(ctx context.Context) {
 	logs := m.Store.logs
 	for {
-		var again <-chan time.Time
-		switch waited := logs.waited(); {
-		case waited < failover.LogStallTimeout && m.Store.isIsolatedLeader():
-			again = time.After(heartbeatInterval) // The disk has recovered, but Raft has not stepped down yet.
-		case waited < failover.LogStallTimeout:
+		var retryC <-chan time.Time
+		switch writeAge := logs.oldestWriteAge(); {
+		case writeAge < failover.LogStallTimeout && m.Store.isIsolatedLeader():
+			retryC = time.After(heartbeatInterval) // The disk has recovered, but Raft has not stepped down yet.
+		case writeAge < failover.LogStallTimeout:
 			m.Store.setIsolated(false)
-			if waited > 0 {
-				again = time.After(failover.LogStallTimeout - waited)
+			if writeAge > 0 {
+				retryC = time.After(failover.LogStallTimeout - writeAge)
 			}
 		case m.Store.LeaderName() == m.Name:
 			m.runRound(ctx)
-			if waited >= failover.LogStallTimeout+stallRoundInterval {
+			if writeAge >= failover.LogStallTimeout+stallRoundInterval {
 				// An earlier round did not lead to isolation, so the peers' disks may have only just recovered. If the
 				// storage is shared, this monitor's write is about to complete too, and isolation is unnecessary.
 				_ = wake.Sleep(ctx, failover.FastLogWrite)
@@ -60,13 +60,13 @@ func (m *Membership) watchStalls(ctx context.Context) {
 				m.Store.setIsolated(true)
 				_ = wake.Sleep(ctx, minIsolation) // The select below handles cancellation.
 			}
-			again = time.After(stallRoundInterval)
+			retryC = time.After(stallRoundInterval)
 		}
 		select {
 		case <-ctx.Done():
 			return
 		case <-logs.writesChanged:
-		case <-again:
+		case <-retryC:
 		}
 	}
 }
@@ -78,7 +78,7 @@ func (m *Membership) writeLog(ctx context.Context) {
 		select {
 		case <-ctx.Done():
 			return
-		case <-m.roundEnded:
+		case <-m.roundDone:
 			// A monitor with a failed disk runs five rounds per second, and its probe already logs the cause.
 			if err := m.Store.saveProgress(); err != nil && m.DiskErr() == nil {
 				m.Log.Warn().Err(err).Msg("failed to persist peer progress")
@@ -108,14 +108,16 @@ func (m *Membership) isDiskFast() bool {
 }
 
 // isStalledLeader reports whether who is a leader with a stalled disk.
-func isStalledLeader(who wire.MonitorSelf) bool { return who.StalledMS > 0 && who.Leader == who.Name }
+func isStalledLeader(report wire.MonitorReport) bool {
+	return report.StalledMS > 0 && report.Leader == report.Name
+}
 
-// reached returns the names of the peers that responded in the last round.
-func (m *Membership) reached() (names []string) {
+// reachablePeers returns the names of the peers that responded in the last round.
+func (m *Membership) reachablePeers() (names []string) {
 	responses := m.lastResponses()
-	for _, o := range m.others() {
-		if responses[o.name].isFrom(o.id) {
-			names = append(names, o.name)
+	for _, peer := range m.remotePeers() {
+		if responses[peer.name].isFrom(peer.id) {
+			names = append(names, peer.name)
 		}
 	}
 	return names
@@ -124,19 +126,19 @@ func (m *Membership) reached() (names []string) {
 // describeVoters is like describeMonitors but includes the witness, modeled as a voter with a fast disk that is
 // connected to the monitors eligible to acquire it.
 func (m *Membership) describeVoters() failover.Voters {
-	voters, b := m.describeMonitors(), m.Store.bucket()
+	voters, b := m.describeMonitors(), m.Store.witness()
 	if b == nil {
 		return voters
 	}
-	third := failover.Voter{Name: b.Name, FastDisk: true}
+	witnessVoter := failover.Voter{Name: b.Name, FastDisk: true}
 	for _, member := range m.Store.members() {
 		i := slices.IndexFunc(voters, func(v failover.Voter) bool { return v.Name == member.Name })
-		if i >= 0 && voters[i].CheckDisk() == nil && m.checkAlone(member.Name, member.ID) == nil {
-			third.Responding, third.ReachablePeers = true, append(third.ReachablePeers, member.Name)
+		if i >= 0 && voters[i].CheckDisk() == nil && m.checkCanRunWithoutPeer(member.Name, member.ID) == nil {
+			witnessVoter.Responding, witnessVoter.ReachablePeers = true, append(witnessVoter.ReachablePeers, member.Name)
 			voters[i].ReachablePeers = append(slices.Clone(voters[i].ReachablePeers), b.Name)
 		}
 	}
-	return append(voters, third)
+	return append(voters, witnessVoter)
 }
 
 // describeMonitors describes the voting monitors, using the last round's responses for peers and the current state for
@@ -144,25 +146,25 @@ func (m *Membership) describeVoters() failover.Voters {
 func (m *Membership) describeMonitors() failover.Voters {
 	responses := m.lastResponses()
 	var out failover.Voters
-	for _, member := range slices.DeleteFunc(m.Store.members(), func(o Member) bool { return !o.Voter }) {
+	for _, member := range slices.DeleteFunc(m.Store.members(), func(v Member) bool { return !v.Voter }) {
 		v := failover.Voter{Name: member.Name}
-		switch a := responses[member.Name]; {
+		switch resp := responses[member.Name]; {
 		case member.ID == m.Store.id():
-			v.Responding, v.OldestWriteAge = true, m.Store.logs.waited()
-			v.CommitIndex, v.Fault = m.Store.progress().Entry, wire.DiskFault(m.Name, m.DiskErr())
-		case a.isFrom(member.ID):
-			v.Responding, v.OldestWriteAge = true, time.Duration(a.self.StalledMS)*time.Millisecond
-			v.CommitIndex, v.FastDisk, v.ReachablePeers = a.self.Held.Entry, a.self.FastDisk, a.self.Reaches
-			v.Fault = m.diskFaultOf(member.Name)
+			v.Responding, v.OldestWriteAge = true, m.Store.logs.oldestWriteAge()
+			v.CommitIndex, v.Fault = m.Store.progress().Commit, wire.DiskFault(m.Name, m.DiskErr())
+		case resp.isFrom(member.ID):
+			v.Responding, v.OldestWriteAge = true, time.Duration(resp.report.StalledMS)*time.Millisecond
+			v.CommitIndex, v.FastDisk, v.ReachablePeers = resp.report.Progress.Commit, resp.report.FastDisk, resp.report.ReachablePeers
+			v.Fault = m.peerDiskFault(member.Name)
 		}
 		out = append(out, v)
 	}
 	return out
 }
 
-// CheckCanStore returns an error if a disk prevents the registry from committing, or if the witness cannot stand in for
+// CheckCanCommit returns an error if a disk prevents the registry from committing, or if the witness cannot stand in for
 // a monitor that is down. leader is the leader's name.
-func (m *Membership) CheckCanStore(leader string) error {
+func (m *Membership) CheckCanCommit(leader string) error {
 	if err := m.describeVoters().CheckCanCommit(leader); err != nil {
 		return err
 	}

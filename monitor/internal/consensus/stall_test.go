@@ -17,8 +17,8 @@ func (p *process) stall(d time.Duration) {
 }
 
 func TestStall_LeaderStepsDownAfterTimeout(t *testing.T) {
-	withFixture(t, func(t *testing.T, s *fixture) {
-		m1, m2, _ := startThree(s)
+	withFixture(t, func(t *testing.T, f *fixture) {
+		m1, m2, _ := startThree(f)
 		m1.stall(5 * time.Second)
 		time.Sleep(failover.LogStallTimeout - time.Millisecond)
 		require.True(t, m1.Store.IsLeader())
@@ -37,46 +37,46 @@ func TestStall_LeaderStepsDownAfterTimeout(t *testing.T) {
 
 // A monitor may respond without reporting the state of its disk.
 func TestStall_LeaderStaysIfPeerDiskIsUnknown(t *testing.T) {
-	withFixture(t, func(t *testing.T, s *fixture) {
-		m1, _, m3 := startThree(s)
+	withFixture(t, func(t *testing.T, f *fixture) {
+		m1, _, m3 := startThree(f)
 		m3.stop() // Without Run, m3 does not probe its disk.
 		require.NoError(t, <-m3.exited)
 		m1.stall(3 * time.Second)
 		time.Sleep(2500 * time.Millisecond)
 		require.True(t, m1.Store.IsLeader())
-		require.ErrorContains(t, m1.CheckCanStore("m1"), "monitor m1 is the leader, and its disk has not completed a write for 2s")
+		require.ErrorContains(t, m1.CheckCanCommit("m1"), "monitor m1 is the leader, and its disk has not completed a write for 2s")
 		time.Sleep(time.Second)
-		require.NoError(t, m1.CheckCanStore("m1"))
+		require.NoError(t, m1.CheckCanCommit("m1"))
 	})
 }
 
 func TestStall_PeersProbeDiskOnlyForStalledLeader(t *testing.T) {
-	withFixture(t, func(t *testing.T, s *fixture) {
-		_, m2, _ := startThree(s)
-		require.False(t, m2.QueryPeer(wire.MonitorSelf{Name: "m1", Leader: "m1"}).FastDisk)
-		require.False(t, m2.QueryPeer(wire.MonitorSelf{Name: "m3", Leader: "m1", StalledMS: 1000}).FastDisk)
-		self := m2.QueryPeer(wire.MonitorSelf{Name: "m1", Leader: "m1", StalledMS: 1000})
+	withFixture(t, func(t *testing.T, f *fixture) {
+		_, m2, _ := startThree(f)
+		require.False(t, m2.QueryPeer(wire.MonitorReport{Name: "m1", Leader: "m1"}).FastDisk)
+		require.False(t, m2.QueryPeer(wire.MonitorReport{Name: "m3", Leader: "m1", StalledMS: 1000}).FastDisk)
+		self := m2.QueryPeer(wire.MonitorReport{Name: "m1", Leader: "m1", StalledMS: 1000})
 		require.True(t, self.FastDisk)
-		require.Equal(t, []string{"m1", "m3"}, self.Reaches)
+		require.Equal(t, []string{"m1", "m3"}, self.ReachablePeers)
 	})
 }
 
 // A monitor that cannot persist its peers' progress must still report it to a peer whose log was rewound.
 func TestStall_StillDetectsRewoundPeer(t *testing.T) {
-	withFixture(t, func(t *testing.T, s *fixture) {
+	withFixture(t, func(t *testing.T, f *fixture) {
 		names := []string{"m1", "m2", "m3"}
-		m1, _, _ := startThree(s)
-		s.stop("m3")
-		old := cloneDir(t, s.dirs["m3"])
-		s.start("m3", names...)
+		m1, _, _ := startThree(f)
+		f.stop("m3")
+		old := cloneDir(t, f.dirs["m3"])
+		f.start("m3", names...)
 		time.Sleep(2 * roundInterval)
-		defer s.stallLog("m2")()
+		defer f.stallLog("m2")()
 		require.NoError(t, m1.Store.addHistory(t.Context(), "test", "only m1 and m3 have this"))
 		time.Sleep(2 * roundInterval)
-		s.stop("m3")
-		s.net.CutBoth("m1", "m3")
-		s.dirs["m3"] = old
-		m3 := s.start("m3", names...)
+		f.stop("m3")
+		f.net.CutBoth("m1", "m3")
+		f.dirs["m3"] = old
+		m3 := f.start("m3", names...)
 		time.Sleep(roundInterval)
 		require.Len(t, m3.exited, 1)
 		require.ErrorIs(t, <-m3.exited, ErrLogRewound)
@@ -86,9 +86,9 @@ func TestStall_StillDetectsRewoundPeer(t *testing.T) {
 // Each of the leader's attempts leaves a connection blocked on the disk.
 func TestStall_BoundsConnections(t *testing.T) {
 	testsize.FullOnly(t)
-	withFixture(t, func(t *testing.T, s *fixture) {
-		m1, m2, m3 := startThree(s)
-		repair := s.stallLog("m3")
+	withFixture(t, func(t *testing.T, f *fixture) {
+		m1, m2, m3 := startThree(f)
+		repair := f.stallLog("m3")
 		defer repair()
 		require.NoError(t, m1.Store.TransferLeadership(t.Context(), "m2")) // Heartbeats now block on persisting the new term.
 		time.Sleep(time.Minute)
@@ -105,9 +105,9 @@ func TestStall_BoundsConnections(t *testing.T) {
 }
 
 func TestStall_FollowerIsNotCaughtUp(t *testing.T) {
-	withFixture(t, func(t *testing.T, s *fixture) {
-		m1, m2, _ := startThree(s)
-		defer s.stallLog("m2")()
+	withFixture(t, func(t *testing.T, f *fixture) {
+		m1, m2, _ := startThree(f)
+		defer f.stallLog("m2")()
 		require.NoError(t, m1.Store.addHistory(t.Context(), "test", "m2 lacks this"))
 		time.Sleep(failover.LogStallTimeout + heartbeatInterval)
 		require.False(t, m2.Store.CaughtUpWithLeader())
@@ -116,18 +116,18 @@ func TestStall_FollowerIsNotCaughtUp(t *testing.T) {
 
 // Every change needs the second voter, including its own removal.
 func TestAdd_RejectsMonitorWithStalledDisk(t *testing.T) {
-	withFixture(t, func(t *testing.T, s *fixture) {
-		m1 := s.start("m1")
+	withFixture(t, func(t *testing.T, f *fixture) {
+		m1 := f.start("m1")
 		time.Sleep(time.Second)
 		add := func(name string) error {
 			return m1.Add(t.Context(), wire.MonitorRequest{Name: name, Address: name + ":80"})
 		}
-		s.start("m2", "m1", "m2", "m3")
-		s.start("m3", "m1", "m2", "m3")
+		f.start("m2", "m1", "m2", "m3")
+		f.start("m3", "m1", "m2", "m3")
 		time.Sleep(time.Second)
-		repair := s.stallLog("m2")
+		repair := f.stallLog("m2")
 		defer repair()
-		s.running["m2"].stall(0)
+		f.running["m2"].stall(0)
 		time.Sleep(failover.LogStallTimeout)
 		require.ErrorContains(t, add("m2"), "m2 cannot be added: the disk of monitor m2 has not completed a write for 1s")
 		require.Len(t, m1.Store.members(), 1)
@@ -135,8 +135,8 @@ func TestAdd_RejectsMonitorWithStalledDisk(t *testing.T) {
 		time.Sleep(time.Second)
 		require.NoError(t, add("m2"))
 		require.NoError(t, add("m3"))
-		s.stop("m1")
+		f.stop("m1")
 		time.Sleep(3 * time.Second)
-		require.Regexp(t, "m[23]", s.running["m2"].Store.LeaderName())
+		require.Regexp(t, "m[23]", f.running["m2"].Store.LeaderName())
 	})
 }

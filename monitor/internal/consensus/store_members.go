@@ -30,7 +30,7 @@ type Member struct {
 	Voter   bool   // false while the monitor is being added
 }
 
-func memberOf(s raft.Server) Member {
+func serverMember(s raft.Server) Member {
 	return Member{
 		Name: monitorName(s.ID), ID: string(s.ID), Address: hostPort(s.Address),
 		Voter: s.Suffrage == raft.Voter,
@@ -49,8 +49,8 @@ func (s *Store) members() []Member {
 	}
 	var out []Member
 	for _, server := range f.Configuration().Servers {
-		if !wire.IsBucket(string(server.Address)) {
-			out = append(out, memberOf(server))
+		if !wire.IsWitnessAddress(string(server.Address)) {
+			out = append(out, serverMember(server))
 		}
 	}
 	slices.SortFunc(out, func(a, b Member) int { return strings.Compare(a.ID, b.ID) })
@@ -119,9 +119,9 @@ func (s *Store) addVoter(ctx context.Context, m Member) error {
 	return s.addHistory(ctx, "monitor-added", fmt.Sprintf("monitor %s is a voter at %s", m.Name, m.Address))
 }
 
-// addBucket adds a witness as a voter. It succeeds only on the leader. The history event that follows is also the first
+// addWitness adds a witness as a voter. It succeeds only on the leader. The history event that follows is also the first
 // entry that the witness acknowledges, which a release requires.
-func (s *Store) addBucket(ctx context.Context, b Member) error {
+func (s *Store) addWitness(ctx context.Context, b Member) error {
 	err := s.changeMembers(ctx, "add voter "+b.Name, func(timeout time.Duration) raft.Future {
 		return s.raft.AddVoter(raft.ServerID(b.ID), raftAddress(b.ID, b.Address), 0, timeout)
 	})
@@ -185,7 +185,7 @@ func (s *Store) updateAddress(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		m := memberOf(raft.Server{ID: self, Address: address})
+		m := serverMember(raft.Server{ID: self, Address: address})
 		return s.addHistory(ctx, "monitor-moved", fmt.Sprintf("monitor %s is at %s", m.Name, m.Address))
 	}
 	return nil
@@ -193,13 +193,13 @@ func (s *Store) updateAddress(ctx context.Context) error {
 
 // changeMembers submits one configuration change and waits for it to commit. what describes the change in the log and
 // in errors.
-func (s *Store) changeMembers(ctx context.Context, what string, submit func(time.Duration) raft.Future) error {
+func (s *Store) changeMembers(ctx context.Context, desc string, submit func(time.Duration) raft.Future) error {
 	ctx, cancel := context.WithTimeout(ctx, ApplyTimeout)
 	defer cancel()
 	if err := s.await(ctx, submit, func(raft.Future) {}); err != nil {
-		return fmt.Errorf("%s: %w", what, err)
+		return fmt.Errorf("%s: %w", desc, err)
 	}
-	s.opts.Log.Info().Str("change", what).Msg("Raft membership changed")
+	s.opts.Log.Info().Str("change", desc).Msg("Raft membership changed")
 	return nil
 }
 
@@ -262,8 +262,8 @@ func (s *Store) Resign(ctx context.Context) {
 // progress returns this monitor's term and commit index. Peers persist it in order to detect a rewound log later; see
 // [Membership].
 func (s *Store) progress() wire.LogProgress {
-	p := wire.LogProgress{Term: s.raft.CurrentTerm(), Entry: s.raft.CommitIndex()}
-	if s.logs.unstoredTerm.Load() != 0 {
+	p := wire.LogProgress{Term: s.raft.CurrentTerm(), Commit: s.raft.CommitIndex()}
+	if s.logs.unpersistedTerm.Load() != 0 {
 		p.Term = 0 // The term would not survive a restart, and the log would then appear rewound.
 	}
 	return p
@@ -272,35 +272,35 @@ func (s *Store) progress() wire.LogProgress {
 // hasReached reports whether this monitor's log has reached h, an earlier result of progress. Only a stale copy of the
 // log can be behind, because terms never decrease and Raft never truncates committed entries. It compares the last
 // index because the commit index is not persisted across restarts.
-func (s *Store) hasReached(h wire.LogProgress) bool {
-	return s.raft.CurrentTerm() >= h.Term && s.raft.LastIndex() >= h.Entry
+func (s *Store) hasReached(want wire.LogProgress) bool {
+	return s.raft.CurrentTerm() >= want.Term && s.raft.LastIndex() >= want.Commit
 }
 
-// seenProgress returns the highest progress reported by each peer, by Raft ID. The map must not be modified.
-func (s *Store) seenProgress() map[string]wire.LogProgress { return *s.seen.Load() }
+// observedProgress returns the highest progress reported by each peer, by Raft ID. The map must not be modified.
+func (s *Store) observedProgress() map[string]wire.LogProgress { return *s.peerProgress.Load() }
 
-// recordProgress merges the peers' reports into seenProgress, keeping the maximum for each member and discarding former
+// recordProgress merges the peers' reports into observedProgress, keeping the maximum for each member and discarding former
 // members. It does not block on the disk. Calls must be serialized.
 func (s *Store) recordProgress(responses map[string]wire.LogProgress) {
-	before, members := s.seenProgress(), s.members()
+	before, members := s.observedProgress(), s.members()
 	next := map[string]wire.LogProgress{}
 	for _, all := range []map[string]wire.LogProgress{before, responses} {
-		for id, h := range all {
+		for id, want := range all {
 			if id != s.id() && slices.ContainsFunc(members, func(m Member) bool { return m.ID == id }) {
-				next[id] = wire.LogProgress{Term: max(next[id].Term, h.Term), Entry: max(next[id].Entry, h.Entry)}
+				next[id] = wire.LogProgress{Term: max(next[id].Term, want.Term), Commit: max(next[id].Commit, want.Commit)}
 			}
 		}
 	}
-	s.seen.Store(&next)
+	s.peerProgress.Store(&next)
 }
 
-// saveProgress persists seenProgress if it has changed. Calls must be serialized.
+// saveProgress persists observedProgress if it has changed. Calls must be serialized.
 func (s *Store) saveProgress() error {
-	seen := s.seenProgress()
-	if maps.Equal(seen, *s.saved.Load()) {
+	progress := s.observedProgress()
+	if maps.Equal(progress, *s.savedProgress.Load()) {
 		return nil
 	}
-	data, err := json.Marshal(seen)
+	data, err := json.Marshal(progress)
 	if err != nil {
 		return fmt.Errorf("encode peer progress: %w", err)
 	}
@@ -311,7 +311,7 @@ func (s *Store) saveProgress() error {
 	if err := s.logs.Set([]byte(keyProgress), data); err != nil {
 		return fmt.Errorf("write peer progress: %w", err)
 	}
-	s.saved.Store(&seen)
+	s.savedProgress.Store(&progress)
 	return nil
 }
 
@@ -325,20 +325,20 @@ func (s *Store) TestWrite() error {
 	return s.logs.SetUint64([]byte(keyTest), 1)
 }
 
-// Waited returns the age of the oldest in-flight log write, or 0 if there is none.
-func (s *Store) Waited() time.Duration { return s.logs.waited() }
+// OldestWriteAge returns the age of the oldest in-flight log write, or 0 if there is none.
+func (s *Store) OldestWriteAge() time.Duration { return s.logs.oldestWriteAge() }
 
 // loadProgress loads the progress persisted by saveProgress in earlier runs.
 func (s *Store) loadProgress() error {
-	known := map[string]wire.LogProgress{}
+	progress := map[string]wire.LogProgress{}
 	data, err := s.logs.Get([]byte(keyProgress))
 	if err == nil {
-		err = json.Unmarshal(data, &known)
+		err = json.Unmarshal(data, &progress)
 	}
 	if err != nil && !errors.Is(err, errKeyNotFound) {
 		return fmt.Errorf("read peer progress: %w", err)
 	}
-	s.seen.Store(&known)
-	s.saved.Store(&known)
+	s.peerProgress.Store(&progress)
+	s.savedProgress.Store(&progress)
 	return nil
 }

@@ -15,39 +15,39 @@ func openWithPeers(t *testing.T, dir string) *Store {
 	t.Helper()
 	o := testOptions(dir)
 	o.Address, o.Peers = "m1:80", []Peer{{"m1", "m1:80"}, {"m2", "m2:80"}}
-	r, err := Open(t.Context(), o)
+	store, err := Open(t.Context(), o)
 	require.NoError(t, err)
-	return r
+	return store
 }
 
-func selfMember(r *Store) Member { return Member{Name: "m1", ID: r.id(), Address: "m1:80"} }
+func selfMember(store *Store) Member { return Member{Name: "m1", ID: store.id(), Address: "m1:80"} }
 
 func TestOpen_DoesNotBootstrapWithPeers(t *testing.T) {
 	dir := t.TempDir()
 	synctest.Test(t, func(t *testing.T) {
-		r := openWithPeers(t, dir)
+		store := openWithPeers(t, dir)
 		time.Sleep(time.Minute)
-		require.False(t, r.hasRaftState())
-		require.Empty(t, r.members())
-		require.False(t, r.IsLeader())
-		require.False(t, r.CaughtUpWithLeader())
-		require.Empty(t, r.State().Cluster)
-		require.Empty(t, r.leaderAddress())
+		require.False(t, store.hasRaftState())
+		require.Empty(t, store.members())
+		require.False(t, store.IsLeader())
+		require.False(t, store.CaughtUpWithLeader())
+		require.Empty(t, store.State().Cluster)
+		require.Empty(t, store.leaderAddress())
 
-		require.NoError(t, r.bootstrap([]Member{selfMember(r)}))
-		require.True(t, r.hasRaftState())
-		require.Error(t, r.bootstrap([]Member{selfMember(r)}), "a store can be bootstrapped only once")
+		require.NoError(t, store.bootstrap([]Member{selfMember(store)}))
+		require.True(t, store.hasRaftState())
+		require.Error(t, store.bootstrap([]Member{selfMember(store)}), "a store can be bootstrapped only once")
 		time.Sleep(2 * time.Second)
-		require.True(t, r.IsLeader())
-		require.False(t, r.CaughtUpWithLeader(), "a leader follows no one")
-		require.Equal(t, "m1", r.members()[0].Name)
-		require.NoError(t, r.Close())
-		require.ErrorIs(t, r.bootstrap([]Member{selfMember(r)}), ErrClosed)
+		require.True(t, store.IsLeader())
+		require.False(t, store.CaughtUpWithLeader(), "a leader follows no one")
+		require.Equal(t, "m1", store.members()[0].Name)
+		require.NoError(t, store.Close())
+		require.ErrorIs(t, store.bootstrap([]Member{selfMember(store)}), ErrClosed)
 	})
 	synctest.Test(t, func(t *testing.T) {
-		r := openWithPeers(t, dir)
-		require.True(t, r.hasRaftState(), "the Raft state must survive a restart")
-		require.NoError(t, r.Close())
+		store := openWithPeers(t, dir)
+		require.True(t, store.hasRaftState(), "the Raft state must survive a restart")
+		require.NoError(t, store.Close())
 	})
 }
 
@@ -76,9 +76,9 @@ func TestOpen_DiscardsPartialBootstrap(t *testing.T) {
 			}
 			require.NoError(t, store.Close())
 			synctest.Test(t, func(t *testing.T) {
-				r := openWithPeers(t, dir)
-				require.Equal(t, test.hasState, r.hasRaftState())
-				require.NoError(t, r.Close())
+				store := openWithPeers(t, dir)
+				require.Equal(t, test.hasState, store.hasRaftState())
+				require.NoError(t, store.Close())
 			})
 		})
 	}
@@ -86,50 +86,50 @@ func TestOpen_DiscardsPartialBootstrap(t *testing.T) {
 
 func TestTransferLeadership_FailsWithoutOtherVoter(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r := openLeader(t, testOptions(t.TempDir()))
-		defer func() { require.NoError(t, r.Close()) }()
-		require.ErrorContains(t, r.TransferLeadership(t.Context(), ""), "no other voter")
-		require.True(t, r.IsLeader())
+		store := openLeader(t, testOptions(t.TempDir()))
+		defer func() { require.NoError(t, store.Close()) }()
+		require.ErrorContains(t, store.TransferLeadership(t.Context(), ""), "no other voter")
+		require.True(t, store.IsLeader())
 	})
 }
 
 func TestProgress_SurvivesRestart(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		dir := t.TempDir()
-		r := openLeader(t, testOptions(dir))
-		_, err := r.Apply(t.Context(), note(1))
+		store := openLeader(t, testOptions(dir))
+		_, err := store.Apply(t.Context(), eventCommand(1))
 		require.NoError(t, err)
-		held := r.progress()
-		require.Positive(t, held.Term)
-		require.Positive(t, held.Entry)
-		require.NoError(t, r.Close())
+		progress := store.progress()
+		require.Positive(t, progress.Term)
+		require.Positive(t, progress.Commit)
+		require.NoError(t, store.Close())
 
-		r = openLeader(t, testOptions(dir))
-		defer func() { require.NoError(t, r.Close()) }()
-		require.True(t, r.hasReached(held), "progress must survive a restart")
-		require.False(t, r.hasReached(wire.LogProgress{Term: 1, Entry: 1000}))
-		require.False(t, r.hasReached(wire.LogProgress{Term: 1000, Entry: 1}))
+		store = openLeader(t, testOptions(dir))
+		defer func() { require.NoError(t, store.Close()) }()
+		require.True(t, store.hasReached(progress), "progress must survive a restart")
+		require.False(t, store.hasReached(wire.LogProgress{Term: 1, Commit: 1000}))
+		require.False(t, store.hasReached(wire.LogProgress{Term: 1000, Commit: 1}))
 	})
 }
 
 // The peers' progress survives a restart. Only the highest values are kept, and only for members.
-func TestSeenProgress_PersistsMaximumOfMembers(t *testing.T) {
+func TestObservedProgress_PersistsMaximumPerMember(t *testing.T) {
 	dir := t.TempDir()
 	synctest.Test(t, func(t *testing.T) {
-		r := openWithPeers(t, dir)
-		require.NoError(t, r.bootstrap([]Member{selfMember(r), {Name: "m2", ID: "m2-x", Address: "m2:80"}}))
-		require.Empty(t, r.seenProgress())
-		r.recordProgress(map[string]wire.LogProgress{"m2-x": {Term: 2, Entry: 9}, "m9-x": {Term: 9, Entry: 9}, r.id(): {Term: 9, Entry: 9}})
-		r.recordProgress(map[string]wire.LogProgress{"m2-x": {Term: 3, Entry: 5}})
-		require.NoError(t, r.saveProgress())
-		require.NoError(t, r.Close())
-		r.recordProgress(map[string]wire.LogProgress{"m2-x": {Term: 4}})
-		require.ErrorIs(t, r.saveProgress(), ErrClosed)
+		store := openWithPeers(t, dir)
+		require.NoError(t, store.bootstrap([]Member{selfMember(store), {Name: "m2", ID: "m2-x", Address: "m2:80"}}))
+		require.Empty(t, store.observedProgress())
+		store.recordProgress(map[string]wire.LogProgress{"m2-x": {Term: 2, Commit: 9}, "m9-x": {Term: 9, Commit: 9}, store.id(): {Term: 9, Commit: 9}})
+		store.recordProgress(map[string]wire.LogProgress{"m2-x": {Term: 3, Commit: 5}})
+		require.NoError(t, store.saveProgress())
+		require.NoError(t, store.Close())
+		store.recordProgress(map[string]wire.LogProgress{"m2-x": {Term: 4}})
+		require.ErrorIs(t, store.saveProgress(), ErrClosed)
 	})
 	synctest.Test(t, func(t *testing.T) {
-		r := openWithPeers(t, dir)
-		require.Equal(t, map[string]wire.LogProgress{"m2-x": {Term: 3, Entry: 9}}, r.seenProgress())
-		require.NoError(t, r.Close())
+		store := openWithPeers(t, dir)
+		require.Equal(t, map[string]wire.LogProgress{"m2-x": {Term: 3, Commit: 9}}, store.observedProgress())
+		require.NoError(t, store.Close())
 	})
 }
 
@@ -171,7 +171,7 @@ func TestOpen_RequiresTranslatedAddressToBeAdvertised(t *testing.T) {
 		m3 := f.open("m3", "m3", peers...)
 		m3.Address = "inside:80"
 		f.run(m3)
-		require.True(t, happensWithin(3*roundInterval, m3.IsVoter))
+		require.True(t, eventually(3*roundInterval, m3.IsVoter))
 		f.stop("m3")
 
 		_, err := Open(t.Context(), m3.Options)

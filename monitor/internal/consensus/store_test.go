@@ -28,42 +28,42 @@ func TestStore_Lifecycle(t *testing.T) {
 	dir := t.TempDir()
 	var first registry.Registry
 	synctest.Test(t, func(t *testing.T) {
-		r := openLeader(t, testOptions(dir))
-		require.True(t, r.IsLeader())
-		require.Equal(t, "m1", r.LeaderName())
-		require.Positive(t, r.Term())
-		require.Len(t, r.State().Cluster, 32)
-		require.Equal(t, protocol.DefaultSettings(), r.State().Settings)
+		store := openLeader(t, testOptions(dir))
+		require.True(t, store.IsLeader())
+		require.Equal(t, "m1", store.LeaderName())
+		require.Positive(t, store.Term())
+		require.Len(t, store.State().Cluster, 32)
+		require.Equal(t, protocol.DefaultSettings(), store.State().Settings)
 
-		after, err := r.Apply(t.Context(), register("app1"))
+		after, err := store.Apply(t.Context(), register("app1"))
 		require.NoError(t, err)
 		require.Contains(t, after.Nodes, "app1")
-		require.Equal(t, after, r.State())
+		require.Equal(t, after, store.State())
 		require.False(t, after.History[len(after.History)-1].At.IsZero(), "a zero At is filled in")
 		first = after
-		require.NoError(t, r.Close())
-		require.False(t, r.IsLeader())
-		require.NoError(t, r.Close(), "a second Close does nothing")
+		require.NoError(t, store.Close())
+		require.False(t, store.IsLeader())
+		require.NoError(t, store.Close(), "a second Close does nothing")
 	})
 	synctest.Test(t, func(t *testing.T) {
-		r := openLeader(t, testOptions(dir))
-		requireSameJSON(t, first, r.State())
-		require.NoError(t, r.Close())
+		store := openLeader(t, testOptions(dir))
+		requireSameJSON(t, first, store.State())
+		require.NoError(t, store.Close())
 	})
 }
 
 func TestApply_ReturnsRejection(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r := openLeader(t, testOptions(t.TempDir()))
-		defer func() { require.NoError(t, r.Close()) }()
-		before := r.State()
-		after, err := r.Apply(t.Context(), registry.Command{Promote: &registry.Promote{Version: 7}})
+		store := openLeader(t, testOptions(t.TempDir()))
+		defer func() { require.NoError(t, store.Close()) }()
+		before := store.State()
+		after, err := store.Apply(t.Context(), registry.Command{Promote: &registry.Promote{Version: 7}})
 		var rejection *problem.Error
 		require.ErrorAs(t, err, &rejection)
 		require.Equal(t, problem.StaleVersion, rejection.Code)
 		require.Equal(t, before, after)
 
-		_, err = r.Apply(t.Context(), registry.Command{Init: &registry.Init{Cluster: "other", Settings: protocol.DefaultSettings()}})
+		_, err = store.Apply(t.Context(), registry.Command{Init: &registry.Init{Cluster: "other", Settings: protocol.DefaultSettings()}})
 		require.ErrorAs(t, err, &rejection)
 		require.Equal(t, problem.WrongCluster, rejection.Code)
 	})
@@ -72,24 +72,24 @@ func TestApply_ReturnsRejection(t *testing.T) {
 func TestApply_FailsWithoutSending(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		o := testOptions(t.TempDir())
-		r, err := Open(t.Context(), o)
+		store, err := Open(t.Context(), o)
 		require.NoError(t, err)
-		_, err = r.Apply(t.Context(), note(0))
+		_, err = store.Apply(t.Context(), eventCommand(0))
 		require.ErrorIs(t, err, ErrNotLeader, "before the first election")
-		require.Empty(t, r.LeaderName())
+		require.Empty(t, store.LeaderName())
 
 		time.Sleep(2 * time.Second) // Wait for the election, in virtual time.
-		require.True(t, r.IsLeader())
+		require.True(t, store.IsLeader())
 		ctx, cancel := context.WithCancel(t.Context())
 		cancel()
-		_, err = r.Apply(ctx, note(0))
+		_, err = store.Apply(ctx, eventCommand(0))
 		require.ErrorIs(t, err, context.Canceled)
 		require.NotErrorIs(t, err, ErrOutcomeUnknown, "it was never sent")
 
-		require.NoError(t, r.Close())
-		_, err = r.Apply(t.Context(), note(0))
+		require.NoError(t, store.Close())
+		_, err = store.Apply(t.Context(), eventCommand(0))
 		require.ErrorIs(t, err, ErrClosed)
-		require.Empty(t, notes(r.State()))
+		require.Empty(t, eventDetails(store.State()))
 	})
 }
 
@@ -98,13 +98,13 @@ func TestApply_TimesOutOnBlockedFSM(t *testing.T) {
 		release := make(chan struct{})
 		o := testOptions(t.TempDir())
 		o.OnChange = func(s registry.Registry) {
-			if len(notes(s)) == 1 {
+			if len(eventDetails(s)) == 1 {
 				<-release
 			}
 		}
-		r := openLeader(t, o)
+		store := openLeader(t, o)
 		start := time.Now()
-		_, err := r.Apply(context.Background(), note(0))
+		_, err := store.Apply(context.Background(), eventCommand(0))
 		require.ErrorIs(t, err, ErrOutcomeUnknown)
 		require.ErrorIs(t, err, context.DeadlineExceeded)
 		require.Equal(t, ApplyTimeout, time.Since(start))
@@ -112,13 +112,13 @@ func TestApply_TimesOutOnBlockedFSM(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond)
 		defer cancel()
 		start = time.Now()
-		_, err = r.Apply(ctx, note(1))
+		_, err = store.Apply(ctx, eventCommand(1))
 		require.ErrorIs(t, err, context.DeadlineExceeded)
 		require.Equal(t, 300*time.Millisecond, time.Since(start))
 
 		close(release)
-		require.NoError(t, r.Close())
-		require.Equal(t, upTo(2), notes(r.State()), "commands in flight must complete before Close returns")
+		require.NoError(t, store.Close())
+		require.Equal(t, sequence(2), eventDetails(store.State()), "commands in flight must complete before Close returns")
 	})
 }
 
@@ -130,12 +130,12 @@ func TestOnChange_IsCalledInOrder(t *testing.T) {
 		o.OnChange = func(s registry.Registry) { seen = append(seen, s.LastEventID) }
 		for _, last := range []int{21, 41} { // The second run replays the first 21 from the log in batches.
 			seen = nil
-			r := openLeader(t, o)
+			store := openLeader(t, o)
 			for i := range 20 {
-				_, err := r.Apply(t.Context(), note(i))
+				_, err := store.Apply(t.Context(), eventCommand(i))
 				require.NoError(t, err)
 			}
-			require.NoError(t, r.Close())
+			require.NoError(t, store.Close())
 			require.IsIncreasing(t, seen)
 			require.GreaterOrEqual(t, len(seen), 21)
 			for i, id := range seen[len(seen)-21:] { // the initial state, then one per note
@@ -150,33 +150,33 @@ func TestOnLeader_IsCalledOncePerChange(t *testing.T) {
 		var calls []bool
 		o := testOptions(t.TempDir())
 		o.OnLeader = func(l bool) { calls = append(calls, l) }
-		r := openLeader(t, o)
-		require.NoError(t, r.Close())
+		store := openLeader(t, o)
+		require.NoError(t, store.Close())
 		require.Equal(t, []bool{true, false}, calls)
 	})
 }
 
 func TestApply_IsSafeForConcurrentUse(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r := openLeader(t, testOptions(t.TempDir()))
-		const each = 25
-		errs := make(chan error, 4*each)
+		store := openLeader(t, testOptions(t.TempDir()))
+		const perWorker = 25
+		errs := make(chan error, 4*perWorker)
 		for w := range 4 {
 			go func() {
-				for i := range each {
-					after, err := r.Apply(context.Background(), note(w*each+i))
-					if err == nil && len(notes(after)) == 0 {
+				for i := range perWorker {
+					after, err := store.Apply(context.Background(), eventCommand(w*perWorker+i))
+					if err == nil && len(eventDetails(after)) == 0 {
 						err = fmt.Errorf("note %d is not in the state after it", i)
 					}
 					errs <- err
 				}
 			}()
 		}
-		for range 4 * each {
+		for range 4 * perWorker {
 			require.NoError(t, <-errs)
 		}
-		require.Len(t, notes(r.State()), 4*each)
-		require.NoError(t, r.Close())
+		require.Len(t, eventDetails(store.State()), 4*perWorker)
+		require.NoError(t, store.Close())
 	})
 }
 
@@ -184,8 +184,8 @@ func TestOpen_RejectsInvalidSetup(t *testing.T) {
 	t.Run("a directory in use", func(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			dir := t.TempDir()
-			r := openLeader(t, testOptions(dir))
-			defer func() { require.NoError(t, r.Close()) }()
+			store := openLeader(t, testOptions(dir))
+			defer func() { require.NoError(t, store.Close()) }()
 			ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
 			defer cancel()
 			_, err := Open(ctx, testOptions(dir))
@@ -195,14 +195,14 @@ func TestOpen_RejectsInvalidSetup(t *testing.T) {
 	t.Run("another monitor's directory", func(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			dir := t.TempDir()
-			r := openLeader(t, testOptions(dir))
-			require.NoError(t, r.Close())
+			store := openLeader(t, testOptions(dir))
+			require.NoError(t, store.Close())
 			o := testOptions(dir)
 			o.Name = "m2"
 			_, err := Open(t.Context(), o)
 			require.ErrorContains(t, err, `belongs to monitor "m1", not to "m2"`)
-			r = openLeader(t, testOptions(dir)) // The failed attempt released the directory.
-			require.NoError(t, r.Close())
+			store = openLeader(t, testOptions(dir)) // The failed attempt released the directory.
+			require.NoError(t, store.Close())
 		})
 	})
 	t.Run("invalid options", func(t *testing.T) {
@@ -241,24 +241,24 @@ func TestMakePrivate_RestrictsSnapshotDir(t *testing.T) {
 func TestLastCommandIndex_SkipsOtherEntries(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		dir := t.TempDir()
-		r := openLeader(t, testOptions(dir))
-		_, err := r.Apply(t.Context(), note(1))
+		store := openLeader(t, testOptions(dir))
+		_, err := store.Apply(t.Context(), eventCommand(1))
 		require.NoError(t, err)
-		latest := r.raft.CommitIndex()
-		require.NoError(t, r.raft.Barrier(0).Error())
-		require.Greater(t, r.raft.CommitIndex(), latest)
-		require.Equal(t, latest, r.lastCommandIndex(r.raft.CommitIndex()))
-		require.Equal(t, latest, r.fsm.applied.Load())
+		latest := store.raft.CommitIndex()
+		require.NoError(t, store.raft.Barrier(0).Error())
+		require.Greater(t, store.raft.CommitIndex(), latest)
+		require.Equal(t, latest, store.lastCommandIndex(store.raft.CommitIndex()))
+		require.Equal(t, latest, store.fsm.applied.Load())
 
-		require.NoError(t, r.raft.Snapshot().Error())
-		require.NoError(t, r.raft.Barrier(0).Error())
-		require.Zero(t, r.lastCommandIndex(r.raft.CommitIndex()), "the snapshot holds it")
-		require.NoError(t, r.Close())
+		require.NoError(t, store.raft.Snapshot().Error())
+		require.NoError(t, store.raft.Barrier(0).Error())
+		require.Zero(t, store.lastCommandIndex(store.raft.CommitIndex()), "the snapshot holds it")
+		require.NoError(t, store.Close())
 
-		r = openLeader(t, testOptions(dir))
-		require.Zero(t, r.lastCommandIndex(r.raft.CommitIndex()), "also after a restart")
-		require.False(t, r.CaughtUpWithLeader(), "it leads")
-		require.NoError(t, r.Close())
+		store = openLeader(t, testOptions(dir))
+		require.Zero(t, store.lastCommandIndex(store.raft.CommitIndex()), "also after a restart")
+		require.False(t, store.CaughtUpWithLeader(), "it leads")
+		require.NoError(t, store.Close())
 	})
 }
 
@@ -282,20 +282,20 @@ func copyDir(t *testing.T, from string) string {
 func TestApply_IsDurableInClone(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		dir := t.TempDir()
-		r := openLeader(t, testOptions(dir))
+		store := openLeader(t, testOptions(dir))
 		var clones []string
 		for i := range 3 {
-			_, err := r.Apply(t.Context(), note(i))
+			_, err := store.Apply(t.Context(), eventCommand(i))
 			require.NoError(t, err)
 			clones = append(clones, copyDir(t, dir))
 		}
-		cluster := r.State().Cluster
-		require.NoError(t, r.Close())
+		cluster := store.State().Cluster
+		require.NoError(t, store.Close())
 		for i, c := range clones {
-			again := openLeader(t, testOptions(c))
-			require.Equal(t, cluster, again.State().Cluster)
-			require.Equal(t, upTo(i+1), notes(again.State()))
-			require.NoError(t, again.Close())
+			reloaded := openLeader(t, testOptions(c))
+			require.Equal(t, cluster, reloaded.State().Cluster)
+			require.Equal(t, sequence(i+1), eventDetails(reloaded.State()))
+			require.NoError(t, reloaded.Close())
 		}
 	})
 }
@@ -314,11 +314,11 @@ func TestApply_SurvivesKill(t *testing.T) {
 	for round := range 2 {
 		acked = killWhileWriting(t, dir, time.Duration(round*7)*time.Millisecond)
 		synctest.Test(t, func(t *testing.T) {
-			r := openLeader(t, testOptions(dir))
-			got := notes(r.State())
+			store := openLeader(t, testOptions(dir))
+			got := eventDetails(store.State())
 			require.GreaterOrEqual(t, len(got), acked, "an acknowledged command was lost")
-			require.Equal(t, upTo(len(got)), got)
-			require.NoError(t, r.Close())
+			require.Equal(t, sequence(len(got)), got)
+			require.NoError(t, store.Close())
 		})
 	}
 	require.Positive(t, acked)
@@ -326,9 +326,9 @@ func TestApply_SurvivesKill(t *testing.T) {
 
 // writeForever applies numbered notes, starting at the first missing one, and prints the number acknowledged.
 func writeForever(t *testing.T, dir string) {
-	r := openLeader(t, testOptions(dir))
-	for i := len(notes(r.State())); i < registry.MaxHistory/2; i++ {
-		_, err := r.Apply(t.Context(), note(i))
+	store := openLeader(t, testOptions(dir))
+	for i := len(eventDetails(store.State())); i < registry.MaxHistory/2; i++ {
+		_, err := store.Apply(t.Context(), eventCommand(i))
 		require.NoError(t, err)
 		fmt.Printf("acked %d\n", i+1)
 	}
@@ -376,15 +376,15 @@ func TestOpen_CompletesInterruptedBootstrap(t *testing.T) {
 func TestOpen_FallsBackToOlderSnapshot(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		dir := t.TempDir()
-		r := openLeader(t, testOptions(dir))
+		store := openLeader(t, testOptions(dir))
 		for i := range 2 {
-			_, err := r.Apply(t.Context(), note(i))
+			_, err := store.Apply(t.Context(), eventCommand(i))
 			require.NoError(t, err)
-			require.NoError(t, r.raft.Snapshot().Error())
+			require.NoError(t, store.raft.Snapshot().Error())
 		}
-		want, err := r.Apply(t.Context(), note(2))
+		want, err := store.Apply(t.Context(), eventCommand(2))
 		require.NoError(t, err)
-		require.NoError(t, r.Close())
+		require.NoError(t, store.Close())
 		files, err := filepath.Glob(filepath.Join(dir, "snapshots", "*", "state.bin"))
 		require.NoError(t, err)
 		require.Len(t, files, 2)
@@ -399,24 +399,24 @@ func TestOpen_FallsBackToOlderSnapshot(t *testing.T) {
 				require.ErrorContains(t, err, "snapshots")
 				break
 			}
-			r = openLeader(t, testOptions(dir))
-			requireSameJSON(t, want, r.State())
-			require.NoError(t, r.Close())
+			store = openLeader(t, testOptions(dir))
+			requireSameJSON(t, want, store.State())
+			require.NoError(t, store.Close())
 		}
 	})
 }
 
 func TestRestore_RejectsOtherFormat(t *testing.T) {
 	m := newFSM(protocol.BuildInfo{}, func(registry.Registry) {})
-	require.ErrorContains(t, m.Restore(fileOf(t, `{"format":1}`)), "format 1")
-	require.ErrorContains(t, m.Restore(fileOf(t, `{"form`)), "not valid")
-	require.NoError(t, m.Restore(fileOf(t, `{"format":1,"registry":{"cluster":"c"}}`)))
+	require.ErrorContains(t, m.Restore(tempFile(t, `{"format":1}`)), "format 1")
+	require.ErrorContains(t, m.Restore(tempFile(t, `{"form`)), "not valid")
+	require.NoError(t, m.Restore(tempFile(t, `{"format":1,"registry":{"cluster":"c"}}`)))
 	require.Equal(t, "c", m.state.Load().Cluster)
-	require.ErrorContains(t, m.Restore(fileOf(t, `{"format":9,"registry":{}}`)), "format 9")
+	require.ErrorContains(t, m.Restore(tempFile(t, `{"format":9,"registry":{}}`)), "format 9")
 	require.ErrorContains(t, m.err(), "format 9")
 }
 
-func fileOf(t *testing.T, text string) *os.File {
+func tempFile(t *testing.T, text string) *os.File {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "f")
 	require.NoError(t, os.WriteFile(path, []byte(text), 0o600))
@@ -434,8 +434,8 @@ func TestCodec_RoundTripsLargestRegistry(t *testing.T) {
 	for _, n := range reg.Nodes {
 		rebuild.Nodes = append(rebuild.Nodes, n)
 	}
-	for id, r := range reg.Maps {
-		rebuild.Maps = append(rebuild.Maps, registry.RebuildMap{Map: id, Name: r.Name, Epoch: r.Epoch, Version: r.Version, Primary: r.Primary, Members: r.Members})
+	for id, store := range reg.Maps {
+		rebuild.Maps = append(rebuild.Maps, registry.RebuildMap{Map: id, Name: store.Name, Epoch: store.Epoch, Version: store.Version, Primary: store.Primary, Members: store.Members})
 	}
 	for _, c := range []registry.Command{
 		{Rebuild: rebuild},
@@ -473,10 +473,10 @@ func TestEncodeCommand_EnforcesSizeLimit(t *testing.T) {
 
 // Every failover waits for an Apply. The target is at most 2 ms.
 func BenchmarkApply(b *testing.B) {
-	r := openLeader(b, testOptions(b.TempDir()))
+	store := openLeader(b, testOptions(b.TempDir()))
 	for i := 0; b.Loop(); i++ {
-		_, err := r.Apply(b.Context(), note(i))
+		_, err := store.Apply(b.Context(), eventCommand(i))
 		require.NoError(b, err)
 	}
-	require.NoError(b, r.Close())
+	require.NoError(b, store.Close())
 }

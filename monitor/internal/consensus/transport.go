@@ -31,7 +31,7 @@ type pacedTransport struct {
 
 	mu       sync.Mutex // guards closed and calls to handling.Add
 	closed   bool
-	handling sync.WaitGroup // heartbeat handlers in progress
+	handlers sync.WaitGroup // heartbeat handlers in progress
 }
 
 // AppendEntries implements [raft.Transport]. It delays heartbeats until the next tick and truncates args.Entries to
@@ -82,9 +82,9 @@ func (p *pacedTransport) SetHeartbeatHandler(handle func(raft.RPC)) {
 			p.mu.Unlock()
 			return
 		}
-		p.handling.Add(1)
+		p.handlers.Add(1)
 		p.mu.Unlock()
-		defer p.handling.Done()
+		defer p.handlers.Done()
 		handle(rpc)
 	})
 }
@@ -96,6 +96,6 @@ func (p *pacedTransport) Close() error {
 	p.mu.Lock()
 	p.closed = true
 	p.mu.Unlock()
-	p.handling.Wait()
+	p.handlers.Wait()
 	return err
 }

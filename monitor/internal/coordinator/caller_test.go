@@ -24,7 +24,7 @@ import (
 func TestMessages_LargestAreAccepted(t *testing.T) {
 	testsize.FullOnly(t)
 	reg := largest.Registry(t)
-	assignment, beat := assignmentOf(reg), largest.Heartbeat(reg)
+	assignment, beat := newAssignment(reg), largest.Heartbeat(reg)
 	text, err := json.Marshal(beat)
 	require.NoError(t, err)
 

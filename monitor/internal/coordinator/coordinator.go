@@ -3,7 +3,7 @@
 //
 // Start with coordinator.go, which defines [Coordinator] and the step that runs every event. The other files are:
 //   - events.go: input from nodes and operators.
-//   - review.go: deferring a standby's removal until its primary is confirmed reachable.
+//   - validate.go: deferring a standby's removal until its primary is confirmed reachable.
 //   - effects.go: executing effects, such as probes and registry commands.
 //   - push.go: pushing new configurations to the nodes.
 //   - level.go: raising the feature level.
@@ -74,17 +74,17 @@ type Membership interface {
 	Addresses() []string
 	// QueryHeartbeatAges queries the peers for the age of each node's last heartbeat, and calls report for each
 	// response.
-	QueryHeartbeatAges(ctx context.Context, report func(peer string, ago map[string]time.Duration))
-	// UnreachedBy returns a peer's last known [Coordinator.Unreached], provided that the peer is the leader.
-	UnreachedBy(monitor string) map[string]protocol.Incarnation
+	QueryHeartbeatAges(ctx context.Context, report func(peer string, ages map[string]time.Duration))
+	// UnreachableFrom returns a peer's last known [Coordinator.UnreachableNodes], provided that the peer is the leader.
+	UnreachableFrom(monitor string) map[string]protocol.Incarnation
 	// CheckJoined returns an error if this monitor is still waiting to join a registry.
 	CheckJoined() error
-	// CheckCanStore returns an error if a monitor's disk or the witness prevents the registry from committing.
-	CheckCanStore(leader string) error
+	// CheckCanCommit returns an error if a monitor's disk or the witness prevents the registry from committing.
+	CheckCanCommit(leader string) error
 	// IsVoter reports whether this monitor counts toward the quorum, according to its local configuration.
 	IsVoter() bool
-	// CheckInBucket returns an error if the bucket is reachable but the witness does not list this monitor.
-	CheckInBucket() error
+	// CheckListedByWitness returns an error if the bucket is reachable but the witness does not list this monitor.
+	CheckListedByWitness() error
 }
 
 // Options holds a coordinator's dependencies.
@@ -94,9 +94,9 @@ type Options struct {
 	Membership Membership
 	Config     failover.Config
 	Dial       func(ctx context.Context, network, address string) (net.Conn, error)
-	// Reaches reports whether the process at address responds on a new connection, deriving its timeout from settings.
+	// CheckReachable reports whether the process at address responds on a new connection, deriving its timeout from settings.
 	// If it is nil, reachability checks are disabled.
-	Reaches func(ctx context.Context, address string, settings protocol.Settings) bool
+	CheckReachable func(ctx context.Context, address string, settings protocol.Settings) bool
 	// DiskErr returns an error if the store's disk is not writable. It must not block.
 	DiskErr func() error
 	// RaiseLevel raises the cluster's feature level, provided that all monitors still support it.
@@ -149,13 +149,13 @@ type Coordinator struct {
 	// workers tracks short-lived goroutines such as probes and pushes. They are started only while mu is held and
 	// stopped is false, so Run can wait for all of them.
 	workers sync.WaitGroup
-	// reachResponded wakes [Coordinator.review] when a node passes a reachability check.
-	reachResponded wake.Signal
+	// nodeReachable wakes [Coordinator.validateChanges] when a node passes a reachability check.
+	nodeReachable wake.Signal
 
 	// These three fields carry input from callers that must not block on mu. The next step consumes it.
-	registryDirty atomic.Bool    // the registry or its leader has changed since the last refresh
-	reopenings    chan reopening // see Reopened
-	wakeRun       wake.Notifier  // triggers a step in Run, in case no other event arrives
+	registryDirty atomic.Bool   // the registry or its leader has changed since the last refresh
+	recoveries    chan recovery // see Reopened
+	wakeRun       wake.Notifier // triggers a step in Run, in case no other event arrives
 
 	// These fields are written with mu held and read without it. The values they point to are immutable.
 	published         atomic.Pointer[snapshot]
@@ -169,15 +169,15 @@ type Coordinator struct {
 	rules   *failover.Monitor
 
 	reg        registry.Registry // the registry state last passed to the rules
-	leading    bool              // this monitor is the leader, and reg reflects all earlier commands
+	isLeader   bool              // this monitor is the leader, and reg reflects all earlier commands
 	catchingUp bool              // the store was not current at the last refresh, so reg may be stale
 
-	latestConn    map[string]any                // by node: connection that carried its latest heartbeat
-	connOwners    map[any]connOwner             // by connection: the node that sends heartbeats on it
-	heartbeats    map[string]*receivedHeartbeat // by node: latest heartbeat, for status reporting
-	pushes        map[string]*pushState         // by node: pushes in flight
-	adminRequests map[uint64]chan adminResult   // by request number: channel on which ChangePrimary waits
-	nextChecked   string                        // node at which the next checkNodes resumes
+	latestConn      map[string]any                // by node: connection that carried its latest heartbeat
+	connOwners      map[any]connOwner             // by connection: the node that sends heartbeats on it
+	heartbeats      map[string]*receivedHeartbeat // by node: latest heartbeat, for status reporting
+	pushes          map[string]*pushState         // by node: pushes in flight
+	adminRequests   map[uint64]chan adminResult   // by request number: channel on which ChangePrimary waits
+	nextNodeToCheck string                        // node at which the next checkNodes resumes
 
 	timer        *time.Timer // triggers a tick in Run
 	timerAt      time.Time   // when the timer fires
@@ -194,7 +194,7 @@ func New(o Options) *Coordinator {
 		caller:          newCaller(o.Dial),
 		started:         make(chan struct{}),
 		done:            make(chan struct{}),
-		reopenings:      make(chan reopening, protocol.MaxMaps),
+		recoveries:      make(chan recovery, protocol.MaxMaps),
 		wakeRun:         wake.NewNotifier(),
 		emptyAssignment: &wire.Assignment{V: wire.Format},
 		latestConn:      map[string]any{},
@@ -253,7 +253,7 @@ func (c *Coordinator) stop() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.stopped = true
-	c.publishEnd()
+	c.publishFinal()
 	close(c.done)
 }
 
@@ -315,9 +315,9 @@ func (c *Coordinator) step(event func(now time.Time)) bool {
 	if !now.Before(c.nextRefresh) {
 		c.refreshIfChanged(now)
 	}
-	for range len(c.reopenings) {
-		r := <-c.reopenings
-		c.rules.RecordFirstResponse(r.id, r.Target.Epoch, r.First, r.Held, now)
+	for range len(c.recoveries) {
+		r := <-c.recoveries
+		c.rules.RecordFirstResponse(r.id, r.Target.Epoch, r.FirstResponse, r.Buffered, now)
 	}
 	event(now)
 	due := c.rules.TickDue()
@@ -385,25 +385,25 @@ func (c *Coordinator) refreshIfChanged(now time.Time) {
 // nodes if they need it immediately. c.mu must be held.
 func (c *Coordinator) refresh(now time.Time) {
 	before := c.reg
-	wasLeading := c.leading
-	c.leading = c.opts.Store.IsLeader()
+	wasLeader := c.isLeader
+	c.isLeader = c.opts.Store.IsLeader()
 	// Order matters: a state read before this check could come from log replay.
 	c.catchingUp = !c.storeIsCurrent()
 	if !c.catchingUp {
 		c.reg = c.opts.Store.State()
 	}
-	a := assignmentOf(c.reg)
-	a.Leads = c.leading
+	a := newAssignment(c.reg)
+	a.FromLeader = c.isLeader
 	a.Monitors = c.opts.Membership.Addresses()
 	c.assignment.Store(a)
 	relayed := *a
-	relayed.Leads = false
+	relayed.FromLeader = false
 	c.relayedAssignment.Store(&relayed)
 	c.needsPublish = true
 	c.updateMonitorLevel()
 	c.rules.SetRegistry(c.reg, now)
-	c.rules.SetLeader(c.leading, now)
-	push := (c.leading && !wasLeading) ||
+	c.rules.SetLeader(c.isLeader, now)
+	push := (c.isLeader && !wasLeader) ||
 		!slices.Equal(c.reg.Dropped, before.Dropped) ||
 		c.reg.Users.Version != before.Users.Version
 	for id, cfg := range c.reg.Maps {
@@ -413,7 +413,7 @@ func (c *Coordinator) refresh(now time.Time) {
 	if c.reg.Cluster != "" { // Until the cluster is initialized, the command-line settings apply.
 		c.opts.OnRegistry(c.reg)
 	}
-	if push && c.leading {
+	if push && c.isLeader {
 		for name := range c.reg.Nodes {
 			c.pushTo(name)
 		}

@@ -39,8 +39,8 @@ func (c *Coordinator) runEffects(ctx context.Context) {
 	for _, e := range c.rules.Effects() {
 		switch e.Kind {
 		case failover.EffectProbe:
-			brief := c.assignment.Load().HasManyMaps()
-			c.workers.Go(func() { c.probe(ctx, e, brief) })
+			omitAssignment := c.assignment.Load().HasManyMaps()
+			c.workers.Go(func() { c.probe(ctx, e, omitAssignment) })
 		case failover.EffectPropose:
 			if m := e.Command.SetMembers; m != nil && m.Kind == registry.KindReplaced {
 				c.opts.Metrics.countReplacement()
@@ -67,13 +67,13 @@ func (c *Coordinator) runEffects(ctx context.Context) {
 		case failover.EffectQueryPeers:
 			c.workers.Go(func() { c.queryPeers(ctx, e.Node) })
 		case failover.EffectTransferLeadership:
-			c.workers.Go(func() { c.yield(ctx, e) })
+			c.workers.Go(func() { c.transferLeadership(ctx, e) })
 		case failover.EffectCheckReachability:
 			// The rules expect one failed check per second, which checkNodes normally provides. In a large cluster it
 			// visits each node less often, so an unreachable primary would not be detected until its removals were no
 			// longer deferred.
 			countFailure := len(c.reg.Nodes) > maxChecksPerRound
-			c.workers.Go(func() { c.reach(ctx, e.Node, e.Address, countFailure) })
+			c.workers.Go(func() { c.checkReachability(ctx, e.Node, e.Address, countFailure) })
 		case failover.EffectRaiseLevel:
 			c.workers.Go(func() { c.raiseLevel(ctx, e.FeatureLevel) })
 		}
@@ -85,16 +85,16 @@ func (c *Coordinator) runEffects(ctx context.Context) {
 // A probe normally includes the assignment, so that the node learns this monitor's address. A brief probe omits it,
 // because the assignment contains many maps and the node is probably dead. If the node does respond but is not sending
 // heartbeats to this monitor, a push follows.
-func (c *Coordinator) probe(ctx context.Context, e failover.Effect, brief bool) {
+func (c *Coordinator) probe(ctx context.Context, e failover.Effect, omitAssignment bool) {
 	ctx, cancel := context.WithTimeout(ctx, e.Timeout)
 	defer cancel()
 	var hb *wire.Heartbeat
 	var err error
-	if !brief {
+	if !omitAssignment {
 		hb, err = c.caller.assign(ctx, c.caller.probeClient, e.Address, c.currentAssignment())
 	}
 	// An error code means that the node is alive but rejected this cluster's assignment.
-	if brief || problem.CodeOf(err) != "" {
+	if omitAssignment || problem.CodeOf(err) != "" {
 		hb, err = c.caller.getHeartbeat(ctx, e.Address)
 	}
 	outcome := failover.ProbeResponded
@@ -116,7 +116,7 @@ func (c *Coordinator) probe(ctx context.Context, e failover.Effect, brief bool) 
 		if outcome == failover.ProbeResponded {
 			c.storeHeartbeat(hb)
 			_, registered := c.reg.Nodes[e.Node]
-			if brief && registered && c.leading && !c.rules.IsReceivingHeartbeats(e.Node, now) {
+			if omitAssignment && registered && c.isLeader && !c.rules.IsReceivingHeartbeats(e.Node, now) {
 				c.pushTo(e.Node)
 			}
 		}
@@ -138,14 +138,14 @@ func (c *Coordinator) propose(ctx context.Context, e failover.Effect) {
 // succeed.
 func (c *Coordinator) quiesce(ctx context.Context, e failover.Effect, cluster, successor string) {
 	a := failover.QuiesceResponse{Map: e.Map, Request: e.Request, Err: c.caller.testDisk(ctx, successor)}
-	awaited := false // A failed test aborts the switchover, which may also have ended for another reason.
+	stillPending := false // A failed test aborts the switchover, which may also have ended for another reason.
 	c.submitOrDrop(func(now time.Time) {
 		if a.Err != "" {
 			c.rules.HandleQuiesceResponse(a, now)
 		}
-		awaited = c.rules.IsQuiescePending(e.Map, e.Request)
+		stillPending = c.rules.IsQuiescePending(e.Map, e.Request)
 	})
-	if !awaited {
+	if !stillPending {
 		return
 	}
 	var response wire.QuiesceResponse
@@ -165,16 +165,16 @@ func (c *Coordinator) quiesce(ctx context.Context, e failover.Effect, cluster, s
 func (c *Coordinator) queryPeers(ctx context.Context, node string) {
 	ctx, cancel := context.WithTimeout(ctx, pushTimeout)
 	defer cancel()
-	c.opts.Membership.QueryHeartbeatAges(ctx, func(peer string, ago map[string]time.Duration) {
-		if evidence, ok := ago[node]; ok {
+	c.opts.Membership.QueryHeartbeatAges(ctx, func(peer string, ages map[string]time.Duration) {
+		if evidence, ok := ages[node]; ok {
 			c.submitOrDrop(func(now time.Time) { c.rules.HandlePeerContact(peer, node, evidence, now) })
 		}
 	})
 }
 
-// yield transfers leadership to the monitor chosen by the rules. It records the reason in the history first, while this
-// monitor is still the leader and able to.
-func (c *Coordinator) yield(ctx context.Context, e failover.Effect) {
+// transferLeadership transfers leadership to the monitor chosen by the rules. It records the reason in the history
+// first, while this monitor is still the leader and able to.
+func (c *Coordinator) transferLeadership(ctx context.Context, e failover.Effect) {
 	c.propose(ctx, e)
 	if err := c.opts.Store.TransferLeadership(ctx, e.Peer); err != nil {
 		c.log.Warn().Err(err).Str("to", e.Peer).Msg("failed to transfer leadership")
@@ -189,19 +189,19 @@ func (c *Coordinator) yield(ctx context.Context, e failover.Effect) {
 // client requests. Passive asynchronous standbys are skipped: no rule uses their results, and new connections would
 // dominate their traffic. c.mu must be held.
 func (c *Coordinator) checkNodes(time.Time) {
-	if c.opts.Reaches == nil || len(c.reg.Nodes) == 0 {
+	if c.opts.CheckReachable == nil || len(c.reg.Nodes) == 0 {
 		return
 	}
 	names := slices.Sorted(maps.Keys(c.reg.Nodes))
-	next, _ := slices.BinarySearch(names, c.nextChecked)
+	next, _ := slices.BinarySearch(names, c.nextNodeToCheck)
 	for range min(maxChecksPerRound, len(names)) {
 		name := names[next%len(names)]
 		if n := c.reg.Nodes[name]; !c.assignment.Load().IsPassive(n.UUID) {
-			c.workers.Go(func() { c.reach(c.ctx, name, n.Address, true) })
+			c.workers.Go(func() { c.checkReachability(c.ctx, name, n.Address, true) })
 		}
 		next++
 	}
-	c.nextChecked = names[next%len(names)]
+	c.nextNodeToCheck = names[next%len(names)]
 }
 
 // logEvent writes a log line on behalf of the rules.

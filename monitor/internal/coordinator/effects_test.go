@@ -23,20 +23,20 @@ func TestCheckNodes_BoundsChecksPerRound(t *testing.T) {
 	for _, nodes := range []int{1, maxChecksPerRound, maxChecksPerRound + 1, registry.MaxNodes} {
 		t.Run(fmt.Sprint(nodes), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				reg := &fakeStore{state: registryAt(1), leads: true}
-				reg.state.Nodes = map[string]registry.NodeEntry{}
+				store := &fakeStore{state: registryAt(1), isLeader: true}
+				store.state.Nodes = map[string]registry.NodeEntry{}
 				for i := range nodes {
 					name := fmt.Sprint("app", i)
-					reg.state.Nodes[name] = registry.NodeEntry{Name: name, UUID: protocol.UUID(name), Address: name + ":1"}
+					store.state.Nodes[name] = registry.NodeEntry{Name: name, UUID: protocol.UUID(name), Address: name + ":1"}
 				}
 				var mu sync.Mutex
 				checks := map[string]int{}
 				metrics, err := NewMetrics(prometheus.NewRegistry())
 				require.NoError(t, err)
 				c := New(Options{
-					Name: "m1", Membership: fakeMembership{}, Store: reg, Config: failover.DefaultConfig(),
+					Name: "m1", Membership: fakeMembership{}, Store: store, Config: failover.DefaultConfig(),
 					Dial: func(context.Context, string, string) (net.Conn, error) { return nil, net.ErrClosed },
-					Reaches: func(_ context.Context, address string, _ protocol.Settings) bool {
+					CheckReachable: func(_ context.Context, address string, _ protocol.Settings) bool {
 						mu.Lock()
 						defer mu.Unlock()
 						checks[address]++

@@ -41,13 +41,13 @@ func proposeVersions(t *testing.T, versions []protocol.Version) (wire.ProposalRe
 	for i, version := range versions {
 		changes = append(changes, protocol.ChangeInSync{Map: protocol.MapID(i), Version: version})
 	}
-	reg := &versionOneStore{fakeStore: fakeStore{state: registryAt(1)}}
-	c := New(Options{Store: reg, Membership: fakeMembership{}, Config: failover.DefaultConfig(), Log: zerolog.Nop()})
+	store := &versionOneStore{fakeStore: fakeStore{state: registryAt(1)}}
+	c := New(Options{Store: store, Membership: fakeMembership{}, Config: failover.DefaultConfig(), Log: zerolog.Nop()})
 	c.start(t.Context())
 	defer c.timer.Stop()
 	response, err := c.Propose(t.Context(),
 		&wire.Proposal{V: wire.Format, Cluster: "c", Change: changes[0], More: changes[1:]})
-	return response, int(reg.applied.Load()), err
+	return response, int(store.applied.Load()), err
 }
 
 func TestPropose_AppliesChangesIndependently(t *testing.T) {
@@ -84,7 +84,7 @@ func TestChangePrimary_ReturnsWhenStopped(t *testing.T) {
 		metrics, err := NewMetrics(prometheus.NewRegistry())
 		require.NoError(t, err)
 		c := New(Options{
-			Name: "m1", Membership: fakeMembership{}, Store: &fakeStore{state: registryAt(1), leads: true}, Config: failover.DefaultConfig(),
+			Name: "m1", Membership: fakeMembership{}, Store: &fakeStore{state: registryAt(1), isLeader: true}, Config: failover.DefaultConfig(),
 			Dial:       func(context.Context, string, string) (net.Conn, error) { return nil, errors.New("nobody is there") },
 			OnRegistry: func(registry.Registry) {}, DiskErr: func() error { return nil }, Metrics: metrics, Log: zerolog.Nop(),
 		})

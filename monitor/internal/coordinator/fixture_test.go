@@ -16,7 +16,7 @@ type fakeStore struct {
 	mu          sync.Mutex // guards the fields below
 	otherLeader string     // the leader, if it is another monitor
 	state       registry.Registry
-	leads       bool
+	isLeader    bool
 }
 
 func (f *fakeStore) State() registry.Registry {
@@ -28,7 +28,7 @@ func (f *fakeStore) State() registry.Registry {
 func (f *fakeStore) IsLeader() bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	return f.leads
+	return f.isLeader
 }
 
 func (f *fakeStore) LeaderName() string {
@@ -46,7 +46,7 @@ func (f *fakeStore) setLeader(other string) {
 func (f *fakeStore) catchUp(epoch protocol.Epoch) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.state, f.leads = registryAt(epoch), true
+	f.state, f.isLeader = registryAt(epoch), true
 }
 
 func (f *fakeStore) Apply(context.Context, registry.Command) (registry.Registry, error) {
@@ -68,17 +68,17 @@ func (fakeMembership) Statuses(leader string) []wire.MonitorStatus {
 
 func (fakeMembership) Addresses() []string { return nil }
 
-func (fakeMembership) UnreachedBy(string) map[string]protocol.Incarnation { return nil }
+func (fakeMembership) UnreachableFrom(string) map[string]protocol.Incarnation { return nil }
 
 func (fakeMembership) IsVoter() bool { return true }
 
-func (fakeMembership) CheckInBucket() error { return nil }
+func (fakeMembership) CheckListedByWitness() error { return nil }
 
 func (fakeMembership) WitnessStatus() (wire.MonitorStatus, bool) { return wire.MonitorStatus{}, false }
 
 func (fakeMembership) CheckJoined() error { return nil }
 
-func (fakeMembership) CheckCanStore(string) error { return nil }
+func (fakeMembership) CheckCanCommit(string) error { return nil }
 
 func (fakeMembership) QueryHeartbeatAges(context.Context, func(string, map[string]time.Duration)) {}
 

@@ -14,9 +14,9 @@ import (
 
 // Metrics holds a monitor's failover and member replacement metrics.
 type Metrics struct {
-	failovers *prometheus.CounterVec
-	replaced  prometheus.Counter
-	durations *prometheus.HistogramVec
+	failovers    *prometheus.CounterVec
+	replacements prometheus.Counter
+	durations    *prometheus.HistogramVec
 }
 
 // NewMetrics creates the metrics and registers them with reg.
@@ -25,7 +25,7 @@ func NewMetrics(reg prometheus.Registerer) (*Metrics, error) {
 		failovers: prometheus.NewCounterVec(prometheus.CounterOpts{
 			Name: "understudy_failovers_total", Help: "Primary changes initiated by this monitor.",
 		}, []string{"reason", "result"}),
-		replaced: prometheus.NewCounter(prometheus.CounterOpts{
+		replacements: prometheus.NewCounter(prometheus.CounterOpts{
 			Name: "understudy_member_replacements_total", Help: "Members that this monitor replaced or removed.",
 		}),
 		durations: prometheus.NewHistogramVec(prometheus.HistogramOpts{
@@ -38,7 +38,7 @@ func NewMetrics(reg prometheus.Registerer) (*Metrics, error) {
 		m.failovers.WithLabelValues(reason, "complete")
 	}
 	m.failovers.WithLabelValues("planned", "aborted")
-	return m, errors.Join(reg.Register(m.failovers), reg.Register(m.replaced), reg.Register(m.durations))
+	return m, errors.Join(reg.Register(m.failovers), reg.Register(m.replacements), reg.Register(m.durations))
 }
 
 // failoverReasons lists the causes of a primary change. Each counter is initialized on startup, so that its first
@@ -61,7 +61,7 @@ func (m *Metrics) observeFirstResponse(f failover.Failover) {
 	m.durations.WithLabelValues(f.Kind, "first_answer").Observe(f.Timeline()["first_answer"] / 1000)
 }
 
-func (m *Metrics) countReplacement() { m.replaced.Inc() }
+func (m *Metrics) countReplacement() { m.replacements.Inc() }
 
 func (m *Metrics) countAbort() { m.failovers.WithLabelValues("planned", "aborted").Inc() }
 
@@ -153,12 +153,12 @@ func (s *statusCollector) Collect(out chan<- prometheus.Metric) {
 	sc.gauge("failover_paused", boolValue(status.Settings.Paused))
 	sc.gauge("wanted_copies", float64(status.Settings.ReplicationFactor))
 	sc.gauge("min_copies", float64(status.Settings.MinReplicas))
-	sc.gauge("differing_views", float64(len(status.Differences())))
-	if status.KnowsBackups() {
+	sc.gauge("differing_views", float64(len(status.Disagreements())))
+	if status.TracksBackups() {
 		sc.gauge("last_backup_timestamp_seconds", float64(max(0, status.LastBackup.Unix())))
 	}
-	addressRisk := diagnose.Check(status, time.Now()).Has(diagnose.VIPDown, diagnose.VIPAtRisk)
-	sc.gauge("virtual_address_at_risk", boolValue(addressRisk))
+	vipAtRisk := diagnose.Check(status, time.Now()).Has(diagnose.VIPDown, diagnose.VIPAtRisk)
+	sc.gauge("virtual_address_at_risk", boolValue(vipAtRisk))
 	if len(status.Maps) == 0 { // No node has joined, or the registry was lost. Alerts still need a series.
 		sc.gauge("has_primary", 0, protocol.DefaultMapName)
 		sc.gauge("failover_possible", 0, protocol.DefaultMapName)
@@ -181,7 +181,7 @@ func (s scrape) collectNode(n wire.NodeStatus) {
 		s.gauge("node_state", boolValue(n.State == st), n.Name, string(st))
 	}
 	s.gauge("node_maintenance", boolValue(n.Maintenance), n.Name)
-	s.gauge("node_closed", boolValue(n.Closed != ""), n.Name)
+	s.gauge("node_closed", boolValue(n.UnreachableReason != ""), n.Name)
 	if n.HeartbeatAgeMS >= 0 {
 		s.gauge("heartbeat_age_seconds", float64(n.HeartbeatAgeMS)/1000, n.Name)
 		s.gauge("clock_skew_seconds", float64(n.ClockSkewMS)/1000, n.Name)

@@ -47,26 +47,26 @@ func TestPush_SendsOnlyLatestStateToBusyNode(t *testing.T) {
 				fmt.Fprintf(conn, "HTTP/1.1 200 OK\r\nContent-Length: %d\r\n\r\n%s", len(hb), hb)
 			}
 		}
-		reg := &fakeStore{state: registryAt(1), leads: true}
-		reg.state.Nodes = map[string]registry.NodeEntry{"app1": node}
+		store := &fakeStore{state: registryAt(1), isLeader: true}
+		store.state.Nodes = map[string]registry.NodeEntry{"app1": node}
 		metrics, err := NewMetrics(prometheus.NewRegistry())
 		require.NoError(t, err)
 		c := New(Options{
-			Name: "m1", Membership: fakeMembership{}, Store: reg, Config: failover.DefaultConfig(),
+			Name: "m1", Membership: fakeMembership{}, Store: store, Config: failover.DefaultConfig(),
 			Dial: func(context.Context, string, string) (net.Conn, error) {
-				here, there := net.Pipe()
-				go serve(there)
-				return here, nil
+				client, server := net.Pipe()
+				go serve(server)
+				return client, nil
 			},
 			OnRegistry: func(registry.Registry) {}, DiskErr: func() error { return nil }, Metrics: metrics, Log: zerolog.Nop(),
 		})
 		c.start(t.Context())
 		for epoch := protocol.Epoch(2); epoch <= 50; epoch++ {
 			time.Sleep(time.Millisecond)
-			reg.catchUp(epoch)
-			reg.mu.Lock()
-			reg.state.Nodes = map[string]registry.NodeEntry{"app1": node}
-			reg.mu.Unlock()
+			store.catchUp(epoch)
+			store.mu.Lock()
+			store.state.Nodes = map[string]registry.NodeEntry{"app1": node}
+			store.mu.Unlock()
 			c.RegistryChanged()
 			c.step(func(time.Time) {})
 		}
@@ -103,15 +103,15 @@ func TestPush_PrefersNotifyWithManyMaps(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				node := registry.NodeEntry{Name: "app1", UUID: "u1", Incarnation: protocol.Incarnation{Count: 1, Nonce: "b"}, Address: "app1:1"}
-				reg := &fakeStore{state: registryAt(1), leads: true}
-				reg.state.Nodes = map[string]registry.NodeEntry{"app1": node}
+				store := &fakeStore{state: registryAt(1), isLeader: true}
+				store.state.Nodes = map[string]registry.NodeEntry{"app1": node}
 				for id := range tc.maps {
-					reg.state.Maps[id] = protocol.MapConfig{Map: id}
+					store.state.Maps[id] = protocol.MapConfig{Map: id}
 				}
 				metrics, err := NewMetrics(prometheus.NewRegistry())
 				require.NoError(t, err)
 				c := New(Options{
-					Name: "m1", Membership: fakeMembership{}, Store: reg, Config: failover.DefaultConfig(),
+					Name: "m1", Membership: fakeMembership{}, Store: store, Config: failover.DefaultConfig(),
 					OnRegistry: func(registry.Registry) {}, DiskErr: func() error { return nil }, Metrics: metrics, Log: zerolog.Nop(),
 				})
 				var paths []string
@@ -147,15 +147,15 @@ type roundTrip func(*http.Request) (*http.Response, error)
 func (r roundTrip) RoundTrip(req *http.Request) (*http.Response, error) { return r(req) }
 
 // A brief probe does not carry this monitor's address, so a push must follow in case the node does not know it.
-func TestPush_FollowsSuccessfulBriefProbe(t *testing.T) {
+func TestPush_FollowsProbeWithoutAssignment(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		node := registry.NodeEntry{Name: "app1", UUID: "u1", Incarnation: protocol.Incarnation{Count: 1, Nonce: "b"}, Address: "app1:1"}
-		reg := &fakeStore{state: registryAt(1), leads: true}
-		reg.state.Nodes = map[string]registry.NodeEntry{"app1": node}
+		store := &fakeStore{state: registryAt(1), isLeader: true}
+		store.state.Nodes = map[string]registry.NodeEntry{"app1": node}
 		metrics, err := NewMetrics(prometheus.NewRegistry())
 		require.NoError(t, err)
 		c := New(Options{
-			Name: "m1", Membership: fakeMembership{}, Store: reg, Config: failover.DefaultConfig(),
+			Name: "m1", Membership: fakeMembership{}, Store: store, Config: failover.DefaultConfig(),
 			OnRegistry: func(registry.Registry) {}, DiskErr: func() error { return nil }, Metrics: metrics, Log: zerolog.Nop(),
 		})
 		var paths []string

@@ -45,8 +45,8 @@ func (r *currentRoute) equal(o *currentRoute) bool {
 // route. Route does not block.
 func (c *Coordinator) Route(id protocol.MapID) (reroute.Route, <-chan struct{}) {
 	current := c.published.Load()
-	if v := current.routes[id]; v != nil {
-		return v.Route, v.changed
+	if route := current.routes[id]; route != nil {
+		return route.Route, route.changed
 	}
 	return reroute.Route{}, current.changed
 }
@@ -89,16 +89,16 @@ func (c *Coordinator) publish() {
 		})
 	}
 	// Every route embeds the node and monitor lists, so a change to either invalidates all routes.
-	moved := !slices.Equal(next.nodes, last.nodes) || !slices.Equal(next.monitors, last.monitors)
+	topologyChanged := !slices.Equal(next.nodes, last.nodes) || !slices.Equal(next.monitors, last.monitors)
 	for _, id := range last.mapOrder(c.reg) {
-		v, before := next.routeOf(c.reg.Maps[id], nodes), last.routes[id]
-		if before != nil && !moved && v.equal(before) {
-			v = before
+		route, before := next.buildRoute(c.reg.Maps[id], nodes), last.routes[id]
+		if before != nil && !topologyChanged && route.equal(before) {
+			route = before
 		} else {
-			v.changed = make(chan struct{})
+			route.changed = make(chan struct{})
 		}
-		next.routes[id] = v
-		next.primaries = append(next.primaries, v.Primary)
+		next.routes[id] = route
+		next.primaries = append(next.primaries, route.Primary)
 	}
 	protocol.SortMaps(next.primaries, func(p wire.PrimaryEvent) string { return p.MapName })
 
@@ -120,8 +120,8 @@ func (c *Coordinator) publish() {
 	}
 }
 
-// publishEnd wakes the callers of Latest one last time. c.mu must be held.
-func (c *Coordinator) publishEnd() {
+// publishFinal wakes the callers of Latest one last time. c.mu must be held.
+func (c *Coordinator) publishFinal() {
 	last := c.published.Load()
 	next := *last
 	next.eventsChanged = nil
@@ -154,35 +154,35 @@ func (s *snapshot) mapOrder(reg registry.Registry) []protocol.MapID {
 	return ids
 }
 
-// routeOf combines a map's configuration with the node reports to determine whether the primary is serving, which
+// buildRoute combines a map's configuration with the node reports to determine whether the primary is serving, which
 // in-sync standbys are up, and which standby is best for reads.
-func (s *snapshot) routeOf(cfg protocol.MapConfig, nodes []failover.NodeState) *currentRoute {
-	v := &currentRoute{Route: reroute.RouteOf(s.cluster, cfg, s.nodes, s.monitors)}
+func (s *snapshot) buildRoute(cfg protocol.MapConfig, nodes []failover.NodeState) *currentRoute {
+	route := &currentRoute{Route: reroute.NewRoute(s.cluster, cfg, s.nodes, s.monitors)}
 	var standby *failover.NodeState
 	for i := range nodes {
 		n := &nodes[i]
 		report := n.Report.Map(cfg.Map)
-		at := reroute.Target{Name: n.Entry.Name, Address: n.Entry.Address, Epoch: cfg.Epoch}
+		target := reroute.Target{Name: n.Entry.Name, Address: n.Entry.Address, Epoch: cfg.Epoch}
 		switch {
 		case n.Entry.UUID == cfg.Primary.UUID:
-			v.Primary.Serving = serves(cfg, n)
+			route.Primary.Serving = isServing(cfg, n)
 			continue
 		case n.Down || n.LastContact.IsZero():
 			continue
 		case !cfg.IsInSync(n.Entry.UUID) && (!cfg.IsMember(n.Entry.UUID) || report.Position.Seq == 0):
 			continue // Spares and new members have no replica, and a removed node's replica is stale.
 		case standby == nil || isBetterStandby(cfg, n, standby):
-			v.Standby, standby = at, n
+			route.Standby, standby = target, n
 		}
 		if cfg.IsInSync(n.Entry.UUID) && !cfg.IsLeaving(n.Entry.UUID) {
-			v.InSync = append(v.InSync, at)
+			route.InSync = append(route.InSync, target)
 		}
 	}
-	return v
+	return route
 }
 
-// serves reports whether the primary of cfg, which runs on n, is known to be serving.
-func serves(cfg protocol.MapConfig, n *failover.NodeState) bool {
+// isServing reports whether the primary of cfg, which runs on n, is known to be serving.
+func isServing(cfg protocol.MapConfig, n *failover.NodeState) bool {
 	report := n.Report.Map(cfg.Map)
 	return n.Entry.Incarnation == cfg.Primary.Incarnation && report.Serving && report.Epoch == cfg.Epoch && !n.Down && n.UnreachableReason == ""
 }

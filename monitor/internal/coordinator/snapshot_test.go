@@ -19,7 +19,7 @@ import (
 )
 
 func TestLatest_SignalsEachChangeOnce(t *testing.T) {
-	reg := &fakeStore{state: registryAt(29), leads: true}
+	reg := &fakeStore{state: registryAt(29), isLeader: true}
 	metrics, err := NewMetrics(prometheus.NewRegistry())
 	require.NoError(t, err)
 	c := New(Options{
@@ -28,8 +28,8 @@ func TestLatest_SignalsEachChangeOnce(t *testing.T) {
 	})
 	_, _, changed := c.Latest()
 	ctx, cancel := context.WithCancel(t.Context())
-	var running sync.WaitGroup
-	running.Go(func() { require.NoError(t, c.Run(ctx)) })
+	var wg sync.WaitGroup
+	wg.Go(func() { require.NoError(t, c.Run(ctx)) })
 	requireChange(t, changed)
 
 	primaries, history, changed := c.Latest()
@@ -56,7 +56,7 @@ func TestLatest_SignalsEachChangeOnce(t *testing.T) {
 	require.EqualValues(t, 7, history[0].ID)
 
 	cancel()
-	running.Wait()
+	wg.Wait()
 	requireChange(t, changed)
 	primaries, _, changed = c.Latest()
 	require.EqualValues(t, 29, primaries[0].Epoch)
@@ -83,7 +83,7 @@ func TestRoute_IsPublishedPerMap(t *testing.T) {
 	metrics, err := NewMetrics(prometheus.NewRegistry())
 	require.NoError(t, err)
 	c := New(Options{
-		Name: "m1", Membership: fakeMembership{}, Store: &fakeStore{state: reg, leads: true}, Config: failover.DefaultConfig(), Dial: new(net.Dialer).DialContext,
+		Name: "m1", Membership: fakeMembership{}, Store: &fakeStore{state: reg, isLeader: true}, Config: failover.DefaultConfig(), Dial: new(net.Dialer).DialContext,
 		OnRegistry: func(registry.Registry) {}, DiskErr: func() error { return nil }, Metrics: metrics, Log: zerolog.Nop(),
 	})
 	c.reg, c.rules = reg, failover.New(c.opts.Config, reg, time.Now())

@@ -16,9 +16,9 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// clusterUnknown is the error text for a map that is missing from possibly stale state. Responding "no such map" would
+// stateNotLoaded is the error text for a map that is missing from possibly stale state. Responding "no such map" would
 // be incorrect if the map has been created since.
-const clusterUnknown = "this monitor has not loaded the cluster state yet: retry shortly"
+const stateNotLoaded = "this monitor has not loaded the cluster state yet: retry shortly"
 
 // missingMapError returns the error for a name that is absent from an up-to-date registry. A registry that has never
 // had a primary may be the replacement for a lost registry, and the nodes may still be serving the map, so clients must
@@ -39,7 +39,7 @@ func (c *Coordinator) Cluster() wire.Cluster {
 	// Once the coordinator has stopped, only the monitors are listed.
 	_ = c.submitFresh(func(now time.Time) {
 		c.preparePredictions(leader)
-		if c.catchingUp || (leader == c.opts.Name && !c.leading) {
+		if c.catchingUp || (leader == c.opts.Name && !c.isLeader) {
 			leader = ""
 		}
 		out.Cluster, out.Settings, out.FeatureLevel = c.reg.Cluster, c.reg.Settings, c.reg.FeatureLevel
@@ -52,13 +52,13 @@ func (c *Coordinator) Cluster() wire.Cluster {
 		for _, n := range s.nodes {
 			out.Nodes = append(out.Nodes, s.nodeStatus(n))
 		}
-		out.Rejected, out.Unanswered = s.rejected(), s.unanswered(c.opts.Name)
+		out.Rejected, out.ConnectWarning = s.rejected(), s.connectWarning(c.opts.Name)
 	})
 	protocol.SortMaps(out.Maps, func(m wire.MapStatus) string { return m.Name })
-	out.Leader, out.Unknown = leader, problem.Text(c.opts.Membership.CheckJoined())
+	out.Leader, out.NotJoinedReason = leader, problem.Text(c.opts.Membership.CheckJoined())
 	out.Monitors = c.monitorStatuses(leader)
 	for i := range out.Maps {
-		c.limitFailover(&out.Maps[i], out.Monitors)
+		c.applyMachineLossCheck(&out.Maps[i], out.Monitors)
 	}
 	return out
 }
@@ -66,15 +66,15 @@ func (c *Coordinator) Cluster() wire.Cluster {
 // monitorStatuses returns the status of each monitor, followed by the witness if there is one.
 func (c *Coordinator) monitorStatuses(leader string) []wire.MonitorStatus {
 	statuses := c.opts.Membership.Statuses(leader)
-	if bucket, ok := c.opts.Membership.WitnessStatus(); ok {
-		return append(statuses, bucket)
+	if witness, ok := c.opts.Membership.WitnessStatus(); ok {
+		return append(statuses, witness)
 	}
 	return statuses
 }
 
-// limitFailover marks failover as impossible if it would not survive the loss of the primary's whole machine. The rules
-// cannot detect this, because they predict what the current monitors would decide.
-func (c *Coordinator) limitFailover(m *wire.MapStatus, monitors []wire.MonitorStatus) {
+// applyMachineLossCheck marks failover as impossible if it would not survive the loss of the primary's whole machine.
+// The rules cannot detect this, because they predict what the current monitors would decide.
+func (c *Coordinator) applyMachineLossCheck(m *wire.MapStatus, monitors []wire.MonitorStatus) {
 	err := diagnose.CheckMachineLoss(monitors, c.opts.Store.State().Nodes[m.Primary].Address)
 	if f := &m.Failover; err != nil && f.Candidate != "" {
 		f.Possible = false
@@ -88,11 +88,11 @@ func (c *Coordinator) limitFailover(m *wire.MapStatus, monitors []wire.MonitorSt
 func (c *Coordinator) MapStatus(name string) (status wire.MapStatus, err error) {
 	var rejection error
 	err = c.submitFresh(func(now time.Time) {
-		switch cfg, missing := c.reg.MapByName(name); {
-		case missing == nil:
+		switch cfg, lookupErr := c.reg.MapByName(name); {
+		case lookupErr == nil:
 			status = c.status(now).mapStatus(cfg.Map)
 		case c.catchingUp || c.reg.Cluster == "":
-			rejection = problem.Errorf(problem.NoLeader, "%s", clusterUnknown)
+			rejection = problem.Errorf(problem.NoLeader, "%s", stateNotLoaded)
 		default:
 			rejection = missingMapError(c.reg, name)
 		}
@@ -100,7 +100,7 @@ func (c *Coordinator) MapStatus(name string) (status wire.MapStatus, err error) 
 	if err == nil && rejection != nil {
 		err = rejection
 	}
-	c.limitFailover(&status, c.monitorStatuses(""))
+	c.applyMachineLossCheck(&status, c.monitorStatuses(""))
 	return status, err
 }
 
@@ -108,17 +108,17 @@ func (c *Coordinator) MapStatus(name string) (status wire.MapStatus, err error) 
 func (c *Coordinator) Evidence() (wire.Evidence, error) {
 	var out wire.Evidence
 	err := c.submitFresh(func(now time.Time) {
-		out = wire.Evidence{Cluster: c.reg.Cluster, Heard: evidenceOf(c.rules.Evidence(now))}
+		out = wire.Evidence{Cluster: c.reg.Cluster, Reports: toWireEvidence(c.rules.Evidence(now))}
 	})
 	return out, err
 }
 
-func evidenceOf(evidence []failover.NodeEvidence) []wire.NodeEvidence {
+func toWireEvidence(evidence []failover.NodeEvidence) []wire.NodeEvidence {
 	out := make([]wire.NodeEvidence, 0, len(evidence))
 	for _, h := range evidence {
 		w := wire.NodeEvidence{
 			Name: h.Name, UUID: h.UUID, Address: h.Address, Cluster: h.Cluster, State: h.State,
-			AgoMS: h.Age.Milliseconds(), Running: h.Running, Why: h.Rejection, Maps: append([]protocol.MapReport{}, h.Maps...),
+			AgeMS: h.Age.Milliseconds(), Running: h.Running, Rejection: h.Rejection, Maps: append([]protocol.MapReport{}, h.Maps...),
 		}
 		protocol.SortMaps(w.Maps, func(m protocol.MapReport) string { return m.Name })
 		out = append(out, w)
@@ -129,37 +129,37 @@ func evidenceOf(evidence []failover.NodeEvidence) []wire.NodeEvidence {
 // Explain reports, for each map, which nodes are eligible for promotion and what would happen if the primary failed
 // now.
 func (c *Coordinator) Explain() (wire.Explain, error) {
-	out := wire.Explain{Maps: []wire.Explanation{}, Unknown: problem.Text(c.opts.Membership.CheckJoined())}
+	out := wire.Explain{Maps: []wire.Explanation{}, NotJoinedReason: problem.Text(c.opts.Membership.CheckJoined())}
 	leader := c.opts.Store.LeaderName()
 	err := c.submitFresh(func(now time.Time) {
 		c.preparePredictions(leader)
-		out.Cluster, out.Paused, out.Leads = c.reg.Cluster, c.reg.Settings.Paused, c.leading
+		out.Cluster, out.Paused, out.IsLeader = c.reg.Cluster, c.reg.Settings.Paused, c.isLeader
 		for id := range c.reg.Maps {
-			out.Maps = append(out.Maps, explanation(c.reg.Maps[id], c.rules.Explain(id, now)))
+			out.Maps = append(out.Maps, toWireExplanation(c.reg.Maps[id], c.rules.Explain(id, now)))
 		}
 	})
 	monitors := c.monitorStatuses(leader)
 	for i, m := range out.Maps {
-		died := &out.Maps[i].IfPrimaryDied
-		status := wire.MapStatus{Primary: m.Primary, Failover: wire.FailoverStatus{Candidate: died.Candidate}}
-		c.limitFailover(&status, monitors)
-		died.Reason = cmp.Or(died.Reason, status.Failover.Reason)
+		prediction := &out.Maps[i].Prediction
+		status := wire.MapStatus{Primary: m.Primary, Failover: wire.FailoverStatus{Candidate: prediction.Candidate}}
+		c.applyMachineLossCheck(&status, monitors)
+		prediction.Reason = cmp.Or(prediction.Reason, status.Failover.Reason)
 	}
 	protocol.SortMaps(out.Maps, func(m wire.Explanation) string { return m.Name })
 	return out, err
 }
 
-func explanation(cfg protocol.MapConfig, x failover.Explanation) wire.Explanation {
+func toWireExplanation(cfg protocol.MapConfig, x failover.Explanation) wire.Explanation {
 	out := wire.Explanation{
-		Map: cfg.Map, Name: cfg.Name, Primary: x.Primary, Rule: x.Rule, When: x.When, Does: x.Do,
-		IfPrimaryDied: wire.IfPrimaryDied{
+		Map: cfg.Map, Name: cfg.Name, Primary: x.Primary, Rule: x.Rule, Condition: x.When, Action: x.Do,
+		Prediction: wire.FailoverPrediction{
 			Candidate: x.Candidate, Reason: x.Reason, Loss: x.Loss,
-			CrashedMS: x.CrashFailoverTime.Milliseconds(), SilentMS: x.TimeoutFailoverTime.Milliseconds(),
+			CrashFailoverMS: x.CrashFailoverTime.Milliseconds(), HangFailoverMS: x.TimeoutFailoverTime.Milliseconds(),
 		},
 		Nodes: []wire.NodePrediction{},
 	}
 	for _, n := range x.Nodes {
-		out.Nodes = append(out.Nodes, wire.NodePrediction{Name: n.Name, InSync: n.InSync, CanBePromoted: n.Promotable, Why: n.Reason})
+		out.Nodes = append(out.Nodes, wire.NodePrediction{Name: n.Name, InSync: n.InSync, CanBePromoted: n.Promotable, Reason: n.Reason})
 	}
 	return out
 }
@@ -178,9 +178,9 @@ func (c *Coordinator) HeartbeatAges() map[string]int64 {
 	return evidence
 }
 
-// Unreached returns the incarnations that this monitor considers down or unreachable, keyed by node name. The result is
-// empty once the coordinator has stopped.
-func (c *Coordinator) Unreached() (incarnations map[string]protocol.Incarnation) {
+// UnreachableNodes returns the incarnations that this monitor considers down or unreachable, keyed by node name. The
+// result is empty once the coordinator has stopped.
+func (c *Coordinator) UnreachableNodes() (incarnations map[string]protocol.Incarnation) {
 	_ = c.submitFresh(func(time.Time) { incarnations = c.rules.UnreachableNodes() })
 	return incarnations
 }
@@ -188,7 +188,7 @@ func (c *Coordinator) Unreached() (incarnations map[string]protocol.Incarnation)
 // preparePredictions gives the rules the monitor state that failover prediction depends on. c.mu must be held.
 func (c *Coordinator) preparePredictions(leader string) {
 	c.rules.SetRegistryError(c.checkCanCommit(leader))
-	c.rules.SetUnreachableFromLeader(c.opts.Membership.UnreachedBy(leader))
+	c.rules.SetUnreachableFromLeader(c.opts.Membership.UnreachableFrom(leader))
 }
 
 // Ready returns an error if this monitor is not ready. It backs /readyz.
@@ -212,7 +212,7 @@ func (c *Coordinator) Ready() error {
 	case !c.opts.Membership.IsVoter(): // A rolling restart must wait until this monitor counts toward the quorum.
 		return errors.New("this monitor is not a voter yet: the leader is still adding it")
 	}
-	return c.opts.Membership.CheckInBucket()
+	return c.opts.Membership.CheckListedByWitness()
 }
 
 // checkCanCommit returns an error if the registry cannot currently commit changes. leader is the leader's name as known
@@ -221,10 +221,10 @@ func (c *Coordinator) checkCanCommit(leader string) error {
 	if err := c.opts.Membership.CheckJoined(); err != nil {
 		return err
 	}
-	if err := c.opts.Membership.CheckCanStore(leader); err != nil {
+	if err := c.opts.Membership.CheckCanCommit(leader); err != nil {
 		return err
 	}
-	if leader == "" || (leader == c.opts.Name && !c.leading) {
+	if leader == "" || (leader == c.opts.Name && !c.isLeader) {
 		return errors.New(c.opts.Name +
 			" has no leader: check that a quorum of monitors is running, connected and has free disk space")
 	}
@@ -238,7 +238,7 @@ func (c *Coordinator) MapNamed(name string) (protocol.MapID, error) {
 		return cfg.Map, cfg.CheckVisible()
 	}
 	if !c.storeIsCurrent() {
-		return 0, problem.Errorf(problem.NoLeader, "%s", clusterUnknown)
+		return 0, problem.Errorf(problem.NoLeader, "%s", stateNotLoaded)
 	}
 	reg := c.opts.Store.State() // The store may have caught up since the first lookup.
 	cfg, err := reg.MapByName(name)
@@ -275,7 +275,7 @@ func (c *Coordinator) Users() wire.Users {
 	reg := c.opts.Store.State()
 	out := wire.Users{Users: []wire.UserStatus{}}
 	for _, u := range reg.Users.List {
-		status := wire.UserStatus{UserRequest: wire.UserRequest{Name: u.Name, Can: u.Permission}, Passwords: len(u.Passwords)}
+		status := wire.UserStatus{UserRequest: wire.UserRequest{Name: u.Name, Permission: u.Permission}, Passwords: len(u.Passwords)}
 		if u.Map != nil {
 			status.Map = reg.Maps[*u.Map].Name
 			if status.Map == "" {
@@ -303,43 +303,43 @@ func (c *Coordinator) status(now time.Time) status {
 
 func (s status) mapStatus(id protocol.MapID) wire.MapStatus {
 	cfg := s.reg.Maps[id]
-	names := func(us []protocol.UUID) []string {
-		out := make([]string, 0, len(us))
-		for _, u := range us {
+	names := func(uuids []protocol.UUID) []string {
+		out := make([]string, 0, len(uuids))
+		for _, u := range uuids {
 			out = append(out, s.reg.NodeName(u))
 		}
 		slices.Sort(out)
 		return out
 	}
 	prediction := s.rules.Prediction(id, s.now)
-	v := wire.MapStatus{
+	out := wire.MapStatus{
 		Map: id, Name: cfg.Name, Hidden: cfg.Hidden, Epoch: cfg.Epoch, Version: cfg.Version,
 		InSync: names(cfg.InSync), Leaving: names(cfg.Leaving), Members: names(cfg.Members), Spares: s.spares(id),
 		Failover: wire.FailoverStatus{
 			Possible: prediction.Candidate != "", Candidate: prediction.Candidate, Reason: prediction.Reason, Loss: prediction.Loss,
-			CrashedMS: prediction.CrashFailoverTime.Milliseconds(), SilentMS: prediction.TimeoutFailoverTime.Milliseconds(),
+			CrashFailoverMS: prediction.CrashFailoverTime.Milliseconds(), HangFailoverMS: prediction.TimeoutFailoverTime.Milliseconds(),
 		},
 	}
 	if cfg.Epoch == 0 { // The map has never had a primary.
-		return v
+		return out
 	}
-	v.Primary = s.reg.NodeName(cfg.Primary.UUID)
-	v.Serving = s.isServed(cfg)
-	if hb := s.heartbeats[v.Primary]; hb != nil {
+	out.Primary = s.reg.NodeName(cfg.Primary.UUID)
+	out.Serving = s.isPrimaryServing(cfg)
+	if hb := s.heartbeats[out.Primary]; hb != nil {
 		report := hb.message.Map(id)
-		v.Size = wire.MapSize{Keys: report.Keys, Bytes: report.Bytes, Writes: report.Position.Seq}
+		out.Size = wire.MapSize{Keys: report.Keys, Bytes: report.Bytes, Writes: report.Position.Seq}
 	}
-	return v
+	return out
 }
 
-// isServed reports whether the primary of cfg is known to be serving.
-func (s status) isServed(cfg protocol.MapConfig) bool {
+// isPrimaryServing reports whether the primary of cfg is known to be serving.
+func (s status) isPrimaryServing(cfg protocol.MapConfig) bool {
 	i := slices.IndexFunc(s.nodes, func(n failover.NodeState) bool { return n.Entry.UUID == cfg.Primary.UUID })
-	return i >= 0 && serves(cfg, &s.nodes[i])
+	return i >= 0 && isServing(cfg, &s.nodes[i])
 }
 
-// unanswered returns [wire.Cluster.Unanswered] for the named monitor.
-func (s status) unanswered(monitor string) string {
+// connectWarning returns [wire.Cluster.ConnectWarning] for the named monitor.
+func (s status) connectWarning(monitor string) string {
 	var nodes []string
 	for _, n := range s.nodes {
 		if n.ConnectFailed {
@@ -358,57 +358,57 @@ func (s status) spares(id protocol.MapID) []string {
 }
 
 func (s status) nodeStatus(n failover.NodeState) wire.NodeStatus {
-	v := wire.NodeStatus{
-		Name:           n.Entry.Name,
-		UUID:           n.Entry.UUID,
-		Incarnation:    n.Entry.Incarnation,
-		Address:        n.Entry.Address,
-		Program:        n.Entry.Build,
-		State:          n.Report.State,
-		Maintenance:    n.Entry.Maintenance,
-		Removed:        n.Entry.Removed,
-		Closed:         n.UnreachableReason,
-		HeartbeatAgeMS: -1,
-		Maps:           []wire.NodeMapStatus{},
-		Sees:           map[string]string{},
+	out := wire.NodeStatus{
+		Name:              n.Entry.Name,
+		UUID:              n.Entry.UUID,
+		Incarnation:       n.Entry.Incarnation,
+		Address:           n.Entry.Address,
+		Program:           n.Entry.Build,
+		State:             n.Report.State,
+		Maintenance:       n.Entry.Maintenance,
+		Removed:           n.Entry.Removed,
+		UnreachableReason: n.UnreachableReason,
+		HeartbeatAgeMS:    -1,
+		Maps:              []wire.NodeMapStatus{},
+		PeerStatus:        map[string]string{},
 	}
-	v.Async = n.Entry.Async || n.Report.Async
-	if v.Async && !n.Entry.Async {
+	out.Async = n.Entry.Async || n.Report.Async
+	if out.Async && !n.Entry.Async {
 		if err := s.reg.CheckAsyncStandby(n.Entry.Name); err != nil {
-			v.NotFollowing = err.Error()
+			out.AsyncRejection = err.Error()
 		}
 	}
 	if n.Down || n.LastContact.IsZero() {
-		v.State = protocol.StateUnreachable
+		out.State = protocol.StateUnreachable
 	}
 	if !n.LastContact.IsZero() {
-		v.HeartbeatAgeMS = s.now.Sub(n.LastContact).Milliseconds()
+		out.HeartbeatAgeMS = s.now.Sub(n.LastContact).Milliseconds()
 	}
 	hb := s.heartbeats[n.Entry.Name]
 	if hb == nil || hb.message.Incarnation != n.Entry.Incarnation {
-		return v
+		return out
 	}
-	v.Disk, v.ClockSkewMS, v.Monitors = hb.message.Disk, hb.skew.Milliseconds(), hb.message.Monitors
-	v.Encryption, v.AllowKill = hb.message.Encryption, hb.message.AllowKill
-	v.Heartbeats, v.Requests = hb.count, hb.message.Requests
-	v.VIP, v.Memory = hb.message.VIP, hb.message.Memory
-	if v.State == protocol.StateUnreachable {
-		v.VIP.State = protocol.VIPAbsent // The node's last report is stale.
+	out.Disk, out.ClockSkewMS, out.Monitors = hb.message.Disk, hb.skew.Milliseconds(), hb.message.Monitors
+	out.Encryption, out.AllowKill = hb.message.Encryption, hb.message.AllowKill
+	out.Heartbeats, out.Requests = hb.count, hb.message.Requests
+	out.VIP, out.Memory = hb.message.VIP, hb.message.Memory
+	if out.State == protocol.StateUnreachable {
+		out.VIP.State = protocol.VIPAbsent // The node's last report is stale.
 	}
-	if hb.message.Sees != nil {
-		v.Sees = hb.message.Sees
+	if hb.message.PeerStatus != nil {
+		out.PeerStatus = hb.message.PeerStatus
 	}
 	for _, report := range hb.message.Maps {
-		v.Maps = append(v.Maps, s.nodeMapStatus(n, report))
+		out.Maps = append(out.Maps, s.nodeMapStatus(n, report))
 	}
-	protocol.SortMaps(v.Maps, func(m wire.NodeMapStatus) string { return m.Name })
-	return v
+	protocol.SortMaps(out.Maps, func(m wire.NodeMapStatus) string { return m.Name })
+	return out
 }
 
 // nodeMapStatus returns the status of a node's replica of one map. The rules track the lag of replicas that are
 // catching up. For all others, it is computed from the node's and the primary's heartbeats.
 func (s status) nodeMapStatus(n failover.NodeState, report protocol.MapReport) wire.NodeMapStatus {
-	v := wire.NodeMapStatus{
+	out := wire.NodeMapStatus{
 		Map:      report.Map,
 		Name:     report.Name,
 		Role:     report.Role,
@@ -418,38 +418,38 @@ func (s status) nodeMapStatus(n failover.NodeState, report protocol.MapReport) w
 	}
 	switch {
 	case n.Down:
-		v.Role, v.State, v.Fault = protocol.RoleNone, protocol.StateUnreachable, "" // The report is stale.
+		out.Role, out.State, out.Fault = protocol.RoleNone, protocol.StateUnreachable, "" // The report is stale.
 	case report.Upstream != "":
-		v.Upstream = s.reg.NodeName(report.Upstream)
+		out.Upstream = s.reg.NodeName(report.Upstream)
 	}
 	cfg := s.reg.Maps[report.Map]
 	if cfg.WantsReplica(n.Entry.UUID) && !cfg.IsInSync(n.Entry.UUID) {
 		lag := s.rules.Lag(report.Map, n.Entry.Name, s.now)
-		v.LagRecords, v.LagBytes, v.ReplicaLagMS = lag.Records, lag.Bytes, lag.Age.Milliseconds()
-		return v
+		out.LagRecords, out.LagBytes, out.ReplicaLagMS = lag.Records, lag.Bytes, lag.Age.Milliseconds()
+		return out
 	}
 	primary := s.heartbeats[s.reg.NodeName(cfg.Primary.UUID)]
 	if primary == nil || n.Entry.UUID == cfg.Primary.UUID {
-		return v
+		return out
 	}
 	primaryReport := primary.message.Map(report.Map)
-	v.LagRecords = max(0, int64(primaryReport.Position.Seq)-int64(report.Position.Seq))
+	out.LagRecords = max(0, int64(primaryReport.Position.Seq)-int64(report.Position.Seq))
 	for _, p := range primaryReport.Peers {
 		if p.UUID != n.Entry.UUID {
 			continue
 		}
-		v.ReplicaLagMS = p.LagMS
+		out.ReplicaLagMS = p.LagMS
 		// Ignore a failed primary's last report, which could lead an operator to put its successor into maintenance.
-		if p.WriteDelayMS > 0 && s.isServed(cfg) {
-			v.WriteDelayMS = p.WriteDelayMS
+		if p.WriteDelayMS > 0 && s.isPrimaryServing(cfg) {
+			out.WriteDelayMS = p.WriteDelayMS
 		}
 	}
-	return v
+	return out
 }
 
 // rejected returns the nodes that send heartbeats but do not belong to the cluster or run too old a version.
 func (s status) rejected() []wire.NodeEvidence {
-	return evidenceOf(slices.DeleteFunc(s.rules.Evidence(s.now), func(w failover.NodeEvidence) bool {
+	return toWireEvidence(slices.DeleteFunc(s.rules.Evidence(s.now), func(w failover.NodeEvidence) bool {
 		_, registered := s.reg.NodeByUUID(w.UUID)
 		return (registered && w.Build.CheckSupported(w.Name, s.rules.UsedLevel()) == nil) || !w.Running
 	}))

@@ -96,15 +96,15 @@ func (h *Hook) Run(ctx context.Context) error {
 	if h.opts.Command == "" && h.opts.URL == "" {
 		return nil
 	}
-	seen := uint64(0)
+	lastSeenID := uint64(0)
 	for {
 		cluster, history, changed := h.opts.Latest()
 		for _, e := range history {
-			if e.ID > seen && isReported(e.Kind) && time.Since(e.At) < maxEventAge && h.opts.IsLeader() {
-				h.deliver(ctx, eventOf(cluster, e))
+			if e.ID > lastSeenID && shouldDeliver(e.Kind) && time.Since(e.At) < maxEventAge && h.opts.IsLeader() {
+				h.deliver(ctx, newEvent(cluster, e))
 			}
 		}
-		seen = max(seen, latestID(history))
+		lastSeenID = max(lastSeenID, latestID(history))
 		if changed == nil {
 			return nil
 		}
@@ -123,7 +123,7 @@ func latestID(history []registry.HistoryEvent) uint64 {
 	return history[len(history)-1].ID
 }
 
-func isReported(kind string) bool {
+func shouldDeliver(kind string) bool {
 	switch kind {
 	case registry.KindFailover, registry.KindSwitchover, registry.KindForcedFailover, registry.KindNoSpare:
 		return true
@@ -131,7 +131,7 @@ func isReported(kind string) bool {
 	return false
 }
 
-func eventOf(cluster string, e registry.HistoryEvent) Event {
+func newEvent(cluster string, e registry.HistoryEvent) Event {
 	return Event{
 		V:          1,
 		ID:         e.ID,
@@ -166,18 +166,18 @@ func (h *Hook) retry(ctx context.Context, e Event, kind string, do func(context.
 	log := h.opts.Log.With().Str("hook", kind).Str("event", e.Event).Uint64("id", e.ID).Logger()
 	delay := firstRetryDelay
 	for n := 1; ; n++ {
-		bounded, cancel := context.WithTimeout(ctx, attemptTimeout)
-		err := do(bounded)
+		attemptCtx, cancel := context.WithTimeout(ctx, attemptTimeout)
+		err := do(attemptCtx)
 		cancel()
 		switch {
 		case err == nil:
-			h.opts.Metrics.delivered(kind)
+			h.opts.Metrics.countDelivered(kind)
 			log.Info().Msg("hook delivered")
 			return
 		case ctx.Err() != nil:
 			return
 		case n == maxAttempts:
-			h.opts.Metrics.dropped(kind)
+			h.opts.Metrics.countDropped(kind)
 			log.Error().Err(err).Int("tries", n).Msg("hook failed, giving up")
 			return
 		}
@@ -187,7 +187,7 @@ func (h *Hook) retry(ctx context.Context, e Event, kind string, do func(context.
 			return
 		case <-time.After(delay):
 		}
-		h.opts.Metrics.retried(kind)
+		h.opts.Metrics.countRetry(kind)
 		delay *= 2
 	}
 }
@@ -203,7 +203,7 @@ func (h *Hook) runCommand(ctx context.Context, e Event, body []byte) error {
 	)
 	cmd.Stdin = bytes.NewReader(body)
 	cmd.WaitDelay = time.Second // A child process may keep the output pipe open.
-	var out outputHead
+	var out outputPrefix
 	cmd.Stdout, cmd.Stderr = &out, &out
 	if err := cmd.Run(); err != nil {
 		if ctx.Err() != nil {
@@ -214,11 +214,11 @@ func (h *Hook) runCommand(ctx context.Context, e Event, body []byte) error {
 	return nil
 }
 
-// outputHead retains the start of a command's output for the error message, and discards the rest.
-type outputHead struct{ text []byte }
+// outputPrefix retains the start of a command's output for the error message, and discards the rest.
+type outputPrefix struct{ text []byte }
 
 // Write implements io.Writer.
-func (o *outputHead) Write(b []byte) (int, error) {
+func (o *outputPrefix) Write(b []byte) (int, error) {
 	const limit = 500
 	o.text = append(o.text, b[:min(len(b), limit-min(limit, len(o.text)))]...)
 	return len(b), nil

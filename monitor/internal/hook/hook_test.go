@@ -31,7 +31,7 @@ type fakeHistory struct {
 	mu      sync.Mutex // guards the fields below
 	history []registry.HistoryEvent
 	changed chan struct{}
-	ended   bool
+	closed  bool
 }
 
 func newFakeHistory(kinds ...string) *fakeHistory {
@@ -58,14 +58,14 @@ func (f *fakeHistory) addForMap(mapName, kind, node string) {
 func (f *fakeHistory) close() {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.ended = true
+	f.closed = true
 	close(f.changed)
 }
 
 func (f *fakeHistory) latest() (string, []registry.HistoryEvent, <-chan struct{}) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if f.ended {
+	if f.closed {
 		return "c-1", f.history, nil
 	}
 	return "c-1", f.history, f.changed
@@ -89,9 +89,9 @@ func newTestMetrics(t *testing.T) *Metrics {
 func start(t *testing.T, o Options) {
 	t.Helper()
 	ctx, cancel := context.WithCancel(context.Background())
-	var running sync.WaitGroup
-	running.Go(func() { require.NoError(t, New(o).Run(ctx)) })
-	t.Cleanup(running.Wait)
+	var wg sync.WaitGroup
+	wg.Go(func() { require.NoError(t, New(o).Run(ctx)) })
+	t.Cleanup(wg.Wait)
 	t.Cleanup(cancel)
 }
 
@@ -162,7 +162,7 @@ func TestCommand_ReceivesEvent(t *testing.T) {
 	start(t, o)
 	n.add(registry.KindNoSpare, "app2")
 	var text []byte
-	require.Eventually(t, func() (there bool) {
+	require.Eventually(t, func() (found bool) {
 		var err error
 		text, err = os.ReadFile(filepath.Join(dir, "told"))
 		return err == nil
@@ -176,7 +176,7 @@ func TestCommand_AcceptsAnyDetail(t *testing.T) {
 	for _, text := range []string{strings.Repeat("<", 1<<20), "a\x00b", "a\xffb\nc"} {
 		reg, err := registry.Registry{}.Apply(registry.Command{RecordEvent: &registry.HistoryEvent{Kind: registry.KindForcedFailover, Detail: text}})
 		require.NoError(t, err)
-		e := eventOf("c", reg.History[0])
+		e := newEvent("c", reg.History[0])
 		h := New(Options{Command: `cat > /dev/null && test -n "$UNDERSTUDY_DETAIL"`})
 		require.NoError(t, h.runCommand(t.Context(), e, []byte("{}")))
 	}
@@ -192,8 +192,8 @@ func TestCommand_ReportsFailure(t *testing.T) {
 	require.ErrorIs(t, h.runCommand(ctx, Event{}, nil), context.DeadlineExceeded)
 }
 
-func TestOutputHead_IsBounded(t *testing.T) {
-	var out outputHead
+func TestOutputPrefix_IsBounded(t *testing.T) {
+	var out outputPrefix
 	for range 1000 {
 		n, err := out.Write([]byte("0123456789"))
 		require.NoError(t, err)
@@ -222,20 +222,20 @@ func TestRun_DeliversOnlyOnLeader(t *testing.T) {
 func TestRetry_IsBounded(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := New(Options{Metrics: newTestMetrics(t), Log: zerolog.Nop()})
-		counted := func(ok, failed, retries float64) {
+		requireCounts := func(ok, failed, retries float64) {
 			require.InDelta(t, ok, testutil.ToFloat64(h.opts.Metrics.events.WithLabelValues("test", resultOK)), 0)
 			require.InDelta(t, failed, testutil.ToFloat64(h.opts.Metrics.events.WithLabelValues("test", resultFailed)), 0)
 			require.InDelta(t, retries, testutil.ToFloat64(h.opts.Metrics.retries.WithLabelValues("test")), 0)
 		}
-		var at []time.Duration
+		var attemptTimes []time.Duration
 		startedAt := time.Now()
 		h.retry(t.Context(), Event{}, "test", func(ctx context.Context) error {
-			at = append(at, time.Since(startedAt))
+			attemptTimes = append(attemptTimes, time.Since(startedAt))
 			<-ctx.Done()
 			return ctx.Err()
 		})
-		require.Equal(t, []time.Duration{0, 6 * time.Second, 13 * time.Second, 22 * time.Second}, at)
-		counted(0, 1, 3)
+		require.Equal(t, []time.Duration{0, 6 * time.Second, 13 * time.Second, 22 * time.Second}, attemptTimes)
+		requireCounts(0, 1, 3)
 		n := 0
 		h.retry(t.Context(), Event{}, "test", func(context.Context) error {
 			n++
@@ -245,13 +245,13 @@ func TestRetry_IsBounded(t *testing.T) {
 			return nil
 		})
 		require.Equal(t, 3, n)
-		counted(1, 1, 5)
+		requireCounts(1, 1, 5)
 		stopped, stop := context.WithCancel(t.Context())
 		h.retry(stopped, Event{}, "test", func(context.Context) error {
 			stop()
 			return errors.New("the monitor stops")
 		})
-		counted(1, 1, 5)
+		requireCounts(1, 1, 5)
 	})
 }
 
@@ -278,7 +278,7 @@ func TestWebhook_ReportsFailure(t *testing.T) {
 	require.Error(t, h.callWebhook(t.Context(), nil))
 }
 
-func TestEventOf_TakesDurationFromTimeline(t *testing.T) {
+func TestNewEvent_DerivesDurationFromTimeline(t *testing.T) {
 	e := registry.HistoryEvent{Kind: registry.KindFailover, TimelineMS: map[string]float64{"declared": 80, "serving": 96.5, "first_answer": 700}}
-	require.EqualValues(t, 97, eventOf("c", e).DurationMS)
+	require.EqualValues(t, 97, newEvent("c", e).DurationMS)
 }

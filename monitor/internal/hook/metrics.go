@@ -41,8 +41,8 @@ func NewMetrics(reg prometheus.Registerer, command, webhook bool) (*Metrics, err
 	return m, errors.Join(reg.Register(m.events), reg.Register(m.retries))
 }
 
-func (m *Metrics) delivered(hook string) { m.events.WithLabelValues(hook, resultOK).Inc() }
+func (m *Metrics) countDelivered(hook string) { m.events.WithLabelValues(hook, resultOK).Inc() }
 
-func (m *Metrics) dropped(hook string) { m.events.WithLabelValues(hook, resultFailed).Inc() }
+func (m *Metrics) countDropped(hook string) { m.events.WithLabelValues(hook, resultFailed).Inc() }
 
-func (m *Metrics) retried(hook string) { m.retries.WithLabelValues(hook).Inc() }
+func (m *Metrics) countRetry(hook string) { m.retries.WithLabelValues(hook).Inc() }

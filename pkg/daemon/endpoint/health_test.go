@@ -33,7 +33,7 @@ func TestHealth_Responses(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			w := httptest.NewRecorder()
 			newHealth(func(ctx context.Context) error {
-				require.Equal(t, protocol.RootUser, access.UserOf(ctx), "other processes must authorize the read")
+				require.Equal(t, protocol.RootUser, access.UserFromContext(ctx), "other processes must authorize the read")
 				return c.err
 			}).
 				ServeHTTP(w, httptest.NewRequestWithContext(access.WithPeer(t.Context(), c.peer), "GET", c.path, nil))

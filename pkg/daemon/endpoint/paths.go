@@ -75,7 +75,7 @@ func (r *Router) ServeHTTP(w http.ResponseWriter, req *http.Request) {
 		return
 	}
 	if access.IsReport(req) {
-		if err := web.ChargeOf(req.Context()).Hold(req.Context(), reportBytes); err != nil {
+		if err := web.ChargeFromContext(req.Context()).Resize(req.Context(), reportBytes); err != nil {
 			web.WriteError(w, err)
 			return
 		}
@@ -182,18 +182,19 @@ func (r *Router) freeze(w http.ResponseWriter, req *http.Request) {
 		err = args.Check()
 	}
 	if err == nil {
-		err = r.Process.Freeze(time.Duration(args.For))
+		err = r.Process.Freeze(time.Duration(args.Duration))
 	}
 	if err != nil {
 		r.Fail(w, req, err)
 		return
 	}
-	r.Users.Audit(req.Context(), access.AuditAdmin, "freeze", r.Process.Name).Dur("for_ms", time.Duration(args.For)).
+	r.Users.Audit(req.Context(), access.AuditAdmin, "freeze", r.Process.Name).Dur("for_ms", time.Duration(args.Duration)).
 		Msg("frozen on request")
-	r.Respond(w, req, http.StatusAccepted, wire.Freeze{Node: r.Process.Name, For: args.For})
+	r.Respond(w, req, http.StatusAccepted, wire.Freeze{Node: r.Process.Name, Duration: args.Duration})
 }
 
-// CheckKillAllowed returns an error unless the process was started with --allow-kill, which lets operators kill or freeze it.
+// CheckKillAllowed returns an error unless the process was started with --allow-kill, which lets operators kill or
+// freeze it.
 func (r *Router) CheckKillAllowed() error {
 	if !r.Process.AllowKill {
 		return problem.Errorf(problem.Forbidden,

@@ -23,7 +23,7 @@ import (
 // BenchmarkSmallCalls measures server and client together over TCP.
 func BenchmarkSmallCalls(b *testing.B) {
 	ctx, data := access.WithPeer(b.Context(), access.Peer{}), fakemap.New("app1")
-	ledger := quota.NewLedger(quota.LimitsFor(1<<40, 1<<16), access.CallerOf)
+	ledger := quota.NewLedger(quota.LimitsFor(1<<40, 1<<16), access.CallerFromContext)
 	api := New(Options{Service: data, Route: testRoute, Ledger: ledger})
 	go func() { _ = api.Run(ctx) }()
 	ln, err := new(net.ListenConfig).Listen(ctx, "tcp", "127.0.0.1:0")

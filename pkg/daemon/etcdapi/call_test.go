@@ -160,7 +160,7 @@ func TestServeConn_AdmissionRejectsCall(t *testing.T) {
 		grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) {
 			client, server := net.Pipe()
 			s.api.ServeConn(access.WithPeer(ctx, access.Peer{}), server, func(ctx context.Context) error {
-				require.Equal(t, testCaller, access.CallerOf(ctx))
+				require.Equal(t, testCaller, access.CallerFromContext(ctx))
 				return problem.Errorf(problem.Overloaded, "too many connections")
 			})
 			return client, nil

@@ -58,7 +58,7 @@ func newFixtureFor(t *testing.T, p access.Peer, users *access.Users) *fixture {
 // newSmallFixture returns a fixture whose only client may hold 8 calls and 2 MiB.
 func newSmallFixture(t *testing.T) *fixture {
 	pool := quota.Amounts{quota.Calls: 16, quota.Watches: 100, quota.Bytes: 4 << 20, quota.Receives: 16}
-	return newFixtureWithLedger(t, access.Peer{}, nil, quota.NewLedger(quota.Limits{Clients: pool}, access.CallerOf))
+	return newFixtureWithLedger(t, access.Peer{}, nil, quota.NewLedger(quota.Limits{Clients: pool}, access.CallerFromContext))
 }
 
 func newFixtureWithLedger(t *testing.T, p access.Peer, users *access.Users, ledger *quota.Ledger) *fixture {
@@ -94,7 +94,7 @@ func newFixtureWithLedger(t *testing.T, p access.Peer, users *access.Users, ledg
 
 // ledgerFor returns the ledger for a process with the given memory size.
 func ledgerFor(memory int64) *quota.Ledger {
-	return quota.NewLedger(quota.LimitsFor(memory, 1024), access.CallerOf)
+	return quota.NewLedger(quota.LimitsFor(memory, 1024), access.CallerFromContext)
 }
 
 // admitAll is an admission callback for [API.ServeConn] that accepts every call.

@@ -29,7 +29,7 @@ func (f *fixture) forward(free int64) {
 	ln, err := n.Host("10.0.0.2").Listen(f.t.Context(), testRoute().Primary.Address)
 	require.NoError(f.t, err)
 	checkServing := func(context.Context, protocol.MapID, bool) error { return nil }
-	calls := rpc.NewServer(rpc.Services{Local: f.data, Serves: checkServing}, nil, zerolog.Nop())
+	calls := rpc.NewServer(rpc.Services{Local: f.data, CheckServing: checkServing}, nil, zerolog.Nop())
 	srv := &http.Server{Handler: calls, ReadHeaderTimeout: time.Second}
 	client := reroute.New(reroute.Options{
 		Route:  func() (reroute.Route, <-chan struct{}) { return *testRoute(), nil },
@@ -114,7 +114,7 @@ func TestForwardedWrite_BoundsWaitingResults(t *testing.T) {
 	const writes, valueSize, share = 40, 120 << 10, 1 << 20
 	synctest.Test(t, func(t *testing.T) {
 		pool := quota.Amounts{quota.Calls: 200, quota.Bytes: 2 * share, quota.Receives: 16}
-		s := newFixtureWithLedger(t, access.Peer{}, nil, quota.NewLedger(quota.Limits{Clients: pool}, access.CallerOf))
+		s := newFixtureWithLedger(t, access.Peer{}, nil, quota.NewLedger(quota.Limits{Clients: pool}, access.CallerFromContext))
 		s.api.opts.Name = "monitor"
 		s.fill(1, valueSize)
 		s.forward(share)

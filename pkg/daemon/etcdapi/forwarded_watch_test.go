@@ -34,7 +34,7 @@ func withWrappedMonitor(t *testing.T, wrap func(kv.Service) kv.Service, f func(*
 		ln, err := n.Host("10.0.0.2").Listen(t.Context(), testRoute().Primary.Address)
 		require.NoError(t, err)
 		checkServing := func(context.Context, protocol.MapID, bool) error { return nil }
-		calls := rpc.NewServer(rpc.Services{Local: wrap(s.data), Any: s.data, Serves: checkServing}, nil, zerolog.Nop())
+		calls := rpc.NewServer(rpc.Services{Local: wrap(s.data), Any: s.data, CheckServing: checkServing}, nil, zerolog.Nop())
 		primary := &http.Server{Handler: calls, ReadHeaderTimeout: time.Second}
 		client := reroute.New(reroute.Options{
 			Route: func() (reroute.Route, <-chan struct{}) { return *testRoute(), nil },

@@ -91,7 +91,7 @@ func (a *API) Handler(next http.Handler) http.Handler {
 
 // newJSONCall returns the handler context and the call for an HTTP request.
 func (a *API) newJSONCall(ctx context.Context) (context.Context, *call) {
-	account := a.opts.Ledger.Account(access.CallerOf(ctx))
+	account := a.opts.Ledger.Account(access.CallerFromContext(ctx))
 	c := &call{account: account, json: true, memory: account.Charge()}
 	return context.WithValue(ctx, callKey{}, c), c
 }

@@ -101,7 +101,7 @@ func (s clusterService) HashKV(ctx context.Context, r *pb.HashKVRequest) (*pb.Ha
 // starting with this process.
 func (s clusterService) MemberList(ctx context.Context, _ *pb.MemberListRequest) (*pb.MemberListResponse, error) {
 	scheme := "http://"
-	if access.PeerOf(ctx).Encrypted {
+	if access.PeerFromContext(ctx).Encrypted {
 		scheme = "https://"
 	}
 	c, processes := callFromContext(ctx), s.opts.Route().Processes()

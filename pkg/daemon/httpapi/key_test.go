@@ -56,7 +56,7 @@ func TestKey_PutAndDelete(t *testing.T) {
 	s := newFixture(t)
 	w := s.do("PUT", "/v1/kv/a", "\xff raw")
 	require.Equal(t, http.StatusNoContent, w.Code)
-	for name, want := range map[string]string{"ETag": `"2"`, wire.HeaderRevision: "2", wire.HeaderReplicas: "2", wire.HeaderNode: "app1", wire.HeaderRepeated: ""} {
+	for name, want := range map[string]string{"ETag": `"2"`, wire.HeaderRevision: "2", wire.HeaderReplicas: "2", wire.HeaderNode: "app1", wire.HeaderDuplicate: ""} {
 		require.Equal(t, want, w.Header().Get(name), name)
 	}
 	require.Equal(t, map[string]string{"a": "\xff raw"}, s.content())

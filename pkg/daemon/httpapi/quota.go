@@ -38,5 +38,5 @@ func (p *pageQuota) Charge(page *kv.RangeResult) (shortfall int64) {
 // Await implements [kv.Room]. It first releases the request's memory, which other requests may be waiting for.
 func (p *pageQuota) Await(ctx context.Context, bytes int64) error {
 	p.charge.ShrinkTo(quota.Bytes, 0)
-	return p.charge.Hold(ctx, bytes)
+	return p.charge.Resize(ctx, bytes)
 }

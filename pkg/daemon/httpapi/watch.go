@@ -345,7 +345,7 @@ func (s *eventStream) writeKeepAlive(rev kv.Revision) {
 // sendError makes a best-effort attempt to send the stream's final error.
 func (s *eventStream) sendError(err error) {
 	s.flush() // The buffer may hold the end of the previous event.
-	if text, jsonErr := json.Marshal(web.ErrorBodyOf(err)); jsonErr == nil && s.err == nil {
+	if text, jsonErr := json.Marshal(web.NewErrorBody(err)); jsonErr == nil && s.err == nil {
 		_ = s.send(web.AppendEvent(nil, "", wire.EventError, text), errorTimeout) // the client may have disconnected
 	}
 }

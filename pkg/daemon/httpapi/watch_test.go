@@ -265,7 +265,7 @@ func TestWatch_SendsFinalError(t *testing.T) {
 		require.False(t, e.HasID)
 		var body web.ErrorBody
 		require.NoError(t, json.Unmarshal(e.Data, &body))
-		require.Equal(t, web.ErrorBodyOf(compacted), body)
+		require.Equal(t, web.NewErrorBody(compacted), body)
 		_, err = r.Next()
 		require.Equal(t, io.EOF, err)
 	})

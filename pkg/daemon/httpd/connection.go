@@ -92,8 +92,8 @@ func (c *connection) Context() context.Context { return c.closeCtx }
 // evicted for the next client.
 func (c *connection) Ready(conn net.Conn) net.Conn {
 	c.Conn = conn
-	c.peer = access.CallerOf(c.withPeer(context.Background()))
-	if c.peer.Kind != quota.Anonymous && (secure.PeerOf(conn).Encrypted || !c.listener.isNearlyFull(c.peer)) {
+	c.peer = access.CallerFromContext(c.withPeer(context.Background()))
+	if c.peer.Kind != quota.Anonymous && (secure.ConnPeer(conn).Encrypted || !c.listener.isNearlyFull(c.peer)) {
 		_ = c.listener.assign(c, c.peer)
 	}
 	return c
@@ -101,7 +101,7 @@ func (c *connection) Ready(conn net.Conn) net.Conn {
 
 // withPeer adds the peer's identity and address to ctx.
 func (c *connection) withPeer(ctx context.Context) context.Context {
-	return access.WithAddress(access.WithPeer(ctx, secure.PeerOf(c.Conn)), c.RemoteAddr().String())
+	return access.WithAddress(access.WithPeer(ctx, secure.ConnPeer(c.Conn)), c.RemoteAddr().String())
 }
 
 // withConnection is the server's ConnContext hook. It returns the base context for a new connection's requests.

@@ -66,7 +66,7 @@ func (c *connection) admitHTTP2(ctx context.Context) error {
 		return nil
 	}
 	c.setState(stateBusy)
-	if err := c.listener.assign(c, access.CallerOf(ctx)); err != nil {
+	if err := c.listener.assign(c, access.CallerFromContext(ctx)); err != nil {
 		c.listener.warnRejection(err)
 		return err
 	}

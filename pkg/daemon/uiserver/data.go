@@ -113,7 +113,7 @@ func (d *DataReader) read(ctx context.Context, q url.Values) (*Data, error) {
 	if mapErr != nil {
 		id = protocol.NoMapID // A user restricted to one map must not discover which others exist.
 	}
-	if err := d.users.MayRead(ctx, id); err != nil {
+	if err := d.users.CheckRead(ctx, id); err != nil {
 		d.users.AuditDenial(ctx, "read", "map "+q.Get("map"), err)
 		return nil, err
 	}
@@ -134,7 +134,7 @@ func (d *DataReader) read(ctx context.Context, q url.Values) (*Data, error) {
 	if err != nil {
 		return nil, err
 	}
-	data.CanWrite = d.users.MayWrite(ctx, id) == nil
+	data.CanWrite = d.users.CheckWrite(ctx, id) == nil
 	if keys["key"] != "" {
 		data.Open, err = reader.open(ctx, keys["key"], q.Get("known"))
 	}

@@ -22,7 +22,7 @@ func TestStatus_CauseAndNodeLabels(t *testing.T) {
 		{func(c *wire.Cluster) { c.Nodes[1].State = protocol.StateUnreachable }, "app2 is down", "down: "},
 		{func(c *wire.Cluster) {
 			c.Nodes[1].State, c.Nodes[1].HeartbeatAgeMS = protocol.StateUnreachable, 5000
-			c.Nodes[0].Sees = map[string]string{"app2": wire.SeesUp}
+			c.Nodes[0].PeerStatus = map[string]string{"app2": wire.PeerUp}
 		}, "app2 is unresponsive", "no answer: "},
 		{func(c *wire.Cluster) {
 			down(c, "app3", 9000)
@@ -39,7 +39,7 @@ func TestStatus_CauseAndNodeLabels(t *testing.T) {
 		}, "app2 is catching up", "standby: catching up"},
 		{func(c *wire.Cluster) { c.Nodes[1].Maintenance = true }, "app2 is in maintenance", "standby: maintenance"},
 		{func(c *wire.Cluster) { c.Monitors = append(c.Monitors, wire.MonitorStatus{Name: "m2"}) }, "monitor m2 is down or unreachable", "standby: in sync"},
-		{func(c *wire.Cluster) { c.ByNode = "app1" }, "app1 cannot reach any monitor", "standby: in sync"},
+		{func(c *wire.Cluster) { c.SourceNode = "app1" }, "app1 cannot reach any monitor", "standby: in sync"},
 		{func(c *wire.Cluster) { c.Settings.Paused = true }, "automatic failover is paused", "standby: in sync"},
 	} {
 		c := healthy(1)

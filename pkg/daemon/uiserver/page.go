@@ -29,7 +29,7 @@ func Index(users *access.Users, text http.HandlerFunc) http.HandlerFunc {
 			webui.ServeIndex(w, r)
 			return
 		}
-		if err := users.MayReadAll(r.Context()); err != nil {
+		if err := users.CheckReadAll(r.Context()); err != nil {
 			users.AuditDenial(r.Context(), r.Method, r.URL.Path, err)
 			web.WriteError(w, err)
 			return

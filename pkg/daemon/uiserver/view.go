@@ -29,8 +29,8 @@ func AllPermissions() Permissions {
 // UserPermissions returns the permissions of the user in ctx.
 func UserPermissions(ctx context.Context, users *access.Users) Permissions {
 	return Permissions{
-		All: users.MayReadAll(ctx) == nil, Admin: users.CanAdminister(ctx) == nil,
-		Map: func(id protocol.MapID) bool { return users.MayRead(ctx, id) == nil },
+		All: users.CheckReadAll(ctx) == nil, Admin: users.CheckAdmin(ctx) == nil,
+		Map: func(id protocol.MapID) bool { return users.CheckRead(ctx, id) == nil },
 	}
 }
 
@@ -47,7 +47,7 @@ func NewStatus(reporter string, c wire.Cluster, perms Permissions) webui.View {
 	for _, m := range maps {
 		if m.Failover.Candidate != "" {
 			v.FailoverTime = fmt.Sprintf("within %d ms after a crash, within %d ms after a hang",
-				m.Failover.CrashedMS, m.Failover.SilentMS)
+				m.Failover.CrashFailoverMS, m.Failover.HangFailoverMS)
 		}
 		byName[m.Name] = newMap(m, findings.ForSubject(diagnose.Subject{Kind: diagnose.KindMap, Name: m.Name}))
 		v.Maps = append(v.Maps, byName[m.Name])
@@ -63,7 +63,7 @@ func NewStatus(reporter string, c wire.Cluster, perms Permissions) webui.View {
 				Name: m.Name, Address: m.Address, Leader: m.Leader, Reachable: m.Reachable, WitnessUnavailable: m.WitnessFault != "",
 			})
 		}
-		if witness, ok := c.Bucket(); ok {
+		if witness, ok := c.Witness(); ok {
 			v.Witness = &webui.Witness{Name: witness.Name, Reachable: witness.Reachable, InSync: witness.InSync}
 		}
 		v.Cause, v.Backup = findings.Headline(), diagnose.Sentence(c.BackupAge(time.Now()))
@@ -150,7 +150,7 @@ func newNode(n wire.NodeStatus, findings diagnose.Findings, maps []wire.MapStatu
 	}
 	if n.VIP.Fault != "" && n.State != protocol.StateUnreachable {
 		out.State += ", cannot use the virtual IP"
-	} else if address := n.HeldAddress(); address != "" {
+	} else if address := n.HeldVIP(); address != "" {
 		out.VIP = address
 		out.State += ", has " + address
 	}

@@ -19,7 +19,7 @@ func healthy(maps int) wire.Cluster {
 	c := wire.Cluster{Cluster: "c1", Leader: "m1", Settings: protocol.DefaultSettings(), Monitors: []wire.MonitorStatus{{Name: "m1", Reachable: true, Leader: true}}}
 	for i := range maps {
 		m := wire.MapStatus{Map: protocol.MapID(i), Name: "default", Primary: "app1", Serving: true, InSync: []string{"app1", "app2"}}
-		m.Failover = wire.FailoverStatus{Possible: true, Candidate: "app2", Loss: "nothing: app2 holds every acknowledged write", CrashedMS: 15, SilentMS: 550}
+		m.Failover = wire.FailoverStatus{Possible: true, Candidate: "app2", Loss: "nothing: app2 holds every acknowledged write", CrashFailoverMS: 15, HangFailoverMS: 550}
 		if i > 0 {
 			m.Name = fmt.Sprint("map", i)
 		}
@@ -131,7 +131,7 @@ func TestStatus_Summary(t *testing.T) {
 			maps: 1, health: webui.Failure,
 			change: func(c *wire.Cluster) {
 				c.Maps[0].Serving, c.Maps[0].Failover = false, wire.FailoverStatus{Reason: "no other replica is in sync"}
-				c.Nodes[0].Closed = "app1 answers no new connections at host:1"
+				c.Nodes[0].UnreachableReason = "app1 answers no new connections at host:1"
 			},
 			summary: "Map default has no primary that is known to serve.",
 		},
@@ -148,9 +148,9 @@ func TestStatus_Summary(t *testing.T) {
 				c.Nodes, c.Maps[0] = nil, wire.MapStatus{Name: "default", Failover: wire.FailoverStatus{Reason: "app1 is foreign"}}
 				data := []protocol.MapReport{{Epoch: 3}}
 				c.Rejected = []wire.NodeEvidence{
-					{Name: "app1", Cluster: "lost", Maps: data, Why: "app1 is foreign"},
-					{Name: "app2", Cluster: "lost", Maps: data, Why: "app2 is foreign"},
-					{Name: "app3", Why: "app3 is too old"},
+					{Name: "app1", Cluster: "lost", Maps: data, Rejection: "app1 is foreign"},
+					{Name: "app2", Cluster: "lost", Maps: data, Rejection: "app2 is foreign"},
+					{Name: "app3", Rejection: "app3 is too old"},
 				}
 			},
 			summary: "This monitor is new, and does not know the cluster whose data is on app1, app2.",
@@ -159,7 +159,7 @@ func TestStatus_Summary(t *testing.T) {
 			maps: 1, health: webui.Warning,
 			change: func(c *wire.Cluster) {
 				c.Maps[0].Epoch = 1
-				c.Rejected = []wire.NodeEvidence{{Name: "app9", Cluster: "other", Maps: []protocol.MapReport{{Epoch: 3}}, Why: "app9 is foreign"}}
+				c.Rejected = []wire.NodeEvidence{{Name: "app9", Cluster: "other", Maps: []protocol.MapReport{{Epoch: 3}}, Rejection: "app9 is foreign"}}
 			},
 			summary: "app1 serves map default. If it failed now, app2 would take over, and no acknowledged write would be lost.",
 		},
@@ -170,7 +170,7 @@ func TestStatus_Summary(t *testing.T) {
 		},
 		"before all monitors have responded": {
 			health: webui.Failure, change: func(c *wire.Cluster) {
-				c.Cluster, c.Unknown = "", "monitor m0 is in no cluster yet: monitor m2 has not answered yet"
+				c.Cluster, c.NotJoinedReason = "", "monitor m0 is in no cluster yet: monitor m2 has not answered yet"
 			},
 			summary: "The state of the cluster is unknown.",
 		},
@@ -228,9 +228,9 @@ func TestStatus_Summary(t *testing.T) {
 			change: func(c *wire.Cluster) {
 				c.Settings.Paused = true
 				c.Nodes[1].Disk.Full, c.Nodes[1].Maintenance = true, true
-				c.Nodes[0].Sees = map[string]string{"app2": wire.SeesDown}
+				c.Nodes[0].PeerStatus = map[string]string{"app2": wire.PeerDown}
 				c.Monitors = append(c.Monitors, wire.MonitorStatus{Name: "m2"})
-				c.Rejected = []wire.NodeEvidence{{Name: "app9", Why: "app9 belongs to another cluster"}}
+				c.Rejected = []wire.NodeEvidence{{Name: "app9", Rejection: "app9 belongs to another cluster"}}
 				c.Nodes[1].Monitors = 3
 			},
 			summary: "app1 serves map default. If it failed now, app2 would take over, and no acknowledged write would be lost.",

@@ -148,9 +148,9 @@ func generationID(i int) string { return fmt.Sprintf("%026d", i) }
 func Heartbeat(reg registry.Registry) *wire.Heartbeat {
 	r, at := replicaIncarnation(0), protocol.Position{Epoch: math.MaxUint64, Seq: math.MaxUint64}
 	hb := &wire.Heartbeat{
-		V: wire.Format, Sees: map[string]string{},
-		Waits: wire.Waits{
-			Run: math.MaxInt64, Failed: math.MaxUint64, Second: math.MaxInt64,
+		V: wire.Format, PeerStatus: map[string]string{},
+		RequestStats: wire.RequestStats{
+			RunID: math.MaxInt64, Failed: math.MaxUint64, Second: math.MaxInt64,
 			LongestUS: [6]uint32(slices.Repeat([]uint32{math.MaxUint32}, 6)),
 		},
 		Memory: wire.Memory{Used: math.MaxInt64, MemoryLimits: wire.MemoryLimits{
@@ -173,7 +173,7 @@ func Heartbeat(reg registry.Registry) *wire.Heartbeat {
 		},
 	}
 	for name, n := range reg.Nodes {
-		hb.Sees[name], hb.LastContactMS[name], hb.KnownPeers[name] = wire.SeesDown, math.MaxInt64, n.UUID
+		hb.PeerStatus[name], hb.LastContactMS[name], hb.KnownPeers[name] = wire.PeerDown, math.MaxInt64, n.UUID
 		if len(hb.UnreachablePeers) < 3 {
 			hb.UnreachablePeers = append(hb.UnreachablePeers, name)
 		}

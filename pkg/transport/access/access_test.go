@@ -54,12 +54,12 @@ func TestGuard_DetectsCrossOriginByEitherHeader(t *testing.T) {
 	}
 }
 
-func TestHostOf_NormalizesLikeBrowsers(t *testing.T) {
+func TestNormalizeHost_MatchesBrowsers(t *testing.T) {
 	for address, host := range map[string]string{
 		"": "", ":8080": "", "M1": "m1", "m1:8080": "m1", "m1.example.org.:8080": "m1.example.org",
 		"192.0.2.7:80": "192.0.2.7", "[2001:db8::7]:80": "2001:db8::7", "[::1]": "::1", "::1": "::1",
 	} {
-		require.Equal(t, host, hostOf(address), address)
+		require.Equal(t, host, normalizeHost(address), address)
 	}
 }
 

@@ -33,8 +33,8 @@ func (u *Users) Audit(ctx context.Context, kind AuditKind, action, object string
 	if u == nil {
 		return nil
 	}
-	o := originOf(ctx)
-	name := cmp.Or(o.claimed, o.user.name)
+	o := contextOrigin(ctx)
+	name := cmp.Or(o.claimedUser, o.user.name)
 	e := u.Log.Warn().Str("audit", string(kind)).Str("user", name).Str("address", cmp.Or(o.client, o.remote)).
 		Str("action", problem.Truncate(action, maxAuditObject)).Str("object", problem.Truncate(object, maxAuditObject))
 	if o.client != "" {
@@ -72,16 +72,16 @@ func (u *Users) AuditMap(id protocol.MapID) string {
 //
 // Each transaction produces a single entry, which reports the range with the most deleted keys.
 func (u *Users) AuditTxn(ctx context.Context, t *kv.Txn, res *kv.TxnResult, err error) {
-	var found bulkChanges
+	var changes bulkChanges
 	if err == nil {
-		found.add(t, &res.Outcome)
+		changes.add(t, &res.Outcome)
 	} else if code := problem.CodeOf(err); code == "" || code == problem.OutcomeUnknown {
-		found.add(t, nil)
+		changes.add(t, nil)
 	}
 	var e *zerolog.Event
 	message := "bulk deletion"
-	switch op := found.largest; {
-	case found.restores:
+	switch op := changes.largest; {
+	case changes.isRestore:
 		e, message = u.Audit(ctx, AuditAdmin, "restore", u.AuditMap(t.Map)), "keys replaced by a restore"
 	case op == nil:
 		return
@@ -92,15 +92,15 @@ func (u *Users) AuditTxn(ctx context.Context, t *kv.Txn, res *kv.TxnResult, err 
 	}
 	if err != nil {
 		e.Str("outcome", "unknown")
-	} else if !found.restores {
-		e.Int("ranges", found.ranges).Int("deleted", found.keys).Bool("repeated", res.Duplicate)
+	} else if !changes.isRestore {
+		e.Int("ranges", changes.ranges).Int("deleted", changes.keys).Bool("repeated", res.Duplicate)
 	}
 	e.Msg(message)
 }
 
 // bulkChanges summarizes a transaction's auditable operations.
 type bulkChanges struct {
-	restores     bool
+	isRestore    bool
 	ranges, keys int
 	largest      *kv.Op // the range with the most deleted keys
 	largestKeys  int
@@ -121,7 +121,7 @@ func (b *bulkChanges) add(t *kv.Txn, o *kv.Outcome) {
 			case op.Kind == kv.OpTxn && op.Txn != nil:
 				b.add(op.Txn, res.Txn)
 			case op.Kind == kv.OpRestore && op.Value != "" && kv.Step(op.Value[0]) == kv.StepSwap:
-				b.restores = true
+				b.isRestore = true
 			case op.Kind == kv.OpDelete && op.End != "":
 				b.ranges, b.keys = b.ranges+1, b.keys+res.Count
 				if b.largest == nil || res.Count > b.largestKeys {

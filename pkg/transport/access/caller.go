@@ -54,9 +54,9 @@ type origin struct {
 	caller  *quota.Caller // nil unless set by WithCaller
 
 	// Used only by the audit log.
-	remote  string // host:port of the connection
-	client  string // host:port of the client, if a member forwarded the request
-	claimed string // existing user for whom an incorrect password was sent
+	remote      string // host:port of the connection
+	client      string // host:port of the client, if a member forwarded the request
+	claimedUser string // existing user for whom an incorrect password was sent
 
 	connection *activeRequest // set by [Users.WithConnection]; may be nil
 }
@@ -66,7 +66,7 @@ type originKey struct{}
 // noOrigin is the default for contexts without an origin, such as those in a client program.
 var noOrigin origin
 
-func originOf(ctx context.Context) *origin {
+func contextOrigin(ctx context.Context) *origin {
 	if o, ok := ctx.Value(originKey{}).(*origin); ok {
 		return o
 	}
@@ -75,14 +75,14 @@ func originOf(ctx context.Context) *origin {
 
 // withOrigin returns a context with a modified copy of the origin.
 func withOrigin(ctx context.Context, change func(*origin)) context.Context {
-	changed := *originOf(ctx)
+	changed := *contextOrigin(ctx)
 	change(&changed)
 	return context.WithValue(ctx, originKey{}, &changed)
 }
 
-// WithSenderOf returns a copy of ctx with the peer, user, address and connection of from.
-func WithSenderOf(ctx, from context.Context) context.Context {
-	return context.WithValue(ctx, originKey{}, originOf(from))
+// WithSenderFrom returns a copy of ctx with the peer, user, address and connection of from.
+func WithSenderFrom(ctx, from context.Context) context.Context {
+	return context.WithValue(ctx, originKey{}, contextOrigin(from))
 }
 
 // WithPeer returns the base context for requests on a connection to p. The user is root if p is a client with the
@@ -95,8 +95,8 @@ func WithPeer(ctx context.Context, p Peer) context.Context {
 	return withOrigin(ctx, func(o *origin) { o.peer, o.user = p, u })
 }
 
-// PeerOf returns the peer that sent a request.
-func PeerOf(ctx context.Context) Peer { return originOf(ctx).peer }
+// PeerFromContext returns the peer that sent a request.
+func PeerFromContext(ctx context.Context) Peer { return contextOrigin(ctx).peer }
 
 // user is the user on whose behalf a request is made. The zero value means that a member is acting on its own behalf,
 // or that the sender has not logged in.
@@ -111,15 +111,15 @@ func withUser(ctx context.Context, u user) context.Context {
 	return withOrigin(ctx, func(o *origin) { o.user = u })
 }
 
-func userOf(ctx context.Context) user { return originOf(ctx).user }
+func contextUser(ctx context.Context) user { return contextOrigin(ctx).user }
 
-// UserOf returns the name of the request's user, or "" if there is none, as in a client program's contexts.
-func UserOf(ctx context.Context) string { return userOf(ctx).name }
+// UserFromContext returns the name of the request's user, or "" if there is none, as in a client program's contexts.
+func UserFromContext(ctx context.Context) string { return contextUser(ctx).name }
 
 // WithForwardedUser returns the context for a request made on behalf of the named user, as when a member forwards it.
 // It returns an error if a non-member specifies a user. On plaintext connections, name is ignored.
 func WithForwardedUser(ctx context.Context, name string) (context.Context, error) {
-	switch p := PeerOf(ctx); {
+	switch p := PeerFromContext(ctx); {
 	case !p.Encrypted:
 	case p.isMember():
 		return withUser(ctx, user{name: name}), nil
@@ -132,20 +132,20 @@ func WithForwardedUser(ctx context.Context, name string) (context.Context, error
 // IsUnauthenticated reports whether a request arrived over TLS from a sender that has neither presented a cluster
 // certificate nor logged in.
 func IsUnauthenticated(ctx context.Context) bool {
-	o := originOf(ctx)
+	o := contextOrigin(ctx)
 	return o.peer.IsUnauthenticated() && o.user.name == ""
 }
 
 // Sender identifies the sender of r for logs and the history. It returns the user name, or the remote address if there
 // is no user or the connection is plaintext.
 func Sender(r *http.Request) string {
-	if name := UserOf(r.Context()); name != "" && PeerOf(r.Context()).Encrypted {
+	if name := UserFromContext(r.Context()); name != "" && PeerFromContext(r.Context()).Encrypted {
 		return name
 	}
 	return r.RemoteAddr
 }
 
-// WithAddress returns a context carrying the request's remote address, for [ClientOf]. Any port is ignored. An empty
+// WithAddress returns a context carrying the request's remote address, for [ClientKey]. Any port is ignored. An empty
 // address means that the request is not from a single client.
 func WithAddress(ctx context.Context, address string) context.Context {
 	remote := address
@@ -155,11 +155,11 @@ func WithAddress(ctx context.Context, address string) context.Context {
 	return withOrigin(ctx, func(o *origin) { o.address, o.remote = address, cmp.Or(remote, o.remote) })
 }
 
-// ClientOf returns the key to which a request's deduplication cache entry is charged: its user, or its address if the
+// ClientKey returns the key to which a request's deduplication cache entry is charged: its user, or its address if the
 // user is root or unknown. The key is empty if a member sends the request for root or for itself; such a request is
 // accounted for by the process the client connected to.
-func ClientOf(ctx context.Context) string {
-	o := originOf(ctx)
+func ClientKey(ctx context.Context) string {
+	o := contextOrigin(ctx)
 	if name := o.user.name; name != "" && name != protocol.RootUser {
 		return "user " + name
 	}
@@ -169,14 +169,14 @@ func ClientOf(ctx context.Context) string {
 	return o.address
 }
 
-// WithCaller returns a context for which [CallerOf] returns caller, regardless of user and address.
+// WithCaller returns a context for which [CallerFromContext] returns caller, regardless of user and address.
 func WithCaller(ctx context.Context, caller quota.Caller) context.Context {
 	return withOrigin(ctx, func(o *origin) { o.caller = &caller })
 }
 
-// CallerOf returns the owner of the quota account that a request is charged to.
-func CallerOf(ctx context.Context) quota.Caller {
-	o := originOf(ctx)
+// CallerFromContext returns the owner of the quota account that a request is charged to.
+func CallerFromContext(ctx context.Context) quota.Caller {
+	o := contextOrigin(ctx)
 	peer, name, address := &o.peer, o.user.name, o.address
 	switch {
 	case o.caller != nil:
@@ -184,7 +184,7 @@ func CallerOf(ctx context.Context) quota.Caller {
 	case name == "" && peer.isMember():
 		return quota.Caller{Kind: quota.Member, Name: peer.Name}
 	case name == "":
-		return AnonymousAt(address)
+		return AnonymousCaller(address)
 	case name != protocol.RootUser:
 		return quota.Caller{Kind: quota.User, Name: name}
 	case peer.isMember():
@@ -193,20 +193,20 @@ func CallerOf(ctx context.Context) quota.Caller {
 	return quota.Caller{Kind: quota.Address, Name: address}
 }
 
-// AnonymousAt returns the unauthenticated caller at host. An IPv6 /64 counts as one caller, because a single machine
+// AnonymousCaller returns the unauthenticated caller at host. An IPv6 /64 counts as one caller, because a single machine
 // can use all of its addresses.
-func AnonymousAt(host string) quota.Caller {
+func AnonymousCaller(host string) quota.Caller {
 	if ip, err := netip.ParseAddr(host); err == nil && ip.Unmap().Is6() {
 		host = netip.PrefixFrom(ip, 64).Masked().String()
 	}
 	return quota.Caller{Kind: quota.Anonymous, Name: host}
 }
 
-// callerOfRequest is [CallerOf] for an HTTP request. Without TLS a member has no certificate, so it is recognized by
+// requestCaller is [CallerFromContext] for an HTTP request. Without TLS a member has no certificate, so it is recognized by
 // Host header and path. This grants no permissions.
-func callerOfRequest(ctx context.Context, r *http.Request) quota.Caller {
-	caller, path := CallerOf(ctx), r.URL.Path
-	if caller.Kind != quota.Address || r.Host != MemberHost || PeerOf(ctx).Encrypted {
+func requestCaller(ctx context.Context, r *http.Request) quota.Caller {
+	caller, path := CallerFromContext(ctx), r.URL.Path
+	if caller.Kind != quota.Address || r.Host != MemberHost || PeerFromContext(ctx).Encrypted {
 		return caller
 	}
 	if path == pathProbe || path == pathClock || (path != pathRPC && strings.HasPrefix(path, internalPrefix)) {
@@ -220,8 +220,8 @@ func IsHealthCheck(r *http.Request) bool { return isHealthCheck(r.Method, r.URL.
 
 // IsReport reports whether r, which must not be a key request, fetches a report such as the status or metrics.
 func IsReport(r *http.Request) bool {
-	reads := r.Method == http.MethodGet || r.Method == http.MethodHead
-	return reads && !IsHealthCheck(r) && !IsStreaming(r) && !strings.HasPrefix(r.URL.Path, internalPrefix)
+	isRead := r.Method == http.MethodGet || r.Method == http.MethodHead
+	return isRead && !IsHealthCheck(r) && !IsStreaming(r) && !strings.HasPrefix(r.URL.Path, internalPrefix)
 }
 
 // streamingPaths lists the paths whose requests last until the client disconnects.
@@ -244,7 +244,7 @@ var streamingPaths = []permission{
 //
 // All other requests continue: the client may still read the response, so a write must not be canceled.
 func CancelsOnHalfClose(r *http.Request) bool {
-	row := permissionOf(r.Method, r.URL.Path)
+	row := lookupPermission(r.Method, r.URL.Path)
 	return row == nil || row.users == admins || strings.HasPrefix(row.path, internalPrefix) || IsStreaming(r)
 }
 

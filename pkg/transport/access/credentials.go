@@ -24,34 +24,34 @@ func NewPassword(name string) (password string, hash []byte) {
 	b := make([]byte, passwordBytes)
 	_, _ = rand.Read(b) // It never fails.
 	password = name + "." + base64.RawURLEncoding.EncodeToString(b)
-	return password, hashOf(password)
+	return password, hashPassword(password)
 }
 
-// IsPasswordOf reports whether text has the format that [NewPassword] produces for the user. It rejects a truncated
+// IsValidPassword reports whether text has the format that [NewPassword] produces for the user. It rejects a truncated
 // password, such as one read from a partially written file.
-func IsPasswordOf(name, text string) bool {
+func IsValidPassword(name, text string) bool {
 	random, ok := strings.CutPrefix(text, name+".")
 	b, err := base64.RawURLEncoding.DecodeString(random)
 	return ok && err == nil && len(b) == passwordBytes
 }
 
-// keyMark is the first byte of a public key credential, and distinguishes it from a password hash. A public key is not
+// keyPrefix is the first byte of a public key credential, and distinguishes it from a password hash. A public key is not
 // secret, so its bytes must not be usable as a password.
-const keyMark = 1
+const keyPrefix = 1
 
 // KeyCredential returns the credential the registry stores for certificate logins: a marker byte followed by the
 // SHA-256 hash of the public key.
 func KeyCredential(public []byte) []byte {
 	sum := sha256.Sum256(public)
-	return append([]byte{keyMark}, sum[:]...)
+	return append([]byte{keyPrefix}, sum[:]...)
 }
 
 // IsKey reports whether credential is a public key credential.
 func IsKey(credential []byte) bool {
-	return len(credential) == 1+sha256.Size && credential[0] == keyMark
+	return len(credential) == 1+sha256.Size && credential[0] == keyPrefix
 }
 
-func hashOf(password string) []byte {
+func hashPassword(password string) []byte {
 	sum := sha256.Sum256([]byte(password))
 	return sum[:]
 }
@@ -64,11 +64,11 @@ func Authorization(name, password string) string {
 	return "Basic " + base64.StdEncoding.EncodeToString([]byte(name+":"+password))
 }
 
-// authorizationOf returns the Authorization header of r, or its WebSocket equivalent. Web pages cannot set headers on a
+// authorizationHeader returns the Authorization header of r, or its WebSocket equivalent. Web pages cannot set headers on a
 // WebSocket, so by etcd's convention they offer two subprotocols instead: "Bearer" and the token.
-func authorizationOf(r *http.Request) string {
-	scheme, token, found := strings.Cut(r.Header.Get("Sec-WebSocket-Protocol"), ",")
-	if found && scheme == "Bearer" && r.Header.Get("Authorization") == "" {
+func authorizationHeader(r *http.Request) string {
+	scheme, token, changes := strings.Cut(r.Header.Get("Sec-WebSocket-Protocol"), ",")
+	if changes && scheme == "Bearer" && r.Header.Get("Authorization") == "" {
 		return "Bearer " + strings.TrimSpace(token)
 	}
 	return r.Header.Get("Authorization")

@@ -119,8 +119,8 @@ var permissions = []permission{
 	{"", "/internal/monitor", membersOnly, monitors},
 }
 
-// permissionOf returns the row matching a request, or nil.
-func permissionOf(method, path string) *permission {
+// lookupPermission returns the row matching a request, or nil.
+func lookupPermission(method, path string) *permission {
 	if method == http.MethodHead {
 		method = http.MethodGet
 	}
@@ -165,6 +165,6 @@ func (p *permission) covers(path string) bool {
 
 // isHealthCheck reports whether a request is a load balancer or supervisor health check.
 func isHealthCheck(method, path string) bool {
-	p := permissionOf(method, path)
+	p := lookupPermission(method, path)
 	return p != nil && (p.users == statusPublic || p.users == publicCheck)
 }

@@ -21,9 +21,9 @@ func enterAs(t *testing.T, u *Users, name string, id protocol.MapID, write bool)
 	t.Helper()
 	ctx, err := WithForwardedUser(WithPeer(t.Context(), Peer{Encrypted: true, Role: RoleNode}), name)
 	require.NoError(t, err)
-	ctx, leave, err := u.Enter(ctx, id, write)
+	ctx, release, err := u.Enter(ctx, id, write)
 	require.NoError(t, err)
-	t.Cleanup(leave)
+	t.Cleanup(release)
 	return ctx
 }
 
@@ -32,14 +32,14 @@ func TestUsers_CancelRequestsWhenPermissionIsRevoked(t *testing.T) {
 	bob := protocol.User{Name: "bob", Permission: protocol.PermRead, Map: new(protocol.MapID(7))}
 	u := new(Users)
 	u.Set(protocol.Users{Version: 1, List: []protocol.User{ann, bob}})
-	reads, writes, other := enterAs(t, u, "ann", 7, false), enterAs(t, u, "ann", 7, true), enterAs(t, u, "bob", 7, false)
+	isRead, writes, other := enterAs(t, u, "ann", 7, false), enterAs(t, u, "ann", 7, true), enterAs(t, u, "bob", 7, false)
 
 	ann.Permission = protocol.PermRead
 	u.Set(protocol.Users{Version: 2, List: []protocol.User{ann, bob}})
 	require.Error(t, writes.Err())
-	require.NoError(t, reads.Err())
+	require.NoError(t, isRead.Err())
 	u.Set(protocol.Users{Version: 3, List: []protocol.User{bob}})
-	require.Error(t, reads.Err())
+	require.Error(t, isRead.Err())
 	require.NoError(t, other.Err())
 	bob.Map = new(protocol.MapID(8))
 	u.Set(protocol.Users{Version: 4, List: []protocol.User{bob}})
@@ -57,9 +57,9 @@ func TestUsers_CancelRequestsWhenPasswordIsRemoved(t *testing.T) {
 		r.Header.Set("Authorization", "bearer "+password)
 		g := NewGuard()
 		g.Users = u
-		ctx, leave, err := g.authorize(r)
+		ctx, release, err := g.authorize(r)
 		if err == nil {
-			t.Cleanup(leave)
+			t.Cleanup(release)
 		}
 		return ctx, err
 	}
@@ -106,16 +106,16 @@ func TestHealthCheck_RevealsOnlyStatusToAnonymousClients(t *testing.T) {
 }
 
 // The router treats %2F as part of a name, so no admin path may be mistaken for a data path.
-func TestPermissionOf_SeparatesAdminFromDataPaths(t *testing.T) {
-	for path, who := range map[string]audience{
+func TestLookupPermission_SeparatesAdminFromDataPaths(t *testing.T) {
+	for path, want := range map[string]audience{
 		"/v1/maps/orders/kv/a": anyUser, "/v1/maps/orders": admins, "/v1/maps//kv": admins, "/v1/maps/orders/kvx": admins, "/v1/kvx": membersOnly, "/v1/nodes/a/kv": admins,
 	} {
-		d := permissionOf("DELETE", path)
-		if who == membersOnly {
-			require.Nil(t, d, path)
+		perm := lookupPermission("DELETE", path)
+		if want == membersOnly {
+			require.Nil(t, perm, path)
 			continue
 		}
-		require.Equal(t, who, d.users, path)
+		require.Equal(t, want, perm.users, path)
 	}
 }
 
@@ -125,19 +125,19 @@ func TestLogin_RejectsPublicKeyAsPassword(t *testing.T) {
 	key := KeyCredential(public)
 	var u Users
 	u.Set(protocol.Users{Version: 1, List: []protocol.User{{Name: "kube", Permission: protocol.PermWrite, Passwords: [][]byte{key}}}})
-	proved := WithPeer(t.Context(), Peer{Encrypted: true, Key: string(key)})
-	ctx, err := u.LoginByKey(proved)
+	verifiedCtx := WithPeer(t.Context(), Peer{Encrypted: true, Key: string(key)})
+	ctx, err := u.LoginByKey(verifiedCtx)
 	require.NoError(t, err)
-	require.Equal(t, "kube", UserOf(ctx))
-	require.NoError(t, u.MayRead(ctx, 0))
+	require.Equal(t, "kube", UserFromContext(ctx))
+	require.NoError(t, u.CheckRead(ctx, 0))
 	for _, password := range []string{string(public), string(key), "\x01" + string(public)} {
 		_, err = u.Login(WithPeer(t.Context(), Peer{Encrypted: true}), Authorization("kube", password))
 		require.Equal(t, problem.Unauthenticated, problem.CodeOf(err))
 	}
 	_, err = u.LoginByKey(WithPeer(t.Context(), Peer{Encrypted: true, Key: string(KeyCredential([]byte("another")))}))
 	require.Equal(t, problem.Unauthenticated, problem.CodeOf(err))
-	u.Set(protocol.Users{Version: 2, List: []protocol.User{{Name: "kube", Permission: protocol.PermWrite, Passwords: [][]byte{hashOf("p")}}}})
-	require.Error(t, u.MayRead(ctx, 0), "the certificate was replaced")
+	u.Set(protocol.Users{Version: 2, List: []protocol.User{{Name: "kube", Permission: protocol.PermWrite, Passwords: [][]byte{hashPassword("p")}}}})
+	require.Error(t, u.CheckRead(ctx, 0), "the certificate was replaced")
 }
 
 func TestLogin_AcceptsWebSocketSubprotocol(t *testing.T) {
@@ -164,23 +164,23 @@ func TestWithConnection_ClosesWhenCertificateIsRemoved(t *testing.T) {
 		set := func(version protocol.Version, keys ...[]byte) {
 			users.Set(protocol.Users{Version: version, List: []protocol.User{{Name: "ann", Passwords: keys}}})
 		}
-		connect := func(key []byte) (closed *atomic.Bool, leave func()) {
+		connect := func(key []byte) (closed *atomic.Bool, release func()) {
 			closed = new(atomic.Bool)
 			ctx := WithPeer(t.Context(), Peer{Encrypted: true, Key: string(key)})
-			ctx, leave = users.WithConnection(ctx, func() { closed.Store(true) })
+			ctx, release = users.WithConnection(ctx, func() { closed.Store(true) })
 			_, err := users.LoginByKey(ctx)
 			require.NoError(t, err)
-			return closed, leave
+			return closed, release
 		}
 		set(1, oldKey, newKey)
-		oldClosed, leaveOld := connect(oldKey)
-		newClosed, leaveNew := connect(newKey)
+		oldClosed, releaseOld := connect(oldKey)
+		newClosed, releaseNew := connect(newKey)
 		set(2, newKey)
 		time.Sleep(2 * closeDelay)
 		require.True(t, oldClosed.Load())
 		require.False(t, newClosed.Load())
-		leaveOld()
-		leaveNew()
+		releaseOld()
+		releaseNew()
 		require.Empty(t, users.active)
 	})
 }

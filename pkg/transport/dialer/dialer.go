@@ -21,8 +21,8 @@ const (
 	// probe interval.
 	fallbackDelay = 20 * time.Millisecond
 	lookupTimeout = 5 * time.Second
-	// freshFor is how long [Dialer.Learn] considers a lookup fresh.
-	freshFor = time.Minute
+	// freshnessPeriod is how long [Dialer.Prefetch] considers a lookup fresh.
+	freshnessPeriod = time.Minute
 	// maxNames limits the number of cached names. A cluster has only a few.
 	maxNames = 4096
 )
@@ -44,11 +44,11 @@ type Dialer struct {
 
 // hostState is the cache entry for a host name.
 type hostState struct {
-	learned   bool          // Learn was called for the host
-	addresses []string      // from the last successful lookup; the most recently reached comes first
-	err       error         // from the last lookup
-	started   time.Time     // start of the last lookup
-	done      chan struct{} // closed when the in-flight lookup completes; nil if there is none
+	prefetched bool          // Learn was called for the host
+	addresses  []string      // from the last successful lookup; the most recently reached comes first
+	err        error         // from the last lookup
+	started    time.Time     // start of the last lookup
+	done       chan struct{} // closed when the in-flight lookup completes; nil if there is none
 }
 
 // New returns a Dialer that uses the given lookup and dial functions.
@@ -77,7 +77,7 @@ func (d *Dialer) Dial(ctx context.Context, network, address string) (net.Conn, e
 	for i, a := range addresses {
 		conn, err := d.attempt(ctx, network, net.JoinHostPort(a, port), len(addresses)-i)
 		if err == nil {
-			d.markReached(host, a)
+			d.markConnected(host, a)
 			return conn, nil
 		}
 		if firstErr == nil {
@@ -87,10 +87,10 @@ func (d *Dialer) Dial(ctx context.Context, network, address string) (net.Conn, e
 	return nil, firstErr
 }
 
-// Learn prefetches the host in address, unless it was resolved within the last minute, so that a later Dial does not
+// Prefetch prefetches the host in address, unless it was resolved within the last minute, so that a later Dial does not
 // depend on the resolver. It does not block.
-func (d *Dialer) Learn(address string) {
-	host, named := hostName(address)
+func (d *Dialer) Prefetch(address string) {
+	host, isName := hostName(address)
 	if host == "" {
 		return
 	}
@@ -98,21 +98,21 @@ func (d *Dialer) Learn(address string) {
 	defer d.mu.Unlock()
 	h := d.names[host]
 	switch {
-	case !named:
+	case !isName:
 		h = d.state(host)
 		h.addresses = []string{host}
-	case h == nil || h.err != nil || time.Since(h.started) >= freshFor:
+	case h == nil || h.err != nil || time.Since(h.started) >= freshnessPeriod:
 		h = d.startLookup(host)
 	}
-	h.learned = true
+	h.prefetched = true
 }
 
-// Known reports whether address belongs to a host passed to Learn.
-func (d *Dialer) Known(address string) bool {
+// IsPrefetched reports whether address belongs to a host passed to Learn.
+func (d *Dialer) IsPrefetched(address string) bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	for _, h := range d.names {
-		if h.learned && slices.Contains(h.addresses, address) {
+		if h.prefetched && slices.Contains(h.addresses, address) {
 			return true
 		}
 	}
@@ -120,7 +120,7 @@ func (d *Dialer) Known(address string) bool {
 }
 
 // hostName returns the host in address. named is false if it is empty or an IP address.
-func hostName(address string) (host string, named bool) {
+func hostName(address string) (host string, isName bool) {
 	host, _, err := net.SplitHostPort(address)
 	if err != nil || host == "" {
 		return "", false
@@ -130,11 +130,11 @@ func hostName(address string) (host string, named bool) {
 }
 
 // attempt dials one of several addresses, using an equal share of the remaining time.
-func (d *Dialer) attempt(ctx context.Context, network, address string, left int) (net.Conn, error) {
-	if deadline, ok := ctx.Deadline(); ok && left > 1 {
-		share, cancel := context.WithTimeout(ctx, time.Until(deadline)/time.Duration(left))
+func (d *Dialer) attempt(ctx context.Context, network, address string, remaining int) (net.Conn, error) {
+	if deadline, ok := ctx.Deadline(); ok && remaining > 1 {
+		attemptCtx, cancel := context.WithTimeout(ctx, time.Until(deadline)/time.Duration(remaining))
 		defer cancel()
-		ctx = share
+		ctx = attemptCtx
 	}
 	return d.dial(ctx, network, address)
 }
@@ -143,18 +143,18 @@ func (d *Dialer) attempt(ctx context.Context, network, address string, left int)
 func (d *Dialer) resolve(ctx context.Context, host string) ([]string, error) {
 	d.mu.Lock()
 	h := d.startLookup(host)
-	done, known := h.done, len(h.addresses) > 0
+	done, cached := h.done, len(h.addresses) > 0
 	wait := fallbackDelay - time.Since(h.started)
 	d.mu.Unlock()
-	var late <-chan time.Time // nil, and so never fires, if nothing is cached
-	if known {
+	var fallbackC <-chan time.Time // nil, and so never fires, if nothing is cached
+	if cached {
 		timer := time.NewTimer(wait)
 		defer timer.Stop()
-		late = timer.C
+		fallbackC = timer.C
 	}
 	select {
 	case <-done:
-	case <-late:
+	case <-fallbackC:
 	case <-ctx.Done():
 		return nil, ctx.Err()
 	}
@@ -210,8 +210,8 @@ func (d *Dialer) runLookup(host string, h *hostState) {
 	h.done = nil
 }
 
-// markReached records which address accepted a connection, so that it is tried first.
-func (d *Dialer) markReached(host, address string) {
+// markConnected records which address accepted a connection, so that it is tried first.
+func (d *Dialer) markConnected(host, address string) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if h := d.names[host]; h != nil {

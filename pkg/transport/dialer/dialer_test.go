@@ -19,7 +19,7 @@ type fixture struct {
 	addresses map[string][]string // DNS records; missing hosts fail to resolve
 	delay     time.Duration       // lookup latency
 	up        map[string]bool     // true accepts connections, false hangs, absent refuses
-	dialled   []string
+	dialed    []string
 }
 
 func newFixture() *fixture {
@@ -41,7 +41,7 @@ func (f *fixture) lookup(ctx context.Context, host string) ([]string, error) {
 }
 
 func (f *fixture) dial(ctx context.Context, _, address string) (net.Conn, error) {
-	f.dialled = append(f.dialled, address)
+	f.dialed = append(f.dialed, address)
 	accepts, known := f.up[address]
 	switch {
 	case accepts:
@@ -54,42 +54,42 @@ func (f *fixture) dial(ctx context.Context, _, address string) (net.Conn, error)
 	return nil, &net.OpError{Op: "dial", Err: syscall.ECONNREFUSED}
 }
 
-// reach dials address with a one-second timeout and returns the elapsed time.
-func (f *fixture) reach(t *testing.T, address string) (time.Duration, error) {
+// timedDial dials address with a one-second timeout and returns the elapsed time.
+func (f *fixture) timedDial(t *testing.T, address string) (time.Duration, error) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 	defer cancel()
 	start := time.Now()
-	f.dialled = nil
+	f.dialed = nil
 	conn, err := f.Dial(ctx, "tcp", address)
-	took := time.Since(start)
+	elapsed := time.Since(start)
 	if err == nil {
 		require.NoError(t, conn.Close())
 	}
 	synctest.Wait()
-	return took, err
+	return elapsed, err
 }
 
-func (f *fixture) requireReached(t *testing.T, address string, within time.Duration, dialled ...string) {
+func (f *fixture) requireDials(t *testing.T, address string, wantElapsed time.Duration, dialed ...string) {
 	t.Helper()
-	took, err := f.reach(t, address)
+	elapsed, err := f.timedDial(t, address)
 	require.NoError(t, err)
-	require.Equal(t, within, took)
-	require.Equal(t, dialled, f.dialled)
+	require.Equal(t, wantElapsed, elapsed)
+	require.Equal(t, dialed, f.dialed)
 }
 
 func TestDial_UsesCacheIfResolverFails(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFixture()
 		f.addresses["m1"], f.up["10.0.0.1:80"] = []string{"10.0.0.1"}, true
-		f.requireReached(t, "m1:80", 0, "10.0.0.1:80")
+		f.requireDials(t, "m1:80", 0, "10.0.0.1:80")
 		delete(f.addresses, "m1")
-		f.requireReached(t, "m1:80", 0, "10.0.0.1:80")
+		f.requireDials(t, "m1:80", 0, "10.0.0.1:80")
 
 		f.addresses["m1"], f.up["10.0.0.2:80"] = []string{"10.0.0.2"}, true
-		f.requireReached(t, "m1:80", 0, "10.0.0.2:80")
+		f.requireDials(t, "m1:80", 0, "10.0.0.2:80")
 
-		_, err := f.reach(t, "m2:80")
+		_, err := f.timedDial(t, "m2:80")
 		op, ok := errors.AsType[*net.OpError](err)
 		require.True(t, ok)
 		require.Equal(t, "dial", op.Op)
@@ -103,12 +103,12 @@ func TestDial_UsesCacheIfResolverIsSlow(t *testing.T) {
 		f := newFixture()
 		f.delay = 100 * time.Millisecond
 		f.addresses["m1"], f.up["10.0.0.1:80"], f.up["10.0.0.2:80"] = []string{"10.0.0.1"}, true, true
-		f.requireReached(t, "m1:80", f.delay, "10.0.0.1:80")
+		f.requireDials(t, "m1:80", f.delay, "10.0.0.1:80")
 		f.addresses["m1"] = []string{"10.0.0.2"}
-		f.requireReached(t, "m1:80", fallbackDelay, "10.0.0.1:80")
-		f.requireReached(t, "m1:80", 0, "10.0.0.1:80")
+		f.requireDials(t, "m1:80", fallbackDelay, "10.0.0.1:80")
+		f.requireDials(t, "m1:80", 0, "10.0.0.1:80")
 		time.Sleep(f.delay)
-		f.requireReached(t, "m1:80", fallbackDelay, "10.0.0.2:80")
+		f.requireDials(t, "m1:80", fallbackDelay, "10.0.0.2:80")
 		time.Sleep(f.delay)
 	})
 }
@@ -117,12 +117,12 @@ func TestDial_TimesOutIfResolverHangs(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFixture()
 		f.delay = time.Hour
-		took, err := f.reach(t, "m1:80")
-		require.Equal(t, time.Second, took)
+		elapsed, err := f.timedDial(t, "m1:80")
+		require.Equal(t, time.Second, elapsed)
 		require.ErrorIs(t, err, context.DeadlineExceeded)
 		f.delay, f.addresses["m1"], f.up["10.0.0.1:80"] = 0, []string{"10.0.0.1"}, true
 		time.Sleep(lookupTimeout)
-		f.requireReached(t, "m1:80", 0, "10.0.0.1:80")
+		f.requireDials(t, "m1:80", 0, "10.0.0.1:80")
 	})
 }
 
@@ -133,35 +133,35 @@ func TestDial_PrefersLastWorkingAddress(t *testing.T) {
 		f.addresses["m1"] = []string{"::1", "10.0.0.1", "10.0.0.2"}
 		f.up["10.0.0.1:80"] = false
 		f.up["10.0.0.2:80"] = true
-		f.requireReached(t, "m1:80", 500*time.Millisecond, "[::1]:80", "10.0.0.1:80", "10.0.0.2:80")
-		f.requireReached(t, "m1:80", 0, "10.0.0.2:80")
+		f.requireDials(t, "m1:80", 500*time.Millisecond, "[::1]:80", "10.0.0.1:80", "10.0.0.2:80")
+		f.requireDials(t, "m1:80", 0, "10.0.0.2:80")
 		delete(f.up, "10.0.0.2:80")
 		f.up["[::1]:80"] = true
-		f.requireReached(t, "m1:80", 0, "10.0.0.2:80", "[::1]:80")
+		f.requireDials(t, "m1:80", 0, "10.0.0.2:80", "[::1]:80")
 		delete(f.up, "[::1]:80")
 		delete(f.up, "10.0.0.1:80")
-		_, err := f.reach(t, "m1:80")
+		_, err := f.timedDial(t, "m1:80")
 		require.ErrorIs(t, err, syscall.ECONNREFUSED)
 	})
 }
 
-func TestLearn_PopulatesCache(t *testing.T) {
+func TestPrefetch_PopulatesCache(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFixture()
-		f.Learn("m1:80")
+		f.Prefetch("m1:80")
 		synctest.Wait()
 		f.addresses["m1"], f.up["10.0.0.1:80"] = []string{"10.0.0.1"}, true
-		f.Learn("m1:80") // retried, because the first lookup failed
+		f.Prefetch("m1:80") // retried, because the first lookup failed
 		synctest.Wait()
 		delete(f.addresses, "m1")
-		f.Learn("m1:80") // already cached
+		f.Prefetch("m1:80") // already cached
 		synctest.Wait()
-		f.requireReached(t, "m1:80", 0, "10.0.0.1:80")
-		require.True(t, f.Known("10.0.0.1"))
-		require.False(t, f.Known("10.0.0.2"))
-		f.Learn("10.0.0.2:80")
-		require.True(t, f.Known("10.0.0.2"))
-		f.Learn("nothing")
+		f.requireDials(t, "m1:80", 0, "10.0.0.1:80")
+		require.True(t, f.IsPrefetched("10.0.0.1"))
+		require.False(t, f.IsPrefetched("10.0.0.2"))
+		f.Prefetch("10.0.0.2:80")
+		require.True(t, f.IsPrefetched("10.0.0.2"))
+		f.Prefetch("nothing")
 		require.Len(t, f.names, 2)
 	})
 }
@@ -172,18 +172,18 @@ func TestDial_SkipsResolverForIPAddresses(t *testing.T) {
 		f.delay = time.Hour
 		for _, a := range []string{"10.0.0.1:80", "[::1]:80", "[fe80::1%eth0]:80"} {
 			f.up[a] = true
-			f.requireReached(t, a, 0, a)
+			f.requireDials(t, a, 0, a)
 		}
 	})
 }
 
-func TestLearn_BoundsCacheSize(t *testing.T) {
+func TestPrefetch_BoundsCacheSize(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFixture()
 		for i := range maxNames {
 			f.names[strconv.Itoa(i)] = &hostState{}
 		}
-		f.Learn("a:80")
+		f.Prefetch("a:80")
 		require.Len(t, f.names, 1)
 		synctest.Wait()
 	})

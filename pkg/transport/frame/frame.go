@@ -25,8 +25,8 @@ const HeaderSize = 13
 // MaxPayload is the maximum payload size in bytes. Larger frames are rejected without being read.
 const MaxPayload = 16 << 20
 
-// Part is the number of payload bytes [ReadInParts] reads between progress callbacks.
-const Part = 256 << 10
+// ChunkSize is the number of payload bytes [ReadWithProgress] reads between progress callbacks.
+const ChunkSize = 256 << 10
 
 // ErrTooLong is returned when a frame header declares a length above the limit. The peer is probably speaking a
 // different protocol, and the connection is unusable.
@@ -51,13 +51,13 @@ func Append(dst []byte, t Type, epoch protocol.Epoch, payload []byte) []byte {
 	return append(AppendHeader(dst, t, epoch, len(payload)), payload...)
 }
 
-// AppendNumber appends a frame whose payload is a single uint64.
-func AppendNumber(dst []byte, t Type, epoch protocol.Epoch, n uint64) []byte {
+// AppendUint64 appends a frame whose payload is a single uint64.
+func AppendUint64(dst []byte, t Type, epoch protocol.Epoch, n uint64) []byte {
 	return binary.LittleEndian.AppendUint64(AppendHeader(dst, t, epoch, 8), n)
 }
 
-// Number decodes a payload written by [AppendNumber].
-func Number(payload []byte) (uint64, error) {
+// DecodeUint64 decodes a payload written by [AppendUint64].
+func DecodeUint64(payload []byte) (uint64, error) {
 	if len(payload) != 8 {
 		return 0, fmt.Errorf("invalid number frame: got %d bytes, want 8", len(payload))
 	}
@@ -73,9 +73,9 @@ func Read(r *bufio.Reader, buf []byte) (Header, []byte, error) {
 	return ReadUpTo(r, buf, MaxPayload)
 }
 
-// ReadInParts is like [Read] but calls progress after every [Part] bytes of payload except the last, so that the caller
-// can distinguish a slow connection from a dead one. An error from progress aborts the read and is returned.
-func ReadInParts(r *bufio.Reader, buf []byte, progress func() error) (Header, []byte, error) {
+// ReadWithProgress is like [Read] but calls progress after every [ChunkSize] bytes of payload except the last, so that
+// the caller can distinguish a slow connection from a dead one. An error from progress aborts the read and is returned.
+func ReadWithProgress(r *bufio.Reader, buf []byte, progress func() error) (Header, []byte, error) {
 	return read(r, buf, MaxPayload, progress)
 }
 
@@ -85,20 +85,20 @@ func ReadUpTo(r *bufio.Reader, buf []byte, limit int) (Header, []byte, error) {
 }
 
 func read(r *bufio.Reader, buf []byte, limit int, progress func() error) (Header, []byte, error) {
-	head, err := r.Peek(HeaderSize)
+	header, err := r.Peek(HeaderSize)
 	if err != nil {
-		if errors.Is(err, io.EOF) && len(head) > 0 {
+		if errors.Is(err, io.EOF) && len(header) > 0 {
 			err = io.ErrUnexpectedEOF
 		}
 		return Header{}, nil, err
 	}
-	length := binary.LittleEndian.Uint32(head[:4])
+	length := binary.LittleEndian.Uint32(header[:4])
 	if uint64(length) > uint64(limit) {
 		return Header{}, nil, ErrTooLong
 	}
 	h := Header{
-		Type:   Type(head[4]),
-		Epoch:  protocol.Epoch(binary.LittleEndian.Uint64(head[5:])),
+		Type:   Type(header[4]),
+		Epoch:  protocol.Epoch(binary.LittleEndian.Uint64(header[5:])),
 		Length: int(length),
 	}
 	_, _ = r.Discard(HeaderSize) // Cannot fail: the bytes are buffered.
@@ -107,7 +107,7 @@ func read(r *bufio.Reader, buf []byte, limit int, progress func() error) (Header
 	}
 	buf = buf[:h.Length]
 	for filled := 0; ; {
-		n, err := io.ReadFull(r, buf[filled:min(filled+Part, len(buf))])
+		n, err := io.ReadFull(r, buf[filled:min(filled+ChunkSize, len(buf))])
 		filled += n
 		if err == nil && filled == len(buf) {
 			return h, buf, nil

@@ -18,7 +18,7 @@ import (
 
 func TestFrame_RoundTrips(t *testing.T) {
 	b := Append(nil, 3, 7, []byte("records"))
-	b = AppendNumber(b, 5, 9, 1<<40)
+	b = AppendUint64(b, 5, 9, 1<<40)
 	b = Append(b, 1, 0, nil)
 	r := bufio.NewReader(bytes.NewReader(b))
 
@@ -30,7 +30,7 @@ func TestFrame_RoundTrips(t *testing.T) {
 	h, payload, err = Read(r, make([]byte, 64))
 	require.NoError(t, err)
 	require.Equal(t, Header{Type: 5, Epoch: 9, Length: 8}, h)
-	n, err := Number(payload)
+	n, err := DecodeUint64(payload)
 	require.NoError(t, err)
 	require.Equal(t, uint64(1<<40), n)
 
@@ -44,9 +44,9 @@ func TestFrame_RoundTrips(t *testing.T) {
 }
 
 func TestRead_RejectsTruncatedFrame(t *testing.T) {
-	whole := Append(nil, 3, 7, []byte("records"))
-	for cut := 1; cut < len(whole); cut++ {
-		_, _, err := Read(bufio.NewReader(bytes.NewReader(whole[:cut])), nil)
+	encoded := Append(nil, 3, 7, []byte("records"))
+	for cut := 1; cut < len(encoded); cut++ {
+		_, _, err := Read(bufio.NewReader(bytes.NewReader(encoded[:cut])), nil)
 		require.ErrorIs(t, err, io.ErrUnexpectedEOF, "cut at %d", cut)
 	}
 }
@@ -72,8 +72,8 @@ func TestRetype_ChangesOnlyType(t *testing.T) {
 	require.Equal(t, Append(nil, 9, 7, []byte("records")), b)
 }
 
-func TestNumber_RejectsInvalidLength(t *testing.T) {
-	_, err := Number([]byte("seven b"))
+func TestDecodeUint64_RejectsInvalidLength(t *testing.T) {
+	_, err := DecodeUint64([]byte("seven b"))
 	require.ErrorContains(t, err, "7 bytes")
 }
 
@@ -109,40 +109,40 @@ func TestUpgrade_CarriesFramesBothWays(t *testing.T) {
 
 // A peer that sends an endless response must not exhaust this process's memory.
 func TestDial_LimitsResponseSize(t *testing.T) {
-	took := make(chan int, 1)
+	bytesSent := make(chan int, 1)
 	_, _, err := Dial(t.Context(), func(context.Context, string, string) (net.Conn, error) {
-		here, there := net.Pipe()
+		client, server := net.Pipe()
 		go func() {
-			defer there.Close()
-			_, _ = http.ReadRequest(bufio.NewReader(there))
-			_, err := io.WriteString(there, "HTTP/1.1 200 OK\r\n")
+			defer server.Close()
+			_, _ = http.ReadRequest(bufio.NewReader(server))
+			_, err := io.WriteString(server, "HTTP/1.1 200 OK\r\n")
 			sent := 0
 			for ; err == nil && sent < 100*maxResponse; sent += 100 {
-				_, err = io.WriteString(there, strings.Repeat("x:\r\n", 25))
+				_, err = io.WriteString(server, strings.Repeat("x:\r\n", 25))
 			}
-			took <- sent
+			bytesSent <- sent
 		}()
-		return here, nil
+		return client, nil
 	}, "a:1", "/x", "understudy-test/1")
 	require.Error(t, err)
-	require.LessOrEqual(t, <-took, maxResponse+100)
+	require.LessOrEqual(t, <-bytesSent, maxResponse+100)
 }
 
 func FuzzRead(f *testing.F) {
 	f.Add(Append(nil, 3, 7, []byte("records")))
-	f.Add(AppendNumber(nil, 5, 9, 12))
+	f.Add(AppendUint64(nil, 5, 9, 12))
 	f.Add([]byte{255, 255, 255, 255, 0, 0})
 	f.Fuzz(func(t *testing.T, b []byte) {
 		r := bufio.NewReader(bytes.NewReader(b))
-		var again []byte
+		var reencoded []byte
 		for {
 			h, payload, err := Read(r, nil)
 			if err != nil {
 				break
 			}
 			require.Len(t, payload, h.Length)
-			again = Append(again, h.Type, h.Epoch, payload)
+			reencoded = Append(reencoded, h.Type, h.Epoch, payload)
 		}
-		require.True(t, bytes.HasPrefix(b, again))
+		require.True(t, bytes.HasPrefix(b, reencoded))
 	})
 }

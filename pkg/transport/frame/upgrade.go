@@ -20,10 +20,10 @@ import (
 // readBufferSize is the default read buffer size in bytes. It lets one read return many small frames.
 const readBufferSize = 32 << 10
 
-// NoWait is the number of bytes that can be written to a socket without blocking, provided the peer has read all
+// MaxNonBlocking is the number of bytes that can be written to a socket without blocking, provided the peer has read all
 // earlier data. Linux's minimum send buffer is 4,608 bytes, and each packet has nearly 1 KiB of overhead. The remainder
-// fits NoWait bytes, TLS overhead and a few [AppendNumber] frames.
-const NoWait = 2 << 10
+// fits MaxNonBlocking bytes, TLS overhead and a few [AppendUint64] frames.
+const MaxNonBlocking = 2 << 10
 
 // maxResponse is the maximum size in bytes of the HTTP upgrade response. Package http does not limit its headers.
 const maxResponse = 64 << 10

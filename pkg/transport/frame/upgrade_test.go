@@ -12,7 +12,7 @@ import (
 )
 
 // This test uses real sockets with the smallest buffers that the kernel allows, and a peer that never reads.
-func TestNoWait_FitsSmallestSocketBuffer(t *testing.T) {
+func TestMaxNonBlocking_FitsSmallestSocketBuffer(t *testing.T) {
 	for _, start := range []func(http.Handler) *httptest.Server{httptest.NewServer, httptest.NewTLSServer} {
 		accepted := make(chan net.Conn, 1)
 		server := start(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -35,8 +35,8 @@ func TestNoWait_FitsSmallestSocketBuffer(t *testing.T) {
 		peer := <-accepted
 		t.Cleanup(func() { _ = peer.Close() })
 		require.NoError(t, conn.SetWriteDeadline(time.Now().Add(time.Minute)))
-		const number = HeaderSize + 8
-		for _, size := range []int{number, number, HeaderSize + NoWait + 2*number} {
+		const uint64Frame = HeaderSize + 8
+		for _, size := range []int{uint64Frame, uint64Frame, HeaderSize + MaxNonBlocking + 2*uint64Frame} {
 			_, err = conn.Write(make([]byte, size))
 			require.NoError(t, err)
 		}

@@ -32,10 +32,10 @@ type backlog struct {
 
 // waiter is a request's backlog entry, from its first rejection until it completes.
 type waiter struct {
-	element *list.Element
-	size    int // see [request.size]
-	asleep  bool
-	woken   wake.Notifier
+	element  *list.Element
+	size     int // see [request.size]
+	sleeping bool
+	wakeC    wake.Notifier
 }
 
 // size estimates the request's quota usage in bytes.
@@ -50,15 +50,15 @@ func (r *request) size() int {
 func (r *request) waitInBacklog(ctx context.Context, delay time.Duration) {
 	b := &r.client.backlog
 	if r.waiter == nil {
-		r.waiter = &waiter{size: r.size(), woken: wake.NewNotifier()}
-		b.join(access.UserOf(ctx), r.waiter, r.leaseReq != nil)
+		r.waiter = &waiter{size: r.size(), wakeC: wake.NewNotifier()}
+		b.join(access.UserFromContext(ctx), r.waiter, r.leaseReq != nil)
 	}
-	b.setAsleep(r.waiter, true)
-	defer b.setAsleep(r.waiter, false)
+	b.setSleeping(r.waiter, true)
+	defer b.setSleeping(r.waiter, false)
 	timer := time.NewTimer(delay)
 	defer timer.Stop()
 	select {
-	case <-r.waiter.woken:
+	case <-r.waiter.wakeC:
 	case <-timer.C:
 	case <-ctx.Done():
 	}
@@ -67,12 +67,12 @@ func (r *request) waitInBacklog(ctx context.Context, delay time.Duration) {
 // leaveBacklog removes a completed request from the backlog and wakes the next one.
 func (r *request) leaveBacklog(ctx context.Context) {
 	if b := &r.client.backlog; b.length.Load() > 0 {
-		b.pass(access.UserOf(ctx), r.waiter, r.size())
+		b.wakeNext(access.UserFromContext(ctx), r.waiter, r.size())
 		r.waiter, r.overQuota = nil, false
 	}
 }
 
-func (b *backlog) join(user string, t *waiter, urgent bool) {
+func (b *backlog) join(user string, w *waiter, urgent bool) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if b.users == nil {
@@ -82,39 +82,39 @@ func (b *backlog) join(user string, t *waiter, urgent bool) {
 		b.users[user] = list.New()
 	}
 	if urgent {
-		t.element = b.users[user].PushFront(t)
+		w.element = b.users[user].PushFront(w)
 	} else {
-		t.element = b.users[user].PushBack(t)
+		w.element = b.users[user].PushBack(w)
 	}
 	b.length.Add(1)
 }
 
-func (b *backlog) setAsleep(t *waiter, asleep bool) {
+func (b *backlog) setSleeping(w *waiter, sleeping bool) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	t.asleep = asleep
+	w.sleeping = sleeping
 }
 
-// pass removes ended, which may be nil, and wakes the first request that may fit in the size bytes released. Much
+// wakeNext removes ended, which may be nil, and wakes the first request that may fit in the size bytes released. Much
 // larger requests are skipped, or every small request would cause them to be encoded and rejected again.
-func (b *backlog) pass(user string, ended *waiter, size int) {
+func (b *backlog) wakeNext(user string, completed *waiter, size int) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	waiters := b.users[user]
 	if waiters == nil {
 		return
 	}
-	if ended != nil {
-		waiters.Remove(ended.element)
+	if completed != nil {
+		waiters.Remove(completed.element)
 		b.length.Add(-1)
 	}
 	if waiters.Len() == 0 {
 		delete(b.users, user)
 	}
 	for e := waiters.Front(); e != nil; e = e.Next() {
-		if t := e.Value.(*waiter); t.asleep && t.size <= 2*size {
-			t.asleep = false
-			t.woken.Notify()
+		if w := e.Value.(*waiter); w.sleeping && w.size <= 2*size {
+			w.sleeping = false
+			w.wakeC.Notify()
 			return
 		}
 	}

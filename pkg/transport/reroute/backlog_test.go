@@ -26,7 +26,7 @@ type slowDisk struct{ kv.Service }
 
 // Txn implements [kv.Service].
 func (slowDisk) Txn(ctx context.Context, _ *kv.Txn) (*kv.TxnResult, error) {
-	return &kv.TxnResult{Header: kv.Header{Seq: 1}}, wait(ctx, 200*time.Millisecond)
+	return &kv.TxnResult{Header: kv.Header{Seq: 1}}, sleep(ctx, 200*time.Millisecond)
 }
 
 // Three times as many goroutines as the quota allows keep writing for longer than the request timeout. Initially there
@@ -42,7 +42,7 @@ func TestBacklog_QueuesRequestsOverQuota(t *testing.T) {
 		ln, err := net.Host("a").Listen(t.Context(), "a:80")
 		require.NoError(t, err)
 		serves := func(context.Context, protocol.MapID, bool) error { return nil }
-		calls := rpc.NewServer(rpc.Services{Local: slowDisk{}, Serves: serves}, quota.NewLedger(limits, access.CallerOf), zerolog.Nop())
+		calls := rpc.NewServer(rpc.Services{Local: slowDisk{}, CheckServing: serves}, quota.NewLedger(limits, access.CallerFromContext), zerolog.Nop())
 		srv := &http.Server{Handler: calls, ReadHeaderTimeout: time.Second}
 		var serving, writers sync.WaitGroup
 		serving.Go(func() { _ = srv.Serve(ln) })

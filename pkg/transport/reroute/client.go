@@ -48,16 +48,16 @@ const maxBuffered = 10_000
 // them.
 type Node interface {
 	kv.Service
-	// Serves returns nil if this node can currently accept requests for the primary.
-	Serves(ctx context.Context) error
+	// CheckServing returns nil if this node can currently accept requests for the primary.
+	CheckServing(ctx context.Context) error
 }
 
 // LocalReplica is the in-process replica. It is called directly and never closed. It must enforce its own timeouts,
 // because the context of a request's first attempt does not carry the request deadline.
 type LocalReplica interface {
 	kv.Service
-	// Serves returns nil if the replica is the serving primary.
-	Serves(ctx context.Context) error
+	// CheckServing returns nil if the replica is the serving primary.
+	CheckServing(ctx context.Context) error
 }
 
 // localNode marks a Node as the in-process replica, and hides any Close method it has.
@@ -83,23 +83,23 @@ type Options struct {
 	// Connect returns a connection to a process without blocking. forward permits that process to forward requests to
 	// the primary. If Connect is nil, an [rpc.Client] is used.
 	Connect func(address string, forward bool) Node
-	// Reopened, if set, is called on the first response after each period without a primary. It must not block.
-	Reopened func(Reopening)
-	// Resent, if set, is called with the name of a standby that failed to serve a read, which then fell back to the
+	// OnRecovery, if set, is called on the first response after each period without a primary. It must not block.
+	OnRecovery func(Recovery)
+	// OnFallback, if set, is called with the name of a standby that failed to serve a read, which then fell back to the
 	// primary.
-	Resent func(standby string)
-	// Stopped is the error for requests that would have to wait for a primary after Drain, or after Run returns. Nil
+	OnFallback func(standby string)
+	// StoppedErr is the error for requests that would have to wait for a primary after Drain, or after Run returns. Nil
 	// means "this process is stopping".
-	Stopped error
+	StoppedErr error
 	// Log records when a detour starts or stops.
 	Log zerolog.Logger
 }
 
-// Reopening describes the end of a period without a serving primary.
-type Reopening struct {
-	Target Target    // the primary now serving
-	First  time.Time // time of the primary's first response
-	Held   int       // requests buffered when the route opened
+// Recovery describes the end of a period without a serving primary.
+type Recovery struct {
+	Target        Target    // the primary now serving
+	FirstResponse time.Time // time of the primary's first response
+	Buffered      int       // requests buffered when the route opened
 }
 
 // Client is a [kv.Service] for one map. [Client.Run] must be running. It is safe for concurrent use.
@@ -134,8 +134,8 @@ type route struct {
 	target Target
 	node   *candidate
 	detour bool // node is a process that forwards requests to the target
-	// reopening is reported on the first response over this route, and is nil afterwards.
-	reopening atomic.Pointer[Reopening]
+	// recovery is reported on the first response over this route, and is nil afterwards.
+	recovery atomic.Pointer[Recovery]
 }
 
 // New returns a Client. It has no route until Run finds one.
@@ -150,14 +150,14 @@ func New(o Options) *Client {
 			})
 		}
 	}
-	if o.Reopened == nil {
-		c.options.Reopened = func(Reopening) {}
+	if o.OnRecovery == nil {
+		c.options.OnRecovery = func(Recovery) {}
 	}
-	if o.Resent == nil {
-		c.options.Resent = func(string) {}
+	if o.OnFallback == nil {
+		c.options.OnFallback = func(string) {}
 	}
-	if o.Stopped == nil {
-		c.options.Stopped = errors.New("this process is stopping")
+	if o.StoppedErr == nil {
+		c.options.StoppedErr = errors.New("this process is stopping")
 	}
 	c.SetRequestTimeout(o.RequestTimeout)
 	c.closed = true
@@ -170,9 +170,9 @@ func (c *Client) Route() *Route { return c.topology.Load() }
 
 // refreshTopology caches and returns the latest topology, with a channel that is closed when it changes.
 func (c *Client) refreshTopology() (*Route, <-chan struct{}) {
-	view, changed := c.options.Route()
-	c.topology.Store(&view)
-	return &view, changed
+	topology, changed := c.options.Route()
+	c.topology.Store(&topology)
+	return &topology, changed
 }
 
 // RequestTimeout returns the current request timeout.
@@ -203,8 +203,8 @@ func (c *Client) Buffered() int {
 // LatestRevision returns the highest revision this client has seen in a response.
 func (c *Client) LatestRevision() kv.Revision { return kv.Revision(c.latestRevision.Load()) }
 
-// noteRevision advances latestRevision to at least revision.
-func (c *Client) noteRevision(revision kv.Revision) {
+// observeRevision advances latestRevision to at least revision.
+func (c *Client) observeRevision(revision kv.Revision) {
 	for {
 		latest := c.latestRevision.Load()
 		if uint64(revision) <= latest || c.latestRevision.CompareAndSwap(latest, uint64(revision)) {
@@ -214,7 +214,7 @@ func (c *Client) noteRevision(revision kv.Revision) {
 }
 
 // Drain fails all requests that are waiting for a primary, or would have to in the future. In-flight attempts continue.
-func (c *Client) Drain() { c.drain(c.options.Stopped) }
+func (c *Client) Drain() { c.drain(c.options.StoppedErr) }
 
 // drain is like Drain with an explicit reason. The first reason wins.
 func (c *Client) drain(reason error) {
@@ -244,11 +244,11 @@ func (c *Client) awaitRoute(ctx context.Context, delay time.Duration) (*route, e
 // waitInQueue buffers a request until the queue is woken. It returns an error if the request must not wait or ctx is
 // done. After a nil return, the caller must recheck the route.
 func (c *Client) waitInQueue(ctx context.Context) error {
-	woken := make(chan struct{})
+	wakeC := make(chan struct{})
 	c.mu.Lock()
 	// Read the topology with mu held. The resolver stores it before waking the queue, so this request either sees a
 	// rejection here or is queued by the time of the wakeup.
-	view := c.Route()
+	topology := c.Route()
 	switch {
 	case c.route.Load() != nil:
 		c.mu.Unlock()
@@ -256,23 +256,23 @@ func (c *Client) waitInQueue(ctx context.Context) error {
 	case c.drainErr != nil:
 		defer c.mu.Unlock()
 		return c.drainErr
-	case view.Refused != "":
+	case topology.RejectReason != "":
 		c.mu.Unlock()
-		return view.rejection()
+		return topology.rejection()
 	case c.options.Ledger == nil && c.buffered.Len() >= maxBuffered:
 		c.mu.Unlock()
 		return problem.RetryLater(problem.Overloaded, "%d requests are already waiting for a primary", maxBuffered)
 	}
-	element := c.buffered.PushBack(woken)
+	element := c.buffered.PushBack(wakeC)
 	c.mu.Unlock()
 
 	select {
-	case <-woken:
+	case <-wakeC:
 		return nil
 	case <-ctx.Done():
 		c.mu.Lock()
 		select {
-		case <-woken: // The queue was already cleared. Removing the element would corrupt the list.
+		case <-wakeC: // The queue was already cleared. Removing the element would corrupt the list.
 		default:
 			c.buffered.Remove(element)
 		}
@@ -302,7 +302,7 @@ func (c *Client) openRoute(rt *route) {
 	defer c.mu.Unlock()
 	if c.closed {
 		// Store this before publishing the route, because the first response reports it.
-		rt.reopening.Store(&Reopening{Target: rt.target, Held: c.buffered.Len()})
+		rt.recovery.Store(&Recovery{Target: rt.target, Buffered: c.buffered.Len()})
 	}
 	c.route.Store(rt)
 	c.wakeBufferedLocked()

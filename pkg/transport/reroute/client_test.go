@@ -20,13 +20,13 @@ import (
 	"understudy.example/pkg/transport/rpc"
 )
 
-// atNode makes the named node the client's local replica.
-func atNode(name string) func(f *fixture, o *Options) {
+// withLocalReplica makes the named node the client's local replica.
+func withLocalReplica(name string) func(f *fixture, o *Options) {
 	return func(f *fixture, o *Options) { o.Local, o.LocalAddress = f.nodes[name], name }
 }
 
 func TestClient_PrefersLocalReplica(t *testing.T) {
-	withFixture(t, atNode("a"), func(t *testing.T, f *fixture) {
+	withFixture(t, withLocalReplica("a"), func(t *testing.T, f *fixture) {
 		node, err := f.get()
 		require.NoError(t, err)
 		require.Equal(t, "a", node, "the local replica serves reads without a known primary")
@@ -85,7 +85,7 @@ func TestClient_PrefersLocalReplica(t *testing.T) {
 
 // Later pages come from the replica that served the first. The local replica may be lagging and would delay every page.
 func TestRange_PagesStayOnPrimaryAfterFallback(t *testing.T) {
-	withFixture(t, atNode("a"), func(t *testing.T, f *fixture) {
+	withFixture(t, withLocalReplica("a"), func(t *testing.T, f *fixture) {
 		f.setPrimary("b")
 		f.setBehavior("a", hangs)
 		start := time.Now()
@@ -100,7 +100,7 @@ func TestRange_PagesStayOnPrimaryAfterFallback(t *testing.T) {
 
 // A watch starts on the local replica and resumes on the primary if that fails.
 func TestWatch_FallsBackFromLocalReplica(t *testing.T) {
-	withFixture(t, atNode("a"), func(t *testing.T, s *fixture) {
+	withFixture(t, withLocalReplica("a"), func(t *testing.T, s *fixture) {
 		all := sampleChanges(rand.New(rand.NewPCG(1, 1)))
 		var order []string
 		for _, name := range []string{"a", "b"} {
@@ -139,7 +139,7 @@ func TestWatch_FallsBackFromLocalReplica(t *testing.T) {
 // An asynchronous standby may be hours behind. Waiting for it would use up the request timeout and leave no time for
 // the primary.
 func TestWatch_SkipsLaggingLocalReplica(t *testing.T) {
-	withFixture(t, atNode("a"), func(t *testing.T, f *fixture) {
+	withFixture(t, withLocalReplica("a"), func(t *testing.T, f *fixture) {
 		f.nodes["a"].watch = func(ctx context.Context, _ *kv.WatchRequest) (kv.Watcher, error) {
 			<-ctx.Done()
 			return nil, problem.RetryLater(problem.Overloaded, "it is behind")
@@ -156,7 +156,7 @@ func TestWatch_SkipsLaggingLocalReplica(t *testing.T) {
 
 // The local replica may compact changes that a slow watch has not read yet, while the primary still retains them.
 func TestWatch_ResumesOnPrimaryAfterLocalCompaction(t *testing.T) {
-	withFixture(t, atNode("a"), func(t *testing.T, f *fixture) {
+	withFixture(t, withLocalReplica("a"), func(t *testing.T, f *fixture) {
 		all := sampleChanges(rand.New(rand.NewPCG(1, 1)))
 		f.nodes["a"].watch = func(context.Context, *kv.WatchRequest) (kv.Watcher, error) { return compactedWatcher{}, nil }
 		f.nodes["b"].watch = func(_ context.Context, r *kv.WatchRequest) (kv.Watcher, error) {
@@ -187,35 +187,35 @@ func (compactedWatcher) Next(context.Context, time.Duration) (kv.Event, error) {
 // oneEventWatcher is a feed that fails after one event.
 type oneEventWatcher struct {
 	*feed
-	ended bool
+	delivered bool
 }
 
 // Next implements [kv.Watcher].
-func (w *oneEventWatcher) Next(ctx context.Context, quiet time.Duration) (kv.Event, error) {
-	if w.ended {
+func (w *oneEventWatcher) Next(ctx context.Context, progressInterval time.Duration) (kv.Event, error) {
+	if w.delivered {
 		return kv.Event{}, problem.Errorf(problem.NoPrimary, "it is stopping")
 	}
-	w.ended = true
-	return w.feed.Next(ctx, quiet)
+	w.delivered = true
+	return w.feed.Next(ctx, progressInterval)
 }
 
 // withRPCFixture is like withFixture, but uses real RPC connections to nodes a and b. Reads return the given number of
 // entries.
 func withRPCFixture(t *testing.T, entries int, fn func(t *testing.T, f *fixture, net *memnet.Net)) {
 	t.Helper()
-	var end []func()
+	var stop []func()
 	var net *memnet.Net
 	withFixture(t, func(f *fixture, o *Options) {
 		net = memnet.New(1)
 		o.Connect, o.Dial = nil, net.Host("client").Dial
 		for _, name := range []string{"a", "b"} {
-			end = append(end, serve(f.t, net, name, &pagingNode{f.nodes[name], entries}))
+			stop = append(stop, serve(f.t, net, name, &pagingNode{f.nodes[name], entries}))
 		}
 	}, func(t *testing.T, f *fixture) {
 		defer net.Close()
 		defer func() {
 			f.setPrimary("")
-			for _, fn := range end {
+			for _, fn := range stop {
 				fn()
 			}
 		}()
@@ -224,17 +224,17 @@ func withRPCFixture(t *testing.T, entries int, fn func(t *testing.T, f *fixture,
 }
 
 // serve runs an RPC server on host until end is called.
-func serve(t *testing.T, net *memnet.Net, host string, n *pagingNode) (end func()) {
+func serve(t *testing.T, net *memnet.Net, host string, n *pagingNode) (stop func()) {
 	ln, err := net.Host(host).Listen(t.Context(), host+":80")
 	require.NoError(t, err)
-	calls := rpc.NewServer(rpc.Services{Local: n, Serves: func(ctx context.Context, _ protocol.MapID, _ bool) error { return n.Serves(ctx) }}, nil, zerolog.Nop())
+	calls := rpc.NewServer(rpc.Services{Local: n, CheckServing: func(ctx context.Context, _ protocol.MapID, _ bool) error { return n.CheckServing(ctx) }}, nil, zerolog.Nop())
 	srv := &http.Server{Handler: calls, ReadHeaderTimeout: time.Second}
-	var wait sync.WaitGroup
-	wait.Go(func() { _ = srv.Serve(ln) })
+	var wg sync.WaitGroup
+	wg.Go(func() { _ = srv.Serve(ln) })
 	return func() {
 		calls.Close()
 		_ = srv.Close()
-		wait.Wait()
+		wg.Wait()
 	}
 }
 

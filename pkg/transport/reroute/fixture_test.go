@@ -21,7 +21,7 @@ import (
 
 const ms = time.Millisecond
 
-func wait(ctx context.Context, d time.Duration) error { return wake.Sleep(ctx, d) }
+func sleep(ctx context.Context, d time.Duration) error { return wake.Sleep(ctx, d) }
 
 // fixture is a Client in front of scripted nodes that share one map. It also supplies the client's route.
 type fixture struct {
@@ -34,14 +34,14 @@ type fixture struct {
 	mu             sync.Mutex // guards the fields below and those of the nodes
 	target         Target
 	changed        chan struct{}
-	refused        string
+	rejectReason   string
 	forwarderNames []string // processes that forward requests
 	inSync         []string // standbys
 	standby        string
 	nodes          map[string]*node
 	forwarders     map[string]LocalReplica // by name
 	partitioned    map[string]bool         // unreachable from the client
-	opened         []Reopening
+	recoveries     []Recovery
 	closedConns    int
 }
 
@@ -51,16 +51,16 @@ func withFixture(t *testing.T, change func(f *fixture, o *Options), fn func(t *t
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
 		f := newFixture(t)
-		o := Options{Route: f.currentRoute, Connect: f.connect, Reopened: func(r Reopening) {
+		o := Options{Route: f.currentRoute, Connect: f.connect, OnRecovery: func(r Recovery) {
 			f.mu.Lock()
 			defer f.mu.Unlock()
-			f.opened = append(f.opened, r)
+			f.recoveries = append(f.recoveries, r)
 		}}
 		if change != nil {
 			change(f, &o)
 		}
 		f.Client = New(o)
-		f.ids.notePosition(f.store.latest) // skip a new client's position discovery
+		f.ids.observePosition(f.store.latest) // skip a new client's position discovery
 		defer f.run(f.Client.Run)()
 		fn(t, f)
 	})
@@ -69,7 +69,7 @@ func withFixture(t *testing.T, change func(f *fixture, o *Options), fn func(t *t
 func newFixture(t *testing.T) *fixture {
 	f := &fixture{t: t, store: newFakeStore(), changed: make(chan struct{}), nodes: map[string]*node{}, forwarders: map[string]LocalReplica{}, partitioned: map[string]bool{}}
 	for _, name := range []string{"a", "b", "c"} {
-		f.nodes[name] = &node{fixture: f, name: name, ready: probeServing, behavior: responds}
+		f.nodes[name] = &node{fixture: f, name: name, probe: probeServing, behavior: responds}
 	}
 	return f
 }
@@ -87,10 +87,10 @@ func (f *fixture) run(fn func(context.Context) error) (stop func()) {
 }
 
 // change applies a route change and notifies the client.
-func (f *fixture) change(how func()) {
+func (f *fixture) change(mutate func()) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	how()
+	mutate()
 	close(f.changed)
 	f.changed = make(chan struct{})
 }
@@ -101,17 +101,17 @@ func (f *fixture) setPrimary(name string) {
 }
 
 // setBehavior sets how a node handles requests.
-func (f *fixture) setBehavior(name string, act behavior) {
+func (f *fixture) setBehavior(name string, b behavior) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.nodes[name].behavior = act
+	f.nodes[name].behavior = b
 }
 
 // setProbeResult sets how a node responds to Serves probes.
-func (f *fixture) setProbeResult(name string, says func(context.Context) error) {
+func (f *fixture) setProbeResult(name string, probe func(context.Context) error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.nodes[name].ready = says
+	f.nodes[name].probe = probe
 }
 
 // partitionFrom partitions the client from exactly the named processes.
@@ -156,7 +156,7 @@ func (f *fixture) get() (node string, err error) { return get(f.t.Context(), f) 
 // readPages reads n pages of an endless response.
 func (f *fixture) readPages(from kv.Service, n int) {
 	for _, node := range f.nodes {
-		node.pages = true
+		node.paginate = true
 	}
 	res, err := from.Range(f.t.Context(), &kv.RangeRequest{End: kv.NoEnd})
 	require.NoError(f.t, err)
@@ -180,7 +180,7 @@ func (f *fixture) currentRoute() (Route, <-chan struct{}) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	at := func(name string) Target { return Target{Name: name, Address: name, Epoch: f.target.Epoch} }
-	v := Route{Standby: at(f.standby), Monitors: f.forwarderNames, Refused: f.refused}
+	v := Route{Standby: at(f.standby), Monitors: f.forwarderNames, RejectReason: f.rejectReason}
 	v.Primary = wire.PrimaryEvent{Name: f.target.Name, Address: f.target.Address, Epoch: f.target.Epoch}
 	for _, name := range f.inSync {
 		v.InSync = append(v.InSync, at(name))
@@ -195,11 +195,11 @@ func (f *fixture) currentRoute() (Route, <-chan struct{}) {
 type node struct {
 	fixture  *fixture
 	name     string
-	ready    func(ctx context.Context) error // responds to Serves probes
+	probe    func(ctx context.Context) error // responds to Serves probes
 	behavior behavior
 	watch    func(ctx context.Context, w *kv.WatchRequest) (kv.Watcher, error)
 	free     func()   // the Free callback of read responses
-	pages    bool     // whether read responses have further pages
+	paginate bool     // whether read responses have further pages
 	requests []string // write IDs, and "" for each read
 	lastRead kv.RangeRequest
 	probes   int
@@ -243,7 +243,7 @@ func hangs(ctx context.Context, _ func() error) error {
 // respondsAfter executes the request after a delay of d.
 func respondsAfter(d time.Duration) behavior {
 	return func(ctx context.Context, apply func() error) error {
-		if err := wait(ctx, d); err != nil {
+		if err := sleep(ctx, d); err != nil {
 			return fmt.Errorf("%w: %w", rpc.ErrLost, err)
 		}
 		return apply()
@@ -255,13 +255,13 @@ func failsWith(code problem.Code) behavior {
 }
 
 // sequence uses each behavior once, in order, and then repeats the last.
-func sequence(acts ...behavior) behavior {
+func sequence(behaviors ...behavior) behavior {
 	var mu sync.Mutex // guards acts
 	return func(ctx context.Context, apply func() error) error {
 		mu.Lock()
-		next := acts[0]
-		if len(acts) > 1 {
-			acts = acts[1:]
+		next := behaviors[0]
+		if len(behaviors) > 1 {
+			behaviors = behaviors[1:]
 		}
 		mu.Unlock()
 		return next(ctx, apply)
@@ -279,7 +279,7 @@ func (n *node) Range(ctx context.Context, r *kv.RangeRequest) (*kv.RangeResult, 
 	var res *kv.RangeResult
 	err := n.do(ctx, "", func() error {
 		res = &kv.RangeResult{Header: n.fixture.store.header(n.name), Free: n.free}
-		if n.pages {
+		if n.paginate {
 			res.More, res.Entries = true, []*kv.Entry{{Key: "k"}}
 		}
 		return nil
@@ -298,22 +298,22 @@ func (n *node) Txn(ctx context.Context, t *kv.Txn) (*kv.TxnResult, error) {
 }
 
 // do logs a request and runs the node's behavior.
-func (n *node) do(ctx context.Context, mark string, apply func() error) error {
+func (n *node) do(ctx context.Context, label string, apply func() error) error {
 	n.fixture.mu.Lock()
-	n.requests = append(n.requests, mark)
-	act := n.behavior
+	n.requests = append(n.requests, label)
+	b := n.behavior
 	n.fixture.mu.Unlock()
-	return act(ctx, apply)
+	return b(ctx, apply)
 }
 
 // Lease implements [kv.Service]. Every lease has a TTL of one minute, of which fixture.leaseAge has elapsed.
 func (n *node) Lease(ctx context.Context, r *kv.LeaseRequest) (res *kv.LeaseResult, err error) {
-	mark, left := "lease ", time.Minute
+	label, remaining := "lease ", time.Minute
 	if !r.Renew {
-		mark, left = "time of lease ", time.Minute-n.fixture.leaseAge
+		label, remaining = "time of lease ", time.Minute-n.fixture.leaseAge
 	}
-	err = n.do(ctx, fmt.Sprint(mark, r.ID), func() error {
-		res = &kv.LeaseResult{Leases: []kv.Lease{{ID: r.ID, TTL: time.Minute, Remaining: left}}}
+	err = n.do(ctx, fmt.Sprint(label, r.ID), func() error {
+		res = &kv.LeaseResult{Leases: []kv.Lease{{ID: r.ID, TTL: time.Minute, Remaining: remaining}}}
 		return nil
 	})
 	return res, err
@@ -330,11 +330,11 @@ func (n *node) Watch(ctx context.Context, w *kv.WatchRequest) (kv.Watcher, error
 	return watch(ctx, w)
 }
 
-// Serves implements [LocalReplica].
-func (n *node) Serves(ctx context.Context) error {
+// CheckServing implements [LocalReplica].
+func (n *node) CheckServing(ctx context.Context) error {
 	n.fixture.mu.Lock()
 	n.probes++
-	ready := n.ready
+	ready := n.probe
 	n.fixture.mu.Unlock()
 	return ready(ctx)
 }
@@ -344,8 +344,8 @@ type conn struct {
 	LocalReplica
 	fixture *fixture
 	to      string
-	open    context.Context
-	close   context.CancelFunc
+	ctx     context.Context
+	cancel  context.CancelFunc
 }
 
 func (f *fixture) connect(address string, forward bool) Node {
@@ -355,48 +355,48 @@ func (f *fixture) connect(address string, forward bool) Node {
 	if forward {
 		c.LocalReplica = f.forwarders[address]
 		if c.LocalReplica == nil {
-			c.LocalReplica = &node{fixture: f, ready: probeStandby} // nodes do not forward
+			c.LocalReplica = &node{fixture: f, probe: probeStandby} // nodes do not forward
 		}
 	}
-	c.open, c.close = context.WithCancel(context.Background())
+	c.ctx, c.cancel = context.WithCancel(context.Background())
 	return c
 }
 
 // Close implements [Node].
 func (c *conn) Close() {
-	c.close()
+	c.cancel()
 	c.fixture.mu.Lock()
 	defer c.fixture.mu.Unlock()
 	c.fixture.closedConns++
 }
 
 // streamIdleTimeout is how long a call over a partitioned connection takes to fail.
-const silenceTimeout = 3 * time.Second
+const partitionTimeout = 3 * time.Second
 
 // do runs call, unless the connection is partitioned or closed.
 func (c *conn) do(ctx context.Context, call func(ctx context.Context) error) error {
-	if c.open.Err() != nil {
+	if c.ctx.Err() != nil {
 		return fmt.Errorf("%w: %w", rpc.ErrNotSent, rpc.ErrClosed)
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	defer context.AfterFunc(c.open, cancel)()
+	defer context.AfterFunc(c.ctx, cancel)()
 	c.fixture.mu.Lock()
-	cut := c.fixture.partitioned[c.to]
+	partitioned := c.fixture.partitioned[c.to]
 	c.fixture.mu.Unlock()
-	if cut {
-		_ = wait(ctx, silenceTimeout)
+	if partitioned {
+		_ = sleep(ctx, partitionTimeout)
 		return errUnsent
 	}
 	err := call(ctx)
-	if err != nil && c.open.Err() != nil {
+	if err != nil && c.ctx.Err() != nil {
 		return fmt.Errorf("%w: %w", rpc.ErrLost, rpc.ErrClosed)
 	}
 	return err
 }
 
-// Serves implements [Node].
-func (c *conn) Serves(ctx context.Context) error { return c.do(ctx, c.LocalReplica.Serves) }
+// CheckServing implements [Node].
+func (c *conn) CheckServing(ctx context.Context) error { return c.do(ctx, c.LocalReplica.CheckServing) }
 
 // Range implements [kv.Service].
 func (c *conn) Range(ctx context.Context, r *kv.RangeRequest) (res *kv.RangeResult, err error) {
@@ -423,9 +423,9 @@ type connWatcher struct {
 }
 
 // Next implements [kv.Watcher].
-func (c *connWatcher) Next(ctx context.Context, quiet time.Duration) (e kv.Event, err error) {
+func (c *connWatcher) Next(ctx context.Context, progressInterval time.Duration) (e kv.Event, err error) {
 	err = c.conn.do(ctx, func(ctx context.Context) error {
-		e, err = c.Watcher.Next(ctx, quiet)
+		e, err = c.Watcher.Next(ctx, progressInterval)
 		return err
 	})
 	return e, err
@@ -454,7 +454,7 @@ type fakeStore struct {
 type fakeSession struct {
 	startSeq protocol.Seq
 	lowest   uint64
-	used     time.Time
+	lastUsed time.Time
 	results  map[uint64]kv.TxnResult
 }
 
@@ -479,7 +479,7 @@ func (s *fakeStore) count(value string) int {
 func (s *fakeStore) txn(node string, t *kv.Txn) (*kv.TxnResult, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.forget()
+	s.expireSessions()
 	if t.ID.Key != "" {
 		res, ok := s.keys[t.ID.Key]
 		if !ok {
@@ -496,7 +496,7 @@ func (s *fakeStore) txn(node string, t *kv.Txn) (*kv.TxnResult, error) {
 		m = &fakeSession{startSeq: t.ID.StartSeq, results: map[uint64]kv.TxnResult{}}
 		s.sessions[t.ID.Session] = m
 	}
-	m.used, m.lowest = time.Now(), max(m.lowest, t.ID.Lowest)
+	m.lastUsed, m.lowest = time.Now(), max(m.lowest, t.ID.Lowest)
 	for serial := range m.results {
 		if serial < m.lowest {
 			delete(m.results, serial)
@@ -523,10 +523,10 @@ func (s *fakeStore) apply(node string, t *kv.Txn) kv.TxnResult {
 	return kv.TxnResult{Header: kv.Header{Node: node, Revision: kv.Revision(s.latest), Seq: s.latest}, Outcome: out}
 }
 
-// forget expires the sessions that have been idle for ten minutes.
-func (s *fakeStore) forget() {
+// expireSessions expires the sessions that have been idle for ten minutes.
+func (s *fakeStore) expireSessions() {
 	for id, m := range s.sessions {
-		if time.Since(m.used) > 10*time.Minute {
+		if time.Since(m.lastUsed) > 10*time.Minute {
 			s.horizon = max(s.horizon, m.startSeq)
 			delete(s.sessions, id)
 		}
@@ -534,8 +534,8 @@ func (s *fakeStore) forget() {
 }
 
 // requireProblem checks that err has the given code and that its message contains words.
-func requireProblem(t *testing.T, err error, code problem.Code, words string) {
+func requireProblem(t *testing.T, err error, code problem.Code, substr string) {
 	t.Helper()
 	require.Equal(t, code, problem.CodeOf(err), "%v", err)
-	require.ErrorContains(t, err, words)
+	require.ErrorContains(t, err, substr)
 }

@@ -75,5 +75,5 @@ func (f forwarder) asResponse(ctx context.Context, rt *route, err error) error {
 	if _, responded := errors.AsType[*problem.Error](err); responded || err == nil {
 		return err
 	}
-	return f.client.classifyUnanswered(ctx, rt, err)
+	return f.client.classifyTransportError(ctx, rt, err)
 }

@@ -15,10 +15,10 @@ import (
 // to be rejected.
 const maxSpan = 8192
 
-// staleAfter is the age at which an idle session is retired, and at which a position is no longer used as a session's
+// staleAge is the age at which an idle session is retired, and at which a position is no longer used as a session's
 // StartSeq. The map may evict a session after ten minutes, or sooner if 10,000 others write. If a write in an evicted
 // session then loses its response in a failover, its outcome is unknown. A new session avoids that risk.
-const staleAfter = time.Minute
+const staleAge = time.Minute
 
 // idSource allocates write IDs. See [kv.ID] and section 8 of pkg/protocol/DESIGN.md.
 //
@@ -61,9 +61,9 @@ type session struct {
 
 func newIDSource() *idSource { return &idSource{open: map[string][]*session{}} }
 
-// notePosition records a committed position as the StartSeq of later sessions. It accepts a lower position than before,
+// observePosition records a committed position as the StartSeq of later sessions. It accepts a lower position than before,
 // because positions regress when acknowledged writes are lost, and the map rejects a StartSeq beyond its own position.
-func (s *idSource) notePosition(seq protocol.Seq) {
+func (s *idSource) observePosition(seq protocol.Seq) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.position, s.positionAt = seq, time.Now()
@@ -78,10 +78,10 @@ func (s *idSource) newTicket(user string) *ticket {
 
 func (s *idSource) newTicketLocked(user string) *ticket {
 	now := time.Now()
-	if now.Sub(s.positionAt) > staleAfter {
+	if now.Sub(s.positionAt) > staleAge {
 		s.position = 0
 	}
-	isStale := func(old *session) bool { return now.Sub(old.lastUsed) > staleAfter }
+	isStale := func(old *session) bool { return now.Sub(old.lastUsed) > staleAge }
 	var current *session // the usable session in which this write acknowledges the most responses
 	for _, open := range s.open[user] {
 		if !isStale(open) && len(open.responded) < maxSpan && (current == nil || open.unacked() > current.unacked()) {
@@ -116,10 +116,10 @@ func (s *idSource) retire(user string, match func(*session) bool) {
 // ticket reserves a serial for one write across all its attempts. It must be released by finish, finishApplied, abandon
 // or reissue. The first such call determines whether the serial counts as completed.
 type ticket struct {
-	source  *idSource
-	session *session
-	serial  uint64
-	ended   bool
+	source   *idSource
+	session  *session
+	serial   uint64
+	released bool
 }
 
 // id returns the ID for the next attempt. Only Lowest varies between attempts.
@@ -142,7 +142,7 @@ func (t *ticket) finish() {
 	t.markResponded()
 }
 
-// finishApplied is like finish for a write that succeeded at seq, and also records that position as notePosition does.
+// finishApplied is like finish for a write that succeeded at seq, and also records that position as observePosition does.
 // It timestamps the position with the write's start time to avoid a clock read.
 func (t *ticket) finishApplied(seq protocol.Seq, start time.Time) {
 	t.source.mu.Lock()
@@ -158,16 +158,16 @@ func (t *ticket) finishApplied(seq protocol.Seq, start time.Time) {
 func (t *ticket) abandon() {
 	t.source.mu.Lock()
 	defer t.source.mu.Unlock()
-	if t.ended {
+	if t.released {
 		return
 	}
-	t.ended = true
+	t.released = true
 	t.retireSession()
 }
 
 // reissue releases the ticket of a write whose session the map rejected, and returns a ticket from another session. The
 // caller must be certain that no attempt with the old ID was or will be applied, and must first pass the rejection's
-// position to notePosition.
+// position to observePosition.
 func (t *ticket) reissue() *ticket {
 	t.source.mu.Lock()
 	defer t.source.mu.Unlock()
@@ -179,10 +179,10 @@ func (t *ticket) reissue() *ticket {
 // markResponded releases the ticket and advances the session's lowest outstanding serial. The source's mutex must be
 // held.
 func (t *ticket) markResponded() {
-	if t.ended {
+	if t.released {
 		return
 	}
-	t.ended = true
+	t.released = true
 	s := t.session
 	s.responded[t.serial-s.lowest] = true
 	n := 0

@@ -25,43 +25,43 @@ func TestIDs_MatchModel(t *testing.T) {
 			id     kv.ID
 		}
 		var open []held
-		unanswered := map[kv.SessionID]map[uint64]bool{}
+		outstanding := map[kv.SessionID]map[uint64]bool{}
 		retired := map[kv.SessionID]bool{}
 		issued := map[string]bool{}
-		take := func(tk *ticket) {
+		track := func(tk *ticket) {
 			id := tk.id()
 			require.False(t, issued[id.AsKey()], "IDs are unique")
 			require.False(t, retired[id.Session], "a retired session issues no IDs")
 			issued[id.AsKey()] = true
-			if unanswered[id.Session] == nil {
-				unanswered[id.Session] = map[uint64]bool{}
+			if outstanding[id.Session] == nil {
+				outstanding[id.Session] = map[uint64]bool{}
 			}
-			unanswered[id.Session][id.Serial] = true
+			outstanding[id.Session][id.Serial] = true
 			open = append(open, held{tk, id})
 		}
 		for range 500 {
 			switch n := rng.IntN(20); {
 			case n < 8:
-				take(s.newTicket(""))
+				track(s.newTicket(""))
 			case n == 8:
-				s.notePosition(protocol.Seq(rng.IntN(1000)))
+				s.observePosition(protocol.Seq(rng.IntN(1000)))
 			case len(open) > 0:
 				i := rng.IntN(len(open))
 				tk, id := open[i].ticket, open[i].id
 				open = slices.Delete(open, i, i+1)
-				id.Lowest = minSerial(unanswered[id.Session])
+				id.Lowest = minSerial(outstanding[id.Session])
 				require.Equal(t, id, tk.id())
 				switch {
 				case n < 16:
 					tk.finish()
-					delete(unanswered[id.Session], id.Serial)
+					delete(outstanding[id.Session], id.Serial)
 				case n < 18:
 					tk.abandon() // stays unanswered forever
 					retired[id.Session] = true
 				default:
-					delete(unanswered[id.Session], id.Serial)
+					delete(outstanding[id.Session], id.Serial)
 					retired[id.Session] = true
-					take(tk.reissue())
+					track(tk.reissue())
 				}
 				tk.finish() // finishing twice is a no-op
 			}
@@ -82,17 +82,17 @@ func TestIDs_StartSessionsAtRecentPosition(t *testing.T) {
 		s := newIDSource()
 		first := s.newTicket("")
 		require.Zero(t, first.id().StartSeq, "nothing was seen yet")
-		s.notePosition(100)
+		s.observePosition(100)
 		second := s.newTicket("")
 		require.Zero(t, second.id().StartSeq, "a session's StartSeq is immutable")
 		third := second.reissue()
 		require.Equal(t, protocol.Seq(100), third.id().StartSeq)
 		require.Equal(t, uint64(1), third.id().Serial)
-		s.notePosition(40)
+		s.observePosition(40)
 		require.Equal(t, third.id().Session, first.reissue().id().Session, "a retired session is replaced only once")
 		require.Equal(t, protocol.Seq(40), third.reissue().id().StartSeq, "positions may decrease")
 
-		time.Sleep(staleAfter)
+		time.Sleep(staleAge)
 		last := s.newTicket("").id()
 		require.Equal(t, protocol.Seq(40), last.StartSeq)
 		time.Sleep(time.Nanosecond)
@@ -107,12 +107,12 @@ func TestIDs_StartSessionsAtRecentPosition(t *testing.T) {
 func TestIDs_RetireIdleSession(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newIDSource()
-		s.notePosition(1)
+		s.observePosition(1)
 		first := s.newTicket("")
-		time.Sleep(staleAfter)
+		time.Sleep(staleAge)
 		first.finishApplied(2, time.Now())
-		time.Sleep(staleAfter)
-		s.notePosition(3)
+		time.Sleep(staleAge)
+		s.observePosition(3)
 		second := s.newTicket("")
 		require.Equal(t, first.session, second.session)
 		second.finish() // rejected, so the map never saw it
@@ -142,16 +142,16 @@ func TestIDs_AreUniqueUnderConcurrency(t *testing.T) {
 	s := newIDSource()
 	var mu sync.Mutex // guards keys
 	keys := map[string]bool{}
-	var all sync.WaitGroup
+	var wg sync.WaitGroup
 	for worker := range 16 {
-		all.Go(func() {
+		wg.Go(func() {
 			for i := range 200 {
 				tk := s.newTicket("")
 				id := tk.id()
 				if id.Lowest == 0 || id.Lowest > id.Serial {
 					t.Errorf("%+v", id)
 				}
-				s.notePosition(protocol.Seq(i))
+				s.observePosition(protocol.Seq(i))
 				mu.Lock()
 				keys[id.AsKey()] = true
 				mu.Unlock()
@@ -166,13 +166,13 @@ func TestIDs_AreUniqueUnderConcurrency(t *testing.T) {
 			}
 		})
 	}
-	all.Wait()
+	wg.Wait()
 	require.Len(t, keys, 16*200, "IDs are unique")
 }
 
 func BenchmarkTicket(b *testing.B) {
 	s := newIDSource()
-	s.notePosition(1)
+	s.observePosition(1)
 	b.ReportAllocs()
 	for b.Loop() {
 		tk := s.newTicket("")

@@ -61,8 +61,8 @@ type grant struct {
 // cache. It returns nil if the response may be passed to the caller. The transaction has been applied even on error.
 func (r *request) renewStaleGrants(ctx context.Context) error {
 	res := r.txnRes
-	storedWithoutResults := res.Truncated && res.Ops == nil
-	if storedWithoutResults && r.txn.Conditional() && r.anyMayHaveExpired(executedOps(r.txn, &res.Outcome)) {
+	cachedWithoutResults := res.Truncated && res.Ops == nil
+	if cachedWithoutResults && r.txn.Conditional() && r.anyMayHaveExpired(executedOps(r.txn, &res.Outcome)) {
 		return r.expiredError() // The response omits the lease IDs, so they cannot be renewed.
 	}
 	grants := appendGrants(nil, r.txn, &res.Outcome)
@@ -71,7 +71,7 @@ func (r *request) renewStaleGrants(ctx context.Context) error {
 	}
 	ctx, cancel := context.WithDeadline(ctx, r.start.Add(r.client.RequestTimeout()+maxLeaseAge))
 	defer cancel()
-	if r.areFresh(ctx, grants) {
+	if r.allGrantsFresh(ctx, grants) {
 		return nil
 	}
 	for {
@@ -85,13 +85,13 @@ func (r *request) renewStaleGrants(ctx context.Context) error {
 	}
 }
 
-// areFresh reports whether all grants belong to keys whose TTL started at most maxLeaseAge ago, which is typical for a
+// allGrantsFresh reports whether all grants belong to keys whose TTL started at most maxLeaseAge ago, which is typical for a
 // write buffered during a failover. The response is then as good as a recent one. Renewing would be harmful: a renewed
 // lease restarts in every epoch, so a key with a long TTL might never expire.
 //
 // It queries the primary only if every lease belongs to a key and the request is too recent for any to have expired.
 // Otherwise a renewal is required, because only its rejection reveals an intervening forced failover.
-func (r *request) areFresh(ctx context.Context, grants []grant) bool {
+func (r *request) allGrantsFresh(ctx context.Context, grants []grant) bool {
 	if slices.ContainsFunc(grants, func(g grant) bool { return g.key == "" || !r.tooRecentToExpire(g.ttl) }) {
 		return false
 	}
@@ -129,9 +129,9 @@ func forEachGrant(ctx context.Context, grants []grant, fn func(context.Context, 
 func (r *request) renew(ctx context.Context, g grant) error {
 	_, err := r.client.Lease(ctx, &kv.LeaseRequest{Map: r.txn.Map, ID: g.id, Renew: true})
 	if problem.CodeOf(err) == problem.LeaseNotFound {
-		var harmless bool
-		harmless, err = r.endedHarmlessly(ctx, g)
-		if err == nil && !harmless {
+		var benign bool
+		benign, err = r.isBenignRevocation(ctx, g)
+		if err == nil && !benign {
 			return r.expiredError()
 		}
 	}
@@ -141,10 +141,10 @@ func (r *request) renew(ctx context.Context, g grant) error {
 	return nil
 }
 
-// endedHarmlessly reports whether the write counts as successful even though lease g no longer exists. A key's lease is
+// isBenignRevocation reports whether the write counts as successful even though lease g no longer exists. A key's lease is
 // also revoked when a later write replaces or deletes the key, which can happen before any response arrives and is not
 // an error. However, an expired lock must not be reported as acquired, because another client may now hold it.
-func (r *request) endedHarmlessly(ctx context.Context, g grant) (bool, error) {
+func (r *request) isBenignRevocation(ctx context.Context, g grant) (bool, error) {
 	if g.key == "" {
 		return false, nil
 	}

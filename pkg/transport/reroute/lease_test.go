@@ -41,10 +41,10 @@ func TestLease_FailedRenewalReportsWriteAsApplied(t *testing.T) {
 
 		f.setPrimary("b")
 		e, _ := errors.AsType[*problem.Error](err)
-		again := putWithTTL("v")
-		again.ID, err = kv.ParseKey(e.Key)
+		retry := putWithTTL("v")
+		retry.ID, err = kv.ParseKey(e.Key)
 		require.NoError(t, err)
-		res, err := f.Txn(t.Context(), again)
+		res, err := f.Txn(t.Context(), retry)
 		require.NoError(t, err)
 		require.True(t, res.Duplicate, "the write is deduplicated")
 		require.Contains(t, f.requests("b"), "lease 7", "the lease is renewed before a cached response is returned")
@@ -112,20 +112,20 @@ func TestLease_DiscardsStaleResponses(t *testing.T) {
 	withFixture(t, nil, func(t *testing.T, f *fixture) {
 		f.setPrimary("a")
 		for _, tc := range []struct {
-			late  time.Duration
-			asked int
+			latency time.Duration
+			calls   int
 		}{{0, 1}, {maxLeaseAge, 1}, {maxLeaseAge + time.Millisecond, 2}} {
 			before := len(f.requests("a"))
-			f.setBehavior("a", sequence(respondsAfter(tc.late), responds))
+			f.setBehavior("a", sequence(respondsAfter(tc.latency), responds))
 			_, err := f.Lease(t.Context(), &kv.LeaseRequest{ID: 7, Renew: true})
 			require.NoError(t, err)
-			require.Len(t, f.requests("a"), before+tc.asked)
+			require.Len(t, f.requests("a"), before+tc.calls)
 
 			before = len(f.requests("a"))
-			f.setBehavior("a", sequence(respondsAfter(tc.late), responds))
+			f.setBehavior("a", sequence(respondsAfter(tc.latency), responds))
 			_, err = f.Txn(t.Context(), putWithTTL("v"))
 			require.NoError(t, err)
-			require.Len(t, f.requests("a"), before+tc.asked)
+			require.Len(t, f.requests("a"), before+tc.calls)
 		}
 		f.setBehavior("a", respondsAfter(2*maxLeaseAge))
 		start := time.Now()

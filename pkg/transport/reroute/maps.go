@@ -52,8 +52,8 @@ func (m *Maps) Run(ctx context.Context) error {
 	return nil
 }
 
-// Of returns the client for a map, creating it if necessary. Creation fails if the map does not exist, or after Drain.
-func (m *Maps) Of(id protocol.MapID) (*Client, error) {
+// Client returns the client for a map, creating it if necessary. Creation fails if the map does not exist, or after Drain.
+func (m *Maps) Client(id protocol.MapID) (*Client, error) {
 	if c := m.All()[id]; c != nil {
 		return c, nil
 	}
@@ -85,9 +85,9 @@ func (m *Maps) Of(id protocol.MapID) (*Client, error) {
 // All returns the current clients. The caller must not modify the result.
 func (m *Maps) All() map[protocol.MapID]*Client { return *m.clients.Load() }
 
-// Route returns this process's view of a map's topology. It is empty if [Maps.Of] fails.
+// Route returns this process's view of a map's topology. It is empty if [Maps.Client] fails.
 func (m *Maps) Route(id protocol.MapID) *Route {
-	c, err := m.Of(id)
+	c, err := m.Client(id)
 	if err != nil {
 		return new(Route)
 	}
@@ -143,13 +143,13 @@ func (m *Maps) Drain() {
 
 // Service returns a [kv.Service] that dispatches each request to its map's client.
 func (m *Maps) Service() kv.Service {
-	return kv.ByMap(func(id protocol.MapID) (kv.Service, error) { return m.Of(id) })
+	return kv.ByMap(func(id protocol.MapID) (kv.Service, error) { return m.Client(id) })
 }
 
 // Forwarder is [Client.Forwarder] for all maps.
 func (m *Maps) Forwarder() kv.Service {
 	return kv.ByMap(func(id protocol.MapID) (kv.Service, error) {
-		c, err := m.Of(id)
+		c, err := m.Client(id)
 		if err != nil {
 			return nil, err
 		}
@@ -160,7 +160,7 @@ func (m *Maps) Forwarder() kv.Service {
 // CheckDirectRoute is [Client.CheckDirectRoute] for a map. If the map has no route, it first waits up to 100 ms for
 // one.
 func (m *Maps) CheckDirectRoute(ctx context.Context, id protocol.MapID) error {
-	c, err := m.Of(id)
+	c, err := m.Client(id)
 	if err != nil {
 		return err
 	}
@@ -172,7 +172,7 @@ func (m *Maps) CheckDirectRoute(ctx context.Context, id protocol.MapID) error {
 
 // Range calls [Replicas.Range] for r.Map.
 func (m *Maps) Range(ctx context.Context, from string, r *kv.RangeRequest) (*kv.RangeResult, error) {
-	c, err := m.Of(r.Map)
+	c, err := m.Client(r.Map)
 	if err != nil {
 		return nil, err
 	}

@@ -87,12 +87,12 @@ func TestMaps_ReleaseClientOfDeletedMap(t *testing.T) {
 	withMaps(t, func(t *testing.T, m *mapsFixture) {
 		m.fixtures[0].setPrimary("a")
 		require.NoError(t, m.put(0, "x"))
-		held := make(chan error)
-		go func() { held <- m.put(7, "x") }()
+		errC := make(chan error)
+		go func() { errC <- m.put(7, "x") }()
 		synctest.Wait()
 		start := time.Now()
 		m.deleteMap(7)
-		requireProblem(t, <-held, problem.NoSuchMap, "nothing was applied: the map was dropped")
+		requireProblem(t, <-errC, problem.NoSuchMap, "nothing was applied: the map was dropped")
 		require.Zero(t, time.Since(start))
 		requireProblem(t, m.put(7, "x"), problem.NoSuchMap, "there is no map 7")
 		require.NoError(t, m.put(0, "x"))
@@ -102,15 +102,15 @@ func TestMaps_ReleaseClientOfDeletedMap(t *testing.T) {
 func TestMaps_DrainFailsAllBufferedRequests(t *testing.T) {
 	withMaps(t, func(t *testing.T, m *mapsFixture) {
 		m.SetRequestTimeout(time.Minute)
-		held := make(chan error)
+		errC := make(chan error)
 		for id := range m.fixtures {
-			go func() { held <- m.put(id, "x") }()
+			go func() { errC <- m.put(id, "x") }()
 		}
 		time.Sleep(DefaultRequestTimeout + time.Second) // the timeout also applies to clients created later
 		start := time.Now()
 		m.Drain()
 		for range m.fixtures {
-			requireProblem(t, <-held, problem.NoPrimary, "this process is stopping")
+			requireProblem(t, <-errC, problem.NoPrimary, "this process is stopping")
 		}
 		require.Zero(t, time.Since(start))
 		requireProblem(t, m.put(9, "x"), problem.NoPrimary, "this process is stopping")
@@ -125,7 +125,7 @@ func TestMaps_ShareProbeRate(t *testing.T) {
 		s.setPrimary("a")
 		for id := range protocol.MapID(count) {
 			m.fixtures[100+id] = s
-			_, err := m.Of(100 + id)
+			_, err := m.Client(100 + id)
 			require.NoError(t, err)
 		}
 		time.Sleep(time.Second)

@@ -52,7 +52,7 @@ func (r *Replicas) readPage(ctx context.Context, from string, req *kv.RangeReque
 	if from == "primary" {
 		return r.client.rangeAtPrimary(ctx, req)
 	}
-	view := r.client.Route()
+	topology := r.client.Route()
 	ctx, cancel := context.WithTimeout(ctx, r.client.RequestTimeout())
 	defer cancel()
 	adjusted := *req
@@ -60,7 +60,7 @@ func (r *Replicas) readPage(ctx context.Context, from string, req *kv.RangeReque
 	case req.Node != "":
 		// This is a continuation page, so the first page has pinned the replica and the state. Another replica takes
 		// over only if the caller accepts any standby.
-		if address, ok := view.Address(req.Node); ok {
+		if address, ok := topology.Address(req.Node); ok {
 			res, err := r.readAtNode(ctx, req.Node, address, req)
 			if err == nil || isFinal(err) || from != "standby" {
 				return res, err
@@ -77,9 +77,9 @@ func (r *Replicas) readPage(ctx context.Context, from string, req *kv.RangeReque
 	if from == "standby" {
 		return r.readAtStandby(ctx, &adjusted)
 	}
-	address, ok := view.Address(from)
+	address, ok := topology.Address(from)
 	if !ok {
-		return nil, unknownNodeError(view, from)
+		return nil, unknownNodeError(topology, from)
 	}
 	if adjusted.Consistency == kv.Stale && adjusted.At == 0 {
 		adjusted.Node = cmp.Or(adjusted.Node, from) // A spare serves its stray replica only when named.
@@ -87,9 +87,9 @@ func (r *Replicas) readPage(ctx context.Context, from string, req *kv.RangeReque
 	return r.readAtNode(ctx, from, address, &adjusted)
 }
 
-func unknownNodeError(view *Route, name string) error {
+func unknownNodeError(topology *Route, name string) error {
 	var names []string
-	for _, n := range view.Nodes {
+	for _, n := range topology.Nodes {
 		names = append(names, n.Name)
 	}
 	slices.Sort(names)
@@ -105,9 +105,9 @@ func (r *Replicas) checkRevisionExists(ctx context.Context, req *kv.RangeRequest
 	}
 	ctx, cancel := context.WithTimeout(ctx, localTimeout)
 	defer cancel()
-	oneKey := *req
-	oneKey.Limit = 1
-	res, err := r.client.rangeAtPrimary(ctx, &oneKey)
+	probeReq := *req
+	probeReq.Limit = 1
+	res, err := r.client.rangeAtPrimary(ctx, &probeReq)
 	if err == nil {
 		res.Close()
 	} else if isFinal(err) {
@@ -148,7 +148,7 @@ func (r *Replicas) readAtNode(
 	for {
 		n := r.node(address)
 		if n == nil {
-			return nil, problem.RetryLater(problem.NoPrimary, "%v", r.client.options.Stopped)
+			return nil, problem.RetryLater(problem.NoPrimary, "%v", r.client.options.StoppedErr)
 		}
 		res, err := n.Range(ctx, req)
 		if errors.Is(err, rpc.ErrClosed) && ctx.Err() == nil {

@@ -14,8 +14,8 @@ import (
 )
 
 // readFrom reads from the named replica and returns the node that served the read.
-func (f *fixture) readFrom(name string, least kv.Revision) (node string, err error) {
-	return f.rangeFrom(name, &kv.RangeRequest{Key: "k", MinRevision: least})
+func (f *fixture) readFrom(name string, minRevision kv.Revision) (node string, err error) {
+	return f.rangeFrom(name, &kv.RangeRequest{Key: "k", MinRevision: minRevision})
 }
 
 // setStandby makes a node the preferred standby and waits for the client to notice. An empty name means no standby.
@@ -33,7 +33,7 @@ func (f *fixture) rangeFrom(name string, q *kv.RangeRequest) (node string, err e
 }
 
 func TestReplicas_ReadByName(t *testing.T) {
-	withFixture(t, atNode("c"), func(t *testing.T, f *fixture) {
+	withFixture(t, withLocalReplica("c"), func(t *testing.T, f *fixture) {
 		f.setPrimary("a")
 		f.setStandby("b")
 		for name, want := range map[string]string{"primary": "a", "standby": "b", "a": "a", "b": "b", "c": "c"} {
@@ -49,8 +49,8 @@ func TestReplicas_ReadByName(t *testing.T) {
 			_, err = f.put("v")
 			require.NoError(t, err)
 		}
-		for least, want := range map[kv.Revision]kv.Revision{0: 6, 5: 6, 7: 7} {
-			_, err = f.readFrom("b", least)
+		for minRevision, want := range map[kv.Revision]kv.Revision{0: 6, 5: 6, 7: 7} {
+			_, err = f.readFrom("b", minRevision)
 			require.NoError(t, err)
 			require.Equal(t, kv.Stale, f.nodes["b"].lastRead.Consistency)
 			require.Equal(t, want, f.nodes["b"].lastRead.MinRevision)
@@ -145,7 +145,7 @@ func TestReplicas_RetryAfterConnectionEviction(t *testing.T) {
 		f.change(func() {
 			for i := range maxReplicas {
 				name := fmt.Sprint("x", i)
-				f.nodes[name] = &node{fixture: f, name: name, ready: probeServing, behavior: responds}
+				f.nodes[name] = &node{fixture: f, name: name, probe: probeServing, behavior: responds}
 			}
 		})
 		f.setBehavior("a", sequence(hangs, responds))

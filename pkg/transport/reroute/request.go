@@ -90,14 +90,14 @@ func (c *Client) Txn(ctx context.Context, t *kv.Txn) (*kv.TxnResult, error) {
 	// A caller can only obtain a session ID from an outcome_unknown error, so an earlier request may have been applied.
 	r.maybeApplied = r.isWrite && t.ID.HasSession()
 	if r.isWrite && t.ID.IsZero() {
-		r.ticket = c.ids.newTicket(access.UserOf(ctx))
+		r.ticket = c.ids.newTicket(access.UserFromContext(ctx))
 	}
 	err := r.run(ctx)
 	if err == nil {
 		err = r.renewStaleGrants(ctx)
 	}
 	if r.ticket != nil {
-		r.endTicket(err)
+		r.releaseTicket(err)
 	}
 	if err != nil {
 		return nil, err
@@ -105,9 +105,9 @@ func (c *Client) Txn(ctx context.Context, t *kv.Txn) (*kv.TxnResult, error) {
 	return r.txnRes, nil
 }
 
-// endTicket releases the ticket of a write that is returning err. The map may then evict the response, unless the
+// releaseTicket releases the ticket of a write that is returning err. The map may then evict the response, unless the
 // outcome is unknown and the caller may retry with the key.
-func (r *request) endTicket(err error) {
+func (r *request) releaseTicket(err error) {
 	switch {
 	case err == nil:
 		r.ticket.finishApplied(r.txnRes.Seq, r.start)
@@ -137,7 +137,7 @@ func (r *request) run(ctx context.Context) error {
 		}
 		rt, err := r.client.awaitRoute(ctx, delay)
 		if err != nil {
-			return r.giveUp(err)
+			return r.abortError(err)
 		}
 		if retry, err := r.attempt(ctx, rt); !retry {
 			return err
@@ -163,9 +163,9 @@ func randomOverloadDelay() time.Duration { return overloadDelay/2 + rand.N(overl
 // attempt sends the request once. If retry is false, err is the final result.
 func (r *request) attempt(ctx context.Context, rt *route) (retry bool, err error) {
 	if r.ticket != nil {
-		withID := *r.txn // The caller owns the original, and an earlier attempt may still use the last copy.
-		withID.ID = r.ticket.id()
-		r.txn = &withID
+		txn := *r.txn // The caller owns the original, and an earlier attempt may still use the last copy.
+		txn.ID = r.ticket.id()
+		r.txn = &txn
 	}
 	return r.classify(ctx, rt, r.send(ctx, rt))
 }
@@ -176,29 +176,29 @@ func (r *request) send(ctx context.Context, rt *route) (err error) {
 	case r.rangeReq != nil:
 		r.rangeRes, err = rt.node.Range(ctx, r.rangeReq)
 		if err == nil {
-			r.noteResponse(rt, r.rangeRes.Revision)
+			r.recordResponse(rt, r.rangeRes.Revision)
 		}
 	case r.leaseReq != nil:
 		r.leaseRes, err = rt.node.Lease(ctx, r.leaseReq)
 		if err == nil {
-			r.noteResponse(rt, r.leaseRes.Revision)
+			r.recordResponse(rt, r.leaseRes.Revision)
 		}
 	default:
 		r.txnRes, err = rt.node.Txn(ctx, r.txn)
 		if err == nil {
-			r.noteResponse(rt, r.txnRes.Revision)
+			r.recordResponse(rt, r.txnRes.Revision)
 		}
 	}
 	return err
 }
 
-// noteResponse records a response's revision. The first response on a route also reports the end of the outage.
-func (r *request) noteResponse(rt *route, revision kv.Revision) {
-	r.client.noteRevision(revision)
-	reopening := rt.reopening.Load()
-	if reopening != nil && rt.reopening.CompareAndSwap(reopening, nil) {
-		reopening.First = time.Now()
-		r.client.options.Reopened(*reopening)
+// recordResponse records a response's revision. The first response on a route also reports the end of the outage.
+func (r *request) recordResponse(rt *route, revision kv.Revision) {
+	r.client.observeRevision(revision)
+	recovery := rt.recovery.Load()
+	if recovery != nil && rt.recovery.CompareAndSwap(recovery, nil) {
+		recovery.FirstResponse = time.Now()
+		r.client.options.OnRecovery(*recovery)
 	}
 }
 
@@ -210,7 +210,7 @@ func (r *request) classify(ctx context.Context, rt *route, err error) (retry boo
 	}
 	failure, responded := errors.AsType[*problem.Error](err)
 	if !responded {
-		failure = r.client.classifyUnanswered(ctx, rt, err)
+		failure = r.client.classifyTransportError(ctx, rt, err)
 	}
 	r.connReplaced, r.overQuota = errors.Is(err, rpc.ErrConnReplaced), errors.Is(err, rpc.ErrNoMemory)
 	if r.lastTarget != rt.target {
@@ -222,7 +222,7 @@ func (r *request) classify(ctx context.Context, rt *route, err error) (retry boo
 
 	switch code := failure.Code; {
 	case code == problem.NotPrimary || code == problem.Fenced || code == problem.NoPrimary:
-		if responded { // Otherwise classifyUnanswered has handled the route.
+		if responded { // Otherwise classifyTransportError has handled the route.
 			r.client.suspectRoute(rt)
 		}
 		return true, nil
@@ -239,12 +239,12 @@ func (r *request) classify(ctx context.Context, rt *route, err error) (retry boo
 		return true, nil
 	case r.maybeApplied && (code == problem.NoSuchMap || code == problem.Forbidden || code == problem.Unauthenticated):
 		// The earlier attempt may have been applied before the map was deleted or the permission revoked.
-		return false, r.giveUp(failure)
+		return false, r.abortError(failure)
 	}
 	return false, failure
 }
 
-// classifyUnanswered maps a transport failure to a response code:
+// classifyTransportError maps a transport failure to a response code:
 //
 //   - overloaded, if the request exceeded the caller's quota on the node;
 //   - no_primary, if it was definitely not executed for another reason;
@@ -252,7 +252,7 @@ func (r *request) classify(ctx context.Context, rt *route, err error) (retry boo
 //
 // It also closes the route, unless the failure does not implicate the node: a quota was exceeded, the caller gave up,
 // or a replacement connection works.
-func (c *Client) classifyUnanswered(ctx context.Context, rt *route, err error) *problem.Error {
+func (c *Client) classifyTransportError(ctx context.Context, rt *route, err error) *problem.Error {
 	overQuota := errors.Is(err, rpc.ErrNoMemory)
 	if overQuota && !errors.Is(err, rpc.ErrLost) {
 		return problem.RetryLater(problem.Overloaded, "%s: %v", rt.target.Name, err)
@@ -279,16 +279,16 @@ func (r *request) canBeApplied() bool {
 // write twice.
 func (r *request) changeSession(rejection *problem.Error) (retry bool, final error) {
 	if r.maybeApplied {
-		return false, r.giveUp(rejection)
+		return false, r.abortError(rejection)
 	}
-	r.client.ids.notePosition(protocol.Seq(rejection.Seq))
+	r.client.ids.observePosition(protocol.Seq(rejection.Seq))
 	r.ticket = r.ticket.reissue()
 	return true, nil
 }
 
-// giveUp returns the error for a request that cause stopped before a final response. The code is outcome_unknown if a
+// abortError returns the error for a request that cause stopped before a final response. The code is outcome_unknown if a
 // write may have been applied, and otherwise no_primary, overloaded or no_such_map.
-func (r *request) giveUp(cause error) error {
+func (r *request) abortError(cause error) error {
 	timedOut := errors.Is(cause, context.DeadlineExceeded)
 	reason := cause
 	switch rt := r.client.route.Load(); {
@@ -376,7 +376,7 @@ func (c *Client) rangeAtLocalStandby(ctx context.Context, req *kv.RangeRequest) 
 	if err != nil {
 		return nil
 	}
-	c.noteRevision(res.Revision)
+	c.observeRevision(res.Revision)
 	return res
 }
 
@@ -398,9 +398,9 @@ func (c *Client) rangeAtPrimary(ctx context.Context, req *kv.RangeRequest) (*kv.
 // no newer revision exists.
 func (r *request) runSessionRead(ctx context.Context, req kv.RangeRequest) (*kv.RangeResult, error) {
 	for _, level := range []kv.Consistency{kv.Stale, kv.Linearizable} {
-		atLevel := req // An earlier attempt may still use the last copy.
-		atLevel.Consistency = level
-		r.rangeReq = &atLevel
+		levelReq := req // An earlier attempt may still use the last copy.
+		levelReq.Consistency = level
+		r.rangeReq = &levelReq
 		err := r.run(ctx)
 		if level == kv.Stale && problem.CodeOf(err) == problem.FutureRevision {
 			continue // The node may be a lagging former primary.

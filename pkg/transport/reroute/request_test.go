@@ -37,7 +37,7 @@ func TestRequest_IsBufferedUntilPrimaryServes(t *testing.T) {
 		require.NoError(t, <-done)
 		require.Less(t, time.Since(start), 4100*time.Millisecond)
 		require.Zero(t, f.Buffered())
-		require.Equal(t, []Reopening{{Target: f.target, First: time.Now(), Held: 1}}, f.opened)
+		require.Equal(t, []Recovery{{Target: f.target, FirstResponse: time.Now(), Buffered: 1}}, f.recoveries)
 		require.Equal(t, 1, f.store.count("v"))
 		require.EqualValues(t, 2, f.LatestRevision())
 	})
@@ -47,15 +47,15 @@ func TestBuffer_ReleasesInOrderAndSharesProbes(t *testing.T) {
 	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(1)) // parallel scheduling would reorder the requests
 	// The scheduler still reorders them occasionally, but it never sorts them: a random order loses about 16n places.
 	const n = 100
-	late := placesLost(t, n)
-	for round := 1; round < 20 && late >= 5*n; round++ {
-		late = placesLost(t, n)
+	displacement := measureReordering(t, n)
+	for round := 1; round < 20 && displacement >= 5*n; round++ {
+		displacement = measureReordering(t, n)
 	}
-	require.Less(t, late, 5*n)
+	require.Less(t, displacement, 5*n)
 }
 
-// placesLost buffers n writes and returns the total number of places by which they complete later than they arrived.
-func placesLost(t *testing.T, n int) (late int) {
+// measureReordering buffers n writes and returns the total number of places by which they complete later than they arrived.
+func measureReordering(t *testing.T, n int) (displacement int) {
 	withFixture(t, nil, func(t *testing.T, f *fixture) {
 		f.setProbeResult("a", probeRefused)
 		f.setPrimary("a")
@@ -75,10 +75,10 @@ func placesLost(t *testing.T, n int) (late int) {
 		f.setProbeResult("a", probeServing)
 		all.Wait()
 		for place := range n {
-			late += max(place-<-order, 0)
+			displacement += max(place-<-order, 0)
 		}
 	})
-	return late
+	return displacement
 }
 
 func TestBuffer_RejectsWhenFull(t *testing.T) {
@@ -117,11 +117,11 @@ func TestRequest_InFlightMovesToNewPrimary(t *testing.T) {
 		f.setBehavior("a", hangs)
 		f.setPrimary("a")
 		done := make(chan error, 2)
-		for _, ask := range []func() error{
+		for _, send := range []func() error{
 			func() error { _, err := f.put("v"); return err },
 			func() error { _, err := f.get(); return err },
 		} {
-			go func() { done <- ask() }()
+			go func() { done <- send() }()
 		}
 		time.Sleep(time.Second)
 		start := time.Now()
@@ -156,11 +156,11 @@ func TestRequest_BacksOffFromNonPrimary(t *testing.T) {
 func TestTxn_FailsImmediatelyOnDeletedMap(t *testing.T) {
 	withFixture(t, nil, func(t *testing.T, f *fixture) {
 		f.setPrimary("a")
-		for code, act := range map[problem.Code]behavior{
+		for code, b := range map[problem.Code]behavior{
 			problem.NoSuchMap: failsWith(problem.NoSuchMap), problem.OutcomeUnknown: sequence(responds, losesResponse, failsWith(problem.NoSuchMap)),
 			problem.KeyNotFound: sequence(responds, losesResponse, failsWith(problem.KeyNotFound)), // the map exists and did not apply the write
 		} {
-			f.setBehavior("a", act)
+			f.setBehavior("a", b)
 			start := time.Now()
 			var err error
 			for err == nil { // a client's first write only learns the session's start position
@@ -177,7 +177,7 @@ func TestRequest_ReportsOutcomeOnTimeout(t *testing.T) {
 	write := func(f *fixture) error { _, err := f.put("v"); return err }
 	read := func(f *fixture) error { _, err := f.get(); return err }
 	for name, c := range map[string]struct {
-		ask      func(f *fixture) error
+		send     func(f *fixture) error
 		behavior behavior // nil means no primary
 		code     problem.Code
 		words    string
@@ -201,7 +201,7 @@ func TestRequest_ReportsOutcomeOnTimeout(t *testing.T) {
 					f.setPrimary("a")
 				}
 				start := time.Now()
-				err := c.ask(f)
+				err := c.send(f)
 				require.Equal(t, DefaultRequestTimeout, time.Since(start))
 				requireProblem(t, err, c.code, c.words)
 				e, _ := errors.AsType[*problem.Error](err)
@@ -233,13 +233,13 @@ func TestRequest_BacksOffFromOverloadedPrimary(t *testing.T) {
 		overloaded := failsWith(problem.Overloaded)
 		f.setBehavior("a", sequence(overloaded, overloaded, overloaded, responds))
 		f.setPrimary("a")
-		for _, ask := range []func() error{
+		for _, send := range []func() error{
 			func() error { _, err := f.put("v"); return err },
 			func() error { _, err := f.get(); return err },
 		} {
 			f.setBehavior("a", sequence(overloaded, overloaded, overloaded, responds))
 			start := time.Now()
-			require.NoError(t, ask())
+			require.NoError(t, send())
 			require.InDelta(t, 0.75, time.Since(start).Seconds(), 0.375)
 		}
 		before := len(f.requests("a"))
@@ -290,15 +290,15 @@ func TestRange_RetriesPageMissingOnFormerPrimary(t *testing.T) {
 // immediately.
 func TestRequest_IsNotBufferedByRejectedProcess(t *testing.T) {
 	withFixture(t, nil, func(t *testing.T, f *fixture) {
-		held := make(chan error, 1)
+		errC := make(chan error, 1)
 		go func() {
 			_, err := f.put("v")
-			held <- err
+			errC <- err
 		}()
 		time.Sleep(time.Second)
 		start := time.Now()
-		f.change(func() { f.refused = "m1 refuses this node: its name is in use" })
-		requireProblem(t, <-held, problem.NoPrimary, "nothing was applied: m1 refuses this node: its name is in use")
+		f.change(func() { f.rejectReason = "m1 refuses this node: its name is in use" })
+		requireProblem(t, <-errC, problem.NoPrimary, "nothing was applied: m1 refuses this node: its name is in use")
 		_, err := f.get()
 		requireProblem(t, err, problem.NoPrimary, "m1 refuses this node")
 		require.Zero(t, time.Since(start))
@@ -308,7 +308,7 @@ func TestRequest_IsNotBufferedByRejectedProcess(t *testing.T) {
 		synctest.Wait()
 		_, err = f.get()
 		require.NoError(t, err)
-		f.change(func() { f.refused = "injected error" })
+		f.change(func() { f.rejectReason = "injected error" })
 		synctest.Wait()
 		_, err = f.get()
 		require.NoError(t, err)
@@ -333,7 +333,7 @@ func TestRequest_ReportsErrorOfLatestPrimary(t *testing.T) {
 
 // A rejection caused by a replica's own state is not cached for deduplication. It therefore ends a write only if no
 // earlier attempt may have been applied.
-func TestTxn_InDoubtEndsOnlyWithDeduplicatedResponse(t *testing.T) {
+func TestTxn_RetriesUncachedRejectionWhileInDoubt(t *testing.T) {
 	for _, code := range []problem.Code{problem.Overloaded, problem.TooFewReplicas, problem.DiskFull} {
 		t.Run(string(code), func(t *testing.T) {
 			withFixture(t, nil, func(t *testing.T, f *fixture) {
@@ -394,7 +394,7 @@ func TestTxn_HandlesExpiredSession(t *testing.T) {
 
 // Every map rejects a session with StartSeq 0. A new client's first attempt therefore only learns a position, and has
 // no effect even if its response is lost.
-func TestTxn_FirstWriteLearnsPosition(t *testing.T) {
+func TestTxn_FirstWriteDiscoversPosition(t *testing.T) {
 	withFixture(t, nil, func(t *testing.T, f *fixture) {
 		f.ids = newIDSource()
 		f.setBehavior("a", dropsRequest)
@@ -426,8 +426,8 @@ func TestTxn_KeepsCallerIdempotencyKey(t *testing.T) {
 
 		_, err = f.Txn(t.Context(), &kv.Txn{Then: []kv.Op{{Kind: kv.OpRange, Key: "k"}}})
 		requireProblem(t, err, problem.NoPrimary, "waited for 10s: a did not respond")
-		asked := f.requests("a")
-		require.Empty(t, asked[len(asked)-1], "a read-only transaction has no ID")
+		calls := f.requests("a")
+		require.Empty(t, calls[len(calls)-1], "a read-only transaction has no ID")
 	})
 }
 
@@ -486,8 +486,8 @@ type chaos struct {
 	fixture *fixture
 	mu      sync.Mutex // guards rng
 	rng     *rand.Rand
-	// late tracks the requests that arrive after their sender has abandoned them.
-	late sync.WaitGroup
+	// delayed tracks the requests that arrive after their sender has abandoned them.
+	delayed sync.WaitGroup
 }
 
 func (c *chaos) intN(n int) int {
@@ -512,7 +512,7 @@ func (c *chaos) asPrimary(name string, epoch protocol.Epoch) behavior {
 		case 1:
 			return dropsRequest(ctx, apply)
 		case 2:
-			c.late.Go(func() {
+			c.delayed.Go(func() {
 				time.Sleep(time.Duration(c.intN(3000)) * time.Millisecond)
 				if !deposed() {
 					_ = apply() // the response is lost
@@ -539,8 +539,8 @@ func TestTxn_ReportsTrueOutcomeUnderChaos(t *testing.T) {
 	for seed := range uint64(20) {
 		withFixture(t, func(_ *fixture, o *Options) { o.RequestTimeout = 2 * time.Second }, func(t *testing.T, f *fixture) {
 			c := &chaos{fixture: f, rng: rand.New(rand.NewPCG(seed, 1))}
-			failovers := f.run(func(ctx context.Context) error {
-				for epoch := protocol.Epoch(1); wait(ctx, time.Duration(c.intN(2000))*time.Millisecond) == nil; epoch++ {
+			stopFailovers := f.run(func(ctx context.Context) error {
+				for epoch := protocol.Epoch(1); sleep(ctx, time.Duration(c.intN(2000))*time.Millisecond) == nil; epoch++ {
 					name := []string{"a", "b", ""}[c.intN(3)]
 					if name != "" {
 						f.setBehavior(name, c.asPrimary(name, epoch))
@@ -557,8 +557,8 @@ func TestTxn_ReportsTrueOutcomeUnderChaos(t *testing.T) {
 						_, err := f.put(value)
 						for problem.CodeOf(err) == problem.OutcomeUnknown {
 							e, _ := errors.AsType[*problem.Error](err)
-							id, bad := kv.ParseKey(e.Key)
-							require.NoError(t, bad)
+							id, parseErr := kv.ParseKey(e.Key)
+							require.NoError(t, parseErr)
 							_, err = put(t.Context(), f, id, value)
 						}
 						want := 1
@@ -575,8 +575,8 @@ func TestTxn_ReportsTrueOutcomeUnderChaos(t *testing.T) {
 				})
 			}
 			writers.Wait()
-			failovers()
-			c.late.Wait()
+			stopFailovers()
+			c.delayed.Wait()
 			for value, n := range f.store.applied {
 				require.Equal(t, 1, n, value)
 			}

@@ -92,32 +92,32 @@ func (c *Client) Run(ctx context.Context) error {
 func (r *resolver) run(ctx context.Context) {
 	directTimer := time.NewTimer(directProbeInterval)
 	defer directTimer.Stop()
-	var lastViewChanged <-chan struct{}
+	var lastTopologyChanged <-chan struct{}
 	for {
-		view, viewChanged := r.client.refreshTopology()
+		topology, topologyChanged := r.client.refreshTopology()
 		// Detect topology changes here, because the select below may have picked another ready case.
 		select {
-		case <-lastViewChanged:
+		case <-lastTopologyChanged:
 			r.probeCount = 0
 			r.skipDelay.Notify()
 		default:
 		}
-		lastViewChanged = viewChanged
+		lastTopologyChanged = topologyChanged
 
-		if view.Refused != "" {
+		if topology.RejectReason != "" {
 			r.client.wakeBuffered()
 		}
-		r.setTarget(view.target())
+		r.setTarget(topology.target())
 		rt := r.client.route.Load()
 		if r.direct != nil && !r.probing && rt == nil {
 			r.startProbe(ctx, r.nextCandidate())
 		}
-		r.client.spreader.setStandbys(view.InSync)
+		r.client.spreader.setStandbys(topology.InSync)
 
 		select {
 		case <-ctx.Done():
 			return
-		case <-viewChanged:
+		case <-topologyChanged:
 		case <-r.client.routeLost:
 			r.probeCount = 0
 		case <-directTimer.C:
@@ -183,14 +183,14 @@ func (r *resolver) nextCandidate() *candidate {
 	if r.unreachableSince.IsZero() || time.Since(r.unreachableSince) < detourDelay || r.lastProbed != r.direct {
 		return r.direct
 	}
-	others := slices.DeleteFunc(r.client.Route().Processes(), func(address string) bool {
+	forwarders := slices.DeleteFunc(r.client.Route().Processes(), func(address string) bool {
 		return address == r.target.Address || address == r.client.options.LocalAddress
 	})
-	if len(others) == 0 {
+	if len(forwarders) == 0 {
 		return r.direct
 	}
 	r.dropDetour()
-	r.detour = newCandidate(r.client.options.Connect(others[r.detoursTried%len(others)], true))
+	r.detour = newCandidate(r.client.options.Connect(forwarders[r.detoursTried%len(forwarders)], true))
 	r.detoursTried++
 	return r.detour
 }
@@ -217,7 +217,7 @@ func (r *resolver) startProbe(ctx context.Context, node *candidate) {
 		err := r.sleep(ctx, delay)
 		start := time.Now()
 		if err == nil {
-			err = node.Serves(ctx)
+			err = node.CheckServing(ctx)
 		}
 		r.results <- probeResult{node: node, start: start, err: err}
 	}()

@@ -36,8 +36,8 @@ func (f *fixture) startForwarder(name string) *otherProcess {
 	return p
 }
 
-// Serves implements [LocalReplica].
-func (o *otherProcess) Serves(context.Context) error { return o.CheckDirectRoute() }
+// CheckServing implements [LocalReplica].
+func (o *otherProcess) CheckServing(context.Context) error { return o.CheckDirectRoute() }
 
 // Range implements [kv.Service].
 func (o *otherProcess) Range(ctx context.Context, r *kv.RangeRequest) (*kv.RangeResult, error) {
@@ -95,19 +95,19 @@ func TestDetour_ReachesPartitionedPrimary(t *testing.T) {
 		start = time.Now()
 		_, err = f.put("w")
 		require.NoError(t, err)
-		require.Less(t, time.Since(start), silenceTimeout+2*probeTimeout)
+		require.Less(t, time.Since(start), partitionTimeout+2*probeTimeout)
 
 		// The direct route is used again once it recovers.
 		f.partitionFrom()
 		time.Sleep(directProbeInterval)
-		passed := m1.forwarded.Load() + m2.forwarded.Load()
+		forwarded := m1.forwarded.Load() + m2.forwarded.Load()
 		_, err = f.put("x")
 		require.NoError(t, err)
-		require.Equal(t, passed, m1.forwarded.Load()+m2.forwarded.Load())
+		require.Equal(t, forwarded, m1.forwarded.Load()+m2.forwarded.Load())
 		for _, value := range []string{"v", "w", "x"} {
 			require.Equal(t, 1, f.store.count(value))
 		}
-		require.Len(t, f.opened, 2)
+		require.Len(t, f.recoveries, 2)
 	})
 }
 
@@ -153,12 +153,12 @@ func TestForwarder_SendsAtMostOnce(t *testing.T) {
 		defer m.stop()
 		o := f.Forwarder()
 		w := &kv.WatchRequest{End: kv.NoEnd}
-		ask := map[string]func() error{
+		send := map[string]func() error{
 			"write": func() error { _, err := put(t.Context(), o, kv.ID{Key: "mine"}, "v"); return err },
 			"read":  func() error { _, err := get(t.Context(), o); return err },
 			"watch": func() error { _, err := o.Watch(t.Context(), w); return err },
 		}
-		for _, fn := range ask {
+		for _, fn := range send {
 			requireProblem(t, fn(), problem.NoPrimary, "no direct route to the primary")
 		}
 		require.Error(t, f.CheckDirectRoute())
@@ -167,18 +167,18 @@ func TestForwarder_SendsAtMostOnce(t *testing.T) {
 		_, err := f.get()
 		require.NoError(t, err)
 		require.Error(t, f.CheckDirectRoute(), "the primary is reachable only through a forwarder")
-		for _, fn := range ask {
+		for _, fn := range send {
 			requireProblem(t, fn(), problem.NoPrimary, "no direct route to the primary")
 		}
 
 		f.setPrimary("b")
 		synctest.Wait()
 		require.NoError(t, f.CheckDirectRoute())
-		require.NoError(t, ask["write"]())
-		require.NoError(t, ask["read"]())
+		require.NoError(t, send["write"]())
+		require.NoError(t, send["read"]())
 		for _, code := range []problem.Code{problem.NotPrimary, problem.Overloaded, problem.Compacted} {
 			f.setBehavior("b", failsWith(code))
-			requireProblem(t, ask["write"](), code, "injected error")
+			requireProblem(t, send["write"](), code, "injected error")
 		}
 
 		// A caller's timeout does not invalidate the route.
@@ -191,11 +191,11 @@ func TestForwarder_SendsAtMostOnce(t *testing.T) {
 
 		f.setBehavior("b", refusesConn)
 		probes := f.probes("b")
-		requireProblem(t, ask["write"](), problem.NoPrimary, "b did not respond")
+		requireProblem(t, send["write"](), problem.NoPrimary, "b did not respond")
 		synctest.Wait()
 		require.Equal(t, probes+1, f.probes("b"), "the primary is probed again")
 		f.setBehavior("b", dropsRequest)
-		requireProblem(t, ask["write"](), problem.OutcomeUnknown, "b did not respond")
+		requireProblem(t, send["write"](), problem.OutcomeUnknown, "b did not respond")
 		require.Zero(t, f.Buffered())
 	})
 }

@@ -25,9 +25,9 @@ type Route struct {
 	Monitors []string
 	// AsyncStandbys lists the nodes that replicate all maps without being members. They may be behind a slow link.
 	AsyncStandbys []protocol.UUID
-	// Refused explains why this process cannot discover a primary, for example because the monitors reject it. While it
+	// RejectReason explains why this process cannot discover a primary, for example because the monitors reject it. While it
 	// is set, requests fail with this reason instead of waiting.
-	Refused string
+	RejectReason string
 }
 
 // Target identifies a replica in one epoch. The same node in a later epoch is a different target.
@@ -37,10 +37,10 @@ type Target struct {
 	Epoch   protocol.Epoch
 }
 
-// RouteOf returns a Route with the primary and asynchronous standbys of a map configuration, but no other standbys. It
+// NewRoute returns a Route with the primary and asynchronous standbys of a map configuration, but no other standbys. It
 // retains the slices, which must not be modified afterwards.
-func RouteOf(cluster string, config protocol.MapConfig, nodes []wire.NodeInfo, monitors []string) Route {
-	v := Route{
+func NewRoute(cluster string, config protocol.MapConfig, nodes []wire.NodeInfo, monitors []string) Route {
+	r := Route{
 		Primary: wire.PrimaryEvent{
 			Cluster: cluster, Map: config.Map, MapName: config.Name, Epoch: config.Epoch, Version: config.Version,
 		},
@@ -49,17 +49,17 @@ func RouteOf(cluster string, config protocol.MapConfig, nodes []wire.NodeInfo, m
 		AsyncStandbys: config.AsyncStandbys,
 	}
 	if i := slices.IndexFunc(nodes, func(n wire.NodeInfo) bool { return n.UUID == config.Primary.UUID }); i >= 0 {
-		v.Primary.Name, v.Primary.Address = nodes[i].Name, nodes[i].Address
+		r.Primary.Name, r.Primary.Address = nodes[i].Name, nodes[i].Address
 	}
-	return v
+	return r
 }
 
 // rejection returns the error for a request that must not wait because Refused is set.
 func (r *Route) rejection() error {
 	if r.Primary.Dropped {
-		return problem.Errorf(problem.NoSuchMap, "%s", r.Refused)
+		return problem.Errorf(problem.NoSuchMap, "%s", r.RejectReason)
 	}
-	return errors.New(r.Refused)
+	return errors.New(r.RejectReason)
 }
 
 // target returns the primary.

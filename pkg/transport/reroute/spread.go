@@ -51,12 +51,12 @@ type standby struct {
 	skipUntil time.Time // end of the backoff; zero if there was none or a read has since succeeded
 }
 
-func (s *standby) is(t Target) bool { return s.Target == t }
+func (s *standby) matches(t Target) bool { return s.Target == t }
 
 // setStandbys replaces the list of in-sync standbys. Those that remain keep their connection and backoff. The rest are
 // disconnected, so their in-flight reads fall back to the primary.
 func (s *spreader) setStandbys(targets []Target) {
-	if slices.EqualFunc(s.standbys, targets, (*standby).is) { // No lock: only this goroutine writes the list.
+	if slices.EqualFunc(s.standbys, targets, (*standby).matches) { // No lock: only this goroutine writes the list.
 		return
 	}
 	s.mu.Lock()
@@ -64,7 +64,7 @@ func (s *spreader) setStandbys(targets []Target) {
 	previous := s.standbys
 	s.standbys = make([]*standby, len(targets))
 	for i, t := range targets {
-		if k := slices.IndexFunc(previous, func(old *standby) bool { return old.is(t) }); k >= 0 {
+		if k := slices.IndexFunc(previous, func(old *standby) bool { return old.matches(t) }); k >= 0 {
 			s.standbys[i] = previous[k]
 		} else {
 			s.standbys[i] = &standby{Target: t, node: s.client.connect(t.Address)}
@@ -79,10 +79,10 @@ func (s *spreader) setStandbys(targets []Target) {
 
 // read reads one page from any in-sync replica.
 func (s *spreader) read(ctx context.Context, req *kv.RangeRequest) (res *kv.RangeResult, err error) {
-	if chosen := s.choose(req); chosen == nil {
+	if replica := s.choose(req); replica == nil {
 		res, err = s.client.rangeAtPrimary(ctx, req)
 	} else {
-		res, err = s.readHedged(ctx, chosen, req)
+		res, err = s.readHedged(ctx, replica, req)
 	}
 	if err == nil {
 		res.SetPageReader(req, s.client.Range)
@@ -107,22 +107,22 @@ func (s *spreader) choose(req *kv.RangeRequest) *standby {
 			eligible = append(eligible, other)
 		}
 	}
-	chosen := eligible[rand.IntN(len(eligible))]
-	if chosen != nil && !chosen.skipUntil.IsZero() {
-		chosen.skipUntil = now.Add(standbyBackoff) // This read is the probe. Others skip the standby until it succeeds.
+	replica := eligible[rand.IntN(len(eligible))]
+	if replica != nil && !replica.skipUntil.IsZero() {
+		replica.skipUntil = now.Add(standbyBackoff) // This read is the probe. Others skip the standby until it succeeds.
 	}
-	return chosen
+	return replica
 }
 
 // hedgeResult is the primary's response to a hedged read.
 type hedgeResult struct {
-	res  *kv.RangeResult
-	err  error
-	took time.Duration
+	res     *kv.RangeResult
+	err     error
+	latency time.Duration
 }
 
 // readHedged reads from a standby, and also from the primary if the standby fails or is slow.
-func (s *spreader) readHedged(ctx context.Context, chosen *standby, req *kv.RangeRequest) (*kv.RangeResult, error) {
+func (s *spreader) readHedged(ctx context.Context, replica *standby, req *kv.RangeRequest) (*kv.RangeResult, error) {
 	start := time.Now()
 	standbyCtx, cancelStandby := context.WithCancel(ctx)
 	defer cancelStandby()
@@ -136,10 +136,10 @@ func (s *spreader) readHedged(ctx context.Context, chosen *standby, req *kv.Rang
 		hedgedAt := time.Now()
 		res, err := readAtPrimary()
 		cancelStandby()
-		hedgeDone <- hedgeResult{res: res, err: err, took: time.Since(hedgedAt)}
+		hedgeDone <- hedgeResult{res: res, err: err, latency: time.Since(hedgedAt)}
 	})
 
-	res, err := chosen.node.Range(standbyCtx, req)
+	res, err := replica.node.Range(standbyCtx, req)
 	hedged := !hedgeTimer.Stop()
 	if err == nil || isFinal(err) {
 		if hedged {
@@ -151,33 +151,33 @@ func (s *spreader) readHedged(ctx context.Context, chosen *standby, req *kv.Rang
 			}()
 		}
 		if err == nil {
-			s.client.noteRevision(res.Revision)
-			s.setSkipUntil(chosen, time.Time{})
+			s.client.observeRevision(res.Revision)
+			s.setSkipUntil(replica, time.Time{})
 		}
 		return res, err
 	}
 
 	// The standby did not serve the read. Do not penalize it if the caller gave up.
 	if ctx.Err() == nil {
-		s.client.options.Resent(chosen.Name)
+		s.client.options.OnFallback(replica.Name)
 	}
 	if !hedged {
 		if ctx.Err() == nil {
-			s.setSkipUntil(chosen, time.Now().Add(standbyBackoff))
+			s.setSkipUntil(replica, time.Now().Add(standbyBackoff))
 		}
 		return readAtPrimary()
 	}
 	hedge := <-hedgeDone
-	if hedge.took < hedgeDelay && hedge.err == nil {
-		s.setSkipUntil(chosen, time.Now().Add(standbyBackoff))
+	if hedge.latency < hedgeDelay && hedge.err == nil {
+		s.setSkipUntil(replica, time.Now().Add(standbyBackoff))
 	}
 	return hedge.res, hedge.err
 }
 
-func (s *spreader) setSkipUntil(chosen *standby, until time.Time) {
+func (s *spreader) setSkipUntil(replica *standby, until time.Time) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	chosen.skipUntil = until
+	replica.skipUntil = until
 }
 
 // isFinal reports whether err concerns the request rather than the replica, so that retrying elsewhere would not help.

@@ -17,17 +17,17 @@ import (
 // spreadFixture spreads reads over the primary a and the standbys b and c, each with a latency of one millisecond.
 type spreadFixture struct {
 	*fixture
-	resent []string // standbys whose reads fell back to the primary
+	fallbacks []string // standbys whose reads fell back to the primary
 }
 
 func withSpread(t *testing.T, fn func(t *testing.T, s *spreadFixture)) {
 	t.Helper()
 	s := &spreadFixture{}
 	withFixture(t, func(_ *fixture, o *Options) {
-		o.Resent = func(standby string) {
+		o.OnFallback = func(standby string) {
 			s.mu.Lock()
 			defer s.mu.Unlock()
-			s.resent = append(s.resent, standby)
+			s.fallbacks = append(s.fallbacks, standby)
 		}
 	}, func(t *testing.T, sc *fixture) {
 		s.fixture = sc
@@ -43,7 +43,7 @@ func withSpread(t *testing.T, fn func(t *testing.T, s *spreadFixture)) {
 }
 
 // read reads a key and returns the serving node and the latency.
-func (s *spreadFixture) read() (node string, took time.Duration) {
+func (s *spreadFixture) read() (node string, elapsed time.Duration) {
 	s.t.Helper()
 	start := time.Now()
 	node, err := s.get()
@@ -66,11 +66,11 @@ func (s *spreadFixture) countByNode(n int) map[string]int {
 // serves any.
 func (s *spreadFixture) requireBalanced(names ...string) {
 	s.t.Helper()
-	const each = 1000
-	counts := s.countByNode(each * len(names))
+	const readsPerNode = 1000
+	counts := s.countByNode(readsPerNode * len(names))
 	require.Len(s.t, counts, len(names))
 	for _, name := range names {
-		require.InDelta(s.t, each, counts[name], each/5)
+		require.InDelta(s.t, readsPerNode, counts[name], readsPerNode/5)
 	}
 }
 
@@ -90,20 +90,20 @@ func TestSpread_BalancesReads(t *testing.T) {
 // A read that fails on a standby is retried on the primary immediately, and the standby is skipped for a backoff
 // period.
 func TestSpread_FallsBackToPrimary(t *testing.T) {
-	for name, act := range map[string]behavior{
+	for name, b := range map[string]behavior{
 		"lost": dropsRequest, "not sent": refusesConn, "not following": failsWith(problem.NotPrimary), "overloaded": failsWith(problem.Overloaded),
 		"broken": failsWith(problem.OutcomeUnknown),
 	} {
 		t.Run(name, func(t *testing.T) {
 			withSpread(t, func(t *testing.T, s *spreadFixture) {
-				s.setBehavior("b", act)
+				s.setBehavior("b", b)
 				for start := time.Now(); time.Since(start) < standbyBackoff; {
-					node, took := s.read()
+					node, elapsed := s.read()
 					require.NotEqual(t, "b", node)
-					require.Equal(t, ms, took)
+					require.Equal(t, ms, elapsed)
 				}
 				require.Len(t, s.requests("b"), 1, "the standby is in backoff")
-				require.Equal(t, []string{"b"}, s.resent)
+				require.Equal(t, []string{"b"}, s.fallbacks)
 				s.setBehavior("b", respondsAfter(ms))
 				time.Sleep(standbyBackoff)
 				s.requireBalanced("a", "b", "c")
@@ -121,7 +121,7 @@ func TestSpread_ReturnsRequestErrors(t *testing.T) {
 			_, err := s.get()
 			requireProblem(t, err, problem.BadRequest, "injected error")
 		}
-		require.Empty(t, s.resent)
+		require.Empty(t, s.fallbacks)
 	})
 }
 
@@ -129,16 +129,16 @@ func TestSpread_ReturnsRequestErrors(t *testing.T) {
 func TestSpread_HedgesUnresponsiveStandby(t *testing.T) {
 	withSpread(t, func(t *testing.T, s *spreadFixture) {
 		s.setBehavior("b", hangs)
-		late := 0
+		slowReads := 0
 		for start := time.Now(); time.Since(start) < 10*time.Second; {
-			node, took := s.read()
+			node, elapsed := s.read()
 			require.NotEqual(t, "b", node)
-			require.LessOrEqual(t, took, hedgeDelay+ms)
-			if took > ms {
-				late++
+			require.LessOrEqual(t, elapsed, hedgeDelay+ms)
+			if elapsed > ms {
+				slowReads++
 			}
 		}
-		require.InDelta(t, 9, late, 2)
+		require.InDelta(t, 9, slowReads, 2)
 		s.setBehavior("b", respondsAfter(ms))
 		time.Sleep(2 * standbyBackoff)
 		s.requireBalanced("a", "b", "c")
@@ -152,9 +152,9 @@ func TestSpread_DoesNotPenalizeStandbysInGlobalStall(t *testing.T) {
 		s.setBehavior("b", hangs)
 		s.setBehavior("c", hangs)
 		for range 20 {
-			node, took := s.read()
+			node, elapsed := s.read()
 			require.Equal(t, "a", node)
-			require.LessOrEqual(t, took, hedgeDelay+200*ms)
+			require.LessOrEqual(t, elapsed, hedgeDelay+200*ms)
 		}
 		for _, name := range []string{"a", "b", "c"} {
 			s.setBehavior(name, respondsAfter(ms))
@@ -177,15 +177,15 @@ func TestSpread_UsesFirstResponse(t *testing.T) {
 		synctest.Wait()
 		for {
 			before := closed.Load()
-			if node, took := s.read(); node == "b" {
-				require.Equal(t, hedgeDelay+20*ms, took)
+			if node, elapsed := s.read(); node == "b" {
+				require.Equal(t, hedgeDelay+20*ms, elapsed)
 				time.Sleep(20 * ms)
 				synctest.Wait()
 				require.Equal(t, before+1, closed.Load())
 				break
 			}
 		}
-		require.Empty(t, s.resent)
+		require.Empty(t, s.fallbacks)
 	})
 }
 
@@ -197,17 +197,17 @@ func TestSpread_RetriesWhenStandbyLeavesInSyncSet(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			withSpread(t, func(t *testing.T, s *spreadFixture) {
 				s.setBehavior("b", hangs)
-				var reading sync.WaitGroup
+				var wg sync.WaitGroup
 				for range 10 {
-					reading.Go(func() {
-						node, took := s.read()
+					wg.Go(func() {
+						node, elapsed := s.read()
 						require.NotEqual(t, "b", node)
-						require.LessOrEqual(t, took, 6*ms)
+						require.LessOrEqual(t, elapsed, 6*ms)
 					})
 				}
 				time.Sleep(5 * ms)
 				s.change(func() { leave(s) })
-				reading.Wait()
+				wg.Wait()
 			})
 		})
 	}
@@ -217,15 +217,15 @@ func TestSpread_RetriesWhenStandbyLeavesInSyncSet(t *testing.T) {
 func TestSpread_KeepsReadsAcrossRouteUpdates(t *testing.T) {
 	withSpread(t, func(t *testing.T, s *spreadFixture) {
 		s.setBehavior("c", respondsAfter(20*ms))
-		var reading sync.WaitGroup
+		var wg sync.WaitGroup
 		for range 10 {
-			reading.Go(func() { s.read() })
+			wg.Go(func() { s.read() })
 		}
 		time.Sleep(5 * ms) // only the reads on c are still pending
 		s.change(func() {})
 		s.change(func() { s.inSync = []string{"c"} })
-		reading.Wait()
-		require.Empty(t, s.resent)
+		wg.Wait()
+		require.Empty(t, s.fallbacks)
 		s.setBehavior("c", respondsAfter(ms))
 		s.change(func() { s.inSync = nil })
 		synctest.Wait()
@@ -263,7 +263,7 @@ func TestSpread_CancellationDoesNotPenalizeStandbys(t *testing.T) {
 		s.setBehavior("b", respondsAfter(ms))
 		s.setBehavior("c", respondsAfter(ms))
 		s.requireBalanced("a", "b", "c") // the standbys were not penalized
-		require.Empty(t, s.resent)
+		require.Empty(t, s.fallbacks)
 	})
 }
 
@@ -276,9 +276,9 @@ func TestSpread_WaitsForPrimary(t *testing.T) {
 			time.Sleep(time.Second)
 			s.setPrimary("a")
 		}()
-		node, took := s.read()
+		node, elapsed := s.read()
 		require.Equal(t, "a", node)
-		require.Equal(t, time.Second+ms, took)
+		require.Equal(t, time.Second+ms, elapsed)
 		require.Empty(t, s.requests("b"))
 		s.requireBalanced("a", "b", "c")
 	})

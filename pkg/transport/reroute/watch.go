@@ -48,7 +48,7 @@ func (c *Client) Watch(ctx context.Context, req *kv.WatchRequest) (kv.Watcher, e
 }
 
 // Next implements [kv.Watcher].
-func (w *watcher) Next(ctx context.Context, quiet time.Duration) (kv.Event, error) {
+func (w *watcher) Next(ctx context.Context, progressInterval time.Duration) (kv.Event, error) {
 	for {
 		if w.source == nil {
 			if err := w.openSource(ctx); err != nil {
@@ -56,23 +56,23 @@ func (w *watcher) Next(ctx context.Context, quiet time.Duration) (kv.Event, erro
 			}
 		}
 		midRevision := w.request.Delivered > 0 // No progress is reported between the parts of a revision.
-		wait := quiet
+		wait := progressInterval
 		if midRevision {
-			wait = max(quiet, minPartWait)
+			wait = max(progressInterval, minPartWait)
 		}
 		event, err := w.source.Next(ctx, wait)
 		switch {
 		case err == nil:
 			if w.request.Advance(&event) {
 				w.failures = 0
-				w.client.noteRevision(w.request.After)
+				w.client.observeRevision(w.request.After)
 				return event, nil
 			}
 			if !midRevision && len(event.Entries) == 0 {
 				// This source may lag the previous one, so using its revision could move progress backwards.
 				return kv.Event{Revision: w.request.After}, nil
 			}
-		case ctx.Err() != nil || w.endsWatch(err):
+		case ctx.Err() != nil || w.isTerminal(err):
 			return kv.Event{}, err
 		default:
 			w.Close()
@@ -101,7 +101,7 @@ func (w *watcher) openSource(ctx context.Context) (err error) {
 		localCtx, cancel := context.WithTimeout(ctx, localTimeout)
 		defer cancel()
 		w.source, err = local.Watch(localCtx, &w.request)
-		if err == nil || w.endsWatch(err) {
+		if err == nil || w.isTerminal(err) {
 			return err
 		}
 	}
@@ -109,18 +109,18 @@ func (w *watcher) openSource(ctx context.Context) (err error) {
 	for attempt := w.failures; ; attempt++ {
 		rt, err := w.client.awaitRoute(ctx, r.retryDelay(attempt))
 		if err != nil {
-			return r.giveUp(err)
+			return r.abortError(err)
 		}
 		w.source, err = rt.node.Watch(ctx, &w.request)
-		if err == nil || w.endsWatch(err) {
+		if err == nil || w.isTerminal(err) {
 			return err
 		}
 		_, _ = r.classify(ctx, rt, err) // Called for its side effects: records the failure and may close the route.
 	}
 }
 
-// endsWatch reports whether any other source would return the same error. Compaction on the local replica does not
+// isTerminal reports whether any other source would return the same error. Compaction on the local replica does not
 // qualify, because the primary may still have the changes, for example if it has been running longer.
-func (w *watcher) endsWatch(err error) bool {
+func (w *watcher) isTerminal(err error) bool {
 	return isFinal(err) && (!w.sourceIsLocal || problem.CodeOf(err) != problem.Compacted)
 }

@@ -45,7 +45,7 @@ type feed struct {
 }
 
 // Next implements [kv.Watcher].
-func (f *feed) Next(ctx context.Context, quiet time.Duration) (kv.Event, error) {
+func (f *feed) Next(ctx context.Context, progressInterval time.Duration) (kv.Event, error) {
 	var next *kv.Event
 	for i := range f.all {
 		if f.all[i].Revision > f.at {
@@ -54,7 +54,7 @@ func (f *feed) Next(ctx context.Context, quiet time.Duration) (kv.Event, error) 
 		}
 	}
 	if next == nil {
-		if err := wait(ctx, quiet); err != nil {
+		if err := sleep(ctx, progressInterval); err != nil {
 			return kv.Event{}, err
 		}
 		return kv.Event{Revision: f.at}, nil
@@ -167,9 +167,9 @@ func TestWatch_ResumesOnNewPrimary(t *testing.T) {
 func TestWatch_ResumesAfterLongOutage(t *testing.T) {
 	withFixture(t, nil, func(t *testing.T, f *fixture) {
 		all := sampleChanges(rand.New(rand.NewPCG(1, 1)))
-		ended := false
+		recovered := false
 		f.nodes["a"].watch = func(_ context.Context, r *kv.WatchRequest) (kv.Watcher, error) {
-			if ended {
+			if recovered {
 				return &feed{all: all, at: r.After}, nil
 			}
 			return &feed{all: all[:1], at: r.After}, nil
@@ -186,7 +186,7 @@ func TestWatch_ResumesAfterLongOutage(t *testing.T) {
 			_, err = w.Next(t.Context(), time.Hour)
 			requireProblem(t, err, problem.NoPrimary, "waited for 10s")
 		}
-		ended = true
+		recovered = true
 		f.setPrimary("a")
 		e, err = w.Next(t.Context(), time.Hour)
 		require.NoError(t, err)
@@ -211,9 +211,9 @@ func TestWatch_FailsWithoutSource(t *testing.T) {
 		}
 
 		// The same applies when an established watch loses its source.
-		asked := 0
+		calls := 0
 		f.nodes["b"].watch = func(context.Context, *kv.WatchRequest) (kv.Watcher, error) {
-			asked++
+			calls++
 			return brokenWatcher{}, nil
 		}
 		f.setPrimary("b")
@@ -227,7 +227,7 @@ func TestWatch_FailsWithoutSource(t *testing.T) {
 		}()
 		_, err = w.Next(t.Context(), time.Minute)
 		requireProblem(t, err, problem.BadRequest, "injected error")
-		require.Less(t, asked, 40, "failing sources are retried with backoff")
+		require.Less(t, calls, 40, "failing sources are retried with backoff")
 	})
 }
 
@@ -267,8 +267,8 @@ func TestWatch_EndsOnDeadlineAndDrain(t *testing.T) {
 		require.Empty(t, done, "an open watch survives Drain")
 		f.setPrimary("")
 		requireProblem(t, <-done, problem.NoPrimary, "this process is stopping")
-		_, is := errors.AsType[*problem.Error](err)
-		require.False(t, is)
+		_, isProblem := errors.AsType[*problem.Error](err)
+		require.False(t, isProblem)
 	})
 }
 
@@ -301,7 +301,7 @@ func TestWatch_WaitsForRestOfPartialEvent(t *testing.T) {
 			require.Len(t, e.Entries, 1)
 			require.Equal(t, partial, e.Partial)
 		}
-		require.Less(t, source.asked, 100)
+		require.Less(t, source.calls, 100)
 	})
 }
 
@@ -309,15 +309,15 @@ func TestWatch_WaitsForRestOfPartialEvent(t *testing.T) {
 type slowPartWatcher struct {
 	brokenWatcher
 	ready time.Time
-	asked int
+	calls int
 }
 
 // Next implements [kv.Watcher].
-func (p *slowPartWatcher) Next(ctx context.Context, quiet time.Duration) (kv.Event, error) {
-	p.asked++
-	part := kv.Event{Revision: 2, Offset: min(1, p.asked-1), Entries: []*kv.Entry{{Key: "k", Mod: 2}}, Partial: p.asked == 1}
-	if p.asked == 1 || p.asked > 1000 || !time.Now().Before(p.ready) {
+func (p *slowPartWatcher) Next(ctx context.Context, progressInterval time.Duration) (kv.Event, error) {
+	p.calls++
+	part := kv.Event{Revision: 2, Offset: min(1, p.calls-1), Entries: []*kv.Entry{{Key: "k", Mod: 2}}, Partial: p.calls == 1}
+	if p.calls == 1 || p.calls > 1000 || !time.Now().Before(p.ready) {
 		return part, nil
 	}
-	return kv.Event{Revision: 1}, wait(ctx, quiet)
+	return kv.Event{Revision: 1}, sleep(ctx, progressInterval)
 }

@@ -17,7 +17,7 @@ import (
 func BenchmarkCall(b *testing.B) {
 	for _, tc := range []struct{ callers, size int }{{1, 100}, {32, 100}, {4, 60_000}} {
 		b.Run(fmt.Sprintf("callers=%d/bytes=%d", tc.callers, tc.size), func(b *testing.B) {
-			ledger := func() *quota.Ledger { return quota.NewLedger(quota.LimitsFor(8<<30, 1024), access.CallerOf) }
+			ledger := func() *quota.Ledger { return quota.NewLedger(quota.LimitsFor(8<<30, 1024), access.CallerFromContext) }
 			server := NewServer(Services{Local: new(fakeService)}, ledger(), zerolog.Nop())
 			srv := httptest.NewServer(server)
 			defer srv.Close()

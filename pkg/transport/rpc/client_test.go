@@ -64,12 +64,12 @@ func TestCall_RoundTripsErrors(t *testing.T) {
 		f.service.txn = func(context.Context, *kv.Txn) (*kv.TxnResult, error) { return nil, rejected }
 		f.service.read = func(context.Context, *kv.RangeRequest) (*kv.RangeResult, error) { return nil, rejected }
 		f.service.watch = func(context.Context, *kv.WatchRequest) (kv.Watcher, error) { return nil, rejected }
-		f.service.serves = func(context.Context, bool) error { return rejected }
+		f.service.checkServing = func(context.Context, bool) error { return rejected }
 		errs := func() []error {
 			_, txn := f.Txn(t.Context(), &kv.Txn{})
 			_, read := f.Range(t.Context(), &kv.RangeRequest{})
 			_, watch := f.Watch(t.Context(), &kv.WatchRequest{})
-			return []error{txn, read, watch, f.Serves(t.Context())}
+			return []error{txn, read, watch, f.CheckServing(t.Context())}
 		}
 		for _, err := range errs() {
 			require.Equal(t, rejected, err)
@@ -148,18 +148,18 @@ func TestTxn_EnforcesSizeLimit(t *testing.T) {
 		_, err = f.Txn(t.Context(), txn)
 		require.ErrorIs(t, err, ErrNotSent)
 		require.ErrorContains(t, err, "limit 9437184")
-		require.NoError(t, f.Serves(t.Context()), "the connection is still usable")
+		require.NoError(t, f.CheckServing(t.Context()), "the connection is still usable")
 	})
 }
 
 // The caller decides whether a call may be forwarded to the primary.
 func TestForward_SelectsService(t *testing.T) {
-	said := func(name string) *fakeService {
+	namedService := func(name string) *fakeService {
 		return &fakeService{txn: func(context.Context, *kv.Txn) (*kv.TxnResult, error) {
 			return &kv.TxnResult{Header: kv.Header{Node: name}}, nil
 		}}
 	}
-	server := NewServer(Services{Local: said("local"), Any: said("any"), Serves: func(_ context.Context, _ protocol.MapID, forward bool) error {
+	server := NewServer(Services{Local: namedService("local"), Any: namedService("any"), CheckServing: func(_ context.Context, _ protocol.MapID, forward bool) error {
 		if forward {
 			return nil
 		}
@@ -173,7 +173,7 @@ func TestForward_SelectsService(t *testing.T) {
 		res, err := c.Txn(t.Context(), &kv.Txn{})
 		require.NoError(t, err)
 		require.Equal(t, map[bool]string{false: "local", true: "any"}[forward], res.Node)
-		require.Equal(t, forward, c.Serves(t.Context()) == nil)
+		require.Equal(t, forward, c.CheckServing(t.Context()) == nil)
 		c.Close()
 	}
 }
@@ -190,9 +190,9 @@ func TestResponse_ArrivesOutOfOrder(t *testing.T) {
 			return &kv.TxnResult{}, nil
 		}
 		responded := make(chan string)
-		var wait sync.WaitGroup
+		var wg sync.WaitGroup
 		for key := range release {
-			wait.Go(func() {
+			wg.Go(func() {
 				require.NoError(t, f.put(t.Context(), key, ""))
 				responded <- key
 			})
@@ -202,7 +202,7 @@ func TestResponse_ArrivesOutOfOrder(t *testing.T) {
 			close(ready)
 			require.Equal(t, key, <-responded)
 		}
-		wait.Wait()
+		wg.Wait()
 		require.Equal(t, defaultConns, f.net.OpenConnections(), "the client stays within its connection limit")
 	})
 }
@@ -224,13 +224,13 @@ func TestServer_RejectsUnknownUpgrade(t *testing.T) {
 
 func TestCall_PropagatesCancellation(t *testing.T) {
 	withFixture(t, func(t *testing.T, f *fixture) {
-		ended := f.service.blockTxns()
+		errC := f.service.blockTxns()
 		ctx, cancel := context.WithCancel(t.Context())
 		time.AfterFunc(time.Second, cancel)
 		err := f.put(ctx, "k", "v")
 		require.ErrorIs(t, err, ErrLost)
 		require.ErrorIs(t, err, context.Canceled)
-		require.Equal(t, context.Canceled, <-ended)
+		require.Equal(t, context.Canceled, <-errC)
 		synctest.Wait()
 		require.True(t, f.settled(), "the call number is released")
 	})
@@ -238,14 +238,14 @@ func TestCall_PropagatesCancellation(t *testing.T) {
 
 func TestCall_PropagatesDeadline(t *testing.T) {
 	withFixture(t, func(t *testing.T, f *fixture) {
-		ended := f.service.blockTxns()
+		errC := f.service.blockTxns()
 		start := time.Now()
 		// Delay the cancel frame.
 		time.AfterFunc(500*time.Millisecond, func() { f.net.CutBoth("a", "b") })
 		err := f.put(timeoutContext(t, time.Second), "k", "v")
 		require.ErrorIs(t, err, ErrLost)
 		require.ErrorIs(t, err, context.DeadlineExceeded)
-		require.Equal(t, context.DeadlineExceeded, <-ended)
+		require.Equal(t, context.DeadlineExceeded, <-errC)
 		require.Equal(t, time.Second, time.Since(start))
 		f.net.HealBoth("a", "b")
 	})
@@ -253,30 +253,30 @@ func TestCall_PropagatesDeadline(t *testing.T) {
 
 func TestCall_HasNoImplicitDeadline(t *testing.T) {
 	withFixture(t, func(t *testing.T, f *fixture) {
-		f.service.serves = func(ctx context.Context, _ bool) error {
-			_, bounded := ctx.Deadline()
-			require.False(t, bounded)
+		f.service.checkServing = func(ctx context.Context, _ bool) error {
+			_, hasDeadline := ctx.Deadline()
+			require.False(t, hasDeadline)
 			return nil
 		}
-		require.NoError(t, f.Serves(t.Context()))
-		err := f.Serves(timeoutContext(t, -time.Second))
+		require.NoError(t, f.CheckServing(t.Context()))
+		err := f.CheckServing(timeoutContext(t, -time.Second))
 		require.ErrorIs(t, err, ErrNotSent)
 		require.ErrorIs(t, err, context.DeadlineExceeded)
 	})
 }
 
 func TestCall_ClampsTimeout(t *testing.T) {
-	for within, want := range map[time.Duration]time.Duration{
+	for timeout, want := range map[time.Duration]time.Duration{
 		-time.Second:         time.Microsecond,
 		time.Millisecond * 7: time.Millisecond * 7,
 		1 << 61:              maxTimeout,
 	} {
 		synctest.Test(t, func(t *testing.T) {
-			var x clientCall
-			x.encode(timeoutContext(t, within), &callSpec{method: methodServes, appendBody: func(b []byte) []byte { return b }})
-			head, err := headReader{rest: string(x.frame[headOffset:])}.callHead()
+			var call clientCall
+			call.encode(timeoutContext(t, timeout), &callSpec{method: methodCheckServing, appendBody: func(b []byte) []byte { return b }})
+			header, err := headerReader{rest: string(call.frame[callHeaderOffset:])}.callHeader()
 			require.NoError(t, err)
-			require.Equal(t, want, head.timeout)
+			require.Equal(t, want, header.timeout)
 		})
 	}
 }
@@ -306,8 +306,8 @@ func TestCall_CanceledBeforeSendIsNeverExecuted(t *testing.T) {
 			go func() { _ = f.put(timeoutContext(t, 2*time.Second), key, pattern(size)) }()
 		}
 		time.Sleep(time.Second)
-		behind := f.put(timeoutContext(t, time.Second), "behind", "v")
-		for _, err := range []error{behind, <-large} {
+		queuedErr := f.put(timeoutContext(t, time.Second), "behind", "v")
+		for _, err := range []error{queuedErr, <-large} {
 			require.ErrorIs(t, err, ErrNotSent)
 			require.ErrorIs(t, err, context.DeadlineExceeded)
 		}
@@ -349,8 +349,8 @@ func TestClient_DiscardsLateResponse(t *testing.T) {
 		_, _ = io.Copy(io.Discard, in)
 	}, func(t *testing.T, f *fixture) {
 		f.connect(1)
-		require.ErrorIs(t, f.Serves(timeoutContext(t, tick/4)), ErrLost) // before the first ping
-		require.NoError(t, f.Serves(t.Context()))
+		require.ErrorIs(t, f.CheckServing(timeoutContext(t, tick/4)), ErrLost) // before the first ping
+		require.NoError(t, f.CheckServing(t.Context()))
 	})
 }
 
@@ -358,15 +358,15 @@ func TestClient_ReportsUnreachableServerAsNotSent(t *testing.T) {
 	withFixture(t, func(t *testing.T, f *fixture) {
 		f.net.Cut("a", "b")
 		start := time.Now()
-		err := f.Serves(t.Context())
+		err := f.CheckServing(t.Context())
 		require.ErrorIs(t, err, ErrNotSent)
 		require.ErrorIs(t, err, context.DeadlineExceeded)
 		require.Equal(t, defaultDialTimeout, time.Since(start))
-		require.ErrorIs(t, f.Serves(timeoutContext(t, time.Millisecond)), ErrNotSent)
+		require.ErrorIs(t, f.CheckServing(timeoutContext(t, time.Millisecond)), ErrNotSent)
 
 		f.net.Crash("b") // before healing, because a dial is still pending
 		f.net.Heal("a", "b")
-		err = f.Serves(t.Context())
+		err = f.CheckServing(t.Context())
 		require.ErrorIs(t, err, ErrNotSent)
 		require.ErrorIs(t, err, syscall.ECONNREFUSED)
 	})
@@ -374,7 +374,7 @@ func TestClient_ReportsUnreachableServerAsNotSent(t *testing.T) {
 
 func TestClient_ReportsFailedUpgradeAsNotSent(t *testing.T) {
 	withHandler(t, func(*fixture) http.Handler { return http.NotFoundHandler() }, func(t *testing.T, f *fixture) {
-		err := f.Serves(t.Context())
+		err := f.CheckServing(t.Context())
 		require.ErrorIs(t, err, ErrNotSent)
 		require.ErrorContains(t, err, "server returned status 404")
 	})
@@ -446,19 +446,19 @@ func TestClient_ReportsTruncatedResponseAsLost(t *testing.T) {
 // A truncated call is not executed, and its reserved memory is released.
 func TestServer_NeverExecutesTruncatedCall(t *testing.T) {
 	text := encodedTxn(putTxn("k", "value"))
-	whole := append(callFrame(1, methodTxn, text, 2), appendPart(nil, frameMore, 1, []byte(text[2:]))...)
+	encoded := append(callFrame(1, methodTxn, text, 2), appendPart(nil, frameMore, 1, []byte(text[2:]))...)
 	withFixture(t, func(t *testing.T, f *fixture) {
 		calls := 0
 		f.service.txn = func(context.Context, *kv.Txn) (*kv.TxnResult, error) { calls++; return &kv.TxnResult{}, nil }
-		for n := range whole {
+		for n := range encoded {
 			p := f.dialRaw()
-			p.write(whole[:n])
+			p.write(encoded[:n])
 			require.NoError(t, p.conn.Close())
 		}
 		synctest.Wait()
 		require.Zero(t, f.serverLedger.Used(quota.Bytes))
 		p := f.dialRaw()
-		p.write(whole)
+		p.write(encoded)
 		response, _ := p.read()
 		require.Equal(t, frameLast, response)
 		require.NoError(t, p.conn.Close())
@@ -468,17 +468,17 @@ func TestServer_NeverExecutesTruncatedCall(t *testing.T) {
 
 func TestCall_IsCanceledOnConnectionReset(t *testing.T) {
 	withFixture(t, func(t *testing.T, f *fixture) {
-		ended := f.service.blockTxns()
+		errC := f.service.blockTxns()
 		time.AfterFunc(time.Second, func() { f.net.Reset("a", "b") })
 		require.ErrorIs(t, f.put(t.Context(), "k", "v"), ErrLost)
-		require.Equal(t, context.Canceled, <-ended)
+		require.Equal(t, context.Canceled, <-errC)
 	})
 }
 
 func TestClient_Reconnects(t *testing.T) {
 	withFixture(t, func(t *testing.T, f *fixture) {
 		for range 3 {
-			require.NoError(t, f.Serves(t.Context()))
+			require.NoError(t, f.CheckServing(t.Context()))
 			f.net.Reset("a", "b")
 			synctest.Wait()
 		}
@@ -491,14 +491,14 @@ func TestClient_SupportsManyConcurrentCallers(t *testing.T) {
 	const size, entries = 900, 3000
 	memory := newLedger()
 	s := &fakeService{read: (&series{entries: entries, size: size}).read}
-	server := NewServer(Services{Local: s, Any: s, Serves: s.Serves}, memory, zerolog.Nop())
+	server := NewServer(Services{Local: s, Any: s, CheckServing: s.CheckServing}, memory, zerolog.Nop())
 	srv := httptest.NewServer(server)
 	defer srv.Close()
 	c := NewClient(ClientOptions{Dial: new(net.Dialer).DialContext, Address: strings.TrimPrefix(srv.URL, "http://"), Ledger: memory})
-	var wait sync.WaitGroup
+	var wg sync.WaitGroup
 	var responded atomic.Int32
 	for i := range 500 {
-		wait.Go(func() {
+		wg.Go(func() {
 			rng := rand.New(rand.NewPCG(uint64(i), 7))
 			for range 5 {
 				ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
@@ -516,7 +516,7 @@ func TestClient_SupportsManyConcurrentCallers(t *testing.T) {
 			}
 		})
 	}
-	wait.Wait()
+	wg.Wait()
 	require.NotZero(t, responded.Load())
 	require.Eventually(t, func() bool { return settled(c) && idle(server) }, 10*time.Second, time.Millisecond)
 	c.Close()
@@ -551,9 +551,9 @@ func idle(s *Server) bool {
 	defer s.mu.Unlock()
 	for conn := range s.conns {
 		conn.mu.Lock()
-		left := len(conn.calls) + conn.callCount + conn.bytesInFlight
+		pending := len(conn.calls) + conn.callCount + conn.bytesInFlight
 		conn.mu.Unlock()
-		if left != 0 {
+		if pending != 0 {
 			return false
 		}
 	}

@@ -49,7 +49,7 @@ func newClientConn(set *connSet, socket net.Conn, in *bufio.Reader) *clientConn 
 		createdAt: time.Now(),
 		calls:     map[uint64]*clientCall{},
 	}
-	c.onSilence = func() { set.replaceSilent(c) }
+	c.onUnresponsive = func() { set.replaceUnresponsive(c) }
 	return c
 }
 
@@ -91,14 +91,14 @@ func (c *clientConn) roundTrip(ctx context.Context, spec *callSpec) error {
 	if err := c.await(ctx, call); err != nil {
 		return err
 	}
-	if c.awaited.Load() == 0 {
-		c.out.noteResponded(&call.message) // May enable a direct write for the next call.
+	if c.pendingResponses.Load() == 0 {
+		c.out.markResponded(&call.message) // May enable a direct write for the next call.
 	}
 	if call.longSize > 0 {
 		if err := spec.response.admitLong(ctx, call.longSize); err != nil {
 			c.abandon(call)
 			c.cancel(call)
-			return c.set.quotaError(spec.writes, err)
+			return c.set.quotaError(spec.isWrite, err)
 		}
 		if err := c.fetch(call); err != nil {
 			return err
@@ -121,7 +121,7 @@ func (c *clientConn) register(ctx context.Context, call *clientCall) error {
 		}
 		select {
 		case <-capacityFreed:
-		case <-c.ended:
+		case <-c.done:
 			return errDraining
 		case <-ctx.Done():
 			return fmt.Errorf("%d requests are in flight on the connection: %w", c.inFlight.Load(), ctx.Err())
@@ -133,7 +133,7 @@ func (c *clientConn) register(ctx context.Context, call *clientCall) error {
 func (c *clientConn) tryRegister(call *clientCall) (capacityFreed <-chan struct{}, err error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.draining || c.hasEnded() {
+	if c.draining || c.isClosed() {
 		return nil, errDraining
 	}
 	if len(c.calls) >= MaxInFlight || c.bytesInFlight+call.size > MaxBytesInFlight {
@@ -150,16 +150,16 @@ func (c *clientConn) tryRegister(call *clientCall) (capacityFreed <-chan struct{
 	c.calls[call.number] = call
 	c.bytesInFlight += call.size
 	c.inFlight.Add(1)
-	call.awaited = !call.longPoll
-	if call.awaited {
-		c.awaited.Add(1)
+	call.responsePending = !call.longPoll
+	if call.responsePending {
+		c.pendingResponses.Add(1)
 	}
 	return nil, nil
 }
 
 // post queues a call in the outbox. It returns false if the outbox is closed.
 func (c *clientConn) post(call *clientCall) bool {
-	if c.awaited.Load() > 1 {
+	if c.pendingResponses.Load() > 1 {
 		return c.out.post(&call.message, call.frame) // Batch the write with those of concurrent callers.
 	}
 	return c.out.postDirect(&call.message, call.frame)
@@ -191,7 +191,7 @@ func (c *clientConn) await(ctx context.Context, call *clientCall) (err error) {
 func (c *clientConn) fetch(call *clientCall) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if call.ended {
+	if call.finished {
 		return call.err
 	}
 	call.notified = false
@@ -234,7 +234,7 @@ func (c *clientConn) handleFrame(t frame.Type, payload []byte) error {
 		c.drain()
 		return nil
 	}
-	number, payload, err := cutNumber(payload)
+	number, payload, err := cutCallNumber(payload)
 	if err != nil {
 		return err
 	}
@@ -267,7 +267,7 @@ func (c *clientConn) handleLong(number uint64, payload []byte) error {
 		return protocolError("unsolicited response size")
 	}
 	call.longSize = size
-	c.stopAwaiting(call)
+	c.clearResponsePending(call)
 	call.notify(nil)
 	return nil
 }
@@ -284,7 +284,7 @@ func (c *clientConn) handlePart(number uint64, data []byte, last bool) error {
 	if !call.abandoned && !announced && last {
 		if err := call.response.admitShort(len(data)); err != nil {
 			c.unregister(call)
-			call.fail(c.set.quotaError(call.writes, err))
+			call.fail(c.set.quotaError(call.isWrite, err))
 			return nil
 		}
 	}
@@ -324,25 +324,25 @@ func (c *clientConn) drain() {
 	defer c.mu.Unlock()
 	c.draining = true
 	c.wakeWaiters()
-	c.endIfDrained()
+	c.closeIfDrained()
 }
 
 // unregister stops counting a call against the connection's limits. mu must be held.
 func (c *clientConn) unregister(call *clientCall) {
-	c.stopAwaiting(call)
-	call.ended = true
+	c.clearResponsePending(call)
+	call.finished = true
 	delete(c.calls, call.number)
 	c.bytesInFlight -= call.size
 	c.inFlight.Add(-1)
 	c.wakeWaiters()
-	c.endIfDrained()
+	c.closeIfDrained()
 }
 
-// stopAwaiting records that the call's response has started to arrive, or never will. mu must be held.
-func (c *clientConn) stopAwaiting(call *clientCall) {
-	if call.awaited {
-		call.awaited = false
-		c.awaited.Add(-1)
+// clearResponsePending records that the call's response has started to arrive, or never will. mu must be held.
+func (c *clientConn) clearResponsePending(call *clientCall) {
+	if call.responsePending {
+		call.responsePending = false
+		c.pendingResponses.Add(-1)
 	}
 }
 
@@ -354,10 +354,10 @@ func (c *clientConn) wakeWaiters() {
 	}
 }
 
-// endIfDrained closes a draining connection if no calls are in flight. mu must be held.
-func (c *clientConn) endIfDrained() {
+// closeIfDrained closes a draining connection if no calls are in flight. mu must be held.
+func (c *clientConn) closeIfDrained() {
 	if c.draining && len(c.calls) == 0 {
-		c.end(errDraining)
+		c.closeWithCause(errDraining)
 	}
 }
 
@@ -367,10 +367,10 @@ type clientCall struct {
 
 	number       uint64
 	frame        []byte          // the frameCall
-	headEnd      int             // offset of the end of the head in frame
+	headerEnd    int             // offset of the end of the head in frame
 	size         int             // total bytes in frame and the long body, if any
 	longPoll     bool            // see callSpec
-	writes       bool            // see callSpec
+	isWrite      bool            // see callSpec
 	clientClosed <-chan struct{} // see callSpec
 	// response is charged by the reader if it is short, but only while the caller is still waiting for the outcome.
 	response *response
@@ -380,49 +380,49 @@ type clientCall struct {
 	outcome chan error
 
 	// The connection's mutex guards these fields while the call is registered.
-	text      strings.Builder // encoded response
-	longSize  int             // announced size of a long response, or 0
-	err       error           // set if the call failed without a response
-	awaited   bool            // counted in conn.awaited
-	ended     bool            // the final frame has arrived or the connection has closed
-	notified  bool            // a value was sent on outcome; reset by fetch
-	abandoned bool            // the caller has stopped waiting
+	text            strings.Builder // encoded response
+	longSize        int             // announced size of a long response, or 0
+	err             error           // set if the call failed without a response
+	responsePending bool            // counted in conn.awaited
+	finished        bool            // the final frame has arrived or the connection has closed
+	notified        bool            // a value was sent on outcome; reset by fetch
+	abandoned       bool            // the caller has stopped waiting
 }
 
 // encode builds the call's frame, except for the fields that seal fills in.
 func (c *clientCall) encode(ctx context.Context, spec *callSpec) {
-	c.longPoll, c.writes, c.clientClosed, c.response = spec.longPoll, spec.writes, spec.clientClosed, spec.response
-	head := callHead{method: spec.method, forward: spec.forward, user: access.UserOf(ctx)}
+	c.longPoll, c.isWrite, c.clientClosed, c.response = spec.longPoll, spec.isWrite, spec.clientClosed, spec.response
+	header := callHeader{method: spec.method, forward: spec.forward, user: access.UserFromContext(ctx)}
 	if deadline, ok := ctx.Deadline(); ok {
-		head.timeout = min(max(time.Until(deadline), time.Microsecond), maxTimeout)
+		header.timeout = min(max(time.Until(deadline), time.Microsecond), maxTimeout)
 	}
 	if spec.size > maxInlineCall {
 		body := spec.appendBody(make([]byte, 0, spec.size))
-		head.length = len(body)
+		header.length = len(body)
 		c.body = &longBody{partType: frameMore, lastType: frameMore, data: body}
-		c.frame = appendCallHead(beginCallFrame(c.frame[:0]), head)
-		c.headEnd = len(c.frame)
-		c.size = c.headEnd + len(body)
+		c.frame = appendCallHeader(beginCallFrame(c.frame[:0]), header)
+		c.headerEnd = len(c.frame)
+		c.size = c.headerEnd + len(body)
 		return
 	}
 	// The head contains the body length as a varint, so its size is unknown until the body is encoded. To avoid a
 	// second buffer, encode the body after the largest possible head and then shift it down.
 	c.frame = beginCallFrame(c.frame[:0])
-	scratch := len(c.frame) + maxHead
+	scratch := len(c.frame) + maxCallHeader
 	if cap(c.frame) < scratch {
 		c.frame = append(make([]byte, 0, scratch+spec.size), c.frame...)
 	}
 	body := spec.appendBody(c.frame[:scratch])[scratch:]
-	head.length = len(body)
-	c.frame = appendCallHead(c.frame, head)
-	c.headEnd = len(c.frame)
+	header.length = len(body)
+	c.frame = appendCallHeader(c.frame, header)
+	c.headerEnd = len(c.frame)
 	c.frame = append(c.frame, body...)
 	c.size = len(c.frame)
 }
 
 // seal completes the frame once the call has been assigned a number.
 func (c *clientCall) seal() {
-	sealCallFrame(c.frame, frameCall, c.number, c.headEnd)
+	sealCallFrame(c.frame, frameCall, c.number, c.headerEnd)
 	if c.body != nil {
 		c.body.number = c.number
 	}

@@ -16,19 +16,19 @@ import (
 
 // Liveness timeouts are measured in ticks, so each may expire up to one tick early or late.
 const (
-	tick        = 500 * time.Millisecond
-	pingTicks   = 2  // With calls in flight, ping the peer after about 1 s without a frame.
-	silentTicks = 6  // With calls in flight, disconnect after 3 s without a frame.
-	stuckTicks  = 10 // Disconnect when a single write has been blocked for 5 s.
+	tick              = 500 * time.Millisecond
+	pingTicks         = 2  // With calls in flight, ping the peer after about 1 s without a frame.
+	unresponsiveTicks = 6  // With calls in flight, disconnect after 3 s without a frame.
+	stuckTicks        = 10 // Disconnect when a single write has been blocked for 5 s.
 )
 
 // byeTimeout is the write timeout for sending a frameBye.
 const byeTimeout = time.Second
 
 var (
-	errSilent     = errors.New("peer unresponsive for 3s")
-	errStuck      = errors.New("write to peer blocked for 5s")
-	errPeerClosed = errors.New("the peer closed the connection")
+	errUnresponsive = errors.New("peer unresponsive for 3s")
+	errStuck        = errors.New("write to peer blocked for 5s")
+	errPeerClosed   = errors.New("the peer closed the connection")
 )
 
 // protocolError describes a protocol violation by the peer.
@@ -81,25 +81,25 @@ type conn struct {
 	in     *bufio.Reader // used only by the reader
 	out    outbox
 	stop   <-chan struct{} // closed when the owning client or server is closed
-	// onSilence is called by the keepalive loop on every check that finds a ping outstanding while a call awaits its
+	// onUnresponsive is called by the keepalive loop on every check that finds a ping outstanding while a call awaits its
 	// response. It is nil on the server.
-	onSilence func()
+	onUnresponsive func()
 	// afterFrame is called by the reader after each frame, and may block. It is nil on the client.
 	afterFrame func()
 
 	framesRead atomic.Uint64
-	// silentMark is the ordinal of the frame that was overdue when onSilence was last called, or 0. See isSilent.
-	silentMark atomic.Uint64
+	// overdueFrame is the ordinal of the frame that was overdue when onUnresponsive was last called, or 0. See isUnresponsive.
+	overdueFrame atomic.Uint64
 	// inFlight counts the calls without a final frame. A server that is shutting down adds one, so that the keepalive
 	// loop also monitors idle clients.
 	inFlight atomic.Int64
-	// awaited counts the calls whose response is expected promptly and has not started to arrive. It excludes the long
+	// pendingResponses counts the calls whose response is expected promptly and has not started to arrive. It excludes the long
 	// polls of watches, and is always 0 on the server.
-	awaited atomic.Int64
+	pendingResponses atomic.Int64
 
-	endOnce sync.Once
-	ended   chan struct{} // closed by end
-	cause   error         // why the connection closed; valid once ended is closed
+	closeOnce sync.Once
+	done      chan struct{} // closed by end
+	cause     error         // why the connection closed; valid once ended is closed
 }
 
 // frameHandler processes a frame on the reader goroutine and must not block. The payload is valid only until it
@@ -107,7 +107,7 @@ type conn struct {
 type frameHandler func(t frame.Type, payload []byte) error
 
 func newConn(socket net.Conn, in *bufio.Reader, stop <-chan struct{}) conn {
-	return conn{socket: socket, in: in, stop: stop, ended: make(chan struct{}), out: newOutbox(socket)}
+	return conn{socket: socket, in: in, stop: stop, done: make(chan struct{}), out: newOutbox(socket)}
 }
 
 // serve runs the connection until it closes, and returns the cause. The calling goroutine becomes the reader. serve
@@ -116,28 +116,28 @@ func (c *conn) serve(handle frameHandler) error {
 	var goroutines sync.WaitGroup
 	goroutines.Go(func() {
 		if err := c.out.run(); err != nil {
-			c.end(fmt.Errorf("write: %w", err))
+			c.closeWithCause(fmt.Errorf("write: %w", err))
 		}
 	})
 	goroutines.Go(c.keepAlive)
-	c.end(c.readLoop(handle))
+	c.closeWithCause(c.readLoop(handle))
 	goroutines.Wait()
 	return c.cause
 }
 
-// end closes the connection and discards any queued frames. Only the first cause is recorded.
-func (c *conn) end(cause error) {
-	c.endOnce.Do(func() {
+// closeWithCause closes the connection and discards any queued frames. Only the first cause is recorded.
+func (c *conn) closeWithCause(cause error) {
+	c.closeOnce.Do(func() {
 		c.cause = cause
-		close(c.ended)
+		close(c.done)
 		c.out.close(false)
 		_ = c.socket.Close() // The socket is never used again, so the error is irrelevant.
 	})
 }
 
-func (c *conn) hasEnded() bool {
+func (c *conn) isClosed() bool {
 	select {
-	case <-c.ended:
+	case <-c.done:
 		return true
 	default:
 		return false
@@ -207,19 +207,19 @@ func (c *conn) keepAlive() {
 	state := liveness{active: true}
 	for {
 		halfTicks := 2
-		if c.onSilence != nil && (state.active || c.awaited.Load() > 0) {
+		if c.onUnresponsive != nil && (state.active || c.pendingResponses.Load() > 0) {
 			halfTicks = 1
 		}
 		select {
-		case <-c.ended:
+		case <-c.done:
 			return
 		case <-c.stop:
-			c.end(ErrClosed)
+			c.closeWithCause(ErrClosed)
 			return
 		case <-time.After(wake.Until(time.Duration(halfTicks) * tick / 2)):
 		}
 		if err := state.check(c, halfTicks); err != nil {
-			c.end(err)
+			c.closeWithCause(err)
 			return
 		}
 	}
@@ -228,12 +228,12 @@ func (c *conn) keepAlive() {
 // liveness is the state of the keepalive loop. It counts checks instead of reading the clock, so that a process
 // resuming from a pause does not mistake it for an unresponsive peer.
 type liveness struct {
-	framesRead      uint64 // conn.framesRead at the last check
-	writeProgress   uint64 // outbox.progress at the last check
-	silentHalfTicks int    // time with calls in flight and no frame received
-	stuckHalfTicks  int    // time for which the current write has been blocked
-	pinged          bool   // a ping was sent in the current quiet period
-	active          bool   // a frame arrived between the last two checks
+	framesRead     uint64 // conn.framesRead at the last check
+	writeProgress  uint64 // outbox.progress at the last check
+	idleHalfTicks  int    // time with calls in flight and no frame received
+	stuckHalfTicks int    // time for which the current write has been blocked
+	pinged         bool   // a ping was sent in the current quiet period
+	active         bool   // a frame arrived between the last two checks
 }
 
 // check accounts for the half ticks elapsed since the last check, and pings a quiet peer. It returns an error if the
@@ -242,9 +242,9 @@ func (l *liveness) check(c *conn, halfTicks int) error {
 	framesRead := c.framesRead.Load()
 	l.active = framesRead != l.framesRead
 	if l.active || c.inFlight.Load() == 0 {
-		l.framesRead, l.silentHalfTicks, l.pinged = framesRead, 0, false
+		l.framesRead, l.idleHalfTicks, l.pinged = framesRead, 0, false
 	} else {
-		l.silentHalfTicks += halfTicks
+		l.idleHalfTicks += halfTicks
 	}
 
 	progress := c.out.progress.Load()
@@ -255,16 +255,16 @@ func (l *liveness) check(c *conn, halfTicks int) error {
 		l.writeProgress, l.stuckHalfTicks = progress, 0
 	}
 
-	awaiting := c.awaited.Load() > 0
+	awaiting := c.pendingResponses.Load() > 0
 	switch {
 	case l.stuckHalfTicks >= 2*stuckTicks:
 		return errStuck
-	case l.silentHalfTicks >= 2*silentTicks:
-		return errSilent
-	case l.silentHalfTicks >= 2*pingTicks || (l.silentHalfTicks > 0 && awaiting):
+	case l.idleHalfTicks >= 2*unresponsiveTicks:
+		return errUnresponsive
+	case l.idleHalfTicks >= 2*pingTicks || (l.idleHalfTicks > 0 && awaiting):
 		if l.pinged && awaiting {
-			c.silentMark.Store(l.framesRead + 1)
-			c.onSilence()
+			c.overdueFrame.Store(l.framesRead + 1)
+			c.onUnresponsive()
 		}
 		c.out.add(frame.Append(nil, framePing, 0, nil))
 		l.pinged = true
@@ -272,6 +272,6 @@ func (l *liveness) check(c *conn, halfTicks int) error {
 	return nil
 }
 
-// isSilent reports whether a ping was found overdue and no frame has arrived since. The next frame resets the condition
-// by incrementing framesRead, so the reader has no flag to clear.
-func (c *conn) isSilent() bool { return c.silentMark.Load() == c.framesRead.Load()+1 }
+// isUnresponsive reports whether a ping was found overdue and no frame has arrived since. The next frame resets the
+// condition by incrementing framesRead, so the reader has no flag to clear.
+func (c *conn) isUnresponsive() bool { return c.overdueFrame.Load() == c.framesRead.Load()+1 }

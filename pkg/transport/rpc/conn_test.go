@@ -26,18 +26,18 @@ import (
 // requireTicks checks that about ticks keepalive ticks have elapsed since start.
 func requireTicks(t *testing.T, ticks int, start time.Time) {
 	t.Helper()
-	took := time.Since(start)
-	require.GreaterOrEqual(t, took, time.Duration(ticks)*tick-tick)
-	require.LessOrEqual(t, took, time.Duration(ticks)*tick+tick+100*time.Millisecond)
+	elapsed := time.Since(start)
+	require.GreaterOrEqual(t, elapsed, time.Duration(ticks)*tick-tick)
+	require.LessOrEqual(t, elapsed, time.Duration(ticks)*tick+tick+100*time.Millisecond)
 }
 
 func TestKeepalive_DetectsUnresponsiveServer(t *testing.T) {
 	withRawServer(t, func(_ net.Conn, in *bufio.Reader) { _, _ = io.Copy(io.Discard, in) }, func(t *testing.T, f *fixture) {
 		start := time.Now()
-		err := f.Serves(t.Context())
+		err := f.CheckServing(t.Context())
 		require.ErrorIs(t, err, ErrLost)
-		require.ErrorIs(t, err, errSilent)
-		requireTicks(t, silentTicks, start)
+		require.ErrorIs(t, err, errUnresponsive)
+		requireTicks(t, unresponsiveTicks, start)
 	})
 }
 
@@ -46,27 +46,27 @@ func TestKeepalive_DetectsPoweredOffServer(t *testing.T) {
 		f.service.blockTxns()
 		time.AfterFunc(100*time.Millisecond, func() { f.net.PowerOff("b") })
 		start := time.Now()
-		require.ErrorIs(t, f.put(t.Context(), "k", "v"), errSilent)
-		requireTicks(t, silentTicks, start)
+		require.ErrorIs(t, f.put(t.Context(), "k", "v"), errUnresponsive)
+		requireTicks(t, unresponsiveTicks, start)
 	})
 }
 
 // A slow call does not fail as long as the server responds to pings.
 func TestKeepalive_ToleratesSlowCall(t *testing.T) {
 	withFixture(t, func(t *testing.T, f *fixture) {
-		f.service.serves = func(context.Context, bool) error { time.Sleep(time.Minute); return nil }
-		require.NoError(t, f.Serves(t.Context()))
+		f.service.checkServing = func(context.Context, bool) error { time.Sleep(time.Minute); return nil }
+		require.NoError(t, f.CheckServing(t.Context()))
 	})
 }
 
 func TestKeepalive_DetectsUnresponsiveClient(t *testing.T) {
 	withFixture(t, func(t *testing.T, f *fixture) {
-		ended := f.service.blockTxns()
+		errC := f.service.blockTxns()
 		text := encodedTxn(putTxn("k", "v"))
 		f.dialRaw().write(callFrame(1, methodTxn, text, len(text)))
 		start := time.Now()
-		require.ErrorIs(t, <-ended, context.Canceled)
-		requireTicks(t, silentTicks, start)
+		require.ErrorIs(t, <-errC, context.Canceled)
+		requireTicks(t, unresponsiveTicks, start)
 	})
 }
 
@@ -93,11 +93,11 @@ func TestKeepalive_DetectsStuckClient(t *testing.T) {
 
 func TestKeepalive_SkipsIdleConnection(t *testing.T) {
 	withFixture(t, func(t *testing.T, f *fixture) {
-		require.NoError(t, f.Serves(t.Context()))
+		require.NoError(t, f.CheckServing(t.Context()))
 		framesBefore := f.slots[0].conn.framesRead.Load()
 		time.Sleep(time.Minute)
 		require.Equal(t, framesBefore, f.slots[0].conn.framesRead.Load())
-		require.NoError(t, f.Serves(t.Context()))
+		require.NoError(t, f.CheckServing(t.Context()))
 		require.Equal(t, 1, f.net.OpenConnections(), "the idle connection stays open")
 	})
 }
@@ -106,12 +106,12 @@ func TestKeepalive_SkipsIdleConnection(t *testing.T) {
 func TestConn_InterleavesSmallCallsWithLarge(t *testing.T) {
 	withFixture(t, func(t *testing.T, f *fixture) {
 		f.connect(1)
-		require.NoError(t, f.Serves(t.Context()))
+		require.NoError(t, f.CheckServing(t.Context()))
 		f.net.SetLink("a", "b", memnet.Link{Rate: 1 << 20})
 		large := f.putAsync("k", pattern(kv.MaxValue))
 		time.Sleep(100 * time.Millisecond)
 		start := time.Now()
-		require.NoError(t, f.Serves(t.Context()))
+		require.NoError(t, f.CheckServing(t.Context()))
 		require.Less(t, time.Since(start), 700*time.Millisecond, "the small call must not wait for 1 MiB, which takes a second")
 		require.NoError(t, <-large)
 		require.GreaterOrEqual(t, time.Since(start), 800*time.Millisecond)
@@ -126,19 +126,19 @@ func TestConn_BlocksAtCallLimit(t *testing.T) {
 			return &kv.TxnResult{}, nil
 		}
 		f.connect(1)
-		var wait sync.WaitGroup
+		var wg sync.WaitGroup
 		for range MaxInFlight {
-			wait.Go(func() { require.NoError(t, f.put(t.Context(), "k", "v")) })
+			wg.Go(func() { require.NoError(t, f.put(t.Context(), "k", "v")) })
 		}
 		synctest.Wait()
 		err := f.put(timeoutContext(t, time.Second), "k", "v")
 		require.ErrorIs(t, err, ErrNotSent)
 		require.ErrorContains(t, err, "8192 requests are in flight")
-		waits := f.putAsync("k", "v")
+		queued := f.putAsync("k", "v")
 		synctest.Wait()
 		close(release)
-		wait.Wait()
-		require.NoError(t, <-waits)
+		wg.Wait()
+		require.NoError(t, <-queued)
 		require.True(t, f.settled())
 	})
 }
@@ -146,20 +146,20 @@ func TestConn_BlocksAtCallLimit(t *testing.T) {
 func TestConn_BlocksAtByteLimit(t *testing.T) {
 	withFixture(t, func(t *testing.T, f *fixture) {
 		f.connect(1)
-		require.NoError(t, f.Serves(t.Context()))
+		require.NoError(t, f.CheckServing(t.Context()))
 		conn := f.slots[0].conn
-		hold := func(bytes int) {
+		addInFlight := func(bytes int) {
 			conn.mu.Lock()
 			defer conn.mu.Unlock()
 			conn.bytesInFlight += bytes
 			conn.wakeWaiters()
 		}
-		hold(MaxBytesInFlight)
+		addInFlight(MaxBytesInFlight)
 		require.ErrorIs(t, f.put(timeoutContext(t, time.Second), "k", "v"), ErrNotSent)
 		pending := f.putAsync("k", "v")
 		synctest.Wait()
 		require.Empty(t, pending)
-		hold(-MaxBytesInFlight)
+		addInFlight(-MaxBytesInFlight)
 		require.NoError(t, <-pending)
 	})
 }
@@ -189,10 +189,10 @@ func callFrames(n, size int) (frames []byte) {
 func TestServer_DisconnectsOnProtocolViolation(t *testing.T) {
 	more := func(text string) []byte { return appendPart(nil, frameMore, 1, []byte(text)) }
 	garbled := callFrames(1, 3)
-	garbled[headOffset+1] = 0xff
+	garbled[callHeaderOffset+1] = 0xff
 	for name, tc := range map[string]struct {
-		frames []byte
-		why    string
+		frames   []byte
+		wantText string
 	}{
 		"in flight":      {callFrames(MaxInFlight+1, 1), "too many requests in flight"},
 		"number":         {append(callFrames(1, 3), callFrames(1, 3)...), "duplicate call number"},
@@ -211,7 +211,7 @@ func TestServer_DisconnectsOnProtocolViolation(t *testing.T) {
 				p.write(tc.frames)
 				got, payload := p.read()
 				require.Equal(t, frameBye, got)
-				require.Contains(t, string(payload), tc.why)
+				require.Contains(t, string(payload), tc.wantText)
 				_, err := io.Copy(io.Discard, p.in)
 				require.NoError(t, err, "the server closes the connection")
 				require.NoError(t, p.conn.Close())
@@ -223,10 +223,10 @@ func TestServer_DisconnectsOnProtocolViolation(t *testing.T) {
 // A repeated last part must neither restart the call nor release its memory twice.
 func TestServer_IgnoresRepeatedLastPart(t *testing.T) {
 	withFixture(t, func(t *testing.T, f *fixture) {
-		started, end := 0, make(chan struct{})
+		started, unblock := 0, make(chan struct{})
 		f.service.txn = func(context.Context, *kv.Txn) (*kv.TxnResult, error) {
 			started++
-			<-end
+			<-unblock
 			return &kv.TxnResult{}, nil
 		}
 		text := encodedTxn(putTxn("k", pattern(1000)))
@@ -237,7 +237,7 @@ func TestServer_IgnoresRepeatedLastPart(t *testing.T) {
 		synctest.Wait()
 		p.write(last)
 		synctest.Wait()
-		close(end)
+		close(unblock)
 		got, _ := p.read()
 		require.Equal(t, frameLast, got)
 		synctest.Wait()
@@ -312,8 +312,8 @@ func TestServer_RejectsMalformedCall(t *testing.T) {
 
 func TestClient_DisconnectsOnProtocolViolation(t *testing.T) {
 	for name, tc := range map[string]struct {
-		frames []byte
-		why    string
+		frames   []byte
+		wantText string
 	}{
 		"unsolicited part":    {appendPart(nil, frameLast, 7, []byte("x")), "unsolicited response"},
 		"not fetched":         {append(longFrame(1, maxPart), okFrame(frameLast, 1, "1")...), "unsolicited response"},
@@ -350,10 +350,10 @@ func TestClient_DisconnectsOnProtocolViolation(t *testing.T) {
 				}
 				_, err := f.Txn(t.Context(), &kv.Txn{})
 				require.ErrorIs(t, err, ErrLost)
-				require.ErrorContains(t, err, tc.why)
+				require.ErrorContains(t, err, tc.wantText)
 				time.Sleep(time.Second) // let the server read the reason before the client closes
 			})
-			require.Contains(t, <-byeReason, tc.why)
+			require.Contains(t, <-byeReason, tc.wantText)
 		})
 	}
 }
@@ -383,9 +383,9 @@ func TestClient_ReportsMalformedResponseAsLost(t *testing.T) {
 // For any client input, the server eventually closes the connection and releases its memory.
 func FuzzServer(f *testing.F) {
 	text := encodedTxn(putTxn("k", "value"))
-	whole := callFrame(1, methodTxn, text, len(text))
-	f.Add(append(bytes.Clone(whole), appendPart(nil, frameCancel, 1, nil)...))
-	f.Add(append(bytes.Clone(whole), appendPart(nil, frameFetch, 1, nil)...))
+	encoded := callFrame(1, methodTxn, text, len(text))
+	f.Add(append(bytes.Clone(encoded), appendPart(nil, frameCancel, 1, nil)...))
+	f.Add(append(bytes.Clone(encoded), appendPart(nil, frameFetch, 1, nil)...))
 	f.Add(append(callFrame(1, methodTxn, text, 2), appendPart(nil, frameMore, 1, []byte(text[2:]))...))
 	f.Add(append(callFrame(1, methodTxn, text, 2), appendPart(nil, frameCancel, 1, nil)...))
 	f.Add(appendPart(frame.Append(nil, framePing, 0, nil), frameVoid, 1, nil))

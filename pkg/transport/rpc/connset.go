@@ -25,8 +25,8 @@ const (
 
 	// replaceInterval is the minimum interval between attempts to replace an unresponsive connection.
 	replaceInterval = time.Second
-	// needlessReplaceInterval applies instead of replaceInterval after the peer turned out to be merely slow.
-	needlessReplaceInterval = 10 * time.Second
+	// falseAlarmReplaceInterval applies instead of replaceInterval after the peer turned out to be merely slow.
+	falseAlarmReplaceInterval = 10 * time.Second
 	// recheckInterval is how long a server must keep rejecting Serves before its address is redialed. It is also the
 	// minimum interval between such dials.
 	recheckInterval = time.Second
@@ -129,8 +129,8 @@ func (c *connSet) lostError(cause error) error {
 
 // quotaError returns the error for a response that exceeds the caller's quota. For a write, the quota error must not be
 // wrapped, because it would look like a rejection by the server, which did execute the call.
-func (c *connSet) quotaError(writes bool, rejection error) error {
-	if writes {
+func (c *connSet) quotaError(isWrite bool, rejection error) error {
+	if isWrite {
 		rejection = errors.New(rejection.Error())
 	}
 	return c.lostError(fmt.Errorf("%w: %w", ErrNoMemory, rejection))
@@ -172,7 +172,7 @@ func (c *connSet) choose(ctx context.Context, size int) (*clientConn, *pendingDi
 	slots := c.slotsFor(size)
 	for i := range slots {
 		switch s := &slots[i]; {
-		case s.conn != nil && !s.conn.hasEnded():
+		case s.conn != nil && !s.conn.isClosed():
 			if best == nil || s.conn.inFlight.Load() < best.inFlight.Load() {
 				best = s.conn
 			}
@@ -199,7 +199,7 @@ func (c *connSet) choose(ctx context.Context, size int) (*clientConn, *pendingDi
 // slotsFor returns the slots that a call of size bytes may use. mu must be held.
 func (c *connSet) slotsFor(size int) []slot {
 	switch {
-	case len(c.slots) == 1 || !c.separatesBySize():
+	case len(c.slots) == 1 || !c.isSizeSeparated():
 		return c.slots
 	case size > maxSmallCall:
 		return c.slots[1:]
@@ -207,8 +207,8 @@ func (c *connSet) slotsFor(size int) []slot {
 	return c.slots[:1]
 }
 
-// separatesBySize reports whether the first slot is currently reserved for small calls. mu must be held.
-func (c *connSet) separatesBySize() bool {
+// isSizeSeparated reports whether the first slot is currently reserved for small calls. mu must be held.
+func (c *connSet) isSizeSeparated() bool {
 	return !c.separateUntil.IsZero() && time.Now().Before(c.separateUntil)
 }
 
@@ -257,52 +257,52 @@ func (c *connSet) connect(delay time.Duration) (*clientConn, error) {
 func (c *connSet) finishDial(s *slot, conn *clientConn, err error) (retired []*clientConn) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	anySilent := slices.ContainsFunc(c.slots, func(s slot) bool { return s.conn != nil && s.conn.isSilent() })
+	anyUnresponsive := slices.ContainsFunc(c.slots, func(s slot) bool { return s.conn != nil && s.conn.isUnresponsive() })
 	s.dial = nil
 	switch {
 	case err != nil:
 		s.failedAt = time.Now()
 		return nil
-	case anySilent:
+	case anyUnresponsive:
 		// On the first replacement, replace all connections, because an idle one is not pinged and may be broken too.
-		replaceAll := !c.separatesBySize()
+		replaceAll := !c.isSizeSeparated()
 		c.separateUntil = time.Now().Add(separationPeriod)
 		for i := range c.slots {
 			old := c.slots[i].conn
-			if old != nil && (replaceAll || old.isSilent() || s == &c.slots[i]) {
+			if old != nil && (replaceAll || old.isUnresponsive() || s == &c.slots[i]) {
 				old.replaced.Store(true)
 				retired = append(retired, old)
 				c.slots[i].conn = nil
 			}
 		}
-	case s.conn != nil && !s.conn.hasEnded():
-		c.replaceNotBefore = time.Now().Add(needlessReplaceInterval)
+	case s.conn != nil && !s.conn.isClosed():
+		c.replaceNotBefore = time.Now().Add(falseAlarmReplaceInterval)
 		return []*clientConn{conn}
 	}
 	s.conn = conn
 	return retired
 }
 
-// replaceSilent starts dialing a replacement for an unresponsive connection. It does nothing if any dial is in progress
-// or the last attempt was too recent.
-func (c *connSet) replaceSilent(silent *clientConn) {
+// replaceUnresponsive starts dialing a replacement for an unresponsive connection. It does nothing if any dial is in
+// progress or the last attempt was too recent.
+func (c *connSet) replaceUnresponsive(conn *clientConn) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	var silentSlot *slot
+	var target *slot
 	for i := range c.slots {
 		s := &c.slots[i]
 		if s.dial != nil {
 			return
 		}
-		if s.conn == silent {
-			silentSlot = s
+		if s.conn == conn {
+			target = s
 		}
 	}
-	if silentSlot == nil || c.closed || time.Now().Before(c.replaceNotBefore) {
+	if target == nil || c.closed || time.Now().Before(c.replaceNotBefore) {
 		return
 	}
 	c.replaceNotBefore = time.Now().Add(replaceInterval)
-	c.startDial(silentSlot)
+	c.startDial(target)
 }
 
 // recheckAddress redials the address and drains any connection whose remote IP address differs from that of the new
@@ -325,14 +325,14 @@ func (c *connSet) recheckAddress() {
 			return
 		}
 		defer socket.Close()
-		for _, conn := range c.connsNotTo(socket.RemoteAddr()) {
+		for _, conn := range c.misdirectedConns(socket.RemoteAddr()) {
 			conn.drain()
 		}
 	})
 }
 
-// connsNotTo returns the active connections whose remote address is not remote.
-func (c *connSet) connsNotTo(remote net.Addr) (conns []*clientConn) {
+// misdirectedConns returns the active connections whose remote address is not remote.
+func (c *connSet) misdirectedConns(remote net.Addr) (conns []*clientConn) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for _, s := range c.slots {

@@ -23,8 +23,8 @@ type blackholeDialer struct {
 
 type blackholeConn struct {
 	net.Conn
-	dialer *blackholeDialer
-	mute   atomic.Bool
+	dialer   *blackholeDialer
+	dropping atomic.Bool
 }
 
 func (d *blackholeDialer) Dial(ctx context.Context, network, address string) (net.Conn, error) {
@@ -38,9 +38,9 @@ func (d *blackholeDialer) Dial(ctx context.Context, network, address string) (ne
 
 func (c *blackholeConn) Write(b []byte) (int, error) {
 	if len(b) > 1300 || c.dialer.dead.Load() {
-		c.mute.Store(true)
+		c.dropping.Store(true)
 	}
-	if c.mute.Load() {
+	if c.dropping.Load() {
 		return len(b), nil
 	}
 	return c.Conn.Write(b)
@@ -78,7 +78,7 @@ func TestConnSet_ReplacesUnresponsiveConnection(t *testing.T) {
 		err := <-stuck
 		require.ErrorIs(t, err, ErrLost)
 		require.ErrorIs(t, err, ErrConnReplaced)
-		requireTicks(t, silentTicks, start)
+		requireTicks(t, unresponsiveTicks, start)
 		require.EqualValues(t, 2, n.dials.Load())
 	})
 }
@@ -92,14 +92,14 @@ func TestConnSet_IsolatesLargeCalls(t *testing.T) {
 		require.ErrorIs(t, put(t.Context(), c, "large", pattern(3000)), ErrConnReplaced)
 		before := n.dials.Load()
 		for range 5 {
-			ended := make(chan error, 1)
-			go func() { ended <- put(t.Context(), c, "large", pattern(3000)) }()
+			errC := make(chan error, 1)
+			go func() { errC <- put(t.Context(), c, "large", pattern(3000)) }()
 			for range 100 {
 				time.Sleep(10 * time.Millisecond)
 				require.NoError(t, put(timeoutContext(t, 20*time.Millisecond), c, "a", "1"))
 			}
-			if len(ended) > 0 {
-				require.ErrorIs(t, <-ended, ErrLost)
+			if len(errC) > 0 {
+				require.ErrorIs(t, <-errC, ErrLost)
 			}
 		}
 		require.LessOrEqual(t, n.dials.Load()-before, int32(6), "at most one dial per second")
@@ -111,16 +111,16 @@ func TestConnSet_DoesNotRedialForSlowResponses(t *testing.T) {
 	withFixture(t, func(t *testing.T, f *fixture) {
 		n, clients := f.blackholeClients(1)
 		defer clients[0].Close()
-		f.service.serves = func(context.Context, bool) error { time.Sleep(time.Minute); return nil }
+		f.service.checkServing = func(context.Context, bool) error { time.Sleep(time.Minute); return nil }
 		f.service.txn = func(context.Context, *kv.Txn) (*kv.TxnResult, error) {
 			time.Sleep(time.Minute)
 			return &kv.TxnResult{}, nil
 		}
-		var wait sync.WaitGroup
+		var wg sync.WaitGroup
 		for range 10 {
-			wait.Go(func() { require.NoError(t, clients[0].Serves(t.Context())) })
+			wg.Go(func() { require.NoError(t, clients[0].CheckServing(t.Context())) })
 		}
-		wait.Wait()
+		wg.Wait()
 		require.LessOrEqual(t, n.dials.Load(), int32(defaultConns))
 	})
 }

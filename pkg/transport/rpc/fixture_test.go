@@ -62,7 +62,7 @@ func (f *fixture) reserve(l *quota.Ledger, bytes int64) *quota.Charge {
 func withFixture(t *testing.T, fn func(t *testing.T, f *fixture)) {
 	t.Helper()
 	withHandler(t, func(f *fixture) http.Handler {
-		f.server = NewServer(Services{Local: f.service, Any: f.service, Serves: f.service.Serves}, f.serverLedger, zerolog.Nop())
+		f.server = NewServer(Services{Local: f.service, Any: f.service, CheckServing: f.service.CheckServing}, f.serverLedger, zerolog.Nop())
 		return f.server
 	}, fn)
 }
@@ -89,8 +89,8 @@ func withHandler(t *testing.T, handler func(f *fixture) http.Handler, fn func(t 
 		ln, err := f.net.Host("b").Listen(t.Context(), address)
 		require.NoError(t, err)
 		srv := &http.Server{Handler: handler(f), ReadHeaderTimeout: time.Second}
-		var wait sync.WaitGroup
-		wait.Go(func() { _ = srv.Serve(ln) })
+		var wg sync.WaitGroup
+		wg.Go(func() { _ = srv.Serve(ln) })
 		f.connect(defaultConns)
 		defer func() { // also runs if fn fails
 			f.Client.Close()
@@ -98,7 +98,7 @@ func withHandler(t *testing.T, handler func(f *fixture) http.Handler, fn func(t 
 				f.server.Close()
 			}
 			_ = srv.Close()
-			wait.Wait()
+			wg.Wait()
 			f.net.Close()
 		}()
 		fn(t, f)
@@ -143,10 +143,10 @@ func (c *clientConn) settled() bool {
 
 // fakeService is a [kv.Service] with optional hooks. Without a hook, a method responds immediately.
 type fakeService struct {
-	txn    func(ctx context.Context, t *kv.Txn) (*kv.TxnResult, error)
-	read   func(ctx context.Context, r *kv.RangeRequest) (*kv.RangeResult, error)
-	watch  func(ctx context.Context, w *kv.WatchRequest) (kv.Watcher, error)
-	serves func(ctx context.Context, forward bool) error
+	txn          func(ctx context.Context, t *kv.Txn) (*kv.TxnResult, error)
+	read         func(ctx context.Context, r *kv.RangeRequest) (*kv.RangeResult, error)
+	watch        func(ctx context.Context, w *kv.WatchRequest) (kv.Watcher, error)
+	checkServing func(ctx context.Context, forward bool) error
 }
 
 // Txn echoes the entries that were put.
@@ -176,26 +176,26 @@ func (s *fakeService) Watch(ctx context.Context, w *kv.WatchRequest) (kv.Watcher
 	return s.watch(ctx, w)
 }
 
-func (s *fakeService) Serves(ctx context.Context, _ protocol.MapID, forward bool) error {
-	if s.serves != nil {
-		return s.serves(ctx, forward)
+func (s *fakeService) CheckServing(ctx context.Context, _ protocol.MapID, forward bool) error {
+	if s.checkServing != nil {
+		return s.checkServing(ctx, forward)
 	}
 	return nil
 }
 
 // blockTxns makes transactions block until their context is done, and returns a channel that receives the context's
 // error.
-func (s *fakeService) blockTxns() (ended chan error) {
-	ended = make(chan error, 1)
+func (s *fakeService) blockTxns() (errC chan error) {
+	errC = make(chan error, 1)
 	s.txn = func(ctx context.Context, _ *kv.Txn) (*kv.TxnResult, error) {
 		<-ctx.Done()
 		select {
-		case ended <- ctx.Err():
+		case errC <- ctx.Err():
 		default: // only the first is reported
 		}
 		return nil, ctx.Err()
 	}
-	return ended
+	return errC
 }
 
 // put writes a value and checks that it is echoed.
@@ -229,7 +229,7 @@ type series struct {
 	fail          func() error // if set, can fail a page request
 }
 
-func entryOf(i, size int) *kv.Entry {
+func seriesEntry(i, size int) *kv.Entry {
 	return &kv.Entry{Key: fmt.Sprintf("%08d", i), Value: patternData[i%256:][:size], Create: 1, Mod: kv.Revision(i + 1), Version: 1}
 }
 
@@ -247,7 +247,7 @@ func (s *series) read(_ context.Context, r *kv.RangeRequest) (*kv.RangeResult, e
 	}
 	res := &kv.RangeResult{Header: kv.Header{Node: "app1", Revision: 7, Seq: 9}}
 	for size := 0; at < s.entries && (size == 0 || size+s.size <= kv.PageBytes); size += s.size {
-		res.Entries = append(res.Entries, entryOf(at, s.size))
+		res.Entries = append(res.Entries, seriesEntry(at, s.size))
 		at++
 	}
 	s.served.Add(int32(len(res.Entries)))
@@ -270,8 +270,8 @@ func drain(ctx context.Context, t *testing.T, res *kv.RangeResult, size int) (n 
 			return n, err
 		}
 		for _, e := range entries {
-			if *e != *entryOf(n, size) {
-				require.Equal(t, entryOf(n, size), e)
+			if *e != *seriesEntry(n, size) {
+				require.Equal(t, seriesEntry(n, size), e)
 			}
 			n++
 		}
@@ -304,10 +304,10 @@ func (c *rawClient) read() (frame.Type, []byte) {
 
 // callFrame returns the initial frame of a call, containing text[:bytes].
 func callFrame(number uint64, m Method, text string, bytes int) []byte {
-	b := appendCallHead(beginCallFrame(nil), callHead{method: m, length: len(text)})
-	head := len(b)
+	b := appendCallHeader(beginCallFrame(nil), callHeader{method: m, length: len(text)})
+	header := len(b)
 	b = append(b, text[:bytes]...)
-	sealCallFrame(b, frameCall, number, head)
+	sealCallFrame(b, frameCall, number, header)
 	return b
 }
 
@@ -321,7 +321,7 @@ func okFrame(t frame.Type, number uint64, text string) []byte {
 // readCallNumber reads a frame and returns its call number.
 func readCallNumber(in *bufio.Reader) uint64 {
 	_, payload, _ := frame.Read(in, nil)
-	number, _, _ := cutNumber(payload)
+	number, _, _ := cutCallNumber(payload)
 	return number
 }
 

@@ -20,15 +20,15 @@ const (
 	maxBatchParts = 256 << 10
 	// maxReserved limits the medium-sized responses in the next batch. See [outbox.reserve].
 	maxReserved = 1 << 20
-	// maxOwnBatch is the largest batch buffer that a connection retains. Larger buffers, up to maxKeptBatch, are pooled
+	// maxRetainedBatch is the largest batch buffer that a connection retains. Larger buffers, up to maxPooledBatch, are pooled
 	// for large batches and are garbage collected when unused.
-	maxOwnBatch, maxKeptBatch = 32 << 10, 1 << 20
+	maxRetainedBatch, maxPooledBatch = 32 << 10, 1 << 20
 	// maxUncharged limits the uncharged frames that a server queues before it stops reading.
 	maxUncharged = 16 << 10
 )
 
-// maxKeptCharges is the largest capacity at which a slice of charges is reused.
-const maxKeptCharges = 256
+// maxRetainedCharges is the largest capacity at which a slice of charges is reused.
+const maxRetainedCharges = 256
 
 // outbox queues a connection's outgoing frames. The writer (run) dequeues everything pending as one batch and writes
 // it, while newly queued frames accumulate for the next batch. Under load, many calls therefore share one system call,
@@ -63,9 +63,9 @@ type outbox struct {
 	// progress is incremented before and after each write, so an unchanging odd value indicates a blocked write.
 	progress atomic.Uint64
 	// uncharged counts the bytes queued by add for the next batch. It is modified only with mu held.
-	uncharged    atomic.Int64
-	batchTaken   wake.Notifier // wakes the goroutine in awaitCapacity
-	largeBuffers sync.Pool     // of *[]byte; see maxOwnBatch
+	uncharged     atomic.Int64
+	batchDequeued wake.Notifier // wakes the goroutine in awaitCapacity
+	largeBuffers  sync.Pool     // of *[]byte; see maxRetainedBatch
 
 	mu       sync.Mutex  // guards the fields below, and every posted message and longBody
 	pending  []byte      // complete frames for the next batch
@@ -114,7 +114,7 @@ type longBody struct {
 
 func newOutbox(socket net.Conn) outbox {
 	return outbox{
-		socket: socket, failedAt: -1, wake: wake.NewNotifier(), batchTaken: wake.NewNotifier(), stopped: make(chan struct{}),
+		socket: socket, failedAt: -1, wake: wake.NewNotifier(), batchDequeued: wake.NewNotifier(), stopped: make(chan struct{}),
 	}
 }
 
@@ -135,11 +135,11 @@ func (o *outbox) addCharged(frames []byte, charge *quota.Charge) {
 		charge.Release()
 		return
 	}
-	o.takeCharge(charge)
+	o.retainCharge(charge)
 }
 
-// takeCharge empties charge and retains its amounts until the next batch has been written. mu must be held.
-func (o *outbox) takeCharge(charge *quota.Charge) {
+// retainCharge empties charge and retains its amounts until the next batch has been written. mu must be held.
+func (o *outbox) retainCharge(charge *quota.Charge) {
 	o.charges = append(o.charges, *charge)
 	*charge = charge.Account().Charge()
 }
@@ -149,7 +149,7 @@ func releaseAll(charges []quota.Charge) []quota.Charge {
 	for i := range charges {
 		charges[i].Release()
 	}
-	if cap(charges) > maxKeptCharges {
+	if cap(charges) > maxRetainedCharges {
 		return nil
 	}
 	return charges[:0]
@@ -161,7 +161,7 @@ func releaseAll(charges []quota.Charge) []quota.Charge {
 func (o *outbox) awaitCapacity() {
 	for o.uncharged.Load() > maxUncharged {
 		select {
-		case <-o.batchTaken:
+		case <-o.batchDequeued:
 		case <-o.stopped:
 			return
 		}
@@ -193,7 +193,7 @@ func (o *outbox) postLocked(m *message, frames []byte) bool {
 // bufferFor returns a buffer for appending n more bytes to batch. If the batch would outgrow the connection's own
 // buffer, it is copied to a pooled large one.
 func (o *outbox) bufferFor(batch []byte, n int) []byte {
-	if cap(batch) <= maxOwnBatch && len(batch)+n > maxOwnBatch {
+	if cap(batch) <= maxRetainedBatch && len(batch)+n > maxRetainedBatch {
 		if large, ok := o.largeBuffers.Get().(*[]byte); ok {
 			return append((*large)[:0], batch...)
 		}
@@ -268,8 +268,8 @@ func (o *outbox) discard() {
 // nextBatch dequeues the next batch, reusing the previous batch's buffer for pending. The writer must sleep if the
 // batch is empty, and exit if open is false.
 func (o *outbox) nextBatch(previous []byte) (batch []byte, open bool) {
-	if cap(previous) > maxOwnBatch {
-		if cap(previous) <= maxKeptBatch {
+	if cap(previous) > maxRetainedBatch {
+		if cap(previous) <= maxPooledBatch {
 			o.largeBuffers.Put(new(previous))
 		}
 		previous = nil
@@ -290,7 +290,7 @@ func (o *outbox) nextBatch(previous []byte) (batch []byte, open bool) {
 	o.lastSize = len(batch)
 	o.charges, o.batchCharges = o.batchCharges, o.charges
 	if o.uncharged.Swap(0) > maxUncharged {
-		o.batchTaken.Notify()
+		o.batchDequeued.Notify()
 	}
 	return batch, true
 }
@@ -343,7 +343,7 @@ func (o *outbox) addDirect(frames []byte, charge *quota.Charge) {
 // beginDirectWrite claims the next batch for a short message, provided nothing else is queued or being written. If it
 // returns true, the caller must call finishDirectWrite. mu must be held.
 func (o *outbox) beginDirectWrite(m *message, frames []byte) bool {
-	if !o.idle || o.closed || m.body != nil || len(frames) > frame.NoWait {
+	if !o.idle || o.closed || m.body != nil || len(frames) > frame.MaxNonBlocking {
 		return false
 	}
 	o.idle = false
@@ -368,9 +368,9 @@ func (o *outbox) finishDirectWrite(frames []byte) {
 	o.wakeWriter()
 }
 
-// noteResponded records that the peer has responded to m, and has therefore read everything up to the end of m. If
+// markResponded records that the peer has responded to m, and has therefore read everything up to the end of m. If
 // nothing was written after m, the socket buffer is empty.
-func (o *outbox) noteResponded(m *message) {
+func (o *outbox) markResponded(m *message) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	if m.body == nil && m.frames.batch == o.lastBatch && m.frames.end == o.lastSize {
@@ -457,7 +457,7 @@ func (o *outbox) appendParts(batch []byte) []byte {
 		b.lastPart = span{batch: o.lastBatch, start: len(batch), end: len(batch) + partHeader + n}
 		batch = appendPart(batch, b.lastType, b.number, b.data)
 		if b.charge != nil {
-			o.takeCharge(b.charge)
+			o.retainCharge(b.charge)
 		}
 		b.release()
 	}

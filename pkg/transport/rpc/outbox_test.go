@@ -17,40 +17,40 @@ import (
 )
 
 // smallSocket buffers exactly one directly written message.
-var smallSocket = memnet.Link{Buffer: frame.NoWait}
+var smallSocket = memnet.Link{Buffer: frame.MaxNonBlocking}
 
 func TestOutbox_WritesDirectlyOnlyIfItCannotBlock(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		near, far := net.Pipe()
-		o := newOutbox(near)
+		local, remote := net.Pipe()
+		o := newOutbox(local)
 		go func() { _ = o.run() }()
 		defer o.close(false)
 		// writes reports whether the caller writes directly, which blocks because net.Pipe is unbuffered.
-		writes := func(m *message, size int) bool {
+		writesDirectly := func(m *message, size int) bool {
 			synctest.Wait()
 			posted := make(chan bool, 1)
 			go func() { posted <- o.postDirect(m, make([]byte, size)) }()
 			synctest.Wait()
-			waits := len(posted) == 0
-			_, err := io.ReadFull(far, make([]byte, size))
+			blocked := len(posted) == 0
+			_, err := io.ReadFull(remote, make([]byte, size))
 			require.NoError(t, err)
 			require.True(t, <-posted)
-			return waits
+			return blocked
 		}
 		var m, later message
-		for _, size := range []int{frame.NoWait - 1, frame.NoWait, frame.NoWait + 1, 1} {
-			require.Equal(t, size <= frame.NoWait, writes(&m, size), "%d bytes", size)
-			o.noteResponded(&m)
+		for _, size := range []int{frame.MaxNonBlocking - 1, frame.MaxNonBlocking, frame.MaxNonBlocking + 1, 1} {
+			require.Equal(t, size <= frame.MaxNonBlocking, writesDirectly(&m, size), "%d bytes", size)
+			o.markResponded(&m)
 		}
-		require.True(t, writes(&m, 1))
-		require.False(t, writes(&later, 1), "the previous call is still pending")
-		o.noteResponded(&m)
-		require.False(t, writes(&m, 1), "the response was for an earlier call")
+		require.True(t, writesDirectly(&m, 1))
+		require.False(t, writesDirectly(&later, 1), "the previous call is still pending")
+		o.markResponded(&m)
+		require.False(t, writesDirectly(&m, 1), "the response was for an earlier call")
 	})
 }
 
 func TestDirectWrite_HonorsDeadlineIfServerStopsReading(t *testing.T) {
-	for _, size := range []int{10, frame.NoWait - 100, frame.NoWait, 2 * frame.NoWait} {
+	for _, size := range []int{10, frame.MaxNonBlocking - 100, frame.MaxNonBlocking, 2 * frame.MaxNonBlocking} {
 		withFixture(t, func(t *testing.T, f *fixture) {
 			f.connect(1)
 			require.NoError(t, f.put(t.Context(), "k", "v"))
@@ -81,7 +81,7 @@ func TestDirectWrite_DoesNotBlockBehindUnreadFrames(t *testing.T) {
 		f.Client.mu.Lock()
 		conn := f.slots[0].conn
 		f.Client.mu.Unlock()
-		for range frame.NoWait / frame.HeaderSize {
+		for range frame.MaxNonBlocking / frame.HeaderSize {
 			conn.out.add(frame.Append(nil, framePong, 0, nil))
 		}
 		require.NoError(t, <-responded)
@@ -129,15 +129,15 @@ func TestDirectWrite_BlockedWorkerDelaysNoOtherCall(t *testing.T) {
 
 func TestDirectWrite_FailureMeansNotSent(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		near, far := net.Pipe()
-		o := newOutbox(near)
-		ended := make(chan error, 1)
-		go func() { ended <- o.run() }()
+		local, remote := net.Pipe()
+		o := newOutbox(local)
+		errC := make(chan error, 1)
+		go func() { errC <- o.run() }()
 		synctest.Wait()
-		require.NoError(t, far.Close())
+		require.NoError(t, remote.Close())
 		var m message
 		o.postDirect(&m, make([]byte, 10))
-		require.ErrorIs(t, <-ended, io.ErrClosedPipe)
+		require.ErrorIs(t, <-errC, io.ErrClosedPipe)
 		require.False(t, o.maybeSent(&m))
 	})
 }

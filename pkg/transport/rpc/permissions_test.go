@@ -14,19 +14,19 @@ import (
 
 // The quota fits the encoded body, but not the decoded transaction.
 func TestServer_RejectsUnauthorizedWriteBeforeDecoding(t *testing.T) {
-	withMembers(t, func(t *testing.T, f *fixture, as func(string) context.Context) {
+	withMembers(t, func(t *testing.T, f *fixture, userCtx func(string) context.Context) {
 		f.server.services.Users.Set(protocol.Users{Version: 2, List: []protocol.User{{Name: "ann", Permission: protocol.PermRead}}})
-		other := f.serverLedger.Charge(as("ann"))
+		other := f.serverLedger.Charge(userCtx("ann"))
 		other.Overdraw(quota.Bytes, 28<<20-100<<10)
 		defer other.Release()
 
-		_, err := f.Txn(as("ann"), &kv.Txn{Then: []kv.Op{{Kind: kv.OpTxn, Txn: readTxn(1)}}})
+		_, err := f.Txn(userCtx("ann"), &kv.Txn{Then: []kv.Op{{Kind: kv.OpTxn, Txn: readTxn(1)}}})
 		require.NoError(t, err)
 		last, nested := readTxn(2000), readTxn(2000)
 		last.Then[1999].Kind = kv.OpPut
 		nested.Else = []kv.Op{{Kind: kv.OpTxn, Txn: putTxn("k", "v")}}
 		for _, txn := range []*kv.Txn{last, nested} {
-			_, err := f.Txn(as("ann"), txn)
+			_, err := f.Txn(userCtx("ann"), txn)
 			require.Equal(t, problem.Forbidden, problem.CodeOf(err), err)
 		}
 	})

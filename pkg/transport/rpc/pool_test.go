@@ -56,7 +56,7 @@ func TestPool_ReplacesConnectionToWrongProcess(t *testing.T) {
 		reject := func(context.Context, protocol.MapID, bool) error {
 			return problem.Errorf(problem.NotPrimary, "this is another node")
 		}
-		wrong := NewServer(Services{Serves: reject}, f.serverLedger, zerolog.Nop())
+		wrong := NewServer(Services{CheckServing: reject}, f.serverLedger, zerolog.Nop())
 		listener, err := f.net.Host("c").Listen(t.Context(), wrongAddress)
 		require.NoError(t, err)
 		server := &http.Server{Handler: wrong, ReadHeaderTimeout: time.Second}
@@ -73,12 +73,12 @@ func TestPool_ReplacesConnectionToWrongProcess(t *testing.T) {
 			dials.Add(1)
 			return f.net.Host("a").Dial(ctx, network, resolved.Load().(string))
 		}
-		f.server.services.Serves = func(context.Context, protocol.MapID, bool) error { return nil }
+		f.server.services.CheckServing = func(context.Context, protocol.MapID, bool) error { return nil }
 		c := NewClient(ClientOptions{Dial: dial, Address: address, Pool: new(Pool)})
 		defer c.Close()
 		probeFor := func(d time.Duration) (err error) {
 			for end := time.Now().Add(d); time.Now().Before(end); time.Sleep(50 * time.Millisecond) {
-				err = c.Serves(t.Context())
+				err = c.CheckServing(t.Context())
 			}
 			return err
 		}
@@ -97,11 +97,11 @@ func TestPool_SharesConnectionUntilLastClose(t *testing.T) {
 	withFixture(t, func(t *testing.T, f *fixture) {
 		clients, dials := f.pooledClients(20, address)
 		for i, c := range clients {
-			f.server.services.Serves = func(_ context.Context, id protocol.MapID, _ bool) error {
+			f.server.services.CheckServing = func(_ context.Context, id protocol.MapID, _ bool) error {
 				require.EqualValues(t, i, id)
 				return nil
 			}
-			require.NoError(t, c.Serves(t.Context()))
+			require.NoError(t, c.CheckServing(t.Context()))
 			c.Close()
 			c.Close() // Close is idempotent
 		}
@@ -115,13 +115,13 @@ func TestPool_SharesConnectionUntilLastClose(t *testing.T) {
 func TestPool_SharesDialsToDeadProcess(t *testing.T) {
 	withFixture(t, func(t *testing.T, f *fixture) {
 		clients, dials := f.pooledClients(100, "b:81")
-		require.ErrorIs(t, clients[0].Serves(t.Context()), ErrNotSent)
-		var wait sync.WaitGroup
+		require.ErrorIs(t, clients[0].CheckServing(t.Context()), ErrNotSent)
+		var wg sync.WaitGroup
 		for _, c := range clients {
-			wait.Go(func() { require.ErrorIs(t, c.Serves(t.Context()), ErrNotSent) })
+			wg.Go(func() { require.ErrorIs(t, c.CheckServing(t.Context()), ErrNotSent) })
 			time.Sleep(redialDelay / 200)
 		}
-		wait.Wait()
+		wg.Wait()
 		require.EqualValues(t, 2, dials.Load())
 	})
 }
@@ -131,28 +131,28 @@ func TestPool_CloseCancelsOnlyOwnCalls(t *testing.T) {
 		stuck := f.service.blockStuckKey()
 		clients, dials := f.pooledClients(4, address)
 		begin := func(c *Client, value string) chan error {
-			ended := make(chan error, 1)
-			go func() { ended <- put(t.Context(), c, "stuck", value) }()
+			errC := make(chan error, 1)
+			go func() { errC <- put(t.Context(), c, "stuck", value) }()
 			synctest.Wait()
-			return ended
+			return errC
 		}
-		closed := func(c *Client, ended chan error, want, not error) {
+		requireAborted := func(c *Client, errC chan error, want, notWant error) {
 			c.Close()
 			synctest.Wait()
-			require.Len(t, ended, 1)
-			err := <-ended
+			require.Len(t, errC, 1)
+			err := <-errC
 			require.ErrorIs(t, err, ErrClosed)
 			require.ErrorIs(t, err, want)
-			require.NotErrorIs(t, err, not)
+			require.NotErrorIs(t, err, notWant)
 		}
 		f.net.SetLink("a", "b", memnet.Link{Rate: 1 << 20})
-		closed(clients[0], begin(clients[0], "waits for the dial"), ErrNotSent, ErrLost)
-		other, arrived := begin(clients[3], "v"), begin(clients[1], "v")
+		requireAborted(clients[0], begin(clients[0], "waits for the dial"), ErrNotSent, ErrLost)
+		other, received := begin(clients[3], "v"), begin(clients[1], "v")
 		time.Sleep(tick / 5)
 		require.EqualValues(t, 2, stuck.Load())
-		closed(clients[1], arrived, ErrLost, ErrNotSent)
-		closed(clients[2], begin(clients[2], pattern(kv.MaxValue)), ErrNotSent, ErrLost)
-		closed(clients[2], begin(clients[2], "after the close"), ErrNotSent, ErrLost)
+		requireAborted(clients[1], received, ErrLost, ErrNotSent)
+		requireAborted(clients[2], begin(clients[2], pattern(kv.MaxValue)), ErrNotSent, ErrLost)
+		requireAborted(clients[2], begin(clients[2], "after the close"), ErrNotSent, ErrLost)
 		time.Sleep(2 * time.Second)
 		require.EqualValues(t, 1, stuck.Load(), "the server canceled the running call and started no other")
 		require.Empty(t, other)
@@ -164,7 +164,7 @@ func TestPool_CloseCancelsOnlyOwnCalls(t *testing.T) {
 // The server is at its limit of stuck calls, and more are queued at the client.
 func TestPool_IsolatesStuckMaps(t *testing.T) {
 	const full = MaxInFlight / maxMemberCalls
-	for name, c := range map[string]struct{ maps, callFrames, size, arrive, dials int }{
+	for name, c := range map[string]struct{ maps, calls, size, wantBlocked, dials int }{
 		"one map fills its share and its dedicated connection": {1, maxMemberCalls + MaxInFlight + 1, 1, maxMemberCalls + MaxInFlight, 0},
 		"one map fills its byte share":                         {1, 9, maxMemberBytes / 9, 9, 0},
 		"many maps fill the shared connection":                 {full, maxMemberCalls, 1, MaxInFlight, 1},
@@ -174,17 +174,17 @@ func TestPool_IsolatesStuckMaps(t *testing.T) {
 				stuck := f.service.blockStuckKey()
 				clients, dials := f.pooledClients(c.maps+1, address)
 				for _, client := range clients[1:] {
-					for range c.callFrames {
+					for range c.calls {
 						go func() { _ = put(t.Context(), client, "stuck", pattern(c.size)) }()
 					}
 				}
 				time.Sleep(time.Millisecond)
-				require.EqualValues(t, c.arrive, stuck.Load())
+				require.EqualValues(t, c.wantBlocked, stuck.Load())
 				before := dials.Load()
 				require.EqualValues(t, 2-c.dials, before, "a map over its share gets a dedicated connection")
 				require.NoError(t, put(timeoutContext(t, time.Millisecond), clients[0], "k", "v"))
 				require.EqualValues(t, c.dials, dials.Load()-before)
-				require.EqualValues(t, c.arrive, stuck.Load(), "the server closed no connection")
+				require.EqualValues(t, c.wantBlocked, stuck.Load(), "the server closed no connection")
 			})
 		})
 	}

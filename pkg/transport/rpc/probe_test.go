@@ -11,16 +11,16 @@ import (
 )
 
 // A node's rejection contains the map name, so a user could otherwise enumerate IDs to discover all names.
-func TestServes_RequiresPermissionForMap(t *testing.T) {
-	withMembers(t, func(t *testing.T, f *fixture, as func(string) context.Context) {
-		f.server.services.Serves = func(context.Context, protocol.MapID, bool) error {
+func TestCheckServing_RequiresMapPermission(t *testing.T) {
+	withMembers(t, func(t *testing.T, f *fixture, userCtx func(string) context.Context) {
+		f.server.services.CheckServing = func(context.Context, protocol.MapID, bool) error {
 			return problem.Errorf(problem.NotPrimary, "app1 holds no copy of map payroll")
 		}
 		other := NewClient(ClientOptions{Dial: f.net.Host("a").Dial, Address: address, Conns: 1, Map: 7})
 		defer other.Close()
-		require.EqualError(t, other.Serves(as("ann")), "user ann lacks read permission for this map")
-		require.ErrorContains(t, other.Serves(as(protocol.RootUser)), "payroll")
-		require.ErrorContains(t, other.Serves(t.Context()), "payroll", "a member may probe any map")
-		require.Equal(t, problem.NotPrimary, problem.CodeOf(f.Serves(as("carl"))), "anyone may probe the default map")
+		require.EqualError(t, other.CheckServing(userCtx("ann")), "user ann lacks read permission for this map")
+		require.ErrorContains(t, other.CheckServing(userCtx(protocol.RootUser)), "payroll")
+		require.ErrorContains(t, other.CheckServing(t.Context()), "payroll", "a member may probe any map")
+		require.Equal(t, problem.NotPrimary, problem.CodeOf(f.CheckServing(userCtx("carl"))), "anyone may probe the default map")
 	})
 }

@@ -23,21 +23,21 @@ import (
 	"understudy.example/pkg/transport/frame"
 )
 
-func smallMachine() *quota.Ledger {
-	return quota.NewLedger(quota.LimitsFor(256<<20, 1024), access.CallerOf)
+func smallLedger() *quota.Ledger {
+	return quota.NewLedger(quota.LimitsFor(256<<20, 1024), access.CallerFromContext)
 }
 
 // withMembers is like withFixture, but connects two cluster members with the quotas of a small machine. The users ann
 // and ben may write only to map 0. as returns the request context for a user.
-func withMembers(t *testing.T, fn func(t *testing.T, f *fixture, as func(user string) context.Context)) {
+func withMembers(t *testing.T, fn func(t *testing.T, f *fixture, userCtx func(user string) context.Context)) {
 	member := access.Peer{Encrypted: true, Role: access.RoleMonitor, Name: "m1"}
-	users, only := new(access.Users), new(protocol.MapID)
+	users, mapID := new(access.Users), new(protocol.MapID)
 	users.Set(protocol.Users{Version: 1, List: []protocol.User{
-		{Name: "ann", Permission: protocol.PermWrite, Map: only}, {Name: "ben", Permission: protocol.PermWrite, Map: only},
+		{Name: "ann", Permission: protocol.PermWrite, Map: mapID}, {Name: "ben", Permission: protocol.PermWrite, Map: mapID},
 	}})
 	withHandler(t, func(f *fixture) http.Handler {
-		f.clientLedger, f.serverLedger = smallMachine(), smallMachine()
-		services := Services{Local: f.service, Any: f.service, Serves: f.service.Serves, Users: users}
+		f.clientLedger, f.serverLedger = smallLedger(), smallLedger()
+		services := Services{Local: f.service, Any: f.service, CheckServing: f.service.CheckServing, Users: users}
 		f.server = NewServer(services, f.serverLedger, zerolog.Nop())
 		return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			f.server.ServeHTTP(w, r.WithContext(access.WithPeer(r.Context(), member)))
@@ -58,20 +58,20 @@ func TestQuota_IsolatesUsersOnSharedConnection(t *testing.T) {
 		"bytes": {1 << 20, 27},
 	} {
 		t.Run(name, func(t *testing.T) {
-			withMembers(t, func(t *testing.T, f *fixture, as func(string) context.Context) {
+			withMembers(t, func(t *testing.T, f *fixture, userCtx func(string) context.Context) {
 				stuck := f.service.blockStuckKey()
 				for range tc.fit {
-					go func() { _ = f.put(as("ann"), "stuck", pattern(tc.size)) }()
+					go func() { _ = f.put(userCtx("ann"), "stuck", pattern(tc.size)) }()
 				}
 				synctest.Wait()
 				require.EqualValues(t, tc.fit, stuck.Load())
-				err := f.put(as("ann"), "k", pattern(tc.size))
+				err := f.put(userCtx("ann"), "k", pattern(tc.size))
 				require.ErrorIs(t, err, ErrNotSent)
 				require.ErrorIs(t, err, ErrNoMemory)
 				require.ErrorContains(t, err, "quota exceeded for user ann")
-				require.NoError(t, f.put(as("ben"), "k", pattern(tc.size)))
-				require.NoError(t, f.put(as(protocol.RootUser), "k", pattern(tc.size)))
-				require.NoError(t, f.Serves(t.Context()))
+				require.NoError(t, f.put(userCtx("ben"), "k", pattern(tc.size)))
+				require.NoError(t, f.put(userCtx(protocol.RootUser), "k", pattern(tc.size)))
+				require.NoError(t, f.CheckServing(t.Context()))
 			})
 		})
 	}
@@ -98,7 +98,7 @@ func TestQuota_ChargesPollsAsWatches(t *testing.T) {
 
 func TestServer_AuthorizesBeforeReadingBody(t *testing.T) {
 	withMembers(t, func(t *testing.T, f *fixture, _ func(string) context.Context) {
-		b := appendCallHead(beginCallFrame(nil), callHead{method: methodTxn, length: MaxCall, user: "ann"})
+		b := appendCallHeader(beginCallFrame(nil), callHeader{method: methodTxn, length: MaxCall, user: "ann"})
 		sealCallFrame(b, frameCall, 1, len(b))
 		p := f.dialRaw()
 		defer p.conn.Close()
@@ -142,12 +142,12 @@ func TestQuota_ChargesDecodedSize(t *testing.T) {
 
 func TestQuota_AdmitsLargestCallsOnSmallMachine(t *testing.T) {
 	testsize.FullOnly(t)
-	const most = kv.MaxTxn/40 - 1
-	nested := readTxn(most / 2)
+	const maxOps = kv.MaxTxn/40 - 1
+	nested := readTxn(maxOps / 2)
 	for i := range nested.Then {
 		nested.Then[i] = kv.Op{Kind: kv.OpTxn, Txn: new(kv.Txn)}
 	}
-	withMembers(t, func(t *testing.T, f *fixture, as func(string) context.Context) {
+	withMembers(t, func(t *testing.T, f *fixture, userCtx func(string) context.Context) {
 		f.options.Forward = true // forwarded calls use the most memory
 		response := func(ops, entries, size int) *kv.TxnResult {
 			res := &kv.TxnResult{Outcome: kv.Outcome{Ops: make([]kv.OpResult, ops)}}
@@ -160,18 +160,18 @@ func TestQuota_AdmitsLargestCallsOnSmallMachine(t *testing.T) {
 			txn *kv.Txn
 			res *kv.TxnResult
 		}{
-			{readTxn(most), response(most, 0, 0)},
-			{nested, response(most/2, 0, 0)},
+			{readTxn(maxOps), response(maxOps, 0, 0)},
+			{nested, response(maxOps/2, 0, 0)},
 			{readTxn(1), response(1, kv.MaxRead/(kv.EntryCost+6), 0)},
 			{readTxn(1), response(1, 8, 1<<20-100)},
 		} {
 			require.LessOrEqual(t, tc.txn.Size(), kv.MaxTxn)
 			f.service.txn = func(context.Context, *kv.Txn) (*kv.TxnResult, error) { return tc.res, nil }
-			_, err := f.Txn(as("ann"), tc.txn)
+			_, err := f.Txn(userCtx("ann"), tc.txn)
 			require.NoError(t, err)
 			synctest.Wait()
 		}
-		_, err := f.Txn(as("ann"), readTxn(most+1))
+		_, err := f.Txn(userCtx("ann"), readTxn(maxOps+1))
 		require.Equal(t, problem.TooLarge, problem.CodeOf(err))
 	})
 }
@@ -195,10 +195,10 @@ func TestQuota_AlwaysAdmitsWriteResponse(t *testing.T) {
 func TestQuota_TruncatesLongError(t *testing.T) {
 	withFixture(t, func(t *testing.T, f *fixture) {
 		defer f.reserve(f.serverLedger, fixtureBytes-2*smallResponse).Release()
-		f.service.serves = func(context.Context, bool) error {
+		f.service.checkServing = func(context.Context, bool) error {
 			return problem.Errorf(problem.BadRequest, "%s", strings.Repeat("x", problem.MaxDetail))
 		}
-		err := f.Serves(t.Context())
+		err := f.CheckServing(t.Context())
 		require.Equal(t, problem.BadRequest, problem.CodeOf(err))
 		require.Less(t, len(err.Error()), smallResponse)
 	})

@@ -11,8 +11,8 @@ import (
 // [kv.Txn.Size].
 const resultFactor = 3
 
-// chargeAhead is the number of extra bytes charged each time, so that a small response accesses the ledger only once.
-const chargeAhead = 512
+// chargeSlack is the number of extra bytes charged each time, so that a small response accesses the ledger only once.
+const chargeSlack = 512
 
 // response is the client-side state of a call's response. Its encoded and decoded forms are charged to the caller in
 // the call's context before they are allocated. The request itself was charged by the protocol that received it.
@@ -23,29 +23,29 @@ const chargeAhead = 512
 // response requires free quota. A long response waits for quota before it is fetched. A short one is dropped, because
 // the reader must not block, and the call is retried.
 type response struct {
-	text    string
-	charge  quota.Charge
-	used    int64      // portion of the charged bytes in use
-	assured int64      // bytes of text that may overdraw the account
-	decoder kv.Decoder // stored inline to save an allocation
+	text           string
+	charge         quota.Charge
+	used           int64      // portion of the charged bytes in use
+	overdraftLimit int64      // bytes of text that may overdraw the account
+	decoder        kv.Decoder // stored inline to save an allocation
 }
 
 // newResponse returns an empty response for a call.
 func newResponse(ctx context.Context, ledger *quota.Ledger, spec *callSpec) *response {
-	a := &response{charge: ledger.Charge(ctx), assured: smallResponse}
-	a.charge = a.charge.Account().WithPriority().Charge()
+	r := &response{charge: ledger.Charge(ctx), overdraftLimit: smallResponse}
+	r.charge = r.charge.Account().WithPriority().Charge()
 	if spec.method != methodWatch { // A watch's request is not charged for the duration of the watch.
-		a.assured += int64(spec.size)
+		r.overdraftLimit += int64(spec.size)
 	}
-	return a
+	return r
 }
 
 // admitShort charges the text of a short response.
-func (r *response) admitShort(size int) error { return r.add(int64(size), r.assured) }
+func (r *response) admitShort(size int) error { return r.add(int64(size), r.overdraftLimit) }
 
 // admitLong charges the text of a long response, waiting for quota if necessary.
 func (r *response) admitLong(ctx context.Context, size int) error {
-	if int64(size) <= r.assured {
+	if int64(size) <= r.overdraftLimit {
 		return r.admitShort(size)
 	}
 	r.used = int64(size)
@@ -55,18 +55,18 @@ func (r *response) admitLong(ctx context.Context, size int) error {
 // Allocate implements [kv.Meter]. It does not block, because responses whose text is already charged could deadlock
 // waiting for each other.
 func (r *response) Allocate(bytes int64) error {
-	return r.add(bytes, resultFactor*r.assured)
+	return r.add(bytes, resultFactor*r.overdraftLimit)
 }
 
 // add charges additional bytes. As long as the response totals at most assured bytes, it overdraws the account and
 // cannot fail.
-func (r *response) add(bytes, assured int64) error {
-	switch lack := r.used + bytes - r.charge.Amount(quota.Bytes); {
-	case lack <= 0:
-	case r.used+bytes <= assured:
-		r.charge.Overdraw(quota.Bytes, lack+chargeAhead)
+func (r *response) add(bytes, overdraftLimit int64) error {
+	switch shortfall := r.used + bytes - r.charge.Amount(quota.Bytes); {
+	case shortfall <= 0:
+	case r.used+bytes <= overdraftLimit:
+		r.charge.Overdraw(quota.Bytes, shortfall+chargeSlack)
 	default:
-		if err := r.charge.TryAdd(quota.Bytes, lack+chargeAhead); err != nil {
+		if err := r.charge.TryAdd(quota.Bytes, shortfall+chargeSlack); err != nil {
 			return err
 		}
 	}

@@ -18,8 +18,8 @@ import (
 	"understudy.example/pkg/transport/web"
 )
 
-// maxKeptResponse is the largest capacity, in bytes, at which a response buffer is reused.
-const maxKeptResponse = 2 * maxPart
+// maxPooledResponse is the largest capacity, in bytes, at which a response buffer is reused.
+const maxPooledResponse = 2 * maxPart
 
 // maxIdleWorkers is the maximum number of idle worker goroutines.
 const maxIdleWorkers = 256
@@ -32,9 +32,9 @@ type Services struct {
 	Local kv.Service
 	// Any executes calls that may be forwarded to the primary.
 	Any kv.Service
-	// Serves returns nil if Local is the map's primary and is serving requests. With forward, it returns nil if Any can
+	// CheckServing returns nil if Local is the map's primary and is serving requests. With forward, it returns nil if Any can
 	// reach such a primary.
-	Serves func(ctx context.Context, id protocol.MapID, forward bool) error
+	CheckServing func(ctx context.Context, id protocol.MapID, forward bool) error
 	// Users authorizes each call. If nil, all calls are allowed.
 	Users *access.Users
 }
@@ -92,7 +92,7 @@ func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 	c.open(socket, in)
 	// The request's context is canceled when the listener shuts down or the user loses all permissions.
-	stopWatching := context.AfterFunc(r.Context(), func() { c.end(ErrClosed) })
+	stopWatching := context.AfterFunc(r.Context(), func() { c.closeWithCause(ErrClosed) })
 	defer stopWatching()
 	cause := c.serve(c.handleFrame)
 	cancel()
@@ -204,7 +204,7 @@ func (s *Server) responseBuffer() []byte {
 
 // recycle returns the buffer of a sent response to the pool.
 func (s *Server) recycle(b []byte) {
-	if cap(b) <= maxKeptResponse {
+	if cap(b) <= maxPooledResponse {
 		s.freeBuffers.Put(&b)
 	}
 }

@@ -23,11 +23,11 @@ import (
 )
 
 // shutdown starts a graceful shutdown and returns a channel that receives its result.
-func (f *fixture) shutdown(within time.Duration) chan error {
-	down := make(chan error, 1)
-	go func() { down <- f.server.Shutdown(timeoutContext(f.t, within)) }()
+func (f *fixture) shutdown(timeout time.Duration) chan error {
+	shutdownErr := make(chan error, 1)
+	go func() { shutdownErr <- f.server.Shutdown(timeoutContext(f.t, timeout)) }()
 	synctest.Wait()
-	return down
+	return shutdownErr
 }
 
 func TestShutdown_CompletesInFlightCalls(t *testing.T) {
@@ -39,12 +39,12 @@ func TestShutdown_CompletesInFlightCalls(t *testing.T) {
 		}
 		pending := f.putAsync("k", "v")
 		synctest.Wait()
-		down := f.shutdown(5 * time.Second)
-		err := f.Serves(t.Context())
+		shutdownErr := f.shutdown(5 * time.Second)
+		err := f.CheckServing(t.Context())
 		require.ErrorIs(t, err, ErrNotSent)
 		require.Equal(t, problem.NoPrimary, problem.CodeOf(err))
 		require.NoError(t, <-pending)
-		require.NoError(t, <-down)
+		require.NoError(t, <-shutdownErr)
 		require.NoError(t, f.server.Shutdown(t.Context()), "Shutdown is idempotent")
 	})
 }
@@ -53,26 +53,26 @@ func TestShutdown_CompletesInFlightCalls(t *testing.T) {
 func TestShutdown_RejectsRacingCall(t *testing.T) {
 	withFixture(t, func(t *testing.T, f *fixture) {
 		f.connect(1)
-		require.NoError(t, f.Serves(t.Context()))
+		require.NoError(t, f.CheckServing(t.Context()))
 		f.net.Cut("b", "a")
-		down := f.shutdown(5 * time.Second)
+		shutdownErr := f.shutdown(5 * time.Second)
 		time.AfterFunc(time.Second, func() { f.net.Heal("b", "a") })
 		err := f.put(t.Context(), "k", "v")
 		require.ErrorIs(t, err, ErrNotSent)
 		require.ErrorContains(t, err, "this process is stopping")
-		require.NoError(t, <-down)
+		require.NoError(t, <-shutdownErr)
 	})
 }
 
 func TestShutdown_CancelsCallsAtDeadline(t *testing.T) {
 	withFixture(t, func(t *testing.T, f *fixture) {
-		ended := f.service.blockTxns()
+		errC := f.service.blockTxns()
 		pending := f.putAsync("k", "v")
 		synctest.Wait()
 		start := time.Now()
 		require.ErrorIs(t, f.server.Shutdown(timeoutContext(t, time.Second)), context.DeadlineExceeded)
 		require.Equal(t, time.Second, time.Since(start))
-		require.Equal(t, context.Canceled, <-ended)
+		require.Equal(t, context.Canceled, <-errC)
 		require.ErrorIs(t, <-pending, ErrLost)
 	})
 }
@@ -80,18 +80,18 @@ func TestShutdown_CancelsCallsAtDeadline(t *testing.T) {
 // A dead client does not use up the shutdown timeout.
 func TestShutdown_DoesNotWaitForDeadClient(t *testing.T) {
 	withFixture(t, func(t *testing.T, f *fixture) {
-		require.NoError(t, f.Serves(t.Context()))
+		require.NoError(t, f.CheckServing(t.Context()))
 		f.net.PowerOff("a")
 		start := time.Now()
 		require.NoError(t, f.server.Shutdown(timeoutContext(t, time.Minute)))
-		requireTicks(t, silentTicks, start)
+		requireTicks(t, unresponsiveTicks, start)
 	})
 }
 
 // The HTTP server may stop without notifying hijacked connections.
 func TestServer_ClosesConnectionsWithBaseContext(t *testing.T) {
 	s := new(fakeService)
-	server := NewServer(Services{Local: s, Serves: s.Serves}, nil, zerolog.Nop())
+	server := NewServer(Services{Local: s, CheckServing: s.CheckServing}, nil, zerolog.Nop())
 	ctx, cancel := context.WithCancel(t.Context())
 	srv := httptest.NewUnstartedServer(server)
 	srv.Config.BaseContext = func(net.Listener) context.Context { return ctx }
@@ -99,7 +99,7 @@ func TestServer_ClosesConnectionsWithBaseContext(t *testing.T) {
 	defer srv.Close()
 	c := NewClient(ClientOptions{Dial: new(net.Dialer).DialContext, Address: srv.Listener.Addr().String()})
 	defer c.Close()
-	require.NoError(t, c.Serves(t.Context()))
+	require.NoError(t, c.CheckServing(t.Context()))
 	cancel()
 	require.NoError(t, server.Shutdown(timeoutContext(t, 5*time.Second)))
 }
@@ -109,10 +109,10 @@ func TestServer_ClosesConnectionsWithBaseContext(t *testing.T) {
 func TestServer_CrashesOnServicePanic(t *testing.T) {
 	const child = "UNDERSTUDY_TEST_CRASH"
 	if os.Getenv(child) != "" {
-		server := NewServer(Services{Serves: func(context.Context, protocol.MapID, bool) error { panic(errors.New("an invariant is broken")) }}, nil, zerolog.Nop())
+		server := NewServer(Services{CheckServing: func(context.Context, protocol.MapID, bool) error { panic(errors.New("an invariant is broken")) }}, nil, zerolog.Nop())
 		srv := httptest.NewServer(server)
 		c := NewClient(ClientOptions{Dial: new(net.Dialer).DialContext, Address: srv.Listener.Addr().String()})
-		_ = c.Serves(t.Context())
+		_ = c.CheckServing(t.Context())
 		return
 	}
 	cmd := exec.CommandContext(timeoutContext(t, 30*time.Second), os.Args[0], "-test.run=^TestServer_CrashesOnServicePanic$")
@@ -130,13 +130,13 @@ func TestServer_EnforcesUserPermissions(t *testing.T) {
 		users := new(access.Users)
 		users.Set(protocol.Users{Version: 1, List: []protocol.User{{Name: "ann", Permission: protocol.PermWrite}, {Name: "bob", Permission: protocol.PermRead}}})
 		withHandler(t, func(f *fixture) http.Handler {
-			f.server = NewServer(Services{Local: f.service, Any: f.service, Serves: f.service.Serves, Users: users}, f.serverLedger, zerolog.Nop())
+			f.server = NewServer(Services{Local: f.service, Any: f.service, CheckServing: f.service.CheckServing, Users: users}, f.serverLedger, zerolog.Nop())
 			return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 				f.server.ServeHTTP(w, r.WithContext(access.WithPeer(r.Context(), peer)))
 			})
 		}, func(t *testing.T, f *fixture) {
 			f.service.txn = func(ctx context.Context, _ *kv.Txn) (*kv.TxnResult, error) {
-				require.Contains(t, []string{"ann", "root"}, access.UserOf(ctx))
+				require.Contains(t, []string{"ann", "root"}, access.UserFromContext(ctx))
 				return &kv.TxnResult{Outcome: kv.Outcome{Ops: []kv.OpResult{{Entries: []*kv.Entry{{Value: pattern(maxPart)}}}}}}, nil // a long response
 			}
 			put := func(user string) problem.Code {
@@ -172,11 +172,11 @@ func TestServer_EnforcesUserPermissions(t *testing.T) {
 			require.Empty(t, put("root"), "other users still have quota")
 			others.Release()
 
-			ended, code := f.service.blockTxns(), make(chan problem.Code)
+			errC, code := f.service.blockTxns(), make(chan problem.Code)
 			go func() { code <- put("ann") }()
 			synctest.Wait()
 			users.Set(protocol.Users{Version: 2})
-			require.ErrorIs(t, <-ended, context.Canceled)
+			require.ErrorIs(t, <-errC, context.Canceled)
 			require.Equal(t, problem.OutcomeUnknown, <-code)
 		})
 	}

@@ -34,7 +34,7 @@ func TestRange_SlowReaderBlocksNoOtherCall(t *testing.T) {
 		require.NoError(t, err)
 		require.Equal(t, kv.Header{Node: "app1", Revision: 7, Seq: 9}, res.Header)
 		for range 100 {
-			require.NoError(t, f.Serves(t.Context()))
+			require.NoError(t, f.CheckServing(t.Context()))
 		}
 		time.Sleep(time.Hour)
 		require.True(t, f.settled())
@@ -72,7 +72,7 @@ func TestRange_ResumesAfterPageError(t *testing.T) {
 				break
 			}
 			for _, e := range entries {
-				require.Equal(t, entryOf(n, all.size), e)
+				require.Equal(t, seriesEntry(n, all.size), e)
 				n++
 			}
 		}
@@ -90,7 +90,7 @@ func TestLongResponse_ExpiresIfNotFetched(t *testing.T) {
 		p.write(callFrame(1, methodTxn, text, len(text)))
 		got, payload := p.read()
 		require.Equal(t, frameLong, got)
-		_, payload, err := cutNumber(payload)
+		_, payload, err := cutCallNumber(payload)
 		require.NoError(t, err)
 		size, err := parseLongSize(payload)
 		require.NoError(t, err)
@@ -121,7 +121,7 @@ func TestLongResponse_HonorsDeadline(t *testing.T) {
 		require.ErrorIs(t, err, ErrLost)
 		require.ErrorIs(t, err, context.DeadlineExceeded)
 		start := time.Now()
-		require.NoError(t, f.Serves(t.Context()))
+		require.NoError(t, f.CheckServing(t.Context()))
 		require.Less(t, time.Since(start), time.Second, "the rest is not sent")
 		synctest.Wait()
 		require.True(t, f.settled())
@@ -198,7 +198,7 @@ func TestMemory_IdleReadersAreCharged(t *testing.T) {
 	for _, values := range []int{1, 8} {
 		withFixture(t, func(t *testing.T, f *fixture) {
 			f.serveLargeValues(kv.MaxValue, values)
-			require.NoError(t, f.Serves(t.Context()))
+			require.NoError(t, f.CheckServing(t.Context()))
 			before := heapInUse()
 			for range readers {
 				res, err := f.rangeAll()
@@ -240,7 +240,7 @@ func TestMemory_KeysDoNotRetainValues(t *testing.T) {
 func TestMemory_InFlightWritesAreCharged(t *testing.T) {
 	const writes = 30
 	withFixture(t, func(t *testing.T, f *fixture) {
-		require.NoError(t, f.Serves(t.Context()))
+		require.NoError(t, f.CheckServing(t.Context()))
 		f.service.txn = func(ctx context.Context, txn *kv.Txn) (*kv.TxnResult, error) {
 			<-ctx.Done()
 			runtime.KeepAlive(txn)
@@ -258,7 +258,7 @@ func TestMemory_InFlightWritesAreCharged(t *testing.T) {
 
 // Responses that a client never reads are charged, whether they are long or short and numerous.
 func TestMemory_UnreadResponsesAreCharged(t *testing.T) {
-	for name, tc := range map[string]struct{ callFrames, size, times int }{
+	for name, tc := range map[string]struct{ calls, size, times int }{
 		"long":  {20, 256 << 10, 8},
 		"short": {2000, 60 << 10, 1},
 	} {
@@ -267,7 +267,7 @@ func TestMemory_UnreadResponsesAreCharged(t *testing.T) {
 				f.serveLargeValues(tc.size, tc.times)
 				p, text := f.dialRaw(), encodedTxn(&kv.Txn{})
 				before := heapInUse()
-				for i := range tc.callFrames {
+				for i := range tc.calls {
 					p.write(callFrame(uint64(i), methodTxn, text, len(text)))
 				}
 				require.Less(t, f.unchargedGrowth(before), int64(16<<20))

@@ -59,9 +59,9 @@ func (c *Client) Watch(ctx context.Context, r *kv.WatchRequest) (kv.Watcher, err
 }
 
 // Next implements [kv.Watcher].
-func (w *watcher) Next(ctx context.Context, quiet time.Duration) (kv.Event, error) {
+func (w *watcher) Next(ctx context.Context, maxWait time.Duration) (kv.Event, error) {
 	if len(w.buffered) == 0 {
-		if err := w.awaitPoll(ctx, quiet); err != nil {
+		if err := w.awaitPoll(ctx, maxWait); err != nil {
 			return kv.Event{}, err
 		}
 	}
@@ -104,9 +104,9 @@ func (w *watcher) startPoll(interval time.Duration) {
 }
 
 // awaitPoll starts a poll unless a suitable one is in flight, and waits up to quiet for its result.
-func (w *watcher) awaitPoll(ctx context.Context, quiet time.Duration) error {
+func (w *watcher) awaitPoll(ctx context.Context, maxWait time.Duration) error {
 	// Keep the interval shorter than quiet, so that the progress notification arrives before the timer fires.
-	interval := min(max(quiet.Round(progressInterval)-progressInterval, progressInterval), watchPollTimeout)
+	interval := min(max(maxWait.Round(progressInterval)-progressInterval, progressInterval), watchPollTimeout)
 	switch {
 	case w.pending == nil:
 		w.startPoll(interval)
@@ -114,7 +114,7 @@ func (w *watcher) awaitPoll(ctx context.Context, quiet time.Duration) error {
 		w.cancelPoll()
 		w.startPoll(0)
 	}
-	timer := time.NewTimer(quiet)
+	timer := time.NewTimer(maxWait)
 	defer timer.Stop()
 	select {
 	case res := <-w.pending:
@@ -139,7 +139,7 @@ func (w *watcher) poll(ctx context.Context, interval time.Duration) (res pollRes
 		size:       len(req.Key) + len(req.End) + 64,
 		appendBody: func(b []byte) []byte { return kv.AppendPoll(b, &req, interval) },
 	}
-	res.events, res.response, res.err = callAndKeep(ctx, w.client, spec, (*kv.Decoder).Events)
+	res.events, res.response, res.err = callAndRetain(ctx, w.client, spec, (*kv.Decoder).Events)
 	return res
 }
 

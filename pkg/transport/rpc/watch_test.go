@@ -69,8 +69,8 @@ type feedWatcher struct {
 	at kv.Revision
 }
 
-func (f *feedWatcher) Next(ctx context.Context, quiet time.Duration) (kv.Event, error) {
-	timer := time.NewTimer(quiet)
+func (f *feedWatcher) Next(ctx context.Context, maxWait time.Duration) (kv.Event, error) {
+	timer := time.NewTimer(maxWait)
 	defer timer.Stop()
 	for {
 		e, changed, err := f.after(f.at)
@@ -100,8 +100,8 @@ func TestWatch_DeliversEventsProgressAndErrors(t *testing.T) {
 		changes := f.serveFeed()
 		w, err := f.Watch(t.Context(), &kv.WatchRequest{Key: "a", After: 1})
 		require.NoError(t, err)
-		next := func(quiet time.Duration) kv.Event {
-			e, err := w.Next(t.Context(), quiet)
+		next := func(maxWait time.Duration) kv.Event {
+			e, err := w.Next(t.Context(), maxWait)
 			require.NoError(t, err)
 			return e
 		}
@@ -121,15 +121,15 @@ func TestWatch_DeliversEventsProgressAndErrors(t *testing.T) {
 
 		_, err = w.Next(timeoutContext(t, time.Millisecond), time.Minute)
 		require.ErrorIs(t, err, context.DeadlineExceeded)
-		gone := problem.Errorf(problem.Compacted, "gone")
-		changes.add(kv.Event{}, gone)
+		deletion := problem.Errorf(problem.Compacted, "gone")
+		changes.add(kv.Event{}, deletion)
 		_, err = w.Next(t.Context(), time.Minute)
-		require.Equal(t, gone, err, "the error is preserved, even after a canceled Next")
+		require.Equal(t, deletion, err, "the error is preserved, even after a canceled Next")
 		w.Close()
 		synctest.Wait()
 		require.Zero(t, changes.open.Load())
 		_, err = f.Watch(t.Context(), &kv.WatchRequest{Key: "a", After: 6})
-		require.Equal(t, gone, err, "a new watch fails immediately")
+		require.Equal(t, deletion, err, "a new watch fails immediately")
 	})
 }
 
@@ -179,7 +179,7 @@ func TestWatch_PollsOnlyForNeededProgress(t *testing.T) {
 }
 
 // Version 0.2.0 reads a poll as a watch request and one byte, and always reports progress after a second.
-func TestPoll_CompatibleWithPreviousRelease(t *testing.T) {
+func TestPoll_IsCompatibleWithV020(t *testing.T) {
 	want := &kv.WatchRequest{Key: "a", After: 2, Resumed: true}
 	in := kv.NewDecoder(string(kv.AppendPoll(nil, want, watchPollTimeout)))
 	require.Equal(t, want, in.Watch())
@@ -198,24 +198,24 @@ func TestWatch_SplitsLargeDeletion(t *testing.T) {
 		w, err := f.Watch(t.Context(), &kv.WatchRequest{End: kv.NoEnd, After: 8, Before: true})
 		require.NoError(t, err)
 		defer w.Close()
-		gone := kv.Event{Revision: 9}
+		deletion := kv.Event{Revision: 9}
 		for i := range 3000 {
 			e := &kv.Entry{Key: fmt.Sprintf("%05d", i), Value: pattern(10_000), Create: 2, Mod: 2, Version: 1}
-			gone.Entries = append(gone.Entries, &kv.Entry{Key: e.Key, Mod: 9})
-			gone.Before = append(gone.Before, e)
+			deletion.Entries = append(deletion.Entries, &kv.Entry{Key: e.Key, Mod: 9})
+			deletion.Before = append(deletion.Before, e)
 		}
-		gone.Before[7].Value = pattern(kv.MaxValue)
-		changes.add(gone, nil)
+		deletion.Before[7].Value = pattern(kv.MaxValue)
+		changes.add(deletion, nil)
 		var got kv.Event
-		for len(got.Entries) < len(gone.Entries) {
+		for len(got.Entries) < len(deletion.Entries) {
 			e, err := w.Next(t.Context(), time.Minute)
 			require.NoError(t, err, "after %d deletions", len(got.Entries))
 			require.Equal(t, len(got.Entries), e.Offset)
 			got.Entries, got.Before = append(got.Entries, e.Entries...), append(got.Before, e.Before...)
-			require.Equal(t, len(got.Entries) < len(gone.Entries), e.Partial)
+			require.Equal(t, len(got.Entries) < len(deletion.Entries), e.Partial)
 		}
-		require.Equal(t, gone.Entries, got.Entries)
-		require.Equal(t, gone.Before, got.Before)
+		require.Equal(t, deletion.Entries, got.Entries)
+		require.Equal(t, deletion.Before, got.Before)
 	})
 }
 

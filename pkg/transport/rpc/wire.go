@@ -33,18 +33,18 @@ const (
 	frameBye // The sender is closing the connection, for the given reason.
 )
 
-// Sizes, in bytes. A frameCall payload consists of the call number, the head length, the head (see [callHead]) and the
+// Sizes, in bytes. A frameCall payload consists of the call number, the head length, the head (see [callHeader]) and the
 // body as encoded by package kv.
 const (
-	numberSize     = 8
-	headLengthSize = 4
-	partHeader     = frame.HeaderSize + numberSize // data offset in a frame built by appendPart
-	headOffset     = partHeader + headLengthSize   // head offset in a frameCall
+	callNumberSize   = 8
+	headerLengthSize = 4
+	partHeader       = frame.HeaderSize + callNumberSize // data offset in a frame built by appendPart
+	callHeaderOffset = partHeader + headerLengthSize     // head offset in a frameCall
 
-	maxHead    = 96       // including the user name
-	maxPart    = 64 << 10 // body or response data per frame
-	maxPayload = numberSize + headLengthSize + maxHead + maxPart
-	maxReason  = 256 // length of a failure reason
+	maxCallHeader = 96       // including the user name
+	maxPart       = 64 << 10 // body or response data per frame
+	maxPayload    = callNumberSize + headerLengthSize + maxCallHeader + maxPart
+	maxReason     = 256 // length of a failure reason
 )
 
 // Method identifies the operation that a call requests.
@@ -55,7 +55,7 @@ const (
 	methodTxn
 	methodWatch
 	methodLease
-	methodServes // probes for a serving primary
+	methodCheckServing // probes for a serving primary
 )
 
 // forwardBit is set in the method byte if the server may forward the call to the primary. Otherwise only the server's
@@ -73,14 +73,14 @@ var errMalformed = errors.New("malformed frame")
 
 // beginCallFrame reserves the bytes that precede the head of a frameCall. dst must be empty.
 func beginCallFrame(dst []byte) []byte {
-	return append(dst, make([]byte, headOffset)...)
+	return append(dst, make([]byte, callHeaderOffset)...)
 }
 
-// sealCallFrame fills in the bytes reserved by beginCallFrame. headEnd is the offset of the end of the head.
-func sealCallFrame(b []byte, t frame.Type, number uint64, headEnd int) {
+// sealCallFrame fills in the bytes reserved by beginCallFrame. headerEnd is the offset of the end of the head.
+func sealCallFrame(b []byte, t frame.Type, number uint64, headerEnd int) {
 	frame.AppendHeader(b[:0], t, 0, len(b)-frame.HeaderSize)
 	binary.LittleEndian.PutUint64(b[frame.HeaderSize:], number)
-	binary.LittleEndian.PutUint32(b[partHeader:], uint32(headEnd-headOffset))
+	binary.LittleEndian.PutUint32(b[partHeader:], uint32(headerEnd-callHeaderOffset))
 }
 
 // sealLastFrame turns b into a frameLast by writing the header and call number into its first partHeader bytes.
@@ -91,7 +91,7 @@ func sealLastFrame(b []byte, number uint64) {
 
 // appendPart appends a frame whose payload is a call number followed by data.
 func appendPart(dst []byte, t frame.Type, number uint64, data []byte) []byte {
-	dst = frame.AppendHeader(dst, t, 0, numberSize+len(data))
+	dst = frame.AppendHeader(dst, t, 0, callNumberSize+len(data))
 	dst = binary.LittleEndian.AppendUint64(dst, number)
 	return append(dst, data...)
 }
@@ -118,33 +118,33 @@ func parseLongSize(payload []byte) (int, error) {
 	return int(size), nil
 }
 
-// cutNumber splits a payload into the call number and the remainder.
-func cutNumber(payload []byte) (number uint64, rest []byte, err error) {
-	if len(payload) < numberSize {
+// cutCallNumber splits a payload into the call number and the remainder.
+func cutCallNumber(payload []byte) (number uint64, rest []byte, err error) {
+	if len(payload) < callNumberSize {
 		return 0, nil, errMalformed
 	}
-	return binary.LittleEndian.Uint64(payload), payload[numberSize:], nil
+	return binary.LittleEndian.Uint64(payload), payload[callNumberSize:], nil
 }
 
-// cutHead splits a frameCall payload, excluding the call number, into head and body. The head is copied, but body
+// cutCallHeader splits a frameCall payload, excluding the call number, into head and body. The head is copied, but body
 // aliases payload.
-func cutHead(payload []byte) (head headReader, body []byte, err error) {
-	if len(payload) < headLengthSize {
-		return headReader{}, nil, errMalformed
+func cutCallHeader(payload []byte) (header headerReader, body []byte, err error) {
+	if len(payload) < headerLengthSize {
+		return headerReader{}, nil, errMalformed
 	}
 	length := binary.LittleEndian.Uint32(payload)
-	payload = payload[headLengthSize:]
-	if uint64(length) > uint64(min(len(payload), maxHead)) {
-		return headReader{}, nil, errMalformed
+	payload = payload[headerLengthSize:]
+	if uint64(length) > uint64(min(len(payload), maxCallHeader)) {
+		return headerReader{}, nil, errMalformed
 	}
-	return headReader{rest: string(payload[:length])}, payload[length:], nil
+	return headerReader{rest: string(payload[:length])}, payload[length:], nil
 }
 
 // maxTimeout is the maximum timeout in a head. Without a limit, a timeout could overflow into a deadline in the past.
 const maxTimeout = 24 * time.Hour
 
-// callHead precedes the body of a call.
-type callHead struct {
+// callHeader precedes the body of a call.
+type callHeader struct {
 	// timeout is the caller's deadline relative to the call's arrival, which makes it immune to clock skew. 0 means no
 	// deadline.
 	timeout time.Duration
@@ -156,7 +156,7 @@ type callHead struct {
 	user string
 }
 
-func appendCallHead(dst []byte, h callHead) []byte {
+func appendCallHeader(dst []byte, h callHeader) []byte {
 	dst = binary.AppendUvarint(dst, uint64(h.timeout/time.Microsecond))
 	dst = binary.AppendUvarint(dst, uint64(h.length))
 	method := byte(h.method)
@@ -167,30 +167,30 @@ func appendCallHead(dst []byte, h callHead) []byte {
 	return append(dst, h.user...)
 }
 
-// headReader decodes a head. A missing or invalid field sets the sticky failed flag, so a single check at the end
+// headerReader decodes a head. A missing or invalid field sets the sticky failed flag, so a single check at the end
 // suffices.
-type headReader struct {
+type headerReader struct {
 	rest   string
 	failed bool
 }
 
-// callHead is the inverse of appendCallHead.
-func (h headReader) callHead() (callHead, error) {
-	var head callHead
-	head.timeout = time.Duration(h.uvarint(uint64(maxTimeout/time.Microsecond))) * time.Microsecond
-	head.length = int(h.uvarint(MaxCall))
+// callHeader is the inverse of appendCallHeader.
+func (h headerReader) callHeader() (callHeader, error) {
+	var header callHeader
+	header.timeout = time.Duration(h.uvarint(uint64(maxTimeout/time.Microsecond))) * time.Microsecond
+	header.length = int(h.uvarint(MaxCall))
 	method := h.byte()
-	head.method = Method(method &^ forwardBit)
-	head.forward = method&forwardBit != 0
-	head.user = h.rest
+	header.method = Method(method &^ forwardBit)
+	header.forward = method&forwardBit != 0
+	header.user = h.rest
 	if h.failed {
-		return callHead{}, errMalformed
+		return callHeader{}, errMalformed
 	}
-	return head, nil
+	return header, nil
 }
 
 // uvarint reads an unsigned varint, and fails if it exceeds limit.
-func (h *headReader) uvarint(limit uint64) uint64 {
+func (h *headerReader) uvarint(limit uint64) uint64 {
 	var n uint64
 	for shift := 0; shift < 63; shift += 7 {
 		b := h.byte()
@@ -204,7 +204,7 @@ func (h *headReader) uvarint(limit uint64) uint64 {
 	return 0
 }
 
-func (h *headReader) byte() byte {
+func (h *headerReader) byte() byte {
 	if h.rest == "" {
 		h.failed = true
 		return 0

@@ -75,7 +75,7 @@ func (k *Keys) configure(authorities []*Authority, operatorCert operatorCertific
 				return &certificates[i], nil
 			}
 		}
-		return nil, errNoLine
+		return nil, errNoCommonSecret
 	}
 
 	serverCerts := &serverCertificates{
@@ -101,7 +101,7 @@ func (k *Keys) configure(authorities []*Authority, operatorCert operatorCertific
 		}
 		// No line in common. Present a certificate anyway, so that the client can report the cause too.
 		if s, ok := h.Conn.(*socket); ok {
-			s.otherSecret = true
+			s.secretMismatch = true
 		}
 		return members[protocolPrefix+authorities[0].ID], nil
 	}
@@ -139,7 +139,7 @@ func fixedTime() time.Time { return verifiedAt }
 
 // verifyPeer rejects a certificate whose subject has no known role.
 func verifyPeer(s tls.ConnectionState) error {
-	_, err := peerOf(s.PeerCertificates[0])
+	_, err := parsePeerCertificate(s.PeerCertificates[0])
 	return err
 }
 
@@ -165,7 +165,7 @@ func (s *serverCertificates) get(h *tls.ClientHelloInfo) (*tls.Certificate, erro
 	if s.operatorCert != nil && h.ServerName != access.MemberHost {
 		return s.operatorCert, nil
 	}
-	address := hostOf(h.Conn.LocalAddr())
+	address := addrHost(h.Conn.LocalAddr())
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if cert := s.byHost[address]; cert != nil {

@@ -13,18 +13,18 @@ import (
 // Conn is a TLS connection.
 type Conn struct {
 	*tls.Conn
-	socket *socket
-	keys   *Keys
-	peer   access.Peer
-	line   string      // ID of the line that verified the peer; empty unless both ends are members
-	ending atomic.Bool // the line was deleted, and the connection is about to be closed
+	socket   *socket
+	keys     *Keys
+	peer     access.Peer
+	secretID string      // ID of the line that verified the peer; empty unless both ends are members
+	draining atomic.Bool // the line was deleted, and the connection is about to be closed
 }
 
 // Read implements [net.Conn].
 func (c *Conn) Read(b []byte) (int, error) {
 	n, err := c.Conn.Read(b)
-	if n > 0 && c.socket.bounded {
-		c.socket.undelivered.Store(0)
+	if n > 0 && c.socket.limited {
+		c.socket.handshakeBytes.Store(0)
 	}
 	return n, err
 }
@@ -35,7 +35,7 @@ func (c *Conn) Read(b []byte) (int, error) {
 // detected anyway. On other connections, it sends the alert if it can do so without blocking, because some clients
 // treat a missing alert as an attack.
 func (c *Conn) Close() error {
-	if c.line == "" {
+	if c.secretID == "" {
 		c.socket.closing.Store(true)
 		// A Read may be blocked responding to a key update, and crypto/tls would wait for it.
 		_ = c.socket.SetWriteDeadline(time.Now().Add(closeNotifyTimeout))
@@ -45,71 +45,71 @@ func (c *Conn) Close() error {
 	return c.socket.Close()
 }
 
-// PeerOf returns the identity of c's peer, or the zero value if c is not encrypted.
-func PeerOf(c net.Conn) access.Peer {
+// ConnPeer returns the identity of c's peer, or the zero value if c is not encrypted.
+func ConnPeer(c net.Conn) access.Peer {
 	if c, ok := c.(*Conn); ok {
 		return c.peer
 	}
 	return access.Peer{}
 }
 
-// IsEnding reports whether c is about to be closed because its line of the secret was deleted.
-func IsEnding(c net.Conn) bool {
+// IsDraining reports whether c is about to be closed because its line of the secret was deleted.
+func IsDraining(c net.Conn) bool {
 	s, ok := c.(*Conn)
-	return ok && s.ending.Load()
+	return ok && s.draining.Load()
 }
 
 // Socket returns the innermost connection wrapped by c, beneath TLS and any other layers.
 func Socket(c net.Conn) net.Conn {
 	for {
-		above, ok := c.(interface{ NetConn() net.Conn })
+		wrapper, ok := c.(interface{ NetConn() net.Conn })
 		if !ok {
 			return c
 		}
-		c = above.NetConn()
+		c = wrapper.NetConn()
 	}
 }
 
 // closeNotifyTimeout is the write timeout for the close_notify alert, in case the peer is not reading.
 const closeNotifyTimeout = time.Millisecond
 
-// maxUndelivered limits the bytes that a client may send during its handshake, or later without delivering application
+// maxHandshakeBytes limits the bytes that a client may send during its handshake, or later without delivering application
 // data. Otherwise crypto/tls would buffer a 256 KiB message for any unauthenticated client. A data record is at most 17
 // KiB.
-const maxUndelivered = 32 << 10
+const maxHandshakeBytes = 32 << 10
 
-var errTooLong = errors.New("TLS handshake messages exceed 32 KiB: present a shorter certificate chain")
+var errHandshakeTooLarge = errors.New("TLS handshake messages exceed 32 KiB: present a shorter certificate chain")
 
 // socket is the connection beneath TLS. It can replay the first byte, which the listener consumes to detect TLS.
 type socket struct {
 	net.Conn
-	first       []byte      // byte to return from the next Read; may be empty
-	otherSecret bool        // set during the handshake if the client offered only unknown lines
-	closing     atomic.Bool // set by [Conn.Close]
+	peeked         []byte      // byte to return from the next Read; may be empty
+	secretMismatch bool        // set during the handshake if the client offered only unknown lines
+	closing        atomic.Bool // set by [Conn.Close]
 
 	// These fields apply only to TLS connections accepted by a listener.
-	bounded     bool         // maxUndelivered applies
-	undelivered atomic.Int64 // bytes read since [Conn.Read] last returned data
-	ticket      *cpuTicket   // nil after the handshake
+	limited        bool         // maxHandshakeBytes applies
+	handshakeBytes atomic.Int64 // bytes read since [Conn.Read] last returned data
+	ticket         *cpuTicket   // nil after the handshake
 }
 
 // Read implements [net.Conn].
 func (s *socket) Read(b []byte) (int, error) {
-	if len(s.first) > 0 && len(b) > 0 {
-		n := copy(b, s.first)
-		s.first = nil
+	if len(s.peeked) > 0 && len(b) > 0 {
+		n := copy(b, s.peeked)
+		s.peeked = nil
 		return n, nil
 	}
-	if !s.bounded {
+	if !s.limited {
 		return s.Conn.Read(b)
 	}
-	if s.undelivered.Load() > maxUndelivered {
-		return 0, errTooLong
+	if s.handshakeBytes.Load() > maxHandshakeBytes {
+		return 0, errHandshakeTooLarge
 	}
-	s.ticket.yield()
+	s.ticket.release()
 	n, err := s.Conn.Read(b)
-	s.undelivered.Add(int64(n))
-	if err := s.ticket.await(); err != nil {
+	s.handshakeBytes.Add(int64(n))
+	if err := s.ticket.acquire(); err != nil {
 		return 0, err // crypto/tls would spend CPU on any bytes returned.
 	}
 	return n, err
@@ -120,11 +120,11 @@ func (s *socket) Write(b []byte) (int, error) {
 	if s.ticket == nil {
 		return s.Conn.Write(b)
 	}
-	s.ticket.yield()
+	s.ticket.release()
 	s.ticket.responded = true
 	n, err := s.Conn.Write(b)
 	if err == nil {
-		err = s.ticket.await()
+		err = s.ticket.acquire()
 	}
 	return n, err
 }
@@ -133,8 +133,8 @@ func (s *socket) Write(b []byte) (int, error) {
 // would wait 5 s.
 func (s *socket) SetWriteDeadline(t time.Time) error {
 	if s.closing.Load() {
-		if soon := time.Now().Add(closeNotifyTimeout); t.After(soon) {
-			t = soon
+		if limit := time.Now().Add(closeNotifyTimeout); t.After(limit) {
+			t = limit
 		}
 	}
 	return s.Conn.SetWriteDeadline(t)
@@ -143,8 +143,8 @@ func (s *socket) SetWriteDeadline(t time.Time) error {
 // NetConn returns the wrapped connection, as [tls.Conn] does.
 func (s *socket) NetConn() net.Conn { return s.Conn }
 
-// hostOf returns the host part of an address.
-func hostOf(a net.Addr) string {
+// addrHost returns the host part of an address.
+func addrHost(a net.Addr) string {
 	host, _, err := net.SplitHostPort(a.String())
 	if err != nil {
 		return a.String()

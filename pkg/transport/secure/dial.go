@@ -50,7 +50,7 @@ func (k *Keys) DialNew(ctx context.Context, network, address string) (net.Conn, 
 		return c, nil
 	case !ok:
 		return nil, err // The TCP dial failed.
-	case k.opts.Plain && ctx.Err() == nil && !errors.Is(err, errUnknownAuthority):
+	case k.opts.AllowPlaintext && ctx.Err() == nil && !errors.Is(err, errUnknownAuthority):
 		return k.opts.Dial(ctx, network, address) // The peer may not have a secret yet.
 	}
 	// The "dial" operation tells callers that nothing was sent.
@@ -84,7 +84,7 @@ func (k *Keys) connect(ctx context.Context, network, address string) (*Conn, err
 // line that verified the peer has since been deleted.
 func (k *Keys) memberConn(conn *tls.Conn, s *socket) (*Conn, error) {
 	state := conn.ConnectionState()
-	peer, err := peerOf(state.PeerCertificates[0])
+	peer, err := parsePeerCertificate(state.PeerCertificates[0])
 	if err != nil {
 		return nil, err
 	}
@@ -94,12 +94,12 @@ func (k *Keys) memberConn(conn *tls.Conn, s *socket) (*Conn, error) {
 		if !root.Equal(a.cert) {
 			continue
 		}
-		c := &Conn{Conn: conn, socket: s, keys: k, peer: peer, line: a.ID}
+		c := &Conn{Conn: conn, socket: s, keys: k, peer: peer, secretID: a.ID}
 		if k.register(c) {
 			return c, nil
 		}
 	}
-	return nil, errLineDeleted
+	return nil, errSecretRevoked
 }
 
 // activate sends activateByte and waits for the echo. The server's listener does not return the connection from Accept
@@ -137,15 +137,15 @@ func (s *socket) runSetupStep(ctx context.Context, step func() error) error {
 
 // explainSetupError translates crypto/tls errors that have a likely cause into errors that an operator can act on.
 func explainSetupError(err error) error {
-	if errors.Is(err, errOtherAuthority) {
-		return errOtherAuthority
+	if errors.Is(err, errCAMismatch) {
+		return errCAMismatch
 	}
 	if _, plain := errors.AsType[tls.RecordHeaderError](err); plain {
 		return errPeerPlain
 	}
 	// Members verify each other at a fixed time, so only a --tls-cert certificate can be outside its validity period.
 	if invalid, ok := errors.AsType[x509.CertificateInvalidError](err); ok && invalid.Reason == x509.Expired {
-		return Mismatch("peer certificate has expired or is not yet valid (" + invalid.Detail +
+		return MismatchError("peer certificate has expired or is not yet valid (" + invalid.Detail +
 			"): renew its --tls-cert, or correct the local clock")
 	}
 	if _, other := errors.AsType[*tls.CertificateVerificationError](err); other {
@@ -228,7 +228,7 @@ func (p *idlePool) get(ctx context.Context, address string) *Conn {
 	ctx, cancel := context.WithTimeout(ctx, activationTimeout)
 	defer cancel()
 	for c := p.pop(address); c != nil; c = p.pop(address) {
-		if !c.ending.Load() && c.activate(ctx) == nil {
+		if !c.draining.Load() && c.activate(ctx) == nil {
 			p.refill(address)
 			return c
 		}
@@ -258,11 +258,11 @@ func (p *idlePool) pop(address string) *Conn {
 //
 // All connections that use a deleted line are closed together. If that included the idle ones, probes and standbys
 // would all need new handshakes at the same moment. They could time out, causing a failover from a healthy primary.
-func (p *idlePool) migrate(line string) {
+func (p *idlePool) migrate(secretID string) {
 	var old []string
 	p.mu.Lock()
 	for address, all := range p.conns {
-		if all[0].line != line {
+		if all[0].secretID != secretID {
 			old = append(old, address)
 		}
 	}
@@ -308,7 +308,7 @@ func (p *idlePool) add(ctx context.Context, address string) bool {
 			all = all[1:]
 		}
 		p.conns[address] = all
-		if len(all) < idleConnsPerAddress || all[0].line != c.line {
+		if len(all) < idleConnsPerAddress || all[0].secretID != c.secretID {
 			return true
 		}
 	}

@@ -26,12 +26,12 @@ type fixture struct {
 	net *memnet.Net
 }
 
-func withFixture(t *testing.T, act func(f *fixture)) {
+func withFixture(t *testing.T, fn func(f *fixture)) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
 		f := &fixture{t, memnet.New(1)}
 		defer f.net.Close()
-		act(f)
+		fn(f)
 	})
 }
 
@@ -69,10 +69,10 @@ func (l *logBuffer) String() string {
 }
 
 // process starts a process whose secret file contains lines.
-func (f *fixture) process(name string, lines []string, change ...func(*Options)) *process {
+func (f *fixture) process(name string, secrets []string, change ...func(*Options)) *process {
 	f.Helper()
 	p := &process{fixture: f, file: filepath.Join(f.TempDir(), "secret"), log: new(logBuffer)}
-	p.writeSecret(lines...)
+	p.writeSecret(secrets...)
 	o := Options{SecretFile: p.file, Self: node(name), Dial: f.net.Host(name).Dial, Log: zerolog.New(p.log)}
 	for _, c := range change {
 		c(&o)
@@ -88,9 +88,9 @@ func (f *fixture) process(name string, lines []string, change ...func(*Options))
 	return p
 }
 
-func (p *process) writeSecret(lines ...string) {
+func (p *process) writeSecret(secrets ...string) {
 	p.fixture.Helper()
-	require.NoError(p.fixture, os.WriteFile(p.file, []byte(strings.Join(lines, "\n")+"\n"), 0o600))
+	require.NoError(p.fixture, os.WriteFile(p.file, []byte(strings.Join(secrets, "\n")+"\n"), 0o600))
 }
 
 func node(name string) access.Peer {
@@ -128,7 +128,7 @@ func (f *fixture) serveEcho(host string, wrap func(net.Listener) net.Listener) *
 				return
 			}
 			srv.mu.Lock()
-			srv.peers = append(srv.peers, PeerOf(conn))
+			srv.peers = append(srv.peers, ConnPeer(conn))
 			srv.mu.Unlock()
 			running.Go(func() {
 				defer conn.Close()
@@ -159,10 +159,10 @@ func (p *process) connect(host string) (net.Conn, error) {
 
 // roundTrip sends a message and waits for its echo.
 func roundTrip(conn net.Conn) error {
-	const said = "hello"
-	if _, err := io.WriteString(conn, said); err != nil {
+	const msg = "hello"
+	if _, err := io.WriteString(conn, msg); err != nil {
 		return err
 	}
-	_, err := io.ReadFull(conn, make([]byte, len(said)))
+	_, err := io.ReadFull(conn, make([]byte, len(msg)))
 	return err
 }

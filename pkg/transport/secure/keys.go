@@ -20,9 +20,9 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// deletedLineGrace is how long connections that use a deleted line stay open, so that pending HTTP requests can
+// revokedSecretGrace is how long connections that use a deleted line stay open, so that pending HTTP requests can
 // complete. The other protocols retry their requests on a new connection.
-const deletedLineGrace = time.Second
+const revokedSecretGrace = time.Second
 
 // Options configures [Open]. Self and either SecretFile or Secret are required.
 type Options struct {
@@ -30,9 +30,9 @@ type Options struct {
 	Secret     []*Authority // from [ParseSecret], for a secret not yet written to a file
 	Self       access.Peer  // the identity in this process's certificate
 	Dial       Dial         // plaintext dialer; nil if the process only listens
-	// Plain also accepts plaintext connections, and redials in plaintext if a handshake fails for any reason other than
-	// a different secret. This lets a running cluster enable TLS one process at a time.
-	Plain bool
+	// AllowPlaintext also accepts plaintext connections, and redials in plaintext if a handshake fails for any reason
+	// other than a different secret. This lets a running cluster enable TLS one process at a time.
+	AllowPlaintext bool
 	// KeepIdleConns keeps TLS connections ready for [Keys.Dial] while [Keys.Run] is running.
 	KeepIdleConns bool
 
@@ -107,10 +107,10 @@ func (k *Keys) Run(ctx context.Context) error {
 	defer wg.Wait()
 	logged := k.logExpiry("")
 	poll(ctx, func() {
-		k.reread()
+		k.reload()
 		logged = k.logExpiry(logged)
-		if lines := k.Lines(); len(lines) > 1 {
-			k.idlePool.migrate(lines[len(lines)-1])
+		if ids := k.SecretIDs(); len(ids) > 1 {
+			k.idlePool.migrate(ids[len(ids)-1])
 		}
 	})
 	return nil
@@ -131,25 +131,25 @@ func (k *Keys) logExpiry(last string) string {
 	return text
 }
 
-// reread reloads any changed files. It must not be called concurrently.
-func (k *Keys) reread() {
-	secretChanged := k.secret.reread(k.opts.Log)
-	certChanged := k.operatorCert.reread(k.opts.Log)
+// reload reloads any changed files. It must not be called concurrently.
+func (k *Keys) reload() {
+	secretChanged := k.secret.reload(k.opts.Log)
+	certChanged := k.operatorCert.reload(k.opts.Log)
 	if secretChanged || certChanged {
 		k.apply()
-		k.opts.Log.Info().Int("lines", len(k.Lines())).Msg("secret or certificate reloaded")
+		k.opts.Log.Info().Int("lines", len(k.SecretIDs())).Msg("secret or certificate reloaded")
 	}
 }
 
 // apply publishes the loaded files to new handshakes, and closes connections that use deleted lines after
-// deletedLineGrace.
+// revokedSecretGrace.
 func (k *Keys) apply() {
 	k.current.Store(k.configure(k.secret.value, k.operatorCert.value))
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	for c := range k.conns {
-		if !k.hasLine(c.line) && !c.ending.Swap(true) {
-			time.AfterFunc(deletedLineGrace, func() { _ = c.Close() }) // Closing twice is harmless.
+		if !k.hasSecret(c.secretID) && !c.draining.Swap(true) {
+			time.AfterFunc(revokedSecretGrace, func() { _ = c.Close() }) // Closing twice is harmless.
 		}
 	}
 }
@@ -159,7 +159,7 @@ func (k *Keys) apply() {
 func (k *Keys) register(c *Conn) bool {
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	if !k.hasLine(c.line) {
+	if !k.hasSecret(c.secretID) {
 		return false
 	}
 	k.conns[c] = struct{}{}
@@ -172,10 +172,10 @@ func (k *Keys) unregister(c *Conn) {
 	delete(k.conns, c)
 }
 
-func (k *Keys) hasLine(line string) bool { return slices.Contains(k.Lines(), line) }
+func (k *Keys) hasSecret(secretID string) bool { return slices.Contains(k.SecretIDs(), secretID) }
 
-// Lines returns the IDs of the secret's lines, in order.
-func (k *Keys) Lines() []string {
+// SecretIDs returns the IDs of the secret's lines, in order.
+func (k *Keys) SecretIDs() []string {
 	var ids []string
 	for _, a := range k.current.Load().authorities {
 		ids = append(ids, a.ID)
@@ -196,11 +196,11 @@ func (k *Keys) Status() *wire.Encryption {
 	if k == nil {
 		return nil
 	}
-	return &wire.Encryption{Lines: k.Lines(), Plain: k.plain.hosts(), Expires: k.Expires()}
+	return &wire.Encryption{SecretIDs: k.SecretIDs(), PlaintextHosts: k.plain.hosts(), Expires: k.Expires()}
 }
 
-// Failed returns the number of incoming connections rejected with the given kind of failure.
-func (k *Keys) Failed(kind Failure) uint64 {
+// FailureCount returns the number of incoming connections rejected with the given kind of failure.
+func (k *Keys) FailureCount(kind Failure) uint64 {
 	k.failures.mu.Lock()
 	defer k.failures.mu.Unlock()
 	return k.failures.byKind[kind]

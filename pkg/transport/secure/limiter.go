@@ -45,24 +45,24 @@ func newHandshakeLimiter() *handshakeLimiter {
 
 // cpuTicket tracks one handshake in a [handshakeLimiter]. It is used only by the handshake's goroutine.
 type cpuTicket struct {
-	limiter   *handshakeLimiter
-	ctx       context.Context // cancels all waits
-	raw       net.Conn
-	host      *hostSlots
-	known     bool            // the host runs a member
-	responded bool            // the server has written to the connection
-	deadline  time.Time       // current deadline of raw
-	held      []chan struct{} // slots currently held
+	limiter      *handshakeLimiter
+	ctx          context.Context // cancels all waits
+	raw          net.Conn
+	host         *hostSlots
+	isMemberHost bool            // the host runs a member
+	responded    bool            // the server has written to the connection
+	deadline     time.Time       // current deadline of raw
+	acquired     []chan struct{} // slots currently held
 }
 
 // newTicket registers a handshake and sets its deadline to handshakeTimeout from now. The caller must call
 // [cpuTicket.finish].
-func (l *handshakeLimiter) newTicket(ctx context.Context, raw net.Conn, known bool) *cpuTicket {
-	t := &cpuTicket{limiter: l, ctx: ctx, raw: raw, known: known, deadline: time.Now().Add(handshakeTimeout)}
+func (l *handshakeLimiter) newTicket(ctx context.Context, raw net.Conn, isMemberHost bool) *cpuTicket {
+	t := &cpuTicket{limiter: l, ctx: ctx, raw: raw, isMemberHost: isMemberHost, deadline: time.Now().Add(handshakeTimeout)}
 	_ = raw.SetDeadline(t.deadline) // A broken connection fails the next read too.
-	name := hostOf(raw.RemoteAddr())
-	if !known {
-		name = access.AnonymousAt(name).Name
+	name := addrHost(raw.RemoteAddr())
+	if !isMemberHost {
+		name = access.AnonymousCaller(name).Name
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -75,9 +75,9 @@ func (l *handshakeLimiter) newTicket(ctx context.Context, raw net.Conn, known bo
 	return t
 }
 
-// await blocks until the handshake has acquired its slots, and extends the client's deadline by the time spent waiting.
+// acquire blocks until the handshake has acquired its slots, and extends the client's deadline by the time spent waiting.
 // t may be nil.
-func (t *cpuTicket) await() error {
+func (t *cpuTicket) acquire() error {
 	if t == nil {
 		return nil
 	}
@@ -85,36 +85,36 @@ func (t *cpuTicket) await() error {
 	if t.responded {
 		needed[0] = t.host.responded
 	}
-	if !t.known {
+	if !t.isMemberHost {
 		needed = append(needed, t.limiter.shared)
 	}
 	start := time.Now()
 	for _, slots := range needed {
 		select {
 		case slots <- struct{}{}:
-			t.held = append(t.held, slots)
+			t.acquired = append(t.acquired, slots)
 		case <-t.ctx.Done():
-			return errTooMany
+			return errTooManyHandshakes
 		}
 	}
 	t.deadline = t.deadline.Add(time.Since(start))
 	return t.raw.SetDeadline(t.deadline)
 }
 
-// yield releases any slots that the handshake holds. t may be nil.
-func (t *cpuTicket) yield() {
+// release releases any slots that the handshake holds. t may be nil.
+func (t *cpuTicket) release() {
 	if t == nil {
 		return
 	}
-	for _, slots := range t.held {
+	for _, slots := range t.acquired {
 		<-slots
 	}
-	t.held = t.held[:0]
+	t.acquired = t.acquired[:0]
 }
 
 // finish undoes newTicket.
 func (t *cpuTicket) finish() {
-	t.yield()
+	t.release()
 	_ = t.raw.SetDeadline(time.Time{})
 	l := t.limiter
 	l.mu.Lock()

@@ -15,7 +15,7 @@ import (
 // A handshake that is waiting for its client does not hold a slot.
 func TestLimiter_StalledHandshakesHoldNoSlot(t *testing.T) {
 	withFixture(t, func(f *fixture) {
-		secret := []string{NewLine()}
+		secret := []string{GenerateSecret()}
 		a, b := f.process("a", secret), f.process("b", secret)
 		b.serveEcho("b")
 		for i := range 300 {
@@ -34,13 +34,13 @@ func TestLimiter_StalledHandshakesHoldNoSlot(t *testing.T) {
 		require.NoError(f, roundTrip(conn))
 		require.Zero(f, time.Since(start))
 		f.wait(handshakeTimeout)
-		require.EqualValues(f, 300, b.Failed(FailedOther), "the stalled handshakes timed out")
+		require.EqualValues(f, 300, b.FailureCount(FailedOther), "the stalled handshakes timed out")
 	})
 }
 
 func TestLimiter_QueuesAnonymousHandshakes(t *testing.T) {
 	withFixture(t, func(f *fixture) {
-		secret := []string{NewLine()}
+		secret := []string{GenerateSecret()}
 		a, b := f.process("a", secret), f.process("b", secret)
 		var limiter *handshakeLimiter
 		f.serveEcho("b", func(ln net.Listener) net.Listener {
@@ -77,16 +77,16 @@ func TestLimiter_QueuesAnonymousHandshakes(t *testing.T) {
 		_, err = f.anonymousDialer(b, "c")(f.Context(), "tcp", "b:80")
 		require.Error(f, err)
 		synctest.Wait()
-		require.EqualValues(f, 1, b.Failed(FailedBusy))
+		require.EqualValues(f, 1, b.FailureCount(FailedBusy))
 	})
 }
 
 func TestLimiter_BoundsHandshakeSize(t *testing.T) {
 	withFixture(t, func(f *fixture) {
-		b := f.process("b", []string{NewLine()})
+		b := f.process("b", []string{GenerateSecret()})
 		b.serveEcho("b")
 		pem := selfSigned("ann", time.Now().Add(time.Hour))
-		for size, fits := range map[int]bool{maxUndelivered - 4<<10: true, 3 * maxUndelivered: false} {
+		for size, fits := range map[int]bool{maxHandshakeBytes - 4<<10: true, 3 * maxHandshakeBytes: false} {
 			cert, err := tls.X509KeyPair(pem[0], pem[1])
 			require.NoError(f, err)
 			for (len(cert.Certificate)+1)*(len(cert.Certificate[0])+5) < size {
@@ -97,8 +97,8 @@ func TestLimiter_BoundsHandshakeSize(t *testing.T) {
 			conn := tls.Client(raw, &tls.Config{InsecureSkipVerify: true, NextProtos: []string{http2}, Certificates: []tls.Certificate{cert}}) //nolint:gosec // it sends nothing secret
 			require.Equal(f, fits, roundTrip(conn) == nil)
 			if fits {
-				go func() { _, _ = conn.Write(make([]byte, 4*maxUndelivered)) }()
-				_, err = io.ReadFull(conn, make([]byte, 4*maxUndelivered))
+				go func() { _, _ = conn.Write(make([]byte, 4*maxHandshakeBytes)) }()
+				_, err = io.ReadFull(conn, make([]byte, 4*maxHandshakeBytes))
 				require.NoError(f, err, "application data is not limited")
 			}
 			require.NoError(f, raw.Close())

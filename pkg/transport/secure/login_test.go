@@ -46,12 +46,12 @@ func TestLogin_IgnoresIncompletePasswordFile(t *testing.T) {
 }
 
 func TestAuthorityFile_RejectsTruncatedCertificates(t *testing.T) {
-	both, err := ParseSecret("secret", []byte(NewLine()+"\n"+NewLine()))
+	decoded, err := ParseSecret("secret", []byte(GenerateSecret()+"\n"+GenerateSecret()))
 	require.NoError(t, err)
-	first, whole := both[0].PEM(), slices.Concat(both[0].PEM(), both[1].PEM())
-	for n := range len(whole) + 1 {
-		_, err := authorityFile("ca.pem").parse([][]byte{whole[:n]})
-		complete := n == len(first)-1 || n == len(first) || n >= len(whole)-1 // with or without the final newline
+	first, bundle := decoded[0].PEM(), slices.Concat(decoded[0].PEM(), decoded[1].PEM())
+	for n := range len(bundle) + 1 {
+		_, err := authorityFile("ca.pem").parse([][]byte{bundle[:n]})
+		complete := n == len(first)-1 || n == len(first) || n >= len(bundle)-1 // with or without the final newline
 		require.Equal(t, complete, err == nil, "%d bytes: %v", n, err)
 	}
 }

@@ -16,16 +16,16 @@ import (
 	"understudy.example/pkg/transport/access"
 )
 
-func loginFor(t *testing.T, line string, monitors ...string) *LoginFile {
+func loginFor(t *testing.T, secret string, monitors ...string) *LoginFile {
 	t.Helper()
-	authorities, err := ParseSecret("secret", []byte(line))
+	authorities, err := ParseSecret("secret", []byte(secret))
 	require.NoError(t, err)
 	password, _ := access.NewPassword("shop")
 	return &LoginFile{User: "shop", Password: password, Monitors: monitors, Nodes: []string{}, Authority: authorities[0].PEM()}
 }
 
 func TestParseLoginFile_RequiresCompleteValidFile(t *testing.T) {
-	f := loginFor(t, NewLine(), "m1:80", "[fd00::3]:80")
+	f := loginFor(t, GenerateSecret(), "m1:80", "[fd00::3]:80")
 	f.Nodes, f.VIP = []string{"10.0.0.1:80"}, "10.0.0.100:80"
 	text := f.Text()
 	got, err := ParseLoginFile(text)
@@ -79,15 +79,15 @@ func TestLoginFile_ListsFallbackAddressForCurl(t *testing.T) {
 // Initially the file belongs to another cluster and lists a machine that no longer exists.
 func TestLogin_ReloadsLoginFile(t *testing.T) {
 	withFixture(t, func(f *fixture) {
-		line, name := NewLine(), filepath.Join(f.TempDir(), "shop.login")
-		f.process("new", []string{line}).serveEcho("new")
-		require.NoError(f, os.WriteFile(name, loginFor(f.T, NewLine(), "old:80").Text(), 0o600))
+		secret, name := GenerateSecret(), filepath.Join(f.TempDir(), "shop.login")
+		f.process("new", []string{secret}).serveEcho("new")
+		require.NoError(f, os.WriteFile(name, loginFor(f.T, GenerateSecret(), "old:80").Text(), 0o600))
 		l, err := NewLogin(Credentials{LoginFile: name}, f.net.Host("shop").Dial, zerolog.Nop())
 		require.NoError(f, err)
 		_, err = l.Dial(f.Context(), "tcp", "new:80")
-		require.ErrorIs(f, err, errOtherAuthority)
+		require.ErrorIs(f, err, errCAMismatch)
 
-		next := loginFor(f.T, line, "new:80")
+		next := loginFor(f.T, secret, "new:80")
 		for _, text := range [][]byte{next.Text(), nil} {
 			require.NoError(f, os.WriteFile(name, text, 0o600))
 			conn, err := l.Dial(f.Context(), "tcp", "old:80")
@@ -103,14 +103,14 @@ func TestLogin_ReloadsLoginFile(t *testing.T) {
 
 func TestLoginFile_WorksWithOperatorCertificate(t *testing.T) {
 	withFixture(t, func(f *fixture) {
-		line, own := NewLine(), filepath.Join(f.TempDir(), "own.pem")
+		secret, certFile := GenerateSecret(), filepath.Join(f.TempDir(), "own.pem")
 		other := deriveAuthority([]byte("operator"))
 		key, err := x509.MarshalECPrivateKey(other.key)
 		require.NoError(f, err)
 		text := append(other.PEM(), pem.EncodeToMemory(&pem.Block{Type: "EC PRIVATE KEY", Bytes: key})...)
-		require.NoError(f, os.WriteFile(own, text, 0o600))
-		f.process("a", []string{line}, func(o *Options) { o.CertFile, o.KeyFile = own, own }).serveEcho("a")
-		file := loginFor(f.T, line, "a:80")
+		require.NoError(f, os.WriteFile(certFile, text, 0o600))
+		f.process("a", []string{secret}, func(o *Options) { o.CertFile, o.KeyFile = certFile, certFile }).serveEcho("a")
+		file := loginFor(f.T, secret, "a:80")
 		l, err := NewLogin(Credentials{Login: file}, f.net.Host("shop").Dial, zerolog.Nop())
 		require.NoError(f, err)
 

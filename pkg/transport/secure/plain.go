@@ -25,8 +25,8 @@ type plainHosts struct {
 }
 
 type plainHost struct {
-	open int       // number of open connections
-	last time.Time // when a connection was last opened or closed
+	openConns  int       // number of open connections
+	lastActive time.Time // when a connection was last opened or closed
 }
 
 // plainConn is a plaintext connection that plainHosts counts until it is closed.
@@ -43,7 +43,7 @@ func (c *plainConn) Close() error {
 
 // track records the remote host of s, and returns the connection to use in place of s.
 func (p *plainHosts) track(s *socket) net.Conn {
-	host := hostOf(s.RemoteAddr())
+	host := addrHost(s.RemoteAddr())
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	h := p.byHost[host]
@@ -54,13 +54,13 @@ func (p *plainHosts) track(s *socket) net.Conn {
 			p.byHost[host] = h
 		}
 	}
-	h.open++
-	h.last = time.Now()
+	h.openConns++
+	h.lastActive = time.Now()
 	return &plainConn{s, sync.OnceFunc(func() {
 		p.mu.Lock()
 		defer p.mu.Unlock()
-		h.open--
-		h.last = time.Now()
+		h.openConns--
+		h.lastActive = time.Now()
 	})}
 }
 
@@ -70,7 +70,7 @@ func (p *plainHosts) prune() {
 		p.byHost = map[string]*plainHost{}
 	}
 	maps.DeleteFunc(p.byHost, func(_ string, h *plainHost) bool {
-		return h.open == 0 && time.Since(h.last) >= plainHostTTL
+		return h.openConns == 0 && time.Since(h.lastActive) >= plainHostTTL
 	})
 }
 

@@ -39,7 +39,7 @@ func constantSource[T any](value T) fileSource[T] {
 func (s *fileSource[T]) read() (changed bool, err error) {
 	texts := make([][]byte, len(s.files))
 	for i, name := range s.files {
-		text, readErr := readSmall(name)
+		text, readErr := readLimited(name)
 		texts[i] = text
 		err = errors.Join(err, readErr)
 	}
@@ -62,8 +62,8 @@ func (s *fileSource[T]) read() (changed bool, err error) {
 	return true, nil
 }
 
-// reread is like read, but logs any error. The source must already have a value.
-func (s *fileSource[T]) reread(log zerolog.Logger) (changed bool) {
+// reload is like read, but logs any error. The source must already have a value.
+func (s *fileSource[T]) reload(log zerolog.Logger) (changed bool) {
 	for _, name := range s.files {
 		if info, err := os.Stat(name); err == nil && !info.Mode().IsRegular() {
 			return false // A pipe can be read only once, and a second read could block forever.
@@ -76,8 +76,8 @@ func (s *fileSource[T]) reread(log zerolog.Logger) (changed bool) {
 	return changed
 }
 
-// readSmall reads a file of at most maxFileSize bytes.
-func readSmall(name string) ([]byte, error) {
+// readLimited reads a file of at most maxFileSize bytes.
+func readLimited(name string) ([]byte, error) {
 	if info, err := os.Stat(name); err == nil && info.Size() > maxFileSize {
 		return nil, fmt.Errorf("%s is too large (%d bytes): check that it is the right file", name, info.Size())
 	}

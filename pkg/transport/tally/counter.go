@@ -2,11 +2,11 @@
 // maximum latency.
 //
 // Replicas count the requests that they serve, but cannot see a request that fails or waits because there is no
-// primary. [Observed] therefore measures failures and latency where requests wait: in the process that the client
+// primary. [Instrument] therefore measures failures and latency where requests wait: in the process that the client
 // connected to, or in the Go library. No request is counted twice.
 //
 // Each process reports its [Counter] to the monitors. Each monitor aggregates the reports in an [Hour], so the numbers
-// survive the loss of a node, and presents them as a [Summary]. Read observed.go, counter.go and hour.go, in that
+// survive the loss of a node, and presents them as a [Summary]. Read instrument.go, counter.go and hour.go, in that
 // order.
 package tally
 
@@ -25,7 +25,7 @@ type Counter struct {
 	// longest is a ring buffer with one element per second. The upper 32 bits hold the second, and the lower 32 bits
 	// its maximum latency in microseconds. Both a higher latency and a later second yield a larger value, so an atomic
 	// maximum either updates or recycles an element without locking.
-	longest [len(wire.Waits{}.LongestUS)]atomic.Uint64
+	longest [len(wire.RequestStats{}.LongestUS)]atomic.Uint64
 }
 
 // NewCounter returns a counter that starts now.
@@ -50,16 +50,16 @@ func (c *Counter) Add(failed uint64, longest time.Duration) {
 	}
 }
 
-// Microseconds converts d to the unit of [wire.Waits], capping it at [wire.MaxLongest].
-func Microseconds(d time.Duration) uint32 { return uint32(min(d, wire.MaxLongest).Microseconds()) }
+// Microseconds converts d to the unit of [wire.RequestStats], capping it at [wire.MaxLatency].
+func Microseconds(d time.Duration) uint32 { return uint32(min(d, wire.MaxLatency).Microseconds()) }
 
 // Read returns a report for the monitors. It does not reset the counter, so lost or duplicated reports are harmless.
-func (c *Counter) Read() wire.Waits {
-	w := wire.Waits{Run: c.start.UnixMicro(), Failed: c.failed.Load(), Second: c.second()}
+func (c *Counter) Read() wire.RequestStats {
+	w := wire.RequestStats{RunID: c.start.UnixMicro(), Failed: c.failed.Load(), Second: c.second()}
 	for i := range c.longest {
 		v := c.longest[i].Load()
-		if ago := w.Second - int64(v>>32); ago >= 0 && ago < int64(len(w.LongestUS)) {
-			w.LongestUS[ago] = max(w.LongestUS[ago], uint32(v))
+		if age := w.Second - int64(v>>32); age >= 0 && age < int64(len(w.LongestUS)) {
+			w.LongestUS[age] = max(w.LongestUS[age], uint32(v))
 		}
 	}
 	return w

@@ -34,8 +34,8 @@ type bucket struct {
 
 // report holds a process's cumulative totals, against which the delta of its next report is computed.
 type report struct {
-	responded uint64
-	wire.Waits
+	served uint64
+	wire.RequestStats
 	receivedAt int64 // seconds since Hour.start
 }
 
@@ -48,7 +48,7 @@ func (h *Hour) now() int64 { return int64(time.Since(h.start) / time.Second) }
 // AddReport adds the delta between a process's report and its previous one. responded is the number of requests that
 // its replicas have served since it started. Reports may be lost, duplicated or reordered. A process's first report
 // only sets the baseline, because its totals may predate the hour.
-func (h *Hour) AddReport(process string, responded uint64, w wire.Waits) {
+func (h *Hour) AddReport(process string, served uint64, w wire.RequestStats) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	now := h.now()
@@ -56,27 +56,27 @@ func (h *Hour) AddReport(process string, responded uint64, w wire.Waits) {
 	switch {
 	case !known:
 		h.evictStale(now)
-		last = report{responded: responded, Waits: w}
-	case last.Run != w.Run:
+		last = report{served: served, RequestStats: w}
+	case last.RunID != w.RunID:
 		last = report{} // The process has restarted and counts from zero.
-	case responded < last.responded || w.Failed < last.Failed || w.Second < last.Second:
+	case served < last.served || w.Failed < last.Failed || w.Second < last.Second:
 		return // Stale report: a heartbeat can overtake a probe response.
 	}
 	failed := w.Failed - last.Failed
-	h.add(now, Count{Requests: responded - last.responded + failed, Failed: failed})
+	h.add(now, Count{Requests: served - last.served + failed, Failed: failed})
 
 	// A report repeats the latencies of earlier seconds. Do not add them twice, because second boundaries differ
 	// between processes, so a duplicate could land in the next bucket.
 	elapsed := w.Second - last.Second
-	for ago, us := range w.LongestUS {
-		agoInLast := int64(ago) - elapsed
-		if agoInLast >= 0 && agoInLast <= int64(ago) && us <= last.LongestUS[agoInLast] {
-			w.LongestUS[ago] = last.LongestUS[agoInLast]
+	for age, us := range w.LongestUS {
+		previousAge := int64(age) - elapsed
+		if previousAge >= 0 && previousAge <= int64(age) && us <= last.LongestUS[previousAge] {
+			w.LongestUS[age] = last.LongestUS[previousAge]
 			continue
 		}
-		h.add(max(0, now-int64(ago)), Count{LongestUS: us})
+		h.add(max(0, now-int64(age)), Count{LongestUS: us})
 	}
-	h.reports[process] = report{responded: responded, Waits: w, receivedAt: now}
+	h.reports[process] = report{served: served, RequestStats: w, receivedAt: now}
 }
 
 // add adds c to the bucket of a recent second. mu must be held.
@@ -120,8 +120,8 @@ func (h *Hour) During(from, to time.Time) (count Count, known bool) {
 type Summary struct {
 	// Count is the total over all steps.
 	Count
-	// Line is the total formatted as text.
-	Line string `json:"line"`
+	// Headline is the total formatted as text.
+	Headline string `json:"line"`
 	// Reports contains one line per user whose applications have reported failed or slow requests. See [Reports].
 	Reports []string `json:"reports,omitempty"`
 	// Seconds is the period covered: an hour, or less if the monitor started more recently.
@@ -154,7 +154,7 @@ func (h *Hour) Summary() Summary {
 			s.add(b.Count)
 		}
 	}
-	s.Line = s.Count.Text()
+	s.Headline = s.Count.Text()
 	return s
 }
 
@@ -176,10 +176,10 @@ type Count struct {
 	LongestUS uint32 `json:"longest_us,omitempty"` // maximum latency in microseconds
 }
 
-func (c *Count) add(more Count) {
-	c.Requests += more.Requests
-	c.Failed += more.Failed
-	c.LongestUS = max(c.LongestUS, more.LongestUS)
+func (c *Count) add(other Count) {
+	c.Requests += other.Requests
+	c.Failed += other.Failed
+	c.LongestUS = max(c.LongestUS, other.LongestUS)
 }
 
 // Text returns a line such as "12,431 requests, 0 failed, longest 74 ms". The time is rounded up.

@@ -29,25 +29,25 @@ type Reports struct {
 // reportStep holds five minutes of reports. Its size is bounded because only existing users can report.
 type reportStep struct {
 	start  time.Time
-	byUser map[string]wire.Waited
+	byUser map[string]wire.ClientReport
 }
 
 // Add records a report from user.
-func (r *Reports) Add(user string, w wire.Waited) {
+func (r *Reports) Add(user string, w wire.ClientReport) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if time.Since(r.steps[0].start) >= time.Hour/reportSteps {
 		copy(r.steps[1:], r.steps[:])
-		r.steps[0] = reportStep{start: time.Now(), byUser: map[string]wire.Waited{}}
+		r.steps[0] = reportStep{start: time.Now(), byUser: map[string]wire.ClientReport{}}
 	}
 	addReport(r.steps[0].byUser, user, w)
 }
 
 // Read merges the last hour's reports with others, and returns them sorted by descending failure count.
 func (r *Reports) Read(others ...wire.UserReport) []wire.UserReport {
-	sums := map[string]wire.Waited{}
+	sums := map[string]wire.ClientReport{}
 	for _, other := range others {
-		addReport(sums, other.User, other.Waited)
+		addReport(sums, other.User, other.ClientReport)
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -60,7 +60,7 @@ func (r *Reports) Read(others ...wire.UserReport) []wire.UserReport {
 	}
 	var all []wire.UserReport
 	for user, sum := range sums {
-		all = append(all, wire.UserReport{User: user, Waited: sum})
+		all = append(all, wire.UserReport{User: user, ClientReport: sum})
 	}
 	slices.SortFunc(all, func(a, b wire.UserReport) int {
 		return cmp.Or(cmp.Compare(b.Failed, a.Failed), cmp.Compare(b.LongestUS, a.LongestUS), strings.Compare(a.User, b.User))
@@ -68,8 +68,8 @@ func (r *Reports) Read(others ...wire.UserReport) []wire.UserReport {
 	return all[:min(len(all), maxReports)]
 }
 
-func addReport(sums map[string]wire.Waited, user string, w wire.Waited) {
-	sums[user] = wire.Waited{Failed: sums[user].Failed + w.Failed, LongestUS: max(sums[user].LongestUS, w.LongestUS)}
+func addReport(sums map[string]wire.ClientReport, user string, w wire.ClientReport) {
+	sums[user] = wire.ClientReport{Failed: sums[user].Failed + w.Failed, LongestUS: max(sums[user].LongestUS, w.LongestUS)}
 }
 
 // ReportText returns a line such as "Programs of user shop report 3 failed, longest 74 ms".

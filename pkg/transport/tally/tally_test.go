@@ -47,7 +47,7 @@ func TestCounter_KeepsMaximumPerSecond(t *testing.T) {
 		}
 		all.Wait()
 		time.Sleep(5 * time.Second)
-		c.Add(0, 2*wire.MaxLongest)
+		c.Add(0, 2*wire.MaxLatency)
 		require.Equal(t, [6]uint32{0: 3600e6, 5: 100e3}, c.Read().LongestUS)
 		time.Sleep(time.Second)
 		require.Equal(t, [6]uint32{1: 3600e6}, c.Read().LongestUS)
@@ -125,14 +125,14 @@ func TestHour_EvictsDepartedProcesses(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := NewHour()
 		for i := range 600 {
-			h.AddReport(fmt.Sprint(i), 0, wire.Waits{})
+			h.AddReport(fmt.Sprint(i), 0, wire.RequestStats{})
 			time.Sleep(time.Minute)
 		}
 		require.Len(t, h.reports, 61)
 	})
 }
 
-func TestObserved_ClassifiesFailures(t *testing.T) {
+func TestInstrument_ClassifiesFailures(t *testing.T) {
 	cancelled, cancel := context.WithCancel(t.Context())
 	cancel()
 	rejection := func(code problem.Code) error { return problem.Errorf(code, "no") }
@@ -156,13 +156,13 @@ func TestObserved_ClassifiesFailures(t *testing.T) {
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			calls := 0
-			s := Observed(kv.ByMap(func(protocol.MapID) (kv.Service, error) {
+			s := Instrument(kv.ByMap(func(protocol.MapID) (kv.Service, error) {
 				time.Sleep(c.took)
 				return kv.ErrorService{Err: c.err}, nil
-			}), func(failed uint64, took time.Duration) {
+			}), func(failed uint64, latency time.Duration) {
 				calls++
 				require.Equal(t, c.failed, failed, c.err)
-				require.Equal(t, c.took, took)
+				require.Equal(t, c.took, latency)
 			})
 			_, _ = s.Range(c.ctx, new(kv.RangeRequest))
 			_, _ = s.Txn(c.ctx, new(kv.Txn))

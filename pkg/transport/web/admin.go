@@ -58,7 +58,7 @@ func NewClock(log zerolog.Logger) *Clock {
 
 // ServeHTTP responds with the clock's current reading, as a [wire.Clock].
 func (c *Clock) ServeHTTP(w http.ResponseWriter, _ *http.Request) {
-	text, _ := json.Marshal(wire.Clock{Run: c.runID, MS: c.elapsedMS()}) // Cannot fail for this type.
+	text, _ := json.Marshal(wire.Clock{RunID: c.runID, MS: c.elapsedMS()}) // Cannot fail for this type.
 	WriteJSON(w, http.StatusOK, text)
 }
 
@@ -75,7 +75,7 @@ func (c *Clock) Guard(next http.Handler) http.Handler {
 			return
 		}
 		r.Body = BufferedBody(body)
-		left, err := c.timeLeft(r.Header.Get(wire.HeaderDeadline))
+		remaining, err := c.timeRemaining(r.Header.Get(wire.HeaderDeadline))
 		if err == nil && (r.Context().Err() != nil || senderHasClosed(r.Context())) {
 			err = problem.Errorf(problem.TooLate, "sender closed the connection: request not executed")
 		}
@@ -85,21 +85,21 @@ func (c *Clock) Guard(next http.Handler) http.Handler {
 			WriteError(w, err)
 			return
 		}
-		ctx, cancel := context.WithTimeout(r.Context(), left)
+		ctx, cancel := context.WithTimeout(r.Context(), remaining)
 		defer cancel()
 		next.ServeHTTP(w, r.WithContext(ctx))
 	})
 }
 
-// timeLeft returns the time until a deadline of the form RUN.MS, or defaultAdminTimeout if deadline is empty. It
+// timeRemaining returns the time until a deadline of the form RUN.MS, or defaultAdminTimeout if deadline is empty. It
 // returns an error if the deadline is malformed, has expired or refers to another run of the process.
-func (c *Clock) timeLeft(deadline string) (time.Duration, error) {
+func (c *Clock) timeRemaining(deadline string) (time.Duration, error) {
 	if deadline == "" {
 		return defaultAdminTimeout, nil
 	}
 	run, text, _ := strings.Cut(deadline, ".")
 	ms, err := strconv.ParseInt(text, 10, 64)
-	left := time.Duration(ms-c.elapsedMS()) * time.Millisecond
+	remaining := time.Duration(ms-c.elapsedMS()) * time.Millisecond
 	switch {
 	case err != nil:
 		return 0, problem.Errorf(problem.BadRequest,
@@ -107,11 +107,11 @@ func (c *Clock) timeLeft(deadline string) (time.Duration, error) {
 	case run != c.runID:
 		return 0, problem.Errorf(problem.TooLate,
 			"process restarted after the request was prepared: request not executed, retry it")
-	case left <= 0:
+	case remaining <= 0:
 		return 0, problem.Errorf(problem.TooLate,
-			"request received %s after its deadline: request not executed, retry it", -left)
+			"request received %s after its deadline: request not executed, retry it", -remaining)
 	}
-	return left, nil
+	return remaining, nil
 }
 
 // SetDeadline queries the clock of req's receiver and sets a deadline on that clock in req's header. The deadline is
@@ -127,8 +127,8 @@ func SetDeadline(ctx context.Context, client *http.Client, req *http.Request) er
 		return err
 	}
 	// The receiver read its clock before the response arrived here, so the deadline errs on the early side.
-	left := time.Until(deadline) * 9 / 10
-	req.Header.Set(wire.HeaderDeadline, now.Run+"."+strconv.FormatInt(now.MS+left.Milliseconds(), 10))
+	remaining := time.Until(deadline) * 9 / 10
+	req.Header.Set(wire.HeaderDeadline, now.RunID+"."+strconv.FormatInt(now.MS+remaining.Milliseconds(), 10))
 	return nil
 }
 
@@ -136,7 +136,7 @@ func SetDeadline(ctx context.Context, client *http.Client, req *http.Request) er
 // context in that case, but only after another goroutine has been scheduled. It returns false if the connection is not
 // a socket.
 func senderHasClosed(ctx context.Context) bool {
-	conn, ok := ConnOf(ctx).(syscall.Conn)
+	conn, ok := ConnFromContext(ctx).(syscall.Conn)
 	if !ok {
 		return false
 	}

@@ -25,8 +25,8 @@ import (
 type receiver struct {
 	clock    *Clock
 	executed []string
-	// left is the time that remained until the deadline of the last executed request.
-	left time.Duration
+	// remaining is the time that remained until the deadline of the last executed request.
+	remaining time.Duration
 }
 
 func newReceiver() *receiver { return &receiver{clock: NewClock(zerolog.Nop())} }
@@ -39,8 +39,8 @@ func (r *receiver) ServeHTTP(w http.ResponseWriter, req *http.Request) {
 	r.clock.Guard(http.HandlerFunc(func(_ http.ResponseWriter, req *http.Request) {
 		body, _ := io.ReadAll(req.Body)
 		r.executed = append(r.executed, string(body))
-		by, _ := req.Context().Deadline()
-		r.left = time.Until(by)
+		deadline, _ := req.Context().Deadline()
+		r.remaining = time.Until(deadline)
 	})).ServeHTTP(w, req)
 }
 
@@ -67,29 +67,29 @@ func (r *receiver) deliver(adminReq *http.Request) (problem.Code, string) {
 	if w.Code == http.StatusOK {
 		return "", ""
 	}
-	why := ParseError(w.Code, w.Header(), w.Body.Bytes())
-	return why.Code, why.Detail
+	detail := ParseError(w.Code, w.Header(), w.Body.Bytes())
+	return detail.Code, detail.Detail
 }
 
 func TestAdminRequest_ExecutesOnlyBeforeDeadline(t *testing.T) {
 	for _, c := range []struct {
-		after time.Duration
-		taken bool
+		after    time.Duration
+		executed bool
 	}{{0, true}, {800 * time.Millisecond, true}, {900 * time.Millisecond, false}, {time.Second, false}, {time.Hour, false}} {
 		t.Run(c.after.String(), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				r := newReceiver()
 				adminReq := r.prepare(t, time.Second)
 				time.Sleep(c.after)
-				code, why := r.deliver(adminReq)
-				if c.taken {
-					require.Empty(t, code, why)
+				code, detail := r.deliver(adminReq)
+				if c.executed {
+					require.Empty(t, code, detail)
 					require.Equal(t, []string{"pause"}, r.executed)
-					require.Equal(t, 900*time.Millisecond-c.after, r.left, "the deadline precedes the sender's timeout")
+					require.Equal(t, 900*time.Millisecond-c.after, r.remaining, "the deadline precedes the sender's timeout")
 					return
 				}
 				require.Equal(t, problem.TooLate, code)
-				require.Contains(t, why, "not executed")
+				require.Contains(t, detail, "not executed")
 				require.Empty(t, r.executed)
 			})
 		})
@@ -100,20 +100,20 @@ func TestAdminRequest_ExecutesOnlyBeforeDeadline(t *testing.T) {
 func TestAdminRequest_IsRejectedAfterRestart(t *testing.T) {
 	adminReq := newReceiver().prepare(t, time.Minute)
 	r := newReceiver()
-	code, why := r.deliver(adminReq)
+	code, detail := r.deliver(adminReq)
 	require.Equal(t, problem.TooLate, code)
-	require.Contains(t, why, "process restarted")
+	require.Contains(t, detail, "process restarted")
 	require.Empty(t, r.executed)
 }
 
 func TestAdminRequest_RejectsMalformedDeadline(t *testing.T) {
 	r := newReceiver()
-	for _, by := range []string{"x", "5", ".", r.clock.runID, r.clock.runID + ".x"} {
+	for _, deadline := range []string{"x", "5", ".", r.clock.runID, r.clock.runID + ".x"} {
 		adminReq := httptest.NewRequestWithContext(t.Context(), http.MethodPost, "/v1/order", nil)
-		adminReq.Header.Set(wire.HeaderDeadline, by)
-		code, why := r.deliver(adminReq)
-		require.Equal(t, problem.BadRequest, code, by)
-		require.Contains(t, why, "RUN.MS")
+		adminReq.Header.Set(wire.HeaderDeadline, deadline)
+		code, detail := r.deliver(adminReq)
+		require.Equal(t, problem.BadRequest, code, deadline)
+		require.Contains(t, detail, "RUN.MS")
 	}
 	require.Empty(t, r.executed)
 }
@@ -124,11 +124,11 @@ func TestSetDeadline_RequiresReceiverClock(t *testing.T) {
 	require.ErrorContains(t, SetDeadline(t.Context(), nil, adminReq), "deadline")
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
-	silent := httptest.NewServer(http.NotFoundHandler())
-	defer silent.Close()
-	adminReq, err = http.NewRequestWithContext(ctx, http.MethodPost, silent.URL+"/v1/order", nil)
+	notFound := httptest.NewServer(http.NotFoundHandler())
+	defer notFound.Close()
+	adminReq, err = http.NewRequestWithContext(ctx, http.MethodPost, notFound.URL+"/v1/order", nil)
 	require.NoError(t, err)
-	require.ErrorContains(t, SetDeadline(ctx, silent.Client(), adminReq), "404")
+	require.ErrorContains(t, SetDeadline(ctx, notFound.Client(), adminReq), "404")
 	require.Empty(t, adminReq.Header)
 }
 
@@ -179,13 +179,13 @@ func (c killableConn) Write(data []byte) (int, error) {
 // sent, so another process receives its complete body.
 func TestForward_RetriesUnsentRequestElsewhere(t *testing.T) {
 	var dead atomic.Bool
-	served := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { _, _ = io.Copy(w, r.Body) }))
-	defer served.Close()
+	backend := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { _, _ = io.Copy(w, r.Body) }))
+	defer backend.Close()
 	client := &http.Client{Transport: &http.Transport{DialContext: func(ctx context.Context, network, address string) (net.Conn, error) {
 		if dead.Load() && address == "first:80" {
 			return nil, &net.OpError{Op: "dial", Err: syscall.ECONNREFUSED}
 		}
-		c, err := new(net.Dialer).DialContext(ctx, network, served.Listener.Addr().String())
+		c, err := new(net.Dialer).DialContext(ctx, network, backend.Listener.Addr().String())
 		if address == "first:80" {
 			c = killableConn{c, &dead}
 		}
@@ -202,8 +202,8 @@ func TestForward_RetriesUnsentRequestElsewhere(t *testing.T) {
 	require.Equal(t, "all of it", w.Body.String())
 
 	dead.Store(true)
-	w, again := httptest.NewRecorder(), adminReq()
-	require.ErrorIs(t, Forward(client, w, again, "first:80", ClockTimeout), syscall.ECONNREFUSED, w.Body)
-	require.NoError(t, Forward(client, w, again, "second:80", ClockTimeout))
+	w, retry := httptest.NewRecorder(), adminReq()
+	require.ErrorIs(t, Forward(client, w, retry, "first:80", ClockTimeout), syscall.ECONNREFUSED, w.Body)
+	require.NoError(t, Forward(client, w, retry, "second:80", ClockTimeout))
 	require.Equal(t, "all of it", w.Body.String())
 }

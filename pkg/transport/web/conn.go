@@ -7,14 +7,14 @@ import (
 
 type connKey struct{}
 
-// WithConn returns a context that carries conn, for [ConnOf]. [Clock.Guard] needs it to reject admin requests whose
+// WithConn returns a context that carries conn, for [ConnFromContext]. [Clock.Guard] needs it to reject admin requests whose
 // sender has closed the connection.
 func WithConn(ctx context.Context, conn net.Conn) context.Context {
 	return context.WithValue(ctx, connKey{}, conn)
 }
 
-// ConnOf returns the request's connection, or nil.
-func ConnOf(ctx context.Context) net.Conn {
+// ConnFromContext returns the request's connection, or nil.
+func ConnFromContext(ctx context.Context) net.Conn {
 	conn, _ := ctx.Value(connKey{}).(net.Conn)
 	return conn
 }

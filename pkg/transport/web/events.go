@@ -99,7 +99,7 @@ func (r *EventReader) Next() (Event, error) {
 			}
 			return Event{}, err
 		}
-		if len(trimBreak(r.raw[begin:])) > 0 {
+		if len(trimNewline(r.raw[begin:])) > 0 {
 			continue
 		}
 		if begin > 0 {
@@ -123,7 +123,7 @@ func (r *EventReader) readLine() error {
 	}
 }
 
-func trimBreak(line []byte) []byte {
+func trimNewline(line []byte) []byte {
 	return bytes.TrimSuffix(bytes.TrimSuffix(line, []byte{'\n'}), []byte{'\r'})
 }
 
@@ -131,7 +131,7 @@ func trimBreak(line []byte) []byte {
 func parseEvent(raw []byte) Event {
 	e := Event{Raw: raw}
 	for line := range bytes.Lines(raw) {
-		name, value, _ := bytes.Cut(trimBreak(line), []byte{':'})
+		name, value, _ := bytes.Cut(trimNewline(line), []byte{':'})
 		value = bytes.TrimPrefix(value, []byte{' '})
 		switch string(name) {
 		case "id":
@@ -165,8 +165,8 @@ const (
 	maxRetryDelay = 500 * time.Millisecond
 )
 
-// ErrSilent indicates that a monitor exceeded the idle timeout.
-var ErrSilent = errors.New("the monitor stopped responding")
+// ErrIdleTimeout indicates that a monitor exceeded the idle timeout.
+var ErrIdleTimeout = errors.New("the monitor stopped responding")
 
 var errStreamEnded = errors.New("monitor closed the event stream")
 
@@ -178,14 +178,14 @@ type EventStream struct {
 	// OnEvent is called for every block, even one without an event. If it returns an error, the stream switches to the
 	// next monitor.
 	OnEvent func(monitor string, e Event) error
-	// OnLost is called when a monitor's stream ends or cannot be opened. If it returns an error, Run returns that
+	// OnDisconnect is called when a monitor's stream ends or cannot be opened. If it returns an error, Run returns that
 	// error.
-	OnLost func(monitor string, why error) error
+	OnDisconnect func(monitor string, cause error) error
 
 	lastID string // ID of the last event
 }
 
-// Run reads events until ctx is done or OnLost returns an error. It always returns a non-nil error.
+// Run reads events until ctx is done or OnDisconnect returns an error. It always returns a non-nil error.
 func (s *EventStream) Run(ctx context.Context) error {
 	failures := 0 // consecutive
 	for i := 0; ; i++ {
@@ -194,7 +194,7 @@ func (s *EventStream) Run(ctx context.Context) error {
 		if ctx.Err() != nil {
 			return ctx.Err()
 		}
-		if err := s.OnLost(monitor, err); err != nil {
+		if err := s.OnDisconnect(monitor, err); err != nil {
 			return err
 		}
 		if gotEvent {
@@ -224,7 +224,7 @@ func (s *EventStream) retryDelay(failures int) time.Duration {
 func (s *EventStream) readFrom(ctx context.Context, monitor string) (gotEvent bool, err error) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	watchdog := time.AfterFunc(streamIdleTimeout, func() { cancel(ErrSilent) })
+	watchdog := time.AfterFunc(streamIdleTimeout, func() { cancel(ErrIdleTimeout) })
 	defer watchdog.Stop()
 	res, err := s.open(ctx, monitor)
 	if err != nil {

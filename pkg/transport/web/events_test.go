@@ -91,10 +91,10 @@ func TestAppendEvent_PanicsOnLineBreakInField(t *testing.T) {
 }
 
 // For any input, the raw events are substrings of the stream, and parsing a raw event again yields the same event.
-func FuzzReader(f *testing.F) {
-	f.Add([]byte(": c\n\nid: 1\nevent: e\ndata: x\ndata: y\n\n"))
-	f.Add([]byte("data: x\r\n\r\nid\n\n\n"))
-	f.Fuzz(func(t *testing.T, text []byte) {
+func FuzzReader(stream *testing.F) {
+	stream.Add([]byte(": c\n\nid: 1\nevent: e\ndata: x\ndata: y\n\n"))
+	stream.Add([]byte("data: x\r\n\r\nid\n\n\n"))
+	stream.Fuzz(func(t *testing.T, text []byte) {
 		r := NewEventReader(bytes.NewReader(text), 1<<16)
 		total := 0
 		for {
@@ -104,9 +104,9 @@ func FuzzReader(f *testing.F) {
 			}
 			total += len(e.Raw)
 			require.Contains(t, string(text), string(e.Raw))
-			again, err := NewEventReader(bytes.NewReader(bytes.Clone(e.Raw)), 1<<16).Next()
+			reparsed, err := NewEventReader(bytes.NewReader(bytes.Clone(e.Raw)), 1<<16).Next()
 			require.NoError(t, err)
-			require.Equal(t, e, again)
+			require.Equal(t, e, reparsed)
 		}
 		require.LessOrEqual(t, total, len(text))
 	})
@@ -123,52 +123,52 @@ func TestEventStream_ResumesOnNextMonitor(t *testing.T) {
 		t.Cleanup(srv.Close)
 		return strings.TrimPrefix(srv.URL, "http://")
 	}
-	says := func(ids ...string) func(w http.ResponseWriter) {
+	sendEvents := func(ids ...string) func(w http.ResponseWriter) {
 		return func(w http.ResponseWriter) {
 			for _, id := range ids {
 				_, _ = w.Write(AppendEvent(AppendComment(nil, "quiet"), id, "x", []byte(id)))
 			}
 		}
 	}
-	rejected, unwanted, enough := problem.Errorf(problem.Overloaded, "not now"), errors.New("not this one"), errors.New("enough")
-	m1, m2, m3 := monitor(says("7", "8")), monitor(func(w http.ResponseWriter) { WriteError(w, rejected) }), monitor(says("9", "10"))
-	var taken, left []string
-	f := EventStream{HTTP: http.DefaultClient, Monitors: []string{m1, m2, m3}}
-	f.OnEvent = func(monitor string, e Event) error {
+	rejected, errUnwanted, errDone := problem.Errorf(problem.Overloaded, "not now"), errors.New("not this one"), errors.New("enough")
+	m1, m2, m3 := monitor(sendEvents("7", "8")), monitor(func(w http.ResponseWriter) { WriteError(w, rejected) }), monitor(sendEvents("9", "10"))
+	var received, disconnects []string
+	stream := EventStream{HTTP: http.DefaultClient, Monitors: []string{m1, m2, m3}}
+	stream.OnEvent = func(monitor string, e Event) error {
 		if e.Name == "" {
 			return nil
 		}
 		if e.ID == "10" {
-			return unwanted
+			return errUnwanted
 		}
-		taken = append(taken, monitor+" "+e.ID)
+		received = append(received, monitor+" "+e.ID)
 		return nil
 	}
-	f.OnLost = func(monitor string, why error) error {
-		left = append(left, monitor+": "+why.Error())
-		if len(left) == 3 {
-			return enough
+	stream.OnDisconnect = func(monitor string, cause error) error {
+		disconnects = append(disconnects, monitor+": "+cause.Error())
+		if len(disconnects) == 3 {
+			return errDone
 		}
 		return nil
 	}
-	require.Equal(t, enough, f.Run(t.Context()))
-	require.Equal(t, []string{m1 + " 7", m1 + " 8", m3 + " 9"}, taken)
-	require.Equal(t, []string{m1 + ": monitor closed the event stream", m2 + ": not now", m3 + ": not this one"}, left)
+	require.Equal(t, errDone, stream.Run(t.Context()))
+	require.Equal(t, []string{m1 + " 7", m1 + " 8", m3 + " 9"}, received)
+	require.Equal(t, []string{m1 + ": monitor closed the event stream", m2 + ": not now", m3 + ": not this one"}, disconnects)
 	for _, last := range []string{"", "8", "8"} {
 		require.Equal(t, last, <-lastIDs)
 	}
 
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
-	require.Equal(t, context.Canceled, f.Run(ctx))
+	require.Equal(t, context.Canceled, stream.Run(ctx))
 }
 
 // The first round tries every monitor without delay, and later rounds back off exponentially.
 func TestEventStream_BacksOffPerRound(t *testing.T) {
 	const ms = time.Millisecond
-	f := EventStream{Monitors: []string{"m1", "m2"}}
+	stream := EventStream{Monitors: []string{"m1", "m2"}}
 	for failures, want := range []time.Duration{0, 0, 20 * ms, 20 * ms, 40 * ms, 40 * ms, 80 * ms, 80 * ms, 160 * ms, 160 * ms, 320 * ms, 320 * ms, 500 * ms} {
-		require.Equal(t, want, f.retryDelay(failures), failures)
+		require.Equal(t, want, stream.retryDelay(failures), failures)
 	}
-	require.Equal(t, maxRetryDelay, f.retryDelay(1<<30))
+	require.Equal(t, maxRetryDelay, stream.retryDelay(1<<30))
 }

@@ -41,15 +41,15 @@ const (
 	ResponseTimeout = time.Minute
 )
 
-// firstBuffer is the initial buffer size in [ReadBody], unless the body is known to be smaller.
-const firstBuffer = 32 << 10
+// initialBufferSize is the initial buffer size in [ReadBody], unless the body is known to be smaller.
+const initialBufferSize = 32 << 10
 
 // ReadBody reads r's body, which must not exceed limit bytes. It grows its buffer as data arrives, calling reserve with
 // each new buffer size, so a client cannot consume much memory merely by announcing a large body. If reserve is nil,
 // the body is charged to the request; see [RequestCharge.chargeBody]. Any error is either from reserve or a
 // [*problem.Error].
 func ReadBody(w http.ResponseWriter, r *http.Request, limit int64, reserve func(bytes int64) error) ([]byte, error) {
-	charge := ChargeOf(r.Context())
+	charge := ChargeFromContext(r.Context())
 	if charge.MaxBody > 0 {
 		limit = min(limit, charge.MaxBody)
 	}
@@ -66,10 +66,10 @@ func ReadBody(w http.ResponseWriter, r *http.Request, limit int64, reserve func(
 		size = limit + 1 // Unknown length: read one extra byte to detect an oversized body.
 	}
 	in := BodyReader(w, r, limit)
-	if err := reserve(min(size, firstBuffer)); err != nil {
+	if err := reserve(min(size, initialBufferSize)); err != nil {
 		return nil, err
 	}
-	buf := make([]byte, 0, min(size, firstBuffer))
+	buf := make([]byte, 0, min(size, initialBufferSize))
 	for int64(len(buf)) < size {
 		if len(buf) == cap(buf) {
 			grown := min(size, 4*int64(cap(buf)))
@@ -121,12 +121,12 @@ type timedBody struct {
 	body     io.Reader
 	control  *http.ResponseController
 	deadline time.Time // for the whole body
-	ended    bool      // the body has ended, so a deadline would affect a later read by net/http
+	done     bool      // the body has ended, so a deadline would affect a later read by net/http
 }
 
 // Read implements [io.Reader].
 func (b *timedBody) Read(p []byte) (n int, err error) {
-	if !b.ended {
+	if !b.done {
 		deadline := time.Now().Add(BodyTimeout)
 		if b.deadline.Before(deadline) {
 			deadline = b.deadline
@@ -134,7 +134,7 @@ func (b *timedBody) Read(p []byte) (n int, err error) {
 		_ = b.control.SetReadDeadline(deadline) // A broken connection fails the read too.
 	}
 	n, err = b.body.Read(p)
-	b.ended = err != nil
+	b.done = err != nil
 	return n, err
 }
 
@@ -156,8 +156,8 @@ func (bufferedBody) Close() error { return nil }
 
 // clone returns an independent reader for b's unread bytes.
 func (b bufferedBody) clone() io.ReadCloser {
-	left := *b.Reader
-	return bufferedBody{&left}
+	remaining := *b.Reader
+	return bufferedBody{&remaining}
 }
 
 // ResponseBodyWriter returns a writer for a response of size bytes, where a negative size means unknown. For a large or

@@ -23,17 +23,17 @@ import (
 
 // withServer runs test in a synctest bubble with a connection to a server for h. ended receives the duration of each
 // request.
-func withServer(t *testing.T, h http.HandlerFunc, test func(t *testing.T, conn net.Conn, ended <-chan time.Duration)) {
+func withServer(t *testing.T, h http.HandlerFunc, test func(t *testing.T, conn net.Conn, durations <-chan time.Duration)) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
 		n := memnet.New(1)
 		ln, err := n.Host("m").Listen(t.Context(), "m:80")
 		require.NoError(t, err)
-		ended := make(chan time.Duration, 2)
+		durations := make(chan time.Duration, 2)
 		srv := &http.Server{ReadHeaderTimeout: time.Second, ReadTimeout: BodyTimeout, IdleTimeout: time.Hour, Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			start := time.Now()
 			h(w, r)
-			ended <- time.Since(start)
+			durations <- time.Since(start)
 		})}
 		var serving sync.WaitGroup
 		serving.Go(func() { _ = srv.Serve(ln) })
@@ -46,7 +46,7 @@ func withServer(t *testing.T, h http.HandlerFunc, test func(t *testing.T, conn n
 			time.Sleep(time.Second) // net/http lingers after a response that closes its connection
 			n.Close()
 		}()
-		test(t, conn, ended)
+		test(t, conn, durations)
 	})
 }
 
@@ -74,10 +74,10 @@ func readBodyHandler(t *testing.T, wait time.Duration) http.HandlerFunc {
 // Both a missing body and a trickling body time out.
 func TestBodyReader_TimesOutOnStalledBody(t *testing.T) {
 	for name, c := range map[string]struct {
-		length string
-		drip   time.Duration // interval between bytes; 0 sends none
-		wait   time.Duration // delay before the handler reads
-		took   time.Duration
+		length  string
+		drip    time.Duration // interval between bytes; 0 sends none
+		wait    time.Duration // delay before the handler reads
+		elapsed time.Duration
 	}{
 		"small":           {"Content-Length: 10", 0, 0, BodyTimeout},
 		"small, dripping": {"Content-Length: 10", 2 * time.Second, 0, BodyTimeout},
@@ -87,7 +87,7 @@ func TestBodyReader_TimesOutOnStalledBody(t *testing.T) {
 		"chunked":         {"Transfer-Encoding: chunked", 0, 0, BodyTimeout},
 	} {
 		t.Run(name, func(t *testing.T) {
-			withServer(t, readBodyHandler(t, c.wait), func(t *testing.T, conn net.Conn, ended <-chan time.Duration) {
+			withServer(t, readBodyHandler(t, c.wait), func(t *testing.T, conn net.Conn, durations <-chan time.Duration) {
 				_, err := fmt.Fprintf(conn, "PUT / HTTP/1.1\r\nHost: m\r\n%s\r\n\r\n", c.length)
 				require.NoError(t, err)
 				for {
@@ -96,8 +96,8 @@ func TestBodyReader_TimesOutOnStalledBody(t *testing.T) {
 						drip = time.After(c.drip)
 					}
 					select {
-					case took := <-ended:
-						require.Equal(t, c.took, took)
+					case elapsed := <-durations:
+						require.Equal(t, c.elapsed, elapsed)
 						return
 					case <-drip:
 						_, _ = conn.Write([]byte("x"))
@@ -111,7 +111,7 @@ func TestBodyReader_TimesOutOnStalledBody(t *testing.T) {
 // Once the body has arrived, the handler runs without a deadline.
 func TestBodyReader_ClearsDeadlineAfterBody(t *testing.T) {
 	for _, size := range []int{0, 10, 1 << 20} {
-		withServer(t, readBodyHandler(t, 0), func(t *testing.T, conn net.Conn, ended <-chan time.Duration) {
+		withServer(t, readBodyHandler(t, 0), func(t *testing.T, conn net.Conn, durations <-chan time.Duration) {
 			in := bufio.NewReader(conn)
 			for range 2 {
 				_, err := fmt.Fprintf(conn, "PUT / HTTP/1.1\r\nHost: m\r\nContent-Length: %d\r\n\r\n", size)
@@ -123,7 +123,7 @@ func TestBodyReader_ClearsDeadlineAfterBody(t *testing.T) {
 				}
 				_, err = http.ReadResponse(in, nil)
 				require.NoError(t, err)
-				require.GreaterOrEqual(t, <-ended, time.Minute)
+				require.GreaterOrEqual(t, <-durations, time.Minute)
 				time.Sleep(time.Minute)
 			}
 		})
@@ -138,10 +138,10 @@ func TestBodyReader_SetsNoDeadlineForBufferedBody(t *testing.T) {
 		}
 		r.Body = BufferedBody(body)
 		readBodyHandler(t, 0)(w, r)
-	}, func(t *testing.T, conn net.Conn, ended <-chan time.Duration) {
+	}, func(t *testing.T, conn net.Conn, durations <-chan time.Duration) {
 		_, err := fmt.Fprintf(conn, "PUT / HTTP/1.1\r\nHost: m\r\nContent-Length: %d\r\n\r\n%s", len(body), body)
 		require.NoError(t, err)
-		require.Equal(t, time.Minute, <-ended)
+		require.Equal(t, time.Minute, <-durations)
 	})
 }
 
@@ -151,12 +151,12 @@ func TestResponseBodyWriter_TimesOutOnlyWithoutProgress(t *testing.T) {
 	response := func(w http.ResponseWriter, _ *http.Request) {
 		_, _ = io.WriteString(ResponseBodyWriter(w, size), strings.Repeat("x", size))
 	}
-	withServer(t, response, func(t *testing.T, conn net.Conn, ended <-chan time.Duration) {
+	withServer(t, response, func(t *testing.T, conn net.Conn, durations <-chan time.Duration) {
 		_, err := io.WriteString(conn, "GET / HTTP/1.1\r\nHost: m\r\n\r\n")
 		require.NoError(t, err)
-		require.Equal(t, ResponseTimeout, <-ended)
+		require.Equal(t, ResponseTimeout, <-durations)
 	})
-	withServer(t, response, func(t *testing.T, conn net.Conn, ended <-chan time.Duration) {
+	withServer(t, response, func(t *testing.T, conn net.Conn, durations <-chan time.Duration) {
 		_, err := io.WriteString(conn, "GET / HTTP/1.1\r\nHost: m\r\n\r\n")
 		require.NoError(t, err)
 		res, err := http.ReadResponse(bufio.NewReader(conn), nil)
@@ -170,7 +170,7 @@ func TestResponseBodyWriter_TimesOutOnlyWithoutProgress(t *testing.T) {
 		}
 		require.ErrorIs(t, err, io.EOF)
 		require.Equal(t, size, got)
-		<-ended
+		<-durations
 	})
 }
 

@@ -13,15 +13,15 @@ const PathClock = "/v1/clock"
 // Clock is the time since a process started, in milliseconds. An admin request's deadline refers to the receiver's
 // clock, and is sent in [HeaderDeadline] as RUN.MS. See web.Clock for the rationale.
 type Clock struct {
-	Run string `json:"run"` // identifies this run of the process
-	MS  int64  `json:"ms"`
+	RunID string `json:"run"` // identifies this run of the process
+	MS    int64  `json:"ms"`
 }
 
 // PathConfig is the path of the cluster settings. PATCH updates a subset of them.
 const PathConfig = "/v1/config"
 
-// Configured is the response to a settings update. It contains all settings, not only those that changed.
-type Configured struct {
+// ConfigResponse is the response to a settings update. It contains all settings, not only those that changed.
+type ConfigResponse struct {
 	protocol.Settings
 	Warning string `json:"warning,omitempty"`
 }
@@ -31,16 +31,16 @@ type PrimaryChangeRequest struct {
 	Map    string `json:"map,omitempty"` // map name; empty means the default map
 	To     string `json:"to,omitempty"`  // node name; empty means the best candidate
 	Reason string `json:"reason,omitempty"`
-	// Force and PrimaryIsStopped apply only to /v1/failover. They allow promoting a node that may lack acknowledged
+	// Force and ConfirmStopped apply only to /v1/failover. They allow promoting a node that may lack acknowledged
 	// writes.
-	Force            bool `json:"force,omitempty"`
-	PrimaryIsStopped bool `json:"primary_is_stopped,omitempty"`
+	Force          bool `json:"force,omitempty"`
+	ConfirmStopped bool `json:"primary_is_stopped,omitempty"`
 	// Discard lists the running nodes whose writes may also be lost. It requires Force.
 	Discard []string `json:"discard,omitempty"`
 }
 
-// PrimaryChanged is the response to a successful [PrimaryChangeRequest].
-type PrimaryChanged struct {
+// PrimaryChangeResponse is the response to a successful [PrimaryChangeRequest].
+type PrimaryChangeResponse struct {
 	Map   string         `json:"map"`  // map name
 	Kind  string         `json:"kind"` // "switchover", "failover" or "override" (forced)
 	From  string         `json:"from"`
@@ -55,15 +55,15 @@ type PrimaryChanged struct {
 type Maintenance struct {
 	Node string `json:"node,omitempty"`
 	On   bool   `json:"on"`
-	// Needed explains why the node's replica is still needed during maintenance. It is empty if it is not.
-	Needed string `json:"needed,omitempty"`
+	// NeededReason explains why the node's replica is still needed during maintenance. It is empty if it is not.
+	NeededReason string `json:"needed,omitempty"`
 }
 
 // Freeze is the request and response body of POST /v1/nodes/{name}/freeze on a monitor and POST /v1/freeze on any
 // process. It pauses the process temporarily to simulate a hang.
 type Freeze struct {
-	Node string            `json:"node,omitempty"`
-	For  protocol.Duration `json:"for"`
+	Node     string            `json:"node,omitempty"`
+	Duration protocol.Duration `json:"for"`
 }
 
 // maxFreeze is the maximum duration of a freeze.
@@ -71,9 +71,9 @@ const maxFreeze = time.Minute
 
 // Check returns an error if the duration is not positive or is too long.
 func (f Freeze) Check() error {
-	if f.For <= 0 || time.Duration(f.For) > maxFreeze {
+	if f.Duration <= 0 || time.Duration(f.Duration) > maxFreeze {
 		return problem.Errorf(problem.BadRequest,
-			"a process can be frozen for at most %s, not for %s", maxFreeze, time.Duration(f.For))
+			"a process can be frozen for at most %s, not for %s", maxFreeze, time.Duration(f.Duration))
 	}
 	return nil
 }
@@ -86,8 +86,8 @@ type MapRequest struct {
 	Name string `json:"name"`
 }
 
-// MapChanged is the response to creating or deleting a map.
-type MapChanged struct {
+// MapResponse is the response to creating or deleting a map.
+type MapResponse struct {
 	Name    string         `json:"name"`
 	Map     protocol.MapID `json:"map"`
 	Primary string         `json:"primary,omitempty"` // only for a new map
@@ -98,23 +98,23 @@ type MapChanged struct {
 	Unconfirmed string `json:"unconfirmed,omitempty"`
 }
 
-// Killed is the response to POST /v1/nodes/{name}/kill on a monitor.
-type Killed struct {
+// KillResponse is the response to POST /v1/nodes/{name}/kill on a monitor.
+type KillResponse struct {
 	Node string `json:"node"`
 }
 
-// Moved is the response to POST /v1/nodes/{name}/moved on a monitor, and confirms that the in-sync replica is now at
+// MoveResponse is the response to POST /v1/nodes/{name}/moved on a monitor, and confirms that the in-sync replica is now at
 // Address. With ?primary_is_stopped=true, the new data directory at Address has replaced the one at From.
-type Moved struct {
+type MoveResponse struct {
 	Node    string `json:"node"`
 	From    string `json:"from"`
 	Address string `json:"address"`
 }
 
-// Removed is the response to DELETE /v1/nodes/{name} on a monitor.
-type Removed struct {
-	Node string `json:"node"`
-	Why  string `json:"why"` // human-readable description of what happens next
+// RemoveResponse is the response to DELETE /v1/nodes/{name} on a monitor.
+type RemoveResponse struct {
+	Node      string `json:"node"`
+	NextSteps string `json:"why"` // human-readable description of what happens next
 }
 
 // MonitorRequest is the body of POST /v1/monitors, which adds a monitor.
@@ -129,7 +129,7 @@ type Monitors struct {
 }
 
 // PathRebuild is the endpoint for rebuilding the registry from the nodes. POST accepts a [RebuildRequest] and returns
-// [Rebuilt]. GET returns [Evidence].
+// [RebuildResponse]. GET returns [Evidence].
 const PathRebuild = "/v1/adopt"
 
 // RebuildRequest is a request to rebuild a lost registry from the nodes.
@@ -139,20 +139,20 @@ type RebuildRequest struct {
 	Force  bool   `json:"force,omitempty"` // proceed even if acknowledged writes may be lost
 }
 
-// Rebuilt is the response to a successful [RebuildRequest].
-type Rebuilt struct {
+// RebuildResponse is the response to a successful [RebuildRequest].
+type RebuildResponse struct {
 	Node    string               `json:"node,omitempty"`
 	Cluster string               `json:"cluster"` // the nodes' cluster ID, now also the registry's
 	Maps    []protocol.MapConfig `json:"maps"`
 	Loss    string               `json:"loss,omitempty"` // why acknowledged writes may be lost; empty if none are
 	Serving bool                 `json:"serving"`        // the new primary is already serving
-	Heard   []NodeEvidence       `json:"heard"`          // the reports from which the registry was rebuilt
+	Reports []NodeEvidence       `json:"heard"`          // the reports from which the registry was rebuilt
 }
 
 // Evidence contains the last report that the leader received from each node, including rejected nodes.
 type Evidence struct {
 	Cluster string         `json:"cluster"` // the registry's cluster ID
-	Heard   []NodeEvidence `json:"heard"`
+	Reports []NodeEvidence `json:"heard"`
 }
 
 // NodeEvidence is a node's last report, used as input to a registry rebuild.
@@ -162,20 +162,20 @@ type NodeEvidence struct {
 	Address string         `json:"address"`
 	Cluster string         `json:"cluster"`
 	State   protocol.State `json:"state"`
-	AgoMS   int64          `json:"ago_ms"` // age of the report
+	AgeMS   int64          `json:"ago_ms"` // age of the report
 	Running bool           `json:"there"`  // the node is still reporting
-	// Why is the reason the node is rejected, or empty if it is not.
-	Why  string               `json:"why,omitempty"`
-	Maps []protocol.MapReport `json:"maps"`
+	// Rejection is the reason the node is rejected, or empty if it is not.
+	Rejection string               `json:"why,omitempty"`
+	Maps      []protocol.MapReport `json:"maps"`
 }
 
 const (
-	// PathBackup returns an [Inventory] on GET and accepts a [BackupMade] on PUT. A restore adds ?restore=true to the
+	// PathBackup returns an [Inventory] on GET and accepts a [BackupRecord] on PUT. A restore adds ?restore=true to the
 	// GET, and also &force=true if run with --force.
 	PathBackup = "/v1/backup"
-	// PathBackupOfMap is followed by a slash and a map name. GET returns the result of [Inventory.Only] for that map.
-	PathBackupOfMap = PathBackup + "/maps"
-	// PathRestore accepts a [BeginRestore] on POST, returning [MapChanged], and an [EndRestore] on PUT.
+	// PathMapBackup is followed by a slash and a map name. GET returns the result of [Inventory.ForMap] for that map.
+	PathMapBackup = PathBackup + "/maps"
+	// PathRestore accepts a [BeginRestore] on POST, returning [MapResponse], and an [EndRestore] on PUT.
 	PathRestore = "/v1/restore"
 	// PathForceLostMap accepts a [ForceLostMap] on POST.
 	PathForceLostMap = PathRestore + "/override"
@@ -184,14 +184,14 @@ const (
 // Inventory is the metadata that a backup needs in addition to the keys. It is confidential, because it contains all
 // password hashes.
 type Inventory struct {
-	Saved protocol.BackupMetadata `json:"saved,omitzero"`
-	Maps  []MapSource             `json:"maps"` // sorted by name, excluding hidden maps
+	Metadata protocol.BackupMetadata `json:"saved,omitzero"`
+	Maps     []MapSource             `json:"maps"` // sorted by name, excluding hidden maps
 	// Record is the admin request to send after a complete backup. It is nil if the cluster does not record backups.
-	Record *BackupMade `json:"record,omitempty"`
+	Record *BackupRecord `json:"record,omitempty"`
 	// Addresses maps each node in [MapSource.Replicas] to its address.
 	Addresses map[string]string `json:"addresses,omitempty"`
-	// ByNode names the node that built the inventory from its local state because no monitor provided one.
-	ByNode string `json:"by_node,omitempty"`
+	// SourceNode names the node that built the inventory from its local state because no monitor provided one.
+	SourceNode string `json:"by_node,omitempty"`
 	// Restarted means that the node has not reached a monitor since it started. It knows only its own replicas and the
 	// users, and the settings are the defaults.
 	Restarted bool `json:"restarted,omitempty"`
@@ -210,21 +210,21 @@ type RestoreState struct {
 	Progress protocol.MapID `json:"progress,omitempty"`
 	// Lost lists, in sorted order, the visible maps that have no primary and no promotable replica.
 	Lost []string `json:"lost,omitempty"`
-	// Overridden maps the name of each map that has had a forced failover to the epoch of the latest one.
-	Overridden map[string]protocol.Epoch `json:"overridden,omitempty"`
+	// ForcedEpochs maps the name of each map that has had a forced failover to the epoch of the latest one.
+	ForcedEpochs map[string]protocol.Epoch `json:"overridden,omitempty"`
 }
 
 // ForceLostMap assigns a primary to lost maps so that they can be restored. All their writes are discarded.
 type ForceLostMap struct {
 	Maps []protocol.MapID `json:"maps"` // exactly one, unless Check is set
 	// Check requests a dry run, which reports whether the request would be rejected for any of the maps and forces no
-	// failover. If the check passes, PrimaryIsStopped still admits the empty nodes that are waiting to take over the
+	// failover. If the check passes, ConfirmStopped still admits the empty nodes that are waiting to take over the
 	// names of lost nodes.
 	Check bool `json:"check,omitempty"`
 	// These fields have the same meaning as in a forced [PrimaryChangeRequest].
-	Reason           string   `json:"reason"`
-	PrimaryIsStopped bool     `json:"primary_is_stopped,omitempty"`
-	Discard          []string `json:"discard,omitempty"`
+	Reason         string   `json:"reason"`
+	ConfirmStopped bool     `json:"primary_is_stopped,omitempty"`
+	Discard        []string `json:"discard,omitempty"`
 }
 
 // ProgressMap is the name of a hidden map that exists for the duration of a cluster restore, and in which the client
@@ -256,9 +256,9 @@ type BeginRestore struct {
 // EndRestore makes the hidden maps visible and applies the saved users and settings. With Abort, it deletes those maps
 // instead.
 type EndRestore struct {
-	Maps  []protocol.MapID         `json:"maps"`
-	Saved *protocol.BackupMetadata `json:"saved,omitempty"`
-	Abort bool                     `json:"abort,omitempty"`
+	Maps     []protocol.MapID         `json:"maps"`
+	Metadata *protocol.BackupMetadata `json:"saved,omitempty"`
+	Abort    bool                     `json:"abort,omitempty"`
 	// Permissions assigns a map to each of the given users from [RestoreState.Orphans].
 	Permissions map[string]protocol.MapID `json:"rights,omitempty"`
 }
@@ -273,9 +273,9 @@ const (
 
 // UserRequest adds a user or changes an existing user's permissions.
 type UserRequest struct {
-	Name string              `json:"name"`
-	Can  protocol.Permission `json:"can"`
-	Map  string              `json:"map,omitempty"` // map name; empty means all maps
+	Name       string              `json:"name"`
+	Permission protocol.Permission `json:"can"`
+	Map        string              `json:"map,omitempty"` // map name; empty means all maps
 }
 
 // NewUser is a [UserRequest] with a [Login], which is used if the user does not exist yet.
@@ -302,8 +302,8 @@ type UserStatus struct {
 	Passwords int `json:"passwords"` // number of valid passwords
 }
 
-// UserChanged is the response to changing a user.
-type UserChanged struct {
+// UserResponse is the response to changing a user.
+type UserResponse struct {
 	Name string `json:"name"`
 	// Password is the new password, if one was generated. The cluster stores only its hash, so it cannot be shown
 	// again.

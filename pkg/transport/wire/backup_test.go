@@ -10,7 +10,7 @@ import (
 func TestBackupAge_DescribesLastBackup(t *testing.T) {
 	at := time.Date(2026, 3, 14, 15, 9, 26, 0, time.UTC)
 	require.Empty(t, Cluster{}.BackupAge(at))
-	require.Empty(t, Cluster{FeatureLevel: 1, ByNode: "app1"}.BackupAge(at))
+	require.Empty(t, Cluster{FeatureLevel: 1, SourceNode: "app1"}.BackupAge(at))
 	require.Contains(t, Cluster{FeatureLevel: 1}.BackupAge(at), "no complete backup is recorded")
 
 	c := Cluster{FeatureLevel: 1, LastBackup: at}

@@ -20,8 +20,8 @@ type BucketTest struct {
 	URL string `json:"url"`
 }
 
-// IsBucket reports whether a monitor address is intended as a bucket URL.
-func IsBucket(address string) bool { return strings.Contains(address, "://") }
+// IsWitnessAddress reports whether a monitor address is intended as a bucket URL.
+func IsWitnessAddress(address string) bool { return strings.Contains(address, "://") }
 
 // bucketURL matches URLs that need no escaping in a request signature, in --peers or in a configuration file.
 var bucketURL = regexp.MustCompile(`^https?://[\w.:\[\]-]+(/[\w-][\w.-]*)+/?$`)
@@ -44,17 +44,17 @@ func CheckBucketURL(address string) error {
 	return nil
 }
 
-// IsBucket reports whether the voter is a witness bucket rather than a process.
-func (m MonitorStatus) IsBucket() bool { return IsBucket(m.Address) }
+// IsWitness reports whether the voter is a witness bucket rather than a process.
+func (m MonitorStatus) IsWitness() bool { return IsWitnessAddress(m.Address) }
 
 // MonitorProcesses returns the monitors, excluding the witness.
 func (c Cluster) MonitorProcesses() []MonitorStatus {
-	return slices.DeleteFunc(slices.Clone(c.Monitors), MonitorStatus.IsBucket)
+	return slices.DeleteFunc(slices.Clone(c.Monitors), MonitorStatus.IsWitness)
 }
 
-// Bucket returns the witness bucket's entry in Monitors, and reports whether there is one.
-func (c Cluster) Bucket() (MonitorStatus, bool) {
-	if i := slices.IndexFunc(c.Monitors, MonitorStatus.IsBucket); i >= 0 {
+// Witness returns the witness bucket's entry in Monitors, and reports whether there is one.
+func (c Cluster) Witness() (MonitorStatus, bool) {
+	if i := slices.IndexFunc(c.Monitors, MonitorStatus.IsWitness); i >= 0 {
 		return c.Monitors[i], true
 	}
 	return MonitorStatus{}, false

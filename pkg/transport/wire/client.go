@@ -14,7 +14,7 @@ const (
 	HeaderEpoch       = "Understudy-Epoch"       // health checks such as /primary: the replica's epoch
 	HeaderKey         = "Idempotency-Key"        // writes: client-chosen request ID
 	HeaderDeadline    = "Understudy-Deadline"    // admin requests: deadline on the receiver's clock
-	HeaderRepeated    = "Understudy-Repeated"    // "true" if the write was applied by an earlier request
+	HeaderDuplicate   = "Understudy-Repeated"    // "true" if the write was applied by an earlier request
 )
 
 // Consistency levels for HeaderConsistency.

@@ -50,8 +50,8 @@ var (
 		return s
 	}()
 	virtual    = protocol.VIP{Address: "10.0.0.100", State: protocol.VIPHeld, Usable: true, Fault: "send on eth0: network is down", ProbeFailed: true}
-	encryption = &Encryption{Lines: []string{"f08afd824416e23a"}, Plain: []string{"10.0.0.9"}, Expires: time.Date(2027, 3, 1, 12, 0, 0, 0, time.UTC)}
-	waits      = Waits{Run: 1767323045678000, Failed: 2, Second: 31, LongestUS: [6]uint32{900, 74000}}
+	encryption = &Encryption{SecretIDs: []string{"f08afd824416e23a"}, PlaintextHosts: []string{"10.0.0.9"}, Expires: time.Date(2027, 3, 1, 12, 0, 0, 0, time.UTC)}
+	waits      = RequestStats{RunID: 1767323045678000, Failed: 2, Second: 31, LongestUS: [6]uint32{900, 74000}}
 	latencies  = Latencies{0, 3, 120, 7, 1}
 	nodeDisk   = protocol.Disk{OldestUnsyncedMS: 12, Full: true, DirMissing: true, Failure: "read-only file system", Repairing: "map default: the checksum of the snapshot is wrong"}
 	replica    = protocol.MapReport{
@@ -61,7 +61,7 @@ var (
 		Peers: []protocol.PeerReport{{UUID: uuid2, Connected: true, InMaximalSet: true, Durable: 1040, LagMS: 3, WriteDelayMS: 60}},
 	}
 	evidence = NodeEvidence{
-		Name: "app1", UUID: uuid1, Address: "127.0.0.1:8081", Cluster: "c-19e0", State: protocol.StatePrimary, AgoMS: 41, Running: true, Why: "app1 belongs to another cluster",
+		Name: "app1", UUID: uuid1, Address: "127.0.0.1:8081", Cluster: "c-19e0", State: protocol.StatePrimary, AgeMS: 41, Running: true, Rejection: "app1 belongs to another cluster",
 		Maps: []protocol.MapReport{replica},
 	}
 	users   = protocol.Users{Version: 8, List: []protocol.User{{Name: "ann", Permission: protocol.PermWrite, Map: new(protocol.MapID(1)), Passwords: [][]byte{{0xde, 0xad}}}}}
@@ -79,19 +79,19 @@ func examples() map[string]any {
 		Generation: protocol.Generation{ID: "91c2f07a", Count: 71},
 	}
 	return map[string]any{
-		"override-lost": ForceLostMap{Maps: []protocol.MapID{1, 2}, Check: true, Reason: "fire", PrimaryIsStopped: true, Discard: []string{"far"}},
+		"override-lost": ForceLostMap{Maps: []protocol.MapID{1, 2}, Check: true, Reason: "fire", ConfirmStopped: true, Discard: []string{"far"}},
 		"inventory": Inventory{
-			Restore: RestoreState{Orphans: map[string]string{"shop": "orders"}, Progress: 7, Lost: []string{"default"}, Overridden: map[string]protocol.Epoch{"default": 3}},
-			Saved:   saved, Record: &BackupMade{Cluster: "c1"},
-			Addresses: map[string]string{"app1": "10.0.0.1:8081"}, ByNode: "app1", Restarted: true, Restoring: true,
+			Restore:  RestoreState{Orphans: map[string]string{"shop": "orders"}, Progress: 7, Lost: []string{"default"}, ForcedEpochs: map[string]protocol.Epoch{"default": 3}},
+			Metadata: saved, Record: &BackupRecord{Cluster: "c1"},
+			Addresses: map[string]string{"app1": "10.0.0.1:8081"}, SourceNode: "app1", Restarted: true, Restoring: true,
 			Maps: []MapSource{
 				{Map: 1, Name: "orders", Standbys: []string{"10.0.0.2:8081"}, Primary: "app1", Replicas: []string{"app1"}},
 			},
 		},
 		"begin-restore": BeginRestore{Name: "orders", Epoch: 4, Create: true},
-		"end-restore":   EndRestore{Maps: []protocol.MapID{1}, Saved: &saved, Abort: true, Permissions: map[string]protocol.MapID{"shop": 1}},
+		"end-restore":   EndRestore{Maps: []protocol.MapID{1}, Metadata: &saved, Abort: true, Permissions: map[string]protocol.MapID{"shop": 1}},
 		"heartbeat": Heartbeat{
-			V: Format, Sent: sent, Requests: latencies, Waits: waits, Sees: map[string]string{"app2": "up", "app3": "down"}, AllowKill: true, Encryption: encryption,
+			V: Format, Sent: sent, Requests: latencies, RequestStats: waits, PeerStatus: map[string]string{"app2": "up", "app3": "down"}, AllowKill: true, Encryption: encryption,
 			Memory: Memory{MemoryLimits{Total: 256 << 20, Maps: 28 << 20, History: 16 << 20, Buffers: 4 << 20, Explicit: true}, 4200},
 			NodeReport: protocol.NodeReport{
 				VIP:     virtual,
@@ -102,7 +102,7 @@ func examples() map[string]any {
 			},
 		},
 		"assignment": Assignment{
-			V: Format, FeatureLevel: 1, Leads: true, Cluster: "c-7f3a", Former: "0123", Event: 41, Maps: []protocol.MapConfig{record}, Dropped: []protocol.MapID{7},
+			V: Format, FeatureLevel: 1, FromLeader: true, Cluster: "c-7f3a", FormerCluster: "0123", LastEventID: 41, Maps: []protocol.MapConfig{record}, Dropped: []protocol.MapID{7},
 			Nodes: []NodeInfo{
 				{Name: "app1", UUID: uuid1, Incarnation: incarnation1, Address: "127.0.0.1:8081"},
 				{Name: "app2", UUID: uuid2, Incarnation: incarnation2, Address: "127.0.0.1:8082"},
@@ -110,84 +110,84 @@ func examples() map[string]any {
 			Monitors: []string{"127.0.0.1:8080", "127.0.0.1:8090"},
 			Settings: settings, Users: users, Generations: protocol.Generations{AcceptedUpTo: 9, List: []protocol.Generation{{ID: "91c2f07a", Count: 71}}},
 		},
-		"new_user":        NewUser{UserRequest{Name: "ann", Can: protocol.PermWrite, Map: "orders"}, Login{Key: []byte{1, 2, 3}}},
-		"users":           Users{Users: []UserStatus{{UserRequest{Name: "ann", Can: protocol.PermWrite, Map: "orders"}, 2}}},
-		"user_changed":    UserChanged{Name: "ann", Password: "ann.3q2-7w", Unconfirmed: []string{"app2"}},
+		"new_user":        NewUser{UserRequest{Name: "ann", Permission: protocol.PermWrite, Map: "orders"}, Login{Key: []byte{1, 2, 3}}},
+		"users":           Users{Users: []UserStatus{{UserRequest{Name: "ann", Permission: protocol.PermWrite, Map: "orders"}, 2}}},
+		"user_changed":    UserResponse{Name: "ann", Password: "ann.3q2-7w", Unconfirmed: []string{"app2"}},
 		"proposal":        Proposal{V: Format, Cluster: "c-7f3a", Change: change, More: []protocol.ChangeInSync{change}},
 		"proposal_answer": ProposalResponse{V: Format, Config: record, More: []protocol.MapConfig{record}},
 		"cluster": Cluster{
-			ByNode:       "app1",
+			SourceNode:   "app1",
 			FeatureLevel: 1, LevelDelayMS: 604_800_000,
-			Cluster: "c-7f3a", Leader: "m1", Term: 2, Unknown: "m1 is in no cluster yet", LastBackup: sent,
-			Unanswered: "monitor m1 hears app1, but gets no answer",
-			Monitors:   []MonitorStatus{{Name: "m1", Address: "127.0.0.1:8080", Leader: true, Reachable: true, StalledMS: 1200, DiskFault: "monitor m1 has a failed disk", WitnessFault: "monitor m1 has not read the bucket yet", InSync: []string{"m1"}, Program: program, Encryption: encryption}},
+			Cluster: "c-7f3a", Leader: "m1", Term: 2, NotJoinedReason: "m1 is in no cluster yet", LastBackup: sent,
+			ConnectWarning: "monitor m1 hears app1, but gets no answer",
+			Monitors:       []MonitorStatus{{Name: "m1", Address: "127.0.0.1:8080", Leader: true, Reachable: true, StalledMS: 1200, DiskFault: "monitor m1 has a failed disk", WitnessFault: "monitor m1 has not read the bucket yet", InSync: []string{"m1"}, Program: program, Encryption: encryption}},
 			Maps: []MapStatus{{
 				Map: 1, Name: "orders", Epoch: 3, Version: 57, Primary: "app1", Serving: true,
 				Hidden: true, Size: MapSize{Keys: 210, Bytes: 65_536, Writes: 1042},
 				InSync: []string{"app1", "app2"}, Leaving: []string{"app2"}, Members: []string{"app1", "app2", "app3"}, Spares: []string{"app4"},
-				Failover: FailoverStatus{Possible: true, Candidate: "app2", Reason: "app2 is in sync", Loss: "nothing: app2 holds every acknowledged write", CrashedMS: 15, SilentMS: 550},
+				Failover: FailoverStatus{Possible: true, Candidate: "app2", Reason: "app2 is in sync", Loss: "nothing: app2 holds every acknowledged write", CrashFailoverMS: 15, HangFailoverMS: 550},
 			}},
 			Nodes: []NodeStatus{{
 				Program:    program,
 				Encryption: encryption,
 				Name:       "app2", UUID: uuid2, Incarnation: incarnation2, Address: "127.0.0.1:8082",
-				State: protocol.StateCatchingUp, Maintenance: true, Removed: true, Async: true, NotFollowing: "app2 does not follow yet", Closed: "app2 answers no new connections",
+				State: protocol.StateCatchingUp, Maintenance: true, Removed: true, Async: true, AsyncRejection: "app2 does not follow yet", UnreachableReason: "app2 answers no new connections",
 				Maps: []NodeMapStatus{{
 					Map: 1, Name: "orders", Role: protocol.RoleStandby, State: protocol.StateCatchingUp,
 					Position: protocol.Position{Epoch: 3, Seq: 1000}, LagRecords: 42, ReplicaLagMS: 7, WriteDelayMS: 60, LagBytes: 4200, Upstream: "app1", Fault: "connection refused",
 				}},
 				Memory:         Memory{MemoryLimits{Total: 256 << 20, Maps: 28 << 20, History: 16 << 20, Buffers: 4 << 20, Explicit: true}, 4200},
-				HeartbeatAgeMS: 41, Heartbeats: 310, Requests: latencies, AllowKill: true, VIP: virtual, ClockSkewMS: -3, Disk: nodeDisk, Sees: map[string]string{"app1": "up"}, Monitors: 3,
+				HeartbeatAgeMS: 41, Heartbeats: 310, Requests: latencies, AllowKill: true, VIP: virtual, ClockSkewMS: -3, Disk: nodeDisk, PeerStatus: map[string]string{"app1": "up"}, Monitors: 3,
 			}},
 			Rejected: []NodeEvidence{evidence},
 			Settings: settings,
 		},
-		"upgrade_finished": UpgradeFinished{FeatureLevel: 1, Raised: true},
+		"upgrade_finished": UpgradeResponse{FeatureLevel: 1, Raised: true},
 
 		"adopt_order": RebuildRequest{Node: "app1", Reason: "the monitor's disk is lost", Force: true},
-		"adopted": Rebuilt{
+		"adopted": RebuildResponse{
 			Node: "app1", Cluster: "c-7f3a", Maps: []protocol.MapConfig{record}, Loss: "app2 ends at 3.1043, and app1 at 3.1042", Serving: true,
-			Heard: []NodeEvidence{evidence},
+			Reports: []NodeEvidence{evidence},
 		},
-		"witnesses": Evidence{Cluster: "c-7f3a", Heard: []NodeEvidence{evidence}},
+		"witnesses": Evidence{Cluster: "c-7f3a", Reports: []NodeEvidence{evidence}},
 		"history": registry.History{Cluster: "c-7f3a", Events: []registry.HistoryEvent{{
 			ID: 9, At: sent, Kind: "promoted", Map: 1, MapName: "orders", Epoch: 3, Version: 56, Node: "app1", Detail: "app2 is down",
 			TimelineMS: map[string]float64{"suspected": 301.5, "promoted": 455}, BufferedRequests: 32,
 		}}},
-		"killed":      Killed{Node: "app1"},
-		"clock":       Clock{Run: "7c2e2d12", MS: 183042},
+		"killed":      KillResponse{Node: "app1"},
+		"clock":       Clock{RunID: "7c2e2d12", MS: 183042},
 		"disk_test":   DiskTest{V: Format, Fault: "app2 waits for its disk: check it"},
 		"seal_order":  QuiesceRequest{V: Format, Cluster: "c-7f3a", Map: 1, Epoch: 3, To: uuid2},
 		"seal_answer": QuiesceResponse{V: Format, Position: protocol.Position{Epoch: 3, Seq: 1042}},
 		"change_order": PrimaryChangeRequest{
-			Map: "orders", To: "app2", Reason: "app1 is lost", Force: true, PrimaryIsStopped: true, Discard: []string{"far"},
+			Map: "orders", To: "app2", Reason: "app1 is lost", Force: true, ConfirmStopped: true, Discard: []string{"far"},
 		},
-		"primary_changed": PrimaryChanged{
+		"primary_changed": PrimaryChangeResponse{
 			Map: "orders", Kind: "override", From: "app1", To: "app2", Epoch: 4, Loss: "at least 2 records",
 			TimelineMS: map[string]float64{"committed": 4.5, "serving": 9},
 		},
 		"map_order":   MapRequest{Name: "orders"},
-		"map_changed": MapChanged{Name: "orders", Map: 1, Primary: "app1", Members: []string{"app1", "app2"}, Serving: true, Unconfirmed: "app3"},
-		"maintenance": Maintenance{Node: "app2", On: true, Needed: "app2 holds the only copy"},
-		"waited":      Waited{Failed: 2, LongestUS: 74000},
-		"moved":       Moved{Node: "app2", From: "10.0.0.2:8081", Address: "10.0.0.7:8081"},
-		"removed":     Removed{Node: "app2", Why: "it is forgotten when it is stopped"},
+		"map_changed": MapResponse{Name: "orders", Map: 1, Primary: "app1", Members: []string{"app1", "app2"}, Serving: true, Unconfirmed: "app3"},
+		"maintenance": Maintenance{Node: "app2", On: true, NeededReason: "app2 holds the only copy"},
+		"waited":      ClientReport{Failed: 2, LongestUS: 74000},
+		"moved":       MoveResponse{Node: "app2", From: "10.0.0.2:8081", Address: "10.0.0.7:8081"},
+		"removed":     RemoveResponse{Node: "app2", NextSteps: "it is forgotten when it is stopped"},
 		"peer": Peer{
-			Name: "app2", UUID: uuid2, Address: "127.0.0.1:8082", Sees: SeesDown, AgeMS: 1400, Why: "connection refused",
-			State: protocol.StateStandby, MapName: "orders", Role: protocol.RoleStandby, Epoch: 3, At: protocol.Position{Epoch: 3, Seq: 1000}, LagRecords: 42,
+			Name: "app2", UUID: uuid2, Address: "127.0.0.1:8082", Status: PeerDown, AgeMS: 1400, Reason: "connection refused",
+			State: protocol.StateStandby, MapName: "orders", Role: protocol.RoleStandby, Epoch: 3, Position: protocol.Position{Epoch: 3, Seq: 1000}, LagRecords: 42,
 		},
-		"freeze": Freeze{Node: "app2", For: protocol.Duration(5 * time.Second)},
-		"monitor_self": MonitorSelf{
-			DiskFault: "monitor m1 has a failed disk", Unreached: map[string]protocol.Incarnation{"app2": {Count: 3, Nonce: "9a07f334"}},
-			Bucket: &witness.Status{
+		"freeze": Freeze{Node: "app2", Duration: protocol.Duration(5 * time.Second)},
+		"monitor_self": MonitorReport{
+			DiskFault: "monitor m1 has a failed disk", UnreachableNodes: map[string]protocol.Incarnation{"app2": {Count: 3, Nonce: "9a07f334"}},
+			Witness: &witness.Status{
 				ReadDone: true, ReadError: "no answer", InSync: []string{"m2-3d4e"}, ConformanceError: "no answer", Acquired: true, LogStale: true,
 			},
 			Encryption: encryption,
-			V:          Format, Name: "m2", ID: "m2-3d4e5f60718293a4b5c6d7e8f90a1b2c", Address: "127.0.0.1:8090", Born: true,
-			Peers: []string{"m1", "m2", "m3"}, Cluster: "c-7f3a", Leader: "m1", Waits: waits, Hears: map[string]int64{"app1": 41},
-			Program: program, Held: LogProgress{Term: 4, Entry: 210}, Known: map[string]LogProgress{"m1-00ff": {Term: 4, Entry: 211}},
-			StalledMS: 1200, FastDisk: true, Reaches: []string{"m1", "m3"}, LibraryWaits: waits,
-			Reports: []UserReport{{User: "shop", Waited: Waited{Failed: 2, LongestUS: 74000}}},
+			V:          Format, Name: "m2", ID: "m2-3d4e5f60718293a4b5c6d7e8f90a1b2c", Address: "127.0.0.1:8090", HasRaftState: true,
+			Peers: []string{"m1", "m2", "m3"}, Cluster: "c-7f3a", Leader: "m1", RequestStats: waits, HeartbeatAgesMS: map[string]int64{"app1": 41},
+			Program: program, Progress: LogProgress{Term: 4, Commit: 210}, PeerProgress: map[string]LogProgress{"m1-00ff": {Term: 4, Commit: 211}},
+			StalledMS: 1200, FastDisk: true, ReachablePeers: []string{"m1", "m3"}, LibraryStats: waits,
+			Reports: []UserReport{{User: "shop", ClientReport: ClientReport{Failed: 2, LongestUS: 74000}}},
 		},
 		"bucket_test":   BucketTest{V: Format, URL: "https://s3.example.org/votes/shop"},
 		"monitor_order": MonitorRequest{Name: "m4", Address: "127.0.0.1:8110"},
@@ -230,11 +230,11 @@ func TestMessages_MatchGoldenFiles(t *testing.T) {
 			require.NoError(t, err)
 			require.Equal(t, string(want), string(got))
 
-			back := reflect.New(reflect.TypeOf(value))
+			decoded := reflect.New(reflect.TypeOf(value))
 			dec := json.NewDecoder(bytes.NewReader(want))
 			dec.DisallowUnknownFields()
-			require.NoError(t, dec.Decode(back.Interface()))
-			require.Equal(t, value, back.Elem().Interface())
+			require.NoError(t, dec.Decode(decoded.Interface()))
+			require.Equal(t, value, decoded.Elem().Interface())
 		})
 	}
 }
@@ -252,7 +252,7 @@ func TestExamples_SetEveryField(t *testing.T) {
 	require.True(t, seen["Deleted"])
 }
 
-func requireSet(t *testing.T, at string, v reflect.Value, seen map[string]bool) {
+func requireSet(t *testing.T, path string, v reflect.Value, seen map[string]bool) {
 	t.Helper()
 	if v.Kind() == reflect.Struct && v.Type() != reflect.TypeFor[time.Time]() {
 		for f, field := range v.Fields() {
@@ -263,16 +263,16 @@ func requireSet(t *testing.T, at string, v reflect.Value, seen map[string]bool) 
 				continue
 			}
 			seen[f.Name] = true
-			requireSet(t, at+"."+f.Name, field, seen)
+			requireSet(t, path+"."+f.Name, field, seen)
 		}
 		return
 	}
 	if v.Kind() == reflect.Slice {
 		for i := range v.Len() {
-			requireSet(t, at, v.Index(i), seen)
+			requireSet(t, path, v.Index(i), seen)
 		}
 	}
-	require.False(t, v.IsZero(), "%s is not set", at)
+	require.False(t, v.IsZero(), "%s is not set", path)
 }
 
 func TestGoldenFiles_HaveExamples(t *testing.T) {
@@ -311,14 +311,14 @@ func FuzzAssignment(f *testing.F) {
 
 func requireStable[T any](t *testing.T, b []byte) {
 	t.Helper()
-	var v, again T
+	var v, decoded T
 	if json.Unmarshal(b, &v) != nil {
 		return
 	}
-	once, err := json.Marshal(v)
+	first, err := json.Marshal(v)
 	require.NoError(t, err)
-	require.NoError(t, json.Unmarshal(once, &again))
-	twice, err := json.Marshal(again)
+	require.NoError(t, json.Unmarshal(first, &decoded))
+	second, err := json.Marshal(decoded)
 	require.NoError(t, err)
-	require.Equal(t, string(once), string(twice))
+	require.Equal(t, string(first), string(second))
 }

@@ -14,9 +14,9 @@ const MaxMonitors = 64
 
 // Endpoints used between monitors.
 const (
-	// PathQueryPeer is where any two monitors exchange their [MonitorSelf] via POST.
+	// PathQueryPeer is where any two monitors exchange their [MonitorReport] via POST.
 	PathQueryPeer = "/internal/monitor/meet"
-	// PathJoin is where a monitor posts its [MonitorSelf] to the leader, to become a voter or to announce a new
+	// PathJoin is where a monitor posts its [MonitorReport] to the leader, to become a voter or to announce a new
 	// address.
 	PathJoin = "/internal/monitor/join"
 	// PathRaft is upgraded to a connection that carries the registry's Raft messages.
@@ -28,45 +28,45 @@ const (
 // HeaderForwarded names the monitor that forwarded a request to the leader. A request is forwarded at most once.
 const HeaderForwarded = "Understudy-Forwarded"
 
-// MonitorSelf is the state that a monitor reports about itself.
-type MonitorSelf struct {
+// MonitorReport is the state that a monitor reports about itself.
+type MonitorReport struct {
 	V       int    `json:"v"`
 	Name    string `json:"name"`
 	ID      string `json:"id"` // Raft ID: the name plus the data directory's UUID
 	Address string `json:"address"`
-	// Born is true if the monitor has ever been a member of a registry. Until then, Peers lists the monitors with which
+	// HasRaftState is true if the monitor has ever been a member of a registry. Until then, Peers lists the monitors with which
 	// it intends to bootstrap one.
-	Born    bool     `json:"born"`
-	Peers   []string `json:"peers,omitempty"`
-	Cluster string   `json:"cluster"`
-	Leader  string   `json:"leader"` // name of the leader, as far as this monitor knows
-	// Held is the progress of this monitor's Raft log. Known is the progress that it has observed for other monitors,
+	HasRaftState bool     `json:"born"`
+	Peers        []string `json:"peers,omitempty"`
+	Cluster      string   `json:"cluster"`
+	Leader       string   `json:"leader"` // name of the leader, as far as this monitor knows
+	// Progress is the progress of this monitor's Raft log. Known is the progress that it has observed for other monitors,
 	// by ID. A monitor that is behind what others have observed has lost part of its log.
-	Held  LogProgress            `json:"held"`
-	Known map[string]LogProgress `json:"known,omitempty"`
-	// Hears is the time since this monitor last received a heartbeat from each node, in milliseconds.
-	Hears      map[string]int64   `json:"hears,omitempty"`
-	Waits      Waits              `json:"waits,omitzero"`
-	Reports    []UserReport       `json:"reports,omitempty"` // received by this monitor in the last hour
-	Encryption *Encryption        `json:"encryption,omitempty"`
-	Program    protocol.BuildInfo `json:"program,omitzero"`
-	// LibraryWaits summarizes the slow requests reported to this monitor by the Go library, across all users.
-	LibraryWaits Waits `json:"library_waits,omitzero"`
+	Progress     LogProgress            `json:"held"`
+	PeerProgress map[string]LogProgress `json:"known,omitempty"`
+	// HeartbeatAgesMS is the time since this monitor last received a heartbeat from each node, in milliseconds.
+	HeartbeatAgesMS map[string]int64   `json:"hears,omitempty"`
+	RequestStats    RequestStats       `json:"waits,omitzero"`
+	Reports         []UserReport       `json:"reports,omitempty"` // received by this monitor in the last hour
+	Encryption      *Encryption        `json:"encryption,omitempty"`
+	Program         protocol.BuildInfo `json:"program,omitzero"`
+	// LibraryStats summarizes the slow requests reported to this monitor by the Go library, across all users.
+	LibraryStats RequestStats `json:"library_waits,omitzero"`
 
 	// StalledMS is how long a write to this monitor's log has been blocked, in milliseconds, or 0 if under one second.
 	StalledMS int64 `json:"stalled_ms,omitzero"`
 	// FastDisk and Reaches are set only in a response to a leader whose disk is stalled. FastDisk is true if a test
 	// write was fast enough for an election. Reaches lists the monitors that this one can reach.
-	FastDisk bool     `json:"fast_disk,omitzero"`
-	Reaches  []string `json:"reaches,omitempty"`
+	FastDisk       bool     `json:"fast_disk,omitzero"`
+	ReachablePeers []string `json:"reaches,omitempty"`
 
-	// Unreached maps node names to the incarnations that this monitor considers down or unreachable. Only the leader
+	// UnreachableNodes maps node names to the incarnations that this monitor considers down or unreachable. Only the leader
 	// sets it.
-	Unreached map[string]protocol.Incarnation `json:"unreached,omitempty"`
+	UnreachableNodes map[string]protocol.Incarnation `json:"unreached,omitempty"`
 	// DiskFault is the result of [DiskFault] for this monitor.
 	DiskFault string `json:"disk_trouble,omitempty"`
-	// Bucket is this monitor's status for the witness, if there is one.
-	Bucket *witness.Status `json:"bucket,omitempty"`
+	// Witness is this monitor's status for the witness, if there is one.
+	Witness *witness.Status `json:"bucket,omitempty"`
 }
 
 // DiskFault returns the status line for a monitor whose disk writes fail with err, or "" if err is nil.
@@ -74,15 +74,15 @@ func DiskFault(monitor string, err error) string {
 	if err == nil {
 		return ""
 	}
-	what := "has a failed disk: repair or replace it"
+	condition := "has a failed disk: repair or replace it"
 	if disk.IsFull(err) {
-		what = "cannot write to its disk: free up disk space"
+		condition = "cannot write to its disk: free up disk space"
 	}
-	return fmt.Sprintf("monitor %s %s (%s)", monitor, what, problem.Truncate(err.Error(), protocol.MaxFaultLength))
+	return fmt.Sprintf("monitor %s %s (%s)", monitor, condition, problem.Truncate(err.Error(), protocol.MaxFaultLength))
 }
 
 // LogProgress is a monitor's Raft term and commit index. Neither decreases unless the monitor has lost part of its log.
 type LogProgress struct {
-	Term  uint64 `json:"term"`
-	Entry uint64 `json:"entry"`
+	Term   uint64 `json:"term"`
+	Commit uint64 `json:"entry"`
 }

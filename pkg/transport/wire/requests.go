@@ -19,16 +19,16 @@ func (l Latencies) Sum() (all uint64) {
 	return all
 }
 
-// LatencyOf returns the index of the [Latencies] bucket for took.
-func LatencyOf(took time.Duration) int {
+// LatencyBucket returns the index of the [Latencies] bucket for took.
+func LatencyBucket(latency time.Duration) int {
 	const shortest = 64 * time.Microsecond
-	return min(bits.Len64(uint64(max(0, took)/shortest)), len(Latencies{})-1)
+	return min(bits.Len64(uint64(max(0, latency)/shortest)), len(Latencies{})-1)
 }
 
-// Waits summarizes a process's failed and slow requests. It repeats the data of earlier messages, so lost or duplicated
-// messages are harmless.
-type Waits struct {
-	Run    int64  `json:"run"`    // identifies this run of the process
+// RequestStats summarizes a process's failed and slow requests. It repeats the data of earlier messages, so lost or
+// duplicated messages are harmless.
+type RequestStats struct {
+	RunID  int64  `json:"run"`    // identifies this run of the process
 	Failed uint64 `json:"failed"` // failed requests since process start
 	Second int64  `json:"second"` // current second since process start
 	// LongestUS[i] is the maximum latency, in microseconds, of the requests that completed in second Second-i. The
@@ -36,12 +36,12 @@ type Waits struct {
 	LongestUS [6]uint32 `json:"longest_us"`
 }
 
-// PathWaited is where the Go library posts [Waited] to a monitor.
-const PathWaited = "/v1/waited"
+// PathClientReport is where the Go library posts [ClientReport] to a monitor.
+const PathClientReport = "/v1/waited"
 
-// Waited holds the Go library's observations since its previous report. Monitors and nodes cannot measure this, because
-// the library waits for a new primary on the client side.
-type Waited struct {
+// ClientReport holds the Go library's observations since its previous report. Monitors and nodes cannot measure this,
+// because the library waits for a new primary on the client side.
+type ClientReport struct {
 	Failed    uint64 `json:"failed"`
 	LongestUS uint32 `json:"longest_us"`
 }
@@ -49,20 +49,20 @@ type Waited struct {
 // UserReport aggregates the reports of one user's applications.
 type UserReport struct {
 	User string `json:"user"`
-	Waited
+	ClientReport
 }
 
-// Limits for a single [Waited].
+// Limits for a single [ClientReport].
 const (
 	MaxFailed  = 1_000_000
-	MaxLongest = time.Hour
+	MaxLatency = time.Hour
 )
 
 // Check returns an error if w exceeds a limit.
-func (w Waited) Check() error {
-	if w.Failed > MaxFailed || int64(w.LongestUS) > MaxLongest.Microseconds() {
+func (w ClientReport) Check() error {
+	if w.Failed > MaxFailed || int64(w.LongestUS) > MaxLatency.Microseconds() {
 		return problem.Errorf(problem.BadRequest, "failed is %d and longest_us %d: the limits are %d and %d",
-			w.Failed, w.LongestUS, MaxFailed, MaxLongest.Microseconds())
+			w.Failed, w.LongestUS, MaxFailed, MaxLatency.Microseconds())
 	}
 	return nil
 }

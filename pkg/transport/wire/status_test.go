@@ -8,21 +8,21 @@ import (
 	"understudy.example/pkg/protocol"
 )
 
-func TestDifferences_ListDisagreementsWithMonitor(t *testing.T) {
+func TestDisagreements_CompareNodesWithMonitor(t *testing.T) {
 	c := Cluster{Nodes: []NodeStatus{
-		{Name: "app1", State: protocol.StatePrimary, Sees: map[string]string{"app2": SeesUp, "app3": SeesDown, "gone": SeesDown}},
-		{Name: "app2", State: protocol.StateStandby, Sees: map[string]string{"app1": SeesDown, "app3": SeesUp}},
-		{Name: "app3", State: protocol.StateUnreachable, HeartbeatAgeMS: noticeDelayMS, Sees: map[string]string{"app1": SeesDown, "app2": SeesDown}},
+		{Name: "app1", State: protocol.StatePrimary, PeerStatus: map[string]string{"app2": PeerUp, "app3": PeerDown, "gone": PeerDown}},
+		{Name: "app2", State: protocol.StateStandby, PeerStatus: map[string]string{"app1": PeerDown, "app3": PeerUp}},
+		{Name: "app3", State: protocol.StateUnreachable, HeartbeatAgeMS: detectionDelayMS, PeerStatus: map[string]string{"app1": PeerDown, "app2": PeerDown}},
 	}}
-	require.Equal(t, []Difference{
-		{By: "app2", Of: "app1", Sees: SeesDown},
-		{By: "app2", Of: "app3", Sees: SeesUp},
-	}, c.Differences())
+	require.Equal(t, []Disagreement{
+		{Observer: "app2", Subject: "app1", Status: PeerDown},
+		{Observer: "app2", Subject: "app3", Status: PeerUp},
+	}, c.Disagreements())
 	c.Nodes[2].HeartbeatAgeMS--
-	require.Len(t, c.Differences(), 1, "the peers may not have detected the failure yet")
-	require.Empty(t, Cluster{}.Differences())
-	replaced := NodeStatus{Name: "app1", Sees: map[string]string{"app1": SeesDown}}
-	require.Empty(t, Cluster{Nodes: []NodeStatus{replaced}}.Differences(), "the entry refers to the node that it replaced")
-	c.Nodes[0].Closed = "app1 answers no new connections"
-	require.Empty(t, c.Differences(), "the monitor does not reach app1 either")
+	require.Len(t, c.Disagreements(), 1, "the peers may not have detected the failure yet")
+	require.Empty(t, Cluster{}.Disagreements())
+	replaced := NodeStatus{Name: "app1", PeerStatus: map[string]string{"app1": PeerDown}}
+	require.Empty(t, Cluster{Nodes: []NodeStatus{replaced}}.Disagreements(), "the entry refers to the node that it replaced")
+	c.Nodes[0].UnreachableReason = "app1 answers no new connections"
+	require.Empty(t, c.Disagreements(), "the monitor does not reach app1 either")
 }

@@ -197,7 +197,7 @@ func (c *Cluster) CreateMap(name string) error {
 		return err
 	}
 	if name == wire.ProgressMap {
-		return wire.ReservedName()
+		return wire.ReservedNameError()
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -88,7 +88,7 @@ func (c *Cluster) afterWrite(ctx context.Context) error {
 
 // breakConnection closes the connection that carries the request associated with ctx.
 func (c *Cluster) breakConnection(ctx context.Context) {
-	conn := web.ConnOf(ctx)
+	conn := web.ConnFromContext(ctx)
 	if conn == nil && c.grpcConn != nil {
 		conn = c.grpcConn(ctx)
 	}

@@ -39,8 +39,8 @@ func (r replica) servingMap() (*namedMap, error) {
 	return r.servingMapLocked()
 }
 
-// Serves implements [reroute.LocalReplica].
-func (r replica) Serves(context.Context) error {
+// CheckServing implements [reroute.LocalReplica].
+func (r replica) CheckServing(context.Context) error {
 	_, err := r.servingMap()
 	return err
 }
@@ -110,7 +110,7 @@ type watcher struct {
 func (w watcher) Next(ctx context.Context, idleTimeout time.Duration) (kv.Event, error) {
 	e, err := w.Watcher.Next(ctx, min(idleTimeout, time.Second)) // A real replica also checks once a second.
 	if err == nil && len(e.Entries) == 0 {
-		err = w.replica.Serves(ctx)
+		err = w.replica.CheckServing(ctx)
 	}
 	return e, err
 }

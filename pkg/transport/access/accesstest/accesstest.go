@@ -38,22 +38,22 @@ const (
 )
 
 const (
-	name    = "db.example.org:8080" // a host name of the process
-	rebound = "evil.example:8080"   // a web page's host name, rebound to the process
-	site    = "http://evil.example" // the origin of a cross-site page
+	processHost     = "db.example.org:8080" // a host name of the process
+	reboundHost     = "evil.example:8080"   // a web page's host name, rebound to the process
+	crossSiteOrigin = "http://evil.example" // the origin of a cross-site page
 )
 
 // headerCases lists combinations of the Host and Origin headers. The flags give the expected result for open paths,
 // reads, mutations and member-only paths.
 var headerCases = []struct {
-	who, host, origin            string
+	name, host, origin           string
 	open, reads, changes, member bool
 }{
-	{"a page of another site", "127.0.0.1:8080", site, true, true, false, false},
-	{"a page whose name was rebound", rebound, "http://" + rebound, true, false, false, false},
-	{"the same, without an Origin", rebound, "", true, false, false, false},
+	{"a page of another site", "127.0.0.1:8080", crossSiteOrigin, true, true, false, false},
+	{"a page whose name was rebound", reboundHost, "http://" + reboundHost, true, false, false, false},
+	{"the same, without an Origin", reboundHost, "", true, false, false, false},
 	{"a page that has the name of members", access.MemberHost, "http://" + access.MemberHost, false, false, false, false},
-	{"a page of this process", name, "http://" + name, true, true, true, false},
+	{"a page of this process", processHost, "http://" + processHost, true, true, true, false},
 	{"curl by IPv4", "192.0.2.7:8080", "", true, true, true, false},
 	{"curl by IPv6", "[2001:db8::7]:8080", "", true, true, true, false},
 	{"curl by localhost", "localhost:8080", "", true, true, true, false},
@@ -64,11 +64,11 @@ var headerCases = []struct {
 
 // identity is a caller on a TLS connection.
 type identity struct {
-	who    string
-	peer   access.Peer
-	header map[string]string
-	in     []Audience   // audiences it belongs to
-	code   problem.Code // expected error code for all other audiences
+	name      string
+	peer      access.Peer
+	header    map[string]string
+	audiences []Audience   // audiences it belongs to
+	code      problem.Code // expected error code for all other audiences
 }
 
 var (
@@ -81,20 +81,20 @@ var (
 // identities returns one identity of each kind, and the users they log in as.
 func identities() ([]identity, *access.Users) {
 	list := protocol.Users{Version: 1}
-	login := func(name string, can protocol.Permission, on *protocol.MapID) map[string]string {
+	login := func(name string, perm protocol.Permission, mapID *protocol.MapID) map[string]string {
 		password, hash := access.NewPassword(name)
-		list.List = append(list.List, protocol.User{Name: name, Permission: can, Map: on, Passwords: [][]byte{hash}})
+		list.List = append(list.List, protocol.User{Name: name, Permission: perm, Map: mapID, Passwords: [][]byte{hash}})
 		return map[string]string{"Authorization": access.Authorization(name, password)}
 	}
 	admin := []Audience{Open, Users, Callers, Readers, Status, Admins}
 	reader := []Audience{Open, Users, Callers, Readers, Status}
-	one := []Audience{Open, Users, Callers}
+	singleMap := []Audience{Open, Users, Callers}
 	dan := login("dan", protocol.PermWrite, new(protocol.MapID(7)))
 	ann := login("ann", protocol.PermAdmin, nil)
-	bearer := map[string]string{"Authorization": "Bearer " + passwordOf(ann)}
+	bearer := map[string]string{"Authorization": "Bearer " + basicAuthPassword(ann)}
 	forged := maps.Clone(ann)
 	forged[access.HeaderUser] = "root"
-	wrong := map[string]string{"Authorization": access.Authorization("bob", passwordOf(ann))}
+	wrongPassword := map[string]string{"Authorization": access.Authorization("bob", basicAuthPassword(ann))}
 	forUser := func(name string) map[string]string { return map[string]string{access.HeaderUser: name} }
 	all := []identity{
 		{"a monitor", monitor, nil, []Audience{Open, Status, Callers, Members, Monitors}, problem.Forbidden},
@@ -108,8 +108,8 @@ func identities() ([]identity, *access.Users) {
 		{"an admin who names another user", unauthenticated, forged, []Audience{Open}, problem.Forbidden},
 		{"a writer", unauthenticated, login("bob", protocol.PermWrite, nil), reader, problem.Forbidden},
 		{"a reader", unauthenticated, login("eve", protocol.PermRead, nil), reader, problem.Forbidden},
-		{"a writer of one map", unauthenticated, dan, one, problem.Forbidden},
-		{"a wrong password", unauthenticated, wrong, []Audience{Open}, problem.Unauthenticated},
+		{"a writer of one map", unauthenticated, dan, singleMap, problem.Forbidden},
+		{"a wrong password", unauthenticated, wrongPassword, []Audience{Open}, problem.Unauthenticated},
 		{"an unauthenticated client", unauthenticated, nil, []Audience{Open}, problem.Unauthenticated},
 	}
 	users := new(access.Users)
@@ -117,7 +117,7 @@ func identities() ([]identity, *access.Users) {
 	return all, users
 }
 
-func passwordOf(header map[string]string) string {
+func basicAuthPassword(header map[string]string) string {
 	r := http.Request{Header: http.Header{"Authorization": {header["Authorization"]}}}
 	_, password, _ := r.BasicAuth()
 	return password
@@ -139,11 +139,11 @@ func Check(t *testing.T, routes []string, paths map[Audience][]string) {
 			audiences[path] = audience
 		}
 	}
-	passed := http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusNoContent) })
+	okHandler := http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusNoContent) })
 	all, users := identities()
-	guard := access.NewGuard("127.0.0.1:8080", name)
+	guard := access.NewGuard("127.0.0.1:8080", processHost)
 	guard.Users = users
-	handler := guard.Handler(passed)
+	handler := guard.Handler(okHandler)
 	seen := map[string]Audience{}
 	for _, route := range routes {
 		method, path, _ := strings.Cut(route, " ")
@@ -155,38 +155,38 @@ func Check(t *testing.T, routes []string, paths map[Audience][]string) {
 		require.True(t, ok, "no audience declared for %s", route)
 		seen[key] = audience
 		for _, c := range headerCases {
-			passes := c.changes
+			allowed := c.changes
 			switch {
 			case audience == Open:
-				passes = c.open
+				allowed = c.open
 			case strings.HasPrefix(path, "/internal/"):
-				passes = c.member
+				allowed = c.member
 			case slices.Contains([]string{http.MethodGet, http.MethodHead, http.MethodOptions}, method):
-				passes = c.reads
+				allowed = c.reads
 			}
-			send := func(v identity) (*httptest.ResponseRecorder, string) {
-				ctx := access.WithPeer(t.Context(), v.peer)
+			send := func(sender identity) (*httptest.ResponseRecorder, string) {
+				ctx := access.WithPeer(t.Context(), sender.peer)
 				r := httptest.NewRequestWithContext(ctx, method, concretePath.Replace(path), http.NoBody)
 				r.Host = c.host
 				if c.origin != "" {
 					r.Header.Set("Origin", c.origin)
 				}
-				for name, value := range v.header {
+				for name, value := range sender.header {
 					r.Header.Set(name, value)
 				}
 				w := httptest.NewRecorder()
 				handler.ServeHTTP(w, r)
-				return w, fmt.Sprintf("%s: %s at %s: %s", c.who, v.who, route, w.Body)
+				return w, fmt.Sprintf("%s: %s at %s: %s", c.name, sender.name, route, w.Body)
 			}
-			w, what := send(identity{})
-			requireResponse(t, w, passes, problem.Forbidden, what)
-			for _, v := range all {
-				code := v.code
-				if slices.Contains(v.in, audience) {
+			w, desc := send(identity{})
+			requireResponse(t, w, allowed, problem.Forbidden, desc)
+			for _, sender := range all {
+				code := sender.code
+				if slices.Contains(sender.audiences, audience) {
 					code = problem.Forbidden // Only its Host or Origin can be rejected.
 				}
-				w, what := send(v)
-				requireResponse(t, w, passes && slices.Contains(v.in, audience), code, what)
+				w, desc := send(sender)
+				requireResponse(t, w, allowed && slices.Contains(sender.audiences, audience), code, desc)
 			}
 		}
 	}
@@ -194,13 +194,13 @@ func Check(t *testing.T, routes []string, paths map[Audience][]string) {
 }
 
 // requireResponse asserts that a request passed, or was rejected with code.
-func requireResponse(t *testing.T, w *httptest.ResponseRecorder, passes bool, code problem.Code, what string) {
+func requireResponse(t *testing.T, w *httptest.ResponseRecorder, allowed bool, code problem.Code, desc string) {
 	t.Helper()
-	if passes {
-		require.Equal(t, http.StatusNoContent, w.Code, what)
+	if allowed {
+		require.Equal(t, http.StatusNoContent, w.Code, desc)
 		return
 	}
-	require.Equal(t, web.Status(code), w.Code, what)
+	require.Equal(t, web.Status(code), w.Code, desc)
 	var body web.ErrorBody
 	require.NoError(t, json.Unmarshal(w.Body.Bytes(), &body))
 	require.Equal(t, code, body.Code)

@@ -35,8 +35,8 @@ func (m *memoryBucket) locked(fn func()) {
 	fn()
 }
 
-// written returns the number of accepted writes.
-func (m *memoryBucket) written() (n int) {
+// writeCount returns the number of accepted writes.
+func (m *memoryBucket) writeCount() (n int) {
 	m.locked(func() { n = m.writes })
 	return n
 }
@@ -65,14 +65,14 @@ func (m *memoryBucket) Read(ctx context.Context, url string) (data []byte, etag 
 	return []byte(etag), etag, err
 }
 
-func (m *memoryBucket) Write(ctx context.Context, url, etag string, data []byte) (isWritten bool, err error) {
+func (m *memoryBucket) Write(ctx context.Context, url, etag string, data []byte) (written bool, err error) {
 	err = m.request(ctx, func() {
-		isWritten = m.objects[url] == etag
-		if isWritten {
+		written = m.objects[url] == etag
+		if written {
 			m.objects[url], m.writes = string(data), m.writes+1
 		}
 	})
-	return isWritten, err
+	return written, err
 }
 
 func (m *memoryBucket) Test(ctx context.Context, _ string) (flaw string, err error) {
@@ -82,7 +82,7 @@ func (m *memoryBucket) Test(ctx context.Context, _ string) (flaw string, err err
 
 // inSyncNames returns the names of the monitors that p's witness lists as in sync.
 func (f *fixture) inSyncNames(p *process) (names []string) {
-	b := p.Store.bucket()
+	b := p.Store.witness()
 	f.bucket.locked(func() {
 		for _, id := range decodeObject([]byte(f.bucket.objects[objectURL(b.Address, b.ID)])).InSync {
 			name, _, _ := strings.Cut(id, "-")
@@ -116,7 +116,7 @@ func (f *fixture) powerOff(host string) {
 
 func (f *fixture) requireCommits(p *process, n int) {
 	f.t.Helper()
-	_, err := p.Store.Apply(f.t.Context(), note(n))
+	_, err := p.Store.Apply(f.t.Context(), eventCommand(n))
 	require.NoError(f.t, err)
 }
 
@@ -124,7 +124,7 @@ func (f *fixture) requireCommits(p *process, n int) {
 // nodes and a map.
 func (p *process) fakeFeatureLevel() {
 	state := p.Store.State()
-	state.FeatureLevel = bucketLevel
+	state.FeatureLevel = witnessLevel
 	p.Store.fsm.state.Store(&state)
 }
 
@@ -140,7 +140,7 @@ func TestWitness_ToleratesLossOfEitherMonitor(t *testing.T) {
 		withFixture(t, func(t *testing.T, f *fixture) {
 			m1, m2 := startPairWithWitness(f)
 			require.Equal(t, []string{"", "", "", ""}, append(witnessFaults(m1), witnessFaults(m2)...))
-			lost, survivor, writes := names[0], f.running[names[1]], f.bucket.written()
+			lost, survivor, writes := names[0], f.running[names[1]], f.bucket.writeCount()
 			f.powerOff(lost)
 			time.Sleep(1500 * time.Millisecond)
 			require.True(t, survivor.Store.IsLeader())
@@ -149,16 +149,16 @@ func TestWitness_ToleratesLossOfEitherMonitor(t *testing.T) {
 			f.bucket.locked(func() { f.bucket.unavailable = true })
 			time.Sleep(2 * witness.ReadInterval)
 			f.requireCommits(survivor, 0)
-			require.Equal(t, writes+1, f.bucket.written(), "the loss costs one write, and later changes need no bucket")
+			require.Equal(t, writes+1, f.bucket.writeCount(), "the loss costs one write, and later changes need no bucket")
 
 			f.bucket.locked(func() { f.bucket.unavailable = false })
 			f.net.HealAll()
 			restarted := f.startWithWitness(lost)
 			time.Sleep(200 * time.Millisecond)
-			require.ErrorContains(t, restarted.CheckInBucket(), "witness does not list")
+			require.ErrorContains(t, restarted.CheckListedByWitness(), "witness does not list")
 			time.Sleep(15 * time.Second)
 			require.Equal(t, []string{"m1", "m2"}, f.inSyncNames(survivor))
-			require.NoError(t, restarted.CheckInBucket())
+			require.NoError(t, restarted.CheckListedByWitness())
 			require.Equal(t, []string{"", "", "", ""}, append(witnessFaults(survivor), witnessFaults(restarted)...))
 		})
 	}
@@ -173,7 +173,7 @@ func TestWitness_RejectsStaleMonitor(t *testing.T) {
 		m2 := f.startWithWitness("m2")
 		time.Sleep(10 * time.Second)
 		require.False(t, m2.Store.IsLeader())
-		require.EqualError(t, m2.CheckCanStore(""),
+		require.EqualError(t, m2.CheckCanCommit(""),
 			"monitor m1 is unreachable, and the witness does not list monitor m2 as in sync, so it may be missing changes")
 
 		f.wipe("m1")
@@ -206,12 +206,12 @@ func TestWitness_NotAcquiredDuringTransfer(t *testing.T) {
 	})
 }
 
-func TestWitness_GoesToPeerOfStalledMonitor(t *testing.T) {
+func TestWitness_AcquiredByPeerOfStalledMonitor(t *testing.T) {
 	for _, names := range [][2]string{{"m1", "m2"}, {"m2", "m1"}} {
 		withFixture(t, func(t *testing.T, f *fixture) {
 			m1, _ := startPairWithWitness(f)
 			defer f.stallLog(names[0])()
-			_, _ = m1.Store.Apply(t.Context(), note(0)) // Fails if m1 is the stalled monitor.
+			_, _ = m1.Store.Apply(t.Context(), eventCommand(0)) // Fails if m1 is the stalled monitor.
 			time.Sleep(2 * time.Second)
 			f.requireCommits(f.running[names[1]], 1)
 			require.Equal(t, names[1:], f.inSyncNames(m1))
@@ -219,7 +219,7 @@ func TestWitness_GoesToPeerOfStalledMonitor(t *testing.T) {
 	}
 }
 
-func TestWitness_HolderKeepsLeadingDuringStall(t *testing.T) {
+func TestWitness_HolderStaysLeaderDuringStall(t *testing.T) {
 	withFixture(t, func(t *testing.T, f *fixture) {
 		m1, _ := startPairWithWitness(f)
 		repair := f.stallLog("m2")
@@ -240,7 +240,7 @@ func TestWitness_RequiresConformingStore(t *testing.T) {
 		m1, m2 := f.startWithWitness("m1"), f.startWithWitness("m2")
 		time.Sleep(10 * time.Second)
 		f.requireCommits(m1, 0)
-		require.Zero(t, f.bucket.written())
+		require.Zero(t, f.bucket.writeCount())
 		require.Equal(t, "bucket test did not pass on monitor m1 (it lies)", witnessFaults(m2)[0])
 		f.bucket.locked(func() { f.bucket.flaw = "" })
 		time.Sleep(maxTestDelay)
@@ -262,7 +262,7 @@ func TestAddWitness_RequiresExactlyTwoMonitors(t *testing.T) {
 		require.ErrorContains(t, add("vote", "https://store"), "is not a valid bucket URL")
 		f.bucket.locked(func() { f.bucket.flaw = "it lies" })
 		require.ErrorContains(t, add("vote", bucketURL), "bucket test failed on monitor m1: it lies")
-		require.Nil(t, m1.Store.bucket())
+		require.Nil(t, m1.Store.witness())
 
 		f.bucket.locked(func() { f.bucket.flaw = "" })
 		for range 2 { // The request is idempotent.

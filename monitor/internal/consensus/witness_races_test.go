@@ -23,9 +23,9 @@ import (
 // faultyPath injects faults between one monitor and the object store.
 type faultyPath struct {
 	BucketClient
-	blockReads   atomic.Bool
-	replacesFail atomic.Bool // fail writes unless they create the object
-	isReadOnly   atomic.Bool // fail all writes and conformance tests
+	blockReads     atomic.Bool
+	failOverwrites atomic.Bool // fail writes unless they create the object
+	isReadOnly     atomic.Bool // fail all writes and conformance tests
 }
 
 func (p *faultyPath) Read(ctx context.Context, url string) (data []byte, etag string, err error) {
@@ -37,8 +37,8 @@ func (p *faultyPath) Read(ctx context.Context, url string) (data []byte, etag st
 	return p.BucketClient.Read(ctx, url)
 }
 
-func (p *faultyPath) Write(ctx context.Context, url, etag string, data []byte) (isWritten bool, err error) {
-	if p.isReadOnly.Load() || (etag != "" && p.replacesFail.Load()) {
+func (p *faultyPath) Write(ctx context.Context, url, etag string, data []byte) (written bool, err error) {
+	if p.isReadOnly.Load() || (etag != "" && p.failOverwrites.Load()) {
 		return false, errors.New("the store answers 503")
 	}
 	return p.BucketClient.Write(ctx, url, etag, data)
@@ -66,8 +66,8 @@ func startPairWithPaths(f *fixture) (m1, m2 *process, paths map[string]*faultyPa
 	return f.running["m1"], f.running["m2"], paths
 }
 
-// happensWithin reports whether condition becomes true within limit.
-func happensWithin(limit time.Duration, condition func() bool) bool {
+// eventually reports whether condition becomes true within limit.
+func eventually(limit time.Duration, condition func() bool) bool {
 	for start := time.Now(); !condition(); time.Sleep(10 * time.Millisecond) {
 		if time.Since(start) >= limit {
 			return false
@@ -82,7 +82,7 @@ func TestWitness_IsReleasedOnceBucketIsAvailable(t *testing.T) {
 		m1, _ := f.startWithWitness("m1"), f.startWithWitness("m2")
 		time.Sleep(5 * time.Second)
 		f.bucket.locked(func() { f.bucket.unavailable = false })
-		require.True(t, happensWithin(10*time.Second, func() bool { return len(f.inSyncNames(m1)) == 2 }))
+		require.True(t, eventually(10*time.Second, func() bool { return len(f.inSyncNames(m1)) == 2 }))
 	})
 }
 
@@ -94,7 +94,7 @@ func TestWitness_NotReacquiredByUncommittedRemoval(t *testing.T) {
 		paths["m1"].blockReads.Store(true)
 		f.net.CutBoth("m1", "m2")
 		m1.Store.raft.RemoveServer(raft.ServerID(m2.Store.id()), 0, 0)
-		require.True(t, happensWithin(5*time.Second, m2.Store.IsLeader))
+		require.True(t, eventually(5*time.Second, m2.Store.IsLeader))
 		f.requireCommits(m2, 0)
 		paths["m1"].blockReads.Store(false)
 		time.Sleep(6 * time.Second)
@@ -110,12 +110,12 @@ func TestWitness_HeldWhileReplacingDeletedObject(t *testing.T) {
 		f.powerOff("m2")
 		time.Sleep(time.Second)
 		require.NoError(t, m1.Remove(t.Context(), "m2"))
-		paths["m1"].replacesFail.Store(true)
+		paths["m1"].failOverwrites.Store(true)
 		f.bucket.locked(func() { clear(f.bucket.objects) })
 		time.Sleep(witness.ReadInterval + time.Second)
 		f.requireCommits(m1, 0)
-		paths["m1"].replacesFail.Store(false)
-		require.True(t, happensWithin(5*time.Second, func() bool { return len(f.inSyncNames(m1)) == 1 }))
+		paths["m1"].failOverwrites.Store(false)
+		require.True(t, eventually(5*time.Second, func() bool { return len(f.inSyncNames(m1)) == 1 }))
 	})
 }
 
@@ -131,17 +131,17 @@ func TestWitness_TransferElectsOneLeaderPerTerm(t *testing.T) {
 		require.NoError(t, m1.Store.transport.TimeoutNow(id, address, &req, new(raft.TimeoutNowResponse)))
 		f.powerOff("m1")
 		m1 = f.startWithWitness("m1")
-		require.True(t, happensWithin(10*time.Second, m1.Store.IsLeader))
+		require.True(t, eventually(10*time.Second, m1.Store.IsLeader))
 		term := m1.Store.Term()
 		paths["m2"].blockReads.Store(true)
 		repair()
-		require.True(t, happensWithin(time.Second, func() bool { return m2.Store.Term() == term }))
+		require.True(t, eventually(time.Second, func() bool { return m2.Store.Term() == term }))
 
 		// m2 receives m1's entries but is still a candidate. Its acquisition reads the object after the release.
 		f.net.HealAll()
-		require.True(t, happensWithin(10*time.Second, func() bool { return len(f.inSyncNames(m1)) == 2 }))
+		require.True(t, eventually(10*time.Second, func() bool { return len(f.inSyncNames(m1)) == 2 }))
 		paths["m2"].blockReads.Store(false)
-		require.False(t, happensWithin(time.Second, func() bool {
+		require.False(t, eventually(time.Second, func() bool {
 			return m2.Store.raft.State() == raft.Leader && m2.Store.Term() == term
 		}))
 	})
@@ -164,7 +164,7 @@ func TestWitness_IsReleasedUnderWriteLoad(t *testing.T) {
 		}
 		last := m1.Store.State().LastEventID
 		f.powerOff("m1")
-		require.True(t, happensWithin(10*time.Second, m2.Store.IsLeader))
+		require.True(t, eventually(10*time.Second, m2.Store.IsLeader))
 		require.Equal(t, last, m2.Store.State().LastEventID)
 	})
 }
@@ -202,13 +202,13 @@ func TestProbe_ReportsReadOnlyAccess(t *testing.T) {
 
 		paths["m2"].isReadOnly.Store(false)
 		f.powerOff("m1")
-		require.True(t, happensWithin(5*time.Second, m2.Store.IsLeader), "the warning must not block acquisition")
+		require.True(t, eventually(5*time.Second, m2.Store.IsLeader), "the warning must not block acquisition")
 	})
 }
 
-// raiseEntry sets the object's entry beyond every log, as if the data directories were stale clones.
-func (f *fixture) raiseEntry(p *process) {
-	b := p.Store.bucket()
+// raiseWitnessIndex sets the object's entry beyond every log, as if the data directories were stale clones.
+func (f *fixture) raiseWitnessIndex(p *process) {
+	b := p.Store.witness()
 	f.bucket.locked(func() {
 		url := objectURL(b.Address, b.ID)
 		f.bucket.objects[url] = strings.Replace(f.bucket.objects[url], `"entry":`, `"entry":1000`, 1)
@@ -220,7 +220,7 @@ func TestWitness_ObjectAheadOfLogsBlocksElection(t *testing.T) {
 	withFixture(t, func(t *testing.T, f *fixture) {
 		m1, _ := startPairWithWitness(f)
 		time.Sleep(witness.ReadInterval + time.Second) // Wait for the release that raises the entry.
-		f.raiseEntry(m1)
+		f.raiseWitnessIndex(m1)
 		time.Sleep(witness.ReadInterval + time.Second)
 		require.True(t, m1.localWitnessStatus().LogStale, "the leader does not lower the entry")
 		f.powerOff("m1")
@@ -228,8 +228,8 @@ func TestWitness_ObjectAheadOfLogsBlocksElection(t *testing.T) {
 		m2 := f.startWithWitness("m2")
 		time.Sleep(2 * time.Second)
 		require.False(t, m2.Store.IsLeader())
-		require.ErrorContains(t, m2.CheckCanStore(""), "the log of monitor m2 is behind the witness")
-		require.Error(t, m2.CheckInBucket())
+		require.ErrorContains(t, m2.CheckCanCommit(""), "the log of monitor m2 is behind the witness")
+		require.Error(t, m2.CheckListedByWitness())
 
 		f.wipe("m1")
 		f.net.HealAll()
@@ -240,13 +240,13 @@ func TestWitness_ObjectAheadOfLogsBlocksElection(t *testing.T) {
 }
 
 // The operator follows the warning about an object that is ahead of both logs.
-func TestBucket_ReAddingRestoresFailover(t *testing.T) {
+func TestWitness_ReAddingRestoresFailover(t *testing.T) {
 	testsize.FullOnly(t)
 	withFixture(t, func(t *testing.T, f *fixture) {
 		m1, m2 := startPairWithWitness(f)
 		time.Sleep(witness.ReadInterval + time.Second)
-		f.raiseEntry(m1)
-		old := m1.Store.bucket()
+		f.raiseWitnessIndex(m1)
+		old := m1.Store.witness()
 		object := func() string {
 			data, _, err := f.bucket.Read(t.Context(), objectURL(old.Address, old.ID))
 			require.NoError(t, err)
@@ -265,7 +265,7 @@ func TestBucket_ReAddingRestoresFailover(t *testing.T) {
 		time.Sleep(2 * roundInterval)
 		require.Equal(t, []string{"", "", "", ""}, append(witnessFaults(m1), witnessFaults(m2)...))
 		f.powerOff("m1")
-		require.True(t, happensWithin(5*time.Second, m2.Store.IsLeader))
+		require.True(t, eventually(5*time.Second, m2.Store.IsLeader))
 		require.Equal(t, before, object())
 	})
 }
@@ -273,7 +273,7 @@ func TestBucket_ReAddingRestoresFailover(t *testing.T) {
 func TestAddWitness_RejectsNonvoterPeer(t *testing.T) {
 	withFixture(t, func(t *testing.T, f *fixture) {
 		m1 := f.start("m1", "m1")
-		require.True(t, happensWithin(time.Second, m1.Store.IsLeader))
+		require.True(t, eventually(time.Second, m1.Store.IsLeader))
 		m2 := f.open("m2", "m2", "m1", "m2")
 		require.NoError(t, m1.Store.raft.AddNonvoter(raft.ServerID(m2.Store.id()), m2.Store.transport.LocalAddr(), 0, 0).Error())
 		m1.fakeFeatureLevel()

@@ -7,8 +7,8 @@ import (
 	"understudy.example/pkg/protocol"
 )
 
-// review submits a primary's changes to the rules, and calls done once per change with its index and its rejection, if
-// any. done runs in the caller's goroutine without c.mu held.
+// validateChanges submits a primary's changes to the rules, and calls done once per change with its index and its
+// rejection, if any. done runs in the caller's goroutine without c.mu held.
 //
 // The rules defer a standby's removal until the primary passes a reachability check, which is a request on a new
 // connection. Otherwise an unreachable primary could remove every standby able to replace it. See removal.go in
@@ -16,15 +16,15 @@ import (
 //
 // The check usually completes within milliseconds, so a deferred change waits here until the deadline set by the rules,
 // and is reviewed again after each successful check. Other changes complete immediately. All changes come from one
-// primary, so the deferred ones share a deadline. Each pass subscribes to reachResponded before consulting the rules,
+// primary, so the deferred ones share a deadline. Each pass subscribes to nodeReachable before consulting the rules,
 // to avoid a lost wakeup.
-func (c *Coordinator) review(ctx context.Context, changes []protocol.ChangeInSync, done func(i int, rejection error)) {
+func (c *Coordinator) validateChanges(ctx context.Context, changes []protocol.ChangeInSync, done func(i int, rejection error)) {
 	rejections, waiting := make([]error, len(changes)), make([]int, len(changes))
 	for i := range waiting {
 		waiting[i] = i
 	}
 	for len(waiting) > 0 {
-		responded := c.reachResponded.Next()
+		responded := c.nodeReachable.Next()
 		var decided, deferred []int
 		var wait time.Duration
 		err := c.submit(func(now time.Time) {
@@ -59,13 +59,14 @@ func (c *Coordinator) review(ctx context.Context, changes []protocol.ChangeInSyn
 	}
 }
 
-// reach checks a node's reachability and reports success to the rules. It reports failure only if countFailure is set.
-func (c *Coordinator) reach(ctx context.Context, name, address string, countFailure bool) {
-	responded := c.opts.Reaches == nil || c.opts.Reaches(ctx, address, c.assignment.Load().Settings)
+// checkReachability checks a node's reachability and reports success to the rules. It reports failure only if
+// countFailure is set.
+func (c *Coordinator) checkReachability(ctx context.Context, name, address string, countFailure bool) {
+	responded := c.opts.CheckReachable == nil || c.opts.CheckReachable(ctx, address, c.assignment.Load().Settings)
 	if responded || countFailure {
 		c.submitOrDrop(func(now time.Time) { c.rules.HandleReachabilityResult(name, responded, now) })
 	}
 	if responded {
-		c.reachResponded.Broadcast()
+		c.nodeReachable.Broadcast()
 	}
 }

@@ -21,14 +21,14 @@ import (
 // errWitnessNotHeld is returned for an RPC to the witness that it does not acknowledge for this monitor.
 var errWitnessNotHeld = errors.New("this monitor does not hold the witness")
 
-// bucket is the witness, the Raft voter whose address is a URL, together with this monitor's state for it. A bucket
+// witnessState is the witness, the Raft voter whose address is a URL, together with this monitor's state for it. A bucket
 // that is added again gets a new ID, and therefore a new value of this type.
-type bucket struct {
+type witnessState struct {
 	Member
 	store   *Store
 	changed wake.Signal // signaled after each step result
-	// hasPassed is set if the last conformance test passed. It is false before the first test.
-	hasPassed atomic.Bool
+	// testPassed is set if the last conformance test passed. It is false before the first test.
+	testPassed atomic.Bool
 
 	mu    sync.Mutex // guards voter; never held across a request or a log write
 	voter *witness.Voter
@@ -37,32 +37,32 @@ type bucket struct {
 // objectURL returns the URL of the named object in the bucket at address.
 func objectURL(address, name string) string { return strings.TrimSuffix(address, "/") + "/" + name }
 
-// bucket returns the witness in the latest Raft configuration, or nil. It also adjusts Raft's election timeout to
+// witness returns the witness in the latest Raft configuration, or nil. It also adjusts Raft's election timeout to
 // match, because a slow object store would never respond within the default.
-func (s *Store) bucket() *bucket {
-	s.bucketMu.Lock()
-	defer s.bucketMu.Unlock()
+func (s *Store) witness() *witnessState {
+	s.witnessMu.Lock()
+	defer s.witnessMu.Unlock()
 	var member Member
 	for _, server := range s.raft.GetConfiguration().Configuration().Servers {
-		if wire.IsBucket(string(server.Address)) {
-			member = memberOf(server)
+		if wire.IsWitnessAddress(string(server.Address)) {
+			member = serverMember(server)
 		}
 	}
-	if (s.lastBucket == nil && member.ID == "") || (s.lastBucket != nil && s.lastBucket.Member == member) {
-		return s.lastBucket
+	if (s.lastWitness == nil && member.ID == "") || (s.lastWitness != nil && s.lastWitness.Member == member) {
+		return s.lastWitness
 	}
 	conf := s.raft.ReloadableConfig()
-	s.lastBucket, conf.ElectionTimeout = nil, electionTimeout
+	s.lastWitness, conf.ElectionTimeout = nil, electionTimeout
 	if member.ID != "" {
-		s.lastBucket, conf.ElectionTimeout = &bucket{Member: member, store: s, voter: witness.NewVoter(s.id())}, witness.Timeout
+		s.lastWitness, conf.ElectionTimeout = &witnessState{Member: member, store: s, voter: witness.NewVoter(s.id())}, witness.Timeout
 	}
 	_ = s.raft.ReloadConfig(conf) // Both timeouts are valid.
-	s.bucketDue.Notify()
-	return s.lastBucket
+	s.wakeWitness.Notify()
+	return s.lastWitness
 }
 
 // withVoter calls fn with b.mu held, passing the voter, the current time and the Raft state.
-func (b *bucket) withVoter(fn func(v *witness.Voter, now time.Time, r witness.Raft)) {
+func (b *witnessState) withVoter(fn func(v *witness.Voter, now time.Time, r witness.Raft)) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	fn(b.voter, time.Now(), b.store.raftState())
@@ -88,24 +88,24 @@ func (s *Store) raftState() witness.Raft {
 }
 
 // status returns what this monitor knows about the witness.
-func (b *bucket) status() (s witness.Status) {
+func (b *witnessState) status() (s witness.Status) {
 	b.withVoter(func(v *witness.Voter, _ time.Time, r witness.Raft) { s = v.Status(r) })
 	return s
 }
 
-// lists reports whether the last known witness object lists the given monitor.
-func (b *bucket) lists(id string) bool { return slices.Contains(b.status().InSync, id) }
+// isListed reports whether the last known witness object lists the given monitor.
+func (b *witnessState) isListed(id string) bool { return slices.Contains(b.status().InSync, id) }
 
 // await polls the voter until it reaches a decision, and returns that decision, or false if ctx is done first. Raft
 // signals neither commits nor role changes, so await also polls at the heartbeat interval.
-func (b *bucket) await(ctx context.Context, ask func(*witness.Voter, time.Time, witness.Raft) (yes, decided bool)) bool {
+func (b *witnessState) await(ctx context.Context, poll func(*witness.Voter, time.Time, witness.Raft) (granted, decided bool)) bool {
 	for {
 		changed := b.changed.Next()
-		var yes, decided bool
-		b.withVoter(func(v *witness.Voter, now time.Time, r witness.Raft) { yes, decided = ask(v, now, r) })
-		b.store.bucketDue.Notify()
+		var granted, decided bool
+		b.withVoter(func(v *witness.Voter, now time.Time, r witness.Raft) { granted, decided = poll(v, now, r) })
+		b.store.wakeWitness.Notify()
 		if decided {
-			return yes
+			return granted
 		}
 		select {
 		case <-ctx.Done():
@@ -147,12 +147,12 @@ func (t *witnessTransport) recordContact(err error) error {
 	return err
 }
 
-// bucketByID returns the witness with the given ID, or nil if it has been removed or the link is not open.
-func (t *witnessTransport) bucketByID(id raft.ServerID) *bucket {
+// witnessByID returns the witness with the given ID, or nil if it has been removed or the link is not open.
+func (t *witnessTransport) witnessByID(id raft.ServerID) *witnessState {
 	if !t.store.link.isOpen() { // The link opens only after Raft has started, so the store is fully initialized below.
 		return nil
 	}
-	if b := t.store.bucket(); b != nil && b.ID == string(id) {
+	if b := t.store.witness(); b != nil && b.ID == string(id) {
 		return b
 	}
 	return nil
@@ -163,11 +163,11 @@ func (t *witnessTransport) bucketByID(id raft.ServerID) *bucket {
 func (t *witnessTransport) RequestPreVote(
 	id raft.ServerID, target raft.ServerAddress, args *raft.RequestPreVoteRequest, resp *raft.RequestPreVoteResponse,
 ) error {
-	if !wire.IsBucket(string(target)) {
+	if !wire.IsWitnessAddress(string(target)) {
 		return t.pacedTransport.RequestPreVote(id, target, args, resp)
 	}
 	resp.Term = args.Term
-	if b := t.bucketByID(id); b != nil {
+	if b := t.witnessByID(id); b != nil {
 		ctx, cancel := context.WithTimeout(t.ctx, witness.PreVoteTimeout) // A later pre-vote extends the voter's own deadline.
 		defer cancel()
 		b.withVoter(func(v *witness.Voter, now time.Time, _ witness.Raft) { v.RequestPreVote(now) })
@@ -184,11 +184,11 @@ func (t *witnessTransport) RequestPreVote(
 func (t *witnessTransport) RequestVote(
 	id raft.ServerID, target raft.ServerAddress, args *raft.RequestVoteRequest, resp *raft.RequestVoteResponse,
 ) error {
-	if !wire.IsBucket(string(target)) {
+	if !wire.IsWitnessAddress(string(target)) {
 		return t.recordContact(t.pacedTransport.RequestVote(id, target, args, resp))
 	}
 	resp.Term = args.Term
-	if b := t.bucketByID(id); b != nil {
+	if b := t.witnessByID(id); b != nil {
 		b.withVoter(func(v *witness.Voter, now time.Time, _ witness.Raft) { v.RequestVote(now, args.Term) })
 		resp.Granted = b.await(t.ctx, func(v *witness.Voter, now time.Time, _ witness.Raft) (granted, decided bool) {
 			if t.store.lastLogTerm() >= args.Term {
@@ -203,9 +203,9 @@ func (t *witnessTransport) RequestVote(
 // lastLogTerm returns the term of the last entry, which may have been compacted into a snapshot.
 func (s *Store) lastLogTerm() uint64 {
 	stats := s.raft.Stats()
-	inLog, _ := strconv.ParseUint(stats["last_log_term"], 10, 64)
-	inSnapshot, _ := strconv.ParseUint(stats["last_snapshot_term"], 10, 64)
-	return max(inLog, inSnapshot)
+	logTerm, _ := strconv.ParseUint(stats["last_log_term"], 10, 64)
+	snapshotTerm, _ := strconv.ParseUint(stats["last_snapshot_term"], 10, 64)
+	return max(logTerm, snapshotTerm)
 }
 
 // AppendEntries implements [raft.Transport]. Entries for the witness block for as long as this monitor leads in their
@@ -213,26 +213,26 @@ func (s *Store) lastLogTerm() uint64 {
 func (t *witnessTransport) AppendEntries(
 	id raft.ServerID, target raft.ServerAddress, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse,
 ) error {
-	if !wire.IsBucket(string(target)) {
+	if !wire.IsWitnessAddress(string(target)) {
 		return t.recordContact(t.pacedTransport.AppendEntries(id, target, args, resp))
 	}
 	if isHeartbeat(args) {
 		t.awaitTick()
 	}
-	b := t.bucketByID(id)
+	b := t.witnessByID(id)
 	if b == nil {
 		return errWitnessNotHeld
 	}
 	resp.Term = args.Term
-	resp.Success = b.await(t.ctx, func(v *witness.Voter, now time.Time, r witness.Raft) (yes, decided bool) {
+	resp.Success = b.await(t.ctx, func(v *witness.Voter, now time.Time, r witness.Raft) (granted, decided bool) {
 		switch {
 		case r.Role != witness.Leader || r.Term != args.Term:
 			return false, true
 		case len(args.Entries) == 0:
 			return v.Heartbeat(now, r), true
 		}
-		yes = v.Acknowledge(now, args.Term, args.Entries[len(args.Entries)-1].Index, r)
-		return yes, yes
+		granted = v.Acknowledge(now, args.Term, args.Entries[len(args.Entries)-1].Index, r)
+		return granted, granted
 	})
 	if !resp.Success {
 		return errWitnessNotHeld
@@ -246,7 +246,7 @@ func (t *witnessTransport) InstallSnapshot(
 	id raft.ServerID, target raft.ServerAddress, args *raft.InstallSnapshotRequest, resp *raft.InstallSnapshotResponse,
 	data io.Reader,
 ) error {
-	if !wire.IsBucket(string(target)) {
+	if !wire.IsWitnessAddress(string(target)) {
 		return t.pacedTransport.InstallSnapshot(id, target, args, resp, data)
 	}
 	resp.Term, resp.Success = args.Term, true
@@ -255,7 +255,7 @@ func (t *witnessTransport) InstallSnapshot(
 
 // AppendEntriesPipeline implements [raft.Transport]. The witness does not support pipelining.
 func (t *witnessTransport) AppendEntriesPipeline(id raft.ServerID, target raft.ServerAddress) (raft.AppendPipeline, error) {
-	if !wire.IsBucket(string(target)) {
+	if !wire.IsWitnessAddress(string(target)) {
 		return t.pacedTransport.AppendEntriesPipeline(id, target)
 	}
 	return nil, raft.ErrPipelineReplicationNotSupported
@@ -265,7 +265,7 @@ func (t *witnessTransport) AppendEntriesPipeline(id raft.ServerID, target raft.S
 func (t *witnessTransport) TimeoutNow(
 	id raft.ServerID, target raft.ServerAddress, args *raft.TimeoutNowRequest, resp *raft.TimeoutNowResponse,
 ) error {
-	if !wire.IsBucket(string(target)) {
+	if !wire.IsWitnessAddress(string(target)) {
 		return t.pacedTransport.TimeoutNow(id, target, args, resp)
 	}
 	return errors.New("a witness cannot become leader")

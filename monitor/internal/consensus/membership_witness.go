@@ -19,11 +19,11 @@ import (
 	"understudy.example/pkg/transport/wire"
 )
 
-// This file implements the witness's object store requests, its status, and adding a witness. Voting is in bucket.go.
+// This file implements the witness's object store requests, its status, and adding a witness. Voting is in witness.go.
 
 const (
-	// bucketLevel is the feature level required for a witness.
-	bucketLevel protocol.FeatureLevel = 1
+	// witnessLevel is the feature level required for a witness.
+	witnessLevel protocol.FeatureLevel = 1
 
 	// BucketTestTimeout bounds a conformance test. An admin request must be able to complete a test within
 	// [web.ForwardTimeout].
@@ -45,7 +45,7 @@ type BucketClient interface {
 	Read(ctx context.Context, url string) (data []byte, etag string, err error)
 	// Write replaces the object if its ETag matches etag or, if etag is "", creates the object if it does not exist. A
 	// write that returns an error may still take effect.
-	Write(ctx context.Context, url, etag string, data []byte) (isWritten bool, err error)
+	Write(ctx context.Context, url, etag string, data []byte) (written bool, err error)
 	// Test uses the object to check that the store honors write preconditions. A non-empty flaw describes a violation.
 	Test(ctx context.Context, url string) (flaw string, err error)
 }
@@ -54,14 +54,14 @@ type BucketClient interface {
 func (m *Membership) runWitness(ctx context.Context) {
 	var warning string
 	for ctx.Err() == nil {
-		if reason := problem.Text(m.checkPeersBucket()); reason != warning {
+		if reason := problem.Text(m.checkPeersWitness()); reason != warning {
 			warning = reason
 			if reason != "" {
 				m.Log.Warn().Str("detail", reason).Msg("ignoring the bucket in --peers")
 			}
 		}
-		var due <-chan time.Time
-		if b := m.Store.bucket(); b != nil {
+		var dueC <-chan time.Time
+		if b := m.Store.witness(); b != nil {
 			var step witness.Step
 			var nextRead time.Time
 			b.withVoter(func(v *witness.Voter, now time.Time, r witness.Raft) {
@@ -71,23 +71,23 @@ func (m *Membership) runWitness(ctx context.Context) {
 				m.runSteps(ctx, b, step)
 				continue
 			}
-			due = time.After(time.Until(nextRead))
+			dueC = time.After(time.Until(nextRead))
 		}
 		select {
 		case <-ctx.Done():
-		case <-m.Store.bucketDue:
-		case <-due:
+		case <-m.Store.wakeWitness:
+		case <-dueC:
 		}
 	}
 }
 
-// checkPeersBucket returns an error if --peers lists a bucket that is not the registry's witness.
-func (m *Membership) checkPeersBucket() error {
-	i := slices.IndexFunc(m.Peers, func(p Peer) bool { return wire.IsBucket(p.Address) })
+// checkPeersWitness returns an error if --peers lists a bucket that is not the registry's witness.
+func (m *Membership) checkPeersWitness() error {
+	i := slices.IndexFunc(m.Peers, func(p Peer) bool { return wire.IsWitnessAddress(p.Address) })
 	if i < 0 || len(m.Store.members()) == 0 {
 		return nil
 	}
-	switch p, b := m.Peers[i], m.Store.bucket(); {
+	switch p, b := m.Peers[i], m.Store.witness(); {
 	case b == nil:
 		return fmt.Errorf("the registry has no witness: correct --peers, or add the bucket with understudy monitor add %s %s",
 			p.Name, p.Address)
@@ -98,17 +98,17 @@ func (m *Membership) checkPeersBucket() error {
 }
 
 // runSteps executes an acquire, release or read, starting with step.
-func (m *Membership) runSteps(ctx context.Context, b *bucket, step witness.Step) {
-	bounded, cancel := context.WithTimeout(ctx, witness.Timeout)
+func (m *Membership) runSteps(ctx context.Context, b *witnessState, step witness.Step) {
+	timeoutCtx, cancel := context.WithTimeout(ctx, witness.Timeout)
 	defer cancel()
 	before := b.status()
 	for step.Action != witness.Done && step.Action != witness.Reject {
-		report, err := m.runStep(bounded, b, step)
+		report, err := m.runStep(timeoutCtx, b, step)
 		if ctx.Err() != nil {
 			return
 		}
 		if err != nil && step.Action == witness.Write {
-			m.testDue.Notify() // If write permission was revoked, only a test keeps that visible in the status.
+			m.wakeTester.Notify() // If write permission was revoked, only a test keeps that visible in the status.
 		}
 		b.withVoter(func(v *witness.Voter, now time.Time, r witness.Raft) {
 			if err != nil {
@@ -125,7 +125,7 @@ func (m *Membership) runSteps(ctx context.Context, b *bucket, step witness.Step)
 type stepResult func(v *witness.Voter, now time.Time, r witness.Raft) witness.Step
 
 // runStep executes one step. The result is valid only if the error is nil.
-func (m *Membership) runStep(ctx context.Context, b *bucket, step witness.Step) (stepResult, error) {
+func (m *Membership) runStep(ctx context.Context, b *witnessState, step witness.Step) (stepResult, error) {
 	url := objectURL(b.Address, b.ID)
 	switch step.Action {
 	case witness.WriteLog:
@@ -134,15 +134,15 @@ func (m *Membership) runStep(ctx context.Context, b *bucket, step witness.Step) 
 		return func(v *witness.Voter, now time.Time, _ witness.Raft) witness.Step { return v.HandleLogWrite(now) }, err
 	case witness.Read:
 		data, etag, err := m.Bucket.Read(ctx, url)
-		o := decodeObject(data)
+		obj := decodeObject(data)
 		return func(v *witness.Voter, now time.Time, r witness.Raft) witness.Step {
-			return v.HandleRead(now, o, etag, r)
+			return v.HandleRead(now, obj, etag, r)
 		}, err
 	case witness.QueryPeer:
 		responses := map[string]witness.Progress{}
-		for _, o := range m.others() {
-			if a := m.locate(ctx, o); a.isFrom(o.id) {
-				responses[o.id] = witness.Progress{Term: a.self.Held.Term, Entry: a.self.Held.Entry}
+		for _, peer := range m.remotePeers() {
+			if resp := m.queryAllAddresses(ctx, peer); resp.isFrom(peer.id) {
+				responses[peer.id] = witness.Progress{Term: resp.report.Progress.Term, Entry: resp.report.Progress.Commit}
 			}
 		}
 		return func(v *witness.Voter, now time.Time, r witness.Raft) witness.Step {
@@ -150,9 +150,9 @@ func (m *Membership) runStep(ctx context.Context, b *bucket, step witness.Step) 
 		}, nil
 	case witness.Write:
 		data, _ := json.Marshal(step.Object) // Cannot fail: the object contains only strings and a number.
-		isWritten, err := m.Bucket.Write(ctx, url, step.ETag, data)
+		written, err := m.Bucket.Write(ctx, url, step.ETag, data)
 		return func(v *witness.Voter, now time.Time, _ witness.Raft) witness.Step {
-			return v.HandleWrite(now, isWritten)
+			return v.HandleWrite(now, written)
 		}, err
 	case witness.Done, witness.Reject:
 	}
@@ -162,17 +162,17 @@ func (m *Membership) runStep(ctx context.Context, b *bucket, step witness.Step) 
 // decodeObject decodes the witness object. An object that no monitor could have written is treated as an empty set,
 // which permits no acquire and is replaced by the next release.
 func decodeObject(data []byte) witness.Object {
-	var o witness.Object
+	var obj witness.Object
 	isTooLong := func(id string) bool { return len(id) > protocol.MaxAddress }
-	if json.Unmarshal(data, &o) != nil || len(o.InSync) > 2 || slices.ContainsFunc(o.InSync, isTooLong) {
+	if json.Unmarshal(data, &obj) != nil || len(obj.InSync) > 2 || slices.ContainsFunc(obj.InSync, isTooLong) {
 		return witness.Object{}
 	}
-	return o
+	return obj
 }
 
 // witnessUpdated wakes the goroutines waiting on the witness. If the witness status differs from before, it logs the
 // change and triggers an announcement.
-func (m *Membership) witnessUpdated(b *bucket, before witness.Status) {
+func (m *Membership) witnessUpdated(b *witnessState, before witness.Status) {
 	b.changed.Broadcast()
 	now := b.status()
 	if reflect.DeepEqual(before, now) {
@@ -185,10 +185,10 @@ func (m *Membership) witnessUpdated(b *bucket, before witness.Status) {
 	case now.ConformanceError != "" && before.ConformanceError == "":
 		m.Log.Warn().Str("because", now.ConformanceError).Msg("bucket test did not pass")
 	case !slices.Equal(before.InSync, now.InSync) || (now.IsReachable() && !before.IsReachable()):
-		m.Log.Info().Strs("in_sync", m.namesOf(now.InSync)).Msg("monitors eligible to acquire the witness")
+		m.Log.Info().Strs("in_sync", m.memberNames(now.InSync)).Msg("monitors eligible to acquire the witness")
 	}
-	if now.IsReachable() && !before.IsReachable() && !b.hasPassed.Load() {
-		m.testDue.Notify()
+	if now.IsReachable() && !before.IsReachable() && !b.testPassed.Load() {
+		m.wakeTester.Notify()
 	}
 }
 
@@ -209,23 +209,23 @@ func (m *Membership) announceWitnessStatus(ctx context.Context) {
 // tests it probes whether this monitor can still write. A failed probe only triggers a test, so that a single lost
 // request does not change the status.
 func (m *Membership) runBucketTests(ctx context.Context) {
-	var due, probeDue <-chan time.Time
+	var dueC, probeC <-chan time.Time
 	for delay := minTestDelay; ; {
 		select {
 		case <-ctx.Done():
 			return
-		case <-m.testDue:
-		case <-due:
-		case <-probeDue:
+		case <-m.wakeTester:
+		case <-dueC:
+		case <-probeC:
 			if next, err := m.probeStore(ctx); err == nil {
-				probeDue = time.After(next)
+				probeC = time.After(next)
 				continue
 			}
 		}
-		probeDue = nil
-		b := m.Store.bucket()
+		probeC = nil
+		b := m.Store.witness()
 		if b == nil {
-			due = nil
+			dueC = nil
 			continue
 		}
 		flaw, err := m.testStore(ctx, b.Address)
@@ -234,12 +234,12 @@ func (m *Membership) runBucketTests(ctx context.Context) {
 		}
 		before := b.status()
 		b.withVoter(func(v *witness.Voter, _ time.Time, _ witness.Raft) { v.SetConformance(flaw, err) })
-		b.hasPassed.Store(flaw == "" && err == nil)
+		b.testPassed.Store(flaw == "" && err == nil)
 		m.witnessUpdated(b, before)
-		if b.hasPassed.Load() {
-			due, probeDue, delay = time.After(testInterval), time.After(probeInterval), minTestDelay
+		if b.testPassed.Load() {
+			dueC, probeC, delay = time.After(testInterval), time.After(probeInterval), minTestDelay
 		} else {
-			due, delay = time.After(delay), min(2*delay, maxTestDelay)
+			dueC, delay = time.After(delay), min(2*delay, maxTestDelay)
 		}
 		_ = wake.Sleep(ctx, minTestDelay) // Persistent write failures must not cause back-to-back tests.
 	}
@@ -260,7 +260,7 @@ func (m *Membership) testObjectURL(address string) string {
 // recently or cannot even read. It returns the time until the next probe. Probing the real object would race with
 // acquires.
 func (m *Membership) probeStore(ctx context.Context) (next time.Duration, err error) {
-	b := m.Store.bucket()
+	b := m.Store.witness()
 	if b == nil || !b.status().IsReachable() {
 		return probeInterval, nil
 	}
@@ -277,7 +277,7 @@ func (m *Membership) probeStore(ctx context.Context) (next time.Duration, err er
 	if err != nil {
 		return 0, err
 	}
-	if isWritten, err := m.Bucket.Write(ctx, url, etag, []byte(rand.Text())); !isWritten {
+	if written, err := m.Bucket.Write(ctx, url, etag, []byte(rand.Text())); !written {
 		return 0, cmp.Or(err, errors.New("conditional write rejected"))
 	}
 	return probeInterval, nil
@@ -298,11 +298,11 @@ func (m *Membership) TestBucket(ctx context.Context, address string) error {
 	return nil
 }
 
-// addBucket adds a witness as the third voter after both monitors have tested the bucket. It waits briefly for the
+// addWitness adds a witness as the third voter after both monitors have tested the bucket. It waits briefly for the
 // first release.
-func (m *Membership) addBucket(ctx context.Context, o wire.MonitorRequest) error {
+func (m *Membership) addWitness(ctx context.Context, req wire.MonitorRequest) error {
 	level := m.Store.State().FeatureLevel
-	err := cmp.Or(protocol.CheckName("monitor", o.Name), wire.CheckBucketURL(o.Address), level.Require(bucketLevel, "a bucket"))
+	err := cmp.Or(protocol.CheckName("monitor", req.Name), wire.CheckBucketURL(req.Address), level.Require(witnessLevel, "a bucket"))
 	if err != nil {
 		return err
 	}
@@ -311,13 +311,13 @@ func (m *Membership) addBucket(ctx context.Context, o wire.MonitorRequest) error
 		return err
 	}
 	defer unlock()
-	if b := m.Store.bucket(); b == nil || b.Name != o.Name || b.Address != o.Address {
-		if err := m.checkNewBucket(ctx, o); err != nil {
+	if b := m.Store.witness(); b == nil || b.Name != req.Name || b.Address != req.Address {
+		if err := m.checkNewWitness(ctx, req); err != nil {
 			return err
 		}
-		member, err := newBucketMember(m.Options, Peer(o))
+		member, err := newWitnessMember(m.Options, Peer(req))
 		if err == nil {
-			err = m.Store.addBucket(ctx, member)
+			err = m.Store.addWitness(ctx, member)
 		}
 		if err != nil {
 			return asNoLeader(err)
@@ -325,7 +325,7 @@ func (m *Membership) addBucket(ctx context.Context, o wire.MonitorRequest) error
 	}
 	ctx, cancel := context.WithTimeout(ctx, 2*witness.Timeout)
 	defer cancel()
-	if b := m.Store.bucket(); b != nil {
+	if b := m.Store.witness(); b != nil {
 		b.await(ctx, func(v *witness.Voter, _ time.Time, r witness.Raft) (_, decided bool) {
 			return true, slices.Equal(v.Status(r).InSync, r.Monitors)
 		})
@@ -333,22 +333,22 @@ func (m *Membership) addBucket(ctx context.Context, o wire.MonitorRequest) error
 	return nil
 }
 
-// newBucketMember returns a new voter for a bucket. Its ID is random and doubles as the object name, so any number of
+// newWitnessMember returns a new voter for a bucket. Its ID is random and doubles as the object name, so any number of
 // clusters can share a URL, and objects from earlier configurations are never read again.
-func newBucketMember(o Options, p Peer) (Member, error) {
+func newWitnessMember(o Options, p Peer) (Member, error) {
 	uuid, err := randomID(o.Rand)
 	return Member{Name: p.Name, ID: p.Name + "-" + uuid, Address: p.Address, Voter: true}, err
 }
 
-// checkNewBucket rejects a witness unless there are exactly two monitors and the conformance test passes on both.
-func (m *Membership) checkNewBucket(ctx context.Context, o wire.MonitorRequest) error {
+// checkNewWitness rejects a witness unless there are exactly two monitors and the conformance test passes on both.
+func (m *Membership) checkNewWitness(ctx context.Context, req wire.MonitorRequest) error {
 	members := m.Store.members()
-	switch b := m.Store.bucket(); {
+	switch b := m.Store.witness(); {
 	case b != nil:
 		return problem.Errorf(problem.BadRequest,
 			"%s is already the witness, and only one is allowed: remove it first with understudy monitor remove %s", b.Name, b.Name)
-	case slices.ContainsFunc(members, func(member Member) bool { return member.Name == o.Name }):
-		return problem.Errorf(problem.DuplicateNode, "name %s is used by a monitor: give the bucket a different name, such as vote", o.Name)
+	case slices.ContainsFunc(members, func(member Member) bool { return member.Name == req.Name }):
+		return problem.Errorf(problem.DuplicateNode, "name %s is used by a monitor: give the bucket a different name, such as vote", req.Name)
 	case len(members) == 1:
 		return problem.Errorf(problem.BadRequest,
 			"a witness requires exactly two monitors, but there is only one: add a second monitor first with understudy monitor add")
@@ -363,22 +363,22 @@ func (m *Membership) checkNewBucket(ctx context.Context, o wire.MonitorRequest) 
 				"monitor %s is not a voter yet: wait until it has joined, then retry", member.Name)
 		}
 	}
-	if err := m.checkAddition(ctx, wire.MonitorSelf{Name: o.Name}); err != nil {
+	if err := m.checkAddition(ctx, wire.MonitorReport{Name: req.Name}); err != nil {
 		return err
 	}
-	other := make(chan error, 1)
+	peerErrC := make(chan error, 1)
 	go func() {
-		test := wire.BucketTest{V: wire.Format, URL: o.Address}
-		other <- m.call(ctx, http.MethodPost, m.addressOf(m.others()[0]), wire.PathTestBucket, test, new(wire.BucketTest))
+		test := wire.BucketTest{V: wire.Format, URL: req.Address}
+		peerErrC <- m.call(ctx, http.MethodPost, m.peerAddress(m.remotePeers()[0]), wire.PathTestBucket, test, new(wire.BucketTest))
 	}()
-	err := m.TestBucket(ctx, o.Address)
-	return cmp.Or(err, <-other)
+	err := m.TestBucket(ctx, req.Address)
+	return cmp.Or(err, <-peerErrC)
 }
 
 // checkAdditionWithWitness rejects a third monitor in a cluster with a witness, and a monitor that has the witness's
 // name.
 func (m *Membership) checkAdditionWithWitness(name string) error {
-	b, members := m.Store.bucket(), m.Store.members()
+	b, members := m.Store.witness(), m.Store.members()
 	switch {
 	case b == nil || slices.ContainsFunc(members, func(member Member) bool { return member.Name == name }):
 	case name == b.Name:
@@ -392,7 +392,7 @@ func (m *Membership) checkAdditionWithWitness(name string) error {
 }
 
 // checkRemovalWithWitness is checkRemoval for a cluster with a witness. All remaining voters must be able to commit.
-func (m *Membership) checkRemovalWithWitness(b *bucket, name string) error {
+func (m *Membership) checkRemovalWithWitness(b *witnessState, name string) error {
 	for _, v := range m.describeMonitors() {
 		switch {
 		case name == b.Name && (!v.Responding || v.CheckDisk() != nil):
@@ -414,96 +414,96 @@ func (m *Membership) checkRemovalWithWitness(b *bucket, name string) error {
 
 // localWitnessStatus returns what this monitor knows about the witness, or nil if there is no witness.
 func (m *Membership) localWitnessStatus() *witness.Status {
-	if b := m.Store.bucket(); b != nil {
+	if b := m.Store.witness(); b != nil {
 		return new(b.status())
 	}
 	return nil
 }
 
 // recordPeerWitness records the witness status reported by the peer.
-func (m *Membership) recordPeerWitness(who wire.MonitorSelf) {
-	b := m.Store.bucket()
-	if b == nil || who.Bucket == nil || !slices.ContainsFunc(m.others(), func(o remote) bool { return o.id == who.ID }) {
+func (m *Membership) recordPeerWitness(report wire.MonitorReport) {
+	b := m.Store.witness()
+	if b == nil || report.Witness == nil || !slices.ContainsFunc(m.remotePeers(), func(p remotePeer) bool { return p.id == report.ID }) {
 		return
 	}
-	b.withVoter(func(v *witness.Voter, _ time.Time, _ witness.Raft) { v.ComparePeerStatus(*who.Bucket) })
-	m.Store.bucketDue.Notify()
-	before := m.peerWitness.Swap(&peerWitnessReport{b, who.ID, *who.Bucket})
-	if who.Bucket.ConformanceError != "" && (before == nil || before.status.ConformanceError == "") {
-		m.testDue.Notify() // Only the leader writes, so a follower would otherwise trust the store until its daily test.
+	b.withVoter(func(v *witness.Voter, _ time.Time, _ witness.Raft) { v.ComparePeerStatus(*report.Witness) })
+	m.Store.wakeWitness.Notify()
+	before := m.peerWitness.Swap(&peerWitnessReport{b, report.ID, *report.Witness})
+	if report.Witness.ConformanceError != "" && (before == nil || before.status.ConformanceError == "") {
+		m.wakeTester.Notify() // Only the leader writes, so a follower would otherwise trust the store until its daily test.
 	}
 }
 
 // peerWitnessReport is the last status that the monitor with the given ID reported for a witness.
 type peerWitnessReport struct {
-	bucket *bucket
-	id     string
-	status witness.Status
+	witness *witnessState
+	id      string
+	status  witness.Status
 }
 
-// checkAlone returns an error if the given monitor could not continue without its peer. It returns nil if there is no
-// witness.
-func (m *Membership) checkAlone(name, id string) error {
-	b := m.Store.bucket()
+// checkCanRunWithoutPeer returns an error if the given monitor could not continue without its peer. It returns nil if
+// there is no witness.
+func (m *Membership) checkCanRunWithoutPeer(name, id string) error {
+	b := m.Store.witness()
 	if b == nil {
 		return nil
 	}
-	own := b.status()
+	local := b.status()
 	if name == m.Name {
-		return own.CheckCanRunWithoutPeer(name, id)
+		return local.CheckCanRunWithoutPeer(name, id)
 	}
 	var status witness.Status
-	if r := m.peerWitness.Load(); r != nil && r.bucket == b && r.id == id {
+	if r := m.peerWitness.Load(); r != nil && r.witness == b && r.id == id {
 		status = r.status
 	}
 	// The peer's report is stale if the peer is down, so prefer the object that this monitor has seen. If it does not
 	// list the peer, that is the reason to give, even without a report.
-	if own.Acquired || own.IsReachable() {
-		status.InSync, status.Acquired = own.InSync, status.Acquired && !own.Acquired
-		status.ReadDone = status.ReadDone || !slices.Contains(own.InSync, id)
+	if local.Acquired || local.IsReachable() {
+		status.InSync, status.Acquired = local.InSync, status.Acquired && !local.Acquired
+		status.ReadDone = status.ReadDone || !slices.Contains(local.InSync, id)
 	}
 	return status.CheckCanRunWithoutPeer(name, id)
 }
 
 // checkElectable returns an error if this monitor cannot have a leader until its peer responds again.
 func (m *Membership) checkElectable() error {
-	err := m.checkAlone(m.Name, m.Store.id())
-	switch others := m.others(); {
-	case err == nil || len(m.reached()) > 0:
+	err := m.checkCanRunWithoutPeer(m.Name, m.Store.id())
+	switch peers := m.remotePeers(); {
+	case err == nil || len(m.reachablePeers()) > 0:
 		return nil
-	case len(others) == 0:
+	case len(peers) == 0:
 		return err
 	default:
-		return fmt.Errorf("monitor %s is unreachable, and %w", others[0].name, err)
+		return fmt.Errorf("monitor %s is unreachable, and %w", peers[0].name, err)
 	}
 }
 
-// CheckInBucket returns an error if the bucket is reachable but its object does not allow this monitor to acquire the
+// CheckListedByWitness returns an error if the bucket is reachable but its object does not allow this monitor to acquire the
 // witness. A rolling restart must wait for this to clear before stopping the other machine.
-func (m *Membership) CheckInBucket() error {
+func (m *Membership) CheckListedByWitness() error {
 	if s := m.localWitnessStatus(); s != nil && s.ReadError == "" && (!slices.Contains(s.InSync, m.Store.id()) || s.LogStale) {
-		return m.checkAlone(m.Name, m.Store.id())
+		return m.checkCanRunWithoutPeer(m.Name, m.Store.id())
 	}
 	return nil
 }
 
 // WitnessStatus returns the witness's status and whether a witness is configured.
 func (m *Membership) WitnessStatus() (wire.MonitorStatus, bool) {
-	b := m.Store.bucket()
+	b := m.Store.witness()
 	if b == nil {
 		return wire.MonitorStatus{}, false
 	}
-	own := b.status()
-	status := wire.MonitorStatus{Name: b.Name, Address: b.Address, Reachable: own.IsReachable(), InSync: m.namesOf(own.InSync)}
-	if own.Acquired { // The holder's own status shows no fault, but it holds the witness only for the current term.
-		own.Acquired = false
-		status.WitnessFault = problem.Text(own.CheckCanRunWithoutPeer(m.Name, m.Store.id()))
+	local := b.status()
+	status := wire.MonitorStatus{Name: b.Name, Address: b.Address, Reachable: local.IsReachable(), InSync: m.memberNames(local.InSync)}
+	if local.Acquired { // The holder's own status shows no fault, but it holds the witness only for the current term.
+		local.Acquired = false
+		status.WitnessFault = problem.Text(local.CheckCanRunWithoutPeer(m.Name, m.Store.id()))
 	}
 	return status, true
 }
 
-// namesOf returns the names of the current monitors whose IDs are in ids.
-func (m *Membership) namesOf(ids []string) (names []string) {
+// memberNames returns the names of the current monitors whose IDs are in ids.
+func (m *Membership) memberNames(ids []string) (names []string) {
 	for _, member := range m.Store.members() {
 		if slices.Contains(ids, member.ID) {
 			names = append(names, member.Name)
